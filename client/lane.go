@@ -111,11 +111,12 @@ func (n *lane[Q, A]) push(k *laneCall[Q, A], reg *registration) (*laneStream[Q, 
 		s.retire()
 	}
 	s = &laneStream[Q, A]{n: n, reg: reg, wake: make(chan struct{}, 1)}
+	s.add(k) // before the stream runs, because it may end at once
 	if !n.p.goFunc(s.run) {
+		s.withdraw(k)
 		return nil, &streamError{err: context.Cause(n.p.ctx)}
 	}
 	n.cur = s
-	s.add(k)
 	return s, nil
 }
 

@@ -1,0 +1,34 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A call gets the error of a stream that cannot be opened, however soon that fails.
+func TestLane_OpenFailsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newFake(t, 1).client().pool
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		var callers sync.WaitGroup
+		for range 8 {
+			callers.Go(func() {
+				n := &lane[int, int]{p: p, load: &p.reads, open: func(context.Context, *registration) (batchStream[int, int], error) {
+					return nil, errors.New("no connection")
+				}}
+				for i := range 10_000 {
+					if _, _, err := n.do(ctx, nil, 0, 0); err == nil || ctx.Err() != nil {
+						t.Errorf("call %d: %v, want the error of the stream", i, err)
+						return
+					}
+				}
+			})
+		}
+		callers.Wait()
+	})
+}
