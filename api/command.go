@@ -28,7 +28,7 @@ type Request interface {
 // checked and returned separately. A message above its bound is refused with
 // ErrTooLarge.
 func CommandFromRequest(req Request) (catalog.Command, Ref, error) {
-	ref, err := RefFromProto(req.GetClient())
+	ref, err := refFromProto(req.GetClient())
 	if err != nil {
 		return nil, Ref{}, err
 	}

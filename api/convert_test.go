@@ -264,7 +264,7 @@ func TestEvent_RoundTrip(t *testing.T) {
 // with the name of the field.
 func TestRefusals(t *testing.T) {
 	consistency := func(c *pb.Consistency) error { _, err := ConsistencyFromProto(c); return err }
-	ref := func(r *pb.ClientRef) error { _, err := RefFromProto(r); return err }
+	ref := func(r *pb.ClientRef) error { _, err := refFromProto(r); return err }
 	object := func(o *pb.Object) error { _, err := ObjectFromProto(o); return err }
 	command := func(c *pb.Command) error { _, err := CommandFromProto(c); return err }
 	three := uint64(3)

@@ -92,10 +92,10 @@ func ErrorToProto(err error) *pb.Error {
 		}
 	case errors.As(err, &stale):
 		message = plain(err, stale, stale.Message)
-		d.Layout = LayoutToProto(stale.Layout)
+		d.Layout = layoutToProto(stale.Layout)
 	case errors.As(err, &route):
 		message = plain(err, route, strings.TrimPrefix(route.Error(), code.String()+": "))
-		d.Layout = LayoutToProto(freshLayout(route))
+		d.Layout = layoutToProto(freshLayout(route))
 	case errors.As(err, &compacted):
 		message = plain(err, compacted, compacted.Message)
 		oldest := uint64(compacted.Oldest)
@@ -174,7 +174,7 @@ func ErrorFromProto(e *pb.Error) error {
 	case code == catalog.ErrNotLeader:
 		return &NotLeaderError{Leader: d.GetLeader().GetNodeId(), Addr: d.GetLeader().GetAddress(), Message: e.GetMessage()}
 	case code == catalog.ErrStaleMetadata && d.GetLayout() != nil:
-		return &StaleMetadataError{Layout: LayoutFromProto(d.GetLayout()), Message: e.GetMessage()}
+		return &StaleMetadataError{Layout: layoutFromProto(d.GetLayout()), Message: e.GetMessage()}
 	case code == catalog.ErrCompacted && d != nil && d.Oldest != nil:
 		return &CompactedError{Oldest: catalog.Revision(d.GetOldest()), Message: e.GetMessage()}
 	case code == catalog.ErrRestored && d.GetIncarnation() != nil:
@@ -194,16 +194,16 @@ func codeByName(name string) catalog.Code {
 	return catalog.ErrUnknownServerError
 }
 
-// LayoutToProto converts a layout.
-func LayoutToProto(l Layout) *pb.Layout {
+// layoutToProto converts a layout.
+func layoutToProto(l Layout) *pb.Layout {
 	return &pb.Layout{
 		Incarnation: IncarnationToProto(l.Incarnation), Revision: uint64(l.Revision), TableId: uint64(l.TableID), Table: l.Table,
 		PartitionId: optTo[uint64](l.PartitionID), Partition: l.Partition, BucketCount: l.Buckets, LayoutEpoch: uint64(l.Epoch),
 	}
 }
 
-// LayoutFromProto converts a layout; nil becomes an empty one.
-func LayoutFromProto(p *pb.Layout) Layout {
+// layoutFromProto converts a layout; nil becomes an empty one.
+func layoutFromProto(p *pb.Layout) Layout {
 	l := Layout{
 		Incarnation: IncarnationFromProto(p.GetIncarnation()), Revision: catalog.Revision(p.GetRevision()), TableID: catalog.TableID(p.GetTableId()),
 		Table: p.GetTable(), Partition: p.GetPartition(), Buckets: p.GetBucketCount(), Epoch: catalog.Epoch(p.GetLayoutEpoch()),

@@ -83,13 +83,13 @@ func ExportRowToProto(r ExportRow) *pb.ExportRow {
 	case r.Database != nil:
 		return &pb.ExportRow{Row: &pb.ExportRow_Database{Database: DatabaseToProto(r.Database)}}
 	case r.Table != nil:
-		return &pb.ExportRow{Row: &pb.ExportRow_Table{Table: ImportTableToProto(*r.Table)}}
+		return &pb.ExportRow{Row: &pb.ExportRow_Table{Table: importTableToProto(*r.Table)}}
 	case r.Partition != nil:
-		return &pb.ExportRow{Row: &pb.ExportRow_Partition{Partition: ImportPartitionToProto(*r.Partition)}}
+		return &pb.ExportRow{Row: &pb.ExportRow_Partition{Partition: importPartitionToProto(*r.Partition)}}
 	case r.KeyValue != nil:
-		return &pb.ExportRow{Row: &pb.ExportRow_KeyValue{KeyValue: ImportKeyValueToProto(*r.KeyValue)}}
+		return &pb.ExportRow{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(*r.KeyValue)}}
 	case r.Counter != nil:
-		return &pb.ExportRow{Row: &pb.ExportRow_Counter{Counter: ImportCounterToProto(*r.Counter)}}
+		return &pb.ExportRow{Row: &pb.ExportRow_Counter{Counter: importCounterToProto(*r.Counter)}}
 	}
 	return &pb.ExportRow{}
 }
@@ -105,16 +105,16 @@ func ExportRowFromProto(p *pb.ExportRow) (ExportRow, error) {
 	case *pb.ExportRow_Database:
 		return ExportRow{Database: DatabaseFromProto(r.Database)}, nil
 	case *pb.ExportRow_Table:
-		t := ImportTableFromProto(r.Table)
+		t := importTableFromProto(r.Table)
 		return ExportRow{Table: &t}, nil
 	case *pb.ExportRow_Partition:
-		v := ImportPartitionFromProto(r.Partition)
+		v := importPartitionFromProto(r.Partition)
 		return ExportRow{Partition: &v}, nil
 	case *pb.ExportRow_KeyValue:
-		v := ImportKeyValueFromProto(r.KeyValue)
+		v := importKeyValueFromProto(r.KeyValue)
 		return ExportRow{KeyValue: &v}, nil
 	case *pb.ExportRow_Counter:
-		v := ImportCounterFromProto(r.Counter)
+		v := importCounterFromProto(r.Counter)
 		return ExportRow{Counter: &v}, nil
 	}
 	return ExportRow{}, invalid("export row", "not set", "one of the known rows")

@@ -8,11 +8,11 @@ import (
 func importFrom(r *pb.ImportRequest) catalog.Command {
 	out := catalog.ImportBatch{
 		Import: importIDFromProto(r.GetImport()), Skip: r.GetSkip(), Last: r.GetLast(),
-		Tables:     each(r.GetTables(), ImportTableFromProto),
+		Tables:     each(r.GetTables(), importTableFromProto),
 		Databases:  each(r.GetDatabases(), func(d *pb.Database) catalog.Database { return *DatabaseFromProto(d) }),
-		Partitions: each(r.GetPartitions(), ImportPartitionFromProto),
-		KeyValues:  each(r.GetKeyValues(), ImportKeyValueFromProto),
-		IDCounters: each(r.GetIdCounters(), ImportCounterFromProto),
+		Partitions: each(r.GetPartitions(), importPartitionFromProto),
+		KeyValues:  each(r.GetKeyValues(), importKeyValueFromProto),
+		IDCounters: each(r.GetIdCounters(), importCounterFromProto),
 	}
 	if r.Counters != nil {
 		out.Counters = catalog.Some(importCountersFrom(r.Counters))
@@ -24,10 +24,10 @@ func importTo(c catalog.ImportBatch) *pb.ImportRequest {
 	out := &pb.ImportRequest{
 		Import: importIDToProto(c.Import), Skip: c.Skip, Last: c.Last,
 		Databases:  each(c.Databases, func(d catalog.Database) *pb.Database { return DatabaseToProto(&d) }),
-		Tables:     each(c.Tables, ImportTableToProto),
-		Partitions: each(c.Partitions, ImportPartitionToProto),
-		KeyValues:  each(c.KeyValues, ImportKeyValueToProto),
-		IdCounters: each(c.IDCounters, ImportCounterToProto),
+		Tables:     each(c.Tables, importTableToProto),
+		Partitions: each(c.Partitions, importPartitionToProto),
+		KeyValues:  each(c.KeyValues, importKeyValueToProto),
+		IdCounters: each(c.IDCounters, importCounterToProto),
 	}
 	if c.Counters.Set {
 		out.Counters = importCountersTo(c.Counters.V)
@@ -43,49 +43,49 @@ func importCountersTo(c catalog.ImportCounters) *pb.ImportCounters {
 	return &pb.ImportCounters{NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition)}
 }
 
-// ImportTableToProto converts a table row of an export.
-func ImportTableToProto(t catalog.ImportTable) *pb.ImportTable {
+// importTableToProto converts a table row of an export.
+func importTableToProto(t catalog.ImportTable) *pb.ImportTable {
 	return &pb.ImportTable{Table: TableToProto(&t.Table), Finished: t.Finished}
 }
 
-// ImportTableFromProto converts a table row of an export. The catalog refuses a
+// importTableFromProto converts a table row of an export. The catalog refuses a
 // row without a schema.
-func ImportTableFromProto(p *pb.ImportTable) catalog.ImportTable {
+func importTableFromProto(p *pb.ImportTable) catalog.ImportTable {
 	return catalog.ImportTable{Table: *tableFrom(p.GetTable()), Finished: p.GetFinished()}
 }
 
-// ImportPartitionToProto converts a partition row of an export.
-func ImportPartitionToProto(r catalog.ImportPartition) *pb.ImportPartition {
+// importPartitionToProto converts a partition row of an export.
+func importPartitionToProto(r catalog.ImportPartition) *pb.ImportPartition {
 	return &pb.ImportPartition{
 		TableId: uint64(r.Table), PartitionId: uint64(r.ID), Name: r.Name, BucketCount: r.Buckets, Legacy: r.Legacy,
 		LayoutEpoch: uint64(r.Epoch), CreatedMs: int64(r.Created), Past: r.Past,
 	}
 }
 
-// ImportPartitionFromProto converts a partition row of an export.
-func ImportPartitionFromProto(p *pb.ImportPartition) catalog.ImportPartition {
+// importPartitionFromProto converts a partition row of an export.
+func importPartitionFromProto(p *pb.ImportPartition) catalog.ImportPartition {
 	return catalog.ImportPartition{
 		Table: catalog.TableID(p.GetTableId()), ID: catalog.PartitionID(p.GetPartitionId()), Name: p.GetName(), Buckets: p.GetBucketCount(),
 		Legacy: p.GetLegacy(), Epoch: catalog.Epoch(p.GetLayoutEpoch()), Created: catalog.Millis(p.GetCreatedMs()), Past: p.GetPast(),
 	}
 }
 
-// ImportKeyValueToProto converts a key-value row of an export.
-func ImportKeyValueToProto(r catalog.ImportKeyValue) *pb.ImportKeyValue {
+// importKeyValueToProto converts a key-value row of an export.
+func importKeyValueToProto(r catalog.ImportKeyValue) *pb.ImportKeyValue {
 	return &pb.ImportKeyValue{Key: r.Key, Value: r.Value, Version: r.Version}
 }
 
-// ImportKeyValueFromProto converts a key-value row of an export.
-func ImportKeyValueFromProto(p *pb.ImportKeyValue) catalog.ImportKeyValue {
+// importKeyValueFromProto converts a key-value row of an export.
+func importKeyValueFromProto(p *pb.ImportKeyValue) catalog.ImportKeyValue {
 	return catalog.ImportKeyValue{Key: p.GetKey(), Value: p.GetValue(), Version: p.GetVersion()}
 }
 
-// ImportCounterToProto converts a counter of an export.
-func ImportCounterToProto(r catalog.ImportCounter) *pb.ImportCounter {
+// importCounterToProto converts a counter of an export.
+func importCounterToProto(r catalog.ImportCounter) *pb.ImportCounter {
 	return &pb.ImportCounter{Name: r.Name, Next: r.Next}
 }
 
-// ImportCounterFromProto converts a counter of an export.
-func ImportCounterFromProto(p *pb.ImportCounter) catalog.ImportCounter {
+// importCounterFromProto converts a counter of an export.
+func importCounterFromProto(p *pb.ImportCounter) catalog.ImportCounter {
 	return catalog.ImportCounter{Name: p.GetName(), Next: p.GetNext()}
 }

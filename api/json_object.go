@@ -68,9 +68,9 @@ type ClientRow struct {
 
 var rebalanceNames = [...]string{"not_started", "running", "failed", "completed", "canceled", "timed_out"}
 
-// ObjectJSON returns the JSON of any row: a Table for a table, and so on. For an
+// objectJSON returns the JSON of any row: a Table for a table, and so on. For an
 // unset row it returns nil.
-func ObjectJSON(p *pb.Object) any {
+func objectJSON(p *pb.Object) any {
 	switch r := p.GetRow().(type) {
 	case *pb.Object_Cluster:
 		return clusterJSON(r.Cluster)
@@ -83,7 +83,7 @@ func ObjectJSON(p *pb.Object) any {
 	case *pb.Object_Server:
 		return ServerJSON(r.Server)
 	case *pb.Object_Member:
-		return MemberJSON(&pb.MemberStatus{Member: r.Member})
+		return memberJSON(&pb.MemberStatus{Member: r.Member})
 	case *pb.Object_KeyValue:
 		return KVJSON(r.KeyValue)
 	case *pb.Object_Counter:

@@ -143,8 +143,8 @@ func ResultJSON(h *pb.ResponseHeader) Result {
 	return Result{Incarnation: incarnationJSON(h), Revision: h.GetRevision()}
 }
 
-// MemberJSON makes the JSON of a node.
-func MemberJSON(p *pb.MemberStatus) Member {
+// memberJSON makes the JSON of a node.
+func memberJSON(p *pb.MemberStatus) Member {
 	m := p.GetMember()
 	out := Member{
 		ID: m.GetNodeId(), Role: "unknown", Leader: p.GetLeader(), RaftAddr: m.GetRaftAddress(), APIAddr: m.GetApiAddress(), HTTPAddr: m.GetHttpAddress(),
@@ -170,7 +170,7 @@ func ClusterStatusJSON(p *pb.StatusResponse) ClusterStatus {
 	out := ClusterStatus{
 		ClusterID: c.GetClusterId(), Incarnation: incarnationJSON(h), Revision: h.GetRevision(), NodeID: p.GetNodeId(),
 		Leader: h.GetLeader().GetNodeId(), Term: c.GetTerm(), CoordinatorEpoch: c.GetCoordinatorEpoch(), FeatureLevel: c.GetFeatureLevel(),
-		CommitIndex: p.GetCommitIndex(), AppliedIndex: p.GetAppliedIndex(), Members: list(each(p.GetMembers(), MemberJSON)),
+		CommitIndex: p.GetCommitIndex(), AppliedIndex: p.GetAppliedIndex(), Members: list(each(p.GetMembers(), memberJSON)),
 		Limits: limitsJSON(c.GetLimits()), Conditions: list(p.GetConditions()), Next: list(p.GetNext()),
 		Settings: Settings{
 			Voters:        c.GetMembers().GetVoters(),
@@ -210,7 +210,7 @@ func EventJSON(p *pb.EventBatch) Event {
 }
 
 func changeJSON(p *pb.Change) Change {
-	out := Change{Before: ObjectJSON(p.GetBefore()), After: ObjectJSON(p.GetAfter())}
+	out := Change{Before: objectJSON(p.GetBefore()), After: objectJSON(p.GetAfter())}
 	row := p.GetAfter()
 	if row == nil {
 		row = p.GetBefore()

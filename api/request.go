@@ -95,9 +95,9 @@ type Ref struct {
 	Sequence, Ack uint64
 }
 
-// RefFromProto checks and converts p. Without a client there is no sequence and
+// refFromProto checks and converts p. Without a client there is no sequence and
 // no watermark; a client's sequences begin at 1.
-func RefFromProto(p *pb.ClientRef) (Ref, error) {
+func refFromProto(p *pb.ClientRef) (Ref, error) {
 	r := Ref{Client: catalog.ClientID(p.GetClientId()), Sequence: p.GetSequence(), Ack: p.GetAck()}
 	switch {
 	case r.Client == 0 && r.Sequence != 0:
@@ -144,7 +144,7 @@ func StreamRef(m *pb.CommandsRequest, c *pb.SequencedCommand) (Ref, error) {
 		}
 		return Ref{}, nil
 	}
-	return RefFromProto(&pb.ClientRef{ClientId: m.GetClientId(), Sequence: c.GetSequence(), Ack: m.GetAck()})
+	return refFromProto(&pb.ClientRef{ClientId: m.GetClientId(), Sequence: c.GetSequence(), Ack: m.GetAck()})
 }
 
 // OutcomeToProto makes the response to one command of a batch stream: the result of an

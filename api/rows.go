@@ -246,7 +246,7 @@ func ObjectToProto(o catalog.Object, tables func(catalog.TableID) *catalog.Table
 func ObjectFromProto(p *pb.Object) (catalog.Object, error) {
 	switch r := p.GetRow().(type) {
 	case *pb.Object_Cluster:
-		return ClusterFromProto(r.Cluster), nil
+		return clusterFromProto(r.Cluster), nil
 	case *pb.Object_Database:
 		return DatabaseFromProto(r.Database), nil
 	case *pb.Object_Table:
@@ -256,7 +256,7 @@ func ObjectFromProto(p *pb.Object) (catalog.Object, error) {
 	case *pb.Object_Server:
 		return pointer(ServerFromProto(r.Server))
 	case *pb.Object_Member:
-		return MemberFromProto(r.Member), nil
+		return memberFromProto(r.Member), nil
 	case *pb.Object_KeyValue:
 		return KeyValueFromProto(r.KeyValue), nil
 	case *pb.Object_Counter:

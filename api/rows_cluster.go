@@ -15,8 +15,8 @@ func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 	}
 }
 
-// ClusterFromProto converts the cluster-wide row.
-func ClusterFromProto(p *pb.ClusterState) *catalog.Cluster {
+// clusterFromProto converts the cluster-wide row.
+func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 	return &catalog.Cluster{
 		ID: p.GetClusterId(), Incarnation: IncarnationFromProto(p.GetIncarnation()), Term: p.GetTerm(),
 		Coordinator: catalog.CoordinatorEpoch(p.GetCoordinatorEpoch()), Leader: p.GetLeader(), Level: catalog.FeatureLevel(p.GetFeatureLevel()),
@@ -36,8 +36,8 @@ func MemberToProto(m *catalog.Member) *pb.Member {
 	}
 }
 
-// MemberFromProto converts a row.
-func MemberFromProto(p *pb.Member) *catalog.Member {
+// memberFromProto converts a row.
+func memberFromProto(p *pb.Member) *catalog.Member {
 	return &catalog.Member{
 		NodeID: p.GetNodeId(), DirectoryID: p.GetDirectoryId(), RaftAddr: p.GetRaftAddress(), APIAddr: p.GetApiAddress(), HTTPAddr: p.GetHttpAddress(),
 		Level: catalog.FeatureLevel(p.GetFeatureLevel()), Build: p.GetBuild(), Revision: catalog.Revision(p.GetRevision()),

@@ -117,7 +117,7 @@ func oneOf(values ...string) func(string) error {
 }
 
 func parseDuration(v string) error {
-	_, err := Duration(v)
+	_, err := propertyDuration(v)
 	return err
 }
 
@@ -127,9 +127,9 @@ var durationUnits = map[string]time.Duration{
 	"d": 24 * time.Hour, "day": 24 * time.Hour,
 }
 
-// Duration reads a duration property: a number and one of ns, us, ms, s, min,
+// propertyDuration reads a duration property: a number and one of ns, us, ms, s, min,
 // h, d; without a unit milliseconds.
-func Duration(v string) (time.Duration, error) {
+func propertyDuration(v string) (time.Duration, error) {
 	v = strings.ToLower(strings.TrimSpace(v))
 	i := 0
 	for i < len(v) && v[i] >= '0' && v[i] <= '9' {

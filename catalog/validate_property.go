@@ -62,13 +62,13 @@ const defaultLogTTL = 7 * 24 * time.Hour
 // validateTTL refuses a local log TTL that is longer than the log's TTL. Zero means no
 // bound.
 func validateTTL(t *Table) *Error {
-	local, err := Duration(t.property(propLogLocalTTL))
+	local, err := propertyDuration(t.property(propLogLocalTTL))
 	if err != nil || local == 0 {
 		return nil //nolint:nilerr // unset
 	}
 	ttl, text := defaultLogTTL, "7d, the default"
 	if v := t.property(propLogTTL); v != "" {
-		ttl, _ = Duration(v) //nolint:errcheck // values are checked before
+		ttl, _ = propertyDuration(v) //nolint:errcheck // values are checked before
 		text = v
 	}
 	if ttl > 0 && local > ttl {

@@ -28,8 +28,8 @@ type Publisher interface {
 
 // Bounds of the watch history in a snapshot.
 const (
-	HistoryEvents = 4096
-	HistoryBytes  = 8 << 20
+	historyEvents = 4096
+	historyBytes  = 8 << 20
 )
 
 // keptMarkers is the number of checksum markers whose hash is kept.

@@ -19,7 +19,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	}
 	c := &capture{snapshots.Content{Index: f.Index(), State: f.State()}}
 	if f.cfg.Publisher != nil {
-		c.History = f.cfg.Publisher.Tail(HistoryEvents, HistoryBytes)
+		c.History = f.cfg.Publisher.Tail(historyEvents, historyBytes)
 	}
 	return c, nil
 }

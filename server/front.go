@@ -26,10 +26,11 @@ type Front struct {
 	refused atomic.Pointer[func()] // called for each connection beyond the limit
 }
 
-// NewFront returns a Front that answers as LiveHandler does. It uses TLS if there are certificates.
+// NewFront returns a Front that answers /livez with 200, /readyz with 503 and the reason, which may be
+// empty, and all other paths with 503 and UNAVAILABLE. It uses TLS if there are certificates.
 func NewFront(reason func() Waiting, c *certs.Credentials) *Front {
 	f := newFront(slog.New(slog.DiscardHandler), c)
-	f.take(LiveHandler(reason), func() {})
+	f.take(liveHandler(reason), func() {})
 	return f
 }
 
@@ -109,9 +110,8 @@ type Waiting struct {
 	Peers bool
 }
 
-// LiveHandler answers for a process whose node is not open yet: /livez with 200, /readyz with 503
-// and the reason, which may be empty, and all other paths with 503 and UNAVAILABLE.
-func LiveHandler(reason func() Waiting) http.Handler {
+// liveHandler answers for a process whose node is not open yet, see NewFront.
+func liveHandler(reason func() Waiting) http.Handler {
 	return readOnly(map[string]http.Handler{
 		"/livez": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { plain(w, http.StatusOK, "ok") }),
 		"/readyz": readyHandler(func(context.Context) (bool, error) {
