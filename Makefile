@@ -53,7 +53,7 @@ scripts: ## run testdata/scripts in virtual time, or with RUNNER=proc against pr
 simulate: ## make SEEDS random histories in virtual time, or the one of SEED
 	$(GO) test -count=1 -timeout 0 ./internal/testsimulate -run 'TestSimulate$$' -v -seed $(SEED) -seeds $(SEEDS) -keep $(KEEP)
 
-faults: ## run processes under kills, lost power and sick disks, of two versions (root; 20 minutes)
+faults: ## run processes under kills, lost power and faulty disks, of two versions (root; 20 minutes)
 	$(ON_DISK) STAVE_FAULTS=1 $(GO) test -count=1 -timeout 60m ./cmd/stave -run TestFaults_ -v
 
 torture: ## run random faults against processes for DURATION, with SEED
@@ -153,7 +153,7 @@ backup: ## make backups on a server that speaks S3
 console: build ## drive the web console in Chromium, against a cluster with 10,000 partitions; pictures in bin/console
 	cd server/console/browser && $(GO) test -count=1 .
 
-# Torture and the day mostly wait for the harm they do, so the rest runs at the same time.
+# Torture and the day mostly wait for their faults to end, so the rest runs at the same time.
 parallel:
 	@mkdir -p bin; $(MAKE) torture-short day >bin/waiting.log 2>&1 & waiting=$$!; \
 	$(MAKE) scripts simulate examples backup python tiering console; rest=$$?; \

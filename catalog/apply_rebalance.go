@@ -296,7 +296,7 @@ func (tx *Txn) endPlan(r *Rebalance, status RebalanceStatus) int {
 			back = append(back, m)
 		}
 	}
-	tx.moveBuckets(back, takenBack)
+	tx.moveBuckets(back, rolledBack)
 	n := *r
 	n.Status, n.Revision = status, tx.rev
 	n.Moves = slices.Clone(r.Moves)

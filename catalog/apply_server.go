@@ -135,15 +135,15 @@ func (tx *Txn) unregisterServer(c UnregisterServer) (Result, *Error) {
 	}
 	n := tx.s.replicasOn(c.ID)
 	if n > 0 && (v.Live || !c.Abandon) {
-		return Result{}, refuseLimit(ErrInvalidArgument, 0, uint64(n), "tablet server %d still holds %d bucket replicas; %s", c.ID, n, tx.s.wayOut(v))
+		return Result{}, refuseLimit(ErrInvalidArgument, 0, uint64(n), "tablet server %d still holds %d bucket replicas; %s", c.ID, n, tx.s.removalAdvice(v))
 	}
 	tx.serverForgotten(c.ID)
 	tx.deleteServer(v)
 	return Result{Changed: true, Count: tx.abandonReplicas(n)}, nil
 }
 
-// wayOut describes how an operator can remove the replicas of a server.
-func (s *State) wayOut(v *Server) string {
+// removalAdvice describes how an operator can remove the replicas of a server.
+func (s *State) removalAdvice(v *Server) string {
 	const rebalance = "tag it permanent-offline and rebalance first"
 	if v.Live {
 		return rebalance

@@ -175,7 +175,7 @@ type CreatePartitions struct {
 	// Assignment, if not empty, is used for every spec instead of the computed
 	// assignment.
 	Assignment [][]ServerID
-	// Automatic marks a proposal of the auto-partition duty.
+	// Automatic marks a proposal of the leader task for automatic partitions.
 	Automatic bool
 }
 

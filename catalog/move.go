@@ -70,11 +70,11 @@ func (m *Move) removed() []ServerID {
 // replicas, which are preferred as leaders, then the replicas to be removed.
 func (m *Move) union() []ServerID { return slices.Concat(m.To, m.removed()) }
 
-// settled returns the state of a bucket whose only replicas are to: the ISR has
+// withReplicas returns the state of a bucket whose only replicas are to: the ISR has
 // no others, and the first of them that is alive and in sync leads. The leader
 // epoch rises only if the leader changes. It returns false if removing the other
 // replicas would lose the data or the leader.
-func settled(s BucketState, to []ServerID, standby bool, alive aliveFunc) (BucketState, bool) {
+func withReplicas(s BucketState, to []ServerID, standby bool, alive aliveFunc) (BucketState, bool) {
 	within := func(id ServerID) bool { return slices.Contains(to, id) }
 	next := s
 	next.ISR = keep(s.ISR, within)
@@ -130,19 +130,19 @@ func finished(m *Move, s BucketState, standby bool, alive aliveFunc) (BucketStat
 	if !allIn(keep(m.To, func(id ServerID) bool { return alive(id) || !slices.Contains(m.From, id) }), s.ISR) {
 		return s, false
 	}
-	return settled(s, m.To, standby, alive)
+	return withReplicas(s, m.To, standby, alive)
 }
 
-// takenBack returns a bucket after its move was cancelled: with the old replicas,
+// rolledBack returns a bucket after its move was cancelled: with the old replicas,
 // and with the new replicas in the ISR if the old ones alone would lose the data
 // or the leader.
-func takenBack(m *Move, s BucketState, standby bool, alive aliveFunc) bucketMove {
-	if next, ok := settled(s, m.From, standby, alive); ok {
+func rolledBack(m *Move, s BucketState, standby bool, alive aliveFunc) bucketMove {
+	if next, ok := withReplicas(s, m.From, standby, alive); ok {
 		return bucketMove{next, m.From}
 	}
 	rest := keep(s.ISR, func(id ServerID) bool { return !slices.Contains(m.From, id) })
 	replicas := slices.Concat(m.From, rest)
-	if next, ok := settled(s, replicas, standby, alive); ok {
+	if next, ok := withReplicas(s, replicas, standby, alive); ok {
 		return bucketMove{next, replicas}
 	}
 	s.BucketEpoch++

@@ -242,8 +242,8 @@ func (p *planner) prefer(b *planBucket, slot int) {
 	b.to[0], b.to[slot] = b.to[slot], b.to[0]
 }
 
-// clash counts the other replicas of the bucket on the server's rack.
-func (p *planner) clash(b *planBucket, slot int, l *serverLoad) int {
+// rackConflicts counts the other replicas of the bucket on the server's rack.
+func (p *planner) rackConflicts(b *planBucket, slot int, l *serverLoad) int {
 	n := 0
 	for i, id := range b.replicas() {
 		if o, ok := p.servers[id]; i != slot && p.racks > 0 && ok && o.rack == l.rack {
@@ -262,7 +262,7 @@ func (p *planner) best(b *planBucket, slot int, ok func(*serverLoad) bool) *serv
 		if slices.Contains(b.replicas(), l.ID) || !ok(l) {
 			continue
 		}
-		c := p.clash(b, slot, l)
+		c := p.rackConflicts(b, slot, l)
 		if out == nil || c < least || c == least && l.replicas < out.replicas {
 			out, least = l, c
 		}
@@ -345,9 +345,9 @@ func (p *planner) outside(band share, count func(*serverLoad) int) bool {
 	return slices.ContainsFunc(p.free, func(l *serverLoad) bool { return count(l) < band.low || count(l) > band.high })
 }
 
-// gives reports whether moving one replica between servers with the loads from and to
+// improves reports whether moving one replica between servers with the loads from and to
 // brings one of them closer to the band, and neither out of it.
-func (b share) gives(from, to int) bool {
+func (b share) improves(from, to int) bool {
 	return from-to >= 2 && (from > b.high && to < b.high || to < b.low && from > b.even)
 }
 
@@ -363,12 +363,14 @@ func (p *planner) evenReplicas() {
 	p.scattered(func(b *planBucket) bool {
 		for slot, id := range b.replicas() {
 			l, ok := p.servers[id]
-			if !ok || b.lost || !l.from.assignable() || !band.gives(l.replicas, least) {
+			if !ok || b.lost || !l.from.assignable() || !band.improves(l.replicas, least) {
 				continue
 			}
 			p.scans--
-			clash := p.clash(b, slot, l)
-			to := p.best(b, slot, func(o *serverLoad) bool { return band.gives(l.replicas, o.replicas) && p.clash(b, slot, o) <= clash })
+			clash := p.rackConflicts(b, slot, l)
+			to := p.best(b, slot, func(o *serverLoad) bool {
+				return band.improves(l.replicas, o.replicas) && p.rackConflicts(b, slot, o) <= clash
+			})
 			if to == nil {
 				continue
 			}
@@ -406,7 +408,7 @@ func (p *planner) evenLeaders() {
 			if !ok || b.lost || !l.from.assignable() || l.leaders <= band.even {
 				return true
 			}
-			if slot := p.successor(b, func(o *serverLoad) bool { return band.gives(l.leaders, o.leaders) }); slot > 0 {
+			if slot := p.successor(b, func(o *serverLoad) bool { return band.improves(l.leaders, o.leaders) }); slot > 0 {
 				if !p.open(b) {
 					return false
 				}

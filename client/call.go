@@ -86,7 +86,7 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 			a.ticket.complete()
 			return err
 		}
-		cut := over(ctx) && (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
+		cut := expired(ctx) && (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
 		if !cut || a.tr.Last == nil { // an attempt that ctx cut off says less than the answer before it
 			a.tr.answer(err)
 		}
@@ -108,15 +108,15 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 	}
 }
 
-// over reports whether ctx has ended or is about to: its deadline can pass a moment before its timer
+// expired reports whether ctx has ended or is about to: its deadline can pass a moment before its timer
 // runs, and an attempt can end in between.
-func over(ctx context.Context) bool {
+func expired(ctx context.Context) bool {
 	d, limited := ctx.Deadline()
 	return ctx.Err() != nil || limited && !time.Now().Before(d)
 }
 
-// worked resets the failure counts: a stream that is still open has delivered something.
-func (a *call) worked() {
+// resetFailures resets the failure counts: a stream that is still open has delivered something.
+func (a *call) resetFailures() {
 	a.failures, a.unexpected = 0, 0
 	clear(a.avoid)
 }
@@ -217,7 +217,7 @@ func (c *Client) unary(method string, req, reply any, opts []grpc.CallOption) fu
 		if err := l.conn.Invoke(ctx, method, req, reply, opts...); err != nil {
 			return errorOf(err)
 		}
-		if h, ok := reply.(headed); ok {
+		if h, ok := reply.(hasHeader); ok {
 			c.pool.learnLeader(h.GetHeader().GetLeader())
 		}
 		return nil

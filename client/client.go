@@ -41,7 +41,7 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 		return nil, fmt.Errorf("client metrics: %w", err)
 	}
 	c.pool = newPool(&c.cfg, eps, c.metrics)
-	c.pool.moving = func() { c.session.drop(c.session.living()) }
+	c.pool.onNewCluster = func() { c.session.drop(c.session.active()) }
 	c.session = &clientSession{c: c}
 	return c, nil
 }
@@ -91,21 +91,21 @@ func (c *Client) spawn(f func(ctx context.Context)) bool {
 	return c.pool.goFunc(func() { f(c.pool.ctx) })
 }
 
-// budget gives a context without a deadline the timeout of the client.
-func (c *Client) budget(ctx context.Context) (context.Context, context.CancelFunc) {
+// withDefaultTimeout gives a context without a deadline the timeout of the client.
+func (c *Client) withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
 	return context.WithTimeout(ctx, c.cfg.timeout)
 }
 
-// register gets a client id. It may be repeated: an unused record expires. heard, if not nil, is
+// register gets a client id. It may be repeated: an unused record expires. onAnswer, if not nil, is
 // called with every answer that makes the call continue.
-func (c *Client) register(ctx context.Context, ttl time.Duration, heard func(error)) (catalog.ClientID, error) {
+func (c *Client) register(ctx context.Context, ttl time.Duration, onAnswer func(error)) (catalog.ClientID, error) {
 	var res pb.RegisterClientResponse
 	req := &pb.RegisterClientRequest{Name: c.cfg.name, TtlMs: ttl.Milliseconds()}
 	a := c.newCall(pb.Cluster_RegisterClient_FullMethodName, kindIdempotent, true)
-	a.tr.heard = heard
+	a.tr.onAnswer = onAnswer
 	if err := a.run(ctx, c.unary(a.tr.Method, req, &res, nil)); err != nil {
 		return 0, err
 	}
@@ -115,8 +115,8 @@ func (c *Client) register(ctx context.Context, ttl time.Duration, heard func(err
 	return catalog.ClientID(res.GetClientId()), nil
 }
 
-// headed is an answer with a response header, as every Stave node sends.
-type headed interface{ GetHeader() *pb.ResponseHeader }
+// hasHeader is an answer with a response header, as every Stave node sends.
+type hasHeader interface{ GetHeader() *pb.ResponseHeader }
 
 // pause waits for d. It reports whether ctx is still valid then.
 func pause(ctx context.Context, d time.Duration) bool {

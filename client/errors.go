@@ -99,8 +99,8 @@ type AddressError struct {
 type trace struct {
 	CallError
 	at string // address of the last attempt
-	// heard, if not nil, is called with every answer that made the call continue.
-	heard func(error)
+	// onAnswer, if not nil, is called with every answer that made the call continue.
+	onAnswer func(error)
 }
 
 func newTrace(method string) trace { return trace{CallError: CallError{Method: method}} }
@@ -117,8 +117,8 @@ func (t *trace) answer(err error) {
 	} else {
 		t.Answers[i].Err = err
 	}
-	if t.heard != nil {
-		t.heard(fmt.Errorf("%s: %w", t.at, err))
+	if t.onAnswer != nil {
+		t.onAnswer(fmt.Errorf("%s: %w", t.at, err))
 	}
 }
 
@@ -135,7 +135,7 @@ func (t *trace) fail(cause error) error {
 	if errors.Is(cause, catalog.ErrRestored) { // the client itself ended, whatever this call was answered
 		return cause
 	}
-	t.Last = t.telling()
+	t.Last = t.bestAnswer()
 	t.Code, t.Cause = catalog.ErrUnavailable, cause
 	var rpc *api.RPCError
 	if t.Last != nil && !errors.As(t.Last, &rpc) {
@@ -146,9 +146,9 @@ func (t *trace) fail(cause error) error {
 	return &t.CallError
 }
 
-// telling returns the last answer. If that only names the leader, it returns an answer of another
+// bestAnswer returns the last answer. If that only names the leader, it returns an answer of another
 // node, which may say more.
-func (t *trace) telling() error {
+func (t *trace) bestAnswer() error {
 	if !errors.Is(t.Last, catalog.ErrNotLeader) {
 		return t.Last
 	}

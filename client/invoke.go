@@ -34,7 +34,7 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	if err != nil {
 		return err
 	}
-	ctx, cancel := c.budget(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	if c.cfg.tracer == nil {
 		return c.invoke(ctx, method, req, size, out, opts)
@@ -77,14 +77,14 @@ func (c *Client) write(ctx context.Context, a *call, req api.Request, reply prot
 		}
 		return c.unary(a.tr.Method, withRef(req, ref), reply, opts)(ctx, l)
 	})
-	c.cancel(a, err)
+	c.resolveOutcome(a, err)
 	return err
 }
 
-// cancel handles a write that ended with an unknown outcome. In the background, it asks the cluster
+// resolveOutcome handles a write that ended with an unknown outcome. In the background, it asks the cluster
 // to cancel the write: the answer is the result, or that the write was not executed and never will
 // be. Only then may the watermark pass its sequence.
-func (c *Client) cancel(a *call, err error) {
+func (c *Client) resolveOutcome(a *call, err error) {
 	t := a.ticket
 	if t.reg == nil || !errors.Is(err, catalog.ErrOutcomeUnknown) {
 		return
@@ -139,7 +139,7 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 		err = c.Invoke(ctx, method, req, reply)
 		return resultOf(reply, err), err
 	}
-	ctx, cancel := c.budget(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	a := c.newCall(cmd.Kind().String(), kindWrite, true)
 	wrapped := api.WrapRequest(req)
@@ -158,18 +158,18 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 		return nil
 	})
 	if err != nil {
-		c.cancel(a, err)
+		c.resolveOutcome(a, err)
 		return resultOf(nil, err), err
 	}
 	res := api.ResultFromProto(out.GetResult())
 	return res, res.Err()
 }
 
-type resulted interface{ GetResult() *pb.Result }
+type hasResult interface{ GetResult() *pb.Result }
 
 // resultOf returns the result of a command from the answer to a write, or from its error.
 func resultOf(reply proto.Message, err error) catalog.Result {
-	if r, ok := reply.(resulted); ok && err == nil {
+	if r, ok := reply.(hasResult); ok && err == nil {
 		return api.ResultFromProto(r.GetResult())
 	}
 	var refusal *catalog.Error

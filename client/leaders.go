@@ -27,7 +27,7 @@ type AskLeader func(ctx context.Context, leader routing.Leader, buckets []routin
 // Errors: the first permanent error; catalog.ErrTableNotExist, also if the table was replaced;
 // those of CompleteLayout; the last temporary error if ctx ends.
 func (c *Client) AskLeaders(ctx context.Context, table string, ask AskLeader) error {
-	ctx, cancel := c.budget(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	var left map[routing.TableBucket]bool // buckets without an answer; nil: all
 	var id catalog.TableID

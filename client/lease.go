@@ -20,7 +20,7 @@ import (
 // reset its routing.Guard, which still knows the buckets of the previous lease: apply a
 // routing.GuardUpdate with Reset. The example of Feed shows the whole cycle.
 func (c *Client) Register(ctx context.Context, server catalog.RegisterServer) (catalog.Lease, error) {
-	ctx, cancel := c.budget(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	// An earlier registration that timed out could still take effect after this one and end its
 	// lease.
@@ -58,11 +58,11 @@ func (c *Client) KeepLease(ctx context.Context, lease catalog.Lease, ttl time.Du
 	if attempt == nil {
 		attempt = func(time.Time, error) {}
 	}
-	return keep(ctx, ttl, func(ctx context.Context) error { return c.renew(ctx, lease) }, attempt)
+	return keepAlive(ctx, ttl, func(ctx context.Context) error { return c.renew(ctx, lease) }, attempt)
 }
 
-// keep renews a lease or a session three times per ttl, see KeepLease.
-func keep(ctx context.Context, ttl time.Duration, renew func(context.Context) error, attempt func(sent time.Time, err error)) error {
+// keepAlive renews a lease or a session three times per ttl, see KeepLease.
+func keepAlive(ctx context.Context, ttl time.Duration, renew func(context.Context) error, attempt func(sent time.Time, err error)) error {
 	renewed := time.Now()
 	for {
 		select {
@@ -81,14 +81,14 @@ func keep(ctx context.Context, ttl time.Duration, renew func(context.Context) er
 			renewed = sent
 		}
 		attempt(sent, err)
-		if err != nil && (errors.Is(err, ErrClosed) || !passing(err)) {
+		if err != nil && (errors.Is(err, ErrClosed) || !transient(err)) {
 			return err
 		}
 	}
 }
 
-// passing reports whether a renewal may succeed later, for example after an election.
-func passing(err error) bool {
+// transient reports whether a renewal may succeed later, for example after an election.
+func transient(err error) bool {
 	switch api.RetryOf(err) {
 	case api.RetryBackoff, api.RetryElsewhere, api.RetryRefresh, api.RetrySameSequence:
 		return true

@@ -92,7 +92,7 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte) (*
 	defer context.AfterFunc(s.life, func() { cancel(s.Err()) })()
 	c := &Claim{s: s, key: fmt.Sprintf("%s%d.%d", queue, s.id, s.claims.Add(1)), leave: make(chan struct{}), gone: make(chan struct{})}
 	queued := make(chan error, 1)
-	if !s.c.spawn(func(context.Context) { c.keep(value, queued) }) {
+	if !s.c.spawn(func(context.Context) { c.holdKey(value, queued) }) {
 		return nil, s.c.closed()
 	}
 	select {
@@ -113,10 +113,10 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte) (*
 	return nil, fmt.Errorf("%s %s: %w", kind, name, err)
 }
 
-// keep creates the key of a claim, and deletes it when the claim is released. Both calls are
+// holdKey creates the key of a claim, and deletes it when the claim is released. Both calls are
 // repeated until they are answered or the session has ended, even if the caller of Lock has left: a
 // key that stays behind would block the queue.
-func (c *Claim) keep(value []byte, queued chan<- error) {
+func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	defer close(c.gone)
 	ctx, cancel := context.WithTimeout(c.s.life, unhurried)
 	defer cancel()

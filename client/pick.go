@@ -73,8 +73,8 @@ func (e *noNodeError) Unwrap() error {
 	return nil
 }
 
-// stuck returns why no node can be called now, nil if one can.
-func (p *pool) stuck() error {
+// unreachable returns why no node can be called now, nil if one can.
+func (p *pool) unreachable() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.ready(func(*link) bool { return true }) != nil {

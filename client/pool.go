@@ -37,8 +37,8 @@ type pool struct {
 	wg        sync.WaitGroup
 	// commands and reads count the batched calls.
 	commands, reads laneLoad
-	// moving is called before the client follows another cluster. Must not hold mu.
-	moving func()
+	// onNewCluster is called before the client follows another cluster. Must not hold mu.
+	onNewCluster func()
 
 	mu struct {
 		sync.Mutex
@@ -196,7 +196,7 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 	if q.link == l {
 		p.addLanes(l)
 		p.cfg.logger.Debug("connected", slog.String("addr", q.addr), slog.String("node", l.id.node))
-		p.goLocked(func() { p.attend(l) })
+		p.goLocked(func() { p.monitor(l) })
 	}
 	p.observeStatus(st)
 	return q.link == l
@@ -206,9 +206,9 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 // are resumed and writes repeated, as when a connection breaks.
 const replacedGrace = DefaultTimeout
 
-// attend watches a link until it ends. It removes the link from the pool once the node shuts down
+// monitor watches a link until it ends. It removes the link from the pool once the node shuts down
 // or the client has a new token, and closes it if the node is silent.
-func (p *pool) attend(l *link) {
+func (p *pool) monitor(l *link) {
 	defer l.close()
 	t := time.NewTicker(probeEvery)
 	defer t.Stop()

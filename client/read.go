@@ -78,7 +78,7 @@ func (c *Client) Database(ctx context.Context, name string, opts ...ReadOption) 
 // Databases reads all databases in name order, from one state.
 func (c *Client) Databases(ctx context.Context, opts ...ReadOption) ([]*catalog.Database, Meta, error) {
 	return listRows(ctx, c, pb.Catalog_ListDatabases_FullMethodName, &pb.ListDatabasesRequest{Consistency: consistency(opts)},
-		(*pb.ListDatabasesResponse).GetDatabases, always(api.DatabaseFromProto))
+		(*pb.ListDatabasesResponse).GetDatabases, infallible(api.DatabaseFromProto))
 }
 
 // Table reads one table by its path "database.table". Errors:
@@ -163,7 +163,7 @@ func (c *Client) KeyValue(ctx context.Context, key string, opts ...ReadOption) (
 // KeyValues reads the keys with a prefix in byte order, from one state.
 func (c *Client) KeyValues(ctx context.Context, prefix string, opts ...ReadOption) ([]*catalog.KeyValue, Meta, error) {
 	return listRows(ctx, c, pb.KV_List_FullMethodName, &pb.ListRequest{Consistency: consistency(opts), Prefix: prefix},
-		(*pb.ListResponse).GetRows, always(api.KeyValueFromProto))
+		(*pb.ListResponse).GetRows, infallible(api.KeyValueFromProto))
 }
 
 // Servers reads the records of all tablet servers in id order, from one state. A server whose lease
@@ -214,7 +214,7 @@ func (c *Client) Layout(ctx context.Context, table string, names []string, opts 
 // message is the pointer type of a generated message M.
 type message[M any] interface {
 	*M
-	headed
+	hasHeader
 }
 
 // listRows reads a list whose messages hold rows R, and converts the rows to T.
@@ -234,8 +234,8 @@ func listRows[M any, P message[M], R, T any](
 	return out, meta, err
 }
 
-// always adapts a conversion that cannot fail.
-func always[R, T any](from func(R) T) func(R) (T, error) {
+// infallible adapts a conversion that cannot fail.
+func infallible[R, T any](from func(R) T) func(R) (T, error) {
 	return func(r R) (T, error) { return from(r), nil }
 }
 
@@ -251,7 +251,7 @@ func list[M any, P message[M]](ctx context.Context, c *Client, method string, re
 	if _, err := sendable(req); err != nil {
 		return nil, Meta{}, err
 	}
-	ctx, cancel := c.budget(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	err = c.newCall(method, kindIdempotent, false).run(ctx, func(ctx context.Context, l *link) (err error) {
 		pages, meta, err = listOnce[M, P](ctx, c, l, method, req)
@@ -294,7 +294,7 @@ func listOnce[M any, P message[M]](ctx context.Context, c *Client, l *link, meth
 // servers may be newer. Errors: catalog.ErrTableNotExist, those of routing.NewLayout, and those of
 // a read.
 func (c *Client) CompleteLayout(ctx context.Context, table string, opts ...ReadOption) (*routing.Layout, error) {
-	ctx, cancel := c.budget(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	got, meta, err := c.Partitions(ctx, table, opts...)
 	if errors.Is(err, catalog.ErrTableNotPartitioned) {

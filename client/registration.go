@@ -97,8 +97,8 @@ func (r *registration) complete(seq uint64) {
 	}
 }
 
-// die ends the registration. It returns false if it had ended before.
-func (r *registration) die() bool {
+// end ends the registration. It returns false if it had ended before.
+func (r *registration) end() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if (ticket{reg: r}).lost() {
@@ -130,8 +130,8 @@ type clientSession struct {
 type registering struct {
 	done chan struct{}
 	err  error
-	// heard is the last answer that made the attempt continue; guarded by clientSession.mu.
-	heard error
+	// lastAnswer is the last answer that made the attempt continue; guarded by clientSession.mu.
+	lastAnswer error
 }
 
 // begin takes a sequence. It registers first if needed, and waits while the window is full. If it
@@ -165,7 +165,7 @@ var errWindow = &catalog.Error{
 
 // registration returns the current registration, or makes one.
 func (s *clientSession) registration(ctx context.Context) (*registration, error) {
-	var heard error // the last answer of an attempt that ended while this caller waited
+	var last error // the last answer of an attempt that ended while this caller waited
 	for {
 		s.mu.Lock()
 		if s.closed {
@@ -178,7 +178,7 @@ func (s *clientSession) registration(ctx context.Context) (*registration, error)
 		}
 		p := s.pending
 		if p == nil {
-			p = &registering{done: make(chan struct{}), heard: heard}
+			p = &registering{done: make(chan struct{}), lastAnswer: last}
 			if !s.c.spawn(func(ctx context.Context) { s.run(ctx, p) }) {
 				s.mu.Unlock()
 				return nil, ErrClosed // the caller finds the cause
@@ -189,7 +189,7 @@ func (s *clientSession) registration(ctx context.Context) (*registration, error)
 		select {
 		case <-p.done:
 			if errors.Is(p.err, context.DeadlineExceeded) && ctx.Err() == nil {
-				heard = p.heard
+				last = p.lastAnswer
 			} else if p.err != nil {
 				return nil, p.err
 			}
@@ -206,18 +206,18 @@ var errRegistration = errors.New("the client is not registered yet")
 // called.
 func (s *clientSession) unregistered(p *registering) error {
 	s.mu.Lock()
-	heard := p.heard
+	last := p.lastAnswer
 	s.mu.Unlock()
-	if heard == nil {
-		heard = s.c.pool.stuck()
+	if last == nil {
+		last = s.c.pool.unreachable()
 	}
 	switch {
-	case heard == nil:
+	case last == nil:
 		return errRegistration
-	case errors.Is(heard, ErrNoNode):
-		return fmt.Errorf("%w: %w", errRegistration, heard)
+	case errors.Is(last, ErrNoNode):
+		return fmt.Errorf("%w: %w", errRegistration, last)
 	}
-	return fmt.Errorf("%w: %v", errRegistration, heard) //nolint:errorlint // the cause is that of the registration, not of the write
+	return fmt.Errorf("%w: %v", errRegistration, last) //nolint:errorlint // the cause is that of the registration, not of the write
 }
 
 // registerBudget limits one registration. Callers that still wait then start another.
@@ -229,7 +229,7 @@ func (s *clientSession) run(ctx context.Context, p *registering) {
 	id, err := s.c.register(ctx, s.c.cfg.recordTTL, func(err error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		p.heard = err
+		p.lastAnswer = err
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -242,8 +242,8 @@ func (s *clientSession) run(ctx context.Context, p *registering) {
 	close(p.done)
 }
 
-// living returns the current registration, or nil.
-func (s *clientSession) living() *registration {
+// active returns the current registration, or nil.
+func (s *clientSession) active() *registration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.current
@@ -271,7 +271,7 @@ func (s *clientSession) drop(r *registration) {
 	if s.current == r {
 		s.current = nil
 	}
-	if r.die() {
+	if r.end() {
 		open, _ := r.open()
 		s.c.cfg.logger.Info("the client's record is gone", slog.Uint64("client", uint64(r.id)), slog.Uint64("open", open))
 	}

@@ -76,7 +76,7 @@ func TestRegistration_Watermark(t *testing.T) {
 func TestRegistration_SettleAfterDeath(t *testing.T) {
 	r := newRegistration(1)
 	k, _ := r.take()
-	if !r.die() || r.die() {
+	if !r.end() || r.end() {
 		t.Error("it does not die once")
 	}
 	k.complete()

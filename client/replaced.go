@@ -32,7 +32,7 @@ func (p *pool) checkReplaced() {
 		return
 	}
 	p.cfg.logger.Warn("another cluster took the place of the client's own, the client follows", attrs...)
-	p.moving()
+	p.onNewCluster()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.cluster != own {

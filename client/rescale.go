@@ -48,7 +48,7 @@ func (c *Client) Rescale(ctx context.Context, r Rescale) (catalog.Result, error)
 			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("attempts is %d, want 1 to 100", r.Attempts),
 		}
 	}
-	ctx, cancel := c.budget(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	var first catalog.Opt[catalog.TableID]
 	for attempt := 1; ; attempt++ {

@@ -113,7 +113,7 @@ func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 	if l := r.layout.current.Load(); l != nil {
 		return l, nil
 	}
-	ctx, cancel := r.c.budget(ctx)
+	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
 	return r.find.get(ctx, lookupKey{}, false)
 }
@@ -160,7 +160,7 @@ func lookupHelps(err error) bool {
 
 // resolve looks the partition of a row up and routes with the layout found.
 func (r *Router) resolve(ctx context.Context, row []routing.Value) (routing.Route, error) {
-	ctx, cancel := r.c.budget(ctx)
+	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
 	l, err := r.Layout(ctx)
 	if err != nil {
@@ -204,7 +204,7 @@ func partitionOf(l *routing.Layout, row []routing.Value) (string, error) {
 // nil if every row has a route. Otherwise it has one entry per row, nil for a row that has a route.
 // The rows of one partition are routed with one layout.
 func (r *Router) RouteAll(ctx context.Context, rows [][]routing.Value) (routes []routing.Route, errs []error) {
-	ctx, cancel := r.c.budget(ctx)
+	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
 	routes, errs = make([]routing.Route, len(rows)), make([]error, len(rows))
 	l, err := r.Layout(ctx)
@@ -274,7 +274,7 @@ func (r *Router) NewBatch(full routing.Route) {
 // partition exists again, so that Route has the route; routing.ErrPastCount if the count was not
 // kept; those of Route.
 func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.HistoricalRoute, error) {
-	ctx, cancel := r.c.budget(ctx)
+	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
 	l, err := r.Layout(ctx)
 	if err != nil {

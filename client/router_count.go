@@ -56,9 +56,9 @@ func (s countSource) Create(ctx context.Context, partition string) (routing.Part
 }
 
 // read always reads the cluster: the router may not have learned yet that the partition was dropped
-// and created again, which Channels was told by a watch.
+// and created again, which Channels learned from a watch.
 func (s countSource) read(ctx context.Context, partition string, create bool) (*routing.Layout, error) {
-	ctx, cancel := s.r.c.budget(ctx)
+	ctx, cancel := s.r.c.withDefaultTimeout(ctx)
 	defer cancel()
 	l, err := s.r.find.get(ctx, lookupKey{partition, create, s.table}, true)
 	if !create && errors.Is(err, catalog.ErrPartitionNotExists) {

@@ -76,7 +76,7 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 			if failed := f.failed.Load(); failed != nil {
 				t.Attempts, t.Addresses, t.Answers, t.Last = failed.Attempts, failed.Addresses, failed.Answers, failed.Last
 			} else {
-				t.Last = f.r.c.pool.stuck()
+				t.Last = f.r.c.pool.unreachable()
 			}
 			return nil, t.fail(f.r.c.cause(ctx))
 		case <-f.ctx.Done():
@@ -333,8 +333,8 @@ func (r *routerLayout) dropPartition(sent routing.Route) {
 	}
 }
 
-// doubt removes the partition of a route that was refused, unless a newer count is cached already.
-func (r *routerLayout) doubt(sent routing.Route) {
+// invalidate removes the partition of a route that was refused, unless a newer count is cached already.
+func (r *routerLayout) invalidate(sent routing.Route) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if l := r.of(sent); l != nil {

@@ -43,7 +43,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 	case what.DropPartition && code == catalog.ErrPartitionNotExists:
 		r.layout.dropPartition(sent)
 	case what.DropPartition:
-		r.layout.doubt(sent)
+		r.layout.invalidate(sent)
 	}
 	switch {
 	case !what.Retry:
@@ -52,7 +52,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 		b := sent.TableBucket()
 		return routing.Route{}, fmt.Errorf("%w: %s after %d: %w", routing.ErrAttempts, b, attempt, cause)
 	}
-	ctx, cancel := r.c.budget(ctx)
+	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
 	next, moved := sent, false
 	if what.Refresh {

@@ -26,7 +26,7 @@ func sendable(m proto.Message) (size int, err error) {
 	buf := scratch.Get().(*[]byte) //nolint:errcheck,forcetypeassert // the pool holds nothing else
 	out, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend((*buf)[:0], m)
 	if err != nil {
-		return 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: whyNot(m, err)}
+		return 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: encodingFault(m, err)}
 	}
 	if cap(out) <= maxBatchBytes { // do not keep a large buffer
 		*buf = out
@@ -38,8 +38,8 @@ func sendable(m proto.Message) (size int, err error) {
 // scratch holds buffers for the trial encoding in sendable.
 var scratch = sync.Pool{New: func() any { return new([]byte) }}
 
-// whyNot returns why a message cannot be encoded. It names the text that is not UTF-8.
-func whyNot(m proto.Message, err error) string {
+// encodingFault returns why a message cannot be encoded. It names the text that is not UTF-8.
+func encodingFault(m proto.Message, err error) string {
 	why := "the message cannot be encoded: " + err.Error()
 	_ = protorange.Range(m.ProtoReflect(), func(p protopath.Values) error { //nolint:errcheck // it returns what the function does
 		last := p.Index(-1)

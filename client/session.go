@@ -34,7 +34,7 @@ func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, 
 	if ttl < low || ttl > high {
 		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("ttl of a session is %s, want %s to %s", ttl, low, high)}
 	}
-	ctx, cancel := c.budget(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	sent := time.Now()
 	id, err := c.register(ctx, ttl, nil)
@@ -44,14 +44,14 @@ func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, 
 	s := &Session{c: c, id: id, ttl: ttl}
 	s.sent.Store(&sent)
 	s.life, s.end = context.WithCancelCause(c.pool.ctx)
-	if !c.spawn(func(context.Context) { s.end(s.keep()) }) {
+	if !c.spawn(func(context.Context) { s.end(s.keepAlive()) }) {
 		return nil, c.closed()
 	}
 	return s, nil
 }
 
-func (s *Session) keep() error {
-	return keep(s.life, s.ttl, s.renew, func(sent time.Time, err error) {
+func (s *Session) keepAlive() error {
+	return keepAlive(s.life, s.ttl, s.renew, func(sent time.Time, err error) {
 		if err == nil {
 			s.sent.Store(&sent)
 		}

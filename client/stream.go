@@ -102,7 +102,7 @@ func (s *stream) RecvMsg(m any) error {
 	if err != nil || !s.desc.ServerStreams {
 		s.finish()
 	}
-	if h, ok := m.(headed); ok && err == nil {
+	if h, ok := m.(hasHeader); ok && err == nil {
 		s.c.pool.learnLeader(h.GetHeader().GetLeader())
 	}
 	return err

@@ -63,7 +63,7 @@ func (f *watchCursor) deliver(ctx context.Context, a *assembly, m *pb.WatchRespo
 func (f *watchCursor) advance(b *Batch) {
 	f.inc, f.last, f.resume = b.Incarnation, b.Revision, true
 	f.compacted = nil
-	f.call.worked()
+	f.call.resetFailures()
 	if b.Snapshot {
 		f.whole = false
 	}

@@ -49,7 +49,7 @@ func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
 		return nil
 	}
 	list, more := a.due(st, l.clocksAfter(st), all)
-	if err := a.carryOut(ctx, l, list); err != nil {
+	if err := a.proposeAll(ctx, l, list); err != nil {
 		a.looked = 0 // the commands for the other tables are still due
 		return err
 	}
@@ -123,9 +123,9 @@ func commandsOf(t *catalog.Table, steps autopartition.Steps) (list []autoCommand
 	return list
 }
 
-// carryOut proposes the commands in order, many at a time. A refused command does not
+// proposeAll proposes the commands in order, many at a time. A refused command does not
 // stop the others; any other error ends the run.
-func (a *autoPartitions) carryOut(ctx context.Context, l *leadership, list []autoCommand) error {
+func (a *autoPartitions) proposeAll(ctx context.Context, l *leadership, list []autoCommand) error {
 	for window := range slices.Chunk(list, autoPartitionWindow) {
 		var together []Submission
 		for _, o := range window {
@@ -135,7 +135,7 @@ func (a *autoPartitions) carryOut(ctx context.Context, l *leadership, list []aut
 			var refusal *catalog.Error
 			switch {
 			case o.Err == nil, errors.Is(o.Err, catalog.ErrTableNotExist): // dropped since
-			case !settled(o.Err), errors.Is(o.Err, catalog.ErrFenced):
+			case !isFinal(o.Err), errors.Is(o.Err, catalog.ErrFenced):
 				return o.Err
 			case errors.As(o.Err, &refusal):
 				a.noteFault(window[i].table, refusal)

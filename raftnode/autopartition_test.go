@@ -172,7 +172,7 @@ func TestNode_AutoPartition_PlannedForThePredecessor(t *testing.T) {
 		c.propose(n, plain)
 		c.propose(n, catalog.DropPartitions{Table: "d.drop", Specs: []catalog.PartitionSpec{old}})
 		again := c.propose(n, catalog.CreatePartitions{Table: "d.drop", Specs: []catalog.PartitionSpec{old}})
-		if err := a.carryOut(c.timeout(5*time.Second), l, orders); err != nil {
+		if err := a.proposeAll(c.timeout(5*time.Second), l, orders); err != nil {
 			t.Fatal(err)
 		}
 		st := n.fsm.State()
@@ -186,7 +186,7 @@ func TestNode_AutoPartition_PlannedForThePredecessor(t *testing.T) {
 		}
 		deposed := *l
 		deposed.fence.Coordinator++
-		if err := a.carryOut(c.timeout(5*time.Second), &deposed, orders); !isCode(err, catalog.ErrFenced) {
+		if err := a.proposeAll(c.timeout(5*time.Second), &deposed, orders); !isCode(err, catalog.ErrFenced) {
 			t.Errorf("under another term: %v, want %v", err, catalog.ErrFenced)
 		}
 	})

@@ -54,8 +54,8 @@ func (t *termClock) now() (lease, wall catalog.Millis) {
 	return catalog.Millis(t.lease / time.Millisecond), catalog.Millis(t.wall / time.Millisecond)
 }
 
-// compared sets how far this node's wall clock is ahead of the median.
-func (t *termClock) compared(offset time.Duration) {
+// setOffset sets how far this node's wall clock is ahead of the median.
+func (t *termClock) setOffset(offset time.Duration) {
 	t.now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -69,8 +69,8 @@ func (t *termClock) ahead() time.Duration {
 	return t.offset
 }
 
-// wrong describes the fault of this node's wall clock; empty if there is none.
-func (t *termClock) wrong() string {
+// fault describes the fault of this node's wall clock; empty if there is none.
+func (t *termClock) fault() string {
 	off := t.ahead()
 	if off.Abs() <= maxClockOffset {
 		return ""
@@ -99,12 +99,12 @@ func (n *Node) compareClocks(l *leadership, members []memberReport) {
 	if len(offsets) <= voters/2 {
 		return
 	}
-	before := l.clock.wrong()
+	before := l.clock.fault()
 	// expected is how far this node's clock is ahead of the time of the term.
 	_, wall := l.clock.now()
 	expected := n.cfg.Clock.Wall().Sub(time.UnixMilli(int64(wall)))
-	l.clock.compared(medianOffset(offsets, expected))
-	switch after := l.clock.wrong(); {
+	l.clock.setOffset(medianOffset(offsets, expected))
+	switch after := l.clock.fault(); {
 	case after != "" && before == "":
 		n.log.Warn("wall clock is wrong", "reason", after)
 	case after == "" && before != "":

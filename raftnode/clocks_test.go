@@ -199,7 +199,7 @@ func TestNode_DropsHeldAfterOutage(t *testing.T) {
 		l := c.leader().leading()
 		synctest.Wait() // now the delay passes, on both clocks at once
 		clock.ahead.Add(int64(catalog.AgeHold) * int64(time.Millisecond))
-		l.clock.compared(0)
+		l.clock.setOffset(0)
 		l.clock.mu.Lock()
 		l.clock.lease += time.Duration(catalog.AgeHold) * time.Millisecond
 		l.clock.mu.Unlock()

@@ -20,7 +20,7 @@ func stateHealth(st *catalog.State) (out []HealthIssue) {
 		}
 	}
 	add(catalog.ErrClockJump.String(), heldByTime(st.Cluster().Clocks))
-	add("TOO_MANY_CLIENTS", crowded(st))
+	add("TOO_MANY_CLIENTS", clientLimitWarning(st))
 	add(catalog.ErrTableImporting.String(), unfinishedImports(st))
 	return out
 }
@@ -37,9 +37,9 @@ func heldByTime(c catalog.Clocks) string {
 		time.Duration(catalog.MaxClockStep)*time.Millisecond, held.Round(time.Second))
 }
 
-// crowded reports that client records are nearly used up, and the name with the most
+// clientLimitWarning reports that client records are nearly used up, and the name with the most
 // records; empty if they are not.
-func crowded(st *catalog.State) string {
+func clientLimitWarning(st *catalog.State) string {
 	n := st.Counts().Clients
 	if n < catalog.MaxClients*9/10 {
 		return ""

@@ -36,13 +36,13 @@ func (a appends) observe(entries int, took time.Duration) {
 	a.entries.Observe(float64(entries))
 }
 
-// figure is the value of one metric.
-type figure struct {
+// metricValue is the value of one metric.
+type metricValue struct {
 	name, help string
 	value      float64 // NaN: the metric is not exported now
 }
 
-func (c collector) figures() []figure {
+func (c collector) figures() []metricValue {
 	n, s, counts := c.n, c.n.Status(), c.n.fsm.State().Counts()
 	flag := func(b bool) float64 {
 		if b {
@@ -57,7 +57,7 @@ func (c collector) figures() []figure {
 	if n.cfg.TLS != nil {
 		ends = float64(n.cfg.TLS.Ends().Unix())
 	}
-	return []figure{
+	return []metricValue{
 		{"stave_raft_term", "Current raft term.", float64(s.Term)},
 		{"stave_raft_commit_index", "Highest raft index known to be committed.", float64(s.CommitIndex)},
 		{"stave_raft_last_index", "Highest raft index in the log.", float64(s.LastIndex)},
@@ -98,7 +98,7 @@ func (n *Node) registerMetrics() error {
 	return nil
 }
 
-func (c collector) desc(f figure) *prometheus.Desc {
+func (c collector) desc(f metricValue) *prometheus.Desc {
 	return prometheus.NewDesc(f.name, f.help, nil, prometheus.Labels{"node": c.n.cfg.ID})
 }
 

@@ -25,11 +25,11 @@ type Node struct {
 	current     atomic.Pointer[leadership] // see leading
 	diverged    atomic.Pointer[divergence] // set: this node is fenced
 	rounds      rounds
-	session     session
+	session     clientSession
 	keepalives  keepalives
 	marker      atomic.Pointer[marker] // the last checksum marker applied
 	split       atomic.Pointer[string] // set while no majority of the voters has the same state
-	standing    *standing
+	isolation   *isolation
 	taskErrors  taskErrors
 	nextChanges atomic.Pointer[[]string] // from the last poll of the members, at the leader
 	inFlight    atomic.Int64             // bytes of commands without an outcome
@@ -57,7 +57,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n.replica.Go(n.keepAnnounced)
-	n.replica.Go(n.watchStanding)
+	n.replica.Go(n.watchIsolation)
 	n.replica.Go(n.compareStates)
 	n.replica.Go(n.countActivity)
 	if cfg.QuotaBytes > 0 {
@@ -73,7 +73,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 }
 
 func newNode(cfg Config) *Node {
-	n := &Node{cfg: cfg, log: cfg.Logger, appends: newAppends(cfg.ID), restoring: make(chan struct{}, 1), standing: newStanding()}
+	n := &Node{cfg: cfg, log: cfg.Logger, appends: newAppends(cfg.ID), restoring: make(chan struct{}, 1), isolation: newIsolation()}
 	n.rounds.n = n
 	n.session.n, n.session.registering = n, make(chan struct{}, 1)
 	n.keepalives.n = n

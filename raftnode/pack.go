@@ -10,10 +10,10 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// maxUnderWay is how many log entries of one term are replicated at a time. Meanwhile
+// maxEntriesInFlight is how many log entries of one term are replicated at a time. Meanwhile
 // commands gather for the next entry. With a higher limit each entry would hold fewer
 // commands, and the cost per entry would limit throughput.
-const maxUnderWay = 2
+const maxEntriesInFlight = 2
 
 // packer puts the commands of one term that wait at the same time into one log entry. A
 // caller adds all its commands and then calls propose. When an entry has its outcome, the
@@ -23,14 +23,14 @@ type packer struct {
 	mu sync.Mutex // guards the rest
 	// over is true when the term has ended: no command is accepted.
 	over     bool
-	underWay int
+	inFlight int
 	// waiting holds the entries that are not proposed yet. The last one still accepts
 	// commands.
-	waiting []*batch
+	waiting []*proposal
 }
 
-// batch is one log entry and the outcome of its commands.
-type batch struct {
+// proposal is one log entry and the outcome of its commands.
+type proposal struct {
 	entry fsm.Entry
 	size  int64
 	done  chan struct{} // closed when the rest is set
@@ -40,10 +40,10 @@ type batch struct {
 	err     error
 }
 
-// place is where a command is in a batch.
+// place is where a command is in a proposal.
 type place struct {
-	batch *batch
-	index int
+	proposal *proposal
+	index    int
 }
 
 // add puts an encoded command into the next entry. After an error the command will not
@@ -64,7 +64,7 @@ func (p *packer) add(command []byte) (place, error) {
 		return place{}, consensus.ErrNotLeader
 	}
 	if len(p.waiting) == 0 || !p.waiting[len(p.waiting)-1].entry.Add(command) {
-		b := &batch{done: make(chan struct{})}
+		b := &proposal{done: make(chan struct{})}
 		b.entry.Add(command)
 		p.waiting = append(p.waiting, b)
 	}
@@ -73,18 +73,18 @@ func (p *packer) add(command []byte) (place, error) {
 	return place{b, b.entry.Len() - 1}, nil
 }
 
-// propose hands waiting entries to the replica while fewer than maxUnderWay have no outcome
+// propose hands waiting entries to the replica while fewer than maxEntriesInFlight have no outcome
 // yet. It holds mu meanwhile, so that the log gets the entries in order.
 func (p *packer) propose() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for len(p.waiting) > 0 && p.underWay < maxUnderWay {
+	for len(p.waiting) > 0 && p.inFlight < maxEntriesInFlight {
 		b := p.waiting[0]
 		p.waiting = p.waiting[1:]
 		err := p.n.replica.Propose(b.entry.Seal(), func(response any, err error) {
 			p.n.finish(b, response, err)
 			p.mu.Lock()
-			p.underWay--
+			p.inFlight--
 			p.mu.Unlock()
 			p.propose()
 		})
@@ -92,7 +92,7 @@ func (p *packer) propose() {
 			p.n.finish(b, nil, err)
 			continue
 		}
-		p.underWay++
+		p.inFlight++
 	}
 }
 
@@ -108,7 +108,7 @@ func (p *packer) end() {
 }
 
 // finish reports the outcome of an entry to its callers.
-func (n *Node) finish(b *batch, response any, err error) {
+func (n *Node) finish(b *proposal, response any, err error) {
 	if b.results, _ = response.([]catalog.Result); err == nil && b.results == nil {
 		// The state machine had already applied another entry at that index.
 		err = fmt.Errorf("%w: %w", consensus.ErrOutcomeUnknown, errNoAnswer)

@@ -85,7 +85,7 @@ func encodeResults(results []catalog.Result) ([]byte, error) {
 func (n *Node) executeForwarded(ctx context.Context, commands [][]byte) []Outcome {
 	l := n.leading()
 	if l == nil {
-		return repeat(len(commands), n.notLeader())
+		return failAll(len(commands), n.notLeader())
 	}
 	list := make([]Submission, 0, len(commands))
 	var d fsm.Decoder
@@ -95,7 +95,7 @@ func (n *Node) executeForwarded(ctx context.Context, commands [][]byte) []Outcom
 			err = fmt.Errorf("%d commands in one entry", len(one))
 		}
 		if err != nil {
-			return repeat(len(commands), &catalog.Error{Code: catalog.ErrUnknownCommand, Message: "forwarded command: " + err.Error()})
+			return failAll(len(commands), &catalog.Error{Code: catalog.ErrUnknownCommand, Message: "forwarded command: " + err.Error()})
 		}
 		list = append(list, one...)
 	}

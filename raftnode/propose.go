@@ -38,7 +38,7 @@ func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
 		return n.submitLocal(ctx, l, list)
 	}
 	if err := n.Err(); err != nil {
-		return repeat(len(list), err)
+		return failAll(len(list), err)
 	}
 	return n.forward(ctx, list)
 }
@@ -53,21 +53,21 @@ func (n *Node) submitLocal(ctx context.Context, l *leadership, list []Submission
 		if waiting[i], err = n.enqueue(l, list[i].Envelope, list[i].Command); err != nil {
 			out[i].Err = err
 			if EndsBatch(err) {
-				copy(out[i:], repeat(len(list)-i, err))
+				copy(out[i:], failAll(len(list)-i, err))
 				break
 			}
 		}
 	}
 	l.packer.propose()
 	for i, p := range waiting {
-		if p.batch != nil {
+		if p.proposal != nil {
 			out[i] = n.wait(ctx, l, p)
 		}
 	}
 	return out
 }
 
-func repeat(n int, err error) []Outcome {
+func failAll(n int, err error) []Outcome {
 	out := make([]Outcome, n)
 	for i := range out {
 		out[i].Err = err
@@ -114,11 +114,11 @@ func (n *Node) wait(ctx context.Context, l *leadership, p place) Outcome {
 	ended := l.ended
 	for {
 		select {
-		case <-p.batch.done:
-			if p.batch.err != nil {
-				return Outcome{Err: n.callError(p.batch.err)}
+		case <-p.proposal.done:
+			if p.proposal.err != nil {
+				return Outcome{Err: n.callError(p.proposal.err)}
 			}
-			res := p.batch.results[p.index]
+			res := p.proposal.results[p.index]
 			return Outcome{res, res.Err()}
 		case <-ended:
 			ended, late = nil, time.After(answerTimeout)

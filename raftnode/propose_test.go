@@ -120,7 +120,7 @@ func TestNode_UnknownFate(t *testing.T) {
 		c.until("no other command is under way, or this one would wait for it and never enter the log", func() bool {
 			packer.mu.Lock()
 			defer packer.mu.Unlock()
-			return packer.underWay == 0
+			return packer.inFlight == 0
 		})
 		c.isolate(l.cfg.ID)
 		if _, err := l.Submit(c.timeout(10*time.Millisecond), catalog.Envelope{}, catalog.CreateDatabase{Name: "a"}); !errors.Is(err, ErrOutcomeUnknown) {

@@ -54,9 +54,9 @@ func (n *Node) checkQuota() error {
 	}
 }
 
-// Crowded reports whether the process uses more than 1.5 times its quota. Committed writes
+// ShortOfMemory reports whether the process uses more than 1.5 times its quota. Committed writes
 // cannot cause that, but incoming requests and a restore can.
-func (n *Node) Crowded() bool {
+func (n *Node) ShortOfMemory() bool {
 	quota := uint64(n.cfg.QuotaBytes)
 	return quota > 0 && n.memory.Load() > quota+quota/2
 }

@@ -77,14 +77,14 @@ func TestNode_Quota_AutoPartition(t *testing.T) {
 	})
 }
 
-// Crowded reports memory far above the quota, and nothing without a quota.
+// ShortOfMemory reports memory far above the quota, and nothing without a quota.
 func TestNode_Crowded(t *testing.T) {
 	for quota, want := range map[int64]bool{0: false, 1: true, 1 << 40: false} {
 		t.Run(fmt.Sprint(quota), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				l := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = quota }).leader()
 				time.Sleep(2 * quotaInterval)
-				if got := l.Crowded(); got != want {
+				if got := l.ShortOfMemory(); got != want {
 					t.Errorf("got %v, want %v", got, want)
 				}
 			})

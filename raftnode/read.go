@@ -62,7 +62,7 @@ func (n *Node) Read(ctx context.Context, level Level) (*catalog.State, error) {
 		st = n.fsm.State()
 	case levelAtLeast:
 		if st, err = n.fsm.WaitRevision(ctx, level.revision); err != nil {
-			err = n.notHere(fmt.Sprintf("revision %d is not here yet, this node is at %d", level.revision, n.fsm.State().Revision()), err)
+			err = n.notAppliedError(fmt.Sprintf("revision %d is not here yet, this node is at %d", level.revision, n.fsm.State().Revision()), err)
 		}
 	default:
 		st, err = n.linearizable(ctx)
@@ -114,13 +114,13 @@ func (n *Node) leaderIndex() (uint64, error) {
 func (n *Node) await(ctx context.Context, index uint64) (*catalog.State, error) {
 	st, err := n.fsm.Wait(ctx, index)
 	if err != nil {
-		return nil, n.notHere(fmt.Sprintf("log index %d is not applied yet, this node is at %d", index, n.fsm.Index()), err)
+		return nil, n.notAppliedError(fmt.Sprintf("log index %d is not applied yet, this node is at %d", index, n.fsm.Index()), err)
 	}
 	return st, nil
 }
 
-// notHere returns the error of a read whose state was not available in time.
-func (n *Node) notHere(what string, err error) error {
+// notAppliedError returns the error of a read whose state was not available in time.
+func (n *Node) notAppliedError(what string, err error) error {
 	if e := n.Err(); e != nil {
 		return e
 	}

@@ -43,9 +43,9 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 		what := ""
 		switch {
 		case !m.Voter:
-			what = fmt.Sprintf("stays, as it does not vote; 'stave cluster remove %s' if it is gone for good", m.ID)
+			what = fmt.Sprintf("stays, as it does not vote; 'stave cluster remove %s' if it is permanently lost", m.ID)
 		case s.Voters == 0:
-			what = fmt.Sprintf("stays; 'stave cluster remove %s' if it is gone for good, and 'stave cluster settings --voters N' lets the leader do that", m.ID)
+			what = fmt.Sprintf("stays; 'stave cluster remove %s' if it is permanently lost, and 'stave cluster settings --voters N' lets the leader do that", m.ID)
 		case answer < wanted:
 			what = fmt.Sprintf("stays until %d other voters answer, now %d do; %s", wanted, answer, joins)
 		case m.silent < after:

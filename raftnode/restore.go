@@ -17,10 +17,10 @@ import (
 
 const (
 	// partBytes is the approximate size of one part of a restore: small enough that other
-	// writes get through between two parts. partsUnderWay is how many parts are proposed
+	// writes get through between two parts. partsInFlight is how many parts are proposed
 	// together.
 	partBytes     = 256 << 10
-	partsUnderWay = 4
+	partsInFlight = 4
 	// maxRowBytes bounds a row that is not cut into pieces. It leaves room in an entry for the encoding around
 	// the row.
 	maxRowBytes = fsm.MaxEntryBytes - 1024
@@ -123,7 +123,7 @@ func restoreParts(st *catalog.State) (parts []catalog.RestorePart) {
 func (n *Node) proposeParts(ctx context.Context, l *leadership, id catalog.Revision, parts []catalog.RestorePart) error {
 	for done := 0; done < len(parts); {
 		var next []Submission
-		for i := done; i < min(len(parts), done+partsUnderWay); i++ {
+		for i := done; i < min(len(parts), done+partsInFlight); i++ {
 			part := parts[i]
 			part.Restore, part.Number = id, uint32(i+1)
 			next = append(next, l.fenced(part))

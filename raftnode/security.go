@@ -19,7 +19,7 @@ func (c Config) protects(addr string) error {
 		return nil
 	}
 	return fmt.Errorf("%s is reached from other machines, and there are no certificates: anyone who connects could destroy the cluster; "+
-		"set TLS, or Insecure in a network where nobody would", addr)
+		"set TLS, or Insecure in a trusted network", addr)
 }
 
 const (

@@ -11,10 +11,10 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// session is the node's own client. Propose uses it, so that a command can be submitted
+// clientSession is the node's own client. Propose uses it, so that a command can be submitted
 // repeatedly and still takes effect once. It registers with the first command, and again
 // when its record expired or the cluster was restored.
-type session struct {
+type clientSession struct {
 	n       *Node
 	current atomic.Pointer[registration] // nil: none, or the cluster no longer knows it
 	// registering holds a token while a registration is under way.
@@ -56,7 +56,7 @@ func (r *registration) ack() uint64 {
 // catalog.NewTerm, are refused with ErrInvalidArgument: one wrong term could keep every
 // node from leading.
 func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
-	if cmd == nil || nodesOwn(cmd.Kind()) {
+	if cmd == nil || isInternal(cmd.Kind()) {
 		return catalog.Result{}, &catalog.Error{
 			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("command is %T, which only nodes may propose", cmd),
 		}
@@ -66,10 +66,10 @@ func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result
 		if err != nil {
 			return catalog.Result{}, withCause(ctx, err)
 		}
-		res, sent, err := n.attempts(ctx, r, seq, cmd)
+		res, sent, err := n.submitUntilAnswered(ctx, r, seq, cmd)
 		r.complete(seq)
 		if !clientGone(err) {
-			if !settled(err) {
+			if !isFinal(err) {
 				err = withCause(ctx, err)
 			}
 			return res, err
@@ -86,8 +86,8 @@ func clientGone(err error) bool {
 	return !errors.Is(err, ErrOutcomeUnknown) && (catalog.ClientGone(err) || errors.Is(err, catalog.ErrAlreadyAcknowledged))
 }
 
-// nodesOwn reports whether only nodes propose commands of a kind.
-func nodesOwn(k catalog.Kind) bool {
+// isInternal reports whether only nodes propose commands of a kind.
+func isInternal(k catalog.Kind) bool {
 	return slices.Contains([]catalog.Kind{
 		catalog.KindNewTerm, catalog.KindActivateIncarnation, catalog.KindSetFeatureLevel, catalog.KindChecksum,
 		catalog.KindAnnounceMember, catalog.KindForgetMember, catalog.KindBeginRestore, catalog.KindRestorePart,
@@ -95,8 +95,8 @@ func nodesOwn(k catalog.Kind) bool {
 	}, k)
 }
 
-// settled reports whether an error is the final answer to a sequence.
-func settled(err error) bool {
+// isFinal reports whether an error is the final answer to a sequence.
+func isFinal(err error) bool {
 	var e *catalog.Error
 	if errors.Is(err, ErrOutcomeUnknown) || !errors.As(err, &e) {
 		return false
@@ -108,13 +108,13 @@ func settled(err error) bool {
 	return !catalog.ClientGone(err)
 }
 
-// attempts submits a command until it is answered or ctx ends. sent reports whether an
+// submitUntilAnswered submits a command until it is answered or ctx ends. sent reports whether an
 // attempt may have entered the log.
-func (n *Node) attempts(ctx context.Context, r *registration, seq uint64, cmd catalog.Command) (res catalog.Result, sent bool, err error) {
+func (n *Node) submitUntilAnswered(ctx context.Context, r *registration, seq uint64, cmd catalog.Command) (res catalog.Result, sent bool, err error) {
 	for {
 		env := catalog.Envelope{Client: r.id, Sequence: seq, Ack: r.ack()}
 		res, err = n.Submit(ctx, env, cmd)
-		if err == nil || settled(err) || clientGone(err) {
+		if err == nil || isFinal(err) || clientGone(err) {
 			return res, sent, err
 		}
 		sent = sent || errors.Is(err, ErrOutcomeUnknown)
@@ -130,7 +130,7 @@ func (n *Node) attempts(ctx context.Context, r *registration, seq uint64, cmd ca
 }
 
 // begin takes the next sequence, and registers a client first if there is none.
-func (s *session) begin(ctx context.Context) (r *registration, seq uint64, err error) {
+func (s *clientSession) begin(ctx context.Context) (r *registration, seq uint64, err error) {
 	for {
 		if ctx.Err() != nil {
 			return nil, 0, unavailable("propose: %s", context.Cause(ctx))
@@ -152,7 +152,7 @@ func (s *session) begin(ctx context.Context) (r *registration, seq uint64, err e
 
 // register makes a client record. A registration whose outcome is unknown is
 // tried again: an unused record expires.
-func (s *session) register(ctx context.Context) error {
+func (s *clientSession) register(ctx context.Context) error {
 	select {
 	case s.registering <- struct{}{}:
 		defer func() { <-s.registering }()
@@ -169,7 +169,7 @@ func (s *session) register(ctx context.Context) error {
 			s.current.CompareAndSwap(nil, &registration{id: catalog.ClientID(id)})
 			return nil
 		}
-		if settled(err) || errors.Is(err, ErrClosed) {
+		if isFinal(err) || errors.Is(err, ErrClosed) {
 			return err
 		}
 		if perr := s.n.pause(ctx); perr != nil {

@@ -83,7 +83,7 @@ func (n *Node) health() []HealthIssue {
 		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: *split})
 	}
 	if l := n.leading(); l != nil {
-		if what := l.clock.wrong(); what != "" {
+		if what := l.clock.fault(); what != "" {
 			out = append(out, HealthIssue{Code: catalog.ErrClockJump.String(), Message: what})
 		}
 	}

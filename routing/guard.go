@@ -51,13 +51,13 @@ var ErrGuardOrder = errors.New("routing: step out of order")
 // unwraps to ErrBucketCount.
 type CountError struct {
 	Bucket TableBucket
-	// Told is the count in the activation, Known the known count of the partition, or 0.
-	Told, Known int32
+	// Given is the count in the activation, Known the known count of the partition, or 0.
+	Given, Known int32
 }
 
 // Error names bucket and counts.
 func (e *CountError) Error() string {
-	return fmt.Sprintf("%v: activation of %s with %d buckets, known are %d", ErrBucketCount, e.Bucket, e.Told, e.Known)
+	return fmt.Sprintf("%v: activation of %s with %d buckets, known are %d", ErrBucketCount, e.Bucket, e.Given, e.Known)
 }
 
 // Unwrap returns ErrBucketCount.

@@ -80,9 +80,9 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	}
 	switch {
 	case known != nil && known.count != a.Count:
-		return &CountError{Bucket: a.Bucket, Told: a.Count, Known: known.count}
+		return &CountError{Bucket: a.Bucket, Given: a.Count, Known: known.count}
 	case a.Count < 1:
-		return &CountError{Bucket: a.Bucket, Told: a.Count}
+		return &CountError{Bucket: a.Bucket, Given: a.Count}
 	}
 	if err := CheckBucket(a.Bucket.Bucket, a.Count); err != nil {
 		return fmt.Errorf("activation of %s: %w", a.Bucket, err)

@@ -118,7 +118,7 @@ func TestGuard_ImpossibleCount(t *testing.T) {
 		g.Apply(GuardUpdate{Activations: active(bucketOf(7, 0), 2, 1, 0)})
 		u := GuardUpdate{Reset: reset, Activations: slices.Concat(active(bucketOf(7, 1), 4, 9, 0), active(bucketOf(8, 0), 4, 0, 0))}
 		var wrong *CountError
-		if err := g.Guard.Apply(u); !errors.As(err, &wrong) || wrong.Told != 4 || wrong.Known != 2 || wrong.Bucket != bucketOf(7, 1) {
+		if err := g.Guard.Apply(u); !errors.As(err, &wrong) || wrong.Given != 4 || wrong.Known != 2 || wrong.Bucket != bucketOf(7, 1) {
 			t.Errorf("reset %v: %v", reset, err)
 		}
 		want := catalog.Done
@@ -132,7 +132,7 @@ func TestGuard_ImpossibleCount(t *testing.T) {
 	for _, n := range []int32{0, -1} {
 		var wrong *CountError
 		err := g.Guard.Apply(GuardUpdate{Activations: active(bucketOf(7, 0), n, 0, 0)})
-		if !errors.As(err, &wrong) || !errors.Is(err, ErrBucketCount) || wrong.Told != n || wrong.Known != 0 {
+		if !errors.As(err, &wrong) || !errors.Is(err, ErrBucketCount) || wrong.Given != n || wrong.Known != 0 {
 			t.Errorf("count %d: %v", n, err)
 		}
 		if _, known := g.Count(1, 7); known {

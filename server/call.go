@@ -146,7 +146,7 @@ func (s *Server) endCalls() {
 		case <-s.closing.Done():
 			return
 		case <-t.C:
-			s.pollCalls(s.node.Crowded())
+			s.pollCalls(s.node.ShortOfMemory())
 		}
 	}
 }

@@ -185,9 +185,9 @@ func TestCommands_Batch(t *testing.T) {
 	}
 }
 
-// An inbox returns the items in the order of arrival, and stops receiving while too many of them
+// A requestQueue returns the items in the order of arrival, and stops receiving while too many of them
 // wait.
-func TestInbox(t *testing.T) {
+func TestRequestQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.WithValue(t.Context(), callKey{}, &call{}))
 		s, received := &Server{}, 0

@@ -61,7 +61,7 @@ func (s *Server) public(err error) error {
 		// been sent.
 		return refuse(catalog.ErrBusy, "this stream is read too slowly: read on from the last revision that you got")
 	case errors.As(err, &compacted):
-		return &api.CompactedError{Oldest: startable(compacted.Oldest)}
+		return &api.CompactedError{Oldest: lowestStart(compacted.Oldest)}
 	case errors.As(err, &code), isForeign(err):
 		return err
 	case errors.Is(err, raftnode.ErrClosed), errors.Is(err, watch.ErrClosed), s.node.Err() != nil:
@@ -70,9 +70,9 @@ func (s *Server) public(err error) error {
 	return err
 }
 
-// startable returns the lowest revision that a watch can start from, given the first revision that
+// lowestStart returns the lowest revision that a watch can start from, given the first revision that
 // the history has: the start is exclusive.
-func startable(oldest catalog.Revision) catalog.Revision {
+func lowestStart(oldest catalog.Revision) catalog.Revision {
 	if oldest == 0 {
 		return 0
 	}

@@ -72,7 +72,7 @@ func (f *feeder) subscribe(o watch.Options) error {
 // run sends every change until the registration or the call ends.
 func (f *feeder) run(ctx context.Context) error {
 	if f.snap != nil {
-		if err := f.tell(f.snap, f.feed.Snapshot(f.snap)); err != nil {
+		if err := f.sendStep(f.snap, f.feed.Snapshot(f.snap)); err != nil {
 			return err
 		}
 		f.snap = nil // do not keep the state once it was sent
@@ -87,7 +87,7 @@ func (f *feeder) run(ctx context.Context) error {
 			return err
 		}
 		if b.Bookmark() {
-			if err := f.tell(st, feed.Step{Revision: b.Revision}); err != nil {
+			if err := f.sendStep(st, feed.Step{Revision: b.Revision}); err != nil {
 				return err
 			}
 			continue
@@ -101,7 +101,7 @@ func (f *feeder) run(ctx context.Context) error {
 		if !ok {
 			continue
 		}
-		if err := f.tell(st, step); err != nil {
+		if err := f.sendStep(st, step); err != nil {
 			return err
 		}
 	}
@@ -120,8 +120,8 @@ func (f *feeder) concerns(e *catalog.Event) bool {
 	return false
 }
 
-// tell sends a step in as many messages as it needs. The revision is reached with the last message.
-func (f *feeder) tell(st *catalog.State, step feed.Step) error {
+// sendStep sends a step in as many messages as it needs. The revision is reached with the last message.
+func (f *feeder) sendStep(st *catalog.State, step feed.Step) error {
 	msg := &pb.FeedResponse{Header: f.s.header(st), Snapshot: step.Snapshot, Revision: uint64(step.Revision)}
 	for _, e := range step.Epochs {
 		msg.Epochs = append(msg.Epochs, &pb.TableEpoch{TableId: uint64(e.Table), LayoutEpoch: uint64(e.Epoch), Keyless: e.Keyless})

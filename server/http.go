@@ -224,7 +224,7 @@ func (d documents) Marshal(v any) ([]byte, error) {
 		}
 	case map[string]proto.Message:
 		if st, ok := m["error"].(*spb.Status); ok {
-			return d.Marshaler.Marshal(api.ErrorJSON(spoken(status.FromProto(st))))
+			return d.Marshaler.Marshal(api.ErrorJSON(errorFromStatus(status.FromProto(st))))
 		}
 	}
 	text, err := d.Marshaler.Marshal(v)
@@ -283,8 +283,8 @@ type lines struct{ documents }
 // StreamContentType implements runtime.StreamContentType.
 func (lines) StreamContentType(any) string { return linesType }
 
-// spoken converts a status to an error without gRPC terms.
-func spoken(st *status.Status) error {
+// errorFromStatus converts a status to an error without gRPC terms.
+func errorFromStatus(st *status.Status) error {
 	err := api.ErrorFromStatus(st)
 	var rpc *api.RPCError
 	if errors.As(err, &rpc) {
@@ -304,7 +304,7 @@ func httpError(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w ht
 	st := status.Convert(err)
 	w.Header().Del("Trailer")
 	w.Header().Del("Transfer-Encoding")
-	failure(w, runtime.HTTPStatusFromCode(st.Code()), spoken(st))
+	failure(w, runtime.HTTPStatusFromCode(st.Code()), errorFromStatus(st))
 }
 
 // routingError answers an unknown path or method.

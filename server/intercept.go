@@ -60,7 +60,7 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	// The handler has its own goroutine, so that the call can end with a reason while the handler waits for
 	// the peer.
 	ended := make(chan error, 1)
-	s.group.Go(func() { ended <- s.guarded(info.FullMethod, func() error { return handler(srv, p) }) })
+	s.group.Go(func() { ended <- s.recovering(info.FullMethod, func() error { return handler(srv, p) }) })
 	var err error
 	select {
 	case err = <-ended:
@@ -123,8 +123,8 @@ func (p *permittedStream) SendMsg(m any) error {
 	return p.ServerStream.SendMsg(m)
 }
 
-// guarded runs a handler. If the handler panics, it returns an error, and the node keeps running.
-func (s *Server) guarded(method string, handler func() error) (err error) {
+// recovering runs a handler. If the handler panics, it returns an error, and the node keeps running.
+func (s *Server) recovering(method string, handler func() error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = s.panicked(method, p)

@@ -40,7 +40,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	out := &pb.GetLayoutResponse{Header: v.header, Table: withoutHistory(t)}
 	leaders := map[catalog.ServerID]bool{}
 	addLeaders(leaders, t.Placement)
-	partitions := chosen(v.State, t, r)
+	partitions := requestedPartitions(v.State, t, r)
 	if err := checkBuckets(t, partitions); err != nil {
 		return nil, err
 	}
@@ -76,8 +76,8 @@ func checkBuckets(t *catalog.Table, list []*catalog.Partition) error {
 	return nil
 }
 
-// chosen returns the requested partitions that exist, each once, names first.
-func chosen(st *catalog.State, t *catalog.Table, r *pb.GetLayoutRequest) []*catalog.Partition {
+// requestedPartitions returns the requested partitions that exist, each once, names first.
+func requestedPartitions(st *catalog.State, t *catalog.Table, r *pb.GetLayoutRequest) []*catalog.Partition {
 	var out []*catalog.Partition
 	seen := map[catalog.PartitionID]bool{}
 	take := func(p *catalog.Partition, ok bool) {

@@ -24,7 +24,7 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 	if err != nil {
 		return view{}, err
 	}
-	ctx, cancel := timely(ctx)
+	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
 	ctx, release := s.node.UntilIsolated(ctx)
 	defer release()
@@ -76,9 +76,9 @@ func answer[R consistent, A any](ctx context.Context, s *Server, r R, check func
 	return from(v, r)
 }
 
-// timely returns a context that ends a little before its caller's deadline, so that the caller
+// beforeDeadline returns a context that ends a little before its caller's deadline, so that the caller
 // still gets the reason.
-func timely(ctx context.Context) (context.Context, context.CancelFunc) {
+func beforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	d, ok := ctx.Deadline()
 	if !ok {
 		return ctx, func() {}

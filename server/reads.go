@@ -109,23 +109,23 @@ func (s *Server) outcome(c *call, v view, r *pb.Read) *pb.ReadOutcome {
 	switch q := r.GetRead().(type) {
 	case *pb.Read_Get:
 		o := &pb.ReadOutcome_Get{}
-		o.Get, err = bare(s, c, v, q.Get, checkKey, getKey)
+		o.Get, err = readFrom(s, c, v, q.Get, checkKey, getKey)
 		out.Outcome = o
 	case *pb.Read_Database:
 		o := &pb.ReadOutcome_Database{}
-		o.Database, err = bare(s, c, v, q.Database, checkDatabase, getDatabase)
+		o.Database, err = readFrom(s, c, v, q.Database, checkDatabase, getDatabase)
 		out.Outcome = o
 	case *pb.Read_Table:
 		o := &pb.ReadOutcome_Table{}
-		o.Table, err = bare(s, c, v, q.Table, checkGetTable, getTable)
+		o.Table, err = readFrom(s, c, v, q.Table, checkGetTable, getTable)
 		out.Outcome = o
 	case *pb.Read_Partition:
 		o := &pb.ReadOutcome_Partition{}
-		o.Partition, err = bare(s, c, v, q.Partition, checkPartition, getPartition)
+		o.Partition, err = readFrom(s, c, v, q.Partition, checkPartition, getPartition)
 		out.Outcome = o
 	case *pb.Read_Layout:
 		o := &pb.ReadOutcome_Layout{}
-		o.Layout, err = bare(s, c, v, q.Layout, checkLayout, getLayout)
+		o.Layout, err = readFrom(s, c, v, q.Layout, checkLayout, getLayout)
 		out.Outcome = o
 	default:
 		err = refuse(catalog.ErrInvalidArgument, "read is not set, or its kind is not known to this node")
@@ -136,8 +136,8 @@ func (s *Server) outcome(c *call, v view, r *pb.Read) *pb.ReadOutcome {
 	return out
 }
 
-// bare answers a read from a given state.
-func bare[R consistent, A any](s *Server, c *call, v view, r R, check func(R) error, from func(view, R) (A, error)) (A, error) {
+// readFrom answers a read from a given state.
+func readFrom[R consistent, A any](s *Server, c *call, v view, r R, check func(R) error, from func(view, R) (A, error)) (A, error) {
 	var none A
 	if err := s.checkRate(v.State, &c.caller, r); err != nil {
 		return none, err

@@ -138,7 +138,7 @@ func (w *watcher) hello() error {
 		inc = w.s.node.State().Incarnation()
 	}
 	return w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Hello{Hello: &pb.WatchHello{
-		Incarnation: api.IncarnationToProto(inc), Oldest: uint64(startable(h.Oldest)), Current: uint64(h.Current),
+		Incarnation: api.IncarnationToProto(inc), Oldest: uint64(lowestStart(h.Oldest)), Current: uint64(h.Current),
 	}}})
 }
 

@@ -22,18 +22,18 @@ type History struct {
 	// encoded counts the bytes of encodings and copies that were made of the kept events for subscribers.
 	encoded atomic.Int64
 
-	// signal wakes one waiting subscriber, which then opens the gate for all others. It
+	// signal wakes one waiting subscriber, which then wakes all others, see wakeAll. It
 	// holds one token, so that a token sent while no subscriber waits is taken by the
 	// next subscriber that would wait.
-	signal chan struct{}
-	gate   atomic.Pointer[gate]
+	signal    chan struct{}
+	broadcast atomic.Pointer[broadcast]
 	// wakeAt is the first revision at which a waiting subscription wants to be
 	// woken for a bookmark.
 	wakeAt atomic.Uint64
 }
 
-// gate is closed to wake all subscribers that wait at it.
-type gate struct{ ch chan struct{} }
+// broadcast is closed to wake all subscribers that wait at it.
+type broadcast struct{ ch chan struct{} }
 
 // Stats are statistics of a history. The values may be from slightly different moments.
 type Stats struct {
@@ -52,7 +52,7 @@ type Stats struct {
 func New(cfg Config) *History {
 	h := &History{cfg: cfg.withDefaults(), signal: make(chan struct{}, 1)}
 	h.view.Store(&view{})
-	h.gate.Store(&gate{make(chan struct{})})
+	h.broadcast.Store(&broadcast{make(chan struct{})})
 	h.wakeAt.Store(math.MaxUint64)
 	return h
 }
@@ -160,9 +160,9 @@ func (h *History) wake() {
 	}
 }
 
-// openGate wakes all waiting subscribers.
-func (h *History) openGate() {
-	close(h.gate.Swap(&gate{make(chan struct{})}).ch)
+// wakeAll wakes all waiting subscribers.
+func (h *History) wakeAll() {
+	close(h.broadcast.Swap(&broadcast{make(chan struct{})}).ch)
 }
 
 // Tail returns the events for a snapshot of the current state: the last ones up to the current revision without gaps,
@@ -203,8 +203,8 @@ func (h *History) Interrupt(why error) {
 	}
 }
 
-// over returns the reason why no events are delivered now, or nil if they are.
-func (h *History) over() error {
+// stopReason returns the reason why no events are delivered now, or nil if they are.
+func (h *History) stopReason() error {
 	if h.closed.Load() {
 		return ErrClosed
 	}

@@ -112,7 +112,7 @@ func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 		if err := ctx.Err(); err != nil && s.failure == nil {
 			return Batch{}, err
 		}
-		g := s.h.gate.Load()
+		g := s.h.broadcast.Load()
 		if s.every > 0 {
 			s.h.wantBookmark(s.marked + s.every)
 		}
@@ -122,7 +122,7 @@ func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 		select {
 		case <-g.ch:
 		case <-s.h.signal:
-			s.h.openGate()
+			s.h.wakeAll()
 		case <-ctx.Done():
 		case <-s.done:
 		}
@@ -195,7 +195,7 @@ func (s *Subscription) ended(v *view) error {
 		return ErrClosed
 	default:
 	}
-	if err := s.h.over(); err != nil {
+	if err := s.h.stopReason(); err != nil {
 		return err
 	}
 	if v.replaced != s.replaced || !s.want.IsZero() && !v.incarnation.IsZero() && v.incarnation != s.want {

@@ -82,6 +82,6 @@ func (s *session) withoutMajority(ctx context.Context, err error, file string) e
 	if 2*answer > voters {
 		return err
 	}
-	return advise(err, "%d of %d voters answer: if the others are gone for good, stop those that are left, and 'stave snapshot save %s --data-dir DIR' writes all that the directory of one holds",
+	return advise(err, "%d of %d voters answer: if the others are permanently lost, stop those that are left, and 'stave snapshot save %s --data-dir DIR' writes all that the directory of one holds",
 		answer, voters, file)
 }

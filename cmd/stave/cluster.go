@@ -180,7 +180,7 @@ func (a *app) clusterPromote() *cobra.Command {
 
 func (a *app) clusterRemove() *cobra.Command {
 	return a.verb(&cobra.Command{
-		Use: "remove ID", Short: "Take a node out for good, a leader after it handed over",
+		Use: "remove ID", Short: "Remove a node permanently; a leader first transfers leadership",
 		Example: "  stave cluster remove n3",
 	}, func(ctx context.Context, s *session, args []string) error {
 		return a.showStatus(s.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: args[0]}))

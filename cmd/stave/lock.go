@@ -131,8 +131,8 @@ func (l *heldLock) run(ctx context.Context, c *exec.Cmd, group bool) error {
 // lock may be lost, it ends the command before another session can get the lock, and returns the
 // reason.
 func (l *heldLock) supervise(ctx context.Context, ended <-chan struct{}, signal func(syscall.Signal)) (lost error) {
-	doubt := make(chan error, 1)
-	go func() { doubt <- l.doubt() }()
+	loss := make(chan error, 1)
+	go func() { loss <- l.awaitLoss() }()
 	select {
 	case <-ended:
 		return nil
@@ -141,9 +141,9 @@ func (l *heldLock) supervise(ctx context.Context, ended <-chan struct{}, signal 
 		select {
 		case <-ended:
 			return nil
-		case lost = <-doubt:
+		case lost = <-loss:
 		}
-	case lost = <-doubt:
+	case lost = <-loss:
 	}
 	signal(syscall.SIGTERM)
 	select {
@@ -156,9 +156,9 @@ func (l *heldLock) supervise(ctx context.Context, ended <-chan struct{}, signal 
 	return &catalog.Error{Code: catalog.ErrSessionExpired, Message: "the command was ended, since lock " + l.name + " may be lost: " + lost.Error()}
 }
 
-// doubt waits until the session has ended, or was not renewed for two thirds of its time to live,
+// awaitLoss waits until the session has ended, or was not renewed for two thirds of its time to live,
 // and returns the reason.
-func (l *heldLock) doubt() error {
+func (l *heldLock) awaitLoss() error {
 	for {
 		left := time.Until(l.session.SafeUntil()) - l.ttl/3
 		if left <= 0 {

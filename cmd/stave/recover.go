@@ -94,7 +94,7 @@ func planRecovery(st api.ClusterStatus) recovery {
 		p.Steps = []string{counted + ": there is nothing to recover."}
 		return p
 	default:
-		p.Steps = []string{counted + ", which is a majority: nothing is lost. If a member is gone for good, take its vote and add another node:"}
+		p.Steps = []string{counted + ", which is a majority: nothing is lost. If a member is permanently lost, take its vote and add another node:"}
 		for _, id := range silent {
 			p.Steps = append(p.Steps, "  stave cluster remove "+id)
 		}
@@ -109,7 +109,7 @@ func planRecovery(st api.ClusterStatus) recovery {
 	p.Best = best.ID
 	p.Missing = "writes that were acknowledged by others and had not reached " + best.ID
 	p.Steps = append(p.Steps,
-		fmt.Sprintf("If that does not help, or they are gone for good, %s has most of what is left. There may be missing: %s.", best.ID, p.Missing),
+		fmt.Sprintf("If that does not help, or they are permanently lost, %s has most of what is left. There may be missing: %s.", best.ID, p.Missing),
 		"  1. Stop every member that is left, so that none goes on alongside the new cluster.",
 		fmt.Sprintf("  2. On the machine of %s, with its --data-dir as DIR: stave snapshot save left.stave --data-dir DIR", best.ID),
 		"  3. Start a new cluster, with empty directories and --await-restore, so that no program writes to it yet.",

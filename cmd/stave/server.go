@@ -207,7 +207,7 @@ func (f *serverFlags) secure(cfg *nodeConfig) error {
 		if !certs.Loopback(l.addr) {
 			r.Insecure = true // report only the first such address
 			return fmt.Errorf("%s %s is reached from other machines, and this node has no certificates. Make them with 'stave cert ca', 'stave cert node %s ADDRESS' "+
-				"and 'stave cert client NAME', and give the node its own with --certs-dir; or do without, in a network where nobody does harm, with --insecure", l.flag, l.addr, r.ID)
+				"and 'stave cert client NAME', and give the node its own with --certs-dir; or use --insecure in a trusted network", l.flag, l.addr, r.ID)
 		}
 	}
 	return nil

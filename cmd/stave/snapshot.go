@@ -40,7 +40,7 @@ func (a *app) snapshotSave() *cobra.Command {
 output for -. It holds everything that was acknowledged before. A file of that name is
 replaced once the new one is whole.
 
-Where a majority of the voters is gone for good, --data-dir writes what the directory of
+Where a majority of the voters is permanently lost, --data-dir writes what the directory of
 a stopped node holds, its whole log included, and leaves the directory as it is. A copy of
 that is made alongside FILE meanwhile. Of several directories take the one whose log has the
 highest term, and among those the highest index. If a node cannot be stopped for that,

@@ -163,9 +163,9 @@ func (a *app) tabletUnregister() *cobra.Command {
 	var r pb.UnregisterServerRequest
 	c := a.verb(&cobra.Command{
 		Use: "unregister ID", Short: "Delete the record of a tablet server that holds no replica",
-		Long: `Delete the record of a tablet server. One that holds replicas is refused, so that no
-bucket is touched. One that still runs gets none either until it registers again,
-which it has to do once its next renewal ends with SESSION_EXPIRED.
+		Long: `Delete the record of a tablet server. A server that holds replicas is refused, so no
+bucket changes. If the server still runs, its next renewal ends with SESSION_EXPIRED,
+and it gets no replicas until it registers again.
 
 With --abandon a server that is down goes with what it holds. Buckets of which no other
 server has all data LOSE IT: they start over, with what their other replicas have, or

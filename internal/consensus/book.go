@@ -59,10 +59,10 @@ func openBook(cfg *Config) *addressBook {
 	return b
 }
 
-// meet records the introduction of a directory. It refuses a directory that is known with a
+// recordPeer records the introduction of a directory. It refuses a directory that is known with a
 // later run, or with another run of the same count: such a directory was set back to an
 // older copy, and lacks entries that it has acknowledged since.
-func (b *addressBook) meet(p raftnet.Peer) error {
+func (b *addressBook) recordPeer(p raftnet.Peer) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	c := b.known[p.Directory]

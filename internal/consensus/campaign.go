@@ -14,13 +14,13 @@ import (
 // alone. Safety depends on neither: a candidate needs the votes of a majority, which check
 // its log as always. A false detection only costs an election.
 
-// lookAtLeader makes raft notice a silent leader in time. A follower in raft checks at
+// pollLeader makes raft notice a silent leader in time. A follower in raft checks at
 // random moments, 1 to 2 heartbeat timeouts apart, whether it heard from its leader within
 // the last timeout. So it may need three timeouts to notice, and an election needs a
 // majority that has noticed. Raft also checks when its heartbeat timeout becomes shorter.
-// lookAtLeader uses this once the leader has been silent for 1.5 to 1.75 timeouts. The time
+// pollLeader uses this once the leader has been silent for 1.5 to 1.75 timeouts. The time
 // is random, so that the followers do not become candidates together.
-func (i *instance) lookAtLeader() {
+func (i *instance) pollLeader() {
 	heartbeat := i.r.cfg.Timeout
 	slack := heartbeat / 4
 	limit := heartbeat*3/2 + rand.N(slack)
@@ -42,14 +42,14 @@ func (i *instance) lookAtLeader() {
 		// the leader may still be unread.
 		follower, _, leader := i.view()
 		if time.Since(due) < slack && follower && leader != "" && time.Since(i.raft.LastContact()) >= limit {
-			i.lookNow()
+			i.recheckLeader()
 			limit = heartbeat*3/2 + rand.N(slack)
 		}
 	}
 }
 
-// lookNow makes raft check at once when it last heard from its leader.
-func (i *instance) lookNow() {
+// recheckLeader makes raft check at once when it last heard from its leader.
+func (i *instance) recheckLeader() {
 	c := i.raft.ReloadableConfig()
 	longer := c
 	longer.HeartbeatTimeout++

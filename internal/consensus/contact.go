@@ -40,9 +40,9 @@ func (o *outage) update(there bool, patience time.Duration) (began, ended bool) 
 	return true, false
 }
 
-// leaderPatience is how long a replica may have no contact with a leader before it counts
+// isolationTimeout is how long a replica may have no contact with a leader before it counts
 // as isolated: two elections, each of which may take a heartbeat timeout to begin.
-func (r *Replica) leaderPatience() time.Duration {
+func (r *Replica) isolationTimeout() time.Duration {
 	return 4 * r.cfg.Timeout
 }
 
@@ -54,12 +54,12 @@ func (r *Replica) watchLeader() {
 	var missing outage
 	for r.Sleep(r.cfg.Timeout / 4) {
 		s := r.Status()
-		if r.hearsLeader(s) {
+		if r.hasLeaderContact(s) {
 			r.silentSince.Store(nil)
 		} else if now := time.Now(); r.silentSince.Load() == nil {
 			r.silentSince.Store(&now)
 		}
-		began, _ := missing.update(s.Leader != "", r.leaderPatience())
+		began, _ := missing.update(s.Leader != "", r.isolationTimeout())
 		switch {
 		case began && r.removed.Load() == nil:
 			r.log.Error("leader lost", "leader", known, "term", s.Term, "missing_ms", time.Since(missing.since).Milliseconds(), "unreachable", r.unreachableNames())
@@ -74,10 +74,10 @@ func (r *Replica) watchLeader() {
 	}
 }
 
-// hearsLeader reports whether this replica leads or has contact with its leader. A replica
+// hasLeaderContact reports whether this replica leads or has contact with its leader. A replica
 // whose disk hangs has no contact, although it may know the leader.
-func (r *Replica) hearsLeader(s Status) bool {
-	return s.Role == "leader" || s.Leader != "" && time.Since(s.LastContact) < r.leaderPatience()
+func (r *Replica) hasLeaderContact(s Status) bool {
+	return s.Role == "leader" || s.Leader != "" && time.Since(s.LastContact) < r.isolationTimeout()
 }
 
 // Isolated returns why this replica receives no new entries although it runs: it is no
@@ -88,7 +88,7 @@ func (r *Replica) Isolated() Condition {
 		return Condition{"REMOVED", why}
 	}
 	since := r.silentSince.Load()
-	if since == nil || time.Since(*since) < r.leaderPatience() || r.hearsLeader(r.Status()) {
+	if since == nil || time.Since(*since) < r.isolationTimeout() || r.hasLeaderContact(r.Status()) {
 		return Condition{}
 	}
 	text := fmt.Sprintf("node %s has heard of no leader for %d s", r.cfg.ID, int(time.Since(*since).Seconds()))
@@ -143,14 +143,14 @@ func (r *Replica) unreachableNames() []string {
 type reachability map[string]*outage
 
 // update records whether a node has answered. It logs once when the node has been silent
-// for leaderPatience, and once when it answers again.
+// for isolationTimeout, and once when it answers again.
 func (p reachability) update(r *Replica, node, addr string, err error) {
 	o := p[node]
 	if o == nil {
 		o = &outage{}
 		p[node] = o
 	}
-	switch began, ended := o.update(err == nil, r.leaderPatience()); {
+	switch began, ended := o.update(err == nil, r.isolationTimeout()); {
 	case began:
 		r.log.Warn("peer unreachable", "peer", node, "address", addr, "error", err)
 	case ended:

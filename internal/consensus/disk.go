@@ -31,7 +31,7 @@ func (r *Replica) openStores() error {
 		OnFatal: func(err error) { r.Fail(fmt.Errorf("disk: %w", err)) },
 	})
 	if errors.Is(err, raftlog.ErrLost) {
-		return r.forgot(err.Error())
+		return r.forgottenError(err.Error())
 	}
 	if err != nil {
 		return fmt.Errorf("open log: %w", err)
@@ -81,7 +81,7 @@ func (r *Replica) checkStarted() error {
 		return fmt.Errorf("last index of the log: %w", err)
 	}
 	if last == 0 && index == 0 {
-		return r.forgot("no log and no snapshot is left")
+		return r.forgottenError("no log and no snapshot is left")
 	}
 	if last > 0 {
 		l, err := r.stores.Get(last)
@@ -96,7 +96,7 @@ func (r *Replica) checkStarted() error {
 		return err
 	}
 	if current < term {
-		return r.forgot(fmt.Sprintf("term %d in the stable store is below term %d of log or snapshot", current, term))
+		return r.forgottenError(fmt.Sprintf("term %d in the stable store is below term %d of log or snapshot", current, term))
 	}
 	return nil
 }
@@ -112,8 +112,8 @@ func (r *Replica) storedTerm() (uint64, error) {
 	return term, nil
 }
 
-// forgot returns the error for a directory that has lost acknowledged data.
-func (r *Replica) forgot(what string) error {
+// forgottenError returns the error for a directory that has lost acknowledged data.
+func (r *Replica) forgottenError(what string) error {
 	return fmt.Errorf("%w: %s: %s, although node %s took part with it; a voter that forgot what it acknowledged loses data",
 		ErrCorrupt, r.cfg.Dir, what, r.cfg.ID)
 }

@@ -32,7 +32,7 @@
 //	goroutine      started by          ends                       waited for by
 //	runRaft        Open                with the replica           Close
 //	watchTerms     openRaft            with the replica           Close
-//	lookAtLeader   openRaft            with the replica           Close
+//	pollLeader     openRaft            with the replica           Close
 //	takeSnapshots  openRaft            with the replica           Close
 //	maintain       Open                with the replica           Close
 //	watchLeader    Open                with the replica           Close

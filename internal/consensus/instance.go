@@ -107,7 +107,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	r.current.Store(i)
 	i.trans.SetRaft(i.raft)
 	r.Go(i.watchTerms)
-	r.Go(i.lookAtLeader)
+	r.Go(i.pollLeader)
 	r.Go(func() { i.takeSnapshots(m) })
 	return i, nil
 }

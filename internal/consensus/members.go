@@ -212,23 +212,23 @@ func (r *Replica) remove(i *instance, m Member) error {
 func (r *Replica) majorityOf(voters []Member, change string) error {
 	ctx, cancel := context.WithTimeout(r.Context(), askTimeout)
 	defer cancel()
-	sick := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return m.ID == r.cfg.ID })
+	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return m.ID == r.cfg.ID })
 	answers := r.Ask(ctx, voters, methodPosition, nil)
 	for more := true; more; {
-		if len(sick) < len(voters)-len(voters)/2 {
+		if len(unhealthy) < len(voters)-len(voters)/2 {
 			return nil
 		}
 		var a Answer
 		var p position
 		if a, more = <-answers; more && a.Err == nil && json.Unmarshal(a.Data, &p) == nil && !p.Held {
-			sick = slices.DeleteFunc(sick, func(m Member) bool { return m.ID == a.Member.ID })
+			unhealthy = slices.DeleteFunc(unhealthy, func(m Member) bool { return m.ID == a.Member.ID })
 		}
 	}
-	names := make([]string, len(sick))
-	for i, m := range sick {
+	names := make([]string, len(unhealthy))
+	for i, m := range unhealthy {
 		names[i] = m.ID
 	}
-	return invalid("%s is refused: of the %d voters that there would be, %s would not answer or cannot write, and the cluster could never write again; mend or remove those first",
+	return invalid("%s is refused: of the %d voters that there would be, %s would not answer or cannot write, and the cluster could never write again; repair or remove those first",
 		change, len(voters), strings.Join(names, ", "))
 }
 

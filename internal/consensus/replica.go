@@ -79,7 +79,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	r.mux, err = raftnet.Listen(raftnet.MuxConfig{
 		Network: r.cfg.Network, TLS: r.cfg.TLS, Listen: r.cfg.Listen, Build: r.cfg.Build, Resolver: (*resolver)(r), Logger: r.log,
 		Self:  r.self(),
-		Admit: r.book.meet, MinBuild: func() uint32 { return r.dir.identity().Build },
+		Admit: r.book.recordPeer, MinBuild: func() uint32 { return r.dir.identity().Build },
 		OnRefused: r.refused, OnClosed: r.lostConnection, Identity: r.introduce,
 	})
 	if err != nil {

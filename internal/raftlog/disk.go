@@ -126,7 +126,7 @@ func (d *disk) do(j *job) bool {
 	for again := false; ; again = true {
 		err := d.attempt(j, again)
 		if err == nil {
-			d.health.good()
+			d.health.recordSuccess()
 			j.then()
 			close(j.done)
 			return true
@@ -134,7 +134,7 @@ func (d *disk) do(j *job) bool {
 		if errors.Is(err, types.ErrSealed) && !again {
 			continue // a rotation failed after an append; opening the log completes it or returns the disk's error
 		}
-		if !d.health.bad(j.op, err) {
+		if !d.health.recordFailure(j.op, err) {
 			<-d.closing
 			return false
 		}

@@ -94,8 +94,8 @@ func (h *health) watch(op Op) (stop func()) {
 	}
 }
 
-// good records a write that succeeded.
-func (h *health) good() {
+// recordSuccess records a write that succeeded.
+func (h *health) recordSuccess() {
 	h.mu.Lock()
 	faulty := h.mu.fault != nil
 	h.mu.Unlock()
@@ -108,10 +108,10 @@ func (h *health) good() {
 // disk that is full or read-only, and a process or machine with too many open files.
 var passing = []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EMFILE, syscall.ENFILE}
 
-// bad records a failed write, and reports whether it may be tried again: always after
+// recordFailure records a failed write, and reports whether it may be tried again: always after
 // one of the passing errors, once in the life of the stores after an I/O error or an
 // unknown error, and never after damage.
-func (h *health) bad(op Op, err error) (retry bool) {
+func (h *health) recordFailure(op Op, err error) (retry bool) {
 	h.update(func() {
 		if errors.Is(err, ErrCorrupt) {
 			return

@@ -86,7 +86,7 @@ func (s *Stores) GetLog(index uint64, l *raft.Log) error {
 		s.disk.health.end(err)
 	}
 	<-s.disk.closing
-	return endHeld(errClosed)
+	return exitIfClosed(errClosed)
 }
 
 // Get returns one verified entry, from memory if it is recent. Errors: raft.ErrLogNotFound,
@@ -143,7 +143,7 @@ func (s *Stores) StoreLogs(logs []*raft.Log) error {
 			n++
 		}
 		if err := s.append(logs[:n]); err != nil {
-			return endHeld(err)
+			return exitIfClosed(err)
 		}
 		logs = logs[n:]
 	}
@@ -245,7 +245,7 @@ func (s *Stores) WaitSynced(index uint64) {
 
 // DeleteRange implements raft.LogStore: a prefix or a suffix. It returns only
 // errMiddle.
-func (s *Stores) DeleteRange(lo, hi uint64) error { return endHeld(s.deleteRange(lo, hi)) }
+func (s *Stores) DeleteRange(lo, hi uint64) error { return exitIfClosed(s.deleteRange(lo, hi)) }
 
 // deleteRange hides the entries from readers and then deletes them.
 func (s *Stores) deleteRange(lo, hi uint64) error {
@@ -306,9 +306,9 @@ func (s *Stores) rewind(f logFile) error {
 	return f.DeleteRange(s.synced+1, last)
 }
 
-// endHeld ends the calling goroutine of raft if the stores are closed: raft would panic on
+// exitIfClosed ends the calling goroutine of raft if the stores are closed: raft would panic on
 // an error, and its Shutdown would wait for a call that never returns.
-func endHeld(err error) error {
+func exitIfClosed(err error) error {
 	if errors.Is(err, errClosed) {
 		runtime.Goexit()
 	}

@@ -211,7 +211,7 @@ var errNotFound = errors.New("not found")
 
 // Set implements raft.StableStore.
 func (s stableStore) Set(key, val []byte) error {
-	return endHeld(s.disk.run(newJob(OpSet, func(logFile) error {
+	return exitIfClosed(s.disk.run(newJob(OpSet, func(logFile) error {
 		failpoint.Hit(failpoint.StableBegin)
 		if err := s.disk.stable.change(func(st *stableState) {
 			if st.Values == nil {

@@ -300,8 +300,8 @@ func (p *proc) setMode(id string, m DiskMode) DiskMode {
 	if x := p.procs[id]; x != nil && m == DiskBroken {
 		x.broke = true
 	}
-	before, sick := p.modes[id]
-	if p.modes[id] = m; !sick {
+	before, faulty := p.modes[id]
+	if p.modes[id] = m; !faulty {
 		return DiskGood
 	}
 	return before

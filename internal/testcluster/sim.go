@@ -174,7 +174,7 @@ func (s *sim) freeze(id string, on bool) {
 	s.frozen[id] = on
 	for _, other := range s.hosts() {
 		if other != id {
-			s.settle(id, other)
+			s.applyLinks(id, other)
 		}
 	}
 }
@@ -191,11 +191,11 @@ func (s *sim) link(from, to string, l link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.links[[2]string{from, to}] = l
-	s.settle(from, to)
+	s.applyLinks(from, to)
 }
 
-// settle applies links and frozen to the network between two hosts. Must hold mu.
-func (s *sim) settle(a, b string) {
+// applyLinks applies links and frozen to the network between two hosts. Must hold mu.
+func (s *sim) applyLinks(a, b string) {
 	ab, ba := s.links[[2]string{a, b}], s.links[[2]string{b, a}]
 	s.net.Delay(a, b, ab.delay)
 	s.net.Delay(b, a, ba.delay)

@@ -43,8 +43,8 @@ func (r *Report) problem(format string, args ...any) {
 	}
 }
 
-// judge is one pass over a history.
-type judge struct {
+// checker is one pass over a history.
+type checker struct {
 	*Report
 	c    *testcluster.Cluster
 	h    *History
@@ -59,7 +59,7 @@ func Check(c *testcluster.Cluster, h *History) (*Report, error) {
 	if err := c.Finish(); err != nil {
 		return nil, fmt.Errorf("finish cluster: %w", err)
 	}
-	j := &judge{Report: h.Report(c.Counts()), c: c, h: h, seqs: map[[2]uint64]uint64{}}
+	j := &checker{Report: h.Report(c.Counts()), c: c, h: h, seqs: map[[2]uint64]uint64{}}
 	j.Meters = c.Meters()
 	for _, line := range c.Complaints() {
 		j.problem("a node said: %s", line)
@@ -90,7 +90,7 @@ func Check(c *testcluster.Cluster, h *History) (*Report, error) {
 }
 
 // executed returns the revision at which a write of unknown outcome took effect, 0 if none.
-func (j *judge) executed(op *Op) uint64 {
+func (j *checker) executed(op *Op) uint64 {
 	at := j.seqs[[2]uint64{uint64(op.Client), op.Sequence}]
 	if _, cancelled := j.r.Entries[at].Command.(catalog.CancelWrite); cancelled {
 		return 0
@@ -99,7 +99,7 @@ func (j *judge) executed(op *Op) uint64 {
 }
 
 // asks returns the reads, for the comparison with the state at their revision.
-func (j *judge) asks() []ask {
+func (j *checker) asks() []ask {
 	var out []ask
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
@@ -154,7 +154,7 @@ func bankSum(s *catalog.State) uint64 {
 }
 
 // calls compares every answer with the result of its entry.
-func (j *judge) calls() {
+func (j *checker) calls() {
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
 		if op.Fate != Acked || op.Command == nil || op.Result.Revision == 0 {
@@ -178,7 +178,7 @@ func (j *judge) calls() {
 
 // fates compares every entry that put a unique value with the outcome that its caller got: a
 // failed write is not in the log, and a write of unknown outcome has its own sequence there.
-func (j *judge) fates() {
+func (j *checker) fates() {
 	byValue := map[string]*Op{}
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
@@ -214,7 +214,7 @@ func sameCommand(a, b catalog.Command) bool {
 
 // realTime checks that of two calls that did not overlap the later one has the higher
 // revision.
-func (j *judge) realTime() {
+func (j *checker) realTime() {
 	type edge struct {
 		at  time.Duration
 		op  *Op
@@ -269,7 +269,7 @@ func (j *judge) realTime() {
 
 // ids checks that no id was given to two callers, and that the log has no more allocations
 // than the callers made: a failed call changed nothing, and a repeated call was executed once.
-func (j *judge) ids() {
+func (j *checker) ids() {
 	given := map[string]map[uint64]bool{}
 	made := 0
 	for i := range j.h.Ops {
@@ -308,7 +308,7 @@ func (j *judge) ids() {
 }
 
 // terms checks that terms never fall along the log.
-func (j *judge) terms() {
+func (j *checker) terms() {
 	for i := 2; i < len(j.r.Entries); i++ {
 		if j.r.Entries[i].Term < j.r.Entries[i-1].Term {
 			j.problem("revision %d has term %d, the one before %d", i, j.r.Entries[i].Term, j.r.Entries[i-1].Term)
@@ -317,7 +317,7 @@ func (j *judge) terms() {
 }
 
 // hashes compares the state hashes that nodes reported with the replay.
-func (j *judge) hashes() {
+func (j *checker) hashes() {
 	last := map[string]uint64{}
 	for _, s := range j.h.Samples {
 		if uint64(s.Revision) >= uint64(len(j.r.Entries)) {
@@ -339,7 +339,7 @@ func (j *judge) hashes() {
 }
 
 // nodeLogs compares the logs in the nodes' directories with that of the archive.
-func (j *judge) nodeLogs() {
+func (j *checker) nodeLogs() {
 	for _, id := range j.c.Members() {
 		logs, err := testcluster.ReadLog(j.c.LogDir(id))
 		if err != nil {
@@ -366,7 +366,7 @@ func (j *judge) nodeLogs() {
 }
 
 // snapshots compares the snapshot files of nodes with the replay.
-func (j *judge) snapshots() {
+func (j *checker) snapshots() {
 	for _, id := range j.c.Members() {
 		files, err := filepath.Glob(filepath.Join(j.c.SnapshotDir(id), "*", "state.bin"))
 		if err != nil {
@@ -399,7 +399,7 @@ func inspect(name string) (snapshots.Header, error) {
 }
 
 // watches compares the events that watchers received with those of the log.
-func (j *judge) watches() {
+func (j *checker) watches() {
 	for i := range j.h.Watches {
 		w := &j.h.Watches[i]
 		j.Watches++

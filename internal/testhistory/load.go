@@ -29,15 +29,15 @@ type Load struct {
 	mu      sync.Mutex
 	callers int
 	setup   map[string]bool
-	// gate holds a token during the calls of setup. It is not a mutex, because a
+	// setupTurn holds a token during the calls of setup. It is not a mutex, because a
 	// bubble's clock stops while a goroutine waits for a mutex.
-	gate  chan struct{}
-	locks *lockLedger
+	setupTurn chan struct{}
+	locks     *lockLedger
 }
 
 // NewLoad returns a load without callers.
 func NewLoad(c *testcluster.Cluster, h *History, seed uint64) *Load {
-	return &Load{C: c, H: h, Seed: seed, Timeout: 2 * time.Second, setup: map[string]bool{}, gate: make(chan struct{}, 1), locks: newLockLedger(h)}
+	return &Load{C: c, H: h, Seed: seed, Timeout: 2 * time.Second, setup: map[string]bool{}, setupTurn: make(chan struct{}, 1), locks: newLockLedger(h)}
 }
 
 // caller is one goroutine that makes calls.
@@ -120,8 +120,8 @@ func (l *Load) Observe(ctx context.Context, every time.Duration) {
 // until they succeed.
 func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command) bool {
 	select {
-	case c.l.gate <- struct{}{}:
-		defer func() { <-c.l.gate }()
+	case c.l.setupTurn <- struct{}{}:
+		defer func() { <-c.l.setupTurn }()
 	case <-ctx.Done():
 		return false
 	}

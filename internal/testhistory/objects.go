@@ -78,7 +78,7 @@ func write(s Seen, cmd catalog.Command, o outcome) (bool, Seen) {
 // bounds returns the earliest and the latest time at which each revision was made:
 // after the last call with an earlier revision began, and before the first answer
 // with a later revision arrived.
-func (j *judge) bounds() (after, before []int64) {
+func (j *checker) bounds() (after, before []int64) {
 	n := len(j.r.Entries)
 	after, before = make([]int64, n+1), make([]int64, n+1)
 	for i := range before {
@@ -100,7 +100,7 @@ func (j *judge) bounds() (after, before []int64) {
 
 // objects checks each object with porcupine. A call of unknown outcome took effect if
 // the log has it, and at the time that follows from its revision.
-func (j *judge) objects() {
+func (j *checker) objects() {
 	byObject := map[string][]porcupine.Operation{}
 	after, before := j.bounds()
 	for i := range j.h.Ops {
@@ -141,10 +141,10 @@ type Restored struct {
 	See func(object string) Seen
 }
 
-// JudgeCalls checks the calls on each object with porcupine, without a log. So a call
+// CheckCalls checks the calls on each object with porcupine, without a log. So a call
 // of unknown outcome may have taken effect at any time after it began, or never. It
 // returns the problems and writes visualizations of them to dir.
-func (h *History) JudgeCalls(dir string) []string {
+func (h *History) CheckCalls(dir string) []string {
 	byObject := map[string][]porcupine.Operation{}
 	for i := range h.Ops {
 		op := &h.Ops[i]

@@ -276,7 +276,7 @@ func (x *run) check(args []string) error {
 			return fmt.Errorf("check %q: want words of %v, and then bites with faults", w, known)
 		}
 	}
-	if err := testhistory.Settle(x.ctx, x.c, x.h); err != nil {
+	if err := testhistory.Converge(x.ctx, x.c, x.h); err != nil {
 		return err
 	}
 	x.endBackground()

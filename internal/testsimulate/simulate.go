@@ -60,7 +60,7 @@ func Run(ctx context.Context, cfg Config) *History {
 	callers.Go(func() { w.calls.caller(9).fill(load) })
 	others.Go(func() { s.op.run(rest) })
 	others.Go(func() { w.calls.observe(rest) })
-	err := s.harm(ctx)
+	err := s.injectFaults(ctx)
 	w.keepStacks(err)
 	err = errors.Join(err, s.recover(ctx, endLoad))
 	w.keepStacks(err)
@@ -94,8 +94,8 @@ func (w *world) end() {
 	w.background.Wait()
 }
 
-// harm injects one fault after the other, sometimes several at once.
-func (s *simulation) harm(ctx context.Context) error {
+// injectFaults injects one fault after the other, sometimes several at once.
+func (s *simulation) injectFaults(ctx context.Context) error {
 	r := s.w.r
 	testcluster.Rest(ctx, 2*time.Second)
 	for range 3 + r.IntN(5) {

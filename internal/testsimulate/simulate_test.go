@@ -151,7 +151,7 @@ func simulate(t *testing.T) {
 	h, left := history(t, cfg)
 	made := time.Since(began)
 	keep := filepath.Join(keptIn(), fmt.Sprintf("simulate-%d", *seed))
-	r := h.Judge(keep)
+	r := h.Check(keep)
 	if left != "" {
 		r.Problems = append(r.Problems, left)
 	}

@@ -158,8 +158,8 @@ func (w *world) others(m *machine) []*machine {
 
 func pick[T any](r *rand.Rand, all []T) T { return all[r.IntN(len(all))] }
 
-// settle applies cuts and frozen to the links between two machines. Must hold mu.
-func (w *world) settle(a, b string) {
+// applyLinks applies cuts and frozen to the links between two machines. Must hold mu.
+func (w *world) applyLinks(a, b string) {
 	frozen := w.frozen[a] || w.frozen[b]
 	ab, ba := frozen || w.cuts[[2]string{a, b}], frozen || w.cuts[[2]string{b, a}]
 	if !ab || !ba {
@@ -179,7 +179,7 @@ func (w *world) cut(from, to *machine, on bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cuts[[2]string{from.name, to.name}] = on
-	w.settle(from.name, to.name)
+	w.applyLinks(from.name, to.name)
 }
 
 func (w *world) isolate(m *machine) {
@@ -217,7 +217,7 @@ func (w *world) freeze(m *machine, on bool) {
 	w.frozen[m.name] = on
 	for _, o := range w.machines {
 		if o != m {
-			w.settle(m.name, o.name)
+			w.applyLinks(m.name, o.name)
 		}
 	}
 }

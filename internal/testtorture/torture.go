@@ -85,10 +85,10 @@ func Run(ctx context.Context, c *testcluster.Cluster, cfg Config) (*testhistory.
 	observed, endObserving := context.WithCancel(ctx)
 	var seen sync.WaitGroup
 	seen.Go(func() { load.Observe(observed, 200*time.Millisecond) })
-	err := t.harm(ctx)
+	err := t.injectFaults(ctx)
 	endLoad()
 	wg.Wait()
-	err = errors.Join(err, testhistory.Settle(ctx, c, h)) // otherwise the archive could lack the last entries
+	err = errors.Join(err, testhistory.Converge(ctx, c, h)) // otherwise the archive could lack the last entries
 	endObserving()
 	seen.Wait()
 	report, checkErr := testhistory.Check(c, h)
@@ -101,11 +101,11 @@ func Run(ctx context.Context, c *testcluster.Cluster, cfg Config) (*testhistory.
 	return report, h, nil
 }
 
-// harm runs rounds of faults until the time is over. Three of four rounds affect one
+// injectFaults runs rounds of faults until the time is over. Three of four rounds affect one
 // node, most often the leader, so that the others continue without it. The fourth
 // round may affect any number of nodes. It is a violation if the cluster does not
 // recover after a round, and harm returns an error after three such rounds in a row.
-func (t *torturer) harm(ctx context.Context) error {
+func (t *torturer) injectFaults(ctx context.Context) error {
 	testcluster.Rest(ctx, time.Second)
 	bad := 0
 	for end, round := time.Now().Add(t.Duration), 1; time.Now().Before(end) && ctx.Err() == nil; round++ {

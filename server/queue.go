@@ -6,28 +6,28 @@ import (
 	"io"
 )
 
-// inbox holds the items that arrive on a stream while earlier ones are answered. One goroutine
+// requestQueue holds the items that arrive on a stream while earlier ones are answered. One goroutine
 // receives and one answers.
-type inbox[T any] struct {
+type requestQueue[T any] struct {
 	// waiting holds the list of received items until it is taken.
 	waiting chan []T
 	// end is why the stream ended, nil if the caller ended it. It is set before waiting is closed.
 	end error
 }
 
-// receive fills an inbox with the items that next returns, until the stream ends. size is the size of
+// receive fills a requestQueue with the items that next returns, until the stream ends. size is the size of
 // these items. While more than most is waiting, it does not receive, and so the caller stops sending.
-func receive[T any](ctx context.Context, s *Server, most int, next func() (items []T, size int, err error)) *inbox[T] {
-	in := &inbox[T]{waiting: make(chan []T, 1)}
+func receive[T any](ctx context.Context, s *Server, most int, next func() (items []T, size int, err error)) *requestQueue[T] {
+	q := &requestQueue[T]{waiting: make(chan []T, 1)}
 	s.group.Go(func() {
-		defer close(in.waiting)
-		in.end = s.guarded(callOf(ctx).method, func() error { return in.fill(ctx, most, next) })
+		defer close(q.waiting)
+		q.end = s.recovering(callOf(ctx).method, func() error { return q.fill(ctx, most, next) })
 	})
-	return in
+	return q
 }
 
 // fill receives until the stream ends, and returns why; nil if the caller ended it.
-func (in *inbox[T]) fill(ctx context.Context, most int, next func() ([]T, int, error)) error {
+func (q *requestQueue[T]) fill(ctx context.Context, most int, next func() ([]T, int, error)) error {
 	last := 0 // size of the waiting list, unless it was taken
 	for {
 		items, size, err := next()
@@ -38,7 +38,7 @@ func (in *inbox[T]) fill(ctx context.Context, most int, next func() ([]T, int, e
 		}
 		if last <= most {
 			select {
-			case list := <-in.waiting:
+			case list := <-q.waiting:
 				items, size = append(list, items...), last+size
 			default:
 			}
@@ -47,7 +47,7 @@ func (in *inbox[T]) fill(ctx context.Context, most int, next func() ([]T, int, e
 			continue
 		}
 		select {
-		case in.waiting <- items:
+		case q.waiting <- items:
 			last = size
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -57,11 +57,11 @@ func (in *inbox[T]) fill(ctx context.Context, most int, next func() ([]T, int, e
 
 // take waits for items and returns all that have arrived. If there are none, the stream is over: with
 // the returned error, or because the server closes.
-func (in *inbox[T]) take(closing <-chan struct{}) ([]T, error) {
+func (q *requestQueue[T]) take(closing <-chan struct{}) ([]T, error) {
 	select {
-	case items, ok := <-in.waiting:
+	case items, ok := <-q.waiting:
 		if !ok {
-			return nil, in.end
+			return nil, q.end
 		}
 		return items, nil
 	case <-closing:

@@ -55,8 +55,8 @@ func AwaitApplied(ctx context.Context, c *testcluster.Cluster) error {
 	return c.AwaitApplied(ctx, equalWithin)
 }
 
-// Settle calls Revive, and then waits up to 30 s until all nodes have the same state.
-func Settle(ctx context.Context, c *testcluster.Cluster, h *History) error {
+// Converge calls Revive, and then waits up to 30 s until all nodes have the same state.
+func Converge(ctx context.Context, c *testcluster.Cluster, h *History) error {
 	if err := Revive(ctx, c, h); err != nil {
 		return err
 	}

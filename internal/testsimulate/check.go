@@ -10,15 +10,15 @@ import (
 	"github.com/stavedb/stave/internal/testhistory"
 )
 
-// Judge checks a history and returns a report. If there are problems, it writes
+// Check checks a history and returns a report. If there are problems, it writes
 // visualizations of them to dir, which it creates. It must be called outside of the
 // bubble.
-func (h *History) Judge(dir string) *testhistory.Report {
+func (h *History) Check(dir string) *testhistory.Report {
 	r := h.Calls().Report(h.w.counts)
 	if h.Problem != nil {
 		r.Problems = append(r.Problems, h.Problem.Error())
 	}
-	r.Problems = append(r.Problems, h.Calls().JudgeCalls(dir)...)
+	r.Problems = append(r.Problems, h.Calls().CheckCalls(dir)...)
 	r.Problems = append(r.Problems, h.w.calls.ids()...)
 	return r
 }

@@ -6,23 +6,23 @@ import (
 	"time"
 )
 
-// standing tracks whether this node is isolated, see Isolated. When it is, subscriptions and
+// isolation tracks whether this node is isolated, see Isolated. When it is, subscriptions and
 // the contexts of UntilIsolated end, so that callers go to another node instead of waiting
 // for this one.
-type standing struct {
+type isolation struct {
 	mu   sync.Mutex
 	life context.Context //nolint:containedctx // ends, with the reason as its cause, when the node is isolated
 	end  context.CancelCauseFunc
 }
 
-func newStanding() *standing {
-	st := &standing{}
+func newIsolation() *isolation {
+	st := &isolation{}
 	st.life, st.end = context.WithCancelCause(context.Background())
 	return st
 }
 
 // update sets why the node is isolated; nil: it is not.
-func (st *standing) update(why error) {
+func (st *isolation) update(why error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	switch {
@@ -37,9 +37,9 @@ func (st *standing) update(why error) {
 // which is then its cause. Callers of Read use it to ask another node instead of waiting for
 // this one.
 func (n *Node) UntilIsolated(ctx context.Context) (context.Context, context.CancelFunc) {
-	n.standing.mu.Lock()
-	life := n.standing.life
-	n.standing.mu.Unlock()
+	n.isolation.mu.Lock()
+	life := n.isolation.life
+	n.isolation.mu.Unlock()
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(life, func() { cancel(context.Cause(life)) })
 	return ctx, func() {
@@ -48,15 +48,15 @@ func (n *Node) UntilIsolated(ctx context.Context) (context.Context, context.Canc
 	}
 }
 
-// standingInterval is how often the node checks whether it is isolated.
-const standingInterval = 100 * time.Millisecond
+// isolationInterval is how often the node checks whether it is isolated.
+const isolationInterval = 100 * time.Millisecond
 
-// watchStanding ends subscriptions and the contexts of UntilIsolated when the node becomes
+// watchIsolation ends subscriptions and the contexts of UntilIsolated when the node becomes
 // isolated.
-func (n *Node) watchStanding() {
-	for n.replica.Sleep(standingInterval) {
+func (n *Node) watchIsolation() {
+	for n.replica.Sleep(isolationInterval) {
 		why := n.Isolated()
-		n.standing.update(why)
+		n.isolation.update(why)
 		n.history.Interrupt(why)
 	}
 }
