@@ -152,7 +152,7 @@ func (p *pool) choose(waited time.Duration, leader bool, avoid map[string]bool) 
 	case len(untried) > 0 && waited >= stagger*time.Duration(connecting):
 		p.connect(untried[rand.IntN(len(untried))])
 		return nil, stagger
-	case connecting > 0:
+	case waited < stagger*time.Duration(connecting): // no longer: attempts at silent hosts can overlap indefinitely
 		return nil, stagger
 	}
 	if l := p.ready(func(*link) bool { return true }); l != nil { // a node that failed before is better than none

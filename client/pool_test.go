@@ -490,3 +490,26 @@ func TestCallError_LeadersReason(t *testing.T) {
 		}
 	})
 }
+
+// Attempts to connect to hosts that do not answer do not keep a call from the nodes that refused it
+// during an election.
+func TestPool_TwoSilentHosts(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 5))
+		f.net.CutBoth("client", "n4")
+		f.net.CutBoth("client", "n5")
+		c := f.client()
+		mustRead(t, c)
+		elected := time.Now().Add(time.Second)
+		f.hook(func(*fakeNode, any) error {
+			if time.Now().Before(elected) {
+				return &api.NotLeaderError{}
+			}
+			return nil
+		}, nil)
+		mustRead(t, c)
+		if d := time.Since(elected); d > time.Second {
+			t.Errorf("answered %s after the election", d)
+		}
+	})
+}
