@@ -199,7 +199,7 @@ func (p *pool) untried(done map[string]bool) bool {
 			if !done[q.link.id.node] {
 				return true
 			}
-		case q.connecting || q.failures == 0 || !now.Before(q.notBefore) && q.failures < 3:
+		case q.failures == 0 || (q.connecting || !now.Before(q.notBefore)) && q.failures < 3:
 			return true
 		}
 	}

@@ -310,3 +310,26 @@ func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uin
 		}
 	}
 }
+
+// Hosts that do not answer delay the end of a watch whose history is gone only for three attempts to
+// connect.
+func TestWatch_Compacted_SilentHosts(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 5)
+		f.fill(10)
+		f.locked(func() { f.oldest = 8 })
+		for _, n := range f.nodes[1:] {
+			f.net.CutBoth("client", n.id)
+		}
+		w, err := f.client().Watch(t.Context(), WatchOptions{From: catalog.Some[catalog.Revision](3)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer w.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+		defer cancel()
+		if _, err := w.Next(ctx); !errors.Is(err, catalog.ErrCompacted) {
+			t.Errorf("got %v", err)
+		}
+	})
+}
