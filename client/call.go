@@ -199,6 +199,9 @@ func (c *Client) try(ctx context.Context, l *link, attempt func(context.Context,
 	defer l.calls.Add(-1)
 	c.metrics.attempts.Inc()
 	err := attempt(ctx, l)
+	if err != nil && expired(ctx) {
+		l.abandoned.Store(true)
+	}
 	c.learnLeaderFrom(err)
 	return err
 }

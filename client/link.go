@@ -45,8 +45,10 @@ type link struct {
 	raw  *trackedConn
 	// token is sent with all calls; empty: none.
 	token string
-	// calls counts the calls in flight. A link without calls is not probed.
-	calls atomic.Int64
+	// calls counts the calls in flight. abandoned says that the context of a call ended since the last
+	// probe. A link with neither is not probed.
+	calls     atomic.Int64
+	abandoned atomic.Bool
 	// commands and reads carry batched calls.
 	commands *commandLane
 	reads    *readLane
@@ -225,10 +227,10 @@ func (l *link) ready() bool {
 	}
 }
 
-// probe requests the node's status if calls wait and nothing arrived for probeEvery. It returns an
-// error if the node stays silent.
+// probe requests the node's status if calls wait or were abandoned, and nothing arrived for
+// probeEvery. It returns an error if the node stays silent.
 func (l *link) probe(ctx context.Context) (*pb.StatusResponse, error) {
-	if l.calls.Load() == 0 || l.raw.silence() < probeEvery {
+	if l.raw.silence() < probeEvery || !l.abandoned.Swap(false) && l.calls.Load() == 0 {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)

@@ -513,3 +513,24 @@ func TestPool_TwoSilentHosts(t *testing.T) {
 		}
 	})
 }
+
+// A hanging node is also detected if every call ends between two checks of the connection.
+func TestPool_BlackHole_ShortCalls(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client(WithTimeout(probeEvery / 2))
+		mustRead(t, c)
+		time.Sleep(probeEvery / 4)
+		f.net.CutBoth("client", "n1")
+		f.locked(func() { f.leader = "n2" })
+		var err error
+		tick := time.Tick(time.Second)
+		for range 5 {
+			<-tick
+			_, _, err = c.KeyValue(t.Context(), "k")
+		}
+		if err != nil {
+			t.Errorf("%v\n%s", err, c.State())
+		}
+	})
+}
