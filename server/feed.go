@@ -72,6 +72,9 @@ func (f *feeder) subscribe(o watch.Options) error {
 // run sends every change until the registration or the call ends.
 func (f *feeder) run(ctx context.Context) error {
 	if f.snap != nil {
+		if err := f.snap.RenewalError(f.lease, 0); err != nil { // begin checked an earlier state
+			return err
+		}
 		if err := f.sendStep(f.snap, f.feed.Snapshot(f.snap)); err != nil {
 			return err
 		}

@@ -11,6 +11,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/raftnode"
 )
 
 // nextStep reads the feed up to the next message that has a change.
@@ -205,5 +207,25 @@ func TestFeed_SlowReader(t *testing.T) {
 			_, err = stream.Recv()
 		}
 		refusedAs(t, err, catalog.ErrBusy)
+	})
+}
+
+// A registration that is replaced while its feed begins does not get the buckets of the next one.
+func TestFeed_ReplacedWhileItBegins(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		net := memnet.New()
+		leader, followers := leaderOf(t, newClusterOn(t, net, 3, nil))
+		register := func() uint64 {
+			r := &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}
+			return must(leader.placement.RegisterServer(leader.ctx(), r))(t).GetServer().GetIncarnation()
+		}
+		old, at := register(), followers[0]
+		must(at.node.Read(at.ctx(), raftnode.Linearizable))(t)
+		const read = 20 * time.Millisecond // the time that a read takes at the follower
+		net.Delay(at.id, leader.id, read)
+		stream := must(at.placement.Feed(at.ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: old}))(t)
+		time.Sleep(read + read/2)
+		register()
+		endedAs(t, stream, catalog.ErrFenced)
 	})
 }
