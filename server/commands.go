@@ -113,6 +113,7 @@ func (b *commandStream) permit(st *catalog.State, req api.Request) error {
 // run submits the permitted commands of a batch and answers it. An error ends the stream. Rights are
 // checked only now: a caller that does not read its answers can keep commands waiting for minutes.
 func (b *commandStream) run(ctx context.Context, list []queued) error {
+	b.call.writing.Store(true) // before rights are checked: they may end between the check and the submission
 	subs := make([]raftnode.Submission, 0, len(list))
 	st, unknown := b.s.newest(ctx)
 	for i := range list {
@@ -127,7 +128,6 @@ func (b *commandStream) run(ctx context.Context, list []queued) error {
 			subs = append(subs, c.sub)
 		}
 	}
-	b.call.writing.Store(true)
 	bounded, cancel := b.s.bounded(ctx)
 	outcomes := b.s.node.SubmitAll(bounded, subs)
 	cancel()
