@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/testing/protocmp"
 
 	"github.com/stavedb/stave/api"
@@ -209,4 +210,25 @@ func texts(t *testing.T, rows []api.ExportRow) []string {
 		out = append(out, b.String())
 	}
 	return out
+}
+
+// The answer to a write fits into gRPC's default of 4 MiB. A caller cannot tell an answer that is too
+// large from a request that was refused.
+func TestCreatePartitions_LargeAnswer(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newServed(t, nil)
+		must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}))(t)
+		s.ordersTable(4096)
+		r := &pb.CreatePartitionsRequest{Table: "shop.orders", IfNotExists: true}
+		for i := range 100 {
+			one := dts(fmt.Sprint(i))
+			must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: r.Table, Partitions: one}))(t)
+			r.Partitions = append(r.Partitions, one...)
+		}
+		r.Partitions = append(r.Partitions, dts("new")...)
+		got := must(s.catalog.CreatePartitions(s.ctx(), r, grpc.MaxCallRecvMsgSize(4<<20)))(t)
+		if !got.GetResult().GetChanged() || len(got.GetPartitions()) == 0 {
+			t.Errorf("result %v with %d partitions", got.GetResult(), len(got.GetPartitions()))
+		}
+	})
 }

@@ -6,16 +6,21 @@ import (
 	"strings"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
 
-// maxAnswered limits the partitions in the answer to CreatePartitions.
-const maxAnswered = 1024
+// Limits of the partitions in the answer to CreatePartitions. If an answer is larger than the caller
+// accepts, 4 MiB by default, gRPC reports an error that looks like a refusal of the request.
+const (
+	maxAnswered      = 1024
+	maxAnsweredBytes = 2 << 20
+)
 
-// createdPartitions answers CreatePartitions with the first maxAnswered partitions.
+// createdPartitions answers CreatePartitions with the first partitions of its result.
 func (w written) createdPartitions(r *pb.CreatePartitionsRequest) *pb.PartitionsResponse {
 	out := &pb.PartitionsResponse{Header: w.header, Result: w.result}
 	t, err := findTable(w.State, r.GetTable(), r.TableId)
@@ -23,12 +28,18 @@ func (w written) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partitions
 		return out // the table was dropped since; the write took effect
 	}
 	out.Table = withoutHistory(t)
+	size := 0
 	for _, run := range w.ids {
 		for i := uint64(0); i < run.Count && len(out.Partitions) < maxAnswered; i++ {
 			p, ok := w.PartitionByID(catalog.PartitionID(run.First + i))
-			if ok && p.Table == t.ID {
-				out.Partitions = append(out.Partitions, api.PartitionToProto(t, p))
+			if !ok || p.Table != t.ID {
+				continue
 			}
+			row := api.PartitionToProto(t, p)
+			if size += proto.Size(row); size > maxAnsweredBytes {
+				return out
+			}
+			out.Partitions = append(out.Partitions, row)
 		}
 	}
 	return out

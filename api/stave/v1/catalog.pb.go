@@ -1366,7 +1366,8 @@ type PartitionsResponse struct {
 	Result *Result                `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
 	// table has no layout history here.
 	Table *Table `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`
-	// partitions are in the order of the request. Only the first 1,024 are returned.
+	// partitions are those of result.ids, in the order of the request: at most 1,024, and at most
+	// 2 MiB. Read the others with GetLayout.
 	Partitions    []*Partition `protobuf:"bytes,4,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
