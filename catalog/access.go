@@ -133,9 +133,9 @@ func (p *Principal) Includes(o *Principal) bool {
 	return p == o || o == nil || !slices.ContainsFunc(o.Rights, func(r Right) bool { return !p.Allows(r.Role, r.Database) })
 }
 
-// Closed reports whether callers need rights. Once true, it becomes false again only if a
+// RequiresRights reports whether callers need rights. Once true, it becomes false again only if a
 // cluster whose state was lost is restored.
-func (s *State) Closed() bool { return s.principals.len() > 0 }
+func (s *State) RequiresRights() bool { return s.principals.len() > 0 }
 
 // Principal returns a principal by name.
 func (s *State) Principal(name string) (*Principal, bool) { return s.principals.get(name) }
@@ -163,7 +163,7 @@ func (tx *Txn) grant(c Grant) (Result, *Error) {
 	}
 	old, ok := tx.s.principals.get(c.Principal)
 	switch {
-	case !tx.s.Closed() && c.Right.Role != Operator:
+	case !tx.s.RequiresRights() && c.Right.Role != Operator:
 		return Result{}, refuse(ErrInvalidArgument, "no right was granted yet, so every certificate may do everything; the first grant ends that and must make an operator: "+
 			"run 'stave access grant %s operator' first", tx.actorOr("YOUR-NAME"))
 	case !ok && tx.s.principals.len() >= maxPrincipals:
@@ -314,7 +314,7 @@ func (tx *Txn) deletePrincipal(p *Principal) {
 // since the snapshot must not come back. A cluster without principals takes the snapshot's
 // list.
 func (tx *Txn) keepPrincipals(now *State) {
-	if !now.Closed() {
+	if !now.RequiresRights() {
 		return
 	}
 	var restored []*Principal

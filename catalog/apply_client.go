@@ -47,7 +47,7 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *Result, err *Error) {
 // ones included.
 func (tx *Txn) ownClient(id ClientID) (*Client, bool) {
 	c, ok := tx.s.clients.get(id)
-	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.s.Closed() {
+	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.s.RequiresRights() {
 		return c, ok
 	}
 	p, _ := tx.s.principals.get(tx.actor)

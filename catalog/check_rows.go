@@ -252,7 +252,7 @@ func (c *checker) principals() {
 			}
 		}
 	}
-	if s.Closed() && s.operators() == 0 {
+	if s.RequiresRights() && s.operators() == 0 {
 		c.failf("I16: %d principals have rights and none is an operator", s.principals.len())
 	}
 }

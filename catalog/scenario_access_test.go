@@ -16,13 +16,13 @@ func right(role Role, db string) Right { return Right{role, db} }
 func TestAccess_FirstAndLastOperator(t *testing.T) {
 	h := newHistory(t)
 	h.env.Actor = "ann"
-	if h.last.Closed() {
+	if h.last.RequiresRights() {
 		t.Fatal("a new state is closed")
 	}
 	h.refused(ErrInvalidArgument, Grant{"bob", right(Reader, "shop")}, "stave access grant ann operator")
 	h.refused(ErrInvalidArgument, AddToken{"ann", tokenHash(1), 1000}, "has no right")
 	h.must(Grant{"ann", right(Operator, AllDatabases)})
-	if !h.last.Closed() {
+	if !h.last.RequiresRights() {
 		t.Fatal("open after the first grant")
 	}
 	h.unchanged(Grant{"ann", right(Operator, AllDatabases)})
@@ -209,10 +209,10 @@ func FuzzAccess(f *testing.F) {
 			}
 			steps = steps[3:]
 			rev++
-			closed := tx.View().Closed()
+			closed := tx.View().RequiresRights()
 			res, ev := tx.Apply(rev, Envelope{Wall: Millis(rev) * 10, Actor: name}, cmd)
-			if err := tx.View().Check(); err != nil || ev != nil || closed && !tx.View().Closed() {
-				t.Fatalf("after %+v: %v, event %v, closed %v", cmd, err, ev, tx.View().Closed())
+			if err := tx.View().Check(); err != nil || ev != nil || closed && !tx.View().RequiresRights() {
+				t.Fatalf("after %+v: %v, event %v, closed %v", cmd, err, ev, tx.View().RequiresRights())
 			}
 			if g, ok := cmd.(Grant); ok && res.Code == Done {
 				if p, _ := tx.View().Principal(who); !p.Allows(g.Right.Role, g.Right.Database) {

@@ -150,7 +150,7 @@ func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 // context bounds the read, not the writing. Without a majority only Stale and AtLeast work.
 // They write what this node has applied, which is nearly everything that is left if all other
 // voters are lost. A node that was restarted without a majority has not applied the end of
-// its log and returns ErrUnavailable: use ReadDir, which includes it. Other errors are those
+// its log and returns ErrUnavailable: use ReplayDir, which includes it. Other errors are those
 // of Read and of w.
 func (n *Node) Snapshot(ctx context.Context, level Level, w io.Writer) (*catalog.State, error) {
 	if from, to := n.replica.Unapplied(); to > 0 && level.kind != levelLinearizable {

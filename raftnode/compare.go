@@ -155,6 +155,6 @@ func count(reports []memberReport) (votes map[uint64]int, agreed uint64, ok bool
 func (n *Node) fence(d *divergence) {
 	if n.diverged.CompareAndSwap(nil, d) {
 		n.log.Error("state differs from the majority's, node is fenced", "revision", d.revision, "hash", d.own, "majority_hash", d.agreed)
-		n.replica.Fence()
+		n.replica.ForbidLeading()
 	}
 }

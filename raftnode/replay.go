@@ -11,12 +11,12 @@ import (
 // Replayed says how far the log of a stopped node went.
 type Replayed = consensus.Replayed
 
-// ReadDir returns the state that the data directory of a stopped node holds: its newest
+// ReplayDir returns the state that the data directory of a stopped node holds: its newest
 // snapshot and all of its log, as the node would have it if it were elected. The last
-// entries may never have been acknowledged. Nothing is written into dir: ReadDir works on
+// entries may never have been acknowledged. Nothing is written into dir: ReplayDir works on
 // a copy below scratch and removes it, also when ctx ends. Errors: ErrDirInUse, and the
 // fault of a snapshot or an entry.
-func ReadDir(ctx context.Context, dir, scratch string) (*catalog.State, Replayed, error) {
+func ReplayDir(ctx context.Context, dir, scratch string) (*catalog.State, Replayed, error) {
 	var machine *fsm.FSM
 	machine = fsm.New(fsm.Config{OnStop: func(*fsm.StopError) { machine.Close() }})
 	defer machine.Close()

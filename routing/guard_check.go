@@ -88,9 +88,9 @@ type Refusals struct {
 // Err returns the error of one bucket of the request: nil, a *StaleError or a *catalog.Error.
 func (r *Refusals) Err(i int) error { return r.errs[i] }
 
-// CheckAll decides on every bucket of a request separately: accepted buckets may be executed. If all are accepted it
+// CheckEach decides on every bucket of a request separately: accepted buckets may be executed. If all are accepted it
 // returns nil, without allocating.
-func (g *Guard) CheckAll(list []Request) *Refusals {
+func (g *Guard) CheckEach(list []Request) *Refusals {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	s := &g.guardState

@@ -193,7 +193,7 @@ func TestGuard_Refusals_OneState(t *testing.T) {
 	a[0].Table, a[0].Partition = "d.t", "p"
 	inc := catalog.Incarnation{Number: 4}
 	g.Apply(GuardUpdate{Incarnation: inc, Revision: 12, Reset: true, Activations: a, Epochs: map[catalog.TableID]catalog.Epoch{1: 3}})
-	r := g.CheckAll([]Request{{bucketOf(7, 0), 3}, {bucketOf(7, 0), 2}})
+	r := g.CheckEach([]Request{{bucketOf(7, 0), 3}, {bucketOf(7, 0), 2}})
 	g.Apply(GuardUpdate{Revision: 13, DroppedTables: []catalog.TableID{1}})
 	want := StaleError{Incarnation: inc, Revision: 12, Bucket: bucketOf(7, 0), Table: "d.t", Partition: "p", Sent: 3, Count: 2, Epoch: 3}
 	var stale *StaleError
@@ -222,21 +222,21 @@ func TestS90_TwoTables(t *testing.T) {
 		Epochs:      map[catalog.TableID]catalog.Epoch{1: 0, 2: 1},
 		Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(other, 2, 0, 0)),
 	})
-	r := g.CheckAll([]Request{{bucketOf(7, 0), 0}, {other, 0}, {bucketOf(7, 0), 0}})
+	r := g.CheckEach([]Request{{bucketOf(7, 0), 0}, {other, 0}, {bucketOf(7, 0), 0}})
 	if r == nil || !slices.Equal(r.Codes, []catalog.Code{catalog.Done, catalog.ErrStaleMetadata, catalog.Done}) {
 		t.Errorf("%+v", r)
 	}
 }
 
 // Tables without partitions share a partition id; each bucket of a request is checked by its own table's count.
-func TestGuard_CheckAll_TablesWithoutPartitions(t *testing.T) {
+func TestGuard_CheckEach_TablesWithoutPartitions(t *testing.T) {
 	g := newTestGuard(t)
 	one, two := TableBucket{TableID: 1, PartitionID: NoPartition}, TableBucket{TableID: 2, PartitionID: NoPartition, Bucket: 2}
 	g.Apply(GuardUpdate{Activations: slices.Concat(active(one, 2, 0, 0), active(two, 3, 0, 0))})
-	if r := g.CheckAll([]Request{{one, 2}, {two, 3}, {one, 2}}); r != nil {
+	if r := g.CheckEach([]Request{{one, 2}, {two, 3}, {one, 2}}); r != nil {
 		t.Errorf("good ones: %v", r.Codes)
 	}
-	r := g.CheckAll([]Request{{one, 2}, {two, 2}, {one, 3}})
+	r := g.CheckEach([]Request{{one, 2}, {two, 2}, {one, 3}})
 	if r == nil || !slices.Equal(r.Codes, []catalog.Code{catalog.Done, catalog.ErrStaleMetadata, catalog.ErrStaleMetadata}) {
 		t.Errorf("with the other's count: %+v", r)
 	}
@@ -340,11 +340,11 @@ func TestGuard_ManyActivations(t *testing.T) {
 }
 
 // Checking a request whose buckets are all accepted allocates nothing.
-func TestGuard_CheckAll_NoAllocations(t *testing.T) {
+func TestGuard_CheckEach_NoAllocations(t *testing.T) {
 	g := newTestGuard(t)
 	g.Apply(GuardUpdate{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(8, 0), 2, 0, 0))})
 	list := []Request{{bucketOf(7, 0), 2}, {bucketOf(8, 0), 2}}
-	if n := testing.AllocsPerRun(100, func() { g.CheckAll(list); g.Check(list[0]) }); n != 0 {
+	if n := testing.AllocsPerRun(100, func() { g.CheckEach(list); g.Check(list[0]) }); n != 0 {
 		t.Errorf("%v allocations", n)
 	}
 }
@@ -361,7 +361,7 @@ func TestGuard_Concurrent(t *testing.T) {
 	for range 4 {
 		checks.Go(func() {
 			for range 2000 {
-				if r := g.CheckAll(list); r != nil {
+				if r := g.CheckEach(list); r != nil {
 					t.Errorf("refused within a step: %v", r.Codes)
 				}
 				g.Replica(list[0].Bucket)

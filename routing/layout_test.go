@@ -249,7 +249,7 @@ func TestGuard_Order(t *testing.T) {
 	check("an epoch never falls", Request{b(0), 0}, catalog.ErrStaleMetadata)
 	g.Apply(GuardUpdate{Activations: []Activation{{Bucket: b(0), Count: 2, LeaderEpoch: 2}}})
 	check("an older leader epoch changes nothing", Request{b(0), 2}, catalog.Done)
-	r := g.CheckAll([]Request{{b(0), 2}, {b(0), 4}, {b(1), 2}})
+	r := g.CheckEach([]Request{{b(0), 2}, {b(0), 4}, {b(1), 2}})
 	if r == nil || !slices.Equal(r.Codes, []catalog.Code{catalog.Done, catalog.ErrStaleMetadata, catalog.ErrNotLeaderOrFollower}) {
 		t.Errorf("each on its own: %+v", r)
 	}
@@ -339,7 +339,7 @@ func BenchmarkGuard100(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		if g.CheckAll(list) != nil {
+		if g.CheckEach(list) != nil {
 			b.Fatal("refused")
 		}
 	}

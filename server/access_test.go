@@ -369,7 +369,7 @@ func TestAccess_Restarted(t *testing.T) {
 		others(s.net.CutBoth)
 		n := must(raftnode.Open(s.ctx(), s.cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
-		if n.State().Closed() {
+		if n.State().RequiresRights() {
 			t.Fatal("the node knows of rights already")
 		}
 		bob := s.at(s.serve(Config{Node: n}), "bob")
@@ -570,7 +570,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 		if o := must(c.Recv())(t).GetOutcomes()[0]; catalog.Code(o.GetError().GetDetail().GetCode()) != catalog.ErrSecurityDisabled {
 			t.Errorf("as a command of a stream: %v", o)
 		}
-		if n.node.State().Closed() {
+		if n.node.State().RequiresRights() {
 			t.Error("the cluster is closed")
 		}
 	})

@@ -45,7 +45,7 @@ func (s *Server) rights(st *catalog.State, c *caller) (*catalog.Principal, error
 		return nil, refuse(catalog.ErrAuthenticate, "the token is unknown, was revoked, or has ended: an operator makes a new one with 'stave access token'")
 	case c.name == "":
 		return nil, refuse(catalog.ErrAuthenticate, "no certificate with a common name was shown, and no token; without them a node answers probes only")
-	case c.node || st.Revision() > 0 && !st.Closed():
+	case c.node || st.Revision() > 0 && !st.RequiresRights():
 		return everything, nil
 	case st.Revision() == 0:
 		return presumed, nil

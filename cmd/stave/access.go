@@ -85,7 +85,7 @@ you: from then on everybody else needs a right, and there is always an operator.
 		Example: `  stave access grant alice operator
   stave access grant etl writer shop
   stave access grant bob reader '*'`,
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		right, err := parseRight(args[1:])
 		if err != nil {
 			return err
@@ -113,7 +113,7 @@ a principal loses its tokens, and the last operator cannot be revoked.`,
 		Example: `  stave access revoke bob reader shop
   stave access revoke bob --token 1f8a0c22d9be
   stave access revoke bob`,
-	}, func(ctx context.Context, s *session, args []string) (err error) {
+	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		req := &pb.RevokeRequest{Principal: args[0]}
 		switch {
 		case token != nil && *token == "":
@@ -145,7 +145,7 @@ func (a *app) accessList() *cobra.Command {
 		Use: "list", Short: "Show who may do what",
 		Long:    "Show principals with their rights and tokens, in name order. Only operators see those of others.",
 		Example: "  stave access list",
-	}, func(ctx context.Context, s *session, _ []string) error {
+	}, func(ctx context.Context, s *connection, _ []string) error {
 		req := &pb.ListPrincipalsRequest{Consistency: a.read()}
 		list, err := rows(ctx, s, pb.Access_ListPrincipals_FullMethodName, req, (*pb.ListPrincipalsResponse).GetPrincipals, api.PrincipalJSON)
 		if err != nil {
@@ -175,7 +175,7 @@ cannot be shown again: the cluster keeps a hash. The program also needs the file
 the cluster; over HTTP the token goes into the header 'Authorization: Bearer TOKEN'.`,
 		Example: `  stave access token etl --ttl 720h > etl.token
   stave table list shop --certs-dir certs --token-file etl.token`,
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		if most := time.Duration(catalog.MaxTokenTTL) * time.Millisecond; ttl < time.Second || ttl > most {
 			return usagef("--ttl %s: want 1s to %s", ttl, most)
 		}

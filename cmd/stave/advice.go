@@ -62,7 +62,7 @@ func leaderless(err error) error {
 }
 
 // withoutMajority adds to an error how to save a snapshot if too few voters answer.
-func (s *session) withoutMajority(ctx context.Context, err error, file string) error {
+func (s *connection) withoutMajority(ctx context.Context, err error, file string) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	r, serr := s.cluster.Status(ctx, &pb.StatusRequest{AskMembers: true})

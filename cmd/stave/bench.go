@@ -130,7 +130,7 @@ type bencher struct {
 	app      *app
 	flags    benchFlags
 	database string
-	sessions []*session
+	sessions []*connection
 }
 
 func (b *bencher) open(context.Context) error {

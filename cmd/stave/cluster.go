@@ -30,7 +30,7 @@ applied the revision it has. Limits are those in force where a database sets non
 its own. What the leader will do by itself about members that do not answer, or why it
 does nothing, stands behind "next".`,
 		Example: "  stave cluster status --consistency linearizable",
-	}, func(ctx context.Context, s *session, _ []string) error {
+	}, func(ctx context.Context, s *connection, _ []string) error {
 		read := a.read()
 		if a.consistency.given && read == nil {
 			read = linearizable()
@@ -155,7 +155,7 @@ func (a *app) clusterAdd() *cobra.Command {
 		Long: `Add a node that runs and waits with an empty directory; HOST:PORT is its raft
 address. It gets the log but does not vote until it is promoted.`,
 		Example: "  stave cluster add n4=10.0.0.4:7601",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		id, addr, ok := strings.Cut(args[0], "=")
 		if !ok || id == "" || addr == "" {
 			return usagef("%q: want ID=HOST:PORT", args[0])
@@ -172,7 +172,7 @@ func (a *app) clusterPromote() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "promote ID", Short: "Make a member vote once it has caught up",
 		Example: "  stave cluster promote n4",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		r, err := s.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: args[0]})
 		return a.showChange(args[0]+" votes already", r, err)
 	})
@@ -182,7 +182,7 @@ func (a *app) clusterRemove() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "remove ID", Short: "Remove a node permanently; a leader first transfers leadership",
 		Example: "  stave cluster remove n3",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		return a.showStatus(s.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: args[0]}))
 	})
 }
@@ -191,7 +191,7 @@ func (a *app) clusterTransfer() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "transfer [ID]", Short: "Hand leadership to a voter; default: the voter with the longest log",
 		Example: "  stave cluster transfer n2",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		id := optionalArg(args)
 		done, err := s.cluster.TransferLeadership(ctx, &pb.TransferLeadershipRequest{NodeId: id})
 		if err != nil {
@@ -212,7 +212,7 @@ func (a *app) clusterLimits() *cobra.Command {
 		Use: "limits", Short: "Set limits of the cluster or of one database",
 		Long:    "Set limits of the cluster, or those that hold in one database before the cluster's. Limits left out stay.",
 		Example: "  stave cluster limits --partitions 1000000 --database shop",
-	}, func(ctx context.Context, s *session, _ []string) error {
+	}, func(ctx context.Context, s *connection, _ []string) error {
 		if r.Limits.Buckets == 0 && r.Limits.Partitions == 0 && r.Limits.Replicas == 0 {
 			return usagef("nothing to change: want --buckets, --partitions or --replicas above 0")
 		}
@@ -241,7 +241,7 @@ func (a *app) clusterSettings() *cobra.Command {
 while --voters others do, because a new node took its place. With a smaller number than the
 cluster has, a lost voter is removed although none took its place. Settings left out stay.`,
 		Example: "  stave cluster settings --voters 3 --remove-after 10m",
-	}, func(ctx context.Context, s *session, _ []string) error {
+	}, func(ctx context.Context, s *connection, _ []string) error {
 		if after != nil {
 			r.RemoveAfterMs = proto.Int64(after.Milliseconds())
 		}

@@ -24,7 +24,7 @@ var flagWords = map[string][]cobra.Completion{
 }
 
 // names returns the completions of an argument, given the arguments before it.
-type names func(ctx context.Context, s *session, before []string) ([]string, error)
+type names func(ctx context.Context, s *connection, before []string) ([]string, error)
 
 // argumentNames has the completions of arguments by their word in the usage line. If the word is
 // ambiguous, the noun stands before it.
@@ -34,7 +34,7 @@ var argumentNames = map[string]names{
 	"[DB[.T]]":   scopeNames,
 	"KEY=VALUE":  partitionValues,
 	"[KEY=VALUE": partitionValues,
-	"TAG": func(context.Context, *session, []string) ([]string, error) {
+	"TAG": func(context.Context, *connection, []string) ([]string, error) {
 		return []string{tagPermanent, tagTemporary}, nil
 	},
 	"database NAME": databaseNames,
@@ -73,7 +73,7 @@ func (a *app) completeArgs(c *cobra.Command, args []string, _ string) ([]cobra.C
 	ctx, cancel := context.WithTimeout(c.Context(), completeTimeout)
 	defer cancel()
 	var out []string
-	err := a.stream(ctx, func(ctx context.Context, s *session) (err error) {
+	err := a.stream(ctx, func(ctx context.Context, s *connection) (err error) {
 		out, err = find(ctx, s, args)
 		return err
 	})
@@ -97,7 +97,7 @@ const maxCompleted = 1000
 
 // partitionValues returns the values of the first missing partition key, from the partitions that
 // match the given keys.
-func partitionValues(ctx context.Context, s *session, before []string) ([]string, error) {
+func partitionValues(ctx context.Context, s *connection, before []string) ([]string, error) {
 	filter, err := parseSpec(before[1:])
 	if err != nil {
 		return nil, err
@@ -127,17 +127,17 @@ func staleRead() *pb.Consistency {
 	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 }
 
-func databaseNames(ctx context.Context, s *session, _ []string) ([]string, error) {
+func databaseNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
 	req := &pb.ListDatabasesRequest{Consistency: staleRead()}
 	return rows(ctx, s, pb.Catalog_ListDatabases_FullMethodName, req, (*pb.ListDatabasesResponse).GetDatabases, (*pb.Database).GetName)
 }
 
-func tableNames(ctx context.Context, s *session, _ []string) ([]string, error) {
+func tableNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
 	req := &pb.ListTablesRequest{Consistency: staleRead()}
 	return rows(ctx, s, pb.Catalog_ListTables_FullMethodName, req, (*pb.ListTablesResponse).GetTables, (*pb.Table).GetPath)
 }
 
-func scopeNames(ctx context.Context, s *session, _ []string) ([]string, error) {
+func scopeNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
 	databases, err := databaseNames(ctx, s, nil)
 	if err != nil {
 		return nil, err
@@ -146,18 +146,18 @@ func scopeNames(ctx context.Context, s *session, _ []string) ([]string, error) {
 	return slices.Concat(databases, tables), err
 }
 
-func principalNames(ctx context.Context, s *session, _ []string) ([]string, error) {
+func principalNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
 	req := &pb.ListPrincipalsRequest{Consistency: staleRead()}
 	return rows(ctx, s, pb.Access_ListPrincipals_FullMethodName, req, (*pb.ListPrincipalsResponse).GetPrincipals, (*pb.Principal).GetName)
 }
 
-func serverIDs(ctx context.Context, s *session, _ []string) ([]string, error) {
+func serverIDs(ctx context.Context, s *connection, _ []string) ([]string, error) {
 	req := &pb.ListServersRequest{Consistency: staleRead()}
 	return rows(ctx, s, pb.Placement_ListServers_FullMethodName, req, (*pb.ListServersResponse).GetServers,
 		func(v *pb.Server) string { return number(v.GetServerId()) })
 }
 
-func nodeIDs(ctx context.Context, s *session, _ []string) ([]string, error) {
+func nodeIDs(ctx context.Context, s *connection, _ []string) ([]string, error) {
 	r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: staleRead()})
 	var out []string
 	for _, m := range r.GetMembers() {

@@ -19,9 +19,9 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// session is a connection to a cluster with the stubs of every service. The client retries calls
+// connection is a client with the stubs of every service. The client retries calls
 // and executes writes exactly once.
-type session struct {
+type connection struct {
 	*client.Client
 	catalog   pb.CatalogClient
 	placement pb.PlacementClient
@@ -31,9 +31,9 @@ type session struct {
 	access    pb.AccessClient
 }
 
-// connect opens a session to the endpoints of the flag, else of STAVE_ENDPOINTS, else the default.
+// connect opens a connection to the endpoints of the flag, else of STAVE_ENDPOINTS, else the default.
 // Operations are not batched, unless opts enable it.
-func (a *app) connect(opts ...client.Option) (*session, error) {
+func (a *app) connect(opts ...client.Option) (*connection, error) {
 	endpoints, from := a.addresses()
 	opts = append([]client.Option{client.WithBatching(false), client.WithRecordTTL(a.recordTTL())}, opts...)
 	if a.timeout > 0 { // this also limits how long a stream may take to begin
@@ -69,7 +69,7 @@ func (a *app) connect(opts ...client.Option) (*session, error) {
 	if err != nil {
 		return nil, usagef("%s: %s", from, goNames.ReplaceAllString(err.Error(), ""))
 	}
-	return &session{
+	return &connection{
 		Client: c, catalog: pb.NewCatalogClient(c), placement: pb.NewPlacementClient(c), storage: pb.NewStorageClient(c),
 		kv: pb.NewKVClient(c), cluster: pb.NewClusterClient(c), access: pb.NewAccessClient(c),
 	}, nil
@@ -143,8 +143,8 @@ func (a *app) certificate(token bool) (files certs.Files, given bool, err error)
 	return certs.Files{CA: cmp.Or(f.files.CA, certs.InDir(f.dir).CA)}, true, nil
 }
 
-// call runs f with a session and a context that ends with --timeout.
-func (a *app) call(ctx context.Context, f func(context.Context, *session) error) error {
+// call runs f with a connection and a context that ends with --timeout.
+func (a *app) call(ctx context.Context, f func(context.Context, *connection) error) error {
 	if a.timeout < 0 {
 		return usagef("--timeout %s: want 0 or more", a.timeout)
 	}
@@ -161,16 +161,16 @@ func (a *app) bound(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, a.timeout)
 }
 
-// stream runs f with a session and no time limit.
-func (a *app) stream(ctx context.Context, f func(context.Context, *session) error) error {
+// stream runs f with a connection and no time limit.
+func (a *app) stream(ctx context.Context, f func(context.Context, *connection) error) error {
 	return a.streamFollowing(ctx, false, f)
 }
 
 // followUsage is the help text of --follow-restore.
 const followUsage = "go on after a restore, also in another cluster at the same addresses"
 
-// streamFollowing is stream with a session that can follow another cluster after a restore.
-func (a *app) streamFollowing(ctx context.Context, follow bool, f func(context.Context, *session) error) error {
+// streamFollowing is stream with a connection that can follow another cluster after a restore.
+func (a *app) streamFollowing(ctx context.Context, follow bool, f func(context.Context, *connection) error) error {
 	var opts []client.Option
 	if follow {
 		opts = append(opts, client.WithFollowRestore())

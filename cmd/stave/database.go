@@ -36,7 +36,7 @@ func (a *app) databaseCreate() *cobra.Command {
 	c := a.verb(&cobra.Command{
 		Use: "create NAME", Short: "Create a database",
 		Example: "  stave database create shop --comment 'orders and clicks' --property owner=web",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Name = args[0]
 		return a.showDatabase(s.catalog.CreateDatabase(ctx, &r))
 	})
@@ -50,7 +50,7 @@ func (a *app) databaseList() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "list", Short: "List all databases",
 		Example: "  stave database list -o json",
-	}, func(ctx context.Context, s *session, _ []string) error {
+	}, func(ctx context.Context, s *connection, _ []string) error {
 		req := &pb.ListDatabasesRequest{Consistency: a.read()}
 		list, err := rows(ctx, s, pb.Catalog_ListDatabases_FullMethodName, req, (*pb.ListDatabasesResponse).GetDatabases, api.DatabaseJSON)
 		if err != nil {
@@ -64,7 +64,7 @@ func (a *app) databaseGet() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "get NAME", Short: "Show a database",
 		Example: "  stave database get shop",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		return a.showDatabase(s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Consistency: a.read(), Name: args[0]}))
 	})
 }
@@ -74,7 +74,7 @@ func (a *app) databaseAlter() *cobra.Command {
 	c := a.verb(&cobra.Command{
 		Use: "alter NAME", Short: "Change a database's comment and properties",
 		Example: "  stave database alter shop --property owner=data --reset tier",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		if len(r.Set)+len(r.Reset_) == 0 && r.Comment == nil {
 			return usagef("nothing to change: want --comment, --property or --reset")
 		}
@@ -95,7 +95,7 @@ func (a *app) databaseDrop() *cobra.Command {
 	c := a.verb(&cobra.Command{
 		Use: "drop NAME", Short: "Drop a database",
 		Example: "  stave database drop shop --cascade",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Name = args[0]
 		w, err := s.catalog.DropDatabase(ctx, &r)
 		if isCode(err, catalog.ErrDatabaseNotEmpty) {

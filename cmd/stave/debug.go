@@ -89,7 +89,7 @@ type debugNode struct {
 // none of them answers.
 func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 	var st *pb.StatusResponse
-	if err := a.call(ctx, func(ctx context.Context, s *session) (err error) {
+	if err := a.call(ctx, func(ctx context.Context, s *connection) (err error) {
 		st, err = s.cluster.Status(ctx, &pb.StatusRequest{})
 		return err
 	}); err != nil {
@@ -155,7 +155,7 @@ func (a *app) diagnose(ctx context.Context, id, addr string) (debugNode, error) 
 		n.Missing = append(n.Missing, "everything: "+err.Error())
 		return n, err
 	}
-	err := alone.call(ctx, func(ctx context.Context, s *session) error {
+	err := alone.call(ctx, func(ctx context.Context, s *connection) error {
 		r, err := s.cluster.Diagnostics(ctx, &pb.DiagnosticsRequest{})
 		if err != nil {
 			return err

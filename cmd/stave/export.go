@@ -19,7 +19,7 @@ func (a *app) exportCommand() *cobra.Command {
 databases, tables, partitions, keys. 'stave import' takes them in another cluster.`,
 		Example: "  stave export --file catalog.jsonl",
 		RunE: func(c *cobra.Command, _ []string) error {
-			return a.stream(c.Context(), func(ctx context.Context, s *session) error {
+			return a.stream(c.Context(), func(ctx context.Context, s *connection) error {
 				if file == "" || file == "-" {
 					return a.writeOut(func(w io.Writer) error {
 						_, err := s.export(ctx, a.read(), w)
@@ -40,7 +40,7 @@ databases, tables, partitions, keys. 'stave import' takes them in another cluste
 }
 
 // export writes all rows of one state, and returns the last message of the stream.
-func (s *session) export(ctx context.Context, read *pb.Consistency, w io.Writer) (last *pb.ExportResponse, err error) {
+func (s *connection) export(ctx context.Context, read *pb.Consistency, w io.Writer) (last *pb.ExportResponse, err error) {
 	out := bufio.NewWriterSize(w, 64<<10)
 	stream, err := s.catalog.Export(ctx, &pb.ExportRequest{Consistency: read})
 	err = receive(stream, err, func(r *pb.ExportResponse) error {

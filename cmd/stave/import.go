@@ -26,7 +26,7 @@ altered or routed to before the import has ended.`,
 			if err != nil {
 				return err
 			}
-			return a.stream(c.Context(), func(ctx context.Context, s *session) error {
+			return a.stream(c.Context(), func(ctx context.Context, s *connection) error {
 				sum, err := a.sendImport(ctx, s, f)
 				if err != nil {
 					return err
@@ -49,7 +49,7 @@ type importSum struct {
 }
 
 // sendImport proposes the batches in order.
-func (a *app) sendImport(ctx context.Context, s *session, f *importFile) (importSum, error) {
+func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (importSum, error) {
 	bar := a.progress(len(f.lines), "import")
 	defer bar.Close() //nolint:errcheck // only drawn
 	var sum importSum
@@ -78,7 +78,7 @@ func (a *app) sendImport(ctx context.Context, s *session, f *importFile) (import
 	return sum, nil
 }
 
-func (a *app) sendBatch(ctx context.Context, s *session, req *pb.ImportRequest) (*pb.WriteResponse, error) {
+func (a *app) sendBatch(ctx context.Context, s *connection, req *pb.ImportRequest) (*pb.WriteResponse, error) {
 	ctx, cancel := a.bound(ctx)
 	defer cancel()
 	return s.catalog.Import(ctx, req)

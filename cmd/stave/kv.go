@@ -50,7 +50,7 @@ func (a *app) kvPut() *cobra.Command {
 			if !utf8.ValidString(r.Key) {
 				return usagef("key %q is not valid UTF-8", r.Key)
 			}
-			return a.call(c.Context(), func(ctx context.Context, s *session) error {
+			return a.call(c.Context(), func(ctx context.Context, s *connection) error {
 				w, err := s.kv.Put(ctx, &r)
 				if err != nil {
 					return err
@@ -84,7 +84,7 @@ func (a *app) kvGet() *cobra.Command {
 	c := a.verb(&cobra.Command{
 		Use: "get KEY", Short: "Show a key",
 		Example: "  stave kv get config/mode --raw",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		if raw && a.json() {
 			return usagef("--raw and -o json exclude each other")
 		}
@@ -107,7 +107,7 @@ func (a *app) kvDelete() *cobra.Command {
 	c := a.verb(&cobra.Command{
 		Use: "delete KEY", Short: "Remove a key",
 		Example: "  stave kv delete config/mode --if-exists",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Key = args[0]
 		return a.showResult(s.kv.Delete(ctx, &r))
 	})
@@ -121,7 +121,7 @@ func (a *app) kvList() *cobra.Command {
 	c := a.verb(&cobra.Command{
 		Use: "list [PREFIX]", Short: "List keys in byte order, from one state",
 		Example: "  stave kv list config/ --limit 10",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Consistency, r.Prefix = a.read(), optionalArg(args)
 		convert := api.KVJSON
 		if r.KeysOnly {

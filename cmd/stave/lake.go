@@ -22,7 +22,7 @@ func (a *app) lakeGet() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "get DB.T", Short: "Show the newest lake snapshot of a table, with the log offset of each bucket",
 		Example: "  stave lake get shop.orders",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		req := &pb.GetLakeSnapshotRequest{Consistency: a.read(), Table: args[0]}
 		chunks, err := client.Collect[pb.GetLakeSnapshotResponse](ctx, s.Client, pb.Storage_GetLakeSnapshot_FullMethodName, req)
 		if err != nil {
@@ -49,7 +49,7 @@ func (a *app) lakeCommit() *cobra.Command {
 buckets; those that are not named stay as they were. All or nothing. Services that
 tier tables do so through the API; this is for repairs and rehearsals.`,
 		Example: "  stave lake commit shop.orders 7 --offset 2026-11-30:0=1200 --offset 2026-11-30:1=1180",
-	}, func(ctx context.Context, s *session, args []string) (err error) {
+	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		r.Table = args[0]
 		if r.SnapshotId, err = strconv.ParseUint(args[1], 10, 64); err != nil || r.SnapshotId == 0 {
 			return usagef("snapshot %q: want a number, 1 or above", args[1])

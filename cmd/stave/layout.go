@@ -19,7 +19,7 @@ func (a *app) layoutCommand() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "layout DB.T", Short: "Draw a table's partitions with their bucket counts and epochs",
 		Example: "  stave layout shop.orders",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		v, err := s.partitions(ctx, &pb.ListPartitionsRequest{Consistency: a.read(), Table: args[0]})
 		if isCode(err, catalog.ErrTableNotPartitioned) {
 			var r *pb.TableResponse

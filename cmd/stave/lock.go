@@ -44,7 +44,7 @@ held. See docs/LOCKS.md.`,
 			}
 			run.Stdin, run.Stdout, run.Stderr = a.in, a.out, a.errs
 			ctx := c.Context()
-			return a.stream(ctx, func(ctx context.Context, s *session) error {
+			return a.stream(ctx, func(ctx context.Context, s *connection) error {
 				held, err := a.lock(ctx, s, args[0], ttl, wait)
 				if err != nil {
 					return err
@@ -70,7 +70,7 @@ type heldLock struct {
 	ttl     time.Duration
 }
 
-func (a *app) lock(ctx context.Context, s *session, name string, ttl time.Duration, wait *time.Duration) (*heldLock, error) {
+func (a *app) lock(ctx context.Context, s *connection, name string, ttl time.Duration, wait *time.Duration) (*heldLock, error) {
 	opening, cancel := a.bound(ctx)
 	defer cancel()
 	if wait != nil {

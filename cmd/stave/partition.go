@@ -43,7 +43,7 @@ func (a *app) partitionCreate() *cobra.Command {
 changes afterwards. --and adds further partitions to the same atomic command.`,
 		Example: `  stave partition create shop.orders dt=2026-11-30
   stave partition create shop.clicks dt=2026-11-30 hour=11 --and dt=2026-11-30,hour=12`,
-	}, func(ctx context.Context, s *session, args []string) (err error) {
+	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		if r.Partitions, err = specsOf(args[1:], more); err != nil {
 			return err
 		}
@@ -85,7 +85,7 @@ func (a *app) partitionList() *cobra.Command {
 	c := a.verb(&cobra.Command{
 		Use: "list DB.T [KEY=VALUE ...]", Short: "List the partitions of a table, from one state",
 		Example: "  stave partition list shop.clicks dt=2026-11-30",
-	}, func(ctx context.Context, s *session, args []string) (err error) {
+	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		if r.Filter, err = parseSpec(args[1:]); err != nil {
 			return err
 		}
@@ -102,7 +102,7 @@ func (a *app) partitionList() *cobra.Command {
 }
 
 // partitions reads a complete list.
-func (s *session) partitions(ctx context.Context, req *pb.ListPartitionsRequest) (api.PartitionList, error) {
+func (s *connection) partitions(ctx context.Context, req *pb.ListPartitionsRequest) (api.PartitionList, error) {
 	var first *pb.ListPartitionsResponse
 	var rows []*pb.Partition
 	chunks, err := client.Collect[pb.ListPartitionsResponse](ctx, s.Client, pb.Catalog_ListPartitions_FullMethodName, req)
@@ -117,7 +117,7 @@ func (a *app) partitionGet() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "get DB.T KEY=VALUE ...", Short: "Show a partition",
 		Example: "  stave partition get shop.orders dt=2026-11-30",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		spec, err := parseSpec(args[1:])
 		if err != nil {
 			return err
@@ -137,7 +137,7 @@ func (a *app) partitionDrop() *cobra.Command {
 	c := a.verb(&cobra.Command{
 		Use: "drop DB.T KEY=VALUE ...", Short: "Drop a partition",
 		Example: "  stave partition drop shop.orders dt=2026-11-30",
-	}, func(ctx context.Context, s *session, args []string) (err error) {
+	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		if r.Partitions, err = specsOf(args[1:], more); err != nil {
 			return err
 		}

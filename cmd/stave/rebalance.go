@@ -27,7 +27,7 @@ take leadership off servers with any tag, and even out replicas and preferred le
 over the others, with few moves and never onto fewer racks. Nothing is changed. What
 is on servers that are down and have no tag stays.`,
 		Example: "  stave rebalance plan --moves",
-	}, func(ctx context.Context, s *session, _ []string) error {
+	}, func(ctx context.Context, s *connection, _ []string) error {
 		r, err := s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{Consistency: a.read(), MaxMoves: limit})
 		if err != nil {
 			return err
@@ -84,7 +84,7 @@ cluster, whichever node leads, with a bounded number of moves at a time: a bucke
 replicas, and loses the old ones when the new ones are in sync. One plan runs at a time;
 a notice says when it was cut and another one has to follow.`,
 		Example: "  stave rebalance apply --in-flight 8",
-	}, func(ctx context.Context, s *session, _ []string) error {
+	}, func(ctx context.Context, s *connection, _ []string) error {
 		begun, more, err := s.applyPlan(ctx, limit, &r)
 		if more && err == nil {
 			a.notice("the plan is cut at %d moves, more are left: apply again when it is completed", len(begun.GetRebalance().GetMoves()))
@@ -99,7 +99,7 @@ a notice says when it was cut and another one has to follow.`,
 
 // applyPlan computes a plan and starts it. An answer without a plan says that there is nothing to
 // do. more says that the plan was cut at the limit.
-func (s *session) applyPlan(ctx context.Context, limit int32, req *pb.StartRebalanceRequest) (r *pb.RebalanceResponse, more bool, err error) {
+func (s *connection) applyPlan(ctx context.Context, limit int32, req *pb.StartRebalanceRequest) (r *pb.RebalanceResponse, more bool, err error) {
 	if req.Id == "" {
 		req.Id = "rebalance-" + time.Now().UTC().Format("20060102-150405.000")
 	}
@@ -166,7 +166,7 @@ func (a *app) rebalanceStatus() *cobra.Command {
 	c := a.verb(&cobra.Command{
 		Use: "status", Short: "Show the plan that runs, or the last one",
 		Example: "  stave rebalance status --moves",
-	}, func(ctx context.Context, s *session, _ []string) error {
+	}, func(ctx context.Context, s *connection, _ []string) error {
 		r, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{Consistency: a.read()})
 		return a.showRebalance(r, err, moves, "no rebalance was begun yet")
 	})
@@ -180,7 +180,7 @@ func (a *app) rebalanceCancel() *cobra.Command {
 		Long: `End the running plan: moves that are done stay, moves in flight are taken back. With
 ID only that plan is ended.`,
 		Example: "  stave rebalance cancel",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		r, err := s.placement.CancelRebalance(ctx, &pb.CancelRebalanceRequest{Id: optionalArg(args)})
 		return a.showRebalance(r, err, false, "")
 	})

@@ -47,7 +47,7 @@ func (a *app) routeCommand() *cobra.Command {
 		Long: `Tell the partition and the bucket that a row belongs to, by the partition's own bucket
 count, and who leads the bucket. With --create a missing partition is created.`,
 		Example: `  stave route shop.orders --row '{"a":1,"dt":"2026-11-30"}' --explain`,
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		if len(r.Rows) != 1 {
 			return usagef("--row is given %d times, want one row, as a JSON object of its columns; POST /v1/tables/%s:route takes many", len(r.Rows), args[0])
 		}
@@ -78,7 +78,7 @@ func magnitude(hash int32) string {
 	return fmt.Sprint(hash)
 }
 
-func (s *session) route(ctx context.Context, req *pb.RouteRequest) (*routeAnswer, error) {
+func (s *connection) route(ctx context.Context, req *pb.RouteRequest) (*routeAnswer, error) {
 	res, err := s.catalog.Route(ctx, req)
 	if err != nil {
 		return nil, err

@@ -61,7 +61,7 @@ highest term, and among those the highest index. If a node cannot be stopped for
 				write = a.writeOut
 			}
 			var first *pb.SnapshotChunk
-			err := a.stream(c.Context(), func(ctx context.Context, s *session) error {
+			err := a.stream(c.Context(), func(ctx context.Context, s *connection) error {
 				err := write(func(w io.Writer) (err error) {
 					first, err = s.saveSnapshot(ctx, a.read(), w)
 					return err
@@ -97,7 +97,7 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string) error {
 	if at, err := os.Stat(path); err == nil && !at.Mode().IsRegular() {
 		scratch = "" // use the system's directory, because path is a pipe or a device
 	}
-	st, log, err := raftnode.ReadDir(ctx, dir, scratch)
+	st, log, err := raftnode.ReplayDir(ctx, dir, scratch)
 	switch {
 	case errors.Is(err, raftnode.ErrDirInUse):
 		return local("%w: stop the node that runs on it, or leave out --data-dir and name the node with --endpoints", err)
@@ -121,7 +121,7 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string) error {
 }
 
 // saveSnapshot receives a whole snapshot and returns its first message, which has the header.
-func (s *session) saveSnapshot(ctx context.Context, read *pb.Consistency, w io.Writer) (*pb.SnapshotChunk, error) {
+func (s *connection) saveSnapshot(ctx context.Context, read *pb.Consistency, w io.Writer) (*pb.SnapshotChunk, error) {
 	var first *pb.SnapshotChunk
 	last := false
 	stream, err := s.cluster.SnapshotSave(ctx, &pb.SnapshotSaveRequest{Consistency: read})

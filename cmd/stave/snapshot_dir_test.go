@@ -83,7 +83,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 			ended, end := context.WithCancel(t.Context())
 			end()
 			scratch := t.TempDir()
-			if _, _, err := raftnode.ReadDir(ended, dir, scratch); !errors.Is(err, context.Canceled) {
+			if _, _, err := raftnode.ReplayDir(ended, dir, scratch); !errors.Is(err, context.Canceled) {
 				t.Errorf("ended by its caller: %v", err)
 			}
 			if left, err := os.ReadDir(scratch); err != nil || len(left) > 0 {

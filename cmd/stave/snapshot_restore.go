@@ -60,7 +60,7 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool) erro
 	if err := a.confirm(yes, question); err != nil {
 		return err
 	}
-	return a.stream(ctx, func(ctx context.Context, s *session) error {
+	return a.stream(ctx, func(ctx context.Context, s *connection) error {
 		patience, cancel := a.bound(ctx)
 		defer cancel()
 		r, err := s.restoreSnapshot(ctx, patience, path)
@@ -108,7 +108,7 @@ func (a *app) asks() bool {
 // restoreSnapshot sends a file to the leader. NOT_LEADER says that nothing was restored: it then
 // tries again until patience ends. After any other error the file is not sent again, because the
 // cluster cannot recognize a repeated restore.
-func (s *session) restoreSnapshot(ctx, patience context.Context, path string) (*pb.SnapshotRestoreResponse, error) {
+func (s *connection) restoreSnapshot(ctx, patience context.Context, path string) (*pb.SnapshotRestoreResponse, error) {
 	for {
 		r, err := sendSnapshot(ctx, s.cluster, path)
 		if err = fault(err); !errors.Is(err, catalog.ErrNotLeader) {

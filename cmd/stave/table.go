@@ -81,7 +81,7 @@ func (a *app) tableCreate() *cobra.Command {
 all others are kept as custom properties.`,
 		Example: `  stave table create shop.orders --column 'id INT' --column 'dt STRING' \
     --primary-key id,dt --partition-key dt --bucket-key id --buckets 4`,
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		if len(r.Columns) == 0 {
 			return usagef("a table wants at least one --column 'NAME TYPE'")
 		}
@@ -117,7 +117,7 @@ func (a *app) tableList() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "list [DB]", Short: "List the tables of a database, or all",
 		Example: "  stave table list shop",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		req := &pb.ListTablesRequest{Consistency: a.read(), Database: optionalArg(args)}
 		list, err := rows(ctx, s, pb.Catalog_ListTables_FullMethodName, req, (*pb.ListTablesResponse).GetTables, api.TableJSON)
 		if err != nil {
@@ -131,7 +131,7 @@ func (a *app) tableGet() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "get DB.T", Short: "Show a table with columns, layout history and properties",
 		Example: "  stave table get shop.orders",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		return a.describeTable(s.catalog.GetTable(ctx, &pb.GetTableRequest{Consistency: a.read(), Table: args[0]}))
 	})
 }

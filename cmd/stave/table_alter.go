@@ -32,7 +32,7 @@ func (a *app) tableAlter() *cobra.Command {
 		Long: "Add columns at the end of the schema, or change properties and comment; not both in one command.",
 		Example: `  stave table alter shop.orders --add-column 'note STRING'
   stave table alter shop.orders --property owner=web --reset tier`,
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		if len(r.AddColumns)+len(r.Set)+len(r.Reset_) == 0 && r.Comment == nil {
 			return usagef("nothing to change: want --add-column, --property, --reset or --comment")
 		}
@@ -62,7 +62,7 @@ The lake table of a table with a bucket key that is tiered to Paimon must be tol
 first; --no-propagate says that this was done, or is not wanted. Tables tiered to
 Iceberg, Hudi or Lance cannot be rescaled.`,
 		Example: "  stave table rescale shop.orders --buckets 8 --expect-epoch 0",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		if buckets == nil {
 			return usagef("a rescale wants --buckets N")
 		}
@@ -81,7 +81,7 @@ func (a *app) tableDrop() *cobra.Command {
 	c := a.verb(&cobra.Command{
 		Use: "drop DB.T", Short: "Drop a table with its partitions",
 		Example: "  stave table drop shop.orders --if-exists",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Table = args[0]
 		return a.showResult(s.catalog.DropTable(ctx, &r))
 	})

@@ -56,7 +56,7 @@ registers again.`,
 			if follow && !keep {
 				return usagef("--follow-restore is for --keep, which is not set")
 			}
-			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *session) error {
+			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *connection) error {
 				h, err := a.register(ctx, s, req)
 				if err != nil || !keep {
 					return err
@@ -88,7 +88,7 @@ type held struct {
 }
 
 // register sends a registration, prints the record and returns its lease.
-func (a *app) register(ctx context.Context, s *session, req *pb.RegisterServerRequest) (held, error) {
+func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServerRequest) (held, error) {
 	if a.timeout < 0 {
 		return held{}, usagef("--timeout %s: want 0 or more", a.timeout)
 	}
@@ -115,7 +115,7 @@ const retryPause = 100 * time.Millisecond
 
 // registerAgain registers until that succeeds or is refused: a cluster that was just restored may
 // have no leader yet.
-func (a *app) registerAgain(ctx context.Context, s *session, req *pb.RegisterServerRequest) (held, error) {
+func (a *app) registerAgain(ctx context.Context, s *connection, req *pb.RegisterServerRequest) (held, error) {
 	for {
 		h, err := a.register(ctx, s, req)
 		if err == nil || exitCode(err) == exitRefused {
@@ -131,7 +131,7 @@ func (a *app) registerAgain(ctx context.Context, s *session, req *pb.RegisterSer
 
 // keepLease renews a lease until ctx ends, and then returns nil. If the lease is lost, it returns
 // an error: RESTORED if the cluster was restored.
-func (a *app) keepLease(ctx context.Context, s *session, h held, ttl time.Duration) error {
+func (a *app) keepLease(ctx context.Context, s *connection, h held, ttl time.Duration) error {
 	failing := false
 	err := s.KeepLease(ctx, h.lease, ttl, func(_ time.Time, err error) {
 		if err != nil && !failing && exitCode(err) != exitRefused && !a.json() {
@@ -171,7 +171,7 @@ With --abandon a server that is down goes with what it holds. Buckets of which n
 server has all data LOSE IT: they start over, with what their other replicas have, or
 empty. The next 'stave rebalance apply' gives other servers in its place.`,
 		Example: "  stave tablet unregister 1\n  stave tablet unregister 1 --abandon",
-	}, func(ctx context.Context, s *session, args []string) (err error) {
+	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		if r.ServerId, err = parseServerID(args[0]); err != nil {
 			return err
 		}

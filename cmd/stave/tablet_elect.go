@@ -39,7 +39,7 @@ replicas, where that one is alive and in sync. Leaders that failed over do not m
 back by themselves. Without a partition a partitioned table is gone through as a whole,
 and the buckets that another replica led are shown.`,
 		Example: "  stave tablet elect shop.orders\n  stave tablet elect shop.orders dt=2026-11-30",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		read, everywhere := s.buckets, false
 		if len(args) == 1 && len(only) == 0 {
 			r, err := s.catalog.GetTable(ctx, &pb.GetTableRequest{Table: args[0]})
@@ -82,7 +82,7 @@ and the buckets that another replica led are shown.`,
 }
 
 // bucketsEverywhere reads the buckets of all partitions of a table.
-func (s *session) bucketsEverywhere(ctx context.Context, args []string) ([]placed, error) {
+func (s *connection) bucketsEverywhere(ctx context.Context, args []string) ([]placed, error) {
 	req := &pb.ListPartitionsRequest{Table: args[0]}
 	list, err := rows(ctx, s, pb.Catalog_ListPartitions_FullMethodName, req, (*pb.ListPartitionsResponse).GetPartitions,
 		func(p *pb.Partition) []placed { return bucketsOf(p.GetTableId(), p, p.GetAssignment()) })
@@ -90,7 +90,7 @@ func (s *session) bucketsEverywhere(ctx context.Context, args []string) ([]place
 }
 
 // elect elects the preferred leaders of buckets, with as many buckets per command as allowed.
-func (s *session) elect(ctx context.Context, list []placed) (codes []int32, err error) {
+func (s *connection) elect(ctx context.Context, list []placed) (codes []int32, err error) {
 	for some := range slices.Chunk(list, catalog.MaxBucketChanges) {
 		req := &pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED}
 		for _, b := range some {

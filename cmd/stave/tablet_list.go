@@ -58,7 +58,7 @@ age counts from the last renewal that was replicated; leaders keep fresher ones 
 memory. With --consistency stale or at-least only the records are read, and nothing
 is counted.`,
 		Example: "  stave tablet list",
-	}, func(ctx context.Context, s *session, _ []string) (err error) {
+	}, func(ctx context.Context, s *connection, _ []string) (err error) {
 		var list []tabletServer
 		if read := a.read(); read == nil {
 			list, err = s.countedServers(ctx)
@@ -76,7 +76,7 @@ is counted.`,
 
 // countedServers reads records and placements from one linearizable state: the snapshot at the
 // beginning of a watch.
-func (s *session) countedServers(ctx context.Context) ([]tabletServer, error) {
+func (s *connection) countedServers(ctx context.Context) ([]tabletServer, error) {
 	w, err := s.Watch(ctx, client.WatchOptions{Snapshot: true, Filter: client.WatchFilter{Kinds: []catalog.ObjectKind{
 		catalog.ObjectCluster, catalog.ObjectTable, catalog.ObjectPartition, catalog.ObjectServer,
 	}}})

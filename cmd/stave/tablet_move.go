@@ -31,7 +31,7 @@ func bucketsOf(table uint64, p *pb.Partition, a *pb.Assignment) []placed {
 }
 
 // buckets reads the buckets of a table, or of the partition with the given spec.
-func (s *session) buckets(ctx context.Context, args []string) ([]placed, error) {
+func (s *connection) buckets(ctx context.Context, args []string) ([]placed, error) {
 	spec, err := parseSpec(args[1:])
 	if err != nil {
 		return nil, err
@@ -49,7 +49,7 @@ func (s *session) buckets(ctx context.Context, args []string) ([]placed, error) 
 }
 
 // bucket reads one bucket.
-func (s *session) bucket(ctx context.Context, args []string, n int32) (placed, error) {
+func (s *connection) bucket(ctx context.Context, args []string, n int32) (placed, error) {
 	all, err := s.buckets(ctx, args)
 	switch {
 	case err != nil:
@@ -63,7 +63,7 @@ func (s *session) bucket(ctx context.Context, args []string, n int32) (placed, e
 }
 
 // ledBucket reads a bucket and the record of its leader.
-func (s *session) ledBucket(ctx context.Context, args []string, n int32) (placed, *pb.Server, error) {
+func (s *connection) ledBucket(ctx context.Context, args []string, n int32) (placed, *pb.Server, error) {
 	b, err := s.bucket(ctx, args, n)
 	if err != nil {
 		return b, nil, err
@@ -96,7 +96,7 @@ new ones are added at once; the old ones go when all new ones are in sync. It ru
 a rebalance of its own, or as part of the one that runs, and can be watched and
 cancelled as such.`,
 		Example: "  stave tablet reassign shop.orders dt=2026-11-30 --bucket 0 --replicas 4,5,6",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		if bucket == nil || len(replicas) == 0 {
 			return usagef("a reassignment wants --bucket and --replicas")
 		}
@@ -128,7 +128,7 @@ func (a *app) tabletISR() *cobra.Command {
 so by themselves through the API; this is for rehearsals, and for servers that cannot.
 A replica that is named although it lacks data can become leader, and the data is lost.`,
 		Example: "  stave tablet isr shop.orders dt=2026-11-30 --bucket 0 --in-sync 4,5,6",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		if bucket == nil || len(isr) == 0 {
 			return usagef("an ISR wants --bucket and --in-sync")
 		}

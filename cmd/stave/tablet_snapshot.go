@@ -16,7 +16,7 @@ func (a *app) tabletSnapshots() *cobra.Command {
 		Long: `List the snapshots that are kept of each bucket of a table, or of one partition, from
 one state. Every partition has as many buckets as it was created with.`,
 		Example: "  stave tablet snapshots shop.orders\n  stave tablet snapshots shop.orders dt=2026-11-30",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		spec, err := parseSpec(args[1:])
 		if err != nil {
 			return err
@@ -59,7 +59,7 @@ func (a *app) tabletSnapshot() *cobra.Command {
 by themselves through the API; this is for rehearsals, and for servers that cannot. A
 replica that recovers from a snapshot that is not there, or lacks data, loses data.`,
 		Example: "  stave tablet snapshot shop.orders dt=2026-11-30 --bucket 0 --id 7 --log-offset 1200 --place s3://backup/orders/7",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		if bucket == nil || id == nil {
 			return usagef("a snapshot wants --bucket and --id")
 		}

@@ -43,7 +43,7 @@ func (a *app) tabletUntag() *cobra.Command {
 }
 
 func (a *app) tagVerb(c *cobra.Command, remove bool) *cobra.Command {
-	return a.verb(c, func(ctx context.Context, s *session, args []string) error {
+	return a.verb(c, func(ctx context.Context, s *connection, args []string) error {
 		tag, err := parseTag(args[0])
 		if err != nil {
 			return err
@@ -77,7 +77,7 @@ Buckets without another replica in sync stay; their number is shown, and the com
 can be repeated. The server leads nothing new until it registers again. Its replicas
 stay where they are.`,
 		Example: "  stave tablet drain 1",
-	}, func(ctx context.Context, s *session, args []string) error {
+	}, func(ctx context.Context, s *connection, args []string) error {
 		id, err := parseServerID(args[0])
 		if err != nil {
 			return err

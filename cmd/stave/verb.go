@@ -15,13 +15,13 @@ import (
 
 // action executes a verb: it checks the arguments and flags, calls the cluster, and prints the
 // answer. Nothing is sent before its first call.
-type action func(ctx context.Context, s *session, args []string) error
+type action func(ctx context.Context, s *connection, args []string) error
 
 // verb returns a command that calls the cluster within --timeout. Its usage line defines the number
 // of arguments, see wantArgs, and their completions, see completeArgs.
 func (a *app) verb(c *cobra.Command, do action) *cobra.Command {
 	c.RunE = func(c *cobra.Command, args []string) error {
-		return a.call(c.Context(), func(ctx context.Context, s *session) error { return do(ctx, s, args) })
+		return a.call(c.Context(), func(ctx context.Context, s *connection) error { return do(ctx, s, args) })
 	}
 	return c
 }
@@ -118,7 +118,7 @@ func arguments(n int) string {
 func rows[V, R, M any, P interface {
 	*M
 	GetHeader() *pb.ResponseHeader
-}](ctx context.Context, s *session, method string, req proto.Message, of func(P) []R, show func(R) V) ([]V, error) {
+}](ctx context.Context, s *connection, method string, req proto.Message, of func(P) []R, show func(R) V) ([]V, error) {
 	chunks, err := client.Collect[M, P](ctx, s.Client, method, req)
 	out := []V{}
 	for _, chunk := range chunks {

@@ -41,7 +41,7 @@ one; with --follow-restore it goes on there, beginning with the rows as they are
 				return err
 			}
 			o.Before = o.Before || !a.json() // to find out which buckets changed
-			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *session) error {
+			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *connection) error {
 				err := a.watch(ctx, s, o)
 				for follow && isCode(err, catalog.ErrRestored) {
 					a.notice("%s: going on with what is there now", fault(err))
@@ -95,7 +95,7 @@ func watchOptions(o *client.WatchOptions, args []string, from, until string) err
 }
 
 // watch prints batches until the watch ends. An interrupt is not an error.
-func (a *app) watch(ctx context.Context, s *session, o client.WatchOptions) error {
+func (a *app) watch(ctx context.Context, s *connection, o client.WatchOptions) error {
 	if err := a.reachable(ctx, s); err != nil {
 		return ended(ctx, err)
 	}
@@ -135,7 +135,7 @@ func ended(ctx context.Context, err error) error {
 }
 
 // reachable fails if no node answers in time, since a watch would retry indefinitely.
-func (a *app) reachable(ctx context.Context, s *session) error {
+func (a *app) reachable(ctx context.Context, s *connection) error {
 	ctx, cancel := a.bound(ctx)
 	defer cancel()
 	_, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: api.ConsistencyToProto(api.Consistency{Level: api.Stale})})

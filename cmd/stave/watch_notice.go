@@ -15,7 +15,7 @@ import (
 // start revision is not reached yet. The watch waits for both. Errors of these checks are ignored.
 // If it returns a revision, a watch from that revision also shows the creation of an object that
 // was reported as missing.
-func (a *app) notices(ctx context.Context, s *session, o client.WatchOptions) (checked catalog.Opt[catalog.Revision]) {
+func (a *app) notices(ctx context.Context, s *connection, o client.WatchOptions) (checked catalog.Opt[catalog.Revision]) {
 	ctx, cancel := a.bound(ctx)
 	defer cancel()
 	if o.Filter.Table != "" || o.Filter.Database != "" {

@@ -25,7 +25,7 @@
 //
 // Config.Lead is called for each term in which this replica leads and may lead, with a context
 // that ends with the term. The calls never overlap. A replica may not lead while its disk does
-// not write, and never again after Fence.
+// not write, and never again after ForbidLeading.
 //
 // # Goroutines and locks
 //

@@ -15,7 +15,7 @@ type fault uint8
 
 const (
 	faultDisk   fault = 1 << iota // writes are held: no message of raft is sent
-	faultFenced                   // see Replica.Fence: the replica still votes and replicates
+	faultFenced                   // see Replica.ForbidLeading: the replica still votes and replicates
 	faultEnded                    // the replica has ended
 )
 
@@ -175,6 +175,6 @@ func (i *instance) ledTerm() uint64 {
 	return term
 }
 
-// Fence stops this replica from leading until it is reopened. The replica still votes
+// ForbidLeading stops this replica from leading until it is reopened. The replica still votes
 // and acknowledges entries, because its log is intact.
-func (r *Replica) Fence() { r.terms.forbid(faultFenced) }
+func (r *Replica) ForbidLeading() { r.terms.forbid(faultFenced) }

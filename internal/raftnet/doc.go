@@ -4,7 +4,7 @@
 //
 //	raft, its owner      the owner
 //	  |                    |
-//	Transport              |        feed and pipeline: raft's messages are requests
+//	Transport              |        dispatcher and pipeline: raft's messages are requests
 //	  |                    |
 //	Mux.connect         Mux.Call, Mux.AskIdentity
 //	  +---------+----------+
@@ -46,11 +46,11 @@
 // docs/CONSENSUS.md lists the faults of the library with the test for each; the comment at
 // each place describes the workaround:
 //
-//   - before raft gets a message: validateAppend, skipSnapshot, feed
+//   - before raft gets a message: validateAppend, skipSnapshot, dispatcher
 //   - before a message of raft leaves: Transport.prepare, reach, pipeline
 //   - on command of the owner: BlockOutbound, SetCandidacy, Campaign, StartElection
 //
 // Every message goes through raft's main goroutine, heartbeats too, which the library would
 // handle on another one. So a heartbeat may have to wait for a slow disk or a snapshot.
-// Therefore the feed answers heartbeats while raft is busy.
+// Therefore the dispatcher answers heartbeats while raft is busy.
 package raftnet

@@ -72,7 +72,7 @@ func (t *Transport) connect(ctx context.Context, id raft.ServerID, l lane) (c *c
 	return c, err
 }
 
-// receive passes a message from a connection to the feed. Messages keep the order in which
+// receive passes a message from a connection to the dispatcher. Messages keep the order in which
 // they were sent. The returned function waits for raft's answer.
 func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []byte) func() ([]byte, error) {
 	answer := make(chan raft.RPCResponse, 1)

@@ -63,7 +63,7 @@ type Transport struct {
 	cfg     TransportConfig
 	timeout time.Duration
 	raft    atomic.Pointer[Raft]
-	hasRaft chan struct{} // wakes the feed for messages that came before SetRaft
+	hasRaft chan struct{} // wakes the dispatcher for messages that came before SetRaft
 	reach   reach
 
 	blocked     atomic.Bool // raft's own messages are not sent, and no connection is made for them
@@ -73,7 +73,7 @@ type Transport struct {
 	toRaft   chan raft.RPC
 	ctx      context.Context // ends with Close
 	stop     context.CancelFunc
-	wg       sync.WaitGroup // the feed
+	wg       sync.WaitGroup // the dispatcher
 }
 
 var (
@@ -88,7 +88,7 @@ func NewTransport(cfg TransportConfig) *Transport {
 	t := &Transport{cfg: cfg, hasRaft: make(chan struct{}, 1), received: make(chan *message), toRaft: make(chan raft.RPC)}
 	t.timeout = max(minTimeout, cfg.PreVoteDelay*5/4) // the answer to a delayed request must come in time
 	t.ctx, t.stop = context.WithCancel(context.Background())
-	f := &feed{t: t, done: make(chan raft.RPCResponse, 1), timer: time.NewTimer(time.Hour)}
+	f := &dispatcher{t: t, done: make(chan raft.RPCResponse, 1), timer: time.NewTimer(time.Hour)}
 	f.timer.Stop()
 	t.wg.Go(f.run)
 	cfg.Mux.raft.Store(t)

@@ -21,7 +21,7 @@ func (v service) Stats(_ context.Context, r *pb.StatsRequest) (*pb.StatsResponse
 	for i, b := range r.GetBuckets() {
 		list[i] = requestOf(b)
 	}
-	refused := v.s.guard.CheckAll(list)
+	refused := v.s.guard.CheckEach(list)
 	out := &pb.StatsResponse{Buckets: make([]*pb.BucketStats, len(list))}
 	for i := range list {
 		var err error

@@ -72,7 +72,7 @@ func (v service) PutMany(_ context.Context, r *pb.PutManyRequest) (*pb.PutManyRe
 	for i, b := range r.GetBuckets() {
 		list[i] = requestOf(b.GetBucket())
 	}
-	refused := v.s.guard.CheckAll(list)
+	refused := v.s.guard.CheckEach(list)
 	out := &pb.PutManyResponse{Outcomes: make([]*pb.Outcome, len(list))}
 	var wg sync.WaitGroup
 	for i, b := range r.GetBuckets() {

@@ -56,7 +56,7 @@ func TestTransport_VoteAfterRestart(t *testing.T) {
 	})
 }
 
-// While a disk blocks raft, the feed does not accumulate messages that a sender no longer
+// While a disk blocks raft, the dispatcher does not accumulate messages that a sender no longer
 // waits for and sends again.
 func TestTransport_Superseded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

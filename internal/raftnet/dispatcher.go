@@ -11,14 +11,14 @@ const (
 	// busyAfter is how long raft may work on one message before heartbeats are
 	// answered on its behalf.
 	busyAfter = 20 * time.Millisecond
-	// pollInterval is how often the feed checks waiting heartbeats and delayed requests.
+	// pollInterval is how often the dispatcher checks waiting heartbeats and delayed requests.
 	pollInterval = 5 * time.Millisecond
 )
 
-// feed passes received messages to raft's main goroutine one at a time, and so knows
+// dispatcher passes received messages to raft's main goroutine one at a time, and so knows
 // whether that goroutine is working on a message, and since when. It never blocks on raft:
 // a message waits in a queue as long as its sender waits for the answer.
-type feed struct {
+type dispatcher struct {
 	t       *Transport
 	waiting []*message
 	current *message // the message that raft works on; nil: none
@@ -53,29 +53,29 @@ func (m *message) heartbeat() *raft.AppendEntriesRequest {
 	return nil
 }
 
-func (f *feed) run() {
-	defer f.timer.Stop()
+func (d *dispatcher) run() {
+	defer d.timer.Stop()
 	for {
 		var toRaft chan<- raft.RPC
 		var rpc raft.RPC
-		next := f.next()
+		next := d.next()
 		if next != nil {
-			toRaft, rpc = f.t.toRaft, f.offer(next)
+			toRaft, rpc = d.t.toRaft, d.offer(next)
 		}
-		f.arm()
+		d.arm()
 		select {
-		case <-f.t.hasRaft:
-		case m := <-f.t.received:
-			f.receive(m)
+		case <-d.t.hasRaft:
+		case m := <-d.t.received:
+			d.receive(m)
 		case toRaft <- rpc:
-			f.current, f.since, f.waiting = next, time.Now(), f.waiting[1:]
-		case resp := <-f.done:
-			f.finish(resp)
-		case <-f.timer.C:
-			f.armed = false
-			f.answerHeartbeats()
-			f.releasePreVotes()
-		case <-f.t.ctx.Done():
+			d.current, d.since, d.waiting = next, time.Now(), d.waiting[1:]
+		case resp := <-d.done:
+			d.finish(resp)
+		case <-d.timer.C:
+			d.armed = false
+			d.answerHeartbeats()
+			d.releasePreVotes()
+		case <-d.t.ctx.Done():
 			return
 		}
 	}
@@ -84,8 +84,8 @@ func (f *feed) run() {
 // receive adds a message to the queue or to the delayed requests, and drops messages whose
 // sender no longer waits. Otherwise messages that are sent repeatedly would accumulate
 // while the disk blocks raft.
-func (f *feed) receive(m *message) {
-	for _, queue := range []*[]*message{&f.waiting, &f.delayed} {
+func (d *dispatcher) receive(m *message) {
+	for _, queue := range []*[]*message{&d.waiting, &d.delayed} {
 		*queue = slices.DeleteFunc(*queue, func(m *message) bool {
 			select {
 			case <-m.gone:
@@ -95,79 +95,79 @@ func (f *feed) receive(m *message) {
 			}
 		})
 	}
-	leader := f.t.status().leader
-	if _, ok := m.rpc.Command.(*raft.RequestPreVoteRequest); ok && f.t.cfg.PreVoteDelay > 0 && leader != "" && leader != m.from {
-		m.until = time.Now().Add(f.t.cfg.PreVoteDelay)
-		f.delayed = append(f.delayed, m)
+	leader := d.t.status().leader
+	if _, ok := m.rpc.Command.(*raft.RequestPreVoteRequest); ok && d.t.cfg.PreVoteDelay > 0 && leader != "" && leader != m.from {
+		m.until = time.Now().Add(d.t.cfg.PreVoteDelay)
+		d.delayed = append(d.delayed, m)
 	} else {
-		f.waiting = append(f.waiting, m)
+		d.waiting = append(d.waiting, m)
 	}
-	f.answerHeartbeats()
+	d.answerHeartbeats()
 }
 
 // next returns the first waiting message if raft can receive it now.
-func (f *feed) next() *message {
-	for f.current == nil && len(f.waiting) > 0 && f.t.raft.Load() != nil {
-		m, s := f.waiting[0], f.t.status()
+func (d *dispatcher) next() *message {
+	for d.current == nil && len(d.waiting) > 0 && d.t.raft.Load() != nil {
+		m, s := d.waiting[0], d.t.status()
 		switch req := m.rpc.Command.(type) {
 		case *raft.TimeoutNowRequest:
-			if !f.t.cannotLead() && s.follower && s.leader == m.from && (m.term == 0 || m.term == s.term) {
+			if !d.t.cannotLead() && s.follower && s.leader == m.from && (m.term == 0 || m.term == s.term) {
 				return m
 			}
 			// Raft would skip the pre-vote and raise its term at once.
 			m.rpc.Respond(nil, errNoCandidate)
 		case *raft.InstallSnapshotRequest:
-			if m.offered || req.Term < s.term || !f.t.cfg.Owner.Covers(req.LastLogIndex, req.LastLogTerm) {
+			if m.offered || req.Term < s.term || !d.t.cfg.Owner.Covers(req.LastLogIndex, req.LastLogTerm) {
 				return m
 			}
 			// The snapshot comes late: raft would install it in any role, and delete the
 			// log after it.
-			m.rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: f.t.header(), Term: s.term, Success: true}, nil)
+			m.rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: d.t.header(), Term: s.term, Success: true}, nil)
 		default:
 			return m
 		}
-		f.waiting = f.waiting[1:]
+		d.waiting = d.waiting[1:]
 	}
 	return nil
 }
 
-// offer returns a message as raft gets it: raft answers to the feed.
+// offer returns a message as raft gets it: raft answers to the dispatcher.
 //
 // Raft refuses its vote to a candidate that is not a voter in its own configuration, which
 // may be older than the candidate's. If the leader that promoted a node is lost before the
 // other nodes have the new configuration, no leader can be elected: the promoted node has
 // the longest log but gets no votes. The candidate's configuration must count, and raft
 // stores votes by address, so offer removes the candidate's id.
-func (f *feed) offer(m *message) raft.RPC {
+func (d *dispatcher) offer(m *message) raft.RPC {
 	if !m.offered {
 		m.offered = true
 		switch req := m.rpc.Command.(type) {
 		case *raft.AppendEntriesRequest:
-			skipSnapshot(req, f.t.cfg.Owner.SnapshotEnd())
+			skipSnapshot(req, d.t.cfg.Owner.SnapshotEnd())
 		case *raft.RequestVoteRequest:
 			req.ID = nil
 		case *raft.RequestPreVoteRequest:
-			req.ID = f.t.anyVoter()
+			req.ID = d.t.anyVoter()
 		}
 	}
 	rpc := m.rpc
-	rpc.RespChan = f.done
+	rpc.RespChan = d.done
 	return rpc
 }
 
 // finish passes raft's answer to the sender. Raft can then receive the next message.
-func (f *feed) finish(resp raft.RPCResponse) {
-	m := f.current
-	f.current = nil
+func (d *dispatcher) finish(resp raft.RPCResponse) {
+	m := d.current
+	d.current = nil
 	m.rpc.Respond(resp.Response, resp.Error)
 }
 
 // arm starts the timer if a heartbeat or a delayed request waits.
-func (f *feed) arm() {
-	busy := f.current != nil && slices.ContainsFunc(f.waiting, func(m *message) bool { return m.heartbeat() != nil })
-	if !f.armed && (busy || len(f.delayed) > 0) {
-		f.armed = true
-		f.timer.Reset(pollInterval)
+func (d *dispatcher) arm() {
+	busy := d.current != nil && slices.ContainsFunc(d.waiting, func(m *message) bool { return m.heartbeat() != nil })
+	if !d.armed && (busy || len(d.delayed) > 0) {
+		d.armed = true
+		d.timer.Reset(pollInterval)
 	}
 }
 
@@ -175,16 +175,16 @@ func (f *feed) arm() {
 // the leader that raft follows, in its term. The answer only confirms this, and raft's
 // state is not changed: raft cannot start an election while it is busy, and it renews its
 // own last contact when its work succeeds.
-func (f *feed) answerHeartbeats() {
-	if f.current == nil || time.Since(f.since) < busyAfter {
+func (d *dispatcher) answerHeartbeats() {
+	if d.current == nil || time.Since(d.since) < busyAfter {
 		return
 	}
-	s := f.t.status()
-	f.waiting = slices.DeleteFunc(f.waiting, func(m *message) bool {
+	s := d.t.status()
+	d.waiting = slices.DeleteFunc(d.waiting, func(m *message) bool {
 		h := m.heartbeat()
 		answer := h != nil && s.follower && m.from == s.leader && h.Term == s.term && h.ProtocolVersion == raft.ProtocolVersionMax
 		if answer {
-			m.rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: f.t.header(), Term: s.term, Success: true}, nil)
+			m.rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: d.t.header(), Term: s.term, Success: true}, nil)
 		}
 		return answer
 	})
@@ -195,19 +195,19 @@ func (f *feed) answerHeartbeats() {
 // because this node has just become a candidate too, and two candidates could split the
 // votes. Within that time this node wins the election if its log is long enough; otherwise
 // the delayed candidate must win.
-func (f *feed) releasePreVotes() {
+func (d *dispatcher) releasePreVotes() {
 	now := time.Now()
 	switch {
-	case len(f.delayed) == 0 || f.t.status().leader != "":
-		f.leaderless = time.Time{}
-	case f.leaderless.IsZero():
-		f.leaderless = now
+	case len(d.delayed) == 0 || d.t.status().leader != "":
+		d.leaderless = time.Time{}
+	case d.leaderless.IsZero():
+		d.leaderless = now
 	}
-	all := !f.leaderless.IsZero() && now.Sub(f.leaderless) >= f.t.cfg.PreVoteDelay/8
-	f.delayed = slices.DeleteFunc(f.delayed, func(m *message) bool {
+	all := !d.leaderless.IsZero() && now.Sub(d.leaderless) >= d.t.cfg.PreVoteDelay/8
+	d.delayed = slices.DeleteFunc(d.delayed, func(m *message) bool {
 		release := all || !now.Before(m.until)
 		if release {
-			f.waiting = append(f.waiting, m)
+			d.waiting = append(d.waiting, m)
 		}
 		return release
 	})
