@@ -281,6 +281,11 @@ func TestNode_Propose_NodesOwn(t *testing.T) {
 			catalog.Checksum{},
 			catalog.AnnounceMember{NodeID: "n1"},
 			catalog.ForgetMember{NodeID: "n1"},
+			catalog.RenewLeases{},
+			catalog.ExpireServers{},
+			catalog.ExpireClients{},
+			catalog.StepRebalance{},
+			catalog.PurgeDropped{Max: 1, Before: math.MaxInt64},
 		} {
 			if _, err := l.Propose(t.Context(), cmd); !errors.Is(err, catalog.ErrInvalidArgument) {
 				t.Errorf("%T: %v", cmd, err)

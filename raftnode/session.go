@@ -91,7 +91,8 @@ func isInternal(k catalog.Kind) bool {
 	return slices.Contains([]catalog.Kind{
 		catalog.KindNewTerm, catalog.KindActivateIncarnation, catalog.KindSetFeatureLevel, catalog.KindChecksum,
 		catalog.KindAnnounceMember, catalog.KindForgetMember, catalog.KindBeginRestore, catalog.KindRestorePart,
-		catalog.KindCommitRestore, catalog.KindAbortRestore,
+		catalog.KindCommitRestore, catalog.KindAbortRestore, catalog.KindRenewLeases, catalog.KindExpireServers,
+		catalog.KindExpireClients, catalog.KindStepRebalance, catalog.KindPurgeDropped,
 	}, k)
 }
 
