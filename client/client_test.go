@@ -403,3 +403,15 @@ func TestRead_CutOffKeepsAnswer(t *testing.T) {
 		}
 	})
 }
+
+// Do finds the unary method of every command.
+func TestUnaryOf_EveryCommand(t *testing.T) {
+	command := (&pb.Command{}).ProtoReflect()
+	members := command.Descriptor().Fields()
+	for i := range members.Len() {
+		req := command.NewField(members.Get(i)).Message().Interface().(api.Request)
+		if _, _, err := unaryOf(req); err != nil {
+			t.Error(err)
+		}
+	}
+}

@@ -182,10 +182,12 @@ func resultOf(reply proto.Message, err error) catalog.Result {
 // unaryOf returns the unary method that takes req, and an empty answer of that method.
 func unaryOf(req api.Request) (method string, reply proto.Message, err error) {
 	name := req.ProtoReflect().Descriptor().FullName()
-	for _, file := range []protoreflect.FileDescriptor{
-		pb.File_stave_v1_catalog_proto, pb.File_stave_v1_kv_proto, pb.File_stave_v1_cluster_proto, pb.File_stave_v1_placement_proto,
-		pb.File_stave_v1_storage_proto, pb.File_stave_v1_access_proto,
-	} {
+	var files []protoreflect.FileDescriptor
+	protoregistry.GlobalFiles.RangeFilesByPackage(name.Parent(), func(f protoreflect.FileDescriptor) bool {
+		files = append(files, f)
+		return true
+	})
+	for _, file := range files {
 		for i := range file.Services().Len() {
 			methods := file.Services().Get(i).Methods()
 			for j := range methods.Len() {
