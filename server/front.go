@@ -167,7 +167,7 @@ func readOnly(own map[string]http.Handler, rest http.Handler) http.Handler {
 
 // notServed returns the refusal of an unknown path or method.
 func notServed(r *http.Request, status int) error {
-	return refuse(catalog.ErrUnknownCommand, "%s %s is not part of the API: %s", r.Method, r.URL.Path, http.StatusText(status))
+	return refuse(catalog.ErrUnknownCommand, "%s %s is not part of the API: %s; see /openapi.json", r.Method, r.URL.Path, http.StatusText(status))
 }
 
 // plain answers a probe with one line.

@@ -27,6 +27,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -243,13 +244,33 @@ func (d documents) NewDecoder(r io.Reader) runtime.Decoder {
 			return err
 		}
 		if err := d.Marshaler.NewDecoder(bytes.NewReader(body)).Decode(v); err != nil {
-			return err
+			return bodyError(err, v)
 		}
 		if !json.Valid(body) {
 			return errors.New("the body has more than one JSON document")
 		}
 		return nil
 	})
+}
+
+// bodyError adds the fields of a request to the error of its decoder. io.EOF is returned unchanged: the
+// gateway accepts an empty body.
+func bodyError(err error, request any) error {
+	m, ok := request.(proto.Message)
+	switch {
+	case !ok || errors.Is(err, io.EOF):
+		return err
+	case errors.Is(err, io.ErrUnexpectedEOF):
+		return errors.New("the JSON of the body ends too early")
+	}
+	fields := m.ProtoReflect().Descriptor().Fields()
+	names := make([]string, fields.Len())
+	for i := range names {
+		if names[i] = fields.Get(i).TextName(); fields.Get(i).Kind() == protoreflect.BytesKind {
+			names[i] += " (base64)"
+		}
+	}
+	return fmt.Errorf("%w; want JSON with the fields %s", err, strings.Join(names, ", "))
 }
 
 // rowsAsText replaces each element of rows in a body by its JSON text. As a protobuf value, a
@@ -289,10 +310,7 @@ func errorFromStatus(st *status.Status) error {
 	var rpc *api.RPCError
 	if errors.As(err, &rpc) {
 		text := rpc.Message
-		switch {
-		case text == io.ErrUnexpectedEOF.Error():
-			text = "the JSON of the body ends too early"
-		case strings.HasPrefix(text, "more than one value provided for key"): // in a query: NAME=VALUE
+		if strings.HasPrefix(text, "more than one value provided for key") { // in a query: NAME=VALUE
 			text = "a parameter with values by key is written NAME[KEY]=VALUE, as filter[day]=2027-01-01"
 		}
 		return &catalog.Error{Code: rpc.Code(), Message: text}
