@@ -344,7 +344,7 @@ func TestGolden_Entries(t *testing.T) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(string(want), text.String()); diff != "" {
-		t.Errorf("log format v1 is frozen (-golden +got):\n%s", diff)
+		t.Errorf("log format v1 is frozen; only the lines of a new kind may be added (-golden +got):\n%s", diff)
 	}
 	var d Decoder
 	for line := range strings.Lines(string(want)) {

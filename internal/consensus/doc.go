@@ -47,5 +47,5 @@
 //
 //	directory.saving, addressBook.writing, snapshotStore.mu   files
 //	terms.mu                                                  whether this replica leads
-//	addressBook.mu, instance.mu                               values
+//	addressBook.mu, instance.mu, tasks.mu                     values
 package consensus

@@ -497,8 +497,9 @@ type Database struct {
 	Properties map[string]string      `protobuf:"bytes,3,rep,name=properties,proto3" json:"properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	CreatedMs  int64                  `protobuf:"varint,4,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
 	ModifiedMs int64                  `protobuf:"varint,5,opt,name=modified_ms,json=modifiedMs,proto3" json:"modified_ms,omitempty"`
-	CreatedAt  uint64                 `protobuf:"varint,6,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	Revision   uint64                 `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
+	// created_at is the revision of the creation.
+	CreatedAt uint64 `protobuf:"varint,6,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	Revision  uint64 `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
 	// limits replace the limits of the cluster in this database. A limit of 0 replaces nothing.
 	Limits        *Limits `protobuf:"bytes,8,opt,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1016,11 +1017,12 @@ type Table struct {
 	// altered, and its rows cannot be routed.
 	Import *ImportID `protobuf:"bytes,16,opt,name=import,proto3" json:"import,omitempty"`
 	// dropped says that the table was dropped, and that its partitions are still being removed.
-	Dropped    bool   `protobuf:"varint,17,opt,name=dropped,proto3" json:"dropped,omitempty"`
-	CreatedMs  int64  `protobuf:"varint,18,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	ModifiedMs int64  `protobuf:"varint,19,opt,name=modified_ms,json=modifiedMs,proto3" json:"modified_ms,omitempty"`
-	CreatedAt  uint64 `protobuf:"varint,20,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	Revision   uint64 `protobuf:"varint,21,opt,name=revision,proto3" json:"revision,omitempty"`
+	Dropped    bool  `protobuf:"varint,17,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	CreatedMs  int64 `protobuf:"varint,18,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	ModifiedMs int64 `protobuf:"varint,19,opt,name=modified_ms,json=modifiedMs,proto3" json:"modified_ms,omitempty"`
+	// created_at is the revision of the creation.
+	CreatedAt uint64 `protobuf:"varint,20,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	Revision  uint64 `protobuf:"varint,21,opt,name=revision,proto3" json:"revision,omitempty"`
 	// assignment has the servers of a table that is not partitioned. It is absent until servers
 	// are assigned.
 	Assignment    *Assignment `protobuf:"bytes,22,opt,name=assignment,proto3" json:"assignment,omitempty"`
@@ -1228,8 +1230,9 @@ type Partition struct {
 	// for a legacy partition.
 	LayoutEpoch uint64 `protobuf:"varint,7,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
 	CreatedMs   int64  `protobuf:"varint,8,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	CreatedAt   uint64 `protobuf:"varint,9,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	Revision    uint64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
+	// created_at is the revision of the creation.
+	CreatedAt uint64 `protobuf:"varint,9,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	Revision  uint64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
 	// assignment is absent until servers are assigned.
 	Assignment *Assignment `protobuf:"bytes,11,opt,name=assignment,proto3" json:"assignment,omitempty"`
 	// bucket_count is the effective bucket count, which every route must use. It is absent if it
@@ -1687,7 +1690,8 @@ type KeyValue struct {
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	// version is 1 when the key is created, and rises by 1 with each change.
-	Version    uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	// created_at is the revision of the creation.
 	CreatedAt  uint64 `protobuf:"varint,4,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	Revision   uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	ModifiedMs int64  `protobuf:"varint,6,opt,name=modified_ms,json=modifiedMs,proto3" json:"modified_ms,omitempty"`
