@@ -232,6 +232,8 @@ func (s *simulation) equal(ctx context.Context) error {
 
 // readAll reads every key that was ever written, at every member.
 func (s *simulation) readAll(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, equalWithin)
+	defer cancel()
 	for _, m := range s.w.members() {
 		n := m.process().ready()
 		call := s.w.now()
