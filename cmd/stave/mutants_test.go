@@ -122,7 +122,7 @@ func TestMutants(t *testing.T) {
 			}
 			began := time.Now()
 			if m.unit != "" {
-				out, err := exec.Command("go", "test", "-overlay", overlay, "../../"+m.unit).CombinedOutput()
+				out, err := exec.Command("go", "test", "-failfast", "-overlay", overlay, "../../"+m.unit).CombinedOutput()
 				if err == nil || !failedLine.Match(out) {
 					t.Fatalf("%s\nnot found by the tests of %s: %v\n%s", m.why, m.unit, err, out)
 				}
@@ -146,7 +146,7 @@ func TestMutants(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), mutantBudget)
 			defer cancel()
 			for round := range 6 {
-				args := []string{"-test.run", "TestTorture_Sim|TestScripts", "-test.v", fmt.Sprintf("-seed=%d", 1+round/2), "-keep", dir}
+				args := []string{"-test.run", "TestTorture_Sim|TestScripts", "-test.v", "-test.failfast", fmt.Sprintf("-seed=%d", 1+round/2), "-keep", dir}
 				if round%2 == 1 {
 					args = append(args, "-runner", "sim") // all scripts
 				}
