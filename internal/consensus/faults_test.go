@@ -1,6 +1,8 @@
 package consensus
 
 import (
+	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -10,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/raftlog"
+	"github.com/stavedb/stave/internal/raftnet"
 )
 
 func (c *cluster) followers(l *Replica) []string {
@@ -264,6 +267,25 @@ func TestReplica_ReadIndexOfEarlierTerm(t *testing.T) {
 		c.leader(l.cfg.ID)
 		if index, err := l.ReadIndex(t.Context(), term); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("index %d of term %d in term %d: %v", index, term, l.terms.term(), err)
+		}
+	})
+}
+
+// Voters in a later term do not confirm a leader that has not learned of that term yet.
+func TestReplica_ReadIndexVotersInLaterTerm(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l := c.leader()
+		c.write(l, "a", 1)
+		c.converged()
+		term, followers := l.terms.term(), c.followers(l)
+		for i, want := range []error{nil, ErrUnavailable} {
+			c.replicas[followers[i]].mux.Handle(methodTerm, func(context.Context, raftnet.Peer, []byte) ([]byte, error) {
+				return binary.BigEndian.AppendUint64(nil, term+1), nil
+			})
+			if _, err := l.ReadIndex(t.Context(), term); !errors.Is(err, want) {
+				t.Errorf("%d of 3 voters in a later term: %v, want %v", i+1, err, want)
+			}
 		}
 	})
 }
