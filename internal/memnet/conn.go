@@ -34,9 +34,9 @@ func newQueue(n *Network, l *link) *queue {
 	return &queue{n: n, link: l, ready: sync.NewCond(&n.mu)}
 }
 
-// arrival returns when a byte that is written now reaches the other side.
-func (q *queue) arrival() time.Time {
-	at := time.Now().Add(q.link.delay)
+// arrival returns when bytes that are written now reach the other side.
+func (q *queue) arrival(bytes int) time.Time {
+	at := q.link.transmit(bytes)
 	if k := len(q.segs); k > 0 && q.segs[k-1].at.After(at) {
 		return q.segs[k-1].at
 	}
@@ -150,8 +150,12 @@ func (c *conn) Write(p []byte) (int, error) {
 		case passed(c.writeUntil):
 			return total, c.fail("write", os.ErrDeadlineExceeded)
 		}
-		if k := min(len(p), queueSize-q.size); k > 0 {
-			q.segs = append(q.segs, segment{at: q.arrival(), data: append([]byte(nil), p[:k]...)})
+		for len(p) > 0 && q.size < queueSize {
+			k := min(len(p), queueSize-q.size)
+			if q.link.rate > 0 || q.link.loss > 0 {
+				k = min(k, packetSize)
+			}
+			q.segs = append(q.segs, segment{at: q.arrival(k), data: append([]byte(nil), p[:k]...)})
 			q.size += k
 			p, total = p[k:], total+k
 			q.ready.Broadcast()
@@ -178,7 +182,7 @@ func (c *conn) Close() error {
 func (c *conn) shut() {
 	c.closed = true
 	delete(c.n.conns, c)
-	c.out.finished, c.out.finishAt = true, c.out.arrival()
+	c.out.finished, c.out.finishAt = true, c.out.arrival(0)
 	c.in.abandoned = true
 	c.in.ready.Broadcast()
 	c.out.ready.Broadcast()

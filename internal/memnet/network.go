@@ -3,6 +3,7 @@ package memnet
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"sync"
 	"syscall"
@@ -35,6 +36,34 @@ type link struct {
 	delay  time.Duration
 	cut    bool
 	budget int64 // bytes until the link cuts itself; negative: no limit
+
+	rate int64     // bits per second; 0: no limit
+	idle time.Time // when the link has transmitted everything written so far
+	loss float64   // probability that a packet is dropped
+	rand *rand.Rand
+}
+
+const (
+	// packetSize is the unit in which a link with a rate limit or packet loss delivers bytes.
+	packetSize = 4 << 10
+	// minRetransmit is the minimum retransmission timeout of Linux TCP.
+	minRetransmit = 200 * time.Millisecond
+)
+
+// transmit returns when a packet that is written now arrives.
+func (l *link) transmit(bytes int) time.Time {
+	at := time.Now()
+	if l.rate > 0 {
+		if l.idle.After(at) {
+			at = l.idle
+		}
+		at = at.Add(time.Duration(int64(bytes) * 8 * int64(time.Second) / l.rate))
+		l.idle = at
+	}
+	for timeout := minRetransmit + 2*l.delay; l.loss > 0 && l.rand.Float64() < l.loss; timeout *= 2 {
+		at = at.Add(timeout)
+	}
+	return at.Add(l.delay)
 }
 
 // New returns a network without hosts, delays or faults.
@@ -89,6 +118,23 @@ func (n *Network) HealAll() {
 // written from now on. Bytes always arrive in order.
 func (n *Network) Delay(from, to string, d time.Duration) {
 	n.change(func() { n.link(from, to).delay = d })
+}
+
+// Throttle limits the bandwidth from one host to another; 0 removes the limit. All
+// connections share one FIFO queue, so a bulk transfer delays the others, as it does
+// behind a router with a large buffer.
+func (n *Network) Throttle(from, to string, bitsPerSecond int64) {
+	n.change(func() { n.link(from, to).rate = bitsPerSecond })
+}
+
+// Loss drops packets from one host to another with a probability in [0, 1). As with
+// TCP, a dropped packet is retransmitted with exponential backoff, and delays all later
+// bytes of its connection.
+func (n *Network) Loss(from, to string, probability float64, seed uint64) {
+	n.change(func() {
+		l := n.link(from, to)
+		l.loss, l.rand = probability, rand.New(rand.NewPCG(seed, 0))
+	})
 }
 
 // DropAfter lets the given number of further bytes arrive from one host at
