@@ -42,8 +42,9 @@ var arrows = map[string][]string{
 	"internal/msgpack":   {},
 	"internal/consensus": {"certs", "internal/failpoint", "internal/raftlog", "internal/raftnet"},
 	"internal/failpoint": {},
-	"internal/raftlog":   {"internal/failpoint"},
-	"internal/raftnet":   {"certs", "internal/msgpack"},
+	"internal/raftlog":   {"internal/failpoint", "internal/latency"},
+	"internal/latency":   {},
+	"internal/raftnet":   {"certs", "internal/latency", "internal/msgpack"},
 	"internal/memnet":    {"internal/raftnet"},
 	"internal/model":     {},
 }

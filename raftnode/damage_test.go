@@ -194,7 +194,7 @@ func TestOpen_LogDeletedBehindSnapshot(t *testing.T) {
 		c := newCluster(t, 1, compacting)
 		withSnapshots(t, c)
 		whole := c.config("n1").Dir
-		for i, g := range []string{"wal/*.wal", "wal", "stable-?"} {
+		for i, g := range []string{"wal/*.wal", "wal", "stable-?.db"} {
 			cfg := c.config("n1")
 			cfg.Dir = filepath.Join(c.dir, fmt.Sprint("copy", i))
 			copyDir(t, whole, cfg.Dir)

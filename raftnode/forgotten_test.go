@@ -15,7 +15,7 @@ import (
 // A directory that lost its term and vote, or its log, is refused: its node could
 // vote twice in a term, or lack entries that it acknowledged.
 func TestOpen_ForgottenTerm(t *testing.T) {
-	for _, lost := range []string{"stable-?", "wal"} {
+	for _, lost := range []string{"stable-?.db", "wal"} {
 		t.Run(lost, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 1, nil)

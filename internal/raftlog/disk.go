@@ -92,7 +92,8 @@ func (d *disk) read(fn func(logFile) error) error {
 
 // serve runs the jobs until closing.
 func (d *disk) serve() {
-	defer d.lock.Close() //nolint:errcheck // a directory that was only read
+	defer d.lock.Close()   //nolint:errcheck // a directory that was only read
+	defer d.stable.close() //nolint:errcheck // every write was synced
 	defer d.recordEnd()
 	defer d.shut()
 	for {
@@ -115,7 +116,7 @@ func (d *disk) recordEnd() {
 		err = d.stable.flush()
 	}
 	if err != nil {
-		d.cfg.Logger.Warn("an older copy of the log would not be found", "error", err)
+		d.cfg.Logger.Warn("failed to record the log length; a rollback of the log may go undetected", "error", err)
 	}
 }
 

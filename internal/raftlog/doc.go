@@ -1,5 +1,5 @@
 // Package raftlog has the log store and the stable store that raft writes to. The log is hashicorp/raft-wal; term and
-// vote are in a small file with two copies. This package adds the following to the library:
+// vote are in two copies of a hashicorp/raft-boltdb store. This package adds the following to the libraries:
 //
 //	raft
 //	 |            \
@@ -8,6 +8,8 @@
 //	disk            |               one goroutine that writes; hold, open again, retry
 //	 |              |
 //	raft-wal   ->  stableFile       term, vote and raft-wal's list of segments
+//	                |
+//	               boltFile (2x)    raft-boltdb with damage detection
 //
 // # The log
 //

@@ -7,19 +7,24 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/stavedb/stave/internal/latency"
 )
 
-// writeLimit is how long one write may take before it is reported as stalled. A limit
-// below the slowest fsync would report healthy disks, and a limit of many seconds would
-// leave a cluster with a leader that cannot write.
+// writeLimit is how long one write may take on a fast disk before it is reported as stalled.
+// A limit of many seconds would leave a cluster with a leader that cannot write.
 const writeLimit = 2 * time.Second
+
+// maxSyncsPerWrite is the most serial fsyncs that one write needs: an append that waits for a
+// segment rotation. A disk that is consistently slow gets time for that many. Otherwise it
+// could commit entries, but would count as stalled in every election.
+const maxSyncsPerWrite = 8
 
 // Fault is the disk fault that keeps the stores from writing.
 type Fault struct {
 	// Op is the operation that hangs or fails.
 	Op Op
-	// Err is the error of the operation; nil while it hangs, which is reported after 2
-	// s.
+	// Err is the error of the operation; nil while it hangs, see writeLimit.
 	Err error
 }
 
@@ -34,7 +39,8 @@ func (f Fault) String() string {
 // succeed again. It logs nothing, because the log may be on the same disk.
 type health struct {
 	cfg     *Config
-	changed chan struct{} // cap 1
+	changed chan struct{}    // cap 1
+	syncs   latency.Estimate // of one fsync
 	mu      struct {
 		sync.Mutex
 		fault    *Fault
@@ -77,10 +83,10 @@ func (h *health) update(change func()) {
 	}
 }
 
-// watch reports a write as stalled unless it is stopped within writeLimit.
+// watch reports a write as stalled unless it is stopped in time, and measures it.
 func (h *health) watch(op Op) (stop func()) {
-	over := false
-	t := time.AfterFunc(writeLimit, func() {
+	over, start := false, time.Now()
+	t := time.AfterFunc(max(writeLimit, maxSyncsPerWrite*h.syncs.Get()), func() {
 		h.update(func() {
 			if !over { // else the write ended while the timer fired
 				h.mu.fault = &Fault{Op: op}
@@ -88,6 +94,13 @@ func (h *health) watch(op Op) (stop func()) {
 		})
 	})
 	return func() {
+		switch op {
+		case OpAppend:
+			h.syncs.Add(time.Since(start))
+		case OpSet:
+			h.syncs.Add(time.Since(start) / 2) // see stableFile
+		default: // the number of fsyncs varies
+		}
 		if !t.Stop() {
 			h.update(func() { over = true })
 		}

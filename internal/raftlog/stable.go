@@ -2,12 +2,13 @@ package raftlog
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -23,27 +24,23 @@ import (
 // walName is the directory of raft-wal in Config.Dir. Frozen.
 const walName = "wal"
 
-// stableNames are the two copies of the stable file in Config.Dir. Frozen.
-var stableNames = [2]string{"stable-1", "stable-2"}
-
-// stablePage is the unit of the size of a copy: a file that keeps its size is synced faster.
-const stablePage = 16 << 10
+// StableFiles are the two copies of the stable store in Config.Dir. Frozen.
+var StableFiles = [2]string{"stable-1.db", "stable-2.db"}
 
 // stableFile keeps term and vote, and raft-wal's list of segments, as one value: no part can
-// be lost or set back without the others. It has two copies that are written one after the
-// other, so that an interrupted write, or damage to one copy, loses no data.
+// be lost or rolled back without the others. It has two copies, so that damage to one loses no
+// data. Each write to a copy is atomic, so both are written in parallel, and a change takes
+// the two serial fsyncs of one bbolt commit.
 type stableFile struct {
-	dir     string
-	writing sync.Mutex // held while the copies are written
-	next    int        // the copy to write first. Invariant: the other one is intact and durable
+	writing sync.Mutex // guards copies
+	copies  [2]boltFile
 
 	mu     sync.Mutex // guards what follows; never held while the disk is waited for
 	state  stableState
 	synced syncedEntries // the present value; state has the value at its last change
 }
 
-// stableState is the content of a copy: JSON after a line with its CRC-32C and length.
-// Blanks fill the rest. Frozen: log format 1.
+// stableState is the value of a copy, as JSON. Frozen: log format 1.
 type stableState struct {
 	Version  uint64            `json:"version"` // incremented by each change
 	Values   map[string][]byte `json:"values"`  // what raft stored, by key
@@ -70,78 +67,60 @@ type syncedEntries struct {
 // openStable reads the newer intact copy and makes the other copy equal, because the values
 // that raft reads now must not be lost later. If there is no copy, the directory is new, or
 // has segments that are in no list, see segmentList.Load.
-func openStable(dir string) (*stableFile, error) {
-	s := &stableFile{dir: dir}
-	best, gone := -1, 0
+func openStable(dir string, log *slog.Logger) (*stableFile, error) {
+	s := &stableFile{}
 	var damage error
-	for i := range stableNames {
-		st, err := s.read(i)
+	intact := false
+	for i, name := range StableFiles {
+		s.copies[i].path = filepath.Join(dir, name)
+		var st stableState
+		value, err := s.copies[i].read()
+		if err == nil {
+			err = json.Unmarshal(value, &st)
+		}
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
-			gone++
 		case err != nil:
-			damage = err
-		case best < 0 || st.Version > s.state.Version:
-			best, s.state = i, st
+			damage = errors.Join(damage, err)
+		case !intact || st.Version > s.state.Version:
+			intact, s.state = true, st
 		}
 	}
-	if best < 0 && damage != nil {
-		// The first start may have been cut off while it wrote the first copy.
-		segments, err := os.ReadDir(filepath.Join(dir, walName))
-		if gone == 0 || err != nil || len(segments) > 0 {
-			return nil, fmt.Errorf("%w: neither %s nor %s in %s is whole", damage, stableNames[0], stableNames[1], dir)
+	if damage != nil {
+		if !intact {
+			return nil, fmt.Errorf("no intact copy of the stable store: %w", damage)
 		}
+		log.Warn("repairing a damaged copy of the stable store", "error", damage)
 	}
-	s.next, s.synced = 1-max(best, 0), s.state.Segments.Synced
-	return s, errors.Join(s.writeCopies(s.state), SyncDir(dir))
+	s.synced = s.state.Segments.Synced
+	if err := s.writeCopies(s.state); err != nil {
+		return nil, errors.Join(err, s.close())
+	}
+	return s, nil
 }
 
-// read returns the content of a copy, or ErrLost if it is damaged.
-func (s *stableFile) read(i int) (st stableState, err error) {
-	data, err := os.ReadFile(filepath.Join(s.dir, stableNames[i]))
-	if err != nil {
-		return st, err
-	}
-	var sum, size int
-	head, rest, _ := bytes.Cut(data, []byte("\n"))
-	if _, err := fmt.Sscanf(string(head), stableHead, &sum, &size); err != nil || size < 0 || size > len(rest) ||
-		uint32(sum) != crc32.Checksum(rest[:size], castagnoli) || json.Unmarshal(rest[:size], &st) != nil {
-		return st, ErrLost
-	}
-	return st, nil
-}
-
-const stableHead = "%08x %d"
-
-// writeCopies writes the copies one after the other.
+// writeCopies returns when both copies are durable.
 func (s *stableFile) writeCopies(st stableState) error {
-	for range stableNames {
-		if err := s.write(s.next, st); err != nil {
-			return err
-		}
-		s.next = 1 - s.next
-		failpoint.Hit(failpoint.StableWritten)
+	value, err := json.Marshal(st)
+	if err != nil {
+		return fmt.Errorf("encode stable state: %w", err)
 	}
-	return nil
+	var errs [len(s.copies)]error
+	var writers sync.WaitGroup
+	for i := range s.copies {
+		writers.Go(func() {
+			errs[i] = s.copies[i].write(value)
+			failpoint.Hit(failpoint.StableWritten)
+		})
+	}
+	writers.Wait()
+	return cmp.Or(errs[:]...)
 }
 
-// write replaces the content of a copy and returns when it is durable.
-func (s *stableFile) write(i int, st stableState) error {
-	text, err := json.Marshal(st)
-	if err != nil {
-		return fmt.Errorf("encode %s: %w", stableNames[i], err)
-	}
-	data := append(fmt.Appendf(nil, stableHead+"\n", crc32.Checksum(text, castagnoli), len(text)), text...)
-	data = append(data, bytes.Repeat([]byte{' '}, stablePage-len(data)%stablePage)...)
-	f, err := os.OpenFile(filepath.Join(s.dir, stableNames[i]), os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteAt(data, 0)
-	if err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
+func (s *stableFile) close() error {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	return errors.Join(s.copies[0].close(), s.copies[1].close())
 }
 
 // sync sets the synced entries for the next change, and reports whether that change must be
@@ -192,35 +171,44 @@ func (s *stableFile) change(f func(*stableState)) error {
 	return nil
 }
 
-// raft stores a vote under these keys, the term first. A kill between the two writes must
-// not leave the new term with the candidate of an older one: raft would treat that as a vote
-// it has given, and repeat it without a check of the candidate's log. So a write of the term
-// deletes the candidate.
+// raft stores a vote under these keys, the term first, and acts on it only after both calls.
+// They become one write. That saves fsyncs in every election, and a crash cannot leave the new
+// term with an older candidate, for which raft would vote again without checking its log.
 const (
 	voteTerm      = "LastVoteTerm"
 	voteCandidate = "LastVoteCand"
 )
 
 // stableStore implements raft.StableStore.
-type stableStore struct{ disk *disk }
+type stableStore struct {
+	disk     *disk
+	voteTerm []byte // waits for its candidate; only raft's main goroutine uses it
+}
 
-var _ raft.StableStore = stableStore{}
+var _ raft.StableStore = (*stableStore)(nil)
 
 // errNotFound must have this text, which raft compares.
 var errNotFound = errors.New("not found")
 
 // Set implements raft.StableStore.
-func (s stableStore) Set(key, val []byte) error {
+func (s *stableStore) Set(key, val []byte) error {
+	values := map[string][]byte{string(key): bytes.Clone(val)}
+	switch string(key) {
+	case voteTerm:
+		s.voteTerm = values[voteTerm]
+		return nil
+	case voteCandidate:
+		if s.voteTerm != nil {
+			values[voteTerm] = s.voteTerm
+		}
+	}
 	return exitIfClosed(s.disk.run(newJob(OpSet, func(logFile) error {
 		failpoint.Hit(failpoint.StableBegin)
 		if err := s.disk.stable.change(func(st *stableState) {
 			if st.Values == nil {
 				st.Values = map[string][]byte{}
 			}
-			st.Values[string(key)] = bytes.Clone(val)
-			if string(key) == voteTerm {
-				delete(st.Values, voteCandidate)
-			}
+			maps.Copy(st.Values, values)
 		}); err != nil {
 			return err
 		}
@@ -230,12 +218,12 @@ func (s stableStore) Set(key, val []byte) error {
 }
 
 // SetUint64 implements raft.StableStore.
-func (s stableStore) SetUint64(key []byte, val uint64) error {
+func (s *stableStore) SetUint64(key []byte, val uint64) error {
 	return s.Set(key, binary.BigEndian.AppendUint64(nil, val))
 }
 
 // Get implements raft.StableStore. It never waits for the disk.
-func (s stableStore) Get(key []byte) ([]byte, error) {
+func (s *stableStore) Get(key []byte) ([]byte, error) {
 	val, ok := s.disk.stable.load().Values[string(key)]
 	if !ok {
 		return nil, errNotFound
@@ -244,7 +232,7 @@ func (s stableStore) Get(key []byte) ([]byte, error) {
 }
 
 // GetUint64 implements raft.StableStore.
-func (s stableStore) GetUint64(key []byte) (uint64, error) {
+func (s *stableStore) GetUint64(key []byte) (uint64, error) {
 	val, err := s.Get(key)
 	if err == nil && len(val) != 8 {
 		err = fmt.Errorf("%w: %s has %d bytes, want 8", ErrCorrupt, key, len(val))

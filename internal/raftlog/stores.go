@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/internal/latency"
 )
 
 // closeLimit bounds Close while a write hangs.
@@ -25,9 +27,10 @@ const closeLimit = 4 * time.Second
 // The bounds and the newest entries are kept in memory. A leader sends these entries and
 // every node applies them, and neither may wait for a hanging disk.
 type Stores struct {
-	cfg   *Config
-	disk  *disk
-	ended chan struct{} // closed when the goroutines of the disk and of the callbacks have ended
+	cfg    *Config
+	disk   *disk
+	stable stableStore
+	ended  chan struct{} // closed when the goroutines of the disk and of the callbacks have ended
 
 	mu struct {
 		sync.RWMutex
@@ -69,10 +72,10 @@ func Open(c Config) (_ *Stores, err error) {
 			err = errors.Join(err, d.lock.Close())
 		}
 	}()
-	if d.stable, err = openStable(c.Dir); err != nil {
+	if d.stable, err = openStable(c.Dir, c.Logger); err != nil {
 		return nil, err
 	}
-	s := &Stores{cfg: &c, disk: d, ended: make(chan struct{})}
+	s := &Stores{cfg: &c, disk: d, stable: stableStore{disk: d}, ended: make(chan struct{})}
 	d.rewind = s.rewind
 	if err = guard(func() (err error) {
 		if d.log, err = openWAL(&c, d.stable); err != nil {
@@ -83,7 +86,7 @@ func Open(c Config) (_ *Stores, err error) {
 		if d.log != nil {
 			err = errors.Join(err, d.log.Close())
 		}
-		return nil, err
+		return nil, errors.Join(err, d.stable.close())
 	}
 	var running sync.WaitGroup
 	running.Go(d.serve)
@@ -97,7 +100,15 @@ func Open(c Config) (_ *Stores, err error) {
 
 // Stable returns the stable store for raft. Its writes return no error; after a failure they
 // block like those of the log.
-func (s *Stores) Stable() raft.StableStore { return stableStore{s.disk} }
+func (s *Stores) Stable() raft.StableStore { return &s.stable }
+
+// SyncLatency estimates how long one fsync takes, from recent writes. It does not block.
+func (s *Stores) SyncLatency() *latency.Estimate { return &s.disk.health.syncs }
+
+// Size returns the approximate bytes that the log occupies on disk. It does not block.
+func (s *Stores) Size() uint64 {
+	return uint64(len(s.disk.stable.load().Segments.Segments) * s.cfg.segmentBytes)
+}
 
 // Fault returns the present disk fault, nil if there is none. It never waits for the disk.
 func (s *Stores) Fault() *Fault {

@@ -2,6 +2,7 @@ package raftlog
 
 import (
 	"errors"
+	"log/slog"
 	"os"
 	"runtime"
 	"syscall"
@@ -12,18 +13,18 @@ import (
 // again from the other copy.
 func TestStable_CopyUnreadable(t *testing.T) {
 	const nobody = 65534
-	for i, name := range stableNames {
+	for i, name := range StableFiles {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
-			s, err := openStable(".")
+			s, err := openStable(".", slog.New(slog.DiscardHandler))
 			if err == nil {
 				err = s.change(func(st *stableState) { st.Values = map[string][]byte{"term": {7}} })
 			}
-			if err := errors.Join(err, os.Chmod(name, 0o200)); err != nil {
+			if err := errors.Join(err, s.close(), os.Chmod(name, 0o200)); err != nil {
 				t.Fatal(err)
 			}
 			if os.Geteuid() == 0 { // root reads every file
-				if err := errors.Join(os.Chown(".", nobody, -1), os.Chown(stableNames[0], nobody, -1), os.Chown(stableNames[1], nobody, -1)); err != nil {
+				if err := errors.Join(os.Chown(".", nobody, -1), os.Chown(StableFiles[0], nobody, -1), os.Chown(StableFiles[1], nobody, -1)); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -34,10 +35,10 @@ func TestStable_CopyUnreadable(t *testing.T) {
 				if os.Geteuid() == 0 {
 					_ = syscall.Setfsuid(nobody) //nolint:errcheck // the next lines show whether it worked
 				}
-				if _, err := s.read(i); !errors.Is(err, syscall.EACCES) {
+				if _, err := s.copies[i].read(); !errors.Is(err, syscall.EACCES) {
 					t.Errorf("read %s: %v", name, err)
 				}
-				s, err := openStable(".")
+				s, err := openStable(".", slog.New(slog.DiscardHandler))
 				if err != nil || s.state.Values["term"][0] != 7 {
 					t.Errorf("opened with %+v, %v", s, err)
 				}

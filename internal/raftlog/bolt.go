@@ -1,0 +1,124 @@
+package raftlog
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"hash/fnv"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
+)
+
+// The location of the value in a boltFile. Frozen: log format 1.
+const (
+	boltBucket = "conf" // raft-boltdb's bucket for the stable store
+	boltKey    = "state"
+)
+
+// boltFile is a raft-boltdb stable store that holds one value, followed by its CRC-32C.
+// Writes are atomic. It is not safe for concurrent use.
+//
+// bbolt trusts the pages of its file. A file that this process did not create, or on which
+// a write failed, is therefore never written again: the next write replaces it.
+type boltFile struct {
+	path  string
+	store *raftboltdb.BoltStore // nil before the first write and after a failed one
+}
+
+// read returns the value without changing the file. It returns an error instead of an
+// earlier value if the file is damaged. It must be called before the first write.
+func (b *boltFile) read() (value []byte, err error) {
+	raw, err := os.ReadFile(b.path)
+	if err != nil {
+		return nil, err
+	}
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a damaged offset can point outside of bbolt's memory map
+	err = guard(func() error {
+		db, err := bbolt.Open(b.path, 0, &bbolt.Options{ReadOnly: true})
+		if err != nil {
+			return err
+		}
+		defer db.Close() //nolint:errcheck // read-only
+		if !validMeta(raw, 0) || !validMeta(raw, db.Info().PageSize) {
+			return errors.New("meta page checksum mismatch")
+		}
+		return db.View(func(tx *bbolt.Tx) error {
+			var stored []byte
+			if bucket := tx.Bucket([]byte(boltBucket)); bucket != nil {
+				stored = bucket.Get([]byte(boltKey))
+			}
+			n := len(stored) - sumLen
+			if n < 0 || n > len(raw) || binary.BigEndian.Uint32(stored[n:]) != crc32.Checksum(stored[:n], castagnoli) {
+				return errors.New("value checksum mismatch")
+			}
+			value = bytes.Clone(stored[:n])
+			return nil
+		})
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s: %w", ErrLost, b.path, err)
+	}
+	return value, nil
+}
+
+// validMeta verifies the checksum of the bbolt meta page at an offset. bbolt silently falls
+// back to the previous transaction if the newer of its two meta pages is damaged. The layout
+// is that of bbolt's file format 2 (internal/common/meta.go).
+func validMeta(file []byte, offset int) bool {
+	const pageHeader, fields = 16, 56
+	if len(file) < offset+pageHeader+fields+8 {
+		return false
+	}
+	meta, sum := file[offset+pageHeader:], fnv.New64a()
+	_, _ = sum.Write(meta[:fields])
+	return sum.Sum64() == binary.NativeEndian.Uint64(meta[fields:])
+}
+
+// write replaces the value and returns when it is durable.
+func (b *boltFile) write(value []byte) (err error) {
+	stored := binary.BigEndian.AppendUint32(bytes.Clone(value), crc32.Checksum(value, castagnoli))
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // the file may have been truncated
+	err = guard(func() error {
+		if b.store == nil {
+			return b.create(stored)
+		}
+		return b.store.Set([]byte(boltKey), stored)
+	})
+	if err != nil {
+		return fmt.Errorf("write %s: %w", b.path, errors.Join(err, b.close()))
+	}
+	return nil
+}
+
+// create replaces the file. The new file gets its name only when it has a value, so an empty
+// file always indicates damage.
+func (b *boltFile) create(stored []byte) (err error) {
+	tmp := b.path + ".tmp"
+	if err := os.RemoveAll(tmp); err != nil {
+		return err
+	}
+	if b.store, err = raftboltdb.NewBoltStore(tmp); err != nil {
+		return err
+	}
+	if err := b.store.Set([]byte(boltKey), stored); err != nil {
+		return err
+	}
+	if err := os.Rename(tmp, b.path); err != nil {
+		return err
+	}
+	return SyncDir(filepath.Dir(b.path))
+}
+
+func (b *boltFile) close() error {
+	if b.store == nil {
+		return nil
+	}
+	defer func() { b.store = nil }()
+	return b.store.Close()
+}

@@ -1,0 +1,99 @@
+package raftlog
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func mustWriteFile(t *testing.T, path string, data []byte) {
+	t.Helper()
+	if err := os.WriteFile(path, data, 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func mustReadFile(t *testing.T, path string) []byte {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return data
+}
+
+// Plain raft-boltdb returns the previous value for a flip in the newest meta page, and a
+// wrong one for a flip in the value.
+func TestBoltFile_FlippedBitNeverYieldsAnotherValue(t *testing.T) {
+	b := boltFile{path: filepath.Join(t.TempDir(), "stable.db")}
+	if err := errors.Join(b.write([]byte("term 1006")), b.write([]byte("term 1007")), b.close()); err != nil {
+		t.Fatal(err)
+	}
+	intact, detected := mustReadFile(t, b.path), 0
+	file, err := os.OpenFile(b.path, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	for page := 0; page < len(intact); page += os.Getpagesize() {
+		used := len(bytes.TrimRight(intact[page:page+os.Getpagesize()], "\x00"))
+		for at := page; at < page+used; at++ {
+			for bit := range 9 { // the last round restores the byte
+				if _, err := file.WriteAt([]byte{intact[at] ^ 1<<bit}, int64(at)); err != nil {
+					t.Fatal(err)
+				}
+				if got, err := b.read(); errors.Is(err, ErrLost) && bit < 8 {
+					detected++
+				} else if string(got) != "term 1007" {
+					t.Fatalf("byte %d, bit %d: read %q, %v", at, bit, got, err)
+				}
+			}
+		}
+	}
+	if detected == 0 {
+		t.Error("no flip was detected")
+	}
+}
+
+// A crash leaves one copy behind. Once the newer term has been read, both copies must have it.
+func TestStable_CrashBetweenCopies(t *testing.T) {
+	key := []byte("CurrentTerm")
+	for behind := range StableFiles {
+		t.Run(fmt.Sprint("copy ", behind), func(t *testing.T) {
+			c := Config{Dir: t.TempDir()}
+			s, files := mustOpen(t, c), stableFiles(c.Dir)
+			older := mustReadFile(t, files[behind])
+			if err := s.Stable().SetUint64(key, 2); err != nil {
+				t.Fatal(err)
+			}
+			mustClose(t, s)
+			mustWriteFile(t, files[behind], older)
+			for range 2 {
+				s = mustOpen(t, c)
+				if term, err := s.Stable().GetUint64(key); term != 2 {
+					t.Errorf("term %d, %v", term, err)
+				}
+				mustClose(t, s)
+				mustWriteFile(t, files[1-behind], nil)
+			}
+		})
+	}
+}
+
+func TestStable_VoteIsOneWrite(t *testing.T) {
+	f := &faults{}
+	c := Config{Dir: t.TempDir(), Faults: f}
+	s := mustOpen(t, c)
+	if err := errors.Join(s.Stable().SetUint64([]byte(voteTerm), 7), s.Stable().Set([]byte(voteCandidate), []byte("n2"))); err != nil {
+		t.Fatal(err)
+	}
+	s = mustOpen(t, Config{Dir: copyDir(t, c.Dir)})
+	term, _ := s.Stable().GetUint64([]byte(voteTerm))
+	candidate, _ := s.Stable().Get([]byte(voteCandidate))
+	if f.count(OpSet) != 1 || term != 7 || string(candidate) != "n2" {
+		t.Errorf("%d writes stored a vote for %q in term %d", f.count(OpSet), candidate, term)
+	}
+}
