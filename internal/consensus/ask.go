@@ -19,8 +19,8 @@ const (
 	methodGreet    = 0xF3 // response: see introduction; also answered to nodes that are no members
 )
 
-// probeTimeout bounds a request to all voters. A voter that does not answer in time confirms
-// nothing.
+// probeTimeout, plus Slack, limits a request to all voters. A voter that does not respond in time
+// confirms nothing.
 const probeTimeout = time.Second
 
 func (r *Replica) handle() {
@@ -105,7 +105,8 @@ func (r *Replica) serveTerm(context.Context, Member, []byte) ([]byte, error) {
 // are still in that term, there was no leader of a later term when the index was read.
 func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 	i := r.current.Load()
-	if i == nil || term == 0 || r.terms.term() != term {
+	leading, ok := r.terms.context(term)
+	if i == nil || !ok {
 		return 0, ErrNotLeader
 	}
 	index := i.raft.CommitIndex()
@@ -115,8 +116,9 @@ func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 		have++
 	}
 	if have < need {
-		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+		ctx, cancel := context.WithTimeout(ctx, probeTimeout+r.Slack())
 		defer cancel()
+		defer context.AfterFunc(leading, cancel)() // a leader without a majority steps down
 		var last error
 		for a := range r.Ask(ctx, voters, methodTerm, nil) {
 			switch {
@@ -131,11 +133,11 @@ func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 				break
 			}
 		}
-		if have < need {
+		if have < need && leading.Err() == nil {
 			return 0, unavailable("the leader has no majority: %d of %d voters confirmed term %d: %v", have, len(voters), term, last)
 		}
 	}
-	if r.terms.term() != term || i.ledTerm() != term {
+	if leading.Err() != nil || i.ledTerm() != term {
 		return 0, ErrNotLeader
 	}
 	return index, nil

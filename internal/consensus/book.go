@@ -28,7 +28,8 @@ type addressBook struct {
 	log     *slog.Logger
 	initial map[string]string // by node id
 
-	writing sync.Mutex // held by save
+	changed chan struct{} // cap 1
+	writing sync.Mutex    // held by save
 
 	mu    sync.Mutex          // guards what follows
 	known map[string]*contact // by directory id
@@ -38,40 +39,57 @@ type addressBook struct {
 // contact is one directory, as it introduced itself.
 type contact struct {
 	raftnet.Peer
+	// Connected is the last run that this replica was connected to. Peer.Run may come from a
+	// member that has mistaken an older copy for the directory.
+	Connected  raftnet.Run
 	useInitial bool // the address in Peer did not lead to the directory
 }
 
 // openBook reads the book of a directory. A damaged book is replaced by an empty one, which
 // fills again.
 func openBook(cfg *Config) *addressBook {
-	b := &addressBook{path: filepath.Join(cfg.Dir, bookFile), log: cfg.Logger, initial: cfg.InitialCluster, known: map[string]*contact{}}
+	b := &addressBook{path: filepath.Join(cfg.Dir, bookFile), log: cfg.Logger, initial: cfg.InitialCluster, known: map[string]*contact{}, changed: make(chan struct{}, 1)}
 	data, err := os.ReadFile(b.path)
-	var list []raftnet.Peer
+	var list []contact
 	if err == nil {
 		err = json.Unmarshal(data, &list)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		b.log.Warn("address book not read, beginning a new one", "error", err)
 	}
-	for _, p := range list {
-		b.known[p.Directory] = &contact{Peer: p}
+	for _, c := range list {
+		b.known[c.Directory] = &c
 	}
 	return b
 }
 
-// recordPeer records the introduction of a directory. It refuses a directory that is known with a
-// later run, or with another run of the same count: such a directory was set back to an
-// older copy, and lacks entries that it has acknowledged since.
-func (b *addressBook) recordPeer(p raftnet.Peer) error {
+// recordPeer records a directory that has passed the check of its runs.
+func (b *addressBook) recordPeer(p raftnet.Peer) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	c := b.known[p.Directory]
-	if c != nil && c.Opens != p.Opens && c.Opens>>32 >= p.Opens>>32 {
-		return &raftnet.RefusedError{Code: raftnet.RefusedOldCopy, Node: p.Node, Reason: fmt.Sprintf(
-			"directory %s of node %s was set back to an older copy: it was opened %d times, and is known here from a later time", p.Directory, p.Node, p.Opens>>32)}
-	}
 	b.learnLocked(p)
-	return nil
+	if c := b.known[p.Directory]; c != nil && c.Connected.Number < p.Run.Number {
+		c.Connected = p.Run
+		b.markChangedLocked()
+	}
+}
+
+// runs returns the runs that a directory must have.
+func (b *addressBook) runs(directory string) raftnet.KnownRuns {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if c := b.known[directory]; c != nil {
+		return raftnet.KnownRuns{c.Connected, c.Run}
+	}
+	return raftnet.KnownRuns{}
+}
+
+func (b *addressBook) markChangedLocked() {
+	b.dirty = true
+	select {
+	case b.changed <- struct{}{}:
+	default:
+	}
 }
 
 // learn records directories that another member has reported.
@@ -79,9 +97,7 @@ func (b *addressBook) learn(peers ...raftnet.Peer) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, p := range peers {
-		if c := b.known[p.Directory]; c == nil || c.Opens>>32 < p.Opens>>32 {
-			b.learnLocked(p)
-		}
+		b.learnLocked(p)
 	}
 }
 
@@ -89,10 +105,15 @@ func (b *addressBook) learnLocked(p raftnet.Peer) {
 	if p.Directory == "" || p.Addr == "" {
 		return
 	}
-	if c := b.known[p.Directory]; c == nil || c.Peer != p {
+	switch c := b.known[p.Directory]; {
+	case c == nil:
 		b.known[p.Directory] = &contact{Peer: p}
-		b.dirty = true
+	case c.Run.Number < p.Run.Number:
+		c.Peer, c.useInitial = p, false
+	default:
+		return
 	}
+	b.markChangedLocked()
 }
 
 // resolve returns the address to try next for a member. The member may have a directory but
@@ -145,8 +166,8 @@ func (b *addressBook) contacts() []Member {
 // maxContacts is the number of directories above which the book drops those of non-members.
 const maxContacts = 1024
 
-// save writes the book if it changed. Directories that are no members are written only
-// while no member is known.
+// save writes the book if it changed. It includes non-members, because a directory can connect
+// before this replica has the entry that adds it.
 func (b *addressBook) save(members []Member) error {
 	b.writing.Lock()
 	defer b.writing.Unlock()
@@ -154,11 +175,9 @@ func (b *addressBook) save(members []Member) error {
 	if len(members) > 0 && len(b.known) > maxContacts {
 		maps.DeleteFunc(b.known, func(dir string, _ *contact) bool { return !hasMember(members, dir) })
 	}
-	list := []raftnet.Peer{}
-	for dir, c := range b.known {
-		if len(members) == 0 || hasMember(members, dir) {
-			list = append(list, c.Peer)
-		}
+	list := []contact{}
+	for _, c := range b.known {
+		list = append(list, *c)
 	}
 	changed := b.dirty
 	b.dirty = false

@@ -3,63 +3,13 @@ package consensus
 import (
 	"context"
 	"encoding/json"
-	"math/rand/v2"
 	"slices"
 	"time"
-
-	"github.com/hashicorp/raft"
 )
 
-// This file has two ways in which followers notice the loss of their leader sooner than raft
-// alone. Safety depends on neither: a candidate needs the votes of a majority, which check
-// its log as always. A false detection only costs an election.
-
-// pollLeader makes raft notice a silent leader in time. A follower in raft checks at
-// random moments, 1 to 2 heartbeat timeouts apart, whether it heard from its leader within
-// the last timeout. So it may need three timeouts to notice, and an election needs a
-// majority that has noticed. Raft also checks when its heartbeat timeout becomes shorter.
-// pollLeader uses this once the leader has been silent for 1.5 to 1.75 timeouts. The time
-// is random, so that the followers do not become candidates together.
-func (i *instance) pollLeader() {
-	heartbeat := i.r.cfg.Timeout
-	slack := heartbeat / 4
-	limit := heartbeat*3/2 + rand.N(slack)
-	timer := time.NewTimer(limit)
-	defer timer.Stop()
-	for {
-		wait := time.Until(i.raft.LastContact().Add(limit))
-		if wait <= 0 {
-			wait = slack
-		}
-		due := time.Now().Add(wait)
-		timer.Reset(wait)
-		select {
-		case <-i.r.Done():
-			return
-		case <-timer.C:
-		}
-		// If this goroutine wakes late, the process had no processor time, and messages of
-		// the leader may still be unread.
-		follower, _, leader := i.view()
-		if time.Since(due) < slack && follower && leader != "" && time.Since(i.raft.LastContact()) >= limit {
-			i.recheckLeader()
-			limit = heartbeat*3/2 + rand.N(slack)
-		}
-	}
-}
-
-// recheckLeader makes raft check at once when it last heard from its leader.
-func (i *instance) recheckLeader() {
-	c := i.raft.ReloadableConfig()
-	longer := c
-	longer.HeartbeatTimeout++
-	longer.ElectionTimeout++
-	for _, c := range []raft.ReloadableConfig{longer, c} {
-		if err := i.raft.ReloadConfig(c); err != nil {
-			i.r.log.Warn("raft does not take its timeouts", "error", err)
-		}
-	}
-}
+// Followers replace a leader whose process has exited without waiting for a timeout. Safety does
+// not depend on this: a candidate needs the votes of a majority, which check its log as always.
+// A false detection only costs an election.
 
 // refusedWithin is how long an ending process may still accept connections after its
 // existing ones have ended.

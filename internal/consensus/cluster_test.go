@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -26,6 +27,8 @@ type journal struct {
 	index   uint64
 	entries []string
 	refuse  int // how many snapshots Restore refuses
+
+	persistTime atomic.Int64 // how long the next snapshot takes to write
 }
 
 func (j *journal) Apply(l *raft.Log) any { return j.ApplyBatch([]*raft.Log{l})[0] }
@@ -58,7 +61,8 @@ func (j *journal) Close() {}
 func (j *journal) Snapshot() (raft.FSMSnapshot, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return journalSnapshot(fmt.Sprintf("%d\n%s", j.index, strings.Join(j.entries, "\n"))), nil
+	content := journalSnapshot(fmt.Sprintf("%d\n%s", j.index, strings.Join(j.entries, "\n")))
+	return slowSnapshot{content, time.Duration(j.persistTime.Swap(0))}, nil
 }
 
 func (j *journal) Restore(r io.ReadCloser) error {

@@ -43,7 +43,7 @@ func (o *outage) update(there bool, patience time.Duration) (began, ended bool) 
 // isolationTimeout is how long a replica may have no contact with a leader before it counts
 // as isolated: two elections, each of which may take a heartbeat timeout to begin.
 func (r *Replica) isolationTimeout() time.Duration {
-	return 4 * r.cfg.Timeout
+	return 3*r.cfg.Timeout + r.ElectionTimeout()
 }
 
 // watchLeader logs each change of the leader once, and records since when this replica has
@@ -81,14 +81,17 @@ func (r *Replica) hasLeaderContact(s Status) bool {
 }
 
 // Isolated returns why this replica receives no new entries although it runs: it is no
-// longer a member, or has had no contact with a leader for several election timeouts. The
-// condition is zero if it receives them.
+// longer a member, has lost its majority as leader, or has had no contact with a leader for
+// several election timeouts. The condition is zero if it receives them.
 func (r *Replica) Isolated() Condition {
 	if why := r.Removed(); why != "" {
 		return Condition{"REMOVED", why}
 	}
 	since := r.silentSince.Load()
 	if since == nil || time.Since(*since) < r.isolationTimeout() || r.hasLeaderContact(r.Status()) {
+		if r.deposed() {
+			return Condition{"NO_LEADER", fmt.Sprintf("node %s stepped down as leader because it cannot reach a majority", r.cfg.ID)}
+		}
 		return Condition{}
 	}
 	text := fmt.Sprintf("node %s has heard of no leader for %d s", r.cfg.ID, int(time.Since(*since).Seconds()))
@@ -99,6 +102,25 @@ func (r *Replica) Isolated() Condition {
 		text += fmt.Sprintf("; entries %d to %d of its log are not in its state, as no leader has said since its start that they are committed", from, to)
 	}
 	return Condition{"NO_LEADER", text}
+}
+
+// deposed reports whether this replica stepped down as leader and still cannot reach a majority.
+// Most clients are connected to it, and must move before the majority has a new leader.
+func (r *Replica) deposed() bool {
+	i := r.current.Load()
+	if i == nil {
+		return false
+	}
+	if _, term, leader := i.view(); leader != "" || term == 0 || term != r.terms.lastTerm() {
+		return false
+	}
+	voters, reachable := Voters(i.members()), 0
+	for _, m := range voters {
+		if m.ID == r.cfg.ID || time.Since(r.mux.LastContact(m.Directory)) < r.cfg.Timeout {
+			reachable++
+		}
+	}
+	return reachable <= len(voters)/2
 }
 
 // Unapplied returns the first and last entry that this replica found in its log when it

@@ -11,7 +11,6 @@ import (
 	"hash/crc32"
 	"io/fs"
 	"maps"
-	mathrand "math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -48,14 +47,12 @@ type identity struct {
 	Directory string            `json:"directory_id"`
 	Cluster   string            `json:"cluster_id,omitempty"`
 	Initial   map[string]string `json:"initial_directories,omitempty"`
-	// Opens counts how often the directory was opened, see directory.run.
-	Opens uint32 `json:"opens"`
+	Runs      runHistory        `json:"runs"`
 	// Started is true if the directory once held a log. If that log is lost, the
 	// directory must not be used again.
 	Started bool `json:"started,omitempty"`
 	// Refused is why the cluster has permanently refused the directory; empty: it has
-	// not. Without this field an older copy would be accepted again once it had been
-	// opened often enough.
+	// not. The next start may not reach the member that knows the reason.
 	Refused string `json:"refused,omitempty"`
 	// Build is the lowest feature level that may open the directory.
 	Build uint32 `json:"feature_level,omitempty"`
@@ -121,11 +118,6 @@ func clusterID(initial map[string]string) string {
 type directory struct {
 	path string
 	lock *os.File
-	// run identifies this opening of the directory. Its upper half counts the openings,
-	// and its lower half is random. Of two runs of one directory, the run with the higher
-	// count is the later one. A different run with the same or a lower count comes from a
-	// copy.
-	run uint64
 
 	saving sync.Mutex // held while the identity is changed and written
 	id     atomic.Pointer[identity]
@@ -153,12 +145,11 @@ func openDirectory(cfg *Config) (_ *directory, err error) {
 	if err := removeUnfinished(filepath.Join(cfg.Dir, snapshotDir), cfg.Logger); err != nil { // first, because they may have filled the disk
 		return nil, err
 	}
-	id.Opens++
+	id.Runs = id.Runs.extend()
 	if err := id.save(cfg.Dir); err != nil {
 		return nil, err
 	}
 	d.id.Store(&id)
-	d.run = uint64(id.Opens)<<32 | uint64(mathrand.Uint32())
 	return d, nil
 }
 
@@ -230,7 +221,7 @@ func (d *directory) missing() error {
 	if err != nil {
 		return nil //nolint:nilerr // closed meanwhile
 	}
-	for _, name := range []string{lockFile, identityFile, filepath.Join(logDir, "stable-1"), filepath.Join(snapshotDir, raftSnapshots)} {
+	for _, name := range []string{lockFile, identityFile, filepath.Join(logDir, raftlog.StableFiles[0]), filepath.Join(snapshotDir, raftSnapshots)} {
 		path := filepath.Join(d.path, name)
 		found, err := os.Stat(path)
 		if errors.Is(err, fs.ErrNotExist) || err == nil && name == lockFile && !os.SameFile(own, found) {

@@ -32,7 +32,8 @@
 //	goroutine      started by          ends                       waited for by
 //	runRaft        Open                with the replica           Close
 //	watchTerms     openRaft            with the replica           Close
-//	pollLeader     openRaft            with the replica           Close
+//	timers.run     openRaft            with the replica           Close
+//	saveBook       openRaft            with the replica           Close
 //	takeSnapshots  openRaft            with the replica           Close
 //	maintain       Open                with the replica           Close
 //	watchLeader    Open                with the replica           Close
@@ -47,5 +48,5 @@
 //
 //	directory.saving, addressBook.writing, snapshotStore.mu   files
 //	terms.mu                                                  whether this replica leads
-//	addressBook.mu, instance.mu, tasks.mu                     values
+//	addressBook.mu, instance.mu, followed.mu, tasks.mu        values
 package consensus

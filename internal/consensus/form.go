@@ -48,6 +48,11 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 			return err
 		}
 		if wait == "" {
+			if len(initial) == 1 && initial[r.cfg.ID] == r.DirectoryID() {
+				if err := r.awaitExistingCluster(ctx); err != nil {
+					return err
+				}
+			}
 			if err := r.book.save(nil); err != nil { // until the log names the members, only the book has their addresses
 				return err
 			}

@@ -1,14 +1,11 @@
 package consensus
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"math"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,7 +13,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/failpoint"
 	"github.com/stavedb/stave/internal/raftnet"
 )
 
@@ -39,7 +35,9 @@ type instance struct {
 	recheck   chan struct{} // cap 1: makes watchTerms check the leadership again
 	proposals chan proposal // in the order raft got them; has room for all proposals under way
 
-	pending atomic.Int64 // proposals without an outcome
+	followed followed
+	stalled  atomic.Pointer[[]Condition] // see replication
+	pending  atomic.Int64                // proposals without an outcome
 
 	mu                    sync.RWMutex  // guards closing and transferring: raft gets no entry after they are set
 	closing, transferring bool          // no entry is accepted
@@ -90,7 +88,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	i := &instance{
 		r: r, notify: make(chan bool, 64), recheck: make(chan struct{}, 1), proposals: make(chan proposal, 1024), gone: make(chan struct{}),
 	}
-	i.trans = raftnet.NewTransport(raftnet.TransportConfig{Mux: r.mux, Owner: i, PreVoteDelay: r.cfg.Timeout * 3 / 4})
+	i.trans = raftnet.NewTransport(raftnet.TransportConfig{Mux: r.mux, Owner: i, PreVoteDelay: r.cfg.Timeout * 3 / 4, VoteLatency: r.voteLatency})
 	opened := false
 	defer func() { // also when a hanging disk ends this goroutine, see raftlog.Stores.Log
 		if !opened {
@@ -98,7 +96,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 		}
 	}()
 	r.terms.control(i.trans) // before raft runs
-	m := &machine{StateMachine: r.cfg.Machine, r: r}
+	m := &machine{StateMachine: r.cfg.Machine, r: r, persisting: make(chan struct{}, 1)}
 	i.raft, err = raft.NewRaft(i.raftConfig(), m, snapshotLog{r.stores, r}, r.stores.Stable(), r.snaps, i.trans)
 	if err != nil {
 		return nil, fmt.Errorf("open raft: %w", errors.Join(m.restoreErr, err))
@@ -106,8 +104,9 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	opened = true
 	r.current.Store(i)
 	i.trans.SetRaft(i.raft)
+	r.Go(func() { r.saveBook(i) })
 	r.Go(i.watchTerms)
-	r.Go(i.pollLeader)
+	r.Go((&timers{i: i}).run)
 	r.Go(func() { i.takeSnapshots(m) })
 	return i, nil
 }
@@ -200,68 +199,4 @@ func (r *Replica) termAt(index uint64) (uint64, bool) {
 	}
 	l, err := r.stores.Get(index)
 	return l.Term, err == nil
-}
-
-// machine wraps the state machine for raft.
-type machine struct {
-	StateMachine
-	r          *Replica
-	restoreErr error         // why the last Restore failed: raft does not report it
-	applied    atomic.Uint64 // total weight of the entries since the last Restore
-	bytes      atomic.Uint64 // total size of these entries
-}
-
-// Restore implements raft.FSM. Raft calls it when it opens, and later on its goroutine for the state
-// machine.
-func (m *machine) Restore(source io.ReadCloser) error {
-	failpoint.Hit(failpoint.RestoreBegin)
-	m.restoreErr = m.StateMachine.Restore(source)
-	m.applied.Store(0)
-	m.bytes.Store(0)
-	if m.restoreErr == nil && m.r.current.Load() != nil { // the snapshot came from a leader
-		m.r.installs.Add(1)
-	}
-	failpoint.Hit(failpoint.RestoreDone)
-	return m.restoreErr
-}
-
-// Apply implements raft.FSM.
-func (m *machine) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0] }
-
-// ApplyBatch waits until the entries are on this node's own disk. Raft counts the leader as a holder of an
-// entry as soon as the log store has accepted it, which may be before it is on the disk.
-func (m *machine) ApplyBatch(logs []*raft.Log) []any {
-	m.r.stores.WaitSynced(logs[len(logs)-1].Index)
-	weigh := m.r.cfg.Snapshots.Weigh
-	for _, l := range logs {
-		m.bytes.Add(uint64(len(l.Data)))
-		if weigh == nil {
-			m.applied.Add(1)
-		} else if l.Type == raft.LogCommand {
-			m.applied.Add(weigh(l.Data))
-		}
-	}
-	return m.StateMachine.ApplyBatch(logs)
-}
-
-// takeSnapshots writes a snapshot when one is due, or when the newest one is damaged. Raft's own rule
-// counts entries and ignores their size. The first check comes early, for a node that never runs for long.
-// The intervals differ by up to a half, so that not all members write at the same time.
-func (i *instance) takeSnapshots(m *machine) {
-	policy := i.r.cfg.Snapshots
-	limit := cmp.Or(policy.Bytes, logBytes)
-	interval := policy.Interval / 5
-	for saved, savedBytes := uint64(0), uint64(0); i.r.Sleep(interval + rand.N(interval/2)); interval = policy.Interval {
-		all, bytes := m.applied.Load(), m.bytes.Load()
-		saved, savedBytes = min(saved, all), min(savedBytes, bytes) // a Restore resets the counters
-		grown := bytes - savedBytes
-		if i.r.snaps.broken.Load() == nil && all-saved < policy.Threshold && (grown < limit || grown < i.r.snaps.size()) {
-			continue
-		}
-		if err := i.finish(i.raft.Snapshot()); err != nil {
-			i.r.log.Warn("no snapshot, trying again", "error", err)
-			continue
-		}
-		saved, savedBytes = all, bytes
-	}
 }

@@ -86,9 +86,7 @@ func (r *Replica) leading() (*instance, error) {
 // the majorities before and after a change must overlap, which is not guaranteed if one directory
 // replaces another in a single step.
 func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
-	ask, cancel := context.WithTimeout(ctx, askTimeout)
-	defer cancel()
-	a, asked := r.askIdentity(ask, addr)
+	a, asked := r.askIdentity(ctx, addr)
 	return r.changeMember(id, func(i *instance, m Member, known bool) error {
 		switch {
 		case known && r.Address(m) == addr:
@@ -147,7 +145,7 @@ var errChanging = fmt.Errorf("another change of the members is under way: %w", E
 func (i *instance) awaitCommitted() error {
 	term, last := i.r.terms.term(), i.raft.LastIndex()
 	for began := time.Now(); i.raft.CommitIndex() < last && i.r.terms.term() == term; {
-		if time.Since(began) > enqueueTimeout {
+		if time.Since(began) > max(enqueueTimeout, i.r.ElectionTimeout()) {
 			return errChanging
 		}
 		if !i.r.Sleep(i.r.cfg.Timeout / 100) {
@@ -210,7 +208,7 @@ func (r *Replica) remove(i *instance, m Member) error {
 // change would never be committed, this replica would lose its leadership, and no other replica could
 // repair the cluster.
 func (r *Replica) majorityOf(voters []Member, change string) error {
-	ctx, cancel := context.WithTimeout(r.Context(), askTimeout)
+	ctx, cancel := context.WithTimeout(r.Context(), askTimeout+r.Slack())
 	defer cancel()
 	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return m.ID == r.cfg.ID })
 	answers := r.Ask(ctx, voters, methodPosition, nil)
@@ -278,10 +276,10 @@ func (r *Replica) TransferLeadership(ctx context.Context, id string) error {
 	if err := i.trans.StartElection(target.Directory); err != nil {
 		return unavailable("transfer leadership to %s: %s", target.ID, err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*r.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*r.ElectionTimeout())
 	defer cancel()
 	for began := time.Now(); ; {
-		if time.Since(began) >= r.cfg.Timeout/2 { // the election is stuck, but may still succeed
+		if time.Since(began) >= r.transferStep() { // the election is stuck, but may still succeed
 			resume()
 		}
 		switch _, _, leader := i.view(); {
@@ -297,6 +295,10 @@ func (r *Replica) TransferLeadership(ctx context.Context, id string) error {
 	}
 }
 
+// transferStep limits each step of a leadership transfer: half of the configured timeout, plus the
+// time that slow disks and links add to an election.
+func (r *Replica) transferStep() time.Duration { return r.ElectionTimeout() - r.cfg.Timeout/2 }
+
 // candidates returns the voters that may be the next leader: all of them, or the voter with an id. That
 // voter must answer, because no entries are accepted while the transfer waits for it.
 func (r *Replica) candidates(ctx context.Context, id string) ([]Member, error) {
@@ -310,7 +312,7 @@ func (r *Replica) candidates(ctx context.Context, id string) ([]Member, error) {
 	case !m.Voter:
 		return nil, invalid("node %s is not a voter", id)
 	}
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout/2)
+	ctx, cancel := context.WithTimeout(ctx, r.transferStep())
 	defer cancel()
 	if _, err := r.Call(ctx, m, methodPosition, nil); err != nil && id != r.cfg.ID {
 		return nil, unavailable("node %s does not answer", id)
@@ -321,17 +323,17 @@ func (r *Replica) candidates(ctx context.Context, id string) ([]Member, error) {
 // transferTarget waits until one of the voters has every entry of this leader, for half an election
 // timeout at most.
 func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Member, id string) (Member, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout/2)
+	ctx, cancel := context.WithTimeout(ctx, r.transferStep())
 	defer cancel()
 	// The log may grow until all proposals are answered. The wait is bounded, because a leader that
 	// commits nothing must be replaced too.
-	for began := time.Now(); i.pending.Load() > 0 && time.Since(began) < r.cfg.Timeout/4; {
+	for began := time.Now(); i.pending.Load() > 0 && time.Since(began) < r.transferStep()/2; {
 		if err := Sleep(ctx, time.Millisecond); err != nil {
 			return Member{}, err
 		}
 	}
 	for {
-		round, cancel := context.WithTimeout(ctx, r.cfg.Timeout/10) // a hanging voter must not delay the others
+		round, cancel := context.WithTimeout(ctx, r.cfg.Timeout/10+r.Slack()) // a hanging voter must not delay the others
 		for a := range r.Ask(round, voters, methodPosition, nil) {
 			var p position
 			switch {

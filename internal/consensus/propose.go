@@ -25,6 +25,11 @@ type proposal struct {
 // but may take long while a leader's disk hangs. Outcomes are called one at a time, in the
 // order of the entries. outcome must not block, and may propose.
 func (r *Replica) Propose(entry []byte, outcome func(response any, err error)) error {
+	return r.ProposeLog(raft.Log{Data: entry}, outcome)
+}
+
+// ProposeLog is Propose for an entry with Data and Extensions.
+func (r *Replica) ProposeLog(entry raft.Log, outcome func(response any, err error)) error {
 	i := r.current.Load()
 	if i == nil || r.terms.has(faultDisk|faultEnded) {
 		return ErrNotLeader
@@ -35,7 +40,7 @@ func (r *Replica) Propose(entry []byte, outcome func(response any, err error)) e
 		return ErrNotLeader
 	}
 	i.pending.Add(1)
-	p := proposal{i.raft.Apply(entry, enqueueTimeout), outcome}
+	p := proposal{i.raft.ApplyLog(entry, enqueueTimeout), outcome}
 	i.endWith(p.future)
 	i.proposals <- p
 	return nil

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -45,12 +46,14 @@ type Replica struct {
 	shutdown func() error
 	// changing is held, cap 1, while a member is promoted or removed.
 	changing chan struct{}
+	// checkingCaller is held, cap 1, while misdirected queries another cluster.
+	checkingCaller chan struct{}
 }
 
 // New returns a replica that is not open yet: it does not lead, knows no members and
 // answers no requests.
 func New(cfg Config) *Replica {
-	r := &Replica{cfg: cfg, log: cfg.Logger, changing: make(chan struct{}, 1)}
+	r := &Replica{cfg: cfg, log: cfg.Logger, changing: make(chan struct{}, 1), checkingCaller: make(chan struct{}, 1)}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.shutdown = sync.OnceValue(r.close)
 	r.terms.r = r
@@ -76,12 +79,15 @@ func (r *Replica) open(ctx context.Context) (err error) {
 		return err
 	}
 	r.book = openBook(&r.cfg)
+	r.checkingCaller <- struct{}{} // misdirected needs r.mux
 	r.mux, err = raftnet.Listen(raftnet.MuxConfig{
 		Network: r.cfg.Network, TLS: r.cfg.TLS, Listen: r.cfg.Listen, Build: r.cfg.Build, Resolver: (*resolver)(r), Logger: r.log,
-		Self:  r.self(),
-		Admit: r.book.recordPeer, MinBuild: func() uint32 { return r.dir.identity().Build },
+		Self: r.self(),
+		Runs: (*runChecker)(r), OnMisdirected: r.misdirected,
+		Admit: r.introduced, MinBuild: func() uint32 { return r.dir.identity().Build },
 		OnRefused: r.refused, OnClosed: r.lostConnection, Identity: r.introduce,
 	})
+	<-r.checkingCaller
 	if err != nil {
 		return fmt.Errorf("listen for nodes on %s: %w", r.cfg.Listen, err)
 	}
@@ -118,7 +124,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 
 // self returns how this replica introduces itself.
 func (r *Replica) self() raftnet.Peer {
-	return raftnet.Peer{Node: r.cfg.ID, Directory: r.dir.identity().Directory, Addr: r.cfg.Advertise, Opens: r.dir.run}
+	return raftnet.Peer{Node: r.cfg.ID, Directory: r.dir.identity().Directory, Addr: r.cfg.Advertise, Run: r.dir.identity().Runs.latest()}
 }
 
 // ClusterID returns the id of the cluster, DirectoryID that of the data directory.
@@ -148,20 +154,46 @@ func (r *Replica) RequireBuild(level uint32) error {
 	return r.dir.change(func(id *identity) { id.Build = max(id.Build, level) })
 }
 
-// refused ends this replica if another node has refused it for a lasting reason: the
-// cluster has reached a feature level that this build lacks, or the directory is an older
-// copy of the directory that voted.
+// refused stops this replica if the cluster has reached a feature level that this build lacks.
+// After any other rejection the next connection may be accepted.
 func (r *Replica) refused(why *raftnet.RefusedError) {
-	switch why.Code {
-	case raftnet.RefusedBuild:
+	if why.Code == raftnet.RefusedBuild {
 		r.Fail(fmt.Errorf("%w: this build has feature level %d: %w", ErrOldBuild, r.cfg.Build, why))
-	case raftnet.RefusedOldCopy:
-		r.Go(func() { // because it writes to the disk
-			text := fmt.Sprintf("%s; a voter that forgot what it acknowledged loses data: %s", why, r.replaceCommands())
-			err := r.dir.change(func(id *identity) { id.Refused = text })
-			r.Fail(errors.Join(fmt.Errorf("%w: %s", ErrForgotten, text), err))
-		})
-	default: // the next connection may be accepted
+	}
+}
+
+// retire stops this replica with ErrForgotten, and marks its directory so that it never opens
+// again. It does not block.
+func (r *Replica) retire(reason string) {
+	r.Go(func() { // before Fail, so that Close waits for it
+		if err := r.dir.change(func(id *identity) { id.Refused = cmp.Or(id.Refused, reason) }); err != nil {
+			r.log.Error("failed to mark the data directory as rejected", "error", err)
+		}
+	})
+	r.Fail(fmt.Errorf("%w: %s", ErrForgotten, reason))
+}
+
+// introduced is called for each node that connects. A new directory accepts no connection yet, but
+// needs the addresses of the cluster that has added it.
+func (r *Replica) introduced(p raftnet.Peer) error {
+	if !r.dir.identity().bound() {
+		r.book.learn(p)
+	}
+	return nil
+}
+
+// saveBook writes the address book as soon as it changes: a run that is forgotten in a crash cannot
+// reveal a rollback. It retries after an error.
+func (r *Replica) saveBook(i *instance) {
+	for r.Err() == nil {
+		select {
+		case <-r.book.changed:
+		case <-time.After(maintainInterval):
+		case <-r.Done():
+		}
+		if err := r.book.save(i.members()); err != nil && r.Err() == nil {
+			r.log.Warn("data directory not written, trying again", "error", err)
+		}
 	}
 }
 
@@ -202,7 +234,7 @@ func (r *Replica) close() error {
 
 const maintainInterval = 500 * time.Millisecond
 
-// maintain saves newly learned addresses and greets members, see reachability.toGreet.
+// maintain greets members, see reachability.toGreet.
 func (r *Replica) maintain() {
 	peers := reachability{}
 	for r.Sleep(maintainInterval) {
@@ -211,8 +243,7 @@ func (r *Replica) maintain() {
 			continue
 		}
 		members := i.members()
-		err := r.markStarted(r.lastIndex()) // a member that joined began without a log
-		if err = errors.Join(err, r.book.save(members)); err != nil {
+		if err := r.markStarted(r.lastIndex()); err != nil { // a member that joined began without a log
 			r.log.Warn("data directory not written, trying again", "error", err)
 		}
 		if len(members) == 0 { // this replica has just joined, and its log is empty
@@ -239,7 +270,7 @@ func (r *Replica) maintain() {
 // returns the reason if it is not: a leader sends the entry that removes a member to that
 // member only once, and a member that missed it receives nothing more.
 func (r *Replica) greet(peers reachability, members []Member) (removed *string) {
-	ctx, cancel := context.WithTimeout(r.ctx, time.Second)
+	ctx, cancel := context.WithTimeout(r.ctx, time.Second+r.Slack())
 	defer cancel()
 	self := r.self()
 	for a := range r.Ask(ctx, members, methodGreet, nil) {

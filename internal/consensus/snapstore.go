@@ -274,7 +274,7 @@ func (l snapshotLog) DeleteRange(lo, hi uint64) error {
 		if len(found) < 2 {
 			return nil
 		}
-		if hi = min(hi, found[1].index); hi < lo {
+		if hi = min(hi, found[1].index, l.r.compactionLimit()); hi < lo {
 			return nil
 		}
 	}

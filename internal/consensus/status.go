@@ -54,9 +54,16 @@ func (r *Replica) Status() Status {
 	return s
 }
 
+// Codes of the conditions that a leader reports about replication.
+const (
+	FollowerStalled = "FOLLOWER_STALLED"
+	CommitStalled   = "COMMIT_STALLED"
+)
+
 // Condition is one fault, with a message for an operator.
 type Condition struct {
-	// Code is DISK_STALLED, NO_SPACE, REMOVED, NO_LEADER, SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
+	// Code is DISK_STALLED, NO_SPACE, REMOVED, NO_LEADER, FOLLOWER_STALLED, COMMIT_STALLED,
+	// SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
 	Code, Message string
 }
 
@@ -66,7 +73,8 @@ func (r *Replica) Conditions() []Condition {
 	add := func(code, format string, args ...any) {
 		out = append(out, Condition{code, fmt.Sprintf(format, args...)})
 	}
-	if r.current.Load() == nil {
+	i := r.current.Load()
+	if i == nil {
 		return nil
 	}
 	if f := r.stores.Fault(); f != nil {
@@ -78,6 +86,9 @@ func (r *Replica) Conditions() []Condition {
 	}
 	if why := r.Isolated(); why.Code != "" {
 		out = append(out, why)
+	}
+	if stalled := i.stalled.Load(); stalled != nil {
+		out = append(out, *stalled...)
 	}
 	for _, path := range r.snaps.aside() {
 		add("SNAPSHOT_DAMAGED", "%s is damaged and was set aside; the node went on from an older snapshot and its log. Check the disk, then delete that directory", path)

@@ -33,6 +33,7 @@ type terms struct {
 // leading is one term that this replica leads.
 type leading struct {
 	term   uint64
+	ctx    context.Context //nolint:containedctx // canceled with the term
 	cancel context.CancelCauseFunc
 	done   chan struct{} // closed when Lead has returned
 }
@@ -93,6 +94,26 @@ func (t *terms) term() uint64 {
 	return t.current.term
 }
 
+// context returns a context that is canceled with a term, or false if this replica does not lead it.
+func (t *terms) context(term uint64) (context.Context, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.current == nil || t.current.term != term {
+		return nil, false
+	}
+	return t.current.ctx, true
+}
+
+// lastTerm returns the last term that this replica has led, 0 if none.
+func (t *terms) lastTerm() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.last == nil {
+		return 0
+	}
+	return t.last.term
+}
+
 func (t *terms) leads() bool { return t.term() != 0 }
 
 func (t *terms) endLocked() {
@@ -116,7 +137,7 @@ func (t *terms) update(term uint64) {
 		return
 	}
 	ctx, cancel := context.WithCancelCause(t.r.ctx)
-	l, before := &leading{term: term, cancel: cancel, done: make(chan struct{})}, t.last
+	l, before := &leading{term: term, ctx: ctx, cancel: cancel, done: make(chan struct{})}, t.last
 	if t.r.Go(func() {
 		defer close(l.done)
 		if before != nil {
@@ -132,18 +153,19 @@ func (t *terms) update(term uint64) {
 
 // watchTerms follows the leadership of a raft instance. It must always read notify, or
 // raft blocks. A leader hands leadership over if it must not lead, or if it has
-// uncommitted entries and commits none of them for three election timeouts. Otherwise
+// uncommitted entries that make no progress for three election timeouts. Otherwise
 // no other node would be elected, because followers with hanging disks still answer
 // heartbeats.
 func (i *instance) watchTerms() {
 	ticker := time.NewTicker(i.r.cfg.Timeout / 4)
 	defer ticker.Stop()
-	moved, commit := time.Now(), uint64(0) // when the commit index last moved or was at the end of the log
+	var progress replication
 	var tried time.Time
-	patience := 3 * i.r.cfg.Timeout
+	leaderChanged := i.observeLeader()
 	for {
 		select {
 		case <-i.notify:
+		case <-leaderChanged:
 		case <-i.recheck:
 		case <-ticker.C:
 		case <-i.r.Done():
@@ -151,10 +173,11 @@ func (i *instance) watchTerms() {
 		}
 		term := i.ledTerm()
 		i.r.terms.update(term)
-		if now := i.raft.CommitIndex(); term == 0 || now != commit || now >= i.raft.LastIndex() {
-			moved, commit = time.Now(), now
-		}
-		stalled := time.Since(moved) >= patience
+		i.followed.refresh(i)
+		conditions, stuck := progress.update(i, term)
+		i.stalled.Store(&conditions)
+		patience := 3 * i.r.ElectionTimeout()
+		stalled := stuck >= patience
 		if term == 0 || i.r.terms.has(faultDisk) || !stalled && !i.r.terms.has(faultFenced) || time.Since(tried) < patience {
 			continue
 		}

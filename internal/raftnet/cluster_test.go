@@ -229,7 +229,7 @@ func (s sender) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft
 	if isHeartbeat(args) {
 		l = laneRaft
 	}
-	return s.ask(id, l, methodAppend, args, resp)
+	return s.ask(s.ctx, id, l, methodAppend, args, resp)
 }
 
 // libraryTransport is raft's own network transport.

@@ -26,7 +26,7 @@ const (
 
 // conn is a connection with another node, from before its handshake to its end. The side
 // that dialled sends requests, the other side responds to them in any order. Both sides send
-// a frame each second, so that a silent network can be distinguished from a slow handler.
+// a ping each second, so that a silent network can be distinguished from a slow handler.
 type conn struct {
 	m        *Mux
 	lane     lane // of the side that dialled
@@ -39,9 +39,15 @@ type conn struct {
 	cancel context.CancelCauseFunc
 	ready  chan struct{} // closed after the handshake
 	raw    atomic.Pointer[net.Conn]
+	wire   wire
 	stream net.Conn      // TLS over the wire, or the wire itself
 	r      *bufio.Reader // of the stream
 	nodes  []string      // the ids in the other side's certificate; nil without TLS
+
+	started  time.Time
+	link     atomic.Pointer[link] // empty until the directory is known
+	progress timestamp            // see watch
+	transfer timestamp            // see transferring
 
 	held     atomic.Int64  // bytes held by requests and responses, see maxHeld
 	snapshot *snapshotBody // the snapshot that arrives here; only the reader uses it
@@ -71,7 +77,7 @@ func (c *conn) secure(raw net.Conn) (err error) {
 	if c.ctx.Err() != nil { // close was called before it could close raw
 		_ = raw.Close()
 	}
-	c.stream = wire{raw}
+	c.wire.Conn, c.stream = raw, &c.wire
 	if creds := c.m.cfg.TLS; creds != nil {
 		shake := creds.DialPeer
 		if c.accepted {
@@ -96,17 +102,38 @@ func (c *conn) validateNode(p Peer) *RefusedError {
 // carry reads and writes frames until the connection ends, and returns the reason.
 func (c *conn) carry() error {
 	c.m.wg.Go(func() { c.close(c.write()) })
+	c.progress.touch()
+	c.ping()
+	c.wire.onProgress = func() {
+		c.reply(frame{typ: frameProgress})
+		c.transferring()
+	}
 	close(c.ready)
-	for {
+	for first, l := true, c.link.Load(); ; first = false {
+		c.wire.partial = false
 		f, err := readFrame(c.r, maxMessage)
 		if err != nil {
 			return err
 		}
+		if first && c.accepted { // the other side has checked the runs in the welcome
+			c.m.cfg.Runs.Record(c.peer)
+		}
+		if f.typ != framePing { // pings also arrive over a link that is cut in the other direction
+			c.progress.touch()
+		}
 		switch {
-		case f.typ == frameAlive:
+		case f.typ == framePing:
+			c.reply(frame{typ: framePong, id: f.id})
+		case f.typ == framePong:
+			c.measure(c.started.Add(time.Duration(f.id)))
+		case f.typ == frameProgress:
+			c.transferring()
 		case f.typ == frameRequest && c.accepted:
 			c.serve(f)
 		case (f.typ == frameResponse || f.typ == frameError) && !c.accepted:
+			if f.typ == frameResponse && c.lane >= laneRaft {
+				l.contact.touch()
+			}
 			c.mu.Lock()
 			answer := c.mu.waiting[f.id]
 			delete(c.mu.waiting, f.id)
@@ -120,19 +147,31 @@ func (c *conn) carry() error {
 	}
 }
 
+func (c *conn) ping() { c.queue(frame{typ: framePing, id: uint64(time.Since(c.started))}, nil) }
+
+// reply queues a frame without a payload. It counts towards maxHeld, because the other side may
+// not be reading.
+func (c *conn) reply(f frame) {
+	f.held = requestCost
+	if c.held.Add(f.held) > 2*maxHeld {
+		c.close(errTooLarge)
+	}
+	c.queue(f, nil)
+}
+
 // write sends the frames in the queue. It flushes when the queue is empty, so that a single
 // frame is sent at once and frames of many callers are sent together.
 func (c *conn) write() error {
 	w := bufio.NewWriterSize(c.stream, 64<<10)
-	alive := time.NewTicker(aliveInterval)
-	defer alive.Stop()
+	pings := time.NewTicker(pingInterval)
+	defer pings.Stop()
 	var head [frameHead]byte
 	var frames []frame
 	for {
 		select {
 		case <-c.wake:
-		case <-alive.C:
-			c.queue(frame{typ: frameAlive}, nil)
+		case <-pings.C:
+			c.ping()
 		case <-c.ctx.Done():
 			return nil
 		}
@@ -208,6 +247,6 @@ func (k call) wait(ctx context.Context) ([]byte, error) {
 	defer k.c.mu.Unlock()
 	delete(k.c.mu.waiting, k.id)
 	queued := len(k.c.mu.queue)
-	k.c.mu.queue = slices.DeleteFunc(k.c.mu.queue, func(f frame) bool { return f.id == k.id })
+	k.c.mu.queue = slices.DeleteFunc(k.c.mu.queue, func(f frame) bool { return f.typ == frameRequest && f.id == k.id })
 	return nil, &PeerError{Directory: k.c.peer.Directory, MaybeSent: len(k.c.mu.queue) == queued, Err: context.Cause(ctx)}
 }

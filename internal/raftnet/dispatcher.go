@@ -53,6 +53,20 @@ func (m *message) heartbeat() *raft.AppendEntriesRequest {
 	return nil
 }
 
+// supersedes reports whether m makes an earlier message obsolete: a candidate counts only the
+// responses of its latest round.
+func (m *message) supersedes(old *message) bool {
+	return m.from == old.from && m.requestsVote() && old.requestsVote()
+}
+
+func (m *message) requestsVote() bool {
+	switch m.rpc.Command.(type) {
+	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
+		return true
+	}
+	return false
+}
+
 func (d *dispatcher) run() {
 	defer d.timer.Stop()
 	for {
@@ -82,13 +96,17 @@ func (d *dispatcher) run() {
 }
 
 // receive adds a message to the queue or to the delayed requests, and drops messages whose
-// sender no longer waits. Otherwise messages that are sent repeatedly would accumulate
+// sender no longer needs them. Otherwise messages that are sent repeatedly would accumulate
 // while the disk blocks raft.
 func (d *dispatcher) receive(m *message) {
 	for _, queue := range []*[]*message{&d.waiting, &d.delayed} {
-		*queue = slices.DeleteFunc(*queue, func(m *message) bool {
+		*queue = slices.DeleteFunc(*queue, func(old *message) bool {
+			if m.supersedes(old) {
+				old.rpc.Respond(nil, errSuperseded)
+				return true
+			}
 			select {
-			case <-m.gone:
+			case <-old.gone:
 				return true
 			default:
 				return false
@@ -117,12 +135,12 @@ func (d *dispatcher) next() *message {
 			// Raft would skip the pre-vote and raise its term at once.
 			m.rpc.Respond(nil, errNoCandidate)
 		case *raft.InstallSnapshotRequest:
-			if m.offered || req.Term < s.term || !d.t.cfg.Owner.Covers(req.LastLogIndex, req.LastLogTerm) {
+			if m.offered || req.Term >= s.term && !d.t.cfg.Owner.Covers(req.LastLogIndex, req.LastLogTerm) {
 				return m
 			}
-			// The snapshot comes late: raft would install it in any role, and delete the
-			// log after it.
-			m.rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: d.t.header(), Term: s.term, Success: true}, nil)
+			// The snapshot is late. If its term is outdated, raft would receive all of it before
+			// rejecting it. Otherwise raft would install it in any role, and delete the log after it.
+			m.rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: d.t.header(), Term: s.term, Success: req.Term >= s.term}, nil)
 		default:
 			return m
 		}

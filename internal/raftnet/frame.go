@@ -41,9 +41,11 @@ const (
 	frameRequest  frameType = 1
 	frameResponse frameType = 2
 	frameError    frameType = 3 // a response whose payload is the text of an error
-	frameAlive    frameType = 4 // has no payload
+	framePing     frameType = 4 // its id is the age of the connection at the sender, in nanoseconds
 	frameHello    frameType = 5 // first frame of the dialling side
 	frameWelcome  frameType = 6
+	framePong     frameType = 7 // has the id of its ping
+	frameProgress frameType = 8 // a part of a frame has arrived
 )
 
 // frame is one message of a connection.

@@ -32,6 +32,8 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 		if w.Identity, err = m.cfg.Identity(); err != nil {
 			return fmt.Errorf("answer identity question: %w", err)
 		}
+	default:
+		w.Known = m.cfg.Runs.Known(h.From.Directory)
 	}
 	b, err := encodeHandshake(frameWelcome, w.fields)
 	if err != nil {
@@ -49,6 +51,7 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	c.peer = h.From
+	c.link.Store(m.link(h.From.Directory))
 	return nil
 }
 
@@ -71,11 +74,14 @@ func (m *Mux) validateHello(c *conn, h Hello) *RefusedError {
 	case h.To == "":
 		return m.checkBuild(h.From.Node, h.Build)
 	case h.To != me.Peer.Directory:
+		if m.cfg.OnMisdirected != nil {
+			m.cfg.OnMisdirected(h)
+		}
 		return refuse(RefusedDirectory, "this is node %q with directory %q, not directory %q", me.Peer.Node, me.Peer.Directory, h.To)
 	case me.Cluster != "" && h.Cluster != me.Cluster:
 		return refuse(RefusedCluster, "cluster id is %q here and %q there", me.Cluster, h.Cluster)
 	}
-	if r := m.admit(h.From, h.Build); r != nil {
+	if r := m.admit(h.From, h.Build, h.Known); r != nil {
 		return r
 	}
 	if me.Cluster == "" { // Admit was called first, so the owner knows the caller
@@ -92,7 +98,7 @@ func (m *Mux) connect(ctx context.Context, directory string, l lane) (*conn, err
 		return c.lane == l && !c.accepted && c.peer.Directory == directory && c.ctx.Err() == nil
 	})
 	var c *conn
-	if i >= 0 {
+	if i >= 0 && l != laneSnapshot { // the transfer of an earlier term may still be in flight
 		c = m.mu.conns[i]
 	} else {
 		c = m.start(&conn{lane: l, peer: Peer{Directory: directory}}, m.dial)
@@ -119,7 +125,7 @@ func (m *Mux) dial(c *conn) error {
 	if !ok {
 		return errors.New("raftnet: unknown node")
 	}
-	h := Hello{Cluster: me.Cluster, From: me.Peer, To: c.peer.Directory, Build: m.cfg.Build}
+	h := Hello{Cluster: me.Cluster, From: me.Peer, To: c.peer.Directory, Build: m.cfg.Build, Known: m.cfg.Runs.Known(c.peer.Directory)}
 	w, err := m.greet(c, addr, h)
 	r := (*RefusedError)(nil)
 	if errors.As(err, &r) && m.cfg.OnRefused != nil {
@@ -132,7 +138,7 @@ func (m *Mux) dial(c *conn) error {
 	case w.Cluster != h.Cluster:
 		r = refused(w.Peer.Node, RefusedCluster, "cluster id is %q here and %q there", h.Cluster, w.Cluster)
 	default:
-		r = m.admit(w.Peer, w.Build)
+		r = m.admit(w.Peer, w.Build, w.Known)
 	}
 	if r != nil {
 		err = r
@@ -141,6 +147,7 @@ func (m *Mux) dial(c *conn) error {
 		m.cfg.Resolver.Unreachable(c.peer.Directory, addr)
 		return fmt.Errorf("dial %s: %w", addr, err)
 	}
+	m.cfg.Runs.Record(w.Peer)
 	return nil
 }
 

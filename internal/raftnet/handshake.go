@@ -29,7 +29,7 @@ const (
 	RefusedDirectory   Code = "directory id" // the caller wanted another directory, or Admit refused its own
 	RefusedBuild       Code = "build level"  // below the level that the cluster uses
 	RefusedNotReady    Code = "not ready"    // this node belongs to no cluster yet
-	RefusedOldCopy     Code = "older copy"   // the caller's directory was set back
+	RefusedOldCopy     Code = "older copy"   // this node's directory was rolled back
 	RefusedCertificate Code = "certificate"  // not the certificate of the node that the caller claims to be
 )
 
@@ -38,17 +38,43 @@ type Peer struct {
 	Node      string // node id
 	Directory string // id of its data directory, which votes for the node
 	Addr      string // address at which other nodes reach its raft port
-	// Opens counts how often the directory was opened. If a directory has given two
-	// addresses, the address with more openings is the newer one.
-	Opens uint64
+	Run       Run    // of two addresses of a directory, that of the later run is the newer one
 }
+
+// Run identifies one start of a node on a directory. The zero Run stands for none.
+type Run struct {
+	Number uint32 // counts from 1
+	Token  uint32 // random
+}
+
+// KnownRuns are the runs of a directory that another node remembers: the last one that it
+// was connected to, and the last one that any member has reported.
+type KnownRuns [2]Run
+
+// RunChecker lets both sides of a handshake verify that their own directory has all runs that
+// the other side remembers. Its methods are called concurrently.
+type RunChecker interface {
+	// Known returns the runs of another directory.
+	Known(directory string) KnownRuns
+	// Check returns an error, which fails the handshake, if this directory lacks a run.
+	Check(by Peer, known KnownRuns) error
+	// Record is called when a peer has passed its check, before any of its messages is handled.
+	Record(Peer)
+}
+
+type noRuns struct{}
+
+func (noRuns) Known(string) KnownRuns      { return KnownRuns{} }
+func (noRuns) Check(Peer, KnownRuns) error { return nil }
+func (noRuns) Record(Peer)                 {}
 
 // Hello is the first message of the dialling side.
 type Hello struct {
 	Cluster string // empty only in an identity question
 	From    Peer
-	To      string // id of the wanted directory; empty: this is an identity question
-	Build   uint32 // build level of the dialling side
+	To      string    // id of the wanted directory; empty: this is an identity question
+	Build   uint32    // build level of the dialling side
+	Known   KnownRuns // of the wanted directory
 }
 
 // Welcome is the answer to a Hello.
@@ -58,6 +84,7 @@ type Welcome struct {
 	Cluster string
 	Peer    Peer
 	Build   uint32
+	Known   KnownRuns // of the dialing side
 	// Identity answers an identity question; otherwise it is empty.
 	Identity []byte
 }
@@ -69,24 +96,38 @@ func (p *Peer) fields(c *msgpack.Codec) {
 	text(c, &p.Node, maxString)
 	text(c, &p.Directory, maxString)
 	text(c, &p.Addr, maxString)
-	c.Uint64(&p.Opens)
+	p.Run.fields(c)
+}
+
+func (r *Run) fields(c *msgpack.Codec) {
+	c.Record(2)
+	c.Uint32(&r.Number)
+	c.Uint32(&r.Token)
+}
+
+func (k *KnownRuns) fields(c *msgpack.Codec) {
+	c.Record(2)
+	k[0].fields(c)
+	k[1].fields(c)
 }
 
 func (h *Hello) fields(c *msgpack.Codec) {
-	c.Record(4)
+	c.Record(5)
 	text(c, &h.Cluster, maxString)
 	h.From.fields(c)
 	text(c, &h.To, maxString)
 	c.Uint32(&h.Build)
+	h.Known.fields(c)
 }
 
 func (w *Welcome) fields(c *msgpack.Codec) {
-	c.Record(6)
+	c.Record(7)
 	text(c, &w.Code, maxString)
 	text(c, &w.Reason, maxReason)
 	text(c, &w.Cluster, maxString)
 	w.Peer.fields(c)
 	c.Uint32(&w.Build)
+	w.Known.fields(c)
 	c.Blob(&w.Identity)
 }
 

@@ -42,23 +42,18 @@ func (k call) read(ctx context.Context, resp any) error {
 	return codec.NewDecoderBytes(b, &handle).Decode(resp)
 }
 
-// ask sends a message and waits for the answer, within the time limit. It closes the
-// connection if the answer is late: after a network fault the retries of TCP are seconds
-// apart.
-func (t *Transport) ask(id raft.ServerID, l lane, method uint8, args, resp any) error {
-	ctx, cancel := context.WithTimeoutCause(t.ctx, t.timeout, errNoAnswer)
-	defer cancel()
+// ask sends a message and waits for the response as long as the connection makes progress. It also
+// waits for a slow disk at the other node: sending the message again would not help.
+func (t *Transport) ask(ctx context.Context, id raft.ServerID, l lane, method uint8, args, resp any) error {
 	c, err := t.connect(ctx, id, l)
-	if err == nil {
-		var k call
-		if k, err = c.post(ctx, method, args); err == nil {
-			err = k.read(ctx, resp)
-		}
+	if err != nil {
+		return err
 	}
-	if errors.Is(err, errNoAnswer) {
-		c.close(errNoAnswer)
+	k, err := c.post(ctx, method, args)
+	if err != nil {
+		return err
 	}
-	return err
+	return k.read(ctx, resp)
 }
 
 // connect returns a connection for raft's messages, unless they are blocked.
@@ -98,8 +93,11 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 	if err != nil {
 		return func() ([]byte, error) { return nil, fmt.Errorf("message of raft: %w", err) }
 	}
+	if h := m.heartbeat(); h != nil {
+		t.lastHeartbeat.Store(&receivedHeartbeat{from: m.from, at: time.Now(), req: *h})
+	}
 	if is, ok := m.rpc.Command.(*raft.InstallSnapshotRequest); ok {
-		c.snapshot = &snapshotBody{parts: make(chan []byte), gone: ctx.Done()}
+		c.snapshot = &snapshotBody{c: c, parts: make(chan []byte), gone: ctx.Done()}
 		m.rpc.Reader = io.LimitReader(c.snapshot, is.Size)
 	}
 	select {
@@ -112,6 +110,9 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 			if a.Error != nil {
 				return nil, a.Error
 			}
+			if r, ok := a.Response.(*raft.RequestPreVoteResponse); ok && r.Granted {
+				t.grantingPreVote(r.Term)
+			}
 			var b []byte
 			err := codec.NewEncoderBytes(&b, &handle).Encode(a.Response)
 			return b, err
@@ -123,13 +124,13 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 	}
 }
 
-// snapshotPart is how many bytes of a snapshot are sent at a time. Each part must arrive
-// within stallAfter.
+// snapshotPart is how many bytes of a snapshot are sent at a time.
 const snapshotPart = 512 << 10
 
 // snapshotBody is a snapshot that arrives part by part. Raft reads it on its main goroutine,
 // which a silent sender must not block.
 type snapshotBody struct {
+	c     *conn
 	parts chan []byte
 	rest  []byte          // of the part that is being read
 	gone  <-chan struct{} // closed when the sender has given up
@@ -152,13 +153,16 @@ func (s *snapshotBody) take(ctx context.Context, part []byte) func() ([]byte, er
 
 // Read implements io.Reader.
 func (s *snapshotBody) Read(p []byte) (int, error) {
-	if len(s.rest) == 0 {
+	for len(s.rest) == 0 {
+		limit := s.c.link.Load().stallLimit()
 		select {
 		case s.rest = <-s.parts:
 		case <-s.gone:
 			return 0, io.ErrUnexpectedEOF
-		case <-time.After(stallAfter):
-			return 0, errStalled
+		case <-time.After(limit):
+			if !s.c.transfer.within(limit) { // the sender responds to pings, but its disk may hang
+				return 0, errStalled
+			}
 		}
 	}
 	k := copy(p, s.rest)

@@ -42,6 +42,11 @@ type MuxConfig struct {
 	// configuration, and would refuse the leader that has the new one. It may be called
 	// from many goroutines and must not block. Default: every node is admitted.
 	Admit func(Peer) error
+	// Runs detects directories that were rolled back. Default: none is detected.
+	Runs RunChecker
+	// OnMisdirected is called when an authenticated node dials this address for another
+	// directory. It must not block. Default: none.
+	OnMisdirected func(Hello)
 	// MinBuild is the lowest build level that may take part. Default: 0.
 	MinBuild func() uint32
 	// OnRefused is called when another node refuses this one, with its reason. It must
@@ -68,6 +73,7 @@ type Mux struct {
 	listener net.Listener
 	handlers [256]atomic.Pointer[Handler]
 	raft     atomic.Pointer[Transport]
+	links    sync.Map       // of *link, by directory
 	wg       sync.WaitGroup // every goroutine
 
 	mu struct {
@@ -83,6 +89,9 @@ type Mux struct {
 func Listen(cfg MuxConfig) (*Mux, error) {
 	if cfg.Network == nil {
 		cfg.Network = TCP{}
+	}
+	if cfg.Runs == nil {
+		cfg.Runs = noRuns{}
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -175,10 +184,13 @@ func (m *Mux) start(c *conn, handshake func(*conn) error) *conn {
 		return c
 	}
 	m.mu.conns = append(m.mu.conns, c)
+	c.started = time.Now()
+	c.progress.touch()
+	c.link.Store(m.link(c.peer.Directory))
+	m.wg.Go(c.watch)
 	m.wg.Go(func() {
-		limit := time.AfterFunc(stallAfter, func() { c.close(errStalled) })
 		err := handshake(c)
-		if limit.Stop(); err == nil {
+		if err == nil {
 			err = c.carry()
 		}
 		c.close(err)
@@ -263,15 +275,17 @@ func (m *Mux) welcome() Welcome {
 }
 
 // admit applies the owner's rules to the other side of a connection.
-func (m *Mux) admit(p Peer, build uint32) *RefusedError {
+func (m *Mux) admit(p Peer, build uint32, known KnownRuns) *RefusedError {
+	if err := m.cfg.Runs.Check(p, known); err != nil {
+		return refused(p.Node, RefusedOldCopy, "%v", err)
+	}
 	if r := m.checkBuild(p.Node, build); r != nil || m.cfg.Admit == nil {
 		return r
 	}
-	err := m.cfg.Admit(p)
-	if r := (*RefusedError)(nil); err == nil || errors.As(err, &r) {
-		return r
+	if err := m.cfg.Admit(p); err != nil {
+		return refused(p.Node, RefusedDirectory, "%v", err)
 	}
-	return refused(p.Node, RefusedDirectory, "%v", err)
+	return nil
 }
 
 func (m *Mux) checkBuild(node string, build uint32) *RefusedError {

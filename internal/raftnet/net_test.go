@@ -20,7 +20,7 @@ func dirOf(node string) string  { return "dir-of-" + node }
 func addrOf(node string) string { return node + ":7400" }
 
 func peerOf(node string) Peer {
-	return Peer{Node: node, Directory: dirOf(node), Addr: addrOf(node), Opens: 1}
+	return Peer{Node: node, Directory: dirOf(node), Addr: addrOf(node), Run: Run{Number: 1}}
 }
 
 // anyNode resolves the directory of every node to its usual address.

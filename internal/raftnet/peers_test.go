@@ -147,7 +147,7 @@ func TestPeers_SilentNetwork(t *testing.T) {
 		start := time.Now()
 		_, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil)
 		wantPeerError(t, err, true, errStalled)
-		if d := time.Since(start); d < stallAfter || d > stallAfter+2*aliveInterval {
+		if d := time.Since(start); d < stallAfter || d > stallAfter+2*pingInterval {
 			t.Errorf("given up after %v", d)
 		}
 		n.HealAll()
@@ -178,7 +178,7 @@ func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 		n.CutBoth("a", "b")
 		start := time.Now()
 		for err := call(); err == nil || err.MaybeSent; err = call() {
-			if time.Since(start) > stallAfter+2*aliveInterval {
+			if time.Since(start) > stallAfter+2*pingInterval {
 				t.Fatalf("still on the silent connection after %v: %v", time.Since(start), err)
 			}
 		}
@@ -435,7 +435,7 @@ func TestPeers_ResponsesNotTaken(t *testing.T) {
 func FuzzReadFrame(f *testing.F) {
 	add := func(x frame) { f.Add(append(appendFrameHead(nil, &x), x.payload...)) }
 	add(frame{typ: frameRequest, method: 3, id: 9, budget: time.Second, payload: []byte("abc")})
-	add(frame{typ: frameAlive})
+	add(frame{typ: framePing})
 	f.Add(bytes.Repeat([]byte{0, 31, 255, 255}, 9))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		x, err := readFrame(bytes.NewReader(b), maxMessage)

@@ -35,9 +35,7 @@ func (a *appendCall) Response() *raft.AppendEntriesResponse { return a.resp }
 // AppendEntriesPipeline returns a pipeline that sends consecutive appends without waiting
 // for answers.
 func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress) (raft.AppendPipeline, error) {
-	ctx, cancel := context.WithTimeoutCause(t.ctx, t.timeout, errNoAnswer)
-	defer cancel()
-	c, err := t.connect(ctx, id, laneAppends)
+	c, err := t.connect(t.ctx, id, laneAppends)
 	if err != nil {
 		return nil, err
 	}
@@ -94,9 +92,9 @@ func (p *pipeline) receive() {
 	for {
 		select {
 		case a := <-p.sent:
-			ctx, cancel := context.WithTimeoutCause(p.t.ctx, p.t.timeout, errNoAnswer)
-			a.err = a.read(ctx, a.resp)
-			if cancel(); a.err != nil || !a.resp.Success {
+			a.err = a.read(p.t.ctx, a.resp)
+			p.t.replicated(p.id, a.args.Term, lastIndex(a.args), a.start, a.err == nil && a.resp.Success)
+			if a.err != nil || !a.resp.Success {
 				last = a
 				return
 			}
@@ -141,7 +139,7 @@ func follow(a *raft.AppendEntriesRequest) raft.AppendEntriesRequest {
 func (p *pipeline) notifyCommit(behind *raft.AppendEntriesRequest) (again bool) {
 	if commit := min(p.t.committed(behind.Term), behind.PrevLogEntry); commit > behind.LeaderCommitIndex {
 		behind.LeaderCommitIndex = commit
-		if p.t.ask(p.id, laneAppends, methodAppend, behind, new(raft.AppendEntriesResponse)) != nil {
+		if p.t.ask(p.t.ctx, p.id, laneAppends, methodAppend, behind, new(raft.AppendEntriesResponse)) != nil {
 			return false // the next append fails, too
 		}
 	}

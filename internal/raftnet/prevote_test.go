@@ -29,7 +29,7 @@ func (c *clusterOf) preVote(voter, candidate *node) (*raft.RequestPreVoteRespons
 	c.t.Helper()
 	begin := time.Now()
 	var resp raft.RequestPreVoteResponse
-	err := candidate.trans.ask(idOf(voter.id), laneRaft, methodPreVote, &raft.RequestPreVoteRequest{
+	err := candidate.trans.ask(candidate.trans.ctx, idOf(voter.id), laneRaft, methodPreVote, &raft.RequestPreVoteRequest{
 		RPCHeader: from(candidate.id), Term: candidate.raft.CurrentTerm() + 1,
 		LastLogIndex: candidate.raft.LastIndex(), LastLogTerm: candidate.raft.CurrentTerm(),
 	}, &resp)

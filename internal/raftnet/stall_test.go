@@ -63,7 +63,7 @@ func TestConn_Silence(t *testing.T) {
 					start := time.Now()
 					for _, c := range []*conn{d, s} {
 						<-c.ctx.Done()
-						if err := context.Cause(c.ctx); !errors.Is(err, errStalled) || time.Since(start) > stallAfter+aliveInterval {
+						if err := context.Cause(c.ctx); !errors.Is(err, errStalled) || time.Since(start) > stallAfter+pingInterval {
 							t.Errorf("%v after %v", err, time.Since(start))
 						}
 					}
@@ -73,42 +73,17 @@ func TestConn_Silence(t *testing.T) {
 	}
 }
 
-// A writer fails within six seconds if its bytes are not read, but not if it makes slow
-// progress.
-func TestWire_Write(t *testing.T) {
+// A call has no deadline while its bytes keep arriving, even within a single TLS record.
+func TestConn_SlowTransferIsNoStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := memnet.New()
-		l, err := n.Host("b").Listen("b:1")
-		if err != nil {
-			t.Fatal(err)
-		}
-		c, err := n.Host("a").Dial(t.Context(), "b:1")
-		if err != nil {
-			t.Fatal(err)
-		}
-		s, err := l.Accept()
-		if err != nil {
-			t.Fatal(err)
-		}
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			for part := make([]byte, 64<<10); ; time.Sleep(2 * time.Second) {
-				if _, err := io.ReadFull(s, part); err != nil {
-					return
-				}
-			}
-		}()
-		if _, err := (wire{c}).Write(make([]byte, 2<<20)); err != nil {
-			t.Errorf("slow but steady: %v", err)
-		}
-		n.CutBoth("a", "b")
+		ca := issuer(t)
+		n, dialed, _ := pair(t, func(node string) func(*MuxConfig) { return withTLS(t, ca, node) })
+		n.Throttle("a", "b", 20_000)
+		n.Throttle("b", "a", 20_000)
 		start := time.Now()
-		if _, err := (wire{c}).Write(make([]byte, 2<<20)); !errors.Is(err, errStalled) || time.Since(start) > stallAfter+time.Second {
-			t.Errorf("%v after %v", err, time.Since(start))
+		if _, err := dialed.m.Call(t.Context(), dirOf("a"), methodEcho, make([]byte, 500_000)); err != nil || time.Since(start) < 400*time.Second {
+			t.Errorf("%v after %s", err, time.Since(start))
 		}
-		_, _, _ = s.Close(), c.Close(), l.Close()
-		<-done
 	})
 }
 
@@ -135,7 +110,7 @@ func TestTransport_Snapshot_Stall(t *testing.T) {
 					free <- time.Now()
 				})
 				err := l.InstallSnapshot(idOf("n1"), "", req, &raft.InstallSnapshotResponse{}, io.LimitReader(zeros{}, size))
-				if err == nil || time.Since(start) > stallAfter+2*aliveInterval {
+				if err == nil || time.Since(start) > stallAfter+2*pingInterval {
 					t.Errorf("sender: %v after %v", err, time.Since(start))
 				}
 				if d := (<-free).Sub(start); d > stallAfter+time.Second {
@@ -177,7 +152,7 @@ func TestPeers_Stall(t *testing.T) {
 				start := time.Now()
 				_, err := a.Call(t.Context(), dirOf("b"), methodEcho, make([]byte, 1000))
 				wantPeerError(t, err, true, nil)
-				if d := time.Since(start); d < stallAfter || d > stallAfter+2*aliveInterval {
+				if d := time.Since(start); d < stallAfter || d > stallAfter+2*pingInterval {
 					t.Errorf("%v after %v", err, d)
 				}
 				time.Sleep(2 * stallAfter)

@@ -74,7 +74,7 @@ func TestTLS_ForgedPeer(t *testing.T) {
 			{"node of another authority", certified(t, theirs, "n2", true)},
 			{"another node", certified(t, ours, "n3", true)},
 		} {
-			forged := newMux(t, n, "n2", func(c *MuxConfig) { c.TLS, c.Self.Opens = who.tls, 1<<40 })
+			forged := newMux(t, n, "n2", func(c *MuxConfig) { c.TLS, c.Self.Run.Number = who.tls, 256 })
 			if _, err := forged.connect(t.Context(), dirOf("n1"), laneCalls); err == nil {
 				t.Errorf("%s opens a connection", who.name)
 			}

@@ -12,10 +12,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// minTimeout is the least time that a message other than a snapshot has for its answer,
-// connecting included.
-const minTimeout = 2 * time.Second
-
 // Raft has the methods of the raft instance that a Transport uses. *raft.Raft implements
 // it. The methods do not block.
 type Raft interface {
@@ -42,7 +38,7 @@ type Owner interface {
 	SnapshotEnd() uint64
 }
 
-// TransportConfig configures a Transport. All fields but PreVoteDelay are required.
+// TransportConfig configures a Transport. Mux and Owner are required.
 type TransportConfig struct {
 	Mux   *Mux // carries the messages
 	Owner Owner
@@ -52,6 +48,9 @@ type TransportConfig struct {
 	// The delay should be below the shortest election timeout, because a refused
 	// candidate waits for an election timeout too. Default: no request waits.
 	PreVoteDelay time.Duration
+	// VoteLatency returns how long after a granted pre-vote its vote request is expected.
+	// Default: 0.
+	VoteLatency func() time.Duration
 }
 
 // Transport is raft's transport over a Mux, with the workarounds that doc.go lists. It
@@ -61,10 +60,13 @@ type TransportConfig struct {
 // the ServerAddress is a node id, which is only for operators.
 type Transport struct {
 	cfg     TransportConfig
-	timeout time.Duration
 	raft    atomic.Pointer[Raft]
 	hasRaft chan struct{} // wakes the dispatcher for messages that came before SetRaft
 	reach   reach
+
+	followers      followers
+	preVoteGranted timestamp
+	lastHeartbeat  atomic.Pointer[receivedHeartbeat]
 
 	blocked     atomic.Bool // raft's own messages are not sent, and no connection is made for them
 	noCandidate atomic.Bool
@@ -86,7 +88,7 @@ var (
 // to, must Close it. Raft gets no message before SetRaft.
 func NewTransport(cfg TransportConfig) *Transport {
 	t := &Transport{cfg: cfg, hasRaft: make(chan struct{}, 1), received: make(chan *message), toRaft: make(chan raft.RPC)}
-	t.timeout = max(minTimeout, cfg.PreVoteDelay*5/4) // the answer to a delayed request must come in time
+	t.followers.byID = map[raft.ServerID]*Follower{}
 	t.ctx, t.stop = context.WithCancel(context.Background())
 	f := &dispatcher{t: t, done: make(chan raft.RPCResponse, 1), timer: time.NewTimer(time.Hour)}
 	f.timer.Stop()
@@ -259,18 +261,26 @@ func withholdsRemoval(id raft.ServerID, args *raft.AppendEntriesRequest) error {
 
 // AppendEntries sends one append, see prepare and reach.
 func (t *Transport) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	l, heartbeat := laneAppends, isHeartbeat(args)
-	if heartbeat {
-		l = laneRaft
-	} else if err := t.awaitReach(id, args.Term); err != nil {
+	if isHeartbeat(args) {
+		if t.status().leader == t.cfg.Mux.cfg.Self.Directory {
+			return t.heartbeat(id, args, resp)
+		}
+		err := t.ask(t.ctx, id, laneRaft, methodAppend, args, resp) // there is no lease to extend
+		t.reach.set(id, args.Term, err != nil)
 		return err
 	}
+	if err := t.awaitReach(id, args.Term); err != nil {
+		return err
+	}
+	trim(args, maxCatchUp)
 	if err := t.prepare(id, args); err != nil {
 		return err
 	}
-	err := t.ask(id, l, methodAppend, args, resp)
-	if heartbeat || err != nil {
-		t.reach.set(id, args.Term, err != nil)
+	start := time.Now()
+	err := t.ask(t.ctx, id, laneAppends, methodAppend, args, resp)
+	t.replicated(id, args.Term, lastIndex(args), start, err == nil && resp.Success)
+	if err != nil {
+		t.reach.set(id, args.Term, true)
 	}
 	return err
 }
@@ -280,20 +290,46 @@ func (t *Transport) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *ra
 	if t.noCandidate.Load() {
 		return errNoCandidate
 	}
-	return t.ask(id, laneRaft, methodVote, args, resp)
+	return t.ask(t.ctx, id, laneRaft, methodVote, args, resp)
 }
 
-// RequestPreVote sends a pre-vote request.
+// grantingPreVote is called before a granted pre-vote is sent. Raft also grants one for its
+// current term, in which it may have just become a candidate. Its vote request must arrive
+// first, or the receiver becomes a second candidate.
+func (t *Transport) grantingPreVote(term uint64) {
+	if term > t.status().term {
+		t.preVoteGranted.touch()
+		return
+	}
+	t.sleep(t.cfg.PreVoteDelay / 4)
+}
+
+func (t *Transport) sleep(d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-t.ctx.Done():
+	}
+}
+
+// RequestPreVote sends a pre-vote request. It first waits for a candidate that has this node's
+// pre-vote: on slow disks that candidate is silent for so long that most elections would
+// otherwise end in a split vote.
 func (t *Transport) RequestPreVote(id raft.ServerID, _ raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if t.cfg.VoteLatency != nil {
+		t.sleep(time.Until(t.preVoteGranted.get().Add(t.cfg.VoteLatency())))
+	}
 	if t.noCandidate.Load() {
 		return errNoCandidate
 	}
-	return t.ask(id, laneRaft, methodPreVote, args, resp)
+	return t.ask(t.ctx, id, laneRaft, methodPreVote, args, resp)
 }
 
 // TimeoutNow asks a node to start an election.
 func (t *Transport) TimeoutNow(id raft.ServerID, _ raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	return t.ask(id, laneRaft, methodTimeoutNow, args, resp)
+	// A node whose disk hangs must not start the election at some later time.
+	ctx, cancel := context.WithTimeoutCause(t.ctx, raftStallAfter+t.cfg.Mux.Slack(string(id)), errNoAnswer)
+	defer cancel()
+	return t.ask(ctx, id, laneRaft, methodTimeoutNow, args, resp)
 }
 
 // InstallSnapshot sends a snapshot, see reach and sendSnapshot.
@@ -301,7 +337,15 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, args
 	if err := t.awaitReach(id, args.Term); err != nil {
 		return err
 	}
+	start := time.Now()
+	t.followers.update(id, args.Term, func(f *Follower) {
+		if f.Snapshot == 0 {
+			f.Progress = start // the log must be kept before the first byte has arrived
+		}
+		f.Snapshot = args.LastLogIndex
+	})
 	err := t.sendSnapshot(id, args, resp, data)
+	t.replicated(id, args.Term, args.LastLogIndex, start, err == nil && resp.Success)
 	if err != nil {
 		t.reach.set(id, args.Term, true)
 	}

@@ -1,0 +1,97 @@
+package consensus
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"testing"
+	"time"
+)
+
+// grownAndWiped grows a cluster from n1, then stops n1 and deletes its directory.
+func grownAndWiped(t *testing.T, others ...string) *cluster {
+	c := newCluster(t, 1, nil)
+	l := c.leader()
+	for _, id := range others {
+		opened := c.start(id, id)
+		time.Sleep(time.Second)
+		if err := l.AddMember(t.Context(), id, id+":7001"); err != nil {
+			t.Fatal(err)
+		}
+		opened()
+		c.write(l, id, 1)
+		c.converged()
+		if err := l.PromoteMember(id); err != nil {
+			t.Fatal(err)
+		}
+	}
+	time.Sleep(time.Second)
+	c.stop("n1")
+	if err := os.RemoveAll(c.dir + "/n1"); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+func (c *cluster) wantRejected(id string) {
+	c.t.Helper()
+	r := New(c.config(id, id))
+	defer r.Close()
+	if err := r.Open(c.t.Context()); !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "--join") {
+		c.t.Errorf("Open: %v, want ErrForgotten with the advice to join", err)
+	}
+}
+
+func TestReplica_WipedFounderDoesNotBootstrap(t *testing.T) {
+	for name, tt := range map[string]struct {
+		others    []string
+		down, rtt time.Duration
+	}{
+		"immediately":      {others: []string{"n2", "n3"}},
+		"after a minute":   {others: []string{"n2", "n3"}, down: time.Minute},
+		"distant":          {others: []string{"n2", "n3"}, rtt: 600 * time.Millisecond},
+		"without a leader": {others: []string{"n2"}, down: 5 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := grownAndWiped(t, tt.others...)
+				for _, id := range tt.others {
+					c.net.Delay(id, "n1", tt.rtt/2)
+					c.net.Delay("n1", id, tt.rtt/2)
+				}
+				time.Sleep(tt.down)
+				c.wantRejected("n1")
+				c.part([]string{"n1"}, tt.others)
+				c.wantRejected("n1") // as when a supervisor restarts it after its removal
+			})
+		})
+	}
+}
+
+func TestReplica_DuplicateClusterStopsOnContact(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := grownAndWiped(t, "n2", "n3")
+		c.part([]string{"n1"}, []string{"n2", "n3"})
+		c.start("n1", "n1")()
+		duplicate := c.leader("n1")
+		c.leader("n2", "n3")
+		c.net.HealAll()
+		c.until("the duplicate stops", func() bool { return errors.Is(duplicate.Err(), ErrForgotten) })
+		c.stop("n1")
+		c.wantRejected("n1")
+		c.write(c.leader(), "a", 1)
+	})
+}
+
+// After disaster recovery, a leftover node of the lost cluster must not stop its successor.
+func TestReplica_LeftoverNodeDoesNotStopNewCluster(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := grownAndWiped(t, "n2", "n3")
+		c.stop("n2")
+		c.stop("n3")
+		c.start("n1", "n1")()
+		c.start("n3", "n3")()
+		time.Sleep(10 * time.Second)
+		c.write(c.leader("n1"), "a", 1)
+	})
+}

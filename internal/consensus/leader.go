@@ -1,0 +1,66 @@
+package consensus
+
+import (
+	"context"
+	"errors"
+	"sync"
+)
+
+// errLeaderChanged cancels the calls to a leader that this replica no longer follows.
+var errLeaderChanged = errors.New("lost contact with the leader")
+
+// RemoteLeader is another node in a term in which this replica follows it.
+type RemoteLeader struct {
+	Member
+	Term uint64
+
+	r    *Replica
+	lost context.Context //nolint:containedctx // canceled when the replica stops following this leader
+}
+
+// Call is like Replica.Call, but returns as soon as this replica stops following the leader. If
+// packets are dropped silently, a successor is elected long before the connection times out.
+func (l RemoteLeader) Call(ctx context.Context, method uint8, req []byte) ([]byte, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(l.lost, func() { cancel(context.Cause(l.lost)) })()
+	return l.r.Call(ctx, l.Member, method, req)
+}
+
+// Lost reports whether this replica has stopped following the leader.
+func (l RemoteLeader) Lost() bool { return l.lost.Err() != nil }
+
+// RemoteLeader returns the leader, if it is known and is another node.
+func (r *Replica) RemoteLeader() (RemoteLeader, bool) {
+	i := r.current.Load()
+	if i == nil {
+		return RemoteLeader{}, false
+	}
+	l := i.followed.refresh(i)
+	var known bool
+	l.Member, known = find(i.members(), func(m Member) bool { return m.Directory == l.Directory })
+	return l, known && l.ID != r.cfg.ID
+}
+
+// followed is raft's last known leader.
+type followed struct {
+	mu     sync.Mutex
+	leader RemoteLeader // of Member, only Directory is set
+	cancel context.CancelCauseFunc
+}
+
+// refresh returns raft's current leader, and cancels the calls to the previous one.
+func (f *followed) refresh(i *instance) RemoteLeader {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	_, term, directory := i.view()
+	if f.cancel != nil {
+		if f.leader.Directory == directory && f.leader.Term == term {
+			return f.leader
+		}
+		f.cancel(errLeaderChanged)
+	}
+	f.leader = RemoteLeader{Member: Member{Directory: directory}, Term: term, r: i.r}
+	f.leader.lost, f.cancel = context.WithCancelCause(i.r.ctx)
+	return f.leader
+}

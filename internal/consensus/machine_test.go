@@ -1,0 +1,53 @@
+package consensus
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// A follower's own snapshot overlaps the installation of a newer one from the leader.
+func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
+	for _, ownFirst := range []bool{false, true} {
+		t.Run(fmt.Sprint("own snapshot starts first=", ownFirst), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 3, compacting)
+				c.write(c.leader(), strings.Repeat("x", 30_000), 1) // makes the transfer last
+				l, f := c.leaveBehind()
+				late := c.replicas[f[0]]
+				instance := late.current.Load()
+				c.net.Throttle(l.cfg.ID, f[0], 200_000)
+				c.net.HealAll()
+				if ownFirst {
+					c.journals[f[0]].persistTime.Store(int64(5 * time.Second))
+				} else {
+					c.until("the installation starts", func() bool {
+						names, _ := filepath.Glob(late.snaps.folder("*" + unfinished))
+						return len(names) > 0
+					})
+				}
+				_ = instance.raft.Snapshot().Error() // may be rejected as outdated
+				c.converged()
+				time.Sleep(10 * time.Second)
+				newest, _ := late.snaps.newest()
+				if got := instance.raft.Stats()["last_snapshot_index"]; got != fmt.Sprint(newest) || late.Status().SnapshotsInstalled == 0 {
+					t.Errorf("raft's last snapshot ends at %s, the newest one at %d; %+v", got, newest, late.Status())
+				}
+			})
+		})
+	}
+}
+
+type slowSnapshot struct {
+	raft.FSMSnapshot
+	delay time.Duration
+}
+
+func (s slowSnapshot) Persist(sink raft.SnapshotSink) error {
+	time.Sleep(s.delay)
+	return s.FSMSnapshot.Persist(sink)
+}

@@ -1,0 +1,63 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+)
+
+// An older copy is detected however often it was started without reaching a member, and the
+// current directory is accepted after any number of such starts.
+func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
+	for _, starts := range []int{0, 1, 20} {
+		t.Run(fmt.Sprint(starts, " failed starts"), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 3, nil)
+				l := c.leader()
+				id := c.followers(l)[0]
+				dir := c.dir + "/" + id
+				restart := func() {
+					busy, err := c.net.Host(id).Listen(id + ":7001")
+					if err != nil {
+						t.Fatal(err)
+					}
+					for range starts {
+						if New(c.config(id, id)).Open(t.Context()) == nil {
+							t.Fatal("opened on a busy port")
+						}
+					}
+					_ = busy.Close()
+					c.part([]string{id}, []string{"n1", "n2", "n3"})
+					for range starts {
+						c.start(id, id)()
+						c.stop(id)
+					}
+					c.start(id, id)()
+					c.net.HealAll()
+				}
+				c.stop(id)
+				copyOf(t, dir, dir+".old")
+				c.start(id, id)()
+				c.write(l, "a", 3)
+				c.converged()
+				c.stop(id)
+				copyOf(t, dir, dir+".current")
+
+				copyOf(t, dir+".old", dir)
+				restart()
+				c.until("the copy stops", func() bool { return errors.Is(c.replicas[id].Err(), ErrForgotten) })
+				if got := c.journals[id].list(); len(got) > 0 {
+					t.Errorf("the copy received %v", got)
+				}
+				c.stop(id)
+
+				copyOf(t, dir+".current", dir)
+				restart()
+				time.Sleep(2 * time.Second)
+				c.write(l, "b", 3)
+				c.converged()
+			})
+		})
+	}
+}

@@ -1,0 +1,72 @@
+package raftnet
+
+import (
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// Follower is the state of the replication to one node in one term, which raft does not expose.
+type Follower struct {
+	// Match is the last index that the follower has acknowledged.
+	Match uint64
+	// Snapshot is the end of the last snapshot that was or is being sent; 0 for none.
+	Snapshot uint64
+	// Progress is when Match last grew or a transfer last advanced; zero for never. Transfers
+	// that keep being repeated without effect do not count.
+	Progress time.Time
+
+	term    uint64
+	retries int // appends and snapshots that were transferred since Match last grew
+}
+
+// maxRetries is how many transfers without effect count as progress. The first append after an
+// outage is usually rejected.
+const maxRetries = 3
+
+type followers struct {
+	mu   sync.Mutex
+	byID map[raft.ServerID]*Follower
+}
+
+// update changes a follower unless the term is outdated, and returns it.
+func (fs *followers) update(id raft.ServerID, term uint64, change func(*Follower)) Follower {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	f := fs.byID[id]
+	if f == nil || f.term < term {
+		f = &Follower{term: term}
+		fs.byID[id] = f
+	}
+	if f.term == term {
+		change(f)
+	}
+	return *f
+}
+
+// replicated records the outcome of an append or snapshot that ends at index.
+func (t *Transport) replicated(id raft.ServerID, term, index uint64, started time.Time, acknowledged bool) {
+	t.followers.update(id, term, func(f *Follower) {
+		switch {
+		case acknowledged && index > f.Match:
+			f.Match, f.Progress, f.retries = index, time.Now(), 0
+		case t.cfg.Mux.link(string(id)).transfer.get().After(started) && (index > f.Match || index == f.Snapshot):
+			f.retries++
+		}
+	})
+}
+
+func lastIndex(a *raft.AppendEntriesRequest) uint64 { return a.PrevLogEntry + uint64(len(a.Entries)) }
+
+// Follower returns the state of the replication to a directory in a term that this node leads.
+func (t *Transport) Follower(directory string, term uint64) Follower {
+	sending := t.cfg.Mux.connsOf(func(c *conn) bool { return c.lane >= laneAppends && c.peer.Directory == directory })
+	return t.followers.update(raft.ServerID(directory), term, func(f *Follower) {
+		for _, c := range sending {
+			if at := c.transfer.get(); f.retries < maxRetries && at.After(f.Progress) {
+				f.Progress = at
+			}
+		}
+	})
+}

@@ -1,0 +1,146 @@
+package raftnet
+
+import (
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/stavedb/stave/internal/latency"
+)
+
+// No message has a deadline of its own, because a large message on a narrow link would miss it
+// on every attempt. Instead, a connection is closed when it makes no progress.
+const (
+	// stallAfter is how long a connection may make no progress, and how long a handshake may
+	// take, in addition to stallRoundTrips.
+	stallAfter = 5 * time.Second
+	// raftStallAfter replaces stallAfter for votes, heartbeats and appends on an idle link.
+	// After a network fault TCP's retransmissions are seconds apart, and a new connection
+	// recovers sooner.
+	raftStallAfter = 2 * time.Second
+	// stallRoundTrips leaves time for TCP to retransmit a packet several times.
+	stallRoundTrips = 8
+	// pingInterval is how often each side of a connection measures the round-trip time.
+	pingInterval = time.Second
+	// progressInterval is how often the receiver of an incomplete frame reports progress.
+	progressInterval = 50 * time.Millisecond
+)
+
+// timestamp is a time that goroutines share. Its zero value is the zero time.
+type timestamp struct{ at atomic.Pointer[time.Time] }
+
+func (t *timestamp) touch() { t.at.Store(new(time.Now())) }
+
+// within reports whether touch was called less than d ago.
+func (t *timestamp) within(d time.Duration) bool { return time.Since(t.get()) < d }
+
+func (t *timestamp) get() time.Time {
+	if at := t.at.Load(); at != nil {
+		return *at
+	}
+	return time.Time{}
+}
+
+// link holds the measurements that all connections with one directory share.
+type link struct {
+	roundTrip latency.Estimate // queueing included
+	measured  timestamp        // the last sample of roundTrip
+	transfer  timestamp        // the last progress of an incomplete frame, in either direction
+	contact   timestamp        // transfer, or the last response to a raft message
+}
+
+// sampleLifetime is how long the round-trip time to a silent node stays valid.
+const sampleLifetime = 10 * time.Second
+
+// measure records the response to a ping. It ignores pings that overlap the previous sample, so that
+// an outage, which delays many, counts once; and pings that waited for a large frame of their own
+// connection.
+func (c *conn) measure(sent time.Time) {
+	if l := c.link.Load(); !sent.Before(l.measured.get()) && !sent.Before(c.transfer.get()) {
+		sample := time.Since(sent)
+		l.roundTrip.Add(sample)
+		l.measured.touch()
+		if sample > l.roundTrip.Get()+progressInterval {
+			c.ping() // finds out right away whether the increase lasts
+		}
+	}
+}
+
+func (l *link) rtt() time.Duration {
+	if !l.measured.within(sampleLifetime) && !l.transfer.within(sampleLifetime) {
+		return 0
+	}
+	return l.roundTrip.Get()
+}
+
+func (l *link) stallLimit() time.Duration { return stallAfter + stallRoundTrips*l.rtt() }
+
+func (m *Mux) link(directory string) *link {
+	l, ok := m.links.Load(directory)
+	if !ok {
+		l, _ = m.links.LoadOrStore(directory, new(link))
+	}
+	return l.(*link) //nolint:errcheck // the only type in the map
+}
+
+// Slack returns the time to add to a timeout that involves a directory: four round trips,
+// enough to connect with TLS and make a request. It is 0 for a node that has been silent for ten
+// seconds.
+func (m *Mux) Slack(directory string) time.Duration { return 4 * m.link(directory).rtt() }
+
+// LastContact returns when a directory last responded to a raft message, or a transfer to or
+// from it last made progress. It is the zero time if neither has happened.
+func (m *Mux) LastContact(directory string) time.Time { return m.link(directory).contact.get() }
+
+// watch closes the connection when it stalls, and returns when it is closed.
+func (c *conn) watch() {
+	for {
+		l := c.link.Load()
+		limit := l.stallLimit()
+		if (c.lane == laneRaft || c.lane == laneAppends) && !l.transfer.within(stallAfter) {
+			limit -= stallAfter - raftStallAfter
+		}
+		left := time.Until(c.progress.get().Add(limit))
+		if left <= 0 {
+			c.close(errStalled)
+			return
+		}
+		select {
+		case <-time.After(left):
+		case <-c.ctx.Done():
+			return
+		}
+	}
+}
+
+// transferring records that a part of a frame has arrived, at either side.
+func (c *conn) transferring() {
+	l := c.link.Load()
+	c.progress.touch()
+	c.transfer.touch()
+	l.transfer.touch()
+	l.contact.touch()
+	if t := c.m.raft.Load(); t != nil {
+		t.repeatHeartbeat(c.peer.Directory)
+	}
+}
+
+// wire is a network connection that reports the progress of incomplete frames. It is below TLS,
+// because a single TLS record can take longer than a heartbeat timeout. Only the goroutine that
+// reads may use its fields.
+type wire struct {
+	net.Conn
+	onProgress func() // nil during the handshake
+	partial    bool   // bytes were read since the last complete frame
+	reported   time.Time
+}
+
+// Read implements net.Conn.
+func (w *wire) Read(p []byte) (int, error) {
+	if w.partial && w.onProgress != nil && time.Since(w.reported) >= progressInterval {
+		w.reported = time.Now()
+		w.onProgress()
+	}
+	w.partial = true
+	return w.Conn.Read(p)
+}
