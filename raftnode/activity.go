@@ -127,7 +127,7 @@ func (n *Node) Activity() Activity {
 
 // AskActivity returns the Activity of each member that answers within a second, this node included.
 func (n *Node) AskActivity(ctx context.Context) map[string]Activity {
-	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
 	defer cancel()
 	out := map[string]Activity{n.cfg.ID: n.Activity()}
 	for a := range n.replica.Ask(ctx, n.replica.Members(), methodActivity, nil) {

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// membersTimeout is how long to wait for the members' answers.
+// membersTimeout is how long to wait for the members' responses on a local network.
 const membersTimeout = time.Second
 
 // MemberAnswer is the answer of a member to AskMembers.
@@ -50,7 +50,7 @@ type memberReport struct {
 }
 
 // AskMembers asks all members of the latest configuration at the same time, this node
-// included. It waits for a second at most, or until ctx ends, and returns the answers that
+// included. It waits for a second plus a few round trips, or until ctx ends, and returns the answers that
 // arrived. It also works without a leader.
 func (n *Node) AskMembers(ctx context.Context) map[string]MemberAnswer {
 	out := map[string]MemberAnswer{}
@@ -62,7 +62,7 @@ func (n *Node) AskMembers(ctx context.Context) map[string]MemberAnswer {
 
 // askReports does the same, and also asks for the state hash at a checksum marker.
 func (n *Node) askReports(ctx context.Context, marker catalog.Revision) []memberReport {
-	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
 	defer cancel()
 	members := n.replica.Members()
 	out := make([]memberReport, len(members))

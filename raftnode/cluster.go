@@ -75,7 +75,7 @@ func (n *Node) PromoteMember(ctx context.Context, id string) error {
 // has announced itself.
 func (n *Node) caughtUp(ctx context.Context, id string) error {
 	want := n.fsm.Index()
-	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout+n.replica.Slack())
 	defer cancel()
 	var last MemberAnswer
 	for {

@@ -46,6 +46,7 @@ type machine struct {
 // Restore implements raft.FSM. It returns the errors that Open documents.
 func (m *machine) Restore(source io.ReadCloser) error {
 	err := m.FSM.Restore(source)
+	m.n.forwarded.skipped()
 	switch {
 	case err == nil:
 		return nil
@@ -58,6 +59,12 @@ func (m *machine) Restore(source io.ReadCloser) error {
 
 // ApplyBatch implements raft.BatchingFSM.
 func (m *machine) ApplyBatch(logs []*raft.Log) []any {
+	responses := m.apply(logs)
+	m.n.forwarded.applied(logs, responses, m.State().Cluster().Term)
+	return responses
+}
+
+func (m *machine) apply(logs []*raft.Log) []any {
 	if m.n.cfg.apply != nil {
 		return m.n.cfg.apply(m.FSM.ApplyBatch, logs)
 	}

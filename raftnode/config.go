@@ -72,7 +72,7 @@ type Config struct {
 
 	// HeartbeatTimeout is how long a follower waits for the leader and a candidate for votes,
 	// and how long a leader keeps its leadership without hearing from a majority; default 500
-	// ms. A timeout shorter than the slowest fsync of a busy disk causes needless elections.
+	// ms. The node extends it automatically for slow disks and links.
 	HeartbeatTimeout time.Duration
 	// SnapshotThreshold is the number of commands after which a node takes the next snapshot;
 	// default 65,536. It counts commands, not log entries, which hold many commands each. The

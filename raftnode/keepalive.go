@@ -16,6 +16,8 @@ const (
 	// renewInterval is how long a node gathers keepalives for one command, however many
 	// servers there are. It is far below the shortest TTL.
 	renewInterval = 250 * time.Millisecond
+	// renewTimeout is how long that command may take.
+	renewTimeout = 10 * time.Second
 	// expireInterval is how often leases are checked.
 	expireInterval = 500 * time.Millisecond
 	// The lease clock in the log may lag behind that of the leader by 1/clockShare of the
@@ -167,7 +169,7 @@ func (k *keepalives) send(r *renewal) {
 			renew.Leases = append(renew.Leases, h.lease)
 		}
 	}
-	ctx, cancel := context.WithTimeout(k.n.replica.Context(), forwardTimeout)
+	ctx, cancel := context.WithTimeout(k.n.replica.Context(), renewTimeout)
 	defer cancel()
 	res, err := k.n.Submit(ctx, catalog.Envelope{}, renew)
 	var st *catalog.State

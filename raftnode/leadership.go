@@ -99,9 +99,15 @@ func (n *Node) restored(l *leadership, fence catalog.Fence) {
 func (n *Node) newLeadership(ctx context.Context, term uint64) *leadership {
 	c := n.fsm.State().Cluster()
 	return &leadership{
-		term: term, fence: catalog.Fence{Incarnation: c.Incarnation.Number, Coordinator: c.Coordinator},
+		term: term, fence: n.currentFence(),
 		clock: newTermClock(n.cfg.Clock, c.Clocks), ended: ctx.Done(), packer: &packer{n: n}, next: make(chan *leadership, 1),
 	}
+}
+
+// currentFence returns the only fence that the current state accepts.
+func (n *Node) currentFence() catalog.Fence {
+	c := n.fsm.State().Cluster()
+	return catalog.Fence{Incarnation: c.Incarnation.Number, Coordinator: c.Coordinator}
 }
 
 // openTerm commits NewTerm, and an incarnation if the cluster has none.

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/stavedb/stave/internal/consensus"
 )
 
 // collector implements prometheus.Collector for a node.
@@ -50,6 +52,10 @@ func (c collector) figures() []metricValue {
 		}
 		return 0
 	}
+	conditions := map[string]float64{}
+	for _, h := range s.Health {
+		conditions[h.Code]++
+	}
 	offset, ends := math.NaN(), math.NaN()
 	if l := n.leading(); l != nil {
 		offset = l.clock.ahead().Seconds()
@@ -66,6 +72,8 @@ func (c collector) figures() []metricValue {
 		{"stave_raft_gated", "1 while this node cannot lead because its disk takes no writes.", flag(n.replica.Status().Held)},
 		{"stave_raft_diverged", "1 while this node is fenced because its state differs from the majority's.", flag(n.diverged.Load() != nil)},
 		{"stave_raft_isolated", "1 while this node learns nothing of new writes: it was removed, is fenced, or has heard of no leader for several election timeouts.", flag(n.Isolated() != nil)},
+		{"stave_raft_stalled_followers", "Followers of this leader that lack entries and make no progress.", conditions[consensus.FollowerStalled]},
+		{"stave_raft_commit_stalled", "1 while this node leads but cannot commit its entries.", conditions[consensus.CommitStalled]},
 		{"stave_raft_clock_offset_seconds", "How far the wall clock of this node is ahead of the median of the voters while it leads.", offset},
 		{"stave_raft_proposals_in_flight_bytes", "Bytes of commands taken and not yet answered.", float64(n.inFlight.Load())},
 		{installedMetric, "Snapshots taken over from a leader since start.", float64(s.SnapshotsInstalled)},

@@ -26,7 +26,7 @@ func (n *Node) proposeMarker(ctx context.Context, l *leadership) error {
 		if err != nil {
 			return err
 		}
-		p, err := l.packer.add(data)
+		p, err := l.packer.add(data, forwardTag{})
 		if err != nil {
 			return err
 		}

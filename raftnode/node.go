@@ -25,6 +25,7 @@ type Node struct {
 	current     atomic.Pointer[leadership] // see leading
 	diverged    atomic.Pointer[divergence] // set: this node is fenced
 	rounds      rounds
+	forwarded   forwardTracker
 	session     clientSession
 	keepalives  keepalives
 	marker      atomic.Pointer[marker] // the last checksum marker applied

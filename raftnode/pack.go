@@ -1,9 +1,12 @@
 package raftnode
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync"
+
+	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
@@ -32,6 +35,7 @@ type packer struct {
 // proposal is one log entry and the outcome of its commands.
 type proposal struct {
 	entry fsm.Entry
+	tags  []byte // encoded forwardTags
 	size  int64
 	done  chan struct{} // closed when the rest is set
 	// results has one result for each command, unless err is set, which applies to all of
@@ -48,7 +52,7 @@ type place struct {
 
 // add puts an encoded command into the next entry. After an error the command will not
 // enter the log.
-func (p *packer) add(command []byte) (place, error) {
+func (p *packer) add(command []byte, tag forwardTag) (place, error) {
 	size, limit := int64(len(command)), p.n.cfg.MaxInFlight
 	if all := p.n.inFlight.Add(size); all > limit {
 		p.n.inFlight.Add(-size)
@@ -70,6 +74,10 @@ func (p *packer) add(command []byte) (place, error) {
 	}
 	b := p.waiting[len(p.waiting)-1]
 	b.size += size
+	if tag.Request != 0 {
+		tag.InEntry = uint32(b.entry.Len() - 1)
+		b.tags, _ = binary.Append(b.tags, binary.BigEndian, tag) //nolint:errcheck // the type has a fixed size
+	}
 	return place{b, b.entry.Len() - 1}, nil
 }
 
@@ -81,7 +89,7 @@ func (p *packer) propose() {
 	for len(p.waiting) > 0 && p.inFlight < maxEntriesInFlight {
 		b := p.waiting[0]
 		p.waiting = p.waiting[1:]
-		err := p.n.replica.Propose(b.entry.Seal(), func(response any, err error) {
+		err := p.n.replica.ProposeLog(raft.Log{Data: b.entry.Seal(), Extensions: b.tags}, func(response any, err error) {
 			p.n.finish(b, response, err)
 			p.mu.Lock()
 			p.inFlight--

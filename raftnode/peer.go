@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"time"
+	"slices"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
@@ -17,14 +17,11 @@ import (
 // Methods of the peer protocol. Frozen: peer protocol v1.
 const (
 	methodReadIndex   = 1 // request: nothing; response: an index
-	methodForward     = 2 // request: encoded commands; response: a result each
+	methodForward     = 2 // request: a forwardMessage; response: a result each
 	methodReport      = 3 // request: the revision of a checksum marker or 0; response: a report
 	methodActivity    = 4 // request: nothing; response: an Activity
 	methodNextChanges = 5 // request: nothing; response: sentences
 )
-
-// forwardTimeout bounds a forwarded command whose caller allows more time.
-const forwardTimeout = 10 * time.Second
 
 func (n *Node) handlers() map[uint8]consensus.Handler {
 	return map[uint8]consensus.Handler{
@@ -46,15 +43,29 @@ func (n *Node) serveReadIndex(ctx context.Context, _ consensus.Member, _ []byte)
 // maxForwarded bounds the commands of one message.
 const maxForwarded = 4096
 
+// forwardMessage is the request of methodForward. Frozen: peer protocol v1.
+type forwardMessage struct {
+	request  uint64 // see forwardTag; 0 if the follower does not track the commands
+	term     uint64 // the only term in which the commands may be proposed
+	commands [][]byte
+}
+
+func (m *forwardMessage) fields(c *msgpack.Codec) {
+	c.Record(3)
+	c.Uint64(&m.request)
+	c.Uint64(&m.term)
+	msgpack.Slice(c, &m.commands, maxForwarded, (*msgpack.Codec).Blob)
+}
+
 // serveForward executes commands that another node forwarded. It never forwards them again.
 func (n *Node) serveForward(ctx context.Context, _ consensus.Member, req []byte) ([]byte, error) {
-	var commands [][]byte
+	var m forwardMessage
 	in := msgpack.NewDecoder(req)
-	msgpack.Slice(in, &commands, maxForwarded, (*msgpack.Codec).Blob)
+	m.fields(in)
 	if err := in.Finish(); err != nil {
 		return nil, fmt.Errorf("forwarded commands: %w", err)
 	}
-	outcomes := n.executeForwarded(ctx, commands)
+	outcomes := n.executeForwarded(ctx, m)
 	results := make([]catalog.Result, len(outcomes))
 	for i, o := range outcomes {
 		results[i] = o.Result
@@ -82,9 +93,9 @@ func encodeResults(results []catalog.Result) ([]byte, error) {
 	}
 }
 
-func (n *Node) executeForwarded(ctx context.Context, commands [][]byte) []Outcome {
-	l := n.leading()
-	if l == nil {
+func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome {
+	l, commands := n.leading(), m.commands
+	if l == nil || l.term != m.term {
 		return failAll(len(commands), n.notLeader())
 	}
 	list := make([]Submission, 0, len(commands))
@@ -99,7 +110,13 @@ func (n *Node) executeForwarded(ctx context.Context, commands [][]byte) []Outcom
 		}
 		list = append(list, one...)
 	}
-	return n.submitLocal(ctx, l, list)
+	out := n.submitTagged(ctx, l, list, m.request)
+	for i, o := range out {
+		if m.request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced && n.currentFence() != l.fence { // by the fence that enqueue added
+			out[i] = Outcome{Err: n.notLeader()}
+		}
+	}
+	return out
 }
 
 // resultOf carries an error of a node in the form of a result.
@@ -120,49 +137,43 @@ func codeOf(err error) catalog.Code {
 	return catalog.ErrUnavailable
 }
 
-// forward sends commands to the leader once. A command that cannot be encoded is refused alone, as
+// forward sends commands to the leader. A command that cannot be encoded is refused alone, as
 // at the leader.
 func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 	out := make([]Outcome, len(list))
 	var commands [][]byte
-	var sent []*Outcome // of each entry
+	var valid []Submission // of each entry
+	var sent []*Outcome
 	for i, s := range list {
 		entry, err := fsm.AppendEntry(nil, s.Envelope, s.Command)
 		if err != nil {
 			out[i].Err = err
 			continue
 		}
-		commands, sent = append(commands, entry), append(sent, &out[i])
+		commands, valid, sent = append(commands, entry), append(valid, s), append(sent, &out[i])
 	}
 	var err error // of the last command
 	for len(commands) > 0 {
 		k := fitting(commands)
-		var results []catalog.Result
-		if !EndsBatch(err) {
-			results, err = n.executeAtLeader(ctx, commands[:k])
+		var outcomes []Outcome
+		if EndsBatch(err) {
+			outcomes = failAll(k, err)
+		} else {
+			outcomes = n.executeAtLeader(ctx, valid[:k], commands[:k])
 		}
-		for i, o := range sent[:k] {
-			switch {
-			case results == nil:
-				o.Err = err
-			case results[i].Code == catalog.ErrNotLeader:
-				o.Err = n.notLeader()
-			case results[i].Code == catalog.ErrOutcomeUnknown:
-				o.Err = outcomeUnknown("forwarded command", errors.New(results[i].Message))
-			default:
-				*o = Outcome{results[i], results[i].Err()}
-			}
+		for i, o := range outcomes {
+			*sent[i] = o
 		}
 		err = sent[k-1].Err
-		commands, sent = commands[k:], sent[k:]
+		commands, valid, sent = commands[k:], valid[k:], sent[k:]
 	}
 	return out
 }
 
 // fitting returns how many of the encoded commands fit into one message.
 func fitting(commands [][]byte) int {
-	const overhead = 8 // of each command, and of the list
-	size := overhead
+	const overhead = 8 // of each command
+	size := 32         // the rest of a forwardMessage
 	for i, c := range commands {
 		if size += len(c) + overhead; i == maxForwarded || i > 0 && size > raftnet.MaxPayload {
 			return i
@@ -171,28 +182,53 @@ func fitting(commands [][]byte) int {
 	return len(commands)
 }
 
-// executeAtLeader sends encoded commands to the leader, in one message, and returns a result each.
-func (n *Node) executeAtLeader(ctx context.Context, commands [][]byte) ([]catalog.Result, error) {
-	leader, ok := n.otherLeader()
+// executeAtLeader sends commands to the leader in one message. encoded has the entry of each.
+func (n *Node) executeAtLeader(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
+	leader, ok := n.replica.RemoteLeader()
 	if !ok {
-		return nil, n.notLeader()
+		return failAll(len(list), n.notLeader())
 	}
+	m := forwardMessage{term: leader.Term, commands: encoded}
+	if slices.ContainsFunc(list, func(s Submission) bool { return s.Envelope.Client != 0 }) {
+		return n.sendForward(ctx, leader, m) // the client can retry, at any node
+	}
+	tracked := n.forwarded.track(leader.Term, len(list))
+	defer n.forwarded.forget(tracked)
+	m.request = tracked.id
+	out := n.sendForward(ctx, leader, m)
+	if slices.ContainsFunc(out, func(o Outcome) bool { return errors.Is(o.Err, ErrOutcomeUnknown) || EndsBatch(o.Err) && leader.Lost() }) {
+		n.resolve(ctx, tracked, list, out)
+	}
+	return out
+}
+
+func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m forwardMessage) []Outcome {
+	count := len(m.commands)
 	c := msgpack.NewEncoder(nil)
-	msgpack.Slice(c, &commands, maxForwarded, (*msgpack.Codec).Blob)
+	m.fields(c)
 	if err := c.Finish(); err != nil {
-		return nil, unavailable("forward to %s: %s", leader.ID, err)
+		return failAll(count, unavailable("forward to %s: %s", leader.ID, err))
 	}
-	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
-	defer cancel()
-	data, err := n.replica.Call(ctx, leader, methodForward, c.Bytes())
+	data, err := leader.Call(ctx, methodForward, c.Bytes())
 	if err != nil {
-		return nil, n.callError(err)
+		return failAll(count, n.callError(err))
 	}
 	var results []catalog.Result
 	in := msgpack.NewDecoder(data)
 	msgpack.Slice(in, &results, maxForwarded, catalog.Fields[catalog.Result])
-	if err := in.Finish(); err != nil || len(results) != len(commands) {
-		return nil, outcomeUnknown("answer of "+leader.ID, fmt.Errorf("%d results for %d commands: %w", len(results), len(commands), err))
+	if err := in.Finish(); err != nil || len(results) != count {
+		return failAll(count, outcomeUnknown("response of "+leader.ID, fmt.Errorf("%d results for %d commands: %w", len(results), count, err)))
 	}
-	return results, nil
+	out := make([]Outcome, count)
+	for i, res := range results {
+		switch res.Code {
+		case catalog.ErrNotLeader:
+			out[i].Err = n.notLeader()
+		case catalog.ErrOutcomeUnknown:
+			out[i].Err = outcomeUnknown("forwarded command", errors.New(res.Message))
+		default:
+			out[i] = Outcome{res, res.Err()}
+		}
+	}
+	return out
 }

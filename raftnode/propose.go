@@ -7,7 +7,6 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
-	"github.com/stavedb/stave/internal/consensus"
 )
 
 // Submit makes one attempt to execute a command: at this node if it leads, otherwise at the leader. env carries client,
@@ -16,6 +15,9 @@ import (
 // If the command is refused, Submit returns the result and a *catalog.Error. ErrNotLeader, ErrBusy and ErrUnavailable
 // mean that the command never entered the log. ErrOutcomeUnknown, also returned when ctx ends first, means that it may
 // have: a registered client can then submit the same sequence again.
+//
+// If a follower loses its leader while a command without a client is in flight, it waits for the next leader and
+// determines the outcome from the log. Such a command is still executed at most once.
 func (n *Node) Submit(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
 	o := n.SubmitAll(ctx, []Submission{{Envelope: env, Command: cmd}})[0]
 	return o.Result, o.Err
@@ -46,11 +48,16 @@ func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
 // submitLocal proposes commands at this node, in a term that it leads, and waits for their outcomes. Concurrent callers
 // share log entries.
 func (n *Node) submitLocal(ctx context.Context, l *leadership, list []Submission) []Outcome {
+	return n.submitTagged(ctx, l, list, 0)
+}
+
+// submitTagged is submitLocal for a forwarded request. Unless request is 0, it tags the commands in the log.
+func (n *Node) submitTagged(ctx context.Context, l *leadership, list []Submission, request uint64) []Outcome {
 	out := make([]Outcome, len(list))
 	waiting := make([]place, len(list))
 	for i := range list {
 		var err error
-		if waiting[i], err = n.enqueue(l, list[i].Envelope, list[i].Command); err != nil {
+		if waiting[i], err = n.enqueue(l, list[i].Envelope, list[i].Command, forwardTag{Request: request, InRequest: uint32(i)}); err != nil {
 			out[i].Err = err
 			if EndsBatch(err) {
 				copy(out[i:], failAll(len(list)-i, err))
@@ -83,7 +90,7 @@ func EndsBatch(err error) bool {
 
 // enqueue puts a command into the next log entry. The caller must call l.packer.propose after its last command: if it
 // did so earlier, the first command would fill an entry alone and the others would wait for it.
-func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command) (place, error) {
+func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command, tag forwardTag) (place, error) {
 	env = l.envelope(env)
 	if err := n.admitCommand(env, cmd); err != nil {
 		var refusal *catalog.Error
@@ -93,11 +100,15 @@ func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command)
 		// An earlier copy of the command may be in the log: CancelWrite returns its result if it was executed.
 		cmd = catalog.CancelWrite{Refusal: *refusal}
 	}
+	if tag.Request != 0 && !env.Fence.Set {
+		// The follower sends the command again once a later term has started, so it must not take effect after that.
+		env.Fence = catalog.Some(l.fence)
+	}
 	data, err := fsm.AppendCommand(nil, env, cmd)
 	if err != nil {
 		return place{}, err
 	}
-	p, err := l.packer.add(data)
+	p, err := l.packer.add(data, tag)
 	if err != nil {
 		return place{}, n.callError(err)
 	}
@@ -148,9 +159,3 @@ func (n *Node) Leader() string { return n.replica.Leader() }
 
 // Leads reports whether this node leads and has applied everything that was committed before its term.
 func (n *Node) Leads() bool { return n.leading() != nil }
-
-// otherLeader returns the leader if it is another node.
-func (n *Node) otherLeader() (consensus.Member, bool) {
-	m, ok := n.replica.Member(n.Leader())
-	return m, ok && m.ID != n.cfg.ID
-}

@@ -149,7 +149,7 @@ func TestNode_Busy(t *testing.T) {
 		var busy error
 		taken := 0
 		for i := range 10 {
-			_, err := l.enqueue(lead, catalog.Envelope{}, catalog.PutKV{Key: fmt.Sprint(i), Value: bytes.Repeat([]byte("x"), 500_000)})
+			_, err := l.enqueue(lead, catalog.Envelope{}, catalog.PutKV{Key: fmt.Sprint(i), Value: bytes.Repeat([]byte("x"), 500_000)}, forwardTag{})
 			if err != nil {
 				busy = err
 				break

@@ -93,14 +93,11 @@ func (n *Node) linearizable(ctx context.Context) (*catalog.State, error) {
 
 // leaderIndex asks the leader for a read index, once for all waiting readers.
 func (n *Node) leaderIndex() (uint64, error) {
-	leader, ok := n.otherLeader()
+	leader, ok := n.replica.RemoteLeader()
 	if !ok {
 		return 0, n.notLeader()
 	}
-	// A leader that is silent for longer may have been replaced: the next attempt asks its successor.
-	ctx, cancel := context.WithTimeout(n.replica.Context(), n.cfg.HeartbeatTimeout)
-	defer cancel()
-	data, err := n.replica.Call(ctx, leader, methodReadIndex, nil)
+	data, err := leader.Call(n.replica.Context(), methodReadIndex, nil)
 	if err != nil {
 		return 0, n.notLeader() // reads are repeated until their deadline
 	}

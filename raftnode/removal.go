@@ -136,13 +136,13 @@ func (n *Node) NextChanges(ctx context.Context) []string {
 		}
 		return nil
 	}
-	leader, ok := n.otherLeader()
+	leader, ok := n.replica.RemoteLeader()
 	if !ok {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
 	defer cancel()
-	data, err := n.replica.Call(ctx, leader, methodNextChanges, nil)
+	data, err := leader.Call(ctx, methodNextChanges, nil)
 	if err != nil {
 		return nil
 	}

@@ -42,7 +42,7 @@ type MemberStatus struct {
 
 // HealthIssue is one fault: a Code and a Message for an operator. The code is a name of the
 // error table, such as NO_SPACE or DISK_STALLED, or STOPPED, REMOVED, NO_LEADER, TASK_FAILED,
-// CERTIFICATE, SNAPSHOT_DAMAGED, SNAPSHOT_FAILED or TOO_MANY_CLIENTS.
+// FOLLOWER_STALLED, COMMIT_STALLED, CERTIFICATE, SNAPSHOT_DAMAGED, SNAPSHOT_FAILED or TOO_MANY_CLIENTS.
 type HealthIssue = consensus.Condition
 
 // Status returns the node's status. It never blocks on a disk or a peer.
@@ -117,6 +117,10 @@ func (n *Node) Isolated() error {
 	}
 	return nil
 }
+
+// ElectionTimeout returns Config.HeartbeatTimeout plus the time that the measured disk and network
+// latencies add to an election. Timeouts of calls that need a majority should be a multiple of it.
+func (n *Node) ElectionTimeout() time.Duration { return n.replica.ElectionTimeout() }
 
 // LacksMajority reports whether this node has no leader only because too few other nodes answer
 // it. It can then only wait for them.

@@ -35,7 +35,7 @@ func (s *Server) ready(ctx context.Context) error {
 	if s.isClosing() {
 		return fmt.Errorf("node %s is being closed", s.id)
 	}
-	ctx, cancel := context.WithTimeout(ctx, readyWait)
+	ctx, cancel := context.WithTimeout(ctx, max(readyWait, 2*s.node.ElectionTimeout()))
 	defer cancel()
 	err := s.node.Ready(ctx)
 	if err == nil {

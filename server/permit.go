@@ -208,9 +208,6 @@ func (s *Server) permit(ctx context.Context, c *call, req any) error {
 	return err
 }
 
-// newestWait is how long a follower waits for the newest state.
-const newestWait = time.Second
-
 // newest returns a state with every grant and revocation so far, if the cluster has any.
 func (s *Server) newest(ctx context.Context) (*catalog.State, error) {
 	switch {
@@ -219,9 +216,7 @@ func (s *Server) newest(ctx context.Context) (*catalog.State, error) {
 	case s.node.Leader() == "":
 		return nil, &raftnode.NotLeaderError{}
 	}
-	ctx, cancel := context.WithTimeout(ctx, newestWait)
-	defer cancel()
-	return s.node.Read(ctx, raftnode.Linearizable)
+	return s.readLatest(ctx)
 }
 
 // permitFrom checks the request again, by the state that its answer is read from.

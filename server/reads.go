@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -10,15 +9,13 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/raftnode"
 )
 
-// Limits of the stream of reads: the reads of one message, the reads that wait, the time that a
-// batch waits for a leader before its caller is sent to another node, and the size of a message of
+// Limits of the stream of reads: the reads of one message, the reads that wait,
+// and the size of a message of
 // outcomes.
 const (
 	readMessage   = 1024
-	readWait      = time.Second
 	readAnswer    = 1 << 20
 	readOverheads = 64 // overhead of one outcome, which is not measured
 )
@@ -58,9 +55,7 @@ func (r *readStream) receive() ([]*pb.Read, int, error) {
 func (r *readStream) run(ctx context.Context, batch []*pb.Read) error {
 	r.s.metrics.reads.Add(float64(len(batch)))
 	r.s.metrics.rounds.Inc()
-	bounded, cancel := context.WithTimeout(ctx, min(readWait, r.s.cfg.RequestTimeout))
-	st, err := r.s.node.Read(bounded, raftnode.Linearizable)
-	cancel()
+	st, err := r.s.readLatest(ctx)
 	if err != nil {
 		return r.refuse(batch, r.s.public(err))
 	}

@@ -127,7 +127,7 @@ func TestReads_LargeAnswers(t *testing.T) {
 	})
 }
 
-// Without a leader, every read of a batch gets that error within readWait, and the stream ends, so
+// Without a leader, every read of a batch gets that error within two seconds, and the stream ends, so
 // that the caller uses another node.
 func TestReads_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -150,7 +150,7 @@ func TestReads_NoLeader(t *testing.T) {
 		}
 		_, err := stream.Recv()
 		refusedAs(t, err, catalog.ErrUnavailable)
-		if d := time.Since(start); d > 2*readWait {
+		if d := time.Since(start); d > 2*time.Second {
 			t.Errorf("took %s", d)
 		}
 	})

@@ -1,0 +1,264 @@
+package raftnode
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/raftlog"
+)
+
+// slowDisk delays each write by the time of its fsync calls.
+type slowDisk struct{ fsync atomic.Int64 }
+
+func (d *slowDisk) Before(op raftlog.Op) error {
+	syncs := map[raftlog.Op]int64{raftlog.OpAppend: 1, raftlog.OpSet: 2}[op]
+	time.Sleep(time.Duration(syncs * d.fsync.Load()))
+	return nil
+}
+
+func (*slowDisk) After(raftlog.Op) error { return nil }
+
+// crash stops a node without a leadership transfer.
+func (c *cluster) crash(id string) {
+	c.net.Crash(id)
+	c.stop(id)
+}
+
+// narrow limits all links of a node.
+func (c *cluster) narrow(id string, bitsPerSecond int64, rtt time.Duration) {
+	for other := range c.peers {
+		for _, link := range [][2]string{{id, other}, {other, id}} {
+			c.net.Throttle(link[0], link[1], bitsPerSecond)
+			c.net.Delay(link[0], link[1], rtt/2)
+		}
+	}
+}
+
+func (c *cluster) putWithin(limit time.Duration, n *Node, key string, size int) {
+	c.t.Helper()
+	start := time.Now()
+	if _, err := n.Propose(c.timeout(limit), catalog.PutKV{Key: key, Value: make([]byte, size)}); err != nil {
+		c.t.Fatalf("put %s within %s: %v; %+v", key, limit, err, n.Status())
+	}
+	c.t.Logf("put %s took %s, term %d", key, time.Since(start), n.Status().Term)
+}
+
+func hasCondition(n *Node, code string) bool {
+	return slices.ContainsFunc(n.Status().Health, func(h HealthIssue) bool { return h.Code == code })
+}
+
+func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
+	const ms = time.Millisecond
+	for _, tt := range []struct{ first, second, limit time.Duration }{
+		{130 * ms, 130 * ms, 15 * time.Second},
+		{250 * ms, 250 * ms, 15 * time.Second},
+		{0, 250 * ms, 15 * time.Second},
+		{0, 1500 * ms, 3 * time.Minute},
+		{1500 * ms, 1500 * ms, 3 * time.Minute},
+		{3000 * ms, 3000 * ms, 6 * time.Minute},
+	} {
+		for _, silent := range []bool{false, true} {
+			t.Run(fmt.Sprintf("fsync=%s,%s/silent=%t", tt.first, tt.second, silent), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					disks := map[string]*slowDisk{"n1": {}, "n2": {}, "n3": {}}
+					c := newCluster(t, 3, func(cfg *Config) { cfg.Faults = disks[cfg.ID] })
+					l, f := c.leader(), c.followers()
+					c.propose(f[0], catalog.PutKV{Key: "before"})
+					disks[f[0].cfg.ID].fsync.Store(int64(tt.first))
+					disks[f[1].cfg.ID].fsync.Store(int64(tt.second))
+					defer func() { // Close does not wait for slow writes
+						for _, d := range disks {
+							d.fsync.Store(0)
+						}
+						time.Sleep(2 * tt.second)
+					}()
+					if silent {
+						c.isolate(l.cfg.ID)
+					} else {
+						c.crash(l.cfg.ID)
+					}
+					c.putWithin(tt.limit, f[0], "after", 1)
+				})
+			})
+		}
+	}
+}
+
+// The follower that catches up is needed for the majority.
+func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
+	const size = 200_000
+	for _, tt := range []struct {
+		name      string
+		values    int
+		rate      int64
+		rtt       time.Duration
+		threshold uint64
+	}{
+		{"log at 25 Mbit", 50, 25e6, 0, 0},
+		{"log at 1 Mbit", 15, 1e6, 300 * time.Millisecond, 0},
+		{"snapshot at 1 Mbit", 12, 1e6, 300 * time.Millisecond, 3},
+		{"snapshot at 500 kbit", 12, 5e5, 600 * time.Millisecond, 3},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 3, func(cfg *Config) { cfg.SnapshotThreshold, cfg.SnapshotInterval = tt.threshold, 100*time.Millisecond })
+				l, f := c.leader(), c.followers()
+				c.stop(f[0].cfg.ID)
+				for i := range tt.values {
+					c.propose(l, catalog.PutKV{Key: fmt.Sprint(i), Value: make([]byte, size)})
+					time.Sleep(50 * time.Millisecond)
+				}
+				c.narrow(f[0].cfg.ID, tt.rate, tt.rtt)
+				late := c.start(f[0].cfg.ID)
+				c.stop(f[1].cfg.ID)
+				transfer := time.Duration(int64(tt.values) * size * 8 * int64(time.Second) / tt.rate)
+				if tt.threshold > 0 {
+					transfer *= 2 // a snapshot also has the values in its watch history
+				}
+				c.putWithin(transfer*5/4+20*time.Second, l, "after", 1)
+				if _, err := late.Read(c.timeout(20*time.Second), Linearizable); err != nil {
+					t.Errorf("read at the follower: %v", err)
+				}
+				if got := late.Status().SnapshotsInstalled; (got > 0) != (tt.threshold > 0) {
+					t.Errorf("%d snapshots installed", got)
+				}
+			})
+		})
+	}
+}
+
+// Heartbeats queue behind a large entry for several election timeouts.
+func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l, f := c.leader(), c.followers()
+		term := l.Status().Term
+		for id := range c.peers {
+			c.narrow(id, 1e6, 300*time.Millisecond)
+		}
+		time.Sleep(3 * time.Second)
+		c.putWithin(20*time.Second, l, "at-leader", 500_000)
+		c.putWithin(30*time.Second, f[0], "forwarded", 500_000)
+		if got := l.Status().Term; got != term {
+			t.Errorf("term went from %d to %d", term, got)
+		}
+		if err := l.TransferLeadership(c.timeout(time.Minute), f[1].cfg.ID); err != nil {
+			t.Errorf("transfer: %v", err)
+		}
+	})
+}
+
+// The leader takes many snapshots while it sends one. It must keep the entries after that one.
+func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *Config) { cfg.SnapshotThreshold, cfg.SnapshotInterval = 5, 100*time.Millisecond })
+		l, id := c.leader(), c.followers()[0].cfg.ID
+		write := func(count int) {
+			for range count {
+				c.propose(l, catalog.PutKV{Key: "small"})
+				time.Sleep(200 * time.Millisecond)
+			}
+		}
+		c.stop(id)
+		c.propose(l, catalog.PutKV{Key: "large", Value: make([]byte, 500_000)})
+		write(20)
+		c.narrow(id, 1e6, 300*time.Millisecond)
+		late := c.start(id)
+		write(100)
+		if s := late.Status(); s.SnapshotsInstalled != 1 || s.LastIndex+10 < l.Status().LastIndex {
+			t.Errorf("follower installed %d snapshots and has %d of %d entries", s.SnapshotsInstalled, s.LastIndex, l.Status().LastIndex)
+		}
+	})
+}
+
+// The cut comes before the requests reach the leader, while they are replicated, or before
+// the responses arrive. Each write is executed once, with or without a sequence.
+func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
+	for _, cutAfter := range []time.Duration{0, 1500 * time.Microsecond, 2500 * time.Microsecond, 3500 * time.Microsecond} {
+		t.Run(cutAfter.String(), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 3, nil)
+				l, followers := c.leader(), c.followers()
+				c.narrow(l.cfg.ID, 0, 2*time.Millisecond)
+				for _, f := range followers {
+					c.propose(f, catalog.PutKV{Key: "before"})
+				}
+				time.Sleep(3 * time.Second)
+				ctx := c.timeout(20 * time.Second)
+				var calls sync.WaitGroup
+				run := func(name string, call func() error) {
+					calls.Go(func() {
+						if err := call(); err != nil {
+							t.Errorf("%s: %v", name, err)
+						}
+					})
+				}
+				create := func(key string) catalog.Command { // fails if it is executed twice
+					return catalog.PutKV{Key: key, ExpectedVersion: catalog.Some[uint64](0)}
+				}
+				for _, f := range followers {
+					run("read", func() error { _, err := f.Read(ctx, Linearizable); return err })
+					run("propose", func() error { _, err := f.Propose(ctx, create("p"+f.cfg.ID)); return err })
+					run("submit", func() error { _, err := f.Submit(ctx, catalog.Envelope{}, create("s"+f.cfg.ID)); return err })
+				}
+				time.Sleep(cutAfter)
+				c.isolate(l.cfg.ID)
+				calls.Go(func() { // callers of the old leader are released, to try another node
+					ctx, cancel := l.UntilIsolated(ctx)
+					defer cancel()
+					<-ctx.Done()
+				})
+				next := c.leaderExcept(l.cfg.ID)
+				serving := time.Now()
+				calls.Wait()
+				if took := time.Since(serving); took > 300*time.Millisecond {
+					t.Errorf("calls completed %s after the new leader served", took)
+				}
+				if keys := next.State().Counts().Keys; keys != 5 {
+					t.Errorf("%d keys, want 5", keys)
+				}
+			})
+		})
+	}
+}
+
+func TestHealth_StalledReplication(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, disks := newSickCluster(t)
+		l, f := c.leader(), c.followers()
+		resumeFirst := disks[f[0].cfg.ID].makeHang()
+		defer resumeFirst()
+		c.propose(l, catalog.PutKV{Key: "a"})
+		c.until("FOLLOWER_STALLED", func() bool { return hasCondition(l, "FOLLOWER_STALLED") })
+		if hasCondition(l, "COMMIT_STALLED") {
+			t.Error("COMMIT_STALLED although a majority commits")
+		}
+		resumeSecond := disks[f[1].cfg.ID].makeHang()
+		defer resumeSecond()
+		if _, err := l.Propose(c.timeout(time.Second), catalog.PutKV{Key: "b"}); err == nil {
+			t.Fatal("committed without a majority")
+		}
+		c.until("COMMIT_STALLED", func() bool { return hasCondition(l, "COMMIT_STALLED") })
+		resumeFirst()
+		resumeSecond()
+		c.until("healthy", func() bool { return len(c.leader().Status().Health) == 0 })
+	})
+}
+
+// More voters mean more candidates that can split the votes while they wait for their disks.
+func TestLiveness_FiveVotersOnSlowDisks(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		disk := &slowDisk{}
+		c := newCluster(t, 5, func(cfg *Config) { cfg.Faults = disk })
+		l, f := c.leader(), c.followers()
+		c.propose(f[0], catalog.PutKV{Key: "before"})
+		disk.fsync.Store(int64(250 * time.Millisecond))
+		c.isolate(l.cfg.ID)
+		c.putWithin(15*time.Second, f[0], "after", 1)
+	})
+}
