@@ -136,22 +136,28 @@ func (k *caller) fill(ctx context.Context) {
 		p := k.reach()
 		for i := range 8 {
 			key := fmt.Sprintf("f%d.%d", n, i)
-			group.Go(func() { k.propose(p, key) })
+			group.Go(func() { k.propose(p, key, i%2 == 0) })
 		}
 		group.Wait()
 		testcluster.Rest(ctx, 150*time.Millisecond)
 	}
 }
 
-// propose writes a key through a node's own client.
-func (k *caller) propose(p *process, key string) {
+// propose writes a key through a node's own client, or without a sequence.
+func (k *caller) propose(p *process, key string, sequenced bool) {
 	if p == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	op := testhistory.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: k.c.w.now()}
-	res, err := p.node.Propose(ctx, op.Command)
+	var res catalog.Result
+	var err error
+	if sequenced {
+		res, err = p.node.Propose(ctx, op.Command)
+	} else {
+		res, err = p.node.Submit(ctx, catalog.Envelope{}, op.Command)
+	}
 	op.Result, op.Fate = res, k.c.fate(ctx, p, err)
 	op.Return = k.c.w.now()
 	k.c.Add(op)

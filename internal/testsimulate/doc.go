@@ -30,6 +30,7 @@
 //   - terms, which never fall at a node, and the invariants of the last states;
 //   - recovery of a healed cluster: a write within 10 s, reads at every member and
 //     equal members within 30 s, a change of members completed within a minute;
+//   - progress of a bare majority while disks are slow and links are narrow and lossy;
 //   - no goroutine outlives its node, and none waits for a lock that is held during a
 //     write or a message, which would stop the clock.
 package testsimulate

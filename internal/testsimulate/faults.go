@@ -36,6 +36,10 @@ var faults = []fault{
 	{"one-way", 3, oneWay},
 	{"reset", 1, func(_ context.Context, s *simulation) error { s.resets(s.w.victim()); return nil }},
 	{"slow", 1, slow},
+	{"slow-disk", 2, slowDisks},
+	{"narrow", 2, narrowLinks},
+	{"degraded", 4, degraded},
+	{"wipe", 2, wipeFounder},
 	{"disk", 4, sickDisks},
 	{"clock", 1, func(_ context.Context, s *simulation) error {
 		m, by := s.w.victim(), time.Duration(s.w.r.IntN(121)-60)*time.Minute
@@ -249,6 +253,14 @@ func setBack(ctx context.Context, s *simulation) error {
 		return err
 	}
 	m.dir, older = older, m.dir
+	s.w.freeze(m, true)
+	for range s.w.r.IntN(4) { // starts that reach no member must not help the copy
+		s.w.start(m)
+		if err := s.w.kill(m); err != nil {
+			return err
+		}
+	}
+	s.w.freeze(m, false)
 	s.w.start(m)
 	s.w.note("set-back", "%s with an older copy of its directory", m.name)
 	if !within(ctx, 5*time.Second, func() bool { return m.process().ended() != nil }) {

@@ -36,6 +36,7 @@ type machine struct {
 	initial map[string]string
 	clock   *testcluster.Clock
 	log     *recorder
+	fsync   atomic.Int64            // additional nanoseconds per fsync, see slowDisks
 	retired bool                    // replaced: no longer a member, or about to be removed
 	lost    bool                    // the machine never starts again
 	current atomic.Pointer[process] // see process
@@ -112,6 +113,7 @@ type disk struct {
 	*testcluster.Disk
 	dead  atomic.Bool
 	takes time.Duration
+	fsync *atomic.Int64 // of the machine
 }
 
 func (d *disk) Before(op raftlog.Op) error {
@@ -134,8 +136,12 @@ func (d *disk) After(op raftlog.Op) error {
 // under locks of the library, and a bubble's clock stops while a goroutine waits for
 // a lock.
 func (d *disk) wait(op raftlog.Op) {
-	if op == raftlog.OpAppend || op == raftlog.OpSet {
-		time.Sleep(d.takes / 2)
+	switch fsync := time.Duration(d.fsync.Load()); op {
+	case raftlog.OpAppend:
+		time.Sleep((d.takes + fsync) / 2)
+	case raftlog.OpSet: // a bbolt commit syncs twice
+		time.Sleep((d.takes + 2*fsync) / 2)
+	default:
 	}
 }
 
@@ -201,11 +207,11 @@ func (w *world) start(m *machine) {
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{
 		m: m, cancel: cancel, opened: make(chan struct{}), port: &port{Network: w.net.Host(m.name)},
-		disk: &disk{Disk: testcluster.NewDisk(), takes: w.writeTakes},
+		disk: &disk{Disk: testcluster.NewDisk(), takes: w.writeTakes, fsync: &m.fsync},
 	}
 	cfg := raftnode.Config{
 		ID: m.id, Dir: m.dir, RaftAddr: m.addr, APIAddr: m.addr, InitialCluster: initial,
-		SnapshotThreshold: w.threshold, SnapshotInterval: 200 * time.Millisecond,
+		SnapshotThreshold: w.threshold, SnapshotInterval: w.snapshotInterval,
 		Network: p.port, Faults: p.disk, Clock: m.clock,
 		Logger: slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: w.cfg.LogLevel})),
 	}

@@ -44,13 +44,7 @@ func Run(ctx context.Context, cfg Config) *History {
 	w := newWorld(cfg)
 	s := &simulation{w: w, op: newOperator(w), sameIDs: w.r.IntN(2) == 0}
 	w.note("begin", "%d nodes, snapshots after %d entries, links %s, writes %s, same ids %t", w.nodes, w.threshold, w.latency, w.writeTakes, s.sameIDs)
-	for i := range w.nodes {
-		id := fmt.Sprintf("n%d", i+1)
-		w.first[id] = id + ":7001"
-	}
-	for i := range w.nodes {
-		w.start(w.newMachine(fmt.Sprintf("n%d", i+1), w.first))
-	}
+	s.form(ctx)
 	load, endLoad := context.WithCancel(ctx)
 	rest, endRest := context.WithCancel(ctx)
 	var callers, others sync.WaitGroup

@@ -43,10 +43,11 @@ type world struct {
 	calls *calls
 
 	// Settings of the history.
-	nodes      int
-	threshold  uint64
-	latency    time.Duration // of every link
-	writeTakes time.Duration // time that a disk takes for a write
+	nodes            int
+	threshold        uint64
+	snapshotInterval time.Duration
+	latency          time.Duration // of every link
+	writeTakes       time.Duration // time that a disk takes for a write
 
 	background sync.WaitGroup // goroutines that open or end processes
 	stacks     []byte         // of all goroutines at the first error; nil: there was none
@@ -73,6 +74,7 @@ func newWorld(cfg Config) *world {
 	if r.IntN(4) > 0 { // else no log is compacted before the end
 		w.threshold = uint64(8 + r.IntN(40))
 	}
+	w.snapshotInterval = time.Duration(50+r.IntN(600)) * time.Millisecond
 	w.calls = newCalls(w)
 	return w
 }
@@ -232,6 +234,8 @@ func (w *world) connect() {
 			if a != b {
 				w.net.Heal(a.name, b.name)
 				w.net.Delay(a.name, b.name, w.latency)
+				w.net.Throttle(a.name, b.name, 0)
+				w.net.Loss(a.name, b.name, 0, 0)
 			}
 		}
 	}
@@ -243,6 +247,7 @@ func (w *world) heal() error {
 	w.connect()
 	w.note("heal", "heal")
 	for _, m := range w.members() {
+		m.fsync.Store(0)
 		if m.process() != nil {
 			if err := m.process().disk.Set(testcluster.DiskGood); err != nil {
 				return err
@@ -296,10 +301,10 @@ func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode
 
 // known returns the initial cluster for the settings of a new machine: the initial
 // nodes, as in the settings of all others, or the present members if no initial node
-// is left.
+// is left or the cluster has grown from one node.
 func (w *world) known() map[string]string {
 	for _, m := range w.members() {
-		if w.first[m.id] == m.addr {
+		if len(w.first) > 1 && w.first[m.id] == m.addr {
 			return w.first
 		}
 	}
