@@ -76,7 +76,7 @@ func all() (out []series) {
 	variants := map[string][]string{
 		"up": {""}, "stave_raft_leading": {""}, "stave_raft_term": {""}, "stave_raft_commit_index": {""}, "stave_raft_applied_index": {""},
 		"stave_raft_gated": {""}, "stave_raft_isolated": {""}, "stave_catalog_unassigned": {""}, "stave_tls_certificate_end_timestamp_seconds": {""},
-		"stave_backup_newest_timestamp_seconds": {""}, "stave_backup_interval_seconds": {""},
+		"stave_backup_newest_timestamp_seconds": {""}, "stave_backup_interval_seconds": {""}, "stave_raft_stalled_followers": {""}, "stave_raft_commit_stalled": {""},
 		"stave_raft_append_duration_seconds_bucket": {"0.1", "1", "+Inf"}, "stave_server_requests_total": {"OK", "BUSY"},
 	}
 	for _, metric := range slices.Sorted(maps.Keys(variants)) {
@@ -250,6 +250,8 @@ func TestAlerts(t *testing.T) {
 		}), "StaveSlowDisk c1"},
 		{"a certificate ends tomorrow", only("stave_tls_certificate_end_timestamp_seconds", func(series, time.Duration, float64) float64 { return 86400 }), "StaveCertificateEnds c1"},
 		{"backups do not come", only("stave_backup_newest_timestamp_seconds", func(_ series, _ time.Duration, was float64) float64 { return was - 8000 }), "StaveBackupLate c1"},
+		{"a follower makes no progress", only("stave_raft_stalled_followers", func(series, time.Duration, float64) float64 { return 1 }), "StaveFollowerStalled c1"},
+		{"the leader cannot commit", only("stave_raft_commit_stalled", func(series, time.Duration, float64) float64 { return 1 }), "StaveCommitStalled c1"},
 		{"tables without replicas", only("stave_catalog_unassigned", func(series, time.Duration, float64) float64 { return 3 }), "StaveUnassigned c1"},
 		{"writes are refused", only("stave_server_requests_total", func(s series, since time.Duration, was float64) float64 {
 			if s.label == "BUSY" {

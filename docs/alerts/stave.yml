@@ -30,8 +30,18 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "a node of cluster {{ $labels.cluster_id }} does not keep up"}
+      - alert: StaveFollowerStalled
+        expr: max by (cluster_id) (stave_raft_stalled_followers) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "a follower of cluster {{ $labels.cluster_id }} makes no replication progress: 'stave cluster status' names it"}
+      - alert: StaveCommitStalled
+        expr: max by (cluster_id) (stave_raft_commit_stalled) > 0
+        for: 10s
+        labels: {severity: critical}
+        annotations: {summary: "the leader of cluster {{ $labels.cluster_id }} cannot commit writes: check the disks and network of its followers"}
       - alert: StaveSlowDisk
-        # A sync that takes longer than --heartbeat-timeout, 500 ms, makes an election likely.
+        # Every write waits for one sync, and an election for eight.
         expr: histogram_quantile(0.99, sum by (cluster_id, node, le) (rate(stave_raft_append_duration_seconds_bucket[5m]))) > 0.25
         labels: {severity: warning}
         annotations: {summary: "node {{ $labels.node }} syncs its log too slowly"}
