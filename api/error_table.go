@@ -172,4 +172,5 @@ var errorRows = [...]ErrorRow{
 	{catalog.ErrInvalidArgument, codes.InvalidArgument, RetryNone},
 	{catalog.ErrKeyNotExist, codes.NotFound, RetryNone},
 	{catalog.ErrCancelled, codes.Aborted, RetryNone},
+	{catalog.ErrGracePeriod, codes.FailedPrecondition, RetryBackoff},
 }

@@ -11,6 +11,7 @@ func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 		ClusterId: c.ID, Incarnation: IncarnationToProto(c.Incarnation), Term: c.Term, CoordinatorEpoch: int64(c.Coordinator), Leader: c.Leader,
 		FeatureLevel: uint32(c.Level), Limits: limitsToProto(c.Limits), LeaseMs: int64(c.Lease), WallMs: int64(c.Wall), HeldUntilMs: int64(c.HeldUntil),
 		NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition), NextClientId: uint64(c.NextClient),
+		CounterFloor: c.CounterFloor, EpochFloor: c.EpochFloor, SessionGrace: graceToProto(c.SessionGrace), ServerGrace: graceToProto(c.ServerGrace),
 		Members: &pb.MemberSettings{Voters: c.Members.Voters, RemoveAfterMs: int64(c.Members.RemoveAfter)},
 	}
 }
@@ -24,8 +25,17 @@ func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 		Members:   catalog.MemberSettings{Voters: p.GetMembers().GetVoters(), RemoveAfter: catalog.Millis(p.GetMembers().GetRemoveAfterMs())},
 		Clocks:    catalog.Clocks{Lease: catalog.Millis(p.GetLeaseMs()), Wall: catalog.Millis(p.GetWallMs()), HeldUntil: catalog.Millis(p.GetHeldUntilMs())},
 		NextTable: catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId()),
-		NextClient: catalog.ClientID(p.GetNextClientId()),
+		NextClient: catalog.ClientID(p.GetNextClientId()), CounterFloor: p.GetCounterFloor(), EpochFloor: p.GetEpochFloor(),
+		SessionGrace: graceFromProto(p.GetSessionGrace()), ServerGrace: graceFromProto(p.GetServerGrace()),
 	}
+}
+
+func graceToProto(g catalog.Grace) *pb.Grace {
+	return &pb.Grace{UntilMs: int64(g.Until), LongestTtlMs: int64(g.LongestTTL)}
+}
+
+func graceFromProto(p *pb.Grace) catalog.Grace {
+	return catalog.Grace{Until: catalog.Millis(p.GetUntilMs()), LongestTTL: catalog.Millis(p.GetLongestTtlMs())}
 }
 
 // MemberToProto converts a row.

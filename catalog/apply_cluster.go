@@ -34,6 +34,7 @@ func (tx *Txn) activateIncarnation(c ActivateIncarnation) (Result, *Error) {
 	}
 	before := tx.clusterRow()
 	cl.Incarnation = c.Incarnation
+	cl.NextClient = max(cl.NextClient, c.Incarnation.firstClient())
 	if cl.ID == "" {
 		cl.ID = c.ClusterID
 	}

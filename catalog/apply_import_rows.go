@@ -153,7 +153,7 @@ func (im *importer) idCounters() *Error {
 		if ok && old.Next >= r.Next {
 			continue
 		}
-		im.tx.putCounter(old, &Counter{Name: r.Name, Next: r.Next, Revision: im.tx.rev})
+		im.tx.putCounter(old, &Counter{Name: r.Name, Next: max(r.Next, im.tx.s.cluster.CounterFloor), Revision: im.tx.rev})
 	}
 	return nil
 }

@@ -37,11 +37,15 @@ func (tx *Txn) writeKV(key string, value []byte, session ClientID) uint64 {
 		v.Version, v.CreatedAt = old.Version+1, old.CreatedAt
 	}
 	tx.putKeyValue(old, v)
+	if session != 0 {
+		c, _ := tx.s.clients.get(session)
+		tx.s.cluster.SessionGrace.granted(c.TTL)
+	}
 	return v.Version
 }
 
 // checkSessions refuses writes that name a session that has ended, or that already has the
-// maximum number of keys.
+// maximum number of keys. During a grace period it rejects every session key: any may be a lock.
 func (tx *Txn) checkSessions(ops []OpKV) *Error {
 	more := map[ClientID]int{}
 	sessions := tx.s.sessions.len()
@@ -51,6 +55,9 @@ func (tx *Txn) checkSessions(ops []OpKV) *Error {
 		}
 		if _, ok := tx.ownClient(o.Session); !ok {
 			return SessionEnded(o.Session)
+		}
+		if err := tx.s.cluster.SessionGrace.check(tx.s.cluster.Lease, "locks and other session keys"); err != nil {
+			return err
 		}
 		if old, ok := tx.s.kv.get(o.Key); ok && old.Session == o.Session {
 			continue
@@ -169,7 +176,7 @@ func (tx *Txn) allocateIDs(c AllocateIDs) (Result, *Error) {
 		return Result{}, refuseLimit(ErrInvalidArgument, maxAllocate, c.Count, "count %d is not in 1..%d", c.Count, uint64(maxAllocate))
 	}
 	old, _ := tx.s.counters.get(c.Counter)
-	n := &Counter{Name: c.Counter, Revision: tx.rev}
+	n := &Counter{Name: c.Counter, Next: tx.s.cluster.CounterFloor, Revision: tx.rev}
 	if old != nil {
 		n.Next = old.Next
 	}

@@ -18,6 +18,9 @@ func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
 		return Result{}, err
 	}
 	cl := &tx.s.cluster
+	if err := cl.ServerGrace.check(cl.Lease, "tablet server leases"); err != nil {
+		return Result{}, err
+	}
 	old, _ := tx.s.servers.get(c.ID)
 	if old != nil && old.Live && old.DirectoryID != c.DirectoryID && cl.Lease-old.Renewed < old.TTL {
 		return Result{}, refuse(ErrServerIDInUse, "tablet server %d is registered with directory id %s for another %d ms",
@@ -31,13 +34,14 @@ func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
 		}
 	}
 	v := &Server{
-		ID: c.ID, Incarnation: ServerIncarnation(tx.rev), DirectoryID: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack, TTL: c.TTL,
+		ID: c.ID, Incarnation: cl.Incarnation.serverAt(tx.rev), DirectoryID: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack, TTL: c.TTL,
 		Renewed: cl.Lease, RenewedAt: tx.rev, Live: true, Registered: cl.Wall, Owner: tx.actor, Revision: tx.rev,
 	}
 	if old != nil {
 		v.Tag = old.Tag
 	}
 	tx.putServer(old, v, false)
+	cl.ServerGrace.granted(v.TTL)
 	if other { // the ISRs refer to the data in the old directory
 		tx.leaveISRs(func(id ServerID) bool { return id == v.ID })
 	}

@@ -180,6 +180,7 @@ func (tx *Txn) newPlacement(p *Placement, t *Table, replicas [][]ServerID) *Plac
 	for i, list := range replicas {
 		s := &p.Buckets[i]
 		s.Ready, s.Leader, s.ISR = true, list[0], list
+		s.LeaderEpoch, s.BucketEpoch = LeaderEpoch(tx.s.cluster.EpochFloor), BucketEpoch(tx.s.cluster.EpochFloor)
 		s.CoordinatorEpoch = tx.s.cluster.Coordinator
 		if standby && len(list) > 1 {
 			s.Standby = list[1:2:2]

@@ -76,8 +76,6 @@ const (
 	maxTxn = 128
 	// maxAllocate bounds the ids of one AllocateIDs.
 	maxAllocate = 1 << 32
-	// RestoreGap is added to the id counters of a snapshot by a restore.
-	RestoreGap = 1 << 20
 )
 
 // Member is what a node last announced about itself.
@@ -127,10 +125,17 @@ type Cluster struct {
 	NextTable     TableID
 	NextPartition PartitionID
 	NextClient    ClientID
+	// CounterFloor is the first ID of a new named counter, and EpochFloor the first leader and
+	// bucket epoch of a newly placed bucket. Both are 0 until a restore raises them: the counter
+	// or placement may have been created, and lost, after the snapshot.
+	CounterFloor uint64
+	EpochFloor   int32
+	// SessionGrace delays session keys after a restore, ServerGrace tablet server registrations.
+	SessionGrace, ServerGrace Grace
 }
 
 func (r *Cluster) fields(c *msgpack.Codec) {
-	c.Record(14)
+	c.Record(18)
 	c.String(&r.ID)
 	r.Incarnation.fields(c)
 	c.Uint64(&r.Term)
@@ -145,6 +150,10 @@ func (r *Cluster) fields(c *msgpack.Codec) {
 	msgpack.Uint(c, &r.NextTable)
 	msgpack.Uint(c, &r.NextPartition)
 	msgpack.Uint(c, &r.NextClient)
+	c.Uint64(&r.CounterFloor)
+	msgpack.Int(c, &r.EpochFloor)
+	r.SessionGrace.fields(c)
+	r.ServerGrace.fields(c)
 }
 
 // ImportID names one import: the source's incarnation and revision.

@@ -140,12 +140,15 @@ func (v *RestorePart) fields(c *msgpack.Codec) {
 type CommitRestore struct {
 	Restore     Revision
 	Incarnation Incarnation
+	// Grace, if set, replaces the computed grace periods. It is at most ClientTTL.
+	Grace Opt[Millis]
 }
 
 func (v *CommitRestore) fields(c *msgpack.Codec) {
-	c.Record(2)
+	c.Record(3)
 	msgpack.Uint(c, &v.Restore)
 	v.Incarnation.fields(c)
+	opt(c, &v.Grace, msgpack.Int[Millis])
 }
 
 // AbortRestore ends a restore; the current state stays.

@@ -10,7 +10,8 @@ type PutKV struct {
 	ExpectedVersion Opt[uint64]
 	// Session, if not 0, is the client whose end deletes the key. The command fails with
 	// ErrSessionExpired if that client's record is gone, and with ErrTooLarge above
-	// MaxSessions sessions or maxSessionKeys keys in one session.
+	// MaxSessions sessions or maxSessionKeys keys in one session. After a restore it fails with
+	// ErrGracePeriod until earlier sessions must have expired.
 	Session ClientID
 }
 

@@ -33,7 +33,7 @@ type Error struct {
 	// or incarnation that replaced the caller's, for ErrFenced; the watermark, for
 	// ErrAlreadyAcknowledged; the incarnation of the tablet server whose lease is over, or
 	// the session that has ended, for ErrSessionExpired, or 0 if the client's own record
-	// is gone.
+	// is gone; the remaining milliseconds, for ErrGracePeriod.
 	Current uint64
 	// Limit and Size are set for ErrTooLarge and for the limits that have a
 	// code of their own.

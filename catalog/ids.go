@@ -25,25 +25,26 @@ type (
 	ServerID int32
 	// BucketID is the place of a bucket in its table or partition, from 0.
 	BucketID int32
-	// ClientID numbers registered clients from 1; 0 means not deduplicated.
+	// ClientID identifies a registered client or session; 0 means not deduplicated. Each
+	// cluster counts from a random start, so an ID is unknown to every other cluster.
 	ClientID uint64
 	// Epoch is a table's layout epoch: 0 at creation, + 1 per effective rescale.
 	// Fluss 1.0 calls it bucket_count_epoch.
 	Epoch uint64
-	// CoordinatorEpoch counts the terms that led within an incarnation, from 0;
+	// CoordinatorEpoch counts the terms that led, from 0, and skips ahead at a restore;
 	// NoCoordinator before the first.
 	CoordinatorEpoch int64
-	// LeaderEpoch counts the leader changes of one bucket, from 0.
+	// LeaderEpoch counts the leader changes of one bucket, from Cluster.EpochFloor.
 	LeaderEpoch int32
-	// BucketEpoch counts the changes of one bucket's state, from 0.
+	// BucketEpoch counts the changes of one bucket's state, from Cluster.EpochFloor.
 	BucketEpoch int32
 	// SnapshotID numbers the snapshots of one bucket, or the lake snapshots of one
 	// table; it only grows.
 	SnapshotID uint64
 	// LogOffset is a place in the log of one bucket, from 0.
 	LogOffset int64
-	// ServerIncarnation names one life of a tablet server. It is the revision of the
-	// registration, so that no value is ever reused, even after a restore.
+	// ServerIncarnation identifies one registration of a tablet server. A later registration
+	// has a higher value, also after a restore. Values differ between clusters.
 	ServerIncarnation uint64
 	// Millis is a duration or a point in time in milliseconds. Wall times are
 	// Unix milliseconds.
@@ -71,6 +72,16 @@ func (i *Incarnation) fields(c *msgpack.Codec) {
 	c.Record(2)
 	c.Uint64(&i.Number)
 	c.Uint64(&i.Random)
+}
+
+// firstClient returns the first client ID of a cluster that starts with this incarnation. It has
+// 52 random bits, so that IDs stay exact in JavaScript.
+func (i Incarnation) firstClient() ClientID { return ClientID(1 + i.Random>>12) }
+
+// serverAt returns the incarnation of a tablet server that registers at a revision. The revision
+// alone would repeat in a new cluster, which would then renew the leases of its predecessor.
+func (i Incarnation) serverAt(rev Revision) ServerIncarnation {
+	return ServerIncarnation(i.Number*idsPerMilli + uint64(rev))
 }
 
 // IsZero reports whether no history has begun.

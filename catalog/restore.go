@@ -121,10 +121,9 @@ func (tx *Txn) abortRestore(c AbortRestore) (Result, *Error) {
 	return Result{Changed: gone == nil}, nil
 }
 
-// commitRestore begins a new incarnation with the restored rows. The cluster keeps its id, level, members
-// and their settings, term and lease clock. Its coordinator epoch does not fall. It loses its clients. Every id counter
-// continues above the ids allocated here, and RestoreGap above the snapshot's counter, because the
-// snapshot's cluster may have allocated more ids since.
+// commitRestore starts a new incarnation with the restored rows. The cluster keeps its ID, level,
+// members and their settings, term, clocks and range of client IDs. All sessions and leases are
+// revoked (see Grace), and IDs, revisions and epochs skip ahead (see RestoreGap).
 func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	r, e := tx.restoring(c.Restore)
 	if e != nil {
@@ -136,6 +135,8 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 		return Result{}, conflict(uint64(r.Taken), "%d of %d parts are there", r.Taken, r.Parts)
 	case c.Incarnation.Number <= number:
 		return Result{}, conflict(number, "incarnation number %d is not above %d", c.Incarnation.Number, number)
+	case c.Grace.V < 0 || c.Grace.V > ClientTTL:
+		return Result{}, refuse(ErrInvalidArgument, "grace period %s is not between 0 and %s", duration(c.Grace.V), duration(ClientTTL))
 	case from.Level > now.Level:
 		return Result{}, refuse(ErrUnsupportedCommandVersion, "the snapshot has feature level %d, the cluster is at %d", from.Level, now.Level)
 	case r.State.Hash() != r.Hash:
@@ -145,20 +146,22 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 		return Result{}, refuse(ErrCorruptMessage, "the restored rows break a rule: %s", err)
 	}
 	n := r.State.Begin()
-	n.rev = max(tx.rev, r.Revision+1)
+	b := bumpBetween(from.Incarnation, c.Incarnation)
+	n.rev = max(tx.rev, r.Revision+Revision(b.ids))
 	n.s.revision = n.rev
 	for _, m := range tx.s.members.all {
 		row := *m
 		row.Revision = n.rev
 		n.putMember(nil, &row)
 	}
-	n.restoreCounters(&tx.s)
-	n.restoreLeases(now.Lease)
+	n.bumpCounters(&tx.s, b)
+	n.fenceServers(&tx.s, b)
 	n.keepPrincipals(&tx.s)
 	cl := &n.s.cluster
 	cl.ID, cl.Incarnation, cl.Level, cl.Members = now.ID, c.Incarnation, now.Level, now.Members
 	cl.Term, cl.Leader = now.Term, now.Leader
-	cl.Coordinator = max(now.Coordinator, from.Coordinator) // buckets have the epochs of the snapshot's cluster
+	cl.NextClient = now.NextClient
+	cl.SessionGrace, cl.ServerGrace = tx.s.graceAfterRestore(from, c.Grace)
 	cl.Clocks = now.Clocks
 	cl.HeldUntil = now.Lease + AgeHold // the restored rows may be old
 	before := tx.clusterRow()
@@ -167,44 +170,5 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	return Result{Changed: true, Epoch: uint64(max(cl.Coordinator, 0))}, nil
 }
 
-// Restored reports whether a snapshot was ever restored into this cluster: only a restore
-// raises the id counters by RestoreGap, and they never fall.
-func (c *Cluster) Restored() bool { return c.NextClient >= RestoreGap }
-
-// restoreCounters raises every counter, and copies the counters that only the current
-// state has.
-func (tx *Txn) restoreCounters(now *State) {
-	to, was := &tx.s.cluster, &now.cluster
-	to.NextTable = max(to.NextTable+RestoreGap, was.NextTable)
-	to.NextPartition = max(to.NextPartition+RestoreGap, was.NextPartition)
-	to.NextClient = max(to.NextClient+RestoreGap, was.NextClient)
-	raise := func(c *Counter, next uint64) {
-		old, ok := tx.s.counters.get(c.Name)
-		if !ok || old.Next < next {
-			tx.putCounter(old, &Counter{Name: c.Name, Next: next, Revision: tx.rev})
-		}
-	}
-	var restored []*Counter
-	for c := range tx.s.Counters {
-		restored = append(restored, c)
-	}
-	for _, c := range restored {
-		raise(c, c.Next+RestoreGap)
-	}
-	for c := range now.Counters {
-		raise(c, c.Next)
-	}
-}
-
-// restoreLeases renews the leases of all tablet servers on the cluster's lease clock, which continues.
-func (tx *Txn) restoreLeases(clock Millis) {
-	var all []*Server
-	for v := range tx.s.Servers {
-		all = append(all, v)
-	}
-	for _, v := range all {
-		row := *v
-		row.Renewed = clock
-		tx.putServer(v, &row, true)
-	}
-}
+// Restored reports whether a snapshot was ever restored into this cluster.
+func (c *Cluster) Restored() bool { return c.CounterFloor > 0 }

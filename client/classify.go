@@ -57,7 +57,7 @@ func classify(own context.Context, err error) step {
 		return stepLost
 	case catalog.ErrRestored, catalog.ErrAlreadyAcknowledged:
 		return stepRestored
-	case catalog.ErrTableImporting: // the result of the command, kept for this sequence
+	case catalog.ErrTableImporting, catalog.ErrGracePeriod: // the result of the command, kept for this sequence
 		return stepDone
 	case catalog.ErrUnknownServerError: // an error without a code of its own
 		return stepUnclear

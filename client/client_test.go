@@ -128,7 +128,7 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 	f.mu.Unlock()
 	wantErr, wantTries := row.Code, 1
 	switch {
-	case row.Code == catalog.ErrTableImporting: // a result that is kept for the sequence
+	case row.Code == catalog.ErrTableImporting, row.Code == catalog.ErrGracePeriod: // a result that is kept for the sequence
 	case row.Code == catalog.ErrRestored, row.Code == catalog.ErrAlreadyAcknowledged:
 		wantErr = catalog.ErrOutcomeUnknown
 	case row.Code == catalog.ErrUnknownServerError, row.Code == catalog.ErrSessionExpired:
@@ -172,7 +172,7 @@ func TestRead_EveryCode(t *testing.T) {
 				again := row.Code == catalog.ErrUnknownServerError
 				switch row.Retry {
 				case api.RetryBackoff, api.RetryElsewhere, api.RetrySameSequence:
-					again = row.Code != catalog.ErrTableImporting
+					again = row.Code != catalog.ErrTableImporting && row.Code != catalog.ErrGracePeriod
 				}
 				if again && (err != nil || len(nodes) != 2) {
 					t.Errorf("asked %v: %v", nodes, err)

@@ -12,7 +12,7 @@ import (
 )
 
 // restoreOf returns the commands that restore a state, with the first row in pieces and a
-// few rows in each further part. id is the revision of the first command.
+// few rows in each further part. id is the revision of the first command. There is no grace period.
 func restoreOf(st *catalog.State, id catalog.Revision, inc catalog.Incarnation) []catalog.Command {
 	st = st.Restorable()
 	var rows []catalog.Object
@@ -31,7 +31,7 @@ func restoreOf(st *catalog.State, id catalog.Revision, inc catalog.Incarnation) 
 		part.Restore, part.Number = id, uint32(i+1)
 		out = append(out, part)
 	}
-	return append(out, catalog.CommitRestore{Restore: id, Incarnation: inc})
+	return append(out, catalog.CommitRestore{Restore: id, Incarnation: inc, Grace: catalog.Some[catalog.Millis](0)})
 }
 
 // restoring returns a machine with rows and a term, and a state with a higher revision
@@ -79,7 +79,7 @@ func TestRestoreCommands(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := st.Cluster()
-	if c.ID != "own" || c.Incarnation != inc || c.Term != 9 || c.Leader != "m1" || c.Members.Voters != 3 || c.Coordinator != was.Coordinator || c.Lease < was.Lease {
+	if c.ID != "own" || c.Incarnation != inc || c.Term != 9 || c.Leader != "m1" || c.Members.Voters != 3 || c.Coordinator <= was.Coordinator || c.Lease < was.Lease {
 		t.Errorf("cluster %+v, was %+v", c, was)
 	}
 	if c.Held() != catalog.AgeHold {
@@ -95,7 +95,7 @@ func TestRestoreCommands(t *testing.T) {
 		t.Error("the member is gone")
 	}
 	from := src.Cluster()
-	if c.NextTable != from.NextTable+catalog.RestoreGap || c.NextPartition != from.NextPartition+catalog.RestoreGap {
+	if c.NextTable < from.NextTable+catalog.RestoreGap || c.NextPartition < from.NextPartition+catalog.RestoreGap {
 		t.Errorf("next ids %d and %d after %d and %d", c.NextTable, c.NextPartition, from.NextTable, from.NextPartition)
 	}
 	for name, want := range map[string]uint64{"both": 3 * catalog.RestoreGap, "own": 2} {
@@ -112,7 +112,7 @@ func TestRestoreCommands(t *testing.T) {
 	if last := rec.events[len(rec.events)-1]; last.Kind != catalog.KindCommitRestore || last.Revision != st.Revision() {
 		t.Errorf("last event %+v", last)
 	}
-	fd.do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec("after")})
+	fd.do(catalog.PutKV{Key: "after"})
 	if fd.f.State().Revision() != st.Revision()+1 {
 		t.Errorf("revision %d follows %d", fd.f.State().Revision(), st.Revision())
 	}
@@ -153,11 +153,14 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 	for _, c := range restoreOf(src.f.State(), fd.f.State().Revision()+1, catalog.Incarnation{Number: 100}) {
 		fd.do(c)
 	}
+	for v := range src.f.State().Servers {
+		fd.do(catalog.RegisterServer{ID: v.ID, DirectoryID: v.DirectoryID, Listeners: v.Listeners, TTL: v.TTL})
+	}
 	ref := catalog.BucketRef{Partition: catalog.Some(catalog.PartitionID(0))}
 	b, _, _ := fd.f.State().Bucket(ref)
 	leader, _ := fd.f.State().Server(b.Leader)
 	res := fd.do(catalog.AdjustISR{Server: leader.ID, Incarnation: leader.Incarnation, Changes: []catalog.ISRChange{{
-		Bucket: ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, Coordinator: b.CoordinatorEpoch, ISR: b.ISR[:1],
+		Bucket: ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, Coordinator: b.CoordinatorEpoch, ISR: []catalog.ServerID{b.Leader},
 	}}})
 	if res.Buckets[0] != catalog.Done {
 		t.Errorf("the new ISR is refused with %s", res.Buckets[0])

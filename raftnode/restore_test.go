@@ -301,8 +301,8 @@ func TestNode_RestoreIntoNewCluster(t *testing.T) {
 		if _, err := l.Restore(t.Context(), file); err != nil {
 			t.Fatal(err)
 		}
-		if got := l.fsm.State().Cluster().Coordinator; got != epoch {
-			t.Errorf("coordinator epoch %d, want %d", got, epoch)
+		if got := l.fsm.State().Cluster().Coordinator; got <= epoch {
+			t.Errorf("coordinator epoch %d, want more than %d", got, epoch)
 		}
 		if _, err := l.proposeFenced(t.Context(), l.leading(), catalog.Checksum{}); err != nil {
 			t.Error(err)

@@ -15,6 +15,8 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 	cl = *testfill.New[catalog.Cluster](1, false)
 	cl.Level, cl.Coordinator, cl.Clocks = catalog.CurrentLevel, 4, catalog.Clocks{Lease: 10_000, Wall: 1_700_000_000_000, HeldUntil: 20_000}
 	cl.NextTable, cl.NextPartition, cl.NextClient = 100, 1000, 50
+	cl.CounterFloor, cl.EpochFloor = 2, 1
+	cl.SessionGrace, cl.ServerGrace = catalog.Grace{Until: 15_000, LongestTTL: 30_000}, catalog.Grace{Until: 12_000, LongestTTL: 10_000}
 	orders, pages, gone := testfill.New[catalog.Table](2, false), testfill.New[catalog.Table](3, false), testfill.New[catalog.Table](4, false)
 	for i, t := range []*catalog.Table{orders, pages, gone} {
 		t.ID = catalog.TableID(3 * i)

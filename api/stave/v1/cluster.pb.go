@@ -1437,7 +1437,10 @@ type SnapshotRestoreRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Data  []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	// last marks the end of the file. Without it nothing is restored.
-	Last          bool `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	Last bool `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	// grace_period_ms, in the last message, replaces the computed time in which no lock or lease
+	// is granted. It is at most one hour. A value that is too short allows two holders of a lock.
+	GracePeriodMs *uint32 `protobuf:"varint,3,opt,name=grace_period_ms,json=gracePeriodMs,proto3,oneof" json:"grace_period_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1486,10 +1489,21 @@ func (x *SnapshotRestoreRequest) GetLast() bool {
 	return false
 }
 
+func (x *SnapshotRestoreRequest) GetGracePeriodMs() uint32 {
+	if x != nil && x.GracePeriodMs != nil {
+		return *x.GracePeriodMs
+	}
+	return 0
+}
+
 // SnapshotRestoreResponse names the new incarnation, in its header.
 type SnapshotRestoreResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// session_grace_ms is how long session keys, such as locks, are rejected with GRACE_PERIOD.
+	SessionGraceMs int64 `protobuf:"varint,2,opt,name=session_grace_ms,json=sessionGraceMs,proto3" json:"session_grace_ms,omitempty"`
+	// server_grace_ms is the same for tablet server registrations.
+	ServerGraceMs int64 `protobuf:"varint,3,opt,name=server_grace_ms,json=serverGraceMs,proto3" json:"server_grace_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1529,6 +1543,20 @@ func (x *SnapshotRestoreResponse) GetHeader() *ResponseHeader {
 		return x.Header
 	}
 	return nil
+}
+
+func (x *SnapshotRestoreResponse) GetSessionGraceMs() int64 {
+	if x != nil {
+		return x.SessionGraceMs
+	}
+	return 0
+}
+
+func (x *SnapshotRestoreResponse) GetServerGraceMs() int64 {
+	if x != nil {
+		return x.ServerGraceMs
+	}
+	return 0
 }
 
 var File_stave_v1_cluster_proto protoreflect.FileDescriptor
@@ -1643,12 +1671,16 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x04R\x04size\x12\x12\n" +
-	"\x04last\x18\x04 \x01(\bR\x04last\"@\n" +
+	"\x04last\x18\x04 \x01(\bR\x04last\"\x81\x01\n" +
 	"\x16SnapshotRestoreRequest\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
-	"\x04last\x18\x02 \x01(\bR\x04last\"K\n" +
+	"\x04last\x18\x02 \x01(\bR\x04last\x12+\n" +
+	"\x0fgrace_period_ms\x18\x03 \x01(\rH\x00R\rgracePeriodMs\x88\x01\x01B\x12\n" +
+	"\x10_grace_period_ms\"\x9d\x01\n" +
 	"\x17SnapshotRestoreResponse\x120\n" +
-	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header*[\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
+	"\x10session_grace_ms\x18\x02 \x01(\x03R\x0esessionGraceMs\x12&\n" +
+	"\x0fserver_grace_ms\x18\x03 \x01(\x03R\rserverGraceMs*[\n" +
 	"\n" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
@@ -1797,6 +1829,7 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_cluster_proto_msgTypes[1].OneofWrappers = []any{}
 	file_stave_v1_cluster_proto_msgTypes[3].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -141,7 +141,7 @@ type ErrorDetail struct {
 	// current is the epoch or version found, with VERSION_CONFLICT and FENCED. With
 	// SESSION_EXPIRED, 0 means that the record of the calling client is gone, and that the client
 	// must register again. Any other value means that the lease of a tablet server, or a session,
-	// has ended: this answer is final.
+	// has ended: this answer is final. With GRACE_PERIOD, it is the remaining time in milliseconds.
 	Current uint64 `protobuf:"varint,4,opt,name=current,proto3" json:"current,omitempty"`
 	// leader is present with NOT_LEADER if a leader is known.
 	Leader *LeaderHint `protobuf:"bytes,5,opt,name=leader,proto3" json:"leader,omitempty"`

@@ -35,7 +35,8 @@ const (
 // catalog.
 type KVClient interface {
 	// Put writes a value and returns its new version. Errors: VERSION_CONFLICT (carries the
-	// current version), TOO_LARGE, SESSION_EXPIRED (the session has ended).
+	// current version), TOO_LARGE, SESSION_EXPIRED (the session has ended), GRACE_PERIOD (a session
+	// key shortly after a restore).
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// Get reads one key. Errors: KEY_NOT_EXIST.
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
@@ -47,8 +48,8 @@ type KVClient interface {
 	// Txn executes all operations if all compares are met, else none. Errors: VERSION_CONFLICT,
 	// TOO_LARGE.
 	Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// AllocateIDs takes ids from a named counter. No id is returned twice, even after a restore.
-	// Errors: INVALID_ARGUMENT.
+	// AllocateIDs takes ids from a named counter. No id is returned twice, even after a restore
+	// (docs/RESTORE.md has the limits). Errors: INVALID_ARGUMENT.
 	AllocateIDs(ctx context.Context, in *AllocateIDsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 }
 
@@ -137,7 +138,8 @@ func (c *kVClient) AllocateIDs(ctx context.Context, in *AllocateIDsRequest, opts
 // catalog.
 type KVServer interface {
 	// Put writes a value and returns its new version. Errors: VERSION_CONFLICT (carries the
-	// current version), TOO_LARGE, SESSION_EXPIRED (the session has ended).
+	// current version), TOO_LARGE, SESSION_EXPIRED (the session has ended), GRACE_PERIOD (a session
+	// key shortly after a restore).
 	Put(context.Context, *PutRequest) (*WriteResponse, error)
 	// Get reads one key. Errors: KEY_NOT_EXIST.
 	Get(context.Context, *GetRequest) (*GetResponse, error)
@@ -149,8 +151,8 @@ type KVServer interface {
 	// Txn executes all operations if all compares are met, else none. Errors: VERSION_CONFLICT,
 	// TOO_LARGE.
 	Txn(context.Context, *TxnRequest) (*WriteResponse, error)
-	// AllocateIDs takes ids from a named counter. No id is returned twice, even after a restore.
-	// Errors: INVALID_ARGUMENT.
+	// AllocateIDs takes ids from a named counter. No id is returned twice, even after a restore
+	// (docs/RESTORE.md has the limits). Errors: INVALID_ARGUMENT.
 	AllocateIDs(context.Context, *AllocateIDsRequest) (*WriteResponse, error)
 	mustEmbedUnimplementedKVServer()
 }

@@ -45,7 +45,8 @@ const (
 type PlacementClient interface {
 	// RegisterServer creates or replaces the record of a tablet server. ids of the result holds
 	// the server's incarnation. A server with the same directory id replaces its record at once
-	// and gets a new incarnation, which is the revision of the registration.
+	// and gets a new incarnation, which is higher than all earlier ones. After a restore the call
+	// fails with GRACE_PERIOD until earlier leases must have expired.
 	// Errors: SERVER_ID_IN_USE (the id is registered with another directory id, and its lease is
 	// valid or only that directory has the data of a bucket), INVALID_ARGUMENT.
 	RegisterServer(ctx context.Context, in *RegisterServerRequest, opts ...grpc.CallOption) (*ServerResponse, error)
@@ -306,7 +307,8 @@ type Placement_FeedClient = grpc.ServerStreamingClient[FeedResponse]
 type PlacementServer interface {
 	// RegisterServer creates or replaces the record of a tablet server. ids of the result holds
 	// the server's incarnation. A server with the same directory id replaces its record at once
-	// and gets a new incarnation, which is the revision of the registration.
+	// and gets a new incarnation, which is higher than all earlier ones. After a restore the call
+	// fails with GRACE_PERIOD until earlier leases must have expired.
 	// Errors: SERVER_ID_IN_USE (the id is registered with another directory id, and its lease is
 	// valid or only that directory has the data of a bucket), INVALID_ARGUMENT.
 	RegisterServer(context.Context, *RegisterServerRequest) (*ServerResponse, error)

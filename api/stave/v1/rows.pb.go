@@ -355,8 +355,15 @@ type ClusterState struct {
 	NextClientId    uint64 `protobuf:"varint,12,opt,name=next_client_id,json=nextClientId,proto3" json:"next_client_id,omitempty"`
 	// held_until_ms is a time of the lease clock. Until lease_ms reaches it, nothing is deleted
 	// because of its age.
-	HeldUntilMs   int64           `protobuf:"varint,13,opt,name=held_until_ms,json=heldUntilMs,proto3" json:"held_until_ms,omitempty"`
-	Members       *MemberSettings `protobuf:"bytes,14,opt,name=members,proto3" json:"members,omitempty"`
+	HeldUntilMs int64           `protobuf:"varint,13,opt,name=held_until_ms,json=heldUntilMs,proto3" json:"held_until_ms,omitempty"`
+	Members     *MemberSettings `protobuf:"bytes,14,opt,name=members,proto3" json:"members,omitempty"`
+	// counter_floor is the first ID of a new named counter, and epoch_floor the first leader and
+	// bucket epoch of a newly placed bucket. A restore raises both.
+	CounterFloor uint64 `protobuf:"varint,15,opt,name=counter_floor,json=counterFloor,proto3" json:"counter_floor,omitempty"`
+	EpochFloor   int32  `protobuf:"varint,16,opt,name=epoch_floor,json=epochFloor,proto3" json:"epoch_floor,omitempty"`
+	// session_grace delays session keys after a restore, server_grace tablet server registrations.
+	SessionGrace  *Grace `protobuf:"bytes,17,opt,name=session_grace,json=sessionGrace,proto3" json:"session_grace,omitempty"`
+	ServerGrace   *Grace `protobuf:"bytes,18,opt,name=server_grace,json=serverGrace,proto3" json:"server_grace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -489,6 +496,89 @@ func (x *ClusterState) GetMembers() *MemberSettings {
 	return nil
 }
 
+func (x *ClusterState) GetCounterFloor() uint64 {
+	if x != nil {
+		return x.CounterFloor
+	}
+	return 0
+}
+
+func (x *ClusterState) GetEpochFloor() int32 {
+	if x != nil {
+		return x.EpochFloor
+	}
+	return 0
+}
+
+func (x *ClusterState) GetSessionGrace() *Grace {
+	if x != nil {
+		return x.SessionGrace
+	}
+	return nil
+}
+
+func (x *ClusterState) GetServerGrace() *Grace {
+	if x != nil {
+		return x.ServerGrace
+	}
+	return nil
+}
+
+// Grace is the state of the grace period that follows a restore, for one kind of lease.
+type Grace struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// until_ms is the value of ClusterState.lease_ms at which the grace period expires.
+	UntilMs int64 `protobuf:"varint,1,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	// longest_ttl_ms is the longest time to live ever granted.
+	LongestTtlMs  int64 `protobuf:"varint,2,opt,name=longest_ttl_ms,json=longestTtlMs,proto3" json:"longest_ttl_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Grace) Reset() {
+	*x = Grace{}
+	mi := &file_stave_v1_rows_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Grace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Grace) ProtoMessage() {}
+
+func (x *Grace) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Grace.ProtoReflect.Descriptor instead.
+func (*Grace) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Grace) GetUntilMs() int64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
+func (x *Grace) GetLongestTtlMs() int64 {
+	if x != nil {
+		return x.LongestTtlMs
+	}
+	return 0
+}
+
 // Database is a name space of tables.
 type Database struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -508,7 +598,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_stave_v1_rows_proto_msgTypes[3]
+	mi := &file_stave_v1_rows_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -520,7 +610,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[3]
+	mi := &file_stave_v1_rows_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -533,7 +623,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{3}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Database) GetName() string {
@@ -606,7 +696,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_stave_v1_rows_proto_msgTypes[4]
+	mi := &file_stave_v1_rows_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -618,7 +708,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[4]
+	mi := &file_stave_v1_rows_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -631,7 +721,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{4}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Column) GetId() uint32 {
@@ -673,7 +763,7 @@ type Schema struct {
 
 func (x *Schema) Reset() {
 	*x = Schema{}
-	mi := &file_stave_v1_rows_proto_msgTypes[5]
+	mi := &file_stave_v1_rows_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -685,7 +775,7 @@ func (x *Schema) String() string {
 func (*Schema) ProtoMessage() {}
 
 func (x *Schema) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[5]
+	mi := &file_stave_v1_rows_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -698,7 +788,7 @@ func (x *Schema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schema.ProtoReflect.Descriptor instead.
 func (*Schema) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{5}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Schema) GetId() uint32 {
@@ -728,7 +818,7 @@ type LayoutEntry struct {
 
 func (x *LayoutEntry) Reset() {
 	*x = LayoutEntry{}
-	mi := &file_stave_v1_rows_proto_msgTypes[6]
+	mi := &file_stave_v1_rows_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -740,7 +830,7 @@ func (x *LayoutEntry) String() string {
 func (*LayoutEntry) ProtoMessage() {}
 
 func (x *LayoutEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[6]
+	mi := &file_stave_v1_rows_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -753,7 +843,7 @@ func (x *LayoutEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayoutEntry.ProtoReflect.Descriptor instead.
 func (*LayoutEntry) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{6}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LayoutEntry) GetEpoch() uint64 {
@@ -795,7 +885,7 @@ type ImportID struct {
 
 func (x *ImportID) Reset() {
 	*x = ImportID{}
-	mi := &file_stave_v1_rows_proto_msgTypes[7]
+	mi := &file_stave_v1_rows_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -807,7 +897,7 @@ func (x *ImportID) String() string {
 func (*ImportID) ProtoMessage() {}
 
 func (x *ImportID) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[7]
+	mi := &file_stave_v1_rows_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -820,7 +910,7 @@ func (x *ImportID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportID.ProtoReflect.Descriptor instead.
 func (*ImportID) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{7}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ImportID) GetIncarnation() *Incarnation {
@@ -857,7 +947,7 @@ type BucketState struct {
 
 func (x *BucketState) Reset() {
 	*x = BucketState{}
-	mi := &file_stave_v1_rows_proto_msgTypes[8]
+	mi := &file_stave_v1_rows_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -869,7 +959,7 @@ func (x *BucketState) String() string {
 func (*BucketState) ProtoMessage() {}
 
 func (x *BucketState) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[8]
+	mi := &file_stave_v1_rows_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -882,7 +972,7 @@ func (x *BucketState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketState.ProtoReflect.Descriptor instead.
 func (*BucketState) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *BucketState) GetReplicas() []int32 {
@@ -952,7 +1042,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_stave_v1_rows_proto_msgTypes[9]
+	mi := &file_stave_v1_rows_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -964,7 +1054,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[9]
+	mi := &file_stave_v1_rows_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -977,7 +1067,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Assignment) GetBuckets() []*BucketState {
@@ -1032,7 +1122,7 @@ type Table struct {
 
 func (x *Table) Reset() {
 	*x = Table{}
-	mi := &file_stave_v1_rows_proto_msgTypes[10]
+	mi := &file_stave_v1_rows_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1134,7 @@ func (x *Table) String() string {
 func (*Table) ProtoMessage() {}
 
 func (x *Table) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[10]
+	mi := &file_stave_v1_rows_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,7 +1147,7 @@ func (x *Table) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Table.ProtoReflect.Descriptor instead.
 func (*Table) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Table) GetTableId() uint64 {
@@ -1247,7 +1337,7 @@ type Partition struct {
 
 func (x *Partition) Reset() {
 	*x = Partition{}
-	mi := &file_stave_v1_rows_proto_msgTypes[11]
+	mi := &file_stave_v1_rows_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1259,7 +1349,7 @@ func (x *Partition) String() string {
 func (*Partition) ProtoMessage() {}
 
 func (x *Partition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[11]
+	mi := &file_stave_v1_rows_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1272,7 +1362,7 @@ func (x *Partition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Partition.ProtoReflect.Descriptor instead.
 func (*Partition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Partition) GetPartitionId() uint64 {
@@ -1380,7 +1470,7 @@ type PastPartition struct {
 
 func (x *PastPartition) Reset() {
 	*x = PastPartition{}
-	mi := &file_stave_v1_rows_proto_msgTypes[12]
+	mi := &file_stave_v1_rows_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1392,7 +1482,7 @@ func (x *PastPartition) String() string {
 func (*PastPartition) ProtoMessage() {}
 
 func (x *PastPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[12]
+	mi := &file_stave_v1_rows_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1405,7 +1495,7 @@ func (x *PastPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastPartition.ProtoReflect.Descriptor instead.
 func (*PastPartition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PastPartition) GetTableId() uint64 {
@@ -1456,7 +1546,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_stave_v1_rows_proto_msgTypes[13]
+	mi := &file_stave_v1_rows_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1468,7 +1558,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[13]
+	mi := &file_stave_v1_rows_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1481,7 +1571,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Server) GetServerId() int32 {
@@ -1600,7 +1690,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_stave_v1_rows_proto_msgTypes[14]
+	mi := &file_stave_v1_rows_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1612,7 +1702,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[14]
+	mi := &file_stave_v1_rows_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1625,7 +1715,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Member) GetNodeId() string {
@@ -1707,7 +1797,7 @@ type KeyValue struct {
 
 func (x *KeyValue) Reset() {
 	*x = KeyValue{}
-	mi := &file_stave_v1_rows_proto_msgTypes[15]
+	mi := &file_stave_v1_rows_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1809,7 @@ func (x *KeyValue) String() string {
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[15]
+	mi := &file_stave_v1_rows_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1822,7 @@ func (x *KeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyValue.ProtoReflect.Descriptor instead.
 func (*KeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KeyValue) GetKey() string {
@@ -1804,7 +1894,7 @@ type Counter struct {
 
 func (x *Counter) Reset() {
 	*x = Counter{}
-	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	mi := &file_stave_v1_rows_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1816,7 +1906,7 @@ func (x *Counter) String() string {
 func (*Counter) ProtoMessage() {}
 
 func (x *Counter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	mi := &file_stave_v1_rows_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1829,7 +1919,7 @@ func (x *Counter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counter.ProtoReflect.Descriptor instead.
 func (*Counter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Counter) GetName() string {
@@ -1864,7 +1954,7 @@ type PendingDeletion struct {
 
 func (x *PendingDeletion) Reset() {
 	*x = PendingDeletion{}
-	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	mi := &file_stave_v1_rows_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1876,7 +1966,7 @@ func (x *PendingDeletion) String() string {
 func (*PendingDeletion) ProtoMessage() {}
 
 func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	mi := &file_stave_v1_rows_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1889,7 +1979,7 @@ func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingDeletion.ProtoReflect.Descriptor instead.
 func (*PendingDeletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PendingDeletion) GetServerId() int32 {
@@ -1926,7 +2016,7 @@ type DroppedObject struct {
 
 func (x *DroppedObject) Reset() {
 	*x = DroppedObject{}
-	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	mi := &file_stave_v1_rows_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1938,7 +2028,7 @@ func (x *DroppedObject) String() string {
 func (*DroppedObject) ProtoMessage() {}
 
 func (x *DroppedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	mi := &file_stave_v1_rows_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1951,7 +2041,7 @@ func (x *DroppedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedObject.ProtoReflect.Descriptor instead.
 func (*DroppedObject) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DroppedObject) GetTableId() uint64 {
@@ -2036,7 +2126,7 @@ type BucketRef struct {
 
 func (x *BucketRef) Reset() {
 	*x = BucketRef{}
-	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	mi := &file_stave_v1_rows_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2138,7 @@ func (x *BucketRef) String() string {
 func (*BucketRef) ProtoMessage() {}
 
 func (x *BucketRef) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	mi := &file_stave_v1_rows_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2151,7 @@ func (x *BucketRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketRef.ProtoReflect.Descriptor instead.
 func (*BucketRef) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BucketRef) GetTableId() uint64 {
@@ -2100,7 +2190,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_stave_v1_rows_proto_msgTypes[20]
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2112,7 +2202,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[20]
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2125,7 +2215,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Move) GetBucket() *BucketRef {
@@ -2172,7 +2262,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2184,7 +2274,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2197,7 +2287,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Rebalance) GetId() string {
@@ -2258,7 +2348,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2270,7 +2360,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2283,7 +2373,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Import) GetId() *ImportID {
@@ -2347,7 +2437,7 @@ type RegisteredClient struct {
 
 func (x *RegisteredClient) Reset() {
 	*x = RegisteredClient{}
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2359,7 +2449,7 @@ func (x *RegisteredClient) String() string {
 func (*RegisteredClient) ProtoMessage() {}
 
 func (x *RegisteredClient) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2372,7 +2462,7 @@ func (x *RegisteredClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisteredClient.ProtoReflect.Descriptor instead.
 func (*RegisteredClient) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RegisteredClient) GetClientId() uint64 {
@@ -2448,7 +2538,7 @@ type Object struct {
 
 func (x *Object) Reset() {
 	*x = Object{}
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2460,7 +2550,7 @@ func (x *Object) String() string {
 func (*Object) ProtoMessage() {}
 
 func (x *Object) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2473,7 +2563,7 @@ func (x *Object) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Object.ProtoReflect.Descriptor instead.
 func (*Object) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Object) GetRow() isObject_Row {
@@ -2680,7 +2770,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\breplicas\x18\x03 \x01(\rR\breplicas\"P\n" +
 	"\x0eMemberSettings\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12&\n" +
-	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\x90\x04\n" +
+	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xc0\x05\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x127\n" +
@@ -2697,7 +2787,15 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x11next_partition_id\x18\v \x01(\x04R\x0fnextPartitionId\x12$\n" +
 	"\x0enext_client_id\x18\f \x01(\x04R\fnextClientId\x12\"\n" +
 	"\rheld_until_ms\x18\r \x01(\x03R\vheldUntilMs\x122\n" +
-	"\amembers\x18\x0e \x01(\v2\x18.stave.v1.MemberSettingsR\amembers\"\xe0\x02\n" +
+	"\amembers\x18\x0e \x01(\v2\x18.stave.v1.MemberSettingsR\amembers\x12#\n" +
+	"\rcounter_floor\x18\x0f \x01(\x04R\fcounterFloor\x12\x1f\n" +
+	"\vepoch_floor\x18\x10 \x01(\x05R\n" +
+	"epochFloor\x124\n" +
+	"\rsession_grace\x18\x11 \x01(\v2\x0f.stave.v1.GraceR\fsessionGrace\x122\n" +
+	"\fserver_grace\x18\x12 \x01(\v2\x0f.stave.v1.GraceR\vserverGrace\"H\n" +
+	"\x05Grace\x12\x19\n" +
+	"\buntil_ms\x18\x01 \x01(\x03R\auntilMs\x12$\n" +
+	"\x0elongest_ttl_ms\x18\x02 \x01(\x03R\flongestTtlMs\"\xe0\x02\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\acomment\x18\x02 \x01(\tR\acomment\x12B\n" +
@@ -2962,7 +3060,7 @@ func file_stave_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_stave_v1_rows_proto_goTypes = []any{
 	(ServerTag)(0),           // 0: stave.v1.ServerTag
 	(RebalanceStatus)(0),     // 1: stave.v1.RebalanceStatus
@@ -2970,74 +3068,77 @@ var file_stave_v1_rows_proto_goTypes = []any{
 	(*Limits)(nil),           // 3: stave.v1.Limits
 	(*MemberSettings)(nil),   // 4: stave.v1.MemberSettings
 	(*ClusterState)(nil),     // 5: stave.v1.ClusterState
-	(*Database)(nil),         // 6: stave.v1.Database
-	(*Column)(nil),           // 7: stave.v1.Column
-	(*Schema)(nil),           // 8: stave.v1.Schema
-	(*LayoutEntry)(nil),      // 9: stave.v1.LayoutEntry
-	(*ImportID)(nil),         // 10: stave.v1.ImportID
-	(*BucketState)(nil),      // 11: stave.v1.BucketState
-	(*Assignment)(nil),       // 12: stave.v1.Assignment
-	(*Table)(nil),            // 13: stave.v1.Table
-	(*Partition)(nil),        // 14: stave.v1.Partition
-	(*PastPartition)(nil),    // 15: stave.v1.PastPartition
-	(*Server)(nil),           // 16: stave.v1.Server
-	(*Member)(nil),           // 17: stave.v1.Member
-	(*KeyValue)(nil),         // 18: stave.v1.KeyValue
-	(*Counter)(nil),          // 19: stave.v1.Counter
-	(*PendingDeletion)(nil),  // 20: stave.v1.PendingDeletion
-	(*DroppedObject)(nil),    // 21: stave.v1.DroppedObject
-	(*BucketRef)(nil),        // 22: stave.v1.BucketRef
-	(*Move)(nil),             // 23: stave.v1.Move
-	(*Rebalance)(nil),        // 24: stave.v1.Rebalance
-	(*Import)(nil),           // 25: stave.v1.Import
-	(*RegisteredClient)(nil), // 26: stave.v1.RegisteredClient
-	(*Object)(nil),           // 27: stave.v1.Object
-	nil,                      // 28: stave.v1.Database.PropertiesEntry
-	nil,                      // 29: stave.v1.Table.PropertiesEntry
-	nil,                      // 30: stave.v1.Table.CustomPropertiesEntry
-	nil,                      // 31: stave.v1.Partition.SpecEntry
-	(*Incarnation)(nil),      // 32: stave.v1.Incarnation
+	(*Grace)(nil),            // 6: stave.v1.Grace
+	(*Database)(nil),         // 7: stave.v1.Database
+	(*Column)(nil),           // 8: stave.v1.Column
+	(*Schema)(nil),           // 9: stave.v1.Schema
+	(*LayoutEntry)(nil),      // 10: stave.v1.LayoutEntry
+	(*ImportID)(nil),         // 11: stave.v1.ImportID
+	(*BucketState)(nil),      // 12: stave.v1.BucketState
+	(*Assignment)(nil),       // 13: stave.v1.Assignment
+	(*Table)(nil),            // 14: stave.v1.Table
+	(*Partition)(nil),        // 15: stave.v1.Partition
+	(*PastPartition)(nil),    // 16: stave.v1.PastPartition
+	(*Server)(nil),           // 17: stave.v1.Server
+	(*Member)(nil),           // 18: stave.v1.Member
+	(*KeyValue)(nil),         // 19: stave.v1.KeyValue
+	(*Counter)(nil),          // 20: stave.v1.Counter
+	(*PendingDeletion)(nil),  // 21: stave.v1.PendingDeletion
+	(*DroppedObject)(nil),    // 22: stave.v1.DroppedObject
+	(*BucketRef)(nil),        // 23: stave.v1.BucketRef
+	(*Move)(nil),             // 24: stave.v1.Move
+	(*Rebalance)(nil),        // 25: stave.v1.Rebalance
+	(*Import)(nil),           // 26: stave.v1.Import
+	(*RegisteredClient)(nil), // 27: stave.v1.RegisteredClient
+	(*Object)(nil),           // 28: stave.v1.Object
+	nil,                      // 29: stave.v1.Database.PropertiesEntry
+	nil,                      // 30: stave.v1.Table.PropertiesEntry
+	nil,                      // 31: stave.v1.Table.CustomPropertiesEntry
+	nil,                      // 32: stave.v1.Partition.SpecEntry
+	(*Incarnation)(nil),      // 33: stave.v1.Incarnation
 }
 var file_stave_v1_rows_proto_depIdxs = []int32{
-	32, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
+	33, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
 	3,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
 	4,  // 2: stave.v1.ClusterState.members:type_name -> stave.v1.MemberSettings
-	28, // 3: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
-	3,  // 4: stave.v1.Database.limits:type_name -> stave.v1.Limits
-	7,  // 5: stave.v1.Schema.columns:type_name -> stave.v1.Column
-	32, // 6: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
-	11, // 7: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
-	8,  // 8: stave.v1.Table.schemas:type_name -> stave.v1.Schema
-	9,  // 9: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
-	29, // 10: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
-	30, // 11: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
-	10, // 12: stave.v1.Table.import:type_name -> stave.v1.ImportID
-	12, // 13: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
-	12, // 14: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
-	31, // 15: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
-	0,  // 16: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
-	20, // 17: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
-	22, // 18: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
-	1,  // 19: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
-	23, // 20: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
-	10, // 21: stave.v1.Import.id:type_name -> stave.v1.ImportID
-	5,  // 22: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
-	6,  // 23: stave.v1.Object.database:type_name -> stave.v1.Database
-	13, // 24: stave.v1.Object.table:type_name -> stave.v1.Table
-	14, // 25: stave.v1.Object.partition:type_name -> stave.v1.Partition
-	16, // 26: stave.v1.Object.server:type_name -> stave.v1.Server
-	17, // 27: stave.v1.Object.member:type_name -> stave.v1.Member
-	18, // 28: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
-	19, // 29: stave.v1.Object.counter:type_name -> stave.v1.Counter
-	21, // 30: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
-	24, // 31: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
-	25, // 32: stave.v1.Object.import:type_name -> stave.v1.Import
-	26, // 33: stave.v1.Object.client:type_name -> stave.v1.RegisteredClient
-	34, // [34:34] is the sub-list for method output_type
-	34, // [34:34] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	6,  // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.Grace
+	6,  // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.Grace
+	29, // 5: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
+	3,  // 6: stave.v1.Database.limits:type_name -> stave.v1.Limits
+	8,  // 7: stave.v1.Schema.columns:type_name -> stave.v1.Column
+	33, // 8: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
+	12, // 9: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
+	9,  // 10: stave.v1.Table.schemas:type_name -> stave.v1.Schema
+	10, // 11: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
+	30, // 12: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
+	31, // 13: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
+	11, // 14: stave.v1.Table.import:type_name -> stave.v1.ImportID
+	13, // 15: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
+	13, // 16: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
+	32, // 17: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
+	0,  // 18: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
+	21, // 19: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
+	23, // 20: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
+	1,  // 21: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
+	24, // 22: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
+	11, // 23: stave.v1.Import.id:type_name -> stave.v1.ImportID
+	5,  // 24: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
+	7,  // 25: stave.v1.Object.database:type_name -> stave.v1.Database
+	14, // 26: stave.v1.Object.table:type_name -> stave.v1.Table
+	15, // 27: stave.v1.Object.partition:type_name -> stave.v1.Partition
+	17, // 28: stave.v1.Object.server:type_name -> stave.v1.Server
+	18, // 29: stave.v1.Object.member:type_name -> stave.v1.Member
+	19, // 30: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
+	20, // 31: stave.v1.Object.counter:type_name -> stave.v1.Counter
+	22, // 32: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
+	25, // 33: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
+	26, // 34: stave.v1.Object.import:type_name -> stave.v1.Import
+	27, // 35: stave.v1.Object.client:type_name -> stave.v1.RegisteredClient
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }
@@ -3046,13 +3147,13 @@ func file_stave_v1_rows_proto_init() {
 		return
 	}
 	file_stave_v1_header_proto_init()
-	file_stave_v1_rows_proto_msgTypes[8].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[10].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[9].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[11].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[15].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[18].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[12].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[16].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[19].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[24].OneofWrappers = []any{
+	file_stave_v1_rows_proto_msgTypes[20].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[25].OneofWrappers = []any{
 		(*Object_Cluster)(nil),
 		(*Object_Database)(nil),
 		(*Object_Table)(nil),
@@ -3072,7 +3173,7 @@ func file_stave_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_rows_proto_rawDesc), len(file_stave_v1_rows_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,79 @@
+package catalog
+
+import (
+	"errors"
+	"time"
+
+	"github.com/stavedb/stave/internal/msgpack"
+)
+
+// MinRecoveryGrace is the shortest default grace period after the restore of another cluster's
+// snapshot. It covers the locks and leases that the other cluster granted after the snapshot.
+const MinRecoveryGrace Millis = 60_000
+
+// Grace is the state of the grace period for one kind of lease: sessions with keys, or tablet
+// servers. A restore revokes all leases, but a holder may rely on its lease for one more TTL,
+// so no new one is granted in that time.
+type Grace struct {
+	// Until is the lease clock at which the grace period expires.
+	Until Millis
+	// LongestTTL is the longest TTL ever granted. A cluster that restores a snapshot of this one
+	// cannot know the last holders, and waits at least this long.
+	LongestTTL Millis
+}
+
+func (g *Grace) fields(c *msgpack.Codec) {
+	c.Record(2)
+	msgpack.Int(c, &g.Until)
+	msgpack.Int(c, &g.LongestTTL)
+}
+
+// Remaining returns the rest of the grace period at a time of the lease clock, or 0.
+func (g *Grace) Remaining(lease Millis) Millis { return max(0, g.Until-lease) }
+
+func (g *Grace) granted(ttl Millis) { g.LongestTTL = max(g.LongestTTL, ttl) }
+
+// check rejects a grant during the grace period.
+func (g *Grace) check(lease Millis, what string) *Error {
+	left := g.Remaining(lease)
+	if left == 0 {
+		return nil
+	}
+	err := refuse(ErrGracePeriod, "%s from before the restore may still be in use; retry in %s", what, duration(left))
+	err.Current = uint64(left)
+	return err
+}
+
+// GraceRemaining reports whether err is ErrGracePeriod, and returns the remaining time. Time
+// without a leader does not count, so the wait can be longer.
+func GraceRemaining(err error) (time.Duration, bool) {
+	var e *Error
+	if !errors.As(err, &e) || e.Code != ErrGracePeriod {
+		return 0, false
+	}
+	return duration(Millis(e.Current)), true
+}
+
+// graceAfterRestore returns the grace periods that start when a snapshot with the cluster row
+// from replaces s.
+func (s *State) graceAfterRestore(from *Cluster, override Opt[Millis]) (sessions, servers Grace) {
+	var sessionTTL, serverTTL Millis
+	for id := range s.sessions.all {
+		c, _ := s.clients.get(id)
+		sessionTTL = max(sessionTTL, c.TTL)
+	}
+	for v := range s.Servers {
+		if v.Live {
+			serverTTL = max(serverTTL, v.TTL)
+		}
+	}
+	now := &s.cluster
+	start := func(current, restored Grace, heldTTL Millis) Grace {
+		wait := max(heldTTL, current.Remaining(now.Lease))
+		if from.ID != now.ID { // s does not know the holders of that cluster
+			wait = max(wait, MinRecoveryGrace, restored.LongestTTL, restored.Remaining(from.Lease))
+		}
+		return Grace{Until: now.Lease + override.Or(wait), LongestTTL: max(current.LongestTTL, restored.LongestTTL)}
+	}
+	return start(now.SessionGrace, from.SessionGrace, sessionTTL), start(now.ServerGrace, from.ServerGrace, serverTTL)
+}

@@ -1,0 +1,88 @@
+package catalog
+
+import "math"
+
+// A restore skips the numbers that may have been issued since the snapshot: a fixed gap, plus an
+// allowance for the time since the snapshot's incarnation started. The gap needs no clock. The
+// allowance orders the clusters that restore the same snapshot, which share nothing but time.
+// Over successive restores the allowances add up to the age of the first cluster, so the rates
+// keep 64-bit numbers exact in JavaScript for 28 years, and epochs within 32 bits for longer.
+const (
+	// RestoreGap is the least that a restore adds to the revision of a snapshot, and to its next
+	// table and partition IDs.
+	RestoreGap  = 1_000_000_000
+	idsPerMilli = 1_000
+
+	counterGap      = 1_000_000_000_000
+	counterPerMilli = 10_000
+
+	epochGap       = 10_000
+	millisPerEpoch = 1_000
+
+	// maxRestoreAge limits the allowance, so that a wrong clock cannot overflow a number.
+	maxRestoreAge = 100 * 365 * 86_400_000
+)
+
+// restoreBump is what a restore adds to the numbers of a snapshot.
+type restoreBump struct {
+	ids      uint64 // revisions, table IDs and partition IDs
+	counters uint64
+	epochs   int64 // coordinator, leader and bucket epochs
+}
+
+func bumpBetween(from, to Incarnation) restoreBump {
+	age := min(to.Number-from.Number, maxRestoreAge)
+	return restoreBump{ids: RestoreGap + age*idsPerMilli, counters: counterGap + age*counterPerMilli, epochs: epochGap + int64(age/millisPerEpoch)}
+}
+
+// bumpCounters raises the restored ID counters by b, and at least to those of the replaced state.
+func (tx *Txn) bumpCounters(replaced *State, b restoreBump) {
+	to, was := &tx.s.cluster, &replaced.cluster
+	to.NextTable = max(to.NextTable+TableID(b.ids), was.NextTable)
+	to.NextPartition = max(to.NextPartition+PartitionID(b.ids), was.NextPartition)
+	to.CounterFloor = max(to.CounterFloor+b.counters, was.CounterFloor)
+	raise := func(name string, next uint64) {
+		next = min(max(next, to.CounterFloor), math.MaxInt64)
+		if old, ok := tx.s.counters.get(name); !ok || old.Next < next {
+			tx.putCounter(old, &Counter{Name: name, Next: next, Revision: tx.rev})
+		}
+	}
+	for c := range tx.Publish().Counters {
+		raise(c.Name, c.Next+b.counters)
+	}
+	for c := range replaced.Counters {
+		raise(c.Name, c.Next)
+	}
+}
+
+// fenceServers expires every restored tablet server and leaves every bucket without a leader,
+// under epochs that were not used before. The snapshot's leases and leaders may have been
+// replaced since. ISRs are kept, so leaders are elected as servers register again.
+func (tx *Txn) fenceServers(replaced *State, b restoreBump) {
+	for v := range tx.Publish().Servers {
+		row := *v
+		row.Live, row.ShuttingDown, row.Renewed, row.Revision = false, false, replaced.cluster.Lease, tx.rev
+		tx.putServer(v, &row, true)
+	}
+	cl := &tx.s.cluster
+	cl.Coordinator = max(cl.Coordinator+CoordinatorEpoch(b.epochs), replaced.cluster.Coordinator+1)
+	room := math.MaxInt32 - tx.s.highestEpoch()
+	by := min(b.epochs, room/2) // a wrong clock must not use up the range
+	by = min(max(by, replaced.highestEpoch()+1-int64(cl.EpochFloor)), room)
+	cl.EpochFloor += int32(by)
+	tx.eachPlaced(func(ServerID) bool { return true }, func(_ bool, s BucketState, _ []ServerID) (BucketState, bool) {
+		s.Leader, s.Standby = NoServer, nil
+		s.LeaderEpoch += LeaderEpoch(by)
+		s.BucketEpoch += BucketEpoch(by)
+		return s, true
+	})
+}
+
+// highestEpoch returns the highest leader or bucket epoch, at least Cluster.EpochFloor.
+func (s *State) highestEpoch() int64 {
+	highest := s.cluster.EpochFloor
+	s.eachBucket(func(_ BucketRef, b BucketState, _ []ServerID) {
+		highest = max(highest, int32(b.LeaderEpoch), int32(b.BucketEpoch))
+	})
+	return int64(highest)
+}
