@@ -25,6 +25,8 @@ const (
 	clockShare = 25
 	// clockLag is the most by which any clock in the log may lag.
 	clockLag = catalog.Millis(60_000)
+	// graceClockLag replaces clockLag during a grace period, which a leader change extends by the lag.
+	graceClockLag = catalog.Millis(2_000)
 	// maxLeases bounds the leases of one keepalive and of one command.
 	maxLeases = 20_000
 )
@@ -207,9 +209,10 @@ func expire(st *catalog.State, now catalog.Clocks) (cmd catalog.Command, again b
 	if due := st.ExpiredClients(now.Lease, clientStep); len(due) > 0 {
 		return catalog.ExpireClients{Clients: due}, true
 	}
-	was := st.Cluster().Clocks
+	was := st.Cluster()
 	lag := now.Lease - was.Lease
 	behind := lag >= clockLag || now.Wall-was.Wall >= clockLag || now.Wall < was.Wall
+	behind = behind || lag >= graceClockLag && was.Lease < max(was.SessionGrace.Until, was.ServerGrace.Until)
 	st.Servers(func(v *catalog.Server) bool {
 		behind = behind || v.Live && lag >= v.TTL/clockShare
 		return !behind

@@ -116,7 +116,8 @@ func (n *Node) openTerm(ctx context.Context, term uint64) (*leadership, error) {
 		return nil, err
 	}
 	if n.fsm.State().Incarnation().IsZero() {
-		begin := catalog.ActivateIncarnation{ClusterID: n.replica.ClusterID(), Incarnation: n.nextIncarnation(catalog.Incarnation{}), Level: catalog.FirstLevel}
+		first := nextIncarnation(catalog.Incarnation{}, catalog.Millis(n.cfg.Clock.Wall().UnixMilli()))
+		begin := catalog.ActivateIncarnation{ClusterID: n.replica.ClusterID(), Incarnation: first, Level: catalog.FirstLevel}
 		if _, err := n.proposeUnfenced(ctx, begin); err != nil {
 			return nil, err
 		}
@@ -135,11 +136,11 @@ func (n *Node) openTerm(ctx context.Context, term uint64) (*leadership, error) {
 
 // nextIncarnation returns an incarnation above prev and, if the clocks are right, above
 // every earlier one of the cluster.
-func (n *Node) nextIncarnation(prev catalog.Incarnation) catalog.Incarnation {
+func nextIncarnation(prev catalog.Incarnation, wall catalog.Millis) catalog.Incarnation {
 	var b [8]byte
 	rand.Read(b[:]) //nolint:errcheck // crypto/rand never fails
 	return catalog.Incarnation{
-		Number: max(prev.Number+1, uint64(n.cfg.Clock.Wall().UnixMilli())),
+		Number: max(prev.Number+1, uint64(max(wall, 0))),
 		Random: binary.BigEndian.Uint64(b[:]),
 	}
 }

@@ -28,6 +28,16 @@ const (
 	abortTimeout = 5 * time.Second
 )
 
+// RestoreOption configures Node.Restore.
+type RestoreOption func(*catalog.CommitRestore)
+
+// WithGracePeriod sets how long after the restore no lock or lease is granted, from 0 to one
+// hour. It replaces the computed periods, and what remains from an earlier restore. A period
+// shorter than the TTL of a holder that is still running allows two holders.
+func WithGracePeriod(d time.Duration) RestoreOption {
+	return func(c *catalog.CommitRestore) { c.Grace = catalog.Some(catalog.Millis(d.Milliseconds())) }
+}
+
 // Restore replaces the state of the whole cluster by a snapshot. This node must lead,
 // otherwise it returns a *NotLeaderError that names the node to call. It reads and verifies
 // all of the snapshot before it proposes anything. Every node then builds the restored state
@@ -35,7 +45,10 @@ const (
 // in place as a new incarnation, see catalog.CommitRestore. Clients and watchers of the old
 // incarnation get RESTORED. Restores wait for each other. After any error but
 // ErrOutcomeUnknown the state is unchanged.
-func (n *Node) Restore(ctx context.Context, r io.Reader) (catalog.Incarnation, error) {
+//
+// A restore revokes all sessions and tablet server leases. New session keys and registrations fail
+// with catalog.ErrGracePeriod until the old ones must have expired; see docs/RESTORE.md.
+func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) (catalog.Incarnation, error) {
 	if _, err := n.requireLeader(); err != nil {
 		return catalog.Incarnation{}, err
 	}
@@ -69,7 +82,7 @@ func (n *Node) Restore(ctx context.Context, r io.Reader) (catalog.Incarnation, e
 		n.abortRestore(l, res.Revision)
 		return catalog.Incarnation{}, notRestored(err)
 	}
-	return n.commitRestore(l, res.Revision, st.Incarnation())
+	return n.commitRestore(l, res.Revision, st.Incarnation(), opts)
 }
 
 // awaitLevel waits until the cluster has the feature level of a snapshot. The snapshot would
@@ -163,13 +176,18 @@ func (n *Node) abortRestore(l *leadership, id catalog.Revision) {
 // commitRestore puts the restored state in place, and the leader continues in the new
 // incarnation. It waits for the outcome, a few seconds at most, even if the caller's context
 // ends.
-func (n *Node) commitRestore(l *leadership, id catalog.Revision, from catalog.Incarnation) (catalog.Incarnation, error) {
+func (n *Node) commitRestore(l *leadership, id catalog.Revision, from catalog.Incarnation, opts []RestoreOption) (catalog.Incarnation, error) {
 	now := n.fsm.State().Incarnation()
 	if now.Number > from.Number {
 		from = now
 	}
-	inc := n.nextIncarnation(from)
-	res, err := n.proposeFenced(n.replica.Context(), l, catalog.CommitRestore{Restore: id, Incarnation: inc})
+	_, wall := l.clock.now() // the median of the voters' clocks: it determines how far IDs skip ahead
+	inc := nextIncarnation(from, wall)
+	commit := catalog.CommitRestore{Restore: id, Incarnation: inc}
+	for _, o := range opts {
+		o(&commit)
+	}
+	res, err := n.proposeFenced(n.replica.Context(), l, commit)
 	if err != nil {
 		if !errors.Is(err, ErrOutcomeUnknown) {
 			n.abortRestore(l, id)

@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -116,14 +117,19 @@ func (s *service) SnapshotRestore(in grpc.ClientStreamingServer[pb.SnapshotResto
 		return err
 	}
 	defer free()
-	if err := s.receive(in, f); err != nil {
+	last, err := s.receive(in, f)
+	if err != nil {
 		return err
+	}
+	var opts []raftnode.RestoreOption
+	if last.GracePeriodMs != nil {
+		opts = append(opts, raftnode.WithGracePeriod(time.Duration(last.GetGracePeriodMs())*time.Millisecond))
 	}
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return spoolError(err)
 	}
 	callOf(in.Context()).writing.Store(true)
-	inc, err := s.node.Restore(in.Context(), f)
+	inc, err := s.node.Restore(in.Context(), f, opts...)
 	if err != nil {
 		return restoreError(err)
 	}
@@ -133,34 +139,37 @@ func (s *service) SnapshotRestore(in grpc.ClientStreamingServer[pb.SnapshotResto
 	if err != nil {
 		return fmt.Errorf("restored as incarnation %s, which cannot be read: %w: %w", inc, catalog.ErrOutcomeUnknown, err)
 	}
-	return in.SendAndClose(&pb.SnapshotRestoreResponse{Header: s.header(st)})
+	cl := st.Cluster()
+	return in.SendAndClose(&pb.SnapshotRestoreResponse{
+		Header: s.header(st), SessionGraceMs: int64(cl.SessionGrace.Remaining(cl.Lease)), ServerGraceMs: int64(cl.ServerGrace.Remaining(cl.Lease)),
+	})
 }
 
-// receive writes the chunks of a caller to a file.
-func (s *service) receive(in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse], f *os.File) error {
+// receive writes the chunks of a caller to a file, and returns the last one.
+func (s *service) receive(in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse], f *os.File) (*pb.SnapshotRestoreRequest, error) {
 	size := int64(0)
 	for {
 		m, err := in.Recv()
 		if errors.Is(err, io.EOF) {
-			return refuse(catalog.ErrInvalidArgument, "the snapshot ends after %d bytes without a chunk marked last", size)
+			return nil, refuse(catalog.ErrInvalidArgument, "the snapshot ends after %d bytes without a chunk marked last", size)
 		}
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if n := len(m.GetData()); n > snapshotChunk {
-			return tooLarge(snapshotChunk, n, "data of %d bytes is above %d", n, snapshotChunk)
+			return nil, tooLarge(snapshotChunk, n, "data of %d bytes is above %d", n, snapshotChunk)
 		}
 		if size += int64(len(m.GetData())); size > s.cfg.MaxSnapshot {
-			return tooLarge(int(s.cfg.MaxSnapshot), int(size), "the snapshot is above %d bytes", s.cfg.MaxSnapshot)
+			return nil, tooLarge(int(s.cfg.MaxSnapshot), int(size), "the snapshot is above %d bytes", s.cfg.MaxSnapshot)
 		}
 		if _, err := f.Write(m.GetData()); err != nil {
-			return spoolError(err)
+			return nil, spoolError(err)
 		}
 		if m.GetLast() {
-			return nil
+			return m, nil
 		}
 		if s.isClosing() {
-			return closingError()
+			return nil, closingError()
 		}
 	}
 }
