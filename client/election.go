@@ -67,7 +67,7 @@ func (e Election) Observe(ctx context.Context) iter.Seq2[Leader, error] {
 		defer cancel()
 		for last, first := (Leader{}), true; ; first = false {
 			now, key, at, err := e.leader(ctx)
-			if err == nil && (first || now.Token != last.Token) && !yield(now, nil) {
+			if err == nil && (first || now.Token != last.Token || now.Session != last.Session) && !yield(now, nil) {
 				return
 			}
 			if last = now; err == nil {

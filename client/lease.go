@@ -19,7 +19,14 @@ import (
 // process may use a directory at a time: lock it. Before a server registers again it must
 // reset its routing.Guard, which still knows the buckets of the previous lease: apply a
 // routing.GuardUpdate with Reset. The example of Feed shows the whole cycle.
+//
+// After a restore, Register waits until earlier leases must have expired; the client's timeout
+// applies to each attempt. If ctx is done first, the error also matches catalog.ErrGracePeriod.
 func (c *Client) Register(ctx context.Context, server catalog.RegisterServer) (catalog.Lease, error) {
+	return afterGrace(ctx, c, func() (catalog.Lease, error) { return c.registerServer(ctx, server) })
+}
+
+func (c *Client) registerServer(ctx context.Context, server catalog.RegisterServer) (catalog.Lease, error) {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	// An earlier registration that timed out could still take effect after this one and end its

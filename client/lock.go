@@ -57,6 +57,9 @@ type Lock struct{ *Claim }
 // the lock in the order in which they called Lock. A second Lock of the same session waits, too.
 // Errors: catalog.ErrSessionExpired, and those of Do. The value of the lock's key names the holder,
 // and so does the error of a Lock that did not get the lock.
+//
+// After a restore, Lock also waits until earlier holders must have expired, and joins the queue
+// only then. If ctx is done first, the error also matches catalog.ErrGracePeriod.
 func (s *Session) Lock(ctx context.Context, name string) (Lock, error) {
 	host, err := os.Hostname()
 	if err != nil {
@@ -90,6 +93,19 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte) (*
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.life, func() { cancel(s.Err()) })()
+	c, err := afterGrace(ctx, s.c, func() (*Claim, error) { return s.enqueue(ctx, queue, value) })
+	if err == nil {
+		return c, nil
+	}
+	if s.Err() != nil {
+		err = s.Err()
+	}
+	return nil, fmt.Errorf("%s %s: %w", kind, name, err)
+}
+
+// enqueue is one attempt of claim. The key contains the session ID, which binds the guard to this
+// incarnation of the cluster.
+func (s *Session) enqueue(ctx context.Context, queue string, value []byte) (_ *Claim, err error) {
 	c := &Claim{s: s, key: fmt.Sprintf("%s%d.%d", queue, s.id, s.claims.Add(1)), leave: make(chan struct{}), gone: make(chan struct{})}
 	queued := make(chan error, 1)
 	if !s.c.spawn(func(context.Context) { c.holdKey(value, queued) }) {
@@ -107,10 +123,7 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte) (*
 		return c, nil
 	}
 	c.once.Do(func() { close(c.leave) })
-	if s.Err() != nil {
-		err = s.Err()
-	}
-	return nil, fmt.Errorf("%s %s: %w", kind, name, err)
+	return nil, err
 }
 
 // holdKey creates the key of a claim, and deletes it when the claim is released. Both calls are

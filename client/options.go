@@ -195,6 +195,7 @@ func WithoutRegistration() Option {
 // ends, since the other cluster may be a wrong one. For the client, the change has the effects of a
 // restore within a cluster: writes in flight end with catalog.ErrOutcomeUnknown, watches without
 // WatchOptions.Snapshot with an *api.RestoredError, and tablet servers have to register again.
+// The new cluster rejects the sessions, guards and leases of the old one.
 func WithFollowRestore() Option {
 	return option(true, "", func(c *config) { c.follow = true })
 }

@@ -1,0 +1,32 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// maxGracePause limits the pause between two attempts during a grace period, which another
+// restore may shorten.
+const maxGracePause = 5 * time.Second
+
+// afterGrace repeats attempt while it fails with catalog.ErrGracePeriod. If ctx is done during
+// a pause, the error wraps both the last rejection and the cause of ctx.
+func afterGrace[T any](ctx context.Context, c *Client, attempt func() (T, error)) (T, error) {
+	for {
+		v, err := attempt()
+		left, ok := catalog.GraceRemaining(err)
+		if !ok {
+			return v, err
+		}
+		select {
+		case <-time.After(min(left, maxGracePause)):
+		case <-c.pool.ctx.Done():
+			return v, c.closed()
+		case <-ctx.Done():
+			return v, fmt.Errorf("%w: %w", err, context.Cause(ctx))
+		}
+	}
+}

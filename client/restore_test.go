@@ -1,0 +1,143 @@
+package client_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// backup returns a snapshot of the cluster.
+func (c *cluster) backup() []byte {
+	c.t.Helper()
+	var b bytes.Buffer
+	if _, err := c.members["n1"].node.Snapshot(c.t.Context(), raftnode.Linearizable, &b); err != nil {
+		c.t.Fatal(err)
+	}
+	return b.Bytes()
+}
+
+// restoreBackup restores a snapshot as soon as there is a leader.
+func (c *cluster) restoreBackup(backup []byte) {
+	c.t.Helper()
+	for range 100 {
+		for _, m := range c.members {
+			_, err := m.node.Restore(c.t.Context(), bytes.NewReader(backup))
+			if err == nil {
+				return
+			}
+			if !errors.Is(err, raftnode.ErrNotLeader) {
+				c.t.Fatal(err)
+			}
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	c.t.Fatal("no leader")
+}
+
+// restartIn restarts all nodes with their data below dir. An empty directory creates a new
+// cluster at the same addresses.
+func (c *cluster) restartIn(dir string) {
+	for _, m := range c.members {
+		m.stop()
+	}
+	c.dir = dir
+	var wg sync.WaitGroup
+	for id, m := range c.members {
+		wg.Go(func() { *m = *c.open(id) })
+	}
+	wg.Wait()
+}
+
+func registerTablet(t *testing.T, c *client.Client) catalog.Lease {
+	t.Helper()
+	l, err := c.Register(t.Context(), catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// Holders that are not in the snapshot, and do not learn of the restore, stay exclusive.
+func TestRestore_WaitsForHolders(t *testing.T) {
+	t.Parallel()
+	for name, restore := range map[string]func(*cluster, []byte){
+		"twice, then restart": func(c *cluster, b []byte) { c.restoreBackup(b); c.restoreBackup(b); c.restartIn(c.dir) },
+		"new cluster":         func(c *cluster, b []byte) { c.restartIn(c.t.TempDir()); c.restoreBackup(b) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t)
+				old := c.on("old")
+				holder := openSession(t, old, 15*time.Second)
+				backup := c.backup()
+				first := lock(t, holder, "job")
+				leaseExpiry := time.Now().Add(10 * time.Second)
+				oldLease := registerTablet(t, old)
+				c.cutOff("old", true)
+				restore(c, backup)
+
+				cl := c.client()
+				s := openSession(t, cl, time.Minute)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				if _, err := cl.Election("e").Campaign(ctx, s, nil); !errors.Is(err, catalog.ErrGracePeriod) || !errors.Is(err, context.DeadlineExceeded) {
+					t.Errorf("campaign with a deadline: %v, want the deadline and the grace period", err)
+				}
+				lease := registerTablet(t, cl)
+				if left := time.Until(leaseExpiry); left > 0 || lease.Incarnation <= oldLease.Incarnation {
+					t.Errorf("lease %v granted while %v is valid for %s", lease, oldLease, left)
+				}
+				second := lock(t, s, "job")
+				if left := time.Until(holder.SafeUntil()); left > 0 || second.Token() <= first.Token() {
+					t.Errorf("token %d granted while %d is valid for %s", second.Token(), first.Token(), left)
+				}
+				if l, err := cl.Election("e").Leader(t.Context()); err != nil || l.Token != 0 {
+					t.Errorf("the canceled campaign left leader %+v, error %v", l, err)
+				}
+			})
+		})
+	}
+}
+
+// A new cluster that runs the same commands as its predecessor accepts none of its handles.
+func TestFollowRestore_RejectsOldHandles(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		acquire := func(cl *client.Client) (*client.Session, client.Lock, catalog.Lease) {
+			time.Sleep(3 * time.Second) // all members have announced themselves
+			s := openSession(t, cl, time.Hour)
+			return s, lock(t, s, "job"), registerTablet(t, cl)
+		}
+		old := c.client(client.WithFollowRestore())
+		oldSession, oldLock, oldLease := acquire(old)
+		c.restartIn(t.TempDir())
+		cl := c.client()
+		_, newLock, _ := acquire(cl)
+
+		if _, err := old.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{oldLock.Guard()}}); !errors.Is(err, catalog.ErrVersionConflict) {
+			t.Errorf("old guard: %v", err)
+		}
+		if err := c.members["n1"].node.RenewClient(t.Context(), oldSession.ID()); !errors.Is(err, catalog.ErrSessionExpired) {
+			t.Errorf("renew the old session: %v", err)
+		}
+		if lost, err := c.members["n1"].node.KeepAlive(t.Context(), []catalog.Lease{oldLease}); err != nil || len(lost) != 1 {
+			t.Errorf("renew the old lease: lost %v, error %v", lost, err)
+		}
+		if err := errors.Join(oldLock.Unlock(t.Context()), oldSession.Close()); err != nil {
+			t.Error(err)
+		}
+		if _, err := cl.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{newLock.Guard()}}); err != nil {
+			t.Errorf("new guard after the old session was closed: %v", err)
+		}
+	})
+}
