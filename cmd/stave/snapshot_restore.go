@@ -25,10 +25,13 @@ type restored struct {
 	Revision          uint64              `json:"revision"`
 	SourceIncarnation api.IncarnationText `json:"source_incarnation"`
 	SourceRevision    uint64              `json:"source_revision"`
+	SessionGraceMs    int64               `json:"session_grace_ms"`
+	ServerGraceMs     int64               `json:"server_grace_ms"`
 }
 
 func (a *app) snapshotRestore() *cobra.Command {
 	var yes bool
+	var grace *time.Duration
 	c := &cobra.Command{
 		Use: "restore FILE", Short: "Replace the state of the whole cluster by a snapshot",
 		Long: `Replace the state of the whole cluster by a snapshot. A new incarnation begins: every
@@ -36,19 +39,32 @@ watch, cached layout and registered client ends with RESTORED. The file is check
 here before anything is sent, and by the leader before anything is changed. FILE may be
 the URL of a backup in an object store, as s3://BUCKET/PREFIX/NAME.
 
+All sessions and tablet server leases are revoked. No lock or lease is granted during a
+grace period, in which the old ones expire. IDs, revisions and epochs skip ahead, so
+that they do not repeat. See docs/RESTORE.md.
+
 What the cluster holds now is gone afterwards: it asks before it begins, and where
 there is no terminal to ask at it needs --yes.`,
 		Example: "  stave snapshot save before.stave && stave snapshot restore backup.stave --yes",
 		RunE: func(c *cobra.Command, args []string) error {
-			return withSnapshot(c.Context(), args[0], func(path string) error { return a.restoreFile(c.Context(), args[0], path, yes) })
+			var graceMs *uint32
+			if grace != nil {
+				if *grace < 0 || grace.Milliseconds() > int64(catalog.ClientTTL) {
+					return usagef("--grace-period %s: want 0 to 1h", grace)
+				}
+				ms := uint32(grace.Milliseconds())
+				graceMs = &ms
+			}
+			return withSnapshot(c.Context(), args[0], func(path string) error { return a.restoreFile(c.Context(), args[0], path, yes, graceMs) })
 		},
 	}
 	c.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	optional(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0, "grant no lock or lease for this long; default: computed from their TTLs")
 	return c
 }
 
 // restoreFile checks and restores the snapshot with a name, whose file is at path.
-func (a *app) restoreFile(ctx context.Context, name, path string, yes bool) error {
+func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, graceMs *uint32) error {
 	source, err := checkSnapshot(path, func(r io.Reader) (snapshots.Header, error) {
 		return snapshots.Verify(r, catalog.CurrentLevel)
 	})
@@ -63,7 +79,7 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool) erro
 	return a.stream(ctx, func(ctx context.Context, s *connection) error {
 		patience, cancel := a.bound(ctx)
 		defer cancel()
-		r, err := s.restoreSnapshot(ctx, patience, path)
+		r, err := s.restoreSnapshot(ctx, patience, path, graceMs)
 		if err != nil {
 			return err
 		}
@@ -71,6 +87,11 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool) erro
 		v := restored{
 			Incarnation: h.Incarnation, Revision: h.Revision,
 			SourceIncarnation: api.IncarnationText(source.Incarnation), SourceRevision: uint64(source.Revision),
+			SessionGraceMs: r.GetSessionGraceMs(), ServerGraceMs: r.GetServerGraceMs(),
+		}
+		if v.SessionGraceMs+v.ServerGraceMs > 0 && !a.json() {
+			a.notice("grace period: locks are granted again in %s, tablet server leases in %s",
+				time.Duration(v.SessionGraceMs)*time.Millisecond, time.Duration(v.ServerGraceMs)*time.Millisecond)
 		}
 		g := newGrid("INCARNATION", "REVISION", "SOURCE INCARNATION", "SOURCE REVISION")
 		g.add(v.Incarnation, v.Revision, v.SourceIncarnation, v.SourceRevision)
@@ -108,9 +129,9 @@ func (a *app) asks() bool {
 // restoreSnapshot sends a file to the leader. NOT_LEADER says that nothing was restored: it then
 // tries again until patience ends. After any other error the file is not sent again, because the
 // cluster cannot recognize a repeated restore.
-func (s *connection) restoreSnapshot(ctx, patience context.Context, path string) (*pb.SnapshotRestoreResponse, error) {
+func (s *connection) restoreSnapshot(ctx, patience context.Context, path string, graceMs *uint32) (*pb.SnapshotRestoreResponse, error) {
 	for {
-		r, err := sendSnapshot(ctx, s.cluster, path)
+		r, err := sendSnapshot(ctx, s.cluster, path, graceMs)
 		if err = fault(err); !errors.Is(err, catalog.ErrNotLeader) {
 			return r, err
 		}
@@ -140,7 +161,7 @@ func restoreOutcome(err error, whole bool) error {
 	return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the connection broke while the snapshot was sent, nothing was changed: " + rpc.Message}
 }
 
-func sendSnapshot(ctx context.Context, c pb.ClusterClient, path string) (*pb.SnapshotRestoreResponse, error) {
+func sendSnapshot(ctx context.Context, c pb.ClusterClient, path string, graceMs *uint32) (*pb.SnapshotRestoreResponse, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, local("open snapshot: %w", err)
@@ -157,7 +178,7 @@ func sendSnapshot(ctx context.Context, c pb.ClusterClient, path string) (*pb.Sna
 		if err != nil && !last {
 			return nil, local("read %s: %w", path, err)
 		}
-		err = stream.Send(&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last})
+		err = stream.Send(&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last, GracePeriodMs: graceMs})
 		if errors.Is(err, io.EOF) || last && err == nil {
 			r, err := stream.CloseAndRecv() // also returns the error that ended the stream
 			return r, restoreOutcome(err, last)

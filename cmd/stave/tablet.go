@@ -33,7 +33,7 @@ is renewed; a second server with the same id and another directory id is refused
 until then. With --keep it renews the record until an interrupt, and ends with
 SESSION_EXPIRED if the record is lost or replaced, and with RESTORED if that came with a
 restore, or another cluster took the place of this one. With --follow-restore it then
-registers again.`,
+registers again. With --keep it waits for the grace period that follows a restore.`,
 		Example: `  stave tablet register 1 --listener 10.0.0.1:9123 --rack r1 --ttl 1m
   stave tablet register 2 --listener CLIENT://10.0.0.2:9124 --keep`,
 		RunE: func(c *cobra.Command, args []string) error {
@@ -58,6 +58,9 @@ registers again.`,
 			}
 			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *connection) error {
 				h, err := a.register(ctx, s, req)
+				if keep && isCode(err, catalog.ErrGracePeriod) {
+					h, err = a.registerAgain(ctx, s, req)
+				}
 				if err != nil || !keep {
 					return err
 				}
@@ -113,18 +116,25 @@ func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServe
 // retryPause is the pause between two registrations.
 const retryPause = 100 * time.Millisecond
 
+// maxGracePause limits that pause during a grace period, which another restore may shorten.
+const maxGracePause = 10 * time.Second
+
 // registerAgain registers until that succeeds or is refused: a cluster that was just restored may
-// have no leader yet.
+// have no leader yet, or be in its grace period.
 func (a *app) registerAgain(ctx context.Context, s *connection, req *pb.RegisterServerRequest) (held, error) {
 	for {
 		h, err := a.register(ctx, s, req)
-		if err == nil || exitCode(err) == exitRefused {
+		pause := retryPause
+		if left, ok := catalog.GraceRemaining(fault(err)); ok {
+			a.notice("%s", fault(err))
+			pause = min(left, maxGracePause)
+		} else if err == nil || exitCode(err) == exitRefused {
 			return h, err
 		}
 		select {
 		case <-ctx.Done():
 			return held{}, err
-		case <-time.After(retryPause):
+		case <-time.After(pause):
 		}
 	}
 }
@@ -144,7 +154,8 @@ func (a *app) keepLease(ctx context.Context, s *connection, h held, ttl time.Dur
 	}
 	ctx, cancel := context.WithTimeout(ctx, ttl)
 	defer cancel()
-	st, serr := s.cluster.Status(ctx, &pb.StatusRequest{}) // from any node, not only the one that answered the renewal
+	// Linearizable, because the node that responds may not have applied the restore yet.
+	st, serr := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}})
 	if now := api.IncarnationFromProto(st.GetHeader().GetIncarnation()); serr == nil && now != h.incarnation {
 		return &api.RestoredError{Incarnation: now, Message: fmt.Sprintf("the lease of tablet server %d is lost with a restore", h.lease.ID)}
 	}
