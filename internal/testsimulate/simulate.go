@@ -52,6 +52,7 @@ func Run(ctx context.Context, cfg Config) *History {
 		callers.Go(func() { w.calls.caller(i).run(load, 150*time.Millisecond) })
 	}
 	callers.Go(func() { w.calls.caller(9).fill(load) })
+	callers.Go(func() { w.calls.contendForLock(load) })
 	others.Go(func() { s.op.run(rest) })
 	others.Go(func() { w.calls.observe(rest) })
 	err := s.injectFaults(ctx)
