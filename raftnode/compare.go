@@ -107,7 +107,7 @@ func (n *Node) compareStates() {
 		switch m := n.marker.Load(); {
 		case m == nil:
 			ctx, cancel := context.WithTimeout(n.replica.Context(), announceTimeout)
-			_, _ = n.Submit(ctx, catalog.Envelope{}, catalog.Checksum{}) //nolint:errcheck // tried again until there is one
+			_, _ = n.submitInternal(ctx, catalog.Checksum{}) //nolint:errcheck // tried again until there is one
 			cancel()
 		case m.revision != done && n.compareAt(m.revision):
 			done = m.revision

@@ -132,7 +132,7 @@ func (n *Node) resolve(ctx context.Context, r *forwardedRequest, list []Submissi
 		}
 	}
 	for len(again) > 0 {
-		outcomes := n.SubmitAll(ctx, again)
+		outcomes := n.submitAll(ctx, again)
 		for i, o := range outcomes {
 			out[positions[i]] = o
 		}

@@ -173,7 +173,7 @@ func (k *keepalives) send(r *renewal) {
 	}
 	ctx, cancel := context.WithTimeout(k.n.replica.Context(), renewTimeout)
 	defer cancel()
-	res, err := k.n.Submit(ctx, catalog.Envelope{}, renew)
+	res, err := k.n.submitInternal(ctx, renew)
 	var st *catalog.State
 	if err == nil {
 		st, err = k.n.Read(ctx, AtLeast(res.Revision))

@@ -40,7 +40,7 @@ func (n *Node) keepAnnounced() {
 		}
 		if _, member := n.replica.Member(n.cfg.ID); member && !n.announced(a) {
 			ctx, cancel := context.WithTimeout(n.replica.Context(), announceTimeout)
-			_, err := n.Submit(ctx, catalog.Envelope{}, a)
+			_, err := n.submitInternal(ctx, a)
 			cancel()
 			if err != nil {
 				n.log.Debug("announcement not taken yet", "error", err)

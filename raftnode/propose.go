@@ -3,6 +3,7 @@ package raftnode
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -18,6 +19,8 @@ import (
 //
 // If a follower loses its leader while a command without a client is in flight, it waits for the next leader and
 // determines the outcome from the log. Such a command is still executed at most once.
+//
+// Internal commands, such as catalog.NewTerm, are rejected with catalog.ErrInvalidArgument.
 func (n *Node) Submit(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
 	o := n.SubmitAll(ctx, []Submission{{Envelope: env, Command: cmd}})[0]
 	return o.Result, o.Err
@@ -36,6 +39,28 @@ type Outcome struct {
 // to the leader. If a command cannot be proposed because of ErrNotLeader, ErrBusy, ErrUnavailable or ErrOutcomeUnknown,
 // the commands after it are not proposed and get the same error.
 func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
+	rejected := func(s Submission) bool { return checkPublic(s.Envelope, s.Command) != nil }
+	if !slices.ContainsFunc(list, rejected) {
+		return n.submitAll(ctx, list)
+	}
+	submitted := n.submitAll(ctx, slices.DeleteFunc(slices.Clone(list), rejected))
+	out := make([]Outcome, len(list))
+	for i, s := range list {
+		if out[i].Err = checkPublic(s.Envelope, s.Command); out[i].Err == nil {
+			out[i], submitted = submitted[0], submitted[1:]
+		}
+	}
+	return out
+}
+
+// submitInternal is Submit for the node's own commands.
+func (n *Node) submitInternal(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
+	o := n.submitAll(ctx, []Submission{{Command: cmd}})[0]
+	return o.Result, o.Err
+}
+
+// submitAll is SubmitAll without checkPublic.
+func (n *Node) submitAll(ctx context.Context, list []Submission) []Outcome {
 	if l := n.leading(); l != nil {
 		return n.submitLocal(ctx, l, list)
 	}

@@ -3,8 +3,6 @@ package raftnode
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -56,10 +54,8 @@ func (r *registration) ack() uint64 {
 // catalog.NewTerm, are refused with ErrInvalidArgument: one wrong term could keep every
 // node from leading.
 func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
-	if cmd == nil || isInternal(cmd.Kind()) {
-		return catalog.Result{}, &catalog.Error{
-			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("command is %T, which only nodes may propose", cmd),
-		}
+	if err := checkPublic(catalog.Envelope{}, cmd); err != nil {
+		return catalog.Result{}, err
 	}
 	for {
 		r, seq, err := n.session.begin(ctx)
@@ -84,16 +80,6 @@ func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result
 // clientGone reports whether an error means that a registration can no longer be used.
 func clientGone(err error) bool {
 	return !errors.Is(err, ErrOutcomeUnknown) && (catalog.ClientGone(err) || errors.Is(err, catalog.ErrAlreadyAcknowledged))
-}
-
-// isInternal reports whether only nodes propose commands of a kind.
-func isInternal(k catalog.Kind) bool {
-	return slices.Contains([]catalog.Kind{
-		catalog.KindNewTerm, catalog.KindActivateIncarnation, catalog.KindSetFeatureLevel, catalog.KindChecksum,
-		catalog.KindAnnounceMember, catalog.KindForgetMember, catalog.KindBeginRestore, catalog.KindRestorePart,
-		catalog.KindCommitRestore, catalog.KindAbortRestore, catalog.KindRenewLeases, catalog.KindExpireServers,
-		catalog.KindExpireClients, catalog.KindStepRebalance, catalog.KindPurgeDropped,
-	}, k)
 }
 
 // isFinal reports whether an error is the final answer to a sequence.
