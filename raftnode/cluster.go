@@ -133,6 +133,9 @@ func (n *Node) RemoveMember(ctx context.Context, id string) error {
 	}
 	_, err = n.proposeFenced(ctx, l, catalog.ForgetMember{NodeID: id})
 	n.nextChanges.Store(nil) // it may name this member
+	if err != nil && known {
+		return partlyApplied("node %s was removed, but its member record may remain; repeat the removal: %s", id, err)
+	}
 	return err
 }
 

@@ -101,3 +101,9 @@ func withCause(ctx context.Context, err error) error {
 func outcomeUnknown(what string, cause error) error {
 	return fmt.Errorf("%s: %w: %w", what, ErrOutcomeUnknown, cause)
 }
+
+// partlyApplied returns the error of an operation that failed after one of its log entries was
+// committed. It does not wrap the cause, whose code could promise that nothing was changed.
+func partlyApplied(format string, args ...any) error {
+	return &catalog.Error{Code: ErrOutcomeUnknown, Message: fmt.Sprintf(format, args...)}
+}

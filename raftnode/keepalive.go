@@ -176,7 +176,9 @@ func (k *keepalives) send(r *renewal) {
 	res, err := k.n.submitInternal(ctx, renew)
 	var st *catalog.State
 	if err == nil {
-		st, err = k.n.Read(ctx, AtLeast(res.Revision))
+		if st, err = k.n.Read(ctx, AtLeast(res.Revision)); err != nil {
+			err = partlyApplied("read the result of the renewal at revision %d: %s", res.Revision, err)
+		}
 	}
 	if r.err = err; err != nil {
 		return

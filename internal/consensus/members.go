@@ -241,10 +241,8 @@ func configured(err error, what string) error {
 		return ErrNotLeader
 	case errors.Is(err, raft.ErrEnqueueTimeout):
 		return fmt.Errorf("%s: %w", what, ErrBusy)
-	case errors.Is(err, raft.ErrLeadershipLost), errors.Is(err, raft.ErrRaftShutdown):
+	default: // includes errors of the log store, which may have written the entry
 		return fmt.Errorf("%s: %w: %w", what, ErrOutcomeUnknown, err)
-	default:
-		return unavailable("%s: %s", what, err)
 	}
 }
 
