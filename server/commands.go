@@ -48,6 +48,8 @@ func (s *service) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, p
 	ctx := stream.Context()
 	b := &commandStream{BidiStreamingServer: stream, s: s.Server, call: callOf(ctx)}
 	in := receive(ctx, s.Server, queueBytes, b.receive)
+	ctx, cancel := beforeDeadline(ctx)
+	defer cancel()
 	for {
 		list, err := in.take(s.closing.Done())
 		if len(list) == 0 {

@@ -117,7 +117,7 @@ func FuzzHandlers(f *testing.F) {
 		if st.Code() == codes.Internal || st.Code() == codes.Unimplemented && !strings.Contains(string(m.FullName()), "Import") {
 			t.Fatalf("%s of %v: %v", m.FullName(), req, err)
 		}
-		if api.CodeOf(api.ErrorFromStatus(st)) == catalog.ErrUnknownServerError {
+		if api.CodeOf(api.ErrorFromStatus(st)) == catalog.ErrUnknownServerError || strings.Contains(st.Message(), "the handler of") {
 			t.Fatalf("%s of %v: an error without a code: %v", m.FullName(), req, err)
 		}
 		if err := n.Err(); err != nil {

@@ -113,7 +113,7 @@ func gatewayUnary(ctx context.Context, method string, req, reply any, c *grpc.Cl
 	if err != nil {
 		return err
 	}
-	return invoke(ctx, method, req, reply, c, opts...)
+	return writeStatus(req, invoke(ctx, method, req, reply, c, opts...))
 }
 
 func gatewayStream(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {

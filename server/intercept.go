@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"runtime/debug"
@@ -15,7 +14,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
-	"github.com/stavedb/stave/catalog"
 )
 
 // unary checks the permission of a call, limits its time, converts its error to a status and counts it. It
@@ -30,12 +28,16 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 			res, err = nil, s.panicked(info.FullMethod, p)
 		}
 		s.audit(c, req, err)
-		err = s.status(err)
+		err = writeStatus(req, s.status(err))
 		s.metrics.observe(info.FullMethod, err, time.Since(start))
 	}()
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, s.cfg.RequestTimeout)
+		defer cancel()
+	} else if api.Mutates(req) { // report OUTCOME_UNKNOWN before the caller's library reports DEADLINE_EXCEEDED
+		var cancel context.CancelFunc
+		ctx, cancel = beforeDeadline(ctx)
 		defer cancel()
 	}
 	if err := s.checkRate(s.node.State(), &c.caller, req); err != nil {
@@ -67,8 +69,8 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	case err = <-c.cut:
 	}
 	s.audit(c, p.first.Load(), err)
-	if c.writing.Load() && errors.Is(err, catalog.ErrAuthenticate) { // for example because the token of the caller has ended
-		err = fmt.Errorf("%w: %w", catalog.ErrOutcomeUnknown, err)
+	if err != nil && c.writing.Load() {
+		err = outcomeUnknown(err)
 	}
 	err = s.status(err)
 	s.metrics.count(info.FullMethod, err)

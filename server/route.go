@@ -41,10 +41,12 @@ func (s *service) Route(ctx context.Context, r *pb.RouteRequest) (*pb.RouteRespo
 		return nil, refusal
 	}
 	v, err := s.readAtLeast(ctx, max(res.Revision, routed.revision))
-	if err != nil {
-		return nil, err
+	if err == nil {
+		routed, err = routeRows(v, r)
 	}
-	if routed, err = routeRows(v, r); err != nil {
+	if err != nil && res.Changed {
+		return nil, outcomeUnknown(err)
+	} else if err != nil {
 		return nil, err
 	}
 	if refusal != nil {

@@ -131,13 +131,14 @@ func (s *service) SnapshotRestore(in grpc.ClientStreamingServer[pb.SnapshotResto
 	callOf(in.Context()).writing.Store(true)
 	inc, err := s.node.Restore(in.Context(), f, opts...)
 	if err != nil {
+		callOf(in.Context()).writing.Store(false) // Restore reports an unknown outcome itself
 		return restoreError(err)
 	}
 	ctx, cancel := s.bounded(in.Context())
 	defer cancel()
 	st, err := s.node.Read(ctx, raftnode.Linearizable.In(inc))
 	if err != nil {
-		return fmt.Errorf("restored as incarnation %s, which cannot be read: %w: %w", inc, catalog.ErrOutcomeUnknown, err)
+		return fmt.Errorf("restored as incarnation %s, which cannot be read: %w", inc, err)
 	}
 	cl := st.Cluster()
 	return in.SendAndClose(&pb.SnapshotRestoreResponse{

@@ -1,0 +1,32 @@
+package server
+
+import (
+	"errors"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/catalog"
+)
+
+// outcomeUnknown returns the error of a write that may have entered the log. It does not wrap the
+// cause, whose code could promise that nothing was changed.
+func outcomeUnknown(cause error) error {
+	return refuse(catalog.ErrOutcomeUnknown, "the write may or may not have been applied: %s", status.Convert(cause).Message())
+}
+
+// writeStatus replaces the status of a write that was interrupted by a deadline, a cancellation, a
+// closed connection or a panic with OUTCOME_UNKNOWN. It returns other statuses unchanged.
+func writeStatus(req any, err error) error {
+	var rpc *api.RPCError
+	if err == nil || !api.Mutates(req) || !errors.As(api.ErrorFromStatus(status.Convert(err)), &rpc) {
+		return err
+	}
+	switch rpc.Status {
+	case codes.InvalidArgument, codes.NotFound, codes.ResourceExhausted, codes.Unimplemented: // rejected, not interrupted
+		return err
+	default:
+		return api.StatusFromError(outcomeUnknown(err)).Err()
+	}
+}
