@@ -25,6 +25,10 @@ type call struct {
 	// the sequences.
 	ticket ticket
 	fixed  bool
+	// readOnly marks a call that need not wait for the end of discovery.
+	readOnly bool
+	// reportsUnknown marks an idempotent call whose outcome is unknown if its response is lost.
+	reportsUnknown bool
 	// sent says that an earlier attempt of a write may have been executed, or may still be.
 	sent       bool
 	unexpected int // answers with an error code that the client does not know
@@ -37,7 +41,7 @@ type call struct {
 
 func (c *Client) newCall(method string, kind callKind, leader bool) *call {
 	return &call{
-		c: c, kind: kind, tr: newTrace(method), leader: leader,
+		c: c, kind: kind, tr: newTrace(method), leader: leader, readOnly: kind == kindIdempotent && !leader,
 		classify: func(ctx context.Context, _ *link, err error) step { return classify(ctx, err) },
 	}
 }
@@ -64,7 +68,7 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 		if err := a.takeSequence(ctx); err != nil {
 			return err
 		}
-		l, err := a.c.pool.acquire(ctx, a.leader, a.avoid)
+		l, err := a.c.pool.acquire(ctx, a.leader, a.readOnly, a.avoid)
 		if err != nil || ctx.Err() != nil {
 			return a.end(ctx, err)
 		}
@@ -166,7 +170,7 @@ func (a *call) handleFailure(s step, err error) (over bool, final error) {
 		a.unexpected++
 	}
 	switch {
-	case a.kind == kindIdempotent:
+	case a.kind == kindIdempotent && !a.reportsUnknown:
 		return a.unexpected == maxUnexpected, err
 	case a.kind == kindOnce, a.unexpected == maxUnexpected:
 		return true, a.tr.unknown(a.ticket, nil)

@@ -117,6 +117,16 @@ func kindOf(req any) callKind {
 	return kindOnce
 }
 
+// expiresUnused reports whether a request only creates or extends a lease. A caller that gets no
+// response must treat it as failed, and its effect expires.
+func expiresUnused(req any) bool {
+	switch req.(type) {
+	case *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.KeepAliveRequest:
+		return true
+	}
+	return false
+}
+
 // prefersLeader reports whether a request that is no command should go to the leader first. Any
 // node answers it, but another node would have to ask the leader.
 func prefersLeader(req any) bool {

@@ -14,6 +14,17 @@
 // locks; an Election; and a Watcher (Watch), which delivers every change. Register, KeepLease and
 // Feed are for tablet servers.
 //
+// # Cluster selection
+//
+// Before its first call, a client queries all endpoints in parallel for their cluster IDs. If they
+// differ, it prefers a cluster with several members to a one-node cluster, then the cluster with a
+// majority of the endpoints, and logs a warning. If neither rule decides, calls fail with ErrNoNode.
+//
+// An endpoint that refuses connections causes no delay. One that does not respond delays the first
+// call by 100 ms. If only a one-node cluster responds, reads wait 350 ms, and writes wait until the
+// connection attempt times out after about two seconds. The client then continues to query the other
+// endpoints, and closes with an *api.RestoredError if it finds a larger cluster with a leader.
+//
 // # Errors
 //
 // An error is a refusal of the cluster, as *catalog.Error or one of the types of package api, or a

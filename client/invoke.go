@@ -55,6 +55,8 @@ func (c *Client) traced(ctx context.Context) bool {
 func (c *Client) invoke(ctx context.Context, method string, req proto.Message, size int, reply proto.Message, opts []grpc.CallOption) error {
 	kind := kindOf(req)
 	a := c.newCall(method, kind, kind != kindIdempotent || prefersLeader(req))
+	a.readOnly = !api.Mutates(req)
+	a.reportsUnknown = !a.readOnly && !expiresUnused(req)
 	if w, ok := req.(api.Request); ok {
 		return c.write(ctx, a, w, reply, opts)
 	}

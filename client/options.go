@@ -46,7 +46,8 @@ func option(good bool, problem string, set func(*config)) Option {
 }
 
 type config struct {
-	timeout time.Duration
+	onMismatch func(error)
+	timeout    time.Duration
 	// connect limits the wait for the first connection; 0: only the timeout of the call does.
 	connect time.Duration
 	name    string
@@ -200,10 +201,18 @@ func WithFollowRestore() Option {
 	return option(true, "", func(c *config) { c.follow = true })
 }
 
+// WithClusterMismatchHandler sets a function that is called when the client starts to ignore an
+// endpoint of another cluster. The error names the endpoint and both cluster IDs, and is also logged
+// as a warning. f may be called concurrently, and must not block or close the client.
+func WithClusterMismatchHandler(f func(error)) Option {
+	return option(f != nil, "cluster mismatch handler is nil", func(c *config) { c.onMismatch = f })
+}
+
 func newConfig(opts []Option) (config, error) {
 	var d net.Dialer
 	c := config{
-		timeout: DefaultTimeout, name: DefaultName, logger: slog.New(slog.DiscardHandler), batching: true, sessions: true,
+		onMismatch: func(error) {},
+		timeout:    DefaultTimeout, name: DefaultName, logger: slog.New(slog.DiscardHandler), batching: true, sessions: true,
 		dial:    func(ctx context.Context, addr string) (net.Conn, error) { return d.DialContext(ctx, "tcp", addr) },
 		resolve: net.DefaultResolver.LookupHost,
 	}

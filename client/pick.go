@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -23,7 +24,7 @@ const (
 
 // acquire returns a link to a node that is not in avoid, and connects as needed. It returns an
 // avoided node if there is no other. If leader is set, it prefers the leader.
-func (p *pool) acquire(ctx context.Context, leader bool, avoid map[string]bool) (*link, error) {
+func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[string]bool) (*link, error) {
 	start := time.Now()
 	for {
 		p.mu.Lock()
@@ -32,8 +33,9 @@ func (p *pool) acquire(ctx context.Context, leader bool, avoid map[string]bool) 
 			return nil, context.Cause(p.ctx)
 		}
 		waited := time.Since(start)
-		l, wait := p.choose(waited, leader, avoid)
+		l, wait := p.choose(waited, leader, readOnly, avoid)
 		changed, hasty := p.mu.changed, p.cfg.connect > 0 && p.mu.cluster == ""
+		hasty = hasty && !slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.candidate != nil && q.candidate.err == nil })
 		p.mu.Unlock()
 		if l != nil {
 			return l, nil
@@ -97,6 +99,8 @@ func (p *pool) noNodeLocked() error {
 		case q.link != nil:
 		case q.err != nil:
 			errs = append(errs, q.err)
+		case q.candidate != nil:
+			errs = append(errs, fmt.Errorf("%s is in cluster %s; waiting for the cluster IDs of the other endpoints", q.addr, q.candidate.cluster))
 		case q.connecting:
 			errs = append(errs, fmt.Errorf("dial %s: no answer yet", q.addr))
 		}
@@ -120,8 +124,14 @@ func (p *pool) ready(wanted func(*link) bool) *link {
 
 // choose returns a link, or starts connecting and returns how long to wait before the next call of
 // choose. Must hold mu.
-func (p *pool) choose(waited time.Duration, leader bool, avoid map[string]bool) (*link, time.Duration) {
+func (p *pool) choose(waited time.Duration, leader, readOnly bool, avoid map[string]bool) (*link, time.Duration) {
 	now := time.Now()
+	if p.mu.cluster == "" {
+		return nil, p.discover(now, readOnly)
+	}
+	if !readOnly && slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.blocksWrites }) {
+		return nil, stagger
+	}
 	if leader {
 		if l, wait := p.leaderLink(now, avoid); l != nil || wait > 0 {
 			return l, wait

@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -26,6 +27,11 @@ type peer struct {
 	err        error
 	// other is set if the last attempt reached a node of another cluster.
 	other *otherCluster
+	// candidate is set while a new connection waits in awaitCluster.
+	candidate *candidate
+	failedAt  time.Time // when the last attempt without a response finished
+	// blocksWrites is set while an attempt that may disprove the selected cluster is in flight.
+	blocksWrites bool
 }
 
 // pool knows the addresses and connections of one cluster.
@@ -43,7 +49,9 @@ type pool struct {
 	mu struct {
 		sync.Mutex
 		peers   []*peer
-		cluster string
+		cluster string // empty during discovery
+		// provisional is set while the cluster is known only as a one-node cluster.
+		provisional bool
 		// resolved are the addresses of dns endpoints, each with the name that it was found by,
 		// which is in its certificate. members are the addresses in the member list of state
 		// membersAt.
@@ -157,6 +165,9 @@ func (p *pool) connect(q *peer) {
 	q.since = time.Now()
 	q.connecting = p.goLocked(func() {
 		l, st, err := openLink(p.ctx, q.addr, name, p.cfg)
+		if err == nil {
+			err = p.awaitCluster(q, st)
+		}
 		if !p.connected(q, l, st, err) {
 			if l != nil {
 				l.close()
@@ -169,14 +180,35 @@ func (p *pool) connect(q *peer) {
 // connected adds a new link to the pool, or records why there is none. It reports whether the link
 // is used.
 func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) bool {
+	var mismatch error
+	defer func() { // after mu is released
+		if mismatch != nil {
+			p.cfg.logger.Warn("endpoint belongs to another cluster", slog.Any("error", mismatch))
+			p.cfg.onMismatch(mismatch)
+		}
+	}()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	q.connecting, q.other = false, nil
+	reported := q.other != nil
+	q.connecting, q.other, q.candidate = false, nil, nil
 	defer p.signal()
+	if l == nil {
+		q.failedAt = time.Now()
+	}
+	if errors.Is(err, errSurplus) {
+		q.failures, q.err, q.notBefore = 0, nil, time.Time{}
+		return false
+	}
 	if err == nil && p.mu.cluster != "" && l.id.cluster != p.mu.cluster {
 		err = fmt.Errorf("identify %s: node %s belongs to cluster %s, want %s", q.addr, l.id.node, l.id.cluster, p.mu.cluster)
 		q.other = &otherCluster{l.id.cluster, api.IncarnationFromProto(st.GetHeader().GetIncarnation())}
+		if !reported {
+			p.forgetFailures()
+			mismatch = fmt.Errorf("ignoring endpoint %s: node %s belongs to cluster %s, but this client uses cluster %s", q.addr, l.id.node, l.id.cluster, p.mu.cluster)
+		}
+		p.checkProvisional(q, st)
 	}
+	q.blocksWrites = false
 	if err == nil && p.ctx.Err() != nil {
 		err = ErrClosed
 	}
@@ -190,7 +222,6 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 		p.rebuild()
 		return false
 	}
-	p.mu.cluster = l.id.cluster
 	q.failures, q.err = 0, nil
 	q.link = cmp.Or(p.ready(func(o *link) bool { return o.id == l.id }), l) // two addresses of one node share a link
 	if q.link == l {
@@ -226,6 +257,7 @@ func (p *pool) monitor(l *link) {
 			return
 		case <-t.C:
 		}
+		p.retryUnreached()
 		replaced := p.cfg.token != nil && p.cfg.token.read() != l.token
 		if pooled && (replaced || !l.ready()) {
 			pooled = false
@@ -278,6 +310,7 @@ func (p *pool) observeStatus(st *pb.StatusResponse) {
 	at := position{api.IncarnationFromProto(h.GetIncarnation()), catalog.Revision(h.GetRevision())}
 	if at.compare(p.mu.membersAt) >= 0 {
 		p.mu.membersAt = at
+		p.mu.provisional = p.mu.provisional && len(st.GetMembers()) == 1
 		p.mu.members = p.mu.members[:0]
 		for _, m := range st.GetMembers() {
 			if a := m.GetMember().GetApiAddress(); a != "" {

@@ -46,6 +46,16 @@ func (p *pool) checkReplaced() {
 	p.signal()
 }
 
+// forgetFailures makes replacement wait for a new attempt at each unreachable address: a node that
+// failed before another cluster appeared may have returned since. Must hold mu.
+func (p *pool) forgetFailures() {
+	for _, q := range p.mu.peers {
+		if q.other == nil {
+			q.failures, q.notBefore = 0, time.Time{}
+		}
+	}
+}
+
 // replacement returns the cluster that replaced the client's own: no known address leads to the own
 // cluster any more, and more than half of the endpoints lead to the same other cluster. Must hold
 // mu.

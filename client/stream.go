@@ -4,11 +4,15 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/catalog"
 )
 
 // NewStream opens a stream. Generated stubs use it. A stream with one request, such as a list,
@@ -43,6 +47,8 @@ type stream struct {
 	req    any // of a stream with one request
 
 	cur grpc.ClientStream // nil before it began
+	// wrote is set once a message that may change the cluster was sent.
+	wrote atomic.Bool
 }
 
 var _ grpc.ClientStream = (*stream)(nil)
@@ -97,6 +103,9 @@ func (s *stream) RecvMsg(m any) error {
 		err = s.first(m)
 	} else if err = s.cur.RecvMsg(m); !errors.Is(err, io.EOF) {
 		err = errorOf(err)
+		if rpc := (*api.RPCError)(nil); s.wrote.Load() && errors.As(err, &rpc) {
+			err = &CallError{Method: s.method, Code: catalog.ErrOutcomeUnknown, Last: err, Cause: s.ctx.Err()}
+		}
 	}
 	s.c.learnLeaderFrom(err)
 	if err != nil || !s.desc.ServerStreams {
@@ -118,6 +127,9 @@ func (s *stream) SendMsg(m any) error {
 	if !s.desc.ClientStreams {
 		s.req = m // RecvMsg sends it
 		return nil
+	}
+	if api.Mutates(m) {
+		s.wrote.Store(true)
 	}
 	if err := s.cur.SendMsg(m); !errors.Is(err, io.EOF) {
 		return errorOf(err)

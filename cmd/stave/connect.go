@@ -36,6 +36,7 @@ type connection struct {
 func (a *app) connect(opts ...client.Option) (*connection, error) {
 	endpoints, from := a.addresses()
 	opts = append([]client.Option{client.WithBatching(false), client.WithRecordTTL(a.recordTTL())}, opts...)
+	opts = append(opts, client.WithClusterMismatchHandler(func(err error) { a.warn("warning: %s", err) }))
 	if a.timeout > 0 { // this also limits how long a stream may take to begin
 		opts = append(opts, client.WithTimeout(min(max(a.timeout, time.Millisecond), 24*time.Hour)))
 	}

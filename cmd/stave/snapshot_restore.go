@@ -152,11 +152,11 @@ func restoreOutcome(err error, whole bool) error {
 	err = fault(err)
 	rpc := (*api.RPCError)(nil)
 	switch {
+	case errors.Is(err, catalog.ErrOutcomeUnknown), whole && errors.As(err, &rpc):
+		return &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the restore was not confirmed: " + err.Error() +
+			"; if it took place, 'stave cluster status' shows another incarnation"}
 	case !errors.As(err, &rpc):
 		return err
-	case whole:
-		return &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the connection broke before the answer to the restore: " + rpc.Message +
-			"; if it took place, 'stave cluster status' shows another incarnation"}
 	}
 	return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the connection broke while the snapshot was sent, nothing was changed: " + rpc.Message}
 }

@@ -1,0 +1,173 @@
+package client
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+)
+
+// A node that founded a cluster alone founds another one if it restarts with an empty directory.
+// A new client therefore cannot trust the first endpoint that responds: it queries all of them in
+// parallel and selects a cluster before it sends any call.
+
+const (
+	// discoveryGrace is how long discovery waits for other endpoints after a cluster with several
+	// members has responded.
+	discoveryGrace = 100 * time.Millisecond
+	// readGrace is how long reads wait if only a one-node cluster has responded. Writes wait until
+	// every attempt has finished.
+	readGrace = 350 * time.Millisecond
+)
+
+// errSurplus marks a healthy connection that was only needed for discovery.
+var errSurplus = errors.New("connection is not needed")
+
+// candidate is the response of an endpoint during discovery.
+type candidate struct {
+	cluster string
+	at      time.Time
+	alone   bool  // the node is the only member of its cluster
+	err     error // why the connection is not used; guarded by pool.mu
+}
+
+// discover connects to all endpoints and returns when to call it again. Must hold mu.
+func (p *pool) discover(now time.Time, readOnly bool) time.Duration {
+	p.resolve(now)
+	next := stagger
+	for _, q := range p.mu.peers {
+		if c := q.candidate; readOnly && c != nil && c.err == nil && !p.mu.resolving {
+			if next = min(next, readGrace-now.Sub(c.at)); next <= 0 {
+				p.finishDiscovery(q.since)
+				return 0
+			}
+		} else if wait := q.notBefore.Sub(now); wait > 0 {
+			next = min(next, wait)
+		} else if !q.connecting {
+			p.connect(q)
+		}
+	}
+	return next
+}
+
+// awaitCluster delays a new connection until a cluster is selected. It returns an error if the
+// connection must be closed.
+func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
+	c := &candidate{cluster: st.GetCluster().GetClusterId(), at: time.Now(), alone: len(st.GetMembers()) == 1}
+	var grace <-chan time.Time
+	if !c.alone {
+		grace = time.After(discoveryGrace)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	q.candidate = c
+	for expired := false; p.mu.cluster == "" && c.err == nil && p.ctx.Err() == nil; {
+		if expired || p.queriedAll(q.since) {
+			p.finishDiscovery(q.since)
+			break
+		}
+		changed := p.mu.changed
+		p.mu.Unlock()
+		select {
+		case <-changed:
+		case <-grace:
+			expired = true
+		}
+		p.mu.Lock()
+	}
+	return c.err
+}
+
+// pending reports whether an endpoint has neither responded nor failed since the given time.
+func (q *peer) pending(since time.Time) bool { return q.candidate == nil && q.failedAt.Before(since) }
+
+// queriedAll reports whether every endpoint has responded, or has failed since the given time. It
+// retries endpoints whose failure is older. Must hold mu.
+func (p *pool) queriedAll(since time.Time) bool {
+	all := !p.mu.resolving
+	for _, q := range p.mu.peers {
+		if q.pending(since) {
+			if all = false; !q.connecting {
+				p.connect(q)
+			}
+		}
+	}
+	return all
+}
+
+// finishDiscovery selects a cluster, or rejects all candidates if the choice is ambiguous. Must
+// hold mu.
+func (p *pool) finishDiscovery(since time.Time) {
+	defer p.signal()
+	var list []*candidate
+	var found []string
+	for _, q := range p.mu.peers {
+		if c := q.candidate; c != nil {
+			list, found = append(list, c), append(found, q.addr+" is in cluster "+c.cluster)
+		}
+	}
+	if p.mu.cluster = selectCluster(list, len(p.mu.peers)); p.mu.cluster == "" {
+		err := fmt.Errorf("endpoints belong to different clusters: %s; specify the endpoints of one cluster", strings.Join(found, ", "))
+		for _, c := range list {
+			c.err = err
+		}
+		return
+	}
+	list = slices.DeleteFunc(list, func(c *candidate) bool { return c.cluster != p.mu.cluster })
+	keep := list[rand.IntN(len(list))] // spreads clients over the nodes
+	p.mu.provisional = keep.alone
+	for _, q := range p.mu.peers {
+		q.blocksWrites = keep.alone && q.connecting && q.pending(since)
+	}
+	for _, c := range list {
+		if c != keep {
+			c.err = errSurplus
+		}
+	}
+}
+
+// selectCluster returns the only cluster, or the one that has a majority of the endpoints, or "".
+// One-node clusters count only if there is no larger one.
+func selectCluster(list []*candidate, endpoints int) string {
+	larger := slices.ContainsFunc(list, func(c *candidate) bool { return !c.alone })
+	votes := map[string]int{}
+	for _, c := range list {
+		if !c.alone || !larger {
+			votes[c.cluster]++
+		}
+	}
+	for id, n := range votes {
+		if len(votes) == 1 || 2*n > endpoints {
+			return id
+		}
+	}
+	return ""
+}
+
+// retryUnreached continues to query the unreachable endpoints of a client that selected a one-node
+// cluster without their responses.
+func (p *pool) retryUnreached() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, q := range p.mu.peers {
+		if p.mu.provisional && q.err != nil && !q.connecting && !q.connected() && !time.Now().Before(q.notBefore) {
+			p.connect(q)
+		}
+	}
+}
+
+// checkProvisional closes a client that selected a one-node cluster if st, the status of another
+// cluster at q, shows that the selection was wrong. After discovery, a node without a leader does
+// not: it may be left over from a cluster that was recovered into the selected one. Must hold mu.
+func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
+	if q.blocksWrites || p.mu.provisional && len(st.GetMembers()) > 1 && st.GetHeader().GetLeader().GetNodeId() != "" {
+		p.stop(&api.RestoredError{Incarnation: api.IncarnationFromProto(st.GetHeader().GetIncarnation()), Message: fmt.Sprintf(
+			"this client used the one-node cluster %s, but endpoint %s is in cluster %s with %d members: check the endpoints and reconnect",
+			p.mu.cluster, q.addr, st.GetCluster().GetClusterId(), len(st.GetMembers()))})
+	}
+}

@@ -1,0 +1,157 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// wipedFirstNode returns cluster c1 with three members, the one-node cluster c2 that runs at the
+// address of its first member, and a function that creates clients for both.
+func wipedFirstNode(t *testing.T) (original, accidental *fake, connect func(endpoints string, opts ...Option) *Client) {
+	t.Helper()
+	original, accidental = newFake(t, 3), newFake(t, 1)
+	original.leader, accidental.nodes[0].cluster = "n2", "c2"
+	dial := WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		if addr == "n1:7401" {
+			return accidental.net.Host("client").Dial(ctx, addr)
+		}
+		return original.net.Host("client").Dial(ctx, addr)
+	})
+	return original, accidental, func(endpoints string, opts ...Option) *Client {
+		c, err := New(strings.Fields(endpoints), append(opts, dial)...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = c.Close() })
+		return c
+	}
+}
+
+var countWrite = catalog.AllocateIDs{Counter: "writes", Count: 1}
+
+func TestDiscover_IgnoresAccidentalCluster(t *testing.T) {
+	for name, fault := range map[string]func(*fake){
+		"healthy": func(*fake) {},
+		"slow": func(f *fake) {
+			f.net.Delay("n2", "client", 300*time.Millisecond)
+			f.net.Delay("n3", "client", 300*time.Millisecond)
+		},
+		"stopped": func(f *fake) { f.nodes[2].stop() },
+		"silent":  func(f *fake) { f.net.CutBoth("client", "n3") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				original, accidental, connect := wipedFirstNode(t)
+				fault(original)
+				resolver := WithResolver(func(context.Context, string) ([]string, error) {
+					time.Sleep(time.Second)
+					return []string{"n1", "n2", "n3"}, nil
+				})
+				for _, endpoints := range []string{
+					"n1:7401 n2:7401 n3:7401", "n3:7401 n2:7401 n1:7401", "n1:7401 n2:7401", "dns:///stave:7401", "n1:7401 dns:///stave:7401",
+				} {
+					if _, err := connect(endpoints, resolver).Do(t.Context(), countWrite); err != nil || accidental.counter("writes") != 0 {
+						t.Fatalf("%s: error %v, %d writes in the accidental cluster", endpoints, err, accidental.counter("writes"))
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestDiscover_AmbiguousEndpoints(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 2)
+		f.nodes[1].cluster = "c2"
+		_, err := f.client().Do(t.Context(), countWrite)
+		if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "n1:7401 is in cluster c1, n2:7401 is in cluster c2") || f.counter("writes") != 0 {
+			t.Errorf("error %v, %d writes", err, f.counter("writes"))
+		}
+	})
+}
+
+func TestDiscover_DeadEndpoint(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		original, _, connect := wipedFirstNode(t)
+		original.net.CutBoth("client", "n3")
+		for endpoints, limit := range map[string]time.Duration{
+			"n9:7401 n2:7401": 0, "n9:7401 n1:7401": 0, "n3:7401 n2:7401": 100 * time.Millisecond, "n3:7401 n1:7401": dialTimeout,
+		} {
+			start := time.Now()
+			_, err := connect(endpoints, WithConnectTimeout(time.Second)).Do(t.Context(), countWrite)
+			if took := time.Since(start); err != nil || took > limit {
+				t.Errorf("%s: %v after %s, want success within %s", endpoints, err, took, limit)
+			}
+		}
+	})
+}
+
+func TestDiscover_OriginalClusterReturns(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		original, _, connect := wipedFirstNode(t)
+		original.net.CutBoth("client", "n2")
+		c := connect("n1:7401 n2:7401")
+		if _, err := c.Do(t.Context(), countWrite); err != nil {
+			t.Fatal(err)
+		}
+		original.net.HealAll()
+		time.Sleep(maxBackoff + probeEvery)
+		if _, err := c.Do(t.Context(), countWrite); !errors.Is(err, catalog.ErrRestored) {
+			t.Errorf("got %v, want RESTORED", err)
+		}
+	})
+}
+
+// An old failure of a member is no evidence that the client's cluster was replaced.
+func TestPool_DoesNotFollowAccidentalCluster(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 2)
+		f.leader = "n2"
+		f.nodes[1].stop()
+		c, err := New(f.endpoints()[:1], WithDialer(f.net.Host("client").Dial), WithFollowRestore())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		if _, err := c.Do(t.Context(), countWrite); err != nil {
+			t.Fatal(err)
+		}
+		f.nodes[0].stop()
+		f.locked(func() {
+			f.nodes = []*fakeNode{f.start("n1", "n1:7401"), f.start("n2", "n2:7401")}
+			f.nodes[0].cluster = "c2"
+		})
+		f.net.Delay("n2", "client", 300*time.Millisecond)
+		f.hook(func(n *fakeNode, req any) error {
+			if n.cluster == "c2" {
+				t.Errorf("the accidental cluster received %T", req)
+			}
+			return nil
+		}, nil)
+		time.Sleep(time.Second)
+		if _, err := c.Do(t.Context(), countWrite); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// A read does not wait for slow endpoints, but the write that follows it does.
+func TestDiscover_WriteAfterEarlyRead(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		original, accidental, connect := wipedFirstNode(t)
+		original.leader = ""
+		original.net.Delay("n2", "client", 400*time.Millisecond)
+		withKey(accidental)
+		c := connect("n1:7401 n2:7401")
+		mustRead(t, c)
+		if _, err := c.Do(t.Context(), countWrite); !errors.Is(err, catalog.ErrRestored) || accidental.counter("writes") != 0 {
+			t.Errorf("error %v, %d writes in the accidental cluster", err, accidental.counter("writes"))
+		}
+	})
+}
