@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 )
 
 func (a *app) importCommand() *cobra.Command {
@@ -61,8 +63,12 @@ func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (imp
 		r, err := a.sendBatch(ctx, s, req.(*pb.ImportRequest)) //nolint:errcheck,forcetypeassert // an ImportBatch always makes an ImportRequest
 		if err != nil {
 			err = fault(err)
-			if exitCode(err) == exitRefused {
+			switch code := exitCode(err); {
+			case code == exitRefused:
 				err = f.locate(b, err)
+			case code == exitUnavailable && sum.ChangedBatches > 0:
+				err = &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: fmt.Sprintf(
+					"import interrupted after %d rows; run it again to resume: %s", sum.Rows, err)}
 			}
 			return sum, err
 		}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -8,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"google.golang.org/grpc"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -148,5 +150,33 @@ func TestImport_FailingBatch(t *testing.T) {
 	r.must(t, "import", path)
 	if n := counts(t, r); n.Partitions != 120 || n.Keys != 15 {
 		t.Errorf("after the import: %+v", n)
+	}
+}
+
+// failingImport accepts a number of batches and is unavailable afterward.
+type failingImport struct {
+	pb.CatalogClient
+	accept int
+}
+
+func (f *failingImport) Import(context.Context, *pb.ImportRequest, ...grpc.CallOption) (*pb.WriteResponse, error) {
+	if f.accept--; f.accept < 0 {
+		return nil, catalog.ErrUnavailable
+	}
+	return &pb.WriteResponse{Result: &pb.Result{Changed: true}}, nil
+}
+
+// Exit code 3 promises that nothing was changed.
+func TestImport_PartialIsUnknown(t *testing.T) {
+	a := &app{}
+	f, err := a.openImport(twoBatches(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for accept, want := range []int{exitUnavailable, exitOutcomeUnknown} {
+		_, err := a.sendImport(t.Context(), &connection{catalog: &failingImport{accept: accept}}, f)
+		if got := exitCode(err); got != want {
+			t.Errorf("after %d batches: exit code %d, want %d: %v", accept, got, want, err)
+		}
 	}
 }
