@@ -83,24 +83,22 @@ func BenchmarkRead(b *testing.B) {
 // benchNodes opens three nodes and returns the leader and a follower.
 func benchNodes(b *testing.B) (leader, follower *Node) {
 	b.Helper()
-	peers := map[string]string{}
+	peers, listeners := map[string]string{}, map[string]net.Listener{}
 	for i := range 3 {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			b.Fatal(err)
 		}
-		peers[fmt.Sprint("n", i)] = ln.Addr().String()
-		if err := ln.Close(); err != nil { // the listener only reserved a port
-			b.Fatal(err)
-		}
+		id := fmt.Sprint("n", i)
+		peers[id], listeners[id] = ln.Addr().String(), ln
 	}
 	dir := b.TempDir()
 	nodes := make(chan *Node, len(peers))
-	for id, addr := range peers {
+	for id, ln := range listeners {
 		go func() {
 			ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 			defer cancel()
-			n, err := Open(ctx, Config{ID: id, Dir: filepath.Join(dir, id), RaftAddr: addr, InitialCluster: peers})
+			n, err := Open(ctx, Config{ID: id, Dir: filepath.Join(dir, id), RaftListener: ln, InitialCluster: peers})
 			if err != nil {
 				b.Errorf("open %s: %v", id, err)
 			}

@@ -41,16 +41,22 @@ type systemClock struct{ origin time.Time }
 func (systemClock) Wall() time.Time            { return time.Now() }
 func (c systemClock) Monotonic() time.Duration { return time.Since(c.origin) }
 
-// Config identifies a node and says where it runs. ID, Dir, RaftAddr and, for a new
-// directory, InitialCluster are required; zero values of all other fields mean the default.
+// Config identifies a node and says where it runs. ID, Dir, RaftAddr or RaftListener and, for a
+// new directory, InitialCluster are required; zero values of all other fields mean the default.
 type Config struct {
 	// ID is the node's id, unique in the cluster forever: 1 to 64 letters,
 	// digits, '.', '_' and '-'.
 	ID string
 	// Dir holds everything the node keeps. It belongs to one running node.
 	Dir string
-	// RaftAddr is the host:port to listen on for other nodes.
+	// RaftAddr is the host:port to listen on for other nodes. With port 0 the system chooses
+	// a port, which also replaces port 0 in AdvertiseRaft and in the node's own entry of
+	// InitialCluster. Node.RaftAddr returns the result.
 	RaftAddr string
+	// RaftListener, if set, is used instead of listening on RaftAddr, which defaults to the
+	// listener's address. Open takes ownership: the listener is closed when Open fails or the
+	// node is closed.
+	RaftListener net.Listener
 	// AdvertiseRaft is the host:port others reach RaftAddr at; default RaftAddr.
 	// An unspecified host such as 0.0.0.0 is refused.
 	AdvertiseRaft string
@@ -141,6 +147,9 @@ var validID = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 // Validate reports every field that cannot be used, naming field, value and bound. Zero
 // values of optional fields are valid.
 func (c Config) Validate() error {
+	if c.RaftListener != nil {
+		c = c.boundTo(c.RaftListener.Addr().String())
+	}
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if !validID.MatchString(c.ID) {
@@ -163,8 +172,10 @@ func (c Config) Validate() error {
 		}
 	}
 	d := c.withDefaults()
+	// The node's own address is complete once it listens.
+	pending := func(addr string) bool { return addr == d.AdvertiseRaft && raftnet.HasZeroPort(c.RaftAddr) }
 	if d.AdvertiseRaft != "" { // without it RaftAddr is missing, which is reported above
-		if err := checkAdvertised("advertised raft address", d.AdvertiseRaft); err != nil {
+		if err := checkAddress("advertised raft address", d.AdvertiseRaft, pending(d.AdvertiseRaft)); err != nil {
 			errs = append(errs, err)
 		}
 	}
@@ -172,7 +183,7 @@ func (c Config) Validate() error {
 		if !validID.MatchString(id) {
 			fail("initial cluster: id %q: want 1 to 64 letters, digits, '.', '_' or '-'", id)
 		}
-		if err := checkAdvertised("initial cluster: address of "+id, addr); err != nil {
+		if err := checkAddress("initial cluster: address of "+id, addr, id == c.ID && pending(addr)); err != nil {
 			errs = append(errs, err)
 		}
 	}
@@ -196,15 +207,18 @@ func (c Config) Validate() error {
 
 // checkAdvertised returns an error unless addr is a host:port that other nodes can connect
 // to.
-func checkAdvertised(what, addr string) error {
+func checkAdvertised(what, addr string) error { return checkAddress(what, addr, false) }
+
+// checkAddress is checkAdvertised, but accepts port 0 if allowZero is set.
+func checkAddress(what, addr string, allowZero bool) error {
 	host, port, err := net.SplitHostPort(addr)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s %q: %w", what, addr, err)
-	case host == "" || port == "" || port == "0":
+	case host == "" || port == "" || port == "0" && !allowZero:
 		return fmt.Errorf("%s %q: want host and port", what, addr)
 	}
-	if n, err := strconv.ParseUint(port, 10, 16); err == nil && n == 0 || errors.Is(err, strconv.ErrRange) {
+	if n, err := strconv.ParseUint(port, 10, 16); err == nil && n == 0 && port != "0" || errors.Is(err, strconv.ErrRange) {
 		return fmt.Errorf("%s %q: the port is %q, want 1 to 65535", what, addr, port)
 	}
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {

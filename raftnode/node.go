@@ -45,11 +45,19 @@ type Node struct {
 
 // Open starts a node. With a new directory it waits until the node has begun or joined a
 // cluster, see Config.InitialCluster, or until ctx ends. It does not wait for a leader.
-func Open(ctx context.Context, cfg Config) (*Node, error) {
+func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
+	defer func() {
+		if err != nil && cfg.RaftListener != nil {
+			_ = cfg.RaftListener.Close() //nolint:errcheck // the replica may have closed it
+		}
+	}()
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("config: %w", err)
 	}
-	n := newNode(cfg.withDefaults())
+	if cfg, err = cfg.listen(); err != nil {
+		return nil, err
+	}
+	n := newNode(cfg)
 	if cfg.TLS != nil {
 		n.replica.Go(n.refreshCertificates)
 	}

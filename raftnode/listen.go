@@ -1,0 +1,50 @@
+package raftnode
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net"
+
+	"github.com/stavedb/stave/internal/raftnet"
+)
+
+// RaftAddr returns the address that the node advertises to other nodes, with the actual port if
+// the configured one was 0.
+func (n *Node) RaftAddr() string { return n.cfg.AdvertiseRaft }
+
+// listen opens the raft listener early if the system chooses its port, because the node must know
+// its address before it starts. It returns the configuration with defaults and actual addresses.
+func (c Config) listen() (_ Config, err error) {
+	network := c.withDefaults().Network
+	if c.RaftListener == nil && raftnet.HasZeroPort(c.RaftAddr) {
+		if c.RaftListener, err = network.Listen(c.RaftAddr); err != nil {
+			return c, fmt.Errorf("listen for nodes on %s: %w", c.RaftAddr, err)
+		}
+	}
+	if c.RaftListener != nil {
+		c = c.boundTo(c.RaftListener.Addr().String())
+		c.Network = listening{network, c.RaftListener}
+	}
+	return c.withDefaults(), nil
+}
+
+// boundTo returns the configuration of a node that listens on addr.
+func (c Config) boundTo(addr string) Config {
+	c.AdvertiseRaft = raftnet.FillPort(cmp.Or(c.AdvertiseRaft, c.RaftAddr, addr), addr)
+	c.RaftAddr = addr
+	if own, ok := c.InitialCluster[c.ID]; ok {
+		c.InitialCluster = maps.Clone(c.InitialCluster)
+		c.InitialCluster[c.ID] = raftnet.FillPort(own, addr)
+	}
+	return c
+}
+
+// listening is a Network whose listener is already open.
+type listening struct {
+	Network
+	listener net.Listener
+}
+
+// Listen implements Network.
+func (n listening) Listen(string) (net.Listener, error) { return n.listener, nil }
