@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -18,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/stavedb/stave/internal/testport"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -32,6 +32,7 @@ type proc struct {
 	gates   map[[2]string]*gate
 	proxies map[[2]string]*proxy // to raft ports by (from, to); from ClientHost to API ports
 	images  map[string]*Image
+	ports   *testport.Reservation
 
 	mu    sync.Mutex
 	procs map[string]*process
@@ -58,9 +59,12 @@ func newProc(cfg Config, ids, spares []string) (*proc, error) {
 		proxies: map[[2]string]*proxy{}, images: map[string]*Image{}, procs: map[string]*process{}, modes: map[string]DiskMode{},
 	}
 	p.hosts = append(append(append([]string{}, ids...), spares...), ArchiveHost)
-	next := freePorts(3 * len(p.hosts))
-	for _, h := range p.hosts {
-		p.raft[h], p.api[h], p.http[h] = next(), next(), next()
+	var err error
+	if p.ports, err = testport.Reserve(3 * len(p.hosts)); err != nil {
+		return nil, err
+	}
+	for i, h := range p.hosts {
+		p.raft[h], p.api[h], p.http[h] = p.ports.Addrs[3*i], p.ports.Addrs[3*i+1], p.ports.Addrs[3*i+2]
 	}
 	for _, id := range ids {
 		p.initial = append(p.initial, id+"="+p.raft[id])
@@ -96,26 +100,6 @@ func newProc(cfg Config, ids, spares []string) (*proc, error) {
 		}
 	}
 	return p, nil
-}
-
-// freePorts returns unused addresses, with ports below the range for outgoing
-// connections.
-func freePorts(n int) func() string {
-	for {
-		base := 10_000 + rand.IntN(20_000)
-		free := true
-		for i := range n {
-			l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+i))
-			if err != nil {
-				free = false
-				break
-			}
-			_ = l.Close()
-		}
-		if free {
-			return func() string { base++; return fmt.Sprintf("127.0.0.1:%d", base-1) }
-		}
-	}
 }
 
 func (p *proc) kind() string              { return "proc" }
@@ -471,5 +455,6 @@ func (p *proc) close() error {
 		errs = append(errs, img.Keep())
 	}
 	clear(p.images)
+	errs = append(errs, p.ports.Close())
 	return errors.Join(errs...)
 }

@@ -1,0 +1,112 @@
+// Package testport reserves loopback addresses for servers that restart on the same address, or
+// whose address must be known before they start. Other servers should listen on port 0.
+//
+// The system does not assign a reserved port to another socket. A server in any process can listen
+// on it repeatedly, provided that it sets SO_REUSEADDR, as Go and Java do. While no server listens,
+// connections are refused, which is how nodes detect that the leader's process has exited.
+package testport
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"runtime"
+	"syscall"
+)
+
+// Reservation holds ports until it is closed or garbage collected.
+type Reservation struct {
+	// Addrs are the reserved addresses, each "127.0.0.1:port".
+	Addrs   []string
+	sockets []io.Closer
+}
+
+// Reserve reserves n addresses.
+func Reserve(n int) (*Reservation, error) {
+	r := &Reservation{}
+	add := r.addConnected
+	if runtime.GOOS == "linux" {
+		add = r.addBound
+	}
+	for range n {
+		if err := add(); err != nil {
+			return nil, errors.Join(fmt.Errorf("reserve a port: %w", err), r.Close())
+		}
+	}
+	return r, nil
+}
+
+// TB is the part of testing.TB that Addrs uses.
+type TB interface {
+	Helper()
+	Fatal(args ...any)
+	Cleanup(f func())
+}
+
+// Addrs reserves n addresses until the test has finished.
+func Addrs(t TB, n int) []string {
+	t.Helper()
+	r, err := Reserve(n)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = r.Close() })
+	return r.Addrs
+}
+
+// Close releases the ports. It may be called again.
+func (r *Reservation) Close() (err error) {
+	for _, s := range r.sockets {
+		err = errors.Join(err, s.Close())
+	}
+	r.sockets = nil
+	return err
+}
+
+// addBound holds a port with a socket that is bound but never listens.
+func (r *Reservation) addBound() error {
+	syscall.ForkLock.RLock()
+	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
+	if err == nil {
+		syscall.CloseOnExec(fd)
+	}
+	syscall.ForkLock.RUnlock()
+	if err != nil {
+		return err
+	}
+	r.sockets = append(r.sockets, os.NewFile(uintptr(fd), "reserved port"))
+	if err := syscall.Bind(fd, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err != nil {
+		return err
+	}
+	bound, err := syscall.Getsockname(fd)
+	if err != nil {
+		return err
+	}
+	r.Addrs = append(r.Addrs, fmt.Sprintf("127.0.0.1:%d", bound.(*syscall.SockaddrInet4).Port))
+	return syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
+}
+
+// addConnected holds a port with an accepted connection whose listener is closed. On macOS a
+// socket that is only bound would block the server's bind, and drop connection attempts instead of
+// refusing them. This reservation is weaker: a BSD kernel may assign the port to a listener on
+// port 0 after it has cycled through its ephemeral range.
+func (r *Reservation) addConnected() (err error) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, l.Close()) }()
+	dialed, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		return err
+	}
+	r.sockets = append(r.sockets, dialed)
+	accepted, err := l.Accept()
+	if err != nil {
+		return err
+	}
+	r.sockets, r.Addrs = append(r.sockets, accepted), append(r.Addrs, l.Addr().String())
+	return nil
+}
