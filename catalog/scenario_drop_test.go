@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 )
@@ -109,11 +108,13 @@ func TestDrop_MillionPartitions(t *testing.T) {
 		t.Skip("builds a million rows")
 	}
 	s := millionPartitions(t, true)
-	tx := s.Begin()
-	begin := time.Now()
-	res, _ := tx.Apply(s.Revision()+1, Envelope{}, DropTable{Table: "shop.orders"})
-	if took := time.Since(begin); res.Code != Done || took > 50*time.Millisecond {
-		t.Errorf("drop: %v in %v, want at most 50 ms", res.Err(), took)
+	allocs := testing.AllocsPerRun(1, func() {
+		if res, _ := s.Begin().Apply(s.Revision()+1, Envelope{}, DropTable{Table: "shop.orders"}); res.Code != Done {
+			t.Error(res.Err())
+		}
+	})
+	if allocs > 1000 { // deleting the rows would copy every node of their tree
+		t.Errorf("the drop made %.0f allocations, want at most 1,000", allocs)
 	}
 }
 

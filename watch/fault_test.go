@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -75,7 +76,9 @@ func TestReset_SnapshotInstallNeverGoesBack(t *testing.T) {
 
 // If one of 200 readers does not read, the others receive the full log, and the
 // slow one gets a typed error with its position.
-func TestSubscription_StarvedReaderIsCut(t *testing.T) {
+func TestSubscription_StarvedReaderIsCut(t *testing.T) { synctest.Test(t, starvedReaderIsCut) }
+
+func starvedReaderIsCut(t *testing.T) {
 	const events, readers = 5000, 200
 	h := watch.New(watch.Config{MaxEvents: 100_000, MaxBytes: 1 << 30, MaxPending: 1 << 20})
 	starved := subscribe(t, h, watch.Options{})
@@ -97,14 +100,14 @@ func TestSubscription_StarvedReaderIsCut(t *testing.T) {
 			behind.Add(1)
 		})
 	}
-	go func() {
+	wg.Go(func() {
 		for rev := catalog.Revision(1); rev <= events; rev++ {
 			h.Publish(rev, []*catalog.Event{keyEvent(rev, 100)})
 			if rev%100 == 0 {
-				time.Sleep(time.Millisecond) // to publish at the rate of a real log, not to synchronise
+				synctest.Wait() // the other readers catch up
 			}
 		}
-	}()
+	})
 	within(t, time.Minute, "delivery to all readers", wg.Wait)
 
 	var slow *watch.SlowError

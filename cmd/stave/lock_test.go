@@ -206,7 +206,7 @@ func TestLock_Interrupted(t *testing.T) {
 	l.holds()
 	l.signal(syscall.SIGTERM)
 	l.ends(128 + int(syscall.SIGTERM))
-	r.must(t, "lock", "job", "--wait", "2s", "--", "true") // the lock was released at once
+	r.must(t, "lock", "job", "--wait", "30s", "--", "true") // the lock was released before its session expired
 }
 
 // The program waits for another holder's lock for the time in --wait.

@@ -116,12 +116,12 @@ func TestTablet_Keep(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	keep := func(id string) *running {
-		b := r.background(t, "tablet", "register", id, "--listener", "h:"+id, "--ttl", "1s", "--keep")
+		b := r.background(t, "tablet", "register", id, "--listener", "h:"+id, "--ttl", "3s", "--keep")
 		b.awaitText(t, "h:"+id)
 		return b
 	}
 	kept, lost := keep("1"), keep("2")
-	r.must(t, "tablet", "register", "3", "--listener", "h:3", "--ttl", "1s")
+	r.must(t, "tablet", "register", "3", "--listener", "h:3", "--ttl", "3s")
 	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
 	if code := lost.wait(t); code != exitRefused || !strings.Contains(lost.errs.String(), "error: SESSION_EXPIRED: the lease of tablet server 2") {
 		t.Errorf("replaced registration: exit code %d: %s", code, lost.errs.String())

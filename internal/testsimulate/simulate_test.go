@@ -119,7 +119,7 @@ func keptIn() string {
 	if *keepDir != "" {
 		return *keepDir
 	}
-	return filepath.Join(os.TempDir(), "stave-histories")
+	return filepath.Join(os.TempDir(), fmt.Sprint("stave-histories-", os.Getuid()))
 }
 
 // simulate makes the history of one seed and judges it.
