@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/internal/testport"
 )
 
 // Without a majority, the error of a snapshot contains a command line that works. A node that is
@@ -15,7 +16,7 @@ import (
 // state than it acknowledged nor an empty one.
 func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	t.Parallel()
-	f := devFlags{nodes: 3, basePort: freeBase(t, 3), dir: t.TempDir()}
+	f := devFlags{nodes: 3, addrs: testport.Addrs(t, 9), dir: t.TempDir()}
 	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)

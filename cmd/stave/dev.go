@@ -32,6 +32,8 @@ type devFlags struct {
 	nodes, basePort int
 	dir, logLevel   string
 	quota           int64 // for all nodes together: they share the memory of the process
+	// addrs, if set, replaces basePort: the API, HTTP and raft address of each node.
+	addrs []string
 }
 
 func (a *app) devCommand() *cobra.Command {
@@ -49,7 +51,7 @@ is kept.`,
 	}
 	c.Flags().IntVar(&f.nodes, "nodes", 3, "how many nodes")
 	c.Flags().StringVar(&f.dir, "data-dir", "", "where to keep data; default: a temporary directory, deleted at exit")
-	c.Flags().IntVar(&f.basePort, "base-port", 7400, "ports are counted from here")
+	c.Flags().IntVar(&f.basePort, "base-port", 7400, "ports are counted from here; 0: the system chooses free ports")
 	c.Flags().StringVar(&f.logLevel, "log-level", "warn", "debug, info, warn or error")
 	return c
 }
@@ -78,6 +80,9 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 	if err := d.awaitReads(ctx); err != nil {
 		return ended(ctx, err)
 	}
+	if f.basePort == 0 {
+		a.warn("http: %s", strings.Join(d.httpAddrs, ","))
+	}
 	if _, err := fmt.Fprintf(a.out, "ready: export STAVE_ENDPOINTS=%s\n", strings.Join(d.endpoints, ",")); err != nil {
 		return local("write output: %w", err)
 	}
@@ -88,6 +93,7 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 type devCluster struct {
 	nodes     []*runningNode
 	endpoints []string
+	httpAddrs []string
 }
 
 // openDev opens all nodes in parallel, because each of them waits for the others.
@@ -99,19 +105,22 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 		return nil, err
 	}
 	configs := f.configs(log)
-	for _, c := range configs {
-		for _, addr := range []string{c.apiListen, c.httpListen, c.raft.RaftAddr} {
-			if err := portFree(addr, "--base-port"); err != nil {
-				return nil, err
+	for i := range configs {
+		c := &configs[i]
+		if err := c.listen("--base-port"); err != nil {
+			for _, c := range configs {
+				c.listeners.close()
 			}
+			return nil, err
 		}
+		c.raft.InitialCluster[c.raft.ID] = c.raft.AdvertiseRaft // all nodes share the map
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	d := &devCluster{nodes: make([]*runningNode, len(configs))}
 	var group sync.WaitGroup
 	for i, c := range configs {
-		d.endpoints = append(d.endpoints, c.apiListen)
+		d.endpoints, d.httpAddrs = append(d.endpoints, c.raft.APIAddr), append(d.httpAddrs, c.raft.HTTPAddr)
 		group.Go(func() {
 			n, err := openNode(ctx, c)
 			if err != nil {
@@ -131,24 +140,36 @@ func (f devFlags) check() error {
 	switch {
 	case f.nodes < 1 || f.nodes > maxDevNodes:
 		return usagef("--nodes %d: want 1 to %d", f.nodes, maxDevNodes)
-	case f.basePort < 1 || f.basePort+201+f.nodes > 65535:
-		return usagef("--base-port %d: want 1 to %d", f.basePort, 65535-201-f.nodes)
+	case f.basePort < 0 || f.basePort+201+f.nodes > 65535:
+		return usagef("--base-port %d: want 0 to %d", f.basePort, 65535-201-f.nodes)
 	}
 	return nil
 }
 
 func devID(i int) string { return fmt.Sprintf("n%d", i+1) }
 
-func (f devFlags) configs(log *slog.Logger) []nodeConfig {
-	addr := func(offset, i int) string { return net.JoinHostPort(devHost, fmt.Sprint(f.basePort+offset+i)) }
-	cluster := map[string]string{}
-	for i := range f.nodes {
-		cluster[devID(i)] = addr(201, i)
+// nodeAddrs returns the listen addresses of the node with index i.
+func (f devFlags) nodeAddrs(i int) (api, http, raft string) {
+	if f.addrs != nil {
+		return f.addrs[3*i], f.addrs[3*i+1], f.addrs[3*i+2]
 	}
+	addr := func(offset int) string {
+		if f.basePort == 0 {
+			return net.JoinHostPort(devHost, "0")
+		}
+		return net.JoinHostPort(devHost, fmt.Sprint(f.basePort+offset+i))
+	}
+	return addr(1), addr(101), addr(201)
+}
+
+func (f devFlags) configs(log *slog.Logger) []nodeConfig {
+	cluster := map[string]string{}
 	out := make([]nodeConfig, f.nodes)
 	for i := range f.nodes {
-		out[i] = nodeConfig{apiListen: addr(1, i), httpListen: addr(101, i), raft: raftnode.Config{
-			ID: devID(i), Dir: filepath.Join(f.dir, devID(i)), RaftAddr: addr(201, i), APIAddr: addr(1, i), HTTPAddr: addr(101, i),
+		api, http, raft := f.nodeAddrs(i)
+		cluster[devID(i)] = raft
+		out[i] = nodeConfig{apiListen: api, httpListen: http, raft: raftnode.Config{
+			ID: devID(i), Dir: filepath.Join(f.dir, devID(i)), RaftAddr: raft,
 			InitialCluster: cluster, Logger: log, QuotaBytes: f.quota,
 		}}
 	}

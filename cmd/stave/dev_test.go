@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,6 +15,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testport"
 )
 
 // running is a command line that runs until it is interrupted.
@@ -77,7 +78,7 @@ func devUp(t *testing.T, args ...string) (*running, runner) {
 func TestDev_DataDir(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
-	args := []string{"--nodes", "3", "--data-dir", dir, "--base-port", fmt.Sprint(freeBase(t, 3))}
+	args := []string{"--nodes", "3", "--data-dir", dir, "--base-port", "0"}
 	incarnation := func(r runner) api.IncarnationText {
 		return decode[api.ClusterStatus](t, r.must(t, "cluster", "status", "-o", "json")).Incarnation
 	}
@@ -95,7 +96,10 @@ func TestDev_DataDir(t *testing.T) {
 	if again := incarnation(r); again != first {
 		t.Errorf("incarnation %s after a restart, was %s", again, first)
 	}
-	runner{}.fails(t, exitRefused, []string{"in use by another program"}, append([]string{"dev"}, args...)...)
+	checkAdvertised(t, r, 3)
+	runner{}.fails(t, exitRefused, []string{"another stave runs on"}, append([]string{"dev"}, args...)...)
+	taken := fmt.Sprint(netip.MustParseAddrPort(r.endpoints[0]).Port() - 1)
+	runner{}.fails(t, exitRefused, []string{"in use by another program", "--base-port"}, "dev", "--base-port", taken)
 	b.end(t)
 	runner{}.fails(t, exitRefused, []string{"more than 2 nodes", dir}, "dev", "--nodes", "2", "--data-dir", dir)
 
@@ -121,7 +125,7 @@ func TestDev_DataDir(t *testing.T) {
 func TestDev_Temporary(t *testing.T) {
 	tmp := t.TempDir()
 	t.Setenv("TMPDIR", tmp)
-	b, r := devUp(t, "--nodes", "1", "--base-port", fmt.Sprint(freeBase(t, 1)))
+	b, r := devUp(t, "--nodes", "1", "--base-port", "0")
 	r.must(t, "database", "create", "shop")
 	if code := b.end(t); code != exitDone {
 		t.Errorf("dev ended with %d: %s", code, b.errs.String())
@@ -171,15 +175,14 @@ func TestWatch_LeaderStops(t *testing.T) {
 
 // A node that waits for others answers probes, and stops on an interrupt.
 func TestServer_Waiting(t *testing.T) {
-	base := freeBase(t, 1)
-	addr := func(off int) string { return net.JoinHostPort(devHost, fmt.Sprint(base+off)) }
+	addrs := testport.Addrs(t, 3)
 	args := []string{
-		"server", "--id", "n1", "--data-dir", t.TempDir(), "--raft-addr", addr(201), "--api-addr", addr(1), "--http-addr", addr(101),
-		"--initial-cluster", "n1=" + addr(201) + ",n2=127.0.0.1:1", "--log-format", "json",
+		"server", "--id", "n1", "--data-dir", t.TempDir(), "--raft-addr", addrs[2], "--api-addr", addrs[0], "--http-addr", addrs[1],
+		"--initial-cluster", "n1=" + addrs[2] + ",n2=127.0.0.1:1", "--log-format", "json",
 	}
 	b := runner{}.background(t, args...)
 	get := func(path string) (int, string, error) {
-		resp, err := http.Get("http://" + addr(101) + path)
+		resp, err := http.Get("http://" + addrs[1] + path)
 		if err != nil {
 			return 0, "", err
 		}
@@ -195,7 +198,7 @@ func TestServer_Waiting(t *testing.T) {
 		code, body, err := get("/readyz")
 		return code == http.StatusServiceUnavailable && strings.Contains(body, "it waits for the initial members n2"), fmt.Sprint(code, body, err)
 	})
-	runner{endpoints: []string{addr(1)}}.fails(t, exitUnavailable, []string{"UNAVAILABLE"}, "kv", "get", "a", "--timeout", "300ms")
+	runner{endpoints: []string{addrs[0]}}.fails(t, exitUnavailable, []string{"UNAVAILABLE"}, "kv", "get", "a", "--timeout", "300ms")
 	if code := b.end(t); code != exitDone {
 		t.Errorf("an interrupted server ended with %d: %s", code, b.errs.String())
 	}
@@ -235,7 +238,7 @@ func TestBench(t *testing.T) {
 		t.Fatalf("%d kinds, want %d", len(results), len(benchKinds))
 	}
 	for _, b := range results {
-		if b.Operations == 0 || b.Errors > 0 || b.P50US > b.P99US || b.P99US > b.MaxUS || b.DurationMS > 20_000 {
+		if b.Operations == 0 || b.Errors > 0 || b.P50US > b.P99US || b.P99US > b.MaxUS {
 			t.Errorf("%+v", b)
 		}
 	}

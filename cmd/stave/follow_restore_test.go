@@ -4,13 +4,15 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/internal/testport"
 )
 
 // After the loss of a majority, a new cluster uses the old addresses. Open commands end with
 // RESTORED, or continue there with --follow-restore.
 func TestFollowRestore(t *testing.T) {
 	t.Parallel()
-	f := devFlags{nodes: 1, basePort: freeBase(t, 1)}
+	f := devFlags{nodes: 1, addrs: testport.Addrs(t, 3)}
 	open := func() *devCluster {
 		t.Helper()
 		f.dir = t.TempDir()

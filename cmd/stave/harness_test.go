@@ -4,15 +4,14 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"fmt"
 	"io"
 	"log/slog"
-	"math/rand/v2"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/testport"
 )
 
 // syncBuffer is a buffer that a running command writes and a test reads.
@@ -58,6 +57,9 @@ func (r runner) start(ctx context.Context, out, errs io.Writer, args ...string) 
 			return strings.Join(r.endpoints, ","), true
 		}
 		v, ok := r.env[k]
+		if k == "STAVE_ENDPOINTS" && !ok {
+			return "127.0.0.1:1", true // the default endpoint may be the developer's cluster
+		}
 		return v, ok || k == "GOGC" // the test sets its own collector options
 	}}
 	return a.run(ctx, args)
@@ -90,41 +92,11 @@ func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 	}
 }
 
-// freeBase returns a base port whose ports are free for this many nodes. It searches below the range
-// that the system uses for outgoing connections.
-func freeBase(t testing.TB, nodes int) int {
-	t.Helper()
-	givenPorts.Lock()
-	defer givenPorts.Unlock()
-	for range 500 {
-		base := 10_000 + rand.IntN(20_000)
-		var ports []int
-		for _, off := range []int{1, 101, 201} {
-			for i := range nodes {
-				ports = append(ports, base+off+i)
-			}
-		}
-		if !slices.ContainsFunc(ports, func(p int) bool {
-			return slices.Contains(givenPorts.list, p) || portFree(fmt.Sprintf("%s:%d", devHost, p), "") != nil
-		}) {
-			givenPorts.list = append(givenPorts.list, ports...)
-			return base
-		}
-	}
-	t.Fatal("no free ports")
-	return 0
-}
-
-// givenPorts are the base ports that freeBase returned: parallel tests may not use them yet.
-var givenPorts struct {
-	sync.Mutex
-	list []int
-}
-
-// newDev starts a cluster in this process and returns a runner for it.
+// newDev starts a cluster in this process and returns a runner for it. Its addresses are reserved,
+// so that the endpoint of a stopped node never leads to the cluster of another test.
 func newDev(t testing.TB, nodes int) (runner, *devCluster) {
 	t.Helper()
-	f := devFlags{nodes: nodes, basePort: freeBase(t, nodes), dir: t.TempDir()}
+	f := devFlags{nodes: nodes, addrs: testport.Addrs(t, 3*nodes), dir: t.TempDir()}
 	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)

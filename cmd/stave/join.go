@@ -14,7 +14,7 @@ import (
 // joiner adds this node to a running cluster, and then makes it a voter.
 type joiner struct {
 	cluster  pb.ClusterClient
-	id, addr string // raft address
+	id       string
 	log      *slog.Logger
 	nonVoter bool // the node never becomes a voter
 	close    func() error
@@ -29,7 +29,7 @@ const (
 )
 
 // newJoiner returns a joiner that uses the API addresses of the cluster.
-func newJoiner(endpoints []string, f *serverFlags, addr string, log *slog.Logger) (*joiner, error) {
+func newJoiner(endpoints []string, f *serverFlags, log *slog.Logger) (*joiner, error) {
 	opts := []client.Option{client.WithName("join " + f.node.raft.ID), client.WithoutRegistration()}
 	if files, given, err := f.certs.locate(); err != nil {
 		return nil, err
@@ -40,7 +40,7 @@ func newJoiner(endpoints []string, f *serverFlags, addr string, log *slog.Logger
 	if err != nil {
 		return nil, err
 	}
-	return &joiner{cluster: pb.NewClusterClient(c), id: f.node.raft.ID, addr: addr, nonVoter: f.nonVoter, log: log, close: c.Close}, nil
+	return &joiner{cluster: pb.NewClusterClient(c), id: f.node.raft.ID, nonVoter: f.nonVoter, log: log, close: c.Close}, nil
 }
 
 // members returns the raft addresses of the other members by id.
@@ -60,9 +60,9 @@ func (j *joiner) members(ctx context.Context) (map[string]string, error) {
 
 // enter adds the node to the cluster. Only a node with a new directory may call it: a node that was
 // removed must not return by itself.
-func (j *joiner) enter(ctx context.Context) {
+func (j *joiner) enter(ctx context.Context, raftAddr string) {
 	j.until(ctx, "join the cluster", "joined the cluster", func() (bool, error) {
-		_, err := j.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: j.id, RaftAddress: j.addr})
+		_, err := j.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: j.id, RaftAddress: raftAddr})
 		return true, err
 	})
 }

@@ -33,6 +33,7 @@ type nodeConfig struct {
 	// apiListen and httpListen are the addresses to listen on. raft.APIAddr and raft.HTTPAddr are
 	// the addresses that clients get.
 	apiListen, httpListen string
+	listeners             listeners     // already open; openNode takes ownership and opens the others
 	server                server.Config // from the flags; openNode sets the other fields
 	// auditLog is the value of --audit-log. out is used for its value "-".
 	auditLog string
@@ -60,20 +61,21 @@ type runningNode struct {
 
 // openNode starts a node and serves its API. The HTTP port answers probes from the beginning, also
 // while a node with a new directory waits for the other initial members.
-func openNode(ctx context.Context, cfg nodeConfig) (*runningNode, error) {
+func openNode(ctx context.Context, cfg nodeConfig) (_ *runningNode, err error) {
+	defer func() {
+		if err != nil {
+			cfg.listeners.close()
+		}
+	}()
 	if err := cfg.raft.Validate(); err != nil {
 		return nil, firstUsage(err)
 	}
-	if err := portFree(cfg.apiListen, "--api-addr"); err != nil {
+	if err := cfg.listen(""); err != nil {
 		return nil, err
 	}
 	auditLog, audit, err := openAudit(cfg.auditLog, cfg.out)
 	if err != nil {
 		return nil, err
-	}
-	http, err := listen(cfg.httpListen, "--http-addr")
-	if err != nil {
-		return nil, errors.Join(err, audit.Close())
 	}
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -82,7 +84,7 @@ func openNode(ctx context.Context, cfg nodeConfig) (*runningNode, error) {
 	cfg.raft.Logger = slog.New(slog.NewMultiHandler(cfg.raft.Logger.Handler(), slog.NewTextHandler(recent, nil)))
 	background, end := context.WithCancel(context.Background())
 	n := &runningNode{served: make(chan error, 1), audit: audit, end: end}
-	enter := sync.OnceFunc(func() { n.tasks.Go(func() { cfg.join.enter(background) }) })
+	enter := sync.OnceFunc(func() { n.tasks.Go(func() { cfg.join.enter(background, cfg.raft.AdvertiseRaft) }) })
 	ready := func() {}
 	if cfg.ready != nil {
 		ready = sync.OnceFunc(cfg.ready)
@@ -99,9 +101,11 @@ func openNode(ctx context.Context, cfg nodeConfig) (*runningNode, error) {
 	}
 	front := server.NewFront(func() server.Waiting { return reason.Load().(server.Waiting) }, cfg.raft.TLS)
 	fronted := make(chan error, 1)
-	go func() { fronted <- front.Serve(http) }()
+	go func() { fronted <- front.Serve(cfg.listeners.http) }()
 	n.ready = ready
+	stopRejecting := rejectConnections(cfg.listeners.api)
 	n.node, err = raftnode.Open(ctx, cfg.raft)
+	stopRejecting()
 	if err != nil {
 		n.stop()
 		err = nodeError(cfg.raft, err)
@@ -125,11 +129,7 @@ func openNode(ctx context.Context, cfg nodeConfig) (*runningNode, error) {
 		n.stop()
 		return nil, errors.Join(local("server: %w", err), n.node.Close(), front.Close(ctx), <-fronted, audit.Close())
 	}
-	l, err := listen(cfg.apiListen, "--api-addr")
-	if err != nil {
-		return nil, errors.Join(err, n.close(), <-fronted)
-	}
-	go func() { n.served <- errors.Join(n.server.Serve(l, nil), <-fronted) }()
+	go func() { n.served <- errors.Join(n.server.Serve(cfg.listeners.api, nil), <-fronted) }()
 	if cfg.backup != nil {
 		n.tasks.Go(func() { keepBackups(background, cfg.backup, n.node, cfg.raft, registry) })
 	}
@@ -181,31 +181,6 @@ func (n *runningNode) close() error {
 		err = nil // calls may be cut off after closeTimeout
 	}
 	return errors.Join(err, n.node.Close(), n.audit.Close())
-}
-
-func listen(addr, flag string) (net.Listener, error) {
-	l, err := net.Listen("tcp", addr)
-	if err != nil {
-		return nil, listenError(addr, flag, err)
-	}
-	return l, nil
-}
-
-func listenError(addr, flag string, err error) error {
-	if errors.Is(err, syscall.EADDRINUSE) {
-		return local("port %s is in use by another program: stop it, or choose another with %s", addr, flag)
-	}
-	return local("listen on %s (%s): %w", addr, flag, err)
-}
-
-// portFree returns an error if a port is in use, before the node waits for others. The port is
-// closed until the node is open, so that clients fail at once.
-func portFree(addr, flag string) error {
-	l, err := listen(addr, flag)
-	if err != nil {
-		return err
-	}
-	return l.Close()
 }
 
 // nodeError adds instructions to the error of a node that cannot be opened.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -16,10 +15,8 @@ func TestOperations_Metrics(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	base := freeBase(t, 1)
-	b, _ := devUp(t, "--nodes", "1", "--base-port", fmt.Sprint(base))
-	defer b.end(t)
-	resp, err := http.Get(fmt.Sprintf("http://127.0.0.1:%d/metrics", base+101)) //nolint:noctx // a server of this test
+	_, d := newDev(t, 1)
+	resp, err := http.Get("http://" + d.httpAddrs[0] + "/metrics") //nolint:noctx // a server of this test
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -37,6 +37,9 @@ raft_addr; a flag wins over a variable, a variable over the file.
 
 A node that other machines reach needs certificates: see 'stave cert'.
 
+A listen address may have port 0, or be fd://N for an inherited listening socket. The
+node logs and advertises the actual address.
+
 All initial members must be given the same --initial-cluster. A new data directory
 waits until every one of them has answered; meanwhile /livez answers on the HTTP port
 and /readyz does not.
@@ -147,6 +150,9 @@ func (f *serverFlags) nodeConfig(a *app) (nodeConfig, error) {
 	if len(errs) > 0 {
 		return nodeConfig{}, firstUsage(errors.Join(errs...))
 	}
+	if err := cfg.inherit(); err != nil {
+		return nodeConfig{}, err
+	}
 	if n := cfg.server.MaxRequests; n < 0 {
 		fail(fmt.Errorf("--max-requests %d: want 0 or more", n))
 	}
@@ -178,7 +184,7 @@ func (f *serverFlags) nodeConfig(a *app) (nodeConfig, error) {
 		fail(err)
 	}
 	if len(f.join) > 0 {
-		if cfg.join, err = newJoiner(f.join, f, cmp.Or(cfg.raft.AdvertiseRaft, cfg.raft.RaftAddr), cfg.raft.Logger); err != nil {
+		if cfg.join, err = newJoiner(f.join, f, cfg.raft.Logger); err != nil {
 			fail(fmt.Errorf("--join: %w", err))
 		}
 	} else if f.nonVoter {

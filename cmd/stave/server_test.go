@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stavedb/stave/internal/testport"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -20,11 +21,10 @@ import (
 // the initial cluster.
 func oneNode(t *testing.T, id, dir string) []string {
 	t.Helper()
-	base := freeBase(t, 1)
-	addr := func(off int) string { return fmt.Sprintf("%s:%d", devHost, base+off) }
+	addrs := testport.Addrs(t, 3)
 	return []string{
-		"server", "--id", id, "--data-dir", dir, "--raft-addr", addr(201), "--api-addr", addr(1), "--http-addr", addr(101),
-		"--initial-cluster", id + "=" + addr(201), "--log-level", "error",
+		"server", "--id", id, "--data-dir", dir, "--raft-addr", addrs[2], "--api-addr", addrs[0], "--http-addr", addrs[1],
+		"--initial-cluster", id + "=" + addrs[2], "--log-level", "error",
 	}
 }
 
@@ -103,7 +103,7 @@ func TestServer_BadDirectory(t *testing.T) {
 	for _, c := range []struct{ name, dir, want string }{
 		{"a file", file, "cannot be made; choose another --data-dir"},
 		{"below a file", filepath.Join(file, "data"), "cannot be made"},
-		{"where nothing can be made", "/proc/stave", "cannot be made"},
+		{"where nothing can be made", "/dev/null/stave", "cannot be made"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			runner{}.fails(t, exitRefused, []string{"LOCAL", c.dir, c.want}, oneNode(t, "n1", c.dir)...)

@@ -5,10 +5,13 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/testport"
 )
 
 // probe returns the status and text of a path on a node's HTTP port; 0 if there is no answer.
@@ -28,7 +31,12 @@ func probe(addr, path string) (int, string) {
 // serviceManager returns a socket for a node's notifications, like that of systemd.
 func serviceManager(t *testing.T) (runner, *net.UnixConn) {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "notify")
+	dir, err := os.MkdirTemp("", "") //nolint:usetesting // t.TempDir may exceed the length limit of a socket path
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	path := filepath.Join(dir, "notify")
 	l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
@@ -83,38 +91,37 @@ func TestServer_Notifies(t *testing.T) {
 func TestServer_StartedOneByOne(t *testing.T) {
 	t.Parallel()
 	const size = 3
-	base, dir := freeBase(t, size), t.TempDir()
-	addr := func(off, i int) string { return fmt.Sprintf("%s:%d", devHost, base+off+i) }
+	apiAddrs, httpAddrs, raftAddrs, dir := testport.Addrs(t, size), testport.Addrs(t, size), testport.Addrs(t, size), t.TempDir()
 	cluster := ""
 	for i := range size {
-		cluster += fmt.Sprintf(",%s=%s", devID(i), addr(201, i))
+		cluster += fmt.Sprintf(",%s=%s", devID(i), raftAddrs[i])
 	}
 	for _, when := range []string{"new", "stopped"} {
 		var nodes []*running
 		for i := range size {
 			manager, l := serviceManager(t) // systemctl start waits for this
-			nodes = append(nodes, manager.background(t, "server", "--id", devID(i), "--data-dir", filepath.Join(dir, devID(i)), "--raft-addr", addr(201, i),
-				"--api-addr", addr(1, i), "--http-addr", addr(101, i), "--initial-cluster", cluster[1:], "--log-level", "error"))
+			nodes = append(nodes, manager.background(t, "server", "--id", devID(i), "--data-dir", filepath.Join(dir, devID(i)), "--raft-addr", raftAddrs[i],
+				"--api-addr", apiAddrs[i], "--http-addr", httpAddrs[i], "--initial-cluster", cluster[1:], "--log-level", "error"))
 			if got := notified(t, l, time.Minute); got != "READY=1" {
 				t.Errorf("%s notified %q: %s", devID(i), got, nodes[i].errs.String())
 			}
 			for k := range i + 1 { // all earlier nodes are ready
 				await(t, fmt.Sprintf("%s, a %s cluster, with %d nodes", devID(k), when, i+1), func() (bool, string) {
-					code, text := probe(addr(101, k), "/readyz?exclude=peers")
+					code, text := probe(httpAddrs[k], "/readyz?exclude=peers")
 					return code == http.StatusOK, text
 				})
 			}
-			if code, text := probe(addr(101, 0), "/readyz"); i == 0 && code != http.StatusServiceUnavailable {
+			if code, text := probe(httpAddrs[0], "/readyz"); i == 0 && code != http.StatusServiceUnavailable {
 				t.Errorf("alone in a %s cluster: %d %s", when, code, text)
 			}
 		}
 		for i := range size {
 			await(t, devID(i)+" is ready", func() (bool, string) {
-				code, text := probe(addr(101, i), "/readyz")
+				code, text := probe(httpAddrs[i], "/readyz")
 				return code == http.StatusOK, text
 			})
 		}
-		if code, text := probe(addr(101, 0), "/readyz?exclude=disk"); code != http.StatusBadRequest {
+		if code, text := probe(httpAddrs[0], "/readyz?exclude=disk"); code != http.StatusBadRequest {
 			t.Errorf("an unknown exclusion: %d %s", code, text)
 		}
 		for _, b := range nodes {
