@@ -7,7 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -74,8 +73,8 @@ func TestExamples(t *testing.T) {
 		list = append(list, examplesOf(t, page)...)
 	}
 	dir := t.TempDir()
-	base, hosts := freeBase(t), fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(255))
-	local := strings.NewReplacer("10.0.0.", hosts, "127.0.0.1:7501", fmt.Sprintf("127.0.0.1:%d", base+101), "/var/lib/stave", "data")
+	hosts := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(255))
+	local := strings.NewReplacer("10.0.0.", hosts, "'http://127.0.0.1:7501", "http://${DEV_HTTP}'", "127.0.0.1:7501", "${DEV_HTTP}", "/var/lib/stave", "data")
 	script := local.Replace(examplesShell)
 	prints := map[int]string{} // by the index of the example
 	last, ran := -1, 0
@@ -116,7 +115,7 @@ func TestExamples(t *testing.T) {
 	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", filepath.Join(dir, "bin", "stave"), "./cmd/stave").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	runScript(t, dir, script, base)
+	runScript(t, dir, script)
 	for i, want := range prints {
 		got, err := os.ReadFile(filepath.Join(dir, fmt.Sprint(i)))
 		if err != nil {
@@ -128,27 +127,8 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// freeBase returns a --base-port for stave dev whose ports are free, below those that the system takes for connections.
-func freeBase(t *testing.T) int {
-	t.Helper()
-	for range 100 {
-		base, free := 10_000+rand.IntN(20_000), true
-		for _, offset := range []int{1, 2, 3, 101, 102, 103, 201, 202, 203} {
-			l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+offset))
-			if free = free && err == nil; err == nil {
-				_ = l.Close() //nolint:errcheck // nobody connected
-			}
-		}
-		if free {
-			return base
-		}
-	}
-	t.Fatal("no free ports")
-	return 0
-}
-
 // runScript runs a script and ends all that it started.
-func runScript(t *testing.T, dir, script string, base int) {
+func runScript(t *testing.T, dir, script string) {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(dir, "script"), []byte(script), 0o600); err != nil {
 		t.Fatal(err)
@@ -161,7 +141,7 @@ func runScript(t *testing.T, dir, script string, base int) {
 	defer cancel()
 	c := exec.CommandContext(ctx, "bash", "-eu", "script")
 	c.Dir, c.SysProcAttr = dir, &syscall.SysProcAttr{Setpgid: true}
-	c.Env = append(os.Environ(), "REPOSITORY="+repository, fmt.Sprintf("BASE_PORT=%d", base))
+	c.Env = append(os.Environ(), "REPOSITORY="+repository)
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
 	err = c.Run()
 	_ = syscall.Kill(-c.Process.Pid, syscall.SIGKILL) //nolint:errcheck // the nodes in the background, if there are any

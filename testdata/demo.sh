@@ -2,25 +2,15 @@
 # A rescale on a cluster of three processes, with the leader killed in the middle.
 # Run from the root of the repository, as `make demo` does. It ends with an error
 # if any bucket count, layout epoch or id is not what it has to be, and takes
-# about ten seconds. STAVE_DEMO_PORT chooses the first of its nine ports.
+# about ten seconds.
 set -euo pipefail
 
 table=shop.orders
 sample=testdata/sample/catalog.jsonl
-# free PORT: nobody listens on any of the nine ports counted from it.
-free() {
-	for i in 1 2 3 11 12 13 21 22 23; do
-		(: <"/dev/tcp/127.0.0.1/$(($1 + i))") 2>/dev/null && return 1
-	done
-	return 0
-}
-port=${STAVE_DEMO_PORT:-$((10000 + $$ % 20000))}
-until [ -n "${STAVE_DEMO_PORT:-}" ] || free "$port"; do port=$((10000 + (port + 31) % 20000)); done
 dir=$(mktemp -d "${TMPDIR:-/tmp}/stave-demo.XXXXXX")
 stave=$dir/stave
 pids=(0 0 0 0)
 unset STAVE_ENDPOINTS
-endpoints=127.0.0.1:$((port + 1)),127.0.0.1:$((port + 2)),127.0.0.1:$((port + 3))
 
 cleanup() {
 	rc=$?
@@ -51,8 +41,8 @@ cli() {
 
 start() {
 	"$stave" server --id "n$1" --data-dir "$dir/n$1" \
-		--raft-addr "127.0.0.1:$((port + 20 + $1))" --api-addr "127.0.0.1:$((port + $1))" --http-addr "127.0.0.1:$((port + 10 + $1))" \
-		--initial-cluster "n1=127.0.0.1:$((port + 21)),n2=127.0.0.1:$((port + 22)),n3=127.0.0.1:$((port + 23))" \
+		--raft-addr "${addrs[$1 + 5]}" --api-addr "${addrs[$1 - 1]}" --http-addr "${addrs[$1 + 2]}" \
+		--initial-cluster "n1=${addrs[6]},n2=${addrs[7]},n3=${addrs[8]}" \
 		>>"$dir/n$1.log" 2>&1 &
 	pids[$1]=$!
 }
@@ -78,7 +68,13 @@ leader() { cli cluster status | awk '$1 == "leader" { print $2 }'; }
 summary() { awk '{ n[$3 " buckets, epoch " $4 ", legacy " $5]++ } END { for (k in n) print n[k], "partitions:", k }' "$1" | sort; }
 
 say "building, and starting three nodes in $dir"
-go build -o "$stave" ./cmd/stave
+go build -o "$dir/" ./cmd/stave ./internal/testport/reserve
+mkfifo "$dir/addrs"
+"$dir/reserve" -n 9 >"$dir/addrs" &
+pids[0]=$!
+disown
+read -ra addrs <"$dir/addrs" # three each for the API, HTTP and raft
+endpoints=${addrs[0]},${addrs[1]},${addrs[2]}
 SECONDS=0
 for i in 1 2 3; do start $i; done
 await "$stave" --endpoints "$endpoints" --timeout 2s cluster status
@@ -124,7 +120,7 @@ want "$table after a repeated rescale" "$(layout)" "8 1 4"
 
 say "$victim comes back and catches up"
 start "${victim#n}"
-endpoints=127.0.0.1:$((port + ${victim#n}))
+endpoints=${addrs[${victim#n} - 1]}
 await "$stave" --endpoints "$endpoints" --timeout 2s cluster status
 partitions >"$dir/returned"
 cmp -s "$dir/after" "$dir/returned" || fail "$victim shows other partitions"

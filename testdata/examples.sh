@@ -33,9 +33,10 @@ on_hosts() {
 }
 
 export PATH=$PWD/bin:$PATH
-stave dev --base-port "$BASE_PORT" >dev.log 2>&1 &
+stave dev --base-port 0 >dev.log 2>&1 &
 until endpoints=$(grep -s '^ready: ' dev.log); do
 	kill -0 $!
 	sleep 0.1
 done
 eval "${endpoints#ready: }"
+DEV_HTTP=$(sed -n 's/^http: \([^,]*\).*/\1/p' dev.log)

@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/stavedb/stave/internal/testport"
 )
 
 // Shape is how many nodes a cluster has.
@@ -37,6 +40,7 @@ type Cluster struct {
 	sys   system
 	dir   string
 	nodes []*node
+	ports *testport.Reservation
 }
 
 // Start makes a new cluster below parent and returns once every node serves.
@@ -51,15 +55,18 @@ func Start(ctx context.Context, k Kind, p Programs, parent string, shape Shape) 
 	}
 	c := &Cluster{Kind: k, sys: sys, dir: dir}
 	size := shape.Voters + shape.Readers
-	ports, err := freePorts(size * portsPerNode)
+	c.ports, err = testport.Reserve(size * portsPerNode)
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
 	for i := range size {
-		n := &node{name: fmt.Sprintf("n%d", i+1), ports: [portsPerNode]int(ports[i*portsPerNode:]), reader: i >= shape.Voters}
+		n := &node{name: fmt.Sprintf("n%d", i+1), reader: i >= shape.Voters}
+		for k := range n.ports {
+			n.ports[k] = int(netip.MustParseAddrPort(c.ports.Addrs[i*portsPerNode+k]).Port())
+		}
 		n.dir = filepath.Join(dir, n.name)
 		if err := os.Mkdir(n.dir, 0o755); err != nil {
-			return nil, errors.Join(err, os.RemoveAll(dir))
+			return nil, errors.Join(err, c.Close())
 		}
 		c.nodes = append(c.nodes, n)
 	}
@@ -183,7 +190,7 @@ func (c *Cluster) Close() error {
 		}
 	}
 	group.Wait()
-	return os.RemoveAll(c.dir)
+	return errors.Join(c.ports.Close(), os.RemoveAll(c.dir))
 }
 
 // Resident returns the resident memory of every node in bytes.
@@ -223,3 +230,5 @@ func (c *Cluster) ZooKeeperLeader(ctx context.Context) (int, error) {
 	}
 	return 0, errors.New("no ZooKeeper node leads")
 }
+
+func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }

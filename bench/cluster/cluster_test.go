@@ -1,32 +1,11 @@
 package cluster
 
 import (
-	"net"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 )
-
-// Ports are distinct, free, and outside the range of outgoing connections.
-func TestFreePorts(t *testing.T) {
-	ports, err := freePorts(9)
-	if err != nil {
-		t.Fatal(err)
-	}
-	slices.Sort(ports)
-	if len(slices.Compact(ports)) != 9 || ports[0] < lowPort || ports[8] >= highPort {
-		t.Errorf("ports are %v", ports)
-	}
-	l, err := net.Listen("tcp", loopback(ports[0]))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := l.Close(); err != nil {
-		t.Error(err)
-	}
-}
 
 // A stopped process is gone when stop returns, and its output is kept.
 func TestProcess(t *testing.T) {

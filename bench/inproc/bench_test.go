@@ -21,16 +21,14 @@ import (
 // openNodes opens a cluster and returns its nodes, the leader first.
 func openNodes(b *testing.B) []*raftnode.Node {
 	b.Helper()
-	members := map[string]string{}
+	members, listeners := map[string]string{}, map[string]net.Listener{}
 	for i := range 3 {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			b.Fatal(err)
 		}
-		members[fmt.Sprintf("n%d", i+1)] = l.Addr().String()
-		if err := l.Close(); err != nil {
-			b.Fatal(err)
-		}
+		id := fmt.Sprintf("n%d", i+1)
+		members[id], listeners[id] = l.Addr().String(), l
 	}
 	var mu sync.Mutex
 	var nodes []*raftnode.Node
@@ -38,9 +36,9 @@ func openNodes(b *testing.B) []*raftnode.Node {
 	ctx, cancel := context.WithTimeout(b.Context(), time.Minute)
 	defer cancel()
 	var group sync.WaitGroup
-	for id, addr := range members {
+	for id, l := range listeners {
 		group.Go(func() {
-			n, err := raftnode.Open(ctx, raftnode.Config{ID: id, Dir: filepath.Join(dir, id), RaftAddr: addr, InitialCluster: members})
+			n, err := raftnode.Open(ctx, raftnode.Config{ID: id, Dir: filepath.Join(dir, id), RaftListener: l, InitialCluster: members})
 			if err != nil {
 				b.Error(err)
 				return

@@ -3,7 +3,6 @@ package main
 import (
 	"bufio"
 	"maps"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -70,20 +69,14 @@ func build(t *testing.T, dir string, packages ...string) {
 	}
 }
 
-// startCluster starts a cluster in one process and returns its endpoints. It tries ports until they
-// are free.
+// startCluster starts a cluster in one process and returns its endpoints.
 func startCluster(t *testing.T, program, dir string) string {
 	t.Helper()
-	for range 20 {
-		base := 10_000 + rand.IntN(15_000)
-		p := start(t, program, "dev", "--nodes", "1", "--data-dir", dir, "--base-port", strconv.Itoa(base))
-		if endpoints := p.until("ready: export STAVE_ENDPOINTS="); endpoints != "" {
-			return endpoints
-		}
-		p.kill()
+	endpoints := start(t, program, "dev", "--nodes", "1", "--data-dir", dir, "--base-port", "0").until("ready: export STAVE_ENDPOINTS=")
+	if endpoints == "" {
+		t.Fatal("stave dev exited before it was ready")
 	}
-	t.Fatal("no cluster")
-	return ""
+	return endpoints
 }
 
 // acknowledged waits until n rows are written and read back, or the load has ended.

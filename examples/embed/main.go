@@ -60,24 +60,21 @@ func run(ctx context.Context, dir string, say sayer) (err error) {
 // openNodes opens three nodes that form a new cluster. A node is only ready with a majority, so
 // they are opened at the same time.
 func openNodes(ctx context.Context, dir string) ([]*raftnode.Node, error) {
-	peers := map[string]string{}
+	peers, listeners := map[string]string{}, map[string]net.Listener{}
 	for _, id := range []string{"n1", "n2", "n3"} {
 		l, err := net.Listen("tcp", "127.0.0.1:0") // a free port; real nodes have fixed ports
 		if err != nil {
 			return nil, err
 		}
-		peers[id] = l.Addr().String()
-		if err := l.Close(); err != nil {
-			return nil, err
-		}
+		peers[id], listeners[id] = l.Addr().String(), l
 	}
 	var mu sync.Mutex
 	var nodes []*raftnode.Node
 	var errs []error
 	var wg sync.WaitGroup
-	for id, addr := range peers {
+	for id, l := range listeners {
 		wg.Go(func() {
-			n, err := raftnode.Open(ctx, raftnode.Config{ID: id, Dir: filepath.Join(dir, id), RaftAddr: addr, InitialCluster: peers})
+			n, err := raftnode.Open(ctx, raftnode.Config{ID: id, Dir: filepath.Join(dir, id), RaftListener: l, InitialCluster: peers})
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {

@@ -1,10 +1,8 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"strings"
-	"syscall"
 	"testing"
 )
 
@@ -13,13 +11,6 @@ func TestRun(t *testing.T) {
 	var out strings.Builder
 	say := func(format string, args ...any) { out.WriteString(fmt.Sprintf(format, args...) + "\n") }
 	err := run(t.Context(), t.TempDir(), say)
-	for range 3 { // another program may take a port that was free
-		if !errors.Is(err, syscall.EADDRINUSE) {
-			break
-		}
-		out.Reset()
-		err = run(t.Context(), t.TempDir(), say)
-	}
 	if err != nil {
 		t.Fatalf("%v after\n%s", err, out.String())
 	}

@@ -61,7 +61,7 @@ await() {
 	return 1
 }
 
-bin/stave dev --nodes 3 --data-dir "$dir/data" --base-port $((20000 + RANDOM % 10000)) >"$dir/stave.log" 2>&1 &
+bin/stave dev --nodes 3 --data-dir "$dir/data" --base-port 0 >"$dir/stave.log" 2>&1 &
 jobs+=($!)
 endpoints=$(await "$dir/stave.log" "ready: export STAVE_ENDPOINTS=")
 bin/bucketkv --endpoints "$endpoints" --id 0 --dir "$dir/buckets" >"$dir/bucketkv.log" 2>&1 &

@@ -41,7 +41,7 @@ copy() {
 }
 
 say "a node, a server of buckets, and a table with 4 buckets for each partition"
-bin/stave dev --nodes 1 --data-dir "$dir/data" --base-port $((20000 + RANDOM % 10000)) >"$dir/stave.log" 2>&1 &
+bin/stave dev --nodes 1 --data-dir "$dir/data" --base-port 0 >"$dir/stave.log" 2>&1 &
 jobs+=($!)
 endpoints=$(await "$dir/stave.log" "ready: export STAVE_ENDPOINTS=")
 bin/bucketkv --endpoints "$endpoints" --id 0 --dir "$dir/buckets" >"$dir/bucketkv.log" 2>&1 &

@@ -61,9 +61,7 @@ func listen(t *testing.T) net.Listener {
 // newCluster starts a node and a bucket server, and returns the address of the node.
 func newCluster(t *testing.T) (string, *client.Client) {
 	t.Helper()
-	dir, l, free := t.TempDir(), listen(t), listen(t)
-	raft := free.Addr().String()
-	_ = free.Close()
+	dir, l, raft := t.TempDir(), listen(t), "127.0.0.1:0"
 	n, err := raftnode.Open(t.Context(), raftnode.Config{
 		ID: "n1", Dir: filepath.Join(dir, "n1"), RaftAddr: raft, InitialCluster: map[string]string{"n1": raft}, APIAddr: l.Addr().String(),
 	})

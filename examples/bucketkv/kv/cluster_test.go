@@ -21,23 +21,12 @@ import (
 
 const orders = "shop.orders"
 
-// freePort returns a loopback address that was free just now.
-func freePort(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
-
 // newCluster starts a node and returns the address of its API. Its test runs in parallel with
 // others, because these tests mostly wait for leases to expire.
 func newCluster(t *testing.T) string {
 	t.Helper()
 	t.Parallel()
-	dir, raft := t.TempDir(), freePort(t)
+	dir, raft := t.TempDir(), "127.0.0.1:0"
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

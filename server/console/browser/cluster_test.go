@@ -9,13 +9,14 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/testport"
 )
 
 var program = flag.String("stave", "../../../bin/stave", "the stave program")
@@ -33,7 +34,7 @@ type cluster struct {
 func newCluster(t *testing.T, size int, certs string) *cluster {
 	t.Helper()
 	c := &cluster{t: t, urls: map[string]string{}, api: map[string]string{}, nodes: map[string]*exec.Cmd{}}
-	free := freeAddresses(t, 3*size)
+	free := testport.Addrs(t, 3*size)
 	var initial []string
 	for i := range size {
 		initial = append(initial, fmt.Sprintf("n%d=%s", i+1, free[3*i]))
@@ -83,23 +84,6 @@ func kill(cmd *exec.Cmd) {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 	}
-}
-
-// freeAddresses returns n loopback addresses that are not in use.
-func freeAddresses(t *testing.T, n int) []string {
-	t.Helper()
-	var out []string
-	for port := 21100; len(out) < n && port < 22000; port++ {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-		if err == nil {
-			out = append(out, l.Addr().String())
-			_ = l.Close()
-		}
-	}
-	if len(out) < n {
-		t.Fatalf("%d of %d ports are free in 21100..21999", len(out), n)
-	}
-	return out
 }
 
 var client = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}} // for /readyz only, with certificates
