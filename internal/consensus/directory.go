@@ -117,7 +117,7 @@ func clusterID(initial map[string]string) string {
 // directory is the data directory of a running replica, locked against others.
 type directory struct {
 	path string
-	lock *os.File
+	lock raftlog.LockedFile
 
 	saving sync.Mutex // held while the identity is changed and written
 	id     atomic.Pointer[identity]

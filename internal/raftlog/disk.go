@@ -3,7 +3,6 @@ package raftlog
 import (
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/hashicorp/raft-wal/types"
@@ -24,7 +23,7 @@ type disk struct {
 	health *health
 	rewind func(logFile) error // called with a log that was opened again
 
-	lock   *os.File // of the directory; closed after the log
+	lock   LockedFile // of the directory; closed after the log
 	stable *stableFile
 	log    logFile
 	closed bool // whether log is closed; only the goroutine of the disk uses it

@@ -243,17 +243,26 @@ func (s *stableStore) GetUint64(key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(val), nil
 }
 
+// LockedFile is a file or directory that this process has locked.
+type LockedFile struct{ *os.File }
+
+// Close unlocks and closes the file. Closing alone would not be enough: a child process that the
+// host program is starting shares the descriptor, and with it the lock, until its exec.
+func (f LockedFile) Close() error {
+	return errors.Join(syscall.Flock(int(f.Fd()), syscall.LOCK_UN), f.File.Close())
+}
+
 // Lock opens and locks a file or a directory. The lock lasts until the returned file is
 // closed. The error is ErrLocked if it is already locked.
-func Lock(path string, flag int) (*os.File, error) {
+func Lock(path string, flag int) (LockedFile, error) {
 	f, err := os.OpenFile(path, flag, 0o600)
 	if err != nil {
-		return nil, err
+		return LockedFile{}, err
 	}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		return nil, errors.Join(fmt.Errorf("lock %s: %w", path, ErrLocked), f.Close())
+		return LockedFile{}, errors.Join(fmt.Errorf("lock %s: %w", path, ErrLocked), f.Close())
 	}
-	return f, nil
+	return LockedFile{f}, nil
 }
 
 // SyncDir makes the names in a directory durable.

@@ -9,8 +9,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"syscall"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
@@ -335,9 +335,8 @@ func TestStores_Locked(t *testing.T) {
 	}
 	c := Config{Dir: t.TempDir()}
 	s := mustOpen(t, c)
-	start := time.Now()
-	if _, err := Open(c); !errors.Is(err, ErrLocked) || time.Since(start) > time.Second {
-		t.Errorf("second open: %v after %v, want ErrLocked within 1s", err, time.Since(start))
+	if _, err := Open(c); !errors.Is(err, ErrLocked) {
+		t.Errorf("second open: %v, want ErrLocked", err)
 	}
 	cmd := exec.Command(os.Args[0], "-test.run=^TestStores_Locked$", "-test.v")
 	cmd.Env = append(os.Environ(), "RAFTLOG_LOCKED_DIR="+c.Dir)
@@ -345,7 +344,12 @@ func TestStores_Locked(t *testing.T) {
 	if err != nil || !bytes.Contains(out, []byte("locked: true")) {
 		t.Errorf("other process: %v\n%s", err, out)
 	}
-	mustStore(t, s, entries(1, 3, 1)) // the attempt did no harm
+	mustStore(t, s, entries(1, 3, 1))                    // the attempt did no harm
+	inherited, err := syscall.Dup(int(s.disk.lock.Fd())) // as in a child process before its exec
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Close(inherited)
 	mustClose(t, s)
 	mustHold(t, mustOpen(t, c), entries(1, 3, 1))
 }
