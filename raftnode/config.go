@@ -115,6 +115,8 @@ type Config struct {
 	// Registerer gets the node's metrics; default: none.
 	Registerer prometheus.Registerer
 
+	// newAddress is set if the system has chosen the advertised port.
+	newAddress bool
 	// level is the feature level of the build; tests set it to simulate another build.
 	level catalog.FeatureLevel
 	// apply, if set, replaces the state machine's ApplyBatch, which it gets as machine. Tests

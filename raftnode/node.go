@@ -99,7 +99,7 @@ func newNode(cfg Config) *Node {
 		OnChecksum: func(rev catalog.Revision, _ uint64) { n.marker.Store(&marker{rev, cfg.Clock.Monotonic()}) },
 	})
 	n.replica = consensus.New(consensus.Config{
-		ID: cfg.ID, Dir: cfg.Dir, Listen: cfg.RaftAddr, Advertise: cfg.AdvertiseRaft,
+		ID: cfg.ID, Dir: cfg.Dir, Listen: cfg.RaftAddr, Advertise: cfg.AdvertiseRaft, NewAddress: cfg.newAddress,
 		InitialCluster: cfg.InitialCluster, Build: uint32(cfg.level),
 		Machine: &machine{FSM: n.fsm, n: n}, Lead: n.lead, Handlers: n.handlers(), OnWait: cfg.OnWait,
 		Timeout:   cfg.HeartbeatTimeout,

@@ -48,7 +48,7 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 			return err
 		}
 		if wait == "" {
-			if len(initial) == 1 && initial[r.cfg.ID] == r.DirectoryID() {
+			if len(initial) == 1 && initial[r.cfg.ID] == r.DirectoryID() && !r.cfg.NewAddress {
 				if err := r.awaitExistingCluster(ctx); err != nil {
 					return err
 				}
