@@ -13,6 +13,9 @@ const (
 	// electionSyncs is the number of serial fsyncs in an election: the candidate and then a voter
 	// each store the term and the vote, with two fsyncs per write.
 	electionSyncs = 8
+	// maxSync limits the measured fsync latency, which is outdated if the disk has recovered while
+	// idle. The backoff covers slower disks.
+	maxSync = 500 * time.Millisecond
 	// maxBackoff is how often the election timeout may double.
 	maxBackoff = 7
 )
@@ -32,7 +35,7 @@ func (r *Replica) ElectionTimeout() time.Duration {
 	if r.current.Load() == nil {
 		return r.cfg.Timeout
 	}
-	return r.cfg.Timeout + r.Slack() + electionSyncs*r.stores.SyncLatency().Get()
+	return r.cfg.Timeout + r.Slack() + electionSyncs*min(r.stores.SyncLatency().Get(), maxSync)
 }
 
 // voteLatency is the candidate's half of what disks and links add to an election, with a margin.

@@ -44,7 +44,7 @@ type Peer struct {
 // Run identifies one start of a node on a directory. The zero Run stands for none.
 type Run struct {
 	Number uint32 // counts from 1
-	Token  uint32 // random
+	Token  uint32 // random; 0 if the run has not been checked
 }
 
 // KnownRuns are the runs of a directory that another node remembers: the last one that it

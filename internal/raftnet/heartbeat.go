@@ -1,6 +1,7 @@
 package raftnet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -9,8 +10,11 @@ import (
 )
 
 // heartbeatWait is how long a leader waits for the response to a heartbeat before it lets raft
-// send the next one.
-const heartbeatWait = 100 * time.Millisecond
+// send the next one. It equals raft's longest heartbeat interval, so whenever a round trip takes
+// longer, Mux.Slack reaches back to the previous response.
+func (t *Transport) heartbeatWait() time.Duration {
+	return cmp.Or(t.cfg.Lease, 500*time.Millisecond) / 5
+}
 
 // heartbeat sends a heartbeat of the leader.
 //
@@ -21,11 +25,10 @@ const heartbeatWait = 100 * time.Millisecond
 // on which no read relies.
 func (t *Transport) heartbeat(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	mux := t.cfg.Mux
-	slack := mux.Slack(string(id))
-	recent := time.Now().Add(-slack)
-	expiry, cancel := context.WithTimeout(t.ctx, raftStallAfter) // a blocked follower discards the heartbeat then
+	recent := time.Now().Add(-mux.Slack(string(id)))
+	expiry, cancel := context.WithTimeout(t.ctx, raftStallAfter+t.heartbeatWait()) // a blocked follower discards the heartbeat then
 	defer cancel()
-	wait, cancel := context.WithTimeoutCause(expiry, heartbeatWait, errNoAnswer)
+	wait, cancel := context.WithTimeoutCause(expiry, t.heartbeatWait(), errNoAnswer)
 	defer cancel()
 	c, err := t.connect(wait, id, laneRaft)
 	if err == nil {
@@ -59,7 +62,7 @@ func (t *Transport) repeatHeartbeat(from string) {
 	if h == nil || h.from != from || t.status().leader != from {
 		return
 	}
-	if age := time.Since(h.at); age < heartbeatWait || age > t.cfg.Mux.link(from).stallLimit() {
+	if age := time.Since(h.at); age < t.heartbeatWait() || age > t.cfg.Mux.link(from).stallLimit() {
 		return
 	}
 	select {

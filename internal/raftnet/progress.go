@@ -86,7 +86,11 @@ func (m *Mux) link(directory string) *link {
 // Slack returns the time to add to a timeout that involves a directory: four round trips,
 // enough to connect with TLS and make a request. It is 0 for a node that has been silent for ten
 // seconds.
-func (m *Mux) Slack(directory string) time.Duration { return 4 * m.link(directory).rtt() }
+func (m *Mux) Slack(directory string) time.Duration {
+	const maxMargin = 1500 * time.Millisecond // a longer round trip is mostly queueing, and must not delay a failover further
+	rtt := m.link(directory).rtt()
+	return rtt + min(3*rtt, maxMargin)
+}
 
 // LastContact returns when a directory last responded to a raft message, or a transfer to or
 // from it last made progress. It is the zero time if neither has happened.

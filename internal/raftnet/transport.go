@@ -48,6 +48,8 @@ type TransportConfig struct {
 	// The delay should be below the shortest election timeout, because a refused
 	// candidate waits for an election timeout too. Default: no request waits.
 	PreVoteDelay time.Duration
+	// Lease is raft's LeaderLeaseTimeout. Default: 500 ms, as in raft.
+	Lease time.Duration
 	// VoteLatency returns how long after a granted pre-vote its vote request is expected.
 	// Default: 0.
 	VoteLatency func() time.Duration
