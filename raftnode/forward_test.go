@@ -46,3 +46,18 @@ func TestNode_SubmitAll_Large(t *testing.T) {
 		}
 	})
 }
+
+// The fence that the leader adds to a forwarded command must not make it pass for one of the
+// leader's own tasks.
+func TestForward_AutomaticPartitionIsValidated(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		f, table := c.followers()[0], timeTable("d.hours", "HOUR", 2, 3)
+		c.propose(f, catalog.CreateDatabase{Name: "d"})
+		c.propose(f, table)
+		cmd := catalog.CreatePartitions{Table: "d.hours", Automatic: true, Specs: []catalog.PartitionSpec{{{Key: table.PartitionKeys[0], Value: "garbage"}}}}
+		if _, err := f.Submit(c.timeout(time.Second), catalog.Envelope{}, cmd); !isCode(err, catalog.ErrPartitionSpecInvalid) {
+			t.Errorf("got %v, want PARTITION_SPEC_INVALID", err)
+		}
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -105,41 +106,61 @@ func (t *forwardTracker) skipped() {
 // failoverTimeouts is how many election timeouts a forwarded command waits for the next leader.
 const failoverTimeouts = 4
 
-// resolve replaces the outcomes of commands whose leader was lost: by the result in the log, or by that
-// of a submission to the next leader. It leaves them unchanged if no leader is elected in time.
-func (n *Node) resolve(ctx context.Context, r *forwardedRequest, list []Submission, out []Outcome) {
-	wait, cancel := context.WithTimeout(ctx, failoverTimeouts*n.replica.ElectionTimeout())
-	defer cancel()
+// forwardUnsequenced executes commands without a client at the leader. During a failover it submits
+// those again that are known not to have been executed.
+func (n *Node) forwardUnsequenced(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
+	out := make([]Outcome, len(list))
+	deadline := sync.OnceValue(func() time.Time { // counts from the first failure
+		return time.Now().Add(failoverTimeouts * n.replica.ElectionTimeout())
+	})
+	for next := 0; ; {
+		copy(out[next:], n.attemptUnsequenced(ctx, list[next:], encoded[next:], deadline))
+		// Only a suffix can be repeated without changing the order.
+		next = len(out)
+		for next > 0 && notExecuted(out[next-1].Err) {
+			next--
+		}
+		if next == len(out) || slices.ContainsFunc(out, isUnknown) || !time.Now().Before(deadline()) || n.pause(ctx) != nil {
+			return out
+		}
+	}
+}
+
+func isUnknown(o Outcome) bool { return errors.Is(o.Err, ErrOutcomeUnknown) }
+
+func notExecuted(err error) bool {
+	return !errors.Is(err, ErrOutcomeUnknown) && (errors.Is(err, ErrNotLeader) || errors.Is(err, ErrUnavailable))
+}
+
+// attemptUnsequenced submits commands once, and resolves unknown outcomes from the log until the deadline.
+func (n *Node) attemptUnsequenced(ctx context.Context, list []Submission, encoded [][]byte, deadline func() time.Time) []Outcome {
+	if l := n.leading(); l != nil {
+		return n.submitLocal(ctx, l, list)
+	}
+	leader, ok := n.replica.RemoteLeader()
+	if !ok {
+		return failAll(len(list), n.notLeader())
+	}
+	r := n.forwarded.track(leader.Term, len(list))
+	defer n.forwarded.forget(r)
+	out := n.sendForward(ctx, leader, forwardMessage{request: r.id, term: leader.Term, commands: encoded})
+	if !slices.ContainsFunc(out, isUnknown) {
+		return out
+	}
 	select {
 	case <-r.done:
-	case <-wait.Done():
-		return
+		for i, res := range r.results {
+			switch {
+			case !r.known || !isUnknown(out[i]):
+			case res.Revision != 0 && res.Code != catalog.ErrFenced: // see enqueue
+				out[i] = Outcome{res, res.Err()}
+			default:
+				out[i].Err = n.notLeader()
+			}
+		}
+	case <-time.After(time.Until(deadline())):
+	case <-ctx.Done():
 	case <-n.Done():
-		return
 	}
-	if !r.known {
-		return
-	}
-	var again []Submission
-	var positions []int
-	for i, res := range r.results {
-		switch {
-		case !EndsBatch(out[i].Err):
-		case res.Revision != 0 && res.Code != catalog.ErrFenced: // see executeForwarded
-			out[i] = Outcome{res, res.Err()}
-		default:
-			again, positions = append(again, list[i]), append(positions, i)
-		}
-	}
-	for len(again) > 0 {
-		outcomes := n.submitAll(ctx, again)
-		for i, o := range outcomes {
-			out[positions[i]] = o
-		}
-		// The new leader starts to serve a moment after the start of its term is committed.
-		executed := slices.ContainsFunc(outcomes, func(o Outcome) bool { return !errors.Is(o.Err, ErrNotLeader) })
-		if executed || n.pause(wait) != nil {
-			return
-		}
-	}
+	return out
 }

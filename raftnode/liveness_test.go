@@ -262,3 +262,37 @@ func TestLiveness_FiveVotersOnSlowDisks(t *testing.T) {
 		c.putWithin(15*time.Second, f[0], "after", 1)
 	})
 }
+
+func TestLiveness_RestartedFollowerWithAnyTimeout(t *testing.T) {
+	for timeout, rtt := range map[time.Duration]time.Duration{100 * time.Millisecond: 300 * time.Millisecond, 5 * time.Second: 110 * time.Millisecond} {
+		t.Run(timeout.String(), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 3, func(cfg *Config) { cfg.HeartbeatTimeout = timeout })
+				id := c.followers()[0].cfg.ID
+				c.stop(id)
+				for id := range c.peers {
+					c.narrow(id, 0, rtt)
+				}
+				time.Sleep(5 * time.Second)
+				late := c.start(id)
+				c.putWithin(30*time.Second, late, "k", 1)
+				c.caughtUp(late, c.leader())
+			})
+		})
+	}
+}
+
+// The follower still names the leader, whose port already refuses connections.
+func TestLiveness_SubmitRightAfterLeaderCrash(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l, f := c.leader(), c.followers()[0]
+		c.narrow(f.cfg.ID, 0, 10*time.Millisecond)
+		time.Sleep(time.Second)
+		c.net.Crash(l.cfg.ID)
+		time.Sleep(time.Millisecond)
+		if _, err := f.Submit(c.timeout(time.Second), catalog.Envelope{}, catalog.PutKV{Key: "k"}); err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -188,18 +188,10 @@ func (n *Node) executeAtLeader(ctx context.Context, list []Submission, encoded [
 	if !ok {
 		return failAll(len(list), n.notLeader())
 	}
-	m := forwardMessage{term: leader.Term, commands: encoded}
 	if slices.ContainsFunc(list, func(s Submission) bool { return s.Envelope.Client != 0 }) {
-		return n.sendForward(ctx, leader, m) // the client can retry, at any node
+		return n.sendForward(ctx, leader, forwardMessage{term: leader.Term, commands: encoded}) // the client can retry, at any node
 	}
-	tracked := n.forwarded.track(leader.Term, len(list))
-	defer n.forwarded.forget(tracked)
-	m.request = tracked.id
-	out := n.sendForward(ctx, leader, m)
-	if slices.ContainsFunc(out, func(o Outcome) bool { return errors.Is(o.Err, ErrOutcomeUnknown) || EndsBatch(o.Err) && leader.Lost() }) {
-		n.resolve(ctx, tracked, list, out)
-	}
-	return out
+	return n.forwardUnsequenced(ctx, list, encoded)
 }
 
 func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m forwardMessage) []Outcome {

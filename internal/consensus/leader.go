@@ -27,9 +27,6 @@ func (l RemoteLeader) Call(ctx context.Context, method uint8, req []byte) ([]byt
 	return l.r.Call(ctx, l.Member, method, req)
 }
 
-// Lost reports whether this replica has stopped following the leader.
-func (l RemoteLeader) Lost() bool { return l.lost.Err() != nil }
-
 // RemoteLeader returns the leader, if it is known and is another node.
 func (r *Replica) RemoteLeader() (RemoteLeader, bool) {
 	i := r.current.Load()
