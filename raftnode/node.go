@@ -102,9 +102,10 @@ func newNode(cfg Config) *Node {
 		ID: cfg.ID, Dir: cfg.Dir, Listen: cfg.RaftAddr, Advertise: cfg.AdvertiseRaft, NewAddress: cfg.newAddress,
 		InitialCluster: cfg.InitialCluster, Build: uint32(cfg.level),
 		Machine: &machine{FSM: n.fsm, n: n}, Lead: n.lead, Handlers: n.handlers(), OnWait: cfg.OnWait,
-		Timeout:   cfg.HeartbeatTimeout,
-		Snapshots: consensus.SnapshotPolicy{Threshold: cfg.SnapshotThreshold, Interval: cfg.SnapshotInterval, Weigh: fsm.CountCommands},
-		Verify:    fsm.VerifyEntry, OnAppend: n.appends.observe, Faults: cfg.Faults,
+		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() }, // the state is complete only once it serves
+		Timeout:        cfg.HeartbeatTimeout,
+		Snapshots:      consensus.SnapshotPolicy{Threshold: cfg.SnapshotThreshold, Interval: cfg.SnapshotInterval, Weigh: fsm.CountCommands},
+		Verify:         fsm.VerifyEntry, OnAppend: n.appends.observe, Faults: cfg.Faults,
 		Network: cfg.Network, TLS: cfg.TLS, Logger: cfg.Logger,
 	})
 	return n

@@ -42,7 +42,8 @@ type MemberStatus struct {
 
 // HealthIssue is one fault: a Code and a Message for an operator. The code is a name of the
 // error table, such as NO_SPACE or DISK_STALLED, or STOPPED, REMOVED, NO_LEADER, TASK_FAILED,
-// FOLLOWER_STALLED, COMMIT_STALLED, CERTIFICATE, SNAPSHOT_DAMAGED, SNAPSHOT_FAILED or TOO_MANY_CLIENTS.
+// FOLLOWER_STALLED, COMMIT_STALLED, DUPLICATE_CLUSTER, CERTIFICATE,
+// SNAPSHOT_DAMAGED, SNAPSHOT_FAILED or TOO_MANY_CLIENTS.
 type HealthIssue = consensus.Condition
 
 // Status returns the node's status. It never blocks on a disk or a peer.

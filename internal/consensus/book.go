@@ -45,6 +45,29 @@ type contact struct {
 	useInitial bool // the address in Peer did not lead to the directory
 }
 
+// bookContent is the content of bookFile. It needs a checksum, because a damaged run would get
+// another node's directory rejected.
+type bookContent struct {
+	Contacts []contact `json:"contacts"`
+	Sum      string    `json:"crc32c"`
+}
+
+func bookSum(list []contact) string {
+	data, _ := json.Marshal(list) //nolint:errcheck // numbers and strings always encode
+	return string(checksum(data))
+}
+
+func decodeBook(data []byte) ([]contact, error) {
+	var content bookContent
+	if err := json.Unmarshal(data, &content); err != nil {
+		return nil, err
+	}
+	if content.Sum != bookSum(content.Contacts) {
+		return nil, errors.New("checksum mismatch")
+	}
+	return content.Contacts, nil
+}
+
 // openBook reads the book of a directory. A damaged book is replaced by an empty one, which
 // fills again.
 func openBook(cfg *Config) *addressBook {
@@ -52,7 +75,7 @@ func openBook(cfg *Config) *addressBook {
 	data, err := os.ReadFile(b.path)
 	var list []contact
 	if err == nil {
-		err = json.Unmarshal(data, &list)
+		list, err = decodeBook(data)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		b.log.Warn("address book not read, beginning a new one", "error", err)
@@ -69,7 +92,7 @@ func (b *addressBook) recordPeer(p raftnet.Peer) {
 	defer b.mu.Unlock()
 	b.learnLocked(p)
 	if c := b.known[p.Directory]; c != nil && c.Connected.Number < p.Run.Number {
-		c.Connected = p.Run
+		*c = contact{Peer: p, Connected: p.Run}
 		b.markChangedLocked()
 	}
 }
@@ -108,7 +131,7 @@ func (b *addressBook) learnLocked(p raftnet.Peer) {
 	switch c := b.known[p.Directory]; {
 	case c == nil:
 		b.known[p.Directory] = &contact{Peer: p}
-	case c.Run.Number < p.Run.Number:
+	case c.Run.Number < p.Run.Number, c.Run.Number == p.Run.Number && c.Run.Token == 0 && p.Run.Token != 0:
 		c.Peer, c.useInitial = p, false
 	default:
 		return
@@ -185,7 +208,7 @@ func (b *addressBook) save(members []Member) error {
 	if !changed {
 		return nil
 	}
-	data, err := json.MarshalIndent(list, "", "  ")
+	data, err := json.MarshalIndent(bookContent{list, bookSum(list)}, "", "  ")
 	if err == nil {
 		err = writeDurable(b.path, append(data, '\n'), "") // no failpoint: a lost book fills again
 	}

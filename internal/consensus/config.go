@@ -37,6 +37,9 @@ type Config struct {
 	// Handlers serve requests of other members by method, see Replica.Ask. Methods
 	// from 0xF0 belong to this package.
 	Handlers map[uint8]Handler
+	// MayBeSuccessor, if set, reports whether this cluster may have been created to replace
+	// another one. It is then never stopped as a duplicate.
+	MayBeSuccessor func() bool
 	// OnWait, if set, is called with what Open waits for with a new directory. peers is
 	// true if Open waits only for other nodes to answer.
 	OnWait func(what string, peers bool)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/stavedb/stave/internal/raftnet"
 )
@@ -12,9 +13,19 @@ import (
 // unchanged settings, none of them knows about the cluster, and they bootstrap a duplicate at the same
 // addresses. The only evidence is that the original cluster keeps dialing them.
 
-// bootstrapTimeouts is how many heartbeat timeouts a sole initial member waits to be dialed. A leader
-// dials a missing member at least once per timeout, and TCP repeats a lost SYN after a second.
-const bootstrapTimeouts = 4
+// bootstrapWait is how long a sole initial member waits to be dialed. Members dial a missing one at
+// every maintainInterval, and TCP repeats a lost SYN after a second.
+const bootstrapWait = 2 * time.Second
+
+func (r *Replica) startsAlone() bool {
+	return len(r.cfg.InitialCluster) == 1 && r.cfg.InitialCluster[r.cfg.ID] != ""
+}
+
+// rival is another cluster that has a leader and lists this node as a member.
+type rival struct {
+	condition Condition
+	until     time.Time // it is reported until then, unless it dials again
+}
 
 // awaitExistingCluster gives an existing cluster the time to contact this node before it bootstraps
 // alone. It returns ErrForgotten if one does.
@@ -22,7 +33,7 @@ func (r *Replica) awaitExistingCluster(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(r.ctx, func() { cancel(r.Err()) })()
-	if err := Sleep(ctx, bootstrapTimeouts*r.cfg.Timeout); err != nil {
+	if err := Sleep(ctx, bootstrapWait); err != nil {
 		return err
 	}
 	r.checkingCaller <- struct{}{} // waits for a check in flight
@@ -43,28 +54,35 @@ func (r *Replica) misdirected(h raftnet.Hello) {
 	}
 	if !r.Go(func() {
 		defer func() { <-r.checkingCaller }()
-		if other, err := r.askIdentity(r.ctx, h.From.Addr); err == nil && r.duplicates(other, h.To) {
-			r.retire(r.duplicateReason(other))
+		if other, err := r.askIdentity(r.ctx, h.From.Addr); err == nil {
+			r.checkDuplicate(other, h.To)
 		}
 	}) {
 		<-r.checkingCaller
 	}
 }
 
-// duplicates reports whether another cluster, which dialed this address for a directory, counts this
-// node and all of its fellow voters among its own members.
-func (r *Replica) duplicates(other introduction, dialed string) bool {
-	if !slices.ContainsFunc(other.Members, func(p raftnet.Peer) bool { return p.Node == r.cfg.ID && p.Directory == dialed }) {
-		return false
+// checkDuplicate examines another cluster that has dialed this address for a directory.
+func (r *Replica) checkDuplicate(other introduction, dialed string) {
+	lists := func(m Member) bool {
+		return slices.ContainsFunc(other.Members, func(p raftnet.Peer) bool {
+			return p.Node == m.ID && (p.Directory == dialed || p.Addr == r.Address(m))
+		})
 	}
-	if !r.dir.identity().bound() {
-		return len(r.cfg.InitialCluster) == 1 && r.cfg.InitialCluster[r.cfg.ID] != "" // otherwise decide queries the other initial members
+	switch {
+	case other.Cluster == r.ClusterID() || !lists(Member{ID: r.cfg.ID}):
+	case !r.dir.identity().bound():
+		if r.startsAlone() { // otherwise decide queries the other initial members
+			r.retire(r.duplicateReason(other))
+		}
+	case !other.Led: // it may be what is left of a cluster that this one has replaced
+	case r.terms.leads() && (r.cfg.MayBeSuccessor == nil || !r.cfg.MayBeSuccessor()) && len(slices.DeleteFunc(Voters(r.Members()), lists)) == 0:
+		r.retire(r.duplicateReason(other))
+	default: // only the operator knows which one to keep
+		r.rival.Store(&rival{until: time.Now().Add(5 * bootstrapWait), condition: Condition{"DUPLICATE_CLUSTER", fmt.Sprintf(
+			"node %s is in cluster %s, but cluster %s (node %s at %s) also lists it and has a leader; stop one of the two clusters",
+			r.cfg.ID, r.ClusterID(), other.Cluster, other.Node, other.Addr)}})
 	}
-	// Without a leader the caller may be what is left of a cluster that this one has replaced.
-	voters := Voters(r.Members())
-	return other.Led && other.Cluster != r.ClusterID() && len(voters) > 0 && !slices.ContainsFunc(voters, func(m Member) bool {
-		return m.ID != r.cfg.ID && !slices.ContainsFunc(other.Members, func(p raftnet.Peer) bool { return p.Node == m.ID && p.Addr == r.Address(m) })
-	})
 }
 
 func (r *Replica) duplicateReason(other introduction) string {

@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -93,5 +94,22 @@ func TestReplica_LeftoverNodeDoesNotStopNewCluster(t *testing.T) {
 		c.start("n3", "n3")()
 		time.Sleep(10 * time.Second)
 		c.write(c.leader("n1"), "a", 1)
+	})
+}
+
+// A cluster that was restored on purpose keeps running when the lost majority returns.
+func TestReplica_SuccessorReportsOldCluster(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := grownAndWiped(t, "n2", "n3")
+		c.tune = func(cfg *Config) { cfg.MayBeSuccessor = func() bool { return true } }
+		c.part([]string{"n1"}, []string{"n2", "n3"})
+		c.start("n1", "n1")()
+		successor := c.leader("n1")
+		c.net.HealAll()
+		c.until("DUPLICATE_CLUSTER", func() bool { return strings.Contains(fmt.Sprint(successor.Conditions()), "DUPLICATE_CLUSTER") })
+		c.write(successor, "a", 1)
+		c.stop("n2")
+		c.stop("n3")
+		c.until("no conditions", func() bool { return len(successor.Conditions()) == 0 })
 	})
 }

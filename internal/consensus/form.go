@@ -191,6 +191,9 @@ func waitFor(missing []string) string { return "the initial members " + strings.
 
 // replaceCommands returns the commands that give this node a new directory.
 func (r *Replica) replaceCommands() string {
+	if r.startsAlone() {
+		return fmt.Sprintf("run 'stave cluster remove %s', and start it with an empty directory and --join instead of --initial-cluster", r.cfg.ID)
+	}
 	return fmt.Sprintf("run 'stave cluster remove %s', start it with an empty directory, and then run 'stave cluster add %s=%s' and 'stave cluster promote %s'",
 		r.cfg.ID, r.cfg.ID, r.cfg.Advertise, r.cfg.ID)
 }
@@ -265,6 +268,6 @@ func (r *Replica) askIdentity(ctx context.Context, addr string) (a introduction,
 	if err == nil {
 		err = json.Unmarshal(data, &a)
 	}
-	a.Peer = p
+	a.Peer = unchecked(p)
 	return a, err
 }

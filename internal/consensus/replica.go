@@ -48,6 +48,7 @@ type Replica struct {
 	changing chan struct{}
 	// checkingCaller is held, cap 1, while misdirected queries another cluster.
 	checkingCaller chan struct{}
+	rival          atomic.Pointer[rival] // nil: none was seen
 }
 
 // New returns a replica that is not open yet: it does not lead, knows no members and
@@ -177,7 +178,7 @@ func (r *Replica) retire(reason string) {
 // needs the addresses of the cluster that has added it.
 func (r *Replica) introduced(p raftnet.Peer) error {
 	if !r.dir.identity().bound() {
-		r.book.learn(p)
+		r.book.learn(unchecked(p))
 	}
 	return nil
 }

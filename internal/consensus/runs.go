@@ -21,6 +21,7 @@ const tokenBytes = 4
 func (h runHistory) extend() runHistory {
 	var token [tokenBytes]byte
 	rand.Read(token[:]) //nolint:errcheck // crypto/rand never fails
+	token[0] |= 1       // never 0
 	return append(h, token[:]...)
 }
 
@@ -33,6 +34,13 @@ func (h runHistory) run(number uint32) raftnet.Run {
 }
 
 func (h runHistory) latest() raftnet.Run { return h.run(uint32(len(h) / tokenBytes)) }
+
+// unchecked returns a peer whose run orders its addresses but proves nothing: the peer may be an
+// older copy, and the original would then be rejected for lacking that run.
+func unchecked(p raftnet.Peer) raftnet.Peer {
+	p.Run.Token = 0
+	return p
+}
 
 // runChecker implements raftnet.RunChecker for a replica.
 type runChecker Replica
@@ -47,7 +55,7 @@ func (c *runChecker) Record(p raftnet.Peer) { c.book.recordPeer(p) }
 func (c *runChecker) Check(by raftnet.Peer, known raftnet.KnownRuns) error {
 	r := (*Replica)(c)
 	for _, run := range known {
-		if r.dir.identity().Runs.run(run.Number) != run {
+		if run.Token != 0 && r.dir.identity().Runs.run(run.Number) != run {
 			err := fmt.Errorf("the data directory of node %s was rolled back to an older copy: it has no record of a start that node %s has seen", r.cfg.ID, by.Node)
 			r.retire(fmt.Sprintf("%s, and may lack writes that it acknowledged; %s", err, r.replaceCommands()))
 			return err

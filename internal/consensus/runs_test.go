@@ -3,6 +3,9 @@ package consensus
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 )
@@ -60,4 +63,25 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestReplica_DamagedBookRejectsNoDirectory(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l := c.leader()
+		c.write(l, "a", 1)
+		c.converged()
+		id, token := c.followers(l)[0], l.self().Run.Token
+		c.stop(id)
+		path := filepath.Join(c.dir, id, bookFile)
+		data, err := os.ReadFile(path)
+		damaged := strings.ReplaceAll(string(data), fmt.Sprint(token), fmt.Sprint(token^1))
+		if err := errors.Join(err, os.WriteFile(path, []byte(damaged), 0o600)); err != nil || damaged == string(data) {
+			t.Fatalf("damage %s: %v", data, err)
+		}
+		c.start(id, id)()
+		time.Sleep(2 * time.Second)
+		c.write(l, "b", 1)
+		c.converged()
+	})
 }

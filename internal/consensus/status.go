@@ -63,7 +63,7 @@ const (
 // Condition is one fault, with a message for an operator.
 type Condition struct {
 	// Code is DISK_STALLED, NO_SPACE, REMOVED, NO_LEADER, FOLLOWER_STALLED, COMMIT_STALLED,
-	// SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
+	// DUPLICATE_CLUSTER, SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
 	Code, Message string
 }
 
@@ -89,6 +89,9 @@ func (r *Replica) Conditions() []Condition {
 	}
 	if stalled := i.stalled.Load(); stalled != nil {
 		out = append(out, *stalled...)
+	}
+	if other := r.rival.Load(); other != nil && time.Now().Before(other.until) {
+		out = append(out, other.condition)
 	}
 	for _, path := range r.snaps.aside() {
 		add("SNAPSHOT_DAMAGED", "%s is damaged and was set aside; the node went on from an older snapshot and its log. Check the disk, then delete that directory", path)
