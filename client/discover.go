@@ -165,6 +165,9 @@ func (p *pool) retryUnreached() {
 // cluster at q, shows that the selection was wrong. After discovery, a node without a leader does
 // not: it may be left over from a cluster that was recovered into the selected one. Must hold mu.
 func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
+	if p.cfg.follow && !q.blocksWrites && !slices.ContainsFunc(p.mu.peers, (*peer).connected) {
+		return // the selected cluster may have been lost and recovered: checkReplaced decides
+	}
 	if q.blocksWrites || p.mu.provisional && len(st.GetMembers()) > 1 && st.GetHeader().GetLeader().GetNodeId() != "" {
 		p.stop(&api.RestoredError{Incarnation: api.IncarnationFromProto(st.GetHeader().GetIncarnation()), Message: fmt.Sprintf(
 			"this client used the one-node cluster %s, but endpoint %s is in cluster %s with %d members: check the endpoints and reconnect",

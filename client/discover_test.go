@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -153,5 +154,27 @@ func TestDiscover_WriteAfterEarlyRead(t *testing.T) {
 		if _, err := c.Do(t.Context(), countWrite); !errors.Is(err, catalog.ErrRestored) || accidental.counter("writes") != 0 {
 			t.Errorf("error %v, %d writes in the accidental cluster", err, accidental.counter("writes"))
 		}
+	})
+}
+
+func TestPool_FollowsFromOneNodeToLargerCluster(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		lost, recovered := newFake(t, 1), newFake(t, 3)
+		lost.nodes[0].cluster = "c0"
+		var current atomic.Pointer[fake]
+		current.Store(lost)
+		c, err := New(lost.endpoints(), WithFollowRestore(), WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			return current.Load().net.Host("client").Dial(ctx, addr)
+		}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		if _, err := c.Do(t.Context(), countWrite); err != nil {
+			t.Fatal(err)
+		}
+		current.Store(withKey(recovered))
+		lost.nodes[0].stop()
+		mustRead(t, c)
 	})
 }
