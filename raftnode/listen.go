@@ -16,7 +16,7 @@ func (n *Node) RaftAddr() string { return n.cfg.AdvertiseRaft }
 // listen opens the raft listener early if the system chooses its port, because the node must know
 // its address before it starts. It returns the configuration with defaults and actual addresses.
 func (c Config) listen() (_ Config, err error) {
-	c.newAddress = raftnet.HasZeroPort(c.withDefaults().AdvertiseRaft)
+	c.newAddress = c.RaftListener == nil && raftnet.HasZeroPort(c.withDefaults().AdvertiseRaft)
 	network := c.withDefaults().Network
 	if c.RaftListener == nil && raftnet.HasZeroPort(c.RaftAddr) {
 		if c.RaftListener, err = network.Listen(c.RaftAddr); err != nil {

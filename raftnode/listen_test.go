@@ -34,3 +34,15 @@ func TestOpen_UnprotectedListener(t *testing.T) {
 		t.Error("the listener is still open")
 	}
 }
+
+// An inherited listener keeps its port across restarts, so an existing cluster may know it.
+func TestListen_OpenListenerIsNotNewAddress(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	mustDo(t, err)
+	defer l.Close()
+	cfg, err := Config{RaftListener: l, AdvertiseRaft: "localhost:0"}.listen()
+	mustDo(t, err)
+	if cfg.newAddress {
+		t.Error("the node would bootstrap without waiting for an existing cluster")
+	}
+}
