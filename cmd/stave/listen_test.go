@@ -1,11 +1,15 @@
 package main
 
 import (
+	"context"
+	"errors"
+	"log/slog"
 	"net"
 	"net/http"
 	"regexp"
 	"runtime"
 	"testing"
+	"time"
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/internal/testport"
@@ -95,5 +99,26 @@ func TestListen_CloseReleasesCopiedSocket(t *testing.T) {
 		}
 		t.Cleanup(func() { copied.Close() })
 		cfg.listeners.close()
+	}
+}
+
+func TestNode_StopsWhenAPIListenerFails(t *testing.T) {
+	t.Parallel()
+	flags := devFlags{nodes: 1, addrs: testport.Addrs(t, 3)}
+	cfg := flags.configs(slog.New(slog.DiscardHandler))[0]
+	cfg.raft.Dir = t.TempDir()
+	if err := cfg.listen(""); err != nil {
+		t.Fatal(err)
+	}
+	n, err := openNode(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = n.close() })
+	cfg.listeners.api.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	if err := n.wait(ctx); !errors.Is(err, net.ErrClosed) {
+		t.Errorf("got %v, want the listener's error", err)
 	}
 }

@@ -129,7 +129,13 @@ func openNode(ctx context.Context, cfg nodeConfig) (_ *runningNode, err error) {
 		n.stop()
 		return nil, errors.Join(local("server: %w", err), n.node.Close(), front.Close(ctx), <-fronted, audit.Close())
 	}
-	go func() { n.served <- errors.Join(n.server.Serve(cfg.listeners.api, nil), <-fronted) }()
+	go func() {
+		err := n.server.Serve(cfg.listeners.api, nil)
+		if err == nil { // after a failure, the HTTP port stays open until close
+			err = <-fronted
+		}
+		n.served <- err
+	}()
 	if cfg.backup != nil {
 		n.tasks.Go(func() { keepBackups(background, cfg.backup, n.node, cfg.raft, registry) })
 	}
