@@ -22,7 +22,7 @@ import (
 )
 
 // Timeouts of one connection. A silent connection is closed after at most probeEvery + probeTimeout
-// + probeEvery, two seconds. The cluster replaces a leader that hangs within one second.
+// with calls in flight. The cluster replaces a leader that hangs within one second.
 const (
 	dialTimeout  = 2 * time.Second
 	helloTimeout = 2 * time.Second
@@ -227,12 +227,8 @@ func (l *link) ready() bool {
 	}
 }
 
-// probe requests the node's status if calls wait or were abandoned, and nothing arrived for
-// probeEvery. It returns an error if the node stays silent.
+// probe requests the node's status. It returns an error if the node stays silent.
 func (l *link) probe(ctx context.Context) (*pb.StatusResponse, error) {
-	if l.raw.silence() < probeEvery || !l.abandoned.Swap(false) && l.calls.Load() == 0 {
-		return nil, nil
-	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	st, err := l.status(ctx)

@@ -266,7 +266,8 @@ func (p *pool) monitor(l *link) {
 		if replaced && grace == nil {
 			grace = time.After(replacedGrace)
 		}
-		st, err := l.probe(p.ctx)
+		st, err := p.probe(l)
+		t.Reset(probeEvery - l.raw.silence()%probeEvery)
 		if err != nil {
 			p.cfg.logger.Warn("connection is silent", slog.String("addr", l.addr), slog.String("node", l.id.node), slog.Any("cause", err))
 			p.forget(l, err)

@@ -1,0 +1,59 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+)
+
+// successorPoll is how often another node is queried while the leader does not respond to a probe.
+const successorPoll = 100 * time.Millisecond
+
+// probe probes a link if calls wait or were abandoned, and nothing has arrived for probeEvery. It
+// gives up on a silent leader as soon as another node names a successor, which is usually well
+// before probeTimeout.
+func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
+	if l.raw.silence() < probeEvery || !l.abandoned.Swap(false) && l.calls.Load() == 0 {
+		return nil, nil
+	}
+	p.mu.Lock()
+	leads := p.mu.leader.node == l.id.node
+	p.mu.Unlock()
+	if !leads {
+		return l.probe(p.ctx)
+	}
+	ctx, cancel := context.WithCancel(p.ctx)
+	var successor *pb.LeaderHint
+	var polling sync.WaitGroup
+	polling.Go(func() {
+		defer cancel()
+		successor = p.awaitSuccessor(ctx, l)
+	})
+	st, err := l.probe(ctx)
+	cancel()
+	polling.Wait()
+	if successor != nil && l.raw.silence() >= probeEvery {
+		p.learnLeader(successor)
+		return nil, fmt.Errorf("%s is silent, and %s has replaced it as leader", l.addr, successor.GetNodeId())
+	}
+	return st, err
+}
+
+// awaitSuccessor returns a leader other than l's node, or nil when ctx is done.
+func (p *pool) awaitSuccessor(ctx context.Context, l *link) *pb.LeaderHint {
+	// A former leader that is healthy gets a head start.
+	for wait := 2 * successorPoll; pause(ctx, wait); wait = successorPoll {
+		other, err := p.acquire(ctx, false, true, map[string]bool{l.addr: true})
+		if err != nil || other == l {
+			continue
+		}
+		st, err := other.status(ctx)
+		if leader := st.GetHeader().GetLeader(); err == nil && leader.GetNodeId() != "" && leader.GetNodeId() != l.id.node {
+			return leader
+		}
+	}
+	return nil
+}

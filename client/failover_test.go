@@ -1,0 +1,59 @@
+package client_test
+
+import (
+	"fmt"
+	"path/filepath"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+)
+
+// The leader's packets are dropped silently: those to other nodes, or also those to the client.
+func TestFailover_CallsFollowNewLeader(t *testing.T) {
+	for _, wholeHost := range []bool{false, true} {
+		t.Run(fmt.Sprint("whole host=", wholeHost), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newSecuredCluster(t)
+				cl := c.client(client.WithCertsDir(filepath.Join(c.ca.Dir, "alice")))
+				write := func() {
+					if _, err := cl.Do(t.Context(), catalog.PutKV{Key: "k"}); err != nil {
+						t.Errorf("write: %v", err)
+					}
+				}
+				for range 5 {
+					time.Sleep(530 * time.Millisecond)
+					write()
+				}
+				old := c.members["n1"].node.Leader()
+				for id := range c.members {
+					c.net.CutBoth(id, old)
+				}
+				if wholeHost {
+					c.net.CutBoth("client", old)
+				}
+				defer c.net.HealAll()
+				var calls sync.WaitGroup
+				calls.Go(write)
+				calls.Go(func() {
+					if _, _, err := cl.KeyValue(t.Context(), "k"); err != nil {
+						t.Errorf("read: %v", err)
+					}
+				})
+				for elected, start := false, time.Now(); !elected && time.Since(start) < time.Minute; time.Sleep(time.Millisecond) {
+					for id, m := range c.members {
+						elected = elected || id != old && m.node.Leads()
+					}
+				}
+				serving := time.Now()
+				calls.Wait()
+				if took := time.Since(serving); took > 300*time.Millisecond {
+					t.Errorf("calls completed %s after the new leader served", took)
+				}
+			})
+		})
+	}
+}
