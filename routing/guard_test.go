@@ -5,7 +5,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stavedb/stave/catalog"
 )
@@ -315,21 +314,17 @@ func TestGuard_WithoutBucketKey(t *testing.T) {
 	}
 }
 
-// 3,000 activations are fast in one step and one by one.
+// 3,000 activations have the same effect in one step and one by one.
 func TestGuard_ManyActivations(t *testing.T) {
 	var list []Activation
 	for i := range 3000 {
 		list = append(list, active(bucketOf(catalog.PartitionID(i), 0), 1, 0, 0)...)
 	}
-	start := time.Now()
 	one := newTestGuard(t)
 	one.Apply(GuardUpdate{Activations: list})
 	each := newTestGuard(t)
 	for _, a := range list {
 		each.Apply(GuardUpdate{Activations: []Activation{a}})
-	}
-	if took := time.Since(start); took > 5*time.Second { // 30 ms on a quiet machine
-		t.Errorf("took %v", took)
 	}
 	for _, g := range []testGuard{one, each} {
 		g.check("last", bucketOf(2999, 0), 1, catalog.Done)

@@ -3,8 +3,8 @@ package routing
 import (
 	"errors"
 	"fmt"
+	"runtime"
 	"testing"
-	"time"
 
 	"github.com/stavedb/stave/catalog"
 )
@@ -281,7 +281,8 @@ func TestLayout_With_ManySmall(t *testing.T) {
 	tab, _ := st.Table("d.t")
 	held := w.partial()
 	const n = 10_000
-	start := time.Now()
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
 	for i := range n {
 		p := &catalog.Partition{ID: catalog.PartitionID(i), Table: tab.ID, Name: fmt.Sprint("p", i), Buckets: 2}
 		l, err := NewLayout(st.Incarnation(), st.Revision()+catalog.Revision(i), tab, []*catalog.Partition{p}, nil)
@@ -290,8 +291,9 @@ func TestLayout_With_ManySmall(t *testing.T) {
 		}
 		held = held.With(l)
 	}
-	if took := time.Since(start); took > 15*time.Second { // 0.2 s on a quiet machine; copying all took minutes
-		t.Errorf("took %v", took)
+	runtime.ReadMemStats(&after)
+	if each := (after.TotalAlloc - before.TotalAlloc) / n; each > 8*n { // less than a copy of all partitions needs
+		t.Errorf("%d bytes allocated per step", each)
 	}
 	if held.Len() != n || len(held.Known()) != n {
 		t.Errorf("knows %d", held.Len())
