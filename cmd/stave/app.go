@@ -19,8 +19,9 @@ import (
 const (
 	defaultEndpoint = "127.0.0.1:7401"
 	defaultTimeout  = 10 * time.Second
-	// connectTimeout limits the first connection to any node.
-	connectTimeout = 2 * time.Second
+	// connectTimeout limits the first connection to any node. It exceeds the two seconds that a
+	// new one-node cluster takes to start.
+	connectTimeout = 3 * time.Second
 )
 
 // app is one run of the program: its input and output, and the flags that all verbs share.
