@@ -131,6 +131,9 @@ func (tx *Txn) checkISR(server ServerID, c *ISRChange) Code {
 }
 
 func repeated(ids []ServerID) bool {
+	if len(ids) > 16 { // the scan below is quadratic
+		return len(slices.Compact(slices.Sorted(slices.Values(ids)))) < len(ids)
+	}
 	for i, id := range ids {
 		if slices.Contains(ids[:i], id) {
 			return true
