@@ -23,7 +23,7 @@ func RequestFromCommand(cmd catalog.Command) (Request, error) {
 func requestFrom(cmd catalog.Command) Request {
 	switch c := cmd.(type) {
 	case catalog.SetLimits:
-		l := &pb.Limits{Buckets: c.Limits.Buckets, Partitions: c.Limits.Partitions, Replicas: c.Limits.Replicas}
+		l := &pb.Limits{Buckets: c.Limits.Buckets, Partitions: c.Limits.Partitions, Replicas: c.Limits.Replicas, Bytes: c.Limits.Bytes}
 		return &pb.SetLimitsRequest{Database: c.Database, Limits: l}
 	case catalog.SetMemberSettings:
 		return &pb.SetMemberSettingsRequest{Voters: optTo[uint32](c.Voters), RemoveAfterMs: optTo[int64](c.RemoveAfter)}

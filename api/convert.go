@@ -143,11 +143,11 @@ func limitsToProto(l catalog.Limits) *pb.Limits {
 	if l == (catalog.Limits{}) {
 		return nil
 	}
-	return &pb.Limits{Buckets: l.Buckets, Partitions: l.Partitions, Replicas: l.Replicas}
+	return &pb.Limits{Buckets: l.Buckets, Partitions: l.Partitions, Replicas: l.Replicas, Bytes: l.Bytes}
 }
 
 func limitsFromProto(p *pb.Limits) catalog.Limits {
-	return catalog.Limits{Buckets: p.GetBuckets(), Partitions: p.GetPartitions(), Replicas: p.GetReplicas()}
+	return catalog.Limits{Buckets: p.GetBuckets(), Partitions: p.GetPartitions(), Replicas: p.GetReplicas(), Bytes: p.GetBytes()}
 }
 
 // byteField converts a number to one byte, or refuses it.

@@ -10,7 +10,11 @@ import (
 )
 
 func limitsJSON(p *pb.Limits) Limits {
-	return Limits{Buckets: p.GetBuckets(), Partitions: p.GetPartitions(), Replicas: p.GetReplicas()}
+	return Limits{Buckets: p.GetBuckets(), Partitions: p.GetPartitions(), Replicas: p.GetReplicas(), Bytes: p.GetBytes()}
+}
+
+func usageJSON(p *pb.Usage) Usage {
+	return Usage{Database: p.GetDatabase(), UsedBytes: p.GetUsedBytes(), QuotaBytes: p.GetQuotaBytes()}
 }
 
 func propertiesJSON(p map[string]string) Properties { return Properties(PropertiesFromProto(p)) }
@@ -172,6 +176,7 @@ func ClusterStatusJSON(p *pb.StatusResponse) ClusterStatus {
 		Leader: h.GetLeader().GetNodeId(), Term: c.GetTerm(), CoordinatorEpoch: c.GetCoordinatorEpoch(), FeatureLevel: c.GetFeatureLevel(),
 		CommitIndex: p.GetCommitIndex(), AppliedIndex: p.GetAppliedIndex(), Members: list(each(p.GetMembers(), memberJSON)),
 		Limits: limitsJSON(c.GetLimits()), Conditions: list(p.GetConditions()), Next: list(p.GetNext()),
+		Usage: usageJSON(p.GetUsage()), DatabaseUsage: list(each(p.GetDatabaseUsage(), usageJSON)),
 		Settings: Settings{
 			Voters:        c.GetMembers().GetVoters(),
 			RemoveAfterMS: cmp.Or(c.GetMembers().GetRemoveAfterMs(), int64(catalog.DefaultRemoveAfter)),

@@ -16,6 +16,14 @@ type Limits struct {
 	Buckets    uint32 `json:"buckets"`
 	Partitions uint32 `json:"partitions"`
 	Replicas   uint32 `json:"replicas"`
+	Bytes      uint64 `json:"bytes,omitempty"`
+}
+
+// Usage is the JSON of the size of the state or of one database.
+type Usage struct {
+	Database   string `json:"database,omitempty"`
+	UsedBytes  uint64 `json:"used_bytes"`
+	QuotaBytes uint64 `json:"quota_bytes"`
 }
 
 // Settings is the JSON of the settings for removing a voter that does not answer: it is never
@@ -178,11 +186,13 @@ type ClusterStatus struct {
 	CommitIndex      uint64          `json:"commit_index"`
 	AppliedIndex     uint64          `json:"applied_index"`
 	// AgeMS is present for a stale read.
-	AgeMS    *uint64  `json:"age_ms,omitempty"`
-	Members  []Member `json:"members"`
-	Limits   Limits   `json:"limits"`
-	Counts   Counts   `json:"counts"`
-	Settings Settings `json:"settings"`
+	AgeMS         *uint64  `json:"age_ms,omitempty"`
+	Members       []Member `json:"members"`
+	Limits        Limits   `json:"limits"`
+	Counts        Counts   `json:"counts"`
+	Settings      Settings `json:"settings"`
+	Usage         Usage    `json:"usage"`
+	DatabaseUsage []Usage  `json:"database_usage"`
 	// Conditions are the conditions of the responding node.
 	Conditions []string `json:"conditions"`
 	// Next lists the changes of members that the leader will make automatically, or the reasons

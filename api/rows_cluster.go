@@ -42,7 +42,7 @@ func graceFromProto(p *pb.Grace) catalog.Grace {
 func MemberToProto(m *catalog.Member) *pb.Member {
 	return &pb.Member{
 		NodeId: m.NodeID, DirectoryId: m.DirectoryID, RaftAddress: m.RaftAddr, ApiAddress: m.APIAddr, HttpAddress: m.HTTPAddr,
-		FeatureLevel: uint32(m.Level), Build: m.Build, Revision: uint64(m.Revision),
+		FeatureLevel: uint32(m.Level), Build: m.Build, QuotaBytes: m.Quota, Revision: uint64(m.Revision),
 	}
 }
 
@@ -50,7 +50,7 @@ func MemberToProto(m *catalog.Member) *pb.Member {
 func memberFromProto(p *pb.Member) *catalog.Member {
 	return &catalog.Member{
 		NodeID: p.GetNodeId(), DirectoryID: p.GetDirectoryId(), RaftAddr: p.GetRaftAddress(), APIAddr: p.GetApiAddress(), HTTPAddr: p.GetHttpAddress(),
-		Level: catalog.FeatureLevel(p.GetFeatureLevel()), Build: p.GetBuild(), Revision: catalog.Revision(p.GetRevision()),
+		Level: catalog.FeatureLevel(p.GetFeatureLevel()), Build: p.GetBuild(), Quota: p.GetQuotaBytes(), Revision: catalog.Revision(p.GetRevision()),
 	}
 }
 

@@ -39,6 +39,9 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *Result, err *Error) {
 				utoa(ClientWindow) + " above its watermark " + utoa(c.Watermark),
 		}
 	}
+	if err := tx.s.roomForResult(c, env.Sequence); err != nil {
+		return nil, nil, err
+	}
 	return c, nil, nil
 }
 
@@ -82,6 +85,7 @@ func (tx *Txn) forget(c *Client, upTo uint64) {
 			return
 		}
 		tx.s.hash -= r.hash
+		tx.charge(c, -resultSize(&r.Result))
 		c.results.delete(tx.s.gen, seq)
 	}
 }
@@ -91,6 +95,7 @@ func (tx *Txn) record(c *Client, seq uint64, r Result) {
 	stored := &storedResult{Result: r}
 	stored.hash = tx.hash.result(c.ID, seq, &stored.Result)
 	tx.s.hash += stored.hash
+	tx.charge(c, resultSize(&stored.Result))
 	c.results.set(tx.s.gen, seq, stored)
 }
 
@@ -165,8 +170,9 @@ func (tx *Txn) deleteClient(c *Client) {
 	}
 	for _, r := range c.results.all {
 		tx.s.hash -= r.hash
+		tx.charge(c, -resultSize(&r.Result))
 	}
-	tx.s.hash -= c.hash
+	account(tx, c, nil)
 	tx.s.clients.delete(tx.s.gen, c.ID)
 }
 

@@ -72,6 +72,9 @@ func (tx *Txn) setLimits(c SetLimits) (Result, *Error) {
 }
 
 func checkLimits(l Limits) *Error {
+	if l.Bytes > MaxLimits.Bytes {
+		return refuseLimit(ErrTooLarge, MaxLimits.Bytes, l.Bytes, "quota of %d bytes is above %d", l.Bytes, MaxLimits.Bytes)
+	}
 	for _, f := range []struct {
 		name       string
 		value, max uint32
@@ -165,7 +168,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (Result, *Error) {
 	}
 	m := &Member{
 		NodeID: c.NodeID, DirectoryID: c.DirectoryID, RaftAddr: c.RaftAddr, APIAddr: c.APIAddr, HTTPAddr: c.HTTPAddr,
-		Level: c.Level, Build: c.Build,
+		Level: c.Level, Build: c.Build, Quota: c.Quota,
 	}
 	old, ok := tx.s.members.get(c.NodeID)
 	if ok {

@@ -9,8 +9,8 @@ const MaxImportRows = 65_536
 // counters that continue from them never overflow.
 const maxImportedID = 1 << 62
 
-// importBatch adds the rows of one batch, all or none. The rows are checked in a
-// trial on a copy of the transaction: a refusal throws the copy away.
+// importBatch adds the rows of one batch, all or none. Later rows are checked against
+// earlier ones, so it writes as it validates, and relies on applyMeasured to undo a failure.
 func (tx *Txn) importBatch(c ImportBatch) (Result, *Error) {
 	rows := len(c.Databases) + len(c.Tables) + len(c.Partitions) + len(c.KeyValues) + len(c.IDCounters)
 	if rows > MaxImportRows {
@@ -19,16 +19,9 @@ func (tx *Txn) importBatch(c ImportBatch) (Result, *Error) {
 	if c.Import == (ImportID{}) {
 		return Result{}, refuse(ErrInvalidArgument, "import id is empty")
 	}
-	trial := &Txn{s: tx.s, rev: tx.rev}
-	trial.s.gen++
-	im := importer{tx: trial, c: c}
-	if err := im.run(); err != nil {
-		return Result{}, err
-	}
-	tx.s = trial.s
-	tx.orderKnown = false
-	tx.changes = append(tx.changes, trial.changes...)
-	return Result{Changed: len(trial.changes) > 0}, nil
+	im := importer{tx: tx, c: c}
+	err := im.run()
+	return Result{Changed: len(tx.changes) > 0}, err
 }
 
 type importer struct {

@@ -92,6 +92,20 @@ func (s *State) SessionError(id ClientID, at Revision) error {
 	return SessionEnded(id)
 }
 
+// roomForKeys checks operations on distinct keys against the quota.
+func (tx *Txn) roomForKeys(ops ...OpKV) *Error {
+	var bytes int64
+	for _, o := range ops {
+		if old, ok := tx.s.kv.get(o.Key); ok {
+			bytes -= sizeOf(old)
+		}
+		if !o.Delete {
+			bytes += keyValueSize(o.Key, o.Value)
+		}
+	}
+	return tx.s.roomFor("", bytes)
+}
+
 func (tx *Txn) putKV(c PutKV) (Result, *Error) {
 	if err := checkKey(c.Key); err != nil {
 		return Result{}, err
@@ -103,6 +117,9 @@ func (tx *Txn) putKV(c PutKV) (Result, *Error) {
 		return Result{}, err
 	}
 	if err := tx.checkSessions([]OpKV{{Key: c.Key, Session: c.Session}}); err != nil {
+		return Result{}, err
+	}
+	if err := tx.roomForKeys(OpKV{Key: c.Key, Value: c.Value}); err != nil {
 		return Result{}, err
 	}
 	return Result{Changed: true, Version: tx.writeKV(c.Key, c.Value, c.Session)}, nil
@@ -151,6 +168,9 @@ func (tx *Txn) txnKV(c TxnKV) (Result, *Error) {
 		}
 	}
 	if err := tx.checkSessions(c.Ops); err != nil {
+		return Result{}, err
+	}
+	if err := tx.roomForKeys(c.Ops...); err != nil {
 		return Result{}, err
 	}
 	var r Result

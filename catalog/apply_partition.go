@@ -141,7 +141,7 @@ func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) 
 		seen = make(map[string]bool, len(c.Specs))
 	}
 	place := tx.placer(limits)
-	have, fresh := tx.s.PartitionCount(t.ID), 0
+	have, fresh, bytes := tx.s.PartitionCount(t.ID), 0, int64(0)
 	for _, spec := range c.Specs {
 		name, err := partitionName(t, spec, true)
 		if err != nil {
@@ -166,6 +166,11 @@ func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) 
 		}
 		row, err := tx.planPartition(t, name, c, &place, fresh)
 		if err != nil {
+			return nil, err
+		}
+		row.sum = tx.hash.sumOf(row.Placement)
+		bytes += sizeOf(row)
+		if err := tx.s.roomFor(t.Database(), bytes); err != nil {
 			return nil, err
 		}
 		fresh++

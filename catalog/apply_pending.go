@@ -2,7 +2,7 @@ package catalog
 
 // assignPending places unassigned objects, tables first, then partitions by
 // table and id, until the replicas of one command are used up. Objects with too
-// few live servers, and objects being dropped or imported, are left for a later
+// few live servers or no room in the quota, and objects being dropped or imported, are left for a later
 // command and do not delay the others.
 func (tx *Txn) assignPending(c AssignPending) (Result, *Error) {
 	if tx.s.servers.len() == 0 {
@@ -60,7 +60,7 @@ type assigner struct {
 // forever.
 func (a *assigner) next(id uint64, t *Table, buckets int32) *Placement {
 	need := uint64(buckets) * uint64(t.Replication)
-	if a.full || need > uint64(a.tx.s.Limits(t.Database()).Replicas) {
+	if a.full || need > uint64(a.tx.s.Limits(t.Database()).Replicas) || !a.tx.s.fits(t, buckets) {
 		return nil
 	}
 	switch bound := uint64(a.place.limits.Replicas); {
@@ -87,7 +87,7 @@ func (tx *Txn) pendingTables(limit uint32) []*Table {
 	var out []*Table
 	servers, _ := tx.candidates()
 	for id := range tx.s.unplacedTables.all {
-		if t, _ := tx.s.tableIDs.get(id); t.placeable(len(servers)) {
+		if t, _ := tx.s.tableIDs.get(id); tx.s.placeable(t, len(servers)) {
 			out = append(out, t)
 		}
 		if len(out) >= int(limit) {
@@ -97,10 +97,21 @@ func (tx *Txn) pendingTables(limit uint32) []*Table {
 	return out
 }
 
-// placeable reports whether a table is neither dropped nor importing and its replicas need no
-// more than the given number of servers.
-func (t *Table) placeable(servers int) bool {
-	return !t.Importing() && !t.Dropped && int(t.Replication) <= servers
+// placeable reports whether a table is neither dropped nor importing, its replicas need no more
+// than the given number of servers, and its next placement fits into the quota.
+func (s *State) placeable(t *Table, servers int) bool {
+	buckets := t.Buckets
+	if set, ok := s.parts.get(t.ID); ok {
+		if id, _, ok := set.unplaced.first(); ok {
+			p, _ := s.partIDs.get(id)
+			buckets, _ = EffectiveCount(t, p) //nolint:errcheck // assignPartitions skips a partition without a count
+		}
+	}
+	return !t.Importing() && !t.Dropped && int(t.Replication) <= servers && s.fits(t, buckets)
+}
+
+func (s *State) fits(t *Table, buckets int32) bool {
+	return s.roomFor(t.Database(), placementSize(int(buckets), uint64(buckets)*uint64(t.Replication))) == nil
 }
 
 // pendingPartitions skips tables that cannot be placed without a scan of their partitions,
@@ -109,7 +120,7 @@ func (tx *Txn) pendingPartitions(limit int) []*Partition {
 	var out []*Partition
 	servers, _ := tx.candidates()
 	for id := range tx.s.unplacedSets.all {
-		if t, _ := tx.s.tableIDs.get(id); !t.placeable(len(servers)) {
+		if t, _ := tx.s.tableIDs.get(id); !tx.s.placeable(t, len(servers)) {
 			continue
 		}
 		set, _ := tx.s.parts.get(id)

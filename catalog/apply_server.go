@@ -11,6 +11,9 @@ const (
 	minServerTTL Millis = 1_000
 	MaxServerTTL Millis = 600_000
 	maxListeners        = 16
+	// ordinaryServerBytes is the size up to which a known server can register again at the quota,
+	// even if its new address is longer.
+	ordinaryServerBytes = 1024
 )
 
 func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
@@ -37,8 +40,13 @@ func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
 		ID: c.ID, Incarnation: cl.Incarnation.serverAt(tx.rev), DirectoryID: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack, TTL: c.TTL,
 		Renewed: cl.Lease, RenewedAt: tx.rev, Live: true, Registered: cl.Wall, Owner: tx.actor, Revision: tx.rev,
 	}
+	growth := sizeOf(v)
 	if old != nil {
 		v.Tag = old.Tag
+		growth -= max(sizeOf(old), ordinaryServerBytes)
+	}
+	if err := tx.s.roomFor("", growth); err != nil {
+		return Result{}, err
 	}
 	tx.putServer(old, v, false)
 	cl.ServerGrace.granted(v.TTL)

@@ -20,6 +20,9 @@ func (s *State) Check() error {
 	if want := c.hash; want != s.hash {
 		c.failf("I11: rolling hash %016x differs from the scan's %016x", s.hash, want)
 	}
+	if len(c.errs) == 0 { // the scan relies on the other invariants
+		c.usage()
+	}
 	return errors.Join(c.errs...)
 }
 

@@ -12,20 +12,24 @@ type Limits struct {
 	Partitions uint32
 	// Replicas of buckets created by one command.
 	Replicas uint32
+	// Bytes is the quota of the cluster or of one database, see State.Quota. A command must fit
+	// into both.
+	Bytes uint64
 }
 
 func (l *Limits) fields(c *msgpack.Codec) {
-	c.Record(3)
+	c.Record(4)
 	c.Uint32(&l.Buckets)
 	c.Uint32(&l.Partitions)
 	c.Uint32(&l.Replicas)
+	c.Uint64(&l.Bytes)
 }
 
 // DefaultLimits apply where neither the cluster nor the database sets a limit;
 // MaxLimits are the highest that SetLimits accepts.
 var (
 	DefaultLimits = Limits{Buckets: 4096, Partitions: 100_000, Replicas: 65_536}
-	MaxLimits     = Limits{Buckets: 65_536, Partitions: 10_000_000, Replicas: 1_048_576}
+	MaxLimits     = Limits{Buckets: 65_536, Partitions: 10_000_000, Replicas: 1_048_576, Bytes: 1 << 40}
 )
 
 // MemberSettings say when the leader removes a voter that does not answer.
@@ -89,13 +93,15 @@ type Member struct {
 	// Level is the highest feature level its binary supports.
 	Level FeatureLevel
 	// Build is a readable version.
-	Build    string
+	Build string
+	// Quota is the quota in bytes that fits the node; 0 for a non-voter. See State.Quota.
+	Quota    uint64
 	Revision Revision
 	hashed
 }
 
 func (m *Member) fields(c *msgpack.Codec) {
-	c.Record(8)
+	c.Record(9)
 	c.String(&m.NodeID)
 	c.String(&m.DirectoryID)
 	c.String(&m.RaftAddr)
@@ -103,6 +109,7 @@ func (m *Member) fields(c *msgpack.Codec) {
 	c.String(&m.HTTPAddr)
 	msgpack.Uint(c, &m.Level)
 	c.String(&m.Build)
+	c.Uint64(&m.Quota)
 	msgpack.Uint(c, &m.Revision)
 }
 

@@ -75,10 +75,11 @@ type AnnounceMember struct {
 	RaftAddr, APIAddr, HTTPAddr string
 	Level                       FeatureLevel
 	Build                       string
+	Quota                       uint64
 }
 
 func (v *AnnounceMember) fields(c *msgpack.Codec) {
-	c.Record(7)
+	c.Record(8)
 	c.String(&v.NodeID)
 	c.String(&v.DirectoryID)
 	c.String(&v.RaftAddr)
@@ -86,6 +87,7 @@ func (v *AnnounceMember) fields(c *msgpack.Codec) {
 	c.String(&v.HTTPAddr)
 	msgpack.Uint(c, &v.Level)
 	c.String(&v.Build)
+	c.Uint64(&v.Quota)
 }
 
 // ForgetMember deletes the record of a removed node.

@@ -17,7 +17,7 @@ func (s *State) Assignable() bool {
 	}
 	for _, list := range []*tree[TableID, struct{}]{&s.unplacedTables, &s.unplacedSets} {
 		for id := range list.all {
-			if t, _ := s.tableIDs.get(id); t.placeable(servers) {
+			if t, _ := s.tableIDs.get(id); s.placeable(t, servers) {
 				return true
 			}
 		}

@@ -51,8 +51,9 @@ func (h *hasher) row(o Object) uint64 {
 // placementSum is the sum of the hashes of the buckets of one placement. It is valid
 // for that placement only: a row with another placement must compute it again.
 type placementSum struct {
-	of   *Placement
-	hash uint64
+	of       *Placement
+	hash     uint64
+	replicas int // of all buckets, for the size of the row
 }
 
 func (s *placementSum) fields(c *msgpack.Codec) {
@@ -67,6 +68,9 @@ func (h *hasher) sumOf(p *Placement) placementSum {
 	if p != nil {
 		for i := range max(len(p.Buckets), len(p.Replicas)) {
 			s.hash += h.bucket(p, i)
+		}
+		for _, list := range p.Replicas {
+			s.replicas += len(list)
 		}
 	}
 	return s
@@ -87,6 +91,7 @@ func (h *hasher) sumAfter(s placementSum, p, q *Placement, buckets []int) placem
 	s.of = q
 	for _, i := range buckets {
 		s.hash += h.bucket(q, i) - h.bucket(p, i)
+		s.replicas += len(q.Replicas[i]) - len(p.Replicas[i])
 	}
 	return s
 }

@@ -92,6 +92,7 @@ func (l *Loader) Add(o Object) {
 		b.putDropped(nil, r)
 	case *Stored:
 		b.s.hash += b.hash.stored(r)
+		b.charge(r, storedSize(r))
 		b.s.stored.set(b.s.gen, r.key(), r)
 	case *Principal:
 		account(b, nil, r)

@@ -76,7 +76,8 @@ func (tx *Txn) recordPast(p *Partition, count int32) {
 	switch {
 	case p.Name == HistoricalPartition:
 		tx.s.hash -= set.pastHash
-		set.past, set.pastHash = tree[string, int32]{}, 0
+		tx.charge(p, -set.pastSize)
+		set.past, set.pastHash, set.pastSize = tree[string, int32]{}, 0, 0
 	case set.byName.has(HistoricalPartition):
 		tx.putPast(set, PastPartition{p.Table, p.Name, count})
 	}
@@ -86,6 +87,9 @@ func (tx *Txn) putPast(set *partitionSet, p PastPartition) {
 	change := tx.hash.row(&p)
 	if old, ok := set.past.get(p.Name); ok {
 		change -= tx.hash.row(&PastPartition{p.Table, p.Name, old})
+	} else {
+		set.pastSize += sizeOf(&p)
+		tx.charge(&p, sizeOf(&p))
 	}
 	set.pastHash += change
 	tx.s.hash += change

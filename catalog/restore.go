@@ -108,6 +108,9 @@ func (tx *Txn) restorePart(c RestorePart) (Result, *Error) {
 		}
 		l.Add(o)
 	}
+	if size, quota := l.tx.s.usage.Data, tx.s.Quota(); quota > 0 && size > quota {
+		return Result{}, refuseLimit(ErrNoSpace, uint64(quota), uint64(size), "the snapshot needs at least %d bytes, but the cluster's quota is %d; raise the quota first", size, quota)
+	}
 	next.Taken, next.Rows, next.State = c.Number, r.Rows+uint64(len(rows)), l.tx.Publish()
 	tx.s.restore = &next
 	return Result{Changed: true}, nil
@@ -163,6 +166,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	cl.NextClient = now.NextClient
 	cl.SessionGrace, cl.ServerGrace = tx.s.graceAfterRestore(from, c.Grace)
 	cl.Clocks = now.Clocks
+	cl.Limits.Bytes = now.Limits.Bytes // it depends on the memory of these nodes
 	cl.HeldUntil = now.Lease + AgeHold // the restored rows may be old
 	before := tx.clusterRow()
 	tx.s, tx.rev, tx.orderKnown = n.s, n.rev, false

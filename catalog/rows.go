@@ -7,7 +7,7 @@ import (
 )
 
 // Only the functions of this file, and those for clients and Stored rows, write rows: they
-// keep the rolling hash, the indexes and the list of changes together.
+// keep the rolling hash, the usage, the indexes and the list of changes together.
 
 func utoa(v uint64) string { return strconv.FormatUint(v, 10) }
 func itoa(v int64) string  { return strconv.FormatInt(v, 10) }
@@ -41,16 +41,23 @@ type row[T any] interface {
 	share() *uint64
 }
 
-// account replaces the share of old in the state hash with that of v. Either may be nil.
+// account replaces the share of old in the state hash and the usage with that of v. Either
+// may be nil.
 func account[T any, P row[T]](tx *Txn, old, v P) {
+	var bytes int64
 	if v != nil {
+		bytes += sizeOf(v)
 		h := tx.hash.row(v)
 		*v.share() = h
 		tx.s.hash += h
 	}
 	if old != nil {
 		tx.s.hash -= *old.share()
+		size := sizeOf(old)
+		bytes -= size
+		tx.replaced += size
 	}
+	tx.charge(cmp.Or(v, old), bytes)
 }
 
 // replace calls account and records a change that watchers receive.
@@ -114,7 +121,9 @@ func (tx *Txn) deleteTable(t *Table) {
 	replace(tx, t, nil)
 	if set, ok := tx.s.parts.get(t.ID); ok {
 		tx.s.hash -= set.pastHash
+		tx.charge(t, -set.pastSize)
 	}
+	tx.deleteStored(t.ID, Opt[PartitionID]{})
 	tx.s.tableIDs.delete(g, t.ID)
 	if cur, ok := tx.s.tables.get(t.Path); ok && cur.ID == t.ID {
 		tx.s.tables.delete(g, t.Path)
@@ -122,7 +131,6 @@ func (tx *Txn) deleteTable(t *Table) {
 	tx.s.parts.delete(g, t.ID)
 	tx.s.unplacedTables.delete(g, t.ID)
 	tx.s.purging.delete(g, t.ID)
-	tx.deleteStored(t.ID, Opt[PartitionID]{})
 }
 
 // partitions returns the partition set of a table, ready to be written.

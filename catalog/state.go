@@ -12,6 +12,7 @@ type State struct {
 	rebal    *Rebalance
 	restore  *Restore // not part of the hash
 	hash     uint64   // sum over all rows but the cluster's
+	usage    usage
 
 	databases tree[string, *Database]
 	tables    tree[string, *Table] // by path, dropped ones excluded
@@ -54,9 +55,10 @@ type partitionSet struct {
 	perEpoch tree[Epoch, int]
 	unplaced tree[PartitionID, struct{}]
 	// past are the bucket counts of dropped partitions by name, see PastPartition;
-	// pastHash is the sum of their hashes.
+	// pastHash is the sum of their hashes, pastSize that of their sizes.
 	past     tree[string, int32]
 	pastHash uint64
+	pastSize int64
 }
 
 // NewState returns the empty state at revision 0: no incarnation, no leader.
@@ -92,6 +94,9 @@ func mergeLimits(base, over Limits) Limits {
 	}
 	if over.Replicas != 0 {
 		base.Replicas = over.Replicas
+	}
+	if over.Bytes != 0 {
+		base.Bytes = over.Bytes
 	}
 	return base
 }

@@ -120,15 +120,20 @@ func (s *State) editStored(t TableID, p Opt[PartitionID]) (old, edited *Stored) 
 // snapshots differ between old and r, and for the rest of the row.
 func (tx *Txn) putStored(old, r *Stored, buckets ...BucketID) {
 	tx.s.hash += tx.hash.row(r)
+	bytes := sizeOf(r)
 	if old != nil {
 		tx.s.hash -= tx.hash.row(old)
+		bytes -= sizeOf(old)
 	}
 	for _, i := range buckets {
 		tx.s.hash += tx.hash.snapshots(r, i)
+		bytes += snapshotsSize(r, i)
 		if old != nil {
 			tx.s.hash -= tx.hash.snapshots(old, i)
+			bytes -= snapshotsSize(old, i)
 		}
 	}
+	tx.charge(r, bytes)
 	tx.s.stored.set(tx.s.gen, r.key(), r)
 }
 
@@ -136,6 +141,7 @@ func (tx *Txn) putStored(old, r *Stored, buckets ...BucketID) {
 func (tx *Txn) deleteStored(t TableID, p Opt[PartitionID]) {
 	if r, ok := tx.s.Stored(t, p); ok {
 		tx.s.hash -= tx.hash.stored(r)
+		tx.charge(r, -storedSize(r))
 		tx.s.stored.delete(tx.s.gen, r.key())
 	}
 }

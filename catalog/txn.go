@@ -16,6 +16,9 @@ type Txn struct {
 	hash    hasher
 	touched []int     // scratch for the buckets that a command changed in a row
 	plan    []planned // scratch for createPartitions
+	// grown has the databases that a measured command has added bytes to; nil outside of one.
+	grown    map[string]bool
+	replaced int64 // see Replaced
 	// order caches the servers that may get replicas until a server is written.
 	order      []candidate
 	racks      int
@@ -34,8 +37,13 @@ func (s *State) Begin() *Txn {
 func (tx *Txn) Publish() *State {
 	s := tx.s
 	tx.s.gen++
+	tx.replaced = 0
 	return &s
 }
+
+// Replaced returns the bytes of the rows that were replaced or deleted since the last Publish. They
+// no longer count towards the quota, but events keep them in memory.
+func (tx *Txn) Replaced() int64 { return tx.replaced }
 
 // View returns the state that the transaction is working on. It is valid until the next
 // call of Apply and must not leave the goroutine.
@@ -70,9 +78,6 @@ func (tx *Txn) Apply(rev Revision, env Envelope, cmd Command) (res Result, event
 		tx.record(client, env.Sequence, res)
 	}
 	if len(tx.changes) > 0 {
-		if tx.event == nil { // the changes come from a trial, see importBatch
-			tx.event = new(eventOf1)
-		}
 		event = &tx.event.Event
 		*event = Event{Revision: tx.rev, Kind: cmd.Kind(), Wall: c.Wall, Actor: env.Actor, Changes: tx.changes}
 		tx.event = nil
@@ -107,6 +112,9 @@ func (tx *Txn) execute(cmd Command) (Result, *Error) {
 		return Result{}, err
 	}
 	if apply := commands[cmd.Kind()].apply; apply != nil {
+		if commands[cmd.Kind()].quota == measured {
+			return tx.applyMeasured(cmd)
+		}
 		return apply(tx, cmd)
 	}
 	return Result{}, refuse(ErrUnknownCommand, "command %s is not supported at feature level %d", cmd.Kind(), tx.s.cluster.Level)

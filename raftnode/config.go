@@ -91,12 +91,12 @@ type Config struct {
 	// replicated; default 32 MiB. Further commands get ErrBusy.
 	MaxInFlight int64
 
-	// QuotaBytes bounds the live memory of the process. While the process uses more, a leader
-	// refuses commands that make the state larger with ErrNoSpace; reads, deletions and the
-	// requests that tablet servers need still work. Installing a snapshot takes twice the
-	// memory of the state, and the garbage collector needs room as well, so the quota should
-	// be below half of the machine's memory. All nodes should have the same quota.
-	// Default: no bound.
+	// MemoryBytes is the memory that the node may use; default: unknown. A node reports
+	// MEMORY_TOO_SMALL if the cluster's quota does not fit into it.
+	MemoryBytes int64
+	// QuotaBytes is the size of the state that this node can hold; default QuotaFor(MemoryBytes).
+	// The smallest value among the voters is the cluster's quota, unless catalog.SetLimits sets
+	// one. Commands that would exceed it fail with catalog.ErrNoSpace, see catalog.Usage.
 	QuotaBytes int64
 
 	// OnWait is called with what Open waits for with a new directory, such as "the initial
@@ -129,6 +129,7 @@ func (c Config) withDefaults() Config {
 	c.SnapshotInterval = cmp.Or(c.SnapshotInterval, 10*time.Second)
 	c.SnapshotThreshold = cmp.Or(c.SnapshotThreshold, 65_536)
 	c.MaxInFlight = cmp.Or(c.MaxInFlight, 32<<20)
+	c.QuotaBytes = cmp.Or(c.QuotaBytes, QuotaFor(c.MemoryBytes))
 	c.level = cmp.Or(c.level, catalog.CurrentLevel)
 	c.AdvertiseRaft = cmp.Or(c.AdvertiseRaft, c.RaftAddr)
 	if c.Network == nil {
@@ -197,6 +198,9 @@ func (c Config) Validate() error {
 	}
 	if v := d.SnapshotInterval; v < 5*time.Millisecond || v > 24*time.Hour {
 		fail("snapshot interval %s is not in 5ms..24h", v)
+	}
+	if c.MemoryBytes < 0 {
+		fail("memory %d is below 0 bytes", c.MemoryBytes)
 	}
 	if c.QuotaBytes < 0 {
 		fail("quota %d is below 0 bytes", c.QuotaBytes)

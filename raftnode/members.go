@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -15,26 +16,34 @@ const (
 // announcement returns the command that records this node's addresses and build in
 // the state.
 func (n *Node) announcement() catalog.AnnounceMember {
-	return catalog.AnnounceMember{
+	a := catalog.AnnounceMember{
 		NodeID: n.cfg.ID, DirectoryID: n.replica.DirectoryID(), RaftAddr: n.cfg.AdvertiseRaft, APIAddr: n.cfg.APIAddr, HTTPAddr: n.cfg.HTTPAddr,
 		Level: n.cfg.level, Build: ReadBuild().Version,
 	}
+	if m, _ := n.replica.Member(n.cfg.ID); m.Voter {
+		a.Quota = uint64(n.cfg.QuotaBytes)
+	}
+	return a
 }
 
 // announced reports whether the state has the node's announcement.
 func (n *Node) announced(a catalog.AnnounceMember) bool {
 	m, ok := n.fsm.State().Member(a.NodeID)
 	return ok && m.DirectoryID == a.DirectoryID && m.RaftAddr == a.RaftAddr && m.APIAddr == a.APIAddr && m.HTTPAddr == a.HTTPAddr &&
-		m.Level == a.Level && m.Build == a.Build
+		m.Level == a.Level && m.Build == a.Build && m.Quota == a.Quota
 }
 
 // keepAnnounced announces the node whenever its record in the state differs, for
 // example after its addresses changed or after a restore. It also records the feature
 // level of the cluster in the data directory, so that an older build does not open
-// the directory.
+// the directory, and warns if the node is too small for the quota.
 func (n *Node) keepAnnounced() {
-	a := n.announcement()
-	for {
+	for warned := int64(0); ; {
+		a := n.announcement()
+		if quota := cmp.Or(n.fsm.State().Quota(), n.cfg.QuotaBytes); quota != warned && n.tooSmallFor(quota) {
+			warned = quota
+			n.log.Warn("not enough memory for the quota", "memory_bytes", n.cfg.MemoryBytes, "quota_bytes", quota, "supported_quota_bytes", QuotaFor(n.cfg.MemoryBytes))
+		}
 		if err := n.replica.RequireBuild(uint32(n.fsm.State().Cluster().Level)); err != nil {
 			n.log.Warn("feature level not noted, trying again", "error", err)
 		}

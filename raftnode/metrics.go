@@ -77,8 +77,9 @@ func (c collector) figures() []metricValue {
 		{"stave_raft_clock_offset_seconds", "How far the wall clock of this node is ahead of the median of the voters while it leads.", offset},
 		{"stave_raft_proposals_in_flight_bytes", "Bytes of commands taken and not yet answered.", float64(n.inFlight.Load())},
 		{installedMetric, "Snapshots taken over from a leader since start.", float64(s.SnapshotsInstalled)},
-		{"stave_raft_quota_bytes", "Live memory above which commands that make the state larger are refused; 0: no bound.", float64(n.cfg.QuotaBytes)},
-		{"stave_raft_quota_used_bytes", "Live memory of the process, as the last garbage collection found it.", float64(liveBytes())},
+		{"stave_raft_quota_bytes", "Quota of the cluster; commands that would exceed it fail with NO_SPACE.", float64(n.fsm.State().Quota())},
+		{"stave_raft_quota_used_bytes", "Size of the state that counts towards the quota.", float64(n.fsm.State().Usage().Data)},
+		{"stave_catalog_client_bytes", "Size of client records and their stored results.", float64(n.fsm.State().Usage().Clients)},
 		{"stave_tls_certificate_end_timestamp_seconds", "When the certificate of this node, or its authority, ends.", ends},
 		{"stave_catalog_revision", "Revision of the state.", float64(s.Revision)},
 		{"stave_catalog_tables", "Tables in the state.", float64(counts.Tables)},
@@ -110,6 +111,10 @@ func (c collector) desc(f metricValue) *prometheus.Desc {
 	return prometheus.NewDesc(f.name, f.help, nil, prometheus.Labels{"node": c.n.cfg.ID})
 }
 
+func (c collector) databaseDesc() *prometheus.Desc {
+	return prometheus.NewDesc("stave_catalog_database_bytes", "Size of each of the 100 largest databases.", []string{"database"}, prometheus.Labels{"node": c.n.cfg.ID})
+}
+
 // build returns stave_build_info, which is always 1: its labels describe the program.
 func (c collector) build() prometheus.Metric {
 	b := ReadBuild()
@@ -120,6 +125,7 @@ func (c collector) build() prometheus.Metric {
 // Describe implements prometheus.Collector.
 func (c collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.build().Desc()
+	ch <- c.databaseDesc()
 	for _, f := range c.figures() {
 		ch <- c.desc(f)
 	}
@@ -130,6 +136,10 @@ func (c collector) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	ch <- c.build()
+	desc := c.databaseDesc()
+	for _, d := range c.n.fsm.State().LargestDatabases(nil) {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(d.Used), d.Name)
+	}
 	for _, f := range c.figures() {
 		kind := prometheus.GaugeValue
 		if f.name == installedMetric {

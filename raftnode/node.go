@@ -38,7 +38,6 @@ type Node struct {
 	appends     appends
 	unregister  func()        // of the metrics; set by Open
 	started     atomic.Bool   // the start was logged, and the end was not
-	memory      atomic.Uint64 // bytes in use, kept while there is a quota
 	reads       atomic.Uint64 // answered since the start
 	activity    activity
 }
@@ -69,9 +68,6 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	n.replica.Go(n.watchIsolation)
 	n.replica.Go(n.compareStates)
 	n.replica.Go(n.countActivity)
-	if cfg.QuotaBytes > 0 {
-		n.replica.Go(n.watchMemory)
-	}
 	if err := n.registerMetrics(); err != nil {
 		_ = n.Close() //nolint:errcheck // as above
 		return nil, err

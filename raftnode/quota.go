@@ -2,83 +2,71 @@ package raftnode
 
 import (
 	"fmt"
-	"runtime"
 	"runtime/metrics"
-	"time"
 
 	"github.com/stavedb/stave/catalog"
 )
 
 const (
-	// quotaInterval is how often the memory in use is measured.
-	quotaInterval = 100 * time.Millisecond
-	// collectShare limits forced garbage collections to 1/collectShare of the time.
-	collectShare = 10
+	// defaultQuota applies if the memory of the node is unknown. It is etcd's default.
+	defaultQuota = 2 << 30
+	minQuota     = 16 << 20
+	// fixedMemory is needed whatever the size of the state: 64 MiB for the watch history, 32 MiB
+	// each for the log cache and for commands in flight, and 64 MiB for requests.
+	fixedMemory = 192 << 20
+	// memoryPerQuota is the memory per byte of quota. Client records add a quarter, a restore or a
+	// snapshot installation holds two states, and the heap may be 1.5 times the accounted size.
+	memoryPerQuota = 4
 )
 
-// watchMemory updates Node.memory, the live memory after the last garbage collection. While it
-// is above the quota, watchMemory forces collections to find out whether deletions made room:
-// without writes the next collection could be minutes away.
-func (n *Node) watchMemory() {
-	var next time.Time // when a collection may be forced again
-	for {
-		used, now := liveBytes(), time.Now()
-		if used > uint64(n.cfg.QuotaBytes) && now.After(next) {
-			runtime.GC()
-			used = liveBytes()
-			next = time.Now().Add(max(time.Second, collectShare*time.Since(now)))
-		}
-		n.memory.Store(used)
-		if !n.replica.Sleep(quotaInterval) {
-			return
-		}
+// QuotaFor returns the largest quota that fits a node with the given memory, both in bytes. It
+// returns 2 GiB for 0, which means unknown, and never less than 16 MiB.
+func QuotaFor(memory int64) int64 {
+	if memory == 0 {
+		return defaultQuota
 	}
+	return max(minQuota, (memory-fixedMemory)/memoryPerQuota)
 }
 
-func liveBytes() uint64 {
-	s := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	metrics.Read(s)
-	return s[0].Value.Uint64()
+// nearlyFull reports whether commands of ordinary size are about to be rejected.
+func nearlyFull(used, quota int64) bool { return quota > 0 && used >= quota-quota/10 }
+
+// quotaHealth returns the conditions that concern the quota.
+func (n *Node) quotaHealth(st *catalog.State) (out []HealthIssue) {
+	if used, quota := st.Usage().Data, st.Quota(); nearlyFull(used, quota) {
+		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
+			"the cluster uses %d bytes of its quota of %d; writes that exceed it fail with NO_SPACE", used, quota)})
+	}
+	if n.tooSmallFor(st.Quota()) {
+		out = append(out, HealthIssue{Code: "MEMORY_TOO_SMALL", Message: fmt.Sprintf(
+			"node %s may use %d MiB of memory, enough for a quota of %d MiB, but the quota is %d MiB; add memory or lower the quota",
+			n.cfg.ID, n.cfg.MemoryBytes>>20, QuotaFor(n.cfg.MemoryBytes)>>20, st.Quota()>>20)})
+	}
+	return out
 }
 
-// checkQuota returns ErrNoSpace while the quota is used up.
-func (n *Node) checkQuota() error {
-	used, quota := n.memory.Load(), uint64(n.cfg.QuotaBytes)
-	if quota == 0 || used <= quota {
-		return nil
-	}
-	return &catalog.Error{
-		Code: catalog.ErrNoSpace, Limit: quota, Size: used,
-		Message: fmt.Sprintf("the node holds %d MiB in memory, above its quota of %d MiB: delete something, or give all nodes more memory; reads and deletions go on",
-			used>>20, quota>>20),
-	}
+func (n *Node) tooSmallFor(quota int64) bool {
+	return n.cfg.MemoryBytes > 0 && quota > QuotaFor(n.cfg.MemoryBytes)
 }
 
-// ShortOfMemory reports whether the process uses more than 1.5 times its quota. Committed writes
-// cannot cause that, but incoming requests and a restore can.
+// ShortOfMemory reports whether the live heap of the process was above three quarters of
+// Config.MemoryBytes at the last garbage collection. It has no effect on the quota.
 func (n *Node) ShortOfMemory() bool {
-	quota := uint64(n.cfg.QuotaBytes)
-	return quota > 0 && n.memory.Load() > quota+quota/2
+	if n.cfg.MemoryBytes == 0 {
+		return false
+	}
+	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	metrics.Read(live)
+	return live[0].Value.Uint64() > uint64(n.cfg.MemoryBytes)/4*3
 }
 
-// grows reports whether a command can make the state larger without a bound. Commands that
-// tablet servers and clients need to keep working do not count.
-func grows(st *catalog.State, cmd catalog.Command) bool {
-	switch c := cmd.(type) {
-	case catalog.CreateDatabase, catalog.AlterDatabase, catalog.CreateTable, catalog.AlterTable, catalog.CreatePartitions, catalog.ImportBatch, catalog.PutKV:
-		return true
-	case catalog.TxnKV:
-		for _, op := range c.Ops {
-			if !op.Delete {
-				return true
-			}
-		}
-	case catalog.AllocateIDs:
-		_, known := st.Counter(c.Counter)
-		return !known
-	case catalog.RegisterServer:
-		_, known := st.Server(c.ID)
-		return !known
+// reclaimDropped removes the records of dropped objects before dropRetention if they take an eighth
+// of the quota, or if the quota is nearly used up. Otherwise dropping partitions would free little
+// space for a week.
+func reclaimDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, bool) {
+	usage, quota := st.Usage(), st.Quota()
+	if quota == 0 || usage.Dropped < quota/8 && !nearlyFull(usage.Data, quota) || !st.Forgettable(now.Wall) {
+		return nil, false
 	}
-	return false
+	return catalog.PurgeDropped{Max: purgeStep, Before: now.Wall}, true
 }

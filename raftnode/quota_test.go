@@ -1,11 +1,10 @@
 package raftnode
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"runtime"
-	"runtime/debug"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,46 +12,68 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Unlimited writes must not exhaust the node's memory. Above the quota writes are refused;
-// reads and deletions still work, and deletions make room again.
+// The quota is that of the smallest voter. It holds within one log entry, and after a restart.
 func TestNode_Quota(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes long under the race detector")
-	}
-	defer debug.SetGCPercent(debug.SetGCPercent(10)) // live memory is only measured by collections
-	runtime.GC()
-	quota := liveBytes() + 160<<20 // the history keeps up to 64 MiB of what was deleted, raft the last entries
-	c := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = int64(quota) })
-	l := c.leader()
-	key := func(i int) string { return fmt.Sprintf("key%d", i) }
-	put := func(i int) error {
-		_, err := l.Submit(c.timeout(20*time.Second), catalog.Envelope{}, catalog.PutKV{Key: key(i), Value: make([]byte, 500_000)})
-		return err
-	}
-	count, err := 0, error(nil)
-	for err == nil && count < 600 {
-		if err = put(count); err == nil {
-			count++
+	inBubble(t, func(t *testing.T) {
+		quotas := map[string]int64{"n2": 1 << 20, "n4": 1 << 19}
+		c := newCluster(t, 3, func(cfg *Config) { cfg.QuotaBytes = quotas[cfg.ID] })
+		l := c.leader()
+		c.join("n4")
+		time.Sleep(2 * time.Second)
+		var batch []Submission
+		for i := range 30 {
+			batch = append(batch, Submission{Command: catalog.PutKV{Key: fmt.Sprint(i), Value: make([]byte, 50_000)}})
 		}
-	}
-	if !errors.Is(err, catalog.ErrNoSpace) {
-		t.Fatalf("after %d values of 500 KB: %v", count, err)
-	}
-	if h := l.Status().Health; len(h) != 1 || h[0].Code != "QUOTA_EXCEEDED" {
-		t.Errorf("health is %v", h)
-	}
-	st, err := l.Read(c.timeout(20*time.Second), Linearizable)
-	if _, found := st.KeyValue(key(0)); err != nil || !found {
-		t.Errorf("read above the quota: %t, %v", found, err)
-	}
-	st = nil
-	for i := range count {
-		c.propose(l, catalog.DeleteKV{Key: key(i)})
-	}
-	c.until("there is room again", func() bool { return put(0) == nil })
-	if h := l.Status().Health; len(h) != 0 {
-		t.Errorf("health is %v", h)
-	}
+		for i, o := range l.SubmitAll(c.timeout(time.Minute), batch) {
+			if isCode(o.Err, catalog.ErrNoSpace) != (i >= 20) {
+				t.Errorf("put %d: %v", i, o.Err)
+			}
+		}
+		if !hasCondition(l, "QUOTA_LOW") {
+			t.Errorf("health is %v", l.Status().Health)
+		}
+		c.stop("n4")
+		c.start("n4")
+		c.converge()
+		c.propose(l, catalog.DeleteKV{Key: "0"})
+		c.propose(l, batch[29].Command)
+
+		var snapshot bytes.Buffer
+		_, err := l.Snapshot(c.timeout(time.Minute), Linearizable, &snapshot)
+		if err := errors.Join(err, l.PromoteMember(c.timeout(time.Minute), "n4")); err != nil {
+			t.Fatal(err)
+		}
+		c.until("the new voter lowers the quota", func() bool { return l.State().Quota() == quotas["n4"] })
+		if _, err := l.Restore(c.timeout(time.Minute), &snapshot); !isCode(err, catalog.ErrNoSpace) || l.State().Restore() != nil {
+			t.Errorf("restore above the quota: %v", err)
+		}
+	})
+}
+
+func TestNode_Quota_MemoryTooSmall(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *Config) { cfg.MemoryBytes = 1 << 30 })
+		l := c.leader()
+		before := hasCondition(l, "MEMORY_TOO_SMALL")
+		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 29}})
+		if before || !hasCondition(l, "MEMORY_TOO_SMALL") {
+			t.Errorf("reported at the default quota: %t; health is now %v", before, l.Status().Health)
+		}
+	})
+}
+
+// The records of dropped tables must not fill an otherwise empty store.
+func TestNode_Quota_DroppedRecordsAreReclaimed(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = 10_000 })
+		l := c.leader()
+		c.propose(l, catalog.CreateDatabase{Name: "d"})
+		for range 100 {
+			c.propose(l, timeTable("d.t", "HOUR", 2, 3))
+			c.propose(l, catalog.DropTable{Table: "d.t"})
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
 }
 
 // Automatic partitions count as well: one table may ask for 100,000 of them in advance.
@@ -77,13 +98,13 @@ func TestNode_Quota_AutoPartition(t *testing.T) {
 	})
 }
 
-// ShortOfMemory reports memory far above the quota, and nothing without a quota.
+// ShortOfMemory reports memory near the limit, and nothing without a limit.
 func TestNode_Crowded(t *testing.T) {
-	for quota, want := range map[int64]bool{0: false, 1: true, 1 << 40: false} {
-		t.Run(fmt.Sprint(quota), func(t *testing.T) {
+	for memory, want := range map[int64]bool{0: false, 1: true, 1 << 40: false} {
+		t.Run(fmt.Sprint(memory), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				l := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = quota }).leader()
-				time.Sleep(2 * quotaInterval)
+				l := newCluster(t, 1, func(cfg *Config) { cfg.MemoryBytes = memory }).leader()
+				runtime.GC()
 				if got := l.ShortOfMemory(); got != want {
 					t.Errorf("got %v, want %v", got, want)
 				}
@@ -104,28 +125,11 @@ func TestNode_RefusalIsFinal(t *testing.T) {
 			_, err := l.Submit(c.timeout(20*time.Second), catalog.Envelope{Client: catalog.ClientID(id), Sequence: 1}, catalog.PutKV{Key: "k"})
 			return err
 		}
-		l.memory.Store(1 << 41)
+		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1}})
 		first := put()
-		l.memory.Store(0)
+		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}})
 		if again := put(); !errors.Is(first, catalog.ErrNoSpace) || again == nil || again.Error() != first.Error() {
 			t.Errorf("first %v, then %v", first, again)
 		}
 	})
-}
-
-// Every new kind must be classified here: a kind that is missing in grows would escape the
-// quota.
-func TestGrows_EveryKind(t *testing.T) {
-	judged := strings.Fields(`NextMarker
-		NewTerm ActivateIncarnation SetLimits SetFeatureLevel Checksum AnnounceMember ForgetMember BeginRestore
-		RestorePart CommitRestore AbortRestore SetMemberSettings CreateDatabase AlterDatabase DropDatabase CreateTable
-		AlterTable RescaleTable DropTable CreatePartitions DropPartitions ImportBatch RegisterServer RenewLeases
-		ExpireServers UnregisterServer TagServer AssignPending AdjustISR ElectLeaders Reassign StartRebalance
-		StepRebalance CancelRebalance AckDeletion PurgeDropped RegisterClient ExpireClients UnregisterClient
-		CancelWrite PutKV DeleteKV TxnKV AllocateIDs CommitSnapshots CommitLakeSnapshot Grant Revoke AddToken`)
-	for _, k := range catalog.Kinds() {
-		if !slices.Contains(judged, k.String()) {
-			t.Errorf("can %s make the state larger? Say so in grows if it can, and name it here", k)
-		}
-	}
 }

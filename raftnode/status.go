@@ -93,9 +93,7 @@ func (n *Node) health() []HealthIssue {
 			out = append(out, HealthIssue{Code: "CERTIFICATE", Message: p})
 		}
 	}
-	if err := n.checkQuota(); err != nil {
-		out = append(out, HealthIssue{Code: "QUOTA_EXCEEDED", Message: err.Error()})
-	}
+	out = append(out, n.quotaHealth(n.fsm.State())...)
 	out = append(out, stateHealth(n.fsm.State())...)
 	for _, err := range n.taskErrors.all() {
 		out = append(out, HealthIssue{Code: "TASK_FAILED", Message: err})

@@ -38,6 +38,7 @@ func (n *Node) leaderTasks() []leaderTask {
 		{"assign", taskInterval, n.whenDue(assignPending)},
 		{"purge", taskInterval, n.whenDue(purgeDropped)},
 		{"forget", recordSweep, n.whenDue(forgetDropped)},
+		{"reclaim", taskInterval, n.whenDue(reclaimDropped)},
 		{"rebalance", taskInterval, n.whenDue(stepRebalance)},
 		{"level", taskInterval, n.whenDue(n.raiseLevel)},
 		{"checksum", taskInterval, n.whenDue(n.writeMarker)},

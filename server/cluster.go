@@ -27,7 +27,8 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 		return nil, err
 	}
 	out := s.clusterStatus(v)
-	if r.GetAskMembers() {
+	if r.GetAskMembers() { // clients probe without it, and must not scan all databases
+		out.DatabaseUsage = databaseUsage(ctx, v.State)
 		s.askMembers(ctx, out)
 	}
 	out.Conditions = s.readable(ctx, s.id, out.Conditions)
@@ -106,6 +107,7 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 	cl.ID = cmp.Or(cl.ID, st.ClusterID) // a node that was started without a majority may have an empty state
 	out := &pb.StatusResponse{
 		Header: v.header, NodeId: st.ID, Cluster: api.ClusterToProto(&cl), CommitIndex: st.CommitIndex, AppliedIndex: st.AppliedIndex,
+		Usage: &pb.Usage{UsedBytes: uint64(v.Usage().Data), QuotaBytes: uint64(v.Quota())},
 		Counts: &pb.StateCounts{
 			Databases: uint64(n.Databases), Tables: uint64(n.Tables), Partitions: uint64(n.Partitions), Servers: uint64(n.Servers),
 			Clients: uint64(n.Clients), Keys: uint64(n.Keys), Unassigned: uint64(n.Unassigned),

@@ -20,7 +20,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -104,7 +103,7 @@ func (s *Server) routes(gateway http.Handler) http.Handler {
 	})
 	own := map[string]http.Handler{}
 	if s.cfg.Gatherer != nil {
-		own["/metrics"] = promhttp.HandlerFor(s.cfg.Gatherer, promhttp.HandlerOpts{})
+		own["/metrics"] = http.HandlerFunc(s.serveMetrics)
 	}
 	if s.cfg.PProf {
 		profiles := map[string]http.Handler{}

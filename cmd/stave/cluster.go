@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
@@ -68,6 +69,10 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 	n := v.Counts
 	facts.add("counts", fmt.Sprintf("%d databases, %d tables, %d partitions, %d keys, %d tablet servers, %d clients, %d unassigned",
 		n.Databases, n.Tables, n.Partitions, n.Keys, n.Servers, n.Clients, n.Unassigned))
+	facts.add("usage", usageText(v.Usage))
+	for _, u := range v.DatabaseUsage[:min(len(v.DatabaseUsage), 10)] {
+		facts.add("usage", u.Database+": "+usageText(u))
+	}
 	if v.AgeMS != nil {
 		facts.add("age", fmt.Sprintf("%d ms", *v.AgeMS))
 	}
@@ -88,6 +93,13 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 		g.add(m.ID, m.Role, m.Leader, orDash(m.Reachable), orDash(m.AppliedRevision), m.RaftAddr, m.APIAddr, m.HTTPAddr, m.FeatureLevel, m.Build)
 	}
 	return g.write(a.out)
+}
+
+func usageText(u api.Usage) string {
+	if u.QuotaBytes == 0 {
+		return humanize.IBytes(u.UsedBytes)
+	}
+	return fmt.Sprintf("%s of %s (%d%%)", humanize.IBytes(u.UsedBytes), humanize.IBytes(u.QuotaBytes), 100*u.UsedBytes/u.QuotaBytes)
 }
 
 // conditionsOf returns the conditions of all members, each once and prefixed with the names of the
@@ -213,14 +225,15 @@ func (a *app) clusterLimits() *cobra.Command {
 		Long:    "Set limits of the cluster, or those that hold in one database before the cluster's. Limits left out stay.",
 		Example: "  stave cluster limits --partitions 1000000 --database shop",
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		if r.Limits.Buckets == 0 && r.Limits.Partitions == 0 && r.Limits.Replicas == 0 {
-			return usagef("nothing to change: want --buckets, --partitions or --replicas above 0")
+		if r.Limits.Buckets == 0 && r.Limits.Partitions == 0 && r.Limits.Replicas == 0 && r.Limits.Bytes == 0 {
+			return usagef("nothing to change: want --buckets, --partitions, --replicas or --quota-bytes above 0")
 		}
 		return a.showResult(s.cluster.SetLimits(ctx, &r))
 	})
 	c.Flags().Uint32Var(&r.Limits.Buckets, "buckets", 0, "buckets per table that is not partitioned, or per partition")
 	c.Flags().Uint32Var(&r.Limits.Partitions, "partitions", 0, "partitions per table")
 	c.Flags().Uint32Var(&r.Limits.Replicas, "replicas", 0, "replicas created by one command")
+	c.Flags().Uint64Var(&r.Limits.Bytes, "quota-bytes", 0, "maximum size of the cluster's state, or of the database")
 	c.Flags().StringVar(&r.Database, "database", "", "set the limits of one database")
 	return c
 }

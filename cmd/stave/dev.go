@@ -31,7 +31,7 @@ const (
 type devFlags struct {
 	nodes, basePort int
 	dir, logLevel   string
-	quota           int64 // for all nodes together: they share the memory of the process
+	memory          int64 // for all nodes together: they share the memory of the process
 	// addrs, if set, replaces basePort: the API, HTTP and raft address of each node.
 	addrs []string
 }
@@ -65,7 +65,7 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 	if err != nil {
 		return err
 	}
-	f.quota = a.tuneMemory()
+	f.memory = a.tuneMemory()
 	if f.dir == "" {
 		if f.dir, err = os.MkdirTemp("", "stave-dev-*"); err != nil {
 			return local("temporary directory: %w", err)
@@ -170,7 +170,7 @@ func (f devFlags) configs(log *slog.Logger) []nodeConfig {
 		cluster[devID(i)] = raft
 		out[i] = nodeConfig{apiListen: api, httpListen: http, raft: raftnode.Config{
 			ID: devID(i), Dir: filepath.Join(f.dir, devID(i)), RaftAddr: raft,
-			InitialCluster: cluster, Logger: log, QuotaBytes: f.quota,
+			InitialCluster: cluster, Logger: log, MemoryBytes: f.memory, QuotaBytes: raftnode.QuotaFor(f.memory / int64(f.nodes)),
 		}}
 	}
 	return out

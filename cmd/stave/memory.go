@@ -24,9 +24,8 @@ const (
 )
 
 // tuneMemory sets nodeGCPercent and the ballast unless GOGC is set, and the memory limit unless
-// GOMEMLIMIT is set. It returns the default of --quota-bytes: half of the limit, 0 if no limit is
-// known.
-func (a *app) tuneMemory() (quota int64) {
+// GOMEMLIMIT is set. It returns that limit, 0 if it is unknown.
+func (a *app) tuneMemory() int64 {
 	if _, ok := a.env("GOGC"); !ok {
 		debug.SetGCPercent(nodeGCPercent)
 		a.ballast = make([]byte, ballastBytes)
@@ -35,5 +34,5 @@ func (a *app) tuneMemory() (quota int64) {
 	if err != nil || limit == math.MaxInt64 {
 		return 0
 	}
-	return limit / 2
+	return limit
 }

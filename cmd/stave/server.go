@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,7 +63,7 @@ The garbage collector is set for speed; GOGC, if set, is obeyed instead.`,
 					cfg.raft.Logger.Warn("cannot notify the service manager that the node is ready", "error", err)
 				}
 			}
-			cfg.raft.QuotaBytes = cmp.Or(cfg.raft.QuotaBytes, a.tuneMemory())
+			cfg.raft.MemoryBytes = a.tuneMemory()
 			return runServer(c.Context(), cfg)
 		},
 	}
@@ -124,7 +123,7 @@ func (f *serverFlags) define(s *pflag.FlagSet) {
 	s.Uint64Var(&r.SnapshotThreshold, "snapshot-threshold", 0, "commands that make a snapshot due; 0: 65536")
 	s.DurationVar(&r.SnapshotInterval, "snapshot-interval", 0, "how often to look whether a snapshot is due; 0: 10s")
 	s.Int64Var(&r.MaxInFlight, "max-in-flight", 0, "bytes a leader takes in before they are replicated; 0: 32 MiB")
-	s.Int64Var(&r.QuotaBytes, "quota-bytes", 0, "bytes of live memory above which writes get NO_SPACE; 0: 40% of the machine's or the container's")
+	s.Int64Var(&r.QuotaBytes, "quota-bytes", 0, "state size that this node can hold; the smallest among the voters is the default quota; 0: derived from the node's memory")
 	s.BoolVar(&api.AwaitRestore, "await-restore", false, "until a snapshot is restored, a new cluster answers only callers with a node's certificate")
 	s.IntVar(&api.MaxRequests, "max-requests", 0, "requests a second that one principal may send to this node, or one address without certificates; 0: any number")
 	s.StringVar(&f.logLevel, "log-level", "info", "debug, info, warn or error")

@@ -7,11 +7,12 @@
 package stavev1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -358,7 +359,12 @@ type StatusResponse struct {
 	Changed *bool `protobuf:"varint,9,opt,name=changed,proto3,oneof" json:"changed,omitempty"`
 	// next is present with ask_members. Its sentences say what the leader will do about each
 	// member that does not answer, or why it does nothing.
-	Next          []string `protobuf:"bytes,10,rep,name=next,proto3" json:"next,omitempty"`
+	Next []string `protobuf:"bytes,10,rep,name=next,proto3" json:"next,omitempty"`
+	// usage is the size of the whole state.
+	Usage *Usage `protobuf:"bytes,11,opt,name=usage,proto3" json:"usage,omitempty"`
+	// database_usage has the 100 largest databases that the caller may read, largest first.
+	// It is present with ask_members.
+	DatabaseUsage []*Usage `protobuf:"bytes,12,rep,name=database_usage,json=databaseUsage,proto3" json:"database_usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -463,6 +469,83 @@ func (x *StatusResponse) GetNext() []string {
 	return nil
 }
 
+func (x *StatusResponse) GetUsage() *Usage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetDatabaseUsage() []*Usage {
+	if x != nil {
+		return x.DatabaseUsage
+	}
+	return nil
+}
+
+// Usage is the accounted size of the state or of one database. All nodes compute the same.
+type Usage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// database is empty for the whole state.
+	Database  string `protobuf:"bytes,1,opt,name=database,proto3" json:"database,omitempty"`
+	UsedBytes uint64 `protobuf:"varint,2,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	// quota_bytes is 0 for a database without its own quota.
+	QuotaBytes    uint64 `protobuf:"varint,3,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Usage) Reset() {
+	*x = Usage{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Usage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Usage) ProtoMessage() {}
+
+func (x *Usage) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Usage.ProtoReflect.Descriptor instead.
+func (*Usage) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Usage) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
+func (x *Usage) GetUsedBytes() uint64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
+func (x *Usage) GetQuotaBytes() uint64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
 // ActivityRequest has no fields.
 type ActivityRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -472,7 +555,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[4]
+	mi := &file_stave_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -484,7 +567,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[4]
+	mi := &file_stave_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -497,7 +580,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 // MemberActivity is the activity of one member since its start. A restart of the member resets
@@ -527,7 +610,7 @@ type MemberActivity struct {
 
 func (x *MemberActivity) Reset() {
 	*x = MemberActivity{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[5]
+	mi := &file_stave_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -539,7 +622,7 @@ func (x *MemberActivity) String() string {
 func (*MemberActivity) ProtoMessage() {}
 
 func (x *MemberActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[5]
+	mi := &file_stave_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -552,7 +635,7 @@ func (x *MemberActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberActivity.ProtoReflect.Descriptor instead.
 func (*MemberActivity) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MemberActivity) GetNodeId() string {
@@ -631,7 +714,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -643,7 +726,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -656,7 +739,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ActivityResponse) GetHeader() *ResponseHeader {
@@ -689,7 +772,7 @@ type DiagnosticsRequest struct {
 
 func (x *DiagnosticsRequest) Reset() {
 	*x = DiagnosticsRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +784,7 @@ func (x *DiagnosticsRequest) String() string {
 func (*DiagnosticsRequest) ProtoMessage() {}
 
 func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +797,7 @@ func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsRequest.ProtoReflect.Descriptor instead.
 func (*DiagnosticsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 // DiagnosticFile is one file about a node.
@@ -730,7 +813,7 @@ type DiagnosticFile struct {
 
 func (x *DiagnosticFile) Reset() {
 	*x = DiagnosticFile{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +825,7 @@ func (x *DiagnosticFile) String() string {
 func (*DiagnosticFile) ProtoMessage() {}
 
 func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +838,7 @@ func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticFile.ProtoReflect.Descriptor instead.
 func (*DiagnosticFile) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DiagnosticFile) GetName() string {
@@ -792,7 +875,7 @@ type DiagnosticsResponse struct {
 
 func (x *DiagnosticsResponse) Reset() {
 	*x = DiagnosticsResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -804,7 +887,7 @@ func (x *DiagnosticsResponse) String() string {
 func (*DiagnosticsResponse) ProtoMessage() {}
 
 func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -817,7 +900,7 @@ func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsResponse.ProtoReflect.Descriptor instead.
 func (*DiagnosticsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DiagnosticsResponse) GetHeader() *ResponseHeader {
@@ -854,7 +937,7 @@ type RegisterClientRequest struct {
 
 func (x *RegisterClientRequest) Reset() {
 	*x = RegisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +949,7 @@ func (x *RegisterClientRequest) String() string {
 func (*RegisterClientRequest) ProtoMessage() {}
 
 func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +962,7 @@ func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientRequest.ProtoReflect.Descriptor instead.
 func (*RegisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RegisterClientRequest) GetName() string {
@@ -907,7 +990,7 @@ type RegisterClientResponse struct {
 
 func (x *RegisterClientResponse) Reset() {
 	*x = RegisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -919,7 +1002,7 @@ func (x *RegisterClientResponse) String() string {
 func (*RegisterClientResponse) ProtoMessage() {}
 
 func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -932,7 +1015,7 @@ func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientResponse.ProtoReflect.Descriptor instead.
 func (*RegisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RegisterClientResponse) GetHeader() *ResponseHeader {
@@ -959,7 +1042,7 @@ type RenewClientRequest struct {
 
 func (x *RenewClientRequest) Reset() {
 	*x = RenewClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1054,7 @@ func (x *RenewClientRequest) String() string {
 func (*RenewClientRequest) ProtoMessage() {}
 
 func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1067,7 @@ func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientRequest.ProtoReflect.Descriptor instead.
 func (*RenewClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RenewClientRequest) GetClientId() uint64 {
@@ -1004,7 +1087,7 @@ type RenewClientResponse struct {
 
 func (x *RenewClientResponse) Reset() {
 	*x = RenewClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1016,7 +1099,7 @@ func (x *RenewClientResponse) String() string {
 func (*RenewClientResponse) ProtoMessage() {}
 
 func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1029,7 +1112,7 @@ func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientResponse.ProtoReflect.Descriptor instead.
 func (*RenewClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RenewClientResponse) GetHeader() *ResponseHeader {
@@ -1049,7 +1132,7 @@ type UnregisterClientRequest struct {
 
 func (x *UnregisterClientRequest) Reset() {
 	*x = UnregisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1061,7 +1144,7 @@ func (x *UnregisterClientRequest) String() string {
 func (*UnregisterClientRequest) ProtoMessage() {}
 
 func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1074,7 +1157,7 @@ func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *UnregisterClientRequest) GetClientId() uint64 {
@@ -1094,7 +1177,7 @@ type UnregisterClientResponse struct {
 
 func (x *UnregisterClientResponse) Reset() {
 	*x = UnregisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1106,7 +1189,7 @@ func (x *UnregisterClientResponse) String() string {
 func (*UnregisterClientResponse) ProtoMessage() {}
 
 func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1119,7 +1202,7 @@ func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientResponse.ProtoReflect.Descriptor instead.
 func (*UnregisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UnregisterClientResponse) GetHeader() *ResponseHeader {
@@ -1140,7 +1223,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1152,7 +1235,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1165,7 +1248,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1192,7 +1275,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1287,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1300,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1237,7 +1320,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1249,7 +1332,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1262,7 +1345,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1282,7 +1365,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1294,7 +1377,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1307,7 +1390,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -1327,7 +1410,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1422,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,7 +1435,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SnapshotSaveRequest) GetConsistency() *Consistency {
@@ -1376,7 +1459,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1388,7 +1471,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1401,7 +1484,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SnapshotChunk) GetHeader() *ResponseHeader {
@@ -1447,7 +1530,7 @@ type SnapshotRestoreRequest struct {
 
 func (x *SnapshotRestoreRequest) Reset() {
 	*x = SnapshotRestoreRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1459,7 +1542,7 @@ func (x *SnapshotRestoreRequest) String() string {
 func (*SnapshotRestoreRequest) ProtoMessage() {}
 
 func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1472,7 +1555,7 @@ func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SnapshotRestoreRequest) GetData() []byte {
@@ -1510,7 +1593,7 @@ type SnapshotRestoreResponse struct {
 
 func (x *SnapshotRestoreResponse) Reset() {
 	*x = SnapshotRestoreResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1522,7 +1605,7 @@ func (x *SnapshotRestoreResponse) String() string {
 func (*SnapshotRestoreResponse) ProtoMessage() {}
 
 func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1535,7 +1618,7 @@ func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SnapshotRestoreResponse) GetHeader() *ResponseHeader {
@@ -1598,7 +1681,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x04keys\x18\x06 \x01(\x04R\x04keys\x12\x1e\n" +
 	"\n" +
 	"unassigned\x18\a \x01(\x04R\n" +
-	"unassigned\"\x95\x03\n" +
+	"unassigned\"\xf4\x03\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -1612,9 +1695,17 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"conditions\x12\x1d\n" +
 	"\achanged\x18\t \x01(\bH\x00R\achanged\x88\x01\x01\x12\x12\n" +
 	"\x04next\x18\n" +
-	" \x03(\tR\x04nextB\n" +
+	" \x03(\tR\x04next\x12%\n" +
+	"\x05usage\x18\v \x01(\v2\x0f.stave.v1.UsageR\x05usage\x126\n" +
+	"\x0edatabase_usage\x18\f \x03(\v2\x0f.stave.v1.UsageR\rdatabaseUsageB\n" +
 	"\n" +
-	"\b_changed\"\x11\n" +
+	"\b_changed\"c\n" +
+	"\x05Usage\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\x02 \x01(\x04R\tusedBytes\x12\x1f\n" +
+	"\vquota_bytes\x18\x03 \x01(\x04R\n" +
+	"quotaBytes\"\x11\n" +
 	"\x0fActivityRequest\"\x84\x02\n" +
 	"\x0eMemberActivity\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1c\n" +
@@ -1719,103 +1810,106 @@ func file_stave_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_stave_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                   // 0: stave.v1.MemberRole
 	(*StatusRequest)(nil),             // 1: stave.v1.StatusRequest
 	(*MemberStatus)(nil),              // 2: stave.v1.MemberStatus
 	(*StateCounts)(nil),               // 3: stave.v1.StateCounts
 	(*StatusResponse)(nil),            // 4: stave.v1.StatusResponse
-	(*ActivityRequest)(nil),           // 5: stave.v1.ActivityRequest
-	(*MemberActivity)(nil),            // 6: stave.v1.MemberActivity
-	(*ActivityResponse)(nil),          // 7: stave.v1.ActivityResponse
-	(*DiagnosticsRequest)(nil),        // 8: stave.v1.DiagnosticsRequest
-	(*DiagnosticFile)(nil),            // 9: stave.v1.DiagnosticFile
-	(*DiagnosticsResponse)(nil),       // 10: stave.v1.DiagnosticsResponse
-	(*RegisterClientRequest)(nil),     // 11: stave.v1.RegisterClientRequest
-	(*RegisterClientResponse)(nil),    // 12: stave.v1.RegisterClientResponse
-	(*RenewClientRequest)(nil),        // 13: stave.v1.RenewClientRequest
-	(*RenewClientResponse)(nil),       // 14: stave.v1.RenewClientResponse
-	(*UnregisterClientRequest)(nil),   // 15: stave.v1.UnregisterClientRequest
-	(*UnregisterClientResponse)(nil),  // 16: stave.v1.UnregisterClientResponse
-	(*AddMemberRequest)(nil),          // 17: stave.v1.AddMemberRequest
-	(*PromoteMemberRequest)(nil),      // 18: stave.v1.PromoteMemberRequest
-	(*RemoveMemberRequest)(nil),       // 19: stave.v1.RemoveMemberRequest
-	(*TransferLeadershipRequest)(nil), // 20: stave.v1.TransferLeadershipRequest
-	(*SnapshotSaveRequest)(nil),       // 21: stave.v1.SnapshotSaveRequest
-	(*SnapshotChunk)(nil),             // 22: stave.v1.SnapshotChunk
-	(*SnapshotRestoreRequest)(nil),    // 23: stave.v1.SnapshotRestoreRequest
-	(*SnapshotRestoreResponse)(nil),   // 24: stave.v1.SnapshotRestoreResponse
-	(*Consistency)(nil),               // 25: stave.v1.Consistency
-	(*Member)(nil),                    // 26: stave.v1.Member
-	(*ResponseHeader)(nil),            // 27: stave.v1.ResponseHeader
-	(*ClusterState)(nil),              // 28: stave.v1.ClusterState
-	(*CancelWriteRequest)(nil),        // 29: stave.v1.CancelWriteRequest
-	(*SetLimitsRequest)(nil),          // 30: stave.v1.SetLimitsRequest
-	(*SetMemberSettingsRequest)(nil),  // 31: stave.v1.SetMemberSettingsRequest
-	(*CommandsRequest)(nil),           // 32: stave.v1.CommandsRequest
-	(*ReadsRequest)(nil),              // 33: stave.v1.ReadsRequest
-	(*WriteResponse)(nil),             // 34: stave.v1.WriteResponse
-	(*CommandsResponse)(nil),          // 35: stave.v1.CommandsResponse
-	(*ReadsResponse)(nil),             // 36: stave.v1.ReadsResponse
+	(*Usage)(nil),                     // 5: stave.v1.Usage
+	(*ActivityRequest)(nil),           // 6: stave.v1.ActivityRequest
+	(*MemberActivity)(nil),            // 7: stave.v1.MemberActivity
+	(*ActivityResponse)(nil),          // 8: stave.v1.ActivityResponse
+	(*DiagnosticsRequest)(nil),        // 9: stave.v1.DiagnosticsRequest
+	(*DiagnosticFile)(nil),            // 10: stave.v1.DiagnosticFile
+	(*DiagnosticsResponse)(nil),       // 11: stave.v1.DiagnosticsResponse
+	(*RegisterClientRequest)(nil),     // 12: stave.v1.RegisterClientRequest
+	(*RegisterClientResponse)(nil),    // 13: stave.v1.RegisterClientResponse
+	(*RenewClientRequest)(nil),        // 14: stave.v1.RenewClientRequest
+	(*RenewClientResponse)(nil),       // 15: stave.v1.RenewClientResponse
+	(*UnregisterClientRequest)(nil),   // 16: stave.v1.UnregisterClientRequest
+	(*UnregisterClientResponse)(nil),  // 17: stave.v1.UnregisterClientResponse
+	(*AddMemberRequest)(nil),          // 18: stave.v1.AddMemberRequest
+	(*PromoteMemberRequest)(nil),      // 19: stave.v1.PromoteMemberRequest
+	(*RemoveMemberRequest)(nil),       // 20: stave.v1.RemoveMemberRequest
+	(*TransferLeadershipRequest)(nil), // 21: stave.v1.TransferLeadershipRequest
+	(*SnapshotSaveRequest)(nil),       // 22: stave.v1.SnapshotSaveRequest
+	(*SnapshotChunk)(nil),             // 23: stave.v1.SnapshotChunk
+	(*SnapshotRestoreRequest)(nil),    // 24: stave.v1.SnapshotRestoreRequest
+	(*SnapshotRestoreResponse)(nil),   // 25: stave.v1.SnapshotRestoreResponse
+	(*Consistency)(nil),               // 26: stave.v1.Consistency
+	(*Member)(nil),                    // 27: stave.v1.Member
+	(*ResponseHeader)(nil),            // 28: stave.v1.ResponseHeader
+	(*ClusterState)(nil),              // 29: stave.v1.ClusterState
+	(*CancelWriteRequest)(nil),        // 30: stave.v1.CancelWriteRequest
+	(*SetLimitsRequest)(nil),          // 31: stave.v1.SetLimitsRequest
+	(*SetMemberSettingsRequest)(nil),  // 32: stave.v1.SetMemberSettingsRequest
+	(*CommandsRequest)(nil),           // 33: stave.v1.CommandsRequest
+	(*ReadsRequest)(nil),              // 34: stave.v1.ReadsRequest
+	(*WriteResponse)(nil),             // 35: stave.v1.WriteResponse
+	(*CommandsResponse)(nil),          // 36: stave.v1.CommandsResponse
+	(*ReadsResponse)(nil),             // 37: stave.v1.ReadsResponse
 }
 var file_stave_v1_cluster_proto_depIdxs = []int32{
-	25, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
-	26, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
+	26, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
+	27, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
 	0,  // 2: stave.v1.MemberStatus.role:type_name -> stave.v1.MemberRole
-	27, // 3: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
-	28, // 4: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
+	28, // 3: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
+	29, // 4: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
 	2,  // 5: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
 	3,  // 6: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
-	27, // 7: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	6,  // 8: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	27, // 9: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	9,  // 10: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	27, // 11: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	27, // 12: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	27, // 13: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	25, // 14: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	27, // 15: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	27, // 16: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 17: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	5,  // 18: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	8,  // 19: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	11, // 20: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	13, // 21: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	15, // 22: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	29, // 23: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	17, // 24: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	18, // 25: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	19, // 26: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	20, // 27: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	30, // 28: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	31, // 29: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	21, // 30: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	23, // 31: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	32, // 32: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	33, // 33: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	4,  // 34: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	7,  // 35: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	10, // 36: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	12, // 37: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	14, // 38: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	16, // 39: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	34, // 40: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	4,  // 41: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	4,  // 42: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	4,  // 43: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	4,  // 44: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	34, // 45: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	34, // 46: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	22, // 47: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	24, // 48: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	35, // 49: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	36, // 50: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	34, // [34:51] is the sub-list for method output_type
-	17, // [17:34] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	5,  // 7: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
+	5,  // 8: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
+	28, // 9: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	7,  // 10: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	28, // 11: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	10, // 12: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	28, // 13: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	28, // 14: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	28, // 15: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	26, // 16: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	28, // 17: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	28, // 18: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	1,  // 19: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	6,  // 20: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	9,  // 21: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	12, // 22: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	14, // 23: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	16, // 24: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	30, // 25: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	18, // 26: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	19, // 27: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	20, // 28: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	21, // 29: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	31, // 30: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	32, // 31: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	22, // 32: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	24, // 33: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	33, // 34: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	34, // 35: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	4,  // 36: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	8,  // 37: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	11, // 38: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	13, // 39: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	15, // 40: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	17, // 41: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	35, // 42: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	4,  // 43: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	4,  // 44: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	4,  // 45: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	4,  // 46: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	35, // 47: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	35, // 48: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	23, // 49: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	25, // 50: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	36, // 51: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	37, // 52: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	36, // [36:53] is the sub-list for method output_type
+	19, // [19:36] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }
@@ -1829,14 +1923,14 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_cluster_proto_msgTypes[1].OneofWrappers = []any{}
 	file_stave_v1_cluster_proto_msgTypes[3].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[22].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[23].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_cluster_proto_rawDesc), len(file_stave_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -7,11 +7,12 @@
 package stavev1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -220,7 +221,9 @@ type Limits struct {
 	// partitions is the limit for one table.
 	Partitions uint32 `protobuf:"varint,2,opt,name=partitions,proto3" json:"partitions,omitempty"`
 	// replicas is the limit for the replicas that one command creates.
-	Replicas      uint32 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Replicas uint32 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// bytes is the quota of the cluster or of one database. A command must fit into both.
+	Bytes         uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -272,6 +275,13 @@ func (x *Limits) GetPartitions() uint32 {
 func (x *Limits) GetReplicas() uint32 {
 	if x != nil {
 		return x.Replicas
+	}
+	return 0
+}
+
+func (x *Limits) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
 	}
 	return 0
 }
@@ -1681,9 +1691,12 @@ type Member struct {
 	ApiAddress  string                 `protobuf:"bytes,4,opt,name=api_address,json=apiAddress,proto3" json:"api_address,omitempty"`
 	HttpAddress string                 `protobuf:"bytes,5,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
 	// feature_level is the highest feature level that the node's binary supports.
-	FeatureLevel  uint32 `protobuf:"varint,6,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
-	Build         string `protobuf:"bytes,7,opt,name=build,proto3" json:"build,omitempty"`
-	Revision      uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
+	FeatureLevel uint32 `protobuf:"varint,6,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	Build        string `protobuf:"bytes,7,opt,name=build,proto3" json:"build,omitempty"`
+	Revision     uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
+	// quota_bytes is the quota that fits the node; 0 for a non-voter. The smallest one is the
+	// default quota of the cluster.
+	QuotaBytes    uint64 `protobuf:"varint,9,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1770,6 +1783,13 @@ func (x *Member) GetBuild() string {
 func (x *Member) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
+	}
+	return 0
+}
+
+func (x *Member) GetQuotaBytes() uint64 {
+	if x != nil {
+		return x.QuotaBytes
 	}
 	return 0
 }
@@ -2761,13 +2781,14 @@ var File_stave_v1_rows_proto protoreflect.FileDescriptor
 
 const file_stave_v1_rows_proto_rawDesc = "" +
 	"\n" +
-	"\x13stave/v1/rows.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\"^\n" +
+	"\x13stave/v1/rows.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\"t\n" +
 	"\x06Limits\x12\x18\n" +
 	"\abuckets\x18\x01 \x01(\rR\abuckets\x12\x1e\n" +
 	"\n" +
 	"partitions\x18\x02 \x01(\rR\n" +
 	"partitions\x12\x1a\n" +
-	"\breplicas\x18\x03 \x01(\rR\breplicas\"P\n" +
+	"\breplicas\x18\x03 \x01(\rR\breplicas\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"P\n" +
 	"\x0eMemberSettings\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12&\n" +
 	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xc0\x05\n" +
@@ -2926,7 +2947,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x03tag\x18\v \x01(\x0e2\x13.stave.v1.ServerTagR\x03tag\x12#\n" +
 	"\rregistered_ms\x18\f \x01(\x03R\fregisteredMs\x12\x1a\n" +
 	"\brevision\x18\r \x01(\x04R\brevision\x12\x14\n" +
-	"\x05owner\x18\x0e \x01(\tR\x05owner\"\x82\x02\n" +
+	"\x05owner\x18\x0e \x01(\tR\x05owner\"\xa3\x02\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12!\n" +
 	"\fdirectory_id\x18\x02 \x01(\tR\vdirectoryId\x12!\n" +
@@ -2936,7 +2957,9 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\fhttp_address\x18\x05 \x01(\tR\vhttpAddress\x12#\n" +
 	"\rfeature_level\x18\x06 \x01(\rR\ffeatureLevel\x12\x14\n" +
 	"\x05build\x18\a \x01(\tR\x05build\x12\x1a\n" +
-	"\brevision\x18\b \x01(\x04R\brevision\"\xe4\x01\n" +
+	"\brevision\x18\b \x01(\x04R\brevision\x12\x1f\n" +
+	"\vquota_bytes\x18\t \x01(\x04R\n" +
+	"quotaBytes\"\xe4\x01\n" +
 	"\bKeyValue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +

@@ -1,0 +1,233 @@
+package catalog
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+	"sort"
+)
+
+// Usage is the size of a state in bytes. It estimates the heap that the rows keep alive, and is
+// the same on every node.
+type Usage struct {
+	// Data is what the quota limits: all rows except those of clients and members.
+	Data int64
+	// Dropped is the part of Data that records dropped tables, partitions and replicas.
+	Dropped int64
+	// Clients counts client records and their stored results. They have a separate budget, so
+	// that they cannot use up the quota, and clients can still delete when it is used up.
+	Clients int64
+}
+
+// usage is derived from the rows, and maintained together with the state hash.
+type usage struct {
+	Usage
+	databases tree[string, int64] // Data by database; no entry is 0
+	owners    tree[string, int64] // Clients by principal; no entry is 0
+}
+
+// Usage returns the size of the state.
+func (s *State) Usage() Usage { return s.usage.Usage }
+
+// DatabaseUsage is the part of Usage.Data that belongs to a database: its own row, its tables and
+// partitions, and their bucket snapshots.
+type DatabaseUsage struct {
+	Name string
+	// Used and Quota are in bytes. Quota is 0 if only that of the cluster applies.
+	Used, Quota int64
+}
+
+// LargestDatabases returns the usage of up to 100 databases, largest first, among those that
+// include accepts; nil accepts all. A dropped database remains until its tables are purged.
+func (s *State) LargestDatabases(include func(name string) bool) (out []DatabaseUsage) {
+	const limit = 100
+	for name, used := range s.usage.databases.all {
+		at := sort.Search(len(out), func(i int) bool { return out[i].Used < used })
+		if at == limit || include != nil && !include(name) {
+			continue
+		}
+		u := DatabaseUsage{Name: name, Used: used}
+		if d, ok := s.databases.get(name); ok {
+			u.Quota = int64(d.Limits.Bytes)
+		}
+		out = slices.Insert(out[:min(len(out), limit-1)], at, u)
+	}
+	return out
+}
+
+// Quota returns the limit of Usage.Data: the cluster's Limits.Bytes if that is set, otherwise the
+// smallest quota that a voter has announced. 0 means no limit.
+func (s *State) Quota() int64 {
+	quota := s.cluster.Limits.Bytes
+	if quota == 0 {
+		for _, m := range s.members.all {
+			if m.Quota > 0 && (quota == 0 || m.Quota < quota) {
+				quota = m.Quota
+			}
+		}
+	}
+	return int64(min(quota, math.MaxInt64))
+}
+
+// add counts bytes, which may be negative, for a row of s.
+func (u *usage) add(s *State, o Object, bytes int64) {
+	if bytes == 0 {
+		return
+	}
+	switch r := o.(type) {
+	case *Client:
+		u.Clients += bytes
+		addTo(&u.owners, s.gen, r.Owner, bytes)
+		return
+	case *DroppedObject:
+		u.Dropped += bytes
+	}
+	u.Data += bytes
+	if database := s.databaseOf(o); database != "" {
+		addTo(&u.databases, s.gen, database, bytes)
+	}
+}
+
+func addTo(t *tree[string, int64], gen uint64, key string, bytes int64) {
+	if n, _ := t.get(key); n+bytes == 0 {
+		t.delete(gen, key)
+	} else {
+		t.set(gen, key, n+bytes)
+	}
+}
+
+// databaseOf returns the database that a row counts towards, if any.
+func (s *State) databaseOf(o Object) string {
+	var t *Table
+	switch r := o.(type) {
+	case *Database:
+		return r.Name
+	case *Table:
+		t = r
+	case *Partition:
+		t, _ = s.tableIDs.get(r.Table)
+	case *PastPartition:
+		t, _ = s.tableIDs.get(r.Table)
+	case *Stored:
+		t, _ = s.tableIDs.get(r.Table)
+	}
+	if t == nil {
+		return ""
+	}
+	return t.Database()
+}
+
+// charge counts bytes for a row. The row's table, if it has one, must be in the state.
+func (tx *Txn) charge(o Object, bytes int64) {
+	tx.s.usage.add(&tx.s, o, bytes)
+	if tx.grown != nil && bytes > 0 {
+		tx.grown[tx.s.databaseOf(o)] = true
+	}
+}
+
+// roomFor returns ErrNoSpace if growing by bytes would exceed the quota of the cluster or that of
+// a database, which may be empty.
+func (s *State) roomFor(database string, bytes int64) *Error {
+	if quota := s.Quota(); bytes > 0 && quota > 0 && bytes > quota-s.usage.Data {
+		return noSpace("the cluster", quota, s.usage.Data, bytes)
+	}
+	return s.roomIn(database, bytes)
+}
+
+func (s *State) roomIn(database string, bytes int64) *Error {
+	if d, ok := s.databases.get(database); ok && bytes > 0 && d.Limits.Bytes > 0 {
+		if used, _ := s.usage.databases.get(database); uint64(used+bytes) > d.Limits.Bytes {
+			return noSpace("database "+database, int64(d.Limits.Bytes), used, bytes)
+		}
+	}
+	return nil
+}
+
+func noSpace(scope string, quota, used, bytes int64) *Error {
+	return refuseLimit(ErrNoSpace, uint64(quota), uint64(used+bytes),
+		"%s uses %d bytes of its quota of %d, and the command needs at least %d more; delete data or raise the quota", scope, used, quota, bytes)
+}
+
+// quotaPolicy says how a kind of command is kept within the quota.
+type quotaPolicy uint8
+
+const (
+	// measured commands are undone if they exceed a quota. This is the default, so that a new
+	// kind cannot escape it.
+	measured quotaPolicy = iota
+	// prechecked commands call State.roomFor before they write. That is faster, and rejects a
+	// large command before it allocates much.
+	prechecked
+	// exempt commands must work at the limit: deletions, renewals, failover, and the commands of
+	// operators and nodes.
+	exempt
+)
+
+func (c command) with(p quotaPolicy) command {
+	c.quota = p
+	return c
+}
+
+// applyMeasured applies a command to a new generation of the state, which it discards if the
+// command fails or exceeds a quota.
+func (tx *Txn) applyMeasured(cmd Command) (Result, *Error) {
+	before, grown := tx.s, map[string]bool{}
+	tx.s.gen++
+	tx.grown = grown
+	res, err := commands[cmd.Kind()].apply(tx, cmd)
+	tx.grown = nil
+	err = cmp.Or(err, before.roomFor("", tx.s.usage.Data-before.usage.Data))
+	for _, database := range slices.Sorted(maps.Keys(grown)) {
+		was, _ := before.usage.databases.get(database)
+		now, _ := tx.s.usage.databases.get(database)
+		err = cmp.Or(err, before.roomIn(database, now-was))
+	}
+	if err != nil {
+		tx.s, tx.changes, tx.event, tx.orderKnown = before, nil, nil, false
+		return Result{}, err
+	}
+	return res, nil
+}
+
+// minClientBudget is the budget of Usage.Clients under a small quota. Otherwise the budget is a
+// quarter of the quota.
+const minClientBudget = 16 << 20
+
+// roomForResult returns ErrBusy if a client must acknowledge results before another is stored. A
+// principal may use as much of the budget as is still free, so that some always remains for others
+// (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
+// A client's oldest open sequence is always admitted, so every client makes progress.
+func (s *State) roomForResult(c *Client, sequence uint64) *Error {
+	if sequence == c.Watermark+1 || s.usage.Clients < minClientBudget/2 || s.Quota() == 0 {
+		return nil
+	}
+	free := max(0, max(s.Quota()/4, minClientBudget)-s.usage.Clients)
+	if used, _ := s.usage.owners.get(c.Owner); used >= free {
+		return refuseLimit(ErrBusy, uint64(free), uint64(used),
+			"the clients of principal %q hold %d bytes of unacknowledged results, limit %d; acknowledge results or close unused clients", c.Owner, used, free)
+	}
+	return nil
+}
+
+// usage compares the rolling sizes with a scan of all rows.
+func (c *checker) usage() {
+	var want usage
+	c.s.Rows(func(o Object) {
+		size := sizeOf(o)
+		switch r := o.(type) {
+		case *Stored:
+			size = storedSize(r)
+		case *Client:
+			for _, result := range r.results.all {
+				size += resultSize(&result.Result)
+			}
+		}
+		want.add(c.s, o, size)
+	})
+	got := &c.s.usage
+	equal := func(a, b *tree[string, int64]) bool { return maps.Equal(maps.Collect(a.all), maps.Collect(b.all)) }
+	if got.Usage != want.Usage || !equal(&got.databases, &want.databases) || !equal(&got.owners, &want.owners) {
+		c.failf("I11: rolling usage %+v differs from the scan's %+v, in total, by database or by principal", got.Usage, want.Usage)
+	}
+}

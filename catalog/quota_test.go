@@ -1,0 +1,133 @@
+package catalog
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+// fill sets the cluster's quota to what is used now.
+func (h *history) fill() { h.must(SetLimits{Limits: Limits{Bytes: uint64(h.last.Usage().Data)}}) }
+
+func TestQuota_AtTheLimit(t *testing.T) {
+	h := newHistory(t)
+	h.servers(1, 2, 3)
+	h.orders(4)
+	h.create("shop.orders", "a", "b")
+	h.must(PutKV{Key: "k", Value: []byte("12345")})
+	h.must(AllocateIDs{Counter: "old", Count: 1})
+	h.fill()
+	bucket := BucketRef{Table: h.table("shop.orders").ID, Partition: Some(h.partition("shop.orders", "a").ID)}
+	state, _, _ := h.last.Bucket(bucket)
+	for _, cmd := range []Command{
+		PutKV{Key: "new"},
+		PutKV{Key: "k", Value: []byte("123456")},
+		TxnKV{Ops: []OpKV{{Key: "k", Delete: true}, {Key: "x"}, {Key: "y"}}},
+		AllocateIDs{Counter: "new", Count: 1},
+		CreateDatabase{Name: "new"},
+		AlterDatabase{Name: "shop", Comment: Some("longer")},
+		plainTable("shop.new", 1),
+		RescaleTable{Table: "shop.orders", Buckets: 8},
+		CreatePartitions{Table: "shop.orders", Specs: dt("c")},
+		ImportBatch{Import: ImportID{Revision: 1}, Databases: []Database{{Name: "imported"}}},
+		RegisterServer{ID: 9, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000},
+		CommitSnapshots{Server: state.Leader, Incarnation: h.incarnation(state.Leader), Snapshots: []SnapshotCommit{{Bucket: bucket, Snapshot: BucketSnapshot{ID: 1, Place: "s3://x"}}}},
+	} {
+		before := h.last.Hash()
+		if h.refused(ErrNoSpace, cmd, "the cluster uses"); h.last.Hash() != before {
+			t.Errorf("%s changed the state", cmd.Kind())
+		}
+	}
+	known, _ := h.last.Server(1)
+	h.must(SetLimits{Limits: Limits{Bytes: 1}}) // far above the quota
+	for _, cmd := range []Command{
+		PutKV{Key: "k", Value: []byte("54321")},
+		TxnKV{Ops: []OpKV{{Key: "k", Delete: true}, {Key: "x"}}},
+		AllocateIDs{Counter: "old", Count: 1},
+		CreatePartitions{Table: "shop.orders", Specs: dt("a"), IfNotExists: true},
+		RegisterClient{},
+		RenewLeases{Leases: []Lease{{ID: 1, Incarnation: known.Incarnation}}},
+		RegisterServer{ID: 1, DirectoryID: known.DirectoryID, Listeners: []string{"a-longer-host-name:1"}, TTL: 10_000},
+		Grant{Principal: "ann", Right: Right{Operator, AllDatabases}},
+		DropPartitions{Table: "shop.orders", Specs: dt("a")},
+		DropDatabase{Name: "shop", Cascade: true},
+	} {
+		h.must(cmd)
+	}
+}
+
+// A discarded command must not disturb the commands around it in the same transaction.
+func TestQuota_UndoWithinBatch(t *testing.T) {
+	run := func(middle Command) *State {
+		tx := NewState().Begin()
+		for i, cmd := range []Command{SetLimits{Limits: Limits{Bytes: 1000}}, CreateDatabase{Name: "a"}, middle, CreateDatabase{Name: "c"}} {
+			tx.Apply(Revision(i+1), Envelope{}, cmd)
+		}
+		return tx.Publish()
+	}
+	got, want := run(CreateDatabase{Name: "b", Comment: strings.Repeat("x", 900)}), run(Checksum{})
+	if err := got.Check(); err != nil || got.Hash() != want.Hash() || got.Counts().Databases != 2 {
+		t.Errorf("%d databases, %v", got.Counts().Databases, err)
+	}
+}
+
+func TestQuota_OverwritesDoNotAccumulate(t *testing.T) {
+	h := newHistory(t)
+	h.must(SetLimits{Limits: Limits{Bytes: 60_000}})
+	for range 600 {
+		h.must(PutKV{Key: "k", Value: make([]byte, 50_000)})
+	}
+	if h.must(DeleteKV{Key: "k"}); h.last.Usage() != (Usage{}) {
+		t.Errorf("an empty state uses %+v", h.last.Usage())
+	}
+}
+
+// A full database neither blocks the writes of others nor the placement of their partitions.
+func TestQuota_PerDatabase(t *testing.T) {
+	h := newHistory(t)
+	h.orders(4)
+	h.create("shop.orders", "a", "b", "c", "d")
+	h.must(SetLimits{Database: "shop", Limits: Limits{Bytes: uint64(h.last.LargestDatabases(nil)[0].Used)}})
+	h.refused(ErrNoSpace, CreatePartitions{Table: "shop.orders", Specs: dt("e")}, "database shop uses")
+	h.refused(ErrNoSpace, plainTable("shop.new", 1), "database shop uses")
+	h.must(CreateDatabase{Name: "other"})
+	h.must(ordersTable("other.orders", 4))
+	h.create("other.orders", "a")
+	h.servers(1)
+	h.must(AssignPending{MaxReplicas: 4})
+	if h.partition("other.orders", "a").Placement == nil || h.last.Counts().Unassigned != 4 || h.last.Assignable() {
+		t.Errorf("%d partitions are unassigned, assignable: %t", h.last.Counts().Unassigned, h.last.Assignable())
+	}
+	h.must(DropPartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
+	h.create("shop.orders", "e")
+}
+
+func TestQuota_UnacknowledgedResults(t *testing.T) {
+	tx := NewState().Begin()
+	apply := func(env Envelope, cmd Command) Result {
+		res, _ := tx.Apply(tx.View().Revision()+1, env, cmd)
+		return res
+	}
+	register := func(owner string) Envelope {
+		return Envelope{Actor: owner, Client: ClientID(apply(Envelope{Actor: owner}, RegisterClient{}).IDs[0].First)}
+	}
+	apply(Envelope{}, SetLimits{Limits: Limits{Bytes: 1 << 20}})
+	var last Result
+	for range 20 {
+		for env := register("greedy"); env.Sequence < ClientWindow; {
+			env.Sequence++
+			if last = apply(env, CancelWrite{}); env.Sequence == 1 && last.Code == ErrBusy {
+				t.Fatal("the oldest sequence of a client was rejected")
+			}
+		}
+	}
+	if used := tx.View().Usage().Clients; last.Code != ErrBusy || used > minClientBudget*6/10 {
+		t.Errorf("%d bytes of results, last outcome %v", used, last.Err())
+	}
+	for env := register("other"); env.Sequence < ClientWindow; {
+		env.Sequence++
+		if res := apply(env, PutKV{Key: fmt.Sprint(env.Sequence)}); res.Code != Done {
+			t.Fatalf("write %d of another principal: %v", env.Sequence, res.Err())
+		}
+	}
+}

@@ -1,0 +1,129 @@
+package catalog
+
+// The size of a row estimates the heap that it keeps alive, index entries included. It depends
+// only on the row's content, so that all nodes agree on it. The constants were measured on a
+// 64-bit platform, see BenchmarkSize. They decide which commands are rejected. Frozen:
+// feature level 1.
+const (
+	stringBytes = 16
+	sliceBytes  = 24
+	// replicaBytes covers a server ID in the replica list and, on average, half of one in the
+	// ISR, which shares the memory of that list until it first changes.
+	replicaBytes = 6
+	bucketBytes  = 100
+)
+
+// sizeOf returns the size of a row. A table or partition must have the sum of its placement. The
+// rows of the cluster and its members are not counted.
+func sizeOf(o Object) int64 {
+	n := 0
+	switch r := o.(type) {
+	case *Database:
+		n = 240 + len(r.Name) + len(r.Comment) + propertiesSize(r.Properties)
+	case *Table:
+		return tableSize(r) + r.sum.size()
+	case *Partition:
+		return partitionSize(r.Name) + r.sum.size()
+	case *PastPartition:
+		n = 56 + len(r.Name)
+	case *Server:
+		n = 208 + len(r.DirectoryID) + len(r.Rack) + len(r.Owner) + stringsSize(r.Listeners)
+	case *KeyValue:
+		return keyValueSize(r.Key, r.Value)
+	case *Counter:
+		n = 104 + len(r.Name)
+	case *Import:
+		n = 176 + 8*len(r.Tables)
+	case *DroppedObject:
+		n = 176 + len(r.Path) + len(r.Name) + 8*len(r.Pending)
+	case *Client:
+		n = 160 + len(r.Name) + len(r.Owner)
+	case *Stored: // without its snapshots, see snapshotsSize
+		n = 176 + 8*len(r.Offsets) + sliceBytes*len(r.Snapshots)
+	case *Principal:
+		n = 144 + len(r.Name) + 80*len(r.Tokens)
+		for _, right := range r.Rights {
+			n += 8 + stringBytes + len(right.Database)
+		}
+	case *Rebalance:
+		n = 96 + len(r.ID)
+		for i := range r.Moves {
+			n += 96 + 4*(len(r.Moves[i].From)+len(r.Moves[i].To))
+		}
+	}
+	return int64(n)
+}
+
+func keyValueSize(key string, value []byte) int64 { return int64(152 + len(key) + len(value)) }
+
+// partitionSize is without the placement.
+func partitionSize(name string) int64 { return int64(232 + len(name)) }
+
+func placementSize(buckets int, replicas uint64) int64 {
+	return bucketBytes*int64(buckets) + replicaBytes*int64(replicas)
+}
+
+func (s *placementSum) size() int64 {
+	if s.of == nil {
+		return 0
+	}
+	return placementSize(len(s.of.Buckets), uint64(s.replicas))
+}
+
+// tableSize is without the placement.
+func tableSize(t *Table) int64 {
+	n := 512 + len(t.Path) + len(t.Comment) + 32*len(t.History) + propertiesSize(t.Properties) + propertiesSize(t.CustomProperties) +
+		stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) + stringsSize(t.BucketKeys)
+	if t.Partitioned() {
+		n += 256 // its partitionSet
+	}
+	for _, s := range t.Schemas {
+		n += 32
+		for _, c := range s.Columns {
+			n += 64 + len(c.Name) + len(c.Type) + len(c.Comment)
+		}
+	}
+	return int64(n)
+}
+
+// snapshotsSize returns the size of the snapshots of one bucket.
+func snapshotsSize(r *Stored, bucket BucketID) (n int64) {
+	if int(bucket) < len(r.Snapshots) {
+		for _, s := range r.Snapshots[bucket] {
+			n += int64(40 + len(s.Place))
+		}
+	}
+	return n
+}
+
+// storedSize returns the size of a whole Stored row.
+func storedSize(r *Stored) int64 {
+	n := sizeOf(r)
+	for i := range r.Snapshots {
+		n += snapshotsSize(r, BucketID(i))
+	}
+	return n
+}
+
+// resultSize counts a fixed amount for a message, because builds may phrase it differently.
+func resultSize(r *Result) int64 {
+	n := 192 + 16*len(r.IDs) + 4*len(r.Buckets)
+	if r.Code != Done {
+		n += maxMessage / 3
+	}
+	return int64(n)
+}
+
+func propertiesSize(list []Property) (n int) {
+	for _, p := range list {
+		n += 2*stringBytes + 8 + len(p.Key) + len(p.Value)
+	}
+	return n
+}
+
+func stringsSize(list []string) (n int) {
+	for _, s := range list {
+		n += stringBytes + len(s)
+	}
+	return n
+}
