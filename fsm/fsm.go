@@ -15,7 +15,8 @@ import (
 // Publisher receives the published events; the watch history is a Publisher. The
 // applying goroutine calls all methods, which must not block.
 type Publisher interface {
-	// Publish is called once per batch, after the state at rev is published, with the
+	// Publish is called once per batch, or per part of a very large one,
+	// after the state at rev is published, with the
 	// events of the batch in order; there may be none. The publisher owns the slice.
 	Publish(rev catalog.Revision, events []*catalog.Event)
 	// Reset reports that a snapshot replaced the state, which is now at rev of
@@ -152,9 +153,11 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 		if errors.As(run.cause, &p) {
 			// The panic may have left a partial change in the transaction: apply the
 			// entries before it again, to a new transaction.
-			run = f.run(logs[:run.done])
+			if !run.partial {
+				run = f.run(logs[:run.done])
+			}
 			if run.cause != nil {
-				run = &batchRun{} // the entries before it fail now too: publish nothing
+				run = &batchRun{} // they cannot be applied again, or fail now too: publish nothing more
 			}
 		}
 	}
@@ -165,12 +168,18 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	return run.answers
 }
 
+// maxReplaced limits the bytes of old rows that the events of a batch keep in memory. Above it the
+// batch is published in parts, so that the watch history can trim them. Otherwise one entry that
+// creates and drops large partitions could exhaust every node without exceeding the quota.
+const maxReplaced = 32 << 20
+
 // batchRun is the outcome of applying a batch up to done entries.
 type batchRun struct {
 	tx      *catalog.Txn
 	answers []any
 	events  []*catalog.Event
 	markers []marker
+	partial bool // a state within the batch was published
 	done    int
 	cause   error        // of the entry at done, nil if all were applied
 	kind    catalog.Kind // of the command being applied
@@ -194,6 +203,10 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 			results := make([]catalog.Result, len(list))
 			for k := range list {
 				r.apply(&list[k], &results[k])
+				if r.tx.Replaced() > maxReplaced {
+					f.publishState(r, f.Index())
+					r.partial = true
+				}
 			}
 			r.answers[i] = results
 		}
@@ -255,18 +268,22 @@ func (f *FSM) publish(logs []*raft.Log, r *batchRun) {
 	if r.done == 0 {
 		return
 	}
-	index := logs[r.done-1].Index
 	f.keepMarkers(r.markers)
-	state := r.tx.Publish()
-	f.adopt(state, index)
-	if f.cfg.Publisher != nil {
-		f.cfg.Publisher.Publish(state.Revision(), r.events)
-	}
+	f.publishState(r, logs[r.done-1].Index)
 	if f.cfg.OnChecksum != nil {
 		for _, m := range r.markers {
 			f.cfg.OnChecksum(m.rev, m.hash)
 		}
 	}
+}
+
+func (f *FSM) publishState(r *batchRun, index uint64) {
+	state := r.tx.Publish()
+	f.adopt(state, index)
+	if f.cfg.Publisher != nil {
+		f.cfg.Publisher.Publish(state.Revision(), r.events)
+	}
+	r.events = nil
 }
 
 // adopt replaces the state and index of the machine.

@@ -400,3 +400,17 @@ func TestFSM_StatesAreImmutable(t *testing.T) {
 		}
 	}
 }
+
+func TestFSM_PublishesLargeBatchInParts(t *testing.T) {
+	var rec recorder
+	fd := newShop(t, Config{Publisher: &rec}, 0)
+	rec.revs, rec.events = nil, nil
+	var batch []*raft.Log
+	for range maxReplaced/catalog.MaxValueBytes + 4 {
+		batch = append(batch, fd.log(catalog.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, catalog.MaxValueBytes)}))
+	}
+	fd.f.ApplyBatch(batch)
+	if len(rec.revs) != 2 || len(rec.events) != len(batch) || fd.f.Index() != fd.index {
+		t.Errorf("%d events in %d parts, index %d of %d", len(rec.events), len(rec.revs), fd.f.Index(), fd.index)
+	}
+}
