@@ -67,22 +67,34 @@ func Open(f Files) (*Credentials, error) {
 }
 
 // Refresh reads the files again and reports whether they have changed. If they cannot be used, for
-// example because they are half written, the credentials stay unchanged.
+// example because they are half written, the credentials stay unchanged. A valid certificate is
+// never replaced by one that has expired or is not valid yet.
 func (c *Credentials) Refresh() (changed bool, err error) {
 	c.reading.Lock()
 	defer c.reading.Unlock()
+	old := c.loaded.Load()
 	m, err := read(c.files)
+	if err == nil && !m.valid() && old.valid() {
+		err = fmt.Errorf("certificates: %s is only valid from %s to %s", c.files.Cert, date(m.from), date(m.to))
+	}
 	if err != nil {
 		c.unread.Store(&err)
 		return false, err
 	}
 	c.unread.Store(nil)
-	old := c.loaded.Load()
 	if slices.EqualFunc(m.pem[:], old.pem[:], bytes.Equal) {
 		return false, nil
 	}
 	c.loaded.Store(m)
 	return true, nil
+}
+
+// Valid reports whether the certificate and its CA are within their validity periods.
+func (c *Credentials) Valid() bool { return c.loaded.Load().valid() }
+
+func (m *material) valid() bool {
+	now := time.Now()
+	return !now.Before(m.from) && !now.After(m.to)
 }
 
 // Name returns the certificate's common name.
@@ -162,18 +174,27 @@ func read(f Files) (*material, error) {
 	for _, usage := range usages {
 		chains, err := m.verify(leaf, m.cert.Certificate[1:], usage)
 		if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.Expired {
+			m.limitValidity(invalid.Cert)
 			continue // Problem reports it
 		}
 		if err != nil {
 			return nil, fmt.Errorf("certificates: %s does not fit %s: %w", f.Cert, f.CA, err)
 		}
 		for _, signer := range chains[0][1:] {
-			if signer.NotAfter.Before(m.to) {
-				m.to = signer.NotAfter
-			}
+			m.limitValidity(signer)
 		}
 	}
 	return m, nil
+}
+
+// limitValidity narrows the validity period to that of a certificate in the chain.
+func (m *material) limitValidity(c *x509.Certificate) {
+	if c.NotBefore.After(m.from) {
+		m.from = c.NotBefore
+	}
+	if c.NotAfter.Before(m.to) {
+		m.to = c.NotAfter
+	}
 }
 
 // verify checks a certificate against the trusted authorities.

@@ -26,14 +26,19 @@ var notReady = []string{"DISK_STALLED", "NO_SPACE", "REMOVED", "NO_LEADER", cata
 // that the node only waits for other nodes that do not answer.
 func (s *Server) Ready(ctx context.Context) (peers bool, why error) {
 	why = s.ready(ctx)
-	return s.node.LacksMajority(), why
+	return s.node.LacksMajority() && !s.certificateInvalid(), why
 }
+
+func (s *Server) certificateInvalid() bool { return s.node.TLS() != nil && !s.node.TLS().Valid() }
 
 // ready returns why the node does not serve yet, with the condition that explains it if there is
 // one.
 func (s *Server) ready(ctx context.Context) error {
 	if s.isClosing() {
 		return fmt.Errorf("node %s is being closed", s.id)
+	}
+	if s.certificateInvalid() { // raft continues on its open connections, but no client can connect
+		return fmt.Errorf("node %s: CERTIFICATE: the certificate has expired or is not valid yet", s.id)
 	}
 	ctx, cancel := context.WithTimeout(ctx, max(readyWait, 2*s.node.ElectionTimeout()))
 	defer cancel()

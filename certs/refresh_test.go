@@ -1,0 +1,17 @@
+package certs_test
+
+import (
+	"testing"
+	"time"
+)
+
+func TestCredentials_RefreshKeepsValidCertificate(t *testing.T) {
+	ca := authority(t)
+	c := node(t, ca, "n1")
+	expiry := c.Ends()
+	ca.Overwrite, ca.ValidFor = true, -time.Minute
+	node(t, ca, "n1")
+	if changed, err := c.Refresh(); changed || err == nil || !c.Ends().Equal(expiry) || c.Problem() == "" {
+		t.Errorf("Refresh() = %v, %v; expiry %s, problem %q", changed, err, c.Ends(), c.Problem())
+	}
+}
