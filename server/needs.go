@@ -81,11 +81,11 @@ var needs = map[reflect.Type]need{
 	of[pb.ActivityRequest]():           {},
 	of[pb.DiagnosticsRequest]():        {catalog.Operator, everywhere}, // it shows the memory of the process
 	of[pb.RegisterClientRequest]():     {catalog.Reader, anywhere},     // a record takes space, and may replace that of another client
-	of[pb.RenewClientRequest]():        {},
-	of[pb.UnregisterClientRequest]():   {},
-	of[pb.CancelWriteRequest]():        {}, // the client must be the caller's
-	of[pb.CommandsRequest]():           {}, // each command is checked
-	of[pb.ReadsRequest]():              {}, // each read is checked
+	of[pb.RenewClientRequest]():        {catalog.Reader, ofClient},
+	of[pb.UnregisterClientRequest]():   {catalog.Reader, anywhere},
+	of[pb.CancelWriteRequest]():        {catalog.Reader, anywhere}, // the client must be the caller's
+	of[pb.CommandsRequest]():           {},                         // each command is checked
+	of[pb.ReadsRequest]():              {},                         // each read is checked
 	of[pb.AddMemberRequest]():          {catalog.Operator, everywhere},
 	of[pb.PromoteMemberRequest]():      {catalog.Operator, everywhere},
 	of[pb.RemoveMemberRequest]():       {catalog.Operator, everywhere},
@@ -183,6 +183,17 @@ func inFilter(_ *catalog.State, _ *caller, req any) place {
 		return named(database)
 	case f.GetKeyPrefix() != "":
 		return named("")
+	}
+	return place{}
+}
+
+// ofClient rejects the renewal of another principal's client with the same error as for a missing
+// client. Renewals are batched into one command without an actor, so the catalog cannot check the
+// owner, as it does for all other commands.
+func ofClient(st *catalog.State, c *caller, req any) place {
+	id := catalog.ClientID(req.(*pb.RenewClientRequest).GetClientId())
+	if row, ok := st.Client(id); ok && row.Owner != "" && row.Owner != c.name {
+		return place{refused: catalog.SessionEnded(id)}
 	}
 	return place{}
 }

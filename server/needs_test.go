@@ -1,0 +1,28 @@
+package server
+
+import (
+	"errors"
+	"reflect"
+	"testing"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+func TestNeeds_EveryWriteRequiresPermission(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newSecured(t, 1)
+		n := s.nodes[0]
+		s.ok(s.at(n, "ann").grant("ann operator"))
+		for typ := range needs {
+			req := reflect.New(typ.Elem()).Interface()
+			if _, write := req.(api.Request); !write && typ != of[pb.UnregisterClientRequest]() && typ != of[pb.RenewClientRequest]() {
+				continue
+			}
+			if _, err := n.srv.decide(n.node.State(), &caller{name: "bob"}, req); !errors.Is(err, catalog.ErrAuthorization) {
+				t.Errorf("%s without permissions: %v", typ, err)
+			}
+		}
+	})
+}
