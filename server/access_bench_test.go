@@ -69,6 +69,7 @@ func BenchmarkDecide(b *testing.B) {
 	st.Apply(1, catalog.Envelope{}, catalog.Grant{Principal: "ann", Right: catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}})
 	st.Apply(2, catalog.Envelope{}, catalog.Grant{Principal: "bob", Right: catalog.Right{Role: catalog.Writer, Database: "shop"}})
 	closed := st.Publish()
+	s.floor.record(closed)
 	req := &pb.CreatePartitionsRequest{Table: "shop.orders"}
 	b.ReportAllocs()
 	for b.Loop() {

@@ -202,8 +202,8 @@ func (s *Server) forOperators(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := callOf(r.Context())
 		may := visible(r.Context())
-		if may == presumed {
-			failure(w, http.StatusServiceUnavailable, errNoOperators)
+		if may == undetermined {
+			failure(w, http.StatusServiceUnavailable, errUndetermined)
 			return
 		}
 		if !may.Allows(catalog.Operator, catalog.AllDatabases) {

@@ -41,7 +41,8 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 // readable returns the conditions of a node that the caller may see. Only callers that may read
 // everything get the sentences, which name tables and clients; others get the codes.
 func (s *Server) readable(ctx context.Context, node string, conditions []string) []string {
-	if may := visible(ctx); may.Allows(catalog.Reader, catalog.AllDatabases) && (may != presumed || node == s.id) {
+	empty := node == s.id && s.node.State().Revision() == 0 // there is nothing to name
+	if empty || visible(ctx).Allows(catalog.Reader, catalog.AllDatabases) {
 		return conditions
 	}
 	out := make([]string, len(conditions))

@@ -27,9 +27,9 @@ type permission struct {
 var (
 	everything = &catalog.Principal{Rights: []catalog.Right{{Role: catalog.Operator, Database: catalog.AllDatabases}}}
 	nothing    = &catalog.Principal{}
-	// presumed are the rights of a certificate at a node that has no state yet, and so does not know
-	// whether callers need rights. They do not cover what the node sends without reading a state.
-	presumed = &catalog.Principal{Rights: everything.Rights}
+	// undetermined stands for the permissions of a client in a state that may lack grants and
+	// revocations from before this node started, see accessFloor. It allows nothing.
+	undetermined = &catalog.Principal{}
 )
 
 // rights returns the rights of a caller in a state. It fails if the caller cannot be authenticated.
@@ -38,17 +38,16 @@ func (s *Server) rights(st *catalog.State, c *caller) (*catalog.Principal, error
 	switch {
 	case s.node.TLS() == nil:
 		return everything, nil
-	case c.token != nil:
-		if ok && hasToken(p, c.token) {
-			return p, nil
-		}
+	case c.token != nil && (!ok || !hasToken(p, c.token)):
 		return nil, refuse(catalog.ErrAuthenticate, "the token is unknown, was revoked, or has ended: an operator makes a new one with 'stave access token'")
 	case c.name == "":
 		return nil, refuse(catalog.ErrAuthenticate, "no certificate with a common name was shown, and no token; without them a node answers probes only")
-	case c.node || st.Revision() > 0 && !st.RequiresRights():
+	case c.node:
 		return everything, nil
-	case st.Revision() == 0:
-		return presumed, nil
+	case !s.floor.reached(st):
+		return undetermined, nil
+	case !st.RequiresRights():
+		return everything, nil
 	case !ok:
 		return nothing, nil
 	}
@@ -87,8 +86,8 @@ func (s *Server) decide(st *catalog.State, c *caller, req any) (*catalog.Princip
 	switch {
 	case err != nil:
 		return nil, err
-	case p == presumed && n.role == catalog.Operator:
-		return nil, errNoOperators
+	case p == undetermined && !allowedUndetermined(req):
+		return nil, errUndetermined
 	case p.Allows(catalog.Operator, catalog.AllDatabases):
 		return p, s.withoutTLS(req)
 	case n.in == nil:
@@ -107,9 +106,6 @@ func (s *Server) decide(st *catalog.State, c *caller, req any) (*catalog.Princip
 	}
 	return nil, n.refusal(c, at.database)
 }
-
-// errNoOperators refuses requests for operators at a node that has no state yet.
-var errNoOperators = refuse(catalog.ErrUnavailable, "this node was started a moment ago and does not know yet who the operators are: ask another, or this one again")
 
 // awaitsRestore refuses requests that a new cluster does not accept before its restore, see
 // Config.AwaitRestore.
@@ -171,12 +167,11 @@ func (s *Server) withoutTLS(req any) error {
 // node that has just started does not even know whether the cluster has rights. If it cannot read that state,
 // the caller is sent to another node.
 func (s *Server) permit(ctx context.Context, c *call, req any) error {
-	st := s.node.State()
-	p, err := s.decide(st, &c.caller, req)
+	p, err := s.decide(s.node.State(), &c.caller, req)
 	if _, write := req.(api.Request); c.name != "" && (err != nil || write) {
 		newest, nerr := s.newest(ctx)
 		switch {
-		case nerr == nil && newest != st:
+		case nerr == nil:
 			p, err = s.decide(newest, &c.caller, req)
 		case nerr != nil && err == nil:
 			err = nerr
@@ -194,14 +189,19 @@ func (s *Server) permit(ctx context.Context, c *call, req any) error {
 }
 
 // newest returns a state with every grant and revocation so far, if the cluster has any.
-func (s *Server) newest(ctx context.Context) (*catalog.State, error) {
+func (s *Server) newest(ctx context.Context) (st *catalog.State, err error) {
 	switch {
 	case s.node.TLS() == nil, s.node.Leads():
-		return s.node.State(), nil
+		st = s.node.State()
 	case s.node.Leader() == "":
-		return nil, &raftnode.NotLeaderError{}
+		err = &raftnode.NotLeaderError{}
+	default:
+		st, err = s.readLatest(ctx)
 	}
-	return s.readLatest(ctx)
+	if err == nil {
+		s.floor.record(st)
+	}
+	return st, err
 }
 
 // permitFrom checks the request again, by the state that its answer is read from.

@@ -33,6 +33,7 @@ type Server struct {
 	gateway *grpc.ClientConn
 	front   *Front
 	calls   calls
+	floor   accessFloor
 	// following counts the watches and feeds.
 	following atomic.Int64
 	spools    chan struct{} // holds one value for each snapshot in transfer
@@ -98,6 +99,7 @@ func New(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s.group.Go(s.endCalls)
+	s.group.Go(s.findAccessFloor)
 	return s, nil
 }
 
