@@ -49,13 +49,14 @@ func Caller(s tls.ConnectionState) string {
 	return s.VerifiedChains[0][0].Subject.CommonName
 }
 
-// IsNode reports whether a verified connection belongs to a node of the cluster.
-func IsNode(s tls.ConnectionState) bool {
+// CallerNodes returns the node IDs in a connection's verified certificate, or nil for a client. The
+// nodes are not necessarily members of the cluster.
+func CallerNodes(s tls.ConnectionState) []string {
 	if len(s.VerifiedChains) == 0 {
-		return false
+		return nil
 	}
-	nodes, err := nodesOf(s.VerifiedChains[0][0])
-	return err == nil && len(nodes) > 0
+	nodes, _ := nodesOf(s.VerifiedChains[0][0]) //nolint:errcheck // a malformed certificate names no node
+	return nodes
 }
 
 // errNoNode refuses a certificate that is not for a node, on a connection between nodes.

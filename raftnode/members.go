@@ -13,6 +13,12 @@ const (
 	announceInterval = 500 * time.Millisecond
 )
 
+// HasMember reports whether the latest configuration known to this node includes a node ID.
+func (n *Node) HasMember(id string) bool {
+	_, ok := n.replica.Member(id)
+	return ok
+}
+
 // announcement returns the command that records this node's addresses and build in
 // the state.
 func (n *Node) announcement() catalog.AnnounceMember {

@@ -25,8 +25,8 @@ type caller struct {
 	// name is the name of the principal: the common name of a verified certificate, or the name in the token. It
 	// is empty without either.
 	name string
-	// node says that the certificate belongs to a node.
-	node bool
+	// nodes are the node IDs in the certificate.
+	nodes []string
 	// token is the hash of the token's secret; nil if the call has no token, and empty if the token is
 	// malformed.
 	token []byte
@@ -55,7 +55,7 @@ func callerOf(ctx context.Context) caller {
 	case fromGateway:
 		c := newCaller(nil, header(tokenHeader), header(remoteHeader))
 		if c.token == nil {
-			c.name, c.node = header(callerHeader), header(nodeHeader) == "true"
+			c.name, c.nodes = header(callerHeader), strings.Fields(header(nodeHeader))
 		}
 		return c
 	}
@@ -74,7 +74,7 @@ func newCaller(t *tls.ConnectionState, authorization, remote string) caller {
 			}
 		}
 	case t != nil:
-		c.name, c.node = certs.Caller(*t), certs.IsNode(*t)
+		c.name, c.nodes = certs.Caller(*t), certs.CallerNodes(*t)
 	}
 	return c
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"net/http"
-	"strconv"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -103,7 +102,7 @@ func gatewayContext(ctx context.Context, method string) (context.Context, error)
 	md = metadata.Join(md) // md may be nil
 	md.Set(tokenHeader, c.request.Header.Get(tokenHeader))
 	md.Set(callerHeader, c.name)
-	md.Set(nodeHeader, strconv.FormatBool(c.node))
+	md.Set(nodeHeader, strings.Join(c.nodes, " "))
 	md.Set(remoteHeader, c.remote)
 	return metadata.NewOutgoingContext(ctx, md), nil
 }

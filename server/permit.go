@@ -5,6 +5,7 @@ import (
 	"crypto/subtle"
 	"errors"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -42,7 +43,7 @@ func (s *Server) rights(st *catalog.State, c *caller) (*catalog.Principal, error
 		return nil, refuse(catalog.ErrAuthenticate, "the token is unknown, was revoked, or has ended: an operator makes a new one with 'stave access token'")
 	case c.name == "":
 		return nil, refuse(catalog.ErrAuthenticate, "no certificate with a common name was shown, and no token; without them a node answers probes only")
-	case c.node:
+	case s.isMember(c):
 		return everything, nil
 	case !s.floor.reached(st):
 		return undetermined, nil
@@ -52,6 +53,12 @@ func (s *Server) rights(st *catalog.State, c *caller) (*catalog.Principal, error
 		return nothing, nil
 	}
 	return p, nil
+}
+
+// isMember reports whether the caller has the certificate of a current member, or of this node,
+// which may not know any members yet.
+func (s *Server) isMember(c *caller) bool {
+	return slices.Contains(c.nodes, s.id) || slices.ContainsFunc(c.nodes, s.node.HasMember)
 }
 
 // hasToken reports whether a principal has a token with this hash that has not expired.
@@ -110,7 +117,7 @@ func (s *Server) decide(st *catalog.State, c *caller, req any) (*catalog.Princip
 // awaitsRestore refuses requests that a new cluster does not accept before its restore, see
 // Config.AwaitRestore.
 func (s *Server) awaitsRestore(st *catalog.State, c *caller, req any) error {
-	if cl := st.Cluster(); c.node || cl.Restored() {
+	if cl := st.Cluster(); s.isMember(c) || cl.Restored() {
 		return nil
 	}
 	switch req.(type) {
@@ -132,6 +139,9 @@ type hiddenError struct{ error }
 func (e *hiddenError) Unwrap() error { return e.error }
 
 func (n need) refusal(c *caller, database string) error {
+	if len(c.nodes) > 0 {
+		return refuse(catalog.ErrAuthorization, "node %s is not a member of the cluster: an operator can add it with 'stave cluster add %[1]s=HOST:PORT'", c.nodes[0])
+	}
 	if database == "" {
 		return refuse(catalog.ErrAuthorization, "%s has no right: an operator gives one with 'stave access grant %s ROLE DATABASE'", c.name, c.name)
 	}
