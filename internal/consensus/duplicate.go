@@ -76,7 +76,8 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 			r.retire(r.duplicateReason(other))
 		}
 	case !other.Led: // it may be what is left of a cluster that this one has replaced
-	case r.terms.leads() && (r.cfg.MayBeSuccessor == nil || !r.cfg.MayBeSuccessor()) && len(slices.DeleteFunc(Voters(r.Members()), lists)) == 0:
+	case r.terms.leads() && !r.mayBeFormerMember(other.Node) &&
+		(r.cfg.MayBeSuccessor == nil || !r.cfg.MayBeSuccessor()) && len(slices.DeleteFunc(Voters(r.Members()), lists)) == 0:
 		r.retire(r.duplicateReason(other))
 	default: // only the operator knows which one to keep
 		r.rival.Store(&rival{until: time.Now().Add(5 * bootstrapWait), condition: Condition{"DUPLICATE_CLUSTER", fmt.Sprintf(

@@ -180,7 +180,7 @@ func (r *Replica) introduced(p raftnet.Peer) error {
 	if !r.dir.identity().bound() {
 		r.book.learn(unchecked(p))
 	}
-	return nil
+	return r.checkDirectory(p)
 }
 
 // saveBook writes the address book as soon as it changes: a run that is forgotten in a crash cannot

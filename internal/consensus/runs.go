@@ -52,12 +52,15 @@ func (c *runChecker) Known(directory string) raftnet.KnownRuns { return c.book.r
 func (c *runChecker) Record(p raftnet.Peer) { c.book.recordPeer(p) }
 
 // Check implements raftnet.RunChecker. It stops the replica if its directory was rolled back.
+// An untrusted peer that reports a rollback only loses its connection.
 func (c *runChecker) Check(by raftnet.Peer, known raftnet.KnownRuns) error {
 	r := (*Replica)(c)
 	for _, run := range known {
 		if run.Token != 0 && r.dir.identity().Runs.run(run.Number) != run {
 			err := fmt.Errorf("the data directory of node %s was rolled back to an older copy: it has no record of a start that node %s has seen", r.cfg.ID, by.Node)
-			r.retire(fmt.Sprintf("%s, and may lack writes that it acknowledged; %s", err, r.replaceCommands()))
+			if r.trusts(by) {
+				r.retire(fmt.Sprintf("%s, and may lack writes that it acknowledged; %s", err, r.replaceCommands()))
+			}
 			return err
 		}
 	}

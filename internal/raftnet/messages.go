@@ -70,6 +70,9 @@ func (t *Transport) connect(ctx context.Context, id raft.ServerID, l lane) (c *c
 // receive passes a message from a connection to the dispatcher. Messages keep the order in which
 // they were sent. The returned function waits for raft's answer.
 func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []byte) func() ([]byte, error) {
+	if t.cfg.Trusts != nil && !t.cfg.Trusts(c.peer) {
+		return func() ([]byte, error) { return nil, fmt.Errorf("node %s is not a member here", c.peer.Node) }
+	}
 	answer := make(chan raft.RPCResponse, 1)
 	m := &message{rpc: raft.RPC{RespChan: answer}, from: c.peer.Directory, gone: ctx.Done()}
 	switch method {

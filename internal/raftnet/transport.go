@@ -42,6 +42,9 @@ type Owner interface {
 type TransportConfig struct {
 	Mux   *Mux // carries the messages
 	Owner Owner
+	// Trusts reports whether raft may receive a message from a peer. It is called for each message,
+	// because membership changes while connections stay open, and must not block. Default: all peers.
+	Trusts func(Peer) bool
 	// PreVoteDelay is how long a request for a pre-vote waits at a node that still
 	// follows another leader. If the node loses that leader meanwhile, raft gets the
 	// request an eighth of the delay later; otherwise raft refuses it after the delay.

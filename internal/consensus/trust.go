@@ -1,0 +1,56 @@
+package consensus
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/internal/raftnet"
+)
+
+// A certificate proves a node ID, but outlives the node's membership. The checks in this file limit
+// what a removed node can do with it. They are skipped without TLS, where a peer can claim any ID.
+
+// checkDirectory rejects a peer that claims the directory of another member. A directory never
+// changes its node ID, so this is correct even if the configuration is outdated.
+func (r *Replica) checkDirectory(p raftnet.Peer) error {
+	if m, ok := find(r.Members(), func(m Member) bool { return m.Directory == p.Directory }); ok && m.ID != p.Node && r.cfg.TLS != nil {
+		return fmt.Errorf("directory %s belongs to node %s, not %s", p.Directory, m.ID, p.Node)
+	}
+	return nil
+}
+
+// trusts reports whether a peer may send raft messages to this replica, or report that its directory
+// was rolled back.
+//
+// Membership alone cannot decide that: a lagging replica must vote for and follow a member that it
+// has not heard of (Raft dissertation, section 4.1). But it only needs to if no member that it knows
+// is its leader. Waiting for isolationTimeout keeps non-members out during elections and restarts.
+func (r *Replica) trusts(p raftnet.Peer) bool {
+	if r.cfg.TLS == nil {
+		return true
+	}
+	i := r.current.Load()
+	if i == nil {
+		return false // the peer retries
+	}
+	members := i.members()
+	if m, ok := find(members, func(m Member) bool { return m.Directory == p.Directory }); ok {
+		return m.ID == p.Node
+	}
+	if _, _, leader := i.view(); len(members) == 0 || leader == p.Directory {
+		return true // the log has not reached the entry that adds the leader
+	}
+	since := r.silentSince.Load()
+	return since != nil && time.Since(*since) >= r.isolationTimeout()
+}
+
+// mayBeFormerMember reports whether a node may have belonged to this cluster. Only an initial member
+// can rule that out.
+func (r *Replica) mayBeFormerMember(node string) bool {
+	if r.cfg.TLS == nil {
+		return false
+	}
+	id := r.dir.identity()
+	return id.Initial[r.cfg.ID] != id.Directory || slices.ContainsFunc(r.book.contacts(), func(m Member) bool { return m.ID == node })
+}
