@@ -5,16 +5,47 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
 )
+
+// authenticate rejects a call without a certificate or a valid token before its message is decoded.
+// Server.admit cannot do that: it must not block, and checking a new token may require the leader.
+func (s *Server) authenticate(ctx context.Context, c *call) error {
+	if _, err := s.rights(s.node.State(), &c.caller); err == nil || c.method == healthpb.Health_Watch_FullMethodName {
+		return nil
+	}
+	return s.permit(ctx, c, nil)
+}
+
+// withAuthentication returns a service whose unary methods authenticate the caller first. gRPC runs
+// unary interceptors only after it has decoded the request.
+func (s *Server) withAuthentication(d grpc.ServiceDesc) *grpc.ServiceDesc {
+	d.Methods = slices.Clone(d.Methods)
+	for i, m := range d.Methods {
+		d.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, next grpc.UnaryServerInterceptor) (any, error) {
+			c := callOf(ctx)
+			if err := s.authenticate(ctx, c); err != nil {
+				s.calls.remove(c)
+				s.audit(c, nil, err)
+				err = s.status(err)
+				s.metrics.count(c.method, err)
+				return nil, err
+			}
+			return m.Handler(srv, ctx, decode, next)
+		}
+	}
+	return &d
+}
 
 // unary checks the permission of a call, limits its time, converts its error to a status and counts it. It
 // answers writes itself: they have no handlers.
@@ -62,7 +93,14 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	// The handler has its own goroutine, so that the call can end with a reason while the handler waits for
 	// the peer.
 	ended := make(chan error, 1)
-	s.group.Go(func() { ended <- s.recovering(info.FullMethod, func() error { return handler(srv, p) }) })
+	s.group.Go(func() {
+		ended <- s.recovering(info.FullMethod, func() error {
+			if err := s.authenticate(ss.Context(), c); err != nil {
+				return err
+			}
+			return handler(srv, p)
+		})
+	})
 	var err error
 	select {
 	case err = <-ended:

@@ -90,7 +90,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s.grpc = grpc.NewServer(s.options()...)
 	for _, d := range services {
-		s.grpc.RegisterService(d, &service{Server: s})
+		s.grpc.RegisterService(s.withAuthentication(*d), &service{Server: s})
 	}
 	healthpb.RegisterHealthServer(s.grpc, &healthService{s: s})
 	reflection.Register(s.grpc)
