@@ -31,6 +31,10 @@ const (
 	// bodyValues limits the values in an HTTP body, for the same reason. The fields of a message
 	// count too, but each takes eight bytes or more with its name.
 	bodyValues = bodyBytes / 8
+	// messageDepth limits the nesting of a gRPC message, because decoding is recursive.
+	messageDepth = 100
+	// bodyDepth limits the nesting of an HTTP body. A JSON object becomes up to three messages.
+	bodyDepth = 32
 	// uncountedBytes is the size up to which nested messages are not counted.
 	uncountedBytes = 64 << 10
 	// portShare is the part of the process's file descriptors that the connections of one
@@ -38,20 +42,25 @@ const (
 	portShare = 3
 )
 
-// checkValues refuses an encoded message with more than messageValues nested messages.
+// checkValues refuses an encoded message with more than messageValues nested messages or
+// messageDepth levels.
 func checkValues(m protoreflect.MessageDescriptor, b []byte) error {
 	if len(b) <= uncountedBytes {
 		return nil
 	}
-	if left := countValues(m, b, messageValues); left < 0 {
-		return fmt.Errorf("message of %d bytes has more than %d values", len(b), messageValues)
+	if left := countValues(m, b, messageValues, messageDepth); left < 0 {
+		return fmt.Errorf("message of %d bytes has more than %d values or %d levels of nesting", len(b), messageValues, messageDepth)
 	}
 	return nil
 }
 
 // countValues subtracts the number of messages in b from left, and stops when that is negative.
+// The result is also negative if b has more than depth levels.
 // Malformed data is not counted: decoding it fails.
-func countValues(m protoreflect.MessageDescriptor, b []byte, left int) int {
+func countValues(m protoreflect.MessageDescriptor, b []byte, left, depth int) int {
+	if depth == 0 {
+		return -1
+	}
 	for len(b) > 0 && left >= 0 {
 		number, kind, n := protowire.ConsumeTag(b)
 		if n < 0 {
@@ -63,7 +72,7 @@ func countValues(m protoreflect.MessageDescriptor, b []byte, left int) int {
 		}
 		if f := m.Fields().ByNumber(number); f != nil && f.Message() != nil && kind == protowire.BytesType {
 			value, _ := protowire.ConsumeBytes(b)
-			left = countValues(f.Message(), value, left-1)
+			left = countValues(f.Message(), value, left-1, depth-1)
 		}
 		b = b[n:]
 	}

@@ -1,10 +1,12 @@
 package server
 
 import (
+	"fmt"
+
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
-	"google.golang.org/protobuf/reflect/protoreflect"
+	protobuf "google.golang.org/protobuf/proto"
 )
 
 // frame is an encoded message, in pieces. Pieces may be shared and must not be changed. So a
@@ -25,16 +27,17 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 
 // Unmarshal implements encoding.CodecV2.
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
-	if m, ok := v.(protoreflect.ProtoMessage); ok && data.Len() > uncountedBytes {
-		whole := data.MaterializeToBuffer(mem.DefaultBufferPool())
-		defer whole.Free()
-		if err := checkValues(m.ProtoReflect().Descriptor(), whole.ReadOnlyData()); err != nil {
-			c.refused()
-			return err
-		}
-		data = mem.BufferSlice{whole}
+	m, ok := v.(protobuf.Message)
+	if !ok {
+		return fmt.Errorf("unsupported message type %T", v)
 	}
-	return encoding.GetCodecV2(proto.Name).Unmarshal(data, v)
+	whole := data.MaterializeToBuffer(mem.DefaultBufferPool())
+	defer whole.Free()
+	if err := checkValues(m.ProtoReflect().Descriptor(), whole.ReadOnlyData()); err != nil {
+		c.refused()
+		return err
+	}
+	return protobuf.UnmarshalOptions{RecursionLimit: messageDepth}.Unmarshal(whole.ReadOnlyData(), m)
 }
 
 // Name implements encoding.CodecV2.

@@ -175,7 +175,11 @@ func (s *Server) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *cata
 		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("the body ended after %d bytes: %s", len(body), err)}
 	}
 	if len(body) <= bodyBytes {
-		if n := jsonValues(body); n > bodyValues {
+		n, depth := measureJSON(body)
+		if depth > bodyDepth {
+			return nil, &catalog.Error{Code: catalog.ErrTooLarge, Limit: bodyDepth, Size: uint64(depth), Message: fmt.Sprintf("the body has %d levels of nesting, above %d", depth, bodyDepth)}
+		}
+		if n > bodyValues {
 			return nil, &catalog.Error{Code: catalog.ErrTooLarge, Limit: bodyValues, Size: uint64(n), Message: fmt.Sprintf("the body has %d values, above %d", n, bodyValues)}
 		}
 		return body, nil
@@ -184,20 +188,28 @@ func (s *Server) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *cata
 	return nil, &catalog.Error{Code: catalog.ErrTooLarge, Limit: bodyBytes, Message: fmt.Sprintf("the body is above %d bytes", bodyBytes)}
 }
 
-// jsonValues counts the brackets and commas of a JSON text, which are at least as many as its values.
-func jsonValues(text []byte) (n int) {
-	quoted := false
+// measureJSON counts the brackets and commas of a JSON text, which are at least as many as its values.
+// It also returns the maximum nesting depth.
+func measureJSON(text []byte) (n, depth int) {
+	quoted, level := false, 0
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
 		case c == '"':
 			quoted = !quoted
 		case quoted && c == '\\':
 			i++
-		case !quoted && (c == '{' || c == '[' || c == ','):
+		case quoted:
+		case c == '{' || c == '[':
+			n++
+			level++
+			depth = max(depth, level)
+		case c == '}' || c == ']':
+			level--
+		case c == ',':
 			n++
 		}
 	}
-	return n
+	return n, depth
 }
 
 // linesType is the content type of a stream: a JSON document per line.
