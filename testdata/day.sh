@@ -180,8 +180,8 @@ await shows '^feature level +2'
 flows
 
 say "there are backups"
-await eval "cli snapshot list '$dir/backups' | grep -q stave"
-cli snapshot list "$dir/backups"
+await eval "'$stave' snapshot list '$dir/backups' | grep -q stave"
+"$stave" snapshot list "$dir/backups"
 
 say "two of three machines are lost"
 lose n2 n4

@@ -131,6 +131,9 @@ change of the table's default is one atomic command.`,
 		SilenceUsage:  true,
 		PersistentPreRunE: func(c *cobra.Command, _ []string) error {
 			a.began, a.waits = true, c.Flags().Changed("timeout")
+			if err := checkGlobalFlags(c); err != nil {
+				return err
+			}
 			if !c.Flags().Changed("max-age") {
 				return nil
 			}
