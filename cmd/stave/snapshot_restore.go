@@ -27,6 +27,37 @@ type restored struct {
 	SourceRevision    uint64              `json:"source_revision"`
 	SessionGraceMs    int64               `json:"session_grace_ms"`
 	ServerGraceMs     int64               `json:"server_grace_ms"`
+	// Tokens are the unexpired tokens that the cluster took from the snapshot.
+	Tokens []restoredToken `json:"restored_tokens,omitempty"`
+}
+
+type restoredToken struct {
+	Principal string `json:"principal"`
+	ID        string `json:"token_id"`
+}
+
+func unexpiredTokens(st *catalog.State) (out []restoredToken) {
+	for p := range st.Principals {
+		for _, t := range p.Tokens {
+			if time.Now().UnixMilli() < int64(t.Ends) {
+				out = append(out, restoredToken{p.Name, t.ID()})
+			}
+		}
+	}
+	return out
+}
+
+// hasAccessList reports whether the cluster is known to have principals, which a restore keeps.
+func (s *connection) hasAccessList(ctx context.Context) bool {
+	list, err := rows(ctx, s, pb.Access_ListPrincipals_FullMethodName, &pb.ListPrincipalsRequest{}, (*pb.ListPrincipalsResponse).GetPrincipals, api.PrincipalJSON)
+	return err == nil && len(list) > 0
+}
+
+func (a *app) warnRestoredAccess(tokens []restoredToken) {
+	a.notice("permissions and tokens were restored from the snapshot, including any that were revoked after it was taken: review them with 'stave access list'")
+	for _, t := range tokens {
+		a.notice("restored token: to revoke it, run 'stave access revoke %s --token %s'", t.Principal, t.ID)
+	}
 }
 
 func (a *app) snapshotRestore() *cobra.Command {
@@ -65,8 +96,15 @@ there is no terminal to ask at it needs --yes.`,
 
 // restoreFile checks and restores the snapshot with a name, whose file is at path.
 func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, graceMs *uint32) error {
+	var hasPrincipals bool
+	var tokens []restoredToken
 	source, err := checkSnapshot(path, func(r io.Reader) (snapshots.Header, error) {
-		return snapshots.Verify(r, catalog.CurrentLevel)
+		s, err := snapshots.Read(r, catalog.CurrentLevel)
+		if err != nil {
+			return snapshots.Header{}, err
+		}
+		hasPrincipals, tokens = s.State.RequiresRights(), unexpiredTokens(s.State)
+		return s.Header, nil
 	})
 	if err != nil {
 		return err
@@ -79,6 +117,7 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 	return a.stream(ctx, func(ctx context.Context, s *connection) error {
 		patience, cancel := a.bound(ctx)
 		defer cancel()
+		restoresAccess := hasPrincipals && !s.hasAccessList(patience)
 		r, err := s.restoreSnapshot(ctx, patience, path, graceMs)
 		if err != nil {
 			return err
@@ -88,6 +127,12 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 			Incarnation: h.Incarnation, Revision: h.Revision,
 			SourceIncarnation: api.IncarnationText(source.Incarnation), SourceRevision: uint64(source.Revision),
 			SessionGraceMs: r.GetSessionGraceMs(), ServerGraceMs: r.GetServerGraceMs(),
+		}
+		if restoresAccess {
+			v.Tokens = tokens
+			if !a.json() {
+				a.warnRestoredAccess(tokens)
+			}
 		}
 		if v.SessionGraceMs+v.ServerGraceMs > 0 && !a.json() {
 			a.notice("grace period: locks are granted again in %s, tablet server leases in %s",
