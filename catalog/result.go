@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/stavedb/stave/internal/msgpack"
@@ -93,7 +94,7 @@ const (
 // bound cuts ids and message so that a stored result does not exceed 1 KiB.
 func (r *Result) bound() {
 	if len(r.IDs) > maxRanges {
-		r.IDs, r.More = r.IDs[:maxRanges:maxRanges], true
+		r.IDs, r.More = slices.Clone(r.IDs[:maxRanges]), true // a subslice would keep all of them in memory
 	}
 	// The message may quote a refused name that is not valid UTF-8, and it is sent as
 	// text.
