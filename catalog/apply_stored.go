@@ -81,6 +81,9 @@ func (tx *Txn) commitLakeSnapshot(c CommitLakeSnapshot) (Result, *Error) {
 	if err != nil {
 		return Result{}, err
 	}
+	if err := tx.s.roomForOffsets(t, c.Offsets, counts); err != nil {
+		return Result{}, err
+	}
 	for i := range c.Offsets {
 		tx.putLakeOffsets(t, &c.Offsets[i], counts[i])
 	}
@@ -114,6 +117,18 @@ func (s *State) checkLakeOffsets(t *Table, offsets []LakeOffsets) ([]int32, *Err
 		}
 	}
 	return counts, nil
+}
+
+// roomForOffsets checks the new offset lists against the quota before they are allocated. The first
+// offset of a partition creates those of all its buckets, so a small command can need gigabytes.
+func (s *State) roomForOffsets(t *Table, offsets []LakeOffsets, counts []int32) *Error {
+	var bytes int64
+	for i, o := range offsets {
+		if old, ok := s.Stored(t.ID, o.Partition); len(o.Buckets) > 0 && (!ok || len(old.Offsets) == 0) {
+			bytes += offsetBytes * int64(counts[i])
+		}
+	}
+	return s.roomFor(t.Database(), bytes)
 }
 
 // countOf returns the effective bucket count of a partition, or of a table that

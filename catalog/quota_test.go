@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -129,5 +130,37 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 		if res := apply(env, PutKV{Key: fmt.Sprint(env.Sequence)}); res.Code != Done {
 			t.Fatalf("write %d of another principal: %v", env.Sequence, res.Err())
 		}
+	}
+}
+
+// One offset allocates the offsets of all buckets of its partition, even of an unassigned one.
+func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
+	h := newHistory(t)
+	h.orders(4096)
+	tx := h.last.Begin()
+	apply := func(cmd Command) Result {
+		res, _ := tx.Apply(tx.View().Revision()+1, Envelope{}, cmd)
+		return res
+	}
+	commit := CommitLakeSnapshot{Table: "shop.orders", ID: 1}
+	for i := range 2000 {
+		id := apply(CreatePartitions{Table: "shop.orders", Specs: dt(fmt.Sprint(i))}).IDs[0].First
+		commit.Offsets = append(commit.Offsets, LakeOffsets{Partition: Some(PartitionID(id)), Buckets: []BucketOffset{{Offset: 1}}})
+	}
+	apply(SetLimits{Limits: Limits{Bytes: 1 << 20}})
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	res := apply(commit)
+	runtime.ReadMemStats(&after)
+	if allocated := after.TotalAlloc - before.TotalAlloc; res.Code != ErrNoSpace || allocated > 8<<20 {
+		t.Errorf("allocated %d bytes, result %v", allocated, res.Err())
+	}
+
+	commit.Offsets = commit.Offsets[:2]
+	apply(commit)
+	apply(SetLimits{Limits: Limits{Bytes: 1}})
+	commit.ID++
+	if res := apply(commit); res.Code != Done {
+		t.Errorf("update of existing offsets at the limit: %v", res.Err())
 	}
 }

@@ -11,6 +11,7 @@ const (
 	// ISR, which shares the memory of that list until it first changes.
 	replicaBytes = 6
 	bucketBytes  = 100
+	offsetBytes  = 8
 )
 
 // sizeOf returns the size of a row. A table or partition must have the sum of its placement. The
@@ -39,7 +40,7 @@ func sizeOf(o Object) int64 {
 	case *Client:
 		n = 160 + len(r.Name) + len(r.Owner)
 	case *Stored: // without its snapshots, see snapshotsSize
-		n = 176 + 8*len(r.Offsets) + sliceBytes*len(r.Snapshots)
+		n = 176 + offsetBytes*len(r.Offsets) + sliceBytes*len(r.Snapshots)
 	case *Principal:
 		n = 144 + len(r.Name) + 80*len(r.Tokens)
 		for _, right := range r.Rights {
