@@ -87,7 +87,9 @@ func (a *autoPartitions) due(st *catalog.State, clocks catalog.Clocks, all bool)
 		if clocks.Held() > 0 {
 			steps.Drop = nil
 		}
-		more = more || steps.More
+		// At the quota, planning again at once would only fill the log with rejected commands.
+		full := a.faults[t.ID] != nil && a.faults[t.ID].Code == catalog.ErrNoSpace && len(steps.Drop) == 0
+		more = more || steps.More && !full
 		list = append(list, commandsOf(t, steps)...)
 		switch {
 		case steps.Held:

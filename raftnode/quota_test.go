@@ -133,3 +133,19 @@ func TestNode_RefusalIsFinal(t *testing.T) {
 		}
 	})
 }
+
+// Rejected commands are log entries, so a full cluster must not repeat them every second.
+func TestNode_Quota_AutoPartitionBacksOff(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = 10_000 })
+		l := c.leader()
+		c.propose(l, catalog.CreateDatabase{Name: "d"})
+		c.propose(l, timeTable("d.hours", "HOUR", 2000, 3))
+		time.Sleep(3 * taskInterval)
+		before := l.State().Revision()
+		time.Sleep(5 * taskInterval)
+		if n := l.State().Revision() - before; n > 10 {
+			t.Errorf("%d commands in an idle cluster", n)
+		}
+	})
+}
