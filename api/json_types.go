@@ -19,7 +19,7 @@ type Limits struct {
 	Bytes      uint64 `json:"bytes,omitempty"`
 }
 
-// Usage is the JSON of the size of the state or of one database.
+// Usage is the JSON representation of the size of the state or of one database.
 type Usage struct {
 	Database   string `json:"database,omitempty"`
 	UsedBytes  uint64 `json:"used_bytes"`

@@ -12,7 +12,7 @@ type Limits struct {
 	Partitions uint32
 	// Replicas of buckets created by one command.
 	Replicas uint32
-	// Bytes is the quota of the cluster or of one database, see State.Quota. A command must fit
+	// Bytes is the quota of the cluster or of one database; see State.Quota. A command must fit
 	// into both.
 	Bytes uint64
 }
@@ -137,7 +137,7 @@ type Cluster struct {
 	// or placement may have been created, and lost, after the snapshot.
 	CounterFloor uint64
 	EpochFloor   int32
-	// SessionGrace delays session keys after a restore, ServerGrace tablet server registrations.
+	// SessionGrace delays session keys after a restore; ServerGrace delays tablet server registrations.
 	SessionGrace, ServerGrace Grace
 }
 

@@ -129,8 +129,9 @@ const (
 	ErrKeyNotExist Code = 1021
 	// ErrCancelled is returned for a write that its client cancelled before it was executed. The write will never be executed.
 	ErrCancelled Code = 1022
-	// ErrGracePeriod rejects a session key or a tablet server registration while locks or leases from before a restore may
-	// still be in use. Retry as a new command after the time that GraceRemaining returns.
+	// ErrGracePeriod rejects a session key or a tablet server registration while locks or leases from
+	// before a restore may still be in use. Retry as a new command after the time that GraceRemaining
+	// returns.
 	ErrGracePeriod Code = 1023
 )
 

@@ -11,7 +11,7 @@ type PutKV struct {
 	// Session, if not 0, is the client whose end deletes the key. The command fails with
 	// ErrSessionExpired if that client's record is gone, and with ErrTooLarge above
 	// MaxSessions sessions or maxSessionKeys keys in one session. After a restore it fails with
-	// ErrGracePeriod until earlier sessions must have expired.
+	// ErrGracePeriod until earlier sessions are guaranteed to have expired.
 	Session ClientID
 }
 

@@ -28,7 +28,7 @@ func (g *Grace) fields(c *msgpack.Codec) {
 	msgpack.Int(c, &g.LongestTTL)
 }
 
-// Remaining returns the rest of the grace period at a time of the lease clock, or 0.
+// Remaining returns the time left in the grace period at the given lease clock time, or 0.
 func (g *Grace) Remaining(lease Millis) Millis { return max(0, g.Until-lease) }
 
 func (g *Grace) granted(ttl Millis) { g.LongestTTL = max(g.LongestTTL, ttl) }
@@ -54,8 +54,8 @@ func GraceRemaining(err error) (time.Duration, bool) {
 	return duration(Millis(e.Current)), true
 }
 
-// graceAfterRestore returns the grace periods that start when a snapshot with the cluster row
-// from replaces s.
+// graceAfterRestore returns the grace periods that start when a snapshot replaces s. The from
+// argument is the snapshot's cluster row.
 func (s *State) graceAfterRestore(from *Cluster, override Opt[Millis]) (sessions, servers Grace) {
 	var sessionTTL, serverTTL Millis
 	for id := range s.sessions.all {

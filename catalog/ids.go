@@ -31,7 +31,7 @@ type (
 	// Epoch is a table's layout epoch: 0 at creation, + 1 per effective rescale.
 	// Fluss 1.0 calls it bucket_count_epoch.
 	Epoch uint64
-	// CoordinatorEpoch counts the terms that led, from 0, and skips ahead at a restore;
+	// CoordinatorEpoch counts the terms that had a leader, from 0, and skips ahead at a restore;
 	// NoCoordinator before the first.
 	CoordinatorEpoch int64
 	// LeaderEpoch counts the leader changes of one bucket, from Cluster.EpochFloor.
@@ -44,7 +44,7 @@ type (
 	// LogOffset is a place in the log of one bucket, from 0.
 	LogOffset int64
 	// ServerIncarnation identifies one registration of a tablet server. A later registration
-	// has a higher value, also after a restore. Values differ between clusters.
+	// has a higher value, even after a restore. Values differ between clusters.
 	ServerIncarnation uint64
 	// Millis is a duration or a point in time in milliseconds. Wall times are
 	// Unix milliseconds.

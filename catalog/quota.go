@@ -34,7 +34,7 @@ func (s *State) Usage() Usage { return s.usage.Usage }
 // partitions, and their bucket snapshots.
 type DatabaseUsage struct {
 	Name string
-	// Used and Quota are in bytes. Quota is 0 if only that of the cluster applies.
+	// Used and Quota are in bytes. Quota is 0 if only the cluster quota applies.
 	Used, Quota int64
 }
 
@@ -97,7 +97,7 @@ func addTo(t *tree[string, int64], gen uint64, key string, bytes int64) {
 	}
 }
 
-// databaseOf returns the database that a row counts towards, if any.
+// databaseOf returns the database that a row counts toward, if any.
 func (s *State) databaseOf(o Object) string {
 	var t *Table
 	switch r := o.(type) {
@@ -149,7 +149,7 @@ func noSpace(scope string, quota, used, bytes int64) *Error {
 		"%s uses %d bytes of its quota of %d, and the command needs at least %d more; delete data or raise the quota", scope, used, quota, bytes)
 }
 
-// quotaPolicy says how a kind of command is kept within the quota.
+// quotaPolicy specifies how a kind of command is kept within the quota.
 type quotaPolicy uint8
 
 const (

@@ -8,7 +8,7 @@ import "math"
 // Over successive restores the allowances add up to the age of the first cluster, so the rates
 // keep 64-bit numbers exact in JavaScript for 28 years, and epochs within 32 bits for longer.
 const (
-	// RestoreGap is the least that a restore adds to the revision of a snapshot, and to its next
+	// RestoreGap is the minimum that a restore adds to the revision of a snapshot, and to its next
 	// table and partition IDs.
 	RestoreGap  = 1_000_000_000
 	idsPerMilli = 1_000

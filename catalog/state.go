@@ -55,7 +55,7 @@ type partitionSet struct {
 	perEpoch tree[Epoch, int]
 	unplaced tree[PartitionID, struct{}]
 	// past are the bucket counts of dropped partitions by name, see PastPartition;
-	// pastHash is the sum of their hashes, pastSize that of their sizes.
+	// pastHash is the sum of their hashes, and pastSize is the sum of their sizes.
 	past     tree[string, int32]
 	pastHash uint64
 	pastSize int64

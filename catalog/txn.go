@@ -16,7 +16,7 @@ type Txn struct {
 	hash    hasher
 	touched []int     // scratch for the buckets that a command changed in a row
 	plan    []planned // scratch for createPartitions
-	// grown has the databases that a measured command has added bytes to; nil outside of one.
+	// grown holds the databases that a measured command has added bytes to; nil outside of one.
 	grown    map[string]bool
 	replaced int64 // see Replaced
 	// order caches the servers that may get replicas until a server is written.
@@ -41,8 +41,8 @@ func (tx *Txn) Publish() *State {
 	return &s
 }
 
-// Replaced returns the bytes of the rows that were replaced or deleted since the last Publish. They
-// no longer count towards the quota, but events keep them in memory.
+// Replaced returns the size in bytes of the rows that were replaced or deleted since the last
+// Publish. They no longer count toward the quota, but events keep them in memory.
 func (tx *Txn) Replaced() int64 { return tx.replaced }
 
 // View returns the state that the transaction is working on. It is valid until the next

@@ -18,7 +18,8 @@
 //
 // Before its first call, a client queries all endpoints in parallel for their cluster IDs. If they
 // differ, it prefers a cluster with several members to a one-node cluster, then the cluster with a
-// majority of the endpoints, and logs a warning. If neither rule decides, calls fail with ErrNoNode.
+// majority of the endpoints, and logs a warning. If neither rule selects a cluster, calls fail with
+// ErrNoNode.
 //
 // An endpoint that refuses connections causes no delay. One that does not respond delays the first
 // call by 100 ms. If only a one-node cluster responds, reads wait 350 ms, and writes wait until the

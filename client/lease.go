@@ -20,8 +20,9 @@ import (
 // reset its routing.Guard, which still knows the buckets of the previous lease: apply a
 // routing.GuardUpdate with Reset. The example of Feed shows the whole cycle.
 //
-// After a restore, Register waits until earlier leases must have expired; the client's timeout
-// applies to each attempt. If ctx is done first, the error also matches catalog.ErrGracePeriod.
+// After a restore, Register waits until earlier leases are guaranteed to have expired; the client's
+// timeout applies to each attempt. If ctx is done first, the error also matches
+// catalog.ErrGracePeriod.
 func (c *Client) Register(ctx context.Context, server catalog.RegisterServer) (catalog.Lease, error) {
 	return afterGrace(ctx, c, func() (catalog.Lease, error) { return c.registerServer(ctx, server) })
 }

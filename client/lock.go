@@ -58,8 +58,8 @@ type Lock struct{ *Claim }
 // Errors: catalog.ErrSessionExpired, and those of Do. The value of the lock's key names the holder,
 // and so does the error of a Lock that did not get the lock.
 //
-// After a restore, Lock also waits until earlier holders must have expired, and joins the queue
-// only then. If ctx is done first, the error also matches catalog.ErrGracePeriod.
+// After a restore, Lock also waits until earlier holders are guaranteed to have expired, and joins
+// the queue only then. If ctx is done first, the error also matches catalog.ErrGracePeriod.
 func (s *Session) Lock(ctx context.Context, name string) (Lock, error) {
 	host, err := os.Hostname()
 	if err != nil {
@@ -103,8 +103,8 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte) (*
 	return nil, fmt.Errorf("%s %s: %w", kind, name, err)
 }
 
-// enqueue is one attempt of claim. The key contains the session ID, which binds the guard to this
-// incarnation of the cluster.
+// enqueue makes a single attempt for claim. The key contains the session ID, which binds the guard
+// to this incarnation of the cluster.
 func (s *Session) enqueue(ctx context.Context, queue string, value []byte) (_ *Claim, err error) {
 	c := &Claim{s: s, key: fmt.Sprintf("%s%d.%d", queue, s.id, s.claims.Add(1)), leave: make(chan struct{}), gone: make(chan struct{})}
 	queued := make(chan error, 1)

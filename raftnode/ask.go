@@ -50,7 +50,7 @@ type memberReport struct {
 }
 
 // AskMembers asks all members of the latest configuration at the same time, this node
-// included. It waits for a second plus a few round trips, or until ctx ends, and returns the answers that
+// included. It waits one second plus a few RTTs, or until ctx is done, and returns the responses that
 // arrived. It also works without a leader.
 func (n *Node) AskMembers(ctx context.Context) map[string]MemberAnswer {
 	out := map[string]MemberAnswer{}

@@ -175,7 +175,7 @@ func (a *autoPartitions) refused(st *catalog.State) error {
 	return errors.New(strings.Join(errs, "; "))
 }
 
-// admitCommand makes the checks that depend on the leader's time and time zones. The
+// admitCommand performs the checks that depend on the leader's time and time zones. The
 // times of partitions that the task itself creates are not checked again, because time has
 // passed since it decided to. env has the leader's clocks.
 func (n *Node) admitCommand(env catalog.Envelope, cmd catalog.Command) error {

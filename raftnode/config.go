@@ -41,7 +41,7 @@ type systemClock struct{ origin time.Time }
 func (systemClock) Wall() time.Time            { return time.Now() }
 func (c systemClock) Monotonic() time.Duration { return time.Since(c.origin) }
 
-// Config identifies a node and says where it runs. ID, Dir, RaftAddr or RaftListener and, for a
+// Config identifies a node and specifies where it runs. ID, Dir, RaftAddr or RaftListener and, for a
 // new directory, InitialCluster are required; zero values of all other fields mean the default.
 type Config struct {
 	// ID is the node's id, unique in the cluster forever: 1 to 64 letters,
@@ -96,7 +96,7 @@ type Config struct {
 	MemoryBytes int64
 	// QuotaBytes is the size of the state that this node can hold; default QuotaFor(MemoryBytes).
 	// The smallest value among the voters is the cluster's quota, unless catalog.SetLimits sets
-	// one. Commands that would exceed it fail with catalog.ErrNoSpace, see catalog.Usage.
+	// one. Commands that would exceed it fail with catalog.ErrNoSpace; see catalog.Usage.
 	QuotaBytes int64
 
 	// OnWait is called with what Open waits for with a new directory, such as "the initial

@@ -106,8 +106,8 @@ func (t *forwardTracker) skipped() {
 // failoverTimeouts is how many election timeouts a forwarded command waits for the next leader.
 const failoverTimeouts = 4
 
-// forwardUnsequenced executes commands without a client at the leader. During a failover it submits
-// those again that are known not to have been executed.
+// forwardUnsequenced executes commands without a client at the leader. During a failover it
+// resubmits those that are known not to have been executed.
 func (n *Node) forwardUnsequenced(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
 	out := make([]Outcome, len(list))
 	deadline := sync.OnceValue(func() time.Time { // counts from the first failure
@@ -132,7 +132,8 @@ func notExecuted(err error) bool {
 	return !errors.Is(err, ErrOutcomeUnknown) && (errors.Is(err, ErrNotLeader) || errors.Is(err, ErrUnavailable))
 }
 
-// attemptUnsequenced submits commands once, and resolves unknown outcomes from the log until the deadline.
+// attemptUnsequenced submits commands once, and resolves unknown outcomes from the log until the
+// deadline.
 func (n *Node) attemptUnsequenced(ctx context.Context, list []Submission, encoded [][]byte, deadline func() time.Time) []Outcome {
 	if l := n.leading(); l != nil {
 		return n.submitLocal(ctx, l, list)

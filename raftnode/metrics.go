@@ -78,7 +78,7 @@ func (c collector) figures() []metricValue {
 		{"stave_raft_proposals_in_flight_bytes", "Bytes of commands taken and not yet answered.", float64(n.inFlight.Load())},
 		{installedMetric, "Snapshots taken over from a leader since start.", float64(s.SnapshotsInstalled)},
 		{"stave_raft_quota_bytes", "Quota of the cluster; commands that would exceed it fail with NO_SPACE.", float64(n.fsm.State().Quota())},
-		{"stave_raft_quota_used_bytes", "Size of the state that counts towards the quota.", float64(n.fsm.State().Usage().Data)},
+		{"stave_raft_quota_used_bytes", "Size of the state that counts toward the quota.", float64(n.fsm.State().Usage().Data)},
 		{"stave_catalog_client_bytes", "Size of client records and their stored results.", float64(n.fsm.State().Usage().Clients)},
 		{"stave_tls_certificate_end_timestamp_seconds", "When the certificate of this node, or its authority, ends.", ends},
 		{"stave_catalog_revision", "Revision of the state.", float64(s.Revision)},

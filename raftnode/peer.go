@@ -17,7 +17,7 @@ import (
 // Methods of the peer protocol. Frozen: peer protocol v1.
 const (
 	methodReadIndex   = 1 // request: nothing; response: an index
-	methodForward     = 2 // request: a forwardMessage; response: a result each
+	methodForward     = 2 // request: a forwardMessage; response: one result per command
 	methodReport      = 3 // request: the revision of a checksum marker or 0; response: a report
 	methodActivity    = 4 // request: nothing; response: an Activity
 	methodNextChanges = 5 // request: nothing; response: sentences
@@ -137,7 +137,7 @@ func codeOf(err error) catalog.Code {
 	return catalog.ErrUnavailable
 }
 
-// forward sends commands to the leader. A command that cannot be encoded is refused alone, as
+// forward sends commands to the leader. A command that cannot be encoded is rejected individually, as
 // at the leader.
 func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 	out := make([]Outcome, len(list))
@@ -182,7 +182,7 @@ func fitting(commands [][]byte) int {
 	return len(commands)
 }
 
-// executeAtLeader sends commands to the leader in one message. encoded has the entry of each.
+// executeAtLeader sends commands to the leader in one message. encoded holds each command's entry.
 func (n *Node) executeAtLeader(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
 	leader, ok := n.replica.RemoteLeader()
 	if !ok {

@@ -17,8 +17,9 @@ import (
 // mean that the command never entered the log. ErrOutcomeUnknown, also returned when ctx ends first, means that it may
 // have: a registered client can then submit the same sequence again.
 //
-// If a follower loses its leader while a command without a client is in flight, it waits for the next leader and
-// determines the outcome from the log. Such a command is still executed at most once.
+// If a follower loses its leader while a command without a client is in flight, it waits for the
+// next leader and determines the outcome from the log. Such a command is still executed at most
+// once.
 //
 // Internal commands, such as catalog.NewTerm, are rejected with catalog.ErrInvalidArgument.
 func (n *Node) Submit(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
@@ -76,7 +77,8 @@ func (n *Node) submitLocal(ctx context.Context, l *leadership, list []Submission
 	return n.submitTagged(ctx, l, list, 0)
 }
 
-// submitTagged is submitLocal for a forwarded request. Unless request is 0, it tags the commands in the log.
+// submitTagged is submitLocal for a forwarded request. Unless request is 0, it tags the commands in
+// the log.
 func (n *Node) submitTagged(ctx context.Context, l *leadership, list []Submission, request uint64) []Outcome {
 	out := make([]Outcome, len(list))
 	waiting := make([]place, len(list))
@@ -126,7 +128,8 @@ func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command,
 		cmd = catalog.CancelWrite{Refusal: *refusal}
 	}
 	if tag.Request != 0 && !env.Fence.Set {
-		// The follower sends the command again once a later term has started, so it must not take effect after that.
+		// The follower sends the command again once a later term has started, so it must not take effect
+		// after that.
 		env.Fence = catalog.Some(l.fence)
 	}
 	data, err := fsm.AppendCommand(nil, env, cmd)

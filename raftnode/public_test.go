@@ -18,10 +18,25 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 		term := catalog.NewTerm{Term: 1 << 40, Leader: "n1"}
 		for _, n := range []*Node{c.leader(), c.followers()[0]} {
 			for _, cmd := range []catalog.Command{
-				term, &term, struct{ catalog.NewTerm }{term}, struct{ catalog.Command }{term}, disguised{term}, nil, (*catalog.NewTerm)(nil),
-				catalog.ActivateIncarnation{}, catalog.SetFeatureLevel{}, catalog.Checksum{}, catalog.AnnounceMember{}, catalog.ForgetMember{},
-				catalog.BeginRestore{}, catalog.RestorePart{}, catalog.CommitRestore{}, catalog.AbortRestore{}, catalog.RenewLeases{},
-				catalog.ExpireServers{}, catalog.ExpireClients{}, catalog.StepRebalance{}, catalog.PurgeDropped{},
+				term, &term,
+				struct{ catalog.NewTerm }{term},
+				struct{ catalog.Command }{term},
+				disguised{term},
+				nil, (*catalog.NewTerm)(nil),
+				catalog.ActivateIncarnation{},
+				catalog.SetFeatureLevel{},
+				catalog.Checksum{},
+				catalog.AnnounceMember{},
+				catalog.ForgetMember{},
+				catalog.BeginRestore{},
+				catalog.RestorePart{},
+				catalog.CommitRestore{},
+				catalog.AbortRestore{},
+				catalog.RenewLeases{},
+				catalog.ExpireServers{},
+				catalog.ExpireClients{},
+				catalog.StepRebalance{},
+				catalog.PurgeDropped{},
 				catalog.CancelWrite{Refusal: catalog.Error{Code: catalog.ErrNotLeader}},
 			} {
 				rejected := func(res catalog.Result, err error) {

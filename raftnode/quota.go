@@ -11,7 +11,7 @@ const (
 	// defaultQuota applies if the memory of the node is unknown. It is etcd's default.
 	defaultQuota = 2 << 30
 	minQuota     = 16 << 20
-	// fixedMemory is needed whatever the size of the state: 64 MiB for the watch history, 32 MiB
+	// fixedMemory is needed regardless of the state size: 64 MiB for the watch history, 32 MiB
 	// each for the log cache and for commands in flight, and 64 MiB for requests.
 	fixedMemory = 192 << 20
 	// memoryPerQuota is the memory per byte of quota. Client records add a quarter, a restore or a

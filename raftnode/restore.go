@@ -47,7 +47,7 @@ func WithGracePeriod(d time.Duration) RestoreOption {
 // ErrOutcomeUnknown the state is unchanged.
 //
 // A restore revokes all sessions and tablet server leases. New session keys and registrations fail
-// with catalog.ErrGracePeriod until the old ones must have expired; see docs/RESTORE.md.
+// with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see docs/RESTORE.md.
 func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) (catalog.Incarnation, error) {
 	if _, err := n.requireLeader(); err != nil {
 		return catalog.Incarnation{}, err

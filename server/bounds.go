@@ -42,7 +42,7 @@ const (
 	portShare = 3
 )
 
-// checkValues refuses an encoded message with more than messageValues nested messages or
+// checkValues rejects an encoded message with more than messageValues nested messages or
 // messageDepth levels.
 func checkValues(m protoreflect.MessageDescriptor, b []byte) error {
 	if len(b) <= uncountedBytes {

@@ -29,7 +29,7 @@ var (
 	everything = &catalog.Principal{Rights: []catalog.Right{{Role: catalog.Operator, Database: catalog.AllDatabases}}}
 	nothing    = &catalog.Principal{}
 	// undetermined stands for the permissions of a client in a state that may lack grants and
-	// revocations from before this node started, see accessFloor. It allows nothing.
+	// revocations from before this node started; see accessFloor. It allows nothing.
 	undetermined = &catalog.Principal{}
 )
 

@@ -180,7 +180,7 @@ func findTable(st *catalog.State, path string, id *uint64) (*catalog.Table, erro
 	return t, nil
 }
 
-// readLatest makes a linearizable read. It waits long enough for a failover, and then fails, so that
+// readLatest performs a linearizable read. It waits long enough for a failover, and then fails, so that
 // the caller can try another node.
 func (s *Server) readLatest(ctx context.Context) (*catalog.State, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(4*s.node.ElectionTimeout(), s.cfg.RequestTimeout))

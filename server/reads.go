@@ -11,8 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Limits of the stream of reads: the reads of one message, the reads that wait,
-// and the size of a message of
+// Read stream limits: the reads per message, the pending reads, and the size of a message of
 // outcomes.
 const (
 	readMessage   = 1024

@@ -146,7 +146,7 @@ func (s *service) SnapshotRestore(in grpc.ClientStreamingServer[pb.SnapshotResto
 	})
 }
 
-// receive writes the chunks of a caller to a file, and returns the last one.
+// receive writes the caller's chunks to a file, and returns the last one.
 func (s *service) receive(in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse], f *os.File) (*pb.SnapshotRestoreRequest, error) {
 	size := int64(0)
 	for {

@@ -51,7 +51,7 @@ is kept.`,
 	}
 	c.Flags().IntVar(&f.nodes, "nodes", 3, "how many nodes")
 	c.Flags().StringVar(&f.dir, "data-dir", "", "where to keep data; default: a temporary directory, deleted at exit")
-	c.Flags().IntVar(&f.basePort, "base-port", 7400, "ports are counted from here; 0: the system chooses free ports")
+	c.Flags().IntVar(&f.basePort, "base-port", 7400, "base for port numbers; 0: the system chooses free ports")
 	c.Flags().StringVar(&f.logLevel, "log-level", "warn", "debug, info, warn or error")
 	return c
 }

@@ -62,7 +62,7 @@ func (c *nodeConfig) inherit() error {
 			continue
 		}
 		fd, err := strconv.Atoi(number)
-		if err == nil { // an unrelated descriptor, such as one of the Go runtime, must not be closed
+		if err == nil { // an unrelated descriptor, such as the Go runtime's, must not be closed
 			_, err = syscall.Getsockname(fd)
 		}
 		if err != nil || seen[fd] {
@@ -82,8 +82,8 @@ func (c *nodeConfig) inherit() error {
 }
 
 // listen opens the listeners that are not open yet, and replaces port 0 in the advertised
-// addresses. Errors name flag, or the flag of the port if it is empty. The caller must close
-// c.listeners, also after an error.
+// addresses. Errors mention flag, or the port's own flag if flag is empty. The caller must close
+// c.listeners, even after an error.
 func (c *nodeConfig) listen(flag string) error {
 	for _, p := range c.ports() {
 		if *p.listener == nil {

@@ -24,7 +24,7 @@ const (
 )
 
 // tuneMemory sets nodeGCPercent and the ballast unless GOGC is set, and the memory limit unless
-// GOMEMLIMIT is set. It returns that limit, 0 if it is unknown.
+// GOMEMLIMIT is set. It returns that limit, or 0 if it is unknown.
 func (a *app) tuneMemory() int64 {
 	if _, ok := a.env("GOGC"); !ok {
 		debug.SetGCPercent(nodeGCPercent)

@@ -20,7 +20,7 @@ type Config struct {
 	// Listen is the address of the raft port, Advertise the address at which other nodes
 	// reach it.
 	Listen, Advertise string
-	// NewAddress, if set, says that the system has just chosen the port, so that no existing
+	// NewAddress, if set, indicates that the system has just chosen the port, so that no existing
 	// cluster can dial it.
 	NewAddress bool
 	// InitialCluster maps the ids of the nodes that begin the cluster to their raft

@@ -27,7 +27,7 @@ type rival struct {
 	until     time.Time // it is reported until then, unless it dials again
 }
 
-// awaitExistingCluster gives an existing cluster the time to contact this node before it bootstraps
+// awaitExistingCluster gives an existing cluster time to contact this node before it bootstraps
 // alone. It returns ErrForgotten if one does.
 func (r *Replica) awaitExistingCluster(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -42,7 +42,7 @@ func (r *Replica) RemoteLeader() (RemoteLeader, bool) {
 // followed is raft's last known leader.
 type followed struct {
 	mu     sync.Mutex
-	leader RemoteLeader // of Member, only Directory is set
+	leader RemoteLeader // only Directory is set in Member
 	cancel context.CancelCauseFunc
 }
 

@@ -20,7 +20,7 @@ type machine struct {
 	applied    atomic.Uint64 // total weight of the entries since the last Restore
 	bytes      atomic.Uint64 // total size of these entries
 
-	// persisting is held, cap 1, by a snapshot from Persist to Release, see ownSnapshot.
+	// persisting is a semaphore (capacity 1) held by a snapshot from Persist to Release; see ownSnapshot.
 	persisting chan struct{}
 	restores   atomic.Uint64 // incremented while persisting is held
 }
@@ -86,8 +86,9 @@ func (m *machine) Restore(source io.ReadCloser) error {
 // Apply implements raft.FSM.
 func (m *machine) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch waits until the entries are on this node's own disk. Raft counts the leader as a holder of an
-// entry as soon as the log store has accepted it, which may be before it is on the disk.
+// ApplyBatch waits until the entries are on this node's own disk. Raft counts the leader as a
+// holder of an entry as soon as the log store has accepted it, which may be before it is on the
+// disk.
 func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	m.r.stores.WaitSynced(logs[len(logs)-1].Index)
 	weigh := m.r.cfg.Snapshots.Weigh
@@ -102,9 +103,10 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	return m.StateMachine.ApplyBatch(logs)
 }
 
-// takeSnapshots writes a snapshot when one is due, or when the newest one is damaged. Raft's own rule
-// counts entries and ignores their size. The first check comes early, for a node that never runs for long.
-// The intervals differ by up to a half, so that not all members write at the same time.
+// takeSnapshots writes a snapshot when one is due, or when the newest one is damaged. Raft's own
+// rule counts entries and ignores their size. The first check comes early, for a node that never
+// runs for long. The intervals differ by up to a half, so that not all members write at the same
+// time.
 func (i *instance) takeSnapshots(m *machine) {
 	policy := i.r.cfg.Snapshots
 	limit := cmp.Or(policy.Bytes, logBytes)
@@ -119,7 +121,7 @@ func (i *instance) takeSnapshots(m *machine) {
 		restores := m.restores.Load()
 		if err := i.finish(i.raft.Snapshot()); err != nil {
 			if m.restores.Load() == restores { // raft does not wrap errSnapshotOutdated
-				i.r.log.Warn("no snapshot, trying again", "error", err)
+				i.r.log.Warn("failed to take a snapshot, trying again", "error", err)
 			}
 			continue
 		}

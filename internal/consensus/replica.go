@@ -46,7 +46,7 @@ type Replica struct {
 	shutdown func() error
 	// changing is held, cap 1, while a member is promoted or removed.
 	changing chan struct{}
-	// checkingCaller is held, cap 1, while misdirected queries another cluster.
+	// checkingCaller is a semaphore (capacity 1) held while misdirected queries another cluster.
 	checkingCaller chan struct{}
 	rival          atomic.Pointer[rival] // nil: none was seen
 }
@@ -235,7 +235,7 @@ func (r *Replica) close() error {
 
 const maintainInterval = 500 * time.Millisecond
 
-// maintain greets members, see reachability.toGreet.
+// maintain greets members; see reachability.toGreet.
 func (r *Replica) maintain() {
 	peers := reachability{}
 	for r.Sleep(maintainInterval) {

@@ -20,7 +20,7 @@ type replication struct {
 }
 
 // update measures the progress in a term that raft leads, 0 for none. It returns the health
-// conditions, and for how long uncommitted entries have not come closer to a majority.
+// conditions, and how long uncommitted entries have made no progress toward a majority.
 func (p *replication) update(i *instance, term uint64) (conditions []Condition, stuck time.Duration) {
 	now, commit, last := time.Now(), i.raft.CommitIndex(), i.raft.LastIndex()
 	if term == 0 || p.committed.IsZero() || commit != p.commit || commit >= last {

@@ -11,8 +11,9 @@ import (
 // runHistory has a random token for each time a directory was opened, oldest first.
 //
 // It detects a directory that was rolled back to an older copy, and so lacks entries and votes that
-// it acknowledged. Members remember the last run of each other and name it in every handshake. A
-// copy that was made before that run does not have its token, however often it has been opened since.
+// it acknowledged. Members remember each other's last run and include it in every handshake. A copy
+// that was made before that run does not have its token, no matter how often it has been opened
+// since.
 type runHistory []byte
 
 const tokenBytes = 4
@@ -25,7 +26,7 @@ func (h runHistory) extend() runHistory {
 	return append(h, token[:]...)
 }
 
-// run returns the run with a number, counted from 1, or the zero Run if there is none.
+// run returns the run with the given number, counted from 1, or the zero Run if there is none.
 func (h runHistory) run(number uint32) raftnet.Run {
 	if number == 0 || int(number) > len(h)/tokenBytes {
 		return raftnet.Run{}

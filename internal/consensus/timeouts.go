@@ -8,7 +8,7 @@ import (
 )
 
 // Config.Timeout suits fast disks and a local network. This file extends it where they are slower.
-// Safety depends on no timeout.
+// Safety does not depend on any timeout.
 const (
 	// electionSyncs is the number of serial fsyncs in an election: the candidate and then a voter
 	// each store the term and the vote, with two fsyncs per write.
@@ -16,7 +16,7 @@ const (
 	// maxSync limits the measured fsync latency, which is outdated if the disk has recovered while
 	// idle. The backoff covers slower disks.
 	maxSync = 500 * time.Millisecond
-	// maxBackoff is how often the election timeout may double.
+	// maxBackoff is how many times the election timeout may double.
 	maxBackoff = 7
 )
 
@@ -75,7 +75,7 @@ func (t *timers) run() {
 			continue
 		case <-time.After(wait):
 		}
-		// If this goroutine wakes late, the process had no CPU time, and messages of the leader may
+		// If this goroutine wakes late, the process had no CPU time, and messages from the leader may
 		// still be unread.
 		follower, _, leader := t.i.view()
 		if time.Since(due) < interval && follower && leader != "" && time.Since(t.i.raft.LastContact()) >= limit {

@@ -24,7 +24,7 @@ func (r *Replica) checkDirectory(p raftnet.Peer) error {
 // was rolled back.
 //
 // Membership alone cannot decide that: a lagging replica must vote for and follow a member that it
-// has not heard of (Raft dissertation, section 4.1). But it only needs to if no member that it knows
+// does not know about (Raft dissertation, section 4.1). But it only needs to if no member that it knows
 // is its leader. Waiting for isolationTimeout keeps non-members out during elections and restarts.
 func (r *Replica) trusts(p raftnet.Peer) bool {
 	if r.cfg.TLS == nil {

@@ -1,5 +1,6 @@
 // Package raftlog has the log store and the stable store that raft writes to. The log is hashicorp/raft-wal; term and
-// vote are in two copies of a hashicorp/raft-boltdb store. This package adds the following to the libraries:
+// vote are in two copies of a hashicorp/raft-boltdb store. This package adds the following to the
+// libraries:
 //
 //	raft
 //	 |            \

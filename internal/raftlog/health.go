@@ -15,16 +15,16 @@ import (
 // A limit of many seconds would leave a cluster with a leader that cannot write.
 const writeLimit = 2 * time.Second
 
-// maxSyncsPerWrite is the most serial fsyncs that one write needs: an append that waits for a
-// segment rotation. A disk that is consistently slow gets time for that many. Otherwise it
-// could commit entries, but would count as stalled in every election.
+// maxSyncsPerWrite is the maximum number of serial fsyncs that one write needs: an append that
+// waits for a segment rotation. A disk that is consistently slow gets time for that many. Otherwise
+// it could commit entries, but would count as stalled in every election.
 const maxSyncsPerWrite = 8
 
 // Fault is the disk fault that keeps the stores from writing.
 type Fault struct {
 	// Op is the operation that hangs or fails.
 	Op Op
-	// Err is the error of the operation; nil while it hangs, see writeLimit.
+	// Err is the error of the operation; nil while it hangs; see writeLimit.
 	Err error
 }
 

@@ -30,7 +30,7 @@ type Stores struct {
 	cfg    *Config
 	disk   *disk
 	stable stableStore
-	ended  chan struct{} // closed when the goroutines of the disk and of the callbacks have ended
+	ended  chan struct{} // closed when the disk and callback goroutines have exited
 
 	mu struct {
 		sync.RWMutex
@@ -105,7 +105,7 @@ func (s *Stores) Stable() raft.StableStore { return &s.stable }
 // SyncLatency estimates how long one fsync takes, from recent writes. It does not block.
 func (s *Stores) SyncLatency() *latency.Estimate { return &s.disk.health.syncs }
 
-// Size returns the approximate bytes that the log occupies on disk. It does not block.
+// Size returns the approximate number of bytes that the log occupies on disk. It does not block.
 func (s *Stores) Size() uint64 {
 	return uint64(len(s.disk.stable.load().Segments.Segments) * s.cfg.segmentBytes)
 }

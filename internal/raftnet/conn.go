@@ -149,7 +149,7 @@ func (c *conn) carry() error {
 
 func (c *conn) ping() { c.queue(frame{typ: framePing, id: uint64(time.Since(c.started))}, nil) }
 
-// reply queues a frame without a payload. It counts towards maxHeld, because the other side may
+// reply queues a frame without a payload. It counts toward maxHeld, because the other side may
 // not be reading.
 func (c *conn) reply(f frame) {
 	f.held = requestCost

@@ -37,7 +37,7 @@
 // Then the side that dialled sends requests. A request has a method, an id, and as budget the
 // remaining time of the caller, in microseconds. The response or error has the request's id;
 // responses come in any order. Each side sends a ping every second, and progress frames while a
-// large frame arrives. A connection without progress is closed, see stallAfter.
+// large frame arrives. A connection without progress is closed; see stallAfter.
 //
 // The payloads of hello and welcome are records of internal/msgpack, see the methods named
 // fields; for those of raft see methodAppend.
@@ -48,7 +48,7 @@
 // each place describes the workaround:
 //
 //   - before raft gets a message: validateAppend, skipSnapshot, dispatcher
-//   - before a message of raft leaves: Transport.prepare, Transport.heartbeat, reach, pipeline
+//   - before a raft message is sent: Transport.prepare, Transport.heartbeat, reach, pipeline
 //   - on command of the owner: BlockOutbound, SetCandidacy, Campaign, StartElection
 //
 // Every message goes through raft's main goroutine, heartbeats too, which the library would

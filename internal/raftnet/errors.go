@@ -9,14 +9,14 @@ var (
 	// errClosed is returned by calls on a connection, Mux or Transport that its owner has
 	// closed.
 	errClosed = errors.New("raftnet: closed")
-	// errStalled is returned when a connection has made no progress, see stallAfter. The
+	// errStalled is returned when a connection has made no progress; see stallAfter. The
 	// connection is then closed.
 	errStalled = errors.New("raftnet: connection stalled")
 	// errMalformed is returned when received data violates the protocol.
 	errMalformed = errors.New("raftnet: malformed frame")
 	// errTooLarge is returned when a message exceeds its bound; nothing of it was sent.
 	errTooLarge = errors.New("raftnet: message too large")
-	// errSuperseded is the response to a request that a later one of its sender has replaced.
+	// errSuperseded is the response to a request that was replaced by a later one from the same sender.
 	errSuperseded = errors.New("raftnet: superseded by a later request")
 	// errBlocked is returned for every raft message of a node whose outbound messages are
 	// blocked. The message was not sent, or only a part of it.

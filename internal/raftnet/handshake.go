@@ -38,7 +38,7 @@ type Peer struct {
 	Node      string // node id
 	Directory string // id of its data directory, which votes for the node
 	Addr      string // address at which other nodes reach its raft port
-	Run       Run    // of two addresses of a directory, that of the later run is the newer one
+	Run       Run    // if a directory has two addresses, the one from the later run is newer
 }
 
 // Run identifies one start of a node on a directory. The zero Run stands for none.
@@ -72,9 +72,9 @@ func (noRuns) Record(Peer)                 {}
 type Hello struct {
 	Cluster string // empty only in an identity question
 	From    Peer
-	To      string    // id of the wanted directory; empty: this is an identity question
-	Build   uint32    // build level of the dialling side
-	Known   KnownRuns // of the wanted directory
+	To      string    // ID of the target directory; empty for an identity query
+	Build   uint32    // build level of the dialing side
+	Known   KnownRuns // of the target directory
 }
 
 // Welcome is the answer to a Hello.

@@ -16,7 +16,7 @@ func (t *Transport) heartbeatWait() time.Duration {
 	return cmp.Or(t.cfg.Lease, 500*time.Millisecond) / 5
 }
 
-// heartbeat sends a heartbeat of the leader.
+// heartbeat sends a leader heartbeat.
 //
 // Raft sends one heartbeat at a time, and steps down if the responses are more than a lease
 // apart. The lease cannot change at run time, so a long round trip, or a heartbeat that queues

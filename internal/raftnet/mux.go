@@ -37,7 +37,7 @@ type MuxConfig struct {
 	// Resolver gives the address of a directory. Required.
 	Resolver Resolver
 	// Admit is called for every node that introduces itself, in both directions; an error
-	// refuses the connection, and the other side gets its text. Admit must not require
+	// rejects the connection, and the other side gets its message. Admit must not require
 	// membership: a node that was away while a member was replaced has an old
 	// configuration, and would refuse the leader that has the new one. It may be called
 	// from many goroutines and must not block. Default: every node is admitted.

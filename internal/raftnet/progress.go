@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/internal/latency"
 )
 
-// No message has a deadline of its own, because a large message on a narrow link would miss it
+// No message has a deadline of its own, because a large message on a low-bandwidth link would miss it
 // on every attempt. Instead, a connection is closed when it makes no progress.
 const (
 	// stallAfter is how long a connection may make no progress, and how long a handshake may
@@ -61,7 +61,7 @@ func (c *conn) measure(sent time.Time) {
 		l.roundTrip.Add(sample)
 		l.measured.touch()
 		if sample > l.roundTrip.Get()+progressInterval {
-			c.ping() // finds out right away whether the increase lasts
+			c.ping() // checks immediately whether the increase persists
 		}
 	}
 }

@@ -89,7 +89,7 @@ const (
 	// maxAppend is how many bytes of entries one append may have. An append always has at
 	// least one entry, whatever its size. It must be below maxMessage.
 	maxAppend = 8 << 20
-	// maxCatchUp replaces maxAppend outside of a pipeline. It limits what is sent in vain when a
+	// maxCatchUp replaces maxAppend outside of a pipeline. It limits the wasted traffic when a
 	// follower rejects the append or the connection breaks.
 	maxCatchUp = 1 << 20
 	// entryOverhead is the size of an encoded entry without its data, rounded up.

@@ -27,7 +27,7 @@
 //   - state hashes: one state at each revision of an incarnation, on all nodes;
 //   - exactly once: a command that is sent to two nodes at once has one answer, a
 //     key's version counts its writes, no id is given twice;
-//   - locks: one holder at a time and increasing tokens, also across restores;
+//   - locks: one holder at a time and increasing tokens, even across restores;
 //   - terms, which never fall at a node, and the invariants of the last states;
 //   - recovery of a healed cluster: a write within 10 s, reads at every member and
 //     equal members within 30 s, a change of members completed within a minute;

@@ -23,7 +23,7 @@ const (
 	slowWithin   = time.Minute
 )
 
-// slowDisks draws the fsync latency of all disks, or of some. It lasts until the next heal.
+// slowDisks picks a random fsync latency for some or all disks. It lasts until the next heal.
 func slowDisks(_ context.Context, s *simulation) error {
 	slow := s.w.members()
 	if s.w.r.IntN(3) == 0 {
@@ -37,8 +37,8 @@ func slowDisks(_ context.Context, s *simulation) error {
 	return nil
 }
 
-// narrowLinks draws bandwidth, round-trip time and packet loss for all links, or for those of one
-// machine. They last until the next heal.
+// narrowLinks picks a random bandwidth, round-trip time and packet loss for all links, or for those
+// of one machine. They last until the next heal.
 func narrowLinks(_ context.Context, s *simulation) error {
 	r := s.w.r
 	bandwidth := int64(minBandwidth * math.Pow(25, r.Float64()*r.Float64()))
@@ -170,7 +170,7 @@ func (s *simulation) form(ctx context.Context) {
 }
 
 // wipeFounder restarts the node that started the cluster alone with an empty directory and unchanged
-// settings. It must not open. Afterwards it gets its directory back.
+// settings. It must not open. Afterward it gets its directory back.
 func wipeFounder(ctx context.Context, s *simulation) error {
 	m := s.w.all()[0]
 	if len(m.initial) != 1 {

@@ -13,9 +13,9 @@ import (
 // lockTTL is the time to live of the sessions that compete for the lock.
 const lockTTL = 4 * time.Second
 
-// lockChecker checks that a lock is exclusive and that its tokens increase, also across
-// restores. Holders never release the lock: each relies on it until its session may have
-// expired, like a holder that is partitioned from the cluster.
+// lockChecker checks that a lock is exclusive and that its tokens increase, even across restores.
+// Holders never release the lock: each relies on it until its session may have expired, like a
+// holder that is partitioned from the cluster.
 type lockChecker struct {
 	mu        sync.Mutex
 	token     catalog.Revision // of the latest holder

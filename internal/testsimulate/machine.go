@@ -36,7 +36,7 @@ type machine struct {
 	initial map[string]string
 	clock   *testcluster.Clock
 	log     *recorder
-	fsync   atomic.Int64            // additional nanoseconds per fsync, see slowDisks
+	fsync   atomic.Int64            // additional nanoseconds per fsync; see slowDisks
 	retired bool                    // replaced: no longer a member, or about to be removed
 	lost    bool                    // the machine never starts again
 	current atomic.Pointer[process] // see process

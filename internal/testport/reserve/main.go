@@ -1,4 +1,4 @@
-// Command reserve is package testport for shell scripts. It prints reserved addresses on one line
+// Command reserve exposes package testport to shell scripts. It prints reserved addresses on one line
 // and holds them until it is terminated.
 package main
 
