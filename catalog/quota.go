@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"math"
 	"slices"
@@ -204,10 +205,19 @@ func (s *State) roomForResult(c *Client, sequence uint64) *Error {
 	}
 	free := max(0, max(s.Quota()/4, minClientBudget)-s.usage.Clients)
 	if used, _ := s.usage.owners.get(c.Owner); used >= free {
-		return refuseLimit(ErrBusy, uint64(free), uint64(used),
+		err := refuseLimit(ErrBusy, uint64(free), uint64(used),
 			"the clients of principal %q hold %d bytes of unacknowledged results, limit %d; acknowledge results or close unused clients", c.Owner, used, free)
+		err.Current = c.Watermark + 1
+		return err
 	}
 	return nil
+}
+
+// AwaitsAck reports whether err is the ErrBusy of a client with too many unacknowledged results.
+// The command is accepted once all earlier sequences are acknowledged; Error.Current is the oldest.
+func AwaitsAck(err error) bool {
+	var e *Error
+	return errors.As(err, &e) && e.Code == ErrBusy && e.Current != 0
 }
 
 // usage compares the rolling sizes with a scan of all rows.

@@ -97,7 +97,7 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 		if over, err := a.handleFailure(s, err); over {
 			return err
 		}
-		if s == stepLost || s == stepRestored {
+		if s == stepLost || s == stepRestored || catalog.AwaitsAck(err) && a.ticket.awaitTurn(ctx, a.c.pool.ctx.Done()) {
 			continue
 		}
 		if a.kind == kindIdempotent {

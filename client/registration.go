@@ -70,6 +70,29 @@ func (t ticket) lost() bool {
 	}
 }
 
+// awaitTurn waits until all earlier sequences are complete. It reports false if it is interrupted.
+func (t ticket) awaitTurn(ctx context.Context, closed <-chan struct{}) bool {
+	if t.reg == nil {
+		return false
+	}
+	for {
+		t.reg.mu.Lock()
+		ack, moved := t.reg.sequences.Ack(), t.reg.moved
+		t.reg.mu.Unlock()
+		if t.seq <= ack+1 {
+			return true
+		}
+		select {
+		case <-moved:
+			continue
+		case <-t.reg.gone:
+		case <-ctx.Done():
+		case <-closed:
+		}
+		return false
+	}
+}
+
 func (r *registration) watermark() uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()

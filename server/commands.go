@@ -160,7 +160,7 @@ func (b *commandStream) answer(list []queued, outcomes []raftnode.Outcome) (msg 
 			}
 		}
 		err = b.s.public(err)
-		if end == nil && raftnode.EndsBatch(err) && !errors.Is(c.err, catalog.ErrBusy) { // this BUSY concerns only one caller
+		if end == nil && raftnode.EndsBatch(err) && !errors.Is(c.err, catalog.ErrBusy) && !catalog.AwaitsAck(err) { // these concern only one caller
 			end = err
 		}
 		if c.req != nil {

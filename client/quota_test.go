@@ -1,0 +1,42 @@
+package client_test
+
+import (
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// Other clients of the same principal have used up its share of stored results.
+func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		n, cl := c.members["n1"].node, c.client()
+		if _, err := cl.Do(t.Context(), catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}}); err != nil {
+			t.Fatal(err)
+		}
+		for full := false; !full; {
+			res, err := n.Submit(t.Context(), catalog.Envelope{}, catalog.RegisterClient{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			list := make([]raftnode.Submission, catalog.ClientWindow)
+			for i := range list {
+				list[i].Envelope = catalog.Envelope{Client: catalog.ClientID(res.IDs[0].First), Sequence: uint64(i + 1)}
+				list[i].Command = catalog.CancelWrite{}
+			}
+			full = catalog.AwaitsAck(n.SubmitAll(t.Context(), list)[len(list)-1].Err)
+		}
+		var writers sync.WaitGroup
+		for range 256 {
+			writers.Go(func() {
+				if _, err := cl.Do(t.Context(), catalog.PutKV{Key: "k"}); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		writers.Wait()
+	})
+}
