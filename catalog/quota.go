@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"sort"
+	"strings"
 )
 
 // Usage is the size of a state in bytes. It estimates the heap that the rows keep alive, and is
@@ -32,27 +33,30 @@ type usage struct {
 func (s *State) Usage() Usage { return s.usage.Usage }
 
 // DatabaseUsage is the part of Usage.Data that belongs to a database: its own row, its tables and
-// partitions, and their bucket snapshots.
+// partitions, their bucket snapshots, and the records of dropped ones.
 type DatabaseUsage struct {
 	Name string
 	// Used and Quota are in bytes. Quota is 0 if only the cluster quota applies.
 	Used, Quota int64
 }
 
+// DatabaseUsages calls f for each database in name order until f returns false.
+func (s *State) DatabaseUsages(f func(DatabaseUsage) bool) {
+	s.databases.all(func(name string, d *Database) bool {
+		used, _ := s.usage.databases.get(name)
+		return f(DatabaseUsage{Name: name, Used: used, Quota: int64(d.Limits.Bytes)})
+	})
+}
+
 // LargestDatabases returns the usage of up to 100 databases, largest first, among those that
-// include accepts; nil accepts all. A dropped database remains until its tables are purged.
+// include accepts; nil accepts all.
 func (s *State) LargestDatabases(include func(name string) bool) (out []DatabaseUsage) {
 	const limit = 100
-	for name, used := range s.usage.databases.all {
-		at := sort.Search(len(out), func(i int) bool { return out[i].Used < used })
-		if at == limit || include != nil && !include(name) {
-			continue
+	for u := range s.DatabaseUsages {
+		at := sort.Search(len(out), func(i int) bool { return out[i].Used < u.Used })
+		if at < limit && (include == nil || include(u.Name)) {
+			out = slices.Insert(out[:min(len(out), limit-1)], at, u)
 		}
-		u := DatabaseUsage{Name: name, Used: used}
-		if d, ok := s.databases.get(name); ok {
-			u.Quota = int64(d.Limits.Bytes)
-		}
-		out = slices.Insert(out[:min(len(out), limit-1)], at, u)
 	}
 	return out
 }
@@ -104,6 +108,9 @@ func (s *State) databaseOf(o Object) string {
 	switch r := o.(type) {
 	case *Database:
 		return r.Name
+	case *DroppedObject: // it can outlive its table for long
+		database, _, _ := strings.Cut(r.Path, ".")
+		return database
 	case *Table:
 		t = r
 	case *Partition:

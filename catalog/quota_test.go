@@ -100,6 +100,8 @@ func TestQuota_PerDatabase(t *testing.T) {
 		t.Errorf("%d partitions are unassigned, assignable: %t", h.last.Counts().Unassigned, h.last.Assignable())
 	}
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
+	h.refused(ErrNoSpace, CreatePartitions{Table: "shop.orders", Specs: dt("e")}) // the records of the drop count too
+	h.must(PurgeDropped{Max: 10, Before: h.env.Wall + 1})
 	h.create("shop.orders", "e")
 }
 

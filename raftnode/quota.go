@@ -60,12 +60,19 @@ func (n *Node) ShortOfMemory() bool {
 	return live[0].Value.Uint64() > uint64(n.cfg.MemoryBytes)/4*3
 }
 
-// reclaimDropped removes the records of dropped objects before dropRetention if they take an eighth
-// of the quota, or if the quota is nearly used up. Otherwise dropping partitions would free little
-// space for a week.
+// reclaimDropped removes the records of dropped objects before dropRetention if they use an eighth
+// of the cluster's quota, or if that quota or a database's is more than half used. Otherwise
+// dropping partitions would free little space for a week.
 func reclaimDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, bool) {
 	usage, quota := st.Usage(), st.Quota()
-	if quota == 0 || usage.Dropped < quota/8 && !nearlyFull(usage.Data, quota) || !st.Forgettable(now.Wall) {
+	if usage.Dropped == 0 {
+		return nil, false
+	}
+	needed := quota > 0 && (usage.Dropped >= quota/8 || usage.Data > quota/2)
+	for d := range st.DatabaseUsages {
+		needed = needed || d.Quota > 0 && d.Used > d.Quota/2
+	}
+	if !needed || !st.Forgettable(now.Wall) {
 		return nil, false
 	}
 	return catalog.PurgeDropped{Max: purgeStep, Before: now.Wall}, true

@@ -62,17 +62,33 @@ func TestNode_Quota_MemoryTooSmall(t *testing.T) {
 	})
 }
 
-// The records of dropped tables must not fill an otherwise empty store.
+// The records of dropped tables must not fill an otherwise empty cluster or database.
 func TestNode_Quota_DroppedRecordsAreReclaimed(t *testing.T) {
+	for _, database := range []string{"", "d"} {
+		t.Run("database="+database, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 1, nil)
+				l := c.leader()
+				c.propose(l, catalog.CreateDatabase{Name: "d"})
+				c.propose(l, catalog.SetLimits{Database: database, Limits: catalog.Limits{Bytes: 12_000}})
+				for range 100 {
+					c.propose(l, timeTable("d.t", "HOUR", 2, 3))
+					c.propose(l, catalog.DropTable{Table: "d.t"})
+					time.Sleep(100 * time.Millisecond)
+				}
+			})
+		})
+	}
+}
+
+func TestNode_Quota_AfterInterruptedRemoval(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = 10_000 })
+		c := newCluster(t, 1, nil)
 		l := c.leader()
-		c.propose(l, catalog.CreateDatabase{Name: "d"})
-		for range 100 {
-			c.propose(l, timeTable("d.t", "HOUR", 2, 3))
-			c.propose(l, catalog.DropTable{Table: "d.t"})
-			time.Sleep(100 * time.Millisecond)
+		if _, err := l.submitInternal(c.timeout(time.Minute), catalog.AnnounceMember{NodeID: "removed", Level: catalog.CurrentLevel, Quota: 1}); err != nil {
+			t.Fatal(err)
 		}
+		c.until("the removed node no longer limits the quota", func() bool { return l.State().Quota() == defaultQuota })
 	})
 }
 

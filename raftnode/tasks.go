@@ -40,6 +40,7 @@ func (n *Node) leaderTasks() []leaderTask {
 		{"forget", recordSweep, n.whenDue(forgetDropped)},
 		{"reclaim", taskInterval, n.whenDue(reclaimDropped)},
 		{"rebalance", taskInterval, n.whenDue(stepRebalance)},
+		{"forget_member", taskInterval, n.whenDue(n.forgetRemoved)},
 		{"level", taskInterval, n.whenDue(n.raiseLevel)},
 		{"checksum", taskInterval, n.whenDue(n.writeMarker)},
 		{"auto_partition", taskInterval, newAutoPartitions(n).run},
@@ -141,6 +142,17 @@ func forgetDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, bool
 		return nil, false
 	}
 	return catalog.PurgeDropped{Max: purgeStep, Before: before}, true
+}
+
+// forgetRemoved deletes the record that an interrupted removal has left. It would still limit the
+// quota and the feature level.
+func (n *Node) forgetRemoved(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
+	for m := range st.Members {
+		if !n.HasMember(m.NodeID) {
+			return catalog.ForgetMember{NodeID: m.NodeID}, false
+		}
+	}
+	return nil, false
 }
 
 // raiseLevel raises the feature level to the highest level that every member has announced

@@ -55,6 +55,8 @@ func healthy(s series, now time.Duration) (float64, bool) {
 		return 1, true
 	case "stave_raft_leading":
 		return map[bool]float64{true: 1}[s.node == "n1"], true
+	case "stave_raft_quota_bytes":
+		return 100, true
 	case "stave_raft_term":
 		return 2, true
 	case "stave_tls_certificate_end_timestamp_seconds":
@@ -77,6 +79,7 @@ func all() (out []series) {
 		"up": {""}, "stave_raft_leading": {""}, "stave_raft_term": {""}, "stave_raft_commit_index": {""}, "stave_raft_applied_index": {""},
 		"stave_raft_gated": {""}, "stave_raft_isolated": {""}, "stave_catalog_unassigned": {""}, "stave_tls_certificate_end_timestamp_seconds": {""},
 		"stave_backup_newest_timestamp_seconds": {""}, "stave_backup_interval_seconds": {""}, "stave_raft_stalled_followers": {""}, "stave_raft_commit_stalled": {""},
+		"stave_raft_quota_bytes": {""}, "stave_raft_quota_used_bytes": {""},
 		"stave_raft_append_duration_seconds_bucket": {"0.1", "1", "+Inf"}, "stave_server_requests_total": {"OK", "BUSY"},
 	}
 	for _, metric := range slices.Sorted(maps.Keys(variants)) {
@@ -252,6 +255,7 @@ func TestAlerts(t *testing.T) {
 		{"backups do not come", only("stave_backup_newest_timestamp_seconds", func(_ series, _ time.Duration, was float64) float64 { return was - 8000 }), "StaveBackupLate c1"},
 		{"a follower makes no progress", only("stave_raft_stalled_followers", func(series, time.Duration, float64) float64 { return 1 }), "StaveFollowerStalled c1"},
 		{"the leader cannot commit", only("stave_raft_commit_stalled", func(series, time.Duration, float64) float64 { return 1 }), "StaveCommitStalled c1"},
+		{"the quota is nearly used up", only("stave_raft_quota_used_bytes", func(series, time.Duration, float64) float64 { return 85 }), "StaveQuotaLow c1"},
 		{"tables without replicas", only("stave_catalog_unassigned", func(series, time.Duration, float64) float64 { return 3 }), "StaveUnassigned c1"},
 		{"writes are refused", only("stave_server_requests_total", func(s series, since time.Duration, was float64) float64 {
 			if s.label == "BUSY" {

@@ -45,6 +45,11 @@ groups:
         expr: histogram_quantile(0.99, sum by (cluster_id, node, le) (rate(stave_raft_append_duration_seconds_bucket[5m]))) > 0.25
         labels: {severity: warning}
         annotations: {summary: "node {{ $labels.node }} syncs its log too slowly"}
+      - alert: StaveQuotaLow
+        expr: max by (cluster_id) (stave_raft_quota_used_bytes) > 0.8 * max by (cluster_id) (stave_raft_quota_bytes)
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} uses more than 80% of its quota: delete data or add memory"}
       - alert: StaveCertificateEnds
         expr: min by (cluster_id, node) (stave_tls_certificate_end_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
