@@ -183,12 +183,13 @@ func (p reachability) update(r *Replica, node, addr string, err error) {
 func (p reachability) missing(node string) bool { return p[node] != nil && !p[node].since.IsZero() }
 
 // toGreet returns the members to greet now: all members while this replica leads, knows no
-// leader, or lacks the address of a member; otherwise the members that did not answer last
-// time.
+// leader, or lacks the address of a member; otherwise the members that did not respond last
+// time or were never greeted. Followers have no other reason to connect to each other, and only a
+// handshake reveals a directory that was rolled back.
 func (p reachability) toGreet(r *Replica, members []Member) []Member {
 	leader := r.Leader()
 	if leader == "" || leader == r.cfg.ID || slices.ContainsFunc(members, func(m Member) bool { return r.Address(m) == "" }) {
 		return members
 	}
-	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !p.missing(m.ID) })
+	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return p[m.ID] != nil && !p.missing(m.ID) })
 }

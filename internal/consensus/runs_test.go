@@ -85,3 +85,29 @@ func TestReplica_DamagedBookRejectsNoDirectory(t *testing.T) {
 		c.converged()
 	})
 }
+
+// A follower that has seen the later start rejects the copy, even if the leader has not seen it.
+func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l := c.leader()
+		followers := c.followers(l)
+		id, witness := followers[0], followers[1]
+		dir := c.dir + "/" + id
+		c.write(l, "a", 1)
+		c.converged()
+		c.stop(id)
+		copyOf(t, dir, dir+".old")
+		c.part([]string{id}, []string{l.cfg.ID})
+		c.start(id, id)()
+		later := c.replicas[id].self()
+		c.until("the witness sees the start", func() bool { return c.replicas[witness].book.runs(later.Directory)[0] == later.Run })
+		c.stop(id)
+
+		copyOf(t, dir+".old", dir)
+		c.start(id, id)()
+		l.book.recordPeer(c.replicas[id].self()) // the copy reaches the leader before the witness's report does
+		c.net.HealAll()
+		c.until("the copy stops", func() bool { return errors.Is(c.replicas[id].Err(), ErrForgotten) })
+	})
+}
