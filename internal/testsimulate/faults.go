@@ -217,10 +217,12 @@ func renew(ctx context.Context, s *simulation) error {
 	return restartAll(ctx, s)
 }
 
-// setBack starts a member with an older copy of its directory. Members that have had contact
-// with the directory since then must refuse it. Then the member gets the right directory again.
-// Replaced machines are down meanwhile: they have had no such contact, and together with the
-// copy they could be a majority of an old configuration.
+// setBack starts a member with an older copy of its directory, which must be rejected. The operator
+// then replaces the node. The original directory cannot be put back: a member that has not seen its
+// last start may have accepted the copy, and the two directories have then diverged.
+//
+// Replaced machines are down meanwhile: they have not seen the last start either, and together with
+// the copy they could be a majority of an old configuration.
 func setBack(ctx context.Context, s *simulation) error {
 	if err := s.w.heal(); err != nil {
 		return err
@@ -228,49 +230,62 @@ func setBack(ctx context.Context, s *simulation) error {
 	if !s.op.pause() {
 		return nil
 	}
-	defer s.op.resume()
 	for _, m := range s.w.all() {
 		if s.w.isRetired(m) {
 			s.w.stop(m)
 		}
 	}
 	m := s.w.victim()
-	if !within(ctx, equalWithin, func() bool { return follows(m) }) {
-		return nil
-	}
-	if err := s.w.kill(m); err != nil {
+	if ok, err := s.rollBack(ctx, m); !ok || err != nil {
+		s.op.resume()
 		return err
 	}
-	older := m.dir + ".older"
-	if err := copyDir(older, m.dir); err != nil {
-		return err
-	}
-	s.w.start(m)
-	if !within(ctx, equalWithin, func() bool { return follows(m) }) {
-		return nil
-	}
-	if err := s.w.kill(m); err != nil {
-		return err
-	}
-	m.dir, older = older, m.dir
-	s.w.freeze(m, true)
-	for range s.w.r.IntN(4) { // starts that reach no member must not help the copy
+	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 { // the copy reaches the other followers first
+		s.w.cut(l, m, true)
 		s.w.start(m)
-		if err := s.w.kill(m); err != nil {
-			return err
-		}
+		testcluster.Rest(ctx, time.Second)
+		s.w.connect()
 	}
-	s.w.freeze(m, false)
 	s.w.start(m)
 	s.w.note("set-back", "%s with an older copy of its directory", m.name)
 	if !within(ctx, 5*time.Second, func() bool { return m.process().ended() != nil }) {
 		s.w.calls.Violation("%s runs on an older copy of its directory", m.name)
 	}
+	s.op.jobs <- job{old: m, sameID: s.sameIDs} // the job also ends the pause
+	within(ctx, membersWithin, func() bool { return s.w.isRetired(m) })
+	return nil
+}
+
+// rollBack stops a member and gives it a copy of its directory that lacks a start that the leader has
+// seen. It returns false, and leaves the directory unchanged, if the member follows no leader.
+func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
+	if !within(ctx, equalWithin, func() bool { return follows(m) }) {
+		return false, nil
+	}
 	if err := s.w.kill(m); err != nil {
-		return err
+		return false, err
+	}
+	older := m.dir + ".older"
+	if err := copyDir(older, m.dir); err != nil {
+		return false, err
+	}
+	s.w.start(m)
+	if !within(ctx, equalWithin, func() bool { return follows(m) }) {
+		return false, nil
+	}
+	if err := s.w.kill(m); err != nil {
+		return false, err
 	}
 	m.dir = older
-	return nil
+	s.w.freeze(m, true)
+	defer s.w.freeze(m, false)
+	for range s.w.r.IntN(4) { // starts that reach no member must not help the copy
+		s.w.start(m)
+		if err := s.w.kill(m); err != nil {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // follows reports whether a machine's node knows a leader.
