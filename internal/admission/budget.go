@@ -1,0 +1,320 @@
+// Package admission shares a limited resource, such as memory or connections, among principals.
+//
+// A principal may use a multiple of what is still free. One principal therefore never gets
+// everything, and principals that compete converge on equal shares without knowing about each other
+// (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches", 1998).
+// That rule assumes that reservations are released eventually. If they are not, and a principal
+// cannot get an equal share, the largest principal's reservations are evicted.
+package admission
+
+import (
+	"cmp"
+	"container/list"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+)
+
+// Priority is the multiple of the free capacity that a principal may use. Each priority leaves room
+// for the next, so that work in progress can finish while new work is rejected.
+type Priority int64
+
+// A single principal gets a half, two thirds and four fifths of the capacity.
+const (
+	Low    Priority = 1 // for long-lived reservations, such as connections
+	Normal Priority = 2 // for new requests
+	High   Priority = 4 // for requests that have already started
+)
+
+// reserveFraction is the part of the capacity that only privileged principals can use.
+const reserveFraction = 8
+
+// Principal is the owner of reservations.
+type Principal struct {
+	Name string
+	// Privileged principals can use the last eighth of the capacity, and are only evicted in favor of
+	// each other.
+	Privileged bool
+}
+
+// Error reports that a reservation does not fit. All amounts are in the unit of the budget.
+type Error struct {
+	Principal string
+	// Used is the principal's usage, Need the additional amount, and Limit the principal's current share.
+	Used, Need, Limit int64
+	// Permanent reports that the reservation would not fit into an empty budget either. Used and Limit
+	// then refer to that reservation alone.
+	Permanent bool
+}
+
+// Error implements error.
+func (e *Error) Error() string {
+	return fmt.Sprintf("%s uses %d and needs %d more, but its limit is %d", e.Principal, e.Used, e.Need, e.Limit)
+}
+
+// Budget is a resource with a fixed capacity. It and its reservations are safe for concurrent use.
+type Budget struct {
+	capacity int64
+
+	mu       sync.Mutex // guards the fields below, and those of all accounts and reservations
+	used     int64
+	accounts map[Principal]*account
+	queues   map[queueKey]*list.List // of *waiter, oldest first; never empty
+}
+
+type account struct {
+	Principal
+	used int64
+	// evicted is the part of used that belongs to evicted reservations, and is about to be released.
+	evicted      int64
+	reservations map[*Reservation]struct{}
+}
+
+type queueKey struct {
+	account  *account
+	priority Priority
+}
+
+type waiter struct {
+	r       *Reservation
+	n       int64
+	granted chan struct{}
+}
+
+// NewBudget returns an unused budget.
+func NewBudget(capacity int64) *Budget {
+	return &Budget{capacity: capacity, accounts: map[Principal]*account{}, queues: map[queueKey]*list.List{}}
+}
+
+// Capacity returns the size of the budget.
+func (b *Budget) Capacity() int64 { return b.capacity }
+
+// Used returns the sum of all reservations.
+func (b *Budget) Used() int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.used
+}
+
+// Reservation is a part of a budget. After Release, all of its methods have no effect.
+type Reservation struct {
+	b                 *Budget
+	account           *account
+	evict             func()
+	n                 int64
+	evicted, released bool
+}
+
+// Reserve returns a reservation of size n, or an *Error. The caller must release it. If evict is not
+// nil, the budget may call it once, from any goroutine. It must not block, and must cause the release.
+func (b *Budget) Reserve(p Principal, n int64, priority Priority, evict func()) (*Reservation, error) {
+	b.mu.Lock()
+	a := b.accounts[p]
+	if a == nil {
+		a = &account{Principal: p, reservations: map[*Reservation]struct{}{}}
+		b.accounts[p] = a
+	}
+	r := &Reservation{b: b, account: a, evict: evict}
+	a.reservations[r] = struct{}{}
+	victims, err := r.growLocked(n, priority)
+	if err != nil {
+		r.releaseLocked()
+	}
+	b.mu.Unlock()
+	if err != nil {
+		evictAll(victims)
+		return nil, err
+	}
+	return r, nil
+}
+
+// Grow adds n to the reservation, or returns an *Error. It does not overtake calls of Wait with the
+// same principal and priority.
+func (r *Reservation) Grow(n int64, priority Priority) error {
+	r.b.mu.Lock()
+	victims, err := r.growLocked(n, priority)
+	r.b.mu.Unlock()
+	if err != nil {
+		evictAll(victims)
+		return err
+	}
+	return nil
+}
+
+// Wait is like Grow, but waits for its turn until ctx is done, unless the error is permanent.
+func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) error {
+	b := r.b
+	b.mu.Lock()
+	victims, err := r.growLocked(n, priority)
+	if err == nil {
+		b.mu.Unlock()
+		return nil
+	}
+	if err.Permanent {
+		b.mu.Unlock()
+		return err
+	}
+	key, w := queueKey{r.account, priority}, &waiter{r: r, n: n, granted: make(chan struct{})}
+	if b.queues[key] == nil {
+		b.queues[key] = list.New()
+	}
+	queued := b.queues[key].PushBack(w)
+	b.mu.Unlock()
+	evictAll(victims)
+
+	select {
+	case <-w.granted:
+		return nil
+	case <-ctx.Done():
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	select {
+	case <-w.granted:
+		return nil
+	default:
+	}
+	b.queues[key].Remove(queued)
+	b.wakeLocked()
+	return err
+}
+
+// Force adds n regardless of the limits. It is for memory that is already in use and is limited by
+// other means.
+func (r *Reservation) Force(n int64) {
+	r.b.mu.Lock()
+	defer r.b.mu.Unlock()
+	r.addLocked(n)
+}
+
+// Shrink returns n to the budget.
+func (r *Reservation) Shrink(n int64) {
+	if n == 0 {
+		return
+	}
+	r.b.mu.Lock()
+	defer r.b.mu.Unlock()
+	r.addLocked(-min(n, r.n))
+	r.b.wakeLocked()
+}
+
+// Release returns the whole reservation to the budget.
+func (r *Reservation) Release() {
+	r.b.mu.Lock()
+	defer r.b.mu.Unlock()
+	r.releaseLocked()
+	r.b.wakeLocked()
+}
+
+func (r *Reservation) releaseLocked() {
+	if r.released {
+		return
+	}
+	r.addLocked(-r.n)
+	r.released = true
+	if delete(r.account.reservations, r); len(r.account.reservations) == 0 {
+		delete(r.b.accounts, r.account.Principal)
+	}
+}
+
+func (r *Reservation) addLocked(n int64) {
+	if r.released {
+		return
+	}
+	r.n += n
+	r.account.used += n
+	r.b.used += n
+	if r.evicted {
+		r.account.evicted += n
+	}
+}
+
+// growLocked adds n if it fits. Otherwise it returns the reservations that the caller must evict after
+// unlocking.
+func (r *Reservation) growLocked(n int64, priority Priority) ([]*Reservation, *Error) {
+	b, a := r.b, r.account
+	limit := b.limit(a, b.used-a.used, priority)
+	if r.released || a.used+n <= limit && b.queues[queueKey{a, priority}] == nil {
+		r.addLocked(n)
+		return nil, nil
+	}
+	if most := b.limit(a, 0, priority); r.n+n > most {
+		return nil, &Error{Principal: a.Name, Used: r.n, Need: n, Limit: most, Permanent: true}
+	}
+	err := &Error{Principal: a.Name, Used: a.used, Need: n, Limit: limit}
+	if a.used+n <= limit {
+		return nil, err
+	}
+	return b.victimsLocked(a, n), err
+}
+
+// limit returns how much an account may use while the other accounts use the given amount. It solves
+// used <= priority * (available - used).
+func (b *Budget) limit(a *account, others int64, priority Priority) int64 {
+	available := b.capacity - others
+	if !a.Privileged {
+		available -= b.capacity / reserveFraction
+	}
+	return max(0, available) * int64(priority) / (int64(priority) + 1)
+}
+
+// wakeLocked grants the oldest requests that fit.
+func (b *Budget) wakeLocked() {
+	if len(b.queues) == 0 {
+		return
+	}
+	for key, queue := range b.queues {
+		for a := key.account; queue.Len() > 0; {
+			w := queue.Front().Value.(*waiter)
+			if !w.r.released && a.used+w.n > b.limit(a, b.used-a.used, key.priority) {
+				break
+			}
+			w.r.addLocked(w.n)
+			queue.Remove(queue.Front())
+			close(w.granted)
+		}
+		if queue.Len() == 0 {
+			delete(b.queues, key)
+		}
+	}
+}
+
+// victimsLocked selects reservations to evict, if a starved account was denied less than half of an
+// equal share. It takes the largest reservations of the largest account, down to an equal share.
+func (b *Budget) victimsLocked(starved *account, n int64) []*Reservation {
+	share := (b.capacity - b.capacity/reserveFraction) / int64(len(b.accounts))
+	if starved.used+n > share/2 {
+		return nil
+	}
+	var largest *account
+	for _, a := range b.accounts {
+		if a.evicted > 0 {
+			return nil // an earlier eviction is in progress
+		}
+		if (starved.Privileged || !a.Privileged) && (largest == nil || a.used > largest.used) {
+			largest = a
+		}
+	}
+	var candidates []*Reservation
+	for r := range largest.reservations {
+		if r.evict != nil {
+			candidates = append(candidates, r)
+		}
+	}
+	slices.SortFunc(candidates, func(x, y *Reservation) int { return cmp.Compare(y.n, x.n) })
+	for i, r := range candidates {
+		if largest.used-largest.evicted <= share {
+			return candidates[:i]
+		}
+		r.evicted = true
+		largest.evicted += r.n
+	}
+	return candidates
+}
+
+func evictAll(victims []*Reservation) {
+	for _, r := range victims {
+		r.evict()
+	}
+}

@@ -1,0 +1,221 @@
+package admission
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/test/bufconn"
+	"pgregory.net/rapid"
+)
+
+var (
+	ann      = Principal{Name: "ann"}
+	bob      = Principal{Name: "bob"}
+	operator = Principal{Name: "operator", Privileged: true}
+)
+
+// fill reserves single units until it fails. An eviction releases the unit.
+func fill(b *Budget, p Principal, priority Priority) (out []*Reservation) {
+	for {
+		i := len(out)
+		r, err := b.Reserve(p, 1, priority, func() { out[i].Release() })
+		if err != nil {
+			return out
+		}
+		out = append(out, r)
+	}
+}
+
+func TestBudget_SharesByPriority(t *testing.T) {
+	for _, tt := range []struct {
+		p        Principal
+		priority Priority
+		want     int
+	}{{ann, Low, 420}, {ann, Normal, 560}, {ann, High, 672}, {operator, Low, 480}, {operator, High, 768}} {
+		if got := len(fill(NewBudget(960), tt.p, tt.priority)); got != tt.want {
+			t.Errorf("%v at priority %d got %d, want %d", tt.p, tt.priority, got, tt.want)
+		}
+	}
+}
+
+func TestBudget_KeepsReserveForPrivileged(t *testing.T) {
+	b := NewBudget(8000)
+	for i := range 50 {
+		fill(b, Principal{Name: fmt.Sprint(i)}, High)
+	}
+	if used := b.Used(); used > 7000 {
+		t.Errorf("unprivileged principals use %d", used)
+	}
+	if got := len(fill(b, operator, Low)); got < 500 {
+		t.Errorf("the operator got %d", got)
+	}
+}
+
+// Without eviction, each principal that never releases anything leaves a fifth for the next.
+func TestBudget_EvictsForStarvedPrincipal(t *testing.T) {
+	b := NewBudget(100_000)
+	const n = 12
+	for i := range n {
+		got := 0
+		for range n { // an eviction helps the next attempt
+			got += len(fill(b, Principal{Name: fmt.Sprint(i)}, High))
+		}
+		if want := 87_500 / (i + 1) / 4; got < want {
+			t.Errorf("principal %d got %d, want at least %d", i, got, want)
+		}
+	}
+}
+
+func TestBudget_DoesNotEvictPrivilegedForOthers(t *testing.T) {
+	b := NewBudget(1000)
+	fill(b, operator, High)
+	fill(b, ann, High)
+	fill(b, bob, High)
+	if got := b.accounts[operator].used; got != 800 {
+		t.Errorf("the operator has %d, want 800", got)
+	}
+}
+
+func TestBudget_PermanentError(t *testing.T) {
+	b := NewBudget(960)
+	r, _ := b.Reserve(ann, 500, Normal, nil)
+	var e *Error
+	if _, err := b.Reserve(ann, 100, Normal, nil); !errors.As(err, &e) || e.Permanent {
+		t.Errorf("a reservation that fits later: %#v", err)
+	}
+	if err := r.Wait(t.Context(), 100, Normal); !errors.As(err, &e) || !e.Permanent || e.Limit != 560 {
+		t.Errorf("a reservation that never fits: %#v", err)
+	}
+}
+
+func TestReservation_WaitsInOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(960)
+		held, _ := b.Reserve(ann, 560, Normal, nil)
+		granted := make(chan int64, 3)
+		wait := func(ctx context.Context, n int64) {
+			r, _ := b.Reserve(ann, 0, High, nil)
+			go func() {
+				if r.Wait(ctx, n, Normal) == nil {
+					granted <- n
+				}
+			}()
+			synctest.Wait()
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		wait(ctx, 300)
+		wait(t.Context(), 50)
+		held.Shrink(100)
+		synctest.Wait()
+		if len(granted) > 0 || held.Grow(1, Normal) == nil {
+			t.Error("a request overtook an older one")
+		}
+		if err := held.Grow(1, High); err != nil {
+			t.Errorf("a higher priority is blocked: %v", err)
+		}
+		cancel()
+		if n := <-granted; n != 50 {
+			t.Errorf("granted %d", n)
+		}
+	})
+}
+
+func TestBudget_Accounting(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		b := NewBudget(1000)
+		sizes := map[*Reservation]int64{}
+		var all []*Reservation
+		size, priority := rapid.Int64Range(0, 400), rapid.SampledFrom([]Priority{Low, Normal, High})
+		pick := func(t *rapid.T) *Reservation {
+			if len(all) == 0 {
+				t.Skip("no reservations")
+			}
+			return rapid.SampledFrom(all).Draw(t, "reservation")
+		}
+		t.Repeat(map[string]func(*rapid.T){
+			"reserve": func(t *rapid.T) {
+				n := size.Draw(t, "n")
+				if r, err := b.Reserve(rapid.SampledFrom([]Principal{ann, bob, operator}).Draw(t, "p"), n, priority.Draw(t, "priority"), func() {}); err == nil {
+					sizes[r], all = n, append(all, r)
+				}
+			},
+			"grow": func(t *rapid.T) {
+				if r, n := pick(t), size.Draw(t, "n"); r.Grow(n, priority.Draw(t, "priority")) == nil && !r.released {
+					sizes[r] += n
+				}
+			},
+			"shrink": func(t *rapid.T) {
+				r, n := pick(t), size.Draw(t, "n")
+				r.Shrink(n)
+				sizes[r] = max(0, sizes[r]-n)
+			},
+			"release": func(t *rapid.T) {
+				r := pick(t)
+				r.Release()
+				sizes[r] = 0
+			},
+			"": func(t *rapid.T) {
+				var sum int64
+				for _, n := range sizes {
+					sum += n
+				}
+				if b.Used() != sum || sum > b.Capacity() {
+					t.Fatalf("used %d, reserved %d", b.Used(), sum)
+				}
+			},
+		})
+		for _, r := range all {
+			r.Release()
+		}
+		if b.Used() != 0 || len(b.accounts) != 0 {
+			t.Fatalf("%d used by %d accounts after the last release", b.Used(), len(b.accounts))
+		}
+	})
+}
+
+func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		inner, replaced := bufconn.Listen(16), 0
+		l := NewListener(inner, 2, func() { replaced++ })
+		connect := func() (net.Conn, *Conn) {
+			dialed := make(chan net.Conn)
+			go func() {
+				c, _ := inner.Dial()
+				dialed <- c
+			}()
+			c, err := l.Accept()
+			if err != nil {
+				t.Fatal(err)
+			}
+			return <-dialed, c.(*Conn)
+		}
+		b := NewBudget(2)
+		charges := []Charge{{b, 1}}
+		_, admitted := connect()
+		if _, err := admitted.Admit(operator, charges); err != nil {
+			t.Fatal(err)
+		}
+		client, oldest := connect()
+		if _, err := oldest.Admit(operator, charges); err == nil {
+			t.Error("a connection above the share was admitted")
+		}
+		connect()
+		start := time.Now()
+		connect()
+		if _, err := client.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || replaced != 1 || time.Since(start) != minPending {
+			t.Errorf("%d replaced after %s; the oldest reads %v", replaced, time.Since(start), err)
+		}
+		if _, err := admitted.Write([]byte{1}); err != nil {
+			t.Errorf("the admitted connection: %v", err)
+		}
+		if err := admitted.Close(); err != nil || b.Used() != 0 {
+			t.Errorf("%d used after Close: %v", b.Used(), err)
+		}
+	})
+}

@@ -1,0 +1,139 @@
+package admission
+
+import (
+	"container/list"
+	"net"
+	"sync"
+	"time"
+)
+
+// minPending is how long a connection may take to authenticate before a newer one can replace it.
+const minPending = 250 * time.Millisecond
+
+// Listener limits the connections that have no principal yet. When the limit is reached, a new
+// connection replaces the oldest one, so idle connections cannot lock anyone out.
+type Listener struct {
+	net.Listener
+	limit    int
+	replaced func()
+
+	mu      sync.Mutex
+	pending list.List     // of *Conn, oldest first; guarded by mu
+	room    chan struct{} // signaled when a connection leaves pending
+}
+
+// NewListener returns a listener whose connections are of type *Conn. It calls replaced for each
+// connection that it closes. Accept must be called by one goroutine at a time.
+func NewListener(l net.Listener, limit int, replaced func()) *Listener {
+	return &Listener{Listener: l, limit: limit, replaced: replaced, room: make(chan struct{}, 1)}
+}
+
+// Accept implements net.Listener.
+func (l *Listener) Accept() (net.Conn, error) {
+	raw, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	for oldest := l.oldestIfFull(); oldest != nil; oldest = l.oldestIfFull() {
+		select {
+		case <-l.room:
+		case <-time.After(minPending - time.Since(oldest.accepted)):
+			if l.remove(oldest) {
+				l.replaced()
+				oldest.Abort()
+			}
+		}
+	}
+	c := &Conn{Conn: raw, l: l, accepted: time.Now()}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c.pending = l.pending.PushBack(c)
+	return c, nil
+}
+
+func (l *Listener) oldestIfFull() *Conn {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.pending.Len() < l.limit {
+		return nil
+	}
+	return l.pending.Front().Value.(*Conn)
+}
+
+// remove reports whether the connection was pending.
+func (l *Listener) remove(c *Conn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if c.pending == nil {
+		return false
+	}
+	l.pending.Remove(c.pending)
+	c.pending = nil
+	select {
+	case l.room <- struct{}{}:
+	default:
+	}
+	return true
+}
+
+// Conn is a connection of a Listener.
+type Conn struct {
+	net.Conn
+	l        *Listener
+	accepted time.Time
+	pending  *list.Element // guarded by l.mu
+
+	mu           sync.Mutex // guards the fields below
+	reservations []*Reservation
+	closed       bool
+}
+
+// Charge is an amount of a budget.
+type Charge struct {
+	Budget *Budget
+	N      int64
+}
+
+// Admit charges the connection to a principal until it is closed, and exempts it from replacement.
+// It has no effect on a connection that is already admitted. If a charge does not fit, Admit returns
+// its index and an *Error, and charges nothing.
+func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.reservations != nil || c.closed {
+		return 0, nil
+	}
+	for i, charge := range charges {
+		r, err := charge.Budget.Reserve(p, charge.N, Low, c.Abort)
+		if err != nil {
+			c.releaseLocked()
+			return i, err
+		}
+		c.reservations = append(c.reservations, r)
+	}
+	c.l.remove(c)
+	return 0, nil
+}
+
+func (c *Conn) releaseLocked() {
+	for _, r := range c.reservations {
+		r.Release()
+	}
+	c.reservations = nil
+}
+
+// Abort makes all reads and writes fail, so that the owner closes the connection. It takes no lock,
+// and can serve as the evict function of a reservation.
+func (c *Conn) Abort() {
+	_ = c.Conn.Close() //nolint:errcheck // the owner sees the failure
+}
+
+// Close implements net.Conn.
+func (c *Conn) Close() error {
+	c.l.remove(c)
+	c.mu.Lock()
+	c.closed = true
+	c.releaseLocked()
+	c.mu.Unlock()
+	return c.Conn.Close()
+}
