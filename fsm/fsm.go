@@ -57,10 +57,11 @@ type FSM struct {
 	state atomic.Pointer[catalog.State]
 	// index is the raft index of the last entry received. The state is stored first, so
 	// it is never older than index.
-	index   atomic.Uint64
-	changed atomic.Pointer[chan struct{}] // closed and replaced when state and index are stored
-	ended   atomic.Pointer[error]         // why state and index will not change any more; nil: they may
-	decoder Decoder                       // used only by the applying goroutine
+	index    atomic.Uint64
+	replaced atomic.Int64                  // see Replaced
+	changed  atomic.Pointer[chan struct{}] // closed and replaced when state and index are stored
+	ended    atomic.Pointer[error]         // why state and index will not change any more; nil: they may
+	decoder  Decoder                       // used only by the applying goroutine
 
 	closed    chan struct{}
 	closeOnce sync.Once
@@ -94,6 +95,9 @@ func New(cfg Config) *FSM {
 
 // State returns the last published state.
 func (f *FSM) State() *catalog.State { return f.state.Load() }
+
+// Replaced returns the total size in bytes of all rows that were replaced or deleted since New.
+func (f *FSM) Replaced() int64 { return f.replaced.Load() }
 
 // Index returns the raft index of the last entry received, a command or a
 // configuration, or of the last restored snapshot. The published state is never older
@@ -278,6 +282,7 @@ func (f *FSM) publish(logs []*raft.Log, r *batchRun) {
 }
 
 func (f *FSM) publishState(r *batchRun, index uint64) {
+	f.replaced.Add(r.tx.Replaced())
 	state := r.tx.Publish()
 	f.adopt(state, index)
 	if f.cfg.Publisher != nil {

@@ -88,7 +88,8 @@ type Config struct {
 	// SnapshotInterval is how often a node checks whether a snapshot is due; default 10 s.
 	SnapshotInterval time.Duration
 	// MaxInFlight bounds the bytes of commands that a leader has accepted and not yet
-	// replicated; default 32 MiB. Further commands get ErrBusy.
+	// replicated; default 32 MiB. Principals share it, and a single one gets 70%.
+	// Further commands get ErrBusy.
 	MaxInFlight int64
 
 	// MemoryBytes is the memory that the node may use; default: unknown. A node reports

@@ -75,7 +75,7 @@ func (c collector) figures() []metricValue {
 		{"stave_raft_stalled_followers", "Followers of this leader that lack entries and make no progress.", conditions[consensus.FollowerStalled]},
 		{"stave_raft_commit_stalled", "1 while this node leads but cannot commit its entries.", conditions[consensus.CommitStalled]},
 		{"stave_raft_clock_offset_seconds", "How far the wall clock of this node is ahead of the median of the voters while it leads.", offset},
-		{"stave_raft_proposals_in_flight_bytes", "Bytes of commands taken and not yet answered.", float64(n.inFlight.Load())},
+		{"stave_raft_proposals_in_flight_bytes", "Bytes of commands taken and not yet answered.", float64(n.inFlight.Used())},
 		{installedMetric, "Snapshots taken over from a leader since start.", float64(s.SnapshotsInstalled)},
 		{"stave_raft_quota_bytes", "Quota of the cluster; commands that would exceed it fail with NO_SPACE.", float64(n.fsm.State().Quota())},
 		{"stave_raft_quota_used_bytes", "Size of the state that counts toward the quota.", float64(n.fsm.State().Usage().Data)},

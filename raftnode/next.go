@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // nextTasks write the marker of this build, as soon as the cluster's feature level
@@ -26,7 +27,7 @@ func (n *Node) proposeMarker(ctx context.Context, l *leadership) error {
 		if err != nil {
 			return err
 		}
-		p, err := l.packer.add(data, forwardTag{})
+		p, err := l.packer.add(data, forwardTag{}, admission.Principal{Privileged: true})
 		if err != nil {
 			return err
 		}

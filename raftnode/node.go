@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/watch"
 )
@@ -33,7 +34,7 @@ type Node struct {
 	isolation   *isolation
 	taskErrors  taskErrors
 	nextChanges atomic.Pointer[[]string] // from the last poll of the members, at the leader
-	inFlight    atomic.Int64             // bytes of commands without an outcome
+	inFlight    *admission.Budget        // bytes of commands without an outcome
 	restoring   chan struct{}            // cap 1: held during a restore
 	appends     appends
 	unregister  func()        // of the metrics; set by Open
@@ -79,6 +80,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 
 func newNode(cfg Config) *Node {
 	n := &Node{cfg: cfg, log: cfg.Logger, appends: newAppends(cfg.ID), restoring: make(chan struct{}, 1), isolation: newIsolation()}
+	n.inFlight = admission.NewBudget(cfg.MaxInFlight)
 	n.rounds.n = n
 	n.session.n, n.session.registering = n, make(chan struct{}, 1)
 	n.keepalives.n = n

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // A removal has two log entries. If only the second fails, the membership has changed.
@@ -11,9 +13,10 @@ func TestNode_RemoveMember_PartialIsUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l, id := c.leader(), c.followers()[0].cfg.ID
-		l.inFlight.Add(l.cfg.MaxInFlight)
+		full, _ := l.inFlight.Reserve(admission.Principal{}, 0, admission.High, nil)
+		full.Force(l.cfg.MaxInFlight)
 		err := l.RemoveMember(c.timeout(5*time.Second), id)
-		l.inFlight.Add(-l.cfg.MaxInFlight)
+		full.Release()
 		if _, member := l.replica.Member(id); member || !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrBusy) {
 			t.Errorf("member: %t, error: %v; want a removed member and only OUTCOME_UNKNOWN", member, err)
 		}

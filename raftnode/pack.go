@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
@@ -36,8 +37,9 @@ type packer struct {
 type proposal struct {
 	entry fsm.Entry
 	tags  []byte // encoded forwardTags
-	size  int64
-	done  chan struct{} // closed when the rest is set
+	// reserved has the part of Config.MaxInFlight of each command.
+	reserved []*admission.Reservation
+	done     chan struct{} // closed when the rest is set
 	// results has one result for each command, unless err is set, which applies to all of
 	// them.
 	results []catalog.Result
@@ -52,19 +54,18 @@ type place struct {
 
 // add puts an encoded command into the next entry. After an error the command will not
 // enter the log.
-func (p *packer) add(command []byte, tag forwardTag) (place, error) {
-	size, limit := int64(len(command)), p.n.cfg.MaxInFlight
-	if all := p.n.inFlight.Add(size); all > limit {
-		p.n.inFlight.Add(-size)
+func (p *packer) add(command []byte, tag forwardTag, owner admission.Principal) (place, error) {
+	reserved, err := p.n.inFlight.Reserve(owner, int64(len(command)), admission.High, nil)
+	if e := (*admission.Error)(nil); err != nil && errors.As(err, &e) {
 		return place{}, &catalog.Error{
-			Code: catalog.ErrBusy, Limit: uint64(limit), Size: uint64(all),
-			Message: fmt.Sprintf("%d bytes wait to be replicated, at most %d may", all, limit),
+			Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(e.Used + e.Need),
+			Message: fmt.Sprintf("%d bytes of this principal's commands are waiting to be replicated, above its current share of %d: retry later", e.Used+e.Need, e.Limit),
 		}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.over {
-		p.n.inFlight.Add(-size)
+		reserved.Release()
 		return place{}, consensus.ErrNotLeader
 	}
 	if len(p.waiting) == 0 || !p.waiting[len(p.waiting)-1].entry.Add(command) {
@@ -73,12 +74,19 @@ func (p *packer) add(command []byte, tag forwardTag) (place, error) {
 		p.waiting = append(p.waiting, b)
 	}
 	b := p.waiting[len(p.waiting)-1]
-	b.size += size
+	b.reserved = append(b.reserved, reserved)
 	if tag.Request != 0 {
 		tag.InEntry = uint32(b.entry.Len() - 1)
 		b.tags, _ = binary.Append(b.tags, binary.BigEndian, tag) //nolint:errcheck // the type has a fixed size
 	}
 	return place{b, b.entry.Len() - 1}, nil
+}
+
+// ownerOf returns who is charged for a command in flight. Internal commands such as lease renewals, and
+// those of operators and tablet servers, can use the reserve.
+func (n *Node) ownerOf(env catalog.Envelope, cmd catalog.Command) admission.Principal {
+	p, _ := n.fsm.State().Principal(env.Actor)
+	return admission.Principal{Name: env.Actor, Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases) || checkPublic(env, cmd) != nil}
 }
 
 // propose hands waiting entries to the replica while fewer than maxEntriesInFlight have no outcome
@@ -122,7 +130,9 @@ func (n *Node) finish(b *proposal, response any, err error) {
 		err = fmt.Errorf("%w: %w", consensus.ErrOutcomeUnknown, errNoAnswer)
 	}
 	b.err = err
-	n.inFlight.Add(-b.size)
+	for _, r := range b.reserved {
+		r.Release()
+	}
 	close(b.done)
 }
 

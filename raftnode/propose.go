@@ -136,7 +136,7 @@ func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command,
 	if err != nil {
 		return place{}, err
 	}
-	p, err := l.packer.add(data, tag)
+	p, err := l.packer.add(data, tag, n.ownerOf(env, cmd))
 	if err != nil {
 		return place{}, n.callError(err)
 	}

@@ -138,8 +138,8 @@ func TestNode_UnknownFate(t *testing.T) {
 	})
 }
 
-// A leader with too many bytes in flight returns ErrBusy, and accepts commands again
-// when these have their outcome.
+// A leader returns ErrBusy to a principal with too many bytes in flight, and accepts its commands
+// again when these have their outcome.
 func TestNode_Busy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) { cfg.MaxInFlight = 2 << 20 })
@@ -156,8 +156,13 @@ func TestNode_Busy(t *testing.T) {
 			}
 			taken++
 		}
-		if !errors.Is(busy, ErrBusy) || taken != 4 {
+		if !errors.Is(busy, ErrBusy) || taken != 2 {
 			t.Errorf("after %d commands of 500,000 bytes: %v", taken, busy)
+		}
+		for actor, cmd := range map[string]catalog.Command{"other": catalog.PutKV{Key: "k"}, "": catalog.RenewLeases{}} {
+			if _, err := l.enqueue(lead, catalog.Envelope{Actor: actor}, cmd, forwardTag{}); err != nil {
+				t.Errorf("%T of %q: %v", cmd, actor, err)
+			}
 		}
 		c.net.HealAll()
 		if _, err := c.leader().Submit(c.timeout(10*time.Second), catalog.Envelope{}, catalog.CreateDatabase{Name: "b"}); err != nil {

@@ -2,7 +2,6 @@ package raftnode
 
 import (
 	"fmt"
-	"runtime/metrics"
 
 	"github.com/stavedb/stave/catalog"
 )
@@ -11,9 +10,11 @@ const (
 	// defaultQuota applies if the memory of the node is unknown. It is etcd's default.
 	defaultQuota = 2 << 30
 	minQuota     = 16 << 20
-	// fixedMemory is needed regardless of the state size: 64 MiB for the watch history, 32 MiB
-	// each for the log cache and for commands in flight, and 64 MiB for requests.
-	fixedMemory = 192 << 20
+	// fixedMemory is needed regardless of the state size: 64 MiB for the watch history, and 32 MiB
+	// each for the log cache and for commands in flight.
+	fixedMemory = 128 << 20
+	// Requests get a quarter of the memory, or defaultRequestBytes if that is unknown.
+	minRequestBytes, defaultRequestBytes = 64 << 20, 1 << 30
 	// memoryPerQuota is the memory per byte of quota. Client records add a quarter, a restore or a
 	// snapshot installation holds two states, and the heap may be 1.5 times the accounted size.
 	memoryPerQuota = 4
@@ -25,8 +26,24 @@ func QuotaFor(memory int64) int64 {
 	if memory == 0 {
 		return defaultQuota
 	}
-	return max(minQuota, (memory-fixedMemory)/memoryPerQuota)
+	return max(minQuota, (memory-fixedMemory-requestBytesFor(memory))/memoryPerQuota)
 }
+
+func requestBytesFor(memory int64) int64 {
+	if memory == 0 {
+		return defaultRequestBytes
+	}
+	return max(minRequestBytes, memory/4)
+}
+
+// RequestBytes returns the memory in bytes that the default quota leaves for connections, requests and
+// responses: a quarter of Config.MemoryBytes and at least 64 MiB, or 1 GiB if that is not set.
+func (n *Node) RequestBytes() int64 { return requestBytesFor(n.cfg.MemoryBytes) }
+
+// ReplacedBytes returns the total size of all rows that were replaced or deleted since the node was
+// opened. A state that a caller keeps holds at most the increase since it was read, in addition to
+// the current state.
+func (n *Node) ReplacedBytes() int64 { return n.fsm.Replaced() }
 
 // nearlyFull reports whether commands of ordinary size are about to be rejected.
 func nearlyFull(used, quota int64) bool { return quota > 0 && used >= quota-quota/10 }
@@ -47,17 +64,6 @@ func (n *Node) quotaHealth(st *catalog.State) (out []HealthIssue) {
 
 func (n *Node) tooSmallFor(quota int64) bool {
 	return n.cfg.MemoryBytes > 0 && quota > QuotaFor(n.cfg.MemoryBytes)
-}
-
-// ShortOfMemory reports whether the live heap of the process was above three quarters of
-// Config.MemoryBytes at the last garbage collection. It has no effect on the quota.
-func (n *Node) ShortOfMemory() bool {
-	if n.cfg.MemoryBytes == 0 {
-		return false
-	}
-	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	metrics.Read(live)
-	return live[0].Value.Uint64() > uint64(n.cfg.MemoryBytes)/4*3
 }
 
 // reclaimDropped removes the records of dropped objects before dropRetention if they use an eighth

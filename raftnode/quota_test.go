@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -112,21 +111,6 @@ func TestNode_Quota_AutoPartition(t *testing.T) {
 			t.Errorf("health is %s", h)
 		}
 	})
-}
-
-// ShortOfMemory reports memory near the limit, and nothing without a limit.
-func TestNode_Crowded(t *testing.T) {
-	for memory, want := range map[int64]bool{0: false, 1: true, 1 << 40: false} {
-		t.Run(fmt.Sprint(memory), func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				l := newCluster(t, 1, func(cfg *Config) { cfg.MemoryBytes = memory }).leader()
-				runtime.GC()
-				if got := l.ShortOfMemory(); got != want {
-					t.Errorf("got %v, want %v", got, want)
-				}
-			})
-		})
-	}
 }
 
 // A command that the leader refused under a sequence is never executed: a delayed copy

@@ -5,19 +5,15 @@ import (
 	"crypto/tls"
 	"errors"
 	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"runtime"
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -71,7 +67,7 @@ func TestBounds_DecodedSize(t *testing.T) {
 				err = stream.RecvMsg(&pb.CommandsResponse{})
 			}
 		})
-		if err == nil || !strings.Contains(err.Error(), "message of 4000000 bytes has more than") {
+		if api.CodeOf(api.ErrorFromStatus(status.Convert(err))) != catalog.ErrTooLarge {
 			t.Errorf("%s: %v", name, err)
 		}
 		if took > 64<<20 {
@@ -107,48 +103,6 @@ func TestBounds_DecodedJSON(t *testing.T) {
 	if code, text, _ := w.do("PUT", "/v1/kv/k", `{"text":"\"`+strings.Repeat("{", 300_000)+`"}`); code != 200 {
 		t.Errorf("brackets in a text: %d %s", code, text)
 	}
-}
-
-// Idle connections must not take the file descriptors that the node needs. Connections beyond the limit are closed at
-// once. A connection that ends makes room for another one.
-func TestBounds_Connections(t *testing.T) {
-	inner := must(net.Listen("tcp", "127.0.0.1:0"))(t)
-	refusals := make(chan struct{}, 1)
-	l := &boundedListener{Listener: inner, limit: 2, refused: func() { refusals <- struct{}{} }}
-	accepted := make(chan net.Conn)
-	go func() {
-		defer close(accepted)
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			accepted <- c
-		}
-	}()
-	dial := func() net.Conn { return must(net.Dial("tcp", inner.Addr().String()))(t) }
-	a, b := dial(), dial()
-	first := <-accepted
-	second := <-accepted
-	c := dial()
-	<-refusals
-	if _, err := c.Read(make([]byte, 1)); err == nil {
-		t.Error("the third connection got an answer")
-	}
-	for range 2 { // closing twice makes room for one connection
-		_ = first.Close()
-	}
-	d := dial()
-	third := <-accepted
-	e := dial()
-	<-refusals
-	for _, c := range []net.Conn{a, b, c, d, e, second, third} {
-		_ = c.Close()
-	}
-	if err := l.Close(); err != nil {
-		t.Error(err)
-	}
-	<-accepted
 }
 
 // Headers are decoded before the call is checked, so their size is limited.
@@ -233,8 +187,8 @@ func TestRates(t *testing.T) {
 	}
 }
 
-// Unauthenticated callers can occupy only a few calls, and no connection for long.
-func TestBounds_Unproven(t *testing.T) {
+// An HTTP connection without credentials is closed after one response.
+func TestBounds_UnauthenticatedHTTP(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newSecured(t, 1)
 		n := s.nodes[0]
@@ -245,32 +199,6 @@ func TestBounds_Unproven(t *testing.T) {
 		text, hash := api.NewToken("ann")
 		s.ok(ann.grant("ann operator"))
 		must(ann.access.AddToken(s.ctx(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 600_000}))(t)
-
-		watch := func() (healthpb.Health_WatchClient, error) {
-			w := must(healthpb.NewHealthClient(s.conn(n, "")).Watch(s.ctx(), &healthpb.HealthCheckRequest{}))(t)
-			_, err := w.Recv()
-			return w, err
-		}
-		first, err := watch()
-		s.ok(err)
-		for range maxUnproven - 1 {
-			_, err := watch()
-			s.ok(err)
-		}
-		_, err = watch()
-		refusedAs(t, err, catalog.ErrBusy)
-		_, err = ann.cluster.Status(s.ctx(), &pb.StatusRequest{})
-		s.ok(err)
-		holder := s.at(n, "")
-		with := metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+text)
-		kept := must(holder.watch.Watch(with, &pb.WatchRequest{}))(t)
-		must(kept.Recv())(t)
-		if _, err := first.Recv(); status.Code(err) != codes.Unavailable {
-			t.Errorf("after %s: %v", provenWithin, err)
-		}
-		_, err = watch()
-		s.ok(err, ann.createDatabase("d"))
-		must(kept.Recv())(t)
 
 		creds := must(certs.Open(certs.Files{CA: filepath.Join(s.ca.Dir, certs.CAFile)}))(t)
 		dial := func() *tls.Conn {
@@ -299,77 +227,6 @@ func TestBounds_Unproven(t *testing.T) {
 			_ = c.Close()
 		}
 	})
-}
-
-// A node that is short of memory ends calls whose messages do not arrive, and no others.
-func TestBounds_Incomplete(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
-		begin := func(method string) grpc.ClientStream {
-			return must(s.conn.NewStream(s.ctx(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method))(t)
-		}
-		watch := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{}))(t)
-		must(watch.Recv())(t)
-		old := []grpc.ClientStream{begin(pb.KV_Put_FullMethodName), begin(pb.Cluster_Commands_FullMethodName)}
-		time.Sleep(incomingWithin)
-		young := begin(pb.KV_Put_FullMethodName)
-		synctest.Wait()
-		s.srv.pollCalls(true)
-		for _, c := range old {
-			if err := c.RecvMsg(&pb.WriteResponse{}); status.Code(err) != codes.Canceled {
-				t.Errorf("a call without a message: %v", err)
-			}
-		}
-		if err := errors.Join(young.SendMsg(&pb.PutRequest{Key: "k"}), young.CloseSend(), young.RecvMsg(&pb.WriteResponse{})); err != nil {
-			t.Errorf("a new call: %v", err)
-		}
-		for !strings.Contains(must(watch.Recv())(t).String(), `"k"`) { //nolint:revive // waits
-		}
-		synctest.Wait()
-		s.srv.pollCalls(false)
-		if n := s.outgoing(); n != 1 {
-			t.Errorf("%d calls are under way, want the watch", n)
-		}
-	})
-}
-
-// The same applies to HTTP requests whose bodies do not arrive.
-func TestBounds_IncompleteBody(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
-		network := memnet.New()
-		l := must(network.Host("n1").Listen("n1:7501"))(t)
-		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // it ends with the server
-		c := must(network.Host("client").Dial(t.Context(), "n1:7501"))(t)
-		defer c.Close() //nolint:errcheck // the test is over
-		must(io.WriteString(c, "POST /v1/kv:txn HTTP/1.1\r\nHost: n1\r\nContent-Length: 4000000\r\n\r\n{"))(t)
-		time.Sleep(incomingWithin + 2*pollEvery)
-		synctest.Wait()
-		s.srv.pollCalls(true)
-		if err := c.SetReadDeadline(time.Now().Add(time.Second)); err != nil {
-			t.Fatal(err)
-		}
-		if text, err := io.ReadAll(c); err != nil || !strings.HasPrefix(string(text), "HTTP/1.1 503") {
-			t.Errorf("%q, %v", text, err)
-		}
-	})
-}
-
-// TestWaits_End: a wait that is over cannot be ended again, so that a call is not cancelled just after its message has
-// arrived.
-func TestWaits_End(t *testing.T) {
-	var w waits
-	w.count.Add(1)
-	w.poll()
-	w.count.Add(1) // the wait is over
-	if w.end() {
-		t.Error("ended what was over")
-	}
-	w.count.Add(1)
-	w.poll()
-	if !w.end() || w.end() {
-		t.Error("a wait under way is ended once")
-	}
 }
 
 // The node stops receiving from a caller that sends large reads and takes no answers. Without that, one stream could

@@ -9,10 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/tap"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -28,13 +31,25 @@ type call struct {
 	// writing is true while a write of a stream is executed and not answered.
 	writing atomic.Bool
 
-	// The fields below are for gRPC calls, and for HTTP calls until their body has arrived. cancel ends
-	// ctx, or the wait for the body; the caller then gets only a status.
-	ctx    context.Context //nolint:containedctx // the context of the call itself
-	cancel context.CancelFunc
-	cut    chan error // holds at most one reason why this node ends the stream, see end
+	server *Server
+	// memory is the call's part of the budget. building is the part that build has charged.
+	memory   *admission.Reservation
+	building int64
+	// started is set when the call has had an effect or has sent a message.
+	started bool
+
+	// The fields below are for gRPC calls.
+	info grpc.MethodInfo
+	conn *meteredConn
+	// holders counts the open stream and the running handler. The last one releases memory.
+	holders atomic.Int32
+	in      inbound
+	out     outbound
+	cut     chan error // holds at most one reason why this node ends the call, see end
 	// receives and sends are the waits for a message from the caller, and for the caller to read one.
 	receives, sends waits
+	// pinned is set while a stream sends from one state.
+	pinned atomic.Pointer[pin]
 	// sub is set while the call is a watch or a feed.
 	sub atomic.Pointer[watch.Subscription]
 }
@@ -45,6 +60,24 @@ type callKey struct{}
 func callOf(ctx context.Context) *call {
 	c, _ := ctx.Value(callKey{}).(*call)
 	return c
+}
+
+func (c *call) unary() bool { return !c.info.IsClientStream && !c.info.IsServerStream }
+
+// hold keeps the call's memory charged until release. It returns false if the stream is already closed.
+func (c *call) hold() bool {
+	for n := c.holders.Load(); n > 0; n = c.holders.Load() {
+		if c.holders.CompareAndSwap(n, n+1) {
+			return true
+		}
+	}
+	return false
+}
+
+func (c *call) release() {
+	if c.holders.Add(-1) == 0 {
+		c.memory.Release()
+	}
 }
 
 // end ends a stream with an error for its caller. It returns false if the stream was ended before.
@@ -82,11 +115,7 @@ func (w *waits) poll() time.Duration {
 	return time.Duration(w.polls) * pollEvery
 }
 
-// end ends the wait that the last poll found. It returns false if that wait is over.
-func (w *waits) end() bool { return w.count.CompareAndSwap(w.seen, w.seen+1) }
-
-// calls are the calls in flight: unary and HTTP calls until their message has arrived, streams until
-// they end.
+// calls are the open streams.
 type calls struct {
 	mu  sync.Mutex
 	set map[*call]struct{} // guarded by mu
@@ -110,17 +139,37 @@ func (l *calls) all() []*call {
 	return slices.Collect(maps.Keys(l.set))
 }
 
-// admit examines the headers of a call before its message is read. Up to 4 MiB of the message may
-// have arrived before, and gRPC limits neither the sum over all calls nor the time.
-func (s *Server) admit(ctx context.Context, info *tap.Info) (context.Context, error) {
-	c := &call{caller: callerOf(ctx), method: info.FullMethodName, cut: make(chan error, 1)}
-	if err := s.admitUnproven(ctx, &c.caller); err != nil {
+// tap admits a gRPC call when its headers arrive. It runs on the connection's reading goroutine, and must
+// not block.
+func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
+	c := &call{method: info.FullMethodName, info: s.methods[info.FullMethodName], cut: make(chan error, 1), in: inbound{first: make(chan struct{})}}
+	c.caller, c.conn = callerOf(ctx, info.Header)
+	size, priority := int64(streamBytes), admission.Normal
+	switch {
+	case c.unary():
+		size = callBytes
+	case c.method == pb.Watch_Watch_FullMethodName, c.method == healthpb.Health_Watch_FullMethodName:
+		priority = admission.Low
+	}
+	if err := s.admit(c, c.conn.socket, size+headerSize(info.Header), priority, c.method == healthpb.Health_Check_FullMethodName); err != nil {
+		err = s.status(err)
+		if c.info.Name != "" { // the caller chooses the names of unknown methods
+			s.metrics.count(c.method, err)
+		}
 		return ctx, err
 	}
-	c.ctx, c.cancel = context.WithCancel(context.WithValue(ctx, callKey{}, c))
-	c.receives.count.Store(1) // until an interceptor takes over
-	s.calls.add(c)
-	return c.ctx, nil
+	c.conn.open(c)
+	return context.WithValue(ctx, callKey{}, c), nil
+}
+
+// headerSize returns the memory that the headers of a request use.
+func headerSize(headers map[string][]string) (n int64) {
+	for name, values := range headers {
+		for _, v := range values {
+			n += int64(64 + len(name) + len(v))
+		}
+	}
+	return n
 }
 
 const (
@@ -133,8 +182,6 @@ const (
 	stallAfter = time.Minute
 	// slowAfter is how long a watch that is too far behind may wait for its peer.
 	slowAfter = time.Second
-	// incomingWithin is how long a message may take to arrive if the node is short of memory.
-	incomingWithin = time.Second
 )
 
 // endCalls runs pollCalls until the server closes.
@@ -146,21 +193,16 @@ func (s *Server) endCalls() {
 		case <-s.closing.Done():
 			return
 		case <-t.C:
-			s.pollCalls(s.node.ShortOfMemory())
+			s.pollCalls()
 		}
 	}
 }
 
-// pollCalls ends calls whose callers lost their permission or do not read. If the node is short of
-// memory, it also ends calls whose message has not arrived after incomingWithin. That includes idle
-// streams; their callers open new ones.
-func (s *Server) pollCalls(short bool) {
-	incomplete := 0
-	for _, c := range s.calls.all() {
-		if c.ctx.Err() != nil {
-			s.calls.remove(c) // the call may have ended without a message
-			continue
-		}
+// pollCalls ends streams whose callers lost their permission or make no progress.
+func (s *Server) pollCalls() {
+	calls := s.calls.all()
+	s.limitPinned(calls)
+	for _, c := range calls {
 		received, sent := c.receives.poll(), c.sends.poll()
 		if err := s.stillPermitted(c); err != nil {
 			c.end(err)
@@ -168,14 +210,7 @@ func (s *Server) pollCalls(short bool) {
 			s.metrics.cut.Inc()
 		} else if received >= stallAfter && c.method == pb.Cluster_SnapshotRestore_FullMethodName {
 			c.end(refuse(catalog.ErrRequestTimeOut, "the snapshot did not move on for %.0f s", stallAfter.Seconds()))
-		} else if short && received >= incomingWithin && c.receives.end() {
-			incomplete++
-			s.metrics.refused("incomplete_messages")()
-			c.cancel()
 		}
-	}
-	if incomplete > 0 {
-		s.cfg.Logger.Warn("short of memory, ended calls whose messages do not come", "calls", incomplete)
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/http"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -17,6 +16,7 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // caller identifies the sender of a call by its certificate or token. Whether a token is valid depends on the
@@ -32,34 +32,38 @@ type caller struct {
 	token []byte
 	// remote is the address that the call came from.
 	remote string
-	// unproven is set if the connection has no client certificate.
-	unproven *time.Timer
 }
 
-func callerOf(ctx context.Context) caller {
-	p, ok := peer.FromContext(ctx)
-	if !ok {
-		return caller{}
+// account returns the name under which the caller's usage is counted. Without TLS, each remote host is
+// a principal.
+func (c *caller) account() string {
+	if c.name != "" {
+		return c.name
 	}
+	return hostOf(c.remote)
+}
+
+// callerOf returns the caller of a gRPC call, and its connection.
+func callerOf(ctx context.Context, headers metadata.MD) (caller, *meteredConn) {
+	p, _ := peer.FromContext(ctx)
+	info := p.AuthInfo.(connInfo) // portCredentials has accepted every connection
 	header := func(name string) string {
-		if v := metadata.ValueFromIncomingContext(ctx, name); len(v) == 1 {
+		if v := headers[name]; len(v) == 1 {
 			return v[0]
 		}
 		return ""
 	}
-	switch a := p.AuthInfo.(type) {
-	case secure:
-		c := newCaller(&a.State, header(tokenHeader), p.Addr.String())
-		c.unproven = a.unproven
-		return c
-	case fromGateway:
+	switch {
+	case info.gateway:
 		c := newCaller(nil, header(tokenHeader), header(remoteHeader))
 		if c.token == nil {
 			c.name, c.nodes = header(callerHeader), strings.Fields(header(nodeHeader))
 		}
-		return c
+		return c, info.conn
+	case info.tls != nil:
+		return newCaller(info.tls, header(tokenHeader), info.remote), info.conn
 	}
-	return caller{remote: p.Addr.String()}
+	return caller{remote: info.remote}, info.conn
 }
 
 // newCaller returns the caller of a call. A token takes precedence over the certificate.
@@ -88,43 +92,17 @@ const (
 	remoteHeader = "stave-remote-bin"
 )
 
-// secure describes a TLS connection. Without a certificate, it is closed after provenWithin, unless a call with
-// a valid token stopped the timer before: otherwise anybody could take all connections of the port.
-type secure struct {
-	credentials.TLSInfo
-	unproven *time.Timer // nil: the peer has a certificate
+// connInfo describes a gRPC connection.
+type connInfo struct {
+	credentials.CommonAuthInfo
+	conn    *meteredConn
+	remote  string
+	tls     *tls.ConnectionState // nil without TLS
+	gateway bool                 // the in-memory connection of HTTP
 }
-
-const (
-	provenWithin = 10 * time.Second
-	// maxUnproven limits the calls in flight without a certificate or a valid token, because each may hold a
-	// whole message in memory.
-	maxUnproven = 64
-)
-
-// admitUnproven refuses such calls beyond maxUnproven.
-func (s *Server) admitUnproven(ctx context.Context, c *caller) error {
-	if c.unproven == nil {
-		return nil
-	}
-	if _, err := s.rights(s.node.State(), c); err == nil {
-		return nil
-	}
-	select {
-	case s.unproven <- struct{}{}:
-		context.AfterFunc(ctx, func() { <-s.unproven })
-		return nil
-	default:
-		s.metrics.refused("unknown_callers")()
-		return s.status(busy(maxUnproven, "%d calls of callers without a certificate or a valid token are under way, as many as this node takes", maxUnproven))
-	}
-}
-
-// fromGateway marks calls that came through the in-memory connection.
-type fromGateway struct{ credentials.CommonAuthInfo }
 
 // AuthType implements credentials.AuthInfo.
-func (fromGateway) AuthType() string { return "memory" }
+func (connInfo) AuthType() string { return "stave" }
 
 // gatewayListener is the in-memory listener. portCredentials recognizes its connections.
 type gatewayListener struct{ *bufconn.Listener }
@@ -157,27 +135,24 @@ func newPortCredentials(c *certs.Credentials) credentials.TransportCredentials {
 // ServerHandshake implements credentials.TransportCredentials. A peer that connects without TLS gets an error
 // before the connection is closed, which grpc's own handshake cannot send.
 func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	if _, ok := raw.(gatewayConn); ok {
-		return raw, fromGateway{credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}, nil
+	info := connInfo{remote: raw.RemoteAddr().String()}
+	_, info.gateway = raw.(gatewayConn)
+	socket, _ := raw.(*admission.Conn)
+	if p.tls != nil && !info.gateway {
+		c := tls.Server(raw, p.tls)
+		if err := c.Handshake(); err != nil { // within grpc's ConnectionTimeout
+			certs.RefusePlain(err)
+			_ = raw.Close()
+			return nil, nil, err
+		}
+		raw, info.tls, info.SecurityLevel = c, new(c.ConnectionState()), credentials.PrivacyAndIntegrity
 	}
-	if p.tls == nil {
-		return p.TransportCredentials.ServerHandshake(raw)
-	}
-	c := tls.Server(raw, p.tls)
-	if err := c.Handshake(); err != nil { // within grpc's ConnectionTimeout
-		certs.RefusePlain(err)
-		_ = raw.Close()
-		return nil, nil, err
-	}
-	info := secure{TLSInfo: credentials.TLSInfo{State: c.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}}
-	if len(info.State.PeerCertificates) == 0 {
-		info.unproven = time.AfterFunc(provenWithin, func() { _ = raw.Close() }) //nolint:errcheck // the connection ends either way
-	}
-	return c, info, nil
+	info.conn = newMeteredConn(raw, socket)
+	return info.conn, info, nil
 }
 
-// authenticated refuses HTTP requests with neither certificate nor token, if there are certificates. It adds the
-// call to the request's context.
+// authenticated rejects HTTP requests with neither certificate nor token if there is TLS, and those that do not
+// fit into the budget. It adds the call to the request's context.
 func (s *Server) authenticated(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := &call{caller: newCaller(r.TLS, r.Header.Get(tokenHeader), r.RemoteAddr), request: r, method: r.Method + " " + r.URL.Path}
@@ -187,6 +162,12 @@ func (s *Server) authenticated(h http.Handler) http.Handler {
 			httpError(r.Context(), nil, nil, w, r, s.status(err))
 			return
 		}
+		if err := s.admit(c, socketOf(r.Context()), streamBytes+int64(len(r.RequestURI))+headerSize(r.Header), admission.Normal, false); err != nil {
+			w.Header().Set("Connection", "close")
+			httpError(r.Context(), nil, nil, w, r, s.status(err))
+			return
+		}
+		defer c.memory.Release()
 		w.Header().Del("Connection")
 		within := bodyWithin
 		if r.Body == http.NoBody {

@@ -115,8 +115,8 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 		},
 	}
 	out.Conditions = conditionTexts(st.Health)
-	if full := s.manyWatches(); full != "" {
-		out.Conditions = append(out.Conditions, full)
+	if overloaded := s.overloadCondition(); overloaded != "" {
+		out.Conditions = append(out.Conditions, overloaded)
 	}
 	if err := s.auditFault.Load(); err != nil {
 		out.Conditions = append(out.Conditions, "AUDIT_LOG: it cannot be written, and what it should say is lost: "+(*err).Error())

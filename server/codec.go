@@ -1,44 +1,261 @@
 package server
 
 import (
+	"context"
 	"fmt"
 
 	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/encoding/proto"
+	grpcproto "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
-	protobuf "google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // frame is an encoded message, in pieces. Pieces may be shared and must not be changed. So a
 // thousand streams that wait for their peers hold each piece once.
 type frame mem.BufferSlice
 
-// codec is that of grpc, except that it sends frames as they are, and refuses messages that would
-// take far more memory than their size.
-type codec struct{ refused func() }
+func (f frame) size() int { return mem.BufferSlice(f).Len() }
+
+// encode does not use gRPC's buffer pool, which returns 1 MiB for anything above 32 KiB.
+func encode(m any) (frame, error) {
+	switch m := m.(type) {
+	case frame:
+		return m, nil
+	case proto.Message:
+		b, err := proto.Marshal(m)
+		return frame{mem.SliceBuffer(b)}, err
+	}
+	return nil, fmt.Errorf("unsupported message type %T", m)
+}
+
+// undecoded receives a message as bytes, so that it can be charged before it is decoded. An error of
+// the codec itself would close the stream with the code Internal.
+type undecoded []byte
+
+// codec is gRPC's protobuf codec, except that it passes frame and undecoded through.
+type codec struct{}
 
 // Marshal implements encoding.CodecV2.
 func (codec) Marshal(v any) (mem.BufferSlice, error) {
-	if f, ok := v.(frame); ok {
-		return mem.BufferSlice(f), nil
-	}
-	return encoding.GetCodecV2(proto.Name).Marshal(v)
+	f, err := encode(v)
+	return mem.BufferSlice(f), err
 }
 
 // Unmarshal implements encoding.CodecV2.
-func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
-	m, ok := v.(protobuf.Message)
-	if !ok {
-		return fmt.Errorf("unsupported message type %T", v)
+func (codec) Unmarshal(data mem.BufferSlice, v any) error {
+	if u, ok := v.(*undecoded); ok {
+		*u = data.Materialize()
+		return nil
 	}
-	whole := data.MaterializeToBuffer(mem.DefaultBufferPool())
-	defer whole.Free()
-	if err := checkValues(m.ProtoReflect().Descriptor(), whole.ReadOnlyData()); err != nil {
-		c.refused()
-		return err
-	}
-	return protobuf.UnmarshalOptions{RecursionLimit: messageDepth}.Unmarshal(whole.ReadOnlyData(), m)
+	return encoding.GetCodecV2(grpcproto.Name).Unmarshal(data, v)
 }
 
 // Name implements encoding.CodecV2.
-func (codec) Name() string { return proto.Name }
+func (codec) Name() string { return grpcproto.Name }
+
+const (
+	// valueBytes is the memory of a nested message or list element and of its domain object. An empty
+	// one has two bytes on the wire.
+	valueBytes = 256
+	// copies is the memory per encoded byte: the decoded message, the command, and its log entry.
+	copies = 4
+	// numberBytes is the additional memory per byte of a packed list of numbers.
+	numberBytes = 16
+	// uncountedBytes is the size up to which the charge of a call or item covers a message.
+	uncountedBytes = 64
+)
+
+// footprint estimates the memory that a message needs once it is decoded.
+type footprint struct {
+	values, depth int
+	bytes         int64
+}
+
+// measure returns the footprint of an encoded message. It stops counting at malformed data, which
+// fails to decode, and below messageDepth.
+func measure(m protoreflect.MessageDescriptor, b []byte) (f footprint) {
+	if len(b) > uncountedBytes {
+		f.add(m, b, 1)
+		f.bytes += copies*int64(len(b)) + valueBytes*int64(f.values)
+	}
+	return f
+}
+
+func (f *footprint) add(m protoreflect.MessageDescriptor, b []byte, depth int) {
+	if f.depth = max(f.depth, depth); depth > messageDepth {
+		return
+	}
+	for fields := m.Fields(); len(b) > 0; {
+		number, _, whole, value := firstField(b)
+		if whole == nil {
+			return
+		}
+		b = b[len(whole):]
+		switch field := fields.ByNumber(number); {
+		case field == nil:
+		case field.Message() != nil:
+			f.values++
+			f.add(field.Message(), value, depth+1)
+		case !field.IsList():
+		case field.Kind() == protoreflect.StringKind, field.Kind() == protoreflect.BytesKind:
+			f.bytes += 4 * numberBytes
+		default:
+			f.bytes += numberBytes * int64(len(whole))
+		}
+	}
+}
+
+// firstField returns the first field of an encoded message: all of its bytes, and its value if it is
+// length-delimited. whole is nil if b is malformed.
+func firstField(b []byte) (number protowire.Number, kind protowire.Type, whole, value []byte) {
+	number, kind, tag := protowire.ConsumeTag(b)
+	var n int
+	switch {
+	case tag < 0, kind == protowire.StartGroupType: // proto3 has no groups, and skipping them is recursive
+		return 0, 0, nil, nil
+	case kind == protowire.BytesType:
+		value, n = protowire.ConsumeBytes(b[tag:])
+	default:
+		n = protowire.ConsumeFieldValue(number, kind, b[tag:])
+	}
+	if n < 0 {
+		return 0, 0, nil, nil
+	}
+	return number, kind, b[:tag+n], value
+}
+
+// check returns TOO_LARGE if a request exceeds the limits that are the same on every node.
+func (f footprint) check() error {
+	switch {
+	case f.depth > messageDepth:
+		return tooLarge(messageDepth, f.depth, "the request has more than %d levels of nesting", messageDepth)
+	case f.values > messageValues:
+		return tooLarge(messageValues, f.values, "the request has %d nested messages, above the limit of %d", f.values, messageValues)
+	}
+	return nil
+}
+
+// decode charges the call for a request and decodes it. It returns the charge, also after an error.
+func (c *call) decode(b []byte, into proto.Message, priority admission.Priority) (int64, error) {
+	f := measure(into.ProtoReflect().Descriptor(), b)
+	if err := f.check(); err != nil {
+		c.server.metrics.refused("request_size")()
+		return 0, err
+	}
+	if f.bytes > 0 {
+		if err := c.charge(f.bytes, priority); err != nil {
+			return 0, err
+		}
+	}
+	return f.bytes, unmarshal(b, into)
+}
+
+func unmarshal(b []byte, into proto.Message) error {
+	if err := (proto.UnmarshalOptions{RecursionLimit: messageDepth, DiscardUnknown: true}).Unmarshal(b, into); err != nil {
+		return refuse(catalog.ErrInvalidArgument, "invalid %s: %s", into.ProtoReflect().Descriptor().Name(), err)
+	}
+	return nil
+}
+
+// batch is a message of a shared stream, whose items are calls of different callers. An item that is
+// invalid or does not fit into the budget fails alone.
+type batch struct {
+	message proto.Message
+	// items is the name of the list in message, and limit its maximum length.
+	items protoreflect.Name
+	limit int
+
+	// failed has the errors of the items that were not decoded, by index. Only the numeric fields of
+	// those items are set.
+	failed map[int]error
+	// charged must be released when the items have their responses.
+	charged int64
+}
+
+// decodeBatch is decode for a batch. An error closes the stream.
+func (c *call) decodeBatch(ctx context.Context, b []byte, into *batch) error {
+	m := into.message.ProtoReflect()
+	field := m.Descriptor().Fields().ByName(into.items)
+	n := 0
+	for rest := b; len(rest) > 0; {
+		number, _, whole, _ := firstField(rest)
+		if whole == nil {
+			return refuse(catalog.ErrInvalidArgument, "invalid %s: malformed field at byte %d", m.Descriptor().Name(), len(b)-len(rest))
+		}
+		if rest = rest[len(whole):]; number == field.Number() {
+			n++
+		}
+	}
+	if n > into.limit {
+		return tooLarge(into.limit, n, "a message has %d %s, above the limit of %d", n, into.items, into.limit)
+	}
+	if n == 0 {
+		return unmarshal(numericFields(b), into.message)
+	}
+	into.charged = int64(n) * itemBytes
+	if err := c.await(ctx, into.charged, admission.High); err != nil {
+		return err
+	}
+	if f := measure(m.Descriptor(), b); f.check() == nil && c.memory.Grow(f.bytes, admission.High) == nil {
+		if unmarshal(b, into.message) == nil {
+			into.charged += f.bytes
+			return nil
+		}
+		c.memory.Shrink(f.bytes)
+	}
+	if err := unmarshal(numericFields(b), into.message); err != nil {
+		return err
+	}
+	into.failed = map[int]error{}
+	for list := m.Mutable(field).List(); len(b) > 0; {
+		number, _, whole, value := firstField(b)
+		if b = b[len(whole):]; number != field.Number() {
+			continue
+		}
+		item := list.AppendMutable().Message().Interface()
+		charged, err := c.decode(value, item, admission.High)
+		if into.charged += charged; err != nil {
+			into.failed[list.Len()-1] = err
+			_ = unmarshal(numericFields(value), item) //nolint:errcheck // the item has its error
+		}
+	}
+	return nil
+}
+
+// numericFields returns the varint fields of an encoded message.
+func numericFields(b []byte) (out []byte) {
+	for len(b) > 0 {
+		_, kind, whole, _ := firstField(b)
+		if whole == nil {
+			break
+		}
+		if b = b[len(whole):]; kind == protowire.VarintType {
+			out = append(out, whole...)
+		}
+	}
+	return out
+}
+
+// receive reads the next request of a call with recv, and decodes it into m, which is a proto.Message
+// or a *batch. It returns the charge for a proto.Message.
+func (c *call) receive(ctx context.Context, recv func(any) error, m any) (int64, error) {
+	var raw undecoded
+	if err := recv(&raw); err != nil {
+		return 0, err
+	}
+	if !c.unary() { // the memory of a unary call is released all at once
+		defer c.memory.Shrink(int64(len(raw)) + prefixBytes)
+	}
+	switch m := m.(type) {
+	case *batch:
+		return 0, c.decodeBatch(ctx, raw, m)
+	case proto.Message:
+		return c.decode(raw, m, admission.Normal)
+	}
+	return 0, fmt.Errorf("unsupported message type %T", m)
+}

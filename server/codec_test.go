@@ -5,26 +5,22 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
 )
 
 func TestCodec_NestingDepth(t *testing.T) {
-	for _, padding := range []int{0, uncountedBytes} {
-		for lists, valid := range map[int]bool{49: true, 50: false} { // two messages per list
-			v := structpb.NewStringValue(strings.Repeat("x", padding))
-			for range lists {
-				v = structpb.NewListValue(&structpb.ListValue{Values: []*structpb.Value{v}})
-			}
-			data := must(proto.Marshal(v))(t)
-			err := codec{refused: func() {}}.Unmarshal(mem.BufferSlice{mem.SliceBuffer(data)}, new(structpb.Value))
-			if (err == nil) != valid {
-				t.Errorf("decode %d lists in %d bytes: %v", lists, len(data), err)
-			}
-			if err := checkValues(v.ProtoReflect().Descriptor(), data); padding > 0 && (err == nil) != valid {
-				t.Errorf("check %d lists: %v", lists, err)
-			}
+	for lists, valid := range map[int]bool{49: true, 50: false} { // two messages per list
+		v := structpb.NewStringValue("")
+		for range lists {
+			v = structpb.NewListValue(&structpb.ListValue{Values: []*structpb.Value{v}})
+		}
+		data := must(proto.Marshal(v))(t)
+		if err := unmarshal(data, new(structpb.Value)); (err == nil) != valid {
+			t.Errorf("decode %d lists: %v", lists, err)
+		}
+		if err := measure(v.ProtoReflect().Descriptor(), data).check(); (err == nil) != valid {
+			t.Errorf("check %d lists: %v", lists, err)
 		}
 	}
 }

@@ -31,6 +31,8 @@ type queued struct {
 	size     int
 	err      error
 	req      api.Request
+	// charged is the memory of the command's message if it is its last command.
+	charged int64
 }
 
 // commandStream answers one stream of commands. Commands that arrive while a batch is in flight are
@@ -56,17 +58,18 @@ func (s *service) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, p
 			return err
 		}
 		for len(list) > 0 {
-			n := batch(list)
+			n := batchSize(list)
 			if err := b.run(ctx, list[:n]); err != nil {
 				return err
 			}
+			clear(list[:n]) // their memory is no longer charged
 			list = list[n:]
 		}
 	}
 }
 
-// batch returns how many of the first commands fit into one batch.
-func batch(list []queued) int {
+// batchSize returns how many of the first commands fit into one batch.
+func batchSize(list []queued) int {
 	size := list[0].size
 	for i := 1; i < len(list); i++ {
 		if size += list[i].size; size > batchBytes {
@@ -79,26 +82,30 @@ func batch(list []queued) int {
 // receive converts the commands of the next message. An invalid command is refused alone; a message
 // that breaks the rules of the stream ends it.
 func (b *commandStream) receive() (out []queued, size int, err error) {
-	m, err := b.Recv()
-	if err != nil {
+	m := &pb.CommandsRequest{}
+	in := batch{message: m, items: "commands", limit: messageCommands}
+	if err := b.RecvMsg(&in); err != nil {
 		return nil, 0, err
 	}
 	if b.client.Set && m.GetClientId() != b.client.V {
 		return nil, 0, refuse(catalog.ErrInvalidArgument, "client_id is %d, want %d in all messages of the stream", m.GetClientId(), b.client.V)
 	}
-	if n := len(m.GetCommands()); n > messageCommands {
-		return nil, 0, tooLarge(messageCommands, n, "a message has %d commands, above %d", n, messageCommands)
-	}
 	b.client = catalog.Some(m.GetClientId())
-	for _, c := range m.GetCommands() {
+	for i, c := range m.GetCommands() {
 		item := queued{sequence: c.GetSequence(), size: max(proto.Size(c), leastBytes), req: api.RequestOf(c.GetCommand())}
 		var ref api.Ref
-		if ref, item.err = api.StreamRef(m, c); item.err == nil {
+		if item.err = in.failed[i]; item.err == nil {
+			ref, item.err = api.StreamRef(m, c)
+		}
+		if item.err == nil {
 			item.sub.Envelope = envelope(ref, b.call.name)
 			item.sub.Command, item.err = api.CommandFromProto(c.GetCommand())
 		}
 		out = append(out, item)
 		size += item.size
+	}
+	if len(out) > 0 {
+		out[len(out)-1].charged = in.charged
 	}
 	return out, size, nil
 }
@@ -139,6 +146,9 @@ func (b *commandStream) run(ctx context.Context, list []queued) error {
 		return err
 	}
 	b.call.writing.Store(false)
+	for i := range list {
+		b.call.memory.Shrink(list[i].charged)
+	}
 	return end
 }
 
@@ -160,7 +170,7 @@ func (b *commandStream) answer(list []queued, outcomes []raftnode.Outcome) (msg 
 			}
 		}
 		err = b.s.public(err)
-		if end == nil && raftnode.EndsBatch(err) && !errors.Is(c.err, catalog.ErrBusy) && !catalog.AwaitsAck(err) { // these concern only one caller
+		if end == nil && raftnode.EndsBatch(err) && !errors.Is(err, catalog.ErrBusy) { // other callers share the stream
 			end = err
 		}
 		if c.req != nil {

@@ -176,7 +176,7 @@ func TestCommands_Batch(t *testing.T) {
 		}
 		var got []int
 		for len(list) > 0 {
-			n := batch(list)
+			n := batchSize(list)
 			got, list = append(got, n), list[n:]
 		}
 		if d := cmp.Diff(tt.want, got); d != "" {

@@ -64,12 +64,14 @@ type Config struct {
 	// which clients repeat after a pause. Default 0: no limit, since a principal may be one person
 	// or a thousand programs.
 	MaxRequests int
-	// MaxWatches limits the watches and feeds of this server, each with a few KiB of memory;
-	// default 20,000. Further ones get BUSY.
-	MaxWatches int
+	// RequestBytes is the memory that connections, requests and responses may use together. Principals
+	// share it, and calls above a principal's share get BUSY. Default: Node.RequestBytes.
+	RequestBytes int64
 	// MaxSnapshot limits the size of a snapshot sent to be restored, in bytes; default 16 GiB.
 	MaxSnapshot int64
 }
+
+const minRequestBytes = 1 << 20
 
 func (c Config) withDefaults() Config {
 	if c.Logger == nil {
@@ -82,8 +84,8 @@ func (c Config) withDefaults() Config {
 	if c.RequestTimeout == 0 {
 		c.RequestTimeout = 30 * time.Second
 	}
-	if c.MaxWatches == 0 {
-		c.MaxWatches = 20_000
+	if c.RequestBytes == 0 && c.Node != nil {
+		c.RequestBytes = c.Node.RequestBytes()
 	}
 	if c.MaxSnapshot == 0 {
 		c.MaxSnapshot = 16 << 30
@@ -105,8 +107,8 @@ func (c Config) Validate() error {
 	if d.MaxRequests < 0 {
 		fail("max requests %d is below 0", d.MaxRequests)
 	}
-	if d.MaxWatches < 1 {
-		fail("max watches %d is below 1", d.MaxWatches)
+	if c.RequestBytes != 0 && c.RequestBytes < minRequestBytes {
+		fail("request bytes %d is below %d", c.RequestBytes, minRequestBytes)
 	}
 	if d.MaxSnapshot < 1 {
 		fail("max snapshot %d is below 1 byte", d.MaxSnapshot)

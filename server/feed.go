@@ -75,11 +75,12 @@ func (f *feeder) run(ctx context.Context) error {
 		if err := f.snap.RenewalError(f.lease, 0); err != nil { // begin checked an earlier state
 			return err
 		}
-		if err := f.sendStep(f.snap, f.feed.Snapshot(f.snap)); err != nil {
+		if err := f.sendSnapshot(ctx); err != nil {
 			return err
 		}
 		f.snap = nil // do not keep the state once it was sent
 	}
+	unpin(ctx)
 	for {
 		b, err := f.sub.Next(ctx)
 		if err != nil {
@@ -108,6 +109,28 @@ func (f *feeder) run(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// sendSnapshot sends all buckets of the server. Their number is only known after a scan, so one
+// snapshot is built at a time, and is charged before the next one starts.
+func (f *feeder) sendSnapshot(ctx context.Context) error {
+	select {
+	case f.s.scanning <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	c := callOf(ctx)
+	defer c.built()
+	step, err := func() (feed.Step, error) {
+		defer func() { <-f.s.scanning }()
+		step := f.feed.Snapshot(f.snap)
+		// The quota limits a snapshot. If it could never be charged, its server could never start.
+		return step, c.build(min(valueBytes*int64(len(step.Activations)+len(step.Past)), f.s.cfg.RequestBytes/4))
+	}()
+	if err != nil {
+		return err
+	}
+	return f.sendStep(f.snap, step)
 }
 
 // concerns reports whether an event changed the server's own record.

@@ -182,17 +182,14 @@ func TestFeed_PastPartitions(t *testing.T) {
 	})
 }
 
-// If a server does not read its feed, the feed ends with BUSY. A feed counts toward
-// Config.MaxWatches.
+// If a server does not read its feed, the feed ends with BUSY.
 func TestFeed_SlowReader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, func(c *Config) { c.MaxWatches = 1 })
+		s := newServed(t, nil)
 		ctx := timeout(t, time.Minute)
 		inc := must(s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000}))(t).GetServer().GetIncarnation()
 		stream := must(s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc}))(t)
 		nextStep(t, stream)
-		_, err := must(s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc}))(t).Recv()
-		refusedAs(t, err, catalog.ErrBusy)
 		must(s.catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))(t)
 		many := int32(4096) // more activations than a stream accepts before its peer reads
 		for i := range 40 {
@@ -203,7 +200,8 @@ func TestFeed_SlowReader(t *testing.T) {
 			must(s.kv.Put(ctx, &pb.PutRequest{Key: fmt.Sprintf("k%d", i), Value: value}))(t)
 		}
 		time.Sleep(5 * time.Second)
-		for err = nil; err == nil; {
+		var err error
+		for err == nil {
 			_, err = stream.Recv()
 		}
 		refusedAs(t, err, catalog.ErrBusy)

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"google.golang.org/grpc"
 
@@ -23,10 +22,6 @@ func (w *sender) send(m any) error { return w.out.SendMsg(m) }
 // until the stream is over, or the server closes.
 func (s *Server) follow(out grpc.ServerStream, w *sender, begin func() error, run func(context.Context) error) error {
 	w.out = out
-	defer s.following.Add(-1)
-	if most := s.cfg.MaxWatches; s.following.Add(1) > int64(most) {
-		return busy(most, "this node serves %d watches and feeds, as many as it may: ask another node, or share one watch among many readers", most)
-	}
 	if err := begin(); err != nil {
 		return err
 	}
@@ -56,15 +51,4 @@ func (s *Server) subscribeToState(ctx context.Context, subscribe func(watch.Opti
 		}
 	}
 	return nil, err
-}
-
-// manyWatches returns a condition if nearly all watches and feeds that MaxWatches allows are in
-// use, else an empty string.
-func (s *Server) manyWatches() string {
-	now, most := s.following.Load(), int64(s.cfg.MaxWatches)
-	if now < most-most/10 {
-		return ""
-	}
-	return fmt.Sprintf("TOO_MANY_WATCHES: this node serves %d of at most %d watches and feeds, and refuses more: let clients use all nodes, or share one watch among many readers",
-		now, most)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // Front is the HTTP server of a process. It answers the probes while the node opens. When a Server
@@ -44,6 +45,12 @@ func newFront(log *slog.Logger, c *certs.Credentials) *Front {
 			}
 			(*f.handler.Load()).ServeHTTP(w, r)
 		}),
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
+			if t, ok := c.(*tls.Conn); ok {
+				c = t.NetConn()
+			}
+			return context.WithValue(ctx, socketKey{}, c)
+		},
 		ReadHeaderTimeout: headerWithin, // also of the TLS handshake
 		ReadTimeout:       bodyWithin,
 		IdleTimeout:       2 * time.Minute,
@@ -56,6 +63,14 @@ func newFront(log *slog.Logger, c *certs.Credentials) *Front {
 		f.http.TLSConfig = c.Server(tls.VerifyClientCertIfGiven, "http/1.1")
 	}
 	return f
+}
+
+type socketKey struct{}
+
+// socketOf returns the connection of an HTTP request, or nil if a Front did not accept it.
+func socketOf(ctx context.Context) *admission.Conn {
+	c, _ := ctx.Value(socketKey{}).(*admission.Conn)
+	return c
 }
 
 // How long a connection may take for its TLS handshake and for the headers of a request, and then
@@ -87,7 +102,7 @@ func (f *Front) Serve(l net.Listener) error {
 	if f.http.TLSConfig != nil {
 		serve = func(l net.Listener) error { return f.http.ServeTLS(l, "", "") }
 	}
-	if err := serve(&boundedListener{Listener: idleTimeoutListener{l}, limit: maxConnections(), refused: func() { (*f.refused.Load())() }}); !errors.Is(err, http.ErrServerClosed) {
+	if err := serve(listen(idleTimeoutListener{l}, func() { (*f.refused.Load())() })); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

@@ -29,12 +29,13 @@ import (
 
 // served is one node with its server and an in-memory client connection.
 type served struct {
-	t    *testing.T
-	id   string
-	cfg  raftnode.Config
-	node *raftnode.Node
-	srv  *Server
-	conn *grpc.ClientConn
+	t        *testing.T
+	id       string
+	cfg      raftnode.Config
+	node     *raftnode.Node
+	srv      *Server
+	conn     *grpc.ClientConn
+	listener *bufconn.Listener
 
 	catalog   pb.CatalogClient
 	placement pb.PlacementClient
@@ -127,7 +128,7 @@ func serveNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *s
 		t.Fatalf("new server: %v", err)
 	}
 	l := bufconn.Listen(1 << 20)
-	s := &served{t: t, id: id, node: n, srv: srv, ended: make(chan error, 1)}
+	s := &served{t: t, id: id, node: n, srv: srv, listener: l, ended: make(chan error, 1)}
 	go func() { s.ended <- srv.Serve(l, nil) }()
 	s.conn, err = grpc.NewClient("passthrough:///"+id,
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }),
@@ -154,6 +155,9 @@ func (s *served) closeAll() {
 	}
 	if err := <-s.ended; err != nil {
 		s.t.Errorf("serve %s: %v", s.id, err)
+	}
+	if used := s.srv.budgets.memory.Used() + s.srv.budgets.anonymous.Used() + s.srv.budgets.connections.Used(); used != 0 {
+		s.t.Errorf("%s: %d are still charged after Close", s.id, used)
 	}
 	if err := s.node.Close(); err != nil {
 		s.t.Errorf("close node %s: %v", s.id, err)

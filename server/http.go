@@ -16,7 +16,6 @@ import (
 	rpprof "runtime/pprof"
 	"slices"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
@@ -31,6 +30,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/server/console"
 )
 
@@ -41,7 +41,8 @@ func (s *Server) openGateway() error {
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return s.memory.DialContext(ctx) }),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithUnaryInterceptor(gatewayUnary), grpc.WithStreamInterceptor(gatewayStream),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30)),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30), grpc.ForceCodecV2(codec{})),
+		grpc.WithStaticStreamWindowSize(gatewayWindow), grpc.WithStaticConnWindowSize(connWindow),
 	)
 	if err != nil {
 		return err
@@ -76,7 +77,7 @@ func (s *Server) openGateway() error {
 	if s.front = s.cfg.Front; s.front == nil {
 		s.front = newFront(s.cfg.Logger, s.node.TLS())
 	}
-	s.front.take(s.routes(mux), s.connectionRefused("http"))
+	s.front.take(s.routes(mux), s.metrics.refused("pending_connections"))
 	return nil
 }
 
@@ -121,16 +122,12 @@ func (s *Server) routes(gateway http.Handler) http.Handler {
 		}
 	}
 	return readOnly(public, s.notFromOtherSites(s.authenticated(readOnly(own, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, err := s.readBody(w, r)
-		if err != nil {
-			status := http.StatusBadRequest
-			switch err.Code {
-			case catalog.ErrTooLarge:
-				status = http.StatusRequestEntityTooLarge
-			case catalog.ErrBusy:
-				status = http.StatusServiceUnavailable
-			}
-			failure(w, status, err)
+		body, err := readBody(w, r)
+		if errors.Is(err, catalog.ErrTooLarge) {
+			failure(w, http.StatusRequestEntityTooLarge, err)
+			return
+		} else if err != nil {
+			httpError(r.Context(), nil, nil, w, r, s.status(err))
 			return
 		}
 		query, _ := url.QueryUnescape(r.URL.RawQuery) //nolint:errcheck // the gateway refuses what it cannot read
@@ -158,34 +155,48 @@ func (s *Server) routes(gateway http.Handler) http.Handler {
 // still writes never sees the answer.
 const drainBytes = 16 * bodyBytes
 
-// readBody reads the whole body, so that a body that is too long is refused before any of it is
-// processed. If the node is short of memory, pollCalls ends the wait for it.
-func (s *Server) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *catalog.Error) {
+// readBody reads the whole body, so that a body that is too long is rejected before any of it is
+// processed. It charges the call for the body and for decoding it.
+func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	c := callOf(r.Context())
-	c.ctx, c.cancel = r.Context(), func() { readWithin(w, time.Nanosecond) }
-	c.receives.count.Store(1)
-	s.calls.add(c)
-	defer s.calls.remove(c)
-	body, err := io.ReadAll(io.LimitReader(r.Body, bodyBytes+1))
-	if !c.receives.count.CompareAndSwap(1, 2) {
-		w.Header().Set("Connection", "close")
-		return nil, &catalog.Error{Code: catalog.ErrBusy, Message: "the node is short of memory, and the body did not arrive in time: try again"}
+	body, err := io.ReadAll(&chargedReader{io.LimitReader(r.Body, bodyBytes+1), c})
+	switch {
+	case err == nil && len(body) > bodyBytes:
+		err = &catalog.Error{Code: catalog.ErrTooLarge, Limit: bodyBytes, Message: fmt.Sprintf("the body is above %d bytes", bodyBytes)}
+		fallthrough
+	case errors.Is(err, catalog.ErrBusy), errors.Is(err, catalog.ErrTooLarge):
+		c.memory.Shrink(2 * int64(len(body)))
+		_, _ = io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, drainBytes)) //nolint:errcheck // best effort for a client that still writes
+		return nil, err
+	case err != nil:
+		return nil, refuse(catalog.ErrInvalidArgument, "the body ended after %d bytes: %s", len(body), err)
 	}
-	if err != nil {
-		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("the body ended after %d bytes: %s", len(body), err)}
+	n, depth := measureJSON(body)
+	if depth > bodyDepth {
+		return nil, tooLarge(bodyDepth, depth, "the body has %d levels of nesting, above %d", depth, bodyDepth)
 	}
-	if len(body) <= bodyBytes {
-		n, depth := measureJSON(body)
-		if depth > bodyDepth {
-			return nil, &catalog.Error{Code: catalog.ErrTooLarge, Limit: bodyDepth, Size: uint64(depth), Message: fmt.Sprintf("the body has %d levels of nesting, above %d", depth, bodyDepth)}
+	if n > bodyValues {
+		return nil, tooLarge(bodyValues, n, "the body has %d values, above %d", n, bodyValues)
+	}
+	// Unlike in a protobuf message, fields count as values.
+	return body, c.charge(copies*int64(len(body))+valueBytes/2*int64(n), admission.Normal)
+}
+
+// chargedReader charges a call twice for what is read, because io.ReadAll grows its buffer.
+type chargedReader struct {
+	io.Reader
+	c *call
+}
+
+// Read implements io.Reader.
+func (r *chargedReader) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	if n > 0 {
+		if err := r.c.charge(2*int64(n), admission.Normal); err != nil {
+			return 0, err
 		}
-		if n > bodyValues {
-			return nil, &catalog.Error{Code: catalog.ErrTooLarge, Limit: bodyValues, Size: uint64(n), Message: fmt.Sprintf("the body has %d values, above %d", n, bodyValues)}
-		}
-		return body, nil
 	}
-	_, _ = io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, drainBytes)) //nolint:errcheck // best effort for a client that still writes
-	return nil, &catalog.Error{Code: catalog.ErrTooLarge, Limit: bodyBytes, Message: fmt.Sprintf("the body is above %d bytes", bodyBytes)}
+	return n, err
 }
 
 // measureJSON counts the brackets and commas of a JSON text, which are at least as many as its values.

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // lines reports whether an HTTP call accepts linesType.
@@ -112,7 +114,55 @@ func gatewayUnary(ctx context.Context, method string, req, reply any, c *grpc.Cl
 	if err != nil {
 		return err
 	}
-	return writeStatus(req, invoke(ctx, method, req, reply, c, opts...))
+	var raw undecoded
+	if err := invoke(ctx, method, req, &raw, c, opts...); err != nil {
+		return writeStatus(req, err)
+	}
+	call := callOf(ctx)
+	call.started = api.Mutates(req)
+	if err := call.decodeResponse(raw, reply); err != nil {
+		return call.server.status(responseError(req, err))
+	}
+	return nil
+}
+
+// gatewayWindow is how much of a stream the gateway receives before it is charged for the messages.
+const gatewayWindow = 64 << 10
+
+// decodeResponse charges an HTTP call for a response of the gRPC side and its JSON, and decodes it.
+func (c *call) decodeResponse(raw undecoded, into any) error {
+	m, ok := into.(proto.Message)
+	if !ok {
+		return fmt.Errorf("unsupported message type %T", into)
+	}
+	if len(raw) > smallResponse {
+		if err := c.build(2 * measure(m.ProtoReflect().Descriptor(), raw).bytes); err != nil {
+			return err
+		}
+	}
+	c.started = true
+	return proto.Unmarshal(raw, m)
+}
+
+// chargedStream is a stream of the gateway that charges its HTTP call.
+type chargedStream struct {
+	grpc.ClientStream
+	c *call
+	// joined is set if the messages are joined to one page. Otherwise each is written before the next is
+	// received.
+	joined bool
+}
+
+// RecvMsg implements grpc.ClientStream.
+func (s *chargedStream) RecvMsg(into any) error {
+	if !s.joined {
+		s.c.built()
+	}
+	var raw undecoded
+	if err := s.ClientStream.RecvMsg(&raw); err != nil {
+		return err
+	}
+	return s.c.server.status(s.c.decodeResponse(raw, into))
 }
 
 func gatewayStream(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
@@ -120,11 +170,19 @@ func gatewayStream(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, 
 	if err != nil {
 		return nil, err
 	}
-	stream, err := open(ctx, d, c, method, opts...)
-	if err != nil || callOf(ctx).lines() {
-		return stream, err
+	call := callOf(ctx)
+	if err := call.charge(gatewayWindow, admission.Normal); err != nil {
+		return nil, call.server.status(err)
 	}
-	return &listPage{ClientStream: stream}, nil
+	stream, err := open(ctx, d, c, method, opts...)
+	if err != nil {
+		return nil, err
+	}
+	charged := &chargedStream{ClientStream: stream, c: call}
+	if call.lines() {
+		return charged, nil
+	}
+	return &listPage{chargedStream: charged}, nil
 }
 
 // pageBytes is the approximate size of a list page, which is one JSON document. As JSON it is about
@@ -134,7 +192,7 @@ const pageBytes = 1 << 20
 // listPage joins the chunks of a list to one message, up to pageBytes. Its field next says where
 // the next page begins. Other streams pass unchanged.
 type listPage struct {
-	grpc.ClientStream
+	*chargedStream
 	done bool
 }
 
@@ -142,23 +200,23 @@ type listPage struct {
 func (p *listPage) RecvMsg(into any) error {
 	page, ok := into.(proto.Message)
 	if !ok {
-		return p.ClientStream.RecvMsg(into)
+		return p.chargedStream.RecvMsg(into)
 	}
 	next := nextField(page.ProtoReflect().Descriptor())
 	if next == nil {
-		return p.ClientStream.RecvMsg(into)
+		return p.chargedStream.RecvMsg(into)
 	}
 	if p.done {
 		return io.EOF
 	}
-	p.done = true
-	if err := p.ClientStream.RecvMsg(page); err != nil {
+	p.done, p.joined = true, true
+	if err := p.chargedStream.RecvMsg(page); err != nil {
 		return err
 	}
 	m := page.ProtoReflect()
 	for size := proto.Size(page); m.Get(next).String() != "" && size < pageBytes; {
 		chunk := m.New()
-		if err := p.ClientStream.RecvMsg(chunk.Interface()); err == io.EOF { //nolint:errorlint // grpc gives io.EOF itself
+		if err := p.chargedStream.RecvMsg(chunk.Interface()); err == io.EOF { //nolint:errorlint // grpc gives io.EOF itself
 			return nil // the limit is reached: next is the first row beyond it
 		} else if err != nil {
 			return err

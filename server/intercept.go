@@ -16,35 +16,81 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // authenticate rejects a call without a certificate or a valid token before its message is decoded.
-// Server.admit cannot do that: it must not block, and checking a new token may require the leader.
+// Server.tap cannot do that: it must not block, and checking a new token may require the leader.
 func (s *Server) authenticate(ctx context.Context, c *call) error {
-	if _, err := s.rights(s.node.State(), &c.caller); err == nil || c.method == healthpb.Health_Watch_FullMethodName {
+	if _, err := s.rights(s.node.State(), &c.caller); err == nil || c.method == healthpb.Health_Watch_FullMethodName || c.method == healthpb.Health_Check_FullMethodName {
 		return nil
 	}
 	return s.permit(ctx, c, nil)
 }
 
-// withAuthentication returns a service whose unary methods authenticate the caller first. gRPC runs
-// unary interceptors only after it has decoded the request.
-func (s *Server) withAuthentication(d grpc.ServiceDesc) *grpc.ServiceDesc {
+// withAdmission returns a service whose unary methods authenticate the caller and charge the request
+// before they decode it. gRPC runs unary interceptors only after that.
+func (s *Server) withAdmission(d grpc.ServiceDesc) *grpc.ServiceDesc {
 	d.Methods = slices.Clone(d.Methods)
 	for i, m := range d.Methods {
-		d.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, next grpc.UnaryServerInterceptor) (any, error) {
+		d.Methods[i].Handler = func(srv any, ctx context.Context, recv func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 			c := callOf(ctx)
-			if err := s.authenticate(ctx, c); err != nil {
-				s.calls.remove(c)
-				s.audit(c, nil, err)
-				err = s.status(err)
-				s.metrics.count(c.method, err)
-				return nil, err
+			if !c.hold() {
+				return nil, context.Canceled
 			}
-			return m.Handler(srv, ctx, decode, next)
+			defer c.release()
+			return m.Handler(srv, ctx, func(req any) error {
+				err := s.receiveUnary(ctx, c, recv, req)
+				if err != nil {
+					s.audit(c, nil, err)
+					err = s.status(err)
+					s.metrics.count(c.method, err)
+				}
+				return err
+			}, s.unary)
 		}
 	}
 	return &d
+}
+
+func (s *Server) receiveUnary(ctx context.Context, c *call, recv func(any) error, req any) error {
+	if err := s.authenticate(ctx, c); err != nil {
+		return err
+	}
+	select { // recv cannot be interrupted with a status of our choice
+	case <-c.in.first:
+	case err := <-c.cut:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	_, err := c.receive(ctx, recv, req)
+	return err
+}
+
+// respond encodes the response of a unary call and charges it.
+func (c *call) respond(req, res any) (any, error) {
+	f, err := encode(res)
+	if err != nil {
+		return nil, err
+	}
+	c.built()
+	if size := f.size(); size > smallResponse {
+		c.started = api.Mutates(req)
+		if err = c.charge(int64(size), c.responsePriority()); err != nil {
+			return nil, responseError(req, err)
+		}
+	}
+	return f, nil
+}
+
+// responseError returns the error for a response that does not fit into the budget. BUSY would promise
+// that a write had no effect.
+func responseError(req any, err error) error {
+	if api.Mutates(req) {
+		return outcomeUnknown(err)
+	}
+	return err
 }
 
 // unary checks the permission of a call, limits its time, converts its error to a status and counts it. It
@@ -52,8 +98,6 @@ func (s *Server) withAuthentication(d grpc.ServiceDesc) *grpc.ServiceDesc {
 func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (res any, err error) {
 	start := time.Now()
 	c := callOf(ctx)
-	c.receives.count.Add(1)
-	s.calls.remove(c)
 	defer func() {
 		if p := recover(); p != nil {
 			res, err = nil, s.panicked(info.FullMethod, p)
@@ -78,22 +122,31 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		return nil, err
 	}
 	if w, ok := req.(api.Request); ok {
-		return s.write(ctx, w)
+		res, err = s.write(ctx, w)
+	} else {
+		res, err = handler(ctx, req)
 	}
-	return handler(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return c.respond(req, res)
 }
 
 // stream checks the permission of each message, converts the error that ends a stream to a status and counts
 // the call.
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	c := callOf(ss.Context())
-	c.receives.count.Add(1)
+	if !c.hold() {
+		return context.Canceled
+	}
+	s.calls.add(c)
 	defer s.calls.remove(c)
 	p := &permittedStream{ServerStream: ss, s: s, c: c, many: info.IsClientStream}
 	// The handler has its own goroutine, so that the call can end with a reason while the handler waits for
 	// the peer.
 	ended := make(chan error, 1)
 	s.group.Go(func() {
+		defer c.release()
 		ended <- s.recovering(info.FullMethod, func() error {
 			if err := s.authenticate(ss.Context(), c); err != nil {
 				return err
@@ -124,15 +177,22 @@ type permittedStream struct {
 	many bool // the caller sends several requests
 	// first is the request that the audit log records.
 	first atomic.Value
+	// decoded is the charge for the last request, and objects that for the largest response.
+	decoded, objects int64
 }
 
 // RecvMsg implements grpc.ServerStream.
 func (p *permittedStream) RecvMsg(m any) error {
+	p.c.memory.Shrink(p.decoded)
 	p.c.receives.count.Add(1)
-	err := p.ServerStream.RecvMsg(m)
+	var err error
+	p.decoded, err = p.c.receive(p.Context(), p.ServerStream.RecvMsg, m)
 	p.c.receives.count.Add(1)
 	if err != nil {
 		return err
+	}
+	if b, ok := m.(*batch); ok {
+		m = b.message
 	}
 	if p.first.Load() == nil {
 		first := m
@@ -160,7 +220,54 @@ func (p *permittedStream) SendMsg(m any) error {
 	}
 	p.c.sends.count.Add(1)
 	defer p.c.sends.count.Add(1)
-	return p.ServerStream.SendMsg(m)
+	f, err := p.charge(m)
+	if err != nil {
+		return err
+	}
+	p.c.started = true
+	p.c.out.add(f.size())
+	err = p.ServerStream.SendMsg(f)
+	if p.c.sub.Load() != nil { // a watch or feed may be idle for a long time
+		p.c.memory.Shrink(p.objects)
+		p.objects = 0
+	}
+	return err
+}
+
+// sharedFrame is a frame whose memory belongs to the watch history.
+type sharedFrame frame
+
+// charge encodes a response and charges it. A stream that waits for memory must not hold more than it
+// is charged for, so a large response of its own fails instead.
+func (p *permittedStream) charge(m any) (frame, error) {
+	if f, ok := m.(sharedFrame); ok {
+		return frame(f), p.c.await(p.Context(), queuedCost(frame(f).size()), admission.High)
+	}
+	f, err := encode(m)
+	if err != nil {
+		return nil, err
+	}
+	size := f.size()
+	switch _, encoded := m.(frame); {
+	case p.many: // the items of the request were charged for it
+		p.c.memory.Force(queuedCost(size))
+	case size <= smallResponse:
+		err = p.c.await(p.Context(), queuedCost(size), admission.High)
+	case encoded:
+		err = p.c.charge(queuedCost(size), admission.High)
+	default:
+		// The handler holds the objects while the send blocks. A list keeps that charge, so that it
+		// usually fails at its first message or not at all.
+		more := max(0, objectFactor*int64(size)-p.objects)
+		if more > 0 {
+			err = p.c.charge(more, p.c.responsePriority())
+		}
+		if err == nil {
+			p.objects += more
+			p.c.memory.Force(queuedCost(size))
+		}
+	}
+	return f, err
 }
 
 // recovering runs a handler. If the handler panics, it returns an error, and the node keeps running.

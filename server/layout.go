@@ -44,6 +44,13 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	if err := checkBuckets(t, partitions); err != nil {
 		return nil, err
 	}
+	var size int64
+	for _, p := range partitions {
+		size += partitionBytes(p)
+	}
+	if err := v.call.build(size); err != nil {
+		return nil, err
+	}
 	for _, p := range partitions {
 		out.Partitions = append(out.Partitions, api.PartitionToProto(t, p))
 		addLeaders(leaders, p.Placement)

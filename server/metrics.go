@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // metrics are the metrics of the server.
@@ -29,7 +30,7 @@ type metrics struct {
 	bounds   *prometheus.CounterVec
 }
 
-func newMetrics(reg prometheus.Registerer, cluster, node string) (*metrics, error) {
+func newMetrics(reg prometheus.Registerer, cluster, node string, memory *admission.Budget) (*metrics, error) {
 	all := prometheus.NewRegistry()
 	with := promauto.With(all)
 	m := &metrics{
@@ -64,6 +65,12 @@ func newMetrics(reg prometheus.Registerer, cluster, node string) (*metrics, erro
 			Name: "stave_server_refused_total", Help: "Connections and messages refused because of a bound, by its name.",
 		}, []string{"bound"}),
 	}
+	with.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "stave_server_request_memory_bytes", Help: "Memory charged to connections, requests and responses.",
+	}, func() float64 { return float64(memory.Used()) })
+	with.NewGauge(prometheus.GaugeOpts{
+		Name: "stave_server_request_memory_limit_bytes", Help: "Memory that connections, requests and responses may use.",
+	}).Set(float64(memory.Capacity()))
 	if err := m.reg.Register(all); errors.As(err, &prometheus.AlreadyRegisteredError{}) {
 		return nil, fmt.Errorf("metrics of a server of node %s are registered already: %w", node, err)
 	} else if err != nil {

@@ -28,12 +28,16 @@ func (w written) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partitions
 		return out // the table was dropped since; the write took effect
 	}
 	out.Table = withoutHistory(t)
+	w.call.started = true
 	size := 0
 	for _, run := range w.ids {
 		for i := uint64(0); i < run.Count && len(out.Partitions) < maxAnswered; i++ {
 			p, ok := w.PartitionByID(catalog.PartitionID(run.First + i))
 			if !ok || p.Table != t.ID {
 				continue
+			}
+			if w.call.build(partitionBytes(p)) != nil {
+				return out // the result has all IDs
 			}
 			row := api.PartitionToProto(t, p)
 			if size += proto.Size(row); size > maxAnsweredBytes {
@@ -43,6 +47,15 @@ func (w written) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partitions
 		}
 	}
 	return out
+}
+
+// partitionBytes estimates the memory of a partition's message, as objects and encoded.
+func partitionBytes(p *catalog.Partition) int64 {
+	n := int64(2*valueBytes + copies*len(p.Name))
+	if p.Placement != nil {
+		n += valueBytes * int64(len(p.Placement.Buckets))
+	}
+	return n
 }
 
 // GetPartition implements pb.CatalogServer.

@@ -191,9 +191,6 @@ func (s *Server) permit(ctx context.Context, c *call, req any) error {
 	}
 	if err == nil {
 		c.permitted.Store(&permission{req, p})
-		if c.unproven != nil && p != nothing { // requests with the rights nothing need no authentication
-			c.unproven.Stop()
-		}
 	}
 	return err
 }

@@ -16,6 +16,8 @@ import (
 type view struct {
 	*catalog.State
 	header *pb.ResponseHeader
+	// call is charged for a response that can be large.
+	call *call
 }
 
 // read returns a state with the requested consistency.
@@ -36,7 +38,7 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 		return view{}, refuse(catalog.ErrUnavailable, "node %s has no state yet: it has heard from no leader since its start", s.id)
 	}
 	s.node.CountReads(1)
-	v := view{State: st, header: s.header(st)}
+	v := view{State: st, header: s.header(st), call: callOf(ctx)}
 	if c.Level == api.Stale {
 		if err := s.checkAge(v, c.MaxAge); err != nil {
 			return v, err
@@ -90,7 +92,11 @@ func beforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 func (s *Server) readForStream(ctx context.Context, want *pb.Consistency) (view, error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	return s.read(ctx, want)
+	v, err := s.read(ctx, want)
+	if err == nil {
+		s.pin(ctx, v.State)
+	}
+	return v, err
 }
 
 func level(c api.Consistency) raftnode.Level {

@@ -22,12 +22,22 @@ const (
 // readStream answers one stream of reads.
 type readStream struct {
 	grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]
-	s *Server
+	s    *Server
+	call *call
+}
+
+// queuedRead is one read of a stream, or the error that rejects it.
+type queuedRead struct {
+	*pb.Read
+	err error
+	// charged is the memory of the read's message if it is its last read.
+	charged int64
 }
 
 // Reads implements pb.ClusterServer.
 func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]) error {
-	r := &readStream{stream, s.Server}
+	r := &readStream{stream, s.Server, callOf(stream.Context())}
+	r.call.started = true // the stream is shared
 	in := receive(stream.Context(), s.Server, queueBytes, r.receive)
 	for {
 		batch, err := in.take(s.closing.Done())
@@ -40,18 +50,23 @@ func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.Read
 	}
 }
 
-func (r *readStream) receive() ([]*pb.Read, int, error) {
-	m, err := r.Recv()
-	n := len(m.GetReads())
-	if err == nil && n > readMessage {
-		err = tooLarge(readMessage, n, "a message has more than 1024 reads")
+func (r *readStream) receive() ([]queuedRead, int, error) {
+	m := &pb.ReadsRequest{}
+	in := batch{message: m, items: "reads", limit: readMessage}
+	if err := r.RecvMsg(&in); err != nil || len(m.GetReads()) == 0 {
+		return nil, 0, err
 	}
-	return m.GetReads(), max(proto.Size(m), n*leastBytes), err
+	out := make([]queuedRead, len(m.GetReads()))
+	for i, read := range m.GetReads() {
+		out[i] = queuedRead{Read: read, err: in.failed[i]}
+	}
+	out[len(out)-1].charged = in.charged
+	return out, int(in.charged), nil
 }
 
 // run answers a batch from one state, which includes everything that was committed when the last
 // read of the batch arrived. An error ends the stream.
-func (r *readStream) run(ctx context.Context, batch []*pb.Read) error {
+func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	r.s.metrics.reads.Add(float64(len(batch)))
 	r.s.metrics.rounds.Inc()
 	st, err := r.s.readLatest(ctx)
@@ -59,24 +74,45 @@ func (r *readStream) run(ctx context.Context, batch []*pb.Read) error {
 		return r.refuse(batch, r.s.public(err))
 	}
 	r.s.node.CountReads(len(batch))
-	header, v := r.s.header(st), view{State: st}
+	header, v := r.s.header(st), view{State: st, call: r.call}
 	outs, size := make([]*pb.ReadOutcome, 0, len(batch)), 0
 	for i, read := range batch {
-		out := r.s.outcome(callOf(ctx), v, read)
-		size += outcomeSize(out)
+		out, n := r.answer(v, read)
+		size += n
 		outs = append(outs, out)
 		if size >= readAnswer || i == len(batch)-1 {
 			if err := r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs}); err != nil {
 				return err
 			}
+			r.call.built()
 			outs, size = make([]*pb.ReadOutcome, 0, len(batch)-1-i), 0
 		}
+	}
+	for _, read := range batch {
+		r.call.memory.Shrink(read.charged)
 	}
 	return nil
 }
 
+// answer returns the outcome of a read and its size. It charges an outcome that itemBytes does not cover.
+func (r *readStream) answer(v view, read queuedRead) (*pb.ReadOutcome, int) {
+	err := read.err
+	if err == nil {
+		before := r.call.building // the handler may charge a part itself
+		out := r.s.outcome(r.call, v, read.Read)
+		size := outcomeSize(out)
+		if more := objectFactor*int64(size) - (r.call.building - before); size > itemBytes/2 && more > 0 {
+			err = r.call.build(more)
+		}
+		if err == nil {
+			return out, size
+		}
+	}
+	return &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Error{Error: api.ErrorToProto(err)}}, readOverheads
+}
+
 // refuse answers all reads of a batch with the same error, and ends the stream with it.
-func (r *readStream) refuse(batch []*pb.Read, err error) error {
+func (r *readStream) refuse(batch []queuedRead, err error) error {
 	out := &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Error{Error: api.ErrorToProto(err)}}
 	msg := &pb.ReadsResponse{Header: r.s.headerAt(0), Outcomes: make([]*pb.ReadOutcome, len(batch))}
 	for i := range msg.Outcomes {

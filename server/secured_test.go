@@ -73,7 +73,7 @@ func (a *auditLines) lines(t *testing.T) (out []map[string]string) {
 	return out
 }
 
-func newSecured(t *testing.T, size int) *secured {
+func newSecured(t *testing.T, size int, tune ...func(*Config)) *secured {
 	t.Helper()
 	s := &secured{
 		t: t, ca: certs.Issue{Dir: t.TempDir(), ValidFor: 10_000 * time.Hour}, log: &auditLines{}, net: memnet.New(), cfgs: map[string]raftnode.Config{},
@@ -110,7 +110,11 @@ func newSecured(t *testing.T, size int) *secured {
 				t.Error(err)
 			}
 		})
-		s.nodes = append(s.nodes, s.serve(Config{Node: n, AuditLog: slog.NewJSONHandler(s.log, nil)}))
+		cfg := Config{Node: n, AuditLog: slog.NewJSONHandler(s.log, nil)}
+		for _, f := range tune {
+			f(&cfg)
+		}
+		s.nodes = append(s.nodes, s.serve(cfg))
 	}
 	deadline := time.Now().Add(30 * time.Second)
 	for _, n := range s.nodes {

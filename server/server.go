@@ -13,8 +13,10 @@ import (
 	"go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"
 	"go.opentelemetry.io/otel/propagation"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/experimental"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/test/bufconn"
 
@@ -34,9 +36,9 @@ type Server struct {
 	front   *Front
 	calls   calls
 	floor   accessFloor
-	// following counts the watches and feeds.
-	following atomic.Int64
-	spools    chan struct{} // holds one value for each snapshot in transfer
+	budgets *budgets
+	methods map[string]grpc.MethodInfo // by full name
+	spools  chan struct{}              // holds one value for each snapshot in transfer
 
 	serving atomic.Bool
 	closing context.Context //nolint:containedctx // ends when Close begins, which ends streams
@@ -48,8 +50,8 @@ type Server struct {
 	// requests limits the requests of each principal, and refusals the audit log lines about
 	// refusals.
 	requests, refusals *rates
-	// unproven holds a value for each call in flight of an unauthenticated caller.
-	unproven chan struct{}
+	// scanning holds a value while the snapshot of a feed is built.
+	scanning chan struct{}
 	once     sync.Once
 	group    sync.WaitGroup
 }
@@ -78,22 +80,29 @@ func New(cfg Config) (*Server, error) {
 		return nil, fmt.Errorf("config: %w", err)
 	}
 	s := &Server{cfg: cfg.withDefaults(), node: cfg.Node, planning: make(chan struct{}, 1), spools: make(chan struct{}, maxSpools)}
-	s.requests, s.refusals, s.unproven = newRates(s.cfg.MaxRequests), newRates(maxRefusals), make(chan struct{}, maxUnproven)
+	s.requests, s.refusals = newRates(s.cfg.MaxRequests), newRates(maxRefusals)
+	s.budgets, s.scanning = newBudgets(s.cfg.RequestBytes), make(chan struct{}, 1)
 	s.closing, s.close = context.WithCancel(context.Background())
 	st := s.node.Status()
 	s.id = st.ID
 	s.cfg.Logger = s.cfg.Logger.With("node", s.id)
 	s.calls.set = map[*call]struct{}{}
 	var err error
-	if s.metrics, err = newMetrics(s.cfg.Registerer, st.ClusterID, s.id); err != nil {
+	if s.metrics, err = newMetrics(s.cfg.Registerer, st.ClusterID, s.id, s.budgets.memory); err != nil {
 		return nil, err
 	}
 	s.grpc = grpc.NewServer(s.options()...)
 	for _, d := range services {
-		s.grpc.RegisterService(s.withAuthentication(*d), &service{Server: s})
+		s.grpc.RegisterService(s.withAdmission(*d), &service{Server: s})
 	}
-	healthpb.RegisterHealthServer(s.grpc, &healthService{s: s})
+	s.grpc.RegisterService(s.withAdmission(healthpb.Health_ServiceDesc), &healthService{s: s})
 	reflection.Register(s.grpc)
+	s.methods = map[string]grpc.MethodInfo{}
+	for name, info := range s.grpc.GetServiceInfo() {
+		for _, m := range info.Methods {
+			s.methods["/"+name+"/"+m.Name] = m
+		}
+	}
 	if err := s.openGateway(); err != nil {
 		s.metrics.unregister()
 		return nil, err
@@ -112,7 +121,7 @@ const (
 
 func (s *Server) options() []grpc.ServerOption {
 	out := []grpc.ServerOption{
-		grpc.ForceServerCodecV2(codec{refused: s.metrics.refused("message_values")}),
+		grpc.ForceServerCodecV2(codec{}),
 		grpc.Creds(newPortCredentials(s.node.TLS())),
 		// Without workers every call starts a new goroutine, whose stack has to grow again. A write
 		// occupies its worker until it is applied, so there must be more workers than cores.
@@ -120,8 +129,11 @@ func (s *Server) options() []grpc.ServerOption {
 		// Fixed windows: gRPC's estimator would ping the peer as long as data arrives.
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
-		grpc.InTapHandle(s.admit),
-		grpc.ChainUnaryInterceptor(s.unary),
+		grpc.ReadBufferSize(0), // meteredConn has the buffer
+		// With the default sizes, a frame can take four times the memory that it is charged.
+		experimental.BufferPool(mem.NewTieredBufferPool(2<<10, 4<<10, 8<<10, maxFrameBytes)),
+		grpc.MaxRecvMsgSize(messageBytes),
+		grpc.InTapHandle(s.tap),
 		grpc.ChainStreamInterceptor(s.stream),
 		grpc.MaxConcurrentStreams(16_384), // per connection
 		grpc.MaxHeaderListSize(headerBytes),
@@ -167,7 +179,7 @@ func (s *Server) Serve(api, http net.Listener) error {
 		})
 	}
 	serve(api, "grpc", func(l net.Listener) error {
-		return s.grpc.Serve(&boundedListener{Listener: l, limit: maxConnections(), refused: s.connectionRefused("api")})
+		return s.grpc.Serve(listen(l, s.metrics.refused("pending_connections")))
 	})
 	serve(http, "http", s.front.Serve)
 	for range n {

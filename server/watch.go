@@ -36,6 +36,8 @@ type watcher struct {
 	grouped   bool
 	group     frame
 	groupSize int
+	// private is set if group has bytes that were encoded for this watch alone.
+	private bool
 	// snap, if set, is sent before the events that follow it.
 	snap *catalog.State
 	// from is where the watch starts, reported the last revision that the peer was sent.
@@ -95,6 +97,7 @@ func (w *watcher) run(ctx context.Context) error {
 	if err := w.snapshot(); err != nil {
 		return err
 	}
+	unpin(ctx)
 	if w.until != nil && catalog.Revision(*w.until) <= w.from {
 		return w.bookmark(catalog.Revision(*w.until))
 	}
@@ -167,28 +170,35 @@ func (w *watcher) batch(b watch.Batch) error {
 
 // event sends the changes of an event that pass the filter, and reports whether there were any.
 func (w *watcher) event(b watch.Batch) (bool, error) {
-	var block []byte
 	ev := w.filter.keep(b.Event)
 	switch {
 	case len(ev.Changes) == 0:
 		return false, nil
 	case b.Entry != nil && ev == b.Event && !w.before:
-		block = b.Entry.Encoded(func() []byte { return w.s.encodeEvent(ev, false) })
-	default:
-		block = w.s.encodeEvent(ev, w.before)
+		return true, w.addBlock(ev, b.Entry.Encoded(func() []byte { return w.s.encodeEvent(ev) }), false)
 	}
-	if len(block) == 0 {
-		return false, refuse(catalog.ErrUnknownServerError, "the event of revision %d cannot be sent; the node's log says why", ev.Revision)
-	}
-	for e, err := range elements(block) {
-		if err != nil {
-			return false, err
-		}
-		if err := w.add(e); err != nil {
+	for block := range w.s.fragments(ev, w.before) {
+		if err := w.addBlock(ev, block, true); err != nil {
 			return false, err
 		}
 	}
 	return true, nil
+}
+
+func (w *watcher) addBlock(ev *catalog.Event, block []byte, private bool) error {
+	if len(block) == 0 {
+		return refuse(catalog.ErrUnknownServerError, "the event of revision %d cannot be sent; the node's log says why", ev.Revision)
+	}
+	for e, err := range elements(block) {
+		if err != nil {
+			return err
+		}
+		w.private = w.private || private
+		if err := w.add(e); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // groupBytes is the approximate size of a message that groups others.
@@ -214,8 +224,12 @@ func (w *watcher) flush() error {
 	if len(f) == 0 {
 		return nil
 	}
-	w.group, w.groupSize = nil, 0
-	return w.send(f)
+	private := w.private
+	w.group, w.groupSize, w.private = nil, 0, false
+	if private {
+		return w.send(f)
+	}
+	return w.send(sharedFrame(f))
 }
 
 func (w *watcher) bookmark(rev catalog.Revision) error {

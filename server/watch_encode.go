@@ -15,34 +15,60 @@ import (
 // fragmentBytes is the approximate size of one message of an event. A change is never split.
 const fragmentBytes = 128 << 10
 
-// encodeEvent returns the messages of an event as a block of elements. It returns nothing if a row
-// cannot be encoded, which is a bug.
-func (s *Server) encodeEvent(ev *catalog.Event, before bool) []byte {
-	batch, err := api.EventToProto(ev, before, s.tablesOf(ev))
-	if err != nil {
-		s.cfg.Logger.Error("event not encoded", "revision", ev.Revision, "error", err)
-		return nil
-	}
-	var block []byte
-	changes := batch.GetChanges()
-	for {
-		n, size := 0, 0
-		for n < len(changes) && (n == 0 || size < fragmentBytes) {
-			size += proto.Size(changes[n])
-			n++
-		}
-		batch.Changes, changes = changes[:n], changes[n:]
-		batch.More = len(changes) > 0
-		f, err := proto.Marshal(&pb.WatchResponse{Message: &pb.WatchResponse_Batch{Batch: batch}})
-		if err != nil {
-			s.cfg.Logger.Error("event not encoded", "revision", ev.Revision, "error", err)
+// encodeEvent returns the messages of an event without before-values as one block of elements. It
+// returns nothing if a row cannot be encoded, which is a bug.
+func (s *Server) encodeEvent(ev *catalog.Event) (all []byte) {
+	for block := range s.fragments(ev, false) {
+		if block == nil {
 			return nil
 		}
-		block = appendElement(block, f)
-		if len(changes) == 0 {
-			return block
+		if all == nil {
+			all = block
+		} else {
+			all = append(all, block...)
 		}
 	}
+	return all
+}
+
+// fragments yields the messages of an event, each as a block of one element, or nil if a row cannot
+// be encoded. It converts one message at a time, because a whole event needs many times its size.
+func (s *Server) fragments(ev *catalog.Event, before bool) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		tables := s.tablesOf(ev)
+		for rest := ev.Changes; len(rest) > 0; {
+			message, n, err := encodeFragment(ev, rest, before, tables)
+			if err != nil {
+				s.cfg.Logger.Error("event not encoded", "revision", ev.Revision, "error", err)
+				yield(nil)
+				return
+			}
+			if rest = rest[n:]; !yield(appendElement(nil, message)) {
+				return
+			}
+		}
+	}
+}
+
+// encodeFragment returns a message with the first n changes.
+func encodeFragment(ev *catalog.Event, changes []catalog.Change, before bool, tables func(catalog.TableID) *catalog.Table) (message []byte, n int, err error) {
+	var batch *pb.EventBatch
+	part := *ev
+	for size := 0; n < len(changes) && size < fragmentBytes; n++ {
+		part.Changes = changes[n : n+1]
+		one, err := api.EventToProto(&part, before, tables)
+		if err != nil {
+			return nil, 0, err
+		}
+		if size += proto.Size(one.GetChanges()[0]); batch == nil {
+			batch = one
+		} else {
+			batch.Changes = append(batch.Changes, one.GetChanges()...)
+		}
+	}
+	batch.More = n < len(changes)
+	message, err = proto.Marshal(&pb.WatchResponse{Message: &pb.WatchResponse_Batch{Batch: batch}})
+	return message, n, err
 }
 
 // tablesOf returns a function that finds the table of a partition, in the event itself if both were

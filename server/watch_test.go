@@ -255,18 +255,13 @@ func TestWatch_SlowReader(t *testing.T) {
 // Watches end when the server closes.
 func TestServer_Close_EndsWatches(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, func(c *Config) { c.MaxWatches = 1 })
+		s := newServed(t, nil)
 		w, _ := s.open(&pb.WatchRequest{})
-		_, err := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{}))(t).Recv()
-		refusedAs(t, err, catalog.ErrBusy)
-		st := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t)
-		if c := st.GetConditions(); len(c) != 1 || !strings.HasPrefix(c[0], "TOO_MANY_WATCHES: ") {
-			t.Errorf("conditions %q", c)
-		}
 		if err := s.srv.Close(s.ctx()); err != nil {
 			t.Errorf("close: %v", err)
 		}
-		for err = nil; err == nil; {
+		var err error
+		for err == nil {
 			_, err = w.Recv()
 		}
 		refusedAs(t, err, catalog.ErrUnavailable)

@@ -75,7 +75,7 @@ func (s *Server) readAtLeast(ctx context.Context, rev catalog.Revision) (view, e
 	if err != nil {
 		return view{}, err
 	}
-	return view{State: st, header: s.header(st)}, nil
+	return view{State: st, header: s.header(st), call: callOf(ctx)}, nil
 }
 
 // withLayout adds the current layout to STALE_METADATA, so that the caller needs no second call. It

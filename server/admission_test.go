@@ -1,0 +1,451 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/admission"
+)
+
+const testBudget = 16 << 20
+
+func smallBudget(c *Config) { c.RequestBytes = testBudget }
+
+func codeOf(err error) catalog.Code { return api.CodeOf(api.ErrorFromStatus(status.Convert(err))) }
+
+// liveMemory returns the heap and stacks that the process uses.
+func liveMemory() int64 {
+	runtime.GC()
+	runtime.GC() // empties the buffer pools
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc + m.StackInuse)
+}
+
+// hostile is an HTTP/2 client that does not follow the rules of a gRPC library. It grants the server no
+// flow control window, so it never reads a response.
+type hostile struct {
+	t      *testing.T
+	framer *http2.Framer
+	next   uint32
+}
+
+func (s *served) hostile() *hostile {
+	c := must(s.listener.Dial())(s.t)
+	s.t.Cleanup(func() { _ = c.Close() })
+	go io.Copy(io.Discard, c) //nolint:errcheck // it ends with the connection
+	h := &hostile{t: s.t, framer: http2.NewFramer(c, nil), next: 1}
+	must(io.WriteString(c, http2.ClientPreface))(s.t)
+	h.check(h.framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize}))
+	return h
+}
+
+func (h *hostile) check(err error) {
+	h.t.Helper()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// call starts a call whose message has the given size, and sends data as its first bytes.
+func (h *hostile) call(method string, size int, data []byte) {
+	var block bytes.Buffer
+	e := hpack.NewEncoder(&block)
+	for _, f := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":authority", "n1"}, {":path", method}, {"content-type", "application/grpc"}} {
+		h.check(e.WriteField(hpack.HeaderField{Name: f[0], Value: f[1]}))
+	}
+	id := h.next
+	h.next += 2
+	h.check(h.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndHeaders: true}))
+	complete := len(data) == size
+	h.check(h.framer.WriteDataPadded(id, false, []byte{0, byte(size >> 24)}, make([]byte, 3))) // a prefix may span frames
+	h.check(h.framer.WriteData(id, complete && size == 0, binary.BigEndian.AppendUint32(nil, uint32(size))[1:]))
+	for len(data) > 0 {
+		n := min(len(data), maxFrameBytes)
+		h.check(h.framer.WriteData(id, complete && n == len(data), data[:n]))
+		data = data[n:]
+	}
+}
+
+func (h *hostile) request(method string, m proto.Message) {
+	data := must(proto.Marshal(m))(h.t)
+	h.call(method, len(data), data)
+}
+
+// Without the budget, each of these attacks keeps more than 100 MB in memory. The test measures the
+// process, so it does not run in parallel with others.
+func TestAdmission_LimitsMemory(t *testing.T) {
+	filler := make([]byte, 500_000)
+	unknownField := append([]byte{0xfa, 0x07, 0xa0, 0xc2, 0x1e}, filler...) // field 127
+	forever := must(proto.Marshal(&pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, AtLeast: 1 << 60}}))(t)
+	for name, tt := range map[string]struct {
+		calls  int
+		attack func(*hostile)
+	}{
+		"incomplete requests": {250, func(h *hostile) { h.call(pb.KV_Put_FullMethodName, 600_000, filler) }},
+		"waiting calls": {250, func(h *hostile) {
+			h.call(pb.Cluster_Status_FullMethodName, len(forever)+len(unknownField), append(forever, unknownField...))
+		}},
+		"calls without message": {12_000, func(h *hostile) { h.call(pb.Watch_Watch_FullMethodName, 1, nil) }},
+		"unread responses":      {1200, func(h *hostile) { h.request(pb.KV_Get_FullMethodName, &pb.GetRequest{Key: "k00"}) }},
+		"unread lists":          {1000, func(h *hostile) { h.request(pb.KV_List_FullMethodName, &pb.ListRequest{}) }},
+		"unread watches": {1000, func(h *hostile) {
+			h.request(pb.Watch_Watch_FullMethodName, &pb.WatchRequest{FromRevision: proto.Uint64(1), BeforeValues: true})
+		}},
+		"unread reads": {200, func(h *hostile) {
+			m := &pb.ReadsRequest{}
+			for range 20 {
+				m.Reads = append(m.Reads, &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k00"}}})
+			}
+			h.request(pb.Cluster_Reads_FullMethodName, m)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newServed(t, smallBudget)
+				s.fill(3)
+				h, before := s.hostile(), liveMemory()
+				for range tt.calls {
+					tt.attack(h)
+				}
+				time.Sleep(time.Second)
+				if grown := liveMemory() - before; grown > testBudget || s.srv.budgets.memory.Used() < testBudget/4 {
+					t.Errorf("memory grew by %d bytes; %d of %d are charged", grown, s.srv.budgets.memory.Used(), testBudget)
+				}
+			})
+		})
+	}
+}
+
+// guarded returns a node with a small budget, and the principals op, tablets, ann and bob.
+func guarded(t *testing.T) (*secured, *securedNode) {
+	s := newSecured(t, 1, smallBudget)
+	op := s.at(s.nodes[0], "op")
+	s.ok(op.grant("op operator"), op.grant("tablets tablet"), op.grant("ann writer"), op.grant("bob writer"))
+	return s, s.nodes[0]
+}
+
+// checkOthersAreServed makes calls of every kind of principal over new connections.
+func checkOthersAreServed(t *testing.T, s *secured, n *securedNode) {
+	t.Helper()
+	must(s.at(n, "bob").kv.Put(s.ctx(), &pb.PutRequest{Key: "k", Value: make([]byte, 100_000)}))(t)
+	tablets := s.at(n, "tablets")
+	row := must(tablets.servers.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 10_000}))(t).GetServer()
+	must(must(tablets.servers.Feed(s.ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: row.GetIncarnation()}))(t).Recv())(t)
+	must(healthpb.NewHealthClient(s.conn(n, "")).Check(s.ctx(), &healthpb.HealthCheckRequest{}))(t)
+	must(s.at(n, "op").cluster.Status(s.ctx(), &pb.StatusRequest{}))(t)
+}
+
+// untilBusy repeats a call until it fails with BUSY, and returns that error.
+func untilBusy(t *testing.T, call func() error) error {
+	t.Helper()
+	for range 2000 {
+		if err := call(); err != nil {
+			return refusedAs(t, err, catalog.ErrBusy)
+		}
+	}
+	t.Fatal("no call was rejected")
+	return nil
+}
+
+func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, n := guarded(t)
+		ann := s.at(n, "ann")
+		ctx, cancel := context.WithCancel(t.Context())
+		watch := func() error {
+			_, err := must(ann.watch.Watch(ctx, &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "d"}}))(t).Recv()
+			return err
+		}
+		if err := untilBusy(t, watch); !strings.Contains(err.Error(), "calls of ann need") {
+			t.Error(err)
+		}
+		checkOthersAreServed(t, s, n)
+		must(ann.kv.Put(s.ctx(), &pb.PutRequest{Key: "k"}))(t)
+		conditions := func() string {
+			return fmt.Sprint(must(s.at(n, "op").cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetConditions())
+		}
+		if c := conditions(); !strings.Contains(c, "OVERLOADED: ann") {
+			t.Errorf("conditions %s", c)
+		}
+		cancel()
+		time.Sleep(time.Minute + time.Second)
+		ctx = s.ctx()
+		s.ok(watch())
+		if c := conditions(); strings.Contains(c, "OVERLOADED") {
+			t.Errorf("conditions %s", c)
+		}
+	})
+}
+
+func TestAdmission_ConnectionsDoNotLockOthersOut(t *testing.T) {
+	for resource, want := range map[string]string{"memory": "bytes of memory", "files": "ann has 7 connections"} {
+		t.Run(resource, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				s, n := guarded(t)
+				if resource == "files" {
+					n.srv.budgets.perConnection[1].Budget = admission.NewBudget(16)
+				}
+				err := untilBusy(t, func() error {
+					_, err := s.at(n, "ann").cluster.Status(s.ctx(), &pb.StatusRequest{})
+					return err
+				})
+				if !strings.Contains(err.Error(), want) {
+					t.Errorf("got %v, want %q", err, want)
+				}
+				for range maxPending() + 10 { // connections that never start a handshake
+					c := must(n.l.Dial())(t)
+					t.Cleanup(func() { _ = c.Close() })
+				}
+				checkOthersAreServed(t, s, n)
+			})
+		})
+	}
+}
+
+func TestAdmission_UnauthenticatedCallsDoNotLockOthersOut(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, n := guarded(t)
+		health := healthpb.NewHealthClient(s.conn(n, ""))
+		_ = untilBusy(t, func() error {
+			_, err := must(health.Watch(t.Context(), &healthpb.HealthCheckRequest{}))(t).Recv()
+			return err
+		})
+		checkOthersAreServed(t, s, n)
+	})
+}
+
+// hog takes all memory that callers of an unsecured node could get, except for the given amount.
+func (s *served) hog(spare int64) *admission.Reservation {
+	b := s.srv.budgets.memory
+	r := must(b.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0, admission.High, nil))(s.t)
+	r.Force(b.Capacity()*4/5 - b.Used() - spare)
+	s.t.Cleanup(r.Release)
+	return r
+}
+
+func sizedPut(key string, size int) *pb.SequencedCommand {
+	return &pb.SequencedCommand{Command: api.WrapRequest(&pb.PutRequest{Key: key, Value: make([]byte, size)})}
+}
+
+func TestAdmission_SharedStreamSurvives(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newServed(t, smallBudget)
+		s.fill(1)
+		commands, reads := must(s.cluster.Commands(t.Context()))(t), must(s.cluster.Reads(t.Context()))(t)
+		send := func(want string, list ...*pb.SequencedCommand) {
+			t.Helper()
+			if err := commands.Send(&pb.CommandsRequest{Commands: list}); err != nil {
+				t.Fatal(err)
+			}
+			var got []string
+			for len(got) < len(list) {
+				for _, o := range must(commands.Recv())(t).GetOutcomes() {
+					code := "ok"
+					if o.GetError() != nil {
+						code = api.CodeOf(api.ErrorFromProto(o.GetError())).String()
+					}
+					got = append(got, code)
+				}
+			}
+			if strings.Join(got, " ") != want {
+				t.Errorf("got %v, want %s", got, want)
+			}
+		}
+		many := &pb.TxnRequest{}
+		for range messageValues + 1 {
+			many.Ops = append(many.Ops, &pb.TxnOp{})
+		}
+		send("ok TOO_LARGE ok", sizedPut("a", 1), &pb.SequencedCommand{Command: api.WrapRequest(many)}, sizedPut("b", 1))
+
+		hog := s.hog(30_000)
+		send("ok BUSY ok", sizedPut("a", 1), sizedPut("large", 10_000), sizedPut("b", 1))
+		get := func(key string) *pb.Read { return &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: key}}} }
+		if err := reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{get("k00"), get("a")}}); err != nil {
+			t.Fatal(err)
+		}
+		if o := must(reads.Recv())(t).GetOutcomes(); o[0].GetError() == nil || !errors.Is(api.ErrorFromProto(o[0].GetError()), catalog.ErrBusy) || o[1].GetGet() == nil {
+			t.Errorf("reads: %.200v", o)
+		}
+
+		time.AfterFunc(sharedWait/2, hog.Release) // a large message waits for memory
+		send("ok", sizedPut("large", 500_000))
+	})
+}
+
+// BUSY would promise that the write had no effect.
+func TestAdmission_LargeResponseOfWrite(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newServed(t, smallBudget)
+		c := &call{server: s.srv, memory: must(s.srv.budgets.memory.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0, admission.High, nil))(t)}
+		defer c.memory.Release()
+		s.hog(0)
+		response := &pb.DatabaseResponse{Database: &pb.Database{Comment: strings.Repeat("x", smallResponse)}}
+		for req, want := range map[proto.Message]catalog.Code{&pb.AlterDatabaseRequest{}: catalog.ErrOutcomeUnknown, &pb.GetDatabaseRequest{}: catalog.ErrBusy} {
+			if _, err := c.respond(req, response); api.CodeOf(err) != want {
+				t.Errorf("%T: got %v, want %s", req, err, want)
+			}
+		}
+	})
+}
+
+// Streams that stay open must not accumulate charges.
+func TestAdmission_StreamsReleaseMemory(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newServed(t, nil)
+		commands, reads := must(s.cluster.Commands(t.Context()))(t), must(s.cluster.Reads(t.Context()))(t)
+		for _, before := range []bool{false, true} {
+			w := must(s.watch.Watch(t.Context(), &pb.WatchRequest{BeforeValues: before, Snapshot: true}))(t)
+			go func() {
+				for _, err := w.Recv(); err == nil; {
+					_, err = w.Recv()
+				}
+			}()
+		}
+		time.Sleep(time.Second)
+		idle := s.srv.budgets.memory.Used()
+		for size := range 20 {
+			get := &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}}
+			for _, err := range []error{
+				commands.Send(&pb.CommandsRequest{}), commands.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{sizedPut("k", size*size*size*50)}}),
+				commands.RecvMsg(&pb.CommandsResponse{}),
+				reads.Send(&pb.ReadsRequest{}), reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{get}}), reads.RecvMsg(&pb.ReadsResponse{}),
+			} {
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			must(s.kv.Get(s.ctx(), get.GetGet()))(t)
+		}
+		time.Sleep(time.Second)
+		if used := s.srv.budgets.memory.Used(); used != idle {
+			t.Errorf("%d bytes are charged, %d before", used, idle)
+		}
+	})
+}
+
+// Each unread list keeps its own version of all keys in memory.
+func TestAdmission_LimitsPinnedStates(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newServed(t, nil)
+		must(s.cluster.SetLimits(s.ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Bytes: 16 << 20}}))(t)
+		kv := pb.NewKVClient(s.dialFixed())
+		var lists []grpc.ServerStreamingClient[pb.ListResponse]
+		for range 4 {
+			s.fill(70) // 7 MB
+			lists = append(lists, must(kv.List(t.Context(), &pb.ListRequest{}))(t))
+			time.Sleep(2 * pollEvery)
+		}
+		for i, want := range []bool{false, true, true, true} {
+			var err error
+			for err == nil {
+				_, err = lists[i].Recv()
+			}
+			if complete := err == io.EOF; complete != want || !complete && codeOf(err) != catalog.ErrBusy { //nolint:errorlint // gRPC returns io.EOF itself
+				t.Errorf("list %d: %v", i, err)
+			}
+		}
+	})
+}
+
+func TestAdmission_HTTP(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newServed(t, smallBudget)
+		s.fill(10)
+		l := bufconn.Listen(64 << 10)
+		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // it ends with the server
+		for name, request := range map[string]string{
+			"incomplete bodies": "POST /v1/kv:txn HTTP/1.1\r\nHost: n1\r\nContent-Length: 4000000\r\n\r\n" + strings.Repeat(" ", 1_000_000),
+			"unread pages":      "GET /v1/kv HTTP/1.1\r\nHost: n1\r\n\r\n",
+		} {
+			var conns []net.Conn
+			var writers sync.WaitGroup
+			for range 20 {
+				c := must(l.Dial())(t)
+				conns = append(conns, c)
+				writers.Go(func() { _, _ = io.WriteString(c, request) })
+				time.Sleep(10 * time.Millisecond)
+			}
+			if used := s.srv.budgets.memory.Used(); used < testBudget/3 || used > testBudget*4/5 {
+				t.Errorf("%s: %d bytes are charged", name, used)
+			}
+			for _, c := range conns {
+				_ = c.Close()
+			}
+			writers.Wait()
+			time.Sleep(time.Second)
+			if used := s.srv.budgets.memory.Used(); used > connectionBytes {
+				t.Errorf("%s: %d bytes are still charged", name, used)
+			}
+		}
+	})
+}
+
+// BenchmarkFootprint compares the memory of idle connections and streams, of client and server together,
+// with the estimates in admission.go.
+func BenchmarkFootprint(b *testing.B) {
+	_, conn := loopbackNode(b)
+	const n = 1000
+	for name, open := range map[string]func(context.Context) error{
+		"watch": func(ctx context.Context) error {
+			w, err := pb.NewWatchClient(conn).Watch(ctx, &pb.WatchRequest{})
+			if err == nil {
+				_, err = w.Recv()
+			}
+			return err
+		},
+		"commands": func(ctx context.Context) error {
+			s, err := pb.NewClusterClient(conn).Commands(ctx)
+			if err == nil {
+				_ = s.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{sizedPut("k", 1)}})
+				_, err = s.Recv()
+			}
+			return err
+		},
+		"connection": func(ctx context.Context) error {
+			c, err := grpc.NewClient(conn.Target(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+			if err == nil {
+				context.AfterFunc(ctx, func() { _ = c.Close() })
+				_, err = pb.NewClusterClient(c).Status(ctx, &pb.StatusRequest{})
+			}
+			return err
+		},
+	} {
+		b.Run(name, func(b *testing.B) {
+			for b.Loop() {
+				ctx, cancel := context.WithCancel(b.Context())
+				before := liveMemory()
+				for range n {
+					if err := open(ctx); err != nil {
+						b.Fatal(err)
+					}
+				}
+				b.ReportMetric(float64(liveMemory()-before)/n, "B/open")
+				cancel()
+			}
+		})
+	}
+}

@@ -1,0 +1,297 @@
+package server
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"net"
+	"sync"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"github.com/stavedb/stave/internal/admission"
+)
+
+// Sizes in the HTTP/2 framing (RFC 9113, section 4.1), and of the prefix of a gRPC message.
+const (
+	frameHeaderBytes = 9
+	maxFrameBytes    = 16 << 10 // gRPC closes a connection that sends a larger frame
+	prefixBytes      = 5
+)
+
+// sharedWait is how long a message of a shared stream may wait for memory before the stream is closed.
+const sharedWait = 10 * time.Second
+
+// meteredConn is the plaintext side of a gRPC connection. It follows the HTTP/2 frames in both
+// directions to charge each call for the bytes that gRPC buffers for it.
+//
+// gRPC has no hook for that. It accepts a whole message on any number of streams before the
+// application sees a byte, and keeps a response after the handler has returned for as long as the peer
+// does not read it.
+type meteredConn struct {
+	net.Conn
+	socket *admission.Conn // nil for the gateway
+
+	// Only gRPC's reading goroutine uses these fields. Read never returns bytes of two frames, so
+	// when gRPC calls the tap handler, headers is the frame that opens the call.
+	in      *bufio.Reader
+	unread  int // bytes of the current frame
+	headers frameHeader
+
+	// Only one goroutine writes at a time.
+	writing   [frameHeaderBytes]byte
+	have      int // bytes in writing
+	unwritten int // bytes of the current frame's payload
+
+	mu    sync.Mutex
+	calls map[uint32]*call // open streams by ID; guarded by mu; nil after Close
+}
+
+func newMeteredConn(c net.Conn, socket *admission.Conn) *meteredConn {
+	return &meteredConn{
+		Conn: c, socket: socket, in: bufio.NewReaderSize(c, 2*maxFrameBytes), unread: len(http2.ClientPreface), calls: map[uint32]*call{},
+	}
+}
+
+type frameHeader struct {
+	length int
+	kind   http2.FrameType
+	flags  http2.Flags
+	stream uint32
+}
+
+// parseFrameHeader is used instead of http2.ReadFrameHeader, which needs an io.Reader.
+func parseFrameHeader(b []byte) frameHeader {
+	return frameHeader{
+		length: int(b[0])<<16 | int(b[1])<<8 | int(b[2]), kind: http2.FrameType(b[3]), flags: http2.Flags(b[4]),
+		stream: binary.BigEndian.Uint32(b[5:]) & (1<<31 - 1),
+	}
+}
+
+// endsStream reports whether a DATA or HEADERS frame is the last one in its direction.
+func (h frameHeader) endsStream() bool { return h.flags.Has(http2.FlagDataEndStream) }
+
+// open registers the call of the last HEADERS frame, which holds it until its stream is closed.
+func (m *meteredConn) open(c *call) {
+	if m.headers.endsStream() {
+		c.in.announce()
+	}
+	c.holders.Store(1)
+	m.mu.Lock()
+	closed := m.calls == nil
+	if !closed {
+		m.calls[m.headers.stream] = c
+	}
+	m.mu.Unlock()
+	if closed {
+		c.release()
+	}
+}
+
+func (m *meteredConn) call(stream uint32) *call {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.calls[stream]
+}
+
+func (m *meteredConn) closeStream(stream uint32) {
+	m.mu.Lock()
+	c := m.calls[stream]
+	delete(m.calls, stream)
+	m.mu.Unlock()
+	if c != nil {
+		c.release()
+	}
+}
+
+// Read implements net.Conn.
+func (m *meteredConn) Read(p []byte) (int, error) {
+	if m.unread == 0 {
+		if err := m.inspect(); err != nil {
+			return 0, err
+		}
+	}
+	n, err := m.in.Read(p[:min(len(p), m.unread)])
+	m.unread -= n
+	return n, err
+}
+
+// inspect examines the next frame before gRPC reads it.
+func (m *meteredConn) inspect() error {
+	b, err := m.in.Peek(frameHeaderBytes)
+	if err != nil {
+		return err
+	}
+	h := parseFrameHeader(b)
+	switch {
+	case h.kind == http2.FrameHeaders:
+		m.headers = h
+	case h.kind == http2.FrameRSTStream:
+		m.closeStream(h.stream)
+	case h.kind == http2.FrameData && h.length <= maxFrameBytes:
+		if b, err = m.in.Peek(frameHeaderBytes + h.length); err != nil {
+			return err
+		}
+		if c := m.call(h.stream); c != nil && !c.accept(h, b[frameHeaderBytes:]) {
+			// gRPC discards frames of unknown streams, and still counts them for the connection's flow
+			// control. Clients only open streams with odd IDs.
+			binary.BigEndian.PutUint32(b[5:], 2)
+		}
+	}
+	m.unread = frameHeaderBytes + h.length
+	return nil
+}
+
+// Write implements net.Conn.
+func (m *meteredConn) Write(p []byte) (int, error) {
+	n, err := m.Conn.Write(p)
+	for p = p[:n]; len(p) > 0; {
+		if m.unwritten > 0 {
+			skip := min(m.unwritten, len(p))
+			m.unwritten, p = m.unwritten-skip, p[skip:]
+			continue
+		}
+		copied := copy(m.writing[m.have:], p)
+		if m.have, p = m.have+copied, p[copied:]; m.have == frameHeaderBytes {
+			h := parseFrameHeader(m.writing[:])
+			m.have, m.unwritten = 0, h.length
+			m.wrote(h)
+		}
+	}
+	return n, err
+}
+
+func (m *meteredConn) wrote(h frameHeader) {
+	switch {
+	case h.kind == http2.FrameRSTStream, h.kind == http2.FrameHeaders && h.endsStream():
+		m.closeStream(h.stream)
+	case h.kind == http2.FrameData:
+		if c := m.call(h.stream); c != nil && !c.unary() {
+			c.memory.Shrink(c.out.written(int64(h.length)))
+		}
+	}
+}
+
+// Close implements net.Conn.
+func (m *meteredConn) Close() error {
+	m.mu.Lock()
+	calls := m.calls
+	m.calls = nil
+	m.mu.Unlock()
+	for _, c := range calls {
+		c.release()
+	}
+	return m.Conn.Close()
+}
+
+// inbound follows the messages in the DATA frames of a call.
+type inbound struct {
+	// first is closed when the first message was admitted, or when it is known that there is none.
+	first chan struct{}
+
+	// Only the connection's reading goroutine uses these fields.
+	announced, rejected bool
+	prefix              [prefixBytes]byte
+	have                int   // bytes in prefix
+	missing             int64 // bytes of the current message
+}
+
+func (in *inbound) announce() {
+	if !in.announced {
+		in.announced = true
+		close(in.first)
+	}
+}
+
+// accept charges the messages that start in a DATA frame. It returns false if the frame must be
+// discarded.
+func (c *call) accept(h frameHeader, data []byte) bool {
+	in := &c.in
+	if h.flags.Has(http2.FlagDataPadded) {
+		if len(data) == 0 || int(data[0]) >= len(data) {
+			return true // gRPC closes the connection
+		}
+		data = data[1 : len(data)-int(data[0])]
+	}
+	for len(data) > 0 && !in.rejected {
+		if in.missing > 0 {
+			skip := min(in.missing, int64(len(data)))
+			in.missing, data = in.missing-skip, data[skip:]
+			continue
+		}
+		copied := copy(in.prefix[in.have:], data)
+		if in.have, data = in.have+copied, data[copied:]; in.have < prefixBytes {
+			break
+		}
+		in.have, in.missing = 0, int64(binary.BigEndian.Uint32(in.prefix[1:]))
+		if err := c.admitMessage(in.missing); err != nil {
+			in.rejected = true
+			c.end(err)
+			if c.unary() && in.announced { // a second message: the handler would wait for it forever
+				c.conn.abort()
+			}
+			break
+		}
+		in.announce()
+	}
+	if h.endsStream() && !in.rejected {
+		in.announce()
+	}
+	return !in.rejected
+}
+
+func (m *meteredConn) abort() {
+	if m.socket != nil {
+		m.socket.Abort()
+	}
+}
+
+// admitMessage charges a message before it arrives. All or nothing: if messages were charged as they
+// arrive, incomplete ones could fill the budget and wait for each other.
+func (c *call) admitMessage(size int64) error {
+	if size > messageBytes {
+		return tooLarge(messageBytes, int(size), "a message of %d bytes is above the limit of %d", size, messageBytes)
+	}
+	size += prefixBytes
+	if !c.info.IsClientStream {
+		return c.charge(size, admission.Normal)
+	}
+	// Other calls share this stream, so the connection is paused instead. Small messages need not wait
+	// for the principal's large ones.
+	if size <= maxFrameBytes && c.memory.Grow(size, admission.High) == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(c.server.closing, sharedWait)
+	defer cancel()
+	return c.await(ctx, size, admission.Normal)
+}
+
+// outbound tracks the messages of a stream that gRPC has not written yet.
+type outbound struct {
+	mu             sync.Mutex
+	bytes, charged int64 // guarded by mu
+}
+
+// queuedCost returns what a message is charged until it is written.
+func queuedCost(size int) int64 { return int64(size) + prefixBytes + queuedBytes }
+
+// add records a message that was charged with queuedCost.
+func (o *outbound) add(size int) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.bytes += int64(size) + prefixBytes
+	o.charged += queuedCost(size)
+}
+
+// written records n written bytes, and returns their part of the charge.
+func (o *outbound) written(n int64) int64 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if n = min(n, o.bytes); n == 0 {
+		return 0
+	}
+	part := o.charged * n / o.bytes
+	o.bytes, o.charged = o.bytes-n, o.charged-part
+	return part
+}

@@ -1,0 +1,62 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// pin describes the state that a stream sends from. The stream keeps the rows of that state in memory
+// after they are replaced, and the quota no longer counts them.
+type pin struct {
+	size int64 // of the state
+	// replaced is raftnode.Node.ReplacedBytes when the state was read.
+	replaced int64
+}
+
+// pin records that the stream of ctx uses st until it ends or calls unpin.
+func (s *Server) pin(ctx context.Context, st *catalog.State) {
+	callOf(ctx).pinned.Store(&pin{size: st.Usage().Data, replaced: s.node.ReplacedBytes()})
+}
+
+func unpin(ctx context.Context) { callOf(ctx).pinned.Store(nil) }
+
+// limitPinned closes streams until the rows that only they keep in memory fit into the quota, for which
+// a node has spare memory. It closes the oldest streams of the principal that keeps the most. A single
+// stream is never closed.
+func (s *Server) limitPinned(calls []*call) {
+	type holder struct {
+		*call
+		pin
+	}
+	var holders []holder
+	limit := s.node.State().Quota()
+	for _, c := range calls {
+		if p := c.pinned.Load(); p != nil {
+			holders, limit = append(holders, holder{c, *p}), max(limit, p.size)
+		}
+	}
+	slices.SortFunc(holders, func(a, b holder) int { return cmp.Compare(a.replaced, b.replaced) })
+	for {
+		// A state holds only the rows that were replaced before the next newer one was read.
+		kept, total, next := map[string]int64{}, int64(0), s.node.ReplacedBytes()
+		for _, h := range slices.Backward(holders) {
+			n := min(h.size, next-h.replaced)
+			kept[h.account()] += n
+			total, next = total+n, h.replaced
+		}
+		if total <= limit {
+			return
+		}
+		victim := slices.MaxFunc(holders, func(a, b holder) int { return cmp.Compare(kept[a.account()], kept[b.account()]) })
+		holders = slices.DeleteFunc(holders, func(h holder) bool {
+			oldest := h.account() == victim.account() && h.replaced == victim.replaced
+			if oldest && h.end(busy(int(limit), "slow streams keep %d bytes of old rows in memory, above the limit of %d: retry, and read faster or in pages", total, limit)) {
+				s.metrics.cut.Inc()
+			}
+			return oldest
+		})
+	}
+}
