@@ -1,0 +1,170 @@
+package testinflate
+
+import (
+	"fmt"
+
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/catalog"
+)
+
+// Names of the objects that Setup creates.
+const (
+	Database = "db"
+	// WideTable has the partitions "a" and "b" of key "p", with 4,096 buckets and three replicas.
+	WideTable = "db.wide"
+	// FlatTable is not partitioned, and has 4,096 buckets with one replica.
+	FlatTable = "db.flat"
+	// LongTable has 4,096 partitions of key "p" with one bucket.
+	LongTable = "db.long"
+	Key       = "key"
+	// Principal is the subject of Grant, Revoke and AddToken. Setup grants nothing.
+	Principal = "operator"
+	// Servers is the number of tablet servers that hold replicas; their IDs start at 1. One more is
+	// registered and holds none.
+	Servers = 3
+)
+
+// Setup returns the public commands that populate an empty catalog for Commands and Requests. The
+// result uses about 3 MB of the quota.
+func Setup() []catalog.Command {
+	out := []catalog.Command{catalog.CreateDatabase{Name: Database}, catalog.PutKV{Key: Key, Value: []byte("v")}}
+	for id := range catalog.ServerID(Servers) {
+		out = append(out, Server(id+1))
+	}
+	return append(out,
+		Table(WideTable, 4096, 3, "p"), catalog.CreatePartitions{Table: WideTable, Specs: specs("a", "b")},
+		Table(FlatTable, 4096, 1),
+		Table(LongTable, 1, 3, "p"), Partitions(LongTable, 0, 4096),
+		Server(Servers+1),
+	)
+}
+
+// Server returns the registration of a tablet server.
+func Server(id catalog.ServerID) catalog.RegisterServer {
+	return catalog.RegisterServer{ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{"a:1", "b:1"}, TTL: catalog.MaxServerTTL}
+}
+
+// Table returns the creation of a table with the columns "id" and "p".
+func Table(path string, buckets int32, replication int, partitionKeys ...string) catalog.CreateTable {
+	return catalog.CreateTable{
+		Table: path, Columns: []catalog.NewColumn{{Name: "id", Type: "STRING"}, {Name: "p", Type: "STRING"}},
+		PrimaryKey: []string{"id", "p"}, PartitionKeys: partitionKeys, Buckets: catalog.Some(buckets),
+		Properties: []catalog.Property{{Key: catalog.PropReplication, Value: fmt.Sprint(replication)}},
+	}
+}
+
+// Partitions returns the creation of count partitions of key "p", numbered from first.
+func Partitions(table string, first, count int) catalog.CreatePartitions {
+	c := catalog.CreatePartitions{Table: table}
+	for i := range count {
+		c.Specs = append(c.Specs, specs(fmt.Sprint("p", first+i))...)
+	}
+	return c
+}
+
+func specs(values ...string) (out []catalog.PartitionSpec) {
+	for _, v := range values {
+		out = append(out, catalog.PartitionSpec{{Key: "p", Value: v}})
+	}
+	return out
+}
+
+// Requests returns Commands as requests, without client references.
+func Requests(s *catalog.State) (out []api.Request) {
+	for _, cmd := range Commands(s) {
+		req, err := api.RequestFromCommand(cmd)
+		if err != nil {
+			panic(err)
+		}
+		out = append(out, req)
+	}
+	return out
+}
+
+// Commands returns at least one command for every member of the Command message. Each is valid on its
+// own in s, a state after Setup, except that CancelWrite always fails, CancelRebalance needs the
+// StartRebalance, and AddToken needs the Grant. Lists have two elements that Variants can continue.
+func Commands(s *catalog.State) []catalog.Command {
+	type ids = []catalog.ServerID
+	wide, _ := s.Table(WideTable)
+	flat, _ := s.Table(FlatTable)
+	long, _ := s.Table(LongTable)
+	a, _ := s.Partition(wide.ID, "a")
+	p0, _ := s.Partition(long.ID, "p0")
+
+	// Every third bucket has the same leader.
+	ref := func(b catalog.BucketID) catalog.BucketRef {
+		return catalog.BucketRef{Table: wide.ID, Partition: catalog.Some(a.ID), Bucket: b}
+	}
+	bucket := a.Placement.Buckets[0]
+	leader, _ := s.Server(bucket.Leader)
+	isr := func(b catalog.BucketID) catalog.ISRChange {
+		return catalog.ISRChange{
+			Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, BucketEpoch: bucket.BucketEpoch, Coordinator: bucket.CoordinatorEpoch, ISR: ids{leader.ID},
+		}
+	}
+	snapshot := func(b catalog.BucketID) catalog.SnapshotCommit {
+		return catalog.SnapshotCommit{Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, Snapshot: catalog.BucketSnapshot{ID: 1, Place: "s3://b"}}
+	}
+	move := func(b catalog.BucketID) catalog.Move {
+		return catalog.Move{Bucket: catalog.BucketRef{Table: flat.ID, Bucket: b}, From: flat.Placement.Replicas[b], To: ids{Servers + 1}}
+	}
+	offsets := func(id catalog.PartitionID) catalog.LakeOffsets {
+		return catalog.LakeOffsets{Partition: catalog.Some(id), Buckets: []catalog.BucketOffset{{Offset: 1}}}
+	}
+	imported := func(i uint64) catalog.ImportTable {
+		t := *long
+		t.ID, t.Path = catalog.TableID(1<<20+i), fmt.Sprint("db.imported", i)
+		return catalog.ImportTable{Table: t}
+	}
+	partition := func(i uint64) catalog.ImportPartition {
+		return catalog.ImportPartition{Table: 1 << 20, ID: catalog.PartitionID(1<<20 + i), Name: fmt.Sprint("p", i), Buckets: 1}
+	}
+	right := catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}
+	return []catalog.Command{
+		catalog.SetLimits{Database: Database, Limits: catalog.Limits{Partitions: 100_000}},
+		catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)},
+		catalog.CreateDatabase{Name: "new"},
+		catalog.AlterDatabase{Name: Database, Comment: catalog.Some("c")},
+		catalog.DropDatabase{Name: Database, Cascade: true},
+		Table("db.new", 4, 3),
+		catalog.AlterTable{Table: WideTable, AddColumns: []catalog.NewColumn{{Name: "x", Type: "INT"}, {Name: "y", Type: "INT"}}},
+		catalog.AlterTable{Table: WideTable, Comment: catalog.Some("c")},
+		catalog.RescaleTable{Table: LongTable, Buckets: 2},
+		catalog.DropTable{Table: LongTable},
+		catalog.CreatePartitions{Table: WideTable, Specs: specs("x")},
+		catalog.CreatePartitions{Table: LongTable, Specs: specs("x", "y")},
+		catalog.DropPartitions{Table: LongTable, IDs: []catalog.PartitionID{p0.ID, p0.ID + 1}, IfExists: true},
+		catalog.ImportBatch{
+			Import:     catalog.ImportID{Revision: 1},
+			Databases:  []catalog.Database{{Name: "x"}, {Name: "y"}},
+			Tables:     []catalog.ImportTable{imported(0), imported(1)},
+			Partitions: []catalog.ImportPartition{partition(0), partition(1)},
+			KeyValues:  []catalog.ImportKeyValue{{Key: "x", Version: 1}, {Key: "y", Version: 1}},
+			IDCounters: []catalog.ImportCounter{{Name: "x", Next: 1}, {Name: "y", Next: 1}},
+		},
+		Server(1),
+		catalog.UnregisterServer{ID: Servers + 1},
+		catalog.TagServer{IDs: ids{1, 2}, Tag: catalog.TemporaryOffline},
+		catalog.AssignPending{},
+		catalog.AdjustISR{Server: leader.ID, Incarnation: leader.Incarnation, Changes: []catalog.ISRChange{isr(0), isr(Servers)}},
+		catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref(0), ref(Servers)}},
+		catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(leader.ID)},
+		catalog.Reassign{Moves: []catalog.Move{{Bucket: ref(0), To: ids{Servers + 1}}, {Bucket: ref(1), To: ids{Servers + 1}}}},
+		catalog.StartRebalance{ID: "plan", Moves: []catalog.Move{move(0), move(Servers)}},
+		catalog.CancelRebalance{ID: "plan"},
+		catalog.AckDeletion{Server: leader.ID, Incarnation: leader.Incarnation, Objects: []catalog.DeletionAck{
+			{Table: long.ID, Partition: catalog.Some(p0.ID)}, {Table: long.ID, Partition: catalog.Some(p0.ID + 1)},
+		}},
+		catalog.CancelWrite{},
+		catalog.PutKV{Key: "new", Value: []byte("v")},
+		catalog.DeleteKV{Key: Key},
+		catalog.TxnKV{Compares: []catalog.CompareKV{{Key: "x"}, {Key: "y"}}, Ops: []catalog.OpKV{{Key: "x"}, {Key: "y"}}},
+		catalog.AllocateIDs{Counter: "counter", Count: 1},
+		catalog.CommitSnapshots{Server: leader.ID, Incarnation: leader.Incarnation, Snapshots: []catalog.SnapshotCommit{snapshot(0), snapshot(Servers)}},
+		catalog.CommitLakeSnapshot{Table: LongTable, ID: 1, Offsets: []catalog.LakeOffsets{offsets(p0.ID), offsets(p0.ID + 1)}},
+		catalog.Grant{Principal: Principal, Right: right},
+		catalog.Revoke{Principal: Principal, Token: "0123456789ab"},
+		catalog.AddToken{Principal: Principal, Hash: make([]byte, catalog.TokenHashBytes), TTL: 1000},
+	}
+}
