@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"sync"
 
 	"google.golang.org/grpc/encoding"
 	grpcproto "google.golang.org/grpc/encoding/proto"
@@ -59,9 +60,9 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 func (codec) Name() string { return grpcproto.Name }
 
 const (
-	// valueBytes is the memory of a nested message or list element and of its domain object. An empty
-	// one has two bytes on the wire.
-	valueBytes = 256
+	// valueBytes is the minimum memory of a nested message and its domain object, and fieldBytes the
+	// memory per field of its type. An empty message has two bytes on the wire.
+	valueBytes, fieldBytes = 256, 48
 	// copies is the memory per encoded byte: the decoded message, the command, and its log entry.
 	copies = 4
 	// numberBytes is the additional memory per byte of a packed list of numbers.
@@ -81,7 +82,7 @@ type footprint struct {
 func measure(m protoreflect.MessageDescriptor, b []byte) (f footprint) {
 	if len(b) > uncountedBytes {
 		f.add(m, b, 1)
-		f.bytes += copies*int64(len(b)) + valueBytes*int64(f.values)
+		f.bytes += copies * int64(len(b))
 	}
 	return f
 }
@@ -100,6 +101,7 @@ func (f *footprint) add(m protoreflect.MessageDescriptor, b []byte, depth int) {
 		case field == nil:
 		case field.Message() != nil:
 			f.values++
+			f.bytes += messageBytesOf(field.Message())
 			f.add(field.Message(), value, depth+1)
 		case !field.IsList():
 		case field.Kind() == protoreflect.StringKind, field.Kind() == protoreflect.BytesKind:
@@ -108,6 +110,25 @@ func (f *footprint) add(m protoreflect.MessageDescriptor, b []byte, depth int) {
 			f.bytes += numberBytes * int64(len(whole))
 		}
 	}
+}
+
+// typeBytes caches messageBytesOf.
+var typeBytes sync.Map
+
+// messageBytesOf returns the memory of an empty message. Its domain object may embed those of its fields.
+func messageBytesOf(m protoreflect.MessageDescriptor) int64 {
+	if n, ok := typeBytes.Load(m); ok {
+		return n.(int64)
+	}
+	fields := m.Fields().Len()
+	for i := range m.Fields().Len() {
+		if f := m.Fields().Get(i); f.Message() != nil && f.Cardinality() != protoreflect.Repeated && f.ContainingOneof() == nil {
+			fields += f.Message().Fields().Len()
+		}
+	}
+	n := int64(max(valueBytes, fieldBytes*fields))
+	typeBytes.Store(m, n)
+	return n
 }
 
 // firstField returns the first field of an encoded message: all of its bytes, and its value if it is
