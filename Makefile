@@ -22,7 +22,7 @@ RUNNER   ?= sim
 KEEP     ?= $(CURDIR)/bin/histories
 
 # Modules of their own that use packages of this one.
-MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod internal/backup/s3test/go.mod server/console/browser/go.mod examples/*/go.mod))
+MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod internal/backup/s3test/go.mod internal/server/console/browser/go.mod examples/*/go.mod))
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
@@ -42,7 +42,7 @@ race: ## run all tests under the race detector
 
 # The packages in which most runs concurrently. Their tests use nearly all of the others; `make race`
 # runs the rest.
-RACED := client internal/consensus internal/raftnet raftnode server watch
+RACED := client internal/consensus internal/consensus/raftnet raftnode internal/server watch
 
 race-short: ## run the tests of what runs concurrently under the race detector, with fewer random cases
 	$(GO) test -race -short -vet=off -timeout 12m $(RACED:%=./%)
@@ -51,7 +51,7 @@ scripts: ## run testdata/scripts in virtual time, or with RUNNER=proc against pr
 	$(GO) test -count=1 -timeout 30m ./cmd/stave -run 'TestScripts$$' -runner $(RUNNER) -seed $(SEED) -keep $(KEEP)
 
 simulate: ## make SEEDS random histories in virtual time, or the one of SEED
-	$(GO) test -count=1 -timeout 0 ./internal/testsimulate -run 'TestSimulate$$' -v -seed $(SEED) -seeds $(SEEDS) -keep $(KEEP)
+	$(GO) test -count=1 -timeout 0 ./test/simulation -run 'TestSimulate$$' -v -seed $(SEED) -seeds $(SEEDS) -keep $(KEEP)
 
 faults: ## run processes under kills, lost power and faulty disks, of two versions (root; 20 minutes)
 	$(ON_DISK) STAVE_FAULTS=1 $(GO) test -count=1 -timeout 60m ./cmd/stave -run TestFaults_ -v
@@ -69,7 +69,7 @@ mutants: ## plant each bug of testdata/mutants and show that the suite finds it
 	$(GO) test -count=1 -timeout 0 ./cmd/stave -run 'TestMutants$$' -v -mutants
 
 model: ## check the rules of consensus in every order of events, within bounds (two minutes of one core)
-	$(GO) test -count=1 -timeout 30m ./internal/model -v -full
+	$(GO) test -count=1 -timeout 30m ./test/model -v -full
 
 fuzz: ## run every fuzz target for FUZZTIME
 	tools/fuzz.sh $(FUZZTIME)
@@ -123,7 +123,7 @@ cross: ## build for the other supported systems
 	GOOS=darwin GOARCH=arm64 CGO_ENABLED=0 $(GO) build -gcflags=all='-N -l' ./... # without optimising, which takes longer
 
 examples: ## run the shell examples of README.md and docs, and the first steps in Python and JavaScript
-	$(GO) test -count=1 . -run 'TestExamples$$' -examples
+	$(GO) test -count=1 ./test/repo -run 'TestExamples$$' -examples
 
 dist: ## build a release into dist/: programs, Debian packages, checksums
 	tools/dist/build.sh
@@ -151,7 +151,7 @@ backup: ## make backups on a server that speaks S3
 	cd internal/backup/s3test && $(GO) test -race ./...
 
 console: build ## drive the web console in Chromium, against a cluster with 10,000 partitions; pictures in bin/console
-	cd server/console/browser && $(GO) test -count=1 .
+	cd internal/server/console/browser && $(GO) test -count=1 .
 
 # Torture and the day mostly wait for their faults to end, so the rest runs at the same time.
 parallel:
@@ -163,7 +163,7 @@ generate: ## write the generated Go of api and examples next to its .proto files
 	$(BUF) lint --config tools/buf.yaml
 	$(BUF) generate --config tools/buf.yaml --template tools/buf.gen.yaml --output api
 	$(BUF) generate --config tools/buf.yaml --template tools/buf.gen.openapi.yaml --output bin
-	cd tools && $(GO) run ./openapi ../bin/stave.swagger.json ../server/openapi.json
+	cd tools && $(GO) run ./openapi ../bin/stave.swagger.json ../internal/server/openapi.json
 	$(BUF) lint --config tools/buf.examples.yaml
 	$(BUF) generate --config tools/buf.examples.yaml --template tools/buf.examples.gen.yaml --output examples
 

@@ -21,8 +21,8 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/server"
 )
 
 // member is one real node with its server.

@@ -10,7 +10,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
 // If a node is cut off from the others or removed, a watch at that node continues at another one

@@ -18,7 +18,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testfill"
+	"github.com/stavedb/stave/test/testfill"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")

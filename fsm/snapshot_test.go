@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testfill"
 	"github.com/stavedb/stave/snapshots"
+	"github.com/stavedb/stave/test/testfill"
 )
 
 func readCloser(data []byte) io.ReadCloser { return io.NopCloser(bytes.NewReader(data)) }

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stavedb/stave/autopartition"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/autopartition"
 )
 
 const (

@@ -10,8 +10,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/stavedb/stave/autopartition"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/autopartition"
 )
 
 // fastClock is a wall clock that runs sixty times as fast as the other one: a

@@ -16,8 +16,8 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/raftlog"
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 // Network is how a node reaches others: Listen and Dial. The default is TCP;

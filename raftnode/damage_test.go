@@ -16,7 +16,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
-	"github.com/stavedb/stave/internal/raftlog"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
 // snapshotDirs returns the folders of a node's snapshots, newest first.

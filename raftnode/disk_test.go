@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/raftlog"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
 // sickDisk is a disk whose writes can be made to hang or fail.

@@ -11,8 +11,8 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/server"
 )
 
 // Run one of three nodes inside a Go program, and serve clients in other processes.

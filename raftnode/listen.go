@@ -6,7 +6,7 @@ import (
 	"maps"
 	"net"
 
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 // RaftAddr returns the address that the node advertises to other nodes, with the actual port if

@@ -10,8 +10,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 	"github.com/stavedb/stave/internal/msgpack"
-	"github.com/stavedb/stave/internal/raftnet"
 )
 
 // Methods of the peer protocol. Frozen: peer protocol v1.

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 	"github.com/stavedb/stave/internal/msgpack"
-	"github.com/stavedb/stave/internal/raftnet"
 )
 
 // Results that do not fit into one answer are replaced by an unknown outcome, never

@@ -19,7 +19,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/msgpack"
-	"github.com/stavedb/stave/internal/testfill"
+	"github.com/stavedb/stave/test/testfill"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")

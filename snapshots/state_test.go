@@ -7,7 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/msgpack"
-	"github.com/stavedb/stave/internal/testfill"
+	"github.com/stavedb/stave/test/testfill"
 )
 
 // richRows returns rows of every kind that together satisfy every invariant.

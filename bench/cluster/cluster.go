@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stavedb/stave/internal/testport"
+	"github.com/stavedb/stave/test/testport"
 )
 
 // Shape is how many nodes a cluster has.

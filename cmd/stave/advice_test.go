@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/api"
-	"github.com/stavedb/stave/internal/testport"
+	"github.com/stavedb/stave/test/testport"
 )
 
 // Without a majority, the error of a snapshot contains a command line that works. A node that is

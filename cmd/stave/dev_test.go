@@ -15,7 +15,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testport"
+	"github.com/stavedb/stave/test/testport"
 )
 
 // running is a command line that runs until it is interrupted.

@@ -11,8 +11,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/raftlog"
-	"github.com/stavedb/stave/internal/testcluster"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
 // ownDisks skips a test if nodes cannot have their own file systems.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/failpoint"
-	"github.com/stavedb/stave/internal/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
 // small makes snapshots, their removal and short logs frequent.

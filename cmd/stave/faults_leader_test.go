@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
 // A leader that is killed is replaced, and no acknowledged write is lost. Certificates do not make

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
 // ownDefaults are the defaults of a node.

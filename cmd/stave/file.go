@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"sync"
 
-	"github.com/stavedb/stave/internal/raftlog"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
 // writeFile writes a new file through a temporary one in the same directory. path then has either

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
 // Only regular files are replaced: data is written into a pipe, a link is followed, and a directory

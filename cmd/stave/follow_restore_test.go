@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testport"
+	"github.com/stavedb/stave/test/testport"
 )
 
 // After the loss of a majority, a new cluster uses the old addresses. Open commands end with

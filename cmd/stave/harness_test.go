@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/testport"
+	"github.com/stavedb/stave/test/testport"
 )
 
 // syncBuffer is a buffer that a running command writes and a test reads.

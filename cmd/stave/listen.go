@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 // tcpListener is a listener whose Accept can be interrupted.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/api"
-	"github.com/stavedb/stave/internal/testport"
+	"github.com/stavedb/stave/test/testport"
 )
 
 // checkAdvertised waits for the given number of members and checks the addresses of each.

@@ -16,9 +16,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/stavedb/stave/internal/testcluster"
-	"github.com/stavedb/stave/internal/testtablet"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testtablet"
 )
 
 // TestMain is also the main function of the processes of a test cluster. These are nodes, which run

@@ -130,7 +130,7 @@ func TestMutants(t *testing.T) {
 				return
 			}
 			if m.simulate != "" {
-				out, err := exec.Command("go", "test", "-overlay", overlay, "-timeout", "0", "../../internal/testsimulate", "-run", "TestSimulate$",
+				out, err := exec.Command("go", "test", "-overlay", overlay, "-timeout", "0", "../../test/simulation", "-run", "TestSimulate$",
 					"-first", "-seeds", "1000", "-only", m.simulate, "-keep", dir).CombinedOutput()
 				found := seedLine.FindString(string(out))
 				if err == nil || found == "" {

@@ -17,8 +17,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/stavedb/stave/internal/backup"
+	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/server"
 )
 
 // closeTimeout limits the running calls when a node stops.

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/stavedb/stave/internal/testcluster"
-	"github.com/stavedb/stave/internal/testscript"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testscript"
 )
 
 var (

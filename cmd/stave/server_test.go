@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testport"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/test/testport"
 )
 
 // oneNode returns the command line of a cluster of one node in dir. id may differ from the id in

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/testport"
+	"github.com/stavedb/stave/test/testport"
 )
 
 // probe returns the status and text of a path on a node's HTTP port; 0 if there is no answer.

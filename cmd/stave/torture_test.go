@@ -8,9 +8,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stavedb/stave/internal/testcluster"
-	"github.com/stavedb/stave/internal/testhistory"
-	"github.com/stavedb/stave/internal/testtorture"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testhistory"
+	"github.com/stavedb/stave/test/jepsen/testtorture"
 )
 
 var (

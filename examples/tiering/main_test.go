@@ -22,9 +22,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
+	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
-	"github.com/stavedb/stave/server"
 )
 
 // killStep makes the test binary a tiering process that is killed after its nth step.

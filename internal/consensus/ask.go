@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 // Methods of this package. Frozen: peer protocol v1.

@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/raftlog"
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 // Config identifies a replica and describes its environment. Every field is required unless

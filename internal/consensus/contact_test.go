@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 // nameless is a network on which one host name does not resolve until it is registered.

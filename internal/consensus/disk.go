@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/raftlog"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
 // openStores opens the log and stable stores and the snapshots of the directory.

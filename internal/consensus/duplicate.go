@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 // A cluster can outgrow its initial members. If those lose their directories and restart with

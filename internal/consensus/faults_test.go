@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/raftlog"
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 func (c *cluster) followers(l *Replica) []string {

@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/raftlog"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
 // Replayed describes the log of a stopped replica.

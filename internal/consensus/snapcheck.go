@@ -15,8 +15,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/failpoint"
-	"github.com/stavedb/stave/internal/raftlog"
 )
 
 // damagedDir is where damaged snapshots are set aside, below the snapshots.

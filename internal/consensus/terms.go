@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 // fault is a reason why this replica must not lead.

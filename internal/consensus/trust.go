@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stavedb/stave/internal/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 // A certificate proves a node ID, but outlives the node's membership. The checks in this file limit

@@ -1,0 +1,175 @@
+package browser
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/cdproto/log"
+	"github.com/chromedp/cdproto/runtime"
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+)
+
+// page is a page in a browser.
+type page struct {
+	t   *testing.T
+	ctx context.Context
+}
+
+// newBrowser starts Chromium with a new profile.
+func newBrowser(t *testing.T, flags ...chromedp.ExecAllocatorOption) context.Context {
+	t.Helper()
+	program, err := exec.LookPath("chromium")
+	if err != nil {
+		t.Fatal("the package chromium is missing: ", err)
+	}
+	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(program), chromedp.UserDataDir(t.TempDir()),
+		chromedp.DisableGPU, chromedp.NoFirstRun, chromedp.Flag("disable-quic", true), chromedp.Flag("disable-background-networking", true),
+		chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-sync", true), chromedp.WSURLReadTimeout(time.Minute))
+	if os.Getuid() == 0 {
+		options = append(options, chromedp.NoSandbox)
+	}
+	ctx, cancel := chromedp.NewExecAllocator(context.Background(), append(options, flags...)...)
+	t.Cleanup(cancel)
+	ctx, cancel = chromedp.NewContext(ctx)
+	t.Cleanup(cancel)
+	if err := chromedp.Do(ctx); err != nil {
+		t.Fatal(err)
+	}
+	return ctx
+}
+
+// newPage opens an address. The test fails if a script of the page fails, or if the page violates
+// its Content-Security-Policy.
+func newPage(t *testing.T, browser context.Context, url string) *page {
+	t.Helper()
+	ctx, cancel := chromedp.NewContext(browser)
+	p := &page{t, ctx}
+	var mu sync.Mutex
+	var faults []string
+	if err := chromedp.Listen(ctx, func(event any) {
+		mu.Lock()
+		defer mu.Unlock()
+		switch e := event.(type) {
+		case *runtime.EventExceptionThrown:
+			faults = append(faults, fmt.Sprintf("%s %+v", e.ExceptionDetails.Text, e.ExceptionDetails.Exception))
+		case *log.EventEntryAdded:
+			if e.Entry.Level == log.EntryLevelError && e.Entry.Source != log.EntrySourceNetwork { // a node that was killed does not answer
+				faults = append(faults, e.Entry.Text)
+			}
+		}
+	}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		cancel()
+		mu.Lock()
+		defer mu.Unlock()
+		for _, f := range slices.Compact(faults) {
+			t.Errorf("page %s: %s", url, f)
+		}
+	})
+	p.resize(1280, 860)
+	p.run(chromedp.Navigate(url))
+	return p
+}
+
+func (p *page) run(steps ...chromedp.Action[chromedp.Void]) {
+	p.t.Helper()
+	ask(p, chromedp.Steps(steps...))
+}
+
+// ask runs an action that has a result.
+func ask[T any](p *page, a chromedp.Action[T]) T {
+	p.t.Helper()
+	ctx, cancel := context.WithTimeout(p.ctx, 30*time.Second)
+	defer cancel()
+	out, err := chromedp.Run(ctx, a)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	return out
+}
+
+// open opens another view.
+func (p *page) open(hash string) {
+	p.t.Helper()
+	ask(p, chromedp.Evaluate[string](fmt.Sprintf("location.hash = %q", hash)))
+}
+
+func (p *page) resize(width, height int64) {
+	p.t.Helper()
+	p.run(chromedp.EmulateViewport(width, height))
+}
+
+// colours sets the system's colour scheme: dark or light.
+func (p *page) colours(scheme string) {
+	p.t.Helper()
+	features := []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}
+	if _, err := chromedp.Call(p.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features}); err != nil {
+		p.t.Fatal(err)
+	}
+}
+
+// text returns the visible text of an element; empty if there is none.
+func (p *page) text(selector string) string {
+	p.t.Helper()
+	return ask(p, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%q)?.innerText ?? ''", selector)))
+}
+
+// sees waits until an element shows all of the texts.
+func (p *page) sees(selector string, want ...string) {
+	p.t.Helper()
+	await(p.t, 30*time.Second, fmt.Sprintf("%s with %q", selector, want), func() error {
+		got := p.text(selector)
+		for _, w := range want {
+			if !strings.Contains(got, w) {
+				return errors.New("it shows: " + got)
+			}
+		}
+		return nil
+	})
+}
+
+// types replaces the content of a field by typing text.
+func (p *page) types(selector, text string) {
+	p.t.Helper()
+	ask(p, chromedp.Evaluate[bool](fmt.Sprintf("document.querySelector(%q).select(), true", selector)))
+	if text == "" {
+		text = kb.Backspace
+	}
+	p.run(chromedp.SendKeys(chromedp.CSS(selector), text))
+}
+
+func (p *page) enters(selector string) {
+	p.t.Helper()
+	p.run(chromedp.SendKeys(chromedp.CSS(selector), kb.Enter))
+}
+
+func (p *page) clicks(selector string) {
+	p.t.Helper()
+	p.run(chromedp.Click(chromedp.CSS(selector)))
+}
+
+// keeps saves a screenshot of the page under bin, for manual review.
+func (p *page) keeps(name string) {
+	p.t.Helper()
+	data := ask(p, chromedp.CaptureScreenshot())
+	dir := "../../../../bin/console"
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		p.t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, name+".png"), data, 0o644); err != nil {
+		p.t.Fatal(err)
+	}
+}

@@ -1,0 +1,219 @@
+package browser
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/test/testport"
+)
+
+var program = flag.String("stave", "../../../../bin/stave", "the stave program")
+
+// cluster is a set of nodes, each in its own process.
+type cluster struct {
+	t     *testing.T
+	urls  map[string]string // of HTTP, by node
+	api   map[string]string // addresses of gRPC
+	nodes map[string]*exec.Cmd
+}
+
+// newCluster starts nodes, with the certificates in the directory certs unless it is empty, and
+// returns when each node is ready.
+func newCluster(t *testing.T, size int, certs string) *cluster {
+	t.Helper()
+	c := &cluster{t: t, urls: map[string]string{}, api: map[string]string{}, nodes: map[string]*exec.Cmd{}}
+	free := testport.Addrs(t, 3*size)
+	var initial []string
+	for i := range size {
+		initial = append(initial, fmt.Sprintf("n%d=%s", i+1, free[3*i]))
+	}
+	scheme := "http://"
+	if certs != "" {
+		scheme = "https://"
+	}
+	dir := t.TempDir()
+	for i := range size {
+		id := fmt.Sprintf("n%d", i+1)
+		c.urls[id], c.api[id] = scheme+free[3*i+2], free[3*i+1]
+		cmd := exec.Command(*program, "server", "--id", id, "--data-dir", filepath.Join(dir, id), "--initial-cluster", strings.Join(initial, ","),
+			"--raft-addr", free[3*i], "--api-addr", free[3*i+1], "--http-addr", free[3*i+2], "--log-level", "error", "--certs-dir", certs)
+		var log bytes.Buffer
+		cmd.Stderr = &log
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			if kill(cmd); t.Failed() {
+				t.Logf("%s: %s", id, log.String())
+			}
+		})
+		c.nodes[id] = cmd
+	}
+	for id := range c.urls {
+		await(t, time.Minute, id+" ready", func() error { return c.try("GET", id, "/readyz", nil, nil) })
+	}
+	return c
+}
+
+// stave runs a command of the program and returns its output.
+func stave(t *testing.T, args ...string) string {
+	t.Helper()
+	out, err := exec.Command(*program, args...).Output()
+	if failed := (*exec.ExitError)(nil); errors.As(err, &failed) {
+		t.Fatalf("stave %q: %s", args, failed.Stderr)
+	} else if err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+func kill(cmd *exec.Cmd) {
+	if cmd.ProcessState == nil {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	}
+}
+
+var client = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}} // for /readyz only, with certificates
+
+// try sends a request to a node and reads its answer.
+func (c *cluster) try(method, id, path string, body, answer any) error {
+	data, err := json.Marshal(body)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(c.t.Context(), 20*time.Second)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, method, c.urls[id]+path, bytes.NewReader(data))
+	if err != nil {
+		return err
+	}
+	res, err := client.Do(req)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	text, err := io.ReadAll(res.Body)
+	switch {
+	case err != nil:
+		return err
+	case res.StatusCode != http.StatusOK:
+		return fmt.Errorf("%s %s: %s: %s", method, path, res.Status, text)
+	case answer == nil:
+		return nil
+	}
+	return json.Unmarshal(text, answer)
+}
+
+// do is try for requests that must succeed. It uses any node that is running.
+func (c *cluster) do(method, path string, body, answer any) {
+	c.t.Helper()
+	if err := c.try(method, c.any(), path, body, answer); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func (c *cluster) any() string {
+	for _, id := range []string{"n1", "n2", "n3"} {
+		if c.nodes[id].ProcessState == nil {
+			return id
+		}
+	}
+	c.t.Fatal("no node lives")
+	return ""
+}
+
+// leader returns the leader, and another node that is running.
+func (c *cluster) leader() (leader, follower string) {
+	c.t.Helper()
+	await(c.t, 30*time.Second, "a leader", func() error {
+		var status struct {
+			Header struct {
+				Leader struct {
+					NodeID string `json:"node_id"`
+				}
+			}
+		}
+		if err := c.try("GET", c.any(), "/v1/cluster", nil, &status); err != nil {
+			return err
+		}
+		if leader = status.Header.Leader.NodeID; leader == "" || c.nodes[leader].ProcessState != nil {
+			return errors.New("none")
+		}
+		return nil
+	})
+	for id, cmd := range c.nodes {
+		if id != leader && cmd.ProcessState == nil {
+			follower = id
+		}
+	}
+	return leader, follower
+}
+
+// await calls f until it returns no error.
+func await(t *testing.T, within time.Duration, what string, f func() error) {
+	t.Helper()
+	deadline := time.Now().Add(within)
+	err := f()
+	for ; err != nil && time.Now().Before(deadline); err = f() {
+		time.Sleep(20 * time.Millisecond)
+	}
+	if err != nil {
+		t.Fatalf("%s within %s: %v", what, within, err)
+	}
+}
+
+type object map[string]any
+
+// fill creates a table with 10,000 partitions that was rescaled four times, and tablet servers in
+// three racks that hold them.
+func (c *cluster) fill() {
+	c.t.Helper()
+	for id := range 6 {
+		c.do("PUT", fmt.Sprintf("/v1/servers/%d", id+1), object{
+			"directory_id": fmt.Sprint("disk-", id+1), "listeners": []string{fmt.Sprintf("10.0.%d.%d:9123", id%3, 10+id)}, "rack": fmt.Sprint("r", id%3+1), "ttl_ms": 600_000,
+		}, nil)
+	}
+	c.do("POST", "/v1/databases", object{"name": "shop"}, nil)
+	columns := []object{{"name": "order_id", "type": "BIGINT"}, {"name": "amount", "type": "DECIMAL(10,2)"}, {"name": "dt", "type": "STRING"}, {"name": "hour", "type": "STRING"}}
+	replicas := object{"table.replication.factor": "3"}
+	c.do("POST", "/v1/tables", object{
+		"table": "shop.orders", "columns": columns, "primary_key": []string{"order_id", "dt", "hour"}, "partition_keys": []string{"dt", "hour"},
+		"bucket_keys": []string{"order_id"}, "buckets": 4, "properties": replicas,
+	}, nil)
+	c.do("POST", "/v1/tables", object{"table": "shop.customers", "columns": columns[:1], "primary_key": []string{"order_id"}, "buckets": 8, "properties": replicas}, nil)
+	made := 0
+	for _, layout := range []struct{ buckets, until int }{{4, 2600}, {6, 5200}, {8, 9000}, {12, 9940}, {16, partitions}} {
+		if made > 0 {
+			c.do("POST", "/v1/tables/shop.orders:rescale", object{"buckets": layout.buckets}, nil)
+		}
+		for ; made < layout.until; made = min(made+500, layout.until) {
+			c.create(made, min(made+500, layout.until))
+		}
+	}
+}
+
+const partitions = 10_000
+
+// create creates the partitions of the hours from..end after the first one.
+func (c *cluster) create(from, end int) {
+	c.t.Helper()
+	var specs []object
+	for i := from; i < end; i++ {
+		at := time.Date(2025, 11, 1, i, 0, 0, 0, time.UTC)
+		specs = append(specs, object{"dt": at.Format(time.DateOnly), "hour": at.Format("15")})
+	}
+	c.do("POST", "/v1/tables/shop.orders/partitions", object{"partitions": specs}, nil)
+}

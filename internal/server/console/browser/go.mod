@@ -1,0 +1,13 @@
+module github.com/stavedb/stave/internal/server/console/browser
+
+go 1.26.0
+
+replace github.com/stavedb/stave => ../../../..
+
+require (
+	github.com/chromedp/cdproto v0.160.1
+	github.com/chromedp/chromedp v0.24.0
+	github.com/stavedb/stave v0.0.0
+)
+
+require github.com/go-json-experiment/json v0.0.0-20260213210345-44df1a37e875 // indirect

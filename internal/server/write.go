@@ -1,0 +1,144 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/codes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// written is an executed write, with a state that includes it.
+type written struct {
+	view
+	result *pb.Result
+	ids    []catalog.IDRange
+}
+
+// write submits the command of a unary call once, and answers the call. A refusal is returned as
+// the error.
+func (s *Server) write(ctx context.Context, req api.Request) (proto.Message, error) {
+	cmd, ref, err := api.CommandFromRequest(req)
+	if err != nil {
+		return nil, err
+	}
+	w, err := s.submit(ctx, envelope(ref, callOf(ctx).name), cmd)
+	if err != nil {
+		return nil, err
+	}
+	return w.answer(req), nil
+}
+
+func envelope(r api.Ref, caller string) catalog.Envelope {
+	return catalog.Envelope{Client: r.Client, Sequence: r.Sequence, Ack: r.Ack, Actor: caller}
+}
+
+// submit submits a command once and reads a state that includes it.
+func (s *Server) submit(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (written, error) {
+	res, err := s.propose(ctx, env, cmd)
+	if err != nil {
+		return written{}, s.withLayout(ctx, cmd, res, err)
+	}
+	v, err := s.readAtLeast(ctx, res.Revision)
+	if err != nil {
+		return written{}, fmt.Errorf("%s took effect at revision %d, which this node does not have: %w: %w", cmd.Kind(), res.Revision, catalog.ErrOutcomeUnknown, err)
+	}
+	return written{view: v, result: api.ResultToProto(&res), ids: res.IDs}, nil
+}
+
+// propose submits a command once. If there is a tracer, the command gets its own span, which lasts
+// until the outcome is known, whichever node leads.
+func (s *Server) propose(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
+	if s.cfg.TracerProvider == nil {
+		return s.node.Submit(ctx, env, cmd)
+	}
+	ctx, span := s.cfg.TracerProvider.Tracer("github.com/stavedb/stave/internal/server").Start(ctx, "propose "+cmd.Kind().String())
+	defer span.End()
+	res, err := s.node.Submit(ctx, env, cmd)
+	span.SetAttributes(attribute.Int64("stave.revision", int64(res.Revision)))
+	if err != nil {
+		span.SetStatus(codes.Error, err.Error())
+	}
+	return res, err
+}
+
+// readAtLeast returns a state at or above a revision.
+func (s *Server) readAtLeast(ctx context.Context, rev catalog.Revision) (view, error) {
+	st, err := s.node.Read(ctx, raftnode.AtLeast(rev))
+	if err != nil {
+		return view{}, err
+	}
+	return view{State: st, header: s.header(st), call: callOf(ctx)}, nil
+}
+
+// withLayout adds the current layout to STALE_METADATA, so that the caller needs no second call. It
+// returns other errors unchanged.
+func (s *Server) withLayout(ctx context.Context, cmd catalog.Command, res catalog.Result, err error) error {
+	var refusal *catalog.Error
+	if !errors.As(err, &refusal) || refusal.Code != catalog.ErrStaleMetadata {
+		return err
+	}
+	c, ok := cmd.(catalog.CreatePartitions)
+	if !ok {
+		return err
+	}
+	v, rerr := s.readAtLeast(ctx, res.Revision)
+	if rerr != nil {
+		return err
+	}
+	t, found := v.Table(c.Table)
+	if !found {
+		return err
+	}
+	return &api.StaleMetadataError{Layout: tableLayout(v.State, t), Message: refusal.Message}
+}
+
+// tableLayout returns the layout of a table, without partitions.
+func tableLayout(st *catalog.State, t *catalog.Table) api.Layout {
+	return api.Layout{
+		Incarnation: st.Incarnation(), Revision: st.Revision(), TableID: t.ID, Table: t.Path, Buckets: t.Buckets, Epoch: t.Epoch,
+	}
+}
+
+// answer returns the answer to a write. It includes the object that was written, if the answer has
+// a field for it.
+func (w written) answer(req api.Request) proto.Message {
+	switch r := req.(type) {
+	case *pb.CreateDatabaseRequest, *pb.AlterDatabaseRequest:
+		out := &pb.DatabaseResponse{Header: w.header, Result: w.result}
+		if d, ok := w.Database(r.(interface{ GetName() string }).GetName()); ok {
+			out.Database = api.DatabaseToProto(d)
+		}
+		return out
+	case *pb.CreateTableRequest:
+		return &pb.TableResponse{Header: w.header, Result: w.result, Table: w.writtenTable(r.GetTable(), nil)}
+	case *pb.AlterTableRequest:
+		return &pb.TableResponse{Header: w.header, Result: w.result, Table: w.writtenTable(r.GetTable(), r.TableId)}
+	case *pb.RescaleTableRequest:
+		return &pb.TableResponse{Header: w.header, Result: w.result, Table: w.writtenTable(r.GetTable(), r.TableId)}
+	case *pb.CreatePartitionsRequest:
+		return w.createdPartitions(r)
+	case *pb.RegisterServerRequest:
+		out := &pb.ServerResponse{Header: w.header, Result: w.result}
+		if row, ok := w.Server(catalog.ServerID(r.GetServerId())); ok {
+			out.Server = api.ServerToProto(row)
+		}
+		return out
+	case *pb.ReassignRequest, *pb.StartRebalanceRequest, *pb.CancelRebalanceRequest:
+		return api.RebalanceToProto(&pb.RebalanceResponse{Header: w.header, Result: w.result}, w.State)
+	case *pb.GrantRequest, *pb.RevokeRequest, *pb.AddTokenRequest:
+		out := &pb.PrincipalResponse{Header: w.header, Result: w.result}
+		if p, ok := w.Principal(r.(interface{ GetPrincipal() string }).GetPrincipal()); ok {
+			out.Principal = api.PrincipalToProto(p)
+		}
+		return out
+	}
+	return &pb.WriteResponse{Header: w.header, Result: w.result}
+}

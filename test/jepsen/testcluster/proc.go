@@ -1,0 +1,460 @@
+package testcluster
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/test/testport"
+)
+
+// proc runs every node as a process.
+type proc struct {
+	cfg     Config
+	hosts   []string
+	initial []string          // id=addr of the nodes that begin
+	raft    map[string]string // real raft address by host
+	api     map[string]string
+	http    map[string]string
+	gates   map[[2]string]*gate
+	proxies map[[2]string]*proxy // to raft ports by (from, to); from ClientHost to API ports
+	images  map[string]*Image
+	ports   *testport.Reservation
+
+	mu    sync.Mutex
+	procs map[string]*process
+	modes map[string]DiskMode // of disks with another mode than DiskGood
+	said  []string
+}
+
+// process is one running node.
+type process struct {
+	cmd   *exec.Cmd
+	in    io.WriteCloser
+	out   *bufio.Reader
+	talk  sync.Mutex
+	ended chan struct{}
+	err   error // nil or an *exec.ExitError; valid once ended is closed
+	// broke is true if the disk was ever in mode DiskBroken, which ends a node. proc.mu
+	// guards it.
+	broke bool
+}
+
+func newProc(cfg Config, ids, spares []string) (*proc, error) {
+	p := &proc{
+		cfg: cfg, raft: map[string]string{}, api: map[string]string{}, http: map[string]string{}, gates: map[[2]string]*gate{},
+		proxies: map[[2]string]*proxy{}, images: map[string]*Image{}, procs: map[string]*process{}, modes: map[string]DiskMode{},
+	}
+	p.hosts = append(append(append([]string{}, ids...), spares...), ArchiveHost)
+	var err error
+	if p.ports, err = testport.Reserve(3 * len(p.hosts)); err != nil {
+		return nil, err
+	}
+	for i, h := range p.hosts {
+		p.raft[h], p.api[h], p.http[h] = p.ports.Addrs[3*i], p.ports.Addrs[3*i+1], p.ports.Addrs[3*i+2]
+	}
+	for _, id := range ids {
+		p.initial = append(p.initial, id+"="+p.raft[id])
+		if cfg.OwnDisks == 0 {
+			continue
+		}
+		img, err := NewImage(filepath.Join(cfg.Dir, id), cfg.OwnDisks)
+		if err != nil {
+			return nil, errors.Join(err, p.close())
+		}
+		p.images[id] = img
+	}
+	all := append(p.hosts, ClientHost)
+	for _, a := range all {
+		for _, b := range all {
+			p.gates[[2]string{a, b}] = newGate()
+		}
+	}
+	for _, from := range all {
+		for _, to := range p.hosts {
+			if from == to || cfg.Direct {
+				continue
+			}
+			target := p.raft[to]
+			if from == ClientHost {
+				target = p.api[to]
+			}
+			x, err := newProxy("127.0.0.1:0", target, from != ClientHost, p.gates[[2]string{from, to}], p.gates[[2]string{to, from}])
+			if err != nil {
+				return nil, errors.Join(err, p.close())
+			}
+			p.proxies[[2]string{from, to}] = x
+		}
+	}
+	return p, nil
+}
+
+func (p *proc) kind() string              { return "proc" }
+func (p *proc) raftAddr(id string) string { return p.raft[id] }
+func (p *proc) apiAddr(id string) string  { return p.api[id] }
+func (p *proc) dir(id string) string      { return filepath.Join(p.cfg.Dir, id, "data") }
+
+func (p *proc) dial(ctx context.Context, addr string) (net.Conn, error) {
+	return p.network(ClientHost).Dial(ctx, addr)
+}
+
+func (p *proc) network(host string) raftnode.Network {
+	return rerouted{Via: p.via(host), Greeted: host != ClientHost}
+}
+
+func (p *proc) via(from string) map[string]string {
+	out := map[string]string{}
+	for k, x := range p.proxies {
+		if k[0] == from {
+			out[x.target] = x.addr()
+		}
+	}
+	return out
+}
+
+// command returns a process whose connections go through the proxies of a host.
+func (p *proc) command(host string, args ...string) *exec.Cmd {
+	network, err := json.Marshal(p.network(host))
+	if err != nil {
+		panic(err) // cannot fail: strings and a bool
+	}
+	cmd := p.cfg.Command(host, args...)
+	cmd.Env = append(cmd.Environ(), nodeEnv+"="+string(network), "STAVE_CERTS_DIR="+p.cfg.certsDir(host))
+	return cmd
+}
+
+func (p *proc) start(id string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.procs[id] != nil {
+		return fmt.Errorf("%s runs already", id)
+	}
+	if err := os.MkdirAll(filepath.Join(p.cfg.Dir, id), 0o755); err != nil {
+		return err
+	}
+	args := []string{
+		"server", "--id", id, "--data-dir", p.dir(id), "--raft-addr", p.raft[id], "--api-addr", p.api[id], "--http-addr", p.http[id],
+		"--initial-cluster", strings.Join(p.initial, ","),
+		"--snapshot-threshold", fmt.Sprint(p.cfg.SnapshotThreshold), "--snapshot-interval", p.cfg.SnapshotInterval.String(),
+		"--certs-dir", p.cfg.certsDir(id),
+	}
+	x := &process{cmd: p.command(id, args...), ended: make(chan struct{})}
+	log, err := os.OpenFile(p.logFile(id), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if err != nil {
+		return err
+	}
+	x.cmd.Stderr = log
+	if x.in, err = x.cmd.StdinPipe(); err != nil {
+		return err
+	}
+	out, err := x.cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	x.out = bufio.NewReader(out)
+	if err := x.cmd.Start(); err != nil {
+		return errors.Join(err, log.Close())
+	}
+	_ = log.Close() // the process has its own descriptor
+	go func() {
+		st, err := x.cmd.Process.Wait()
+		if err == nil && !st.Success() {
+			err = &exec.ExitError{ProcessState: st}
+		}
+		x.err = err
+		close(x.ended)
+	}()
+	p.procs[id] = x
+	return nil
+}
+
+// Logs returns the files with the output of the nodes' processes, by node; none in sim.
+func (c *Cluster) Logs() map[string]string {
+	out := map[string]string{}
+	if p, ok := c.b.(*proc); ok {
+		for _, id := range slices.Concat(c.ids, c.spares) {
+			out[id] = p.logFile(id)
+		}
+	}
+	return out
+}
+
+func (p *proc) logFile(id string) string { return filepath.Join(p.cfg.Dir, id, "log") }
+
+func (p *proc) get(id string) (*process, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if x := p.procs[id]; x != nil {
+		return x, nil
+	}
+	return nil, fmt.Errorf("%s does not run", id)
+}
+
+// end waits for a process that is ending, and removes it from procs.
+func (p *proc) end(id string, x *process, within time.Duration) error {
+	select {
+	case <-x.ended:
+	case <-time.After(within):
+		return fmt.Errorf("%s does not end within %s", id, within)
+	}
+	_ = x.in.Close()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.procs, id)
+	return nil
+}
+
+func (p *proc) stop(_ context.Context, id string) error {
+	x, err := p.get(id)
+	if err != nil {
+		return err
+	}
+	if err := p.disk(id, DiskGood); err != nil {
+		return err
+	}
+	if err := x.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		return fmt.Errorf("%s ended by itself: %w", id, err)
+	}
+	if err := p.end(id, x, 30*time.Second); err != nil {
+		return err
+	}
+	return x.err
+}
+
+func (p *proc) kill(id string) error {
+	x, err := p.get(id)
+	if err != nil {
+		return err
+	}
+	mode, img := p.setMode(id, DiskGood), p.images[id]
+	select {
+	case <-x.ended:
+		p.mu.Lock()
+		broke := x.broke
+		p.mu.Unlock()
+		if x.err != nil && !broke {
+			p.say("%s ended by itself: %v", id, x.err)
+		}
+	default:
+	}
+	_ = x.cmd.Process.Kill()
+	if mode == DiskFrozen && img != nil { // a process that hangs in the kernel dies only after the thaw
+		if err := img.Thaw(); err != nil {
+			return err
+		}
+	}
+	return p.end(id, x, 10*time.Second)
+}
+
+// Ended waits until a node has ended by itself. The error is an *exec.ExitError if the
+// exit code was not 0, and wraps ErrUnsupported in sim.
+func (c *Cluster) Ended(id string, within time.Duration) error {
+	p, ok := c.b.(*proc)
+	if !ok {
+		return fmt.Errorf("end of a process: %w: there is only one", ErrUnsupported)
+	}
+	x, err := p.get(id)
+	if err != nil {
+		return err
+	}
+	if err := p.end(id, x, within); err != nil {
+		return err
+	}
+	c.down(id)
+	return x.err
+}
+
+// setMode records the mode of a disk and returns the previous one.
+func (p *proc) setMode(id string, m DiskMode) DiskMode {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if x := p.procs[id]; x != nil && m == DiskBroken {
+		x.broke = true
+	}
+	before, faulty := p.modes[id]
+	if p.modes[id] = m; !faulty {
+		return DiskGood
+	}
+	return before
+}
+
+// powerLoss stops the node's file system without a flush, and kills the node before it
+// can react.
+func (p *proc) powerLoss(id string) error {
+	img := p.images[id]
+	if img == nil {
+		if err := CanLosePower(); err != nil {
+			return err
+		}
+		return fmt.Errorf("power loss: %w: the cluster was made without OwnDisks", ErrUnsupported)
+	}
+	if err := p.disk(id, DiskGood); err != nil { // a frozen file system cannot be stopped
+		return err
+	}
+	if err := p.signal(id, syscall.SIGSTOP); err != nil {
+		return err
+	}
+	return errors.Join(img.LosePower(), p.kill(id), img.Unmount(), img.Mount())
+}
+
+func (p *proc) signal(id string, sig syscall.Signal) error {
+	x, err := p.get(id)
+	if err != nil {
+		return err
+	}
+	if err := x.cmd.Process.Signal(sig); !errors.Is(err, os.ErrProcessDone) { // a disk fault may have ended it
+		return err
+	}
+	return nil
+}
+
+func (p *proc) pause(id string) error  { return p.signal(id, syscall.SIGSTOP) }
+func (p *proc) resume(id string) error { return p.signal(id, syscall.SIGCONT) }
+
+func (p *proc) link(from, to string, l link) {
+	if g := p.gates[[2]string{from, to}]; g != nil {
+		g.set(l)
+	}
+}
+
+func (p *proc) reset(a, b string) {
+	for _, k := range [][2]string{{a, b}, {b, a}} {
+		if x := p.proxies[k]; x != nil {
+			x.reset()
+		}
+	}
+}
+
+// ask sends one action to a node's process and waits for the answer.
+func (p *proc) ask(ctx context.Context, id, order string) (string, error) {
+	x, err := p.get(id)
+	if err != nil {
+		return "", err
+	}
+	type reply struct {
+		line string
+		err  error
+	}
+	ch := make(chan reply, 1)
+	go func() {
+		x.talk.Lock()
+		defer x.talk.Unlock()
+		if _, err := fmt.Fprintln(x.in, order); err != nil {
+			ch <- reply{"", err}
+			return
+		}
+		line, err := x.out.ReadString('\n')
+		ch <- reply{strings.TrimSpace(line), err}
+	}()
+	select {
+	case r := <-ch:
+		if msg, bad := strings.CutPrefix(r.line, "error "); bad {
+			return "", fmt.Errorf("%s: %s", id, msg)
+		}
+		return r.line, r.err
+	case <-ctx.Done():
+		return "", fmt.Errorf("%s does not answer: %w", id, ctx.Err())
+	}
+}
+
+func (p *proc) action(id, format string, args ...any) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	_, err := p.ask(ctx, id, fmt.Sprintf(format, args...))
+	return err
+}
+
+func (p *proc) disk(id string, mode DiskMode) error {
+	before, img := p.setMode(id, mode), p.images[id]
+	switch {
+	case before == mode:
+		return nil
+	case before == DiskFrozen && img != nil:
+		if err := img.Thaw(); err != nil {
+			return err
+		}
+	case mode == DiskFrozen && img != nil:
+		return img.Freeze()
+	}
+	return p.action(id, "disk %s", mode)
+}
+
+func (p *proc) clock(id string, by time.Duration) error { return p.action(id, "clock %s", by) }
+
+func (p *proc) status(ctx context.Context, id string) (Status, error) {
+	line, err := p.ask(ctx, id, "status")
+	if err != nil {
+		return Status{}, err
+	}
+	var st Status
+	if err := json.Unmarshal([]byte(line), &st); err != nil {
+		return Status{}, fmt.Errorf("status of %s, %q: %w", id, line, err)
+	}
+	return st, nil
+}
+
+func (p *proc) say(format string, args ...any) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.said = append(p.said, fmt.Sprintf(format, args...))
+}
+
+// bad has words that must not be in the log of a node.
+var bad = []string{"panic:", "DATA RACE", "fatal error:", "CORRUPT_LOG", "DIVERGED", "goroutine 1 ["}
+
+func (p *proc) complaints() []string {
+	p.mu.Lock()
+	out := append([]string{}, p.said...)
+	p.mu.Unlock()
+	for _, id := range p.hosts {
+		f, err := os.Open(p.logFile(id))
+		if err != nil {
+			continue
+		}
+		lines := bufio.NewScanner(f)
+		for lines.Scan() {
+			for _, w := range bad {
+				if strings.Contains(lines.Text(), w) {
+					out = append(out, id+": "+lines.Text())
+				}
+			}
+		}
+		_ = f.Close()
+	}
+	return out
+}
+
+func (p *proc) close() error {
+	var errs []error
+	for _, g := range p.gates {
+		g.set(link{})
+	}
+	for _, id := range p.hosts {
+		if x, err := p.get(id); err == nil {
+			_ = x.cmd.Process.Signal(syscall.SIGCONT)
+			errs = append(errs, p.kill(id))
+		}
+	}
+	for _, x := range p.proxies {
+		errs = append(errs, x.close())
+	}
+	for _, img := range p.images {
+		errs = append(errs, img.Keep())
+	}
+	clear(p.images)
+	errs = append(errs, p.ports.Close())
+	return errors.Join(errs...)
+}

@@ -1,0 +1,98 @@
+package testcluster
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/stavedb/stave/internal/consensus/raftlog"
+)
+
+// DiskMode is how a disk behaves.
+type DiskMode string
+
+// The modes of a disk.
+const (
+	DiskGood     DiskMode = "good"
+	DiskFull     DiskMode = "full"      // appends fail with ENOSPC before they write
+	DiskReadOnly DiskMode = "read-only" // every write fails with EROFS
+	DiskBroken   DiskMode = "broken"    // every write fails with EIO, which soon ends a node
+	DiskStall    DiskMode = "stall"     // appends hang until the mode changes
+	DiskFrozen   DiskMode = "frozen"    // the file system hangs; the same as stall if the node has no separate file system
+)
+
+// Disk injects disk faults. It implements raftnode.Faults.
+type Disk struct {
+	mu            sync.Mutex
+	mode          DiskMode
+	changed       chan struct{} // closed by the next Set
+	full, stalled atomic.Int64
+}
+
+// NewDisk returns a disk without faults.
+func NewDisk() *Disk { return &Disk{mode: DiskGood, changed: make(chan struct{})} }
+
+// Set changes the mode and ends a hang of writes.
+func (d *Disk) Set(m DiskMode) error {
+	if all := []DiskMode{DiskGood, DiskFull, DiskReadOnly, DiskBroken, DiskStall, DiskFrozen}; !slices.Contains(all, m) {
+		return fmt.Errorf("disk mode %q: want one of %v", m, all)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.mode = m
+	close(d.changed)
+	d.changed = make(chan struct{})
+	return nil
+}
+
+// Before implements raftnode.Faults.
+func (d *Disk) Before(op raftlog.Op) error {
+	counted := false
+	for {
+		d.mu.Lock()
+		mode, changed := d.mode, d.changed
+		d.mu.Unlock()
+		switch {
+		case mode == DiskFull && op != raftlog.OpDelete:
+			d.full.Add(1)
+			return syscall.ENOSPC
+		case mode == DiskReadOnly:
+			return syscall.EROFS
+		case mode == DiskBroken:
+			return syscall.EIO
+		case mode == DiskStall || mode == DiskFrozen:
+			if !counted {
+				d.stalled.Add(1)
+				counted = true
+			}
+			<-changed
+		default:
+			return nil
+		}
+	}
+}
+
+// After implements raftnode.Faults.
+func (d *Disk) After(raftlog.Op) error { return nil }
+
+// Clock is a clock whose wall time can be made to jump. It implements
+// raftnode.Clock.
+type Clock struct {
+	origin time.Time
+	offset atomic.Int64
+}
+
+// NewClock returns a clock with the correct time.
+func NewClock() *Clock { return &Clock{origin: time.Now()} }
+
+// Jump moves the wall clock.
+func (c *Clock) Jump(by time.Duration) { c.offset.Add(int64(by)) }
+
+// Wall implements raftnode.Clock.
+func (c *Clock) Wall() time.Time { return time.Now().Add(time.Duration(c.offset.Load())) }
+
+// Monotonic implements raftnode.Clock.
+func (c *Clock) Monotonic() time.Duration { return time.Since(c.origin) }

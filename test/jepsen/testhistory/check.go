@@ -1,0 +1,440 @@
+package testhistory
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/snapshots"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+)
+
+// Report has the results of the judges.
+type Report struct {
+	// Problems are violations, at most a few of each kind.
+	Problems []string
+	Calls, Acked, Refused,
+	Unknown, Failed, Reads int
+	Entries, Repeats, Resent    int
+	Events, WatchSteps, Watches int
+	Compacted                   int
+	Hashes                      int // state hashes compared
+	LogEntries                  int // entries of nodes compared with the archive's
+	Snapshots                   int // snapshot files compared with the replay
+	Objects                     int // checked by porcupine
+	PausedReading               int // pauses of a leader during reads
+	Counts                      map[string]int
+	Meters                      testcluster.Meters
+}
+
+func (r *Report) problem(format string, args ...any) {
+	if len(r.Problems) < 60 {
+		r.Problems = append(r.Problems, fmt.Sprintf(format, args...))
+	}
+}
+
+// checker is one pass over a history.
+type checker struct {
+	*Report
+	c    *testcluster.Cluster
+	h    *History
+	logs []*raft.Log
+	r    *Replay
+	seqs map[[2]uint64]uint64 // first revision by (client, sequence)
+}
+
+// Check finishes the cluster and runs all judges on a history. The load must have ended. The
+// error means that there is no log to compare the history with.
+func Check(c *testcluster.Cluster, h *History) (*Report, error) {
+	if err := c.Finish(); err != nil {
+		return nil, fmt.Errorf("finish cluster: %w", err)
+	}
+	j := &checker{Report: h.Report(c.Counts()), c: c, h: h, seqs: map[[2]uint64]uint64{}}
+	j.Meters = c.Meters()
+	for _, line := range c.Complaints() {
+		j.problem("a node said: %s", line)
+	}
+	logs, err := testcluster.ReadLog(c.LogDir(testcluster.ArchiveHost))
+	if err != nil {
+		return nil, err
+	}
+	j.logs = logs[:min(uint64(len(logs)), c.Applied())]
+	if j.r, err = replay(j.logs, j.asks()); err != nil {
+		return nil, err
+	}
+	j.Problems = append(j.Problems, j.r.problems...)
+	j.Entries, j.Repeats, j.Events = len(j.r.Entries)-1, j.r.Repeats, j.r.Events
+	for i := range j.r.Entries {
+		if e := &j.r.Entries[i]; e.Client != 0 {
+			key := [2]uint64{uint64(e.Client), e.Sequence}
+			if j.seqs[key] == 0 {
+				j.seqs[key] = uint64(i)
+			}
+		}
+	}
+	j.PausedReading = h.readingAt(c.Events(), testcluster.PauseLeader)
+	for _, check := range []func(){j.calls, j.fates, j.realTime, j.ids, j.terms, j.hashes, j.nodeLogs, j.snapshots, j.watches, j.objects} {
+		check()
+	}
+	return j.Report, nil
+}
+
+// executed returns the revision at which a write of unknown outcome took effect, 0 if none.
+func (j *checker) executed(op *Op) uint64 {
+	at := j.seqs[[2]uint64{uint64(op.Client), op.Sequence}]
+	if _, cancelled := j.r.Entries[at].Command.(catalog.CancelWrite); cancelled {
+		return 0
+	}
+	return at
+}
+
+// asks returns the reads, for the comparison with the state at their revision.
+func (j *checker) asks() []ask {
+	var out []ask
+	for i := range j.h.Ops {
+		op := &j.h.Ops[i]
+		if op.Read == nil {
+			continue
+		}
+		j.Reads++
+		out = append(out, ask{op.Revision, func(s *catalog.State) {
+			if want := look(s, op); want != *op.Read {
+				j.problem("caller %d read %q at revision %d: saw %+v, the log says %+v", op.Caller, op.Object+" "+op.Read.Value, op.Revision, *op.Read, want)
+			}
+		}})
+	}
+	slices.SortStableFunc(out, func(a, b ask) int { return int(int64(a.at) - int64(b.at)) })
+	return out
+}
+
+// look returns what a read should have seen in state s.
+func look(s *catalog.State, op *Op) Seen {
+	switch kind, name, _ := strings.Cut(op.Object, " "); {
+	case kind == "kv":
+		if v, ok := s.KeyValue(name); ok {
+			return Seen{Version: v.Version, Value: string(v.Value)}
+		}
+		return Seen{}
+	case kind == "layout":
+		if t, ok := s.Table(name); ok {
+			return Seen{Version: uint64(t.Epoch), Value: strconv.Itoa(int(t.Buckets))}
+		}
+		return Seen{}
+	case op.Read.Value == "bank/":
+		return Seen{Value: "bank/", Sum: bankSum(s)}
+	}
+	t, ok := s.Table(op.Read.Value)
+	if !ok {
+		return Seen{Value: op.Read.Value}
+	}
+	sum := uint64(t.Epoch)
+	s.Partitions(t.ID, "", func(p *catalog.Partition) bool {
+		sum = partitionSum(sum, p)
+		return true
+	})
+	return Seen{Value: t.Path, Version: uint64(t.ID) + 1, Sum: sum}
+}
+
+// bankSum returns the expected sum of all accounts, 0 before they exist.
+func bankSum(s *catalog.State) uint64 {
+	if _, open := s.KeyValue(account(0)); open {
+		return accounts * deposit
+	}
+	return 0
+}
+
+// calls compares every answer with the result of its entry.
+func (j *checker) calls() {
+	for i := range j.h.Ops {
+		op := &j.h.Ops[i]
+		if op.Fate != Acked || op.Command == nil || op.Result.Revision == 0 {
+			continue
+		}
+		if uint64(op.Result.Revision) >= uint64(len(j.r.Entries)) {
+			j.problem("caller %d was answered %s at revision %d, the log ends at %d: an acknowledged command is lost", op.Caller, op.Command.Kind(), op.Result.Revision, len(j.r.Entries)-1)
+			continue
+		}
+		e := &j.r.Entries[op.Result.Revision]
+		if c, ok := e.Command.(catalog.CancelWrite); ok && c.Refusal.Code == op.Result.Code {
+			continue // the leader refused it
+		}
+		if !sameCommand(e.Command, op.Command) {
+			j.problem("caller %d was answered for %+v with revision %d, where the log has %+v", op.Caller, op.Command, op.Result.Revision, e.Command)
+		} else if !sameAnswer(e.Result, op.Result) {
+			j.problem("caller %d was answered %+v for %s at revision %d, the log gives %+v", op.Caller, op.Result, op.Command.Kind(), e.Revision, e.Result)
+		}
+	}
+}
+
+// fates compares every entry that put a unique value with the outcome that its caller got: a
+// failed write is not in the log, and a write of unknown outcome has its own sequence there.
+func (j *checker) fates() {
+	byValue := map[string]*Op{}
+	for i := range j.h.Ops {
+		op := &j.h.Ops[i]
+		if c, ok := op.Command.(catalog.PutKV); ok && op.Fate != Acked {
+			byValue[c.Key+" "+string(c.Value)] = op
+		}
+	}
+	for i := range j.r.Entries {
+		e := &j.r.Entries[i]
+		c, ok := e.Command.(catalog.PutKV)
+		if !ok || e.Repeat {
+			continue
+		}
+		op := byValue[c.Key+" "+string(c.Value)]
+		if op != nil && (op.Fate == Failed || op.Client != e.Client || op.Sequence != e.Sequence) {
+			j.problem("revision %d (term %d) has a write of client %d, sequence %d, whose caller %d was told from %s to %s (client %d, sequence %d): %v",
+				e.Revision, e.Term, e.Client, e.Sequence, op.Caller, op.Call, op.Return, op.Client, op.Sequence, op.Err)
+		}
+	}
+}
+
+func sameCommand(a, b catalog.Command) bool {
+	if a == nil || b == nil || a.Kind() != b.Kind() {
+		return false
+	}
+	if reflect.DeepEqual(a, b) {
+		return true
+	}
+	x, errX := fsm.AppendEntry(nil, catalog.Envelope{}, a)
+	y, errY := fsm.AppendEntry(nil, catalog.Envelope{}, b)
+	return errX == nil && errY == nil && bytes.Equal(x, y)
+}
+
+// realTime checks that of two calls that did not overlap the later one has the higher
+// revision.
+func (j *checker) realTime() {
+	type edge struct {
+		at  time.Duration
+		op  *Op
+		rev catalog.Revision
+		end bool
+	}
+	var edges []edge
+	for i := range j.h.Ops {
+		op := &j.h.Ops[i]
+		rev := op.Revision
+		if op.Command != nil {
+			rev = op.Result.Revision
+		}
+		if op.Fate == Unknown {
+			rev = catalog.Revision(j.executed(op))
+		}
+		if rev == 0 || op.Fate == Failed {
+			continue
+		}
+		edges = append(edges, edge{op.Call, op, rev, false})
+		if op.Fate == Acked {
+			edges = append(edges, edge{op.Return, op, rev, true})
+		}
+	}
+	slices.SortStableFunc(edges, func(a, b edge) int {
+		if a.at != b.at {
+			return int(int64(a.at) - int64(b.at))
+		}
+		if a.end == b.end {
+			return 0
+		} else if b.end { // at the same time beginnings come first: these calls overlap
+			return -1
+		}
+		return 1
+	})
+	floor := catalog.Revision(0)
+	var by *Op
+	for _, e := range edges {
+		switch {
+		case e.end && e.rev > floor:
+			floor, by = e.rev, e.op
+		case !e.end && (e.rev < floor || e.rev == floor && e.op.Command != nil):
+			what := "read"
+			if e.op.Command != nil {
+				what = e.op.Command.Kind().String()
+			}
+			j.problem("caller %d began a %s at %s and got revision %d, but caller %d had been answered with %d at %s",
+				e.op.Caller, what, e.at, e.rev, by.Caller, floor, by.Return)
+		}
+	}
+}
+
+// ids checks that no id was given to two callers, and that the log has no more allocations
+// than the callers made: a failed call changed nothing, and a repeated call was executed once.
+func (j *checker) ids() {
+	given := map[string]map[uint64]bool{}
+	made := 0
+	for i := range j.h.Ops {
+		op := &j.h.Ops[i]
+		if _, ok := op.Command.(catalog.AllocateIDs); ok && (op.Fate == Acked ||
+			op.Fate == Unknown && j.executed(op) != 0) {
+			made++
+		}
+	}
+	for i := range j.r.Entries {
+		if _, ok := j.r.Entries[i].Command.(catalog.AllocateIDs); ok && !j.r.Entries[i].Repeat {
+			made--
+		}
+	}
+	if made < 0 {
+		j.problem("the log executed %d allocations that no caller knows of", -made)
+	}
+	for i := range j.h.Ops {
+		op := &j.h.Ops[i]
+		c, ok := op.Command.(catalog.AllocateIDs)
+		if !ok || op.Fate != Acked {
+			continue
+		}
+		if given[c.Counter] == nil {
+			given[c.Counter] = map[uint64]bool{}
+		}
+		for _, run := range op.Result.IDs {
+			for k := range run.Count {
+				if given[c.Counter][run.First+k] {
+					j.problem("id %d of counter %s was given twice", run.First+k, c.Counter)
+				}
+				given[c.Counter][run.First+k] = true
+			}
+		}
+	}
+}
+
+// terms checks that terms never fall along the log.
+func (j *checker) terms() {
+	for i := 2; i < len(j.r.Entries); i++ {
+		if j.r.Entries[i].Term < j.r.Entries[i-1].Term {
+			j.problem("revision %d has term %d, the one before %d", i, j.r.Entries[i].Term, j.r.Entries[i-1].Term)
+		}
+	}
+}
+
+// hashes compares the state hashes that nodes reported with the replay.
+func (j *checker) hashes() {
+	last := map[string]uint64{}
+	for _, s := range j.h.Samples {
+		if uint64(s.Revision) >= uint64(len(j.r.Entries)) {
+			j.problem("%s was at revision %d, the log ends at %d", s.Node, s.Revision, len(j.r.Entries)-1)
+			continue
+		}
+		j.Hashes++
+		if want := j.r.Entries[s.Revision].Hash; want != s.Hash {
+			j.problem("%s had hash %016x at revision %d, the log gives %016x", s.Node, s.Hash, s.Revision, want)
+		}
+		if s.Term == 0 { // raft was being opened again
+			continue
+		}
+		if s.Term < last[s.Node] {
+			j.problem("%s went from term %d back to %d", s.Node, last[s.Node], s.Term)
+		}
+		last[s.Node] = s.Term
+	}
+}
+
+// nodeLogs compares the logs in the nodes' directories with that of the archive.
+func (j *checker) nodeLogs() {
+	for _, id := range j.c.Members() {
+		logs, err := testcluster.ReadLog(j.c.LogDir(id))
+		if err != nil {
+			j.problem("log of %s: %v", id, err)
+			continue
+		}
+		for i, l := range logs {
+			if i > 0 && l.Index != logs[i-1].Index+1 {
+				j.problem("log of %s: entry %d follows %d", id, l.Index, logs[i-1].Index)
+			}
+			if l.Index > uint64(len(j.logs)) {
+				break
+			}
+			j.LogEntries++
+			a := j.logs[l.Index-1]
+			if l.Term < a.Term { // uncommitted entries that only this leader had when the cluster was stopped
+				break
+			}
+			if a.Term != l.Term || a.Type != l.Type || !bytes.Equal(a.Data, l.Data) {
+				j.problem("log of %s has another entry %d: term %d, the archive has term %d", id, l.Index, l.Term, a.Term)
+			}
+		}
+	}
+}
+
+// snapshots compares the snapshot files of nodes with the replay.
+func (j *checker) snapshots() {
+	for _, id := range j.c.Members() {
+		files, err := filepath.Glob(filepath.Join(j.c.SnapshotDir(id), "*", "state.bin"))
+		if err != nil {
+			j.problem("snapshots of %s: %v", id, err)
+		}
+		for _, name := range files {
+			if strings.HasSuffix(filepath.Dir(name), ".tmp") {
+				continue
+			}
+			h, err := inspect(name)
+			if err != nil {
+				j.problem("snapshot %s: %v", name, err)
+				continue
+			}
+			j.Snapshots++
+			if rev := uint64(h.Revision); rev < uint64(len(j.r.Entries)) && j.r.Entries[rev].Hash != h.Hash {
+				j.problem("snapshot %s has hash %016x at revision %d, the log gives %016x", name, h.Hash, rev, j.r.Entries[rev].Hash)
+			}
+		}
+	}
+}
+
+func inspect(name string) (snapshots.Header, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return snapshots.Header{}, err
+	}
+	defer func() { _ = f.Close() }()
+	return snapshots.Verify(f, catalog.CurrentLevel)
+}
+
+// watches compares the events that watchers received with those of the log.
+func (j *checker) watches() {
+	for i := range j.h.Watches {
+		w := &j.h.Watches[i]
+		j.Watches++
+		if w.Compacted {
+			j.Compacted++
+		}
+		next := uint64(w.From) + 1
+		changes := func(k uint64) int {
+			if w.Prefix {
+				return j.r.Entries[k].Prefixed
+			}
+			return j.r.Entries[k].Changes
+		}
+		for _, s := range w.Steps {
+			if uint64(s.Revision) >= uint64(len(j.r.Entries)) {
+				j.problem("watcher %d saw revision %d, the log ends at %d", w.Watcher, s.Revision, len(j.r.Entries)-1)
+				break
+			}
+			if uint64(s.Revision) < next && !(s.Bookmark && uint64(s.Revision) == next-1) {
+				j.problem("watcher %d saw revision %d after %d", w.Watcher, s.Revision, next-1)
+				break
+			}
+			for ; next < uint64(s.Revision); next++ {
+				if changes(next) > 0 {
+					j.problem("watcher %d, from %d, was not shown revision %d, and then %d", w.Watcher, w.From, next, s.Revision)
+				}
+			}
+			want := changes(uint64(s.Revision))
+			if !s.Bookmark {
+				j.WatchSteps++
+			}
+			if !s.Bookmark && s.Changes != want || s.Bookmark && uint64(s.Revision) >= next && want > 0 {
+				j.problem("watcher %d saw %d changes at revision %d, the log gives %d", w.Watcher, s.Changes, s.Revision, want)
+			}
+			next = max(next, uint64(s.Revision)+1)
+		}
+	}
+}

@@ -1,0 +1,185 @@
+// Package testscript runs scripts that inject faults into a cluster and check the
+// results. The language is rsc.io/script with the actions of test/jepsen/testcluster,
+// the workloads and judges of test/jepsen/testhistory, and every verb of the stave
+// program; testdata/README.md describes it.
+package testscript
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"rsc.io/script"
+
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testhistory"
+	"github.com/stavedb/stave/test/jepsen/testtablet"
+)
+
+// CLI runs one command line of the stave program in this process and returns its
+// exit code.
+type CLI func(ctx context.Context, in io.Reader, out, errs io.Writer, env map[string]string, dial func(context.Context, string) (net.Conn, error), args []string) int
+
+// Runner runs scripts of one kind.
+type Runner struct {
+	// Kind is "sim" or "proc".
+	Kind string
+	// Open makes a cluster without starting it.
+	Open func(testcluster.Config) (*testcluster.Cluster, error)
+	CLI  CLI
+	// Dir is the script's own directory; clusters live in it.
+	Dir  string
+	Seed uint64
+	// TLS is the default for scripts that do not say whether the cluster has
+	// certificates.
+	TLS bool
+	// Keep is the directory for the history of a failed run.
+	Keep string
+}
+
+// run is one script under way.
+type run struct {
+	*Runner
+	ctx  context.Context
+	c    *testcluster.Cluster
+	h    *testhistory.History
+	load *testhistory.Load
+	code int
+	// led is the leader at the last use of the word "leader".
+	led     string
+	observe context.CancelFunc
+	seen    chan struct{}
+	report  *testhistory.Report
+	tablets *testtablet.Servers
+}
+
+// OnlyIn returns the kind of runner that a script is restricted to, and why; "" if
+// there is no restriction. The script has a line "# only RUNNER: reason" for it.
+func OnlyIn(text []byte) (kind, reason string) {
+	for line := range strings.Lines(string(text)) {
+		if rest, ok := strings.CutPrefix(line, "# only "); ok {
+			kind, reason, _ = strings.Cut(rest, ":")
+			return kind, strings.TrimSpace(reason)
+		}
+	}
+	return "", ""
+}
+
+// Run runs a script and writes its log to log.
+func (r *Runner) Run(ctx context.Context, file string, log io.Writer) (err error) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	st, err := script.NewState(ctx, r.Dir, []string{"HOME=" + r.Dir})
+	if err != nil {
+		return err
+	}
+	x := &run{Runner: r, ctx: ctx}
+	defer func() {
+		closed := st.CloseAndWait(log)
+		if err == nil {
+			err = closed
+		}
+		err = errors.Join(err, x.end(err != nil, log))
+	}()
+	return x.engine().Execute(st, filepath.Base(file), bufio.NewReader(bytes.NewReader(text)), log)
+}
+
+// end stops the cluster and the processes that a script left running. After a failure
+// it also checks and keeps the history.
+func (x *run) end(failed bool, log io.Writer) error {
+	if x.c == nil {
+		return nil
+	}
+	x.endBackground()
+	if x.report == nil && failed {
+		if r, err := testhistory.Check(x.c, x.h); err == nil {
+			x.report = r
+		}
+	}
+	if x.report != nil {
+		_, _ = fmt.Fprintln(log, x.report)
+	}
+	if failed && x.report != nil && x.Keep != "" {
+		file, err := testhistory.Keep(x.Keep, x.c, x.h, x.report)
+		_, _ = fmt.Fprintln(log, "history kept in", file, err)
+	}
+	return x.c.Finish()
+}
+
+// endBackground ends the tablet servers and the observer of the nodes.
+func (x *run) endBackground() {
+	if x.tablets != nil {
+		if err := x.tablets.Close(); err != nil {
+			x.h.Violation("%v", err)
+		}
+	}
+	if x.observe != nil {
+		x.observe()
+		<-x.seen
+		x.observe = nil
+	}
+}
+
+func (x *run) engine() *script.Engine {
+	std := script.DefaultCmds()
+	cmds := map[string]script.Cmd{}
+	for _, name := range []string{"cat", "cmp", "echo", "env", "exists", "grep", "help", "mkdir", "sleep", "stderr", "stdout", "wait"} {
+		cmds[name] = std[name]
+	}
+	maps.Copy(cmds, x.actions())
+	maps.Copy(cmds, x.others())
+	maps.Copy(cmds, x.tabletActions())
+	return &script.Engine{Cmds: cmds, Conds: map[string]script.Cond{
+		"sim":  script.BoolCondition("in virtual time", x.Kind == "sim"),
+		"proc": script.BoolCondition("against processes", x.Kind == "proc"),
+		"power-loss": script.OnceCondition("where power can be lost", func() (bool, error) {
+			return x.Kind == "proc" && testcluster.CanLosePower() == nil, nil
+		}),
+	}}
+}
+
+// action makes a script command from an action that needs a cluster.
+func (x *run) action(args, summary string, do func(args []string) error) script.Cmd {
+	return script.Command(script.CmdUsage{Summary: summary, Args: args}, func(_ *script.State, args ...string) (script.WaitFunc, error) {
+		if x.c == nil {
+			return nil, errNoCluster
+		}
+		return nil, do(args)
+	})
+}
+
+var errNoCluster = errors.New("no cluster: begin with 'cluster'")
+
+func (x *run) nodes(words []string) ([]string, error) {
+	if x.c == nil {
+		return nil, errNoCluster
+	}
+	if len(words) == 0 {
+		return nil, script.ErrUsage
+	}
+	ids, err := x.c.Select(x.ctx, words...)
+	if err == nil && slices.Contains(words, "leader") {
+		x.led = ids[slices.Index(words, "leader")]
+	}
+	return ids, err
+}
+
+func duration(word string) (time.Duration, error) {
+	d, err := time.ParseDuration(strings.TrimPrefix(word, "+"))
+	if err != nil {
+		return 0, fmt.Errorf("duration %q: want one like 500ms, 10s or -1h", word)
+	}
+	return d, nil
+}

@@ -1,0 +1,177 @@
+package testtablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/examples/bucketkv/kv"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+)
+
+const (
+	table = "rows.t"
+	// keysEach is how many keys a writer has in each partition.
+	keysEach = 40
+	// partitionEvery is how often writers begin a new partition, after a rescale.
+	partitionEvery = 8 * time.Second
+	putWithin      = 5 * time.Second
+	readWithin     = time.Minute
+)
+
+// key is a row that only one writer writes, with increasing numbers.
+type key struct {
+	a         int32
+	partition string
+}
+
+// fate has the bounds of a key's stored number: acked <= stored <= tried.
+type fate struct {
+	acked, tried int
+	home         string // table, partition and bucket of the key; must never change
+}
+
+// writer writes keys that no other writer uses.
+type writer struct {
+	id   int32
+	t    *kv.Table
+	r    *rand.Rand
+	keys map[key]*fate
+}
+
+// Written has the counts of a Write.
+type Written struct {
+	Acked, Refused, Keys int
+	Found                kv.Found
+}
+
+// Write runs writers that put rows until ctx ends, and rescales the table before each
+// new partition. Then it reads every key and checks the files of all buckets. All
+// faults must have ended by then.
+func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written, error) {
+	var sum Written
+	c, err := s.c.Client(nil, client.WithName("rows"))
+	if err != nil {
+		return sum, err
+	}
+	defer func() { _ = c.Close() }()
+	if err := create(ctx, c); err != nil {
+		return sum, err
+	}
+	t, err := kv.OpenTable(ctx, c, table)
+	if err != nil {
+		return sum, err
+	}
+	defer func() { _ = t.Close() }()
+	var newest atomic.Int64 // partition
+	var all sync.WaitGroup
+	errs := make([]error, writers)
+	sums := make([]Written, writers)
+	for i := range writers {
+		w := &writer{id: int32(i), t: t, r: rand.New(rand.NewPCG(seed, uint64(i))), keys: map[key]*fate{}}
+		all.Go(func() {
+			for ctx.Err() == nil && errs[i] == nil {
+				errs[i] = w.put(int(newest.Load()), &sums[i])
+			}
+			errs[i] = errors.Join(errs[i], w.readAll(&sums[i]))
+		})
+	}
+	r := rand.New(rand.NewPCG(seed, uint64(writers)))
+	for testcluster.Rest(ctx, partitionEvery); ctx.Err() == nil; testcluster.Rest(ctx, partitionEvery) {
+		// The rescale may fail: the next partition then has the old bucket count.
+		_, _ = c.Do(ctx, catalog.RescaleTable{Table: table, Buckets: 1 + r.Int32N(8)}) //nolint:errcheck // see above
+		newest.Add(1)
+	}
+	all.Wait()
+	for _, w := range sums {
+		sum.Acked, sum.Refused, sum.Keys = sum.Acked+w.Acked, sum.Refused+w.Refused, sum.Keys+w.Keys
+	}
+	sum.Found, err = kv.CheckDir(s.dir)
+	return sum, errors.Join(errors.Join(errs...), err)
+}
+
+func create(ctx context.Context, c *client.Client) error {
+	for _, cmd := range []catalog.Command{
+		catalog.CreateDatabase{Name: "rows", IfNotExists: true},
+		catalog.CreateTable{
+			Table: table, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](3),
+			Properties: []catalog.Property{{Key: "table.replication.factor", Value: "2"}}, IfNotExists: true,
+		},
+	} {
+		if _, err := c.Do(ctx, cmd); err != nil {
+			return fmt.Errorf("%s: %w", cmd.Kind(), err)
+		}
+	}
+	return nil
+}
+
+func (k key) row() []routing.Value {
+	return []routing.Value{routing.Int(k.a), routing.String(k.partition)}
+}
+
+// put writes one key of the newest partitions with the next number. A put without an
+// acknowledgement may have taken effect.
+func (w *writer) put(newest int, sum *Written) error {
+	k := key{w.id*keysEach + w.r.Int32N(keysEach), "p" + strconv.Itoa(max(0, newest-w.r.IntN(3)))}
+	f := w.keys[k]
+	if f == nil {
+		f = &fate{}
+		w.keys[k] = f
+	}
+	f.tried++
+	ctx, cancel := context.WithTimeout(context.Background(), putWithin)
+	defer cancel()
+	route, err := w.t.Put(ctx, k.row(), []byte(strconv.Itoa(f.tried)))
+	if err != nil {
+		sum.Refused++
+		testcluster.Rest(ctx, 50*time.Millisecond)
+		return nil
+	}
+	sum.Acked++
+	f.acked = f.tried
+	testcluster.Rest(ctx, 5*time.Millisecond)
+	return f.at(k, route)
+}
+
+// at records the bucket in which a key was found, and returns an error if it has
+// changed.
+func (f *fate) at(k key, r routing.Route) error {
+	got := fmt.Sprintf("bucket %d of partition %d of table %d", r.Bucket, r.Partition, r.Table)
+	if f.home != "" && f.home != got {
+		return fmt.Errorf("key %d of %s was in %s and is in %s", k.a, k.partition, f.home, got)
+	}
+	f.home = got
+	return nil
+}
+
+// readAll reads every key that was ever acknowledged.
+func (w *writer) readAll(sum *Written) error {
+	ctx, cancel := context.WithTimeout(context.Background(), readWithin)
+	defer cancel()
+	for k, f := range w.keys {
+		if f.acked == 0 {
+			continue
+		}
+		row, route, err := w.t.Get(ctx, k.row())
+		if err != nil {
+			return fmt.Errorf("key %d of %s, %d acknowledged: %w", k.a, k.partition, f.acked, err)
+		}
+		if got, err := strconv.Atoi(string(row.GetValue())); err != nil || got < f.acked || got > f.tried {
+			return fmt.Errorf("key %d of %s is %q, %d was acknowledged and %d tried", k.a, k.partition, row.GetValue(), f.acked, f.tried)
+		}
+		if err := f.at(k, route); err != nil {
+			return err
+		}
+		sum.Keys++
+	}
+	return nil
+}

@@ -1,0 +1,133 @@
+// Package testtablet runs tablet servers with a cluster under test and writes rows to
+// them through the router. They are the servers of examples/bucketkv, each in its own
+// process. They are killed and restarted while tables are rescaled and nodes of the
+// cluster fail. A key of a partition must always be in one bucket, a bucket must have
+// one writer at a time, and acknowledged rows must be readable.
+package testtablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/examples/bucketkv/kv"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+)
+
+// Verb is the first argument of a process that must call Serve.
+const Verb = "tablet"
+
+// ttl is how long a server's lease lasts without a renewal.
+const ttl = 2 * time.Second
+
+// Servers is a set of tablet servers that share one directory.
+type Servers struct {
+	c   *testcluster.Cluster
+	dir string
+
+	mu      sync.Mutex
+	running map[int]*exec.Cmd
+}
+
+// New returns the servers of a cluster without starting any.
+func New(c *testcluster.Cluster) *Servers {
+	return &Servers{c: c, dir: filepath.Join(c.Dir(), "buckets"), running: map[int]*exec.Cmd{}}
+}
+
+// Start starts a server and does not wait until it is ready.
+func (s *Servers) Start(id int) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.running[id] != nil {
+		return fmt.Errorf("tablet server %d runs already", id)
+	}
+	cmd, err := s.c.ClientProcess(Verb, strconv.Itoa(id), s.dir, strings.Join(s.c.Endpoints(), ","))
+	if err != nil {
+		return err
+	}
+	if _, err := cmd.StdinPipe(); err != nil { // it is closed when the parent ends
+		return err
+	}
+	cmd.Stderr = os.Stderr
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	s.running[id] = cmd
+	return nil
+}
+
+// Kill ends a server without a shutdown.
+func (s *Servers) Kill(id int) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	cmd := s.running[id]
+	if cmd == nil {
+		return fmt.Errorf("tablet server %d does not run", id)
+	}
+	delete(s.running, id)
+	if err := cmd.Process.Kill(); err != nil {
+		return fmt.Errorf("tablet server %d ended by itself: %w", id, err)
+	}
+	_ = cmd.Wait() // returns an error, because the process was killed
+	return nil
+}
+
+// Close kills all running servers.
+func (s *Servers) Close() error {
+	s.mu.Lock()
+	var ids []int
+	for id := range s.running {
+		ids = append(ids, id)
+	}
+	s.mu.Unlock()
+	var errs []error
+	for _, id := range ids {
+		errs = append(errs, s.Kill(id))
+	}
+	return errors.Join(errs...)
+}
+
+// Serve is the main function of a tablet server's process. It returns when the
+// parent ends.
+func Serve(dial func(context.Context, string) (net.Conn, error), args []string) error {
+	if len(args) != 3 {
+		return fmt.Errorf("arguments %q: want id, directory and endpoints", args)
+	}
+	id, err := strconv.ParseInt(args[0], 10, 32)
+	if err != nil {
+		return err
+	}
+	opts := []client.Option{client.WithDialer(dial), client.WithName("tablet-" + args[0])}
+	if dir := os.Getenv("STAVE_CERTS_DIR"); dir != "" {
+		opts = append(opts, client.WithCertsDir(dir))
+	}
+	c, err := client.New(strings.Split(args[2], ","), opts...)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = c.Close() }()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	go func() {
+		defer cancel()
+		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // stdin ends with the parent
+	}()
+	s := kv.New(kv.Config{ID: catalog.ServerID(id), Dir: args[1], TTL: ttl, Client: c, Logger: slog.New(slog.DiscardHandler)})
+	return s.Run(ctx, l)
+}

@@ -1,0 +1,208 @@
+package testtorture
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+)
+
+// class is the kind of component that a fault affects. A round has faults of two
+// classes. Process faults come last, so that the other fault still finds a running
+// process.
+type class uint8
+
+const (
+	network class = iota
+	disk
+	cluster
+	process
+)
+
+// fault affects the victim of the round or, if it is wide, any number of nodes. Its
+// share is its weight among the faults of its class. A fault does nothing if it finds
+// no suitable node.
+type fault struct {
+	name  string
+	class class
+	share int
+	wide  bool
+	power bool // needs disks that can lose power
+	do    func(ctx context.Context, t *torturer) error
+}
+
+// faults has all faults.
+var faults = []fault{
+	{name: "kill", class: process, share: 3, do: func(_ context.Context, t *torturer) error { return t.gone(t.c.Kill, t.victim) }},
+	{name: "stop", class: process, share: 1, do: func(ctx context.Context, t *torturer) error {
+		return t.gone(func(ids ...string) error { return t.c.Stop(ctx, ids...) }, t.victim)
+	}},
+	{name: "restart twice", class: process, share: 1, do: restartTwice},
+	{name: "pause", class: process, share: 3, do: func(_ context.Context, t *torturer) error { return t.pause(t.victim) }},
+	{name: "pause leader after leader", class: process, share: 12, do: pauseLeaders},
+	{name: "power loss", class: process, share: 12, power: true, do: func(_ context.Context, t *torturer) error { return t.losePower(t.victim) }},
+	{name: "kill majority", class: process, share: 2, wide: true, do: func(_ context.Context, t *torturer) error { return t.gone(t.c.Kill, t.majority()...) }},
+	{name: "kill all", class: process, share: 1, wide: true, do: func(_ context.Context, t *torturer) error { return t.gone(t.c.Kill, t.c.Running()...) }},
+	{name: "power loss of all", class: process, share: 4, wide: true, power: true, do: func(_ context.Context, t *torturer) error {
+		return t.losePower(t.c.Running()...)
+	}},
+	{name: "pause in turn", class: process, share: 1, wide: true, do: pauseInTurn},
+
+	{name: "isolate", class: network, share: 3, do: func(_ context.Context, t *torturer) error { t.c.Isolate(t.victim, false); return nil }},
+	{name: "isolate from clients, too", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.Isolate(t.victim, true); return nil }},
+	{name: "make deaf", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.OneWay(t.victim, true); return nil }},
+	{name: "make mute", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.OneWay(t.victim, false); return nil }},
+	{name: "cut answers to clients", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		t.c.Cut(t.victim, testcluster.ClientHost)
+		return nil
+	}},
+	{name: "cut calls of clients", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		t.c.Cut(testcluster.ClientHost, t.victim)
+		return nil
+	}},
+	{name: "slow", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.Slow(t.victim, 60*time.Millisecond); return nil }},
+	{name: "resets", class: network, share: 1, do: func(ctx context.Context, t *torturer) error {
+		for range 5 {
+			t.c.Reset(t.victim)
+			testcluster.Rest(ctx, 150*time.Millisecond)
+		}
+		return nil
+	}},
+	{name: "halves", class: network, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
+		ids := t.c.Running()
+		t.r.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
+		t.c.Partition(ids[:len(ids)/2], ids[len(ids)/2:])
+		return nil
+	}},
+	{name: "bridge", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error { t.c.Bridge(t.victim); return nil }},
+	{name: "slow links", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		for _, id := range t.c.Nodes() {
+			t.c.Slow(id, time.Duration(5+t.r.IntN(40))*time.Millisecond)
+		}
+		return nil
+	}},
+	{name: "drop", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error { t.c.Drop(0.2, t.r.Uint64()); return nil }},
+
+	{name: "disk full", class: disk, share: 2, do: func(_ context.Context, t *torturer) error { return t.disk(testcluster.DiskFull, t.victim) }},
+	{name: "disk read-only", class: disk, share: 1, do: func(_ context.Context, t *torturer) error { return t.disk(testcluster.DiskReadOnly, t.victim) }},
+	{name: "disk stalls", class: disk, share: 1, do: func(_ context.Context, t *torturer) error { return t.disk(testcluster.DiskStall, t.victim) }},
+	{name: "disk freezes", class: disk, share: 1, do: func(_ context.Context, t *torturer) error { return t.disk(testcluster.DiskFrozen, t.victim) }},
+	{name: "disk breaks", class: disk, share: 1, do: func(ctx context.Context, t *torturer) error {
+		err := t.disk(testcluster.DiskBroken, t.victim)
+		testcluster.Rest(ctx, time.Second) // the node may end by itself
+		return errors.Join(err, t.gone(t.c.Kill, t.victim))
+	}},
+	{name: "disk full at majority", class: disk, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.disk(testcluster.DiskFull, t.majority()...)
+	}},
+
+	{name: "clock jump", class: cluster, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.c.ClockJump(time.Duration(t.r.IntN(121)-60)*time.Minute, t.victim)
+	}},
+	{name: "transfer", class: cluster, share: 1, do: func(ctx context.Context, t *torturer) error {
+		if err := t.c.Transfer(ctx); err != nil {
+			t.Log("         transfer: %v", err) // there is no leader, or no other node can lead
+		}
+		return nil
+	}},
+	{name: "change members", class: cluster, share: 2, do: func(ctx context.Context, t *torturer) error {
+		t.guests, t.changing = !t.guests, true
+		if err := t.members(ctx); err != nil {
+			t.Log("         change of members: %v", err) // the heal completes it
+		}
+		return nil
+	}},
+}
+
+func restartTwice(ctx context.Context, t *torturer) error {
+	for range 2 {
+		if err := t.gone(t.c.Kill, t.victim); err != nil {
+			return err
+		}
+		if err := t.c.Start(t.victim); err != nil {
+			return err
+		}
+		testcluster.Rest(ctx, 500*time.Millisecond)
+	}
+	return nil
+}
+
+// pauseLeaders pauses three leaders in sequence, each until another node leads and
+// commits. Meanwhile reads wait at the paused leader.
+func pauseLeaders(ctx context.Context, t *torturer) error {
+	for range 3 {
+		id := t.leader(ctx)
+		if err := t.pause(id); err != nil {
+			return err
+		}
+		for end := time.Now().Add(3 * time.Second); t.c.Leader(ctx) == "" && time.Now().Before(end); {
+			testcluster.Rest(ctx, 50*time.Millisecond)
+		}
+		testcluster.Rest(ctx, 200*time.Millisecond)
+		if err := t.c.Resume(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func pauseInTurn(ctx context.Context, t *torturer) error {
+	for _, id := range t.c.Running() {
+		if err := t.pause(id); err != nil {
+			return err
+		}
+		testcluster.Rest(ctx, 700*time.Millisecond)
+		if err := t.c.Resume(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// majority returns a random majority of the initial nodes.
+func (t *torturer) majority() []string {
+	ids := t.c.Nodes()
+	t.r.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
+	return ids[:len(ids)/2+1]
+}
+
+// gone calls end for the nodes that run.
+func (t *torturer) gone(end func(ids ...string) error, ids ...string) error {
+	running, paused := t.c.Running(), t.c.Paused()
+	ids = slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !slices.Contains(running, id) })
+	for _, id := range ids {
+		if slices.Contains(paused, id) { // end needs a process that is not paused
+			if err := t.c.Resume(id); err != nil {
+				return err
+			}
+		}
+	}
+	return end(ids...)
+}
+
+// losePower makes nodes lose power at the same time. Spares have no separate disk and
+// are killed instead.
+func (t *torturer) losePower(ids ...string) error {
+	spare := func(id string) bool { return slices.Contains(t.c.Spares(), id) }
+	return t.gone(func(ids ...string) error {
+		i := slices.IndexFunc(ids, spare)
+		if i < 0 {
+			return t.c.PowerLoss(ids...)
+		}
+		return errors.Join(t.c.Kill(ids[i]), t.c.PowerLoss(slices.Delete(slices.Clone(ids), i, i+1)...))
+	}, ids...)
+}
+
+func (t *torturer) pause(id string) error {
+	if slices.Contains(t.c.Running(), id) {
+		return t.c.Pause(id)
+	}
+	return nil
+}
+
+func (t *torturer) disk(mode testcluster.DiskMode, ids ...string) error {
+	ids = slices.DeleteFunc(ids, func(id string) bool { return !slices.Contains(t.c.Running(), id) })
+	return t.c.Disk(mode, ids...)
+}

@@ -1,0 +1,218 @@
+// Package testtorture injects random faults into a cluster under all workloads at
+// once, two kinds of fault at a time, and checks the history with the judges of
+// test/jepsen/testhistory. A seed determines the workloads, the faults and their times,
+// but not the interleaving. The log and the history of a failed run are kept.
+package testtorture
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testhistory"
+)
+
+// Config configures a run.
+type Config struct {
+	// Duration is the time with faults, without the start and the end of a run.
+	Duration time.Duration
+	Seed     uint64
+	// Callers is the number of callers of each workload, and Pause how long they wait
+	// between calls.
+	Callers map[string]int
+	Pause   time.Duration
+	// Every is the average duration of a round of faults.
+	Every time.Duration
+	// PowerLoss is true if the cluster's disks can lose power.
+	PowerLoss bool
+	// Log gets a line per fault; default: none.
+	Log func(format string, args ...any)
+}
+
+// Few returns a small number of callers for every workload, for virtual time, where
+// only the number of calls takes real time.
+func Few() map[string]int {
+	return map[string]int{"kv": 4, "layout": 4, "ids": 4, "echo": 4, "bank": 2, "partitions": 2, "big": 1, "servers": 2, "isr": 1, "watch": 2, "locks": 3}
+}
+
+// Many returns enough callers to keep processes busy: commands of many callers share
+// messages and syncs.
+func Many() map[string]int {
+	return map[string]int{
+		"kv": 256, "layout": 128, "ids": 64, "echo": 8, "bank": 8, "partitions": 16, "big": 1, "servers": 4, "isr": 4, "watch": 4, "locks": 8,
+	}
+}
+
+// torturer is one run.
+type torturer struct {
+	Config
+	c *testcluster.Cluster
+	h *testhistory.History
+	r *rand.Rand
+	// victim is the node that the faults of this round affect.
+	victim string
+	// guests is true if the cluster's spares should be members, changing is true
+	// while that change is incomplete.
+	guests, changing bool
+}
+
+// Run injects faults into an open cluster, heals it, finishes it and checks its
+// history.
+func Run(ctx context.Context, c *testcluster.Cluster, cfg Config) (*testhistory.Report, *testhistory.History, error) {
+	if cfg.Log == nil {
+		cfg.Log = func(string, ...any) {}
+	}
+	h := testhistory.New(c.Began())
+	t := &torturer{Config: cfg, c: c, h: h, r: rand.New(rand.NewPCG(cfg.Seed, 2))}
+	load := testhistory.NewLoad(c, h, cfg.Seed)
+	load.Pause = cfg.Pause
+	loadCtx, endLoad := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	for _, kind := range testhistory.KindNames {
+		if n := cfg.Callers[kind]; n > 0 {
+			wg.Go(func() {
+				if err := load.Run(loadCtx, kind, n); err != nil {
+					cfg.Log("workload %s: %v", kind, err)
+				}
+			})
+		}
+	}
+	observed, endObserving := context.WithCancel(ctx)
+	var seen sync.WaitGroup
+	seen.Go(func() { load.Observe(observed, 200*time.Millisecond) })
+	err := t.injectFaults(ctx)
+	endLoad()
+	wg.Wait()
+	err = errors.Join(err, testhistory.Converge(ctx, c, h)) // otherwise the archive could lack the last entries
+	endObserving()
+	seen.Wait()
+	report, checkErr := testhistory.Check(c, h)
+	if checkErr != nil {
+		return nil, h, checkErr
+	}
+	if err != nil {
+		report.Problems = append(report.Problems, err.Error())
+	}
+	return report, h, nil
+}
+
+// injectFaults runs rounds of faults until the time is over. Three of four rounds affect one
+// node, most often the leader, so that the others continue without it. The fourth
+// round may affect any number of nodes. It is a violation if the cluster does not
+// recover after a round, and harm returns an error after three such rounds in a row.
+func (t *torturer) injectFaults(ctx context.Context) error {
+	testcluster.Rest(ctx, time.Second)
+	bad := 0
+	for end, round := time.Now().Add(t.Duration), 1; time.Now().Before(end) && ctx.Err() == nil; round++ {
+		t.victim = t.leader(ctx)
+		if t.r.IntN(3) == 0 {
+			t.victim = t.any()
+		}
+		var names []string
+		for _, f := range t.pick(round%4 == 0) {
+			if err := f.do(ctx, t); err != nil {
+				return fmt.Errorf("%s: %w; %+v", f.name, err, t.c.Statuses(ctx))
+			}
+			names = append(names, f.name)
+			testcluster.Rest(ctx, 300*time.Millisecond)
+		}
+		t.Log("%6.1f s: %s: %s", time.Since(t.c.Began()).Seconds(), t.victim, strings.Join(names, " + "))
+		testcluster.Rest(ctx, t.Every/2+time.Duration(t.r.Int64N(int64(t.Every))))
+		err := t.heal(ctx, round%4 == 0)
+		if err == nil {
+			bad = 0
+			continue
+		}
+		err = fmt.Errorf("after %s: %w", strings.Join(names, " + "), err)
+		if bad++; bad == 3 {
+			return err
+		}
+		t.Log("%v", err)
+		t.h.Violation("%v", err)
+	}
+	return nil
+}
+
+// pick chooses faults of two classes. If wide is true, one of them is wide.
+func (t *torturer) pick(wide bool) []fault {
+	first := process
+	if t.r.IntN(4) == 0 {
+		first = disk
+	}
+	second := class(t.r.IntN(int(first)))
+	return []fault{t.choose(second, wide && first != process), t.choose(first, wide && first == process)}
+}
+
+func (t *torturer) choose(of class, wide bool) fault {
+	var all []fault
+	for _, f := range faults {
+		if f.class == of && f.wide == wide && (!f.power || t.PowerLoss) {
+			for range f.share {
+				all = append(all, f)
+			}
+		}
+	}
+	return all[t.r.IntN(len(all))]
+}
+
+// heal ends the faults of one round. It returns an error unless writes work again, a
+// change of members can be completed and, if all is true, all nodes catch up.
+func (t *torturer) heal(ctx context.Context, all bool) error {
+	if err := testhistory.Revive(ctx, t.c, t.h); err != nil {
+		return err
+	}
+	change, cancel := context.WithTimeout(ctx, membersWithin)
+	defer cancel()
+	for err := t.members(change); err != nil; err = t.members(change) {
+		if change.Err() != nil {
+			return fmt.Errorf("members are not changed within %s: %w", membersWithin, err)
+		}
+		testcluster.Rest(change, 100*time.Millisecond)
+	}
+	if !all {
+		return nil
+	}
+	return testhistory.AwaitApplied(ctx, t.c)
+}
+
+// membersWithin is how long a change of members may take in a healthy cluster.
+const membersWithin = time.Minute
+
+// members adds the spares as voters or removes them, as guests says.
+func (t *torturer) members(ctx context.Context) error {
+	if !t.changing {
+		return nil
+	}
+	do := t.c.Leave
+	if t.guests {
+		do = t.c.Join
+	}
+	for _, id := range t.c.Spares() {
+		if err := do(ctx, id); err != nil {
+			return err
+		}
+	}
+	t.changing = false
+	return nil
+}
+
+// any returns a random running node, "" if none runs.
+func (t *torturer) any() string {
+	if ids := t.c.Running(); len(ids) > 0 {
+		return ids[t.r.IntN(len(ids))]
+	}
+	return ""
+}
+
+// leader returns the leader, or any running node if there is none.
+func (t *torturer) leader(ctx context.Context) string {
+	if l := t.c.Leader(ctx); l != "" {
+		return l
+	}
+	return t.any()
+}

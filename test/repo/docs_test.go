@@ -1,0 +1,166 @@
+package repo
+
+import (
+	"bytes"
+	"context"
+	_ "embed"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+var runExamples = flag.Bool("examples", false, "run the shell examples of README.md and docs; needs curl, python3 and node")
+
+// example is a fenced block of a page.
+type example struct {
+	page string
+	line int
+	// note is the HTML comment right before the block.
+	note, language, text string
+	// follows is set if nothing is between this block and the one before.
+	follows bool
+}
+
+func (e example) String() string { return fmt.Sprintf("%s:%d", e.page, e.line) }
+
+var fence = regexp.MustCompile("(?ms)(?:^<!-- ([^>]*) -->\n+)?^```(\\w*)\n(.*?)^```$")
+
+func examplesOf(t *testing.T, page string) []example {
+	t.Helper()
+	text, err := os.ReadFile(page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out []example
+	end := 0
+	for _, m := range fence.FindAllSubmatchIndex(text, -1) {
+		part := func(i int) string { return string(text[max(m[2*i], 0):max(m[2*i+1], 0)]) }
+		follows := len(out) > 0 && len(bytes.TrimSpace(text[end:m[0]])) == 0
+		out = append(out, example{page, 1 + strings.Count(string(text[:m[4]]), "\n"), part(1), part(2), part(3), follows})
+		end = m[1]
+	}
+	return out
+}
+
+// examplesShell is what the examples run in.
+//
+//go:embed testdata/examples.sh
+var examplesShell string
+
+// Every shell example of README.md and docs does what a reader wants of it, in the order of the pages and in one
+// shell. An example is not run only if a comment right before it gives the reason:
+//
+//	<!-- not run: REASON -->
+//	<!-- before: COMMANDS -->      runs them first
+//	<!-- on hosts 1 2 3 -->        runs it in the background with i=1, i=2 and i=3
+//
+// A text or json block right after an example is what it prints, with "..." for anything.
+func TestExamples(t *testing.T) {
+	pages, err := filepath.Glob("docs/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var list []example
+	for _, page := range append([]string{"README.md"}, pages...) {
+		list = append(list, examplesOf(t, page)...)
+	}
+	dir := t.TempDir()
+	hosts := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(255))
+	local := strings.NewReplacer("10.0.0.", hosts, "'http://127.0.0.1:7501", "http://${DEV_HTTP}'", "127.0.0.1:7501", "${DEV_HTTP}", "/var/lib/stave", "data")
+	script := local.Replace(examplesShell)
+	prints := map[int]string{} // by the index of the example
+	last, ran := -1, 0
+	for i, e := range list {
+		kind, rest, _ := strings.Cut(e.note, " ")
+		switch {
+		case e.language != "sh":
+			if e.language == "" && regexp.MustCompile(`(?m)^(stave|curl) `).MatchString(e.text) {
+				t.Errorf("%s: an example of commands has the language sh", e)
+			}
+			if last == i-1 && e.follows {
+				prints[last] = e.text
+			}
+			continue
+		case strings.HasPrefix(e.note, "not run: "):
+			continue
+		}
+		last, ran = i, ran+1
+		script += fmt.Sprintf("exec >%d 2>&1; echo %d of %s >last\n", i, i, e)
+		switch kind {
+		case "":
+		case "before:":
+			script += local.Replace(rest) + "\n"
+		case "on":
+			script += fmt.Sprintf("on_%s <<'END'\n%sEND\n", rest, local.Replace(e.text))
+			continue
+		default:
+			t.Errorf("%s: the comment %q says nothing to the test", e, e.note)
+		}
+		script += local.Replace(e.text)
+	}
+	if ran < 10 {
+		t.Fatalf("%d examples are run", ran)
+	}
+	if !*runExamples {
+		t.Skip("make examples runs them: they take half a minute, and need curl, python3 and node")
+	}
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", filepath.Join(dir, "bin", "stave"), "./cmd/stave").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	runScript(t, dir, script)
+	for i, want := range prints {
+		got, err := os.ReadFile(filepath.Join(dir, fmt.Sprint(i)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !printed(string(got), local.Replace(want)) {
+			t.Errorf("%s printed\n%s\nwant\n%s", list[i], got, want)
+		}
+	}
+}
+
+// runScript runs a script and ends all that it started.
+func runScript(t *testing.T, dir, script string) {
+	t.Helper()
+	if err := os.WriteFile(filepath.Join(dir, "script"), []byte(script), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	repository, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	c := exec.CommandContext(ctx, "bash", "-eu", "script")
+	c.Dir, c.SysProcAttr = dir, &syscall.SysProcAttr{Setpgid: true}
+	c.Env = append(os.Environ(), "REPOSITORY="+repository)
+	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
+	err = c.Run()
+	_ = syscall.Kill(-c.Process.Pid, syscall.SIGKILL) //nolint:errcheck // the nodes in the background, if there are any
+	if err != nil {
+		out, _ := exec.Command("sh", "-c", "cd "+dir+"; cat last; cat $(cut -d ' ' -f 1 last); tail -n 3 *.log").Output() //nolint:errcheck // it shows what is there
+		t.Fatalf("%v: the last example and what it printed:\n%s", err, out)
+	}
+}
+
+// printed reports whether a text has the parts of another one between "...", in their order. Spaces and line ends do not count.
+func printed(got, want string) bool {
+	squeeze := func(s string) string { return strings.Join(strings.Fields(s), "") }
+	got = squeeze(got)
+	for part := range strings.SplitSeq(squeeze(want), "...") {
+		i := strings.Index(got, part)
+		if i < 0 {
+			return false
+		}
+		got = got[i+len(part):]
+	}
+	return true
+}

@@ -1,0 +1,79 @@
+package repo
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// Each system in docs/SYSTEMS.md has its place in the code and a test.
+func TestSystems_HaveTests(t *testing.T) {
+	page, err := os.ReadFile("docs/SYSTEMS.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	named := regexp.MustCompile(`\bTest\w+`)
+	rows := 0
+	for line := range strings.Lines(string(page)) {
+		if !strings.HasPrefix(line, "| ") || strings.HasPrefix(line, "| ---") || strings.HasPrefix(line, "| system |") {
+			continue
+		}
+		rows++
+		cells := strings.Split(strings.Trim(strings.TrimSpace(line), "|"), "|")
+		if len(cells) != 3 || strings.TrimSpace(cells[0]) == "" || strings.TrimSpace(cells[1]) == "" || !named.MatchString(cells[2]) {
+			t.Errorf("a cell is missing or empty: %s", line)
+		}
+	}
+	if rows == 0 {
+		t.Error("the page has no systems")
+	}
+}
+
+// Every test that a page names exists.
+func TestPages_NamedTestsExist(t *testing.T) {
+	pages, err := filepath.Glob("docs/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	exists, name := declaredTests(t), regexp.MustCompile(`\bTest[A-Z]\w*`)
+	named := 0
+	for _, file := range append([]string{"README.md", "ARCHITECTURE.md", "bench/RESULTS.md", "testdata/README.md"}, pages...) {
+		page, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, test := range name.FindAllString(string(page), -1) {
+			named++
+			if !exists[test] {
+				t.Errorf("%s: there is no %s", file, test)
+			}
+		}
+	}
+	if named == 0 {
+		t.Error("no page names a test")
+	}
+}
+
+// declaredTests returns the names of all tests of the repository.
+func declaredTests(t *testing.T) map[string]bool {
+	t.Helper()
+	exists := map[string]bool{}
+	declared := regexp.MustCompile(`(?m)^func (Test\w+)\(`)
+	err := fs.WalkDir(os.DirFS("."), ".", func(name string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(name, "_test.go") {
+			return err
+		}
+		src, err := os.ReadFile(name)
+		for _, m := range declared.FindAllSubmatch(src, -1) {
+			exists[string(m[1])] = true
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return exists
+}

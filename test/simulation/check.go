@@ -1,0 +1,75 @@
+package simulation
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testhistory"
+)
+
+// Check checks a history and returns a report. If there are problems, it writes
+// visualizations of them to dir, which it creates. It must be called outside of the
+// bubble.
+func (h *History) Check(dir string) *testhistory.Report {
+	r := h.Calls().Report(h.w.counts)
+	if h.Problem != nil {
+		r.Problems = append(r.Problems, h.Problem.Error())
+	}
+	r.Problems = append(r.Problems, h.Calls().CheckCalls(dir)...)
+	r.Problems = append(r.Problems, h.w.calls.ids()...)
+	return r
+}
+
+// Calls returns all calls of the history.
+func (h *History) Calls() *testhistory.History { return h.w.calls.History }
+
+// ids returns the ids that were given twice, which must not happen even after a
+// restore.
+func (c *calls) ids() []string {
+	given := map[uint64]int{}
+	for i := range c.Ops {
+		op := &c.Ops[i]
+		if op.Fate != testhistory.Acked {
+			continue
+		}
+		for _, run := range op.Result.IDs {
+			for id := run.First; id < run.First+run.Count; id++ {
+				if by, twice := given[id]; twice {
+					return []string{fmt.Sprintf("id %d was given to caller %d and to caller %d", id, by, op.Caller)}
+				}
+				given[id] = op.Caller
+			}
+		}
+	}
+	return nil
+}
+
+// Events returns the faults and all other actions on the cluster.
+func (h *History) Events() []testcluster.Event { return h.w.Events() }
+
+// Logs writes the logs of the nodes and the list of events to files, and returns these
+// by machine.
+func (h *History) Logs() map[string]string {
+	out := map[string]string{}
+	var events strings.Builder
+	for _, e := range h.w.events {
+		fmt.Fprintf(&events, "%8.3f %s\n", e.At.Seconds(), e.Text)
+	}
+	write := func(name string, text []byte) {
+		file := filepath.Join(h.w.cfg.Dir, name+".log")
+		if err := os.WriteFile(file, text, 0o644); err == nil {
+			out[name] = file
+		}
+	}
+	write("events", []byte(events.String()))
+	if h.w.stacks != nil {
+		write("goroutines", h.w.stacks)
+	}
+	for _, m := range h.w.machines {
+		write(m.name, m.log.text)
+	}
+	return out
+}

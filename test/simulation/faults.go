@@ -1,0 +1,484 @@
+package simulation
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testhistory"
+)
+
+// fault is one kind of fault. Its share is its weight in the random choice.
+type fault struct {
+	kind  string
+	share int
+	do    func(ctx context.Context, s *simulation) error
+}
+
+var faults = []fault{
+	{"kill", 3, func(_ context.Context, s *simulation) error { return s.w.kill(s.w.victim()) }},
+	{"stop", 1, func(_ context.Context, s *simulation) error { s.w.stop(s.w.victim()); return nil }},
+	{"restart", 3, restartSome},
+	{"restart-all", 2, restartAll},
+	{"pause", 2, func(_ context.Context, s *simulation) error {
+		m := s.w.victim()
+		s.w.freeze(m, true)
+		s.w.note("pause", "pause %s", m.name)
+		return nil
+	}},
+	{"isolate", 3, func(_ context.Context, s *simulation) error { s.w.isolate(s.w.victim()); return nil }},
+	{"partition", 4, func(_ context.Context, s *simulation) error { s.halve(); return nil }},
+	{"one-way", 3, oneWay},
+	{"reset", 1, func(_ context.Context, s *simulation) error { s.resets(s.w.victim()); return nil }},
+	{"slow", 1, slow},
+	{"slow-disk", 2, slowDisks},
+	{"narrow", 2, narrowLinks},
+	{"degraded", 4, degraded},
+	{"wipe", 2, wipeFounder},
+	{"disk", 4, sickDisks},
+	{"clock", 1, func(_ context.Context, s *simulation) error {
+		m, by := s.w.victim(), time.Duration(s.w.r.IntN(121)-60)*time.Minute
+		m.clock.Jump(by)
+		s.w.note("clock", "clock of %s: %s", m.name, by)
+		return nil
+	}},
+	{"transfer", 1, transfer},
+	{"replace", 6, func(_ context.Context, s *simulation) error { return s.replace() }},
+	{"lost", 3, lostMachine},
+	{"return", 6, oldReturns},
+	{"renew", 1, renew},
+	{"set-back", 2, setBack},
+	{"address", 2, newAddress},
+	{"restore", 2, restore},
+	{"restore-cut", 3, restoreAtCutOff},
+	{"install", 4, lostBehindInstall},
+	{"stuck-leader", 3, stuckLeader},
+	{"blank", 2, blankLog},
+}
+
+// Kinds returns the names of all faults.
+func Kinds() []string {
+	var out []string
+	for _, f := range faults {
+		out = append(out, f.kind)
+	}
+	return out
+}
+
+// some returns a random subset of machines, which may be empty.
+func (s *simulation) some(all []*machine) []*machine {
+	return slices.DeleteFunc(slices.Clone(all), func(*machine) bool { return s.w.r.IntN(2) == 0 })
+}
+
+func (s *simulation) halve() { s.w.partition(s.some(s.w.all())) }
+
+func (s *simulation) restart(all []*machine) error {
+	for _, m := range all {
+		if err := s.w.kill(m); err != nil {
+			return err
+		}
+	}
+	for _, m := range all {
+		s.w.start(m)
+	}
+	return nil
+}
+
+func restartSome(_ context.Context, s *simulation) error { return s.restart(s.some(s.w.members())) }
+
+func restartAll(_ context.Context, s *simulation) error { return s.restart(s.w.members()) }
+
+func oneWay(_ context.Context, s *simulation) error {
+	m := s.w.victim()
+	out := s.w.r.IntN(2) == 0
+	for _, o := range s.w.all() {
+		switch {
+		case o == m || s.w.r.IntN(4) == 0:
+		case out:
+			s.w.cut(m, o, true)
+		default:
+			s.w.cut(o, m, true)
+		}
+	}
+	s.w.note("one-way", "%s hears=%t", m.name, out)
+	return nil
+}
+
+func (s *simulation) resets(m *machine) {
+	for _, o := range s.w.all() {
+		s.w.net.Reset(m.name, o.name)
+	}
+	s.w.note("reset", "reset %s", m.name)
+}
+
+func slow(_ context.Context, s *simulation) error {
+	for _, a := range s.w.all() {
+		for _, b := range s.w.all() {
+			if a != b {
+				s.w.net.Delay(a.name, b.name, time.Duration(s.w.r.IntN(80))*time.Millisecond)
+			}
+		}
+	}
+	s.w.note("slow", "slow links")
+	return nil
+}
+
+// sickDisks makes the disks of some members hang or fail; most often it also cuts links.
+func sickDisks(_ context.Context, s *simulation) error {
+	modes := []testcluster.DiskMode{testcluster.DiskStall, testcluster.DiskStall, testcluster.DiskFull, testcluster.DiskReadOnly, testcluster.DiskBroken}
+	mode := pick(s.w.r, modes)
+	for _, m := range s.some(s.w.members()) {
+		if m.process() != nil {
+			if err := m.process().disk.Set(mode); err != nil {
+				return err
+			}
+			s.w.note("disk-"+string(mode), "disk of %s: %s", m.name, mode)
+		}
+	}
+	return nil
+}
+
+func transfer(ctx context.Context, s *simulation) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	err := s.w.atLeader(ctx, func(ctx context.Context, n *raftnode.Node) error { return n.TransferLeadership(ctx, "") })
+	s.w.note("transfer", "transfer: %v", err)
+	return nil
+}
+
+// replace asks the operator to replace a member's machine, which may already be lost.
+func (s *simulation) replace() error {
+	m := pick(s.w.r, s.w.members())
+	if !s.op.ask(job{old: m, sameID: s.sameIDs, before: !s.sameIDs && s.w.r.IntN(2) == 0}) {
+		return nil
+	}
+	if s.w.r.IntN(2) == 0 {
+		return s.w.kill(m)
+	}
+	return nil
+}
+
+// lostMachine removes a machine permanently. The operator only starts a new machine.
+func lostMachine(_ context.Context, s *simulation) error {
+	if s.sameIDs || !s.op.pause() {
+		return nil
+	}
+	m := pick(s.w.r, s.w.members())
+	s.w.mu.Lock()
+	m.retired, m.lost = true, true
+	s.w.mu.Unlock()
+	s.w.note("lost", "the machine of %s is lost", m.name)
+	err := s.w.kill(m)
+	s.op.jobs <- job{old: m, lost: true} // the job also ends the pause
+	return err
+}
+
+// oldReturns starts replaced machines with their old directories, while members restart and the
+// network is partitioned.
+func oldReturns(ctx context.Context, s *simulation) error {
+	var old []*machine
+	for _, m := range s.w.all() {
+		if s.w.isRetired(m) && !m.lost {
+			old = append(old, m)
+		}
+	}
+	if len(old) == 0 {
+		return s.replace()
+	}
+	s.halve()
+	for _, m := range old {
+		s.w.start(m)
+	}
+	testcluster.Rest(ctx, time.Duration(s.w.r.IntN(500))*time.Millisecond)
+	return s.restart(s.some(s.w.members()))
+}
+
+// renew replaces every machine, one after the other, and then restarts all, as in an upgrade of
+// the machines. If the nodes got new ids, no address in their settings is valid afterwards.
+func renew(ctx context.Context, s *simulation) error {
+	if err := s.w.heal(); err != nil {
+		return err
+	}
+	for _, m := range s.w.members() {
+		if !within(ctx, membersWithin, func() bool { return s.op.ask(job{old: m, sameID: s.sameIDs, before: !s.sameIDs}) }) {
+			return nil
+		}
+	}
+	if !within(ctx, membersWithin, s.op.pause) {
+		return nil
+	}
+	defer s.op.resume()
+	s.w.note("renew", "all machines were replaced, all restart")
+	return restartAll(ctx, s)
+}
+
+// setBack starts a member with an older copy of its directory, which must be rejected. The operator
+// then replaces the node. The original directory cannot be put back: a member that has not seen its
+// last start may have accepted the copy, and the two directories have then diverged.
+//
+// Replaced machines are down meanwhile: they have not seen the last start either, and together with
+// the copy they could be a majority of an old configuration.
+func setBack(ctx context.Context, s *simulation) error {
+	if err := s.w.heal(); err != nil {
+		return err
+	}
+	if !s.op.pause() {
+		return nil
+	}
+	for _, m := range s.w.all() {
+		if s.w.isRetired(m) {
+			s.w.stop(m)
+		}
+	}
+	m := s.w.victim()
+	if ok, err := s.rollBack(ctx, m); !ok || err != nil {
+		s.op.resume()
+		return err
+	}
+	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 { // the copy reaches the other followers first
+		s.w.cut(l, m, true)
+		s.w.start(m)
+		testcluster.Rest(ctx, time.Second)
+		s.w.connect()
+	}
+	s.w.start(m)
+	s.w.note("set-back", "%s with an older copy of its directory", m.name)
+	if !within(ctx, 5*time.Second, func() bool { return m.process().ended() != nil }) {
+		s.w.calls.Violation("%s runs on an older copy of its directory", m.name)
+	}
+	s.op.jobs <- job{old: m, sameID: s.sameIDs} // the job also ends the pause
+	within(ctx, membersWithin, func() bool { return s.w.isRetired(m) })
+	return nil
+}
+
+// rollBack stops a member and gives it a copy of its directory that lacks a start that the leader has
+// seen. It returns false, and leaves the directory unchanged, if the member follows no leader.
+func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
+	if !within(ctx, equalWithin, func() bool { return follows(m) }) {
+		return false, nil
+	}
+	if err := s.w.kill(m); err != nil {
+		return false, err
+	}
+	older := m.dir + ".older"
+	if err := copyDir(older, m.dir); err != nil {
+		return false, err
+	}
+	s.w.start(m)
+	if !within(ctx, equalWithin, func() bool { return follows(m) }) {
+		return false, nil
+	}
+	if err := s.w.kill(m); err != nil {
+		return false, err
+	}
+	m.dir = older
+	s.w.freeze(m, true)
+	defer s.w.freeze(m, false)
+	for range s.w.r.IntN(4) { // starts that reach no member must not help the copy
+		s.w.start(m)
+		if err := s.w.kill(m); err != nil {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// follows reports whether a machine's node knows a leader.
+func follows(m *machine) bool {
+	n := m.process().ready()
+	return n != nil && n.Status().Leader != ""
+}
+
+// newAddress restarts members with their directories at new addresses. The settings have the new
+// addresses, but other nodes read them only when they restart. The settings name the initial
+// nodes. If none of these is a running member that keeps its address, the settings of a moved
+// node name the present members instead: otherwise the nodes might not find each other.
+func newAddress(_ context.Context, s *simulation) error {
+	moved := s.some(s.w.members())
+	if len(moved) == 0 {
+		moved = s.w.members()[:1]
+	}
+	for _, m := range moved {
+		if err := s.w.kill(m); err != nil {
+			return err
+		}
+		s.w.move(m)
+	}
+	members := s.w.addresses()
+	for _, m := range moved {
+		if !slices.ContainsFunc(s.w.members(), func(o *machine) bool {
+			return m.initial[o.id] != "" && o.process() != nil && !slices.Contains(moved, o)
+		}) {
+			m.initial = members
+		}
+		s.w.start(m)
+	}
+	return nil
+}
+
+// restore saves a snapshot, or restores an earlier one.
+func restore(ctx context.Context, s *simulation) error {
+	s.save(ctx)
+	testcluster.Rest(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
+	s.putBack(ctx, s.w.leader(), 10*time.Second)
+	return nil
+}
+
+// restoreAtCutOff restores a snapshot at a leader that reaches no majority.
+func restoreAtCutOff(ctx context.Context, s *simulation) error {
+	s.save(ctx)
+	l := s.w.leader()
+	if l == nil {
+		return nil
+	}
+	s.w.isolate(l)
+	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0) // otherwise the next leader soon has more entries
+	s.putBack(ctx, l, 300*time.Millisecond)
+	return nil
+}
+
+// save takes a snapshot at a random node.
+func (s *simulation) save(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	for _, p := range s.w.running() {
+		var b bytes.Buffer
+		if st, err := p.node.Snapshot(ctx, raftnode.Linearizable, &b); err == nil {
+			s.saved = &saved{b.Bytes(), st}
+			return
+		}
+	}
+}
+
+// putBack restores the snapshot that was saved last.
+func (s *simulation) putBack(ctx context.Context, at *machine, within time.Duration) {
+	if s.saved == nil || at == nil || at.process().ready() == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, within)
+	defer cancel()
+	st := s.saved.state
+	r := testhistory.Restored{Call: s.w.now(), See: func(object string) testhistory.Seen { return look(st, object[len("kv "):]) }}
+	_, err := at.process().node.Restore(ctx, bytes.NewReader(s.saved.bytes))
+	r.Fate, r.Return = s.w.calls.fate(ctx, at.process(), err), s.w.now()
+	s.w.calls.AddRestore(r)
+	s.w.note("restore", "restore revision %d at %s: %v", st.Revision(), at.name, err)
+}
+
+// lostBehindInstall isolates a member until it needs a snapshot, and loses its answer to the
+// first entries after the snapshot. The member then has entries that the leader does not know it
+// has.
+func lostBehindInstall(ctx context.Context, s *simulation) error {
+	l := s.w.leader()
+	if l == nil {
+		return nil
+	}
+	m := pick(s.w.r, s.w.others(l))
+	n := m.process().ready()
+	if n == nil {
+		return nil
+	}
+	s.w.isolate(m)
+	testcluster.Rest(ctx, 3*time.Second)
+	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0)
+	testcluster.Rest(ctx, 300*time.Millisecond)
+	before := n.Status().SnapshotsInstalled
+	s.w.connect()
+	s.w.note("heal", "connect, quiet=%t", s.w.calls.quiet.Load())
+	s.w.net.Delay(m.name, l.name, 60*time.Millisecond)
+	defer s.w.net.Delay(m.name, l.name, s.w.latency)
+	if !within(ctx, 2*time.Second, func() bool { return n.Status().SnapshotsInstalled > before }) {
+		return nil // it did not need a snapshot
+	}
+	s.w.note("install", "%s installed a snapshot", m.name)
+	at := n.Status().LastIndex
+	if within(ctx, 4*time.Second, func() bool { return n.Status().LastIndex > at }) {
+		s.resets(m)
+	}
+	return nil
+}
+
+// stuckLeader leaves the leader of five nodes without a majority, although three nodes are
+// healthy and one of them reaches the other two. The disks of two followers hang, which still
+// answer heartbeats, and the link to a third follower is cut. Writes must still succeed.
+func stuckLeader(ctx context.Context, s *simulation) error {
+	l := s.w.leader()
+	if l == nil || len(s.w.members()) != 5 {
+		return nil
+	}
+	if err := s.w.heal(); err != nil {
+		return err
+	}
+	if !s.op.pause() {
+		return nil
+	}
+	defer s.op.resume()
+	if err := s.readEverywhere(ctx); err != nil {
+		return err
+	}
+	l = s.w.leader()
+	others := s.w.others(l)
+	if l == nil || len(others) != 4 {
+		return nil
+	}
+	s.w.r.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
+	for _, m := range others[:2] {
+		if err := m.process().disk.Set(testcluster.DiskStall); err != nil {
+			return err
+		}
+	}
+	s.w.cut(l, others[2], true)
+	s.w.cut(others[2], l, true)
+	s.w.note("stuck-leader", "disks of %s and %s hang, %s does not reach %s", others[0].name, others[1].name, l.name, others[2].name)
+	return s.write("three of five nodes are well")
+}
+
+// blankLog blanks the newest log file of a stopped member. The member must then refuse to start,
+// because it lacks entries that it acknowledged. Afterwards blankLog restores the file.
+func blankLog(ctx context.Context, s *simulation) error {
+	m := s.w.victim()
+	if m.process().ready() == nil {
+		return nil
+	}
+	if err := s.w.kill(m); err != nil {
+		return err
+	}
+	logs, err := filepath.Glob(filepath.Join(m.dir, "raft", "wal", "*.wal"))
+	if err != nil || len(logs) == 0 {
+		return err
+	}
+	name := logs[len(logs)-1]
+	content, err := os.ReadFile(name)
+	if err != nil || len(bytes.Trim(content[min(len(content), 64):], "\x00")) == 0 { // the file never had an entry
+		return err
+	}
+	if err := os.Truncate(name, 0); err != nil {
+		return err
+	}
+	s.w.start(m)
+	s.w.note("blank", "%s without the content of %s", m.name, filepath.Base(name))
+	within(ctx, 3*time.Second, func() bool { return m.process().ended() != nil || m.process().ready() != nil })
+	if m.process().ready() != nil {
+		s.w.calls.Violation("%s started although its newest log file was blank", m.name)
+	}
+	if err := s.w.kill(m); err != nil {
+		return err
+	}
+	name = filepath.Join(m.dir, "raft", "wal", filepath.Base(name))
+	return os.WriteFile(name, content, 0o600)
+}
+
+// within waits for up to d until holds returns true, and reports whether it did.
+func within(ctx context.Context, d time.Duration, holds func() bool) bool {
+	for end := time.Now().Add(d); !holds(); testcluster.Rest(ctx, 5*time.Millisecond) {
+		if time.Now().After(end) {
+			return false
+		}
+	}
+	return true
+}

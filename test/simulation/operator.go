@@ -1,0 +1,160 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+)
+
+// operator changes the members in the documented way during faults: it repeats every
+// step until the cluster confirms it.
+type operator struct {
+	w    *world
+	jobs chan job
+	busy chan struct{} // holds a token while a job is under way
+	next int           // number of the next new node id
+}
+
+// job replaces a machine by a new one with an empty directory.
+type job struct {
+	old    *machine
+	sameID bool // else the new node has a new id
+	before bool // the new node joins before the old one is removed
+	lost   bool // the old machine never comes back, and the leader removes its node by itself
+}
+
+func newOperator(w *world) *operator {
+	return &operator{w: w, jobs: make(chan job), busy: make(chan struct{}, 1), next: w.nodes + 1}
+}
+
+// ask gives the operator a job, and returns false if it already has one.
+func (o *operator) ask(j job) bool {
+	select {
+	case o.busy <- struct{}{}:
+		o.jobs <- j
+		return true
+	default:
+		return false
+	}
+}
+
+// pause prevents new jobs until resume. It returns false if a job is under way.
+func (o *operator) pause() bool {
+	select {
+	case o.busy <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
+func (o *operator) resume() { <-o.busy }
+
+// idle waits until the job under way is done.
+func (o *operator) idle(ctx context.Context) error {
+	select {
+	case o.busy <- struct{}{}:
+		<-o.busy
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// run executes jobs until ctx ends.
+func (o *operator) run(ctx context.Context) {
+	for {
+		select {
+		case j := <-o.jobs:
+			o.replace(ctx, j)
+			<-o.busy
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (o *operator) replace(ctx context.Context, j job) {
+	if !j.lost && o.w.isRetired(j.old) { // the previous job replaced it, and a new machine may have its id now
+		return
+	}
+	id := j.old.id
+	if !j.sameID {
+		id = fmt.Sprintf("n%d", o.next)
+		o.next++
+	}
+	o.w.note("replace", "replace %s by a new machine as %s, %s", j.old.name, id, map[bool]string{true: "which joins first", false: "after its removal"}[j.before || j.lost])
+	switch {
+	case j.lost:
+		o.settings(ctx, uint32(o.w.nodes))
+		o.join(ctx, id)
+		o.until(ctx, "wait until the leader has removed "+j.old.id, func(_ context.Context, n *raftnode.Node) error {
+			if slices.ContainsFunc(n.Status().Members, func(m raftnode.MemberStatus) bool { return m.ID == j.old.id }) {
+				return errors.New("it is a member")
+			}
+			return nil
+		})
+		o.settings(ctx, 0)
+	case j.before:
+		o.join(ctx, id)
+		o.remove(ctx, j.old)
+	default:
+		o.remove(ctx, j.old)
+		o.join(ctx, id)
+	}
+}
+
+// settings sets how many other voters must answer before the leader removes a voter.
+func (o *operator) settings(ctx context.Context, voters uint32) {
+	o.until(ctx, fmt.Sprintf("settings: %d voters", voters), func(ctx context.Context, n *raftnode.Node) error {
+		_, err := n.Propose(ctx, catalog.SetMemberSettings{Voters: catalog.Some(voters), RemoveAfter: catalog.Some(catalog.MinRemoveAfter)})
+		return err
+	})
+}
+
+// remove removes a node from the cluster. Afterwards its machine is retired.
+func (o *operator) remove(ctx context.Context, m *machine) {
+	o.until(ctx, "remove "+m.id, func(ctx context.Context, n *raftnode.Node) error {
+		err := n.RemoveMember(ctx, m.id)
+		if err != nil && strings.Contains(err.Error(), "node "+m.id+" is not a member") {
+			return nil // an earlier attempt removed it
+		}
+		return err
+	})
+	o.w.mu.Lock()
+	m.retired = true
+	o.w.mu.Unlock()
+}
+
+// join starts a machine with an empty directory and makes it a voter.
+func (o *operator) join(ctx context.Context, id string) {
+	m := o.w.newMachine(id, o.w.known())
+	o.w.start(m)
+	o.until(ctx, "add "+id, func(ctx context.Context, n *raftnode.Node) error { return n.AddMember(ctx, id, m.addr) })
+	o.until(ctx, "promote "+id, func(ctx context.Context, n *raftnode.Node) error { return n.PromoteMember(ctx, id) })
+}
+
+func (o *operator) until(ctx context.Context, what string, do func(context.Context, *raftnode.Node) error) {
+	last := ""
+	for ctx.Err() == nil {
+		try, cancel := context.WithTimeout(ctx, 5*time.Second)
+		err := o.w.atLeader(try, do)
+		cancel()
+		if err == nil {
+			o.w.note("members", "%s: done", what)
+			return
+		}
+		if text := err.Error(); text != last {
+			o.w.note("members", "%s: %v", what, err)
+			last = text
+		}
+		testcluster.Rest(ctx, 200*time.Millisecond)
+	}
+}

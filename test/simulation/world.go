@@ -1,0 +1,322 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+)
+
+// Config describes a history.
+type Config struct {
+	// Seed determines size, settings, workload, faults and their times.
+	Seed uint64
+	// Dir has the directories of all machines; a simulation is much faster if Dir is
+	// in memory.
+	Dir string
+	// Off has the kinds of faults to omit; if Only is set, other kinds are omitted
+	// too. See Kinds.
+	Off, Only []string
+	// LogLevel is the lowest level of the nodes' log messages that are kept.
+	LogLevel slog.Level
+}
+
+// world is the state of one simulation. Only the goroutine that injects faults uses
+// its random numbers and the machines' fields; mu guards the fields that other
+// goroutines read.
+type world struct {
+	cfg   Config
+	r     *rand.Rand
+	net   *memnet.Network
+	began time.Time
+	calls *calls
+
+	// Settings of the history.
+	nodes            int
+	threshold        uint64
+	snapshotInterval time.Duration
+	latency          time.Duration // of every link
+	writeTakes       time.Duration // time that a disk takes for a write
+
+	background sync.WaitGroup // goroutines that open or end processes
+	stacks     []byte         // of all goroutines at the first error; nil: there was none
+
+	mu       sync.Mutex
+	machines []*machine // all machines, including retired ones
+	first    map[string]string
+	cuts     map[[2]string]bool
+	frozen   map[string]bool
+	events   []testcluster.Event
+	counts   map[string]int
+}
+
+func newWorld(cfg Config) *world {
+	r := rand.New(rand.NewPCG(cfg.Seed, 3))
+	w := &world{
+		cfg: cfg, r: r, net: memnet.New(), began: time.Now(), nodes: 3, threshold: 1 << 16, first: map[string]string{},
+		latency: time.Duration(200+r.IntN(2000)) * time.Microsecond, writeTakes: time.Duration(100+r.IntN(8000)) * time.Microsecond,
+		cuts: map[[2]string]bool{}, frozen: map[string]bool{}, counts: map[string]int{},
+	}
+	if r.IntN(3) == 0 {
+		w.nodes = 5
+	}
+	if r.IntN(4) > 0 { // else no log is compacted before the end
+		w.threshold = uint64(8 + r.IntN(40))
+	}
+	w.snapshotInterval = time.Duration(50+r.IntN(600)) * time.Millisecond
+	w.calls = newCalls(w)
+	return w
+}
+
+func (w *world) now() time.Duration { return time.Since(w.began) }
+
+func (w *world) note(kind, format string, args ...any) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.counts[kind]++
+	w.events = append(w.events, testcluster.Event{At: w.now(), Kind: kind, Text: fmt.Sprintf(format, args...)})
+}
+
+// members returns the machines that are members or are being added.
+func (w *world) members() []*machine {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(w.machines), func(m *machine) bool { return m.retired })
+}
+
+func (w *world) isRetired(m *machine) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return m.retired
+}
+
+func (w *world) all() []*machine {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Clone(w.machines)
+}
+
+// addresses returns the present addresses of the members, for the settings of new
+// machines.
+func (w *world) addresses() map[string]string {
+	out := map[string]string{}
+	for _, m := range w.members() {
+		out[m.id] = m.addr
+	}
+	return out
+}
+
+// running returns the processes that accept calls, including those of old machines. A
+// paused process also accepts calls, but does not answer.
+func (w *world) running() []*process {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	var out []*process
+	for _, m := range w.machines {
+		if m.process().ready() != nil {
+			out = append(out, m.process())
+		}
+	}
+	return out
+}
+
+// leader returns the member that leads in the highest term, nil if none leads.
+func (w *world) leader() *machine {
+	var out *machine
+	var term uint64
+	for _, m := range w.members() {
+		if n := m.process().ready(); n != nil {
+			if st := n.Status(); st.Role == "leader" && st.Term >= term {
+				out, term = m, st.Term
+			}
+		}
+	}
+	return out
+}
+
+// victim returns the leader in two of three cases, otherwise any running member.
+func (w *world) victim() *machine {
+	if l := w.leader(); l != nil && w.r.IntN(3) > 0 {
+		return l
+	}
+	return pick(w.r, w.members())
+}
+
+// others returns all members but one.
+func (w *world) others(m *machine) []*machine {
+	return slices.DeleteFunc(w.members(), func(o *machine) bool { return o == m })
+}
+
+func pick[T any](r *rand.Rand, all []T) T { return all[r.IntN(len(all))] }
+
+// applyLinks applies cuts and frozen to the links between two machines. Must hold mu.
+func (w *world) applyLinks(a, b string) {
+	frozen := w.frozen[a] || w.frozen[b]
+	ab, ba := frozen || w.cuts[[2]string{a, b}], frozen || w.cuts[[2]string{b, a}]
+	if !ab || !ba {
+		w.net.Heal(a, b)
+	}
+	if ab {
+		w.net.Cut(a, b)
+	}
+	if ba {
+		w.net.Cut(b, a)
+	}
+}
+
+// cut blocks the link from one machine to another if on is true, and opens it
+// otherwise.
+func (w *world) cut(from, to *machine, on bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.cuts[[2]string{from.name, to.name}] = on
+	w.applyLinks(from.name, to.name)
+}
+
+func (w *world) isolate(m *machine) {
+	for _, o := range w.all() {
+		if o != m {
+			w.cut(m, o, true)
+			w.cut(o, m, true)
+		}
+	}
+	w.note("isolate", "isolate %s", m.name)
+}
+
+// partition cuts the links between a group of machines and all others.
+func (w *world) partition(group []*machine) {
+	var in, out []string
+	for _, a := range w.all() {
+		if !slices.Contains(group, a) {
+			out = append(out, a.name)
+			continue
+		}
+		in = append(in, a.name)
+		for _, b := range w.all() {
+			if !slices.Contains(group, b) {
+				w.cut(a, b, true)
+				w.cut(b, a, true)
+			}
+		}
+	}
+	w.note("partition", "partition %s | %s", strings.Join(in, " "), strings.Join(out, " "))
+}
+
+func (w *world) freeze(m *machine, on bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.frozen[m.name] = on
+	for _, o := range w.machines {
+		if o != m {
+			w.applyLinks(m.name, o.name)
+		}
+	}
+}
+
+// connect ends every fault of the network.
+func (w *world) connect() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.cuts, w.frozen = map[[2]string]bool{}, map[string]bool{}
+	for _, a := range w.machines {
+		for _, b := range w.machines {
+			if a != b {
+				w.net.Heal(a.name, b.name)
+				w.net.Delay(a.name, b.name, w.latency)
+				w.net.Throttle(a.name, b.name, 0)
+				w.net.Loss(a.name, b.name, 0, 0)
+			}
+		}
+	}
+}
+
+// heal ends all faults and starts the members that are stopped or have ended by
+// themselves, as a supervisor would.
+func (w *world) heal() error {
+	w.connect()
+	w.note("heal", "heal")
+	for _, m := range w.members() {
+		m.fsync.Store(0)
+		if m.process() != nil {
+			if err := m.process().disk.Set(testcluster.DiskGood); err != nil {
+				return err
+			}
+			if err := m.process().ended(); err != nil {
+				w.note("ended", "%s ended: %v", m.name, err)
+				if err := w.kill(m); err != nil {
+					return err
+				}
+			}
+		}
+		w.start(m)
+	}
+	return nil
+}
+
+// saved is a snapshot with the state in it.
+type saved struct {
+	bytes []byte
+	state *catalog.State
+}
+
+// Counts returns how often each kind of event occurred.
+func (w *world) Counts() map[string]int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return maps.Clone(w.counts)
+}
+
+// Events returns all actions, in sequence.
+func (w *world) Events() []testcluster.Event {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Clone(w.events)
+}
+
+// atLeader calls do with one member after the other until the leader has executed it.
+func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode.Node) error) error {
+	err := error(raftnode.ErrUnavailable)
+	for _, m := range w.members() {
+		n := m.process().ready()
+		if n == nil || n.Status().Role != "leader" {
+			continue
+		}
+		if err = do(ctx, n); !errors.Is(err, raftnode.ErrNotLeader) {
+			return err
+		}
+	}
+	return err
+}
+
+// known returns the initial cluster for the settings of a new machine: the initial
+// nodes, as in the settings of all others, or the present members if no initial node
+// is left or the cluster has grown from one node.
+func (w *world) known() map[string]string {
+	for _, m := range w.members() {
+		if len(w.first) > 1 && w.first[m.id] == m.addr {
+			return w.first
+		}
+	}
+	return w.addresses()
+}
+
+// move gives a stopped machine a new address.
+func (w *world) move(m *machine) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	m.moves++
+	m.addr = fmt.Sprintf("%s.%d:7001", m.name, m.moves)
+	w.counts["address"]++
+	w.events = append(w.events, testcluster.Event{At: w.now(), Kind: "address", Text: m.name + " is at " + m.addr})
+}
