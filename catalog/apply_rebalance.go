@@ -125,10 +125,13 @@ func (tx *Txn) checkMove(m Move, lax bool) ([]ServerID, *Error) {
 	return replicas, nil
 }
 
-// idList writes ids as [1 2 3].
+// idList writes ids as [1 2 3]. It truncates a list that is too long to be valid.
 func idList(ids []ServerID) string {
 	s := "["
 	for i, id := range ids {
+		if i == maxReplication {
+			return s + " ...]"
+		}
 		if i > 0 {
 			s += " "
 		}

@@ -136,6 +136,9 @@ func (t *Table) addColumns(add []NewColumn) *Error {
 	if len(add) == 0 {
 		return nil
 	}
+	if err := checkColumnCount(len(t.Schema().Columns) + len(add)); err != nil {
+		return err
+	}
 	for _, c := range add {
 		if columnIndex(t.Schema().Columns, c.Name) >= 0 {
 			return refuse(ErrInvalidAlterTable, "column %s already exists in table %s", c.Name, t.Path)
@@ -156,6 +159,9 @@ func (t *Table) addColumns(add []NewColumn) *Error {
 
 // alterProperties routes each key to the table's or the custom properties.
 func (t *Table) alterProperties(set []Property, reset []string) *Error {
+	if n := max(len(set), len(reset)); n > 2*maxProperties { // each of the two lists has its own limit
+		return refuseLimit(ErrTooLarge, 2*maxProperties, uint64(n), "%d properties to set or reset are above %d", n, 2*maxProperties)
+	}
 	var own, custom []Property
 	var ownReset, customReset []string
 	for _, p := range set {

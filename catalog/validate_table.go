@@ -41,8 +41,8 @@ func newTable(c CreateTable, limits Limits) (*Table, *Error) {
 
 // newColumns appends columns to a schema, with ids from next.
 func newColumns(have []Column, next ColumnID, add []NewColumn) ([]Column, *Error) {
-	if n := len(have) + len(add); n > maxColumns {
-		return nil, refuseLimit(ErrTooLarge, maxColumns, uint64(n), "%d columns are above %d", n, maxColumns)
+	if err := checkColumnCount(len(have) + len(add)); err != nil {
+		return nil, err
 	}
 	out := slices.Clone(have)
 	seen := make(map[string]bool, len(have)+len(add))
@@ -77,6 +77,13 @@ func newColumns(have []Column, next ColumnID, add []NewColumn) ([]Column, *Error
 		return nil, refuse(ErrInvalidTable, "a table needs at least one column")
 	}
 	return out, nil
+}
+
+func checkColumnCount(n int) *Error {
+	if n > maxColumns {
+		return refuseLimit(ErrTooLarge, maxColumns, uint64(n), "%d columns are above %d", n, maxColumns)
+	}
+	return nil
 }
 
 func columnIndex(columns []Column, name string) int {
