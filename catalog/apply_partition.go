@@ -18,19 +18,24 @@ func partitionName(t *Table, spec PartitionSpec, create bool) (string, *Error) {
 	if len(spec) == 1 && spec[0].Key == t.PartitionKeys[0] {
 		return spec[0].Value, checkPartitionValue(spec[0].Value, create)
 	}
+	sorted := spec
+	if byKey := func(a, b Property) int { return strings.Compare(a.Key, b.Key) }; !slices.IsSortedFunc(spec, byKey) {
+		sorted = slices.Clone(spec)
+		slices.SortStableFunc(sorted, byKey)
+	}
 	var name strings.Builder
 	for i, key := range t.PartitionKeys {
-		j := slices.IndexFunc(spec, func(p Property) bool { return p.Key == key })
-		if j < 0 {
+		value, ok := PropertyValue(sorted, key)
+		if !ok {
 			return "", refuse(ErrPartitionSpecInvalid, "partition spec %s does not contain partition key '%s' of table %s", specText(spec), key, t.Path)
 		}
-		if err := checkPartitionValue(spec[j].Value, create); err != nil {
+		if err := checkPartitionValue(value, create); err != nil {
 			return "", err
 		}
 		if i > 0 {
 			name.WriteByte('$')
 		}
-		name.WriteString(spec[j].Value)
+		name.WriteString(value)
 	}
 	return name.String(), nil
 }

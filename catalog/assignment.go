@@ -73,15 +73,17 @@ func assign(order []candidate, racks int, buckets, replication int32, start, shi
 // replica of the bucket, or every rack has one.
 func appendRackFollowers(flat []ServerID, from int, order []candidate, racks, first, shift, r int) []ServerID {
 	n := len(order)
-	used := make(map[string]bool, racks)
-	used[order[first].Rack] = true
+	used := append(make([]string, 0, 8), order[first].Rack) // on the stack for usual replication factors
 	for k := 0; len(flat)-from < r; k++ {
 		c := order[follower(first, shift*racks, k, n)]
-		if used[c.Rack] && len(used) < racks || slices.Contains(flat[from:], c.ID) {
+		seen := slices.Contains(used, c.Rack)
+		if seen && len(used) < racks || slices.Contains(flat[from:], c.ID) {
 			continue
 		}
 		flat = append(flat, c.ID)
-		used[c.Rack] = true
+		if !seen {
+			used = append(used, c.Rack)
+		}
 	}
 	return flat
 }
