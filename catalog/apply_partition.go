@@ -123,7 +123,7 @@ func (tx *Txn) createPartitions(c CreatePartitions) (Result, *Error) {
 	if err != nil {
 		return Result{}, err
 	}
-	r := tx.createPlanned(t, plan)
+	r := tx.createPlanned(t, plan, c.Assignment)
 	clear(plan)
 	return r, nil
 }
@@ -131,13 +131,14 @@ func (tx *Txn) createPartitions(c CreatePartitions) (Result, *Error) {
 // keptPlan bounds the scratch that a transaction keeps.
 const keptPlan = 1024
 
-// planned is one spec of a creation: an existing partition or the row to make.
+// planned is one spec of a creation: an existing partition or the name of a new one.
 type planned struct {
 	existing *Partition
-	row      *Partition
+	name     string
 }
 
-// planPartitions does every check and computes every row. It changes nothing.
+// planPartitions does every check. It changes nothing and builds no placement, so that a
+// rejection is cheap.
 func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) {
 	limits := tx.s.Limits(t.Database())
 	plan := tx.plan[:0]
@@ -169,17 +170,21 @@ func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) 
 		if err := roomFor(t, have+fresh+1, limits); err != nil {
 			return nil, err
 		}
-		row, err := tx.planPartition(t, name, c, &place, fresh)
+		var placed int64
+		if len(c.Assignment) > 0 {
+			placed, err = place.reserveSupplied(t, c.Assignment)
+		} else {
+			placed, err = place.reserve(t, t.Buckets)
+		}
 		if err != nil {
 			return nil, err
 		}
-		row.sum = tx.hash.sumOf(row.Placement)
-		bytes += sizeOf(row)
+		bytes += partitionSize(name) + placed
 		if err := tx.s.roomFor(t.Database(), bytes); err != nil {
 			return nil, err
 		}
 		fresh++
-		plan = append(plan, planned{row: row})
+		plan = append(plan, planned{name: name})
 	}
 	if cap(plan) <= keptPlan {
 		tx.plan = plan
@@ -200,39 +205,41 @@ func roomFor(t *Table, n int, limits Limits) *Error {
 	return nil
 }
 
-func (tx *Txn) planPartition(t *Table, name string, c CreatePartitions, place *placer, fresh int) (*Partition, *Error) {
+// newPartition returns the row of the next partition. assignment may be empty.
+func (tx *Txn) newPartition(t *Table, name string, assignment [][]ServerID) *Partition {
 	made := &struct { // one allocation: most partitions are placed at once
 		row       Partition
 		placement Placement
 	}{row: Partition{
-		ID: tx.s.cluster.NextPartition + PartitionID(fresh), Table: t.ID, Name: name, Buckets: t.Buckets, Epoch: t.Epoch,
+		ID: tx.s.cluster.NextPartition, Table: t.ID, Name: name, Buckets: t.Buckets, Epoch: t.Epoch,
 		Created: tx.s.cluster.Wall, CreatedAt: tx.rev, Revision: tx.rev,
 	}}
 	row := &made.row
-	var err *Error
-	if len(c.Assignment) > 0 {
-		row.Placement, err = place.supplied(&made.placement, t, c.Assignment)
+	if len(assignment) > 0 {
+		row.Placement = tx.newPlacement(&made.placement, t, assignment)
 	} else {
-		row.Placement, err = place.place(&made.placement, uint64(row.ID), t, t.Buckets)
+		place := placer{tx: tx}
+		row.Placement = place.build(&made.placement, uint64(row.ID), t, t.Buckets)
 	}
-	return row, err
+	return row
 }
 
 // createPlanned writes the new rows.
-func (tx *Txn) createPlanned(t *Table, plan []planned) Result {
+func (tx *Txn) createPlanned(t *Table, plan []planned, assignment [][]ServerID) Result {
 	var r Result
 	for _, p := range plan {
-		if p.row == nil {
+		if p.existing != nil {
 			r.addID(uint64(p.existing.ID))
 			// A count that is not known is reported as 0.
 			r.Count, _ = EffectiveCount(t, p.existing) //nolint:errcheck // see above
 			r.Epoch = uint64(p.existing.Epoch)
 			continue
 		}
+		row := tx.newPartition(t, p.name, assignment)
 		tx.s.cluster.NextPartition++
-		tx.putPartition(nil, p.row)
-		r.addID(uint64(p.row.ID))
-		r.Count, r.Epoch, r.Changed = p.row.Buckets, uint64(p.row.Epoch), true
+		tx.putPartition(nil, row)
+		r.addID(uint64(row.ID))
+		r.Count, r.Epoch, r.Changed = row.Buckets, uint64(row.Epoch), true
 	}
 	return r
 }

@@ -61,9 +61,15 @@ func (tx *Txn) createTable(c CreateTable) (Result, *Error) {
 	t.History = []LayoutEntry{{Epoch: 0, Buckets: t.Buckets, Revision: tx.rev, Wall: cl.Wall}}
 	if !t.Partitioned() {
 		p := tx.placer(limits)
-		if t.Placement, err = p.place(new(Placement), uint64(t.ID), t, t.Buckets); err != nil {
+		bytes, err := p.reserve(t, t.Buckets)
+		if err != nil {
 			return Result{}, err
 		}
+		// applyMeasured would reject the table too, but only after its placement is built.
+		if err := tx.s.roomFor(database, tableSize(t)+bytes); err != nil {
+			return Result{}, err
+		}
+		t.Placement = p.build(new(Placement), uint64(t.ID), t, t.Buckets)
 	}
 	historical, err := tx.historicalRow(t)
 	if err != nil {

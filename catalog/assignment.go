@@ -121,22 +121,37 @@ func (tx *Txn) candidates() ([]candidate, int) {
 // place computes the placement of an object from its id, or nil while no server
 // record exists.
 func (p *placer) place(into *Placement, id uint64, t *Table, buckets int32) (*Placement, *Error) {
-	if p.tx.s.servers.len() == 0 {
-		return nil, p.count(uint64(buckets) * uint64(t.Replication))
+	if _, err := p.reserve(t, buckets); err != nil {
+		return nil, err
 	}
-	order, racks := p.tx.candidates()
-	n := uint64(len(order))
-	if uint64(t.Replication) > n {
-		return nil, refuseLimit(ErrInvalidReplicationFactor, n, uint64(t.Replication),
+	return p.build(into, id, t, buckets), nil
+}
+
+// reserve does the checks of place without building anything, and returns the size of the placement.
+func (p *placer) reserve(t *Table, buckets int32) (int64, *Error) {
+	replicas := uint64(buckets) * uint64(t.Replication)
+	if p.tx.s.servers.len() == 0 {
+		return 0, p.count(replicas)
+	}
+	order, _ := p.tx.candidates()
+	if n := uint64(len(order)); uint64(t.Replication) > n {
+		return 0, refuseLimit(ErrInvalidReplicationFactor, n, uint64(t.Replication),
 			"Replication factor: %d larger than available tablet servers: %d live of %d registered; start more, or unregister those that are gone", t.Replication, n, p.tx.s.servers.len())
 	}
 	// Counted last: an object that cannot be placed uses up nothing of the
 	// command's bound.
-	if err := p.count(uint64(buckets) * uint64(t.Replication)); err != nil {
-		return nil, err
+	return placementSize(int(buckets), replicas), p.count(replicas)
+}
+
+// build returns the placement that reserve accepted.
+func (p *placer) build(into *Placement, id uint64, t *Table, buckets int32) *Placement {
+	if p.tx.s.servers.len() == 0 {
+		return nil
 	}
+	order, racks := p.tx.candidates()
+	n := uint64(len(order))
 	start, shift := int(id%n), int((id/n)%max(1, n-1))
-	return p.tx.newPlacement(into, t, assign(order, racks, buckets, t.Replication, start, shift)), nil
+	return p.tx.newPlacement(into, t, assign(order, racks, buckets, t.Replication, start, shift))
 }
 
 // count adds to the replicas of the command and refuses above the limit.
@@ -148,31 +163,28 @@ func (p *placer) count(n uint64) *Error {
 	return nil
 }
 
-// supplied checks an assignment that came with the command.
-func (p *placer) supplied(into *Placement, t *Table, replicas [][]ServerID) (*Placement, *Error) {
+// reserveSupplied is like reserve for an assignment that came with the command.
+func (p *placer) reserveSupplied(t *Table, replicas [][]ServerID) (int64, *Error) {
 	if len(replicas) != int(t.Buckets) {
-		return nil, refuse(ErrStaleMetadata, "the assignment has %d buckets, table %s has %d at layout epoch %d", len(replicas), t.Path, t.Buckets, t.Epoch)
+		return 0, refuse(ErrStaleMetadata, "the assignment has %d buckets, table %s has %d at layout epoch %d", len(replicas), t.Path, t.Buckets, t.Epoch)
 	}
 	total := 0
 	for i, list := range replicas {
 		total += len(list)
 		if len(list) == 0 || len(list) > maxReplication {
-			return nil, refuse(ErrInvalidReplicationFactor, "bucket %d has %d replicas, want 1..%d", i, len(list), maxReplication)
+			return 0, refuse(ErrInvalidReplicationFactor, "bucket %d has %d replicas, want 1..%d", i, len(list), maxReplication)
 		}
 		for j, id := range list {
 			v, ok := p.tx.s.servers.get(id)
 			if !ok || !v.Live {
-				return nil, refuse(ErrServerNotExist, "tablet server %d of bucket %d is not registered or not live", id, i)
+				return 0, refuse(ErrServerNotExist, "tablet server %d of bucket %d is not registered or not live", id, i)
 			}
 			if slices.Contains(list[:j], id) {
-				return nil, refuse(ErrInvalidArgument, "tablet server %d is given twice for bucket %d", id, i)
+				return 0, refuse(ErrInvalidArgument, "tablet server %d is given twice for bucket %d", id, i)
 			}
 		}
 	}
-	if err := p.count(uint64(total)); err != nil {
-		return nil, err
-	}
-	return p.tx.newPlacement(into, t, replicas), nil
+	return placementSize(len(replicas), uint64(total)), p.count(uint64(total))
 }
 
 // newPlacement makes the first live replica of every bucket its leader.

@@ -57,7 +57,14 @@ func (tx *Txn) historicalRow(t *Table) (*Partition, *Error) {
 		return nil, err
 	}
 	place := tx.placer(limits)
-	return tx.planPartition(t, HistoricalPartition, CreatePartitions{}, &place, 0)
+	bytes, err := place.reserve(t, t.Buckets)
+	if err != nil {
+		return nil, err
+	}
+	if err := tx.s.roomFor(t.Database(), bytes); err != nil {
+		return nil, err
+	}
+	return tx.newPartition(t, HistoricalPartition, nil), nil
 }
 
 // createHistorical writes what historicalRow returned.
