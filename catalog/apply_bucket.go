@@ -1,6 +1,9 @@
 package catalog
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // MaxBucketChanges bounds the buckets of one AdjustISR and of one ElectLeaders.
 const MaxBucketChanges = 256
@@ -44,13 +47,36 @@ func (s *State) Bucket(ref BucketRef) (BucketState, []ServerID, bool) {
 	return p.Buckets[ref.Bucket], p.Replicas[ref.Bucket], true
 }
 
-// setBucket writes one bucket's state.
-func (tx *Txn) setBucket(ref BucketRef, s BucketState) {
-	s.CoordinatorEpoch = tx.s.cluster.Coordinator
-	p, _ := tx.s.bucket(ref)
-	q := &Placement{Replicas: p.Replicas, Buckets: slices.Clone(p.Buckets)}
-	q.Buckets[ref.Bucket] = s
-	tx.setPlacement(ref, q, []int{int(ref.Bucket)})
+// bucketEdits collects the bucket states that one command changes. Writing a row copies its whole
+// placement, and the event keeps that copy, so each row is written only once.
+type bucketEdits map[BucketRef]BucketState
+
+// bucket is like State.Bucket, with the edits applied.
+func (e bucketEdits) bucket(s *State, ref BucketRef) (BucketState, []ServerID, bool) {
+	state, replicas, ok := s.Bucket(ref)
+	if edited, found := e[ref]; found {
+		state = edited
+	}
+	return state, replicas, ok
+}
+
+// setBuckets writes the edits and returns their buckets in order.
+func (tx *Txn) setBuckets(edits bucketEdits) []BucketRef {
+	refs := slices.SortedFunc(maps.Keys(edits), BucketRef.Compare)
+	for i := 0; i < len(refs); {
+		first := refs[i]
+		p, _ := tx.s.bucket(first)
+		q := &Placement{Replicas: p.Replicas, Buckets: slices.Clone(p.Buckets)}
+		var buckets []int
+		for ; i < len(refs) && refs[i].sameObject(first); i++ {
+			s := edits[refs[i]]
+			s.CoordinatorEpoch = tx.s.cluster.Coordinator
+			q.Buckets[refs[i].Bucket] = s
+			buckets = append(buckets, int(refs[i].Bucket))
+		}
+		tx.setPlacement(first, q, buckets)
+	}
+	return refs
 }
 
 // setPlacement writes the placement of a bucket's table or partition, in which
@@ -83,29 +109,26 @@ func (tx *Txn) adjustISR(c AdjustISR) (Result, *Error) {
 		return Result{}, err
 	}
 	r := Result{Buckets: make([]Code, len(c.Changes))}
-	finished := false
+	edits := bucketEdits{}
 	for i := range c.Changes {
 		ch := &c.Changes[i]
-		if r.Buckets[i] = tx.checkISR(c.Server, ch); r.Buckets[i] != Done {
+		if r.Buckets[i] = tx.checkISR(c.Server, ch, edits); r.Buckets[i] != Done {
 			continue
 		}
-		s, _, _ := tx.s.Bucket(ch.Bucket)
+		s, _, _ := edits.bucket(&tx.s, ch.Bucket)
 		s.ISR, s.Standby = ch.ISR, ch.Standby
 		s.BucketEpoch++
-		tx.setBucket(ch.Bucket, s)
-		finished = tx.finishMove(ch.Bucket) || finished
+		edits[ch.Bucket] = s
 		r.Changed = true
 	}
-	if finished {
-		tx.stepPlan(tx.s.running())
-	}
+	tx.finishMoves(tx.setBuckets(edits))
 	return r, nil
 }
 
 // checkISR makes the same checks as Fluss, in the same order. Unlike there, the leader itself may
 // be draining: else no replica could get in sync and take over from it.
-func (tx *Txn) checkISR(server ServerID, c *ISRChange) Code {
-	s, replicas, ok := tx.s.Bucket(c.Bucket)
+func (tx *Txn) checkISR(server ServerID, c *ISRChange, edits bucketEdits) Code {
+	s, replicas, ok := edits.bucket(&tx.s, c.Bucket)
 	within := func(ids []ServerID) bool {
 		return !slices.ContainsFunc(ids, func(id ServerID) bool { return !slices.Contains(replicas, id) })
 	}
@@ -132,7 +155,9 @@ func (tx *Txn) checkISR(server ServerID, c *ISRChange) Code {
 
 func repeated(ids []ServerID) bool {
 	if len(ids) > 16 { // the scan below is quadratic
-		return len(slices.Compact(slices.Sorted(slices.Values(ids)))) < len(ids)
+		sorted := slices.Clone(ids)
+		slices.Sort(sorted)
+		return len(slices.Compact(sorted)) < len(ids)
 	}
 	for i, id := range ids {
 		if slices.Contains(ids[:i], id) {
@@ -156,18 +181,20 @@ func (tx *Txn) electLeaders(c ElectLeaders) (Result, *Error) {
 		return Result{}, refuseLimit(ErrInvalidArgument, MaxBucketChanges, uint64(n), "%d buckets to elect for are not in 1..%d", n, MaxBucketChanges)
 	}
 	r := Result{Buckets: make([]Code, len(c.Buckets))}
+	edits := bucketEdits{}
 	for i, ref := range c.Buckets {
-		s, replicas, ok := tx.s.Bucket(ref)
+		s, replicas, ok := edits.bucket(&tx.s, ref)
 		if !ok {
 			r.Buckets[i] = ErrUnknownTableOrBucket
 			continue
 		}
 		next, code := tx.electBucket(c.Reason, ref, s, replicas)
 		if r.Buckets[i] = code; code == Done && next.LeaderEpoch != s.LeaderEpoch {
-			tx.setBucket(ref, next)
+			edits[ref] = next
 			r.Changed = true
 		}
 	}
+	tx.setBuckets(edits)
 	return r, nil
 }
 

@@ -213,27 +213,36 @@ func (tx *Txn) joined(old *Rebalance, moves []Move) (*Rebalance, *Error) {
 	return &r, nil
 }
 
-// finishMove ends the move of a bucket whose ISR changed, if it can.
-func (tx *Txn) finishMove(ref BucketRef) bool {
+// finishMoves ends the moves that can end among those of a sorted list of buckets whose ISR
+// changed, and starts the next ones.
+func (tx *Txn) finishMoves(refs []BucketRef) {
 	r := tx.s.running()
 	if r == nil {
-		return false
+		return
 	}
-	m, ok := r.find(ref)
-	if !ok {
-		return false
+	var done []Move
+	for _, ref := range refs {
+		m, ok := r.find(ref)
+		if !ok {
+			continue
+		}
+		s, replicas, _ := tx.s.Bucket(ref)
+		if !m.begunWith(replicas) || tx.s.Phase(*m) == MoveDone && !m.grows() {
+			continue
+		}
+		t, _ := tx.s.tableIDs.get(ref.Table)
+		if _, ok := finished(m, s, t.standby(), tx.alive); ok {
+			done = append(done, *m)
+		}
 	}
-	s, replicas, _ := tx.s.Bucket(ref)
-	if !m.begunWith(replicas) || tx.s.Phase(*m) == MoveDone && !m.grows() {
-		return false
+	if len(done) == 0 {
+		return
 	}
-	t, _ := tx.s.tableIDs.get(ref.Table)
-	next, ok := finished(m, s, t.standby(), tx.alive)
-	if !ok {
-		return false
-	}
-	tx.moveBuckets([]Move{*m}, func(m *Move, _ BucketState, _ bool, _ aliveFunc) bucketMove { return bucketMove{next, m.To} })
-	return true
+	tx.moveBuckets(done, func(m *Move, s BucketState, standby bool, alive aliveFunc) bucketMove {
+		next, _ := finished(m, s, standby, alive)
+		return bucketMove{next, m.To}
+	})
+	tx.stepPlan(r)
 }
 
 // moveBuckets changes the replicas of the buckets in a sorted list of moves. It

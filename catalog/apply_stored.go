@@ -1,6 +1,9 @@
 package catalog
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // commitSnapshots refuses the whole command if any part of it is malformed.
 // Otherwise it accepts or refuses each bucket separately.
@@ -21,43 +24,68 @@ func (tx *Txn) commitSnapshots(c CommitSnapshots) (Result, *Error) {
 		return Result{}, err
 	}
 	r := Result{Buckets: make([]Code, len(c.Snapshots))}
+	edits := snapshotEdits{}
 	for i := range c.Snapshots {
-		changed := false
-		changed, r.Buckets[i] = tx.commitSnapshot(c.Server, &c.Snapshots[i])
-		r.Changed = r.Changed || changed
+		r.Buckets[i] = tx.commitSnapshot(c.Server, &c.Snapshots[i], edits)
 	}
-	return r, nil
+	r.Changed = len(edits) > 0
+	return r, tx.putSnapshots(edits)
 }
 
-// commitSnapshot records one snapshot. If the newest snapshot is sent again,
+// snapshotEdits collects the snapshot lists that one command changes. Writing a row copies the
+// slice of all its buckets, so each row is written only once.
+type snapshotEdits map[BucketRef][]BucketSnapshot
+
+// putSnapshots writes the edits. It stops early at the quota, and relies on applyMeasured to undo
+// the rows before.
+func (tx *Txn) putSnapshots(edits snapshotEdits) *Error {
+	refs := slices.SortedFunc(maps.Keys(edits), BucketRef.Compare)
+	for i := 0; i < len(refs); {
+		first := refs[i]
+		old, n := tx.s.editStored(first.Table, first.Partition)
+		if n.Snapshots = slices.Clone(n.Snapshots); n.Snapshots == nil {
+			p, _ := tx.s.bucket(first)
+			if err := tx.s.roomFor(tx.s.databaseOf(n), sliceBytes*int64(len(p.Buckets))); err != nil {
+				return err
+			}
+			n.Snapshots = make([][]BucketSnapshot, len(p.Buckets))
+		}
+		var buckets []BucketID
+		for ; i < len(refs) && refs[i].sameObject(first); i++ {
+			n.Snapshots[refs[i].Bucket] = edits[refs[i]]
+			buckets = append(buckets, refs[i].Bucket)
+		}
+		tx.putStored(old, n, buckets...)
+	}
+	return nil
+}
+
+// commitSnapshot adds one snapshot to edits. If the newest snapshot is sent again,
 // nothing changes.
-func (tx *Txn) commitSnapshot(server ServerID, c *SnapshotCommit) (changed bool, code Code) {
+func (tx *Txn) commitSnapshot(server ServerID, c *SnapshotCommit, edits snapshotEdits) Code {
 	p, ok := tx.s.bucket(c.Bucket)
 	if !ok {
-		return false, ErrUnknownTableOrBucket
+		return ErrUnknownTableOrBucket
 	}
 	switch s := &p.Buckets[c.Bucket.Bucket]; {
 	case c.LeaderEpoch > s.LeaderEpoch:
-		return false, ErrInvalidCoordinator
+		return ErrInvalidCoordinator
 	case c.LeaderEpoch < s.LeaderEpoch || s.Leader != server:
-		return false, ErrFencedLeaderEpoch
+		return ErrFencedLeaderEpoch
 	}
-	old, n := tx.s.editStored(c.Bucket.Table, c.Bucket.Partition)
-	n.Snapshots = slices.Clone(n.Snapshots)
-	if n.Snapshots == nil {
-		n.Snapshots = make([][]BucketSnapshot, len(p.Buckets))
+	list, edited := edits[c.Bucket]
+	if row, ok := tx.s.Stored(c.Bucket.Table, c.Bucket.Partition); ok && !edited && len(row.Snapshots) > 0 {
+		list = row.Snapshots[c.Bucket.Bucket]
 	}
-	list := n.Snapshots[c.Bucket.Bucket]
 	if k := len(list); k > 0 && c.Snapshot == list[k-1] {
-		return false, Done
+		return Done
 	} else if k > 0 && c.Snapshot.ID <= list[k-1].ID {
-		return false, ErrInvalidUpdateVersion
+		return ErrInvalidUpdateVersion
 	}
 	t, _ := tx.s.tableIDs.get(c.Bucket.Table)
 	first := max(0, len(list)+1-t.snapshotsKept())
-	n.Snapshots[c.Bucket.Bucket] = append(slices.Clone(list[first:]), c.Snapshot)
-	tx.putStored(old, n, c.Bucket.Bucket)
-	return true, Done
+	edits[c.Bucket] = append(slices.Clone(list[first:]), c.Snapshot)
+	return Done
 }
 
 func (tx *Txn) commitLakeSnapshot(c CommitLakeSnapshot) (Result, *Error) {
