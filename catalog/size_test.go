@@ -47,7 +47,16 @@ func BenchmarkSize(b *testing.B) {
 		"past":        func(i int) Object { return &PastPartition{Name: name(i)} },
 		"small value": func(i int) Object { return &KeyValue{Key: name(i), Value: make([]byte, 8)} },
 		"large value": func(i int) Object { return &KeyValue{Key: name(i), Value: make([]byte, 5000)} },
-		"counter":     func(i int) Object { return &Counter{Name: name(i)} },
+		"session key": func(i int) Object { return &KeyValue{Key: name(i), Session: ClientID(i + 1)} },
+		"offsets":     func(i int) Object { return &Stored{Table: TableID(i), Offsets: make([]LogOffset, 64)} },
+		"after failover": func(i int) Object {
+			p, _ := partition(64)(i).(*Partition)
+			for k, s := range p.Placement.Buckets {
+				p.Placement.Buckets[k], _ = withoutServers(s, s.ISR, true, serverSet([]ServerID{1}), serverSet([]ServerID{2, 3}))
+			}
+			return p
+		},
+		"counter": func(i int) Object { return &Counter{Name: name(i)} },
 		"server": func(i int) Object {
 			return &Server{ID: ServerID(i), DirectoryID: name(i), Listeners: []string{name(i)}}
 		},
