@@ -1,0 +1,309 @@
+package fsm_test
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/testinflate"
+)
+
+// maxApplyBytes limits what one command allocates in apply, on the state of testinflate.Setup.
+const maxApplyBytes = 16 << 20
+
+// growthAtQuota lists the kinds that may add bytes to a full catalog, and how many per command.
+var growthAtQuota = map[catalog.Kind]int64{
+	catalog.KindRegisterServer:  1024, // of a known server
+	catalog.KindGrant:           1024,
+	catalog.KindAddToken:        1024,
+	catalog.KindReassign:        2 << 20, // the plan, and a record for each replica to delete
+	catalog.KindStartRebalance:  2 << 20,
+	catalog.KindCancelRebalance: 2 << 20,
+}
+
+// logged returns a command as a node reads it from the log.
+func logged(cmd catalog.Command) (catalog.Command, error) {
+	entry, err := fsm.AppendEntry(nil, catalog.Envelope{}, cmd)
+	if err != nil {
+		return nil, err
+	}
+	list, err := new(fsm.Decoder).Decode(entry)
+	if err != nil {
+		return nil, err
+	}
+	return list[0].Command, nil
+}
+
+// apply applies commands as one batch, and returns the result of the last. The lease clock is late
+// enough for every lease of testinflate.Setup to expire.
+func apply(s *catalog.State, cmds ...catalog.Command) (_ *catalog.State, res catalog.Result) {
+	tx := s.Begin()
+	for _, cmd := range cmds {
+		env := catalog.Envelope{Wall: 1}
+		if k := cmd.Kind(); k == catalog.KindExpireServers || k == catalog.KindExpireClients {
+			env.Lease = s.Cluster().Lease + catalog.ClientTTL
+		}
+		res, _ = tx.Apply(tx.View().Revision()+1, env, cmd)
+	}
+	return tx.Publish(), res
+}
+
+func mustApply(tb testing.TB, s *catalog.State, cmds ...catalog.Command) *catalog.State {
+	tb.Helper()
+	for _, cmd := range cmds {
+		var res catalog.Result
+		if s, res = apply(s, cmd); res.Err() != nil || slices.ContainsFunc(res.Buckets, rejected) {
+			tb.Fatalf("%s: %v %v", cmd.Kind(), res.Err(), res.Buckets)
+		}
+	}
+	return s
+}
+
+// withRoom sets the quota to the usage plus room.
+func withRoom(tb testing.TB, s *catalog.State, room int64) *catalog.State {
+	tb.Helper()
+	return mustApply(tb, s, catalog.SetLimits{Limits: catalog.Limits{Bytes: uint64(s.Usage().Data + room)}})
+}
+
+func allocated(f func()) int64 {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	f()
+	runtime.ReadMemStats(&after)
+	return int64(after.TotalAlloc - before.TotalAlloc)
+}
+
+func populated(tb testing.TB) *catalog.State {
+	tb.Helper()
+	s := mustApply(tb, catalog.NewState(), catalog.SetFeatureLevel{Level: catalog.CurrentLevel}, catalog.RegisterClient{})
+	return mustApply(tb, s, testinflate.Setup()...)
+}
+
+// A sample is a valid command and the state in which it has work to do.
+type sample struct {
+	state *catalog.State
+	cmd   catalog.Command
+}
+
+// samples returns the samples of a kind. It fails if there are none.
+func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) {
+	tb.Helper()
+	public := testinflate.Commands(s)
+	first := func(k catalog.Kind) catalog.Command {
+		return public[slices.IndexFunc(public, func(c catalog.Command) bool { return c.Kind() == k })]
+	}
+	server, _ := s.Server(1)
+	var client *catalog.Client
+	for client = range s.Clients {
+	}
+	cluster, empty := catalog.NewState().Cluster(), catalog.NewState()
+	restore := s.Revision() + 1
+	begin := catalog.BeginRestore{Parts: 1, Hash: empty.Hash()}
+	part := catalog.RestorePart{Restore: restore, Number: 1, Rows: []catalog.Object{&cluster}}
+	member := catalog.AnnounceMember{NodeID: "n1", Level: catalog.CurrentLevel}
+	internal := []catalog.Command{
+		catalog.NewTerm{Term: 1}, catalog.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: 1}},
+		catalog.SetFeatureLevel{}, catalog.Checksum{}, member, catalog.ForgetMember{NodeID: "n1"},
+		begin, part, catalog.CommitRestore{Restore: restore, Incarnation: catalog.Incarnation{Number: 1}}, catalog.AbortRestore{Restore: restore},
+		catalog.RenewLeases{Leases: []catalog.Lease{{ID: 1, Incarnation: server.Incarnation}}, Clients: []catalog.ClientID{client.ID}},
+		expiry(s, 1), catalog.StepRebalance{ID: "plan"}, catalog.PurgeDropped{Max: 4096},
+		catalog.RegisterClient{}, catalog.UnregisterClient{ID: client.ID},
+		catalog.ExpireClients{Clients: []catalog.ClientActivity{{ID: client.ID, ActiveAt: client.ActiveAt}}},
+	}
+	long, _ := s.Table(testinflate.LongTable)
+	s = mustApply(tb, s, map[catalog.Kind][]catalog.Command{
+		catalog.KindForgetMember:    {member},
+		catalog.KindRestorePart:     {begin},
+		catalog.KindAbortRestore:    {begin},
+		catalog.KindCommitRestore:   {begin, part},
+		catalog.KindStepRebalance:   {first(catalog.KindStartRebalance)},
+		catalog.KindCancelRebalance: {first(catalog.KindStartRebalance)},
+		catalog.KindAddToken:        {first(catalog.KindGrant)},
+		catalog.KindRevoke:          {first(catalog.KindGrant)},
+		catalog.KindAckDeletion:     {dropPartitions(s, long, 4096)},
+		catalog.KindPurgeDropped:    {testinflate.Partitions(long.Path, 4096, 1), catalog.DropTable{Table: long.Path}},
+	}[kind]...)
+	for _, cmd := range slices.Concat(public, internal) {
+		if cmd.Kind() == kind {
+			out = append(out, sample{s, cmd})
+		}
+	}
+	if len(out) == 0 {
+		tb.Fatalf("no sample of %s: add one to testinflate.Commands, or here if only nodes propose it", kind)
+	}
+	return out
+}
+
+func expiry(s *catalog.State, ids ...catalog.ServerID) (c catalog.ExpireServers) {
+	for _, id := range ids {
+		v, _ := s.Server(id)
+		c.Servers = append(c.Servers, catalog.Expiry{ID: id, Incarnation: v.Incarnation, RenewedAt: v.RenewedAt})
+	}
+	return c
+}
+
+func dropPartitions(s *catalog.State, t *catalog.Table, limit int) catalog.DropPartitions {
+	c := catalog.DropPartitions{Table: t.Path}
+	s.Partitions(t.ID, "", func(p *catalog.Partition) bool {
+		c.IDs = append(c.IDs, p.ID)
+		return len(c.IDs) < limit
+	})
+	return c
+}
+
+// scaled reports whether a variant fills the message with elements.
+func scaled(name string) bool {
+	_, how, _ := strings.Cut(name, "/")
+	return slices.Contains([]string{"empty", "same", "distinct", "deep"}, how)
+}
+
+// inflated calls f with base and with each of its variants that can enter the log. The message limit
+// is divided by scale for scaled variants.
+func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string, cmd catalog.Command)) {
+	tb.Helper()
+	// try builds a variant at the message limit, and again smaller if the log entry is too large.
+	try := func(name string, build func(limit int) (catalog.Command, error)) {
+		for limit := api.MaxCommandBytes; ; {
+			cmd, err := build(limit)
+			if cmd != nil && err == nil {
+				if cmd, err = logged(cmd); err == nil {
+					f(name, cmd)
+				}
+			}
+			var e *catalog.Error
+			if err != nil && !errors.As(err, &e) {
+				tb.Errorf("%s: %v", name, err)
+			}
+			if e == nil || e.Code != catalog.ErrTooLarge || strings.Contains(name, "=") {
+				return
+			}
+			limit = int(0.98 * float64(limit) * float64(e.Limit) / float64(e.Size))
+		}
+	}
+	try("base", func(int) (catalog.Command, error) { return base, nil })
+	req, err := api.RequestFromCommand(base)
+	if err != nil { // only nodes propose it
+		for i := range reflect.TypeOf(base).NumField() {
+			try(reflect.TypeOf(base).Field(i).Name, func(limit int) (catalog.Command, error) { return inflateField(base, i, limit), nil })
+		}
+		return
+	}
+	for name, build := range testinflate.Builders(req) {
+		if strings.HasPrefix(name, "client.") { // not part of the command
+			continue
+		}
+		try(name, func(limit int) (catalog.Command, error) {
+			if scaled(name) {
+				limit /= scale
+			}
+			if base.Kind() == catalog.KindImportBatch { // the sample has more than one row
+				limit /= api.MaxCommandBytes / api.MaxImportBytes
+			}
+			req, ok := build(limit).(api.Request)
+			if !ok {
+				return nil, nil
+			}
+			cmd, _, err := api.CommandFromRequest(req)
+			return cmd, err
+		})
+	}
+}
+
+// inflateField inflates a field of a command that has no protobuf message.
+func inflateField(base catalog.Command, field, limit int) catalog.Command {
+	v := reflect.New(reflect.TypeOf(base)).Elem()
+	v.Set(reflect.ValueOf(base))
+	switch f := v.Field(field); {
+	case f.Kind() == reflect.String:
+		f.SetString(strings.Repeat("x", limit))
+	case f.CanUint():
+		f.SetUint(1<<f.Type().Bits() - 1)
+	case f.Kind() == reflect.Slice:
+		n := limit / int(f.Type().Elem().Size())
+		list := reflect.MakeSlice(f.Type(), n, n)
+		for i := 0; i < n && f.Len() > 0; i++ {
+			list.Index(i).Set(f.Index(0))
+		}
+		f.Set(list)
+	}
+	return v.Interface().(catalog.Command)
+}
+
+// Building and encoding lists of a million elements takes most of a minute in total. So this test
+// scales them down, together with what their rejection may allocate. BenchmarkWorstApply checks the
+// full size.
+func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
+	const scale = 16
+	s := populated(t)
+	for _, kind := range catalog.Kinds() {
+		t.Run(kind.String(), func(t *testing.T) {
+			var worst int64
+			for _, c := range samples(t, s, kind) {
+				roomy, full := withRoom(t, c.state, 8<<20), withRoom(t, c.state, 0)
+				if kind != catalog.KindCancelWrite {
+					mustApply(t, roomy, c.cmd)
+				}
+				inflated(t, c.cmd, scale, func(name string, cmd catalog.Command) {
+					for _, before := range []*catalog.State{roomy, full} {
+						var after *catalog.State
+						var res catalog.Result
+						bytes, limit := allocated(func() { after, res = apply(before, cmd) }), int64(maxApplyBytes)
+						if scaled(name) && res.Code != catalog.Done && res.Code != catalog.ErrNoSpace {
+							limit /= scale
+						}
+						if worst = max(worst, bytes); bytes > limit {
+							t.Errorf("%s allocates %d bytes, limit %d", name, bytes, limit)
+						}
+						if over := after.Usage().Data - before.Quota(); over > growthAtQuota[kind] {
+							t.Errorf("%s exceeds the quota by %d bytes, limit %d", name, over, growthAtQuota[kind])
+						}
+						if n := after.Usage().Clients - before.Usage().Clients; n > 1024 {
+							t.Errorf("%s adds %d bytes of client records", name, n)
+						}
+						if after.Usage().Data <= before.Usage().Data {
+							break // the quota makes no difference
+						}
+					}
+				})
+			}
+			t.Logf("allocates at most %d bytes", worst)
+		})
+	}
+}
+
+func rejected(c catalog.Code) bool { return c != catalog.Done }
+
+// A command that does not fit must be rejected before its placements are built. Otherwise one small
+// entry of such commands occupies every node for seconds.
+func TestApply_RejectsBatchCheaplyAtQuota(t *testing.T) {
+	const commands, partitionBytes = 256, 4096 * 106
+	s := mustApply(t, populated(t), testinflate.Table("db.t", 4096, 1, "p"))
+	for name, build := range map[string]func(i int) catalog.Command{
+		"CreatePartitions": func(i int) catalog.Command { return testinflate.Partitions("db.t", 16*i, 16) },
+		"CreateTable":      func(i int) catalog.Command { return testinflate.Table(fmt.Sprint("db.t", i), 4096, 3) },
+	} {
+		var batch []catalog.Command
+		for i := range commands {
+			batch = append(batch, build(i))
+		}
+		for _, room := range []int64{0, 15 * partitionBytes, 40 * partitionBytes} {
+			before := withRoom(t, s, room)
+			var after *catalog.State
+			var last catalog.Result
+			bytes := allocated(func() { after, last = apply(before, batch...) })
+			if last.Code != catalog.ErrNoSpace || after.Usage().Data > before.Quota() {
+				t.Errorf("%s with room for %d bytes: usage %d of %d, last result %v", name, room, after.Usage().Data, before.Quota(), last.Err())
+			}
+			if limit := 2*(after.Usage().Data-before.Usage().Data) + commands*8<<10; bytes > limit {
+				t.Errorf("%s with room for %d bytes: allocates %d bytes, limit %d", name, room, bytes, limit)
+			}
+		}
+	}
+}
