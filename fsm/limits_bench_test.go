@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testinflate"
+	"github.com/stavedb/stave/test/testinflate"
 )
 
 // benchQuota is about the default quota of a node with 1 GiB.

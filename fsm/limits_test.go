@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
-	"github.com/stavedb/stave/internal/testinflate"
+	"github.com/stavedb/stave/test/testinflate"
 )
 
 // maxApplyBytes limits what one command allocates in apply, on the state of testinflate.Setup.
