@@ -15,14 +15,14 @@ import (
 // drops. That includes buckets whose neighbours were moved away or came back.
 func TestStep_GuardUpdate_TruthOfState(t *testing.T) {
 	seen := map[catalog.Code]int{}
-	for range 20 {
+	codes := []catalog.Code{catalog.Done, catalog.ErrNotLeaderOrFollower, catalog.ErrUnknownTableOrBucket, catalog.ErrPartitionNotExists, catalog.ErrTableNotExist}
+	rare := func(c catalog.Code) bool { return seen[c] < 20 }
+	for i := 0; i < 20 || slices.ContainsFunc(codes, rare); i++ {
+		if i == 500 {
+			t.Fatalf("some codes were rarely the correct response: %v", seen)
+		}
 		seed := rand.Uint64()
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { randomGuard(t, rand.New(rand.NewPCG(seed, 8)), seen) })
-	}
-	for _, c := range []catalog.Code{catalog.Done, catalog.ErrNotLeaderOrFollower, catalog.ErrUnknownTableOrBucket, catalog.ErrPartitionNotExists, catalog.ErrTableNotExist} {
-		if seen[c] < 20 {
-			t.Errorf("%v was the right answer %d times: the test did not bite", c, seen[c])
-		}
 	}
 }
 
