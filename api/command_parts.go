@@ -39,7 +39,11 @@ func specsFrom(in []*structpb.Struct) ([]catalog.PartitionSpec, error) {
 		for _, key := range slices.Sorted(maps.Keys(p.GetFields())) {
 			text, err := partitionValue(p.GetFields()[key])
 			if err != nil {
-				return nil, invalid(fmt.Sprintf("partitions[%d].%s", i, key), p.GetFields()[key].String(), "a text, a whole number or a boolean")
+				value := "a list or an object" // formatting it could take seconds
+				if v := p.GetFields()[key]; v.GetListValue() == nil && v.GetStructValue() == nil {
+					value = v.String()
+				}
+				return nil, invalid(fmt.Sprintf("partitions[%d].%s", i, key), value, "a text, a whole number or a boolean")
 			}
 			spec = append(spec, catalog.Property{Key: key, Value: text})
 		}

@@ -107,8 +107,14 @@ func ErrorToProto(err error) *pb.Error {
 		message = plain(err, refusal, refusal.Message)
 		d.Limit, d.Size, d.Current = refusal.Limit, refusal.Size, refusal.Current
 	}
+	if len(message) > maxErrorBytes { // it quotes a request; the end has the limit and the next step
+		message = strings.ToValidUTF8(message[:maxErrorBytes/2]+"..."+message[len(message)-maxErrorBytes/2:], "")
+	}
 	return &pb.Error{Name: code.String(), Message: message, Detail: d}
 }
+
+// maxErrorBytes limits the message of an error. gRPC libraries reject trailers above 8 KiB.
+const maxErrorBytes = 2 << 10
 
 // freshLayout returns the current layout, from the error with which a guard
 // refused a bucket.

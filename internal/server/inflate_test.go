@@ -89,7 +89,7 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 				if n := allocated(func() { err = s.callOnce(r.method, data) }); n > budget+4*uint64(min(f.bytes, budget)) {
 					t.Errorf("%s %s: a call of %d bytes allocates %d", r.method, name, len(data), n)
 				}
-				if status.Code(err) == codes.Internal {
+				if st := status.Convert(err); st.Code() == codes.Internal || len(st.Message()) > 4<<10 {
 					t.Errorf("%s %s: %.300v", r.method, name, err)
 				}
 				synctest.Wait()
