@@ -51,7 +51,7 @@ var arrows = map[string][]string{
 
 // free are the trees that may import anything: the program, the examples and
 // what only tests use.
-var free = []string{"cmd/", "examples/", "test/"}
+var free = []string{"cmd/", "examples/", "internal/cli/", "test/"}
 
 // banned are packages, with everything below them, that a package must not
 // import because its results have to be the same on every node.

@@ -1,0 +1,133 @@
+package cli
+
+import (
+	"encoding/json"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/certs"
+)
+
+// An operator grants and revokes rights and tokens. A caller that lacks a right gets an error that
+// names it. A token works over gRPC and HTTP until it is revoked. The audit log has a line about
+// each refusal and each call of the operator.
+func TestAccess(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	ca, log := filepath.Join(dir, "certs"), filepath.Join(dir, "audit.log")
+	runner{}.must(t, "cert", "ca", "--dir", ca)
+	runner{}.must(t, "cert", "node", "n1", "--dir", ca)
+	for _, name := range []string{"alice", "bob"} {
+		runner{}.must(t, "cert", "client", name, "--dir", ca)
+	}
+	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(ca, "n1"), "--audit-log", log)
+	b := runner{}.background(t, args...)
+	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
+	alice, bob := r.certified(filepath.Join(ca, "alice")), r.certified(filepath.Join(ca, "bob"))
+	await(t, "the server", func() (bool, string) {
+		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists", "--timeout", "1s") // an earlier try may have timed out and still been executed
+		return o.code == exitDone, o.errs + b.errs.String()
+	})
+
+	bob.fails(t, exitRefused, []string{"'stave access grant bob operator' first"}, "access", "grant", "bob", "reader", "shop")
+	alice.must(t, "access", "grant", "alice", "operator")
+	bob.fails(t, exitRefused, []string{"AUTHORIZATION_EXCEPTION: bob has no right"}, "database", "list")
+	if o := alice.run(t.Context(), "access", "grant", "bob", "reader", "shpo"); o.code != exitDone || !strings.Contains(o.errs, "database shpo does not exist yet") {
+		t.Errorf("a right in a database that is not there: exit code %d, %q", o.code, o.errs)
+	}
+	alice.must(t, "access", "revoke", "bob", "reader", "shpo")
+	alice.must(t, "access", "grant", "bob", "reader", "shop")
+	bob.must(t, "database", "get", "shop")
+	bob.fails(t, exitRefused, []string{"'stave access grant bob admin shop'"}, "database", "drop", "shop")
+
+	made := decode[madeToken](t, alice.must(t, "access", "token", "bob", "--ttl", "1h", "-o", "json"))
+	file := filepath.Join(dir, "token")
+	if err := os.WriteFile(file, []byte(made.Token+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r.must(t, "database", "get", "shop", "--token-file", file, "--tls-ca", filepath.Join(ca, certs.CAFile))
+	program := runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": made.Token, "STAVE_CERTS_DIR": ca}}
+	program.must(t, "database", "get", "shop")
+	if out := program.must(t, "access", "list"); !strings.Contains(out, made.ID) || strings.Contains(out, "alice") {
+		t.Errorf("bob sees the principals\n%s", out)
+	}
+	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": made.Token}}.fails(t, exitUsage, []string{"only sent over TLS"}, "database", "list")
+	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": "x"}}.fails(t, exitUsage, []string{"STAVE_TOKEN: token is not"}, "database", "list")
+
+	web := func(method, path, token string) int {
+		t.Helper()
+		c, err := certs.Open(certs.Files{CA: filepath.Join(ca, certs.CAFile)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		tr := &http.Transport{TLSClientConfig: c.Client()}
+		defer tr.CloseIdleConnections()
+		req, err := http.NewRequestWithContext(t.Context(), method, "https://"+flagOf(args, "--http-addr")+path, strings.NewReader("{}"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("Authorization", "Bearer "+token)
+		res, err := (&http.Client{Transport: tr}).Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = res.Body.Close()
+		return res.StatusCode
+	}
+	if code := web("GET", "/v1/databases/shop", made.Token); code != http.StatusOK {
+		t.Errorf("a token over HTTP: %d", code)
+	}
+	if code := web("DELETE", "/v1/databases/shop", made.Token); code != http.StatusForbidden {
+		t.Errorf("a right that the token's principal lacks: %d", code)
+	}
+	alice.must(t, "access", "revoke", "bob", "--token", made.ID)
+	if code := web("GET", "/v1/databases/shop", made.Token); code != http.StatusUnauthorized {
+		t.Errorf("a revoked token over HTTP: %d", code)
+	}
+	program.fails(t, exitRefused, []string{"AUTHENTICATE_EXCEPTION", "the token is unknown, was revoked, or has ended"}, "database", "list", "--timeout", "1s")
+
+	left := decode[[]api.Principal](t, alice.must(t, "access", "list", "-o", "json"))
+	for i := range left {
+		left[i].Revision = 0
+	}
+	want := []api.Principal{
+		{Name: "alice", Rights: []api.Right{{Role: "operator", Database: "*"}}, Tokens: []api.Token{}},
+		{Name: "bob", Rights: []api.Right{{Role: "reader", Database: "shop"}}, Tokens: []api.Token{}},
+	}
+	if d := cmp.Diff(want, left); d != "" {
+		t.Errorf("principals (-want +got):\n%s", d)
+	}
+	if code := b.end(t); code != exitDone {
+		t.Errorf("exit code %d: %s", code, b.errs.String())
+	}
+
+	text, err := os.ReadFile(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for line := range strings.Lines(string(text)) {
+		var l map[string]string
+		if err := json.Unmarshal([]byte(line), &l); err != nil {
+			t.Fatalf("%q: %v", line, err)
+		}
+		words := []string{l["principal"], l["method"][strings.LastIndexByte(l["method"], '/')+1:], l["subject"], l["right"], l["database"], l["code"]}
+		if s := strings.Join(strings.Fields(strings.Join(words, " ")), " "); len(got) == 0 || got[len(got)-1] != s { // clients may repeat a call
+			got = append(got, s)
+		}
+	}
+	if d := cmp.Diff([]string{
+		"bob Grant bob reader shop INVALID_ARGUMENT", "alice Grant alice operator OK", "bob ListDatabases AUTHORIZATION_EXCEPTION",
+		"alice Grant bob reader shpo OK", "alice Revoke bob reader shpo OK",
+		"alice Grant bob reader shop OK", "bob DropDatabase shop AUTHORIZATION_EXCEPTION", "alice AddToken bob OK",
+		"bob DropDatabase shop AUTHORIZATION_EXCEPTION", "alice Revoke bob OK", "bob shop AUTHENTICATE_EXCEPTION", "bob Status AUTHENTICATE_EXCEPTION",
+	}, got); d != "" {
+		t.Errorf("audit log (-want +got):\n%s", d)
+	}
+}

@@ -1,0 +1,87 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+)
+
+// advice is an error with instructions for this program.
+type advice struct {
+	err  error
+	text string
+}
+
+func (e *advice) Error() string { return e.err.Error() + "; " + e.text }
+func (e *advice) Unwrap() error { return e.err }
+
+func advise(err error, format string, args ...any) error {
+	return &advice{fault(err), fmt.Sprintf(format, args...)}
+}
+
+// elsewhere improves the error of a call that reached no node. It says where the addresses came
+// from, and how to set others.
+func (a *app) elsewhere(err error) error {
+	var call *client.CallError
+	if !errors.As(err, &call) || call.Attempts > 0 || !errors.Is(err, client.ErrNoNode) {
+		return err
+	}
+	if call.Code == catalog.ErrAuthenticate { // a node answered, so the addresses are right
+		return &catalog.Error{Code: call.Code, Message: call.Last.Error()}
+	}
+	endpoints, from := a.addresses()
+	if len(a.endpoints) == 0 && from == "--endpoints" {
+		from = "the default"
+	}
+	text := call.Last.Error()
+	text = text[max(0, strings.Index(text, client.ErrNoNode.Error())):]
+	if !strings.Contains(text, "dial ") { // every address answered
+		return &catalog.Error{Code: call.Code, Message: text}
+	}
+	return advise(&catalog.Error{Code: call.Code, Message: text},
+		"looked for the cluster at %s (%s): name its nodes with --endpoints HOST:PORT,... or STAVE_ENDPOINTS, or start one with 'stave dev'", strings.Join(endpoints, ","), from)
+}
+
+// recoverAdvice is for errors that say that there is no leader.
+const recoverAdvice = "'stave recover plan' says which nodes answer, and what to do"
+
+// leaderless adds recoverAdvice to an error if the nodes that answered know no leader.
+func leaderless(err error) error {
+	var given *advice
+	if exitCode(err) != exitUnavailable || errors.As(err, &given) || !strings.Contains(err.Error(), (&api.NotLeaderError{}).Error()) {
+		return err
+	}
+	return advise(err, recoverAdvice)
+}
+
+// withoutMajority adds to an error how to save a snapshot if too few voters answer.
+func (s *connection) withoutMajority(ctx context.Context, err error, file string) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	r, serr := s.cluster.Status(ctx, &pb.StatusRequest{AskMembers: true})
+	if serr != nil {
+		return err
+	}
+	voters, answer := 0, 0
+	for _, m := range r.GetMembers() {
+		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
+			continue
+		}
+		voters++
+		if m.GetReachable() {
+			answer++
+		}
+	}
+	if 2*answer > voters {
+		return err
+	}
+	return advise(err, "%d of %d voters answer: if the others are permanently lost, stop those that are left, and 'stave snapshot save %s --data-dir DIR' writes all that the directory of one holds",
+		answer, voters, file)
+}

@@ -1,0 +1,86 @@
+package cli
+
+import (
+	"log/slog"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/test/testport"
+)
+
+// Without a majority, the error of a snapshot contains a command line that works. A node that is
+// started alone has not applied its log: it answers with its status, but returns neither an older
+// state than it acknowledged nor an empty one.
+func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
+	t.Parallel()
+	f := devFlags{nodes: 3, addrs: testport.Addrs(t, 9), dir: t.TempDir()}
+	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = d.close() }) //nolint:errcheck // closed below unless the test has failed
+	r, last := runner{endpoints: d.endpoints}, runner{endpoints: d.endpoints[2:]}
+	r.must(t, "kv", "put", "k", "kept")
+	cluster := decode[api.ClusterStatus](t, r.must(t, "cluster", "status", "-o", "json")).ClusterID
+	await(t, "the key on the last node", func() (bool, string) {
+		o := last.run(t.Context(), "kv", "get", "k", "--consistency", "stale")
+		return o.code == 0, o.errs
+	})
+	for i := range 2 {
+		if err := d.nodes[i].close(); err != nil {
+			t.Fatal(err)
+		}
+		d.nodes[i] = nil
+	}
+	file := filepath.Join(t.TempDir(), "left.stave")
+	o := r.run(t.Context(), "snapshot", "save", file, "--timeout", "3s")
+	advised := regexp.MustCompile(`'stave (snapshot save .* --data-dir) DIR'`).FindStringSubmatch(o.errs)
+	if o.code != exitUnavailable || advised == nil {
+		t.Fatalf("exit code %d: %s", o.code, o.errs)
+	}
+	last.must(t, "snapshot", "save", file, "--consistency", "at-least:1")
+	if p := decode[recovery](t, last.must(t, "recover", "plan", "-o", "json")); !p.Lost || p.Answer != 1 || p.Best != "n3" {
+		t.Errorf("plan %+v, want one from n3", p)
+	}
+
+	if err := d.nodes[2].close(); err != nil {
+		t.Fatal(err)
+	}
+	alone := f.configs(slog.New(slog.DiscardHandler))[2]
+	if d.nodes[2], err = openNode(t.Context(), alone); err != nil {
+		t.Fatal(err)
+	}
+	await(t, "NO_LEADER", func() (bool, string) {
+		text := last.must(t, "cluster", "status")
+		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") && strings.Contains(text, "of its log are not in its state"), text
+	})
+	last.fails(t, exitUnavailable, []string{"of its log", "--data-dir " + alone.raft.Dir}, "snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
+	last.fails(t, exitUnavailable, []string{"has no state yet"}, "kv", "list", "--consistency", "stale", "--timeout", "1s")
+	if err := d.nodes[2].close(); err != nil {
+		t.Fatal(err)
+	}
+	d.nodes[2] = nil
+	runner{}.must(t, append(strings.Fields(advised[1]), alone.raft.Dir)...)
+	if text := (runner{}).must(t, "snapshot", "verify", file); !strings.Contains(text, "1 keys") {
+		t.Errorf("saved:\n%s", text)
+	}
+}
+
+// If no node can be reached, the error lists the addresses and the reasons, and says how to set
+// other addresses.
+func TestAdvice_NoNode(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		r    runner
+		args []string
+		want []string
+	}{
+		{runner{endpoints: []string{"127.0.0.1:1", "127.0.0.1:2"}}, nil, []string{"dial tcp 127.0.0.1:1", "dial tcp 127.0.0.1:2", "(STAVE_ENDPOINTS)"}},
+		{runner{}, []string{"--endpoints", "127.0.0.1:1"}, []string{"dial tcp 127.0.0.1:1", "(--endpoints)", "STAVE_ENDPOINTS"}},
+	} {
+		tt.r.fails(t, exitUnavailable, tt.want, append([]string{"table", "list", "--timeout", "1s"}, tt.args...)...)
+	}
+}

@@ -1,0 +1,139 @@
+package cli
+
+import (
+	"crypto/tls"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/certs"
+)
+
+// certified returns a runner with the certificate in a directory.
+func (r runner) certified(dir string) runner {
+	return runner{endpoints: r.endpoints, env: map[string]string{"STAVE_CERTS_DIR": dir}}
+}
+
+// The three commands create everything that a node and its clients need. A caller without a valid
+// certificate gets an error that says what is missing. The history names the principal of each
+// write, which no header can change.
+func TestServer_Certificates(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	ours, theirs := filepath.Join(dir, "ours"), filepath.Join(dir, "theirs")
+	for _, ca := range []string{ours, theirs} {
+		runner{}.must(t, "cert", "ca", "--dir", ca)
+		runner{}.must(t, "cert", "client", "alice", "--dir", ca)
+	}
+	runner{}.must(t, "cert", "node", "n1", "--dir", ours)
+	runner{}.fails(t, exitRefused, []string{"no such file", "'stave cert ca'"}, "cert", "client", "alice", "--dir", filepath.Join(dir, "none"))
+	runner{}.fails(t, exitRefused, []string{"tls.key", "replace it with --overwrite"}, "cert", "client", "alice", "--dir", ours)
+	ended := certs.Issue{Dir: ours, ValidFor: -time.Minute}
+	if _, err := ended.Client("bob"); err != nil {
+		t.Fatal(err)
+	}
+	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(ours, "n1"))
+	b := runner{}.background(t, args...)
+	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
+	alice := r.certified(filepath.Join(ours, "alice"))
+	await(t, "the server", func() (bool, string) {
+		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
+		return o.code == exitDone, o.errs + b.errs.String()
+	})
+	alice.must(t, "database", "create", "shop")
+	r.certified(filepath.Join(ours, "n1")).must(t, "database", "create", "by-node")
+
+	for _, c := range []struct {
+		name string
+		r    runner
+		want string
+	}{
+		{"no certificate", r, "it wants TLS, and this client has no certificate: name the directory of one with --certs-dir"},
+		{"other authority", r.certified(filepath.Join(theirs, "alice")), "is from another authority than those in " + filepath.Join(theirs, "alice", "ca.crt")},
+		{"ended", r.certified(filepath.Join(ours, "bob")), "has ended on"},
+		{"HTTP port", runner{endpoints: []string{flagOf(args, "--http-addr")}}.certified(filepath.Join(ours, "alice")), "is it the HTTP port"},
+		{"raft port", runner{endpoints: []string{flagOf(args, "--raft-addr")}}.certified(filepath.Join(ours, "alice")), "is it the raft port"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			c.r.fails(t, exitUnavailable, []string{c.want}, "database", "list", "--timeout", "1s")
+		})
+	}
+	alice.fails(t, exitUsage, []string{"USAGE: certificates: open", "no such file"}, "database", "list", "--certs-dir", dir)
+
+	web := "https://" + flagOf(args, "--http-addr")
+	get := func(cert, method, path, body string) (int, string) {
+		conf := &tls.Config{InsecureSkipVerify: true} // as a kubelet's probe
+		if cert != "" {
+			c, err := certs.Open(certs.InDir(filepath.Join(ours, cert)))
+			if err != nil {
+				t.Fatal(err)
+			}
+			conf = c.Client()
+		}
+		tr := &http.Transport{TLSClientConfig: conf}
+		defer tr.CloseIdleConnections()
+		req, err := http.NewRequestWithContext(t.Context(), method, web+path, strings.NewReader(body))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, h := range []string{"Stave-Caller-Bin", "Grpc-Metadata-Stave-Caller-Bin"} {
+			req.Header.Set(h, "cm9vdA==") // root
+		}
+		res, err := (&http.Client{Transport: tr}).Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer res.Body.Close() //nolint:errcheck // read to its end
+		text, err := io.ReadAll(res.Body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return res.StatusCode, string(text)
+	}
+	for _, c := range []struct {
+		cert, method, path, body string
+		code                     int
+	}{
+		{"", "GET", "/livez", "", 200},
+		{"", "GET", "/readyz", "", 200},
+		{"", "GET", "/metrics", "", 401},
+		{"", "GET", "/v1/databases", "", 401},
+		{"", "POST", "/v1/databases", `{"name":"forged"}`, 401},
+		{"alice", "GET", "/metrics", "", 200},
+		{"alice", "POST", "/v1/databases", `{"name":"web"}`, 200},
+	} {
+		if code, text := get(c.cert, c.method, c.path, c.body); code != c.code {
+			t.Errorf("%s %s as %q: %d %s, want %d", c.method, c.path, c.cert, code, text, c.code)
+		}
+	}
+	if _, text := get("alice", "GET", "/metrics", ""); !strings.Contains(text, "stave_tls_certificate_end_timestamp_seconds") {
+		t.Error("no metric for the certificate's end")
+	}
+	var last struct{ Revision catalog.Revision }
+	if err := json.Unmarshal([]byte(alice.must(t, "database", "create", "last", "-o", "json")), &last); err != nil {
+		t.Fatal(err)
+	}
+	actors := map[string]string{}
+	for line := range strings.Lines(alice.must(t, "watch", "--from", "1", "--until", fmt.Sprint(last.Revision), "-o", "json")) {
+		for _, db := range []string{"shop", "by-node", "web", "last"} {
+			if strings.Contains(line, `"name":"`+db+`"`) {
+				_, rest, _ := strings.Cut(line, `"actor":"`)
+				actors[db], _, _ = strings.Cut(rest, `"`)
+			}
+		}
+	}
+	if d := cmp.Diff(map[string]string{"shop": "alice", "by-node": "n1", "web": "alice", "last": "alice"}, actors); d != "" {
+		t.Errorf("who created which database: %s", d)
+	}
+	if code := b.end(t); code != exitDone {
+		t.Errorf("exit code %d: %s", code, b.errs.String())
+	}
+}

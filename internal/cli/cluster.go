@@ -1,0 +1,270 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+func (a *app) clusterCommand() *cobra.Command {
+	return noun("cluster", "Show and change the cluster",
+		a.clusterStatus(), a.clusterAdd(), a.clusterPromote(), a.clusterRemove(), a.clusterTransfer(), a.clusterLimits(), a.clusterSettings())
+}
+
+func (a *app) clusterStatus() *cobra.Command {
+	return a.verb(&cobra.Command{
+		Use: "status", Short: "Show members, leader, revision and counts",
+		Long: `Show the cluster as the answering node sees it, also while there is no leader: unlike
+other reads this one is stale unless --consistency says otherwise. Every member is
+asked, for a second at most: reachable is whether it answered the answering node, and
+applied the revision it has. Limits are those in force where a database sets none of
+its own. What the leader will do by itself about members that do not answer, or why it
+does nothing, stands behind "next".`,
+		Example: "  stave cluster status --consistency linearizable",
+	}, func(ctx context.Context, s *connection, _ []string) error {
+		read := a.read()
+		if a.consistency.given && read == nil {
+			read = linearizable()
+		}
+		return a.showStatus(s.cluster.Status(ctx, &pb.StatusRequest{Consistency: read, AskMembers: true}))
+	})
+}
+
+// linearizable is for calls whose default is a stale read.
+func linearizable() *pb.Consistency {
+	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
+}
+
+func (a *app) showStatus(r *pb.StatusResponse, err error) error {
+	if err != nil {
+		return err
+	}
+	v := api.ClusterStatusJSON(r)
+	limits := limitsText(v.Limits)
+	v.Limits = effectiveLimits(v.Limits)
+	if a.json() {
+		return a.show(v, nil)
+	}
+	facts := newGrid()
+	facts.add("cluster", v.ClusterID)
+	facts.add("incarnation", v.Incarnation)
+	facts.add("revision", v.Revision)
+	facts.add("leader", v.Leader)
+	facts.add("term", v.Term)
+	facts.add("coordinator epoch", v.CoordinatorEpoch)
+	facts.add("feature level", v.FeatureLevel)
+	facts.add("answered by", fmt.Sprintf("%s (log applied up to index %d of %d)", v.NodeID, v.AppliedIndex, v.CommitIndex))
+	facts.add("limits", limits)
+	facts.add("settings", settingsText(v.Settings))
+	n := v.Counts
+	facts.add("counts", fmt.Sprintf("%d databases, %d tables, %d partitions, %d keys, %d tablet servers, %d clients, %d unassigned",
+		n.Databases, n.Tables, n.Partitions, n.Keys, n.Servers, n.Clients, n.Unassigned))
+	facts.add("usage", usageText(v.Usage))
+	for _, u := range v.DatabaseUsage[:min(len(v.DatabaseUsage), 10)] {
+		facts.add("usage", u.Database+": "+usageText(u))
+	}
+	if v.AgeMS != nil {
+		facts.add("age", fmt.Sprintf("%d ms", *v.AgeMS))
+	}
+	for _, c := range conditionsOf(v) {
+		facts.add("condition", c)
+	}
+	for _, next := range v.Next {
+		facts.add("next", next)
+	}
+	if err := facts.write(a.out); err != nil {
+		return err
+	}
+	if err := a.print("\n"); err != nil {
+		return err
+	}
+	g := newGrid("NODE", "ROLE", "LEADER", "REACHABLE", "APPLIED", "RAFT", "API", "HTTP", "LEVEL", "BUILD")
+	for _, m := range v.Members {
+		g.add(m.ID, m.Role, m.Leader, orDash(m.Reachable), orDash(m.AppliedRevision), m.RaftAddr, m.APIAddr, m.HTTPAddr, m.FeatureLevel, m.Build)
+	}
+	return g.write(a.out)
+}
+
+func usageText(u api.Usage) string {
+	if u.QuotaBytes == 0 {
+		return humanize.IBytes(u.UsedBytes)
+	}
+	return fmt.Sprintf("%s of %s (%d%%)", humanize.IBytes(u.UsedBytes), humanize.IBytes(u.QuotaBytes), 100*u.UsedBytes/u.QuotaBytes)
+}
+
+// conditionsOf returns the conditions of all members, each once and prefixed with the names of the
+// nodes that have it.
+func conditionsOf(v api.ClusterStatus) []string {
+	var order []string
+	nodes := map[string][]string{}
+	add := func(id string, conditions []string) {
+		for _, c := range conditions {
+			if nodes[c] == nil {
+				order = append(order, c)
+			}
+			if !slices.Contains(nodes[c], id) {
+				nodes[c] = append(nodes[c], id)
+			}
+		}
+	}
+	add(v.NodeID, v.Conditions)
+	for _, m := range v.Members {
+		add(m.ID, m.Conditions)
+	}
+	for i, c := range order {
+		order[i] = strings.Join(nodes[c], ", ") + ": " + c
+	}
+	return order
+}
+
+// showChange prints the status after a change of the membership. It prints a notice if the change
+// had no effect; JSON has the field changed instead.
+func (a *app) showChange(already string, r *pb.StatusResponse, err error) error {
+	if err == nil && r.Changed != nil && !r.GetChanged() && !a.json() {
+		a.notice("nothing changed: node %s", already)
+	}
+	return a.showStatus(r, err)
+}
+
+// effectiveLimits replaces unset limits with their defaults.
+func effectiveLimits(l api.Limits) api.Limits {
+	fill := func(v *uint32, def uint32) {
+		if *v == 0 {
+			*v = def
+		}
+	}
+	fill(&l.Buckets, catalog.DefaultLimits.Buckets)
+	fill(&l.Partitions, catalog.DefaultLimits.Partitions)
+	fill(&l.Replicas, catalog.DefaultLimits.Replicas)
+	return l
+}
+
+func limitsText(l api.Limits) string {
+	text := func(set, def uint32) string {
+		if set == 0 {
+			return fmt.Sprintf("%d (default)", def)
+		}
+		return fmt.Sprint(set)
+	}
+	d := catalog.DefaultLimits
+	return fmt.Sprintf("buckets %s, partitions per table %s, replicas per command %s",
+		text(l.Buckets, d.Buckets), text(l.Partitions, d.Partitions), text(l.Replicas, d.Replicas))
+}
+
+func (a *app) clusterAdd() *cobra.Command {
+	return a.verb(&cobra.Command{
+		Use: "add ID=HOST:PORT", Short: "Add a node that gets the log but does not vote",
+		Long: `Add a node that runs and waits with an empty directory; HOST:PORT is its raft
+address. It gets the log but does not vote until it is promoted.`,
+		Example: "  stave cluster add n4=10.0.0.4:7601",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		id, addr, ok := strings.Cut(args[0], "=")
+		if !ok || id == "" || addr == "" {
+			return usagef("%q: want ID=HOST:PORT", args[0])
+		}
+		r, err := s.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: id, RaftAddress: addr})
+		if r.GetChanged() && !a.json() {
+			a.notice("node %s gets the log and does not vote: 'stave cluster promote %s' once it has caught up", id, id)
+		}
+		return a.showChange(fmt.Sprintf("%s is a member at %s already; if its directory was emptied, run 'stave cluster remove %[1]s' first", id, addr), r, err)
+	})
+}
+
+func (a *app) clusterPromote() *cobra.Command {
+	return a.verb(&cobra.Command{
+		Use: "promote ID", Short: "Make a member vote once it has caught up",
+		Example: "  stave cluster promote n4",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		r, err := s.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: args[0]})
+		return a.showChange(args[0]+" votes already", r, err)
+	})
+}
+
+func (a *app) clusterRemove() *cobra.Command {
+	return a.verb(&cobra.Command{
+		Use: "remove ID", Short: "Remove a node permanently; a leader first transfers leadership",
+		Example: "  stave cluster remove n3",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		return a.showStatus(s.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: args[0]}))
+	})
+}
+
+func (a *app) clusterTransfer() *cobra.Command {
+	return a.verb(&cobra.Command{
+		Use: "transfer [ID]", Short: "Hand leadership to a voter; default: the voter with the longest log",
+		Example: "  stave cluster transfer n2",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		id := optionalArg(args)
+		done, err := s.cluster.TransferLeadership(ctx, &pb.TransferLeadershipRequest{NodeId: id})
+		if err != nil {
+			return err
+		}
+		// The answer came before the new leader was known. A linearizable read waits for it.
+		r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable(), AskMembers: true})
+		if err == nil {
+			r.Changed = done.Changed
+		}
+		return a.showChange(id+" leads already", r, err)
+	})
+}
+
+func (a *app) clusterLimits() *cobra.Command {
+	r := pb.SetLimitsRequest{Limits: &pb.Limits{}}
+	c := a.verb(&cobra.Command{
+		Use: "limits", Short: "Set limits of the cluster or of one database",
+		Long:    "Set limits of the cluster, or those that hold in one database before the cluster's. Limits left out stay.",
+		Example: "  stave cluster limits --partitions 1000000 --database shop",
+	}, func(ctx context.Context, s *connection, _ []string) error {
+		if r.Limits.Buckets == 0 && r.Limits.Partitions == 0 && r.Limits.Replicas == 0 && r.Limits.Bytes == 0 {
+			return usagef("nothing to change: want --buckets, --partitions, --replicas or --quota-bytes above 0")
+		}
+		return a.showResult(s.cluster.SetLimits(ctx, &r))
+	})
+	c.Flags().Uint32Var(&r.Limits.Buckets, "buckets", 0, "buckets per table that is not partitioned, or per partition")
+	c.Flags().Uint32Var(&r.Limits.Partitions, "partitions", 0, "partitions per table")
+	c.Flags().Uint32Var(&r.Limits.Replicas, "replicas", 0, "replicas created by one command")
+	c.Flags().Uint64Var(&r.Limits.Bytes, "quota-bytes", 0, "maximum size of the cluster's state, or of the database")
+	c.Flags().StringVar(&r.Database, "database", "", "set the limits of one database")
+	return c
+}
+
+func settingsText(s api.Settings) string {
+	if s.Voters == 0 {
+		return "voters that do not answer stay (default)"
+	}
+	return fmt.Sprintf("a voter that has not answered for %s is removed if %d others do", time.Duration(s.RemoveAfterMS)*time.Millisecond, s.Voters)
+}
+
+func (a *app) clusterSettings() *cobra.Command {
+	var r pb.SetMemberSettingsRequest
+	var after *time.Duration
+	c := a.verb(&cobra.Command{
+		Use: "settings", Short: "Let the leader remove voters that do not answer",
+		Long: `Set when the leader removes a voter by itself: if it has not answered for --remove-after
+while --voters others do, because a new node took its place. With a smaller number than the
+cluster has, a lost voter is removed although none took its place. Settings left out stay.`,
+		Example: "  stave cluster settings --voters 3 --remove-after 10m",
+	}, func(ctx context.Context, s *connection, _ []string) error {
+		if after != nil {
+			r.RemoveAfterMs = proto.Int64(after.Milliseconds())
+		}
+		if r.Voters == nil && r.RemoveAfterMs == nil {
+			return usagef("nothing to change: want --voters or --remove-after")
+		}
+		return a.showResult(s.cluster.SetMemberSettings(ctx, &r))
+	})
+	f := c.Flags()
+	optional(f, f.Uint32Var, &r.Voters, "voters", 0, "how many other voters must answer, usually the size of the cluster; 0: none is removed")
+	optional(f, f.DurationVar, &after, "remove-after", 10*time.Minute, "how long the voter must not have answered, 10s to 720h")
+	return c
+}

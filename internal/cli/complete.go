@@ -1,0 +1,167 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+)
+
+// completeTimeout limits the calls to the cluster for one press of the tab key.
+const completeTimeout = time.Second
+
+// flagWords are the completions of flags.
+var flagWords = map[string][]cobra.Completion{
+	"output":      {string(outputTable), string(outputJSON)},
+	"consistency": {"linearizable", "stale", "at-least:"},
+	"log-level":   {"debug", "info", "warn", "error"},
+	"log-format":  {"text", "json"},
+}
+
+// names returns the completions of an argument, given the arguments before it.
+type names func(ctx context.Context, s *connection, before []string) ([]string, error)
+
+// argumentNames has the completions of arguments by their word in the usage line. If the word is
+// ambiguous, the noun stands before it.
+var argumentNames = map[string]names{
+	"DB.T":       tableNames,
+	"[DB]":       databaseNames,
+	"[DB[.T]]":   scopeNames,
+	"KEY=VALUE":  partitionValues,
+	"[KEY=VALUE": partitionValues,
+	"TAG": func(context.Context, *connection, []string) ([]string, error) {
+		return []string{tagPermanent, tagTemporary}, nil
+	},
+	"database NAME": databaseNames,
+	"access NAME":   principalNames,
+	"tablet ID":     serverIDs,
+	"cluster ID":    nodeIDs,
+	"cluster [ID]":  nodeIDs,
+}
+
+// wantsFile are the words of usage lines that mean a file or a directory.
+var wantsFile = []string{"FILE", "[FILE]", "PLACE"}
+
+// completeArgs completes an argument with names from the cluster, or with files if the argument is
+// a file. It returns nothing if no node answers at once, or if the name is that of a new object.
+func (a *app) completeArgs(c *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
+	words := argumentsOf(c)
+	more := len(words) > 0 && words[len(words)-1][0] == '.'
+	if more {
+		words = words[:len(words)-1]
+	}
+	creates := c.Name() == "create" && len(args) >= len(words)-1
+	if creates || len(args) >= len(words) && !more {
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+	word := words[min(len(args), len(words)-1)]
+	find := argumentNames[word]
+	if find == nil {
+		find = argumentNames[c.Parent().Name()+" "+word]
+	}
+	if slices.Contains(wantsFile, word) {
+		return nil, cobra.ShellCompDirectiveDefault
+	}
+	if find == nil {
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+	ctx, cancel := context.WithTimeout(c.Context(), completeTimeout)
+	defer cancel()
+	var out []string
+	err := a.stream(ctx, func(ctx context.Context, s *connection) (err error) {
+		out, err = find(ctx, s, args)
+		return err
+	})
+	if err != nil {
+		cobra.CompDebugln(err.Error(), false)
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+	out = slices.DeleteFunc(out, func(name string) bool { return strings.ContainsFunc(name, special) })
+	return out, cobra.ShellCompDirectiveNoFileComp
+}
+
+// special reports whether a shell may give a character a meaning. Names with such characters are not
+// offered: other users may have chosen them, and bash runs a command in the line, $(...), at the next
+// press of the tab key.
+func special(r rune) bool {
+	return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("_-.=@:/+,", r)
+}
+
+// maxCompleted limits the partitions that are read.
+const maxCompleted = 1000
+
+// partitionValues returns the values of the first missing partition key, from the partitions that
+// match the given keys.
+func partitionValues(ctx context.Context, s *connection, before []string) ([]string, error) {
+	filter, err := parseSpec(before[1:])
+	if err != nil {
+		return nil, err
+	}
+	req := &pb.ListPartitionsRequest{Consistency: staleRead(), Table: before[0], Limit: maxCompleted, Filter: filter}
+	list, err := s.partitions(ctx, req)
+	var out []string
+	for _, p := range list.Partitions {
+		if p.Spec == nil {
+			continue
+		}
+		for _, v := range *p.Spec {
+			if _, given := filter[v.Key]; given {
+				continue
+			}
+			if text := v.Key + "=" + v.Value; !slices.Contains(out, text) {
+				out = append(out, text)
+			}
+			break
+		}
+	}
+	return out, err
+}
+
+// staleRead is the consistency for completions. It needs no leader.
+func staleRead() *pb.Consistency {
+	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
+}
+
+func databaseNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
+	req := &pb.ListDatabasesRequest{Consistency: staleRead()}
+	return rows(ctx, s, pb.Catalog_ListDatabases_FullMethodName, req, (*pb.ListDatabasesResponse).GetDatabases, (*pb.Database).GetName)
+}
+
+func tableNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
+	req := &pb.ListTablesRequest{Consistency: staleRead()}
+	return rows(ctx, s, pb.Catalog_ListTables_FullMethodName, req, (*pb.ListTablesResponse).GetTables, (*pb.Table).GetPath)
+}
+
+func scopeNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
+	databases, err := databaseNames(ctx, s, nil)
+	if err != nil {
+		return nil, err
+	}
+	tables, err := tableNames(ctx, s, nil)
+	return slices.Concat(databases, tables), err
+}
+
+func principalNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
+	req := &pb.ListPrincipalsRequest{Consistency: staleRead()}
+	return rows(ctx, s, pb.Access_ListPrincipals_FullMethodName, req, (*pb.ListPrincipalsResponse).GetPrincipals, (*pb.Principal).GetName)
+}
+
+func serverIDs(ctx context.Context, s *connection, _ []string) ([]string, error) {
+	req := &pb.ListServersRequest{Consistency: staleRead()}
+	return rows(ctx, s, pb.Placement_ListServers_FullMethodName, req, (*pb.ListServersResponse).GetServers,
+		func(v *pb.Server) string { return number(v.GetServerId()) })
+}
+
+func nodeIDs(ctx context.Context, s *connection, _ []string) ([]string, error) {
+	r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: staleRead()})
+	var out []string
+	for _, m := range r.GetMembers() {
+		out = append(out, m.GetMember().GetNodeId())
+	}
+	return out, err
+}

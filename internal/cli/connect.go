@@ -1,0 +1,204 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"os"
+	"regexp"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/client"
+)
+
+// connection is a client with the stubs of every service. The client retries calls
+// and executes writes exactly once.
+type connection struct {
+	*client.Client
+	catalog   pb.CatalogClient
+	placement pb.PlacementClient
+	storage   pb.StorageClient
+	kv        pb.KVClient
+	cluster   pb.ClusterClient
+	access    pb.AccessClient
+}
+
+// connect opens a connection to the endpoints of the flag, else of STAVE_ENDPOINTS, else the default.
+// Operations are not batched, unless opts enable it.
+func (a *app) connect(opts ...client.Option) (*connection, error) {
+	endpoints, from := a.addresses()
+	opts = append([]client.Option{client.WithBatching(false), client.WithRecordTTL(a.recordTTL())}, opts...)
+	opts = append(opts, client.WithClusterMismatchHandler(func(err error) { a.warn("warning: %s", err) }))
+	if a.timeout > 0 { // this also limits how long a stream may take to begin
+		opts = append(opts, client.WithTimeout(min(max(a.timeout, time.Millisecond), 24*time.Hour)))
+	}
+	if !a.waits {
+		opts = append(opts, client.WithConnectTimeout(connectTimeout))
+	}
+	if a.dial != nil {
+		opts = append(opts, client.WithDialer(a.dial))
+	}
+	token, err := a.token()
+	if err != nil {
+		return nil, err
+	}
+	files, given, err := a.certificate(token != "")
+	if err != nil {
+		return nil, err
+	}
+	switch {
+	case a.tokenFile != "":
+		opts = append(opts, client.WithTokenFile(a.tokenFile))
+	case token != "":
+		opts = append(opts, client.WithToken(token))
+	}
+	if given {
+		if _, err := certs.Open(files); err != nil {
+			return nil, usagef("%s", err)
+		}
+		opts = append(opts, client.WithCertFiles(files))
+	}
+	c, err := client.New(endpoints, opts...)
+	if err != nil {
+		return nil, usagef("%s: %s", from, goNames.ReplaceAllString(err.Error(), ""))
+	}
+	return &connection{
+		Client: c, catalog: pb.NewCatalogClient(c), placement: pb.NewPlacementClient(c), storage: pb.NewStorageClient(c),
+		kv: pb.NewKVClient(c), cluster: pb.NewClusterClient(c), access: pb.NewAccessClient(c),
+	}, nil
+}
+
+// goNames matches the parts of client.New's errors that are only useful to Go programmers.
+var goNames = regexp.MustCompile(`client options: |endpoints\[\d+\] is `)
+
+// recordTTL returns how long the cluster keeps the client record of this program: twice the
+// timeout, at least a minute. Most runs write once, and there may be thousands of them in an hour.
+func (a *app) recordTTL() time.Duration {
+	const most = time.Duration(catalog.ClientTTL) * time.Millisecond
+	if a.timeout <= 0 {
+		return most
+	}
+	return min(max(time.Minute, 2*a.timeout), most)
+}
+
+// addresses returns the endpoints and the setting that they come from.
+func (a *app) addresses() (endpoints []string, from string) {
+	endpoints, from = a.endpoints, "--endpoints"
+	if len(endpoints) == 0 {
+		endpoints = []string{defaultEndpoint}
+		if v, ok := a.env("STAVE_ENDPOINTS"); ok && v != "" {
+			endpoints, from = strings.Split(v, ","), "STAVE_ENDPOINTS"
+		}
+	}
+	for i, e := range endpoints {
+		endpoints[i] = strings.TrimSpace(e)
+	}
+	return endpoints, from
+}
+
+// token returns the token in the file of --token-file, else that in STAVE_TOKEN, else an empty
+// string.
+func (a *app) token() (string, error) {
+	text, from := "", "STAVE_TOKEN"
+	if a.tokenFile != "" {
+		data, err := os.ReadFile(a.tokenFile)
+		if err != nil {
+			return "", usagef("--token-file: %s", err)
+		}
+		text, from = string(data), "--token-file "+a.tokenFile
+	} else if v, ok := a.env("STAVE_TOKEN"); !ok || v == "" {
+		return "", nil
+	} else {
+		text = v
+	}
+	text = strings.TrimSpace(text)
+	if _, _, err := api.ParseToken(text); err != nil {
+		return "", usagef("%s: %s", from, err)
+	}
+	return text, nil
+}
+
+// certificate returns the files that the flags name, else the variables of the same name. With a
+// token, only the authority is needed.
+func (a *app) certificate(token bool) (files certs.Files, given bool, err error) {
+	f := a.certs
+	for name, v := range map[string]*string{"certs-dir": &f.dir, "tls-ca": &f.files.CA, "tls-cert": &f.files.Cert, "tls-key": &f.files.Key} {
+		if *v == "" {
+			*v, _ = a.env(variable(name))
+		}
+	}
+	if !token {
+		return f.locate()
+	}
+	if f.files.CA == "" && f.dir == "" {
+		return files, false, usagef("a token is only sent over TLS: name the directory of the cluster's ca.crt with --certs-dir, or the file with --tls-ca")
+	}
+	return certs.Files{CA: cmp.Or(f.files.CA, certs.InDir(f.dir).CA)}, true, nil
+}
+
+// call runs f with a connection and a context that ends with --timeout.
+func (a *app) call(ctx context.Context, f func(context.Context, *connection) error) error {
+	if a.timeout < 0 {
+		return usagef("--timeout %s: want 0 or more", a.timeout)
+	}
+	ctx, cancel := a.bound(ctx)
+	defer cancel()
+	return a.stream(ctx, f)
+}
+
+// bound returns a context that ends with --timeout.
+func (a *app) bound(ctx context.Context) (context.Context, context.CancelFunc) {
+	if a.timeout <= 0 {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, a.timeout)
+}
+
+// stream runs f with a connection and no time limit.
+func (a *app) stream(ctx context.Context, f func(context.Context, *connection) error) error {
+	return a.streamFollowing(ctx, false, f)
+}
+
+// followUsage is the help text of --follow-restore.
+const followUsage = "go on after a restore, also in another cluster at the same addresses"
+
+// streamFollowing is stream with a connection that can follow another cluster after a restore.
+func (a *app) streamFollowing(ctx context.Context, follow bool, f func(context.Context, *connection) error) error {
+	var opts []client.Option
+	if follow {
+		opts = append(opts, client.WithFollowRestore())
+	}
+	s, err := a.connect(opts...)
+	if err != nil {
+		return err
+	}
+	err = f(ctx, s)
+	return errors.Join(err, s.Close())
+}
+
+// receive calls f with every message of a stream.
+func receive[T any](stream grpc.ServerStreamingClient[T], err error, f func(*T) error) error {
+	if err != nil {
+		return err
+	}
+	for {
+		m, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := f(m); err != nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,170 @@
+package cli
+
+import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+// readArchive returns the files of an archive by their paths below its only directory.
+func readArchive(t *testing.T, r io.Reader) map[string]string {
+	t.Helper()
+	zip, err := gzip.NewReader(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	out := map[string]string{}
+	for files := tar.NewReader(zip); ; {
+		h, err := files.Next()
+		if errors.Is(err, io.EOF) {
+			return out
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := io.ReadAll(files)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, name, _ := strings.Cut(h.Name, "/")
+		out[name] = string(text)
+	}
+}
+
+// debugFiles has a text that each file of a node must contain.
+var debugFiles = map[string]string{
+	"status.json": `"node_id":"`, "activity.json": `"interval_ms":10000`, "metrics.txt": "stave_build_info{", "goroutines.txt": "goroutine profile: total ",
+	"build.txt": "github.com/stavedb/stave", "log.txt": `msg="node started"`,
+}
+
+// An archive has the files of each node that answers, even if the endpoints name only one node. For
+// the other nodes it has the reasons.
+func TestDebug_Collect(t *testing.T) {
+	t.Parallel()
+	r, d := newDev(t, 3)
+	await(t, "the addresses of all", func() (bool, string) {
+		o := r.run(t.Context(), "cluster", "status")
+		return strings.Count(o.out, "127.0.0.1:") == 9, o.out + o.errs
+	})
+	if err := d.nodes[2].close(); err != nil {
+		t.Fatal(err)
+	}
+	d.nodes[2] = nil
+	file := filepath.Join(t.TempDir(), "debug.tar.gz")
+	one := runner{endpoints: d.endpoints[:1]}
+	one.must(t, "debug", "collect", file)
+	f, err := os.Open(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	files := readArchive(t, f)
+	var index debugIndex
+	if err := json.Unmarshal([]byte(files["index.json"]), &index); err != nil {
+		t.Fatal(err)
+	}
+	got := map[string]int{}
+	for _, n := range index.Nodes {
+		got[n.Node+" "+n.Address] = len(n.Files)
+		if lacks := len(n.Missing) > 0; lacks != (n.Node == "n3") || lacks && !strings.Contains(n.Missing[0], "connection refused") {
+			t.Errorf("%s lacks %q", n.Node, n.Missing)
+		}
+		for _, name := range n.Files {
+			text := files[path.Join(n.Node, name)]
+			if !strings.Contains(text, debugFiles[name]) || name == "status.json" && !strings.Contains(text, `"node_id":"`+n.Node+`"`) {
+				t.Errorf("%s of %s: %.300q", name, n.Node, text)
+			}
+			if name == "log.txt" && strings.Contains(text, " node=n") && strings.Count(text, " node="+n.Node) != strings.Count(text, " node=n") {
+				t.Errorf("the log of %s has lines of others:\n%s", n.Node, text)
+			}
+		}
+	}
+	want := map[string]int{"n1 " + d.endpoints[0]: len(debugFiles), "n2 " + d.endpoints[1]: len(debugFiles), "n3 " + d.endpoints[2]: 0}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("files by node (-want +got):\n%s", diff)
+	}
+
+	// All names of the nodes are given: each node is in the archive once.
+	r.endpoints = append(r.endpoints, strings.Replace(d.endpoints[1], devHost, "localhost", 1))
+	again := readArchive(t, strings.NewReader(r.must(t, "debug", "collect", "-")))
+	if n := strings.Count(again["index.json"], `"address"`); n != 3 || len(again) != len(files) {
+		t.Errorf("%d nodes and %d files from all endpoints, %d files from one", n, len(again), len(files))
+	}
+	runner{endpoints: []string{"127.0.0.1:1"}}.fails(t, exitUnavailable, []string{"connection refused"}, "debug", "collect", file)
+}
+
+// Only operators may collect, and the archive contains neither data of users nor secrets.
+func TestDebug_Secrets(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	for _, args := range []string{"ca", "node n1", "client alice", "client bob"} {
+		runner{}.must(t, append([]string{"cert"}, append(strings.Fields(args), "--dir", dir)...)...)
+	}
+	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(dir, "n1"), "--log-level", "debug")
+	b := runner{}.background(t, args...)
+	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
+	alice, bob := r.certified(filepath.Join(dir, "alice")), r.certified(filepath.Join(dir, "bob"))
+	await(t, "the server", func() (bool, string) {
+		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
+		return o.code == exitDone, o.errs + b.errs.String()
+	})
+	alice.must(t, "access", "grant", "alice", "operator")
+	alice.must(t, "access", "grant", "bob", "admin", "*")
+	alice.must(t, "access", "grant", "robot", "reader", "shop")
+	token := strings.TrimSpace(alice.must(t, "access", "token", "robot"))
+	alice.must(t, "kv", "put", "planted-key", "planted-value")
+	alice.must(t, "database", "create", "shop")
+	alice.must(t, "table", "create", "shop.t", "--column", "id INT -- planted-comment", "--column", "day STRING", "--partition-key", "day", "--property", "owner=planted-owner")
+	alice.must(t, "partition", "create", "shop.t", "day=planted-day")
+	alice.fails(t, exitRefused, []string{"planted-day"}, "partition", "create", "shop.t", "day=planted-day")
+
+	bob.fails(t, exitRefused, []string{"AUTHORIZATION_EXCEPTION", "operator"}, "debug", "collect", filepath.Join(dir, "none"))
+	if _, err := os.Stat(filepath.Join(dir, "none")); err == nil {
+		t.Error("bob has an archive")
+	}
+	files := readArchive(t, strings.NewReader(alice.must(t, "debug", "collect", "-")))
+	if len(files) != len(debugFiles)+1 {
+		t.Errorf("%d files", len(files))
+	}
+	secrets := []string{"planted-", "PRIVATE KEY", token}
+	for _, file := range []string{"ca.key", "n1/tls.key", "alice/tls.key"} {
+		key, err := os.ReadFile(filepath.Join(dir, file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		secrets = append(secrets, string(bytes.Split(key, []byte("\n"))[1]))
+	}
+	for name, text := range files {
+		for _, s := range secrets {
+			if strings.Contains(text, s) {
+				t.Errorf("%s holds %.20q", name, s)
+			}
+		}
+	}
+	if code := b.end(t); code != exitDone {
+		t.Errorf("exit code %d: %s", code, b.errs.String())
+	}
+}
+
+// The end of a log is kept in whole lines, however long the log is.
+func TestRecentLog(t *testing.T) {
+	var r recentLog
+	for i := range 100_000 {
+		fmt.Fprintf(&r, "line %d\n", i)
+	}
+	text := r.String()
+	if len(text) < recentBytes-100 || len(text) > 2*recentBytes || !strings.HasPrefix(text, "line ") || !strings.HasSuffix(text, "\nline 99999\n") {
+		t.Errorf("%d bytes, from %.20q", len(text), text)
+	}
+}

@@ -1,0 +1,275 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stavedb/stave/raftnode"
+)
+
+const (
+	devHost = "127.0.0.1"
+	// maxDevNodes prevents the port ranges from overlapping.
+	maxDevNodes = 9
+	// devReady limits the wait for a leader.
+	devReady = 60 * time.Second
+)
+
+// devFlags are the flags of a cluster within this process.
+type devFlags struct {
+	nodes, basePort int
+	dir, logLevel   string
+	memory          int64 // for all nodes together: they share the memory of the process
+	// addrs, if set, replaces basePort: the API, HTTP and raft address of each node.
+	addrs []string
+}
+
+func (a *app) devCommand() *cobra.Command {
+	var f devFlags
+	c := &cobra.Command{
+		Use: "dev", Short: "Run a cluster of several nodes on this machine",
+		Long: `Run a cluster in this process, on loopback: API ports from the base port + 1, HTTP
+ports from + 101, raft ports from + 201. It prints a line that begins with "ready:"
+once a leader serves, and stops cleanly on an interrupt. Without --data-dir nothing
+is kept.`,
+		Example: "  stave dev --data-dir ./stave-data",
+		RunE: func(c *cobra.Command, _ []string) error {
+			return a.runDev(c.Context(), f)
+		},
+	}
+	c.Flags().IntVar(&f.nodes, "nodes", 3, "how many nodes")
+	c.Flags().StringVar(&f.dir, "data-dir", "", "where to keep data; default: a temporary directory, deleted at exit")
+	c.Flags().IntVar(&f.basePort, "base-port", 7400, "base for port numbers; 0: the system chooses free ports")
+	c.Flags().StringVar(&f.logLevel, "log-level", "warn", "debug, info, warn or error")
+	return c
+}
+
+func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
+	level, err := parseLevel(f.logLevel)
+	if err != nil {
+		return err
+	}
+	log, err := a.newLogger(level, "text")
+	if err != nil {
+		return err
+	}
+	f.memory = a.tuneMemory()
+	if f.dir == "" {
+		if f.dir, err = os.MkdirTemp("", "stave-dev-*"); err != nil {
+			return local("temporary directory: %w", err)
+		}
+		defer func() { err = errors.Join(err, os.RemoveAll(f.dir)) }()
+	}
+	d, err := openDev(ctx, f, log)
+	if err != nil {
+		return ended(ctx, err)
+	}
+	defer func() { err = errors.Join(err, d.close()) }()
+	if err := d.awaitReads(ctx); err != nil {
+		return ended(ctx, err)
+	}
+	if f.basePort == 0 {
+		a.warn("http: %s", strings.Join(d.httpAddrs, ","))
+	}
+	if _, err := fmt.Fprintf(a.out, "ready: export STAVE_ENDPOINTS=%s\n", strings.Join(d.endpoints, ",")); err != nil {
+		return local("write output: %w", err)
+	}
+	return d.wait(ctx)
+}
+
+// devCluster is a set of nodes within this process.
+type devCluster struct {
+	nodes     []*runningNode
+	endpoints []string
+	httpAddrs []string
+}
+
+// openDev opens all nodes in parallel, because each of them waits for the others.
+func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, error) {
+	if err := f.check(); err != nil {
+		return nil, err
+	}
+	if err := f.checkDir(); err != nil {
+		return nil, err
+	}
+	configs := f.configs(log)
+	for i := range configs {
+		c := &configs[i]
+		if err := c.listen("--base-port"); err != nil {
+			for _, c := range configs {
+				c.listeners.close()
+			}
+			return nil, err
+		}
+		c.raft.InitialCluster[c.raft.ID] = c.raft.AdvertiseRaft // all nodes share the map
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	d := &devCluster{nodes: make([]*runningNode, len(configs))}
+	var group sync.WaitGroup
+	for i, c := range configs {
+		d.endpoints, d.httpAddrs = append(d.endpoints, c.raft.APIAddr), append(d.httpAddrs, c.raft.HTTPAddr)
+		group.Go(func() {
+			n, err := openNode(ctx, c)
+			if err != nil {
+				cancel(err) // the other nodes would wait for this one
+			}
+			d.nodes[i] = n
+		})
+	}
+	group.Wait()
+	if err := context.Cause(ctx); err != nil {
+		return nil, errors.Join(err, d.close())
+	}
+	return d, nil
+}
+
+func (f devFlags) check() error {
+	switch {
+	case f.nodes < 1 || f.nodes > maxDevNodes:
+		return usagef("--nodes %d: want 1 to %d", f.nodes, maxDevNodes)
+	case f.basePort < 0 || f.basePort+201+f.nodes > 65535:
+		return usagef("--base-port %d: want 0 to %d", f.basePort, 65535-201-f.nodes)
+	}
+	return nil
+}
+
+func devID(i int) string { return fmt.Sprintf("n%d", i+1) }
+
+// nodeAddrs returns the listen addresses of the node with index i.
+func (f devFlags) nodeAddrs(i int) (api, http, raft string) {
+	if f.addrs != nil {
+		return f.addrs[3*i], f.addrs[3*i+1], f.addrs[3*i+2]
+	}
+	addr := func(offset int) string {
+		if f.basePort == 0 {
+			return net.JoinHostPort(devHost, "0")
+		}
+		return net.JoinHostPort(devHost, fmt.Sprint(f.basePort+offset+i))
+	}
+	return addr(1), addr(101), addr(201)
+}
+
+func (f devFlags) configs(log *slog.Logger) []nodeConfig {
+	cluster := map[string]string{}
+	out := make([]nodeConfig, f.nodes)
+	for i := range f.nodes {
+		api, http, raft := f.nodeAddrs(i)
+		cluster[devID(i)] = raft
+		out[i] = nodeConfig{apiListen: api, httpListen: http, raft: raftnode.Config{
+			ID: devID(i), Dir: filepath.Join(f.dir, devID(i)), RaftAddr: raft,
+			InitialCluster: cluster, Logger: log, MemoryBytes: f.memory, QuotaBytes: raftnode.QuotaFor(f.memory / int64(f.nodes)),
+		}}
+	}
+	return out
+}
+
+// checkDir refuses a directory that does not have the data of exactly this many nodes. A node whose
+// directory is missing must not start with an empty one: it could vote, but would have lost entries
+// that it acknowledged.
+func (f devFlags) checkDir() error {
+	var begun, missing []string
+	for i := range f.nodes {
+		bound, err := isBound(filepath.Join(f.dir, devID(i)))
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			missing = append(missing, devID(i))
+		case err != nil:
+			return err
+		case bound:
+			begun = append(begun, devID(i))
+		}
+	}
+	if len(begun) == 0 {
+		return nil
+	}
+	if len(missing) > 0 {
+		return local("%s holds the data of %s, but that of %s is gone. Put %s back, or delete %s to begin a new cluster",
+			f.dir, strings.Join(begun, ", "), strings.Join(missing, ", "), filepath.Join(f.dir, missing[0]), f.dir)
+	}
+	if _, err := os.Stat(filepath.Join(f.dir, devID(f.nodes))); err == nil {
+		return local("%s holds the data of more than %d nodes: start it with the --nodes it was made with", f.dir, f.nodes)
+	}
+	return nil
+}
+
+// isBound reports whether a node's directory belongs to a cluster already.
+func isBound(dir string) (bool, error) {
+	data, err := os.ReadFile(filepath.Join(dir, "identity.json"))
+	if err != nil {
+		if errors.Is(err, fs.ErrNotExist) {
+			return false, err
+		}
+		return false, local("read %s: %w", dir, err)
+	}
+	var id struct {
+		Cluster string `json:"cluster_id"`
+	}
+	if err := json.Unmarshal(data, &id); err != nil {
+		return true, nil //nolint:nilerr // the node refuses the file with a better error
+	}
+	return id.Cluster != "", nil
+}
+
+// awaitReads returns when every node answers a linearizable read, so that every node knows the
+// cluster's state.
+func (d *devCluster) awaitReads(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, devReady)
+	defer cancel()
+	for _, n := range d.nodes {
+		for {
+			_, err := n.node.Read(ctx, raftnode.Linearizable)
+			if err == nil {
+				break
+			}
+			select {
+			case <-ctx.Done():
+				return fmt.Errorf("no leader within %s: %w", devReady, err)
+			case <-n.node.Done():
+				return local("node stopped: %w", n.node.Err())
+			case <-time.After(50 * time.Millisecond):
+			}
+		}
+	}
+	return nil
+}
+
+// wait returns when ctx ends, or with the error of the first node that fails.
+func (d *devCluster) wait(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	ends := make(chan error, len(d.nodes))
+	for i, n := range d.nodes {
+		go func() {
+			err := n.wait(ctx)
+			if err != nil {
+				err = local("%s: %w", devID(i), err)
+			}
+			ends <- err
+		}()
+	}
+	return <-ends
+}
+
+// close stops the nodes one after the other, so that each leader transfers its leadership.
+func (d *devCluster) close() error {
+	var errs []error
+	for _, n := range d.nodes {
+		if n != nil {
+			errs = append(errs, n.close())
+		}
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,63 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+)
+
+func (a *app) exportCommand() *cobra.Command {
+	var file string
+	c := &cobra.Command{
+		Use: "export", Short: "Write the catalog as JSON lines",
+		Long: `Write one state of the catalog as JSON lines: the cluster with its counters, then
+databases, tables, partitions, keys. 'stave import' takes them in another cluster.`,
+		Example: "  stave export --file catalog.jsonl",
+		RunE: func(c *cobra.Command, _ []string) error {
+			return a.stream(c.Context(), func(ctx context.Context, s *connection) error {
+				if file == "" || file == "-" {
+					return a.writeOut(func(w io.Writer) error {
+						_, err := s.export(ctx, a.read(), w)
+						return err
+					})
+				}
+				var last *pb.ExportResponse
+				err := writeFile(file, func(w io.Writer) (err error) {
+					last, err = s.export(ctx, a.read(), w)
+					return err
+				})
+				return a.showResult(last, err)
+			})
+		},
+	}
+	c.Flags().StringVar(&file, "file", "", "write to this file, whole or not at all, instead of standard output; - is standard output")
+	return c
+}
+
+// export writes all rows of one state, and returns the last message of the stream.
+func (s *connection) export(ctx context.Context, read *pb.Consistency, w io.Writer) (last *pb.ExportResponse, err error) {
+	out := bufio.NewWriterSize(w, 64<<10)
+	stream, err := s.catalog.Export(ctx, &pb.ExportRequest{Consistency: read})
+	err = receive(stream, err, func(r *pb.ExportResponse) error {
+		last = r
+		for _, p := range r.GetRows() {
+			row, err := api.ExportRowFromProto(p)
+			if err != nil {
+				return err
+			}
+			if err := api.WriteExportRow(out, row); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return last, out.Flush()
+}

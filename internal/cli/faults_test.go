@@ -1,0 +1,171 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+)
+
+// ownDefaults are the defaults of a node.
+var ownDefaults = testcluster.Config{SnapshotThreshold: 1 << 16, SnapshotInterval: 10 * time.Second}
+
+// long skips tests that take minutes.
+func long(t *testing.T) {
+	t.Helper()
+	if os.Getenv("STAVE_FAULTS") == "" {
+		t.Skip("takes minutes: make faults runs it")
+	}
+}
+
+// seeded returns a random source and logs its seed. STAVE_SEED repeats a seed.
+func seeded(t *testing.T) *rand.Rand {
+	t.Helper()
+	seed := rand.Uint64()
+	if s := os.Getenv("STAVE_SEED"); s != "" {
+		if _, err := fmt.Sscan(s, &seed); err != nil {
+			t.Fatalf("STAVE_SEED %q: %v", s, err)
+		}
+	}
+	t.Logf("seed %d", seed)
+	return rand.New(rand.NewPCG(seed, 0))
+}
+
+// rounds returns how often a test repeats its fault: STAVE_ROUNDS or n.
+func rounds(t *testing.T, n int) int {
+	t.Helper()
+	if s := os.Getenv("STAVE_ROUNDS"); s != "" {
+		v, err := strconv.Atoi(s)
+		if err != nil || v < 1 {
+			t.Fatalf("STAVE_ROUNDS %q: want a number above 0", s)
+		}
+		return v
+	}
+	return n
+}
+
+// build builds this test binary, which is also the program of a node, with a build tag.
+func build(t *testing.T, tag string) string {
+	t.Helper()
+	bin := filepath.Join(t.TempDir(), tag)
+	if out, err := exec.Command("go", "test", "-c", "-tags", tag, "-o", bin, ".").CombinedOutput(); err != nil {
+		t.Fatalf("build with tag %s: %v\n%s", tag, err, out)
+	}
+	return bin
+}
+
+// processes is a cluster of processes without proxies. The test causes its faults directly.
+type processes struct {
+	*testcluster.Cluster
+	t *testing.T
+	// program and env are the program and environment of each node. The default is this test binary
+	// and no extra variables.
+	program, env map[string]string
+}
+
+// newProcesses prepares a cluster of one program without starting it.
+func newProcesses(t *testing.T, program string, cfg testcluster.Config) *processes {
+	t.Helper()
+	p := &processes{t: t, program: map[string]string{}, env: map[string]string{}}
+	cfg.Dir, cfg.Direct = t.TempDir(), true
+	cfg.Command = func(id string, args ...string) *exec.Cmd {
+		cmd := nodeProcess(id, args...)
+		cmd.Path = cmp.Or(p.program[id], cmd.Path)
+		if p.env[id] != "" {
+			cmd.Env = append(os.Environ(), p.env[id])
+		}
+		return cmd
+	}
+	c, err := testcluster.NewProc(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.Cluster = c
+	for _, id := range c.Nodes() {
+		p.program[id] = program
+	}
+	t.Cleanup(func() {
+		if err := c.Finish(); err != nil {
+			t.Error(err)
+		}
+		for _, line := range c.Complaints() {
+			t.Error(line)
+		}
+		if t.Failed() {
+			for _, id := range c.Nodes() {
+				t.Logf("log of %s:\n%s", id, p.tail(id, 30))
+			}
+		}
+	})
+	return p
+}
+
+// must fails the test if an action returned an error.
+func (p *processes) must(err error) {
+	p.t.Helper()
+	if err != nil {
+		p.t.Fatal(err)
+	}
+}
+
+// tail returns the last lines that a node printed.
+func (p *processes) tail(id string, lines int) string {
+	data, err := os.ReadFile(p.Logs()[id])
+	if err != nil {
+		return err.Error()
+	}
+	all := strings.Split(strings.TrimSpace(string(data)), "\n")
+	return strings.Join(all[max(0, len(all)-lines):], "\n")
+}
+
+// open starts the given nodes, or all, and waits until they serve.
+func (p *processes) open(ids ...string) {
+	p.t.Helper()
+	if len(ids) == 0 {
+		ids = p.Nodes()
+	}
+	p.must(p.Start(ids...))
+	for _, id := range ids {
+		await(p.t, id+" ready", func() (bool, string) {
+			st, err := p.Status(p.t.Context(), id)
+			return st.Ready, fmt.Sprintf("%+v, %v", st, err)
+		})
+	}
+}
+
+// awaitLeader waits for a leader other than the given node.
+func (p *processes) awaitLeader(except string) string {
+	p.t.Helper()
+	id, err := p.AwaitLeader(p.t.Context(), except)
+	p.must(err)
+	return id
+}
+
+// exit waits until a node has ended by itself with an error, and returns how.
+func (p *processes) exit(id string) string {
+	p.t.Helper()
+	var how *exec.ExitError
+	if err := p.Ended(id, time.Minute); !errors.As(err, &how) {
+		p.t.Fatalf("%s should have ended by itself: %v", id, err)
+	}
+	return how.String()
+}
+
+// client returns a client of the given nodes, or all.
+func (p *processes) client(ids ...string) *client.Client {
+	p.t.Helper()
+	cl, err := p.Client(ids)
+	p.must(err)
+	p.t.Cleanup(func() { _ = cl.Close() })
+	return cl
+}

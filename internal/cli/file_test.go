@@ -1,0 +1,117 @@
+package cli
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+)
+
+// Only regular files are replaced: data is written into a pipe, a link is followed, and a directory
+// is refused.
+func TestWriteFile_NoFile(t *testing.T) {
+	dir := t.TempDir()
+	pipe, link, file := filepath.Join(dir, "pipe"), filepath.Join(dir, "link"), filepath.Join(dir, "file")
+	hello := func(w io.Writer) error {
+		_, err := io.WriteString(w, "hello")
+		return err
+	}
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r, err := os.OpenFile(pipe, os.O_RDWR, 0) // with its own writer, the pipe opens without waiting for another one
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	if err := writeFile(pipe, hello); err != nil {
+		t.Error(err)
+	}
+	if at, err := os.Stat(pipe); err != nil || at.Mode()&os.ModeNamedPipe == 0 {
+		t.Fatalf("the pipe became %v: %v", at.Mode(), err)
+	}
+	got := make([]byte, 5)
+	if _, err := io.ReadFull(r, got); err != nil || string(got) != "hello" {
+		t.Errorf("read %q: %v", got, err)
+	}
+
+	if err := os.WriteFile(file, []byte("old"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(file, link); err != nil {
+		t.Fatal(err)
+	}
+	if err := writeFile(link, hello); err != nil {
+		t.Error(err)
+	}
+	if got, err := os.ReadFile(file); err != nil || string(got) != "hello" {
+		t.Errorf("the file behind the link holds %q: %v", got, err)
+	}
+	if err := writeFile(dir, hello); err == nil {
+		t.Error("a folder was written to")
+	}
+	if left, err := os.ReadDir(dir); err != nil || len(left) != 3 {
+		t.Errorf("files are left: %v, %v", left, err)
+	}
+}
+
+// Data for standard output is read from the cluster at once, however slowly the output is read, and
+// arrives completely.
+func TestWriteOut_SlowReader(t *testing.T) {
+	r, w := io.Pipe()
+	a := &app{out: w}
+	taken, ended := make(chan struct{}), make(chan error, 1)
+	part := strings.Repeat("x", 1<<16)
+	go func() {
+		ended <- a.writeOut(func(w io.Writer) error {
+			defer close(taken)
+			for range 100 {
+				if _, err := io.WriteString(w, part); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		_ = w.Close()
+	}()
+	<-taken // the output was not read yet
+	got, err := io.ReadAll(r)
+	if err != nil || string(got) != strings.Repeat(part, 100) {
+		t.Errorf("%d bytes arrived, %v", len(got), err)
+	}
+	if err := <-ended; err != nil {
+		t.Error(err)
+	}
+	_ = r.Close()
+	if err := a.writeOut(func(w io.Writer) error { _, err := io.WriteString(w, "x"); return err }); err == nil {
+		t.Error("no error although the reader is gone")
+	}
+}
+
+// A file that was written is there after a power loss.
+func TestWriteFile_PowerLoss(t *testing.T) {
+	ownDisks(t)
+	disk, err := testcluster.NewImage(t.TempDir(), 16)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer disk.Unmount() //nolint:errcheck // the directory is temporary
+	path := filepath.Join(disk.Dir, "left.stave")
+	if err := writeFile(path, func(w io.Writer) error {
+		_, err := io.WriteString(w, "state")
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(disk.LosePower(), disk.Unmount(), disk.Mount()); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := os.ReadFile(path); err != nil || string(got) != "state" {
+		t.Errorf("read %q: %v", got, err)
+	}
+}

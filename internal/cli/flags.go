@@ -1,0 +1,208 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// outputFlag is the value of --output.
+type outputFlag string
+
+const (
+	outputTable outputFlag = "table"
+	outputJSON  outputFlag = "json"
+)
+
+func (o *outputFlag) String() string { return string(*o) }
+func (o *outputFlag) Type() string   { return "table|json" }
+func (o *outputFlag) Set(s string) error {
+	switch v := outputFlag(s); v {
+	case outputTable, outputJSON:
+		*o = v
+		return nil
+	}
+	return fmt.Errorf("want table or json")
+}
+
+// consistencyFlag is the value of --consistency.
+type consistencyFlag struct {
+	c     api.Consistency
+	given bool
+}
+
+func (f *consistencyFlag) String() string {
+	if f.c.Level == api.AtLeast {
+		return f.c.Level.String() + ":" + positionText(f.c.Revision, f.c.Incarnation)
+	}
+	return f.c.Level.String()
+}
+func (f *consistencyFlag) Type() string { return "LEVEL" }
+func (f *consistencyFlag) Set(s string) error {
+	f.given = true
+	level, rest, at := strings.Cut(s, ":")
+	switch {
+	case s == api.Linearizable.String():
+		f.c = api.Consistency{}
+	case s == api.Stale.String():
+		f.c = api.Consistency{Level: api.Stale}
+	case level == api.AtLeast.String() && at:
+		rev, inc, err := parsePosition(rest)
+		if err != nil {
+			return err
+		}
+		f.c = api.Consistency{Level: api.AtLeast, Revision: rev, Incarnation: inc}
+	default:
+		return fmt.Errorf("want linearizable, stale or at-least:REV[@INCARNATION]")
+	}
+	return nil
+}
+
+// limitAge makes reads stale reads with a maximum age. It fails if another consistency level was
+// given.
+func (f *consistencyFlag) limitAge(most time.Duration) error {
+	switch {
+	case most < time.Millisecond:
+		return usagef("--max-age %s: want 1ms or more", most)
+	case f.given && f.c.Level != api.Stale:
+		return usagef("--max-age is for stale reads, --consistency is %s", f)
+	}
+	f.c.Level, f.c.MaxAge = api.Stale, most
+	return nil
+}
+
+func (f *consistencyFlag) proto() *pb.Consistency { return api.ConsistencyToProto(f.c) }
+
+// parsePosition parses "REV" or "REV@INCARNATION".
+func parsePosition(s string) (catalog.Revision, catalog.Incarnation, error) {
+	number, history, named := strings.Cut(s, "@")
+	rev, err := strconv.ParseUint(number, 10, 64)
+	if err != nil {
+		return 0, catalog.Incarnation{}, fmt.Errorf("revision %q: want a number from 0", number)
+	}
+	inc, err := api.ParseIncarnation(history)
+	if err != nil || named && inc.IsZero() {
+		return 0, catalog.Incarnation{}, fmt.Errorf("incarnation %q: want NUMBER-RANDOM as answers show it", history)
+	}
+	return catalog.Revision(rev), inc, nil
+}
+
+func positionText(rev catalog.Revision, inc catalog.Incarnation) string {
+	s := strconv.FormatUint(uint64(rev), 10)
+	if !inc.IsZero() {
+		s += "@" + inc.String()
+	}
+	return s
+}
+
+// addPair adds KEY=VALUE to a map. The value may be empty or contain "=".
+func addPair(to map[string]string, what, arg string) error {
+	k, v, ok := strings.Cut(arg, "=")
+	if !ok || k == "" {
+		return usagef("%s %q: want KEY=VALUE", what, arg)
+	}
+	if _, ok := to[k]; ok {
+		return usagef("%s %q is given twice", what, k)
+	}
+	to[k] = v
+	return nil
+}
+
+// propertyFlag defines --property, which fills a map.
+func propertyFlag(f *pflag.FlagSet, to *map[string]string, usage string) {
+	*to = map[string]string{}
+	f.Func("property", usage, func(arg string) error { return addPair(*to, "property", arg) })
+}
+
+// parseSpec parses the KEY=VALUE arguments of one partition.
+func parseSpec(args []string) (map[string]string, error) {
+	out := map[string]string{}
+	for _, arg := range args {
+		if err := addPair(out, "partition value", arg); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+// columnFlag defines a flag that adds a column to a list: "NAME TYPE" with an optional comment
+// after " -- ".
+func columnFlag(f *pflag.FlagSet, to *[]*pb.NewColumn, name, usage string) {
+	f.Func(name, usage, func(arg string) error {
+		text, comment, _ := strings.Cut(arg, " -- ")
+		name, typ, ok := strings.Cut(strings.TrimSpace(text), " ")
+		if !ok || name == "" || strings.TrimSpace(typ) == "" {
+			return usagef("column %q: want 'NAME TYPE', as 'id BIGINT NOT NULL'", arg)
+		}
+		*to = append(*to, &pb.NewColumn{Name: name, Type: strings.TrimSpace(typ), Comment: strings.TrimSpace(comment)})
+		return nil
+	})
+}
+
+// optional defines a flag whose variable stays nil unless it is given.
+func optional[T comparable](f *pflag.FlagSet, define func(to *T, name string, value T, usage string), to **T, name string, value T, usage string) {
+	v := new(T)
+	define(v, name, value, usage)
+	flag := f.Lookup(name)
+	flag.Value = &optionalValue[T]{flag.Value, v, to}
+	if value == *new(T) {
+		flag.DefValue = "" // the help shows no default
+	}
+}
+
+// optionalValue sets the pointer to a flag's variable when the flag is set.
+type optionalValue[T any] struct {
+	pflag.Value
+	v  *T
+	to **T
+}
+
+func (o *optionalValue[T]) Set(s string) error {
+	*o.to = o.v
+	return o.Value.Set(s)
+}
+
+// flagRanges are the maximum values of numeric flags, by pflag's types. Nobody runs into the
+// minimum of a signed type.
+var flagRanges = map[string]uint64{
+	"int": math.MaxInt, "int32": math.MaxInt32, "int64": math.MaxInt64, "uint32": math.MaxUint32, "uint64": math.MaxUint64,
+}
+
+// flagError describes the values that a flag accepts, if it got an invalid one.
+func flagError(err error) string {
+	var unknown *pflag.NotExistError
+	if errors.As(err, &unknown) && unknown.GetSpecifiedShortnames() != "" {
+		return fmt.Sprintf("unknown flag -%s; an argument that begins with a dash stands behind --, as in 'stave kv put -- KEY -5'", unknown.GetSpecifiedShortnames())
+	}
+	var invalid *pflag.InvalidValueError
+	if !errors.As(err, &invalid) {
+		return err.Error()
+	}
+	f := invalid.GetFlag()
+	want, plain := strings.CutPrefix(invalid.Unwrap().Error(), "want ")
+	most, number := flagRanges[f.Value.Type()]
+	switch {
+	case f.Value.Type() == "duration":
+		want = "a duration as 10s, 1m30s or 500ms"
+	case f.Value.Type() == "bool":
+		want = "true or false"
+	case number && strings.HasPrefix(f.Value.Type(), "uint"):
+		want = fmt.Sprintf("a whole number from 0 to %d", most)
+	case number && errors.Is(err, strconv.ErrRange):
+		want = fmt.Sprintf("a whole number up to %d", most)
+	case number:
+		want = "a whole number"
+	case !plain:
+		return fmt.Sprintf("--%s: %s", f.Name, want)
+	}
+	return fmt.Sprintf("--%s is %q, want %s", f.Name, invalid.GetValue(), want)
+}

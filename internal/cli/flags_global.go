@@ -1,0 +1,57 @@
+package cli
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// offlineCommands do not use the global connection flags. The server has its own certificate flags.
+var offlineCommands = []string{
+	"cert ca", "cert client", "cert node", "completion", "dev", "server", "snapshot inspect", "snapshot list", "snapshot verify", "version",
+}
+
+// readCommands use --consistency and --max-age.
+var readCommands = []string{
+	"access list", "bench", "cluster status", "database get", "database list", "export", "kv get", "kv list", "lake get", "layout",
+	"partition get", "partition list", "rebalance plan", "rebalance status", "route", "snapshot save", "table get", "table list",
+	"tablet list", "tablet snapshots",
+}
+
+// usesGlobalFlag reports whether a global flag has an effect on a command.
+func usesGlobalFlag(c *cobra.Command, flag string) bool {
+	name := strings.TrimPrefix(c.CommandPath(), "stave ")
+	switch {
+	case c.HasSubCommands(), name == "help": // they only print usage
+		return true
+	case flag == "output": // it also formats errors
+		return true
+	case flag == "timeout" && name == "snapshot list":
+		return true
+	case slices.Contains(offlineCommands, name), c.Flags().Changed("data-dir"):
+		return false
+	case flag == "consistency", flag == "max-age":
+		return slices.Contains(readCommands, name)
+	}
+	return true
+}
+
+// checkGlobalFlags rejects a global flag that the command would ignore.
+func checkGlobalFlags(c *cobra.Command) (err error) {
+	c.Root().PersistentFlags().VisitAll(func(f *pflag.Flag) {
+		if err != nil || !f.Changed || usesGlobalFlag(c, f.Name) {
+			return
+		}
+		detail := ""
+		switch {
+		case c.Parent().Name() == "cert" && f.Name == "certs-dir":
+			detail = ": use --dir to choose the output directory"
+		case c.Name() == "save":
+			detail = " with --data-dir"
+		}
+		err = usagef("--%s does not apply to '%s'%s", f.Name, c.CommandPath(), detail)
+	})
+	return err
+}

@@ -1,0 +1,75 @@
+package cli
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/stavedb/stave/test/testport"
+)
+
+// After the loss of a majority, a new cluster uses the old addresses. Open commands end with
+// RESTORED, or continue there with --follow-restore.
+func TestFollowRestore(t *testing.T) {
+	t.Parallel()
+	f := devFlags{nodes: 1, addrs: testport.Addrs(t, 3)}
+	open := func() *devCluster {
+		t.Helper()
+		f.dir = t.TempDir()
+		d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := d.awaitReads(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		return d
+	}
+	d := open()
+	r := runner{endpoints: d.endpoints}
+	type running struct {
+		out, errs syncBuffer
+		code      chan int
+	}
+	start := func(args ...string) *running {
+		p := &running{code: make(chan int, 1)}
+		go func() { p.code <- r.start(t.Context(), &p.out, &p.errs, args...) }()
+		return p
+	}
+	commands := [][]string{
+		{"watch", "--snapshot"},
+		{"tablet", "register", "1", "--listener", "h:1", "--ttl", "3s", "--keep"},
+		{"watch", "--snapshot", "--follow-restore"},
+		{"tablet", "register", "2", "--listener", "h:2", "--ttl", "3s", "--keep", "--follow-restore"},
+	}
+	var all []*running
+	for _, args := range commands {
+		p := start(args...)
+		all = append(all, p)
+		await(t, strings.Join(args, " "), func() (bool, string) { return p.out.String() != "", p.errs.String() })
+	}
+	if err := d.close(); err != nil {
+		t.Fatal(err)
+	}
+	d = open()
+	defer func() {
+		if err := d.close(); err != nil {
+			t.Error(err)
+		}
+	}()
+	for i, p := range all[:2] {
+		await(t, "the end of "+strings.Join(commands[i], " "), func() (bool, string) { return len(p.code) > 0, p.errs.String() })
+		if code, text := <-p.code, p.errs.String(); code != exitRefused || !strings.Contains(text, "error: RESTORED: ") {
+			t.Errorf("%v: exit code %d: %s", commands[i], code, text)
+		}
+	}
+	await(t, "the registration in the new cluster", func() (bool, string) {
+		text := r.must(t, "tablet", "list", "-o", "json")
+		return strings.Contains(text, `"server_id":2`) && !strings.Contains(text, `"server_id":1`), text + all[3].errs.String()
+	})
+	r.must(t, "database", "create", "after")
+	await(t, "the watch in the new cluster", func() (bool, string) {
+		text := all[2].out.String()
+		return strings.Contains(text, "database after"), text + all[2].errs.String()
+	})
+}

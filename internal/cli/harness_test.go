@@ -1,0 +1,139 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/test/testport"
+)
+
+// syncBuffer is a buffer that a running command writes and a test reads.
+type syncBuffer struct {
+	mu sync.Mutex
+	b  bytes.Buffer
+}
+
+func (s *syncBuffer) Write(p []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.b.Write(p)
+}
+
+func (s *syncBuffer) String() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.b.String()
+}
+
+// runner runs command lines against one cluster.
+type runner struct {
+	endpoints []string
+	in        string
+	env       map[string]string
+}
+
+// output is the result of one command line.
+type output struct {
+	code      int
+	out, errs string
+}
+
+func (r runner) run(ctx context.Context, args ...string) output {
+	var out, errs syncBuffer
+	code := r.start(ctx, &out, &errs, args...)
+	return output{code, out.String(), errs.String()}
+}
+
+func (r runner) start(ctx context.Context, out, errs io.Writer, args ...string) int {
+	a := &app{in: strings.NewReader(r.in), out: out, errs: errs, env: func(k string) (string, bool) {
+		if k == "STAVE_ENDPOINTS" && len(r.endpoints) > 0 {
+			return strings.Join(r.endpoints, ","), true
+		}
+		v, ok := r.env[k]
+		if k == "STAVE_ENDPOINTS" && !ok {
+			return "127.0.0.1:1", true // the default endpoint may be the developer's cluster
+		}
+		return v, ok || k == "GOGC" // the test sets its own collector options
+	}}
+	return a.run(ctx, args)
+}
+
+// must runs a command line that succeeds and returns its output.
+func (r runner) must(t testing.TB, args ...string) string {
+	t.Helper()
+	o := r.run(t.Context(), args...)
+	if o.code != exitDone {
+		t.Fatalf("stave %s: exit code %d: %s", strings.Join(args, " "), o.code, o.errs)
+	}
+	return o.out
+}
+
+// fails runs a command line that must end with an exit code and an error that contains every text.
+func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
+	t.Helper()
+	o := r.run(t.Context(), args...)
+	if o.code != code {
+		t.Errorf("stave %s: exit code %d, want %d: %s", strings.Join(args, " "), o.code, code, o.errs)
+	}
+	for _, s := range texts {
+		if !strings.Contains(o.errs, s) {
+			t.Errorf("stave %s: error %q does not contain %q", strings.Join(args, " "), o.errs, s)
+		}
+	}
+	if strings.Contains(o.errs, "goroutine ") {
+		t.Errorf("stave %s: the error holds a stack trace: %s", strings.Join(args, " "), o.errs)
+	}
+}
+
+// newDev starts a cluster in this process and returns a runner for it. Its addresses are reserved,
+// so that the endpoint of a stopped node never leads to the cluster of another test.
+func newDev(t testing.TB, nodes int) (runner, *devCluster) {
+	t.Helper()
+	f := devFlags{nodes: nodes, addrs: testport.Addrs(t, 3*nodes), dir: t.TempDir()}
+	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := d.close(); err != nil {
+			t.Errorf("close: %v", err)
+		}
+	})
+	if err := d.awaitReads(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return runner{endpoints: d.endpoints}, d
+}
+
+// await waits until f returns true. After a minute, it fails with the text from f.
+func await(t testing.TB, what string, f func() (bool, string)) {
+	t.Helper()
+	deadline := time.Now().Add(time.Minute)
+	for {
+		ok, state := f()
+		if ok {
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("waited too long for %s: %s", what, state)
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+}
+
+// decode parses one JSON document.
+func decode[T any](t testing.TB, text string) T {
+	t.Helper()
+	var v T
+	if err := json.Unmarshal([]byte(text), &v); err != nil {
+		t.Fatalf("%v in %q", err, text)
+	}
+	return v
+}

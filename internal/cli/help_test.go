@@ -1,0 +1,131 @@
+package cli
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+)
+
+// eachVerb calls f with every command that can be run.
+func eachVerb(c *cobra.Command, f func(*cobra.Command)) {
+	for _, sub := range c.Commands() {
+		eachVerb(sub, f)
+	}
+	if !c.HasSubCommands() && c.Name() != "help" {
+		f(c)
+	}
+}
+
+// Every verb has a description, an example of itself, and descriptions of all its flags.
+func TestHelp(t *testing.T) {
+	a := &app{}
+	verbs := 0
+	eachVerb(a.root(), func(c *cobra.Command) {
+		verbs++
+		path := c.CommandPath()
+		if c.Short == "" || !strings.Contains(c.Example, "stave "+strings.TrimPrefix(path, "stave ")) {
+			t.Errorf("%s: short text %q, example %q", path, c.Short, c.Example)
+		}
+		if usage := c.LocalFlags().FlagUsages(); strings.Contains(usage, "   \n") {
+			t.Errorf("%s: a flag without a text:\n%s", path, usage)
+		}
+		if out := (runner{}).must(t, append(strings.Fields(path)[1:], "--help")...); !strings.Contains(out, c.Example) {
+			t.Errorf("%s --help does not show its example:\n%s", path, out)
+		}
+	})
+	if verbs < 40 {
+		t.Errorf("%d verbs were looked at", verbs)
+	}
+}
+
+// If a text cannot be written, the program fails: on a full disk, half of a completion script may
+// remain.
+func TestHelp_NotWritten(t *testing.T) {
+	for _, line := range []string{"--help", "help", "--version", "table create --help", "completion bash", "version"} {
+		full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
+		if err != nil {
+			t.Skip(err) // only Linux has it
+		}
+		var errs syncBuffer
+		code := runner{}.start(t.Context(), full, &errs, strings.Fields(line)...)
+		if _ = full.Close(); code != exitRefused || !strings.Contains(errs.String(), "LOCAL: write output") {
+			t.Errorf("%s: exit code %d, %s", line, code, errs.String())
+		}
+	}
+}
+
+// Names are completed from the cluster, and fixed words without it. If no node answers, there are
+// no completions.
+func TestCompletion(t *testing.T) {
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	r.must(t, "database", "create", "shop")
+	r.must(t, "table", "create", "shop.t", "--column", "id INT")
+	r.must(t, "tablet", "register", "7", "--listener", "h:1")
+	r.must(t, "table", "create", "shop.p", "--column", "day STRING", "--column", "hour STRING", "--partition-key", "day,hour")
+	r.must(t, "partition", "create", "shop.p", "day=1", "hour=1", "--and", "day=1,hour=2", "--and", "day=2,hour=3")
+	r.must(t, "table", "create", "shop.x", "--column", "a$(reboot) STRING", "--partition-key", "a$(reboot)")
+	r.must(t, "partition", "create", "shop.x", "a$(reboot)=1", "--and", "a$(reboot)=2")
+	words := func(r runner, args ...string) []string {
+		var out []string
+		for line := range strings.Lines(r.run(t.Context(), append([]string{"__complete"}, args...)...).out) {
+			if line = strings.TrimSpace(line); !strings.HasPrefix(line, ":") {
+				out = append(out, line)
+			}
+		}
+		return out
+	}
+	nobody := runner{endpoints: []string{"127.0.0.1:1"}}
+	for _, c := range []struct {
+		r    runner
+		line string
+		want []string
+	}{
+		{r, "database get", []string{"shop"}},
+		{r, "table get", []string{"shop.p", "shop.t", "shop.x"}},
+		{r, "watch", []string{"shop", "shop.p", "shop.t", "shop.x"}},
+		{r, "partition drop", []string{"shop.p", "shop.t", "shop.x"}},
+		{r, "partition get shop.p", []string{"day=1", "day=2"}},
+		{r, "partition get shop.p day=1", []string{"hour=1", "hour=2"}},
+		{r, "partition list shop.nothing", nil},
+		{r, "partition get shop.x", nil}, // a shell would run the command in the name of the key
+		{r, "tablet drain", []string{"7"}},
+		{r, "cluster remove", []string{"n1"}},
+		{nobody, "table get", nil},
+		{nobody, "tablet tag", []string{tagPermanent, tagTemporary}},
+		{nobody, "completion", []string{"bash", "zsh", "fish", "powershell"}},
+		{nobody, "table list -o", []string{"table", "json"}},
+	} {
+		if got := words(c.r, append(strings.Fields(c.line), "")...); !slices.Equal(got, c.want) {
+			t.Errorf("completion of %q: %q, want %q", c.line, got, c.want)
+		}
+	}
+	for line, want := range map[string]string{ // files are completed only for file arguments, and existing names only if the command does not create them
+		"table create": ":4\n", "database create": ":4\n", "partition create shop.p": ":4\n", "partition create shop.p day=1": ":4\n",
+		"access grant bob": ":4\n", "access revoke bob": ":4\n", "lake commit shop.t": ":4\n",
+		"import": ":0\n", "snapshot list": ":0\n", "debug collect": ":0\n",
+	} {
+		if got := r.run(t.Context(), append(append([]string{"__complete"}, strings.Fields(line)...), "")...).out; got != want {
+			t.Errorf("completion of %q: %q, want %q", line, got, want)
+		}
+	}
+	for _, shell := range []string{"bash", "zsh", "fish", "powershell"} {
+		if out := (runner{}).must(t, "completion", shell); !strings.Contains(out, "stave") {
+			t.Errorf("completion script of %s: %q", shell, out)
+		}
+	}
+}
+
+// The version lists every format.
+func TestVersion(t *testing.T) {
+	v := decode[buildVersion](t, runner{}.must(t, "version", "-o", "json"))
+	if v.Version == "" || v.Commit == "" || v.Date == "" || v.Go == "" || v.Platform == "" || v.FeatureLevel == 0 || v.SnapshotFormat == 0 || v.ExportFormat == 0 {
+		t.Errorf("%+v", v)
+	}
+	if out := (runner{}).must(t, "--version"); out != "stave version "+v.Version+"\n" {
+		t.Errorf("--version prints %q", out)
+	}
+}

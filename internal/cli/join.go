@@ -1,0 +1,102 @@
+package cli
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/consensus"
+)
+
+// joiner adds this node to a running cluster, and then makes it a voter.
+type joiner struct {
+	cluster  pb.ClusterClient
+	id       string
+	log      *slog.Logger
+	nonVoter bool // the node never becomes a voter
+	close    func() error
+}
+
+// Pauses of a node that joins.
+const (
+	joinPause = time.Second
+	// joinSteady is how long the node must have been ready before it becomes a voter: an unstable
+	// voter is worse than none.
+	joinSteady = 10 * time.Second
+)
+
+// newJoiner returns a joiner that uses the API addresses of the cluster.
+func newJoiner(endpoints []string, f *serverFlags, log *slog.Logger) (*joiner, error) {
+	opts := []client.Option{client.WithName("join " + f.node.raft.ID), client.WithoutRegistration()}
+	if files, given, err := f.certs.locate(); err != nil {
+		return nil, err
+	} else if given {
+		opts = append(opts, client.WithCertFiles(files))
+	}
+	c, err := client.New(endpoints, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return &joiner{cluster: pb.NewClusterClient(c), id: f.node.raft.ID, nonVoter: f.nonVoter, log: log, close: c.Close}, nil
+}
+
+// members returns the raft addresses of the other members by id.
+func (j *joiner) members(ctx context.Context) (map[string]string, error) {
+	r, err := j.cluster.Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return nil, err
+	}
+	out := map[string]string{}
+	for _, m := range api.ClusterStatusJSON(r).Members {
+		if m.ID != j.id {
+			out[m.ID] = m.RaftAddr
+		}
+	}
+	return out, nil
+}
+
+// enter adds the node to the cluster. Only a node with a new directory may call it: a node that was
+// removed must not return by itself.
+func (j *joiner) enter(ctx context.Context, raftAddr string) {
+	j.until(ctx, "join the cluster", "joined the cluster", func() (bool, error) {
+		_, err := j.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: j.id, RaftAddress: raftAddr})
+		return true, err
+	})
+}
+
+// vote makes the node a voter once it has been ready for joinSteady.
+func (j *joiner) vote(ctx context.Context, ready func(context.Context) error) {
+	well := time.Now()
+	j.until(ctx, "become a voter", "is a voter", func() (bool, error) {
+		if ready(ctx) != nil {
+			well = time.Now()
+		}
+		if time.Since(well) < joinSteady {
+			return false, nil
+		}
+		_, err := j.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: j.id})
+		return true, err
+	})
+}
+
+// until repeats a step until it is done, and logs that.
+func (j *joiner) until(ctx context.Context, do, did string, step func() (done bool, err error)) {
+	for {
+		done, err := step()
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err != nil:
+			j.log.Warn("cannot "+do+" yet, trying again", slog.Any("error", err))
+		case done:
+			j.log.Info(did)
+			return
+		}
+		if consensus.Sleep(ctx, joinPause) != nil {
+			return
+		}
+	}
+}

@@ -1,0 +1,100 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/client"
+)
+
+func (a *app) lakeCommand() *cobra.Command {
+	return noun("lake", "Show and commit lake snapshots of tables", a.lakeGet(), a.lakeCommit())
+}
+
+func (a *app) lakeGet() *cobra.Command {
+	return a.verb(&cobra.Command{
+		Use: "get DB.T", Short: "Show the newest lake snapshot of a table, with the log offset of each bucket",
+		Example: "  stave lake get shop.orders",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		req := &pb.GetLakeSnapshotRequest{Consistency: a.read(), Table: args[0]}
+		chunks, err := client.Collect[pb.GetLakeSnapshotResponse](ctx, s.Client, pb.Storage_GetLakeSnapshot_FullMethodName, req)
+		if err != nil {
+			return err
+		}
+		v := api.LakeSnapshotJSON(chunks)
+		g := newGrid("SNAPSHOT", "PARTITION ID", "LOG OFFSETS")
+		for _, p := range v.Partitions {
+			g.add(v.SnapshotID, orDash(p.PartitionID), p.LogOffsets)
+		}
+		if len(v.Partitions) == 0 {
+			g.add(v.SnapshotID, "", "")
+		}
+		return a.show(v, g)
+	})
+}
+
+func (a *app) lakeCommit() *cobra.Command {
+	var r pb.CommitLakeSnapshotRequest
+	var offsets []string
+	c := a.verb(&cobra.Command{
+		Use: "commit DB.T SNAPSHOT --offset [PARTITION:]BUCKET=OFFSET", Short: "Commit a lake snapshot of a table",
+		Long: `Make a snapshot the newest one of a table's lake and say up to which log offset it has
+buckets; those that are not named stay as they were. All or nothing. Services that
+tier tables do so through the API; this is for repairs and rehearsals.`,
+		Example: "  stave lake commit shop.orders 7 --offset 2026-11-30:0=1200 --offset 2026-11-30:1=1180",
+	}, func(ctx context.Context, s *connection, args []string) (err error) {
+		r.Table = args[0]
+		if r.SnapshotId, err = strconv.ParseUint(args[1], 10, 64); err != nil || r.SnapshotId == 0 {
+			return usagef("snapshot %q: want a number, 1 or above", args[1])
+		}
+		named, err := parseOffsets(offsets)
+		if err != nil {
+			return err
+		}
+		for name, buckets := range named {
+			o := &pb.LakeOffsets{Buckets: buckets}
+			if name != "" {
+				p, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{Table: r.Table, Name: name})
+				if err != nil {
+					return err
+				}
+				o.PartitionId = &p.GetPartition().PartitionId
+			}
+			r.Offsets = append(r.Offsets, o)
+		}
+		slices.SortFunc(r.Offsets, func(a, b *pb.LakeOffsets) int { return cmp.Compare(a.GetPartitionId(), b.GetPartitionId()) })
+		return a.showResult(s.storage.CommitLakeSnapshot(ctx, &r))
+	})
+	c.Flags().StringArrayVar(&offsets, "offset", nil, "log offset up to which the lake has a bucket, exclusive; may be repeated")
+	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedId, "expect-snapshot", 0, "refuse unless this is the newest snapshot; 0: there is none")
+	return c
+}
+
+// parseOffsets parses [PARTITION:]BUCKET=OFFSET, and returns the offsets by partition name.
+func parseOffsets(args []string) (map[string][]*pb.BucketOffset, error) {
+	out := map[string][]*pb.BucketOffset{}
+	for _, arg := range args {
+		name, rest, ok := strings.Cut(arg, ":")
+		if !ok {
+			name, rest = "", arg
+		}
+		bucket, offset, _ := strings.Cut(rest, "=")
+		b, err1 := strconv.ParseInt(bucket, 10, 32)
+		o, err2 := strconv.ParseInt(offset, 10, 64)
+		if err1 != nil || err2 != nil {
+			return nil, usagef("--offset %q: want [PARTITION:]BUCKET=OFFSET, as 2026-11-30:0=1200", arg)
+		}
+		out[name] = append(out[name], &pb.BucketOffset{Bucket: int32(b), LogOffset: o})
+	}
+	for _, list := range out {
+		slices.SortFunc(list, func(a, b *pb.BucketOffset) int { return cmp.Compare(a.GetBucket(), b.GetBucket()) })
+	}
+	return out, nil
+}

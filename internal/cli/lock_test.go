@@ -1,0 +1,243 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+)
+
+// lockedCommand is "stave lock" with a command that writes its token to a file and then waits for
+// another file.
+type lockedCommand struct {
+	t    *testing.T
+	dir  string
+	ttl  string
+	cmd  *exec.Cmd // the program, if it is a separate process
+	errs syncBuffer
+}
+
+// args returns the arguments of the program. The command ends with status 3.
+func (l *lockedCommand) args() []string {
+	script := `cd "$0"; echo "$STAVE_LOCK_TOKEN $STAVE_LOCK_KEY $$" >tmp && mv tmp token; while ! test -e end; do sleep 0.05; done; exit 3`
+	return []string{"lock", "job", "--ttl", l.ttl, "--", "sh", "-c", script, l.dir}
+}
+
+func startLocked(t *testing.T, r runner, ttl string) *lockedCommand {
+	t.Helper()
+	l := &lockedCommand{t: t, dir: t.TempDir(), ttl: ttl}
+	l.cmd = nodeProcess("", l.args()...)
+	l.cmd.Stderr = &l.errs
+	l.cmd.Env = append(os.Environ(), programEnv+"=1", "STAVE_ENDPOINTS="+strings.Join(r.endpoints, ","))
+	if err := l.cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		_ = l.cmd.Process.Kill()
+		_ = l.cmd.Wait()
+		_ = os.WriteFile(filepath.Join(l.dir, "end"), nil, 0o600)
+	})
+	return l
+}
+
+// holds waits until the command runs, and returns its token, the guard and its process id.
+func (l *lockedCommand) holds() (token uint64, guard catalog.CompareKV, pid int) {
+	l.t.Helper()
+	await(l.t, "the lock", func() (bool, string) {
+		b, err := os.ReadFile(filepath.Join(l.dir, "token"))
+		if err != nil {
+			return false, l.errs.String()
+		}
+		words := strings.Fields(string(b))
+		token, _ = strconv.ParseUint(words[0], 10, 64)
+		pid, _ = strconv.Atoi(words[2])
+		guard = catalog.CompareKV{Key: words[1], Version: 1}
+		return true, ""
+	})
+	return token, guard, pid
+}
+
+func (l *lockedCommand) signal(s syscall.Signal) {
+	l.t.Helper()
+	if err := l.cmd.Process.Signal(s); err != nil {
+		l.t.Error(err)
+	}
+}
+
+// ends waits until the program ends and checks its exit code.
+func (l *lockedCommand) ends(code int) {
+	l.t.Helper()
+	err := l.cmd.Wait()
+	var exit *exec.ExitError
+	if !errors.As(err, &exit) || exit.ExitCode() != code {
+		l.t.Errorf("stave lock ended with %v, want exit code %d: %s", err, code, l.errs.String())
+	}
+}
+
+// If a holder is paused for longer than its session lives, another holder gets the lock. While both
+// believe to hold it, only writes with the later token are accepted. When the first holder
+// continues, it ends its command.
+func TestLock_PausedHolder(t *testing.T) {
+	t.Parallel()
+	r, d := newDev(t, 3)
+	c, err := client.New(d.endpoints)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	write := func(token uint64, guard catalog.CompareKV) error {
+		_, err := c.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{guard}, Ops: []catalog.OpKV{{Key: "resource", Value: strconv.AppendUint(nil, token, 10)}}})
+		return err
+	}
+	first := startLocked(t, r, "5s")
+	token, guard, pid := first.holds()
+	if err := write(token, guard); err != nil {
+		t.Errorf("the holder's write: %v", err)
+	}
+	second := startLocked(t, r, "1m")
+	first.signal(syscall.SIGSTOP)
+	later, laterGuard, _ := second.holds()
+	if later <= token {
+		t.Errorf("token %d after %d", later, token)
+	}
+	if err := syscall.Kill(pid, 0); err != nil {
+		t.Errorf("the command of the paused holder has ended, which proves nothing: %v", err)
+	}
+	if err := write(later, laterGuard); err != nil {
+		t.Errorf("the new holder's write: %v", err)
+	}
+	if err := write(token, guard); !errors.Is(err, catalog.ErrVersionConflict) {
+		t.Errorf("the replaced holder's write: %v", err)
+	}
+	first.signal(syscall.SIGCONT)
+	first.ends(exitRefused)
+	if !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
+		t.Errorf("the replaced holder says %q", first.errs.String())
+	}
+	await(t, "the end of the command", func() (bool, string) { return syscall.Kill(pid, 0) != nil, "it runs" })
+	if err := os.WriteFile(filepath.Join(second.dir, "end"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	second.ends(3)
+}
+
+// A holder that is cut off ends its command before another holder gets the lock.
+func TestLock_CutOffHolder(t *testing.T) {
+	t.Parallel()
+	_, d := newDev(t, 1)
+	c, err := client.New(d.endpoints)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	first := &lockedCommand{t: t, dir: t.TempDir(), ttl: "3s"}
+	var link cutLink
+	a := &app{out: io.Discard, errs: &first.errs, dial: link.dial, env: func(k string) (string, bool) {
+		if k != "STAVE_ENDPOINTS" {
+			return "", false
+		}
+		return strings.Join(d.endpoints, ","), true
+	}}
+	ended := make(chan int, 1)
+	go func() { ended <- a.run(t.Context(), first.args()) }()
+	token, _, pid := first.holds()
+	link.cut()
+	s, err := c.OpenSession(t.Context(), time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	next, err := s.Lock(t.Context(), "job")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := syscall.Kill(pid, 0); err == nil {
+		t.Errorf("command %d still runs, and the next holder has token %d after %d", pid, next.Token(), token)
+	}
+	if code := <-ended; code != exitRefused || !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
+		t.Errorf("exit code %d: %s", code, first.errs.String())
+	}
+}
+
+// cutLink makes connections until it is cut.
+type cutLink struct {
+	mu    sync.Mutex
+	conns []net.Conn
+	down  bool
+}
+
+func (l *cutLink) dial(ctx context.Context, addr string) (net.Conn, error) {
+	var d net.Dialer
+	c, err := d.DialContext(ctx, "tcp", addr)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err == nil && l.down {
+		return nil, errors.Join(errors.New("the link is cut"), c.Close())
+	}
+	l.conns = append(l.conns, c)
+	return c, err
+}
+
+func (l *cutLink) cut() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.down = true
+	for _, c := range l.conns {
+		_ = c.Close()
+	}
+}
+
+// An interrupt reaches the command, and the program returns its exit status.
+func TestLock_Interrupted(t *testing.T) {
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	l := startLocked(t, r, "1m")
+	l.holds()
+	l.signal(syscall.SIGTERM)
+	l.ends(128 + int(syscall.SIGTERM))
+	r.must(t, "lock", "job", "--wait", "30s", "--", "true") // the lock was released before its session expired
+}
+
+// The program waits for another holder's lock for the time in --wait.
+func TestLock_Busy(t *testing.T) {
+	t.Parallel()
+	r, d := newDev(t, 1)
+	c, err := client.New(d.endpoints)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	s, err := c.OpenSession(t.Context(), time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.Lock(t.Context(), "job"); err != nil {
+		t.Fatal(err)
+	}
+	r.fails(t, exitRefused, []string{"LOCAL", "not free after 1s: lock job: held by stave-client on "}, "lock", "job", "--wait", "1s", "--", "true")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var out, errs syncBuffer
+	ended := make(chan int, 1)
+	go func() { ended <- r.start(ctx, &out, &errs, "watch", "--key-prefix", "lock/", "--from", "0") }()
+	await(t, "the key of the lock", func() (bool, string) {
+		return strings.Contains(out.String(), "+ key lock/job/"), out.String() + errs.String()
+	})
+	r.must(t, "kv", "put", "other", "1")
+	cancel()
+	<-ended
+	if strings.Contains(out.String(), "other") {
+		t.Errorf("a watch of keys with a prefix shows %q", out.String())
+	}
+}

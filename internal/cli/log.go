@@ -1,0 +1,83 @@
+package cli
+
+import (
+	"bytes"
+	"io"
+	"log/slog"
+	"os"
+	"sync"
+)
+
+// newLogger returns a logger that writes to the program's error output.
+func (a *app) newLogger(level slog.Level, format string) (*slog.Logger, error) {
+	o := &slog.HandlerOptions{Level: level}
+	switch format {
+	case "text":
+		return slog.New(slog.NewTextHandler(a.errs, o)), nil
+	case "json":
+		return slog.New(slog.NewJSONHandler(a.errs, o)), nil
+	}
+	return nil, usagef("--log-format %q: want text or json", format)
+}
+
+// recentBytes is the minimum of a node's log that stays in memory; the maximum is twice that.
+const recentBytes = 256 << 10
+
+// recentLog keeps the last lines of a log.
+type recentLog struct {
+	mu   sync.Mutex
+	text []byte
+}
+
+// Write implements io.Writer. Each call must have whole lines.
+func (r *recentLog) Write(lines []byte) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.text = append(r.text, lines...)
+	if len(r.text) > 2*recentBytes {
+		last := r.text[len(r.text)-recentBytes:]
+		last = last[bytes.IndexByte(last, '\n')+1:]
+		r.text = append(r.text[:0], last...)
+	}
+	return len(lines), nil
+}
+
+// String returns the lines, oldest first.
+func (r *recentLog) String() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return string(r.text)
+}
+
+func parseLevel(s string) (slog.Level, error) {
+	var l slog.Level
+	if err := l.UnmarshalText([]byte(s)); err != nil {
+		return 0, usagef("--log-level %q: want debug, info, warn or error", s)
+	}
+	return l, nil
+}
+
+// openAudit opens the file of --audit-log for appending. "-" means out, and "" no log.
+func openAudit(path string, out io.Writer) (slog.Handler, io.Closer, error) {
+	switch path {
+	case "":
+		return nil, io.NopCloser(nil), nil
+	case "-":
+		return auditHandler(out), io.NopCloser(nil), nil
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return nil, nil, local("--audit-log: %w", err)
+	}
+	return auditHandler(f), f, nil
+}
+
+// auditHandler returns a JSON handler without level and message, which are the same in all lines.
+func auditHandler(w io.Writer) slog.Handler {
+	return slog.NewJSONHandler(w, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == slog.LevelKey || a.Key == slog.MessageKey {
+			return slog.Attr{}
+		}
+		return a
+	}})
+}

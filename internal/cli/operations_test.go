@@ -1,0 +1,43 @@
+package cli
+
+import (
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+)
+
+// docs/OPERATIONS.md lists every metric of a node.
+func TestOperations_Metrics(t *testing.T) {
+	t.Parallel()
+	doc, err := os.ReadFile("../../docs/OPERATIONS.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, d := newDev(t, 1)
+	resp, err := http.Get("http://" + d.httpAddrs[0] + "/metrics") //nolint:noctx // a server of this test
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close() //nolint:errcheck // only read
+	text, err := io.ReadAll(resp.Body)
+	if err != nil || resp.StatusCode != http.StatusOK {
+		t.Fatalf("metrics: %s, %v", resp.Status, err)
+	}
+	n := 0
+	for line := range strings.Lines(string(text)) {
+		name, ok := strings.CutPrefix(line, "# HELP stave_")
+		if !ok {
+			continue
+		}
+		n++
+		name, _, _ = strings.Cut("stave_"+name, " ")
+		if !strings.Contains(string(doc), "`"+name+"`") {
+			t.Errorf("%s is not in docs/OPERATIONS.md", name)
+		}
+	}
+	if n < 20 {
+		t.Errorf("%d metrics", n)
+	}
+}

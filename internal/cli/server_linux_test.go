@@ -1,0 +1,34 @@
+package cli
+
+import (
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// A full and a read-only file system lead to different errors at the start.
+func TestServer_BadFileSystem(t *testing.T) {
+	for _, c := range []struct{ name, options, want string }{
+		{"full", "size=4k,nr_inodes=3", "no space is left for data directory "},
+		{"read-only", "ro", "is on a read-only file system"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			dir := t.TempDir()
+			if err := syscall.Mount("none", dir, "tmpfs", 0, strings.TrimSuffix(c.options, "ro")); err != nil {
+				t.Skipf("this user may not mount a file system to try it on: %v", err)
+			}
+			defer func() {
+				if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
+					t.Error(err)
+				}
+			}()
+			if c.options == "ro" {
+				if err := syscall.Mount("none", dir, "tmpfs", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
+					t.Skipf("this user may not make a file system read-only: %v", err)
+				}
+			}
+			runner{}.fails(t, exitRefused, []string{"LOCAL", dir, c.want}, oneNode(t, "n1", filepath.Join(dir, "data"))...)
+		})
+	}
+}

@@ -1,0 +1,151 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/test/testport"
+)
+
+// oneNode returns the command line of a cluster of one node in dir. id may differ from the id in
+// the initial cluster.
+func oneNode(t *testing.T, id, dir string) []string {
+	t.Helper()
+	addrs := testport.Addrs(t, 3)
+	return []string{
+		"server", "--id", id, "--data-dir", dir, "--raft-addr", addrs[2], "--api-addr", addrs[0], "--http-addr", addrs[1],
+		"--initial-cluster", id + "=" + addrs[2], "--log-level", "error",
+	}
+}
+
+// flagOf returns the value of a flag in a command line.
+func flagOf(args []string, name string) string {
+	for i, a := range args {
+		if a == name {
+			return args[i+1]
+		}
+	}
+	return ""
+}
+
+// serve runs a server until the test calls stop, which checks that it ends without an error.
+func serve(t *testing.T, args []string) (r runner, stop func()) {
+	t.Helper()
+	b := runner{}.background(t, args...)
+	r = runner{endpoints: []string{flagOf(args, "--api-addr")}}
+	await(t, "the server", func() (bool, string) {
+		o := r.run(t.Context(), "database", "list", "--timeout", "1s")
+		return o.code == exitDone, o.errs + b.errs.String()
+	})
+	return r, func() {
+		if code := b.end(t); code != exitDone {
+			t.Errorf("interrupted server: exit code %d: %s", code, b.errs.String())
+		}
+	}
+}
+
+// A server keeps its data across a restart. Its directory cannot be used by a second process, by
+// another node or with another store.
+func TestServer_Directory(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "not", "there", "yet")
+	args := oneNode(t, "n1", dir)
+	r, stop := serve(t, args)
+	r.must(t, "database", "create", "shop")
+	runner{}.fails(t, exitRefused, []string{"LOCAL", dir, "stop it, or choose another --data-dir"}, oneNode(t, "n1", dir)...)
+	stop()
+
+	runner{}.fails(t, exitRefused, []string{dir + " belongs to node n1, not to n2"}, oneNode(t, "n2", dir)...)
+
+	r, stop = serve(t, args)
+	if got := r.must(t, "database", "list"); !strings.Contains(got, "shop") {
+		t.Errorf("databases after a restart: %s", got)
+	}
+	stop()
+
+	if err := os.WriteFile(filepath.Join(dir, "identity.json"), []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	runner{}.fails(t, exitRefused, []string{"identity.json", "corrupt"}, args...)
+}
+
+// If a port is in use, the error names the flag that sets it.
+func TestServer_PortInUse(t *testing.T) {
+	for _, flag := range []string{"--raft-addr", "--api-addr", "--http-addr"} {
+		t.Run(flag, func(t *testing.T) {
+			args := oneNode(t, "n1", t.TempDir())
+			l, err := net.Listen("tcp", flagOf(args, flag))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer l.Close()
+			runner{}.fails(t, exitRefused, []string{"LOCAL", "port " + flagOf(args, flag) + " is in use", flag}, args...)
+		})
+	}
+}
+
+// A data directory that cannot be created or written is refused with one sentence that names it.
+func TestServer_BadDirectory(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct{ name, dir, want string }{
+		{"a file", file, "cannot be made; choose another --data-dir"},
+		{"below a file", filepath.Join(file, "data"), "cannot be made"},
+		{"where nothing can be made", "/dev/null/stave", "cannot be made"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			runner{}.fails(t, exitRefused, []string{"LOCAL", c.dir, c.want}, oneNode(t, "n1", c.dir)...)
+		})
+	}
+}
+
+// Every reason why a node cannot be opened has its own instructions.
+func TestNodeError(t *testing.T) {
+	cfg := raftnode.Config{ID: "n1", Dir: "/data", RaftAddr: "h:1"}
+	for _, c := range []struct {
+		err  error
+		want string
+	}{
+		{context.Canceled, "stopped before the node was open"},
+		{raftnode.ErrClosed, "stopped before the node was open"},
+		{syscall.EADDRINUSE, "port h:1 is in use by another program: stop it, or choose another with --raft-addr"},
+		{raftnode.ErrDirInUse, "another stave runs on /data"},
+		{syscall.ENOSPC, "no space is left for data directory /data"},
+		{syscall.EROFS, "data directory /data is on a read-only file system"},
+		{fs.ErrPermission, "data directory /data cannot be written by this user"},
+		{raftnode.ErrForgotten, raftnode.ErrForgotten.Error()},
+	} {
+		err := nodeError(cfg, fmt.Errorf("open: %w", c.err))
+		var own *localError
+		if !errors.As(err, &own) || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%v becomes %v, want a local error with %q", c.err, err, c.want)
+		}
+	}
+}
+
+// If the log of a node is JSON, its final error is a JSON line, too.
+func TestServer_FatalErrorAsJSON(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "identity.json"), []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range [][]string{oneNode(t, "n1", dir), {"server", "--id", "n1"}} {
+		o := runner{}.run(t.Context(), append(args, "--log-format", "json")...)
+		var line struct{ Level, Msg, Code string }
+		if err := json.Unmarshal([]byte(o.errs), &line); err != nil || line.Level != "ERROR" || line.Msg == "" || line.Code == "" || o.code == exitDone {
+			t.Errorf("exit code %d, want one line of JSON: %v: %s", o.code, err, o.errs)
+		}
+	}
+}

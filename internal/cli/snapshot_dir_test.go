@@ -1,0 +1,108 @@
+package cli
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stavedb/stave/raftnode"
+)
+
+// fingerprint lists every file of a directory with its content and time.
+func fingerprint(t *testing.T, dir string) string {
+	t.Helper()
+	var out strings.Builder
+	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		info, err := e.Info()
+		if err != nil {
+			return err
+		}
+		fmt.Fprintln(&out, path, info.Mode(), info.ModTime())
+		if !info.IsDir() {
+			data, err := os.ReadFile(path)
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(&out, "%x\n", sha256.Sum256(data))
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return out.String()
+}
+
+// Only one directory is left of a cluster, and its node does not start. All writes are saved from
+// its log, with and without a snapshot before it, and start a new cluster. The directory is not
+// changed. A directory in use is refused.
+func TestSnapshotSave_DataDir(t *testing.T) {
+	for _, threshold := range []string{"0", "20"} {
+		t.Run("threshold "+threshold, func(t *testing.T) {
+			t.Parallel()
+			dir := filepath.Join(t.TempDir(), "data")
+			file := filepath.Join(t.TempDir(), "left.stave")
+			args := append(oneNode(t, "n1", dir), "--snapshot-threshold", threshold, "--snapshot-interval", "100ms")
+			r, stop := serve(t, args)
+			r.must(t, "database", "create", "shop")
+			for i := range 50 {
+				r.must(t, "kv", "put", fmt.Sprintf("k%02d", i), "v")
+			}
+			if threshold != "0" {
+				await(t, "a snapshot", func() (bool, string) {
+					found, _ := filepath.Glob(filepath.Join(dir, "snapshots", "snapshots", "*-*", "state.bin")) //nolint:errcheck // the pattern is valid
+					return len(found) > 0, "none"
+				})
+				r.must(t, "kv", "put", "last", "v")
+			}
+			want := r.must(t, "export")
+			runner{}.fails(t, exitRefused, []string{"in use", "stop the node"}, "snapshot", "save", file, "--data-dir", dir)
+			stop()
+
+			before := fingerprint(t, dir)
+			saved := decode[savedDirectory](t, runner{}.must(t, "snapshot", "save", file, "--data-dir", dir, "-o", "json"))
+			if after := fingerprint(t, dir); after != before {
+				t.Errorf("the directory was changed:\n%s\nwas\n%s", after, before)
+			}
+			if left, err := os.ReadDir(filepath.Dir(file)); err != nil || len(left) != 1 {
+				t.Errorf("left alongside the file: %v, %v", left, err)
+			}
+			if (saved.CommittedIndex > 0) != (threshold != "0") || saved.LogIndex < saved.CommittedIndex || saved.LogTerm == 0 {
+				t.Errorf("saved %+v", saved)
+			}
+			runner{}.must(t, "snapshot", "verify", file)
+			ended, end := context.WithCancel(t.Context())
+			end()
+			scratch := t.TempDir()
+			if _, _, err := raftnode.ReplayDir(ended, dir, scratch); !errors.Is(err, context.Canceled) {
+				t.Errorf("ended by its caller: %v", err)
+			}
+			if left, err := os.ReadDir(scratch); err != nil || len(left) > 0 {
+				t.Errorf("left behind: %v, %v", left, err)
+			}
+
+			fresh, stop := serve(t, oneNode(t, "n1", filepath.Join(t.TempDir(), "new")))
+			defer stop()
+			fresh.must(t, "snapshot", "restore", file, "--yes")
+			if got := fresh.must(t, "export"); rowsOf(got) != rowsOf(want) {
+				t.Errorf("restored:\n%s\nwant\n%s", got, want)
+			}
+		})
+	}
+	runner{}.fails(t, exitRefused, []string{"no data directory"}, "snapshot", "save", filepath.Join(t.TempDir(), "f"), "--data-dir", t.TempDir())
+}
+
+// rowsOf returns an export without its first line, which has the cluster's history.
+func rowsOf(export string) string {
+	_, rows, _ := strings.Cut(export, "\n")
+	return rows
+}

@@ -1,0 +1,133 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/test/testport"
+)
+
+// probe returns the status and text of a path on a node's HTTP port; 0 if there is no answer.
+func probe(addr, path string) (int, string) {
+	resp, err := http.Get("http://" + addr + path) //nolint:noctx // a server of this test
+	if err != nil {
+		return 0, err.Error()
+	}
+	defer resp.Body.Close() //nolint:errcheck // only read
+	text, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return 0, err.Error()
+	}
+	return resp.StatusCode, string(text)
+}
+
+// serviceManager returns a socket for a node's notifications, like that of systemd.
+func serviceManager(t *testing.T) (runner, *net.UnixConn) {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "") //nolint:usetesting // t.TempDir may exceed the length limit of a socket path
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	path := filepath.Join(dir, "notify")
+	l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	return runner{env: map[string]string{"NOTIFY_SOCKET": path}}, l
+}
+
+// notified returns the message that arrives on the socket within d.
+func notified(t *testing.T, l *net.UnixConn, d time.Duration) string {
+	t.Helper()
+	if err := l.SetReadDeadline(time.Now().Add(d)); err != nil {
+		t.Fatal(err)
+	}
+	buf := make([]byte, 100)
+	n, _ := l.Read(buf)
+	return string(buf[:n])
+}
+
+// The service manager is notified once, when a node is ready, and not while the node waits to be
+// added.
+func TestServer_Notifies(t *testing.T) {
+	t.Parallel()
+	first := oneNode(t, "n1", t.TempDir())
+	r, stop := serve(t, first)
+	manager, l := serviceManager(t)
+	second := oneNode(t, "n2", t.TempDir())
+	b := manager.background(t, append(second, "--initial-cluster", flagOf(first, "--initial-cluster"))...)
+	await(t, "the question to be added", func() (bool, string) {
+		_, text := probe(flagOf(second, "--http-addr"), "/readyz")
+		return strings.Contains(text, "stave cluster add"), text
+	})
+	if got := notified(t, l, time.Millisecond); got != "" {
+		t.Errorf("%q before the node is a member", got)
+	}
+	r.must(t, "cluster", "add", "n2="+flagOf(second, "--raft-addr"))
+	if got := notified(t, l, time.Minute); got != "READY=1" {
+		t.Errorf("%q after it was added: %s", got, b.errs.String())
+	}
+	if code := b.end(t); code != exitDone {
+		t.Errorf("exit code %d: %s", code, b.errs.String())
+	}
+	if got := notified(t, l, time.Millisecond); got != "" {
+		t.Errorf("%q as well", got)
+	}
+	stop()
+}
+
+// An orchestrator may start each node only when the previous one is ready, as a Kubernetes
+// StatefulSet does. With exclude=peers, it can start a new cluster, and one that was stopped
+// completely. The plain probe fails until there is a leader.
+func TestServer_StartedOneByOne(t *testing.T) {
+	t.Parallel()
+	const size = 3
+	apiAddrs, httpAddrs, raftAddrs, dir := testport.Addrs(t, size), testport.Addrs(t, size), testport.Addrs(t, size), t.TempDir()
+	cluster := ""
+	for i := range size {
+		cluster += fmt.Sprintf(",%s=%s", devID(i), raftAddrs[i])
+	}
+	for _, when := range []string{"new", "stopped"} {
+		var nodes []*running
+		for i := range size {
+			manager, l := serviceManager(t) // systemctl start waits for this
+			nodes = append(nodes, manager.background(t, "server", "--id", devID(i), "--data-dir", filepath.Join(dir, devID(i)), "--raft-addr", raftAddrs[i],
+				"--api-addr", apiAddrs[i], "--http-addr", httpAddrs[i], "--initial-cluster", cluster[1:], "--log-level", "error"))
+			if got := notified(t, l, time.Minute); got != "READY=1" {
+				t.Errorf("%s notified %q: %s", devID(i), got, nodes[i].errs.String())
+			}
+			for k := range i + 1 { // all earlier nodes are ready
+				await(t, fmt.Sprintf("%s, a %s cluster, with %d nodes", devID(k), when, i+1), func() (bool, string) {
+					code, text := probe(httpAddrs[k], "/readyz?exclude=peers")
+					return code == http.StatusOK, text
+				})
+			}
+			if code, text := probe(httpAddrs[0], "/readyz"); i == 0 && code != http.StatusServiceUnavailable {
+				t.Errorf("alone in a %s cluster: %d %s", when, code, text)
+			}
+		}
+		for i := range size {
+			await(t, devID(i)+" is ready", func() (bool, string) {
+				code, text := probe(httpAddrs[i], "/readyz")
+				return code == http.StatusOK, text
+			})
+		}
+		if code, text := probe(httpAddrs[0], "/readyz?exclude=disk"); code != http.StatusBadRequest {
+			t.Errorf("an unknown exclusion: %d %s", code, text)
+		}
+		for _, b := range nodes {
+			if code := b.end(t); code != exitDone {
+				t.Errorf("exit code %d: %s", code, b.errs.String())
+			}
+		}
+	}
+}

@@ -1,0 +1,140 @@
+package cli
+
+import (
+	"context"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// elected is the JSON of an election's result for one bucket.
+type elected struct {
+	// Partition is set if the command covers several partitions.
+	Partition string `json:"partition,omitempty"`
+	Bucket    int32  `json:"bucket"`
+	// Code is OK if the preferred leader leads the bucket.
+	Code        string `json:"code"`
+	Leader      *int32 `json:"leader"`
+	LeaderEpoch int32  `json:"leader_epoch"`
+	Preferred   int32  `json:"preferred"`
+}
+
+// outcome returns the code as text.
+func (e elected) outcome() string {
+	if e.Code == catalog.Code(0).String() {
+		return "done"
+	}
+	return e.Code
+}
+
+func (a *app) tabletElect() *cobra.Command {
+	var only []int32
+	c := a.verb(&cobra.Command{
+		Use: "elect DB.T [KEY=VALUE ...]", Short: "Let preferred leaders lead",
+		Long: `Move the leadership of the buckets of a table or partition to the first of their
+replicas, where that one is alive and in sync. Leaders that failed over do not move
+back by themselves. Without a partition a partitioned table is gone through as a whole,
+and the buckets that another replica led are shown.`,
+		Example: "  stave tablet elect shop.orders\n  stave tablet elect shop.orders dt=2026-11-30",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		read, everywhere := s.buckets, false
+		if len(args) == 1 && len(only) == 0 {
+			r, err := s.catalog.GetTable(ctx, &pb.GetTableRequest{Table: args[0]})
+			if err != nil {
+				return err
+			}
+			if everywhere = len(r.GetTable().GetPartitionKeys()) > 0; everywhere {
+				read = s.bucketsEverywhere
+			}
+		}
+		list, err := read(ctx, args)
+		if err != nil {
+			return err
+		}
+		if everywhere {
+			list = slices.DeleteFunc(list, func(b placed) bool { return b.Leader != nil && b.GetLeader() == b.GetReplicas()[0] })
+		}
+		if len(only) > 0 {
+			list = nil
+			for _, n := range only {
+				b, err := s.bucket(ctx, args, n)
+				if err != nil {
+					return err
+				}
+				list = append(list, b)
+			}
+		}
+		codes, err := s.elect(ctx, list)
+		if err != nil {
+			return err
+		}
+		now, err := read(ctx, args)
+		if err != nil {
+			return err
+		}
+		return a.showElected(list, codes, now, everywhere)
+	})
+	c.Flags().Int32SliceVar(&only, "bucket", nil, "numbers of the buckets; default: all")
+	return c
+}
+
+// bucketsEverywhere reads the buckets of all partitions of a table.
+func (s *connection) bucketsEverywhere(ctx context.Context, args []string) ([]placed, error) {
+	req := &pb.ListPartitionsRequest{Table: args[0]}
+	list, err := rows(ctx, s, pb.Catalog_ListPartitions_FullMethodName, req, (*pb.ListPartitionsResponse).GetPartitions,
+		func(p *pb.Partition) []placed { return bucketsOf(p.GetTableId(), p, p.GetAssignment()) })
+	return slices.Concat(list...), err
+}
+
+// elect elects the preferred leaders of buckets, with as many buckets per command as allowed.
+func (s *connection) elect(ctx context.Context, list []placed) (codes []int32, err error) {
+	for some := range slices.Chunk(list, catalog.MaxBucketChanges) {
+		req := &pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED}
+		for _, b := range some {
+			req.Buckets = append(req.Buckets, b.ref)
+		}
+		r, err := s.placement.ElectLeaders(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		codes = append(codes, r.GetResult().GetBucketCodes()...)
+	}
+	return codes, nil
+}
+
+// showElected prints the current leaders of buckets after an election with these codes.
+func (a *app) showElected(list []placed, codes []int32, now []placed, everywhere bool) error {
+	type id struct {
+		partition uint64
+		bucket    int32
+	}
+	idOf := func(b placed) id { return id{b.ref.GetPartitionId(), b.ref.GetBucket()} }
+	current := map[id]placed{}
+	for _, b := range now {
+		current[idOf(b)] = b
+	}
+	out := []elected{}
+	head, from := []string{"PARTITION", "BUCKET", "PREFERRED", "LEADER", "LEADER EPOCH", "OUTCOME"}, 1
+	if everywhere {
+		from = 0
+	}
+	g := newGrid(head[from:]...)
+	for i, was := range list {
+		b, ok := current[idOf(was)]
+		if !ok || i >= len(codes) {
+			continue // the bucket was dropped meanwhile
+		}
+		v := elected{
+			Bucket: b.ref.GetBucket(), Code: catalog.Code(codes[i]).String(), Leader: b.Leader, LeaderEpoch: b.GetLeaderEpoch(), Preferred: b.GetReplicas()[0],
+		}
+		if everywhere {
+			v.Partition = b.partition
+		}
+		out = append(out, v)
+		g.add([]any{v.Partition, v.Bucket, v.Preferred, orDash(v.Leader), v.LeaderEpoch, v.outcome()}[from:]...)
+	}
+	return a.show(out, g)
+}

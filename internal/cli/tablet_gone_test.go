@@ -1,0 +1,46 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stavedb/stave/api"
+)
+
+// A tablet server that registered once and is gone does not prevent the creation of tables, and can
+// be removed with the commands in the errors, whether there are other servers or not.
+func TestTablet_GoneForGood(t *testing.T) {
+	t.Parallel()
+	for _, others := range []bool{false, true} {
+		r, _ := newDev(t, 1)
+		r.must(t, "database", "create", "shop")
+		r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "3s")
+		r.must(t, "table", "create", "shop.old", "--column", "a INT", "--buckets", "2")
+		await(t, "the end of the lease", func() (bool, string) {
+			text := r.must(t, "tablet", "list")
+			return strings.Contains(text, "expired"), text
+		})
+		create := []string{"table", "create", "shop.new", "--column", "a INT", "--buckets", "2"}
+		if others {
+			r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
+			r.must(t, "tablet", "tag", "permanent-offline", "1")
+			o := r.run(t.Context(), "rebalance", "apply", "-o", "json")
+			plan := decode[api.Rebalance](t, o.out)
+			if o.code != exitDone || plan.Status != "failed" || len(plan.Moves) != 2 || !strings.Contains(plan.Moves[1].Problem, "bucket 1 of shop.old: no copy is left") {
+				t.Errorf("a plan without a copy to move: %+v", plan)
+			}
+		} else {
+			r.fails(t, exitRefused, []string{"0 live of 1 registered", "unregister"}, create...)
+		}
+		r.fails(t, exitRefused, []string{"2 bucket replicas", "--abandon"}, "tablet", "unregister", "1")
+		r.must(t, "tablet", "unregister", "1", "--abandon")
+		r.must(t, create...)
+		if !others {
+			r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
+		}
+		r.must(t, "rebalance", "apply")
+		if text := r.must(t, "tablet", "elect", "shop.old"); strings.Count(text, "done") != 2 {
+			t.Errorf("buckets of the server that is gone: %s", text)
+		}
+	}
+}
