@@ -48,25 +48,25 @@ race-short: ## run the tests of what runs concurrently under the race detector, 
 	$(GO) test -race -short -vet=off -timeout 12m $(RACED:%=./%)
 
 scripts: ## run testdata/scripts in virtual time, or with RUNNER=proc against processes
-	$(GO) test -count=1 -timeout 30m ./internal/cli -run 'TestScripts$$' -runner $(RUNNER) -seed $(SEED) -keep $(KEEP)
+	$(GO) test -count=1 -timeout 30m ./test/jepsen -run 'TestScripts$$' -runner $(RUNNER) -seed $(SEED) -keep $(KEEP)
 
 simulate: ## make SEEDS random histories in virtual time, or the one of SEED
 	$(GO) test -count=1 -timeout 0 ./test/simulation -run 'TestSimulate$$' -v -seed $(SEED) -seeds $(SEEDS) -keep $(KEEP)
 
 faults: ## run processes under kills, lost power and faulty disks, of two versions (root; 20 minutes)
-	$(ON_DISK) STAVE_FAULTS=1 $(GO) test -count=1 -timeout 60m ./internal/cli -run TestFaults_ -v
+	$(ON_DISK) STAVE_FAULTS=1 $(GO) test -count=1 -timeout 60m ./test/jepsen -run TestFaults_ -v
 
 torture: ## run random faults against processes for DURATION, with SEED
-	$(ON_DISK) $(GO) test -race -count=1 -timeout 0 ./internal/cli -run 'TestTorture$$' -v -torture $(DURATION) -seed $(SEED) -keep $(KEEP)
+	$(ON_DISK) $(GO) test -race -count=1 -timeout 0 ./test/jepsen -run 'TestTorture$$' -v -torture $(DURATION) -seed $(SEED) -keep $(KEEP)
 
 torture-short: ## a minute of torture without the race detector, always with one seed
-	$(ON_DISK) $(GO) test -count=1 -timeout 10m ./internal/cli -run 'TestTorture$$' -v -torture 1m -seed 1 -keep $(KEEP)
+	$(ON_DISK) $(GO) test -count=1 -timeout 10m ./test/jepsen -run 'TestTorture$$' -v -torture 1m -seed 1 -keep $(KEEP)
 
 soak: ## torture for four hours, without the race detector
-	$(ON_DISK) $(GO) test -count=1 -timeout 0 ./internal/cli -run 'TestTorture$$' -v -torture 4h -seed $(SEED) -keep $(KEEP)
+	$(ON_DISK) $(GO) test -count=1 -timeout 0 ./test/jepsen -run 'TestTorture$$' -v -torture 4h -seed $(SEED) -keep $(KEEP)
 
 mutants: ## plant each bug of testdata/mutants and show that the suite finds it
-	$(GO) test -count=1 -timeout 0 ./internal/cli -run 'TestMutants$$' -v -mutants
+	$(GO) test -count=1 -timeout 0 ./test/jepsen -run 'TestMutants$$' -v -mutants
 
 model: ## check the rules of consensus in every order of events, within bounds (two minutes of one core)
 	$(GO) test -count=1 -timeout 30m ./test/model -v -full

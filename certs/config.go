@@ -110,3 +110,20 @@ func (c *Credentials) shakeHands(ctx context.Context, conn *tls.Conn) (*tls.Conn
 	}
 	return conn, nodes, nil
 }
+
+// Verify returns s with the chains of its peer's certificate to the CAs of c, or without chains if those
+// do not trust it as a client. Use it for connections that another configuration has accepted.
+func (c *Credentials) Verify(s tls.ConnectionState) tls.ConnectionState {
+	s.VerifiedChains = nil
+	if len(s.PeerCertificates) > 0 {
+		o := x509.VerifyOptions{Roots: c.loaded.Load().roots, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+		for _, cert := range s.PeerCertificates[1:] {
+			o.Intermediates.AddCert(cert)
+		}
+		s.VerifiedChains, _ = s.PeerCertificates[0].Verify(o) //nolint:errcheck // there are no chains then
+	}
+	return s
+}
+
+// Files returns the argument of Open.
+func (c *Credentials) Files() Files { return c.files }

@@ -60,7 +60,7 @@ type Config struct {
 	// AdvertiseRaft is the host:port others reach RaftAddr at; default RaftAddr.
 	// An unspecified host such as 0.0.0.0 is refused.
 	AdvertiseRaft string
-	// APIAddr and HTTPAddr are where other processes reach the server.Server of this
+	// APIAddr and HTTPAddr are where other processes reach the API of this
 	// node: clients learn the nodes of the cluster from them. Leave them empty if there is
 	// no server.
 	APIAddr, HTTPAddr string
@@ -69,7 +69,7 @@ type Config struct {
 	// cluster of these nodes and never begins one.
 	InitialCluster map[string]string
 	// TLS is the node's certificate, see certs.Open. The raft port then takes only nodes of
-	// the same authority, and package server protects its ports with it too. The node reads
+	// the same authority, and package stave protects its other ports with it too. The node reads
 	// changed files again while it runs.
 	TLS *certs.Credentials
 	// Insecure lets a node without TLS listen on addresses that other machines reach:
@@ -104,6 +104,9 @@ type Config struct {
 	// members n2, n3", each time that changes. peers is true if Open waits only for these
 	// nodes to answer. Open continues when OnWait returns. Default: the wait is only logged.
 	OnWait func(what string, peers bool)
+	// OnNewDirectory is called once if Dir is new, after Open has locked it and before Open
+	// contacts the initial members.
+	OnNewDirectory func()
 
 	// Network, Clock and Faults are seams with real defaults. A custom Network may protect
 	// its connections itself, so it requires neither TLS nor Insecure.
@@ -157,13 +160,13 @@ func (c Config) Validate() error {
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if !validID.MatchString(c.ID) {
-		fail("id %q: want 1 to 64 letters, digits, '.', '_' or '-'", c.ID)
+		fail("Config.ID is %q, want 1 to 64 letters, digits, '.', '_' or '-'", c.ID)
 	}
 	if c.Dir == "" {
-		fail("data directory is not set")
+		fail("Config.Dir is not set")
 	}
 	if c.RaftAddr == "" {
-		fail("raft address is not set")
+		fail("Config.RaftAddr is not set")
 	}
 	if c.TLS != nil && len(c.TLS.Nodes()) == 0 {
 		fail("%s is a client's: node %q needs one of its own, from 'stave cert node' or certs.Issue.Node", c.TLS, c.ID)
@@ -172,42 +175,42 @@ func (c Config) Validate() error {
 	}
 	if c.Network == nil && c.RaftAddr != "" {
 		if err := c.protects(c.RaftAddr); err != nil {
-			fail("raft address %w", err)
+			fail("Config.RaftAddr %w", err)
 		}
 	}
 	d := c.withDefaults()
 	// The node's own address is complete once it listens.
 	pending := func(addr string) bool { return addr == d.AdvertiseRaft && raftnet.HasZeroPort(c.RaftAddr) }
 	if d.AdvertiseRaft != "" { // without it RaftAddr is missing, which is reported above
-		if err := checkAddress("advertised raft address", d.AdvertiseRaft, pending(d.AdvertiseRaft)); err != nil {
+		if err := checkAddress("Config.AdvertiseRaft", d.AdvertiseRaft, pending(d.AdvertiseRaft)); err != nil {
 			errs = append(errs, err)
 		}
 	}
 	for id, addr := range c.InitialCluster {
 		if !validID.MatchString(id) {
-			fail("initial cluster: id %q: want 1 to 64 letters, digits, '.', '_' or '-'", id)
+			fail("Config.InitialCluster: ID %q: want 1 to 64 letters, digits, '.', '_' or '-'", id)
 		}
-		if err := checkAddress("initial cluster: address of "+id, addr, id == c.ID && pending(addr)); err != nil {
+		if err := checkAddress("Config.InitialCluster: address of "+id, addr, id == c.ID && pending(addr)); err != nil {
 			errs = append(errs, err)
 		}
 	}
 	if own, ok := c.InitialCluster[c.ID]; ok && own != d.AdvertiseRaft {
-		fail("initial cluster: address of %s is %s, but the node advertises %s", c.ID, own, d.AdvertiseRaft)
+		fail("Config.InitialCluster: address of %s is %s, but the node advertises %s", c.ID, own, d.AdvertiseRaft)
 	}
 	if v := d.HeartbeatTimeout; v < 10*time.Millisecond || v > time.Minute {
-		fail("heartbeat timeout %s is not in 10ms..1m", v)
+		fail("Config.HeartbeatTimeout %s is not in 10ms..1m", v)
 	}
 	if v := d.SnapshotInterval; v < 5*time.Millisecond || v > 24*time.Hour {
-		fail("snapshot interval %s is not in 5ms..24h", v)
+		fail("Config.SnapshotInterval %s is not in 5ms..24h", v)
 	}
 	if c.MemoryBytes < 0 {
-		fail("memory %d is below 0 bytes", c.MemoryBytes)
+		fail("Config.MemoryBytes %d is below 0 bytes", c.MemoryBytes)
 	}
 	if c.QuotaBytes < 0 {
-		fail("quota %d is below 0 bytes", c.QuotaBytes)
+		fail("Config.QuotaBytes %d is below 0 bytes", c.QuotaBytes)
 	}
 	if d.MaxInFlight < 2<<20 {
-		fail("max in flight %d is below %d bytes", d.MaxInFlight, 2<<20)
+		fail("Config.MaxInFlight %d is below %d bytes", d.MaxInFlight, 2<<20)
 	}
 	return errors.Join(errs...)
 }

@@ -99,7 +99,7 @@ func newNode(cfg Config) *Node {
 	n.replica = consensus.New(consensus.Config{
 		ID: cfg.ID, Dir: cfg.Dir, Listen: cfg.RaftAddr, Advertise: cfg.AdvertiseRaft, NewAddress: cfg.newAddress,
 		InitialCluster: cfg.InitialCluster, Build: uint32(cfg.level),
-		Machine: &machine{FSM: n.fsm, n: n}, Lead: n.lead, Handlers: n.handlers(), OnWait: cfg.OnWait,
+		Machine: &machine{FSM: n.fsm, n: n}, Lead: n.lead, Handlers: n.handlers(), OnWait: cfg.OnWait, OnNewDirectory: cfg.OnNewDirectory,
 		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() }, // the state is complete only once it serves
 		Timeout:        cfg.HeartbeatTimeout,
 		Snapshots:      consensus.SnapshotPolicy{Threshold: cfg.SnapshotThreshold, Interval: cfg.SnapshotInterval, Weigh: fsm.CountCommands},

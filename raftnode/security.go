@@ -10,10 +10,8 @@ import (
 // TLS returns the certificates of Config.TLS; nil: connections are not protected.
 func (n *Node) TLS() *certs.Credentials { return n.cfg.TLS }
 
-// Protects returns an error if other machines can reach an address to listen on,
-// "host:port", and neither certificates nor Config.Insecure are set.
-func (n *Node) Protects(addr string) error { return n.cfg.protects(addr) }
-
+// protects returns an error if other machines can reach a listen address, and neither certificates nor
+// Insecure are set.
 func (c Config) protects(addr string) error {
 	if c.TLS != nil || c.Insecure || certs.Loopback(addr) {
 		return nil

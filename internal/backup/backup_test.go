@@ -27,20 +27,11 @@ func save(t *testing.T, p *Place, cluster, text string) File {
 	return f
 }
 
-func mustOpen(t *testing.T, url string) *Place {
-	t.Helper()
-	p, err := Open(url)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return p
-}
-
 // Backups are listed newest first, other files are ignored, and a backup is read back
 // unchanged.
 func TestPlace(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
-	p := mustOpen(t, dir)
+	p := New(Directory(dir))
 	if all, err := p.List(t.Context()); !errors.Is(err, os.ErrNotExist) {
 		t.Fatalf("a place that is not there yet: %v, %v", all, err)
 	}
@@ -68,7 +59,7 @@ func TestPlace(t *testing.T) {
 func TestPlace_Unwritten(t *testing.T) {
 	dir := t.TempDir()
 	broken := errors.New("broken")
-	if _, err := mustOpen(t, dir).Save(t.Context(), "c", dir, func(io.Writer) (uint64, error) { return 0, broken }); !errors.Is(err, broken) {
+	if _, err := New(Directory(dir)).Save(t.Context(), "c", dir, func(io.Writer) (uint64, error) { return 0, broken }); !errors.Is(err, broken) {
 		t.Errorf("got %v", err)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
@@ -77,15 +68,15 @@ func TestPlace_Unwritten(t *testing.T) {
 }
 
 // damaging is a store that damages the files it stores.
-type damaging struct{ directory }
+type damaging struct{ Directory }
 
-func (d damaging) put(ctx context.Context, name string, from *os.File, size int64) error {
-	return errors.Join(d.directory.put(ctx, name, from, size), os.WriteFile(filepath.Join(string(d.directory), name), []byte("twp"), 0o600))
+func (d damaging) Put(ctx context.Context, name string, from io.Reader, size int64) error {
+	return errors.Join(d.Directory.Put(ctx, name, from, size), os.WriteFile(filepath.Join(string(d.Directory), name), []byte("twp"), 0o600))
 }
 
 // A file that cannot be read back unchanged does not count as a backup.
 func TestPlace_ReadBack(t *testing.T) {
-	p := &Place{"bad", damaging{directory(t.TempDir())}}
+	p := &Place{damaging{Directory(t.TempDir())}}
 	_, err := p.Save(t.Context(), "c", t.TempDir(), func(w io.Writer) (uint64, error) {
 		_, err := io.WriteString(w, "two")
 		return 1, err
@@ -99,17 +90,17 @@ func TestPlace_ReadBack(t *testing.T) {
 }
 
 // writeOnly is a store whose files cannot be read, for example for lack of a right.
-type writeOnly struct{ directory }
+type writeOnly struct{ Directory }
 
-func (writeOnly) get(context.Context, string) (io.ReadCloser, error) { return nil, os.ErrPermission }
+func (writeOnly) Get(context.Context, string) (io.ReadCloser, error) { return nil, os.ErrPermission }
 
 // A backup that cannot be read does not count, and the keeper goes on reporting that there is
 // none.
 func TestKeeper_Unreadable(t *testing.T) {
-	dir := directory(t.TempDir())
+	dir := Directory(t.TempDir())
 	synctest.Test(t, func(t *testing.T) {
 		k := &Keeper{
-			Place: &Place{"write-only", writeOnly{dir}}, Every: time.Hour, Cluster: "c", Scratch: string(dir), Logger: slog.New(slog.DiscardHandler),
+			Place: &Place{writeOnly{dir}}, Every: time.Hour, Cluster: "c", Scratch: string(dir), Logger: slog.New(slog.DiscardHandler),
 			Turn: func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 1, nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -123,25 +114,6 @@ func TestKeeper_Unreadable(t *testing.T) {
 			t.Errorf("left %v, %v", all, err)
 		}
 	})
-}
-
-func TestOpen_Refused(t *testing.T) {
-	for url, want := range map[string]string{
-		"ftp://x": "want a directory", "s3://": "BUCKET", "s3://b?colour=red": `no parameter "colour"`, "s3://b?endpoint=a b": "s3://b",
-	} {
-		if _, err := Open(url); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", url, err)
-		}
-	}
-	if p, name, remote, err := OpenFile("s3://b/some/where/c-1.stave?region=r"); err != nil || !remote || name != "c-1.stave" || p.String() != "s3://b/some/where?region=r" {
-		t.Errorf("%v %q %t %v", p, name, remote, err)
-	}
-	if _, _, remote, err := OpenFile("s3://b/some/where"); !remote || err == nil {
-		t.Errorf("a place was taken for a file: %v", err)
-	}
-	if _, _, remote, err := OpenFile("backup.stave"); remote || err != nil {
-		t.Errorf("a file of this machine: %t, %v", remote, err)
-	}
 }
 
 // One of three nodes makes the backups, and another node continues when it has stopped. Old
@@ -159,7 +131,7 @@ func TestKeeper(t *testing.T) {
 		var stops []context.CancelFunc
 		for i := range counts {
 			k := &Keeper{
-				Place: mustOpen(t, dir), Every: time.Hour, Keep: 10 * time.Hour, Cluster: "c", Scratch: dir, Logger: slog.New(slog.DiscardHandler),
+				Place: New(Directory(dir)), Every: time.Hour, Keep: 10 * time.Hour, Cluster: "c", Scratch: dir, Logger: slog.New(slog.DiscardHandler),
 				Turn: func() int { return i },
 				Write: func(_ context.Context, w io.Writer) (uint64, error) {
 					if time.Since(began) < 30*time.Minute {
@@ -214,7 +186,7 @@ func TestKeeper_WrongClock(t *testing.T) {
 			}
 		}
 		k := &Keeper{
-			Place: mustOpen(t, dir), Every: time.Hour, Keep: 10 * time.Hour, Cluster: "c", Scratch: dir, Logger: slog.New(slog.DiscardHandler),
+			Place: New(Directory(dir)), Every: time.Hour, Keep: 10 * time.Hour, Cluster: "c", Scratch: dir, Logger: slog.New(slog.DiscardHandler),
 			Turn: func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 2, nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -242,7 +214,7 @@ func TestKeeper_ClockCorrected(t *testing.T) {
 			}
 		}
 		k := &Keeper{
-			Place: mustOpen(t, dir), Every: time.Hour, Keep: 10 * time.Hour, Cluster: "c", Scratch: dir, Logger: slog.New(slog.DiscardHandler),
+			Place: New(Directory(dir)), Every: time.Hour, Keep: 10 * time.Hour, Cluster: "c", Scratch: dir, Logger: slog.New(slog.DiscardHandler),
 			Turn: func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return next(), nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())

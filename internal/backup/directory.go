@@ -16,10 +16,14 @@ const (
 	abandoned  = 24 * time.Hour
 )
 
-// directory is a store in a file system, which may be a network file system.
-type directory string
+// Directory is a store in a file system, which may be a network file system.
+type Directory string
 
-func (d directory) list(context.Context) (map[string]int64, error) {
+// String implements Store.
+func (d Directory) String() string { return string(d) }
+
+// List implements Store.
+func (d Directory) List(context.Context) (map[string]int64, error) {
 	entries, err := os.ReadDir(string(d))
 	if err != nil {
 		return nil, err
@@ -33,7 +37,8 @@ func (d directory) list(context.Context) (map[string]int64, error) {
 	return out, nil
 }
 
-func (d directory) put(_ context.Context, name string, from *os.File, _ int64) (err error) {
+// Put implements Store.
+func (d Directory) Put(_ context.Context, name string, from io.Reader, _ int64) (err error) {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
 	}
@@ -69,10 +74,12 @@ func (d directory) put(_ context.Context, name string, from *os.File, _ int64) (
 	return errors.Join(parent.Sync(), parent.Close())
 }
 
-func (d directory) get(_ context.Context, name string) (io.ReadCloser, error) {
+// Get implements Store.
+func (d Directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
 	return os.Open(filepath.Join(string(d), name))
 }
 
-func (d directory) remove(_ context.Context, name string) error {
+// Remove implements Store.
+func (d Directory) Remove(_ context.Context, name string) error {
 	return os.Remove(filepath.Join(string(d), name))
 }

@@ -22,54 +22,26 @@ import (
 // Place is a directory or an object store with backups. It is safe for concurrent use, also by
 // several processes.
 type Place struct {
-	url   string
-	store store
+	store Store
 }
 
-// store keeps files by name.
-type store interface {
-	// list returns the names and sizes of all files.
-	list(ctx context.Context) (map[string]int64, error)
-	// put writes a file completely or not at all.
-	put(ctx context.Context, name string, from *os.File, size int64) error
-	get(ctx context.Context, name string) (io.ReadCloser, error)
-	remove(ctx context.Context, name string) error
+// Store keeps files by name; see stave.BackupStore.
+type Store interface {
+	List(ctx context.Context) (map[string]int64, error)
+	Put(ctx context.Context, name string, r io.Reader, size int64) error
+	Get(ctx context.Context, name string) (io.ReadCloser, error)
+	Remove(ctx context.Context, name string) error
+	String() string
 }
 
-// Open returns the place for a directory or for s3://BUCKET/PREFIX. It does not contact the
-// store.
-func Open(url string) (*Place, error) {
-	if strings.HasPrefix(url, s3Scheme) {
-		s, err := openS3(url)
-		return &Place{url, s}, err
-	}
-	if strings.Contains(url, "://") {
-		return nil, fmt.Errorf("%q: want a directory, or %sBUCKET/PREFIX", url, s3Scheme)
-	}
-	return &Place{url, directory(url)}, nil
-}
+// New returns the backups in a store.
+func New(s Store) *Place { return &Place{s} }
 
-// OpenFile returns the place and the name of a backup in an object store. Its URL is that of
-// the place with /NAME after the prefix. ok is false for all other texts, such as the path of
-// a local file.
-func OpenFile(url string) (p *Place, name string, ok bool, err error) {
-	if !strings.HasPrefix(url, s3Scheme) {
-		return nil, "", false, nil
-	}
-	address, query, _ := strings.Cut(url, "?")
-	i := strings.LastIndex(address, "/")
-	if name = address[i+1:]; !strings.HasSuffix(name, extension) {
-		return nil, "", true, fmt.Errorf("%q names no backup: 'stave snapshot list' shows those that are there", url)
-	}
-	if address = address[:i]; query != "" {
-		address += "?" + query
-	}
-	p, err = Open(address)
-	return p, name, true, err
-}
+// String describes the store.
+func (p *Place) String() string { return p.store.String() }
 
-// String returns the argument of Open.
-func (p *Place) String() string { return p.url }
+// IsName reports whether a file name has the extension of a backup.
+func IsName(name string) bool { return strings.HasSuffix(name, extension) }
 
 // File is one backup.
 type File struct {
@@ -104,9 +76,9 @@ func parseName(name string) (f File, ok bool) {
 
 // List returns the backups, newest first. It ignores other files.
 func (p *Place) List(ctx context.Context) ([]File, error) {
-	names, err := p.store.list(ctx)
+	names, err := p.store.List(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("list %s: %w", p.url, err)
+		return nil, fmt.Errorf("list %s: %w", p, err)
 	}
 	var out []File
 	for name, size := range names {
@@ -147,29 +119,29 @@ func (p *Place) Save(ctx context.Context, cluster, scratch string, write func(io
 	}
 	b := File{Cluster: cluster, At: time.Now().UTC().Truncate(time.Second), Revision: revision, Size: size}
 	b.Name = nameOf(b.Cluster, b.At, b.Revision)
-	if err := p.store.put(ctx, b.Name, f, size); err != nil {
-		return File{}, fmt.Errorf("write %s in %s: %w", b.Name, p.url, err)
+	if err := p.store.Put(ctx, b.Name, f, size); err != nil {
+		return File{}, fmt.Errorf("write %s in %s: %w", b.Name, p, err)
 	}
 	read := sha256.New()
 	err = p.Fetch(ctx, b.Name, read)
 	if err == nil && !slices.Equal(read.Sum(nil), wrote.Sum(nil)) {
-		err = fmt.Errorf("%s in %s is not what was written", b.Name, p.url)
+		err = fmt.Errorf("%s in %s is not what was written", b.Name, p)
 	}
 	if err != nil {
-		return File{}, errors.Join(err, p.store.remove(ctx, b.Name))
+		return File{}, errors.Join(err, p.store.Remove(ctx, b.Name))
 	}
 	return b, nil
 }
 
 // Fetch writes a backup to w.
 func (p *Place) Fetch(ctx context.Context, name string, w io.Writer) error {
-	r, err := p.store.get(ctx, name)
+	r, err := p.store.Get(ctx, name)
 	if err == nil {
 		_, err = io.Copy(w, r)
 		err = errors.Join(err, r.Close())
 	}
 	if err != nil {
-		return fmt.Errorf("read %s in %s: %w", name, p.url, err)
+		return fmt.Errorf("read %s in %s: %w", name, p, err)
 	}
 	return nil
 }
@@ -178,7 +150,7 @@ func (p *Place) Fetch(ctx context.Context, name string, w io.Writer) error {
 func (p *Place) remove(ctx context.Context, files []File) error {
 	var errs []error
 	for _, f := range files {
-		errs = append(errs, p.store.remove(ctx, f.Name))
+		errs = append(errs, p.store.Remove(ctx, f.Name))
 	}
 	return errors.Join(errs...)
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/test/testport"
 )
@@ -30,7 +31,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		return o.code == 0, o.errs
 	})
 	for i := range 2 {
-		if err := d.nodes[i].close(); err != nil {
+		if err := d.nodes[i].Close(); err != nil {
 			t.Fatal(err)
 		}
 		d.nodes[i] = nil
@@ -46,24 +47,24 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		t.Errorf("plan %+v, want one from n3", p)
 	}
 
-	if err := d.nodes[2].close(); err != nil {
+	if err := d.nodes[2].Close(); err != nil {
 		t.Fatal(err)
 	}
 	alone := f.configs(slog.New(slog.DiscardHandler))[2]
-	if d.nodes[2], err = openNode(t.Context(), alone); err != nil {
+	if d.nodes[2], err = stave.Start(t.Context(), alone); err != nil {
 		t.Fatal(err)
 	}
 	await(t, "NO_LEADER", func() (bool, string) {
 		text := last.must(t, "cluster", "status")
 		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") && strings.Contains(text, "of its log are not in its state"), text
 	})
-	last.fails(t, exitUnavailable, []string{"of its log", "--data-dir " + alone.raft.Dir}, "snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
+	last.fails(t, exitUnavailable, []string{"of its log", "--data-dir " + alone.Dir}, "snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
 	last.fails(t, exitUnavailable, []string{"has no state yet"}, "kv", "list", "--consistency", "stale", "--timeout", "1s")
-	if err := d.nodes[2].close(); err != nil {
+	if err := d.nodes[2].Close(); err != nil {
 		t.Fatal(err)
 	}
 	d.nodes[2] = nil
-	runner{}.must(t, append(strings.Fields(advised[1]), alone.raft.Dir)...)
+	runner{}.must(t, append(strings.Fields(advised[1]), alone.Dir)...)
 	if text := (runner{}).must(t, "snapshot", "verify", file); !strings.Contains(text, "1 keys") {
 		t.Errorf("saved:\n%s", text)
 	}

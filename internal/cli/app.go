@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
@@ -33,6 +34,8 @@ type app struct {
 	atTerminal bool
 	// dial replaces the function that connects to nodes; nil: TCP.
 	dial func(ctx context.Context, addr string) (net.Conn, error)
+	// start replaces stave.Start if it is not nil.
+	start func(context.Context, stave.Config) (*stave.Server, error)
 
 	output      outputFlag
 	endpoints   []string

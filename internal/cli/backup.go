@@ -1,19 +1,20 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
+	"strings"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/backup"
-	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/s3backup"
 )
 
 // backupFlags are the flags for backups of a node.
@@ -22,68 +23,56 @@ type backupFlags struct {
 	every, keep time.Duration
 }
 
-// leastBackup is the minimum of --backup-every: each backup is a copy of the whole state.
-const leastBackup = time.Minute
-
 func (f *backupFlags) define(s *pflag.FlagSet) {
 	s.StringVar(&f.to, "backup-to", "", "directory or s3://BUCKET/PREFIX that gets a snapshot every --backup-every, from one node; the same for all nodes")
 	s.DurationVar(&f.every, "backup-every", time.Hour, "time between two backups")
 	s.DurationVar(&f.keep, "backup-keep", 30*24*time.Hour, "keep as many backups as are made in this time; 0: all")
 }
 
-// keeper checks the flags. It returns nil without backups.
-func (f *backupFlags) keeper() (*backup.Keeper, error) {
+// config converts the flags.
+func (f *backupFlags) config() (stave.BackupConfig, error) {
 	if f.to == "" {
-		return nil, nil //nolint:nilnil // no backups
+		return stave.BackupConfig{}, nil
 	}
-	if f.every < leastBackup {
-		return nil, fmt.Errorf("--backup-every %s: want %s or more", f.every, leastBackup)
+	if f.every <= 0 || f.keep < 0 {
+		return stave.BackupConfig{}, fmt.Errorf("--backup-every is %s and --backup-keep is %s, want positive durations", f.every, f.keep)
 	}
-	if f.keep != 0 && f.keep < f.every {
-		return nil, fmt.Errorf("--backup-keep %s: want --backup-every, %s, or more, or 0 to keep all", f.keep, f.every)
-	}
-	place, err := backup.Open(f.to)
+	store, err := openBackupStore(f.to)
 	if err != nil {
-		return nil, fmt.Errorf("--backup-to: %w", err)
+		return stave.BackupConfig{}, fmt.Errorf("--backup-to: %w", err)
 	}
-	return &backup.Keeper{Place: place, Every: f.every, Keep: f.keep}, nil
+	return stave.BackupConfig{Store: store, Interval: f.every, Retention: cmp.Or(f.keep, -1)}, nil
 }
 
-// keepBackups makes backups whenever it is the node's turn, until ctx ends.
-func keepBackups(ctx context.Context, k *backup.Keeper, n *raftnode.Node, cfg raftnode.Config, reg prometheus.Registerer) {
-	k.Cluster, k.Scratch, k.Logger = n.Status().ClusterID, cfg.Dir, cfg.Logger
-	k.Turn = func() int { return backupTurn(n.Status()) }
-	k.Write = func(ctx context.Context, w io.Writer) (uint64, error) {
-		st, err := n.Snapshot(ctx, raftnode.Linearizable, w)
-		if err != nil {
-			return 0, err
-		}
-		if c := st.Counts(); c.Databases+c.Keys+c.Servers == 0 {
-			return 0, backup.ErrNothing
-		}
-		return uint64(st.Revision()), nil
+const s3Scheme = "s3://"
+
+// openBackupStore returns the store for a directory or for s3://BUCKET/PREFIX, without contacting it.
+func openBackupStore(url string) (backup.Store, error) {
+	switch {
+	case strings.HasPrefix(url, s3Scheme):
+		return s3backup.Open(url)
+	case strings.Contains(url, "://"):
+		return nil, fmt.Errorf("%q: want a directory, or %sBUCKET/PREFIX", url, s3Scheme)
 	}
-	labels := prometheus.Labels{"cluster_id": k.Cluster, "node": cfg.ID}
-	reg.MustRegister(
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "stave_backup_newest_timestamp_seconds", Help: "When the newest backup was made, as far as this node knows.", ConstLabels: labels,
-		}, func() float64 { return float64(k.Newest().Unix()) }),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "stave_backup_interval_seconds", Help: "How often a backup is wanted.", ConstLabels: labels,
-		}, func() float64 { return k.Every.Seconds() }))
-	k.Run(ctx)
+	return backup.Directory(url), nil
 }
 
-// backupTurn returns how many members should make a backup before this one. The leader comes last,
-// the others in the order of their ids.
-func backupTurn(s raftnode.Status) int {
-	turn := 0
-	for _, m := range s.Members {
-		if m.ID != s.ID && !m.Leader && (m.ID < s.ID || s.Leader == s.ID) {
-			turn++
-		}
+// openBackupFile splits the URL of a backup in an object store, which has /NAME after the prefix. remote
+// is false for the path of a local file.
+func openBackupFile(url string) (p *backup.Place, name string, remote bool, err error) {
+	if !strings.HasPrefix(url, s3Scheme) {
+		return nil, "", false, nil
 	}
-	return turn
+	address, query, _ := strings.Cut(url, "?")
+	i := strings.LastIndex(address, "/")
+	if name = address[i+1:]; !backup.IsName(name) {
+		return nil, "", true, fmt.Errorf("%q is not a backup: 'stave snapshot list' shows the backups", url)
+	}
+	if address = address[:i]; query != "" {
+		address += "?" + query
+	}
+	store, err := s3backup.Open(address)
+	return backup.New(store), name, true, err
 }
 
 // listedBackup is the JSON of a backup in a list.
@@ -102,13 +91,13 @@ func (a *app) snapshotList() *cobra.Command {
 newest first. PLACE is what --backup-to was given. Other files are not shown.`,
 		Example: "  stave snapshot list s3://backups/stave",
 		RunE: func(c *cobra.Command, args []string) error {
-			place, err := backup.Open(args[0])
+			store, err := openBackupStore(args[0])
 			if err != nil {
 				return usagef("%s", err)
 			}
 			ctx, cancel := a.bound(c.Context())
 			defer cancel()
-			files, err := place.List(ctx)
+			files, err := backup.New(store).List(ctx)
 			if err != nil {
 				return local("%w", err)
 			}
@@ -126,7 +115,7 @@ newest first. PLACE is what --backup-to was given. Other files are not shown.`,
 // withSnapshot calls do with the path of a snapshot file. If name is a URL of an object store, do
 // gets a temporary copy.
 func withSnapshot(ctx context.Context, name string, do func(path string) error) error {
-	place, file, remote, err := backup.OpenFile(name)
+	place, file, remote, err := openBackupFile(name)
 	if err != nil {
 		return usagef("%s", err)
 	}

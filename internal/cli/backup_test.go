@@ -3,11 +3,8 @@ package cli
 import (
 	"encoding/json"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
-
-	"github.com/stavedb/stave/raftnode"
 )
 
 // A node makes its first backup soon after the first write, and a cluster can be restored from it.
@@ -32,27 +29,29 @@ func TestServer_Backup(t *testing.T) {
 // Invalid flags for backups are refused before the node starts.
 func TestServer_BackupFlags(t *testing.T) {
 	for _, c := range []struct{ flags, want string }{
-		{"--backup-to /b --backup-every 1s", "--backup-every 1s: want 1m0s or more"},
-		{"--backup-to /b --backup-keep 1m", "--backup-keep 1m0s: want --backup-every"},
+		{"--backup-to /b --backup-every 1s", "--backup-every is 1s, want 1m or more"},
+		{"--backup-to /b --backup-keep 1m", "--backup-keep is 1m0s, want at least --backup-every"},
 		{"--backup-to ftp://b", "want a directory, or s3://BUCKET/PREFIX"},
 	} {
 		runner{}.fails(t, exitUsage, []string{c.want}, append(oneNode(t, "n1", t.TempDir()), strings.Fields(c.flags)...)...)
 	}
 }
 
-// Each member has a different turn, and the leader has the last one.
-func TestBackupTurn(t *testing.T) {
-	for leader, want := range map[string][]int{"n1": {2, 0, 1}, "n2": {0, 2, 1}, "n3": {0, 1, 2}, "": {0, 1, 2}} {
-		members := []raftnode.MemberStatus{{ID: "n3"}, {ID: "n1"}, {ID: "n2"}}
-		for i := range members {
-			members[i].Leader = members[i].ID == leader
+func TestOpenBackups_InvalidURL(t *testing.T) {
+	for url, want := range map[string]string{
+		"ftp://x": "want a directory", "s3://": "BUCKET", "s3://b?colour=red": `no parameter "colour"`, "s3://b?endpoint=a b": "s3://b",
+	} {
+		if _, err := openBackupStore(url); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v", url, err)
 		}
-		var got []int
-		for _, id := range []string{"n1", "n2", "n3"} {
-			got = append(got, backupTurn(raftnode.Status{ID: id, Leader: leader, Members: members}))
-		}
-		if !slices.Equal(got, want) {
-			t.Errorf("leader %q: turns %v, want %v", leader, got, want)
-		}
+	}
+	if p, name, remote, err := openBackupFile("s3://b/some/where/c-1.stave?region=r"); err != nil || !remote || name != "c-1.stave" || p.String() != "s3://b/some/where?region=r" {
+		t.Errorf("%v %q %t %v", p, name, remote, err)
+	}
+	if _, _, remote, err := openBackupFile("s3://b/some/where"); !remote || err == nil {
+		t.Errorf("a place was taken for a file: %v", err)
+	}
+	if _, _, remote, err := openBackupFile("backup.stave"); remote || err != nil {
+		t.Errorf("a file of this machine: %t, %v", remote, err)
 	}
 }

@@ -47,20 +47,20 @@ heartbeat-timeout = "700ms"
 		t.Fatal(err)
 	}
 	for _, c := range []struct{ what, got, want string }{
-		{"id", f.node.raft.ID, "flag"},
-		{"raft-addr", f.node.raft.RaftAddr, "env:1"},
-		{"http-addr", f.node.httpListen, "env:3"},
-		{"api-addr", f.node.apiListen, "file:2"},
+		{"id", f.node.ID, "flag"},
+		{"raft-addr", f.node.RaftAddr, "env:1"},
+		{"http-addr", f.node.HTTPAddr, "env:3"},
+		{"api-addr", f.node.APIAddr, "file:2"},
 		{"log-format", f.logFormat, "text"},
 		{"initial-cluster", strings.Join(f.cluster, " "), "n1=a:1 n2=b:1"},
-		{"heartbeat-timeout", f.node.raft.HeartbeatTimeout.String(), "700ms"},
+		{"heartbeat-timeout", f.node.HeartbeatTimeout.String(), "700ms"},
 	} {
 		if c.got != c.want {
 			t.Errorf("%s is %q, want %q", c.what, c.got, c.want)
 		}
 	}
-	if f.node.raft.SnapshotThreshold != 77 || !f.node.raft.Insecure {
-		t.Errorf("snapshot threshold %d and insecure %t, want 77 and true", f.node.raft.SnapshotThreshold, f.node.raft.Insecure)
+	if f.node.SnapshotThreshold != 77 || !f.node.Insecure {
+		t.Errorf("snapshot threshold %d and insecure %t, want 77 and true", f.node.SnapshotThreshold, f.node.Insecure)
 	}
 }
 
@@ -141,14 +141,14 @@ func TestServer_Usage(t *testing.T) {
 		want []string
 	}{
 		{"nothing", []string{"server"}, []string{"--id is not set", "--data-dir is not set", "--raft-addr", "--api-addr", "--http-addr"}},
-		{"id", with("--id", "a b"), []string{`id "a b"`}},
+		{"id", with("--id", "a b"), []string{`--id is "a b"`}},
 		{"cluster", with("--initial-cluster", "nonsense"), []string{`"nonsense" is not ID=HOST:PORT`}},
 		{"cluster twice", with("--initial-cluster", "n2=h:1,n2=h:2"), []string{"there twice"}},
 		{"own address", with("--advertise-raft", "10.0.0.1:9"), []string{"address of n1 is 127.0.0.1:1"}},
 		{"wildcard", with("--api-addr", "0.0.0.0:2"), []string{"--advertise-api", "wildcard"}},
 		{"level", with("--log-level", "loud"), []string{`--log-level "loud"`}},
 		{"format", with("--log-format", "xml"), []string{`--log-format "xml"`}},
-		{"time", with("--heartbeat-timeout", "1ns"), []string{"heartbeat timeout 1ns"}},
+		{"time", with("--heartbeat-timeout", "1ns"), []string{"--heartbeat-timeout 1ns"}},
 		{"argument", with("extra"), []string{"wants no arguments, got 1"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -194,7 +194,7 @@ func TestDeploy_Flags(t *testing.T) {
 	if s, f = configFlags(); s.Parse(args) != nil || len(f.cluster) != 3 {
 		t.Errorf("flags of the manifest: %q", args)
 	}
-	f.node.raft.Insecure = true // in place of the certificates
+	f.node.Insecure = true // in place of the certificates
 	if _, err := f.nodeConfig(&app{errs: io.Discard}); err != nil {
 		t.Errorf("the manifest: %v", err)
 	}

@@ -6,7 +6,6 @@ import (
 	"compress/gzip"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path"
@@ -57,7 +56,7 @@ func TestDebug_Collect(t *testing.T) {
 		o := r.run(t.Context(), "cluster", "status")
 		return strings.Count(o.out, "127.0.0.1:") == 9, o.out + o.errs
 	})
-	if err := d.nodes[2].close(); err != nil {
+	if err := d.nodes[2].Close(); err != nil {
 		t.Fatal(err)
 	}
 	d.nodes[2] = nil
@@ -154,17 +153,5 @@ func TestDebug_Secrets(t *testing.T) {
 	}
 	if code := b.end(t); code != exitDone {
 		t.Errorf("exit code %d: %s", code, b.errs.String())
-	}
-}
-
-// The end of a log is kept in whole lines, however long the log is.
-func TestRecentLog(t *testing.T) {
-	var r recentLog
-	for i := range 100_000 {
-		fmt.Fprintf(&r, "line %d\n", i)
-	}
-	text := r.String()
-	if len(text) < recentBytes-100 || len(text) > 2*recentBytes || !strings.HasPrefix(text, "line ") || !strings.HasSuffix(text, "\nline 99999\n") {
-		t.Errorf("%d bytes, from %.20q", len(text), text)
 	}
 }

@@ -11,11 +11,11 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -91,12 +91,15 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 
 // devCluster is a set of nodes within this process.
 type devCluster struct {
-	nodes     []*runningNode
+	nodes     []*stave.Server
 	endpoints []string
 	httpAddrs []string
 }
 
-// openDev opens all nodes in parallel, because each of them waits for the others.
+// devFlagNames maps the fields of stave.Config to the flags of stave dev.
+var devFlagNames = strings.NewReplacer("Config.Dir", "--data-dir", "Config.RaftAddr", "--base-port", "Config.APIAddr", "--base-port", "Config.HTTPAddr", "--base-port")
+
+// openDev starts all nodes.
 func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, error) {
 	if err := f.check(); err != nil {
 		return nil, err
@@ -105,33 +108,23 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 		return nil, err
 	}
 	configs := f.configs(log)
-	for i := range configs {
-		c := &configs[i]
-		if err := c.listen("--base-port"); err != nil {
-			for _, c := range configs {
-				c.listeners.close()
-			}
-			return nil, err
-		}
-		c.raft.InitialCluster[c.raft.ID] = c.raft.AdvertiseRaft // all nodes share the map
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	d := &devCluster{nodes: make([]*runningNode, len(configs))}
-	var group sync.WaitGroup
-	for i, c := range configs {
-		d.endpoints, d.httpAddrs = append(d.endpoints, c.raft.APIAddr), append(d.httpAddrs, c.raft.HTTPAddr)
-		group.Go(func() {
-			n, err := openNode(ctx, c)
+	if f.basePort == 0 && f.addrs == nil { // the nodes need each other's ports
+		for i := range configs {
+			c := &configs[i]
+			l, err := net.Listen("tcp", c.RaftAddr)
 			if err != nil {
-				cancel(err) // the other nodes would wait for this one
+				return nil, local("%w", err)
 			}
-			d.nodes[i] = n
-		})
+			c.RaftListener, c.Peers[c.ID] = l, l.Addr().String() // all nodes share the map
+		}
 	}
-	group.Wait()
-	if err := context.Cause(ctx); err != nil {
-		return nil, errors.Join(err, d.close())
+	d := &devCluster{}
+	for _, c := range configs {
+		s, err := stave.Start(ctx, c)
+		if err != nil {
+			return nil, errors.Join(&localError{withFlags(err, devFlagNames)}, d.close())
+		}
+		d.nodes, d.endpoints, d.httpAddrs = append(d.nodes, s), append(d.endpoints, s.APIAddr()), append(d.httpAddrs, s.HTTPAddr())
 	}
 	return d, nil
 }
@@ -162,16 +155,16 @@ func (f devFlags) nodeAddrs(i int) (api, http, raft string) {
 	return addr(1), addr(101), addr(201)
 }
 
-func (f devFlags) configs(log *slog.Logger) []nodeConfig {
+func (f devFlags) configs(log *slog.Logger) []stave.Config {
 	cluster := map[string]string{}
-	out := make([]nodeConfig, f.nodes)
+	out := make([]stave.Config, f.nodes)
 	for i := range f.nodes {
 		api, http, raft := f.nodeAddrs(i)
 		cluster[devID(i)] = raft
-		out[i] = nodeConfig{apiListen: api, httpListen: http, raft: raftnode.Config{
-			ID: devID(i), Dir: filepath.Join(f.dir, devID(i)), RaftAddr: raft,
-			InitialCluster: cluster, Logger: log, MemoryBytes: f.memory, QuotaBytes: raftnode.QuotaFor(f.memory / int64(f.nodes)),
-		}}
+		out[i] = stave.Config{
+			ID: devID(i), Dir: filepath.Join(f.dir, devID(i)), RaftAddr: raft, APIAddr: api, HTTPAddr: http,
+			Peers: cluster, Logger: log, MemoryBytes: f.memory, QuotaBytes: raftnode.QuotaFor(f.memory / int64(f.nodes)),
+		}
 	}
 	return out
 }
@@ -229,18 +222,10 @@ func (d *devCluster) awaitReads(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, devReady)
 	defer cancel()
 	for _, n := range d.nodes {
-		for {
-			_, err := n.node.Read(ctx, raftnode.Linearizable)
-			if err == nil {
-				break
-			}
-			select {
-			case <-ctx.Done():
-				return fmt.Errorf("no leader within %s: %w", devReady, err)
-			case <-n.node.Done():
-				return local("node stopped: %w", n.node.Err())
-			case <-time.After(50 * time.Millisecond):
-			}
+		if err := n.Ready(ctx); n.Err() != nil {
+			return local("node %s stopped: %w", n.ID(), withFlags(n.Err(), devFlagNames))
+		} else if err != nil {
+			return fmt.Errorf("no leader within %s: %w", devReady, err)
 		}
 	}
 	return nil
@@ -253,7 +238,7 @@ func (d *devCluster) wait(ctx context.Context) error {
 	ends := make(chan error, len(d.nodes))
 	for i, n := range d.nodes {
 		go func() {
-			err := n.wait(ctx)
+			err := waitFor(ctx, n)
 			if err != nil {
 				err = local("%s: %w", devID(i), err)
 			}
@@ -268,7 +253,7 @@ func (d *devCluster) close() error {
 	var errs []error
 	for _, n := range d.nodes {
 		if n != nil {
-			errs = append(errs, n.close())
+			errs = append(errs, n.Close())
 		}
 	}
 	return errors.Join(errs...)

@@ -97,9 +97,9 @@ func TestDev_DataDir(t *testing.T) {
 		t.Errorf("incarnation %s after a restart, was %s", again, first)
 	}
 	checkAdvertised(t, r, 3)
-	runner{}.fails(t, exitRefused, []string{"another stave runs on"}, append([]string{"dev"}, args...)...)
+	runner{}.fails(t, exitRefused, []string{"another node is running in"}, append([]string{"dev"}, args...)...)
 	taken := fmt.Sprint(netip.MustParseAddrPort(r.endpoints[0]).Port() - 1)
-	runner{}.fails(t, exitRefused, []string{"in use by another program", "--base-port"}, "dev", "--base-port", taken)
+	runner{}.fails(t, exitRefused, []string{"is in use", "--base-port"}, "dev", "--base-port", taken)
 	b.end(t)
 	runner{}.fails(t, exitRefused, []string{"more than 2 nodes", dir}, "dev", "--nodes", "2", "--data-dir", dir)
 
@@ -146,7 +146,7 @@ func TestWatch_LeaderStops(t *testing.T) {
 	leader := decode[api.ClusterStatus](t, r.must(t, "cluster", "status", "-o", "json")).Leader
 	for i, n := range d.nodes {
 		if n != nil && devID(i) == leader {
-			if err := n.close(); err != nil {
+			if err := n.Close(); err != nil {
 				t.Fatal(err)
 			}
 			d.nodes[i] = nil
@@ -196,7 +196,7 @@ func TestServer_Waiting(t *testing.T) {
 	})
 	await(t, "/readyz", func() (bool, string) {
 		code, body, err := get("/readyz")
-		return code == http.StatusServiceUnavailable && strings.Contains(body, "it waits for the initial members n2"), fmt.Sprint(code, body, err)
+		return code == http.StatusServiceUnavailable && strings.Contains(body, "it is waiting for the initial members n2"), fmt.Sprint(code, body, err)
 	})
 	runner{endpoints: []string{addrs[0]}}.fails(t, exitUnavailable, []string{"UNAVAILABLE"}, "kv", "get", "a", "--timeout", "300ms")
 	if code := b.end(t); code != exitDone {

@@ -95,7 +95,9 @@ func TestWriteOut_SlowReader(t *testing.T) {
 
 // A file that was written is there after a power loss.
 func TestWriteFile_PowerLoss(t *testing.T) {
-	ownDisks(t)
+	if err := testcluster.CanLosePower(); err != nil {
+		t.Skip(err)
+	}
 	disk, err := testcluster.NewImage(t.TempDir(), 16)
 	if err != nil {
 		t.Fatal(err)

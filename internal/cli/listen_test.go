@@ -1,18 +1,12 @@
 package cli
 
 import (
-	"context"
-	"errors"
-	"log/slog"
 	"net"
 	"net/http"
 	"regexp"
-	"runtime"
 	"testing"
-	"time"
 
 	"github.com/stavedb/stave/api"
-	"github.com/stavedb/stave/test/testport"
 )
 
 // checkAdvertised waits for the given number of members and checks the addresses of each.
@@ -80,45 +74,4 @@ func TestServer_InheritedListeners(t *testing.T) {
 	}
 	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
 	checkAdvertised(t, runner{endpoints: addrs[1:2]}, 1)
-}
-
-// A forked child holds copies of all descriptors until it calls exec.
-func TestListen_CloseReleasesCopiedSocket(t *testing.T) {
-	if runtime.GOOS != "linux" {
-		t.Skip("only Linux can shut down a listening socket")
-	}
-	flags := devFlags{nodes: 1, addrs: testport.Addrs(t, 3)}
-	for range 2 {
-		cfg := flags.configs(nil)[0]
-		if err := cfg.listen(""); err != nil {
-			t.Fatal(err)
-		}
-		copied, err := cfg.listeners.api.(ownListener).File()
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { copied.Close() })
-		cfg.listeners.close()
-	}
-}
-
-func TestNode_StopsWhenAPIListenerFails(t *testing.T) {
-	t.Parallel()
-	flags := devFlags{nodes: 1, addrs: testport.Addrs(t, 3)}
-	cfg := flags.configs(slog.New(slog.DiscardHandler))[0]
-	cfg.raft.Dir = t.TempDir()
-	if err := cfg.listen(""); err != nil {
-		t.Fatal(err)
-	}
-	n, err := openNode(t.Context(), cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = n.close() })
-	cfg.listeners.api.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	if err := n.wait(ctx); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("got %v, want the listener's error", err)
-	}
 }

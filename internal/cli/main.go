@@ -1,17 +1,39 @@
+// Package cli implements the commands of the stave binary.
 package cli
 
 import (
 	"context"
+	"io"
+	"net"
 	"os"
 	"os/signal"
 	"syscall"
+
+	"github.com/stavedb/stave"
 )
 
-// Main runs the binary and returns its exit code.
+// Process is the environment of a command.
+type Process struct {
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+	LookupEnv      func(string) (string, bool)
+	// Dial connects to nodes; default TCP.
+	Dial func(ctx context.Context, addr string) (net.Conn, error)
+	// Start starts the node of "stave server"; default stave.Start. Tests use it to inject faults.
+	Start func(context.Context, stave.Config) (*stave.Server, error)
+}
+
+// Run executes a command line, without the name of the binary, and returns the exit code.
+func Run(ctx context.Context, p Process, args []string) int {
+	a := &app{in: p.Stdin, out: p.Stdout, errs: p.Stderr, env: p.LookupEnv, dial: p.Dial, start: p.Start}
+	return a.run(ctx, args)
+}
+
+// Main executes the command line of this process until it is done or interrupted, and returns the
+// exit code.
 func Main() int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	context.AfterFunc(ctx, stop) // a second signal ends the program at once
-	a := &app{in: os.Stdin, out: os.Stdout, errs: os.Stderr, env: os.LookupEnv}
-	return a.run(ctx, os.Args[1:])
+	context.AfterFunc(ctx, stop) // a second signal exits immediately
+	return Run(ctx, Process{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, LookupEnv: os.LookupEnv}, os.Args[1:])
 }

@@ -1,19 +1,13 @@
 package cli
 
 import (
-	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
-	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
-	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/test/testport"
 )
 
@@ -62,7 +56,7 @@ func TestServer_Directory(t *testing.T) {
 	args := oneNode(t, "n1", dir)
 	r, stop := serve(t, args)
 	r.must(t, "database", "create", "shop")
-	runner{}.fails(t, exitRefused, []string{"LOCAL", dir, "stop it, or choose another --data-dir"}, oneNode(t, "n1", dir)...)
+	runner{}.fails(t, exitRefused, []string{"LOCAL", dir, "stop it, or change --data-dir"}, oneNode(t, "n1", dir)...)
 	stop()
 
 	runner{}.fails(t, exitRefused, []string{dir + " belongs to node n1, not to n2"}, oneNode(t, "n2", dir)...)
@@ -101,37 +95,13 @@ func TestServer_BadDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct{ name, dir, want string }{
-		{"a file", file, "cannot be made; choose another --data-dir"},
-		{"below a file", filepath.Join(file, "data"), "cannot be made"},
-		{"where nothing can be made", "/dev/null/stave", "cannot be made"},
+		{"a file", file, "cannot be created; change --data-dir"},
+		{"below a file", filepath.Join(file, "data"), "cannot be created"},
+		{"where nothing can be made", "/dev/null/stave", "cannot be created"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			runner{}.fails(t, exitRefused, []string{"LOCAL", c.dir, c.want}, oneNode(t, "n1", c.dir)...)
 		})
-	}
-}
-
-// Every reason why a node cannot be opened has its own instructions.
-func TestNodeError(t *testing.T) {
-	cfg := raftnode.Config{ID: "n1", Dir: "/data", RaftAddr: "h:1"}
-	for _, c := range []struct {
-		err  error
-		want string
-	}{
-		{context.Canceled, "stopped before the node was open"},
-		{raftnode.ErrClosed, "stopped before the node was open"},
-		{syscall.EADDRINUSE, "port h:1 is in use by another program: stop it, or choose another with --raft-addr"},
-		{raftnode.ErrDirInUse, "another stave runs on /data"},
-		{syscall.ENOSPC, "no space is left for data directory /data"},
-		{syscall.EROFS, "data directory /data is on a read-only file system"},
-		{fs.ErrPermission, "data directory /data cannot be written by this user"},
-		{raftnode.ErrForgotten, raftnode.ErrForgotten.Error()},
-	} {
-		err := nodeError(cfg, fmt.Errorf("open: %w", c.err))
-		var own *localError
-		if !errors.As(err, &own) || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%v becomes %v, want a local error with %q", c.err, err, c.want)
-		}
 	}
 }
 

@@ -43,6 +43,8 @@ type Config struct {
 	// OnWait, if set, is called with what Open waits for with a new directory. peers is
 	// true if Open waits only for other nodes to answer.
 	OnWait func(what string, peers bool)
+	// OnNewDirectory, if set, is called before a new directory contacts the initial members.
+	OnNewDirectory func()
 
 	// Timeout is how long a follower waits for the leader and a candidate for votes, and
 	// how long a leader keeps its leadership without hearing from a majority.

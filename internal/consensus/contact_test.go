@@ -95,7 +95,7 @@ func TestOpen_NoInitialCluster(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		r := New(c.config("n1", "n1"))
-		if err := r.Open(ctx); err == nil || ctx.Err() != nil || !strings.Contains(err.Error(), "no initial cluster") {
+		if err := r.Open(ctx); !errors.Is(err, ErrNoInitialCluster) || ctx.Err() != nil {
 			t.Errorf("Open = %v, want an error about the initial cluster before ctx ends", err)
 		}
 		if err := r.Close(); err != nil {

@@ -88,7 +88,7 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 
 func (r *Replica) duplicateReason(other introduction) string {
 	reason := fmt.Sprintf("node %s is a member of cluster %s (reported by %s at %s) and must not form a second cluster. "+
-		"Run 'stave cluster remove %s' on that cluster, delete %s, and start the node with --join instead of --initial-cluster. "+
+		"Run 'stave cluster remove %s' on that cluster, delete %s, and configure the node to join the cluster instead of starting one. "+
 		"To replace that cluster instead, stop all of its nodes and delete the directory",
 		r.cfg.ID, other.Cluster, other.Node, other.Addr, r.cfg.ID, r.cfg.Dir)
 	if r.dir.identity().bound() {

@@ -22,13 +22,18 @@ const (
 	askInterval = 200 * time.Millisecond
 )
 
+// ErrNoInitialCluster is returned for a new directory without Config.InitialCluster.
+var ErrNoInitialCluster = errors.New("no initial members are configured")
+
 // joinOrBootstrap binds a new directory to a cluster: it waits until every initial member
 // has answered and then begins the cluster with them, joins an existing one, or returns an
 // error. When it returns nil, the directory is bound durably.
 func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 	if len(r.cfg.InitialCluster) == 0 {
-		return fmt.Errorf("data directory %s is new and no initial cluster is given: name the nodes that begin the cluster, with their raft addresses "+
-			"(--initial-cluster n1=HOST:PORT,...), or one of the cluster to join (--join HOST:PORT)", r.cfg.Dir)
+		return fmt.Errorf("data directory %s is new, and %w", r.cfg.Dir, ErrNoInitialCluster)
+	}
+	if r.cfg.OnNewDirectory != nil {
+		r.cfg.OnNewDirectory()
 	}
 	r.log.Info("data directory is new, asking the initial members", "members", slices.Sorted(maps.Keys(r.cfg.InitialCluster)))
 	last, peers := "", reachability{}
@@ -192,7 +197,7 @@ func waitFor(missing []string) string { return "the initial members " + strings.
 // replaceCommands returns the commands that give this node a new directory.
 func (r *Replica) replaceCommands() string {
 	if r.startsAlone() {
-		return fmt.Sprintf("run 'stave cluster remove %s', and start it with an empty directory and --join instead of --initial-cluster", r.cfg.ID)
+		return fmt.Sprintf("run 'stave cluster remove %s', and start it with an empty directory so that it joins the cluster instead of starting one", r.cfg.ID)
 	}
 	return fmt.Sprintf("run 'stave cluster remove %s', start it with an empty directory, and then run 'stave cluster add %s=%s' and 'stave cluster promote %s'",
 		r.cfg.ID, r.cfg.ID, r.cfg.Advertise, r.cfg.ID)

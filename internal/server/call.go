@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"net/http"
@@ -142,8 +143,12 @@ func (l *calls) all() []*call {
 // tap admits a gRPC call when its headers arrive. It runs on the connection's reading goroutine, and must
 // not block.
 func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
-	c := &call{method: info.FullMethodName, info: s.methods[info.FullMethodName], cut: make(chan error, 1), in: inbound{first: make(chan struct{})}}
-	c.caller, c.conn = callerOf(ctx, info.Header)
+	method, own := s.methods[info.FullMethodName]
+	c := &call{method: info.FullMethodName, info: method, cut: make(chan error, 1), in: inbound{first: make(chan struct{})}}
+	c.caller, c.conn = s.callerOf(ctx, info.Header)
+	if s.hosted[c.method] {
+		return s.tapHosted(ctx, c)
+	}
 	size, priority := int64(streamBytes), admission.Normal
 	switch {
 	case c.unary():
@@ -153,13 +158,31 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 	}
 	if err := s.admit(c, c.conn.socket, size+headerSize(info.Header), priority, c.method == healthpb.Health_Check_FullMethodName); err != nil {
 		err = s.status(err)
-		if c.info.Name != "" { // the caller chooses the names of unknown methods
+		if own { // the caller chooses the names of unknown methods
 			s.metrics.count(c.method, err)
 		}
 		return ctx, err
 	}
 	c.conn.open(c)
 	return context.WithValue(ctx, callKey{}, c), nil
+}
+
+// tapHosted admits a call to a service of the host program.
+func (s *Server) tapHosted(ctx context.Context, c *call) (context.Context, error) {
+	p, ok := s.principal(&c.caller)
+	if !ok {
+		_, err := s.rights(s.node.State(), &c.caller)
+		return ctx, s.status(cmp.Or(err, errUndetermined))
+	}
+	return context.WithValue(ctx, callKey{}, c), s.status(s.admitConnection(c.conn.socket, p))
+}
+
+// Principal returns the name of the caller of a gRPC call, or "" without TLS.
+func Principal(ctx context.Context) string {
+	if c := callOf(ctx); c != nil {
+		return c.name
+	}
+	return ""
 }
 
 // headerSize returns the memory that the headers of a request use.

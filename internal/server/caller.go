@@ -44,7 +44,7 @@ func (c *caller) account() string {
 }
 
 // callerOf returns the caller of a gRPC call, and its connection.
-func callerOf(ctx context.Context, headers metadata.MD) (caller, *meteredConn) {
+func (s *Server) callerOf(ctx context.Context, headers metadata.MD) (caller, *meteredConn) {
 	p, _ := peer.FromContext(ctx)
 	info := p.AuthInfo.(connInfo) // portCredentials has accepted every connection
 	header := func(name string) string {
@@ -58,6 +58,12 @@ func callerOf(ctx context.Context, headers metadata.MD) (caller, *meteredConn) {
 		c := newCaller(nil, header(tokenHeader), header(remoteHeader))
 		if c.token == nil {
 			c.name, c.nodes = header(callerHeader), strings.Fields(header(nodeHeader))
+		}
+		return c, info.conn
+	case info.local:
+		c := caller{nodes: []string{s.id}, remote: "in-process"}
+		if s.node.TLS() != nil { // the same name as on other nodes, where it uses the certificate
+			c.name = s.node.TLS().Name()
 		}
 		return c, info.conn
 	case info.tls != nil:
@@ -99,26 +105,34 @@ type connInfo struct {
 	remote  string
 	tls     *tls.ConnectionState // nil without TLS
 	gateway bool                 // the in-memory connection of HTTP
+	local   bool                 // an in-memory connection of the host program
 }
 
 // AuthType implements credentials.AuthInfo.
 func (connInfo) AuthType() string { return "stave" }
 
-// gatewayListener is the in-memory listener. portCredentials recognizes its connections.
-type gatewayListener struct{ *bufconn.Listener }
+// memoryListener is an in-memory listener, of the gateway or of the host program. portCredentials
+// recognizes its connections.
+type memoryListener struct {
+	*bufconn.Listener
+	gateway bool
+}
 
-type gatewayConn struct{ net.Conn }
+type memoryConn struct {
+	net.Conn
+	gateway bool
+}
 
 // Accept implements net.Listener.
-func (l gatewayListener) Accept() (net.Conn, error) {
+func (l memoryListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	return gatewayConn{c}, nil
+	return memoryConn{c, l.gateway}, nil
 }
 
-// portCredentials accept the gateway without TLS, and others with TLS if there are certificates.
+// portCredentials accept in-memory connections without TLS, and others with TLS if there are certificates.
 type portCredentials struct {
 	credentials.TransportCredentials
 	tls *tls.Config // nil: no certificates
@@ -136,9 +150,10 @@ func newPortCredentials(c *certs.Credentials) credentials.TransportCredentials {
 // before the connection is closed, which grpc's own handshake cannot send.
 func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	info := connInfo{remote: raw.RemoteAddr().String()}
-	_, info.gateway = raw.(gatewayConn)
+	memory, inMemory := raw.(memoryConn)
+	info.gateway, info.local = memory.gateway, inMemory && !memory.gateway
 	socket, _ := raw.(*admission.Conn)
-	if p.tls != nil && !info.gateway {
+	if p.tls != nil && !inMemory {
 		c := tls.Server(raw, p.tls)
 		if err := c.Handshake(); err != nil { // within grpc's ConnectionTimeout
 			certs.RefusePlain(err)

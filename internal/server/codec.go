@@ -43,8 +43,10 @@ type codec struct{}
 
 // Marshal implements encoding.CodecV2.
 func (codec) Marshal(v any) (mem.BufferSlice, error) {
-	f, err := encode(v)
-	return mem.BufferSlice(f), err
+	if f, ok := v.(frame); ok {
+		return mem.BufferSlice(f), nil
+	}
+	return encoding.GetCodecV2(grpcproto.Name).Marshal(v)
 }
 
 // Unmarshal implements encoding.CodecV2.

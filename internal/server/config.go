@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"os"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc"
 
 	"github.com/stavedb/stave/raftnode"
 )
@@ -27,9 +29,12 @@ type Config struct {
 	// the proposal of its command. That costs a twentieth of a small call; default: no tracing,
 	// which costs nothing.
 	TracerProvider trace.TracerProvider
-	// PProf adds /debug/pprof to HTTP. It shows the memory of the process to operators, or to
+	// PProf, if set, serves /debug/pprof/. It shows the memory of the process to operators, or to
 	// everybody if there are no certificates.
-	PProf bool
+	PProf http.Handler
+	// RegisterServices, if set, registers services of the host program. Their callers are authenticated,
+	// and their connections are charged, but nothing else applies to them.
+	RegisterServices func(grpc.ServiceRegistrar)
 	// Front, if set, is the HTTP server that already answers probes. The server takes it over and
 	// closes it.
 	Front *Front

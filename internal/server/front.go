@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -23,6 +24,7 @@ import (
 // concurrently.
 type Front struct {
 	http    *http.Server
+	tls     *certs.Credentials
 	handler atomic.Pointer[http.Handler]
 	refused atomic.Pointer[func()] // called for each connection beyond the limit
 }
@@ -36,7 +38,7 @@ func NewFront(reason func() Waiting, c *certs.Credentials) *Front {
 }
 
 func newFront(log *slog.Logger, c *certs.Credentials) *Front {
-	f := &Front{}
+	f := &Front{tls: c}
 	f.http = &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.TLS != nil && len(r.TLS.PeerCertificates) == 0 { // otherwise anybody could occupy all connections
@@ -96,6 +98,32 @@ func (f *Front) take(h http.Handler, refused func()) {
 	f.refused.Store(&refused)
 }
 
+// Mounted returns the handler for another HTTP server. That server's TLS configuration may trust other CAs,
+// so client certificates are verified again. Without TLS, it must be reached over loopback unless
+// insecure is set.
+func (f *Front) Mounted(insecure bool) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
+		if f.tls == nil && !insecure && local != nil && !local.IP.IsLoopback() {
+			failure(w, http.StatusForbidden, refuse(catalog.ErrAuthorization,
+				"this node has no certificates and only serves loopback addresses: set Config.TLS, or Config.Insecure in a trusted network"))
+			return
+		}
+		r = r.Clone(r.Context())
+		if f.tls != nil && r.TLS != nil {
+			r.TLS = new(f.tls.Verify(*r.TLS))
+		} else {
+			r.TLS = nil
+		}
+		if !strings.HasPrefix(r.URL.Path, "/") { // the stripped prefix ended with a slash
+			if r.URL.Path = "/" + r.URL.Path; r.URL.RawPath != "" {
+				r.URL.RawPath = "/" + r.URL.RawPath
+			}
+		}
+		(*f.handler.Load()).ServeHTTP(w, r)
+	})
+}
+
 // Serve answers requests on a listener until Close, and then returns nil.
 func (f *Front) Serve(l net.Listener) error {
 	serve := f.http.Serve
@@ -111,6 +139,9 @@ func (f *Front) Serve(l net.Listener) error {
 // Close closes the listeners, waits for running requests until ctx ends, and then cuts off the
 // rest.
 func (f *Front) Close(ctx context.Context) error {
+	f.take(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		failure(w, http.StatusServiceUnavailable, closingError())
+	}), func() {})
 	err := f.http.Shutdown(ctx)
 	if err != nil {
 		err = errors.Join(err, f.http.Close())

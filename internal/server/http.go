@@ -11,9 +11,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"net/http/pprof"
 	"net/url"
-	rpprof "runtime/pprof"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -36,7 +34,7 @@ import (
 
 // openGateway opens the HTTP side, with an in-memory connection to the gRPC side.
 func (s *Server) openGateway() error {
-	s.memory = bufconn.Listen(1 << 20)
+	s.memory = bufconn.Listen(memoryBuffer)
 	conn, err := grpc.NewClient("passthrough:///memory",
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return s.memory.DialContext(ctx) }),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -69,16 +67,20 @@ func (s *Server) openGateway() error {
 		}
 	}
 	s.gateway = conn
-	s.group.Go(func() {
-		if err := s.grpc.Serve(gatewayListener{s.memory}); err != nil && !s.isClosing() {
-			s.cfg.Logger.Error("serving in memory ended", "error", err)
-		}
-	})
+	s.serveMemory(memoryListener{s.memory, true})
 	if s.front = s.cfg.Front; s.front == nil {
 		s.front = newFront(s.cfg.Logger, s.node.TLS())
 	}
 	s.front.take(s.routes(mux), s.metrics.refused("pending_connections"))
 	return nil
+}
+
+func (s *Server) serveMemory(l memoryListener) {
+	s.group.Go(func() {
+		if err := s.grpc.Serve(l); err != nil && !s.isClosing() {
+			s.cfg.Logger.Error("in-memory listener failed", "error", err)
+		}
+	})
 }
 
 // openAPI describes the HTTP API; make generate writes it.
@@ -106,22 +108,11 @@ func (s *Server) routes(gateway http.Handler) http.Handler {
 	if s.cfg.Gatherer != nil {
 		own["/metrics"] = http.HandlerFunc(s.serveMetrics)
 	}
-	if s.cfg.PProf {
-		profiles := map[string]http.Handler{}
-		profiles["/debug/pprof"] = http.RedirectHandler("/debug/pprof/", http.StatusMovedPermanently)
-		profiles["/debug/pprof/"] = http.HandlerFunc(pprof.Index) // this also serves every profile by its name
-		profiles["/debug/pprof/cmdline"] = http.HandlerFunc(pprof.Cmdline)
-		profiles["/debug/pprof/profile"] = http.HandlerFunc(pprof.Profile)
-		profiles["/debug/pprof/symbol"] = http.HandlerFunc(pprof.Symbol)
-		profiles["/debug/pprof/trace"] = http.HandlerFunc(pprof.Trace)
-		for _, p := range rpprof.Profiles() {
-			profiles["/debug/pprof/"+p.Name()] = http.HandlerFunc(pprof.Index)
-		}
-		for path, h := range profiles { // profiles show memory
-			own[path] = s.forOperators(h)
-		}
-	}
 	return readOnly(public, s.notFromOtherSites(s.authenticated(readOnly(own, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if s.cfg.PProf != nil && strings.HasPrefix(r.URL.Path+"/", "/debug/pprof/") {
+			s.forOperators(s.cfg.PProf).ServeHTTP(w, r) // profiles show memory
+			return
+		}
 		body, err := readBody(w, r)
 		if errors.Is(err, catalog.ErrTooLarge) {
 			failure(w, http.StatusRequestEntityTooLarge, err)

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/pprof"
 	"net/url"
 	"slices"
 	"strings"
@@ -70,7 +71,9 @@ func newWeb(t *testing.T) (web, *served) {
 		ID: "n1", Dir: t.TempDir(), RaftAddr: "n1:7001", InitialCluster: map[string]string{"n1": "n1:7001"}, Network: network.Host("n1"), APIAddr: "n1:7401",
 	}))(t)
 	reg := prometheus.NewRegistry()
-	s := serveNode(t, "n1", n, func(c *Config) { c.Front, c.Registerer, c.Gatherer, c.PProf = front, reg, reg, true })
+	s := serveNode(t, "n1", n, func(c *Config) {
+		c.Front, c.Registerer, c.Gatherer, c.PProf = front, reg, reg, http.HandlerFunc(pprof.Index)
+	})
 	s.await(10*time.Second, "ready", func() error { return s.srv.ready(t.Context()) })
 	return w, s
 }

@@ -135,6 +135,9 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 // stream checks the permission of each message, converts the error that ends a stream to a status and counts
 // the call.
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if s.hosted[info.FullMethod] {
+		return handler(srv, ss)
+	}
 	c := callOf(ss.Context())
 	if !c.hold() {
 		return context.Canceled

@@ -32,12 +32,14 @@ type Server struct {
 	metrics *metrics
 	grpc    *grpc.Server
 	memory  *bufconn.Listener // connects HTTP to grpc
+	local   *bufconn.Listener // connects the host program to grpc
 	gateway *grpc.ClientConn
 	front   *Front
 	calls   calls
 	floor   accessFloor
 	budgets *budgets
 	methods map[string]grpc.MethodInfo // by full name
+	hosted  map[string]bool            // the methods of Config.RegisterServices
 	spools  chan struct{}              // holds one value for each snapshot in transfer
 
 	serving atomic.Bool
@@ -97,20 +99,41 @@ func New(cfg Config) (*Server, error) {
 	}
 	s.grpc.RegisterService(s.withAdmission(healthpb.Health_ServiceDesc), &healthService{s: s})
 	reflection.Register(s.grpc)
-	s.methods = map[string]grpc.MethodInfo{}
-	for name, info := range s.grpc.GetServiceInfo() {
-		for _, m := range info.Methods {
-			s.methods["/"+name+"/"+m.Name] = m
-		}
+	s.methods = methodsOf(s.grpc)
+	if s.cfg.RegisterServices != nil {
+		s.cfg.RegisterServices(s.grpc)
+	}
+	s.hosted = map[string]bool{}
+	for name := range methodsOf(s.grpc) {
+		_, own := s.methods[name]
+		s.hosted[name] = !own
 	}
 	if err := s.openGateway(); err != nil {
 		s.metrics.unregister()
 		return nil, err
 	}
+	s.local = bufconn.Listen(memoryBuffer)
+	s.serveMemory(memoryListener{s.local, false})
 	s.group.Go(s.endCalls)
 	s.group.Go(s.findAccessFloor)
 	return s, nil
 }
+
+func methodsOf(s *grpc.Server) map[string]grpc.MethodInfo {
+	out := map[string]grpc.MethodInfo{}
+	for name, info := range s.GetServiceInfo() {
+		for _, m := range info.Methods {
+			out["/"+name+"/"+m.Name] = m
+		}
+	}
+	return out
+}
+
+// memoryBuffer is the buffer size of an in-memory connection in each direction.
+const memoryBuffer = 256 << 10
+
+// DialLocal returns an in-memory gRPC connection without TLS, whose caller is this node.
+func (s *Server) DialLocal(ctx context.Context) (net.Conn, error) { return s.local.DialContext(ctx) }
 
 // Flow control windows: how many bytes a client may send that the server has not read yet, on one
 // stream, and on all streams of a connection together.
@@ -150,16 +173,8 @@ func (s *Server) options() []grpc.ServerOption {
 
 // Serve answers calls on both listeners until Close, and then returns nil, or until one of them
 // fails. Either may be nil. It closes the listeners and may be called once. If the node has
-// certificates, both listeners use TLS. Otherwise, a listener that other machines can reach is
-// refused, see raftnode.Config.Insecure.
+// certificates, both listeners use TLS.
 func (s *Server) Serve(api, http net.Listener) error {
-	for _, l := range []net.Listener{api, http} {
-		if l != nil && l.Addr().Network() == "tcp" {
-			if err := s.node.Protects(l.Addr().String()); err != nil {
-				return err
-			}
-		}
-	}
 	if !s.serving.CompareAndSwap(false, true) {
 		return errors.New("server: Serve was called before")
 	}

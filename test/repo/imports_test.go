@@ -24,6 +24,9 @@ const module = "github.com/stavedb/stave"
 // arrows says which of our packages each package may import, test files aside.
 // A new package needs a row here; ARCHITECTURE.md explains the table.
 var arrows = map[string][]string{
+	".":                          {"api", "api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet", "internal/server"},
+	"stavetest":                  {".", "client", "internal/memnet"},
+	"s3backup":                   {},
 	"catalog":                    {"internal/msgpack"},
 	"certs":                      {},
 	"internal/autopartition":     {"catalog"},
@@ -176,7 +179,7 @@ func importsOf(tree fs.FS, name string) ([]string, error) {
 
 func allowed(pkg, imported string) bool {
 	if imported == module {
-		return false
+		return slices.Contains(arrows[pkg], ".")
 	}
 	if ours, ok := strings.CutPrefix(imported, module+"/"); ok {
 		return slices.Contains(arrows[pkg], ours)
@@ -197,8 +200,8 @@ func TestImports_FindsViolations(t *testing.T) {
 		"catalog/state_test.go": `package catalog; import ("os"; "github.com/stavedb/stave/raftnode")`,
 		"fsm/fsm.go":            `package fsm; import ("os"; "github.com/stavedb/stave/catalog"; "github.com/stavedb/stave/internal/server")`,
 		"common/common.go":      `package common; import "github.com/stavedb/stave/catalog"`,
-		"cmd/stave/main.go":     `package main; import "github.com/stavedb/stave/fsm"`,
-		"test/kit/a.go": `package testkit; import "github.com/stavedb/stave/raftnode"`,
+		"internal/cli/main.go":  `package main; import "github.com/stavedb/stave/fsm"`,
+		"test/kit/a.go":         `package testkit; import "github.com/stavedb/stave/raftnode"`,
 		"internal/new/a.go":     `package new`,
 		"watch/testdata/a.go":   `package broken; import "github.com/stavedb/stave/fsm"`,
 		"bench/go.mod":          "module bench",

@@ -17,6 +17,7 @@ import (
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
 	"github.com/stavedb/stave/internal/backup"
+	"github.com/stavedb/stave/s3backup"
 )
 
 // start runs a server with one bucket. While cut is true, uploads fail half-way.
@@ -43,10 +44,11 @@ func start(t *testing.T, cut *atomic.Bool) (url string) {
 func TestS3(t *testing.T) {
 	var cut atomic.Bool
 	url := start(t, &cut)
-	p, err := backup.Open(url)
+	store, err := s3backup.Open(url)
 	if err != nil {
 		t.Fatal(err)
 	}
+	p := backup.New(store)
 	state := bytes.Repeat([]byte("state "), 1<<20)
 	save := func(ctx context.Context) (backup.File, error) {
 		return p.Save(ctx, "c1", t.TempDir(), func(w io.Writer) (uint64, error) {
@@ -72,13 +74,8 @@ func TestS3(t *testing.T) {
 	if err != nil || len(all) != 1 || all[0] != f {
 		t.Fatalf("got %+v, %v, want %+v", all, err, f)
 	}
-	address, query, _ := strings.Cut(url, "?")
-	place, name, _, err := backup.OpenFile(address + "/" + f.Name + "?" + query)
-	if err != nil {
-		t.Fatal(err)
-	}
 	var read bytes.Buffer
-	if err := place.Fetch(t.Context(), name, &read); err != nil || !bytes.Equal(read.Bytes(), state) {
+	if err := p.Fetch(t.Context(), f.Name, &read); err != nil || !bytes.Equal(read.Bytes(), state) {
 		t.Errorf("read %d bytes, %v, want %d", read.Len(), err, len(state))
 	}
 }
@@ -86,10 +83,11 @@ func TestS3(t *testing.T) {
 // Errors name a missing bucket or a missing file.
 func TestS3_Missing(t *testing.T) {
 	url := strings.Replace(start(t, new(atomic.Bool)), "s3://backups", "s3://nowhere", 1)
-	p, err := backup.Open(url)
+	store, err := s3backup.Open(url)
 	if err != nil {
 		t.Fatal(err)
 	}
+	p := backup.New(store)
 	if _, err := p.List(t.Context()); err == nil || !strings.Contains(err.Error(), "bucket") {
 		t.Errorf("list: %v", err)
 	}

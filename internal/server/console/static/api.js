@@ -17,7 +17,7 @@ export class Refusal extends Error {
 }
 
 async function call(path, query, signal, accept, body) {
-  const url = new URL(path, location.origin);
+  const url = new URL(`.${path}`, location.href); // the console may be mounted below a prefix
   for (const [key, value] of Object.entries(query)) {
     for (const v of [value].flat()) if (v !== undefined && v !== '') url.searchParams.append(key, v);
   }

@@ -1,4 +1,4 @@
-package cli
+package jepsen
 
 import (
 	"bytes"
@@ -93,7 +93,7 @@ func runScript(t *testing.T, kind, file, dir, keep string) {
 	var log bytes.Buffer
 	err := r.Run(t.Context(), file, &log)
 	if err != nil {
-		t.Errorf("%v\n%s\nagain: go test ./cmd/stave -run '%s' -runner %s -seed %d", err, log.String(), t.Name(), kind, *seedFlag)
+		t.Errorf("%v\n%s\nagain: go test ./test/jepsen -run '%s' -runner %s -seed %d", err, log.String(), t.Name(), kind, *seedFlag)
 	} else if testing.Verbose() {
 		t.Log(log.String())
 	}

@@ -1,4 +1,4 @@
-package cli
+package stave
 
 import (
 	"context"
@@ -13,11 +13,10 @@ import (
 
 // joiner adds this node to a running cluster, and then makes it a voter.
 type joiner struct {
-	cluster  pb.ClusterClient
-	id       string
-	log      *slog.Logger
-	nonVoter bool // the node never becomes a voter
-	close    func() error
+	cluster pb.ClusterClient
+	id      string
+	log     *slog.Logger
+	close   func() error
 }
 
 // Pauses of a node that joins.
@@ -29,18 +28,21 @@ const (
 )
 
 // newJoiner returns a joiner that uses the API addresses of the cluster.
-func newJoiner(endpoints []string, f *serverFlags, log *slog.Logger) (*joiner, error) {
-	opts := []client.Option{client.WithName("join " + f.node.raft.ID), client.WithoutRegistration()}
-	if files, given, err := f.certs.locate(); err != nil {
-		return nil, err
-	} else if given {
-		opts = append(opts, client.WithCertFiles(files))
+func (s *Server) newJoiner() (*joiner, error) {
+	opts := []client.Option{client.WithName("join " + s.cfg.ID), client.WithoutRegistration(), client.WithDialer(s.cfg.network().Dial)}
+	if s.cfg.TLS != nil {
+		opts = append(opts, client.WithCertFiles(s.cfg.TLS.Files()))
 	}
-	c, err := client.New(endpoints, opts...)
+	c, err := client.New(s.cfg.Join, opts...)
 	if err != nil {
 		return nil, err
 	}
-	return &joiner{cluster: pb.NewClusterClient(c), id: f.node.raft.ID, nonVoter: f.nonVoter, log: log, close: c.Close}, nil
+	return &joiner{cluster: pb.NewClusterClient(c), id: s.cfg.ID, log: s.cfg.Logger, close: c.Close}, nil
+}
+
+func (j *joiner) closeAfter(ctx context.Context) {
+	<-ctx.Done()
+	_ = j.close() //nolint:errcheck // the client is not registered
 }
 
 // members returns the raft addresses of the other members by id.
@@ -69,12 +71,12 @@ func (j *joiner) enter(ctx context.Context, raftAddr string) {
 
 // vote makes the node a voter once it has been ready for joinSteady.
 func (j *joiner) vote(ctx context.Context, ready func(context.Context) error) {
-	well := time.Now()
+	since := time.Now()
 	j.until(ctx, "become a voter", "is a voter", func() (bool, error) {
 		if ready(ctx) != nil {
-			well = time.Now()
+			since = time.Now()
 		}
-		if time.Since(well) < joinSteady {
+		if time.Since(since) < joinSteady {
 			return false, nil
 		}
 		_, err := j.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: j.id})

@@ -1,6 +1,6 @@
 //go:build stave_failpoints
 
-package cli
+package jepsen
 
 import (
 	"os"

@@ -1,0 +1,119 @@
+package stave
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/stavedb/stave/internal/backup"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// BackupConfig configures periodic backups. Give all nodes the same destination: one of them writes each
+// backup, preferably a follower.
+type BackupConfig struct {
+	// Dir is the destination, for example on a network file system.
+	Dir string
+	// Store is the destination instead of Dir, for example from package s3backup.
+	Store BackupStore
+	// Interval is the time between two backups, at least a minute. Default one hour.
+	Interval time.Duration
+	// Retention determines how many backups are kept: Retention / Interval. A negative value keeps all.
+	// Default 30 days.
+	Retention time.Duration
+}
+
+// BackupStore stores backups as named files. Several processes use it at the same time.
+type BackupStore interface {
+	// List returns the names of all files with their sizes in bytes.
+	List(ctx context.Context) (map[string]int64, error)
+	// Put writes a file of the given size completely or not at all.
+	Put(ctx context.Context, name string, r io.Reader, size int64) error
+	// Get opens a file.
+	Get(ctx context.Context, name string) (io.ReadCloser, error)
+	// Remove deletes a file.
+	Remove(ctx context.Context, name string) error
+	// String describes the destination in messages.
+	String() string
+}
+
+func (c BackupConfig) withDefaults() BackupConfig {
+	c.Interval, c.Retention = cmp.Or(c.Interval, time.Hour), cmp.Or(c.Retention, 30*24*time.Hour)
+	return c
+}
+
+func (c BackupConfig) validate() error {
+	var errs []error
+	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	if c.Dir != "" && c.Store != nil {
+		fail("Config.Backup.Dir and Config.Backup.Store are both set, want one of them")
+	}
+	if c.Dir == "" && c.Store == nil && c.Interval|c.Retention != 0 {
+		fail("Config.Backup has no destination: set Dir or Store")
+	}
+	if c = c.withDefaults(); c.Interval < time.Minute {
+		fail("Config.Backup.Interval is %s, want 1m or more", c.Interval)
+	}
+	if c.Retention > 0 && c.Retention < c.Interval {
+		fail("Config.Backup.Retention is %s, want at least Config.Backup.Interval, %s", c.Retention, c.Interval)
+	}
+	return errors.Join(errs...)
+}
+
+// startBackups starts the backups, if there are any. It returns a function that reports their conditions.
+func (s *Server) startBackups() func() []string {
+	cfg := s.cfg.Backup.withDefaults()
+	if cfg.Dir != "" {
+		cfg.Store = backup.Directory(cfg.Dir)
+	} else if cfg.Store == nil {
+		return nil
+	}
+	k := &backup.Keeper{
+		Place: backup.New(cfg.Store), Every: cfg.Interval, Keep: max(0, cfg.Retention),
+		Cluster: s.node.Status().ClusterID, Scratch: s.cfg.Dir, Logger: s.cfg.Logger,
+		Turn: func() int { return backupTurn(s.node.Status()) }, Write: s.writeBackup,
+	}
+	labels := prometheus.Labels{"cluster_id": k.Cluster, "node": s.cfg.ID}
+	s.metrics.MustRegister(
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "stave_backup_newest_timestamp_seconds", Help: "Time of the newest backup that this node knows of.", ConstLabels: labels,
+		}, func() float64 { return float64(k.Newest().Unix()) }),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "stave_backup_interval_seconds", Help: "Configured time between two backups.", ConstLabels: labels,
+		}, func() float64 { return k.Every.Seconds() }))
+	s.tasks.Go(func() { k.Run(s.ctx) })
+	return func() []string {
+		if late := k.Late(); late != "" {
+			return []string{"BACKUP_LATE: " + late}
+		}
+		return nil
+	}
+}
+
+func (s *Server) writeBackup(ctx context.Context, w io.Writer) (uint64, error) {
+	st, err := s.node.Snapshot(ctx, raftnode.Linearizable, w)
+	if err != nil {
+		return 0, err
+	}
+	if c := st.Counts(); c.Databases+c.Keys+c.Servers == 0 {
+		return 0, backup.ErrNothing
+	}
+	return uint64(st.Revision()), nil
+}
+
+// backupTurn returns how many members should make a backup before this one. The leader comes last,
+// the others in the order of their ids.
+func backupTurn(s raftnode.Status) int {
+	turn := 0
+	for _, m := range s.Members {
+		if m.ID != s.ID && !m.Leader && (m.ID < s.ID || s.Leader == s.ID) {
+			turn++
+		}
+	}
+	return turn
+}

@@ -1,0 +1,251 @@
+package stave
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc"
+
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// Config configures a node. Only Dir is required; zero values are defaults.
+type Config struct {
+	// Dir holds the node's data, and is created if needed. Only one node can use it at a time.
+	Dir string
+	// ID identifies the node in its cluster: 1 to 64 letters, digits, '.', '_' and '-'. It is required
+	// with Peers or Join. Default "n1".
+	ID string
+
+	// Peers maps the IDs of the nodes that start a cluster together to their raft addresses. All of them
+	// need the same map, and must run at the same time once to form the cluster. Without Peers and Join,
+	// a new directory starts a cluster of one node.
+	Peers map[string]string
+	// Join lists API addresses of a running cluster. A node with a new directory adds itself to that
+	// cluster, and becomes a voter after it has been ready for 10 s. If the cluster has access control,
+	// an operator must add the node first.
+	Join []string
+	// NonVoter keeps a node that uses Join from becoming a voter.
+	NonVoter bool
+	// RequireExisting makes Start fail if Dir is new and neither Peers nor Join is set. It prevents a
+	// node that has lost its directory from starting an empty cluster.
+	RequireExisting bool
+
+	// RaftAddr, APIAddr and HTTPAddr are the host:port to listen on for other nodes, for gRPC clients,
+	// and for HTTP: the JSON API, console, probes and metrics. With port 0 the system chooses a port.
+	// An empty address opens no port, except that RaftAddr defaults to the node's entry in Peers.
+	RaftAddr, APIAddr, HTTPAddr string
+	// RaftListener, APIListener and HTTPListener are used instead of the addresses above. The node
+	// closes them, also if Start fails.
+	RaftListener, APIListener, HTTPListener net.Listener
+	// AdvertiseRaft, AdvertiseAPI and AdvertiseHTTP are the host:port at which others reach the
+	// listeners. They default to the listeners' addresses, and AdvertiseRaft first to the node's entry
+	// in Peers.
+	AdvertiseRaft, AdvertiseAPI, AdvertiseHTTP string
+
+	// TLS is the node's certificate, from certs.Open. It enables TLS and authentication on all ports, and
+	// authentication in Server.Handler. The node reloads the files when they change.
+	TLS *certs.Credentials
+	// Insecure allows a node without TLS to serve other machines. Anyone who can connect can then read,
+	// change and delete everything.
+	Insecure bool
+	// HTTPHosts are additional host names that are accepted in the Host header when TLS is off, as a
+	// protection against DNS rebinding. IP addresses, names without a dot and advertised names are always
+	// accepted.
+	HTTPHosts []string
+	// AuditLog receives a record of each call that lacks a permission, and of each call that requires
+	// the operator role.
+	AuditLog slog.Handler
+	// MaxRequests limits the requests per second of one principal. Default: no limit.
+	MaxRequests int
+	// AwaitRestore keeps a new cluster closed to clients until a snapshot is restored into it.
+	AwaitRestore bool
+
+	// RegisterServices is called once to register the program's own gRPC services on the API port. With
+	// TLS, their callers need a certificate or token of the cluster, but no permission; use Principal to
+	// authorize them. Their messages do not count toward the node's memory budget.
+	RegisterServices func(grpc.ServiceRegistrar)
+	// Backup configures periodic backups. Default: none.
+	Backup BackupConfig
+
+	// Logger receives life-cycle events and problems. Default: nothing is logged.
+	Logger *slog.Logger
+	// Registerer also receives the node's metrics, which /metrics serves in any case. Several nodes can
+	// share it.
+	Registerer prometheus.Registerer
+	// TracerProvider records a span for each call. Default: no tracing.
+	TracerProvider trace.TracerProvider
+	// PProf serves the paths below /debug/pprof/ to operators, for example http.DefaultServeMux in a
+	// program that imports net/http/pprof.
+	PProf http.Handler
+
+	// MemoryBytes is the memory that the node may use. It determines the default of QuotaBytes and the
+	// memory budget for requests, which otherwise are 2 GiB and 1 GiB.
+	MemoryBytes int64
+	// QuotaBytes is the size of the state that this node can hold. The smallest value among the voters is
+	// the cluster's default quota.
+	QuotaBytes int64
+	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. The node
+	// extends it for slow disks and links. Default 500 ms.
+	HeartbeatTimeout time.Duration
+	// SnapshotThreshold is the number of commands between two raft snapshots; default 65,536.
+	// SnapshotInterval is how often the node checks it; default 10 s.
+	SnapshotThreshold uint64
+	SnapshotInterval  time.Duration
+	// MaxInFlight limits the bytes of commands that a leader has not replicated yet. Default 32 MiB.
+	MaxInFlight int64
+
+	// Network replaces TCP for all listeners and connections. It requires neither TLS nor Insecure.
+	// Clock and Faults replace the clock and inject disk faults in tests.
+	Network raftnode.Network
+	Clock   raftnode.Clock
+	Faults  raftnode.Faults
+}
+
+// port refers to the fields of one port of a Config.
+type port struct {
+	name             string // Raft, API or HTTP
+	addr, advertised *string
+	listener         *net.Listener
+}
+
+func (c *Config) ports() []port {
+	return []port{
+		{"Raft", &c.RaftAddr, &c.AdvertiseRaft, &c.RaftListener},
+		{"API", &c.APIAddr, &c.AdvertiseAPI, &c.APIListener},
+		{"HTTP", &c.HTTPAddr, &c.AdvertiseHTTP, &c.HTTPListener},
+	}
+}
+
+// withDefaults also sets the addresses of open listeners.
+func (c Config) withDefaults() Config {
+	if c.ID == "" && len(c.Peers)+len(c.Join) == 0 {
+		c.ID = "n1"
+	}
+	c.RaftAddr, c.AdvertiseRaft = cmp.Or(c.RaftAddr, c.Peers[c.ID]), cmp.Or(c.AdvertiseRaft, c.Peers[c.ID])
+	for _, p := range c.ports() {
+		if l := *p.listener; l != nil {
+			*p.addr = l.Addr().String()
+			*p.advertised = raftnet.FillPort(*p.advertised, *p.addr)
+		}
+		*p.advertised = cmp.Or(*p.advertised, *p.addr)
+	}
+	if own, ok := c.Peers[c.ID]; ok && c.RaftListener != nil {
+		c.Peers = maps.Clone(c.Peers)
+		c.Peers[c.ID] = raftnet.FillPort(own, c.RaftAddr)
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	return c
+}
+
+// Validate reports all invalid fields. Start calls it.
+func (c Config) Validate() error {
+	c = c.withDefaults()
+	var errs []error
+	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	switch {
+	case len(c.Peers) > 0 && len(c.Join) > 0:
+		fail("Config.Join and Config.Peers are both set: use Config.Join to join a running cluster, or Config.Peers to start one")
+	case len(c.Peers)+len(c.Join) == 0:
+	case c.ID == "":
+		return errors.New("Config.ID is not set, but Config.Peers and Config.Join require it") //nolint:staticcheck // it names a field
+	case c.RaftAddr == "" && len(c.Peers) > 0:
+		fail("Config.ID is %q, which is not among the IDs in Config.Peers: %s", c.ID, strings.Join(slices.Sorted(maps.Keys(c.Peers)), ", "))
+	case c.RaftAddr == "":
+		fail("Config.RaftAddr is not set, but Config.Join requires it")
+	}
+	if len(c.Join) > 0 {
+		if cl, err := client.New(c.Join); err != nil {
+			fail("Config.Join: %w", err)
+		} else {
+			errs = append(errs, cl.Close())
+		}
+	} else if c.NonVoter {
+		fail("Config.NonVoter is set without Config.Join: initial members are always voters")
+	}
+	if c.TLS != nil && c.Insecure {
+		fail("Config.Insecure is set although Config.TLS provides certificates: remove one of them")
+	}
+	if i := slices.IndexFunc(c.ports(), port.exposed); i >= 0 && c.TLS == nil && !c.Insecure && c.Network == nil {
+		p := c.ports()[i]
+		fail("other machines can reach Config.%sAddr %s, and the node has no certificates: set Config.TLS, or Config.Insecure in a trusted network", p.name, *p.addr)
+	}
+	for _, p := range c.ports() {
+		errs = append(errs, p.validate())
+	}
+	if c.MaxRequests < 0 {
+		fail("Config.MaxRequests is %d, want 0 or more", c.MaxRequests)
+	}
+	errs = append(errs, c.Backup.validate())
+	if err := c.node().Validate(); err != nil {
+		errs = append(errs, errors.New(strings.ReplaceAll(err.Error(), "Config.InitialCluster", "Config.Peers")))
+	}
+	return errors.Join(errs...)
+}
+
+func (p port) validate() error {
+	if *p.addr == "" {
+		return nil
+	}
+	if l := *p.listener; l != nil && l.Addr().Network() != "tcp" {
+		return nil
+	}
+	if _, _, err := net.SplitHostPort(*p.addr); err != nil {
+		return fmt.Errorf("Config.%sAddr is %q, want host:port", p.name, *p.addr) //nolint:staticcheck // it names a field
+	}
+	if p.name == "Raft" {
+		return nil // raftnode checks the advertised address
+	}
+	if host, port, err := net.SplitHostPort(*p.advertised); err != nil || port == "" {
+		return fmt.Errorf("invalid Config.Advertise%s %q: want host:port", p.name, *p.advertised)
+	} else if host == "" || net.ParseIP(host).IsUnspecified() {
+		return fmt.Errorf("others cannot connect to the wildcard address %q: set Config.Advertise%s", *p.advertised, p.name)
+	}
+	return nil
+}
+
+// exposed reports whether other machines can reach a port.
+func (p port) exposed() bool {
+	_, _, err := net.SplitHostPort(*p.addr)
+	return err == nil && !certs.Loopback(*p.addr)
+}
+
+// node returns the configuration of the raft node. c must have its defaults.
+func (c Config) node() raftnode.Config {
+	n := raftnode.Config{
+		ID: c.ID, Dir: c.Dir, RaftAddr: c.RaftAddr, AdvertiseRaft: c.AdvertiseRaft, APIAddr: c.AdvertiseAPI, HTTPAddr: c.AdvertiseHTTP,
+		InitialCluster: c.Peers, TLS: c.TLS, Insecure: c.Insecure,
+		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
+		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
+		Network: raftNetwork{c.network(), c.RaftListener}, Clock: c.Clock, Faults: c.Faults, Logger: c.Logger,
+	}
+	if c.RaftAddr == "" {
+		n.RaftAddr, n.AdvertiseRaft, n.Network = inProcessHost+":0", "", noNetwork{}
+	}
+	if len(c.Peers)+len(c.Join) == 0 && !c.RequireExisting {
+		n.InitialCluster = map[string]string{n.ID: cmp.Or(n.AdvertiseRaft, n.RaftAddr)}
+	}
+	return n
+}
+
+func (c Config) network() raftnode.Network {
+	if c.Network == nil {
+		return tcp{}
+	}
+	return c.Network
+}

@@ -1,0 +1,24 @@
+// Package stave embeds a Stave node in a Go program.
+//
+// Stave is a Raft-replicated metadata store for systems whose tables have partitions and buckets.
+// [Start] runs a node with everything that the stave binary offers, and [Server.Client] returns the
+// ordinary client, connected in process:
+//
+//	srv, err := stave.Start(ctx, stave.Config{Dir: dir})
+//	if err != nil {
+//		return err
+//	}
+//	defer srv.Close()
+//	err = srv.Client().CreateDatabase(ctx, "shop")
+//
+// That node opens no port. Set [Config.Peers] to start a cluster, or [Config.Join] to join one.
+//
+// # Related packages
+//
+//   - [github.com/stavedb/stave/client]: reads, writes, watches, locks, and routing of rows.
+//   - [github.com/stavedb/stave/tablet]: the lease, leadership and request checks of a server that stores buckets.
+//   - [github.com/stavedb/stave/stavetest]: an in-memory cluster for tests.
+//   - [github.com/stavedb/stave/certs]: issuing and loading certificates.
+//   - [github.com/stavedb/stave/s3backup]: backups in an object store.
+//   - [github.com/stavedb/stave/raftnode]: the low-level node, without a client or server.
+package stave

@@ -1,0 +1,154 @@
+package stave
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"syscall"
+
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// A node without a port still needs an address in member lists and error messages.
+const (
+	inProcessHost = "in-process"
+	inProcessAddr = inProcessHost + ":1"
+)
+
+// listen opens the listeners that are not open yet. The caller must close them, also after an error.
+func (c *Config) listen() error {
+	for _, p := range c.ports() {
+		if *p.listener != nil || *p.addr == "" {
+			continue
+		}
+		l, err := c.network().Listen(*p.addr)
+		if errors.Is(err, syscall.EADDRINUSE) {
+			return fmt.Errorf("port %s is in use; stop the other program, or change Config.%sAddr: %w", *p.addr, p.name, syscall.EADDRINUSE)
+		} else if err != nil {
+			return fmt.Errorf("listen on Config.%sAddr: %w", p.name, err)
+		}
+		*p.listener = l
+	}
+	return nil
+}
+
+func (c *Config) closeListeners() {
+	for _, p := range c.ports() {
+		if *p.listener != nil {
+			_ = (*p.listener).Close() //nolint:errcheck // its server may have closed it
+		}
+	}
+}
+
+// tcp is the default network.
+type tcp struct{ raftnet.TCP }
+
+// Listen implements raftnode.Network.
+func (n tcp) Listen(addr string) (net.Listener, error) {
+	l, err := n.TCP.Listen(addr)
+	if err != nil {
+		return nil, err
+	}
+	return tcpListener{l.(*net.TCPListener)}, nil
+}
+
+type tcpListener struct{ *net.TCPListener }
+
+// Close also shuts the socket down. A child process has a copy of every descriptor between fork and
+// exec, which would otherwise keep the port in use after Close has returned.
+func (l tcpListener) Close() error {
+	f, dupErr := l.File()
+	err := l.TCPListener.Close()
+	if dupErr != nil {
+		return err
+	}
+	if raw, err := f.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) }) //nolint:errcheck // only Linux supports it for listeners
+	}
+	return errors.Join(err, f.Close())
+}
+
+// raftNetwork is a network whose listener is already open.
+type raftNetwork struct {
+	raftnode.Network
+	listener net.Listener
+}
+
+// Listen implements raftnode.Network.
+func (n raftNetwork) Listen(string) (net.Listener, error) { return n.listener, nil }
+
+// noNetwork is the network of a node without a raft port.
+type noNetwork struct{}
+
+// Listen implements raftnode.Network. The listener never accepts a connection.
+func (noNetwork) Listen(string) (net.Listener, error) { return noListener{bufconn.Listen(0)}, nil }
+
+// Dial implements raftnode.Network.
+func (noNetwork) Dial(context.Context, string) (net.Conn, error) {
+	return nil, errors.New("this node has no raft port: set Config.RaftAddr")
+}
+
+type noListener struct{ net.Listener }
+
+// Addr implements net.Listener.
+func (noListener) Addr() net.Addr { return &net.UnixAddr{Name: inProcessAddr, Net: "memory"} }
+
+// earlyListener closes connections while the node opens, so that their clients try another node
+// immediately. Accept must be called by one goroutine at a time.
+type earlyListener struct {
+	net.Listener
+	// first receives the first result of the inner Accept that is not discarded.
+	first chan accepted
+}
+
+type accepted struct {
+	conn net.Conn
+	err  error
+}
+
+func rejectUntil(opened <-chan struct{}, inner net.Listener, tasks *sync.WaitGroup) *earlyListener {
+	first := make(chan accepted, 1)
+	tasks.Go(func() {
+		defer close(first)
+		for {
+			c, err := inner.Accept()
+			if err != nil || isClosed(opened) {
+				first <- accepted{c, err}
+				return
+			}
+			_ = c.Close() //nolint:errcheck // nothing was written
+		}
+	})
+	return &earlyListener{inner, first}
+}
+
+// Accept implements net.Listener.
+func (l *earlyListener) Accept() (net.Conn, error) {
+	if a, ok := <-l.first; ok {
+		return a.conn, a.err
+	}
+	return l.Listener.Accept()
+}
+
+// Close implements net.Listener.
+func (l *earlyListener) Close() error {
+	err := l.Listener.Close()
+	if a := <-l.first; a.conn != nil {
+		_ = a.conn.Close() //nolint:errcheck // nothing was written
+	}
+	return err
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,101 @@
+package stave
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/test/testport"
+)
+
+// promotions counts the calls that make a node a voter.
+type promotions struct {
+	pb.ClusterClient
+	calls []time.Duration
+	began time.Time
+}
+
+func (p *promotions) PromoteMember(context.Context, *pb.PromoteMemberRequest, ...grpc.CallOption) (*pb.StatusResponse, error) {
+	p.calls = append(p.calls, time.Since(p.began))
+	if len(p.calls) == 1 {
+		return nil, errors.New("no leader")
+	}
+	return &pb.StatusResponse{}, nil
+}
+
+// A node requests promotion after it was ready for 10 s without interruption, until it is a voter.
+func TestJoiner_Vote(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := &promotions{began: time.Now()}
+		j := &joiner{cluster: p, id: "n4", log: slog.New(slog.DiscardHandler)}
+		j.vote(t.Context(), func(context.Context) error {
+			if d := time.Since(p.began); d < 3*time.Second || d == 8*time.Second {
+				return errors.New("behind")
+			}
+			return nil
+		})
+		if len(p.calls) != 2 || p.calls[0] != 18*time.Second || p.calls[1] != 19*time.Second {
+			t.Errorf("asked after %v, want 18 s and 19 s", p.calls)
+		}
+	})
+}
+
+// Each member has a different turn, and the leader has the last one.
+func TestBackupTurn(t *testing.T) {
+	for leader, want := range map[string][]int{"n1": {2, 0, 1}, "n2": {0, 2, 1}, "n3": {0, 1, 2}, "": {0, 1, 2}} {
+		members := []raftnode.MemberStatus{{ID: "n3"}, {ID: "n1"}, {ID: "n2"}}
+		for i := range members {
+			members[i].Leader = members[i].ID == leader
+		}
+		var got []int
+		for _, id := range []string{"n1", "n2", "n3"} {
+			got = append(got, backupTurn(raftnode.Status{ID: id, Leader: leader, Members: members}))
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("leader %q: turns %v, want %v", leader, got, want)
+		}
+	}
+}
+
+// The end of a log is kept in whole lines, however long the log is.
+func TestRecentLog(t *testing.T) {
+	var r recentLog
+	for i := range 100_000 {
+		fmt.Fprintf(&r, "line %d\n", i)
+	}
+	text := r.String()
+	if len(text) < recentBytes-100 || len(text) > 2*recentBytes || !strings.HasPrefix(text, "line ") || !strings.HasSuffix(text, "\nline 99999\n") {
+		t.Errorf("%d bytes, from %.20q", len(text), text)
+	}
+}
+
+// A forked child holds copies of all descriptors until it calls exec.
+func TestListener_CloseReleasesCopiedSocket(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux can shut down a listening socket")
+	}
+	addr := testport.Addrs(t, 1)[0]
+	for range 2 {
+		l, err := tcp{}.Listen(addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		copied, err := l.(tcpListener).File()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = copied.Close() })
+		_ = l.Close()
+	}
+}

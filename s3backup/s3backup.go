@@ -1,0 +1,92 @@
+// Package s3backup stores backups in Amazon S3 or a compatible object store. It is separate from package
+// stave so that programs without it do not link an S3 client.
+//
+//	store, err := s3backup.Open("s3://backups/stave")
+//	srv, err := stave.Start(ctx, stave.Config{Dir: dir, Backup: stave.BackupConfig{Store: store}})
+package s3backup
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/url"
+	"path"
+	"strings"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+)
+
+// Store is a prefix in a bucket. It is safe for concurrent use.
+type Store struct {
+	client              *minio.Client
+	url, bucket, prefix string
+}
+
+// Open returns the store at s3://BUCKET/PREFIX?endpoint=HOST:PORT&region=REGION&insecure=true, where the
+// parameters are optional. It does not contact the store. Credentials come from the AWS environment
+// variables, the AWS credentials file, or the machine's IAM role.
+func Open(text string) (*Store, error) {
+	u, err := url.Parse(text)
+	if err != nil {
+		return nil, err
+	}
+	if u.Scheme != "s3" || u.Host == "" {
+		return nil, fmt.Errorf("%q: want s3://BUCKET/PREFIX", text)
+	}
+	q := u.Query()
+	for k := range q {
+		if k != "endpoint" && k != "region" && k != "insecure" {
+			return nil, fmt.Errorf("%q: no parameter %q, want endpoint, region or insecure", text, k)
+		}
+	}
+	endpoint := "s3.amazonaws.com"
+	if q.Has("endpoint") {
+		endpoint = q.Get("endpoint")
+	}
+	c, err := minio.New(endpoint, &minio.Options{
+		Creds:  credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}, &credentials.IAM{}}),
+		Secure: q.Get("insecure") != "true", Region: q.Get("region"),
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%q: %w", text, err)
+	}
+	return &Store{client: c, url: text, bucket: u.Host, prefix: strings.Trim(u.Path, "/")}, nil
+}
+
+// String returns the argument of Open.
+func (s *Store) String() string { return s.url }
+
+func (s *Store) key(name string) string { return strings.TrimPrefix(path.Join(s.prefix, name), "/") }
+
+// List implements stave.BackupStore.
+func (s *Store) List(ctx context.Context) (map[string]int64, error) {
+	prefix := s.prefix
+	if prefix != "" {
+		prefix += "/"
+	}
+	out := map[string]int64{}
+	for o := range s.client.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: prefix}) {
+		if o.Err != nil {
+			return nil, o.Err
+		}
+		out[strings.TrimPrefix(o.Key, prefix)] = o.Size
+	}
+	return out, nil
+}
+
+// Put implements stave.BackupStore.
+func (s *Store) Put(ctx context.Context, name string, from io.Reader, size int64) error {
+	_, err := s.client.PutObject(ctx, s.bucket, s.key(name), from, size, minio.PutObjectOptions{ContentType: "application/octet-stream"})
+	return err
+}
+
+// Get implements stave.BackupStore.
+func (s *Store) Get(ctx context.Context, name string) (io.ReadCloser, error) {
+	return s.client.GetObject(ctx, s.bucket, s.key(name), minio.GetObjectOptions{})
+}
+
+// Remove implements stave.BackupStore.
+func (s *Store) Remove(ctx context.Context, name string) error {
+	return s.client.RemoveObject(ctx, s.bucket, s.key(name), minio.RemoveObjectOptions{})
+}

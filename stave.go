@@ -1,0 +1,362 @@
+package stave
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// ErrClosed is the error of a Server after Close.
+var ErrClosed = raftnode.ErrClosed
+
+const (
+	// closeTimeout is how long Close waits for calls in flight.
+	closeTimeout = 5 * time.Second
+	// readyInterval is how often Ready checks the node.
+	readyInterval = 10 * time.Millisecond
+)
+
+// Server is a running node. All methods are safe for concurrent use.
+type Server struct {
+	cfg     Config // with defaults and open listeners
+	front   *server.Front
+	client  *client.Client
+	metrics *prometheus.Registry
+	recent  recentLog
+
+	// waiting says why the node is not open yet.
+	waiting atomic.Pointer[server.Waiting]
+	// opened is closed when node and api are set.
+	opened chan struct{}
+	node   *raftnode.Node
+	api    *server.Server
+
+	ctx   context.Context //nolint:containedctx // canceled with the reason why the server stops
+	stop  context.CancelCauseFunc
+	tasks sync.WaitGroup
+	// done is closed when everything is released and closeErr is set.
+	done     chan struct{}
+	closeErr error
+}
+
+// Start starts a node. ctx limits only the call; the node runs until Close.
+//
+// A cluster of one node is ready when Start returns. A member of a larger cluster does not wait for the
+// others, so one goroutine can start several nodes in a row. Calls of its Client wait for a leader
+// within their own timeout; use Ready to wait explicitly.
+//
+// A node that starts a cluster alone on a fixed raft port first waits 2 s, and fails if an existing
+// cluster dials it as a member. That detects a lost data directory.
+func Start(ctx context.Context, cfg Config) (*Server, error) {
+	cfg = cfg.withDefaults()
+	newPort := cfg.RaftListener == nil && raftnet.HasZeroPort(cfg.AdvertiseRaft)
+	err := cfg.Validate()
+	if err == nil {
+		err = cfg.listen()
+	}
+	var s *Server
+	if err == nil {
+		s, err = newServer(cfg.withDefaults())
+	}
+	if err != nil {
+		cfg.closeListeners()
+		return nil, err
+	}
+	node, started := s.cfg.node(), make(chan struct{})
+	if newPort { // tells the node that no existing cluster can know its address
+		node.RaftAddr, node.AdvertiseRaft = cfg.RaftAddr, cfg.AdvertiseRaft
+	}
+	if _, founder := node.InitialCluster[node.ID]; !founder || len(node.InitialCluster) > 1 {
+		node.OnNewDirectory = func() { close(started) }
+	} else if newPort {
+		node.InitialCluster = map[string]string{node.ID: node.AdvertiseRaft}
+	}
+	go s.run(node)
+
+	select {
+	case <-started:
+	case <-s.opened:
+		if len(s.node.Status().Members) == 1 && s.node.HasMember(s.cfg.ID) {
+			err = s.Ready(ctx)
+		}
+	case <-s.done:
+		err = s.Err()
+	case <-ctx.Done():
+		err = fmt.Errorf("start node %s: %s: %w", s.cfg.ID, s.waiting.Load().Reason, context.Cause(ctx))
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+func newServer(cfg Config) (_ *Server, err error) {
+	s := &Server{cfg: cfg, metrics: prometheus.NewRegistry(), opened: make(chan struct{}), done: make(chan struct{})}
+	s.ctx, s.stop = context.WithCancelCause(context.Background())
+	s.cfg.Logger = slog.New(slog.NewMultiHandler(cfg.Logger.Handler(), slog.NewTextHandler(&s.recent, nil)))
+	s.waiting.Store(&server.Waiting{Reason: "it is opening its data directory"})
+	s.front = server.NewFront(func() server.Waiting { return *s.waiting.Load() }, cfg.TLS)
+	s.client, err = client.New([]string{s.localAddr()}, client.WithDialer(s.dial), client.WithName("node "+cfg.ID), client.WithLogger(cfg.Logger))
+	if err == nil && cfg.APIListener != nil {
+		s.cfg.APIListener = rejectUntil(s.opened, cfg.APIListener, &s.tasks)
+	}
+	return s, err
+}
+
+// run opens the node, and releases everything when the node or a listener fails, or Close is called.
+func (s *Server) run(cfg raftnode.Config) {
+	defer close(s.done)
+	if l := s.cfg.HTTPListener; l != nil { // probes work while the node opens
+		s.serve("HTTP", func() error { return s.front.Serve(l) })
+	}
+	if err := s.open(cfg); err != nil {
+		s.stop(err)
+	} else {
+		select {
+		case <-s.node.Done():
+			s.stop(s.node.Err())
+		case <-s.ctx.Done():
+		}
+	}
+	s.closeErr = s.release()
+}
+
+func (s *Server) serve(port string, serve func() error) {
+	s.tasks.Go(func() {
+		if err := serve(); err != nil && s.ctx.Err() == nil {
+			s.cfg.Logger.Error("listener failed", "port", port, "error", err)
+			s.stop(fmt.Errorf("%s port: %w", port, err))
+		}
+	})
+}
+
+func (s *Server) open(cfg raftnode.Config) (err error) {
+	cfg.Registerer = s.metrics
+	var join *joiner
+	if len(s.cfg.Join) > 0 {
+		if join, err = s.newJoiner(); err != nil {
+			return err
+		}
+		s.tasks.Go(func() { join.closeAfter(s.ctx) })
+		if cfg.InitialCluster, err = join.members(s.ctx); err != nil { // a node that is already a member does not need them
+			s.cfg.Logger.Warn("the cluster to join does not respond", "error", err)
+		}
+	}
+	if len(cfg.InitialCluster) == 0 {
+		cfg.OnNewDirectory = nil // a new directory fails immediately, and Start returns that error
+	}
+	enter := sync.OnceFunc(func() { s.tasks.Go(func() { join.enter(s.ctx, s.cfg.AdvertiseRaft) }) })
+	cfg.OnWait = func(what string, peers bool) {
+		s.waiting.Store(&server.Waiting{Reason: "it is waiting for " + what, Peers: peers})
+		if !peers && join != nil {
+			enter()
+		}
+	}
+	joinErr := err
+	if s.node, err = raftnode.Open(s.ctx, cfg); errors.Is(err, consensus.ErrNoInitialCluster) && joinErr != nil {
+		return fmt.Errorf("data directory %s is new, and the cluster of Config.Join does not respond: %w", s.cfg.Dir, joinErr)
+	} else if err != nil {
+		return explain(s.cfg.Dir, err)
+	}
+	process := prometheus.NewRegistry() // separate, because Config.Registerer usually has these already
+	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	s.api, err = server.New(server.Config{
+		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Front: s.front, Registerer: s.metrics, Gatherer: prometheus.Gatherers{s.metrics, process},
+		TracerProvider: s.cfg.TracerProvider, PProf: s.cfg.PProf, AuditLog: s.cfg.AuditLog, Conditions: s.startBackups(), RecentLog: s.recent.String,
+		HTTPHosts: s.cfg.HTTPHosts, AwaitRestore: s.cfg.AwaitRestore, MaxRequests: s.cfg.MaxRequests, RegisterServices: s.cfg.RegisterServices,
+	})
+	if err != nil {
+		return err
+	}
+	if r := s.cfg.Registerer; r != nil {
+		if err := r.Register(s.metrics); err != nil {
+			return fmt.Errorf("register metrics with Config.Registerer: %w", err)
+		}
+	}
+	close(s.opened)
+	if l := s.cfg.APIListener; l != nil {
+		s.serve("API", func() error { return s.api.Serve(l, nil) })
+	}
+	if join != nil && !s.cfg.NonVoter {
+		s.tasks.Go(func() { join.vote(s.ctx, func(ctx context.Context) error { return s.ready(ctx, false) }) })
+	}
+	return nil
+}
+
+// explain adds the next step to an error of raftnode.Open.
+func explain(dir string, err error) error {
+	switch {
+	case errors.Is(err, consensus.ErrNoInitialCluster):
+		return fmt.Errorf("%w: set Config.Peers to start a cluster, or Config.Join to join one", err)
+	case errors.Is(err, raftnode.ErrDirInUse):
+		return fmt.Errorf("%w: another node is running in %s; stop it, or change Config.Dir", err, dir)
+	case errors.Is(err, syscall.ENOSPC):
+		return fmt.Errorf("no space is left for data directory %s: %w", dir, err)
+	case errors.Is(err, syscall.EROFS):
+		return fmt.Errorf("data directory %s is on a read-only file system: %w", dir, err)
+	case errors.Is(err, fs.ErrPermission):
+		return fmt.Errorf("data directory %s cannot be written by this user: %w", dir, err)
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
+		return fmt.Errorf("data directory %s cannot be created; change Config.Dir: %w", dir, err)
+	}
+	return err
+}
+
+func (s *Server) release() error {
+	errs := []error{s.client.Close()} // first, so that it can unregister
+	if r := s.cfg.Registerer; r != nil && isClosed(s.opened) {
+		r.Unregister(s.metrics)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+	defer cancel()
+	closeAPI := s.front.Close
+	if s.api != nil {
+		closeAPI = s.api.Close
+	}
+	if err := closeAPI(ctx); !errors.Is(err, context.DeadlineExceeded) { // calls are canceled after closeTimeout
+		errs = append(errs, err)
+	}
+	if s.node != nil {
+		errs = append(errs, s.node.Close())
+	}
+	s.cfg.closeListeners()
+	s.tasks.Wait()
+	return errors.Join(errs...)
+}
+
+// Close stops the node, closes its Client and listeners, and releases its directory. It waits up to 5 s
+// for calls in flight, and transfers leadership if the node is the leader. Further calls return the same
+// error.
+func (s *Server) Close() error {
+	s.stop(ErrClosed)
+	<-s.done
+	return s.closeErr
+}
+
+// Done is closed when the node has stopped, because of Close or a failure such as a damaged log. The
+// node never exits the process.
+func (s *Server) Done() <-chan struct{} { return s.done }
+
+// Err returns nil while the node is running, ErrClosed after Close, or the failure that stopped it.
+func (s *Server) Err() error { return context.Cause(s.ctx) }
+
+// Ready waits until the node knows a leader and has applied everything that was committed, like /readyz.
+// If ctx is done first, the error has the reason. If the node stops, Ready returns Err.
+func (s *Server) Ready(ctx context.Context) error { return s.await(ctx, false) }
+
+// ReadyExceptPeers is like Ready, but also returns once the node only waits for other members that are
+// down. Use it to notify a service manager that starts each node after the previous one.
+func (s *Server) ReadyExceptPeers(ctx context.Context) error { return s.await(ctx, true) }
+
+func (s *Server) await(ctx context.Context, exceptPeers bool) error {
+	for {
+		err := s.ready(ctx, exceptPeers)
+		if s.Err() != nil || err == nil {
+			return s.Err()
+		}
+		select {
+		case <-s.done:
+		case <-time.After(readyInterval):
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
+		}
+	}
+}
+
+func (s *Server) ready(ctx context.Context, exceptPeers bool) error {
+	w := s.waiting.Load()
+	peers, err := w.Peers, fmt.Errorf("node %s is not open yet: %s", s.cfg.ID, w.Reason)
+	if isClosed(s.opened) {
+		peers, err = s.api.Ready(ctx)
+	}
+	if peers && exceptPeers {
+		return nil
+	}
+	return err
+}
+
+// Client returns the node's client. It connects in process and has the operator role. If other members
+// have an API port, it also uses those, with the node's certificate. Without them, calls that only the
+// leader executes, such as member changes and restores, fail on a follower with catalog.ErrNotLeader.
+//
+// Every call returns the same client. Close closes it.
+func (s *Server) Client() *client.Client { return s.client }
+
+func (s *Server) localAddr() string { return cmp.Or(s.cfg.AdvertiseAPI, inProcessAddr) }
+
+// dial connects the node's client. The client itself does not use TLS.
+func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
+	if addr == s.localAddr() {
+		select {
+		case <-s.opened:
+			return s.api.DialLocal(ctx)
+		case <-s.ctx.Done():
+			return nil, s.Err()
+		case <-ctx.Done():
+			return nil, s.ready(ctx, false)
+		}
+	}
+	c, err := s.cfg.network().Dial(ctx, addr)
+	if err != nil || s.cfg.TLS == nil {
+		return c, err
+	}
+	conf := s.cfg.TLS.Client()
+	conf.ServerName, _, _ = net.SplitHostPort(addr) //nolint:errcheck // it was dialed
+	conf.NextProtos = []string{"h2"}
+	return tls.Client(c, conf), nil
+}
+
+// Handler returns the JSON API, console, probes and metrics. To mount it below a prefix, strip the prefix:
+//
+//	mux.Handle("/stave/", http.StripPrefix("/stave", srv.Handler()))
+//
+// With Config.TLS, callers need a bearer token, or a client certificate that the cluster's CA has signed;
+// the CAs of the program's own server do not count. Without Config.TLS, the handler serves only requests
+// to a loopback address, unless Config.Insecure is set. It returns 503 until the node is open.
+func (s *Server) Handler() http.Handler {
+	return s.front.Mounted(s.cfg.Insecure || s.cfg.Network != nil)
+}
+
+// ID returns the ID of the node.
+func (s *Server) ID() string { return s.cfg.ID }
+
+// RaftAddr returns the advertised address of the raft port, or "" if there is none.
+func (s *Server) RaftAddr() string { return s.cfg.AdvertiseRaft }
+
+// APIAddr returns the advertised address of the gRPC port, or "" if there is none.
+func (s *Server) APIAddr() string { return s.cfg.AdvertiseAPI }
+
+// HTTPAddr returns the advertised address of the HTTP port, or "" if there is none.
+func (s *Server) HTTPAddr() string { return s.cfg.AdvertiseHTTP }
+
+// Node returns the low-level node, or nil while a new node is waiting to form or join its cluster. Do not
+// close it.
+func (s *Server) Node() *raftnode.Node {
+	if !isClosed(s.opened) {
+		return nil
+	}
+	return s.node
+}
+
+// Principal returns the authenticated caller of a service from Config.RegisterServices: the common name of
+// its certificate, or the principal of its token. It returns "" without TLS.
+func Principal(ctx context.Context) string { return server.Principal(ctx) }

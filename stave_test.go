@@ -1,0 +1,346 @@
+package stave_test
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/goleak"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	testpb "google.golang.org/grpc/interop/grpc_testing"
+	"google.golang.org/grpc/status"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/raftnode"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+const anyPort = "127.0.0.1:0"
+
+func must[T any](v T, err error) func(*testing.T) T {
+	return func(t *testing.T) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
+}
+
+func start(t *testing.T, cfg stave.Config) *stave.Server {
+	t.Helper()
+	if cfg.Dir == "" {
+		cfg.Dir = t.TempDir()
+	}
+	s := must(stave.Start(t.Context(), cfg))(t)
+	t.Cleanup(func() {
+		if err := s.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return s
+}
+
+func ready(t *testing.T, servers ...*stave.Server) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for _, s := range servers {
+		if err := s.Ready(ctx); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func wantError(t *testing.T, err error, parts ...string) {
+	t.Helper()
+	for _, p := range parts {
+		if err == nil || !strings.Contains(err.Error(), p) || strings.Contains(err.Error(), " --") {
+			t.Errorf("got %v, want an error with %q and without flags", err, p)
+		}
+	}
+}
+
+// A socket would stop the clock of the bubble.
+func TestStart_OneNodeWithoutPorts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := stave.Config{Dir: filepath.Join(t.TempDir(), "new")}
+		ctx, cancel := context.WithCancel(t.Context())
+		s := must(stave.Start(ctx, cfg))(t)
+		cancel()
+		time.Sleep(time.Minute)
+		must(s.Client().Put(t.Context(), "k", []byte("v")))(t)
+		if addrs := s.RaftAddr() + s.APIAddr() + s.HTTPAddr(); addrs != "" || s.Err() != nil {
+			t.Errorf("addresses %q, error %v", addrs, s.Err())
+		}
+		_, err := stave.Start(t.Context(), cfg)
+		if wantError(t, err, "Config.Dir"); !errors.Is(err, raftnode.ErrDirInUse) {
+			t.Errorf("second node in one directory: %v", err)
+		}
+		if err := errors.Join(s.Close(), s.Close()); err != nil || !errors.Is(s.Ready(t.Context()), stave.ErrClosed) {
+			t.Errorf("Close: %v, then Ready: %v", err, s.Ready(t.Context()))
+		}
+		if code, _ := serve(s.Handler(), httptest.NewRequest("GET", "/v1/kv/k", nil)); code != http.StatusServiceUnavailable {
+			t.Errorf("status %d after Close", code)
+		}
+		if row, _, err := start(t, cfg).Client().KeyValue(t.Context(), "k"); err != nil || string(row.Value) != "v" {
+			t.Errorf("after a restart: %v, %v", row, err)
+		}
+	})
+}
+
+func TestStart_ThreeNodesInARow(t *testing.T) {
+	peers, listeners := map[string]string{}, map[string]net.Listener{}
+	for _, id := range []string{"a", "b", "c"} {
+		listeners[id] = must(net.Listen("tcp", anyPort))(t)
+		peers[id] = listeners[id].Addr().String()
+	}
+	registry := prometheus.NewRegistry()
+	var servers []*stave.Server
+	for id, l := range listeners {
+		servers = append(servers, start(t, stave.Config{ID: id, Peers: peers, RaftListener: l, Registerer: registry}))
+		if len(servers) == 1 {
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+			wantError(t, servers[0].Ready(ctx), "is not open yet")
+			cancel()
+		}
+	}
+	ready(t, servers...)
+	for i, s := range servers { // followers forward, although no node has an API port
+		must(s.Client().Put(t.Context(), s.ID(), nil))(t)
+		if _, _, err := servers[(i+1)%3].Client().KeyValue(t.Context(), s.ID()); err != nil {
+			t.Error(err)
+		}
+	}
+	for _, f := range must(registry.Gather())(t) {
+		if f.GetName() == "stave_server_watches" && len(f.GetMetric()) == 3 {
+			return
+		}
+	}
+	t.Error("the registry does not have the metrics of all nodes")
+}
+
+// authority returns a CA and a function that issues the certificate of a node or client.
+func authority(t *testing.T) (node, user func(name string) *certs.Credentials) {
+	ca := certs.Issue{Dir: t.TempDir(), ValidFor: 1000 * time.Hour}
+	if err := ca.CA(); err != nil {
+		t.Fatal(err)
+	}
+	open := func(dir string, err error) *certs.Credentials {
+		return must(certs.Open(certs.InDir(must(dir, err)(t))))(t)
+	}
+	return func(id string) *certs.Credentials { return open(ca.Node(id, []string{id})) },
+		func(name string) *certs.Credentials { return open(ca.Client(name)) }
+}
+
+func TestStart_JoinWithTLS(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New()
+		node, _ := authority(t)
+		backups := t.TempDir()
+		config := func(id string, join ...string) stave.Config {
+			return stave.Config{
+				ID: id, Join: join, RaftAddr: id + ":1", APIAddr: id + ":2", TLS: node(id), Network: network.Host(id), Backup: stave.BackupConfig{Dir: backups},
+			}
+		}
+		a := start(t, config("a"))
+		b := start(t, config("b", a.APIAddr()))
+		ready(t, b)
+		must(b.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Right: catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}}))(t)
+		must(b.Client().Put(t.Context(), "k", nil))(t)
+		time.Sleep(15 * time.Second)
+		must(pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}))(t) // only the leader executes it
+		if time.Sleep(time.Second); !b.Node().Leads() {
+			t.Errorf("b did not become a voter and the leader: %+v", b.Node().Status())
+		}
+		time.Sleep(10 * time.Minute)
+		if files := must(os.ReadDir(backups))(t); len(files) != 1 {
+			t.Errorf("backups: %v", files)
+		}
+
+		cfg := config("c", "nobody:2")
+		cfg.Dir = t.TempDir()
+		_, err := stave.Start(t.Context(), cfg)
+		wantError(t, err, "Config.Join does not respond", "nobody:2")
+	})
+}
+
+func TestConfig_ErrorsNameFields(t *testing.T) {
+	peers := map[string]string{"a": "127.0.0.1:1", "b": "127.0.0.1:2"}
+	for want, cfg := range map[string]stave.Config{
+		"Config.ID is not set":                {Peers: peers},
+		`Config.ID is "a b"`:                  {ID: "a b"},
+		"not among the IDs in Config.Peers":   {ID: "c", Peers: peers},
+		"Config.Peers: address of b":          {ID: "a", Peers: map[string]string{"a": "127.0.0.1:1", "b": "nowhere"}},
+		"Config.Join and Config.Peers":        {ID: "a", Peers: peers, Join: []string{"h:1"}},
+		"Config.RaftAddr is not set":          {ID: "a", Join: []string{"h:1"}},
+		"Config.Join: client options":         {ID: "a", RaftAddr: anyPort, Join: []string{"h"}},
+		"Config.NonVoter":                     {NonVoter: true},
+		`Config.APIAddr is "7401"`:            {APIAddr: "7401"},
+		"reach Config.HTTPAddr 10.0.0.1:80":   {HTTPAddr: "10.0.0.1:80"},
+		"set Config.AdvertiseAPI":             {APIAddr: ":0", Insecure: true},
+		"Config.AdvertiseRaft":                {RaftAddr: "0.0.0.0:0", Insecure: true},
+		"Config.Backup.Interval is 1s":        {Backup: stave.BackupConfig{Dir: "b", Interval: time.Second}},
+		"Config.HeartbeatTimeout 1ns":         {HeartbeatTimeout: 1},
+		"set Config.Peers to start a cluster": {RequireExisting: true},
+	} {
+		cfg.Dir = t.TempDir()
+		_, err := stave.Start(t.Context(), cfg)
+		wantError(t, err, want)
+	}
+	l := must(net.Listen("tcp", anyPort))(t)
+	_, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), APIAddr: l.Addr().String()})
+	wantError(t, err, "is in use", "Config.APIAddr")
+	_, err = stave.Start(t.Context(), stave.Config{HTTPListener: l, MaxRequests: -1})
+	if wantError(t, err, "Config.Dir is not set", "Config.MaxRequests is -1"); l.Close() == nil {
+		t.Error("a failed Start left the listener open")
+	}
+}
+
+func TestServer_StopsWhenListenerFails(t *testing.T) {
+	l := must(net.Listen("tcp", anyPort))(t)
+	s := start(t, stave.Config{APIListener: l, RaftAddr: anyPort})
+	_ = l.Close()
+	if <-s.Done(); !errors.Is(s.Err(), net.ErrClosed) {
+		t.Errorf("got %v, want the listener's error", s.Err())
+	}
+}
+
+func serve(h http.Handler, r *http.Request) (int, string) {
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, r)
+	return w.Code, w.Body.String()
+}
+
+func TestServer_HandlerBelowPrefix(t *testing.T) {
+	s := start(t, stave.Config{})
+	must(s.Client().Put(t.Context(), "a//b", []byte("v")))(t)
+	for _, prefix := range []string{"/x/stave", "/x/stave/"} {
+		h := http.StripPrefix(prefix, s.Handler())
+		for path, want := range map[string]string{
+			"": `src="console/main.js"`, "console/api.js": "fetch", "readyz": "ok", "metrics": "stave_raft_", "v1/kv/a%2F%2Fb?text=true": `"v"`,
+		} {
+			if code, text := serve(h, httptest.NewRequest("GET", "http://localhost/x/stave/"+path, nil)); code != http.StatusOK || !strings.Contains(text, want) {
+				t.Errorf("%s below %s: %d %.100s", path, prefix, code, text)
+			}
+		}
+	}
+	public := context.WithValue(t.Context(), http.LocalAddrContextKey, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1)})
+	if code, text := serve(s.Handler(), httptest.NewRequestWithContext(public, "GET", "http://10.0.0.1/v1/kv", nil)); code != http.StatusForbidden {
+		t.Errorf("a public address without TLS: %d %s", code, text)
+	}
+}
+
+// The host's server trusts another CA, which can issue a certificate with any name.
+func TestServer_HandlerAuthenticates(t *testing.T) {
+	node, user := authority(t)
+	foreignNode, foreignUser := authority(t)
+	s := start(t, stave.Config{TLS: node("n1")})
+	must(s.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Right: catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}}))(t)
+	token, hash := api.NewToken("ann")
+	must(pb.NewAccessClient(s.Client()).AddToken(t.Context(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 3_600_000}))(t)
+
+	host := httptest.NewUnstartedServer(s.Handler())
+	hostCert := foreignNode("n1")
+	host.TLS = hostCert.Client()
+	host.TLS.ClientAuth = tls.VerifyClientCertIfGiven
+	host.TLS.ClientCAs = host.TLS.ClientCAs.Clone()
+	ann, bob := user("ann"), user("bob")
+	host.TLS.ClientCAs.AppendCertsFromPEM(must(os.ReadFile(ann.Files().CA))(t))
+	host.StartTLS()
+	defer host.Close()
+	for name, tt := range map[string]struct {
+		cert  *certs.Credentials
+		token string
+		want  int
+	}{
+		"operator": {cert: ann, want: 200}, "no permission": {cert: bob, want: 403}, "token": {token: token, want: 200}, "nothing": {want: 401},
+		"foreign client": {cert: foreignUser("ann"), want: 401}, "foreign node": {cert: hostCert, want: 401},
+	} {
+		conf := &tls.Config{}
+		if tt.cert != nil {
+			conf = tt.cert.Client()
+		}
+		conf.RootCAs = hostCert.Client().RootCAs
+		r := must(http.NewRequestWithContext(t.Context(), "GET", host.URL+"/v1/kv", nil))(t)
+		if tt.token != "" {
+			r.Header.Set("Authorization", "Bearer "+tt.token)
+		}
+		res := must((&http.Transport{TLSClientConfig: conf, DisableKeepAlives: true}).RoundTrip(r))(t)
+		if text := must(io.ReadAll(res.Body))(t); res.StatusCode != tt.want {
+			t.Errorf("%s: %d %s, want %d", name, res.StatusCode, text, tt.want)
+		}
+		_ = res.Body.Close()
+	}
+}
+
+type hostService struct {
+	testpb.UnimplementedTestServiceServer
+}
+
+func (hostService) UnaryCall(ctx context.Context, _ *testpb.SimpleRequest) (*testpb.SimpleResponse, error) {
+	return &testpb.SimpleResponse{Username: stave.Principal(ctx)}, nil
+}
+
+func (hostService) FullDuplexCall(s testpb.TestService_FullDuplexCallServer) error {
+	m, err := s.Recv()
+	if err != nil {
+		return err
+	}
+	return status.Error(codes.Aborted, fmt.Sprint(stave.Principal(s.Context()), len(m.GetPayload().GetBody())))
+}
+
+func TestConfig_RegisterServices(t *testing.T) {
+	node, user := authority(t)
+	s := start(t, stave.Config{TLS: node("n1"), APIAddr: anyPort, RegisterServices: func(r grpc.ServiceRegistrar) {
+		testpb.RegisterTestServiceServer(r, hostService{})
+	}})
+	dial := func(conf *tls.Config) testpb.TestServiceClient {
+		conn := must(grpc.NewClient(s.APIAddr(), grpc.WithTransportCredentials(credentials.NewTLS(conf))))(t)
+		t.Cleanup(func() { _ = conn.Close() })
+		return testpb.NewTestServiceClient(conn)
+	}
+	conf := user("ann").Client()
+	ann := dial(conf)
+	if res := must(ann.UnaryCall(t.Context(), &testpb.SimpleRequest{}))(t); res.GetUsername() != "ann" {
+		t.Errorf("principal %q", res.GetUsername())
+	}
+	stream := must(ann.FullDuplexCall(t.Context()))(t)
+	_ = stream.Send(&testpb.StreamingOutputCallRequest{Payload: &testpb.Payload{Body: make([]byte, 100_000)}})
+	if _, err := stream.Recv(); status.Code(err) != codes.Aborted || status.Convert(err).Message() != "ann100000" {
+		t.Errorf("stream: %v", err)
+	}
+	if _, err := dial(&tls.Config{RootCAs: conf.RootCAs}).UnaryCall(t.Context(), &testpb.SimpleRequest{}); status.Code(err) != codes.Unauthenticated {
+		t.Errorf("without a certificate: %v", err)
+	}
+}
+
+func TestImport_LinksOnlyWhatANodeNeeds(t *testing.T) {
+	deps := string(must(exec.Command("go", "list", "-deps", ".").Output())(t))
+	for _, pkg := range []string{"net/http/pprof", "github.com/minio/", "github.com/spf13/", "github.com/BurntSushi/", "github.com/KimMachineGun/"} {
+		if strings.Contains(deps, "\n"+pkg) {
+			t.Errorf("package stave depends on %s", pkg)
+		}
+	}
+}

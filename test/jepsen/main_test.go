@@ -1,0 +1,102 @@
+// Package jepsen runs fault scripts, random faults and mutants against clusters.
+package jepsen
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"os/signal"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/internal/cli"
+	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/test/jepsen/testtablet"
+)
+
+// TestMain is also the main function of the processes of a test cluster. These are nodes, which run
+// the server of this program with simulated faults of disk and clock, and tablet servers.
+func TestMain(m *testing.M) {
+	seams, isNode, err := testcluster.NodeSeams()
+	if !isNode {
+		if err := flag.Set("test.parallel", "8"); err != nil { // the tests mostly wait
+			panic(err)
+		}
+		os.Exit(m.Run())
+	}
+	switch {
+	case err != nil:
+	case os.Args[1] == testtablet.Verb:
+		err = testtablet.Serve(seams.Network.Dial, os.Args[2:])
+	default:
+		err = runSeamed(seams, os.Args[1:])
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "node:", err)
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
+
+// runSeamed is "stave server" with seams for simulated faults.
+func runSeamed(seams testcluster.Seams, args []string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	var started atomic.Pointer[stave.Server]
+	go func() {
+		_ = seams.Obey(os.Stdin, os.Stdout, func() *raftnode.Node { //nolint:errcheck // no more commands arrive after the parent has exited
+			if s := started.Load(); s != nil {
+				return s.Node()
+			}
+			return nil
+		})
+		stop()
+	}()
+	start := func(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
+		cfg.Network, cfg.Faults, cfg.Clock = seams.Network, seams.Disk, seams.Clock
+		s, err := stave.Start(ctx, cfg)
+		started.Store(s)
+		return s, err
+	}
+	if code := cli.Run(ctx, cli.Process{Stdout: os.Stderr, Stderr: os.Stderr, LookupEnv: os.LookupEnv, Start: start}, args); code != 0 {
+		return fmt.Errorf("exit code %d", code)
+	}
+	return nil
+}
+
+// nodeProcess returns the command of a node's process: this test binary.
+func nodeProcess(_ string, args ...string) *exec.Cmd {
+	self, err := os.Executable()
+	if err != nil {
+		panic(err)
+	}
+	return exec.Command(self, args...)
+}
+
+// inProcess runs a command line for scripts in this process.
+func inProcess(ctx context.Context, in io.Reader, out, errs io.Writer, env map[string]string, dial func(context.Context, string) (net.Conn, error), args []string) int {
+	return cli.Run(ctx, cli.Process{Stdin: in, Stdout: out, Stderr: errs, Dial: dial, LookupEnv: func(k string) (string, bool) {
+		v, ok := env[k]
+		return v, ok || k == "GOGC" // the test sets its own collector options
+	}}, args)
+}
+
+// await waits until f returns true. After a minute, it fails with the state that f returned.
+func await(t *testing.T, what string, f func() (bool, string)) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
+		if ok, state := f(); ok {
+			return
+		} else if time.Now().After(deadline) {
+			t.Fatalf("timed out waiting for %s: %s", what, state)
+		}
+	}
+}
