@@ -1,0 +1,86 @@
+package stavetest_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/stavetest"
+)
+
+func put(t *testing.T, c *client.Client, key string) error {
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	_, err := c.Put(ctx, key, nil)
+	return err
+}
+
+func TestCluster_Isolate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cl := stavetest.NewCluster(t, 3)
+		c, old := cl.Client(), cl.Leader()
+		cl.Isolate(old)
+		if leader := cl.Leader(); leader == old || len(cl.Followers()) != 1 {
+			t.Errorf("leader %s, followers %v after %s was isolated", leader, cl.Followers(), old)
+		}
+		if err := errors.Join(put(t, c, "a"), put(t, cl.Client(), "b")); err != nil {
+			t.Errorf("write to the majority: %v", err)
+		}
+		if put(t, cl.Server(old).Client(), "c") == nil {
+			t.Error("the isolated node accepted a write")
+		}
+		cl.IsolateClient(c)
+		if put(t, c, "d") == nil {
+			t.Error("an isolated client wrote")
+		}
+		cl.Heal()
+		cl.WaitReady()
+		if _, ok := cl.Server(old).Node().State().KeyValue("b"); !ok || put(t, c, "e") != nil {
+			t.Error("the cluster did not recover")
+		}
+	})
+}
+
+func TestCluster_RestartKeepsData(t *testing.T) {
+	for _, size := range []int{1, 3} {
+		synctest.Test(t, func(t *testing.T) {
+			cl := stavetest.NewCluster(t, size)
+			c := cl.Client()
+			if err := put(t, c, "k"); err != nil {
+				t.Fatal(err)
+			}
+			for _, id := range cl.IDs() {
+				cl.Stop(id)
+			}
+			if err := put(t, c, "lost"); !errors.Is(err, catalog.ErrUnavailable) || cl.Server("n1") != nil {
+				t.Errorf("write to a stopped cluster: %v", err)
+			}
+			for _, id := range cl.IDs() {
+				cl.Restart(id)
+			}
+			if _, _, err := c.KeyValue(t.Context(), "k"); err != nil {
+				t.Errorf("%d nodes: %v", size, err)
+			}
+		})
+	}
+}
+
+// In virtual time only timers count, so the result does not depend on the machine.
+func TestCluster_SingleNodeWaitsForNoTimer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		if err := put(t, stavetest.NewCluster(t, 1).Client(), "k"); err != nil || time.Since(start) > 30*time.Millisecond {
+			t.Errorf("first write after %s: %v", time.Since(start), err)
+		}
+	})
+}
+
+func BenchmarkNewCluster(b *testing.B) {
+	for b.Loop() {
+		stavetest.NewCluster(b, 1)
+	}
+}
