@@ -10,7 +10,7 @@ export TMPDIR := $(shell tools/tmpdir.sh)
 ON_DISK := TMPDIR=/var/tmp
 
 PKGS     ?= ./...
-# How long each fuzz target and torture run, and the seed to repeat.
+# How long each fuzz target, torture and overload run, and the seed to repeat.
 FUZZTIME ?= 10s
 DURATION ?= 5m
 SEED     ?= 1
@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod internal/backup/s3test/
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short scripts simulate torture torture-short soak mutants model faults fuzz golden bench bench-peers bench-scaling bench-leases bench-watchers bench-smoke lint fmt vet python tiering alerts backup console parallel check nightly cross dist package examples generate demo day clean
+.PHONY: help build test race race-short scripts simulate torture torture-short soak overload mutants model faults fuzz golden bench bench-peers bench-scaling bench-leases bench-watchers bench-smoke lint fmt vet python tiering alerts backup console parallel check nightly cross dist package examples generate demo day clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -64,6 +64,13 @@ torture-short: ## a minute of torture without the race detector, always with one
 
 soak: ## torture for four hours, without the race detector
 	$(ON_DISK) $(GO) test -count=1 -timeout 0 ./test/jepsen -run 'TestTorture$$' -v -torture 4h -seed $(SEED) -keep $(KEEP)
+
+# What overload passes on, as -attacks waiting,pin -follower.
+OVERLOADFLAGS ?=
+
+overload: ## attack three nodes of 1 GiB for DURATION (Linux); logs and heap profiles in bin/_artifacts
+	@mkdir -p bin
+	$(ON_DISK) $(GO) test -count=1 -timeout 0 -v -artifacts -outputdir $(CURDIR)/bin ./test/overload -duration $(DURATION) $(OVERLOADFLAGS)
 
 mutants: ## plant each bug of testdata/mutants and show that the suite finds it
 	$(GO) test -count=1 -timeout 0 ./test/jepsen -run 'TestMutants$$' -v -mutants
@@ -142,7 +149,7 @@ tiering: ## copy a table into Parquet files, killed at every step
 check: test lint vet build race-short parallel ## everything CI runs
 
 # Slow, and seldom broken by a change that passes check.
-nightly: cross alerts bench-smoke package race model mutants torture ## run what check has no time for (hours)
+nightly: cross alerts bench-smoke package race model mutants torture overload ## run what check has no time for (hours)
 
 alerts: ## evaluate the alerts on what clusters report, and check the dashboard
 	cd docs/alerts && $(GO) test ./...

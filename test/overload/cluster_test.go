@@ -1,0 +1,192 @@
+package overload
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/test/testport"
+)
+
+// nodeBytes is the memory limit of a container in deploy/kubernetes.
+const nodeBytes = 1 << 30
+
+type node struct {
+	id, api, http string
+	pid           int
+}
+
+// cluster is three processes of the stave binary. Its methods stop the test if they fail.
+type cluster struct {
+	t        *testing.T
+	issue    certs.Issue
+	out      string // directory for logs and heap profiles
+	nodes    []*node
+	operator *principal
+	admin    *client.Client // the operator's client
+}
+
+func must[T any](v T, err error) func(*testing.T) T {
+	return func(t *testing.T) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
+}
+
+func startCluster(t *testing.T) *cluster {
+	dir := t.TempDir()
+	c := &cluster{t: t, out: t.ArtifactDir(), issue: certs.Issue{Dir: filepath.Join(dir, "certs"), ValidFor: *duration + time.Hour}}
+	binary := filepath.Join(dir, "stave")
+	if out, err := exec.Command("go", "build", "-o", binary, "../../cmd/stave").CombinedOutput(); err != nil {
+		t.Fatalf("build stave: %v\n%s", err, out)
+	}
+	if err := c.issue.CA(); err != nil {
+		t.Fatal(err)
+	}
+	addrs := testport.Addrs(t, 9)
+	for i := range 3 {
+		n := &node{id: fmt.Sprint("n", i+1), api: addrs[3+i], http: addrs[6+i]}
+		cmd := exec.Command(binary, "server", "--id", n.id, "--data-dir", filepath.Join(dir, n.id), "--pprof",
+			"--raft-addr", addrs[i], "--api-addr", n.api, "--http-addr", n.http,
+			"--certs-dir", must(c.issue.Node(n.id, []string{"127.0.0.1"}))(t),
+			"--initial-cluster", fmt.Sprintf("n1=%s,n2=%s,n3=%s", addrs[0], addrs[1], addrs[2]))
+		cmd.Env = []string{fmt.Sprint("GOMEMLIMIT=", nodeBytes*8/10)} // what the binary derives from a cgroup
+		log := must(os.Create(filepath.Join(c.out, n.id+".log")))(t)
+		cmd.Stderr = log
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait(); log.Close() })
+		n.pid, c.nodes = cmd.Process.Pid, append(c.nodes, n)
+	}
+	c.operator = c.principal("operator", catalog.Right{})
+	c.admin = c.client(c.operator)
+	c.do(catalog.Grant{Principal: "operator", Right: everywhere(catalog.Operator)})
+	return c
+}
+
+func everywhere(r catalog.Role) catalog.Right {
+	return catalog.Right{Role: r, Database: catalog.AllDatabases}
+}
+
+func (c *cluster) do(cmd catalog.Command) {
+	c.t.Helper()
+	must(c.admin.Do(c.t.Context(), cmd))(c.t)
+}
+
+// leader returns the leader and its term.
+func (c *cluster) leader() (*node, uint64) {
+	c.t.Helper()
+	s := must(pb.NewClusterClient(c.admin).Status(c.t.Context(), &pb.StatusRequest{}))(c.t).GetCluster()
+	return c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n.id == s.GetLeader() })], s.GetTerm()
+}
+
+// principal is a caller with its own certificate.
+type principal struct {
+	dir string
+	tls *tls.Config
+}
+
+// principal issues a certificate, and grants right unless it is zero.
+func (c *cluster) principal(name string, right catalog.Right) *principal {
+	dir := must(c.issue.Client(name))(c.t)
+	if right != (catalog.Right{}) {
+		c.do(catalog.Grant{Principal: name, Right: right})
+	}
+	return &principal{dir, must(certs.Open(certs.InDir(dir)))(c.t).Client()}
+}
+
+// anonymous returns a caller without a certificate.
+func (c *cluster) anonymous() *principal {
+	return &principal{tls: &tls.Config{RootCAs: c.operator.tls.RootCAs}}
+}
+
+func (c *cluster) client(p *principal) *client.Client {
+	cl := must(client.New([]string{c.nodes[0].api, c.nodes[1].api, c.nodes[2].api},
+		client.WithCertsDir(p.dir), client.WithConnectTimeout(30*time.Second), client.WithTimeout(30*time.Second)))(c.t)
+	c.t.Cleanup(func() { cl.Close() })
+	return cl
+}
+
+// dial returns a connection without retries or failover. Its window is fixed, so a response that
+// is not read stays in the node.
+func (p *principal) dial(n *node) *grpc.ClientConn {
+	conn, err := grpc.NewClient(n.api, grpc.WithTransportCredentials(credentials.NewTLS(p.tls)), grpc.WithNoProxy(),
+		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(16<<20))
+	if err != nil {
+		panic(err) // the options are constant
+	}
+	return conn
+}
+
+// get copies the body of a URL to w, over a new connection.
+func (p *principal) get(ctx context.Context, n *node, path string, w io.Writer) error {
+	req, _ := http.NewRequestWithContext(ctx, "GET", "https://"+n.http+path, nil)
+	res, err := (&http.Transport{TLSClientConfig: p.tls, DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	if res.StatusCode != http.StatusOK {
+		return outcome(fmt.Sprint("HTTP_", res.StatusCode))
+	}
+	_, err = io.Copy(w, res.Body)
+	return err
+}
+
+// watchMemory saves a heap profile whenever the peak of n has grown by 256 MiB, until ctx is done.
+// It calls abort before the node can exhaust the host.
+func (c *cluster) watchMemory(ctx context.Context, n *node, abort func()) {
+	for next := 512 << 20; sleep(ctx, 250*time.Millisecond); {
+		if peak := peakBytes(n.pid); peak > 3*nodeBytes {
+			c.t.Errorf("run aborted: %s uses %d MiB", n.id, peak>>20)
+			abort()
+		} else if peak > next {
+			next = peak + 256<<20
+			if f, err := os.Create(filepath.Join(c.out, fmt.Sprintf("%s-%dMiB.heap", n.id, peak>>20))); err == nil {
+				ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+				c.operator.get(ctx, n, "/debug/pprof/heap", f)
+				cancel()
+				f.Close()
+			}
+		}
+	}
+}
+
+// peakBytes returns the peak resident memory of a process, or 0 if it has exited.
+func peakBytes(pid int) int {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	_, rest, _ := strings.Cut(string(status), "VmHWM:")
+	var kib int
+	fmt.Sscan(rest, &kib)
+	return kib << 10
+}
+
+// cpuTime returns the time that a process has spent in user and kernel mode: see proc_pid_stat(5).
+func cpuTime(pid int) time.Duration {
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	var user, kernel time.Duration
+	if f := strings.Fields(string(stat)); len(f) > 14 {
+		fmt.Sscan(f[13]+" "+f[14], &user, &kernel)
+	}
+	return (user + kernel) * 10 * time.Millisecond
+}

@@ -1,0 +1,332 @@
+// Package overload checks that abusive callers cannot exhaust the nodes of a real cluster or lock
+// out other callers. See "Overload" in docs/TESTING.md.
+package overload
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/time/rate"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+var (
+	duration = flag.Duration("duration", 0, "how long to attack the cluster; 0 skips the test")
+	only     = flag.String("attacks", "", "comma-separated attacks to run, or none; default all")
+	follower = flag.Bool("follower", false, "attack a follower instead of the leader")
+)
+
+const (
+	maxP99           = time.Second
+	victimTimeout    = 5 * time.Second
+	leaseTTL         = 10 * time.Second
+	blobs, blobBytes = 128, 256 << 10
+)
+
+// run is a cluster with its attackers and victims.
+type run struct {
+	*cluster
+	target  *node
+	loops   []func(context.Context)
+	victims map[string]*tally
+}
+
+func TestOverload(t *testing.T) {
+	if *duration == 0 || runtime.GOOS != "linux" {
+		t.Skip("needs -duration and Linux")
+	}
+	selected := selectAttacks(t)
+	r := &run{cluster: startCluster(t), victims: map[string]*tally{}}
+	leader, before := r.leader()
+	if r.target = leader; *follower {
+		r.target = r.nodes[(slices.Index(r.nodes, leader)+1)%len(r.nodes)]
+	}
+	attackers := r.prepare(selected)
+
+	ctx, stop := context.WithCancel(t.Context())
+	defer time.AfterFunc(*duration, stop).Stop() // a deadline would be sent to the nodes
+	start := time.Now()
+	var wg sync.WaitGroup
+	for _, n := range r.nodes {
+		wg.Go(func() { r.watchMemory(ctx, n, stop) })
+	}
+	for _, loop := range r.loops {
+		wg.Go(func() { loop(ctx) })
+	}
+	wg.Wait()
+
+	t.Logf("attacked %s for %v; attackers and victims used %v of CPU time", r.target.id, time.Since(start).Round(time.Second), cpuTime(os.Getpid()))
+	for i, a := range selected {
+		t.Logf("attack %-16s %v", a.name, &attackers[i].tally)
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.victims)) {
+		v := r.victims[name]
+		t.Logf("victim %-16s p50 %v, p99 %v, max %v; %v", name, v.percentile(50), v.percentile(99), v.percentile(100), v)
+		if err := v.err(); err != nil {
+			t.Errorf("%s failed: %v", name, err)
+		} else if p99 := v.percentile(99); p99 >= maxP99 && (name == "put" || name == "get") {
+			t.Errorf("%s: p99 is %v, want less than %v", name, p99, maxP99)
+		}
+	}
+	for _, n := range r.nodes {
+		peak := peakBytes(n.pid)
+		t.Logf("node %s: peak RSS %d MiB, CPU time %v", n.id, peak>>20, cpuTime(n.pid))
+		if peak == 0 || peak > nodeBytes {
+			t.Errorf("%s exited or exceeded %d MiB", n.id, nodeBytes>>20)
+		}
+	}
+	_, after := r.leader()
+	t.Logf("term %d before, %d after", before, after)
+	if after != before {
+		t.Error("the attacks caused an election")
+	}
+}
+
+func selectAttacks(t *testing.T) (selected []attack) {
+	all := attacks()
+	if *only == "" {
+		return all
+	}
+	for name := range strings.SplitSeq(*only, ",") {
+		if i := slices.IndexFunc(all, func(a attack) bool { return a.name == name }); i >= 0 {
+			selected = append(selected, all[i])
+		} else if name != "none" {
+			t.Fatalf("unknown attack %q: see attacks_test.go", name)
+		}
+	}
+	return selected
+}
+
+func partitionNames() []string { return strings.Split("abcdefghijklmnop", "") }
+
+// prepare creates the principals, their loops and the data. It sets no quota, so an attack may fill the state.
+func (r *run) prepare(selected []attack) (attackers []*attacker) {
+	t, ctx := r.t, r.t.Context()
+	own := r.addVictims()
+	r.addTablet(r.principal("spare", everywhere(catalog.Tablet)), 2, &tally{})
+	for i, at := range selected {
+		a := &attacker{principal: r.principal(at.name, at.right), target: r.target}
+		if at.name == "anonymous" {
+			a.principal = r.anonymous()
+		}
+		if at.right.Role == catalog.Tablet {
+			a.lease = r.addTablet(a.principal, catalog.ServerID(10+i), &tally{})
+		}
+		for j := range a.conns {
+			a.conns[j] = a.dial(r.target)
+			t.Cleanup(func() { a.conns[j].Close() })
+		}
+		a.http1, a.http2 = &http.Transport{TLSClientConfig: a.tls}, &http.Transport{TLSClientConfig: a.tls.Clone(), ForceAttemptHTTP2: true}
+		attackers, r.loops = append(attackers, a), append(r.loops, func(ctx context.Context) { at.run(ctx, a) })
+	}
+	for _, db := range []string{"data", "wide"} {
+		r.do(catalog.CreateDatabase{Name: db})
+		r.do(catalog.CreateTable{Table: db + ".t", Columns: []catalog.NewColumn{{Name: "p", Type: "STRING"}, {Name: "v", Type: "INT"}},
+			PartitionKeys: []string{"p"}, Buckets: catalog.Some[int32](4096)})
+	}
+	for _, name := range partitionNames() {
+		r.do(catalog.CreatePartitions{Table: "data.t", Specs: []catalog.PartitionSpec{{{Key: "p", Value: name}}}})
+	}
+	for i := range blobs {
+		r.do(catalog.PutKV{Key: fmt.Sprint("blob/", i), Value: make([]byte, blobBytes)})
+	}
+	// The victim gets no buckets of the attackers, because reading them would dominate this process's CPU time.
+	must(pb.NewPlacementClient(r.admin).TagServers(ctx, &pb.TagServersRequest{ServerIds: []int32{int32(own.ID)}, Tag: pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE}))(t)
+	for _, a := range attackers {
+		if a.lease.ID != 0 {
+			feedCtx, cancel := context.WithCancel(ctx)
+			b := must(must(r.admin.Feed(feedCtx, a.lease))(t).Next())(t).Activations[0]
+			cancel()
+			a.led = &pb.ISRChange{Bucket: api.BucketRefToProto(b.Bucket), LeaderEpoch: int32(b.State.LeaderEpoch), BucketEpoch: int32(b.State.BucketEpoch), CoordinatorEpoch: int64(b.State.CoordinatorEpoch)}
+		}
+	}
+	return attackers
+}
+
+func (at attack) run(ctx context.Context, a *attacker) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	limiter, slots := rate.NewLimiter(rate.Limit(at.rate), 1+int(at.rate/10)), make(chan struct{}, at.parallel)
+	for i := 0; limiter.Wait(ctx) == nil; i++ {
+		slots <- struct{}{}
+		wg.Go(func() {
+			ctx, cancel := context.WithCancel(ctx)
+			defer func() { cancel(); <-slots }()
+			defer time.AfterFunc(at.hold, cancel).Stop()
+			if err := at.attempt(ctx, a, i); err != nil && err != held && ctx.Err() != nil {
+				a.add(outcome("unanswered"))
+			} else {
+				a.add(err)
+			}
+		})
+	}
+}
+
+// addTablet registers a tablet server and renews its lease during the run.
+func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) catalog.Lease {
+	c := r.client(p)
+	lease := must(c.Register(r.t.Context(), catalog.RegisterServer{ID: id, DirectoryID: fmt.Sprint("dir", id),
+		Listeners: []string{"CLIENT://127.0.0.1:1"}, TTL: catalog.Millis(leaseTTL.Milliseconds())}))(r.t)
+	var wg sync.WaitGroup
+	r.t.Cleanup(wg.Wait)
+	wg.Go(func() { // starts now, because the lease could expire during the setup
+		ctx := r.t.Context()
+		if err := c.KeepLease(ctx, lease, leaseTTL, func(sent time.Time, err error) { renewals.addTimed(sent, err) }); err != nil {
+			renewals.add(err)
+		}
+	})
+	return lease
+}
+
+// addVictim calls f at a fixed rate, also while earlier calls are in flight, so that a stall counts in proportion to its length.
+func (r *run) addVictim(name string, every time.Duration, f func(context.Context) error) {
+	v := &tally{}
+	r.victims[name], r.loops = v, append(r.loops, func(ctx context.Context) {
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		for sleep(ctx, every) {
+			wg.Go(func() {
+				ctx, cancel := context.WithTimeout(r.t.Context(), victimTimeout)
+				defer cancel()
+				start := time.Now()
+				v.addTimed(start, f(ctx))
+			})
+		}
+	})
+}
+
+// addVictims returns the lease of the well-behaved tablet server. Feeds, Status and probes use a
+// new connection to the target each time, so that failover cannot hide a lockout.
+func (r *run) addVictims() catalog.Lease {
+	app, probe := r.client(r.principal("app", everywhere(catalog.Writer))), r.anonymous()
+	put := catalog.PutKV{Key: "app", Value: make([]byte, 100)} // an overwrite adds no bytes, so it works at the quota
+	must(app.Do(r.t.Context(), put))(r.t)
+	r.addVictim("put", 25*time.Millisecond, func(ctx context.Context) error { _, err := app.Do(ctx, put); return err })
+	r.addVictim("get", 25*time.Millisecond, func(ctx context.Context) error { _, _, err := app.KeyValue(ctx, put.Key); return err })
+
+	tablet := r.principal("tablet", everywhere(catalog.Tablet))
+	r.victims["keepalive"] = &tally{}
+	lease := r.addTablet(tablet, 1, r.victims["keepalive"])
+	r.addVictim("feed", 3*time.Second, func(ctx context.Context) error {
+		conn := tablet.dial(r.target)
+		defer conn.Close()
+		stream, err := pb.NewPlacementClient(conn).Feed(ctx, &pb.FeedRequest{ServerId: int32(lease.ID), Incarnation: uint64(lease.Incarnation)})
+		for res := (&pb.FeedResponse{More: true}); err == nil && res.GetMore(); {
+			res, err = stream.Recv()
+		}
+		return err
+	})
+	r.addVictim("status", time.Second, func(ctx context.Context) error {
+		conn := r.operator.dial(r.target)
+		defer conn.Close()
+		_, err := pb.NewClusterClient(conn).Status(ctx, &pb.StatusRequest{})
+		return err
+	})
+	r.addVictim("readyz", time.Second, func(ctx context.Context) error { return probe.get(ctx, r.target, "/readyz", io.Discard) })
+	r.addVictim("health", time.Second, func(ctx context.Context) error {
+		conn := probe.dial(r.target)
+		defer conn.Close()
+		res, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
+		if err == nil && res.GetStatus() != healthpb.HealthCheckResponse_SERVING {
+			return outcome(res.GetStatus().String())
+		}
+		return err
+	})
+	return lease
+}
+
+// sleep reports whether ctx is still active after d.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
+
+// outcome is an error that is counted under its own text.
+type outcome string
+
+func (o outcome) Error() string { return string(o) }
+
+func outcomeOf(err error) outcome {
+	if err == nil {
+		return "OK"
+	}
+	if st, ok := status.FromError(err); ok {
+		err = api.ErrorFromStatus(st)
+	}
+	if o, ok := errors.AsType[outcome](err); ok {
+		return o
+	} else if rpc, ok := errors.AsType[*api.RPCError](err); ok {
+		return outcome(rpc.Status.String())
+	} else if code, ok := errors.AsType[catalog.Code](err); ok {
+		return outcome(code.String())
+	}
+	return "connection_error"
+}
+
+// tally counts outcomes and latencies. It is safe for concurrent use.
+type tally struct {
+	mu        sync.Mutex
+	counts    map[outcome]int
+	latencies []time.Duration
+	firstErr  error
+}
+
+func (t *tally) add(err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.counts == nil {
+		t.counts = map[outcome]int{}
+	}
+	if t.counts[outcomeOf(err)]++; t.firstErr == nil && err != nil {
+		t.firstErr = fmt.Errorf("first at %s: %w", time.Now().Format(time.TimeOnly), err)
+	}
+}
+
+func (t *tally) addTimed(start time.Time, err error) {
+	t.add(err)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.latencies = append(t.latencies, time.Since(start))
+}
+
+func (t *tally) percentile(p int) time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.latencies) == 0 {
+		return 0
+	}
+	slices.Sort(t.latencies)
+	return t.latencies[(len(t.latencies)*p+99)/100-1].Round(time.Millisecond)
+}
+
+func (t *tally) err() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.firstErr
+}
+
+func (t *tally) String() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return strings.TrimPrefix(fmt.Sprint(t.counts), "map")
+}
