@@ -68,7 +68,7 @@ soak: ## torture for four hours, without the race detector
 # What overload passes on, as -attacks waiting,pin -follower.
 OVERLOADFLAGS ?=
 
-overload: ## attack three nodes of 1 GiB for DURATION (Linux); logs and heap profiles in bin/_artifacts
+overload: ## attack three nodes of 1 GiB for DURATION (Linux); logs and profiles in bin/_artifacts
 	@mkdir -p bin
 	$(ON_DISK) $(GO) test -count=1 -timeout 0 -v -artifacts -outputdir $(CURDIR)/bin ./test/overload -duration $(DURATION) $(OVERLOADFLAGS)
 

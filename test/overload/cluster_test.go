@@ -1,6 +1,7 @@
 package overload
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -36,7 +37,7 @@ type node struct {
 type cluster struct {
 	t        *testing.T
 	issue    certs.Issue
-	out      string // directory for logs and heap profiles
+	out      string // directory for logs and profiles
 	nodes    []*node
 	operator *principal
 	admin    *client.Client // the operator's client
@@ -54,7 +55,7 @@ func must[T any](v T, err error) func(*testing.T) T {
 
 func startCluster(t *testing.T) *cluster {
 	dir := t.TempDir()
-	c := &cluster{t: t, out: t.ArtifactDir(), issue: certs.Issue{Dir: filepath.Join(dir, "certs"), ValidFor: *duration + time.Hour}}
+	c := &cluster{t: t, out: t.ArtifactDir(), issue: certs.Issue{Dir: filepath.Join(dir, "certs"), ValidFor: 365 * 24 * time.Hour}}
 	binary := filepath.Join(dir, "stave")
 	if out, err := exec.Command("go", "build", "-o", binary, "../../cmd/stave").CombinedOutput(); err != nil {
 		t.Fatalf("build stave: %v\n%s", err, out)
@@ -162,14 +163,18 @@ func (c *cluster) watchMemory(ctx context.Context, n *node, abort func()) {
 			abort()
 		} else if peak > next {
 			next = peak + 256<<20
-			if f, err := os.Create(filepath.Join(c.out, fmt.Sprintf("%s-%dMiB.heap", n.id, peak>>20))); err == nil {
-				ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
-				c.operator.get(ctx, n, "/debug/pprof/heap", f)
-				cancel()
-				f.Close()
-			}
+			c.saveProfile(n, "heap", fmt.Sprintf("heap-%dMiB", peak>>20), victimTimeout)
 		}
 	}
+}
+
+// saveProfile leaves an empty file if the node does not respond in time.
+func (c *cluster) saveProfile(n *node, profile, name string, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
+	defer cancel()
+	var b bytes.Buffer
+	c.operator.get(ctx, n, "/debug/pprof/"+profile, &b)
+	os.WriteFile(filepath.Join(c.out, n.id+"-"+name+".pprof"), b.Bytes(), 0o644)
 }
 
 // peakBytes returns the peak resident memory of a process, or 0 if it has exited.

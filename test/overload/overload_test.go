@@ -30,6 +30,7 @@ import (
 var (
 	duration = flag.Duration("duration", 0, "how long to attack the cluster; 0 skips the test")
 	only     = flag.String("attacks", "", "comma-separated attacks to run, or none; default all")
+	scale    = flag.Float64("scale", 1, "factor for the rates of all attacks")
 	follower = flag.Bool("follower", false, "attack a follower instead of the leader")
 )
 
@@ -67,6 +68,10 @@ func TestOverload(t *testing.T) {
 	for _, n := range r.nodes {
 		wg.Go(func() { r.watchMemory(ctx, n, stop) })
 	}
+	wg.Go(func() {
+		d := min(*duration, time.Minute)
+		r.saveProfile(r.target, fmt.Sprint("profile?seconds=", int(d.Seconds())), "cpu", d+victimTimeout)
+	})
 	for _, loop := range r.loops {
 		wg.Go(func() { loop(ctx) })
 	}
@@ -163,7 +168,7 @@ func (r *run) prepare(selected []attack) (attackers []*attacker) {
 func (at attack) run(ctx context.Context, a *attacker) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	limiter, slots := rate.NewLimiter(rate.Limit(at.rate), 1+int(at.rate/10)), make(chan struct{}, at.parallel)
+	limiter, slots := rate.NewLimiter(rate.Limit(at.rate**scale), 1+int(at.rate/10)), make(chan struct{}, at.parallel)
 	for i := 0; limiter.Wait(ctx) == nil; i++ {
 		slots <- struct{}{}
 		wg.Go(func() {
