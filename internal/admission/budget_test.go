@@ -201,15 +201,17 @@ func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 		if _, err := admitted.Admit(operator, charges); err != nil {
 			t.Fatal(err)
 		}
-		client, oldest := connect()
-		if _, err := oldest.Admit(operator, charges); err == nil {
+		oldest, _ := connect()
+		rejected, c := connect()
+		if _, err := c.Admit(operator, charges); err == nil {
 			t.Error("a connection above the share was admitted")
 		}
-		connect()
 		start := time.Now()
-		connect()
-		if _, err := client.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || replaced != 1 || time.Since(start) != minPending {
-			t.Errorf("%d replaced after %s; the oldest reads %v", replaced, time.Since(start), err)
+		for i, client := range []net.Conn{rejected, oldest} {
+			connect()
+			if _, err := client.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || replaced != i+1 || time.Since(start) != time.Duration(i)*minPending {
+				t.Errorf("%d replaced after %s: %v", replaced, time.Since(start), err)
+			}
 		}
 		if _, err := admitted.Write([]byte{1}); err != nil {
 			t.Errorf("the admitted connection: %v", err)

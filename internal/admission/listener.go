@@ -11,7 +11,8 @@ import (
 const minPending = 250 * time.Millisecond
 
 // Listener limits the connections that have no principal yet. When the limit is reached, a new
-// connection replaces the oldest one, so idle connections cannot lock anyone out.
+// connection replaces one that was rejected, or else the oldest one, so idle connections cannot lock
+// anyone out.
 type Listener struct {
 	net.Listener
 	limit    int
@@ -34,30 +35,42 @@ func (l *Listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	for oldest := l.oldestIfFull(); oldest != nil; oldest = l.oldestIfFull() {
+	for oldest, wait := l.oldestIfFull(); oldest != nil; oldest, wait = l.oldestIfFull() {
 		select {
 		case <-l.room:
-		case <-time.After(minPending - time.Since(oldest.accepted)):
+		case <-time.After(wait):
 			if l.remove(oldest) {
 				l.replaced()
 				oldest.Abort()
 			}
 		}
 	}
-	c := &Conn{Conn: raw, l: l, accepted: time.Now()}
+	c := &Conn{Conn: raw, l: l, protected: time.Now().Add(minPending)}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c.pending = l.pending.PushBack(c)
 	return c, nil
 }
 
-func (l *Listener) oldestIfFull() *Conn {
+// oldestIfFull returns the connection to replace, and how long it is still protected.
+func (l *Listener) oldestIfFull() (*Conn, time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.pending.Len() < l.limit {
-		return nil
+		return nil, 0
 	}
-	return l.pending.Front().Value.(*Conn)
+	c := l.pending.Front().Value.(*Conn)
+	return c, time.Until(c.protected)
+}
+
+// demote makes a connection the next one to be replaced. Until then it can report the rejection.
+func (l *Listener) demote(c *Conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if c.pending != nil {
+		c.protected = time.Now()
+		l.pending.MoveToFront(c.pending)
+	}
 }
 
 // remove reports whether the connection was pending.
@@ -79,9 +92,9 @@ func (l *Listener) remove(c *Conn) bool {
 // Conn is a connection of a Listener.
 type Conn struct {
 	net.Conn
-	l        *Listener
-	accepted time.Time
-	pending  *list.Element // guarded by l.mu
+	l         *Listener
+	protected time.Time     // guarded by l.mu
+	pending   *list.Element // guarded by l.mu
 
 	mu           sync.Mutex // guards the fields below
 	reservations []*Reservation
@@ -107,6 +120,7 @@ func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
 		r, err := charge.Budget.Reserve(p, charge.N, Low, c.Abort)
 		if err != nil {
 			c.releaseLocked()
+			c.l.demote(c)
 			return i, err
 		}
 		c.reservations = append(c.reservations, r)

@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -104,6 +105,15 @@ func (s *Server) principal(c *caller) (admission.Principal, bool) {
 		return admission.Principal{}, false
 	}
 	return admission.Principal{Name: c.account(), Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases)}, true
+}
+
+// admitCertificate charges a connection as soon as its certificate is known, so that it does not take the
+// place of one that is still authenticating. Its first call reports a rejection.
+func (s *Server) admitCertificate(conn *admission.Conn, t *tls.ConnectionState) {
+	c := newCaller(t, "", "")
+	if p, ok := s.principal(&c); ok && c.name != "" {
+		_ = s.admitConnection(conn, p) //nolint:errcheck // see above
+	}
 }
 
 func (s *Server) admitConnection(conn *admission.Conn, p admission.Principal) error {

@@ -135,15 +135,17 @@ func (l memoryListener) Accept() (net.Conn, error) {
 // portCredentials accept in-memory connections without TLS, and others with TLS if there are certificates.
 type portCredentials struct {
 	credentials.TransportCredentials
-	tls *tls.Config // nil: no certificates
+	tls    *tls.Config // nil: no certificates
+	server *Server
 }
 
-func newPortCredentials(c *certs.Credentials) credentials.TransportCredentials {
+func (s *Server) portCredentials() credentials.TransportCredentials {
+	c := s.node.TLS()
 	if c == nil {
-		return portCredentials{insecure.NewCredentials(), nil}
+		return portCredentials{insecure.NewCredentials(), nil, s}
 	}
 	conf := c.Server(tls.VerifyClientCertIfGiven, "h2") // a caller without a certificate may have a token
-	return portCredentials{credentials.NewTLS(conf), conf}
+	return portCredentials{credentials.NewTLS(conf), conf, s}
 }
 
 // ServerHandshake implements credentials.TransportCredentials. A peer that connects without TLS gets an error
@@ -161,6 +163,7 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 			return nil, nil, err
 		}
 		raw, info.tls, info.SecurityLevel = c, new(c.ConnectionState()), credentials.PrivacyAndIntegrity
+		p.server.admitCertificate(socket, info.tls)
 	}
 	info.conn = newMeteredConn(raw, socket)
 	return info.conn, info, nil

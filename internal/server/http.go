@@ -104,6 +104,12 @@ func (s *Server) routes(gateway http.Handler) http.Handler {
 		}),
 		"/readyz": readyHandler(s.Ready),
 	})
+	for path, h := range public {
+		public[path] = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			s.admitCertificate(socketOf(r.Context()), r.TLS)
+			h.ServeHTTP(w, r)
+		})
+	}
 	own := map[string]http.Handler{}
 	if s.cfg.Gatherer != nil {
 		own["/metrics"] = http.HandlerFunc(s.serveMetrics)

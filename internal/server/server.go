@@ -145,7 +145,7 @@ const (
 func (s *Server) options() []grpc.ServerOption {
 	out := []grpc.ServerOption{
 		grpc.ForceServerCodecV2(codec{}),
-		grpc.Creds(newPortCredentials(s.node.TLS())),
+		grpc.Creds(s.portCredentials()),
 		// Without workers every call starts a new goroutine, whose stack has to grow again. A write
 		// occupies its worker until it is applied, so there must be more workers than cores.
 		grpc.NumStreamWorkers(uint32(128 * runtime.GOMAXPROCS(0))),
