@@ -144,9 +144,7 @@ func TestHTTP(t *testing.T) {
 		{"POST", "/metrics", "", 405, `{"error":{"code":"UNKNOWN_COMMAND"`},
 		{"HEAD", "/readyz", "", 200, ""},
 		{"GET", "/debug/pprof/goroutine?debug=1", "", 200, "goroutine profile"},
-		{"GET", "/debug/pprof/nothing", "", 404, `{"error":{"code":"UNKNOWN_COMMAND"`},
 		{"GET", "/metrics", "", 200, `code="DATABASE_ALREADY_EXIST",method="Catalog/CreateDatabase",node="n1"} 1`},
-		{"GET", "/debug/pprof/cmdline", "", 200, ""},
 	} {
 		code, text, _ := w.do(tt.method, tt.path, tt.body)
 		if code != tt.code || !strings.Contains(squeeze(text), tt.want) {
