@@ -22,7 +22,7 @@ RUNNER   ?= sim
 KEEP     ?= $(CURDIR)/bin/histories
 
 # Modules of their own that use packages of this one.
-MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod internal/backup/s3test/go.mod internal/server/console/browser/go.mod examples/*/go.mod))
+MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod examples/*/go.mod))
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
@@ -133,10 +133,10 @@ examples: ## run the shell examples of README.md and docs, and the first steps i
 	$(GO) test -count=1 ./test/repo -run 'TestExamples$$' -examples
 
 dist: ## build a release into dist/: programs, Debian packages, checksums
-	tools/dist/build.sh
+	tools/dist.sh
 
 package: dist ## install the Debian package, play the Kubernetes manifests (root)
-	cd tools/dist && $(GO) test -count=1 -v ./...
+	cd test/e2e && $(GO) test -count=1 -v ./packages
 
 python: ## run the Python example of gRPC against stave dev and a server of buckets
 	$(GO) build -o bin/stave ./cmd/stave
@@ -152,13 +152,13 @@ check: test lint vet build race-short parallel ## everything CI runs
 nightly: cross alerts bench-smoke package race model mutants torture overload ## run what check has no time for (hours)
 
 alerts: ## evaluate the alerts on what clusters report, and check the dashboard
-	cd docs/alerts && $(GO) test ./...
+	cd test/e2e && $(GO) test ./alerts
 
 backup: ## make backups on a server that speaks S3
-	cd internal/backup/s3test && $(GO) test -race ./...
+	cd test/e2e && $(GO) test -race ./s3
 
 console: build ## drive the web console in Chromium, against a cluster with 10,000 partitions; pictures in bin/console
-	cd internal/server/console/browser && $(GO) test -count=1 .
+	cd test/e2e && $(GO) test -count=1 ./browser
 
 # Torture and the day mostly wait for their faults to end, so the rest runs at the same time.
 parallel:

@@ -1,4 +1,4 @@
-# The Debian package; tools/dist/build.sh sets the variables.
+# The Debian package; tools/dist.sh sets the variables.
 name: stave
 version: ${VERSION}
 arch: ${ARCH}

@@ -1,6 +1,6 @@
-// Package dist has the tests of what a release consists of. They take the programs and
+// Package packages has the tests of what a release consists of. They take the programs and
 // packages in dist/, and run in namespaces of their own: nothing of this machine changes.
-package dist
+package packages
 
 import (
 	"crypto/tls"
@@ -50,7 +50,7 @@ func sandbox(t *testing.T) bool {
 
 func enter(t *testing.T, dir string) {
 	t.Helper()
-	built, err := filepath.Abs("../../dist")
+	built, err := filepath.Abs("../../../dist")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,14 +17,14 @@ func TestDashboard(t *testing.T) {
 			Targets []struct{ Expr string }
 		}
 	}
-	text, err := os.ReadFile("grafana.json")
+	text, err := os.ReadFile("../../../docs/alerts/grafana.json")
 	if err == nil {
 		err = json.Unmarshal(text, &board)
 	}
 	if err != nil || len(board.Panels) == 0 {
 		t.Fatalf("%d panels, %v", len(board.Panels), err)
 	}
-	docs, err := os.ReadFile("../OPERATIONS.md")
+	docs, err := os.ReadFile("../../../docs/OPERATIONS.md")
 	if err != nil {
 		t.Fatal(err)
 	}

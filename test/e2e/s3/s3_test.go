@@ -1,6 +1,5 @@
-// Package s3test tests backups with an S3 server. It is a separate module, so that the server
-// is not a dependency of Stave.
-package s3test
+// Package s3 tests backups with an S3 server.
+package s3
 
 import (
 	"bytes"

@@ -165,7 +165,7 @@ func (p *page) clicks(selector string) {
 func (p *page) keeps(name string) {
 	p.t.Helper()
 	data := ask(p, chromedp.CaptureScreenshot())
-	dir := "../../../../bin/console"
+	dir := "../../../bin/console"
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		p.t.Fatal(err)
 	}

@@ -3,7 +3,7 @@
 # Debian packages of those for Linux, and the checksums. It takes what is committed, and always
 # gives the same bytes for it.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/.."
 out=$PWD/dist
 targets=("$@")
 [ $# -gt 0 ] || targets=(linux/amd64 linux/arm64 darwin/arm64 darwin/amd64)
@@ -36,7 +36,7 @@ for target in "${targets[@]}"; do
 	[ "$os" = linux ] || continue
 	VERSION=$(go version -m "$program" | awk '$1 == "mod" { print $3 }')
 	export ARCH VERSION
-	go tool -modfile=tools/dist/go.mod nfpm package --config deploy/debian/nfpm.yaml --packager deb --target dist/
+	go tool -modfile=test/e2e/go.mod nfpm package --config deploy/debian/nfpm.yaml --packager deb --target dist/
 done
 mv dist "$out"
 cd "$out"

@@ -1,4 +1,4 @@
-package dist
+package packages
 
 import (
 	"bytes"
@@ -27,7 +27,7 @@ type manifests struct {
 // readManifests refuses what the types of Kubernetes do not have.
 func readManifests(t *testing.T) (m manifests) {
 	t.Helper()
-	text, err := os.ReadFile("../../deploy/kubernetes/stave.yaml")
+	text, err := os.ReadFile("../../../deploy/kubernetes/stave.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -186,7 +186,7 @@ func fired(t *testing.T, engine *promql.Engine, rules []rulefmt.Rule, q storage.
 // Each alert fires for what it is about, for the cluster it befalls, and for nothing else.
 func TestAlerts(t *testing.T) {
 	p := parser.NewParser(parser.Options{})
-	groups, errs := rulefmt.ParseFile("stave.yml", false, model.UTF8Validation, p, slog.New(slog.DiscardHandler))
+	groups, errs := rulefmt.ParseFile("../../../docs/alerts/stave.yml", false, model.UTF8Validation, p, slog.New(slog.DiscardHandler))
 	if len(errs) > 0 {
 		t.Fatal(errs)
 	}

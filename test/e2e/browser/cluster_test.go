@@ -19,7 +19,7 @@ import (
 	"github.com/stavedb/stave/test/testport"
 )
 
-var program = flag.String("stave", "../../../../bin/stave", "the stave program")
+var program = flag.String("stave", "../../../bin/stave", "the stave program")
 
 // cluster is a set of nodes, each in its own process.
 type cluster struct {

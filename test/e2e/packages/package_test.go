@@ -1,4 +1,4 @@
-package dist
+package packages
 
 import (
 	"net"
