@@ -104,9 +104,10 @@ type ClusterClient interface {
 	// NOT_LEADER (send the snapshot to the leader).
 	SnapshotRestore(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SnapshotRestoreRequest, SnapshotRestoreResponse], error)
 	// Commands proposes batches of writes and returns one outcome per command, in order. The
-	// first NOT_LEADER, BUSY, UNAVAILABLE or OUTCOME_UNKNOWN ends the stream, and no later
-	// command is proposed. Only a BUSY because this caller sends too many requests does not end
-	// it. A registered client sends its unanswered commands again, with the same sequences.
+	// first NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN ends the stream, and no later command is
+	// proposed. BUSY and TOO_LARGE do not end it, so a later command may be executed although an
+	// earlier one was not. A registered client sends commands without an outcome again, with the
+	// same sequences.
 	Commands(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CommandsRequest, CommandsResponse], error)
 	// Reads answers batches of linearizable reads and returns one outcome per read, in order.
 	// Reads that arrive while a batch is in progress are answered together, from one state. If no
@@ -377,9 +378,10 @@ type ClusterServer interface {
 	// NOT_LEADER (send the snapshot to the leader).
 	SnapshotRestore(grpc.ClientStreamingServer[SnapshotRestoreRequest, SnapshotRestoreResponse]) error
 	// Commands proposes batches of writes and returns one outcome per command, in order. The
-	// first NOT_LEADER, BUSY, UNAVAILABLE or OUTCOME_UNKNOWN ends the stream, and no later
-	// command is proposed. Only a BUSY because this caller sends too many requests does not end
-	// it. A registered client sends its unanswered commands again, with the same sequences.
+	// first NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN ends the stream, and no later command is
+	// proposed. BUSY and TOO_LARGE do not end it, so a later command may be executed although an
+	// earlier one was not. A registered client sends commands without an outcome again, with the
+	// same sequences.
 	Commands(grpc.BidiStreamingServer[CommandsRequest, CommandsResponse]) error
 	// Reads answers batches of linearizable reads and returns one outcome per read, in order.
 	// Reads that arrive while a batch is in progress are answered together, from one state. If no
