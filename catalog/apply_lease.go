@@ -14,9 +14,9 @@ func (tx *Txn) renewLeases(c RenewLeases) (Result, *Error) {
 		}
 		v := *old
 		v.Renewed, v.RenewedAt = tx.s.cluster.Lease, tx.rev
-		known := tx.orderKnown
+		known := tx.poolKnown
 		tx.putServer(old, &v, true)
-		tx.orderKnown = known // a renewal does not change who may get replicas
+		tx.poolKnown = known // a renewal does not change who may get replicas
 		r.Changed = true
 	}
 	for _, id := range c.Clients {

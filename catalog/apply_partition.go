@@ -215,10 +215,10 @@ func (tx *Txn) newPartition(t *Table, name string, assignment [][]ServerID) *Par
 		Created: tx.s.cluster.Wall, CreatedAt: tx.rev, Revision: tx.rev,
 	}}
 	row := &made.row
+	place := placer{tx: tx}
 	if len(assignment) > 0 {
-		row.Placement = tx.newPlacement(&made.placement, t, assignment)
+		row.Placement = place.buildSupplied(&made.placement, t, assignment)
 	} else {
-		place := placer{tx: tx}
 		row.Placement = place.build(&made.placement, uint64(row.ID), t, t.Buckets)
 	}
 	return row

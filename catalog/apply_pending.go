@@ -85,9 +85,9 @@ func (a *assigner) next(id uint64, t *Table, buckets int32) *Placement {
 
 func (tx *Txn) pendingTables(limit uint32) []*Table {
 	var out []*Table
-	servers, _ := tx.candidates()
+	pool := tx.serverPool()
 	for id := range tx.s.unplacedTables.all {
-		if t, _ := tx.s.tableIDs.get(id); tx.s.placeable(t, len(servers)) {
+		if t, _ := tx.s.tableIDs.get(id); tx.s.placeable(t, pool) {
 			out = append(out, t)
 		}
 		if len(out) >= int(limit) {
@@ -97,9 +97,9 @@ func (tx *Txn) pendingTables(limit uint32) []*Table {
 	return out
 }
 
-// placeable reports whether a table is neither dropped nor importing, its replicas need no more
-// than the given number of servers, and its next placement fits into the quota.
-func (s *State) placeable(t *Table, servers int) bool {
+// placeable reports whether a table is neither dropped nor importing, the pool covers its
+// replication factor, and its next placement fits into the quota.
+func (s *State) placeable(t *Table, pool *serverPool) bool {
 	buckets := t.Buckets
 	if set, ok := s.parts.get(t.ID); ok {
 		if id, _, ok := set.unplaced.first(); ok {
@@ -107,7 +107,7 @@ func (s *State) placeable(t *Table, servers int) bool {
 			buckets, _ = EffectiveCount(t, p) //nolint:errcheck // assignPartitions skips a partition without a count
 		}
 	}
-	return !t.Importing() && !t.Dropped && int(t.Replication) <= servers && s.fits(t, buckets)
+	return !t.Importing() && !t.Dropped && pool.covers(t.Replication) && s.fits(t, buckets)
 }
 
 func (s *State) fits(t *Table, buckets int32) bool {
@@ -118,9 +118,9 @@ func (s *State) fits(t *Table, buckets int32) bool {
 // which could otherwise use up the limit forever.
 func (tx *Txn) pendingPartitions(limit int) []*Partition {
 	var out []*Partition
-	servers, _ := tx.candidates()
+	pool := tx.serverPool()
 	for id := range tx.s.unplacedSets.all {
-		if t, _ := tx.s.tableIDs.get(id); !tx.s.placeable(t, len(servers)) {
+		if t, _ := tx.s.tableIDs.get(id); !tx.s.placeable(t, pool) {
 			continue
 		}
 		set, _ := tx.s.parts.get(id)

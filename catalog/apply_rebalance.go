@@ -140,7 +140,7 @@ func idList(ids []ServerID) string {
 	return s + "]"
 }
 
-// assignable reports whether a server may get new replicas.
+// assignable reports whether a server may be the target of a move, or in the ISR of a new bucket.
 func (v *Server) assignable() bool { return v.Live && !v.ShuttingDown && v.Tag == NoTag }
 
 func (tx *Txn) stepRebalance(c StepRebalance) (Result, *Error) {

@@ -97,25 +97,12 @@ type placer struct {
 
 func (tx *Txn) placer(limits Limits) placer { return placer{tx: tx, limits: limits} }
 
-// candidates returns the live servers that may get new replicas, in the order
-// that assign wants, and the number of racks.
-func (tx *Txn) candidates() ([]candidate, int) {
-	if tx.orderKnown {
-		return tx.order, tx.racks
+// serverPool is like State.serverPool, but cached.
+func (tx *Txn) serverPool() *serverPool {
+	if !tx.poolKnown {
+		tx.pool, tx.poolKnown = tx.s.serverPool(), true
 	}
-	var list []candidate
-	plain := false
-	for _, v := range tx.s.servers.all {
-		if v.assignable() {
-			list = append(list, candidate{v.ID, v.Rack})
-			plain = plain || v.Rack == ""
-		}
-	}
-	tx.order, tx.racks, tx.orderKnown = list, 0, true
-	if !plain && len(list) > 0 {
-		tx.order, tx.racks = alternateRacks(list)
-	}
-	return tx.order, tx.racks
+	return &tx.pool
 }
 
 // place computes the placement of an object from its id, or nil while no server
@@ -133,10 +120,8 @@ func (p *placer) reserve(t *Table, buckets int32) (int64, *Error) {
 	if p.tx.s.servers.len() == 0 {
 		return 0, p.count(replicas)
 	}
-	order, _ := p.tx.candidates()
-	if n := uint64(len(order)); uint64(t.Replication) > n {
-		return 0, refuseLimit(ErrInvalidReplicationFactor, n, uint64(t.Replication),
-			"Replication factor: %d larger than available tablet servers: %d live of %d registered; start more, or unregister those that are gone", t.Replication, n, p.tx.s.servers.len())
+	if pool := p.tx.serverPool(); !pool.covers(t.Replication) {
+		return 0, pool.shortage(t.Replication, p.tx.s.servers.len())
 	}
 	// Counted last: an object that cannot be placed uses up nothing of the
 	// command's bound.
@@ -148,10 +133,15 @@ func (p *placer) build(into *Placement, id uint64, t *Table, buckets int32) *Pla
 	if p.tx.s.servers.len() == 0 {
 		return nil
 	}
-	order, racks := p.tx.candidates()
-	n := uint64(len(order))
+	pool := p.tx.serverPool()
+	n := uint64(len(pool.live))
 	start, shift := int(id%n), int((id/n)%max(1, n-1))
-	return p.tx.newPlacement(into, t, assign(order, racks, buckets, t.Replication, start, shift))
+	replicas := assign(pool.live, pool.racks, buckets, min(t.Replication, int32(n)), start, shift)
+	isr := replicas
+	if uint64(t.Replication) > n {
+		replicas, isr = p.tx.addOffline(replicas, int(t.Replication), id)
+	}
+	return p.tx.newPlacement(into, t, replicas, isr)
 }
 
 // count adds to the replicas of the command and refuses above the limit.
@@ -174,24 +164,46 @@ func (p *placer) reserveSupplied(t *Table, replicas [][]ServerID) (int64, *Error
 		if len(list) == 0 || len(list) > maxReplication {
 			return 0, refuse(ErrInvalidReplicationFactor, "bucket %d has %d replicas, want 1..%d", i, len(list), maxReplication)
 		}
+		live := 0
 		for j, id := range list {
 			v, ok := p.tx.s.servers.get(id)
-			if !ok || !v.Live {
-				return 0, refuse(ErrServerNotExist, "tablet server %d of bucket %d is not registered or not live", id, i)
-			}
-			if slices.Contains(list[:j], id) {
+			switch {
+			case !ok:
+				return 0, refuse(ErrServerNotExist, "tablet server %d of bucket %d is not registered", id, i)
+			case v.Tag == PermanentOffline:
+				return 0, refuse(ErrIneligibleReplica, "tablet server %d of bucket %d is tagged permanent-offline; choose another server", id, i)
+			case slices.Contains(list[:j], id):
 				return 0, refuse(ErrInvalidArgument, "tablet server %d is given twice for bucket %d", id, i)
+			case v.assignable():
+				live++
 			}
+		}
+		if need := minISR(len(list)); live < need {
+			return 0, refuseLimit(ErrInvalidReplicationFactor, uint64(live), uint64(need),
+				"bucket %d requires a minimum ISR of %d tablet servers, but there are %d live of %d in %s; "+
+					"start or replace those that are expired, draining or tagged temporary-offline", i, need, live, len(list), idList(list))
 		}
 	}
 	return placementSize(len(replicas), uint64(total)), p.count(uint64(total))
 }
 
-// newPlacement makes the first live replica of every bucket its leader.
-func (tx *Txn) newPlacement(p *Placement, t *Table, replicas [][]ServerID) *Placement {
+// buildSupplied returns the placement that reserveSupplied accepted.
+func (p *placer) buildSupplied(into *Placement, t *Table, replicas [][]ServerID) *Placement {
+	isr := make([][]ServerID, len(replicas))
+	for i, list := range replicas {
+		isr[i] = keep(list, func(id ServerID) bool {
+			v, _ := p.tx.s.servers.get(id)
+			return v.assignable()
+		})
+	}
+	return p.tx.newPlacement(into, t, replicas, isr)
+}
+
+// newPlacement makes the first ISR member of every bucket its leader.
+func (tx *Txn) newPlacement(p *Placement, t *Table, replicas, isr [][]ServerID) *Placement {
 	p.Replicas, p.Buckets = replicas, make([]BucketState, len(replicas))
 	standby := t.standby()
-	for i, list := range replicas {
+	for i, list := range isr {
 		s := &p.Buckets[i]
 		s.Ready, s.Leader, s.ISR = true, list[0], list
 		s.LeaderEpoch, s.BucketEpoch = LeaderEpoch(tx.s.cluster.EpochFloor), BucketEpoch(tx.s.cluster.EpochFloor)

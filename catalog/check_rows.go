@@ -19,6 +19,9 @@ func (c *checker) placement(kind ObjectKind, id uint64, p *Placement, count int)
 		if len(replicas) == 0 {
 			c.failf("I2: bucket %d of %s %d has no replicas", i, kind, id)
 		}
+		if repeated(replicas) {
+			c.failf("I8: bucket %d of %s %d has a server twice in %v", i, kind, id, replicas)
+		}
 		if b.Ready && len(b.ISR) == 0 || !b.Ready && (len(b.ISR) > 0 || b.Leader != NoServer) {
 			c.failf("I8: bucket %d of %s %d: ready %v with leader %d and ISR %v", i, kind, id, b.Ready, b.Leader, b.ISR)
 		}

@@ -3,10 +3,11 @@ package catalog
 import (
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // checkStep verifies the invariants about the states before and after one command:
-// I1, I3, I6, I9 and I14. Both states must belong to one history. It scans both
+// I1, I3, I6, I9, I14 and I18. Both states must belong to one history. It scans both
 // completely.
 func checkStep(before, after *State) error {
 	c := stepChecker{before: before, after: after}
@@ -25,6 +26,7 @@ func checkStep(before, after *State) error {
 		return true
 	})
 	c.reused()
+	c.newBuckets()
 	before.stored.all(func(k string, r *Stored) bool {
 		if n, ok := after.stored.get(k); ok && n != r {
 			c.stored(r, n)
@@ -106,6 +108,24 @@ func (c *stepChecker) partition(p, q *Partition) {
 	if q.Table != p.Table || q.Name != p.Name || q.Epoch != p.Epoch || q.Legacy != p.Legacy || q.CreatedAt != p.CreatedAt {
 		c.failf("I6: id %d went from partition '%s' of table %d to '%s' of table %d", p.ID, p.Name, p.Table, q.Name, q.Table)
 	}
+}
+
+// newBuckets checks the buckets that got their first replicas.
+func (c *stepChecker) newBuckets() {
+	c.after.eachBucket(func(ref BucketRef, s BucketState, replicas []ServerID) {
+		if _, _, ok := c.before.Bucket(ref); ok {
+			return
+		}
+		if len(s.ISR) <= len(replicas)/2 || s.Leader != s.ISR[0] || len(s.Standby) > 0 && !slices.Contains(s.ISR, s.Standby[0]) {
+			c.failf("I18: new %s has replicas %v and state %+v", ref, replicas, s)
+		}
+		for _, id := range replicas {
+			v, ok := c.after.Server(id)
+			if !ok || v.Tag == PermanentOffline || v.assignable() != slices.Contains(s.ISR, id) {
+				c.failf("I18: new %s with ISR %v has a replica on server %+v", ref, s.ISR, v)
+			}
+		}
+	})
 }
 
 // stored checks that snapshot ids only grow.

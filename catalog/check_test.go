@@ -111,6 +111,12 @@ func TestCheck_NamesTheInvariant(t *testing.T) {
 				s.ISR = append(slices.Clone(s.ISR), 77)
 			})
 		}},
+		"I8 replica listed twice": {"I8", func(tx *Txn) {
+			editPartition(tx, "shop.orders", "p1", func(p *Partition) {
+				p.Placement.Replicas = slices.Clone(p.Placement.Replicas)
+				p.Placement.Replicas[0] = slices.Repeat(p.Placement.Replicas[0], 2)
+			})
+		}},
 		"I8 ISR empty once set": {"I8", func(tx *Txn) {
 			editPartition(tx, "shop.orders", "p1", func(p *Partition) {
 				p.Placement.Buckets[0].ISR, p.Placement.Buckets[0].Leader = nil, NoServer

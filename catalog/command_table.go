@@ -173,7 +173,8 @@ type CreatePartitions struct {
 	Specs       []PartitionSpec
 	IfNotExists bool
 	// Assignment, if not empty, is used for every spec instead of the computed
-	// assignment.
+	// assignment. A majority of each bucket's servers must be live, untagged and not
+	// draining; they form the ISR. No server may be tagged PermanentOffline.
 	Assignment [][]ServerID
 	// Automatic marks a proposal of the leader task for automatic partitions.
 	Automatic bool

@@ -42,7 +42,7 @@
 //	I6   ids are below counters that never fall, and are never reused
 //	I7   a partition's table exists, and a table's database
 //	I8   a bucket's leader is in the ISR or there is none; the ISR is within the
-//	     replicas and never empty once set
+//	     replicas, which are distinct, and never empty once set
 //	I9   the coordinator epoch never falls within an incarnation and rises by 1
 //	     per raft term that led; revision and lease clock never fall, the wall
 //	     clock only where Clocks says so
@@ -60,4 +60,6 @@
 //	     duplicates; if there are principals, one is an operator
 //	I17  the session of a key exists; the number of sessions with keys, and of the keys
 //	     of each, are within their bounds
+//	I18  the ISR of a new bucket is a majority of its replicas: those on live servers
+//	     that are neither draining nor tagged; no replica is tagged permanent-offline
 package catalog

@@ -9,15 +9,10 @@ func (s *State) Assignable() bool {
 	if s.unplacedTables.len()+s.unplacedSets.len() == 0 {
 		return false
 	}
-	servers := 0
-	for _, v := range s.servers.all {
-		if v.assignable() {
-			servers++
-		}
-	}
+	pool := s.serverPool()
 	for _, list := range []*tree[TableID, struct{}]{&s.unplacedTables, &s.unplacedSets} {
 		for id := range list.all {
-			if t, _ := s.tableIDs.get(id); s.placeable(t, servers) {
+			if t, _ := s.tableIDs.get(id); s.placeable(t, &pool) {
 				return true
 			}
 		}

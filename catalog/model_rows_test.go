@@ -94,8 +94,13 @@ func (m *model) supplied(t *modelTable, lists [][]ServerID) Code {
 	}
 	for _, l := range lists {
 		for _, id := range l {
-			if m.servers[int(id)] == nil {
+			switch v := m.servers[int(id)]; {
+			case v == nil:
 				return ErrServerNotExist
+			case v.tag == PermanentOffline:
+				return ErrIneligibleReplica
+			case !v.online(): // the generator supplies one replica per bucket
+				return ErrInvalidReplicationFactor
 			}
 		}
 	}
@@ -345,8 +350,16 @@ func (m *model) runOther(cmd Command) outcome {
 		if old != nil && old.dir != c.DirectoryID && m.onlyWith(c.ID) > 0 {
 			return no(ErrServerIDInUse)
 		}
-		m.servers[int(c.ID)] = &modelServer{dir: c.DirectoryID, incarnation: m.rev, renewed: m.lease, ttl: uint64(c.TTL)}
+		v := &modelServer{dir: c.DirectoryID, incarnation: m.rev, renewed: m.lease, ttl: uint64(c.TTL)}
+		if old != nil {
+			v.tag = old.tag
+		}
+		m.servers[int(c.ID)] = v
 		return outcome{IDs: []uint64{m.rev}, Changed: true}
+	case ExpireServers:
+		return m.expire(c.Servers[0])
+	case TagServer:
+		return m.tag(c)
 	case UnregisterServer:
 		return m.unregister(c)
 	case AssignPending:
@@ -407,6 +420,34 @@ func (m *model) txn(c TxnKV) outcome {
 		}
 	}
 	return res
+}
+
+func (m *model) expire(e Expiry) outcome {
+	v := m.servers[int(e.ID)]
+	if v == nil || v.expired || m.lease-v.renewed < v.ttl {
+		return outcome{}
+	}
+	v.expired = true
+	return outcome{IDs: []uint64{uint64(e.ID)}, Changed: true}
+}
+
+func (m *model) tag(c TagServer) outcome {
+	v := m.servers[int(c.IDs[0])]
+	switch {
+	case v == nil:
+		return no(ErrServerNotExist)
+	case c.Remove && v.tag != c.Tag:
+		return no(ErrServerTagNotExist)
+	case c.Remove:
+		v.tag = NoTag
+	case v.tag == c.Tag:
+		return outcome{}
+	case v.tag != NoTag:
+		return no(ErrServerTagAlreadyExist)
+	default:
+		v.tag = c.Tag
+	}
+	return outcome{Changed: true}
 }
 
 func (m *model) unregister(c UnregisterServer) outcome {

@@ -99,7 +99,7 @@ func (r *modelRun) apply(cmd Command) {
 		t.Fatalf("%s: event %+v for result %+v", cmd.Kind(), ev, res)
 	}
 	now := r.tx.View()
-	if cmd.Kind() == KindRegisterServer {
+	if cmd.Kind() == KindRegisterServer || cmd.Kind() == KindExpireServers {
 		r.followElections(now)
 	}
 	err := now.Check()
@@ -120,7 +120,7 @@ func (r *modelRun) apply(cmd Command) {
 }
 
 // followElections copies the revisions of tables whose buckets got other
-// leaders when a server registered again. The model has no elections; other
+// leaders when a server expired or registered again. The model has no elections; other
 // tests cover them.
 func (r *modelRun) followElections(now *State) {
 	for path, t := range r.m.tables {
@@ -198,7 +198,7 @@ func (r *modelRun) command() Command {
 			c = plainTable(c.Table, c.Buckets.V)
 		}
 		c.IfNotExists = r.coin("if")
-		c.Properties = []Property{replication(one(r, []int{1, 1, 1, 2, 2, 3, 0}))}
+		c.Properties = []Property{replication(one(r, []int{1, 1, 1, 2, 2, 3, 3, 3, 5, 0}))}
 		if f := r.pick("lake", "", "", "paimon", "iceberg"); f != "" {
 			c.Properties = append(c.Properties, Property{PropLakeFormat, f}, Property{PropLakeEnabled, "true"})
 		}
@@ -270,7 +270,7 @@ var modelKinds = []Kind{
 	KindCreatePartitions, KindCreatePartitions, KindCreatePartitions, KindDropPartitions, KindImportBatch, KindImportBatch, KindRegisterClient,
 	KindExpireClients, KindUnregisterClient, KindRenewLeases, KindPutKV, KindPutKV, KindDeleteKV, KindTxnKV, KindAllocateIDs, KindRegisterServer, KindRegisterServer, KindUnregisterServer,
 	KindAssignPending, KindPurgeDropped, KindDropDatabase, KindCommitSnapshots, KindCommitSnapshots, KindCommitSnapshots, KindCommitLakeSnapshot,
-	KindCommitLakeSnapshot, KindGrant, KindGrant, KindRevoke, KindAddToken,
+	KindCommitLakeSnapshot, KindGrant, KindGrant, KindRevoke, KindAddToken, KindRegisterServer, KindExpireServers, KindTagServer,
 }
 
 func (r *modelRun) otherCommand(kind Kind) Command {
@@ -321,6 +321,14 @@ func (r *modelRun) otherCommand(kind Kind) Command {
 		return RegisterServer{
 			ID: ServerID(r.between(0, 4)), DirectoryID: r.pick("dir", "d1", "d1", "d2"), Listeners: []string{"h:1"}, TTL: 10_000,
 		}
+	case KindExpireServers:
+		e := Expiry{ID: ServerID(r.between(0, 4))}
+		if v := r.m.servers[int(e.ID)]; v != nil { // the generator does not renew server leases
+			e.Incarnation, e.RenewedAt = ServerIncarnation(v.incarnation), Revision(v.incarnation)
+		}
+		return ExpireServers{Servers: []Expiry{e}}
+	case KindTagServer:
+		return TagServer{IDs: ids(ServerID(r.between(0, 4))), Tag: one(r, []ServerTag{PermanentOffline, TemporaryOffline}), Remove: r.coin("remove")}
 	case KindUnregisterServer:
 		c := UnregisterServer{ID: ServerID(r.between(0, 4))}
 		if v, ok := r.m.servers[int(c.ID)]; ok && r.coin("incarnation") {

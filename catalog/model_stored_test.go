@@ -76,6 +76,8 @@ func (m *model) commitSnapshots(c CommitSnapshots) outcome {
 		return no(ErrSessionExpired)
 	} else if v.incarnation != uint64(c.Incarnation) {
 		return no(ErrFenced)
+	} else if v.expired {
+		return no(ErrSessionExpired)
 	}
 	var res outcome
 	for _, s := range c.Snapshots {

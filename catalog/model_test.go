@@ -87,7 +87,11 @@ type modelServer struct {
 	incarnation uint64
 	renewed     uint64
 	ttl         uint64
+	expired     bool
+	tag         ServerTag
 }
+
+func (v *modelServer) online() bool { return !v.expired && v.tag == NoTag }
 
 // outcome is the result of a command in plain values.
 type outcome struct {
@@ -320,9 +324,20 @@ func (m *model) place(id uint64, buckets, rf int) (string, Code) {
 	if len(m.servers) == 0 {
 		return "", Done
 	}
-	ids := slices.Sorted(maps.Keys(m.servers))
+	var ids, recent, gone []int
+	for _, id := range slices.Sorted(maps.Keys(m.servers)) {
+		switch v := m.servers[id]; {
+		case v.online():
+			ids = append(ids, id)
+		case v.tag == PermanentOffline:
+		case v.expired && m.lease >= v.renewed+v.ttl+300_000:
+			gone = append(gone, id)
+		default:
+			recent = append(recent, id)
+		}
+	}
 	n := len(ids)
-	if rf > n {
+	if rf > n+len(recent)+len(gone) || 2*n <= rf {
 		return "", ErrInvalidReplicationFactor
 	}
 	var out []string
@@ -330,8 +345,13 @@ func (m *model) place(id uint64, buckets, rf int) (string, Code) {
 	for b := range buckets {
 		round, first := shift+b/n, (b+start)%n
 		list := []int{ids[first]}
-		for j := 0; j < rf-1; j++ {
+		for j := 0; j < min(rf, n)-1; j++ {
 			list = append(list, ids[(first+1+(round+j)%(n-1))%n])
+		}
+		for _, offline := range [][]int{recent, gone} {
+			for j := 0; j < len(offline) && len(list) < rf; j++ {
+				list = append(list, offline[(int(id)+b+j)%len(offline)])
+			}
 		}
 		out = append(out, fmt.Sprint(list))
 	}

@@ -51,7 +51,8 @@ func (v *Server) fields(c *msgpack.Codec) {
 	msgpack.Uint(c, &v.Revision)
 }
 
-// ServerTag keeps new replicas away from a server.
+// ServerTag keeps new replicas away from a server. A TemporaryOffline server still gets
+// the replicas of new buckets that the live servers cannot cover.
 type ServerTag uint8
 
 // Tags of a tablet server.

@@ -192,7 +192,7 @@ func (tx *Txn) applyMeasured(cmd Command) (Result, *Error) {
 		err = cmp.Or(err, before.roomIn(database, now-was))
 	}
 	if err != nil {
-		tx.s, tx.changes, tx.event, tx.orderKnown = before, nil, nil, false
+		tx.s, tx.changes, tx.event, tx.poolKnown = before, nil, nil, false
 		return Result{}, err
 	}
 	return res, nil

@@ -17,7 +17,7 @@ func TestRebalance_Model(t *testing.T) {
 	for range 30 {
 		seed := rand.Uint64()
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			m := &placementModel{history: placed(t, 6, "2", 3), r: rand.New(rand.NewPCG(seed, 1)), owed: map[BucketRef]map[ServerID]bool{}}
+			m := &placementModel{history: placed(t, 6, fmt.Sprint(2+seed%2), 3), r: rand.New(rand.NewPCG(seed, 1)), owed: map[BucketRef]map[ServerID]bool{}}
 			m.must(plainTable("d.plain", 4, replication(3)))
 			m.must(CreatePartitions{Table: "d.t", Specs: dt("a", "b", "c")})
 			for range 400 {

@@ -169,7 +169,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	cl.Limits.Bytes = now.Limits.Bytes // it depends on the memory of these nodes
 	cl.HeldUntil = now.Lease + AgeHold // the restored rows may be old
 	before := tx.clusterRow()
-	tx.s, tx.rev, tx.orderKnown = n.s, n.rev, false
+	tx.s, tx.rev, tx.poolKnown = n.s, n.rev, false
 	tx.change(before, tx.clusterRow())
 	return Result{Changed: true, Epoch: uint64(max(cl.Coordinator, 0))}, nil
 }

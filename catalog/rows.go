@@ -210,13 +210,13 @@ func (tx *Txn) putServer(old, v *Server, silent bool) {
 		replace(tx, old, v)
 	}
 	tx.s.servers.set(tx.s.gen, v.ID, v)
-	tx.orderKnown = false
+	tx.poolKnown = false
 }
 
 func (tx *Txn) deleteServer(v *Server) {
 	replace(tx, v, nil)
 	tx.s.servers.delete(tx.s.gen, v.ID)
-	tx.orderKnown = false
+	tx.poolKnown = false
 }
 
 func (tx *Txn) putKeyValue(old, v *KeyValue) {

@@ -179,7 +179,7 @@ func reload(t interface {
 }
 
 // TestS43_Tags: servers that are tagged, dead or shutting down get no new
-// replica.
+// replica while the other servers cover the replication factor.
 func TestS43_Tags(t *testing.T) {
 	for name, mark := range map[string]func(*Server){
 		"permanent offline": func(v *Server) { v.Tag = PermanentOffline },
@@ -198,7 +198,6 @@ func TestS43_Tags(t *testing.T) {
 			if n := h.last.replicasOn(1); n != 0 {
 				t.Errorf("server 1 got %d replicas", n)
 			}
-			h.refused(ErrInvalidReplicationFactor, plainTable("d.x", 1, replication(3)), "2 live of 3 registered")
 		})
 	}
 }

@@ -29,7 +29,7 @@ func BenchmarkSize(b *testing.B) {
 	partition := func(buckets int32) func(int) Object {
 		return func(i int) Object {
 			replicas := assign([]candidate{{ID: 1}, {ID: 2}, {ID: 3}}, 0, buckets, 3, 0, 0)
-			return &Partition{ID: PartitionID(i), Name: name(i), Placement: new(Txn).newPlacement(new(Placement), new(Table), replicas)}
+			return &Partition{ID: PartitionID(i), Name: name(i), Placement: new(Txn).newPlacement(new(Placement), new(Table), replicas, replicas)}
 		}
 	}
 	kinds := map[string]func(*Loader, int){

@@ -19,10 +19,9 @@ type Txn struct {
 	// grown holds the databases that a measured command has added bytes to; nil outside of one.
 	grown    map[string]bool
 	replaced int64 // see Replaced
-	// order caches the servers that may get replicas until a server is written.
-	order      []candidate
-	racks      int
-	orderKnown bool
+	// pool caches the servers that may get replicas until a server is written.
+	pool      serverPool
+	poolKnown bool
 }
 
 // Begin returns a transaction on top of a state.

@@ -1,0 +1,102 @@
+package catalog
+
+import "slices"
+
+// minISR returns the number of live servers that a new bucket needs: a majority of its replicas.
+func minISR(replicas int) int { return replicas/2 + 1 }
+
+// serverPool holds the tablet servers that may get replicas of new buckets. Servers tagged
+// PermanentOffline are in neither list.
+type serverPool struct {
+	// live are the assignable servers, in the order that assign expects.
+	live []candidate
+	// racks is the number of racks in live, or 0 if one of the servers has no rack.
+	racks int
+	// offline are the expired, draining and TemporaryOffline servers, in ID order. They get
+	// only the replicas that live cannot cover.
+	offline []candidate
+}
+
+func (s *State) serverPool() serverPool {
+	var p serverPool
+	for _, v := range s.servers.all {
+		switch {
+		case v.assignable():
+			p.live = append(p.live, candidate{v.ID, v.Rack})
+		case v.Tag != PermanentOffline:
+			p.offline = append(p.offline, candidate{v.ID, v.Rack})
+		}
+	}
+	if len(p.live) > 0 && !slices.ContainsFunc(p.live, func(c candidate) bool { return c.Rack == "" }) {
+		p.live, p.racks = alternateRacks(p.live)
+	}
+	return p
+}
+
+// covers reports whether buckets with the given replication factor can be placed.
+func (p *serverPool) covers(replication int32) bool {
+	return int(replication) <= len(p.live)+len(p.offline) && len(p.live) >= minISR(int(replication))
+}
+
+// shortage returns the error for a replication factor that the pool does not cover.
+func (p *serverPool) shortage(replication int32, registered int) *Error {
+	live, available := len(p.live), len(p.live)+len(p.offline)
+	if int(replication) > available {
+		return refuseLimit(ErrInvalidReplicationFactor, uint64(available), uint64(replication),
+			"Replication factor: %d larger than available tablet servers: %d (%d registered, %d tagged permanent-offline); "+
+				"register %d more, or use a lower replication factor", replication, available, registered, registered-available, int(replication)-available)
+	}
+	offline := make([]ServerID, len(p.offline))
+	for i, c := range p.offline {
+		offline[i] = c.ID
+	}
+	need := minISR(int(replication))
+	return refuseLimit(ErrInvalidReplicationFactor, uint64(live), uint64(need),
+		"replication factor %d requires a minimum ISR of %d tablet servers, but there are %d live of %d registered; "+
+			"start %d more (servers %s are expired, draining or tagged temporary-offline), or unregister those that are gone",
+		replication, need, live, registered, need-live, idList(offline))
+}
+
+// addOffline extends the replica lists, each of which holds all live servers, to the replication
+// factor. It returns the new lists and their live prefixes. id is the table or partition ID.
+func (tx *Txn) addOffline(lists [][]ServerID, replication int, id uint64) (replicas, isr [][]ServerID) {
+	pool := tx.serverPool()
+	// A server that has been down for long is the last resort, whatever its rack.
+	var recent, gone []candidate
+	for _, c := range pool.offline {
+		if tx.s.gone(c.ID, tx.s.cluster.Lease) {
+			gone = append(gone, c)
+		} else {
+			recent = append(recent, c)
+		}
+	}
+	live := len(pool.live)
+	chosen := append(make([]candidate, 0, replication), pool.live...)
+	flat := make([]ServerID, 0, len(lists)*replication)
+	replicas, isr = make([][]ServerID, len(lists)), make([][]ServerID, len(lists))
+	for b, list := range lists {
+		chosen = chooseOffline(chosen[:live], recent, replication, id+uint64(b))
+		chosen = chooseOffline(chosen, gone, replication, id+uint64(b))
+		from := len(flat)
+		flat = append(flat, list...)
+		for _, c := range chosen[live:] {
+			flat = append(flat, c.ID)
+		}
+		replicas[b], isr[b] = slices.Clip(flat[from:]), slices.Clip(flat[from:from+live])
+	}
+	return replicas, isr
+}
+
+// chooseOffline appends servers to chosen until it has n or none is left. It scans them round-robin
+// from start, first for servers on a rack that chosen does not have, then for any.
+func chooseOffline(chosen, servers []candidate, n int, start uint64) []candidate {
+	for _, newRack := range []bool{true, false} {
+		for i := 0; i < len(servers) && len(chosen) < n; i++ {
+			c := servers[(start+uint64(i))%uint64(len(servers))]
+			if !slices.ContainsFunc(chosen, func(o candidate) bool { return o.ID == c.ID || newRack && o.Rack == c.Rack }) {
+				chosen = append(chosen, c)
+			}
+		}
+	}
+	return chosen
+}

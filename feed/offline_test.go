@@ -1,0 +1,68 @@
+package feed
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// A server that got replicas while it was offline learns of them, and of their deletion,
+// whether it resumes its feed or starts from a snapshot.
+func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
+	const offline = 2
+	tx, f, resumed := catalog.NewState().Begin(), New(offline), newKnowledge()
+	env := catalog.Envelope{Wall: 1}
+	do := func(c catalog.Command) {
+		t.Helper()
+		res, ev := tx.Apply(tx.View().Revision()+1, env, c)
+		if res.Err() != nil || ev == nil {
+			t.Fatalf("%s: error %v, event %v", c.Kind(), res.Err(), ev)
+		}
+		if step, ok := f.Event(ev, tx.Publish()); ok {
+			resumed.take(t, step)
+		}
+	}
+	register := func(id catalog.ServerID) {
+		do(catalog.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
+	}
+	server := func(id catalog.ServerID) *catalog.Server {
+		v, _ := tx.View().Server(id)
+		return v
+	}
+	for id := range catalog.ServerID(3) {
+		register(id)
+	}
+	env.Lease = 5000
+	do(catalog.ExpireServers{Servers: []catalog.Expiry{{ID: offline, Incarnation: server(offline).Incarnation, RenewedAt: server(offline).RenewedAt}}})
+	do(catalog.CreateDatabase{Name: "d"})
+	do(catalog.CreateTable{
+		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
+		Properties: []catalog.Property{{Key: catalog.PropReplication, Value: "3"}},
+	})
+	specs := []catalog.PartitionSpec{{{Key: "dt", Value: "kept"}}, {{Key: "dt", Value: "dropped"}}}
+	do(catalog.CreatePartitions{Table: "d.t", Specs: specs})
+	do(catalog.DropPartitions{Table: "d.t", Specs: specs[1:]})
+	register(offline)
+
+	step := f.Snapshot(tx.Publish())
+	if len(step.Activations) != 1 || len(step.Deletions) != 1 || len(resumed.Buckets) != 1 || len(resumed.Deletions) != 1 {
+		t.Fatalf("want one activation and one deletion; snapshot %+v, resumed feed %+v", step, resumed)
+	}
+	a, d := step.Activations[0], step.Deletions[0]
+	if slices.Contains(a.State.ISR, offline) {
+		t.Fatalf("server %d is in ISR %v before it caught up", offline, a.State.ISR)
+	}
+	do(catalog.AdjustISR{Server: a.State.Leader, Incarnation: server(a.State.Leader).Incarnation, Changes: []catalog.ISRChange{
+		{Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch, Coordinator: a.State.CoordinatorEpoch, ISR: a.Replicas},
+	}})
+	for _, a := range resumed.Buckets {
+		if !slices.Contains(a.State.ISR, offline) {
+			t.Errorf("server %d is not in ISR %v", offline, a.State.ISR)
+		}
+	}
+	do(catalog.AckDeletion{Server: offline, Incarnation: server(offline).Incarnation, Objects: []catalog.DeletionAck{{Table: d.Table, Partition: d.Partition}}})
+	if left := f.Snapshot(tx.Publish()).Deletions; len(left) != 0 {
+		t.Errorf("deletions after the acknowledgement: %v", left)
+	}
+}
