@@ -29,7 +29,8 @@ func (a *app) tabletTag() *cobra.Command {
 	return a.tagVerb(&cobra.Command{
 		Use: "tag TAG ID ...", Short: "Keep new replicas away from tablet servers",
 		Long: `Set a tag, permanent-offline or temporary-offline, on tablet servers, all or none. A
-tagged server keeps what it has and gets no new replica. A server has one tag.`,
+tagged server keeps its replicas. A permanent-offline server gets no new ones, and a
+temporary-offline server only those that the live servers cannot cover. A server has one tag.`,
 		Example: "  stave tablet tag permanent-offline 1 2",
 	}, false)
 }

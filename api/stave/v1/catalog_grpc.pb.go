@@ -88,7 +88,8 @@ type CatalogClient interface {
 	// bucket count that the table has when the command is applied. Errors: TABLE_NOT_EXIST,
 	// PARTITION_ALREADY_EXISTS unless if_not_exists, PARTITION_SPEC_INVALID_EXCEPTION,
 	// PARTITION_MAX_NUM_EXCEPTION, INVALID_REPLICATION_FACTOR, STALE_METADATA (the length of
-	// assignment is not the bucket count), TOO_LARGE, TABLE_IMPORTING.
+	// assignment is not the bucket count), INELIGIBLE_REPLICA_EXCEPTION (assignment names a
+	// permanent-offline server), TOO_LARGE, TABLE_IMPORTING.
 	CreatePartitions(ctx context.Context, in *CreatePartitionsRequest, opts ...grpc.CallOption) (*PartitionsResponse, error)
 	// DropPartitions removes partitions, all or none. Errors: TABLE_NOT_EXIST,
 	// PARTITION_NOT_EXISTS unless if_exists.
@@ -399,7 +400,8 @@ type CatalogServer interface {
 	// bucket count that the table has when the command is applied. Errors: TABLE_NOT_EXIST,
 	// PARTITION_ALREADY_EXISTS unless if_not_exists, PARTITION_SPEC_INVALID_EXCEPTION,
 	// PARTITION_MAX_NUM_EXCEPTION, INVALID_REPLICATION_FACTOR, STALE_METADATA (the length of
-	// assignment is not the bucket count), TOO_LARGE, TABLE_IMPORTING.
+	// assignment is not the bucket count), INELIGIBLE_REPLICA_EXCEPTION (assignment names a
+	// permanent-offline server), TOO_LARGE, TABLE_IMPORTING.
 	CreatePartitions(context.Context, *CreatePartitionsRequest) (*PartitionsResponse, error)
 	// DropPartitions removes partitions, all or none. Errors: TABLE_NOT_EXIST,
 	// PARTITION_NOT_EXISTS unless if_exists.

@@ -67,8 +67,9 @@ type PlacementClient interface {
 	// none, lowest ids first. changed of the result is false if nothing was assigned. Errors:
 	// INVALID_REPLICATION_FACTOR.
 	AssignPending(ctx context.Context, in *AssignPendingRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// TagServers sets or removes a tag on servers, all or none. A server with a tag gets no new
-	// replicas. Errors: SERVER_NOT_EXIST_EXCEPTION, SEVER_TAG_ALREADY_EXIST_EXCEPTION,
+	// TagServers sets or removes a tag on servers, all or none. A permanent-offline server gets no new
+	// replicas, and a temporary-offline server only those that the live servers cannot cover.
+	// Errors: SERVER_NOT_EXIST_EXCEPTION, SEVER_TAG_ALREADY_EXIST_EXCEPTION,
 	// SEVER_TAG_NOT_EXIST_EXCEPTION.
 	TagServers(ctx context.Context, in *TagServersRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// AdjustISR changes the in-sync replicas of buckets at the request of their leader. Each
@@ -329,8 +330,9 @@ type PlacementServer interface {
 	// none, lowest ids first. changed of the result is false if nothing was assigned. Errors:
 	// INVALID_REPLICATION_FACTOR.
 	AssignPending(context.Context, *AssignPendingRequest) (*WriteResponse, error)
-	// TagServers sets or removes a tag on servers, all or none. A server with a tag gets no new
-	// replicas. Errors: SERVER_NOT_EXIST_EXCEPTION, SEVER_TAG_ALREADY_EXIST_EXCEPTION,
+	// TagServers sets or removes a tag on servers, all or none. A permanent-offline server gets no new
+	// replicas, and a temporary-offline server only those that the live servers cannot cover.
+	// Errors: SERVER_NOT_EXIST_EXCEPTION, SEVER_TAG_ALREADY_EXIST_EXCEPTION,
 	// SEVER_TAG_NOT_EXIST_EXCEPTION.
 	TagServers(context.Context, *TagServersRequest) (*WriteResponse, error)
 	// AdjustISR changes the in-sync replicas of buckets at the request of their leader. Each
