@@ -19,6 +19,7 @@ func createTableFrom(r *pb.CreateTableRequest) catalog.CreateTable {
 		PrimaryKey: r.GetPrimaryKey(), PartitionKeys: r.GetPartitionKeys(), BucketKeys: r.GetBucketKeys(),
 		Buckets: optFrom[int32](r.Buckets), Properties: PropertiesFromProto(r.GetProperties()),
 		CustomProperties: PropertiesFromProto(r.GetCustomProperties()), IfNotExists: r.GetIfNotExists(),
+		ReplicationFactor: r.GetReplicationFactor(),
 	}
 }
 

@@ -53,7 +53,7 @@ func requestFrom(cmd catalog.Command) Request {
 			Table: c.Table, Comment: c.Comment, Columns: each(c.Columns, newColumnTo),
 			PrimaryKey: slices.Clone(c.PrimaryKey), PartitionKeys: slices.Clone(c.PartitionKeys), BucketKeys: slices.Clone(c.BucketKeys),
 			Buckets: optTo[int32](c.Buckets), Properties: propertiesToProto(c.Properties),
-			CustomProperties: propertiesToProto(c.CustomProperties), IfNotExists: c.IfNotExists,
+			CustomProperties: propertiesToProto(c.CustomProperties), IfNotExists: c.IfNotExists, ReplicationFactor: c.ReplicationFactor,
 		}
 	case catalog.AlterTable:
 		return &pb.AlterTableRequest{

@@ -81,10 +81,14 @@ type CreateTable struct {
 	Properties       []Property // keys with prefix "table."
 	CustomProperties []Property
 	IfNotExists      bool
+	// ReplicationFactor is the number of replicas of each bucket, 1 to 128. It is stored as the
+	// property PropReplication. Zero means the value of that property, or 1 if it is not set. If
+	// both are set and differ, the command fails with ErrInvalidConfig.
+	ReplicationFactor int32
 }
 
 func (v *CreateTable) fields(c *msgpack.Codec) {
-	c.Record(10)
+	c.Record(11)
 	c.Repeated(&v.Table)
 	c.String(&v.Comment)
 	records(c, &v.Columns)
@@ -95,6 +99,7 @@ func (v *CreateTable) fields(c *msgpack.Codec) {
 	records(c, &v.Properties)
 	records(c, &v.CustomProperties)
 	c.Bool(&v.IfNotExists)
+	c.Int32(&v.ReplicationFactor)
 }
 
 // AlterTable either adds columns, or sets and resets properties.

@@ -306,3 +306,22 @@ func TestS16_AddColumn(t *testing.T) {
 	h.refused(ErrInvalidTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "z", Type: "NUMBER"}}}, "z", "NUMBER")
 	h.refused(ErrInvalidTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "__offset", Type: "INT"}}}, "__offset")
 }
+
+func TestCreateTable_ReplicationFactorField(t *testing.T) {
+	h := newHistory(t)
+	h.must(CreateDatabase{Name: "d"})
+	create := func(path string, factor int32, props ...Property) CreateTable {
+		c := plainTable(path, 1, props...)
+		c.ReplicationFactor = factor
+		return c
+	}
+	for _, c := range []CreateTable{create("d.field", 3), create("d.property", 0, replication(3)), create("d.both", 3, Property{PropReplication, "03"})} {
+		h.must(c)
+		if got := h.table(c.Table); got.Replication != 3 || got.propertyInt(PropReplication, 0) != 3 {
+			t.Errorf("%s has replication factor %d and properties %v, want 3", c.Table, got.Replication, got.Properties)
+		}
+	}
+	h.refused(ErrInvalidConfig, create("d.t", 3, replication(2)), "replication factor 3 conflicts", "'table.replication.factor' = '2'")
+	h.refused(ErrInvalidConfig, create("d.t", -1), "greater than 0")
+	h.refused(ErrInvalidConfig, create("d.t", 129), "above 128")
+}

@@ -35,8 +35,25 @@ func newTable(c CreateTable, limits Limits) (*Table, *Error) {
 	if t.CustomProperties, err = sortedProperties("custom properties", c.CustomProperties); err != nil {
 		return nil, err
 	}
+	if err := t.setReplication(c.ReplicationFactor); err != nil {
+		return nil, err
+	}
 	fillDefaults(t)
 	return t, validateTable(t, limits)
+}
+
+// setReplication stores a nonzero replication factor as the property that Fluss reads.
+func (t *Table) setReplication(factor int32) *Error {
+	if factor == 0 {
+		return nil
+	}
+	if v, ok := PropertyValue(t.Properties, PropReplication); ok {
+		if n, err := strconv.Atoi(v); err != nil || n != int(factor) {
+			return refuse(ErrInvalidConfig, "replication factor %d conflicts with property '%s' = '%s'; set only one of them", factor, PropReplication, v)
+		}
+	}
+	t.Properties = setProperty(t.Properties, Property{PropReplication, itoa(int64(factor))})
+	return nil
 }
 
 // newColumns appends columns to a schema, with ids from next.

@@ -38,7 +38,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	do(catalog.CreateDatabase{Name: "d"})
 	do(catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
-		Properties: []catalog.Property{{Key: catalog.PropReplication, Value: "3"}},
+		ReplicationFactor: 3,
 	})
 	specs := []catalog.PartitionSpec{{{Key: "dt", Value: "kept"}}, {{Key: "dt", Value: "dropped"}}}
 	do(catalog.CreatePartitions{Table: "d.t", Specs: specs})

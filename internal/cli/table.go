@@ -96,7 +96,10 @@ all others are kept as custom properties.`,
 			if _, ok := r.Properties[catalog.PropReplication]; ok {
 				return usagef("--replication-factor and --property %s exclude each other", catalog.PropReplication)
 			}
-			r.Properties[catalog.PropReplication] = number(*replication)
+			if *replication < 1 { // the request would treat 0 as unset
+				return usagef("--replication-factor must be at least 1, but is %d", *replication)
+			}
+			r.ReplicationFactor = *replication
 		}
 		return a.showTable(s.catalog.CreateTable(ctx, &r))
 	})

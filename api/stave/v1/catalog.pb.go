@@ -581,8 +581,12 @@ type CreateTableRequest struct {
 	Properties       map[string]string `protobuf:"bytes,9,rep,name=properties,proto3" json:"properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	CustomProperties map[string]string `protobuf:"bytes,10,rep,name=custom_properties,json=customProperties,proto3" json:"custom_properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	IfNotExists      bool              `protobuf:"varint,11,opt,name=if_not_exists,json=ifNotExists,proto3" json:"if_not_exists,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// replication_factor is the number of replicas of each bucket, 1 to 128. It is stored as the
+	// property "table.replication.factor". 0 means the value of that property, or 1 if it is not set.
+	// If both are set and differ, the request fails with INVALID_CONFIG_EXCEPTION.
+	ReplicationFactor int32 `protobuf:"varint,12,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *CreateTableRequest) Reset() {
@@ -690,6 +694,13 @@ func (x *CreateTableRequest) GetIfNotExists() bool {
 		return x.IfNotExists
 	}
 	return false
+}
+
+func (x *CreateTableRequest) GetReplicationFactor() int32 {
+	if x != nil {
+		return x.ReplicationFactor
+	}
+	return 0
 }
 
 // AlterTableRequest adds columns, or changes the properties and the comment.
@@ -3354,7 +3365,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\tNewColumn\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x18\n" +
-	"\acomment\x18\x03 \x01(\tR\acomment\"\x8b\x05\n" +
+	"\acomment\x18\x03 \x01(\tR\acomment\"\xba\x05\n" +
 	"\x12CreateTableRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x18\n" +
@@ -3371,7 +3382,8 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"properties\x12_\n" +
 	"\x11custom_properties\x18\n" +
 	" \x03(\v22.stave.v1.CreateTableRequest.CustomPropertiesEntryR\x10customProperties\x12\"\n" +
-	"\rif_not_exists\x18\v \x01(\bR\vifNotExists\x1a=\n" +
+	"\rif_not_exists\x18\v \x01(\bR\vifNotExists\x12-\n" +
+	"\x12replication_factor\x18\f \x01(\x05R\x11replicationFactor\x1a=\n" +
 	"\x0fPropertiesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aC\n" +

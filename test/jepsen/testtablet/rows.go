@@ -104,7 +104,7 @@ func create(ctx context.Context, c *client.Client) error {
 		catalog.CreateTable{
 			Table: table, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](3),
-			Properties: []catalog.Property{{Key: "table.replication.factor", Value: "2"}}, IfNotExists: true,
+			ReplicationFactor: 2, IfNotExists: true,
 		},
 	} {
 		if _, err := c.Do(ctx, cmd); err != nil {
