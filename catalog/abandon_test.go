@@ -11,12 +11,11 @@ func (h *history) lose(id ServerID) {
 	h.t.Helper()
 	h.env.Lease += 10_000
 	var others []Lease
-	h.last.Servers(func(v *Server) bool {
+	for v := range h.last.Servers() {
 		if v.ID != id && v.Live {
 			others = append(others, Lease{v.ID, v.Incarnation})
 		}
-		return true
-	})
+	}
 	h.must(RenewLeases{Leases: others})
 	h.must(ExpireServers{Servers: []Expiry{lease(h, int(id))}})
 }

@@ -3,6 +3,7 @@ package catalog
 import (
 	"bytes"
 	"encoding/hex"
+	"iter"
 	"slices"
 	"strings"
 
@@ -140,9 +141,9 @@ func (s *State) RequiresRights() bool { return s.principals.len() > 0 }
 // Principal returns a principal by name.
 func (s *State) Principal(name string) (*Principal, bool) { return s.principals.get(name) }
 
-// Principals calls f in name order until f returns false.
-func (s *State) Principals(f func(*Principal) bool) {
-	s.principals.all(func(_ string, p *Principal) bool { return f(p) })
+// Principals returns an iterator over the principals in name order.
+func (s *State) Principals() iter.Seq[*Principal] {
+	return s.principals.values
 }
 
 // Bounds of the access list.
@@ -318,13 +319,13 @@ func (tx *Txn) keepPrincipals(now *State) {
 		return
 	}
 	var restored []*Principal
-	for p := range tx.s.Principals {
+	for p := range tx.s.Principals() {
 		restored = append(restored, p)
 	}
 	for _, p := range restored {
 		tx.deletePrincipal(p)
 	}
-	for p := range now.Principals {
+	for p := range now.Principals() {
 		row := *p
 		tx.putPrincipal(&row)
 	}

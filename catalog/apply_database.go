@@ -62,11 +62,7 @@ func (tx *Txn) dropDatabase(c DropDatabase) (Result, *Error) {
 		}
 		return Result{}, refuse(ErrDatabaseNotExist, "database %s does not exist", c.Name)
 	}
-	var tables []*Table
-	tx.s.Tables(c.Name, func(t *Table) bool {
-		tables = append(tables, t)
-		return true
-	})
+	tables := slices.Collect(tx.s.Tables(c.Name))
 	if len(tables) > 0 && !c.Cascade {
 		return Result{}, refuse(ErrDatabaseNotEmpty, "database %s has %d tables", c.Name, len(tables))
 	}

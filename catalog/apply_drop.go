@@ -48,7 +48,7 @@ func (tx *Txn) removeTable(t *Table, budget *dropBudget) {
 // subtracts them from it. A single partition always fits an unused budget.
 func (tx *Txn) take(id TableID, budget *dropBudget) int {
 	n, fresh := 0, budget.replicas == maxInlineReplicas
-	tx.s.Partitions(id, "", func(p *Partition) bool {
+	for p := range tx.s.Partitions(id, "") {
 		replicas := 0
 		if p.Placement != nil {
 			for _, list := range p.Placement.Replicas {
@@ -56,26 +56,24 @@ func (tx *Txn) take(id TableID, budget *dropBudget) int {
 			}
 		}
 		if budget.partitions == 0 || replicas > budget.replicas && (n > 0 || !fresh) {
-			return false
+			break
 		}
 		n++
 		budget.partitions--
 		budget.replicas = max(0, budget.replicas-replicas)
-		return true
-	})
+	}
 	return n
 }
 
 // removePartitions removes the first n partitions of a table by name.
 func (tx *Txn) removePartitions(id TableID, n int) {
 	victims := make([]*Partition, 0, n)
-	tx.s.Partitions(id, "", func(p *Partition) bool {
+	for p := range tx.s.Partitions(id, "") {
 		if len(victims) == n {
-			return false
+			break
 		}
 		victims = append(victims, p)
-		return true
-	})
+	}
 	for _, p := range victims {
 		tx.deletePartition(p)
 	}

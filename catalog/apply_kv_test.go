@@ -59,10 +59,9 @@ func TestTxnKV(t *testing.T) {
 	h.refused(ErrInvalidArgument, TxnKV{Ops: append(ops, OpKV{Key: "b"})}, `"b" is written twice`)
 	h.must(TxnKV{Compares: []CompareKV{{"a", 1}, {"b", 0}}, Ops: ops})
 	var keys []string
-	h.last.KeyValues("", func(v *KeyValue) bool {
+	for v := range h.last.KeyValues("") {
 		keys = append(keys, v.Key)
-		return true
-	})
+	}
 	if d := cmp.Diff([]string{"b"}, keys); d != "" {
 		t.Error(d)
 	}

@@ -22,10 +22,9 @@ func (h *history) client() ClientID {
 func (h *history) stored(id ClientID) []uint64 {
 	var out []uint64
 	if c, ok := h.last.Client(id); ok {
-		c.Results(func(seq uint64, _ Result) bool {
+		for seq := range c.Results() {
 			out = append(out, seq)
-			return true
-		})
+		}
 	}
 	return out
 }

@@ -49,8 +49,7 @@ func TestPurgeDropped_FromWrongTime(t *testing.T) {
 	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall})
 	h.env.Wall = right
 	h.must(PurgeDropped{Max: 10, Before: 1})
-	h.last.DroppedTables(func(d *DroppedObject) bool {
+	for d := range h.last.DroppedTables() {
 		t.Errorf("the record of %s is left", d.Path)
-		return true
-	})
+	}
 }

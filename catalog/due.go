@@ -34,12 +34,14 @@ func (s *State) Forgettable(before Millis) bool {
 // ExpiredServers returns the live tablet servers, at most limit, whose leases have ended on
 // the lease clock. Each expiry names the last renewal, so that a later renewal prevents it.
 func (s *State) ExpiredServers(now Millis, limit int) (due []Expiry) {
-	s.Servers(func(v *Server) bool {
+	for v := range s.Servers() {
 		if v.Live && now-v.Renewed >= v.TTL {
 			due = append(due, Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewedAt: v.RenewedAt})
 		}
-		return len(due) < limit
-	})
+		if len(due) >= limit {
+			break
+		}
+	}
 	return due
 }
 
@@ -47,13 +49,15 @@ func (s *State) ExpiredServers(now Millis, limit int) (due []Expiry) {
 // Together they hold fewer session keys than two full sessions.
 func (s *State) ExpiredClients(now Millis, limit int) (due []ClientActivity) {
 	held := 0
-	s.Clients(func(c *Client) bool {
+	for c := range s.Clients() {
 		if now-c.Active >= c.TTL {
 			due = append(due, ClientActivity{ID: c.ID, ActiveAt: c.ActiveAt})
 			keys, _ := s.sessions.get(c.ID)
 			held += len(keys)
 		}
-		return len(due) < limit && held < maxSessionKeys
-	})
+		if len(due) >= limit || held >= maxSessionKeys {
+			break
+		}
+	}
 	return due
 }

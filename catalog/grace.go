@@ -62,7 +62,7 @@ func (s *State) graceAfterRestore(from *Cluster, override Opt[Millis]) (sessions
 		c, _ := s.clients.get(id)
 		sessionTTL = max(sessionTTL, c.TTL)
 	}
-	for v := range s.Servers {
+	for v := range s.Servers() {
 		if v.Live {
 			serverTTL = max(serverTTL, v.TTL)
 		}

@@ -120,14 +120,13 @@ func (h *history) partition(path, name string) *Partition {
 func (h *history) counts(path string) map[string]int32 {
 	h.t.Helper()
 	t, out := h.table(path), map[string]int32{}
-	h.last.Partitions(t.ID, "", func(p *Partition) bool {
+	for p := range h.last.Partitions(t.ID, "") {
 		n, err := EffectiveCount(t, p)
 		if err != nil {
 			n = -1
 		}
 		out[p.Name] = n
-		return true
-	})
+	}
 	return out
 }
 

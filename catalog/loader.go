@@ -3,44 +3,59 @@ package catalog
 import (
 	"cmp"
 	"fmt"
+	"iter"
 )
 
-// Rows calls f for every row of the state, in an order that a Loader accepts: the
-// cluster's row first, a table before its partitions, and partitions before past
-// partitions.
-func (s *State) Rows(f func(Object)) {
-	cl := s.cluster
-	f(&cl)
-	rowsOf(&s.databases, f)
+// Rows returns an iterator over every row of the state, in an order that a Loader
+// accepts: the cluster's row first, a table before its partitions, and partitions
+// before past partitions.
+func (s *State) Rows() iter.Seq[Object] {
+	return func(yield func(Object) bool) {
+		cl := s.cluster
+		_ = yield(&cl) &&
+			rowsOf(&s.databases, yield) &&
+			s.tableRows(yield) &&
+			rowsOf(&s.servers, yield) &&
+			rowsOf(&s.members, yield) &&
+			rowsOf(&s.kv, yield) &&
+			rowsOf(&s.counters, yield) &&
+			rowsOf(&s.droppedTables, yield) &&
+			rowsOf(&s.droppedParts, yield) &&
+			rowsOf(&s.droppedBuckets, yield) &&
+			(s.rebal == nil || yield(s.rebal)) &&
+			rowsOf(&s.imports, yield) &&
+			rowsOf(&s.clients, yield) &&
+			rowsOf(&s.stored, yield) &&
+			rowsOf(&s.principals, yield)
+	}
+}
+
+// tableRows yields each table with its partitions. It returns false if yield did.
+func (s *State) tableRows(yield func(Object) bool) bool {
 	for _, t := range s.tableIDs.all {
-		f(t)
-		if set, ok := s.parts.get(t.ID); ok {
-			rowsOf(&set.byName, f)
-			for name, n := range set.past.all {
-				f(&PastPartition{t.ID, name, n})
+		if !yield(t) {
+			return false
+		}
+		if set, ok := s.parts.get(t.ID); ok && !rowsOf(&set.byName, yield) {
+			return false
+		}
+		for p := range s.PastPartitions(t.ID) {
+			if !yield(&p) {
+				return false
 			}
 		}
 	}
-	rowsOf(&s.servers, f)
-	rowsOf(&s.members, f)
-	rowsOf(&s.kv, f)
-	rowsOf(&s.counters, f)
-	rowsOf(&s.droppedTables, f)
-	rowsOf(&s.droppedParts, f)
-	rowsOf(&s.droppedBuckets, f)
-	if s.rebal != nil {
-		f(s.rebal)
-	}
-	rowsOf(&s.imports, f)
-	rowsOf(&s.clients, f)
-	rowsOf(&s.stored, f)
-	rowsOf(&s.principals, f)
+	return true
 }
 
-func rowsOf[K cmp.Ordered, O Object](t *tree[K, O], f func(Object)) {
+// rowsOf yields the rows of a tree. It returns false if yield did.
+func rowsOf[K cmp.Ordered, O Object](t *tree[K, O], yield func(Object) bool) bool {
 	for _, o := range t.all {
-		f(o)
+		if !yield(o) {
+			return false
+		}
 	}
+	return true
 }
 
 // Loader builds a state from rows, as a snapshot holds them. Rows are handed

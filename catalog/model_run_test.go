@@ -365,10 +365,9 @@ func dump(s *State) []string {
 	var out []string
 	c := s.Cluster()
 	out = append(out, fmt.Sprint("cluster ", c.Term, c.Coordinator, c.NextTable, c.NextPartition, c.NextClient, c.Lease, c.Wall, " at ", s.Revision()))
-	s.Databases(func(d *Database) bool {
+	for d := range s.Databases() {
 		out = append(out, fmt.Sprintf("db %s %q %v rev %d created %d", d.Name, d.Comment, d.Properties, d.Revision, d.Created))
-		return true
-	})
+	}
 	replicas := func(p *Placement) (text string) {
 		if p != nil {
 			for _, l := range p.Replicas {
@@ -377,40 +376,35 @@ func dump(s *State) []string {
 		}
 		return text
 	}
-	s.Tables("", func(t *Table) bool {
+	for t := range s.Tables("") {
 		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", t.Path, t.ID, t.Buckets, t.Epoch,
 			t.LegacyCount.V, t.CustomProperties, t.Comment, t.Revision, replicas(t.Placement), s.LakeSnapshot(t.ID).ID,
 			dumpStored(s, t.ID, Opt[PartitionID]{})))
-		s.Partitions(t.ID, "", func(p *Partition) bool {
+		for p := range s.Partitions(t.ID, "") {
 			n, err := EffectiveCount(t, p)
 			out = append(out, fmt.Sprintf("  %s %d count %d %v epoch %d %s %s", p.Name, p.ID, n, err, p.Epoch, replicas(p.Placement),
 				dumpStored(s, t.ID, Some(p.ID))))
-			return true
-		})
-		return true
-	})
-	s.KeyValues("", func(v *KeyValue) bool {
+		}
+	}
+	for v := range s.KeyValues("") {
 		out = append(out, fmt.Sprintf("kv %s %q %d of %d", v.Key, v.Value, v.Version, v.Session))
-		return true
-	})
-	s.Counters(func(v *Counter) bool {
+	}
+	for v := range s.Counters() {
 		out = append(out, fmt.Sprintf("counter %s %d", v.Name, v.Next))
-		return true
-	})
-	s.Servers(func(v *Server) bool {
+	}
+	for v := range s.Servers() {
 		out = append(out, fmt.Sprintf("server %d %s %d", v.ID, v.DirectoryID, v.Incarnation))
-		return true
-	})
-	s.Principals(func(p *Principal) bool {
+	}
+	for p := range s.Principals() {
 		out = append(out, dumpPrincipal(p))
-		return true
-	})
-	s.Clients(func(v *Client) bool {
+	}
+	for v := range s.Clients() {
 		n := 0
-		v.Results(func(uint64, Result) bool { n++; return true })
+		for range v.Results() {
+			n++
+		}
 		out = append(out, fmt.Sprintf("client %d %d active %d %d results %d", v.ID, v.Watermark, v.Active, v.ActiveAt, n))
-		return true
-	})
+	}
 	return out
 }
 

@@ -1,6 +1,10 @@
 package catalog
 
-import "github.com/stavedb/stave/internal/msgpack"
+import (
+	"iter"
+
+	"github.com/stavedb/stave/internal/msgpack"
+)
 
 // HistoricalPartition is the name of the partition that serves lookups in dropped
 // partitions. A table has it while PropHistorical is on.
@@ -35,11 +39,12 @@ func (s *State) PastCount(table TableID, name string) (int32, bool) {
 	return n, n > 0
 }
 
-// PastPartitions calls f in name order for the past partitions of a table, until f
-// returns false.
-func (s *State) PastPartitions(table TableID, f func(PastPartition) bool) {
-	if set, ok := s.parts.get(table); ok {
-		set.past.all(func(name string, n int32) bool { return f(PastPartition{table, name, n}) })
+// PastPartitions returns an iterator over the past partitions of a table in name order.
+func (s *State) PastPartitions(table TableID) iter.Seq[PastPartition] {
+	return func(yield func(PastPartition) bool) {
+		if set, ok := s.parts.get(table); ok {
+			set.past.all(func(name string, n int32) bool { return yield(PastPartition{table, name, n}) })
+		}
 	}
 }
 

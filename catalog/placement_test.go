@@ -45,12 +45,11 @@ func TestS50_LostServer(t *testing.T) {
 	h.unchanged(ExpireServers{Servers: []Expiry{lease(h, int(dead))}}) // its TTL is not over
 	h.env.Lease = 10_000
 	var others []Lease
-	h.last.Servers(func(v *Server) bool {
+	for v := range h.last.Servers() {
 		if v.ID != dead {
 			others = append(others, Lease{v.ID, v.Incarnation})
 		}
-		return true
-	})
+	}
 	if _, ev := h.try(RenewLeases{Leases: others}); ev != nil {
 		t.Errorf("a renewal made the event %+v", ev)
 	}

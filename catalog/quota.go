@@ -3,6 +3,7 @@ package catalog
 import (
 	"cmp"
 	"errors"
+	"iter"
 	"maps"
 	"math"
 	"slices"
@@ -40,19 +41,21 @@ type DatabaseUsage struct {
 	Used, Quota int64
 }
 
-// DatabaseUsages calls f for each database in name order until f returns false.
-func (s *State) DatabaseUsages(f func(DatabaseUsage) bool) {
-	s.databases.all(func(name string, d *Database) bool {
-		used, _ := s.usage.databases.get(name)
-		return f(DatabaseUsage{Name: name, Used: used, Quota: int64(d.Limits.Bytes)})
-	})
+// DatabaseUsages returns an iterator over the usage of each database in name order.
+func (s *State) DatabaseUsages() iter.Seq[DatabaseUsage] {
+	return func(yield func(DatabaseUsage) bool) {
+		s.databases.all(func(name string, d *Database) bool {
+			used, _ := s.usage.databases.get(name)
+			return yield(DatabaseUsage{Name: name, Used: used, Quota: int64(d.Limits.Bytes)})
+		})
+	}
 }
 
 // LargestDatabases returns the usage of up to 100 databases, largest first, among those that
 // include accepts; nil accepts all.
 func (s *State) LargestDatabases(include func(name string) bool) (out []DatabaseUsage) {
 	const limit = 100
-	for u := range s.DatabaseUsages {
+	for u := range s.DatabaseUsages() {
 		at := sort.Search(len(out), func(i int) bool { return out[i].Used < u.Used })
 		if at < limit && (include == nil || include(u.Name)) {
 			out = slices.Insert(out[:min(len(out), limit-1)], at, u)
@@ -230,7 +233,7 @@ func AwaitsAck(err error) bool {
 // usage compares the rolling sizes with a scan of all rows.
 func (c *checker) usage() {
 	var want usage
-	c.s.Rows(func(o Object) {
+	for o := range c.s.Rows() {
 		size := sizeOf(o)
 		switch r := o.(type) {
 		case *Stored:
@@ -241,7 +244,7 @@ func (c *checker) usage() {
 			}
 		}
 		want.add(c.s, o, size)
-	})
+	}
 	got := &c.s.usage
 	equal := func(a, b *tree[string, int64]) bool { return maps.Equal(maps.Collect(a.all), maps.Collect(b.all)) }
 	if got.Usage != want.Usage || !equal(&got.databases, &want.databases) || !equal(&got.owners, &want.owners) {

@@ -131,14 +131,12 @@ func (m *placementModel) ack() Command {
 	if v, ok := m.last.Server(c.Server); ok {
 		c.Incarnation = v.Incarnation
 	}
-	m.last.DroppedBuckets(func(d *DroppedObject) bool {
+	for d := range m.last.DroppedBuckets() {
 		c.Objects = append(c.Objects, DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
-		return true
-	})
-	m.last.DroppedPartitions(0, func(d *DroppedObject) bool {
+	}
+	for d := range m.last.DroppedPartitions(0) {
 		c.Objects = append(c.Objects, DeletionAck{Table: d.Table, Partition: d.Partition})
-		return true
-	})
+	}
 	return c
 }
 

@@ -177,10 +177,9 @@ func (s *State) eachBucket(f func(BucketRef, BucketState, []ServerID)) {
 			continue
 		}
 		object(BucketRef{Table: id}, t.Placement)
-		s.Partitions(id, "", func(q *Partition) bool {
+		for q := range s.Partitions(id, "") {
 			object(BucketRef{Table: id, Partition: Some(q.ID)}, q.Placement)
-			return true
-		})
+		}
 	}
 }
 

@@ -43,14 +43,13 @@ func (h *history) inSync(ref BucketRef, isr ...ServerID) Result {
 
 // toDelete returns the servers that have to delete a replica of a bucket.
 func (h *history) toDelete(ref BucketRef) (out []ServerID) {
-	h.last.DroppedBuckets(func(d *DroppedObject) bool {
+	for d := range h.last.DroppedBuckets() {
 		if d.bucket() == ref {
 			for _, p := range d.Pending {
 				out = append(out, p.Server)
 			}
 		}
-		return true
-	})
+	}
 	return out
 }
 
@@ -406,14 +405,17 @@ func TestReassign_Dropped(t *testing.T) {
 		h.inSync(ref, 0, 1)
 		h.must(drop)
 		want := []PendingDeletion{{Server: 0}, {Server: 1}}
-		check := func(d *DroppedObject) bool {
+		check := func(d *DroppedObject) {
 			if !slices.Equal(d.Pending, want) {
 				t.Errorf("after %s: %+v", drop.Kind(), d)
 			}
-			return true
 		}
-		h.last.DroppedPartitions(0, check)
-		h.last.DroppedTables(check)
+		for d := range h.last.DroppedPartitions(0) {
+			check(d)
+		}
+		for d := range h.last.DroppedTables() {
+			check(d)
+		}
 		if got := h.toDelete(ref); got != nil {
 			t.Errorf("%v have to delete replicas of a bucket that is gone", got)
 		}

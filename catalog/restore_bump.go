@@ -47,10 +47,10 @@ func (tx *Txn) bumpCounters(replaced *State, b restoreBump) {
 			tx.putCounter(old, &Counter{Name: name, Next: next, Revision: tx.rev})
 		}
 	}
-	for c := range tx.Publish().Counters {
+	for c := range tx.Publish().Counters() {
 		raise(c.Name, c.Next+b.counters)
 	}
-	for c := range replaced.Counters {
+	for c := range replaced.Counters() {
 		raise(c.Name, c.Next)
 	}
 }
@@ -59,7 +59,7 @@ func (tx *Txn) bumpCounters(replaced *State, b restoreBump) {
 // under epochs that were not used before. The snapshot's leases and leaders may have been
 // replaced since. ISRs are kept, so leaders are elected as servers register again.
 func (tx *Txn) fenceServers(replaced *State, b restoreBump) {
-	for v := range tx.Publish().Servers {
+	for v := range tx.Publish().Servers() {
 		row := *v
 		row.Live, row.ShuttingDown, row.Renewed, row.Revision = false, false, replaced.cluster.Lease, tx.rev
 		tx.putServer(v, &row, true)

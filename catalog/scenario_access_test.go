@@ -156,12 +156,17 @@ func TestAccess_Restore(t *testing.T) {
 			from := old.last.Restorable()
 			rows := []Object{new(Cluster)}
 			*rows[0].(*Cluster) = from.Cluster()
-			from.Principals(func(p *Principal) bool { row := *p; rows = append(rows, &row); return true })
+			for p := range from.Principals() {
+				row := *p
+				rows = append(rows, &row)
+			}
 			id := h.must(BeginRestore{Revision: from.Revision(), Hash: from.Hash(), Parts: 1}).Revision
 			h.must(RestorePart{Restore: id, Number: 1, Rows: rows})
 			h.must(CommitRestore{Restore: id, Incarnation: Incarnation{9, 9}})
 			var got []string
-			h.last.Principals(func(p *Principal) bool { got = append(got, p.Name); return true })
+			for p := range h.last.Principals() {
+				got = append(got, p.Name)
+			}
 			want := []string{"ann", "bob"}
 			if closed {
 				want = []string{"cid"}

@@ -67,12 +67,11 @@ func TestDrop_Wide(t *testing.T) {
 		t.Errorf("purged in %d steps, want 3", steps)
 	}
 	pending := func() (out []ServerID) {
-		h.last.DroppedTables(func(d *DroppedObject) bool {
+		for d := range h.last.DroppedTables() {
 			for _, p := range d.Pending {
 				out = append(out, p.Server)
 			}
-			return true
-		})
+		}
 		return out
 	}
 	for id := range ServerID(16) {
@@ -96,7 +95,9 @@ func TestDrop_Wide(t *testing.T) {
 		t.Error("the record is not forgettable")
 	}
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
-	h.last.DroppedTables(func(d *DroppedObject) bool { t.Errorf("record %+v is left", d); return true })
+	for d := range h.last.DroppedTables() {
+		t.Errorf("record %+v is left", d)
+	}
 }
 
 // TestDropDatabase_Wide: the bound on replicas applies to all tables of the

@@ -33,7 +33,9 @@ func TestDrop_LargeTable(t *testing.T) {
 		t.Fatalf("by id: %+v, %v", old, ok)
 	}
 	var record *DroppedObject
-	h.last.DroppedTables(func(d *DroppedObject) bool { record = d; return true })
+	for d := range h.last.DroppedTables() {
+		record = d
+	}
 	if d := cmp.Diff([]PendingDeletion{{Server: 1}, {Server: 2}}, record.Pending); d != "" || record.Buckets != 2 || record.Path != "shop.orders" {
 		t.Errorf("record %+v", record)
 	}
@@ -77,7 +79,9 @@ func TestDrop_SmallTable(t *testing.T) {
 	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall})
 	h.env.Wall++
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
-	h.last.DroppedTables(func(d *DroppedObject) bool { t.Errorf("record %+v is left", d); return true })
+	for d := range h.last.DroppedTables() {
+		t.Errorf("record %+v is left", d)
+	}
 }
 
 // TestDropDatabase_Large: the bound applies to all tables of the database

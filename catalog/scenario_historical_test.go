@@ -32,13 +32,12 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 	h.drop("p3")
 	past := func(s *State) map[string]int32 {
 		out := map[string]int32{}
-		s.PastPartitions(id, func(p PastPartition) bool {
+		for p := range s.PastPartitions(id) {
 			if n, ok := s.PastCount(id, p.Name); !ok || n != p.Buckets || p.Table != id {
 				t.Errorf("%+v is found as %d, %v", p, n, ok)
 			}
 			out[p.Name] = p.Buckets
-			return true
-		})
+		}
 		return out
 	}
 	if d := cmp.Diff(map[string]int32{"p1": 2, "p2": 4, "p3": 3}, past(h.last)); d != "" {

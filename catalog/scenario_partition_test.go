@@ -18,10 +18,9 @@ func age(v string) []PartitionSpec { return []PartitionSpec{{{"age", v}}} }
 
 func names(s *State, id TableID, from string) []string {
 	var out []string
-	s.Partitions(id, from, func(p *Partition) bool {
+	for p := range s.Partitions(id, from) {
 		out = append(out, p.Name)
-		return true
-	})
+	}
 	return out
 }
 

@@ -23,7 +23,9 @@ func (h *history) restoreWith(commit CommitRestore, backup *State) {
 	h.t.Helper()
 	from := backup.Restorable()
 	var rows []Object
-	from.Rows(func(o Object) { rows = append(rows, o) })
+	for o := range from.Rows() {
+		rows = append(rows, o)
+	}
 	commit.Restore = h.must(BeginRestore{Revision: from.Revision(), Hash: from.Hash(), Parts: 1}).Revision
 	h.must(RestorePart{Restore: commit.Restore, Number: 1, Rows: rows})
 	res, _ := h.tx.Apply(h.rev+1, h.env, commit) // checkStep does not apply across incarnations

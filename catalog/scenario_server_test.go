@@ -151,7 +151,7 @@ func reload(t interface {
 ) *State {
 	t.Helper()
 	l := NewLoader()
-	s.Rows(func(o Object) {
+	for o := range s.Rows() {
 		row := o
 		c := msgpack.NewEncoder(nil)
 		Row(c, &row)
@@ -160,14 +160,13 @@ func reload(t interface {
 		}
 		l.Add(row)
 		if client, ok := o.(*Client); ok {
-			client.Results(func(seq uint64, res Result) bool {
+			for seq, res := range client.Results() {
 				if err := l.AddResult(client.ID, seq, res); err != nil {
 					t.Fatal(err)
 				}
-				return true
-			})
+			}
 		}
-	})
+	}
 	out, err := l.Finish(s.Revision())
 	if err != nil {
 		t.Fatal(err)

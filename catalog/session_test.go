@@ -7,12 +7,11 @@ import (
 
 // keysOf returns the keys of a session by a full scan.
 func (h *history) keysOf(id ClientID) (keys []string) {
-	h.last.KeyValues("", func(v *KeyValue) bool {
+	for v := range h.last.KeyValues("") {
 		if v.Session == id {
 			keys = append(keys, v.Key)
 		}
-		return true
-	})
+	}
 	return keys
 }
 

@@ -1,6 +1,9 @@
 package catalog
 
-import "strings"
+import (
+	"iter"
+	"strings"
+)
 
 // State is everything the cluster knows, at one revision. It is immutable: any
 // number of goroutines may read it and keep it. The rows it returns must not be
@@ -104,9 +107,9 @@ func mergeLimits(base, over Limits) Limits {
 // Database returns a database by name.
 func (s *State) Database(name string) (*Database, bool) { return s.databases.get(name) }
 
-// Databases calls f in name order until f returns false.
-func (s *State) Databases(f func(*Database) bool) {
-	s.databases.all(func(_ string, d *Database) bool { return f(d) })
+// Databases returns an iterator over the databases in name order.
+func (s *State) Databases() iter.Seq[*Database] {
+	return s.databases.values
 }
 
 // Table returns a table by path, "database.table".
@@ -115,20 +118,22 @@ func (s *State) Table(path string) (*Table, bool) { return s.tables.get(path) }
 // TableByID returns a table by id, also one whose partitions are being purged.
 func (s *State) TableByID(id TableID) (*Table, bool) { return s.tableIDs.get(id) }
 
-// Tables calls f in path order for the tables of a database, or of all if the name
-// is empty, until f returns false.
-func (s *State) Tables(database string, f func(*Table) bool) {
-	if database == "" {
-		s.tables.all(func(_ string, t *Table) bool { return f(t) })
-		return
+// Tables returns an iterator over the tables of a database, or of all databases if the name
+// is empty, in path order.
+func (s *State) Tables(database string) iter.Seq[*Table] {
+	return func(yield func(*Table) bool) {
+		if database == "" {
+			s.tables.all(func(_ string, t *Table) bool { return yield(t) })
+			return
+		}
+		prefix := database + "."
+		s.tables.ascend(prefix, func(p string, t *Table) bool { return strings.HasPrefix(p, prefix) && yield(t) })
 	}
-	prefix := database + "."
-	s.tables.ascend(prefix, func(p string, t *Table) bool { return strings.HasPrefix(p, prefix) && f(t) })
 }
 
-// TablesByID calls f in id order, dropped tables included, until f returns false.
-func (s *State) TablesByID(f func(*Table) bool) {
-	s.tableIDs.all(func(_ TableID, t *Table) bool { return f(t) })
+// TablesByID returns an iterator over the tables in ID order, including dropped tables.
+func (s *State) TablesByID() iter.Seq[*Table] {
+	return s.tableIDs.values
 }
 
 // Partition returns a partition of a table by name. It allocates nothing.
@@ -143,18 +148,21 @@ func (s *State) Partition(table TableID, name string) (*Partition, bool) {
 // PartitionByID returns a partition by id.
 func (s *State) PartitionByID(id PartitionID) (*Partition, bool) { return s.partIDs.get(id) }
 
-// Partitions calls f in name order for the partitions of a table, from the first
-// name >= from, until f returns false.
-func (s *State) Partitions(table TableID, from string, f func(*Partition) bool) {
-	if set, ok := s.parts.get(table); ok {
-		set.byName.ascend(from, func(_ string, p *Partition) bool { return f(p) })
+// Partitions returns an iterator over the partitions of a table in name order, starting at the
+// first name >= from.
+func (s *State) Partitions(table TableID, from string) iter.Seq[*Partition] {
+	return func(yield func(*Partition) bool) {
+		if set, ok := s.parts.get(table); ok {
+			set.byName.ascend(from, func(_ string, p *Partition) bool { return yield(p) })
+		}
 	}
 }
 
-// PartitionsByID calls f in id order, from the first id >= from, until f returns
-// false.
-func (s *State) PartitionsByID(from PartitionID, f func(*Partition) bool) {
-	s.partIDs.ascend(from, func(_ PartitionID, p *Partition) bool { return f(p) })
+// PartitionsByID returns an iterator over the partitions in ID order, starting at the first ID >= from.
+func (s *State) PartitionsByID(from PartitionID) iter.Seq[*Partition] {
+	return func(yield func(*Partition) bool) {
+		s.partIDs.ascend(from, func(_ PartitionID, p *Partition) bool { return yield(p) })
+	}
 }
 
 // PartitionCount returns how many partitions a table has.
@@ -168,68 +176,76 @@ func (s *State) PartitionCount(table TableID) int {
 // Server returns a tablet server's record.
 func (s *State) Server(id ServerID) (*Server, bool) { return s.servers.get(id) }
 
-// Servers calls f in id order until f returns false.
-func (s *State) Servers(f func(*Server) bool) {
-	s.servers.all(func(_ ServerID, v *Server) bool { return f(v) })
+// Servers returns an iterator over the tablet servers in ID order.
+func (s *State) Servers() iter.Seq[*Server] {
+	return s.servers.values
 }
 
 // Member returns the record of a node by id.
 func (s *State) Member(id string) (*Member, bool) { return s.members.get(id) }
 
-// Members calls f in id order until f returns false.
-func (s *State) Members(f func(*Member) bool) {
-	s.members.all(func(_ string, m *Member) bool { return f(m) })
+// Members returns an iterator over the node records in ID order.
+func (s *State) Members() iter.Seq[*Member] {
+	return s.members.values
 }
 
 // Client returns a client record.
 func (s *State) Client(id ClientID) (*Client, bool) { return s.clients.get(id) }
 
-// Clients calls f in id order until f returns false.
-func (s *State) Clients(f func(*Client) bool) {
-	s.clients.all(func(_ ClientID, c *Client) bool { return f(c) })
+// Clients returns an iterator over the client records in ID order.
+func (s *State) Clients() iter.Seq[*Client] {
+	return s.clients.values
 }
 
-// Results calls f for a client's stored results in order of sequence.
-func (c *Client) Results(f func(uint64, Result) bool) {
-	c.results.all(func(seq uint64, r *storedResult) bool { return f(seq, r.Result) })
+// Results returns an iterator over the client's sequences and their stored results, in
+// sequence order.
+func (c *Client) Results() iter.Seq2[uint64, Result] {
+	return func(yield func(uint64, Result) bool) {
+		c.results.all(func(seq uint64, r *storedResult) bool { return yield(seq, r.Result) })
+	}
 }
 
 // KeyValue returns a row of the generic group.
 func (s *State) KeyValue(key string) (*KeyValue, bool) { return s.kv.get(key) }
 
-// KeyValues calls f in key order from the first key >= from until f returns false.
-func (s *State) KeyValues(from string, f func(*KeyValue) bool) {
-	s.kv.ascend(from, func(_ string, v *KeyValue) bool { return f(v) })
+// KeyValues returns an iterator over the key-value pairs in key order, starting at the first
+// key >= from.
+func (s *State) KeyValues(from string) iter.Seq[*KeyValue] {
+	return func(yield func(*KeyValue) bool) {
+		s.kv.ascend(from, func(_ string, v *KeyValue) bool { return yield(v) })
+	}
 }
 
 // Counter returns a named id counter.
 func (s *State) Counter(name string) (*Counter, bool) { return s.counters.get(name) }
 
-// Counters calls f in name order until f returns false.
-func (s *State) Counters(f func(*Counter) bool) {
-	s.counters.all(func(_ string, c *Counter) bool { return f(c) })
+// Counters returns an iterator over the ID counters in name order.
+func (s *State) Counters() iter.Seq[*Counter] {
+	return s.counters.values
 }
 
-// Imports calls f for the running imports until f returns false.
-func (s *State) Imports(f func(*Import) bool) {
-	s.imports.all(func(_ string, i *Import) bool { return f(i) })
+// Imports returns an iterator over the running imports.
+func (s *State) Imports() iter.Seq[*Import] {
+	return s.imports.values
 }
 
-// DroppedTables calls f in id order for the records of dropped tables.
-func (s *State) DroppedTables(f func(*DroppedObject) bool) {
-	s.droppedTables.all(func(_ TableID, d *DroppedObject) bool { return f(d) })
+// DroppedTables returns an iterator over the records of dropped tables in ID order.
+func (s *State) DroppedTables() iter.Seq[*DroppedObject] {
+	return s.droppedTables.values
 }
 
-// DroppedPartitions calls f in id order, from the first id >= from, for the
-// records of dropped partitions.
-func (s *State) DroppedPartitions(from PartitionID, f func(*DroppedObject) bool) {
-	s.droppedParts.ascend(from, func(_ PartitionID, d *DroppedObject) bool { return f(d) })
+// DroppedPartitions returns an iterator over the records of dropped partitions in ID order,
+// starting at the first ID >= from.
+func (s *State) DroppedPartitions(from PartitionID) iter.Seq[*DroppedObject] {
+	return func(yield func(*DroppedObject) bool) {
+		s.droppedParts.ascend(from, func(_ PartitionID, d *DroppedObject) bool { return yield(d) })
+	}
 }
 
-// DroppedBuckets calls f in bucket order for the records of replicas that were
-// moved away and are still to be deleted.
-func (s *State) DroppedBuckets(f func(*DroppedObject) bool) {
-	s.droppedBuckets.all(func(_ string, d *DroppedObject) bool { return f(d) })
+// DroppedBuckets returns an iterator over the records of replicas that were moved away and
+// are still to be deleted, in bucket order.
+func (s *State) DroppedBuckets() iter.Seq[*DroppedObject] {
+	return s.droppedBuckets.values
 }
 
 // Rebalance returns the last rebalance plan, or nil.

@@ -1,6 +1,10 @@
 package catalog
 
-import "github.com/stavedb/stave/internal/msgpack"
+import (
+	"iter"
+
+	"github.com/stavedb/stave/internal/msgpack"
+)
 
 // Stored records the data of one table or partition that exists outside its tablet
 // servers: snapshots of buckets, and the offsets up to which the lake contains them.
@@ -87,10 +91,12 @@ func (s *State) Stored(t TableID, p Opt[PartitionID]) (*Stored, bool) {
 	return s.stored.get(string(objectKey(t, p)))
 }
 
-// StoredOf calls f for the Stored rows of a table and its partitions, the table's
-// first, then by partition id, until f returns false.
-func (s *State) StoredOf(t TableID, f func(*Stored) bool) {
-	s.stored.ascend(tablePrefix(t), func(_ string, r *Stored) bool { return r.Table == t && f(r) })
+// StoredOf returns an iterator over the Stored rows of a table and its partitions: the
+// table's row first, then in partition ID order.
+func (s *State) StoredOf(t TableID) iter.Seq[*Stored] {
+	return func(yield func(*Stored) bool) {
+		s.stored.ascend(tablePrefix(t), func(_ string, r *Stored) bool { return r.Table == t && yield(r) })
+	}
 }
 
 // LakeSnapshot returns the newest lake snapshot of a table; its ID is 0 if there

@@ -68,6 +68,11 @@ func (t *tree[K, V]) all(f func(K, V) bool) {
 	}
 }
 
+// values is an iterator over the values in key order.
+func (t *tree[K, V]) values(yield func(V) bool) {
+	t.all(func(_ K, v V) bool { return yield(v) })
+}
+
 // first returns the smallest key with its value.
 func (t *tree[K, V]) first() (K, V, bool) {
 	if t.m == nil {

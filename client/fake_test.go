@@ -107,10 +107,9 @@ func (f *fake) restore(number uint64) {
 	}
 	s := tx.Publish()
 	var ids []catalog.ClientActivity
-	s.Clients(func(c *catalog.Client) bool {
+	for c := range s.Clients() {
 		ids = append(ids, catalog.ClientActivity{ID: c.ID, ActiveAt: c.ActiveAt})
-		return true
-	})
+	}
 	tx.Apply(s.Revision()+1, catalog.Envelope{Lease: catalog.ClientTTL * 2}, catalog.ExpireClients{Clients: ids})
 	f.state, f.events = tx.Publish(), nil
 	f.wake()
@@ -119,10 +118,9 @@ func (f *fake) restore(number uint64) {
 // expire deletes every client record. Must hold mu.
 func (f *fake) expire() {
 	var ids []catalog.ClientActivity
-	f.state.Clients(func(c *catalog.Client) bool {
+	for c := range f.state.Clients() {
 		ids = append(ids, catalog.ClientActivity{ID: c.ID, ActiveAt: c.ActiveAt})
-		return true
-	})
+	}
 	tx := f.state.Begin()
 	tx.Apply(f.state.Revision()+1, catalog.Envelope{Lease: f.state.Cluster().Lease + catalog.ClientTTL*2}, catalog.ExpireClients{Clients: ids})
 	f.state = tx.Publish()
@@ -313,10 +311,9 @@ func (n *fakeNode) layout(r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error)
 			out.Past = append(out.Past, api.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
 		}
 	}
-	f.state.Servers(func(s *catalog.Server) bool { // also servers that lead nothing, which is harmless
+	for s := range f.state.Servers() { // also servers that lead nothing, which is harmless
 		out.Servers = append(out.Servers, api.ServerToProto(s))
-		return true
-	})
+	}
 	return out, nil
 }
 
@@ -326,10 +323,9 @@ func (n *fakeNode) List(r *pb.ListRequest, s grpc.ServerStreamingServer[pb.ListR
 	st, h, before := f.state, f.header(), f.before
 	f.mu.Unlock()
 	var rows []*pb.KeyValue
-	st.KeyValues(r.GetPrefix(), func(v *catalog.KeyValue) bool {
+	for v := range st.KeyValues(r.GetPrefix()) {
 		rows = append(rows, api.KeyValueToProto(v))
-		return true
-	})
+	}
 	for c := range slices.Chunk(rows, 2) {
 		if before != nil {
 			if err := before(n, c); err != nil {

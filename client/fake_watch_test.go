@@ -83,11 +83,10 @@ func (w *fakeWatching) flush() error {
 
 func (w *fakeWatching) snapshot(st *catalog.State) error {
 	var rows []*pb.Object
-	st.KeyValues("", func(v *catalog.KeyValue) bool {
+	for v := range st.KeyValues("") {
 		o, _ := api.ObjectToProto(v, nil)
 		rows = append(rows, o)
-		return true
-	})
+	}
 	for i := 0; i == 0 || i < len(rows); i++ {
 		m := &pb.WatchSnapshot{Revision: uint64(st.Revision()), More: i+1 < len(rows)}
 		if i < len(rows) {

@@ -106,7 +106,9 @@ func TestRouter_OtherPartitionKeys(t *testing.T) {
 				}
 				now, _ := f.state.Table(orders)
 				var names []string
-				f.state.Partitions(now.ID, "", func(p *catalog.Partition) bool { names = append(names, p.Name); return true })
+				for p := range f.state.Partitions(now.ID, "") {
+					names = append(names, p.Name)
+				}
 				if !slices.Equal(names, []string{want}) {
 					t.Errorf("partitions %q, want %s", names, want)
 				}

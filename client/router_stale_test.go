@@ -349,10 +349,9 @@ func guardOfState(t *testing.T, f *fake) *routing.Guard {
 			})
 		}
 	}
-	st.PastPartitions(l.Table().ID, func(p catalog.PastPartition) bool {
+	for p := range st.PastPartitions(l.Table().ID) {
 		u.Past = append(u.Past, p)
-		return true
-	})
+	}
 	g := routing.NewGuard()
 	if err := g.Apply(u); err != nil {
 		t.Fatal(err)

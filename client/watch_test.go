@@ -264,10 +264,9 @@ func TestWatch_KeepsCopy(t *testing.T) {
 			cancel()
 			copying.Wait()
 			want := map[string]uint64{}
-			f.state.KeyValues("", func(v *catalog.KeyValue) bool {
+			for v := range f.state.KeyValues("") {
 				want[v.Key] = v.Version
-				return true
-			})
+			}
 			if d := cmp.Diff(want, kept); d != "" {
 				t.Errorf("the copy (-want +got): %s", d)
 			}

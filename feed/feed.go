@@ -85,27 +85,27 @@ func New(server catalog.ServerID) *Feed { return &Feed{server} }
 // Snapshot returns a step with everything the server must know at a state.
 func (f *Feed) Snapshot(st *catalog.State) Step {
 	step := Step{Snapshot: true, Incarnation: st.Incarnation(), Revision: st.Revision()}
-	st.TablesByID(func(t *catalog.Table) bool {
+	for t := range st.TablesByID() {
 		if t.Dropped {
-			return true
+			continue
 		}
 		f.addObject(&step, t, nil, nil, t.Placement)
-		st.Partitions(t.ID, "", func(p *catalog.Partition) bool {
+		for p := range st.Partitions(t.ID, "") {
 			f.addObject(&step, t, p, nil, p.Placement)
-			return true
-		})
+		}
 		if f.holdsHistorical(st, t.ID) {
 			addPast(&step, st, t.ID)
 		}
-		return true
-	})
-	add := func(d *catalog.DroppedObject) bool {
-		f.addDeletion(&step, d)
-		return true
 	}
-	st.DroppedTables(add)
-	st.DroppedPartitions(0, add)
-	st.DroppedBuckets(add)
+	for d := range st.DroppedTables() {
+		f.addDeletion(&step, d)
+	}
+	for d := range st.DroppedPartitions(0) {
+		f.addDeletion(&step, d)
+	}
+	for d := range st.DroppedBuckets() {
+		f.addDeletion(&step, d)
+	}
 	return step
 }
 
@@ -182,10 +182,9 @@ func (f *Feed) dropChange(step *Step, st *catalog.State, before, after *catalog.
 }
 
 func addPast(step *Step, st *catalog.State, id catalog.TableID) {
-	st.PastPartitions(id, func(p catalog.PastPartition) bool {
+	for p := range st.PastPartitions(id) {
 		step.Past = append(step.Past, p)
-		return true
-	})
+	}
 }
 
 func addEpoch(step *Step, t *catalog.Table) {

@@ -179,10 +179,9 @@ func randomCommand(r *rand.Rand, st *catalog.State) catalog.Command {
 		if v, ok := st.Server(id); ok {
 			c.Incarnation = v.Incarnation
 		}
-		st.DroppedBuckets(func(d *catalog.DroppedObject) bool {
+		for d := range st.DroppedBuckets() {
 			c.Objects = append(c.Objects, catalog.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
-			return true
-		})
+		}
 		return c
 	case 7:
 		return catalog.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000}
@@ -199,14 +198,12 @@ func someBucket(r *rand.Rand, st *catalog.State) (ref catalog.BucketRef, ok bool
 			ref, ok = catalog.BucketRef{Table: t, Partition: p, Bucket: catalog.BucketID(r.IntN(len(placed.Buckets)))}, true
 		}
 	}
-	st.Tables("", func(t *catalog.Table) bool {
+	for t := range st.Tables("") {
 		add(t.ID, catalog.Opt[catalog.PartitionID]{}, t.Placement)
-		st.Partitions(t.ID, "", func(p *catalog.Partition) bool {
+		for p := range st.Partitions(t.ID, "") {
 			add(t.ID, catalog.Some(p.ID), p.Placement)
-			return true
-		})
-		return true
-	})
+		}
+	}
 	return ref, ok
 }
 

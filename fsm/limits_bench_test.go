@@ -148,7 +148,7 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 	snapshots := catalog.CommitSnapshots{Server: 1, Incarnation: one.Incarnation}
 	lake := catalog.CommitLakeSnapshot{Table: t.Path, ID: 1}
 	var moves []catalog.Move
-	s.PartitionsByID(0, func(p *catalog.Partition) bool {
+	for p := range s.PartitionsByID(0) {
 		lake.Offsets = append(lake.Offsets, catalog.LakeOffsets{Partition: catalog.Some(p.ID), Buckets: []catalog.BucketOffset{{Offset: 1}}})
 		for i, state := range p.Placement.Buckets[:min(buckets, 14)] {
 			ref := catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(i)}
@@ -160,8 +160,10 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 				snapshots.Snapshots = append(snapshots.Snapshots, catalog.SnapshotCommit{Bucket: ref, Snapshot: catalog.BucketSnapshot{ID: 1}})
 			}
 		}
-		return len(lake.Offsets) < 32_768
-	})
+		if len(lake.Offsets) >= 32_768 {
+			break
+		}
+	}
 	roomy := withRoom(b, s, 64<<20)
 	bench(b, "", s, isr)
 	bench(b, "", roomy, snapshots)
@@ -184,7 +186,9 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 	bench(b, "-new-directory", expired, replaced)
 
 	var rows []catalog.Object
-	s.Rows(func(o catalog.Object) { rows = append(rows, o) })
+	for o := range s.Rows() {
+		rows = append(rows, o)
+	}
 	id := s.Revision() + 1
 	restoring := mustApply(b, s, catalog.BeginRestore{Revision: s.Revision(), Hash: s.Hash(), Parts: 1}, catalog.RestorePart{Restore: id, Number: 1, Rows: rows})
 	bench(b, "", restoring, catalog.CommitRestore{Restore: id, Incarnation: catalog.Incarnation{Number: 1}})

@@ -101,7 +101,7 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 	}
 	server, _ := s.Server(1)
 	var client *catalog.Client
-	for client = range s.Clients {
+	for client = range s.Clients() {
 	}
 	cluster, empty := catalog.NewState().Cluster(), catalog.NewState()
 	restore := s.Revision() + 1
@@ -151,10 +151,12 @@ func expiry(s *catalog.State, ids ...catalog.ServerID) (c catalog.ExpireServers)
 
 func dropPartitions(s *catalog.State, t *catalog.Table, limit int) catalog.DropPartitions {
 	c := catalog.DropPartitions{Table: t.Path}
-	s.Partitions(t.ID, "", func(p *catalog.Partition) bool {
+	for p := range s.Partitions(t.ID, "") {
 		c.IDs = append(c.IDs, p.ID)
-		return len(c.IDs) < limit
-	})
+		if len(c.IDs) >= limit {
+			break
+		}
+	}
 	return c
 }
 

@@ -16,7 +16,9 @@ import (
 func restoreOf(st *catalog.State, id catalog.Revision, inc catalog.Incarnation) []catalog.Command {
 	st = st.Restorable()
 	var rows []catalog.Object
-	st.Rows(func(o catalog.Object) { rows = append(rows, o) })
+	for o := range st.Rows() {
+		rows = append(rows, o)
+	}
 	c := msgpack.NewEncoder(nil)
 	catalog.Row(c, &rows[0])
 	var parts []catalog.RestorePart
@@ -103,12 +105,11 @@ func TestRestoreCommands(t *testing.T) {
 			t.Errorf("counter %s: %+v, %d were given out", name, n, want)
 		}
 	}
-	st.Servers(func(v *catalog.Server) bool {
+	for v := range st.Servers() {
 		if v.Renewed != c.Lease {
 			t.Errorf("server %d was renewed at %d of %d", v.ID, v.Renewed, c.Lease)
 		}
-		return true
-	})
+	}
 	if last := rec.events[len(rec.events)-1]; last.Kind != catalog.KindCommitRestore || last.Revision != st.Revision() {
 		t.Errorf("last event %+v", last)
 	}
@@ -153,7 +154,7 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 	for _, c := range restoreOf(src.f.State(), fd.f.State().Revision()+1, catalog.Incarnation{Number: 100}) {
 		fd.do(c)
 	}
-	for v := range src.f.State().Servers {
+	for v := range src.f.State().Servers() {
 		fd.do(catalog.RegisterServer{ID: v.ID, DirectoryID: v.DirectoryID, Listeners: v.Listeners, TTL: v.TTL})
 	}
 	ref := catalog.BucketRef{Partition: catalog.Some(catalog.PartitionID(0))}

@@ -74,7 +74,7 @@ func (l *leadership) clocksAfter(st *catalog.State) catalog.Clocks {
 // check. The drops of a table come before its creations. Nothing is dropped while a
 // clock jump delays deletions.
 func (a *autoPartitions) due(st *catalog.State, clocks catalog.Clocks, all bool) (list []autoCommand, more bool) {
-	for t := range st.TablesByID {
+	for t := range st.TablesByID() {
 		if !t.AutoPartitioned() || !all && t.Revision <= a.seen {
 			continue
 		}

@@ -41,17 +41,15 @@ func timeTable(path, unit string, precreate, retention int) catalog.CreateTable 
 // dropped since, and the names of the existing partitions.
 func made(st *catalog.State, t *catalog.Table) (times map[string]int, live []string) {
 	times = map[string]int{}
-	st.Partitions(t.ID, "", func(p *catalog.Partition) bool {
+	for p := range st.Partitions(t.ID, "") {
 		times[p.Name]++
 		live = append(live, p.Name)
-		return true
-	})
-	st.DroppedPartitions(0, func(d *catalog.DroppedObject) bool {
+	}
+	for d := range st.DroppedPartitions(0) {
 		if d.Table == t.ID {
 			times[d.Name]++
 		}
-		return true
-	})
+	}
 	return times, live
 }
 

@@ -61,10 +61,9 @@ func TestNode_ClockJump(t *testing.T) {
 		partitions := func() (names []string) {
 			st := c.leader().fsm.State()
 			tb, _ := st.Table("d.t")
-			st.Partitions(tb.ID, "", func(p *catalog.Partition) bool {
+			for p := range st.Partitions(tb.ID, "") {
 				names = append(names, p.Name)
-				return true
-			})
+			}
 			return names
 		}
 		c.until("partitions are created", func() bool { return len(partitions()) == 2 })

@@ -45,7 +45,7 @@ func clientLimitWarning(st *catalog.State) string {
 		return ""
 	}
 	names := map[string]int{}
-	for c := range st.Clients {
+	for c := range st.Clients() {
 		names[c.Name]++
 	}
 	most := slices.MaxFunc(slices.Sorted(maps.Keys(names)), func(a, b string) int { return cmp.Compare(names[a], names[b]) })
@@ -58,7 +58,7 @@ func unfinishedImports(st *catalog.State) string {
 	const named = 3
 	var paths []string
 	count := 0
-	for i := range st.Imports {
+	for i := range st.Imports() {
 		for _, id := range i.Tables {
 			if t, ok := st.TableByID(id); ok && count < named {
 				paths = append(paths, t.Path)

@@ -122,12 +122,11 @@ func flipped(t *testing.T, c *cluster, path string, keys int, dir string, rnd *r
 		if got := st.Counts().Keys; got < keys-1 {
 			t.Errorf("%s, byte %d: %d of %d keys", rel, at, got, keys)
 		}
-		st.KeyValues("", func(kv *catalog.KeyValue) bool {
+		for kv := range st.KeyValues("") {
 			if want := "value " + kv.Key; string(kv.Value) != want {
 				t.Errorf("%s, byte %d: key %s has value %q", rel, at, kv.Key, kv.Value)
 			}
-			return true
-		})
+		}
 	}
 	_ = n.Close()
 }

@@ -215,14 +215,18 @@ func expire(st *catalog.State, now catalog.Clocks) (cmd catalog.Command, again b
 	lag := now.Lease - was.Lease
 	behind := lag >= clockLag || now.Wall-was.Wall >= clockLag || now.Wall < was.Wall
 	behind = behind || lag >= graceClockLag && was.Lease < max(was.SessionGrace.Until, was.ServerGrace.Until)
-	st.Servers(func(v *catalog.Server) bool {
+	for v := range st.Servers() {
 		behind = behind || v.Live && lag >= v.TTL/clockShare
-		return !behind
-	})
-	st.Clients(func(c *catalog.Client) bool {
+		if behind {
+			break
+		}
+	}
+	for c := range st.Clients() {
 		behind = behind || lag >= c.TTL/clockShare
-		return !behind
-	})
+		if behind {
+			break
+		}
+	}
 	if !behind {
 		return nil, false
 	}

@@ -29,10 +29,9 @@ func follow(t *testing.T, n *Node) *parents {
 		t.Fatal(err)
 	}
 	p := &parents{t: t, sub: sub, tables: map[catalog.TableID]*catalog.Table{}, of: map[catalog.PartitionID]catalog.TableID{}}
-	st.TablesByID(func(v *catalog.Table) bool {
+	for v := range st.TablesByID() {
 		p.tables[v.ID] = v
-		return true
-	})
+	}
 	return p
 }
 
@@ -108,12 +107,11 @@ func TestNode_PartitionRaces(t *testing.T) {
 			}
 			st := n.fsm.State()
 			current, _ := st.Table("d.t")
-			st.PartitionsByID(0, func(q *catalog.Partition) bool {
+			for q := range st.PartitionsByID(0) {
 				if current == nil || q.Table != current.ID {
 					t.Errorf("partition %d %s belongs to table %d, d.t is %+v", q.ID, q.Name, q.Table, current)
 				}
-				return true
-			})
+			}
 		}
 		c.converge()
 		t.Logf("%d rounds, %d partitions created, outcomes %v", rounds, len(p.of), outcomes)

@@ -75,7 +75,7 @@ func reclaimDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, boo
 		return nil, false
 	}
 	needed := quota > 0 && (usage.Dropped >= quota/8 || usage.Data > quota/2)
-	for d := range st.DatabaseUsages {
+	for d := range st.DatabaseUsages() {
 		needed = needed || d.Quota > 0 && d.Used > d.Quota/2
 	}
 	if !needed || !st.Forgettable(now.Wall) {

@@ -110,7 +110,7 @@ func restoreParts(st *catalog.State) (parts []catalog.RestorePart) {
 	var part catalog.RestorePart
 	size := 0
 	end := func() { parts, part, size = append(parts, part), catalog.RestorePart{}, 0 }
-	st.Rows(func(o catalog.Object) {
+	for o := range st.Rows() {
 		c.Reset(c.Bytes()[:0])
 		catalog.Row(c, &o)
 		row := c.Offset()
@@ -119,14 +119,14 @@ func restoreParts(st *catalog.State) (parts []catalog.RestorePart) {
 		}
 		if row <= maxRowBytes {
 			part.Rows, size = append(part.Rows, o), size+row
-			return
+			continue
 		}
 		for piece := range slices.Chunk(bytes.Clone(c.Bytes()), partBytes) {
 			part.Piece = piece
 			end()
 		}
 		end() // a part without a piece completes the row
-	})
+	}
 	end()
 	return parts
 }

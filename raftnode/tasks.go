@@ -147,7 +147,7 @@ func forgetDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, bool
 // forgetRemoved deletes the record that an interrupted removal has left. It would still limit the
 // quota and the feature level.
 func (n *Node) forgetRemoved(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
-	for m := range st.Members {
+	for m := range st.Members() {
 		if !n.HasMember(m.NodeID) {
 			return catalog.ForgetMember{NodeID: m.NodeID}, false
 		}

@@ -54,10 +54,9 @@ func TestS89_HistoricalByOwnCount(t *testing.T) {
 		u.Activations = append(u.Activations, active(TableBucket{tab.ID, hist.ID, b}, hist.Count, 0, 0)...)
 	}
 	guard.Apply(u)
-	st.PastPartitions(tab.ID, func(p catalog.PastPartition) bool {
+	for p := range st.PastPartitions(tab.ID) {
 		u.Past = append(u.Past, p)
-		return true
-	})
+	}
 	for _, name := range list {
 		kept, _ := st.PastCount(tab.ID, name)
 		count, err := PastCount(tab, name, kept)

@@ -105,16 +105,7 @@ func LayoutOf(st *catalog.State, path string) (*Layout, error) {
 	if !ok {
 		return nil, &catalog.Error{Code: catalog.ErrTableNotExist, Message: "table " + path + " does not exist"}
 	}
-	var partitions []*catalog.Partition
-	st.Partitions(t.ID, "", func(p *catalog.Partition) bool {
-		partitions = append(partitions, p)
-		return true
-	})
-	var servers []*catalog.Server
-	st.Servers(func(s *catalog.Server) bool {
-		servers = append(servers, s)
-		return true
-	})
+	partitions, servers := slices.Collect(st.Partitions(t.ID, "")), slices.Collect(st.Servers())
 	return NewCompleteLayout(st.Incarnation(), st.Revision(), t, partitions, servers)
 }
 

@@ -15,19 +15,17 @@ func (w *world) partial(names ...string) *Layout {
 	st := w.b.Publish()
 	tab, _ := st.Table("d.t")
 	var list []*catalog.Partition
-	st.Partitions(tab.ID, "", func(p *catalog.Partition) bool {
+	for p := range st.Partitions(tab.ID, "") {
 		for _, n := range names {
 			if p.Name == n {
 				list = append(list, p)
 			}
 		}
-		return true
-	})
+	}
 	var servers []*catalog.Server
-	st.Servers(func(s *catalog.Server) bool {
+	for s := range st.Servers() {
 		servers = append(servers, s)
-		return true
-	})
+	}
 	l, err := NewLayout(st.Incarnation(), st.Revision(), tab, list, servers)
 	if err != nil {
 		w.t.Fatal(err)

@@ -144,11 +144,11 @@ func mustWrite(t testing.TB, s *catalog.State, history []*catalog.Event) []byte 
 // The final check finds a duplicate row of any kind in a snapshot.
 func TestLoader_RowTwice(t *testing.T) {
 	var rows [][]byte
-	richState(t).Rows(func(o catalog.Object) {
+	for o := range richState(t).Rows() {
 		c := msgpack.NewEncoder(nil)
 		catalog.Row(c, &o)
 		rows = append(rows, c.Bytes())
-	})
+	}
 	load := func(again int) error {
 		l := catalog.NewLoader()
 		for i, data := range rows {

@@ -73,26 +73,25 @@ type writer struct {
 
 // content writes all rows in their order.
 func (w *writer) content(c *Content) {
-	c.State.Rows(func(o catalog.Object) {
+	for o := range c.State.Rows() {
 		w.object = o
 		put(w, uint8(o.Object()), &w.object, object)
 		if v, ok := o.(*catalog.Client); ok {
-			v.Results(func(seq uint64, r catalog.Result) bool {
+			for seq, r := range v.Results() {
 				put(w, tagResult, &storedResult{v.ID, seq, r}, result)
-				return true
-			})
+			}
 		}
-	})
+	}
 	for _, e := range c.History {
 		put(w, tagEvent, e, event)
 	}
 	if r := c.State.Restore(); r != nil {
 		put(w, tagRestore, r, catalog.Fields[catalog.Restore])
 		if r.Rows > 0 { // else the restore has no cluster row yet
-			r.State.Rows(func(o catalog.Object) {
+			for o := range r.State.Rows() {
 				w.object = o
 				put(w, tagRestored, &w.object, catalog.Row)
-			})
+			}
 		}
 	}
 }

@@ -49,20 +49,19 @@ func (s *Strategy) Plan(st *catalog.State, t *catalog.Table, wall catalog.Millis
 // Names begin with the value of the first key, so the iteration can end early if
 // that is the auto key.
 func (s *Strategy) planDrops(st *catalog.State, t *catalog.Table, earliest string, out *Steps) {
-	st.Partitions(t.ID, "", func(p *catalog.Partition) bool {
+	for p := range st.Partitions(t.ID, "") {
 		if s.KeyIndex == 0 && p.Name >= earliest {
-			return false
+			break
 		}
 		if !s.before(s.valueOf(p), earliest) {
-			return true
+			continue
 		}
 		if len(out.Drop) == maxSteps {
 			out.More = true
-			return false
+			break
 		}
 		out.Drop = append(out.Drop, p)
-		return true
-	})
+	}
 }
 
 // valueOf returns the value of the auto key from a partition's name.

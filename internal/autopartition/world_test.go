@@ -131,9 +131,8 @@ func (w *world) run() (ops []string) {
 
 func (w *world) names() []string {
 	out := []string{}
-	w.st.Partitions(w.row().ID, "", func(p *catalog.Partition) bool {
+	for p := range w.st.Partitions(w.row().ID, "") {
 		out = append(out, p.Name)
-		return true
-	})
+	}
 	return out
 }

@@ -37,7 +37,7 @@ type restoredToken struct {
 }
 
 func unexpiredTokens(st *catalog.State) (out []restoredToken) {
-	for p := range st.Principals {
+	for p := range st.Principals() {
 		for _, t := range p.Tokens {
 			if time.Now().UnixMilli() < int64(t.Ends) {
 				out = append(out, restoredToken{p.Name, t.ID()})

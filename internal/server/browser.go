@@ -47,12 +47,14 @@ func (s *Server) knowsHost(name string) bool {
 		return true
 	}
 	known := false
-	s.node.State().Members(func(m *catalog.Member) bool {
+	for m := range s.node.State().Members() {
 		for _, addr := range []string{m.HTTPAddr, m.APIAddr, m.RaftAddr} {
 			known = known || strings.EqualFold(name, hostOf(addr))
 		}
-		return !known
-	})
+		if known {
+			break
+		}
+	}
 	return known
 }
 

@@ -43,8 +43,10 @@ func (s *service) ListDatabases(r *pb.ListDatabasesRequest, out grpc.ServerStrea
 		return out.Send(&pb.ListDatabasesResponse{Header: v.header, Databases: rows, Next: next})
 	}}
 	may := visible(out.Context())
-	v.Databases(func(d *catalog.Database) bool {
-		return d.Name < r.GetFrom() || !may.Allows(catalog.Reader, d.Name) || list.add(d.Name, api.DatabaseToProto(d))
-	})
+	for d := range v.Databases() {
+		if d.Name >= r.GetFrom() && may.Allows(catalog.Reader, d.Name) && !list.add(d.Name, api.DatabaseToProto(d)) {
+			break
+		}
+	}
 	return list.end()
 }

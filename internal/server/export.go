@@ -33,21 +33,41 @@ func exportRows(st *catalog.State, f func(api.ExportRow) bool) {
 		more = more && f(r)
 		return more
 	}
-	st.Databases(func(d *catalog.Database) bool { return each(api.ExportRow{Database: d}) })
-	st.Tables("", func(t *catalog.Table) bool { return each(api.ExportRow{Table: exportedTable(st, t)}) })
-	st.Tables("", func(t *catalog.Table) bool {
-		st.Partitions(t.ID, "", func(p *catalog.Partition) bool { return each(api.ExportRow{Partition: exportedPartition(p)}) })
-		st.PastPartitions(t.ID, func(p catalog.PastPartition) bool {
-			return p.Buckets == 0 || each(api.ExportRow{Partition: &catalog.ImportPartition{Table: t.ID, Name: p.Name, Buckets: p.Buckets, Past: true}})
-		})
-		return more
-	})
-	st.KeyValues("", func(k *catalog.KeyValue) bool {
-		return k.Session != 0 || each(api.ExportRow{KeyValue: &catalog.ImportKeyValue{Key: k.Key, Value: k.Value, Version: k.Version}})
-	})
-	st.Counters(func(n *catalog.Counter) bool {
-		return each(api.ExportRow{Counter: &catalog.ImportCounter{Name: n.Name, Next: n.Next}})
-	})
+	for d := range st.Databases() {
+		if !each(api.ExportRow{Database: d}) {
+			break
+		}
+	}
+	for t := range st.Tables("") {
+		if !each(api.ExportRow{Table: exportedTable(st, t)}) {
+			break
+		}
+	}
+	for t := range st.Tables("") {
+		for p := range st.Partitions(t.ID, "") {
+			if !each(api.ExportRow{Partition: exportedPartition(p)}) {
+				break
+			}
+		}
+		for p := range st.PastPartitions(t.ID) {
+			if p.Buckets != 0 && !each(api.ExportRow{Partition: &catalog.ImportPartition{Table: t.ID, Name: p.Name, Buckets: p.Buckets, Past: true}}) {
+				break
+			}
+		}
+		if !more {
+			break
+		}
+	}
+	for k := range st.KeyValues("") {
+		if k.Session == 0 && !each(api.ExportRow{KeyValue: &catalog.ImportKeyValue{Key: k.Key, Value: k.Value, Version: k.Version}}) {
+			break
+		}
+	}
+	for n := range st.Counters() {
+		if !each(api.ExportRow{Counter: &catalog.ImportCounter{Name: n.Name, Next: n.Next}}) {
+			break
+		}
+	}
 }
 
 // exportedTable omits the parts that belong to this cluster: the placement of the buckets and a

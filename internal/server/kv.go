@@ -42,17 +42,19 @@ func (s *service) List(r *pb.ListRequest, out grpc.ServerStreamingServer[pb.List
 		return out.Send(&pb.ListResponse{Header: v.header, Rows: rows, Next: next})
 	}}
 	prefix := r.GetPrefix()
-	v.KeyValues(max(prefix, r.GetFrom()), func(row *catalog.KeyValue) bool {
+	for row := range v.KeyValues(max(prefix, r.GetFrom())) {
 		if !strings.HasPrefix(row.Key, prefix) {
-			return false
+			break
 		}
 		if r.GetKeysOnly() {
 			bare := *row
 			bare.Value = nil
 			row = &bare
 		}
-		return list.add(row.Key, keyValue(row, r.GetText()))
-	})
+		if !list.add(row.Key, keyValue(row, r.GetText())) {
+			break
+		}
+	}
 	return list.end()
 }
 

@@ -149,9 +149,11 @@ func (s *service) ListPartitions(r *pb.ListPartitionsRequest, out grpc.ServerStr
 		table = nil
 		return out.Send(msg)
 	}}
-	v.Partitions(t.ID, r.GetFrom(), func(p *catalog.Partition) bool {
-		return !matchesSpec(t, p, filter) || list.add(p.Name, listed(r, t, p))
-	})
+	for p := range v.Partitions(t.ID, r.GetFrom()) {
+		if matchesSpec(t, p, filter) && !list.add(p.Name, listed(r, t, p)) {
+			break
+		}
+	}
 	return list.end()
 }
 

@@ -261,8 +261,10 @@ func (s *service) ListPrincipals(r *pb.ListPrincipalsRequest, out grpc.ServerStr
 		return out.Send(&pb.ListPrincipalsResponse{Header: v.header, Principals: rows, Next: next})
 	}}
 	all, own := visible(out.Context()).Allows(catalog.Operator, catalog.AllDatabases), callOf(out.Context()).name
-	v.Principals(func(p *catalog.Principal) bool {
-		return p.Name < r.GetFrom() || !all && p.Name != own || list.add(p.Name, api.PrincipalToProto(p))
-	})
+	for p := range v.Principals() {
+		if p.Name >= r.GetFrom() && (all || p.Name == own) && !list.add(p.Name, api.PrincipalToProto(p)) {
+			break
+		}
+	}
 	return list.end()
 }

@@ -100,9 +100,11 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 	list := chunks[*pb.Server]{limit: r.GetLimit(), send: func(rows []*pb.Server, next string) error {
 		return out.Send(&pb.ListServersResponse{Header: v.header, Servers: rows, Next: next, BucketCounts: countsOf(rows)})
 	}}
-	v.Servers(func(row *catalog.Server) bool {
-		return int64(row.ID) < from || list.add(strconv.Itoa(int(row.ID)), api.ServerToProto(row))
-	})
+	for row := range v.Servers() {
+		if int64(row.ID) >= from && !list.add(strconv.Itoa(int(row.ID)), api.ServerToProto(row)) {
+			break
+		}
+	}
 	return list.end()
 }
 

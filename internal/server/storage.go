@@ -44,7 +44,11 @@ func (s *service) ListSnapshots(r *pb.ListSnapshotsRequest, out grpc.ServerStrea
 		stored, _ := v.Stored(t.ID, catalog.Opt[catalog.PartitionID]{})
 		list.add("", api.SnapshotsToProto(nil, t.Buckets, stored))
 	case name == "":
-		v.Partitions(t.ID, r.GetFrom(), add)
+		for p := range v.Partitions(t.ID, r.GetFrom()) {
+			if !add(p) {
+				break
+			}
+		}
 	default:
 		p, err := findPartition(v.State, t, &pb.GetPartitionRequest{Name: name})
 		if err != nil {
@@ -74,9 +78,11 @@ func (s *service) GetLakeSnapshot(r *pb.GetLakeSnapshotRequest, out grpc.ServerS
 			Header: v.header, TableId: uint64(t.ID), SnapshotId: uint64(newest.ID), CommittedMs: int64(newest.Committed), Offsets: rows, Next: next,
 		})
 	}}
-	v.StoredOf(t.ID, func(row *catalog.Stored) bool {
+	for row := range v.StoredOf(t.ID) {
 		id := uint64(row.Partition.V)
-		return len(row.Offsets) == 0 || id < uint64(from) || list.add(strconv.FormatUint(id, 10), api.StoredOffsetsToProto(row))
-	})
+		if len(row.Offsets) != 0 && id >= uint64(from) && !list.add(strconv.FormatUint(id, 10), api.StoredOffsetsToProto(row)) {
+			break
+		}
+	}
 	return list.end()
 }

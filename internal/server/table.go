@@ -60,9 +60,11 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 		return out.Send(&pb.ListTablesResponse{Header: v.header, Tables: rows, Next: next})
 	}}
 	may := visible(out.Context())
-	v.Tables(r.GetDatabase(), func(t *catalog.Table) bool {
-		return t.Path < r.GetFrom() || !may.Allows(catalog.Reader, t.Database()) || list.add(t.Path, api.TableToProto(t))
-	})
+	for t := range v.Tables(r.GetDatabase()) {
+		if t.Path >= r.GetFrom() && may.Allows(catalog.Reader, t.Database()) && !list.add(t.Path, api.TableToProto(t)) {
+			break
+		}
+	}
 	return list.end()
 }
 

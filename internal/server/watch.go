@@ -258,15 +258,15 @@ func (w *watcher) snapshot() error {
 		return t
 	}
 	var failed error
-	st.Rows(func(o catalog.Object) {
+	for o := range st.Rows() {
 		if failed != nil || list.err != nil || !w.filter.row(o, st) {
-			return
+			continue
 		}
 		var row *pb.Object
 		if row, failed = api.ObjectToProto(o, tables); failed == nil {
 			list.add("", row)
 		}
-	})
+	}
 	if failed != nil {
 		return failed
 	}

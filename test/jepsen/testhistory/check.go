@@ -138,10 +138,9 @@ func look(s *catalog.State, op *Op) Seen {
 		return Seen{Value: op.Read.Value}
 	}
 	sum := uint64(t.Epoch)
-	s.Partitions(t.ID, "", func(p *catalog.Partition) bool {
+	for p := range s.Partitions(t.ID, "") {
 		sum = partitionSum(sum, p)
-		return true
-	})
+	}
 	return Seen{Value: t.Path, Version: uint64(t.ID) + 1, Sum: sum}
 }
 

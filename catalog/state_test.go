@@ -1,0 +1,30 @@
+package catalog
+
+import (
+	"slices"
+	"testing"
+)
+
+// The runtime panics if an iterator continues after the loop has exited.
+func TestRows_StopsAtEveryRow(t *testing.T) {
+	h := newHistory(t)
+	h.must(CreateDatabase{Name: "d"})
+	h.servers(0, 1)
+	h.must(historicalTable("d.t", 2, "true"))
+	h.create("d.t", "a", "b")
+	h.must(DropPartitions{Table: "d.t", Specs: dt("a")})
+	h.must(PutKV{Key: "k"})
+	h.must(RegisterClient{})
+	for stop := range slices.Collect(h.last.Rows()) {
+		n := 0
+		for range h.last.Rows() {
+			if n == stop {
+				break
+			}
+			n++
+		}
+		if n != stop {
+			t.Errorf("the iteration ended after %d rows, want %d", n, stop)
+		}
+	}
+}
