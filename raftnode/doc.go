@@ -1,5 +1,5 @@
-// Package raftnode is one running node: a replicated catalog on hashicorp/raft
-// that can be embedded into any Go server.
+// Package raftnode is the low-level embedding API: one node of a replicated catalog on
+// hashicorp/raft, without a client or server. Most programs use stave.Start instead.
 //
 //	node, err := raftnode.Open(ctx, raftnode.Config{ID: "n1", Dir: dir, RaftAddr: addr, InitialCluster: peers})
 //	res, err := node.Propose(ctx, catalog.RescaleTable{Table: "shop.orders", Buckets: 8})
@@ -17,13 +17,8 @@
 //
 // # Clients in other processes
 //
-// A node answers only calls from its own process. For package client, the stave command
-// and HTTP, open a server.Server with the node and set Config.APIAddr:
-//
-//	srv, err := server.New(server.Config{Node: node})
-//	go srv.Serve(apiListener, nil)
-//
-// Tablet servers and routers use package client, also in the process of a node.
+// A node serves only calls from its own process. For package client, tablet servers, the
+// stave command and HTTP, start the node with stave.Start; Server.Node returns it.
 //
 // # Packages below
 //

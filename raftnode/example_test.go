@@ -6,16 +6,14 @@ import (
 	"fmt"
 	"log"
 	"log/slog"
-	"net"
 	"os"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Run one of three nodes inside a Go program, and serve clients in other processes.
+// Run one of three nodes inside a Go program.
 func ExampleOpen() {
 	ctx := context.Background()
 	credentials, err := certs.Open(certs.InDir("certs")) // made by 'stave cert node n1 10.0.0.1'
@@ -24,29 +22,13 @@ func ExampleOpen() {
 	}
 	node, err := raftnode.Open(ctx, raftnode.Config{
 		ID: "n1", Dir: "/var/lib/orders/stave", TLS: credentials, Logger: slog.Default(),
-		RaftAddr: "10.0.0.1:7601", APIAddr: "10.0.0.1:7401",
+		RaftAddr:       "10.0.0.1:7601",
 		InitialCluster: map[string]string{"n1": "10.0.0.1:7601", "n2": "10.0.0.2:7601", "n3": "10.0.0.3:7601"},
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer node.Close()
-
-	// Without clients in other processes there is no need for a server.
-	srv, err := server.New(server.Config{Node: node, Logger: slog.Default()})
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer srv.Close(ctx)
-	api, err := net.Listen("tcp", "10.0.0.1:7401")
-	if err != nil {
-		log.Fatal(err)
-	}
-	go func() {
-		if err := srv.Serve(api, nil); err != nil {
-			log.Print(err)
-		}
-	}()
 
 	res, err := node.Propose(ctx, catalog.CreateDatabase{Name: "shop", IfNotExists: true})
 	if err != nil {

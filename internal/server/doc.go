@@ -17,6 +17,12 @@
 // metric and log line applies to both. On HTTP, streams are lines of JSON. Before a node is open, a
 // Front answers the probes.
 //
+// # Admission
+//
+// Every connection and call is authenticated, and then charged to its principal in one memory budget;
+// admission.go lists what is charged when. conn.go follows the HTTP/2 frames, codec.go charges a message
+// before it is decoded, and pinned.go limits the old states that slow streams keep in memory.
+//
 // # Watches
 //
 // An event is encoded once, split into messages of bounded size, and the encoded form is kept with
