@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/feed"
+	"github.com/stavedb/stave/internal/feed"
 )
 
 // Feed delivers the changes of the buckets of one tablet server. Only one goroutine may use it at a

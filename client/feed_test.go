@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/feed"
+	"github.com/stavedb/stave/internal/feed"
 	"github.com/stavedb/stave/routing"
 )
 

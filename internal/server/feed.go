@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/feed"
+	"github.com/stavedb/stave/internal/feed"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/watch"
 )

@@ -29,7 +29,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	pb "github.com/stavedb/stave/examples/bucketkv/v1"
-	"github.com/stavedb/stave/feed"
+	"github.com/stavedb/stave/internal/feed"
 	"github.com/stavedb/stave/routing"
 )
 

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/feed"
+	"github.com/stavedb/stave/internal/feed"
 )
 
 // snapshotsDir contains copies of buckets. The name of a copy begins with the ids of its table and
