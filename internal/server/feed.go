@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -19,6 +20,11 @@ const (
 	feedChunk = 512    // activations
 	pastChunk = 16_384 // past partitions
 )
+
+// progressPerTTL is how many times per lease TTL a feed reports its position, if that has advanced.
+// A tablet server counts a renewal only once its feed has reached the renewal's revision, and
+// renewals create no events.
+const progressPerTTL = 10
 
 // Feed implements pb.PlacementServer.
 func (s *service) Feed(r *pb.FeedRequest, out grpc.ServerStreamingServer[pb.FeedResponse]) error {
@@ -37,6 +43,10 @@ type feeder struct {
 	lease catalog.Lease
 	// snap, if set, is sent before the events that follow it.
 	snap *catalog.State
+	// progressInterval is the time between position reports.
+	progressInterval time.Duration
+	// sent is the revision of the last step.
+	sent catalog.Revision
 }
 
 // begin continues from the requested position if the history still has it, else with a snapshot.
@@ -48,7 +58,10 @@ func (f *feeder) begin(ctx context.Context, r *pb.FeedRequest) error {
 	if err := v.RenewalError(f.lease, 0); err != nil {
 		return err
 	}
+	server, _ := v.Server(f.lease.ID)
+	f.progressInterval = time.Duration(server.TTL) * time.Millisecond / progressPerTTL
 	if r.FromRevision != nil {
+		f.sent = catalog.Revision(r.GetFromRevision())
 		o := watch.Options{From: catalog.Revision(r.GetFromRevision()), Incarnation: catalog.Some(v.Incarnation())}
 		if r.History != nil {
 			o.Incarnation = catalog.Some(api.IncarnationFromProto(r.History))
@@ -82,33 +95,64 @@ func (f *feeder) run(ctx context.Context) error {
 	}
 	unpin(ctx)
 	for {
-		b, err := f.sub.Next(ctx)
-		if err != nil {
+		if err := f.forward(ctx); err != nil {
 			return err
 		}
-		st, err := f.s.node.Read(ctx, raftnode.Stale)
-		if err != nil {
-			return err
-		}
-		if b.Bookmark() {
-			if err := f.sendStep(st, feed.Step{Revision: b.Revision}); err != nil {
-				return err
-			}
-			continue
-		}
-		if f.concerns(b.Event) {
-			if err := st.RenewalError(f.lease, 0); err != nil {
-				return err
-			}
-		}
-		step, ok := f.feed.Event(b.Event, st)
-		if !ok {
-			continue
-		}
-		if err := f.sendStep(st, step); err != nil {
+		if err := f.sendProgress(ctx); err != nil {
 			return err
 		}
 	}
+}
+
+// forward sends changes for one progressInterval.
+func (f *feeder) forward(ctx context.Context) error {
+	interval, cancel := context.WithTimeout(ctx, f.progressInterval)
+	defer cancel()
+	for {
+		b, err := f.sub.Next(interval)
+		if errors.Is(err, context.DeadlineExceeded) {
+			return ctx.Err()
+		}
+		if err != nil {
+			return err
+		}
+		if err := f.sendBatch(ctx, b); err != nil {
+			return err
+		}
+	}
+}
+
+// sendProgress sends an empty step with the position of the subscription, if that has advanced.
+func (f *feeder) sendProgress(ctx context.Context) error {
+	// Revisions without events do not wake Next, so the position may be out of date.
+	b, ok, err := f.sub.TryNext()
+	if ok {
+		err = f.sendBatch(ctx, b)
+	}
+	if err != nil || f.sub.Last() <= f.sent {
+		return err
+	}
+	return f.sendBatch(ctx, watch.Batch{Revision: f.sub.Last()})
+}
+
+// sendBatch sends a bookmark, or what an event changed for the server.
+func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
+	st, err := f.s.node.Read(ctx, raftnode.Stale)
+	if err != nil {
+		return err
+	}
+	if b.Bookmark() {
+		return f.sendStep(st, feed.Step{Revision: b.Revision})
+	}
+	if f.concerns(b.Event) {
+		if err := st.RenewalError(f.lease, 0); err != nil {
+			return err
+		}
+	}
+	if step, ok := f.feed.Event(b.Event, st); ok {
+		return f.sendStep(st, step)
+	}
+	return nil
 }
 
 // sendSnapshot sends all buckets of the server. Their number is only known after a scan, so one
@@ -148,6 +192,7 @@ func (f *feeder) concerns(e *catalog.Event) bool {
 
 // sendStep sends a step in as many messages as it needs. The revision is reached with the last message.
 func (f *feeder) sendStep(st *catalog.State, step feed.Step) error {
+	f.sent = step.Revision
 	msg := &pb.FeedResponse{Header: f.s.header(st), Snapshot: step.Snapshot, Revision: uint64(step.Revision)}
 	for _, e := range step.Epochs {
 		msg.Epochs = append(msg.Epochs, &pb.TableEpoch{TableId: uint64(e.Table), LayoutEpoch: uint64(e.Epoch), Keyless: e.Keyless})
