@@ -42,6 +42,7 @@ var arrows = map[string][]string{
 	"internal/admission":         {},
 	"internal/server/console":    {},
 	"client":                     {"api", "api/stave/v1", "catalog", "certs", "internal/feed", "routing"},
+	"tablet":                     {"api", "api/stave/v1", "catalog", "client", "internal/feed", "routing"},
 	"internal/backup":            {},
 	"internal/msgpack":           {},
 	"internal/consensus":         {"certs", "internal/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet"},

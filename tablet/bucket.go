@@ -1,0 +1,184 @@
+package tablet
+
+import (
+	"context"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/feed"
+	"github.com/stavedb/stave/routing"
+)
+
+// role is what the store does with a bucket.
+type role struct {
+	kind  roleKind
+	epoch catalog.LeaderEpoch // zero unless following or leading
+}
+
+type roleKind uint8
+
+const (
+	stopped roleKind = iota
+	following
+	leading
+	// unknown is the role during a Store call and after a failed one. It is never wanted.
+	unknown
+)
+
+// bucket tracks one replica, from its assignment until the store has stopped it. Server.mu guards
+// all fields.
+type bucket struct {
+	id routing.TableBucket
+	// latest is the last state from the feed. It is current only while assigned is set.
+	latest   feed.Activation
+	assigned bool
+	// want is the role that the store should have, and have the role that it has.
+	want, have role
+	// needsFollow is set from a successful Lead until the next successful Follow.
+	needsFollow bool
+	// idle is non-nil while a goroutine has the exclusive right to call the store for this bucket.
+	// That goroutine closes it once have equals want, or the server has stopped.
+	idle chan struct{}
+	// cancel, if not nil, interrupts that goroutine's current call or backoff.
+	cancel context.CancelFunc
+}
+
+func (b *bucket) serving() bool { return b.have.kind == leading && b.have == b.want }
+
+func (b *bucket) replica() Replica {
+	a := &b.latest
+	return Replica{
+		Bucket: b.id, Table: a.Table, Partition: a.Partition, Count: a.Count,
+		Leader: a.State.Leader, LeaderEpoch: a.State.LeaderEpoch, Replicas: a.Replicas, ISR: a.State.ISR,
+	}
+}
+
+// assign applies a step to the buckets and deletions. It requires s.mu.
+func (s *Server) assign(step *feed.Step) {
+	if step.Snapshot {
+		for _, b := range s.mu.buckets {
+			b.assigned = false
+		}
+		s.withdrawDeletions(step.Deletions)
+	}
+	for _, a := range step.Activations {
+		id := feed.TableBucket(a.Bucket)
+		if _, ok := s.mu.reg.guard.Replica(id); !ok {
+			continue // already dropped
+		}
+		b := s.mu.buckets[id]
+		if b == nil {
+			b = &bucket{id: id}
+			s.mu.buckets[id] = b
+		}
+		b.latest, b.assigned = a, true
+		for _, key := range deletionsOf(id) {
+			if d := s.mu.deletions[key]; d != nil {
+				d.withdraw()
+				d.blocking = true
+			}
+		}
+		s.reconcile(b)
+		if b.serving() && len(a.State.ISR) < len(a.Replicas) {
+			wake(s.mu.reg.wakeISR)
+		}
+	}
+	for _, ref := range step.Removed {
+		if b := s.mu.buckets[feed.TableBucket(ref)]; b != nil {
+			b.assigned = false
+			s.reconcile(b)
+		}
+	}
+	if step.Snapshot {
+		s.reconcileAll()
+	}
+	s.startDeletions(step.Deletions)
+}
+
+// forgetAssignments stops all buckets and deletions until the next snapshot. It requires s.mu.
+func (s *Server) forgetAssignments() {
+	s.withdrawDeletions(nil)
+	for _, b := range s.mu.buckets {
+		b.assigned = false
+		s.reconcile(b)
+	}
+}
+
+// reconcileAll requires s.mu.
+func (s *Server) reconcileAll() {
+	for _, b := range s.mu.buckets {
+		s.reconcile(b)
+	}
+}
+
+// reconcile computes the role that a bucket should have, and starts the Store calls that lead to
+// it. A change of the role makes Check fail immediately. It requires s.mu.
+func (s *Server) reconcile(b *bucket) {
+	var want role
+	switch state := &b.latest.State; {
+	case !s.mu.active || !b.assigned || state.Leader == catalog.NoServer || s.deleting(b.id):
+	case state.Leader == s.cfg.ID:
+		want = role{leading, state.LeaderEpoch}
+	default:
+		want = role{following, state.LeaderEpoch}
+	}
+	if want != b.want && b.cancel != nil {
+		b.cancel()
+	}
+	b.want = want
+	switch {
+	case b.idle != nil:
+	case b.have != b.want:
+		b.idle = make(chan struct{})
+		s.wg.Go(func() { s.converge(b) })
+	case !b.assigned:
+		delete(s.mu.buckets, b.id)
+	}
+}
+
+// converge calls the store until the bucket has the wanted role. The caller has set b.idle.
+func (s *Server) converge(b *bucket) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for failures := 0; b.have != b.want && s.ctx.Err() == nil; {
+		next, r := b.want, b.replica()
+		if next.kind == leading && b.needsFollow {
+			next = role{}
+		}
+		if next.kind == stopped {
+			r.Leader = catalog.NoServer
+		}
+		method, call := "Follow", s.cfg.Store.Follow
+		if next.kind == leading {
+			method, call = "Lead", s.cfg.Store.Lead
+		}
+		ctx, cancel := context.WithCancel(s.ctx)
+		b.have, b.cancel = role{kind: unknown}, cancel
+		s.mu.Unlock()
+
+		err := call(ctx, r)
+		if err != nil && ctx.Err() == nil {
+			s.cfg.Logger.Warn("store call failed, retrying", "method", method, "bucket", b.id.String(), "error", err)
+			sleep(ctx, backoff(failures))
+			failures++
+		}
+		cancel()
+
+		s.mu.Lock()
+		if err == nil {
+			b.have, b.needsFollow, failures = next, next.kind == leading, 0
+		}
+	}
+	if b.serving() && len(b.latest.State.ISR) < len(b.latest.Replicas) {
+		wake(s.mu.reg.wakeISR)
+	}
+	s.release(b)
+}
+
+// release gives up the right to call the store for a bucket. It requires s.mu.
+func (s *Server) release(b *bucket) {
+	close(b.idle)
+	b.idle, b.cancel = nil, nil
+	if !b.assigned && b.have == b.want {
+		delete(s.mu.buckets, b.id)
+	}
+}

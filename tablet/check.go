@@ -1,0 +1,93 @@
+package tablet
+
+import (
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+)
+
+// ErrLeaseExpired is returned while the server has no valid lease, so that other servers may lead
+// its buckets. It wraps catalog.ErrNotLeaderOrFollower, which makes a router look for the new leader.
+var ErrLeaseExpired error = &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server has no valid lease"}
+
+// These errors are shared so that rejecting a request does not allocate.
+var (
+	errClosing  error = &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server is shutting down"}
+	errNotReady error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the bucket is being opened"}
+	guardErrors       = map[catalog.Code]error{
+		catalog.ErrTableNotExist:        &catalog.Error{Code: catalog.ErrTableNotExist, Message: "the table was dropped"},
+		catalog.ErrPartitionNotExists:   &catalog.Error{Code: catalog.ErrPartitionNotExists, Message: "the partition was dropped"},
+		catalog.ErrUnknownTableOrBucket: &catalog.Error{Code: catalog.ErrUnknownTableOrBucket, Message: "the bucket is not on this server"},
+		catalog.ErrNotLeaderOrFollower:  &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "this server does not lead the bucket"},
+	}
+)
+
+// Check reports whether this server may execute req now. Call it before every read and write, and
+// return its error to the client, whose router acts on the catalog.Code in it:
+//
+//	ErrLeaseExpired                   another server may have taken over
+//	catalog.ErrTableNotExist          the table was dropped
+//	catalog.ErrPartitionNotExists     the partition was dropped
+//	catalog.ErrUnknownTableOrBucket   the bucket is not on this server
+//	catalog.ErrNotLeaderOrFollower    another server leads the bucket, or this one is closing
+//	*routing.StaleError               req was routed with the wrong bucket count
+//	catalog.ErrLeaderNotAvailable     Store.Lead has not succeeded yet
+//
+// Check reads the monotonic clock on every call, so a process that resumes after a pause does not
+// pass with an expired lease. The package documentation describes what Check cannot guarantee.
+//
+// Check does no I/O and never waits for the Store. It does not allocate, except for a StaleError.
+func (s *Server) Check(req routing.Request) error {
+	_, err := s.CheckEpoch(req)
+	return err
+}
+
+// CheckEpoch is like Check, and also returns the leader epoch for which the check passed. Send the
+// epoch with the write, so that the storage can reject writes of a replaced leader.
+func (s *Server) CheckEpoch(req routing.Request) (catalog.LeaderEpoch, error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.check(req)
+}
+
+// CheckHistorical is like Check, for a lookup in a dropped partition that was routed to the table's
+// historical partition. It also returns the errors of routing.Guard.CheckHistorical.
+func (s *Server) CheckHistorical(req routing.Request, past routing.PastBucket) error {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if _, err := s.check(req); err != nil {
+		return err
+	}
+	if code := s.mu.reg.guard.CheckHistorical(req, past); code != catalog.Done {
+		return code
+	}
+	return nil
+}
+
+// check requires s.mu.
+func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
+	if s.mu.closing {
+		return 0, errClosing
+	}
+	if !s.leaseValid() {
+		return 0, ErrLeaseExpired
+	}
+	guard := s.mu.reg.guard
+	if code := guard.Check(req); code != catalog.Done {
+		if err := guardErrors[code]; err != nil {
+			return 0, err
+		}
+		return 0, guard.CheckWhole([]routing.Request{req})
+	}
+	b := s.mu.buckets[req.Bucket]
+	if b == nil || !b.serving() {
+		return 0, errNotReady
+	}
+	return b.have.epoch, nil
+}
+
+// leaseValid requires s.mu.
+func (s *Server) leaseValid() bool {
+	return s.mu.reg != nil && time.Until(s.mu.reg.deadline) > 0
+}

@@ -1,0 +1,77 @@
+package tablet
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+const (
+	defaultTTL          = 10 * time.Second
+	minTTL              = time.Second
+	maxTTL              = time.Duration(catalog.MaxServerTTL) * time.Millisecond
+	defaultDrainTimeout = 5 * time.Second
+)
+
+// Config configures a tablet server. Addr and Store are required.
+type Config struct {
+	// ID identifies the server in the cluster, also across restarts. It must not be negative.
+	ID catalog.ServerID
+	// Addr is the address that routes report to clients: "host:port" or "NAME://host:port". The
+	// package does not listen on it.
+	Addr string
+	// Store holds the data of the server's buckets.
+	Store Store
+
+	// DirectoryID identifies the server's data. The default depends only on ID, and so declares
+	// that the data survives every restart, as it does on shared storage.
+	//
+	// A store on a local disk should generate a random value, keep it with its data, and pass it
+	// here. If the disk is replaced and held the only in-sync replica of a bucket, Start then fails
+	// instead of serving an empty bucket.
+	DirectoryID string
+	// Rack is the server's failure domain. If every server has one, the replicas of a bucket are
+	// spread across racks.
+	Rack string
+	// TTL is how long the lease is valid without a renewal, from 1 s to 10 min. The default is
+	// 10 s. The buckets of a failed server get new leaders after 1 to 1.5 times the TTL. A server
+	// that cannot reach the cluster stops serving within one TTL.
+	TTL time.Duration
+	// DrainTimeout limits how long Close tries to hand leadership over. The default is 5 s.
+	DrainTimeout time.Duration
+	// Logger receives lease losses and errors that are retried. The default is slog.Default().
+	Logger *slog.Logger
+}
+
+// Validate reports all problems of the configuration. Start calls it.
+func (c Config) Validate() error {
+	var errs []error
+	if c.ID < 0 {
+		errs = append(errs, fmt.Errorf("tablet: Config.ID is %d, want 0 or more", c.ID))
+	}
+	if c.Addr == "" {
+		errs = append(errs, errors.New("tablet: Config.Addr is empty, want the host:port that clients connect to"))
+	}
+	if c.Store == nil {
+		errs = append(errs, errors.New("tablet: Config.Store is nil; use SharedStore{} if there is nothing to open or replicate"))
+	}
+	if c.TTL != 0 && (c.TTL < minTTL || c.TTL > maxTTL) {
+		errs = append(errs, fmt.Errorf("tablet: Config.TTL is %s, want %s to %s", c.TTL, minTTL, maxTTL))
+	}
+	if c.DrainTimeout < 0 {
+		errs = append(errs, fmt.Errorf("tablet: Config.DrainTimeout is %s, want 0 or more", c.DrainTimeout))
+	}
+	return errors.Join(errs...)
+}
+
+func (c Config) withDefaults() Config {
+	c.DirectoryID = cmp.Or(c.DirectoryID, fmt.Sprint("tablet-", c.ID))
+	c.TTL = cmp.Or(c.TTL, defaultTTL).Truncate(time.Millisecond)
+	c.DrainTimeout = cmp.Or(c.DrainTimeout, defaultDrainTimeout)
+	c.Logger = cmp.Or(c.Logger, slog.Default()).With("tablet_server", c.ID)
+	return c
+}

@@ -1,0 +1,150 @@
+package tablet
+
+import (
+	"context"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/feed"
+	"github.com/stavedb/stave/routing"
+)
+
+// maxAcks is the number of deletions that one command acknowledges.
+const maxAcks = 1024
+
+// deletion is a Store.Delete call that is pending or running. While it exists, the buckets that it
+// covers stay stopped. Server.mu guards all fields.
+type deletion struct {
+	// wanted is cleared if the data is needed again: the bucket was moved back, or a restore may
+	// have undone the drop.
+	wanted bool
+	// blocking is set if a covered bucket was assigned again, and waits for the call to return.
+	blocking bool
+	// cancel, if not nil, interrupts the current call or backoff.
+	cancel context.CancelFunc
+}
+
+func (d *deletion) withdraw() {
+	d.wanted = false
+	if d.cancel != nil {
+		d.cancel()
+	}
+}
+
+// withdrawDeletions cancels all deletions except those in keep. It requires s.mu.
+func (s *Server) withdrawDeletions(keep []feed.Deletion) {
+	kept := make(map[Deletion]bool, len(keep))
+	for _, d := range keep {
+		kept[Deletion(d)] = true
+	}
+	for id, d := range s.mu.deletions {
+		if !kept[id] {
+			d.withdraw()
+		}
+	}
+}
+
+// deleting reports whether a deletion covers the bucket. It requires s.mu.
+func (s *Server) deleting(id routing.TableBucket) bool {
+	for _, d := range deletionsOf(id) {
+		if s.mu.deletions[d] != nil {
+			return true
+		}
+	}
+	return false
+}
+
+// startDeletions stops the buckets that the deletions cover, and schedules the Store.Delete calls.
+// It requires s.mu.
+func (s *Server) startDeletions(list []feed.Deletion) {
+	if len(list) == 0 {
+		return
+	}
+	busy := make(map[Deletion][]chan struct{}, len(list))
+	for _, d := range list {
+		busy[Deletion(d)] = nil
+	}
+	for id, b := range s.mu.buckets {
+		for _, d := range deletionsOf(id) {
+			if _, covered := busy[d]; !covered {
+				continue
+			}
+			b.assigned = false
+			if s.reconcile(b); b.idle != nil {
+				busy[d] = append(busy[d], b.idle)
+			}
+		}
+	}
+	for id, idle := range busy {
+		if d := s.mu.deletions[id]; d != nil {
+			d.wanted = true
+			continue
+		}
+		d := &deletion{wanted: true}
+		s.mu.deletions[id] = d
+		s.wg.Go(func() { s.runDeletion(id, d, idle) })
+	}
+}
+
+// runDeletion waits for the covered buckets to stop, and then calls Store.Delete until it succeeds.
+// Failures are not reported: after five, the cluster would forget the deletion and leak the data.
+func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
+	for _, c := range idle {
+		<-c
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for failures := 0; d.wanted && s.ctx.Err() == nil; failures++ {
+		ctx, cancel := context.WithCancel(s.ctx)
+		d.cancel = cancel
+		s.mu.Unlock()
+
+		err := s.cfg.Store.Delete(ctx, id)
+		if err != nil && ctx.Err() == nil {
+			s.cfg.Logger.Warn("store call failed, retrying", "method", "Delete", "deletion", id, "error", err)
+			sleep(ctx, backoff(failures))
+		}
+		cancel()
+
+		s.mu.Lock()
+		if err == nil && d.wanted {
+			reg := s.mu.reg // not nil, because losing it withdraws all deletions
+			reg.deleted = append(reg.deleted, catalog.DeletionAck{Table: id.Table, Partition: id.Partition, Bucket: id.Bucket})
+			wake(reg.wakeAck)
+			break
+		}
+	}
+	delete(s.mu.deletions, id)
+	if d.blocking {
+		s.reconcileAll()
+	}
+}
+
+// acknowledge reports completed deletions until ctx is done. The next registration's snapshot repeats
+// those that remain.
+func (s *Server) acknowledge(ctx context.Context, reg *registration) {
+	for failures := 0; ctx.Err() == nil; {
+		s.mu.RLock()
+		n := min(len(reg.deleted), maxAcks)
+		acks := reg.deleted[:n:n]
+		s.mu.RUnlock()
+		if n == 0 {
+			select {
+			case <-reg.wakeAck:
+			case <-ctx.Done():
+			}
+			continue
+		}
+		_, err := s.client.Do(ctx, catalog.AckDeletion{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Objects: acks})
+		if err != nil {
+			if sleep(ctx, backoff(failures)) {
+				s.cfg.Logger.Warn("acknowledging deletions failed, retrying", "error", err)
+			}
+			failures++
+			continue
+		}
+		failures = 0
+		s.mu.Lock()
+		reg.deleted = reg.deleted[n:]
+		s.mu.Unlock()
+	}
+}

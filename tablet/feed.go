@@ -1,0 +1,157 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/feed"
+)
+
+var errFeedStalled = errors.New("the feed has stalled")
+
+// followFeed applies the feed, and reopens it after errors, until the registration is lost.
+func (s *Server) followFeed(ctx context.Context, reg *registration) error {
+	for failures := 0; ; failures++ {
+		// The timeout backs off, because a busy node may take long to build a snapshot.
+		applied, err := s.streamFeed(ctx, reg, s.cfg.TTL/4<<min(failures, 4))
+		if leaseLost(err) {
+			return fmt.Errorf("follow the feed: %w", err)
+		}
+		if applied {
+			failures = 0
+		} else if ctx.Err() == nil {
+			s.cfg.Logger.Warn("feed failed, retrying", "error", err)
+		}
+		if !sleep(ctx, backoff(failures)) {
+			return ctx.Err()
+		}
+	}
+}
+
+// streamFeed applies one stream, which starts with a snapshot, until it fails or stalls for longer
+// than timeout. It reports whether it applied any step.
+func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time.Duration) (applied bool, err error) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	wg.Go(func() {
+		for opened := time.Now(); sleep(ctx, s.cfg.TTL/10); {
+			if min(s.feedStall(reg), time.Since(opened)) > timeout {
+				cancel(errFeedStalled)
+			}
+		}
+	})
+	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, &pb.FeedRequest{ServerId: int32(reg.lease.ID), Incarnation: uint64(reg.lease.Incarnation)})
+	for err == nil {
+		var step feed.Step
+		step, err = receiveStep(stream, func() {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			reg.lastFeed = time.Now()
+		})
+		if err == nil {
+			err = s.apply(reg, &step)
+		}
+		applied = applied || err == nil
+	}
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	return applied, err
+}
+
+// apply makes a step visible to Check atomically, and schedules the Store calls that it requires.
+func (s *Server) apply(reg *registration, step *feed.Step) error {
+	update := step.GuardUpdate(s.cfg.ID)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.reg != reg {
+		return context.Canceled
+	}
+	if err := reg.guard.Apply(update); err != nil {
+		// The guard may now disagree with the buckets. Serve nothing until a snapshot is accepted.
+		s.forgetAssignments()
+		return err
+	}
+	s.assign(step)
+	reg.revision = step.Revision
+	s.confirm(reg)
+	return nil
+}
+
+// receiveStep joins the messages of the next step, and calls received after each one.
+func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received func()) (feed.Step, error) {
+	var step feed.Step
+	for {
+		m, err := stream.Recv()
+		if err != nil {
+			return feed.Step{}, err
+		}
+		received()
+		step.Incarnation, step.Revision = api.IncarnationFromProto(m.GetHeader().GetIncarnation()), catalog.Revision(m.GetRevision())
+		step.Snapshot = step.Snapshot || m.GetSnapshot()
+		for _, e := range m.GetEpochs() {
+			step.Epochs = append(step.Epochs, feed.TableEpoch{
+				Table: catalog.TableID(e.GetTableId()), Epoch: catalog.Epoch(e.GetLayoutEpoch()), Keyless: e.GetKeyless(),
+			})
+		}
+		for _, p := range m.GetPast() {
+			step.Past = append(step.Past, api.PastPartitionFromProto(p))
+		}
+		for _, a := range m.GetActivations() {
+			step.Activations = append(step.Activations, activationFrom(a))
+		}
+		for _, d := range m.GetDeletions() {
+			step.Deletions = append(step.Deletions, deletionFrom(d))
+		}
+		for _, r := range m.GetRemoved() {
+			step.Removed = append(step.Removed, api.BucketRefFromProto(r))
+		}
+		if !m.GetMore() {
+			return step, nil
+		}
+	}
+}
+
+func activationFrom(a *pb.Activation) feed.Activation {
+	return feed.Activation{
+		Bucket: api.BucketRefFromProto(a.GetBucket()), Table: a.GetTable(), Partition: a.GetPartition(), Count: a.GetBucketCount(),
+		State: catalog.BucketState{
+			Leader: catalog.ServerID(a.GetLeader()), LeaderEpoch: catalog.LeaderEpoch(a.GetLeaderEpoch()), BucketEpoch: catalog.BucketEpoch(a.GetBucketEpoch()),
+			CoordinatorEpoch: catalog.CoordinatorEpoch(a.GetCoordinatorEpoch()), Ready: len(a.GetIsr()) > 0,
+			ISR: serverIDs(a.GetIsr()), Standby: serverIDs(a.GetStandby()),
+		},
+		Replicas: serverIDs(a.GetReplicas()),
+	}
+}
+
+func deletionFrom(d *pb.Deletion) feed.Deletion {
+	out := feed.Deletion{Table: catalog.TableID(d.GetTableId())}
+	if d.PartitionId != nil {
+		out.Partition = catalog.Some(catalog.PartitionID(d.GetPartitionId()))
+	}
+	if d.Bucket != nil {
+		out.Bucket = catalog.Some(catalog.BucketID(d.GetBucket()))
+	}
+	return out
+}
+
+func serverIDs(in []int32) []catalog.ServerID {
+	if len(in) == 0 {
+		return nil
+	}
+	out := make([]catalog.ServerID, len(in))
+	for i, id := range in {
+		out[i] = catalog.ServerID(id)
+	}
+	return out
+}

@@ -1,0 +1,311 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
+)
+
+const (
+	// driftShare is the fraction of the TTL, as a divisor, by which the server stops early in case
+	// its clock is slower than the cluster's.
+	driftShare = 100
+	// predecessorPoll is the interval at which the lease of an earlier process is read.
+	predecessorPoll = 250 * time.Millisecond
+)
+
+// registration is one incarnation of the server in the cluster. Server.mu guards the fields that
+// change.
+type registration struct {
+	lease catalog.Lease
+	guard *routing.Guard
+	// deadline is when the lease may expire; zero before the first feed step.
+	deadline time.Time
+	// revision is the position of the feed.
+	revision catalog.Revision
+	// unconfirmed are the renewals whose revision the feed has not reached, oldest first. They do
+	// not extend the deadline: leadership may have moved in a change that has not arrived.
+	unconfirmed []renewal
+	// lastFeed is when the feed last delivered a message, or had nothing to catch up with.
+	lastFeed time.Time
+	// deleted are the completed deletions that have not been acknowledged.
+	deleted []catalog.DeletionAck
+
+	// These have a capacity of one, and wake the goroutine that they are named after.
+	wakeExpiry, wakeISR, wakeAck chan struct{}
+}
+
+// renewal is a successful registration or keepalive.
+type renewal struct {
+	// sent is when the request was sent. The cluster starts counting the TTL later than that.
+	sent     time.Time
+	revision catalog.Revision
+}
+
+func wake(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// run keeps the server registered until it stops, and returns the error that stopped it. It stores
+// errors that it retries in lastErr.
+func (s *Server) run(lastErr *error) error {
+	for failures := 0; ; failures++ {
+		lease, first, err := s.register(s.ctx, lastErr)
+		if err == nil {
+			failures = 0
+			err = s.serve(lease, first)
+		} else if s.permanent(err) {
+			return err
+		}
+		select {
+		case <-s.stop: // registering again would undo the drain
+			return nil
+		default:
+		}
+		*lastErr = err
+		s.cfg.Logger.Warn("tablet server is not registered, retrying", "error", err)
+		if !sleep(s.ctx, backoff(failures)) {
+			return nil
+		}
+	}
+}
+
+// permanent reports whether a failed registration stops the server. Once Start has returned, it
+// also outlasts errors that an operator can fix, such as a revoked permission.
+func (s *Server) permanent(err error) bool {
+	if errors.Is(err, catalog.ErrServerIDInUse) || clientClosed(err) {
+		return true
+	}
+	select {
+	case <-s.ready:
+		return false
+	default:
+		return !transient(err)
+	}
+}
+
+// clientClosed reports whether the client is unusable. Only streams, and reads of a specific
+// incarnation, return ErrRestored for any other reason.
+func clientClosed(err error) bool {
+	return errors.Is(err, client.ErrClosed) || errors.Is(err, catalog.ErrRestored)
+}
+
+// transient reports whether a call may succeed later, for example after an election.
+func transient(err error) bool {
+	switch api.RetryOf(err) {
+	case api.RetryBackoff, api.RetryElsewhere, api.RetryRefresh, api.RetrySameSequence:
+		return !clientClosed(err)
+	default:
+		return errors.Is(err, catalog.ErrGracePeriod)
+	}
+}
+
+// leaseLost reports whether the cluster has rejected the registration for good.
+func leaseLost(err error) bool {
+	return errors.Is(err, catalog.ErrSessionExpired) || errors.Is(err, catalog.ErrFenced)
+}
+
+// register makes one attempt to obtain a lease.
+func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, renewal, error) {
+	if err := s.awaitPredecessor(ctx, lastErr); err != nil {
+		return catalog.Lease{}, renewal{}, err
+	}
+	sent := time.Now()
+	r, err := s.client.Do(ctx, catalog.RegisterServer{
+		ID: s.cfg.ID, DirectoryID: s.cfg.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
+		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()),
+	})
+	if call := (*client.CallError)(nil); errors.As(err, &call) && call.Code == catalog.ErrOutcomeUnknown {
+		// An undecided registration could take effect after the next one, and replace it.
+		if result, state := s.client.Outcome(ctx, call.Client, call.Sequence); state == client.OutcomeKnown {
+			r, err = result, result.Err()
+		}
+	}
+	if err != nil {
+		return catalog.Lease{}, renewal{}, fmt.Errorf("register: %w", err)
+	}
+	incarnation, ok := r.FirstID()
+	if !ok {
+		return catalog.Lease{}, renewal{}, &catalog.Error{Code: catalog.ErrUnknownServerError, Message: "the registration returned no incarnation"}
+	}
+	return catalog.Lease{ID: s.cfg.ID, Incarnation: catalog.ServerIncarnation(incarnation)}, renewal{sent, r.Revision}, nil
+}
+
+// awaitPredecessor waits until no other process can be serving under this ID. The cluster would
+// replace its registration and move its leadership at once, although it may only be partitioned or
+// paused. A drained server needs no wait, because Close stops serving before it drains.
+func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
+	var first *catalog.Server
+	for {
+		r, err := pb.NewPlacementClient(s.client).GetServer(ctx, &pb.GetServerRequest{ServerId: int32(s.cfg.ID)})
+		if errors.Is(err, catalog.ErrServerNotExist) {
+			return nil
+		}
+		var old *catalog.Server
+		if err == nil {
+			old, err = api.ServerFromProto(r.GetServer())
+		}
+		switch {
+		case err != nil:
+			return fmt.Errorf("read the previous registration: %w", err)
+		case !old.Live || old.ShuttingDown:
+			return nil
+		case first == nil || first.Incarnation != old.Incarnation:
+			first = old
+			*lastErr = errors.New("the lease of the previous registration has not expired")
+			s.cfg.Logger.Info("waiting for the previous lease to expire", "ttl", time.Duration(old.TTL)*time.Millisecond)
+		case old.Renewed-first.Renewed > old.TTL: // more than a last renewal that was in flight
+			*lastErr = nil
+			return &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
+				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID", old.Listeners, s.cfg.ID)}
+		}
+		if !sleep(ctx, predecessorPoll) {
+			return ctx.Err()
+		}
+	}
+}
+
+// serve runs one registration until it is lost or the server stops, and returns the reason.
+func (s *Server) serve(lease catalog.Lease, first renewal) error {
+	reg := &registration{
+		lease: lease, guard: routing.NewGuard(), unconfirmed: []renewal{first}, lastFeed: time.Now(),
+		wakeExpiry: make(chan struct{}, 1), wakeISR: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1),
+	}
+	s.mu.Lock()
+	s.mu.reg = reg
+	s.mu.Unlock()
+
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	defer cancel(nil)
+	var wg sync.WaitGroup
+	wg.Go(func() { cancel(s.keepAlive(ctx, reg, first.sent)) })
+	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
+	wg.Go(func() { s.acknowledge(ctx, reg) })
+	s.wg.Go(func() { s.maintainISR(ctx, reg) }) // it calls the store, which must not delay the next registration
+	s.enforceExpiry(ctx, reg)
+
+	s.mu.Lock()
+	s.mu.reg = nil
+	s.forgetAssignments()
+	s.updateActive()
+	s.mu.Unlock()
+	wg.Wait()
+	return context.Cause(ctx)
+}
+
+// enforceExpiry stops the store's buckets whenever the lease deadline passes, until ctx is done.
+func (s *Server) enforceExpiry(ctx context.Context, reg *registration) {
+	for ctx.Err() == nil {
+		var expired <-chan time.Time
+		s.mu.Lock()
+		wasActive := s.mu.active
+		s.updateActive()
+		if s.mu.active {
+			expired = time.After(time.Until(reg.deadline))
+		}
+		lapsed := wasActive && !s.mu.active
+		s.mu.Unlock()
+		if lapsed {
+			s.cfg.Logger.Warn("lease was not renewed in time, serving is suspended")
+		}
+		select {
+		case <-expired:
+		case <-reg.wakeExpiry:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// updateActive starts or stops all buckets if the validity of the lease has changed. It requires s.mu.
+func (s *Server) updateActive() {
+	if active := s.leaseValid() && !s.mu.closing; active != s.mu.active {
+		s.mu.active = active
+		s.reconcileAll()
+	}
+	if s.mu.active {
+		s.readyOnce.Do(func() { close(s.ready) })
+	}
+}
+
+// keepAlive renews the lease three times per TTL until it is lost. It continues past the deadline,
+// because leases do not expire while the cluster has no leader.
+func (s *Server) keepAlive(ctx context.Context, reg *registration, registered time.Time) error {
+	interval := s.cfg.TTL / 3
+	next, timeout := registered.Add(interval), interval
+	for sleep(ctx, time.Until(next)) {
+		sent := time.Now()
+		next = sent.Add(interval)
+		if s.feedStall(reg) > s.cfg.TTL {
+			continue // the server cannot serve, so let the lease expire and others take over
+		}
+		// The minimum covers the time for which a node batches keepalives.
+		revision, err := s.renew(ctx, reg.lease, max(timeout, minTTL))
+		switch {
+		case err == nil:
+			timeout = max(interval, 2*time.Since(sent))
+			s.renewed(reg, renewal{sent, revision})
+		case ctx.Err() != nil:
+		case transient(err):
+			next, timeout = sent.Add(interval/4), min(2*timeout, s.cfg.TTL)
+		default:
+			return fmt.Errorf("renew the lease: %w", err)
+		}
+	}
+	return ctx.Err()
+}
+
+// renew sends one keepalive and returns a revision at or after the renewal.
+func (s *Server) renew(ctx context.Context, lease catalog.Lease, timeout time.Duration) (catalog.Revision, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	r, err := pb.NewPlacementClient(s.client).KeepAlive(ctx, &pb.KeepAliveRequest{Leases: api.LeasesToProto([]catalog.Lease{lease})})
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return 0, catalog.ErrUnavailable
+	case err != nil:
+		return 0, err
+	case len(r.GetLost()) > 0:
+		return 0, &catalog.Error{Code: catalog.ErrSessionExpired, Message: "the lease expired, or the ID was registered again"}
+	}
+	return catalog.Revision(r.GetHeader().GetRevision()), nil
+}
+
+func (s *Server) renewed(reg *registration, r renewal) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(reg.unconfirmed) == 0 {
+		reg.lastFeed = time.Now()
+	}
+	reg.unconfirmed = append(reg.unconfirmed, r)
+	s.confirm(reg)
+}
+
+// confirm extends the deadline by the renewals that the feed has reached. It requires s.mu.
+func (s *Server) confirm(reg *registration) {
+	for len(reg.unconfirmed) > 0 && reg.unconfirmed[0].revision <= reg.revision {
+		reg.deadline = reg.unconfirmed[0].sent.Add(s.cfg.TTL - s.cfg.TTL/driftShare)
+		reg.unconfirmed = reg.unconfirmed[1:]
+		wake(reg.wakeExpiry)
+	}
+}
+
+// feedStall returns how long the feed has been silent while it was behind a renewal.
+func (s *Server) feedStall(reg *registration) time.Duration {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if len(reg.unconfirmed) == 0 {
+		return 0
+	}
+	return time.Since(reg.lastFeed)
+}

@@ -1,0 +1,216 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
+)
+
+// ErrClosed is the result of Server.Err after Close.
+var ErrClosed = errors.New("tablet: server closed")
+
+// Server is a running tablet server. Its methods are safe for concurrent use.
+type Server struct {
+	cfg    Config
+	client *client.Client
+
+	// ctx is the parent of all work. It is canceled after the drain.
+	ctx    context.Context //nolint:containedctx // the lifetime of the server
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+
+	ready     chan struct{} // closed when the first lease becomes valid
+	readyOnce sync.Once
+	stop      chan struct{} // closed after cause is set
+	stopOnce  sync.Once
+	cause     error
+	done      chan struct{} // closed after drainErr is set and wg has finished
+	drainErr  error
+
+	// mu is never held during a Store call or I/O, so neither can delay Check.
+	mu struct {
+		sync.RWMutex
+		// reg is nil between registrations.
+		reg *registration
+		// active is set while the store may lead and follow. It lags behind the lease deadline by a
+		// timer, so Check compares the deadline itself.
+		active bool
+		// closing is set once the drain has stopped serving. It keeps active false.
+		closing   bool
+		buckets   map[routing.TableBucket]*bucket
+		deletions map[Deletion]*deletion
+	}
+}
+
+// Start registers a tablet server and returns once it holds a lease and knows its buckets. Check
+// passes for a bucket as soon as Store.Lead has returned for it, which may be later.
+//
+// ctx limits only the startup. Start retries while the cluster is unavailable. It waits for the
+// grace period after a restore, and for the lease of an earlier process with the same ID that was
+// not closed: up to 1.5 times that process's TTL after a crash.
+//
+// Start returns catalog.ErrServerIDInUse if a running server has the ID, or if the only in-sync
+// replica of a bucket belongs to this ID with another DirectoryID.
+//
+// The caller must call Close, and must keep c open until then.
+func Start(ctx context.Context, c *client.Client, cfg Config) (*Server, error) {
+	if err := cfg.Validate(); err != nil {
+		return nil, err
+	}
+	s := &Server{
+		cfg: cfg.withDefaults(), client: c,
+		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
+	}
+	s.mu.buckets, s.mu.deletions = map[routing.TableBucket]*bucket{}, map[Deletion]*deletion{}
+	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	var lastErr error // read after s.done is closed
+	s.wg.Go(func() { s.stopWith(s.run(&lastErr)) })
+	go s.shutDown()
+	select {
+	case <-s.ready:
+		return s, nil
+	case <-s.stop:
+	case <-ctx.Done():
+		s.stopWith(context.Cause(ctx))
+	}
+	<-s.done
+	if lastErr != nil {
+		return nil, fmt.Errorf("start tablet server %d: %w (last attempt: %w)", cfg.ID, s.cause, lastErr)
+	}
+	return nil, fmt.Errorf("start tablet server %d: %w", cfg.ID, s.cause)
+}
+
+// Close performs a controlled shutdown. It lets live followers join the ISR where no other replica
+// is in sync, stops serving, calls Store.Follow for every bucket, and then has the cluster elect
+// other leaders. Buckets without another in-sync replica are unavailable until the server restarts.
+//
+// If that does not finish within Config.DrainTimeout, Close returns an error and leadership moves
+// when the lease expires. In either case Close cancels the remaining Store calls and waits for them;
+// no call is made after it returns. Later calls of Close return the same result.
+func (s *Server) Close() error {
+	s.stopWith(ErrClosed)
+	<-s.done
+	return s.drainErr
+}
+
+// Done returns a channel that is closed when the server has stopped, after Close or a permanent
+// failure. An expired lease or an unavailable cluster does not stop the server.
+func (s *Server) Done() <-chan struct{} { return s.done }
+
+// Err returns nil until Done is closed, and then the reason: ErrClosed, catalog.ErrServerIDInUse if
+// another process took over the ID, client.ErrClosed, or catalog.ErrRestored if a different cluster
+// replaced the client's own.
+func (s *Server) Err() error {
+	select {
+	case <-s.done:
+		return s.cause
+	default:
+		return nil
+	}
+}
+
+// Lease returns the current registration, for commands that are sent in the server's name, such as
+// catalog.CommitSnapshots. It returns false while the server is not registered.
+func (s *Server) Lease() (catalog.Lease, bool) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if s.mu.reg == nil {
+		return catalog.Lease{}, false
+	}
+	return s.mu.reg.lease, true
+}
+
+// Replica returns the latest known state of a bucket, or false if the bucket is not assigned to this
+// server. It does not replace Check.
+func (s *Server) Replica(id routing.TableBucket) (Replica, bool) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	b := s.mu.buckets[id]
+	if b == nil || !b.assigned {
+		return Replica{}, false
+	}
+	return b.replica(), true
+}
+
+func (s *Server) stopWith(cause error) {
+	s.stopOnce.Do(func() {
+		s.cause = cause
+		close(s.stop)
+	})
+}
+
+// shutDown waits for a reason to stop, and then stops the server.
+func (s *Server) shutDown() {
+	<-s.stop
+	if err := s.drain(); err != nil {
+		s.drainErr = fmt.Errorf("drain tablet server %d: %w", s.cfg.ID, err)
+	}
+	s.cancel()
+	s.wg.Wait()
+	close(s.done)
+}
+
+// drain stops serving and then hands leadership over. In the opposite order, two servers would pass
+// Check until the feed reported the election. The lease is renewed throughout.
+func (s *Server) drain() error {
+	ctx, cancel := context.WithTimeout(s.ctx, s.cfg.DrainTimeout)
+	defer cancel()
+	s.awaitSuccessors(ctx)
+	for _, idle := range s.stopServing() {
+		select {
+		case <-idle:
+		case <-ctx.Done():
+			return fmt.Errorf("wait for Store.Follow: %w", ctx.Err())
+		}
+	}
+	s.mu.RLock()
+	reg, valid := s.mu.reg, s.leaseValid()
+	s.mu.RUnlock()
+	if reg == nil {
+		return nil
+	}
+	if !valid { // the command has no incarnation, so it could drain a successor with the same ID
+		return ErrLeaseExpired
+	}
+	_, err := s.client.Do(ctx, catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(s.cfg.ID)})
+	return err
+}
+
+// stopServing makes Check fail permanently. The returned channels are closed when the store has
+// stopped all buckets.
+func (s *Server) stopServing() (idle []chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.closing = true
+	s.updateActive()
+	for _, b := range s.mu.buckets {
+		if b.idle != nil {
+			idle = append(idle, b.idle)
+		}
+	}
+	return idle
+}
+
+// sleep returns false if ctx is done before d has passed.
+func sleep(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return ctx.Err() == nil
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// backoff returns the delay after the given number of consecutive failures.
+func backoff(failures int) time.Duration {
+	const first, limit = 10 * time.Millisecond, 2 * time.Second
+	return min(first<<min(failures, 10), limit)
+}

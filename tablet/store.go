@@ -1,0 +1,119 @@
+package tablet
+
+import (
+	"context"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+)
+
+// Store is the application's storage for buckets. A Server calls it by these rules:
+//
+//   - Calls for one bucket never overlap. Calls for different buckets run concurrently, without a
+//     limit, and may begin before Start returns.
+//   - Check passes only after Lead has returned nil, and fails before Follow is called.
+//   - After a successful Lead, Follow succeeds before Lead or Delete is called for that bucket.
+//   - A call that returns an error is retried with backoff for as long as it is needed. States that
+//     were superseded in the meantime are skipped.
+//   - The context is canceled when the call is superseded or the server stops, and when the call
+//     returns. A call that blocks delays only its own bucket and Close, never lease enforcement.
+//
+// A Store method must not call Server.Close.
+type Store interface {
+	// Lead prepares the bucket to serve requests in r.LeaderEpoch. It may be called again with the
+	// same epoch, after Follow, if the lease was renewed late.
+	Lead(ctx context.Context, r Replica) error
+
+	// Follow stops serving the bucket and starts replicating it from r.Leader. Requests that passed
+	// Check earlier may still be running; Follow should wait for them or make them fail.
+	//
+	// If r.Leader is catalog.NoServer, the store stops all work on the bucket and keeps its data:
+	// the bucket has no leader, was moved or dropped, the lease has expired, or the server is
+	// closing. Follow is called for every change of the leader, with or without an earlier Lead.
+	Follow(ctx context.Context, r Replica) error
+
+	// Delete removes this server's data for d, after all buckets that d covers have been stopped.
+	// The cluster is notified when it returns nil. It must be idempotent, and must succeed if
+	// there is no such data.
+	Delete(ctx context.Context, d Deletion) error
+
+	// CaughtUp reports whether follower has every acknowledged write of a bucket that this server
+	// leads. It is polled ten times per TTL for each live replica outside the ISR, and should
+	// return promptly.
+	//
+	// After a result of true, follower may join the ISR and be elected at any moment. From then
+	// on, acknowledge a write only once follower has it, or once Server.ShrinkISR has removed it.
+	CaughtUp(ctx context.Context, r Replica, follower catalog.ServerID) bool
+}
+
+// SharedStore is a Store for servers that do not replicate, because all of them can reach the same
+// data: a shared file system, an object store or a database. Every follower is always caught up, and
+// the other methods do nothing. Use it as it is, or embed it and override the methods that you need.
+//
+// With data on local disks, it is correct only for tables with a replication factor of 1 whose
+// buckets are never reassigned.
+type SharedStore struct{}
+
+// Lead does nothing.
+func (SharedStore) Lead(context.Context, Replica) error { return nil }
+
+// Follow does nothing.
+func (SharedStore) Follow(context.Context, Replica) error { return nil }
+
+// Delete does nothing. A method that overrides it must keep the data if d.Moved() is true.
+func (SharedStore) Delete(context.Context, Deletion) error { return nil }
+
+// CaughtUp returns true.
+func (SharedStore) CaughtUp(context.Context, Replica, catalog.ServerID) bool { return true }
+
+// Replica is the state of a bucket that is assigned to this server, at one moment. Its slices are
+// shared and must not be modified.
+type Replica struct {
+	Bucket routing.TableBucket
+	// Table is the path of the table. Partition is the name of the partition, or empty if the table
+	// is not partitioned. Names can be reused; identify data by Bucket.
+	Table, Partition string
+	// Count is the bucket count of the partition. It never changes.
+	Count int32
+	// Leader is the server that leads the bucket, or catalog.NoServer.
+	Leader catalog.ServerID
+	// LeaderEpoch increases with every change of the leader. It is the bucket's fencing token.
+	LeaderEpoch catalog.LeaderEpoch
+	// Replicas are the servers that hold the bucket, and ISR those that are in sync. Changes within
+	// a leader epoch cause no Lead or Follow call; Server.Replica returns the latest values.
+	Replicas, ISR []catalog.ServerID
+}
+
+// Deletion identifies data that a server no longer needs: a dropped table, a dropped partition, or
+// one bucket that was moved to other servers.
+type Deletion struct {
+	Table catalog.TableID
+	// Partition is not set for a dropped table, or for a bucket of a table without partitions.
+	Partition catalog.Opt[catalog.PartitionID]
+	// Bucket is set only for a bucket that was moved.
+	Bucket catalog.Opt[catalog.BucketID]
+}
+
+// Moved reports whether d is a bucket that other servers still serve. Its data must be kept if they
+// share it with this server.
+func (d Deletion) Moved() bool { return d.Bucket.Set }
+
+// Covers reports whether d includes the bucket b.
+func (d Deletion) Covers(b routing.TableBucket) bool {
+	all := deletionsOf(b)
+	return d == all[0] || d == all[1] || d == all[2]
+}
+
+// deletionsOf returns the deletions that would cover b. The first two are equal if the table has no
+// partitions.
+func deletionsOf(b routing.TableBucket) [3]Deletion {
+	var partition catalog.Opt[catalog.PartitionID]
+	if b.PartitionID != routing.NoPartition {
+		partition = catalog.Some(b.PartitionID)
+	}
+	return [3]Deletion{
+		{Table: b.TableID},
+		{Table: b.TableID, Partition: partition},
+		{Table: b.TableID, Partition: partition, Bucket: catalog.Some(catalog.BucketID(b.Bucket))},
+	}
+}
