@@ -48,8 +48,8 @@ func main() {
 }
 
 func run(endpoints, listen string, cfg kv.Config) error {
-	if cfg.ID < 0 || cfg.Dir == "" || cfg.TTL < 100*time.Millisecond {
-		return errors.New("want --id 0 or more, --dir, and --ttl 100ms or more")
+	if cfg.ID < 0 || cfg.Dir == "" || cfg.TTL < time.Second {
+		return errors.New("want --id 0 or more, --dir, and --ttl 1s or more")
 	}
 	c, err := client.New(strings.Split(endpoints, ","), client.WithName(fmt.Sprint("bucketkv-", cfg.ID)))
 	if err != nil {

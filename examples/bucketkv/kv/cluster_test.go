@@ -146,7 +146,7 @@ func TestBucketKV_NothingLost(t *testing.T) {
 	h.drop(ctx, t, c, "p1")
 	mustDo(t, c, catalog.CreatePartitions{Table: orders, Specs: specs("p1")})
 	phase("made again", "p1", "p2")
-	stop[1]() // others lead its buckets once its lease has expired
+	stop[1]() // it hands its buckets over
 	phase("a server lost", "p1", "p2", "p3")
 	stop[1] = startKV(t, addr, 1, dir)
 	phase("back", "p1", "p2", "p3")

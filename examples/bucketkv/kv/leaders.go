@@ -15,31 +15,20 @@ import (
 
 // This file reads data that only the leaders of buckets have: log offsets, row counts and rows.
 
-// Stats implements pb.BucketKVServer. The guard checks all buckets at once.
+// Stats implements pb.BucketKVServer. Each bucket is accepted or rejected separately.
 func (v service) Stats(_ context.Context, r *pb.StatsRequest) (*pb.StatsResponse, error) {
-	list := make([]routing.Request, len(r.GetBuckets()))
+	out := &pb.StatsResponse{Buckets: make([]*pb.BucketStats, len(r.GetBuckets()))}
 	for i, b := range r.GetBuckets() {
-		list[i] = requestOf(b)
-	}
-	refused := v.s.guard.CheckEach(list)
-	out := &pb.StatsResponse{Buckets: make([]*pb.BucketStats, len(list))}
-	for i := range list {
 		var err error
-		if refused != nil {
-			err = refused.Err(i)
-		}
-		if err == nil {
-			out.Buckets[i], err = v.s.stats(list[i].Bucket)
-		}
-		if err != nil {
+		if out.Buckets[i], err = v.s.stats(requestOf(b)); err != nil {
 			out.Buckets[i] = &pb.BucketStats{Outcome: outcomeOf(err)}
 		}
 	}
 	return out, nil
 }
 
-func (s *Server) stats(b routing.TableBucket) (*pb.BucketStats, error) {
-	f, err := s.file(b)
+func (s *Server) stats(req routing.Request) (*pb.BucketStats, error) {
+	f, err := s.file(req)
 	if err != nil {
 		return nil, err
 	}

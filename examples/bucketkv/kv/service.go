@@ -12,7 +12,7 @@ import (
 
 const maxScan = 1000
 
-// service answers calls: the guard checks them, then the bucket's file executes them.
+// service answers calls: the tablet server checks them, then the bucket's file executes them.
 type service struct {
 	pb.UnimplementedBucketKVServer
 	s *Server
@@ -20,29 +20,14 @@ type service struct {
 
 // led returns the file of a bucket that this server leads, for a request about one bucket.
 func (v service) led(b *pb.Bucket) (*bucketFile, error) {
-	req := requestOf(b)
-	if err := v.s.guard.CheckWhole([]routing.Request{req}); err != nil {
-		return nil, failed(err)
-	}
-	f, err := v.s.file(req.Bucket)
+	f, err := v.s.file(requestOf(b))
 	if err != nil {
 		return nil, failed(err)
 	}
 	return f, nil
 }
 
-// file returns the file of a bucket after the guard has accepted a request.
-func (s *Server) file(b routing.TableBucket) (*bucketFile, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if f := s.open[b]; f != nil {
-		return f, nil
-	}
-	return nil, &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: b.String() + " is being opened"}
-}
-
-// failed converts the error of a call to its answer. A STALE_METADATA of the guard includes the new
-// layout.
+// failed converts the error of a call to its answer. A STALE_METADATA includes the new layout.
 func failed(err error) error { return api.StatusFromError(err).Err() }
 
 func requestOf(b *pb.Bucket) routing.Request {
@@ -55,37 +40,18 @@ func requestOf(b *pb.Bucket) routing.Request {
 
 // Put implements pb.BucketKVServer.
 func (v service) Put(_ context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
-	req := requestOf(r.GetBucket())
-	if err := v.s.guard.CheckWhole([]routing.Request{req}); err != nil {
-		return nil, failed(err)
-	}
-	if err := v.s.put(req.Bucket, r.GetRows()); err != nil {
+	if err := v.s.put(requestOf(r.GetBucket()), r.GetRows()); err != nil {
 		return nil, failed(err)
 	}
 	return &pb.PutResponse{}, nil
 }
 
-// PutMany implements pb.BucketKVServer. The guard checks all buckets at once, by one state, and
-// returns nil if it accepts them all.
+// PutMany implements pb.BucketKVServer. Each bucket is accepted or rejected separately.
 func (v service) PutMany(_ context.Context, r *pb.PutManyRequest) (*pb.PutManyResponse, error) {
-	list := make([]routing.Request, len(r.GetBuckets()))
-	for i, b := range r.GetBuckets() {
-		list[i] = requestOf(b.GetBucket())
-	}
-	refused := v.s.guard.CheckEach(list)
-	out := &pb.PutManyResponse{Outcomes: make([]*pb.Outcome, len(list))}
+	out := &pb.PutManyResponse{Outcomes: make([]*pb.Outcome, len(r.GetBuckets()))}
 	var wg sync.WaitGroup
 	for i, b := range r.GetBuckets() {
-		wg.Go(func() {
-			var err error
-			if refused != nil {
-				err = refused.Err(i)
-			}
-			if err == nil {
-				err = v.s.put(list[i].Bucket, b.GetRows())
-			}
-			out.Outcomes[i] = outcomeOf(err)
-		})
+		wg.Go(func() { out.Outcomes[i] = outcomeOf(v.s.put(requestOf(b.GetBucket()), b.GetRows())) })
 	}
 	wg.Wait()
 	return out, nil
@@ -98,9 +64,9 @@ func outcomeOf(err error) *pb.Outcome {
 	return &pb.Outcome{Code: int32(api.CodeOf(err)), Message: err.Error()}
 }
 
-// put stores rows in a bucket after the guard has accepted the request.
-func (s *Server) put(b routing.TableBucket, rows []*pb.Row) error {
-	f, err := s.file(b)
+// put checks a request and stores its rows.
+func (s *Server) put(req routing.Request, rows []*pb.Row) error {
+	f, err := s.file(req)
 	if err != nil {
 		return err
 	}

@@ -10,9 +10,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/feed"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
 )
 
 // snapshotsDir contains copies of buckets. The name of a copy begins with the ids of its table and
@@ -22,31 +24,39 @@ const snapshotsDir = "snapshots"
 
 // snapshots regularly copies the buckets that the server leads and that have new rows, at the
 // interval Config.Snapshots.
-func (s *Server) snapshots(ctx context.Context, lease catalog.Lease) {
+func (s *Server) snapshots(ctx context.Context) {
 	if s.cfg.Snapshots <= 0 {
 		return
 	}
 	for sleep(ctx, s.cfg.Snapshots); ctx.Err() == nil; sleep(ctx, s.cfg.Snapshots) {
-		if err := s.snapshot(ctx, lease); err != nil && ctx.Err() == nil {
+		if err := s.snapshot(ctx); err != nil && ctx.Err() == nil {
 			s.cfg.Logger.Warn("snapshots of buckets", "error", err)
 		}
 	}
 }
 
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+}
+
 // snapshot copies buckets, commits the copies with the leader epochs in which they were made, and
 // deletes old copies. After a failure, the next call tries again.
-func (s *Server) snapshot(ctx context.Context, lease catalog.Lease) error {
+func (s *Server) snapshot(ctx context.Context) error {
 	led := s.grown()
-	if len(led) == 0 {
+	lease, registered := s.tablet.Lease()
+	if len(led) == 0 || !registered {
 		return nil
 	}
 	commit := catalog.CommitSnapshots{Server: lease.ID, Incarnation: lease.Incarnation}
 	for _, l := range led {
-		copied, err := l.file.copyTo(s.cfg.Dir, l.Activation)
+		copied, err := l.file.copyTo(s.cfg.Dir, refOf(l.Bucket))
 		if err != nil {
 			return err
 		}
-		commit.Snapshots = append(commit.Snapshots, catalog.SnapshotCommit{Bucket: l.Bucket, LeaderEpoch: l.State.LeaderEpoch, Snapshot: copied})
+		commit.Snapshots = append(commit.Snapshots, catalog.SnapshotCommit{Bucket: refOf(l.Bucket), LeaderEpoch: l.LeaderEpoch, Snapshot: copied})
 	}
 	r, err := s.cfg.Client.Do(ctx, commit)
 	if err != nil {
@@ -99,18 +109,26 @@ func (s *Server) prune(ctx context.Context, table string) error {
 }
 
 type ledBucket struct {
-	feed.Activation
+	tablet.Replica
 	file *bucketFile
+}
+
+func refOf(b routing.TableBucket) catalog.BucketRef {
+	ref := catalog.BucketRef{Table: b.TableID, Bucket: catalog.BucketID(b.Bucket)}
+	if b.PartitionID != routing.NoPartition {
+		ref.Partition = catalog.Some(b.PartitionID)
+	}
+	return ref
 }
 
 // grown returns buckets with rows that are in no copy yet, as many as one command allows. The next
 // call returns the others.
 func (s *Server) grown() (out []ledBucket) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for b, f := range s.open {
-		if a, ok := s.wanted[b]; ok && a.State.LeaderEpoch == f.epoch && f.grown() && len(out) < catalog.MaxBucketChanges {
-			out = append(out, ledBucket{a, f})
+	s.files.mu.Lock()
+	defer s.files.mu.Unlock()
+	for b, f := range s.files.open {
+		if r, ok := s.tablet.Replica(b); ok && r.LeaderEpoch == f.epoch && f.grown() && len(out) < catalog.MaxBucketChanges {
+			out = append(out, ledBucket{r, f})
 		}
 	}
 	return out
@@ -130,11 +148,11 @@ func (b *bucketFile) setCopied(end catalog.LogOffset) {
 
 // copyTo copies the current content of a bucket. Existing records never change, so puts can
 // continue meanwhile. The id of the copy is the log offset, which only grows.
-func (b *bucketFile) copyTo(dir string, a feed.Activation) (catalog.BucketSnapshot, error) {
+func (b *bucketFile) copyTo(dir string, ref catalog.BucketRef) (catalog.BucketSnapshot, error) {
 	b.mu.RLock()
 	size, end := b.size, len(b.starts)
 	b.mu.RUnlock()
-	place := filepath.Join(snapshotsDir, fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(a.Bucket.Table, a.Bucket.Partition), a.Bucket.Bucket, end, b.epoch))
+	place := filepath.Join(snapshotsDir, fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(ref.Table, ref.Partition), ref.Bucket, end, b.epoch))
 	err := os.MkdirAll(filepath.Join(dir, snapshotsDir), 0o755)
 	if err == nil {
 		err = writeWhole(filepath.Join(dir, place), io.NewSectionReader(b.f, 0, size))
@@ -174,7 +192,7 @@ func snapshotPrefix(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) strin
 }
 
 // removeSnapshots deletes the copies of a dropped table or partition.
-func removeSnapshots(dir string, d feed.Deletion) error {
+func removeSnapshots(dir string, d tablet.Deletion) error {
 	files, err := filepath.Glob(filepath.Join(dir, snapshotsDir, snapshotPrefix(d.Table, d.Partition)+"*"))
 	for _, f := range files {
 		if rerr := os.Remove(f); rerr != nil && !os.IsNotExist(rerr) { // another server may have deleted the file
