@@ -142,13 +142,7 @@ func (a *app) registerAgain(ctx context.Context, s *connection, req *pb.Register
 // keepLease renews a lease until ctx ends, and then returns nil. If the lease is lost, it returns
 // an error: RESTORED if the cluster was restored.
 func (a *app) keepLease(ctx context.Context, s *connection, h held, ttl time.Duration) error {
-	failing := false
-	err := s.KeepLease(ctx, h.lease, ttl, func(_ time.Time, err error) {
-		if err != nil && !failing && exitCode(err) != exitRefused && !a.json() {
-			a.warn("warning: not renewed, trying on: %s", fault(err))
-		}
-		failing = err != nil
-	})
+	err := a.renewLease(ctx, s, h.lease, ttl)
 	if !isCode(err, catalog.ErrSessionExpired) {
 		return err
 	}
@@ -160,6 +154,34 @@ func (a *app) keepLease(ctx context.Context, s *connection, h held, ttl time.Dur
 		return &api.RestoredError{Incarnation: now, Message: fmt.Sprintf("the lease of tablet server %d is lost with a restore", h.lease.ID)}
 	}
 	return err
+}
+
+// renewLease sends three keepalives per ttl until ctx is done or one is rejected. The command only
+// keeps a record alive. Unlike a tablet.Server, it must not change ISRs or acknowledge deletions.
+func (a *app) renewLease(ctx context.Context, s *connection, lease catalog.Lease, ttl time.Duration) error {
+	req := &pb.KeepAliveRequest{Leases: api.LeasesToProto([]catalog.Lease{lease})}
+	for failing := false; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(ttl / 3):
+		}
+		attempt, cancel := context.WithTimeout(ctx, 2*ttl/3)
+		r, err := s.placement.KeepAlive(attempt, req)
+		cancel()
+		switch {
+		case ctx.Err() != nil:
+			return nil //nolint:nilerr // an interrupt is the normal way to stop
+		case len(r.GetLost()) > 0:
+			return &catalog.Error{Code: catalog.ErrSessionExpired, Message: fmt.Sprintf(
+				"the lease of tablet server %d, incarnation %d, is lost: it expired, or the server was registered again", lease.ID, lease.Incarnation)}
+		case err != nil && exitCode(err) == exitRefused:
+			return err
+		case err != nil && !failing && !a.json():
+			a.warn("warning: not renewed, trying on: %s", fault(err))
+		}
+		failing = err != nil
+	}
 }
 
 // defaultDirectory returns the same directory id for the same server id and listeners, so that a
