@@ -69,11 +69,10 @@ func TestWatch_NodeCutOff(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				lease := catalog.Lease{ID: 1, Incarnation: catalog.ServerIncarnation(reg.GetServer().GetIncarnation())}
-				feed := func() *client.Feed {
-					f, err := follower.Feed(ctx, lease)
+				feed := func() pb.Placement_FeedClient {
+					f, err := pb.NewPlacementClient(follower).Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: reg.GetServer().GetIncarnation()})
 					if err == nil {
-						_, err = f.Next()
+						_, err = f.Recv()
 					}
 					if err != nil {
 						t.Fatalf("feed: %v", err)
@@ -95,7 +94,7 @@ func TestWatch_NodeCutOff(t *testing.T) {
 					next(within, t, w, i)
 				}
 				for err == nil {
-					_, err = f.Next()
+					_, err = f.Recv()
 				}
 				feed()
 				for i := 21; i < 25; i++ {

@@ -11,8 +11,8 @@
 //	res, err := c.Do(ctx, catalog.RescaleTable{Table: "shop.orders", Buckets: 8})
 //
 // A Client opens a Router (OpenRouter), which maps rows to buckets; a Session (OpenSession), for
-// locks; an Election; and a Watcher (Watch), which delivers every change. Register, KeepLease and
-// Feed are for tablet servers.
+// locks; an Election; and a Watcher (Watch), which delivers every change. Tablet servers use package
+// tablet.
 //
 // # Cluster selection
 //

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -31,58 +30,6 @@ func TestCluster_TabletServerWithoutLease(t *testing.T) {
 			if !errors.Is(err, catalog.ErrSessionExpired) || time.Since(begin) > 5*time.Second {
 				t.Errorf("batching %t: %v after %s, want %v at once", batching, err, time.Since(begin), catalog.ErrSessionExpired)
 			}
-		}
-	})
-}
-
-// KeepLease keeps a tablet server registered, also through an outage of the cluster, and ends once
-// another registration has replaced its own.
-func TestCluster_KeepLease(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
-		cl := c.client()
-		const ttl = 3 * time.Second
-		server := catalog.RegisterServer{ID: 7, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: catalog.Millis(ttl.Milliseconds())}
-		lease, err := cl.Register(t.Context(), server)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var good, bad atomic.Int64
-		ended := make(chan error, 1)
-		go func() {
-			ended <- cl.KeepLease(t.Context(), lease, ttl, func(_ time.Time, err error) {
-				if err == nil {
-					good.Add(1)
-				} else {
-					bad.Add(1)
-				}
-			})
-		}()
-		live := func() {
-			t.Helper()
-			list, _, err := cl.Servers(t.Context())
-			if err != nil || len(list) != 1 || !list[0].Live || list[0].Incarnation != lease.Incarnation {
-				t.Fatalf("servers: %+v, %v", list, err)
-			}
-		}
-		time.Sleep(10 * ttl)
-		live()
-		if g, b := good.Load(), bad.Load(); g < 20 || b > 0 {
-			t.Errorf("%d renewals and %d failures in ten times the ttl", g, b)
-		}
-		for _, id := range []string{"n1", "n2", "n3"} {
-			c.net.CutBoth("client", id)
-		}
-		time.Sleep(ttl / 2)
-		c.net.HealAll()
-		time.Sleep(ttl)
-		live()
-		if _, err := cl.Register(t.Context(), server); err != nil {
-			t.Fatal(err)
-		}
-		if err := <-ended; !errors.Is(err, catalog.ErrSessionExpired) {
-			t.Errorf("after another registration: %v, want %v", err, catalog.ErrSessionExpired)
 		}
 	})
 }

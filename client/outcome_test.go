@@ -77,44 +77,6 @@ func TestWrite_RightLost(t *testing.T) {
 	}
 }
 
-// A registration that timed out does not take effect after the next one, because it would end the
-// lease of that.
-func TestRegister_AfterTimeout(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1)
-		c := f.client(WithTimeout(time.Second))
-		if _, err := allocate(t.Context(), c); err != nil {
-			t.Fatal(err)
-		}
-		start := time.Now()
-		f.hook(func(_ *fakeNode, req any) error {
-			_, cancels := req.(*pb.CancelWriteRequest)
-			if d := time.Since(start); d < 3*time.Second || cancels && d < 6*time.Second {
-				return api.StatusFromError(catalog.ErrOutcomeUnknown).Err() // the write was not executed
-			}
-			return nil
-		}, nil)
-		server := catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"INTERNAL://s:1"}, TTL: 4000}
-		_, err := c.Register(t.Context(), server)
-		var call *CallError
-		if !errors.As(err, &call) || call.Code != catalog.ErrOutcomeUnknown {
-			t.Fatalf("got %v", err)
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		lease, err := c.Register(ctx, server)
-		if err != nil {
-			t.Fatal(err)
-		}
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		f.apply(api.Ref{Client: call.Client, Sequence: call.Sequence}, server) // a delayed attempt
-		if now, _ := f.state.Server(1); now.Incarnation != lease.Incarnation {
-			t.Errorf("incarnation %d has the lease, want %d", now.Incarnation, lease.Incarnation)
-		}
-	})
-}
-
 // A write that times out is cancelled in the background. Its outcome can be read later, and only
 // then the watermark passes its sequence.
 func TestOutcome_AfterTimeout(t *testing.T) {

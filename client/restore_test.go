@@ -58,11 +58,18 @@ func (c *cluster) restartIn(dir string) {
 
 func registerTablet(t *testing.T, c *client.Client) catalog.Lease {
 	t.Helper()
-	l, err := c.Register(t.Context(), catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
-	if err != nil {
-		t.Fatal(err)
+	for {
+		r, err := c.Do(t.Context(), catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
+		if left, ok := catalog.GraceRemaining(err); ok {
+			time.Sleep(left)
+			continue
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		incarnation, _ := r.FirstID()
+		return catalog.Lease{ID: 1, Incarnation: catalog.ServerIncarnation(incarnation)}
 	}
-	return l
 }
 
 // Holders that are not in the snapshot, and do not learn of the restore, stay exclusive.

@@ -10,28 +10,22 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
 )
 
-// The examples of a tablet server and of a writer work: rows arrive while the table is rescaled and
+// The example of a writer works with a tablet server: rows arrive while the table is rescaled and
 // while a partition is created again with another count. A server that is cut off refuses requests
 // once its lease may be over, and serves again after it has registered again.
 func TestCluster_Examples(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		ctx, cancel := context.WithCancel(t.Context())
-		s := &tabletServer{client: c.client(), guard: routing.NewGuard(), reg: catalog.RegisterServer{
-			ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 3000,
-		}}
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			for ctx.Err() == nil {
-				_ = s.serve(ctx) //nolint:errcheck // it registers again
-				pause(ctx, time.Second)
-			}
-		}()
-		defer func() { cancel(); <-done }()
+		const ttl = 3 * time.Second
+		s, err := tablet.Start(t.Context(), c.client(), tablet.Config{ID: 1, Addr: "h:1", Store: tablet.SharedStore{}, TTL: ttl})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
 
 		cl := c.client()
 		do := func(cmd catalog.Command) {
@@ -40,7 +34,6 @@ func TestCluster_Examples(t *testing.T) {
 				t.Fatalf("%s: %v", cmd.Kind(), err)
 			}
 		}
-		time.Sleep(time.Second) // the server registers
 		do(catalog.CreateDatabase{Name: "shop"})
 		do(catalog.CreateTable{
 			Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
@@ -53,7 +46,7 @@ func TestCluster_Examples(t *testing.T) {
 		defer router.Close()
 		put := func(dt string) (routing.Route, error) {
 			return putRow(t.Context(), router, []routing.Value{routing.Int(1), routing.String(dt)},
-				func(_ context.Context, _ routing.Leader, r routing.Request) error { return s.check(r) })
+				func(_ context.Context, _ routing.Leader, r routing.Request) error { return s.Check(r) })
 		}
 		wantCount := func(dt string, count int32) routing.Route {
 			t.Helper()
@@ -69,7 +62,7 @@ func TestCluster_Examples(t *testing.T) {
 		wantCount("monday", 4)
 		do(catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}}})
 		time.Sleep(time.Second) // the server learns it from the feed
-		if err := s.check(old.Request()); !errors.Is(err, catalog.ErrPartitionNotExists) {
+		if err := s.Check(old.Request()); !errors.Is(err, catalog.ErrPartitionNotExists) {
 			t.Errorf("a route to a dropped partition: %v, want %v", err, catalog.ErrPartitionNotExists)
 		}
 		now := wantCount("monday", 7)
@@ -77,12 +70,12 @@ func TestCluster_Examples(t *testing.T) {
 		for _, id := range []string{"n1", "n2", "n3"} {
 			c.net.CutBoth("client", id)
 		}
-		time.Sleep(2 * s.ttl())
-		if err := s.check(now.Request()); !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
+		time.Sleep(2 * ttl)
+		if err := s.Check(now.Request()); !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
 			t.Errorf("without a lease: %v, want %v", err, catalog.ErrNotLeaderOrFollower)
 		}
 		c.net.HealAll()
-		time.Sleep(5 * s.ttl())
+		time.Sleep(5 * ttl)
 		wantCount("monday", 7)
 	})
 }

@@ -1,0 +1,47 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/stavedb/stave/api"
+)
+
+// keepAlive calls renew three times per ttl until it fails permanently, or returns nil when ctx is
+// done. It continues while the cluster has no leader, because sessions do not expire then. attempt
+// receives the send time and the result of each renewal.
+func keepAlive(ctx context.Context, ttl time.Duration, renew func(context.Context) error, attempt func(sent time.Time, err error)) error {
+	renewed := time.Now()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(ttl / 3):
+		}
+		sent := time.Now()
+		timed, cancel := context.WithTimeout(ctx, max(ttl-sent.Sub(renewed), ttl/3))
+		err := renew(timed)
+		cancel()
+		if ctx.Err() != nil {
+			return nil //nolint:nilerr // ctx ended
+		}
+		if err == nil {
+			renewed = sent
+		}
+		attempt(sent, err)
+		if err != nil && (errors.Is(err, ErrClosed) || !transient(err)) {
+			return err
+		}
+	}
+}
+
+// transient reports whether a renewal may succeed later, for example after an election.
+func transient(err error) bool {
+	switch api.RetryOf(err) {
+	case api.RetryBackoff, api.RetryElsewhere, api.RetryRefresh, api.RetrySameSequence:
+		return true
+	default:
+		return false
+	}
+}
