@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
@@ -15,10 +17,18 @@ import (
 // ErrClosed is the result of Server.Err after Close.
 var ErrClosed = errors.New("tablet: server closed")
 
+// cluster is the part of client.Client that a Server uses. Tests wrap a client to fail single calls.
+type cluster interface {
+	grpc.ClientConnInterface
+	Do(context.Context, catalog.Command) (catalog.Result, error)
+	Outcome(context.Context, catalog.ClientID, uint64) (catalog.Result, client.OutcomeState)
+	Servers(context.Context, ...client.ReadOption) ([]*catalog.Server, client.Meta, error)
+}
+
 // Server is a running tablet server. Its methods are safe for concurrent use.
 type Server struct {
 	cfg    Config
-	client *client.Client
+	client cluster
 
 	// ctx is the parent of all work. It is canceled after the drain.
 	ctx    context.Context //nolint:containedctx // the lifetime of the server
@@ -60,6 +70,10 @@ type Server struct {
 //
 // The caller must call Close, and must keep c open until then.
 func Start(ctx context.Context, c *client.Client, cfg Config) (*Server, error) {
+	return start(ctx, c, cfg)
+}
+
+func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}

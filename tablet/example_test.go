@@ -1,0 +1,38 @@
+package tablet_test
+
+import (
+	"context"
+	"log"
+
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+)
+
+// A server whose data is in a database that all servers share needs no Store of its own.
+func ExampleStart() {
+	c, err := client.New([]string{"127.0.0.1:7401"})
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	defer c.Close()
+	ts, err := tablet.Start(context.Background(), c, tablet.Config{ID: 1, Addr: "10.0.0.1:9000", Store: tablet.SharedStore{}})
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	defer ts.Close()
+
+	serve(func(req routing.Request) error {
+		epoch, err := ts.CheckEpoch(req)
+		if err != nil {
+			return err
+		}
+		log.Printf("write to %s, unless it has seen an epoch above %d", req.Bucket, epoch)
+		return nil
+	})
+}
+
+// serve stands for the application's RPC server.
+func serve(func(routing.Request) error) {}

@@ -1,0 +1,307 @@
+package tablet_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/stavetest"
+	"github.com/stavedb/stave/tablet"
+)
+
+const (
+	ttl   = 10 * time.Second // the default
+	table = "db.t"
+)
+
+// fixture is a cluster with tablet servers and one table.
+type fixture struct {
+	*stavetest.Cluster
+	t     *testing.T
+	admin *client.Client
+	// servers are all processes that were started, including those that have stopped.
+	mu       sync.Mutex
+	servers  []*process
+	requests []routing.Request // one per bucket
+}
+
+// process is one run of a tablet server.
+type process struct {
+	*tablet.Server
+	id    catalog.ServerID
+	conn  *conn
+	store *store
+}
+
+func run(t *testing.T, nodes int, test func(*testing.T, *fixture)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cl := stavetest.NewCluster(t, nodes)
+		test(t, &fixture{Cluster: cl, t: t, admin: cl.Client()})
+	})
+}
+
+func (f *fixture) newProcess(id catalog.ServerID) *process {
+	return &process{id: id, conn: &conn{Client: f.Client()}, store: &store{t: f.t, id: id}}
+}
+
+func (f *fixture) launch(p *process, cfg tablet.Config) (err error) {
+	cfg.ID, cfg.Addr, cfg.Store = p.id, fmt.Sprintf("s%d:1", p.id), p.store
+	cfg.Logger = slog.New(slog.NewTextHandler(f.t.Output(), nil))
+	if p.Server, err = tablet.StartWith(f.t.Context(), p.conn, cfg); err != nil {
+		return err
+	}
+	p.store.server.Store(p.Server)
+	f.t.Cleanup(func() { _ = p.Close() })
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.servers = append(f.servers, p)
+	return nil
+}
+
+func (f *fixture) start(id catalog.ServerID) *process {
+	f.t.Helper()
+	p := f.newProcess(id)
+	if err := f.launch(p, tablet.Config{}); err != nil {
+		f.t.Fatal(err)
+	}
+	return p
+}
+
+// setUp starts n servers, creates the table, and waits until every bucket is served.
+func (f *fixture) setUp(n catalog.ServerID, buckets int32, replicas int) (servers []*process) {
+	f.t.Helper()
+	for id := range n {
+		servers = append(servers, f.start(id))
+	}
+	f.createTable(buckets, replicas)
+	f.awaitServed(time.Second)
+	return servers
+}
+
+func (f *fixture) createTable(buckets int32, replicas int) {
+	f.t.Helper()
+	f.do(catalog.CreateDatabase{Name: "db"})
+	f.do(catalog.CreateTable{
+		Table: table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}}, PrimaryKey: []string{"k"}, Buckets: catalog.Some(buckets),
+		Properties: []catalog.Property{{Key: catalog.PropReplication, Value: fmt.Sprint(replicas)}},
+	})
+	id := f.table().ID
+	for b := range buckets {
+		f.requests = append(f.requests, routing.Request{Bucket: routing.TableBucket{TableID: id, PartitionID: routing.NoPartition, Bucket: b}, Count: buckets})
+	}
+}
+
+func (f *fixture) do(cmd catalog.Command) {
+	f.t.Helper()
+	if _, err := f.admin.Do(f.t.Context(), cmd); err != nil {
+		f.t.Fatalf("%s: %v", cmd.Kind(), err)
+	}
+}
+
+func (f *fixture) table() *catalog.Table {
+	f.t.Helper()
+	t, _, err := f.admin.Table(f.t.Context(), table)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return t
+}
+
+// state returns the cluster's view of bucket 0.
+func (f *fixture) state() catalog.BucketState { return f.table().Placement.Buckets[0] }
+
+// move reassigns bucket 0.
+func (f *fixture) move(to ...catalog.ServerID) {
+	f.t.Helper()
+	f.do(catalog.Reassign{Moves: []catalog.Move{{Bucket: catalog.BucketRef{Table: f.table().ID}, To: to}}})
+}
+
+// accepting returns the processes that pass Check for req.
+func (f *fixture) accepting(req routing.Request) (out []*process) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, p := range f.servers {
+		if p.Check(req) == nil {
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+// leader returns the process that serves bucket 0.
+func (f *fixture) leader() *process {
+	f.t.Helper()
+	list := f.accepting(f.requests[0])
+	if len(list) != 1 {
+		f.t.Fatalf("%d servers accept requests, want 1", len(list))
+	}
+	return list[0]
+}
+
+// await polls in virtual time.
+func (f *fixture) await(limit time.Duration, what string, ok func() bool) {
+	f.t.Helper()
+	for deadline := time.Now().Add(limit); !ok(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			f.t.Fatalf("timed out after %s waiting until %s", limit, what)
+		}
+	}
+}
+
+func (f *fixture) awaitServed(limit time.Duration) {
+	f.t.Helper()
+	f.await(limit, "every bucket is served", func() bool {
+		return !slices.ContainsFunc(f.requests, func(r routing.Request) bool { return len(f.accepting(r)) != 1 })
+	})
+}
+
+// requireExclusive fails the test if two processes ever accept requests for one bucket.
+func (f *fixture) requireExclusive() {
+	start := time.Now()
+	var wg sync.WaitGroup
+	f.t.Cleanup(wg.Wait)
+	wg.Go(func() {
+		for ; f.t.Context().Err() == nil; time.Sleep(10 * time.Millisecond) {
+			for _, req := range f.requests {
+				// Leadership may move between two checks, so the first server is checked again.
+				if list := f.accepting(req); len(list) > 1 && list[0].Check(req) == nil {
+					f.t.Errorf("after %s, servers %d and %d both accept requests for %s", time.Since(start), list[0].id, list[1].id, req.Bucket)
+					return
+				}
+			}
+		}
+	})
+}
+
+// conn is a real client with faults that a network partition cannot produce.
+type conn struct {
+	*client.Client
+	// feedStalled blocks all feeds while the other calls succeed.
+	feedStalled atomic.Bool
+	// feedDelay is added to every feed message, in nanoseconds.
+	feedDelay atomic.Int64
+}
+
+func (c *conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	s, err := c.Client.NewStream(ctx, desc, method, opts...)
+	return feedStream{s, c, ctx.Done()}, err
+}
+
+type feedStream struct {
+	grpc.ClientStream
+	conn *conn
+	done <-chan struct{}
+}
+
+func (s feedStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	time.Sleep(time.Duration(s.conn.feedDelay.Load()))
+	if s.conn.feedStalled.Load() {
+		<-s.done
+		return context.Canceled
+	}
+	return err
+}
+
+// store records its calls, and checks the ordering rules of tablet.Store.
+type store struct {
+	t      *testing.T
+	id     catalog.ServerID
+	server atomic.Pointer[tablet.Server]
+	// lagging makes CaughtUp return false.
+	lagging atomic.Bool
+
+	mu           sync.Mutex
+	hook         func(ctx context.Context, call string) error
+	calls        []string
+	running, led map[routing.TableBucket]bool
+}
+
+// intercept sets a function whose result becomes that of each Lead, Follow and Delete call.
+func (s *store) intercept(hook func(ctx context.Context, call string) error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.hook = hook
+}
+
+// history returns the calls so far: "lead", "follow", "stop" and "delete".
+func (s *store) history() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.calls)
+}
+
+func (s *store) last() string {
+	calls := append([]string{""}, s.history()...)
+	return calls[len(calls)-1]
+}
+
+func (s *store) record(ctx context.Context, call string) error {
+	s.mu.Lock()
+	s.calls = append(s.calls, call)
+	hook := s.hook
+	s.mu.Unlock()
+	if hook == nil {
+		return nil
+	}
+	return hook(ctx, call)
+}
+
+func (s *store) change(ctx context.Context, call string, r tablet.Replica) error {
+	if ts := s.server.Load(); ts != nil && ts.Check(routing.Request{Bucket: r.Bucket, Count: r.Count}) == nil {
+		s.t.Errorf("server %d: Check passes during %s of %s", s.id, call, r.Bucket)
+	}
+	s.mu.Lock()
+	if s.running == nil {
+		s.running, s.led = map[routing.TableBucket]bool{}, map[routing.TableBucket]bool{}
+	}
+	if s.running[r.Bucket] || call == "lead" && s.led[r.Bucket] {
+		s.t.Errorf("server %d: %s of %s is out of order after %v", s.id, call, r.Bucket, s.calls)
+	}
+	s.running[r.Bucket] = true
+	s.mu.Unlock()
+	err := s.record(ctx, call)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.running[r.Bucket] = false
+	if err == nil {
+		s.led[r.Bucket] = call == "lead"
+	}
+	return err
+}
+
+func (s *store) Lead(ctx context.Context, r tablet.Replica) error { return s.change(ctx, "lead", r) }
+
+func (s *store) Follow(ctx context.Context, r tablet.Replica) error {
+	if r.Leader == catalog.NoServer {
+		return s.change(ctx, "stop", r)
+	}
+	return s.change(ctx, "follow", r)
+}
+
+func (s *store) Delete(ctx context.Context, d tablet.Deletion) error {
+	s.mu.Lock()
+	for b, running := range s.running {
+		if d.Covers(b) && (running || s.led[b]) {
+			s.t.Errorf("server %d: %s is deleted before it was stopped", s.id, b)
+		}
+	}
+	s.mu.Unlock()
+	return s.record(ctx, "delete")
+}
+
+func (s *store) CaughtUp(context.Context, tablet.Replica, catalog.ServerID) bool {
+	return !s.lagging.Load()
+}

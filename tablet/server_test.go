@@ -1,0 +1,311 @@
+package tablet_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/tablet"
+)
+
+func TestConfig_ReportsAllProblems(t *testing.T) {
+	err := tablet.Config{ID: -1, TTL: time.Millisecond, DrainTimeout: -1}.Validate()
+	for _, field := range []string{"ID", "Addr", "Store", "TTL", "DrainTimeout"} {
+		if err == nil || !strings.Contains(err.Error(), "Config."+field) {
+			t.Errorf("the error does not name %s: %v", field, err)
+		}
+	}
+}
+
+// The new process cannot tell whether the old one was killed or is only partitioned.
+func TestStart_WaitsForPreviousLease(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		old := f.setUp(1, 1, 1)[0]
+		f.requireExclusive()
+		f.IsolateClient(old.conn.Client)
+		p := f.start(0)
+		f.awaitServed(time.Second)
+		f.Heal()
+		f.await(6*ttl, "the old process stops", func() bool { return old.Err() != nil })
+		if !errors.Is(old.Err(), catalog.ErrServerIDInUse) || f.leader() != p {
+			t.Errorf("the old process stopped with %v", old.Err())
+		}
+	})
+}
+
+func TestStart_IDInUse(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		p := f.setUp(1, 1, 1)[0]
+		if err := f.launch(f.newProcess(0), tablet.Config{}); !errors.Is(err, catalog.ErrServerIDInUse) {
+			t.Errorf("Start = %v", err)
+		}
+		if calls := p.store.history(); len(calls) != 1 {
+			t.Errorf("the running server was disturbed: %v", calls)
+		}
+	})
+}
+
+func TestStart_ReplacedDisk(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		if err := f.setUp(1, 1, 1)[0].Close(); err != nil {
+			t.Fatal(err)
+		}
+		if err := f.launch(f.newProcess(0), tablet.Config{DirectoryID: "new"}); !errors.Is(err, catalog.ErrServerIDInUse) {
+			t.Errorf("Start = %v", err)
+		}
+	})
+}
+
+func TestStart_ContextLimitsOnlyStartup(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		c, cfg := f.Client(), tablet.Config{Addr: "s:1", Store: tablet.SharedStore{}}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		ts, err := tablet.Start(ctx, c, cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer ts.Close()
+		f.createTable(1, 1)
+		time.Sleep(2 * ttl)
+		if err := ts.Check(f.requests[0]); err != nil {
+			t.Error(err)
+		}
+		cfg.ID++
+		if _, err := tablet.Start(ctx, c, cfg); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("Start with an expired context = %v", err)
+		}
+		_ = c.Close()
+		<-ts.Done()
+		if !errors.Is(ts.Err(), client.ErrClosed) {
+			t.Errorf("Err after the client was closed = %v", ts.Err())
+		}
+	})
+}
+
+// lateRegistration reports an unknown outcome for the first registration, and executes it later.
+type lateRegistration struct {
+	*client.Client
+	started atomic.Bool
+	decided chan struct{}
+	result  catalog.Result
+}
+
+func (c *lateRegistration) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
+	if c.started.Swap(true) {
+		return c.Client.Do(ctx, cmd)
+	}
+	time.AfterFunc(2*time.Second, func() {
+		defer close(c.decided)
+		c.result, _ = c.Client.Do(ctx, cmd)
+	})
+	return catalog.Result{}, &client.CallError{Code: catalog.ErrOutcomeUnknown}
+}
+
+func (c *lateRegistration) Outcome(context.Context, catalog.ClientID, uint64) (catalog.Result, client.OutcomeState) {
+	<-c.decided
+	return c.result, client.OutcomeKnown
+}
+
+// A registration that timed out must not take effect after the next one, which it would replace.
+func TestStart_WaitsForUndecidedRegistration(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		c := &lateRegistration{Client: f.Client(), decided: make(chan struct{})}
+		ts, err := tablet.StartWith(t.Context(), c, tablet.Config{Addr: "s:1", Store: tablet.SharedStore{}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer ts.Close()
+		first, _ := ts.Lease()
+		time.Sleep(ttl)
+		if now, _ := ts.Lease(); now != first {
+			t.Errorf("lease %v was replaced by %v", first, now)
+		}
+	})
+}
+
+func TestServer_RegistersAgainAfterRestore(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.setUp(2, 2, 2)
+		f.requireExclusive()
+		node := f.Server("n1").Node()
+		var backup bytes.Buffer
+		if _, err := node.Snapshot(t.Context(), raftnode.Linearizable, &backup); err != nil {
+			t.Fatal(err)
+		}
+		before := f.state().LeaderEpoch
+		if _, err := node.Restore(t.Context(), &backup); err != nil {
+			t.Fatal(err)
+		}
+		f.await(10*ttl, "both servers are in sync again", func() bool {
+			s := f.state()
+			return s.Leader != catalog.NoServer && len(s.ISR) == 2
+		})
+		f.awaitServed(ttl)
+		if epoch, _ := f.leader().CheckEpoch(f.requests[0]); epoch <= before {
+			t.Errorf("epoch %d after the restore, %d before", epoch, before)
+		}
+	})
+}
+
+// With a slow feed, a server that waited to be notified of the election would serve for too long.
+func TestClose_StopsServingBeforeHandover(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.setUp(2, 1, 2)
+		f.requireExclusive()
+		old := f.leader()
+		old.conn.feedDelay.Store(int64(500 * time.Millisecond))
+		old.store.intercept(func(context.Context, string) error {
+			time.Sleep(time.Second)
+			if n := len(f.accepting(f.requests[0])); n != 0 {
+				t.Errorf("%d servers accept requests before Follow has returned", n)
+			}
+			return nil
+		})
+		if err := old.Close(); err != nil || !errors.Is(old.Err(), tablet.ErrClosed) || old.store.last() != "stop" {
+			t.Errorf("Close = %v, Err = %v, store calls %v", err, old.Err(), old.store.history())
+		}
+		f.awaitServed(time.Second)
+	})
+}
+
+func TestClose_TimeLimit(t *testing.T) {
+	for name, fault := range map[string]func(*fixture, *process){
+		"partition": func(f *fixture, p *process) { f.IsolateClient(p.conn.Client) },
+		"blocked store": func(_ *fixture, p *process) {
+			p.store.intercept(func(ctx context.Context, _ string) error { <-ctx.Done(); return ctx.Err() })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, func(t *testing.T, f *fixture) {
+				f.setUp(2, 1, 2)
+				p, start := f.leader(), time.Now()
+				fault(f, p)
+				if err := p.Close(); err == nil || time.Since(start) > 5*time.Second {
+					t.Errorf("Close = %v after %s, want an error within 5s", err, time.Since(start))
+				}
+				f.awaitServed(2 * ttl)
+			})
+		})
+	}
+}
+
+func TestISR_RollingRestartThenFailure(t *testing.T) {
+	for _, replicas := range []int{2, 3} {
+		t.Run(strings.Repeat("r", replicas), func(t *testing.T) {
+			run(t, 3, func(t *testing.T, f *fixture) {
+				servers := f.setUp(3, 6, replicas)
+				f.requireExclusive()
+				start := time.Now()
+				for i, p := range servers {
+					if err := p.Close(); err != nil {
+						t.Fatal(err)
+					}
+					f.awaitServed(time.Second)
+					servers[i] = f.start(p.id)
+				}
+				if d := time.Since(start); d > ttl/2 {
+					t.Errorf("the rolling restart took %s; it should not wait for leases", d)
+				}
+				time.Sleep(ttl / 2)
+				f.IsolateClient(f.leader().conn.Client)
+				time.Sleep(2 * ttl)
+				f.awaitServed(0)
+			})
+		})
+	}
+}
+
+func TestISR_ShrinkAndExpand(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		servers := f.setUp(3, 1, 3)
+		p, bucket, epoch := f.leader(), f.requests[0].Bucket, f.state().LeaderEpoch
+		a, b := (p.id+1)%3, (p.id+2)%3
+		if err := servers[a].ShrinkISR(t.Context(), bucket, epoch, b); !errors.Is(err, catalog.ErrFencedLeaderEpoch) {
+			t.Errorf("ShrinkISR on a follower = %v", err)
+		}
+		p.store.lagging.Store(true)
+		p.conn.feedDelay.Store(int64(100 * time.Millisecond)) // the second call starts with an old ISR
+		if err := errors.Join(p.ShrinkISR(t.Context(), bucket, epoch, a), p.ShrinkISR(t.Context(), bucket, epoch, b)); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(ttl)
+		if r, _ := p.Replica(bucket); !slices.Equal(r.ISR, []catalog.ServerID{p.id}) {
+			t.Errorf("ISR %v while the followers lag", r.ISR)
+		}
+		p.store.lagging.Store(false)
+		f.await(ttl/5, "the ISR is complete", func() bool { return len(f.state().ISR) == 3 })
+		if calls := p.store.history(); len(calls) != 1 {
+			t.Errorf("store calls %v, want one lead", calls)
+		}
+	})
+}
+
+var errDisk = errors.New("disk error")
+
+// failFirst makes the first n calls of each kind fail.
+func failFirst(s *store, n int) {
+	s.intercept(func(_ context.Context, call string) error {
+		if others := slices.DeleteFunc(s.history(), func(c string) bool { return c != call }); len(others) <= n {
+			return errDisk
+		}
+		return nil
+	})
+}
+
+func TestStore_ErrorsAreRetried(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		p := f.start(0)
+		failFirst(p.store, 7) // more than the cluster would tolerate for a deletion
+		f.createTable(1, 1)
+		f.await(time.Second, "Lead fails", func() bool { return p.store.last() == "lead" })
+		if err := p.Check(f.requests[0]); !errors.Is(err, catalog.ErrLeaderNotAvailable) {
+			t.Errorf("Check while Lead fails = %v", err)
+		}
+		f.awaitServed(ttl)
+		f.do(catalog.DropTable{Table: table})
+		time.Sleep(ttl)
+		if calls := p.store.history(); len(calls) != 24 || !slices.Equal(slices.Compact(calls), []string{"lead", "stop", "delete"}) {
+			t.Errorf("store calls %v", p.store.history())
+		}
+		if err := p.Close(); err != nil {
+			t.Fatal(err)
+		}
+		p = f.start(0)
+		time.Sleep(time.Second)
+		if calls := p.store.history(); len(calls) != 0 {
+			t.Errorf("store calls %v after a restart; the deletion was not acknowledged", calls)
+		}
+	})
+}
+
+// A bucket that is moved back cancels its deletion, and is not opened until Delete has returned.
+func TestStore_BucketMovedBackDuringDelete(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.setUp(2, 1, 1)
+		p := f.leader()
+		p.store.intercept(func(ctx context.Context, call string) error {
+			if call != "delete" {
+				return nil
+			}
+			<-ctx.Done()
+			time.Sleep(ttl)
+			if p.store.last() != "delete" {
+				t.Errorf("store calls %v overlap with Delete", p.store.history())
+			}
+			return ctx.Err()
+		})
+		f.move(1 - p.id)
+		f.await(ttl, "the deletion starts", func() bool { return p.store.last() == "delete" })
+		f.move(p.id)
+		f.await(2*ttl, "the bucket is back", func() bool { return p.Check(f.requests[0]) == nil })
+	})
+}
