@@ -19,6 +19,7 @@
 package feed
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
@@ -82,31 +83,49 @@ type Feed struct{ server catalog.ServerID }
 // New returns the feed of a server.
 func New(server catalog.ServerID) *Feed { return &Feed{server} }
 
-// Snapshot returns a step with everything the server must know at a state.
-func (f *Feed) Snapshot(st *catalog.State) Step {
-	step := Step{Snapshot: true, Incarnation: st.Incarnation(), Revision: st.Revision()}
-	for t := range st.TablesByID() {
-		if t.Dropped {
-			continue
+// partRows is the number of rows after which a part of a snapshot is complete. The buckets of one
+// partition stay together.
+const partRows = 512
+
+// Snapshot yields everything the server must know at a state, in parts. more is false for the last one.
+// Only the first part has Step.Snapshot set.
+func (f *Feed) Snapshot(st *catalog.State) iter.Seq2[Step, bool] {
+	return func(yield func(part Step, more bool) bool) {
+		step := Step{Snapshot: true, Incarnation: st.Incarnation(), Revision: st.Revision()}
+		flush := func() bool {
+			if len(step.Activations)+len(step.Past)+len(step.Deletions) < partRows {
+				return true
+			}
+			part := step
+			step = Step{Incarnation: part.Incarnation, Revision: part.Revision}
+			return yield(part, true)
 		}
-		f.addObject(&step, t, nil, nil, t.Placement)
-		for p := range st.Partitions(t.ID, "") {
-			f.addObject(&step, t, p, nil, p.Placement)
+		for t := range st.TablesByID() {
+			if t.Dropped {
+				continue
+			}
+			f.addObject(&step, t, nil, nil, t.Placement)
+			for p := range st.Partitions(t.ID, "") {
+				if f.addObject(&step, t, p, nil, p.Placement); !flush() {
+					return
+				}
+			}
+			if f.holdsHistorical(st, t.ID) {
+				addPast(&step, st, t.ID)
+			}
+			if !flush() {
+				return
+			}
 		}
-		if f.holdsHistorical(st, t.ID) {
-			addPast(&step, st, t.ID)
+		for _, dropped := range []iter.Seq[*catalog.DroppedObject]{st.DroppedTables(), st.DroppedPartitions(0), st.DroppedBuckets()} {
+			for d := range dropped {
+				if f.addDeletion(&step, d); !flush() {
+					return
+				}
+			}
 		}
+		yield(step, false)
 	}
-	for d := range st.DroppedTables() {
-		f.addDeletion(&step, d)
-	}
-	for d := range st.DroppedPartitions(0) {
-		f.addDeletion(&step, d)
-	}
-	for d := range st.DroppedBuckets() {
-		f.addDeletion(&step, d)
-	}
-	return step
 }
 
 // Event returns what one event changed for the server, or false if it changed

@@ -99,7 +99,9 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 	lease := catalog.Millis(0)
 	f := New(1)
 	known := newKnowledge()
-	known.take(t, f.Snapshot(tx.Publish()))
+	for part := range f.Snapshot(tx.Publish()) {
+		known.take(t, part)
+	}
 	do := func(c catalog.Command) {
 		rev++
 		lease += 1000
@@ -111,7 +113,9 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 			}
 		}
 		want := newKnowledge()
-		want.take(t, New(1).Snapshot(st))
+		for part := range New(1).Snapshot(st) {
+			want.take(t, part)
+		}
 		known.forget()
 		want.forget()
 		for d := range known.Deletions { // an acknowledged or superseded deletion may stay known
@@ -230,7 +234,9 @@ func TestFeed_Resume(t *testing.T) {
 	}
 	last := states[len(states)-1]
 	want := newKnowledge()
-	want.take(t, New(1).Snapshot(last))
+	for part := range New(1).Snapshot(last) {
+		want.take(t, part)
+	}
 	want.forget()
 	for from := range states {
 		known := newKnowledge()

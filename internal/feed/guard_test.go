@@ -47,7 +47,9 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 		_, ev := tx.Apply(rev, catalog.Envelope{Lease: catalog.Millis(rev) * 1000, Wall: 1}, c)
 		st := tx.Publish()
 		if r.IntN(20) == 0 { // the feed starts over
-			tell(f.Snapshot(st))
+			for part := range f.Snapshot(st) {
+				tell(part)
+			}
 		} else if ev != nil {
 			if step, ok := f.Event(ev, st); ok {
 				tell(step)

@@ -155,26 +155,21 @@ func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
 	return nil
 }
 
-// sendSnapshot sends all buckets of the server. Their number is only known after a scan, so one
-// snapshot is built at a time, and is charged before the next one starts.
+// snapshotPartBytes is the memory of one part of a snapshot, with a partition of 4,096 buckets.
+const snapshotPartBytes = 1 << 20
+
 func (f *feeder) sendSnapshot(ctx context.Context) error {
-	select {
-	case f.s.scanning <- struct{}{}:
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 	c := callOf(ctx)
-	defer c.built()
-	step, err := func() (feed.Step, error) {
-		defer func() { <-f.s.scanning }()
-		step := f.feed.Snapshot(f.snap)
-		// The quota limits a snapshot. If it could never be charged, its server could never start.
-		return step, c.build(min(valueBytes*int64(len(step.Activations)+len(step.Past)), f.s.cfg.RequestBytes/4))
-	}()
-	if err != nil {
+	if err := c.build(snapshotPartBytes); err != nil {
 		return err
 	}
-	return f.sendStep(f.snap, step)
+	defer c.built()
+	for part, more := range f.feed.Snapshot(f.snap) {
+		if err := f.sendPart(f.snap, part, more); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // concerns reports whether an event changed the server's own record.
@@ -192,6 +187,10 @@ func (f *feeder) concerns(e *catalog.Event) bool {
 
 // sendStep sends a step in as many messages as it needs. The revision is reached with the last message.
 func (f *feeder) sendStep(st *catalog.State, step feed.Step) error {
+	return f.sendPart(st, step, false)
+}
+
+func (f *feeder) sendPart(st *catalog.State, step feed.Step, more bool) error {
 	f.sent = step.Revision
 	msg := &pb.FeedResponse{Header: f.s.header(st), Snapshot: step.Snapshot, Revision: uint64(step.Revision)}
 	for _, e := range step.Epochs {
@@ -213,7 +212,7 @@ func (f *feeder) sendStep(st *catalog.State, step feed.Step) error {
 		}
 		msg = &pb.FeedResponse{Header: msg.Header, Revision: msg.Revision}
 	}
-	msg.Activations, msg.Past = activations(step.Activations), pastPartitions(step.Past)
+	msg.Activations, msg.Past, msg.More = activations(step.Activations), pastPartitions(step.Past), more
 	return f.send(msg)
 }
 

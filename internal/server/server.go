@@ -52,10 +52,8 @@ type Server struct {
 	// requests limits the requests of each principal, and refusals the audit log lines about
 	// refusals.
 	requests, refusals *rates
-	// scanning holds a value while the snapshot of a feed is built.
-	scanning chan struct{}
-	once     sync.Once
-	group    sync.WaitGroup
+	once               sync.Once
+	group              sync.WaitGroup
 }
 
 // services are the services of the API.
@@ -83,7 +81,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := &Server{cfg: cfg.withDefaults(), node: cfg.Node, planning: make(chan struct{}, 1), spools: make(chan struct{}, maxSpools)}
 	s.requests, s.refusals = newRates(s.cfg.MaxRequests), newRates(maxRefusals)
-	s.budgets, s.scanning = newBudgets(s.cfg.RequestBytes), make(chan struct{}, 1)
+	s.budgets = newBudgets(s.cfg.RequestBytes)
 	s.closing, s.close = context.WithCancel(context.Background())
 	st := s.node.Status()
 	s.id = st.ID

@@ -157,9 +157,9 @@ func (r *run) prepare(selected []attack) (attackers []*attacker) {
 	for _, a := range attackers {
 		if a.lease.ID != 0 {
 			feedCtx, cancel := context.WithCancel(ctx)
-			b := must(must(r.admin.Feed(feedCtx, a.lease))(t).Next())(t).Activations[0]
+			b := must(must(pb.NewPlacementClient(r.admin).Feed(feedCtx, &pb.FeedRequest{ServerId: int32(a.lease.ID), Incarnation: uint64(a.lease.Incarnation)}))(t).Recv())(t).GetActivations()[0]
 			cancel()
-			a.led = &pb.ISRChange{Bucket: api.BucketRefToProto(b.Bucket), LeaderEpoch: int32(b.State.LeaderEpoch), BucketEpoch: int32(b.State.BucketEpoch), CoordinatorEpoch: int64(b.State.CoordinatorEpoch)}
+			a.led = &pb.ISRChange{Bucket: b.GetBucket(), LeaderEpoch: b.GetLeaderEpoch(), BucketEpoch: b.GetBucketEpoch(), CoordinatorEpoch: b.GetCoordinatorEpoch()}
 		}
 	}
 	return attackers
@@ -186,15 +186,21 @@ func (at attack) run(ctx context.Context, a *attacker) {
 
 // addTablet registers a tablet server and renews its lease during the run.
 func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) catalog.Lease {
-	c := r.client(p)
-	lease := must(c.Register(r.t.Context(), catalog.RegisterServer{ID: id, DirectoryID: fmt.Sprint("dir", id),
-		Listeners: []string{"CLIENT://127.0.0.1:1"}, TTL: catalog.Millis(leaseTTL.Milliseconds())}))(r.t)
+	c := pb.NewPlacementClient(r.client(p))
+	server := must(c.RegisterServer(r.t.Context(), &pb.RegisterServerRequest{
+		ServerId: int32(id), DirectoryId: fmt.Sprint("dir", id), Listeners: []string{"CLIENT://127.0.0.1:1"}, TtlMs: leaseTTL.Milliseconds(),
+	}))(r.t).GetServer()
+	lease := catalog.Lease{ID: id, Incarnation: catalog.ServerIncarnation(server.GetIncarnation())}
 	var wg sync.WaitGroup
 	r.t.Cleanup(wg.Wait)
 	wg.Go(func() { // starts now, because the lease could expire during the setup
-		ctx := r.t.Context()
-		if err := c.KeepLease(ctx, lease, leaseTTL, func(sent time.Time, err error) { renewals.addTimed(sent, err) }); err != nil {
-			renewals.add(err)
+		for ctx := r.t.Context(); sleep(ctx, leaseTTL/3); {
+			sent := time.Now()
+			res, err := c.KeepAlive(ctx, &pb.KeepAliveRequest{Leases: api.LeasesToProto([]catalog.Lease{lease})})
+			if len(res.GetLost()) > 0 {
+				err = catalog.ErrSessionExpired
+			}
+			renewals.addTimed(sent, err)
 		}
 	})
 	return lease
