@@ -13,63 +13,48 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"go.opentelemetry.io/otel/trace"
 
+	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/memnet"
-	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/stavetest"
 )
 
-// member is one real node with its server.
-type member struct {
-	id    string
-	node  *raftnode.Node
-	srv   *server.Server
-	reg   *prometheus.Registry // of the server
-	ended chan error
-}
-
-// cluster is three real nodes that are connected by an in-memory network.
+// cluster is three nodes, with access to their network, metrics and directories.
 type cluster struct {
+	*stavetest.Cluster
 	t       *testing.T
 	net     *memnet.Network
-	dir     string
-	peers   map[string]string
-	members map[string]*member
-	tune    func(*server.Config)
+	metrics *prometheus.Registry
+	dirs    []string
 	ca      *certs.Issue // nil: without certificates
 }
 
-func newCluster(t *testing.T) *cluster {
+func newCluster(t *testing.T, configure ...func(*stave.Config)) *cluster {
 	t.Helper()
-	return newTunedCluster(t, func(*server.Config) {})
-}
-
-func newTracedCluster(t *testing.T, tp trace.TracerProvider) *cluster {
-	t.Helper()
-	return newTunedCluster(t, func(c *server.Config) { c.TracerProvider = tp })
-}
-
-func newTunedCluster(t *testing.T, tune func(*server.Config)) *cluster {
-	t.Helper()
-	return openCluster(&cluster{t: t, tune: tune})
+	return (&cluster{t: t}).start(configure...)
 }
 
 // newSecuredCluster is newCluster with certificates for the nodes and for a client alice.
 func newSecuredCluster(t *testing.T) *cluster {
 	t.Helper()
-	c := &cluster{t: t, tune: func(*server.Config) {}, ca: &certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour, Overwrite: true}}
+	c := &cluster{t: t, ca: &certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour, Overwrite: true}}
 	if err := c.ca.CA(); err != nil {
 		t.Fatal(err)
 	}
 	c.ca.ValidFor = time.Minute
 	c.certify()
-	return openCluster(c)
+	return c.start(func(cfg *stave.Config) {
+		var err error
+		if cfg.TLS, err = certs.Open(certs.InDir(filepath.Join(c.ca.Dir, cfg.ID))); err != nil {
+			t.Fatal(err)
+		}
+	})
 }
 
 // certify issues new certificates for all nodes and for the client.
@@ -85,88 +70,21 @@ func (c *cluster) certify() {
 	}
 }
 
-func openCluster(c *cluster) *cluster {
-	t := c.t
-	t.Helper()
-	c.net, c.dir, c.peers, c.members = memnet.New(), t.TempDir(), map[string]string{}, map[string]*member{}
-	for _, id := range []string{"n1", "n2", "n3"} {
-		c.peers[id] = id + ":7001"
-	}
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	for id := range c.peers {
-		wg.Go(func() {
-			m := c.open(id)
-			mu.Lock()
-			defer mu.Unlock()
-			c.members[id] = m
-		})
-	}
-	wg.Wait()
-	t.Cleanup(func() {
-		for _, m := range c.members {
-			m.stop()
-		}
-	})
+func (c *cluster) start(configure ...func(*stave.Config)) *cluster {
+	c.t.Helper()
+	c.metrics = prometheus.NewRegistry()
+	c.Cluster = stavetest.NewCluster(c.t, 3, append(configure, func(cfg *stave.Config) {
+		c.net, c.dirs, cfg.Registerer = cfg.Network.(*memnet.Host).Network(), append(c.dirs, cfg.Dir), c.metrics
+	})...)
 	return c
 }
 
-func (c *cluster) open(id string) *member {
-	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
-	defer cancel()
-	cfg := raftnode.Config{
-		ID: id, Dir: filepath.Join(c.dir, id), RaftAddr: id + ":7001", InitialCluster: c.peers, Network: c.net.Host(id), APIAddr: id + ":7401",
-	}
-	if c.ca != nil {
-		var err error
-		if cfg.TLS, err = certs.Open(certs.InDir(filepath.Join(c.ca.Dir, id))); err != nil {
-			c.t.Error(err)
-			return nil
-		}
-	}
-	n, err := raftnode.Open(ctx, cfg)
-	if err != nil {
-		c.t.Errorf("open %s: %v", id, err)
-		return nil
-	}
-	reg := prometheus.NewRegistry()
-	sc := server.Config{Node: n, SpoolDir: c.dir, Registerer: reg}
-	c.tune(&sc)
-	srv, err := server.New(sc)
-	if err != nil {
-		c.t.Errorf("server of %s: %v", id, err)
-		return nil
-	}
-	l, err := c.net.Host(id).Listen(id + ":7401")
-	if err != nil {
-		c.t.Errorf("listen of %s: %v", id, err)
-		return nil
-	}
-	m := &member{id: id, node: n, srv: srv, reg: reg, ended: make(chan error, 1)}
-	go func() { m.ended <- srv.Serve(l, nil) }()
-	return m
-}
+func (c *cluster) node(id string) *raftnode.Node { return c.Server(id).Node() }
 
-// stop ends a node at once: calls in flight are cut off.
-func (m *member) stop() {
-	if m == nil {
-		return
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	_ = m.srv.Close(ctx)
-	<-m.ended
-	_ = m.node.Close()
-}
-
+// client returns a client on the host "client".
 func (c *cluster) client(opts ...client.Option) *client.Client {
 	c.t.Helper()
-	cl, err := client.New([]string{"n1:7401", "n2:7401", "n3:7401"}, append([]client.Option{client.WithDialer(c.net.Host("client").Dial)}, opts...)...)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	c.t.Cleanup(func() { _ = cl.Close() })
-	return cl
+	return c.Client(append([]client.Option{client.WithDialer(c.net.Host("client").Dial)}, opts...)...)
 }
 
 // If leaders are killed under load, every acknowledged command took effect exactly once, a watch
@@ -212,13 +130,10 @@ func TestCluster_LeadersKilled(t *testing.T) {
 		}
 		for range 2 {
 			time.Sleep(300 * time.Millisecond)
-			lead := c.members[cl.State().Leader]
-			if lead == nil {
-				continue
-			}
-			lead.stop()
+			lead := c.Leader()
+			c.Crash(lead)
 			time.Sleep(3 * time.Second)
-			c.members[lead.id] = c.open(lead.id)
+			c.Restart(lead)
 		}
 		wg.Wait()
 		rows, meta, err := cl.KeyValues(t.Context(), "job/")
@@ -361,7 +276,7 @@ func TestCluster_Reads(t *testing.T) {
 func TestCluster_TooManyRequests(t *testing.T) {
 	for _, batching := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
-			c := newTunedCluster(t, func(c *server.Config) { c.MaxRequests = 50 })
+			c := newCluster(t, func(c *stave.Config) { c.MaxRequests = 50 })
 			cl := c.client(client.WithBatching(batching))
 			var wg sync.WaitGroup
 			for i := range 200 {
@@ -398,7 +313,7 @@ func TestCluster_TokenEndsDuringWrite(t *testing.T) {
 				do(catalog.Grant{Principal: who, Right: catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}})
 			}
 			var snapshot bytes.Buffer
-			if _, err := c.members["n1"].node.Snapshot(t.Context(), raftnode.Linearizable, &snapshot); err != nil {
+			if _, err := c.node("n1").Snapshot(t.Context(), raftnode.Linearizable, &snapshot); err != nil {
 				t.Fatal(err)
 			}
 			text, hash := api.NewToken("ops")
@@ -408,8 +323,8 @@ func TestCluster_TokenEndsDuringWrite(t *testing.T) {
 			if _, _, err := ops.Databases(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			for a := range c.members {
-				for b := range c.members {
+			for _, a := range c.IDs() {
+				for _, b := range c.IDs() {
 					if a != b {
 						c.net.Delay(a, b, 60*time.Millisecond)
 					}
@@ -420,7 +335,7 @@ func TestCluster_TokenEndsDuringWrite(t *testing.T) {
 				lead /= 2
 			}
 			time.Sleep(time.Until(ends) - lead)
-			before := c.members["n1"].node.State().Incarnation()
+			before := c.node("n1").State().Incarnation()
 			var err error
 			if restore {
 				for leader := false; !leader; leader = !errors.Is(err, catalog.ErrNotLeader) {
@@ -435,7 +350,7 @@ func TestCluster_TokenEndsDuringWrite(t *testing.T) {
 				_, err = ops.Do(t.Context(), catalog.PutKV{Key: "k"})
 			}
 			time.Sleep(5 * time.Second)
-			st := c.members["n1"].node.State()
+			st := c.node("n1").State()
 			_, written := st.KeyValue("k")
 			if changed := written || st.Incarnation() != before; changed && err != nil && !errors.Is(err, catalog.ErrOutcomeUnknown) {
 				t.Errorf("restore %v: it was executed, and returned %v", restore, err)

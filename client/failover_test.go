@@ -28,8 +28,8 @@ func TestFailover_CallsFollowNewLeader(t *testing.T) {
 					time.Sleep(530 * time.Millisecond)
 					write()
 				}
-				old := c.members["n1"].node.Leader()
-				for id := range c.members {
+				old := c.node("n1").Leader()
+				for _, id := range c.IDs() {
 					c.net.CutBoth(id, old)
 				}
 				if wholeHost {
@@ -44,8 +44,8 @@ func TestFailover_CallsFollowNewLeader(t *testing.T) {
 					}
 				})
 				for elected, start := false, time.Now(); !elected && time.Since(start) < time.Minute; time.Sleep(time.Millisecond) {
-					for id, m := range c.members {
-						elected = elected || id != old && m.node.Leads()
+					for _, id := range c.IDs() {
+						elected = elected || id != old && c.node(id).Leads()
 					}
 				}
 				serving := time.Now()

@@ -71,7 +71,7 @@ func TestCluster_LeaderOutOfReach(t *testing.T) {
 		if _, err := c.client().Do(t.Context(), catalog.PutKV{Key: "k"}); err != nil {
 			t.Fatal(err)
 		}
-		leader, follower := c.members["n1"].node.Leader(), "n1"
+		leader, follower := c.node("n1").Leader(), "n1"
 		if leader == follower {
 			follower = "n2"
 		}

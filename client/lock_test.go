@@ -25,7 +25,7 @@ func (c *cluster) on(host string) *client.Client {
 
 // cutOff cuts a host from all nodes, or connects it again.
 func (c *cluster) cutOff(host string, cut bool) {
-	for id := range c.peers {
+	for _, id := range c.IDs() {
 		if cut {
 			c.net.CutBoth(host, id)
 		} else {
@@ -182,17 +182,12 @@ func TestLock_Contenders(t *testing.T) {
 		for i := range 5 {
 			all.Go(func() { r.contend(ctx, fmt.Sprint("c", i), rand.New(rand.NewPCG(seed, uint64(i)))) })
 		}
-		observer := r.client()
 		for range kills {
 			time.Sleep(25 * time.Second)
-			if _, _, err := observer.KeyValues(t.Context(), "none"); err != nil {
-				t.Error(err)
-			}
-			if lead := r.members[observer.State().Leader]; lead != nil {
-				lead.stop()
-				time.Sleep(5 * time.Second)
-				r.members[lead.id] = r.open(lead.id)
-			}
+			lead := r.Leader()
+			r.Crash(lead)
+			time.Sleep(5 * time.Second)
+			r.Restart(lead)
 		}
 		all.Wait()
 		last, events := uint64(0), 0
@@ -219,8 +214,8 @@ func TestSession_Outage(t *testing.T) {
 		s := openSession(t, cl, 3*time.Second)
 		l := lock(t, s, "a")
 		lock(t, s, "b")
-		for id := range c.peers {
-			for other := range c.peers {
+		for _, id := range c.IDs() {
+			for _, other := range c.IDs() {
 				c.net.CutBoth(id, other)
 			}
 		}

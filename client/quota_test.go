@@ -13,7 +13,7 @@ import (
 func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		n, cl := c.members["n1"].node, c.client()
+		n, cl := c.node("n1"), c.client()
 		if _, err := cl.Do(t.Context(), catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}}); err != nil {
 			t.Fatal(err)
 		}

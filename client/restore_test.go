@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"sync"
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,7 +18,7 @@ import (
 func (c *cluster) backup() []byte {
 	c.t.Helper()
 	var b bytes.Buffer
-	if _, err := c.members["n1"].node.Snapshot(c.t.Context(), raftnode.Linearizable, &b); err != nil {
+	if _, err := c.node("n1").Snapshot(c.t.Context(), raftnode.Linearizable, &b); err != nil {
 		c.t.Fatal(err)
 	}
 	return b.Bytes()
@@ -27,33 +27,24 @@ func (c *cluster) backup() []byte {
 // restoreBackup restores a snapshot as soon as there is a leader.
 func (c *cluster) restoreBackup(backup []byte) {
 	c.t.Helper()
-	for range 100 {
-		for _, m := range c.members {
-			_, err := m.node.Restore(c.t.Context(), bytes.NewReader(backup))
-			if err == nil {
-				return
-			}
-			if !errors.Is(err, raftnode.ErrNotLeader) {
+	if _, err := c.node(c.Leader()).Restore(c.t.Context(), bytes.NewReader(backup)); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// restartAll crashes and restarts all nodes. Without their data, they form a new cluster at the same addresses.
+func (c *cluster) restartAll(keepData bool) {
+	for i, id := range c.IDs() {
+		if c.Crash(id); !keepData {
+			if err := os.RemoveAll(c.dirs[i]); err != nil {
 				c.t.Fatal(err)
 			}
 		}
-		time.Sleep(100 * time.Millisecond)
 	}
-	c.t.Fatal("no leader")
-}
-
-// restartIn restarts all nodes with their data below dir. An empty directory creates a new
-// cluster at the same addresses.
-func (c *cluster) restartIn(dir string) {
-	for _, m := range c.members {
-		m.stop()
+	for _, id := range c.IDs() {
+		c.Restart(id)
 	}
-	c.dir = dir
-	var wg sync.WaitGroup
-	for id, m := range c.members {
-		wg.Go(func() { *m = *c.open(id) })
-	}
-	wg.Wait()
+	c.WaitReady()
 }
 
 func registerTablet(t *testing.T, c *client.Client) catalog.Lease {
@@ -76,8 +67,8 @@ func registerTablet(t *testing.T, c *client.Client) catalog.Lease {
 func TestRestore_WaitsForHolders(t *testing.T) {
 	t.Parallel()
 	for name, restore := range map[string]func(*cluster, []byte){
-		"twice, then restart": func(c *cluster, b []byte) { c.restoreBackup(b); c.restoreBackup(b); c.restartIn(c.dir) },
-		"new cluster":         func(c *cluster, b []byte) { c.restartIn(c.t.TempDir()); c.restoreBackup(b) },
+		"twice, then restart": func(c *cluster, b []byte) { c.restoreBackup(b); c.restoreBackup(b); c.restartAll(true) },
+		"new cluster":         func(c *cluster, b []byte) { c.restartAll(false); c.restoreBackup(b) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -127,17 +118,17 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 		}
 		old := c.client(client.WithFollowRestore())
 		oldSession, oldLock, oldLease := acquire(old)
-		c.restartIn(t.TempDir())
+		c.restartAll(false)
 		cl := c.client()
 		_, newLock, _ := acquire(cl)
 
 		if _, err := old.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{oldLock.Guard()}}); !errors.Is(err, catalog.ErrVersionConflict) {
 			t.Errorf("old guard: %v", err)
 		}
-		if err := c.members["n1"].node.RenewClient(t.Context(), oldSession.ID()); !errors.Is(err, catalog.ErrSessionExpired) {
+		if err := c.node("n1").RenewClient(t.Context(), oldSession.ID()); !errors.Is(err, catalog.ErrSessionExpired) {
 			t.Errorf("renew the old session: %v", err)
 		}
-		if lost, err := c.members["n1"].node.KeepAlive(t.Context(), []catalog.Lease{oldLease}); err != nil || len(lost) != 1 {
+		if lost, err := c.node("n1").KeepAlive(t.Context(), []catalog.Lease{oldLease}); err != nil || len(lost) != 1 {
 			t.Errorf("renew the old lease: lost %v, error %v", lost, err)
 		}
 		if err := errors.Join(oldLock.Unlock(t.Context()), oldSession.Close()); err != nil {

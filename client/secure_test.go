@@ -76,9 +76,9 @@ func TestCluster_CertificatesReplaced(t *testing.T) {
 			time.Sleep(40 * time.Second)
 			c.certify()
 			time.Sleep(10 * time.Second) // nodes check every five seconds
-			for id := range c.members {
+			for _, id := range c.IDs() {
 				c.net.Reset("client", id)
-				for other := range c.members {
+				for _, other := range c.IDs() {
 					c.net.Reset(id, other)
 				}
 			}

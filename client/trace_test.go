@@ -9,6 +9,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -41,7 +42,7 @@ func TestTracing_OneTrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		seen := tracetest.NewInMemoryExporter()
 		tp := sdktrace.NewTracerProvider(sdktrace.WithSyncer(seen))
-		c := newTracedCluster(t, tp)
+		c := newCluster(t, func(c *stave.Config) { c.TracerProvider = tp })
 		whole := []string{
 			"internal propose PutKV", "server stave.v1.KV/Put", "client stave.v1.KV/Put", "internal call stave.v1.KV/Put", "internal job",
 		}

@@ -30,14 +30,14 @@ func TestCluster_WatchUnread(t *testing.T) {
 		}
 		cut := 0.0
 		for began := time.Now(); cut == 0 && time.Since(began) < 5*time.Minute; time.Sleep(5 * time.Second) {
-			for _, m := range c.members {
-				families, err := m.reg.Gather()
-				if err != nil {
-					t.Fatal(err)
-				}
-				for _, f := range families {
+			families, err := c.metrics.Gather()
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, f := range families {
+				for _, m := range f.GetMetric() {
 					if f.GetName() == "stave_server_streams_cut_total" {
-						cut += f.GetMetric()[0].GetCounter().GetValue()
+						cut += m.GetCounter().GetValue()
 					}
 				}
 			}

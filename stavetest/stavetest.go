@@ -234,6 +234,17 @@ func (c *Cluster) Stop(id string) {
 	}
 }
 
+// Crash stops a node without transferring its leadership or finishing its calls. As when a process is killed,
+// its connections are reset. It has no effect on a stopped node.
+func (c *Cluster) Crash(id string) {
+	c.t.Helper()
+	if s := c.Server(id); s != nil {
+		delete(c.servers, id)
+		c.net.Crash(id)
+		_ = s.Close() //nolint:errcheck // its listeners have failed
+	}
+}
+
 // Restart stops a node if it is running, and starts it with its data. It does not wait for the node to
 // catch up; see WaitReady.
 func (c *Cluster) Restart(id string) {

@@ -19,11 +19,10 @@ import (
 
 	"github.com/parquet-go/parquet-go"
 
+	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
-	"github.com/stavedb/stave/internal/server"
-	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -61,24 +60,14 @@ func listen(t *testing.T) net.Listener {
 // newCluster starts a node and a bucket server, and returns the address of the node.
 func newCluster(t *testing.T) (string, *client.Client) {
 	t.Helper()
-	dir, l, raft := t.TempDir(), listen(t), "127.0.0.1:0"
-	n, err := raftnode.Open(t.Context(), raftnode.Config{
-		ID: "n1", Dir: filepath.Join(dir, "n1"), RaftAddr: raft, InitialCluster: map[string]string{"n1": raft}, APIAddr: l.Addr().String(),
-	})
+	dir := t.TempDir()
+	s, err := stave.Start(t.Context(), stave.Config{Dir: filepath.Join(dir, "n1"), APIAddr: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv, err := server.New(server.Config{Node: n, SpoolDir: dir})
-	if err != nil {
-		t.Fatal(err)
-	}
-	c, err := client.New([]string{l.Addr().String()}, client.WithTimeout(time.Minute))
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := s.Client()
 	ctx, cancel := context.WithCancel(context.Background())
-	served, kept := make(chan error, 1), make(chan error, 1)
-	go func() { served <- srv.Serve(l, nil) }()
+	kept := make(chan error, 1)
 	buckets := kv.New(kv.Config{ID: 0, Dir: filepath.Join(dir, "buckets"), TTL: time.Minute, Client: c})
 	go func() { kept <- buckets.Run(ctx, listen(t)) }()
 	t.Cleanup(func() {
@@ -86,12 +75,9 @@ func newCluster(t *testing.T) (string, *client.Client) {
 		if err := <-kept; err != nil {
 			t.Error(err)
 		}
-		_ = c.Close()
-		_ = srv.Close(ctx)
-		<-served
-		_ = n.Close()
+		_ = s.Close()
 	})
-	return l.Addr().String(), c
+	return s.APIAddr(), c
 }
 
 // writer puts rows with unique values.

@@ -213,6 +213,9 @@ type Host struct {
 	name string
 }
 
+// Network returns the network that the host belongs to.
+func (h *Host) Network() *Network { return h.n }
+
 // Listen starts to accept connections for an address, which is any string not
 // yet listened on. An address that ends in ":0" gets a free port.
 func (h *Host) Listen(addr string) (net.Listener, error) {

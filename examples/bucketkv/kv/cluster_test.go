@@ -6,16 +6,14 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"path/filepath"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
-	"github.com/stavedb/stave/internal/server"
-	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -26,31 +24,12 @@ const orders = "shop.orders"
 func newCluster(t *testing.T) string {
 	t.Helper()
 	t.Parallel()
-	dir, raft := t.TempDir(), "127.0.0.1:0"
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	s, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), APIAddr: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, err := raftnode.Open(t.Context(), raftnode.Config{
-		ID: "n1", Dir: filepath.Join(dir, "n1"), RaftAddr: raft, InitialCluster: map[string]string{"n1": raft}, APIAddr: l.Addr().String(),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	srv, err := server.New(server.Config{Node: n, SpoolDir: dir})
-	if err != nil {
-		t.Fatal(err)
-	}
-	done := make(chan error, 1)
-	go func() { done <- srv.Serve(l, nil) }()
-	t.Cleanup(func() {
-		ctx, cancel := context.WithCancel(context.Background())
-		cancel()
-		_ = srv.Close(ctx)
-		<-done
-		_ = n.Close()
-	})
-	return l.Addr().String()
+	t.Cleanup(func() { _ = s.Close() })
+	return s.APIAddr()
 }
 
 func newClient(t *testing.T, addr string) *client.Client {
