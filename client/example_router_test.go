@@ -20,7 +20,7 @@ type sendFunc func(ctx context.Context, leader routing.Leader, r routing.Request
 // partition has another bucket count than the route assumed.
 func putRow(ctx context.Context, router *client.Router, row []routing.Value, send sendFunc) (route routing.Route, err error) {
 	for range 5 {
-		route, err = router.Route(ctx, row)
+		route, err = router.Route(ctx, row, client.CreatePartition())
 		for attempt := 1; err == nil; attempt++ {
 			if leader, ok := route.Leader(); ok {
 				err = send(ctx, leader, route.Request())
@@ -48,7 +48,7 @@ func ExampleClient_OpenRouter() {
 		log.Fatal(err)
 	}
 	defer c.Close()
-	router, err := c.OpenRouter(ctx, "shop.orders", client.RouterOptions{Create: true})
+	router, err := c.OpenRouter(ctx, "shop.orders")
 	if err != nil {
 		log.Fatal(err)
 	}

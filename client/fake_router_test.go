@@ -118,7 +118,7 @@ func (f *fake) traffic() *traffic {
 
 func openRouter(t testing.TB, c *Client, o RouterOptions) *Router {
 	t.Helper()
-	r, err := c.OpenRouter(t.Context(), orders, o)
+	r, err := c.OpenRouterWith(t.Context(), orders, o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,9 +126,9 @@ func openRouter(t testing.TB, c *Client, o RouterOptions) *Router {
 	return r
 }
 
-func mustRoute(t testing.TB, r *Router, row []routing.Value) routing.Route {
+func mustRoute(t testing.TB, r *Router, row []routing.Value, opts ...RouteOption) routing.Route {
 	t.Helper()
-	out, err := r.Route(t.Context(), row)
+	out, err := r.Route(t.Context(), row, opts...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,9 +21,6 @@ const (
 
 // RouterOptions configure a router. Zero values mean the default.
 type RouterOptions struct {
-	// Create creates a missing partition when a row needs it. Default: the row is refused with
-	// catalog.ErrPartitionNotExists.
-	Create bool
 	// Assign spreads the rows of a table without bucket key; default routing.Sticky.
 	Assign routing.AssignMode
 	// Partitions limits the partitions that are cached. Beyond the limit, the router drops all of
@@ -61,6 +58,21 @@ func (o RouterOptions) validate() error {
 	return errors.Join(errs...)
 }
 
+// RouteOption changes one call of Router.Do, Route or RouteAll.
+type RouteOption struct{ create bool }
+
+// CreatePartition creates the partition of a row if it does not exist. Without this option, the call
+// fails with catalog.ErrPartitionNotExists. Use it for writes only, so that a read of a mistyped
+// partition creates nothing.
+func CreatePartition() RouteOption { return RouteOption{create: true} }
+
+func mergeRouteOptions(opts []RouteOption) (all RouteOption) {
+	for _, o := range opts {
+		all.create = all.create || o.create
+	}
+	return all
+}
+
 // Router maps the rows of one table to the partition, the bucket, which depends on that partition's
 // own count, and its leader. Routes of cached partitions cost no I/O. The router follows the
 // table's path: if the table is dropped and created again, it returns the routes of the new table.
@@ -82,9 +94,14 @@ type Router struct {
 }
 
 // OpenRouter reads a table and returns a router of its rows. Errors: catalog.ErrTableNotExist,
-// catalog.ErrTableImporting, those of routing.NewTableKeys, those of a read, and an error that
-// names every wrong option. Close ends the router; so does closing the client.
-func (c *Client) OpenRouter(ctx context.Context, table string, o RouterOptions) (*Router, error) {
+// catalog.ErrTableImporting, those of routing.NewTableKeys, and those of a read. Closing the client
+// also closes the router.
+func (c *Client) OpenRouter(ctx context.Context, table string) (*Router, error) {
+	return c.OpenRouterWith(ctx, table, RouterOptions{})
+}
+
+// OpenRouterWith is like OpenRouter, with options. Its error names every invalid option.
+func (c *Client) OpenRouterWith(ctx context.Context, table string, o RouterOptions) (*Router, error) {
 	o = o.withDefaults()
 	if err := o.validate(); err != nil {
 		return nil, fmt.Errorf("router of %s: %w", table, err)
@@ -120,7 +137,7 @@ func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 
 // Route returns the route of a row. A cached partition costs no I/O and no allocation. Otherwise
 // the call blocks until one layout has the partition's id and count, and the bucket is computed
-// with that layout; with RouterOptions.Create a missing partition is created first. However many
+// with that layout; with CreatePartition a missing partition is created first. However many
 // callers wait, at most one lookup and one creation are in flight per partition.
 //
 // row has one value per column, in order; it is not kept. It may lack columns that were added to the
@@ -130,25 +147,25 @@ func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 // count cannot be known; catalog.ErrBusy beyond RouterOptions.Pending; a *CallError if the cluster
 // did not answer, ctx ended or the router was closed. If one partition is refused, rows of other
 // partitions are still routed.
-func (r *Router) Route(ctx context.Context, row []routing.Value) (route routing.Route, err error) {
+func (r *Router) Route(ctx context.Context, row []routing.Value, opts ...RouteOption) (route routing.Route, err error) {
 	l := r.layout.current.Load()
 	if l == nil {
-		return r.resolve(ctx, row)
+		return r.resolve(ctx, row, opts)
 	}
 	if l.RouteShort(&route, row) {
 		return route, nil
 	}
-	return r.routeIn(ctx, l, row)
+	return r.routeIn(ctx, l, row, opts)
 }
 
 // routeIn routes with the cached layout. If a partition is missing there, it looks the partition
 // up.
-func (r *Router) routeIn(ctx context.Context, l *routing.Layout, row []routing.Value) (routing.Route, error) {
+func (r *Router) routeIn(ctx context.Context, l *routing.Layout, row []routing.Value, opts []RouteOption) (routing.Route, error) {
 	s := r.scratch.Get().(*routing.Scratch)
 	out, err := l.RouteAny(row, s, r.layout.assign)
 	r.scratch.Put(s)
 	if err != nil && lookupHelps(err) {
-		return r.resolve(ctx, row)
+		return r.resolve(ctx, row, opts)
 	}
 	return out, err
 }
@@ -159,7 +176,7 @@ func lookupHelps(err error) bool {
 }
 
 // resolve looks the partition of a row up and routes with the layout found.
-func (r *Router) resolve(ctx context.Context, row []routing.Value) (routing.Route, error) {
+func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteOption) (routing.Route, error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
 	l, err := r.Layout(ctx)
@@ -177,7 +194,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value) (routing.Rout
 			return routing.Route{}, nerr
 		}
 		table := l.Table()
-		if l, nerr = r.find.get(ctx, lookupKey{name, r.o.Create, catalog.Some(table.ID)}, false); nerr != nil {
+		if l, nerr = r.find.get(ctx, lookupKey{name, mergeRouteOptions(opts).create, catalog.Some(table.ID)}, false); nerr != nil {
 			return routing.Route{}, nerr
 		}
 		if errors.Is(err, catalog.ErrStaleMetadata) && l.Table().ID == table.ID { // the partition was read again, so this answer is final
@@ -200,10 +217,10 @@ func partitionOf(l *routing.Layout, row []routing.Value) (string, error) {
 	return string(name), err
 }
 
-// RouteAll routes many rows; unknown partitions are looked up and created at the same time. errs is
-// nil if every row has a route. Otherwise it has one entry per row, nil for a row that has a route.
-// The rows of one partition are routed with one layout.
-func (r *Router) RouteAll(ctx context.Context, rows [][]routing.Value) (routes []routing.Route, errs []error) {
+// RouteAll routes many rows. Unknown partitions are looked up, and with CreatePartition created, at
+// the same time. errs is nil if every row has a route. Otherwise it has one entry per row, nil for a
+// row that has a route. The rows of one partition are routed with one layout.
+func (r *Router) RouteAll(ctx context.Context, rows [][]routing.Value, opts ...RouteOption) (routes []routing.Route, errs []error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
 	routes, errs = make([]routing.Route, len(rows)), make([]error, len(rows))
@@ -225,7 +242,7 @@ func (r *Router) RouteAll(ctx context.Context, rows [][]routing.Value) (routes [
 			}
 			unknown[missing.Name] = append(unknown[missing.Name], i)
 		} else if err != nil {
-			routes[i], errs[i] = r.Route(ctx, row)
+			routes[i], errs[i] = r.Route(ctx, row, opts...)
 		}
 	}
 	for chunk := range slices.Chunk(names, max(r.o.Pending/2, 1)) { // leave room for other callers
@@ -233,13 +250,13 @@ func (r *Router) RouteAll(ctx context.Context, rows [][]routing.Value) (routes [
 		for _, name := range chunk {
 			wg.Go(func() {
 				var s routing.Scratch
-				l, err := r.find.get(ctx, lookupKey{name, r.o.Create, catalog.Some(table)}, false)
+				l, err := r.find.get(ctx, lookupKey{name, mergeRouteOptions(opts).create, catalog.Some(table)}, false)
 				for _, i := range unknown[name] {
 					switch {
 					case err != nil:
 						errs[i] = err
 					case l.Table().ID != table: // a new table, in which the row may have another partition
-						routes[i], errs[i] = r.Route(ctx, rows[i])
+						routes[i], errs[i] = r.Route(ctx, rows[i], opts...)
 					default:
 						routes[i], errs[i] = l.RouteAny(rows[i], &s, r.layout.assign)
 					}

@@ -76,9 +76,9 @@ func cold(b *testing.B, exist bool) {
 				f.must(createDTs(names[at : at+1000]...))
 			}
 		}
-		r := openRouter(b, f.client(WithTimeout(time.Minute)), RouterOptions{Create: !exist})
+		r := openRouter(b, f.client(WithTimeout(time.Minute)), RouterOptions{})
 		b.StartTimer()
-		if _, errs := r.RouteAll(b.Context(), rows); errs != nil {
+		if _, errs := r.RouteAll(b.Context(), rows, CreatePartition()); errs != nil {
 			b.Fatal(errs)
 		}
 	}

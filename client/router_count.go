@@ -11,7 +11,7 @@ import (
 
 // CountSource answers the questions of routing.Channels from the cluster's metadata. Create, which
 // Channels calls in strict mode, creates a missing partition and returns its id and count from one
-// layout, whatever RouterOptions.Create says.
+// layout.
 //
 // The source is for the keys of the table that the router has cached now. Once another table has
 // its name, every answer is catalog.ErrTableNotExist: the rows need new Channels.

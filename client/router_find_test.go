@@ -76,7 +76,7 @@ func TestRouter_CreationOvertaken(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				f := newFake(t, 1).keyed(2)
-				r := openRouter(t, f.client(), RouterOptions{Create: true})
+				r := openRouter(t, f.client(), RouterOptions{})
 				done := false
 				f.hook(func(_ *fakeNode, req any) error {
 					if _, ok := req.(*pb.CreatePartitionsRequest); ok && !done {
@@ -85,7 +85,7 @@ func TestRouter_CreationOvertaken(t *testing.T) {
 					}
 					return nil
 				}, nil)
-				if out := mustRoute(t, r, rowOf(3, "new")); out.Count != 5 {
+				if out := mustRoute(t, r, rowOf(3, "new"), CreatePartition()); out.Count != 5 {
 					t.Errorf("%+v", out)
 				}
 			})
@@ -126,12 +126,12 @@ func TestRouter_WhatAnswersTakeAway(t *testing.T) {
 // Rows of more partitions than RouterOptions.Pending are routed in turn.
 func TestRouter_ManyAtOnce(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		r := openRouter(t, newFake(t, 1).keyed(2).client(), RouterOptions{Create: true, Pending: 4})
+		r := openRouter(t, newFake(t, 1).keyed(2).client(), RouterOptions{Pending: 4})
 		rows := make([][]routing.Value, 30)
 		for i := range rows {
 			rows[i] = rowOf(1, fmt.Sprint("p", i))
 		}
-		if _, errs := r.RouteAll(t.Context(), rows); errs != nil {
+		if _, errs := r.RouteAll(t.Context(), rows, CreatePartition()); errs != nil {
 			t.Error(errs)
 		}
 	})
@@ -142,7 +142,7 @@ func TestRouter_ShareCalls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const partitions, bad = 1000, 77
 		f := newFake(t, 1).keyed(2)
-		r := openRouter(t, f.client(), RouterOptions{Create: true})
+		r := openRouter(t, f.client(), RouterOptions{})
 		for _, prefix := range []string{"new", "with one that is bad"} {
 			n := f.traffic()
 			rows := make([][]routing.Value, partitions)
@@ -152,7 +152,7 @@ func TestRouter_ShareCalls(t *testing.T) {
 			if prefix != "new" {
 				rows[bad] = rowOf(1, "__reserved")
 			}
-			_, errs := r.RouteAll(t.Context(), rows)
+			_, errs := r.RouteAll(t.Context(), rows, CreatePartition())
 			if (errs != nil) != (prefix != "new") {
 				t.Errorf("%s: %v", prefix, errs)
 			}

@@ -94,14 +94,14 @@ func TestRouter_OtherPartitionKeys(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				f := newFake(t, 1)
 				f.must(catalog.CreateDatabase{Name: "shop"}, table("dt", "region"))
-				r := openRouter(t, f.client(), RouterOptions{Create: true})
+				r := openRouter(t, f.client(), RouterOptions{})
 				f.must(catalog.DropTable{Table: orders}, table(keys...))
 				row := []routing.Value{routing.Int(7), routing.String("1224"), routing.String("eu")}
 				if many {
-					if _, errs := r.RouteAll(t.Context(), [][]routing.Value{row}); errs != nil {
+					if _, errs := r.RouteAll(t.Context(), [][]routing.Value{row}, CreatePartition()); errs != nil {
 						t.Errorf("%s: %v", want, errs)
 					}
-				} else if _, err := r.Route(t.Context(), row); err != nil {
+				} else if _, err := r.Route(t.Context(), row, CreatePartition()); err != nil {
 					t.Errorf("%s: %v", want, err)
 				}
 				now, _ := f.state.Table(orders)

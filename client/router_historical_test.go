@@ -34,9 +34,9 @@ func (f *fake) historical() *fake {
 func TestS89_HistoricalLookup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).historical()
-		r := openRouter(t, f.client(), RouterOptions{Create: true})
+		r := openRouter(t, f.client(), RouterOptions{})
 		row := rowOf(9, "2020")
-		was := mustRoute(t, r, row)
+		was := mustRoute(t, r, row, CreatePartition())
 		f.must(dropDTs("2020"))
 		reader := openRouter(t, f.client(), RouterOptions{})
 		_, err := reader.Route(t.Context(), row)

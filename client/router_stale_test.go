@@ -153,22 +153,22 @@ func TestRouter_TableRecreated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		f.must(createDTs("p1"))
-		r := openRouter(t, f.client(), RouterOptions{Create: true})
-		old := mustRoute(t, r, rowOf(3, "p1"))
+		r := openRouter(t, f.client(), RouterOptions{})
+		old := mustRoute(t, r, rowOf(3, "p1"), CreatePartition())
 		f.must(catalog.DropTable{Table: orders})
 		_, err := r.Retry(t.Context(), old, 1, catalog.ErrTableNotExist)
 		wantCode(t, "dropped", err, catalog.ErrTableNotExist)
 		for range 2 {
-			_, err = r.Route(t.Context(), rowOf(3, "p1"))
+			_, err = r.Route(t.Context(), rowOf(3, "p1"), CreatePartition())
 			wantCode(t, "gone", err, catalog.ErrTableNotExist)
 		}
 		f.must(createOrders(3))
-		if out := mustRoute(t, r, rowOf(3, "p1")); out.Table == old.Table || out.Count != 3 {
+		if out := mustRoute(t, r, rowOf(3, "p1"), CreatePartition()); out.Table == old.Table || out.Count != 3 {
 			t.Errorf("%+v", out)
 		}
 		f.must(catalog.DropTable{Table: orders}, createOrders(5))
 		// A new partition is created in the current table.
-		if out := mustRoute(t, r, rowOf(3, "p2")); out.Count != 5 {
+		if out := mustRoute(t, r, rowOf(3, "p2"), CreatePartition()); out.Count != 5 {
 			t.Errorf("%+v", out)
 		}
 	})
@@ -205,11 +205,11 @@ func TestRouter_RefusedAfterRestore(t *testing.T) {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 1).keyed(2)
 			f.must(createDTs("p1"))
-			r := openRouter(t, f.client(), RouterOptions{Create: true})
-			restored := mustRoute(t, r, rowOf(3, "p1"))
+			r := openRouter(t, f.client(), RouterOptions{})
+			restored := mustRoute(t, r, rowOf(3, "p1"), CreatePartition())
 			_, err := r.Retry(t.Context(), restored, 1, code)
 			wantCode(t, "refused", err, code)
-			if again := mustRoute(t, r, rowOf(3, "p1")); again.BatchKey() != restored.BatchKey() {
+			if again := mustRoute(t, r, rowOf(3, "p1"), CreatePartition()); again.BatchKey() != restored.BatchKey() {
 				t.Errorf("%v: %+v, then %+v", code, restored, again)
 			}
 		})
@@ -249,7 +249,7 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 		c := f.client()
 		routers := make([]*Router, 6)
 		for i := range routers {
-			routers[i] = openRouter(t, c, RouterOptions{Create: i%2 == 0, Partitions: 2 + 4*i})
+			routers[i] = openRouter(t, c, RouterOptions{Partitions: 2 + 4*i})
 		}
 		home := map[string]int32{}
 		place := func(r routing.Route, key int32) {
@@ -282,9 +282,10 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 				}
 			}
 			for range 10 {
-				r, key := routers[rnd.IntN(len(routers))], int32(rnd.IntN(50))
-				out, err := serve(t, f, r, rowOf(key, fmt.Sprint("p", rnd.IntN(4))), refused)
-				if errors.Is(err, catalog.ErrPartitionNotExists) && !r.o.Create {
+				i, key := rnd.IntN(len(routers)), int32(rnd.IntN(50))
+				opt := RouteOption{create: i%2 == 0}
+				out, err := serve(t, f, routers[i], rowOf(key, fmt.Sprint("p", rnd.IntN(4))), refused, opt)
+				if errors.Is(err, catalog.ErrPartitionNotExists) && !opt.create {
 					continue
 				} else if err != nil {
 					t.Fatal(err)
@@ -304,11 +305,11 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 }
 
 // serve routes a row and sends it until the leader of its bucket accepts it, as a client does.
-func serve(t *testing.T, f *fake, r *Router, row []routing.Value, refused map[catalog.Code]int) (routing.Route, error) {
+func serve(t *testing.T, f *fake, r *Router, row []routing.Value, refused map[catalog.Code]int, opts ...RouteOption) (routing.Route, error) {
 	t.Helper()
 	var err error
 	for range 4 {
-		out, rerr := r.Route(t.Context(), row)
+		out, rerr := r.Route(t.Context(), row, opts...)
 		if rerr != nil {
 			return out, rerr
 		}

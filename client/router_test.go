@@ -33,7 +33,7 @@ func TestRouter_OneCall(t *testing.T) {
 	}
 }
 
-// S66: without RouterOptions.Create, a row of a missing partition is refused, and nothing is
+// S66: without CreatePartition, a row of a missing partition is refused, and nothing is
 // created.
 func TestS66_DynamicPartitionOff(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -54,12 +54,12 @@ func TestS67_DynamicPartitionOn(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)
 		f.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: 10}})
-		r := openRouter(t, f.client(), RouterOptions{Create: true})
+		r := openRouter(t, f.client(), RouterOptions{})
 		var rows [][]routing.Value
 		for i := range 5 {
 			rows = append(rows, rowOf(int32(i), fmt.Sprint(i)))
 		}
-		routes, errs := r.RouteAll(t.Context(), rows)
+		routes, errs := r.RouteAll(t.Context(), rows, CreatePartition())
 		if errs != nil {
 			t.Fatal(errs)
 		}
@@ -73,7 +73,7 @@ func TestS67_DynamicPartitionOn(t *testing.T) {
 		for i := range 20 {
 			rows = append(rows, rowOf(1, fmt.Sprint(i)))
 		}
-		routes, errs = r.RouteAll(t.Context(), rows)
+		routes, errs = r.RouteAll(t.Context(), rows, CreatePartition())
 		made, full := 0, 0
 		for i := range rows {
 			switch {
@@ -88,9 +88,9 @@ func TestS67_DynamicPartitionOn(t *testing.T) {
 		if made != 10 || full != 10 {
 			t.Errorf("%d rows have a route and %d are too many", made, full)
 		}
-		_, err := r.Route(t.Context(), rowOf(1, "eleventh"))
+		_, err := r.Route(t.Context(), rowOf(1, "eleventh"), CreatePartition())
 		wantCode(t, "the eleventh", err, catalog.ErrPartitionMaxNum)
-		mustRoute(t, r, rowOf(9, "4"))
+		mustRoute(t, r, rowOf(9, "4"), CreatePartition())
 	})
 }
 
@@ -112,14 +112,14 @@ func TestS68_LookupOfMissing(t *testing.T) {
 func TestRouter_ThousandCallers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2).keyed(4)
-		r := openRouter(t, f.client(), RouterOptions{Create: true})
+		r := openRouter(t, f.client(), RouterOptions{})
 		n := f.traffic()
 		var wg sync.WaitGroup
 		var mu sync.Mutex
 		seen := map[routing.BatchKey]int{}
 		for range 1000 {
 			wg.Go(func() {
-				out, err := r.Route(t.Context(), rowOf(1, "new"))
+				out, err := r.Route(t.Context(), rowOf(1, "new"), CreatePartition())
 				if err != nil {
 					t.Error(err)
 				}
@@ -140,7 +140,7 @@ func TestRouter_ThousandCallers(t *testing.T) {
 func TestRouter_Blocked(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)
-		r := openRouter(t, f.client(), RouterOptions{Create: true, Pending: 500})
+		r := openRouter(t, f.client(), RouterOptions{Pending: 500})
 		hold := make(chan struct{})
 		f.mu.Lock()
 		f.before = func(*fakeNode, any) error { f.mu.Unlock(); <-hold; f.mu.Lock(); return nil }
@@ -154,7 +154,7 @@ func TestRouter_Blocked(t *testing.T) {
 		errs := make(chan error, 1000)
 		for i := range 1000 {
 			wg.Go(func() {
-				_, err := r.Route(ctx, rowOf(1, fmt.Sprint("p", i%500)))
+				_, err := r.Route(ctx, rowOf(1, fmt.Sprint("p", i%500)), CreatePartition())
 				errs <- err
 			})
 		}
@@ -167,11 +167,11 @@ func TestRouter_Blocked(t *testing.T) {
 			t.Errorf("%d lookups, %d pending", r.find.count, len(r.find.pending))
 		}
 		r.find.mu.Unlock()
-		_, err := r.Route(ctx, rowOf(1, "more"))
+		_, err := r.Route(ctx, rowOf(1, "more"), CreatePartition())
 		wantCode(t, "beyond the limit", err, catalog.ErrBusy)
 		short, stop := context.WithCancel(ctx)
 		stop()
-		_, err = r.Route(short, rowOf(1, "p7"))
+		_, err = r.Route(short, rowOf(1, "p7"), CreatePartition())
 		if !errors.Is(err, context.Canceled) {
 			t.Errorf("canceled: %v", err)
 		}
@@ -184,7 +184,7 @@ func TestRouter_Blocked(t *testing.T) {
 				t.Fatalf("after close: %v", err)
 			}
 		}
-		_, err = r.Route(ctx, rowOf(1, "p7"))
+		_, err = r.Route(ctx, rowOf(1, "p7"), CreatePartition())
 		if !errors.Is(err, ErrClosed) {
 			t.Errorf("a closed router: %v", err)
 		}
@@ -196,7 +196,7 @@ func TestRouter_Blocked(t *testing.T) {
 func TestRouter_OneLayout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
-		r := openRouter(t, f.client(), RouterOptions{Create: true})
+		r := openRouter(t, f.client(), RouterOptions{})
 		rescaled := false
 		f.hook(func(_ *fakeNode, req any) error {
 			if _, ok := req.(*pb.CreatePartitionsRequest); ok && !rescaled {
@@ -206,12 +206,12 @@ func TestRouter_OneLayout(t *testing.T) {
 			return nil
 		}, nil)
 		row := rowOf(2, "p1")
-		out := mustRoute(t, r, row)
+		out := mustRoute(t, r, row, CreatePartition())
 		if out.Count != 4 || out.Bucket != 2 {
 			t.Errorf("%+v, want bucket 2 of 4", out)
 		}
 		f.must(rescaleTo(3))
-		if again := mustRoute(t, r, row); again != out {
+		if again := mustRoute(t, r, row, CreatePartition()); again != out {
 			t.Errorf("%+v became %+v", out, again)
 		}
 	})
@@ -221,10 +221,10 @@ func TestRouter_OneLayout(t *testing.T) {
 func TestRouter_BoundedPartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
-		r := openRouter(t, f.client(), RouterOptions{Create: true, Partitions: 8})
+		r := openRouter(t, f.client(), RouterOptions{Partitions: 8})
 		for i := range 100 {
 			for _, p := range []int{i, i / 2} {
-				if out := mustRoute(t, r, rowOf(1, fmt.Sprint("p", p))); out.Name() != fmt.Sprint("p", p) {
+				if out := mustRoute(t, r, rowOf(1, fmt.Sprint("p", p)), CreatePartition()); out.Name() != fmt.Sprint("p", p) {
 					t.Fatalf("%+v", out)
 				}
 			}
@@ -253,7 +253,7 @@ func TestRouter_LookupFails(t *testing.T) {
 func TestRouter_BadRows(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
-		r := openRouter(t, f.client(), RouterOptions{Create: true})
+		r := openRouter(t, f.client(), RouterOptions{})
 		n := f.traffic()
 		for _, tc := range []struct {
 			row  []routing.Value
@@ -264,10 +264,10 @@ func TestRouter_BadRows(t *testing.T) {
 			{[]routing.Value{routing.Int(1), routing.Int(1)}, routing.ErrValueKind},
 			{rowOf(1, "a b"), routing.ErrPartitionValue},
 		} {
-			if _, err := r.Route(t.Context(), tc.row); !errors.Is(err, tc.want) {
+			if _, err := r.Route(t.Context(), tc.row, CreatePartition()); !errors.Is(err, tc.want) {
 				t.Errorf("%v: %v, want %v", tc.row, err, tc.want)
 			}
-			if _, errs := r.RouteAll(t.Context(), [][]routing.Value{tc.row}); errs == nil || !errors.Is(errs[0], tc.want) {
+			if _, errs := r.RouteAll(t.Context(), [][]routing.Value{tc.row}, CreatePartition()); errs == nil || !errors.Is(errs[0], tc.want) {
 				t.Errorf("%v among many: %v, want %v", tc.row, errs, tc.want)
 			}
 		}
@@ -282,13 +282,13 @@ func TestOpenRouter_Problems(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		c := f.client()
-		_, err := c.OpenRouter(t.Context(), orders, RouterOptions{Partitions: -1, Pending: maxRouterPartitions + 1, Attempts: -5, Assign: 9})
+		_, err := c.OpenRouterWith(t.Context(), orders, RouterOptions{Partitions: -1, Pending: maxRouterPartitions + 1, Attempts: -5, Assign: 9})
 		want := "router of shop.orders: partitions is -1, want 1 to 16777216\npending is 16777217, want 1 to 16777216\n" +
 			"attempts is -5, want 1 to 1000\nassign is 9, want 0 (sticky) or 1 (round robin)"
 		if err == nil || err.Error() != want {
 			t.Errorf("options: %v", err)
 		}
-		_, err = c.OpenRouter(t.Context(), "shop.none", RouterOptions{})
+		_, err = c.OpenRouter(t.Context(), "shop.none")
 		wantCode(t, "table", err, catalog.ErrTableNotExist)
 	})
 }
@@ -306,7 +306,7 @@ func TestOpenRouter_NoNode(t *testing.T) {
 	}()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	_, err = c.OpenRouter(ctx, "shop.orders", RouterOptions{})
+	_, err = c.OpenRouter(ctx, "shop.orders")
 	if err == nil || !strings.Contains(err.Error(), "connection refused") {
 		t.Errorf("OpenRouter: %v, want that the connection was refused", err)
 	}
@@ -321,11 +321,11 @@ func TestRouter_AddedColumn(t *testing.T) {
 			create := createOrders(4)
 			create.PartitionKeys = keys
 			f.must(catalog.CreateDatabase{Name: "shop"}, create)
-			r := openRouter(t, f.client(), RouterOptions{Create: true})
+			r := openRouter(t, f.client(), RouterOptions{})
 			for _, name := range []string{"p1", "p2"} {
 				short := rowOf(3, name)
 				long := append(rowOf(3, name), routing.Int(1))
-				if a, b := mustRoute(t, r, long), mustRoute(t, r, short); a != b {
+				if a, b := mustRoute(t, r, long, CreatePartition()), mustRoute(t, r, short, CreatePartition()); a != b {
 					t.Errorf("%s: %+v with the column, %+v without it", name, a, b)
 				}
 				f.must(catalog.AlterTable{Table: orders, AddColumns: []catalog.NewColumn{{Name: "new" + name, Type: "INT"}}})

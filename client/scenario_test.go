@@ -31,7 +31,7 @@ func TestS62_Bootstrap(t *testing.T) {
 				return nil
 			}, nil)
 			c, start := f.client(WithTimeout(5*time.Second)), time.Now()
-			r, err := c.OpenRouter(t.Context(), orders, RouterOptions{})
+			r, err := c.OpenRouter(t.Context(), orders)
 			took := time.Since(start)
 			if bad == 2 {
 				if err != nil || answers != 3 || took == 0 || took > 300*time.Millisecond {

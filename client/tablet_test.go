@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
@@ -39,7 +38,7 @@ func TestCluster_Examples(t *testing.T) {
 			Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4),
 		})
-		router, err := cl.OpenRouter(t.Context(), "shop.orders", client.RouterOptions{Create: true})
+		router, err := cl.OpenRouter(t.Context(), "shop.orders")
 		if err != nil {
 			t.Fatal(err)
 		}

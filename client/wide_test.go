@@ -7,7 +7,6 @@ import (
 	"testing/synctest"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -38,7 +37,7 @@ func TestCluster_WidePartitionsTogether(t *testing.T) {
 		if _, _, err := cl.Layout(t.Context(), "shop.wide", partitions(all)); err == nil {
 			t.Fatal("one answer tells all, so that nothing is tested")
 		}
-		router, err := cl.OpenRouter(t.Context(), "shop.wide", client.RouterOptions{})
+		router, err := cl.OpenRouter(t.Context(), "shop.wide")
 		if err != nil {
 			t.Fatal(err)
 		}

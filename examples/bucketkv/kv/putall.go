@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/stavedb/stave/client"
 	pb "github.com/stavedb/stave/examples/bucketkv/v1"
 	"github.com/stavedb/stave/routing"
 )
@@ -30,7 +31,7 @@ func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]b
 	if err := turn.Wait(ctx); err != nil {
 		return slices.Repeat([]error{err}, len(rows))
 	}
-	routes, errs := t.router.RouteAll(ctx, rows)
+	routes, errs := t.router.RouteAll(ctx, rows, client.CreatePartition())
 	if errs == nil {
 		errs = make([]error, len(rows))
 	}

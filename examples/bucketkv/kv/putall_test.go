@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
 	pb "github.com/stavedb/stave/examples/bucketkv/v1"
 	"github.com/stavedb/stave/routing"
@@ -29,7 +28,7 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 	table := openOrders(ctx, t, c)
 	h := history{rows: map[string]acked{}, home: map[string]int32{}}
 	h.putAll(ctx, t, table, "first", "p1", "p2")
-	router, err := c.OpenRouter(ctx, orders, client.RouterOptions{})
+	router, err := c.OpenRouter(ctx, orders)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,9 +32,9 @@ type Table struct {
 	conns map[string]*grpc.ClientConn
 }
 
-// OpenTable opens a table with a primary key. Missing partitions are created when a row needs them.
+// OpenTable opens a table with a primary key. Puts create missing partitions.
 func OpenTable(ctx context.Context, c *client.Client, path string) (*Table, error) {
-	r, err := c.OpenRouter(ctx, path, client.RouterOptions{Create: true, Attempts: 40})
+	r, err := c.OpenRouterWith(ctx, path, client.RouterOptions{Attempts: 40})
 	if err != nil {
 		return nil, err
 	}
@@ -110,10 +110,10 @@ func (t *Table) putNow(ctx context.Context, row []routing.Value, value []byte) (
 	return t.call(ctx, row, func(kv pb.BucketKVClient, b *pb.Bucket) error {
 		_, err := kv.Put(ctx, &pb.PutRequest{Bucket: b, Rows: []*pb.Row{{Key: key, Value: value}}})
 		return err
-	})
+	}, client.CreatePartition())
 }
 
-// Get reads a row by its key columns. It returns nil if the row does not exist.
+// Get reads a row by its key columns. It returns nil if the row or its partition does not exist.
 func (t *Table) Get(ctx context.Context, row []routing.Value) (*pb.Row, routing.Route, error) {
 	key, err := t.key(row)
 	if err != nil {
@@ -125,6 +125,9 @@ func (t *Table) Get(ctx context.Context, row []routing.Value) (*pb.Row, routing.
 		out = r.GetRow()
 		return err
 	})
+	if errors.Is(err, catalog.ErrPartitionNotExists) {
+		return nil, route, nil
+	}
 	return out, route, err
 }
 
@@ -135,11 +138,11 @@ const reroutes = 5
 
 // call routes a row and calls the leader of its bucket. A retry goes to the current leader, with
 // the count in the route. If the route is refused, the row is routed again.
-func (t *Table) call(ctx context.Context, row []routing.Value, f func(pb.BucketKVClient, *pb.Bucket) error) (routing.Route, error) {
+func (t *Table) call(ctx context.Context, row []routing.Value, f func(pb.BucketKVClient, *pb.Bucket) error, opts ...client.RouteOption) (routing.Route, error) {
 	var err error
 	for range reroutes {
 		var r routing.Route
-		if r, err = t.router.Route(ctx, row); err != nil {
+		if r, err = t.router.Route(ctx, row, opts...); err != nil {
 			return r, err
 		}
 		for attempt := 1; err == nil; attempt++ {
