@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/stavedb/stave/catalog"
 )
@@ -54,6 +55,17 @@ type Leader struct {
 	// Listeners are nil if the layout was built without the server's record. The slice must not be changed.
 	Listeners   []string
 	LeaderEpoch catalog.LeaderEpoch
+}
+
+// Addr returns the host:port of the leader's first listener, without a "NAME://" prefix, or "" if it has none.
+func (l Leader) Addr() string {
+	if len(l.Listeners) == 0 {
+		return ""
+	}
+	if _, addr, named := strings.Cut(l.Listeners[0], "://"); named {
+		return addr
+	}
+	return l.Listeners[0]
 }
 
 // NewLayout returns a layout from rows of one state. partitions may be some of the table's partitions: the layout of a

@@ -37,6 +37,15 @@ func (r *Route) Leader() (Leader, bool) {
 	return r.In.Leader(r.Bucket)
 }
 
+// Addr returns the host:port of the bucket's leader, as Leader.Addr does, or "" if there was no leader.
+func (r *Route) Addr() string {
+	leader, ok := r.Leader()
+	if !ok {
+		return ""
+	}
+	return leader.Addr()
+}
+
 // TableBucket returns the ids of the bucket.
 func (r *Route) TableBucket() TableBucket {
 	return TableBucket{TableID: r.Table, PartitionID: r.Partition, Bucket: r.Bucket}

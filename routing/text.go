@@ -1,0 +1,68 @@
+package routing
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// String returns the request as "table.partition.bucket.count", for example "3.7.0.4". The partition is "-" for a
+// table without partitions. The text needs no escaping in a URL or an HTTP header. ParseRequest reverses it.
+func (r Request) String() string {
+	partition := "-"
+	if r.Bucket.PartitionID != NoPartition {
+		partition = strconv.FormatUint(uint64(r.Bucket.PartitionID), 10)
+	}
+	return fmt.Sprintf("%d.%s.%d.%d", r.Bucket.TableID, partition, r.Bucket.Bucket, r.Count)
+}
+
+// ParseRequest parses the result of Request.String. Its error wraps catalog.ErrInvalidArgument.
+func ParseRequest(text string) (Request, error) {
+	if f := strings.SplitN(text, ".", 4); len(f) == 4 {
+		table, errTable := strconv.ParseUint(f[0], 10, 64)
+		partition, errPartition := uint64(NoPartition), error(nil)
+		if f[1] != "-" {
+			partition, errPartition = strconv.ParseUint(f[1], 10, 64)
+		}
+		bucket, errBucket := strconv.ParseUint(f[2], 10, 31)
+		count, errCount := strconv.ParseUint(f[3], 10, 31)
+		if errors.Join(errTable, errPartition, errBucket, errCount) == nil {
+			b := TableBucket{TableID: catalog.TableID(table), PartitionID: catalog.PartitionID(partition), Bucket: int32(bucket)}
+			return Request{Bucket: b, Count: int32(count)}, nil
+		}
+	}
+	return Request{}, &catalog.Error{
+		Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("routing request is %.80q, want table.partition.bucket.count", text),
+	}
+}
+
+// FormatError returns an error as "CODE: message", for a response to a client that calls ParseError. The code is the
+// catalog.Code that err wraps, or UNKNOWN_SERVER_ERROR if there is none. err must not be nil.
+func FormatError(err error) string {
+	code, ok := errors.AsType[catalog.Code](err)
+	if !ok {
+		code = catalog.ErrUnknownServerError
+	}
+	text := err.Error()
+	if name, _, _ := strings.Cut(text, ": "); name == code.String() {
+		return text
+	}
+	return code.String() + ": " + text
+}
+
+// ParseError returns a *catalog.Error with the code and message of a result of FormatError. It ignores surrounding
+// white space, such as the newline that http.Error adds. For any other text, such as the error page of a proxy, it
+// returns an error without a code. It never returns nil.
+func ParseError(text string) error {
+	text = strings.TrimSpace(text)
+	name, message, _ := strings.Cut(text, ": ")
+	for _, code := range catalog.Codes() {
+		if code != catalog.Done && code.String() == name {
+			return &catalog.Error{Code: code, Message: message}
+		}
+	}
+	return fmt.Errorf("routing: error response without a code: %.200q", text)
+}
