@@ -2,12 +2,16 @@ package client
 
 import (
 	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
 
 	"github.com/stavedb/stave/catalog"
 )
 
-// The methods in this file are shortcuts for Do, and have its guarantees and errors. Use Do for options
-// such as conditions and comments.
+// The writes in this file are shortcuts for Do, and have its guarantees and errors. Use Do for options
+// such as conditions, and to learn whether a call changed anything.
 
 // CreateDatabase creates a database unless it exists.
 func (c *Client) CreateDatabase(ctx context.Context, name string) error {
@@ -15,8 +19,132 @@ func (c *Client) CreateDatabase(ctx context.Context, name string) error {
 	return err
 }
 
+// DropDatabase drops a database if it exists. It returns catalog.ErrDatabaseNotEmpty if the database
+// has tables.
+func (c *Client) DropDatabase(ctx context.Context, name string) error {
+	_, err := c.Do(ctx, catalog.DropDatabase{Name: name, IfExists: true})
+	return err
+}
+
+// TableSpec defines a table for CreateTable. Only Columns is required.
+type TableSpec struct {
+	// Columns are in the order of the values in a row. Their types are written as in SQL: "INT", "STRING".
+	Columns []catalog.NewColumn
+	// PrimaryKey names the columns that identify a row. It must include the partition keys.
+	PrimaryKey []string
+	// PartitionKeys names the columns that determine the partition of a row. Default: no partitions.
+	PartitionKeys []string
+	// BucketKeys names the columns that determine the bucket of a row. Default: the primary key without
+	// the partition keys.
+	BucketKeys []string
+	// Buckets is the bucket count of the table, or of each new partition. Default 1.
+	Buckets int32
+	// ReplicationFactor is the number of replicas of each bucket. Default 1.
+	ReplicationFactor int32
+	// Properties are the table's settings, such as catalog.PropAutoEnabled. Their keys start with "table.".
+	Properties map[string]string
+}
+
+// CreateTable creates the table "database.table" unless it exists. An existing table is neither changed
+// nor compared with spec, so every server can make the same call at every start, also after a rescale.
+//
+// It returns catalog.ErrDatabaseNotExist if the database is missing. A table without partitions gets
+// its buckets at once, so start the tablet servers first; with too few of them, the error is
+// catalog.ErrInvalidReplicationFactor.
+func (c *Client) CreateTable(ctx context.Context, table string, spec TableSpec) error {
+	cmd := catalog.CreateTable{
+		Table: table, Columns: spec.Columns, PrimaryKey: spec.PrimaryKey, PartitionKeys: spec.PartitionKeys,
+		BucketKeys: spec.BucketKeys, ReplicationFactor: spec.ReplicationFactor, IfNotExists: true,
+	}
+	if spec.Buckets != 0 {
+		cmd.Buckets = catalog.Some(spec.Buckets)
+	}
+	for _, key := range slices.Sorted(maps.Keys(spec.Properties)) {
+		cmd.Properties = append(cmd.Properties, catalog.Property{Key: key, Value: spec.Properties[key]})
+	}
+	_, err := c.Do(ctx, cmd)
+	return err
+}
+
+// DropTable drops a table with all its partitions, if it exists.
+func (c *Client) DropTable(ctx context.Context, table string) error {
+	_, err := c.Do(ctx, catalog.DropTable{Table: table, IfExists: true})
+	return err
+}
+
+// CreatePartition creates a partition with the table's current bucket count, unless it exists. As in
+// Client.Partition, name is the values of the partition keys in order, joined by "$".
+//
+// Errors: catalog.ErrTableNotExist, catalog.ErrTableNotPartitioned, catalog.ErrPartitionSpecInvalid, and
+// catalog.ErrInvalidReplicationFactor if there are too few tablet servers.
+func (c *Client) CreatePartition(ctx context.Context, table, name string) error {
+	id, specs, err := c.partitionSpecs(ctx, table, name)
+	if err == nil {
+		_, err = c.Do(ctx, catalog.CreatePartitions{Table: table, TableID: catalog.Some(id), Specs: specs, IfNotExists: true})
+	}
+	return err
+}
+
+// DropPartition drops a partition if it exists. name is as in CreatePartition. Errors:
+// catalog.ErrTableNotExist, catalog.ErrTableNotPartitioned, catalog.ErrPartitionSpecInvalid.
+func (c *Client) DropPartition(ctx context.Context, table, name string) error {
+	id, specs, err := c.partitionSpecs(ctx, table, name)
+	if err == nil {
+		_, err = c.Do(ctx, catalog.DropPartitions{Table: table, TableID: catalog.Some(id), Specs: specs, IfExists: true})
+	}
+	return err
+}
+
+// partitionSpecs converts a partition name to the argument of a command, for the table with the returned ID.
+func (c *Client) partitionSpecs(ctx context.Context, table, name string) (catalog.TableID, []catalog.PartitionSpec, error) {
+	t, _, err := c.Table(ctx, table)
+	if err != nil {
+		return 0, nil, err
+	}
+	// Table.Spec ignores surplus values, which would select another partition.
+	if n := strings.Count(name, "$") + 1; t.Partitioned() && n != len(t.PartitionKeys) {
+		return 0, nil, &catalog.Error{
+			Code:    catalog.ErrPartitionSpecInvalid,
+			Message: fmt.Sprintf("partition name %q has %d values, but table %s has %d partition keys", name, n, table, len(t.PartitionKeys)),
+		}
+	}
+	return t.ID, []catalog.PartitionSpec{t.Spec(&catalog.Partition{Name: name})}, nil
+}
+
+// Get returns the value of a key, and its version for CompareAndSet. If the key does not exist, it
+// returns version 0 and catalog.ErrKeyNotExist. KeyValue returns more details.
+func (c *Client) Get(ctx context.Context, key string, opts ...ReadOption) (value []byte, version uint64, err error) {
+	kv, _, err := c.KeyValue(ctx, key, opts...)
+	if err != nil {
+		return nil, 0, err
+	}
+	return kv.Value, kv.Version, nil
+}
+
 // Put sets a key and returns the revision of the write. value must not be changed before Put returns.
 func (c *Client) Put(ctx context.Context, key string, value []byte) (catalog.Revision, error) {
 	res, err := c.Do(ctx, catalog.PutKV{Key: key, Value: value})
 	return res.Revision, err
+}
+
+// CompareAndSet sets a key if it has the given version, and returns the new version. Version 0 requires
+// that the key does not exist. On a mismatch it returns catalog.ErrVersionConflict. The versions of a
+// key start at 1 again after it is deleted. value must not be changed before the call returns.
+func (c *Client) CompareAndSet(ctx context.Context, key string, version uint64, value []byte) (uint64, error) {
+	res, err := c.Do(ctx, catalog.PutKV{Key: key, Value: value, ExpectedVersion: catalog.Some(version)})
+	return res.Version, err
+}
+
+// Delete deletes a key if it exists.
+func (c *Client) Delete(ctx context.Context, key string) error {
+	_, err := c.Do(ctx, catalog.DeleteKV{Key: key, IfExists: true})
+	return err
+}
+
+// AllocateIDs reserves n consecutive IDs, 1 to 2^32 of them, and returns the first. The counter is created
+// on first use, and never returns an ID twice. The first ID of a counter may be 0.
+func (c *Client) AllocateIDs(ctx context.Context, counter string, n uint64) (first uint64, err error) {
+	res, err := c.Do(ctx, catalog.AllocateIDs{Counter: counter, Count: n})
+	first, _ = res.FirstID()
+	return first, err
 }
