@@ -29,16 +29,17 @@ type RouterOptions struct {
 	// Pending limits the partitions that are being looked up or created. Rows of other unknown
 	// partitions are refused with catalog.ErrBusy meanwhile. Default 16,384.
 	Pending int
-	// Attempts is how often one request may be sent, for Retry, and how often a lookup whose answer
-	// is outdated is repeated. Default 16, at most 1,000. Pauses between attempts grow from 10 ms
-	// to 1 s: 16 take about 9 s.
+	// Attempts limits the attempts of one request in Do and Retry, including those that find no
+	// leader, and the repetitions of a lookup whose response is outdated. Default 64, at most 1,000.
+	// Pauses between attempts grow from 10 ms to 1 s, so 64 attempts take about 45 s. That covers the
+	// failover of a tablet server with a lease TTL of up to 20 s.
 	Attempts int
 }
 
 func (o RouterOptions) withDefaults() RouterOptions {
 	o.Partitions = cmp.Or(o.Partitions, 100_000)
 	o.Pending = cmp.Or(o.Pending, 16_384)
-	o.Attempts = cmp.Or(o.Attempts, 16)
+	o.Attempts = cmp.Or(o.Attempts, 64)
 	return o
 }
 
@@ -59,16 +60,23 @@ func (o RouterOptions) validate() error {
 }
 
 // RouteOption changes one call of Router.Do, Route or RouteAll.
-type RouteOption struct{ create bool }
+type RouteOption struct{ create, idempotent bool }
 
 // CreatePartition creates the partition of a row if it does not exist. Without this option, the call
 // fails with catalog.ErrPartitionNotExists. Use it for writes only, so that a read of a mistyped
 // partition creates nothing.
 func CreatePartition() RouteOption { return RouteOption{create: true} }
 
+// Idempotent declares that a request may be executed more than once, so that Router.Do also retries it
+// after a transport error. Reads are idempotent. So is a write that replaces a row, if it is acceptable
+// that a repetition overwrites a concurrent write of another process. Appends and increments are not,
+// unless the server detects duplicates. Route and RouteAll ignore this option.
+func Idempotent() RouteOption { return RouteOption{idempotent: true} }
+
 func mergeRouteOptions(opts []RouteOption) (all RouteOption) {
 	for _, o := range opts {
 		all.create = all.create || o.create
+		all.idempotent = all.idempotent || o.idempotent
 	}
 	return all
 }
@@ -77,13 +85,12 @@ func mergeRouteOptions(opts []RouteOption) (all RouteOption) {
 // own count, and its leader. Routes of cached partitions cost no I/O. The router follows the
 // table's path: if the table is dropped and created again, it returns the routes of the new table.
 //
-// A route contains the count that its bucket was computed with. Send it with the rows
-// (Route.Request) and hand every failure to Retry. After catalog.ErrStaleMetadata and
-// catalog.ErrPartitionNotExists call Route again: the rows belong to another bucket now. If several
-// goroutines write the same key, routing.KeyOrder keeps a row that is sent again from replacing a
-// newer one.
+// Use Do to send one row. Route, RouteAll and Retry are its parts, for writers that send batches.
+// Such a writer sends Route.Request with the rows, passes every failure to Retry, routes the rows
+// again after catalog.ErrStaleMetadata and catalog.ErrPartitionNotExists, and uses routing.KeyOrder so
+// that a retry does not overwrite a newer row.
 //
-// A Router may be used by any number of goroutines.
+// A Router is safe for concurrent use.
 type Router struct {
 	c       *Client
 	path    string
@@ -91,6 +98,7 @@ type Router struct {
 	scratch sync.Pool // of *routing.Scratch
 	layout  routerLayout
 	find    *finder
+	order   routing.KeyOrder // of the calls of Do
 }
 
 // OpenRouter reads a table and returns a router of its rows. Errors: catalog.ErrTableNotExist,

@@ -269,9 +269,10 @@ func (f *finder) create(list []missing) (struct{}, error) {
 // routerLayout is the layout that a router has cached. It merges answers in any order: an old answer does not bring
 // a dropped partition back.
 type routerLayout struct {
-	current atomic.Pointer[routing.Layout] // nil while nothing is known; read without mu
-	assign  *routing.Assigners             // forgets partitions together with current
-	limit   int                            // of the number of cached partitions
+	current atomic.Pointer[routing.Layout]    // nil while nothing is known; read without mu
+	keys    atomic.Pointer[routing.TableKeys] // of the last layout in current; never reset
+	assign  *routing.Assigners                // forgets partitions together with current
+	limit   int                               // of the number of cached partitions
 
 	mu          sync.Mutex          // guards the rest, and changes of current
 	incarnation catalog.Incarnation // the newest incarnation seen
@@ -311,6 +312,7 @@ func (r *routerLayout) add(answer *routing.Layout, names []string) (l *routing.L
 		}
 		answer = known.With(answer)
 	}
+	r.keys.Store(answer.Keys())
 	r.current.Store(answer)
 	return answer, true
 }
@@ -342,6 +344,15 @@ func (r *routerLayout) invalidate(sent routing.Route) {
 		if p, ok := l.PartitionByID(sent.Partition); ok && p.Count == sent.Count {
 			r.current.Store(l.Without(sent.Partition))
 		}
+	}
+}
+
+// forgetLeader makes the next route to the same partition read its leaders again.
+func (r *routerLayout) forgetLeader(sent routing.Route) {
+	if sent.Partition == routing.NoPartition {
+		r.forget(sent.Incarnation, sent.Table)
+	} else {
+		r.invalidate(sent)
 	}
 }
 

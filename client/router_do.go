@@ -1,0 +1,232 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/status"
+
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+)
+
+// leaderCheckInterval is how often Do checks the leader of a bucket while send is blocked.
+const leaderCheckInterval = time.Second
+
+// errLeaderChanged is the cause with which Do cancels the context of send.
+var errLeaderChanged = errors.New("the server no longer leads the bucket")
+
+// Do routes a row and calls send until the leader of the row's bucket accepts the request. send
+// passes r.Request() to the server at r.Addr(), and returns nil or the server's error with its
+// catalog.Code; see routing.ParseError. It runs on the caller's goroutine, and only with a route that
+// has a leader.
+//
+// Do waits while the bucket has no leader, follows leader changes, and routes the row again after a
+// stale bucket count or a dropped partition or table. If send is blocked on a server that has lost
+// the leadership, Do cancels its context within about a second. The context is also canceled when
+// send returns, so read the whole response in send.
+//
+// # Errors of send
+//
+// By default, Do never repeats a request that may have been executed:
+//
+//   - If the server rejected the request with a transient code (see routing.React), or the connection
+//     could not be established (a *net.OpError of a dial), Do retries. If send knows in another way
+//     that nothing was sent, it can return catalog.ErrLeaderNotAvailable.
+//   - Any other error without a code is a transport error, after which the outcome is unknown. The
+//     same holds for catalog.ErrNetwork, ErrRequestTimeOut, ErrNotEnoughReplicasAfterAppend, the storage
+//     errors, and the gRPC statuses Unavailable, DeadlineExceeded and Canceled. Do retries these only
+//     with the Idempotent option. Use it for all reads, and for writes that may be repeated.
+//   - Do returns all other errors with a code.
+//
+// Report a result such as "not found" in a variable, and return nil.
+//
+// # Order
+//
+// Concurrent calls for the same key run one at a time, in the order in which they entered Do, so a
+// retry never overwrites the row of a later call. The key is the partition with the primary key, or
+// with the bucket key if there is no primary key. Rows of a table with neither are not ordered. send
+// must not call Do for the same key. A request with an unknown outcome may still reach its server
+// after a later one; only the server can reject it then.
+//
+// # Errors
+//
+// Do returns the errors of Route and Retry, the error of ctx, and routing.ErrAttempts after
+// RouterOptions.Attempts attempts. The client's timeout limits each metadata lookup, but not send or
+// the whole call. The error also wraps catalog.ErrOutcomeUnknown if any attempt had an unknown outcome.
+func (r *Router) Do(ctx context.Context, row []routing.Value, send func(ctx context.Context, r routing.Route) error, opts ...RouteOption) error {
+	key, err := r.orderKey(ctx, row)
+	if err != nil {
+		return err
+	}
+	if key != "" {
+		turn := r.order.Enter(key)
+		defer turn.Leave()
+		if err := turn.Wait(ctx); err != nil {
+			return fmt.Errorf("wait for earlier calls with the same key: %w", err)
+		}
+	}
+	unknown, err := r.deliver(ctx, row, send, mergeRouteOptions(opts))
+	if err != nil && unknown && !errors.Is(err, catalog.ErrOutcomeUnknown) {
+		return fmt.Errorf("%w: %w", catalog.ErrOutcomeUnknown, err)
+	}
+	return err
+}
+
+// orderKey returns the key by which Do orders a row, or "" if the table has none. It uses the last known keys
+// even if no layout is cached, because calls that waited for a lookup would continue in any order.
+func (r *Router) orderKey(ctx context.Context, row []routing.Value) (string, error) {
+	if key, err := encodeOrderKey(r.layout.keys.Load(), row); err == nil {
+		return key, nil
+	}
+	l, err := r.Layout(ctx) // the table may have been replaced by one with other keys
+	if err != nil {
+		return "", err
+	}
+	return encodeOrderKey(l.Keys(), row)
+}
+
+func encodeOrderKey(keys *routing.TableKeys, row []routing.Value) (string, error) {
+	encoder := keys.PrimaryKey()
+	if encoder == nil {
+		encoder = keys.BucketKey()
+	}
+	if encoder == nil {
+		return "", nil
+	}
+	var key []byte
+	if n := keys.Partition(); n != nil {
+		var err error
+		if key, err = n.Append(nil, row); err != nil {
+			return "", err
+		}
+	}
+	key, err := encoder.Append(append(key, 0), row)
+	return string(key), err
+}
+
+// deliver is the retry loop of Do. unknown reports whether a failed attempt may have been executed.
+func (r *Router) deliver(
+	ctx context.Context, row []routing.Value, send func(context.Context, routing.Route) error, o RouteOption,
+) (unknown bool, err error) {
+	route, err := r.Route(ctx, row, o)
+	for attempt := 1; err == nil; attempt++ {
+		if ctx.Err() != nil {
+			return unknown, context.Cause(ctx)
+		}
+		if r.find.ctx.Err() != nil {
+			return unknown, r.find.closed(lookupKey{name: route.Name()})
+		}
+		failure := r.sendOnce(ctx, route, send)
+		if failure == nil {
+			return unknown, nil
+		}
+		cause, maybeExecuted := classifySendError(failure)
+		unknown = unknown || maybeExecuted
+		if maybeExecuted && (!o.idempotent || ctx.Err() != nil) {
+			r.layout.forgetLeader(route) // or every later call would go to the same failed server
+			return unknown, failure
+		}
+		route, err = r.nextRoute(ctx, row, route, attempt, cause, o)
+	}
+	return unknown, err
+}
+
+// nextRoute returns the route for the attempt after a failed one.
+func (r *Router) nextRoute(ctx context.Context, row []routing.Value, sent routing.Route, attempt int, cause error, o RouteOption) (routing.Route, error) {
+	next, err := r.Retry(ctx, sent, attempt, cause)
+	code := api.CodeOf(err)
+	if what := routing.React(code); !what.DropPartition && !what.DropTable {
+		return next, err
+	}
+	if attempt >= r.o.Attempts {
+		return routing.Route{}, fmt.Errorf("%w: %s after %d: %w", routing.ErrAttempts, sent.TableBucket(), attempt, err)
+	}
+	next, routeErr := r.Route(ctx, row, o)
+	if routeErr != nil {
+		return routing.Route{}, routeErr
+	}
+	if same := routing.CheckReroute(sent, next); same != nil {
+		if code == catalog.ErrStaleMetadata { // the count of a partition never changes, so waiting does not help
+			return routing.Route{}, fmt.Errorf("%w: %w", same, err)
+		}
+		// The server reports a drop that a restore has undone.
+		if !pause(ctx, backoff(attempt, maxRetryPause)) {
+			return routing.Route{}, fmt.Errorf("%w: %w", r.c.cause(ctx), err)
+		}
+	}
+	return next, nil
+}
+
+// classifySendError returns an error of send with the code that Retry needs, and whether the request may have been
+// executed.
+func classifySendError(err error) (cause error, maybeExecuted bool) {
+	code, ok := errors.AsType[catalog.Code](err)
+	if !ok {
+		if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+			return fmt.Errorf("%w: %w", catalog.ErrNetwork, err), false
+		}
+		st, ok := status.FromError(err)
+		if !ok {
+			return fmt.Errorf("%w: %w", catalog.ErrNetwork, err), true
+		}
+		err = api.ErrorFromStatus(st)
+		code = api.CodeOf(err)
+	}
+	switch code {
+	case catalog.ErrRequestTimeOut, catalog.ErrOutcomeUnknown:
+		return fmt.Errorf("%w: %w", catalog.ErrNetwork, err), true // makes Retry look for another leader
+	case catalog.ErrNetwork, catalog.ErrNotEnoughReplicasAfterAppend, catalog.ErrStorage, catalog.ErrLogStorage, catalog.ErrKVStorage:
+		return err, true
+	default:
+		return err, false
+	}
+}
+
+// sendOnce calls send if the route has a leader. A server behind a network partition never responds, and a fixed
+// timeout would fail slow requests to a healthy one, so send is canceled only when the leader changes.
+func (r *Router) sendOnce(ctx context.Context, route routing.Route, send func(context.Context, routing.Route) error) error {
+	leader, ok := route.Leader()
+	if !ok {
+		return &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: route.TableBucket().String() + " has no leader"}
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watching sync.WaitGroup
+	watching.Add(1)
+	timer := time.AfterFunc(leaderCheckInterval, func() {
+		defer watching.Done()
+		for r.mayLead(ctx, route, leader) {
+			if !pause(ctx, leaderCheckInterval) {
+				return
+			}
+		}
+		cancel(errLeaderChanged)
+	})
+	defer func() {
+		cancel(nil)
+		if !timer.Stop() {
+			watching.Wait()
+		}
+	}()
+	return send(ctx, route)
+}
+
+// mayLead returns false if the cluster reports that a server no longer leads the bucket of a route at the same
+// address.
+func (r *Router) mayLead(ctx context.Context, route routing.Route, was routing.Leader) bool {
+	l, err := r.find.get(ctx, lookupKey{name: route.Name()}, true)
+	if err != nil {
+		return !errors.Is(err, catalog.ErrPartitionNotExists) && !errors.Is(err, catalog.ErrTableNotExist)
+	}
+	p, ok := l.PartitionByID(route.Partition)
+	if !ok || l.Table().ID != route.Table {
+		return false
+	}
+	now, ok := p.Leader(route.Bucket)
+	return ok && now.Server == was.Server && now.Addr() == was.Addr()
+}
