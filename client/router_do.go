@@ -50,9 +50,9 @@ var errLeaderChanged = errors.New("the server no longer leads the bucket")
 //
 // Concurrent calls for the same key run one at a time, in the order in which they entered Do, so a
 // retry never overwrites the row of a later call. The key is the partition with the primary key, or
-// with the bucket key if there is no primary key. Rows of a table with neither are not ordered. send
-// must not call Do for the same key. A request with an unknown outcome may still reach its server
-// after a later one; only the server can reject it then.
+// with the bucket key if the table has no primary key. Rows without a complete key, as in a prefix
+// lookup, are not ordered. send must not call Do for the same key. A request with an unknown outcome
+// may still reach its server after a later one; only the server can reject it then.
 //
 // # Errors
 //
@@ -78,7 +78,7 @@ func (r *Router) Do(ctx context.Context, row []routing.Value, send func(ctx cont
 	return err
 }
 
-// orderKey returns the key by which Do orders a row, or "" if the table has none. It uses the last known keys
+// orderKey returns the key by which Do orders a row, or "" if the row has none. It uses the last known keys
 // even if no layout is cached, because calls that waited for a lookup would continue in any order.
 func (r *Router) orderKey(ctx context.Context, row []routing.Value) (string, error) {
 	if key, err := encodeOrderKey(r.layout.keys.Load(), row); err == nil {
@@ -88,7 +88,10 @@ func (r *Router) orderKey(ctx context.Context, row []routing.Value) (string, err
 	if err != nil {
 		return "", err
 	}
-	return encodeOrderKey(l.Keys(), row)
+	if key, err := encodeOrderKey(l.Keys(), row); err == nil {
+		return key, nil
+	}
+	return "", nil // a prefix lookup has only the bucket key; Route rejects a row that lacks even that
 }
 
 func encodeOrderKey(keys *routing.TableKeys, row []routing.Value) (string, error) {
