@@ -2,6 +2,7 @@ package kv
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -106,14 +107,11 @@ func (t *Table) Sample(ctx context.Context, limit int) ([]*pb.Row, error) {
 // ask calls f with a connection to each leader.
 func (t *Table) ask(ctx context.Context, f func(context.Context, *grpc.ClientConn, []routing.Request) []error) error {
 	return t.client.AskLeaders(ctx, t.path, func(ctx context.Context, l routing.Leader, buckets []routing.Request) []error {
-		var err error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: fmt.Sprintf("server %d listens nowhere", l.Server)}
-		if len(l.Listeners) > 0 {
-			var conn *grpc.ClientConn
-			if conn, err = t.conn(l.Listeners[0]); err == nil {
-				return f(ctx, conn, buckets)
-			}
+		conn, err := t.conn(l.Addr())
+		if err != nil {
+			return slices.Repeat([]error{err}, len(buckets))
 		}
-		return slices.Repeat([]error{err}, len(buckets))
+		return f(ctx, conn, buckets)
 	})
 }
 
@@ -142,10 +140,13 @@ func (t *Table) Lookup(ctx context.Context, row []routing.Value) ([]*pb.Row, rou
 		return nil, routing.Route{}, err
 	}
 	var out []*pb.Row
-	route, err := t.call(ctx, row, func(kv pb.BucketKVClient, b *pb.Bucket) error {
+	route, err := t.call(ctx, row, func(ctx context.Context, kv pb.BucketKVClient, b *pb.Bucket) error {
 		r, err := kv.Scan(ctx, &pb.ScanRequest{Bucket: b, Prefix: prefix})
 		out = r.GetRows()
 		return err
 	})
+	if errors.Is(err, catalog.ErrPartitionNotExists) {
+		return nil, route, nil
+	}
 	return out, route, err
 }

@@ -79,7 +79,7 @@ func (b *bucketFile) position(offset int64) int64 {
 // error, all rows before the returned offset were delivered: continue there with a new layout.
 func (t *Table) ReadLog(ctx context.Context, table catalog.TableID, p *routing.LayoutPartition, bucket int32, from int64, f func(offset int64, r *pb.Row) error) (int64, error) {
 	route := routing.Route{Table: table, Partition: p.ID, Bucket: bucket, Count: p.Count, In: p}
-	conn, err := t.leader(&route)
+	conn, err := t.conn(route.Addr())
 	if err != nil {
 		return from, err
 	}

@@ -36,7 +36,7 @@ func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]b
 		errs = make([]error, len(rows))
 	}
 	batches := map[routing.BatchKey]*batch{}
-	servers := map[string][]*batch{} // by listener; empty for batches without a leader
+	servers := map[string][]*batch{} // by address; empty for batches without a leader
 	for i := range rows {
 		if errs[i] != nil {
 			continue
@@ -45,17 +45,14 @@ func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]b
 		if b == nil {
 			b = &batch{route: routes[i]}
 			batches[routes[i].BatchKey()] = b
-			listener := ""
-			if l, ok := b.route.Leader(); ok && len(l.Listeners) > 0 {
-				listener = l.Listeners[0]
-			}
-			servers[listener] = append(servers[listener], b)
+			addr := b.route.Addr()
+			servers[addr] = append(servers[addr], b)
 		}
 		b.rows = append(b.rows, i)
 	}
 	var wg sync.WaitGroup
-	for listener, list := range servers {
-		wg.Go(func() { t.putBatches(ctx, listener, list, rows, values, errs) })
+	for addr, list := range servers {
+		wg.Go(func() { t.putBatches(ctx, addr, list, rows, values, errs) })
 	}
 	wg.Wait()
 	for _, err := range errs {
@@ -68,8 +65,8 @@ func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]b
 
 // putBatches sends the batches of one server. If a bucket was refused or not answered, putNow sends
 // its rows one by one, with retries and new routes.
-func (t *Table) putBatches(ctx context.Context, listener string, list []*batch, rows [][]routing.Value, values [][]byte, errs []error) {
-	done := t.putMany(ctx, listener, list, rows, values)
+func (t *Table) putBatches(ctx context.Context, addr string, list []*batch, rows [][]routing.Value, values [][]byte, errs []error) {
+	done := t.putMany(ctx, addr, list, rows, values)
 	for i, b := range list {
 		if done != nil && done[i].GetCode() == 0 {
 			continue
@@ -81,10 +78,7 @@ func (t *Table) putBatches(ctx context.Context, listener string, list []*batch, 
 }
 
 // putMany makes one call and returns the outcome of each batch, or nil without an answer.
-func (t *Table) putMany(ctx context.Context, listener string, list []*batch, rows [][]routing.Value, values [][]byte) []*pb.Outcome {
-	if listener == "" {
-		return nil
-	}
+func (t *Table) putMany(ctx context.Context, addr string, list []*batch, rows [][]routing.Value, values [][]byte) []*pb.Outcome {
 	req := &pb.PutManyRequest{}
 	for _, b := range list {
 		put := &pb.PutRequest{Bucket: bucketOf(&b.route)}
@@ -97,7 +91,7 @@ func (t *Table) putMany(ctx context.Context, listener string, list []*batch, row
 		}
 		req.Buckets = append(req.Buckets, put)
 	}
-	conn, err := t.conn(listener)
+	conn, err := t.conn(addr)
 	if err != nil {
 		return nil
 	}

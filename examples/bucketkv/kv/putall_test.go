@@ -50,8 +50,7 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 		t.Errorf("counts seen: %v, want 4 and 6", h.counts)
 	}
 
-	leader, _ := good.Leader()
-	conn, err := grpc.NewClient("passthrough:///"+leader.Listeners[0], grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient("passthrough:///"+good.Addr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}

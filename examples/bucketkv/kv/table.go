@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -25,7 +24,8 @@ type Table struct {
 	path   string
 	router *client.Router
 	keys   *routing.TableKeys
-	// order prevents a row that was refused and sent again from overwriting a newer one.
+	// order extends the key order of Router.Do to PutAll and PutLater, so that a retry never
+	// overwrites a newer row.
 	order routing.KeyOrder
 
 	mu    sync.Mutex
@@ -34,7 +34,7 @@ type Table struct {
 
 // OpenTable opens a table with a primary key. Puts create missing partitions.
 func OpenTable(ctx context.Context, c *client.Client, path string) (*Table, error) {
-	r, err := c.OpenRouterWith(ctx, path, client.RouterOptions{Attempts: 40})
+	r, err := c.OpenRouter(ctx, path)
 	if err != nil {
 		return nil, err
 	}
@@ -107,7 +107,7 @@ func (t *Table) putNow(ctx context.Context, row []routing.Value, value []byte) (
 	if err != nil {
 		return routing.Route{}, err
 	}
-	return t.call(ctx, row, func(kv pb.BucketKVClient, b *pb.Bucket) error {
+	return t.call(ctx, row, func(ctx context.Context, kv pb.BucketKVClient, b *pb.Bucket) error {
 		_, err := kv.Put(ctx, &pb.PutRequest{Bucket: b, Rows: []*pb.Row{{Key: key, Value: value}}})
 		return err
 	}, client.CreatePartition())
@@ -120,7 +120,7 @@ func (t *Table) Get(ctx context.Context, row []routing.Value) (*pb.Row, routing.
 		return nil, routing.Route{}, err
 	}
 	var out *pb.Row
-	route, err := t.call(ctx, row, func(kv pb.BucketKVClient, b *pb.Bucket) error {
+	route, err := t.call(ctx, row, func(ctx context.Context, kv pb.BucketKVClient, b *pb.Bucket) error {
 		r, err := kv.Get(ctx, &pb.GetRequest{Bucket: b, Key: key})
 		out = r.GetRow()
 		return err
@@ -133,49 +133,20 @@ func (t *Table) Get(ctx context.Context, row []routing.Value) (*pb.Row, routing.
 
 func (t *Table) key(row []routing.Value) ([]byte, error) { return t.keys.PrimaryKey().Append(nil, row) }
 
-// reroutes is how often a row is routed again after its route was refused.
-const reroutes = 5
-
-// call routes a row and calls the leader of its bucket. A retry goes to the current leader, with
-// the count in the route. If the route is refused, the row is routed again.
-func (t *Table) call(ctx context.Context, row []routing.Value, f func(pb.BucketKVClient, *pb.Bucket) error, opts ...client.RouteOption) (routing.Route, error) {
-	var err error
-	for range reroutes {
-		var r routing.Route
-		if r, err = t.router.Route(ctx, row, opts...); err != nil {
-			return r, err
+// call calls the leader of a row's bucket, and returns the route of the last attempt. Puts and gets
+// are idempotent, so the router also retries after a lost response.
+func (t *Table) call(
+	ctx context.Context, row []routing.Value, f func(context.Context, pb.BucketKVClient, *pb.Bucket) error, opts ...client.RouteOption,
+) (route routing.Route, err error) {
+	err = t.router.Do(ctx, row, func(ctx context.Context, r routing.Route) error {
+		route = r
+		conn, err := t.conn(r.Addr())
+		if err != nil {
+			return err
 		}
-		for attempt := 1; err == nil; attempt++ {
-			if err = t.once(r, f); err == nil {
-				return r, nil
-			}
-			r, err = t.router.Retry(ctx, r, attempt, err)
-		}
-		switch api.CodeOf(err) {
-		case catalog.ErrStaleMetadata, catalog.ErrPartitionNotExists:
-		default:
-			return r, err
-		}
-	}
-	return routing.Route{}, err
-}
-
-// once makes one attempt. Its error has a code, as Retry needs.
-func (t *Table) once(r routing.Route, f func(pb.BucketKVClient, *pb.Bucket) error) error {
-	conn, err := t.leader(&r)
-	if err != nil {
-		return err
-	}
-	return errorOf(f(pb.NewBucketKVClient(conn), bucketOf(&r)))
-}
-
-// leader returns the connection to the leader in a route.
-func (t *Table) leader(r *routing.Route) (*grpc.ClientConn, error) {
-	leader, ok := r.Leader()
-	if !ok || len(leader.Listeners) == 0 {
-		return nil, &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: r.Name() + " has no leader for a bucket"}
-	}
-	return t.conn(leader.Listeners[0])
+		return errorOf(f(ctx, pb.NewBucketKVClient(conn), bucketOf(&r)))
+	}, append(opts, client.Idempotent())...)
+	return route, err
 }
 
 // bucketOf returns the bucket of a route, with the count in the route.
@@ -192,18 +163,19 @@ func bucketOf(r *routing.Route) *pb.Bucket {
 // catalog.ErrNetwork.
 func errorOf(err error) error { return api.ErrorFromStatus(status.Convert(err)) }
 
-func (t *Table) conn(listener string) (*grpc.ClientConn, error) {
-	if _, addr, ok := strings.Cut(listener, "://"); ok {
-		listener = addr
+// conn returns the connection to the leader of a bucket. addr is empty if there is no leader.
+func (t *Table) conn(addr string) (*grpc.ClientConn, error) {
+	if addr == "" {
+		return nil, &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the bucket has no leader"}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if c := t.conns[listener]; c != nil {
+	if c := t.conns[addr]; c != nil {
 		return c, nil
 	}
-	c, err := grpc.NewClient("passthrough:///"+listener, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err == nil {
-		t.conns[listener] = c
+		t.conns[addr] = c
 	}
 	return c, err
 }
