@@ -2,64 +2,51 @@ package client_test
 
 import (
 	"context"
-	"errors"
-	"fmt"
+	"io"
 	"log"
+	"net/http"
+	"strings"
 
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
 )
 
-// sendFunc sends a row to the tablet server that leads its bucket. The server checks the
-// request with its routing.Guard.
-type sendFunc func(ctx context.Context, leader routing.Leader, r routing.Request) error
-
-// putRow stores a row at the leader of its bucket. After a temporary failure, the request is sent
-// again with the same bucket. After a refusal of the route, the row is routed again, because its
-// partition has another bucket count than the route assumed.
-func putRow(ctx context.Context, router *client.Router, row []routing.Value, send sendFunc) (route routing.Route, err error) {
-	for range 5 {
-		route, err = router.Route(ctx, row, client.CreatePartition())
-		for attempt := 1; err == nil; attempt++ {
-			if leader, ok := route.Leader(); ok {
-				err = send(ctx, leader, route.Request())
-			} else {
-				err = catalog.ErrLeaderNotAvailable
-			}
-			if err == nil {
-				return route, nil
-			}
-			route, err = router.Retry(ctx, route, attempt, err)
-		}
-		if !errors.Is(err, catalog.ErrStaleMetadata) && !errors.Is(err, catalog.ErrPartitionNotExists) {
-			break
-		}
-	}
-	return routing.Route{}, err
-}
-
-// Send a row to the tablet server that leads its bucket. The partition is created if it does
-// not exist.
-func ExampleClient_OpenRouter() {
+// Put a row over HTTP at the tablet server that leads its bucket. The server passes the header to
+// routing.ParseRequest, checks the request, and responds to an error with routing.FormatError.
+func ExampleRouter_Do() {
 	ctx := context.Background()
 	c, err := client.New([]string{"127.0.0.1:7401"})
 	if err != nil {
-		log.Fatal(err)
+		log.Print(err)
+		return
 	}
 	defer c.Close()
 	router, err := c.OpenRouter(ctx, "shop.orders")
 	if err != nil {
-		log.Fatal(err)
+		log.Print(err)
+		return
 	}
 	defer router.Close()
-	row := []routing.Value{routing.Int(1), routing.String("2026-11-30")} // one value per column
-	route, err := putRow(ctx, router, row, func(_ context.Context, leader routing.Leader, r routing.Request) error {
-		fmt.Println("send", r.Bucket, "and the count", r.Count, "to", leader.Listeners)
-		return nil // catalog.ErrNetwork if the server does not answer, else the code of its answer
-	})
-	if err != nil {
-		log.Fatal(err)
+
+	put := func(ctx context.Context, r routing.Route) error {
+		req, err := http.NewRequestWithContext(ctx, http.MethodPut, "http://"+r.Addr()+"/orders/1", strings.NewReader("value"))
+		if err != nil {
+			return err
+		}
+		req.Header.Set("Stave-Route", r.Request().String())
+		res, err := http.DefaultClient.Do(req)
+		if err != nil {
+			return err
+		}
+		defer res.Body.Close()
+		body, err := io.ReadAll(res.Body)
+		if err == nil && res.StatusCode != http.StatusOK {
+			err = routing.ParseError(string(body))
+		}
+		return err
 	}
-	fmt.Println(route.Name(), route.Bucket, "of", route.Count)
+	row := []routing.Value{routing.Int(1), routing.String("2026-11-30")} // one value per column
+	if err := router.Do(ctx, row, put, client.CreatePartition(), client.Idempotent()); err != nil {
+		log.Print(err)
+	}
 }

@@ -8,11 +8,12 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
 
-// The example of a writer works with a tablet server: rows arrive while the table is rescaled and
+// Router.Do works with a tablet server: rows arrive while the table is rescaled and
 // while a partition is created again with another count. A server that is cut off refuses requests
 // once its lease may be over, and serves again after it has registered again.
 func TestCluster_Examples(t *testing.T) {
@@ -43,9 +44,12 @@ func TestCluster_Examples(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer router.Close()
-		put := func(dt string) (routing.Route, error) {
-			return putRow(t.Context(), router, []routing.Value{routing.Int(1), routing.String(dt)},
-				func(_ context.Context, _ routing.Leader, r routing.Request) error { return s.Check(r) })
+		put := func(dt string) (last routing.Route, err error) {
+			err = router.Do(t.Context(), []routing.Value{routing.Int(1), routing.String(dt)}, func(_ context.Context, r routing.Route) error {
+				last = r
+				return s.Check(r.Request())
+			}, client.CreatePartition())
+			return last, err
 		}
 		wantCount := func(dt string, count int32) routing.Route {
 			t.Helper()
