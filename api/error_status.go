@@ -120,10 +120,10 @@ const maxErrorBytes = 2 << 10
 // refused a bucket.
 func freshLayout(e *routing.StaleError) Layout {
 	l := Layout{
-		Incarnation: e.Incarnation, Revision: e.Revision, TableID: e.Bucket.TableID, Table: e.Table, Partition: e.Partition,
+		Incarnation: e.Incarnation, Revision: e.Revision, TableID: e.Bucket.Table, Table: e.Table, Partition: e.Partition,
 		Buckets: e.Count, Epoch: e.Epoch,
 	}
-	if id := e.Bucket.PartitionID; id != routing.NoPartition {
+	if id := e.Bucket.Partition; id != routing.NoPartition {
 		l.PartitionID = catalog.Some(id)
 	}
 	return l

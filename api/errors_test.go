@@ -157,7 +157,7 @@ func TestErrors_Typed(t *testing.T) {
 func TestErrors_StaleRoute(t *testing.T) {
 	for _, id := range []catalog.PartitionID{7, routing.NoPartition} {
 		refused := &routing.StaleError{
-			Incarnation: catalog.Incarnation{Number: 4, Random: 5}, Revision: 12, Bucket: routing.TableBucket{TableID: 3, PartitionID: id, Bucket: 1},
+			Incarnation: catalog.Incarnation{Number: 4, Random: 5}, Revision: 12, Bucket: routing.TableBucket{Table: 3, Partition: id, Bucket: 1},
 			Table: "d.t", Partition: "p", Sent: 4, Count: 2, Epoch: 6,
 		}
 		want := &StaleMetadataError{

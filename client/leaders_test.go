@@ -84,7 +84,7 @@ func TestAskLeaders_Once(t *testing.T) {
 			t.Fatalf("%d buckets, %d refusals left, %v", len(got.done), len(refusals), err)
 		}
 		for b, count := range got.done {
-			if want := int32(2 + 2*b.PartitionID); count != want {
+			if want := int32(2 + 2*b.Partition); count != want {
 				t.Errorf("%s was asked for with counts that sum up to %d, want %d once", b, count, want)
 			}
 		}

@@ -346,7 +346,7 @@ func guardOfState(t *testing.T, f *fake) *routing.Guard {
 	for _, p := range l.Known() {
 		for b := range p.Count {
 			u.Activations = append(u.Activations, routing.Activation{
-				Bucket: routing.TableBucket{TableID: l.Table().ID, PartitionID: p.ID, Bucket: b}, Count: p.Count, Leading: true,
+				Bucket: routing.TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: p.Count, Leading: true,
 			})
 		}
 	}

@@ -246,7 +246,7 @@ func (f *fake) guardOf(id catalog.ServerID) *routing.Guard {
 		for b := range p.Count {
 			leader, _ := p.Leader(b)
 			u.Activations = append(u.Activations, routing.Activation{
-				Bucket: routing.TableBucket{TableID: l.Table().ID, PartitionID: p.ID, Bucket: b}, Count: p.Count,
+				Bucket: routing.TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: p.Count,
 				Leading: leader.Server == id && leader.LeaderEpoch >= 0, LeaderEpoch: leader.LeaderEpoch,
 			})
 		}

@@ -26,7 +26,7 @@ func TestS88_Enumeration(t *testing.T) {
 	}
 	per := map[catalog.PartitionID]int{}
 	for _, b := range all {
-		per[b.PartitionID]++
+		per[b.Partition]++
 	}
 	l := w.layout()
 	for name, want := range map[string]int{"p1": 2, "p2": 4} {

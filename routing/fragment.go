@@ -30,10 +30,10 @@ func AppendFragment(dst []byte, f *Fragment) ([]byte, error) {
 	dst = binary.BigEndian.AppendUint64(dst, uint64(f.TableID))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(f.Offsets)))
 	for _, o := range f.Offsets {
-		if o.Bucket.TableID != f.TableID {
+		if o.Bucket.Table != f.TableID {
 			return dst[:start], fmt.Errorf("%w: %s in a fragment of table %d", ErrRestoreState, o.Bucket, f.TableID)
 		}
-		switch id := o.Bucket.PartitionID; {
+		switch id := o.Bucket.Partition; {
 		case id == NoPartition:
 			dst = append(dst, 0)
 		case id > math.MaxInt64:
@@ -81,7 +81,7 @@ func DecodeFragment(data []byte) (*Fragment, error) {
 }
 
 func (f *Fragment) decodeEntry(o *BucketOffset, data []byte) ([]byte, error) {
-	o.Bucket = TableBucket{TableID: f.TableID, PartitionID: NoPartition}
+	o.Bucket = TableBucket{Table: f.TableID, Partition: NoPartition}
 	size := fragmentMinEntry
 	if len(data) > 0 && data[0] == 1 {
 		size = fragmentMaxEntry
@@ -91,9 +91,9 @@ func (f *Fragment) decodeEntry(o *BucketOffset, data []byte) ([]byte, error) {
 	}
 	rest := data[1:]
 	if size == fragmentMaxEntry {
-		o.Bucket.PartitionID = catalog.PartitionID(binary.BigEndian.Uint64(rest))
-		if o.Bucket.PartitionID > math.MaxInt64 {
-			return nil, fmt.Errorf("%w: partition id %d is above 63 bits", ErrRestoreState, o.Bucket.PartitionID)
+		o.Bucket.Partition = catalog.PartitionID(binary.BigEndian.Uint64(rest))
+		if o.Bucket.Partition > math.MaxInt64 {
+			return nil, fmt.Errorf("%w: partition id %d is above 63 bits", ErrRestoreState, o.Bucket.Partition)
 		}
 		rest = rest[8:]
 	}

@@ -160,7 +160,7 @@ func (g *Guard) Count(table catalog.TableID, partition catalog.PartitionID) (int
 func (g *Guard) Replica(b TableBucket) (Activation, bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	p := g.partitions[guardKey{b.TableID, b.PartitionID}]
+	p := g.partitions[guardKey{b.Table, b.Partition}]
 	if p == nil || b.Bucket < 0 || b.Bucket >= p.count || !p.buckets[b.Bucket].here {
 		return Activation{}, false
 	}

@@ -53,7 +53,7 @@ func (g *Guard) Apply(u GuardUpdate) error {
 		errs = append(errs, g.activate(&u.Activations[i], u.Revision, before.partitions))
 	}
 	for _, b := range u.Removed {
-		if p := g.partitions[guardKey{b.TableID, b.PartitionID}]; p != nil && b.Bucket >= 0 && b.Bucket < p.count {
+		if p := g.partitions[guardKey{b.Table, b.Partition}]; p != nil && b.Bucket >= 0 && b.Bucket < p.count {
 			r := &p.buckets[b.Bucket]
 			r.here, r.leading, r.isr, r.removed = false, false, nil, max(u.Revision, 1)
 		}
@@ -69,7 +69,7 @@ func (g *Guard) Apply(u GuardUpdate) error {
 
 // activate applies an activation. before are the partitions that were known before the step.
 func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[guardKey]*guardPartition) error {
-	k := guardKey{a.Bucket.TableID, a.Bucket.PartitionID}
+	k := guardKey{a.Bucket.Table, a.Bucket.Partition}
 	if s.goneTables.has(k.table) || k.partition != NoPartition && s.goneParts.has(k.partition) {
 		return nil
 	}

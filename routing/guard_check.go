@@ -41,7 +41,7 @@ type guardCursor struct {
 }
 
 func (c *guardCursor) check(s *guardState, r *Request) catalog.Code {
-	if k := (guardKey{r.Bucket.TableID, r.Bucket.PartitionID}); !c.initialised || c.key != k {
+	if k := (guardKey{r.Bucket.Table, r.Bucket.Partition}); !c.initialised || c.key != k {
 		if !c.initialised || c.key.table != k.table {
 			t, known := s.tables[k.table]
 			c.uncounted, c.keyless = known && t.epoch == 0, t.keyless
@@ -148,13 +148,13 @@ func (e *StaleError) Error() string {
 func (e *StaleError) Unwrap() error { return catalog.ErrStaleMetadata }
 
 func (s *guardState) refusal(r *Request, c catalog.Code) error {
-	id := r.Bucket.TableID
+	id := r.Bucket.Table
 	switch c {
 	case catalog.Done:
 		return nil
 	case catalog.ErrStaleMetadata:
 		e := &StaleError{Incarnation: s.incarnation, Revision: s.revision, Bucket: r.Bucket, Sent: r.Count, Epoch: s.tables[id].epoch}
-		if p := s.partitions[guardKey{id, r.Bucket.PartitionID}]; p != nil {
+		if p := s.partitions[guardKey{id, r.Bucket.Partition}]; p != nil {
 			e.Count, e.Table, e.Partition = p.count, p.path, p.name
 		}
 		return e

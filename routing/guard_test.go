@@ -25,7 +25,7 @@ func (g testGuard) Apply(u GuardUpdate) {
 }
 
 func bucketOf(p catalog.PartitionID, b int32) TableBucket {
-	return TableBucket{TableID: 1, PartitionID: p, Bucket: b}
+	return TableBucket{Table: 1, Partition: p, Bucket: b}
 }
 
 func active(b TableBucket, count int32, le catalog.LeaderEpoch, be catalog.BucketEpoch) []Activation {
@@ -43,7 +43,7 @@ func (g testGuard) check(what string, b TableBucket, count int32, want catalog.C
 // dropped one.
 func TestGuard_Gone(t *testing.T) {
 	g := newTestGuard(t)
-	b, c, d := bucketOf(7, 0), bucketOf(8, 0), TableBucket{TableID: 2, PartitionID: NoPartition}
+	b, c, d := bucketOf(7, 0), bucketOf(8, 0), TableBucket{Table: 2, Partition: NoPartition}
 	late := slices.Concat(active(b, 2, 3, 4), active(c, 2, 0, 0), active(d, 2, 0, 0))
 	g.Apply(GuardUpdate{Activations: late})
 	g.check("there", b, 2, catalog.Done)
@@ -216,7 +216,7 @@ func TestS90_OldClients(t *testing.T) {
 // Each table of a request is checked by its own epoch.
 func TestS90_TwoTables(t *testing.T) {
 	g := newTestGuard(t)
-	other := TableBucket{TableID: 2, PartitionID: 8}
+	other := TableBucket{Table: 2, Partition: 8}
 	g.Apply(GuardUpdate{
 		Epochs:      map[catalog.TableID]catalog.Epoch{1: 0, 2: 1},
 		Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(other, 2, 0, 0)),
@@ -230,7 +230,7 @@ func TestS90_TwoTables(t *testing.T) {
 // Tables without partitions share a partition id; each bucket of a request is checked by its own table's count.
 func TestGuard_CheckEach_TablesWithoutPartitions(t *testing.T) {
 	g := newTestGuard(t)
-	one, two := TableBucket{TableID: 1, PartitionID: NoPartition}, TableBucket{TableID: 2, PartitionID: NoPartition, Bucket: 2}
+	one, two := TableBucket{Table: 1, Partition: NoPartition}, TableBucket{Table: 2, Partition: NoPartition, Bucket: 2}
 	g.Apply(GuardUpdate{Activations: slices.Concat(active(one, 2, 0, 0), active(two, 3, 0, 0))})
 	if r := g.CheckEach([]Request{{one, 2}, {two, 3}, {one, 2}}); r != nil {
 		t.Errorf("good ones: %v", r.Codes)

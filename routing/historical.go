@@ -81,7 +81,7 @@ func (g *Guard) CheckHistorical(r Request, past PastBucket) catalog.Code {
 	if code := c.check(&g.guardState, &r); code != catalog.Done {
 		return code
 	}
-	known := g.past[pastKey{r.Bucket.TableID, past.Partition}]
+	known := g.past[pastKey{r.Bucket.Table, past.Partition}]
 	switch {
 	case past.Count == 0 && c.uncounted:
 		return catalog.Done

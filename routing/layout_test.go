@@ -123,7 +123,7 @@ func TestS71_Shrink(t *testing.T) {
 			if code, ok := tc.refused[b]; ok {
 				want = code
 			}
-			req := Request{Bucket: TableBucket{TableID: l.Table().ID, PartitionID: p.ID, Bucket: b}, Count: tc.other}
+			req := Request{Bucket: TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: tc.other}
 			if got := g.Check(req); got != want {
 				t.Errorf("%s bucket %d with %d: %v, want %v", tc.partition, b, tc.other, got, want)
 			}
@@ -158,7 +158,7 @@ func activations(l *Layout) []Activation {
 	var out []Activation
 	for _, p := range l.Known() {
 		for b := range p.Count {
-			out = append(out, Activation{Bucket: TableBucket{TableID: l.Table().ID, PartitionID: p.ID, Bucket: b}, Count: p.Count, Leading: true})
+			out = append(out, Activation{Bucket: TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: p.Count, Leading: true})
 		}
 	}
 	return out
@@ -173,7 +173,7 @@ func guardOf(l *Layout) *Guard {
 }
 
 func request(r Route) Request {
-	return Request{Bucket: TableBucket{TableID: r.Table, PartitionID: r.Partition, Bucket: r.Bucket}, Count: r.Count}
+	return Request{Bucket: TableBucket{Table: r.Table, Partition: r.Partition, Bucket: r.Bucket}, Count: r.Count}
 }
 
 // Layouts of every age route against a guard of the newest state: every accepted route has the same, permanent
@@ -226,7 +226,7 @@ func TestRoutes_OnePermanentBucket(t *testing.T) {
 // TestGuard_Order: the checks are made in the order not here, not led, stale, done. Requests without a count are
 // accepted only at a known epoch 0.
 func TestGuard_Order(t *testing.T) {
-	b := func(bucket int32) TableBucket { return TableBucket{TableID: 1, PartitionID: 7, Bucket: bucket} }
+	b := func(bucket int32) TableBucket { return TableBucket{Table: 1, Partition: 7, Bucket: bucket} }
 	g := newTestGuard(t)
 	check := func(what string, r Request, want catalog.Code) {
 		t.Helper()

@@ -87,14 +87,14 @@ func MergeFragments(tableID catalog.TableID, live []PartitionBuckets, fragments 
 	r := Restored{Baselines: make(map[TableBucket]int64), Legacy: fragments[0].Version == FragmentV1}
 	for _, f := range fragments {
 		for _, o := range f.Offsets {
-			if o.Bucket.TableID != tableID {
+			if o.Bucket.Table != tableID {
 				return Restored{}, fmt.Errorf("%w: %s is not of table %d, which has been re-created", ErrRestoreState,
 					o.Bucket, tableID)
 			}
 			if o.Offset < 0 {
 				return Restored{}, fmt.Errorf("%w: negative offset %d of %s", ErrRestoreState, o.Offset, o.Bucket)
 			}
-			count, ok := counts[o.Bucket.PartitionID]
+			count, ok := counts[o.Bucket.Partition]
 			if !ok {
 				continue // the partition was dropped
 			}
@@ -161,7 +161,7 @@ func OwnedBuckets(s Shuffle, subtask int32, tableID catalog.TableID, live []Part
 				return nil, err
 			}
 			if mine {
-				owned = append(owned, TableBucket{TableID: tableID, PartitionID: p.ID, Bucket: bucket})
+				owned = append(owned, TableBucket{Table: tableID, Partition: p.ID, Bucket: bucket})
 			}
 		}
 	}

@@ -19,7 +19,7 @@ func recoveryLive() []PartitionBuckets {
 }
 
 func recoveryBucket(partition catalog.PartitionID, bucket int32) TableBucket {
-	return TableBucket{TableID: recoveryTable, PartitionID: partition, Bucket: bucket}
+	return TableBucket{Table: recoveryTable, Partition: partition, Bucket: bucket}
 }
 
 func fragmentV2(offsets ...BucketOffset) *Fragment {
@@ -30,7 +30,7 @@ func fragmentV2(offsets ...BucketOffset) *Fragment {
 func TestS101_MergeFragments(t *testing.T) {
 	b0, b1 := recoveryBucket(0, 0), recoveryBucket(1, 3)
 	gone := recoveryBucket(9, 0)
-	other := TableBucket{TableID: 8, Bucket: 0}
+	other := TableBucket{Table: 8, Bucket: 0}
 	legacy := &Fragment{Version: FragmentV1, Offsets: []BucketOffset{{b0, 10}}}
 	tests := []struct {
 		name      string
@@ -252,11 +252,11 @@ func TestS103_SplitOwners(t *testing.T) {
 // Buckets sort by table, partition and number and String describes them.
 func TestTableBucket_CompareAndString(t *testing.T) {
 	sorted := []TableBucket{
-		{TableID: 1, PartitionID: NoPartition, Bucket: 5},
-		{TableID: 1, PartitionID: 0, Bucket: 4},
-		{TableID: 1, PartitionID: 2, Bucket: 0},
-		{TableID: 1, PartitionID: 2, Bucket: 1},
-		{TableID: 2, PartitionID: 0},
+		{Table: 1, Partition: NoPartition, Bucket: 5},
+		{Table: 1, Partition: 0, Bucket: 4},
+		{Table: 1, Partition: 2, Bucket: 0},
+		{Table: 1, Partition: 2, Bucket: 1},
+		{Table: 2, Partition: 0},
 	}
 	for i, a := range sorted {
 		for j, b := range sorted {

@@ -60,7 +60,7 @@ func (l *Layout) NextRound(last Round) (next Round, ended []BucketOffset, err er
 		if _, left := reached[o.Bucket]; !left {
 			continue
 		}
-		if p, live := l.PartitionByID(o.Bucket.PartitionID); live && o.Bucket.TableID == l.table.ID {
+		if p, live := l.PartitionByID(o.Bucket.Partition); live && o.Bucket.Table == l.table.ID {
 			return Round{}, nil, fmt.Errorf("%w: %s: %w", ErrRestoreState, o.Bucket, CheckBucket(o.Bucket.Bucket, p.Count))
 		}
 		ended = append(ended, o)

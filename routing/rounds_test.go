@@ -158,7 +158,7 @@ func (m *readers) read(t *rapid.T, all bool) {
 	}
 	for i := range next.Offsets {
 		o := &next.Offsets[i]
-		p, _ := l.PartitionByID(o.Bucket.PartitionID)
+		p, _ := l.PartitionByID(o.Bucket.Partition)
 		log := m.live[p.Name][o.Bucket.Bucket]
 		if o.Offset > int64(len(log)) {
 			t.Fatalf("%s of %s goes on at %d of %d rows", o.Bucket, p.Name, o.Offset, len(log))

@@ -48,7 +48,7 @@ func (r *Route) Addr() string {
 
 // TableBucket returns the ids of the bucket.
 func (r *Route) TableBucket() TableBucket {
-	return TableBucket{TableID: r.Table, PartitionID: r.Partition, Bucket: r.Bucket}
+	return TableBucket{Table: r.Table, Partition: r.Partition, Bucket: r.Bucket}
 }
 
 // Request returns the data to send with the row: the bucket, and the count with which it was computed.

@@ -16,23 +16,23 @@ const NoPartition catalog.PartitionID = math.MaxUint64
 // TableBucket identifies one bucket by ids, not names, so that it never refers to a table or partition that was
 // created again under the same name.
 type TableBucket struct {
-	TableID     catalog.TableID
-	PartitionID catalog.PartitionID // NoPartition for a table without partitions
-	Bucket      int32
+	Table     catalog.TableID
+	Partition catalog.PartitionID // NoPartition for a table without partitions
+	Bucket    int32
 }
 
 // String returns "table 3 partition 7 bucket 0", without the partition if there is none.
 func (b TableBucket) String() string {
-	if b.PartitionID == NoPartition {
-		return fmt.Sprintf("table %d bucket %d", b.TableID, b.Bucket)
+	if b.Partition == NoPartition {
+		return fmt.Sprintf("table %d bucket %d", b.Table, b.Bucket)
 	}
-	return fmt.Sprintf("table %d partition %d bucket %d", b.TableID, b.PartitionID, b.Bucket)
+	return fmt.Sprintf("table %d partition %d bucket %d", b.Table, b.Partition, b.Bucket)
 }
 
 // Compare orders buckets by table, partition and number.
 func (b TableBucket) Compare(o TableBucket) int {
 	return cmp.Or(
-		cmp.Compare(b.TableID, o.TableID), cmp.Compare(int64(b.PartitionID), int64(o.PartitionID)), cmp.Compare(b.Bucket, o.Bucket))
+		cmp.Compare(b.Table, o.Table), cmp.Compare(int64(b.Partition), int64(o.Partition)), cmp.Compare(b.Bucket, o.Bucket))
 }
 
 // PartitionBuckets is a partition with its own bucket count, fixed at its creation.
@@ -57,7 +57,7 @@ func Buckets(tableID catalog.TableID, partitions []PartitionBuckets) iter.Seq2[P
 	return func(yield func(PartitionBuckets, TableBucket) bool) {
 		for _, p := range partitions {
 			for b := range p.Count {
-				if !yield(p, TableBucket{TableID: tableID, PartitionID: p.ID, Bucket: b}) {
+				if !yield(p, TableBucket{Table: tableID, Partition: p.ID, Bucket: b}) {
 					return
 				}
 			}

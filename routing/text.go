@@ -13,10 +13,10 @@ import (
 // table without partitions. The text needs no escaping in a URL or an HTTP header. ParseRequest reverses it.
 func (r Request) String() string {
 	partition := "-"
-	if r.Bucket.PartitionID != NoPartition {
-		partition = strconv.FormatUint(uint64(r.Bucket.PartitionID), 10)
+	if r.Bucket.Partition != NoPartition {
+		partition = strconv.FormatUint(uint64(r.Bucket.Partition), 10)
 	}
-	return fmt.Sprintf("%d.%s.%d.%d", r.Bucket.TableID, partition, r.Bucket.Bucket, r.Count)
+	return fmt.Sprintf("%d.%s.%d.%d", r.Bucket.Table, partition, r.Bucket.Bucket, r.Count)
 }
 
 // ParseRequest parses the result of Request.String. Its error wraps catalog.ErrInvalidArgument.
@@ -30,7 +30,7 @@ func ParseRequest(text string) (Request, error) {
 		bucket, errBucket := strconv.ParseUint(f[2], 10, 31)
 		count, errCount := strconv.ParseUint(f[3], 10, 31)
 		if errors.Join(errTable, errPartition, errBucket, errCount) == nil {
-			b := TableBucket{TableID: catalog.TableID(table), PartitionID: catalog.PartitionID(partition), Bucket: int32(bucket)}
+			b := TableBucket{Table: catalog.TableID(table), Partition: catalog.PartitionID(partition), Bucket: int32(bucket)}
 			return Request{Bucket: b, Count: int32(count)}, nil
 		}
 	}

@@ -203,7 +203,7 @@ func (j *sumJob) diff(before map[string]int) string {
 	}
 	l := j.w.layout()
 	for b, sums := range j.sums {
-		p, _ := l.PartitionByID(b.PartitionID)
+		p, _ := l.PartitionByID(b.Partition)
 		for key, sum := range sums {
 			if sum != 0 {
 				got[fmt.Sprint(p.Name, "/", key)] = sum

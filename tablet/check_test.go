@@ -44,7 +44,7 @@ func TestCheck_DoesNotAllocate(t *testing.T) {
 	p := f.start(0)
 	f.createTable(1, 1)
 	f.awaitServed(time.Minute)
-	for _, req := range []routing.Request{f.requests[0], {Bucket: routing.TableBucket{TableID: 99}}} {
+	for _, req := range []routing.Request{f.requests[0], {Bucket: routing.TableBucket{Table: 99}}} {
 		if n := testing.AllocsPerRun(100_000, func() { _ = p.Check(req) }); n != 0 {
 			t.Errorf("Check of %s allocates %v times", req.Bucket, n)
 		}

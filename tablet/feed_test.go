@@ -120,7 +120,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		}
 		served := 0
 		for b := range int32(2000) {
-			if guard.Check(routing.Request{Bucket: routing.TableBucket{TableID: moved.Table, PartitionID: routing.NoPartition, Bucket: b}, Count: 2000}) == catalog.Done {
+			if guard.Check(routing.Request{Bucket: routing.TableBucket{Table: moved.Table, Partition: routing.NoPartition, Bucket: b}, Count: 2000}) == catalog.Done {
 				served++
 			}
 		}

@@ -99,7 +99,7 @@ func (f *fixture) createTable(buckets int32, replicas int) {
 	})
 	id := f.table().ID
 	for b := range buckets {
-		f.requests = append(f.requests, routing.Request{Bucket: routing.TableBucket{TableID: id, PartitionID: routing.NoPartition, Bucket: b}, Count: buckets})
+		f.requests = append(f.requests, routing.Request{Bucket: routing.TableBucket{Table: id, Partition: routing.NoPartition, Bucket: b}, Count: buckets})
 	}
 }
 

@@ -108,12 +108,12 @@ func (d Deletion) Covers(b routing.TableBucket) bool {
 // partitions.
 func deletionsOf(b routing.TableBucket) [3]Deletion {
 	var partition catalog.Opt[catalog.PartitionID]
-	if b.PartitionID != routing.NoPartition {
-		partition = catalog.Some(b.PartitionID)
+	if b.Partition != routing.NoPartition {
+		partition = catalog.Some(b.Partition)
 	}
 	return [3]Deletion{
-		{Table: b.TableID},
-		{Table: b.TableID, Partition: partition},
-		{Table: b.TableID, Partition: partition, Bucket: catalog.Some(catalog.BucketID(b.Bucket))},
+		{Table: b.Table},
+		{Table: b.Table, Partition: partition},
+		{Table: b.Table, Partition: partition, Bucket: catalog.Some(catalog.BucketID(b.Bucket))},
 	}
 }

@@ -79,7 +79,7 @@ func (s *service) copy(ctx context.Context, l *routing.Layout, next *routing.Rou
 	var done copied
 	for i := range next.Offsets {
 		o := &next.Offsets[i]
-		p, _ := l.PartitionByID(o.Bucket.PartitionID)
+		p, _ := l.PartitionByID(o.Bucket.Partition)
 		f := file{path: filepath.Join(dir, partitionDir(p), fmt.Sprintf("%d.parquet", o.Bucket.Bucket))}
 		reached, err := s.table.ReadLog(ctx, l.Table().ID, p, o.Bucket.Bucket, o.Offset, f.write)
 		if err := f.close(); err != nil {
@@ -127,12 +127,12 @@ func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot
 	}
 	c := catalog.CommitLakeSnapshot{Table: s.path, TableID: catalog.Some(l.Table().ID), ID: snap.ID}
 	for _, o := range snap.Round.Offsets {
-		if _, live := l.PartitionByID(o.Bucket.PartitionID); !live {
+		if _, live := l.PartitionByID(o.Bucket.Partition); !live {
 			continue
 		}
-		id := catalog.Opt[catalog.PartitionID]{Set: o.Bucket.PartitionID != routing.NoPartition}
+		id := catalog.Opt[catalog.PartitionID]{Set: o.Bucket.Partition != routing.NoPartition}
 		if id.Set {
-			id.V = o.Bucket.PartitionID
+			id.V = o.Bucket.Partition
 		}
 		if n := len(c.Offsets); n == 0 || c.Offsets[n-1].Partition != id {
 			c.Offsets = append(c.Offsets, catalog.LakeOffsets{Partition: id})

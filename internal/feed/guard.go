@@ -50,5 +50,5 @@ func (s *Step) GuardUpdate(server catalog.ServerID) routing.GuardUpdate {
 
 // TableBucket converts a bucket reference to the type of package routing.
 func TableBucket(r catalog.BucketRef) routing.TableBucket {
-	return routing.TableBucket{TableID: r.Table, PartitionID: r.Partition.Or(routing.NoPartition), Bucket: int32(r.Bucket)}
+	return routing.TableBucket{Table: r.Table, Partition: r.Partition.Or(routing.NoPartition), Bucket: int32(r.Bucket)}
 }

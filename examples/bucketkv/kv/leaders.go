@@ -117,7 +117,7 @@ func (t *Table) ask(ctx context.Context, f func(context.Context, *grpc.ClientCon
 
 // bucketFor returns a bucket with the count of its partition.
 func bucketFor(r routing.Request) *pb.Bucket {
-	return bucketOf(&routing.Route{Table: r.Bucket.TableID, Partition: r.Bucket.PartitionID, Bucket: r.Bucket.Bucket, Count: r.Count})
+	return bucketOf(&routing.Route{Table: r.Bucket.Table, Partition: r.Bucket.Partition, Bucket: r.Bucket.Bucket, Count: r.Count})
 }
 
 // Lookup returns the rows whose keys begin with the bucket key of a row, in key order, 1,000 at

@@ -53,10 +53,10 @@ func TestBucketKV_AskLeaders(t *testing.T) {
 		}
 		buckets, rows, end := map[catalog.PartitionID]int32{}, int64(0), int64(0)
 		for _, b := range stats {
-			if b.Bucket.Bucket != buckets[b.Bucket.PartitionID] {
-				t.Errorf("%s comes after %d buckets", b.Bucket, buckets[b.Bucket.PartitionID])
+			if b.Bucket.Bucket != buckets[b.Bucket.Partition] {
+				t.Errorf("%s comes after %d buckets", b.Bucket, buckets[b.Bucket.Partition])
 			}
-			buckets[b.Bucket.PartitionID]++
+			buckets[b.Bucket.Partition]++
 			rows, end = rows+b.Rows, end+b.LogEnd
 		}
 		if len(buckets) != 2 || buckets[0] != 2 || buckets[1] != 4 || rows != 60 || end != 120 {

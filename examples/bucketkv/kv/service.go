@@ -31,9 +31,9 @@ func (v service) led(b *pb.Bucket) (*bucketFile, error) {
 func failed(err error) error { return api.StatusFromError(err).Err() }
 
 func requestOf(b *pb.Bucket) routing.Request {
-	t := routing.TableBucket{TableID: catalog.TableID(b.GetTableId()), PartitionID: routing.NoPartition, Bucket: b.GetBucket()}
+	t := routing.TableBucket{Table: catalog.TableID(b.GetTableId()), Partition: routing.NoPartition, Bucket: b.GetBucket()}
 	if b != nil && b.PartitionId != nil {
-		t.PartitionID = catalog.PartitionID(*b.PartitionId)
+		t.Partition = catalog.PartitionID(*b.PartitionId)
 	}
 	return routing.Request{Bucket: t, Count: b.GetBucketCount()}
 }

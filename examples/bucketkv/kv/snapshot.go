@@ -114,9 +114,9 @@ type ledBucket struct {
 }
 
 func refOf(b routing.TableBucket) catalog.BucketRef {
-	ref := catalog.BucketRef{Table: b.TableID, Bucket: catalog.BucketID(b.Bucket)}
-	if b.PartitionID != routing.NoPartition {
-		ref.Partition = catalog.Some(b.PartitionID)
+	ref := catalog.BucketRef{Table: b.Table, Bucket: catalog.BucketID(b.Bucket)}
+	if b.Partition != routing.NoPartition {
+		ref.Partition = catalog.Some(b.Partition)
 	}
 	return ref
 }

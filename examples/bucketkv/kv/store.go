@@ -60,7 +60,7 @@ type bucketFile struct {
 // bucketPath returns dir/TABLE/PARTITION/BUCKET.log. PARTITION is "all" for a table without
 // partitions.
 func bucketPath(dir string, b routing.TableBucket) string {
-	return filepath.Join(objectPath(dir, b.TableID, b.PartitionID), fmt.Sprintf("%d.log", b.Bucket))
+	return filepath.Join(objectPath(dir, b.Table, b.Partition), fmt.Sprintf("%d.log", b.Bucket))
 }
 
 func objectPath(dir string, t catalog.TableID, p catalog.PartitionID) string {
