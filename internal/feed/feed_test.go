@@ -2,6 +2,7 @@ package feed
 
 import (
 	"fmt"
+	"iter"
 	"math/rand/v2"
 	"testing"
 
@@ -99,9 +100,7 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 	lease := catalog.Millis(0)
 	f := New(1)
 	known := newKnowledge()
-	for part := range f.Snapshot(tx.Publish()) {
-		known.take(t, part)
-	}
+	known.takeSnapshot(t, f.Snapshot(tx.Publish()))
 	do := func(c catalog.Command) {
 		rev++
 		lease += 1000
@@ -113,9 +112,7 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 			}
 		}
 		want := newKnowledge()
-		for part := range New(1).Snapshot(st) {
-			want.take(t, part)
-		}
+		want.takeSnapshot(t, New(1).Snapshot(st))
 		known.forget()
 		want.forget()
 		for d := range known.Deletions { // an acknowledged or superseded deletion may stay known
@@ -234,13 +231,11 @@ func TestFeed_Resume(t *testing.T) {
 	}
 	last := states[len(states)-1]
 	want := newKnowledge()
-	for part := range New(1).Snapshot(last) {
-		want.take(t, part)
-	}
+	want.takeSnapshot(t, New(1).Snapshot(last))
 	want.forget()
 	for from := range states {
 		known := newKnowledge()
-		known.take(t, New(1).Snapshot(states[from]))
+		known.takeSnapshot(t, New(1).Snapshot(states[from]))
 		f := New(1)
 		for _, ev := range events[from+1:] {
 			if ev == nil {
@@ -255,5 +250,12 @@ func TestFeed_Resume(t *testing.T) {
 		if diff := cmp.Diff(want, known); diff != "" {
 			t.Fatalf("resumed behind %d (-snapshot +feed):\n%s", from+1, diff)
 		}
+	}
+}
+
+func (k *knowledge) takeSnapshot(t *testing.T, parts iter.Seq2[Step, bool]) {
+	t.Helper()
+	for part := range parts {
+		k.take(t, part)
 	}
 }

@@ -45,7 +45,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	do(catalog.DropPartitions{Table: "d.t", Specs: specs[1:]})
 	register(offline)
 
-	step := f.Snapshot(tx.Publish())
+	step := firstPart(f, tx.Publish())
 	if len(step.Activations) != 1 || len(step.Deletions) != 1 || len(resumed.Buckets) != 1 || len(resumed.Deletions) != 1 {
 		t.Fatalf("want one activation and one deletion; snapshot %+v, resumed feed %+v", step, resumed)
 	}
@@ -62,7 +62,14 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 		}
 	}
 	do(catalog.AckDeletion{Server: offline, Incarnation: server(offline).Incarnation, Objects: []catalog.DeletionAck{{Table: d.Table, Partition: d.Partition}}})
-	if left := f.Snapshot(tx.Publish()).Deletions; len(left) != 0 {
+	if left := firstPart(f, tx.Publish()).Deletions; len(left) != 0 {
 		t.Errorf("deletions after the acknowledgement: %v", left)
 	}
+}
+
+func firstPart(f *Feed, st *catalog.State) Step {
+	for part := range f.Snapshot(st) {
+		return part
+	}
+	return Step{}
 }

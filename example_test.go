@@ -1,0 +1,159 @@
+package stave_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/stavetest"
+	"github.com/stavedb/stave/tablet"
+)
+
+// README.md and docs/EMBEDDING.md quote this file.
+
+func tempDir() (dir string, remove func()) {
+	dir, err := os.MkdirTemp("", "stave-example-")
+	if err != nil {
+		log.Fatal(err)
+	}
+	return dir, func() { _ = os.RemoveAll(dir) }
+}
+
+// One node without ports, with its client and its HTTP handler.
+func Example() {
+	ctx, mux := context.Background(), http.NewServeMux()
+	dir, remove := tempDir()
+	defer remove()
+
+	srv, err := stave.Start(ctx, stave.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer srv.Close()
+	c := srv.Client()
+	if _, err := c.Put(ctx, "greeting", []byte("hello")); err != nil {
+		log.Fatal(err)
+	}
+	mux.Handle("/stave/", http.StripPrefix("/stave", srv.Handler())) // JSON API, console, metrics
+
+	value, _, err := c.Get(ctx, "greeting")
+	w := httptest.NewRecorder()
+	mux.ServeHTTP(w, httptest.NewRequest("GET", "http://localhost/stave/v1/kv/greeting", nil))
+	fmt.Println(string(value), err, w.Code)
+	// Output: hello <nil> 200
+}
+
+// Three nodes. Usually each runs in its own process, and has a fixed address in Peers.
+func ExampleStart_cluster() {
+	ctx := context.Background()
+	dir, remove := tempDir()
+	defer remove()
+
+	peers, listeners := map[string]string{}, map[string]net.Listener{}
+	for _, id := range []string{"a", "b", "c"} {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			log.Fatal(err)
+		}
+		peers[id], listeners[id] = l.Addr().String(), l
+	}
+	var nodes []*stave.Server
+	for id, l := range listeners {
+		srv, err := stave.Start(ctx, stave.Config{ID: id, Dir: filepath.Join(dir, id), Peers: peers, RaftListener: l})
+		if err != nil {
+			log.Fatal(err)
+		}
+		defer srv.Close()
+		nodes = append(nodes, srv)
+	}
+	if err := nodes[0].Ready(ctx); err != nil {
+		log.Fatal(err)
+	}
+
+	_, err := nodes[0].Client().Put(ctx, "k", []byte("written on one node"))
+	value, _, getErr := nodes[1].Client().Get(ctx, "k")
+	fmt.Println(string(value), errors.Join(err, getErr))
+	// Output: written on one node <nil>
+}
+
+// A tablet server and a router. A rescale changes the bucket count of new partitions only.
+func Example_shardedServer() {
+	ctx := context.Background()
+	dir, remove := tempDir()
+	defer remove()
+	srv, err := stave.Start(ctx, stave.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer srv.Close()
+	c := srv.Client()
+
+	ts, err := tablet.Start(ctx, c, tablet.Config{ID: 1, Addr: "10.0.0.1:9000", Store: tablet.SharedStore{}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer ts.Close()
+	handle := func(req routing.Request) error { // your request handler
+		if err := ts.Check(req); err != nil {
+			return err
+		}
+		return nil // write to req.Bucket here
+	}
+
+	err = errors.Join(c.CreateDatabase(ctx, "shop"), c.CreateTable(ctx, "shop.orders", client.TableSpec{
+		Columns:    []catalog.NewColumn{{Name: "day", Type: "STRING"}, {Name: "id", Type: "INT"}},
+		PrimaryKey: []string{"day", "id"}, PartitionKeys: []string{"day"}, Buckets: 4,
+	}))
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	router, err := c.OpenRouter(ctx, "shop.orders")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer router.Close()
+	write := func(day string, id int32) error {
+		var sent routing.Route
+		err := router.Do(ctx, []routing.Value{routing.String(day), routing.Int(id)}, func(_ context.Context, r routing.Route) error {
+			sent = r
+			return handle(r.Request()) // a real client sends the request to r.Addr()
+		}, client.CreatePartition())
+		fmt.Printf("%s: bucket %d of %d\n", day, sent.Bucket, sent.Count)
+		return err
+	}
+
+	err = write("monday", 7)
+	_, rescaleErr := c.Rescale(ctx, client.Rescale{Table: "shop.orders", Buckets: 6})
+	err = errors.Join(err, rescaleErr, write("monday", 7), write("tuesday", 7))
+
+	fmt.Println(err)
+	// Output:
+	// monday: bucket 2 of 4
+	// monday: bucket 2 of 4
+	// tuesday: bucket 0 of 6
+	// <nil>
+}
+
+func TestSurvivesLeaderLoss(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cl := stavetest.NewCluster(t, 3)
+		c := cl.Client()
+		cl.Isolate(cl.Leader())
+		if _, err := c.Put(t.Context(), "k", []byte("v")); err != nil {
+			t.Fatal(err)
+		}
+	})
+}

@@ -1,0 +1,37 @@
+package main
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/stavetest"
+)
+
+// Each process is isolated in turn. A bucket never has two writers, and has one again after the failover.
+func TestOneWriterPerBucket(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cl, shards := stavetest.NewCluster(t, 3), []*shard{}
+		for i, id := range cl.IDs() {
+			shards = append(shards, must(newShard(t.Context(), cl.Server(id).Client(), i, id+":80", t.TempDir())))
+			defer shards[i].Close()
+		}
+		route := must(shards[0].router.Route(t.Context(), []routing.Value{routing.String("day"), routing.String("k")}, client.CreatePartition()))
+		rejects := func(s *shard) bool { return s.Check(route.Request()) != nil }
+		for _, id := range slices.Repeat(cl.IDs(), 2) {
+			cl.Isolate(id)
+			for i := range 1000 {
+				time.Sleep(10 * time.Millisecond)
+				synctest.Wait()
+				if writers := len(slices.DeleteFunc(slices.Clone(shards), rejects)); writers > 1 || writers == 0 && i == 999 {
+					t.Fatalf("%d writers %d ms after %s was isolated", writers, 10*i, id)
+				}
+			}
+			cl.Heal()
+			time.Sleep(10 * time.Second)
+		}
+	})
+}
