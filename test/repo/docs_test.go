@@ -164,3 +164,19 @@ func printed(got, want string) bool {
 	}
 	return true
 }
+
+// Each Go sample of these pages is a part of example_test.go, so it is compiled and run.
+func TestGoSamples_AreQuoted(t *testing.T) {
+	src, err := os.ReadFile("example_test.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	words := func(s string) string { return strings.Join(strings.Fields(s), " ") }
+	for _, page := range []string{"README.md", "docs/EMBEDDING.md"} {
+		for _, e := range examplesOf(t, page) {
+			if e.language == "go" && !strings.Contains(words(string(src)), words(e.text)) {
+				t.Errorf("%s: the sample is not in example_test.go", e)
+			}
+		}
+	}
+}
