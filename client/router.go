@@ -7,9 +7,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/autopartition"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -287,11 +290,30 @@ func (r *Router) NewBatch(full routing.Route) {
 	}
 }
 
+// IsPast reports whether the partition of a row belongs to a period before the one that contains now,
+// by the time unit, format and zone of the table's automatic partitions. It returns false for a
+// partition value that is not a time. Errors: catalog.ErrTableNotPartitioned, and those of Route.
+func (r *Router) IsPast(ctx context.Context, row []routing.Value, now time.Time) (bool, error) {
+	l, err := r.Layout(ctx)
+	if err != nil {
+		return false, err
+	}
+	s, err := autopartition.NewStrategy(l.Table())
+	if err != nil {
+		return false, err
+	}
+	name, err := partitionOf(l, row)
+	if err != nil {
+		return false, err
+	}
+	return s.IsPast(strings.Split(name, "$")[s.KeyIndex], catalog.Millis(now.UnixMilli())), nil
+}
+
 // Historical returns the route of a lookup whose partition was dropped because of its age: the same
 // key in the historical partition, which holds the rows of all such partitions. Call it after Route
-// has refused the row with catalog.ErrPartitionNotExists, if the partition is older than the
-// table's retention (autopartition.Strategy.IsPast). Send Request and Past with the lookup: the
-// server checks them with routing.Guard.CheckHistorical. A refusal goes to Retry like any other.
+// has refused the row with catalog.ErrPartitionNotExists, if IsPast returns true. Send Request and
+// Past with the lookup: the server checks them with tablet.Server.CheckHistorical. A rejection goes
+// to Retry like any other.
 //
 // The row's bucket depends on the count that the dropped partition had, which is read each time,
 // because its name may have been used again. Errors: catalog.ErrPartitionNotExists if the table has

@@ -3,6 +3,7 @@ package client
 import (
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
@@ -26,6 +27,18 @@ func (f *fake) historical() *fake {
 		},
 	})
 	return f
+}
+
+func TestRouter_IsPast(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		r := openRouter(t, newFake(t, 1).historical().client(), RouterOptions{})
+		now := time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC)
+		for day, want := range map[string]bool{"20260301": true, "20260302": false, "1999-x": false} {
+			if got, err := r.IsPast(t.Context(), rowOf(1, day), now); got != want || err != nil {
+				t.Errorf("%s: %t, %v, want %t", day, got, err, want)
+			}
+		}
+	})
 }
 
 // S89: the lookup of a partition that was dropped because of its age continues in the historical

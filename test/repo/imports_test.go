@@ -41,7 +41,7 @@ var arrows = map[string][]string{
 	"internal/server":            {"api", "api/stave/v1", "internal/autopartition", "catalog", "certs", "internal/feed", "raftnode", "watch", "routing", "internal/server/console", "internal/admission"},
 	"internal/admission":         {},
 	"internal/server/console":    {},
-	"client":                     {"api", "api/stave/v1", "catalog", "certs", "routing"},
+	"client":                     {"api", "api/stave/v1", "catalog", "certs", "routing", "internal/autopartition"},
 	"tablet":                     {"api", "api/stave/v1", "catalog", "client", "internal/feed", "routing"},
 	"internal/backup":            {},
 	"internal/msgpack":           {},
