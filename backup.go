@@ -19,9 +19,9 @@ import (
 type BackupConfig struct {
 	// Dir is the destination, for example on a network file system.
 	Dir string
-	// Store is the destination instead of Dir, for example from package s3backup.
+	// Store is an alternative destination to Dir, for example from package s3backup.
 	Store BackupStore
-	// Interval is the time between two backups, at least a minute. Default one hour.
+	// Interval is the time between backups, at least a minute. Default one hour.
 	Interval time.Duration
 	// Retention determines how many backups are kept: Retention / Interval. A negative value keeps all.
 	// Default 30 days.
@@ -32,7 +32,7 @@ type BackupConfig struct {
 type BackupStore interface {
 	// List returns the names of all files with their sizes in bytes.
 	List(ctx context.Context) (map[string]int64, error)
-	// Put writes a file of the given size completely or not at all.
+	// Put writes a file of the given size atomically.
 	Put(ctx context.Context, name string, r io.Reader, size int64) error
 	// Get opens a file.
 	Get(ctx context.Context, name string) (io.ReadCloser, error)
@@ -65,7 +65,7 @@ func (c BackupConfig) validate() error {
 	return errors.Join(errs...)
 }
 
-// startBackups starts the backups, if there are any. It returns a function that reports their conditions.
+// startBackups starts periodic backups, if configured. It returns a function that reports their conditions.
 func (s *Server) startBackups() func() []string {
 	cfg := s.cfg.Backup.withDefaults()
 	if cfg.Dir != "" {
@@ -106,8 +106,8 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer) (uint64, error) {
 	return uint64(st.Revision()), nil
 }
 
-// backupTurn returns how many members should make a backup before this one. The leader comes last,
-// the others in the order of their ids.
+// backupTurn returns how many members should write a backup before this one. The leader comes last;
+// the others are ordered by ID.
 func backupTurn(s raftnode.Status) int {
 	turn := 0
 	for _, m := range s.Members {

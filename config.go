@@ -31,7 +31,7 @@ type Config struct {
 	ID string
 
 	// Peers maps the IDs of the nodes that start a cluster together to their raft addresses. All of them
-	// need the same map, and must run at the same time once to form the cluster. Without Peers and Join,
+	// need the same map, and all must be running for the cluster to form. Without Peers and Join,
 	// a new directory starts a cluster of one node.
 	Peers map[string]string
 	// Join lists API addresses of a running cluster. A node with a new directory adds itself to that
@@ -49,7 +49,7 @@ type Config struct {
 	// An empty address opens no port, except that RaftAddr defaults to the node's entry in Peers.
 	RaftAddr, APIAddr, HTTPAddr string
 	// RaftListener, APIListener and HTTPListener are used instead of the addresses above. The node
-	// closes them, also if Start fails.
+	// closes them, even if Start fails.
 	RaftListener, APIListener, HTTPListener net.Listener
 	// AdvertiseRaft, AdvertiseAPI and AdvertiseHTTP are the host:port at which others reach the
 	// listeners. They default to the listeners' addresses, and AdvertiseRaft first to the node's entry
@@ -66,7 +66,7 @@ type Config struct {
 	// protection against DNS rebinding. IP addresses, names without a dot and advertised names are always
 	// accepted.
 	HTTPHosts []string
-	// AuditLog receives a record of each call that lacks a permission, and of each call that requires
+	// AuditLog receives a record of each call that is denied permission, and of each call that requires
 	// the operator role.
 	AuditLog slog.Handler
 	// MaxRequests limits the requests per second of one principal. Default: no limit.
@@ -81,19 +81,19 @@ type Config struct {
 	// Backup configures periodic backups. Default: none.
 	Backup BackupConfig
 
-	// Logger receives life-cycle events and problems. Default: nothing is logged.
+	// Logger receives lifecycle events, warnings and errors. Default: nothing is logged.
 	Logger *slog.Logger
 	// Registerer also receives the node's metrics, which /metrics serves in any case. Several nodes can
 	// share it.
 	Registerer prometheus.Registerer
 	// TracerProvider records a span for each call. Default: no tracing.
 	TracerProvider trace.TracerProvider
-	// PProf serves the paths below /debug/pprof/ to operators, for example http.DefaultServeMux in a
+	// PProf serves the paths under /debug/pprof/ to operators, for example http.DefaultServeMux in a
 	// program that imports net/http/pprof.
 	PProf http.Handler
 
 	// MemoryBytes is the memory that the node may use. It determines the default of QuotaBytes and the
-	// memory budget for requests, which otherwise are 2 GiB and 1 GiB.
+	// memory budget for requests, which are otherwise 2 GiB and 1 GiB.
 	MemoryBytes int64
 	// QuotaBytes is the size of the state that this node can hold. The smallest value among the voters is
 	// the cluster's default quota.
@@ -101,7 +101,7 @@ type Config struct {
 	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. The node
 	// extends it for slow disks and links. Default 500 ms.
 	HeartbeatTimeout time.Duration
-	// SnapshotThreshold is the number of commands between two raft snapshots; default 65,536.
+	// SnapshotThreshold is the number of commands between raft snapshots; default 65,536.
 	// SnapshotInterval is how often the node checks it; default 10 s.
 	SnapshotThreshold uint64
 	SnapshotInterval  time.Duration

@@ -2,7 +2,7 @@
 //
 // Stave is a Raft-replicated metadata store for systems whose tables have partitions and buckets.
 // [Start] runs a node with everything that the stave binary offers, and [Server.Client] returns the
-// ordinary client, connected in process:
+// standard client, connected in process:
 //
 //	srv, err := stave.Start(ctx, stave.Config{Dir: dir})
 //	if err != nil {
@@ -15,7 +15,7 @@
 //
 // # Related packages
 //
-//   - [github.com/stavedb/stave/client]: reads, writes, watches, locks, and routing of rows.
+//   - [github.com/stavedb/stave/client]: reads, writes, watches, locks, and row routing.
 //   - [github.com/stavedb/stave/tablet]: the lease, leadership and request checks of a server that stores buckets.
 //   - [github.com/stavedb/stave/stavetest]: an in-memory cluster for tests.
 //   - [github.com/stavedb/stave/certs]: issuing and loading certificates.

@@ -19,7 +19,7 @@ type joiner struct {
 	close   func() error
 }
 
-// Pauses of a node that joins.
+// Delays used while joining a cluster.
 const (
 	joinPause = time.Second
 	// joinSteady is how long the node must have been ready before it becomes a voter: an unstable
@@ -45,7 +45,7 @@ func (j *joiner) closeAfter(ctx context.Context) {
 	_ = j.close() //nolint:errcheck // the client is not registered
 }
 
-// members returns the raft addresses of the other members by id.
+// members returns the raft addresses of the other members by ID.
 func (j *joiner) members(ctx context.Context) (map[string]string, error) {
 	r, err := j.cluster.Status(ctx, &pb.StatusRequest{})
 	if err != nil {
@@ -61,7 +61,7 @@ func (j *joiner) members(ctx context.Context) (map[string]string, error) {
 }
 
 // enter adds the node to the cluster. Only a node with a new directory may call it: a node that was
-// removed must not return by itself.
+// removed must not rejoin automatically.
 func (j *joiner) enter(ctx context.Context, raftAddr string) {
 	j.until(ctx, "join the cluster", "joined the cluster", func() (bool, error) {
 		_, err := j.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: j.id, RaftAddress: raftAddr})
@@ -84,7 +84,7 @@ func (j *joiner) vote(ctx context.Context, ready func(context.Context) error) {
 	})
 }
 
-// until repeats a step until it is done, and logs that.
+// until retries step until it is done, and logs the outcome.
 func (j *joiner) until(ctx context.Context, do, did string, step func() (done bool, err error)) {
 	for {
 		done, err := step()

@@ -20,7 +20,7 @@ const (
 	inProcessAddr = inProcessHost + ":1"
 )
 
-// listen opens the listeners that are not open yet. The caller must close them, also after an error.
+// listen opens the listeners that are not open yet. The caller must close them, even after an error.
 func (c *Config) listen() error {
 	for _, p := range c.ports() {
 		if *p.listener != nil || *p.addr == "" {

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// recentBytes is the minimum of a node's log that stays in memory; the maximum is twice that.
+// recentBytes is the minimum amount of log output kept in memory; the maximum is twice that.
 const recentBytes = 256 << 10
 
 // recentLog keeps the last lines of a log.
@@ -14,7 +14,7 @@ type recentLog struct {
 	text []byte
 }
 
-// Write implements io.Writer. Each call must have whole lines.
+// Write implements io.Writer. Each call must contain complete lines.
 func (r *recentLog) Write(lines []byte) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

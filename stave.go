@@ -25,11 +25,11 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// ErrClosed is the error of a Server after Close.
+// ErrClosed is the error that a Server reports after Close.
 var ErrClosed = raftnode.ErrClosed
 
 const (
-	// closeTimeout is how long Close waits for calls in flight.
+	// closeTimeout is how long Close waits for in-flight calls.
 	closeTimeout = 5 * time.Second
 	// readyInterval is how often Ready checks the node.
 	readyInterval = 10 * time.Millisecond
@@ -43,7 +43,7 @@ type Server struct {
 	metrics *prometheus.Registry
 	recent  recentLog
 
-	// waiting says why the node is not open yet.
+	// waiting reports why the node is not open yet.
 	waiting atomic.Pointer[server.Waiting]
 	// opened is closed when node and api are set.
 	opened chan struct{}
@@ -61,7 +61,7 @@ type Server struct {
 // Start starts a node. ctx limits only the call; the node runs until Close.
 //
 // A cluster of one node is ready when Start returns. A member of a larger cluster does not wait for the
-// others, so one goroutine can start several nodes in a row. Calls of its Client wait for a leader
+// others, so one goroutine can start several nodes in a row. Calls on its Client wait for a leader
 // within their own timeout; use Ready to wait explicitly.
 //
 // A node that starts a cluster alone on a fixed raft port first waits 2 s, and fails if an existing
@@ -82,7 +82,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		return nil, err
 	}
 	node, started := s.cfg.node(), make(chan struct{})
-	if newPort { // tells the node that no existing cluster can know its address
+	if newPort { // indicates that no existing cluster can know the node's address
 		node.RaftAddr, node.AdvertiseRaft = cfg.RaftAddr, cfg.AdvertiseRaft
 	}
 	if _, founder := node.InitialCluster[node.ID]; !founder || len(node.InitialCluster) > 1 {
@@ -158,7 +158,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 		}
 		s.tasks.Go(func() { join.closeAfter(s.ctx) })
 		if cfg.InitialCluster, err = join.members(s.ctx); err != nil { // a node that is already a member does not need them
-			s.cfg.Logger.Warn("the cluster to join does not respond", "error", err)
+			s.cfg.Logger.Warn("the cluster to join is not responding", "error", err)
 		}
 	}
 	if len(cfg.InitialCluster) == 0 {
@@ -244,7 +244,7 @@ func (s *Server) release() error {
 }
 
 // Close stops the node, closes its Client and listeners, and releases its directory. It waits up to 5 s
-// for calls in flight, and transfers leadership if the node is the leader. Further calls return the same
+// for in-flight calls, and transfers leadership if the node is the leader. Later calls return the same
 // error.
 func (s *Server) Close() error {
 	s.stop(ErrClosed)
@@ -252,19 +252,19 @@ func (s *Server) Close() error {
 	return s.closeErr
 }
 
-// Done is closed when the node has stopped, because of Close or a failure such as a damaged log. The
-// node never exits the process.
+// Done returns a channel that is closed when the node has stopped, because of Close or a failure such
+// as a corrupt log. The node never exits the process.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
 // Err returns nil while the node is running, ErrClosed after Close, or the failure that stopped it.
 func (s *Server) Err() error { return context.Cause(s.ctx) }
 
 // Ready waits until the node knows a leader and has applied everything that was committed, like /readyz.
-// If ctx is done first, the error has the reason. If the node stops, Ready returns Err.
+// If ctx is done first, the error includes the reason. If the node stops, Ready returns Err.
 func (s *Server) Ready(ctx context.Context) error { return s.await(ctx, false) }
 
-// ReadyExceptPeers is like Ready, but also returns once the node only waits for other members that are
-// down. Use it to notify a service manager that starts each node after the previous one.
+// ReadyExceptPeers is like Ready, but also returns once the node is waiting only for other members that
+// are down. Use it to notify a service manager that starts each node after the previous one.
 func (s *Server) ReadyExceptPeers(ctx context.Context) error { return s.await(ctx, true) }
 
 func (s *Server) await(ctx context.Context, exceptPeers bool) error {
@@ -325,12 +325,12 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return tls.Client(c, conf), nil
 }
 
-// Handler returns the JSON API, console, probes and metrics. To mount it below a prefix, strip the prefix:
+// Handler returns the JSON API, console, probes and metrics. To mount it under a prefix, strip the prefix:
 //
 //	mux.Handle("/stave/", http.StripPrefix("/stave", srv.Handler()))
 //
 // With Config.TLS, callers need a bearer token, or a client certificate that the cluster's CA has signed;
-// the CAs of the program's own server do not count. Without Config.TLS, the handler serves only requests
+// the CAs of the program's own server are not trusted. Without Config.TLS, the handler serves only requests
 // to a loopback address, unless Config.Insecure is set. It returns 503 until the node is open.
 func (s *Server) Handler() http.Handler {
 	return s.front.Mounted(s.cfg.Insecure || s.cfg.Network != nil)

@@ -28,15 +28,15 @@ var errLeaderChanged = errors.New("the server no longer leads the bucket")
 //
 // Do waits while the bucket has no leader, follows leader changes, and routes the row again after a
 // stale bucket count or a dropped partition or table. If send is blocked on a server that has lost
-// the leadership, Do cancels its context within about a second. The context is also canceled when
+// leadership, Do cancels its context within about a second. The context is also canceled when
 // send returns, so read the whole response in send.
 //
-// # Errors of send
+// # Errors returned by send
 //
 // By default, Do never repeats a request that may have been executed:
 //
 //   - If the server rejected the request with a transient code (see routing.React), or the connection
-//     could not be established (a *net.OpError of a dial), Do retries. If send knows in another way
+//     could not be established (a *net.OpError from dialing), Do retries. If send otherwise knows
 //     that nothing was sent, it can return catalog.ErrLeaderNotAvailable.
 //   - Any other error without a code is a transport error, after which the outcome is unknown. The
 //     same holds for catalog.ErrNetwork, ErrRequestTimeOut, ErrNotEnoughReplicasAfterAppend, the storage
@@ -46,7 +46,7 @@ var errLeaderChanged = errors.New("the server no longer leads the bucket")
 //
 // Report a result such as "not found" in a variable, and return nil.
 //
-// # Order
+// # Ordering
 //
 // Concurrent calls for the same key run one at a time, in the order in which they entered Do, so a
 // retry never overwrites the row of a later call. The key is the partition with the primary key, or
@@ -56,7 +56,7 @@ var errLeaderChanged = errors.New("the server no longer leads the bucket")
 //
 // # Errors
 //
-// Do returns the errors of Route and Retry, the error of ctx, and routing.ErrAttempts after
+// Do returns the errors of Route and Retry, the context's error, and routing.ErrAttempts after
 // RouterOptions.Attempts attempts. The client's timeout limits each metadata lookup, but not send or
 // the whole call. The error also wraps catalog.ErrOutcomeUnknown if any attempt had an unknown outcome.
 func (r *Router) Do(ctx context.Context, row []routing.Value, send func(ctx context.Context, r routing.Route) error, opts ...RouteOption) error {
@@ -132,7 +132,7 @@ func (r *Router) deliver(
 		cause, maybeExecuted := classifySendError(failure)
 		unknown = unknown || maybeExecuted
 		if maybeExecuted && (!o.idempotent || ctx.Err() != nil) {
-			r.layout.forgetLeader(route) // or every later call would go to the same failed server
+			r.layout.forgetLeader(route) // otherwise every later call would go to the same failed server
 			return unknown, failure
 		}
 		route, err = r.nextRoute(ctx, row, route, attempt, cause, o)
@@ -155,7 +155,7 @@ func (r *Router) nextRoute(ctx context.Context, row []routing.Value, sent routin
 		return routing.Route{}, routeErr
 	}
 	if same := routing.CheckReroute(sent, next); same != nil {
-		if code == catalog.ErrStaleMetadata { // the count of a partition never changes, so waiting does not help
+		if code == catalog.ErrStaleMetadata { // a partition's bucket count never changes, so waiting does not help
 			return routing.Route{}, fmt.Errorf("%w: %w", same, err)
 		}
 		// The server reports a drop that a restore has undone.
@@ -166,7 +166,7 @@ func (r *Router) nextRoute(ctx context.Context, row []routing.Value, sent routin
 	return next, nil
 }
 
-// classifySendError returns an error of send with the code that Retry needs, and whether the request may have been
+// classifySendError returns an error from send with the code that Retry needs, and whether the request may have been
 // executed.
 func classifySendError(err error) (cause error, maybeExecuted bool) {
 	code, ok := errors.AsType[catalog.Code](err)

@@ -46,10 +46,10 @@ type TableSpec struct {
 }
 
 // CreateTable creates the table "database.table" unless it exists. An existing table is neither changed
-// nor compared with spec, so every server can make the same call at every start, also after a rescale.
+// nor compared with spec, so every server can make the same call at every startup, even after a rescale.
 //
 // It returns catalog.ErrDatabaseNotExist if the database is missing. A table without partitions gets
-// its buckets at once, so start the tablet servers first; with too few of them, the error is
+// its buckets immediately, so start the tablet servers first; with too few of them, the error is
 // catalog.ErrInvalidReplicationFactor.
 func (c *Client) CreateTable(ctx context.Context, table string, spec TableSpec) error {
 	cmd := catalog.CreateTable{
@@ -101,7 +101,7 @@ func (c *Client) partitionSpecs(ctx context.Context, table, name string) (catalo
 	if err != nil {
 		return 0, nil, err
 	}
-	// Table.Spec ignores surplus values, which would select another partition.
+	// Table.Spec ignores extra values, which would select another partition.
 	if n := strings.Count(name, "$") + 1; t.Partitioned() && n != len(t.PartitionKeys) {
 		return 0, nil, &catalog.Error{
 			Code:    catalog.ErrPartitionSpecInvalid,
@@ -121,7 +121,7 @@ func (c *Client) Get(ctx context.Context, key string, opts ...ReadOption) (value
 	return kv.Value, kv.Version, nil
 }
 
-// Put sets a key and returns the revision of the write. value must not be changed before Put returns.
+// Put sets a key and returns the revision of the write. value must not be modified until Put returns.
 func (c *Client) Put(ctx context.Context, key string, value []byte) (catalog.Revision, error) {
 	res, err := c.Do(ctx, catalog.PutKV{Key: key, Value: value})
 	return res.Revision, err
@@ -129,7 +129,7 @@ func (c *Client) Put(ctx context.Context, key string, value []byte) (catalog.Rev
 
 // CompareAndSet sets a key if it has the given version, and returns the new version. Version 0 requires
 // that the key does not exist. On a mismatch it returns catalog.ErrVersionConflict. The versions of a
-// key start at 1 again after it is deleted. value must not be changed before the call returns.
+// key start at 1 again after it is deleted. value must not be modified until the call returns.
 func (c *Client) CompareAndSet(ctx context.Context, key string, version uint64, value []byte) (uint64, error) {
 	res, err := c.Do(ctx, catalog.PutKV{Key: key, Value: value, ExpectedVersion: catalog.Some(version)})
 	return res.Version, err

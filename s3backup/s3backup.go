@@ -54,7 +54,7 @@ func Open(text string) (*Store, error) {
 	return &Store{client: c, url: text, bucket: u.Host, prefix: strings.Trim(u.Path, "/")}, nil
 }
 
-// String returns the argument of Open.
+// String returns the URL that was passed to Open.
 func (s *Store) String() string { return s.url }
 
 func (s *Store) key(name string) string { return strings.TrimPrefix(path.Join(s.prefix, name), "/") }

@@ -3,7 +3,7 @@
 //	cl := stavetest.NewCluster(t, 3)
 //	c := cl.Client()
 //	cl.Isolate(cl.Leader())
-//	err := c.CreateDatabase(t.Context(), "shop") // succeeds at the next leader
+//	err := c.CreateDatabase(t.Context(), "shop") // succeeds on the new leader
 //
 // The nodes are real, and store their data in a temporary directory. Only the network is simulated, so no
 // port is opened. Inside a [testing/synctest] bubble, elections and lease expiry take no real time; create
@@ -37,12 +37,12 @@ type Cluster struct {
 	configs map[string]stave.Config
 	servers map[string]*stave.Server // running nodes
 	clients map[*client.Client]string
-	// hosts are the nodes and clients, isolated those without a network.
+	// hosts lists the nodes and clients; isolated lists those that are disconnected from the network.
 	hosts, isolated []string
 }
 
-// NewCluster starts a cluster of the given size and waits until every node is ready. The functions can
-// change each node's configuration, for example to set a logger.
+// NewCluster starts a cluster of the given size and waits until every node is ready. The configure
+// functions can change each node's configuration, for example to set a logger.
 func NewCluster(t testing.TB, size int, configure ...func(*stave.Config)) *Cluster {
 	t.Helper()
 	if size < 1 {
@@ -116,7 +116,7 @@ func (c *Cluster) Server(id string) *stave.Server {
 	return c.servers[id]
 }
 
-// Client returns a new client of all nodes, on a host of its own.
+// Client returns a new client for all nodes, on its own simulated host.
 func (c *Cluster) Client(opts ...client.Option) *client.Client {
 	c.t.Helper()
 	host := fmt.Sprint("client", len(c.clients)+1)
@@ -140,7 +140,7 @@ func (c *Cluster) Endpoints() (out []string) {
 	return out
 }
 
-// Dial connects to an endpoint, for example for a gRPC client of your own. Isolate does not affect these
+// Dial connects to an endpoint, for example for your own gRPC client. Isolate does not affect these
 // connections. Unlike the other methods, Dial is safe for concurrent use.
 func (c *Cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c.net.Host("dialer").Dial(ctx, addr)
@@ -198,7 +198,7 @@ func (c *Cluster) Isolate(id string) {
 	c.isolate(id)
 }
 
-// IsolateClient drops all packets of a client from Client, until Heal.
+// IsolateClient drops all packets to and from a client returned by Client, until Heal.
 func (c *Cluster) IsolateClient(cl *client.Client) {
 	c.t.Helper()
 	host, ok := c.clients[cl]

@@ -20,7 +20,7 @@ const (
 	stopped roleKind = iota
 	following
 	leading
-	// unknown is the role during a Store call and after a failed one. It is never wanted.
+	// unknown is the role during a Store call and after a failed one. It is never the desired role.
 	unknown
 )
 
@@ -31,11 +31,11 @@ type bucket struct {
 	// latest is the last state from the feed. It is current only while assigned is set.
 	latest   feed.Activation
 	assigned bool
-	// want is the role that the store should have, and have the role that it has.
+	// want is the role that the store should have; have is its current role.
 	want, have role
 	// needsFollow is set from a successful Lead until the next successful Follow.
 	needsFollow bool
-	// idle is non-nil while a goroutine has the exclusive right to call the store for this bucket.
+	// idle is non-nil while a goroutine has exclusive access to the store for this bucket.
 	// That goroutine closes it once have equals want, or the server has stopped.
 	idle chan struct{}
 	// cancel, if not nil, interrupts that goroutine's current call or backoff.
@@ -111,7 +111,7 @@ func (s *Server) reconcileAll() {
 }
 
 // reconcile computes the role that a bucket should have, and starts the Store calls that lead to
-// it. A change of the role makes Check fail immediately. It requires s.mu.
+// it. A role change makes Check fail immediately. It requires s.mu.
 func (s *Server) reconcile(b *bucket) {
 	var want role
 	switch state := &b.latest.State; {
@@ -135,7 +135,7 @@ func (s *Server) reconcile(b *bucket) {
 	}
 }
 
-// converge calls the store until the bucket has the wanted role. The caller has set b.idle.
+// converge calls the store until the bucket has the desired role. The caller has set b.idle.
 func (s *Server) converge(b *bucket) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -174,7 +174,7 @@ func (s *Server) converge(b *bucket) {
 	s.release(b)
 }
 
-// release gives up the right to call the store for a bucket. It requires s.mu.
+// release gives up exclusive access to the store for a bucket. It requires s.mu.
 func (s *Server) release(b *bucket) {
 	close(b.idle)
 	b.idle, b.cancel = nil, nil

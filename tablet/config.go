@@ -19,7 +19,7 @@ const (
 
 // Config configures a tablet server. Addr and Store are required.
 type Config struct {
-	// ID identifies the server in the cluster, also across restarts. It must not be negative.
+	// ID identifies the server in the cluster, and is stable across restarts. It must not be negative.
 	ID catalog.ServerID
 	// Addr is the address that routes report to clients: "host:port" or "NAME://host:port". The
 	// package does not listen on it.
@@ -41,13 +41,13 @@ type Config struct {
 	// 10 s. The buckets of a failed server get new leaders after 1 to 1.5 times the TTL. A server
 	// that cannot reach the cluster stops serving within one TTL.
 	TTL time.Duration
-	// DrainTimeout limits how long Close tries to hand leadership over. The default is 5 s.
+	// DrainTimeout limits how long Close tries to transfer leadership. The default is 5 s.
 	DrainTimeout time.Duration
 	// Logger receives lease losses and errors that are retried. The default is slog.Default().
 	Logger *slog.Logger
 }
 
-// Validate reports all problems of the configuration. Start calls it.
+// Validate reports all invalid fields. Start calls it.
 func (c Config) Validate() error {
 	var errs []error
 	if c.ID < 0 {

@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// maxAcks is the number of deletions that one command acknowledges.
+// maxAcks is the maximum number of deletions that one command acknowledges.
 const maxAcks = 1024
 
 // deletion is a Store.Delete call that is pending or running. While it exists, the buckets that it

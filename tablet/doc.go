@@ -8,7 +8,7 @@
 //
 // A [Server] registers with the cluster, renews its lease, registers again when the lease is lost,
 // maintains the in-sync replica set (ISR) of the buckets that it leads, acknowledges deletions, and
-// hands leadership over on Close. The application implements [Store], or embeds [SharedStore], and
+// transfers leadership on Close. The application implements [Store], or embeds [SharedStore], and
 // calls [Server.Check] before it executes a request.
 //
 // # Guarantees
@@ -18,27 +18,27 @@
 // When leadership moves for one of these reasons, Check fails on the old leader before it passes on
 // the new one:
 //
-//   - The lease expired, after a crash, a network partition or a pause of the process.
+//   - The lease expired, after a crash, a network partition or a process pause.
 //   - The old leader was closed.
 //   - The old leader was replaced by a process with the same ID. Start waits until the earlier lease
 //     has expired, unless the earlier process was closed or drained.
 //   - The cluster was restored from a snapshot, within the limits in docs/RESTORE.md.
 //
-// # What needs the leader epoch
+// # Fencing with the leader epoch
 //
 // The cluster does not wait for the old leader when leadership moves on request: in a preferred
 // leader election, a reassignment, a rebalance or an operator's drain, or when the ID is registered
 // without that wait (by another tool, or by two processes at the same moment). Both servers then
 // pass Check, with different leader epochs, until the old leader is notified. That normally takes
-// milliseconds. It never takes longer than the old leader's TTL, even if its feed is cut while its
-// renewals succeed: a renewal counts only once all changes before it have been received.
+// milliseconds. It never takes longer than the old leader's TTL, even if its feed is interrupted while
+// its renewals succeed: a renewal counts only once all changes before it have been received.
 //
 // Check also describes only the moment of the call. A process may be paused between Check and its
 // write, and a request that passed may still be running when [Store.Follow] is called. Leases are
 // measured with the monotonic clock, which must not run more than 1% slower than the cluster's
 // clocks. On some systems it stops while the machine is suspended.
 //
-// To exclude these cases, call [Server.CheckEpoch] and store the epoch with each write. The storage,
+// To guard against these cases, call [Server.CheckEpoch] and store the epoch with each write. The storage,
 // or the followers, must reject a write whose epoch is lower than the highest one seen for the
-// bucket. [Store.Lead] is the place to record a new epoch there.
+// bucket. Record a new epoch in the storage from [Store.Lead].
 package tablet

@@ -20,7 +20,7 @@ var errFeedStalled = errors.New("the feed has stalled")
 // followFeed applies the feed, and reopens it after errors, until the registration is lost.
 func (s *Server) followFeed(ctx context.Context, reg *registration) error {
 	for failures := 0; ; failures++ {
-		// The timeout backs off, because a busy node may take long to build a snapshot.
+		// The timeout backs off, because a busy node may take a long time to build a snapshot.
 		applied, err := s.streamFeed(ctx, reg, s.cfg.TTL/4<<min(failures, 4))
 		if leaseLost(err) {
 			return fmt.Errorf("follow the feed: %w", err)

@@ -15,7 +15,7 @@ import (
 const (
 	// isrPollsPerTTL is how often per TTL followers outside the ISR are checked.
 	isrPollsPerTTL = 10
-	// minISRPoll is the shortest interval between two such checks.
+	// minISRPoll is the shortest interval between those checks.
 	minISRPoll = 20 * time.Millisecond
 )
 
@@ -73,7 +73,7 @@ func isrChange(a feed.Activation) catalog.ISRChange {
 }
 
 // maintainISR adds followers that have caught up, until ctx is done. Without it, every restart would
-// shrink the ISRs for good, until no replica could be elected.
+// shrink the ISRs permanently, until no replica could be elected.
 func (s *Server) maintainISR(ctx context.Context, reg *registration) {
 	for sleep(ctx, minISRPoll) {
 		if _, err := s.expandISRs(ctx, reg); err != nil && ctx.Err() == nil {
@@ -87,8 +87,8 @@ func (s *Server) maintainISR(ctx context.Context, reg *registration) {
 	}
 }
 
-// awaitSuccessors spends up to half of the drain on buckets that only this server could lead,
-// although they have a live follower. In a rolling restart, that follower has just come back.
+// awaitSuccessors spends up to half of the drain timeout on buckets that only this server could lead,
+// even though they have a live follower. In a rolling restart, that follower has just restarted.
 func (s *Server) awaitSuccessors(ctx context.Context) {
 	s.mu.RLock()
 	reg := s.mu.reg

@@ -81,8 +81,8 @@ func (s *Server) run(lastErr *error) error {
 	}
 }
 
-// permanent reports whether a failed registration stops the server. Once Start has returned, it
-// also outlasts errors that an operator can fix, such as a revoked permission.
+// permanent reports whether a failed registration stops the server. Once Start has returned, the
+// server also retries errors that an operator can fix, such as a revoked permission.
 func (s *Server) permanent(err error) bool {
 	if errors.Is(err, catalog.ErrServerIDInUse) || clientClosed(err) {
 		return true
@@ -111,7 +111,7 @@ func transient(err error) bool {
 	}
 }
 
-// leaseLost reports whether the cluster has rejected the registration for good.
+// leaseLost reports whether the cluster has rejected the registration permanently.
 func leaseLost(err error) bool {
 	return errors.Is(err, catalog.ErrSessionExpired) || errors.Is(err, catalog.ErrFenced)
 }
@@ -127,7 +127,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()),
 	})
 	if call := (*client.CallError)(nil); errors.As(err, &call) && call.Code == catalog.ErrOutcomeUnknown {
-		// An undecided registration could take effect after the next one, and replace it.
+		// A registration with an unknown outcome could take effect after the next one, and replace it.
 		if result, state := s.client.Outcome(ctx, call.Client, call.Sequence); state == client.OutcomeKnown {
 			r, err = result, result.Err()
 		}
@@ -143,8 +143,8 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 }
 
 // awaitPredecessor waits until no other process can be serving under this ID. The cluster would
-// replace its registration and move its leadership at once, although it may only be partitioned or
-// paused. A drained server needs no wait, because Close stops serving before it drains.
+// replace its registration and move its leadership immediately, although it may only be partitioned
+// or paused. A drained server needs no wait, because Close stops serving before it drains.
 func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 	var first *catalog.Server
 	for {
@@ -165,7 +165,7 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 			first = old
 			*lastErr = errors.New("the lease of the previous registration has not expired")
 			s.cfg.Logger.Info("waiting for the previous lease to expire", "ttl", time.Duration(old.TTL)*time.Millisecond)
-		case old.Renewed-first.Renewed > old.TTL: // more than a last renewal that was in flight
+		case old.Renewed-first.Renewed > old.TTL: // more than a final in-flight renewal can explain
 			*lastErr = nil
 			return &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
 				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID", old.Listeners, s.cfg.ID)}

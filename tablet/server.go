@@ -17,7 +17,7 @@ import (
 // ErrClosed is the result of Server.Err after Close.
 var ErrClosed = errors.New("tablet: server closed")
 
-// cluster is the part of client.Client that a Server uses. Tests wrap a client to fail single calls.
+// cluster is the part of client.Client that a Server uses. Tests wrap a client to fail individual calls.
 type cluster interface {
 	grpc.ClientConnInterface
 	Do(context.Context, catalog.Command) (catalog.Result, error)
@@ -106,7 +106,7 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 //
 // If that does not finish within Config.DrainTimeout, Close returns an error and leadership moves
 // when the lease expires. In either case Close cancels the remaining Store calls and waits for them;
-// no call is made after it returns. Later calls of Close return the same result.
+// no call is made after it returns. Later calls to Close return the same result.
 func (s *Server) Close() error {
 	s.stopWith(ErrClosed)
 	<-s.done
@@ -129,7 +129,7 @@ func (s *Server) Err() error {
 	}
 }
 
-// Lease returns the current registration, for commands that are sent in the server's name, such as
+// Lease returns the current registration, for commands that are sent on the server's behalf, such as
 // catalog.CommitSnapshots. It returns false while the server is not registered.
 func (s *Server) Lease() (catalog.Lease, bool) {
 	s.mu.RLock()
@@ -170,7 +170,7 @@ func (s *Server) shutDown() {
 	close(s.done)
 }
 
-// drain stops serving and then hands leadership over. In the opposite order, two servers would pass
+// drain stops serving and then transfers leadership. In the opposite order, two servers would pass
 // Check until the feed reported the election. The lease is renewed throughout.
 func (s *Server) drain() error {
 	ctx, cancel := context.WithTimeout(s.ctx, s.cfg.DrainTimeout)

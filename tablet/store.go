@@ -7,10 +7,10 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// Store is the application's storage for buckets. A Server calls it by these rules:
+// Store is the application's storage for buckets. A Server calls it according to these rules:
 //
 //   - Calls for one bucket never overlap. Calls for different buckets run concurrently, without a
-//     limit, and may begin before Start returns.
+//     limit, and may start before Start returns.
 //   - Check passes only after Lead has returned nil, and fails before Follow is called.
 //   - After a successful Lead, Follow succeeds before Lead or Delete is called for that bucket.
 //   - A call that returns an error is retried with backoff for as long as it is needed. States that
@@ -29,7 +29,7 @@ type Store interface {
 	//
 	// If r.Leader is catalog.NoServer, the store stops all work on the bucket and keeps its data:
 	// the bucket has no leader, was moved or dropped, the lease has expired, or the server is
-	// closing. Follow is called for every change of the leader, with or without an earlier Lead.
+	// closing. Follow is called for every leader change, with or without an earlier Lead.
 	Follow(ctx context.Context, r Replica) error
 
 	// Delete removes this server's data for d, after all buckets that d covers have been stopped.
@@ -41,14 +41,14 @@ type Store interface {
 	// leads. It is polled ten times per TTL for each live replica outside the ISR, and should
 	// return promptly.
 	//
-	// After a result of true, follower may join the ISR and be elected at any moment. From then
+	// After it returns true, follower may join the ISR and be elected at any moment. From then
 	// on, acknowledge a write only once follower has it, or once Server.ShrinkISR has removed it.
 	CaughtUp(ctx context.Context, r Replica, follower catalog.ServerID) bool
 }
 
 // SharedStore is a Store for servers that do not replicate, because all of them can reach the same
 // data: a shared file system, an object store or a database. Every follower is always caught up, and
-// the other methods do nothing. Use it as it is, or embed it and override the methods that you need.
+// the other methods do nothing. Use it as is, or embed it and override the methods that you need.
 //
 // With data on local disks, it is correct only for tables with a replication factor of 1 whose
 // buckets are never reassigned.
@@ -77,10 +77,10 @@ type Replica struct {
 	Count int32
 	// Leader is the server that leads the bucket, or catalog.NoServer.
 	Leader catalog.ServerID
-	// LeaderEpoch increases with every change of the leader. It is the bucket's fencing token.
+	// LeaderEpoch increases with every leader change. It is the bucket's fencing token.
 	LeaderEpoch catalog.LeaderEpoch
-	// Replicas are the servers that hold the bucket, and ISR those that are in sync. Changes within
-	// a leader epoch cause no Lead or Follow call; Server.Replica returns the latest values.
+	// Replicas are the servers that hold the bucket, and ISR lists those that are in sync. Changes
+	// within a leader epoch cause no Lead or Follow call; Server.Replica returns the latest values.
 	Replicas, ISR []catalog.ServerID
 }
 

@@ -20,7 +20,7 @@ import (
 // for the next, so that work in progress can finish while new work is rejected.
 type Priority int64
 
-// A single principal gets a half, two thirds and four fifths of the capacity.
+// A single principal gets one half, two thirds and four fifths of the capacity.
 const (
 	Low    Priority = 1 // for long-lived reservations, such as connections
 	Normal Priority = 2 // for new requests
@@ -129,7 +129,7 @@ func (b *Budget) Reserve(p Principal, n int64, priority Priority, evict func()) 
 	return r, nil
 }
 
-// Grow adds n to the reservation, or returns an *Error. It does not overtake calls of Wait with the
+// Grow adds n to the reservation, or returns an *Error. It does not overtake pending Wait calls with the
 // same principal and priority.
 func (r *Reservation) Grow(n int64, priority Priority) error {
 	r.b.mu.Lock()

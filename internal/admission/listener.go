@@ -12,7 +12,7 @@ const minPending = 250 * time.Millisecond
 
 // Listener limits the connections that have no principal yet. When the limit is reached, a new
 // connection replaces one that was rejected, or else the oldest one, so idle connections cannot lock
-// anyone out.
+// out other clients.
 type Listener struct {
 	net.Listener
 	limit    int
@@ -73,7 +73,7 @@ func (l *Listener) demote(c *Conn) {
 	}
 }
 
-// remove reports whether the connection was pending.
+// remove removes c from the pending list and reports whether it was pending.
 func (l *Listener) remove(c *Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -89,7 +89,7 @@ func (l *Listener) remove(c *Conn) bool {
 	return true
 }
 
-// Conn is a connection of a Listener.
+// Conn is a connection accepted by a Listener.
 type Conn struct {
 	net.Conn
 	l         *Listener
@@ -101,7 +101,7 @@ type Conn struct {
 	closed       bool
 }
 
-// Charge is an amount of a budget.
+// Charge is an amount to reserve from a budget.
 type Charge struct {
 	Budget *Budget
 	N      int64

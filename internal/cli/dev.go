@@ -40,19 +40,19 @@ func (a *app) devCommand() *cobra.Command {
 	var f devFlags
 	c := &cobra.Command{
 		Use: "dev", Short: "Run a cluster of several nodes on this machine",
-		Long: `Run a cluster in this process, on loopback: API ports from the base port + 1, HTTP
-ports from + 101, raft ports from + 201. It prints a line that begins with "ready:"
-once a leader serves, and stops cleanly on an interrupt. Without --data-dir nothing
-is kept.`,
+		Long: `Run a cluster in a single process on the loopback interface. API ports start at the
+base port + 1, HTTP ports at + 101, and raft ports at + 201. The command prints a line
+that starts with "ready:" once a leader is serving requests, and shuts down gracefully
+when interrupted. Without --data-dir, all data is deleted on exit.`,
 		Example: "  stave dev --data-dir ./stave-data",
 		RunE: func(c *cobra.Command, _ []string) error {
 			return a.runDev(c.Context(), f)
 		},
 	}
-	c.Flags().IntVar(&f.nodes, "nodes", 3, "how many nodes")
-	c.Flags().StringVar(&f.dir, "data-dir", "", "where to keep data; default: a temporary directory, deleted at exit")
-	c.Flags().IntVar(&f.basePort, "base-port", 7400, "base for port numbers; 0: the system chooses free ports")
-	c.Flags().StringVar(&f.logLevel, "log-level", "warn", "debug, info, warn or error")
+	c.Flags().IntVar(&f.nodes, "nodes", 3, "number of nodes")
+	c.Flags().StringVar(&f.dir, "data-dir", "", "path to the data directory (default: a temporary directory that is deleted on exit)")
+	c.Flags().IntVar(&f.basePort, "base-port", 7400, "base port number (0 lets the system choose free ports)")
+	c.Flags().StringVar(&f.logLevel, "log-level", "warn", "log level: debug, info, warn or error")
 	return c
 }
 

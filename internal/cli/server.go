@@ -33,20 +33,20 @@ func (a *app) serverCommand() *cobra.Command {
 	var f serverFlags
 	c := &cobra.Command{
 		Use: "server", Short: "Run one node",
-		Long: `Run one node of a cluster. Every flag can also be set by a variable, as
-STAVE_RAFT_ADDR for --raft-addr, or by a key of the TOML file that --config names, as
-raft_addr; a flag wins over a variable, a variable over the file.
+		Long: `Run one node of a cluster. Every flag can also be set with an environment variable
+(STAVE_RAFT_ADDR for --raft-addr) or in the TOML file given by --config (raft_addr).
+Flags take precedence over environment variables, which take precedence over the file.
 
-A node that other machines reach needs certificates: see 'stave cert'.
+A node that is reachable from other machines requires certificates; see 'stave cert'.
 
-A listen address may have port 0, or be fd://N for an inherited listening socket. The
+A listen address may use port 0, or be fd://N for an inherited listening socket. The
 node logs and advertises the actual address.
 
-All initial members must be given the same --initial-cluster. A new data directory
-waits until every one of them has answered; meanwhile /livez answers on the HTTP port
-and /readyz does not.
+All initial members must use the same --initial-cluster. A node with a new data
+directory waits until all of them have responded. Until then, /livez succeeds on the
+HTTP port and /readyz fails.
 
-The garbage collector is set for speed; GOGC, if set, is obeyed instead.`,
+The garbage collector is tuned for speed. Set GOGC to override this.`,
 		Example: `  stave server --id n1 --data-dir /var/lib/stave --certs-dir /etc/stave/certs \
     --raft-addr 10.0.0.1:7601 --api-addr 10.0.0.1:7401 --http-addr 10.0.0.1:7501 \
     --initial-cluster n1=10.0.0.1:7601,n2=10.0.0.2:7601,n3=10.0.0.3:7601`,
@@ -148,33 +148,33 @@ func (a *app) notify(state string) error {
 
 func (f *serverFlags) define(s *pflag.FlagSet) {
 	r := &f.node
-	s.StringVar(&f.config, configFlag, "", "TOML file with a key for any of these flags")
-	s.StringVar(&r.ID, "id", "", "id of the node, unique in the cluster forever")
-	s.StringVar(&r.Dir, "data-dir", "", "directory that holds everything the node keeps")
-	s.StringVar(&r.RaftAddr, "raft-addr", "", "HOST:PORT to listen on for other nodes")
-	s.StringVar(&r.APIAddr, "api-addr", "", "HOST:PORT to listen on for gRPC")
-	s.StringVar(&r.HTTPAddr, "http-addr", "", "HOST:PORT to listen on for HTTP: JSON, probes, metrics")
-	s.StringVar(&r.AdvertiseRaft, "advertise-raft", "", "HOST:PORT where other nodes reach --raft-addr; default the same")
-	s.StringVar(&r.AdvertiseAPI, "advertise-api", "", "HOST:PORT where clients reach --api-addr; default the same")
-	s.StringVar(&r.AdvertiseHTTP, "advertise-http", "", "HOST:PORT where clients reach --http-addr; default the same")
+	s.StringVar(&f.config, configFlag, "", "path to a TOML configuration file that can set any of these flags")
+	s.StringVar(&r.ID, "id", "", "unique ID of this node in the cluster; must never be reused")
+	s.StringVar(&r.Dir, "data-dir", "", "path to the data directory")
+	s.StringVar(&r.RaftAddr, "raft-addr", "", "HOST:PORT to listen on for peer traffic")
+	s.StringVar(&r.APIAddr, "api-addr", "", "HOST:PORT to listen on for gRPC client traffic")
+	s.StringVar(&r.HTTPAddr, "http-addr", "", "HOST:PORT to listen on for HTTP traffic: JSON API, health probes and metrics")
+	s.StringVar(&r.AdvertiseRaft, "advertise-raft", "", "HOST:PORT to advertise to the rest of the cluster (default: --raft-addr)")
+	s.StringVar(&r.AdvertiseAPI, "advertise-api", "", "HOST:PORT to advertise to gRPC clients (default: --api-addr)")
+	s.StringVar(&r.AdvertiseHTTP, "advertise-http", "", "HOST:PORT to advertise to HTTP clients (default: --http-addr)")
 	f.certs.define(s)
 	f.backup.define(s)
-	s.BoolVar(&r.Insecure, "insecure", false, "listen for other machines without certificates: anyone who connects can destroy everything")
-	s.StringSliceVar(&f.cluster, "initial-cluster", nil, "ID=HOST:PORT,... of the nodes that begin the cluster, with their raft addresses")
-	s.StringSliceVar(&r.Join, "join", nil, "API addresses of a running cluster, HOST:PORT,..., instead of --initial-cluster: a new node joins it by itself, and votes once it was ready for 10 s")
-	s.BoolVar(&r.NonVoter, "non-voter", false, "with --join: the node never asks for a vote; it serves reads and takes no part in elections")
-	s.DurationVar(&r.HeartbeatTimeout, "heartbeat-timeout", 0, "how long to wait for the leader or for votes, and to lead without a majority; 0: 500ms")
-	s.Uint64Var(&r.SnapshotThreshold, "snapshot-threshold", 0, "commands that make a snapshot due; 0: 65536")
-	s.DurationVar(&r.SnapshotInterval, "snapshot-interval", 0, "how often to look whether a snapshot is due; 0: 10s")
-	s.Int64Var(&r.MaxInFlight, "max-in-flight", 0, "bytes a leader takes in before they are replicated; 0: 32 MiB")
-	s.Int64Var(&r.QuotaBytes, "quota-bytes", 0, "state size that this node can hold; the smallest among the voters is the default quota; 0: derived from the node's memory")
-	s.BoolVar(&r.AwaitRestore, "await-restore", false, "until a snapshot is restored, a new cluster answers only callers with a node's certificate")
-	s.IntVar(&r.MaxRequests, "max-requests", 0, "requests a second that one principal may send to this node, or one address without certificates; 0: any number")
-	s.StringVar(&f.logLevel, "log-level", "info", "debug, info, warn or error")
-	s.StringVar(&f.logFormat, "log-format", "text", "text or json")
-	s.StringVar(&f.auditLog, "audit-log", "", "file for a JSON line about each refused call and each call of operators; -: standard output")
-	s.StringSliceVar(&r.HTTPHosts, "http-hosts", nil, "further names that clients reach --http-addr by, without certificates; addresses are always good")
-	s.BoolVar(&f.pprof, "pprof", false, "serve /debug/pprof on the HTTP port")
+	s.BoolVar(&r.Insecure, "insecure", false, "accept remote connections without TLS; anyone who can connect can read, change and delete all data")
+	s.StringSliceVar(&f.cluster, "initial-cluster", nil, "initial cluster members and their raft addresses for bootstrapping, as ID=HOST:PORT,...")
+	s.StringSliceVar(&r.Join, "join", nil, "API addresses (HOST:PORT,...) of an existing cluster to join, instead of --initial-cluster; a new node adds itself and becomes a voter after it has been ready for 10s")
+	s.BoolVar(&r.NonVoter, "non-voter", false, "with --join, remain a non-voting member that serves reads and does not participate in elections")
+	s.DurationVar(&r.HeartbeatTimeout, "heartbeat-timeout", 0, "time to wait for the leader or for votes, and before a leader without a quorum steps down (0 defaults to 500ms)")
+	s.Uint64Var(&r.SnapshotThreshold, "snapshot-threshold", 0, "number of commands that trigger a snapshot (0 defaults to 65536)")
+	s.DurationVar(&r.SnapshotInterval, "snapshot-interval", 0, "interval between checks of --snapshot-threshold (0 defaults to 10s)")
+	s.Int64Var(&r.MaxInFlight, "max-in-flight", 0, "maximum bytes of unreplicated commands that a leader accepts (0 defaults to 32 MiB)")
+	s.Int64Var(&r.QuotaBytes, "quota-bytes", 0, "maximum state size in bytes that this node can hold; the smallest value among voters is the default quota (0 derives it from the node's memory)")
+	s.BoolVar(&r.AwaitRestore, "await-restore", false, "in a new cluster, serve only clients with a node certificate until a snapshot is restored")
+	s.IntVar(&r.MaxRequests, "max-requests", 0, "maximum requests per second to this node per principal, or per address when TLS is off (0 is unlimited)")
+	s.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
+	s.StringVar(&f.logFormat, "log-format", "text", "log format: text or json")
+	s.StringVar(&f.auditLog, "audit-log", "", "path to the audit log, which has one JSON line per denied call and per operator call (- for standard output)")
+	s.StringSliceVar(&r.HTTPHosts, "http-hosts", nil, "additional host names accepted in the Host header when TLS is off; IP addresses are always accepted")
+	s.BoolVar(&f.pprof, "pprof", false, "enable runtime profiling data at /debug/pprof on the HTTP port")
 }
 
 // nodeConfig checks the flags and reports all problems at once.

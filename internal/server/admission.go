@@ -66,8 +66,8 @@ func newBudgets(memory int64) *budgets {
 	return b
 }
 
-// fileLimit returns the number of file descriptors that the process may have. Connections may use two
-// thirds of them; the rest remains for the log, snapshots and raft.
+// fileLimit returns the number of file descriptors that the process may open. Connections may use two
+// thirds of them; the rest are left for the log, snapshots and raft.
 func fileLimit() int64 {
 	var l syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {
@@ -98,7 +98,7 @@ func (s *Server) admit(c *call, conn *admission.Conn, size int64, priority admis
 	return s.overloaded(err)
 }
 
-// principal returns who is charged for a caller, or false if the caller is not authenticated.
+// principal returns the principal that is charged for a caller, or false if the caller is not authenticated.
 func (s *Server) principal(c *caller) (admission.Principal, bool) {
 	p, err := s.rights(s.node.State(), c)
 	if err != nil {
@@ -107,8 +107,8 @@ func (s *Server) principal(c *caller) (admission.Principal, bool) {
 	return admission.Principal{Name: c.account(), Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases)}, true
 }
 
-// admitCertificate charges a connection as soon as its certificate is known, so that it does not take the
-// place of one that is still authenticating. Its first call reports a rejection.
+// admitCertificate charges a connection as soon as its certificate is known, so that it does not
+// displace a connection that is still authenticating. Its first call reports a rejection.
 func (s *Server) admitCertificate(conn *admission.Conn, t *tls.ConnectionState) {
 	c := newCaller(t, "", "")
 	if p, ok := s.principal(&c); ok && c.name != "" {
@@ -129,7 +129,7 @@ func (s *Server) admitConnection(conn *admission.Conn, p admission.Principal) er
 	return busy(int(e.Limit), "%s has %d connections to node %s, and its current limit is %d: share connections, or retry later", e.Principal, e.Used, s.id, e.Limit)
 }
 
-// overloaded converts an error of a memory budget to BUSY, or to TOO_LARGE if retrying cannot help.
+// overloaded converts a memory budget error to BUSY, or to TOO_LARGE if retrying cannot help.
 func (s *Server) overloaded(err error) error {
 	if err == nil {
 		return nil
@@ -177,8 +177,8 @@ func (c *call) await(ctx context.Context, n int64, priority admission.Priority) 
 	return c.server.overloaded(c.memory.Wait(ctx, n, priority))
 }
 
-// build charges n bytes for a response that is being built. They are released when the call ends, or
-// by built. Only the goroutine that sends may call it.
+// build charges n bytes for a response that is being built. They are released when the call finishes,
+// or by built. Only the sending goroutine may call it.
 func (c *call) build(n int64) error {
 	err := c.charge(n, c.responsePriority())
 	if err == nil {
@@ -201,7 +201,7 @@ func (c *call) responsePriority() admission.Priority {
 	return admission.Normal
 }
 
-// listen limits the connections of a port that have no principal.
+// listen limits the number of connections without a principal on a port.
 func listen(l net.Listener, replaced func()) net.Listener {
 	return admission.NewListener(l, maxPending(), replaced)
 }

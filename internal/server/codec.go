@@ -16,8 +16,8 @@ import (
 	"github.com/stavedb/stave/internal/admission"
 )
 
-// frame is an encoded message, in pieces. Pieces may be shared and must not be changed. So a
-// thousand streams that wait for their peers hold each piece once.
+// frame is an encoded message, in pieces. Pieces may be shared and must not be modified, so a
+// thousand streams that wait for their peers hold only one copy of each piece.
 type frame mem.BufferSlice
 
 func (f frame) size() int { return mem.BufferSlice(f).Len() }
@@ -34,7 +34,7 @@ func encode(m any) (frame, error) {
 	return nil, fmt.Errorf("unsupported message type %T", m)
 }
 
-// undecoded receives a message as bytes, so that it can be charged before it is decoded. An error of
+// undecoded receives a message as bytes, so that it can be charged before it is decoded. An error from
 // the codec itself would close the stream with the code Internal.
 type undecoded []byte
 
@@ -80,7 +80,7 @@ type footprint struct {
 }
 
 // measure returns the footprint of an encoded message. It stops counting at malformed data, which
-// fails to decode, and below messageDepth.
+// fails to decode, and at nesting deeper than messageDepth.
 func measure(m protoreflect.MessageDescriptor, b []byte) (f footprint) {
 	if len(b) > uncountedBytes {
 		f.add(m, b, 1)
@@ -163,7 +163,7 @@ func (f footprint) check() error {
 	return nil
 }
 
-// decode charges the call for a request and decodes it. It returns the charge, also after an error.
+// decode charges the call for a request and decodes it. It returns the charge, even after an error.
 func (c *call) decode(b []byte, into proto.Message, priority admission.Priority) (int64, error) {
 	f := measure(into.ProtoReflect().Descriptor(), b)
 	if err := f.check(); err != nil {
@@ -185,15 +185,15 @@ func unmarshal(b []byte, into proto.Message) error {
 	return nil
 }
 
-// batch is a message of a shared stream, whose items are calls of different callers. An item that is
-// invalid or does not fit into the budget fails alone.
+// batch is a message of a shared stream, whose items are calls from different callers. An item that is
+// invalid or does not fit into the budget fails without affecting the others.
 type batch struct {
 	message proto.Message
 	// items is the name of the list in message, and limit its maximum length.
 	items protoreflect.Name
 	limit int
 
-	// failed has the errors of the items that were not decoded, by index. Only the numeric fields of
+	// failed holds the errors of the items that were not decoded, by index. Only the numeric fields of
 	// those items are set.
 	failed map[int]error
 	// charged must be released when the items have their responses.

@@ -23,7 +23,7 @@ const (
 // sharedWait is how long a message of a shared stream may wait for memory before the stream is closed.
 const sharedWait = 10 * time.Second
 
-// meteredConn is the plaintext side of a gRPC connection. It follows the HTTP/2 frames in both
+// meteredConn is the plaintext side of a gRPC connection. It tracks the HTTP/2 frames in both
 // directions to charge each call for the bytes that gRPC buffers for it.
 //
 // gRPC has no hook for that. It accepts a whole message on any number of streams before the
@@ -33,7 +33,7 @@ type meteredConn struct {
 	net.Conn
 	socket *admission.Conn // nil for the gateway
 
-	// Only gRPC's reading goroutine uses these fields. Read never returns bytes of two frames, so
+	// Only gRPC's reading goroutine uses these fields. Read never returns bytes from two frames, so
 	// when gRPC calls the tap handler, headers is the frame that opens the call.
 	in      *bufio.Reader
 	unread  int // bytes of the current frame
@@ -72,7 +72,7 @@ func parseFrameHeader(b []byte) frameHeader {
 // endsStream reports whether a DATA or HEADERS frame is the last one in its direction.
 func (h frameHeader) endsStream() bool { return h.flags.Has(http2.FlagDataEndStream) }
 
-// open registers the call of the last HEADERS frame, which holds it until its stream is closed.
+// open registers the call that the last HEADERS frame started, and holds it until its stream is closed.
 func (m *meteredConn) open(c *call) {
 	if m.headers.endsStream() {
 		c.in.announce()
@@ -185,7 +185,7 @@ func (m *meteredConn) Close() error {
 	return m.Conn.Close()
 }
 
-// inbound follows the messages in the DATA frames of a call.
+// inbound tracks the messages in the DATA frames of a call.
 type inbound struct {
 	// first is closed when the first message was admitted, or when it is known that there is none.
 	first chan struct{}
@@ -247,8 +247,8 @@ func (m *meteredConn) abort() {
 	}
 }
 
-// admitMessage charges a message before it arrives. All or nothing: if messages were charged as they
-// arrive, incomplete ones could fill the budget and wait for each other.
+// admitMessage charges a message before it arrives. It charges the full size: if bytes were charged as
+// they arrive, incomplete messages could fill the budget and wait for each other.
 func (c *call) admitMessage(size int64) error {
 	if size > messageBytes {
 		return tooLarge(messageBytes, int(size), "a message of %d bytes is above the limit of %d", size, messageBytes)

@@ -16,7 +16,7 @@ type pin struct {
 	replaced int64
 }
 
-// pin records that the stream of ctx uses st until it ends or calls unpin.
+// pin records that the stream of ctx uses st until it is closed or calls unpin.
 func (s *Server) pin(ctx context.Context, st *catalog.State) {
 	callOf(ctx).pinned.Store(&pin{size: st.Usage().Data, replaced: s.node.ReplacedBytes()})
 }
@@ -24,7 +24,7 @@ func (s *Server) pin(ctx context.Context, st *catalog.State) {
 func unpin(ctx context.Context) { callOf(ctx).pinned.Store(nil) }
 
 // limitPinned closes streams until the rows that only they keep in memory fit into the quota, for which
-// a node has spare memory. It closes the oldest streams of the principal that keeps the most. A single
+// a node has spare memory. It closes the oldest streams of the principal that retains the most. A single
 // stream is never closed.
 func (s *Server) limitPinned(calls []*call) {
 	type holder struct {
