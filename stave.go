@@ -157,7 +157,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 			return err
 		}
 		s.tasks.Go(func() { join.closeAfter(s.ctx) })
-		if cfg.InitialCluster, err = join.members(s.ctx); err != nil { // a node that is already a member does not need them
+		if cfg.InitialCluster, err = join.members(s.ctx); err != nil { // only a new directory needs the addresses of the members
 			s.cfg.Logger.Warn("the cluster to join is not responding", "error", err)
 		}
 	}
