@@ -159,7 +159,7 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 		switch {
 		case err != nil:
 			return fmt.Errorf("read the previous registration: %w", err)
-		case !old.Live || old.ShuttingDown:
+		case !old.Live || old.ShuttingDown && old.DirectoryID == s.cfg.DirectoryID: // another directory must wait for the lease
 			return nil
 		case first == nil || first.Incarnation != old.Incarnation:
 			first = old

@@ -64,6 +64,17 @@ func TestStart_ReplacedDisk(t *testing.T) {
 	})
 }
 
+func TestStart_ReplacedDiskWithReplicas(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		if err := f.setUp(3, 1, 3)[0].Close(); err != nil {
+			t.Fatal(err)
+		}
+		if err := f.launch(f.newProcess(0), tablet.Config{DirectoryID: "new"}); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestStart_ContextLimitsOnlyStartup(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		c, cfg := f.Client(), tablet.Config{Addr: "s:1", Store: tablet.SharedStore{}}
