@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -10,6 +9,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/admission"
@@ -40,12 +41,13 @@ const (
 	objectFactor = 8
 )
 
-// anonymousBytes is the separate budget of callers that are not authenticated.
-const anonymousBytes = 16 << 20
+// anonymousBytes is the budget of one connection for calls that are not authenticated. They share
+// nothing, so they cannot lock out health checks. maxPending limits the number of such connections.
+const anonymousBytes = 256 << 10
 
 // budgets are the resources that principals share.
 type budgets struct {
-	memory, anonymous, connections *admission.Budget
+	memory, connections *admission.Budget
 	// perConnection is what a connection is charged.
 	perConnection []admission.Charge
 	// rejected is the last rejection of an authenticated principal.
@@ -59,7 +61,7 @@ type rejection struct {
 
 func newBudgets(memory int64) *budgets {
 	b := &budgets{
-		memory: admission.NewBudget(memory), anonymous: admission.NewBudget(anonymousBytes),
+		memory:      admission.NewBudget(memory),
 		connections: admission.NewBudget(fileLimit()*2/3 - 2*int64(maxPending())),
 	}
 	b.perConnection = []admission.Charge{{Budget: b.memory, N: connectionBytes}, {Budget: b.connections, N: 1}}
@@ -79,23 +81,37 @@ func fileLimit() int64 {
 // maxPending returns how many connections of one port may be without a principal.
 func maxPending() int { return int(max(1, min(256, fileLimit()/16))) }
 
-// admit charges a new call, and its connection if it is the first one. conn is nil for a connection
-// that is not charged. Health checks pass probe, which lets them use the reserve without credentials.
-func (s *Server) admit(c *call, conn *admission.Conn, size int64, priority admission.Priority, probe bool) (err error) {
-	budget, p := s.budgets.anonymous, admission.Principal{Privileged: probe}
+// admit charges a new call to its principal, and its connection if it is the first call. Health checks
+// and unauthenticated calls use the budget anonymous instead. conn and anonymous may be nil.
+func (s *Server) admit(c *call, conn *admission.Conn, anonymous *admission.Budget, size int64, priority admission.Priority) (err error) {
+	c.server = s
+	p, known := s.principal(&c.caller)
+	if anonymous != nil && (!known || c.method == healthpb.Health_Check_FullMethodName) {
+		c.anonymous = true
+		if c.memory, err = anonymous.Reserve(admission.Principal{}, size, priority, nil); err == nil || !known {
+			return c.overloaded(err)
+		}
+		c.anonymous = false
+	}
+	if err := s.admitConnection(conn, p); err != nil {
+		return err
+	}
 	var evict func()
 	if conn != nil {
 		evict = conn.Abort
 	}
-	if known, ok := s.principal(&c.caller); ok && !probe {
-		budget, p = s.budgets.memory, known
-		if err := s.admitConnection(conn, p); err != nil {
-			return err
-		}
-	}
-	c.server = s
-	c.memory, err = budget.Reserve(p, size, priority, evict)
+	c.memory, err = s.budgets.memory.Reserve(p, size, priority, evict)
 	return s.overloaded(err)
+}
+
+// overloaded is Server.overloaded for a call. An anonymous call always gets BUSY: its token may be so new
+// that the node only accepts it the next time.
+func (c *call) overloaded(err error) error {
+	if err == nil || !c.anonymous {
+		return c.server.overloaded(err)
+	}
+	c.server.metrics.refused("unauthenticated")()
+	return busy(anonymousBytes, "unauthenticated calls on this connection exceed their memory limit of %d bytes: retry later", anonymousBytes)
 }
 
 // principal returns the principal that is charged for a caller, or false if the caller is not authenticated.
@@ -145,14 +161,10 @@ func (s *Server) overloaded(err error) error {
 	}
 	s.reject("memory", e.Principal)
 	return &catalog.Error{Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(size), Message: fmt.Sprintf(
-		"calls of %s need %d bytes of memory on node %s, above its current share of %d: retry later", cmp.Or(e.Principal, "unauthenticated callers"), size, s.id, e.Limit)}
+		"calls of %s need %d bytes of memory on node %s, above its current share of %d: retry later", e.Principal, size, s.id, e.Limit)}
 }
 
 func (s *Server) reject(resource, principal string) {
-	if principal == "" {
-		s.metrics.refused("unauthenticated")()
-		return
-	}
 	s.metrics.refused(resource)()
 	s.budgets.rejected.Store(&rejection{time.Now(), principal})
 }
@@ -169,12 +181,12 @@ func (s *Server) overloadCondition() string {
 
 // charge adds to the memory of a call, or returns BUSY or TOO_LARGE.
 func (c *call) charge(n int64, priority admission.Priority) error {
-	return c.server.overloaded(c.memory.Grow(n, priority))
+	return c.overloaded(c.memory.Grow(n, priority))
 }
 
 // await is like charge, but waits for the memory until ctx is done.
 func (c *call) await(ctx context.Context, n int64, priority admission.Priority) error {
-	return c.server.overloaded(c.memory.Wait(ctx, n, priority))
+	return c.overloaded(c.memory.Wait(ctx, n, priority))
 }
 
 // build charges n bytes for a response that is being built. They are released when the call finishes,

@@ -90,12 +90,21 @@ func (h *hostile) call(method string, size int, data []byte) {
 	}
 }
 
+// trickle starts a large message, and sends its first bytes in padded frames of one byte.
+func (h *hostile) trickle(method string, n int) {
+	h.call(method, 1_000_000, nil)
+	padding := make([]byte, 255)
+	for range n {
+		h.check(h.framer.WriteDataPadded(h.next-2, false, []byte{0}, padding))
+	}
+}
+
 func (h *hostile) request(method string, m proto.Message) {
 	data := must(proto.Marshal(m))(h.t)
 	h.call(method, len(data), data)
 }
 
-// Without the budget, each of these attacks keeps more than 100 MB in memory. The test measures the
+// Without the budget, each of these attacks keeps several times its size in memory. The test measures the
 // process, so it does not run in parallel with others.
 func TestAdmission_LimitsMemory(t *testing.T) {
 	filler := make([]byte, 500_000)
@@ -110,6 +119,7 @@ func TestAdmission_LimitsMemory(t *testing.T) {
 			h.call(pb.Cluster_Status_FullMethodName, len(forever)+len(unknownField), append(forever, unknownField...))
 		}},
 		"calls without message": {12_000, func(h *hostile) { h.call(pb.Watch_Watch_FullMethodName, 1, nil) }},
+		"tiny frames":           {4, func(h *hostile) { h.trickle(pb.KV_List_FullMethodName, 25_000) }},
 		"unread responses":      {1200, func(h *hostile) { h.request(pb.KV_Get_FullMethodName, &pb.GetRequest{Key: "k00"}) }},
 		"unread lists":          {1000, func(h *hostile) { h.request(pb.KV_List_FullMethodName, &pb.ListRequest{}) }},
 		"unread watches": {1000, func(h *hostile) {
@@ -130,6 +140,7 @@ func TestAdmission_LimitsMemory(t *testing.T) {
 				h, before := s.hostile(), liveMemory()
 				for range tt.calls {
 					tt.attack(h)
+					synctest.Wait()
 				}
 				time.Sleep(time.Second)
 				if grown := liveMemory() - before; grown > testBudget || s.srv.budgets.memory.Used() < testBudget/4 {
@@ -234,7 +245,29 @@ func TestAdmission_UnauthenticatedCallsDoNotLockOthersOut(t *testing.T) {
 			_, err := must(health.Watch(t.Context(), &healthpb.HealthCheckRequest{}))(t).Recv()
 			return err
 		})
+		conn := s.conn(n, "")
+		for range 1000 { // health checks whose request never arrives
+			must(conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, healthpb.Health_Check_FullMethodName))(t)
+		}
+		synctest.Wait()
 		checkOthersAreServed(t, s, n)
+	})
+}
+
+// A pause of the connection would keep the admitted messages from arriving.
+func TestAdmission_InterleavedLargeMessages(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newServed(t, smallBudget)
+		h, start := s.hostile(), time.Now()
+		for range 5 {
+			h.call(pb.Cluster_Commands_FullMethodName, 3_500_000, make([]byte, 100_000))
+		}
+		for range 200 { // more than the buffers of the connection hold
+			h.check(h.framer.WriteData(1, false, make([]byte, maxFrameBytes)))
+		}
+		if time.Since(start) > 0 {
+			t.Errorf("the connection was paused for %s", time.Since(start))
+		}
 	})
 }
 

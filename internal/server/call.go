@@ -36,6 +36,8 @@ type call struct {
 	// memory is the call's part of the budget. building is the part that build has charged.
 	memory   *admission.Reservation
 	building int64
+	// anonymous is set if memory belongs to the budget of the connection instead of a principal.
+	anonymous bool
 	// started is set when the call has had an effect or has sent a message.
 	started bool
 
@@ -144,7 +146,7 @@ func (l *calls) all() []*call {
 // not block.
 func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
 	method, own := s.methods[info.FullMethodName]
-	c := &call{method: info.FullMethodName, info: method, cut: make(chan error, 1), in: inbound{first: make(chan struct{})}}
+	c := &call{method: info.FullMethodName, info: method, cut: make(chan error, 1), in: inbound{complete: make(chan struct{})}}
 	c.caller, c.conn = s.callerOf(ctx, info.Header)
 	if s.hosted[c.method] {
 		return s.tapHosted(ctx, c)
@@ -156,7 +158,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 	case c.method == pb.Watch_Watch_FullMethodName, c.method == healthpb.Health_Watch_FullMethodName:
 		priority = admission.Low
 	}
-	if err := s.admit(c, c.conn.socket, size+headerSize(info.Header), priority, c.method == healthpb.Health_Check_FullMethodName); err != nil {
+	if err := s.admit(c, c.conn.socket, c.conn.anonymous, size+headerSize(info.Header), priority); err != nil {
 		err = s.status(err)
 		if own { // the caller chooses the names of unknown methods
 			s.metrics.count(c.method, err)
@@ -174,7 +176,15 @@ func (s *Server) tapHosted(ctx context.Context, c *call) (context.Context, error
 		_, err := s.rights(s.node.State(), &c.caller)
 		return ctx, s.status(cmp.Or(err, errUndetermined))
 	}
-	return context.WithValue(ctx, callKey{}, c), s.status(s.admitConnection(c.conn.socket, p))
+	if err := s.admitConnection(c.conn.socket, p); err != nil {
+		return ctx, s.status(err)
+	}
+	if s.hostedCalls.Add(1); s.draining.Load() {
+		s.hostedCalls.Add(-1)
+		return ctx, s.status(closingError())
+	}
+	context.AfterFunc(ctx, func() { s.hostedCalls.Add(-1) })
+	return context.WithValue(ctx, callKey{}, c), nil
 }
 
 // Principal returns the name of the caller of a gRPC call, or "" without TLS.

@@ -180,7 +180,7 @@ func (s *Server) authenticated(h http.Handler) http.Handler {
 			httpError(r.Context(), nil, nil, w, r, s.status(err))
 			return
 		}
-		if err := s.admit(c, socketOf(r.Context()), streamBytes+int64(len(r.RequestURI))+headerSize(r.Header), admission.Normal, false); err != nil {
+		if err := s.admit(c, socketOf(r.Context()), nil, streamBytes+int64(len(r.RequestURI))+headerSize(r.Header), admission.Normal); err != nil {
 			w.Header().Set("Connection", "close")
 			httpError(r.Context(), nil, nil, w, r, s.status(err))
 			return

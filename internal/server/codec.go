@@ -77,10 +77,11 @@ const (
 type footprint struct {
 	values, depth int
 	bytes         int64
+	// malformed is set if a part could not be measured. The decoder might still accept it.
+	malformed bool
 }
 
-// measure returns the footprint of an encoded message. It stops counting at malformed data, which
-// fails to decode, and at nesting deeper than messageDepth.
+// measure returns the footprint of an encoded message. It stops counting below messageDepth.
 func measure(m protoreflect.MessageDescriptor, b []byte) (f footprint) {
 	if len(b) > uncountedBytes {
 		f.add(m, b, 1)
@@ -96,6 +97,7 @@ func (f *footprint) add(m protoreflect.MessageDescriptor, b []byte, depth int) {
 	for fields := m.Fields(); len(b) > 0; {
 		number, _, whole, value := firstField(b)
 		if whole == nil {
+			f.malformed = true
 			return
 		}
 		b = b[len(whole):]
@@ -152,9 +154,11 @@ func firstField(b []byte) (number protowire.Number, kind protowire.Type, whole, 
 	return number, kind, b[:tag+n], value
 }
 
-// check returns TOO_LARGE if a request exceeds the limits that are the same on every node.
+// check returns an error if a request is malformed or exceeds the limits that are the same on every node.
 func (f footprint) check() error {
 	switch {
+	case f.malformed:
+		return refuse(catalog.ErrInvalidArgument, "the request is not a valid proto3 message")
 	case f.depth > messageDepth:
 		return tooLarge(messageDepth, f.depth, "the request has more than %d levels of nesting", messageDepth)
 	case f.values > messageValues:
@@ -221,8 +225,12 @@ func (c *call) decodeBatch(ctx context.Context, b []byte, into *batch) error {
 		return unmarshal(numericFields(b), into.message)
 	}
 	into.charged = int64(n) * itemBytes
-	if err := c.await(ctx, into.charged, admission.High); err != nil {
-		return err
+	if c.memory.Grow(into.charged, admission.High) != nil {
+		ctx, cancel := context.WithTimeout(ctx, sharedWait) // the principal's streams may be waiting for each other
+		defer cancel()
+		if err := c.await(ctx, into.charged, admission.High); err != nil {
+			return err
+		}
 	}
 	if f := measure(m.Descriptor(), b); f.check() == nil && c.memory.Grow(f.bytes, admission.High) == nil {
 		if unmarshal(b, into.message) == nil {
@@ -272,7 +280,7 @@ func (c *call) receive(ctx context.Context, recv func(any) error, m any) (int64,
 		return 0, err
 	}
 	if !c.unary() { // the memory of a unary call is released all at once
-		defer c.memory.Shrink(int64(len(raw)) + prefixBytes)
+		defer c.memory.Shrink(c.in.delivered(len(raw)))
 	}
 	switch m := m.(type) {
 	case *batch:

@@ -1,12 +1,15 @@
 package server
 
 import (
+	"bytes"
 	"net/http"
 	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
 func TestCodec_NestingDepth(t *testing.T) {
@@ -33,4 +36,18 @@ func TestHTTP_NestingDepth(t *testing.T) {
 			t.Errorf("%d objects: %d %s, want %d", objects, code, text, want)
 		}
 	}
+}
+
+// Whatever the decoder accepts was measured completely. It skips unknown groups, for example.
+func FuzzMeasure(f *testing.F) {
+	ops := bytes.Repeat([]byte("\x1a\x00"), uncountedBytes)
+	f.Add(ops)
+	f.Add(append([]byte("\x7b\x7c"), ops...))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		var m pb.TxnRequest
+		got := measure(m.ProtoReflect().Descriptor(), data)
+		if len(data) > uncountedBytes && got.check() == nil && unmarshal(data, &m) == nil && len(m.GetOps())+len(m.GetCompares()) > got.values {
+			t.Errorf("measured %d messages in %v", got.values, &m)
+		}
+	})
 }

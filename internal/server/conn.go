@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/net/http2"
@@ -21,7 +22,7 @@ const (
 )
 
 // sharedWait is how long a message of a shared stream may wait for memory before the stream is closed.
-const sharedWait = 10 * time.Second
+const sharedWait = 3 * time.Second
 
 // meteredConn is the plaintext side of a gRPC connection. It tracks the HTTP/2 frames in both
 // directions to charge each call for the bytes that gRPC buffers for it.
@@ -31,7 +32,9 @@ const sharedWait = 10 * time.Second
 // does not read it.
 type meteredConn struct {
 	net.Conn
-	socket *admission.Conn // nil for the gateway
+	// anonymous is the budget of the connection's unauthenticated calls and health checks.
+	anonymous *admission.Budget
+	socket    *admission.Conn // nil for the gateway
 
 	// Only gRPC's reading goroutine uses these fields. Read never returns bytes from two frames, so
 	// when gRPC calls the tap handler, headers is the frame that opens the call.
@@ -50,7 +53,8 @@ type meteredConn struct {
 
 func newMeteredConn(c net.Conn, socket *admission.Conn) *meteredConn {
 	return &meteredConn{
-		Conn: c, socket: socket, in: bufio.NewReaderSize(c, 2*maxFrameBytes), unread: len(http2.ClientPreface), calls: map[uint32]*call{},
+		Conn: c, socket: socket, anonymous: admission.NewBudget(anonymousBytes),
+		in: bufio.NewReaderSize(c, 2*maxFrameBytes), unread: len(http2.ClientPreface), calls: map[uint32]*call{},
 	}
 }
 
@@ -75,7 +79,7 @@ func (h frameHeader) endsStream() bool { return h.flags.Has(http2.FlagDataEndStr
 // open registers the call that the last HEADERS frame started, and holds it until its stream is closed.
 func (m *meteredConn) open(c *call) {
 	if m.headers.endsStream() {
-		c.in.announce()
+		c.in.finish()
 	}
 	c.holders.Store(1)
 	m.mu.Lock()
@@ -185,27 +189,37 @@ func (m *meteredConn) Close() error {
 	return m.Conn.Close()
 }
 
-// inbound tracks the messages in the DATA frames of a call.
+// inbound follows the messages in the DATA frames of a call.
 type inbound struct {
-	// first is closed when the first message was admitted, or when it is known that there is none.
-	first chan struct{}
+	// complete is closed when all messages have been admitted and have arrived.
+	complete chan struct{}
+	// charged is the part of the call's memory for messages that gRPC has not delivered yet, and slack the
+	// part for the unused space in their buffers.
+	charged, slack atomic.Int64
 
 	// Only the connection's reading goroutine uses these fields.
-	announced, rejected bool
-	prefix              [prefixBytes]byte
-	have                int   // bytes in prefix
-	missing             int64 // bytes of the current message
+	finished, rejected bool
+	prefix             [prefixBytes]byte
+	have               int   // bytes in prefix
+	missing            int64 // bytes of the current message
 }
 
-func (in *inbound) announce() {
-	if !in.announced {
-		in.announced = true
-		close(in.first)
+func (in *inbound) finish() {
+	if !in.finished {
+		in.finished = true
+		close(in.complete)
 	}
 }
 
-// accept charges the messages that start in a DATA frame. It returns false if the frame must be
-// discarded.
+// delivered returns the charge to release for a message that gRPC has delivered. A compressed message was
+// charged less than its size.
+func (in *inbound) delivered(size int) int64 {
+	n := min(int64(size)+prefixBytes, in.charged.Load()) // only this goroutine decreases it
+	in.charged.Add(-n)
+	return n + in.slack.Swap(0)
+}
+
+// accept charges a DATA frame. It returns false if the frame must be discarded.
 func (c *call) accept(h frameHeader, data []byte) bool {
 	in := &c.in
 	if h.flags.Has(http2.FlagDataPadded) {
@@ -214,7 +228,49 @@ func (c *call) accept(h frameHeader, data []byte) bool {
 		}
 		data = data[1 : len(data)-int(data[0])]
 	}
-	for len(data) > 0 && !in.rejected {
+	if in.rejected {
+		return false
+	}
+	err := c.admitMessages(data)
+	if err == nil && in.missing > 0 && len(data) < maxFrameBytes {
+		err = c.chargeSlack(bufferBytes(h.length) - int64(len(data)))
+	}
+	if err != nil {
+		in.rejected = true
+		c.end(err)
+	} else if h.endsStream() {
+		in.finish()
+	}
+	return err == nil
+}
+
+// bufferBytes returns the memory that gRPC uses for a frame until its message is complete. Frames above
+// 1 KiB get a buffer from a pool.
+func bufferBytes(length int) int64 {
+	const overhead = 128
+	switch {
+	case length > 4<<10:
+		return overhead + maxFrameBytes
+	case length > 1<<10:
+		return overhead + 4<<10
+	}
+	return overhead + int64(length)
+}
+
+// chargeSlack keeps a message in tiny or padded frames from using many times its size.
+func (c *call) chargeSlack(n int64) error {
+	if c.info.IsClientStream && c.in.slack.Load() < 4*maxFrameBytes { // flow control splits a few frames of any client
+		c.memory.Force(n)
+	} else if err := c.charge(n, admission.High); err != nil {
+		return err
+	}
+	c.in.slack.Add(n)
+	return nil
+}
+
+// admitMessages charges the messages that start in the payload of a frame.
+func (c *call) admitMessages(data []byte) error {
+	for in := &c.in; len(data) > 0; {
 		if in.missing > 0 {
 			skip := min(in.missing, int64(len(data)))
 			in.missing, data = in.missing-skip, data[skip:]
@@ -224,27 +280,14 @@ func (c *call) accept(h frameHeader, data []byte) bool {
 		if in.have, data = in.have+copied, data[copied:]; in.have < prefixBytes {
 			break
 		}
-		in.have, in.missing = 0, int64(binary.BigEndian.Uint32(in.prefix[1:]))
-		if err := c.admitMessage(in.missing); err != nil {
-			in.rejected = true
-			c.end(err)
-			if c.unary() && in.announced { // a second message: the handler would wait for it forever
-				c.conn.abort()
-			}
-			break
+		size := int64(binary.BigEndian.Uint32(in.prefix[1:]))
+		if err := c.admitMessage(size); err != nil {
+			return err
 		}
-		in.announce()
+		in.charged.Add(size + prefixBytes)
+		in.have, in.missing = 0, size
 	}
-	if h.endsStream() && !in.rejected {
-		in.announce()
-	}
-	return !in.rejected
-}
-
-func (m *meteredConn) abort() {
-	if m.socket != nil {
-		m.socket.Abort()
-	}
+	return nil
 }
 
 // admitMessage charges a message before it arrives. It charges the full size: if bytes were charged as
@@ -259,12 +302,27 @@ func (c *call) admitMessage(size int64) error {
 	}
 	// Other calls share this stream, so the connection is paused instead. Small messages need not wait
 	// for the principal's large ones.
-	if size <= maxFrameBytes && c.memory.Grow(size, admission.High) == nil {
+	if size <= maxFrameBytes && c.memory.Grow(size, admission.High) == nil || c.memory.Grow(size, admission.Normal) == nil {
 		return nil
+	}
+	if c.conn.receiving() { // a pause would keep that message from releasing its memory
+		return c.charge(size, admission.High)
 	}
 	ctx, cancel := context.WithTimeout(c.server.closing, sharedWait)
 	defer cancel()
 	return c.await(ctx, size, admission.Normal)
+}
+
+// receiving reports whether an admitted message is incomplete. Only the reading goroutine may call it.
+func (m *meteredConn) receiving() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, c := range m.calls {
+		if c.in.missing > 0 && !c.in.rejected {
+			return true
+		}
+	}
+	return false
 }
 
 // outbound tracks the messages of a stream that gRPC has not written yet.

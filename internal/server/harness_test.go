@@ -156,7 +156,7 @@ func (s *served) closeAll() {
 	if err := <-s.ended; err != nil {
 		s.t.Errorf("serve %s: %v", s.id, err)
 	}
-	if used := s.srv.budgets.memory.Used() + s.srv.budgets.anonymous.Used() + s.srv.budgets.connections.Used(); used != 0 {
+	if used := s.srv.budgets.memory.Used() + s.srv.budgets.connections.Used(); used != 0 {
 		s.t.Errorf("%s: %d are still charged after Close", s.id, used)
 	}
 	if err := s.node.Close(); err != nil {

@@ -58,7 +58,7 @@ func (s *Server) receiveUnary(ctx context.Context, c *call, recv func(any) error
 		return err
 	}
 	select { // recv cannot be interrupted with a status of our choice
-	case <-c.in.first:
+	case <-c.in.complete:
 	case err := <-c.cut:
 		return err
 	case <-ctx.Done():

@@ -13,10 +13,8 @@ import (
 	"go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"
 	"go.opentelemetry.io/otel/propagation"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/experimental"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
-	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/test/bufconn"
 
@@ -42,9 +40,10 @@ type Server struct {
 	hosted  map[string]bool            // the methods of Config.RegisterServices
 	spools  chan struct{}              // holds one value for each snapshot in transfer
 
-	serving atomic.Bool
-	closing context.Context //nolint:containedctx // ends when Close begins, which ends streams
-	close   context.CancelFunc
+	hostedCalls       atomic.Int64 // in flight
+	serving, draining atomic.Bool
+	closing           context.Context //nolint:containedctx // ends when Close begins, which ends streams
+	close             context.CancelFunc
 	// planning holds a value while a plan is computed.
 	planning chan struct{}
 	// auditFault is the error of the last write to the audit log, nil if it succeeded.
@@ -99,7 +98,12 @@ func New(cfg Config) (*Server, error) {
 	reflection.Register(s.grpc)
 	s.methods = methodsOf(s.grpc)
 	if s.cfg.RegisterServices != nil {
-		s.cfg.RegisterServices(s.grpc)
+		r := &registrar{server: s.grpc}
+		if s.cfg.RegisterServices(r); r.err != nil {
+			s.grpc.Stop()
+			s.metrics.unregister()
+			return nil, r.err
+		}
 	}
 	s.hosted = map[string]bool{}
 	for name := range methodsOf(s.grpc) {
@@ -115,6 +119,30 @@ func New(cfg Config) (*Server, error) {
 	s.group.Go(s.endCalls)
 	s.group.Go(s.findAccessFloor)
 	return s, nil
+}
+
+// registrar registers the services of the host program. gRPC would exit the process on a duplicate.
+type registrar struct {
+	server *grpc.Server
+	err    error
+}
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (r *registrar) RegisterService(d *grpc.ServiceDesc, impl any) {
+	if _, exists := r.server.GetServiceInfo()[d.ServiceName]; exists {
+		r.err = fmt.Errorf("service %s of Config.RegisterServices is already registered; the node itself serves health and reflection", d.ServiceName)
+		return
+	}
+	r.server.RegisterService(d, impl)
+}
+
+// DrainHosted rejects new calls to the services of the host program, and waits until those in flight have
+// finished or ctx is done. They can still use the node meanwhile.
+func (s *Server) DrainHosted(ctx context.Context) {
+	s.draining.Store(true)
+	for s.hostedCalls.Load() > 0 && ctx.Err() == nil {
+		time.Sleep(5 * time.Millisecond)
+	}
 }
 
 func methodsOf(s *grpc.Server) map[string]grpc.MethodInfo {
@@ -136,7 +164,8 @@ func (s *Server) DialLocal(ctx context.Context) (net.Conn, error) { return s.loc
 // Flow control windows: how many bytes a client may send that the server has not read yet, on one
 // stream, and on all streams of a connection together.
 const (
-	streamWindow = 1 << 20
+	// A unary handler waits for its whole message before it reads, so the window must hold it.
+	streamWindow = messageBytes + maxFrameBytes
 	connWindow   = 4 << 20
 )
 
@@ -151,8 +180,6 @@ func (s *Server) options() []grpc.ServerOption {
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.ReadBufferSize(0), // meteredConn has the buffer
-		// With the default sizes, a frame can take four times the memory that it is charged.
-		experimental.BufferPool(mem.NewTieredBufferPool(2<<10, 4<<10, 8<<10, maxFrameBytes)),
 		grpc.MaxRecvMsgSize(messageBytes),
 		grpc.InTapHandle(s.tap),
 		grpc.ChainStreamInterceptor(s.stream),
