@@ -79,6 +79,9 @@ linters:
       # In a test an error that is not looked at shows in what the test asserts next.
       - path: _test\.go$
         linters: [errcheck, errorlint, exhaustive]
+      # The example is kept short: it does not check errors while it exits.
+      - path: examples/sharded/
+        linters: [errcheck]
       # Java's short ids of time zones.
       - path: autopartition/zone\.go$
         linters: [misspell]

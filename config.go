@@ -33,6 +33,8 @@ type Config struct {
 	// Peers maps the IDs of the nodes that start a cluster together to their raft addresses. All of them
 	// need the same map, and all must be running for the cluster to form. Without Peers and Join,
 	// a new directory starts a cluster of one node.
+	//
+	// Peers only affects a new directory. To add nodes to an existing cluster, give them Join.
 	Peers map[string]string
 	// Join lists API addresses of a running cluster. A node with a new directory adds itself to that
 	// cluster, and becomes a voter after it has been ready for 10 s. If the cluster has access control,
@@ -72,11 +74,13 @@ type Config struct {
 	// MaxRequests limits the requests per second of one principal. Default: no limit.
 	MaxRequests int
 	// AwaitRestore keeps a new cluster closed to clients until a snapshot is restored into it.
+	// Members are exempt, and so is Server.Client.
 	AwaitRestore bool
 
 	// RegisterServices is called once to register the program's own gRPC services on the API port. With
 	// TLS, their callers need a certificate or token of the cluster, but no permission; use Principal to
 	// authorize them. Their messages do not count toward the node's memory budget.
+	// The node itself serves gRPC health and reflection.
 	RegisterServices func(grpc.ServiceRegistrar)
 	// Backup configures periodic backups. Default: none.
 	Backup BackupConfig
@@ -236,9 +240,6 @@ func (c Config) node() raftnode.Config {
 	}
 	if c.RaftAddr == "" {
 		n.RaftAddr, n.AdvertiseRaft, n.Network = inProcessHost+":0", "", noNetwork{}
-	}
-	if len(c.Peers)+len(c.Join) == 0 && !c.RequireExisting {
-		n.InitialCluster = map[string]string{n.ID: cmp.Or(n.AdvertiseRaft, n.RaftAddr)}
 	}
 	return n
 }

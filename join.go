@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/consensus"
@@ -45,19 +44,19 @@ func (j *joiner) closeAfter(ctx context.Context) {
 	_ = j.close() //nolint:errcheck // the client is not registered
 }
 
-// members returns the raft addresses of the other members by ID.
-func (j *joiner) members(ctx context.Context) (map[string]string, error) {
+// members returns the ID of the cluster, and the raft addresses of its other members by node ID.
+func (j *joiner) members(ctx context.Context) (cluster string, addrs map[string]string, err error) {
 	r, err := j.cluster.Status(ctx, &pb.StatusRequest{})
 	if err != nil {
-		return nil, err
+		return "", nil, err
 	}
-	out := map[string]string{}
-	for _, m := range api.ClusterStatusJSON(r).Members {
-		if m.ID != j.id {
-			out[m.ID] = m.RaftAddr
+	addrs = map[string]string{}
+	for _, m := range r.GetMembers() {
+		if m := m.GetMember(); m.GetNodeId() != j.id {
+			addrs[m.GetNodeId()] = m.GetRaftAddress()
 		}
 	}
-	return out, nil
+	return r.GetCluster().GetClusterId(), addrs, nil
 }
 
 // enter adds the node to the cluster. Only a node with a new directory may call it: a node that was

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -85,10 +86,11 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if newPort { // indicates that no existing cluster can know the node's address
 		node.RaftAddr, node.AdvertiseRaft = cfg.RaftAddr, cfg.AdvertiseRaft
 	}
-	if _, founder := node.InitialCluster[node.ID]; !founder || len(node.InitialCluster) > 1 {
+	_, founder := cfg.Peers[cfg.ID]
+	if len(cfg.Peers)+len(cfg.Join) == 0 && !cfg.RequireExisting || founder && len(cfg.Peers) == 1 {
+		node.InitialCluster = map[string]string{node.ID: cmp.Or(node.AdvertiseRaft, node.RaftAddr)}
+	} else {
 		node.OnNewDirectory = func() { close(started) }
-	} else if newPort {
-		node.InitialCluster = map[string]string{node.ID: node.AdvertiseRaft}
 	}
 	go s.run(node)
 
@@ -152,17 +154,15 @@ func (s *Server) serve(port string, serve func() error) {
 func (s *Server) open(cfg raftnode.Config) (err error) {
 	cfg.Registerer = s.metrics
 	var join *joiner
+	var joined string // the ID of the cluster of Config.Join, if it has responded
 	if len(s.cfg.Join) > 0 {
 		if join, err = s.newJoiner(); err != nil {
 			return err
 		}
 		s.tasks.Go(func() { join.closeAfter(s.ctx) })
-		if cfg.InitialCluster, err = join.members(s.ctx); err != nil { // only a new directory needs the addresses of the members
-			s.cfg.Logger.Warn("the cluster to join is not responding", "error", err)
+		if joined, cfg.InitialCluster, err = s.findCluster(join); err != nil {
+			return err
 		}
-	}
-	if len(cfg.InitialCluster) == 0 {
-		cfg.OnNewDirectory = nil // a new directory fails immediately, and Start returns that error
 	}
 	enter := sync.OnceFunc(func() { s.tasks.Go(func() { join.enter(s.ctx, s.cfg.AdvertiseRaft) }) })
 	cfg.OnWait = func(what string, peers bool) {
@@ -171,11 +171,14 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 			enter()
 		}
 	}
-	joinErr := err
-	if s.node, err = raftnode.Open(s.ctx, cfg); errors.Is(err, consensus.ErrNoInitialCluster) && joinErr != nil {
-		return fmt.Errorf("data directory %s is new, and the cluster of Config.Join does not respond: %w", s.cfg.Dir, joinErr)
-	} else if err != nil {
+	if s.node, err = raftnode.Open(s.ctx, cfg); err != nil {
 		return explain(s.cfg.Dir, err)
+	}
+	switch st := s.node.Status(); {
+	case joined != "" && joined != st.ClusterID && len(st.Members) == 1:
+		return fmt.Errorf("data directory %s belongs to cluster %s, but Config.Join leads to cluster %s: use an empty Config.Dir to join it", s.cfg.Dir, st.ClusterID, joined)
+	case s.cfg.RaftAddr == "" && len(st.Members) > 1:
+		return fmt.Errorf("data directory %s belongs to a cluster of %d nodes, but the node has no raft port: set Config.RaftAddr", s.cfg.Dir, len(st.Members))
 	}
 	process := prometheus.NewRegistry() // separate, because Config.Registerer usually has these already
 	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -202,6 +205,22 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	return nil
 }
 
+// findCluster contacts the cluster of Config.Join. A member starts without it, because the whole cluster may
+// be restarting; it only uses the addresses in case they have changed.
+func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]string, err error) {
+	if !consensus.IsNew(s.cfg.Dir) {
+		ctx, cancel := context.WithTimeout(s.ctx, time.Second)
+		defer cancel()
+		cluster, addrs, _ = join.members(ctx) //nolint:errcheck // see above
+		return cluster, addrs, nil
+	}
+	s.waiting.Store(&server.Waiting{Reason: "it is waiting for a response from the cluster to join at " + strings.Join(s.cfg.Join, ", ")})
+	if cluster, addrs, err = join.members(s.ctx); err != nil {
+		return "", nil, fmt.Errorf("data directory %s is new, and the cluster of Config.Join does not respond: %w", s.cfg.Dir, err)
+	}
+	return cluster, addrs, nil
+}
+
 // explain adds the next step to an error of raftnode.Open.
 func explain(dir string, err error) error {
 	switch {
@@ -222,12 +241,15 @@ func explain(dir string, err error) error {
 }
 
 func (s *Server) release() error {
-	errs := []error{s.client.Close()} // first, so that it can unregister
+	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+	defer cancel()
+	if s.api != nil {
+		s.api.DrainHosted(ctx) // these calls may use the client
+	}
+	errs := []error{s.client.Close()} // before the API, so that it can unregister
 	if r := s.cfg.Registerer; r != nil && isClosed(s.opened) {
 		r.Unregister(s.metrics)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
-	defer cancel()
 	closeAPI := s.front.Close
 	if s.api != nil {
 		closeAPI = s.api.Close
@@ -246,6 +268,9 @@ func (s *Server) release() error {
 // Close stops the node, closes its Client and listeners, and releases its directory. It waits up to 5 s
 // for in-flight calls, and transfers leadership if the node is the leader. Later calls return the same
 // error.
+//
+// After the 5 s, handlers of Config.RegisterServices are canceled, and Close waits for them to return. A
+// handler that stops the node must therefore call Close in a new goroutine.
 func (s *Server) Close() error {
 	s.stop(ErrClosed)
 	<-s.done
@@ -309,7 +334,7 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 		select {
 		case <-s.opened:
 			return s.api.DialLocal(ctx)
-		case <-s.ctx.Done():
+		case <-s.done:
 			return nil, s.Err()
 		case <-ctx.Done():
 			return nil, s.ready(ctx, false)
@@ -332,6 +357,8 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 // With Config.TLS, callers need a bearer token, or a client certificate that the cluster's CA has signed;
 // the CAs of the program's own server are not trusted. Without Config.TLS, the handler serves only requests
 // to a loopback address, unless Config.Insecure is set. It returns 503 until the node is open.
+//
+// For certificates to work, the program's server must request them, for example with tls.RequestClientCert.
 func (s *Server) Handler() http.Handler {
 	return s.front.Mounted(s.cfg.Insecure || s.cfg.Network != nil)
 }

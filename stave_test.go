@@ -22,6 +22,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	testpb "google.golang.org/grpc/interop/grpc_testing"
 	"google.golang.org/grpc/status"
 
@@ -32,6 +35,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/stavetest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -161,11 +165,12 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		backups := t.TempDir()
 		config := func(id string, join ...string) stave.Config {
 			return stave.Config{
-				ID: id, Join: join, RaftAddr: id + ":1", APIAddr: id + ":2", TLS: node(id), Network: network.Host(id), Backup: stave.BackupConfig{Dir: backups},
+				ID: id, Dir: t.TempDir(), Join: join, RaftAddr: id + ":1", APIAddr: id + ":2", TLS: node(id), Network: network.Host(id), Backup: stave.BackupConfig{Dir: backups},
 			}
 		}
 		a := start(t, config("a"))
-		b := start(t, config("b", a.APIAddr()))
+		bConfig := config("b", a.APIAddr())
+		b := start(t, bConfig)
 		ready(t, b)
 		must(b.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Right: catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}}))(t)
 		must(b.Client().Put(t.Context(), "k", nil))(t)
@@ -179,9 +184,27 @@ func TestStart_JoinWithTLS(t *testing.T) {
 			t.Errorf("backups: %v", files)
 		}
 
+		if err := errors.Join(b.Close(), a.Close()); err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		if restarted, err := stave.Start(ctx, bConfig); err != nil || restarted.Close() != nil {
+			t.Errorf("restart of a member while its cluster is down: %v", err)
+		}
+		_, err := stave.Start(t.Context(), stave.Config{ID: "b", Dir: bConfig.Dir})
+		wantError(t, err, "cluster of 2 nodes", "Config.RaftAddr")
+
+		solo, other := config("solo"), start(t, config("other"))
+		if err := start(t, solo).Close(); err != nil {
+			t.Fatal(err)
+		}
+		solo.Join = []string{other.APIAddr()}
+		_, err = stave.Start(t.Context(), solo)
+		wantError(t, err, "Config.Join leads to cluster")
+
 		cfg := config("c", "nobody:2")
-		cfg.Dir = t.TempDir()
-		_, err := stave.Start(t.Context(), cfg)
+		_, err = stave.Start(t.Context(), cfg)
 		wantError(t, err, "Config.Join does not respond", "nobody:2")
 	})
 }
@@ -334,6 +357,38 @@ func TestConfig_RegisterServices(t *testing.T) {
 	if _, err := dial(&tls.Config{RootCAs: conf.RootCAs}).UnaryCall(t.Context(), &testpb.SimpleRequest{}); status.Code(err) != codes.Unauthenticated {
 		t.Errorf("without a certificate: %v", err)
 	}
+}
+
+func TestConfig_RegisterServicesRejectsDuplicates(t *testing.T) {
+	_, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), RegisterServices: func(r grpc.ServiceRegistrar) {
+		healthpb.RegisterHealthServer(r, health.NewServer())
+	}})
+	wantError(t, err, "grpc.health.v1.Health", "Config.RegisterServices")
+}
+
+type slowService struct {
+	testpb.UnimplementedTestServiceServer
+	server **stave.Server
+}
+
+func (s slowService) EmptyCall(ctx context.Context, m *testpb.Empty) (*testpb.Empty, error) {
+	time.Sleep(2 * time.Second)
+	_, err := (*s.server).Client().Put(ctx, "k", nil)
+	return m, err
+}
+
+func TestServer_CloseLetsHostedCallsUseTheClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s *stave.Server
+		cl := stavetest.NewCluster(t, 1, func(cfg *stave.Config) {
+			cfg.RegisterServices = func(r grpc.ServiceRegistrar) { testpb.RegisterTestServiceServer(r, slowService{server: &s}) }
+		})
+		s = cl.Server("n1")
+		conn := must(grpc.NewClient("passthrough:///"+s.APIAddr(), grpc.WithContextDialer(cl.Dial), grpc.WithTransportCredentials(insecure.NewCredentials())))(t)
+		defer conn.Close()
+		time.AfterFunc(time.Second, func() { _ = s.Close() })
+		must(testpb.NewTestServiceClient(conn).EmptyCall(t.Context(), &testpb.Empty{}))(t)
+	})
 }
 
 func TestImport_LinksOnlyWhatANodeNeeds(t *testing.T) {

@@ -129,7 +129,7 @@ func (r *Router) deliver(
 		if failure == nil {
 			return unknown, nil
 		}
-		cause, maybeExecuted := classifySendError(failure)
+		maybeExecuted, cause := classifySendError(failure)
 		unknown = unknown || maybeExecuted
 		if maybeExecuted && (!o.idempotent || ctx.Err() != nil) {
 			r.layout.forgetLeader(route) // otherwise every later call would go to the same failed server
@@ -168,26 +168,26 @@ func (r *Router) nextRoute(ctx context.Context, row []routing.Value, sent routin
 
 // classifySendError returns an error from send with the code that Retry needs, and whether the request may have been
 // executed.
-func classifySendError(err error) (cause error, maybeExecuted bool) {
+func classifySendError(err error) (maybeExecuted bool, cause error) {
 	code, ok := errors.AsType[catalog.Code](err)
 	if !ok {
 		if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
-			return fmt.Errorf("%w: %w", catalog.ErrNetwork, err), false
+			return false, fmt.Errorf("%w: %w", catalog.ErrNetwork, err)
 		}
 		st, ok := status.FromError(err)
 		if !ok {
-			return fmt.Errorf("%w: %w", catalog.ErrNetwork, err), true
+			return true, fmt.Errorf("%w: %w", catalog.ErrNetwork, err)
 		}
 		err = api.ErrorFromStatus(st)
 		code = api.CodeOf(err)
 	}
 	switch code {
 	case catalog.ErrRequestTimeOut, catalog.ErrOutcomeUnknown:
-		return fmt.Errorf("%w: %w", catalog.ErrNetwork, err), true // makes Retry look for another leader
+		return true, fmt.Errorf("%w: %w", catalog.ErrNetwork, err) // makes Retry look for another leader
 	case catalog.ErrNetwork, catalog.ErrNotEnoughReplicasAfterAppend, catalog.ErrStorage, catalog.ErrLogStorage, catalog.ErrKVStorage:
-		return err, true
+		return true, err
 	default:
-		return err, false
+		return false, err
 	}
 }
 

@@ -109,12 +109,21 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 	part := catalog.RestorePart{Restore: restore, Number: 1, Rows: []catalog.Object{&cluster}}
 	member := catalog.AnnounceMember{NodeID: "n1", Level: catalog.CurrentLevel}
 	internal := []catalog.Command{
-		catalog.NewTerm{Term: 1}, catalog.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: 1}},
-		catalog.SetFeatureLevel{}, catalog.Checksum{}, member, catalog.ForgetMember{NodeID: "n1"},
-		begin, part, catalog.CommitRestore{Restore: restore, Incarnation: catalog.Incarnation{Number: 1}}, catalog.AbortRestore{Restore: restore},
+		catalog.NewTerm{Term: 1},
+		catalog.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: 1}},
+		catalog.SetFeatureLevel{},
+		catalog.Checksum{},
+		member,
+		catalog.ForgetMember{NodeID: "n1"},
+		begin, part,
+		catalog.CommitRestore{Restore: restore, Incarnation: catalog.Incarnation{Number: 1}},
+		catalog.AbortRestore{Restore: restore},
 		catalog.RenewLeases{Leases: []catalog.Lease{{ID: 1, Incarnation: server.Incarnation}}, Clients: []catalog.ClientID{client.ID}},
-		expiry(s, 1), catalog.StepRebalance{ID: "plan"}, catalog.PurgeDropped{Max: 4096},
-		catalog.RegisterClient{}, catalog.UnregisterClient{ID: client.ID},
+		expiry(s, 1),
+		catalog.StepRebalance{ID: "plan"},
+		catalog.PurgeDropped{Max: 4096},
+		catalog.RegisterClient{},
+		catalog.UnregisterClient{ID: client.ID},
 		catalog.ExpireClients{Clients: []catalog.ClientActivity{{ID: client.ID, ActiveAt: client.ActiveAt}}},
 	}
 	long, _ := s.Table(testinflate.LongTable)

@@ -47,7 +47,8 @@ func main() {
 	defer s.Close()
 
 	mux := http.NewServeMux()
-	mux.HandleFunc("/kv/{day}/{key}", s.forward)
+	mux.HandleFunc("GET /kv/{day}/{key}", s.forward)
+	mux.HandleFunc("PUT /kv/{day}/{key}", s.forward)
 	mux.HandleFunc("/bucket/kv/{day}/{key}", s.serve)
 	mux.Handle("/stave/", http.StripPrefix("/stave", node.Handler()))
 	go (&http.Server{Handler: http.MaxBytesHandler(mux, 1<<20), ReadHeaderTimeout: time.Minute}).Serve(listener)

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -16,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -175,13 +175,12 @@ func (f devFlags) configs(log *slog.Logger) []stave.Config {
 func (f devFlags) checkDir() error {
 	var begun, missing []string
 	for i := range f.nodes {
-		bound, err := isBound(filepath.Join(f.dir, devID(i)))
-		switch {
-		case errors.Is(err, fs.ErrNotExist):
+		dir := filepath.Join(f.dir, devID(i))
+		if _, err := os.Stat(filepath.Join(dir, "identity.json")); errors.Is(err, fs.ErrNotExist) {
 			missing = append(missing, devID(i))
-		case err != nil:
-			return err
-		case bound:
+		} else if err != nil {
+			return local("read %s: %w", dir, err)
+		} else if !consensus.IsNew(dir) {
 			begun = append(begun, devID(i))
 		}
 	}
@@ -196,24 +195,6 @@ func (f devFlags) checkDir() error {
 		return local("%s holds the data of more than %d nodes: start it with the --nodes it was made with", f.dir, f.nodes)
 	}
 	return nil
-}
-
-// isBound reports whether a node's directory belongs to a cluster already.
-func isBound(dir string) (bool, error) {
-	data, err := os.ReadFile(filepath.Join(dir, "identity.json"))
-	if err != nil {
-		if errors.Is(err, fs.ErrNotExist) {
-			return false, err
-		}
-		return false, local("read %s: %w", dir, err)
-	}
-	var id struct {
-		Cluster string `json:"cluster_id"`
-	}
-	if err := json.Unmarshal(data, &id); err != nil {
-		return true, nil //nolint:nilerr // the node refuses the file with a better error
-	}
-	return id.Cluster != "", nil
 }
 
 // awaitReads returns when every node answers a linearizable read, so that every node knows the

@@ -265,3 +265,11 @@ func writeDurable(path string, data []byte, step string) (err error) {
 	}
 	return raftlog.SyncDir(filepath.Dir(path))
 }
+
+// IsNew reports whether a data directory belongs to no cluster yet. It returns false for a directory that
+// cannot be read, so that Open reports the problem.
+func IsNew(dir string) bool {
+	data, err := os.ReadFile(filepath.Join(dir, identityFile))
+	var id identity
+	return errors.Is(err, fs.ErrNotExist) || err == nil && json.Unmarshal(data, &id) == nil && !id.bound()
+}

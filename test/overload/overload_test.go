@@ -143,8 +143,10 @@ func (r *run) prepare(selected []attack) (attackers []*attacker) {
 	}
 	for _, db := range []string{"data", "wide"} {
 		r.do(catalog.CreateDatabase{Name: db})
-		r.do(catalog.CreateTable{Table: db + ".t", Columns: []catalog.NewColumn{{Name: "p", Type: "STRING"}, {Name: "v", Type: "INT"}},
-			PartitionKeys: []string{"p"}, Buckets: catalog.Some[int32](4096)})
+		r.do(catalog.CreateTable{
+			Table: db + ".t", Columns: []catalog.NewColumn{{Name: "p", Type: "STRING"}, {Name: "v", Type: "INT"}},
+			PartitionKeys: []string{"p"}, Buckets: catalog.Some[int32](4096),
+		})
 	}
 	for _, name := range partitionNames() {
 		r.do(catalog.CreatePartitions{Table: "data.t", Specs: []catalog.PartitionSpec{{{Key: "p", Value: name}}}})

@@ -24,7 +24,7 @@ const module = "github.com/stavedb/stave"
 // arrows says which of our packages each package may import, test files aside.
 // A new package needs a row here; ARCHITECTURE.md explains the table.
 var arrows = map[string][]string{
-	".":                          {"api", "api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet", "internal/server"},
+	".":                          {"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet", "internal/server"},
 	"stavetest":                  {".", "client", "internal/memnet"},
 	"s3backup":                   {},
 	"catalog":                    {"internal/msgpack"},
