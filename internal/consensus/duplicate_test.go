@@ -38,7 +38,7 @@ func (c *cluster) wantRejected(id string) {
 	c.t.Helper()
 	r := New(c.config(id, id))
 	defer r.Close()
-	if err := r.Open(c.t.Context()); !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "--join") {
+	if err := r.Open(c.t.Context()); !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "join the cluster") {
 		c.t.Errorf("Open: %v, want ErrForgotten with the advice to join", err)
 	}
 }

@@ -94,8 +94,10 @@ func (h *hostile) call(method string, size int, data []byte) {
 func (h *hostile) trickle(method string, n int) {
 	h.call(method, 1_000_000, nil)
 	padding := make([]byte, 255)
-	for range n {
-		h.check(h.framer.WriteDataPadded(h.next-2, false, []byte{0}, padding))
+	for i := range n {
+		if h.check(h.framer.WriteDataPadded(h.next-2, false, []byte{0}, padding)); i%500 == 0 {
+			synctest.Wait() // gRPC compacts the frames that the handler has not taken yet
+		}
 	}
 }
 

@@ -61,7 +61,7 @@ func loopbackNode(tb testing.TB) (*raftnode.Node, *grpc.ClientConn) {
 func loopbackNodeWith(tb testing.TB, own *certs.Credentials) (loopback, *grpc.ClientConn) {
 	tb.Helper()
 	n, err := raftnode.Open(timeout(tb, time.Minute), raftnode.Config{
-		ID: "n1", Dir: tb.TempDir(), RaftAddr: "n1:7001", InitialCluster: map[string]string{"n1": "n1:7001"}, Network: memnet.New().Host("n1"), TLS: own,
+		ID: "n1", Dir: tb.TempDir(), RaftAddr: "n1:0", InitialCluster: map[string]string{"n1": "n1:0"}, Network: memnet.New().Host("n1"), TLS: own,
 	})
 	if err != nil {
 		tb.Fatal(err)

@@ -64,7 +64,7 @@ func newClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config
 	peers := map[string]string{}
 	for i := range size {
 		id := fmt.Sprintf("n%d", i+1)
-		peers[id] = id + ":7001"
+		peers[id] = raftAddr(id, size)
 	}
 	dir := t.TempDir()
 	type opened struct {
@@ -76,7 +76,7 @@ func newClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config
 	for id := range peers {
 		go func() {
 			cfg := raftnode.Config{
-				ID: id, Dir: filepath.Join(dir, id), RaftAddr: id + ":7001", InitialCluster: peers, Network: net.Host(id), APIAddr: id + ":7401",
+				ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: net.Host(id), APIAddr: id + ":7401",
 				Logger: testLog(),
 			}
 			n, err := raftnode.Open(timeout(t, time.Minute), cfg)
@@ -98,6 +98,15 @@ func newClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config
 		n.await(30*time.Second, "announcements", n.announced)
 	}
 	return out
+}
+
+// raftAddr returns the raft address of a node in a cluster of the given size. On a fixed port, a single node
+// would first wait for an existing cluster.
+func raftAddr(id string, size int) string {
+	if size == 1 {
+		return id + ":0"
+	}
+	return id + ":7001"
 }
 
 // announced returns an error until the node's state has the API address of every member.

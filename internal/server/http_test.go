@@ -68,7 +68,7 @@ func newWeb(t *testing.T) (web, *served) {
 	}
 	network := memnet.New()
 	n := must(raftnode.Open(timeout(t, time.Minute), raftnode.Config{
-		ID: "n1", Dir: t.TempDir(), RaftAddr: "n1:7001", InitialCluster: map[string]string{"n1": "n1:7001"}, Network: network.Host("n1"), APIAddr: "n1:7401",
+		ID: "n1", Dir: t.TempDir(), RaftAddr: "n1:0", InitialCluster: map[string]string{"n1": "n1:0"}, Network: network.Host("n1"), APIAddr: "n1:7401",
 	}))(t)
 	reg := prometheus.NewRegistry()
 	s := serveNode(t, "n1", n, func(c *Config) {

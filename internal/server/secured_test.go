@@ -84,7 +84,7 @@ func newSecured(t *testing.T, size int, tune ...func(*Config)) *secured {
 	peers := map[string]string{}
 	ids := []string{"n1", "n2", "n3"}[:size]
 	for _, id := range ids {
-		peers[id] = id + ":7001"
+		peers[id] = raftAddr(id, size)
 		must(s.ca.Node(id, []string{id}))(t)
 	}
 	opened := make(chan *raftnode.Node, size)
@@ -92,7 +92,7 @@ func newSecured(t *testing.T, size int, tune ...func(*Config)) *secured {
 	for _, id := range ids {
 		own := must(certs.Open(certs.InDir(filepath.Join(s.ca.Dir, id))))(t)
 		cfg := raftnode.Config{
-			ID: id, Dir: filepath.Join(dir, id), RaftAddr: id + ":7001", InitialCluster: peers, Network: s.net.Host(id), APIAddr: id + ":7401", TLS: own, Logger: testLog(),
+			ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: s.net.Host(id), APIAddr: id + ":7401", TLS: own, Logger: testLog(),
 		}
 		s.cfgs[id] = cfg
 		go func() {
