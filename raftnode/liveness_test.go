@@ -89,6 +89,27 @@ func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
 	}
 }
 
+// The leader's disk is fast, so it expects commits sooner than the follower can deliver them.
+func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		disks := map[string]*slowDisk{"n1": {}, "n2": {}, "n3": {}}
+		c := newCluster(t, 3, func(cfg *Config) { cfg.Faults = disks[cfg.ID] })
+		l, f := c.leader(), c.followers()
+		c.propose(l, catalog.PutKV{Key: "before"})
+		c.crash(f[0].cfg.ID)
+		term, slow := l.Status().Term, disks[f[1].cfg.ID]
+		for fsync := 1400 * time.Millisecond; fsync < 2*time.Second; fsync += 100 * time.Millisecond {
+			slow.fsync.Store(int64(fsync))
+			c.putWithin(time.Minute, l, fmt.Sprint(fsync), 1)
+		}
+		slow.fsync.Store(0)
+		time.Sleep(10 * time.Second)
+		if now := l.Status().Term; now != term {
+			t.Errorf("term %d, want %d", now, term)
+		}
+	})
+}
+
 // The follower that catches up is needed for the majority.
 func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 	const size = 200_000

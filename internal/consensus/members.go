@@ -253,6 +253,13 @@ func configured(err error, what string) error {
 // entry. This transfer refuses entries with ErrNotLeader until the voter has all entries under way, for
 // half an election timeout at most, and for the same time again while the voter is being elected.
 func (r *Replica) TransferLeadership(ctx context.Context, id string) error {
+	return r.transfer(ctx, id, func() bool { return true })
+}
+
+var errTransferUnneeded = errors.New("the transfer is no longer needed")
+
+// transfer is TransferLeadership. It calls needed once the target has every entry.
+func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) error {
 	i := r.current.Load()
 	if i == nil || i.ledTerm() == 0 {
 		return ErrNotLeader
@@ -270,6 +277,9 @@ func (r *Replica) TransferLeadership(ctx context.Context, id string) error {
 	target, err := r.transferTarget(ctx, i, voters, id)
 	if err != nil {
 		return err
+	}
+	if !needed() {
+		return errTransferUnneeded
 	}
 	if err := i.trans.StartElection(target.Directory); err != nil {
 		return unavailable("transfer leadership to %s: %s", target.ID, err)

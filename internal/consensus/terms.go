@@ -182,10 +182,23 @@ func (i *instance) watchTerms() {
 			continue
 		}
 		tried = time.Now()
-		i.r.Go(func() {
-			err := i.r.TransferLeadership(i.r.ctx, "")
-			i.r.log.Warn("leader cannot go on, handing leadership over", "term", term, "stalled", stalled, "error", err)
-		})
+		commit := i.raft.CommitIndex()
+		i.r.Go(func() { i.resign(term, commit) })
+	}
+}
+
+// resign transfers the leadership of a replica that is fenced, or whose commit index is stuck at commit.
+//
+// The voter that catches up first may be the slow one that the commit was waiting for. A transfer to it
+// would end a term that has just started to work, and the next leader would do the same.
+func (i *instance) resign(term, commit uint64) {
+	r := i.r
+	fenced := r.terms.has(faultFenced)
+	err := r.transfer(r.ctx, "", func() bool {
+		return fenced || r.Sleep(r.cfg.Timeout/10+r.Slack()) && i.raft.CommitIndex() == commit // its acknowledgment may be in flight
+	})
+	if fenced || i.raft.CommitIndex() == commit || err == nil {
+		r.log.Warn("leader cannot continue, transferring leadership", "term", term, "stalled", !fenced, "error", err)
 	}
 }
 
