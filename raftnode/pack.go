@@ -37,8 +37,8 @@ type packer struct {
 type proposal struct {
 	entry fsm.Entry
 	tags  []byte // encoded forwardTags
-	// reserved has the part of Config.MaxInFlight of each command.
-	reserved []*admission.Reservation
+	// reserved has the part of Config.MaxInFlight of each principal with commands in the entry.
+	reserved map[admission.Principal]*admission.Reservation
 	done     chan struct{} // closed when the rest is set
 	// results has one result for each command, unless err is set, which applies to all of
 	// them.
@@ -55,26 +55,39 @@ type place struct {
 // add puts an encoded command into the next entry. After an error the command will not
 // enter the log.
 func (p *packer) add(command []byte, tag forwardTag, owner admission.Principal) (place, error) {
-	reserved, err := p.n.inFlight.Reserve(owner, int64(len(command)), admission.High, nil)
-	if e := (*admission.Error)(nil); err != nil && errors.As(err, &e) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.over {
+		return place{}, consensus.ErrNotLeader
+	}
+	// The command is charged to the last entry even if it does not fit there, which saves a reservation
+	// per command.
+	var reserved *admission.Reservation
+	if len(p.waiting) > 0 {
+		reserved = p.waiting[len(p.waiting)-1].reserved[owner]
+	}
+	var err error
+	first := reserved == nil
+	if first {
+		reserved, err = p.n.inFlight.Reserve(owner, int64(len(command)), admission.High, nil)
+	} else {
+		err = reserved.Grow(int64(len(command)), admission.High)
+	}
+	if e, full := errors.AsType[*admission.Error](err); full {
 		return place{}, &catalog.Error{
 			Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(e.Used + e.Need),
 			Message: fmt.Sprintf("%d bytes of this principal's commands are waiting to be replicated, above its current share of %d: retry later", e.Used+e.Need, e.Limit),
 		}
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.over {
-		reserved.Release()
-		return place{}, consensus.ErrNotLeader
-	}
 	if len(p.waiting) == 0 || !p.waiting[len(p.waiting)-1].entry.Add(command) {
-		b := &proposal{done: make(chan struct{})}
+		b := &proposal{done: make(chan struct{}), reserved: map[admission.Principal]*admission.Reservation{}}
 		b.entry.Add(command)
 		p.waiting = append(p.waiting, b)
 	}
 	b := p.waiting[len(p.waiting)-1]
-	b.reserved = append(b.reserved, reserved)
+	if first {
+		b.reserved[owner] = reserved
+	}
 	if tag.Request != 0 {
 		tag.InEntry = uint32(b.entry.Len() - 1)
 		b.tags, _ = binary.Append(b.tags, binary.BigEndian, tag) //nolint:errcheck // the type has a fixed size

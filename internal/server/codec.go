@@ -84,55 +84,89 @@ type footprint struct {
 // measure returns the footprint of an encoded message. It stops counting below messageDepth.
 func measure(m protoreflect.MessageDescriptor, b []byte) (f footprint) {
 	if len(b) > uncountedBytes {
-		f.add(m, b, 1)
+		f.add(shapeOf(m), b, 1)
 		f.bytes += copies * int64(len(b))
 	}
 	return f
 }
 
-func (f *footprint) add(m protoreflect.MessageDescriptor, b []byte, depth int) {
+func (f *footprint) add(m *shape, b []byte, depth int) {
 	if f.depth = max(f.depth, depth); depth > messageDepth {
 		return
 	}
-	for fields := m.Fields(); len(b) > 0; {
+	for len(b) > 0 {
 		number, _, whole, value := firstField(b)
 		if whole == nil {
 			f.malformed = true
 			return
 		}
-		b = b[len(whole):]
-		switch field := fields.ByNumber(number); {
-		case field == nil:
-		case field.Message() != nil:
+		if b = b[len(whole):]; int(number) >= len(m.fields) {
+			continue
+		}
+		field := &m.fields[number]
+		f.bytes += field.perElement + field.perByte*int64(len(whole))
+		if field.message != nil {
 			f.values++
-			f.bytes += messageBytesOf(field.Message())
-			f.add(field.Message(), value, depth+1)
-		case !field.IsList():
-		case field.Kind() == protoreflect.StringKind, field.Kind() == protoreflect.BytesKind:
-			f.bytes += 4 * numberBytes
-		default:
-			f.bytes += numberBytes * int64(len(whole))
+			f.add(field.message, value, depth+1)
 		}
 	}
 }
 
-// typeBytes caches messageBytesOf.
-var typeBytes sync.Map
+// shape has the memory costs of a message type. Looking them up in the descriptor would take as long as
+// decoding.
+type shape struct {
+	fields []fieldShape // by field number
+}
 
-// messageBytesOf returns the memory of an empty message. Its domain object may embed those of its fields.
-func messageBytesOf(m protoreflect.MessageDescriptor) int64 {
-	if n, ok := typeBytes.Load(m); ok {
-		return n.(int64)
+type fieldShape struct {
+	perElement, perByte int64
+	message             *shape
+}
+
+// shapes caches shapeOf.
+var shapes sync.Map
+
+func shapeOf(m protoreflect.MessageDescriptor) *shape {
+	s, ok := shapes.Load(m)
+	if !ok {
+		s, _ = shapes.LoadOrStore(m, newShape(m, map[protoreflect.FullName]*shape{}))
 	}
+	return s.(*shape)
+}
+
+func newShape(m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]*shape) *shape {
+	if s := seen[m.FullName()]; s != nil {
+		return s
+	}
+	s := &shape{}
+	seen[m.FullName()] = s
+	for i := range m.Fields().Len() {
+		var cost fieldShape
+		f := m.Fields().Get(i)
+		switch {
+		case f.Message() != nil:
+			cost = fieldShape{perElement: emptyBytes(f.Message()), message: newShape(f.Message(), seen)}
+		case !f.IsList():
+		case f.Kind() == protoreflect.StringKind, f.Kind() == protoreflect.BytesKind:
+			cost.perElement = 4 * numberBytes
+		default:
+			cost.perByte = numberBytes
+		}
+		s.fields = append(s.fields, make([]fieldShape, max(0, int(f.Number())+1-len(s.fields)))...)
+		s.fields[f.Number()] = cost
+	}
+	return s
+}
+
+// emptyBytes returns the memory of an empty message. Its domain object may embed those of its fields.
+func emptyBytes(m protoreflect.MessageDescriptor) int64 {
 	fields := m.Fields().Len()
 	for i := range m.Fields().Len() {
 		if f := m.Fields().Get(i); f.Message() != nil && f.Cardinality() != protoreflect.Repeated && f.ContainingOneof() == nil {
 			fields += f.Message().Fields().Len()
 		}
 	}
-	n := int64(max(valueBytes, fieldBytes*fields))
-	typeBytes.Store(m, n)
-	return n
+	return int64(max(valueBytes, fieldBytes*fields))
 }
 
 // firstField returns the first field of an encoded message: all of its bytes, and its value if it is

@@ -41,6 +41,8 @@ type meteredConn struct {
 	in      *bufio.Reader
 	unread  int // bytes of the current frame
 	headers frameHeader
+	// ended belongs to the call whose last frame is the current one.
+	ended *inbound
 
 	// Only one goroutine writes at a time.
 	writing   [frameHeaderBytes]byte
@@ -123,6 +125,10 @@ func (m *meteredConn) Read(p []byte) (int, error) {
 
 // inspect examines the next frame before gRPC reads it.
 func (m *meteredConn) inspect() error {
+	if m.ended != nil { // not earlier: the handler would wake up only to wait for gRPC
+		m.ended.finish()
+		m.ended = nil
+	}
 	b, err := m.in.Peek(frameHeaderBytes)
 	if err != nil {
 		return err
@@ -239,7 +245,7 @@ func (c *call) accept(h frameHeader, data []byte) bool {
 		in.rejected = true
 		c.end(err)
 	} else if h.endsStream() {
-		in.finish()
+		c.conn.ended = in
 	}
 	return err == nil
 }
