@@ -123,7 +123,7 @@ fmt: ## format all Go files
 	$(LINT) fmt
 
 vet: ## check what lint does not: that code behind build tags compiles, and other modules
-	@tools/tags.sh | while read -r tag packages; do echo "$(GO) build -tags $$tag $$packages"; $(GO) build -tags $$tag -o /dev/null $$packages || exit 1; done
+	@tools/tags.sh | while read -r tag packages; do echo "$(GO) vet -tags $$tag $$packages"; $(GO) vet -tags $$tag $$packages || exit 1; done
 	@for m in $(MODULES); do (cd $$m && $(GO) vet $$($(GO) list ./... | grep -v /bench/etcd$$)) || exit 1; done # etcd's server takes minutes to compile
 
 cross: ## build for the other supported systems
