@@ -29,13 +29,15 @@ import (
 const timeout = time.Minute
 
 // Cluster is a cluster with the node IDs "n1", "n2" and so on. Its methods fail the test on errors, so call
-// them from the test's goroutine. Everything is closed when the test finishes.
+// them from the test's goroutine, unless they state otherwise. Everything is closed when the test finishes.
 type Cluster struct {
 	t       testing.TB
 	net     *memnet.Network
 	ids     []string
 	configs map[string]stave.Config
 	servers map[string]*stave.Server // running nodes
+
+	mu      sync.Mutex // guards the fields below
 	clients map[*client.Client]string
 	// hosts lists the nodes and clients; isolated lists those that are disconnected from the network.
 	hosts, isolated []string
@@ -85,9 +87,11 @@ func (c *Cluster) start(id string) {
 func (c *Cluster) close() {
 	c.Heal()
 	var closing sync.WaitGroup
+	c.mu.Lock()
 	for cl := range c.clients {
 		closing.Go(func() { _ = cl.Close() }) //nolint:errcheck // the nodes may be stopped
 	}
+	c.mu.Unlock()
 	closing.Wait()
 	for id, s := range c.servers {
 		closing.Go(func() {
@@ -116,9 +120,11 @@ func (c *Cluster) Server(id string) *stave.Server {
 	return c.servers[id]
 }
 
-// Client returns a new client for all nodes, on its own simulated host.
+// Client returns a new client for all nodes, on its own simulated host. It is safe for concurrent use.
 func (c *Cluster) Client(opts ...client.Option) *client.Client {
 	c.t.Helper()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	host := fmt.Sprint("client", len(c.clients)+1)
 	c.hosts = append(c.hosts, host)
 	for _, other := range c.isolated {
@@ -141,13 +147,15 @@ func (c *Cluster) Endpoints() (out []string) {
 }
 
 // Dial connects to an endpoint, for example for your own gRPC client. Isolate does not affect these
-// connections. Unlike the other methods, Dial is safe for concurrent use.
+// connections. It is safe for concurrent use.
 func (c *Cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c.net.Host("dialer").Dial(ctx, addr)
 }
 
 // reachable returns the nodes that are running and not isolated.
 func (c *Cluster) reachable() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	return slices.DeleteFunc(c.IDs(), func(id string) bool { return c.servers[id] == nil || slices.Contains(c.isolated, id) })
 }
 
@@ -201,7 +209,9 @@ func (c *Cluster) Isolate(id string) {
 // IsolateClient drops all packets to and from a client returned by Client, until Heal.
 func (c *Cluster) IsolateClient(cl *client.Client) {
 	c.t.Helper()
+	c.mu.Lock()
 	host, ok := c.clients[cl]
+	c.mu.Unlock()
 	if !ok {
 		c.t.Fatal("stavetest: the client was not returned by Cluster.Client")
 	}
@@ -209,6 +219,8 @@ func (c *Cluster) IsolateClient(cl *client.Client) {
 }
 
 func (c *Cluster) isolate(host string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.isolated = append(c.isolated, host)
 	for _, other := range c.hosts {
 		if other != host {
@@ -219,6 +231,8 @@ func (c *Cluster) isolate(host string) {
 
 // Heal restores the whole network. It does not wait for the nodes to catch up; see WaitReady.
 func (c *Cluster) Heal() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.isolated = nil
 	c.net.HealAll()
 }
