@@ -37,15 +37,20 @@ build: ## build the stave program into bin/
 test: ## run all tests of the main module (two minutes)
 	$(GO) test $(PKGS)
 
+# In Go 1.26, all timers of a synctest bubble share one race detector context, and two threads that
+# fire timers at once can crash the detector (see go.dev/issue/78156). With -cpu 1, only one thread
+# runs at a time. Races are still found, because the detector checks ordering and not timing.
+RACE := -race -cpu 1 -parallel 2
+
 race: ## run all tests under the race detector
-	$(GO) test -race -timeout 12m $(PKGS)
+	$(GO) test $(RACE) -timeout 30m $(PKGS)
 
 # The packages in which most runs concurrently. Their tests use nearly all of the others; `make race`
 # runs the rest.
-RACED := client internal/consensus internal/consensus/raftnet raftnode internal/server watch
+RACED := . client internal/admission internal/consensus internal/consensus/raftnet raftnode internal/server tablet watch
 
 race-short: ## run the tests of what runs concurrently under the race detector, with fewer random cases
-	$(GO) test -race -short -vet=off -timeout 12m $(RACED:%=./%)
+	$(GO) test $(RACE) -short -vet=off -timeout 12m $(RACED:%=./%)
 
 scripts: ## run testdata/scripts in virtual time, or with RUNNER=proc against processes
 	$(GO) test -count=1 -timeout 30m ./test/jepsen -run 'TestScripts$$' -runner $(RUNNER) -seed $(SEED) -keep $(KEEP)
