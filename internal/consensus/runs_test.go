@@ -44,6 +44,13 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 				c.start(id, id)()
 				c.write(l, "a", 3)
 				c.converged()
+				// A member that has not seen this start would accept the copy, and then reject the original.
+				later := c.replicas[id].self()
+				for other, r := range c.replicas {
+					if other != id {
+						c.until(other+" sees the start", func() bool { return r.book.runs(later.Directory)[0] == later.Run })
+					}
+				}
 				c.stop(id)
 				copyOf(t, dir, dir+".current")
 
