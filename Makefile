@@ -34,7 +34,7 @@ help: ## list the targets
 build: ## build the stave program into bin/
 	$(GO) build -o bin/stave ./cmd/stave
 
-test: ## run all tests of the main module (two minutes)
+test: ## run all tests of the main module (three to four minutes on two cores)
 	$(GO) test $(PKGS)
 
 # In Go 1.26, all timers of a synctest bubble share one race detector context, and two threads that
