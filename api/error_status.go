@@ -18,8 +18,7 @@ import (
 // ErrorDomain is the domain of every ErrorInfo.
 const ErrorDomain = "stave"
 
-// metadataCode is the key of the numeric code in ErrorInfo: two codes share the
-// name UNSUPPORTED_VERSION.
+// metadataCode is the key of the numeric code in ErrorInfo.
 const metadataCode = "code"
 
 // StatusFromError returns the status that carries err, with ErrorInfo and
@@ -106,6 +105,7 @@ func ErrorToProto(err error) *pb.Error {
 	case errors.As(err, &refusal):
 		message = plain(err, refusal, refusal.Message)
 		d.Limit, d.Size, d.Current = refusal.Limit, refusal.Size, refusal.Current
+		d.Reason, d.Row = string(refusal.Reason), refusal.Row
 	}
 	if len(message) > maxErrorBytes { // it quotes a request; the end has the limit and the next step
 		message = strings.ToValidUTF8(message[:maxErrorBytes/2]+"..."+message[len(message)-maxErrorBytes/2:], "")
@@ -186,7 +186,7 @@ func ErrorFromProto(e *pb.Error) error {
 	case code == catalog.ErrRestored && d.GetIncarnation() != nil:
 		return &RestoredError{Incarnation: IncarnationFromProto(d.GetIncarnation()), Message: e.GetMessage()}
 	default:
-		return &catalog.Error{Code: code, Message: e.GetMessage(), Limit: d.GetLimit(), Size: d.GetSize(), Current: d.GetCurrent()}
+		return &catalog.Error{Code: code, Message: e.GetMessage(), Limit: d.GetLimit(), Size: d.GetSize(), Current: d.GetCurrent(), Reason: catalog.Reason(d.GetReason()), Row: d.GetRow()}
 	}
 }
 

@@ -11,7 +11,7 @@ func ResultToProto(r *catalog.Result) *pb.Result {
 		Code: int32(r.Code), Message: r.Message, Revision: uint64(r.Revision), Changed: r.Changed,
 		Ids:         each(r.IDs, func(i catalog.IDRange) *pb.IDRange { return &pb.IDRange{First: i.First, Count: i.Count} }),
 		BucketCount: r.Count, Epoch: r.Epoch, Version: r.Version, Current: r.Current, Limit: r.Limit, Size: r.Size, More: r.More,
-		BucketCodes: numbers[int32](r.Buckets),
+		BucketCodes: numbers[int32](r.Buckets), Reason: string(r.Reason), Row: r.Row,
 	}
 }
 
@@ -23,7 +23,7 @@ func ResultFromProto(p *pb.Result) catalog.Result {
 			return catalog.IDRange{First: i.GetFirst(), Count: i.GetCount()}
 		}),
 		Count: p.GetBucketCount(), Epoch: p.GetEpoch(), Version: p.GetVersion(), Current: p.GetCurrent(), Limit: p.GetLimit(), Size: p.GetSize(),
-		More: p.GetMore(), Buckets: numbers[catalog.Code](p.GetBucketCodes()),
+		More: p.GetMore(), Buckets: numbers[catalog.Code](p.GetBucketCodes()), Reason: catalog.Reason(p.GetReason()), Row: p.GetRow(),
 	}
 }
 

@@ -290,8 +290,8 @@ func (tx *Txn) addToken(c AddToken) (Result, *Error) {
 		return Result{}, nil
 	}
 	if n := len(p.Tokens); n >= maxTokens {
-		return Result{}, refuseLimit(ErrTooLarge, maxTokens, uint64(n)+1, "%s has %d tokens, as many as one may: run 'stave access revoke %s --token ID' for old ones",
-			c.Principal, n, c.Principal)
+		return Result{}, refuseLimit(ErrTooLarge, maxTokens, uint64(n)+1, "%s already has the maximum of %d tokens: revoke an old token first",
+			c.Principal, n).because(ReasonTokenLimit)
 	}
 	p.Tokens = slices.Insert(p.Tokens, at, Token{Hash: c.Hash, Created: now, Ends: now + c.TTL})
 	tx.putPrincipal(&p)

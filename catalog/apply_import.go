@@ -29,6 +29,8 @@ type importer struct {
 	c   ImportBatch
 	row *Import // the record of this import
 	old *Import
+	// position is the number of rows visited so far, including the current one.
+	position uint64
 }
 
 func (im *importer) run() *Error {
@@ -38,17 +40,22 @@ func (im *importer) run() *Error {
 		*im.row = *im.old
 		im.row.Tables = slices.Clone(im.old.Tables)
 	}
-	steps := []func() *Error{im.databases, im.tables, im.partitions, im.keyValues, im.idCounters, im.counters}
+	steps := []func() *Error{im.databases, im.tables, im.partitions, im.keyValues, im.idCounters}
 	for _, step := range steps {
 		if err := step(); err != nil {
+			err.Row = im.position
 			return err
 		}
+	}
+	if err := im.counters(); err != nil {
+		return err
 	}
 	return im.finish()
 }
 
 func (im *importer) databases() *Error {
 	for i := range im.c.Databases {
+		im.position++
 		d := im.c.Databases[i]
 		if err := checkDatabaseName(d.Name); err != nil {
 			return err
@@ -78,6 +85,7 @@ func (im *importer) databases() *Error {
 
 func (im *importer) tables() *Error {
 	for i := range im.c.Tables {
+		im.position++
 		if err := im.table(im.c.Tables[i]); err != nil {
 			return err
 		}

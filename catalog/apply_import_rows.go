@@ -4,6 +4,7 @@ import "bytes"
 
 func (im *importer) partitions() *Error {
 	for i := range im.c.Partitions {
+		im.position++
 		if err := im.partition(&im.c.Partitions[i]); err != nil {
 			return err
 		}
@@ -119,6 +120,7 @@ func checkFirstCount(t *Table, r *ImportPartition) *Error {
 
 func (im *importer) keyValues() *Error {
 	for _, r := range im.c.KeyValues {
+		im.position++
 		if err := checkKey(r.Key); err != nil {
 			return err
 		}
@@ -143,6 +145,7 @@ func (im *importer) keyValues() *Error {
 
 func (im *importer) idCounters() *Error {
 	for _, r := range im.c.IDCounters {
+		im.position++
 		if r.Name == "" || r.Next > 1<<63-1 {
 			return refuse(ErrInvalidArgument, "imported counter %q with next id %d is invalid", r.Name, r.Next)
 		}

@@ -33,7 +33,7 @@ func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
 	if other {
 		if n := tx.s.onlyWith(c.ID); n > 0 {
 			return Result{}, refuseLimit(ErrServerIDInUse, 0, uint64(n), "only directory id %s, with which tablet server %d was registered, has the data of %d buckets: "+
-				"start the server with it, or give the data up by unregistering it with --abandon", old.DirectoryID, c.ID, n)
+				"start the server with that directory, or unregister it and abandon the data", old.DirectoryID, c.ID, n).because(ReasonAbandonRequired)
 		}
 	}
 	v := &Server{
@@ -147,7 +147,11 @@ func (tx *Txn) unregisterServer(c UnregisterServer) (Result, *Error) {
 	}
 	n := tx.s.replicasOn(c.ID)
 	if n > 0 && (v.Live || !c.Abandon) {
-		return Result{}, refuseLimit(ErrInvalidArgument, 0, uint64(n), "tablet server %d still holds %d bucket replicas; %s", c.ID, n, tx.s.removalAdvice(v))
+		err := refuseLimit(ErrInvalidArgument, 0, uint64(n), "tablet server %d still holds %d bucket replicas; %s", c.ID, n, tx.s.removalAdvice(v))
+		if !v.Live {
+			err.Reason = ReasonAbandonRequired
+		}
+		return Result{}, err
 	}
 	tx.serverForgotten(c.ID)
 	tx.deleteServer(v)
@@ -167,9 +171,9 @@ func (s *State) removalAdvice(v *Server) string {
 		}
 	})
 	if last == 0 {
-		return rebalance + ", or unregister it with --abandon: other servers have all data"
+		return rebalance + ", or abandon its replicas, because other servers have all of their data"
 	}
-	return "no live server has the data of " + itoa(int64(last)) + " of them: start it again, or give them up by unregistering it with --abandon"
+	return "no live server has the data of " + itoa(int64(last)) + " of them: restart it, or abandon its replicas and lose that data"
 }
 
 // abandonReplicas gives up the data of buckets that only unregistered servers had, and

@@ -236,7 +236,7 @@ func (tx *Txn) rescaleTable(c RescaleTable) (Result, *Error) {
 		return Result{}, err
 	}
 	if t.PropagatesRescale() && !c.Propagated && c.Buckets != t.Buckets {
-		return Result{}, refuse(ErrInvalidAlterTable, "table %s is tiered to paimon: rescale the lake table first (propagated is false), and then this one with --no-propagate", t.Path)
+		return Result{}, refuse(ErrInvalidAlterTable, "table %s is tiered to paimon: rescale the lake table first, then retry with propagated set", t.Path).because(ReasonLakeNotRescaled)
 	}
 	r := Result{IDs: []IDRange{{uint64(t.ID), 1}}, Count: c.Buckets, Epoch: uint64(t.Epoch)}
 	if c.Buckets == t.Buckets {

@@ -223,7 +223,7 @@ var codeNames = map[Code]string{
 	ErrDiverged:                            "DIVERGED",
 	ErrTooLarge:                            "TOO_LARGE",
 	ErrUnknownCommand:                      "UNKNOWN_COMMAND",
-	ErrUnsupportedCommandVersion:           "UNSUPPORTED_VERSION",
+	ErrUnsupportedCommandVersion:           "UNSUPPORTED_COMMAND_VERSION",
 	ErrUnavailable:                         "UNAVAILABLE",
 	ErrSessionExpired:                      "SESSION_EXPIRED",
 	ErrBusy:                                "BUSY",

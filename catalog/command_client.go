@@ -59,10 +59,12 @@ type CancelWrite struct {
 }
 
 func (v *CancelWrite) fields(c *msgpack.Codec) {
-	c.Record(5)
+	c.Record(7)
 	msgpack.Int(c, &v.Refusal.Code)
 	c.String(&v.Refusal.Message)
 	msgpack.Uint(c, &v.Refusal.Current)
 	msgpack.Uint(c, &v.Refusal.Limit)
 	msgpack.Uint(c, &v.Refusal.Size)
+	c.String((*string)(&v.Refusal.Reason))
+	c.Uint64(&v.Refusal.Row)
 }

@@ -38,6 +38,38 @@ type Error struct {
 	// Limit and Size are set for ErrTooLarge and for the limits that have a
 	// code of their own.
 	Limit, Size uint64
+	// Reason identifies the condition if Code alone does not. It is usually empty.
+	Reason Reason
+	// Row is the position, starting at 1, of the row that caused an ImportBatch to be
+	// rejected, or 0 if no single row did. Rows are counted in the order databases, tables,
+	// partitions, key-value pairs, ID counters.
+	Row uint64
+}
+
+// Reason is a stable, machine-readable name for the condition behind an Error. It
+// distinguishes conditions that share a Code but call for different actions. Callers must
+// tolerate reasons that they do not know.
+type Reason string
+
+const (
+	// ReasonTokenLimit means that the principal already has the maximum number of tokens.
+	ReasonTokenLimit Reason = "TOKEN_LIMIT"
+	// ReasonAbandonRequired means that a tablet server that is down still has replicas.
+	// UnregisterServer with Abandon set removes them, even if they are the last copy.
+	ReasonAbandonRequired Reason = "ABANDON_REQUIRED"
+	// ReasonLakeNotRescaled means that the lake table must be rescaled first, and that
+	// the rescale command must then set Propagated.
+	ReasonLakeNotRescaled Reason = "LAKE_NOT_RESCALED"
+	// ReasonRateLimit means that the caller exceeded the node's request rate limit.
+	ReasonRateLimit Reason = "RATE_LIMIT"
+	// ReasonNodeCertRequired means that the caller must present a node certificate.
+	ReasonNodeCertRequired Reason = "NODE_CERT_REQUIRED"
+)
+
+// because sets the reason of a newly created error and returns the error.
+func (e *Error) because(r Reason) *Error {
+	e.Reason = r
+	return e
 }
 
 // Error returns "CODE: sentence".

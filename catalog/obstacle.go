@@ -90,7 +90,7 @@ func (s *State) sourceObstacle(isr []ServerID, now Millis) obstacle {
 	if away.Set {
 		return obstacle{why: "tablet server " + itoa(int64(away.V)) + ", which has the data, is down"}
 	}
-	return obstacle{why: "no copy is left: all data was on tablet servers " + idList(isr) + ", which are gone; start one again, or unregister them with --abandon", final: true}
+	return obstacle{why: "no copy is left: all data was on tablet servers " + idList(isr) + ", which are gone; restart one of them, or unregister them and abandon the data", final: true}
 }
 
 // targetObstacle returns the obstacle of a server that should receive data. A tag is

@@ -61,7 +61,8 @@ func (s *State) PlanRebalance(limit int) (*RebalancePlan, error) {
 	p.evenLeaders()
 	if err := p.drain(true); err != nil && stuck == nil {
 		stuck = err
-		stuck.Message += "; no copy of it is left, so that its servers can be unregistered with --abandon"
+		stuck.Message += "; no copy of it is left, so unregister its servers and abandon the data"
+		stuck.Reason = ReasonAbandonRequired
 	}
 	if stuck != nil && p.changed == 0 {
 		return nil, stuck

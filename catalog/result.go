@@ -33,10 +33,13 @@ type Result struct {
 	// Buckets are the outcomes of an AdjustISR, ElectLeaders or CommitSnapshots, one per
 	// bucket in the command, in order.
 	Buckets []Code
+	// Reason and Row are further details of a rejection, as in Error.
+	Reason Reason
+	Row    uint64
 }
 
 func (r *Result) fields(c *msgpack.Codec) {
-	c.Record(13)
+	c.Record(15)
 	msgpack.Int(c, &r.Code)
 	c.String(&r.Message)
 	msgpack.Uint(c, &r.Revision)
@@ -50,6 +53,8 @@ func (r *Result) fields(c *msgpack.Codec) {
 	c.Uint64(&r.Size)
 	c.Bool(&r.More)
 	list(c, &r.Buckets, msgpack.Int[Code])
+	c.String((*string)(&r.Reason))
+	c.Uint64(&r.Row)
 }
 
 // IDRange is Count ids from First.
@@ -66,7 +71,7 @@ func (r *Result) Err() error {
 	if r.Code == Done {
 		return nil
 	}
-	return &Error{Code: r.Code, Message: r.Message, Current: r.Current, Limit: r.Limit, Size: r.Size}
+	return &Error{Code: r.Code, Message: r.Message, Current: r.Current, Limit: r.Limit, Size: r.Size, Reason: r.Reason, Row: r.Row}
 }
 
 // FirstID returns the first id, or false if the command returned none.
@@ -115,5 +120,5 @@ func cutText(s string, n int) string {
 
 // Result returns the refusal as the result of a command, from which Result.Err restores it.
 func (e *Error) Result() Result {
-	return Result{Code: e.Code, Message: e.Message, Current: e.Current, Limit: e.Limit, Size: e.Size}
+	return Result{Code: e.Code, Message: e.Message, Current: e.Current, Limit: e.Limit, Size: e.Size, Reason: e.Reason, Row: e.Row}
 }

@@ -68,7 +68,7 @@ func TestAccess_Refusals(t *testing.T) {
 	for i := range maxTokens {
 		h.must(AddToken{"ann", tokenHash(byte(i)), 1000})
 	}
-	h.refused(ErrTooLarge, AddToken{"ann", tokenHash(200), 1000}, "--token")
+	h.refused(ErrTooLarge, AddToken{"ann", tokenHash(200), 1000}, "revoke")
 }
 
 // TestAccess_Tokens: expired tokens are removed when a token is added, and all tokens with

@@ -27,7 +27,7 @@ func TestRequest_TextRoundTrip(t *testing.T) {
 
 func TestError_TextKeepsCode(t *testing.T) {
 	for _, code := range catalog.Codes() {
-		if code == catalog.Done || code == catalog.ErrUnsupportedCommandVersion { // the latter has the name of another code
+		if code == catalog.Done {
 			continue
 		}
 		full := &catalog.Error{Code: code, Message: "a: b"}

@@ -26,6 +26,28 @@ func advise(err error, format string, args ...any) error {
 	return &advice{fault(err), fmt.Sprintf(format, args...)}
 }
 
+// reasonHints maps the reason of a rejection to the flag or command that resolves it. Servers
+// describe conditions in API terms only.
+var reasonHints = map[catalog.Reason]string{
+	catalog.ReasonTokenLimit:       "use 'stave access revoke PRINCIPAL --token ID'",
+	catalog.ReasonAbandonRequired:  "to abandon replicas, use 'stave tablet unregister ID --abandon'",
+	catalog.ReasonLakeNotRescaled:  "use --no-propagate to set it",
+	catalog.ReasonRateLimit:        "the limit is set by 'stave server --max-requests'",
+	catalog.ReasonNodeCertRequired: "set --certs-dir to the certificate directory of a node",
+}
+
+// withHint appends the command-line hint for err, if there is one.
+func withHint(err error) error {
+	var rejected *catalog.Error
+	switch {
+	case errors.Is(err, catalog.ErrSecurityDisabled):
+		return advise(err, "create certificates with 'stave cert ca', and start all nodes with --certs-dir")
+	case errors.As(err, &rejected) && reasonHints[rejected.Reason] != "":
+		return advise(err, "%s", reasonHints[rejected.Reason])
+	}
+	return err
+}
+
 // elsewhere improves the error of a call that reached no node. It says where the addresses came
 // from, and how to set others.
 func (a *app) elsewhere(err error) error {

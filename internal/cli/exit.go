@@ -48,7 +48,7 @@ func (a *app) report(err error) int {
 		a.printError(api.Error{Error: api.ErrorBody{Code: "LOCAL", Message: err.Error()}})
 		return exitRefused
 	}
-	err = leaderless(a.elsewhere(fault(err)))
+	err = withHint(leaderless(a.elsewhere(fault(err))))
 	body := api.ErrorJSON(err)
 	// The code of a line's error comes after the line.
 	body.Error.Message = strings.Replace(body.Error.Message, ": "+body.Error.Code+": ", ": ", 1)

@@ -5,8 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"strconv"
-	"strings"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -128,49 +127,23 @@ func (f *importFile) batches() []importBatch {
 	return out
 }
 
-// locate adds the line that a refusal is about to the error: the first line whose object the
-// message names, else all lines of the batch.
+// locate adds the position of the rejected row to err. If the error does not identify a row, it
+// adds the line range of the batch.
 func (f *importFile) locate(b importBatch, err error) error {
 	if len(b.lines) == 0 {
 		return &api.LineError{File: f.name, Line: 1, Err: err}
 	}
-	words := strings.FieldsFunc(err.Error(), func(r rune) bool { return strings.ContainsRune(" ,;:()", r) })
-	paths := map[catalog.TableID]string{}
-	for _, l := range f.lines {
-		if t := l.row.Table; t != nil {
-			paths[t.Table.ID] = t.Table.Path
-		}
-	}
-	for _, l := range b.lines {
-		if mentions(words, l.row, paths) {
-			return &api.LineError{File: f.name, Line: l.number, Err: err}
-		}
+	var rejected *catalog.Error
+	if errors.As(err, &rejected) && rejected.Row >= 1 && rejected.Row <= uint64(len(b.lines)) {
+		// The catalog counts rows grouped by kind, and a file may mix the kinds.
+		lines := slices.Clone(b.lines)
+		slices.SortStableFunc(lines, func(x, y importLine) int { return applyOrder(x.row) - applyOrder(y.row) })
+		return &api.LineError{File: f.name, Line: lines[rejected.Row-1].number, Err: err}
 	}
 	return fmt.Errorf("%s:%d-%d: %w", f.name, b.lines[0].number, b.lines[len(b.lines)-1].number, err)
 }
 
-// mentions reports whether a message names the row's object.
-func mentions(words []string, r api.ExportRow, paths map[catalog.TableID]string) bool {
-	has := func(w string) bool {
-		for _, have := range words {
-			if have == w {
-				return true
-			}
-		}
-		return false
-	}
-	switch {
-	case r.Database != nil:
-		return has("database") && has(r.Database.Name)
-	case r.Table != nil:
-		return has(r.Table.Table.Path) && !has("partition")
-	case r.Partition != nil:
-		own := has(paths[r.Partition.Table]) || has(strconv.FormatUint(uint64(r.Partition.ID), 10))
-		return has("'"+r.Partition.Name+"'") && own
-	case r.KeyValue != nil:
-		return has(strconv.Quote(r.KeyValue.Key))
-	case r.Counter != nil:
-		return has(strconv.Quote(r.Counter.Name))
-	}
-	return false
+// applyOrder returns the rank of a row's kind in the order that catalog.Error.Row uses.
+func applyOrder(r api.ExportRow) int {
+	return slices.Index([]bool{r.Database != nil, r.Table != nil, r.Partition != nil, r.KeyValue != nil, r.Counter != nil}, true)
 }

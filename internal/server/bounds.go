@@ -53,7 +53,7 @@ func (s *Server) checkRate(st *catalog.State, c *caller, req any) error {
 		return nil
 	}
 	s.metrics.refused("principal_requests")()
-	return busy(s.cfg.MaxRequests, "%s sends more than %d requests a second to this node (--max-requests): try again in a moment", name, s.cfg.MaxRequests)
+	return withReason(catalog.ReasonRateLimit, busy(s.cfg.MaxRequests, "%s exceeded the limit of %d requests per second on this node: retry later", name, s.cfg.MaxRequests))
 }
 
 // rates limits how often each of many callers does something within a second.

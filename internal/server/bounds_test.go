@@ -153,11 +153,11 @@ func TestBounds_Requests(t *testing.T) {
 		s.ok(commands.Send(m))
 		busy := 0
 		for _, o := range must(commands.Recv())(t).GetOutcomes() {
-			busy += strings.Count(o.GetError().GetMessage(), "--max-requests")
+			busy += strings.Count(o.GetError().GetMessage(), "requests per second")
 		}
 		s.ok(reads.Send(r))
 		for _, o := range must(reads.Recv())(t).GetOutcomes() {
-			busy += strings.Count(o.GetError().GetMessage(), "--max-requests")
+			busy += strings.Count(o.GetError().GetMessage(), "requests per second")
 		}
 		if busy != 6 {
 			t.Errorf("%d of 16 commands and reads were refused, want 6", busy)

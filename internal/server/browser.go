@@ -29,7 +29,7 @@ func (s *Server) notFromOtherSites(h http.Handler) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if name := hostOf(r.Host); !s.knowsHost(name) {
-			refuseWith("%.256q is not a known host name of this cluster: use an IP address, or add the name to the HTTP hosts of the node (Config.HTTPHosts, --http-hosts)", name).ServeHTTP(w, r)
+			refuseWith("%.256q is not a known host name of this cluster: use an IP address, or add the name to the HTTP hosts of the node", name).ServeHTTP(w, r)
 			return
 		}
 		h.ServeHTTP(w, r)

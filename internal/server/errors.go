@@ -97,3 +97,12 @@ func (s *Server) notLeader(e *raftnode.NotLeaderError) error {
 	}
 	return out
 }
+
+// withReason sets the reason of an error that refuse or busy has just created, and returns the error.
+func withReason(r catalog.Reason, err error) error {
+	var e *catalog.Error
+	if errors.As(err, &e) {
+		e.Reason = r
+	}
+	return err
+}

@@ -127,7 +127,7 @@ func (s *Server) awaitsRestore(st *catalog.State, c *caller, req any) error {
 		if s.node.TLS() == nil {
 			return nil
 		}
-		return refuse(catalog.ErrAuthorization, "this cluster is new and accepts its snapshot only from a caller with a node's certificate: name its directory with --certs-dir")
+		return withReason(catalog.ReasonNodeCertRequired, refuse(catalog.ErrAuthorization, "this cluster is new and only accepts a snapshot from a caller with a node certificate"))
 	}
 	return refuse(catalog.ErrUnavailable, "this cluster is new and waits for its snapshot: see 'stave snapshot restore'")
 }
@@ -165,7 +165,7 @@ func (s *Server) withoutTLS(req any) error {
 	}
 	switch req.(type) {
 	case *pb.GrantRequest, *pb.RevokeRequest, *pb.AddTokenRequest, *pb.ListPrincipalsRequest:
-		return refuse(catalog.ErrSecurityDisabled, "this cluster has no certificates, so that its callers have no names and may all do everything: make certificates with 'stave cert ca', and start all nodes with --certs-dir")
+		return refuse(catalog.ErrSecurityDisabled, "this cluster has no certificates, so callers are not authenticated and have all permissions")
 	}
 	return nil
 }

@@ -132,8 +132,7 @@ func (x *Layout) GetLayoutEpoch() uint64 {
 // whose domain is "stave" and whose reason is the name of the code.
 type ErrorDetail struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// code is the stable number of the error. Two errors may have the same name, but never the
-	// same number.
+	// code is the stable number of the error.
 	Code int32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
 	// limit is what was allowed, size what was requested.
 	Limit uint64 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
@@ -150,7 +149,14 @@ type ErrorDetail struct {
 	// incarnation is the cluster's current one. It is present with RESTORED.
 	Incarnation *Incarnation `protobuf:"bytes,7,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// layout is the current layout. It is present with STALE_METADATA.
-	Layout        *Layout `protobuf:"bytes,8,opt,name=layout,proto3" json:"layout,omitempty"`
+	Layout *Layout `protobuf:"bytes,8,opt,name=layout,proto3" json:"layout,omitempty"`
+	// reason identifies the condition if the code alone does not, for example TOKEN_LIMIT or
+	// ABANDON_REQUIRED. It is usually empty. Clients must tolerate reasons that they do not know.
+	Reason string `protobuf:"bytes,9,opt,name=reason,proto3" json:"reason,omitempty"`
+	// row is the position, starting at 1, of the row that caused an import batch to be rejected, or
+	// 0 if no single row did. Rows are counted in the order databases, tables, partitions,
+	// key-value pairs, ID counters.
+	Row           uint64 `protobuf:"varint,10,opt,name=row,proto3" json:"row,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -241,6 +247,20 @@ func (x *ErrorDetail) GetLayout() *Layout {
 	return nil
 }
 
+func (x *ErrorDetail) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ErrorDetail) GetRow() uint64 {
+	if x != nil {
+		return x.Row
+	}
+	return 0
+}
+
 // Error is an error inside a stream. It has the same content as the gRPC status of a failed
 // call.
 type Error struct {
@@ -318,7 +338,7 @@ const file_stave_v1_errors_proto_rawDesc = "" +
 	"\tpartition\x18\x06 \x01(\tR\tpartition\x12!\n" +
 	"\fbucket_count\x18\a \x01(\x05R\vbucketCount\x12!\n" +
 	"\flayout_epoch\x18\b \x01(\x04R\vlayoutEpochB\x0f\n" +
-	"\r_partition_id\"\x9e\x02\n" +
+	"\r_partition_id\"\xc8\x02\n" +
 	"\vErrorDetail\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x04R\x05limit\x12\x12\n" +
@@ -327,7 +347,10 @@ const file_stave_v1_errors_proto_rawDesc = "" +
 	"\x06leader\x18\x05 \x01(\v2\x14.stave.v1.LeaderHintR\x06leader\x12\x1b\n" +
 	"\x06oldest\x18\x06 \x01(\x04H\x00R\x06oldest\x88\x01\x01\x127\n" +
 	"\vincarnation\x18\a \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12(\n" +
-	"\x06layout\x18\b \x01(\v2\x10.stave.v1.LayoutR\x06layoutB\t\n" +
+	"\x06layout\x18\b \x01(\v2\x10.stave.v1.LayoutR\x06layout\x12\x16\n" +
+	"\x06reason\x18\t \x01(\tR\x06reason\x12\x10\n" +
+	"\x03row\x18\n" +
+	" \x01(\x04R\x03rowB\t\n" +
 	"\a_oldest\"d\n" +
 	"\x05Error\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +

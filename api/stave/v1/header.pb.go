@@ -491,7 +491,10 @@ type Result struct {
 	More bool `protobuf:"varint,12,opt,name=more,proto3" json:"more,omitempty"`
 	// bucket_codes has a code for each bucket in an AdjustISR, ElectLeaders or CommitSnapshots,
 	// in their order: 0, or the number of an error.
-	BucketCodes   []int32 `protobuf:"varint,13,rep,packed,name=bucket_codes,json=bucketCodes,proto3" json:"bucket_codes,omitempty"`
+	BucketCodes []int32 `protobuf:"varint,13,rep,packed,name=bucket_codes,json=bucketCodes,proto3" json:"bucket_codes,omitempty"`
+	// reason and row are further details of the error, as in ErrorDetail.
+	Reason        string `protobuf:"bytes,14,opt,name=reason,proto3" json:"reason,omitempty"`
+	Row           uint64 `protobuf:"varint,15,opt,name=row,proto3" json:"row,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -617,6 +620,20 @@ func (x *Result) GetBucketCodes() []int32 {
 	return nil
 }
 
+func (x *Result) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Result) GetRow() uint64 {
+	if x != nil {
+		return x.Row
+	}
+	return 0
+}
+
 // WriteResponse is the answer to a write that returns no object.
 type WriteResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -701,7 +718,7 @@ const file_stave_v1_header_proto_rawDesc = "" +
 	"\a_age_ms\"5\n" +
 	"\aIDRange\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x04R\x05count\"\xdf\x02\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\"\x89\x03\n" +
 	"\x06Result\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1a\n" +
@@ -716,7 +733,9 @@ const file_stave_v1_header_proto_rawDesc = "" +
 	" \x01(\x04R\x05limit\x12\x12\n" +
 	"\x04size\x18\v \x01(\x04R\x04size\x12\x12\n" +
 	"\x04more\x18\f \x01(\bR\x04more\x12!\n" +
-	"\fbucket_codes\x18\r \x03(\x05R\vbucketCodes\"k\n" +
+	"\fbucket_codes\x18\r \x03(\x05R\vbucketCodes\x12\x16\n" +
+	"\x06reason\x18\x0e \x01(\tR\x06reason\x12\x10\n" +
+	"\x03row\x18\x0f \x01(\x04R\x03row\"k\n" +
 	"\rWriteResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06result*\x96\x01\n" +
