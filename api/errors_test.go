@@ -162,7 +162,7 @@ func TestErrors_StaleRoute(t *testing.T) {
 		}
 		want := &StaleMetadataError{
 			Layout:  Layout{Incarnation: refused.Incarnation, Revision: 12, TableID: 3, Table: "d.t", Partition: "p", Buckets: 2, Epoch: 6},
-			Message: refused.Bucket.String() + " was routed with 4 buckets, there are 2 (layout epoch 6)",
+			Message: refused.Bucket.String() + " was routed with 4 buckets, but the count is 2 (layout epoch 6)",
 		}
 		if id != routing.NoPartition {
 			want.Layout.PartitionID = catalog.Some(id)

@@ -177,7 +177,7 @@ func TestExportReader_Refusals(t *testing.T) {
 		{"property twice", `{"kind":"database","name":"a","properties":{"k":"1","k":"2"}}`, catalog.ErrInvalidArgument, "twice"},
 		{"property not text", `{"kind":"database","name":"a","properties":{"k":1}}`, catalog.ErrInvalidArgument, "not a string"},
 		{"not UTF-8", "{\"kind\":\"counter\",\"name\":\"\xff\",\"next\":1}", catalog.ErrInvalidArgument, "UTF-8"},
-		{"half a surrogate", `{"kind":"kv","key":"a\ud800","value":"x","version":1}`, catalog.ErrInvalidArgument, `\ud800 at byte 21 is half`},
+		{"half a surrogate", `{"kind":"kv","key":"a\ud800","value":"x","version":1}`, catalog.ErrInvalidArgument, `\ud800 at byte 21 is an unpaired`},
 		{"second cluster", strings.TrimSpace(firstLine), catalog.ErrInvalidArgument, "only there"},
 		{"format", strings.Replace(strings.TrimSpace(firstLine), `"format":1`, `"format":2`, 1), catalog.ErrUnsupportedVersion, "format is 2"},
 		{"incarnation", strings.Replace(strings.TrimSpace(firstLine), `5-00`, `5-`, 1), catalog.ErrInvalidArgument, "incarnation"},

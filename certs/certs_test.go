@@ -20,8 +20,8 @@ import (
 
 const year = 365 * 24 * time.Hour
 
-// authority creates an authority, and returns an issuer whose certificates are valid for a year.
-func authority(t *testing.T) certs.Issue {
+// newCA creates a CA, and returns an issuer whose certificates are valid for a year.
+func newCA(t *testing.T) certs.Issue {
 	t.Helper()
 	i := certs.Issue{Dir: t.TempDir(), ValidFor: 10 * year}
 	if err := i.CA(); err != nil {
@@ -55,9 +55,9 @@ func client(t *testing.T, i certs.Issue, name string) *certs.Credentials {
 	return opened(t, dir, err)
 }
 
-// shaken connects two peers. Each error includes that of the first read, with which the dialling
-// side learns whether its certificate was refused.
-func shaken(t *testing.T, dials, accepts *certs.Credentials) (dialled, accepted []string, derr, aerr error) {
+// handshake connects two peers. Each error includes the result of the first read, which is when the
+// dialer learns whether its certificate was rejected.
+func handshake(t *testing.T, dials, accepts *certs.Credentials) (dialed, accepted []string, derr, aerr error) {
 	t.Helper()
 	a, b := pipe(t)
 	done := make(chan struct{})
@@ -69,14 +69,14 @@ func shaken(t *testing.T, dials, accepts *certs.Credentials) (dialled, accepted 
 			_, _ = s.Write([]byte("x"))
 		}
 	}()
-	c, dialled, derr := dials.DialPeer(t.Context(), a)
+	c, dialed, derr := dials.DialPeer(t.Context(), a)
 	if derr == nil {
 		_, err := c.Read(make([]byte, 1))
 		derr = dials.Explain(err)
 	}
 	_ = a.Close()
 	<-done
-	return dialled, accepted, derr, aerr
+	return dialed, accepted, derr, aerr
 }
 
 // pipe returns both ends of an in-memory connection.
@@ -97,15 +97,15 @@ func pipe(t *testing.T) (a, b net.Conn) {
 	return a, b
 }
 
-// Nodes of one authority connect and learn each other's ids. Clients, nodes of another authority
-// and nodes with an expired certificate cannot connect, whichever side dials.
+// Nodes with the same CA connect and learn each other's IDs. Clients, nodes with another CA and
+// nodes with an expired certificate cannot connect, regardless of which side dials.
 func TestCredentials_Peers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ours, theirs := authority(t), authority(t)
+		ours, theirs := newCA(t), newCA(t)
 		n1, n2 := node(t, ours, "n1"), node(t, ours, "n2", "10.0.0.2")
-		dialled, accepted, derr, aerr := shaken(t, n1, n2)
-		if derr != nil || aerr != nil || !slices.Equal(dialled, []string{"n2"}) || !slices.Equal(accepted, []string{"n1"}) {
-			t.Fatalf("n1 to n2: %v %v, %v %v", dialled, derr, accepted, aerr)
+		dialed, accepted, derr, aerr := handshake(t, n1, n2)
+		if derr != nil || aerr != nil || !slices.Equal(dialed, []string{"n2"}) || !slices.Equal(accepted, []string{"n1"}) {
+			t.Fatalf("n1 to n2: %v %v, %v %v", dialed, derr, accepted, aerr)
 		}
 		short := ours
 		short.ValidFor = time.Hour
@@ -114,22 +114,22 @@ func TestCredentials_Peers(t *testing.T) {
 		for _, tt := range []struct {
 			name string
 			peer *certs.Credentials
-			// refused is the error of n1, hears that of the other side.
-			refused, hears string
+			// rejected is the error on n1, and peerErr is the error on its peer.
+			rejected, peerErr string
 		}{
-			{"client", client(t, ours, "alice"), "not one of a node", "refused the certificate of \"alice\""},
-			{"other authority", node(t, theirs, "n1"), "refused the certificate of \"n1\"", "from another authority than those in"},
-			{"ended", old, "valid from 1999-12-31 23:00 UTC to 2000-01-01 01:00 UTC, and it is 2000-01-01 02:00 UTC here", "has ended on"},
+			{"client", client(t, ours, "alice"), "not a node certificate", "rejected the certificate of \"alice\""},
+			{"other CA", node(t, theirs, "n1"), "rejected the certificate of \"n1\"", "is not signed by a CA in"},
+			{"ended", old, "valid from 1999-12-31 23:00 UTC to 2000-01-01 01:00 UTC, but the local time is 2000-01-01 02:00 UTC", "expired on"},
 		} {
-			_, _, derr, aerr := shaken(t, tt.peer, n1)
-			if aerr == nil || !strings.Contains(aerr.Error(), tt.refused) {
-				t.Errorf("%s dials: n1 says %v, want %q", tt.name, aerr, tt.refused)
+			_, _, derr, aerr := handshake(t, tt.peer, n1)
+			if aerr == nil || !strings.Contains(aerr.Error(), tt.rejected) {
+				t.Errorf("%s dials: n1 got %v, want %q", tt.name, aerr, tt.rejected)
 			}
-			if derr == nil || !strings.Contains(derr.Error(), tt.hears) {
-				t.Errorf("%s dials: it hears %v, want %q", tt.name, derr, tt.hears)
+			if derr == nil || !strings.Contains(derr.Error(), tt.peerErr) {
+				t.Errorf("%s dials: the dialer got %v, want %q", tt.name, derr, tt.peerErr)
 			}
-			if _, _, derr, _ = shaken(t, n1, tt.peer); derr == nil {
-				t.Errorf("%s: n1 dials, and connects", tt.name)
+			if _, _, derr, _ = handshake(t, n1, tt.peer); derr == nil {
+				t.Errorf("%s: n1 dialed successfully, want an error", tt.name)
 			}
 		}
 	})
@@ -138,7 +138,7 @@ func TestCredentials_Peers(t *testing.T) {
 // If only one side uses TLS, both sides get an error that says so.
 func TestCredentials_Plain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n1 := node(t, authority(t), "n1")
+		n1 := node(t, newCA(t), "n1")
 		for _, accept := range []bool{true, false} {
 			a, b := pipe(t)
 			shake := n1.DialPeer
@@ -162,18 +162,18 @@ func TestCredentials_Plain(t *testing.T) {
 // and Problem says why.
 func TestCredentials_Refresh(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ca := authority(t)
+		ca := newCA(t)
 		n1, n2 := node(t, ca, "n1"), node(t, ca, "n2")
 		if changed, err := n1.Refresh(); changed || err != nil || n1.Problem() != "" {
 			t.Errorf("unchanged: %v, %v, %q", changed, err, n1.Problem())
 		}
 		time.Sleep(year - 13*24*time.Hour)
-		if p := n1.Problem(); !strings.Contains(p, "ends on 2000-12-31 00:00 UTC") {
-			t.Errorf("13 days before its end: %q", p)
+		if p := n1.Problem(); !strings.Contains(p, "expires on 2000-12-31 00:00 UTC") {
+			t.Errorf("13 days before expiry: %q", p)
 		}
 		time.Sleep(14 * 24 * time.Hour)
-		if p := n1.Problem(); !strings.Contains(p, "has ended") {
-			t.Errorf("after its end: %q", p)
+		if p := n1.Problem(); !strings.Contains(p, "expired on") {
+			t.Errorf("after expiry: %q", p)
 		}
 		key := filepath.Join(ca.Dir, "n1", certs.KeyFile)
 		old, err := os.ReadFile(key)
@@ -206,7 +206,7 @@ func TestCredentials_Refresh(t *testing.T) {
 				t.Errorf("replaced: %v, %v, %q", changed, err, c.Problem())
 			}
 		}
-		if _, _, derr, aerr := shaken(t, n1, n2); derr != nil || aerr != nil {
+		if _, _, derr, aerr := handshake(t, n1, n2); derr != nil || aerr != nil {
 			t.Errorf("after both were replaced: %v, %v", derr, aerr)
 		}
 	})
@@ -214,7 +214,7 @@ func TestCredentials_Refresh(t *testing.T) {
 
 // Only the owner can read private keys, and files are not overwritten without Overwrite.
 func TestIssue_Files(t *testing.T) {
-	ca := authority(t)
+	ca := newCA(t)
 	node(t, ca, "n1")
 	for _, f := range []string{certs.CAKeyFile, "n1/" + certs.KeyFile} {
 		if st, err := os.Stat(filepath.Join(ca.Dir, f)); err != nil || st.Mode().Perm() != 0o600 {
@@ -222,29 +222,29 @@ func TestIssue_Files(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(filepath.Join(ca.Dir, "n1", certs.CAKeyFile)); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the authority's key went to n1: %v", err)
+		t.Errorf("the CA key was copied to n1: %v", err)
 	}
 	if _, err := ca.Client("n1"); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("second certificate of n1: %v", err)
 	}
 	if err := ca.CA(); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("second authority: %v", err)
+		t.Errorf("second CA: %v", err)
 	}
 	for _, id := range []string{"", "..", "a/b", "a b", strings.Repeat("x", 65)} {
 		if _, err := ca.Node(id, nil); err == nil {
-			t.Errorf("node id %q is taken", id)
+			t.Errorf("invalid node ID %q was accepted", id)
 		}
 	}
 	for _, a := range []string{"10.0.0.300", "", "10.0.0.1:7601", "a b", "http://x"} {
 		if _, err := ca.Node("n9", []string{a}); err == nil {
-			t.Errorf("address %q is taken", a)
+			t.Errorf("invalid address %q was accepted", a)
 		}
 	}
 }
 
-// Open refuses files that cannot be used, and says why.
-func TestOpen_Refuses(t *testing.T) {
-	ours, theirs := authority(t), authority(t)
+// Open rejects files that cannot be used, and says why.
+func TestOpen_InvalidFiles(t *testing.T) {
+	ours, theirs := newCA(t), newCA(t)
 	node(t, ours, "n1")
 	node(t, ours, "n2")
 	good := certs.InDir(filepath.Join(ours.Dir, "n1"))
@@ -258,13 +258,13 @@ func TestOpen_Refuses(t *testing.T) {
 		want   string
 	}{
 		{"missing", func(f *certs.Files) { f.Cert = "nowhere/tls.crt" }, "nowhere/tls.crt: no such file"},
-		{"no authority", func(f *certs.Files) { f.CA = junk }, "holds no certificate"},
+		{"no CA", func(f *certs.Files) { f.CA = junk }, "contains no PEM certificate"},
 		{"no certificate", func(f *certs.Files) { f.Cert = junk }, "junk with"},
 		{"key of another", func(f *certs.Files) { f.Key = filepath.Join(ours.Dir, "n2", certs.KeyFile) }, "private key does not match"},
-		{"other authority", func(f *certs.Files) { f.CA = filepath.Join(theirs.Dir, certs.CAFile) }, "does not fit"},
-		{"authority as a client", func(f *certs.Files) {
+		{"other CA", func(f *certs.Files) { f.CA = filepath.Join(theirs.Dir, certs.CAFile) }, "cannot be verified"},
+		{"CA as a client", func(f *certs.Files) {
 			f.Cert, f.Key = filepath.Join(theirs.Dir, certs.CAFile), filepath.Join(theirs.Dir, certs.CAKeyFile)
-		}, "does not fit"},
+		}, "cannot be verified"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			f := good
@@ -276,10 +276,10 @@ func TestOpen_Refuses(t *testing.T) {
 	}
 }
 
-// An API port uses the latest certificate of its node and knows the caller's name. A client
-// requires that the certificate has the address that it dialled.
+// An API port uses its node's latest certificate and identifies the caller. A client requires the
+// certificate to be valid for the dialed address.
 func TestCredentials_Server(t *testing.T) {
-	ca := authority(t)
+	ca := newCA(t)
 	server := node(t, ca, "n1", "stave-1.internal", "10.0.0.1")
 	alice := client(t, ca, "alice")
 	call := func(c *certs.Credentials, host string, auth tls.ClientAuthType) (caller string, err error) {
@@ -305,15 +305,14 @@ func TestCredentials_Server(t *testing.T) {
 		t.Errorf("a node calls: %q, %v", caller, err)
 	}
 	_, err := call(alice, "10.0.0.2", tls.RequireAndVerifyClientCert)
-	if err = alice.Explain(err); err == nil || !strings.Contains(err.Error(), "does not name the address") {
+	if err = alice.Explain(err); err == nil || !strings.Contains(err.Error(), "is not valid for the dialed address") {
 		t.Errorf("other address: %v", err)
 	}
-	if _, err := call(client(t, authority(t), "alice"), "localhost", tls.VerifyClientCertIfGiven); err == nil {
-		t.Error("a client of another authority is served")
+	if _, err := call(client(t, newCA(t), "alice"), "localhost", tls.VerifyClientCertIfGiven); err == nil {
+		t.Error("a client with another CA was served")
 	}
 }
 
-// Only loopback addresses cannot be reached from other machines.
 func TestLoopback(t *testing.T) {
 	for addr, want := range map[string]bool{
 		"127.0.0.1:7601": true, "127.1.2.3:1": true, "[::1]:1": true, "localhost:1": true,
@@ -325,9 +324,9 @@ func TestLoopback(t *testing.T) {
 	}
 }
 
-// A certificate without a validity period is refused: it would expire at once.
-func TestIssue_NotValid(t *testing.T) {
-	made := authority(t)
+// Issuing a certificate without a validity period fails.
+func TestIssue_RequiresValidFor(t *testing.T) {
+	made := newCA(t)
 	made.ValidFor = 0
 	_, nodeErr := made.Node("n1", nil)
 	_, clientErr := made.Client("alice")

@@ -15,17 +15,17 @@ func (m *material) base() *tls.Config {
 		MinVersion: tls.VersionTLS13,
 		RootCAs:    m.roots, ClientCAs: m.roots,
 		Certificates: []tls.Certificate{m.cert},
-		// Also for a peer that trusts other authorities: its error then names the certificate
-		// instead of a missing one.
+		// Present the certificate even if the peer trusts different CAs, so that the peer reports
+		// an untrusted certificate instead of a missing one.
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &m.cert, nil },
-		// Each connection is verified again, and no session tickets are sent, which nobody would
-		// use.
+		// Every connection is verified from scratch, so session tickets would never be used.
 		SessionTicketsDisabled: true,
 	}
 }
 
-// Server returns the configuration of an API or HTTP port. Each connection uses the latest
-// certificate, and auth says whether callers need one. protocols are the ALPN protocols.
+// Server returns the TLS configuration for an API or HTTP listener. Each new connection uses the
+// most recently loaded certificate. auth is the client certificate policy, and protocols lists the
+// ALPN protocols.
 func (c *Credentials) Server(auth tls.ClientAuthType, protocols ...string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: protocols,
@@ -37,11 +37,12 @@ func (c *Credentials) Server(auth tls.ClientAuthType, protocols ...string) *tls.
 	}
 }
 
-// Client returns the configuration of one connection to an API or HTTP port.
+// Client returns the TLS configuration for one connection to an API or HTTP port. It does not pick
+// up certificates that are loaded later.
 func (c *Credentials) Client() *tls.Config { return c.loaded.Load().base() }
 
-// Caller returns the common name of a connection's verified certificate; empty if it has no
-// certificate.
+// Caller returns the common name in a connection's verified client certificate, or "" if there is
+// none.
 func Caller(s tls.ConnectionState) string {
 	if len(s.VerifiedChains) == 0 {
 		return ""
@@ -59,49 +60,50 @@ func CallerNodes(s tls.ConnectionState) []string {
 	return nodes
 }
 
-// errNoNode refuses a certificate that is not for a node, on a connection between nodes.
-var errNoNode = errors.New("the certificate is not one of a node: it has no URI " + uriScheme + "://" + uriHost + "/ID")
+// errNotNodeCert is returned when a Raft peer presents a certificate without a node URI.
+var errNotNodeCert = errors.New("the certificate is not a node certificate: it has no URI " + uriScheme + "://" + uriHost + "/ID")
 
-// AcceptPeer performs the server side of the handshake on a connection between nodes. It returns
-// the node ids in the peer's certificate.
+// AcceptPeer performs the server side of the TLS handshake between two nodes. It returns the node
+// IDs in the peer's certificate.
 func (c *Credentials) AcceptPeer(ctx context.Context, conn net.Conn) (*tls.Conn, []string, error) {
 	t := c.loaded.Load().base()
 	t.DynamicRecordSizingDisabled = true
 	t.ClientAuth, t.VerifyConnection = tls.RequireAndVerifyClientCert, verifyNode
-	return c.shakeHands(ctx, tls.Server(conn, t))
+	return c.handshake(ctx, tls.Server(conn, t))
 }
 
-// DialPeer performs the client side of that handshake. The peer may have any address.
+// DialPeer performs the client side of the TLS handshake between two nodes. It returns the node IDs
+// in the peer's certificate, and does not verify the peer's address.
 func (c *Credentials) DialPeer(ctx context.Context, conn net.Conn) (*tls.Conn, []string, error) {
 	m := c.loaded.Load()
 	t := m.base()
 	t.DynamicRecordSizingDisabled = true
-	t.InsecureSkipVerify = true // nodes are identified by id, not by address; VerifyConnection does all other checks
+	t.InsecureSkipVerify = true // nodes are identified by ID, not by address; VerifyConnection does all other checks
 	t.VerifyConnection = func(s tls.ConnectionState) error {
-		var between [][]byte
+		var intermediates [][]byte
 		for _, c := range s.PeerCertificates[1:] {
-			between = append(between, c.Raw)
+			intermediates = append(intermediates, c.Raw)
 		}
-		if _, err := m.verify(s.PeerCertificates[0], between, x509.ExtKeyUsageServerAuth); err != nil {
+		if _, err := m.verify(s.PeerCertificates[0], intermediates, x509.ExtKeyUsageServerAuth); err != nil {
 			return &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: err}
 		}
 		return verifyNode(s)
 	}
-	return c.shakeHands(ctx, tls.Client(conn, t))
+	return c.handshake(ctx, tls.Client(conn, t))
 }
 
-// verifyNode refuses a certificate that is not for a node.
+// verifyNode returns an error unless the peer presented a node certificate.
 func verifyNode(s tls.ConnectionState) error {
 	nodes, err := nodesOf(s.PeerCertificates[0])
 	if err == nil && len(nodes) == 0 {
-		return errNoNode
+		return errNotNodeCert
 	}
 	return err
 }
 
-func (c *Credentials) shakeHands(ctx context.Context, conn *tls.Conn) (*tls.Conn, []string, error) {
+func (c *Credentials) handshake(ctx context.Context, conn *tls.Conn) (*tls.Conn, []string, error) {
 	if err := conn.HandshakeContext(ctx); err != nil {
-		RefusePlain(err)
+		RejectPlaintext(err)
 		return nil, nil, c.Explain(err)
 	}
 	nodes, err := nodesOf(conn.ConnectionState().PeerCertificates[0])
@@ -111,8 +113,9 @@ func (c *Credentials) shakeHands(ctx context.Context, conn *tls.Conn) (*tls.Conn
 	return conn, nodes, nil
 }
 
-// Verify returns s with the chains of its peer's certificate to the CAs of c, or without chains if those
-// do not trust it as a client. Use it for connections that another configuration has accepted.
+// Verify returns a copy of s whose VerifiedChains link the peer's certificate to the CAs of c.
+// There are no chains if those CAs do not trust the certificate for client authentication. Use it
+// for connections that were accepted with another TLS configuration.
 func (c *Credentials) Verify(s tls.ConnectionState) tls.ConnectionState {
 	s.VerifiedChains = nil
 	if len(s.PeerCertificates) > 0 {
@@ -125,5 +128,5 @@ func (c *Credentials) Verify(s tls.ConnectionState) tls.ConnectionState {
 	return s
 }
 
-// Files returns the argument of Open.
+// Files returns the paths that were passed to Open.
 func (c *Credentials) Files() Files { return c.files }

@@ -16,46 +16,47 @@ import (
 	"time"
 )
 
-// Names of the files in a directory of certificates.
+// File names in a certificate directory.
 const (
 	CAFile   = "ca.crt"
 	CertFile = "tls.crt"
 	KeyFile  = "tls.key"
 )
 
-// endsSoon is how long before its end Problem reports a certificate.
-const endsSoon = 14 * 24 * time.Hour
+// expiryWarning is how long before a certificate expires that Problem starts to report it.
+const expiryWarning = 14 * 24 * time.Hour
 
-// Files are the paths of a certificate, its key and the trusted authorities. A client that uses a
-// token needs only CA.
+// Files contains the paths of a CA bundle, a certificate and its private key. A client that
+// authenticates with a token only needs CA.
 type Files struct{ CA, Cert, Key string }
 
-// InDir returns the files of a directory of certificates.
+// InDir returns the standard file paths in a certificate directory.
 func InDir(dir string) Files {
 	return Files{CA: filepath.Join(dir, CAFile), Cert: filepath.Join(dir, CertFile), Key: filepath.Join(dir, KeyFile)}
 }
 
-// Credentials are a certificate, its key and the trusted authorities, read from files. Refresh
-// reads them again. All methods may be called concurrently.
+// Credentials contains a certificate, its private key and the trusted CAs. They are loaded from
+// files and can be reloaded with Refresh. Credentials is safe for concurrent use.
 type Credentials struct {
-	files   Files
-	loaded  atomic.Pointer[material]
-	reading sync.Mutex            // one Refresh at a time
-	unread  atomic.Pointer[error] // why the current files cannot be used; nil if they can
+	files      Files
+	loaded     atomic.Pointer[material]
+	refreshMu  sync.Mutex            // serializes Refresh
+	refreshErr atomic.Pointer[error] // error from the last Refresh, or nil
 }
 
-// material is the content of the files from one read.
+// material is one immutable load of the files.
 type material struct {
-	pem   [3][]byte // as in Files
+	pem   [3][]byte // CA bundle, certificate and key
 	cert  tls.Certificate
 	roots *x509.CertPool
 	nodes []string
-	// from and to are the time in which the certificate and the authority that signed it are valid.
+	// from and to delimit the period in which the whole certificate chain is valid.
 	from, to time.Time
 }
 
-// Open reads credentials. The error names the file that cannot be used, and why. An expired
-// certificate is no error, since its file may be replaced: see Problem.
+// Open loads credentials from files. If a file is unusable, the error includes its path and the
+// reason. An expired certificate is not an error, because the file can be replaced later; Problem
+// reports it instead.
 func Open(f Files) (*Credentials, error) {
 	c := &Credentials{files: f}
 	m, err := read(f)
@@ -66,22 +67,22 @@ func Open(f Files) (*Credentials, error) {
 	return c, nil
 }
 
-// Refresh reads the files again and reports whether they have changed. If they cannot be used, for
-// example because they are half written, the credentials stay unchanged. A valid certificate is
-// never replaced by one that has expired or is not valid yet.
+// Refresh reloads the files and reports whether they changed. If they are unusable, for example
+// because they are partially written, Refresh returns an error and keeps the current credentials. A
+// valid certificate is never replaced by one that has expired or is not yet valid.
 func (c *Credentials) Refresh() (changed bool, err error) {
-	c.reading.Lock()
-	defer c.reading.Unlock()
+	c.refreshMu.Lock()
+	defer c.refreshMu.Unlock()
 	old := c.loaded.Load()
 	m, err := read(c.files)
 	if err == nil && !m.valid() && old.valid() {
 		err = fmt.Errorf("certificates: %s is only valid from %s to %s", c.files.Cert, date(m.from), date(m.to))
 	}
 	if err != nil {
-		c.unread.Store(&err)
+		c.refreshErr.Store(&err)
 		return false, err
 	}
-	c.unread.Store(nil)
+	c.refreshErr.Store(nil)
 	if slices.EqualFunc(m.pem[:], old.pem[:], bytes.Equal) {
 		return false, nil
 	}
@@ -100,37 +101,38 @@ func (m *material) valid() bool {
 // Name returns the certificate's common name.
 func (c *Credentials) Name() string { return c.loaded.Load().cert.Leaf.Subject.CommonName }
 
-// Nodes returns the ids of the nodes that the certificate is for; none if it is for a client.
+// Nodes returns the node IDs in the certificate, or nil for a client certificate.
 func (c *Credentials) Nodes() []string { return c.loaded.Load().nodes }
 
-// Ends returns when the certificate, or the authority that signed it, expires.
-func (c *Credentials) Ends() time.Time { return c.loaded.Load().to }
+// Expiry returns the earliest expiration time in the certificate's chain.
+func (c *Credentials) Expiry() time.Time { return c.loaded.Load().to }
 
-// String returns the name of the certificate for errors.
+// String describes the certificate for use in error messages.
 func (c *Credentials) String() string {
 	return fmt.Sprintf("certificate %s of %q", c.files.Cert, c.Name())
 }
 
-// Problem returns instructions if the files need attention, else an empty string. addresses are the
-// HOST:PORT by which clients reach the node with this certificate.
+// Problem describes anything about the certificate files that needs an operator's attention, or
+// returns "". addresses lists the host:port addresses at which clients reach the node, which the
+// certificate must be valid for.
 func (c *Credentials) Problem(addresses ...string) string {
 	m, now := c.loaded.Load(), time.Now()
 	var out []string
 	switch {
 	case now.After(m.to):
-		out = append(out, fmt.Sprintf("certificate %s has ended on %s, and nobody accepts it any more: replace the file", c.files.Cert, date(m.to)))
+		out = append(out, fmt.Sprintf("certificate %s expired on %s and is no longer accepted; replace the file", c.files.Cert, date(m.to)))
 	case now.Before(m.from):
-		out = append(out, fmt.Sprintf("certificate %s is valid from %s on, and it is %s here: is the clock wrong?", c.files.Cert, date(m.from), date(now)))
-	case m.to.Sub(now) < endsSoon:
-		out = append(out, fmt.Sprintf("certificate %s ends on %s: replace the file, it is read without a restart", c.files.Cert, date(m.to)))
+		out = append(out, fmt.Sprintf("certificate %s is not valid until %s, but the local time is %s; check the system clock", c.files.Cert, date(m.from), date(now)))
+	case m.to.Sub(now) < expiryWarning:
+		out = append(out, fmt.Sprintf("certificate %s expires on %s; replace the file, which is reloaded without a restart", c.files.Cert, date(m.to)))
 	}
 	for _, a := range addresses {
 		if host, _, err := net.SplitHostPort(a); err == nil && m.cert.Leaf.VerifyHostname(host) != nil {
-			out = append(out, fmt.Sprintf("certificate %s does not name %s, so that clients refuse it there: make a certificate that names it", c.files.Cert, a))
+			out = append(out, fmt.Sprintf("certificate %s is not valid for %s, so clients reject it at that address; issue a certificate that includes the address", c.files.Cert, a))
 		}
 	}
-	if err := c.unread.Load(); err != nil {
-		out = append(out, fmt.Sprintf("the files are not what is in use: %s", *err))
+	if err := c.refreshErr.Load(); err != nil {
+		out = append(out, fmt.Sprintf("cannot reload the certificate files, still using the previous ones: %s", *err))
 	}
 	return strings.Join(out, "; ")
 }
@@ -149,7 +151,7 @@ func read(f Files) (*material, error) {
 		}
 	}
 	if !m.roots.AppendCertsFromPEM(m.pem[0]) {
-		return nil, fmt.Errorf("certificates: %s holds no certificate in PEM", f.CA)
+		return nil, fmt.Errorf("certificates: %s contains no PEM certificate", f.CA)
 	}
 	if m.pem[1] == nil { // without a certificate, nothing can expire
 		m.cert.Leaf, m.to = &x509.Certificate{}, time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
@@ -161,7 +163,7 @@ func read(f Files) (*material, error) {
 	}
 	leaf := m.cert.Leaf
 	if leaf.Subject.CommonName == "" {
-		return nil, fmt.Errorf("certificates: %s has no common name, which says whose it is", f.Cert)
+		return nil, fmt.Errorf("certificates: %s has no common name to identify its owner", f.Cert)
 	}
 	if m.nodes, err = nodesOf(leaf); err != nil {
 		return nil, fmt.Errorf("certificates: %s: %w", f.Cert, err)
@@ -178,7 +180,7 @@ func read(f Files) (*material, error) {
 			continue // Problem reports it
 		}
 		if err != nil {
-			return nil, fmt.Errorf("certificates: %s does not fit %s: %w", f.Cert, f.CA, err)
+			return nil, fmt.Errorf("certificates: %s cannot be verified with the CA bundle %s: %w", f.Cert, f.CA, err)
 		}
 		for _, signer := range chains[0][1:] {
 			m.limitValidity(signer)
@@ -197,10 +199,10 @@ func (m *material) limitValidity(c *x509.Certificate) {
 	}
 }
 
-// verify checks a certificate against the trusted authorities.
-func (m *material) verify(leaf *x509.Certificate, between [][]byte, usage x509.ExtKeyUsage) ([][]*x509.Certificate, error) {
+// verify checks a certificate against the trusted CAs.
+func (m *material) verify(leaf *x509.Certificate, intermediates [][]byte, usage x509.ExtKeyUsage) ([][]*x509.Certificate, error) {
 	o := x509.VerifyOptions{Roots: m.roots, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage}}
-	for _, der := range between {
+	for _, der := range intermediates {
 		c, err := x509.ParseCertificate(der)
 		if err != nil {
 			return nil, err
@@ -210,13 +212,13 @@ func (m *material) verify(leaf *x509.Certificate, between [][]byte, usage x509.E
 	return leaf.Verify(o)
 }
 
-// Scheme and host of the URI that names a node in a certificate.
+// Scheme and host of the URI SAN that identifies a node.
 const (
 	uriScheme = "stave"
 	uriHost   = "node"
 )
 
-// nodesOf returns the ids of the nodes that a certificate is for.
+// nodesOf returns the node IDs in a certificate.
 func nodesOf(c *x509.Certificate) ([]string, error) {
 	var out []string
 	for _, u := range c.URIs {
@@ -225,7 +227,7 @@ func nodesOf(c *x509.Certificate) ([]string, error) {
 		}
 		id := strings.TrimPrefix(u.Path, "/")
 		if u.Host != uriHost || !validName.MatchString(id) {
-			return nil, fmt.Errorf("URI %q is not %s://%s/ID", u, uriScheme, uriHost)
+			return nil, fmt.Errorf("URI %q does not have the form %s://%s/ID", u, uriScheme, uriHost)
 		}
 		out = append(out, id)
 	}

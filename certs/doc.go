@@ -1,23 +1,23 @@
-// Package certs makes the certificates of a cluster's nodes and clients, and turns them
-// into the TLS configuration of each port.
+// Package certs issues certificates for the nodes and clients of a cluster, and builds the TLS
+// configuration for each port.
 //
-// A directory of certificates holds three PEM files, under the names that a Kubernetes
-// secret gives them:
+// A certificate directory contains three PEM files, which have the same names as in a Kubernetes
+// TLS secret:
 //
-//	ca.crt    the authorities that are trusted, one or several
+//	ca.crt    one or more trusted CA certificates
 //	tls.crt   the certificate of this node or client, and any intermediate certificates
-//	tls.key   its private key
+//	tls.key   the certificate's private key
 //
-// The content of a certificate says what it is for:
+// The contents of a certificate determine its role:
 //
-//	         common name    URI                  extended usages            addresses
-//	node     n1             stave://node/n1      server and client          those of its ports
-//	client   alice          none                 client                     none
+//	         common name    URI SAN            extended key usage    DNS and IP SANs
+//	node     n1             stave://node/n1    server and client     the node's addresses
+//	client   alice          none               client                none
 //
-// Only a certificate with such a URI is valid between nodes, on raft ports. It may name several
-// nodes, for example if all pods of a StatefulSet share one secret. At the API and HTTP ports, the
-// common name identifies the caller.
+// Raft ports only accept certificates with a node URI. A certificate may list several nodes, for
+// example if all pods of a StatefulSet share one secret. On the API and HTTP ports, the common name
+// identifies the caller.
 //
-// Nodes verify each other by authority and node id, so that their addresses may change. Clients
-// verify a node by authority and address, as every TLS client does.
+// Nodes verify each other by CA and node ID, so their addresses may change. Clients use standard
+// TLS verification, by CA and address.
 package certs

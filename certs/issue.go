@@ -19,34 +19,35 @@ import (
 	"time"
 )
 
-// CAKeyFile is the private key of an authority, in the authority's directory. Anyone with this key
+// CAKeyFile is the name of the CA's private key file in the CA directory. Anyone who has this key
 // can issue certificates for any name.
 const CAKeyFile = "ca.key"
 
-// validName matches valid node ids and client names.
+// validName matches valid node IDs and client names.
 var validName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
-// backdated is how long before the current time certificates become valid, for machines whose
-// clocks are behind.
+// backdated is how far NotBefore is set in the past, to tolerate clock skew.
 const backdated = time.Hour
 
-var errNotValid = errors.New("ValidFor is not set: the certificate would end at once")
+var errNoValidity = errors.New("ValidFor is not set, so the certificate would expire immediately")
 
 // Issue configures how certificates are issued.
 type Issue struct {
-	// Dir is the directory of the authority. Each node and client gets a subdirectory with its
-	// name, to be copied to its machine.
+	// Dir is the CA directory. Each node or client certificate is written to a subdirectory with
+	// that name, which can be copied to the target machine.
 	Dir string
-	// ValidFor is how long the certificate is valid from now. It must be set.
+	// ValidFor is the certificate's lifetime, starting now. It is required. A certificate never
+	// outlives its CA.
 	ValidFor time.Duration
-	// Overwrite replaces existing files; otherwise they are an error, fs.ErrExist.
+	// Overwrite allows existing files to be replaced. Without it, an existing file causes
+	// fs.ErrExist.
 	Overwrite bool
 }
 
-// CA creates an authority.
+// CA creates a self-signed CA certificate and its private key in i.Dir.
 func (i Issue) CA() error {
 	if i.ValidFor == 0 {
-		return errNotValid
+		return errNoValidity
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -62,8 +63,8 @@ func (i Issue) CA() error {
 	return i.write(i.Dir, CAKeyFile, CAFile, key, certPEM(der))
 }
 
-// Node issues the certificate of a node, for localhost and the addresses and host names by which
-// clients reach the node. It returns the directory to copy.
+// Node issues a node certificate that is valid for localhost and for the given IP addresses and
+// host names. It returns the directory to copy to the node.
 func (i Issue) Node(id string, addresses []string) (dir string, err error) {
 	t := i.template(id)
 	t.URIs = []*url.URL{{Scheme: uriScheme, Host: uriHost, Path: "/" + id}}
@@ -86,7 +87,8 @@ var validHost = regexp.MustCompile(`^(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_.-]{0,251}[A
 // numericEnd matches names that cannot be host names: 10.0.0.300 is a mistyped IP address.
 var numericEnd = regexp.MustCompile(`(^|\.)[0-9]+$`)
 
-// Client issues the certificate of a client. It returns the directory to copy.
+// Client issues a client certificate with the given common name. It returns the directory to copy
+// to the client.
 func (i Issue) Client(name string) (dir string, err error) {
 	t := i.template(name)
 	t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
@@ -101,23 +103,23 @@ func (i Issue) template(name string) *x509.Certificate {
 	}
 }
 
-// sign creates a key and its certificate in the directory with that name.
+// sign generates a key and a certificate from template t, and writes them to the subdirectory name.
 func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 	if i.ValidFor == 0 {
-		return "", errNotValid
+		return "", errNoValidity
 	}
 	if !validName.MatchString(name) || name == "." || name == ".." {
 		return "", fmt.Errorf("name %q: want 1 to 64 letters, digits, '.', '_' or '-'", name)
 	}
 	ca, err := tls.LoadX509KeyPair(filepath.Join(i.Dir, CAFile), filepath.Join(i.Dir, CAKeyFile))
 	if err != nil {
-		return "", fmt.Errorf("authority in %s: %w", i.Dir, err)
+		return "", fmt.Errorf("load the CA in %s: %w", i.Dir, err)
 	}
 	if t.NotAfter.After(ca.Leaf.NotAfter) {
 		t.NotAfter = ca.Leaf.NotAfter
 	}
 	if time.Now().After(ca.Leaf.NotAfter) {
-		return "", fmt.Errorf("authority in %s has ended on %s: make another one", i.Dir, date(ca.Leaf.NotAfter))
+		return "", fmt.Errorf("the CA in %s expired on %s; create a new CA", i.Dir, date(ca.Leaf.NotAfter))
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -129,7 +131,7 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 	}
 	dir = filepath.Join(i.Dir, name)
 	if old, err := tls.LoadX509KeyPair(filepath.Join(dir, CertFile), filepath.Join(dir, KeyFile)); err == nil && i.Overwrite && (len(old.Leaf.URIs) > 0) != (len(t.URIs) > 0) {
-		return "", fmt.Errorf("%s has the certificate of %s, which this one cannot replace: choose another name", dir, map[bool]string{true: "a node", false: "a client"}[len(old.Leaf.URIs) > 0])
+		return "", fmt.Errorf("%s already contains the certificate of %s; choose another name", dir, map[bool]string{true: "a node", false: "a client"}[len(old.Leaf.URIs) > 0])
 	}
 	if err := i.write(dir, KeyFile, CertFile, key, certPEM(der)); err != nil {
 		return "", err

@@ -6,12 +6,12 @@ import (
 )
 
 func TestCredentials_RefreshKeepsValidCertificate(t *testing.T) {
-	ca := authority(t)
+	ca := newCA(t)
 	c := node(t, ca, "n1")
-	expiry := c.Ends()
+	expiry := c.Expiry()
 	ca.Overwrite, ca.ValidFor = true, -time.Minute
 	node(t, ca, "n1")
-	if changed, err := c.Refresh(); changed || err == nil || !c.Ends().Equal(expiry) || c.Problem() == "" {
-		t.Errorf("Refresh() = %v, %v; expiry %s, problem %q", changed, err, c.Ends(), c.Problem())
+	if changed, err := c.Refresh(); changed || err == nil || !c.Expiry().Equal(expiry) || c.Problem() == "" {
+		t.Errorf("Refresh() = %v, %v; expiry %s, problem %q", changed, err, c.Expiry(), c.Problem())
 	}
 }

@@ -61,7 +61,7 @@ func (c collector) figures() []metricValue {
 		offset = l.clock.ahead().Seconds()
 	}
 	if n.cfg.TLS != nil {
-		ends = float64(n.cfg.TLS.Ends().Unix())
+		ends = float64(n.cfg.TLS.Expiry().Unix())
 	}
 	return []metricValue{
 		{"stave_raft_term", "Current raft term.", float64(s.Term)},

@@ -32,7 +32,7 @@ func (n *Node) refreshCertificates() {
 	var logged time.Time
 	for ok := true; ok; ok = n.replica.Sleep(certificateInterval) {
 		if changed, _ := n.cfg.TLS.Refresh(); changed { // Problem returns the error
-			n.log.Info("certificates replaced", "name", n.cfg.TLS.Name(), "end", n.cfg.TLS.Ends())
+			n.log.Info("certificates replaced", "name", n.cfg.TLS.Name(), "end", n.cfg.TLS.Expiry())
 			logged = time.Time{}
 		}
 		if p := n.cfg.TLS.Problem(); p != "" && time.Since(logged) >= certificateReminder {

@@ -6,7 +6,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Routing a row into a buffer with enough capacity allocates nothing, in any format, for numbers, text, decimals and
+// Routing a row into a buffer with enough capacity does not allocate, in any format, for numbers, text, decimals and
 // timestamps.
 func TestKeyEncoder_Bucket_NoAllocations(t *testing.T) {
 	rows := []struct {

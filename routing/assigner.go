@@ -7,22 +7,26 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// AssignMode is how rows of a table without bucket key are distributed over buckets.
+// AssignMode determines how the rows of a table without a bucket key are distributed across
+// buckets.
 type AssignMode uint8
 
-// The modes. Sticky fills one bucket until NewBatch; RoundRobin takes the next bucket for each row.
+// Assignment modes. Sticky uses the same bucket until NewBatch is called. RoundRobin uses the next
+// bucket for each row.
 const (
 	Sticky AssignMode = iota
 	RoundRobin
 )
 
-// assignerLimit bounds the partitions that an Assigners remembers. A forgotten partition only starts again at another
-// bucket.
+// assignerLimit is the maximum number of partitions that Assigners tracks. Eviction is harmless: an
+// evicted partition restarts at a random bucket.
 const assignerLimit = 100_000
 
-// Assigners choose the buckets of rows that have no bucket key, for one table. They choose only buckets with a
-// leader, unless no bucket has one. State is kept by partition id and starts again when the partition was read
-// again, because its buckets may have other leaders then. Safe for concurrent use.
+// Assigners chooses buckets for the rows of one table that has no bucket key. It only chooses
+// buckets that have a leader, unless no bucket has one. It keeps state per partition ID and resets
+// that state when the partition's metadata is refreshed, because the leaders may have changed.
+//
+// Assigners is safe for concurrent use.
 type Assigners struct {
 	mode AssignMode
 	mu   struct {
@@ -35,20 +39,20 @@ type Assigners struct {
 // assigner is the state of one partition.
 type assigner struct {
 	of        *LayoutPartition
-	available []int32 // empty: no bucket has a leader
-	next      uint32  // round robin
-	current   int32   // sticky; -1 before the first row
+	available []int32 // buckets with a leader; may be empty
+	next      uint32  // round-robin counter
+	current   int32   // sticky bucket; -1 before the first row
 }
 
-// NewAssigners returns assigners whose choices depend on the seed: the same seed gives the same choices.
+// NewAssigners returns an Assigners whose random choices are determined by seed.
 func NewAssigners(mode AssignMode, seed uint64) *Assigners {
 	a := &Assigners{mode: mode}
 	a.mu.random, a.mu.byID = rand.New(rand.NewPCG(seed, seed)), map[catalog.PartitionID]*assigner{}
 	return a
 }
 
-// Bucket returns the bucket for the next row of a partition, 0..p.Count-1. The error is p.Err, or a *BucketCountError
-// for a partition without buckets.
+// Bucket returns the bucket for the next row of partition p, in the range [0, p.Count). It returns
+// p.Err if that is set, and a *BucketCountError if the partition has no buckets.
 func (a *Assigners) Bucket(p *LayoutPartition) (int32, error) {
 	if p.Err != nil {
 		return 0, p.Err
@@ -72,8 +76,9 @@ func (a *Assigners) Bucket(p *LayoutPartition) (int32, error) {
 	return s.current, nil
 }
 
-// NewBatch reports that a batch for a bucket is full. A sticky partition then changes to another bucket, if there is
-// one and no other caller has changed it already.
+// NewBatch signals that the batch for the given bucket is full. In Sticky mode the partition
+// switches to another bucket, unless there is no other bucket or a concurrent caller has already
+// switched it.
 func (a *Assigners) NewBatch(p *LayoutPartition, full int32) {
 	if p.Err != nil || p.Count < 1 {
 		return
@@ -92,7 +97,7 @@ func (a *Assigners) Forget(id catalog.PartitionID) {
 	delete(a.mu.byID, id)
 }
 
-// of returns the assigner for p. If the partition was read again, it is a new one.
+// of returns the assigner for p. It creates a new one if the partition's metadata was refreshed.
 func (a *Assigners) of(p *LayoutPartition) *assigner {
 	if s := a.mu.byID[p.ID]; s != nil && s.of == p {
 		return s
@@ -110,7 +115,7 @@ func (a *Assigners) of(p *LayoutPartition) *assigner {
 	return s
 }
 
-// pick returns a random bucket that is not the current one, if there is another.
+// pick returns a random bucket, avoiding the current one if possible.
 func (s *assigner) pick(r *rand.Rand) int32 {
 	n := int32(len(s.available))
 	if n == 0 {
@@ -127,7 +132,8 @@ func (s *assigner) pick(r *rand.Rand) int32 {
 	}
 }
 
-// RouteAny is Route for any table: if the table has no bucket key, the assigners choose the bucket.
+// RouteAny is like Route, but also supports tables without a bucket key, for which a chooses the
+// bucket.
 func (l *Layout) RouteAny(row []Value, s *Scratch, a *Assigners) (Route, error) {
 	if l.keys.bucket != nil {
 		return l.Route(row, s)

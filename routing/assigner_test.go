@@ -29,8 +29,7 @@ func mustAssign(t *testing.T, a *Assigners, p *LayoutPartition) int32 {
 	return b
 }
 
-// S65: round robin uses the buckets that have leaders, in turn.
-func TestS65_RoundRobin(t *testing.T) {
+func TestAssigners_RoundRobinUsesBucketsWithLeaders(t *testing.T) {
 	a, p := NewAssigners(RoundRobin, 7), ledBy(5, 4, 0, 2, 3)
 	var got []int32
 	for range 6 {
@@ -41,9 +40,8 @@ func TestS65_RoundRobin(t *testing.T) {
 	}
 }
 
-// S65: sticky uses one bucket for a batch and another for the next. It changes once, even if several callers
-// report the same full batch.
-func TestS65_Sticky(t *testing.T) {
+// Sticky mode switches buckets once per batch, even if several callers report the same full batch.
+func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
 	a, p := NewAssigners(Sticky, 7), ledBy(5, 4, 0, 2, 3)
 	for range 20 {
 		first := mustAssign(t, a, p)
@@ -66,8 +64,8 @@ func TestS65_Sticky(t *testing.T) {
 	}
 }
 
-// S65: a partition that was read again, or another partition, starts with its own buckets.
-func TestS65_ReadAgain(t *testing.T) {
+// A refreshed partition and a different partition each get fresh state.
+func TestAssigners_ResetOnRefresh(t *testing.T) {
 	a := NewAssigners(Sticky, 3)
 	old := ledBy(5, 4, 3)
 	if b := mustAssign(t, a, old); b != 3 {
@@ -75,7 +73,7 @@ func TestS65_ReadAgain(t *testing.T) {
 	}
 	again := ledBy(5, 4, 1)
 	if b := mustAssign(t, a, again); b != 1 {
-		t.Errorf("bucket %d of the old reading", b)
+		t.Errorf("got bucket %d from the stale metadata", b)
 	}
 	if b := mustAssign(t, a, ledBy(6, 2, 0)); b != 0 {
 		t.Errorf("bucket %d of another partition", b)
@@ -93,7 +91,7 @@ func TestS65_ReadAgain(t *testing.T) {
 	}
 }
 
-// The number of remembered partitions stays within its bound.
+// The number of tracked partitions stays within the limit.
 func TestAssigners_Bounded(t *testing.T) {
 	a := NewAssigners(RoundRobin, 1)
 	for id := range catalog.PartitionID(assignerLimit + 10) {
@@ -104,9 +102,9 @@ func TestAssigners_Bounded(t *testing.T) {
 	}
 }
 
-// S65: the bucket key determines the bucket of a row; for a table without one the assigner does.
-func TestS65_RouteAny(t *testing.T) {
-	w := newWorld(t)
+// The bucket key determines a row's bucket. If the table has none, the assigner does.
+func TestLayout_RouteAny(t *testing.T) {
+	w := newTestCatalog(t)
 	w.create("p")
 	a := NewAssigners(RoundRobin, 1)
 	keyed := w.layout()

@@ -8,24 +8,25 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ErrCountUnknown is returned when the bucket count of a row's partition could not be determined. The table's default
-// count is never used instead.
-var ErrCountUnknown = errors.New("routing: bucket count not known")
+// ErrCountUnknown is returned when the bucket count of a row's partition cannot be determined.
+// Routing never falls back to the table's default count.
+var ErrCountUnknown = errors.New("routing: unknown bucket count")
 
 // PartitionCount is the result of looking up the bucket count of a partition.
 type PartitionCount struct {
-	// Exists is false if the partition does not exist; Partition is then not set.
+	// Exists reports whether the partition exists. Partition is only set if it does.
 	Exists    bool
 	Partition PartitionBuckets
-	// Default is the bucket count that a partition created now would get.
+	// Default is the bucket count for newly created partitions.
 	Default int32
 }
 
-// CountSource looks up partitions in current metadata. Its methods must not wait for another writer to create a
-// partition, because that writer may be downstream of the caller. Channels does not pause between attempts; the
-// source may.
+// CountSource looks up partitions in the current metadata. Its methods must not wait for another
+// writer to create a partition, because that writer may be downstream of the caller. Channels
+// retries without a delay, so any backoff is up to the implementation.
 type CountSource interface {
-	// Lookup finds a partition by name; for a table without partitions, the empty name finds the whole table.
+	// Lookup returns the partition with the given name. For an unpartitioned table, the empty name
+	// refers to the whole table.
 	Lookup(ctx context.Context, partition string) (PartitionCount, error)
 	// Create creates a partition if it does not exist, and returns it with its actual count. Channels calls it only in
 	// strict mode.
@@ -37,19 +38,22 @@ type ChannelConfig struct {
 	Keys     *TableKeys
 	Channels int32
 	Source   CountSource
-	// Attempts is how often Channels calls a failing Source for one row, 3 by default.
+	// Attempts is the maximum number of Source lookups for one row. The default is 3.
 	Attempts int
-	// MaxPartitions bounds the partitions that are remembered, 100,000 by default. Beyond it all are forgotten and
-	// looked up again.
+	// MaxPartitions is the maximum number of cached partitions. When the limit is reached, the
+	// whole cache is cleared. The default is 100,000.
 	MaxPartitions int
-	// Strict creates a missing partition before its first row is sent, so that even that row goes to the permanent
-	// owner of its bucket. Without Strict, rows of a missing partition are distributed by the table's current count:
-	// if the table is rescaled before the partition is created, the same key may use two channels.
+	// Strict creates a missing partition before its first row is sent, so that every row goes to
+	// the permanent owner of its bucket. Without Strict, rows of a missing partition are
+	// distributed using the table's current bucket count. If the table is rescaled before the
+	// partition is created, rows with the same key may then go to two channels.
 	Strict bool
 }
 
-// Channels computes the channel, or subtask, that each row goes to, so that exactly one channel writes each bucket.
-// It looks up a partition once and remembers its count, which never changes. It is used by one goroutine.
+// Channels maps each row to a channel (a writer subtask) so that exactly one channel writes to each
+// bucket. It looks up each partition once and caches the bucket count, which is immutable.
+//
+// Channels is not safe for concurrent use.
 type Channels struct {
 	cfg     ChannelConfig
 	shuffle Shuffle
@@ -58,14 +62,14 @@ type Channels struct {
 	key     []byte
 }
 
-// knownChannel is a partition that exists.
+// knownChannel is the cache entry for an existing partition.
 type knownChannel struct {
 	partition PartitionBuckets
 	ref       PartitionRef
 }
 
-// NewChannels returns a channel computer. Errors: ErrParallelism for Channels < 1, ErrNoBucketKey for a table whose rows
-// may go to any bucket.
+// NewChannels returns a Channels for cfg. It returns ErrParallelism if cfg.Channels is less than 1,
+// and ErrNoBucketKey if the table has no bucket key.
 func NewChannels(cfg ChannelConfig) (*Channels, error) {
 	s, err := NewShuffle(cfg.Channels)
 	if err != nil {
@@ -83,14 +87,16 @@ func NewChannels(cfg ChannelConfig) (*Channels, error) {
 	return &Channels{cfg: cfg, shuffle: s, known: map[string]knownChannel{}}, nil
 }
 
-// Channel returns the channel of a row:
+// Channel returns the channel for a row:
 //
-//   - If the partition exists, its own count is used, and remembered from then on.
-//   - If it does not exist, the count that it would get now is used but not remembered. In strict mode the partition is
-//     created first.
-//   - If the lookup fails in all attempts, the error is ErrCountUnknown with the last error. No other count is used.
+//   - If the row's partition exists, Channel uses and caches that partition's bucket count.
+//   - If it does not exist, Channel uses the count for new partitions without caching it. In strict
+//     mode, it creates the partition first.
+//   - If every lookup attempt fails, Channel returns an error that wraps ErrCountUnknown and the
+//     last lookup error. It does not fall back to another count.
 //
-// Other errors are those of the row: a *ColumnError, ErrArity. For a known partition it allocates nothing.
+// An invalid row causes a *ColumnError or ErrArity. Channel does not allocate if the partition is
+// cached.
 func (c *Channels) Channel(ctx context.Context, row []Value) (int32, error) {
 	c.name = c.name[:0]
 	if n := c.cfg.Keys.partition; n != nil {
@@ -119,7 +125,7 @@ func (c *Channels) find(ctx context.Context, name string) (knownChannel, error) 
 		if err := context.Cause(ctx); err != nil {
 			return knownChannel{}, fmt.Errorf("partition '%s': %w: %w", name, ErrCountUnknown, err)
 		}
-		p, exists, err := c.ask(ctx, name)
+		p, exists, err := c.lookup(ctx, name)
 		if err == nil && p.Count < 1 {
 			err = &BucketCountError{Count: p.Count}
 		}
@@ -139,7 +145,7 @@ func (c *Channels) find(ctx context.Context, name string) (knownChannel, error) 
 	return knownChannel{}, fmt.Errorf("partition '%s': %w after %d attempts: %w", name, ErrCountUnknown, c.cfg.Attempts, last)
 }
 
-func (c *Channels) ask(ctx context.Context, name string) (PartitionBuckets, bool, error) {
+func (c *Channels) lookup(ctx context.Context, name string) (PartitionBuckets, bool, error) {
 	a, err := c.cfg.Source.Lookup(ctx, name)
 	switch {
 	case err != nil:
@@ -161,12 +167,12 @@ func (c *Channels) remember(k knownChannel) {
 	c.known[k.partition.Name] = k
 }
 
-// Follow handles an event from a watch of the table, so that a partition that was dropped, or created again under its
-// name, is looked up again. Channels knows partitions by name only. Without Follow it would keep using the old count,
-// and after a rescale two writers could write to one bucket of the new partition.
+// Follow processes an event from a watch on the table and evicts partitions that were dropped or
+// recreated. The cache is keyed by partition name, so without Follow a recreated partition would
+// keep its old bucket count, and after a rescale two writers could write to the same bucket.
 //
-// nil stands for events that were missed: all partitions are looked up again. Call Follow(nil) for each snapshot of the
-// watch, and after a new watch has begun that does not continue the last one.
+// A nil event means that events were missed, and clears the cache. Call Follow(nil) for each watch
+// snapshot, and after starting a watch that does not resume the previous one.
 func (c *Channels) Follow(e *catalog.Event) {
 	if e == nil {
 		clear(c.known)
@@ -191,5 +197,6 @@ func (c *Channels) Follow(e *catalog.Event) {
 	}
 }
 
-// Forget drops a remembered partition. Call it when a refusal reports that the partition was dropped.
+// Forget evicts a partition from the cache. Call it when a request is rejected because the
+// partition was dropped.
 func (c *Channels) Forget(name string) { delete(c.known, name) }

@@ -9,16 +9,17 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// worldSource looks up partitions in a catalog, after a set number of failures.
-type worldSource struct {
-	w              *world
+// catalogSource is a CountSource backed by a test catalog. It can be set to fail a number of
+// lookups first.
+type catalogSource struct {
+	w              *testCatalog
 	failures       int
 	calls, creates int
 }
 
 var errDown = errors.New("metadata is down")
 
-func (s *worldSource) Lookup(_ context.Context, name string) (PartitionCount, error) {
+func (s *catalogSource) Lookup(_ context.Context, name string) (PartitionCount, error) {
 	if s.calls++; s.failures > 0 {
 		s.failures--
 		return PartitionCount{}, errDown
@@ -31,14 +32,14 @@ func (s *worldSource) Lookup(_ context.Context, name string) (PartitionCount, er
 	return out, nil
 }
 
-func (s *worldSource) Create(ctx context.Context, name string) (PartitionBuckets, error) {
+func (s *catalogSource) Create(ctx context.Context, name string) (PartitionBuckets, error) {
 	s.creates++
 	s.w.create(name)
 	a, err := s.Lookup(ctx, name)
 	return a.Partition, err
 }
 
-func newChannels(t *testing.T, s *worldSource, channels int32, strict bool) *Channels {
+func newChannels(t *testing.T, s *catalogSource, channels int32, strict bool) *Channels {
 	t.Helper()
 	c, err := NewChannels(ChannelConfig{Keys: s.w.layout().Keys(), Channels: channels, Source: s, Strict: strict})
 	if err != nil {
@@ -60,7 +61,7 @@ func channelsOf(t *testing.T, c *Channels, dt string) (out [40]int32) {
 }
 
 // owners returns the owners of the buckets to which keys 1..40 belong.
-func owners(t *testing.T, w *world, channels int32, dt string) (out [40]int32) {
+func owners(t *testing.T, w *testCatalog, channels int32, dt string) (out [40]int32) {
 	t.Helper()
 	s := mustShuffle(t, channels)
 	for i := range out {
@@ -73,14 +74,14 @@ func owners(t *testing.T, w *world, channels int32, dt string) (out [40]int32) {
 	return out
 }
 
-// Each row goes to the owner of its bucket by the partition's own count, also if the table's new count is not a
-// multiple of it.
+// Each row goes to the owner of its bucket under the partition's own count, even if the table's new
+// count is not a multiple of that count.
 func TestChannels_OwnCount(t *testing.T) {
 	for _, tt := range []struct{ from, to, channels int32 }{{4, 6, 4}, {3, 4, 2}, {3, 6, 2}, {8, 3, 3}} {
-		w := newWorld(t)
+		w := newTestCatalog(t)
 		w.must(catalog.RescaleTable{Table: "d.t", Buckets: tt.from})
 		w.create("20260901")
-		src := &worldSource{w: w}
+		src := &catalogSource{w: w}
 		c := newChannels(t, src, tt.channels, false)
 		w.must(catalog.RescaleTable{Table: "d.t", Buckets: tt.to})
 		w.create("20260902")
@@ -92,12 +93,11 @@ func TestChannels_OwnCount(t *testing.T) {
 	}
 }
 
-// S98: rows of a partition that does not exist yet are distributed by the table's current count, which is not
-// remembered.
-func TestS98_NotThereYet(t *testing.T) {
-	w := newWorld(t)
+// Rows of a missing partition are distributed using the table's current count, which is not cached.
+func TestChannels_MissingPartitionIsNotCached(t *testing.T) {
+	w := newTestCatalog(t)
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
-	src := &worldSource{w: w}
+	src := &catalogSource{w: w}
 	c := newChannels(t, src, 4, false)
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
 	early := channelsOf(t, c, "p")
@@ -106,7 +106,7 @@ func TestS98_NotThereYet(t *testing.T) {
 	}
 	w.create("p")
 	if got := channelsOf(t, c, "p"); got != early || got != owners(t, w, 4, "p") {
-		t.Errorf("after the creation %v, before %v", got, early)
+		t.Errorf("channels after creation = %v, before = %v", got, early)
 	}
 	channelsOf(t, c, "q")
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 7})
@@ -116,10 +116,11 @@ func TestS98_NotThereYet(t *testing.T) {
 	}
 }
 
-// S98, strict: even the first row goes to the permanent owner of its bucket, also if a rescale follows.
-func TestS98_Strict(t *testing.T) {
-	w := newWorld(t)
-	src := &worldSource{w: w}
+// In strict mode, even the first row goes to the permanent owner of its bucket, regardless of later
+// rescales.
+func TestChannels_StrictCreatesPartition(t *testing.T) {
+	w := newTestCatalog(t)
+	src := &catalogSource{w: w}
 	c := newChannels(t, src, 4, true)
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
 	early := channelsOf(t, c, "p")
@@ -129,11 +130,12 @@ func TestS98_Strict(t *testing.T) {
 	}
 }
 
-// S99: fewer failures than Attempts are retried, more are an error. The table's count is never used instead.
-func TestS99_MetadataFailure(t *testing.T) {
-	w := newWorld(t)
+// A failed lookup is retried up to Attempts times and then returns an error. Channels never falls
+// back to the table's count.
+func TestChannels_RetriesFailedLookup(t *testing.T) {
+	w := newTestCatalog(t)
 	w.create("p")
-	src := &worldSource{w: w, failures: 2}
+	src := &catalogSource{w: w, failures: 2}
 	c := newChannels(t, src, 4, false)
 	if _, err := c.Channel(t.Context(), row(1, "p")); err != nil || src.calls != 3 {
 		t.Errorf("%d calls, %v", src.calls, err)
@@ -145,13 +147,13 @@ func TestS99_MetadataFailure(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := c.Channel(ctx, row(1, "q")); !errors.Is(err, ErrCountUnknown) || !errors.Is(err, context.Canceled) {
-		t.Errorf("cancelled: %v", err)
+		t.Errorf("canceled: %v", err)
 	}
 }
 
-// S99: an impossible bucket count is handled like a failed lookup.
-func TestS99_ImpossibleCount(t *testing.T) {
-	c, err := NewChannels(ChannelConfig{Keys: newWorld(t).layout().Keys(), Channels: 4, Source: noCount{}})
+// An impossible bucket count is handled like a failed lookup.
+func TestChannels_InvalidCount(t *testing.T) {
+	c, err := NewChannels(ChannelConfig{Keys: newTestCatalog(t).layout().Keys(), Channels: 4, Source: noCount{}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -160,7 +162,7 @@ func TestS99_ImpossibleCount(t *testing.T) {
 	}
 }
 
-// noCount is a source that knows partitions without buckets.
+// noCount is a CountSource whose partitions have no buckets.
 type noCount struct{}
 
 func (noCount) Lookup(_ context.Context, name string) (PartitionCount, error) {
@@ -171,11 +173,11 @@ func (noCount) Create(context.Context, string) (PartitionBuckets, error) {
 	return PartitionBuckets{}, errDown
 }
 
-// S100: a million rows of one partition cause one lookup, and later rows allocate nothing.
-func TestS100_OneLookup(t *testing.T) {
-	w := newWorld(t)
+// A million rows of one partition cause one lookup, and later rows allocate nothing.
+func TestChannels_CachesLookup(t *testing.T) {
+	w := newTestCatalog(t)
 	w.create("p")
-	src := &worldSource{w: w}
+	src := &catalogSource{w: w}
 	c := newChannels(t, src, 4, false)
 	values := row(1, "p")
 	for i := range 1_000_000 {
@@ -190,11 +192,11 @@ func TestS100_OneLookup(t *testing.T) {
 	}
 }
 
-// The number of remembered partitions stays within its bound. Forgotten partitions are looked up again, and their rows
-// get the same channels.
+// The cache stays within its limit. Evicted partitions are looked up again, and their rows get the
+// same channels.
 func TestChannels_Bounded(t *testing.T) {
-	w := newWorld(t)
-	src := &worldSource{w: w}
+	w := newTestCatalog(t)
+	src := &catalogSource{w: w}
 	c, err := NewChannels(ChannelConfig{Keys: w.layout().Keys(), Channels: 4, Source: src, MaxPartitions: 3})
 	if err != nil {
 		t.Fatal(err)
@@ -215,13 +217,13 @@ func TestChannels_Bounded(t *testing.T) {
 	}
 }
 
-// After the event of the watch, a partition or table that was dropped and created again is looked up again. Older
-// events change nothing.
+// A watch event for a dropped or recreated partition or table evicts the cache entry. Older events
+// have no effect.
 func TestChannels_Follow(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	first := w.event(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	w.create("q")
-	src := &worldSource{w: w}
+	src := &catalogSource{w: w}
 	c := newChannels(t, src, 4, false)
 	channelsOf(t, c, "p")
 	channelsOf(t, c, "q")
@@ -231,7 +233,7 @@ func TestChannels_Follow(t *testing.T) {
 	again := w.event(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	c.Follow(created)
 	if len(c.known) != 2 {
-		t.Errorf("%d partitions are known after one that was not asked for", len(c.known))
+		t.Errorf("%d partitions cached after an event for an unused partition", len(c.known))
 	}
 	c.Follow(dropped)
 	if got := channelsOf(t, c, "p"); got != owners(t, w, 4, "p") || src.calls != 3 {
@@ -241,7 +243,7 @@ func TestChannels_Follow(t *testing.T) {
 	c.Follow(again)
 	c.Follow(first)
 	if channelsOf(t, c, "p"); src.calls != 3 {
-		t.Errorf("what is known already was looked up again")
+		t.Errorf("a cached partition was looked up again")
 	}
 	w.drop("q")
 	c.Follow(w.event(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "q"}}}})) // the drop was missed
@@ -260,12 +262,12 @@ func TestChannels_Follow(t *testing.T) {
 	}
 	c.Follow(w.event(catalog.DropTable{Table: "d.t"}))
 	if len(c.known) != 0 {
-		t.Errorf("%d partitions are known of a table that was dropped", len(c.known))
+		t.Errorf("%d partitions still cached after the table was dropped", len(c.known))
 	}
 }
 
 // event applies a command and returns its event.
-func (w *world) event(c catalog.Command) *catalog.Event {
+func (w *testCatalog) event(c catalog.Command) *catalog.Event {
 	w.t.Helper()
 	w.rev++
 	r, e := w.b.Apply(w.rev, catalog.Envelope{Wall: 1}, c)
@@ -275,9 +277,9 @@ func (w *world) event(c catalog.Command) *catalog.Event {
 	return e
 }
 
-// NewChannels refuses a configuration without channels, and a table without a bucket key.
-func TestNewChannels_Refused(t *testing.T) {
-	if _, err := NewChannels(ChannelConfig{Keys: newWorld(t).layout().Keys()}); !errors.Is(err, ErrParallelism) {
+// NewChannels rejects a configuration without channels, and a table without a bucket key.
+func TestNewChannels_InvalidConfig(t *testing.T) {
+	if _, err := NewChannels(ChannelConfig{Keys: newTestCatalog(t).layout().Keys()}); !errors.Is(err, ErrParallelism) {
 		t.Errorf("no channels: %v", err)
 	}
 }

@@ -6,8 +6,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// appendCompacted writes the key format of Fluss and Lance: the columns one after the other, without header, null
-// bits or padding. The key of the first columns is a prefix of the whole key.
+// appendCompacted appends a key in the Fluss and Lance format, which concatenates the columns
+// without a header, null bits or padding. The encoding of the leading columns is therefore a prefix
+// of the full key.
 func (e *KeyEncoder) appendCompacted(dst []byte, row []Value) ([]byte, error) {
 	start := len(dst)
 	for i := range e.cols {
@@ -32,18 +33,18 @@ func (e *KeyEncoder) appendCompacted(dst []byte, row []Value) ([]byte, error) {
 		case catalog.BinaryType, catalog.BytesType:
 			dst = binary.AppendUvarint(dst, uint64(len(v.b)))
 			dst = append(dst, v.b...)
-		default: // the types whose values have bounded size
-			if v.fault(c) != "" {
+		default: // types that need validation
+			if v.violation(c) != "" {
 				return dst[:start], e.reject(i, v)
 			}
-			dst = appendCompactedBounded(dst, c, v)
+			dst = appendCompactedValidated(dst, c, v)
 		}
 	}
 	return dst, nil
 }
 
-// appendCompactedBounded writes a value that the caller has checked.
-func appendCompactedBounded(dst []byte, c *keyColumn, v *Value) []byte {
+// appendCompactedValidated appends a value that the caller has already validated.
+func appendCompactedValidated(dst []byte, c *keyColumn, v *Value) []byte {
 	switch c.kind {
 	case catalog.CharType, catalog.StringType:
 		dst = binary.AppendUvarint(dst, uint64(len(v.s)))
@@ -67,9 +68,9 @@ func appendCompactedBounded(dst []byte, c *keyColumn, v *Value) []byte {
 	}
 }
 
-// compactedBound returns the maximum length of keys without their texts and bytes, and the positions of texts and bytes
-// in the row. It returns 0 if that length is above shortKey.
-func compactedBound(cols []keyColumn) (n int, text []int) {
+// compactedMaxLen returns the maximum key length excluding the contents of string and binary
+// columns, and the row indexes of those columns. It returns 0 if the length exceeds shortKey.
+func compactedMaxLen(cols []keyColumn) (n int, text []int) {
 	for i := range cols {
 		switch c := &cols[i]; c.kind {
 		case catalog.CharType, catalog.StringType, catalog.BinaryType, catalog.BytesType:

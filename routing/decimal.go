@@ -9,11 +9,11 @@ import (
 // maxDecimalPrecision is the maximum number of digits of a DECIMAL.
 const maxDecimalPrecision = 38
 
-// compactDecimalPrecision is the largest precision whose unscaled values all fit an int64; above it every format
-// encodes decimals as bytes.
+// compactDecimalPrecision is the largest precision whose unscaled values always fit in an int64.
+// Every format encodes decimals of higher precision as bytes.
 const compactDecimalPrecision = 18
 
-// pow10 holds the powers of ten that fit a uint64.
+// pow10 contains the powers of ten that fit in a uint64.
 var pow10 = [20]uint64{
 	1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19,
 }
@@ -34,7 +34,7 @@ func (d int128) neg() int128 {
 	return int128{hi: int64(hi), lo: lo}
 }
 
-// abs returns the absolute value. For the smallest number it is 2^127, which needs the unsigned high half.
+// abs returns the absolute value of d. The high half is unsigned because the result can be 2^127.
 func (d int128) abs() (hi, lo uint64) {
 	if d.hi < 0 {
 		d = d.neg()
@@ -42,7 +42,7 @@ func (d int128) abs() (hi, lo uint64) {
 	return uint64(d.hi), d.lo
 }
 
-// fits reports whether d has at most precision decimal digits, 1..38.
+// fits reports whether d has at most precision decimal digits. Valid precisions are 1 to 38.
 func (d int128) fits(precision int) bool {
 	hi, lo := d.abs()
 	if precision < len(pow10) {
@@ -55,8 +55,8 @@ func (d int128) fits(precision int) bool {
 	return hi < limitHi || hi == limitHi && lo < limitLo
 }
 
-// minimal writes d as big-endian two's complement of the fewest bytes that keep the sign, as Java's
-// BigInteger.toByteArray does, at the end of buf and returns them.
+// minimal returns the shortest big-endian two's complement encoding of d, like Java's
+// BigInteger.toByteArray. The result is a suffix of buf.
 func (d int128) minimal(buf *[16]byte) []byte {
 	binary.BigEndian.PutUint64(buf[:8], uint64(d.hi))
 	binary.BigEndian.PutUint64(buf[8:], d.lo)

@@ -7,29 +7,29 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// KeyEncoder turns the key columns of a row into the bytes of one Format. It is immutable and may be used by any
-// number of goroutines at once.
+// KeyEncoder encodes the key columns of a row in a given Format. It is immutable and safe for
+// concurrent use.
 type KeyEncoder struct {
 	format Format
 	cols   []keyColumn
 	width  rowWidth
 	fixed  int   // Paimon: size of null bits and slots
-	bound  int   // Fluss: maximum length of a key without its texts and bytes; 0: above shortKey
-	text   []int // indexes in the row of texts and bytes
+	maxLen int   // Fluss: maximum key length excluding string and binary data; 0 if above shortKey
+	text   []int // row indexes of the string and binary columns
 }
 
-// rowWidth is the number of values that a row may have.
+// rowWidth is the allowed range for the number of values in a row.
 type rowWidth struct{ least, most int }
 
 func (w rowWidth) fits(row []Value) bool { return len(row) >= w.least && len(row) <= w.most }
 
-// shortKey is the maximum length of keys that RouteShort computes without a buffer from the caller.
+// shortKey is the maximum key length that RouteShort can encode without a caller-supplied buffer.
 const shortKey = 64
 
-// keyColumn is a column compiled for encoding: the fields the inner loops read come first.
+// keyColumn is a column prepared for encoding. The fields used by the inner loops come first.
 type keyColumn struct {
-	kind  catalog.TypeRoot // of the column
-	value catalog.TypeRoot // of the values it holds
+	kind  catalog.TypeRoot // column type
+	value catalog.TypeRoot // expected Value kind
 	wide  bool             // DECIMAL above 18 digits, TIMESTAMP above milliseconds
 	src   int              // index of the value in the row
 
@@ -38,13 +38,16 @@ type keyColumn struct {
 	catalog.Column
 }
 
-// NewKeyEncoder returns an encoder for rows that hold exactly the key columns in key order: bucket key order, not
-// column order.
+// NewKeyEncoder returns an encoder for rows that consist of exactly the key columns, in bucket key
+// order rather than table column order.
 //
-// A key has at least one column, no nested type and, for Iceberg, exactly one column: otherwise ErrKeyColumns or a
-// *ColumnError with ErrUnsupportedType. Iceberg does not support BOOLEAN, TINYINT, SMALLINT and TIMESTAMP_LTZ. Hudi
-// does not support BINARY and BYTES. Its text of FLOAT and DOUBLE depends on the version of the JVM, so these are
-// refused as well.
+// It returns ErrKeyColumns if key is empty, or if an Iceberg key has more than one column. It
+// returns a *ColumnError wrapping ErrUnsupportedType for the following column types:
+//
+//   - All formats: nested types.
+//   - Iceberg: BOOLEAN, TINYINT, SMALLINT and TIMESTAMP_LTZ.
+//   - Hudi: BINARY and BYTES, and also FLOAT and DOUBLE, whose string form depends on the JVM
+//     version.
 func NewKeyEncoder(f Format, key []catalog.Column) (*KeyEncoder, error) {
 	src := make([]int, len(key))
 	for i := range src {
@@ -66,7 +69,7 @@ func newKeyEncoder(f Format, key []catalog.Column, src []int, width rowWidth) (*
 		for i, c := range key {
 			names[i] = c.Name
 		}
-		return nil, fmt.Errorf("%w: an iceberg key has exactly one column, not %d: %s",
+		return nil, fmt.Errorf("%w: an iceberg key must have exactly one column, got %d: %s",
 			ErrKeyColumns, len(key), strings.Join(names, ", "))
 	}
 	e := &KeyEncoder{format: f, cols: make([]keyColumn, len(key)), width: width}
@@ -75,13 +78,13 @@ func newKeyEncoder(f Format, key []catalog.Column, src []int, width rowWidth) (*
 		if !f.supports(c.Type.Root()) {
 			return nil, &ColumnError{
 				Format: f.String(), Column: c.Name, Position: i, Type: c.Type, Err: ErrUnsupportedType,
-				Bound: f.unsupportedReason(c.Type.Root()),
+				Reason: f.unsupportedReason(c.Type.Root()),
 			}
 		}
 		e.cols[i] = compileColumn(c, src[i])
 	}
 	if f == FormatFluss {
-		e.bound, e.text = compactedBound(e.cols)
+		e.maxLen, e.text = compactedMaxLen(e.cols)
 	}
 	return e, nil
 }
@@ -121,11 +124,11 @@ func (f Format) unsupportedReason(k catalog.TypeRoot) string {
 	case k >= catalog.ArrayType:
 		return "nested types cannot be keys"
 	case f == FormatHudi && (k == catalog.FloatType || k == catalog.DoubleType):
-		return "its text depends on the version of the JVM"
+		return "its string form depends on the JVM version"
 	case f == FormatHudi:
-		return "it has no reproducible text"
+		return "it has no deterministic string form"
 	default:
-		return "the format has no form for it"
+		return "the format cannot encode this type"
 	}
 }
 
@@ -141,13 +144,13 @@ func (e *KeyEncoder) Columns() []catalog.Column {
 	return cols
 }
 
-// Append appends the key of row to dst and returns the longer slice, as append does. It does not keep row or dst, and
-// does not change row. With enough capacity in dst it allocates only if it fails. On an error dst is returned with
-// its old length.
+// Append appends the key of row to dst and returns the extended slice. It does not retain row or
+// dst, and does not modify row. If dst has enough capacity, a successful call does not allocate. On
+// error, dst is returned with its original length.
 //
-// Errors: ErrArity; otherwise a *ColumnError with ErrNullKey (fluss, lance, iceberg; paimon and hudi if the column is NOT
-// NULL),
-// ErrValueKind, ErrValueRange, or ErrReservedValue (hudi).
+// Append returns ErrArity if row has the wrong number of values. For an invalid value, it returns a
+// *ColumnError that wraps ErrValueKind, ErrValueRange, ErrReservedValue (Hudi only) or ErrNullKey.
+// Paimon and Hudi reject nulls only in NOT NULL columns; the other formats always reject them.
 func (e *KeyEncoder) Append(dst []byte, row []Value) ([]byte, error) {
 	if !e.width.fits(row) {
 		return dst, fmt.Errorf("%w: %d values for %d columns", ErrArity, len(row), e.width.least)
@@ -164,8 +167,9 @@ func (e *KeyEncoder) Append(dst []byte, row []Value) ([]byte, error) {
 	}
 }
 
-// Bucket appends the key of row to dst, which may be nil or a scratch buffer, and returns the bucket of that key among
-// count buckets together with the longer slice. It fails as Append and Format.Bucket do.
+// Bucket appends the key of row to dst, which may be nil or a scratch buffer. It returns the key's
+// bucket in the range [0, count) and the extended slice. It returns the same errors as Append and
+// Format.Bucket.
 func (e *KeyEncoder) Bucket(dst []byte, row []Value, count int32) (int32, []byte, error) {
 	start := len(dst)
 	dst, err := e.Append(dst, row)
@@ -176,8 +180,8 @@ func (e *KeyEncoder) Bucket(dst []byte, row []Value, count int32) (int32, []byte
 	return bucket, dst, err
 }
 
-// reject returns the error for a value v that cannot be encoded as key column i. It is called only after a value
-// was found to be null, of a wrong kind or out of range.
+// reject returns the error for a value that cannot be encoded as key column i. The caller must have
+// determined that v is null, of the wrong kind or out of range.
 func (e *KeyEncoder) reject(i int, v *Value) error {
 	return rejectValue(e.format.String(), i, &e.cols[i], v)
 }
@@ -189,10 +193,10 @@ func rejectValue(format string, i int, c *keyColumn, v *Value) error {
 		err.Err = ErrNullKey
 	case v.kind != c.value:
 		err.Err = ErrValueKind
-		err.Bound = "a value of kind " + v.kind.String() + " was given"
+		err.Reason = "a value of kind " + v.kind.String() + " was given"
 	default:
 		err.Err = ErrValueRange
-		err.Bound = v.fault(c)
+		err.Reason = v.violation(c)
 	}
 	return err
 }

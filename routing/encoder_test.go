@@ -30,7 +30,8 @@ type encoderRow struct {
 	Hudi    *encoded          `json:"hudi"`
 }
 
-// columns names the columns a, b, c... as the original run did.
+// columns returns the key columns, named a, b, c and so on as in the Fluss run that generated the
+// vectors.
 func (r *encoderRow) columns(t *testing.T) []catalog.Column {
 	t.Helper()
 	cols := make([]catalog.Column, len(r.Types))
@@ -40,8 +41,9 @@ func (r *encoderRow) columns(t *testing.T) []catalog.Column {
 	return cols
 }
 
-// hudiFloatRows are the rows of key_encoders.json, by index, for which the original computes a Hudi key with a FLOAT or
-// DOUBLE column. That key depends on how the JVM prints numbers, so Stave refuses such columns.
+// hudiFloatRows contains the indexes of the rows in key_encoders.json for which Fluss computes a
+// Hudi key from a FLOAT or DOUBLE column. Stave rejects these columns because the key depends on
+// how the JVM formats numbers.
 var hudiFloatRows = map[int]string{
 	19:  "FLOAT",
 	20:  "FLOAT",
@@ -75,11 +77,12 @@ var hudiFloatRows = map[int]string{
 	255: "DATE, TIMESTAMP_LTZ(3), DOUBLE, BIGINT, CHAR(5)",
 }
 
-// S61: every row of key_encoders.json, for all formats, bytes and buckets. Where the original throws, a typed error is
-// returned. The only deliberate difference are Hudi keys with FLOAT and DOUBLE columns, which are refused.
-func TestS61_KeyEncoderVectors(t *testing.T) {
+// The key bytes and buckets match every row of key_encoders.json in all formats. Where Fluss throws
+// an exception, the encoder returns a typed error. The only intentional difference is that FLOAT
+// and DOUBLE are rejected in Hudi keys.
+func TestKeyEncoder_Vectors(t *testing.T) {
 	file := readVectors[encoderRow](t, "key_encoders.json", 264)
-	checked, refused := 0, 0
+	checked, rejected := 0, 0
 	for n, r := range file.Rows {
 		cols := r.columns(t)
 		row := make([]Value, len(cols))
@@ -101,7 +104,7 @@ func TestS61_KeyEncoderVectors(t *testing.T) {
 			case f == FormatHudi && deviates:
 				_, err := NewKeyEncoder(f, cols)
 				if wantError(t, err, ErrUnsupportedType) {
-					refused++
+					rejected++
 				}
 				continue
 			}
@@ -109,8 +112,8 @@ func TestS61_KeyEncoderVectors(t *testing.T) {
 			checked++
 		}
 	}
-	if want := 4*264 + 179 - len(hudiFloatRows); checked != want || refused != len(hudiFloatRows) {
-		t.Errorf("%d encodings and %d refusals were checked, want %d and %d", checked, refused, want, len(hudiFloatRows))
+	if want := 4*264 + 179 - len(hudiFloatRows); checked != want || rejected != len(hudiFloatRows) {
+		t.Errorf("%d encodings and %d rejections were checked, want %d and %d", checked, rejected, want, len(hudiFloatRows))
 	}
 }
 
@@ -122,7 +125,7 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 		key, err = e.Append(nil, row)
 	}
 	if want.Key == nil {
-		checkRefusal(t, f, err, want.Err)
+		checkRejection(t, f, err, want.Err)
 		return
 	}
 	if err != nil || hex.EncodeToString(key) != *want.Key {
@@ -146,9 +149,9 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 	}
 }
 
-// checkRefusal compares an error with the exception of the original: its class and, if the exception has them, the
-// column, the position and the type.
-func checkRefusal(t *testing.T, f Format, err error, exception string) {
+// checkRejection compares an error with the Fluss exception: its class and, if present, the column,
+// position and type.
+func checkRejection(t *testing.T, f Format, err error, exception string) {
 	t.Helper()
 	var want error
 	switch {
@@ -159,7 +162,7 @@ func checkRefusal(t *testing.T, f Format, err error, exception string) {
 	case strings.Contains(exception, "',', which is Hudi's"), strings.Contains(exception, "reserved record-key placeholder"):
 		want = ErrReservedValue
 	default:
-		t.Errorf("no error is expected for %q", exception)
+		t.Errorf("unrecognized Fluss exception %q", exception)
 		return
 	}
 	var column *ColumnError
@@ -168,17 +171,17 @@ func checkRefusal(t *testing.T, f Format, err error, exception string) {
 		return
 	}
 	_, named, ok := strings.Cut(exception, "field '")
-	float := column.Type.Root() == catalog.FloatType || column.Type.Root() == catalog.DoubleType // refused by Stave only, before the original's error
+	float := column.Type.Root() == catalog.FloatType || column.Type.Root() == catalog.DoubleType // Stave rejects this column before reaching the one that Fluss rejects
 	if ok && !float && !strings.HasPrefix(named, column.Column+"'") {
-		t.Errorf("column %q is named for %q", column.Column, exception)
+		t.Errorf("error reports column %q, but the exception is %q", column.Column, exception)
 	}
 	_, typed, ok := strings.Cut(exception, "with type ")
 	if ok && strings.ReplaceAll(typed, ", ", ",") != string(column.Type)+"." {
-		t.Errorf("type %s is named for %q", column.Type, exception)
+		t.Errorf("error reports type %s, but the exception is %q", column.Type, exception)
 	}
 }
 
-// A null in a NOT NULL key column is refused in every format, except where upstream computes a bucket for such rows.
+// A null in a NOT NULL key column is rejected in every format, except where upstream computes a bucket for such rows.
 func TestKeyEncoder_NullInNotNull(t *testing.T) {
 	for _, f := range []Format{FormatFluss, FormatPaimon, FormatIceberg, FormatHudi, FormatLance} {
 		for _, typ := range []string{"INT", "BIGINT", "STRING", "DATE"} {
@@ -194,8 +197,8 @@ func TestKeyEncoder_NullInNotNull(t *testing.T) {
 	}
 }
 
-// The errors of NewKeyEncoder name the column and what would be accepted.
-func TestNewKeyEncoder_Refusals(t *testing.T) {
+// NewKeyEncoder errors identify the column and the violated constraint.
+func TestNewKeyEncoder_Errors(t *testing.T) {
 	col := func(s string) catalog.Column { return catalog.Column{Name: "k", Type: mustType(t, s)} }
 	tests := []struct {
 		name   string
@@ -205,7 +208,7 @@ func TestNewKeyEncoder_Refusals(t *testing.T) {
 		text   string
 	}{
 		{"no column", FormatFluss, nil, ErrKeyColumns, "at least one column"},
-		{"iceberg two columns", FormatIceberg, []catalog.Column{col("INT"), col("INT")}, ErrKeyColumns, "exactly one column, not 2: k, k"},
+		{"iceberg two columns", FormatIceberg, []catalog.Column{col("INT"), col("INT")}, ErrKeyColumns, "exactly one column, got 2: k, k"},
 		{"array", FormatFluss, []catalog.Column{col("ARRAY<INT>")}, ErrUnsupportedType, "nested"},
 		{"map", FormatPaimon, []catalog.Column{col("MAP<INT, INT>")}, ErrUnsupportedType, "nested"},
 		{"row", FormatLance, []catalog.Column{col("ROW<a INT>")}, ErrUnsupportedType, "nested"},
@@ -220,13 +223,14 @@ func TestNewKeyEncoder_Refusals(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			_, err := NewKeyEncoder(tt.format, tt.key)
 			if wantError(t, err, tt.want) && !strings.Contains(err.Error(), tt.text) {
-				t.Errorf("error %q does not say %q", err, tt.text)
+				t.Errorf("error %q does not contain %q", err, tt.text)
 			}
 		})
 	}
 }
 
-// Every format refuses values that do not fit their column, and keeps the earlier content of the buffer.
+// Every format rejects values that are invalid for their column, and preserves the existing
+// contents of the buffer.
 func TestKeyEncoder_Append_BadValues(t *testing.T) {
 	tests := []struct {
 		name  string
@@ -236,7 +240,7 @@ func TestKeyEncoder_Append_BadValues(t *testing.T) {
 	}{
 		{"int in bigint", "BIGINT", Int(1), ErrValueKind},
 		{"text in bytes", "STRING", Bytes([]byte("x")), ErrValueKind},
-		{"not UTF-8", "STRING", String("a\xff"), ErrValueRange},
+		{"invalid UTF-8", "STRING", String("a\xff"), ErrValueRange},
 		{"surrogate half", "CHAR(3)", String("\xed\xa0\x80"), ErrValueRange},
 		{"time before midnight", "TIME", TimeOfDay(-1), ErrValueRange},
 		{"time of 24 h", "TIME(3)", TimeOfDay(86_400_000), ErrValueRange},
@@ -254,8 +258,8 @@ func TestKeyEncoder_Append_BadValues(t *testing.T) {
 				}
 				got, err := e.Append([]byte("kept"), []Value{tt.value})
 				var column *ColumnError
-				if wantError(t, err, tt.want) && (!errors.As(err, &column) || column.Bound == "") {
-					t.Errorf("%s: error %v names no bound", f, err)
+				if wantError(t, err, tt.want) && (!errors.As(err, &column) || column.Reason == "") {
+					t.Errorf("%s: error %v has no reason", f, err)
 				}
 				if string(got) != "kept" {
 					t.Errorf("%s: buffer %q", f, got)
@@ -278,7 +282,7 @@ func mustDecimal(t testing.TB, s string) Value {
 	return v
 }
 
-// A row with a wrong number of values is refused.
+// A row with a wrong number of values is rejected.
 func TestKeyEncoder_Append_Arity(t *testing.T) {
 	e, err := NewKeyEncoder(FormatFluss, []catalog.Column{{Name: "k", Type: "INT"}})
 	if err != nil {

@@ -5,9 +5,10 @@ import (
 	"fmt"
 )
 
-// Enumerate returns every partition of a table with its own count, in order of ids, for Buckets. It never returns only
-// some of them. Errors: ErrPartialLayout unless the layout is complete, catalog.ErrStaleMetadata if the count of a
-// partition is not known.
+// Enumerate returns all partitions of the table with their bucket counts, ordered by ID, in the
+// form that Buckets expects. It never returns a partial list: it returns ErrPartialLayout if the
+// layout is incomplete, and catalog.ErrStaleMetadata if the bucket count of any partition is
+// unknown.
 func (l *Layout) Enumerate() ([]PartitionBuckets, error) {
 	list, err := l.Partitions()
 	if err != nil {
@@ -23,7 +24,8 @@ func (l *Layout) Enumerate() ([]PartitionBuckets, error) {
 	return out, nil
 }
 
-// TableBuckets returns every bucket of the table, partition by partition. Errors are those of Enumerate.
+// TableBuckets returns all buckets of the table, grouped by partition. It returns the same errors
+// as Enumerate.
 func (l *Layout) TableBuckets() ([]TableBucket, error) {
 	list, err := l.Enumerate()
 	if err != nil {
@@ -36,9 +38,10 @@ func (l *Layout) TableBuckets() ([]TableBucket, error) {
 	return out, nil
 }
 
-// BucketCount returns the count a writer of a partition must use, by name, or of the whole table for the empty name of a
-// table without partitions. It never returns the table's count for a partition. Errors: *UnknownPartitionError,
-// catalog.ErrStaleMetadata.
+// BucketCount returns the bucket count that writers must use for the named partition. For an
+// unpartitioned table, pass the empty name. It never falls back to the table's default count: it
+// returns an *UnknownPartitionError if the partition is not in the layout, and
+// catalog.ErrStaleMetadata if its count is unknown.
 func (l *Layout) BucketCount(partition string) (int32, error) {
 	p, ok := l.Partition(partition)
 	if !ok {
@@ -47,9 +50,10 @@ func (l *Layout) BucketCount(partition string) (int32, error) {
 	return p.Count, p.Err
 }
 
-// CheckLakeBucket refuses a bucket id from a lake that its partition does not have: such a split was written with
-// another count, and its rows would be joined with those of another bucket. Errors: those of BucketCount, and a
-// *BucketRangeError, wrapped with table and partition.
+// CheckLakeBucket verifies that a bucket ID read from a lake is in range for its partition. An
+// out-of-range ID means that the split was written with a different bucket count, so its rows would
+// be merged with those of the wrong bucket. CheckLakeBucket returns the errors of BucketCount, or a
+// wrapped *BucketRangeError.
 func (l *Layout) CheckLakeBucket(partition string, bucket int32) error {
 	count, err := l.BucketCount(partition)
 	if err != nil {
@@ -61,14 +65,18 @@ func (l *Layout) CheckLakeBucket(partition string, bucket int32) error {
 	return nil
 }
 
-// ErrLakeCount is returned for a lake partition whose bucket count differs from that of the partition in the catalog.
-// Then the lake's bucket spec was changed outside of Stave, and the same bucket number means different rows.
-var ErrLakeCount = errors.New("routing: the lake has another bucket count")
+// ErrLakeCount is returned when a partition has different bucket counts in the lake and in the
+// catalog. This means that the lake's bucket spec was changed outside of Stave, and that the same
+// bucket ID refers to different rows in each.
+var ErrLakeCount = errors.New("routing: lake bucket count mismatch")
 
-// CheckLakeCount compares the bucket count that a lake records for a partition, or for its table by the empty name, with
-// the partition's own count, or with the count of new partitions. Call it before writing to the lake partition, and for
-// each split read from it: CheckLakeBucket cannot detect a lake count that is too small. For a table without a bucket key
-// it does nothing, because the lake has no count. Errors: ErrLakeCount with both counts; those of BucketCount.
+// CheckLakeCount verifies the bucket count that a lake records for a partition. If partition is
+// empty, it compares count with the table's default count instead. Call it before writing to a lake
+// partition and for each split read from one, because CheckLakeBucket cannot detect a lake count
+// that is too small.
+//
+// It returns ErrLakeCount on a mismatch, or an error from BucketCount. It always returns nil for a
+// table without a bucket key, for which the lake records no count.
 func (l *Layout) CheckLakeCount(partition string, count int32) error {
 	if l.keys.bucket == nil {
 		return nil
@@ -81,7 +89,7 @@ func (l *Layout) CheckLakeCount(partition string, count int32) error {
 		}
 	}
 	if count != own {
-		return fmt.Errorf("%w: table %s partition '%s' has %d there and %d here", ErrLakeCount, l.table.Path, partition, count, own)
+		return fmt.Errorf("%w: table %s partition '%s' has %d buckets in the lake and %d in the catalog", ErrLakeCount, l.table.Path, partition, count, own)
 	}
 	return nil
 }

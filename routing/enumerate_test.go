@@ -7,18 +7,18 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// twoAndFour returns a world with partition p1 of 2 buckets and p2 of 4.
-func twoAndFour(t *testing.T) *world {
+// twoAndFour returns a catalog in which partition p1 has 2 buckets and p2 has 4.
+func twoAndFour(t *testing.T) *testCatalog {
 	t.Helper()
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.create("p1")
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
 	w.create("p2")
 	return w
 }
 
-// S88: partitions of 2 and 4 buckets have 6 buckets together, and a partial layout refuses to enumerate.
-func TestS88_Enumeration(t *testing.T) {
+// Enumeration uses each partition's own bucket count, and fails for an incomplete layout.
+func TestLayout_Enumerate(t *testing.T) {
 	w := twoAndFour(t)
 	all, err := w.layout().TableBuckets()
 	if err != nil || len(all) != 6 {
@@ -39,8 +39,8 @@ func TestS88_Enumeration(t *testing.T) {
 	}
 }
 
-// S91: a writer gets the count of its partition. An unknown partition and an impossible lake bucket are errors.
-func TestS91_LakeBuckets(t *testing.T) {
+// A writer gets the count of its partition. An unknown partition and an impossible lake bucket are errors.
+func TestLayout_CheckLakeBucket(t *testing.T) {
 	w := twoAndFour(t)
 	l := w.layout()
 	for name, want := range map[string]int32{"p1": 2, "p2": 4} {
@@ -91,7 +91,7 @@ func TestS91_LakeBuckets(t *testing.T) {
 }
 
 // A bucket spec that was changed in the lake is detected by its count, even if every bucket number exists on both sides.
-func TestS91_LakeCountChangedOutside(t *testing.T) {
+func TestLayout_CheckLakeCount(t *testing.T) {
 	w := twoAndFour(t)
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 3})
 	l := w.layout()

@@ -7,11 +7,13 @@ import (
 	"strings"
 )
 
-// Format names a way to turn key columns into bytes and bytes into a bucket. A table's format is fixed when the table
-// is created, by the property table.datalake.format, even if the table is not tiered to the lake.
+// Format identifies a key encoding and the function that maps encoded keys to buckets. The
+// table.datalake.format property fixes a table's format when the table is created, even if the
+// table is not tiered to a lake.
 type Format uint8
 
-// The formats. FormatLance is FormatFluss under another name. Frozen: they determine the buckets of stored rows.
+// Supported formats. FormatLance is equivalent to FormatFluss. The formats must never change,
+// because they determine the buckets of stored rows.
 const (
 	FormatFluss Format = iota // no lake format
 	FormatPaimon
@@ -32,8 +34,8 @@ func (f Format) String() string {
 	return fmt.Sprintf("format(%d)", uint8(f))
 }
 
-// parseFormat parses the value of table.datalake.format in any case. The empty string, an absent property, is
-// FormatFluss. Errors: ErrFormat.
+// parseFormat parses the value of table.datalake.format, ignoring case. The empty string means
+// FormatFluss. It returns ErrFormat for an unknown value.
 func parseFormat(s string) (Format, error) {
 	if s == "" {
 		return FormatFluss, nil
@@ -41,18 +43,19 @@ func parseFormat(s string) (Format, error) {
 	if i := slices.Index(formatNames[:], strings.ToLower(s)); i >= 0 {
 		return Format(i), nil
 	}
-	return 0, fmt.Errorf("%w: lake format %q is none of %s", ErrFormat, s, strings.Join(formatNames[:], ", "))
+	return 0, fmt.Errorf("%w: lake format %q is not one of %s", ErrFormat, s, strings.Join(formatNames[:], ", "))
 }
 
-// Bucket returns the bucket of key, 0..count-1, for a bucket key encoded in the same format:
+// Bucket returns the bucket of key in the range [0, count). The key must be encoded in format f.
 //
-//	fluss, lance   mix(murmur42(key)) mod count                      key not empty
-//	paimon         |murmur42(key) rem count|                         empty keys allowed
-//	iceberg        (murmur3_x86_32(key, seed 0) & 0x7fffffff) mod count   key not empty
-//	hudi           (big-endian int32(key) & 0x7fffffff) mod count    key exactly 4 bytes
+//	fluss, lance   mix(murmur42(key)) mod count                          key must not be empty
+//	paimon         |murmur42(key) rem count|                             key may be empty
+//	iceberg        (murmur3_x86_32(key, seed 0) & 0x7fffffff) mod count  key must not be empty
+//	hudi           (big-endian int32(key) & 0x7fffffff) mod count        key must be 4 bytes
 //
-// count is the bucket count of the row's partition, never the table's. Errors: ErrEmptyKey, ErrKeyLength,
-// *BucketCountError, ErrFormat. It does not allocate unless it fails.
+// count must be the bucket count of the row's partition, not the table's default. Invalid arguments
+// cause ErrEmptyKey, ErrKeyLength, ErrFormat or a *BucketCountError. A successful call does not
+// allocate.
 func (f Format) Bucket(key []byte, count int32) (int32, error) {
 	switch f {
 	case FormatFluss, FormatLance, FormatIceberg:
@@ -72,7 +75,7 @@ func (f Format) Bucket(key []byte, count int32) (int32, error) {
 	}
 	switch f {
 	case FormatPaimon:
-		// The remainder is taken before the absolute value, so that the smallest int32 does not overflow.
+		// Take the remainder before the absolute value, so that math.MinInt32 does not overflow.
 		b := murmur42(key) % count
 		if b < 0 {
 			b = -b
@@ -105,7 +108,7 @@ func bucketKeyFormat(lake Format) Format {
 // so that the bytes of a bucket key are a prefix of the bytes of the primary key. Other versions: ErrFormat.
 func primaryKeyFormat(lake Format, version string, defaultBucketKey bool) (Format, error) {
 	if version != "" && version != "1" && version != "2" {
-		return 0, fmt.Errorf("%w: key-value format version %s, 1 and 2 are known", ErrFormat, version)
+		return 0, fmt.Errorf("%w: key-value format version %s is not supported; use 1 or 2", ErrFormat, version)
 	}
 	if lake == FormatHudi || version == "2" && !defaultBucketKey {
 		return FormatFluss, nil

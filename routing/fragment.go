@@ -9,18 +9,19 @@ import (
 )
 
 const (
-	fragmentHeader   = 4 + 8 + 4            // version, table id, number of entries
+	fragmentHeader   = 4 + 8 + 4            // version, table ID, number of entries
 	fragmentMinEntry = 1 + 4 + 8            // flag, bucket, offset
-	fragmentMaxEntry = 8 + fragmentMinEntry // with a partition id
+	fragmentMaxEntry = 8 + fragmentMinEntry // with a partition ID
 )
 
-// AppendFragment appends the bytes of a version 2 fragment, all numbers big-endian:
+// AppendFragment appends the encoding of a version 2 fragment to dst. All integers are big-endian:
 //
-//	int32 version = 2 | int64 table id | int32 n | n entries
-//	entry: byte has partition (0, 1) | [int64 partition id] | int32 bucket | int64 offset
+//	int32 version = 2 | int64 table ID | int32 n | n entries
+//	entry: byte has partition (0, 1) | [int64 partition ID] | int32 bucket | int64 offset
 //
-// The table ids of the entries are not written. An entry of another table, a partition id above 63 bits and another
-// version are refused with ErrRestoreState. Frozen: checkpoints hold these bytes.
+// Entries do not include a table ID. AppendFragment returns ErrRestoreState if the version is not
+// 2, an entry belongs to another table, or a partition ID exceeds 63 bits. The encoding is stored
+// in checkpoints and must never change.
 func AppendFragment(dst []byte, f *Fragment) ([]byte, error) {
 	if f.Version != FragmentV2 {
 		return dst, fmt.Errorf("%w: fragments of version %d cannot be written", ErrRestoreState, f.Version)
@@ -31,13 +32,13 @@ func AppendFragment(dst []byte, f *Fragment) ([]byte, error) {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(f.Offsets)))
 	for _, o := range f.Offsets {
 		if o.Bucket.Table != f.TableID {
-			return dst[:start], fmt.Errorf("%w: %s in a fragment of table %d", ErrRestoreState, o.Bucket, f.TableID)
+			return dst[:start], fmt.Errorf("%w: %s does not belong to the fragment's table %d", ErrRestoreState, o.Bucket, f.TableID)
 		}
 		switch id := o.Bucket.Partition; {
 		case id == NoPartition:
 			dst = append(dst, 0)
 		case id > math.MaxInt64:
-			return dst[:start], fmt.Errorf("%w: partition id %d is above 63 bits", ErrRestoreState, id)
+			return dst[:start], fmt.Errorf("%w: partition ID %d exceeds 63 bits", ErrRestoreState, id)
 		default:
 			dst = append(dst, 1)
 			dst = binary.BigEndian.AppendUint64(dst, uint64(id))
@@ -48,12 +49,12 @@ func AppendFragment(dst []byte, f *Fragment) ([]byte, error) {
 	return dst, nil
 }
 
-// DecodeFragment is the inverse of AppendFragment. The result shares no memory with data. Data that AppendFragment
-// cannot have written, trailing bytes included, is refused with ErrRestoreState. Memory use is bounded by the
-// length of data.
+// DecodeFragment is the inverse of AppendFragment. The result does not alias data, and its size is
+// proportional to len(data). Any input that AppendFragment cannot produce, including input with
+// trailing bytes, is rejected with ErrRestoreState.
 func DecodeFragment(data []byte) (*Fragment, error) {
 	if len(data) < fragmentHeader {
-		return nil, fmt.Errorf("%w: a fragment of %d bytes", ErrRestoreState, len(data))
+		return nil, fmt.Errorf("%w: fragment of %d bytes is too short", ErrRestoreState, len(data))
 	}
 	f := &Fragment{
 		Version: int32(binary.BigEndian.Uint32(data)),
@@ -65,7 +66,7 @@ func DecodeFragment(data []byte) (*Fragment, error) {
 		return nil, fmt.Errorf("%w: unknown fragment version %d", ErrRestoreState, f.Version)
 	}
 	if n < 0 || n*fragmentMinEntry > int64(len(data)) || n*fragmentMaxEntry < int64(len(data)) {
-		return nil, fmt.Errorf("%w: %d entries in %d bytes", ErrRestoreState, n, len(data))
+		return nil, fmt.Errorf("%w: entry count %d does not match the length of %d bytes", ErrRestoreState, n, len(data))
 	}
 	f.Offsets = make([]BucketOffset, n)
 	for i := range f.Offsets {
@@ -93,7 +94,7 @@ func (f *Fragment) decodeEntry(o *BucketOffset, data []byte) ([]byte, error) {
 	if size == fragmentMaxEntry {
 		o.Bucket.Partition = catalog.PartitionID(binary.BigEndian.Uint64(rest))
 		if o.Bucket.Partition > math.MaxInt64 {
-			return nil, fmt.Errorf("%w: partition id %d is above 63 bits", ErrRestoreState, o.Bucket.Partition)
+			return nil, fmt.Errorf("%w: partition ID %d exceeds 63 bits", ErrRestoreState, o.Bucket.Partition)
 		}
 		rest = rest[8:]
 	}

@@ -34,8 +34,8 @@ func TestFragment_Bytes(t *testing.T) {
 	wantError(t, err, ErrRestoreState)
 }
 
-// AppendFragment refuses fragments that DecodeFragment could not read.
-func TestAppendFragment_Refusals(t *testing.T) {
+// AppendFragment rejects fragments that DecodeFragment could not read.
+func TestAppendFragment_Errors(t *testing.T) {
 	for name, f := range map[string]*Fragment{
 		"version":   {Version: FragmentV1, TableID: 7},
 		"table":     {Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{TableBucket{Table: 8}, 1}}},
@@ -48,8 +48,8 @@ func TestAppendFragment_Refusals(t *testing.T) {
 	}
 }
 
-// Any bytes either give an error or a fragment that encodes to the same bytes and shares no memory with
-// them.
+// Any input either fails to decode, or yields a fragment that re-encodes to the same bytes and does
+// not alias them.
 func FuzzDecodeFragment(f *testing.F) {
 	f.Add(mustHex(f, "00000002000000000000000700000000"))
 	f.Add(mustHex(f, "000000020000000000000007000000010100000000000001020000000100000000000000ff"))

@@ -9,14 +9,15 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// fuzzTypes are all kinds of key columns, with parameters around the bounds at which encodings change.
+// fuzzTypes lists all key column types, with parameters near the thresholds at which the encodings
+// change.
 var fuzzTypes = []string{
 	"BOOLEAN", "TINYINT", "SMALLINT", "INT", "BIGINT NOT NULL", "FLOAT", "DOUBLE", "DECIMAL(5, 2)", "DECIMAL(18, 18)",
 	"DECIMAL(19, 0)", "DECIMAL(38, 10) NOT NULL", "CHAR(3)", "STRING", "STRING NOT NULL", "BINARY(3)", "BYTES", "DATE",
 	"TIME(3)", "TIMESTAMP(3)", "TIMESTAMP(4) NOT NULL", "TIMESTAMP_LTZ(0)", "TIMESTAMP_LTZ(9)",
 }
 
-// fuzzRow cuts data into columns and values of arbitrary, also impossible, content.
+// fuzzRow derives columns and values from data. The values may be invalid.
 func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 	t.Helper()
 	for len(data) >= 19 && len(cols) < 80 {

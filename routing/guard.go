@@ -8,64 +8,70 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Activation notifies a tablet server of the state of one of its replicas. It has the bucket count, so that a leader
-// knows its count as soon as it is ready.
+// Activation notifies a tablet server of the state of one of its replicas. It includes the bucket
+// count, so that a leader can validate requests as soon as it is activated.
 type Activation struct {
 	Bucket TableBucket
-	// Table is the path and Partition the name, for refusals; they may be empty.
+	// Table is the table path and Partition is the partition name. They are only used in errors and
+	// may be empty.
 	Table, Partition string
 	Count            int32
 	Leading          bool // this server leads the bucket
 	LeaderEpoch      catalog.LeaderEpoch
 	BucketEpoch      catalog.BucketEpoch
-	// ISR is kept and must not change.
+	// ISR is retained by the guard and must not be modified.
 	ISR []catalog.ServerID
 }
 
-// GuardUpdate is one step of the replica feed.
+// GuardUpdate is one update from the replica feed.
 type GuardUpdate struct {
-	// Incarnation and Revision are those of the state after the step. Zero: not known; the guard then does not check
-	// the order of steps.
+	// Incarnation and Revision identify the catalog state after the update. If they are zero, the
+	// guard does not check the order of updates.
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
-	Reset       bool // forget all replicas first: the step is a snapshot
+	Reset       bool // the update is a snapshot that replaces all replicas
 	Epochs      map[catalog.TableID]catalog.Epoch
-	// Keyless are the tables in Epochs without a bucket key. Their rows may be in any bucket, so counts are not
-	// checked.
+	// Keyless contains the tables in Epochs that have no bucket key. Their rows may go to any
+	// bucket, so the guard does not check bucket counts for them.
 	Keyless     map[catalog.TableID]bool
 	Activations []Activation
 	Removed     []TableBucket
-	// DroppedTables and DroppedPartitions were dropped completely. Their ids are never reused.
+	// DroppedTables and DroppedPartitions list permanently dropped objects. Their IDs are never
+	// reused.
 	DroppedTables     []catalog.TableID
 	DroppedPartitions map[catalog.TableID][]catalog.PartitionID
-	// Past are dropped partitions whose rows are looked up in a historical partition with replicas on this server.
+	// Past lists the dropped partitions whose lookups are served by a historical partition with
+	// replicas on this server.
 	Past []catalog.PastPartition
 }
 
-// ErrGuardOrder is returned for a step that is older than the previous step, or that has another incarnation without
-// Reset.
-var ErrGuardOrder = errors.New("routing: step out of order")
+// ErrGuardOrder is returned for an update that is older than the previous one, or that changes the
+// incarnation without setting Reset.
+var ErrGuardOrder = errors.New("routing: update out of order")
 
-// CountError reports an activation with an impossible bucket count: below one, or different from the known count of
-// the partition, which never changes. It means that the feed between the catalog and this server is broken. It
-// unwraps to ErrBucketCount.
+// CountError reports an activation whose bucket count is less than 1 or differs from the
+// partition's known count, which is immutable. It indicates a bug in the feed between the catalog
+// and this server. It wraps ErrBucketCount.
 type CountError struct {
 	Bucket TableBucket
-	// Given is the count in the activation, Known the known count of the partition, or 0.
+	// Given is the count in the activation. Known is the partition's known count, or 0 if there is
+	// none.
 	Given, Known int32
 }
 
-// Error names bucket and counts.
+// Error implements the error interface.
 func (e *CountError) Error() string {
-	return fmt.Sprintf("%v: activation of %s with %d buckets, known are %d", ErrBucketCount, e.Bucket, e.Given, e.Known)
+	return fmt.Sprintf("%v: activation of %s specifies %d buckets, but the known count is %d", ErrBucketCount, e.Bucket, e.Given, e.Known)
 }
 
 // Unwrap returns ErrBucketCount.
 func (e *CountError) Unwrap() error { return ErrBucketCount }
 
-// Guard refuses requests that were routed to a wrong bucket. A tablet server calls it before it executes a request.
-// Activations and table epochs come from the replica feed. Checks run concurrently. Apply waits for running checks,
-// and later checks see its changes.
+// Guard rejects misrouted requests. A tablet server consults it before executing each request, and
+// keeps it up to date with activations and table epochs from the replica feed.
+//
+// Guard is safe for concurrent use. Checks run in parallel. Apply waits for running checks, and its
+// changes are visible to all later checks.
 type Guard struct {
 	mu sync.RWMutex
 	guardState
@@ -73,37 +79,38 @@ type Guard struct {
 
 // guardState is the state of a guard. Guarded by Guard.mu.
 type guardState struct {
-	incarnation catalog.Incarnation
-	revision    catalog.Revision
-	tables      map[catalog.TableID]guardTable
-	partitions  map[guardKey]*guardPartition
-	past        map[pastKey]int32 // bucket counts
-	goneTables  goneIDs[catalog.TableID]
-	goneParts   goneIDs[catalog.PartitionID]
+	incarnation       catalog.Incarnation
+	revision          catalog.Revision
+	tables            map[catalog.TableID]guardTable
+	partitions        map[guardKey]*guardPartition
+	past              map[pastKey]int32 // bucket counts
+	droppedTables     droppedIDs[catalog.TableID]
+	droppedPartitions droppedIDs[catalog.PartitionID]
 }
 
-// goneLimit is the minimum number of dropped ids that are remembered.
-const goneLimit = 1 << 16
+// droppedLimit is the minimum number of dropped IDs that the guard remembers.
+const droppedLimit = 1 << 16
 
-// goneIDs are ids that were dropped, in two generations: when the young one is full it becomes the old one.
-type goneIDs[T comparable] struct{ young, old map[T]bool }
+// droppedIDs is a size-limited set of dropped IDs. It has two generations: when the young
+// generation is full, it replaces the old one.
+type droppedIDs[T comparable] struct{ young, old map[T]bool }
 
-func (g *goneIDs[T]) has(id T) bool { return g.young[id] || g.old[id] }
+func (g *droppedIDs[T]) has(id T) bool { return g.young[id] || g.old[id] }
 
-func (g *goneIDs[T]) add(id T) {
-	if g.young == nil || len(g.young) >= goneLimit {
+func (g *droppedIDs[T]) add(id T) {
+	if g.young == nil || len(g.young) >= droppedLimit {
 		g.young, g.old = map[T]bool{}, g.young
 	}
 	g.young[id] = true
 }
 
-// guardKey is a partition of a table; NoPartition for a table without partitions.
+// guardKey identifies a partition. The partition is NoPartition for an unpartitioned table.
 type guardKey struct {
 	table     catalog.TableID
 	partition catalog.PartitionID
 }
 
-// pastKey is a dropped partition by its name.
+// pastKey identifies a dropped partition by name.
 type pastKey struct {
 	table catalog.TableID
 	name  string
@@ -133,7 +140,7 @@ type guardBucket struct {
 	isr         []catalog.ServerID
 }
 
-// NewGuard returns a guard that knows no bucket and refuses every request.
+// NewGuard returns an empty guard, which rejects every request.
 func NewGuard() *Guard {
 	g := &Guard{}
 	g.reset()
@@ -145,7 +152,8 @@ func (s *guardState) reset() {
 	s.tables, s.partitions, s.past = map[catalog.TableID]guardTable{}, map[guardKey]*guardPartition{}, map[pastKey]int32{}
 }
 
-// Count returns the bucket count of a partition that this server has, or had, replicas of.
+// Count returns the bucket count of a partition for which this server has, or previously had, a
+// replica.
 func (g *Guard) Count(table catalog.TableID, partition catalog.PartitionID) (int32, bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -156,7 +164,8 @@ func (g *Guard) Count(table catalog.TableID, partition catalog.PartitionID) (int
 	return p.count, true
 }
 
-// Replica returns the last activation of a bucket that is on this server.
+// Replica returns the latest activation of a bucket, and reports whether this server hosts the
+// bucket.
 func (g *Guard) Replica(b TableBucket) (Activation, bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()

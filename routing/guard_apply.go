@@ -9,18 +9,21 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Apply applies a step in this order: epochs and activations, removals, drops.
+// Apply applies an update: first epochs and activations, then removals, then drops.
 //
-//   - Dropped tables and partitions do not come back, because ids are never reused. At least the last 65,536 dropped
-//     ids of each kind are remembered, also across a Reset; a new incarnation clears them.
-//   - An activation with an older leader epoch, or with the same leader epoch and an older bucket epoch, is ignored. So
-//     is an activation that is not newer than the removal of the bucket.
-//   - A table's epoch never falls.
+//   - Dropped tables and partitions cannot be reactivated, because IDs are never reused. The guard
+//     remembers at least the last 65,536 dropped IDs of each kind. They survive a Reset, but not a
+//     new incarnation.
+//   - An activation is ignored if it has an older leader epoch, or the same leader epoch and an
+//     older bucket epoch. It is also ignored if it is not newer than the bucket's removal.
+//   - A table's epoch never decreases.
 //
-// Checks wait while it runs: tens of milliseconds for a snapshot of 100,000 replicas, microseconds for later steps.
+// Apply blocks checks while it runs. This takes tens of milliseconds for a snapshot of 100,000
+// replicas, and microseconds for an incremental update.
 //
-// Errors: ErrGuardOrder, with nothing changed; *CountError for each activation with an impossible count, joined. These
-// activations are ignored and the rest of the step is applied.
+// If the update is out of order, Apply returns ErrGuardOrder and changes nothing. Activations with
+// an invalid bucket count are skipped and the rest of the update is applied; the returned error
+// then joins one *CountError for each of them.
 func (g *Guard) Apply(u GuardUpdate) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -33,18 +36,18 @@ func (g *Guard) Apply(u GuardUpdate) error {
 	case !other && u.Revision != 0 && u.Revision < g.revision:
 		return fmt.Errorf("%w: revision %d after %d", ErrGuardOrder, u.Revision, g.revision)
 	case other && !g.incarnation.IsZero():
-		g.guardState = NewGuard().guardState // ids of another incarnation have no meaning here
+		g.guardState = NewGuard().guardState // IDs are only meaningful within an incarnation
 	}
 	g.revision = max(u.Revision, g.revision)
 	if !u.Incarnation.IsZero() {
 		g.incarnation = u.Incarnation
 	}
-	before := g.guardState // a snapshot must not change a count or lower an epoch either
+	before := g.guardState // even a snapshot must not change a count or decrease an epoch
 	if u.Reset {
 		g.reset()
 	}
 	for id, e := range u.Epochs {
-		if was := before.tables[id]; !g.goneTables.has(id) {
+		if was := before.tables[id]; !g.droppedTables.has(id) {
 			g.tables[id] = guardTable{max(e, was.epoch), u.Keyless[id] || was.keyless}
 		}
 	}
@@ -59,7 +62,7 @@ func (g *Guard) Apply(u GuardUpdate) error {
 		}
 	}
 	for _, p := range u.Past {
-		if p.Buckets > 0 && !g.goneTables.has(p.Table) {
+		if p.Buckets > 0 && !g.droppedTables.has(p.Table) {
 			g.past[pastKey{p.Table, p.Name}] = p.Buckets
 		}
 	}
@@ -67,10 +70,10 @@ func (g *Guard) Apply(u GuardUpdate) error {
 	return errors.Join(errs...)
 }
 
-// activate applies an activation. before are the partitions that were known before the step.
+// activate applies an activation. before contains the partitions that were known before the update.
 func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[guardKey]*guardPartition) error {
 	k := guardKey{a.Bucket.Table, a.Bucket.Partition}
-	if s.goneTables.has(k.table) || k.partition != NoPartition && s.goneParts.has(k.partition) {
+	if s.droppedTables.has(k.table) || k.partition != NoPartition && s.droppedPartitions.has(k.partition) {
 		return nil
 	}
 	p := s.partitions[k]
@@ -95,7 +98,7 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	c := cmp.Or(cmp.Compare(a.LeaderEpoch, b.leaderEpoch), cmp.Compare(a.BucketEpoch, b.bucketEpoch))
 	late := b.activated && c < 0
 	if b.activated && !b.here && c == 0 {
-		late = rev <= b.removed // the same epochs as before the removal: valid only in a later step
+		late = rev <= b.removed // unchanged epochs are only valid at a revision after the removal
 	}
 	if late {
 		return nil
@@ -109,7 +112,7 @@ func (s *guardState) drop(tables []catalog.TableID, partitions map[catalog.Table
 	for table, list := range partitions {
 		for _, id := range list {
 			delete(s.partitions, guardKey{table, id})
-			s.goneParts.add(id)
+			s.droppedPartitions.add(id)
 		}
 	}
 	if len(tables) == 0 {
@@ -118,7 +121,7 @@ func (s *guardState) drop(tables []catalog.TableID, partitions map[catalog.Table
 	now := make(map[catalog.TableID]bool, len(tables))
 	for _, id := range tables {
 		delete(s.tables, id)
-		s.goneTables.add(id)
+		s.droppedTables.add(id)
 		now[id] = true
 	}
 	maps.DeleteFunc(s.partitions, func(k guardKey, _ *guardPartition) bool { return now[k.table] })

@@ -6,24 +6,24 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Request is one bucket of a request. Count is the bucket count with which the bucket id was computed, 0 if the caller
-// sent none.
+// Request identifies one bucket in a client request. Count is the bucket count that the client used
+// to compute the bucket ID, or 0 if the client did not send one.
 type Request struct {
 	Bucket TableBucket
 	Count  int32
 }
 
-// Check returns the code for one bucket, checked in this order:
+// Check validates a request for one bucket and returns the first code that applies:
 //
 //	ErrTableNotExist          the table was dropped
 //	ErrPartitionNotExists     the partition was dropped
-//	ErrUnknownTableOrBucket   not on this server, or not known
-//	ErrNotLeaderOrFollower    not led by this server
-//	ErrStaleMetadata          routed with another count, unless the table has no bucket key
-//	Done
+//	ErrUnknownTableOrBucket   the bucket is unknown or not hosted on this server
+//	ErrNotLeaderOrFollower    this server is not the bucket's leader
+//	ErrStaleMetadata          the bucket count is wrong (only for tables with a bucket key)
+//	Done                      the request may be executed
 //
-// A request without a count passes only while the table's layout epoch is 0; an unknown epoch counts as above 0. It
-// allocates nothing.
+// A request without a count is only accepted if the table's layout epoch is known to be 0. Check
+// does not allocate.
 func (g *Guard) Check(r Request) catalog.Code {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -31,22 +31,23 @@ func (g *Guard) Check(r Request) catalog.Code {
 	return c.check(&g.guardState, &r)
 }
 
-// guardCursor caches the partition of the last check, because the buckets of a request are mostly in one partition.
+// guardCursor caches the most recently checked partition, because the buckets of a request usually
+// belong to the same partition.
 type guardCursor struct {
 	key         guardKey
 	found       *guardPartition
 	uncounted   bool // requests without a count pass: the table's layout epoch is 0
 	keyless     bool // requests with any count pass: the table has no bucket key
-	initialised bool
+	initialized bool
 }
 
 func (c *guardCursor) check(s *guardState, r *Request) catalog.Code {
-	if k := (guardKey{r.Bucket.Table, r.Bucket.Partition}); !c.initialised || c.key != k {
-		if !c.initialised || c.key.table != k.table {
+	if k := (guardKey{r.Bucket.Table, r.Bucket.Partition}); !c.initialized || c.key != k {
+		if !c.initialized || c.key.table != k.table {
 			t, known := s.tables[k.table]
 			c.uncounted, c.keyless = known && t.epoch == 0, t.keyless
 		}
-		c.key, c.found, c.initialised = k, s.partitions[k], true
+		c.key, c.found, c.initialized = k, s.partitions[k], true
 	}
 	p := c.found
 	if p == nil {
@@ -68,39 +69,40 @@ func (c *guardCursor) check(s *guardState, r *Request) catalog.Code {
 
 func (s *guardState) absent(k guardKey) catalog.Code {
 	switch {
-	case s.goneTables.has(k.table):
+	case s.droppedTables.has(k.table):
 		return catalog.ErrTableNotExist
-	case k.partition != NoPartition && s.goneParts.has(k.partition):
+	case k.partition != NoPartition && s.droppedPartitions.has(k.partition):
 		return catalog.ErrPartitionNotExists
 	default:
 		return catalog.ErrUnknownTableOrBucket
 	}
 }
 
-// Refusals are the decisions on the buckets of a request, at least one of which was refused. All come from the same
-// state of the guard.
-type Refusals struct {
+// Rejections contains the per-bucket results of a request in which at least one bucket was
+// rejected. All results are based on the same guard state.
+type Rejections struct {
 	// Codes has one code per bucket of the request, in the same order. Buckets with Done may be executed.
 	Codes []catalog.Code
 	errs  []error
 }
 
-// Err returns the error of one bucket of the request: nil, a *StaleError or a *catalog.Error.
-func (r *Refusals) Err(i int) error { return r.errs[i] }
+// Err returns the error for the i'th bucket of the request: nil, a *StaleError or a *catalog.Error.
+func (r *Rejections) Err(i int) error { return r.errs[i] }
 
-// CheckEach decides on every bucket of a request separately: accepted buckets may be executed. If all are accepted it
-// returns nil, without allocating.
-func (g *Guard) CheckEach(list []Request) *Refusals {
+// CheckEach checks each bucket of a request independently, so that the accepted buckets can be
+// executed even if others are rejected. If all buckets are accepted, it returns nil and does not
+// allocate.
+func (g *Guard) CheckEach(list []Request) *Rejections {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	s := &g.guardState
 	var c guardCursor
 	for i := range list {
 		if c.check(s, &list[i]) != catalog.Done {
-			out := &Refusals{Codes: make([]catalog.Code, len(list)), errs: make([]error, len(list))}
+			out := &Rejections{Codes: make([]catalog.Code, len(list)), errs: make([]error, len(list))}
 			for j := range list {
 				out.Codes[j] = c.check(s, &list[j])
-				out.errs[j] = s.refusal(&list[j], out.Codes[j])
+				out.errs[j] = s.rejection(&list[j], out.Codes[j])
 			}
 			return out
 		}
@@ -108,8 +110,9 @@ func (g *Guard) CheckEach(list []Request) *Refusals {
 	return nil
 }
 
-// CheckWhole is for requests that fail as a whole, such as requests for one bucket or with one count for all
-// buckets. It returns the first refusal, a *StaleError or a *catalog.Error.
+// CheckWhole checks a request that succeeds or fails as a whole, such as one with a single bucket
+// or a single count for all buckets. It returns the first rejection as a *StaleError or a
+// *catalog.Error.
 func (g *Guard) CheckWhole(list []Request) error {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -117,37 +120,38 @@ func (g *Guard) CheckWhole(list []Request) error {
 	var c guardCursor
 	for i := range list {
 		if code := c.check(s, &list[i]); code != catalog.Done {
-			return s.refusal(&list[i], code)
+			return s.rejection(&list[i], code)
 		}
 	}
 	return nil
 }
 
-// StaleError is the refusal of a stale route, with the current bucket count and epoch. It
-// unwraps to catalog.ErrStaleMetadata.
+// StaleError reports that a request was routed with a stale bucket count. It contains the current
+// count and epoch, and wraps catalog.ErrStaleMetadata.
 type StaleError struct {
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
 	Bucket      TableBucket
-	// Table is the path and Partition the name; empty if they are not known.
+	// Table is the table path and Partition is the partition name. They are empty if unknown.
 	Table, Partition string
-	// Sent is the count in the request, Count the partition's count, Epoch the table's layout epoch.
+	// Sent is the bucket count in the request, Count is the partition's actual count, and Epoch is
+	// the table's layout epoch.
 	Sent, Count int32
 	Epoch       catalog.Epoch
 }
 
-// Error names both counts.
+// Error implements the error interface.
 func (e *StaleError) Error() string {
 	if e.Sent == 0 {
-		return fmt.Sprintf("STALE_METADATA: %s was routed without a bucket count, it is %d (layout epoch %d)", e.Bucket, e.Count, e.Epoch)
+		return fmt.Sprintf("STALE_METADATA: %s was routed without a bucket count, but the count is %d (layout epoch %d)", e.Bucket, e.Count, e.Epoch)
 	}
-	return fmt.Sprintf("STALE_METADATA: %s was routed with %d buckets, there are %d (layout epoch %d)", e.Bucket, e.Sent, e.Count, e.Epoch)
+	return fmt.Sprintf("STALE_METADATA: %s was routed with %d buckets, but the count is %d (layout epoch %d)", e.Bucket, e.Sent, e.Count, e.Epoch)
 }
 
 // Unwrap returns catalog.ErrStaleMetadata.
 func (e *StaleError) Unwrap() error { return catalog.ErrStaleMetadata }
 
-func (s *guardState) refusal(r *Request, c catalog.Code) error {
+func (s *guardState) rejection(r *Request, c catalog.Code) error {
 	id := r.Bucket.Table
 	switch c {
 	case catalog.Done:

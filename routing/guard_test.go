@@ -39,9 +39,9 @@ func (g testGuard) check(what string, b TableBucket, count int32, want catalog.C
 	}
 }
 
-// A delayed activation does not bring back a removed or dropped replica, and the refusal has the code for a removed or
-// dropped one.
-func TestGuard_Gone(t *testing.T) {
+// A delayed activation does not resurrect a removed or dropped replica, and the rejection code
+// distinguishes the two cases.
+func TestGuard_DelayedActivation(t *testing.T) {
 	g := newTestGuard(t)
 	b, c, d := bucketOf(7, 0), bucketOf(8, 0), TableBucket{Table: 2, Partition: NoPartition}
 	late := slices.Concat(active(b, 2, 3, 4), active(c, 2, 0, 0), active(d, 2, 0, 0))
@@ -62,11 +62,11 @@ func TestGuard_Gone(t *testing.T) {
 		g.check(what+", partition dropped", c, 2, catalog.ErrPartitionNotExists)
 		g.check(what+", table dropped", d, 2, catalog.ErrTableNotExist)
 		g.check(what+", table dropped, no count", d, 0, catalog.ErrTableNotExist)
-		g.check(what+", never heard of", bucketOf(99, 0), 2, catalog.ErrUnknownTableOrBucket)
+		g.check(what+", unknown", bucketOf(99, 0), 2, catalog.ErrUnknownTableOrBucket)
 	}
 }
 
-// A removed replica comes back with a newer state, or with the same state in a later step.
+// A removed replica is reactivated by a newer state, or by the same state in a later update.
 func TestGuard_Removed_Returns(t *testing.T) {
 	g := newTestGuard(t)
 	b := bucketOf(7, 0)
@@ -81,36 +81,36 @@ func TestGuard_Removed_Returns(t *testing.T) {
 	g.check("a newer state", b, 2, catalog.Done)
 }
 
-// The number of remembered dropped ids is bounded.
-func TestGuard_Gone_Bounded(t *testing.T) {
+// The number of remembered dropped IDs is bounded.
+func TestGuard_DroppedIDsAreLimited(t *testing.T) {
 	g := newTestGuard(t)
 	ids := func(from int) map[catalog.TableID][]catalog.PartitionID {
 		var list []catalog.PartitionID
-		for i := range goneLimit {
+		for i := range droppedLimit {
 			list = append(list, catalog.PartitionID(from+i))
 		}
 		return map[catalog.TableID][]catalog.PartitionID{1: list}
 	}
 	for i := range 4 {
-		u := GuardUpdate{DroppedPartitions: ids(i * goneLimit)}
+		u := GuardUpdate{DroppedPartitions: ids(i * droppedLimit)}
 		for _, id := range u.DroppedPartitions[1] {
 			u.DroppedTables = append(u.DroppedTables, catalog.TableID(id)+2)
 		}
 		g.Apply(u)
 	}
-	if n := len(g.goneParts.young) + len(g.goneParts.old); n > 2*goneLimit {
+	if n := len(g.droppedPartitions.young) + len(g.droppedPartitions.old); n > 2*droppedLimit {
 		t.Errorf("%d partitions remembered", n)
 	}
-	if n := len(g.goneTables.young) + len(g.goneTables.old); n > 2*goneLimit {
+	if n := len(g.droppedTables.young) + len(g.droppedTables.old); n > 2*droppedLimit {
 		t.Errorf("%d tables remembered", n)
 	}
-	g.check("the last", bucketOf(4*goneLimit-1, 0), 1, catalog.ErrPartitionNotExists)
-	g.check("the last but 65,535", bucketOf(3*goneLimit, 0), 1, catalog.ErrPartitionNotExists)
+	g.check("the last", bucketOf(4*droppedLimit-1, 0), 1, catalog.ErrPartitionNotExists)
+	g.check("65,535 before the last", bucketOf(3*droppedLimit, 0), 1, catalog.ErrPartitionNotExists)
 	g.check("the first", bucketOf(0, 0), 1, catalog.ErrUnknownTableOrBucket)
 }
 
-// A partition's count never changes: a different count is an error, also in a snapshot. It leaves the partition as
-// it was, and the rest of the step is applied.
+// A partition's count is immutable. An activation with a different count is an error, even in a
+// snapshot. It leaves the partition unchanged, and the rest of the update is applied.
 func TestGuard_ImpossibleCount(t *testing.T) {
 	for _, reset := range []bool{false, true} {
 		g := newTestGuard(t)
@@ -141,7 +141,7 @@ func TestGuard_ImpossibleCount(t *testing.T) {
 	if err := g.Guard.Apply(GuardUpdate{Activations: active(bucketOf(7, 2), 2, 0, 0)}); !errors.Is(err, ErrBucketRange) {
 		t.Errorf("bucket outside: %v", err)
 	}
-	g.check("without a count nothing is there", bucketOf(7, 0), 0, catalog.ErrUnknownTableOrBucket)
+	g.check("activation without a count is ignored", bucketOf(7, 0), 0, catalog.ErrUnknownTableOrBucket)
 }
 
 // With equal leader epochs the higher bucket epoch wins, and Replica returns that activation.
@@ -164,7 +164,7 @@ func TestGuard_BucketEpoch(t *testing.T) {
 	g.check("higher leader epoch", b, 2, catalog.ErrNotLeaderOrFollower)
 }
 
-// Steps must be in order. Another incarnation needs a snapshot, and clears the dropped ids of the old one.
+// Updates must arrive in order. A new incarnation requires a snapshot and clears the dropped IDs.
 func TestGuard_StepOrder(t *testing.T) {
 	g := newTestGuard(t)
 	one, two := catalog.Incarnation{Number: 1}, catalog.Incarnation{Number: 2}
@@ -186,7 +186,7 @@ func TestGuard_StepOrder(t *testing.T) {
 }
 
 // Codes and errors of a request come from one state, and a StaleError has all fields of the current layout.
-func TestGuard_Refusals_OneState(t *testing.T) {
+func TestGuard_RejectionsAreConsistent(t *testing.T) {
 	g := newTestGuard(t)
 	a := active(bucketOf(7, 0), 2, 0, 0)
 	a[0].Table, a[0].Partition = "d.t", "p"
@@ -197,12 +197,12 @@ func TestGuard_Refusals_OneState(t *testing.T) {
 	want := StaleError{Incarnation: inc, Revision: 12, Bucket: bucketOf(7, 0), Table: "d.t", Partition: "p", Sent: 3, Count: 2, Epoch: 3}
 	var stale *StaleError
 	if r == nil || !errors.As(r.Err(0), &stale) || *stale != want || r.Err(1) != nil {
-		t.Errorf("refusals %+v: %+v", r, stale)
+		t.Errorf("rejections %+v: %+v", r, stale)
 	}
 }
 
-// S90: requests without counts are accepted until the first rescale, and refused from then on.
-func TestS90_OldClients(t *testing.T) {
+// Requests without counts are accepted until the first rescale, and rejected from then on.
+func TestGuard_RequestWithoutCount(t *testing.T) {
 	g := newTestGuard(t)
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}, Activations: active(bucketOf(7, 0), 2, 0, 0)})
 	g.check("before", bucketOf(7, 0), 0, catalog.Done)
@@ -214,7 +214,7 @@ func TestS90_OldClients(t *testing.T) {
 }
 
 // Each table of a request is checked by its own epoch.
-func TestS90_TwoTables(t *testing.T) {
+func TestGuard_EpochPerTable(t *testing.T) {
 	g := newTestGuard(t)
 	other := TableBucket{Table: 2, Partition: 8}
 	g.Apply(GuardUpdate{
@@ -227,13 +227,13 @@ func TestS90_TwoTables(t *testing.T) {
 	}
 }
 
-// Tables without partitions share a partition id; each bucket of a request is checked by its own table's count.
+// Tables without partitions share a partition ID; each bucket of a request is checked by its own table's count.
 func TestGuard_CheckEach_TablesWithoutPartitions(t *testing.T) {
 	g := newTestGuard(t)
 	one, two := TableBucket{Table: 1, Partition: NoPartition}, TableBucket{Table: 2, Partition: NoPartition, Bucket: 2}
 	g.Apply(GuardUpdate{Activations: slices.Concat(active(one, 2, 0, 0), active(two, 3, 0, 0))})
 	if r := g.CheckEach([]Request{{one, 2}, {two, 3}, {one, 2}}); r != nil {
-		t.Errorf("good ones: %v", r.Codes)
+		t.Errorf("valid requests: %v", r.Codes)
 	}
 	r := g.CheckEach([]Request{{one, 2}, {two, 2}, {one, 3}})
 	if r == nil || !slices.Equal(r.Codes, []catalog.Code{catalog.Done, catalog.ErrStaleMetadata, catalog.ErrStaleMetadata}) {
@@ -241,7 +241,7 @@ func TestGuard_CheckEach_TablesWithoutPartitions(t *testing.T) {
 	}
 }
 
-// CheckWhole returns the first refusal, at any position in the request.
+// CheckWhole returns the first rejection, at any position in the request.
 func TestGuard_CheckWhole(t *testing.T) {
 	g := newTestGuard(t)
 	g.Apply(GuardUpdate{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(7, 1), 2, 0, 0))})
@@ -261,7 +261,7 @@ func TestGuard_CheckWhole(t *testing.T) {
 		}
 	}
 	if err := g.CheckWhole([]Request{good, absent, stale}); !errors.Is(err, catalog.ErrUnknownTableOrBucket) {
-		t.Errorf("two refusals: %v", err)
+		t.Errorf("two rejections: %v", err)
 	}
 }
 
@@ -280,22 +280,22 @@ func TestGuard_EpochOfDroppedTable(t *testing.T) {
 	}
 }
 
-// Requests without a count are refused until the epoch of their table is known.
+// Requests without a count are rejected until the epoch of their table is known.
 func TestGuard_UnknownEpoch(t *testing.T) {
 	g := newTestGuard(t)
 	g.Apply(GuardUpdate{Activations: active(bucketOf(7, 0), 2, 0, 0)})
-	g.check("not told", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
+	g.check("epoch unknown", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
 	if got := g.CheckHistorical(Request{bucketOf(7, 0), 2}, PastBucket{}); got != catalog.ErrStaleMetadata {
-		t.Errorf("historical, not told: %v", got)
+		t.Errorf("historical, epoch unknown: %v", got)
 	}
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})
 	g.check("told", bucketOf(7, 0), 0, catalog.Done)
 	if got := g.CheckHistorical(Request{bucketOf(7, 0), 2}, PastBucket{}); got != catalog.Done {
-		t.Errorf("historical, told: %v", got)
+		t.Errorf("historical, epoch known: %v", got)
 	}
 }
 
-// The rows of a table without a bucket key may be in any bucket: neither a wrong nor a missing count is refused, at any
+// The rows of a table without a bucket key may be in any bucket: neither a wrong nor a missing count is rejected, at any
 // epoch and across a snapshot. The bucket must still exist, and this server must lead it.
 func TestGuard_WithoutBucketKey(t *testing.T) {
 	g := newTestGuard(t)
@@ -314,7 +314,7 @@ func TestGuard_WithoutBucketKey(t *testing.T) {
 	}
 }
 
-// 3,000 activations have the same effect in one step and one by one.
+// Applying 3,000 activations in one update has the same effect as applying them one at a time.
 func TestGuard_ManyActivations(t *testing.T) {
 	var list []Activation
 	for i := range 3000 {
@@ -334,7 +334,7 @@ func TestGuard_ManyActivations(t *testing.T) {
 	}
 }
 
-// Checking a request whose buckets are all accepted allocates nothing.
+// Checking a request whose buckets are all accepted does not allocate.
 func TestGuard_CheckEach_NoAllocations(t *testing.T) {
 	g := newTestGuard(t)
 	g.Apply(GuardUpdate{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(8, 0), 2, 0, 0))})
@@ -344,7 +344,7 @@ func TestGuard_CheckEach_NoAllocations(t *testing.T) {
 	}
 }
 
-// Concurrent checks see only whole steps: no bucket is missing while a snapshot replaces all of them.
+// Updates are atomic: concurrent checks never miss a bucket while a snapshot replaces all of them.
 func TestGuard_Concurrent(t *testing.T) {
 	g := newTestGuard(t)
 	list := []Request{{bucketOf(7, 0), 2}, {bucketOf(7, 1), 2}}
@@ -357,7 +357,7 @@ func TestGuard_Concurrent(t *testing.T) {
 		checks.Go(func() {
 			for range 2000 {
 				if r := g.CheckEach(list); r != nil {
-					t.Errorf("refused within a step: %v", r.Codes)
+					t.Errorf("rejected during an update: %v", r.Codes)
 				}
 				g.Replica(list[0].Bucket)
 			}

@@ -6,7 +6,7 @@ import (
 	"math/bits"
 )
 
-// The constants of 32-bit Murmur3. Frozen: they determine the buckets of stored rows.
+// Constants of 32-bit Murmur3. They determine the buckets of stored rows and must never change.
 const (
 	murmurC1   = 0xcc9e2d51
 	murmurC2   = 0x1b873593
@@ -42,7 +42,7 @@ func murmur42(b []byte) int32 {
 	return int32(murmurFinal(h ^ uint32(n)))
 }
 
-// murmurStandard is the usual Murmur3 x86_32 with seed 0, which Iceberg specifies.
+// murmurStandard is standard Murmur3 x86_32 with seed 0, as specified by Iceberg.
 func murmurStandard(b []byte) int32 {
 	var h uint32
 	n := len(b)
@@ -58,8 +58,8 @@ func murmurStandard(b []byte) int32 {
 	return int32(murmurFinal(h ^ uint32(n)))
 }
 
-// mixInt hashes a hash again and returns a number >= 0. Fluss applies it to murmur42 before taking the
-// remainder. The smallest int32 maps to 0.
+// mixInt rehashes a hash code and returns a non-negative result; math.MinInt32 maps to 0. Fluss
+// applies it to the result of murmur42 before taking the remainder.
 func mixInt(code int32) int32 {
 	c := murmurK(uint32(code))
 	c = bits.RotateLeft32(c, 13)*5 + murmurAdd

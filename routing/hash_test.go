@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The three hashes equal those of the original implementation for every vector.
+// The three hashes equal those of Fluss for every vector.
 func TestHashes_Vectors(t *testing.T) {
 	type row struct {
 		Key      string `json:"key"`
@@ -39,7 +39,8 @@ func TestHashes_Vectors(t *testing.T) {
 	}
 }
 
-// bucketEdgeCase is a row for keys and counts at the bounds. The result is a bucket or the text of an exception.
+// bucketEdgeCase is a vector with an extreme key or count. The result is a bucket or an exception
+// message.
 type bucketEdgeCase struct {
 	Fn     string          `json:"fn"`
 	Key    string          `json:"key"`
@@ -47,8 +48,8 @@ type bucketEdgeCase struct {
 	Result json.RawMessage `json:"result"`
 }
 
-// Every format gives the bucket of the original for every vector, with counts from 1 to 2^31-1, and refuses the
-// same keys.
+// Every format computes the same bucket as Fluss for every vector, with counts from 1 to 2^31-1,
+// and rejects the same keys.
 func TestFormat_Bucket_Vectors(t *testing.T) {
 	type row struct {
 		Fn      string  `json:"fn"`
@@ -102,7 +103,7 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 			}
 		}
 		if !known {
-			t.Errorf("no error is expected for %q", text)
+			t.Errorf("unrecognized Fluss exception %q", text)
 		}
 	}
 }
@@ -123,8 +124,8 @@ func TestFormat_Bucket_Count(t *testing.T) {
 	wantError(t, err, ErrFormat)
 }
 
-// S60: the literal buckets of the original tests.
-func TestS60_BucketingLiterals(t *testing.T) {
+// The expected buckets are taken from the Fluss tests.
+func TestFormat_Bucket_Literals(t *testing.T) {
 	tests := []struct {
 		key                          string
 		n                            int32

@@ -7,28 +7,32 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ErrPastCount is returned for a lookup in a dropped partition whose bucket count was not kept: the partition was
-// dropped while its table had no historical partition, and the table was rescaled. No other count can be used instead.
-var ErrPastCount = errors.New("routing: the bucket count of the dropped partition is not known")
+// ErrPastCount is returned for a lookup in a dropped partition whose bucket count was not recorded.
+// This happens if the table has been rescaled and had no historical partition when the partition
+// was dropped. There is no safe fallback count.
+var ErrPastCount = errors.New("routing: bucket count of the dropped partition is unknown")
 
-// PastBucket is a bucket of a dropped partition in which a row is looked up.
+// PastBucket identifies a bucket of a dropped partition.
 type PastBucket struct {
 	// Partition is the name of the dropped partition.
 	Partition string
-	// Bucket is the row's bucket, computed with Count, the bucket count of the dropped partition.
+	// Bucket is the row's bucket. Count is the dropped partition's bucket count, from which Bucket
+	// was computed.
 	Bucket, Count int32
 }
 
-// HistoricalRoute is the route of a lookup in a dropped partition. Route is the bucket of the historical partition whose
-// leader answers the lookup, Past the bucket in which it looks up the row.
+// HistoricalRoute is the route for a lookup in a dropped partition. Route identifies the bucket of
+// the historical partition whose leader serves the lookup. Past identifies the original bucket that
+// contains the row.
 type HistoricalRoute struct {
 	Route
 	Past PastBucket
 }
 
-// PastCount returns the bucket count of a dropped partition. kept is the count that the catalog has
-// (catalog.State.PastCount), or 0. If it is 0 and the table is at layout epoch 0, the result is the table's count,
-// because all its partitions have had that count. Errors: ErrPastCount.
+// PastCount returns the bucket count of a dropped partition. kept is the count recorded in the
+// catalog (see catalog.State.PastCount), or 0 if there is none. Without a recorded count, PastCount
+// returns the table's count if the table has never been rescaled (layout epoch 0), and ErrPastCount
+// otherwise.
 func PastCount(t *catalog.Table, partition string, kept int32) (int32, error) {
 	switch {
 	case kept > 0:
@@ -39,10 +43,13 @@ func PastCount(t *catalog.Table, partition string, kept int32) (int32, error) {
 	return 0, fmt.Errorf("%w: partition '%s' of table %s, layout epoch %d", ErrPastCount, partition, t.Path, t.Epoch)
 }
 
-// Historical returns the route for looking up a row of a dropped partition. The past bucket is computed with count, the
-// bucket count of the dropped partition. It maps to the bucket of the historical partition with the same number, modulo
-// the count of that partition, so one server answers for all rows of a past bucket. Use the route only for lookups.
-// Without a historical partition the error is an *UnknownPartitionError. Other errors are those of Route.
+// Historical returns the route for looking up a row in a dropped partition that had count buckets.
+// The row's original bucket ID, modulo the historical partition's bucket count, selects the bucket
+// that serves the lookup, so one server handles all rows of an original bucket. The route must only
+// be used for lookups.
+//
+// Historical returns an *UnknownPartitionError if the table has no historical partition. Otherwise
+// it returns the same errors as Route.
 func (l *Layout) Historical(row []Value, count int32, s *Scratch) (HistoricalRoute, error) {
 	p, ok := l.Partition(catalog.HistoricalPartition)
 	if !ok || l.whole != nil {
@@ -65,15 +72,15 @@ func (l *Layout) Historical(row []Value, count int32, s *Scratch) (HistoricalRou
 	return HistoricalRoute{Route: l.route(p, past.Bucket%p.Count), Past: past}, nil
 }
 
-// CheckHistorical returns the code for a lookup in a past bucket that was sent to a bucket of the historical partition.
-// It first does Check for that bucket, and then returns
+// CheckHistorical validates a lookup in a dropped partition that was sent to a bucket of the
+// historical partition. It first applies Check to r, and then returns one of these codes:
 //
-//	ErrStaleMetadata          the past partition had another count, or the client sent none
-//	ErrUnknownTableOrBucket   the partition was dropped, and the feed has not reported it yet
-//	Done
+//	ErrStaleMetadata          the dropped partition's bucket count is wrong or missing
+//	ErrUnknownTableOrBucket   the feed has not yet reported the dropped partition
+//	Done                      the lookup may be executed
 //
-// While the table's layout epoch is 0 all its partitions have had the same count, so requests without a count are
-// accepted, and so are partitions that the guard does not know.
+// While the table's layout epoch is 0, all of its partitions have had the same count. The guard
+// then also accepts requests without a count and requests for partitions that it does not know.
 func (g *Guard) CheckHistorical(r Request, past PastBucket) catalog.Code {
 	g.mu.RLock()
 	defer g.mu.RUnlock()

@@ -12,11 +12,11 @@ var historicalNeeds = []catalog.Property{
 	{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropLakeEnabled, Value: "true"}, {Key: catalog.PropLakeFormat, Value: "paimon"},
 }
 
-// S89: a lookup in a dropped partition is routed to the historical partition, by the count that the dropped partition
-// had, also after rescales to more and fewer buckets. If several partitions had the name, the count of the last one is
-// used. All rows of one past bucket go to one server.
-func TestS89_HistoricalByOwnCount(t *testing.T) {
-	w := newWorld(t, historicalNeeds...)
+// A lookup in a dropped partition is routed to the historical partition using the dropped
+// partition's count, even after the table is scaled up or down. If the name was used more than
+// once, the latest count applies. All rows of an original bucket go to the same server.
+func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
+	w := newTestCatalog(t, historicalNeeds...)
 	historical := catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}}
 	drop := func(name string) {
 		w.must(catalog.DropPartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: name}}}})
@@ -70,7 +70,7 @@ func TestS89_HistoricalByOwnCount(t *testing.T) {
 				t.Fatalf("%+v, %v, want past bucket %+v", r, err, want)
 			}
 			if got := guard.CheckHistorical(r.Request(), r.Past); got != catalog.ErrUnknownTableOrBucket {
-				t.Errorf("before the feed told of %s: %v", name, got)
+				t.Errorf("before the feed reported %s: %v", name, got)
 			}
 		}
 	}
@@ -85,7 +85,7 @@ func TestS89_HistoricalByOwnCount(t *testing.T) {
 		past  PastBucket
 		want  catalog.Code
 	}{
-		{"as it is", 2, r.Past, catalog.Done},
+		{"valid", 2, r.Past, catalog.Done},
 		{"the count of the partition that had the name before", 2, PastBucket{"again", r.Past.Bucket, 4}, catalog.ErrStaleMetadata},
 		{"no count", 2, PastBucket{Partition: "again"}, catalog.ErrStaleMetadata},
 		{"another past bucket", 2, PastBucket{"again", r.Past.Bucket + 1, 3}, catalog.ErrStaleMetadata},
@@ -102,9 +102,10 @@ func TestS89_HistoricalByOwnCount(t *testing.T) {
 	}
 }
 
-// S89: if the count was not kept, the table's count is used while the table was never rescaled. After a rescale both
-// client and server refuse the lookup. A lookup in the historical partition itself is not routed further.
-func TestS89_CountNotKept(t *testing.T) {
+// If the count was not recorded, the table's count is used until the first rescale. After that,
+// both client and server reject the lookup. A lookup in the historical partition itself is not
+// rerouted.
+func TestHistorical_CountNotRecorded(t *testing.T) {
 	tab := &catalog.Table{Path: "d.t", Buckets: 2}
 	if n, err := PastCount(tab, "2020", 0); n != 2 || err != nil {
 		t.Errorf("at epoch 0: %d, %v", n, err)
@@ -117,7 +118,7 @@ func TestS89_CountNotKept(t *testing.T) {
 		t.Errorf("rescaled, kept: %d, %v", n, err)
 	}
 
-	w := newWorld(t, historicalNeeds...)
+	w := newTestCatalog(t, historicalNeeds...)
 	if _, err := w.layout().Historical(row(1, "2020"), 2, &Scratch{}); !errors.Is(err, catalog.ErrPartitionNotExists) {
 		t.Errorf("no historical partition: %v", err)
 	}

@@ -15,7 +15,7 @@ const (
 	hudiEmpty = "__empty__"
 )
 
-// appendHudi writes the hash code that Java's List.hashCode returns for the list of the key columns' texts.
+// appendHudi appends the Java List.hashCode of the key columns' string forms.
 func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 	single := len(e.cols) == 1
 	h := uint32(1)
@@ -29,13 +29,13 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 		case v.IsNull() && single:
 			element = JavaStringHash(hudiNull)
 		case v.IsNull(): // a null element counts as 0
-		case v.kind != c.value || v.fault(c) != "":
+		case v.kind != c.value || v.violation(c) != "":
 			return dst, e.reject(i, v)
 		case v.kind == catalog.StringType:
-			if bound := hudiReserved(v.s); bound != "" && !single {
+			if reason := hudiReserved(v.s); reason != "" && !single {
 				return dst, &ColumnError{
 					Format: e.format.String(), Column: c.Name, Position: i, Type: c.Type, Err: ErrReservedValue,
-					Bound: bound,
+					Reason: reason,
 				}
 			}
 			element = JavaStringHash(v.s)
@@ -48,26 +48,27 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 	return binary.BigEndian.AppendUint32(dst, h), nil
 }
 
-// nullObject reports whether upstream accepts a null in the column even if it is NOT NULL, and computes a bucket for it.
+// nullObject reports whether Fluss computes a bucket for a null in this column even if the column
+// is NOT NULL.
 func (c *keyColumn) nullObject() bool {
 	return c.kind == catalog.DecimalType || c.kind == catalog.TimestampType || c.kind == catalog.TimestampLTZType
 }
 
-// hudiReserved returns the reason why a text cannot be one of several key columns, or "". Hudi joins the columns without
-// escaping.
+// hudiReserved returns the reason why s is not allowed in a composite key, or "" if it is allowed.
+// Hudi joins key columns without escaping them.
 func hudiReserved(s string) string {
 	switch {
 	case s == hudiNull || s == hudiEmpty:
-		return "the text must not be a placeholder such as " + s
+		return "the string must not be a placeholder such as " + s
 	case strings.IndexByte(s, ',') >= 0:
-		return "the text must not contain a comma"
+		return "the string must not contain a comma"
 	default:
 		return ""
 	}
 }
 
-// appendJavaText appends the result of Java's toString for a value that is not a text. It is ASCII, and at most 64
-// bytes long: the longest is a decimal of 38 digits.
+// appendJavaText appends the result of Java's toString for a non-string value. The result is ASCII
+// and at most 64 bytes long; the longest case is a 38-digit decimal.
 func appendJavaText(dst []byte, c *keyColumn, v *Value) []byte {
 	switch c.kind {
 	case catalog.BooleanType:
@@ -83,8 +84,9 @@ func appendJavaText(dst []byte, c *keyColumn, v *Value) []byte {
 	}
 }
 
-// appendISODateTime appends "2023-10-25T12:01:13.182", in the form of ISO-8601 and java.time: a year above 9999 has a
-// sign. Whole minutes drop the seconds unless seconds is set; a fraction has 3, 6 or 9 digits.
+// appendISODateTime appends an ISO 8601 timestamp as java.time formats it, for example
+// "2023-10-25T12:01:13.182". Years above 9999 have a sign. Zero seconds are omitted unless seconds
+// is true. The fraction has 3, 6 or 9 digits.
 func appendISODateTime(dst []byte, at time.Time, seconds bool) []byte {
 	if at.Year() > 9999 {
 		dst = append(dst, '+')

@@ -11,7 +11,7 @@ import (
 func (e *KeyEncoder) appendIceberg(dst []byte, row []Value) ([]byte, error) {
 	c := &e.cols[0]
 	v := &row[c.src]
-	if v.kind != c.value || v.fault(c) != "" {
+	if v.kind != c.value || v.violation(c) != "" {
 		return dst, e.reject(0, v)
 	}
 	switch c.kind {

@@ -7,18 +7,21 @@ import (
 	"strconv"
 )
 
-// A partition name has FLOAT and DOUBLE values as the JVM prints them, so the output of JDK 17 is part of the
-// format. It is not the shortest text that parses to the same number:
+// Partition names contain FLOAT and DOUBLE values as the JVM formats them, so the output of JDK 17
+// is part of the format. That output is not always the shortest string that round-trips:
 //
-//   - whole numbers below 2^63 are printed exactly, except that digits beyond the precision are rounded off;
-//   - digits are generated from the left until the rest is within half a unit of the number's last binary place; that
-//     interval excludes its ends where 64-bit arithmetic is enough ("1.9999999999999998E23"), includes the upper end
-//     where it is not, and is halved for powers of two;
-//   - 32-bit and 64-bit arithmetic is used as far as it goes, and it overflows for a few numbers;
-//   - with an exponent at least two digits are computed ("4.9E-324", although 5E-324 would do), a leading zero among
-//     them where the estimate of the exponent was one too high and rounding up would reach it ("1.0E-323").
+//   - Integers below 2^63 are printed exactly, except that digits beyond the type's precision are
+//     rounded off.
+//   - Digits are generated from the left until the remainder is within half an ULP. This interval
+//     is open when 64-bit arithmetic suffices ("1.9999999999999998E23"), and includes its upper end
+//     otherwise. It is halved for powers of two.
+//   - The JDK uses 32-bit and 64-bit arithmetic where possible, which overflows for a few numbers.
+//   - Scientific notation has at least two digits ("4.9E-324" instead of "5E-324"). A leading zero
+//     counts as a digit if the exponent estimate was one too high and rounding up would reach it
+//     ("1.0E-323").
 //
-// Newer JDKs print the shortest form, so Fluss clients on them use different names for a few partitions.
+// Newer JDKs print the shortest form, so Fluss clients that run on them compute different names for
+// a few partitions.
 
 // appendJavaFloat appends Float.toString(v).
 func appendJavaFloat(dst []byte, v float32) []byte {
@@ -68,8 +71,8 @@ func javaDigits(mantissa uint64, exp int) (digits []byte, point int) {
 	return javaFreeDigits(mantissa, exp)
 }
 
-// javaWholeDigits handles whole numbers below 2^63. spare is the number of binary digits below the last significant
-// one, minus two. The decimal digits that certainly fit into them are rounded away.
+// javaWholeDigits formats integers below 2^63. spare is the number of bits below the last
+// significant bit, minus two. Decimal digits that fit entirely in those bits are rounded off.
 func javaWholeDigits(mantissa uint64, exp, spare int) (digits []byte, point int) {
 	v := mantissa
 	if exp >= 0 {
@@ -96,15 +99,17 @@ func javaWholeDigits(mantissa uint64, exp, spare int) (digits []byte, point int)
 	return digits, point
 }
 
-// fraction is a number as rest/scale * 10^point. half is the distance within which a decimal identifies the number.
-// The magnitudes are those of the JVM, because its machine arithmetic overflows for some of them.
+// fraction represents a number as rest/scale * 10^point. A decimal within half of the number
+// identifies it uniquely. The magnitudes must match those in the JVM, in order to reproduce its
+// integer overflows.
 type fraction struct {
 	rest, scale, half *big.Int
 	point             int
 	width             int // bits of the JVM's arithmetic: 32, 64 or 0 for unbounded
 }
 
-// newFraction prepares mantissa * 2^exp, with the point from an estimate that may be one too high.
+// newFraction converts mantissa * 2^exp to a fraction. Its point is an estimate that may be one too
+// high.
 func newFraction(mantissa uint64, exp int) fraction {
 	precision := bits.Len64(mantissa)
 	zeros := bits.TrailingZeros64(mantissa)
@@ -122,7 +127,7 @@ func newFraction(mantissa uint64, exp int) fraction {
 	shared := min(rest2, scale2)
 	rest2, scale2, half2 = rest2-shared, scale2-shared, half2-shared
 	if oddBits == 1 {
-		half2-- // below a power of two the next number is half as far away
+		half2-- // the gap below a power of two is half as large
 	}
 	if half2 < 0 {
 		rest2, scale2, half2 = rest2-half2, scale2-half2, 0
@@ -149,7 +154,7 @@ func scaled(n uint64, fives, twos int) *big.Int {
 	return v.Lsh(v, uint(twos))
 }
 
-// fiveBits is the number of bits of 5^n; beyond 5^26 the JVM rounds it up to three a power.
+// fiveBits returns the bit length of 5^n. For n > 26, the JVM approximates it as 3n.
 func fiveBits(n int) int {
 	switch {
 	case n == 0:
@@ -183,7 +188,7 @@ func (f *fraction) next() (digit byte, low, high bool) {
 	f.wrap(&sum)
 	tens.Mul(f.scale, ten)
 	digit = '0' + byte(q.Uint64())
-	if f.half.Sign() <= 0 { // overflown
+	if f.half.Sign() <= 0 { // overflow
 		return digit, true, true
 	}
 	// The interval includes its upper end in unbounded arithmetic only.
@@ -204,7 +209,7 @@ func (f *fraction) wrap(v *big.Int) {
 	v.SetInt64(int64(low))
 }
 
-// javaFreeDigits generates digits until they distinguish the number from its neighbours.
+// javaFreeDigits generates digits until they distinguish the number from its neighbors.
 func javaFreeDigits(mantissa uint64, exp int) (digits []byte, point int) {
 	f := newFraction(mantissa, exp)
 	digit, low, high := f.next()
@@ -226,8 +231,7 @@ func javaFreeDigits(mantissa uint64, exp int) (digits []byte, point int) {
 	return digits, f.point + 1
 }
 
-// roundsUp reports whether the upper of two candidates is nearer. At equal distance the candidate with the even digit
-// is used.
+// roundsUp reports whether the upper of the two candidates is closer. Ties round to even.
 func (f *fraction) roundsUp(digits []byte) bool {
 	var half big.Int
 	half.Mul(f.scale, big.NewInt(5)) // rest is ten times the remainder
@@ -254,8 +258,8 @@ func increment(digits []byte, point int) ([]byte, int) {
 	return digits, point + 1
 }
 
-// appendJavaDigits formats digits: without an exponent from 0.001 up to 10^7, else with one, and always with at
-// least one digit on each side of the point.
+// appendJavaDigits formats digits in plain notation for values in [0.001, 10^7), and in scientific
+// notation otherwise. There is always at least one digit on each side of the decimal point.
 func appendJavaDigits(dst, digits []byte, point int) []byte {
 	switch {
 	case point > 0 && point < 8:

@@ -28,8 +28,9 @@ func TestJavaFloat_Vectors(t *testing.T) {
 	}
 }
 
-// The text always parses to the same number. Beyond the range of machine arithmetic the original is sometimes off by
-// one in the last digit, so FLOAT is checked only for whole numbers and fractions of common size.
+// Formatted numbers round-trip. Outside the range of machine arithmetic, the JDK is sometimes off
+// by one in the last digit, so FLOAT is only checked for integers and fractions of ordinary
+// magnitude.
 func TestJavaFloat_ReadsBack(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := rapid.Float64().Draw(t, "double")

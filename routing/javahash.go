@@ -5,8 +5,8 @@ import (
 	"unicode/utf8"
 )
 
-// JavaStringHash returns the result of Java's String.hashCode for s: h = 31*h + unit over the UTF-16 code units,
-// with 32-bit wrap-around. Bytes that are not UTF-8 count as U+FFFD.
+// JavaStringHash returns the result of Java's String.hashCode for s, which computes h = 31*h + unit
+// over the UTF-16 code units with 32-bit wraparound. Invalid UTF-8 bytes are treated as U+FFFD.
 func JavaStringHash(s string) int32 {
 	var h uint32
 	for i := 0; i < len(s); i++ {
@@ -39,8 +39,8 @@ func javaHashASCII(b []byte) int32 {
 	return int32(h)
 }
 
-// magnitude returns the absolute value. The smallest int32 has none and maps to 0, as if its sign bit were cleared.
-// Upstream uses Math.abs, which returns a negative number for it.
+// magnitude returns the absolute value of h, or 0 for math.MinInt32. Fluss uses Math.abs, which
+// returns a negative number in that case.
 func magnitude(h int32) int32 {
 	if h == math.MinInt32 {
 		return 0

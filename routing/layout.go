@@ -10,40 +10,44 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ErrPartialLayout is returned when all partitions of a table are requested from a layout that may not have all of them.
-var ErrPartialLayout = errors.New("routing: the layout does not know every partition of the table")
+// ErrPartialLayout is returned by operations that need all partitions of a table if the layout is
+// incomplete.
+var ErrPartialLayout = errors.New("routing: layout does not contain all partitions of the table")
 
-// Layout is the information about one table that routing needs: its keys, its layout epoch, its partitions with
-// their effective bucket counts, and the leaders of their buckets. It is immutable and safe for concurrent use.
+// Layout contains the metadata needed to route the rows of one table: its keys, its layout epoch,
+// its partitions with their effective bucket counts, and the bucket leaders. It is immutable and
+// safe for concurrent use.
 type Layout struct {
 	incarnation catalog.Incarnation
 	revision    catalog.Revision
 	table       *catalog.Table
 	keys        *TableKeys
 	parts       *partitionSet
-	whole       *LayoutPartition // a table without partitions; nil otherwise
-	// complete: parts are all partitions at revision.
+	whole       *LayoutPartition // set only for an unpartitioned table
+	// complete reports whether parts contains every partition that existed at revision.
 	complete bool
-	// floor is the revision of the last complete layout that was merged into this one. A partition that was read
-	// before floor and is not here was dropped. Invariant: floor <= revision.
+	// floor is the revision of the latest complete layout merged into this one. A partition that
+	// was read before floor and is missing from parts has been dropped. Invariant: floor <=
+	// revision.
 	floor catalog.Revision
 }
 
-// LayoutPartition is one partition of a layout, or a table without partitions. It is immutable; a different pointer for
-// the same id means that the partition was read again.
+// LayoutPartition describes one partition in a layout, or a whole unpartitioned table. It is
+// immutable: refreshing a partition's metadata yields a new pointer with the same ID.
 type LayoutPartition struct {
-	// ID is NoPartition for a table without partitions.
+	// ID is NoPartition for an unpartitioned table.
 	ID   catalog.PartitionID
 	Name string
-	// Count is the effective bucket count; 0 if Err is set.
+	// Count is the effective bucket count, or 0 if Err is set.
 	Count int32
 	// Epoch is the layout epoch at which the partition was created.
 	Epoch catalog.Epoch
-	// Legacy is set for a partition without a count of its own.
+	// Legacy reports whether the partition was imported without its own bucket count.
 	Legacy bool
 	// Revision is the revision at which the partition was read.
 	Revision catalog.Revision
-	// Err is ErrStaleMetadata if the count of the partition is not known. The count is never guessed.
+	// Err wraps catalog.ErrStaleMetadata if the partition's bucket count is unknown. Routing never
+	// guesses a count.
 	Err error
 	// leaders is empty, or has one element per bucket, with NoServer for a bucket without a leader.
 	leaders []Leader
@@ -52,7 +56,8 @@ type LayoutPartition struct {
 // Leader is the tablet server that leads a bucket.
 type Leader struct {
 	Server catalog.ServerID
-	// Listeners are nil if the layout was built without the server's record. The slice must not be changed.
+	// Listeners is nil if the layout was built without the server's record. The slice must not be
+	// modified.
 	Listeners   []string
 	LeaderEpoch catalog.LeaderEpoch
 }
@@ -68,9 +73,13 @@ func (l Leader) Addr() string {
 	return l.Listeners[0]
 }
 
-// NewLayout returns a layout from rows of one state. partitions may be some of the table's partitions: the layout of a
-// partitioned table is partial. servers are the records of the leaders. Errors: catalog.ErrTableImporting for a table
-// that is being imported, and those of NewTableKeys. The rows are kept and must not change.
+// NewLayout builds a layout from catalog records that were all read at the same revision.
+// partitions may be a subset of the table's partitions, so the layout of a partitioned table is
+// marked incomplete. servers contains the records of the bucket leaders. The layout retains the
+// records, which must not be modified afterward.
+//
+// NewLayout returns catalog.ErrTableImporting if the table is being imported, or an error from
+// NewTableKeys.
 func NewLayout(inc catalog.Incarnation, rev catalog.Revision, t *catalog.Table, partitions []*catalog.Partition, servers []*catalog.Server) (*Layout, error) {
 	if t.Importing() {
 		return nil, &catalog.Error{Code: catalog.ErrTableImporting, Message: "table " + t.Path + " is being imported and has no routes yet"}
@@ -101,7 +110,8 @@ func NewLayout(inc catalog.Incarnation, rev catalog.Revision, t *catalog.Table, 
 	return l, nil
 }
 
-// NewCompleteLayout is NewLayout for all partitions that the table has at the revision.
+// NewCompleteLayout is like NewLayout, but partitions must contain all partitions of the table at
+// revision rev.
 func NewCompleteLayout(inc catalog.Incarnation, rev catalog.Revision, t *catalog.Table, partitions []*catalog.Partition, servers []*catalog.Server) (*Layout, error) {
 	l, err := NewLayout(inc, rev, t, partitions, servers)
 	if err != nil {
@@ -111,7 +121,7 @@ func NewCompleteLayout(inc catalog.Incarnation, rev catalog.Revision, t *catalog
 	return l, nil
 }
 
-// LayoutOf returns a complete layout of a table from a state.
+// LayoutOf returns the complete layout of the table at path in st.
 func LayoutOf(st *catalog.State, path string) (*Layout, error) {
 	t, ok := st.Table(path)
 	if !ok {
@@ -140,7 +150,7 @@ func (l *Layout) Incarnation() catalog.Incarnation { return l.incarnation }
 // Revision returns the latest revision at which any part of the layout was read.
 func (l *Layout) Revision() catalog.Revision { return l.revision }
 
-// Table returns the table's row as of Revision.
+// Table returns the table's catalog record as of Revision.
 func (l *Layout) Table() *catalog.Table { return l.table }
 
 // Keys returns the encoders of the table's keys.
@@ -149,7 +159,7 @@ func (l *Layout) Keys() *TableKeys { return l.keys }
 // Complete reports whether the layout has every partition the table had at Revision, and no others.
 func (l *Layout) Complete() bool { return l.complete }
 
-// Len returns how many partitions the layout knows; 1 for a table without partitions.
+// Len returns the number of partitions in the layout, or 1 for an unpartitioned table.
 func (l *Layout) Len() int {
 	if l.whole != nil {
 		return 1
@@ -157,7 +167,8 @@ func (l *Layout) Len() int {
 	return l.parts.ids.n
 }
 
-// Partition returns a partition by name. For a table without partitions the empty name returns the whole table.
+// Partition returns the partition with the given name. For an unpartitioned table, the empty name
+// refers to the whole table.
 func (l *Layout) Partition(name string) (*LayoutPartition, bool) {
 	if l.whole != nil {
 		return l.whole, name == ""
@@ -166,7 +177,7 @@ func (l *Layout) Partition(name string) (*LayoutPartition, bool) {
 	return p, p != nil
 }
 
-// PartitionByID returns a partition by id.
+// PartitionByID returns the partition with the given ID.
 func (l *Layout) PartitionByID(id catalog.PartitionID) (*LayoutPartition, bool) {
 	if l.whole != nil {
 		return l.whole, id == NoPartition
@@ -175,8 +186,8 @@ func (l *Layout) PartitionByID(id catalog.PartitionID) (*LayoutPartition, bool) 
 	return p, p != nil
 }
 
-// Known returns the partitions the layout knows, in order of their ids; unless it is complete the table may have more.
-// The slice is the caller's.
+// Known returns the partitions in the layout, ordered by ID. If the layout is incomplete, the table
+// may have other partitions too. The caller owns the slice.
 func (l *Layout) Known() []*LayoutPartition {
 	if l.whole != nil {
 		return []*LayoutPartition{l.whole}
@@ -187,8 +198,8 @@ func (l *Layout) Known() []*LayoutPartition {
 	return out
 }
 
-// Partitions returns all partitions of the table in order of their ids; ErrPartialLayout unless the layout is complete.
-// The slice is the caller's.
+// Partitions returns all partitions of the table, ordered by ID, or ErrPartialLayout if the layout
+// is incomplete. The caller owns the slice.
 func (l *Layout) Partitions() ([]*LayoutPartition, error) {
 	if !l.complete {
 		return nil, fmt.Errorf("table %s: %w", l.table.Path, ErrPartialLayout)
@@ -196,7 +207,7 @@ func (l *Layout) Partitions() ([]*LayoutPartition, error) {
 	return l.Known(), nil
 }
 
-// Leader returns the leader of a bucket when the partition was read, or false if there was none.
+// Leader returns the bucket's leader as of p.Revision, and reports whether the bucket had one.
 func (p *LayoutPartition) Leader(bucket int32) (Leader, bool) {
 	if bucket < 0 || int(bucket) >= len(p.leaders) || p.leaders[bucket].Server == catalog.NoServer {
 		return Leader{}, false

@@ -6,30 +6,30 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// floorLimit bounds the floors that a layout remembers.
+// floorLimit is the maximum number of per-name floors in a layout.
 const floorLimit = 4096
 
-// partitionSet holds partitions by name and by id, and floors: conditions that prevent outdated answers from adding
-// dropped partitions again.
+// partitionSet indexes partitions by name and by ID. It also stores floors, which prevent stale
+// responses from re-adding dropped partitions.
 type partitionSet struct {
 	names  shardMap[string, *LayoutPartition]
 	ids    shardMap[catalog.PartitionID, *LayoutPartition]
 	floors shardMap[string, partitionFloor]
-	// floor replaces individual floors when there are too many: a partition that is not known must have been read at
-	// that revision or later.
+	// floor replaces the per-name floors when there are too many. A new partition is only added if
+	// it was read at or after this revision.
 	floor catalog.Revision
-	// first caches, for each slot, the first partition that was looked up, so that most routes need no hashing of
-	// the name. Invariant: every cached partition is in names.
+	// first caches the first partition that was looked up in each slot, so that most routes avoid a
+	// map lookup. Invariant: every cached partition is in names.
 	first [recentSlots]atomic.Pointer[LayoutPartition]
 }
 
 const recentSlots = 256
 
-// recent is byName with a cache for names that are looked up often.
+// recent is like byName, but uses the cache.
 func (s *partitionSet) recent(name string) *LayoutPartition {
 	n := len(name)
 	h := uint32(n)
-	if n >= 8 { // the ends of names differ
+	if n >= 8 { // names usually differ in their suffix
 		h += uint32(name[n-1]) | uint32(name[n-2])<<8 | uint32(name[n-3])<<16 | uint32(name[n-4])<<24
 		h ^= (uint32(name[n-5]) | uint32(name[n-6])<<8 | uint32(name[n-7])<<16 | uint32(name[n-8])<<24) * 31
 	} else {
@@ -43,13 +43,14 @@ func (s *partitionSet) recent(name string) *LayoutPartition {
 		return p
 	}
 	found := s.byName(name)
-	if p == nil && found != nil { // the first partition stays cached: otherwise partitions that share the slot would replace each other
+	if p == nil && found != nil { // never evict, so that colliding partitions do not thrash the slot
 		slot.CompareAndSwap(nil, found)
 	}
 	return found
 }
 
-// partitionFloor has the lowest id and revision that a partition must have to be added under a name again.
+// partitionFloor is the minimum ID and revision that a partition needs in order to be re-added
+// under a name.
 type partitionFloor struct {
 	id       catalog.PartitionID
 	revision catalog.Revision
@@ -67,7 +68,7 @@ func (s *partitionSet) byID(id catalog.PartitionID) *LayoutPartition {
 	return s.ids.m[partitionShard(id)][id]
 }
 
-// partitionEdit builds a changed copy of a partitionSet.
+// partitionEdit builds a modified copy of a partitionSet.
 type partitionEdit struct {
 	names  shardEdit[string, *LayoutPartition]
 	ids    shardEdit[catalog.PartitionID, *LayoutPartition]
@@ -83,21 +84,21 @@ func (e *partitionEdit) done() *partitionSet {
 	return &partitionSet{names: *e.names.to, ids: *e.ids.to, floors: *e.floors.to, floor: e.floor}
 }
 
-// put adds a partition unless the set has newer information. Ids ascend and are never reused: of two partitions with
-// the same name, the one with the higher id is the later one, regardless of the revisions at which they were read.
-// complete is the revision of the last complete layout.
+// put adds a partition unless the set has newer information. IDs increase and are never reused, so
+// if two partitions have the same name, the one with the higher ID is newer regardless of when each
+// was read. complete is the revision of the latest complete layout.
 func (e *partitionEdit) put(p *LayoutPartition, complete catalog.Revision) {
 	h := nameShard(p.Name)
-	switch held := e.names.to.m[h][p.Name]; {
-	case held == nil:
+	switch existing := e.names.to.m[h][p.Name]; {
+	case existing == nil:
 		f := e.floors.to.m[h][p.Name]
 		if p.Revision < max(complete, e.floor, f.revision) || p.ID < f.id {
 			return
 		}
-	case p.ID < held.ID, p.ID == held.ID && p.Revision <= held.Revision:
+	case p.ID < existing.ID, p.ID == existing.ID && p.Revision <= existing.Revision:
 		return
 	default:
-		e.ids.delete(partitionShard(held.ID), held.ID)
+		e.ids.delete(partitionShard(existing.ID), existing.ID)
 	}
 	e.names.set(h, p.Name, p)
 	e.ids.set(partitionShard(p.ID), p.ID, p)
@@ -109,8 +110,8 @@ func (e *partitionEdit) remove(p *LayoutPartition) {
 	e.ids.delete(partitionShard(p.ID), p.ID)
 }
 
-// raise sets the floor of a name. If there are more than floorLimit floors, one floor for all unknown partitions
-// replaces them.
+// raise raises the floor for a name. If the number of floors exceeds floorLimit, it replaces them
+// with a single floor for all names.
 func (e *partitionEdit) raise(name string, f partitionFloor, now catalog.Revision) {
 	h := nameShard(name)
 	old := e.floors.to.m[h][name]
@@ -120,8 +121,8 @@ func (e *partitionEdit) raise(name string, f partitionFloor, now catalog.Revisio
 	}
 }
 
-// Newer reports whether l was read later than o. It compares the incarnations, then the table ids, then the
-// revisions. Layouts of tables with different paths are not ordered.
+// Newer reports whether l is newer than o. It compares incarnations, then table IDs, then
+// revisions. The result is only meaningful if both layouts have the same table path.
 func (l *Layout) Newer(o *Layout) bool {
 	if o == nil {
 		return true
@@ -135,14 +136,17 @@ func (l *Layout) Newer(o *Layout) bool {
 	return l.revision > o.revision
 }
 
-// With returns a layout that combines both. The result does not depend on the order in which answers are combined:
+// With returns the result of merging l and o. The result does not depend on the order in which
+// layouts are merged:
 //
-//   - An older incarnation, or an older table with the same path, adds nothing to a newer one.
-//   - The table's row and the revision are those of the later layout.
-//   - Of a partition in both layouts the later read is used. An older layout adds partitions that the newer one lacks.
-//   - A complete layout removes partitions that were read before it and that it does not have.
+//   - A layout from an older incarnation, or for an older table with the same path, is ignored.
+//   - The table record and the revision come from the newer layout.
+//   - If a partition is in both layouts, the more recently read version wins. An older layout can
+//     add partitions that the newer one lacks.
+//   - A complete layout removes any partition that it does not contain and that was read at an
+//     earlier revision.
 //
-// It costs the size of o, not of l, unless o is complete.
+// The cost is proportional to the size of o. If o is complete, it also depends on the size of l.
 func (l *Layout) With(o *Layout) *Layout {
 	if l.incarnation != o.incarnation || l.table.ID != o.table.ID || l.whole != nil || o.whole != nil {
 		if o.Newer(l) {
@@ -174,8 +178,9 @@ func (l *Layout) With(o *Layout) *Layout {
 	return &out
 }
 
-// Without returns a layout without a partition whose information may be outdated. Answers that were read before the
-// layout's revision do not add it again. The new layout is partial.
+// Without returns a copy of the layout without the given partition, whose metadata may be stale.
+// Merging a response that was read before the layout's revision does not re-add the partition. The
+// new layout is incomplete.
 func (l *Layout) Without(id catalog.PartitionID) *Layout {
 	gone := l.parts.byID(id)
 	if gone == nil {
@@ -184,8 +189,9 @@ func (l *Layout) Without(id catalog.PartitionID) *Layout {
 	return l.without(gone.Name, id, partitionFloor{revision: l.revision})
 }
 
-// WithoutAll returns a layout without partitions. Answers that were read before the layout's revision do not add any,
-// so that forgotten and dropped partitions stay removed. For a table without partitions it returns l.
+// WithoutAll returns a copy of the layout with no partitions. Merging a response that was read
+// before the layout's revision does not add any, so evicted and dropped partitions do not reappear.
+// For an unpartitioned table, it returns l.
 func (l *Layout) WithoutAll() *Layout {
 	if l.whole != nil {
 		return l
@@ -196,8 +202,9 @@ func (l *Layout) WithoutAll() *Layout {
 	return &out
 }
 
-// WithoutDropped is Without for a dropped partition, whether or not the layout has it. Its id, which is never
-// reused, is not added again, but a new partition with the same name may be.
+// WithoutDropped is like Without for a partition that was dropped, whether or not the layout
+// contains it. The partition's ID is never added again, but a new partition with the same name can
+// be.
 func (l *Layout) WithoutDropped(name string, id catalog.PartitionID) *Layout {
 	if l.whole != nil {
 		return l
@@ -205,7 +212,8 @@ func (l *Layout) WithoutDropped(name string, id catalog.PartitionID) *Layout {
 	return l.without(name, id, partitionFloor{id: id + 1})
 }
 
-// Dropped reports whether a partition is known to be dropped. The layout may forget that later.
+// Dropped reports whether a partition is known to have been dropped. Layouts derived from l may
+// discard this information.
 func (l *Layout) Dropped(name string, id catalog.PartitionID) bool {
 	if p := l.parts.byName(name); p != nil {
 		return p.ID > id

@@ -10,7 +10,7 @@ import (
 )
 
 // partial returns a layout of some partitions at the current state.
-func (w *world) partial(names ...string) *Layout {
+func (w *testCatalog) partial(names ...string) *Layout {
 	w.t.Helper()
 	st := w.b.Publish()
 	tab, _ := st.Table("d.t")
@@ -33,7 +33,7 @@ func (w *world) partial(names ...string) *Layout {
 	return l
 }
 
-func (w *world) drop(name string) {
+func (w *testCatalog) drop(name string) {
 	w.t.Helper()
 	w.must(catalog.DropPartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: name}}}})
 }
@@ -46,13 +46,13 @@ func names(l *Layout) string {
 	return out
 }
 
-// Combining answers in any order gives the same layout: an older answer never replaces newer information, but adds
-// partitions that only it has.
+// Merging responses in any order yields the same layout. An older response never replaces newer
+// information, but adds partitions that the others lack.
 func TestLayout_With_AnyOrder(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.create("a")
 	w.create("b")
-	all := []*Layout{w.partial("b")} // only this answer has b
+	all := []*Layout{w.partial("b")} // only this response has b
 	w.create("c")
 	all = append(all, w.partial("a", "c"))
 	w.drop("a")
@@ -72,10 +72,10 @@ func TestLayout_With_AnyOrder(t *testing.T) {
 	})
 }
 
-// A complete layout removes dropped partitions, and older answers do not bring them back. Only a complete layout returns
+// A complete layout removes dropped partitions, and older responses do not bring them back. Only a complete layout returns
 // all partitions.
 func TestLayout_With_Complete(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.create("a")
 	w.create("b")
 	early, whole := w.partial("a", "b"), w.layout()
@@ -92,7 +92,7 @@ func TestLayout_With_Complete(t *testing.T) {
 			t.Errorf("known %q", got)
 		}
 		if _, err := held.Partitions(); !errors.Is(err, ErrPartialLayout) {
-			t.Errorf("a layout with a later part enumerates all: %v", err)
+			t.Errorf("Partitions after merging a newer partial layout: %v", err)
 		}
 	})
 	full := newest.With(early).With(w.layout())
@@ -106,29 +106,29 @@ func TestLayout_With_Complete(t *testing.T) {
 
 // A newer incarnation or table replaces the whole layout, an older one changes nothing.
 func TestLayout_With_Incarnations(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.create("a")
 	old := w.layout()
 	next := *old
 	next.incarnation.Number++
 	next.revision = 1
 	if got := old.With(&next); got != &next {
-		t.Error("a new incarnation does not replace")
+		t.Error("a new incarnation did not replace the layout")
 	}
 	if got := next.With(old); got != &next {
-		t.Error("an old incarnation replaces")
+		t.Error("an old incarnation replaced the layout")
 	}
 	again, table := *old, *old.table
 	table.ID += 3
 	again.table, again.revision = &table, 1
 	if old.With(&again) != &again || again.With(old) != &again {
-		t.Error("an older table of the path replaces")
+		t.Error("an older table with the same path replaced the layout")
 	}
 }
 
-// A delayed answer does not bring back a partition that was removed by Without or WithoutDropped.
-func TestLayout_Without_LateAnswer(t *testing.T) {
-	w := newWorld(t)
+// A delayed response does not bring back a partition that was removed by Without or WithoutDropped.
+func TestLayout_Without_LateResponse(t *testing.T) {
+	w := newTestCatalog(t)
 	w.create("a")
 	old := w.partial("a")
 	p, _ := old.Partition("a")
@@ -136,21 +136,21 @@ func TestLayout_Without_LateAnswer(t *testing.T) {
 	held := w.layout()
 	doubt := held.Without(p.ID)
 	if doubt.Complete() || names(doubt.With(old)) != "b/2 " {
-		t.Errorf("a late answer brought back %q", names(doubt.With(old)))
+		t.Errorf("a late response brought back %q", names(doubt.With(old)))
 	}
 	if got := names(doubt.With(w.partial("a"))); got != "a/2 b/2 " {
-		t.Errorf("a fresh answer at the same revision: %q", got)
+		t.Errorf("a fresh response at the same revision: %q", got)
 	}
 	dropped := held.WithoutDropped("a", p.ID)
 	if got := names(dropped.With(w.layout())); got != "b/2 " {
-		t.Errorf("a dropped id came back: %q", got)
+		t.Errorf("a dropped ID came back: %q", got)
 	}
 	if got := names(doubt.WithoutDropped("a", p.ID).With(w.layout())); got != "b/2 " {
-		t.Errorf("a dropped id that was not known came back: %q", got)
+		t.Errorf("a dropped ID that was not known came back: %q", got)
 	}
 	parts := old.With(w.partial("b")).Without(p.ID) // was never complete
 	if got := names(parts.With(old)); got != "b/2 " {
-		t.Errorf("a late answer brought back %q of a partial layout", got)
+		t.Errorf("a late response brought back %q of a partial layout", got)
 	}
 	w.drop("a")
 	w.create("a")
@@ -161,7 +161,7 @@ func TestLayout_Without_LateAnswer(t *testing.T) {
 
 // If there are too many floors, one floor replaces them. Partitions that were read before it still do not come back.
 func TestLayout_Without_Bounded(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.create("a")
 	old := w.partial("a")
 	w.create("b")
@@ -175,13 +175,13 @@ func TestLayout_Without_Bounded(t *testing.T) {
 		t.Errorf("%d floors", n)
 	}
 	if got := names(held.With(old)); got != "b/2 " {
-		t.Errorf("a late answer brought back %q", got)
+		t.Errorf("a late response brought back %q", got)
 	}
 }
 
-// The leaders of a partition are kept when a later answer has only other servers.
+// The leaders of a partition are kept when a later response has only other servers.
 func TestLayout_Leaders(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.must(catalog.RegisterServer{ID: 1, Listeners: []string{"h:1"}, TTL: 10_000, DirectoryID: "x"})
 	w.create("a")
 	w.create("b")
@@ -208,10 +208,10 @@ func TestLayout_Leaders(t *testing.T) {
 	}
 }
 
-// If a partition was read twice, the later read is kept, with its leaders, in whatever order the answers arrive. The
+// If a partition was read twice, the later read is kept, with its leaders, in whatever order the responses arrive. The
 // same holds for the cache of RouteShort.
 func TestLayout_With_OlderReading(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	for id := range catalog.ServerID(2) {
 		w.must(catalog.RegisterServer{ID: id, Listeners: []string{"h:1"}, TTL: 10_000, DirectoryID: "x"})
 	}
@@ -243,15 +243,15 @@ func TestLayout_With_OlderReading(t *testing.T) {
 	}
 	permute([]*Layout{old, late}, 0, func(order []*Layout) {
 		if l := order[0].With(order[1]); leader(l) != leader(late) {
-			t.Errorf("led by %d, the later reading says %d", leader(l), leader(late))
+			t.Errorf("leader is %d, want %d from the newer layout", leader(l), leader(late))
 		}
 	})
 }
 
-// If a partition was removed from one of two layouts, an older answer does not add it to their combination, in either
+// If a partition was removed from one of two layouts, an older response does not add it to their combination, in either
 // order. The same holds after WithoutAll.
 func TestLayout_With_KeepsFloors(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.create("a")
 	old := w.partial("a")
 	p, _ := old.Partition("a")
@@ -262,19 +262,19 @@ func TestLayout_With_KeepsFloors(t *testing.T) {
 	} {
 		for _, joined := range []*Layout{reduced.With(plain), plain.With(reduced)} {
 			if got := names(joined.With(old)); got != "b/2 " {
-				t.Errorf("%s: a late answer brought back %q", what, got)
+				t.Errorf("%s: a late response brought back %q", what, got)
 			}
 		}
 	}
 	back := plain.With(old).Without(p.ID).With(w.partial("a"))
 	if n := back.parts.floors.n; n != 0 || names(back) != "a/2 b/2 " {
-		t.Errorf("%d floors are left of %q, which was read again", n, names(back))
+		t.Errorf("%d floors remain after %q was refreshed", n, names(back))
 	}
 }
 
 // The cost of adding one partition to a layout does not grow with the number of known partitions.
 func TestLayout_With_ManySmall(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	st := w.b.Publish()
 	tab, _ := st.Table("d.t")
 	held := w.partial()

@@ -10,15 +10,15 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// world is a catalog that tests change with commands.
-type world struct {
+// testCatalog is a catalog that tests modify by applying commands.
+type testCatalog struct {
 	t   testing.TB
 	b   *catalog.Txn
 	rev catalog.Revision
 }
 
-func newWorld(t testing.TB, properties ...catalog.Property) *world {
-	w := &world{t: t, b: catalog.NewState().Begin()}
+func newTestCatalog(t testing.TB, properties ...catalog.Property) *testCatalog {
+	w := &testCatalog{t: t, b: catalog.NewState().Begin()}
 	w.do(catalog.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 1}, Level: 1})
 	w.do(catalog.CreateDatabase{Name: "d"})
 	w.do(catalog.CreateTable{
@@ -29,24 +29,24 @@ func newWorld(t testing.TB, properties ...catalog.Property) *world {
 	return w
 }
 
-func (w *world) do(c catalog.Command) catalog.Result {
+func (w *testCatalog) do(c catalog.Command) catalog.Result {
 	w.rev++
 	r, _ := w.b.Apply(w.rev, catalog.Envelope{Wall: 1}, c)
 	return r
 }
 
-func (w *world) must(c catalog.Command) {
+func (w *testCatalog) must(c catalog.Command) {
 	w.t.Helper()
 	if r := w.do(c); r.Err() != nil {
 		w.t.Fatal(r.Err())
 	}
 }
 
-func (w *world) create(name string) {
+func (w *testCatalog) create(name string) {
 	w.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: name}}}})
 }
 
-func (w *world) layout() *Layout {
+func (w *testCatalog) layout() *Layout {
 	w.t.Helper()
 	l, err := LayoutOf(w.b.Publish(), "d.t")
 	if err != nil {
@@ -57,9 +57,10 @@ func (w *world) layout() *Layout {
 
 func row(a int32, dt string) []Value { return []Value{Int(a), String(dt)} }
 
-// TestS70_Rescale: old partitions keep their counts, each row goes to the bucket of its own partition's count.
-func TestS70_Rescale(t *testing.T) {
-	w := newWorld(t)
+// Existing partitions keep their counts after a rescale, and each row is routed using the count of
+// its partition.
+func TestRoute_AfterScaleUp(t *testing.T) {
+	w := newTestCatalog(t)
 	w.create("p1")
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
 	w.create("p2")
@@ -92,10 +93,10 @@ func TestS70_Rescale(t *testing.T) {
 	}
 }
 
-// TestS71_Shrink: a smaller bucket count applies to new partitions only. Rows of an old partition stay in buckets that
-// new partitions do not have, and a request with the count of the other partition is refused.
-func TestS71_Shrink(t *testing.T) {
-	w := newWorld(t)
+// A smaller bucket count only applies to new partitions. Rows of an old partition stay in their
+// buckets, and a request that uses the other partition's count is rejected.
+func TestRoute_AfterScaleDown(t *testing.T) {
+	w := newTestCatalog(t)
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
 	w.create("old")
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 2})
@@ -106,7 +107,7 @@ func TestS71_Shrink(t *testing.T) {
 		partition    string
 		count, other int32
 		want         []int32
-		refused      map[int32]catalog.Code // by bucket, with the other count
+		rejected     map[int32]catalog.Code // by bucket, with the other count
 	}{
 		{"old", 4, 2, []int32{0, 2, 3, 0, 2, 1, 2, 0, 3, 2, 0, 1}, nil},
 		{"new", 2, 4, []int32{0, 0, 1, 0, 0, 1, 0, 0, 1, 0, 0, 1}, map[int32]catalog.Code{2: catalog.ErrUnknownTableOrBucket, 3: catalog.ErrUnknownTableOrBucket}},
@@ -120,7 +121,7 @@ func TestS71_Shrink(t *testing.T) {
 		p, _ := l.Partition(tc.partition)
 		for b := range max(tc.count, tc.other) {
 			want := catalog.ErrStaleMetadata
-			if code, ok := tc.refused[b]; ok {
+			if code, ok := tc.rejected[b]; ok {
 				want = code
 			}
 			req := Request{Bucket: TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: tc.other}
@@ -134,9 +135,9 @@ func TestS71_Shrink(t *testing.T) {
 	}
 }
 
-// TestS74_NoGuess: a partition without a count at an epoch above 0 is never routed.
-func TestS74_NoGuess(t *testing.T) {
-	w := newWorld(t)
+// Rows are never routed to a partition whose count is unknown.
+func TestRoute_UnknownCount(t *testing.T) {
+	w := newTestCatalog(t)
 	w.create("p1")
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
 	st := w.b.Publish()
@@ -176,18 +177,18 @@ func request(r Route) Request {
 	return Request{Bucket: TableBucket{Table: r.Table, Partition: r.Partition, Bucket: r.Bucket}, Count: r.Count}
 }
 
-// Layouts of every age route against a guard of the newest state: every accepted route has the same, permanent
-// bucket of the row.
+// Routes from layouts of any age are checked against an up-to-date guard. All accepted routes for a
+// row have the same bucket.
 func TestRoutes_OnePermanentBucket(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 3))
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	names := []string{"p0", "p1", "p2"}
 	layouts := []*Layout{w.layout()}
-	home := map[string]int32{} // by partition id and key
+	home := map[string]int32{} // by partition ID and key
 	var s Scratch
-	accepted, refused := 0, 0
+	accepted, rejected := 0, 0
 	for range 400 {
 		switch name := names[r.IntN(3)]; r.IntN(6) {
 		case 0, 1:
@@ -207,7 +208,7 @@ func TestRoutes_OnePermanentBucket(t *testing.T) {
 				continue
 			}
 			if g.Check(request(route)) != catalog.Done {
-				refused++
+				rejected++
 				continue
 			}
 			accepted++
@@ -218,13 +219,13 @@ func TestRoutes_OnePermanentBucket(t *testing.T) {
 			home[k] = route.Bucket
 		}
 	}
-	if accepted < 300 || refused < 300 {
-		t.Errorf("%d routes accepted and %d refused: the test did not bite", accepted, refused)
+	if accepted < 300 || rejected < 300 {
+		t.Errorf("%d routes accepted and %d rejected; the test needs both", accepted, rejected)
 	}
 }
 
-// TestGuard_Order: the checks are made in the order not here, not led, stale, done. Requests without a count are
-// accepted only at a known epoch 0.
+// The guard checks hosting first, then leadership, then the bucket count. Requests without a count
+// are only accepted if the epoch is known to be 0.
 func TestGuard_Order(t *testing.T) {
 	b := func(bucket int32) TableBucket { return TableBucket{Table: 1, Partition: 7, Bucket: bucket} }
 	g := newTestGuard(t)
@@ -238,7 +239,7 @@ func TestGuard_Order(t *testing.T) {
 	g.Apply(GuardUpdate{Activations: []Activation{{Bucket: b(0), Count: 2, Leading: true, LeaderEpoch: 3}, {Bucket: b(1), Count: 2}}})
 	check("unknown epoch, no count", Request{b(0), 0}, catalog.ErrStaleMetadata)
 	check("unknown epoch, count", Request{b(0), 2}, catalog.Done)
-	check("a count too large names no bucket", Request{b(2), 4}, catalog.ErrUnknownTableOrBucket)
+	check("bucket out of range because the count is too large", Request{b(2), 4}, catalog.ErrUnknownTableOrBucket)
 	check("not leader before stale", Request{b(1), 4}, catalog.ErrNotLeaderOrFollower)
 	check("stale", Request{b(0), 4}, catalog.ErrStaleMetadata)
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})
@@ -246,7 +247,7 @@ func TestGuard_Order(t *testing.T) {
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 1}})
 	check("epoch 1, no count", Request{b(0), 0}, catalog.ErrStaleMetadata)
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})
-	check("an epoch never falls", Request{b(0), 0}, catalog.ErrStaleMetadata)
+	check("an epoch never decreases", Request{b(0), 0}, catalog.ErrStaleMetadata)
 	g.Apply(GuardUpdate{Activations: []Activation{{Bucket: b(0), Count: 2, LeaderEpoch: 2}}})
 	check("an older leader epoch changes nothing", Request{b(0), 2}, catalog.Done)
 	r := g.CheckEach([]Request{{b(0), 2}, {b(0), 4}, {b(1), 2}})
@@ -261,9 +262,9 @@ func TestGuard_Order(t *testing.T) {
 	check("dropped", Request{b(0), 2}, catalog.ErrPartitionNotExists)
 }
 
-// TestLayout_Order: the newest answer is kept, in whatever order answers arrive.
+// The newest response wins, regardless of arrival order.
 func TestLayout_Order(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	var all []*Layout
 	for _, n := range []int32{3, 4, 5, 6} {
 		w.must(catalog.RescaleTable{Table: "d.t", Buckets: n})
@@ -292,9 +293,9 @@ func permute(l []*Layout, i int, f func([]*Layout)) {
 	}
 }
 
-// Routes to a partition that was dropped and created again are refused.
+// Routes to a partition that was dropped and created again are rejected.
 func TestGuard_Recreated(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.create("p")
 	old := w.layout()
 	w.must(catalog.DropPartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
@@ -314,7 +315,7 @@ func TestGuard_Recreated(t *testing.T) {
 }
 
 func BenchmarkLayoutRoute(b *testing.B) {
-	w := newWorld(b)
+	w := newTestCatalog(b)
 	w.create("p1")
 	l := w.layout()
 	values := row(42, "p1")
@@ -328,7 +329,7 @@ func BenchmarkLayoutRoute(b *testing.B) {
 }
 
 func BenchmarkGuard100(b *testing.B) {
-	w := newWorld(b)
+	w := newTestCatalog(b)
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 100})
 	w.create("p1")
 	l := w.layout()
@@ -340,12 +341,13 @@ func BenchmarkGuard100(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		if g.CheckEach(list) != nil {
-			b.Fatal("refused")
+			b.Fatal("rejected")
 		}
 	}
 }
 
-// Routing to a known partition allocates nothing, by text or by bytes.
+// Routing to a known partition does not allocate, whether the name is looked up as a string or as
+// bytes.
 func TestRoute_NoAllocations(t *testing.T) {
 	for name, l := range map[string]*Layout{"text": benchLayout(t, "STRING"), "number": benchLayout(t, "INT")} {
 		values := benchRow(l)
@@ -363,7 +365,7 @@ func TestRoute_NoAllocations(t *testing.T) {
 // benchLayout returns the layout of a table with a three-column key and a partition key of the given type.
 func benchLayout(t testing.TB, partition string) *Layout {
 	t.Helper()
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.must(catalog.CreateTable{
 		Table: "d.u", Columns: []catalog.NewColumn{
 			{Name: "a", Type: "INT"}, {Name: "b", Type: "STRING"}, {Name: "c", Type: "BIGINT"}, {Name: "dt", Type: catalog.DataType(partition)},

@@ -6,38 +6,40 @@ import (
 	"sync"
 )
 
-// KeyOrder keeps the rows of one key in order across a refusal. A refused row is routed and sent again. If a newer row of
-// its key was stored in the meantime, the old value would overwrite it. So a writer takes a turn before it routes a row,
-// in the order in which the rows must be stored, and leaves the turn when the row is stored or abandoned:
+// KeyOrder preserves the order of rows with the same key across retries. A rejected row is rerouted
+// and resent, and would overwrite any newer row for its key that was stored in the meantime. To
+// prevent this, a writer takes a turn before routing each row, in the order in which the rows must
+// be stored, and leaves the turn once the row is stored or abandoned:
 //
 //	turn := order.Enter(key)
 //	defer turn.Leave()
 //	if err := turn.Wait(ctx); err != nil {
 //		return err
 //	}
-//	// route, send, and after a refusal route and send again
+//	// Route and send the row. If it is rejected, reroute and resend it.
 //
-// A request that was abandoned without an answer may still be executed after the turn was left: only the server can keep
-// that request in order.
+// A request that is abandoned before its response arrives may still be executed after the turn is
+// left. Only the server can order such a request.
 //
-// A key is the name of the partition with the row's primary key, in bytes that differ for different keys. Turns of
-// different keys do not wait for each other. The zero KeyOrder is ready for use; it may be used by any number of
-// goroutines.
+// A key should be an unambiguous encoding of the partition name and the row's primary key. Turns
+// for different keys do not block each other. The zero value is ready to use, and KeyOrder is safe
+// for concurrent use.
 type KeyOrder struct {
 	mu     sync.Mutex
-	queues map[string][]*Turn // turns that were not left yet, oldest first
+	queues map[string][]*Turn // active turns by key, oldest first
 }
 
-// Turn is the position of one row, or one batch of rows, in the order of its keys. It is used by one goroutine.
+// Turn is the position of a row or a batch of rows in the queues of its keys. It is not safe for
+// concurrent use.
 type Turn struct {
 	order *KeyOrder
 	keys  []string
-	// behind counts the keys with an older turn that was not left yet. Guarded by order.mu.
+	// behind is the number of keys that have an older active turn. Guarded by order.mu.
 	behind int
 	first  chan struct{} // closed when behind is 0
 }
 
-// Enter adds a turn at the end of the order of each key. It does not block.
+// Enter appends a new turn to the queue of each key. It does not block.
 func (o *KeyOrder) Enter(keys ...string) *Turn {
 	t := &Turn{order: o, first: make(chan struct{})}
 	o.mu.Lock()
@@ -62,8 +64,8 @@ func (o *KeyOrder) Enter(keys ...string) *Turn {
 	return t
 }
 
-// Wait returns nil once all older turns of the same keys were left, or the cause of ctx's end. In both cases the caller
-// must call Leave.
+// Wait blocks until all older turns for the same keys have been left. If ctx is done first, it
+// returns context.Cause(ctx). The caller must call Leave in either case.
 func (t *Turn) Wait(ctx context.Context) error {
 	select {
 	case <-t.first:
@@ -78,7 +80,7 @@ func (t *Turn) Wait(ctx context.Context) error {
 	}
 }
 
-// Leave ends the turn, so that the next turn of each key can continue. It may be called again.
+// Leave releases the turn so that the next turn for each key can proceed. It is idempotent.
 func (t *Turn) Leave() {
 	o := t.order
 	o.mu.Lock()

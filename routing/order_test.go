@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// A refused row that is sent again does not overwrite a newer row of its key, because the newer row waits. Rows of other
+// A rejected row that is sent again does not overwrite a newer row of its key, because the newer row waits. Rows of other
 // keys do not wait.
-func TestKeyOrder_RefusedRow(t *testing.T) {
+func TestKeyOrder_RejectedRow(t *testing.T) {
 	var order KeyOrder
 	stored := map[string]string{}
 	none, cancel := context.WithCancel(t.Context())
@@ -27,7 +27,7 @@ func TestKeyOrder_RefusedRow(t *testing.T) {
 	if err := older.Wait(none); err != nil {
 		t.Fatal(err)
 	}
-	// Now the older row is refused and routed again.
+	// Now the older row is rejected and routed again.
 	if put(newer, "k", "new") {
 		t.Error("the newer row was stored before the older one")
 	}
@@ -43,7 +43,7 @@ func TestKeyOrder_RefusedRow(t *testing.T) {
 }
 
 // If a turn is abandoned while it waits, later turns still wait for the earlier ones.
-func TestKeyOrder_GivenUp(t *testing.T) {
+func TestKeyOrder_AbandonedTurn(t *testing.T) {
 	var order KeyOrder
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cause := errors.New("given up")

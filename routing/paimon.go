@@ -8,12 +8,13 @@ import (
 )
 
 const (
-	paimonSlot    = 8  // bytes of a column in the fixed part
-	paimonInline  = 7  // longest text or bytes held in a slot
+	paimonSlot    = 8  // bytes per column in the fixed-length part
+	paimonInline  = 7  // maximum length of a value stored inline in a slot
 	paimonDecimal = 16 // bytes reserved for a wide decimal
 )
 
-// paimonNullBytes is the length of the header: one byte for the kind of row, then a bit per column, in whole words.
+// paimonNullBytes returns the header length: one byte for the row kind and one null bit per column,
+// rounded up to a multiple of 8 bytes.
 func paimonNullBytes(columns int) int { return (columns + 63 + 8) / 64 * 8 }
 
 // appendPaimon writes a Paimon BinaryRow without its arity. Unused bytes are zero.
@@ -26,14 +27,15 @@ func (e *KeyEncoder) appendPaimon(dst []byte, row []Value) ([]byte, error) {
 		v := &row[c.src]
 		switch {
 		case v.kind == c.value:
-			if v.fault(c) != "" {
+			if v.violation(c) != "" {
 				return dst[:start], e.reject(i, v)
 			}
 			dst = appendPaimonValue(dst, start, slot, c, v)
 		case v.IsNull() && !c.notNull:
 			setPaimonNull(dst, start, i)
 		case v.IsNull() && c.wide:
-			// Upstream accepts these nulls although the column is NOT NULL, and still reserves space for them.
+			// Fluss accepts these nulls even though the column is NOT NULL, and still reserves
+			// space for them.
 			setPaimonNull(dst, start, i)
 			dst = appendPaimonReserved(dst, start, slot, c)
 		default:
@@ -45,7 +47,7 @@ func (e *KeyEncoder) appendPaimon(dst []byte, row []Value) ([]byte, error) {
 }
 
 func setPaimonNull(dst []byte, start, column int) {
-	bit := column + 8 // behind the row kind
+	bit := column + 8 // skip the row kind byte
 	dst[start+bit/8] |= 1 << (bit % 8)
 }
 
@@ -58,8 +60,8 @@ func appendPaimonReserved(dst []byte, start, slot int, c *keyColumn) []byte {
 	return appendZeros(dst, 8)
 }
 
-// putPaimonSlot writes a reference into the variable part: offset from the start of the row, and n, which is the
-// length of the data or the part of the value that fits into the slot.
+// putPaimonSlot writes a reference to the variable-length part. offset is relative to the start of
+// the row. n is either the data length or the part of the value that is stored in the slot.
 func putPaimonSlot(slot []byte, offset int, n uint32) {
 	binary.LittleEndian.PutUint64(slot, uint64(offset)<<32|uint64(n))
 }

@@ -12,17 +12,18 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-const partitionSeparator = '$' // between the values of a partition name; no value may contain it
+const partitionSeparator = '$' // separates the values in a partition name
 
-// PartitionNamer turns the partition columns of a row into a partition name. It is immutable and may be used by any
-// number of goroutines at once.
+// PartitionNamer computes a partition name from the partition columns of a row. It is immutable and
+// safe for concurrent use.
 type PartitionNamer struct {
 	cols  []keyColumn
 	width rowWidth
 }
 
-// NewPartitionNamer returns a namer for rows that hold exactly the partition columns in partition key order. Errors:
-// ErrKeyColumns without any column; a *ColumnError with ErrUnsupportedType for DECIMAL and nested columns.
+// NewPartitionNamer returns a namer for rows that consist of exactly the partition columns, in
+// partition key order. It returns ErrKeyColumns if keys is empty, and a *ColumnError wrapping
+// ErrUnsupportedType for a DECIMAL or nested column.
 func NewPartitionNamer(keys []catalog.Column) (*PartitionNamer, error) {
 	src := make([]int, len(keys))
 	for i := range src {
@@ -60,11 +61,12 @@ func (n *PartitionNamer) Columns() []catalog.Column {
 	return cols
 }
 
-// Append appends the name of row's partition, the values joined by "$", to dst. Every value must pass
-// catalog.CheckPartitionValue, so two different specs never have the same name. On an error dst is returned with its old
-// length.
+// Append appends the row's partition name to dst. The name consists of the partition values joined
+// by "$". Each value must pass catalog.CheckPartitionValue, which guarantees that different
+// partition specs have different names. On error, dst is returned with its original length.
 //
-// Errors: ErrArity; a *ColumnError with ErrNullKey, ErrValueKind, ErrValueRange or ErrPartitionValue.
+// Append returns ErrArity if row has the wrong number of values. For an invalid value, it returns a
+// *ColumnError that wraps ErrNullKey, ErrValueKind, ErrValueRange or ErrPartitionValue.
 func (n *PartitionNamer) Append(dst []byte, row []Value) ([]byte, error) {
 	if !n.width.fits(row) {
 		return dst, fmt.Errorf("%w: %d values for %d columns", ErrArity, len(row), n.width.least)
@@ -73,7 +75,7 @@ func (n *PartitionNamer) Append(dst []byte, row []Value) ([]byte, error) {
 	for i := range n.cols {
 		c := &n.cols[i]
 		v := &row[c.src]
-		if v.kind != c.value || v.fault(c) != "" {
+		if v.kind != c.value || v.violation(c) != "" {
 			return dst[:start], rejectValue("partition", i, c, v)
 		}
 		if i > 0 {
@@ -84,23 +86,24 @@ func (n *PartitionNamer) Append(dst []byte, row []Value) ([]byte, error) {
 		if !catalog.IsIdentifier(dst[from:]) {
 			return dst[:start], &ColumnError{
 				Format: "partition", Column: c.Name, Position: i, Type: c.Type, Err: ErrPartitionValue,
-				Bound: partitionValueFault(string(dst[from:])),
+				Reason: partitionValueViolation(string(dst[from:])),
 			}
 		}
 	}
 	return dst, nil
 }
 
-// partitionValueFault returns the reason why v cannot be a partition value, or "".
-func partitionValueFault(v string) string {
+// partitionValueViolation returns the reason why v is not a valid partition value, or "" if it is
+// valid.
+func partitionValueViolation(v string) string {
 	err := catalog.CheckPartitionValue(v, false)
-	if refusal := (*catalog.Error)(nil); errors.As(err, &refusal) {
-		return refusal.Message
+	if rejection := (*catalog.Error)(nil); errors.As(err, &rejection) {
+		return rejection.Message
 	}
 	return ""
 }
 
-// Name is Append into a new string.
+// Name is like Append, but returns the name as a string.
 func (n *PartitionNamer) Name(row []Value) (string, error) {
 	var buf [64]byte
 	name, err := n.Append(buf[:0], row)
@@ -110,18 +113,19 @@ func (n *PartitionNamer) Name(row []Value) (string, error) {
 	return string(name), nil
 }
 
-// appendPartitionValue appends the text of one partition column:
+// appendPartitionValue appends the string form of one partition column:
 //
-//	CHAR, STRING               as it is
+//	CHAR, STRING               unchanged
 //	BOOLEAN                    true, false
 //	TINYINT ... BIGINT         decimal
 //	BINARY, BYTES              lower-case hexadecimal
 //	DATE                       2024-01-05
 //	TIME                       03-25-45_678
-//	TIMESTAMP, TIMESTAMP_LTZ   2025-05-31-03-42-35_ and the fraction of the second without trailing zeros, in UTC
+//	TIMESTAMP, TIMESTAMP_LTZ   2025-05-31-03-42-35_ and the fractional second without trailing zeros, in UTC
 //	FLOAT, DOUBLE              as Java prints it, with "_" for ".": 5_73, 1_0E10; NaN, Inf, -Inf
 //
-// For TIMESTAMP the year is the year of the era, so an instant before year 1 has the same text as a later instant.
+// TIMESTAMP uses the year of the era, so an instant before year 1 has the same string form as a
+// later instant.
 func appendPartitionValue(dst []byte, k catalog.TypeRoot, v *Value) []byte {
 	switch k {
 	case catalog.CharType, catalog.StringType:

@@ -9,8 +9,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// S24: the partition value of every vector, and whether it may be used in a name.
-func TestS24_PartitionValueVectors(t *testing.T) {
+// The partition value of every vector, and whether it may be used in a name.
+func TestPartitionValue_Vectors(t *testing.T) {
 	type row struct {
 		Type     string          `json:"type"`
 		Value    json.RawMessage `json:"value"`
@@ -29,10 +29,10 @@ func TestS24_PartitionValueVectors(t *testing.T) {
 		if r.Invalid == nil {
 			wantError(t, err, nil)
 		} else if wantError(t, err, catalog.ErrPartitionSpecInvalid) && !strings.HasSuffix(err.Error(), *r.Invalid) {
-			t.Errorf("error %q does not say %q", err, *r.Invalid)
+			t.Errorf("error %q does not contain %q", err, *r.Invalid)
 		}
-		if refused := catalog.CheckPartitionValue(text, true) != nil; refused != (r.Invalid != nil || r.Reserved) {
-			t.Errorf("create %q: refused %v", text, refused)
+		if rejected := catalog.CheckPartitionValue(text, true) != nil; rejected != (r.Invalid != nil || r.Reserved) {
+			t.Errorf("create %q: rejected %v", text, rejected)
 		}
 		n, err := NewPartitionNamer([]catalog.Column{c})
 		if err != nil {
@@ -45,8 +45,8 @@ func TestS24_PartitionValueVectors(t *testing.T) {
 	}
 }
 
-// S24: the literal examples, and an empty BYTES value that no name can hold.
-func TestS24_PartitionValueLiterals(t *testing.T) {
+// The literal examples, and an empty BYTES value that no name can hold.
+func TestPartitionValue_Literals(t *testing.T) {
 	tests := []struct {
 		name  string
 		typ   string
@@ -79,7 +79,7 @@ func TestS24_PartitionValueLiterals(t *testing.T) {
 	wantError(t, err, ErrPartitionValue)
 }
 
-// Values are joined in key order. A null, a value of the wrong kind and a separator within a value are refused,
+// Values are joined in key order. A null, a value of the wrong kind and a separator within a value are rejected,
 // since (a$b, c) and (a, b$c) would have the same name.
 func TestPartitionNamer_Append(t *testing.T) {
 	n, err := NewPartitionNamer([]catalog.Column{
@@ -124,14 +124,14 @@ func partitionValue(c catalog.Column, v Value) (string, error) {
 		return "", err
 	}
 	k := &n.cols[0]
-	if v.kind != k.value || v.fault(k) != "" {
+	if v.kind != k.value || v.violation(k) != "" {
 		return "", rejectValue("partition", 0, k, &v)
 	}
 	return string(appendPartitionValue(nil, k.kind, &v)), nil
 }
 
-// The error for a value without a partition text has the column and the reason.
-func TestPartitionValue_Refusals(t *testing.T) {
+// The error for a value that cannot be part of a partition name includes the column and the reason.
+func TestPartitionValue_Errors(t *testing.T) {
 	tests := []struct {
 		name  string
 		typ   string

@@ -66,7 +66,7 @@ func TestPublishedVectors(t *testing.T) {
 				v.Format, v.Key, v.Buckets = f.String(), hex.EncodeToString(key), append(v.Buckets, b)
 			}
 			if v.Buckets == nil {
-				continue // the format refuses the value
+				continue // the format rejects the value
 			}
 			if n++; n > 1 {
 				out.WriteByte(',')
@@ -85,7 +85,7 @@ func TestPublishedVectors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(string(want), out.String()); d != "" {
-		t.Errorf("docs/hashing.json differs, 'make golden' writes it (-file +code):\n%s", d)
+		t.Errorf("docs/hashing.json is out of date; run 'make golden' (-file +code):\n%s", d)
 	}
 }
 

@@ -7,36 +7,41 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Returned when a request may not be sent again.
+// Errors returned when a request must not be retried.
 var (
-	// ErrSameRoute is returned for a second attempt that would repeat a refused route.
-	ErrSameRoute = errors.New("routing: the new route is the refused one")
+	// ErrSameRoute is returned when a retry would use a route that was already rejected.
+	ErrSameRoute = errors.New("routing: new route is the same as the rejected route")
 	// ErrAttempts is returned when a request has used up its attempts.
-	ErrAttempts = errors.New("routing: out of attempts")
+	ErrAttempts = errors.New("routing: attempt limit reached")
 )
 
-// Reaction is what a client does after a response code for one bucket.
+// Reaction describes how a client should handle the response code for one bucket.
 type Reaction struct {
-	// Fail returns the error to the caller at once. The rows may only be sent after they were routed again.
+	// Fail means that the error is returned to the caller immediately. The rows must be rerouted
+	// before they are resent.
 	Fail bool
-	// Retry sends the same request again. With Refresh it does so only if AfterRefresh allows it.
+	// Retry means that the same request is resent. If Refresh is also set, AfterRefresh must allow
+	// the retry.
 	Retry bool
-	// Refresh reads the layout of the partition again first.
+	// Refresh means that the partition's layout is reloaded before the retry.
 	Refresh bool
-	// DropPartition drops the cached layout and the assigner of the partition, DropTable those of the whole table.
+	// DropPartition means that the partition's cached layout and assigner are discarded. DropTable
+	// means the same for the whole table.
 	DropPartition, DropTable bool
 }
 
-// React returns the reaction to a code:
+// React returns the reaction to a response code:
 //
-//	Done                                    nothing
-//	STALE_METADATA, PARTITION_NOT_EXISTS    Fail, DropPartition
-//	TABLE_NOT_EXIST                         Fail, DropTable
-//	1, 12, 21, 44                           Refresh, Retry
-//	other codes that pass by themselves     Retry
-//	everything else                         Fail
+//	Done                                           none
+//	STALE_METADATA, PARTITION_NOT_EXISTS           Fail, DropPartition
+//	TABLE_NOT_EXIST                                Fail, DropTable
+//	network error, wrong or unavailable leader,    Refresh, Retry
+//	unknown table or bucket
+//	other transient errors                         Retry
+//	all other codes                                Fail
 //
-// A stale route is never retried: with the partition's own count the row belongs to another bucket.
+// A request with a stale route is never retried, because its rows may belong to different buckets
+// under the partition's actual count.
 func React(c catalog.Code) Reaction {
 	switch c {
 	case catalog.Done:
@@ -57,22 +62,28 @@ func React(c catalog.Code) Reaction {
 	}
 }
 
-// AfterRefresh returns nil if a request may be sent again after its layout was read again. attempt is the number of
-// attempts made, from 1; limit is the maximum, at least 1.
+// AfterRefresh returns nil if a request may be retried on its pinned route now that its layout has
+// been refreshed. attempt is the number of attempts so far, starting at 1, and limit is the
+// maximum, which must be at least 1.
 //
-// With a count that was too large, a route may name a bucket that does not exist. Servers answer as for a bucket that
-// does not exist yet, so every refresh compares the counts. Errors: *StaleError if the partition has another count
-// than the pinned one; catalog.ErrTableNotExist or catalog.ErrPartitionNotExists if the table was replaced, or the
-// partition was dropped; catalog.ErrStaleMetadata if its count is not known; ErrAttempts.
+// A route computed with too large a count can refer to a nonexistent bucket. Servers cannot
+// distinguish this from a bucket that has not been created yet, so the client must compare counts
+// after every refresh. AfterRefresh returns:
+//
+//   - catalog.ErrTableNotExist if the table was replaced.
+//   - catalog.ErrPartitionNotExists if the partition was dropped.
+//   - catalog.ErrStaleMetadata if the partition's bucket count is unknown.
+//   - A *StaleError if the partition's count differs from the pinned count.
+//   - ErrAttempts if the attempt limit was reached.
 func AfterRefresh(pinned Route, fresh *Layout, attempt, limit int) error {
 	b := pinned.TableBucket()
 	if fresh.incarnation != pinned.Incarnation || fresh.table.ID != pinned.Table {
-		return &catalog.Error{Code: catalog.ErrTableNotExist, Message: b.String() + " is not one of table " + fresh.table.Path + " any more"}
+		return &catalog.Error{Code: catalog.ErrTableNotExist, Message: b.String() + " no longer belongs to table " + fresh.table.Path}
 	}
 	p, ok := fresh.PartitionByID(pinned.Partition)
 	switch {
 	case !ok:
-		return &catalog.Error{Code: catalog.ErrPartitionNotExists, Message: b.String() + " is not one of table " + fresh.table.Path + " any more"}
+		return &catalog.Error{Code: catalog.ErrPartitionNotExists, Message: b.String() + " no longer belongs to table " + fresh.table.Path}
 	case p.Err != nil:
 		return p.Err
 	case p.Count != pinned.Count:
@@ -81,13 +92,13 @@ func AfterRefresh(pinned Route, fresh *Layout, attempt, limit int) error {
 			Sent: pinned.Count, Count: p.Count, Epoch: fresh.table.Epoch,
 		}
 	case attempt >= limit:
-		return fmt.Errorf("%w: %s after %d", ErrAttempts, b, attempt)
+		return fmt.Errorf("%w: %s after %d attempts", ErrAttempts, b, attempt)
 	}
 	return nil
 }
 
-// CheckReroute refuses a route that repeats a stale one: the same partition id with the same count gives the same bucket
-// and the same refusal. The error is ErrSameRoute.
+// CheckReroute returns ErrSameRoute if next has the same partition and bucket count as the stale
+// route. Such a route yields the same bucket and would be rejected again.
 func CheckReroute(stale, next Route) error {
 	if stale.Incarnation == next.Incarnation && stale.Table == next.Table && stale.Partition == next.Partition && stale.Count == next.Count {
 		return fmt.Errorf("%w: %s with %d buckets", ErrSameRoute, next.TableBucket(), next.Count)

@@ -7,7 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-func (w *world) route(a int32, dt string) Route {
+func (w *testCatalog) route(a int32, dt string) Route {
 	w.t.Helper()
 	r, err := w.layout().Route(row(a, dt), &Scratch{})
 	if err != nil {
@@ -31,8 +31,9 @@ func TestReact_Vectors(t *testing.T) {
 	}
 }
 
-// S84: a stale lookup fails at once and forgets the partition, a leader change is retried silently.
-func TestS84_Reactions(t *testing.T) {
+// A stale lookup fails immediately and evicts the partition. A leader change is retried
+// transparently.
+func TestReact_StaleRouteAndLeaderChange(t *testing.T) {
 	for code, want := range map[catalog.Code]Reaction{
 		catalog.ErrStaleMetadata:       {Fail: true, DropPartition: true},
 		catalog.ErrPartitionNotExists:  {Fail: true, DropPartition: true},
@@ -47,10 +48,10 @@ func TestS84_Reactions(t *testing.T) {
 	}
 }
 
-// S83b: a route computed with too large a count names a bucket that does not exist. The refresh returns the actual
-// count, and the request fails as stale.
-func TestS83b_CountTooLarge(t *testing.T) {
-	w := newWorld(t)
+// A route computed with too large a count refers to a nonexistent bucket. The refresh returns the
+// actual count, and the request fails as stale.
+func TestAfterRefresh_CountTooLarge(t *testing.T) {
+	w := newTestCatalog(t)
 	w.create("p1")
 	pinned := w.route(2, "p1")
 	pinned.Count, pinned.Bucket = 4, 2
@@ -64,16 +65,17 @@ func TestS83b_CountTooLarge(t *testing.T) {
 		t.Errorf("after the refresh: %v", err)
 	}
 	if err := CheckReroute(pinned, w.route(2, "p1")); err != nil {
-		t.Errorf("the right route: %v", err)
+		t.Errorf("correct route: %v", err)
 	}
 	if err := CheckReroute(pinned, pinned); !errors.Is(err, ErrSameRoute) {
 		t.Errorf("the same route: %v", err)
 	}
 }
 
-// A request with the right count is sent again until its attempts are used up, but not if its partition was replaced.
+// A request with the correct count is retried until the attempt limit, unless its partition was
+// replaced.
 func TestAfterRefresh(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.create("p1")
 	pinned := w.route(2, "p1")
 	if err := AfterRefresh(pinned, w.layout(), 2, 3); err != nil {
@@ -97,7 +99,7 @@ func TestAfterRefresh(t *testing.T) {
 			t.Errorf("another %s: %v", what, err)
 		}
 		if err := CheckReroute(pinned, other); err != nil {
-			t.Errorf("the same ids of another %s are another route: %v", what, err)
+			t.Errorf("route with the same IDs but a different %s: %v", what, err)
 		}
 		if pinned.BatchKey() == other.BatchKey() {
 			t.Errorf("rows of another %s share a batch", what)
@@ -115,9 +117,9 @@ func TestAfterRefresh(t *testing.T) {
 	}
 }
 
-// S85: the count is pinned when a row is routed, and rows of different counts never share a batch.
-func TestS85_PinnedCount(t *testing.T) {
-	w := newWorld(t)
+// The count is pinned when a row is routed, and rows of different counts never share a batch.
+func TestRoute_PinsCount(t *testing.T) {
+	w := newTestCatalog(t)
 	w.create("p1")
 	first := w.route(3, "p1")
 	other := first

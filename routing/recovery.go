@@ -6,35 +6,36 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The versions of checkpoint fragments.
+// Checkpoint fragment versions.
 const (
-	FragmentV1 int32 = 1 // written by older versions, without table id
+	FragmentV1 int32 = 1 // legacy format without a table ID
 	FragmentV2 int32 = 2
 )
 
-// BucketOffset is the next offset at which a writer would have written to a bucket when its checkpoint was taken.
+// BucketOffset is the next offset of a bucket at the time of a checkpoint.
 type BucketOffset struct {
 	Bucket TableBucket
 	Offset int64
 }
 
-// Fragment is the part of a checkpoint that one subtask wrote: the next offsets of the buckets it had written to.
-// Buckets that it does not list were at 0.
+// Fragment is one subtask's part of a checkpoint. It lists the next offset of each bucket that the
+// subtask has written to. Unlisted buckets are at offset 0.
 type Fragment struct {
 	Version int32
 	TableID catalog.TableID // FragmentV2 only
 	Offsets []BucketOffset
 }
 
-// ConflictError reports a checkpoint in which two subtasks had written to one bucket, which happens when the writers
-// disagreed about its partition's bucket count. Such a checkpoint cannot be repaired: at neither offset are the rows
-// of the other subtask known to be complete. It unwraps to ErrConflictingOffsets.
+// ConflictError reports a checkpoint in which two subtasks wrote to the same bucket. This happens
+// when writers disagree about a partition's bucket count. The checkpoint cannot be repaired,
+// because neither offset is known to cover the other subtask's rows. ConflictError wraps
+// ErrConflictingOffsets.
 type ConflictError struct {
 	Bucket        TableBucket
 	First, Second int64
 }
 
-// Error names the bucket and both offsets.
+// Error implements the error interface.
 func (e *ConflictError) Error() string {
 	return fmt.Sprintf("Conflicting checkpoint offsets for %s: %d and %d.", e.Bucket, e.First, e.Second)
 }
@@ -42,14 +43,14 @@ func (e *ConflictError) Error() string {
 // Unwrap returns ErrConflictingOffsets.
 func (e *ConflictError) Unwrap() error { return ErrConflictingOffsets }
 
-// InconsistencyError reports a bucket that ends before the offset its checkpoint recorded: rows were lost, or the
-// checkpoint belongs to another cluster. It unwraps to ErrDataInconsistency.
+// InconsistencyError reports a bucket whose log ends before its checkpointed offset. Either rows
+// were lost, or the checkpoint belongs to another cluster. It wraps ErrDataInconsistency.
 type InconsistencyError struct {
 	Bucket            TableBucket
 	Baseline, Current int64
 }
 
-// Error names the bucket and both offsets.
+// Error implements the error interface.
 func (e *InconsistencyError) Error() string {
 	return fmt.Sprintf("Data inconsistency for %s: checkpoint offset %d is beyond current offset %d.",
 		e.Bucket, e.Baseline, e.Current)
@@ -60,22 +61,29 @@ func (e *InconsistencyError) Unwrap() error { return ErrDataInconsistency }
 
 // Restored is the merged state of one checkpoint.
 type Restored struct {
-	// Baselines holds the recorded offset of every bucket of a live partition; a bucket that is absent is at 0.
+	// Baselines contains the checkpointed offsets of the buckets in live partitions. Missing
+	// buckets are at offset 0.
 	Baselines map[TableBucket]int64
-	// Legacy is set when all fragments were of version 1; then a bucket that no fragment lists may have been written
-	// too, and the caller should log a warning.
+	// Legacy reports whether the fragments have version 1. In that case, unlisted buckets may also
+	// have been written to, and the caller should log a warning.
 	Legacy bool
 }
 
-// MergeFragments merges the fragments of all subtasks of one checkpoint; every subtask must pass all of them. live are
-// the current partitions of the table. A job that fails before its first checkpoint passes one fragment instead, with
-// the ends of all buckets at its first start. It must store that fragment so that a later start does not replace it, for
-// example with a catalog.PutKV that expects no key.
+// MergeFragments merges the fragments of one checkpoint. Every subtask must pass the fragments of
+// all subtasks. live lists the table's current partitions. Entries for dropped partitions are
+// ignored, even if they conflict.
 //
-// The error is ErrRestoreState for no fragment, a nil fragment, an unknown version, both versions together, another
-// table, a bucket of another table (the table was created again), a negative offset, and a bucket that its live
-// partition does not have. It is a *ConflictError for a bucket with two different offsets. Entries of dropped
-// partitions are ignored, even if they conflict.
+// A job that fails before its first checkpoint passes a single fragment that contains the end
+// offsets of all buckets when the job first started. The job must store this fragment so that a
+// restart cannot overwrite it, for example with a catalog.PutKV that requires the key to be absent.
+//
+// MergeFragments returns a *ConflictError if a bucket has two different offsets. It returns
+// ErrRestoreState if:
+//
+//   - There are no fragments, or one of them is nil.
+//   - A version is unknown, or versions are mixed.
+//   - A fragment or bucket belongs to another table, for example because the table was recreated.
+//   - An offset is negative, or a bucket is out of range for its live partition.
 func MergeFragments(tableID catalog.TableID, live []PartitionBuckets, fragments []*Fragment) (Restored, error) {
 	if err := checkFragments(tableID, fragments); err != nil {
 		return Restored{}, err
@@ -88,7 +96,7 @@ func MergeFragments(tableID catalog.TableID, live []PartitionBuckets, fragments 
 	for _, f := range fragments {
 		for _, o := range f.Offsets {
 			if o.Bucket.Table != tableID {
-				return Restored{}, fmt.Errorf("%w: %s is not of table %d, which has been re-created", ErrRestoreState,
+				return Restored{}, fmt.Errorf("%w: %s does not belong to table %d; the table was re-created", ErrRestoreState,
 					o.Bucket, tableID)
 			}
 			if o.Offset < 0 {
@@ -110,7 +118,7 @@ func MergeFragments(tableID catalog.TableID, live []PartitionBuckets, fragments 
 	return r, nil
 }
 
-// checkFragments checks the number, versions and table ids of fragments.
+// checkFragments validates the number, versions and table IDs of fragments.
 func checkFragments(tableID catalog.TableID, fragments []*Fragment) error {
 	if len(fragments) == 0 {
 		return fmt.Errorf("%w: the checkpoint has no fragment", ErrRestoreState)
@@ -125,14 +133,14 @@ func checkFragments(tableID catalog.TableID, fragments []*Fragment) error {
 			return fmt.Errorf("%w: fragments of versions %d and %d are mixed", ErrRestoreState,
 				fragments[0].Version, f.Version)
 		case f.Version == FragmentV2 && f.TableID != tableID:
-			return fmt.Errorf("%w: fragment %d is of table %d, not %d", ErrRestoreState, i, f.TableID, tableID)
+			return fmt.Errorf("%w: fragment %d belongs to table %d, not %d", ErrRestoreState, i, f.TableID, tableID)
 		}
 	}
 	return nil
 }
 
-// UndoRange has the rows of a bucket that were written after the checkpoint and have to be undone: offsets From
-// (inclusive) to To (exclusive).
+// UndoRange is the offset range [From, To) of the rows that were written to a bucket after the
+// checkpoint and must be undone.
 type UndoRange struct {
 	Bucket   TableBucket
 	From, To int64
@@ -141,13 +149,14 @@ type UndoRange struct {
 // RecoveryPlan is the work of one subtask after a restore. Its slices are in the order of OwnedBuckets.
 type RecoveryPlan struct {
 	Undo []UndoRange
-	// Baselines are the positive baselines of the owned buckets. The next checkpoint must contain them, even if
-	// nothing is written to these buckets until then.
+	// Baselines contains the nonzero baselines of the owned buckets. The next checkpoint must
+	// include them, even if nothing is written to these buckets in the meantime.
 	Baselines []BucketOffset
 }
 
-// OwnedBuckets returns the buckets that subtask recovers, partition by partition and by number. These are exactly
-// the buckets whose rows the Shuffle sends to it, each partition with its own count. Errors as from Shuffle.Owns.
+// OwnedBuckets returns the buckets that subtask must recover, ordered by partition and then by
+// bucket ID. These are exactly the buckets whose rows s sends to the subtask. It returns the same
+// errors as Shuffle.Owns.
 func OwnedBuckets(s Shuffle, subtask int32, tableID catalog.TableID, live []PartitionBuckets) ([]TableBucket, error) {
 	var owned []TableBucket
 	for _, p := range live {

@@ -26,8 +26,8 @@ func fragmentV2(offsets ...BucketOffset) *Fragment {
 	return &Fragment{Version: FragmentV2, TableID: recoveryTable, Offsets: offsets}
 }
 
-// S101: valid combinations of fragments are merged, and invalid ones are refused.
-func TestS101_MergeFragments(t *testing.T) {
+// Valid combinations of fragments are merged, and invalid ones are rejected.
+func TestMergeFragments(t *testing.T) {
 	b0, b1 := recoveryBucket(0, 0), recoveryBucket(1, 3)
 	gone := recoveryBucket(9, 0)
 	other := TableBucket{Table: 8, Bucket: 0}
@@ -70,9 +70,9 @@ func TestS101_MergeFragments(t *testing.T) {
 	}
 }
 
-// S101: rows after a baseline are undone, a baseline beyond the end of the bucket is an inconsistency, and a bucket
+// Rows after a baseline are undone, a baseline beyond the end of the bucket is an inconsistency, and a bucket
 // without a known end is an error.
-func TestS101_PlanRecovery(t *testing.T) {
+func TestPlanRecovery(t *testing.T) {
 	b := recoveryBucket(0, 0)
 	tests := []struct {
 		name      string
@@ -104,9 +104,9 @@ func TestS101_PlanRecovery(t *testing.T) {
 	}
 }
 
-// S102: a checkpoint written by disagreeing writers, here with the counts 4 and 6 on 4 channels, still fails after the
+// A checkpoint written by disagreeing writers, here with the counts 4 and 6 on 4 channels, still fails after the
 // writers were fixed, with the bucket and both offsets in the message.
-func TestS102_FragmentedStateIsNotRepaired(t *testing.T) {
+func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 	s := mustShuffle(t, 4)
 	ref := NamedPartition("20260901")
 	live := []PartitionBuckets{{ID: 3, Name: "20260901", Count: 6}}
@@ -216,8 +216,8 @@ func TestBuckets_OwnCount(t *testing.T) {
 	wantError(t, err, ErrBucketCount)
 }
 
-// S103: the buckets of a partition go to consecutive readers, starting at a reader that depends on the partition id.
-func TestS103_SplitOwners(t *testing.T) {
+// The buckets of a partition go to consecutive readers, starting at a reader that depends on the partition ID.
+func TestSplitOwner(t *testing.T) {
 	tests := []struct {
 		name      string
 		partition catalog.PartitionID

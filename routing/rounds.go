@@ -7,38 +7,45 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ErrOldLayout is returned when a round is planned with a layout that was read before the one of the last round: it may
-// lack partitions that were read already, which would then be read again from the start.
+// ErrOldLayout is returned when a round is planned with an older layout than the previous round.
+// Such a layout may lack partitions that were already read, which would later be reread from the
+// beginning.
 var ErrOldLayout = errors.New("routing: the layout is older than the last round")
 
-// Round is the position of a reader that reads a table repeatedly: a tiering service, a micro-batch, a
-// source that discovers partitions. The zero Round is the position before the first read.
+// Round is the position of an incremental reader, such as a tiering service, a micro-batch job or a
+// source that discovers partitions. The zero value is the position before the first read.
 type Round struct {
 	// Incarnation and Revision are those of the layout that the round was planned with.
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
-	// Offsets has the next offset to read of each bucket. A bucket that is absent is at 0, its oldest row.
+	// Offsets contains the next offset to read in each bucket. Missing buckets are at offset 0,
+	// their oldest row.
 	Offsets []BucketOffset
 }
 
-// NextRound returns the offsets from which to continue reading with this layout: every bucket of every partition once, by
-// the partition's own count, in the order of TableBuckets. The reader advances the offsets as it reads and passes the
-// result as last to the next call. So no row is read twice or left out, even if partitions were created, rescaled,
-// dropped or created again between the calls.
+// NextRound returns the offsets at which to resume reading. The result lists every bucket of every
+// partition once, in the order of TableBuckets. The reader advances the offsets as it reads, and
+// passes the result as last in the next call. This guarantees that no row is skipped or read twice,
+// even if partitions are created, rescaled, dropped or recreated between calls.
 //
-//   - An existing partition continues at its last offsets, with the count it always had.
-//   - A new partition begins at 0, and so does a partition or table that was dropped and created again.
-//   - The buckets of dropped partitions are in ended, in the order of last, with the offsets that were reached.
+//   - An existing partition resumes at its last offsets and keeps its bucket count.
+//   - A new partition starts at offset 0, as does a recreated partition or table.
+//   - The buckets of dropped partitions are returned in ended, with their final offsets and in the
+//     same order as in last.
 //
-// Errors: those of Enumerate; ErrOldLayout; catalog.ErrRestored for a last round of another incarnation, whose ids may
-// now name other partitions; ErrRestoreState for impossible offsets: a negative one, two for the same bucket, or, with
-// ErrBucketRange, one for a bucket that its partition does not have.
+// In addition to the errors of Enumerate, NextRound returns:
+//
+//   - ErrOldLayout if l is older than last.
+//   - catalog.ErrRestored if last is from another incarnation, in which its IDs may refer to other
+//     partitions.
+//   - ErrRestoreState if last has a negative offset, a duplicate bucket or an out-of-range bucket.
+//     In the last case, the error also wraps ErrBucketRange.
 func (l *Layout) NextRound(last Round) (next Round, ended []BucketOffset, err error) {
 	switch {
 	case !last.Incarnation.IsZero() && last.Incarnation != l.incarnation:
-		return Round{}, nil, fmt.Errorf("%w: the last round is of %s, the layout of %s", catalog.ErrRestored, last.Incarnation, l.incarnation)
+		return Round{}, nil, fmt.Errorf("%w: the last round is from incarnation %s, but the layout is from %s", catalog.ErrRestored, last.Incarnation, l.incarnation)
 	case last.Revision > l.revision:
-		return Round{}, nil, fmt.Errorf("%w: revision %d, then %d", ErrOldLayout, last.Revision, l.revision)
+		return Round{}, nil, fmt.Errorf("%w: the last round is at revision %d, but the layout is at %d", ErrOldLayout, last.Revision, l.revision)
 	}
 	partitions, err := l.Enumerate()
 	if err != nil {
@@ -47,7 +54,7 @@ func (l *Layout) NextRound(last Round) (next Round, ended []BucketOffset, err er
 	reached := make(map[TableBucket]int64, len(last.Offsets))
 	for _, o := range last.Offsets {
 		if _, twice := reached[o.Bucket]; twice || o.Offset < 0 {
-			return Round{}, nil, fmt.Errorf("%w: offset %d of %s is negative or its second", ErrRestoreState, o.Offset, o.Bucket)
+			return Round{}, nil, fmt.Errorf("%w: offset %d of %s is negative or a duplicate", ErrRestoreState, o.Offset, o.Bucket)
 		}
 		reached[o.Bucket] = o.Offset
 	}

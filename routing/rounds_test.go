@@ -12,7 +12,7 @@ import (
 // p1 has two buckets in every round, and partitions created after a rescale have four: rounds never use the table's
 // count.
 func TestNextRound_OwnCountInEveryRound(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.create("p1")
 	var last Round
 	for round, want := range []int{2, 6, 6} {
@@ -22,7 +22,7 @@ func TestNextRound_OwnCountInEveryRound(t *testing.T) {
 		}
 		for i := range next.Offsets {
 			if got, want := next.Offsets[i].Offset, int64(round*10); i < 2 && got != want {
-				t.Errorf("round %d: %s goes on at %d, want %d", round, next.Offsets[i].Bucket, got, want)
+				t.Errorf("round %d: %s resumes at %d, want %d", round, next.Offsets[i].Bucket, got, want)
 			}
 			next.Offsets[i].Offset += 10
 		}
@@ -34,8 +34,8 @@ func TestNextRound_OwnCountInEveryRound(t *testing.T) {
 	}
 }
 
-// A last round from which reading cannot continue is refused with the reason.
-func TestNextRound_Refusals(t *testing.T) {
+// NextRound returns a typed error if it cannot resume from the last round.
+func TestNextRound_Errors(t *testing.T) {
 	w := twoAndFour(t)
 	old := w.layout()
 	w.create("p3")
@@ -79,7 +79,7 @@ type tableLog [][]int
 // readers is a table that is read in rounds, with its model: the log of each partition by name. Every creation of a
 // partition begins a new log.
 type readers struct {
-	w       *world
+	w       *testCatalog
 	buckets int32
 	live    map[string]tableLog
 	last    Round
@@ -146,7 +146,7 @@ func (m *readers) read(t *rapid.T, all bool) {
 	for _, o := range m.last.Offsets {
 		at := func(x BucketOffset) bool { return x == o }
 		if slices.ContainsFunc(next.Offsets, at) == slices.ContainsFunc(ended, at) {
-			t.Fatalf("%+v neither goes on nor ended, or both: next %v, ended %v", o, next.Offsets, ended)
+			t.Fatalf("%+v must be in exactly one of next %v and ended %v", o, next.Offsets, ended)
 		}
 	}
 	buckets := 0
@@ -161,7 +161,7 @@ func (m *readers) read(t *rapid.T, all bool) {
 		p, _ := l.PartitionByID(o.Bucket.Partition)
 		log := m.live[p.Name][o.Bucket.Bucket]
 		if o.Offset > int64(len(log)) {
-			t.Fatalf("%s of %s goes on at %d of %d rows", o.Bucket, p.Name, o.Offset, len(log))
+			t.Fatalf("%s of %s resumes at %d of %d rows", o.Bucket, p.Name, o.Offset, len(log))
 		}
 		end := int64(len(log))
 		if !all {
@@ -178,7 +178,7 @@ func (m *readers) read(t *rapid.T, all bool) {
 // between the rounds.
 func TestNextRound_Histories(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		m := readers{w: newWorld(t), buckets: 2, live: map[string]tableLog{}}
+		m := readers{w: newTestCatalog(t), buckets: 2, live: map[string]tableLog{}}
 		rt.Repeat(map[string]func(*rapid.T){
 			"toggle":   m.toggle,
 			"toggle 2": m.toggle,
@@ -202,7 +202,7 @@ func TestNextRound_Histories(t *testing.T) {
 
 // For a table without partitions a round continues at the last offsets, and begins at 0 if the table was created again.
 func TestNextRound_NoPartitions(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	flat := createTable(3)
 	flat.Table, flat.PartitionKeys = "d.flat", nil
 	read := func(last Round) (Round, []BucketOffset) {
@@ -221,11 +221,11 @@ func TestNextRound_NoPartitions(t *testing.T) {
 	last, _ := read(Round{})
 	last.Offsets[1].Offset = 5
 	if next, ended := read(last); next.Offsets[1] != last.Offsets[1] || ended != nil {
-		t.Errorf("goes on with %+v, ended %v", next, ended)
+		t.Errorf("next = %+v, ended = %v", next, ended)
 	}
 	w.must(catalog.DropTable{Table: flat.Table})
 	w.must(flat)
 	if next, ended := read(last); next.Offsets[1].Offset != 0 || !slices.Equal(ended, last.Offsets) {
-		t.Errorf("created again it goes on with %+v, ended %v", next, ended)
+		t.Errorf("after recreating the table: next = %+v, ended = %v", next, ended)
 	}
 }

@@ -8,20 +8,22 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Route is the partition and bucket of a row. Count is the bucket count with which the bucket was computed. It is sent
-// with the row and never read again, so that the bucket's server can refuse a stale route.
+// Route is the destination of a row. Count is the bucket count from which Bucket was computed. It
+// is sent with the row and never refreshed, so that the tablet server can detect and reject a stale
+// route.
 type Route struct {
 	Incarnation catalog.Incarnation
 	Table       catalog.TableID
-	Partition   catalog.PartitionID // NoPartition for a table without partitions
+	Partition   catalog.PartitionID // NoPartition for an unpartitioned table
 	Bucket      int32
 	Count       int32
-	Epoch       catalog.Epoch // the table's layout epoch when the route was made
-	// In is the partition in the layout that computed the route, with its name and leaders.
+	Epoch       catalog.Epoch // the table's layout epoch when the route was computed
+	// In is the partition's entry in the layout that computed the route. It provides the name and
+	// the leaders.
 	In *LayoutPartition
 }
 
-// Name returns the partition's name, empty for a table without partitions.
+// Name returns the partition name, or "" for an unpartitioned table.
 func (r *Route) Name() string {
 	if r.In == nil {
 		return ""
@@ -29,7 +31,8 @@ func (r *Route) Name() string {
 	return r.In.Name
 }
 
-// Leader returns the leader of the bucket when the layout was read, or false if there was none.
+// Leader returns the bucket's leader at the time the layout was read, and reports whether the
+// bucket had one.
 func (r *Route) Leader() (Leader, bool) {
 	if r.In == nil {
 		return Leader{}, false
@@ -46,12 +49,13 @@ func (r *Route) Addr() string {
 	return leader.Addr()
 }
 
-// TableBucket returns the ids of the bucket.
+// TableBucket returns the identifier of the route's bucket.
 func (r *Route) TableBucket() TableBucket {
 	return TableBucket{Table: r.Table, Partition: r.Partition, Bucket: r.Bucket}
 }
 
-// Request returns the data to send with the row: the bucket, and the count with which it was computed.
+// Request returns the routing information to send with the row: the bucket and the count from which
+// it was computed.
 func (r *Route) Request() Request { return Request{Bucket: r.TableBucket(), Count: r.Count} }
 
 // BatchKey identifies a batch of rows that may be sent together. It is comparable.
@@ -61,19 +65,21 @@ type BatchKey struct {
 	Count       int32
 }
 
-// BatchKey returns the key of the batch that the row may join: rows routed with different counts are never in one batch.
+// BatchKey returns the key of the batch that the row can join. Rows that were routed with different
+// bucket counts have different keys.
 func (r *Route) BatchKey() BatchKey {
 	return BatchKey{Incarnation: r.Incarnation, Bucket: r.TableBucket(), Count: r.Count}
 }
 
-// ErrNoBucketKey is returned for a row of a table without bucket key: an assigner chooses its bucket.
+// ErrNoBucketKey is returned when routing by key in a table that has no bucket key. Use
+// Layout.RouteAny for such tables.
 var ErrNoBucketKey = errors.New("routing: the table has no bucket key")
 
-// UnknownPartitionError is returned when a layout does not have the partition of a row. The caller then looks it up or
-// creates it. It unwraps to catalog.ErrPartitionNotExists.
+// UnknownPartitionError is returned when a row's partition is not in the layout. The caller should
+// look up or create the partition. It wraps catalog.ErrPartitionNotExists.
 type UnknownPartitionError struct{ Table, Name string }
 
-// Error names the partition.
+// Error implements the error interface.
 func (e *UnknownPartitionError) Error() string {
 	return "partition '" + e.Name + "' of table " + e.Table + " is not known"
 }
@@ -81,12 +87,17 @@ func (e *UnknownPartitionError) Error() string {
 // Unwrap returns catalog.ErrPartitionNotExists.
 func (e *UnknownPartitionError) Unwrap() error { return catalog.ErrPartitionNotExists }
 
-// Scratch has buffers for Route, so that Route allocates nothing. It is used by one goroutine at a time.
+// Scratch contains reusable buffers that let Layout.Route avoid allocations. The zero value is
+// ready to use. A Scratch is not safe for concurrent use.
 type Scratch struct{ name, key []byte }
 
-// Route computes the partition of a full row, and its bucket by that partition's own count. Errors: a
-// *ColumnError or ErrArity for a row that does not fit, *UnknownPartitionError, ErrNoBucketKey, and
-// catalog.ErrStaleMetadata for a partition whose count is not known.
+// Route computes the partition of a full row, and then the row's bucket using that partition's
+// bucket count. It returns:
+//
+//   - A *ColumnError or ErrArity if the row is invalid.
+//   - An *UnknownPartitionError if the partition is not in the layout.
+//   - ErrNoBucketKey if the table has no bucket key.
+//   - catalog.ErrStaleMetadata if the partition's bucket count is unknown.
 func (l *Layout) Route(row []Value, s *Scratch) (Route, error) {
 	p, err := l.find(row, s)
 	if err != nil {
@@ -99,16 +110,17 @@ func (l *Layout) Route(row []Value, s *Scratch) (Route, error) {
 	return l.route(p, b), nil
 }
 
-// RouteShort is a fast path of Route for the most frequent case: a known partition, named by one text column, or a table
-// without partitions, and a bucket key in Fluss's format of a few dozen bytes. It allocates nothing. If it returns false,
-// out is unchanged and the caller must use RouteAny.
+// RouteShort is an allocation-free fast path for Route. It applies when the bucket key has the
+// Fluss format and is at most a few dozen bytes long, and the table is either unpartitioned or
+// partitioned by one string column whose value is a known partition. If RouteShort returns false,
+// out is unchanged and the caller must fall back to RouteAny.
 func (l *Layout) RouteShort(out *Route, row []Value) bool {
 	e := l.keys.bucket
-	if e == nil || e.bound == 0 || !e.width.fits(row) {
+	if e == nil || e.maxLen == 0 || !e.width.fits(row) {
 		return false
 	}
 	if len(e.text) > 0 {
-		n := e.bound
+		n := e.maxLen
 		for _, i := range e.text {
 			n += len(row[i].s) + len(row[i].b)
 		}
@@ -152,7 +164,7 @@ func (l *Layout) bucketIn(p *LayoutPartition, row []Value, s *Scratch) (int32, e
 		s.key = key
 		return bucket, err
 	}
-	// The same as Bucket, without checking the format again. Keys of this format are never empty.
+	// This is e.Bucket without the format checks. Fluss keys are never empty.
 	key, err := e.appendCompacted(s.key[:0], row)
 	if s.key = key; err != nil {
 		return 0, err
@@ -173,7 +185,8 @@ func (l *Layout) find(row []Value, s *Scratch) (*LayoutPartition, error) {
 		return l.whole, l.whole.Err
 	}
 	n := l.keys.partition
-	// The text of a single text column is the partition's name. A known name is valid; other names are checked below.
+	// With a single string column, the value is the partition name. A known name needs no
+	// validation; other names are validated below.
 	if c := &n.cols[0]; len(n.cols) == 1 && c.value == catalog.StringType && n.width.fits(row) && row[c.src].kind == catalog.StringType {
 		if p := l.parts.byName(row[c.src].s); p != nil {
 			return p, p.Err
@@ -190,11 +203,11 @@ func (l *Layout) find(row []Value, s *Scratch) (*LayoutPartition, error) {
 	return nil, &UnknownPartitionError{Table: l.table.Path, Name: string(name)}
 }
 
-// Explanation is a route with all values from which it was computed.
+// Explanation is a route together with the intermediate values from which it was computed.
 type Explanation struct {
 	Route         Route
 	PartitionName string
-	Format        string // of the bucket key
+	Format        string // bucket key format
 	KeyColumns    []string
 	Key           string // the encoded bucket key, in hex
 	// Function is the hash function, and Hash its result for the key. The bucket is |Hash| mod Route.Count.
@@ -222,7 +235,7 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 	case l.whole != nil:
 		out.Why = fmt.Sprintf("the table is not partitioned and has %d buckets", r.Count)
 	case p.Legacy:
-		out.Why = fmt.Sprintf("partition '%s' was imported without a count and has the %d buckets that the table had before its first rescale", p.Name, r.Count)
+		out.Why = fmt.Sprintf("partition '%s' was imported without a bucket count and uses the %d buckets that the table had before its first rescale", p.Name, r.Count)
 	case p.Epoch < l.table.Epoch:
 		out.Why = fmt.Sprintf("partition '%s' was created at layout epoch %d with %d buckets and keeps them; the table is at epoch %d with %d",
 			p.Name, p.Epoch, r.Count, l.table.Epoch, l.table.Buckets)

@@ -33,9 +33,10 @@ func keyedLayout(t *testing.T, types []string, partitions []string) *Layout {
 	return l
 }
 
-// RouteShort returns the same route as Route, or false, for every type, for values at the bounds of their range, and
-// for names that share a cache slot. Keys are never longer than the computed bound.
-func TestRouteShort_AsRoute(t *testing.T) {
+// RouteShort either returns the same route as Route or returns false. This holds for every type,
+// for extreme values, and for names that share a cache slot. Keys never exceed the computed maximum
+// length.
+func TestRouteShort_MatchesRoute(t *testing.T) {
 	ends := map[string][]Value{
 		"BOOLEAN": {Boolean(true), Boolean(false)}, "TINYINT": {TinyInt(-128), TinyInt(127)}, "SMALLINT": {SmallInt(-1 << 15), SmallInt(1)},
 		"INT": {Int(-1 << 31), Int(-1), Int(0), Int(1<<31 - 1)}, "BIGINT": {BigInt(-1 << 63), BigInt(-1), BigInt(1<<63 - 1)},
@@ -54,10 +55,10 @@ func TestRouteShort_AsRoute(t *testing.T) {
 		for range 3 {
 			for _, name := range partitions {
 				row := []Value{values[rnd.IntN(len(values))], Int(rnd.Int32()), String(name)}
-				if e := l.keys.bucket; e.bound == 0 {
-					t.Fatalf("%s has no short way", typ)
-				} else if key, err := e.Append(nil, row); err != nil || len(key) > e.bound+len(row[0].s)+len(row[0].b) {
-					t.Fatalf("%s: key of %d bytes, %v, at most %d are expected", typ, len(key), err, e.bound)
+				if e := l.keys.bucket; e.maxLen == 0 {
+					t.Fatalf("%s has no fast path", typ)
+				} else if key, err := e.Append(nil, row); err != nil || len(key) > e.maxLen+len(row[0].s)+len(row[0].b) {
+					t.Fatalf("%s: key of %d bytes, %v, at most %d are expected", typ, len(key), err, e.maxLen)
 				}
 				var short Route
 				want, err := l.Route(row, &Scratch{})
@@ -70,7 +71,7 @@ func TestRouteShort_AsRoute(t *testing.T) {
 }
 
 // RouteShort returns false for rows that it does not support.
-func TestRouteShort_LeavesTheRest(t *testing.T) {
+func TestRouteShort_UnsupportedRows(t *testing.T) {
 	l := keyedLayout(t, []string{"INT NOT NULL"}, []string{"p1"})
 	text := keyedLayout(t, []string{"STRING NOT NULL"}, []string{"p1"})
 	long := keyedLayout(t, []string{"TIMESTAMP(9) NOT NULL", "TIMESTAMP(9) NOT NULL", "TIMESTAMP(9) NOT NULL", "INT NOT NULL"}, []string{"p1"})
@@ -103,8 +104,8 @@ func TestRouteShort_LeavesTheRest(t *testing.T) {
 }
 
 // The cache of RouteShort does not keep a partition that was removed or replaced.
-func TestRouteShort_Forgets(t *testing.T) {
-	w := newWorld(t)
+func TestRouteShort_CacheEviction(t *testing.T) {
+	w := newTestCatalog(t)
 	w.create("p1")
 	first, r := w.layout(), row(2, "p1")
 	var out Route
@@ -112,7 +113,7 @@ func TestRouteShort_Forgets(t *testing.T) {
 		t.Fatalf("%+v", out)
 	}
 	if gone := first.Without(out.Partition); gone.RouteShort(&Route{}, r) {
-		t.Error("a forgotten partition is routed to")
+		t.Error("routed to an evicted partition")
 	}
 	w.must(catalog.DropPartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p1"}}}})
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 3})
@@ -147,7 +148,7 @@ func TestRouteShort_Concurrent(t *testing.T) {
 // A prefix lookup has only the partition and bucket key columns. With the partition's own count it gets the bucket
 // of the whole rows, whatever the other columns of their primary key are.
 func TestRoute_PrefixLookup(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.must(catalog.DropTable{Table: "d.t"})
 	w.must(catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "b", Type: "STRING"}, {Name: "dt", Type: "STRING"}},

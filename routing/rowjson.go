@@ -18,65 +18,64 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ErrRow is returned for text that is not a single JSON object of columns.
+// ErrRow is returned when the input is not a single JSON object that maps column names to values.
 var ErrRow = errors.New("routing: invalid row")
 
-// RowError has the column of a JSON row with an invalid value, and the reason. It unwraps to ErrValueKind or
-// ErrValueRange.
+// RowError describes an invalid column value in a JSON row. It wraps ErrValueKind or ErrValueRange.
 type RowError struct {
 	Column string
 	Type   catalog.DataType
-	// Text is the JSON value, Want what would have been accepted.
+	// Text is the JSON value. Want describes the expected value.
 	Text, Want string
 	Err        error
 }
 
-// Error names the column, its type, the value and what was expected.
+// Error implements the error interface.
 func (e *RowError) Error() string {
 	return fmt.Sprintf("%v: column %q of type %s is %s: %s", e.Err, e.Column, e.Type, e.Text, e.Want)
 }
 
-// Unwrap returns the sentinel.
+// Unwrap returns the sentinel error.
 func (e *RowError) Unwrap() error { return e.Err }
 
-// RowFromJSON reads a JSON object of column names and values as a row in the order of columns. Numbers are read
-// exactly, without conversion to a float. A column that is absent or null is null, and so is a column of a nested
-// type, which cannot be part of a key.
+// RowFromJSON converts a JSON object that maps column names to values into a row in the order of
+// columns. Numbers are parsed exactly, without an intermediate float. Missing columns become null,
+// as do columns of nested types, which cannot be part of a key. The accepted JSON values are:
 //
-//	BOOLEAN                          true, false
-//	TINYINT ... BIGINT               whole number; BIGINT also as string
-//	FLOAT, DOUBLE                    number, or "NaN", "Infinity", "-Infinity"
-//	DECIMAL                          number or string, without exponent
-//	CHAR, STRING                     string
-//	BINARY, BYTES                    string in standard base64
-//	DATE                             "2024-01-05"
-//	TIME                             "03:25:45.678"
-//	TIMESTAMP                        "2024-01-05T03:25:45.123456", or with a space for the T
-//	TIMESTAMP_LTZ                    "2024-01-05T03:25:45Z", or with another offset
+//	BOOLEAN              true, false
+//	TINYINT ... BIGINT   integer; BIGINT also as a string
+//	FLOAT, DOUBLE        number, or "NaN", "Infinity", "-Infinity"
+//	DECIMAL              number or string, without an exponent
+//	CHAR, STRING         string
+//	BINARY, BYTES        string in standard base64
+//	DATE                 "2024-01-05"
+//	TIME                 "03:25:45.678"
+//	TIMESTAMP            "2024-01-05T03:25:45.123456", or with a space instead of the T
+//	TIMESTAMP_LTZ        "2024-01-05T03:25:45Z", or with another UTC offset
 //
-// Errors: ErrRow for text that is not one object, for an unknown or duplicate column, and for text that CheckJSONText
-// refuses; *RowError.
+// RowFromJSON returns a *RowError for an invalid value. It returns ErrRow if data is not a single
+// object, has an unknown or duplicate column, or fails CheckJSONText.
 func RowFromJSON(columns []catalog.Column, data []byte) ([]Value, error) {
 	if err := CheckJSONText(data); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRow, err)
 	}
 	d := json.NewDecoder(bytes.NewReader(data))
 	if t, err := d.Token(); err != nil || t != json.Delim('{') {
-		return nil, fmt.Errorf("%w: a JSON object is wanted", ErrRow)
+		return nil, fmt.Errorf("%w: expected a JSON object", ErrRow)
 	}
 	row, seen := make([]Value, len(columns)), make([]bool, len(columns))
 	for d.More() {
 		t, err := d.Token()
 		name, ok := t.(string)
 		if err != nil || !ok {
-			return nil, fmt.Errorf("%w: a column name is wanted at byte %d", ErrRow, d.InputOffset())
+			return nil, fmt.Errorf("%w: expected a column name at byte %d", ErrRow, d.InputOffset())
 		}
 		i := slices.IndexFunc(columns, func(c catalog.Column) bool { return c.Name == name })
 		switch {
 		case i < 0:
-			return nil, fmt.Errorf("%w: no column is named %q", ErrRow, name)
+			return nil, fmt.Errorf("%w: unknown column %q", ErrRow, name)
 		case seen[i]:
-			return nil, fmt.Errorf("%w: column %q comes twice", ErrRow, name)
+			return nil, fmt.Errorf("%w: duplicate column %q", ErrRow, name)
 		}
 		seen[i] = true
 		var raw json.RawMessage
@@ -88,26 +87,26 @@ func RowFromJSON(columns []catalog.Column, data []byte) ([]Value, error) {
 		}
 	}
 	if _, err := d.Token(); err != nil {
-		return nil, fmt.Errorf("%w: the object does not end", ErrRow)
+		return nil, fmt.Errorf("%w: unterminated JSON object", ErrRow)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("%w: something follows the object", ErrRow)
+		return nil, fmt.Errorf("%w: unexpected data after the JSON object", ErrRow)
 	}
 	return row, nil
 }
 
-// CheckJSONText refuses JSON in which encoding/json would replace characters with U+FFFD: bytes that are not UTF-8,
-// and an escape for half a surrogate pair, as "\ud800x". Java would read such a text differently and compute another
-// key.
+// CheckJSONText rejects JSON that encoding/json would silently alter by substituting U+FFFD:
+// invalid UTF-8, and escapes for unpaired surrogates such as "\ud800x". Java decodes such strings
+// differently and would compute a different key.
 func CheckJSONText(data []byte) error {
 	if !utf8.Valid(data) {
-		return errors.New("not UTF-8")
+		return errors.New("invalid UTF-8")
 	}
 	for i := bytes.IndexByte(data, '\\'); i >= 0 && i+1 < len(data); {
 		step := 2
 		if r := escaped(data[i:]); utf16.IsSurrogate(r) {
 			if utf16.DecodeRune(r, escaped(data[i+6:])) == utf8.RuneError {
-				return fmt.Errorf("%s at byte %d is half a surrogate pair, which is no character", data[i:i+6], i)
+				return fmt.Errorf("%s at byte %d is an unpaired surrogate", data[i:i+6], i)
 			}
 			step = 12
 		}
@@ -120,7 +119,7 @@ func CheckJSONText(data []byte) error {
 	return nil
 }
 
-// escaped returns the code unit if data begins with an escape \uXXXX, else -1.
+// escaped returns the code unit of the \uXXXX escape at the start of data, or -1 if there is none.
 func escaped(data []byte) rune {
 	if len(data) < 6 || data[0] != '\\' || data[1] != 'u' {
 		return -1
@@ -132,7 +131,8 @@ func escaped(data []byte) rune {
 	return rune(n)
 }
 
-// jsonCell is one JSON value: a string, or the text of anything else.
+// jsonCell is one JSON value. text is the decoded string if quoted is set, and the raw JSON
+// otherwise.
 type jsonCell struct {
 	text   string
 	quoted bool
@@ -151,7 +151,7 @@ func valueFromJSON(c *catalog.Column, raw json.RawMessage) (Value, error) {
 	k := compileColumn(*c, 0)
 	v, want, sentinel := cell.value(&k)
 	if want == "" {
-		if want = v.fault(&k); want == "" {
+		if want = v.violation(&k); want == "" {
 			return v, nil
 		}
 		sentinel = ErrValueRange
@@ -159,14 +159,15 @@ func valueFromJSON(c *catalog.Column, raw json.RawMessage) (Value, error) {
 	return Value{}, &RowError{Column: c.Name, Type: c.Type, Text: string(raw), Want: want, Err: sentinel}
 }
 
-// value returns the value, or a description of what is accepted.
+// value converts the cell. On failure, it returns a description of the expected value and a
+// sentinel error.
 func (j jsonCell) value(c *keyColumn) (Value, string, error) {
 	switch c.kind {
 	case catalog.BooleanType:
 		if !j.quoted && (j.text == "true" || j.text == "false") {
 			return Boolean(j.text == "true"), "", nil
 		}
-		return Value{}, "true or false is wanted", ErrValueKind
+		return Value{}, "expected true or false", ErrValueKind
 	case catalog.TinyIntType, catalog.SmallIntType, catalog.IntType, catalog.BigIntType:
 		return j.whole(c.kind)
 	case catalog.FloatType, catalog.DoubleType:
@@ -179,12 +180,12 @@ func (j jsonCell) value(c *keyColumn) (Value, string, error) {
 		if j.quoted {
 			return String(j.text), "", nil
 		}
-		return Value{}, "a string is wanted", ErrValueKind
+		return Value{}, "expected a string", ErrValueKind
 	case catalog.BinaryType, catalog.BytesType:
 		if b, err := base64.StdEncoding.DecodeString(j.text); err == nil && j.quoted {
 			return Bytes(b), "", nil
 		}
-		return Value{}, "a string in standard base64 is wanted", ErrValueKind
+		return Value{}, "expected a string in standard base64", ErrValueKind
 	default:
 		return Value{}, "the column has no type", ErrUnsupportedType
 	}
@@ -195,10 +196,10 @@ func (j jsonCell) whole(k catalog.TypeRoot) (Value, string, error) {
 	n, err := strconv.ParseInt(j.text, 10, bits)
 	switch {
 	case j.quoted && k != catalog.BigIntType, err != nil && !errors.Is(err, strconv.ErrRange):
-		return Value{}, "a whole number without fraction or exponent is wanted", ErrValueKind
+		return Value{}, "expected an integer without a fraction or exponent", ErrValueKind
 	case err != nil:
 		limit := int64(1)<<(bits-1) - 1
-		return Value{}, fmt.Sprintf("a number in %d..%d is wanted", -limit-1, limit), ErrValueRange
+		return Value{}, fmt.Sprintf("expected a number in %d..%d", -limit-1, limit), ErrValueRange
 	}
 	return Value{kind: k, i: n}, "", nil
 }
@@ -212,9 +213,9 @@ func (j jsonCell) float(k catalog.TypeRoot) (Value, string, error) {
 	f, err := strconv.ParseFloat(j.text, bits)
 	switch {
 	case j.quoted != special, err != nil && !errors.Is(err, strconv.ErrRange):
-		return Value{}, `a number, "NaN", "Infinity" or "-Infinity" is wanted`, ErrValueKind
+		return Value{}, `expected a number, "NaN", "Infinity" or "-Infinity"`, ErrValueKind
 	case err != nil:
-		return Value{}, fmt.Sprintf("a number that fits %d bits is wanted", bits), ErrValueRange
+		return Value{}, fmt.Sprintf("expected a number that fits in %d bits", bits), ErrValueRange
 	case k == catalog.FloatType:
 		return Float(float32(f)), "", nil
 	}
@@ -226,13 +227,13 @@ func (j jsonCell) decimal(c *keyColumn) (Value, string, error) {
 	digits := strings.TrimPrefix(whole, "-")
 	notDigit := func(r rune) bool { return r < '0' || r > '9' }
 	if digits == "" || strings.ContainsFunc(digits+frac, notDigit) || strings.HasSuffix(j.text, ".") {
-		return Value{}, "digits with at most one point and no exponent are wanted", ErrValueKind
+		return Value{}, "expected a decimal number without an exponent", ErrValueKind
 	}
 	if kept := strings.TrimRight(frac, "0"); len(kept) > c.scale {
-		return Value{}, fmt.Sprintf("at most %d digits behind the point are wanted", c.scale), ErrValueRange
+		return Value{}, fmt.Sprintf("expected at most %d digits after the decimal point", c.scale), ErrValueRange
 	}
 	frac = (frac + strings.Repeat("0", c.scale))[:c.scale]
-	tooLong := fmt.Sprintf("at most %d digits are wanted", c.precision)
+	tooLong := fmt.Sprintf("expected at most %d digits", c.precision)
 	if digits = strings.TrimLeft(digits+frac, "0"); len(digits) > c.precision {
 		return Value{}, tooLong, ErrValueRange
 	}
@@ -250,7 +251,8 @@ func (j jsonCell) decimal(c *keyColumn) (Value, string, error) {
 	return v, "", nil
 }
 
-// timeLayouts are the accepted forms. The parser also accepts a fraction of the second with each.
+// timeLayouts lists the accepted formats. time.Parse also accepts fractional seconds in each of
+// them.
 var timeLayouts = map[catalog.TypeRoot][]string{
 	catalog.DateType: {"2006-01-02"}, catalog.TimeType: {"15:04:05"},
 	catalog.TimestampType:    {"2006-01-02T15:04:05", "2006-01-02 15:04:05"},
@@ -264,15 +266,15 @@ func (j jsonCell) time(c *keyColumn) (Value, string, error) {
 		at, err = time.Parse(layouts[i], j.text)
 	}
 	if err != nil {
-		return Value{}, fmt.Sprintf("a string as %q is wanted", layouts[0]), ErrValueKind
+		return Value{}, fmt.Sprintf("expected a string in the format %q", layouts[0]), ErrValueKind
 	}
 	precision := c.precision
 	if c.kind == catalog.TimeType {
-		precision = min(precision, 3) // values hold milliseconds
+		precision = min(precision, 3) // TIME values have millisecond precision
 	}
 	nano := at.Nanosecond()
 	if unit := int(pow10[9-precision]); c.kind != catalog.DateType && nano%unit != 0 {
-		return Value{}, fmt.Sprintf("at most %d digits of the second's fraction are wanted", precision), ErrValueRange
+		return Value{}, fmt.Sprintf("expected at most %d digits of fractional seconds", precision), ErrValueRange
 	}
 	millis := at.UnixMilli()
 	switch c.kind {

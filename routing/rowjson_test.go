@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Each type reads its JSON form exactly and refuses values that it would have to round or convert.
+// Each type reads its JSON form exactly and rejects values that it would have to round or convert.
 func TestRowFromJSON_Values(t *testing.T) {
 	for _, tt := range []struct {
 		kind, text string
@@ -80,12 +80,12 @@ func TestRowFromJSON_Objects(t *testing.T) {
 		}
 	}
 	_, err = RowFromJSON(cols, []byte(`{"a":"x"}`))
-	if want := `routing: value does not fit the column type: column "a" of type INT is "x": a whole number without fraction or exponent is wanted`; err == nil || err.Error() != want {
+	if want := `routing: value does not match the column type: column "a" of type INT is "x": expected an integer without a fraction or exponent`; err == nil || err.Error() != want {
 		t.Errorf("%v", err)
 	}
 }
 
-// No text makes the reader panic, and every accepted row has a value for each column.
+// No input causes a panic, and every accepted row has a value for each column.
 func FuzzRowFromJSON(f *testing.F) {
 	var cols []catalog.Column
 	for _, k := range []string{"INT", "DECIMAL(38,10)", "TIMESTAMP(9)", "BYTES", "DOUBLE", "DATE", "STRING"} {
@@ -98,15 +98,15 @@ func FuzzRowFromJSON(f *testing.F) {
 			t.Fatalf("%d values", len(row))
 		}
 		for i := range row {
-			if c := compileColumn(cols[i], 0); !row[i].IsNull() && (row[i].kind != c.value || row[i].fault(&c) != "") {
+			if c := compileColumn(cols[i], 0); !row[i].IsNull() && (row[i].kind != c.value || row[i].violation(&c) != "") {
 				t.Fatalf("column %d: %#v", i, row[i])
 			}
 		}
 	})
 }
 
-// Escapes for half a surrogate pair are refused: encoding/json would replace the character, and the row would get
-// another bucket.
+// Unpaired surrogates are rejected, because encoding/json would replace them and thereby change the
+// row's bucket.
 func TestRowFromJSON_Surrogates(t *testing.T) {
 	cols := []catalog.Column{{Name: "c", Type: mustType(t, "STRING")}}
 	for _, tt := range []struct{ text, want string }{

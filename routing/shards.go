@@ -7,17 +7,18 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// shardCount is the number of shards of a shardMap. A change of one key copies only its shard.
+// shardCount is the number of shards in a shardMap. Modifying a key copies only that key's shard.
 const shardCount = 256
 
-// shardMap is a map with cheap changed copies: a copy shares every unchanged shard. It is immutable once its
-// shardEdit is done. Readers index m directly, first with the shard of the key.
+// shardMap is a copy-on-write map in which copies share all unmodified shards. It is immutable once
+// its shardEdit is finished. Readers index m directly by shard and then by key.
 type shardMap[K comparable, V any] struct {
 	m [shardCount]map[K]V
 	n int
 }
 
-// shardEdit builds a changed copy of a shardMap. It is used by one goroutine and ends when its map is published.
+// shardEdit builds a modified copy of a shardMap. It is not safe for concurrent use, and must not
+// be used after the map is published.
 type shardEdit[K comparable, V any] struct {
 	to  *shardMap[K, V]
 	own [shardCount / 64]uint64 // shards that were copied already
@@ -28,7 +29,7 @@ func (s *shardMap[K, V]) edit() shardEdit[K, V] {
 	return shardEdit[K, V]{to: &c}
 }
 
-// shard returns a shard that may be changed.
+// shard returns a writable shard, copying it on first use.
 func (e *shardEdit[K, V]) shard(h uint8) map[K]V {
 	if bit := uint64(1) << (h % 64); e.own[h/64]&bit == 0 {
 		e.own[h/64] |= bit
@@ -68,5 +69,6 @@ var shardSeed = maphash.MakeSeed()
 func nameShard(name string) uint8  { return uint8(maphash.String(shardSeed, name)) }
 func bytesShard(name []byte) uint8 { return uint8(maphash.Bytes(shardSeed, name)) }
 
-// partitionShard uses the low bits of an id, because ids are dense.
+// partitionShard uses the low bits of the ID, which are evenly distributed because IDs are
+// sequential.
 func partitionShard(id catalog.PartitionID) uint8 { return uint8(id) }

@@ -2,28 +2,29 @@ package routing
 
 import "fmt"
 
-// PartitionRef is the part of a partition that Shuffle needs: whether there is one, and the hash of its name.
-// Compute it once per partition. The zero value stands for a table without partitions.
+// PartitionRef identifies a partition to a Shuffle by the hash of its name. Compute it once per
+// partition. The zero value represents an unpartitioned table.
 type PartitionRef struct {
 	named bool
 	hash  int32
 }
 
-// NamedPartition returns the reference to a partition by its name, for instance "2024$01". The empty name counts as a
-// name.
+// NamedPartition returns the reference for a partition name such as "2024$01". The empty string is
+// treated as a name, so its reference is not the zero PartitionRef.
 func NamedPartition(name string) PartitionRef {
 	return PartitionRef{named: true, hash: JavaStringHash(name)}
 }
 
-// Shuffle distributes the buckets of tables over a fixed number of parallel writers, called channels or subtasks.
-// Writing and recovery must agree on the owner of a bucket, so both use the same Shuffle with the partition's own
-// count.
+// Shuffle distributes buckets across a fixed number of parallel writers, called channels or
+// subtasks. The write and recovery paths must agree on the owner of each bucket, so both must use
+// the same Shuffle and the partition's own bucket count.
 type Shuffle struct{ channels int32 }
 
-// NewShuffle returns the shuffle over channels 0..channels-1. The error is ErrParallelism if channels < 1.
+// NewShuffle returns a Shuffle with the given number of channels. It returns ErrParallelism if
+// channels is less than 1.
 func NewShuffle(channels int32) (Shuffle, error) {
 	if channels < 1 {
-		return Shuffle{}, fmt.Errorf("%w: %d channels, at least 1 is needed", ErrParallelism, channels)
+		return Shuffle{}, fmt.Errorf("%w: channel count is %d, must be at least 1", ErrParallelism, channels)
 	}
 	return Shuffle{channels: channels}, nil
 }
@@ -37,14 +38,17 @@ func (s Shuffle) Combines(p PartitionRef, count int32) bool {
 	return p.named && s.channels > 0 && count%s.channels != 0
 }
 
-// Channel returns the one channel, 0..Channels()-1, that writes the given bucket of a partition with count buckets:
+// Channel returns the channel that writes the given bucket of a partition with count buckets. The
+// result is in the range [0, s.Channels()):
 //
-//	bucket mod channels                                        without Combines
-//	((|hash of the name| mod channels) + bucket) mod channels  with Combines
+//	bucket mod channels                                  if Combines is false
+//	((|hash(name)| mod channels) + bucket) mod channels  if Combines is true
 //
-// The absolute value of the smallest int32 counts as 0. count must be the partition's own count, never the table's
-// current default: after a rescale the two differ, and two writers would share a bucket. Errors: *BucketCountError,
-// *BucketRangeError; ErrParallelism for the zero Shuffle.
+// The absolute value of math.MinInt32 is treated as 0. count must be the partition's bucket count,
+// not the table's current default. They differ after a rescale, and using the default would let two
+// writers share a bucket.
+//
+// Channel returns the errors of CheckBucket, or ErrParallelism if s is the zero value.
 func (s Shuffle) Channel(p PartitionRef, bucket, count int32) (int32, error) {
 	if s.channels < 1 {
 		return 0, fmt.Errorf("%w: the shuffle has no channels", ErrParallelism)
@@ -59,8 +63,9 @@ func (s Shuffle) Channel(p PartitionRef, bucket, count int32) (int32, error) {
 	return int32((int64(first) + int64(bucket)) % int64(s.channels)), nil
 }
 
-// Owns reports whether subtask writes, and after a failure recovers, the given bucket. It is Channel compared with
-// subtask; the error is ErrParallelism for a subtask outside 0..Channels()-1.
+// Owns reports whether subtask is the channel that writes the given bucket and recovers it after a
+// failure. It returns ErrParallelism if subtask is not in the range [0, s.Channels()), and
+// otherwise the errors of Channel.
 func (s Shuffle) Owns(subtask int32, p PartitionRef, bucket, count int32) (bool, error) {
 	if subtask < 0 || subtask >= s.channels {
 		return false, fmt.Errorf("%w: subtask %d is not in 0..%d", ErrParallelism, subtask, s.channels-1)

@@ -20,9 +20,9 @@ func mustShuffle(t testing.TB, channels int32) Shuffle {
 	return s
 }
 
-// S95: every row of flink_channels.json. For a hash that is the smallest int32 the original returns negative channels;
-// Stave returns those of hash 0.
-func TestS95_ChannelVectors(t *testing.T) {
+// Channels match every row of flink_channels.json. For a hash of math.MinInt32, Fluss returns
+// negative channels, while Stave treats the hash as 0.
+func TestShuffle_Channel_Vectors(t *testing.T) {
 	type row struct {
 		Partition *string `json:"partition"`
 		Hash      *int32  `json:"java_hash"`
@@ -68,8 +68,8 @@ func TestS95_ChannelVectors(t *testing.T) {
 	}
 }
 
-// S95: 10 buckets on 5 channels ignore the partition, on 3 channels they do not.
-func TestS95_ChannelFormula(t *testing.T) {
+// With 10 buckets, the partition name affects the result for 3 channels but not for 5.
+func TestShuffle_Channel_Formula(t *testing.T) {
 	hello, no := NamedPartition("hello"), NamedPartition("no")
 	for b := range int32(10) {
 		for _, tt := range []struct {
@@ -92,8 +92,8 @@ func TestS95_ChannelFormula(t *testing.T) {
 	}
 }
 
-// S95: no hash, not even that of the smallest int32, gives a channel outside 0..channels-1.
-func TestS95_ChannelNeverNegative(t *testing.T) {
+// No hash, not even that of the smallest int32, gives a channel outside 0..channels-1.
+func TestShuffle_Channel_NeverNegative(t *testing.T) {
 	for _, name := range []string{"GydZG_", "polygenelubricants", "DESIGNING WORKHOUSES"} {
 		if h := JavaStringHash(name); h != math.MinInt32 {
 			t.Fatalf("hash of %q is %d", name, h)
@@ -118,7 +118,7 @@ type rescaleRow struct {
 	Actual      int32              `json:"actual_partition_count"`
 	Parallelism int32              `json:"parallelism"`
 	Partition   string             `json:"partition"`
-	Keys        [][4]int32         `json:"keys"` // id, actual bucket, channel with the captured and the actual count
+	Keys        [][4]int32         `json:"keys"` // ID, actual bucket, channel with the captured and the actual count
 	Fragmented  map[string][]int32 `json:"writers_per_bucket_captured"`
 	Writers     map[string][]int32 `json:"writers_per_bucket_actual"`
 }
@@ -180,8 +180,9 @@ func addSorted(set []int32, n int32) []int32 {
 	return append(set, n)
 }
 
-// Bucket ids outside the partition and impossible parallelism are refused, and the error has the bound.
-func TestShuffle_Refusals(t *testing.T) {
+// Out-of-range bucket IDs and invalid parallelism are rejected with an error that includes the
+// limit.
+func TestShuffle_Errors(t *testing.T) {
 	_, err := NewShuffle(0)
 	wantError(t, err, ErrParallelism)
 	_, err = Shuffle{}.Channel(PartitionRef{}, 0, 1)

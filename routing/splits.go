@@ -9,19 +9,20 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// NoPartition is the partition id of a table without partitions. Real ids start at 0 and
-// stay below 2^63. As an int64, which other systems use, it is -1.
+// NoPartition is the partition ID used for unpartitioned tables. Real IDs are in the range [0,
+// 2^63). In systems that represent IDs as int64, NoPartition is -1.
 const NoPartition catalog.PartitionID = math.MaxUint64
 
-// TableBucket identifies one bucket by ids, not names, so that it never refers to a table or partition that was
-// created again under the same name.
+// TableBucket identifies a bucket. It uses IDs instead of names, so it never refers to a table or
+// partition that was recreated under the same name.
 type TableBucket struct {
 	Table     catalog.TableID
-	Partition catalog.PartitionID // NoPartition for a table without partitions
+	Partition catalog.PartitionID // NoPartition for an unpartitioned table
 	Bucket    int32
 }
 
-// String returns "table 3 partition 7 bucket 0", without the partition if there is none.
+// String returns a description such as "table 3 partition 7 bucket 0". The partition is omitted for
+// an unpartitioned table.
 func (b TableBucket) String() string {
 	if b.Partition == NoPartition {
 		return fmt.Sprintf("table %d bucket %d", b.Table, b.Bucket)
@@ -29,7 +30,7 @@ func (b TableBucket) String() string {
 	return fmt.Sprintf("table %d partition %d bucket %d", b.Table, b.Partition, b.Bucket)
 }
 
-// Compare orders buckets by table, partition and number.
+// Compare orders buckets by table ID, partition ID and bucket ID.
 func (b TableBucket) Compare(o TableBucket) int {
 	return cmp.Or(
 		cmp.Compare(b.Table, o.Table), cmp.Compare(int64(b.Partition), int64(o.Partition)), cmp.Compare(b.Bucket, o.Bucket))
@@ -37,7 +38,7 @@ func (b TableBucket) Compare(o TableBucket) int {
 
 // PartitionBuckets is a partition with its own bucket count, fixed at its creation.
 type PartitionBuckets struct {
-	ID    catalog.PartitionID // NoPartition for a table without partitions
+	ID    catalog.PartitionID // NoPartition for an unpartitioned table
 	Name  string
 	Count int32
 }
@@ -50,9 +51,9 @@ func (p PartitionBuckets) Ref() PartitionRef {
 	return NamedPartition(p.Name)
 }
 
-// Buckets yields every bucket of the given partitions, in their order and by number: partitions with 2 and 4 buckets
-// give 6. Every enumeration of a table's buckets must use it, because existing partitions may not have the table's
-// default count.
+// Buckets yields every bucket of the given partitions, in partition order and then by bucket ID.
+// Always enumerate a table's buckets this way, because existing partitions may not have the table's
+// default bucket count.
 func Buckets(tableID catalog.TableID, partitions []PartitionBuckets) iter.Seq2[PartitionBuckets, TableBucket] {
 	return func(yield func(PartitionBuckets, TableBucket) bool) {
 		for _, p := range partitions {
@@ -65,12 +66,13 @@ func Buckets(tableID catalog.TableID, partitions []PartitionBuckets) iter.Seq2[P
 	}
 }
 
-// SplitOwner returns the reader, 0..readers-1, of a bucket: the buckets of a partition go to consecutive readers,
-// starting at a reader that depends on the partition id, or at 0 for NoPartition. Errors: ErrBucketRange for a
-// negative bucket, ErrParallelism for readers < 1.
+// SplitOwner returns the reader for a bucket, in the range [0, readers). The buckets of a partition
+// are assigned to consecutive readers, starting at an index derived from the partition ID, or at 0
+// for NoPartition. It returns ErrBucketRange if bucket is negative, and ErrParallelism if readers
+// is less than 1.
 func SplitOwner(partitionID catalog.PartitionID, bucket, readers int32) (int32, error) {
 	if readers < 1 {
-		return 0, fmt.Errorf("%w: %d readers, at least 1 is needed", ErrParallelism, readers)
+		return 0, fmt.Errorf("%w: reader count is %d, must be at least 1", ErrParallelism, readers)
 	}
 	if bucket < 0 {
 		return 0, fmt.Errorf("%w: bucket %d is negative", ErrBucketRange, bucket)

@@ -9,18 +9,20 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// TableKeys holds the encoders of one table, all reading rows in column order. A row may be of any version of the
-// schema, also a later one, because later versions only add columns at the end. TableKeys is immutable and safe for
-// concurrent use. It depends only on properties that are fixed at the table's creation, so it may be cached by
-// table id indefinitely.
+// TableKeys contains the key encoders of a table. They read full rows in column order. Rows may
+// have any schema version, including a later one, because schema changes only append columns.
+//
+// TableKeys is immutable and safe for concurrent use. It depends only on properties that are fixed
+// when the table is created, so it can be cached by table ID indefinitely.
 type TableKeys struct {
 	primary   *KeyEncoder
 	bucket    *KeyEncoder
 	partition *PartitionNamer
 }
 
-// NewTableKeys chooses the encoders for a table. Errors: ErrKeyColumns if a key names a column the table does not have
-// or names a column twice; ErrFormat; a *ColumnError as from NewKeyEncoder and NewPartitionNamer.
+// NewTableKeys creates the encoders for a table. It returns ErrKeyColumns if a key has an unknown
+// or duplicate column, ErrFormat if the table's format is unknown, or a *ColumnError as described
+// for NewKeyEncoder and NewPartitionNamer.
 func NewTableKeys(t *catalog.Table) (*TableKeys, error) {
 	lake, err := parseFormat(t.LakeFormat())
 	if err != nil {
@@ -61,7 +63,7 @@ func NewTableKeys(t *catalog.Table) (*TableKeys, error) {
 	return k, nil
 }
 
-// encoderOf returns the encoder of a key with the named columns of a table; nil for a key without columns.
+// encoderOf returns an encoder for the named columns, or nil if names is empty.
 func encoderOf(columns []catalog.Column, what string, f Format, names []string) (*KeyEncoder, error) {
 	if len(names) == 0 {
 		return nil, nil
@@ -84,21 +86,22 @@ func pick(columns []catalog.Column, what string, names []string) ([]catalog.Colu
 	for i, name := range names {
 		at := slices.IndexFunc(columns, func(c catalog.Column) bool { return c.Name == name })
 		if at < 0 {
-			return nil, nil, fmt.Errorf("%w: the %s names no column: %s", ErrKeyColumns, what, strconv.Quote(name))
+			return nil, nil, fmt.Errorf("%w: the %s has an unknown column: %s", ErrKeyColumns, what, strconv.Quote(name))
 		}
 		if slices.Contains(names[:i], name) {
-			return nil, nil, fmt.Errorf("%w: the %s names a column twice: %s", ErrKeyColumns, what, strconv.Quote(name))
+			return nil, nil, fmt.Errorf("%w: the %s has a duplicate column: %s", ErrKeyColumns, what, strconv.Quote(name))
 		}
 		cols[i], src[i] = columns[at], at
 	}
 	return cols, src, nil
 }
 
-// BucketKey returns the encoder of the bucket key, nil for a table without one: its rows may go to any bucket.
+// BucketKey returns the bucket key encoder. It returns nil if the table has no bucket key, in which
+// case rows may go to any bucket.
 func (k *TableKeys) BucketKey() *KeyEncoder { return k.bucket }
 
-// PrimaryKey returns the encoder of the physical primary key, nil for a log table.
+// PrimaryKey returns the encoder for the physical primary key, or nil for a log table.
 func (k *TableKeys) PrimaryKey() *KeyEncoder { return k.primary }
 
-// Partition returns the namer of the table's partitions, nil for a table without partitions.
+// Partition returns the partition namer, or nil for an unpartitioned table.
 func (k *TableKeys) Partition() *PartitionNamer { return k.partition }

@@ -126,17 +126,17 @@ func TestTableKeys_FullRows(t *testing.T) {
 	}
 }
 
-// Keys that do not fit the table are refused, and the error names them.
-func TestNewTableKeys_Refusals(t *testing.T) {
+// Invalid keys are rejected with an error that identifies them.
+func TestNewTableKeys_Errors(t *testing.T) {
 	tests := []struct {
 		name   string
 		change func(*catalog.Table)
 		want   error
 		says   string
 	}{
-		{"unknown column", func(s *catalog.Table) { s.BucketKeys = []string{"x"} }, ErrKeyColumns, `the bucket key names no column: "x"`},
-		{"column twice", func(s *catalog.Table) { s.BucketKeys = []string{"a", "a"} }, ErrKeyColumns, `twice: "a"`},
-		{"unknown partition column", func(s *catalog.Table) { s.PartitionKeys = []string{"y"} }, ErrKeyColumns, `partition key names no column: "y"`},
+		{"unknown column", func(s *catalog.Table) { s.BucketKeys = []string{"x"} }, ErrKeyColumns, `the bucket key has an unknown column: "x"`},
+		{"column twice", func(s *catalog.Table) { s.BucketKeys = []string{"a", "a"} }, ErrKeyColumns, `duplicate column: "a"`},
+		{"unknown partition column", func(s *catalog.Table) { s.PartitionKeys = []string{"y"} }, ErrKeyColumns, `partition key has an unknown column: "y"`},
 		{"only partition keys", func(s *catalog.Table) { s.PrimaryKey, s.BucketKeys = []string{"dt"}, []string{"a"} }, ErrKeyColumns, "only partition keys"},
 		{"iceberg with two", func(s *catalog.Table) { s.Properties = properties(FormatIceberg, "2") }, ErrKeyColumns, "bucket key: "},
 		{"version", func(s *catalog.Table) { s.Properties = properties(FormatFluss, "9") }, ErrFormat, "version 9"},
@@ -148,15 +148,15 @@ func TestNewTableKeys_Refusals(t *testing.T) {
 			tt.change(table)
 			_, err := NewTableKeys(table)
 			if wantError(t, err, tt.want) && !strings.Contains(err.Error(), tt.says) {
-				t.Errorf("error %q does not say %q", err, tt.says)
+				t.Errorf("error %q does not contain %q", err, tt.says)
 			}
 		})
 	}
 }
 
-// S70: keys 1..12 of partitions with 2, 3 and 4 buckets get the buckets listed here. A rescaled table has all three
-// counts at once, so each count must come from the partition.
-func TestS70_KeysByPartitionCount(t *testing.T) {
+// A rescaled table can have partitions with 2, 3 and 4 buckets at the same time. Keys 1..12 must
+// get the listed buckets for each count.
+func TestTableKeys_BucketsByPartitionCount(t *testing.T) {
 	tests := []struct {
 		lake  Format
 		count int32

@@ -9,8 +9,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// String returns the request as "table.partition.bucket.count", for example "3.7.0.4". The partition is "-" for a
-// table without partitions. The text needs no escaping in a URL or an HTTP header. ParseRequest reverses it.
+// String formats the request as "table.partition.bucket.count", for example "3.7.0.4". The
+// partition is "-" for an unpartitioned table. The result needs no escaping in a URL or HTTP
+// header, and can be parsed with ParseRequest.
 func (r Request) String() string {
 	partition := "-"
 	if r.Bucket.Partition != NoPartition {

@@ -17,7 +17,7 @@ import (
 // sumJob writes rows into a table whose merge engine adds them up, so that a duplicate write changes the sum. It has
 // several writers. After a failure it undoes the rows written since its last checkpoint and continues from there.
 type sumJob struct {
-	w      *world
+	w      *testCatalog
 	counts CountSource // the source of bucket counts for its writers
 	logs   map[TableBucket][]sumChange
 	sums   map[TableBucket]map[int32]int
@@ -39,10 +39,10 @@ type sumChange struct {
 var errCrashed = errors.New("crashed while undoing")
 
 func newSumJob(t testing.TB, buckets int32) *sumJob {
-	w := newWorld(t)
+	w := newTestCatalog(t)
 	w.must(catalog.DropTable{Table: "d.t"})
 	w.must(createTable(buckets, catalog.Property{Key: "table.merge-engine", Value: "aggregation"}))
-	return &sumJob{w: w, counts: &worldSource{w: w}, logs: map[TableBucket][]sumChange{}, sums: map[TableBucket]map[int32]int{}}
+	return &sumJob{w: w, counts: &catalogSource{w: w}, logs: map[TableBucket][]sumChange{}, sums: map[TableBucket]map[int32]int{}}
 }
 
 // set writes a row to the log of its bucket.
@@ -54,7 +54,7 @@ func (j *sumJob) set(b TableBucket, key int32, value int) {
 	j.sums[b][key] = value
 }
 
-// ends returns the end of the log of every bucket.
+// ends returns the log end offset of every bucket.
 func (j *sumJob) ends() (map[TableBucket]int64, []PartitionBuckets, error) {
 	l := j.w.layout()
 	live, err := l.Enumerate()
@@ -65,7 +65,8 @@ func (j *sumJob) ends() (map[TableBucket]int64, []PartitionBuckets, error) {
 	return ends, live, err
 }
 
-// start starts the job with so many writers. It crashes before it has undone more than undo rows.
+// start starts the job with the given number of writers. It crashes if recovery needs to undo more
+// than undo rows.
 func (j *sumJob) start(writers int32, undo int) error {
 	ends, live, err := j.ends()
 	if err != nil {
@@ -112,8 +113,8 @@ func (j *sumJob) start(writers int32, undo int) error {
 	return err
 }
 
-// beginning returns the ends that the buckets had when the job was started for the very first time. A key that is only
-// put if it is absent keeps them: a later start finds it taken, and reads it.
+// beginning returns the end offsets of the buckets when the job first started. They are stored with
+// a put-if-absent, so later starts read the original value.
 func (j *sumJob) beginning(table catalog.TableID, ends map[TableBucket]int64) (*Fragment, error) {
 	const key = "producers/sum"
 	f := &Fragment{Version: FragmentV2, TableID: table}
@@ -261,8 +262,8 @@ func TestAggregation_RestartAfterRescale(t *testing.T) {
 	}
 }
 
-// A job that fails before its first checkpoint returns to the ends that the buckets had at its first start: earlier rows
-// of other writers stay, and a partition that was created since is emptied.
+// A job that fails before its first checkpoint rolls back to the end offsets at its first start.
+// Earlier rows from other writers are kept, and partitions created since then are emptied.
 func TestUndo_NoCheckpoint(t *testing.T) {
 	j := newSumJob(t, 4)
 	j.w.create("old")

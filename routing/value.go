@@ -12,9 +12,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Value is one typed cell of a row. It is a plain struct, so a row is one []Value without boxing. The zero Value is
-// null. A Value made from a string or a byte slice refers to the caller's memory and is valid while that memory is
-// unchanged. Other Values do not refer to other memory.
+// Value is one typed cell of a row. It is a plain struct, so building a row does not box its
+// values. The zero value is null. A Value created from a byte slice aliases that slice, which must
+// not be modified while the Value is in use.
 type Value struct {
 	kind catalog.TypeRoot // see Kind
 	i    int64            // numbers, dates, times, millis; raw IEEE bits; low half of a decimal
@@ -46,10 +46,11 @@ func Int(v int32) Value { return Value{kind: catalog.IntType, i: int64(v)} }
 // BigInt returns a BIGINT.
 func BigInt(v int64) Value { return Value{kind: catalog.BigIntType, i: v} }
 
-// Float returns a FLOAT; the bits of a NaN are kept.
+// Float returns a FLOAT. NaN bit patterns are preserved.
 func Float(v float32) Value { return Value{kind: catalog.FloatType, i: int64(math.Float32bits(v))} }
 
-// Double returns a DOUBLE; the bits of a NaN are kept, but math.NaN becomes Java's Double.NaN, which has other bits.
+// Double returns a DOUBLE. NaN bit patterns are preserved, except that math.NaN() is converted to
+// Java's Double.NaN.
 func Double(v float64) Value {
 	b := math.Float64bits(v)
 	if b == goNaN {
@@ -66,37 +67,39 @@ func String(v string) Value { return Value{kind: catalog.StringType, s: v} }
 // Bytes returns the value of a BINARY or BYTES column. The slice is not copied.
 func Bytes(v []byte) Value { return Value{kind: catalog.BytesType, b: v} }
 
-// Date returns a DATE of days since 1970-01-01.
+// Date returns the DATE that is the given number of days after 1970-01-01.
 func Date(days int32) Value { return Value{kind: catalog.DateType, i: int64(days)} }
 
-// TimeOfDay returns a TIME of milliseconds since midnight, 0..86399999.
+// TimeOfDay returns the TIME that is millis milliseconds after midnight. The valid range is 0 to
+// 86399999.
 func TimeOfDay(millis int32) Value { return Value{kind: catalog.TimeType, i: int64(millis)} }
 
-// Timestamp returns a TIMESTAMP without time zone: milliseconds since 1970-01-01T00:00:00 of the wall clock, rounded
-// down, and the nanoseconds above them, 0..999999.
+// Timestamp returns a TIMESTAMP without a time zone. millis is the wall-clock time in milliseconds
+// since 1970-01-01T00:00:00, rounded down. nanos is the remainder in nanoseconds, from 0 to 999999.
 func Timestamp(millis int64, nanos int32) Value {
 	return Value{kind: catalog.TimestampType, i: millis, x: int64(nanos)}
 }
 
-// TimestampLTZ returns a TIMESTAMP_LTZ: milliseconds since the epoch in UTC, rounded down, and the nanoseconds above
-// them, 0..999999.
+// TimestampLTZ returns a TIMESTAMP_LTZ. millis is the time in milliseconds since the Unix epoch,
+// rounded down. nanos is the remainder in nanoseconds, from 0 to 999999.
 func TimestampLTZ(millis int64, nanos int32) Value {
 	return Value{kind: catalog.TimestampLTZType, i: millis, x: int64(nanos)}
 }
 
-// Decimal returns a DECIMAL by its unscaled value: Decimal(1420) in a DECIMAL(5, 2) column is 14.20.
+// Decimal returns a DECIMAL with the given unscaled value. For example, Decimal(1420) is 14.20 in a
+// DECIMAL(5, 2) column.
 func Decimal(unscaled int64) Value {
 	return Value{kind: catalog.DecimalType, i: unscaled, x: unscaled >> 63}
 }
 
-// BigDecimal returns a DECIMAL by its unscaled value. It fails with ErrValueRange above 38 digits, the
-// maximum of a column.
+// BigDecimal returns a DECIMAL with the given unscaled value. It returns ErrValueRange if the value
+// exceeds the maximum precision of 38 digits.
 func BigDecimal(unscaled *big.Int) (Value, error) {
 	if unscaled == nil {
 		return Value{}, fmt.Errorf("%w: nil unscaled decimal", ErrNullKey)
 	}
 	if unscaled.BitLen() > 127 {
-		return Value{}, fmt.Errorf("%w: unscaled decimal of %d bits, at most 127 fit", ErrValueRange, unscaled.BitLen())
+		return Value{}, fmt.Errorf("%w: unscaled decimal has %d bits, the limit is 127", ErrValueRange, unscaled.BitLen())
 	}
 	var raw [16]byte
 	unscaled.FillBytes(raw[:]) // the absolute value
@@ -105,7 +108,7 @@ func BigDecimal(unscaled *big.Int) (Value, error) {
 		d = d.neg()
 	}
 	if !d.fits(maxDecimalPrecision) {
-		return Value{}, fmt.Errorf("%w: unscaled decimal beyond %d digits", ErrValueRange, maxDecimalPrecision)
+		return Value{}, fmt.Errorf("%w: unscaled decimal exceeds %d digits", ErrValueRange, maxDecimalPrecision)
 	}
 	return Value{kind: catalog.DecimalType, i: int64(d.lo), x: d.hi}, nil
 }
@@ -123,7 +126,8 @@ func (v Value) Equal(w Value) bool {
 	return v.kind == w.kind && v.i == w.i && v.x == w.x && v.s == w.s && bytes.Equal(v.b, w.b)
 }
 
-// GoString prints kind and content, for test output and error messages. Its form is not stable.
+// GoString returns the kind and content of v for use in tests and error messages. The format may
+// change.
 func (v Value) GoString() string {
 	switch v.kind {
 	case catalog.InvalidType:
@@ -165,9 +169,10 @@ func valueKind(root catalog.TypeRoot) catalog.TypeRoot {
 	}
 }
 
-// fault returns why v cannot be a value of c, and "" if it can. The caller has compared the kinds. Every encoder and
-// namer calls it: a value that two languages would read differently must not be routed.
-func (v *Value) fault(c *keyColumn) string {
+// violation returns the reason why v is not valid for column c, or "" if it is valid. The caller
+// must already have checked the kind. Every encoder and namer calls it, so that values that Go and
+// Java would interpret differently are never routed.
+func (v *Value) violation(c *keyColumn) string {
 	switch c.kind {
 	case catalog.CharType, catalog.StringType:
 		if !utf8.ValidString(v.s) {
@@ -185,7 +190,7 @@ func (v *Value) fault(c *keyColumn) string {
 		if !v.int128().fits(c.precision) {
 			return "the unscaled value has more than " + strconv.Itoa(c.precision) + " digits"
 		}
-	default: // every bit pattern is a value
+	default: // every bit pattern is valid
 	}
 	return ""
 }

@@ -52,8 +52,8 @@ func TestDecimal_AgainstBig(t *testing.T) {
 	})
 }
 
-// BigDecimal refuses decimals that no column can hold.
-func TestBigDecimal_Refusals(t *testing.T) {
+// BigDecimal rejects decimals that no column can hold.
+func TestBigDecimal_Errors(t *testing.T) {
 	limit := new(big.Int).Exp(big.NewInt(10), big.NewInt(38), nil)
 	for _, n := range []*big.Int{limit, new(big.Int).Neg(limit), new(big.Int).Lsh(big.NewInt(1), 127), new(big.Int).Lsh(big.NewInt(-1), 4000)} {
 		_, err := BigDecimal(n)

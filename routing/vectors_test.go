@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// vectorFile is a file of conformance vectors, produced by running the original implementation.
+// vectorFile is a file of conformance vectors, produced by running Fluss.
 type vectorFile[Row any] struct {
 	NumBuckets []int32          `json:"num_buckets"`
 	Rows       []Row            `json:"rows"`

@@ -20,9 +20,9 @@ func openFeed(t *testing.T, c *client.Client, l catalog.Lease) (pb.Placement_Fee
 	return pb.NewPlacementClient(c).Feed(t.Context(), &pb.FeedRequest{ServerId: int32(l.ID), Incarnation: uint64(l.Incarnation)})
 }
 
-// A tablet server receives exactly the changes that package feed computes from the state, also if
-// they do not fit into one message. If a bucket moves to another server, the old server does not
-// treat that as the end of its table.
+// A tablet server receives exactly the changes that package feed computes, even if they span
+// several messages. When a bucket moves to another server, the old server does not treat its table
+// as dropped.
 func TestFeed_DecodesSteps(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

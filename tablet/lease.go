@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// driftShare is the fraction of the TTL, as a divisor, by which the server stops early in case
-	// its clock is slower than the cluster's.
+	// The server stops serving TTL/driftShare early, in case its clock is slower than the
+	// cluster's.
 	driftShare = 100
 	// predecessorPoll is the interval at which the lease of an earlier process is read.
 	predecessorPoll = 250 * time.Millisecond

@@ -20,7 +20,7 @@ func TestConfig_ReportsAllProblems(t *testing.T) {
 	err := tablet.Config{ID: -1, TTL: time.Millisecond, DrainTimeout: -1}.Validate()
 	for _, field := range []string{"ID", "Addr", "Store", "TTL", "DrainTimeout"} {
 		if err == nil || !strings.Contains(err.Error(), "Config."+field) {
-			t.Errorf("the error does not name %s: %v", field, err)
+			t.Errorf("the error does not mention %s: %v", field, err)
 		}
 	}
 }

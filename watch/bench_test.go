@@ -11,9 +11,9 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// crowd starts n subscriptions with a filter that read all their events, and
-// one that never reads.
-func crowd(b *testing.B, h *watch.History, n int, f watch.Filter) {
+// startReaders starts n filtered subscriptions that read all their events, and one that never
+// reads.
+func startReaders(b *testing.B, h *watch.History, n int, f watch.Filter) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	b.Cleanup(func() {
@@ -58,7 +58,7 @@ func BenchmarkPublish_Waiting(b *testing.B) {
 	for _, n := range []int{1, 1000, 10_000} {
 		b.Run(fmt.Sprintf("waiting=%d", n), func(b *testing.B) {
 			h := watch.New(watch.Config{})
-			crowd(b, h, n, watch.Filter{Tables: []string{"shop.quiet"}})
+			startReaders(b, h, n, watch.Filter{Tables: []string{"shop.quiet"}})
 			tick := time.NewTicker(time.Millisecond)
 			defer tick.Stop()
 			batch := make([]*catalog.Event, 1)

@@ -2,29 +2,30 @@ package watch
 
 import "github.com/stavedb/stave/catalog"
 
-// DefaultBookmarkEvery is a distance between bookmarks, in revisions, at which they
-// cost little. Small values wake idle subscriptions for every command.
+// DefaultBookmarkEvery is a bookmark interval, in revisions, that has low overhead. Much smaller
+// intervals wake idle subscriptions for almost every command.
 const DefaultBookmarkEvery = 1000
 
-// Config sets the bounds of a History. Values <= 0 mean the default.
+// Config configures a History. Limits that are zero or negative use their defaults.
 type Config struct {
-	// MaxEvents is how many events are kept. Revisions that changed nothing do not count: a
-	// catalog without changes keeps its whole history. Default 100,000. With a lower value,
-	// readers that were disconnected have to read a whole state sooner.
+	// MaxEvents is the maximum number of retained events. Revisions without changes do not count,
+	// so an idle catalog retains its history. A lower value forces disconnected readers to reload
+	// the full state sooner. The default is 100,000.
 	MaxEvents int
-	// MaxBytes bounds the estimated memory of the events kept and of their encodings,
-	// at every publish. Default 64 MiB. The newest event is always kept, whatever its
-	// size.
+	// MaxBytes limits the estimated memory used by retained events and their encodings. It is
+	// enforced on every publish. The newest event is always retained, regardless of its size. The
+	// default is 64 MiB.
 	MaxBytes int64
-	// MaxPending is how many bytes of events a subscription that once caught up may
-	// fall behind before its Err is a SlowError. A subscription that starts further
-	// back may be behind by that distance plus MaxPending. Default 8 MiB.
+	// MaxPending is how far a subscription may lag, in bytes of events, before Subscription.Err
+	// returns a *SlowError. Until a subscription first catches up, its initial lag is added to the
+	// limit. The default is 8 MiB.
 	MaxPending int64
-	// TablePath returns the path of a table by id, also of a dropped table that is
-	// still being purged, in the state that the publisher just made visible. The
-	// publisher calls it for events with partitions, whose rows name their table by id
-	// alone. Without TablePath only the tables written by the same batch are known, and
-	// partitions of other tables match no filter by database or path.
+	// TablePath returns the path of a table in the state that the publisher has just made visible.
+	// It must also resolve dropped tables that are still being purged. The publisher calls it for
+	// partition changes, which identify their table only by ID.
+	//
+	// If TablePath is nil, only tables written in the same batch can be resolved, and partitions of
+	// other tables do not match database or path filters.
 	TablePath func(catalog.TableID) (path string, ok bool)
 }
 

@@ -1,5 +1,5 @@
-// Package watch keeps the recent history of a catalog by revision and lets any
-// number of subscribers follow it, each at its own pace.
+// Package watch retains the recent history of a catalog by revision, and lets any number of
+// subscribers read it at their own pace.
 //
 //	h := watch.New(watch.Config{TablePath: path})
 //	h.Publish(rev, events)            // the FSM, once per applied batch
@@ -8,43 +8,46 @@
 //
 // # Guarantees
 //
-// They apply to every subscription, through trims, snapshot installs and restores,
-// until Next returns an error.
+// These guarantees hold for every subscription until Next returns an error, including across
+// history trims, snapshot installs and restores.
 //
-//	ordered     revisions of events strictly increase; a bookmark is above
-//	            everything delivered before it
-//	unique      an event is delivered at most once, and nothing at or below
-//	            From is delivered, also on a node that is still behind From
-//	atomic      a batch has all changes of one command that match the filter;
-//	            it is never split
-//	reliable    no matching event is left out between two batches. A
-//	            subscription that cannot guarantee this ends with a typed error
-//	resumable   a new subscription From the revision of the last event or bookmark,
-//	            on any node of the incarnation, continues exactly there
-//	bookmarks   a bookmark R is delivered only after every matching event at or
-//	            below R
-//	filterable  a batch has exactly the matching changes, in command order; a
-//	            command without matching changes has no batch
-//	typed ends  CompactedError: the history no longer has the events after the
-//	            position. SlowError: the same, because the reader fell behind.
-//	            RestoredError: the incarnation changed. ErrClosed: the
-//	            subscription or the history was closed. The error given to
-//	            History.Interrupt: the owner interrupted the history. These errors
-//	            are final; errors of the context passed to Next are not
+//   - Ordered: event revisions strictly increase, and a bookmark is greater than every revision
+//     delivered before it.
+//   - Unique: an event is delivered at most once. Nothing at or below From is delivered, even by a
+//     node that has not reached From yet.
+//   - Atomic: a batch contains all matching changes of one command and is never split.
+//   - Reliable: no matching event is skipped. A subscription that cannot guarantee this fails with
+//     a typed error.
+//   - Resumable: a new subscription from the revision of the last event or bookmark resumes exactly
+//     there, on any node of the same incarnation.
+//   - Bookmarkable: a bookmark at revision R is only delivered after every matching event at or
+//     below R.
+//   - Filterable: a batch contains exactly the matching changes, in command order. A command
+//     without matching changes produces no batch.
 //
-// From is always exclusive. Revisions count even if they have no event.
+// From is always exclusive. Not every revision has an event.
 //
-// # How it works
+// # Errors
 //
-// The history is an immutable view, an array of records with its bounds, behind an
-// atomic pointer. There is one publisher. It makes the next view, which shares the
-// array, and wakes at most one waiting subscriber, which wakes the others. So the
-// work of the publisher per batch does not depend on the subscribers. A
-// subscription is a position: the revision up to which everything was delivered.
-// It has no goroutine and no queue; the goroutine that calls Next does the
-// filtering and encoding.
+// The following errors terminate a subscription. An error from the context passed to Next does not.
 //
-// The history is bounded by revisions and by bytes. The newest event stays even if
-// it alone is larger than the bound. Bytes are estimates of the size of the rows,
-// the same on every node, plus the encodings kept by Entry.Encoded.
+//   - *CompactedError: the events after the subscription's position are no longer retained.
+//   - *SlowError: the same, because the reader fell behind.
+//   - *RestoredError: the incarnation changed.
+//   - ErrClosed: the subscription or the history was closed.
+//   - The error passed to History.Interrupt.
+//
+// # Design
+//
+// The history is an immutable view of an array of records, published through an atomic pointer. A
+// single publisher builds the next view, which shares the array, and wakes at most one waiting
+// subscriber, which then wakes the others. The publisher's cost per batch is therefore independent
+// of the number of subscribers.
+//
+// A subscription is just a cursor: the revision up to which everything was delivered. It has no
+// goroutine and no queue. Filtering and encoding happen in the goroutine that calls Next.
+//
+// The history is limited by event count and by size, but always retains the newest event. The size
+// is an estimate of the memory used by the changed rows, which is identical on every node, plus the
+// encodings cached by Entry.Encoded.
 package watch

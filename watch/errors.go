@@ -11,27 +11,29 @@ import (
 // history was closed.
 var ErrClosed = errors.New("watch: closed")
 
-// CompactedError is returned when the history no longer has all events after the
-// requested or reached position. The caller reads a state and subscribes from its
-// revision. It unwraps to catalog.ErrCompacted.
+// CompactedError is returned when the history no longer contains all events after the requested or
+// current position. To recover, read the current state and subscribe from its revision.
+// CompactedError wraps catalog.ErrCompacted.
 type CompactedError struct {
-	// Oldest is the first revision that can still be delivered: From may be
-	// Oldest-1 or more.
+	// Oldest is the oldest revision that can still be delivered. Options.From must be at least
+	// Oldest-1.
 	Oldest catalog.Revision
 }
 
-// Error names the oldest revision kept.
+// Error implements the error interface.
 func (e *CompactedError) Error() string {
-	return fmt.Sprintf("%s: the oldest revision kept is %d", catalog.ErrCompacted, e.Oldest)
+	return fmt.Sprintf("%s: the oldest retained revision is %d", catalog.ErrCompacted, e.Oldest)
 }
 
 // Unwrap returns catalog.ErrCompacted.
 func (e *CompactedError) Unwrap() error { return catalog.ErrCompacted }
 
-// SlowError is returned when the history no longer has the next event of a slow reader,
-// and by Subscription.Err when the reader is too many bytes behind. Nothing after Last
-// was delivered or skipped: if Last >= Oldest-1 a new subscription From Last continues
-// without a gap, else the caller reads a state. It unwraps to catalog.ErrCompacted.
+// SlowError is returned when a reader falls so far behind that its next event is no longer
+// retained. Subscription.Err also returns it when the reader's lag exceeds Config.MaxPending.
+//
+// No event after Last was delivered or skipped. If Last >= Oldest-1, a new subscription from Last
+// resumes without a gap. Otherwise, the caller must read the current state. SlowError wraps
+// catalog.ErrCompacted.
 type SlowError struct {
 	// Last is the revision up to which everything was delivered.
 	Last catalog.Revision
@@ -39,23 +41,23 @@ type SlowError struct {
 	Oldest catalog.Revision
 }
 
-// Error names the position of the reader and the oldest revision kept.
+// Error implements the error interface.
 func (e *SlowError) Error() string {
-	return fmt.Sprintf("%s: the reader is too slow, at revision %d; the oldest revision kept is %d",
+	return fmt.Sprintf("%s: the reader is too slow, at revision %d; the oldest retained revision is %d",
 		catalog.ErrCompacted, e.Last, e.Oldest)
 }
 
 // Unwrap returns catalog.ErrCompacted.
 func (e *SlowError) Unwrap() error { return catalog.ErrCompacted }
 
-// RestoredError is returned when the incarnation that a subscription follows or names
-// is not the current one. It unwraps to catalog.ErrRestored.
+// RestoredError is returned when a subscription follows or requests an incarnation other than the
+// current one. It wraps catalog.ErrRestored.
 type RestoredError struct {
 	// Incarnation is the current incarnation.
 	Incarnation catalog.Incarnation
 }
 
-// Error names the current incarnation.
+// Error implements the error interface.
 func (e *RestoredError) Error() string {
 	return fmt.Sprintf("%s: the current incarnation is %s", catalog.ErrRestored, e.Incarnation)
 }

@@ -1,4 +1,4 @@
 package watch
 
-// EventSize is the estimate that the bounds in bytes use.
+// EventSize exposes the size estimate that the byte limits use.
 var EventSize = eventSize

@@ -14,10 +14,10 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// A node falls behind, installs snapshots with and without a gap, and applies
-// some entries again. Its watcher never goes back and never receives an event
-// twice: it continues, or ends with a typed error and resumes.
-func TestReset_SnapshotInstallNeverGoesBack(t *testing.T) {
+// A node falls behind, installs snapshots with and without a gap, and replays some entries. Its
+// watcher never sees a revision regress or an event twice. It either continues, or fails with a
+// typed error and resumes.
+func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 	const threshold = 20
 	leader, node := watch.New(watch.Config{}), watch.New(watch.Config{})
 	leader.Reset(incarnation(1), 1, nil)
@@ -44,7 +44,7 @@ func TestReset_SnapshotInstallNeverGoesBack(t *testing.T) {
 				return
 			}
 			if b.Revision <= last {
-				t.Fatalf("told %d after %d", b.Revision, last)
+				t.Fatalf("received %d after %d", b.Revision, last)
 			}
 			last = b.Revision
 			if !b.Bookmark() {
@@ -70,15 +70,15 @@ func TestReset_SnapshotInstallNeverGoesBack(t *testing.T) {
 		read()
 	}
 	if last != rev || resumed == 0 || len(delivered) < 300 {
-		t.Errorf("told %d events up to %d of %d, resumed %d times", len(delivered), last, rev, resumed)
+		t.Errorf("received %d events up to %d of %d, resumed %d times", len(delivered), last, rev, resumed)
 	}
 }
 
 // If one of 200 readers does not read, the others receive the full log, and the
 // slow one gets a typed error with its position.
-func TestSubscription_StarvedReaderIsCut(t *testing.T) { synctest.Test(t, starvedReaderIsCut) }
+func TestSubscription_StalledReaderFails(t *testing.T) { synctest.Test(t, stalledReaderFails) }
 
-func starvedReaderIsCut(t *testing.T) {
+func stalledReaderFails(t *testing.T) {
 	const events, readers = 5000, 200
 	h := watch.New(watch.Config{MaxEvents: 100_000, MaxBytes: 1 << 30, MaxPending: 1 << 20})
 	starved := subscribe(t, h, watch.Options{})
@@ -117,7 +117,7 @@ func starvedReaderIsCut(t *testing.T) {
 	starved.Close() // as a server does
 	again := subscribe(t, h, watch.Options{From: slow.Last})
 	if got := revisions(t, again); len(got) != events {
-		t.Errorf("resumed where it was cut it got %d of %d events", len(got), events)
+		t.Errorf("after resuming, the reader got %d of %d events", len(got), events)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestSubscription_FallsOutOfHistory(t *testing.T) {
 	}
 	put(h, 5, 30)
 	var slow *watch.SlowError
-	for range 2 { // the error stays
+	for range 2 { // the error is sticky
 		if _, _, err := try(sub); !errors.As(err, &slow) || *slow != (watch.SlowError{Last: 1, Oldest: 21}) {
 			t.Fatalf("got %v, want SlowError{1, 21}", err)
 		}
@@ -185,7 +185,7 @@ func TestHistory_Concurrent(t *testing.T) {
 	}
 	within(t, 10*time.Second, "the end of the readers", wg.Wait)
 	if delivered.Load() == 0 || cuts.Load() == 0 {
-		t.Errorf("delivered %d, cut %d: the test did not test", delivered.Load(), cuts.Load())
+		t.Errorf("%d events delivered and %d readers terminated; the test needs both", delivered.Load(), cuts.Load())
 	}
 	if s := h.Stats(); s.Subscriptions != 0 || s.Events > 701 {
 		t.Errorf("in the end: %+v", s)
@@ -269,7 +269,7 @@ func TestSubscription_Next_NoLostWakeUp(t *testing.T) {
 			h.Publish(rev, []*catalog.Event{keyEvent(rev, 1)})
 			for range readers {
 				if got := <-delivered; got != rev {
-					t.Errorf("told %d, want %d", got, rev)
+					t.Errorf("received %d, want %d", got, rev)
 				}
 			}
 		}
@@ -307,7 +307,7 @@ func TestSubscription_BookmarkAtTheHead(t *testing.T) {
 		case err != nil:
 			t.Fatal(err)
 		case ok && (b.Bookmark() || b.Revision != last+1):
-			t.Fatalf("told %d, bookmark %v, after %d", b.Revision, b.Bookmark(), last)
+			t.Fatalf("received %d (bookmark %v) after %d", b.Revision, b.Bookmark(), last)
 		case ok:
 			last = b.Revision
 		}

@@ -8,28 +8,28 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Filter selects the changes that a subscription receives. The zero Filter
-// selects all changes.
+// Filter selects the changes that a subscription receives. The zero value selects all changes.
 //
-// If any of Databases, Tables and TableIDs is given, a change must match at least
-// one of them; rows that belong to no database (cluster, servers, members, keys,
-// counters, clients, rebalances, imports) then never match. If Kinds is given,
-// the row must also have one of these kinds.
+// If any of Databases, Tables and TableIDs is set, a change must match at least one of them.
+// Objects that do not belong to a database (the cluster, servers, members, keys, counters, clients,
+// rebalances and imports) then never match. If Kinds is set, the changed object must also have one
+// of those kinds.
 type Filter struct {
-	// Databases match the database's own row, its tables, their partitions, and
-	// the records of dropped tables and partitions.
+	// Databases lists database names. Each matches the database itself, its tables and their
+	// partitions, and the records of dropped tables and partitions.
 	Databases []string
-	// Tables are paths, "database.table". They match every table that was created
-	// at the path, with its partitions and drop records, also an earlier table
-	// that is still being purged.
+	// Tables lists table paths of the form "database.table". Each matches every table that was
+	// created at that path, including a dropped table that is still being purged, along with its
+	// partitions and drop records.
 	Tables []string
-	// TableIDs match one table exactly, not a later table at the same path.
+	// TableIDs lists table IDs. Unlike a path, an ID does not match a table that is later recreated
+	// at the same path.
 	TableIDs []catalog.TableID
-	// Kinds of rows.
+	// Kinds lists the object kinds to match.
 	Kinds []catalog.ObjectKind
 }
 
-// filter is a Filter ready to match, immutable.
+// filter is the compiled, immutable form of a Filter.
 type filter struct {
 	databases, tables []string // sorted
 	ids               []catalog.TableID
@@ -37,7 +37,7 @@ type filter struct {
 	scoped            bool
 }
 
-// compile copies f; an unknown kind or an empty name is refused.
+// compile validates and copies f.
 func (f Filter) compile() (filter, error) {
 	out := filter{databases: slices.Clone(f.Databases), tables: slices.Clone(f.Tables), ids: slices.Clone(f.TableIDs)}
 	for _, k := range f.Kinds {
@@ -48,12 +48,12 @@ func (f Filter) compile() (filter, error) {
 	}
 	for _, d := range f.Databases {
 		if d == "" || strings.Contains(d, ".") {
-			return filter{}, invalid("filter: %q is not the name of a database", d)
+			return filter{}, invalid("filter: %q is not a valid database name", d)
 		}
 	}
 	for _, t := range f.Tables {
 		if databaseOf(t) == "" {
-			return filter{}, invalid("filter: %q is not the path of a table", t)
+			return filter{}, invalid("filter: %q is not a valid table path", t)
 		}
 	}
 	slices.Sort(out.databases)
@@ -104,7 +104,7 @@ func contains(sorted []string, s string) bool {
 	return ok
 }
 
-// databaseOf returns the first part of a table's path, or "".
+// databaseOf returns the database name in a table path, or "" if the path is invalid.
 func databaseOf(path string) string {
 	db, table, ok := strings.Cut(path, ".")
 	if !ok || table == "" {

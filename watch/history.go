@@ -8,47 +8,46 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// History holds the recent events of a catalog and serves them to subscribers.
+// History retains the recent events of a catalog and serves them to subscribers.
 //
-// Only the goroutine that applies commands may call Publish and Reset; any goroutine
-// may call the other methods.
+// Publish and Reset must only be called by the goroutine that applies commands. All other methods
+// are safe for concurrent use.
 type History struct {
 	cfg    Config
 	view   atomic.Pointer[view]
 	closed atomic.Bool
-	// interrupted is the error given to Interrupt; nil: not interrupted.
+	// interrupted is the error passed to Interrupt, or nil.
 	interrupted   atomic.Pointer[error]
 	subscriptions atomic.Int64
-	// encoded counts the bytes of encodings and copies that were made of the kept events for subscribers.
+	// encoded is the total size in bytes of the encodings and filtered copies that are cached for
+	// retained events.
 	encoded atomic.Int64
 
-	// signal wakes one waiting subscriber, which then wakes all others, see wakeAll. It
-	// holds one token, so that a token sent while no subscriber waits is taken by the
-	// next subscriber that would wait.
+	// signal wakes one waiting subscriber, which then calls wakeAll. It has a capacity of one, so a
+	// signal that is sent while no subscriber is waiting is not lost.
 	signal    chan struct{}
 	broadcast atomic.Pointer[broadcast]
-	// wakeAt is the first revision at which a waiting subscription wants to be
-	// woken for a bookmark.
+	// wakeAt is the lowest revision at which a waiting subscription is due for a bookmark.
 	wakeAt atomic.Uint64
 }
 
-// broadcast is closed to wake all subscribers that wait at it.
+// broadcast wraps a channel that is closed to wake all waiting subscribers.
 type broadcast struct{ ch chan struct{} }
 
-// Stats are statistics of a history. The values may be from slightly different moments.
+// Stats contains statistics about a History. The fields are not read atomically.
 type Stats struct {
 	Incarnation catalog.Incarnation
-	// Oldest is the first revision that can be delivered, Current the last one
-	// published.
+	// Oldest is the oldest revision that can be delivered. Current is the latest published
+	// revision.
 	Oldest, Current catalog.Revision
 	Events          int
 	Bytes           int64
 	Subscriptions   int
 }
 
-// New returns an empty history at revision 0 of no incarnation. The first incarnation
-// it learns, from Reset or a published ActivateIncarnation, becomes its incarnation;
-// earlier subscriptions continue.
+// New returns an empty history at revision 0 with no incarnation. The history adopts the first
+// incarnation that it sees in Reset or in a published ActivateIncarnation event, without
+// terminating existing subscriptions.
 func New(cfg Config) *History {
 	h := &History{cfg: cfg.withDefaults(), signal: make(chan struct{}, 1)}
 	h.view.Store(&view{})
@@ -57,16 +56,16 @@ func New(cfg Config) *History {
 	return h
 }
 
-// Publish appends the events of one applied batch and moves the current revision to
-// rev. It must be called after the state at rev is visible to readers. The revisions of
-// events ascend and are at most rev; there may be no events. The history keeps the
-// events, so they must not be changed. Events at or below the current revision are
-// ignored, so that entries may be applied again after a snapshot.
+// Publish appends the events of one applied batch and advances the current revision to rev. It must
+// be called after the state at rev is visible to readers. events may be empty; their revisions must
+// be ascending and at most rev. The history retains the events, so they must not be modified.
+// Events at or below the current revision are ignored, which allows log entries to be replayed
+// after a snapshot.
 //
-// It never waits for a subscriber, and its cost does not depend on their number.
+// Publish never blocks on subscribers, and its cost does not depend on their number.
 //
-// An ActivateIncarnation or CommitRestore with an incarnation that is not the current one begins
-// a new history above its revision.
+// An ActivateIncarnation or CommitRestore event for a different incarnation starts a new history
+// after that event's revision.
 func (h *History) Publish(rev catalog.Revision, events []*catalog.Event) {
 	v := *h.view.Load()
 	known := v.current
@@ -85,15 +84,14 @@ func (h *History) Publish(rev catalog.Revision, events []*catalog.Event) {
 	h.advance(v, rev, len(events) > 0)
 }
 
-// Reset reports that the state was replaced by a state at rev of an incarnation,
-// through a restore or the install of a snapshot. events are the tail of the snapshot,
-// with which the history begins: the newest events of that incarnation, without gaps
-// from the first one to rev.
+// Reset notifies the history that a restore or a snapshot install replaced the state with the state
+// at revision rev of incarnation inc. events is the event tail stored in the snapshot: the most
+// recent events of that incarnation, contiguous up to rev.
 //
-// In the same incarnation a subscription continues without a gap, duplicate or
-// regression if the old history and the tail have all events after its position.
-// Otherwise it ends with a CompactedError. If the incarnation changed, all
-// subscriptions end with a RestoredError.
+// If the incarnation is unchanged, a subscription continues without gaps, duplicates or
+// regressions, provided that the old history and the tail together contain all events after its
+// position. Otherwise it fails with a *CompactedError. If the incarnation changed, all
+// subscriptions fail with a *RestoredError.
 func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event) {
 	v := *h.view.Load()
 	floor := rev
@@ -117,8 +115,8 @@ func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []
 	h.advance(v, rev, true)
 }
 
-// advance moves the current revision, trims to the bounds, publishes the view and wakes
-// waiting subscribers.
+// advance updates the current revision, trims the view to the configured limits, publishes it and
+// wakes waiting subscribers.
 func (h *History) advance(v view, rev catalog.Revision, changed bool) {
 	v.current = max(v.current, rev)
 	v.trim(h.cfg.MaxEvents, h.cfg.MaxBytes, h.encoded.Load())
@@ -137,7 +135,7 @@ func (h *History) wantBookmark(at catalog.Revision) {
 	}
 }
 
-// activated returns the incarnation that an event begins.
+// activated returns the incarnation that ev activates, if any.
 func activated(ev *catalog.Event) (catalog.Incarnation, bool) {
 	if ev.Kind != catalog.KindActivateIncarnation && ev.Kind != catalog.KindCommitRestore {
 		return catalog.Incarnation{}, false
@@ -150,9 +148,8 @@ func activated(ev *catalog.Event) (catalog.Incarnation, bool) {
 	return catalog.Incarnation{}, false
 }
 
-// wake makes every waiting subscriber check the history again. It does not block. If an
-// earlier token is still there, the subscriber that takes it also sees what the caller
-// published.
+// wake makes every waiting subscriber recheck the history. It does not block. If a signal is
+// already pending, the subscriber that receives it also observes the caller's changes.
 func (h *History) wake() {
 	select {
 	case h.signal <- struct{}{}:
@@ -165,9 +162,10 @@ func (h *History) wakeAll() {
 	close(h.broadcast.Swap(&broadcast{make(chan struct{})}).ch)
 }
 
-// Tail returns the events for a snapshot of the current state: the last ones up to the current revision without gaps,
-// oldest first, at most maxEvents and about maxBytes. The newest event kept is always returned, however old and large it
-// is, so that readers that received it can continue. The caller owns the slice; the events are shared.
+// Tail returns the most recent events, oldest first, for inclusion in a snapshot. They are
+// contiguous up to the current revision, and limited to maxEvents events and approximately maxBytes
+// bytes. The newest retained event is always included, regardless of its age or size, so that
+// readers that received it can resume. The caller owns the slice but must not modify the events.
 func (h *History) Tail(maxEvents, maxBytes int) []*catalog.Event {
 	var out []*catalog.Event
 	for _, r := range slices.Backward(h.view.Load().records) {
@@ -190,15 +188,15 @@ func (h *History) Stats() Stats {
 	}
 }
 
-// Interrupt ends all subscriptions with an error, and refuses new ones with it until it is
-// called with nil. It is for times when the catalog may change but no events are published:
-// a reader must not conclude that nothing changed.
-func (h *History) Interrupt(why error) {
-	if why == nil {
+// Interrupt terminates all subscriptions with the given error, and rejects new ones with the same
+// error until Interrupt(nil) is called. Use it while the catalog may change without events being
+// published, so that readers do not mistake silence for an unchanged catalog.
+func (h *History) Interrupt(cause error) {
+	if cause == nil {
 		h.interrupted.Store(nil)
 		return
 	}
-	if h.interrupted.Swap(&why) == nil {
+	if h.interrupted.Swap(&cause) == nil {
 		h.wake()
 	}
 }
@@ -208,25 +206,25 @@ func (h *History) stopReason() error {
 	if h.closed.Load() {
 		return ErrClosed
 	}
-	if why := h.interrupted.Load(); why != nil {
-		return *why
+	if cause := h.interrupted.Load(); cause != nil {
+		return *cause
 	}
 	return nil
 }
 
-// Close ends all subscriptions with ErrClosed and refuses new ones. Publish and Reset
-// may still be called. It may be called more than once.
+// Close terminates all subscriptions with ErrClosed and rejects new ones. Publish and Reset may
+// still be called afterward. Close is idempotent.
 func (h *History) Close() {
 	h.closed.Store(true)
 	h.wake()
 }
 
-// pathFinder finds the paths of the tables that partitions belong to. A table's path
-// never changes and an id is never reused, so any row of the table has the right path.
+// pathFinder resolves the table paths of partitions. Paths are immutable and IDs are never reused,
+// so any version of a table's row has the correct path.
 type pathFinder struct {
 	state  func(catalog.TableID) (string, bool)
 	events []*catalog.Event
-	// written has the paths of the tables that the events write. It is filled when first needed.
+	// written maps the tables that the events modify to their paths. It is built lazily.
 	written map[catalog.TableID]string
 }
 

@@ -111,8 +111,8 @@ func createTable(path string) catalog.CreateTable {
 
 func spec(v string) catalog.PartitionSpec { return catalog.PartitionSpec{{Key: "dt", Value: v}} }
 
-// wanted is a simple implementation of filters: it returns the changes of an
-// event that a subscription must receive.
+// wanted is the reference implementation of filters. It returns the changes in ev that a
+// subscription must receive.
 func (s *source) wanted(ev *catalog.Event, f watch.Filter, before bool) []catalog.Change {
 	var out []catalog.Change
 	for _, c := range ev.Changes {
@@ -156,24 +156,24 @@ func (s *source) passes(c catalog.Change, f watch.Filter) bool {
 		slices.ContainsFunc(f.Databases, func(d string) bool { return strings.HasPrefix(path, d+".") })
 }
 
-// patience is a context that ends as soon as a caller would wait for it.
-type patience struct {
+// nonblockingContext is a context that is done as soon as a caller would block on it.
+type nonblockingContext struct {
 	context.Context
 	waited bool
 }
 
-var ended = func() chan struct{} {
+var checkOpen = func() chan struct{} {
 	c := make(chan struct{})
 	close(c)
 	return c
 }()
 
-func (p *patience) Done() <-chan struct{} {
+func (p *nonblockingContext) Done() <-chan struct{} {
 	p.waited = true
-	return ended
+	return checkOpen
 }
 
-func (p *patience) Err() error {
+func (p *nonblockingContext) Err() error {
 	if p.waited {
 		return context.Canceled
 	}
@@ -182,7 +182,7 @@ func (p *patience) Err() error {
 
 // try returns the next batch, or false if there is none now.
 func try(s *watch.Subscription) (watch.Batch, bool, error) {
-	p := &patience{Context: context.Background()}
+	p := &nonblockingContext{Context: context.Background()}
 	b, err := s.Next(p)
 	if err != nil && p.waited && err == context.Canceled { //nolint:errorlint // the very error of patience
 		return b, false, nil

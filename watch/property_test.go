@@ -27,7 +27,7 @@ type follower struct {
 	last catalog.Revision
 }
 
-// model drives a history and computes the expected behaviour.
+// model drives a history and computes the expected behavior.
 type model struct {
 	src       *source
 	h         *watch.History
@@ -37,9 +37,9 @@ type model struct {
 	followers []*follower
 }
 
-// A subscription with any filter delivers exactly the matching events of the
-// full log, in order, once and whole, through trims, snapshot installs and
-// restores, or ends with the right error. Bookmarks are never ahead.
+// A subscription with any filter delivers exactly the matching events of the full log, atomically,
+// in order and once, across trims, snapshot installs and restores. Otherwise it fails with the
+// correct error. Bookmarks never overtake events.
 func TestSubscription_AgainstFullLog(t *testing.T) {
 	for _, cfg := range []watch.Config{
 		{MaxEvents: 5, MaxBytes: 1 << 20, MaxPending: 3000},
@@ -111,14 +111,14 @@ func (m *model) publish(t *rapid.T) {
 	}
 	m.published = m.src.state.Revision()
 	m.h.Publish(m.published, events)
-	m.bounded(t)
+	m.withinLimits(t)
 }
 
-// bounded checks the bounds, which encodings made by readers may exceed until
-// the next publish.
-func (m *model) bounded(t *rapid.T) {
+// withinLimits checks the history's limits. Cached encodings may exceed them until the next
+// publish.
+func (m *model) withinLimits(t *rapid.T) {
 	if s := m.h.Stats(); s.Events > m.cfg.MaxEvents || s.Events > 1 && s.Bytes > m.cfg.MaxBytes {
-		t.Fatalf("stats %+v are above the bounds %+v", s, m.cfg)
+		t.Fatalf("stats %+v exceed the limits %+v", s, m.cfg)
 	}
 }
 
@@ -135,7 +135,7 @@ func (m *model) install(t *rapid.T) {
 	tail = tail[len(tail)-min(keep, len(tail)):]
 	m.published = m.src.state.Revision()
 	m.h.Reset(m.incarnation(), m.published, tail)
-	m.bounded(t)
+	m.withinLimits(t)
 }
 
 func (m *model) incarnation() catalog.Incarnation {
@@ -145,8 +145,7 @@ func (m *model) incarnation() catalog.Incarnation {
 	return incarnation(m.inc)
 }
 
-// restore begins another incarnation at a later revision, by a reset or by the
-// command of a recovery.
+// restore starts a new incarnation at a later revision, using either Reset or a recovery command.
 func (m *model) restore(t *rapid.T) {
 	if m.inc == 0 {
 		t.Skip("no incarnation to leave")
@@ -222,7 +221,7 @@ func (m *model) close(t *rapid.T) {
 	f := m.pick(t)
 	f.sub.Close()
 	if _, _, err := try(f.sub); !errors.Is(err, watch.ErrClosed) {
-		t.Fatalf("a closed subscription answered %v", err)
+		t.Fatalf("closed subscription returned %v", err)
 	}
 	m.followers = slices.DeleteFunc(m.followers, func(g *follower) bool { return f == g })
 }
@@ -250,7 +249,7 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 	if err == nil && errors.As(expected, &behind) && behind.Last+1 >= behind.Oldest {
 		m.behind(t, behind) // too far behind, but Next continues
 	} else if fmt.Sprint(expected) != fmt.Sprint(err) {
-		t.Fatalf("Err said %v, Next %v", expected, err)
+		t.Fatalf("Err returned %v, but Next returned %v", expected, err)
 	}
 	if err != nil {
 		m.failed(t, f, err)
@@ -260,11 +259,11 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 	if ok {
 		upTo = b.Revision
 		if b.Revision <= f.last || b.Revision > m.published {
-			t.Fatalf("told %d after %d with %d published", b.Revision, f.last, m.published)
+			t.Fatalf("received %d after %d with %d published", b.Revision, f.last, m.published)
 		}
 	}
 	if f.inc != m.inc {
-		t.Fatalf("a subscription of incarnation %d goes on in %d", f.inc, m.inc)
+		t.Fatalf("subscription for incarnation %d continued in %d", f.inc, m.inc)
 	}
 	for _, ev := range m.src.after(f.last) {
 		if ev.Revision > upTo {
@@ -274,7 +273,7 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 		if b.Event != nil && ev.Revision == b.Revision {
 			m.compare(t, f, ev, b, want)
 		} else if len(want) > 0 {
-			t.Fatalf("event %d was left out: told %d, then %d (answered %v)", ev.Revision, f.last, b.Revision, ok)
+			t.Fatalf("event %d was skipped: received %d, then %d (ok %v)", ev.Revision, f.last, b.Revision, ok)
 		}
 	}
 	if ok {
@@ -328,15 +327,15 @@ func (m *model) failed(t *rapid.T, f *follower, err error) {
 func (m *model) cut(t *rapid.T, f *follower, err *watch.SlowError) {
 	for _, ev := range m.src.after(f.last) {
 		if ev.Revision <= err.Last && len(m.src.wanted(ev, f.opts.Filter, true)) > 0 {
-			t.Fatalf("event %d was left out before %v", ev.Revision, err)
+			t.Fatalf("event %d was skipped before %v", ev.Revision, err)
 		}
 	}
 	if err.Last+1 >= err.Oldest {
-		t.Fatalf("cut within the history: %v", err)
+		t.Fatalf("terminated although the next event is retained: %v", err)
 	}
 }
 
-// behind checks that a reader is as far behind as Err says.
+// behind checks that the reader's lag justifies the error from Err.
 func (m *model) behind(t *rapid.T, err *watch.SlowError) {
 	var bytes int64
 	for _, ev := range m.src.after(err.Last) {

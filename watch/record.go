@@ -8,8 +8,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Entry is one whole event of the history. All subscriptions that receive the whole
-// event in the same form, with or without before-values, share it.
+// Entry is an unfiltered event in the history. It is shared by all subscriptions that receive the
+// whole event in the same form (with or without previous values).
 type Entry struct {
 	event *catalog.Event
 	rec   *record
@@ -17,13 +17,12 @@ type Entry struct {
 	bytes []byte
 }
 
-// Event returns the event. It is immutable.
+// Event returns the event, which must not be modified.
 func (e *Entry) Event() *catalog.Event { return e.event }
 
-// Encoded returns the result of encode, which runs at most once: the first call keeps
-// its result for later calls, and concurrent callers wait for it. The result counts
-// in the bytes of the history while the event is kept. All callers must pass an
-// equivalent function and must not change the result.
+// Encoded returns the cached encoding of the event. The first call runs encode, and concurrent
+// callers wait for its result. The result counts toward Config.MaxBytes while the event is
+// retained. All callers must pass equivalent functions and must not modify the result.
 func (e *Entry) Encoded(encode func() []byte) []byte {
 	e.once.Do(func() {
 		e.bytes = encode()
@@ -35,31 +34,31 @@ func (e *Entry) Encoded(encode func() []byte) []byte {
 // record is one event in the history.
 type record struct {
 	rev   catalog.Revision
-	size  int64 // estimate when published
-	start int64 // bytes published before it
+	size  int64 // estimated size when published
+	start int64 // total size of all earlier events
 	h     *History
 	full  Entry
-	// plain is full without the before-values of rows that still exist. The first
-	// subscription that needs it creates it.
+	// plain is a copy of full without the previous values of updated rows. It is created on first
+	// use.
 	plain     *Entry
 	plainOnce sync.Once
-	// paths of the tables that partitions of the event belong to.
+	// paths contains the table paths of the partitions in the event.
 	paths map[catalog.TableID]string
-	// encoded counts the bytes made for subscribers since; negative: the record was
-	// trimmed, do not count.
+	// encoded is the number of bytes cached for subscribers. It is negative once the record has
+	// been trimmed.
 	encoded atomic.Int64
 }
 
 func newRecord(h *History, ev *catalog.Event, paths map[catalog.TableID]string) *record {
 	r := &record{rev: ev.Revision, h: h, paths: paths, size: eventSize(ev)}
 	for _, path := range paths {
-		r.size += int64(textBytes + len(path))
+		r.size += int64(stringBytes + len(path))
 	}
 	r.full.event, r.full.rec = ev, r
 	return r
 }
 
-// grow counts bytes made for subscribers, unless the record was trimmed.
+// grow accounts for n bytes cached for subscribers, unless the record was trimmed.
 func (r *record) grow(n int64) {
 	for {
 		v := r.encoded.Load()
@@ -73,15 +72,15 @@ func (r *record) grow(n int64) {
 	}
 }
 
-// release subtracts the bytes made for subscribers from the history's count, stops
-// counting, and returns them.
+// release subtracts the record's cached bytes from the history's total and returns their number.
+// Later calls to grow have no effect.
 func (r *record) release() int64 {
 	n := r.encoded.Swap(-1)
 	r.h.encoded.Add(-n)
 	return n
 }
 
-// entry returns the shared form with or without before-values.
+// entry returns the shared entry, with or without previous values.
 func (r *record) entry(before bool) *Entry {
 	if before {
 		return &r.full
@@ -102,8 +101,8 @@ func (r *record) entry(before bool) *Entry {
 	return r.plain
 }
 
-// hasBefore reports whether a change has a before-value that only subscribers with
-// Options.Before receive.
+// hasBefore reports whether a change has a previous value that is only delivered if Options.Before
+// is set.
 func hasBefore(c catalog.Change) bool { return c.Before != nil && c.After != nil }
 
 func plainChange(c catalog.Change) catalog.Change {
@@ -113,8 +112,8 @@ func plainChange(c catalog.Change) catalog.Change {
 	return c
 }
 
-// selected returns the changes of the event that a filter selects: the shared entry
-// if these are all changes, a new event if they are some, and nil if there are none.
+// selected applies a filter to the event. It returns the shared entry if all changes match, a new
+// event if only some match, and nil if none match.
 func (r *record) selected(f *filter, before bool) (*catalog.Event, *Entry) {
 	if f.all() {
 		e := r.entry(before)

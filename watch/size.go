@@ -2,8 +2,8 @@ package watch
 
 import "github.com/stavedb/stave/catalog"
 
-// Sizes of values in bytes, without their texts and lists. They are rounded
-// numbers of a 64-bit build and the same on every node.
+// Approximate sizes in bytes on a 64-bit platform, excluding the contents of strings and slices.
+// They are constants so that every node computes the same estimate.
 const (
 	recordBytes   = 320
 	changeBytes   = 32
@@ -11,7 +11,7 @@ const (
 	tableBytes    = 448
 	columnBytes   = 128
 	propertyBytes = 32
-	textBytes     = 16
+	stringBytes   = 16
 	entryBytes    = 32
 	bucketBytes   = 112
 	serverBytes   = 8
@@ -28,7 +28,7 @@ func eventSize(ev *catalog.Event) int64 {
 			n += rowSize(c.After, true)
 		}
 		if c.Before != nil {
-			// The row before a change shares the schemas with the row after it.
+			// The old and new versions of a row share their schemas.
 			n += rowSize(c.Before, c.After == nil)
 		}
 	}
@@ -44,7 +44,7 @@ func rowSize(o catalog.Object, schemas bool) int {
 	case *catalog.Partition:
 		return rowBytes + len(r.Name) + placementSize(r.Placement)
 	case *catalog.Server:
-		return rowBytes + len(r.DirectoryID) + len(r.Rack) + textsSize(r.Listeners)
+		return rowBytes + len(r.DirectoryID) + len(r.Rack) + stringsSize(r.Listeners)
 	case *catalog.Member:
 		return rowBytes + len(r.NodeID) + len(r.DirectoryID) + len(r.RaftAddr) + len(r.APIAddr) + len(r.HTTPAddr) + len(r.Build)
 	case *catalog.KeyValue:
@@ -65,7 +65,7 @@ func rowSize(o catalog.Object, schemas bool) int {
 }
 
 func tableSize(t *catalog.Table, schemas bool) int {
-	n := tableBytes + len(t.Path) + len(t.Comment) + textsSize(t.PrimaryKey) + textsSize(t.PartitionKeys) + textsSize(t.BucketKeys) +
+	n := tableBytes + len(t.Path) + len(t.Comment) + stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) + stringsSize(t.BucketKeys) +
 		len(t.History)*entryBytes + propertiesSize(t.Properties) + propertiesSize(t.CustomProperties) + placementSize(t.Placement)
 	if !schemas {
 		return n
@@ -79,8 +79,8 @@ func tableSize(t *catalog.Table, schemas bool) int {
 	return n
 }
 
-// placementSize multiplies the size of the first bucket, because all buckets
-// have the same replication factor.
+// placementSize extrapolates from the first bucket, because all buckets have the same replication
+// factor.
 func placementSize(p *catalog.Placement) int {
 	if p == nil || len(p.Replicas) == 0 {
 		return 0
@@ -104,10 +104,10 @@ func propertiesSize(list []catalog.Property) int {
 	return n
 }
 
-func textsSize(list []string) int {
+func stringsSize(list []string) int {
 	n := 0
 	for _, s := range list {
-		n += textBytes + len(s)
+		n += stringBytes + len(s)
 	}
 	return n
 }

@@ -10,75 +10,75 @@ import (
 
 // Options select what a subscription receives.
 type Options struct {
-	// From is exclusive: the first event is above it. It may be in the future.
+	// From is the exclusive start revision. It may be in the future.
 	From catalog.Revision
-	// Incarnation is the incarnation to which From belongs. Unset: the current
-	// one.
+	// Incarnation is the incarnation that From refers to. The default is the current incarnation.
 	Incarnation catalog.Opt[catalog.Incarnation]
 	Filter      Filter
-	// Before requests the rows before a change. Without it Change.Before is set
-	// only for deleted rows.
+	// Before requests the previous value of each updated row. Without it, Change.Before is only set
+	// for deleted rows.
 	Before bool
-	// BookmarkEvery requests bookmarks: batches without an event that report the
-	// position of the subscription. There is one when the subscription has
-	// caught up for the first time, unless the last event has the same revision,
-	// and then one whenever nothing was delivered for that many revisions and no
-	// event is waiting. 0: none.
+	// BookmarkEvery is the bookmark interval in revisions, or 0 for no bookmarks. A bookmark is a
+	// batch without an event that reports the subscription's position. The first bookmark is
+	// delivered when the subscription catches up, unless the last event is already at that
+	// revision. After that, a bookmark is delivered whenever this many revisions have passed
+	// without a delivery and no event is pending.
 	BookmarkEvery catalog.Revision
 }
 
-// Hello describes the history when a subscription began.
+// Hello describes the history at the time a subscription started.
 type Hello struct {
-	// Incarnation is zero while the node does not know its history yet.
+	// Incarnation is zero if the node has not learned its incarnation yet.
 	Incarnation catalog.Incarnation
-	// Oldest is the first revision that could be delivered, Current the last one
-	// published, when the subscription began.
+	// Oldest is the oldest revision that could be delivered. Current is the latest published
+	// revision.
 	Oldest, Current catalog.Revision
 }
 
 // Batch is the event of one command, or a bookmark.
 type Batch struct {
-	// Revision of the command; for a bookmark, the revision up to which
+	// Revision is the revision of the command. For a bookmark, it is the revision up to which
 	// everything was delivered.
 	Revision catalog.Revision
 	// Event is nil for a bookmark. It is immutable and may be shared.
 	Event *catalog.Event
-	// Entry is set if Event has all changes of the command. Entry and its
-	// encoding are shared by all subscriptions that receive the event in this
-	// form.
+	// Entry is set if Event contains all changes of the command. The entry and its cached encoding
+	// are shared by all subscriptions that receive the event in the same form.
 	Entry *Entry
 }
 
-// Bookmark reports whether the batch is a bookmark, without an event.
+// Bookmark reports whether the batch is a bookmark.
 func (b Batch) Bookmark() bool { return b.Event == nil }
 
-// Subscription is a position in a history. Only one goroutine at a time may call
-// Next and TryNext; any goroutine may call the other methods.
+// Subscription is a cursor into a History. Next and TryNext must only be called by one goroutine at
+// a time. All other methods are safe for concurrent use.
 type Subscription struct {
 	h        *History
 	hello    Hello
 	filter   filter
-	want     catalog.Incarnation // if not zero, it is compared once the history has an incarnation
-	replaced uint64              // view.replaced when the subscription began
+	want     catalog.Incarnation // requested incarnation, or zero; checked once the history has one
+	replaced uint64              // view.replaced when the subscription started
 	before   bool
 	synced   bool // has caught up once
 	every    catalog.Revision
 	// marked is the last revision reported to the reader: From, or that of an
 	// event or a bookmark.
 	marked catalog.Revision
-	// last is the revision up to which everything was delivered, allow is how
-	// many bytes the subscription may be behind. Only the reader writes them.
+	// last is the revision up to which everything was delivered. allow is the permitted lag in
+	// bytes. Only the reader writes them.
 	last    atomic.Uint64
 	allow   atomic.Int64
-	failure error // final; only the reader uses it
+	failure error // terminal error; only accessed by the reader
 	done    chan struct{}
 	close   sync.Once
 }
 
-// Subscribe begins a subscription, which the caller must Close. The error is a
-// *CompactedError if events after o.From are gone, a *RestoredError if
-// o.Incarnation is not the current one, a *catalog.Error for a wrong filter,
-// ErrClosed, or the error given to Interrupt.
+// Subscribe starts a subscription, which the caller must close. It returns:
+//
+//   - A *CompactedError if the events after o.From are no longer retained.
+//   - A *RestoredError if o.Incarnation is not the current incarnation.
+//   - A *catalog.Error if the filter is invalid.
+//   - ErrClosed, or the error passed to Interrupt.
 func (h *History) Subscribe(o Options) (*Subscription, error) {
 	f, err := o.Filter.compile()
 	if err != nil {
@@ -91,7 +91,7 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 	}
 	s.last.Store(uint64(o.From))
 	s.allow.Store(v.lag(v.after(o.From)) + h.cfg.MaxPending)
-	if err := s.ended(v); err != nil {
+	if err := s.checkOpen(v); err != nil {
 		return nil, err
 	}
 	if o.From < v.floor {
@@ -101,12 +101,11 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 	return s, nil
 }
 
-// Hello returns the description of the history when the subscription began.
+// Hello describes the history at the time the subscription started.
 func (s *Subscription) Hello() Hello { return s.hello }
 
-// Next returns the next matching batch. It waits for one until ctx ends. An
-// error of ctx leaves the subscription as it is; every other error is final and
-// is returned again by later calls.
+// Next blocks until the next matching batch is available or ctx is done. A context error does not
+// affect the subscription. Any other error is terminal, and later calls return it again.
 func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 	for {
 		if err := ctx.Err(); err != nil && s.failure == nil {
@@ -129,13 +128,13 @@ func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 	}
 }
 
-// TryNext is Next without waiting: ok is false if no batch is available.
+// TryNext is like Next, but does not block. ok is false if no batch is available.
 func (s *Subscription) TryNext() (b Batch, ok bool, err error) {
 	if s.failure != nil {
 		return Batch{}, false, s.failure
 	}
 	v := s.h.view.Load()
-	if s.failure = s.fault(v); s.failure != nil {
+	if s.failure = s.checkPosition(v); s.failure != nil {
 		return Batch{}, false, s.failure
 	}
 	records := v.after(s.Last())
@@ -169,10 +168,9 @@ func (s *Subscription) bookmark(current catalog.Revision) (Batch, bool) {
 	return Batch{Revision: current}, true
 }
 
-// fault returns the reason why the subscription cannot continue in a view, or
-// nil if it can.
-func (s *Subscription) fault(v *view) error {
-	if err := s.ended(v); err != nil {
+// checkPosition returns an error if the subscription cannot continue in view v.
+func (s *Subscription) checkPosition(v *view) error {
+	if err := s.checkOpen(v); err != nil {
 		return err
 	}
 	last := s.Last()
@@ -186,10 +184,9 @@ func (s *Subscription) fault(v *view) error {
 	}
 }
 
-// ended returns an error if the subscription or the history was closed or
-// interrupted, or if the current incarnation is not the one that the
-// subscription follows or requested.
-func (s *Subscription) ended(v *view) error {
+// checkOpen returns an error if the subscription or the history was closed or interrupted, or if
+// the incarnation differs from the one that the subscription follows or requested.
+func (s *Subscription) checkOpen(v *view) error {
 	select {
 	case <-s.done:
 		return ErrClosed
@@ -204,15 +201,16 @@ func (s *Subscription) ended(v *view) error {
 	return nil
 }
 
-// Err returns the error that Next would end with now, or a *SlowError if the
-// subscription is further behind than Config.MaxPending allows, or nil. A server
-// calls it periodically while a client does not read, to disconnect that client;
-// a slow reader does not affect others. Next itself fails only when the history
-// no longer has the next event, so that a reader that is late because the
-// machine is busy can catch up.
+// Err returns the terminal error that Next would return now, or a *SlowError if the subscription's
+// lag exceeds Config.MaxPending. Otherwise it returns nil.
+//
+// A server should call Err periodically while a client is not reading, and disconnect the client on
+// error. Next does not enforce MaxPending: it only fails once the next event is no longer retained,
+// so a reader that was delayed by a busy machine can catch up. A slow reader never affects other
+// readers.
 func (s *Subscription) Err() error {
 	v := s.h.view.Load()
-	if err := s.fault(v); err != nil {
+	if err := s.checkPosition(v); err != nil {
 		return err
 	}
 	if next := v.after(s.Last()); v.lag(next) > s.allow.Load() {
@@ -223,13 +221,11 @@ func (s *Subscription) Err() error {
 	return nil
 }
 
-// Last returns the revision up to which everything was delivered, including the
-// last batch that Next returned. A new subscription From it continues exactly
-// there.
+// Last returns the revision up to which everything was delivered, including the last batch that
+// Next returned. A new subscription from this revision resumes without gaps or duplicates.
 func (s *Subscription) Last() catalog.Revision { return catalog.Revision(s.last.Load()) }
 
-// Close ends the subscription; a waiting Next returns ErrClosed. It may be
-// called more than once.
+// Close terminates the subscription, and makes a blocked Next return ErrClosed. It is idempotent.
 func (s *Subscription) Close() {
 	s.close.Do(func() {
 		close(s.done)

@@ -54,7 +54,7 @@ func revisions(t testing.TB, s *watch.Subscription) []catalog.Revision {
 	}
 }
 
-// Revisions that change nothing, such as those of lease renewals and refused commands, do not
+// Revisions that change nothing, such as those of lease renewals and rejected commands, do not
 // use up the history.
 func TestHistory_Quiet(t *testing.T) {
 	h := watch.New(watch.Config{MaxEvents: 3})
@@ -103,8 +103,8 @@ func TestSubscribe_From(t *testing.T) {
 	}
 }
 
-// A subscription that names an incarnation can begin on a node without one. It ends if
-// the node then learns another incarnation.
+// A subscription that specifies an incarnation can start on a node that has none. It fails if the
+// node then learns a different incarnation.
 func TestSubscribe_UnknownIncarnation(t *testing.T) {
 	h := watch.New(watch.Config{})
 	same := subscribe(t, h, watch.Options{From: 40, Incarnation: catalog.Some(incarnation(1))})
@@ -122,8 +122,8 @@ func TestSubscribe_UnknownIncarnation(t *testing.T) {
 	}
 }
 
-// Partitions are found by database also when their table is dropped by the same
-// command or by a later one of the same batch.
+// A database filter matches partitions even if their table is dropped by the same command or later
+// in the same batch.
 func TestFilter_PartitionOfDroppedTable(t *testing.T) {
 	src := newSource()
 	h := watch.New(watch.Config{TablePath: src.tablePath})
@@ -147,13 +147,13 @@ func TestFilter_PartitionOfDroppedTable(t *testing.T) {
 		"table id": {byID, []string{"3 +p1", "3 +p2", "4 -p1", "4 -p2"}},
 		"other":    {other, nil},
 	} {
-		if diff := cmp.Diff(tc.want, partitionsTold(t, tc.sub)); diff != "" {
+		if diff := cmp.Diff(tc.want, receivedPartitions(t, tc.sub)); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
 	}
 }
 
-// Before-values are delivered only on request, deleted rows always.
+// Previous values of updated rows are only delivered on request. Deleted rows are always delivered.
 func TestSubscription_Before(t *testing.T) {
 	kv := func(v uint64) *catalog.KeyValue { return &catalog.KeyValue{Key: "k", Version: v} }
 	table, counter := &catalog.Table{Path: "shop.a"}, &catalog.Counter{Name: "c"}
@@ -186,7 +186,7 @@ func TestSubscription_Before(t *testing.T) {
 	}
 }
 
-func partitionsTold(t *testing.T, s *watch.Subscription) []string {
+func receivedPartitions(t *testing.T, s *watch.Subscription) []string {
 	t.Helper()
 	var out []string
 	for {
@@ -207,8 +207,8 @@ func partitionsTold(t *testing.T, s *watch.Subscription) []string {
 	}
 }
 
-// Next waits until a publish, the end of its context, Close or the end of the history.
-// The end of one subscription does not wake others.
+// Next blocks until an event is published, its context is done, or the subscription or history is
+// closed. Closing one subscription does not wake the others.
 func TestSubscription_Next_Waits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := watch.New(watch.Config{})
@@ -236,11 +236,11 @@ func TestSubscription_Next_Waits(t *testing.T) {
 				select {
 				case got := <-answers[i]:
 					if !waits || !errors.Is(got, err) {
-						t.Errorf("%s: subscription %d answered %v", when, i, got)
+						t.Errorf("%s: subscription %d returned %v", when, i, got)
 					}
 				default:
 					if waits {
-						t.Errorf("%s: subscription %d waits, want %v", when, i, err)
+						t.Errorf("%s: subscription %d is blocked, want %v", when, i, err)
 					}
 				}
 			}
@@ -253,7 +253,7 @@ func TestSubscription_Next_Waits(t *testing.T) {
 		expect("after close", map[int]error{1: watch.ErrClosed})
 		put(h, 0, 1)
 		expect("after publish", map[int]error{2: nil, 3: nil, 4: nil})
-		wait(0, t.Context()) // the ended context did not end the subscription
+		wait(0, t.Context()) // canceling the context did not terminate the subscription
 		expect("again", map[int]error{0: nil})
 		for i := 2; i < len(subs); i++ {
 			wait(i, t.Context())
@@ -268,8 +268,8 @@ func TestSubscription_Next_Waits(t *testing.T) {
 	})
 }
 
-// Idle subscriptions receive bookmarks at the requested distance, and none is above the
-// published revision.
+// Idle subscriptions receive bookmarks at the requested interval, and never above the published
+// revision.
 func TestSubscription_Bookmarks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := watch.New(watch.Config{})
@@ -336,17 +336,17 @@ func TestEntry_Encoded(t *testing.T) {
 	old, _, _ := try(subscribe(t, h, watch.Options{}))
 	h.Publish(2, []*catalog.Event{keyEvent(2, 1<<20)})
 	if s := h.Stats(); s.Events != 1 || s.Bytes > 1<<20+2000 {
-		t.Errorf("after the bound was reached: %+v", s)
+		t.Errorf("after reaching the limit: %+v", s)
 	}
 	bytes := h.Stats().Bytes
 	h.Publish(3, []*catalog.Event{keyEvent(3, 10)})
 	old.Entry.Encoded(encode)
 	if s := h.Stats(); s.Events != 1 || s.Bytes >= bytes {
-		t.Errorf("after the large event went: %+v", s)
+		t.Errorf("after the large event was trimmed: %+v", s)
 	}
 }
 
-// A history that begins with the tail of another one can continue its subscriptions.
+// A history that is initialized from the tail of another can resume that history's subscriptions.
 func TestHistory_Tail(t *testing.T) {
 	h := watch.New(watch.Config{})
 	put(h, 0, 50)
@@ -370,7 +370,7 @@ func TestHistory_Tail(t *testing.T) {
 		next.Reset(incarnation(1), 60, tail)
 		sub := subscribe(t, next, watch.Options{From: catalog.Revision(tc.wantFirst - 1)})
 		if got := revisions(t, sub); len(got) != tc.wantCount {
-			t.Errorf("%s: the next history told %d events, want %d", tc.name, len(got), tc.wantCount)
+			t.Errorf("%s: the new history delivered %d events, want %d", tc.name, len(got), tc.wantCount)
 		}
 	}
 	if tail := watch.New(watch.Config{}).Tail(10, 10); len(tail) != 0 {
@@ -386,7 +386,7 @@ func TestSubscription_Size(t *testing.T) {
 	}
 }
 
-// within fails the test if f does not end in time.
+// within fails the test if f does not return within d.
 func within(t testing.TB, d time.Duration, what string, f func()) {
 	t.Helper()
 	done := make(chan struct{})

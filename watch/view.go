@@ -7,22 +7,21 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// view is a history at one moment. It is immutable: the publisher replaces it, and
-// readers use the records of the view they loaded, without locks. Later views
-// share and extend the array behind records.
+// view is an immutable snapshot of a history. The publisher replaces it atomically, so readers need
+// no locks. Later views share and extend the backing array of records.
 //
-// Invariant: records are sorted by revision and have every event of the
-// incarnation in (floor, current].
+// Invariant: records is sorted by revision and contains every event of the incarnation in (floor,
+// current].
 type view struct {
 	incarnation catalog.Incarnation // zero until the first one is known
-	// replaced counts how often the incarnation was replaced.
+	// replaced is the number of times the incarnation has changed.
 	replaced       uint64
 	floor, current catalog.Revision
 	// installed is the floor set by the last snapshot that left a gap.
 	installed catalog.Revision
 	records   []*record
 	total     int64 // bytes of all events ever published
-	trimmed   int64 // bytes of trimmed events that the array behind records still holds
+	trimmed   int64 // bytes of trimmed events that the backing array still references
 }
 
 // adopt reports whether the view has the incarnation inc. A view without an
@@ -40,7 +39,7 @@ func (v *view) append(r *record) {
 	v.records = append(v.records, r)
 }
 
-// clear drops all records and continues above floor.
+// clear drops all records and restarts the history after floor.
 func (v *view) clear(floor catalog.Revision) {
 	for _, r := range v.records {
 		r.release()
@@ -53,8 +52,7 @@ func (v *view) after(rev catalog.Revision) []*record {
 	return v.records[sort.Search(len(v.records), func(i int) bool { return v.records[i].rev > rev }):]
 }
 
-// lag returns the size of all events that were published from the first of records
-// on.
+// lag returns the total size of the events published since records[0], inclusive.
 func (v *view) lag(records []*record) int64 {
 	if len(records) == 0 {
 		return 0
@@ -62,8 +60,8 @@ func (v *view) lag(records []*record) int64 {
 	return v.total - records[0].start
 }
 
-// trim drops the oldest records until the bounds are kept. encoded is the size of
-// the encodings that were made of the records for subscribers.
+// trim drops the oldest records until the view is within the limits. encoded is the total size of
+// the cached encodings.
 func (v *view) trim(maxEvents int, maxBytes, encoded int64) {
 	bytes := v.lag(v.records) + encoded
 	for len(v.records) > maxEvents || len(v.records) > 1 && bytes > maxBytes {

@@ -9,7 +9,7 @@ import (
 // BenchmarkCheckCommand is the leader's check of a user's creation on a table
 // with a time zone.
 func BenchmarkCheckCommand(b *testing.B) {
-	w := newWorld(b, "2024-09-10T00:00:00Z")
+	w := newTestCatalog(b, "2024-09-10T00:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoZone: "Europe/Berlin"})
 	var cmd catalog.Command = catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{w.value("20240910")}}
 	for b.Loop() {
@@ -21,7 +21,7 @@ func BenchmarkCheckCommand(b *testing.B) {
 
 // BenchmarkPlan plans for a table with 10,000 partitions and nothing due.
 func BenchmarkPlan(b *testing.B) {
-	w := newWorld(b, "2024-09-10T00:00:00Z")
+	w := newTestCatalog(b, "2024-09-10T00:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "HOUR", catalog.PropAutoRetention: "10000", catalog.PropAutoPrecreate: "2"})
 	s := w.strategy()
 	c := catalog.CreatePartitions{Table: "d.t"}

@@ -6,14 +6,13 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// CheckCreate refuses a partition that a user creates if it does not fit the
-// table's schedule. With automatic partitions the value of the auto key must
-// have the table's format and must not be older than the retention; it may be
-// any time in the future. If the table has only a time format, only the format
-// is checked. All other specs are accepted.
+// CheckCreate validates a user-created partition against the table's schedule. If auto partitioning
+// is enabled, the value of the auto partition key must have the table's time format and must be
+// within the retention period or in the future. If the table only has a time format, only the
+// format is checked. Otherwise, every spec is accepted.
 //
-// The error is a *catalog.Error with catalog.ErrPartitionSpecInvalid, or the
-// error of catalog.PartitionName for a spec that does not fit the table's keys.
+// The error is a *catalog.Error with code catalog.ErrPartitionSpecInvalid, or the error from
+// catalog.PartitionName if the spec does not match the table's partition keys.
 func CheckCreate(t *catalog.Table, spec catalog.PartitionSpec, wall catalog.Millis) error {
 	return checkSpecs(t, []catalog.PartitionSpec{spec}, wall)
 }
@@ -46,7 +45,7 @@ func (s *Strategy) checkSpec(t *catalog.Table, spec catalog.PartitionSpec, wall 
 		}
 	}
 	if _, err := s.Pattern.Parse(value); err != nil {
-		return invalidSpec("partition value '%s' of auto partition key '%s' of table %s is not a time of unit %s in format %s: %s",
+		return invalidSpec("partition value '%s' of auto partition key '%s' of table %s is not a valid time for unit %s and format %s: %s",
 			value, s.Key, t.Path, s.Pattern.Unit(), s.Pattern, err)
 	}
 	if !s.Enabled {
@@ -63,10 +62,10 @@ func invalidSpec(format string, args ...any) error {
 	return &catalog.Error{Code: catalog.ErrPartitionSpecInvalid, Message: fmt.Sprintf(format, args...)}
 }
 
-// CheckCommand makes the checks that only the leader can make, because they need
-// a clock or a time zone. It refuses a creation of partitions as CheckCreate
-// does, and a table with an unknown zone. It accepts all other commands, and
-// commands on tables that the state does not have; the catalog decides on them.
+// CheckCommand performs the checks that need a clock or a time zone, and therefore run on the
+// leader instead of in the state machine. It validates new partitions as CheckCreate does, and
+// rejects table properties with an unknown time zone. All other commands, including commands for
+// tables that are not in st, are left for the catalog to validate.
 func CheckCommand(st *catalog.State, cmd catalog.Command, wall catalog.Millis) error {
 	switch c := cmd.(type) {
 	case catalog.CreateTable:

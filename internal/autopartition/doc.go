@@ -1,26 +1,24 @@
-// Package autopartition decides which partitions of a table have to be created
-// ahead of time, which ones are old enough to be dropped, and whether a
-// partition that a user creates fits the table's schedule.
+// Package autopartition decides which partitions of a table must be created in advance, which have
+// expired, and whether a user-created partition fits the table's schedule.
 //
-// All functions depend only on a state of the catalog and a wall time; none
-// reads a clock or waits. The leader calls them and proposes the resulting
-// commands, so that the replicated state machine does not depend on time zones.
+// All functions depend only on a catalog state and a wall-clock time that the caller supplies, and
+// none of them blocks. The leader calls them and proposes the resulting commands, which keeps time
+// zones out of the replicated state machine.
 //
-// The rules:
+// The rules are:
 //
-//   - The value of the auto key is the local time of the table's zone in the
-//     table's format, cut to its unit. Years, quarters, months and days are
-//     counted on the calendar, hours on the clock: an hour that daylight saving
-//     skips has no partition, one that it repeats has one.
-//   - Partitions at offsets 0 to num-precreate - 1 are created if absent. Tables
-//     with several partition keys create none.
-//   - A partition below offset -num-retention is dropped. A negative number
-//     keeps all; a value that does not parse is never dropped.
-//   - DAY tables with num-precreate above 1 create a new partition up to
-//     1,379 minutes late, by a delay derived from the table id, so that midnight
-//     is not the busiest minute of the cluster. After the table was created or
-//     altered, they create the partitions due at that time without the delay.
-//   - A partition that the retention would drop is never created.
+//   - The value of the auto partition key is the local time in the table's time zone, truncated to
+//     the table's time unit and written in its format. Years, quarters, months and days follow the
+//     calendar. Hours follow the local clock: an hour that daylight saving time skips has no
+//     partition, and a repeated hour has only one.
+//   - Missing partitions at offsets 0 to num-precreate - 1 are created. Tables with multiple
+//     partition keys do not precreate partitions.
+//   - Partitions before offset -num-retention are dropped. A negative retention keeps all
+//     partitions. A partition whose value does not parse is never dropped.
+//   - DAY tables with num-precreate above 1 delay each new partition by up to 1,379 minutes, to
+//     avoid a load spike at midnight. The delay is derived from the table ID. It does not apply to
+//     partitions that are due when the table is created or altered.
+//   - A partition that has already expired is never created.
 package autopartition
 
-import _ "time/tzdata" // zones must work on a machine without a zone database
+import _ "time/tzdata" // support machines without a time zone database

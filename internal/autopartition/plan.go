@@ -7,30 +7,31 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// maxSteps bounds the drops and, by itself, the creations of one plan.
+// maxSteps limits the number of drops in a plan, and separately the number of creations.
 const maxSteps = 1024
 
-// Steps are the changes that are due for one table. The drops come first, as
-// they may make room for the creations.
+// Steps are the changes that are due for one table. Apply the drops first, because they may free up
+// quota for the creations.
 type Steps struct {
-	// Drop are partition rows of the state from which the plan was made.
+	// Drop lists the partitions to drop. They are rows of the state that was passed to Plan.
 	Drop []*catalog.Partition
-	// Create are values of the table's only partition key, in order of time.
+	// Create lists the partition key values to create, in chronological order.
 	Create []string
-	// Held says that some creations are due but would exceed the table's limit
-	// of partitions.
+	// Held reports whether creations were deferred because they would exceed the table's partition
+	// limit.
 	Held bool
-	// More says that the plan reached maxSteps: plan again after these steps.
+	// More reports whether the plan was truncated at maxSteps. If so, plan again after applying it.
 	More bool
 }
 
 // Empty reports whether there is nothing to do.
 func (s Steps) Empty() bool { return len(s.Drop) == 0 && len(s.Create) == 0 }
 
-// Plan returns the steps that are due for a table of a state at a wall time.
-// There are none for a table that is not partitioned automatically, is dropped
-// or is still being imported. The same state and time always give the same plan.
-// After its steps the next plan is empty, unless the time or the table changed.
+// Plan returns the steps that are due for table t at the given wall-clock time. The plan is empty
+// if the table is not auto partitioned, is dropped, or is being imported.
+//
+// Plan is deterministic. Unless More is set, applying the steps makes the next plan empty until the
+// time or the table changes.
 func (s *Strategy) Plan(st *catalog.State, t *catalog.Table, wall catalog.Millis) Steps {
 	var out Steps
 	if !s.Enabled || t.Dropped || t.Importing() {
@@ -45,9 +46,8 @@ func (s *Strategy) Plan(st *catalog.State, t *catalog.Table, wall catalog.Millis
 	return out
 }
 
-// planDrops iterates over the partitions and collects those below earliest.
-// Names begin with the value of the first key, so the iteration can end early if
-// that is the auto key.
+// planDrops collects the partitions that are older than earliest. Partitions are sorted by name,
+// and names start with the first key, so the scan can stop early if that is the auto partition key.
 func (s *Strategy) planDrops(st *catalog.State, t *catalog.Table, earliest string, out *Steps) {
 	for p := range st.Partitions(t.ID, "") {
 		if s.KeyIndex == 0 && p.Name >= earliest {
@@ -74,16 +74,15 @@ func (s *Strategy) valueOf(p *catalog.Partition) string {
 	return value
 }
 
-// creationTime returns the time for which partitions have to exist: the wall
-// time less the delay, but not before the last change of the table, because a
-// change makes partitions due at once.
+// creationTime returns the time for which partitions must exist. This is the wall-clock time minus
+// the delay, but no earlier than the table's last modification, which makes partitions due
+// immediately.
 func (s *Strategy) creationTime(t *catalog.Table, wall catalog.Millis) catalog.Millis {
 	return max(wall-catalog.Millis(s.Delay/time.Millisecond), min(t.Wall, wall))
 }
 
-// planCreates checks one value after the other. Each value either exists, uses
-// up room or ends the loop, so that even a huge num-precreate costs no more than
-// the limit of partitions.
+// planCreates checks the values in order. Each value either exists, consumes quota or terminates
+// the loop, so the cost is limited by the partition limit even if num-precreate is huge.
 func (s *Strategy) planCreates(st *catalog.State, t *catalog.Table, at catalog.Millis, earliest string, room int, out *Steps) {
 	previous := ""
 	for k := range s.Precreate {
@@ -92,7 +91,7 @@ func (s *Strategy) planCreates(st *catalog.State, t *catalog.Table, at catalog.M
 			return // beyond year 9999
 		}
 		if value == previous || value < earliest {
-			continue // an hour that daylight saving repeats, or a value that is too old already
+			continue // an hour repeated by daylight saving time, or an expired value
 		}
 		previous = value
 		if _, exists := st.Partition(t.ID, value); exists {

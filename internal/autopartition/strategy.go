@@ -7,31 +7,31 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Strategy is how one table is partitioned by time. It is immutable and may be
-// used concurrently.
+// Strategy describes how a table is partitioned by time. It is immutable and safe for concurrent
+// use.
 type Strategy struct {
-	// Enabled says that the table is partitioned automatically. A strategy that
-	// is not enabled still parses and formats values.
+	// Enabled reports whether the table is auto partitioned. A disabled strategy can still parse
+	// and format values.
 	Enabled bool
-	// Key is the partition key that holds the time, and its place among the keys.
+	// Key is the partition key that contains the time. KeyIndex is its index among the partition
+	// keys.
 	Key      string
 	KeyIndex int
 	Pattern  catalog.TimePattern
 	Zone     *time.Location
-	// Precreate is the number of partitions kept ready, the current one included;
-	// Retention is the number of past partitions that are kept, all if negative.
+	// Precreate is the number of partitions to create in advance, including the current one.
+	// Retention is the number of past partitions to keep; a negative value keeps all of them.
 	Precreate, Retention int
-	// Delay is how late partitions are created. It is zero for most tables.
+	// Delay is how long partition creation is postponed. It is zero for most tables.
 	Delay time.Duration
 }
 
-// NewStrategy reads a table's properties. It returns an error if the table is not
-// partitioned or its format is not valid. The catalog refuses tables with an
-// invalid format.
+// NewStrategy builds a Strategy from a table's properties. It returns an error if the table is not
+// partitioned or has an invalid time format, which the catalog does not allow.
 //
-// Without a time zone the table uses UTC. It also uses UTC with an unknown zone.
-// CheckZone refuses such a zone for new tables, but an imported table may have
-// one, and its source used UTC for the partitions.
+// The time zone is UTC if the table specifies none or an unknown one. CheckZone rejects unknown
+// zones for new tables, but an imported table may have one, and its source cluster then named the
+// partitions in UTC.
 func NewStrategy(t *catalog.Table) (Strategy, error) {
 	if !t.Partitioned() {
 		return Strategy{}, &catalog.Error{Code: catalog.ErrTableNotPartitioned, Message: "table " + t.Path + " is not partitioned"}
@@ -57,25 +57,24 @@ func NewStrategy(t *catalog.Table) (Strategy, error) {
 	return s, nil
 }
 
-// delayMinutes bounds the delay. It is an hour less than a day, which leaves time
-// for a late run.
+// delayMinutes is the upper limit of the delay. It is an hour short of a day, to leave slack for a
+// late run.
 const delayMinutes = 23 * 60
 
-// delayOf spreads tables with neighbouring ids evenly over the day, so that every
-// leader computes the same delay.
+// delayOf spreads consecutive table IDs evenly over the day using Fibonacci hashing. It depends
+// only on the ID, so every leader computes the same delay.
 func delayOf(id catalog.TableID) time.Duration {
-	mixed := (uint64(id) + 1) * 0x9E3779B97F4A7C15 // the golden ratio of 2^64
+	mixed := (uint64(id) + 1) * 0x9E3779B97F4A7C15 // 2^64 divided by the golden ratio
 	return time.Duration(mixed>>32*delayMinutes>>32) * time.Minute
 }
 
-// maxOffset is, for each unit, an offset larger than the range of years that a
-// value can hold.
+// maxOffset contains, for each unit, an offset that exceeds the representable range of years.
 var maxOffset = map[catalog.TimeUnit]int{
 	catalog.UnitYear: 20_000, catalog.UnitQuarter: 80_000, catalog.UnitMonth: 240_000, catalog.UnitDay: 7_400_000, catalog.UnitHour: 178_000_000,
 }
 
-// Value returns the partition value of the period that is offset periods after
-// that of a wall time; false if its year is not in 1..9999.
+// Value returns the partition value for the period that is offset periods after the one containing
+// wall. It returns false if the year is not in 1..9999.
 func (s *Strategy) Value(wall catalog.Millis, offset int) (string, bool) {
 	unit := s.Pattern.Unit()
 	bound := maxOffset[unit]
@@ -91,8 +90,7 @@ func (s *Strategy) Value(wall catalog.Millis, offset int) (string, bool) {
 		year, month := addMonths(at, offset)
 		return s.Pattern.Format(catalog.TimeValue{Year: year, Month: month})
 	case catalog.UnitDay:
-		// Days are counted on the calendar, so that a day without midnight counts
-		// too.
+		// Use calendar arithmetic in UTC, so that days without a local midnight are counted too.
 		day := time.Date(at.Year(), at.Month(), at.Day()+offset, 0, 0, 0, 0, time.UTC)
 		return s.Pattern.Format(catalog.TimeValue{Year: day.Year(), Month: int(day.Month()), Day: day.Day()})
 	case catalog.UnitHour:
@@ -103,8 +101,8 @@ func (s *Strategy) Value(wall catalog.Millis, offset int) (string, bool) {
 	return "", false
 }
 
-// addMonths adds months without the day, so that the 31st plus one month is never
-// two months later.
+// addMonths adds n months and ignores the day, so that January 31 plus one month does not overflow
+// into March.
 func addMonths(at time.Time, n int) (year, month int) {
 	total := at.Year()*12 + int(at.Month()) - 1 + n
 	year = total / 12
@@ -115,8 +113,8 @@ func addMonths(at time.Time, n int) (year, month int) {
 	return year, month + 1
 }
 
-// Earliest returns the oldest value that is kept at a wall time; false if all
-// values are kept.
+// Earliest returns the oldest value that is retained at the given time. It returns false if all
+// values are retained.
 func (s *Strategy) Earliest(wall catalog.Millis) (string, bool) {
 	if s.Retention < 0 {
 		return "", false
@@ -129,15 +127,14 @@ func (s *Strategy) Earliest(wall catalog.Millis) (string, bool) {
 	return earliest, ok
 }
 
-// IsPast reports whether a value is of a period before that of a wall time. It
-// returns false for a value that does not parse.
+// IsPast reports whether value belongs to an earlier period than wall. It returns false if value
+// does not parse.
 func (s *Strategy) IsPast(value string, wall catalog.Millis) bool {
 	current, ok := s.Value(wall, 0)
 	return ok && s.before(value, current)
 }
 
-// before reports whether a value is before bound; false if it is not a value of
-// the pattern.
+// before reports whether value matches the pattern and sorts before bound.
 func (s *Strategy) before(value, bound string) bool {
 	if value >= bound {
 		return false

@@ -69,12 +69,11 @@ func properties(m map[string]string) (out []catalog.Property) {
 }
 
 // silentlyGMT are zones of the vectors that upstream treats as GMT without an
-// error. Stave refuses them for new tables; an imported table keeps its partition
+// error. Stave rejects them for new tables; an imported table keeps its partition
 // names.
 var silentlyGMT = map[string]bool{"UTC-8": true, "Not/AZone": true}
 
-// TestVectors_Names: the values at six offsets of every unit, zone, instant and
-// format are upstream's.
+// Partition values match Fluss at six offsets for every unit, zone, instant and format.
 func TestVectors_Names(t *testing.T) {
 	offsets := []int{-7, -1, 0, 1, 2, 3}
 	met := map[string]bool{}
@@ -86,7 +85,7 @@ func TestVectors_Names(t *testing.T) {
 		if silentlyGMT[r.TZ] {
 			met[r.TZ] = true
 			if !errors.Is(err, catalog.ErrInvalidConfig) || !strings.Contains(err.Error(), "'"+r.TZ+"'") {
-				t.Errorf("row %d: zone %s: %v, want it refused by name", i, r.TZ, err)
+				t.Errorf("row %d: zone %s: %v, want an error that includes the zone", i, r.TZ, err)
 			}
 		} else if err != nil {
 			t.Errorf("row %d: zone %s: %v", i, r.TZ, err)
@@ -108,15 +107,15 @@ func TestVectors_Names(t *testing.T) {
 		}
 	}
 	if d := cmp.Diff(silentlyGMT, met); d != "" {
-		t.Errorf("zones met: -want +got\n%s", d)
+		t.Errorf("zones seen: -want +got\n%s", d)
 	}
 }
 
-// stricter are values that upstream's lenient date parser accepts although they
-// are not valid times, with the reason. The last ones are not in the vectors.
+// stricter contains invalid times that the lenient date parser of Fluss accepts, each with the
+// reason why it is invalid. The last few are not in the vectors.
 var stricter = map[string]string{
 	"MONTH||202400":              "month 0",
-	"DAY||20230229":              "2023 is no leap year",
+	"DAY||20230229":              "2023 is not a leap year",
 	"DAY||20240431":              "April has 30 days",
 	"HOUR||2024010124":           "hour 24",
 	"DAY|yyyy-MM-dd|2024-02-30":  "February has 29 days",
@@ -137,16 +136,16 @@ var stricter = map[string]string{
 	"HOUR|yyyy-MM-dd-HH|2024-1-": "too short",
 }
 
-// fixed are values of quarters in the default format, which upstream's parser
-// cannot read at all; and whether they are past.
+// fixed contains quarter values in the default format, which Fluss cannot parse, and whether each
+// is in the past.
 var fixed = map[string]bool{
 	"QUARTER||20244": false,
 	"QUARTER||02024": true, // the fourth quarter of the year 202
 	"QUARTER||12024": true, // of the year 1202
 }
 
-// TestVectors_Values: a value is accepted exactly when upstream accepts it,
-// except for the values listed with a reason, and IsPast is right for it.
+// Stave accepts the same values as Fluss, apart from the listed exceptions, and IsPast is correct
+// for them.
 func TestVectors_Values(t *testing.T) {
 	now := at(t, "2024-06-15T12:00:00Z")
 	met := map[string]bool{}
@@ -187,8 +186,7 @@ func TestVectors_Values(t *testing.T) {
 	}
 }
 
-// TestStricter: each value in stricter is refused.
-func TestStricter(t *testing.T) {
+func TestPattern_RejectsInvalidTimes(t *testing.T) {
 	for key, why := range stricter {
 		part := strings.SplitN(key, "|", 3)
 		s := strategyOf(t, part[0], part[1], "")
@@ -198,9 +196,8 @@ func TestStricter(t *testing.T) {
 	}
 }
 
-// TestVectors_Runs: forced runs drop and create upstream's partitions, drops
-// first, and leave the same ones. The order of drops within one run does not
-// matter.
+// Forced runs drop and then create the same partitions as Fluss. The order of drops within a run is
+// ignored.
 func TestVectors_Runs(t *testing.T) {
 	for i, r := range vectors[struct {
 		Unit, TZ, Fmt string
@@ -215,7 +212,7 @@ func TestVectors_Runs(t *testing.T) {
 			Ops, Partitions []string
 		}
 	}](t, "auto_partition_runs") {
-		w := newWorld(t, r.Steps[0].Now)
+		w := newTestCatalog(t, r.Steps[0].Now)
 		w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: r.Max}})
 		w.table(r.Keys, map[string]string{
 			catalog.PropAutoUnit: r.Unit, catalog.PropAutoZone: r.TZ, catalog.PropAutoFormat: r.Fmt, catalog.PropAutoKey: r.AutoKey,

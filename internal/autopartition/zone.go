@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// shortZones are the old three-letter ids that Java still accepts.
+// shortZones contains the legacy three-letter zone IDs that Java still accepts.
 var shortZones = map[string]string{
 	"ACT": "Australia/Darwin", "AET": "Australia/Sydney", "AGT": "America/Argentina/Buenos_Aires", "ART": "Africa/Cairo",
 	"AST": "America/Anchorage", "BET": "America/Sao_Paulo", "BST": "Asia/Dhaka", "CAT": "Africa/Harare", "CNT": "America/St_Johns",
@@ -19,12 +19,13 @@ var shortZones = map[string]string{
 	"PST": "America/Los_Angeles", "SST": "Pacific/Guadalcanal", "VST": "Asia/Ho_Chi_Minh",
 }
 
-// fixedZones are three-letter ids without daylight saving, in seconds east.
+// fixedZones maps three-letter zone IDs without daylight saving time to their offsets in seconds
+// east of UTC.
 var fixedZones = map[string]int{"EST": -5 * 3600, "MST": -7 * 3600, "HST": -10 * 3600}
 
-// CheckZone refuses an unknown time zone. Known are region ids such as
-// "Europe/Berlin" or "UTC", and offsets such as "GMT-8" or "GMT+05:30". The
-// error is a *catalog.Error with catalog.ErrInvalidConfig that names the zone.
+// CheckZone returns an error if name is not a known time zone. It accepts region IDs such as
+// "Europe/Berlin" and "UTC", and offsets such as "GMT-8" and "GMT+05:30". The error is a
+// *catalog.Error with code catalog.ErrInvalidConfig.
 func CheckZone(name string) error {
 	if _, ok := loadZone(name); !ok {
 		return &catalog.Error{
@@ -39,7 +40,7 @@ func CheckZone(name string) error {
 // regions caches loaded regions by name, because loading one reads a file.
 var regions sync.Map
 
-// loadZone finds a zone by the ids that Java accepts, case-sensitive.
+// loadZone looks up a time zone by any ID that Java accepts. The lookup is case-sensitive.
 func loadZone(name string) (*time.Location, bool) {
 	if loc, ok := offsetZone(name); ok {
 		return loc, true
@@ -63,8 +64,8 @@ func loadZone(name string) (*time.Location, bool) {
 	return loc, err == nil
 }
 
-// isRegion refuses names that only Go or the zone directory of one machine
-// knows: the local zone, and copies with leap seconds.
+// isRegion reports whether name is a portable region ID. It excludes names that are specific to Go
+// or to one machine's zone database, such as the local zone and the leap-second variants.
 func isRegion(name string) bool {
 	switch name {
 	case "", "Local", "localtime", "posixrules", "Factory":
@@ -73,8 +74,7 @@ func isRegion(name string) bool {
 	return !strings.HasPrefix(name, "posix/") && !strings.HasPrefix(name, "right/")
 }
 
-// offsetZone reads "GMT", a sign, one or two digits of hours up to 23, and
-// optionally two digits of minutes up to 59, with or without a colon.
+// offsetZone parses a zone of the form GMT±h[h][[:]mm], with hours up to 23 and minutes up to 59.
 func offsetZone(name string) (*time.Location, bool) {
 	rest, ok := strings.CutPrefix(name, "GMT")
 	if !ok || rest == "" || rest[0] != '+' && rest[0] != '-' {
@@ -101,8 +101,8 @@ func offsetZone(name string) (*time.Location, bool) {
 	return time.FixedZone(name, sign*(h*3600+m*60)), true
 }
 
-// number parses between least and most ASCII digits, and refuses any other
-// text.
+// number parses a decimal number that has between least and most ASCII digits and does not exceed
+// top.
 func number(s string, least, most, top int) (int, bool) {
 	if len(s) < least || len(s) > most {
 		return 0, false

@@ -164,5 +164,5 @@ func (a *app) showIssued(dir string, err error, text string, args ...any) error 
 	if err != nil {
 		return err
 	}
-	return a.showMade(dir, c.Ends(), text, args...)
+	return a.showMade(dir, c.Expiry(), text, args...)
 }

@@ -57,10 +57,10 @@ func TestServer_Certificates(t *testing.T) {
 		want string
 	}{
 		{"no certificate", r, "it wants TLS, and this client has no certificate: name the directory of one with --certs-dir"},
-		{"other authority", r.certified(filepath.Join(theirs, "alice")), "is from another authority than those in " + filepath.Join(theirs, "alice", "ca.crt")},
-		{"ended", r.certified(filepath.Join(ours, "bob")), "has ended on"},
+		{"other authority", r.certified(filepath.Join(theirs, "alice")), "is not signed by a CA in " + filepath.Join(theirs, "alice", "ca.crt")},
+		{"ended", r.certified(filepath.Join(ours, "bob")), "expired on"},
 		{"HTTP port", runner{endpoints: []string{flagOf(args, "--http-addr")}}.certified(filepath.Join(ours, "alice")), "is it the HTTP port"},
-		{"raft port", runner{endpoints: []string{flagOf(args, "--raft-addr")}}.certified(filepath.Join(ours, "alice")), "is it the raft port"},
+		{"raft port", runner{endpoints: []string{flagOf(args, "--raft-addr")}}.certified(filepath.Join(ours, "alice")), "is it the Raft port"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			c.r.fails(t, exitUnavailable, []string{c.want}, "database", "list", "--timeout", "1s")

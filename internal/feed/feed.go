@@ -1,21 +1,20 @@
-// Package feed computes the updates that a tablet server receives: an activation for
-// each of its buckets, with the bucket count, the layout epoch of every table of
-// which it holds replicas, and the replicas it has to delete. It does no I/O: its
-// input are states and events of the catalog, its output are records.
+// Package feed computes the updates for a tablet server: an activation with the bucket count for
+// each of its buckets, the layout epoch of each table that it hosts, and the replicas that it must
+// delete. It performs no I/O, and derives the updates from catalog states and events.
 //
 //	f := feed.New(server)
-//	step := f.Snapshot(state)          // everything the server must know
-//	step, ok := f.Event(event, state)  // what one command changed of it
+//	parts := f.Snapshot(state)         // the server's full state
+//	step, ok := f.Event(event, state)  // the changes made by one command
 //	err := guard.Apply(step.GuardUpdate(server))
 //
 // # Guarantees
 //
-// A step has everything that one command changed for the server. It has the epoch of
-// a table if it activates a bucket of the table, and at every rescale, also for
-// servers without a replica. After the steps up to a revision the server has the
-// same information as after Snapshot of the state at that revision. A feed has no
-// state of its own: Event may continue after any revision that the server has
-// received.
+// A step contains everything that one command changed for the server. It includes a table's epoch
+// whenever it activates one of the table's buckets. A rescale sends the new epoch to all servers,
+// including those without a replica.
+//
+// Applying the steps up to a revision is equivalent to applying a snapshot at that revision. A Feed
+// is stateless, so Event can resume after any revision that the server has received.
 package feed
 
 import (
@@ -25,37 +24,37 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Activation is the state of one bucket that the server holds a replica of.
+// Activation is the state of a bucket that has a replica on the server.
 type Activation struct {
 	Bucket    catalog.BucketRef
 	Table     string // path
 	Partition string // name; empty for a table that is not partitioned
-	// Count is the effective bucket count. With it a leader knows its count as soon
-	// as it is ready.
+	// Count is the effective bucket count. It lets a leader validate requests as soon as it is
+	// activated.
 	Count    int32
 	State    catalog.BucketState
 	Replicas []catalog.ServerID
 }
 
-// TableEpoch is the layout epoch of a table of which the server holds replicas.
+// TableEpoch is the layout epoch of a table.
 type TableEpoch struct {
 	Table catalog.TableID
 	Epoch catalog.Epoch
-	// Keyless is set for a table without a bucket key, whose rows may be in any
-	// bucket: the server then does not check the bucket counts of requests.
+	// Keyless is set if the table has no bucket key. Its rows may be in any bucket, so the server
+	// does not check bucket counts in requests.
 	Keyless bool
 }
 
-// Deletion names replicas that the server must delete and acknowledge: those of a
-// whole table, with Partition those of one partition, with Bucket the one replica
-// that was moved away. A later activation of the bucket cancels the deletion.
+// Deletion identifies replicas that the server must delete and acknowledge. It covers a whole
+// table, one partition if Partition is set, or a single reassigned replica if Bucket is set. A
+// later activation of the bucket cancels the deletion.
 type Deletion struct {
 	Table     catalog.TableID
 	Partition catalog.Opt[catalog.PartitionID]
 	Bucket    catalog.Opt[catalog.BucketID]
 }
 
-// Step has the changes of one command, or everything if Snapshot is set.
+// Step contains the changes made by one command, or part of a snapshot.
 type Step struct {
 	Snapshot    bool
 	Incarnation catalog.Incarnation
@@ -63,12 +62,11 @@ type Step struct {
 	Epochs      []TableEpoch
 	Activations []Activation
 	Deletions   []Deletion
-	// Removed are buckets of which the server holds no replica any more, although
-	// their table or partition still exists.
+	// Removed lists buckets that no longer have a replica on the server, although their table or
+	// partition still exists.
 	Removed []catalog.BucketRef
-	// Past are dropped partitions of tables whose historical partition has replicas
-	// on the server. The server answers lookups in them and needs their bucket
-	// counts.
+	// Past lists the dropped partitions of tables whose historical partition has replicas on the
+	// server. The server needs their bucket counts to serve lookups in them.
 	Past []catalog.PastPartition
 }
 
@@ -83,12 +81,12 @@ type Feed struct{ server catalog.ServerID }
 // New returns the feed of a server.
 func New(server catalog.ServerID) *Feed { return &Feed{server} }
 
-// partRows is the number of rows after which a part of a snapshot is complete. The buckets of one
-// partition stay together.
+// partRows is the target number of rows in each part of a snapshot. A partition's buckets are never
+// split across parts.
 const partRows = 512
 
-// Snapshot yields everything the server must know at a state, in parts. more is false for the last one.
-// Only the first part has Step.Snapshot set.
+// Snapshot yields the server's full state at st, in parts. Only the first part has Step.Snapshot
+// set, and more is false for the last part.
 func (f *Feed) Snapshot(st *catalog.State) iter.Seq2[Step, bool] {
 	return func(yield func(part Step, more bool) bool) {
 		step := Step{Snapshot: true, Incarnation: st.Incarnation(), Revision: st.Revision()}
@@ -110,7 +108,7 @@ func (f *Feed) Snapshot(st *catalog.State) iter.Seq2[Step, bool] {
 					return
 				}
 			}
-			if f.holdsHistorical(st, t.ID) {
+			if f.hostsHistorical(st, t.ID) {
 				addPast(&step, st, t.ID)
 			}
 			if !flush() {
@@ -148,7 +146,7 @@ func (f *Feed) Event(e *catalog.Event, st *catalog.State) (Step, bool) {
 			if !ok {
 				t, ok = st.TableByID(after.Table)
 			}
-			if ok { // otherwise the table was dropped since, and the record of the drop follows
+			if ok { // otherwise the table has since been dropped, and a drop record follows
 				before, _ := c.Before.(*catalog.Partition)
 				f.partitionChange(&step, st, t, before, after)
 			}
@@ -161,7 +159,7 @@ func (f *Feed) Event(e *catalog.Event, st *catalog.State) (Step, bool) {
 }
 
 func (f *Feed) tableChange(step *Step, before, after *catalog.Table) {
-	if after.Dropped { // the record of the drop names the servers that have to delete replicas
+	if after.Dropped { // the drop record lists the servers that must delete replicas
 		return
 	}
 	var old *catalog.Placement
@@ -183,7 +181,7 @@ func (f *Feed) partitionChange(step *Step, st *catalog.State, t *catalog.Table, 
 		old = before.Placement
 	}
 	f.addObject(step, t, after, old, after.Placement)
-	if after.Name == catalog.HistoricalPartition && f.holds(after.Placement) && !f.holds(old) {
+	if after.Name == catalog.HistoricalPartition && f.hosts(after.Placement) && !f.hosts(old) {
 		addPast(step, st, t.ID)
 	}
 }
@@ -195,7 +193,7 @@ func (f *Feed) dropChange(step *Step, st *catalog.State, before, after *catalog.
 	if before != nil || !after.Partition.Set || after.Bucket.Set {
 		return
 	}
-	if n, kept := st.PastCount(after.Table, after.Name); kept && f.holdsHistorical(st, after.Table) {
+	if n, kept := st.PastCount(after.Table, after.Name); kept && f.hostsHistorical(st, after.Table) {
 		step.Past = append(step.Past, catalog.PastPartition{Table: after.Table, Name: after.Name, Buckets: n})
 	}
 }
@@ -212,17 +210,17 @@ func addEpoch(step *Step, t *catalog.Table) {
 	}
 }
 
-func (f *Feed) holds(p *catalog.Placement) bool {
+func (f *Feed) hosts(p *catalog.Placement) bool {
 	return p != nil && slices.ContainsFunc(p.Replicas, func(r []catalog.ServerID) bool { return slices.Contains(r, f.server) })
 }
 
-func (f *Feed) holdsHistorical(st *catalog.State, id catalog.TableID) bool {
+func (f *Feed) hostsHistorical(st *catalog.State, id catalog.TableID) bool {
 	p, ok := st.Partition(id, catalog.HistoricalPartition)
-	return ok && f.holds(p.Placement)
+	return ok && f.hosts(p.Placement)
 }
 
-// addObject adds the server's buckets of a table or partition that differ between
-// two placements.
+// addObject adds the server's buckets of a table or partition whose state differs between the two
+// placements.
 func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, before, after *catalog.Placement) {
 	count, name, ref := t.Buckets, "", catalog.BucketRef{Table: t.ID}
 	if p != nil {
@@ -271,7 +269,7 @@ func buckets(p *catalog.Placement) int {
 	return len(p.Buckets)
 }
 
-// at returns a bucket if the server holds a replica of it, else nil.
+// at returns bucket b if the server has a replica of it, and nil otherwise.
 func (f *Feed) at(p *catalog.Placement, b int) *bucketView {
 	if b >= buckets(p) || !slices.Contains(p.Replicas[b], f.server) {
 		return nil

@@ -11,8 +11,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// knowledge is what a server knows after some steps.
-type knowledge struct {
+// serverState is the state that a server accumulates from steps.
+type serverState struct {
 	Epochs    map[catalog.TableID]catalog.Epoch
 	Buckets   map[string]Activation
 	Deletions map[string]bool
@@ -20,16 +20,16 @@ type knowledge struct {
 	Past      map[catalog.TableID]map[string]int32
 }
 
-func newKnowledge() *knowledge {
-	return &knowledge{
+func newServerState() *serverState {
+	return &serverState{
 		map[catalog.TableID]catalog.Epoch{}, map[string]Activation{}, map[string]bool{}, map[catalog.TableID]bool{}, map[catalog.TableID]map[string]int32{},
 	}
 }
 
-func (k *knowledge) take(t *testing.T, s Step) {
+func (k *serverState) take(t *testing.T, s Step) {
 	t.Helper()
 	if s.Snapshot {
-		*k = *newKnowledge()
+		*k = *newServerState()
 	}
 	for _, e := range s.Epochs {
 		k.Epochs[e.Table], k.Keyless[e.Table] = e.Epoch, e.Keyless
@@ -62,10 +62,9 @@ func (k *knowledge) take(t *testing.T, s Step) {
 	}
 }
 
-// forget drops the epochs of tables without replicas on the server, and the past
-// partitions of tables whose historical partition has none there. The server may
-// know them or not.
-func (k *knowledge) forget() {
+// forget drops information that is optional for the server: the epochs of tables that it does not
+// host, and the past partitions of tables whose historical partition it does not host.
+func (k *serverState) forget() {
 	held, historical := map[catalog.TableID]bool{}, map[catalog.TableID]bool{}
 	for _, a := range k.Buckets {
 		held[a.Bucket.Table] = true
@@ -84,9 +83,8 @@ func (k *knowledge) forget() {
 	}
 }
 
-// After the steps up to a revision a server has the same information as after a
-// snapshot at that revision, over random histories of placement, rescale, loss and
-// drop.
+// Applying the steps up to a revision is equivalent to applying a snapshot at that revision, for
+// random sequences of placements, rescales, server losses and drops.
 func TestFeed_EqualsSnapshot(t *testing.T) {
 	for range 20 {
 		seed := rand.Uint64()
@@ -99,7 +97,7 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 	rev := catalog.Revision(0)
 	lease := catalog.Millis(0)
 	f := New(1)
-	known := newKnowledge()
+	known := newServerState()
 	known.takeSnapshot(t, f.Snapshot(tx.Publish()))
 	do := func(c catalog.Command) {
 		rev++
@@ -111,7 +109,7 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 				known.take(t, step)
 			}
 		}
-		want := newKnowledge()
+		want := newServerState()
 		want.takeSnapshot(t, New(1).Snapshot(st))
 		known.forget()
 		want.forget()
@@ -230,11 +228,11 @@ func TestFeed_Resume(t *testing.T) {
 		do(randomCommand(r, tx.View()))
 	}
 	last := states[len(states)-1]
-	want := newKnowledge()
+	want := newServerState()
 	want.takeSnapshot(t, New(1).Snapshot(last))
 	want.forget()
 	for from := range states {
-		known := newKnowledge()
+		known := newServerState()
 		known.takeSnapshot(t, New(1).Snapshot(states[from]))
 		f := New(1)
 		for _, ev := range events[from+1:] {
@@ -248,12 +246,12 @@ func TestFeed_Resume(t *testing.T) {
 		known.forget()
 		known.Deletions = want.Deletions
 		if diff := cmp.Diff(want, known); diff != "" {
-			t.Fatalf("resumed behind %d (-snapshot +feed):\n%s", from+1, diff)
+			t.Fatalf("resumed after %d (-snapshot +feed):\n%s", from+1, diff)
 		}
 	}
 }
 
-func (k *knowledge) takeSnapshot(t *testing.T, parts iter.Seq2[Step, bool]) {
+func (k *serverState) takeSnapshot(t *testing.T, parts iter.Seq2[Step, bool]) {
 	t.Helper()
 	for part := range parts {
 		k.take(t, part)

@@ -5,11 +5,11 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// GuardUpdate converts the step for the routing.Guard of a server.
+// GuardUpdate converts the step to an update for the server's routing.Guard.
 //
-// A table or partition counts as dropped only if all of it has to be deleted. A
-// bucket that was moved away is in Removed, or not in the snapshot; its partition
-// still exists, and this server may serve other buckets of it.
+// A table or partition is only reported as dropped if the deletion covers all of it. A reassigned
+// bucket is listed in Removed or omitted from the snapshot instead, because its partition still
+// exists and this server may host its other buckets.
 func (s *Step) GuardUpdate(server catalog.ServerID) routing.GuardUpdate {
 	u := routing.GuardUpdate{
 		Incarnation: s.Incarnation, Revision: s.Revision, Reset: s.Snapshot,

@@ -10,16 +10,16 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// A guard that receives every step decides on each bucket according to the state
-// of the catalog, over random histories of placement, moves, rescales, loss and
-// drops. That includes buckets whose neighbours were moved away or came back.
-func TestStep_GuardUpdate_TruthOfState(t *testing.T) {
+// A guard that receives every step agrees with the catalog on every bucket, for random sequences of
+// placements, moves, rescales, server losses and drops. This includes buckets whose neighbors were
+// moved away or back.
+func TestStep_GuardUpdate_MatchesCatalog(t *testing.T) {
 	seen := map[catalog.Code]int{}
 	codes := []catalog.Code{catalog.Done, catalog.ErrNotLeaderOrFollower, catalog.ErrUnknownTableOrBucket, catalog.ErrPartitionNotExists, catalog.ErrTableNotExist}
 	rare := func(c catalog.Code) bool { return seen[c] < 20 }
 	for i := 0; i < 20 || slices.ContainsFunc(codes, rare); i++ {
 		if i == 500 {
-			t.Fatalf("some codes were rarely the correct response: %v", seen)
+			t.Fatalf("some codes were rarely exercised: %v", seen)
 		}
 		seed := rand.Uint64()
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { randomGuard(t, rand.New(rand.NewPCG(seed, 8)), seen) })
@@ -57,15 +57,15 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 		}
 		for ref, count := range had {
 			got := g.Check(routing.Request{Bucket: TableBucket(ref), Count: count})
-			if seen[got]++; !truthful(st, ref, server, got) {
-				t.Fatalf("after %s %+v at %d: %+v is answered with %v", c.Kind(), c, rev, ref, got)
+			if seen[got]++; !isCorrectCode(st, ref, server, got) {
+				t.Fatalf("after %s %+v at %d: Check(%+v) = %v", c.Kind(), c, rev, ref, got)
 			}
 			want := got
 			if table, ok := st.TableByID(ref.Table); ok && got == catalog.Done && len(table.BucketKeys) > 0 {
 				want = catalog.ErrStaleMetadata
 			}
 			if other := g.Check(routing.Request{Bucket: TableBucket(ref), Count: count + 1}); other != want {
-				t.Fatalf("after %s at %d: %+v with another count is answered with %v, want %v", c.Kind(), rev, ref, other, want)
+				t.Fatalf("after %s at %d: Check(%+v) with a wrong count = %v, want %v", c.Kind(), rev, ref, other, want)
 			}
 		}
 	}
@@ -78,9 +78,9 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 	}
 }
 
-// truthful reports whether a code is a correct answer of a server for a bucket, if
-// the request has the right count.
-func truthful(st *catalog.State, ref catalog.BucketRef, server catalog.ServerID, got catalog.Code) bool {
+// isCorrectCode reports whether got is a correct response from the server to a request for the
+// bucket that has the correct count.
+func isCorrectCode(st *catalog.State, ref catalog.BucketRef, server catalog.ServerID, got catalog.Code) bool {
 	state, replicas, ok := st.Bucket(ref)
 	switch {
 	case !ok: // a server without a replica is not notified of the drop

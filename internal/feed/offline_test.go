@@ -11,7 +11,7 @@ import (
 // whether it resumes its feed or starts from a snapshot.
 func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	const offline = 2
-	tx, f, resumed := catalog.NewState().Begin(), New(offline), newKnowledge()
+	tx, f, resumed := catalog.NewState().Begin(), New(offline), newServerState()
 	env := catalog.Envelope{Wall: 1}
 	do := func(c catalog.Command) {
 		t.Helper()
@@ -63,7 +63,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	}
 	do(catalog.AckDeletion{Server: offline, Incarnation: server(offline).Incarnation, Objects: []catalog.DeletionAck{{Table: d.Table, Partition: d.Partition}}})
 	if left := firstPart(f, tx.Publish()).Deletions; len(left) != 0 {
-		t.Errorf("deletions after the acknowledgement: %v", left)
+		t.Errorf("deletions after the acknowledgment: %v", left)
 	}
 }
 

@@ -158,7 +158,7 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	if p.tls != nil && !inMemory {
 		c := tls.Server(raw, p.tls)
 		if err := c.Handshake(); err != nil { // within grpc's ConnectionTimeout
-			certs.RefusePlain(err)
+			certs.RejectPlaintext(err)
 			_ = raw.Close()
 			return nil, nil, err
 		}

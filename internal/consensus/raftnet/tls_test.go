@@ -147,7 +147,7 @@ func TestTLS_OneSideOnly(t *testing.T) {
 			want string
 		}{
 			{plain, "n1", "the other side wants TLS, and this node has no certificates"},
-			{secure, "n2", "the other side speaks without TLS"},
+			{secure, "n2", "the peer does not use TLS"},
 		} {
 			if _, err := tt.from.connect(t.Context(), dirOf(tt.to), laneCalls); err == nil || !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("to %s: %v, want %q", tt.to, err, tt.want)
@@ -155,7 +155,7 @@ func TestTLS_OneSideOnly(t *testing.T) {
 		}
 		synctest.Wait() // until both have logged
 		_, _ = secure.Close(), plain.Close()
-		for i, want := range []string{"speaks without TLS", "speaks TLS, and this node has no certificates"} {
+		for i, want := range []string{"does not use TLS", "speaks TLS, and this node has no certificates"} {
 			if !strings.Contains(logs[i].String(), want) {
 				t.Errorf("log of n%d: %s, want %q", i+1, logs[i].String(), want)
 			}

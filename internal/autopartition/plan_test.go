@@ -12,12 +12,12 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// check returns the leader's answer to a user's creation before it is proposed.
-func (w *world) check(name string) error {
+// check runs the leader's validation for a user-created partition.
+func (w *testCatalog) check(name string) error {
 	return CheckCommand(w.st, catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{w.spec(name)}}, w.wall)
 }
 
-func (w *world) wantOK(names ...string) {
+func (w *testCatalog) wantOK(names ...string) {
 	w.t.Helper()
 	for _, n := range names {
 		if err := w.check(n); err != nil {
@@ -26,7 +26,7 @@ func (w *world) wantOK(names ...string) {
 	}
 }
 
-func (w *world) wantInvalid(name string, texts ...string) {
+func (w *testCatalog) wantInvalid(name string, texts ...string) {
 	w.t.Helper()
 	err := w.check(name)
 	var e *catalog.Error
@@ -41,17 +41,16 @@ func (w *world) wantInvalid(name string, texts ...string) {
 	}
 }
 
-func (w *world) wantNames(list ...string) {
+func (w *testCatalog) wantNames(list ...string) {
 	w.t.Helper()
 	if d := cmp.Diff(list, w.names()); d != "" {
 		w.t.Errorf("partitions: -want +got\n%s", d)
 	}
 }
 
-// TestS25_TimeCheck: a partition that a user creates must have the table's format and
-// must not be older than the retention.
-func TestS25_TimeCheck(t *testing.T) {
-	w := newWorld(t, "2024-03-25T10:00:00Z")
+// A user-created partition must have the table's time format and must not have expired.
+func TestCheckCreate_FormatAndRetention(t *testing.T) {
+	w := newTestCatalog(t, "2024-03-25T10:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "DAY", catalog.PropAutoRetention: "7"})
 	w.wantInvalid("2024-03-25", "format yyyyMMdd", "unit DAY")
 	w.wantInvalid("20240317", "is out-of-date", "earliest retained partition", "'20240318'")
@@ -64,29 +63,28 @@ func TestS25_TimeCheck(t *testing.T) {
 	}
 }
 
-// TestS25_FormatAlone: with a time format but without automatic partitions only the
-// format is checked; without both nothing is.
-func TestS25_FormatAlone(t *testing.T) {
-	w := newWorld(t, "2024-03-25T10:00:00Z")
+// If a table has a time format but no auto partitioning, only the format is checked. If it has
+// neither, nothing is checked.
+func TestCheckCreate_FormatOnly(t *testing.T) {
+	w := newTestCatalog(t, "2024-03-25T10:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoEnabled: "false", catalog.PropAutoFormat: "yyyy-MM-dd"})
 	w.wantOK("2024-03-25", "1999-01-01")
 	w.wantInvalid("20240325", "format yyyy-MM-dd")
 	if ops := w.run(); len(ops) > 0 {
-		t.Errorf("off means off, but: %v", ops)
+		t.Errorf("auto partitioning is disabled, but got steps %v", ops)
 	}
-	plain := newWorld(t, "2024-03-25T10:00:00Z")
+	plain := newTestCatalog(t, "2024-03-25T10:00:00Z")
 	plain.table([]string{"dt"}, map[string]string{catalog.PropAutoEnabled: "false", catalog.PropAutoPrecreate: "3", catalog.PropAutoRetention: "0"})
 	plain.wantOK("anything")
 	plain.create("20000101")
 	if ops := plain.run(); len(ops) > 0 {
-		t.Errorf("off means off, but: %v", ops)
+		t.Errorf("auto partitioning is disabled, but got steps %v", ops)
 	}
 }
 
-// TestS26_RetentionOff: with retention -1 everything stays, and today's
-// partition and one of 20 years ago can be created.
-func TestS26_RetentionOff(t *testing.T) {
-	w := newWorld(t, "2024-09-10T12:00:00Z")
+// With a retention of -1, no partition is dropped, and a 20-year-old partition can be created.
+func TestPlan_RetentionDisabled(t *testing.T) {
+	w := newTestCatalog(t, "2024-09-10T12:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoRetention: "-1", catalog.PropAutoPrecreate: "0"})
 	w.wantOK("20240910", "20040910")
 	w.create("20240910", "20040910")
@@ -97,9 +95,8 @@ func TestS26_RetentionOff(t *testing.T) {
 	w.wantNames("20040910", "20240910")
 }
 
-// TestS27_Quarter: quarters work in their default format.
-func TestS27_Quarter(t *testing.T) {
-	w := newWorld(t, "2024-09-10T12:00:00Z")
+func TestPlan_QuarterDefaultFormat(t *testing.T) {
+	w := newTestCatalog(t, "2024-09-10T12:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "QUARTER"})
 	w.wantOK("20243", "20251", "20224")
 	w.wantInvalid("20223", "out-of-date")
@@ -108,10 +105,10 @@ func TestS27_Quarter(t *testing.T) {
 	w.wantInvalid("202403")
 }
 
-// TestS28_Day: precreation and retention by the day. Retention also drops partitions
-// that users created, and a dropped partition that is due is created again.
-func TestS28_Day(t *testing.T) {
-	w := newWorld(t, "2024-09-10T00:00:00Z")
+// Daily partitions are precreated and expire. Retention also drops user-created partitions, and a
+// dropped partition that is still due is recreated.
+func TestPlan_Daily(t *testing.T) {
+	w := newTestCatalog(t, "2024-09-10T00:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "DAY", catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2"})
 	w.run()
 	w.wantNames("20240910", "20240911", "20240912", "20240913")
@@ -131,9 +128,8 @@ func TestS28_Day(t *testing.T) {
 	}
 }
 
-// TestS29_Hour: the same by the hour.
-func TestS29_Hour(t *testing.T) {
-	w := newWorld(t, "2024-09-10T01:00:00Z")
+func TestPlan_Hourly(t *testing.T) {
+	w := newTestCatalog(t, "2024-09-10T01:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "HOUR", catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2"})
 	w.run()
 	w.wantNames("2024091001", "2024091002", "2024091003", "2024091004")
@@ -147,8 +143,7 @@ func TestS29_Hour(t *testing.T) {
 	w.wantNames("2024091004", "2024091005", "2024091006", "2024091007", "2024091008", "2024091009")
 }
 
-// TestS30_LongUnits: months, quarters and years.
-func TestS30_LongUnits(t *testing.T) {
+func TestPlan_MonthsQuartersYears(t *testing.T) {
 	for _, c := range []struct {
 		unit, hand, dropped string
 		first               []string
@@ -166,7 +161,7 @@ func TestS30_LongUnits(t *testing.T) {
 		}},
 	} {
 		t.Run(c.unit, func(t *testing.T) {
-			w := newWorld(t, "2024-09-10T00:00:00Z")
+			w := newTestCatalog(t, "2024-09-10T00:00:00Z")
 			w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: c.unit, catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2"})
 			w.run()
 			w.wantNames(c.first...)
@@ -181,11 +176,11 @@ func TestS30_LongUnits(t *testing.T) {
 	}
 }
 
-// TestS31_MultiKey: with several partition keys only the retention works. It uses the
-// value of the auto key, at any position.
-func TestS31_MultiKey(t *testing.T) {
+// With multiple partition keys, only retention applies. It uses the auto partition key regardless
+// of its position.
+func TestPlan_MultiplePartitionKeys(t *testing.T) {
 	props := map[string]string{catalog.PropAutoKey: "dt", catalog.PropAutoRetention: "2"}
-	w := newWorld(t, "2024-09-10T00:00:00Z")
+	w := newTestCatalog(t, "2024-09-10T00:00:00Z")
 	w.table([]string{"dt", "region"}, props)
 	w.create("20240910$A", "20240910$B", "20240910$C", "20240911$A", "20240911$B", "20240912$A", "20240913$A", "20240914$A")
 	if ops := w.run(); len(ops) > 0 {
@@ -198,7 +193,7 @@ func TestS31_MultiKey(t *testing.T) {
 	w.wantInvalid("20240910$D", "out-of-date")
 	w.wantOK("20240911$D")
 
-	last := newWorld(t, "2024-09-13T23:00:00Z")
+	last := newTestCatalog(t, "2024-09-13T23:00:00Z")
 	last.table([]string{"region", "dt"}, props)
 	last.create("A$20240910", "A$20240911", "B$20240910", "B$20240912", "Z$20240901")
 	last.run()
@@ -206,8 +201,8 @@ func TestS31_MultiKey(t *testing.T) {
 	last.wantInvalid("A$20240910", "out-of-date")
 }
 
-// TestS32_Zones: local time, with hours that are skipped and repeated.
-func TestS32_Zones(t *testing.T) {
+// Values use local time, including hours that are skipped or repeated.
+func TestPlan_TimeZones(t *testing.T) {
 	for _, c := range []struct {
 		zone, now, precreate string
 		want                 []string
@@ -217,20 +212,20 @@ func TestS32_Zones(t *testing.T) {
 		{"America/Los_Angeles", "2024-11-03T08:30:00Z", "4", []string{"2024110301", "2024110302", "2024110303"}},
 		{"GMT-8", "2024-11-03T08:30:00Z", "2", []string{"2024110300", "2024110301"}},
 	} {
-		w := newWorld(t, c.now)
+		w := newTestCatalog(t, c.now)
 		w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "HOUR", catalog.PropAutoZone: c.zone, catalog.PropAutoPrecreate: c.precreate})
 		w.run()
 		w.wantNames(c.want...)
 	}
-	w := newWorld(t, "2024-01-31T12:00:00Z")
+	w := newTestCatalog(t, "2024-01-31T12:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "MONTH", catalog.PropAutoPrecreate: "3"})
 	w.run()
 	w.wantNames("202401", "202402", "202403")
 }
 
-// TestS33_Limits: creations above the limit are held; other creations and the drops are not.
-func TestS33_Limits(t *testing.T) {
-	w := newWorld(t, "2024-09-10T00:00:00Z")
+// Creations that exceed the partition limit are deferred. Other creations and drops proceed.
+func TestPlan_PartitionLimit(t *testing.T) {
+	w := newTestCatalog(t, "2024-09-10T00:00:00Z")
 	w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: 3}})
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoPrecreate: "5", catalog.PropAutoRetention: "2"})
 	w.create("20240910")
@@ -249,9 +244,9 @@ func TestS33_Limits(t *testing.T) {
 	w.wantNames("20240912", "20240914", "20240915", "20240916", "20240917", "20240918")
 }
 
-// TestS34_UnknownZone: a table with an unknown time zone is refused, and the error
-// names the zone. Every form that Java knows is accepted.
-func TestS34_UnknownZone(t *testing.T) {
+// A table with an unknown time zone is rejected with an error that includes the zone. Every form
+// that Java supports is accepted.
+func TestCheckCommand_UnknownZone(t *testing.T) {
 	create := func(zone string) error {
 		return CheckCommand(catalog.NewState(), catalog.CreateTable{Table: "d.t", Properties: properties(map[string]string{catalog.PropAutoZone: zone})}, 0)
 	}
@@ -293,18 +288,18 @@ func TestS34_UnknownZone(t *testing.T) {
 	}
 }
 
-// Retention keeps partitions whose values are not times of the format, even if they
-// sort before the bound as strings.
+// Retention keeps partitions whose values do not match the time format, even if they sort before
+// the cutoff.
 func TestPlan_KeepsWhatDoesNotParse(t *testing.T) {
-	w := newWorld(t, "2024-09-10T00:00:00Z")
+	w := newTestCatalog(t, "2024-09-10T00:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoPrecreate: "0", catalog.PropAutoRetention: "1"})
 	w.create("0", "00000101", "2024", "20240230", "202409", "2024-01-01", "zzz", "20240908", "20240909")
 	w.run()
 	w.wantNames("0", "00000101", "2024", "2024-01-01", "20240230", "202409", "20240909", "zzz")
 }
 
-// A DAY table creates partitions after a delay that depends on its id, but at once
-// after it was created, enabled or altered. Drops are never delayed.
+// A DAY table creates partitions after a delay that depends on its ID, but immediately after it is
+// created, enabled or altered. Drops are never delayed.
 func TestPlan_Delay(t *testing.T) {
 	seen := map[time.Duration]bool{}
 	for id := range catalog.TableID(2000) {
@@ -318,7 +313,7 @@ func TestPlan_Delay(t *testing.T) {
 		t.Errorf("2000 tables share %d delays", len(seen))
 	}
 
-	w := newWorld(t, "2024-09-10T06:00:00Z")
+	w := newTestCatalog(t, "2024-09-10T06:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoPrecreate: "2", catalog.PropAutoRetention: "0"})
 	w.run()
 	w.wantNames("20240910", "20240911")
@@ -346,7 +341,7 @@ func TestPlan_Delay(t *testing.T) {
 	w.must(catalog.AlterTable{Table: "d.t", Set: properties(map[string]string{catalog.PropAutoEnabled: "false"})})
 	w.now("2024-10-01T00:00:00Z")
 	if ops := w.run(); len(ops) > 0 {
-		t.Errorf("off means off, but: %v", ops)
+		t.Errorf("auto partitioning is disabled, but got steps %v", ops)
 	}
 	w.must(catalog.AlterTable{Table: "d.t", Set: properties(map[string]string{catalog.PropAutoEnabled: "true"})})
 	w.run()
@@ -355,7 +350,7 @@ func TestPlan_Delay(t *testing.T) {
 
 // A table that keeps only one partition ready has no delay.
 func TestPlan_SinglePartitionHasNoDelay(t *testing.T) {
-	w := newWorld(t, "2024-09-10T06:00:00Z")
+	w := newTestCatalog(t, "2024-09-10T06:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoPrecreate: "1"})
 	w.run()
 	w.now("2024-09-11T00:00:00Z")
@@ -365,7 +360,7 @@ func TestPlan_SinglePartitionHasNoDelay(t *testing.T) {
 
 // A plan has at most maxSteps steps, and the next plan continues after them.
 func TestPlan_Bounded(t *testing.T) {
-	w := newWorld(t, "2024-09-10T06:00:00Z")
+	w := newTestCatalog(t, "2024-09-10T06:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "HOUR", catalog.PropAutoPrecreate: "2147483647", catalog.PropAutoRetention: "2147483647"})
 	w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: maxSteps + 10}})
 	s := w.strategy()
@@ -399,7 +394,7 @@ func TestPlan_Bounded(t *testing.T) {
 func TestStrategy_ClocksSetBackTwoHours(t *testing.T) {
 	for retention := range 5 {
 		for minutes := 0; minutes < 12*60; minutes += 30 {
-			w := newWorld(t, "2024-10-26T20:00:00Z")
+			w := newTestCatalog(t, "2024-10-26T20:00:00Z")
 			w.table([]string{"dt"}, map[string]string{
 				catalog.PropAutoUnit: "HOUR", catalog.PropAutoZone: "Antarctica/Troll", catalog.PropAutoRetention: itoa(retention), catalog.PropAutoPrecreate: "0",
 			})

@@ -12,8 +12,8 @@ import (
 
 func itoa(n int) string { return strconv.Itoa(n) }
 
-// world is a catalog with one table, d.t, and a clock that is set by hand.
-type world struct {
+// testCatalog is a catalog with one table, d.t, and a manual clock.
+type testCatalog struct {
 	t      testing.TB
 	st     *catalog.State
 	rev    catalog.Revision
@@ -22,14 +22,14 @@ type world struct {
 	keys   []string
 }
 
-func newWorld(t testing.TB, now string) *world {
-	w := &world{t: t, st: catalog.NewState()}
+func newTestCatalog(t testing.TB, now string) *testCatalog {
+	w := &testCatalog{t: t, st: catalog.NewState()}
 	w.now(now)
 	w.must(catalog.CreateDatabase{Name: "d"})
 	return w
 }
 
-func (w *world) try(cmd catalog.Command) error {
+func (w *testCatalog) try(cmd catalog.Command) error {
 	w.t.Helper()
 	w.rev++
 	tx := w.st.Begin()
@@ -41,25 +41,25 @@ func (w *world) try(cmd catalog.Command) error {
 	return res.Err()
 }
 
-func (w *world) must(cmd catalog.Command) {
+func (w *testCatalog) must(cmd catalog.Command) {
 	w.t.Helper()
 	if err := w.try(cmd); err != nil {
 		w.t.Fatalf("%s: %v", cmd.Kind(), err)
 	}
 }
 
-func (w *world) now(text string) { w.wall = at(w.t, text) }
-func (w *world) later(hours int) {
+func (w *testCatalog) now(text string) { w.wall = at(w.t, text) }
+func (w *testCatalog) later(hours int) {
 	w.wall += catalog.Millis(time.Duration(hours) * time.Hour / time.Millisecond)
 }
-func (w *world) row() *catalog.Table { t, _ := w.st.Table("d.t"); return t }
-func (w *world) value(v string) catalog.PartitionSpec {
+func (w *testCatalog) row() *catalog.Table { t, _ := w.st.Table("d.t"); return t }
+func (w *testCatalog) value(v string) catalog.PartitionSpec {
 	return catalog.PartitionSpec{{Key: w.keys[0], Value: v}}
 }
 
 // table creates d.t, with automatic partitions unless the properties disable
 // them.
-func (w *world) table(keys []string, props map[string]string) {
+func (w *testCatalog) table(keys []string, props map[string]string) {
 	w.t.Helper()
 	c := catalog.CreateTable{Table: "d.t", Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}}, PartitionKeys: keys}
 	for _, k := range keys {
@@ -73,35 +73,35 @@ func (w *world) table(keys []string, props map[string]string) {
 	w.must(c)
 }
 
-// force alters the table, which makes today's partitions due at once.
-func (w *world) force() {
+// force alters the table, which makes today's partitions due immediately.
+func (w *testCatalog) force() {
 	w.t.Helper()
 	w.forced++
 	w.must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: "touched", Value: itoa(w.forced)}}})
 }
 
-func (w *world) spec(name string) (spec catalog.PartitionSpec) {
+func (w *testCatalog) spec(name string) (spec catalog.PartitionSpec) {
 	for i, v := range strings.Split(name, "$") {
 		spec = append(spec, catalog.Property{Key: w.keys[i], Value: v})
 	}
 	return spec
 }
 
-func (w *world) create(names ...string) {
+func (w *testCatalog) create(names ...string) {
 	w.t.Helper()
 	for _, n := range names {
 		w.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{w.spec(n)}})
 	}
 }
 
-func (w *world) drop(names ...string) {
+func (w *testCatalog) drop(names ...string) {
 	w.t.Helper()
 	for _, n := range names {
 		w.must(catalog.DropPartitions{Table: "d.t", Specs: []catalog.PartitionSpec{w.spec(n)}})
 	}
 }
 
-func (w *world) strategy() *Strategy {
+func (w *testCatalog) strategy() *Strategy {
 	w.t.Helper()
 	s, err := NewStrategy(w.row())
 	if err != nil {
@@ -111,7 +111,7 @@ func (w *world) strategy() *Strategy {
 }
 
 // run applies the steps that are due and returns them.
-func (w *world) run() (ops []string) {
+func (w *testCatalog) run() (ops []string) {
 	w.t.Helper()
 	steps := w.strategy().Plan(w.st, w.row(), w.wall)
 	for _, p := range steps.Drop {
@@ -129,7 +129,7 @@ func (w *world) run() (ops []string) {
 	return ops
 }
 
-func (w *world) names() []string {
+func (w *testCatalog) names() []string {
 	out := []string{}
 	for p := range w.st.Partitions(w.row().ID, "") {
 		out = append(out, p.Name)
