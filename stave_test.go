@@ -213,7 +213,7 @@ func TestConfig_ErrorsNameFields(t *testing.T) {
 	peers := map[string]string{"a": "127.0.0.1:1", "b": "127.0.0.1:2"}
 	for want, cfg := range map[string]stave.Config{
 		"Config.ID is not set":                {Peers: peers},
-		`Config.ID is "a b"`:                  {ID: "a b"},
+		`Config.ID "a b" is invalid`:          {ID: "a b"},
 		"not among the IDs in Config.Peers":   {ID: "c", Peers: peers},
 		"Config.Peers: address of b":          {ID: "a", Peers: map[string]string{"a": "127.0.0.1:1", "b": "nowhere"}},
 		"Config.Join and Config.Peers":        {ID: "a", Peers: peers, Join: []string{"h:1"}},

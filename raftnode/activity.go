@@ -15,37 +15,39 @@ import (
 const (
 	// ActivityInterval is the length of each Interval of an Activity.
 	ActivityInterval = 10 * time.Second
-	// activityKept is the number of intervals that a node keeps: one hour.
+	// activityKept is the number of intervals that a node retains, which covers one hour.
 	activityKept = 360
-	// maxIssues bounds the issues of one Activity.
+	// maxIssues limits the number of health issues in an encoded Activity.
 	maxIssues = 100
 )
 
-// Interval counts what a node did in ActivityInterval.
+// Interval counts a node's operations during one ActivityInterval.
 type Interval struct {
-	// Writes counts applied commands, Reads the reads of CountReads, and Elections the terms in
-	// which a leader began to serve.
+	// Writes counts applied commands, Reads counts the reads reported to CountReads, and Elections
+	// counts the terms in which a leader started serving.
 	Writes, Reads, Elections uint32
 }
 
-// Activity is the activity of a node in the last hour, with its current disk space and health.
+// Activity describes a node's operations during the last hour, along with its current disk space
+// and health.
 type Activity struct {
-	// End is the end of the last interval; 0 if there is none yet.
+	// End is the end time of the last interval, or 0 if no interval has completed yet.
 	End catalog.Millis
-	// Intervals are in order of time. They begin with the start of the node.
+	// Intervals are in chronological order. There are none from before the node started.
 	Intervals []Interval
-	// DiskFree and DiskSize are in bytes, of the file system with the data directory; 0 if unknown.
+	// DiskFree and DiskSize describe the file system that contains the data directory, in bytes.
+	// They are 0 if unknown.
 	DiskFree, DiskSize uint64
 	Health             []HealthIssue
 }
 
-// activity holds the Activity of this node, without Health.
+// activity stores this node's Activity, except for the Health field.
 type activity struct {
 	mu  sync.Mutex
 	now Activity
 }
 
-// totals are counters from which intervals are computed.
+// totals are the cumulative counters from which intervals are computed.
 type totals struct {
 	incarnation catalog.Incarnation
 	revision    catalog.Revision
@@ -53,7 +55,8 @@ type totals struct {
 	reads       uint64
 }
 
-// since returns the difference to earlier totals. After a restore it has no writes and elections.
+// since returns the difference between t and earlier totals. An interval that includes a restore
+// reports no writes or elections.
 func (t totals) since(was totals) Interval {
 	out := Interval{Reads: bounded(t.reads - was.reads)}
 	if t.incarnation == was.incarnation && t.revision >= was.revision && t.epoch >= was.epoch {
@@ -69,12 +72,12 @@ func (n *Node) totals() totals {
 	return totals{st.Incarnation(), st.Revision(), int64(st.Cluster().Coordinator), n.reads.Load()}
 }
 
-// CountReads adds reads to the Activity. Package server calls it for the reads of clients. Read does
-// not, because a program may call Read millions of times a second.
+// CountReads adds reads to the node's Activity. Package server calls it for client reads. Read does
+// not call it, because an application may call Read millions of times per second.
 func (n *Node) CountReads(reads int) { n.reads.Add(uint64(reads)) }
 
-// countActivity ends an interval at each multiple of ActivityInterval of the wall clock, so that the
-// intervals of all nodes have the same bounds.
+// countActivity closes an interval whenever the wall clock reaches a multiple of ActivityInterval,
+// so that intervals are aligned across nodes.
 func (n *Node) countActivity() {
 	was := n.totals()
 	n.measureDisk()
@@ -86,7 +89,8 @@ func (n *Node) countActivity() {
 	}
 }
 
-// untilNext returns the length of an interval that begins now, at least half of ActivityInterval.
+// untilNext returns the length of an interval that starts now. The result is at least half of
+// ActivityInterval.
 func untilNext(now time.Time) time.Duration {
 	d := now.Truncate(ActivityInterval).Add(ActivityInterval).Sub(now)
 	if d < ActivityInterval/2 {
@@ -103,7 +107,7 @@ func (a *activity) add(end catalog.Millis, i Interval) {
 	if len(kept) == activityKept {
 		kept = kept[1:]
 	}
-	a.now.Intervals = append(kept[:len(kept):len(kept)], i) // a copy: callers of Activity keep the old slice
+	a.now.Intervals = append(kept[:len(kept):len(kept)], i) // copy, because callers of Activity may still use the old slice
 }
 
 func (n *Node) measureDisk() {
@@ -125,8 +129,9 @@ func (n *Node) Activity() Activity {
 	return out
 }
 
-// AskActivity returns the Activity of each member that answers within a second, this node included.
-func (n *Node) AskActivity(ctx context.Context) map[string]Activity {
+// QueryActivity returns the Activity of every member that responds within one second, including
+// this node.
+func (n *Node) QueryActivity(ctx context.Context) map[string]Activity {
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
 	defer cancel()
 	out := map[string]Activity{n.cfg.ID: n.Activity()}
@@ -151,7 +156,8 @@ func (n *Node) serveActivity(context.Context, consensus.Member, []byte) ([]byte,
 	return out.Bytes(), out.Finish()
 }
 
-// activityV1 encodes and decodes an Activity. Frozen: peer protocol v1.
+// activityV1 encodes and decodes an Activity. The format is part of peer protocol v1 and must not
+// change.
 func activityV1(c *msgpack.Codec, a *Activity) {
 	c.Record(5)
 	msgpack.Int(c, &a.End)

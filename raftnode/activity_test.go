@@ -8,9 +8,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Every node reports the activity of all members: the same writes and elections, and the reads
-// of each member.
-func TestNode_AskActivity(t *testing.T) {
+// Every node reports the activity of all members. Writes and elections are the same for all
+// members, while reads are counted per member.
+func TestNode_QueryActivity(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -19,10 +19,10 @@ func TestNode_AskActivity(t *testing.T) {
 		c.writeKeys(l, "key", 7)
 		l.CountReads(15)
 		time.Sleep(2 * ActivityInterval)
-		got := c.followers()[0].AskActivity(t.Context())
+		got := c.followers()[0].QueryActivity(t.Context())
 		for id, a := range got {
 			var writes, reads, elections uint32
-			for _, i := range a.Intervals[1:] { // the cluster began in the first interval
+			for _, i := range a.Intervals[1:] { // the cluster was bootstrapped during the first interval
 				writes, reads, elections = writes+i.Writes, reads+i.Reads, elections+i.Elections
 			}
 			wantReads := uint32(0)
@@ -34,18 +34,18 @@ func TestNode_AskActivity(t *testing.T) {
 			}
 		}
 		if len(got) != 3 {
-			t.Errorf("%d members answered", len(got))
+			t.Errorf("%d members responded", len(got))
 		}
 		away := c.followers()[0]
 		c.isolate(away.cfg.ID)
-		if _, ok := l.AskActivity(t.Context())[away.cfg.ID]; ok {
-			t.Error("a member that is away has an activity")
+		if _, ok := l.QueryActivity(t.Context())[away.cfg.ID]; ok {
+			t.Error("got activity for an unreachable member")
 		}
 		c.net.HealAll()
 	})
 }
 
-// A node keeps an hour of activity, and slices that it returned earlier do not change.
+// A node retains one hour of activity and never modifies a slice that it has returned.
 func TestActivity_Add(t *testing.T) {
 	var a activity
 	a.add(1, Interval{Writes: 1})
@@ -77,7 +77,7 @@ func TestTotals_Since(t *testing.T) {
 func TestUntilNext(t *testing.T) {
 	for after, want := range map[time.Duration]time.Duration{0: 10 * time.Second, 4 * time.Second: 6 * time.Second, 9 * time.Second: 11 * time.Second} {
 		if got := untilNext(time.Unix(1_000_000, 0).Add(after)); got != want {
-			t.Errorf("%s after a multiple: %s, want %s", after, got, want)
+			t.Errorf("%s past an interval boundary: got %s, want %s", after, got, want)
 		}
 	}
 }

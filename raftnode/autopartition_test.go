@@ -14,8 +14,7 @@ import (
 	"github.com/stavedb/stave/internal/autopartition"
 )
 
-// fastClock is a wall clock that runs sixty times as fast as the other one: a
-// minute is an hour.
+// fastClock is a Clock whose wall time runs 60 times faster than its monotonic time.
 type fastClock struct{ origin time.Time }
 
 const fastFactor = 60
@@ -37,9 +36,9 @@ func timeTable(path, unit string, precreate, retention int) catalog.CreateTable 
 	}
 }
 
-// made returns how often each partition of a table was created, including partitions
-// dropped since, and the names of the existing partitions.
-func made(st *catalog.State, t *catalog.Table) (times map[string]int, live []string) {
+// createdPartitions returns how many times each partition of a table was created, including
+// partitions that have since been dropped, and the names of the existing partitions.
+func createdPartitions(st *catalog.State, t *catalog.Table) (times map[string]int, live []string) {
 	times = map[string]int{}
 	for p := range st.Partitions(t.ID, "") {
 		times[p.Name]++
@@ -61,7 +60,7 @@ func onceEach(names []string) map[string]int {
 	return out
 }
 
-// namesBetween lists the periods from one time to another, both included.
+// namesBetween returns the names of the periods between from and to, inclusive.
 func namesBetween(from, to time.Time, step time.Duration, layout string) (out []string) {
 	for at := from.Truncate(step); !at.After(to); at = at.Add(step) {
 		out = append(out, at.Format(layout))
@@ -76,17 +75,17 @@ func latest(a, b time.Time) time.Time {
 	return b
 }
 
-// While the leader is killed every hour, when partitions are due, each partition is
-// created exactly once, and partitions that are too old are dropped.
+// The leader is killed every hour, just when partitions are due. Each partition is still created
+// exactly once, and expired partitions are dropped.
 func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow under the race detector")
 	}
 	inBubble(t, func(t *testing.T) {
 		clock := fastClock{time.Now().UTC()}
 		c := newCluster(t, 3, func(cfg *Config) {
 			cfg.Clock = clock
-			cfg.HeartbeatTimeout = 4 * time.Second // days with fewer heartbeats
+			cfg.HeartbeatTimeout = 4 * time.Second // fewer heartbeats make simulated days cheaper
 		})
 		seed := rand.Uint64()
 		t.Logf("seed %d", seed)
@@ -95,14 +94,14 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 		start := clock.Wall()
 		c.propose(c.leader(), timeTable("d.hours", "HOUR", 2, 3))
 		c.propose(c.leader(), timeTable("d.days", "DAY", 2, 1))
-		time.Sleep(2 * time.Second) // the task reacts before its next check of all tables
+		time.Sleep(2 * time.Second) // the task reacts before its next full scan
 		for path, want := range map[string][]string{
 			"d.hours": namesBetween(start, start.Add(time.Hour), time.Hour, "2006010215"),
 			"d.days":  namesBetween(start, start.Add(24*time.Hour), 24*time.Hour, "20060102"),
 		} {
 			st := c.leader().fsm.State()
 			table, _ := st.Table(path)
-			if _, live := made(st, table); !slices.Equal(live, want) {
+			if _, live := createdPartitions(st, table); !slices.Equal(live, want) {
 				t.Errorf("%s has %v soon after its creation, want %v", path, live, want)
 			}
 		}
@@ -122,32 +121,32 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 		t.Logf("%d kills, coordinator epoch %d", kills, st.Cluster().Coordinator)
 
 		hours, _ := st.Table("d.hours")
-		times, live := made(st, hours)
+		times, live := createdPartitions(st, hours)
 		if d := cmp.Diff(onceEach(namesBetween(start, end.Add(time.Hour), time.Hour, "2006010215")), times); d != "" {
 			t.Errorf("hours created: -want +got\n%s", d)
 		}
 		if d := cmp.Diff(namesBetween(latest(start, end.Add(-3*time.Hour)), end.Add(time.Hour), time.Hour, "2006010215"), live); d != "" {
-			t.Errorf("hours there: -want +got\n%s", d)
+			t.Errorf("existing hours: -want +got\n%s", d)
 		}
 		days, _ := st.Table("d.days")
-		times, live = made(st, days)
+		times, live = createdPartitions(st, days)
 		s, err := autopartition.NewStrategy(days)
 		if err != nil {
 			t.Fatal(err)
 		}
-		late := latest(start, end.Add(-s.Delay)) // the first two are created at once
+		late := latest(start, end.Add(-s.Delay)) // the first two are created immediately
 		if d := cmp.Diff(onceEach(namesBetween(start, late.Add(24*time.Hour), 24*time.Hour, "20060102")), times); d != "" {
 			t.Errorf("days created, delay %s: -want +got\n%s", s.Delay, d)
 		}
 		if d := cmp.Diff(namesBetween(latest(start, end.Add(-24*time.Hour)), late.Add(24*time.Hour), 24*time.Hour, "20060102"), live); d != "" {
-			t.Errorf("days there: -want +got\n%s", d)
+			t.Errorf("existing days: -want +got\n%s", d)
 		}
 	})
 }
 
 // A command planned for a table or partition does not affect a later one with the
 // same name.
-func TestNode_AutoPartition_PlannedForThePredecessor(t *testing.T) {
+func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		clock := fastClock{time.Now().UTC()}
 		c := newCluster(t, 1, useClock(clock))
@@ -160,9 +159,9 @@ func TestNode_AutoPartition_PlannedForThePredecessor(t *testing.T) {
 		c.propose(n, catalog.CreatePartitions{Table: "d.drop", Specs: []catalog.PartitionSpec{old}})
 		late := catalog.Millis(clock.Wall().Add(time.Hour).UnixMilli())
 		a := newAutoPartitions(n)
-		orders, _ := a.due(n.fsm.State(), catalog.Clocks{Wall: late}, true)
-		if len(orders) != 5 {
-			t.Fatalf("%d orders, want four creations and a drop", len(orders))
+		commands, _ := a.due(n.fsm.State(), catalog.Clocks{Wall: late}, true)
+		if len(commands) != 5 {
+			t.Fatalf("%d commands, want four creations and a drop", len(commands))
 		}
 		c.propose(n, catalog.DropTable{Table: "d.create"})
 		plain := timeTable("d.create", "HOUR", 4, 1)
@@ -170,31 +169,31 @@ func TestNode_AutoPartition_PlannedForThePredecessor(t *testing.T) {
 		c.propose(n, plain)
 		c.propose(n, catalog.DropPartitions{Table: "d.drop", Specs: []catalog.PartitionSpec{old}})
 		again := c.propose(n, catalog.CreatePartitions{Table: "d.drop", Specs: []catalog.PartitionSpec{old}})
-		if err := a.proposeAll(c.timeout(5*time.Second), l, orders); err != nil {
+		if err := a.proposeAll(c.timeout(5*time.Second), l, commands); err != nil {
 			t.Fatal(err)
 		}
 		st := n.fsm.State()
 		table, _ := st.Table("d.create")
-		if _, live := made(st, table); len(live) != 0 {
+		if _, live := createdPartitions(st, table); len(live) != 0 {
 			t.Errorf("the new table got %v", live)
 		}
 		id, _ := again.FirstID()
 		if _, ok := st.PartitionByID(catalog.PartitionID(id)); !ok {
-			t.Error("the new partition was dropped for the old one")
+			t.Error("the new partition was dropped instead of the old one")
 		}
 		deposed := *l
 		deposed.fence.Coordinator++
-		if err := a.proposeAll(c.timeout(5*time.Second), &deposed, orders); !isCode(err, catalog.ErrFenced) {
-			t.Errorf("under another term: %v, want %v", err, catalog.ErrFenced)
+		if err := a.proposeAll(c.timeout(5*time.Second), &deposed, commands); !isCode(err, catalog.ErrFenced) {
+			t.Errorf("in another term: %v, want %v", err, catalog.ErrFenced)
 		}
 	})
 }
 
-// The leader checks manual creations and time zones, also for commands from
-// followers. It does not check a sequence again that has its result.
-func TestNode_AutoPartition_Judged(t *testing.T) {
+// The leader validates manually created partitions and time zones, including for commands forwarded
+// by followers. It does not revalidate a retried command that already has a result.
+func TestNode_AutoPartition_Validation(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow under the race detector")
 	}
 	inBubble(t, func(t *testing.T) {
 		clock := fastClock{time.Now().UTC()}
@@ -233,20 +232,20 @@ func TestNode_AutoPartition_Judged(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(2 * time.Minute) // two hours of the wall clock
+		time.Sleep(2 * time.Minute) // two hours of wall-clock time
 		again, err := c.followers()[0].Submit(c.timeout(5*time.Second), env, now)
 		if err != nil || !cmp.Equal(first.IDs, again.IDs) {
-			t.Errorf("the same sequence again: %+v, %v, want ids %v", again, err, first.IDs)
+			t.Errorf("retry with the same sequence number: %+v, %v, want IDs %v", again, err, first.IDs)
 		}
 		env.Sequence = 2
 		if _, err := c.leader().Submit(c.timeout(5*time.Second), env, now); !isCode(err, catalog.ErrPartitionSpecInvalid) {
-			t.Errorf("another sequence: %v, want %v", err, catalog.ErrPartitionSpecInvalid)
+			t.Errorf("new sequence number: %v, want %v", err, catalog.ErrPartitionSpecInvalid)
 		}
 	})
 }
 
-// A partition that cannot be created stops neither the drops nor other tables. It is
-// created by the next check once that is possible.
+// A partition that cannot be created blocks neither drops nor other tables. The next check creates
+// it once that is possible.
 func TestNode_AutoPartition_Limits(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		clock := fastClock{time.Now().UTC()}
@@ -255,14 +254,14 @@ func TestNode_AutoPartition_Limits(t *testing.T) {
 		c.propose(n, catalog.CreateDatabase{Name: "d"})
 		c.propose(n, catalog.SetLimits{Limits: catalog.Limits{Partitions: 3, Replicas: 6}})
 		wide := timeTable("d.wide", "HOUR", 2, 0)
-		wide.Buckets = catalog.Some[int32](4) // both together are above the limit of one command
+		wide.Buckets = catalog.Some[int32](4) // together, the two exceed the per-command limit
 		c.propose(n, wide)
 		start := clock.Wall()
 		c.propose(n, timeTable("d.many", "HOUR", 5, 0))
 		live := func(path string) []string {
 			st := n.fsm.State()
 			table, _ := st.Table(path)
-			_, names := made(st, table)
+			_, names := createdPartitions(st, table)
 			return names
 		}
 		time.Sleep(3 * time.Second)

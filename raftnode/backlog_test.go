@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A new leader with many unapplied entries serves nothing and proposes only its
-// NewTerm until it has applied them all. It does not give up leadership meanwhile.
+// A new leader with a backlog of unapplied entries serves no requests and proposes only its NewTerm
+// until it has applied the backlog. It does not step down in the meantime.
 func TestNode_TasksAfterBacklog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var delay atomic.Int64
@@ -29,11 +29,11 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 		first := l.cfg.ID
 		old.Store(&first)
 		delay.Store(int64(100 * time.Millisecond))
-		c.writeKeys(l, "backlog", 50) // more than 128 would hold up the followers' raft as well
+		c.writeKeys(l, "backlog", 50) // more than 128 would also block Raft on the followers
 		last := l.Status().LastIndex
 		c.isolate(first)
 		var next *Node
-		c.until("another one leads, as far as raft goes", func() bool {
+		c.until("another node is the Raft leader", func() bool {
 			for id, n := range c.nodes {
 				if id != first && n.replica.Status().Role == "leader" {
 					next = n
@@ -41,29 +41,29 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 			}
 			return next != nil
 		})
-		began := time.Now()
+		startedAt := time.Now()
 		next.marker.Store(&marker{at: -checksumInterval}) // so that a task has a command to propose
 		for next.leading() == nil {
-			if at := next.Status().LastIndex; next.fsm.Index() <= last && at > last+2 { // raft's own entry and NewTerm
-				t.Fatalf("the log goes to %d when %d of %d are applied", at, next.fsm.Index(), last)
+			if at := next.Status().LastIndex; next.fsm.Index() <= last && at > last+2 { // the Raft no-op entry and NewTerm
+				t.Fatalf("the log grew to %d with only %d of %d entries applied", at, next.fsm.Index(), last)
 			}
 			if st, err := next.Read(c.timeout(time.Millisecond), Linearizable); err == nil && next.fsm.Index() < last {
-				t.Fatalf("answers a read at revision %d", st.Revision())
+				t.Fatalf("served a read at revision %d", st.Revision())
 			}
 			time.Sleep(time.Millisecond)
 		}
-		if took := time.Since(began); took < 2*time.Second {
-			t.Errorf("all was applied after %s: the test proves nothing", took)
+		if took := time.Since(startedAt); took < 2*time.Second {
+			t.Errorf("the backlog was applied after only %s, so the test is inconclusive", took)
 		}
 		delay.Store(0)
 		if l := c.leaderExcept(first); l != next {
-			t.Errorf("%s leads, not %s, which was elected", l.cfg.ID, next.cfg.ID)
+			t.Errorf("the leader is %s, but %s was elected", l.cfg.ID, next.cfg.ID)
 		}
 		c.until("the task proposed its marker", func() bool { return next.marker.Load().revision > 0 })
 		c.net.HealAll()
 		c.converge()
 		if _, ok := next.fsm.State().KeyValue(fmt.Sprint("backlog", 49)); !ok {
-			t.Error("the backlog is not there")
+			t.Error("the backlog entries are missing")
 		}
 	})
 }

@@ -15,9 +15,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// BenchmarkSubmit puts keys at the leader of three nodes that run in this process, over
-// TCP and on real disks. It reports puts per second, and the processor time of all
-// three nodes per put.
+// BenchmarkSubmit puts keys on the leader of a three-node, in-process cluster that uses TCP and
+// real disks. It reports puts per second and the combined CPU time of all nodes per put.
 func BenchmarkSubmit(b *testing.B) {
 	for _, callers := range []int{1, 32, 256} {
 		b.Run(fmt.Sprint(callers, "-callers"), func(b *testing.B) {
@@ -25,7 +24,7 @@ func BenchmarkSubmit(b *testing.B) {
 			value := make([]byte, 64)
 			var next atomic.Int64
 			var wg sync.WaitGroup
-			used := processorTime(b)
+			used := cpuTime(b)
 			b.ResetTimer()
 			for range callers {
 				wg.Go(func() {
@@ -41,13 +40,13 @@ func BenchmarkSubmit(b *testing.B) {
 			wg.Wait()
 			b.StopTimer()
 			b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "puts/s")
-			b.ReportMetric(float64((processorTime(b)-used).Nanoseconds())/1000/float64(b.N), "cpu-us/put")
+			b.ReportMetric(float64((cpuTime(b)-used).Nanoseconds())/1000/float64(b.N), "cpu-us/put")
 		})
 	}
 }
 
-// BenchmarkRead reads linearizably at the leader and at a follower of such nodes. It
-// reports reads per second, and the processor time of all three nodes per read.
+// BenchmarkRead performs linearizable reads on the leader and on a follower of the same kind of
+// cluster. It reports reads per second and the combined CPU time of all nodes per read.
 func BenchmarkRead(b *testing.B) {
 	for _, callers := range []int{1, 32} {
 		for _, at := range []string{"leader", "follower"} {
@@ -59,7 +58,7 @@ func BenchmarkRead(b *testing.B) {
 				var left atomic.Int64
 				left.Store(int64(b.N))
 				var wg sync.WaitGroup
-				used := processorTime(b)
+				used := cpuTime(b)
 				b.ResetTimer()
 				for range callers {
 					wg.Go(func() {
@@ -74,7 +73,7 @@ func BenchmarkRead(b *testing.B) {
 				wg.Wait()
 				b.StopTimer()
 				b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "reads/s")
-				b.ReportMetric(float64((processorTime(b)-used).Nanoseconds())/1000/float64(b.N), "cpu-us/read")
+				b.ReportMetric(float64((cpuTime(b)-used).Nanoseconds())/1000/float64(b.N), "cpu-us/read")
 			})
 		}
 	}
@@ -125,8 +124,8 @@ func benchNodes(b *testing.B) (leader, follower *Node) {
 	return nil, nil
 }
 
-// processorTime is the processor time that this process has used.
-func processorTime(b *testing.B) time.Duration {
+// cpuTime returns the CPU time that this process has used.
+func cpuTime(b *testing.B) time.Duration {
 	b.Helper()
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {

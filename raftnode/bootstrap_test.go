@@ -13,7 +13,7 @@ import (
 	"github.com/stavedb/stave/internal/memnet"
 )
 
-// emptyCluster has no nodes yet.
+// emptyCluster returns a cluster with no nodes.
 func emptyCluster(t *testing.T) *cluster {
 	c := &cluster{
 		t: t, dir: t.TempDir(), net: memnet.New(), nodes: map[string]*Node{},
@@ -23,8 +23,8 @@ func emptyCluster(t *testing.T) *cluster {
 	return c
 }
 
-// The initial members begin one cluster whatever the order and delay of their starts,
-// and not before all of them run.
+// The initial members bootstrap a single cluster regardless of the order and timing of their
+// starts, and only once all of them are running.
 func TestOpen_AllOrders(t *testing.T) {
 	for _, order := range [][]string{{"n1", "n2", "n3"}, {"n1", "n3", "n2"}, {"n2", "n1", "n3"}, {"n2", "n3", "n1"}, {"n3", "n1", "n2"}, {"n3", "n2", "n1"}} {
 		t.Run(strings.Join(order, ","), func(t *testing.T) {
@@ -39,7 +39,7 @@ func TestOpen_AllOrders(t *testing.T) {
 						synctest.Wait()
 						for _, ch := range opening {
 							if len(ch) > 0 {
-								t.Errorf("%v: a cluster began without %s", order, id)
+								t.Errorf("%v: the cluster was bootstrapped without %s", order, id)
 							}
 						}
 					}
@@ -55,8 +55,8 @@ func TestOpen_AllOrders(t *testing.T) {
 	}
 }
 
-// A voter whose directory was emptied is refused with the commands that replace it.
-// After it was removed, added and promoted it takes part again.
+// A voter whose directory was wiped is rejected, and the error lists the commands that replace it.
+// It participates again after it is removed, added and promoted.
 func TestOpen_WipedVoter(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -69,7 +69,7 @@ func TestOpen_WipedVoter(t *testing.T) {
 		}
 		_, err := Open(c.timeout(30*time.Second), c.config(id))
 		if !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "cluster remove "+id) || !strings.Contains(err.Error(), "cluster add "+id) {
-			t.Fatalf("open with an emptied directory: %v", err)
+			t.Fatalf("open with a wiped directory: %v", err)
 		}
 		l := c.leader()
 		if err := l.RemoveMember(c.timeout(10*time.Second), id); err != nil {
@@ -85,10 +85,10 @@ func TestOpen_WipedVoter(t *testing.T) {
 			t.Fatal(err)
 		}
 		if c.leader() != n {
-			t.Error("the node that came back cannot lead")
+			t.Error("the re-added node cannot become leader")
 		}
 		c.propose(n, catalog.CreateDatabase{Name: "after"})
-		// The other nodes still know its new directory after they were reopened.
+		// The other nodes still recognize its new directory after they restart.
 		for other := range c.peers {
 			if other != id {
 				c.stop(other)
@@ -100,8 +100,7 @@ func TestOpen_WipedVoter(t *testing.T) {
 	})
 }
 
-// A node refuses the directory of another node, another cluster or another log store,
-// and a directory in use.
+// Open rejects a directory that is in use or that belongs to another node, cluster or log store.
 func TestOpen_ForeignDirectory(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -127,8 +126,8 @@ func TestOpen_ForeignDirectory(t *testing.T) {
 	})
 }
 
-// A node outside the initial cluster waits, reports for what it waits, and never
-// begins a cluster.
+// A node that is not in the initial cluster waits, reports what it is waiting for, and never
+// bootstraps a cluster.
 func TestOpen_JoinWaitsForAdd(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -144,14 +143,14 @@ func TestOpen_JoinWaitsForAdd(t *testing.T) {
 	})
 }
 
-// Clients can find a leader from its first answer on: the state at the beginning of a
-// term has the addresses of its leader.
+// Clients can locate a leader as soon as it serves, because the state at the start of a term
+// contains the leader's addresses.
 func TestOpen_LeaderIsFound(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		if m, ok := l.fsm.State().Member(l.cfg.ID); !ok || m.APIAddr != l.cfg.APIAddr {
-			t.Errorf("%s leads with the addresses %+v", l.cfg.ID, m)
+			t.Errorf("leader %s has addresses %+v", l.cfg.ID, m)
 		}
 	})
 }

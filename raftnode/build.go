@@ -5,14 +5,14 @@ import (
 	"runtime/debug"
 )
 
-// Build identifies the program, either stave or a program that embeds a node: the version
-// of its main module, its commit and the time of that commit. Unknown fields are
-// "unknown".
+// Build identifies the running binary, which is either stave or an application that embeds a node.
+// It contains the version of the main module, the commit, and the commit time. Unknown fields are
+// set to "unknown".
 type Build struct {
 	Version, Commit, Date string
 }
 
-// ReadBuild returns the build of this program.
+// ReadBuild returns the build information of the running binary.
 func ReadBuild() Build {
 	const unknown = "unknown"
 	b := Build{unknown, unknown, unknown}

@@ -9,11 +9,11 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A client expires when it has sent no command for its time to live. One sweep ends
-// many clients, and time without a leader does not count.
+// A client expires if it sends no command for its TTL. One sweep expires many clients, and time
+// without a leader does not count.
 func TestNode_ClientsExpire(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow under the race detector")
 	}
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -38,14 +38,15 @@ func TestNode_ClientsExpire(t *testing.T) {
 			t.Errorf("%d clients after a minute without a leader, want %d", n, short+1)
 		}
 		time.Sleep(30 * time.Second)
-		if n := c.leader().fsm.State().Counts().Clients; n == 0 || n > 5 { // the client with the long time to live, and those of nodes
+		if n := c.leader().fsm.State().Counts().Clients; n == 0 || n > 5 { // the long-TTL client and the nodes' own clients
 			t.Errorf("%d clients are left", n)
 		}
 	})
 }
 
-// The context of a caller ends while its command is replicated, with the error of another call as its cause. The
-// command takes effect, so that Propose does not return an error that says that nothing was changed.
+// The caller's context is canceled during replication, with another call's error as the cause.
+// Because the command takes effect, Propose must not return an error that implies that nothing was
+// changed.
 func TestNode_Propose_CauseOfContext(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)

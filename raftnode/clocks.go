@@ -10,32 +10,35 @@ import (
 )
 
 const (
-	// maxClockOffset is how far the wall clock of the leader may be from the median of the voters before that is
-	// reported.
+	// maxClockOffset is how far the leader's wall clock may differ from the voters' median before a
+	// health issue is reported.
 	maxClockOffset = 10 * time.Minute
-	// maxClockGap is the longest time between two readings of the clock that counts for leases. Half a second is
-	// usual; a longer gap means that the process was suspended.
+	// maxClockGap is the longest gap between two clock readings that still advances the lease
+	// clock. Readings are normally half a second apart, so a longer gap means that the process was
+	// suspended.
 	maxClockGap = 2 * expireInterval
 )
 
-// termClock is the clock of one term. It continues from the clocks in the state.
+// termClock is the leader's clock for one term. It resumes from the clocks recorded in the state.
 type termClock struct {
 	clock Clock
 	mu    sync.Mutex
 	seen  time.Duration // monotonic time of the last reading
-	// lease is the clock on which leases end. It counts only time in which this node ran: after the machine was
-	// suspended, no lease has ended that its holder could not renew. It never runs ahead of real time.
+	// lease is the lease clock, which determines when leases expire. It advances only while this
+	// node is running, so suspending the machine does not expire leases that their holders had no
+	// chance to renew. It never runs faster than real time.
 	lease time.Duration
-	// wall is the median of the voters' wall clocks at the last comparison plus the monotonic time since then,
-	// as Unix time. One wrong clock does not change it. Wrong clocks at a majority do; catalog.Clocks then
-	// delays deletions, so that the clocks can be corrected.
+	// wall is the cluster time as Unix time: the median of the voters' wall clocks at the last
+	// comparison, plus the monotonic time elapsed since then. A single incorrect clock does not
+	// affect it. If a majority of the clocks are incorrect, catalog.Clocks delays deletions to give
+	// the operator time to correct them.
 	wall   time.Duration
-	offset time.Duration // of this node's wall clock from the median
+	offset time.Duration // offset of this node's wall clock from the median
 }
 
 func newTermClock(c Clock, state catalog.Clocks) *termClock {
 	t := &termClock{clock: c, seen: c.Monotonic(), lease: time.Duration(state.Lease) * time.Millisecond, wall: time.Duration(state.Wall) * time.Millisecond}
-	if state.Wall == 0 { // a new cluster has no time yet
+	if state.Wall == 0 { // a new cluster has not recorded a time yet
 		t.wall = time.Duration(c.Wall().UnixNano())
 	}
 	return t
@@ -69,8 +72,9 @@ func (t *termClock) ahead() time.Duration {
 	return t.offset
 }
 
-// fault describes the fault of this node's wall clock; empty if there is none.
-func (t *termClock) fault() string {
+// offsetWarning returns a warning if this node's wall clock is too far from the median, and an
+// empty string otherwise.
+func (t *termClock) offsetWarning() string {
 	off := t.ahead()
 	if off.Abs() <= maxClockOffset {
 		return ""
@@ -79,12 +83,12 @@ func (t *termClock) fault() string {
 	if off < 0 {
 		direction = "behind"
 	}
-	return fmt.Sprintf("the wall clock of this leader is %s %s the median of the voters, by which the cluster goes: set it right",
+	return fmt.Sprintf("the leader's wall clock is %s %s the cluster time (the median of the voters' clocks); correct the clock on this node",
 		off.Abs().Round(time.Second), direction)
 }
 
-// compareClocks compares the wall clock of the leader with those of the voters that answered. It does nothing
-// unless more than half of all voters answered.
+// compareClocks compares the leader's wall clock with the clocks of the voters that responded. It
+// does nothing unless a quorum responded.
 func (n *Node) compareClocks(l *leadership, members []memberReport) {
 	voters := 0
 	var offsets []time.Duration
@@ -99,21 +103,21 @@ func (n *Node) compareClocks(l *leadership, members []memberReport) {
 	if len(offsets) <= voters/2 {
 		return
 	}
-	before := l.clock.fault()
-	// expected is how far this node's clock is ahead of the time of the term.
+	before := l.clock.offsetWarning()
+	// expected is how far this node's clock is ahead of the term's current wall time.
 	_, wall := l.clock.now()
 	expected := n.cfg.Clock.Wall().Sub(time.UnixMilli(int64(wall)))
 	l.clock.setOffset(medianOffset(offsets, expected))
-	switch after := l.clock.fault(); {
+	switch after := l.clock.offsetWarning(); {
 	case after != "" && before == "":
-		n.log.Warn("wall clock is wrong", "reason", after)
+		n.log.Warn("wall clock differs from the cluster time", "reason", after)
 	case after == "" && before != "":
-		n.log.Info("wall clock is near the others' again")
+		n.log.Info("wall clock is back in sync with the cluster time")
 	}
 }
 
-// medianOffset returns the median of offsets. Of two middle values it returns the one nearer to expected,
-// because two clocks alone do not show which of them is wrong.
+// medianOffset returns the median of offsets. If there are two middle values, it returns the one
+// closer to expected, because two clocks alone cannot show which one is wrong.
 func medianOffset(offsets []time.Duration, expected time.Duration) time.Duration {
 	slices.Sort(offsets)
 	low, high := offsets[(len(offsets)-1)/2], offsets[len(offsets)/2]

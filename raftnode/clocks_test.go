@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// jumpClock is a wall clock that can be set.
+// jumpClock is a Clock whose wall time can be changed.
 type jumpClock struct {
 	origin time.Time
 	ahead  atomic.Int64
@@ -43,10 +43,9 @@ func TestMedianOffset(t *testing.T) {
 	}
 }
 
-// When the wall clock of a leader jumps, before or while it leads, the cluster's time
-// still follows the monotonic clock: no partition is dropped or created early. Health
-// reports the jump until the clock is right again. The clock of another node has no
-// effect.
+// If a node's wall clock jumps before or while it is leader, the cluster time still follows the
+// monotonic clock, so no partition is dropped or created early. The jump is reported as a health
+// issue until the clock is corrected. A follower's clock has no effect.
 func TestNode_ClockJump(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		clocks := map[string]*jumpClock{}
@@ -74,15 +73,15 @@ func TestNode_ClockJump(t *testing.T) {
 			l := c.leader()
 			c.propose(l, catalog.PutKV{Key: "k"})
 			if off := time.Until(time.UnixMilli(int64(l.fsm.State().Cluster().Wall))); off.Abs() > 2*time.Second {
-				t.Errorf("%s: the time of the state is %s off", when, off)
+				t.Errorf("%s: the cluster time is off by %s", when, off)
 			}
 			if got := partitions(); !slices.Equal(got, want) {
 				t.Errorf("%s: partitions %v, want %v", when, got, want)
 			}
-			told := slices.ContainsFunc(l.Status().Health, func(h HealthIssue) bool {
+			returned := slices.ContainsFunc(l.Status().Health, func(h HealthIssue) bool {
 				return h.Code == "CLOCK_JUMP" && strings.Contains(h.Message, "720h0m0s")
 			})
-			if told != jumped {
+			if returned != jumped {
 				t.Errorf("%s: health %v", when, l.Status().Health)
 			}
 			if l.leading().clock.ahead().Abs() > maxClockOffset != jumped {
@@ -101,7 +100,7 @@ func TestNode_ClockJump(t *testing.T) {
 		clocks[l.cfg.ID].ahead.Store(-int64(month))
 		check("it jumped back by two months", true)
 		clocks[l.cfg.ID].ahead.Store(0)
-		check("it was set right", false)
+		check("the clock was corrected", false)
 
 		clocks[f.cfg.ID].ahead.Store(int64(month))
 		if err := l.TransferLeadership(t.Context(), f.cfg.ID); err != nil {
@@ -110,14 +109,14 @@ func TestNode_ClockJump(t *testing.T) {
 		c.propose(c.leader(), catalog.PutKV{Key: "first"})
 		check("a node with a wrong clock was elected", true)
 		if time.Since(begin) > time.Hour {
-			t.Error("the test took long enough for partitions to come")
+			t.Error("the test ran long enough for new partitions to become due")
 		}
 	})
 }
 
-// Wrong clocks at a majority do no lasting damage once they are corrected: no
-// partition is dropped as too old, the partitions of the next days are created, and a
-// partition that was dropped manually can be created again.
+// Incorrect clocks on a majority of the nodes do no permanent harm once they are corrected. No
+// partition is dropped as expired, the partitions for the following days are created, and a
+// manually dropped partition can be created again.
 func TestNode_MajorityOfClocksWrong(t *testing.T) {
 	for _, wrong := range []int{2, 3} {
 		t.Run(fmt.Sprint(wrong, " of 3"), func(t *testing.T) {
@@ -147,7 +146,7 @@ func TestNode_MajorityOfClocksWrong(t *testing.T) {
 					_, ok := st.Partition(tb.ID, name)
 					return ok
 				}
-				c.until("today's partition is there", func() bool { return has(day(0)) })
+				c.until("today's partition exists", func() bool { return has(day(0)) })
 				c.propose(c.leader(), create(day(-3)))
 
 				set(400 * 24 * time.Hour)
@@ -161,16 +160,16 @@ func TestNode_MajorityOfClocksWrong(t *testing.T) {
 				}
 				c.propose(c.leader(), create(day(-2)))
 				if off := time.Until(time.UnixMilli(int64(c.leader().fsm.State().Cluster().Wall))); off.Abs() > time.Second {
-					t.Errorf("the time of the state is %s off", off)
+					t.Errorf("the cluster time is off by %s", off)
 				}
 			})
 		})
 	}
 }
 
-// An outage looks like a clock jump and delays drops by age. They resume when the
-// delay is over; until then status reports the reason.
-func TestNode_DropsHeldAfterOutage(t *testing.T) {
+// An outage looks like a clock jump and suspends age-based drops. The status reports the reason
+// until they resume.
+func TestNode_DropsDelayedAfterOutage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		clock := &jumpClock{origin: time.Now()}
 		c := newCluster(t, 1, useClock(clock))
@@ -181,22 +180,22 @@ func TestNode_DropsHeldAfterOutage(t *testing.T) {
 			tb, _ := st.Table("d.t")
 			return st.PartitionCount(tb.ID)
 		}
-		c.until("a partition is there", func() bool { return count() == 1 })
+		c.until("a partition exists", func() bool { return count() == 1 })
 		id := c.leader().cfg.ID
 		c.kill(id)
 		time.Sleep(5 * time.Hour)
 		c.start(id)
-		c.until("the present partition is there", func() bool { return count() == 2 })
+		c.until("the current partition exists", func() bool { return count() == 2 })
 		time.Sleep(2 * time.Minute)
 		if n := count(); n != 2 {
-			t.Errorf("%d partitions after an outage, want the old one and the present one", n)
+			t.Errorf("%d partitions after an outage, want the old one and the current one", n)
 		}
-		if h := c.leader().Status().Health; len(h) != 1 || h[0].Code != "CLOCK_JUMP" || !strings.Contains(h[0].Message, "nothing is deleted by age") {
+		if h := c.leader().Status().Health; len(h) != 1 || h[0].Code != "CLOCK_JUMP" || !strings.Contains(h[0].Message, "age-based deletion is suspended") {
 			t.Errorf("health is %v", h)
 		}
 
 		l := c.leader().leading()
-		synctest.Wait() // now the delay passes, on both clocks at once
+		synctest.Wait() // now advance both clocks past the delay
 		clock.ahead.Add(int64(catalog.AgeHold) * int64(time.Millisecond))
 		l.clock.setOffset(0)
 		l.clock.mu.Lock()
@@ -204,7 +203,7 @@ func TestNode_DropsHeldAfterOutage(t *testing.T) {
 		l.clock.mu.Unlock()
 		time.Sleep(2 * autoPartitionInterval)
 		if n, h := count(), c.leader().Status().Health; n != 1 || len(h) != 0 {
-			t.Errorf("%d partitions after the hold, want the present one; health is %v", n, h)
+			t.Errorf("%d partitions after the delay, want only the current one; health is %v", n, h)
 		}
 	})
 }

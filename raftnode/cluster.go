@@ -11,11 +11,9 @@ import (
 	"github.com/stavedb/stave/snapshots"
 )
 
-// Membership changes are made at the leader; elsewhere they fail with
-// ErrNotLeader.
+// Membership changes must be made on the leader. Other nodes reject them with ErrNotLeader.
 
-// requireLeader returns the term in which this node serves as leader, or an error if it does
-// not.
+// requireLeader returns this node's current leadership, or an error if it is not serving as leader.
 func (n *Node) requireLeader() (*leadership, error) {
 	if err := n.Err(); err != nil {
 		return nil, err
@@ -27,16 +25,17 @@ func (n *Node) requireLeader() (*leadership, error) {
 	return l, nil
 }
 
-// AddMember adds a node as non-voter. The node must run at the raft address and answer with
-// the id. It takes part once it learns that it was added. Adding a member again at its
-// address changes nothing. A known id with another data directory is refused: remove the
-// member first.
+// AddMember adds a node as a non-voter. The node must be running at raftAddr and must identify
+// itself as id. It starts participating once it learns that it has been added.
+//
+// Adding an existing member at the same address has no effect. A known ID with a different data
+// directory is rejected; remove the member first.
 func (n *Node) AddMember(ctx context.Context, id, raftAddr string) error {
 	if _, err := n.requireLeader(); err != nil {
 		return err
 	}
 	if !validID.MatchString(id) {
-		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("node id %q: want 1 to 64 letters, digits, '.', '_' or '-'", id)}
+		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("invalid node ID %q: must be 1 to 64 letters, digits, '.', '_' or '-'", id)}
 	}
 	if err := checkAdvertised("raft address", raftAddr); err != nil {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
@@ -47,20 +46,21 @@ func (n *Node) AddMember(ctx context.Context, id, raftAddr string) error {
 // catchUpTimeout is how long a promotion waits for the node to catch up.
 const catchUpTimeout = 5 * time.Second
 
-// PromoteMember makes a non-voter a voter. The node must have announced itself and applied
-// everything that the leader had applied at the time of the call. Otherwise the next failure
-// could leave a majority that has to wait for this node. PromoteMember waits five seconds for
-// that: ErrUnavailable says that the node does not answer or has not announced itself, and
-// ErrBusy that it is still catching up.
+// PromoteMember promotes a non-voter to voter. The node must have announced itself and applied
+// everything that the leader had applied at the time of the call. Otherwise, the next failure could
+// leave a quorum that has to wait for this node (Raft dissertation, section 4.2.1).
+//
+// PromoteMember waits up to five seconds for these conditions. It returns ErrUnavailable if the
+// node does not respond or has not announced itself, and ErrBusy if the node is still catching up.
 func (n *Node) PromoteMember(ctx context.Context, id string) error {
 	l, err := n.requireLeader()
 	if err != nil {
 		return err
 	}
 	if m, known := n.replica.Member(id); !known || m.Voter {
-		return n.callError(n.replica.PromoteMember(id)) // an error if it is unknown
+		return n.callError(n.replica.PromoteMember(id)) // fails if the member is unknown
 	}
-	// The node's disk may have failed since the last entry: the node must store another one
+	// The node's disk may have failed since the last entry, so require it to store a new entry
 	// first.
 	if _, err := n.proposeFenced(ctx, l, catalog.Checksum{}); err != nil {
 		return err
@@ -71,15 +71,15 @@ func (n *Node) PromoteMember(ctx context.Context, id string) error {
 	return n.callError(n.replica.PromoteMember(id))
 }
 
-// caughtUp waits until a member has applied everything that this node has applied now, and
-// has announced itself.
+// caughtUp waits until a member has announced itself and has applied everything that this node had
+// applied at the time of the call.
 func (n *Node) caughtUp(ctx context.Context, id string) error {
 	want := n.fsm.Index()
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout+n.replica.Slack())
 	defer cancel()
-	var last MemberAnswer
+	var last MemberProgress
 	for {
-		a := n.AskMembers(ctx)[id]
+		a := n.QueryMembers(ctx)[id]
 		if a.Reachable {
 			last = a
 		}
@@ -94,7 +94,7 @@ func (n *Node) caughtUp(ctx context.Context, id string) error {
 		case err != nil:
 			return err
 		case !last.Reachable:
-			return unavailable("node %s does not answer", id)
+			return unavailable("node %s is not responding", id)
 		case applied:
 			return unavailable("node %s has not announced itself yet", id)
 		}
@@ -105,9 +105,10 @@ func (n *Node) caughtUp(ctx context.Context, id string) error {
 	}
 }
 
-// RemoveMember takes a node out of the cluster. After an error it can be called again to
-// finish the removal. A leader cannot remove itself: it hands leadership over and returns a
-// *NotLeaderError that names the new leader, which can remove it.
+// RemoveMember removes a node from the cluster. If it fails, call it again to complete the removal.
+//
+// A leader cannot remove itself. Instead, it transfers leadership and returns a *NotLeaderError
+// that identifies the new leader, which can then remove it.
 func (n *Node) RemoveMember(ctx context.Context, id string) error {
 	l, err := n.requireLeader()
 	if err != nil {
@@ -118,30 +119,30 @@ func (n *Node) RemoveMember(ctx context.Context, id string) error {
 	case known && len(members) == 1:
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "node " + id + " is the only member"}
 	case known && id == n.cfg.ID && len(consensus.Voters(members)) == 1:
-		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "node " + id + " is the only voter: promote another one first"}
+		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "node " + id + " is the only voter; promote another member first"}
 	case known && id == n.cfg.ID:
 		if err := n.TransferLeadership(ctx, ""); err != nil && n.leading() == l {
-			return unavailable("node %s leads and cannot hand leadership over before it is removed: %s", id, err)
+			return unavailable("cannot remove node %s: it is the leader and the leadership transfer failed: %s", id, err)
 		}
 		return n.notLeader()
 	}
-	// An interrupted removal leaves only the member's record in the state.
+	// After an interrupted removal, only the member record in the state remains.
 	if _, left := n.fsm.State().Member(id); known || !left {
 		if err := n.replica.RemoveMember(id); err != nil {
 			return n.callError(err)
 		}
 	}
 	_, err = n.proposeFenced(ctx, l, catalog.ForgetMember{NodeID: id})
-	n.nextChanges.Store(nil) // it may name this member
+	n.nextChanges.Store(nil) // it may refer to this member
 	if err != nil && known {
 		return partlyApplied("node %s was removed, but its member record may remain; repeat the removal: %s", id, err)
 	}
 	return err
 }
 
-// TransferLeadership hands leadership to the voter id or, if id is empty, to the first voter
-// that has every entry. When it returns nil, that voter leads. It serves once it has opened
-// its term.
+// TransferLeadership transfers leadership to the voter with the given ID or, if id is empty, to the
+// first voter that has every log entry (Raft dissertation, section 3.10). When it returns nil, that
+// voter is the leader. The new leader serves requests once it has opened its term.
 func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 	if _, err := n.requireLeader(); err != nil || id == n.cfg.ID {
 		return err
@@ -149,18 +150,19 @@ func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 	return n.callError(n.replica.TransferLeadership(ctx, id))
 }
 
-// Snapshot reads the state at a level, writes a snapshot of it to w and returns it. The
-// context bounds the read, not the writing. Without a majority only Stale and AtLeast work.
-// They write what this node has applied, which is nearly everything that is left if all other
-// voters are lost. A node that was restarted without a majority has not applied the end of
-// its log and returns ErrUnavailable: use ReplayDir, which includes it. Other errors are those
-// of Read and of w.
-func (n *Node) Snapshot(ctx context.Context, level Level, w io.Writer) (*catalog.State, error) {
-	if from, to := n.replica.Unapplied(); to > 0 && level.kind != levelLinearizable {
-		return nil, unavailable("the state of node %s lacks entries %d to %d of its log, which may be acknowledged writes, until there is a leader; "+
-			"if there will be none, stop the node, and 'stave snapshot save FILE --data-dir %s' writes them as well", n.cfg.ID, from, to, n.cfg.Dir)
+// Snapshot reads the state with the given consistency, writes a snapshot of it to w, and returns
+// the state. The context applies to the read but not to the write.
+//
+// Without a quorum, only Stale and AtLeast succeed. They write what this node has applied, which is
+// nearly all the data that remains if every other voter is lost. A node that was restarted without
+// a quorum has not applied the tail of its log and returns ErrUnavailable; use ReplayDir, which
+// includes the tail. All other errors come from Read or w.
+func (n *Node) Snapshot(ctx context.Context, consistency Consistency, w io.Writer) (*catalog.State, error) {
+	if from, to := n.replica.Unapplied(); to > 0 && consistency.kind != kindLinearizable {
+		return nil, unavailable("node %s cannot apply log entries %d to %d, which may be acknowledged writes, until a leader is elected; "+
+			"if the quorum is permanently lost, stop the node and run 'stave snapshot save FILE --data-dir %s' to include them", n.cfg.ID, from, to, n.cfg.Dir)
 	}
-	st, err := n.Read(ctx, level)
+	st, err := n.Read(ctx, consistency)
 	if err != nil {
 		return nil, err
 	}

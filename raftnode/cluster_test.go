@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/internal/memnet"
 )
 
-// cluster is a set of nodes over a network in memory. Inside a synctest bubble
-// its elections take no real time.
+// cluster is a set of nodes connected by an in-memory network. Inside a synctest bubble, its
+// elections take no real time.
 type cluster struct {
 	t     *testing.T
 	dir   string
@@ -87,7 +87,7 @@ func (c *cluster) start(id string) *Node {
 	return n
 }
 
-// leader waits for a node that leads.
+// leader waits for a leader and returns it.
 func (c *cluster) leader() *Node {
 	c.t.Helper()
 	return c.leaderExcept("")
@@ -123,7 +123,7 @@ func (c *cluster) followers() []*Node {
 	return out
 }
 
-// isolate cuts a node from all others, both ways.
+// isolate partitions a node from all others in both directions.
 func (c *cluster) isolate(id string) {
 	for other := range c.peers {
 		if other != id {
@@ -159,7 +159,7 @@ func (c *cluster) converge() {
 		time.Sleep(10 * time.Millisecond)
 	}
 	if diff != "" {
-		c.t.Fatalf("states did not become equal: %s", diff)
+		c.t.Fatalf("states did not converge: %s", diff)
 	}
 	for id, n := range c.nodes {
 		if err := n.fsm.State().Check(); err != nil {
@@ -183,12 +183,12 @@ func (c *cluster) difference() string {
 
 func isCode(err error, code catalog.Code) bool { return errors.Is(err, code) }
 
-// caughtUp waits until a node has applied what another node has applied now.
+// caughtUp waits until n has applied everything that the other node has applied so far.
 func (c *cluster) caughtUp(n, with *Node) {
 	c.t.Helper()
 	want := with.fsm.Index()
 	if _, err := n.fsm.Wait(c.timeout(time.Minute), want); err != nil {
-		c.t.Fatalf("%s does not get to index %d: %v; %+v", n.cfg.ID, want, err, n.Status())
+		c.t.Fatalf("%s did not reach index %d: %v; %+v", n.cfg.ID, want, err, n.Status())
 	}
 }
 
@@ -197,7 +197,7 @@ func (c *cluster) until(what string, holds func() bool) {
 	c.t.Helper()
 	for deadline := time.Now().Add(30 * time.Second); !holds(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			c.t.Fatalf("not within 30 s: %s", what)
+			c.t.Fatalf("timed out after 30s waiting until %s", what)
 		}
 	}
 }
@@ -213,14 +213,14 @@ func (c *cluster) join(id string) *Node {
 	return c.take(ch)
 }
 
-// opened is the result of opening a node alongside the test.
+// opened is the result of opening a node in the background.
 type opened struct {
 	id  string
 	n   *Node
 	err error
 }
 
-// opening opens a node alongside the test, which must pass the channel to take.
+// opening opens a node in the background. The test must pass the returned channel to take.
 func (c *cluster) opening(id string) <-chan opened {
 	ch := make(chan opened, 1)
 	cfg := c.config(id)

@@ -2,27 +2,21 @@ package raftnode
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/fsm"
-	"github.com/stavedb/stave/snapshots"
 )
 
 const (
-	// A leader writes a checksum marker after checksumEvery revisions, and after
-	// checksumInterval if the state changed.
+	// The leader writes a checksum marker every checksumEvery revisions, and also after
+	// checksumInterval if the state has changed.
 	checksumEvery    = 1000
 	checksumInterval = 10 * time.Minute
 )
 
-// divergence is why a node is fenced: its state at a checksum marker differs from the state
-// of more than half of all voters.
+// divergence records why a node is fenced: its state at a checksum marker differs from the state of
+// a majority of the voters.
 type divergence struct {
 	revision    catalog.Revision
 	own, agreed uint64
@@ -32,52 +26,9 @@ func (d *divergence) err() error {
 	return &catalog.Error{Code: catalog.ErrDiverged, Message: d.String()}
 }
 
-// String names the revision and both hashes.
+// String reports the revision and both hashes.
 func (d *divergence) String() string {
-	return fmt.Sprintf("state at revision %d has hash %016x here and %016x at a majority of the voters", d.revision, d.own, d.agreed)
-}
-
-// machine adapts the state machine for the replica.
-type machine struct {
-	*fsm.FSM
-	n *Node
-}
-
-// Restore implements raft.FSM. It returns the errors that Open documents.
-func (m *machine) Restore(source io.ReadCloser) error {
-	err := m.FSM.Restore(source)
-	m.n.forwarded.skipped()
-	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, snapshots.ErrLevel):
-		return fmt.Errorf("%w: %w", ErrOldBuild, err)
-	default:
-		return fmt.Errorf("%w: %w", ErrCorrupt, err)
-	}
-}
-
-// ApplyBatch implements raft.BatchingFSM.
-func (m *machine) ApplyBatch(logs []*raft.Log) []any {
-	responses := m.apply(logs)
-	m.n.forwarded.applied(logs, responses, m.State().Cluster().Term)
-	return responses
-}
-
-func (m *machine) apply(logs []*raft.Log) []any {
-	if m.n.cfg.apply != nil {
-		return m.n.cfg.apply(m.FSM.ApplyBatch, logs)
-	}
-	return m.FSM.ApplyBatch(logs)
-}
-
-// Snapshot returns an error while the node is fenced: the node must not start from a
-// diverged state next time.
-func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
-	if d := m.n.diverged.Load(); d != nil {
-		return nil, d.err()
-	}
-	return m.FSM.Snapshot()
+	return fmt.Sprintf("state hash at revision %d is %016x on this node but %016x on a majority of the voters", d.revision, d.own, d.agreed)
 }
 
 // marker is the last checksum marker that this node applied.
@@ -99,8 +50,8 @@ func (n *Node) writeMarker(st *catalog.State, _ catalog.Clocks) (catalog.Command
 	return catalog.Checksum{}, false
 }
 
-// compareStates compares the state of this node with the others' at each marker. If it has
-// applied no marker since its start, it proposes one.
+// compareStates compares this node's state with that of the other members at each checksum marker.
+// If the node has not applied a marker since it started, it proposes one.
 func (n *Node) compareStates() {
 	var done catalog.Revision
 	for n.replica.Sleep(taskInterval) {
@@ -115,11 +66,11 @@ func (n *Node) compareStates() {
 	}
 }
 
-// compareAt fences this node if more than half of all voters had the same state at a marker
-// and this node had another one. It reports whether so many agree. A voter that does not
-// answer counts for no state.
+// compareAt fences this node if a majority of the voters had the same state at a marker and this
+// node's state was different. It reports whether such a majority exists. A voter that does not
+// respond is not counted toward any hash.
 func (n *Node) compareAt(rev catalog.Revision) bool {
-	votes, agreed, ok := count(n.askReports(n.replica.Context(), rev))
+	votes, agreed, ok := countHashes(n.queryReports(n.replica.Context(), rev))
 	if own, known := n.fsm.HashAt(rev); ok && known && own != agreed {
 		n.fence(&divergence{revision: rev, own: own, agreed: agreed})
 	}
@@ -127,16 +78,16 @@ func (n *Node) compareAt(rev catalog.Revision) bool {
 		n.split.Store(nil)
 		return ok
 	}
-	text := fmt.Sprintf("voters have %d different states at revision %d and none has a majority", len(votes), rev)
-	if n.split.Swap(&text) == nil {
-		n.log.Error("states differ and no majority agrees", "revision", rev, "hashes", len(votes))
+	message := fmt.Sprintf("voters have %d different states at revision %d, and no state has a majority", len(votes), rev)
+	if n.split.Swap(&message) == nil {
+		n.log.Error("voter states differ and none has a majority", "revision", rev, "hashes", len(votes))
 	}
 	return false
 }
 
-// count returns how many voters have each hash, and the hash that more than half of all
-// voters have.
-func count(reports []memberReport) (votes map[uint64]int, agreed uint64, ok bool) {
+// countHashes returns the number of voters that reported each hash, and the hash that a majority of
+// all voters agree on, if any.
+func countHashes(reports []memberReport) (votes map[uint64]int, agreed uint64, ok bool) {
 	voters := 0
 	votes = map[uint64]int{}
 	for _, r := range reports {
@@ -155,13 +106,12 @@ func count(reports []memberReport) (votes map[uint64]int, agreed uint64, ok bool
 	return votes, 0, false
 }
 
-// fence stops the node from serving reads and from standing for election. The node still
-// votes and acknowledges entries, because its log is intact. A leader hands leadership over
-// first. The node stays fenced until it is opened again, which rebuilds its state from a
-// snapshot and the log.
+// fence stops the node from serving reads and from campaigning. The node still votes and
+// acknowledges entries, because its log is intact. A leader transfers leadership first. The node
+// remains fenced until it is reopened, which rebuilds its state from a snapshot and the log.
 func (n *Node) fence(d *divergence) {
 	if n.diverged.CompareAndSwap(nil, d) {
-		n.log.Error("state differs from the majority's, node is fenced", "revision", d.revision, "hash", d.own, "majority_hash", d.agreed)
+		n.log.Error("state diverged from the majority; node is fenced", "revision", d.revision, "hash", d.own, "majority_hash", d.agreed)
 		n.replica.ForbidLeading()
 	}
 }

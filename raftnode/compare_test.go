@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// diverging makes the named node apply another command than all other nodes.
+// diverging makes the specified node apply a different command than the other nodes.
 func diverging(t *testing.T, bad *atomic.Pointer[string]) func(*Config) {
 	own, err := fsm.AppendEntry(nil, catalog.Envelope{}, catalog.PutKV{Key: "own", Value: []byte("x")})
 	if err != nil {
@@ -34,9 +34,9 @@ func diverging(t *testing.T, bad *atomic.Pointer[string]) func(*Config) {
 	}
 }
 
-// A node whose state differs from that of the majority fences itself, whether it leads
-// or not. It serves no reads and does not lead, but the cluster still uses its votes and
-// acknowledgements. Its health reports both hashes until its state has been rebuilt.
+// A node whose state diverges from the majority fences itself, whether or not it is the leader. It
+// serves no reads and cannot be leader, but the cluster still counts its votes and acknowledgments.
+// Its health reports both hashes until its state is rebuilt.
 func TestNode_DivergedIsFenced(t *testing.T) {
 	for _, leads := range []bool{true, false} {
 		t.Run(map[bool]string{true: "leader", false: "follower"}[leads], func(t *testing.T) {
@@ -48,7 +48,7 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 					bad = c.followers()[0]
 				}
 				c.propose(c.leader(), catalog.CreateDatabase{Name: "shop"})
-				time.Sleep(5 * time.Second) // announcements and the first marker
+				time.Sleep(5 * time.Second) // wait for the announcements and the first marker
 				c.converge()
 				name.Store(&bad.cfg.ID)
 				c.writeRaw(c.leader(), 3)
@@ -60,22 +60,22 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				if !hasHealth(bad, catalog.ErrDiverged.String()) {
 					t.Fatalf("health %v", bad.Status().Health)
 				}
-				for _, level := range []Level{Linearizable, Stale, AtLeast(1)} {
-					if _, err := bad.Read(c.timeout(time.Second), level); !errors.Is(err, catalog.ErrDiverged) {
+				for _, consistency := range []Consistency{Linearizable, Stale, AtLeast(1)} {
+					if _, err := bad.Read(c.timeout(time.Second), consistency); !errors.Is(err, catalog.ErrDiverged) {
 						t.Errorf("read at the fenced node: %v", err)
 					}
 				}
 				l = c.leader()
 				if l == bad {
-					t.Fatal("the fenced node leads")
+					t.Fatal("the fenced node is the leader")
 				}
 				for id, n := range c.nodes {
 					if n != bad && n.diverged.Load() != nil {
 						t.Errorf("%s is fenced, too", id)
 					}
 				}
-				// With another node down the cluster needs the acknowledgements of the
-				// fenced node, which cannot lead.
+				// With another node down, the cluster needs acknowledgments from the fenced node,
+				// which cannot be leader.
 				other := ""
 				for id, n := range c.nodes {
 					if n != bad && n != l {
@@ -90,14 +90,14 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				c.leader()
 				c.converge()
 				if h := bad.Status().Health; len(h) > 0 {
-					t.Errorf("health after building the state again: %v", h)
+					t.Errorf("health after rebuilding the state: %v", h)
 				}
 			})
 		})
 	}
 }
 
-// writeRaw writes without the node's session, which would notice the different result.
+// writeRaw bypasses the node's client session, which would notice the diverging result.
 func (c *cluster) writeRaw(n *Node, count int) {
 	c.t.Helper()
 	for range count {
@@ -107,7 +107,7 @@ func (c *cluster) writeRaw(n *Node, count int) {
 	}
 }
 
-func TestCount(t *testing.T) {
+func TestCountHashes(t *testing.T) {
 	a := func(hash uint64, voter, known bool) memberReport {
 		return memberReport{Member: consensus.Member{Voter: voter}, report: report{Hash: hash, HasHash: known}}
 	}
@@ -120,13 +120,13 @@ func TestCount(t *testing.T) {
 		{"all equal", []memberReport{a(1, true, true), a(1, true, true), a(1, true, true)}, 1, true},
 		{"two of three, one missing", []memberReport{a(1, true, true), a(1, true, true), a(0, true, false)}, 1, true},
 		{"one against one", []memberReport{a(1, true, true), a(2, true, true), a(0, true, false)}, 0, false},
-		{"one alone of three", []memberReport{a(1, true, true), a(0, true, false), a(0, true, false)}, 0, false},
+		{"one of three", []memberReport{a(1, true, true), a(0, true, false), a(0, true, false)}, 0, false},
 		{"two of four", []memberReport{a(1, true, true), a(1, true, true), a(2, true, true), a(2, true, true)}, 0, false},
 		{"non-voters do not count", []memberReport{a(1, true, true), a(0, true, false), a(0, true, false), a(1, false, true), a(1, false, true)}, 0, false},
 		{"single voter", []memberReport{a(7, true, true)}, 7, true},
 	}
 	for _, tt := range tests {
-		if _, got, ok := count(tt.reports); got != tt.want || ok != tt.ok {
+		if _, got, ok := countHashes(tt.reports); got != tt.want || ok != tt.ok {
 			t.Errorf("%s: %d %t, want %d %t", tt.name, got, ok, tt.want, tt.ok)
 		}
 	}

@@ -20,19 +20,19 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// Network is how a node reaches others: Listen and Dial. The default is TCP;
-// tests use one in memory. Connections must honour deadlines.
+// Network provides the Listen and Dial operations that connect a node to its peers. The default is
+// TCP; tests use an in-memory network. Connections must honor deadlines.
 type Network = raftnet.Network
 
-// Faults injects faults of the disk into the log and the stable store.
+// Faults injects disk faults into the log and the stable store.
 type Faults = raftlog.Faults
 
-// Clock is a node's source of time. Elections and timeouts of raft itself use the runtime's
-// clock.
+// Clock is a node's time source. Raft elections and timeouts do not use it; they use the Go
+// runtime's clock.
 type Clock interface {
-	// Wall is the wall clock; it may jump.
+	// Wall returns the wall-clock time, which may jump.
 	Wall() time.Time
-	// Monotonic is a clock that never jumps, from an arbitrary origin.
+	// Monotonic returns the time elapsed since an arbitrary origin. It never jumps.
 	Monotonic() time.Duration
 }
 
@@ -41,90 +41,94 @@ type systemClock struct{ origin time.Time }
 func (systemClock) Wall() time.Time            { return time.Now() }
 func (c systemClock) Monotonic() time.Duration { return time.Since(c.origin) }
 
-// Config identifies a node and specifies where it runs. ID, Dir, RaftAddr or RaftListener and, for a
-// new directory, InitialCluster are required; zero values of all other fields mean the default.
+// Config configures a node. ID, Dir, and either RaftAddr or RaftListener are required.
+// InitialCluster is also required if the directory is new. For all other fields, the zero value
+// selects the default.
 type Config struct {
-	// ID is the node's id, unique in the cluster forever: 1 to 64 letters,
-	// digits, '.', '_' and '-'.
+	// ID identifies the node and must be unique for the lifetime of the cluster. It consists of 1
+	// to 64 letters, digits, '.', '_' and '-'.
 	ID string
-	// Dir holds everything the node keeps. It belongs to one running node.
+	// Dir is the data directory, which contains all of the node's persistent data. Only one running
+	// node can use it at a time.
 	Dir string
-	// RaftAddr is the host:port to listen on for other nodes. With port 0 the system chooses
-	// a port, which also replaces port 0 in AdvertiseRaft and in the node's own entry of
-	// InitialCluster. Node.RaftAddr returns the result.
+	// RaftAddr is the host:port to listen on for peer traffic. If the port is 0, the system chooses
+	// one, which also replaces port 0 in AdvertiseRaft and in the node's own InitialCluster entry.
+	// Node.RaftAddr returns the resulting address.
 	RaftAddr string
 	// RaftListener, if set, is used instead of listening on RaftAddr, which defaults to the
 	// listener's address. Open takes ownership: the listener is closed when Open fails or the
 	// node is closed.
 	RaftListener net.Listener
-	// AdvertiseRaft is the host:port others reach RaftAddr at; default RaftAddr.
-	// An unspecified host such as 0.0.0.0 is refused.
+	// AdvertiseRaft is the host:port that other nodes use to reach this node. The default is
+	// RaftAddr. An unspecified host such as 0.0.0.0 is rejected.
 	AdvertiseRaft string
-	// APIAddr and HTTPAddr are where other processes reach the API of this
-	// node: clients learn the nodes of the cluster from them. Leave them empty if there is
-	// no server.
+	// APIAddr and HTTPAddr are the advertised addresses of this node's gRPC and HTTP APIs. Clients
+	// use them to discover the nodes of the cluster. Leave them empty if the node has no server.
 	APIAddr, HTTPAddr string
-	// InitialCluster maps the ids of the nodes that begin the cluster to their raft
-	// addresses; all of them must be given the same. A node that is not in the map joins a
-	// cluster of these nodes and never begins one.
+	// InitialCluster maps the IDs of the nodes that bootstrap the cluster to their Raft addresses.
+	// It must be identical on all of those nodes. A node that is not in the map joins their cluster
+	// and never bootstraps one.
 	InitialCluster map[string]string
-	// TLS is the node's certificate, see certs.Open. The raft port then takes only nodes of
-	// the same authority, and package stave protects its other ports with it too. The node reads
-	// changed files again while it runs.
+	// TLS contains the node's credentials; see certs.Open. If it is set, the Raft port accepts only
+	// nodes with certificates from the same CA, and package stave also uses it to secure the other
+	// ports. The node reloads the files when they change.
 	TLS *certs.Credentials
-	// Insecure lets a node without TLS listen on addresses that other machines reach:
-	// anyone who connects to one of them can read, write and destroy everything.
+	// Insecure allows a node without TLS to listen on addresses that are reachable from other
+	// machines. Anyone who can connect to one of them can read, modify and delete all data.
 	Insecure bool
 
-	// HeartbeatTimeout is how long a follower waits for the leader and a candidate for votes,
-	// and how long a leader keeps its leadership without hearing from a majority; default 500
+	// HeartbeatTimeout is how long a follower waits for the leader, how long a candidate waits for
+	// votes, and how long a leader remains leader without contact with a quorum. The default is 500
 	// ms. The node extends it automatically for slow disks and links.
 	HeartbeatTimeout time.Duration
-	// SnapshotThreshold is the number of commands after which a node takes the next snapshot;
-	// default 65,536. It counts commands, not log entries, which hold many commands each. The
-	// log is kept back to the older one of the last two snapshots, so that a follower that
-	// lags by less than the threshold needs no snapshot.
+	// SnapshotThreshold is the number of commands that triggers a snapshot. The default is 65,536.
+	// It counts commands rather than log entries, which can contain many commands each. The log is
+	// retained back to the older of the last two snapshots, so a follower that lags by less than
+	// the threshold does not need a snapshot.
 	SnapshotThreshold uint64
-	// SnapshotInterval is how often a node checks whether a snapshot is due; default 10 s.
+	// SnapshotInterval is how often the node checks whether a snapshot is due. The default is 10
+	// seconds.
 	SnapshotInterval time.Duration
-	// MaxInFlight bounds the bytes of commands that a leader has accepted and not yet
-	// replicated; default 32 MiB. Principals share it, and a single one gets 70%.
-	// Further commands get ErrBusy.
+	// MaxInFlight limits the total size, in bytes, of the commands that a leader has accepted but
+	// not yet replicated. The default is 32 MiB. All principals share the limit, and a single
+	// principal can use up to 70% of it. Commands beyond the limit fail with ErrBusy.
 	MaxInFlight int64
 
-	// MemoryBytes is the memory that the node may use; default: unknown. A node reports
-	// MEMORY_TOO_SMALL if the cluster's quota does not fit into it.
+	// MemoryBytes is the amount of memory available to the node, or 0 if unknown. The node reports
+	// MEMORY_TOO_SMALL if this is not enough for the cluster's quota.
 	MemoryBytes int64
-	// QuotaBytes is the size of the state that this node can hold; default QuotaFor(MemoryBytes).
-	// The smallest value among the voters is the cluster's quota, unless catalog.SetLimits sets
-	// one. Commands that would exceed it fail with catalog.ErrNoSpace; see catalog.Usage.
+	// QuotaBytes is the maximum state size that this node supports. The default is
+	// QuotaFor(MemoryBytes). The cluster's quota is the smallest value among the voters, unless
+	// catalog.SetLimits overrides it. Commands that would exceed the quota fail with
+	// catalog.ErrNoSpace; see catalog.Usage.
 	QuotaBytes int64
 
-	// OnWait is called with what Open waits for with a new directory, such as "the initial
-	// members n2, n3", each time that changes. peers is true if Open waits only for these
-	// nodes to answer. Open continues when OnWait returns. Default: the wait is only logged.
+	// OnWait reports what Open is waiting for when the directory is new, such as "the initial
+	// members n2, n3". It is called whenever that description changes. peers is true if Open is
+	// only waiting for those nodes to respond. Open blocks until OnWait returns. If OnWait is nil,
+	// the wait is only logged.
 	OnWait func(what string, peers bool)
 	// OnNewDirectory is called once if Dir is new, after Open has locked it and before Open
 	// contacts the initial members.
 	OnNewDirectory func()
 
-	// Network, Clock and Faults are seams with real defaults. A custom Network may protect
-	// its connections itself, so it requires neither TLS nor Insecure.
+	// Network, Clock and Faults replace the real implementations, mainly for testing. A custom
+	// Network may secure its own connections, so it requires neither TLS nor Insecure.
 	Network Network
 	Clock   Clock
 	Faults  Faults
-	// Logger gets life-cycle events, leadership changes and faults that an operator may act
-	// on; default: nothing is logged.
+	// Logger receives lifecycle events, leadership changes, and failures that may require operator
+	// action. If it is nil, nothing is logged.
 	Logger *slog.Logger
-	// Registerer gets the node's metrics; default: none.
+	// Registerer is used to register the node's metrics. If it is nil, no metrics are registered.
 	Registerer prometheus.Registerer
 
-	// newAddress is set if the system has chosen the advertised port.
+	// newAddress is true if the system chose the advertised port.
 	newAddress bool
-	// level is the feature level of the build; tests set it to simulate another build.
-	level catalog.FeatureLevel
-	// apply, if set, replaces the state machine's ApplyBatch, which it gets as machine. Tests
-	// use it to make applying slow or wrong.
+	// featureLevel is the feature level of this build. Tests set it to simulate a different build.
+	featureLevel catalog.FeatureLevel
+	// apply, if set, wraps the state machine's ApplyBatch, which is passed as machine. Tests use it
+	// to slow down or corrupt the apply step.
 	apply func(machine func([]*raft.Log) []any, logs []*raft.Log) []any
 }
 
@@ -134,7 +138,7 @@ func (c Config) withDefaults() Config {
 	c.SnapshotThreshold = cmp.Or(c.SnapshotThreshold, 65_536)
 	c.MaxInFlight = cmp.Or(c.MaxInFlight, 32<<20)
 	c.QuotaBytes = cmp.Or(c.QuotaBytes, QuotaFor(c.MemoryBytes))
-	c.level = cmp.Or(c.level, catalog.CurrentLevel)
+	c.featureLevel = cmp.Or(c.featureLevel, catalog.CurrentLevel)
 	c.AdvertiseRaft = cmp.Or(c.AdvertiseRaft, c.RaftAddr)
 	if c.Network == nil {
 		c.Network = raftnet.TCP{}
@@ -151,8 +155,8 @@ func (c Config) withDefaults() Config {
 
 var validID = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
-// Validate reports every field that cannot be used, naming field, value and bound. Zero
-// values of optional fields are valid.
+// Validate reports every invalid field, with its value and limit. The zero value of an optional
+// field is valid.
 func (c Config) Validate() error {
 	if c.RaftListener != nil {
 		c = c.boundTo(c.RaftListener.Addr().String())
@@ -160,7 +164,7 @@ func (c Config) Validate() error {
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if !validID.MatchString(c.ID) {
-		fail("Config.ID is %q, want 1 to 64 letters, digits, '.', '_' or '-'", c.ID)
+		fail("Config.ID %q is invalid: must be 1 to 64 letters, digits, '.', '_' or '-'", c.ID)
 	}
 	if c.Dir == "" {
 		fail("Config.Dir is not set")
@@ -169,26 +173,26 @@ func (c Config) Validate() error {
 		fail("Config.RaftAddr is not set")
 	}
 	if c.TLS != nil && len(c.TLS.Nodes()) == 0 {
-		fail("%s is a client's: node %q needs one of its own, from 'stave cert node' or certs.Issue.Node", c.TLS, c.ID)
+		fail("%s is a client certificate; node %q requires a node certificate from 'stave cert node' or certs.Issue.Node", c.TLS, c.ID)
 	} else if c.TLS != nil && !slices.Contains(c.TLS.Nodes(), c.ID) {
-		fail("%s is for the nodes %q, and this is node %q", c.TLS, c.TLS.Nodes(), c.ID)
+		fail("%s is valid for nodes %q, not for node %q", c.TLS, c.TLS.Nodes(), c.ID)
 	}
 	if c.Network == nil && c.RaftAddr != "" {
-		if err := c.protects(c.RaftAddr); err != nil {
+		if err := c.checkSecure(c.RaftAddr); err != nil {
 			fail("Config.RaftAddr %w", err)
 		}
 	}
 	d := c.withDefaults()
-	// The node's own address is complete once it listens.
+	// The node's own port is not known until it starts listening.
 	pending := func(addr string) bool { return addr == d.AdvertiseRaft && raftnet.HasZeroPort(c.RaftAddr) }
-	if d.AdvertiseRaft != "" { // without it RaftAddr is missing, which is reported above
+	if d.AdvertiseRaft != "" { // empty only if RaftAddr is missing, which is reported above
 		if err := checkAddress("Config.AdvertiseRaft", d.AdvertiseRaft, pending(d.AdvertiseRaft)); err != nil {
 			errs = append(errs, err)
 		}
 	}
 	for id, addr := range c.InitialCluster {
 		if !validID.MatchString(id) {
-			fail("Config.InitialCluster: ID %q: want 1 to 64 letters, digits, '.', '_' or '-'", id)
+			fail("Config.InitialCluster: invalid ID %q: must be 1 to 64 letters, digits, '.', '_' or '-'", id)
 		}
 		if err := checkAddress("Config.InitialCluster: address of "+id, addr, id == c.ID && pending(addr)); err != nil {
 			errs = append(errs, err)
@@ -198,19 +202,19 @@ func (c Config) Validate() error {
 		fail("Config.InitialCluster: address of %s is %s, but the node advertises %s", c.ID, own, d.AdvertiseRaft)
 	}
 	if v := d.HeartbeatTimeout; v < 10*time.Millisecond || v > time.Minute {
-		fail("Config.HeartbeatTimeout %s is not in 10ms..1m", v)
+		fail("Config.HeartbeatTimeout %s must be between 10ms and 1m", v)
 	}
 	if v := d.SnapshotInterval; v < 5*time.Millisecond || v > 24*time.Hour {
-		fail("Config.SnapshotInterval %s is not in 5ms..24h", v)
+		fail("Config.SnapshotInterval %s must be between 5ms and 24h", v)
 	}
 	if c.MemoryBytes < 0 {
-		fail("Config.MemoryBytes %d is below 0 bytes", c.MemoryBytes)
+		fail("Config.MemoryBytes %d must not be negative", c.MemoryBytes)
 	}
 	if c.QuotaBytes < 0 {
-		fail("Config.QuotaBytes %d is below 0 bytes", c.QuotaBytes)
+		fail("Config.QuotaBytes %d must not be negative", c.QuotaBytes)
 	}
 	if d.MaxInFlight < 2<<20 {
-		fail("Config.MaxInFlight %d is below %d bytes", d.MaxInFlight, 2<<20)
+		fail("Config.MaxInFlight %d must be at least %d bytes", d.MaxInFlight, 2<<20)
 	}
 	return errors.Join(errs...)
 }
@@ -219,20 +223,20 @@ func (c Config) Validate() error {
 // to.
 func checkAdvertised(what, addr string) error { return checkAddress(what, addr, false) }
 
-// checkAddress is checkAdvertised, but accepts port 0 if allowZero is set.
+// checkAddress is like checkAdvertised, but accepts port 0 if allowZero is true.
 func checkAddress(what, addr string, allowZero bool) error {
 	host, port, err := net.SplitHostPort(addr)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s %q: %w", what, addr, err)
 	case host == "" || port == "" || port == "0" && !allowZero:
-		return fmt.Errorf("%s %q: want host and port", what, addr)
+		return fmt.Errorf("%s %q: must include a host and a port", what, addr)
 	}
 	if n, err := strconv.ParseUint(port, 10, 16); err == nil && n == 0 && port != "0" || errors.Is(err, strconv.ErrRange) {
-		return fmt.Errorf("%s %q: the port is %q, want 1 to 65535", what, addr, port)
+		return fmt.Errorf("%s %q: port %q must be between 1 and 65535", what, addr, port)
 	}
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
-		return fmt.Errorf("%s %q: others cannot connect to a wildcard address", what, addr)
+		return fmt.Errorf("%s %q: other nodes cannot connect to a wildcard address", what, addr)
 	}
 	return nil
 }

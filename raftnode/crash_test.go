@@ -20,8 +20,8 @@ func copyDir(t *testing.T, from, to string) {
 	}
 }
 
-// A copy of a single node's directory, as a kill at that moment would leave it, has
-// every write acknowledged before.
+// A copy of a single node's directory, which is what a kill at that moment would leave behind,
+// contains every write acknowledged so far.
 func TestNode_KilledAtAnyMoment(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, compacting)
@@ -57,13 +57,12 @@ func TestNode_KilledAtAnyMoment(t *testing.T) {
 	})
 }
 
-// One flipped byte anywhere in a directory never makes a node panic or return a wrong
-// value: the node refuses to open, stops, or has the data that was written. Only
-// damage in the last batch of raft-wal cannot be distinguished from an interrupted
-// write.
+// A flipped byte anywhere in the directory never causes a panic or an incorrect value. The node
+// fails to open, stops, or returns the data that was written. The only exception is corruption in
+// the last raft-wal batch, which is indistinguishable from an interrupted write.
 func TestOpen_FlippedByte(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow under the race detector")
 	}
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -108,7 +107,7 @@ func flipped(t *testing.T, c *cluster, path string, keys int, dir string, rnd *r
 	if err != nil {
 		t.Fatal(err)
 	}
-	at := rnd.IntN(min(len(data), 64<<10)) // large files are mostly empty after that
+	at := rnd.IntN(min(len(data), 64<<10)) // the rest of a large file is mostly empty
 	data[at] ^= 1 << rnd.IntN(8)
 	if err := os.WriteFile(filepath.Join(dir, rel), data, 0o600); err != nil {
 		t.Fatal(err)

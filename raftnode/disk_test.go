@@ -13,16 +13,16 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
-// sickDisk is a disk whose writes can be made to hang or fail.
-type sickDisk struct {
+// faultyDisk is a disk whose writes can be made to hang or fail.
+type faultyDisk struct {
 	mu   sync.Mutex
 	hang chan struct{}
 	err  error
-	// gone is true if the log cannot be opened again either.
+	// gone is true if reopening the log also fails.
 	gone bool
 }
 
-func (d *sickDisk) Before(op raftlog.Op) error {
+func (d *faultyDisk) Before(op raftlog.Op) error {
 	d.mu.Lock()
 	hang, err, gone := d.hang, d.err, d.gone
 	d.mu.Unlock()
@@ -35,10 +35,10 @@ func (d *sickDisk) Before(op raftlog.Op) error {
 	return err
 }
 
-func (d *sickDisk) After(raftlog.Op) error { return nil }
+func (d *faultyDisk) After(raftlog.Op) error { return nil }
 
-// makeHang lets writes hang until the returned function is called.
-func (d *sickDisk) makeHang() (cure func()) {
+// makeHang makes writes hang until the returned function is called.
+func (d *faultyDisk) makeHang() (repair func()) {
 	ch := make(chan struct{})
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -51,8 +51,8 @@ func (d *sickDisk) makeHang() (cure func()) {
 	})
 }
 
-// makeFail lets writes fail until the returned function is called.
-func (d *sickDisk) makeFail(err error) (cure func()) {
+// makeFail makes writes fail until the returned function is called.
+func (d *faultyDisk) makeFail(err error) (repair func()) {
 	set := func(err error) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -62,14 +62,14 @@ func (d *sickDisk) makeFail(err error) (cure func()) {
 	return func() { set(nil) }
 }
 
-func newSickCluster(t *testing.T) (*cluster, map[string]*sickDisk) {
-	disks := map[string]*sickDisk{}
+func newFaultyDiskCluster(t *testing.T) (*cluster, map[string]*faultyDisk) {
+	disks := map[string]*faultyDisk{}
 	for i := range 3 {
-		disks[fmt.Sprintf("n%d", i+1)] = &sickDisk{}
+		disks[fmt.Sprintf("n%d", i+1)] = &faultyDisk{}
 	}
 	c := newCluster(t, 3, func(c *Config) { c.Faults = disks[c.ID] })
 	c.leader()
-	time.Sleep(5 * time.Second) // announcements and the first marker: from now on only the test writes
+	time.Sleep(5 * time.Second) // after the announcements and the first marker, only the test writes
 	return c, disks
 }
 
@@ -82,63 +82,63 @@ func hasHealth(n *Node, code string) bool {
 	return false
 }
 
-// A leader whose disk hangs or is full is replaced within 6 s. It does not lead again before its
-// disk works, and answers status and stale reads meanwhile. Within 15 s after that it follows
-// with an equal state.
-func TestNode_SickLeaderDisk(t *testing.T) {
+// A leader whose disk hangs or is full is replaced within 6 seconds. Until its disk recovers, it
+// does not become leader again but still serves status requests and stale reads. Within 15 seconds
+// of recovery, it is a follower with an identical state.
+func TestNode_LeaderDiskFailure(t *testing.T) {
 	tests := []struct {
 		name  string
-		fault func(*sickDisk) func()
+		fault func(*faultyDisk) func()
 		code  catalog.Code
 	}{
-		{"hang", (*sickDisk).makeHang, catalog.ErrDiskStalled},
-		{"full", func(d *sickDisk) func() { return d.makeFail(syscall.ENOSPC) }, catalog.ErrNoSpace},
-		{"read only", func(d *sickDisk) func() { return d.makeFail(syscall.EROFS) }, catalog.ErrNoSpace},
+		{"hang", (*faultyDisk).makeHang, catalog.ErrDiskStalled},
+		{"full", func(d *faultyDisk) func() { return d.makeFail(syscall.ENOSPC) }, catalog.ErrNoSpace},
+		{"read only", func(d *faultyDisk) func() { return d.makeFail(syscall.EROFS) }, catalog.ErrNoSpace},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c, disks := newSickCluster(t)
+				c, disks := newFaultyDiskCluster(t)
 				old := c.leader()
 				id := old.cfg.ID
 				c.propose(old, catalog.CreateDatabase{Name: "shop"})
-				cure := tt.fault(disks[id])
-				defer cure()
+				repair := tt.fault(disks[id])
+				defer repair()
 				go func() { _, _ = old.Propose(c.timeout(time.Second), catalog.CreateDatabase{Name: "doomed"}) }()
 				start := time.Now()
 				next := c.leaderExcept(id)
 				if d := time.Since(start); d > 6*time.Second {
-					t.Errorf("another node leads after %s", d)
+					t.Errorf("electing another leader took %s", d)
 				}
 				c.propose(next, catalog.CreateDatabase{Name: "after"})
 				term := old.Status().Term
 				for range 200 {
 					if old.leading() != nil || old.Status().Role == "leader" {
-						t.Fatal("the sick node leads")
+						t.Fatal("the unhealthy node is the leader")
 					}
 					time.Sleep(100 * time.Millisecond)
 				}
 				if got := old.Status().Term; got != term && tt.name == "hang" {
-					t.Errorf("the sick node went from term %d to %d", term, got)
+					t.Errorf("the unhealthy node went from term %d to %d", term, got)
 				}
 				if !hasHealth(old, tt.code.String()) {
 					t.Errorf("health %v, want %s", old.Status().Health, tt.code)
 				}
 				if st, err := old.Read(c.timeout(time.Second), Stale); err != nil || st.Counts().Databases == 0 {
-					t.Errorf("stale read at the sick node: %v", err)
+					t.Errorf("stale read on the unhealthy node: %v", err)
 				}
 				if n := c.leaderExcept(id); n != next {
-					t.Error("the sick node disturbed the new leader")
+					t.Error("the unhealthy node disrupted the new leader")
 				}
-				cure()
+				repair()
 				well := time.Now()
 				c.caughtUp(old, next)
 				if d := time.Since(well); d > 15*time.Second {
-					t.Errorf("equal after %s", d)
+					t.Errorf("convergence took %s", d)
 				}
 				c.converge()
 				if h := old.Status().Health; len(h) > 0 {
-					t.Errorf("health after the cure: %v", h)
+					t.Errorf("health after recovery: %v", h)
 				}
 				c.propose(old, catalog.CreateDatabase{Name: "again"})
 			})
@@ -146,18 +146,18 @@ func TestNode_SickLeaderDisk(t *testing.T) {
 	}
 }
 
-// Close returns within 10 s while the disk hangs and commands are under way, at a leader and at a
-// follower. The outcome of these commands is unknown.
+// Close returns within 10 seconds, on a leader or a follower, while the disk is hung and commands
+// are in flight. The outcome of those commands is unknown.
 func TestNode_CloseWhileDiskHangs(t *testing.T) {
 	for _, leads := range []bool{true, false} {
 		t.Run(fmt.Sprintf("leader=%t", leads), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c, disks := newSickCluster(t)
+				c, disks := newFaultyDiskCluster(t)
 				n := c.leader()
 				if !leads {
 					n = c.followers()[0]
 				}
-				cure := disks[n.cfg.ID].makeHang()
+				repair := disks[n.cfg.ID].makeHang()
 				ended := make(chan error, 20)
 				for i := range cap(ended) {
 					go func() {
@@ -172,7 +172,7 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 					t.Errorf("Close took %s", d)
 				}
 				if err == nil {
-					t.Error("Close does not say that a write still hangs")
+					t.Error("Close did not report the hung write")
 				}
 				unknown := 0
 				for range cap(ended) {
@@ -184,11 +184,11 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 					}
 				}
 				if leads && unknown == 0 {
-					t.Error("the fate of no command is unknown, although some were on their way")
+					t.Error("no command has an unknown outcome, although some were in flight")
 				}
 				delete(c.nodes, n.cfg.ID)
-				cure()
-				time.Sleep(10 * time.Second) // the write comes back and the files close
+				repair()
+				time.Sleep(10 * time.Second) // let the write return and the files close
 				c.start(n.cfg.ID)
 				c.propose(c.leader(), catalog.CreateDatabase{Name: "after"})
 				c.converge()
@@ -200,30 +200,30 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 // If a disk hang ends before another node is elected, the leader continues to serve.
 func TestNode_ShortDiskHang(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, disks := newSickCluster(t)
+		c, disks := newFaultyDiskCluster(t)
 		for round := range 10 {
 			l := c.leader()
-			cure := disks[l.cfg.ID].makeHang()
+			repair := disks[l.cfg.ID].makeHang()
 			go func() { _, _ = l.Propose(c.timeout(time.Minute), catalog.PutKV{Key: fmt.Sprint("short", round)}) }()
 			time.Sleep(1900*time.Millisecond + time.Duration(round)*20*time.Millisecond)
-			cure()
+			repair()
 			c.propose(c.leader(), catalog.PutKV{Key: fmt.Sprint("k", round)})
 		}
 		c.converge()
 	})
 }
 
-// The second I/O error of a node's life ends it.
+// A node stops on its second I/O error.
 func TestNode_SecondIOError(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, disks := newSickCluster(t)
+		c, disks := newFaultyDiskCluster(t)
 		n := c.leader()
 		disks[n.cfg.ID].makeFail(syscall.EIO)
 		_, _ = n.Propose(c.timeout(time.Second), catalog.CreateDatabase{Name: "shop"})
 		select {
 		case <-n.Done():
 		case <-time.After(30 * time.Second):
-			t.Fatal("the node goes on")
+			t.Fatal("the node is still running")
 		}
 		if err := n.Err(); !errors.Is(err, syscall.EIO) {
 			t.Errorf("Err = %v", err)
@@ -232,19 +232,19 @@ func TestNode_SecondIOError(t *testing.T) {
 	})
 }
 
-// Close returns although others asked this node for the end of its log, which cannot be opened
-// again: the disk is full.
-func TestNode_CloseWhileAsked(t *testing.T) {
+// Close returns even while other nodes are querying the end of this node's log, which cannot be
+// reopened because the disk is full.
+func TestNode_CloseWhileQueried(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, disks := newSickCluster(t)
+		c, disks := newFaultyDiskCluster(t)
 		id, other := c.followers()[0].cfg.ID, c.followers()[1]
 		c.stop(id)
-		n := c.start(id) // none of the entries of this node is in memory
+		n := c.start(id) // this node now has no entries in memory
 		disks[id].gone = true
 		disks[id].makeFail(syscall.ENOSPC)
-		c.stop(c.leader().cfg.ID) // which makes the node store a term
+		c.stop(c.leader().cfg.ID) // forces the node to store a new term
 		for range 100 {
-			other.AskMembers(t.Context())
+			other.QueryMembers(t.Context())
 			time.Sleep(100 * time.Millisecond)
 		}
 		start := time.Now()
@@ -255,11 +255,11 @@ func TestNode_CloseWhileAsked(t *testing.T) {
 	})
 }
 
-// If one of three voters is lost, a node whose disk has hung since the last write is not
-// promoted: with its vote the cluster could no longer write.
-func TestNode_PromoteSick(t *testing.T) {
+// With one of three voters lost, a node whose disk has been hung since the last write is not
+// promoted, because the cluster could no longer commit with it as a voter.
+func TestNode_PromoteUnhealthy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disk := &sickDisk{}
+		disk := &faultyDisk{}
 		c := newCluster(t, 3, func(cfg *Config) {
 			if cfg.ID == "n4" {
 				cfg.Faults = disk
@@ -280,7 +280,7 @@ func TestNode_PromoteSick(t *testing.T) {
 		set(hang)
 		t.Cleanup(func() { set(nil); close(hang) })
 		if err := c.leader().PromoteMember(c.timeout(20*time.Second), "n4"); err == nil {
-			t.Error("n4 votes")
+			t.Error("n4 is a voter")
 		}
 		c.propose(c.leader(), catalog.PutKV{Key: "b"})
 	})

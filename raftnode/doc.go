@@ -1,5 +1,5 @@
-// Package raftnode is the low-level embedding API: one node of a replicated catalog on
-// hashicorp/raft, without a client or server. Most programs use stave.Start instead.
+// Package raftnode is the low-level embedding API. It runs one node of a catalog replicated with
+// hashicorp/raft, without a client or server. Most applications should use stave.Start instead.
 //
 //	node, err := raftnode.Open(ctx, raftnode.Config{ID: "n1", Dir: dir, RaftAddr: addr, InitialCluster: peers})
 //	res, err := node.Propose(ctx, catalog.RescaleTable{Table: "shop.orders", Buckets: 8})
@@ -9,21 +9,22 @@
 //
 // # Guarantees
 //
-// A command that Propose acknowledged is durable on a majority and took effect exactly
-// once, even if it was retried. A Linearizable read on any node sees every command
-// acknowledged before it began. A node never exits its host process. If it cannot
-// continue, because its log is damaged or holds a command of a newer build, it stops,
-// reports the reason through Done and Err, and leaves its files unchanged.
+// A command acknowledged by Propose is durable on a quorum and has taken effect exactly once, even
+// if it was retried. A Linearizable read on any node observes every command that was acknowledged
+// before the read started.
+//
+// A node never exits its host process. If it cannot continue, for example because its log is
+// corrupt or contains a command from a newer build, it stops, reports the reason through Done and
+// Err, and leaves its files unchanged.
 //
 // # Clients in other processes
 //
-// A node serves only calls from its own process. For package client, tablet servers, the
-// stave command and HTTP, start the node with stave.Start; Server.Node returns it.
+// A Node serves only calls from its own process. To serve package client, tablet servers, the stave
+// command or HTTP, start the node with stave.Start and obtain it from Server.Node.
 //
-// # Packages below
+// # Layering
 //
-// internal/consensus keeps the log, elects the leader and confirms leadership for reads;
-// see docs/CONSENSUS.md. This package adds the catalog as the state machine, commands that
-// take effect exactly once, reads at three levels, the tasks of a leader, and replicas
-// that compare their states.
+// Package internal/consensus stores the log, elects the leader, and confirms leadership for reads;
+// see docs/CONSENSUS.md. This package adds the catalog state machine, exactly-once commands, three
+// read consistency modes, the leader's background tasks, and state comparison between replicas.
 package raftnode

@@ -2,74 +2,76 @@ package raftnode
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// Errors of Open, and reasons for which a node ends by itself.
+// Errors that Open returns, or that Err returns after a node stops on its own.
 var (
-	// ErrDirInUse is returned when another process runs on the directory.
+	// ErrDirInUse is returned when another process is using the data directory.
 	ErrDirInUse = consensus.ErrDirInUse
-	// ErrForeignDir is returned for the directory of another node or cluster.
+	// ErrForeignDir is returned when the data directory belongs to a different node or cluster.
 	ErrForeignDir = consensus.ErrForeignDir
-	// ErrForgotten is returned when the cluster knows this node with another data directory,
-	// or with a later state of this directory. A voter that lost entries it had acknowledged
-	// could make the cluster lose data.
+	// ErrForgotten is returned when the cluster knows this node by a different data directory, or
+	// by a more recent state of this directory. A voter that has lost acknowledged entries could
+	// cause the cluster to lose data.
 	ErrForgotten = consensus.ErrForgotten
-	// ErrOldBuild is returned when the cluster uses a feature level that this build
-	// does not have.
+	// ErrOldBuild is returned when the cluster uses a feature level that this build does not
+	// support.
 	ErrOldBuild = consensus.ErrOldBuild
-	// ErrCorrupt is returned when the data on disk is not the data that was written.
+	// ErrCorrupt is returned when the data on disk is corrupt.
 	ErrCorrupt = consensus.ErrCorrupt
-	// ErrDirGone is the reason when the data directory was removed or replaced while the
-	// node ran.
+	// ErrDirGone is returned when the data directory was removed or replaced while the node was
+	// running.
 	ErrDirGone = consensus.ErrDirGone
-	// ErrForked is the reason when the cluster replaced an entry that this node had applied:
-	// another voter lost an entry that it had acknowledged.
+	// ErrForked is returned when the cluster has overwritten an entry that this node had already
+	// applied. It means that another voter lost an entry that it had acknowledged.
 	ErrForked = consensus.ErrForked
 )
 
-// Errors of a running node.
+// Errors returned by a running node.
 var (
-	// ErrClosed is returned by Err, and by calls that need a running node, after Close.
+	// ErrClosed is returned after Close, both by Err and by methods that require a running node.
 	ErrClosed = consensus.ErrClosed
-	// ErrNotLeader is catalog.ErrNotLeader: this node does not lead, and the
-	// command never entered the log. NotLeaderError carries the leader.
+	// ErrNotLeader is catalog.ErrNotLeader. It means that this node is not the leader and that the
+	// command never entered the log. NotLeaderError identifies the leader.
 	ErrNotLeader = catalog.ErrNotLeader
-	// ErrOutcomeUnknown is catalog.ErrOutcomeUnknown: a command may or may not
-	// take effect.
+	// ErrOutcomeUnknown is catalog.ErrOutcomeUnknown. It means that a command may or may not take
+	// effect.
 	ErrOutcomeUnknown = catalog.ErrOutcomeUnknown
-	// ErrUnavailable is catalog.ErrUnavailable: no leader or no quorum answered
-	// in time; nothing was changed.
+	// ErrUnavailable is catalog.ErrUnavailable. It means that no leader or quorum responded in
+	// time. Nothing was changed.
 	ErrUnavailable = catalog.ErrUnavailable
-	// ErrBusy is catalog.ErrBusy: a bounded queue is full; nothing was changed.
+	// ErrBusy is catalog.ErrBusy. It means that a bounded queue is full. Nothing was changed.
 	ErrBusy = catalog.ErrBusy
 )
 
-// NotLeaderError names the leader, if the node knows it. It unwraps to ErrNotLeader.
+// NotLeaderError identifies the leader, if the node knows it. It unwraps to ErrNotLeader.
 type NotLeaderError struct {
-	// Leader is the node id, APIAddr its advertised API address; empty: unknown.
+	// Leader is the leader's node ID, and APIAddr is its advertised API address. Each is empty if
+	// unknown.
 	Leader, APIAddr string
 }
 
-// Error names the leader.
+// Error returns a message that identifies the leader.
 func (e *NotLeaderError) Error() string {
 	if e.Leader == "" {
 		return "NOT_LEADER: no leader is known"
 	}
-	return fmt.Sprintf("NOT_LEADER: %s leads", e.Leader)
+	return fmt.Sprintf("NOT_LEADER: the leader is %s", e.Leader)
 }
 
 // Unwrap returns ErrNotLeader.
 func (e *NotLeaderError) Unwrap() error { return ErrNotLeader }
 
-// RestoredError reports that a restore ended the incarnation that the caller named. It unwraps
-// to catalog.ErrRestored.
+// RestoredError reports that a restore replaced the incarnation that the caller specified. It
+// unwraps to catalog.ErrRestored.
 type RestoredError struct{ Current catalog.Incarnation }
 
-// Error names the current incarnation.
+// Error returns a message that includes the current incarnation.
 func (e *RestoredError) Error() string {
 	return "RESTORED: the cluster's incarnation is " + e.Current.String()
 }
@@ -81,29 +83,49 @@ func unavailable(format string, args ...any) error {
 	return &catalog.Error{Code: catalog.ErrUnavailable, Message: fmt.Sprintf(format, args...)}
 }
 
-// endedError is the error of a call whose context had ended. It also unwraps to the context's
+// contextError is the error of a call whose context is done. It also unwraps to the context's
 // cause.
-type endedError struct {
+type contextError struct {
 	error
 	cause error
 }
 
-func (e *endedError) Unwrap() []error { return []error{e.error, e.cause} }
+func (e *contextError) Unwrap() []error { return []error{e.error, e.cause} }
 
-// withCause adds the cause of a context that has ended to an error.
+// withCause attaches the cause of ctx to err if ctx is done.
 func withCause(ctx context.Context, err error) error {
 	if err == nil || ctx.Err() == nil {
 		return err
 	}
-	return &endedError{err, context.Cause(ctx)}
+	return &contextError{err, context.Cause(ctx)}
 }
 
 func outcomeUnknown(what string, cause error) error {
 	return fmt.Errorf("%s: %w: %w", what, ErrOutcomeUnknown, cause)
 }
 
-// partlyApplied returns the error of an operation that failed after one of its log entries was
-// committed. It does not wrap the cause, whose code could promise that nothing was changed.
+// partlyApplied returns the error for an operation that failed after one of its log entries was
+// committed. It does not wrap the cause, because the cause's code could imply that nothing was
+// changed.
 func partlyApplied(format string, args ...any) error {
 	return &catalog.Error{Code: ErrOutcomeUnknown, Message: fmt.Sprintf(format, args...)}
+}
+
+// callError translates a replica error to one of the errors that this package documents.
+func (n *Node) callError(err error) error {
+	for _, m := range []struct {
+		is error
+		as catalog.Code
+	}{{consensus.ErrInvalid, catalog.ErrInvalidArgument}, {consensus.ErrUnavailable, catalog.ErrUnavailable}, {consensus.ErrBusy, catalog.ErrBusy}} {
+		if errors.Is(err, m.is) {
+			return &catalog.Error{Code: m.as, Message: err.Error()}
+		}
+	}
+	switch {
+	case errors.Is(err, consensus.ErrNotLeader):
+		return n.notLeader()
+	case errors.Is(err, consensus.ErrOutcomeUnknown):
+		return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
+	}
+	return err
 }

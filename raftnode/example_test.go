@@ -13,10 +13,10 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Run one of three nodes inside a Go program.
+// This example runs one node of a three-node cluster inside a Go application.
 func ExampleOpen() {
 	ctx := context.Background()
-	credentials, err := certs.Open(certs.InDir("certs")) // made by 'stave cert node n1 10.0.0.1'
+	credentials, err := certs.Open(certs.InDir("certs")) // created by 'stave cert node n1 10.0.0.1'
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -39,8 +39,8 @@ func ExampleOpen() {
 	log.Print(node.Err())
 }
 
-// Restore the cluster from a snapshot file. Only the leader can do this; the error of
-// another node names the leader.
+// This example restores the cluster from a snapshot file. Only the leader can restore; other nodes
+// return an error that identifies the leader.
 func ExampleNode_Restore() {
 	var node *raftnode.Node // returned by raftnode.Open
 	f, err := os.Open("stave.snapshot")
@@ -52,7 +52,7 @@ func ExampleNode_Restore() {
 	var other *raftnode.NotLeaderError
 	switch {
 	case errors.As(err, &other) && other.Leader == "":
-		log.Fatal("no leader yet: call again")
+		log.Fatal("no leader yet; retry later")
 	case errors.As(err, &other):
 		log.Fatal("call Restore on ", other.Leader)
 	case err != nil:

@@ -12,8 +12,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A directory that lost its term and vote, or its log, is refused: its node could
-// vote twice in a term, or lack entries that it acknowledged.
+// Open rejects a directory that has lost its term and vote or its log, because the node could vote
+// twice in a term or be missing entries that it acknowledged.
 func TestOpen_ForgottenTerm(t *testing.T) {
 	for _, lost := range []string{"stable-?.db", "wal"} {
 		t.Run(lost, func(t *testing.T) {

@@ -7,7 +7,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A command that is too large for an entry is refused alone, at a follower as at the leader.
+// A command that is too large for an entry is rejected without affecting the rest of the batch, on
+// both a follower and the leader.
 func TestNode_SubmitAll_OneTooLarge(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -26,7 +27,7 @@ func TestNode_SubmitAll_OneTooLarge(t *testing.T) {
 	})
 }
 
-// A list that does not fit into one message to the leader is submitted in several, in order.
+// A batch that does not fit in one message to the leader is sent in several messages, in order.
 func TestNode_SubmitAll_Large(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -47,8 +48,8 @@ func TestNode_SubmitAll_Large(t *testing.T) {
 	})
 }
 
-// The fence that the leader adds to a forwarded command must not make it pass for one of the
-// leader's own tasks.
+// The fence that the leader adds to a forwarded command must not make the command look like it came
+// from a leader task.
 func TestForward_AutomaticPartitionIsValidated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)

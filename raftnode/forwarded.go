@@ -14,14 +14,15 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A command without a client sequence cannot simply be forwarded again when its leader is lost: it
-// might be executed twice. But the follower applies the same log, so it can determine the outcome
-// itself. The leader tags the command in the log, and fences it with its term. Once the follower has
-// applied the start of a later term, it has either seen the command's result, or the command will
-// never take effect.
+// A command without a client sequence number cannot simply be forwarded again after a leader
+// failure, because it might be executed twice. However, the follower applies the same log, so it
+// can determine the outcome itself. The leader tags the command in the log and fences it with its
+// term. Once the follower has applied the start of a later term, either it has seen the command's
+// result or the command will never take effect.
 
-// forwardTag identifies a forwarded command in the extensions of its log entry, which the state
-// machine ignores. Frozen: peer protocol v1, encoding/binary.
+// forwardTag identifies a forwarded command. It is stored in the log entry's Extensions field,
+// which the state machine ignores. Its encoding/binary layout is part of peer protocol v1 and must
+// not change.
 type forwardTag struct {
 	Request   uint64 // random, never 0
 	InRequest uint32 // position of the command in the request
@@ -32,8 +33,8 @@ type forwardTag struct {
 type forwardedRequest struct {
 	id, term uint64
 	results  []catalog.Result // zero for a command that was not applied
-	missing  int              // results that are zero
-	// done is closed when the fields no longer change. known is false if a snapshot replaced entries
+	missing  int              // number of results that are still zero
+	// done is closed once the other fields are final. known is false if a snapshot replaced entries
 	// that may have contained the commands.
 	done  chan struct{}
 	known bool
@@ -45,7 +46,7 @@ type forwardTracker struct {
 	requests map[uint64]*forwardedRequest
 }
 
-// track registers a request to the leader of a term. The caller must call forget.
+// track registers a request to the leader of the given term. The caller must call forget.
 func (t *forwardTracker) track(term uint64, commands int) *forwardedRequest {
 	r := &forwardedRequest{id: rand.Uint64() | 1, term: term, results: make([]catalog.Result, commands), missing: commands, done: make(chan struct{})}
 	t.mu.Lock()
@@ -63,7 +64,8 @@ func (t *forwardTracker) forget(r *forwardedRequest) {
 	delete(t.requests, r.id)
 }
 
-// applied records the results of entries. term is the last term whose start has been applied.
+// applied records the results of applied entries. term is the latest term whose start has been
+// applied.
 func (t *forwardTracker) applied(logs []*raft.Log, responses []any, term uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -93,7 +95,8 @@ func (t *forwardTracker) applied(logs []*raft.Log, responses []any, term uint64)
 	}
 }
 
-// skipped reports that a snapshot was installed.
+// skipped notifies the tracker that a snapshot was installed, which leaves the outcome of all
+// pending requests unknown.
 func (t *forwardTracker) skipped() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -103,19 +106,20 @@ func (t *forwardTracker) skipped() {
 	clear(t.requests)
 }
 
-// failoverTimeouts is how many election timeouts a forwarded command waits for the next leader.
+// failoverTimeouts is the number of election timeouts that a forwarded command waits for the next
+// leader.
 const failoverTimeouts = 4
 
-// forwardUnsequenced executes commands without a client at the leader. During a failover it
-// resubmits those that are known not to have been executed.
+// forwardUnsequenced forwards commands that have no client sequence number to the leader. During a
+// failover, it resubmits the commands that are known not to have been executed.
 func (n *Node) forwardUnsequenced(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
 	out := make([]Outcome, len(list))
-	deadline := sync.OnceValue(func() time.Time { // counts from the first failure
+	deadline := sync.OnceValue(func() time.Time { // measured from the first failure
 		return time.Now().Add(failoverTimeouts * n.replica.ElectionTimeout())
 	})
 	for next := 0; ; {
 		copy(out[next:], n.attemptUnsequenced(ctx, list[next:], encoded[next:], deadline))
-		// Only a suffix can be repeated without changing the order.
+		// Only a suffix can be retried without reordering the commands.
 		next = len(out)
 		for next > 0 && notExecuted(out[next-1].Err) {
 			next--
@@ -132,8 +136,8 @@ func notExecuted(err error) bool {
 	return !errors.Is(err, ErrOutcomeUnknown) && (errors.Is(err, ErrNotLeader) || errors.Is(err, ErrUnavailable))
 }
 
-// attemptUnsequenced submits commands once, and resolves unknown outcomes from the log until the
-// deadline.
+// attemptUnsequenced submits commands once, then waits until the deadline for the log to resolve
+// any unknown outcomes.
 func (n *Node) attemptUnsequenced(ctx context.Context, list []Submission, encoded [][]byte, deadline func() time.Time) []Outcome {
 	if l := n.leading(); l != nil {
 		return n.submitLocal(ctx, l, list)

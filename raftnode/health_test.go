@@ -13,8 +13,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// If a snapshot cannot be written, health reports it until one is written: the log grows
-// meanwhile, and nothing else reports the fault.
+// A failure to write a snapshot is reported as a health issue until a snapshot succeeds. The log
+// grows in the meantime, and nothing else would reveal the problem.
 func TestNode_SnapshotFails(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, compacting)
@@ -22,9 +22,9 @@ func TestNode_SnapshotFails(t *testing.T) {
 		c.propose(n, catalog.PutKV{Key: "a"})
 		dir := filepath.Join(c.config("n1").Dir, "snapshots", "snapshots")
 		mustDo(t, os.Rename(dir, dir+"-away"))
-		mustDo(t, os.WriteFile(dir, nil, 0o600)) // no directory can be created below a file
+		mustDo(t, os.WriteFile(dir, nil, 0o600)) // a directory cannot be created under a file
 		c.writeKeys(n, "more", 100)
-		c.until("the node says so", func() bool { return hasHealth(n, "SNAPSHOT_FAILED") })
+		c.until("the node reports the failure", func() bool { return hasHealth(n, "SNAPSHOT_FAILED") })
 		mustDo(t, os.Remove(dir))
 		mustDo(t, os.Rename(dir+"-away", dir))
 		c.writeKeys(n, "well", 100)
@@ -32,8 +32,8 @@ func TestNode_SnapshotFails(t *testing.T) {
 	})
 }
 
-// Health reports a failed leader task until it succeeds. The task is tried again at growing
-// intervals, and the leader keeps its leadership.
+// A failing leader task is reported as a health issue until it succeeds. The task is retried with
+// backoff, and the leader does not step down.
 func TestNode_FailingTask(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
@@ -49,12 +49,12 @@ func TestNode_FailingTask(t *testing.T) {
 				if good.Load() {
 					return nil
 				}
-				return errors.New("no luck")
+				return errors.New("injected failure")
 			}})
 		}()
 		time.Sleep(100 * time.Second)
 		if got := tries.Load(); got < 5 || got > 8 {
-			t.Errorf("%d tries in 100 s", got)
+			t.Errorf("%d attempts in 100s", got)
 		}
 		if !hasHealth(n, "TASK_FAILED") || n.leading() == nil {
 			t.Errorf("health %v, leads %t", n.Status().Health, n.leading() != nil)
@@ -69,12 +69,11 @@ func TestNode_FailingTask(t *testing.T) {
 	})
 }
 
-// A restarted node is ready once its state has every write acknowledged before its restart, not
-// as soon as it knows a leader or has applied the part of the log that the leader has sent so
-// far.
+// A restarted node is ready only once it has applied every write acknowledged before the restart.
+// Knowing the leader, or having applied the entries received so far, is not enough.
 func TestNode_ReadyAfterReplay(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow under the race detector")
 	}
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -86,7 +85,7 @@ func TestNode_ReadyAfterReplay(t *testing.T) {
 		for i := range 20 {
 			key := fmt.Sprint("acknowledged", i)
 			c.propose(l, catalog.PutKV{Key: key})
-			c.until("it is there, too", func() bool {
+			c.until("the restarted node is ready", func() bool {
 				_, ok := c.nodes[id].State().KeyValue(key)
 				return ok
 			})
@@ -100,7 +99,7 @@ func TestNode_ReadyAfterReplay(t *testing.T) {
 				time.Sleep(100 * time.Microsecond)
 			}
 			if rev := n.State().Revision(); rev < missed {
-				t.Fatalf("ready in round %d at revision %d, others acknowledged %d before it started", i, rev, missed)
+				t.Fatalf("round %d: ready at revision %d, but revision %d was acknowledged before the restart", i, rev, missed)
 			}
 		}
 	})

@@ -26,12 +26,12 @@ func (c *cluster) writeKeys(n *Node, prefix string, count int) {
 	c.t.Helper()
 	for i := range count {
 		c.propose(n, catalog.PutKV{Key: fmt.Sprint(prefix, i), Value: []byte("v")})
-		time.Sleep(time.Millisecond) // in a bubble writes take no time, but snapshots are taken at intervals
+		time.Sleep(time.Millisecond) // writes take no time in a bubble, but snapshots are taken periodically
 	}
 }
 
-// doomed makes an isolated leader append entries that no other node gets.
-func (c *cluster) doomed(l *Node, count int) {
+// appendUncommitted makes a partitioned leader append entries that no other node receives.
+func (c *cluster) appendUncommitted(l *Node, count int) {
 	c.t.Helper()
 	for i := range count {
 		entry, err := fsm.AppendEntry(nil, catalog.Envelope{}, catalog.PutKV{Key: fmt.Sprint("doomed", i)})
@@ -39,7 +39,7 @@ func (c *cluster) doomed(l *Node, count int) {
 			err = l.replica.Propose(entry, func(any, error) {})
 		}
 		if err != nil {
-			c.t.Fatalf("doomed entry %d: %v", i, err)
+			c.t.Fatalf("uncommitted entry %d: %v", i, err)
 		}
 	}
 	time.Sleep(10 * time.Millisecond)
@@ -82,11 +82,11 @@ func (c *cluster) logsAgree() {
 	}
 }
 
-// A former leader with uncommitted entries comes back to a cluster that has compacted
-// its log. It installs one snapshot, whether these entries end above, at or below the
-// snapshot, and follows within 10 s. No node keeps any of these entries, and neither
-// does a node that is added later.
-func TestNode_DoomedTailThenInstall(t *testing.T) {
+// A former leader with uncommitted entries rejoins a cluster that has compacted its log. Whether
+// those entries end above, at or below the snapshot index, it installs a snapshot and catches up
+// within 10 seconds. None of the entries survives on any node, including a node that is added
+// later. See https://github.com/hashicorp/raft/issues/697.
+func TestNode_UncommittedTailThenInstall(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		tail int
@@ -103,10 +103,10 @@ func TestNode_DoomedTailThenInstall(t *testing.T) {
 				}
 				defer sub.Close()
 				c.isolate(id)
-				c.doomed(old, tt.tail)
+				c.appendUncommitted(old, tt.tail)
 				next := c.leaderExcept(id)
 				c.writeKeys(next, "after", 200)
-				time.Sleep(6 * time.Second) // until messages under way have timed out
+				time.Sleep(6 * time.Second) // let in-flight messages time out
 				before := old.Status().SnapshotsInstalled
 				healed := time.Now()
 				c.net.HealAll()
@@ -115,7 +115,7 @@ func TestNode_DoomedTailThenInstall(t *testing.T) {
 					t.Errorf("caught up after %s", d)
 				}
 				c.converge()
-				// The node has the state before raft has recorded the installation.
+				// The state is installed before hashicorp/raft records the installation.
 				c.until("snapshot installed", func() bool { return old.Status().SnapshotsInstalled > before })
 				if got := old.Status().SnapshotsInstalled - before; got > 2 { // the leader may take another snapshot meanwhile
 					t.Errorf("%d snapshots installed, want 1 or 2", got)
@@ -124,7 +124,7 @@ func TestNode_DoomedTailThenInstall(t *testing.T) {
 				c.converge()
 				c.logsAgree()
 				if _, ok := old.fsm.State().KeyValue("doomed0"); ok {
-					t.Error("a doomed entry was applied")
+					t.Error("an uncommitted entry was applied")
 				}
 				c.join("n9")
 				c.converge()
@@ -135,8 +135,8 @@ func TestNode_DoomedTailThenInstall(t *testing.T) {
 	}
 }
 
-// checkWatch reads a subscription up to the current revision. Revisions must rise, or
-// the subscription must end with an error that reports missing events.
+// checkWatch reads a subscription up to the current revision. Revisions must increase, or the
+// subscription must fail with an error that reports missed events.
 func (c *cluster) checkWatch(sub *watch.Subscription) {
 	c.t.Helper()
 	last := catalog.Revision(0)
@@ -157,11 +157,11 @@ func (c *cluster) checkWatch(sub *watch.Subscription) {
 	}
 }
 
-// While nodes fall behind, install snapshots and reopen raft, no node's state ever
-// goes back, and an AtLeast read never returns a lower revision.
-func TestNode_NothingGoesBack(t *testing.T) {
+// While nodes fall behind, install snapshots and restart Raft, no node's state ever moves backward,
+// and an AtLeast read never returns a lower revision than requested.
+func TestNode_StateIsMonotonic(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow under the race detector")
 	}
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
@@ -187,7 +187,7 @@ func TestNode_NothingGoesBack(t *testing.T) {
 		for round := range 4 {
 			l := c.leader()
 			c.isolate(l.cfg.ID)
-			c.doomed(l, 30*round)
+			c.appendUncommitted(l, 30*round)
 			c.writeKeys(c.leaderExcept(l.cfg.ID), fmt.Sprint("r", round, "-"), 120)
 			time.Sleep(time.Duration(round) * 3 * time.Second)
 			c.net.HealAll()

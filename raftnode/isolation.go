@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// isolation tracks whether this node is isolated, see Isolated. When it is, subscriptions and
-// the contexts of UntilIsolated end, so that callers go to another node instead of waiting
-// for this one.
+// isolation tracks whether this node is isolated; see Isolated. When the node becomes isolated,
+// subscriptions are closed and the contexts returned by UntilIsolated are canceled, so that callers
+// switch to another node instead of waiting.
 type isolation struct {
 	mu   sync.Mutex
 	life context.Context //nolint:containedctx // ends, with the reason as its cause, when the node is isolated
@@ -21,7 +21,7 @@ func newIsolation() *isolation {
 	return st
 }
 
-// update sets why the node is isolated; nil: it is not.
+// update records why the node is isolated. A nil error means that it is not.
 func (st *isolation) update(why error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -33,9 +33,9 @@ func (st *isolation) update(why error) {
 	}
 }
 
-// UntilIsolated returns a context that ends with ctx, or when Isolated returns an error,
-// which is then its cause. Callers of Read use it to ask another node instead of waiting for
-// this one.
+// UntilIsolated returns a copy of ctx that is also canceled when Isolated returns an error. That
+// error becomes the context's cause. Callers of Read use it to switch to another node instead of
+// waiting for this one.
 func (n *Node) UntilIsolated(ctx context.Context) (context.Context, context.CancelFunc) {
 	n.isolation.mu.Lock()
 	life := n.isolation.life
@@ -51,8 +51,8 @@ func (n *Node) UntilIsolated(ctx context.Context) (context.Context, context.Canc
 // isolationInterval is how often the node checks whether it is isolated.
 const isolationInterval = 100 * time.Millisecond
 
-// watchIsolation ends subscriptions and the contexts of UntilIsolated when the node becomes
-// isolated.
+// watchIsolation closes subscriptions and cancels the contexts returned by UntilIsolated when the
+// node becomes isolated.
 func (n *Node) watchIsolation() {
 	for n.replica.Sleep(isolationInterval) {
 		why := n.Isolated()

@@ -13,35 +13,36 @@ import (
 )
 
 const (
-	// renewInterval is how long a node gathers keepalives for one command, however many
-	// servers there are. It is far below the shortest TTL.
+	// renewInterval is how long a node collects keepalives into a single command, regardless of the
+	// number of servers. It is much shorter than the minimum TTL.
 	renewInterval = 250 * time.Millisecond
-	// renewTimeout is how long that command may take.
+	// renewTimeout is the timeout for a renewal command.
 	renewTimeout = 10 * time.Second
-	// expireInterval is how often leases are checked.
+	// expireInterval is how often the leader checks for expired leases.
 	expireInterval = 500 * time.Millisecond
-	// The lease clock in the log may lag behind that of the leader by 1/clockShare of the
+	// The lease clock recorded in the log may lag behind the leader's by up to 1/clockShare of the
 	// shortest lease, plus one expireInterval.
 	clockShare = 25
-	// clockLag is the most by which any clock in the log may lag.
+	// clockLag is the maximum lag of any clock recorded in the log.
 	clockLag = catalog.Millis(60_000)
-	// graceClockLag replaces clockLag during a grace period, which a leader change extends by the lag.
+	// graceClockLag replaces clockLag during a grace period, because a leader change extends the
+	// grace period by the lag.
 	graceClockLag = catalog.Millis(2_000)
-	// maxLeases bounds the leases of one keepalive and of one command.
+	// maxLeases limits the number of leases in one keepalive and in one command.
 	maxLeases = 20_000
 )
 
-// LostLease is a lease that a keepalive could not renew: ErrSessionExpired when
-// it has ended, ErrFenced when the server was registered again.
+// LostLease is a lease that a keepalive could not renew. Err is ErrSessionExpired if the lease has
+// expired, or ErrFenced if the server has been registered again.
 type LostLease struct {
 	Lease catalog.Lease
 	Err   error
 }
 
-// KeepAlive renews leases of tablet servers. It may be called on any node and returns when
-// the renewal is applied, within a fraction of a second. The holder must count its time to
-// live from the start of the call. After an error it is unknown whether the leases were
-// renewed, and the holder must try again until its time is over.
+// KeepAlive renews tablet server leases. It can be called on any node and returns once the renewal
+// is applied, normally within a fraction of a second. The holder must measure its TTL from the
+// start of the call. After an error, the leases may or may not have been renewed, and the holder
+// must retry until its TTL elapses.
 func (n *Node) KeepAlive(ctx context.Context, leases []catalog.Lease) ([]LostLease, error) {
 	if err := n.Err(); err != nil {
 		return nil, err
@@ -49,7 +50,7 @@ func (n *Node) KeepAlive(ctx context.Context, leases []catalog.Lease) ([]LostLea
 	if len(leases) > maxLeases {
 		return nil, &catalog.Error{
 			Code: catalog.ErrTooLarge, Limit: maxLeases, Size: uint64(len(leases)),
-			Message: fmt.Sprintf("%d leases in one keepalive are above %d", len(leases), maxLeases),
+			Message: fmt.Sprintf("keepalive contains %d leases, which exceeds the limit of %d", len(leases), maxLeases),
 		}
 	}
 	if n.leading() == nil && n.Leader() == "" {
@@ -59,67 +60,67 @@ func (n *Node) KeepAlive(ctx context.Context, leases []catalog.Lease) ([]LostLea
 	for i, l := range leases {
 		holders[i].lease = l
 	}
-	ended, err := n.keepalives.renew(ctx, holders)
+	errs, err := n.keepalives.renew(ctx, holders)
 	if err != nil {
 		return nil, err
 	}
 	var lost []LostLease
 	for _, h := range holders {
-		if err := ended[h]; err != nil {
+		if err := errs[h]; err != nil {
 			lost = append(lost, LostLease{h.lease, err})
 		}
 	}
 	return lost, nil
 }
 
-// RenewClient renews a client, and with it a session, for another time to live, as KeepAlive
-// does with leases. It returns catalog.ErrSessionExpired if the client has expired. After any
-// other error it is unknown whether the client was renewed.
+// RenewClient renews a client and its session for another TTL, as KeepAlive does for leases. It
+// returns catalog.ErrSessionExpired if the client has expired. After any other error, the client
+// may or may not have been renewed.
 func (n *Node) RenewClient(ctx context.Context, id catalog.ClientID) error {
 	if err := n.Err(); err != nil {
 		return err
 	}
 	if id == 0 {
-		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "client is 0, want the id of a registration"}
+		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "client ID is 0; use the ID of a registered client"}
 	}
 	if n.leading() == nil && n.Leader() == "" {
 		return n.notLeader()
 	}
 	h := holder{client: id}
-	ended, err := n.keepalives.renew(ctx, []holder{h})
+	lost, err := n.keepalives.renew(ctx, []holder{h})
 	if err != nil {
 		return err
 	}
-	return ended[h]
+	return lost[h]
 }
 
-// holder is what a keepalive renews: the lease of a tablet server or, if client is not 0, a
-// client.
+// holder identifies what a keepalive renews: a client if client is not 0, and a tablet server lease
+// otherwise.
 type holder struct {
 	lease  catalog.Lease
 	client catalog.ClientID
 }
 
-// keepalives gathers the keepalives of one interval into one command.
+// keepalives batches the keepalives of each renewInterval into one command.
 type keepalives struct {
 	n  *Node
 	mu struct {
 		sync.Mutex
-		next *renewal // being gathered; nil: nothing waits
+		next *renewal // the batch being collected, or nil if none is pending
 	}
 }
 
-// renewal holds the keepalives of one command.
+// renewal is a batch of keepalives that are sent as one command.
 type renewal struct {
 	holders map[holder]bool
-	done    chan struct{} // closed when ended or err is set
-	ended   map[holder]error
+	done    chan struct{} // closed once lost or err is set
+	lost    map[holder]error
 	err     error
 }
 
-// renew adds holders to the next renewal and waits for it. ended has the error of each holder
-// that could not be renewed.
-func (k *keepalives) renew(ctx context.Context, holders []holder) (ended map[holder]error, err error) {
+// renew adds holders to the next renewal and waits for it to complete. lost contains the error for
+// each holder that could not be renewed.
+func (k *keepalives) renew(ctx context.Context, holders []holder) (lost map[holder]error, err error) {
 	r, err := k.join(holders)
 	if err != nil {
 		return nil, err
@@ -129,7 +130,7 @@ func (k *keepalives) renew(ctx context.Context, holders []holder) (ended map[hol
 	case <-ctx.Done():
 		return nil, outcomeUnknown("keepalive", context.Cause(ctx))
 	}
-	return r.ended, r.err
+	return r.lost, r.err
 }
 
 func (k *keepalives) join(holders []holder) (*renewal, error) {
@@ -149,8 +150,8 @@ func (k *keepalives) join(holders []holder) (*renewal, error) {
 	return r, nil
 }
 
-// send waits for the end of the interval, renews all gathered holders in one command, and
-// then finds in the state which of them had ended.
+// send waits until the end of the interval, renews all collected holders in one command, and then
+// reads the state to find out which of them could not be renewed.
 func (k *keepalives) send(r *renewal) {
 	defer close(r.done)
 	open := k.n.replica.Sleep(renewInterval)
@@ -183,15 +184,15 @@ func (k *keepalives) send(r *renewal) {
 	if r.err = err; err != nil {
 		return
 	}
-	r.ended = map[holder]error{}
+	r.lost = map[holder]error{}
 	for _, l := range renew.Leases {
 		if err := st.RenewalError(l, res.Revision); err != nil {
-			r.ended[holder{lease: l}] = err
+			r.lost[holder{lease: l}] = err
 		}
 	}
 	for _, id := range renew.Clients {
 		if err := st.SessionError(id, res.Revision); err != nil {
-			r.ended[holder{client: id}] = err
+			r.lost[holder{client: id}] = err
 		}
 	}
 }
@@ -200,10 +201,12 @@ func (h holder) compare(o holder) int {
 	return cmp.Or(cmp.Compare(h.client, o.client), cmp.Compare(h.lease.ID, o.lease.ID), cmp.Compare(h.lease.Incarnation, o.lease.Incarnation))
 }
 
-// expire returns the command that ends expired leases and clients. If no command has written
-// the clocks into the log for a while, it returns an empty renewal, which does so: the next
-// leader continues from these clocks. Otherwise a silent server or client could live on
-// through many changes of leader, and an hour without writes would look like a clock jump.
+// expire returns the command that removes expired leases and clients.
+//
+// If no command has recorded the clocks in the log recently, it returns an empty renewal to record
+// them, because the next leader resumes from the recorded clocks. Without this, an unresponsive
+// server or client could survive many leader changes, and an hour without writes would look like a
+// clock jump.
 func expire(st *catalog.State, now catalog.Clocks) (cmd catalog.Command, again bool) {
 	if due := st.ExpiredServers(now.Lease, maxLeases); len(due) > 0 {
 		return catalog.ExpireServers{Servers: due}, true

@@ -9,20 +9,20 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// leadership is one term in which this node serves as leader, from the moment its NewTerm
-// is applied. After a restore a copy of it continues in the new incarnation.
+// leadership represents one term in which this node serves as leader, starting when its NewTerm
+// command is applied. After a restore, a copy continues in the new incarnation.
 type leadership struct {
 	term  uint64
 	fence catalog.Fence
 	clock *termClock
-	ended <-chan struct{} // closed when the term is over
-	// packer takes the commands of the term, so that commands of two terms never share an
-	// entry.
+	ended <-chan struct{} // closed when the term ends
+	// packer batches the commands of this term. Each term has its own packer, so that commands from
+	// different terms never share an entry.
 	packer *packer
-	next   chan *leadership // cap 1: the leadership that continues after a restore
+	next   chan *leadership // capacity 1; receives the successor after a restore
 }
 
-// leading returns the term in which this node serves as leader, nil if it does not.
+// leading returns this node's current leadership, or nil if it is not serving as leader.
 func (n *Node) leading() *leadership {
 	l := n.current.Load()
 	if l == nil {
@@ -36,26 +36,26 @@ func (n *Node) leading() *leadership {
 	}
 }
 
-// envelope sets the clocks of a command's envelope to those of the leader.
+// envelope returns env stamped with the leader's clocks.
 func (l *leadership) envelope(env catalog.Envelope) catalog.Envelope {
 	env.Lease, env.Wall = l.clock.now()
 	return env
 }
 
-// lead serves as leader and runs the leader's tasks until ctx ends with the term. If the
-// term cannot be opened, the replica hands leadership over.
+// lead serves as leader and runs the leader tasks until ctx is canceled at the end of the term. If
+// the term cannot be opened, the replica transfers leadership.
 func (n *Node) lead(ctx context.Context, term uint64) {
 	var l *leadership
 	for l == nil {
 		var err error
 		if l, err = n.openTerm(ctx, term); err != nil {
-			n.log.Debug("term not opened, trying again", "term", term, "error", err)
+			n.log.Debug("failed to open term; retrying", "term", term, "error", err)
 			if n.pause(ctx) != nil {
 				return
 			}
 		}
 	}
-	defer context.AfterFunc(ctx, l.packer.end)()
+	defer context.AfterFunc(ctx, l.packer.close)()
 	n.current.Store(l)
 	n.log.Debug("serving as leader", "term", l.term, "coordinator_epoch", l.fence.Coordinator, "incarnation", l.fence.Incarnation)
 	for l != nil {
@@ -67,13 +67,13 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 	n.nextChanges.Store(nil)
 }
 
-// runTasks runs the leader's tasks until the term ends or a restore begins a new
-// incarnation. After a restore it returns the leadership in the new incarnation, in which
-// decisions of the old tasks must not take effect.
+// runTasks runs the leader tasks until the term ends or a restore starts a new incarnation. After a
+// restore, it returns the leadership for the new incarnation, in which decisions made by the old
+// tasks must not take effect.
 func (n *Node) runTasks(ctx context.Context, l *leadership) (next *leadership) {
 	own, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	running.Go(func() { n.compareClocks(l, n.askReports(own, 0)) }) // at once
+	running.Go(func() { n.compareClocks(l, n.queryReports(own, 0)) }) // do not wait for the first tick
 	for _, t := range n.leaderTasks() {
 		running.Go(func() { n.runTask(own, l, t) })
 	}
@@ -90,12 +90,11 @@ func (n *Node) runTasks(ctx context.Context, l *leadership) (next *leadership) {
 func (n *Node) restored(l *leadership, fence catalog.Fence) {
 	next := *l
 	next.fence, next.next = fence, make(chan *leadership, 1)
-	n.current.CompareAndSwap(l, &next) // not if the term has ended
+	n.current.CompareAndSwap(l, &next) // no effect if the term has ended
 	l.next <- &next
 }
 
-// newLeadership returns the leadership of a term, with the fence and the clocks of the
-// current state.
+// newLeadership creates the leadership for a term, using the fence and clocks of the current state.
 func (n *Node) newLeadership(ctx context.Context, term uint64) *leadership {
 	c := n.fsm.State().Cluster()
 	return &leadership{
@@ -110,7 +109,8 @@ func (n *Node) currentFence() catalog.Fence {
 	return catalog.Fence{Incarnation: c.Incarnation.Number, Coordinator: c.Coordinator}
 }
 
-// openTerm commits NewTerm, and an incarnation if the cluster has none.
+// openTerm commits a NewTerm command. If the cluster has no incarnation yet, it also activates the
+// first one.
 func (n *Node) openTerm(ctx context.Context, term uint64) (*leadership, error) {
 	if _, err := n.proposeUnfenced(ctx, catalog.NewTerm{Term: term, Leader: n.cfg.ID}); err != nil {
 		return nil, err
@@ -122,10 +122,10 @@ func (n *Node) openTerm(ctx context.Context, term uint64) (*leadership, error) {
 			return nil, err
 		}
 	}
-	// Clients that learn of this leader must also find its addresses.
+	// Clients that discover this leader must also be able to find its addresses.
 	if a := n.announcement(); !n.announced(a) {
 		if _, err := n.proposeUnfenced(ctx, a); err != nil {
-			n.log.Debug("announcement not taken yet", "error", err) // keepAnnounced tries again
+			n.log.Debug("failed to announce member; retrying", "error", err) // keepAnnounced retries
 		}
 	}
 	if n.fsm.State().Cluster().Term != term || ctx.Err() != nil {
@@ -134,8 +134,8 @@ func (n *Node) openTerm(ctx context.Context, term uint64) (*leadership, error) {
 	return n.newLeadership(ctx, term), nil
 }
 
-// nextIncarnation returns an incarnation above prev and, if the clocks are right, above
-// every earlier one of the cluster.
+// nextIncarnation returns an incarnation greater than prev. If the clocks are correct, it is also
+// greater than every earlier incarnation of the cluster.
 func nextIncarnation(prev catalog.Incarnation, wall catalog.Millis) catalog.Incarnation {
 	var b [8]byte
 	rand.Read(b[:]) //nolint:errcheck // crypto/rand never fails
@@ -145,14 +145,14 @@ func nextIncarnation(prev catalog.Incarnation, wall catalog.Millis) catalog.Inca
 	}
 }
 
-// proposeUnfenced proposes a command of the leader before it serves. The clocks do not
-// advance until then.
+// proposeUnfenced proposes a command on behalf of a leader that is not serving yet. The clocks do
+// not advance until the leader starts serving.
 func (n *Node) proposeUnfenced(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
 	o := n.submitLocal(ctx, n.newLeadership(ctx, 0), []Submission{{Command: cmd}})[0]
 	return o.Result, o.Err
 }
 
-// proposeFenced proposes a command that takes effect only in the term it was decided in.
+// proposeFenced proposes a command that can take effect only in the term of l.
 func (n *Node) proposeFenced(ctx context.Context, l *leadership, cmd catalog.Command) (catalog.Result, error) {
 	o := n.submitLocal(ctx, l, []Submission{l.fenced(cmd)})[0]
 	return o.Result, o.Err
@@ -161,3 +161,28 @@ func (n *Node) proposeFenced(ctx context.Context, l *leadership, cmd catalog.Com
 func (l *leadership) fenced(cmd catalog.Command) Submission {
 	return Submission{Envelope: catalog.Envelope{Fence: catalog.Some(l.fence)}, Command: cmd}
 }
+
+// clocksAfter returns the clocks that st will have after the next command in this term.
+func (l *leadership) clocksAfter(st *catalog.State) catalog.Clocks {
+	return st.Cluster().After(l.envelope(catalog.Envelope{}))
+}
+
+// notLeader returns a *NotLeaderError that identifies the leader, if it is known.
+func (n *Node) notLeader() error {
+	id := n.Leader()
+	if id == n.cfg.ID {
+		id = ""
+	}
+	e := &NotLeaderError{Leader: id}
+	if m, ok := n.fsm.State().Member(id); ok {
+		e.APIAddr = m.APIAddr
+	}
+	return e
+}
+
+// Leader returns the leader's ID, or an empty string if the leader is unknown.
+func (n *Node) Leader() string { return n.replica.Leader() }
+
+// Leads reports whether this node is the leader and has applied everything that was committed
+// before its term.
+func (n *Node) Leads() bool { return n.leading() != nil }

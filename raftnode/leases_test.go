@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// roundsOf returns how often a test with random times is repeated: STAVE_ROUNDS, or a
-// few times.
+// roundsOf returns the number of repetitions for a test with random timing: STAVE_ROUNDS if it is
+// set, and few otherwise.
 func roundsOf(t *testing.T, few int) int {
 	t.Helper()
 	s := os.Getenv("STAVE_ROUNDS")
@@ -24,13 +24,13 @@ func roundsOf(t *testing.T, few int) int {
 	}
 	n, err := strconv.Atoi(s)
 	if err != nil || n < 1 {
-		t.Fatalf("STAVE_ROUNDS %q: want a number from 1", s)
+		t.Fatalf("STAVE_ROUNDS %q: must be a positive integer", s)
 	}
 	return n
 }
 
-// pausedClock is the clock of a machine that can be suspended: afterwards the
-// monotonic clock has jumped ahead.
+// pausedClock simulates a machine that can be suspended. After a suspension, the monotonic clock
+// has jumped ahead.
 type pausedClock struct {
 	origin time.Time
 	paused atomic.Int64
@@ -41,14 +41,14 @@ func (c *pausedClock) Wall() time.Time          { return time.Now().Add(c.ahead(
 func (c *pausedClock) Monotonic() time.Duration { return time.Since(c.origin) + c.ahead() }
 func (c *pausedClock) pause(d time.Duration)    { c.paused.Add(int64(d)) }
 
-// leaseRound is a cluster with a tablet server that renews its lease through any
-// node, and a silent one that registers and never renews.
+// leaseRound is a cluster with two tablet servers: a live server that renews its lease through any
+// node, and a silent server that registers but never renews.
 type leaseRound struct {
 	*cluster
 	clock   *pausedClock
 	random  *rand.Rand
 	running atomic.Pointer[[]*Node]
-	cut     atomic.Pointer[Node] // isolated: it has no followers even if it considers itself the leader
+	cut     atomic.Pointer[Node] // partitioned; has no followers even if it believes it is the leader
 	stop    context.CancelFunc
 	done    sync.WaitGroup
 	renewed atomic.Int64
@@ -57,7 +57,7 @@ type leaseRound struct {
 	mu   struct {
 		sync.Mutex
 		ended      time.Duration // time from last until the silent server expired
-		leaderless time.Duration // the part of it without a leader
+		leaderless time.Duration // how much of that time had no leader
 	}
 }
 
@@ -85,7 +85,7 @@ func newLeaseRound(t *testing.T) *leaseRound {
 	return r
 }
 
-// note stores which nodes run, for the servers.
+// note publishes the set of running nodes to the tablet servers.
 func (r *leaseRound) note() {
 	nodes := make([]*Node, 0, len(r.nodes))
 	for _, n := range r.nodes {
@@ -153,9 +153,9 @@ func (r *leaseRound) finish() {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.t.Logf("the silent server ended after %s, %s of them without a leader; %d renewals", r.mu.ended, r.mu.leaderless, r.renewed.Load())
+	r.t.Logf("the silent server expired after %s, including %s without a leader; %d renewals", r.mu.ended, r.mu.leaderless, r.renewed.Load())
 	if most := leaseTTL*3/2 + r.mu.leaderless; r.mu.ended < leaseTTL || r.mu.ended > most {
-		r.t.Errorf("the silent server ended %s after its last sign, want %s to %s", r.mu.ended, leaseTTL, most)
+		r.t.Errorf("the silent server expired %s after its last contact, want %s to %s", r.mu.ended, leaseTTL, most)
 	}
 	if r.renewed.Load() < 3 {
 		r.t.Errorf("the live server renewed its lease %d times", r.renewed.Load())
@@ -163,8 +163,8 @@ func (r *leaseRound) finish() {
 	r.late()
 }
 
-// late makes the silent server come back with its old lease: every call reports that
-// the lease has expired, and its record does not change.
+// late brings the silent server back with its old lease. Every call must report that the lease has
+// expired, and the server's record must not change.
 func (r *leaseRound) late() {
 	r.t.Helper()
 	old := r.lease(silentServer)
@@ -179,7 +179,7 @@ func (r *leaseRound) late() {
 		r.t.Errorf("a late command: %v, want %v", err, catalog.ErrSessionExpired)
 	}
 	if v, _ := r.leader().fsm.State().Server(silentServer); v.Live {
-		r.t.Error("a late sign brought an expired server back")
+		r.t.Error("a late request revived an expired server")
 	}
 }
 
@@ -195,7 +195,7 @@ func (c *cluster) lease(id catalog.ServerID) catalog.Lease {
 	return catalog.Lease{}
 }
 
-// kill ends a node as a crash does: the node sends nothing when it ends.
+// kill simulates a crash: the node stops without sending anything.
 func (c *cluster) kill(id string) {
 	c.t.Helper()
 	c.isolate(id)
@@ -204,9 +204,9 @@ func (c *cluster) kill(id string) {
 	c.net.HealAll()
 }
 
-// A server that renews its lease never loses it. A silent server loses its lease
-// after 1 to 1.5 times its TTL, although the leader fails every three seconds; time
-// without a leader does not count.
+// A server that renews its lease never loses it. A silent server loses its lease after 1 to 1.5
+// times its TTL, even though the leader fails every three seconds. Time without a leader does not
+// count.
 func TestNode_Leases(t *testing.T) {
 	for _, s := range []struct {
 		name   string
@@ -241,10 +241,10 @@ func TestNode_Leases(t *testing.T) {
 			time.Sleep(time.Minute)
 			r.net.HealAll()
 		}},
-		{"pause of all machines", func(r *leaseRound, _ string) { r.clock.pause(time.Minute) }},
+		{"all machines suspended", func(r *leaseRound, _ string) { r.clock.pause(time.Minute) }},
 	} {
 		t.Run(s.name, func(t *testing.T) {
-			t.Parallel() // each bubble has its own time
+			t.Parallel() // each bubble has its own clock
 			for range roundsOf(t, 2) {
 				synctest.Test(t, func(t *testing.T) {
 					r := newLeaseRound(t)

@@ -13,14 +13,15 @@ import (
 // the configured one was 0.
 func (n *Node) RaftAddr() string { return n.cfg.AdvertiseRaft }
 
-// listen opens the raft listener early if the system chooses its port, because the node must know
-// its address before it starts. It returns the configuration with defaults and actual addresses.
+// listen opens the Raft listener early if the system chooses the port, because the node must know
+// its address before it starts. It returns the configuration with defaults and actual addresses
+// filled in.
 func (c Config) listen() (_ Config, err error) {
 	c.newAddress = c.RaftListener == nil && raftnet.HasZeroPort(c.withDefaults().AdvertiseRaft)
 	network := c.withDefaults().Network
 	if c.RaftListener == nil && raftnet.HasZeroPort(c.RaftAddr) {
 		if c.RaftListener, err = network.Listen(c.RaftAddr); err != nil {
-			return c, fmt.Errorf("listen for nodes on %s: %w", c.RaftAddr, err)
+			return c, fmt.Errorf("listen for peers on %s: %w", c.RaftAddr, err)
 		}
 	}
 	if c.RaftListener != nil {
@@ -30,7 +31,7 @@ func (c Config) listen() (_ Config, err error) {
 	return c.withDefaults(), nil
 }
 
-// boundTo returns the configuration of a node that listens on addr.
+// boundTo returns a copy of c updated for a listener that is bound to addr.
 func (c Config) boundTo(addr string) Config {
 	c.AdvertiseRaft = raftnet.FillPort(cmp.Or(c.AdvertiseRaft, c.RaftAddr, addr), addr)
 	c.RaftAddr = addr

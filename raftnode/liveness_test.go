@@ -29,7 +29,7 @@ func (c *cluster) crash(id string) {
 	c.stop(id)
 }
 
-// narrow limits all links of a node.
+// narrow limits the bandwidth and sets the RTT of all of a node's links.
 func (c *cluster) narrow(id string, bitsPerSecond int64, rtt time.Duration) {
 	for other := range c.peers {
 		for _, link := range [][2]string{{id, other}, {other, id}} {
@@ -89,7 +89,8 @@ func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
 	}
 }
 
-// The leader's disk is fast, so it expects commits sooner than the follower can deliver them.
+// The leader's disk is fast, so it expects commits sooner than the slow follower can acknowledge
+// them.
 func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		disks := map[string]*slowDisk{"n1": {}, "n2": {}, "n3": {}}
@@ -110,7 +111,7 @@ func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
 	})
 }
 
-// The follower that catches up is needed for the majority.
+// The follower that is catching up is required for the quorum.
 func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 	const size = 200_000
 	for _, tt := range []struct {
@@ -139,7 +140,7 @@ func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 				c.stop(f[1].cfg.ID)
 				transfer := time.Duration(int64(tt.values) * size * 8 * int64(time.Second) / tt.rate)
 				if tt.threshold > 0 {
-					transfer *= 2 // a snapshot also has the values in its watch history
+					transfer *= 2 // a snapshot also contains the values in its watch history
 				}
 				c.putWithin(transfer*5/4+20*time.Second, l, "after", 1)
 				if _, err := late.Read(c.timeout(20*time.Second), Linearizable); err != nil {
@@ -174,7 +175,8 @@ func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
 	})
 }
 
-// The leader takes many snapshots while it sends one. It must keep the entries after that one.
+// The leader takes many snapshots while it is sending one. It must retain the entries that follow
+// the snapshot being sent.
 func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) { cfg.SnapshotThreshold, cfg.SnapshotInterval = 5, 100*time.Millisecond })
@@ -197,8 +199,8 @@ func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 	})
 }
 
-// The cut comes before the requests reach the leader, while they are replicated, or before
-// the responses arrive. Each write is executed once, with or without a sequence.
+// The partition occurs before the requests reach the leader, during replication, or before the
+// responses arrive. Each write is executed once, with or without a sequence number.
 func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 	for _, cutAfter := range []time.Duration{0, 1500 * time.Microsecond, 2500 * time.Microsecond, 3500 * time.Microsecond} {
 		t.Run(cutAfter.String(), func(t *testing.T) {
@@ -229,7 +231,7 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 				}
 				time.Sleep(cutAfter)
 				c.isolate(l.cfg.ID)
-				calls.Go(func() { // callers of the old leader are released, to try another node
+				calls.Go(func() { // callers on the old leader are unblocked so that they can try another node
 					ctx, cancel := l.UntilIsolated(ctx)
 					defer cancel()
 					<-ctx.Done()
@@ -250,19 +252,19 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 
 func TestHealth_StalledReplication(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, disks := newSickCluster(t)
+		c, disks := newFaultyDiskCluster(t)
 		l, f := c.leader(), c.followers()
 		resumeFirst := disks[f[0].cfg.ID].makeHang()
 		defer resumeFirst()
 		c.propose(l, catalog.PutKV{Key: "a"})
 		c.until("FOLLOWER_STALLED", func() bool { return hasCondition(l, "FOLLOWER_STALLED") })
 		if hasCondition(l, "COMMIT_STALLED") {
-			t.Error("COMMIT_STALLED although a majority commits")
+			t.Error("COMMIT_STALLED reported although a quorum is committing")
 		}
 		resumeSecond := disks[f[1].cfg.ID].makeHang()
 		defer resumeSecond()
 		if _, err := l.Propose(c.timeout(time.Second), catalog.PutKV{Key: "b"}); err == nil {
-			t.Fatal("committed without a majority")
+			t.Fatal("committed without a quorum")
 		}
 		c.until("COMMIT_STALLED", func() bool { return hasCondition(l, "COMMIT_STALLED") })
 		resumeFirst()
@@ -303,7 +305,8 @@ func TestLiveness_RestartedFollowerWithAnyTimeout(t *testing.T) {
 	}
 }
 
-// The follower still names the leader, whose port already refuses connections.
+// The follower still considers the crashed node to be the leader, although its port already refuses
+// connections.
 func TestLiveness_SubmitRightAfterLeaderCrash(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// logged keeps what nodes log at Info and above, as "LEVEL message".
+// logged records the nodes' log messages at level Info and above, formatted as "LEVEL message".
 type logged struct {
 	mu    *sync.Mutex
 	lines map[string][]string // by node
@@ -35,8 +35,7 @@ func (l *logged) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// take returns the lines of a node since the last call, and discards the lines of all
-// nodes.
+// take returns a node's lines since the last call, and clears the lines of all nodes.
 func (l *logged) take(node string) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -44,11 +43,11 @@ func (l *logged) take(node string) string {
 	return strings.Join(l.lines[node], "; ")
 }
 
-// A node logs its start, its end, each change of leader and each unreachable node: once,
-// and at the level that shows whether an operator must act. It logs nothing else.
+// A node logs its start, its stop, each leader change and each unreachable peer exactly once, at a
+// level that indicates whether an operator must act. It logs nothing else.
 func TestNode_Log(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow under the race detector")
 	}
 	inBubble(t, func(t *testing.T) {
 		log := &logged{mu: &sync.Mutex{}, lines: map[string][]string{}}
@@ -62,7 +61,7 @@ func TestNode_Log(t *testing.T) {
 		l := c.leader().cfg.ID
 		time.Sleep(10 * time.Second)
 		if got := log.take(l); !strings.HasSuffix(got, "INFO node started; INFO leader found") {
-			t.Errorf("at its start %s logs %q", l, got)
+			t.Errorf("at startup, %s logs %q", l, got)
 		}
 		time.Sleep(2 * time.Minute)
 		if len(log.lines) != 0 {
@@ -77,19 +76,19 @@ func TestNode_Log(t *testing.T) {
 		time.Sleep(time.Minute)
 		log.mu.Lock()
 		if got := strings.Join(log.lines[l], "; "); got != "WARN peer unreachable" {
-			t.Errorf("the leader of a lost node logs %q", got)
+			t.Errorf("after losing a follower, the leader logs %q", got)
 		}
 		if got := log.lines[other]; len(got) != 0 {
 			t.Errorf("the other follower logs %q", got)
 		}
 		log.mu.Unlock()
 		if got := log.take(f); strings.Count(got, "ERROR leader lost") != 1 || strings.Count(got, "WARN peer unreachable") != 2 || strings.Count(got, ";") != 2 {
-			t.Errorf("the lost node logs %q", got)
+			t.Errorf("the partitioned node logs %q", got)
 		}
 		c.net.HealAll()
 		time.Sleep(time.Minute)
 		if got := log.take(f); strings.Count(got, "INFO leader found") != 1 || strings.Count(got, "INFO peer reachable again") != 2 || strings.Count(got, ";") != 2 {
-			t.Errorf("the node that is back logs %q", got)
+			t.Errorf("the reconnected node logs %q", got)
 		}
 
 		l = c.leader().cfg.ID

@@ -13,7 +13,7 @@ const (
 	announceInterval = 500 * time.Millisecond
 )
 
-// HasMember reports whether the latest configuration known to this node includes a node ID.
+// HasMember reports whether the latest configuration known to this node includes the given node ID.
 func (n *Node) HasMember(id string) bool {
 	_, ok := n.replica.Member(id)
 	return ok
@@ -24,7 +24,7 @@ func (n *Node) HasMember(id string) bool {
 func (n *Node) announcement() catalog.AnnounceMember {
 	a := catalog.AnnounceMember{
 		NodeID: n.cfg.ID, DirectoryID: n.replica.DirectoryID(), RaftAddr: n.cfg.AdvertiseRaft, APIAddr: n.cfg.APIAddr, HTTPAddr: n.cfg.HTTPAddr,
-		Level: n.cfg.level, Build: ReadBuild().Version,
+		Level: n.cfg.featureLevel, Build: ReadBuild().Version,
 	}
 	if m, _ := n.replica.Member(n.cfg.ID); m.Voter {
 		a.Quota = uint64(n.cfg.QuotaBytes)
@@ -32,17 +32,17 @@ func (n *Node) announcement() catalog.AnnounceMember {
 	return a
 }
 
-// announced reports whether the state has the node's announcement.
+// announced reports whether the state already reflects a.
 func (n *Node) announced(a catalog.AnnounceMember) bool {
 	m, ok := n.fsm.State().Member(a.NodeID)
 	return ok && m.DirectoryID == a.DirectoryID && m.RaftAddr == a.RaftAddr && m.APIAddr == a.APIAddr && m.HTTPAddr == a.HTTPAddr &&
 		m.Level == a.Level && m.Build == a.Build && m.Quota == a.Quota
 }
 
-// keepAnnounced announces the node whenever its record in the state differs, for
-// example after its addresses changed or after a restore. It also records the feature
-// level of the cluster in the data directory, so that an older build does not open
-// the directory, and warns if the node is too small for the quota.
+// keepAnnounced announces the node whenever its member record is out of date, for example after an
+// address change or a restore. It also records the cluster's feature level in the data directory,
+// so that an older build cannot open it, and logs a warning if the node has too little memory for
+// the quota.
 func (n *Node) keepAnnounced() {
 	for warned := int64(0); ; {
 		a := n.announcement()
@@ -51,14 +51,14 @@ func (n *Node) keepAnnounced() {
 			n.log.Warn("not enough memory for the quota", "memory_bytes", n.cfg.MemoryBytes, "quota_bytes", quota, "supported_quota_bytes", QuotaFor(n.cfg.MemoryBytes))
 		}
 		if err := n.replica.RequireBuild(uint32(n.fsm.State().Cluster().Level)); err != nil {
-			n.log.Warn("feature level not noted, trying again", "error", err)
+			n.log.Warn("failed to record feature level; retrying", "error", err)
 		}
 		if _, member := n.replica.Member(n.cfg.ID); member && !n.announced(a) {
 			ctx, cancel := context.WithTimeout(n.replica.Context(), announceTimeout)
 			_, err := n.submitInternal(ctx, a)
 			cancel()
 			if err != nil {
-				n.log.Debug("announcement not taken yet", "error", err)
+				n.log.Debug("failed to announce member; retrying", "error", err)
 			}
 		}
 		if !n.replica.Sleep(announceInterval) {

@@ -14,7 +14,7 @@ import (
 // collector implements prometheus.Collector for a node.
 type collector struct{ n *Node }
 
-// appends measures the appends to the log.
+// appends contains the histograms for log appends.
 type appends struct {
 	duration, entries prometheus.Histogram
 }
@@ -23,11 +23,11 @@ func newAppends(node string) appends {
 	labels := prometheus.Labels{"node": node}
 	return appends{
 		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "stave_raft_append_duration_seconds", Help: "Durations of appends to the log, sync included.",
+			Name: "stave_raft_append_duration_seconds", Help: "Latency of Raft log appends, including fsync.",
 			ConstLabels: labels, Buckets: prometheus.ExponentialBuckets(0.0001, 2.5, 13),
 		}),
 		entries: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "stave_raft_append_entries", Help: "Entries that shared one append, and with it one sync.",
+			Name: "stave_raft_append_entries", Help: "Number of entries per Raft log append (one fsync).",
 			ConstLabels: labels, Buckets: prometheus.ExponentialBuckets(1, 2, 11),
 		}),
 	}
@@ -41,10 +41,10 @@ func (a appends) observe(entries int, took time.Duration) {
 // metricValue is the value of one metric.
 type metricValue struct {
 	name, help string
-	value      float64 // NaN: the metric is not exported now
+	value      float64 // NaN if the metric is currently not exported
 }
 
-func (c collector) figures() []metricValue {
+func (c collector) values() []metricValue {
 	n, s, counts := c.n, c.n.Status(), c.n.fsm.State().Counts()
 	flag := func(b bool) float64 {
 		if b {
@@ -64,31 +64,31 @@ func (c collector) figures() []metricValue {
 		ends = float64(n.cfg.TLS.Expiry().Unix())
 	}
 	return []metricValue{
-		{"stave_raft_term", "Current raft term.", float64(s.Term)},
-		{"stave_raft_commit_index", "Highest raft index known to be committed.", float64(s.CommitIndex)},
-		{"stave_raft_last_index", "Highest raft index in the log.", float64(s.LastIndex)},
-		{"stave_raft_applied_index", "Highest raft index the state contains.", float64(s.AppliedIndex)},
-		{"stave_raft_leading", "1 while this node leads and serves.", flag(s.Role == "leader")},
-		{"stave_raft_gated", "1 while this node cannot lead because its disk takes no writes.", flag(n.replica.Status().Held)},
-		{"stave_raft_diverged", "1 while this node is fenced because its state differs from the majority's.", flag(n.diverged.Load() != nil)},
-		{"stave_raft_isolated", "1 while this node learns nothing of new writes: it was removed, is fenced, or has heard of no leader for several election timeouts.", flag(n.Isolated() != nil)},
-		{"stave_raft_stalled_followers", "Followers of this leader that lack entries and make no progress.", conditions[consensus.FollowerStalled]},
-		{"stave_raft_commit_stalled", "1 while this node leads but cannot commit its entries.", conditions[consensus.CommitStalled]},
-		{"stave_raft_clock_offset_seconds", "How far the wall clock of this node is ahead of the median of the voters while it leads.", offset},
-		{"stave_raft_proposals_in_flight_bytes", "Bytes of commands taken and not yet answered.", float64(n.inFlight.Used())},
-		{installedMetric, "Snapshots taken over from a leader since start.", float64(s.SnapshotsInstalled)},
-		{"stave_raft_quota_bytes", "Quota of the cluster; commands that would exceed it fail with NO_SPACE.", float64(n.fsm.State().Quota())},
+		{"stave_raft_term", "Current Raft term.", float64(s.Term)},
+		{"stave_raft_commit_index", "Highest Raft index known to be committed.", float64(s.CommitIndex)},
+		{"stave_raft_last_index", "Highest Raft index in the log.", float64(s.LastIndex)},
+		{"stave_raft_applied_index", "Highest Raft index applied to the state.", float64(s.AppliedIndex)},
+		{"stave_raft_leading", "1 if this node is serving as leader, 0 otherwise.", flag(s.Role == "leader")},
+		{"stave_raft_gated", "1 if this node cannot be leader because its disk is not accepting writes, 0 otherwise.", flag(n.replica.Status().Held)},
+		{"stave_raft_diverged", "1 if this node is fenced because its state diverged from the majority, 0 otherwise.", flag(n.diverged.Load() != nil)},
+		{"stave_raft_isolated", "1 if this node is not receiving new writes because it was removed, is fenced, or has had no leader for several election timeouts, 0 otherwise.", flag(n.Isolated() != nil)},
+		{"stave_raft_stalled_followers", "Number of followers that are behind this leader and not making progress.", conditions[consensus.FollowerStalled]},
+		{"stave_raft_commit_stalled", "1 if this node is the leader but cannot commit entries, 0 otherwise.", conditions[consensus.CommitStalled]},
+		{"stave_raft_clock_offset_seconds", "Offset of this node's wall clock from the median of the voters; positive if ahead. Exported only by the leader.", offset},
+		{"stave_raft_proposals_in_flight_bytes", "Total size of the commands that were accepted and have not completed.", float64(n.inFlight.Used())},
+		{installedMetric, "Total number of snapshots installed from a leader since the node started.", float64(s.SnapshotsInstalled)},
+		{"stave_raft_quota_bytes", "Cluster quota. Commands that would exceed it fail with NO_SPACE.", float64(n.fsm.State().Quota())},
 		{"stave_raft_quota_used_bytes", "Size of the state that counts toward the quota.", float64(n.fsm.State().Usage().Data)},
 		{"stave_catalog_client_bytes", "Size of client records and their stored results.", float64(n.fsm.State().Usage().Clients)},
-		{"stave_tls_certificate_end_timestamp_seconds", "When the certificate of this node, or its authority, ends.", ends},
-		{"stave_catalog_revision", "Revision of the state.", float64(s.Revision)},
-		{"stave_catalog_tables", "Tables in the state.", float64(counts.Tables)},
-		{"stave_catalog_partitions", "Partitions in the state.", float64(counts.Partitions)},
-		{"stave_catalog_databases", "Databases in the state.", float64(counts.Databases)},
-		{"stave_catalog_servers", "Registered tablet servers.", float64(counts.Servers)},
-		{"stave_catalog_keys", "Keys of the generic group.", float64(counts.Keys)},
-		{"stave_catalog_clients", "Registered clients.", float64(counts.Clients)},
-		{"stave_catalog_unassigned", "Tables and partitions without a placement.", float64(counts.Unassigned)},
+		{"stave_tls_certificate_end_timestamp_seconds", "Expiration time of this node's certificate or its CA, whichever is earlier.", ends},
+		{"stave_catalog_revision", "Current revision of the state.", float64(s.Revision)},
+		{"stave_catalog_tables", "Number of tables.", float64(counts.Tables)},
+		{"stave_catalog_partitions", "Number of partitions.", float64(counts.Partitions)},
+		{"stave_catalog_databases", "Number of databases.", float64(counts.Databases)},
+		{"stave_catalog_servers", "Number of registered tablet servers.", float64(counts.Servers)},
+		{"stave_catalog_keys", "Number of keys in the generic key-value store.", float64(counts.Keys)},
+		{"stave_catalog_clients", "Number of registered clients.", float64(counts.Clients)},
+		{"stave_catalog_unassigned", "Number of tables and partitions without a placement.", float64(counts.Unassigned)},
 	}
 }
 
@@ -115,10 +115,11 @@ func (c collector) databaseDesc() *prometheus.Desc {
 	return prometheus.NewDesc("stave_catalog_database_bytes", "Size of each of the 100 largest databases.", []string{"database"}, prometheus.Labels{"node": c.n.cfg.ID})
 }
 
-// build returns stave_build_info, which is always 1: its labels describe the program.
+// build returns the stave_build_info metric. Its value is always 1, and its labels describe the
+// binary.
 func (c collector) build() prometheus.Metric {
 	b := ReadBuild()
-	return prometheus.MustNewConstMetric(prometheus.NewDesc("stave_build_info", "The program's version, the commit it was built from and its time, and Go's version.", nil,
+	return prometheus.MustNewConstMetric(prometheus.NewDesc("stave_build_info", "Always 1. The labels give the version, commit, commit time and Go version of the binary.", nil,
 		prometheus.Labels{"node": c.n.cfg.ID, "version": b.Version, "commit": b.Commit, "date": b.Date, "go": runtime.Version()}), prometheus.GaugeValue, 1)
 }
 
@@ -126,7 +127,7 @@ func (c collector) build() prometheus.Metric {
 func (c collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.build().Desc()
 	ch <- c.databaseDesc()
-	for _, f := range c.figures() {
+	for _, f := range c.values() {
 		ch <- c.desc(f)
 	}
 	c.n.appends.duration.Describe(ch)
@@ -140,7 +141,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	for _, d := range c.n.fsm.State().LargestDatabases(nil) {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(d.Used), d.Name)
 	}
-	for _, f := range c.figures() {
+	for _, f := range c.values() {
 		kind := prometheus.GaugeValue
 		if f.name == installedMetric {
 			kind = prometheus.CounterValue

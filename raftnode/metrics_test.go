@@ -10,15 +10,15 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A node counts every appended entry once, and measures the duration of each append.
-// After Close another node can use the registerer.
+// A node counts every appended entry once and measures the duration of each append. After Close,
+// another node can use the same registerer.
 func TestNode_Metrics(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		reg := prometheus.NewRegistry()
 		c := newCluster(t, 1, func(cfg *Config) { cfg.Registerer = reg })
 		n := c.leader()
 		c.propose(n, catalog.PutKV{Key: "k", Value: []byte("v")})
-		synctest.Wait() // no append is under way while the test reads the metrics
+		synctest.Wait() // ensure that no append is in flight while the test reads the metrics
 		last := n.Status().LastIndex
 		families, err := reg.Gather()
 		mustDo(t, err)
@@ -48,7 +48,7 @@ func TestNode_Metrics(t *testing.T) {
 		}
 		c.stop("n1")
 		if families, err = reg.Gather(); err != nil || len(families) > 0 {
-			t.Errorf("%d metrics of a closed node, %v", len(families), err)
+			t.Errorf("%d metrics remain after Close, %v", len(families), err)
 		}
 	})
 }

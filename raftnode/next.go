@@ -13,9 +13,9 @@ import (
 	"github.com/stavedb/stave/internal/admission"
 )
 
-// nextTasks write the marker of this build, as soon as the cluster's feature level
-// allows it. With STAVE_NEXT_UNGATED set they ignore the level, which is the fault
-// that feature levels prevent.
+// nextTasks returns the task that writes this build's marker command as soon as the cluster's
+// feature level allows it. If STAVE_NEXT_UNGATED is set, the task ignores the feature level, which
+// simulates the bug that feature levels prevent.
 func (n *Node) nextTasks() []leaderTask {
 	return []leaderTask{{"next", 500 * time.Millisecond, n.proposeMarker}}
 }
@@ -34,7 +34,7 @@ func (n *Node) proposeMarker(ctx context.Context, l *leadership) error {
 		l.packer.propose()
 		err = n.wait(ctx, l, p).Err
 		if errors.Is(err, catalog.ErrUnsupportedCommandVersion) {
-			return nil // refused by the state machine: the command is in the log
+			return nil // rejected by the state machine, so the command is in the log
 		}
 		return err
 	}

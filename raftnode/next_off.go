@@ -2,6 +2,5 @@
 
 package raftnode
 
-// nextTasks returns the additional tasks of a build with the tag stave_next: none in
-// this build.
+// nextTasks returns no tasks. Only builds with the stave_next tag have additional tasks.
 func (n *Node) nextTasks() []leaderTask { return nil }

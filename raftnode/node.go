@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// Node is one running node. All methods may be called concurrently.
+// Node is a running cluster node. Its methods are safe for concurrent use.
 type Node struct {
 	cfg     Config
 	log     *slog.Logger
@@ -24,27 +24,27 @@ type Node struct {
 	replica *consensus.Replica
 
 	current     atomic.Pointer[leadership] // see leading
-	diverged    atomic.Pointer[divergence] // set: this node is fenced
-	rounds      rounds
+	diverged    atomic.Pointer[divergence] // non-nil if this node is fenced
+	readRounds  readRounds
 	forwarded   forwardTracker
 	session     clientSession
 	keepalives  keepalives
 	marker      atomic.Pointer[marker] // the last checksum marker applied
-	split       atomic.Pointer[string] // set while no majority of the voters has the same state
+	split       atomic.Pointer[string] // non-nil while no state hash has a majority of the voters
 	isolation   *isolation
 	taskErrors  taskErrors
-	nextChanges atomic.Pointer[[]string] // from the last poll of the members, at the leader
-	inFlight    *admission.Budget        // bytes of commands without an outcome
-	restoring   chan struct{}            // cap 1: held during a restore
+	nextChanges atomic.Pointer[[]string] // result of the leader's last member poll
+	inFlight    *admission.Budget        // bytes of commands that have not completed
+	restoring   chan struct{}            // semaphore held during a restore
 	appends     appends
-	unregister  func()        // of the metrics; set by Open
-	started     atomic.Bool   // the start was logged, and the end was not
-	reads       atomic.Uint64 // answered since the start
+	unregister  func()        // unregisters the metrics; set by Open
+	started     atomic.Bool   // true if the start has been logged but the stop has not
+	reads       atomic.Uint64 // reads served since the node started
 	activity    activity
 }
 
-// Open starts a node. With a new directory it waits until the node has begun or joined a
-// cluster, see Config.InitialCluster, or until ctx ends. It does not wait for a leader.
+// Open starts a node. If the directory is new, Open blocks until the node has bootstrapped or
+// joined a cluster (see Config.InitialCluster) or until ctx is done. It does not wait for a leader.
 func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	defer func() {
 		if err != nil && cfg.RaftListener != nil {
@@ -81,7 +81,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 func newNode(cfg Config) *Node {
 	n := &Node{cfg: cfg, log: cfg.Logger, appends: newAppends(cfg.ID), restoring: make(chan struct{}, 1), isolation: newIsolation()}
 	n.inFlight = admission.NewBudget(cfg.MaxInFlight)
-	n.rounds.n = n
+	n.readRounds.n = n
 	n.session.n, n.session.registering = n, make(chan struct{}, 1)
 	n.keepalives.n = n
 	n.history = watch.New(watch.Config{TablePath: func(id catalog.TableID) (string, bool) {
@@ -92,15 +92,15 @@ func newNode(cfg Config) *Node {
 		return t.Path, true
 	}})
 	n.fsm = fsm.New(fsm.Config{
-		MaxLevel: cfg.level, Publisher: n.history,
+		MaxLevel: cfg.featureLevel, Publisher: n.history,
 		OnStop:     n.stopped,
 		OnChecksum: func(rev catalog.Revision, _ uint64) { n.marker.Store(&marker{rev, cfg.Clock.Monotonic()}) },
 	})
 	n.replica = consensus.New(consensus.Config{
 		ID: cfg.ID, Dir: cfg.Dir, Listen: cfg.RaftAddr, Advertise: cfg.AdvertiseRaft, NewAddress: cfg.newAddress,
-		InitialCluster: cfg.InitialCluster, Build: uint32(cfg.level),
-		Machine: &machine{FSM: n.fsm, n: n}, Lead: n.lead, Handlers: n.handlers(), OnWait: cfg.OnWait, OnNewDirectory: cfg.OnNewDirectory,
-		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() }, // the state is complete only once it serves
+		InitialCluster: cfg.InitialCluster, Build: uint32(cfg.featureLevel),
+		Machine: &fsmAdapter{FSM: n.fsm, n: n}, Lead: n.lead, Handlers: n.handlers(), OnWait: cfg.OnWait, OnNewDirectory: cfg.OnNewDirectory,
+		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() }, // a leader's state is complete only once it is serving
 		Timeout:        cfg.HeartbeatTimeout,
 		Snapshots:      consensus.SnapshotPolicy{Threshold: cfg.SnapshotThreshold, Interval: cfg.SnapshotInterval, Weigh: fsm.CountCommands},
 		Verify:         fsm.VerifyEntry, OnAppend: n.appends.observe, Faults: cfg.Faults,
@@ -109,7 +109,7 @@ func newNode(cfg Config) *Node {
 	return n
 }
 
-// stopped ends the node when its state machine cannot continue.
+// stopped shuts the node down when its state machine cannot continue.
 func (n *Node) stopped(e *fsm.StopError) {
 	if level := (*fsm.LevelError)(nil); errors.As(e, &level) {
 		n.replica.Fail(fmt.Errorf("%w: %w", ErrOldBuild, e))
@@ -118,31 +118,34 @@ func (n *Node) stopped(e *fsm.StopError) {
 	n.replica.Fail(e)
 }
 
-// Done is closed when the node has ended by itself or by Close.
+// Done returns a channel that is closed when the node has stopped, either on its own or because of
+// Close.
 func (n *Node) Done() <-chan struct{} { return n.replica.Done() }
 
-// Err says why the node ended: nil while it runs, ErrClosed after Close.
+// Err returns the reason why the node stopped. It returns nil while the node is running, and
+// ErrClosed after Close.
 func (n *Node) Err() error { return n.replica.Err() }
 
-// Close hands leadership over if this node leads, stops everything the node started and
-// releases the directory. It returns within about 10 s even when a disk hangs. Waiting calls
-// end with ErrClosed or ErrOutcomeUnknown.
+// Close transfers leadership if this node is the leader, stops all background work, and releases
+// the data directory. It returns within about 10 seconds even if the disk hangs. Pending calls fail
+// with ErrClosed or ErrOutcomeUnknown.
 func (n *Node) Close() error {
 	err := n.replica.Close()
 	n.history.Close()
 	if n.unregister != nil {
 		n.unregister()
 	}
-	if n.started.Swap(false) && errors.Is(n.Err(), ErrClosed) { // else the replica has said why it ended
+	if n.started.Swap(false) && errors.Is(n.Err(), ErrClosed) { // otherwise the replica has already logged the reason
 		n.log.Info("node stopped")
 	}
 	return err
 }
 
-// Watch subscribes to changes from a revision on; see package watch. While Isolated returns
-// an error, subscriptions end with that error and new ones are refused with it. The caller
-// then continues from its last revision at another node, or at this node once it is no longer
-// isolated.
+// Watch subscribes to changes starting at a revision; see package watch.
+//
+// While Isolated returns an error, existing subscriptions are closed and new ones are rejected with
+// that error. The caller should resume from its last revision on another node, or on this node once
+// it is no longer isolated.
 func (n *Node) Watch(o watch.Options) (*watch.Subscription, error) {
 	if err := n.Err(); err != nil {
 		return nil, err
@@ -153,10 +156,10 @@ func (n *Node) Watch(o watch.Options) (*watch.Subscription, error) {
 	return n.history.Subscribe(o)
 }
 
-// retryInterval is the pause between two attempts.
+// retryInterval is the delay between retries.
 const retryInterval = 20 * time.Millisecond
 
-// pause waits for retryInterval. It returns an error if ctx or the node ended.
+// pause waits for retryInterval. It returns an error if ctx is done or the node stops first.
 func (n *Node) pause(ctx context.Context) error {
 	t := time.NewTimer(retryInterval)
 	defer t.Stop()
@@ -168,23 +171,4 @@ func (n *Node) pause(ctx context.Context) error {
 	case <-n.Done():
 		return n.Err()
 	}
-}
-
-// callError maps an error of the replica to the errors that this package documents.
-func (n *Node) callError(err error) error {
-	for _, m := range []struct {
-		is error
-		as catalog.Code
-	}{{consensus.ErrInvalid, catalog.ErrInvalidArgument}, {consensus.ErrUnavailable, catalog.ErrUnavailable}, {consensus.ErrBusy, catalog.ErrBusy}} {
-		if errors.Is(err, m.is) {
-			return &catalog.Error{Code: m.as, Message: err.Error()}
-		}
-	}
-	switch {
-	case errors.Is(err, consensus.ErrNotLeader):
-		return n.notLeader()
-	case errors.Is(err, consensus.ErrOutcomeUnknown):
-		return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
-	}
-	return err
 }

@@ -9,15 +9,15 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// inBubble runs a test in virtual time, alongside others.
+// inBubble runs a test in virtual time, in parallel with other tests.
 func inBubble(t *testing.T, f func(t *testing.T)) {
 	t.Helper()
 	t.Parallel()
 	synctest.Test(t, f)
 }
 
-// A write at any node can be read at every node, and a leader that stops is replaced
-// without loss.
+// A write on any node can be read on every node, and a leader that stops is replaced without data
+// loss.
 func TestNode_WriteReadFailOver(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)

@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/internal/admission"
 )
 
-// A removal has two log entries. If only the second fails, the membership has changed.
+// A removal takes two log entries. If only the second one fails, the membership has still changed.
 func TestNode_RemoveMember_PartialIsUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)

@@ -14,21 +14,21 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// maxEntriesInFlight is how many log entries of one term are replicated at a time. Meanwhile
-// commands gather for the next entry. With a higher limit each entry would hold fewer
-// commands, and the cost per entry would limit throughput.
+// maxEntriesInFlight is the maximum number of log entries that a leader replicates concurrently. In
+// the meantime, commands accumulate for the next entry. With a higher limit, each entry would
+// contain fewer commands, and the per-entry cost would limit throughput.
 const maxEntriesInFlight = 2
 
-// packer puts the commands of one term that wait at the same time into one log entry. A
-// caller adds all its commands and then calls propose. When an entry has its outcome, the
-// packer proposes the next one.
+// packer batches the concurrently pending commands of one term into log entries. A caller adds all
+// of its commands and then calls propose. When an entry completes, the packer proposes the next
+// one.
 type packer struct {
 	n  *Node
-	mu sync.Mutex // guards the rest
-	// over is true when the term has ended: no command is accepted.
-	over     bool
+	mu sync.Mutex // guards the fields below
+	// closed is true once the term has ended. No further commands are accepted.
+	closed   bool
 	inFlight int
-	// waiting holds the entries that are not proposed yet. The last one still accepts
+	// waiting contains the entries that have not been proposed yet. The last one still accepts
 	// commands.
 	waiting []*proposal
 }
@@ -37,31 +37,31 @@ type packer struct {
 type proposal struct {
 	entry fsm.Entry
 	tags  []byte // encoded forwardTags
-	// reserved has the part of Config.MaxInFlight of each principal with commands in the entry.
+	// reserved contains the share of Config.MaxInFlight reserved by each principal that has
+	// commands in the entry.
 	reserved map[admission.Principal]*admission.Reservation
-	done     chan struct{} // closed when the rest is set
-	// results has one result for each command, unless err is set, which applies to all of
-	// them.
+	done     chan struct{} // closed once the fields below are set
+	// results contains one result per command, unless err is set. err applies to all commands.
 	results []catalog.Result
 	err     error
 }
 
-// place is where a command is in a proposal.
-type place struct {
+// commandRef identifies a command by its proposal and its index within that proposal.
+type commandRef struct {
 	proposal *proposal
 	index    int
 }
 
-// add puts an encoded command into the next entry. After an error the command will not
+// add appends an encoded command to the next entry. If it returns an error, the command will not
 // enter the log.
-func (p *packer) add(command []byte, tag forwardTag, owner admission.Principal) (place, error) {
+func (p *packer) add(command []byte, tag forwardTag, owner admission.Principal) (commandRef, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.over {
-		return place{}, consensus.ErrNotLeader
+	if p.closed {
+		return commandRef{}, consensus.ErrNotLeader
 	}
-	// The command is charged to the last entry even if it does not fit there, which saves a reservation
-	// per command.
+	// Charge the command to the last entry even if it does not fit there. This avoids one
+	// reservation per command.
 	var reserved *admission.Reservation
 	if len(p.waiting) > 0 {
 		reserved = p.waiting[len(p.waiting)-1].reserved[owner]
@@ -74,9 +74,9 @@ func (p *packer) add(command []byte, tag forwardTag, owner admission.Principal) 
 		err = reserved.Grow(int64(len(command)), admission.High)
 	}
 	if e, full := errors.AsType[*admission.Error](err); full {
-		return place{}, &catalog.Error{
+		return commandRef{}, &catalog.Error{
 			Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(e.Used + e.Need),
-			Message: fmt.Sprintf("%d bytes of this principal's commands are waiting to be replicated, above its current share of %d: retry later", e.Used+e.Need, e.Limit),
+			Message: fmt.Sprintf("this principal has %d bytes of commands waiting to be replicated, which exceeds its current share of %d; retry later", e.Used+e.Need, e.Limit),
 		}
 	}
 	if len(p.waiting) == 0 || !p.waiting[len(p.waiting)-1].entry.Add(command) {
@@ -92,18 +92,18 @@ func (p *packer) add(command []byte, tag forwardTag, owner admission.Principal) 
 		tag.InEntry = uint32(b.entry.Len() - 1)
 		b.tags, _ = binary.Append(b.tags, binary.BigEndian, tag) //nolint:errcheck // the type has a fixed size
 	}
-	return place{b, b.entry.Len() - 1}, nil
+	return commandRef{b, b.entry.Len() - 1}, nil
 }
 
-// ownerOf returns who is charged for a command in flight. Internal commands such as lease renewals, and
-// those of operators and tablet servers, can use the reserve.
+// ownerOf returns the principal that is charged for an in-flight command. Internal commands such as
+// lease renewals, and commands from operators and tablet servers, may use the reserved capacity.
 func (n *Node) ownerOf(env catalog.Envelope, cmd catalog.Command) admission.Principal {
 	p, _ := n.fsm.State().Principal(env.Actor)
 	return admission.Principal{Name: env.Actor, Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases) || checkPublic(env, cmd) != nil}
 }
 
-// propose hands waiting entries to the replica while fewer than maxEntriesInFlight have no outcome
-// yet. It holds mu meanwhile, so that the log gets the entries in order.
+// propose passes waiting entries to the replica as long as fewer than maxEntriesInFlight are in
+// flight. It holds mu throughout, so that entries reach the log in order.
 func (p *packer) propose() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -125,22 +125,22 @@ func (p *packer) propose() {
 	}
 }
 
-// end refuses all waiting and all later commands.
-func (p *packer) end() {
+// close rejects all waiting and future commands.
+func (p *packer) close() {
 	p.mu.Lock()
-	refused := p.waiting
-	p.over, p.waiting = true, nil
+	rejected := p.waiting
+	p.closed, p.waiting = true, nil
 	p.mu.Unlock()
-	for _, b := range refused {
+	for _, b := range rejected {
 		p.n.finish(b, nil, consensus.ErrNotLeader)
 	}
 }
 
-// finish reports the outcome of an entry to its callers.
+// finish reports an entry's outcome to the callers waiting for it.
 func (n *Node) finish(b *proposal, response any, err error) {
 	if b.results, _ = response.([]catalog.Result); err == nil && b.results == nil {
 		// The state machine had already applied another entry at that index.
-		err = fmt.Errorf("%w: %w", consensus.ErrOutcomeUnknown, errNoAnswer)
+		err = fmt.Errorf("%w: %w", consensus.ErrOutcomeUnknown, errNoResult)
 	}
 	b.err = err
 	for _, r := range b.reserved {
@@ -149,4 +149,4 @@ func (n *Node) finish(b *proposal, response any, err error) {
 	close(b.done)
 }
 
-var errNoAnswer = errors.New("the state machine gave no answer")
+var errNoResult = errors.New("the state machine returned no result")

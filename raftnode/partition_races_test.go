@@ -11,13 +11,13 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// parents follows the events of a node and checks that every partition is created
-// under an existing table, with that table's bucket count and epoch.
+// parents watches a node's events and checks that every partition is created in an existing table,
+// with that table's bucket count and epoch.
 type parents struct {
 	t      *testing.T
 	sub    *watch.Subscription
 	tables map[catalog.TableID]*catalog.Table
-	// of maps each partition to the table it was created under.
+	// of maps each partition to the table in which it was created.
 	of map[catalog.PartitionID]catalog.TableID
 }
 
@@ -35,7 +35,7 @@ func follow(t *testing.T, n *Node) *parents {
 	return p
 }
 
-// catchUp reads all events up to that of a command proposed now.
+// catchUp proposes a command and reads all events up to that command's event.
 func (p *parents) catchUp(c *cluster) {
 	p.t.Helper()
 	mark := c.propose(c.leader(), catalog.PutKV{Key: "mark"}).Revision
@@ -73,10 +73,10 @@ func (p *parents) take(e *catalog.Event) {
 	}
 }
 
-// A table is dropped, created again under its name and rescaled while partitions are
-// created manually, by the clock and dynamically, under changing leaders. Every
-// partition belongs to the table that existed at its creation, and has the bucket
-// count that this table had.
+// A table is dropped, recreated under the same name and rescaled while partitions are created
+// manually, automatically and dynamically, and while the leader changes. Every partition must
+// belong to the table that existed when it was created, and must have that table's bucket count at
+// the time.
 func TestNode_PartitionRaces(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		seed := rand.Uint64()
@@ -102,7 +102,7 @@ func TestNode_PartitionRaces(t *testing.T) {
 			p.catchUp(c)
 			for id, table := range wanted {
 				if p.of[id] != table {
-					t.Errorf("partition %d was asked for in table %d and is in table %d", id, table, p.of[id])
+					t.Errorf("partition %d was requested in table %d but is in table %d", id, table, p.of[id])
 				}
 			}
 			st := n.fsm.State()
@@ -121,8 +121,8 @@ func TestNode_PartitionRaces(t *testing.T) {
 	})
 }
 
-// race proposes all these commands concurrently, at any node. It returns the
-// partitions that were created, or found, in a table named by its id.
+// race proposes the conflicting commands concurrently on arbitrary nodes. It returns the partitions
+// that were created or found in a table specified by ID.
 func race(c *cluster, random *rand.Rand, outcomes map[string]int) map[catalog.PartitionID]catalog.TableID {
 	hour := time.Now().UTC().Add(time.Duration(random.IntN(6)) * time.Hour).Format("2006010215")
 	spec := []catalog.PartitionSpec{{{Key: "dt", Value: hour}}}

@@ -14,13 +14,13 @@ import (
 	"github.com/stavedb/stave/internal/msgpack"
 )
 
-// Methods of the peer protocol. Frozen: peer protocol v1.
+// Peer protocol methods. The numbers are part of peer protocol v1 and must not change.
 const (
-	methodReadIndex   = 1 // request: nothing; response: an index
+	methodReadIndex   = 1 // request: empty; response: a Raft index
 	methodForward     = 2 // request: a forwardMessage; response: one result per command
 	methodReport      = 3 // request: the revision of a checksum marker or 0; response: a report
-	methodActivity    = 4 // request: nothing; response: an Activity
-	methodNextChanges = 5 // request: nothing; response: sentences
+	methodActivity    = 4 // request: empty; response: an Activity
+	methodNextChanges = 5 // request: empty; response: a list of messages
 )
 
 func (n *Node) handlers() map[uint8]consensus.Handler {
@@ -33,17 +33,18 @@ func (n *Node) serveReadIndex(ctx context.Context, _ consensus.Member, _ []byte)
 	if n.leading() == nil {
 		return nil, n.notLeader()
 	}
-	index, err := n.rounds.join(ctx)
+	index, err := n.readRounds.join(ctx)
 	if err != nil {
 		return nil, err
 	}
 	return binary.BigEndian.AppendUint64(nil, index), nil
 }
 
-// maxForwarded bounds the commands of one message.
+// maxForwarded limits the number of commands in one forwardMessage.
 const maxForwarded = 4096
 
-// forwardMessage is the request of methodForward. Frozen: peer protocol v1.
+// forwardMessage is the request for methodForward. The format is part of peer protocol v1 and must
+// not change.
 type forwardMessage struct {
 	request  uint64 // see forwardTag; 0 if the follower does not track the commands
 	term     uint64 // the only term in which the commands may be proposed
@@ -57,7 +58,7 @@ func (m *forwardMessage) fields(c *msgpack.Codec) {
 	msgpack.Slice(c, &m.commands, maxForwarded, (*msgpack.Codec).Blob)
 }
 
-// serveForward executes commands that another node forwarded. It never forwards them again.
+// serveForward executes commands forwarded by another node. It never forwards them again.
 func (n *Node) serveForward(ctx context.Context, _ consensus.Member, req []byte) ([]byte, error) {
 	var m forwardMessage
 	in := msgpack.NewDecoder(req)
@@ -76,9 +77,9 @@ func (n *Node) serveForward(ctx context.Context, _ consensus.Member, req []byte)
 	return encodeResults(results)
 }
 
-// encodeResults encodes the results of forwarded commands that were executed. If they do not fit
-// into one message, it replaces the last results by OUTCOME_UNKNOWN. The proposer can ask for them
-// again, because the state keeps the result of a command under its sequence.
+// encodeResults encodes the results of executed forwarded commands. If they do not fit in one
+// message, it replaces the trailing results with OUTCOME_UNKNOWN. The proposer can retry to obtain
+// them, because the state stores each command's result under its sequence number.
 func encodeResults(results []catalog.Result) ([]byte, error) {
 	for whole := len(results); ; {
 		out := msgpack.NewEncoder(nil)
@@ -112,14 +113,14 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 	}
 	out := n.submitTagged(ctx, l, list, m.request)
 	for i, o := range out {
-		if m.request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced && n.currentFence() != l.fence { // by the fence that enqueue added
+		if m.request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced && n.currentFence() != l.fence { // rejected by the fence that enqueue added
 			out[i] = Outcome{Err: n.notLeader()}
 		}
 	}
 	return out
 }
 
-// resultOf carries an error of a node in the form of a result.
+// resultOf converts a node error to a result, so that it can be sent to a peer.
 func resultOf(err error) catalog.Result {
 	var e *catalog.Error
 	if !errors.Is(err, ErrOutcomeUnknown) && errors.As(err, &e) {
@@ -128,7 +129,7 @@ func resultOf(err error) catalog.Result {
 	return catalog.Result{Code: codeOf(err), Message: err.Error()}
 }
 
-// codeOf returns the code of an error, ErrUnavailable if it has none.
+// codeOf returns the code of err, or ErrUnavailable if it has none.
 func codeOf(err error) catalog.Code {
 	var c catalog.Code
 	if errors.As(err, &c) {
@@ -137,12 +138,12 @@ func codeOf(err error) catalog.Code {
 	return catalog.ErrUnavailable
 }
 
-// forward sends commands to the leader. A command that cannot be encoded is rejected individually, as
-// at the leader.
+// forward sends commands to the leader. A command that cannot be encoded is rejected individually,
+// as it would be on the leader.
 func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 	out := make([]Outcome, len(list))
 	var commands [][]byte
-	var valid []Submission // of each entry
+	var valid []Submission // parallel to commands
 	var sent []*Outcome
 	for i, s := range list {
 		entry, err := fsm.AppendEntry(nil, s.Envelope, s.Command)
@@ -152,7 +153,7 @@ func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 		}
 		commands, valid, sent = append(commands, entry), append(valid, s), append(sent, &out[i])
 	}
-	var err error // of the last command
+	var err error // error of the previous command
 	for len(commands) > 0 {
 		k := fitting(commands)
 		var outcomes []Outcome
@@ -170,10 +171,10 @@ func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 	return out
 }
 
-// fitting returns how many of the encoded commands fit into one message.
+// fitting returns how many of the encoded commands fit in one message.
 func fitting(commands [][]byte) int {
-	const overhead = 8 // of each command
-	size := 32         // the rest of a forwardMessage
+	const overhead = 8 // bytes per command
+	size := 32         // the other fields of a forwardMessage
 	for i, c := range commands {
 		if size += len(c) + overhead; i == maxForwarded || i > 0 && size > raftnet.MaxPayload {
 			return i
@@ -182,14 +183,15 @@ func fitting(commands [][]byte) int {
 	return len(commands)
 }
 
-// executeAtLeader sends commands to the leader in one message. encoded holds each command's entry.
+// executeAtLeader sends commands to the leader in one message. encoded contains each command's
+// encoded entry.
 func (n *Node) executeAtLeader(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
 	leader, ok := n.replica.RemoteLeader()
 	if !ok {
 		return failAll(len(list), n.notLeader())
 	}
 	if slices.ContainsFunc(list, func(s Submission) bool { return s.Envelope.Client != 0 }) {
-		return n.sendForward(ctx, leader, forwardMessage{term: leader.Term, commands: encoded}) // the client can retry, at any node
+		return n.sendForward(ctx, leader, forwardMessage{term: leader.Term, commands: encoded}) // the client can safely retry on any node
 	}
 	return n.forwardUnsequenced(ctx, list, encoded)
 }
@@ -209,7 +211,7 @@ func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m
 	in := msgpack.NewDecoder(data)
 	msgpack.Slice(in, &results, maxForwarded, catalog.Fields[catalog.Result])
 	if err := in.Finish(); err != nil || len(results) != count {
-		return failAll(count, outcomeUnknown("response of "+leader.ID, fmt.Errorf("%d results for %d commands: %w", len(results), count, err)))
+		return failAll(count, outcomeUnknown("response from "+leader.ID, fmt.Errorf("%d results for %d commands: %w", len(results), count, err)))
 	}
 	out := make([]Outcome, count)
 	for i, res := range results {

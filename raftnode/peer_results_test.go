@@ -9,9 +9,8 @@ import (
 	"github.com/stavedb/stave/internal/msgpack"
 )
 
-// Results that do not fit into one answer are replaced by an unknown outcome, never
-// by "nothing was changed", because the commands were executed. The results that fit
-// are returned.
+// Results that do not fit in one response are replaced with an unknown outcome, never with "nothing
+// was changed", because the commands were executed. The results that fit are returned.
 func TestEncodeResults_TooLarge(t *testing.T) {
 	results := make([]catalog.Result, maxForwarded)
 	for i := range results {
@@ -29,16 +28,16 @@ func TestEncodeResults_TooLarge(t *testing.T) {
 	if err := in.Finish(); err != nil || len(got) != maxForwarded {
 		t.Fatalf("%d results, %v", len(got), err)
 	}
-	told := 0
-	for told < len(got) && got[told].Code == catalog.Done && len(got[told].IDs) == 40 {
-		told++
+	returned := 0
+	for returned < len(got) && got[returned].Code == catalog.Done && len(got[returned].IDs) == 40 {
+		returned++
 	}
-	if told < maxForwarded/4 || told == maxForwarded {
-		t.Errorf("%d of %d results are told", told, maxForwarded)
+	if returned < maxForwarded/4 || returned == maxForwarded {
+		t.Errorf("%d of %d results were returned", returned, maxForwarded)
 	}
-	for _, r := range got[told:] {
+	for _, r := range got[returned:] {
 		if !errors.Is(r.Err(), catalog.ErrOutcomeUnknown) {
-			t.Fatalf("a result that is left out is %v", r.Err())
+			t.Fatalf("an omitted result has error %v", r.Err())
 		}
 	}
 }

@@ -8,14 +8,16 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/autopartition"
 )
 
-// Submit makes one attempt to execute a command: at this node if it leads, otherwise at the leader. env carries client,
-// sequence, ack, fence and actor; the leader sets the clocks.
+// Submit makes a single attempt to execute a command, forwarding it to the leader if necessary. env
+// specifies the client, sequence number, ack, fence and actor. The leader sets the clocks.
 //
-// If the command is refused, Submit returns the result and a *catalog.Error. ErrNotLeader, ErrBusy and ErrUnavailable
-// mean that the command never entered the log. ErrOutcomeUnknown, also returned when ctx ends first, means that it may
-// have: a registered client can then submit the same sequence again.
+// If the command is rejected, Submit returns the result and a *catalog.Error. ErrNotLeader, ErrBusy
+// and ErrUnavailable mean that the command never entered the log. ErrOutcomeUnknown, which is also
+// returned if ctx is done first, means that it may have. A registered client can then safely
+// resubmit it with the same sequence number.
 //
 // If a follower loses its leader while a command without a client is in flight, it waits for the
 // next leader and determines the outcome from the log. Such a command is still executed at most
@@ -27,18 +29,19 @@ func (n *Node) Submit(ctx context.Context, env catalog.Envelope, cmd catalog.Com
 	return o.Result, o.Err
 }
 
-// Submission is one command of SubmitAll.
+// Submission is a command and its envelope, as passed to SubmitAll.
 type Submission = fsm.Submission
 
-// Outcome is the result of a submission, as Submit returns it.
+// Outcome contains the values that Submit would return for a Submission.
 type Outcome struct {
 	Result catalog.Result
 	Err    error
 }
 
-// SubmitAll submits commands together, in order, so that they share the log's writes and, from a follower, one message
-// to the leader. If a command cannot be proposed because of ErrNotLeader, ErrBusy, ErrUnavailable or ErrOutcomeUnknown,
-// the commands after it are not proposed and get the same error.
+// SubmitAll submits commands in order as a batch, so that they share log writes and, on a follower,
+// messages to the leader. If a command cannot be proposed because of ErrNotLeader, ErrBusy,
+// ErrUnavailable or ErrOutcomeUnknown, the commands after it are not proposed and fail with the
+// same error.
 func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
 	rejected := func(s Submission) bool { return checkPublic(s.Envelope, s.Command) != nil }
 	if !slices.ContainsFunc(list, rejected) {
@@ -54,13 +57,13 @@ func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
 	return out
 }
 
-// submitInternal is Submit for the node's own commands.
+// submitInternal is like Submit, but for the node's internal commands.
 func (n *Node) submitInternal(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
 	o := n.submitAll(ctx, []Submission{{Command: cmd}})[0]
 	return o.Result, o.Err
 }
 
-// submitAll is SubmitAll without checkPublic.
+// submitAll is like SubmitAll, but skips checkPublic.
 func (n *Node) submitAll(ctx context.Context, list []Submission) []Outcome {
 	if l := n.leading(); l != nil {
 		return n.submitLocal(ctx, l, list)
@@ -71,17 +74,17 @@ func (n *Node) submitAll(ctx context.Context, list []Submission) []Outcome {
 	return n.forward(ctx, list)
 }
 
-// submitLocal proposes commands at this node, in a term that it leads, and waits for their outcomes. Concurrent callers
-// share log entries.
+// submitLocal proposes commands on this node, which must be the leader, and waits for their
+// outcomes. Concurrent callers share log entries.
 func (n *Node) submitLocal(ctx context.Context, l *leadership, list []Submission) []Outcome {
 	return n.submitTagged(ctx, l, list, 0)
 }
 
-// submitTagged is submitLocal for a forwarded request. Unless request is 0, it tags the commands in
-// the log.
+// submitTagged is like submitLocal, but for a forwarded request. If request is not 0, it tags the
+// commands in the log.
 func (n *Node) submitTagged(ctx context.Context, l *leadership, list []Submission, request uint64) []Outcome {
 	out := make([]Outcome, len(list))
-	waiting := make([]place, len(list))
+	waiting := make([]commandRef, len(list))
 	for i := range list {
 		var err error
 		if waiting[i], err = n.enqueue(l, list[i].Envelope, list[i].Command, forwardTag{Request: request, InRequest: uint32(i)}); err != nil {
@@ -109,46 +112,49 @@ func failAll(n int, err error) []Outcome {
 	return out
 }
 
-// EndsBatch reports whether the commands after a command that failed with err must not be proposed either, see
-// SubmitAll.
+// EndsBatch reports whether a command that fails with err also prevents the commands after it from
+// being proposed; see SubmitAll.
 func EndsBatch(err error) bool {
 	return errors.Is(err, ErrNotLeader) || errors.Is(err, ErrBusy) || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrUnavailable)
 }
 
-// enqueue puts a command into the next log entry. The caller must call l.packer.propose after its last command: if it
-// did so earlier, the first command would fill an entry alone and the others would wait for it.
-func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command, tag forwardTag) (place, error) {
+// enqueue adds a command to the next log entry. The caller must call l.packer.propose after its
+// last command. Calling it earlier would put the first command in an entry by itself and make the
+// others wait for that entry.
+func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command, tag forwardTag) (commandRef, error) {
 	env = l.envelope(env)
 	if err := n.admitCommand(env, cmd); err != nil {
-		var refusal *catalog.Error
-		if env.Client == 0 || !errors.As(err, &refusal) {
-			return place{}, err
+		var rejection *catalog.Error
+		if env.Client == 0 || !errors.As(err, &rejection) {
+			return commandRef{}, err
 		}
-		// An earlier copy of the command may be in the log: CancelWrite returns its result if it was executed.
-		cmd = catalog.CancelWrite{Refusal: *refusal}
+		// An earlier copy of the command may already be in the log. If it was executed, CancelWrite
+		// returns its result.
+		cmd = catalog.CancelWrite{Refusal: *rejection}
 	}
 	if tag.Request != 0 && !env.Fence.Set {
-		// The follower sends the command again once a later term has started, so it must not take effect
-		// after that.
+		// The follower resends the command once a later term has started, so this copy must not
+		// take effect after that point.
 		env.Fence = catalog.Some(l.fence)
 	}
 	data, err := fsm.AppendCommand(nil, env, cmd)
 	if err != nil {
-		return place{}, err
+		return commandRef{}, err
 	}
 	p, err := l.packer.add(data, tag, n.ownerOf(env, cmd))
 	if err != nil {
-		return place{}, n.callError(err)
+		return commandRef{}, n.callError(err)
 	}
 	return p, nil
 }
 
-// answerTimeout is how long wait waits for the outcome of a command after its term has ended.
-const answerTimeout = time.Second
+// outcomeTimeout is how long Node.wait waits for a command's outcome after the term has ended.
+const outcomeTimeout = time.Second
 
-// wait returns the outcome of a command. It is ErrOutcomeUnknown if ctx ends first, or if this node lost leadership and
-// raft, which may wait for the disk, does not report an outcome in time. The caller can then ask the next leader.
-func (n *Node) wait(ctx context.Context, l *leadership, p place) Outcome {
+// wait returns a command's outcome. The outcome is ErrOutcomeUnknown if ctx is done first, or if
+// this node loses leadership and hashicorp/raft does not report an outcome in time, for example
+// because it is blocked on the disk. The caller can then retry on the next leader.
+func (n *Node) wait(ctx context.Context, l *leadership, p commandRef) Outcome {
 	var late <-chan time.Time
 	ended := l.ended
 	for {
@@ -160,7 +166,7 @@ func (n *Node) wait(ctx context.Context, l *leadership, p place) Outcome {
 			res := p.proposal.results[p.index]
 			return Outcome{res, res.Err()}
 		case <-ended:
-			ended, late = nil, time.After(answerTimeout)
+			ended, late = nil, time.After(outcomeTimeout)
 		case <-late:
 			return Outcome{Err: outcomeUnknown("propose", errors.New("the node is no longer the leader"))}
 		case <-ctx.Done():
@@ -169,21 +175,21 @@ func (n *Node) wait(ctx context.Context, l *leadership, p place) Outcome {
 	}
 }
 
-// notLeader returns a NotLeaderError with the leader, if it is known.
-func (n *Node) notLeader() error {
-	id := n.Leader()
-	if id == n.cfg.ID {
-		id = ""
+// admitCommand is the leader's admission check for every write. It rejects commands that the
+// cluster's feature level does not allow, and runs the checks that depend on the leader's clock and
+// time zone data. env must contain the leader's clocks.
+//
+// Partitions created by the autoPartitions task are exempt from the time check, because time has
+// passed since the task planned them.
+func (n *Node) admitCommand(env catalog.Envelope, cmd catalog.Command) error {
+	st := n.fsm.State()
+	if err := st.Allows(cmd.Kind()); err != nil {
+		return err
 	}
-	e := &NotLeaderError{Leader: id}
-	if m, ok := n.fsm.State().Member(id); ok {
-		e.APIAddr = m.APIAddr
+	if c, ok := cmd.(catalog.CreatePartitions); !ok || !c.Automatic || !env.Fence.Set {
+		if err := autopartition.CheckCommand(st, cmd, st.Cluster().After(env).Wall); err != nil {
+			return err
+		}
 	}
-	return e
+	return nil
 }
-
-// Leader returns the id of the leader; empty if this node knows none.
-func (n *Node) Leader() string { return n.replica.Leader() }
-
-// Leads reports whether this node leads and has applied everything that was committed before its term.
-func (n *Node) Leads() bool { return n.leading() != nil }

@@ -27,9 +27,8 @@ func (c *cluster) shop(n *Node) {
 	})
 }
 
-// A rescale that is sent ten times under one sequence, at every node and across a
-// change of the leader, raises the epoch by one, and every answer is equal to the
-// first.
+// A rescale is sent ten times with the same sequence number, to every node and across a leader
+// change. It increments the epoch once, and every response is identical to the first.
 func TestNode_RetriesOfOneRescale(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -52,13 +51,13 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 					continue
 				}
 				if err != nil {
-					t.Fatalf("try %d at %s: %v", i, nid, err)
+					t.Fatalf("attempt %d on %s: %v", i, nid, err)
 				}
 				if first.Revision == 0 {
 					first = got
 				}
 				if got.Revision != first.Revision {
-					t.Errorf("try %d at %s: revision %d, first %d", i, nid, got.Revision, first.Revision)
+					t.Errorf("attempt %d on %s: revision %d, want %d", i, nid, got.Revision, first.Revision)
 				}
 			}
 		}
@@ -69,9 +68,9 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 	})
 }
 
-// Commands of many callers at followers, whose answers are lost again and again
-// while the leader changes, take effect exactly once.
-func TestNode_LostAnswers(t *testing.T) {
+// Commands from many callers on followers take effect exactly once, even though responses are
+// repeatedly lost and the leader changes.
+func TestNode_LostResponses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.leader()
@@ -105,26 +104,26 @@ func TestNode_LostAnswers(t *testing.T) {
 		c.converge()
 		res := c.propose(c.leader(), catalog.AllocateIDs{Counter: "c", Count: 1})
 		if id, _ := res.FirstID(); id != 3*each && id != 3*each+1 {
-			t.Errorf("the next id is %d after %d allocations", id, 3*each)
+			t.Errorf("the next ID is %d after %d allocations", id, 3*each)
 		}
 	})
 }
 
-// The outcome is unknown if the context ends, or leadership is lost, while the command
-// is in the log.
-func TestNode_UnknownFate(t *testing.T) {
+// The outcome is unknown if the context is canceled or leadership is lost while the command is in
+// the log.
+func TestNode_UnknownOutcome(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		packer := l.leading().packer
-		c.until("no other command is under way, or this one would wait for it and never enter the log", func() bool {
+		c.until("no other command is in flight (it would keep this one out of the log)", func() bool {
 			packer.mu.Lock()
 			defer packer.mu.Unlock()
 			return packer.inFlight == 0
 		})
 		c.isolate(l.cfg.ID)
 		if _, err := l.Submit(c.timeout(10*time.Millisecond), catalog.Envelope{}, catalog.CreateDatabase{Name: "a"}); !errors.Is(err, ErrOutcomeUnknown) {
-			t.Errorf("context ends: %v", err)
+			t.Errorf("context canceled: %v", err)
 		}
 		if _, err := l.Submit(c.timeout(time.Minute), catalog.Envelope{}, catalog.CreateDatabase{Name: "b"}); !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrNotLeader) {
 			t.Errorf("leadership lost: %v", err)
@@ -138,8 +137,8 @@ func TestNode_UnknownFate(t *testing.T) {
 	})
 }
 
-// A leader returns ErrBusy to a principal with too many bytes in flight, and accepts its commands
-// again when these have their outcome.
+// The leader returns ErrBusy to a principal with too many bytes in flight, and accepts its commands
+// again once the earlier ones complete.
 func TestNode_Busy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) { cfg.MaxInFlight = 2 << 20 })
@@ -171,9 +170,9 @@ func TestNode_Busy(t *testing.T) {
 	})
 }
 
-// A command of an unknown kind stops a node before it is applied, and again after a
-// restart. No node applies it or a later entry. The last node may lack entries that
-// the stopped nodes have in their logs: it then waits for a leader instead.
+// A node stops before applying a command of an unknown kind, and stops again after a restart. No
+// node applies that command or any later entry. The last node may be missing entries that the
+// stopped nodes have, in which case it waits for a leader instead.
 func TestNode_UnknownKindStops(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -200,8 +199,8 @@ func TestNode_UnknownKindStops(t *testing.T) {
 	})
 }
 
-// stopped waits until most nodes have stopped, and checks that no node has applied
-// more than index.
+// stopped waits until a majority of the nodes have stopped, and checks that no node has applied
+// entries beyond index.
 func (c *cluster) stopped(index uint64) {
 	c.t.Helper()
 	ended := 0
@@ -225,15 +224,15 @@ func (c *cluster) stopped(index uint64) {
 	}
 }
 
-var _ raft.FSM = (*machine)(nil)
+var _ raft.FSM = (*fsmAdapter)(nil)
 
-// unknownEntry is an undamaged entry of a kind that no build has yet.
+// unknownEntry returns a well-formed entry of a kind that no build supports yet.
 func unknownEntry() []byte {
 	out := []byte{1, 0, 1, 0x7e, 1, 0x90, 0x90}
 	return binary.BigEndian.AppendUint32(out, crc32.Checksum(out, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// A node registers one client, even if many first proposals are concurrent.
+// A node registers only one client, even if its first proposals are concurrent.
 func TestNode_FirstProposals(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -251,8 +250,8 @@ func TestNode_FirstProposals(t *testing.T) {
 	})
 }
 
-// A call whose context has already ended changes nothing, and returns the cause.
-func TestNode_EndedContext(t *testing.T) {
+// A call whose context is already canceled changes nothing and returns the cause.
+func TestNode_CanceledContext(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		n := c.leader()
@@ -261,10 +260,10 @@ func TestNode_EndedContext(t *testing.T) {
 		cancel()
 		for range 100 {
 			if _, err := n.Propose(ctx, catalog.PutKV{Key: "a"}); !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnavailable) {
-				t.Fatalf("propose with a context that had ended: %v", err)
+				t.Fatalf("propose with a canceled context: %v", err)
 			}
 			if _, err := n.Read(ctx, Linearizable); !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnavailable) {
-				t.Fatalf("read with a context that had ended: %v", err)
+				t.Fatalf("read with a canceled context: %v", err)
 			}
 		}
 		if now := n.State().Revision(); now != before {
@@ -273,8 +272,8 @@ func TestNode_EndedContext(t *testing.T) {
 	})
 }
 
-// Propose refuses nil and the commands that only nodes may propose.
-func TestNode_Propose_NodesOwn(t *testing.T) {
+// Propose rejects nil and internal commands.
+func TestNode_Propose_InternalCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -297,7 +296,7 @@ func TestNode_Propose_NodesOwn(t *testing.T) {
 			}
 		}
 		if err := l.TransferLeadership(t.Context(), c.followers()[0].cfg.ID); err != nil {
-			t.Errorf("nobody else can lead: %v", err)
+			t.Errorf("no other node can become leader: %v", err)
 		}
 		c.propose(c.leader(), catalog.PutKV{Key: "a"})
 	})

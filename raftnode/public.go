@@ -6,10 +6,11 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// checkPublic returns ErrInvalidArgument unless callers of this package may submit cmd. The
-// other commands are internal: one forged NewTerm would prevent every later leadership.
+// checkPublic returns ErrInvalidArgument unless callers of this package are allowed to submit cmd.
+// All other commands are internal. For example, a single forged NewTerm would prevent any later
+// leader from serving.
 //
-// It lists concrete types, not kinds, so that new commands, pointers and types that embed a
+// It lists concrete types rather than kinds, so that new commands, pointers, and types that embed a
 // command are rejected by default.
 func checkPublic(env catalog.Envelope, cmd catalog.Command) error {
 	message := ""
@@ -35,7 +36,7 @@ func checkPublic(env catalog.Envelope, cmd catalog.Command) error {
 		}
 		message = "CancelWrite.Refusal is reserved for the leader"
 	default:
-		message = fmt.Sprintf("unsupported command type %T: want a public command of package catalog, passed by value", cmd)
+		message = fmt.Sprintf("unsupported command type %T: must be a public command from package catalog, passed by value", cmd)
 	}
 	return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: message}
 }

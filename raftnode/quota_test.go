@@ -11,7 +11,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The quota is that of the smallest voter. It holds within one log entry, and after a restart.
+// The cluster quota is that of the smallest voter. It is enforced within a single log entry and
+// after a restart.
 func TestNode_Quota(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		quotas := map[string]int64{"n2": 1 << 20, "n4": 1 << 19}
@@ -91,7 +92,8 @@ func TestNode_Quota_AfterInterruptedRemoval(t *testing.T) {
 	})
 }
 
-// Automatic partitions count as well: one table may ask for 100,000 of them in advance.
+// Automatic partitions also count toward the quota, because one table can precreate 100,000 of
+// them.
 func TestNode_Quota_AutoPartition(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		quota, clock := int64(0), fastClock{time.Now()}
@@ -113,9 +115,9 @@ func TestNode_Quota_AutoPartition(t *testing.T) {
 	})
 }
 
-// A command that the leader refused under a sequence is never executed: a delayed copy
-// gets the same answer.
-func TestNode_RefusalIsFinal(t *testing.T) {
+// A command that the leader rejected is never executed under the same sequence number. A delayed
+// copy gets the same response.
+func TestNode_RejectionIsFinal(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = 1 << 40 })
 		l := c.leader()

@@ -11,58 +11,65 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Level says how fresh a read must be.
-type Level struct {
-	kind     levelKind
+// Consistency specifies how fresh the result of a read must be.
+type Consistency struct {
+	kind     consistencyKind
 	revision catalog.Revision
 	inc      catalog.Opt[catalog.Incarnation]
 }
 
-type levelKind uint8
+type consistencyKind uint8
 
 const (
-	levelLinearizable levelKind = iota
-	levelAtLeast
-	levelStale
+	kindLinearizable consistencyKind = iota
+	kindAtLeast
+	kindStale
 )
 
-// Linearizable reads see every write that was acknowledged before the read began, on any node. Stale
-// reads see what this node has applied.
+// A Linearizable read observes every write that was acknowledged, on any node, before the read
+// started. It uses the ReadIndex protocol (Raft dissertation, section 6.4). A Stale read observes
+// whatever this node has applied.
 var (
-	Linearizable = Level{kind: levelLinearizable}
-	Stale        = Level{kind: levelStale}
+	Linearizable = Consistency{kind: kindLinearizable}
+	Stale        = Consistency{kind: kindStale}
 )
 
-// AtLeast reads wait until this node has applied a revision, and then see what it has applied.
-func AtLeast(rev catalog.Revision) Level { return Level{kind: levelAtLeast, revision: rev} }
+// AtLeast returns a Consistency that waits until this node has applied rev and then reads the
+// node's current state.
+func AtLeast(rev catalog.Revision) Consistency { return Consistency{kind: kindAtLeast, revision: rev} }
 
-// In sets the incarnation that the revision belongs to. If the cluster is in another incarnation, the
-// read fails with a *RestoredError.
-func (l Level) In(inc catalog.Incarnation) Level {
-	l.inc = catalog.Some(inc)
-	return l
+// In returns a copy of c that specifies the incarnation to which the revision belongs. If the
+// cluster is in a different incarnation, the read fails with a *RestoredError.
+func (c Consistency) In(inc catalog.Incarnation) Consistency {
+	c.inc = catalog.Some(inc)
+	return c
 }
 
-// State returns the state that this node has applied. It may be old, and wrong if the node is fenced:
-// use it only to inspect this node.
+// State returns the state that this node has applied. The state may be stale, or incorrect if the
+// node is fenced, so use it only to inspect this node.
 func (n *Node) State() *catalog.State { return n.fsm.State() }
 
-// Read returns an immutable state of the wanted freshness, which the caller may keep as long as it
-// likes. Errors: ErrUnavailable if no leader, no majority or not the revision is available before ctx
-// ends, see UntilIsolated, or if the node was removed from the cluster; *RestoredError; ErrClosed; and
-// catalog.ErrDiverged while the node is fenced.
-func (n *Node) Read(ctx context.Context, level Level) (*catalog.State, error) {
+// Read returns an immutable state with the requested consistency. The caller may retain the state
+// indefinitely.
+//
+// Read can fail with the following errors:
+//   - ErrUnavailable, if the leader, a quorum or the requested revision is not available before ctx
+//     is done (see UntilIsolated), or if the node was removed from the cluster.
+//   - *RestoredError, if the cluster is not in the requested incarnation.
+//   - catalog.ErrDiverged, while the node is fenced.
+//   - ErrClosed, after Close.
+func (n *Node) Read(ctx context.Context, consistency Consistency) (*catalog.State, error) {
 	if err := cmp.Or(n.Err(), n.excluded()); err != nil {
 		return nil, err
 	}
 	var st *catalog.State
 	var err error
-	switch level.kind {
-	case levelStale:
+	switch consistency.kind {
+	case kindStale:
 		st = n.fsm.State()
-	case levelAtLeast:
-		if st, err = n.fsm.WaitRevision(ctx, level.revision); err != nil {
-			err = n.notAppliedError(fmt.Sprintf("revision %d is not here yet, this node is at %d", level.revision, n.fsm.State().Revision()), err)
+	case kindAtLeast:
+		if st, err = n.fsm.WaitRevision(ctx, consistency.revision); err != nil {
+			err = n.notAppliedError(fmt.Sprintf("revision %d has not been applied yet (this node is at revision %d)", consistency.revision, n.fsm.State().Revision()), err)
 		}
 	default:
 		st, err = n.linearizable(ctx)
@@ -70,7 +77,7 @@ func (n *Node) Read(ctx context.Context, level Level) (*catalog.State, error) {
 	if err != nil {
 		return nil, withCause(ctx, err)
 	}
-	if level.inc.Set && level.inc.V != st.Incarnation() {
+	if consistency.inc.Set && consistency.inc.V != st.Incarnation() {
 		return nil, &RestoredError{Current: st.Incarnation()}
 	}
 	return st, nil
@@ -78,7 +85,7 @@ func (n *Node) Read(ctx context.Context, level Level) (*catalog.State, error) {
 
 func (n *Node) linearizable(ctx context.Context) (*catalog.State, error) {
 	for {
-		index, err := n.rounds.join(ctx)
+		index, err := n.readRounds.join(ctx)
 		if err == nil {
 			return n.await(ctx, index)
 		}
@@ -86,12 +93,12 @@ func (n *Node) linearizable(ctx context.Context) (*catalog.State, error) {
 			return nil, err
 		}
 		if err := n.pause(ctx); err != nil {
-			return nil, unavailable("read: no leader was found: %s", causeText(err))
+			return nil, unavailable("read: no leader found: %s", causeMessage(err))
 		}
 	}
 }
 
-// leaderIndex asks the leader for a read index, once for all waiting readers.
+// leaderIndex requests a read index from the leader on behalf of all waiting readers.
 func (n *Node) leaderIndex() (uint64, error) {
 	leader, ok := n.replica.RemoteLeader()
 	if !ok {
@@ -99,33 +106,33 @@ func (n *Node) leaderIndex() (uint64, error) {
 	}
 	data, err := leader.Call(n.replica.Context(), methodReadIndex, nil)
 	if err != nil {
-		return 0, n.notLeader() // reads are repeated until their deadline
+		return 0, n.notLeader() // the read is retried until its deadline
 	}
 	if len(data) != 8 {
-		return 0, unavailable("read index from %s has %d bytes", leader.ID, len(data))
+		return 0, unavailable("read index response from %s is %d bytes, want 8", leader.ID, len(data))
 	}
 	return binary.BigEndian.Uint64(data), nil
 }
 
-// await waits until the state contains all entries up to a raft index.
+// await waits until all entries up to the given Raft index have been applied.
 func (n *Node) await(ctx context.Context, index uint64) (*catalog.State, error) {
 	st, err := n.fsm.Wait(ctx, index)
 	if err != nil {
-		return nil, n.notAppliedError(fmt.Sprintf("log index %d is not applied yet, this node is at %d", index, n.fsm.Index()), err)
+		return nil, n.notAppliedError(fmt.Sprintf("log index %d has not been applied yet (this node is at index %d)", index, n.fsm.Index()), err)
 	}
 	return st, nil
 }
 
-// notAppliedError returns the error of a read whose state was not available in time.
+// notAppliedError returns the error for a read whose state did not become available in time.
 func (n *Node) notAppliedError(what string, err error) error {
 	if e := n.Err(); e != nil {
 		return e
 	}
-	return unavailable("read: %s: %s", what, causeText(err))
+	return unavailable("read: %s: %s", what, causeMessage(err))
 }
 
-// causeText returns the text of an error without its code.
-func causeText(err error) string {
+// causeMessage returns the message of err without its code.
+func causeMessage(err error) string {
 	var e *catalog.Error
 	if errors.As(err, &e) {
 		return e.Message
@@ -133,29 +140,31 @@ func causeText(err error) string {
 	return err.Error()
 }
 
-// rounds provides read indexes: the leader asks the voters, other nodes ask the leader. Readers that are
-// queued when a round begins share it; readers that arrive during a round wait for the next one.
-type rounds struct {
+// readRounds batches ReadIndex requests (Raft dissertation, section 6.4). In each round, the leader
+// confirms its leadership with the voters, and any other node queries the leader. Readers that are
+// queued when a round starts share that round. Readers that arrive during a round wait for the next
+// one.
+type readRounds struct {
 	n  *Node
 	mu struct {
 		sync.Mutex
-		next    *round
+		next    *readRound
 		running bool
 	}
 }
 
-type round struct {
+type readRound struct {
 	done  chan struct{}
 	index uint64
 	err   error
 }
 
-// join waits for a round that began after the call. Its index is at or above
-// every write acknowledged before the call.
-func (r *rounds) join(ctx context.Context) (uint64, error) {
+// join waits for a round that starts after the call. The returned index covers every write that was
+// acknowledged before the call.
+func (r *readRounds) join(ctx context.Context) (uint64, error) {
 	r.mu.Lock()
 	if r.mu.next == nil {
-		r.mu.next = &round{done: make(chan struct{})}
+		r.mu.next = &readRound{done: make(chan struct{})}
 	}
 	own := r.mu.next
 	if !r.mu.running {
@@ -171,12 +180,12 @@ func (r *rounds) join(ctx context.Context) (uint64, error) {
 	case <-own.done:
 		return own.index, own.err
 	case <-ctx.Done():
-		return 0, unavailable("read: leadership was not confirmed: %s", causeText(context.Cause(ctx)))
+		return 0, unavailable("read: leadership was not confirmed: %s", causeMessage(context.Cause(ctx)))
 	}
 }
 
-// run runs rounds while readers wait.
-func (r *rounds) run() {
+// run executes rounds until no readers are waiting.
+func (r *readRounds) run() {
 	for {
 		r.mu.Lock()
 		cur := r.mu.next

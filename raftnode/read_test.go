@@ -15,9 +15,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// An isolated leader does not answer linearizable reads once another leader may have
-// committed entries. Stale reads still work and carry their revision.
-func TestNode_Read_CutLeader(t *testing.T) {
+// A partitioned leader does not serve linearizable reads once another leader may have committed
+// entries. Stale reads still work and report their revision.
+func TestNode_Read_PartitionedLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		old := c.leader()
@@ -26,13 +26,13 @@ func TestNode_Read_CutLeader(t *testing.T) {
 		next := c.leaderExcept(old.cfg.ID)
 		c.propose(next, catalog.PutKV{Key: "x", Value: []byte("2")})
 		if st, err := old.Read(c.timeout(3*time.Second), Linearizable); !errors.Is(err, ErrUnavailable) {
-			t.Errorf("the cut-off leader answers a read: %v, %v", st, err)
+			t.Errorf("the partitioned leader served a read: %v, %v", st, err)
 		}
 		if st, err := old.Read(c.timeout(time.Second), Stale); err != nil || st.Revision() >= next.fsm.State().Revision() {
 			t.Errorf("stale read: %v", err)
 		}
 		if _, err := old.Read(c.timeout(time.Second), AtLeast(next.fsm.State().Revision())); !errors.Is(err, ErrUnavailable) {
-			t.Errorf("read of at least a revision that is not here: %v", err)
+			t.Errorf("AtLeast read of an unapplied revision: %v", err)
 		}
 		c.net.HealAll()
 		if st, err := old.Read(c.timeout(5*time.Second), Linearizable); err != nil || value(st) != "2" {
@@ -41,8 +41,8 @@ func TestNode_Read_CutLeader(t *testing.T) {
 	})
 }
 
-// A leader answers no linearizable read without confirmation, even while it still
-// leads: more than half of the voters must be in its term.
+// A leader does not serve a linearizable read until a quorum confirms its term, even if it has not
+// stepped down yet.
 func TestNode_Read_Confirmed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -52,10 +52,10 @@ func TestNode_Read_Confirmed(t *testing.T) {
 		term := l.leading().term
 		c.isolate(l.cfg.ID)
 		if st, err := l.Read(c.timeout(l.cfg.HeartbeatTimeout/3), Linearizable); err == nil {
-			t.Errorf("a leader that is cut off answers %q", value(st))
+			t.Errorf("a partitioned leader returned %q", value(st))
 		}
 		if lead := l.leading(); lead == nil || lead.term != term {
-			t.Error("the leader gave up before it was asked: the read proved nothing")
+			t.Error("the leader stepped down before the read, so the test is inconclusive")
 		}
 	})
 }
@@ -68,7 +68,7 @@ func value(st *catalog.State) string {
 	return string(kv.Value)
 }
 
-// register is a single value that is written and read.
+// registerOp is a read or write of a single register.
 type registerOp struct {
 	write bool
 	value string
@@ -85,26 +85,25 @@ var registerModel = porcupine.Model{
 	},
 }
 
-// A read at a follower that waits for a hanging leader continues with the next
-// leader.
-func TestNode_ReadBesideFrozenLeader(t *testing.T) {
+// A follower read that is waiting for a hung leader continues with the next leader.
+func TestNode_ReadWithFrozenLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.converge()
 		n := c.followers()[0]
 		c.isolate(c.leader().cfg.ID)
-		began := time.Now()
+		startedAt := time.Now()
 		if _, err := n.Read(c.timeout(10*time.Second), Linearizable); err != nil {
 			t.Fatal(err)
 		}
-		if took := time.Since(began); took > 4*n.cfg.HeartbeatTimeout {
-			t.Errorf("a read took %s beside a leader that was lost", took)
+		if took := time.Since(startedAt); took > 4*n.cfg.HeartbeatTimeout {
+			t.Errorf("a read took %s after the leader was lost", took)
 		}
 	})
 }
 
-// Reads at every node, in the midst of cuts, transfers, delays and pauses, fit
-// one order of all writes. The seed is in the name of the subtest.
+// Reads on every node are linearizable during partitions, leadership transfers, delays and pauses.
+// The subtest name contains the seed.
 func TestNode_Read_Linearizable(t *testing.T) {
 	for range 3 {
 		seed := rand.Uint64()
@@ -167,7 +166,7 @@ func linearizable(t *testing.T, seed uint64) {
 		switch rnd.IntN(3) {
 		case 0:
 			c.isolate(id)
-		case 1: // as a paused process: its messages arrive late, in both directions
+		case 1: // simulate a paused process by delaying its messages in both directions
 			c.isolate(c.leaderNow())
 		case 2:
 			_ = c.nodes[c.leaderNow()].TransferLeadership(t.Context(), "")

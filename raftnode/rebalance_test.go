@@ -8,9 +8,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A rebalance plan survives any number of leader changes by transfer, stop and
-// isolation. It never has more moves in flight than allowed, each bucket gets the
-// replicas of the plan, and the plan ends.
+// A rebalance plan survives any number of leader changes caused by transfers, stops and partitions.
+// It never exceeds the limit on in-flight moves, each bucket gets its planned replicas, and the
+// plan completes.
 func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -33,7 +33,7 @@ func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
 		deadline := time.Now().Add(5 * time.Minute)
 		for round := 0; ; round++ {
 			if time.Now().After(deadline) {
-				t.Fatalf("the plan did not end: %+v", c.leader().fsm.State().Rebalance())
+				t.Fatalf("the plan did not complete: %+v", c.leader().fsm.State().Rebalance())
 			}
 			st := c.leader().fsm.State()
 			if st.Rebalance().Status != catalog.RebalanceRunning {
@@ -48,7 +48,7 @@ func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
 		c.converge()
 		st := c.leader().fsm.State()
 		if r := st.Rebalance(); r.Status != catalog.RebalanceCompleted {
-			t.Errorf("plan at the end: %+v", r)
+			t.Errorf("final plan: %+v", r)
 		}
 		for _, m := range plan.Moves {
 			if _, replicas, _ := st.Bucket(m.Bucket); !slices.Equal(replicas, m.To) {

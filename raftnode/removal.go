@@ -14,55 +14,57 @@ import (
 // memberView is a member as the leader sees it.
 type memberView struct {
 	consensus.Member
-	silent time.Duration // how long it has not answered; 0: it answers
-	level  catalog.FeatureLevel
+	unreachableFor time.Duration // how long it has been unreachable, or 0 if it is reachable
+	level          catalog.FeatureLevel
 }
 
-// nextRemoval returns the id of the voter to remove now, empty if none, and for each member that
-// does not answer a sentence that says what happens to it and why. A voter is removed if it has not
-// answered for RemoveAfter while at least as many other voters answer as the settings want, and a
-// majority of the others in any case. So another voter must have taken its place first.
+// nextRemoval returns the ID of the voter to remove now, if any. For each unreachable member, it
+// also returns a message that explains what will happen to the member and why.
+//
+// A voter is removed once it has been unreachable for RemoveAfter, provided that the reachable
+// voters number at least s.Voters and form a quorum of the remaining voters. In practice, another
+// voter must have replaced it first.
 func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string, next []string) {
 	after := time.Duration(cmp.Or(s.RemoveAfter, catalog.DefaultRemoveAfter)) * time.Millisecond
-	voters, answer, joins := 0, 0, "'stave server --join' on a new machine adds one"
+	voters, reachable, joins := 0, 0, "run 'stave server --join' on a new machine to add one"
 	for _, m := range members {
 		switch {
-		case m.Voter && m.silent == 0:
-			voters, answer = voters+1, answer+1
+		case m.Voter && m.unreachableFor == 0:
+			voters, reachable = voters+1, reachable+1
 		case m.Voter:
 			voters++
-		case m.silent == 0:
-			joins = m.ID + " answers and does not vote yet"
+		case m.unreachableFor == 0:
+			joins = m.ID + " is reachable but is not a voter yet"
 		}
 	}
-	wanted := max(int(s.Voters), (voters-1)/2+1) // of the others, a majority at least
+	wanted := max(int(s.Voters), (voters-1)/2+1) // at least a quorum of the remaining voters
 	for _, m := range members {
-		if m.silent == 0 {
+		if m.unreachableFor == 0 {
 			continue
 		}
 		what := ""
 		switch {
 		case !m.Voter:
-			what = fmt.Sprintf("stays, as it does not vote; 'stave cluster remove %s' if it is permanently lost", m.ID)
+			what = fmt.Sprintf("will not be removed automatically because it is a non-voter; run 'stave cluster remove %s' if it is permanently lost", m.ID)
 		case s.Voters == 0:
-			what = fmt.Sprintf("stays; 'stave cluster remove %s' if it is permanently lost, and 'stave cluster settings --voters N' lets the leader do that", m.ID)
-		case answer < wanted:
-			what = fmt.Sprintf("stays until %d other voters answer, now %d do; %s", wanted, answer, joins)
-		case m.silent < after:
-			what = fmt.Sprintf("is removed in %s", (after - m.silent).Round(time.Second))
+			what = fmt.Sprintf("will not be removed automatically; run 'stave cluster remove %s' if it is permanently lost, or 'stave cluster settings --voters N' to enable automatic removal", m.ID)
+		case reachable < wanted:
+			what = fmt.Sprintf("will not be removed until %d other voters are reachable (currently %d); %s", wanted, reachable, joins)
+		case m.unreachableFor < after:
+			what = fmt.Sprintf("will be removed in %s", (after - m.unreachableFor).Round(time.Second))
 		case remove != "":
-			what = "is removed after " + remove
+			what = "will be removed after " + remove
 		default:
 			remove, what = m.ID, "is being removed"
 		}
-		next = append(next, fmt.Sprintf("%s has not answered for %s and %s", m.ID, m.silent.Round(time.Second), what))
+		next = append(next, fmt.Sprintf("%s has been unreachable for %s and %s", m.ID, m.unreachableFor.Round(time.Second), what))
 	}
 	return remove, next
 }
 
-// nextLevel names the member that keeps the feature level of the cluster below the level that other
-// members support; empty if there is none.
-func nextLevel(members []memberView) string {
+// nextFeatureLevel returns a message that identifies the member that keeps the cluster's feature
+// level below what other members support. It returns an empty string if there is no such member.
+func nextFeatureLevel(members []memberView) string {
 	var low, high memberView
 	for i, m := range members {
 		if i == 0 || m.level < low.level {
@@ -76,24 +78,24 @@ func nextLevel(members []memberView) string {
 		return ""
 	}
 	if low.level == 0 {
-		return fmt.Sprintf("the feature level stays until %s has announced its own", low.ID)
+		return fmt.Sprintf("the feature level cannot be raised until %s announces the level it supports", low.ID)
 	}
-	return fmt.Sprintf("the feature level rises above %d when %s runs a newer build, as %s does with level %d", low.level, low.ID, high.ID, high.level)
+	return fmt.Sprintf("the feature level cannot be raised above %d until %s is upgraded (%s supports level %d)", low.level, low.ID, high.ID, high.level)
 }
 
 // memberWatch is the leader task that polls the members.
 type memberWatch struct {
 	n    *Node
-	lost map[string]catalog.Millis // by directory: the lease clock at the first poll that it did not answer
+	lost map[string]catalog.Millis // by directory ID: the lease clock at the first missed poll
 }
 
 func (w *memberWatch) run(ctx context.Context, l *leadership) error {
-	reports := w.n.askReports(ctx, 0)
+	reports := w.n.queryReports(ctx, 0)
 	if ctx.Err() != nil {
-		return ctx.Err() // the members did not have the time to answer
+		return ctx.Err() // the members did not have enough time to respond
 	}
 	w.n.compareClocks(l, reports)
-	now, _ := l.clock.now() // excludes the time in which this machine was suspended
+	now, _ := l.clock.now() // excludes time during which this machine was suspended
 	st, lost := w.n.fsm.State(), map[string]catalog.Millis{}
 	var members []memberView
 	for _, r := range reports {
@@ -109,26 +111,26 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 			if !known {
 				since = now
 			}
-			lost[r.Directory], m.silent = since, max(time.Duration(now-since)*time.Millisecond, 1)
+			lost[r.Directory], m.unreachableFor = since, max(time.Duration(now-since)*time.Millisecond, 1)
 		}
 		members = append(members, m)
 	}
 	w.lost = lost
 	remove, next := nextRemoval(st.Cluster().Members, members)
-	if level := nextLevel(members); level != "" {
+	if level := nextFeatureLevel(members); level != "" {
 		next = append(next, level)
 	}
 	w.n.nextChanges.Store(&next)
 	if remove == "" {
 		return nil
 	}
-	w.n.log.Warn("removing a member that does not answer", "member", remove)
+	w.n.log.Warn("removing unreachable member", "member", remove)
 	return w.n.RemoveMember(ctx, remove)
 }
 
-// NextChanges returns sentences about the changes that the leader will make to the cluster by
-// itself, and about what prevents them. It waits for the leader for a second at most. It returns
-// nil if there are none, or no answer.
+// NextChanges returns messages that describe the changes the leader will make to the cluster
+// automatically, and what is blocking them. It waits about one second for the leader. It returns
+// nil if no changes are pending or the leader does not respond.
 func (n *Node) NextChanges(ctx context.Context) []string {
 	if n.leading() != nil {
 		if next := n.nextChanges.Load(); next != nil {
@@ -164,7 +166,8 @@ func (n *Node) serveNextChanges(ctx context.Context, _ consensus.Member, _ []byt
 	return out.Bytes(), out.Finish()
 }
 
-// nextChangesV1 encodes and decodes sentences. Frozen: peer protocol v1.
+// nextChangesV1 encodes and decodes a list of messages. The format is part of peer protocol v1 and
+// must not change.
 func nextChangesV1(c *msgpack.Codec, next *[]string) {
 	msgpack.Slice(c, next, maxIssues, (*msgpack.Codec).String)
 }

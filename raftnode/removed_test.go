@@ -8,24 +8,24 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A node that is removed while it runs reports its removal and is not ready. After it
-// was added and promoted again it is a normal member.
-func TestNode_RemovedSaysSo(t *testing.T) {
+// A node that is removed while running reports its removal and is not ready. After it is added and
+// promoted again, it is a normal member.
+func TestNode_ReportsRemoval(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.converge()
 		n := c.followers()[0]
-		c.until("it took part", n.startedOnce)
+		c.until("the node has participated", n.startedOnce)
 		if hasHealth(n, "REMOVED") || !n.isReady() {
-			t.Fatalf("a member: %v, ready %t", n.Status().Health, n.isReady())
+			t.Fatalf("before removal: %v, ready %t", n.Status().Health, n.isReady())
 		}
 		if err := c.leader().RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
 			t.Fatal(err)
 		}
-		c.until("the node knows", func() bool { return hasHealth(n, "REMOVED") && !n.isReady() })
+		c.until("the node detects its removal", func() bool { return hasHealth(n, "REMOVED") && !n.isReady() })
 		for _, h := range n.Status().Health {
 			if h.Code == "REMOVED" && !strings.Contains(h.Message, "cluster add "+n.cfg.ID+"=") {
-				t.Errorf("no way back is named: %s", h.Message)
+				t.Errorf("the message does not explain how to rejoin: %s", h.Message)
 			}
 		}
 		if err := c.leader().AddMember(c.timeout(10*time.Second), n.cfg.ID, n.cfg.ID+":7001"); err != nil {
@@ -37,18 +37,18 @@ func TestNode_RemovedSaysSo(t *testing.T) {
 	})
 }
 
-// A node that was isolated when it was removed learns of its removal once it reaches
-// the other nodes again. A node that only lost its leader does not report a removal.
-func TestNode_RemovedWhileCutOff(t *testing.T) {
+// A node that was partitioned when it was removed learns of its removal once it reconnects. A node
+// that has only lost its leader does not report a removal.
+func TestNode_RemovedWhilePartitioned(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.converge()
 		n := c.followers()[0]
-		c.until("it took part", n.startedOnce)
+		c.until("the node has participated", n.startedOnce)
 		c.isolate(n.cfg.ID)
 		time.Sleep(20 * time.Second)
 		if hasHealth(n, "REMOVED") {
-			t.Errorf("cut off: %v", n.Status().Health)
+			t.Errorf("while partitioned: %v", n.Status().Health)
 		}
 		if err := c.leader().RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
 			t.Fatal(err)
@@ -62,38 +62,38 @@ func TestNode_RemovedWhileCutOff(t *testing.T) {
 		// One reachable member that knows a leader is enough.
 		c.net.Heal(n.cfg.ID, other)
 		c.net.Heal(other, n.cfg.ID)
-		c.until("the node knows", func() bool { return hasHealth(n, "REMOVED") && !n.isReady() })
+		c.until("the node detects its removal", func() bool { return hasHealth(n, "REMOVED") && !n.isReady() })
 		c.net.HealAll()
 		if err := c.leader().AddMember(c.timeout(10*time.Second), n.cfg.ID, n.cfg.ID+":7001"); err != nil {
 			t.Fatal(err)
 		}
-		c.until("a member again", func() bool { return !hasHealth(n, "REMOVED") && n.isReady() })
+		c.until("the node is a member again", func() bool { return !hasHealth(n, "REMOVED") && n.isReady() })
 	})
 }
 
-// A node also learns of its removal if the cluster has shrunk below half of the voters
-// that the node knows.
+// A node learns of its removal even if the cluster has shrunk to fewer than half of the voters that
+// the node knows about.
 func TestNode_RemovedFromSmallCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 2, nil)
 		c.converge()
 		l := c.leader()
 		n := c.followers()[0]
-		c.until("it took part", n.startedOnce)
+		c.until("the node has participated", n.startedOnce)
 		c.isolate(n.cfg.ID)
-		go func() { // the node is reachable again only after the leader has removed it
+		go func() { // reconnect the node only after the leader has removed it
 			time.Sleep(20 * time.Millisecond)
 			c.net.HealAll()
 		}()
 		if err := l.RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
 			t.Fatal(err)
 		}
-		c.until("the node knows", func() bool { return hasHealth(n, "REMOVED") })
+		c.until("the node detects its removal", func() bool { return hasHealth(n, "REMOVED") })
 	})
 }
 
-// After a restart without a leader a node has applied its snapshot, and reports the
-// end of the snapshot as committed.
+// After a restart without a leader, a node has applied its snapshot and reports the snapshot index
+// as committed.
 func TestNode_Status_CommittedWithoutLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
@@ -101,7 +101,7 @@ func TestNode_Status_CommittedWithoutLeader(t *testing.T) {
 		c.writeKeys(c.leader(), "k", 300)
 		c.converge()
 		id := c.followers()[0].cfg.ID
-		time.Sleep(time.Second) // a snapshot is due
+		time.Sleep(time.Second) // wait for a snapshot
 		c.stop(id)
 		c.isolate(id)
 		st := c.start(id).Status()
@@ -112,12 +112,12 @@ func TestNode_Status_CommittedWithoutLeader(t *testing.T) {
 	})
 }
 
-// An address that no node can connect to is refused with the valid range.
+// An address that other nodes cannot connect to is rejected, and the error gives the valid range.
 func TestCheckAdvertised(t *testing.T) {
 	for addr, want := range map[string]string{
 		"h:1": "", "h:65535": "", "[::1]:7001": "", "h:http": "",
-		"h": "missing port", ":7001": "want host and port", "h:0": "want host and port", "h:00": "1 to 65535", "h:65536": "1 to 65535",
-		"h:99999999999999999999": "1 to 65535", "0.0.0.0:1": "wildcard", "[::]:1": "wildcard",
+		"h": "missing port", ":7001": "must include a host and a port", "h:0": "must include a host and a port", "h:00": "between 1 and 65535", "h:65536": "between 1 and 65535",
+		"h:99999999999999999999": "between 1 and 65535", "0.0.0.0:1": "wildcard", "[::]:1": "wildcard",
 	} {
 		err := checkAdvertised("raft address", addr)
 		if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), addr)) {
@@ -126,9 +126,9 @@ func TestCheckAdvertised(t *testing.T) {
 	}
 }
 
-// The leader is lost between the two steps of a removal: the node is no longer in
-// raft's configuration, but its row is still in the state. Removing it again removes
-// the row.
+// The leader is lost between the two steps of a removal, so the node is no longer in the Raft
+// configuration but its member record is still in the state. Repeating the removal deletes the
+// record.
 func TestNode_RemoveInterrupted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -145,7 +145,7 @@ func TestNode_RemoveInterrupted(t *testing.T) {
 			t.Errorf("removing %s again: %v", id, err)
 		}
 		if m, ok := l.fsm.State().Member(id); ok {
-			t.Errorf("the row of the removed node is left: %+v", m)
+			t.Errorf("the removed node's record remains: %+v", m)
 		}
 		if err := l.RemoveMember(c.timeout(10*time.Second), id); !isCode(err, catalog.ErrInvalidArgument) {
 			t.Errorf("removing %s once more: %v", id, err)

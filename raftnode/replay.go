@@ -8,14 +8,16 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// Replayed says how far the log of a stopped node went.
+// Replayed describes the part of a stopped node's log that ReplayDir applied.
 type Replayed = consensus.Replayed
 
-// ReplayDir returns the state that the data directory of a stopped node holds: its newest
-// snapshot and all of its log, as the node would have it if it were elected. The last
-// entries may never have been acknowledged. Nothing is written into dir: ReplayDir works on
-// a copy below scratch and removes it, also when ctx ends. Errors: ErrDirInUse, and the
-// fault of a snapshot or an entry.
+// ReplayDir returns the state stored in the data directory of a stopped node. It applies the entire
+// log to the newest snapshot, which yields the state that the node would have if it were elected.
+// The last entries may never have been acknowledged.
+//
+// ReplayDir does not modify dir. It works on a copy under scratch, which it removes even if ctx is
+// canceled. It returns ErrDirInUse if the node is running, and an error if a snapshot or entry
+// cannot be read or applied.
 func ReplayDir(ctx context.Context, dir, scratch string) (*catalog.State, Replayed, error) {
 	var machine *fsm.FSM
 	machine = fsm.New(fsm.Config{OnStop: func(*fsm.StopError) { machine.Close() }})
@@ -23,7 +25,7 @@ func ReplayDir(ctx context.Context, dir, scratch string) (*catalog.State, Replay
 	var out Replayed
 	var err error
 	ended := make(chan struct{})
-	go func() { // the machine ends this goroutine at an entry that it cannot apply
+	go func() { // the state machine exits this goroutine if it cannot apply an entry
 		defer close(ended)
 		out, err = consensus.Replay(ctx, dir, scratch, fsm.VerifyEntry, machine)
 	}()

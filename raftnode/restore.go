@@ -16,61 +16,65 @@ import (
 )
 
 const (
-	// partBytes is the approximate size of one part of a restore: small enough that other
-	// writes get through between two parts. partsInFlight is how many parts are proposed
-	// together.
+	// partBytes is the approximate size of one part of a restore. It is small enough that other
+	// writes can proceed between parts. partsInFlight is the number of parts that are proposed at a
+	// time.
 	partBytes     = 256 << 10
 	partsInFlight = 4
-	// maxRowBytes bounds a row that is not cut into pieces. It leaves room in an entry for the encoding around
-	// the row.
+	// maxRowBytes is the size of the largest row that is not split into pieces. It leaves room in
+	// the entry for encoding overhead.
 	maxRowBytes = fsm.MaxEntryBytes - 1024
-	// abortTimeout bounds the abort of a failed restore.
+	// abortTimeout is the timeout for aborting a failed restore.
 	abortTimeout = 5 * time.Second
 )
 
 // RestoreOption configures Node.Restore.
 type RestoreOption func(*catalog.CommitRestore)
 
-// WithGracePeriod sets how long after the restore no lock or lease is granted, from 0 to one
-// hour. It replaces the computed periods, and what remains from an earlier restore. A period
-// shorter than the TTL of a holder that is still running allows two holders.
+// WithGracePeriod sets how long after the restore no locks or leases are granted, from 0 to one
+// hour. It overrides the computed grace periods, including any that remain from an earlier restore.
+// If d is shorter than the TTL of a holder that is still running, a lock or lease can have two
+// holders at the same time.
 func WithGracePeriod(d time.Duration) RestoreOption {
 	return func(c *catalog.CommitRestore) { c.Grace = catalog.Some(catalog.Millis(d.Milliseconds())) }
 }
 
-// Restore replaces the state of the whole cluster by a snapshot. This node must lead,
-// otherwise it returns a *NotLeaderError that names the node to call. It reads and verifies
-// all of the snapshot before it proposes anything. Every node then builds the restored state
-// alongside the one it serves, while reads and writes still work, and the last entry puts it
-// in place as a new incarnation, see catalog.CommitRestore. Clients and watchers of the old
-// incarnation get RESTORED. Restores wait for each other. After any error but
-// ErrOutcomeUnknown the state is unchanged.
+// Restore replaces the state of the entire cluster with a snapshot. It must be called on the
+// leader; other nodes return a *NotLeaderError that identifies the leader. Concurrent restores run
+// one at a time.
+//
+// Restore reads and verifies the whole snapshot before it proposes anything. Every node then builds
+// the restored state alongside the current one, while reads and writes continue. The last entry
+// activates the restored state as a new incarnation; see catalog.CommitRestore. Clients and
+// watchers of the old incarnation receive RESTORED. After any error other than ErrOutcomeUnknown,
+// the state is unchanged.
 //
 // A restore revokes all sessions and tablet server leases. New session keys and registrations fail
-// with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see docs/RESTORE.md.
+// with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see
+// docs/RESTORE.md.
 func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) (catalog.Incarnation, error) {
 	if _, err := n.requireLeader(); err != nil {
 		return catalog.Incarnation{}, err
 	}
-	select { // before the snapshot is read: each restore takes the memory of a whole state
+	select { // acquire before reading: each restore keeps an entire state in memory
 	case n.restoring <- struct{}{}:
 		defer func() { <-n.restoring }()
 	case <-ctx.Done():
-		return catalog.Incarnation{}, unavailable("restore: another one is under way: %s", context.Cause(ctx))
+		return catalog.Incarnation{}, unavailable("restore: another restore is in progress: %s", context.Cause(ctx))
 	}
-	snap, err := snapshots.Read(r, n.cfg.level)
+	snap, err := snapshots.Read(r, n.cfg.featureLevel)
 	if errors.Is(err, snapshots.ErrLevel) {
 		return catalog.Incarnation{}, &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: err.Error()}
 	}
 	if err != nil {
 		return catalog.Incarnation{}, fmt.Errorf("snapshot: %w", err)
 	}
-	if err := n.awaitLevel(ctx, snap.State.Cluster().Level); err != nil {
+	if err := n.awaitFeatureLevel(ctx, snap.State.Cluster().Level); err != nil {
 		return catalog.Incarnation{}, err
 	}
 	st := snap.State.Restorable()
 	parts := restoreParts(st)
-	l, err := n.requireLeader() // again: an earlier restore may have begun a new incarnation
+	l, err := n.requireLeader() // check again: an earlier restore may have started a new incarnation
 	if err != nil {
 		return catalog.Incarnation{}, err
 	}
@@ -85,10 +89,10 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	return n.commitRestore(l, res.Revision, st.Incarnation(), opts)
 }
 
-// awaitLevel waits until the cluster has the feature level of a snapshot. The snapshot would
-// stop members that do not support its level. A new cluster gets its level a second after
-// its start.
-func (n *Node) awaitLevel(ctx context.Context, level catalog.FeatureLevel) error {
+// awaitFeatureLevel waits until the cluster has reached a snapshot's feature level, because the
+// snapshot would stop any member that does not support it. A new cluster raises its feature level
+// about a second after it starts.
+func (n *Node) awaitFeatureLevel(ctx context.Context, level catalog.FeatureLevel) error {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	for {
@@ -98,13 +102,13 @@ func (n *Node) awaitLevel(ctx context.Context, level catalog.FeatureLevel) error
 		}
 		if n.pause(ctx) != nil {
 			return &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: fmt.Sprintf(
-				"the snapshot has feature level %d, the cluster is at %d; it rises when every member runs a build of that level", level, now)}
+				"the snapshot requires feature level %d, but the cluster is at level %d; upgrade every member to a build that supports it", level, now)}
 		}
 	}
 }
 
-// restoreParts cuts a state into parts that fit into log entries. A row that fits into none is
-// cut into pieces.
+// restoreParts splits a state into parts that each fit in a log entry. A row that is too large for
+// an entry is split into pieces.
 func restoreParts(st *catalog.State) (parts []catalog.RestorePart) {
 	c := msgpack.NewEncoder(nil)
 	var part catalog.RestorePart
@@ -131,8 +135,8 @@ func restoreParts(st *catalog.State) (parts []catalog.RestorePart) {
 	return parts
 }
 
-// proposeParts proposes all parts. It returns when they are applied, or the error of the
-// first that was not.
+// proposeParts proposes all parts and waits until they are applied. It returns the error of the
+// first part that fails.
 func (n *Node) proposeParts(ctx context.Context, l *leadership, id catalog.Revision, parts []catalog.RestorePart) error {
 	for done := 0; done < len(parts); {
 		var next []Submission
@@ -142,7 +146,7 @@ func (n *Node) proposeParts(ctx context.Context, l *leadership, id catalog.Revis
 			next = append(next, l.fenced(part))
 		}
 		for _, o := range n.submitLocal(ctx, l, next) {
-			if errors.Is(o.Err, ErrBusy) && n.pause(ctx) == nil { // others have filled the queue
+			if errors.Is(o.Err, ErrBusy) && n.pause(ctx) == nil { // other writers have filled the queue
 				break
 			}
 			if o.Err != nil {
@@ -154,8 +158,8 @@ func (n *Node) proposeParts(ctx context.Context, l *leadership, id catalog.Revis
 	return nil
 }
 
-// notRestored returns the error of a restore that failed before CommitRestore was proposed.
-// The state is then unchanged, so its outcome is not unknown.
+// notRestored returns the error for a restore that failed before CommitRestore was proposed. In
+// that case the state is known to be unchanged, so the error is never ErrOutcomeUnknown.
 func notRestored(err error) error {
 	if errors.Is(err, ErrOutcomeUnknown) {
 		return unavailable("restore: nothing was changed: %s", err)
@@ -163,19 +167,19 @@ func notRestored(err error) error {
 	return err
 }
 
-// abortRestore makes every node drop the state that it has built. If that fails, the next
-// restore or the next leader does it.
+// abortRestore makes every node discard the partially restored state. If the abort fails, the next
+// restore or the next leader discards it.
 func (n *Node) abortRestore(l *leadership, id catalog.Revision) {
 	ctx, cancel := context.WithTimeout(n.replica.Context(), abortTimeout)
 	defer cancel()
 	if _, err := n.proposeFenced(ctx, l, catalog.AbortRestore{Restore: id}); err != nil {
-		n.log.Warn("restore not ended, the next leader will", "error", err)
+		n.log.Warn("failed to abort restore; the next leader will abort it", "error", err)
 	}
 }
 
-// commitRestore puts the restored state in place, and the leader continues in the new
-// incarnation. It waits for the outcome, a few seconds at most, even if the caller's context
-// ends.
+// commitRestore activates the restored state and continues leadership in the new incarnation. It
+// waits for the outcome, which takes at most a few seconds, even if the caller's context is
+// canceled.
 func (n *Node) commitRestore(l *leadership, id catalog.Revision, from catalog.Incarnation, opts []RestoreOption) (catalog.Incarnation, error) {
 	now := n.fsm.State().Incarnation()
 	if now.Number > from.Number {

@@ -17,8 +17,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A restore reaches every node, including an isolated one. It begins a new incarnation, and
-// earlier writes are gone on every node.
+// A restore reaches every node, including a partitioned one. It starts a new incarnation and
+// discards earlier writes on every node.
 func TestNode_Restore(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
@@ -62,15 +62,15 @@ func TestNode_Restore(t *testing.T) {
 		c.leader()
 		c.converge()
 		c.logsAgree()
-		if _, err := c.leader().Restore(c.timeout(time.Second), bytes.NewReader([]byte("no snapshot"))); err == nil {
-			t.Error("restored from something else")
+		if _, err := c.leader().Restore(c.timeout(time.Second), bytes.NewReader([]byte("not a snapshot"))); err == nil {
+			t.Error("restore from invalid data succeeded")
 		}
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "more"})
 	})
 }
 
-// A sequence without a result when the cluster is restored gets an unknown outcome. Later commands
-// use a new registration.
+// A command that is outstanding when the cluster is restored gets an unknown outcome. Later
+// commands use a new registration.
 func TestNode_RestoreWithOpenSequences(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -80,7 +80,7 @@ func TestNode_RestoreWithOpenSequences(t *testing.T) {
 		if _, err := l.Snapshot(c.timeout(5*time.Second), Linearizable, &file); err != nil {
 			t.Fatal(err)
 		}
-		c.net.Cut(l.cfg.ID, f.cfg.ID) // commands arrive, answers do not
+		c.net.Cut(l.cfg.ID, f.cfg.ID) // requests arrive, but responses do not
 		open := make(chan error, 5)
 		for i := range cap(open) {
 			go func() {
@@ -90,27 +90,27 @@ func TestNode_RestoreWithOpenSequences(t *testing.T) {
 		}
 		time.Sleep(100 * time.Millisecond)
 		if n := l.fsm.State().Counts().Keys; n != cap(open) {
-			t.Fatalf("%d of the open commands took effect", n)
+			t.Fatalf("%d of the outstanding commands took effect", n)
 		}
 		if _, err := l.Restore(c.timeout(30*time.Second), &file); err != nil {
 			t.Fatal(err)
 		}
-		c.net.Reset(l.cfg.ID, f.cfg.ID) // the answers are lost
+		c.net.Reset(l.cfg.ID, f.cfg.ID) // drop the responses
 		c.net.HealAll()
 		for range cap(open) {
 			if err := <-open; !errors.Is(err, ErrOutcomeUnknown) {
-				t.Errorf("open command: %v", err)
+				t.Errorf("outstanding command: %v", err)
 			}
 		}
 		c.propose(f, catalog.CreateDatabase{Name: "after"})
 		c.converge()
 		if n := l.fsm.State().Counts().Keys; n != 0 {
-			t.Errorf("%d open commands took effect after the restore", n)
+			t.Errorf("%d outstanding commands took effect after the restore", n)
 		}
 	})
 }
 
-// snapshotOf returns a snapshot of the state of a leader.
+// snapshotOf returns a snapshot of a leader's state.
 func (c *cluster) snapshotOf(l *Node) *bytes.Buffer {
 	c.t.Helper()
 	var file bytes.Buffer
@@ -120,9 +120,9 @@ func (c *cluster) snapshotOf(l *Node) *bytes.Buffer {
 	return &file
 }
 
-// A restore at an isolated leader is not visible on any node, not even on that leader. No
-// acknowledged write is lost, however the nodes stop and start afterwards.
-func TestNode_RestoreAtCutOffLeader(t *testing.T) {
+// A restore on a partitioned leader is not visible on any node, including that leader. No
+// acknowledged write is lost, regardless of how the nodes restart afterward.
+func TestNode_RestoreOnPartitionedLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
 		old := c.leader()
@@ -134,10 +134,10 @@ func TestNode_RestoreAtCutOffLeader(t *testing.T) {
 		c.converge()
 		c.isolate(id)
 		if _, err := old.Restore(c.timeout(200*time.Millisecond), file); !errors.Is(err, ErrUnavailable) {
-			t.Errorf("restore at a leader that is cut off: %v", err)
+			t.Errorf("restore on a partitioned leader: %v", err)
 		}
 		if _, kept := old.fsm.State().KeyValue("kept0"); !kept {
-			t.Error("the leader shows a state that nobody committed")
+			t.Error("the leader exposes uncommitted state")
 		}
 		next := c.leaderExcept(id)
 		c.net.HealAll()
@@ -162,7 +162,7 @@ func TestNode_RestoreAtCutOffLeader(t *testing.T) {
 			}
 			for _, k := range keys {
 				if _, ok := st.KeyValue(k); !ok {
-					t.Errorf("a linearizable read at %s does not see %s, acknowledged", n.cfg.ID, k)
+					t.Errorf("a linearizable read on %s does not see acknowledged key %s", n.cfg.ID, k)
 				}
 			}
 		}
@@ -177,7 +177,7 @@ func TestNode_RestoreAtCutOffLeader(t *testing.T) {
 	})
 }
 
-// large writes keys whose snapshot has several parts.
+// large writes enough data that restoring the snapshot takes several parts.
 func (c *cluster) large(l *Node, count int) {
 	c.t.Helper()
 	for i := range count {
@@ -185,8 +185,8 @@ func (c *cluster) large(l *Node, count int) {
 	}
 }
 
-// A leader that is lost between any two entries of a restore has no effect on the other nodes:
-// they keep their state, and can restore the same snapshot afterwards.
+// Losing the leader between any two entries of a restore does not affect the other nodes. They keep
+// their state and can restore the same snapshot afterward.
 func TestNode_RestoreLeaderLost(t *testing.T) {
 	const parts = 5
 	for after := range uint32(parts + 1) {
@@ -216,14 +216,15 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 				}
 				lose.Store(&f)
 				_, err := l.Restore(c.timeout(20*time.Second), bytes.NewReader(file.Bytes()))
-				// Entries under way when the leader was isolated may be committed, even all parts.
+				// Entries that were in flight when the leader was partitioned may be committed,
+				// possibly including all parts.
 				r := l.fsm.State().Restore()
 				if err == nil || errors.Is(err, ErrOutcomeUnknown) && (r == nil || r.Taken < r.Parts) {
 					t.Errorf("restore: %v with %+v", err, r)
 				}
 				next := c.leaderExcept(l.cfg.ID)
 				if _, kept := next.fsm.State().KeyValue("kept"); !kept || next.fsm.State().Restore() != nil {
-					t.Errorf("the next leader has the old rows: %v; a restore: %v", kept, next.fsm.State().Restore() != nil)
+					t.Errorf("the next leader has the old rows: %v; restore in progress: %v", kept, next.fsm.State().Restore() != nil)
 				}
 				c.net.HealAll()
 				c.converge()
@@ -239,9 +240,9 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 	}
 }
 
-// Writes still work during a restore and are lost with the old incarnation. The leader leads in
-// the same term, and its tasks work in the new incarnation. Nodes that were away catch up, also by
-// a snapshot taken during the restore.
+// Writes succeed during a restore and are discarded with the old incarnation. The leader stays in
+// the same term, and its tasks run in the new incarnation. Nodes that were unreachable catch up,
+// even from a snapshot taken during the restore.
 func TestNode_RestoreUnderWrites(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
@@ -276,17 +277,17 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 		cancel()
 		writers.Wait()
 		l.marker.Store(&marker{at: -checksumInterval})
-		c.until("a leader's task works in the new incarnation", func() bool { return l.marker.Load().revision > 0 })
+		c.until("a leader task runs in the new incarnation", func() bool { return l.marker.Load().revision > 0 })
 		c.net.HealAll()
 		c.converge()
 		if _, old := away.fsm.State().KeyValue("x0"); old || away.fsm.State().Incarnation() != inc {
-			t.Error("the node that was away is not in the new incarnation")
+			t.Error("the previously unreachable node is not in the new incarnation")
 		}
 	})
 }
 
-// A new cluster continues the coordinator epochs of the cluster whose snapshot it restores. The tasks of its leader work
-// afterwards.
+// A new cluster continues the coordinator epochs of the cluster whose snapshot it restores. Its
+// leader tasks still work afterward.
 func TestNode_RestoreIntoNewCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		old := newCluster(t, 1, nil)
@@ -310,8 +311,9 @@ func TestNode_RestoreIntoNewCluster(t *testing.T) {
 	})
 }
 
-// Restores wait for each other, and each runs in the incarnation that the previous one began.
-func TestNode_RestoresAtTheSameTime(t *testing.T) {
+// Concurrent restores are serialized, and each runs in the incarnation that the previous one
+// started.
+func TestNode_ConcurrentRestores(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -332,8 +334,8 @@ func TestNode_RestoresAtTheSameTime(t *testing.T) {
 	})
 }
 
-// Rows that fit into no log entry are restored as well. A table with many columns becomes that large when columns
-// are added, because it keeps all versions of its schema.
+// Rows that are too large for a log entry are also restored. A table with many columns can grow
+// that large as columns are added, because it retains every schema version.
 func TestNode_Restore_LargeRows(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
@@ -366,19 +368,20 @@ func TestNode_Restore_LargeRows(t *testing.T) {
 	})
 }
 
-// readFunc is an io.Reader made from a function.
+// readFunc adapts a function to io.Reader.
 type readFunc func([]byte) (int, error)
 
 func (f readFunc) Read(p []byte) (int, error) { return f(p) }
 
-// A restore that waits for another one takes no memory: its snapshot is not read yet.
+// A restore that is waiting for another one uses no memory, because its snapshot has not been read
+// yet.
 func TestNode_Restore_OneInMemory(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		n := c.leader()
 		n.restoring <- struct{}{}
 		_, err := n.Restore(c.timeout(time.Second), readFunc(func([]byte) (int, error) {
-			t.Error("the snapshot is read")
+			t.Error("the snapshot was read too early")
 			return 0, io.EOF
 		}))
 		if !errors.Is(err, catalog.ErrUnavailable) {

@@ -7,32 +7,32 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// TLS returns the certificates of Config.TLS; nil: connections are not protected.
+// TLS returns Config.TLS, which is nil if TLS is disabled.
 func (n *Node) TLS() *certs.Credentials { return n.cfg.TLS }
 
-// protects returns an error if other machines can reach a listen address, and neither certificates nor
-// Insecure are set.
-func (c Config) protects(addr string) error {
+// checkSecure returns an error if a listen address is reachable from other machines and neither TLS
+// nor Insecure is set.
+func (c Config) checkSecure(addr string) error {
 	if c.TLS != nil || c.Insecure || certs.Loopback(addr) {
 		return nil
 	}
-	return fmt.Errorf("%s is reached from other machines, and there are no certificates: anyone who connects could destroy the cluster; "+
-		"set TLS, or Insecure in a trusted network", addr)
+	return fmt.Errorf("%s is reachable from other machines, but no certificates are configured, so anyone who connects could destroy the cluster; "+
+		"set TLS, or set Insecure on a trusted network", addr)
 }
 
 const (
 	// certificateInterval is how often the certificate files are checked for changes.
 	certificateInterval = 5 * time.Second
-	// certificateReminder is how often a certificate that needs attention is logged again.
+	// certificateReminder is how often a certificate warning is repeated in the log.
 	certificateReminder = 24 * time.Hour
 )
 
-// refreshCertificates reads changed certificate files while the node runs.
+// refreshCertificates reloads the certificate files whenever they change, until the node stops.
 func (n *Node) refreshCertificates() {
 	var logged time.Time
 	for ok := true; ok; ok = n.replica.Sleep(certificateInterval) {
-		if changed, _ := n.cfg.TLS.Refresh(); changed { // Problem returns the error
-			n.log.Info("certificates replaced", "name", n.cfg.TLS.Name(), "end", n.cfg.TLS.Expiry())
+		if changed, _ := n.cfg.TLS.Refresh(); changed { // Problem reports any error
+			n.log.Info("certificates reloaded", "name", n.cfg.TLS.Name(), "end", n.cfg.TLS.Expiry())
 			logged = time.Time{}
 		}
 		if p := n.cfg.TLS.Problem(); p != "" && time.Since(logged) >= certificateReminder {

@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// issuer makes an authority, and certificates for size nodes that are valid for a given time.
+// issuer creates a CA and certificates for size nodes, valid for the given duration.
 func issuer(t *testing.T, size int, valid time.Duration) certs.Issue {
 	t.Helper()
 	i := certs.Issue{Dir: t.TempDir(), ValidFor: 1000 * time.Hour}
@@ -34,7 +34,7 @@ func issueAll(t *testing.T, i certs.Issue, size int) {
 	}
 }
 
-// using gives each node of a cluster its certificate.
+// using configures each node with its certificate from i.
 func using(t *testing.T, i certs.Issue) func(*Config) {
 	return func(c *Config) {
 		var err error
@@ -44,26 +44,26 @@ func using(t *testing.T, i certs.Issue) func(*Config) {
 	}
 }
 
-// certified gives each node of a cluster a certificate.
+// certified issues a certificate for each node and configures the nodes to use them.
 func certified(t *testing.T, size int, valid time.Duration) func(*Config) {
 	t.Helper()
 	return using(t, issuer(t, size, valid))
 }
 
-// A node that other machines can reach needs its own certificate, or Config.Insecure.
+// A node that is reachable from other machines requires its own certificate or Config.Insecure.
 func TestConfig_Insecure(t *testing.T) {
 	i := issuer(t, 2, time.Hour)
 	for _, tt := range []struct {
 		name, addr string
 		change     func(*Config)
-		want       string // empty: the configuration is valid
+		want       string // empty if the configuration is valid
 	}{
 		{name: "loopback", addr: "127.0.0.1:7601"},
-		{name: "other machines", addr: "10.0.0.1:7601", want: "10.0.0.1:7601 is reached from other machines, and there are no certificates"},
-		{name: "all addresses", addr: ":7601", want: "is reached from other machines"},
+		{name: "other machines", addr: "10.0.0.1:7601", want: "10.0.0.1:7601 is reachable from other machines, but no certificates are configured"},
+		{name: "all addresses", addr: ":7601", want: "is reachable from other machines"},
 		{name: "insecure", addr: "10.0.0.1:7601", change: func(c *Config) { c.Insecure = true }},
 		{name: "certificate", addr: "10.0.0.1:7601", change: using(t, i)},
-		{name: "certificate of another", addr: "127.0.0.1:7601", change: func(c *Config) { c.ID = "n2"; using(t, i)(c); c.ID = "n1" }, want: `tls.crt of "n2" is for the nodes ["n2"], and this is node "n1"`},
+		{name: "another node's certificate", addr: "127.0.0.1:7601", change: func(c *Config) { c.ID = "n2"; using(t, i)(c); c.ID = "n1" }, want: `is valid for nodes ["n2"], not for node "n1"`},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c := Config{ID: "n1", Dir: "d", RaftAddr: tt.addr, AdvertiseRaft: "10.0.0.1:7601"}
@@ -78,12 +78,12 @@ func TestConfig_Insecure(t *testing.T) {
 	}
 }
 
-// Certificates can be replaced while the nodes run, and no write fails. Until then health
-// reports that they are about to end. A node that was down meanwhile starts with its new
+// Certificates can be rotated on running nodes without failing any write. Until then, a health
+// issue reports that they expire soon. A node that was down during the rotation starts with its new
 // certificate.
 func TestNode_CertificatesReplaced(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow under the race detector")
 	}
 	inBubble(t, func(t *testing.T) {
 		i := issuer(t, 3, time.Minute)
@@ -102,7 +102,7 @@ func TestNode_CertificatesReplaced(t *testing.T) {
 		}()
 		for id, n := range c.nodes {
 			if !hasHealth(n, "CERTIFICATE") {
-				t.Errorf("%s: health %v, want that the certificate ends soon", id, n.Status().Health)
+				t.Errorf("%s: health %v, want a certificate expiration warning", id, n.Status().Health)
 			}
 		}
 		time.Sleep(30 * time.Second)
@@ -114,7 +114,7 @@ func TestNode_CertificatesReplaced(t *testing.T) {
 				t.Errorf("%s: health %v after the files were replaced", id, n.Status().Health)
 			}
 		}
-		time.Sleep(time.Minute) // the old certificates have ended
+		time.Sleep(time.Minute) // let the old certificates expire
 		stop()
 		<-ended
 		if writes < 100 {

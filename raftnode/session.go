@@ -9,32 +9,33 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// clientSession is the node's own client. Propose uses it, so that a command can be submitted
-// repeatedly and still takes effect once. It registers with the first command, and again
-// when its record expired or the cluster was restored.
+// clientSession is the node's own client session (Raft dissertation, section 6.3). Propose uses it
+// so that a command takes effect only once even if it is submitted repeatedly. The session
+// registers on the first command, and registers again if its record expires or the cluster is
+// restored.
 type clientSession struct {
 	n       *Node
-	current atomic.Pointer[registration] // nil: none, or the cluster no longer knows it
-	// registering holds a token while a registration is under way.
+	current atomic.Pointer[registration] // nil if not registered, or if the registration was lost
+	// registering is a semaphore that is held while a registration is in progress.
 	registering chan struct{}
 }
 
-// registration is one client record of the node.
+// registration is a client record registered by this node.
 type registration struct {
 	id        catalog.ClientID
-	mu        sync.Mutex // guards the rest
+	mu        sync.Mutex // guards the fields below
 	sequences catalog.Sequences
 }
 
-// next returns the next sequence, or false while too many sequences have no outcome.
+// next returns the next sequence number, or false if too many commands are outstanding.
 func (r *registration) next() (seq uint64, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.sequences.Next()
 }
 
-// complete marks a sequence as done, whatever its outcome. A command that is still under
-// way can no longer take effect once the watermark has passed its sequence.
+// complete marks a sequence number as done, regardless of its outcome. A command that is still in
+// flight can no longer take effect once the watermark has passed its sequence number.
 func (r *registration) complete(seq uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -47,12 +48,14 @@ func (r *registration) ack() uint64 {
 	return r.sequences.Ack()
 }
 
-// Propose executes a command exactly once and returns its result. It may be called on any
-// node. If the command is refused, Propose returns the result and a *catalog.Error.
-// ErrUnavailable means that nothing was changed. ErrOutcomeUnknown, returned when ctx ends
-// first, means that the command may take effect. Internal commands of nodes, such as
-// catalog.NewTerm, are refused with ErrInvalidArgument: one wrong term could keep every
-// node from leading.
+// Propose executes a command exactly once and returns its result. It can be called on any node.
+//
+// If the command is rejected, Propose returns the result and a *catalog.Error. ErrUnavailable means
+// that nothing was changed. ErrOutcomeUnknown, which is returned if ctx is done first, means that
+// the command may or may not take effect.
+//
+// Internal commands, such as catalog.NewTerm, are rejected with ErrInvalidArgument, because a
+// single incorrect term could prevent every node from serving as leader.
 func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
 	if err := checkPublic(catalog.Envelope{}, cmd); err != nil {
 		return catalog.Result{}, err
@@ -62,7 +65,7 @@ func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result
 		if err != nil {
 			return catalog.Result{}, withCause(ctx, err)
 		}
-		res, sent, err := n.submitUntilAnswered(ctx, r, seq, cmd)
+		res, sent, err := n.submitWithRetry(ctx, r, seq, cmd)
 		r.complete(seq)
 		if !clientGone(err) {
 			if !isFinal(err) {
@@ -73,16 +76,16 @@ func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result
 		n.session.current.CompareAndSwap(r, nil)
 		if sent {
 			return catalog.Result{}, outcomeUnknown("propose "+cmd.Kind().String(), err)
-		} // else the old registration never executed it: try again
+		} // otherwise it never ran under the old registration, so retry
 	}
 }
 
-// clientGone reports whether an error means that a registration can no longer be used.
+// clientGone reports whether err means that the registration can no longer be used.
 func clientGone(err error) bool {
 	return !errors.Is(err, ErrOutcomeUnknown) && (catalog.ClientGone(err) || errors.Is(err, catalog.ErrAlreadyAcknowledged))
 }
 
-// isFinal reports whether an error is the final answer to a sequence.
+// isFinal reports whether err is the definitive result for a sequence number.
 func isFinal(err error) bool {
 	var e *catalog.Error
 	if errors.Is(err, ErrOutcomeUnknown) || !errors.As(err, &e) {
@@ -95,9 +98,9 @@ func isFinal(err error) bool {
 	return !catalog.ClientGone(err)
 }
 
-// submitUntilAnswered submits a command until it is answered or ctx ends. sent reports whether an
-// attempt may have entered the log.
-func (n *Node) submitUntilAnswered(ctx context.Context, r *registration, seq uint64, cmd catalog.Command) (res catalog.Result, sent bool, err error) {
+// submitWithRetry submits a command until it gets a definitive result or ctx is done. sent reports
+// whether any attempt may have entered the log.
+func (n *Node) submitWithRetry(ctx context.Context, r *registration, seq uint64, cmd catalog.Command) (res catalog.Result, sent bool, err error) {
 	for {
 		env := catalog.Envelope{Client: r.id, Sequence: seq, Ack: r.ack()}
 		res, err = n.Submit(ctx, env, cmd)
@@ -111,12 +114,12 @@ func (n *Node) submitUntilAnswered(ctx context.Context, r *registration, seq uin
 		case errors.Is(perr, ErrClosed):
 			return catalog.Result{}, false, perr
 		case perr != nil:
-			return catalog.Result{}, false, unavailable("propose %s: %s; last answer: %s", cmd.Kind(), perr, err)
+			return catalog.Result{}, false, unavailable("propose %s: %s; last error: %s", cmd.Kind(), perr, err)
 		}
 	}
 }
 
-// begin takes the next sequence, and registers a client first if there is none.
+// begin allocates the next sequence number, registering a client first if necessary.
 func (s *clientSession) begin(ctx context.Context) (r *registration, seq uint64, err error) {
 	for {
 		if ctx.Err() != nil {
@@ -132,13 +135,13 @@ func (s *clientSession) begin(ctx context.Context) (r *registration, seq uint64,
 			return r, seq, nil
 		}
 		if s.n.pause(ctx) != nil {
-			return nil, 0, &catalog.Error{Code: catalog.ErrBusy, Message: "the node's own window of commands without an outcome is full"}
+			return nil, 0, &catalog.Error{Code: catalog.ErrBusy, Message: "too many commands are outstanding in the node's client session"}
 		}
 	}
 }
 
-// register makes a client record. A registration whose outcome is unknown is
-// tried again: an unused record expires.
+// register creates a client record. It is safe to retry a registration whose outcome is unknown,
+// because an unused record expires.
 func (s *clientSession) register(ctx context.Context) error {
 	select {
 	case s.registering <- struct{}{}:
@@ -160,7 +163,7 @@ func (s *clientSession) register(ctx context.Context) error {
 			return err
 		}
 		if perr := s.n.pause(ctx); perr != nil {
-			return unavailable("register the node's client: %s; last answer: %s", perr, err)
+			return unavailable("register the node's client: %s; last error: %s", perr, err)
 		}
 	}
 }

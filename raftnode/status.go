@@ -8,31 +8,31 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// Status is what a node knows about itself and its cluster without asking other nodes.
+// Status is a node's local view of itself and its cluster.
 type Status struct {
 	ID, ClusterID string
-	// Role is "leader", "follower", "candidate", "waiting" for a new directory
-	// that is not bound to a cluster yet, or "stopped".
+	// Role is "leader", "follower", "candidate", "waiting" or "stopped". A node is "waiting" while
+	// its directory is new and not yet bound to a cluster.
 	Role string
-	// Leader is the id of the leader, empty if unknown.
+	// Leader is the leader's ID, or empty if the leader is unknown.
 	Leader string
 	Term   uint64
-	// CommitIndex is the last log index that the node knows to be committed, LastIndex the last
-	// one in its log, AppliedIndex the last one that it has applied. Invariant: AppliedIndex <=
-	// CommitIndex.
+	// CommitIndex is the highest log index that the node knows to be committed, LastIndex is the
+	// last index in its log, and AppliedIndex is the last index that it has applied. AppliedIndex
+	// never exceeds CommitIndex.
 	CommitIndex, LastIndex, AppliedIndex uint64
 	Revision                             catalog.Revision
-	// LastContact is when the node last received a message from the leader; zero at the leader,
-	// and if it received none.
+	// LastContact is when the node last received a message from the leader. It is zero on the
+	// leader, and on a node that has never received one.
 	LastContact time.Time
 	Members     []MemberStatus
-	// Health lists the current faults; empty if there are none.
+	// Health lists the current health issues. It is empty if the node is healthy.
 	Health []HealthIssue
-	// SnapshotsInstalled counts the snapshots received from a leader since the start.
+	// SnapshotsInstalled is the number of snapshots received from a leader since the node started.
 	SnapshotsInstalled int64
 }
 
-// MemberStatus is a node of the latest configuration.
+// MemberStatus describes a member of the latest configuration.
 type MemberStatus struct {
 	ID       string
 	Suffrage string // "voter" or "non-voter"
@@ -40,10 +40,10 @@ type MemberStatus struct {
 	RaftAddr string
 }
 
-// HealthIssue is one fault: a Code and a Message for an operator. The code is a name of the
-// error table, such as NO_SPACE or DISK_STALLED, or STOPPED, REMOVED, NO_LEADER, TASK_FAILED,
-// FOLLOWER_STALLED, COMMIT_STALLED, DUPLICATE_CLUSTER, CERTIFICATE,
-// SNAPSHOT_DAMAGED, SNAPSHOT_FAILED or TOO_MANY_CLIENTS.
+// HealthIssue describes a problem with a Code and a Message for the operator. The code is either
+// the name of an error code, such as NO_SPACE or DISK_STALLED, or one of STOPPED, REMOVED,
+// NO_LEADER, TASK_FAILED, FOLLOWER_STALLED, COMMIT_STALLED, DUPLICATE_CLUSTER, CERTIFICATE,
+// SNAPSHOT_DAMAGED, SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL and TOO_MANY_CLIENTS.
 type HealthIssue = consensus.Condition
 
 // Status returns the node's status. It never blocks on a disk or a peer.
@@ -54,11 +54,11 @@ func (n *Node) Status() Status {
 		Role: r.Role, Leader: r.Leader, Term: r.Term, LastContact: r.LastContact, SnapshotsInstalled: r.SnapshotsInstalled,
 		Revision: n.fsm.State().Revision(), AppliedIndex: n.fsm.Index(), LastIndex: r.Last, Health: n.health(),
 	}
-	// A follower learns the commit index from the leader, and a removed node does not learn it.
-	// Applied entries are committed in any case.
+	// A follower learns the commit index from the leader, so it can be out of date, for example on
+	// a removed node. Applied entries are always committed.
 	s.CommitIndex = max(s.AppliedIndex, r.Commit)
 	if r.Role == "leader" && n.leading() == nil {
-		s.Role = "follower" // it leads but does not serve yet
+		s.Role = "follower" // elected, but not serving yet
 	}
 	for _, v := range r.Members {
 		m := MemberStatus{ID: v.ID, Suffrage: "non-voter", Leader: v.ID == s.Leader, RaftAddr: n.replica.Address(v)}
@@ -70,7 +70,7 @@ func (n *Node) Status() Status {
 	return s
 }
 
-// health returns the current faults.
+// health returns the current health issues.
 func (n *Node) health() []HealthIssue {
 	var out []HealthIssue
 	if err := n.Err(); err != nil {
@@ -84,7 +84,7 @@ func (n *Node) health() []HealthIssue {
 		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: *split})
 	}
 	if l := n.leading(); l != nil {
-		if what := l.clock.fault(); what != "" {
+		if what := l.clock.offsetWarning(); what != "" {
 			out = append(out, HealthIssue{Code: catalog.ErrClockJump.String(), Message: what})
 		}
 	}
@@ -101,12 +101,12 @@ func (n *Node) health() []HealthIssue {
 	return out
 }
 
-// Isolated returns an error if new writes may not reach this node: catalog.ErrDiverged while it
-// is fenced, and catalog.ErrUnavailable if it has ended, was removed, or has had no contact with
-// a leader for several election timeouts.
+// Isolated returns an error if new writes may not be reaching this node. It returns
+// catalog.ErrDiverged while the node is fenced. It returns catalog.ErrUnavailable if the node has
+// stopped, was removed, or has had no contact with a leader for several election timeouts.
 func (n *Node) Isolated() error {
 	if err := n.Err(); err != nil {
-		return unavailable("node %s has ended: %s", n.cfg.ID, err)
+		return unavailable("node %s has stopped: %s", n.cfg.ID, err)
 	}
 	if err := n.excluded(); err != nil {
 		return err
@@ -118,11 +118,12 @@ func (n *Node) Isolated() error {
 }
 
 // ElectionTimeout returns Config.HeartbeatTimeout plus the time that the measured disk and network
-// latencies add to an election. Timeouts of calls that need a majority should be a multiple of it.
+// latencies add to an election. The timeout of a call that requires a quorum should be a multiple
+// of it.
 func (n *Node) ElectionTimeout() time.Duration { return n.replica.ElectionTimeout() }
 
-// LacksMajority reports whether this node has no leader only because too few other nodes answer
-// it. It can then only wait for them.
+// LacksMajority reports whether the only reason this node has no leader is that it cannot reach a
+// quorum. In that case, the node can only wait for the other nodes.
 func (n *Node) LacksMajority() bool { return n.excluded() == nil && n.replica.LacksMajority() }
 
 // excluded returns an error if this node must not serve its state, because it is fenced or no
@@ -138,14 +139,14 @@ func (n *Node) excluded() error {
 }
 
 // Ready returns nil once this node has applied every entry that was committed at the time of the
-// call. Otherwise the error says why the node does not serve: it was removed, is fenced or has
-// ended, its disk takes no writes, no leader is known, or ctx ended first.
+// call. Otherwise, the error explains why the node is not serving: it was removed, is fenced or has
+// stopped; its disk is not accepting writes; no leader is known; or ctx was done first.
 func (n *Node) Ready(ctx context.Context) error {
 	switch s := n.replica.Status(); {
 	case n.Err() != nil:
 		return n.Err()
 	case s.Held:
-		return unavailable("the disk takes no writes")
+		return unavailable("the disk is not accepting writes")
 	case s.Leader == "":
 		return unavailable("no leader is known")
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A leader whose process ends is replaced within milliseconds by a node that has
-// every entry, even if the other nodes lack entries or two of five nodes are down.
-func TestNode_DeadLeaderReplacedAtOnce(t *testing.T) {
+// When the leader's process exits, a node that has every entry replaces it within milliseconds,
+// even if other nodes are missing entries or two of five nodes are down.
+func TestNode_DeadLeaderReplacedImmediately(t *testing.T) {
 	const soon = 100 * time.Millisecond
 	for _, size := range []int{3, 5} {
 		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {
@@ -20,7 +20,7 @@ func TestNode_DeadLeaderReplacedAtOnce(t *testing.T) {
 				c := newCluster(t, size, certified(t, size, 100*time.Hour))
 				for round := range 12 {
 					l := c.leader()
-					if round%3 != 0 { // else the node that was killed before has just started
+					if round%3 != 0 { // otherwise the previously killed node has only just restarted
 						c.converge()
 					}
 					ahead := c.followers()[round%(size-1)]
@@ -36,7 +36,7 @@ func TestNode_DeadLeaderReplacedAtOnce(t *testing.T) {
 					c.net.Crash(l.cfg.ID)
 					next := c.leaderExcept(l.cfg.ID)
 					if took := time.Since(killed); took > soon {
-						t.Errorf("round %d: %s leads %s after the process of %s ended, want %s", round, next.cfg.ID, took, l.cfg.ID, soon)
+						t.Errorf("round %d: %s became leader %s after %s exited, want %s", round, next.cfg.ID, took, l.cfg.ID, soon)
 					}
 					c.stop(l.cfg.ID)
 					c.start(l.cfg.ID)
@@ -46,8 +46,8 @@ func TestNode_DeadLeaderReplacedAtOnce(t *testing.T) {
 	}
 }
 
-// Broken connections cause no election while the leader's process runs.
-func TestNode_LostConnectionsCostNoElection(t *testing.T) {
+// Broken connections do not cause an election while the leader's process is running.
+func TestNode_LostConnectionsCauseNoElection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -60,13 +60,13 @@ func TestNode_LostConnectionsCostNoElection(t *testing.T) {
 			time.Sleep(300 * time.Millisecond)
 		}
 		if got := l.Status().Term; got != term || l.leading() == nil {
-			t.Errorf("from term %d to %d after lost connections", term, got)
+			t.Errorf("term changed from %d to %d after connections were lost", term, got)
 		}
 	})
 }
 
-// closable is a network whose listeners can refuse new connections, as behind a
-// firewall, while existing connections stay open.
+// closable is a network whose listeners can refuse new connections while existing connections stay
+// open, as with a firewall.
 type closable struct {
 	Network
 	listeners []net.Listener
@@ -78,9 +78,9 @@ func (n *closable) Listen(addr string) (net.Listener, error) {
 	return l, err
 }
 
-// A leader that still sends heartbeats is not replaced, although its port refuses
-// connections and a follower has lost its own.
-func TestNode_ClosedPortCostsNoElection(t *testing.T) {
+// A leader that is still sending heartbeats is not replaced, even if its port refuses connections
+// and a follower has lost its connection to it.
+func TestNode_ClosedPortCausesNoElection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		ports := map[string]*closable{}
 		var mu sync.Mutex
@@ -101,7 +101,7 @@ func TestNode_ClosedPortCostsNoElection(t *testing.T) {
 			time.Sleep(300 * time.Millisecond)
 		}
 		if got := l.Status().Term; got != term || l.leading() == nil {
-			t.Errorf("from term %d to %d after lost connections", term, got)
+			t.Errorf("term changed from %d to %d after connections were lost", term, got)
 		}
 	})
 }

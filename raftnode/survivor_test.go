@@ -8,9 +8,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// When a majority is permanently lost, the state of the remaining node can be
-// restored into a new cluster, with a later incarnation. The remaining node does not
-// answer linearizable reads.
+// After a quorum is permanently lost, the surviving node's state can be restored into a new cluster
+// with a later incarnation. The surviving node does not serve linearizable reads.
 func TestNode_SnapshotOfSurvivor(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		lost := newCluster(t, 3, nil)
@@ -25,10 +24,10 @@ func TestNode_SnapshotOfSurvivor(t *testing.T) {
 		}
 		var file bytes.Buffer
 		if _, err := left.Snapshot(lost.timeout(3*time.Second), Linearizable, &file); err == nil || file.Len() > 0 {
-			t.Errorf("a linearizable snapshot without a majority: %d bytes, %v", file.Len(), err)
+			t.Errorf("linearizable snapshot without a quorum: %d bytes, %v", file.Len(), err)
 		}
 		if _, err := left.Snapshot(lost.timeout(3*time.Second), AtLeast(last.Revision+1000), &file); err == nil || file.Len() > 0 {
-			t.Errorf("a snapshot from the future: %d bytes, %v", file.Len(), err)
+			t.Errorf("snapshot at a future revision: %d bytes, %v", file.Len(), err)
 		}
 		st, err := left.Snapshot(lost.timeout(3*time.Second), AtLeast(last.Revision), &file)
 		mustDo(t, err)

@@ -18,14 +18,14 @@ const (
 	maxBackoff   = 30 * time.Second
 	purgeStep    = 4096
 	assignStep   = 65_536
-	// dropRetention is how long the record of a dropped object is kept, and recordSweep how
-	// often these records are checked.
+	// dropRetention is how long the record of a dropped object is retained. recordSweep is how
+	// often those records are checked.
 	dropRetention = 7 * 24 * time.Hour
 	recordSweep   = time.Minute
 )
 
-// leaderTask is a function that is called at an interval while this node serves as leader.
-// It proposes the commands that are due, fenced by the term.
+// leaderTask is a function that runs periodically while this node serves as leader. It proposes any
+// commands that are due, fenced by the term.
 type leaderTask struct {
 	name  string
 	every time.Duration
@@ -41,14 +41,14 @@ func (n *Node) leaderTasks() []leaderTask {
 		{"reclaim", taskInterval, n.whenDue(reclaimDropped)},
 		{"rebalance", taskInterval, n.whenDue(stepRebalance)},
 		{"forget_member", taskInterval, n.whenDue(n.forgetRemoved)},
-		{"level", taskInterval, n.whenDue(n.raiseLevel)},
+		{"level", taskInterval, n.whenDue(n.raiseFeatureLevel)},
 		{"checksum", taskInterval, n.whenDue(n.writeMarker)},
 		{"auto_partition", taskInterval, newAutoPartitions(n).run},
 		{"members", taskInterval, (&memberWatch{n: n}).run},
 	}...)
 }
 
-// runTask repeats a task until the term ends, with back-off while it fails.
+// runTask runs a task periodically until the term ends, with exponential backoff while it fails.
 func (n *Node) runTask(ctx context.Context, l *leadership, t leaderTask) {
 	for wait := t.every; consensus.Sleep(ctx, wait) == nil; {
 		err := t.run(ctx, l)
@@ -59,13 +59,13 @@ func (n *Node) runTask(ctx context.Context, l *leadership, t leaderTask) {
 			wait = t.every
 		} else {
 			wait = min(2*wait, maxBackoff)
-			n.log.Warn("leader task failed, trying again", "task", t.name, "error", err, "wait_ms", wait.Milliseconds())
+			n.log.Warn("leader task failed; retrying", "task", t.name, "error", err, "wait_ms", wait.Milliseconds())
 		}
 		n.taskErrors.set(t.name, err)
 	}
 }
 
-// taskErrors are the last errors of the leader's tasks, by name.
+// taskErrors maps the name of each failing leader task to its last error.
 type taskErrors struct{ sync.Map }
 
 func (e *taskErrors) set(task string, err error) {
@@ -76,7 +76,7 @@ func (e *taskErrors) set(task string, err error) {
 	}
 }
 
-// all returns the errors, each with the name of its task, sorted.
+// all returns the sorted error messages, each prefixed with its task name.
 func (e *taskErrors) all() (out []string) {
 	e.Range(func(task, err any) bool {
 		out = append(out, fmt.Sprintf("%s: %s", task, err))
@@ -86,9 +86,9 @@ func (e *taskErrors) all() (out []string) {
 	return out
 }
 
-// whenDue makes a task of a function that returns the command that is due, or nil, for a
-// state and the clocks that the command will have. If again is true, the function is called
-// again at once.
+// whenDue builds a task from due. Given the state and the clocks that the next command will have,
+// due returns the command to propose, or nil. If it also returns true, it is called again
+// immediately.
 func (n *Node) whenDue(due func(*catalog.State, catalog.Clocks) (cmd catalog.Command, again bool)) func(context.Context, *leadership) error {
 	return func(ctx context.Context, l *leadership) error {
 		for {
@@ -98,7 +98,7 @@ func (n *Node) whenDue(due func(*catalog.State, catalog.Clocks) (cmd catalog.Com
 				return nil
 			}
 			_, err := n.proposeFenced(ctx, l, cmd)
-			if errors.Is(err, catalog.ErrNoRebalanceInProgress) { // cancelled since
+			if errors.Is(err, catalog.ErrNoRebalanceInProgress) { // canceled in the meantime
 				return nil
 			}
 			if err != nil || !again {
@@ -117,8 +117,8 @@ func assignPending(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) 
 	return catalog.AssignPending{MaxReplicas: assignStep}, false
 }
 
-// stepRebalance continues the running plan when servers have joined or left, or when the
-// wait for a server is over.
+// stepRebalance advances the running plan when servers have joined or left, or when the wait for a
+// server has timed out.
 func stepRebalance(st *catalog.State, now catalog.Clocks) (catalog.Command, bool) {
 	id, due := st.RebalanceDue(now.Lease)
 	if !due {
@@ -127,7 +127,7 @@ func stepRebalance(st *catalog.State, now catalog.Clocks) (catalog.Command, bool
 	return catalog.StepRebalance{ID: id}, false
 }
 
-// purgeDropped removes the partitions of large dropped tables in steps.
+// purgeDropped incrementally removes the partitions of large dropped tables.
 func purgeDropped(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
 	if !st.Purging() {
 		return nil, false
@@ -144,8 +144,8 @@ func forgetDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, bool
 	return catalog.PurgeDropped{Max: purgeStep, Before: before}, true
 }
 
-// forgetRemoved deletes the record that an interrupted removal has left. It would still limit the
-// quota and the feature level.
+// forgetRemoved deletes a member record left behind by an interrupted removal. The record would
+// otherwise continue to limit the quota and the feature level.
 func (n *Node) forgetRemoved(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
 	for m := range st.Members() {
 		if !n.HasMember(m.NodeID) {
@@ -155,10 +155,10 @@ func (n *Node) forgetRemoved(st *catalog.State, _ catalog.Clocks) (catalog.Comma
 	return nil, false
 }
 
-// raiseLevel raises the feature level to the highest level that every member has announced
-// to support.
-func (n *Node) raiseLevel(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
-	level := n.cfg.level
+// raiseFeatureLevel raises the feature level to the highest level that all members have announced
+// support for.
+func (n *Node) raiseFeatureLevel(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
+	level := n.cfg.featureLevel
 	for _, m := range n.replica.Members() {
 		row, ok := st.Member(m.ID)
 		if !ok {

@@ -9,8 +9,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A transfer of leadership can be interrupted at any moment, because its target hangs
-// and the old leader is isolated. When the old leader leads again, it accepts writes.
+// A leadership transfer is interrupted at a random point, because the target hangs and the old
+// leader is partitioned. When the old leader is reelected, it must accept writes. See
+// https://github.com/hashicorp/raft/issues/696.
 func TestNode_InterruptedTransfer(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -38,24 +39,24 @@ func TestNode_InterruptedTransfer(t *testing.T) {
 			time.Sleep(time.Duration(rnd.IntN(2000)) * time.Millisecond)
 			c.net.HealAll()
 			<-done
-			c.until("the old leader leads again", func() bool {
+			c.until("the old leader is reelected", func() bool {
 				if old.leading() == nil {
 					_ = c.leader().TransferLeadership(c.timeout(5*time.Second), old.cfg.ID) //nolint:errcheck // tried again
 				}
 				return old.leading() != nil
 			})
-			began := time.Now()
+			startedAt := time.Now()
 			c.propose(old, catalog.PutKV{Key: fmt.Sprint("after", round)})
-			if took := time.Since(began); took > 5*time.Second {
-				t.Errorf("round %d: a write succeeds after %s", round, took)
+			if took := time.Since(startedAt); took > 5*time.Second {
+				t.Errorf("round %d: the first write took %s", round, took)
 			}
 		}
 		c.converge()
 	})
 }
 
-// Every transfer to a voter that is away fails without blocking writes: the leader
-// neither waits for that voter nor reopens raft.
+// A transfer to an unreachable voter always fails without blocking writes. The leader neither waits
+// for that voter nor restarts Raft.
 func TestNode_TransferToAbsentVoter(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -66,42 +67,42 @@ func TestNode_TransferToAbsentVoter(t *testing.T) {
 		for try := range 4 {
 			c.propose(l, catalog.PutKV{Key: fmt.Sprint(try)})
 			if err := l.TransferLeadership(c.timeout(5*time.Second), away); err == nil {
-				t.Fatalf("leadership went to %s, which is cut off", away)
+				t.Fatalf("leadership was transferred to partitioned node %s", away)
 			}
-			began := time.Now()
+			startedAt := time.Now()
 			c.propose(l, catalog.PutKV{Key: fmt.Sprint("after", try)})
-			if took := time.Since(began); took > l.cfg.HeartbeatTimeout {
-				t.Errorf("try %d: a write took %s", try, took)
+			if took := time.Since(startedAt); took > l.cfg.HeartbeatTimeout {
+				t.Errorf("attempt %d: a write took %s", try, took)
 			}
 		}
 		if l.leading() == nil {
-			t.Error("the leader gave up")
+			t.Error("the leader stepped down")
 		}
 	})
 }
 
-// A voter with a disk fault answers but cannot lead. It is never chosen, and a
-// transfer to it fails at once without blocking writes.
-func TestNode_TransferToSickVoter(t *testing.T) {
+// A voter with a failing disk responds but cannot be leader. It is never chosen as the target, and
+// an explicit transfer to it fails immediately without blocking writes.
+func TestNode_TransferToUnhealthyVoter(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, disks := newSickCluster(t)
+		c, disks := newFaultyDiskCluster(t)
 		l := c.leader()
-		sick := c.followers()[0]
-		defer disks[sick.cfg.ID].makeHang()()
+		unhealthy := c.followers()[0]
+		defer disks[unhealthy.cfg.ID].makeHang()()
 		c.propose(l, catalog.PutKV{Key: "a"})
-		c.until("the follower knows", func() bool { return hasHealth(sick, "DISK_STALLED") })
+		c.until("the follower detects the stall", func() bool { return hasHealth(unhealthy, "DISK_STALLED") })
 		for range 3 {
-			began := time.Now()
-			if err := l.TransferLeadership(c.timeout(5*time.Second), sick.cfg.ID); err == nil {
-				t.Fatal("leadership went to a node whose disk hangs")
+			startedAt := time.Now()
+			if err := l.TransferLeadership(c.timeout(5*time.Second), unhealthy.cfg.ID); err == nil {
+				t.Fatal("leadership was transferred to a node with a hung disk")
 			}
 			c.propose(l, catalog.PutKV{Key: "b"})
-			if took := time.Since(began); took > l.cfg.HeartbeatTimeout/2 {
-				t.Errorf("a write after the transfer succeeds after %s", took)
+			if took := time.Since(startedAt); took > l.cfg.HeartbeatTimeout/2 {
+				t.Errorf("the first write after the transfer took %s", took)
 			}
 		}
 		if err := l.TransferLeadership(c.timeout(5*time.Second), ""); err != nil {
-			t.Errorf("leadership does not go to the other follower: %v", err)
+			t.Errorf("transfer to the other follower: %v", err)
 		}
 	})
 }

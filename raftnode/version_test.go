@@ -13,13 +13,13 @@ import (
 	"github.com/stavedb/stave/fsm"
 )
 
-// A rolling upgrade: the level rises when the last member runs the new build, and not
-// before. A build below that level neither opens an old directory nor joins, and its error
-// has both levels.
+// During a rolling upgrade, the feature level is raised only after the last member runs the new
+// build. A build below that level can then neither open an existing directory nor join, and its
+// error includes both levels.
 func TestNode_RollingUpgrade(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		level := map[string]catalog.FeatureLevel{"n1": 1, "n2": 1, "n3": 1, "n4": 1}
-		c := newCluster(t, 3, func(cfg *Config) { cfg.level = level[cfg.ID] })
+		c := newCluster(t, 3, func(cfg *Config) { cfg.featureLevel = level[cfg.ID] })
 		for i, id := range []string{"n1", "n2", "n3"} {
 			c.propose(c.leader(), catalog.PutKV{Key: id})
 			time.Sleep(5 * time.Second)
@@ -59,12 +59,12 @@ func TestNode_RollingUpgrade(t *testing.T) {
 	})
 }
 
-// A node that was away while the level rose, and comes back with a build below that level,
-// is refused by the other nodes and ends.
-func TestNode_LevelRisesWhileAway(t *testing.T) {
+// A node that was down when the feature level was raised, and that returns with a build below that
+// level, is rejected by the other nodes and stops.
+func TestNode_FeatureLevelRaisedWhileDown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		level := map[string]catalog.FeatureLevel{"n1": 1, "n2": 1, "n3": 1}
-		c := newCluster(t, 3, func(cfg *Config) { cfg.level = level[cfg.ID] })
+		c := newCluster(t, 3, func(cfg *Config) { cfg.featureLevel = level[cfg.ID] })
 		c.propose(c.leader(), catalog.PutKV{Key: "a"})
 		upgrade := func(id string, to catalog.FeatureLevel) {
 			c.stop(id)
@@ -79,7 +79,7 @@ func TestNode_LevelRisesWhileAway(t *testing.T) {
 		c.stop("n3")
 		upgrade("n1", 2)
 		upgrade("n2", 2)
-		c.until("the level rose", func() bool { return c.leader().fsm.State().Cluster().Level == 2 })
+		c.until("the feature level is raised", func() bool { return c.leader().fsm.State().Cluster().Level == 2 })
 		level["n3"] = 1
 		n := c.start("n3")
 		select {
@@ -88,13 +88,13 @@ func TestNode_LevelRisesWhileAway(t *testing.T) {
 				t.Error(n.Err())
 			}
 		case <-time.After(20 * time.Second):
-			t.Error("a node below the level goes on")
+			t.Error("a node below the feature level is still running")
 		}
 	})
 }
 
-// An entry that only a newer build knows stops every node before the node applies it, and
-// again after a restart.
+// Every node stops before applying an entry that only a newer build supports, and stops again after
+// a restart.
 func TestNode_UnknownEntryStops(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
@@ -112,11 +112,11 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 			select {
 			case <-n.Done():
 			case <-time.After(10 * time.Second):
-				t.Fatalf("round %d: the node goes on", round)
+				t.Fatalf("round %d: the node is still running", round)
 			}
 			var stop *fsm.StopError
 			if !errors.As(n.Err(), &stop) || !errors.Is(n.Err(), fsm.ErrUnknownKind) || round > 0 && stop.Index != at {
-				t.Fatalf("round %d: %v, stopped at %d before", round, n.Err(), at)
+				t.Fatalf("round %d: %v, previously stopped at %d", round, n.Err(), at)
 			}
 			at = stop.Index
 			if st := n.fsm.State(); st.Counts().Databases != 1 || uint64(st.Revision()) >= at {
@@ -128,12 +128,12 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 	})
 }
 
-// A new cluster begins at the first level. It restores a snapshot of a higher level at
-// once if its members support that level, and refuses it otherwise.
-func TestNode_RestoreHigherLevel(t *testing.T) {
+// A new cluster starts at the first feature level. It can immediately restore a snapshot with a
+// higher level if its members support that level, and rejects the snapshot otherwise.
+func TestNode_RestoreHigherFeatureLevel(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		at := func(level catalog.FeatureLevel) *Node {
-			return newCluster(t, 1, func(cfg *Config) { cfg.level = level }).leader()
+			return newCluster(t, 1, func(cfg *Config) { cfg.featureLevel = level }).leader()
 		}
 		old := at(2)
 		for old.fsm.State().Cluster().Level < 2 {
@@ -145,13 +145,13 @@ func TestNode_RestoreHigherLevel(t *testing.T) {
 		}
 		n := at(2)
 		if level := n.fsm.State().Cluster().Level; level != 1 {
-			t.Errorf("a new cluster begins at level %d", level)
+			t.Errorf("a new cluster starts at level %d", level)
 		}
 		if _, err := n.Restore(t.Context(), bytes.NewReader(saved.Bytes())); err != nil {
 			t.Error(err)
 		}
 		if _, err := at(1).Restore(t.Context(), bytes.NewReader(saved.Bytes())); !isCode(err, catalog.ErrUnsupportedVersion) {
-			t.Errorf("at members of level 1: %v, want %v", err, catalog.ErrUnsupportedVersion)
+			t.Errorf("with level 1 members: %v, want %v", err, catalog.ErrUnsupportedVersion)
 		}
 	})
 }

@@ -121,7 +121,7 @@ say "the machine of n3 is lost; another one joins with one command"
 lose n3
 tell
 flows
-await shows '^next +n3 has not answered'
+await shows '^next +n3 has been unreachable'
 status | grep '^next'
 host n4 "127.$net.0.4"
 start n4 --join "$(endpoints)"
@@ -167,7 +167,7 @@ restart() { # PROGRAM NODE
 }
 restart "$dir/newer" n1
 restart "$dir/newer" n2
-await shows '^next +the feature level rises above 1 when n4 runs a newer build'
+await shows '^next +the feature level cannot be raised above 1 until n4 is upgraded'
 status | grep '^next'
 restart "$stave" n1
 flows

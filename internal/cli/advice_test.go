@@ -58,7 +58,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		text := last.must(t, "cluster", "status")
 		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") && strings.Contains(text, "of its log are not in its state"), text
 	})
-	last.fails(t, exitUnavailable, []string{"of its log", "--data-dir " + alone.Dir}, "snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
+	last.fails(t, exitUnavailable, []string{"cannot apply log entries", "--data-dir " + alone.Dir}, "snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
 	last.fails(t, exitUnavailable, []string{"has no state yet"}, "kv", "list", "--consistency", "stale", "--timeout", "1s")
 	if err := d.nodes[2].Close(); err != nil {
 		t.Fatal(err)

@@ -72,8 +72,8 @@ func (s *Server) askMembers(ctx context.Context, out *pb.StatusResponse) {
 	var activity map[string]raftnode.Activity
 	var both sync.WaitGroup // in parallel, since each may take a second
 	both.Go(func() { out.Next = s.node.NextChanges(ctx) })
-	both.Go(func() { activity = s.node.AskActivity(ctx) })
-	answers := s.node.AskMembers(ctx)
+	both.Go(func() { activity = s.node.QueryActivity(ctx) })
+	answers := s.node.QueryMembers(ctx)
 	both.Wait()
 	for _, m := range out.GetMembers() {
 		id := m.GetMember().GetNodeId()
@@ -224,7 +224,7 @@ func (s *service) changed(ctx context.Context, did bool, err error) (*pb.StatusR
 func (s *service) Activity(ctx context.Context, _ *pb.ActivityRequest) (*pb.ActivityResponse, error) {
 	st := s.node.State()
 	out := &pb.ActivityResponse{Header: s.header(st), IntervalMs: uint32(raftnode.ActivityInterval.Milliseconds())}
-	answers := s.node.AskActivity(ctx)
+	answers := s.node.QueryActivity(ctx)
 	for _, m := range s.node.Status().Members {
 		row := &pb.MemberActivity{NodeId: m.ID}
 		if a, ok := answers[m.ID]; ok {

@@ -152,7 +152,7 @@ func TestRead_TellsBeforeTheDeadline(t *testing.T) {
 		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, AtLeast: 1 << 40}
 		_, err := s.kv.Get(timeout(t, 5*time.Second), &pb.GetRequest{Key: "k", Consistency: level})
 		refusedAs(t, err, catalog.ErrUnavailable)
-		if !strings.Contains(err.Error(), "revision 1099511627776 is not here yet, this node is at ") {
+		if !strings.Contains(err.Error(), "revision 1099511627776 has not been applied yet (this node is at revision ") {
 			t.Errorf("what was waited for is not told: %v", err)
 		}
 	})

@@ -99,7 +99,7 @@ func (s *Server) readForStream(ctx context.Context, want *pb.Consistency) (view,
 	return v, err
 }
 
-func level(c api.Consistency) raftnode.Level {
+func level(c api.Consistency) raftnode.Consistency {
 	l := raftnode.Linearizable
 	switch c.Level {
 	case api.AtLeast:

@@ -9,8 +9,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Each fault in the state names its cause and a remedy, and is no longer reported when
-// it is over.
+// Each health issue derived from the state gives its cause and a remedy, and is cleared once it is
+// resolved.
 func TestStateHealth(t *testing.T) {
 	tx := catalog.NewState().Begin()
 	rev := catalog.Revision(0)
@@ -32,7 +32,7 @@ func TestStateHealth(t *testing.T) {
 		}
 		for _, text := range texts {
 			if !strings.Contains(got[0].Message, text) {
-				t.Errorf("%q does not say %q", got[0].Message, text)
+				t.Errorf("%q does not contain %q", got[0].Message, text)
 			}
 		}
 	}
@@ -51,7 +51,7 @@ func TestStateHealth(t *testing.T) {
 		History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 	}
 	apply(catalog.ImportBatch{Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: row}}})
-	want("TABLE_IMPORTING", "d.t", "drop them")
+	want("TABLE_IMPORTING", "d.t", "drop the tables")
 	apply(catalog.DropTable{Table: "d.t"})
 	want("")
 }

@@ -8,24 +8,24 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A leader sends a command while its own disk still writes it. Until that write ends
-// no node applies the command or reports it as committed, although both followers
-// have it on their disks. Afterwards the command takes effect once.
+// The leader replicates a command in parallel with its own disk write. Until that write completes,
+// no node applies the command or reports it as committed, even though both followers have stored
+// it. Afterward, the command takes effect once.
 func TestNode_LeaderSyncsAlongsideFollowers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, disks := newSickCluster(t)
+		c, disks := newFaultyDiskCluster(t)
 		l := c.leader()
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
 		c.converge()
 		before, last := l.fsm.State().Revision(), l.Status().LastIndex
-		cure := disks[l.cfg.ID].makeHang()
-		defer cure()
+		repair := disks[l.cfg.ID].makeHang()
+		defer repair()
 		done := make(chan error, 1)
 		go func() {
 			_, err := l.Propose(c.timeout(20*time.Second), catalog.CreateDatabase{Name: "ahead"})
 			done <- err
 		}()
-		time.Sleep(time.Second) // below the time limit of a write
+		time.Sleep(time.Second) // less than the write timeout
 		for id, n := range c.nodes {
 			if got := n.Status().LastIndex; got != last+1 {
 				t.Errorf("the log of %s ends at %d, want %d", id, got, last+1)
@@ -34,18 +34,18 @@ func TestNode_LeaderSyncsAlongsideFollowers(t *testing.T) {
 				t.Errorf("%s has applied %d while the leader's disk hangs", id, got)
 			}
 			if got := n.Status().CommitIndex; n != l && got > last {
-				t.Errorf("%s was told that %d is committed", id, got)
+				t.Errorf("%s reports commit index %d", id, got)
 			}
 		}
 		if len(done) != 0 {
-			t.Error("answered while the leader's disk hangs")
+			t.Error("command completed while the leader's disk was hung")
 		}
-		cure()
+		repair()
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
 		if c.leader() != l {
-			t.Error("leadership was given up")
+			t.Error("the leader stepped down")
 		}
 		if got := l.fsm.State().Revision(); got != before+1 {
 			t.Errorf("revision %d, want %d", got, before+1)
@@ -54,16 +54,15 @@ func TestNode_LeaderSyncsAlongsideFollowers(t *testing.T) {
 	})
 }
 
-// A leader that is the only voter does not acknowledge a command that is only in its
-// memory.
-func TestNode_SingleLeaderAnswersAfterSync(t *testing.T) {
+// A leader that is the only voter does not acknowledge a command before it is on disk.
+func TestNode_SingleLeaderRespondsAfterSync(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disk := &sickDisk{}
+		disk := &faultyDisk{}
 		c := newCluster(t, 1, func(c *Config) { c.Faults = disk })
 		l := c.leader()
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
-		cure := disk.makeHang()
-		defer cure()
+		repair := disk.makeHang()
+		defer repair()
 		done := make(chan error, 1)
 		go func() {
 			_, err := l.Propose(c.timeout(20*time.Second), catalog.CreateDatabase{Name: "ahead"})
@@ -71,25 +70,25 @@ func TestNode_SingleLeaderAnswersAfterSync(t *testing.T) {
 		}()
 		time.Sleep(time.Second)
 		if _, ok := l.fsm.State().Database("ahead"); ok || len(done) != 0 {
-			t.Error("applied or answered while the disk hangs")
+			t.Error("command was applied or acknowledged while the disk was hung")
 		}
-		cure()
+		repair()
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
 	})
 }
 
-// If a leader ends before its disk has a command that it sent, the command was not
-// acknowledged. The caller gets an unknown outcome, the other nodes decide, and the
-// old leader follows them.
-func TestNode_LeaderEndsAheadOfItsDisk(t *testing.T) {
+// If the leader stops after replicating a command but before storing it, the command is not
+// acknowledged. The caller gets an unknown outcome, the other nodes decide the outcome, and the old
+// leader follows them.
+func TestNode_LeaderStopsBeforeSync(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, disks := newSickCluster(t)
+		c, disks := newFaultyDiskCluster(t)
 		old := c.leader()
 		id := old.cfg.ID
 		c.propose(old, catalog.CreateDatabase{Name: "shop"})
-		cure := disks[id].makeHang()
+		repair := disks[id].makeHang()
 		done := make(chan error, 1)
 		go func() {
 			_, err := old.Propose(c.timeout(20*time.Second), catalog.CreateDatabase{Name: "ahead"})
@@ -100,15 +99,15 @@ func TestNode_LeaderEndsAheadOfItsDisk(t *testing.T) {
 		closed := make(chan error, 1)
 		go func() { closed <- old.Close() }()
 		if err := <-done; !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrClosed) {
-			t.Errorf("propose at a leader that ends: %v", err)
+			t.Errorf("propose on a stopping leader: %v", err)
 		}
 		next := c.leaderExcept(id)
 		c.propose(next, catalog.CreateDatabase{Name: "after"})
 		// Both followers had the command, so the next leader has it.
 		if _, ok := next.fsm.State().Database("ahead"); !ok {
-			t.Error("what both followers have is gone")
+			t.Error("an entry stored by both followers was lost")
 		}
-		cure()
+		repair()
 		t.Logf("close while the disk hangs: %v", <-closed)
 		c.start(id)
 		c.converge()

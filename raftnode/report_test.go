@@ -8,56 +8,56 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Every node reports for every member whether it answers and what it has applied. A
-// member that is away delays the caller by at most a second.
-func TestNode_AskMembers(t *testing.T) {
+// Every node reports whether each member is reachable and what it has applied. An unreachable
+// member delays the caller by at most one second.
+func TestNode_QueryMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		c.converge()
 		rev, index := l.fsm.State().Revision(), l.fsm.Index()
 		for id, n := range c.nodes {
-			got := n.AskMembers(t.Context())
+			got := n.QueryMembers(t.Context())
 			if len(got) != 3 {
-				t.Fatalf("%s asked %d members", id, len(got))
+				t.Fatalf("%s queried %d members", id, len(got))
 			}
 			for member, a := range got {
 				leads := member == l.cfg.ID
 				if !a.Reachable || a.Revision < rev || a.Index < index || a.LastContact < 0 || leads && a.LastContact != 0 || a.LastContact > l.cfg.HeartbeatTimeout {
-					t.Errorf("%s of %s, leader %s: %+v", id, member, l.cfg.ID, a)
+					t.Errorf("%s reports for %s (leader %s): %+v", id, member, l.cfg.ID, a)
 				}
 			}
 		}
 		away := c.followers()[0]
 		c.isolate(away.cfg.ID)
 		c.writeKeys(l, "more", 3)
-		began := time.Now()
-		got := l.AskMembers(t.Context())
-		if took := time.Since(began); took > membersTimeout || took < membersTimeout/2 {
-			t.Errorf("it took %s", took)
+		startedAt := time.Now()
+		got := l.QueryMembers(t.Context())
+		if took := time.Since(startedAt); took > membersTimeout || took < membersTimeout/2 {
+			t.Errorf("query took %s", took)
 		}
 		for member, a := range got {
 			if want := member != away.cfg.ID; a.Reachable != want {
-				t.Errorf("with %s away: %s %+v", away.cfg.ID, member, a)
+				t.Errorf("with %s partitioned: %s %+v", away.cfg.ID, member, a)
 			}
 		}
-		// The isolated node reaches no other node, and knows when it last heard from the
-		// leader.
+		// The partitioned node cannot reach any other node, but knows when it last had contact with
+		// the leader.
 		time.Sleep(5 * time.Second)
-		own := away.AskMembers(t.Context())[away.cfg.ID]
+		own := away.QueryMembers(t.Context())[away.cfg.ID]
 		if !own.Reachable || own.Revision >= l.fsm.State().Revision() || own.LastContact < 5*time.Second {
-			t.Errorf("of itself: %+v", own)
+			t.Errorf("own report: %+v", own)
 		}
-		if a := away.AskMembers(t.Context())[l.cfg.ID]; a.Reachable {
-			t.Errorf("of the leader it is cut off from: %+v", a)
+		if a := away.QueryMembers(t.Context())[l.cfg.ID]; a.Reachable {
+			t.Errorf("report for the unreachable leader: %+v", a)
 		}
 		c.net.HealAll()
 	})
 }
 
-// A node can be promoted as soon as it was added: the promotion waits until the node has
-// opened its directory, caught up and announced itself.
-func TestNode_PromoteMember_AtOnce(t *testing.T) {
+// A node can be promoted immediately after it is added. The promotion waits until the node has
+// opened its directory, caught up, and announced itself.
+func TestNode_PromoteMember_Immediately(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -77,11 +77,11 @@ func TestNode_PromoteMember_AtOnce(t *testing.T) {
 	})
 }
 
-// A node is not promoted while it is catching up. Once it has caught up it is promoted,
-// also under writes.
+// A node is not promoted while it is catching up. Once it has caught up, it is promoted even under
+// write load.
 func TestNode_PromoteMember_Behind(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disk := &sickDisk{}
+		disk := &faultyDisk{}
 		c := newCluster(t, 3, func(cfg *Config) {
 			if cfg.ID == "n4" {
 				cfg.Faults = disk
@@ -91,23 +91,23 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 		l := c.leader()
 		c.caughtUp(n, l)
 		c.until("announced", func() bool { m, ok := l.fsm.State().Member("n4"); return ok && m.Build != "" })
-		cure := disk.makeHang()
+		repair := disk.makeHang()
 		c.writeKeys(l, "behind", 5)
-		began := time.Now()
+		startedAt := time.Now()
 		err := l.PromoteMember(c.timeout(10*time.Second), "n4")
 		var e *catalog.Error
-		if !errors.As(err, &e) || e.Code != catalog.ErrBusy || e.Size != n.fsm.Index() || e.Limit < e.Size+5 || time.Since(began) > 2*catchUpTimeout {
-			t.Errorf("after %s: %v", time.Since(began), err)
+		if !errors.As(err, &e) || e.Code != catalog.ErrBusy || e.Size != n.fsm.Index() || e.Limit < e.Size+5 || time.Since(startedAt) > 2*catchUpTimeout {
+			t.Errorf("after %s: %v", time.Since(startedAt), err)
 		}
 		for _, m := range l.Status().Members {
 			if m.ID == "n4" && m.Suffrage != "non-voter" {
-				t.Errorf("it is a %s", m.Suffrage)
+				t.Errorf("suffrage is %s", m.Suffrage)
 			}
 		}
-		cure()
+		repair()
 		c.caughtUp(n, l)
 		if err := c.leader().PromoteMember(c.timeout(10*time.Second), "n4"); err != nil {
-			t.Errorf("caught up: %v", err)
+			t.Errorf("promote after catching up: %v", err)
 		}
 	})
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
-// snapshotDirs returns the folders of a node's snapshots, newest first.
+// snapshotDirs returns a node's snapshot directories, newest first.
 func snapshotDirs(t *testing.T, cfg Config) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(cfg.Dir, "snapshots", "snapshots", "*-*-*"))
@@ -38,8 +38,8 @@ func snapshotDirs(t *testing.T, cfg Config) []string {
 	return found
 }
 
-// withSnapshots stops a single node that has two snapshots and a log that reaches
-// back to the older one, and returns its state.
+// withSnapshots gives a single node two snapshots and a log that reaches back to the older one. It
+// then stops the node and returns its state.
 func withSnapshots(t *testing.T, c *cluster) *catalog.State {
 	t.Helper()
 	n := c.leader()
@@ -59,7 +59,7 @@ func withSnapshots(t *testing.T, c *cluster) *catalog.State {
 	return st
 }
 
-// startedOnce reports whether the directory is marked as having held a log.
+// startedOnce reports whether the directory is marked as having contained a log.
 func (n *Node) startedOnce() bool {
 	data, err := os.ReadFile(filepath.Join(n.cfg.Dir, "identity.json"))
 	return err == nil && bytes.Contains(data, []byte(`"started": true`))
@@ -84,17 +84,17 @@ func flip(t *testing.T, path string) {
 	}
 }
 
-var damages = []struct {
+var corruptions = []struct {
 	name string
 	do   func(t *testing.T, dir string)
 }{
 	{"content flipped", func(t *testing.T, dir string) { flip(t, filepath.Join(dir, "state.bin")) }},
-	{"content cut", func(t *testing.T, dir string) { mustDo(t, os.Truncate(filepath.Join(dir, "state.bin"), 100)) }},
-	{"content gone", func(t *testing.T, dir string) { mustDo(t, os.Remove(filepath.Join(dir, "state.bin"))) }},
+	{"content truncated", func(t *testing.T, dir string) { mustDo(t, os.Truncate(filepath.Join(dir, "state.bin"), 100)) }},
+	{"content missing", func(t *testing.T, dir string) { mustDo(t, os.Remove(filepath.Join(dir, "state.bin"))) }},
 	{"meta flipped", func(t *testing.T, dir string) { flip(t, filepath.Join(dir, "meta.json")) }},
-	{"meta gone", func(t *testing.T, dir string) { mustDo(t, os.Remove(filepath.Join(dir, "meta.json"))) }},
+	{"meta missing", func(t *testing.T, dir string) { mustDo(t, os.Remove(filepath.Join(dir, "meta.json"))) }},
 	{"sum flipped", func(t *testing.T, dir string) { flip(t, filepath.Join(dir, "meta.sum")) }},
-	{"sum gone", func(t *testing.T, dir string) { mustDo(t, os.Remove(filepath.Join(dir, "meta.sum"))) }},
+	{"sum missing", func(t *testing.T, dir string) { mustDo(t, os.Remove(filepath.Join(dir, "meta.sum"))) }},
 }
 
 func mustDo(t *testing.T, err error) {
@@ -104,15 +104,15 @@ func mustDo(t *testing.T, err error) {
 	}
 }
 
-// A damaged newest snapshot is set aside if the log reaches back to the older one: no
-// data is missing, and health reports the damage until an operator deletes the
+// If the newest snapshot is corrupt and the log reaches back to the older one, the corrupt snapshot
+// is quarantined. No data is lost, and a health issue is reported until an operator deletes the
 // snapshot.
-func TestOpen_DamagedSnapshotSetAside(t *testing.T) {
+func TestOpen_CorruptSnapshotQuarantined(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, compacting)
 		want := withSnapshots(t, c)
 		whole := c.config("n1").Dir
-		for i, d := range damages {
+		for i, d := range corruptions {
 			cfg := c.config("n1")
 			cfg.Dir = filepath.Join(c.dir, fmt.Sprint("copy", i))
 			copyDir(t, whole, cfg.Dir)
@@ -144,10 +144,10 @@ func TestOpen_DamagedSnapshotSetAside(t *testing.T) {
 	})
 }
 
-// A node with a damaged newest snapshot is refused with the snapshot's name if
-// nothing can replace it: both snapshots are damaged, or the log does not reach back
-// to the older one.
-func TestOpen_DamagedSnapshotRefused(t *testing.T) {
+// If the newest snapshot is corrupt and nothing can replace it, Open fails with an error that
+// identifies the snapshot. This happens if both snapshots are corrupt or the log does not reach
+// back to the older one.
+func TestOpen_CorruptSnapshotRejected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, compacting)
 		withSnapshots(t, c)
@@ -156,7 +156,7 @@ func TestOpen_DamagedSnapshotRefused(t *testing.T) {
 			name, want string
 			do         func(t *testing.T, cfg Config, dirs []string)
 		}{
-			{"both", "is damaged too", func(t *testing.T, _ Config, dirs []string) { damages[0].do(t, dirs[1]) }},
+			{"both", "is damaged too", func(t *testing.T, _ Config, dirs []string) { corruptions[0].do(t, dirs[1]) }},
 			{"no older", "there is no older one", func(t *testing.T, _ Config, dirs []string) { mustDo(t, os.RemoveAll(dirs[1])) }},
 			{"short log", "the log holds only", func(t *testing.T, cfg Config, _ []string) {
 				s, err := raftlog.Open(raftlog.Config{Dir: filepath.Join(cfg.Dir, "raft"), Verify: fsm.VerifyEntry})
@@ -174,7 +174,7 @@ func TestOpen_DamagedSnapshotRefused(t *testing.T) {
 			cfg.Dir = filepath.Join(c.dir, fmt.Sprint("copy", i))
 			copyDir(t, whole, cfg.Dir)
 			dirs := snapshotDirs(t, cfg)
-			damages[0].do(t, dirs[0])
+			corruptions[0].do(t, dirs[0])
 			tt.do(t, cfg, dirs)
 			n, err := Open(c.timeout(time.Minute), cfg)
 			if err == nil {
@@ -187,8 +187,8 @@ func TestOpen_DamagedSnapshotRefused(t *testing.T) {
 	})
 }
 
-// A node with a snapshot is refused if its log, the one segment after the snapshot,
-// or its stable store was deleted.
+// A node with a snapshot fails to open if its log, the only segment after the snapshot, or its
+// stable store was deleted.
 func TestOpen_LogDeletedBehindSnapshot(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, compacting)
@@ -216,8 +216,8 @@ func TestOpen_LogDeletedBehindSnapshot(t *testing.T) {
 	})
 }
 
-// A node whose directory is removed or replaced while it runs ends by itself, and the
-// other nodes keep working.
+// A node stops if its directory is removed or replaced while it is running. The other nodes keep
+// working.
 func TestNode_DirectoryRemoved(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -227,7 +227,7 @@ func TestNode_DirectoryRemoved(t *testing.T) {
 		select {
 		case <-n.Done():
 		case <-time.After(5 * time.Second):
-			t.Fatal("the node goes on without its directory")
+			t.Fatal("the node kept running without its directory")
 		}
 		if err := n.Err(); !errors.Is(err, ErrDirGone) || !strings.Contains(err.Error(), n.cfg.Dir) {
 			t.Errorf("Err = %v", err)
@@ -242,29 +242,29 @@ func TestNode_DirectoryRemoved(t *testing.T) {
 	})
 }
 
-// logText collects the log of the nodes.
-type logText struct {
+// logBuffer collects the nodes' log output.
+type logBuffer struct {
 	mu sync.Mutex
 	b  strings.Builder
 }
 
-func (l *logText) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(p)
 }
 
-func (l *logText) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
 }
 
-// A snapshot that becomes damaged while the node runs is reported when a follower
-// needs it, and a new snapshot replaces it.
-func TestNode_SnapshotRots(t *testing.T) {
+// A snapshot that is corrupted while the node is running is reported when a follower needs it, and
+// is replaced by a new snapshot.
+func TestNode_SnapshotCorruptedWhileRunning(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		var logged logText
+		var logged logBuffer
 		c := newCluster(t, 3, func(cfg *Config) {
 			compacting(cfg)
 			cfg.Logger = slog.New(slog.NewTextHandler(&logged, nil))
@@ -281,11 +281,11 @@ func TestNode_SnapshotRots(t *testing.T) {
 		deadline := time.Now().Add(20 * time.Second)
 		for !strings.Contains(logged.String(), "snapshot is damaged") || !strings.Contains(logged.String(), filepath.Base(newest)) {
 			if time.Now().After(deadline) {
-				t.Fatal("the damage is not reported")
+				t.Fatal("the corruption was not reported")
 			}
 			time.Sleep(time.Millisecond)
 		}
-		c.writeKeys(n, "more", 30) // raft takes no snapshot without new entries
+		c.writeKeys(n, "more", 30) // hashicorp/raft does not take a snapshot without new entries
 		c.caughtUp(c.nodes[late], n)
 		c.converge()
 		if h := n.Status().Health; len(h) > 0 {

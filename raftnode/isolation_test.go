@@ -9,9 +9,9 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// At an isolated node subscriptions end, reads with a context of UntilIsolated end too, and new
-// subscriptions are refused. When the node has a leader again, a subscription continues from the last
-// revision that was delivered.
+// On an isolated node, subscriptions are closed, reads that use UntilIsolated are canceled, and new
+// subscriptions are rejected. Once the node has a leader again, a subscription can resume from the
+// last delivered revision.
 func TestNode_Watch_Isolated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -37,23 +37,23 @@ func TestNode_Watch_Isolated(t *testing.T) {
 			b, err = sub.Next(c.timeout(20 * time.Second))
 		}
 		if !errors.Is(err, catalog.ErrUnavailable) {
-			t.Errorf("the subscription ends with %v after %+v", err, b)
+			t.Errorf("the subscription was closed with %v after %+v", err, b)
 		}
 		time.Sleep(time.Second)
 		select {
 		case err := <-read:
 			if !errors.Is(err, catalog.ErrUnavailable) {
-				t.Errorf("a read that waits: %v", err)
+				t.Errorf("pending read: %v", err)
 			}
 		default:
-			t.Error("a read still waits")
+			t.Error("a read is still pending")
 		}
 		if _, err := f.Watch(watch.Options{From: from}); !errors.Is(err, catalog.ErrUnavailable) {
 			t.Errorf("a new subscription: %v", err)
 		}
 
 		c.net.HealAll()
-		c.until("the node is back", func() bool { return f.Isolated() == nil })
+		c.until("the node is no longer isolated", func() bool { return f.Isolated() == nil })
 		time.Sleep(time.Second)
 		again, err := f.Watch(watch.Options{From: sub.Last()})
 		if err != nil {

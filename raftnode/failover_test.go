@@ -8,18 +8,17 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A lost leader is always replaced within two heartbeat timeouts. Raft alone needs up
-// to three until a follower notices, and more if the first candidate is refused. The
-// rule also holds if timeouts are longer than the time limit of a message, and if
-// only one follower has the last entry. With five nodes, two candidates may split the
-// votes.
+// A lost leader is always replaced within two heartbeat timeouts. On its own, hashicorp/raft needs
+// up to three timeouts for a follower to notice, and more if the first candidate is rejected. The
+// limit also applies if the timeouts are longer than the message timeout, and if only one follower
+// has the last entry. With five nodes, two candidates may split the vote.
 func TestNode_LostLeaderReplacedInTime(t *testing.T) {
 	for _, tt := range []struct {
 		name      string
 		size      int
 		heartbeat time.Duration
-		ahead     bool // one follower has an entry more than the others
-		late      int  // of 20 rounds that may take longer
+		ahead     bool // one follower has one more entry than the others
+		late      int  // how many of the 20 rounds may exceed the limit
 	}{
 		{"3 nodes", 3, 0, false, 0},
 		{"3 nodes, one ahead", 3, 0, true, 0},
@@ -46,13 +45,13 @@ func TestNode_LostLeaderReplacedInTime(t *testing.T) {
 					next := c.leaderExcept(l.cfg.ID)
 					took := time.Since(cut)
 					if took < l.cfg.HeartbeatTimeout/2 {
-						t.Errorf("round %d: %s leads already %s after %s was cut off", round, next.cfg.ID, took, l.cfg.ID)
+						t.Errorf("round %d: %s became leader only %s after %s was partitioned", round, next.cfg.ID, took, l.cfg.ID)
 					}
 					if took > 2*l.cfg.HeartbeatTimeout {
-						late = append(late, fmt.Sprintf("round %d: %s leads %s after %s was cut off", round, next.cfg.ID, took, l.cfg.ID))
+						late = append(late, fmt.Sprintf("round %d: %s became leader %s after %s was partitioned", round, next.cfg.ID, took, l.cfg.ID))
 					}
 					c.net.HealAll()
-					c.until("the old leader follows", func() bool { return l.leading() == nil })
+					c.until("the old leader steps down", func() bool { return l.leading() == nil })
 				}
 				if len(late) > tt.late {
 					t.Errorf("%d rounds of 20 took longer than two heartbeat timeouts, want at most %d: %q", len(late), tt.late, late)
@@ -62,9 +61,9 @@ func TestNode_LostLeaderReplacedInTime(t *testing.T) {
 	}
 }
 
-// A leader keeps its leadership if its followers answer late but within the timeout:
-// a busy machine must not cause an election.
-func TestNode_LateAnswersCostNoElection(t *testing.T) {
+// The leader remains leader if its followers respond slowly but within the timeout. A busy machine
+// must not cause an election.
+func TestNode_SlowResponsesCauseNoElection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -77,7 +76,7 @@ func TestNode_LateAnswersCostNoElection(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if got := l.Status().Term; got != term || l.leading() == nil {
-			t.Errorf("from term %d to %d while answers took 300 ms", term, got)
+			t.Errorf("term changed from %d to %d while responses took 300ms", term, got)
 		}
 	})
 }

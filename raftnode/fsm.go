@@ -1,0 +1,55 @@
+package raftnode
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/snapshots"
+)
+
+// fsmAdapter adapts fsm.FSM to the interface that consensus.Replica requires.
+type fsmAdapter struct {
+	*fsm.FSM
+	n *Node
+}
+
+// Restore implements raft.FSM. It translates failures to the errors documented for Open.
+func (m *fsmAdapter) Restore(source io.ReadCloser) error {
+	err := m.FSM.Restore(source)
+	m.n.forwarded.skipped()
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, snapshots.ErrLevel):
+		return fmt.Errorf("%w: %w", ErrOldBuild, err)
+	default:
+		return fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+}
+
+// ApplyBatch implements raft.BatchingFSM.
+func (m *fsmAdapter) ApplyBatch(logs []*raft.Log) []any {
+	responses := m.apply(logs)
+	m.n.forwarded.applied(logs, responses, m.State().Cluster().Term)
+	return responses
+}
+
+func (m *fsmAdapter) apply(logs []*raft.Log) []any {
+	if m.n.cfg.apply != nil {
+		return m.n.cfg.apply(m.FSM.ApplyBatch, logs)
+	}
+	return m.FSM.ApplyBatch(logs)
+}
+
+// Snapshot implements raft.FSM. It fails while the node is fenced, so that the node does not
+// restart from a diverged state.
+func (m *fsmAdapter) Snapshot() (raft.FSMSnapshot, error) {
+	if d := m.n.diverged.Load(); d != nil {
+		return nil, d.err()
+	}
+	return m.FSM.Snapshot()
+}

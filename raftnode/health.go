@@ -1,0 +1,77 @@
+package raftnode
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// stateHealth returns the health issues derived from the replicated state. Every node reports them.
+func stateHealth(st *catalog.State) (out []HealthIssue) {
+	add := func(code, what string) {
+		if what != "" {
+			out = append(out, HealthIssue{Code: code, Message: what})
+		}
+	}
+	add(catalog.ErrClockJump.String(), clockJumpWarning(st.Cluster().Clocks))
+	add("TOO_MANY_CLIENTS", clientLimitWarning(st))
+	add(catalog.ErrTableImporting.String(), unfinishedImports(st))
+	return out
+}
+
+// clockJumpWarning explains why age-based deletion is suspended. It returns an empty string if
+// deletion is not suspended.
+func clockJumpWarning(c catalog.Clocks) string {
+	held := time.Duration(c.Held()) * time.Millisecond
+	if held == 0 {
+		return ""
+	}
+	return fmt.Sprintf("the cluster time (now %s) jumped by more than %s, or a snapshot was restored; age-based deletion is suspended for another %s; "+
+		"if the time is wrong, correct the voters' clocks before then", time.UnixMilli(int64(c.Wall)).UTC().Format(time.RFC3339),
+		time.Duration(catalog.MaxClockStep)*time.Millisecond, held.Round(time.Second))
+}
+
+// clientLimitWarning returns a warning if the client records are nearly exhausted, and an empty
+// string otherwise. The warning includes the client name that has the most records.
+func clientLimitWarning(st *catalog.State) string {
+	n := st.Counts().Clients
+	if n < catalog.MaxClients*9/10 {
+		return ""
+	}
+	names := map[string]int{}
+	for c := range st.Clients() {
+		names[c.Name]++
+	}
+	most := slices.MaxFunc(slices.Sorted(maps.Keys(names)), func(a, b string) int { return cmp.Compare(names[a], names[b]) })
+	return fmt.Sprintf("%d of %d client records are in use, %d of them by clients named %q; at the limit, new clients evict those that have been idle longest; "+
+		"close unused clients or register them with a shorter TTL", n, catalog.MaxClients, names[most], most)
+}
+
+// unfinishedImports returns a warning that lists the tables whose import is incomplete, or an empty
+// string if there are none.
+func unfinishedImports(st *catalog.State) string {
+	const named = 3
+	var paths []string
+	count := 0
+	for i := range st.Imports() {
+		for _, id := range i.Tables {
+			if t, ok := st.TableByID(id); ok && count < named {
+				paths = append(paths, t.Path)
+			}
+			count++
+		}
+	}
+	if count == 0 {
+		return ""
+	}
+	if count > named {
+		paths = append(paths, fmt.Sprintf("%d more", count-named))
+	}
+	return fmt.Sprintf("%s: import is in progress or was interrupted, so these tables have no routes; import the same file again to resume, or drop the tables",
+		strings.Join(paths, ", "))
+}

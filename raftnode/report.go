@@ -1,0 +1,105 @@
+package raftnode
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/consensus"
+)
+
+// membersTimeout is how long to wait for the members' responses on a local network.
+const membersTimeout = time.Second
+
+// MemberProgress is a member's response to QueryMembers.
+type MemberProgress struct {
+	// Reachable is true if the member responded in time. Otherwise, all other fields are zero.
+	Reachable bool
+	// Index is the last Raft index that the member has applied. Revision is the revision of its
+	// state.
+	Index    uint64
+	Revision catalog.Revision
+	// LastContact is the time since the member last received a message from the leader. It is 0 on
+	// the leader itself, and negative if the member has never received one.
+	LastContact time.Duration
+	// LogTerm and LogIndex identify the last entry in the member's log, whether or not it is
+	// committed. Of two logs, the one with the higher term is more up to date. If the terms are
+	// equal, the one with the higher index is (Raft dissertation, section 3.6.1).
+	LogTerm, LogIndex uint64
+}
+
+// report is the response to methodReport. Its encoding/binary layout is part of peer protocol v1
+// and must not change.
+type report struct {
+	MemberProgress
+	Wall catalog.Millis // the member's wall clock
+	// HasHash is true if Hash is the state hash immediately after the requested checksum marker.
+	HasHash bool
+	Hash    uint64
+}
+
+// memberReport pairs a member with its report, which is zero if the member did not respond.
+type memberReport struct {
+	consensus.Member
+	report
+	behind time.Duration // how far the member's wall clock is behind this node's
+}
+
+// QueryMembers concurrently queries all members of the latest configuration, including this node.
+// It waits for up to one second plus a few round trips, or until ctx is done, and returns the
+// responses that arrived. It does not require a leader.
+func (n *Node) QueryMembers(ctx context.Context) map[string]MemberProgress {
+	out := map[string]MemberProgress{}
+	for _, r := range n.queryReports(ctx, 0) {
+		out[r.ID] = r.MemberProgress
+	}
+	return out
+}
+
+// queryReports is like QueryMembers, but also requests the state hash at a checksum marker.
+func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memberReport {
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
+	defer cancel()
+	members := n.replica.Members()
+	out := make([]memberReport, len(members))
+	for i, m := range members {
+		if out[i].Member = m; m.ID == n.cfg.ID {
+			out[i].report = n.report(marker)
+		}
+	}
+	start := n.cfg.Clock.Monotonic()
+	for a := range n.replica.Ask(ctx, members, methodReport, binary.BigEndian.AppendUint64(nil, uint64(marker))) {
+		r := &out[slices.Index(members, a.Member)]
+		if a.Err != nil {
+			continue
+		}
+		if _, err := binary.Decode(a.Data, binary.BigEndian, &r.report); err == nil {
+			theirs := time.UnixMilli(int64(r.Wall)).Add((n.cfg.Clock.Monotonic() - start) / 2)
+			r.behind = n.cfg.Clock.Wall().Sub(theirs)
+		}
+	}
+	return out
+}
+
+func (n *Node) report(marker catalog.Revision) report {
+	r := report{Wall: catalog.Millis(n.cfg.Clock.Wall().UnixMilli())}
+	r.MemberProgress = MemberProgress{Reachable: true, Index: n.fsm.Index(), Revision: n.fsm.State().Revision(), LastContact: -1}
+	if s := n.replica.Status(); n.leading() != nil {
+		r.LastContact = 0
+	} else if !s.LastContact.IsZero() {
+		r.LastContact = max(0, time.Since(s.LastContact))
+	}
+	r.LogTerm, r.LogIndex = n.replica.LogEnd()
+	r.Hash, r.HasHash = n.fsm.HashAt(marker)
+	return r
+}
+
+func (n *Node) serveReport(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
+	if len(req) != 8 {
+		return nil, fmt.Errorf("report request is %d bytes, want 8", len(req))
+	}
+	return binary.Append(nil, binary.BigEndian, n.report(catalog.Revision(binary.BigEndian.Uint64(req))))
+}
