@@ -128,11 +128,11 @@ func commandFrom(req Request) (catalog.Command, error) {
 			Expected: optFrom[catalog.SnapshotID](r.ExpectedId), Offsets: each(r.GetOffsets(), LakeOffsetsFromProto),
 		}, nil
 	case *pb.GrantRequest:
-		return catalog.Grant{Principal: r.GetPrincipal(), Right: rightFrom(r.GetRight())}, nil
+		return catalog.Grant{Principal: r.GetPrincipal(), Right: rightFrom(r.GetPermission())}, nil
 	case *pb.RevokeRequest:
 		c := catalog.Revoke{Principal: r.GetPrincipal(), Token: r.GetTokenId()}
-		if r.GetRight() != nil {
-			c.Right = catalog.Some(rightFrom(r.GetRight()))
+		if r.GetPermission() != nil {
+			c.Right = catalog.Some(rightFrom(r.GetPermission()))
 		}
 		return c, nil
 	case *pb.AddTokenRequest:

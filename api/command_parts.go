@@ -106,7 +106,7 @@ func opTo(o catalog.OpKV) *pb.TxnOp {
 }
 
 // rightFrom converts an unknown role to 0xff, which the catalog refuses.
-func rightFrom(p *pb.Right) catalog.Right {
+func rightFrom(p *pb.Permission) catalog.Right {
 	role := p.GetRole()
 	if role < 0 || role > pb.Role_ROLE_OPERATOR {
 		role = 0xff
@@ -114,6 +114,6 @@ func rightFrom(p *pb.Right) catalog.Right {
 	return catalog.Right{Role: catalog.Role(role), Database: p.GetDatabase()}
 }
 
-func rightTo(r catalog.Right) *pb.Right {
-	return &pb.Right{Role: pb.Role(r.Role), Database: r.Database}
+func rightTo(r catalog.Right) *pb.Permission {
+	return &pb.Permission{Role: pb.Role(r.Role), Database: r.Database}
 }

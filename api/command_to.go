@@ -118,11 +118,11 @@ func requestFrom(cmd catalog.Command) Request {
 			Offsets: each(c.Offsets, lakeOffsetsTo),
 		}
 	case catalog.Grant:
-		return &pb.GrantRequest{Principal: c.Principal, Right: rightTo(c.Right)}
+		return &pb.GrantRequest{Principal: c.Principal, Permission: rightTo(c.Right)}
 	case catalog.Revoke:
 		r := &pb.RevokeRequest{Principal: c.Principal, TokenId: c.Token}
 		if c.Right.Set {
-			r.Right = rightTo(c.Right.V)
+			r.Permission = rightTo(c.Right.V)
 		}
 		return r
 	case catalog.AddToken:

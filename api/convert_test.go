@@ -235,7 +235,7 @@ func TestEvent_RoundTrip(t *testing.T) {
 			t.Fatal(err)
 		}
 		cut := rapid.IntRange(0, len(m.Changes)).Draw(t, "cut")
-		first := &pb.EventBatch{Revision: m.Revision, Command: m.Command, CommandKind: m.CommandKind, WallMs: m.WallMs, Actor: m.Actor, Changes: m.Changes[:cut:cut], More: true}
+		first := &pb.EventBatch{Revision: m.Revision, Command: m.Command, CommandKind: m.CommandKind, CommitTimeMs: m.CommitTimeMs, Actor: m.Actor, Changes: m.Changes[:cut:cut], More: true}
 		done, err := JoinFragments(first, overTheWire(t, &pb.EventBatch{Revision: m.Revision, Changes: m.Changes[cut:]}))
 		if err != nil || !done {
 			t.Fatalf("join: whole %v, %v", done, err)
@@ -278,7 +278,7 @@ func TestRefusals(t *testing.T) {
 		{"nil command", command(nil), catalog.ErrInvalidArgument, "command"},
 		{"no limits", command(&pb.Command{Command: &pb.Command_SetLimits{}}), catalog.ErrInvalidArgument, "limits"},
 		{"unknown level", consistency(&pb.Consistency{Level: 9}), catalog.ErrInvalidArgument, "consistency.level is 9"},
-		{"revision without level", consistency(&pb.Consistency{AtLeast: 3}), catalog.ErrInvalidArgument, "consistency.at_least is 3"},
+		{"revision without level", consistency(&pb.Consistency{MinRevision: 3}), catalog.ErrInvalidArgument, "consistency.min_revision is 3"},
 		{"sequence without client", ref(&pb.ClientRef{Sequence: 4}), catalog.ErrInvalidArgument, "client.sequence is 4"},
 		{"ack without client", ref(&pb.ClientRef{Ack: 4}), catalog.ErrInvalidArgument, "client.ack is 4"},
 		{"client without sequence", ref(&pb.ClientRef{ClientId: 4}), catalog.ErrInvalidArgument, "client.sequence is 0"},
@@ -288,8 +288,8 @@ func TestRefusals(t *testing.T) {
 		{"negative tag", object(&pb.Object{Row: &pb.Object_Server{Server: &pb.Server{Tag: -1}}}), catalog.ErrInvalidArgument, "server.tag is -1"},
 		{"unknown status", object(&pb.Object{Row: &pb.Object_Rebalance{Rebalance: &pb.Rebalance{Status: 6}}}), catalog.ErrInvalidArgument, "rebalance.status is 6"},
 		{
-			"tries above a byte", object(&pb.Object{Row: &pb.Object_Dropped{Dropped: &pb.DroppedObject{Pending: []*pb.PendingDeletion{{Tries: 256}}}}}),
-			catalog.ErrInvalidArgument, "tries is 256",
+			"attempts above a byte", object(&pb.Object{Row: &pb.Object_Dropped{Dropped: &pb.DroppedObject{Pending: []*pb.PendingDeletion{{Attempts: 256}}}}}),
+			catalog.ErrInvalidArgument, "attempts is 256",
 		},
 		{
 			"oversize", command(&pb.Command{Command: &pb.Command_Put{Put: &pb.PutRequest{Value: make([]byte, MaxCommandBytes)}}}),

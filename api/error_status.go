@@ -98,7 +98,7 @@ func ErrorToProto(err error) *pb.Error {
 	case errors.As(err, &compacted):
 		message = plain(err, compacted, compacted.Message)
 		oldest := uint64(compacted.Oldest)
-		d.Oldest = &oldest
+		d.OldestRevision = &oldest
 	case errors.As(err, &restored):
 		message = plain(err, restored, restored.Message)
 		d.Incarnation = &pb.Incarnation{Number: restored.Incarnation.Number, Random: restored.Incarnation.Random}
@@ -181,8 +181,8 @@ func ErrorFromProto(e *pb.Error) error {
 		return &NotLeaderError{Leader: d.GetLeader().GetNodeId(), Addr: d.GetLeader().GetAddress(), Message: e.GetMessage()}
 	case code == catalog.ErrStaleMetadata && d.GetLayout() != nil:
 		return &StaleMetadataError{Layout: layoutFromProto(d.GetLayout()), Message: e.GetMessage()}
-	case code == catalog.ErrCompacted && d != nil && d.Oldest != nil:
-		return &CompactedError{Oldest: catalog.Revision(d.GetOldest()), Message: e.GetMessage()}
+	case code == catalog.ErrCompacted && d != nil && d.OldestRevision != nil:
+		return &CompactedError{Oldest: catalog.Revision(d.GetOldestRevision()), Message: e.GetMessage()}
 	case code == catalog.ErrRestored && d.GetIncarnation() != nil:
 		return &RestoredError{Incarnation: IncarnationFromProto(d.GetIncarnation()), Message: e.GetMessage()}
 	default:

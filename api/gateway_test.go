@@ -86,10 +86,10 @@ func TestGateway(t *testing.T) {
 		says               string
 	}{
 		{
-			"GET", "/v1/tables/shop.orders?table_id=0&consistency.level=CONSISTENCY_LEVEL_AT_LEAST&consistency.at_least=9", "",
+			"GET", "/v1/tables/shop.orders?table_id=0&consistency.level=CONSISTENCY_LEVEL_AT_LEAST&consistency.min_revision=9", "",
 			&pb.GetTableRequest{
 				Table: "shop.orders", TableId: &id,
-				Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, AtLeast: 9},
+				Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 9},
 			}, 200, `"table_id":"9007199254740993"`,
 		},
 		{

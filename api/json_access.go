@@ -31,12 +31,12 @@ type Token struct {
 // PrincipalJSON converts a principal.
 func PrincipalJSON(p *pb.Principal) Principal {
 	return Principal{
-		Name: p.GetName(), Revision: p.GetRevision(),
-		Rights: list(each(p.GetRights(), func(r *pb.Right) Right {
+		Name: p.GetName(), Revision: p.GetModRevision(),
+		Rights: list(each(p.GetPermissions(), func(r *pb.Permission) Right {
 			return Right{Role: catalog.Role(r.GetRole()).String(), Database: r.GetDatabase()}
 		})),
 		Tokens: list(each(p.GetTokens(), func(t *pb.Token) Token {
-			return Token{ID: t.GetTokenId(), CreatedMS: t.GetCreatedMs(), EndsMS: t.GetEndsMs()}
+			return Token{ID: t.GetTokenId(), CreatedMS: t.GetCreateTimeMs(), EndsMS: t.GetExpireTimeMs()}
 		})),
 	}
 }

@@ -87,7 +87,7 @@ func objectJSON(p *pb.Object) any {
 	case *pb.Object_KeyValue:
 		return KVJSON(r.KeyValue)
 	case *pb.Object_Counter:
-		return CounterRow{Name: r.Counter.GetName(), Next: r.Counter.GetNext(), Revision: r.Counter.GetRevision()}
+		return CounterRow{Name: r.Counter.GetName(), Next: r.Counter.GetNext(), Revision: r.Counter.GetModRevision()}
 	case *pb.Object_Dropped:
 		return droppedJSON(r.Dropped)
 	case *pb.Object_Rebalance:
@@ -96,11 +96,11 @@ func objectJSON(p *pb.Object) any {
 		i := r.Import
 		return ImportRow{
 			Incarnation: IncarnationText(IncarnationFromProto(i.GetId().GetIncarnation())), Source: i.GetId().GetRevision(),
-			Rows: i.GetRows(), TableIDs: list(i.GetTableIds()), Revision: i.GetRevision(),
+			Rows: i.GetRows(), TableIDs: list(i.GetTableIds()), Revision: i.GetModRevision(),
 		}
 	case *pb.Object_Client:
 		c := r.Client
-		return ClientRow{ClientID: c.GetClientId(), Name: c.GetName(), Watermark: c.GetWatermark(), ActiveAt: c.GetActiveAt()}
+		return ClientRow{ClientID: c.GetClientId(), Name: c.GetName(), Watermark: c.GetWatermark(), ActiveAt: c.GetLastActiveRevision()}
 	}
 	return nil
 }
@@ -116,7 +116,7 @@ func clusterJSON(p *pb.ClusterState) ClusterRow {
 func droppedJSON(p *pb.DroppedObject) DroppedRow {
 	out := DroppedRow{
 		TableID: p.GetTableId(), Table: p.GetPath(), Partition: p.GetName(), BucketCount: p.GetBucketCount(),
-		LayoutEpoch: p.GetLayoutEpoch(), DroppedMS: p.GetDroppedMs(), Revision: p.GetRevision(),
+		LayoutEpoch: p.GetLayoutEpoch(), DroppedMS: p.GetDropTimeMs(), Revision: p.GetDropRevision(),
 	}
 	if p != nil {
 		out.PartitionID, out.Bucket = p.PartitionId, p.Bucket
@@ -125,7 +125,7 @@ func droppedJSON(p *pb.DroppedObject) DroppedRow {
 }
 
 func rebalanceJSON(p *pb.Rebalance) RebalanceRow {
-	out := RebalanceRow{ID: p.GetId(), Status: "unknown", Moves: len(p.GetMoves()), StartedMS: p.GetStartedMs(), Revision: p.GetRevision()}
+	out := RebalanceRow{ID: p.GetId(), Status: "unknown", Moves: len(p.GetMoves()), StartedMS: p.GetStartTimeMs(), Revision: p.GetModRevision()}
 	if s := p.GetStatus(); s >= 0 && int(s) < len(rebalanceNames) {
 		out.Status = rebalanceNames[s]
 	}

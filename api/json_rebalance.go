@@ -52,7 +52,7 @@ type RebalancePlan struct {
 
 var phaseNames = map[pb.MovePhase]string{
 	pb.MovePhase_MOVE_PHASE_WAITING: "waiting", pb.MovePhase_MOVE_PHASE_COPYING: "copying",
-	pb.MovePhase_MOVE_PHASE_DONE: "done", pb.MovePhase_MOVE_PHASE_GONE: "gone",
+	pb.MovePhase_MOVE_PHASE_DONE: "done", pb.MovePhase_MOVE_PHASE_DROPPED: "gone",
 }
 
 func moveJSON(m *pb.Move) Move {

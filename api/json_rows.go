@@ -23,7 +23,7 @@ func propertiesJSON(p map[string]string) Properties { return Properties(Properti
 func DatabaseJSON(p *pb.Database) Database {
 	return Database{
 		Name: p.GetName(), Comment: p.GetComment(), Properties: propertiesJSON(p.GetProperties()), Limits: limitsJSON(p.GetLimits()),
-		CreatedMS: p.GetCreatedMs(), ModifiedMS: p.GetModifiedMs(), Revision: p.GetRevision(),
+		CreatedMS: p.GetCreateTimeMs(), ModifiedMS: p.GetUpdateTimeMs(), Revision: p.GetModRevision(),
 	}
 }
 
@@ -35,13 +35,13 @@ func TableJSON(p *pb.Table) Table {
 		History: []LayoutStep{}, Columns: []Column{}, PrimaryKey: list(p.GetPrimaryKey()), BucketKeys: list(p.GetBucketKeys()),
 		PartitionKeys: list(p.GetPartitionKeys()), ReplicationFactor: p.GetReplicationFactor(), Comment: p.GetComment(),
 		Properties: propertiesJSON(p.GetProperties()), CustomProperties: propertiesJSON(p.GetCustomProperties()),
-		Importing: p.GetImport() != nil, CreatedMS: p.GetCreatedMs(), ModifiedMS: p.GetModifiedMs(), Revision: p.GetRevision(),
+		Importing: p.GetImport() != nil, CreatedMS: p.GetCreateTimeMs(), ModifiedMS: p.GetUpdateTimeMs(), Revision: p.GetModRevision(),
 	}
 	if p != nil {
 		out.LegacyCount = p.LegacyCount
 	}
 	for _, e := range p.GetHistory() {
-		out.History = append(out.History, LayoutStep{Epoch: e.GetEpoch(), Count: e.GetBucketCount(), Revision: e.GetRevision(), WallMS: e.GetWallMs()})
+		out.History = append(out.History, LayoutStep{Epoch: e.GetEpoch(), Count: e.GetBucketCount(), Revision: e.GetRevision(), WallMS: e.GetUpdateTimeMs()})
 	}
 	if n := len(p.GetSchemas()); n > 0 {
 		s := p.GetSchemas()[n-1]
@@ -77,7 +77,7 @@ func assignmentJSON(p *pb.Assignment) []Bucket {
 func PartitionJSON(t *pb.Table, p *pb.Partition) Partition {
 	out := Partition{
 		Name: p.GetName(), PartitionID: p.GetPartitionId(), TableID: p.GetTableId(), Legacy: p.GetLegacy(),
-		Assignment: assignmentJSON(p.GetAssignment()), CreatedMS: p.GetCreatedMs(), Revision: p.GetRevision(),
+		Assignment: assignmentJSON(p.GetAssignment()), CreatedMS: p.GetCreateTimeMs(), Revision: p.GetModRevision(),
 	}
 	if len(p.GetSpec()) > 0 {
 		spec := propertiesJSON(p.GetSpec())
@@ -112,7 +112,7 @@ func ServerJSON(p *pb.Server) Server {
 	return Server{
 		ServerID: p.GetServerId(), Incarnation: p.GetIncarnation(), DirectoryID: p.GetDirectoryId(), Listeners: list(p.GetListeners()),
 		Rack: p.GetRack(), TTLMS: p.GetTtlMs(), Live: p.GetLive(), ShuttingDown: p.GetShuttingDown(), Tag: tagJSON(p.GetTag()),
-		RegisteredMS: p.GetRegisteredMs(), Owner: p.GetOwner(), Revision: p.GetRevision(),
+		RegisteredMS: p.GetRegisterTimeMs(), Owner: p.GetOwner(), Revision: p.GetModRevision(),
 	}
 }
 
@@ -138,7 +138,7 @@ func KVJSON(p *pb.KeyValue) KV {
 // KeyJSON makes the JSON of a key without its value.
 func KeyJSON(p *pb.KeyValue) KV {
 	return KV{
-		Key: p.GetKey(), Version: p.GetVersion(), Session: p.GetSession(), ModifiedMS: p.GetModifiedMs(), CreatedRevision: p.GetCreatedAt(), Revision: p.GetRevision(),
+		Key: p.GetKey(), Version: p.GetVersion(), Session: p.GetSession(), ModifiedMS: p.GetUpdateTimeMs(), CreatedRevision: p.GetCreateRevision(), Revision: p.GetModRevision(),
 	}
 }
 
@@ -175,11 +175,11 @@ func ClusterStatusJSON(p *pb.StatusResponse) ClusterStatus {
 		ClusterID: c.GetClusterId(), Incarnation: incarnationJSON(h), Revision: h.GetRevision(), NodeID: p.GetNodeId(),
 		Leader: h.GetLeader().GetNodeId(), Term: c.GetTerm(), CoordinatorEpoch: c.GetCoordinatorEpoch(), FeatureLevel: c.GetFeatureLevel(),
 		CommitIndex: p.GetCommitIndex(), AppliedIndex: p.GetAppliedIndex(), Members: list(each(p.GetMembers(), memberJSON)),
-		Limits: limitsJSON(c.GetLimits()), Conditions: list(p.GetConditions()), Next: list(p.GetNext()),
+		Limits: limitsJSON(c.GetLimits()), Conditions: list(p.GetConditions()), Next: list(p.GetPlannedActions()),
 		Usage: usageJSON(p.GetUsage()), DatabaseUsage: list(each(p.GetDatabaseUsage(), usageJSON)),
 		Settings: Settings{
-			Voters:        c.GetMembers().GetVoters(),
-			RemoveAfterMS: cmp.Or(c.GetMembers().GetRemoveAfterMs(), int64(catalog.DefaultRemoveAfter)),
+			Voters:        c.GetMemberSettings().GetVoters(),
+			RemoveAfterMS: cmp.Or(c.GetMemberSettings().GetRemoveAfterMs(), int64(catalog.DefaultRemoveAfter)),
 		},
 		Counts: Counts{
 			Databases: n.GetDatabases(), Tables: n.GetTables(), Partitions: n.GetPartitions(), Servers: n.GetServers(),
@@ -200,7 +200,7 @@ func ErrorJSON(err error) Error {
 	code := CodeOf(err).String()
 	d := ErrorToProto(err).GetDetail()
 	return Error{ErrorBody{
-		Code: code, Message: strings.TrimPrefix(err.Error(), code+": "), Current: d.GetCurrent(), Limit: d.GetLimit(), Size: d.GetSize(), Oldest: d.Oldest,
+		Code: code, Message: strings.TrimPrefix(err.Error(), code+": "), Current: d.GetCurrent(), Limit: d.GetLimit(), Size: d.GetSize(), Oldest: d.OldestRevision,
 	}}
 }
 
@@ -210,7 +210,7 @@ func UsageErrorJSON(message string) Error { return Error{ErrorBody{Code: "USAGE"
 // EventJSON makes the JSON of a whole event.
 func EventJSON(p *pb.EventBatch) Event {
 	return Event{
-		Revision: p.GetRevision(), Command: p.GetCommand(), WallMS: p.GetWallMs(), Actor: p.GetActor(), Changes: list(each(p.GetChanges(), changeJSON)),
+		Revision: p.GetRevision(), Command: p.GetCommand(), WallMS: p.GetCommitTimeMs(), Actor: p.GetActor(), Changes: list(each(p.GetChanges(), changeJSON)),
 	}
 }
 

@@ -66,7 +66,7 @@ func SnapshotListJSON(chunks []*pb.ListSnapshotsResponse) SnapshotList {
 }
 
 func bucketSnapshotJSON(s *pb.BucketSnapshot) BucketSnapshot {
-	return BucketSnapshot{SnapshotID: s.GetSnapshotId(), LogOffset: s.GetLogOffset(), Place: s.GetPlace()}
+	return BucketSnapshot{SnapshotID: s.GetSnapshotId(), LogOffset: s.GetLogOffset(), Place: s.GetLocation()}
 }
 
 // LakeSnapshotJSON makes the JSON of the chunks of a lake snapshot.
@@ -74,7 +74,7 @@ func LakeSnapshotJSON(chunks []*pb.GetLakeSnapshotResponse) LakeSnapshot {
 	out := LakeSnapshot{Partitions: []LakeOffsets{}}
 	for _, c := range chunks {
 		out.Result = ResultJSON(c.GetHeader())
-		out.TableID, out.SnapshotID, out.CommittedMS = c.GetTableId(), c.GetSnapshotId(), c.GetCommittedMs()
+		out.TableID, out.SnapshotID, out.CommittedMS = c.GetTableId(), c.GetSnapshotId(), c.GetCommitTimeMs()
 		for _, p := range c.GetOffsets() {
 			out.Partitions = append(out.Partitions, LakeOffsets{p.PartitionId, list(each(p.GetBuckets(), (*pb.BucketOffset).GetLogOffset))})
 		}

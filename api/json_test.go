@@ -105,7 +105,7 @@ func TestJSON_Golden(t *testing.T) {
 		ID: 1, Incarnation: 2, DirectoryID: "d", Listeners: []string{"CLIENT://h:9123"}, Rack: "r1", TTL: 10_000, Live: true,
 		Tag: catalog.TemporaryOffline, Registered: 5, Revision: 6,
 	})), ServerJSON(&pb.Server{}))
-	golden(t, "kv", KVJSON(&pb.KeyValue{Key: "a", Value: []byte("<text>"), Version: 1, ModifiedMs: 2, Revision: 3}),
+	golden(t, "kv", KVJSON(&pb.KeyValue{Key: "a", Value: []byte("<text>"), Version: 1, UpdateTimeMs: 2, ModRevision: 3}),
 		KVJSON(&pb.KeyValue{Key: "b", Value: []byte{0xff}}), KVJSON(&pb.KeyValue{Key: "empty"}), KeyJSON(&pb.KeyValue{Key: "c", Version: 4}))
 	golden(t, "principal", PrincipalJSON(PrincipalToProto(&catalog.Principal{
 		Name: "ann", Rights: []catalog.Right{{Role: catalog.Operator, Database: catalog.AllDatabases}, {Role: catalog.Reader, Database: "shop"}},

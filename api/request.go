@@ -54,7 +54,7 @@ func ConsistencyToProto(c Consistency) *pb.Consistency {
 		AtLeast:      pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST,
 		Stale:        pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE,
 	}
-	out := &pb.Consistency{AtLeast: uint64(c.Revision), Incarnation: IncarnationToProto(c.Incarnation), MaxAgeMs: uint64(c.MaxAge.Milliseconds())}
+	out := &pb.Consistency{MinRevision: uint64(c.Revision), Incarnation: IncarnationToProto(c.Incarnation), MaxAgeMs: uint64(c.MaxAge.Milliseconds())}
 	if int(c.Level) < len(levels) {
 		out.Level = levels[c.Level]
 	}
@@ -71,7 +71,7 @@ func ConsistencyFromProto(p *pb.Consistency) (Consistency, error) {
 	if p.GetMaxAgeMs() != 0 && p.GetLevel() != pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE {
 		return Consistency{}, invalid("consistency.max_age_ms", p.GetMaxAgeMs(), "0 unless the level is STALE")
 	}
-	c := Consistency{MaxAge: time.Duration(p.GetMaxAgeMs()) * time.Millisecond, Revision: catalog.Revision(p.GetAtLeast()), Incarnation: IncarnationFromProto(p.GetIncarnation())}
+	c := Consistency{MaxAge: time.Duration(p.GetMaxAgeMs()) * time.Millisecond, Revision: catalog.Revision(p.GetMinRevision()), Incarnation: IncarnationFromProto(p.GetIncarnation())}
 	switch p.GetLevel() {
 	case pb.ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED, pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE:
 		c.Level = Linearizable
@@ -84,7 +84,7 @@ func ConsistencyFromProto(p *pb.Consistency) (Consistency, error) {
 		return Consistency{}, invalid("consistency.level", int32(p.GetLevel()), "a known level (1..3)")
 	}
 	if c.Revision != 0 {
-		return Consistency{}, invalid("consistency.at_least", uint64(c.Revision), "0 unless the level is AT_LEAST")
+		return Consistency{}, invalid("consistency.min_revision", uint64(c.Revision), "0 unless the level is AT_LEAST")
 	}
 	return c, nil
 }

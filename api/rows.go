@@ -10,8 +10,8 @@ import (
 // DatabaseToProto converts a row.
 func DatabaseToProto(d *catalog.Database) *pb.Database {
 	return &pb.Database{
-		Name: d.Name, Comment: d.Comment, Properties: propertiesToProto(d.Properties), CreatedMs: int64(d.Created), ModifiedMs: int64(d.Wall),
-		CreatedAt: uint64(d.CreatedAt), Revision: uint64(d.Revision), Limits: limitsToProto(d.Limits),
+		Name: d.Name, Comment: d.Comment, Properties: propertiesToProto(d.Properties), CreateTimeMs: int64(d.Created), UpdateTimeMs: int64(d.Wall),
+		CreateRevision: uint64(d.CreatedAt), ModRevision: uint64(d.Revision), Limits: limitsToProto(d.Limits),
 	}
 }
 
@@ -19,8 +19,8 @@ func DatabaseToProto(d *catalog.Database) *pb.Database {
 func DatabaseFromProto(p *pb.Database) *catalog.Database {
 	return &catalog.Database{
 		Name: p.GetName(), Comment: p.GetComment(), Properties: PropertiesFromProto(p.GetProperties()),
-		Created: catalog.Millis(p.GetCreatedMs()), Wall: catalog.Millis(p.GetModifiedMs()),
-		CreatedAt: catalog.Revision(p.GetCreatedAt()), Revision: catalog.Revision(p.GetRevision()), Limits: limitsFromProto(p.GetLimits()),
+		Created: catalog.Millis(p.GetCreateTimeMs()), Wall: catalog.Millis(p.GetUpdateTimeMs()),
+		CreatedAt: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Limits: limitsFromProto(p.GetLimits()),
 	}
 }
 
@@ -31,8 +31,8 @@ func TableToProto(t *catalog.Table) *pb.Table {
 		PrimaryKey: t.PrimaryKey, PartitionKeys: t.PartitionKeys, BucketKeys: t.BucketKeys,
 		BucketCount: t.Buckets, LayoutEpoch: uint64(t.Epoch), LegacyCount: optTo[int32](t.LegacyCount), History: each(t.History, layoutEntryTo),
 		ReplicationFactor: t.Replication, Properties: propertiesToProto(t.Properties), CustomProperties: propertiesToProto(t.CustomProperties),
-		Import: importIDToProto(t.Import), Dropped: t.Dropped, CreatedMs: int64(t.Created), ModifiedMs: int64(t.Wall),
-		CreatedAt: uint64(t.CreatedAt), Revision: uint64(t.Revision), Assignment: placementTo(t.Placement),
+		Import: importIDToProto(t.Import), Dropped: t.Dropped, CreateTimeMs: int64(t.Created), UpdateTimeMs: int64(t.Wall),
+		CreateRevision: uint64(t.CreatedAt), ModRevision: uint64(t.Revision), Assignment: placementTo(t.Placement),
 	}
 }
 
@@ -53,8 +53,8 @@ func tableFrom(p *pb.Table) *catalog.Table {
 		Epoch: catalog.Epoch(p.GetLayoutEpoch()), History: each(p.GetHistory(), layoutEntryFrom), Replication: p.GetReplicationFactor(),
 		Properties: PropertiesFromProto(p.GetProperties()), CustomProperties: PropertiesFromProto(p.GetCustomProperties()),
 		Import: importIDFromProto(p.GetImport()), Dropped: p.GetDropped(),
-		Created: catalog.Millis(p.GetCreatedMs()), Wall: catalog.Millis(p.GetModifiedMs()),
-		CreatedAt: catalog.Revision(p.GetCreatedAt()), Revision: catalog.Revision(p.GetRevision()), Placement: placementFrom(p.GetAssignment()),
+		Created: catalog.Millis(p.GetCreateTimeMs()), Wall: catalog.Millis(p.GetUpdateTimeMs()),
+		CreatedAt: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Placement: placementFrom(p.GetAssignment()),
 	}
 	if p != nil {
 		t.LegacyCount = optFrom[int32](p.LegacyCount)
@@ -75,12 +75,12 @@ func schemaFrom(p *pb.Schema) catalog.Schema {
 }
 
 func layoutEntryTo(e catalog.LayoutEntry) *pb.LayoutEntry {
-	return &pb.LayoutEntry{Epoch: uint64(e.Epoch), BucketCount: e.Buckets, Revision: uint64(e.Revision), WallMs: int64(e.Wall)}
+	return &pb.LayoutEntry{Epoch: uint64(e.Epoch), BucketCount: e.Buckets, Revision: uint64(e.Revision), UpdateTimeMs: int64(e.Wall)}
 }
 
 func layoutEntryFrom(p *pb.LayoutEntry) catalog.LayoutEntry {
 	return catalog.LayoutEntry{
-		Epoch: catalog.Epoch(p.GetEpoch()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()), Wall: catalog.Millis(p.GetWallMs()),
+		Epoch: catalog.Epoch(p.GetEpoch()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()), Wall: catalog.Millis(p.GetUpdateTimeMs()),
 	}
 }
 
@@ -132,7 +132,7 @@ func placementFrom(p *pb.Assignment) *catalog.Placement {
 func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 	out := &pb.Partition{
 		PartitionId: uint64(r.ID), TableId: uint64(r.Table), Name: r.Name, OwnBucketCount: r.Buckets, Legacy: r.Legacy, Imported: r.Imported,
-		LayoutEpoch: uint64(r.Epoch), CreatedMs: int64(r.Created), CreatedAt: uint64(r.CreatedAt), Revision: uint64(r.Revision),
+		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.Created), CreateRevision: uint64(r.CreatedAt), ModRevision: uint64(r.Revision),
 		Assignment: placementTo(r.Placement),
 	}
 	if t == nil {
@@ -152,8 +152,8 @@ func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 func PartitionFromProto(p *pb.Partition) *catalog.Partition {
 	return &catalog.Partition{
 		ID: catalog.PartitionID(p.GetPartitionId()), Table: catalog.TableID(p.GetTableId()), Name: p.GetName(), Buckets: p.GetOwnBucketCount(),
-		Legacy: p.GetLegacy(), Imported: p.GetImported(), Epoch: catalog.Epoch(p.GetLayoutEpoch()), Created: catalog.Millis(p.GetCreatedMs()),
-		CreatedAt: catalog.Revision(p.GetCreatedAt()), Revision: catalog.Revision(p.GetRevision()), Placement: placementFrom(p.GetAssignment()),
+		Legacy: p.GetLegacy(), Imported: p.GetImported(), Epoch: catalog.Epoch(p.GetLayoutEpoch()), Created: catalog.Millis(p.GetCreateTimeMs()),
+		CreatedAt: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Placement: placementFrom(p.GetAssignment()),
 	}
 }
 
@@ -171,8 +171,8 @@ func PastPartitionFromProto(p *pb.PastPartition) catalog.PastPartition {
 func ServerToProto(v *catalog.Server) *pb.Server {
 	return &pb.Server{
 		ServerId: int32(v.ID), Incarnation: uint64(v.Incarnation), DirectoryId: v.DirectoryID, Listeners: v.Listeners, Rack: v.Rack,
-		TtlMs: int64(v.TTL), RenewedMs: int64(v.Renewed), RenewedAt: uint64(v.RenewedAt), Live: v.Live, ShuttingDown: v.ShuttingDown,
-		Tag: pb.ServerTag(v.Tag), RegisteredMs: int64(v.Registered), Owner: v.Owner, Revision: uint64(v.Revision),
+		TtlMs: int64(v.TTL), RenewTimeMs: int64(v.Renewed), RenewRevision: uint64(v.RenewedAt), Live: v.Live, ShuttingDown: v.ShuttingDown,
+		Tag: pb.ServerTag(v.Tag), RegisterTimeMs: int64(v.Registered), Owner: v.Owner, ModRevision: uint64(v.Revision),
 	}
 }
 
@@ -183,16 +183,16 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 	}
 	return &catalog.Server{
 		ID: catalog.ServerID(p.GetServerId()), Incarnation: catalog.ServerIncarnation(p.GetIncarnation()), DirectoryID: p.GetDirectoryId(),
-		Listeners: p.GetListeners(), Rack: p.GetRack(), TTL: catalog.Millis(p.GetTtlMs()), Renewed: catalog.Millis(p.GetRenewedMs()),
-		RenewedAt: catalog.Revision(p.GetRenewedAt()), Live: p.GetLive(), ShuttingDown: p.GetShuttingDown(), Tag: catalog.ServerTag(p.GetTag()),
-		Registered: catalog.Millis(p.GetRegisteredMs()), Owner: p.GetOwner(), Revision: catalog.Revision(p.GetRevision()),
+		Listeners: p.GetListeners(), Rack: p.GetRack(), TTL: catalog.Millis(p.GetTtlMs()), Renewed: catalog.Millis(p.GetRenewTimeMs()),
+		RenewedAt: catalog.Revision(p.GetRenewRevision()), Live: p.GetLive(), ShuttingDown: p.GetShuttingDown(), Tag: catalog.ServerTag(p.GetTag()),
+		Registered: catalog.Millis(p.GetRegisterTimeMs()), Owner: p.GetOwner(), Revision: catalog.Revision(p.GetModRevision()),
 	}, nil
 }
 
 // KeyValueToProto converts a row.
 func KeyValueToProto(v *catalog.KeyValue) *pb.KeyValue {
 	return &pb.KeyValue{
-		Key: v.Key, Value: v.Value, Version: v.Version, CreatedAt: uint64(v.CreatedAt), Revision: uint64(v.Revision), ModifiedMs: int64(v.Wall),
+		Key: v.Key, Value: v.Value, Version: v.Version, CreateRevision: uint64(v.CreatedAt), ModRevision: uint64(v.Revision), UpdateTimeMs: int64(v.Wall),
 		Session: uint64(v.Session),
 	}
 }
@@ -200,8 +200,8 @@ func KeyValueToProto(v *catalog.KeyValue) *pb.KeyValue {
 // KeyValueFromProto converts a row.
 func KeyValueFromProto(p *pb.KeyValue) *catalog.KeyValue {
 	return &catalog.KeyValue{
-		Key: p.GetKey(), Value: p.GetValue(), Version: p.GetVersion(), CreatedAt: catalog.Revision(p.GetCreatedAt()),
-		Revision: catalog.Revision(p.GetRevision()), Wall: catalog.Millis(p.GetModifiedMs()), Session: catalog.ClientID(p.GetSession()),
+		Key: p.GetKey(), Value: p.GetValue(), Version: p.GetVersion(), CreatedAt: catalog.Revision(p.GetCreateRevision()),
+		Revision: catalog.Revision(p.GetModRevision()), Wall: catalog.Millis(p.GetUpdateTimeMs()), Session: catalog.ClientID(p.GetSession()),
 	}
 }
 
@@ -228,7 +228,7 @@ func ObjectToProto(o catalog.Object, tables func(catalog.TableID) *catalog.Table
 	case *catalog.KeyValue:
 		return &pb.Object{Row: &pb.Object_KeyValue{KeyValue: KeyValueToProto(r)}}, nil
 	case *catalog.Counter:
-		return &pb.Object{Row: &pb.Object_Counter{Counter: &pb.Counter{Name: r.Name, Next: r.Next, Revision: uint64(r.Revision)}}}, nil
+		return &pb.Object{Row: &pb.Object_Counter{Counter: &pb.Counter{Name: r.Name, Next: r.Next, ModRevision: uint64(r.Revision)}}}, nil
 	case *catalog.DroppedObject:
 		return &pb.Object{Row: &pb.Object_Dropped{Dropped: droppedTo(r)}}, nil
 	case *catalog.Rebalance:
@@ -261,7 +261,7 @@ func ObjectFromProto(p *pb.Object) (catalog.Object, error) {
 		return KeyValueFromProto(r.KeyValue), nil
 	case *pb.Object_Counter:
 		c := r.Counter
-		return &catalog.Counter{Name: c.GetName(), Next: c.GetNext(), Revision: catalog.Revision(c.GetRevision())}, nil
+		return &catalog.Counter{Name: c.GetName(), Next: c.GetNext(), Revision: catalog.Revision(c.GetModRevision())}, nil
 	case *pb.Object_Dropped:
 		return pointer(droppedFrom(r.Dropped))
 	case *pb.Object_Rebalance:

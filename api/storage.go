@@ -16,11 +16,11 @@ func snapshotCommitTo(c catalog.SnapshotCommit) *pb.SnapshotCommit {
 }
 
 func bucketSnapshotFrom(p *pb.BucketSnapshot) catalog.BucketSnapshot {
-	return catalog.BucketSnapshot{ID: catalog.SnapshotID(p.GetSnapshotId()), Offset: catalog.LogOffset(p.GetLogOffset()), Place: p.GetPlace()}
+	return catalog.BucketSnapshot{ID: catalog.SnapshotID(p.GetSnapshotId()), Offset: catalog.LogOffset(p.GetLogOffset()), Place: p.GetLocation()}
 }
 
 func bucketSnapshotTo(s catalog.BucketSnapshot) *pb.BucketSnapshot {
-	return &pb.BucketSnapshot{SnapshotId: uint64(s.ID), LogOffset: int64(s.Offset), Place: s.Place}
+	return &pb.BucketSnapshot{SnapshotId: uint64(s.ID), LogOffset: int64(s.Offset), Location: s.Place}
 }
 
 // LakeOffsetsFromProto converts the offsets of one partition.

@@ -278,7 +278,7 @@ func (n *fakeNode) Get(_ context.Context, r *pb.GetRequest) (*pb.GetResponse, er
 	if !ok {
 		return nil, wireError(&catalog.Error{Code: catalog.ErrKeyNotExist, Message: "no such key"})
 	}
-	return &pb.GetResponse{Header: f.header(), Row: api.KeyValueToProto(v)}, nil
+	return &pb.GetResponse{Header: f.header(), KeyValue: api.KeyValueToProto(v)}, nil
 }
 
 func (n *fakeNode) GetLayout(_ context.Context, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
@@ -308,7 +308,7 @@ func (n *fakeNode) layout(r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error)
 		if p, ok := f.state.Partition(t.ID, name); ok {
 			out.Partitions = append(out.Partitions, api.PartitionToProto(t, p))
 		} else if n, ok := f.state.PastCount(t.ID, name); ok {
-			out.Past = append(out.Past, api.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
+			out.PastPartitions = append(out.PastPartitions, api.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
 		}
 	}
 	for s := range f.state.Servers() { // also servers that lead nothing, which is harmless
@@ -332,7 +332,7 @@ func (n *fakeNode) List(r *pb.ListRequest, s grpc.ServerStreamingServer[pb.ListR
 				return wireError(err)
 			}
 		}
-		if err := s.Send(&pb.ListResponse{Header: h, Rows: c}); err != nil {
+		if err := s.Send(&pb.ListResponse{Header: h, KeyValues: c}); err != nil {
 			return err
 		}
 	}

@@ -27,7 +27,7 @@ func (n *fakeWatch) Watch(r *pb.WatchRequest, s grpc.ServerStreamingServer[pb.Wa
 		return wireError(&api.RestoredError{Incarnation: inc})
 	}
 	if err := w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Hello{Hello: &pb.WatchHello{
-		Incarnation: api.IncarnationToProto(inc), Oldest: uint64(oldest), Current: uint64(st.Revision()),
+		Incarnation: api.IncarnationToProto(inc), OldestRevision: uint64(oldest), CurrentRevision: uint64(st.Revision()),
 	}}}); err != nil {
 		return err
 	}

@@ -408,7 +408,7 @@ func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
 	switch to := reply.(type) {
 	case *pb.GetResponse:
 		if from := o.GetGet(); from != nil {
-			to.Header, to.Row = h, from.GetRow()
+			to.Header, to.KeyValue = h, from.GetKeyValue()
 			return nil
 		}
 	case *pb.DatabaseResponse:
@@ -428,7 +428,7 @@ func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
 		}
 	case *pb.GetLayoutResponse:
 		if from := o.GetLayout(); from != nil {
-			to.Header, to.Table, to.Partitions, to.Servers, to.Past = h, from.GetTable(), from.GetPartitions(), from.GetServers(), from.GetPast()
+			to.Header, to.Table, to.Partitions, to.Servers, to.PastPartitions = h, from.GetTable(), from.GetPartitions(), from.GetServers(), from.GetPastPartitions()
 			return nil
 		}
 	}

@@ -233,9 +233,9 @@ func TestPool_ClusterReplacedBehindName(t *testing.T) {
 
 // An answer without a header is accepted, and an answer of another kind is refused.
 func TestFill_BrokenPeer(t *testing.T) {
-	row := &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Get{Get: &pb.GetResponse{Row: &pb.KeyValue{Key: "k"}}}}
+	row := &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Get{Get: &pb.GetResponse{KeyValue: &pb.KeyValue{Key: "k"}}}}
 	var out pb.GetResponse
-	if err := fill(&out, nil, row); err != nil || out.GetRow().GetKey() != "k" {
+	if err := fill(&out, nil, row); err != nil || out.GetKeyValue().GetKey() != "k" {
 		t.Errorf("%v, %v", &out, err)
 	}
 	for _, o := range []*pb.ReadOutcome{row, {}} {

@@ -157,13 +157,13 @@ func (c *Client) KeyValue(ctx context.Context, key string, opts ...ReadOption) (
 	if err != nil {
 		return nil, Meta{}, err
 	}
-	return api.KeyValueFromProto(res.GetRow()), metaOf(res.GetHeader()), nil
+	return api.KeyValueFromProto(res.GetKeyValue()), metaOf(res.GetHeader()), nil
 }
 
 // KeyValues reads the keys with a prefix in byte order, from one state.
 func (c *Client) KeyValues(ctx context.Context, prefix string, opts ...ReadOption) ([]*catalog.KeyValue, Meta, error) {
 	return listRows(ctx, c, pb.KV_List_FullMethodName, &pb.ListRequest{Consistency: consistency(opts), Prefix: prefix},
-		(*pb.ListResponse).GetRows, infallible(api.KeyValueFromProto))
+		(*pb.ListResponse).GetKeyValues, infallible(api.KeyValueFromProto))
 }
 
 // Servers reads the records of all tablet servers in id order, from one state. A server whose lease
@@ -205,7 +205,7 @@ func (c *Client) Layout(ctx context.Context, table string, names []string, opts 
 		}
 		out.Servers = append(out.Servers, s)
 	}
-	for _, p := range res.GetPast() {
+	for _, p := range res.GetPastPartitions() {
 		out.Past = append(out.Past, api.PastPartitionFromProto(p))
 	}
 	return out, metaOf(res.GetHeader()), nil

@@ -28,7 +28,7 @@ func (c *Client) LakeSnapshot(ctx context.Context, table string, opts ...ReadOpt
 	var out LakeSnapshot
 	for _, m := range pages {
 		out.Table, out.ID = catalog.TableID(m.GetTableId()), catalog.SnapshotID(m.GetSnapshotId())
-		out.Committed = catalog.Millis(m.GetCommittedMs())
+		out.Committed = catalog.Millis(m.GetCommitTimeMs())
 		for _, o := range m.GetOffsets() {
 			out.Offsets = append(out.Offsets, api.LakeOffsetsFromProto(o))
 		}

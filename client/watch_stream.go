@@ -107,7 +107,7 @@ func (a *assembly) greet(h *pb.WatchHello) error {
 		return &api.RestoredError{Incarnation: a.inc}
 	}
 	if !f.resume && !f.o.Snapshot { // the start of the watch is fixed now: it must not move when the stream breaks
-		f.inc, f.last, f.resume = a.inc, catalog.Revision(h.GetCurrent()), true
+		f.inc, f.last, f.resume = a.inc, catalog.Revision(h.GetCurrentRevision()), true
 		close(f.begun)
 	} else if f.resume {
 		f.inc = a.inc

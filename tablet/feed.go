@@ -104,7 +104,7 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 				Table: catalog.TableID(e.GetTableId()), Epoch: catalog.Epoch(e.GetLayoutEpoch()), Keyless: e.GetKeyless(),
 			})
 		}
-		for _, p := range m.GetPast() {
+		for _, p := range m.GetPastPartitions() {
 			step.Past = append(step.Past, api.PastPartitionFromProto(p))
 		}
 		for _, a := range m.GetActivations() {

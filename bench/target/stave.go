@@ -61,7 +61,7 @@ func (s *staveSession) PutBatched(ctx context.Context, key string, value []byte)
 
 func (s *staveSession) Get(ctx context.Context, key string) ([]byte, error) {
 	res, err := s.kv.Get(ctx, &pb.GetRequest{Key: key})
-	return res.GetRow().GetValue(), err
+	return res.GetKeyValue().GetValue(), err
 }
 
 func (s *staveSession) Prepare(ctx context.Context, keys []string, value []byte) error {

@@ -60,7 +60,7 @@ func (a *app) showPrincipal(name string, r *pb.PrincipalResponse) error {
 }
 
 // parseRight parses ROLE [DATABASE].
-func parseRight(args []string) (*pb.Right, error) {
+func parseRight(args []string) (*pb.Permission, error) {
 	role, ok := api.ParseRole(args[0])
 	everywhere := catalog.Role(role).Everywhere()
 	switch {
@@ -69,11 +69,11 @@ func parseRight(args []string) (*pb.Right, error) {
 	case len(args) == 1 && !everywhere:
 		return nil, usagef("role %s is one in a database: name it behind the role, or '*' with its quotes for all databases", args[0])
 	case len(args) == 1:
-		return &pb.Right{Role: role, Database: catalog.AllDatabases}, nil
+		return &pb.Permission{Role: role, Database: catalog.AllDatabases}, nil
 	case everywhere && args[1] != catalog.AllDatabases:
 		return nil, usagef("role %s is not one in a database: leave %s out", args[0], args[1])
 	}
-	return &pb.Right{Role: role, Database: args[1]}, nil
+	return &pb.Permission{Role: role, Database: args[1]}, nil
 }
 
 func (a *app) accessGrant() *cobra.Command {
@@ -90,7 +90,7 @@ you: from then on everybody else needs a right, and there is always an operator.
 		if err != nil {
 			return err
 		}
-		r, err := s.access.Grant(ctx, &pb.GrantRequest{Principal: args[0], Right: right})
+		r, err := s.access.Grant(ctx, &pb.GrantRequest{Principal: args[0], Permission: right})
 		if err != nil {
 			return err
 		}
@@ -123,7 +123,7 @@ a principal loses its tokens, and the last operator cannot be revoked.`,
 		case token != nil:
 			req.TokenId = *token
 		case len(args) > 1:
-			if req.Right, err = parseRight(args[1:]); err != nil {
+			if req.Permission, err = parseRight(args[1:]); err != nil {
 				return err
 			}
 		}
@@ -187,7 +187,7 @@ the cluster; over HTTP the token goes into the header 'Authorization: Bearer TOK
 		made := madeToken{Principal: args[0], ID: catalog.Token{Hash: hash}.ID(), Token: text}
 		for _, t := range r.GetPrincipal().GetTokens() {
 			if t.GetTokenId() == made.ID {
-				made.EndsMS = t.GetEndsMs()
+				made.EndsMS = t.GetExpireTimeMs()
 			}
 		}
 		if a.json() {

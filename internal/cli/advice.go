@@ -87,7 +87,7 @@ func leaderless(err error) error {
 func (s *connection) withoutMajority(ctx context.Context, err error, file string) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	r, serr := s.cluster.Status(ctx, &pb.StatusRequest{AskMembers: true})
+	r, serr := s.cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true})
 	if serr != nil {
 		return err
 	}

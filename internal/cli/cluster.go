@@ -36,7 +36,7 @@ does nothing, stands behind "next".`,
 		if a.consistency.given && read == nil {
 			read = linearizable()
 		}
-		return a.showStatus(s.cluster.Status(ctx, &pb.StatusRequest{Consistency: read, AskMembers: true}))
+		return a.showStatus(s.cluster.Status(ctx, &pb.StatusRequest{Consistency: read, QueryMembers: true}))
 	})
 }
 
@@ -210,7 +210,7 @@ func (a *app) clusterTransfer() *cobra.Command {
 			return err
 		}
 		// The answer came before the new leader was known. A linearizable read waits for it.
-		r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable(), AskMembers: true})
+		r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable(), QueryMembers: true})
 		if err == nil {
 			r.Changed = done.Changed
 		}

@@ -162,8 +162,8 @@ func (a *app) diagnose(ctx context.Context, id, addr string) (debugNode, error) 
 		}
 		n.Node = r.GetNodeId()
 		for _, f := range r.GetFiles() {
-			if f.GetMissing() != "" {
-				n.Missing = append(n.Missing, f.GetName()+": "+f.GetMissing())
+			if f.GetError() != "" {
+				n.Missing = append(n.Missing, f.GetName()+": "+f.GetError())
 				continue
 			}
 			n.Files, n.texts = append(n.Files, f.GetName()), append(n.texts, f.GetText())

@@ -65,7 +65,7 @@ func (a *app) kvPut() *cobra.Command {
 
 // showWritten prints a key after a put.
 func (a *app) showWritten(key string, value []byte, r *pb.Result) error {
-	v := api.KVJSON(&pb.KeyValue{Key: key, Value: value, Version: r.GetVersion(), Revision: r.GetRevision()})
+	v := api.KVJSON(&pb.KeyValue{Key: key, Value: value, Version: r.GetVersion(), ModRevision: r.GetRevision()})
 	g := newGrid("KEY", "VERSION", "REVISION")
 	g.add(v.Key, v.Version, v.Revision)
 	return a.show(writtenKV{KV: v}, g)
@@ -93,9 +93,9 @@ func (a *app) kvGet() *cobra.Command {
 			return err
 		}
 		if raw {
-			return a.print(string(r.GetRow().GetValue()))
+			return a.print(string(r.GetKeyValue().GetValue()))
 		}
-		row := api.KVJSON(r.GetRow())
+		row := api.KVJSON(r.GetKeyValue())
 		return a.showKVs(row, false, row)
 	})
 	c.Flags().BoolVar(&raw, "raw", false, "print the bytes of the value and nothing else")
@@ -127,7 +127,7 @@ func (a *app) kvList() *cobra.Command {
 		if r.KeysOnly {
 			convert = api.KeyJSON
 		}
-		list, err := rows(ctx, s, pb.KV_List_FullMethodName, &r, (*pb.ListResponse).GetRows, convert)
+		list, err := rows(ctx, s, pb.KV_List_FullMethodName, &r, (*pb.ListResponse).GetKeyValues, convert)
 		if err != nil {
 			return err
 		}

@@ -36,7 +36,7 @@ and the commands that bring the cluster back. It asks one node, which asks the o
 changes nothing. Name a node that is left with --endpoints.`,
 		Example: "  stave recover plan --endpoints 10.0.0.3:7401",
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		r, err := s.cluster.Status(ctx, &pb.StatusRequest{AskMembers: true})
+		r, err := s.cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true})
 		if err != nil {
 			return err
 		}

@@ -105,7 +105,7 @@ func (s *connection) route(ctx context.Context, req *pb.RouteRequest) (*routeAns
 		out.Leader = &routeLeader{ServerID: v.GetServerId(), Listeners: v.GetListeners(), LeaderEpoch: v.GetLeaderEpoch()}
 	}
 	if e := r.GetExplanation(); e != nil {
-		out.Explain = &routeReason{Format: e.GetFormat(), KeyColumns: e.GetKeyColumns(), Key: e.GetKey(), Function: e.GetFunction(), Hash: e.GetHash(), Why: e.GetWhy()}
+		out.Explain = &routeReason{Format: e.GetFormat(), KeyColumns: e.GetKeyColumns(), Key: e.GetKey(), Function: e.GetFunction(), Hash: e.GetHash(), Why: e.GetBucketCountSource()}
 	}
 	return out, nil
 }

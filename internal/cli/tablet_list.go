@@ -113,7 +113,7 @@ func countServers(rows []*pb.Object) []tabletServer {
 		count(row.GetTable().GetAssignment())
 		count(row.GetPartition().GetAssignment())
 		if c := row.GetCluster(); c != nil {
-			lease = c.GetLeaseMs()
+			lease = c.GetLeaseClockMs()
 		}
 		if v := row.GetServer(); v != nil {
 			servers = append(servers, v)
@@ -121,7 +121,7 @@ func countServers(rows []*pb.Object) []tabletServer {
 	}
 	out := []tabletServer{}
 	for _, v := range servers {
-		led, held, age := leaders[v.GetServerId()], replicas[v.GetServerId()], lease-v.GetRenewedMs()
+		led, held, age := leaders[v.GetServerId()], replicas[v.GetServerId()], lease-v.GetRenewTimeMs()
 		out = append(out, tabletServer{Server: api.ServerJSON(v), Leaders: &led, Replicas: &held, LeaseAgeMS: &age})
 	}
 	return out

@@ -77,6 +77,6 @@ replica that recovers from a snapshot that is not there, or lacks data, loses da
 	bucketFlag(c, &bucket)
 	optional(c.Flags(), c.Flags().Uint64Var, &id, "id", 0, "id of the snapshot, above those that are there")
 	c.Flags().Int64Var(&x.LogOffset, "log-offset", 0, "log offset up to which it has the bucket, exclusive")
-	c.Flags().StringVar(&x.Place, "place", "", "where it is")
+	c.Flags().StringVar(&x.Location, "place", "", "where it is")
 	return c
 }

@@ -174,8 +174,8 @@ func eventLine(e *pb.EventBatch) string {
 		parts = append(parts, changeText(c))
 	}
 	when := ""
-	if e.GetWallMs() > 0 {
-		when = " " + time.UnixMilli(e.GetWallMs()).UTC().Format(time.RFC3339)
+	if e.GetCommitTimeMs() > 0 {
+		when = " " + time.UnixMilli(e.GetCommitTimeMs()).UTC().Format(time.RFC3339)
 	}
 	return oneLine(fmt.Sprintf("%d%s %s: %s", e.GetRevision(), when, e.GetCommand(), strings.Join(parts, "; ")))
 }

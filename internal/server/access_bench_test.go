@@ -46,15 +46,15 @@ func BenchmarkCommands_Rights(b *testing.B) {
 	b.Run("open", func(b *testing.B) { benchCommands(b, bob) })
 	access := pb.NewAccessClient(dial("ann"))
 	for _, g := range []*pb.GrantRequest{
-		{Principal: "ann", Right: &pb.Right{Role: pb.Role_ROLE_OPERATOR, Database: catalog.AllDatabases}},
-		{Principal: "bob", Right: &pb.Right{Role: pb.Role_ROLE_WRITER, Database: catalog.AllDatabases}},
+		{Principal: "ann", Permission: &pb.Permission{Role: pb.Role_ROLE_OPERATOR, Database: catalog.AllDatabases}},
+		{Principal: "bob", Permission: &pb.Permission{Role: pb.Role_ROLE_WRITER, Database: catalog.AllDatabases}},
 	} {
 		if _, err := access.Grant(b.Context(), g); err != nil {
 			b.Fatal(err)
 		}
 	}
 	for i := range 1000 {
-		if _, err := access.Grant(b.Context(), &pb.GrantRequest{Principal: fmt.Sprintf("p%d", i), Right: &pb.Right{Role: pb.Role_ROLE_READER, Database: "shop"}}); err != nil {
+		if _, err := access.Grant(b.Context(), &pb.GrantRequest{Principal: fmt.Sprintf("p%d", i), Permission: &pb.Permission{Role: pb.Role_ROLE_READER, Database: "shop"}}); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -120,7 +120,7 @@ func TestAccess(t *testing.T) {
 		refusedAs(t, func() error { _, err := bob.kv.Get(s.ctx(), &pb.GetRequest{Key: "k"}); return err }(), catalog.ErrAuthorization)
 		s.ok(s.at(n, "n1").createDatabase("by-node"), ann.createDatabase("lake"))
 		rows := all(t, must(bob.access.ListPrincipals(s.ctx(), &pb.ListPrincipalsRequest{}))(t), nil)[0].GetPrincipals()
-		if len(rows) != 1 || rows[0].GetName() != "bob" || len(rows[0].GetRights()) != 2 {
+		if len(rows) != 1 || rows[0].GetName() != "bob" || len(rows[0].GetPermissions()) != 2 {
 			t.Errorf("bob sees the principals %v", rows)
 		}
 	})
@@ -337,7 +337,7 @@ func TestAccess_RestartedConditions(t *testing.T) {
 		time.Sleep(time.Second) // it has met the others
 		for name, may := range map[string]bool{"bob": false, nodes[1].srv.id: true} {
 			p := s.at(restarted, name)
-			status := must(p.cluster.Status(s.ctx(), &pb.StatusRequest{AskMembers: true}))(t).String()
+			status := must(p.cluster.Status(s.ctx(), &pb.StatusRequest{QueryMembers: true}))(t).String()
 			activity := must(p.cluster.Activity(s.ctx(), &pb.ActivityRequest{}))(t).String()
 			if strings.Contains(status, "shop.secret") != may || strings.Contains(activity, "shop.secret") != may {
 				t.Errorf("%s sees %s and %s", name, status, activity)
@@ -395,7 +395,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newServed(t, nil)
 		access := pb.NewAccessClient(n.conn)
-		grant := &pb.GrantRequest{Principal: "ann", Right: &pb.Right{Role: pb.Role_ROLE_OPERATOR, Database: "*"}}
+		grant := &pb.GrantRequest{Principal: "ann", Permission: &pb.Permission{Role: pb.Role_ROLE_OPERATOR, Database: "*"}}
 		_, err := access.Grant(n.ctx(), grant)
 		refusedAs(t, err, catalog.ErrSecurityDisabled)
 		c := must(n.cluster.Commands(n.ctx()))(t)

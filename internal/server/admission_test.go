@@ -111,7 +111,7 @@ func (h *hostile) request(method string, m proto.Message) {
 func TestAdmission_LimitsMemory(t *testing.T) {
 	filler := make([]byte, 500_000)
 	unknownField := append([]byte{0xfa, 0x07, 0xa0, 0xc2, 0x1e}, filler...) // field 127
-	forever := must(proto.Marshal(&pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, AtLeast: 1 << 60}}))(t)
+	forever := must(proto.Marshal(&pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60}}))(t)
 	for name, tt := range map[string]struct {
 		calls  int
 		attack func(*hostile)

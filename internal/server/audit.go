@@ -76,7 +76,7 @@ func subjects(req any) (out []slog.Attr) {
 	if r, ok := req.(interface{ GetPrincipal() string }); ok {
 		add("subject", r.GetPrincipal())
 	}
-	if r, ok := req.(interface{ GetRight() *pb.Right }); ok && r.GetRight() != nil {
+	if r, ok := req.(interface{ GetRight() *pb.Permission }); ok && r.GetRight() != nil {
 		add("right", catalog.Right{Role: catalog.Role(r.GetRight().GetRole()), Database: r.GetRight().GetDatabase()}.String())
 	}
 	if r, ok := req.(interface{ GetTokenId() string }); ok {

@@ -42,7 +42,7 @@ func (s *Server) checkRate(st *catalog.State, c *caller, req any) error {
 	if s.cfg.MaxRequests == 0 || needs[reflect.TypeOf(req)].role == nobody {
 		return nil
 	}
-	if r, ok := req.(*pb.StatusRequest); ok && !r.GetAskMembers() { // clients check with it whether a node answers
+	if r, ok := req.(*pb.StatusRequest); ok && !r.GetQueryMembers() { // clients check with it whether a node answers
 		return nil
 	}
 	if _, err := s.rights(st, c); err != nil {

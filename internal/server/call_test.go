@@ -64,7 +64,7 @@ func unreadStreams(t *testing.T, conn *grpc.ClientConn, from uint64) map[string]
 	t.Helper()
 	ctx := t.Context()
 	return map[string]func() (int, error){
-		"list": keysOf(must(pb.NewKVClient(conn).List(ctx, &pb.ListRequest{}))(t), func(m *pb.ListResponse) int { return len(m.GetRows()) }),
+		"list": keysOf(must(pb.NewKVClient(conn).List(ctx, &pb.ListRequest{}))(t), func(m *pb.ListResponse) int { return len(m.GetKeyValues()) }),
 		"export": keysOf(must(pb.NewCatalogClient(conn).Export(ctx, &pb.ExportRequest{}))(t), func(m *pb.ExportResponse) (n int) {
 			for _, r := range m.GetRows() {
 				if r.GetKeyValue() != nil {

@@ -20,14 +20,14 @@ import (
 func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusResponse, error) {
 	want := r.GetConsistency()
 	if want.GetLevel() == pb.ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED {
-		want = &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE, AtLeast: want.GetAtLeast(), Incarnation: want.GetIncarnation(), MaxAgeMs: want.GetMaxAgeMs()}
+		want = &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE, MinRevision: want.GetMinRevision(), Incarnation: want.GetIncarnation(), MaxAgeMs: want.GetMaxAgeMs()}
 	}
 	v, err := s.statusView(ctx, want)
 	if err != nil {
 		return nil, err
 	}
 	out := s.clusterStatus(v)
-	if r.GetAskMembers() { // clients probe without it, and must not scan all databases
+	if r.GetQueryMembers() { // clients probe without it, and must not scan all databases
 		out.DatabaseUsage = databaseUsage(ctx, v.State)
 		s.askMembers(ctx, out)
 	}
@@ -71,7 +71,7 @@ func (s *Server) statusView(ctx context.Context, want *pb.Consistency) (view, er
 func (s *Server) askMembers(ctx context.Context, out *pb.StatusResponse) {
 	var activity map[string]raftnode.Activity
 	var both sync.WaitGroup // in parallel, since each may take a second
-	both.Go(func() { out.Next = s.node.NextChanges(ctx) })
+	both.Go(func() { out.PlannedActions = s.node.NextChanges(ctx) })
 	both.Go(func() { activity = s.node.QueryActivity(ctx) })
 	answers := s.node.QueryMembers(ctx)
 	both.Wait()
@@ -237,7 +237,7 @@ func (s *service) Activity(ctx context.Context, _ *pb.ActivityRequest) (*pb.Acti
 }
 
 func fillActivity(row *pb.MemberActivity, a raftnode.Activity) {
-	row.Reachable, row.EndMs, row.DiskFree, row.DiskSize = true, int64(a.End), a.DiskFree, a.DiskSize
+	row.Reachable, row.EndTimeMs, row.DiskFree, row.DiskSize = true, int64(a.End), a.DiskFree, a.DiskSize
 	for _, i := range a.Intervals {
 		row.Writes, row.Reads, row.Elections = append(row.Writes, i.Writes), append(row.Reads, i.Reads), append(row.Elections, i.Elections)
 	}

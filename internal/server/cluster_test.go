@@ -28,7 +28,7 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 			}
 			for _, level := range []*pb.Consistency{
 				nil,
-				{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, AtLeast: r.GetHeader().GetRevision(), Incarnation: r.GetHeader().GetIncarnation()},
+				{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: r.GetHeader().GetRevision(), Incarnation: r.GetHeader().GetIncarnation()},
 			} {
 				must(leader.catalog.GetDatabase(leader.ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.id, Consistency: level}))(t)
 			}
@@ -130,7 +130,7 @@ func TestCluster_Refusals(t *testing.T) {
 				return err
 			}},
 			{"future revision", catalog.ErrUnavailable, func() error {
-				level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, AtLeast: 1 << 40}
+				level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 40}
 				_, err := s.kv.Get(t.Context(), &pb.GetRequest{Key: "k", Consistency: level})
 				return err
 			}},
@@ -149,7 +149,7 @@ func TestCluster_Refusals(t *testing.T) {
 func TestRead_TellsBeforeTheDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newServed(t, nil)
-		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, AtLeast: 1 << 40}
+		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 40}
 		_, err := s.kv.Get(timeout(t, 5*time.Second), &pb.GetRequest{Key: "k", Consistency: level})
 		refusedAs(t, err, catalog.ErrUnavailable)
 		if !strings.Contains(err.Error(), "revision 1099511627776 has not been applied yet (this node is at revision ") {
@@ -162,7 +162,7 @@ func TestRead_TellsBeforeTheDeadline(t *testing.T) {
 func TestRead_RefusesBeforeItWaits(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newServed(t, nil)
-		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, AtLeast: 1 << 40}
+		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 40}
 		for name, call := range map[string]func() error{
 			"key": func() error {
 				_, err := s.kv.Get(s.ctx(), &pb.GetRequest{Consistency: level})

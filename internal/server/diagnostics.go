@@ -32,7 +32,7 @@ func (s *service) Diagnostics(ctx context.Context, _ *pb.DiagnosticsRequest) (*p
 		var text strings.Builder
 		file := &pb.DiagnosticFile{Name: part.name}
 		if err := part.write(ctx, &text); err != nil {
-			file.Missing = strings.ToValidUTF8(err.Error(), "\ufffd")
+			file.Error = strings.ToValidUTF8(err.Error(), "\ufffd")
 		} else {
 			file.Text = strings.ToValidUTF8(text.String(), "\ufffd")
 		}
@@ -43,7 +43,7 @@ func (s *service) Diagnostics(ctx context.Context, _ *pb.DiagnosticsRequest) (*p
 
 // writeStatus writes the output of 'stave cluster status -o json' for this node.
 func (s *service) writeStatus(ctx context.Context, w io.Writer) error {
-	st, err := s.Status(ctx, &pb.StatusRequest{AskMembers: true})
+	st, err := s.Status(ctx, &pb.StatusRequest{QueryMembers: true})
 	if err != nil {
 		return err
 	}

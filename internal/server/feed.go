@@ -63,8 +63,8 @@ func (f *feeder) begin(ctx context.Context, r *pb.FeedRequest) error {
 	if r.FromRevision != nil {
 		f.sent = catalog.Revision(r.GetFromRevision())
 		o := watch.Options{From: catalog.Revision(r.GetFromRevision()), Incarnation: catalog.Some(v.Incarnation())}
-		if r.History != nil {
-			o.Incarnation = catalog.Some(api.IncarnationFromProto(r.History))
+		if r.ClusterIncarnation != nil {
+			o.Incarnation = catalog.Some(api.IncarnationFromProto(r.ClusterIncarnation))
 		}
 		if err := f.subscribe(o); !errors.Is(err, catalog.ErrCompacted) {
 			return err
@@ -205,14 +205,14 @@ func (f *feeder) sendPart(st *catalog.State, step feed.Step, more bool) error {
 	for len(step.Activations) > feedChunk || len(step.Past) > pastChunk {
 		n, past := min(len(step.Activations), feedChunk), min(len(step.Past), pastChunk)
 		msg.Activations, step.Activations = activations(step.Activations[:n]), step.Activations[n:]
-		msg.Past, step.Past = pastPartitions(step.Past[:past]), step.Past[past:]
+		msg.PastPartitions, step.Past = pastPartitions(step.Past[:past]), step.Past[past:]
 		msg.More = true
 		if err := f.send(msg); err != nil {
 			return err
 		}
 		msg = &pb.FeedResponse{Header: msg.Header, Revision: msg.Revision}
 	}
-	msg.Activations, msg.Past, msg.More = activations(step.Activations), pastPartitions(step.Past), more
+	msg.Activations, msg.PastPartitions, msg.More = activations(step.Activations), pastPartitions(step.Past), more
 	return f.send(msg)
 }
 

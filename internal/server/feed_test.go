@@ -76,7 +76,7 @@ func TestFeed(t *testing.T) {
 		if m = nextStep(t, stream); len(m.GetDeletions()) != 1 || m.GetDeletions()[0].PartitionId == nil {
 			t.Fatalf("drop: %v", m)
 		}
-		again, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc, FromRevision: &resume, History: m.GetHeader().GetIncarnation()})
+		again, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc, FromRevision: &resume, ClusterIncarnation: m.GetHeader().GetIncarnation()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -159,10 +159,10 @@ func TestFeed_PastPartitions(t *testing.T) {
 			t.Helper()
 			for len(counts) < n {
 				m, err := stream.Recv()
-				if err != nil || len(m.GetPast()) > pastChunk {
-					t.Fatalf("%d past partitions in a message, %v", len(m.GetPast()), err)
+				if err != nil || len(m.GetPastPartitions()) > pastChunk {
+					t.Fatalf("%d past partitions in a message, %v", len(m.GetPastPartitions()), err)
 				}
-				for _, p := range m.GetPast() {
+				for _, p := range m.GetPastPartitions() {
 					counts[p.GetName()] = p.GetBucketCount()
 				}
 			}
@@ -176,8 +176,8 @@ func TestFeed_PastPartitions(t *testing.T) {
 			t.Errorf("the first has %d buckets and %s %d, want 1 and 3", counts[day(0)], last, counts[last])
 		}
 		l, err := s.catalog.GetLayout(ctx, &pb.GetLayoutRequest{Table: "d.t", Names: []string{last, "never", catalog.HistoricalPartition}})
-		if err != nil || len(l.GetPast()) != 1 || l.GetPast()[0].GetName() != last || l.GetPast()[0].GetBucketCount() != 3 || len(l.GetPartitions()) != 1 {
-			t.Errorf("layout with past partitions %v, %v", l.GetPast(), err)
+		if err != nil || len(l.GetPastPartitions()) != 1 || l.GetPastPartitions()[0].GetName() != last || l.GetPastPartitions()[0].GetBucketCount() != 3 || len(l.GetPartitions()) != 1 {
+			t.Errorf("layout with past partitions %v, %v", l.GetPastPartitions(), err)
 		}
 	})
 }

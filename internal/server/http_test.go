@@ -123,7 +123,7 @@ func TestHTTP(t *testing.T) {
 		{"PUT", "/v1/kv/greeting", `{"text":"a"}{"text":"b"}`, 400, `more than one JSON document`},
 		{"DELETE", "/v1/kv/greeting", `{"expected_version":"7"}`, 400, `takes no body`},
 		{"GET", "/v1/databases/shop?consistency.level=CONSISTENCY_LEVEL_STALE", "", 200, `"name":"shop"`},
-		{"GET", "/v1/databases/shop?consistency.atLeast=1&consistency.level=CONSISTENCY_LEVEL_AT_LEAST", "", 200, `"name":"shop"`},
+		{"GET", "/v1/databases/shop?consistency.minRevision=1&consistency.level=CONSISTENCY_LEVEL_AT_LEAST", "", 200, `"name":"shop"`},
 		{"GET", "/v1/tables/shop.x", "", 404, `{"error":{"code":"TABLE_NOT_EXIST"`},
 		{"PUT", "/v1/kv/a%2Fb/c", `{"value":"djE="}`, 200, `"version":"1"`},
 		{"GET", "/v1/kv/a/b/c", "", 200, `"value":"djE="`},
@@ -240,8 +240,8 @@ func TestHTTP_Lists(t *testing.T) {
 		{"/v1/tables?", "", "2", "tables", "path", "[a.a a.b] [a.c]"},
 		{"/v1/tables?database=a&", "", "2", "tables", "path", "[a.a a.b] [a.c]"},
 		{"/v1/servers?", "", "2", "servers", "server_id", "[9 10] [11]"},
-		{"/v1/kv?keys_only=true&", "", "2", "rows", "key", "[a b] [c d]"},
-		{"/v1/kv?", "", "0", "rows", "key", "[a b c] [d]"}, // a page also ends at its maximum size
+		{"/v1/kv?keys_only=true&", "", "2", "key_values", "key", "[a b] [c d]"},
+		{"/v1/kv?", "", "0", "key_values", "key", "[a b c] [d]"}, // a page also ends at its maximum size
 		{"/v1/tables/a.a/partitions?", "1997", "2", "partitions", "name", fmt.Sprint(names[1997:1999], names[1999:])},
 		{"/v1/tables/a.a/snapshots?", "1997", "2", "partitions", "partition", fmt.Sprint(names[1997:1999], names[1999:])},
 	} {

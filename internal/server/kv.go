@@ -29,7 +29,7 @@ func getKey(v view, r *pb.GetRequest) (*pb.GetResponse, error) {
 	if !ok {
 		return nil, refuse(catalog.ErrKeyNotExist, "key %q does not exist", r.GetKey())
 	}
-	return &pb.GetResponse{Header: v.header, Row: keyValue(row, r.GetText())}, nil
+	return &pb.GetResponse{Header: v.header, KeyValue: keyValue(row, r.GetText())}, nil
 }
 
 // List implements pb.KVServer.
@@ -39,7 +39,7 @@ func (s *service) List(r *pb.ListRequest, out grpc.ServerStreamingServer[pb.List
 		return err
 	}
 	list := chunks[*pb.KeyValue]{limit: r.GetLimit(), send: func(rows []*pb.KeyValue, next string) error {
-		return out.Send(&pb.ListResponse{Header: v.header, Rows: rows, Next: next})
+		return out.Send(&pb.ListResponse{Header: v.header, KeyValues: rows, Next: next})
 	}}
 	prefix := r.GetPrefix()
 	for row := range v.KeyValues(max(prefix, r.GetFrom())) {

@@ -60,7 +60,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 			continue
 		}
 		if n, kept := v.PastCount(t.ID, name); kept {
-			out.Past = append(out.Past, api.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
+			out.PastPartitions = append(out.PastPartitions, api.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(leaders)) {

@@ -106,7 +106,7 @@ func TestCatalog_Lists(t *testing.T) {
 		for _, k := range []string{"a/1", "a/2", "b/1"} {
 			must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: k, Value: []byte(k)}))(t)
 		}
-		rows := all(t, must(s.kv.List(s.ctx(), &pb.ListRequest{Prefix: "a/", KeysOnly: true}))(t), nil)[0].GetRows()
+		rows := all(t, must(s.kv.List(s.ctx(), &pb.ListRequest{Prefix: "a/", KeysOnly: true}))(t), nil)[0].GetKeyValues()
 		if len(rows) != 2 || rows[0].GetKey() != "a/1" || len(rows[0].GetValue()) != 0 {
 			t.Errorf("keys: %v", rows)
 		}

@@ -127,7 +127,7 @@ func (r *readStream) refuse(batch []queuedRead, err error) error {
 // outcomeSize returns the approximate size of an outcome in bytes.
 func outcomeSize(o *pb.ReadOutcome) int {
 	if get, ok := o.GetOutcome().(*pb.ReadOutcome_Get); ok {
-		return len(get.Get.GetRow().GetKey()) + len(get.Get.GetRow().GetValue()) + readOverheads
+		return len(get.Get.GetKeyValue().GetKey()) + len(get.Get.GetKeyValue().GetValue()) + readOverheads
 	}
 	return proto.Size(o)
 }

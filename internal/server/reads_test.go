@@ -66,7 +66,7 @@ func TestReads_Outcomes(t *testing.T) {
 					t.Fatal(err)
 				}
 				got, headers := readOutcomes(t, stream, len(reads))
-				if v := string(got[0].GetGet().GetRow().GetValue()); v != value {
+				if v := string(got[0].GetGet().GetKeyValue().GetValue()); v != value {
 					t.Errorf("node %d read %q after %q was written", i, v, value)
 				}
 				if d, p := got[1].GetDatabase().GetDatabase().GetName(), got[3].GetPartition().GetPartition().GetName(); d != "shop" || p != "a" {
@@ -114,7 +114,7 @@ func TestReads_LargeAnswers(t *testing.T) {
 		}
 		got, headers := readOutcomes(t, stream, n)
 		for i, o := range got {
-			row := o.GetGet().GetRow()
+			row := o.GetGet().GetKeyValue()
 			if row.GetKey() != fmt.Sprintf("k%02d", i) || len(row.GetValue()) != size || headers[i].GetRevision() != headers[0].GetRevision() {
 				t.Errorf("outcome %d: key %s with %d bytes at %d", i, row.GetKey(), len(row.GetValue()), headers[i].GetRevision())
 			}

@@ -203,7 +203,7 @@ func (r *rowRouter) explain(p *catalog.Partition, row []routing.Value) (*pb.Rout
 		return nil, err
 	}
 	e, err := l.Explain(row)
-	return &pb.RouteExplanation{KeyColumns: e.KeyColumns, Key: e.Key, Format: e.Format, Function: e.Function, Hash: e.Hash, Why: e.Why}, err
+	return &pb.RouteExplanation{KeyColumns: e.KeyColumns, Key: e.Key, Format: e.Format, Function: e.Function, Hash: e.Hash, BucketCountSource: e.Why}, err
 }
 
 // creatable returns why a partition cannot be created, if its name is the reason. Such a partition

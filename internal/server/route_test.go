@@ -47,7 +47,7 @@ func TestCatalog_Route(t *testing.T) {
 		for _, o := range must(s.catalog.Route(s.ctx(), r))(t).GetOutcomes() {
 			v, e := o.GetRoute(), o.GetRoute().GetExplanation()
 			if v != nil && (v.GetLeader().GetServerId() != 1 || v.GetLeader().GetListeners()[0] != "t1:9123" || v.GetLayoutEpoch() != 1 || v.PartitionId == nil ||
-				v.GetBucket() != max(e.GetHash(), -e.GetHash())%v.GetBucketCount() || !strings.Contains(e.GetWhy(), v.GetPartition())) {
+				v.GetBucket() != max(e.GetHash(), -e.GetHash())%v.GetBucketCount() || !strings.Contains(e.GetBucketCountSource(), v.GetPartition())) {
 				t.Errorf("%v", v)
 			}
 		}

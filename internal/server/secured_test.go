@@ -195,19 +195,19 @@ func (s *secured) ctx() context.Context { return timeout(s.t, 20*time.Second) }
 // grant grants a right, given as "NAME ROLE [DATABASE]".
 func (p *principal) grant(text string) error {
 	name, r := parseRight(text)
-	_, err := p.access.Grant(p.ctx(), &pb.GrantRequest{Principal: name, Right: r})
+	_, err := p.access.Grant(p.ctx(), &pb.GrantRequest{Principal: name, Permission: r})
 	return err
 }
 
 func (p *principal) revoke(text string) error {
 	name, r := parseRight(text)
-	_, err := p.access.Revoke(p.ctx(), &pb.RevokeRequest{Principal: name, Right: r})
+	_, err := p.access.Revoke(p.ctx(), &pb.RevokeRequest{Principal: name, Permission: r})
 	return err
 }
 
-func parseRight(text string) (string, *pb.Right) {
+func parseRight(text string) (string, *pb.Permission) {
 	f := append(strings.Fields(text), catalog.AllDatabases)
-	return f[0], &pb.Right{Role: pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(f[1])]), Database: f[2]}
+	return f[0], &pb.Permission{Role: pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(f[1])]), Database: f[2]}
 }
 
 func (s *secured) ok(errs ...error) {

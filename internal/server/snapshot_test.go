@@ -90,8 +90,8 @@ func compactedAndSnapshot(t *testing.T, n *served, old *pb.ResponseHeader) {
 	}
 	oldest := uint64(c.Oldest)
 	_, hello := n.open(&pb.WatchRequest{FromRevision: &oldest})
-	if hello.GetOldest() != oldest {
-		t.Errorf("hello says %d is the oldest start, the error %d", hello.GetOldest(), oldest)
+	if hello.GetOldestRevision() != oldest {
+		t.Errorf("hello says %d is the oldest start, the error %d", hello.GetOldestRevision(), oldest)
 	}
 	w, _ := n.open(&pb.WatchRequest{FromRevision: &from, Snapshot: true})
 	rows := 0

@@ -75,7 +75,7 @@ func (s *service) GetLakeSnapshot(r *pb.GetLakeSnapshotRequest, out grpc.ServerS
 	}
 	list := chunks[*pb.LakeOffsets]{limit: r.GetLimit(), send: func(rows []*pb.LakeOffsets, next string) error {
 		return out.Send(&pb.GetLakeSnapshotResponse{
-			Header: v.header, TableId: uint64(t.ID), SnapshotId: uint64(newest.ID), CommittedMs: int64(newest.Committed), Offsets: rows, Next: next,
+			Header: v.header, TableId: uint64(t.ID), SnapshotId: uint64(newest.ID), CommitTimeMs: int64(newest.Committed), Offsets: rows, Next: next,
 		})
 	}}
 	for row := range v.StoredOf(t.ID) {

@@ -23,7 +23,7 @@ func TestStorage_OwnCounts(t *testing.T) {
 		for _, bucket := range []int32{3, 4} {
 			commit.Snapshots = append(commit.Snapshots, &pb.SnapshotCommit{
 				Bucket:   &pb.BucketRef{TableId: p2.GetTableId(), PartitionId: &p2.PartitionId, Bucket: bucket},
-				Snapshot: &pb.BucketSnapshot{SnapshotId: 7, LogOffset: 70, Place: "seven"},
+				Snapshot: &pb.BucketSnapshot{SnapshotId: 7, LogOffset: 70, Location: "seven"},
 			})
 		}
 		codes := must(storage.CommitSnapshots(s.ctx(), commit))(t).GetResult().GetBucketCodes()
@@ -35,7 +35,7 @@ func TestStorage_OwnCounts(t *testing.T) {
 		if len(list) != 2 || len(list[0].GetBuckets()) != 2 || len(list[1].GetBuckets()) != 4 || list[1].GetPartition() != "p2" {
 			t.Fatalf("snapshots: %v", list)
 		}
-		if x := list[1].GetBuckets()[3].GetSnapshots(); len(x) != 1 || x[0].GetPlace() != "seven" || x[0].GetLogOffset() != 70 {
+		if x := list[1].GetBuckets()[3].GetSnapshots(); len(x) != 1 || x[0].GetLocation() != "seven" || x[0].GetLogOffset() != 70 {
 			t.Errorf("bucket 3 of p2: %v", x)
 		}
 

@@ -23,7 +23,7 @@ func TestUsage_OnlyOfReadableDatabases(t *testing.T) {
 		sizes.WithLabelValues("secret")
 		srv := s.serve(Config{Node: s.nodes[0].node, Gatherer: registry}).srv
 		for name, want := range map[string]int{"ann": 2, "bob": 1, "eve": 0} {
-			status := must(pb.NewClusterClient(s.conn(s.nodes[0], name)).Status(s.ctx(), &pb.StatusRequest{AskMembers: true}))(t)
+			status := must(pb.NewClusterClient(s.conn(s.nodes[0], name)).Status(s.ctx(), &pb.StatusRequest{QueryMembers: true}))(t)
 			if len(status.GetDatabaseUsage()) != want || status.GetUsage().GetUsedBytes() == 0 {
 				t.Errorf("%s sees %v of %v", name, status.GetDatabaseUsage(), status.GetUsage())
 			}

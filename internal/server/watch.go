@@ -49,7 +49,7 @@ type watcher struct {
 func (w *watcher) begin(ctx context.Context, r *pb.WatchRequest) error {
 	if r.FromRevision != nil {
 		// A node that has just started may have no state, and not know its incarnation.
-		if _, err := w.s.readForStream(ctx, &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, AtLeast: 1}); err != nil {
+		if _, err := w.s.readForStream(ctx, &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1}); err != nil {
 			return err
 		}
 		o := watch.Options{From: catalog.Revision(r.GetFromRevision())}
@@ -141,7 +141,7 @@ func (w *watcher) hello() error {
 		inc = w.s.node.State().Incarnation()
 	}
 	return w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Hello{Hello: &pb.WatchHello{
-		Incarnation: api.IncarnationToProto(inc), Oldest: uint64(lowestStart(h.Oldest)), Current: uint64(h.Current),
+		Incarnation: api.IncarnationToProto(inc), OldestRevision: uint64(lowestStart(h.Oldest)), CurrentRevision: uint64(h.Current),
 	}}})
 }
 

@@ -57,7 +57,7 @@ const (
 func attacks() []attack {
 	var none catalog.Right
 	reader, writer, tablet := everywhere(catalog.Reader), everywhere(catalog.Writer), everywhere(catalog.Tablet)
-	waiting := &pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, AtLeast: 1 << 60}}
+	waiting := &pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60}}
 	waiting.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 1000, protowire.BytesType), make([]byte, large)))
 	message := append(binary.BigEndian.AppendUint32([]byte{0}, large), make([]byte, large)...)
 	body := []byte(`{"rows":["` + strings.Repeat("x", large) + `"]}`)

@@ -21,7 +21,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Role is what a right allows. Writer includes reader, admin includes writer, and operator
+// Role is what a permission allows. Writer includes reader, admin includes writer, and operator
 // includes everything.
 type Role int32
 
@@ -81,9 +81,9 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_access_proto_rawDescGZIP(), []int{0}
 }
 
-// Right is a role in one database, or in all databases: "*". The database of the roles tablet
+// Permission is a role in one database, or in all databases: "*". The database of the roles tablet
 // and operator is always "*".
-type Right struct {
+type Permission struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Role          Role                   `protobuf:"varint,1,opt,name=role,proto3,enum=stave.v1.Role" json:"role,omitempty"`
 	Database      string                 `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
@@ -91,20 +91,20 @@ type Right struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Right) Reset() {
-	*x = Right{}
+func (x *Permission) Reset() {
+	*x = Permission{}
 	mi := &file_stave_v1_access_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Right) String() string {
+func (x *Permission) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Right) ProtoMessage() {}
+func (*Permission) ProtoMessage() {}
 
-func (x *Right) ProtoReflect() protoreflect.Message {
+func (x *Permission) ProtoReflect() protoreflect.Message {
 	mi := &file_stave_v1_access_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -116,19 +116,19 @@ func (x *Right) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Right.ProtoReflect.Descriptor instead.
-func (*Right) Descriptor() ([]byte, []int) {
+// Deprecated: Use Permission.ProtoReflect.Descriptor instead.
+func (*Permission) Descriptor() ([]byte, []int) {
 	return file_stave_v1_access_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *Right) GetRole() Role {
+func (x *Permission) GetRole() Role {
 	if x != nil {
 		return x.Role
 	}
 	return Role_ROLE_UNSPECIFIED
 }
 
-func (x *Right) GetDatabase() string {
+func (x *Permission) GetDatabase() string {
 	if x != nil {
 		return x.Database
 	}
@@ -137,11 +137,11 @@ func (x *Right) GetDatabase() string {
 
 // Token describes a token. It does not contain the secret.
 type Token struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	TokenId   string                 `protobuf:"bytes,1,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
-	CreatedMs int64                  `protobuf:"varint,2,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	// ends_ms is the time at which the token becomes invalid.
-	EndsMs        int64 `protobuf:"varint,3,opt,name=ends_ms,json=endsMs,proto3" json:"ends_ms,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	TokenId      string                 `protobuf:"bytes,1,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
+	CreateTimeMs int64                  `protobuf:"varint,2,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
+	// expire_time_ms is the time at which the token becomes invalid.
+	ExpireTimeMs  int64 `protobuf:"varint,3,opt,name=expire_time_ms,json=expireTimeMs,proto3" json:"expire_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -183,29 +183,30 @@ func (x *Token) GetTokenId() string {
 	return ""
 }
 
-func (x *Token) GetCreatedMs() int64 {
+func (x *Token) GetCreateTimeMs() int64 {
 	if x != nil {
-		return x.CreatedMs
+		return x.CreateTimeMs
 	}
 	return 0
 }
 
-func (x *Token) GetEndsMs() int64 {
+func (x *Token) GetExpireTimeMs() int64 {
 	if x != nil {
-		return x.EndsMs
+		return x.ExpireTimeMs
 	}
 	return 0
 }
 
-// Principal is an identity that has rights: the common name of certificates, and the owner of
+// Principal is an identity that has permissions: the common name of certificates, and the owner of
 // tokens.
 type Principal struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Name   string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Rights []*Right               `protobuf:"bytes,2,rep,name=rights,proto3" json:"rights,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Permissions []*Permission          `protobuf:"bytes,2,rep,name=permissions,proto3" json:"permissions,omitempty"`
 	// tokens may include expired tokens.
-	Tokens        []*Token `protobuf:"bytes,3,rep,name=tokens,proto3" json:"tokens,omitempty"`
-	Revision      uint64   `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	Tokens []*Token `protobuf:"bytes,3,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	// mod_revision is the revision of the last change.
+	ModRevision   uint64 `protobuf:"varint,4,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -247,9 +248,9 @@ func (x *Principal) GetName() string {
 	return ""
 }
 
-func (x *Principal) GetRights() []*Right {
+func (x *Principal) GetPermissions() []*Permission {
 	if x != nil {
-		return x.Rights
+		return x.Permissions
 	}
 	return nil
 }
@@ -261,19 +262,19 @@ func (x *Principal) GetTokens() []*Token {
 	return nil
 }
 
-func (x *Principal) GetRevision() uint64 {
+func (x *Principal) GetModRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.ModRevision
 	}
 	return 0
 }
 
-// GrantRequest gives a principal a right.
+// GrantRequest gives a principal a permission.
 type GrantRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	Principal     string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
-	Right         *Right                 `protobuf:"bytes,3,opt,name=right,proto3" json:"right,omitempty"`
+	Permission    *Permission            `protobuf:"bytes,3,opt,name=permission,proto3" json:"permission,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -322,20 +323,20 @@ func (x *GrantRequest) GetPrincipal() string {
 	return ""
 }
 
-func (x *GrantRequest) GetRight() *Right {
+func (x *GrantRequest) GetPermission() *Permission {
 	if x != nil {
-		return x.Right
+		return x.Permission
 	}
 	return nil
 }
 
-// RevokeRequest removes a right or a token from a principal. Without both it removes all rights
+// RevokeRequest removes a permission or a token from a principal. Without both it removes all permissions
 // and tokens.
 type RevokeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	Principal     string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
-	Right         *Right                 `protobuf:"bytes,3,opt,name=right,proto3" json:"right,omitempty"`
+	Permission    *Permission            `protobuf:"bytes,3,opt,name=permission,proto3" json:"permission,omitempty"`
 	TokenId       string                 `protobuf:"bytes,4,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -385,9 +386,9 @@ func (x *RevokeRequest) GetPrincipal() string {
 	return ""
 }
 
-func (x *RevokeRequest) GetRight() *Right {
+func (x *RevokeRequest) GetPermission() *Permission {
 	if x != nil {
-		return x.Right
+		return x.Permission
 	}
 	return nil
 }
@@ -471,7 +472,7 @@ func (x *AddTokenRequest) GetTtlMs() int64 {
 }
 
 // PrincipalResponse carries the principal after a write. principal is absent if it has no
-// rights.
+// permissions.
 type PrincipalResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -532,7 +533,7 @@ func (x *PrincipalResponse) GetPrincipal() *Principal {
 	return nil
 }
 
-// ListPrincipalsRequest reads the principals that have rights.
+// ListPrincipalsRequest reads the principals that have permissions.
 type ListPrincipalsRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
@@ -661,28 +662,32 @@ var File_stave_v1_access_proto protoreflect.FileDescriptor
 
 const file_stave_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15stave/v1/access.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\"G\n" +
-	"\x05Right\x12\"\n" +
-	"\x04role\x18\x01 \x01(\x0e2\x0e.stave.v1.RoleR\x04role\x12\x1a\n" +
-	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"Z\n" +
-	"\x05Token\x12\x19\n" +
-	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x1d\n" +
+	"\x15stave/v1/access.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\"L\n" +
 	"\n" +
-	"created_ms\x18\x02 \x01(\x03R\tcreatedMs\x12\x17\n" +
-	"\aends_ms\x18\x03 \x01(\x03R\x06endsMs\"\x8d\x01\n" +
+	"Permission\x12\"\n" +
+	"\x04role\x18\x01 \x01(\x0e2\x0e.stave.v1.RoleR\x04role\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"n\n" +
+	"\x05Token\x12\x19\n" +
+	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12$\n" +
+	"\x0ecreate_time_ms\x18\x02 \x01(\x03R\fcreateTimeMs\x12$\n" +
+	"\x0eexpire_time_ms\x18\x03 \x01(\x03R\fexpireTimeMs\"\xa3\x01\n" +
 	"\tPrincipal\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
-	"\x06rights\x18\x02 \x03(\v2\x0f.stave.v1.RightR\x06rights\x12'\n" +
-	"\x06tokens\x18\x03 \x03(\v2\x0f.stave.v1.TokenR\x06tokens\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\x80\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x126\n" +
+	"\vpermissions\x18\x02 \x03(\v2\x14.stave.v1.PermissionR\vpermissions\x12'\n" +
+	"\x06tokens\x18\x03 \x03(\v2\x0f.stave.v1.TokenR\x06tokens\x12!\n" +
+	"\fmod_revision\x18\x04 \x01(\x04R\vmodRevision\"\x8f\x01\n" +
 	"\fGrantRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1c\n" +
-	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x12%\n" +
-	"\x05right\x18\x03 \x01(\v2\x0f.stave.v1.RightR\x05right\"\x9c\x01\n" +
+	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x124\n" +
+	"\n" +
+	"permission\x18\x03 \x01(\v2\x14.stave.v1.PermissionR\n" +
+	"permission\"\xab\x01\n" +
 	"\rRevokeRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1c\n" +
-	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x12%\n" +
-	"\x05right\x18\x03 \x01(\v2\x0f.stave.v1.RightR\x05right\x12\x19\n" +
+	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x124\n" +
+	"\n" +
+	"permission\x18\x03 \x01(\v2\x14.stave.v1.PermissionR\n" +
+	"permission\x12\x19\n" +
 	"\btoken_id\x18\x04 \x01(\tR\atokenId\"\x87\x01\n" +
 	"\x0fAddTokenRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1c\n" +
@@ -733,7 +738,7 @@ var file_stave_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_stave_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_stave_v1_access_proto_goTypes = []any{
 	(Role)(0),                      // 0: stave.v1.Role
-	(*Right)(nil),                  // 1: stave.v1.Right
+	(*Permission)(nil),             // 1: stave.v1.Permission
 	(*Token)(nil),                  // 2: stave.v1.Token
 	(*Principal)(nil),              // 3: stave.v1.Principal
 	(*GrantRequest)(nil),           // 4: stave.v1.GrantRequest
@@ -748,13 +753,13 @@ var file_stave_v1_access_proto_goTypes = []any{
 	(*Consistency)(nil),            // 13: stave.v1.Consistency
 }
 var file_stave_v1_access_proto_depIdxs = []int32{
-	0,  // 0: stave.v1.Right.role:type_name -> stave.v1.Role
-	1,  // 1: stave.v1.Principal.rights:type_name -> stave.v1.Right
+	0,  // 0: stave.v1.Permission.role:type_name -> stave.v1.Role
+	1,  // 1: stave.v1.Principal.permissions:type_name -> stave.v1.Permission
 	2,  // 2: stave.v1.Principal.tokens:type_name -> stave.v1.Token
 	10, // 3: stave.v1.GrantRequest.client:type_name -> stave.v1.ClientRef
-	1,  // 4: stave.v1.GrantRequest.right:type_name -> stave.v1.Right
+	1,  // 4: stave.v1.GrantRequest.permission:type_name -> stave.v1.Permission
 	10, // 5: stave.v1.RevokeRequest.client:type_name -> stave.v1.ClientRef
-	1,  // 6: stave.v1.RevokeRequest.right:type_name -> stave.v1.Right
+	1,  // 6: stave.v1.RevokeRequest.permission:type_name -> stave.v1.Permission
 	10, // 7: stave.v1.AddTokenRequest.client:type_name -> stave.v1.ClientRef
 	11, // 8: stave.v1.PrincipalResponse.header:type_name -> stave.v1.ResponseHeader
 	12, // 9: stave.v1.PrincipalResponse.result:type_name -> stave.v1.Result

@@ -29,23 +29,23 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Access manages the rights of principals. Until the first right is granted, every caller may
+// Access manages the permissions of principals. Until the first permission is granted, every caller may
 // do everything. In a cluster without certificates, all calls of this service fail with
 // SECURITY_DISABLED_EXCEPTION.
 type AccessClient interface {
-	// Grant gives a principal a right. Errors: INVALID_ARGUMENT (also: the first right granted is
+	// Grant gives a principal a permission. Errors: INVALID_ARGUMENT (also: the first permission granted is
 	// not operator), INVALID_DATABASE_EXCEPTION, TOO_LARGE.
 	Grant(ctx context.Context, in *GrantRequest, opts ...grpc.CallOption) (*PrincipalResponse, error)
-	// Revoke removes a right, a token, or everything from a principal. Removing what the
+	// Revoke removes a permission, a token, or everything from a principal. Removing what the
 	// principal does not have is no error. Errors: INVALID_ARGUMENT (also: the principal is the
 	// last operator).
 	Revoke(ctx context.Context, in *RevokeRequest, opts ...grpc.CallOption) (*PrincipalResponse, error)
-	// AddToken adds a token to a principal that has a right. A call with the header
-	// "authorization: Bearer TOKEN" has the rights of the principal. A token is
+	// AddToken adds a token to a principal that has a permission. A call with the header
+	// "authorization: Bearer TOKEN" has the permissions of the principal. A token is
 	// base64url(principal) "." base64url(secret). The caller generates the secret, 32 random
 	// bytes, and sends only its hash. Errors: INVALID_ARGUMENT, TOO_LARGE.
 	AddToken(ctx context.Context, in *AddTokenRequest, opts ...grpc.CallOption) (*PrincipalResponse, error)
-	// ListPrincipals streams the principals that have rights, in name order. A caller that is not
+	// ListPrincipals streams the principals that have permissions, in name order. A caller that is not
 	// an operator gets only its own principal.
 	ListPrincipals(ctx context.Context, in *ListPrincipalsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListPrincipalsResponse], error)
 }
@@ -111,23 +111,23 @@ type Access_ListPrincipalsClient = grpc.ServerStreamingClient[ListPrincipalsResp
 // All implementations must embed UnimplementedAccessServer
 // for forward compatibility.
 //
-// Access manages the rights of principals. Until the first right is granted, every caller may
+// Access manages the permissions of principals. Until the first permission is granted, every caller may
 // do everything. In a cluster without certificates, all calls of this service fail with
 // SECURITY_DISABLED_EXCEPTION.
 type AccessServer interface {
-	// Grant gives a principal a right. Errors: INVALID_ARGUMENT (also: the first right granted is
+	// Grant gives a principal a permission. Errors: INVALID_ARGUMENT (also: the first permission granted is
 	// not operator), INVALID_DATABASE_EXCEPTION, TOO_LARGE.
 	Grant(context.Context, *GrantRequest) (*PrincipalResponse, error)
-	// Revoke removes a right, a token, or everything from a principal. Removing what the
+	// Revoke removes a permission, a token, or everything from a principal. Removing what the
 	// principal does not have is no error. Errors: INVALID_ARGUMENT (also: the principal is the
 	// last operator).
 	Revoke(context.Context, *RevokeRequest) (*PrincipalResponse, error)
-	// AddToken adds a token to a principal that has a right. A call with the header
-	// "authorization: Bearer TOKEN" has the rights of the principal. A token is
+	// AddToken adds a token to a principal that has a permission. A call with the header
+	// "authorization: Bearer TOKEN" has the permissions of the principal. A token is
 	// base64url(principal) "." base64url(secret). The caller generates the secret, 32 random
 	// bytes, and sends only its hash. Errors: INVALID_ARGUMENT, TOO_LARGE.
 	AddToken(context.Context, *AddTokenRequest) (*PrincipalResponse, error)
-	// ListPrincipals streams the principals that have rights, in name order. A caller that is not
+	// ListPrincipals streams the principals that have permissions, in name order. A caller that is not
 	// an operator gets only its own principal.
 	ListPrincipals(*ListPrincipalsRequest, grpc.ServerStreamingServer[ListPrincipalsResponse]) error
 	mustEmbedUnimplementedAccessServer()

@@ -1942,11 +1942,11 @@ type GetLayoutResponse struct {
 	Partitions []*Partition `protobuf:"bytes,3,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	// servers are the leaders of the buckets in this answer.
 	Servers []*Server `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
-	// past has the requested names whose partitions were dropped, if the table has a historical
+	// past_partitions has the requested names whose partitions were dropped, if the table has a historical
 	// partition. Lookups in them go to the historical partition, with these bucket counts.
-	Past          []*PastPartition `protobuf:"bytes,5,rep,name=past,proto3" json:"past,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PastPartitions []*PastPartition `protobuf:"bytes,5,rep,name=past_partitions,json=pastPartitions,proto3" json:"past_partitions,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetLayoutResponse) Reset() {
@@ -2007,9 +2007,9 @@ func (x *GetLayoutResponse) GetServers() []*Server {
 	return nil
 }
 
-func (x *GetLayoutResponse) GetPast() []*PastPartition {
+func (x *GetLayoutResponse) GetPastPartitions() []*PastPartition {
 	if x != nil {
-		return x.Past
+		return x.PastPartitions
 	}
 	return nil
 }
@@ -2476,10 +2476,10 @@ type RouteExplanation struct {
 	// bucket == |hash| mod bucket_count.
 	Function string `protobuf:"bytes,4,opt,name=function,proto3" json:"function,omitempty"`
 	Hash     int32  `protobuf:"varint,5,opt,name=hash,proto3" json:"hash,omitempty"`
-	// why says in one sentence where bucket_count comes from.
-	Why           string `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// bucket_count_source says in one sentence where bucket_count comes from.
+	BucketCountSource string `protobuf:"bytes,6,opt,name=bucket_count_source,json=bucketCountSource,proto3" json:"bucket_count_source,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *RouteExplanation) Reset() {
@@ -2547,9 +2547,9 @@ func (x *RouteExplanation) GetHash() int32 {
 	return 0
 }
 
-func (x *RouteExplanation) GetWhy() string {
+func (x *RouteExplanation) GetBucketCountSource() string {
 	if x != nil {
-		return x.Why
+		return x.BucketCountSource
 	}
 	return ""
 }
@@ -2668,10 +2668,10 @@ type ImportPartition struct {
 	PartitionId uint64                 `protobuf:"varint,2,opt,name=partition_id,json=partitionId,proto3" json:"partition_id,omitempty"`
 	Name        string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	// bucket_count is the partition's own bucket count; 0 if legacy is set.
-	BucketCount int32  `protobuf:"varint,4,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
-	Legacy      bool   `protobuf:"varint,5,opt,name=legacy,proto3" json:"legacy,omitempty"`
-	LayoutEpoch uint64 `protobuf:"varint,6,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
-	CreatedMs   int64  `protobuf:"varint,7,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	BucketCount  int32  `protobuf:"varint,4,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
+	Legacy       bool   `protobuf:"varint,5,opt,name=legacy,proto3" json:"legacy,omitempty"`
+	LayoutEpoch  uint64 `protobuf:"varint,6,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
+	CreateTimeMs int64  `protobuf:"varint,7,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
 	// past says that the partition was dropped. Only its name and bucket_count are kept.
 	Past          bool `protobuf:"varint,8,opt,name=past,proto3" json:"past,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2750,9 +2750,9 @@ func (x *ImportPartition) GetLayoutEpoch() uint64 {
 	return 0
 }
 
-func (x *ImportPartition) GetCreatedMs() int64 {
+func (x *ImportPartition) GetCreateTimeMs() int64 {
 	if x != nil {
-		return x.CreatedMs
+		return x.CreateTimeMs
 	}
 	return 0
 }
@@ -3519,15 +3519,15 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12\x14\n" +
 	"\x05names\x18\x04 \x03(\tR\x05names\x12#\n" +
 	"\rpartition_ids\x18\x05 \x03(\x04R\fpartitionIdsB\v\n" +
-	"\t_table_id\"\xfa\x01\n" +
+	"\t_table_id\"\x8f\x02\n" +
 	"\x11GetLayoutResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
 	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\x123\n" +
 	"\n" +
 	"partitions\x18\x03 \x03(\v2\x13.stave.v1.PartitionR\n" +
 	"partitions\x12*\n" +
-	"\aservers\x18\x04 \x03(\v2\x10.stave.v1.ServerR\aservers\x12+\n" +
-	"\x04past\x18\x05 \x03(\v2\x17.stave.v1.PastPartitionR\x04past\"\xe5\x01\n" +
+	"\aservers\x18\x04 \x03(\v2\x10.stave.v1.ServerR\aservers\x12@\n" +
+	"\x0fpast_partitions\x18\x05 \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\xe5\x01\n" +
 	"\fRouteRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -3560,30 +3560,29 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\fBucketLeader\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x1c\n" +
 	"\tlisteners\x18\x02 \x03(\tR\tlisteners\x12!\n" +
-	"\fleader_epoch\x18\x03 \x01(\x05R\vleaderEpoch\"\x9f\x01\n" +
+	"\fleader_epoch\x18\x03 \x01(\x05R\vleaderEpoch\"\xbd\x01\n" +
 	"\x10RouteExplanation\x12\x1f\n" +
 	"\vkey_columns\x18\x01 \x03(\tR\n" +
 	"keyColumns\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
 	"\x06format\x18\x03 \x01(\tR\x06format\x12\x1a\n" +
 	"\bfunction\x18\x04 \x01(\tR\bfunction\x12\x12\n" +
-	"\x04hash\x18\x05 \x01(\x05R\x04hash\x12\x10\n" +
-	"\x03why\x18\x06 \x01(\tR\x03why\"`\n" +
+	"\x04hash\x18\x05 \x01(\x05R\x04hash\x12.\n" +
+	"\x13bucket_count_source\x18\x06 \x01(\tR\x11bucketCountSource\"`\n" +
 	"\x0eImportCounters\x12\"\n" +
 	"\rnext_table_id\x18\x01 \x01(\x04R\vnextTableId\x12*\n" +
 	"\x11next_partition_id\x18\x02 \x01(\x04R\x0fnextPartitionId\"P\n" +
 	"\vImportTable\x12%\n" +
 	"\x05table\x18\x01 \x01(\v2\x0f.stave.v1.TableR\x05table\x12\x1a\n" +
-	"\bfinished\x18\x02 \x01(\bR\bfinished\"\xf4\x01\n" +
+	"\bfinished\x18\x02 \x01(\bR\bfinished\"\xfb\x01\n" +
 	"\x0fImportPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12!\n" +
 	"\fpartition_id\x18\x02 \x01(\x04R\vpartitionId\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12!\n" +
 	"\fbucket_count\x18\x04 \x01(\x05R\vbucketCount\x12\x16\n" +
 	"\x06legacy\x18\x05 \x01(\bR\x06legacy\x12!\n" +
-	"\flayout_epoch\x18\x06 \x01(\x04R\vlayoutEpoch\x12\x1d\n" +
-	"\n" +
-	"created_ms\x18\a \x01(\x03R\tcreatedMs\x12\x12\n" +
+	"\flayout_epoch\x18\x06 \x01(\x04R\vlayoutEpoch\x12$\n" +
+	"\x0ecreate_time_ms\x18\a \x01(\x03R\fcreateTimeMs\x12\x12\n" +
 	"\x04past\x18\b \x01(\bR\x04past\"R\n" +
 	"\x0eImportKeyValue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -3781,7 +3780,7 @@ var file_stave_v1_catalog_proto_depIdxs = []int32{
 	55, // 49: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
 	57, // 50: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
 	58, // 51: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
-	59, // 52: stave.v1.GetLayoutResponse.past:type_name -> stave.v1.PastPartition
+	59, // 52: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
 	51, // 53: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
 	52, // 54: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
 	28, // 55: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome

@@ -76,9 +76,9 @@ func (MemberRole) EnumDescriptor() ([]byte, []int) {
 type StatusRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	// ask_members makes the node ask every other member, for one second at most. The status then
+	// query_members makes the node ask every other member, for one second at most. The status then
 	// says for each member whether it answered, and which state it has.
-	AskMembers    bool `protobuf:"varint,2,opt,name=ask_members,json=askMembers,proto3" json:"ask_members,omitempty"`
+	QueryMembers  bool `protobuf:"varint,2,opt,name=query_members,json=queryMembers,proto3" json:"query_members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -120,9 +120,9 @@ func (x *StatusRequest) GetConsistency() *Consistency {
 	return nil
 }
 
-func (x *StatusRequest) GetAskMembers() bool {
+func (x *StatusRequest) GetQueryMembers() bool {
 	if x != nil {
-		return x.AskMembers
+		return x.QueryMembers
 	}
 	return false
 }
@@ -136,8 +136,8 @@ type MemberStatus struct {
 	Role   MemberRole `protobuf:"varint,2,opt,name=role,proto3,enum=stave.v1.MemberRole" json:"role,omitempty"`
 	Leader bool       `protobuf:"varint,3,opt,name=leader,proto3" json:"leader,omitempty"`
 	// reachable says whether the member answered. It is present for the answering node, and with
-	// ask_members for all members. applied_revision is present if the member answered. With
-	// ask_members, so are last_contact_ms, the time since the member last heard from the leader,
+	// query_members for all members. applied_revision is present if the member answered. With
+	// query_members, so are last_contact_ms, the time since the member last heard from the leader,
 	// and log_term and log_index, the position of the last entry in its log.
 	Reachable       *bool   `protobuf:"varint,4,opt,name=reachable,proto3,oneof" json:"reachable,omitempty"`
 	AppliedRevision *uint64 `protobuf:"varint,5,opt,name=applied_revision,json=appliedRevision,proto3,oneof" json:"applied_revision,omitempty"`
@@ -145,7 +145,7 @@ type MemberStatus struct {
 	LogTerm         *uint64 `protobuf:"varint,7,opt,name=log_term,json=logTerm,proto3,oneof" json:"log_term,omitempty"`
 	LogIndex        *uint64 `protobuf:"varint,8,opt,name=log_index,json=logIndex,proto3,oneof" json:"log_index,omitempty"`
 	// conditions are the conditions of this member, as in StatusResponse. They are present with
-	// ask_members if the member answered.
+	// query_members if the member answered.
 	Conditions    []string `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -356,13 +356,13 @@ type StatusResponse struct {
 	// changed is present after a call that changes members or the leader. It is false if
 	// everything already was as requested.
 	Changed *bool `protobuf:"varint,9,opt,name=changed,proto3,oneof" json:"changed,omitempty"`
-	// next is present with ask_members. Its sentences say what the leader will do about each
+	// planned_actions is present with query_members. Its sentences say what the leader will do about each
 	// member that does not answer, or why it does nothing.
-	Next []string `protobuf:"bytes,10,rep,name=next,proto3" json:"next,omitempty"`
+	PlannedActions []string `protobuf:"bytes,10,rep,name=planned_actions,json=plannedActions,proto3" json:"planned_actions,omitempty"`
 	// usage is the size of the whole state.
 	Usage *Usage `protobuf:"bytes,11,opt,name=usage,proto3" json:"usage,omitempty"`
 	// database_usage has the 100 largest databases that the caller may read, largest first.
-	// It is present with ask_members.
+	// It is present with query_members.
 	DatabaseUsage []*Usage `protobuf:"bytes,12,rep,name=database_usage,json=databaseUsage,proto3" json:"database_usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -461,9 +461,9 @@ func (x *StatusResponse) GetChanged() bool {
 	return false
 }
 
-func (x *StatusResponse) GetNext() []string {
+func (x *StatusResponse) GetPlannedActions() []string {
 	if x != nil {
-		return x.Next
+		return x.PlannedActions
 	}
 	return nil
 }
@@ -589,8 +589,8 @@ type MemberActivity struct {
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// reachable is false if the member did not answer. The other fields are then empty.
 	Reachable bool `protobuf:"varint,2,opt,name=reachable,proto3" json:"reachable,omitempty"`
-	// end_ms is the end of the last interval in Unix milliseconds; 0: no interval has ended yet.
-	EndMs int64 `protobuf:"varint,3,opt,name=end_ms,json=endMs,proto3" json:"end_ms,omitempty"`
+	// end_time_ms is the end of the last interval in Unix milliseconds; 0: no interval has ended yet.
+	EndTimeMs int64 `protobuf:"varint,3,opt,name=end_time_ms,json=endTimeMs,proto3" json:"end_time_ms,omitempty"`
 	// writes, reads and elections have one number for each interval, oldest first: the commands
 	// applied, the reads answered, and the leaders elected.
 	Writes    []uint32 `protobuf:"varint,4,rep,packed,name=writes,proto3" json:"writes,omitempty"`
@@ -651,9 +651,9 @@ func (x *MemberActivity) GetReachable() bool {
 	return false
 }
 
-func (x *MemberActivity) GetEndMs() int64 {
+func (x *MemberActivity) GetEndTimeMs() int64 {
 	if x != nil {
-		return x.EndMs
+		return x.EndTimeMs
 	}
 	return 0
 }
@@ -804,8 +804,8 @@ type DiagnosticFile struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Text  string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
-	// missing says why there is no text; empty: there is a text.
-	Missing       string `protobuf:"bytes,3,opt,name=missing,proto3" json:"missing,omitempty"`
+	// error says why there is no text; empty: there is a text.
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -854,9 +854,9 @@ func (x *DiagnosticFile) GetText() string {
 	return ""
 }
 
-func (x *DiagnosticFile) GetMissing() string {
+func (x *DiagnosticFile) GetError() string {
 	if x != nil {
-		return x.Missing
+		return x.Error
 	}
 	return ""
 }
@@ -1645,11 +1645,10 @@ var File_stave_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16stave/v1/cluster.proto\x12\bstave.v1\x1a\x17stave/v1/commands.proto\x1a\x15stave/v1/header.proto\x1a\x14stave/v1/reads.proto\x1a\x13stave/v1/rows.proto\"i\n" +
+	"\x16stave/v1/cluster.proto\x12\bstave.v1\x1a\x17stave/v1/commands.proto\x1a\x15stave/v1/header.proto\x1a\x14stave/v1/reads.proto\x1a\x13stave/v1/rows.proto\"m\n" +
 	"\rStatusRequest\x127\n" +
-	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x1f\n" +
-	"\vask_members\x18\x02 \x01(\bR\n" +
-	"askMembers\"\xae\x03\n" +
+	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12#\n" +
+	"\rquery_members\x18\x02 \x01(\bR\fqueryMembers\"\xae\x03\n" +
 	"\fMemberStatus\x12(\n" +
 	"\x06member\x18\x01 \x01(\v2\x10.stave.v1.MemberR\x06member\x12(\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.stave.v1.MemberRoleR\x04role\x12\x16\n" +
@@ -1680,7 +1679,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x04keys\x18\x06 \x01(\x04R\x04keys\x12\x1e\n" +
 	"\n" +
 	"unassigned\x18\a \x01(\x04R\n" +
-	"unassigned\"\xf4\x03\n" +
+	"unassigned\"\x89\x04\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -1692,9 +1691,9 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"conditions\x18\b \x03(\tR\n" +
 	"conditions\x12\x1d\n" +
-	"\achanged\x18\t \x01(\bH\x00R\achanged\x88\x01\x01\x12\x12\n" +
-	"\x04next\x18\n" +
-	" \x03(\tR\x04next\x12%\n" +
+	"\achanged\x18\t \x01(\bH\x00R\achanged\x88\x01\x01\x12'\n" +
+	"\x0fplanned_actions\x18\n" +
+	" \x03(\tR\x0eplannedActions\x12%\n" +
 	"\x05usage\x18\v \x01(\v2\x0f.stave.v1.UsageR\x05usage\x126\n" +
 	"\x0edatabase_usage\x18\f \x03(\v2\x0f.stave.v1.UsageR\rdatabaseUsageB\n" +
 	"\n" +
@@ -1705,11 +1704,11 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"used_bytes\x18\x02 \x01(\x04R\tusedBytes\x12\x1f\n" +
 	"\vquota_bytes\x18\x03 \x01(\x04R\n" +
 	"quotaBytes\"\x11\n" +
-	"\x0fActivityRequest\"\x84\x02\n" +
+	"\x0fActivityRequest\"\x8d\x02\n" +
 	"\x0eMemberActivity\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1c\n" +
-	"\treachable\x18\x02 \x01(\bR\treachable\x12\x15\n" +
-	"\x06end_ms\x18\x03 \x01(\x03R\x05endMs\x12\x16\n" +
+	"\treachable\x18\x02 \x01(\bR\treachable\x12\x1e\n" +
+	"\vend_time_ms\x18\x03 \x01(\x03R\tendTimeMs\x12\x16\n" +
 	"\x06writes\x18\x04 \x03(\rR\x06writes\x12\x14\n" +
 	"\x05reads\x18\x05 \x03(\rR\x05reads\x12\x1c\n" +
 	"\telections\x18\x06 \x03(\rR\telections\x12\x1b\n" +
@@ -1723,11 +1722,11 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\vinterval_ms\x18\x02 \x01(\rR\n" +
 	"intervalMs\x122\n" +
 	"\amembers\x18\x03 \x03(\v2\x18.stave.v1.MemberActivityR\amembers\"\x14\n" +
-	"\x12DiagnosticsRequest\"R\n" +
+	"\x12DiagnosticsRequest\"N\n" +
 	"\x0eDiagnosticFile\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\x12\x18\n" +
-	"\amissing\x18\x03 \x01(\tR\amissing\"\x90\x01\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\x90\x01\n" +
 	"\x13DiagnosticsResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12.\n" +

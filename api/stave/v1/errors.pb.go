@@ -144,8 +144,8 @@ type ErrorDetail struct {
 	Current uint64 `protobuf:"varint,4,opt,name=current,proto3" json:"current,omitempty"`
 	// leader is present with NOT_LEADER if a leader is known.
 	Leader *LeaderHint `protobuf:"bytes,5,opt,name=leader,proto3" json:"leader,omitempty"`
-	// oldest is the lowest revision that a watch can start after. It is present with COMPACTED.
-	Oldest *uint64 `protobuf:"varint,6,opt,name=oldest,proto3,oneof" json:"oldest,omitempty"`
+	// oldest_revision is the lowest revision that a watch can start after. It is present with COMPACTED.
+	OldestRevision *uint64 `protobuf:"varint,6,opt,name=oldest_revision,json=oldestRevision,proto3,oneof" json:"oldest_revision,omitempty"`
 	// incarnation is the cluster's current one. It is present with RESTORED.
 	Incarnation *Incarnation `protobuf:"bytes,7,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// layout is the current layout. It is present with STALE_METADATA.
@@ -226,9 +226,9 @@ func (x *ErrorDetail) GetLeader() *LeaderHint {
 	return nil
 }
 
-func (x *ErrorDetail) GetOldest() uint64 {
-	if x != nil && x.Oldest != nil {
-		return *x.Oldest
+func (x *ErrorDetail) GetOldestRevision() uint64 {
+	if x != nil && x.OldestRevision != nil {
+		return *x.OldestRevision
 	}
 	return 0
 }
@@ -338,20 +338,20 @@ const file_stave_v1_errors_proto_rawDesc = "" +
 	"\tpartition\x18\x06 \x01(\tR\tpartition\x12!\n" +
 	"\fbucket_count\x18\a \x01(\x05R\vbucketCount\x12!\n" +
 	"\flayout_epoch\x18\b \x01(\x04R\vlayoutEpochB\x0f\n" +
-	"\r_partition_id\"\xc8\x02\n" +
+	"\r_partition_id\"\xe2\x02\n" +
 	"\vErrorDetail\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x04R\x05limit\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x04R\x04size\x12\x18\n" +
 	"\acurrent\x18\x04 \x01(\x04R\acurrent\x12,\n" +
-	"\x06leader\x18\x05 \x01(\v2\x14.stave.v1.LeaderHintR\x06leader\x12\x1b\n" +
-	"\x06oldest\x18\x06 \x01(\x04H\x00R\x06oldest\x88\x01\x01\x127\n" +
+	"\x06leader\x18\x05 \x01(\v2\x14.stave.v1.LeaderHintR\x06leader\x12,\n" +
+	"\x0foldest_revision\x18\x06 \x01(\x04H\x00R\x0eoldestRevision\x88\x01\x01\x127\n" +
 	"\vincarnation\x18\a \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12(\n" +
 	"\x06layout\x18\b \x01(\v2\x10.stave.v1.LayoutR\x06layout\x12\x16\n" +
 	"\x06reason\x18\t \x01(\tR\x06reason\x12\x10\n" +
 	"\x03row\x18\n" +
-	" \x01(\x04R\x03rowB\t\n" +
-	"\a_oldest\"d\n" +
+	" \x01(\x04R\x03rowB\x12\n" +
+	"\x10_oldest_revision\"d\n" +
 	"\x05Error\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12-\n" +

@@ -29,7 +29,7 @@ const (
 	ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED ConsistencyLevel = 0
 	// The state includes every write that any node acknowledged before the read began.
 	ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE ConsistencyLevel = 1
-	// The state is at or above revision Consistency.at_least. The read waits until the node has
+	// The state is at or above revision Consistency.min_revision. The read waits until the node has
 	// such a state.
 	ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST ConsistencyLevel = 2
 	// The state is the current one of the answering node. ResponseHeader.age_ms says how old it
@@ -208,9 +208,9 @@ func (x *ClientRef) GetAck() uint64 {
 type Consistency struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Level ConsistencyLevel       `protobuf:"varint,1,opt,name=level,proto3,enum=stave.v1.ConsistencyLevel" json:"level,omitempty"`
-	// at_least is the lowest revision that the state may have. It is used with
+	// min_revision is the lowest revision that the state may have. It is used with
 	// CONSISTENCY_LEVEL_AT_LEAST.
-	AtLeast uint64 `protobuf:"varint,2,opt,name=at_least,json=atLeast,proto3" json:"at_least,omitempty"`
+	MinRevision uint64 `protobuf:"varint,2,opt,name=min_revision,json=minRevision,proto3" json:"min_revision,omitempty"`
 	// incarnation, if set, must be the cluster's current one. Otherwise the read fails with
 	// RESTORED.
 	Incarnation *Incarnation `protobuf:"bytes,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
@@ -258,9 +258,9 @@ func (x *Consistency) GetLevel() ConsistencyLevel {
 	return ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED
 }
 
-func (x *Consistency) GetAtLeast() uint64 {
+func (x *Consistency) GetMinRevision() uint64 {
 	if x != nil {
-		return x.AtLeast
+		return x.MinRevision
 	}
 	return 0
 }
@@ -699,10 +699,10 @@ const file_stave_v1_header_proto_rawDesc = "" +
 	"\tClientRef\x12\x1b\n" +
 	"\tclient_id\x18\x01 \x01(\x04R\bclientId\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x10\n" +
-	"\x03ack\x18\x03 \x01(\x04R\x03ack\"\xb1\x01\n" +
+	"\x03ack\x18\x03 \x01(\x04R\x03ack\"\xb9\x01\n" +
 	"\vConsistency\x120\n" +
-	"\x05level\x18\x01 \x01(\x0e2\x1a.stave.v1.ConsistencyLevelR\x05level\x12\x19\n" +
-	"\bat_least\x18\x02 \x01(\x04R\aatLeast\x127\n" +
+	"\x05level\x18\x01 \x01(\x0e2\x1a.stave.v1.ConsistencyLevelR\x05level\x12!\n" +
+	"\fmin_revision\x18\x02 \x01(\x04R\vminRevision\x127\n" +
 	"\vincarnation\x18\x03 \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12\x1c\n" +
 	"\n" +
 	"max_age_ms\x18\x04 \x01(\x04R\bmaxAgeMs\"?\n" +

@@ -177,7 +177,7 @@ func (x *GetRequest) GetText() bool {
 type GetResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Row           *KeyValue              `protobuf:"bytes,2,opt,name=row,proto3" json:"row,omitempty"`
+	KeyValue      *KeyValue              `protobuf:"bytes,2,opt,name=key_value,json=keyValue,proto3" json:"key_value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -219,9 +219,9 @@ func (x *GetResponse) GetHeader() *ResponseHeader {
 	return nil
 }
 
-func (x *GetResponse) GetRow() *KeyValue {
+func (x *GetResponse) GetKeyValue() *KeyValue {
 	if x != nil {
-		return x.Row
+		return x.KeyValue
 	}
 	return nil
 }
@@ -386,9 +386,9 @@ func (x *ListRequest) GetText() bool {
 
 // ListResponse is one chunk of a list.
 type ListResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Rows   []*KeyValue            `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Header    *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	KeyValues []*KeyValue            `protobuf:"bytes,2,rep,name=key_values,json=keyValues,proto3" json:"key_values,omitempty"`
 	// next is the value of from that continues the list after this chunk; empty: the list is
 	// complete.
 	Next          string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
@@ -433,9 +433,9 @@ func (x *ListResponse) GetHeader() *ResponseHeader {
 	return nil
 }
 
-func (x *ListResponse) GetRows() []*KeyValue {
+func (x *ListResponse) GetKeyValues() []*KeyValue {
 	if x != nil {
-		return x.Rows
+		return x.KeyValues
 	}
 	return nil
 }
@@ -711,10 +711,10 @@ const file_stave_v1_kv_proto_rawDesc = "" +
 	"GetRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
-	"\x04text\x18\x03 \x01(\bR\x04text\"e\n" +
+	"\x04text\x18\x03 \x01(\bR\x04text\"p\n" +
 	"\vGetResponse\x120\n" +
-	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12$\n" +
-	"\x03row\x18\x02 \x01(\v2\x12.stave.v1.KeyValueR\x03row\"\xb0\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12/\n" +
+	"\tkey_value\x18\x02 \x01(\v2\x12.stave.v1.KeyValueR\bkeyValue\"\xb0\x01\n" +
 	"\rDeleteRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12.\n" +
@@ -727,10 +727,11 @@ const file_stave_v1_kv_proto_rawDesc = "" +
 	"\x04from\x18\x03 \x01(\tR\x04from\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\x04R\x05limit\x12\x1b\n" +
 	"\tkeys_only\x18\x05 \x01(\bR\bkeysOnly\x12\x12\n" +
-	"\x04text\x18\x06 \x01(\bR\x04text\"|\n" +
+	"\x04text\x18\x06 \x01(\bR\x04text\"\x87\x01\n" +
 	"\fListResponse\x120\n" +
-	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12&\n" +
-	"\x04rows\x18\x02 \x03(\v2\x12.stave.v1.KeyValueR\x04rows\x12\x12\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x121\n" +
+	"\n" +
+	"key_values\x18\x02 \x03(\v2\x12.stave.v1.KeyValueR\tkeyValues\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\tR\x04next\"8\n" +
 	"\n" +
 	"TxnCompare\x12\x10\n" +
@@ -792,11 +793,11 @@ var file_stave_v1_kv_proto_depIdxs = []int32{
 	10, // 0: stave.v1.PutRequest.client:type_name -> stave.v1.ClientRef
 	11, // 1: stave.v1.GetRequest.consistency:type_name -> stave.v1.Consistency
 	12, // 2: stave.v1.GetResponse.header:type_name -> stave.v1.ResponseHeader
-	13, // 3: stave.v1.GetResponse.row:type_name -> stave.v1.KeyValue
+	13, // 3: stave.v1.GetResponse.key_value:type_name -> stave.v1.KeyValue
 	10, // 4: stave.v1.DeleteRequest.client:type_name -> stave.v1.ClientRef
 	11, // 5: stave.v1.ListRequest.consistency:type_name -> stave.v1.Consistency
 	12, // 6: stave.v1.ListResponse.header:type_name -> stave.v1.ResponseHeader
-	13, // 7: stave.v1.ListResponse.rows:type_name -> stave.v1.KeyValue
+	13, // 7: stave.v1.ListResponse.key_values:type_name -> stave.v1.KeyValue
 	10, // 8: stave.v1.TxnRequest.client:type_name -> stave.v1.ClientRef
 	6,  // 9: stave.v1.TxnRequest.compares:type_name -> stave.v1.TxnCompare
 	7,  // 10: stave.v1.TxnRequest.ops:type_name -> stave.v1.TxnOp

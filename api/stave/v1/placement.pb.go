@@ -83,7 +83,7 @@ const (
 	// The bucket has its new replicas.
 	MovePhase_MOVE_PHASE_DONE MovePhase = 3
 	// The bucket was dropped.
-	MovePhase_MOVE_PHASE_GONE MovePhase = 4
+	MovePhase_MOVE_PHASE_DROPPED MovePhase = 4
 )
 
 // Enum value maps for MovePhase.
@@ -93,14 +93,14 @@ var (
 		1: "MOVE_PHASE_WAITING",
 		2: "MOVE_PHASE_COPYING",
 		3: "MOVE_PHASE_DONE",
-		4: "MOVE_PHASE_GONE",
+		4: "MOVE_PHASE_DROPPED",
 	}
 	MovePhase_value = map[string]int32{
 		"MOVE_PHASE_UNSPECIFIED": 0,
 		"MOVE_PHASE_WAITING":     1,
 		"MOVE_PHASE_COPYING":     2,
 		"MOVE_PHASE_DONE":        3,
-		"MOVE_PHASE_GONE":        4,
+		"MOVE_PHASE_DROPPED":     4,
 	}
 )
 
@@ -1089,10 +1089,10 @@ type FeedRequest struct {
 	// from_revision is the last revision that the server received; absent: the feed begins with a
 	// snapshot.
 	FromRevision *uint64 `protobuf:"varint,3,opt,name=from_revision,json=fromRevision,proto3,oneof" json:"from_revision,omitempty"`
-	// history is the incarnation of the cluster in which the server received from_revision.
-	History       *Incarnation `protobuf:"bytes,4,opt,name=history,proto3" json:"history,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// cluster_incarnation is the incarnation of the cluster in which the server received from_revision.
+	ClusterIncarnation *Incarnation `protobuf:"bytes,4,opt,name=cluster_incarnation,json=clusterIncarnation,proto3" json:"cluster_incarnation,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *FeedRequest) Reset() {
@@ -1146,9 +1146,9 @@ func (x *FeedRequest) GetFromRevision() uint64 {
 	return 0
 }
 
-func (x *FeedRequest) GetHistory() *Incarnation {
+func (x *FeedRequest) GetClusterIncarnation() *Incarnation {
 	if x != nil {
-		return x.History
+		return x.ClusterIncarnation
 	}
 	return nil
 }
@@ -1422,11 +1422,11 @@ type FeedResponse struct {
 	// removed are the buckets of which the server holds no replica any more.
 	Removed []*BucketRef `protobuf:"bytes,7,rep,name=removed,proto3" json:"removed,omitempty"`
 	More    bool         `protobuf:"varint,8,opt,name=more,proto3" json:"more,omitempty"`
-	// past are the dropped partitions of tables with a historical partition, if the server holds
+	// past_partitions are the dropped partitions of tables with a historical partition, if the server holds
 	// replicas of the historical partition.
-	Past          []*PastPartition `protobuf:"bytes,9,rep,name=past,proto3" json:"past,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PastPartitions []*PastPartition `protobuf:"bytes,9,rep,name=past_partitions,json=pastPartitions,proto3" json:"past_partitions,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *FeedResponse) Reset() {
@@ -1515,9 +1515,9 @@ func (x *FeedResponse) GetMore() bool {
 	return false
 }
 
-func (x *FeedResponse) GetPast() []*PastPartition {
+func (x *FeedResponse) GetPastPartitions() []*PastPartition {
 	if x != nil {
-		return x.Past
+		return x.PastPartitions
 	}
 	return nil
 }
@@ -2286,12 +2286,12 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12/\n" +
-	"\aobjects\x18\x04 \x03(\v2\x15.stave.v1.DeletionAckR\aobjects\"\xb9\x01\n" +
+	"\aobjects\x18\x04 \x03(\v2\x15.stave.v1.DeletionAckR\aobjects\"\xd0\x01\n" +
 	"\vFeedRequest\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12(\n" +
-	"\rfrom_revision\x18\x03 \x01(\x04H\x00R\ffromRevision\x88\x01\x01\x12/\n" +
-	"\ahistory\x18\x04 \x01(\v2\x15.stave.v1.IncarnationR\ahistoryB\x10\n" +
+	"\rfrom_revision\x18\x03 \x01(\x04H\x00R\ffromRevision\x88\x01\x01\x12F\n" +
+	"\x13cluster_incarnation\x18\x04 \x01(\v2\x15.stave.v1.IncarnationR\x12clusterIncarnationB\x10\n" +
 	"\x0e_from_revision\"\xe3\x02\n" +
 	"\n" +
 	"Activation\x12+\n" +
@@ -2317,7 +2317,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x1b\n" +
 	"\x06bucket\x18\x03 \x01(\x05H\x01R\x06bucket\x88\x01\x01B\x0f\n" +
 	"\r_partition_idB\t\n" +
-	"\a_bucket\"\x80\x03\n" +
+	"\a_bucket\"\x95\x03\n" +
 	"\fFeedResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\bR\bsnapshot\x12\x1a\n" +
@@ -2326,8 +2326,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\vactivations\x18\x05 \x03(\v2\x14.stave.v1.ActivationR\vactivations\x120\n" +
 	"\tdeletions\x18\x06 \x03(\v2\x12.stave.v1.DeletionR\tdeletions\x12-\n" +
 	"\aremoved\x18\a \x03(\v2\x13.stave.v1.BucketRefR\aremoved\x12\x12\n" +
-	"\x04more\x18\b \x01(\bR\x04more\x12+\n" +
-	"\x04past\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x04past\"\xcd\x01\n" +
+	"\x04more\x18\b \x01(\bR\x04more\x12@\n" +
+	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\xcd\x01\n" +
 	"\x15RegisterServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12!\n" +
@@ -2376,13 +2376,13 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x0eElectionReason\x12\x1f\n" +
 	"\x1bELECTION_REASON_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19ELECTION_REASON_PREFERRED\x10\x01\x12'\n" +
-	"#ELECTION_REASON_CONTROLLED_SHUTDOWN\x10\x02*\x81\x01\n" +
+	"#ELECTION_REASON_CONTROLLED_SHUTDOWN\x10\x02*\x84\x01\n" +
 	"\tMovePhase\x12\x1a\n" +
 	"\x16MOVE_PHASE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12MOVE_PHASE_WAITING\x10\x01\x12\x16\n" +
 	"\x12MOVE_PHASE_COPYING\x10\x02\x12\x13\n" +
-	"\x0fMOVE_PHASE_DONE\x10\x03\x12\x13\n" +
-	"\x0fMOVE_PHASE_GONE\x10\x042\x9c\t\n" +
+	"\x0fMOVE_PHASE_DONE\x10\x03\x12\x16\n" +
+	"\x12MOVE_PHASE_DROPPED\x10\x042\x9c\t\n" +
 	"\tPlacement\x12K\n" +
 	"\x0eRegisterServer\x12\x1f.stave.v1.RegisterServerRequest\x1a\x18.stave.v1.ServerResponse\x12D\n" +
 	"\tKeepAlive\x12\x1a.stave.v1.KeepAliveRequest\x1a\x1b.stave.v1.KeepAliveResponse\x12N\n" +
@@ -2487,14 +2487,14 @@ var file_stave_v1_placement_proto_depIdxs = []int32{
 	1,  // 21: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
 	32, // 22: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
 	14, // 23: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
-	40, // 24: stave.v1.FeedRequest.history:type_name -> stave.v1.Incarnation
+	40, // 24: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
 	34, // 25: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
 	37, // 26: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
 	18, // 27: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
 	17, // 28: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
 	19, // 29: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
 	34, // 30: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
-	41, // 31: stave.v1.FeedResponse.past:type_name -> stave.v1.PastPartition
+	41, // 31: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
 	32, // 32: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
 	37, // 33: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
 	38, // 34: stave.v1.ServerResponse.result:type_name -> stave.v1.Result

@@ -353,26 +353,26 @@ type ClusterState struct {
 	Leader           string  `protobuf:"bytes,5,opt,name=leader,proto3" json:"leader,omitempty"`
 	FeatureLevel     uint32  `protobuf:"varint,6,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	Limits           *Limits `protobuf:"bytes,7,opt,name=limits,proto3" json:"limits,omitempty"`
-	// lease_ms is the lease clock, which advances only while there is a leader. Leases and
-	// sessions expire by it. Server.renewed_ms and RegisteredClient.active_ms are times of this
+	// lease_clock_ms is the lease clock, which advances only while there is a leader. Leases and
+	// sessions expire by it. Server.renew_time_ms and RegisteredClient.last_active_time_ms are times of this
 	// clock.
-	LeaseMs int64 `protobuf:"varint,8,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// wall_ms is the wall clock of the leaders, Unix milliseconds.
-	WallMs          int64  `protobuf:"varint,9,opt,name=wall_ms,json=wallMs,proto3" json:"wall_ms,omitempty"`
+	LeaseClockMs int64 `protobuf:"varint,8,opt,name=lease_clock_ms,json=leaseClockMs,proto3" json:"lease_clock_ms,omitempty"`
+	// wall_clock_ms is the wall clock of the leaders, Unix milliseconds.
+	WallClockMs     int64  `protobuf:"varint,9,opt,name=wall_clock_ms,json=wallClockMs,proto3" json:"wall_clock_ms,omitempty"`
 	NextTableId     uint64 `protobuf:"varint,10,opt,name=next_table_id,json=nextTableId,proto3" json:"next_table_id,omitempty"`
 	NextPartitionId uint64 `protobuf:"varint,11,opt,name=next_partition_id,json=nextPartitionId,proto3" json:"next_partition_id,omitempty"`
 	NextClientId    uint64 `protobuf:"varint,12,opt,name=next_client_id,json=nextClientId,proto3" json:"next_client_id,omitempty"`
-	// held_until_ms is a time of the lease clock. Until lease_ms reaches it, nothing is deleted
+	// retention_hold_until_ms is a time of the lease clock. Until lease_clock_ms reaches it, nothing is deleted
 	// because of its age.
-	HeldUntilMs int64           `protobuf:"varint,13,opt,name=held_until_ms,json=heldUntilMs,proto3" json:"held_until_ms,omitempty"`
-	Members     *MemberSettings `protobuf:"bytes,14,opt,name=members,proto3" json:"members,omitempty"`
+	RetentionHoldUntilMs int64           `protobuf:"varint,13,opt,name=retention_hold_until_ms,json=retentionHoldUntilMs,proto3" json:"retention_hold_until_ms,omitempty"`
+	MemberSettings       *MemberSettings `protobuf:"bytes,14,opt,name=member_settings,json=memberSettings,proto3" json:"member_settings,omitempty"`
 	// counter_floor is the first ID of a new named counter, and epoch_floor the first leader and
 	// bucket epoch of a newly placed bucket. A restore raises both.
 	CounterFloor uint64 `protobuf:"varint,15,opt,name=counter_floor,json=counterFloor,proto3" json:"counter_floor,omitempty"`
 	EpochFloor   int32  `protobuf:"varint,16,opt,name=epoch_floor,json=epochFloor,proto3" json:"epoch_floor,omitempty"`
 	// session_grace delays session keys after a restore, server_grace tablet server registrations.
-	SessionGrace  *Grace `protobuf:"bytes,17,opt,name=session_grace,json=sessionGrace,proto3" json:"session_grace,omitempty"`
-	ServerGrace   *Grace `protobuf:"bytes,18,opt,name=server_grace,json=serverGrace,proto3" json:"server_grace,omitempty"`
+	SessionGrace  *GracePeriod `protobuf:"bytes,17,opt,name=session_grace,json=sessionGrace,proto3" json:"session_grace,omitempty"`
+	ServerGrace   *GracePeriod `protobuf:"bytes,18,opt,name=server_grace,json=serverGrace,proto3" json:"server_grace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -456,16 +456,16 @@ func (x *ClusterState) GetLimits() *Limits {
 	return nil
 }
 
-func (x *ClusterState) GetLeaseMs() int64 {
+func (x *ClusterState) GetLeaseClockMs() int64 {
 	if x != nil {
-		return x.LeaseMs
+		return x.LeaseClockMs
 	}
 	return 0
 }
 
-func (x *ClusterState) GetWallMs() int64 {
+func (x *ClusterState) GetWallClockMs() int64 {
 	if x != nil {
-		return x.WallMs
+		return x.WallClockMs
 	}
 	return 0
 }
@@ -491,16 +491,16 @@ func (x *ClusterState) GetNextClientId() uint64 {
 	return 0
 }
 
-func (x *ClusterState) GetHeldUntilMs() int64 {
+func (x *ClusterState) GetRetentionHoldUntilMs() int64 {
 	if x != nil {
-		return x.HeldUntilMs
+		return x.RetentionHoldUntilMs
 	}
 	return 0
 }
 
-func (x *ClusterState) GetMembers() *MemberSettings {
+func (x *ClusterState) GetMemberSettings() *MemberSettings {
 	if x != nil {
-		return x.Members
+		return x.MemberSettings
 	}
 	return nil
 }
@@ -519,45 +519,45 @@ func (x *ClusterState) GetEpochFloor() int32 {
 	return 0
 }
 
-func (x *ClusterState) GetSessionGrace() *Grace {
+func (x *ClusterState) GetSessionGrace() *GracePeriod {
 	if x != nil {
 		return x.SessionGrace
 	}
 	return nil
 }
 
-func (x *ClusterState) GetServerGrace() *Grace {
+func (x *ClusterState) GetServerGrace() *GracePeriod {
 	if x != nil {
 		return x.ServerGrace
 	}
 	return nil
 }
 
-// Grace is the state of the grace period that follows a restore, for one kind of lease.
-type Grace struct {
+// GracePeriod is the state of the grace period that follows a restore, for one kind of lease.
+type GracePeriod struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// until_ms is the value of ClusterState.lease_ms at which the grace period expires.
-	UntilMs int64 `protobuf:"varint,1,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	// expire_time_ms is the value of ClusterState.lease_clock_ms at which the grace period expires.
+	ExpireTimeMs int64 `protobuf:"varint,1,opt,name=expire_time_ms,json=expireTimeMs,proto3" json:"expire_time_ms,omitempty"`
 	// longest_ttl_ms is the longest time to live ever granted.
 	LongestTtlMs  int64 `protobuf:"varint,2,opt,name=longest_ttl_ms,json=longestTtlMs,proto3" json:"longest_ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Grace) Reset() {
-	*x = Grace{}
+func (x *GracePeriod) Reset() {
+	*x = GracePeriod{}
 	mi := &file_stave_v1_rows_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Grace) String() string {
+func (x *GracePeriod) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Grace) ProtoMessage() {}
+func (*GracePeriod) ProtoMessage() {}
 
-func (x *Grace) ProtoReflect() protoreflect.Message {
+func (x *GracePeriod) ProtoReflect() protoreflect.Message {
 	mi := &file_stave_v1_rows_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -569,19 +569,19 @@ func (x *Grace) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Grace.ProtoReflect.Descriptor instead.
-func (*Grace) Descriptor() ([]byte, []int) {
+// Deprecated: Use GracePeriod.ProtoReflect.Descriptor instead.
+func (*GracePeriod) Descriptor() ([]byte, []int) {
 	return file_stave_v1_rows_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *Grace) GetUntilMs() int64 {
+func (x *GracePeriod) GetExpireTimeMs() int64 {
 	if x != nil {
-		return x.UntilMs
+		return x.ExpireTimeMs
 	}
 	return 0
 }
 
-func (x *Grace) GetLongestTtlMs() int64 {
+func (x *GracePeriod) GetLongestTtlMs() int64 {
 	if x != nil {
 		return x.LongestTtlMs
 	}
@@ -590,15 +590,16 @@ func (x *Grace) GetLongestTtlMs() int64 {
 
 // Database is a name space of tables.
 type Database struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Name       string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Comment    string                 `protobuf:"bytes,2,opt,name=comment,proto3" json:"comment,omitempty"`
-	Properties map[string]string      `protobuf:"bytes,3,rep,name=properties,proto3" json:"properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	CreatedMs  int64                  `protobuf:"varint,4,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	ModifiedMs int64                  `protobuf:"varint,5,opt,name=modified_ms,json=modifiedMs,proto3" json:"modified_ms,omitempty"`
-	// created_at is the revision of the creation.
-	CreatedAt uint64 `protobuf:"varint,6,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	Revision  uint64 `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Name         string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Comment      string                 `protobuf:"bytes,2,opt,name=comment,proto3" json:"comment,omitempty"`
+	Properties   map[string]string      `protobuf:"bytes,3,rep,name=properties,proto3" json:"properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	CreateTimeMs int64                  `protobuf:"varint,4,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
+	UpdateTimeMs int64                  `protobuf:"varint,5,opt,name=update_time_ms,json=updateTimeMs,proto3" json:"update_time_ms,omitempty"`
+	// create_revision is the revision at which the object was created.
+	CreateRevision uint64 `protobuf:"varint,6,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	// mod_revision is the revision of the last change.
+	ModRevision uint64 `protobuf:"varint,7,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	// limits replace the limits of the cluster in this database. A limit of 0 replaces nothing.
 	Limits        *Limits `protobuf:"bytes,8,opt,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -656,30 +657,30 @@ func (x *Database) GetProperties() map[string]string {
 	return nil
 }
 
-func (x *Database) GetCreatedMs() int64 {
+func (x *Database) GetCreateTimeMs() int64 {
 	if x != nil {
-		return x.CreatedMs
+		return x.CreateTimeMs
 	}
 	return 0
 }
 
-func (x *Database) GetModifiedMs() int64 {
+func (x *Database) GetUpdateTimeMs() int64 {
 	if x != nil {
-		return x.ModifiedMs
+		return x.UpdateTimeMs
 	}
 	return 0
 }
 
-func (x *Database) GetCreatedAt() uint64 {
+func (x *Database) GetCreateRevision() uint64 {
 	if x != nil {
-		return x.CreatedAt
+		return x.CreateRevision
 	}
 	return 0
 }
 
-func (x *Database) GetRevision() uint64 {
+func (x *Database) GetModRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.ModRevision
 	}
 	return 0
 }
@@ -820,7 +821,7 @@ type LayoutEntry struct {
 	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	BucketCount   int32                  `protobuf:"varint,2,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	WallMs        int64                  `protobuf:"varint,4,opt,name=wall_ms,json=wallMs,proto3" json:"wall_ms,omitempty"`
+	UpdateTimeMs  int64                  `protobuf:"varint,4,opt,name=update_time_ms,json=updateTimeMs,proto3" json:"update_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -876,9 +877,9 @@ func (x *LayoutEntry) GetRevision() uint64 {
 	return 0
 }
 
-func (x *LayoutEntry) GetWallMs() int64 {
+func (x *LayoutEntry) GetUpdateTimeMs() int64 {
 	if x != nil {
-		return x.WallMs
+		return x.UpdateTimeMs
 	}
 	return 0
 }
@@ -1116,12 +1117,13 @@ type Table struct {
 	// altered, and its rows cannot be routed.
 	Import *ImportID `protobuf:"bytes,16,opt,name=import,proto3" json:"import,omitempty"`
 	// dropped says that the table was dropped, and that its partitions are still being removed.
-	Dropped    bool  `protobuf:"varint,17,opt,name=dropped,proto3" json:"dropped,omitempty"`
-	CreatedMs  int64 `protobuf:"varint,18,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	ModifiedMs int64 `protobuf:"varint,19,opt,name=modified_ms,json=modifiedMs,proto3" json:"modified_ms,omitempty"`
-	// created_at is the revision of the creation.
-	CreatedAt uint64 `protobuf:"varint,20,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	Revision  uint64 `protobuf:"varint,21,opt,name=revision,proto3" json:"revision,omitempty"`
+	Dropped      bool  `protobuf:"varint,17,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	CreateTimeMs int64 `protobuf:"varint,18,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
+	UpdateTimeMs int64 `protobuf:"varint,19,opt,name=update_time_ms,json=updateTimeMs,proto3" json:"update_time_ms,omitempty"`
+	// create_revision is the revision at which the object was created.
+	CreateRevision uint64 `protobuf:"varint,20,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	// mod_revision is the revision of the last change.
+	ModRevision uint64 `protobuf:"varint,21,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	// assignment has the servers of a table that is not partitioned. It is absent until servers
 	// are assigned.
 	Assignment    *Assignment `protobuf:"bytes,22,opt,name=assignment,proto3" json:"assignment,omitempty"`
@@ -1278,30 +1280,30 @@ func (x *Table) GetDropped() bool {
 	return false
 }
 
-func (x *Table) GetCreatedMs() int64 {
+func (x *Table) GetCreateTimeMs() int64 {
 	if x != nil {
-		return x.CreatedMs
+		return x.CreateTimeMs
 	}
 	return 0
 }
 
-func (x *Table) GetModifiedMs() int64 {
+func (x *Table) GetUpdateTimeMs() int64 {
 	if x != nil {
-		return x.ModifiedMs
+		return x.UpdateTimeMs
 	}
 	return 0
 }
 
-func (x *Table) GetCreatedAt() uint64 {
+func (x *Table) GetCreateRevision() uint64 {
 	if x != nil {
-		return x.CreatedAt
+		return x.CreateRevision
 	}
 	return 0
 }
 
-func (x *Table) GetRevision() uint64 {
+func (x *Table) GetModRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.ModRevision
 	}
 	return 0
 }
@@ -1327,11 +1329,12 @@ type Partition struct {
 	Imported       bool  `protobuf:"varint,6,opt,name=imported,proto3" json:"imported,omitempty"`
 	// layout_epoch is the table's layout epoch when the partition was created. It has no meaning
 	// for a legacy partition.
-	LayoutEpoch uint64 `protobuf:"varint,7,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
-	CreatedMs   int64  `protobuf:"varint,8,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	// created_at is the revision of the creation.
-	CreatedAt uint64 `protobuf:"varint,9,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	Revision  uint64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
+	LayoutEpoch  uint64 `protobuf:"varint,7,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
+	CreateTimeMs int64  `protobuf:"varint,8,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
+	// create_revision is the revision at which the object was created.
+	CreateRevision uint64 `protobuf:"varint,9,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	// mod_revision is the revision of the last change.
+	ModRevision uint64 `protobuf:"varint,10,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	// assignment is absent until servers are assigned.
 	Assignment *Assignment `protobuf:"bytes,11,opt,name=assignment,proto3" json:"assignment,omitempty"`
 	// bucket_count is the effective bucket count, which every route must use. It is absent if it
@@ -1423,23 +1426,23 @@ func (x *Partition) GetLayoutEpoch() uint64 {
 	return 0
 }
 
-func (x *Partition) GetCreatedMs() int64 {
+func (x *Partition) GetCreateTimeMs() int64 {
 	if x != nil {
-		return x.CreatedMs
+		return x.CreateTimeMs
 	}
 	return 0
 }
 
-func (x *Partition) GetCreatedAt() uint64 {
+func (x *Partition) GetCreateRevision() uint64 {
 	if x != nil {
-		return x.CreatedAt
+		return x.CreateRevision
 	}
 	return 0
 }
 
-func (x *Partition) GetRevision() uint64 {
+func (x *Partition) GetModRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.ModRevision
 	}
 	return 0
 }
@@ -1534,19 +1537,20 @@ type Server struct {
 	ServerId int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	// incarnation identifies a registration of the server. The first one is the revision of the
 	// registration, and each further registration adds 1.
-	Incarnation uint64   `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	DirectoryId string   `protobuf:"bytes,3,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
-	Listeners   []string `protobuf:"bytes,4,rep,name=listeners,proto3" json:"listeners,omitempty"`
-	Rack        string   `protobuf:"bytes,5,opt,name=rack,proto3" json:"rack,omitempty"`
-	TtlMs       int64    `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	RenewedMs   int64    `protobuf:"varint,7,opt,name=renewed_ms,json=renewedMs,proto3" json:"renewed_ms,omitempty"`
-	RenewedAt   uint64   `protobuf:"varint,8,opt,name=renewed_at,json=renewedAt,proto3" json:"renewed_at,omitempty"`
+	Incarnation   uint64   `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	DirectoryId   string   `protobuf:"bytes,3,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
+	Listeners     []string `protobuf:"bytes,4,rep,name=listeners,proto3" json:"listeners,omitempty"`
+	Rack          string   `protobuf:"bytes,5,opt,name=rack,proto3" json:"rack,omitempty"`
+	TtlMs         int64    `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	RenewTimeMs   int64    `protobuf:"varint,7,opt,name=renew_time_ms,json=renewTimeMs,proto3" json:"renew_time_ms,omitempty"`
+	RenewRevision uint64   `protobuf:"varint,8,opt,name=renew_revision,json=renewRevision,proto3" json:"renew_revision,omitempty"`
 	// live is false once the lease has expired.
-	Live         bool      `protobuf:"varint,9,opt,name=live,proto3" json:"live,omitempty"`
-	ShuttingDown bool      `protobuf:"varint,10,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`
-	Tag          ServerTag `protobuf:"varint,11,opt,name=tag,proto3,enum=stave.v1.ServerTag" json:"tag,omitempty"`
-	RegisteredMs int64     `protobuf:"varint,12,opt,name=registered_ms,json=registeredMs,proto3" json:"registered_ms,omitempty"`
-	Revision     uint64    `protobuf:"varint,13,opt,name=revision,proto3" json:"revision,omitempty"`
+	Live           bool      `protobuf:"varint,9,opt,name=live,proto3" json:"live,omitempty"`
+	ShuttingDown   bool      `protobuf:"varint,10,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`
+	Tag            ServerTag `protobuf:"varint,11,opt,name=tag,proto3,enum=stave.v1.ServerTag" json:"tag,omitempty"`
+	RegisterTimeMs int64     `protobuf:"varint,12,opt,name=register_time_ms,json=registerTimeMs,proto3" json:"register_time_ms,omitempty"`
+	// mod_revision is the revision of the last change.
+	ModRevision uint64 `protobuf:"varint,13,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	// owner is the principal that registered the server; empty without certificates.
 	Owner         string `protobuf:"bytes,14,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1625,16 +1629,16 @@ func (x *Server) GetTtlMs() int64 {
 	return 0
 }
 
-func (x *Server) GetRenewedMs() int64 {
+func (x *Server) GetRenewTimeMs() int64 {
 	if x != nil {
-		return x.RenewedMs
+		return x.RenewTimeMs
 	}
 	return 0
 }
 
-func (x *Server) GetRenewedAt() uint64 {
+func (x *Server) GetRenewRevision() uint64 {
 	if x != nil {
-		return x.RenewedAt
+		return x.RenewRevision
 	}
 	return 0
 }
@@ -1660,16 +1664,16 @@ func (x *Server) GetTag() ServerTag {
 	return ServerTag_SERVER_TAG_UNSPECIFIED
 }
 
-func (x *Server) GetRegisteredMs() int64 {
+func (x *Server) GetRegisterTimeMs() int64 {
 	if x != nil {
-		return x.RegisteredMs
+		return x.RegisterTimeMs
 	}
 	return 0
 }
 
-func (x *Server) GetRevision() uint64 {
+func (x *Server) GetModRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.ModRevision
 	}
 	return 0
 }
@@ -1692,7 +1696,8 @@ type Member struct {
 	// feature_level is the highest feature level that the node's binary supports.
 	FeatureLevel uint32 `protobuf:"varint,6,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	Build        string `protobuf:"bytes,7,opt,name=build,proto3" json:"build,omitempty"`
-	Revision     uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
+	// mod_revision is the revision of the last change.
+	ModRevision uint64 `protobuf:"varint,8,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	// quota_bytes is the quota that fits the node; 0 for a non-voter. The smallest one is the
 	// default quota of the cluster.
 	QuotaBytes    uint64 `protobuf:"varint,9,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
@@ -1779,9 +1784,9 @@ func (x *Member) GetBuild() string {
 	return ""
 }
 
-func (x *Member) GetRevision() uint64 {
+func (x *Member) GetModRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.ModRevision
 	}
 	return 0
 }
@@ -1800,10 +1805,11 @@ type KeyValue struct {
 	Value []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	// version is 1 when the key is created, and rises by 1 with each change.
 	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// created_at is the revision of the creation.
-	CreatedAt  uint64 `protobuf:"varint,4,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	Revision   uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
-	ModifiedMs int64  `protobuf:"varint,6,opt,name=modified_ms,json=modifiedMs,proto3" json:"modified_ms,omitempty"`
+	// create_revision is the revision at which the object was created.
+	CreateRevision uint64 `protobuf:"varint,4,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	// mod_revision is the revision of the last change.
+	ModRevision  uint64 `protobuf:"varint,5,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
+	UpdateTimeMs int64  `protobuf:"varint,6,opt,name=update_time_ms,json=updateTimeMs,proto3" json:"update_time_ms,omitempty"`
 	// text is the value if the request asked for text and the value is valid UTF-8. value is then
 	// empty.
 	Text *string `protobuf:"bytes,7,opt,name=text,proto3,oneof" json:"text,omitempty"`
@@ -1865,23 +1871,23 @@ func (x *KeyValue) GetVersion() uint64 {
 	return 0
 }
 
-func (x *KeyValue) GetCreatedAt() uint64 {
+func (x *KeyValue) GetCreateRevision() uint64 {
 	if x != nil {
-		return x.CreatedAt
+		return x.CreateRevision
 	}
 	return 0
 }
 
-func (x *KeyValue) GetRevision() uint64 {
+func (x *KeyValue) GetModRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.ModRevision
 	}
 	return 0
 }
 
-func (x *KeyValue) GetModifiedMs() int64 {
+func (x *KeyValue) GetUpdateTimeMs() int64 {
 	if x != nil {
-		return x.ModifiedMs
+		return x.UpdateTimeMs
 	}
 	return 0
 }
@@ -1905,8 +1911,9 @@ type Counter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// next is the lowest id that was not allocated yet.
-	Next          uint64 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`
-	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Next uint64 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`
+	// mod_revision is the revision of the last change.
+	ModRevision   uint64 `protobuf:"varint,3,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1955,9 +1962,9 @@ func (x *Counter) GetNext() uint64 {
 	return 0
 }
 
-func (x *Counter) GetRevision() uint64 {
+func (x *Counter) GetModRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.ModRevision
 	}
 	return 0
 }
@@ -1966,7 +1973,7 @@ func (x *Counter) GetRevision() uint64 {
 type PendingDeletion struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ServerId      int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	Tries         uint32                 `protobuf:"varint,2,opt,name=tries,proto3" json:"tries,omitempty"`
+	Attempts      uint32                 `protobuf:"varint,2,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2008,9 +2015,9 @@ func (x *PendingDeletion) GetServerId() int32 {
 	return 0
 }
 
-func (x *PendingDeletion) GetTries() uint32 {
+func (x *PendingDeletion) GetAttempts() uint32 {
 	if x != nil {
-		return x.Tries
+		return x.Attempts
 	}
 	return 0
 }
@@ -2025,8 +2032,8 @@ type DroppedObject struct {
 	Name          string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	BucketCount   int32                  `protobuf:"varint,5,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	LayoutEpoch   uint64                 `protobuf:"varint,6,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
-	DroppedMs     int64                  `protobuf:"varint,7,opt,name=dropped_ms,json=droppedMs,proto3" json:"dropped_ms,omitempty"`
-	Revision      uint64                 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
+	DropTimeMs    int64                  `protobuf:"varint,7,opt,name=drop_time_ms,json=dropTimeMs,proto3" json:"drop_time_ms,omitempty"`
+	DropRevision  uint64                 `protobuf:"varint,8,opt,name=drop_revision,json=dropRevision,proto3" json:"drop_revision,omitempty"`
 	Pending       []*PendingDeletion     `protobuf:"bytes,9,rep,name=pending,proto3" json:"pending,omitempty"`
 	Bucket        *int32                 `protobuf:"varint,10,opt,name=bucket,proto3,oneof" json:"bucket,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2105,16 +2112,16 @@ func (x *DroppedObject) GetLayoutEpoch() uint64 {
 	return 0
 }
 
-func (x *DroppedObject) GetDroppedMs() int64 {
+func (x *DroppedObject) GetDropTimeMs() int64 {
 	if x != nil {
-		return x.DroppedMs
+		return x.DropTimeMs
 	}
 	return 0
 }
 
-func (x *DroppedObject) GetRevision() uint64 {
+func (x *DroppedObject) GetDropRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.DropRevision
 	}
 	return 0
 }
@@ -2267,12 +2274,13 @@ func (x *Move) GetDone() bool {
 
 // Rebalance is the running plan, or the last one.
 type Rebalance struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Id        string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Status    RebalanceStatus        `protobuf:"varint,2,opt,name=status,proto3,enum=stave.v1.RebalanceStatus" json:"status,omitempty"`
-	Moves     []*Move                `protobuf:"bytes,3,rep,name=moves,proto3" json:"moves,omitempty"`
-	StartedMs int64                  `protobuf:"varint,4,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
-	Revision  uint64                 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Id          string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Status      RebalanceStatus        `protobuf:"varint,2,opt,name=status,proto3,enum=stave.v1.RebalanceStatus" json:"status,omitempty"`
+	Moves       []*Move                `protobuf:"bytes,3,rep,name=moves,proto3" json:"moves,omitempty"`
+	StartTimeMs int64                  `protobuf:"varint,4,opt,name=start_time_ms,json=startTimeMs,proto3" json:"start_time_ms,omitempty"`
+	// mod_revision is the revision of the last change.
+	ModRevision uint64 `protobuf:"varint,5,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	// in_flight is how many moves may copy data at the same time.
 	InFlight      uint32 `protobuf:"varint,6,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2330,16 +2338,16 @@ func (x *Rebalance) GetMoves() []*Move {
 	return nil
 }
 
-func (x *Rebalance) GetStartedMs() int64 {
+func (x *Rebalance) GetStartTimeMs() int64 {
 	if x != nil {
-		return x.StartedMs
+		return x.StartTimeMs
 	}
 	return 0
 }
 
-func (x *Rebalance) GetRevision() uint64 {
+func (x *Rebalance) GetModRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.ModRevision
 	}
 	return 0
 }
@@ -2360,9 +2368,10 @@ type Import struct {
 	BaseTableId     uint64   `protobuf:"varint,3,opt,name=base_table_id,json=baseTableId,proto3" json:"base_table_id,omitempty"`
 	BasePartitionId uint64   `protobuf:"varint,4,opt,name=base_partition_id,json=basePartitionId,proto3" json:"base_partition_id,omitempty"`
 	TableIds        []uint64 `protobuf:"varint,5,rep,packed,name=table_ids,json=tableIds,proto3" json:"table_ids,omitempty"`
-	Revision        uint64   `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// mod_revision is the revision of the last change.
+	ModRevision   uint64 `protobuf:"varint,6,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Import) Reset() {
@@ -2430,9 +2439,9 @@ func (x *Import) GetTableIds() []uint64 {
 	return nil
 }
 
-func (x *Import) GetRevision() uint64 {
+func (x *Import) GetModRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.ModRevision
 	}
 	return 0
 }
@@ -2443,11 +2452,11 @@ type RegisteredClient struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	ClientId uint64                 `protobuf:"varint,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
 	// watermark is the highest sequence up to which the client has acknowledged all results.
-	Watermark uint64 `protobuf:"varint,2,opt,name=watermark,proto3" json:"watermark,omitempty"`
-	ActiveMs  int64  `protobuf:"varint,3,opt,name=active_ms,json=activeMs,proto3" json:"active_ms,omitempty"`
-	ActiveAt  uint64 `protobuf:"varint,4,opt,name=active_at,json=activeAt,proto3" json:"active_at,omitempty"`
-	Name      string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
-	TtlMs     int64  `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	Watermark          uint64 `protobuf:"varint,2,opt,name=watermark,proto3" json:"watermark,omitempty"`
+	LastActiveTimeMs   int64  `protobuf:"varint,3,opt,name=last_active_time_ms,json=lastActiveTimeMs,proto3" json:"last_active_time_ms,omitempty"`
+	LastActiveRevision uint64 `protobuf:"varint,4,opt,name=last_active_revision,json=lastActiveRevision,proto3" json:"last_active_revision,omitempty"`
+	Name               string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
+	TtlMs              int64  `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// owner is the principal that registered the client; empty without certificates.
 	Owner         string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2498,16 +2507,16 @@ func (x *RegisteredClient) GetWatermark() uint64 {
 	return 0
 }
 
-func (x *RegisteredClient) GetActiveMs() int64 {
+func (x *RegisteredClient) GetLastActiveTimeMs() int64 {
 	if x != nil {
-		return x.ActiveMs
+		return x.LastActiveTimeMs
 	}
 	return 0
 }
 
-func (x *RegisteredClient) GetActiveAt() uint64 {
+func (x *RegisteredClient) GetLastActiveRevision() uint64 {
 	if x != nil {
-		return x.ActiveAt
+		return x.LastActiveRevision
 	}
 	return 0
 }
@@ -2790,7 +2799,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"P\n" +
 	"\x0eMemberSettings\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12&\n" +
-	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xc0\x05\n" +
+	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\x84\x06\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x127\n" +
@@ -2799,36 +2808,33 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x11coordinator_epoch\x18\x04 \x01(\x03R\x10coordinatorEpoch\x12\x16\n" +
 	"\x06leader\x18\x05 \x01(\tR\x06leader\x12#\n" +
 	"\rfeature_level\x18\x06 \x01(\rR\ffeatureLevel\x12(\n" +
-	"\x06limits\x18\a \x01(\v2\x10.stave.v1.LimitsR\x06limits\x12\x19\n" +
-	"\blease_ms\x18\b \x01(\x03R\aleaseMs\x12\x17\n" +
-	"\awall_ms\x18\t \x01(\x03R\x06wallMs\x12\"\n" +
+	"\x06limits\x18\a \x01(\v2\x10.stave.v1.LimitsR\x06limits\x12$\n" +
+	"\x0elease_clock_ms\x18\b \x01(\x03R\fleaseClockMs\x12\"\n" +
+	"\rwall_clock_ms\x18\t \x01(\x03R\vwallClockMs\x12\"\n" +
 	"\rnext_table_id\x18\n" +
 	" \x01(\x04R\vnextTableId\x12*\n" +
 	"\x11next_partition_id\x18\v \x01(\x04R\x0fnextPartitionId\x12$\n" +
-	"\x0enext_client_id\x18\f \x01(\x04R\fnextClientId\x12\"\n" +
-	"\rheld_until_ms\x18\r \x01(\x03R\vheldUntilMs\x122\n" +
-	"\amembers\x18\x0e \x01(\v2\x18.stave.v1.MemberSettingsR\amembers\x12#\n" +
+	"\x0enext_client_id\x18\f \x01(\x04R\fnextClientId\x125\n" +
+	"\x17retention_hold_until_ms\x18\r \x01(\x03R\x14retentionHoldUntilMs\x12A\n" +
+	"\x0fmember_settings\x18\x0e \x01(\v2\x18.stave.v1.MemberSettingsR\x0ememberSettings\x12#\n" +
 	"\rcounter_floor\x18\x0f \x01(\x04R\fcounterFloor\x12\x1f\n" +
 	"\vepoch_floor\x18\x10 \x01(\x05R\n" +
-	"epochFloor\x124\n" +
-	"\rsession_grace\x18\x11 \x01(\v2\x0f.stave.v1.GraceR\fsessionGrace\x122\n" +
-	"\fserver_grace\x18\x12 \x01(\v2\x0f.stave.v1.GraceR\vserverGrace\"H\n" +
-	"\x05Grace\x12\x19\n" +
-	"\buntil_ms\x18\x01 \x01(\x03R\auntilMs\x12$\n" +
-	"\x0elongest_ttl_ms\x18\x02 \x01(\x03R\flongestTtlMs\"\xe0\x02\n" +
+	"epochFloor\x12:\n" +
+	"\rsession_grace\x18\x11 \x01(\v2\x15.stave.v1.GracePeriodR\fsessionGrace\x128\n" +
+	"\fserver_grace\x18\x12 \x01(\v2\x15.stave.v1.GracePeriodR\vserverGrace\"Y\n" +
+	"\vGracePeriod\x12$\n" +
+	"\x0eexpire_time_ms\x18\x01 \x01(\x03R\fexpireTimeMs\x12$\n" +
+	"\x0elongest_ttl_ms\x18\x02 \x01(\x03R\flongestTtlMs\"\xfd\x02\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\acomment\x18\x02 \x01(\tR\acomment\x12B\n" +
 	"\n" +
 	"properties\x18\x03 \x03(\v2\".stave.v1.Database.PropertiesEntryR\n" +
-	"properties\x12\x1d\n" +
-	"\n" +
-	"created_ms\x18\x04 \x01(\x03R\tcreatedMs\x12\x1f\n" +
-	"\vmodified_ms\x18\x05 \x01(\x03R\n" +
-	"modifiedMs\x12\x1d\n" +
-	"\n" +
-	"created_at\x18\x06 \x01(\x04R\tcreatedAt\x12\x1a\n" +
-	"\brevision\x18\a \x01(\x04R\brevision\x12(\n" +
+	"properties\x12$\n" +
+	"\x0ecreate_time_ms\x18\x04 \x01(\x03R\fcreateTimeMs\x12$\n" +
+	"\x0eupdate_time_ms\x18\x05 \x01(\x03R\fupdateTimeMs\x12'\n" +
+	"\x0fcreate_revision\x18\x06 \x01(\x04R\x0ecreateRevision\x12!\n" +
+	"\fmod_revision\x18\a \x01(\x04R\vmodRevision\x12(\n" +
 	"\x06limits\x18\b \x01(\v2\x10.stave.v1.LimitsR\x06limits\x1a=\n" +
 	"\x0fPropertiesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -2840,12 +2846,12 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\acomment\x18\x04 \x01(\tR\acomment\"D\n" +
 	"\x06Schema\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12*\n" +
-	"\acolumns\x18\x02 \x03(\v2\x10.stave.v1.ColumnR\acolumns\"{\n" +
+	"\acolumns\x18\x02 \x03(\v2\x10.stave.v1.ColumnR\acolumns\"\x88\x01\n" +
 	"\vLayoutEntry\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
 	"\fbucket_count\x18\x02 \x01(\x05R\vbucketCount\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x17\n" +
-	"\awall_ms\x18\x04 \x01(\x03R\x06wallMs\"_\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12$\n" +
+	"\x0eupdate_time_ms\x18\x04 \x01(\x03R\fupdateTimeMs\"_\n" +
 	"\bImportID\x127\n" +
 	"\vincarnation\x18\x01 \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"\x86\x02\n" +
@@ -2861,7 +2867,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\a_leader\"=\n" +
 	"\n" +
 	"Assignment\x12/\n" +
-	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\xfa\a\n" +
+	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\x97\b\n" +
 	"\x05Table\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
@@ -2884,14 +2890,11 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"properties\x12R\n" +
 	"\x11custom_properties\x18\x0f \x03(\v2%.stave.v1.Table.CustomPropertiesEntryR\x10customProperties\x12*\n" +
 	"\x06import\x18\x10 \x01(\v2\x12.stave.v1.ImportIDR\x06import\x12\x18\n" +
-	"\adropped\x18\x11 \x01(\bR\adropped\x12\x1d\n" +
-	"\n" +
-	"created_ms\x18\x12 \x01(\x03R\tcreatedMs\x12\x1f\n" +
-	"\vmodified_ms\x18\x13 \x01(\x03R\n" +
-	"modifiedMs\x12\x1d\n" +
-	"\n" +
-	"created_at\x18\x14 \x01(\x04R\tcreatedAt\x12\x1a\n" +
-	"\brevision\x18\x15 \x01(\x04R\brevision\x124\n" +
+	"\adropped\x18\x11 \x01(\bR\adropped\x12$\n" +
+	"\x0ecreate_time_ms\x18\x12 \x01(\x03R\fcreateTimeMs\x12$\n" +
+	"\x0eupdate_time_ms\x18\x13 \x01(\x03R\fupdateTimeMs\x12'\n" +
+	"\x0fcreate_revision\x18\x14 \x01(\x04R\x0ecreateRevision\x12!\n" +
+	"\fmod_revision\x18\x15 \x01(\x04R\vmodRevision\x124\n" +
 	"\n" +
 	"assignment\x18\x16 \x01(\v2\x14.stave.v1.AssignmentR\n" +
 	"assignment\x1a=\n" +
@@ -2901,7 +2904,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x15CustomPropertiesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_legacy_count\"\x93\x04\n" +
+	"\r_legacy_count\"\xab\x04\n" +
 	"\tPartition\x12!\n" +
 	"\fpartition_id\x18\x01 \x01(\x04R\vpartitionId\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12\x12\n" +
@@ -2909,13 +2912,11 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x10own_bucket_count\x18\x04 \x01(\x05R\x0eownBucketCount\x12\x16\n" +
 	"\x06legacy\x18\x05 \x01(\bR\x06legacy\x12\x1a\n" +
 	"\bimported\x18\x06 \x01(\bR\bimported\x12!\n" +
-	"\flayout_epoch\x18\a \x01(\x04R\vlayoutEpoch\x12\x1d\n" +
-	"\n" +
-	"created_ms\x18\b \x01(\x03R\tcreatedMs\x12\x1d\n" +
-	"\n" +
-	"created_at\x18\t \x01(\x04R\tcreatedAt\x12\x1a\n" +
-	"\brevision\x18\n" +
-	" \x01(\x04R\brevision\x124\n" +
+	"\flayout_epoch\x18\a \x01(\x04R\vlayoutEpoch\x12$\n" +
+	"\x0ecreate_time_ms\x18\b \x01(\x03R\fcreateTimeMs\x12'\n" +
+	"\x0fcreate_revision\x18\t \x01(\x04R\x0ecreateRevision\x12!\n" +
+	"\fmod_revision\x18\n" +
+	" \x01(\x04R\vmodRevision\x124\n" +
 	"\n" +
 	"assignment\x18\v \x01(\v2\x14.stave.v1.AssignmentR\n" +
 	"assignment\x12&\n" +
@@ -2928,25 +2929,23 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rPastPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
-	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\xa8\x03\n" +
+	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\xc1\x03\n" +
 	"\x06Server\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12!\n" +
 	"\fdirectory_id\x18\x03 \x01(\tR\vdirectoryId\x12\x1c\n" +
 	"\tlisteners\x18\x04 \x03(\tR\tlisteners\x12\x12\n" +
 	"\x04rack\x18\x05 \x01(\tR\x04rack\x12\x15\n" +
-	"\x06ttl_ms\x18\x06 \x01(\x03R\x05ttlMs\x12\x1d\n" +
-	"\n" +
-	"renewed_ms\x18\a \x01(\x03R\trenewedMs\x12\x1d\n" +
-	"\n" +
-	"renewed_at\x18\b \x01(\x04R\trenewedAt\x12\x12\n" +
+	"\x06ttl_ms\x18\x06 \x01(\x03R\x05ttlMs\x12\"\n" +
+	"\rrenew_time_ms\x18\a \x01(\x03R\vrenewTimeMs\x12%\n" +
+	"\x0erenew_revision\x18\b \x01(\x04R\rrenewRevision\x12\x12\n" +
 	"\x04live\x18\t \x01(\bR\x04live\x12#\n" +
 	"\rshutting_down\x18\n" +
 	" \x01(\bR\fshuttingDown\x12%\n" +
-	"\x03tag\x18\v \x01(\x0e2\x13.stave.v1.ServerTagR\x03tag\x12#\n" +
-	"\rregistered_ms\x18\f \x01(\x03R\fregisteredMs\x12\x1a\n" +
-	"\brevision\x18\r \x01(\x04R\brevision\x12\x14\n" +
-	"\x05owner\x18\x0e \x01(\tR\x05owner\"\xa3\x02\n" +
+	"\x03tag\x18\v \x01(\x0e2\x13.stave.v1.ServerTagR\x03tag\x12(\n" +
+	"\x10register_time_ms\x18\f \x01(\x03R\x0eregisterTimeMs\x12!\n" +
+	"\fmod_revision\x18\r \x01(\x04R\vmodRevision\x12\x14\n" +
+	"\x05owner\x18\x0e \x01(\tR\x05owner\"\xaa\x02\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12!\n" +
 	"\fdirectory_id\x18\x02 \x01(\tR\vdirectoryId\x12!\n" +
@@ -2955,39 +2954,37 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"apiAddress\x12!\n" +
 	"\fhttp_address\x18\x05 \x01(\tR\vhttpAddress\x12#\n" +
 	"\rfeature_level\x18\x06 \x01(\rR\ffeatureLevel\x12\x14\n" +
-	"\x05build\x18\a \x01(\tR\x05build\x12\x1a\n" +
-	"\brevision\x18\b \x01(\x04R\brevision\x12\x1f\n" +
+	"\x05build\x18\a \x01(\tR\x05build\x12!\n" +
+	"\fmod_revision\x18\b \x01(\x04R\vmodRevision\x12\x1f\n" +
 	"\vquota_bytes\x18\t \x01(\x04R\n" +
-	"quotaBytes\"\xe4\x01\n" +
+	"quotaBytes\"\xfa\x01\n" +
 	"\bKeyValue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x1d\n" +
-	"\n" +
-	"created_at\x18\x04 \x01(\x04R\tcreatedAt\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x04R\brevision\x12\x1f\n" +
-	"\vmodified_ms\x18\x06 \x01(\x03R\n" +
-	"modifiedMs\x12\x17\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\x12'\n" +
+	"\x0fcreate_revision\x18\x04 \x01(\x04R\x0ecreateRevision\x12!\n" +
+	"\fmod_revision\x18\x05 \x01(\x04R\vmodRevision\x12$\n" +
+	"\x0eupdate_time_ms\x18\x06 \x01(\x03R\fupdateTimeMs\x12\x17\n" +
 	"\x04text\x18\a \x01(\tH\x00R\x04text\x88\x01\x01\x12\x18\n" +
 	"\asession\x18\b \x01(\x04R\asessionB\a\n" +
-	"\x05_text\"M\n" +
+	"\x05_text\"T\n" +
 	"\aCounter\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\x04R\x04next\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"D\n" +
+	"\x04next\x18\x02 \x01(\x04R\x04next\x12!\n" +
+	"\fmod_revision\x18\x03 \x01(\x04R\vmodRevision\"J\n" +
 	"\x0fPendingDeletion\x12\x1b\n" +
-	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x14\n" +
-	"\x05tries\x18\x02 \x01(\rR\x05tries\"\xe9\x02\n" +
+	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x1a\n" +
+	"\battempts\x18\x02 \x01(\rR\battempts\"\xf5\x02\n" +
 	"\rDroppedObject\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12!\n" +
 	"\fbucket_count\x18\x05 \x01(\x05R\vbucketCount\x12!\n" +
-	"\flayout_epoch\x18\x06 \x01(\x04R\vlayoutEpoch\x12\x1d\n" +
-	"\n" +
-	"dropped_ms\x18\a \x01(\x03R\tdroppedMs\x12\x1a\n" +
-	"\brevision\x18\b \x01(\x04R\brevision\x123\n" +
+	"\flayout_epoch\x18\x06 \x01(\x04R\vlayoutEpoch\x12 \n" +
+	"\fdrop_time_ms\x18\a \x01(\x03R\n" +
+	"dropTimeMs\x12#\n" +
+	"\rdrop_revision\x18\b \x01(\x04R\fdropRevision\x123\n" +
 	"\apending\x18\t \x03(\v2\x19.stave.v1.PendingDeletionR\apending\x12\x1b\n" +
 	"\x06bucket\x18\n" +
 	" \x01(\x05H\x01R\x06bucket\x88\x01\x01B\x0f\n" +
@@ -3002,27 +2999,26 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12\x12\n" +
 	"\x04from\x18\x02 \x03(\x05R\x04from\x12\x0e\n" +
 	"\x02to\x18\x03 \x03(\x05R\x02to\x12\x12\n" +
-	"\x04done\x18\x04 \x01(\bR\x04done\"\xcc\x01\n" +
+	"\x04done\x18\x04 \x01(\bR\x04done\"\xd8\x01\n" +
 	"\tRebalance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x121\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x19.stave.v1.RebalanceStatusR\x06status\x12$\n" +
-	"\x05moves\x18\x03 \x03(\v2\x0e.stave.v1.MoveR\x05moves\x12\x1d\n" +
-	"\n" +
-	"started_ms\x18\x04 \x01(\x03R\tstartedMs\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x04R\brevision\x12\x1b\n" +
-	"\tin_flight\x18\x06 \x01(\rR\binFlight\"\xc9\x01\n" +
+	"\x05moves\x18\x03 \x03(\v2\x0e.stave.v1.MoveR\x05moves\x12\"\n" +
+	"\rstart_time_ms\x18\x04 \x01(\x03R\vstartTimeMs\x12!\n" +
+	"\fmod_revision\x18\x05 \x01(\x04R\vmodRevision\x12\x1b\n" +
+	"\tin_flight\x18\x06 \x01(\rR\binFlight\"\xd0\x01\n" +
 	"\x06Import\x12\"\n" +
 	"\x02id\x18\x01 \x01(\v2\x12.stave.v1.ImportIDR\x02id\x12\x12\n" +
 	"\x04rows\x18\x02 \x01(\x04R\x04rows\x12\"\n" +
 	"\rbase_table_id\x18\x03 \x01(\x04R\vbaseTableId\x12*\n" +
 	"\x11base_partition_id\x18\x04 \x01(\x04R\x0fbasePartitionId\x12\x1b\n" +
-	"\ttable_ids\x18\x05 \x03(\x04R\btableIds\x12\x1a\n" +
-	"\brevision\x18\x06 \x01(\x04R\brevision\"\xc8\x01\n" +
+	"\ttable_ids\x18\x05 \x03(\x04R\btableIds\x12!\n" +
+	"\fmod_revision\x18\x06 \x01(\x04R\vmodRevision\"\xef\x01\n" +
 	"\x10RegisteredClient\x12\x1b\n" +
 	"\tclient_id\x18\x01 \x01(\x04R\bclientId\x12\x1c\n" +
-	"\twatermark\x18\x02 \x01(\x04R\twatermark\x12\x1b\n" +
-	"\tactive_ms\x18\x03 \x01(\x03R\bactiveMs\x12\x1b\n" +
-	"\tactive_at\x18\x04 \x01(\x04R\bactiveAt\x12\x12\n" +
+	"\twatermark\x18\x02 \x01(\x04R\twatermark\x12-\n" +
+	"\x13last_active_time_ms\x18\x03 \x01(\x03R\x10lastActiveTimeMs\x120\n" +
+	"\x14last_active_revision\x18\x04 \x01(\x04R\x12lastActiveRevision\x12\x12\n" +
 	"\x04name\x18\x05 \x01(\tR\x04name\x12\x15\n" +
 	"\x06ttl_ms\x18\x06 \x01(\x03R\x05ttlMs\x12\x14\n" +
 	"\x05owner\x18\a \x01(\tR\x05owner\"\xd9\x04\n" +
@@ -3090,7 +3086,7 @@ var file_stave_v1_rows_proto_goTypes = []any{
 	(*Limits)(nil),           // 3: stave.v1.Limits
 	(*MemberSettings)(nil),   // 4: stave.v1.MemberSettings
 	(*ClusterState)(nil),     // 5: stave.v1.ClusterState
-	(*Grace)(nil),            // 6: stave.v1.Grace
+	(*GracePeriod)(nil),      // 6: stave.v1.GracePeriod
 	(*Database)(nil),         // 7: stave.v1.Database
 	(*Column)(nil),           // 8: stave.v1.Column
 	(*Schema)(nil),           // 9: stave.v1.Schema
@@ -3122,9 +3118,9 @@ var file_stave_v1_rows_proto_goTypes = []any{
 var file_stave_v1_rows_proto_depIdxs = []int32{
 	33, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
 	3,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
-	4,  // 2: stave.v1.ClusterState.members:type_name -> stave.v1.MemberSettings
-	6,  // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.Grace
-	6,  // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.Grace
+	4,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
+	6,  // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
+	6,  // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
 	29, // 5: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
 	3,  // 6: stave.v1.Database.limits:type_name -> stave.v1.Limits
 	8,  // 7: stave.v1.Schema.columns:type_name -> stave.v1.Column

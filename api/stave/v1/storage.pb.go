@@ -28,8 +28,8 @@ type BucketSnapshot struct {
 	SnapshotId uint64 `protobuf:"varint,1,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
 	// log_offset is the end of the bucket's log in the copy, exclusive.
 	LogOffset int64 `protobuf:"varint,2,opt,name=log_offset,json=logOffset,proto3" json:"log_offset,omitempty"`
-	// place is the location of the copy, at most 512 bytes. Stave does not interpret it.
-	Place         string `protobuf:"bytes,3,opt,name=place,proto3" json:"place,omitempty"`
+	// location is the location of the copy, at most 512 bytes. Stave does not interpret it.
+	Location      string `protobuf:"bytes,3,opt,name=location,proto3" json:"location,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -78,9 +78,9 @@ func (x *BucketSnapshot) GetLogOffset() int64 {
 	return 0
 }
 
-func (x *BucketSnapshot) GetPlace() string {
+func (x *BucketSnapshot) GetLocation() string {
 	if x != nil {
-		return x.Place
+		return x.Location
 	}
 	return ""
 }
@@ -761,12 +761,12 @@ func (x *GetLakeSnapshotRequest) GetLimit() uint64 {
 // GetLakeSnapshotResponse is one chunk of the snapshot. offsets are in ascending order of
 // partition_id, and include every bucket of a partition.
 type GetLakeSnapshotResponse struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Header      *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	TableId     uint64                 `protobuf:"varint,2,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
-	SnapshotId  uint64                 `protobuf:"varint,3,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
-	CommittedMs int64                  `protobuf:"varint,4,opt,name=committed_ms,json=committedMs,proto3" json:"committed_ms,omitempty"`
-	Offsets     []*LakeOffsets         `protobuf:"bytes,5,rep,name=offsets,proto3" json:"offsets,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Header       *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	TableId      uint64                 `protobuf:"varint,2,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	SnapshotId   uint64                 `protobuf:"varint,3,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
+	CommitTimeMs int64                  `protobuf:"varint,4,opt,name=commit_time_ms,json=commitTimeMs,proto3" json:"commit_time_ms,omitempty"`
+	Offsets      []*LakeOffsets         `protobuf:"bytes,5,rep,name=offsets,proto3" json:"offsets,omitempty"`
 	// next is the value of from that continues the list after this chunk; empty: the list is
 	// complete.
 	Next          string `protobuf:"bytes,6,opt,name=next,proto3" json:"next,omitempty"`
@@ -825,9 +825,9 @@ func (x *GetLakeSnapshotResponse) GetSnapshotId() uint64 {
 	return 0
 }
 
-func (x *GetLakeSnapshotResponse) GetCommittedMs() int64 {
+func (x *GetLakeSnapshotResponse) GetCommitTimeMs() int64 {
 	if x != nil {
-		return x.CommittedMs
+		return x.CommitTimeMs
 	}
 	return 0
 }
@@ -850,13 +850,13 @@ var File_stave_v1_storage_proto protoreflect.FileDescriptor
 
 const file_stave_v1_storage_proto_rawDesc = "" +
 	"\n" +
-	"\x16stave/v1/storage.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"f\n" +
+	"\x16stave/v1/storage.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"l\n" +
 	"\x0eBucketSnapshot\x12\x1f\n" +
 	"\vsnapshot_id\x18\x01 \x01(\x04R\n" +
 	"snapshotId\x12\x1d\n" +
 	"\n" +
-	"log_offset\x18\x02 \x01(\x03R\tlogOffset\x12\x14\n" +
-	"\x05place\x18\x03 \x01(\tR\x05place\"\x96\x01\n" +
+	"log_offset\x18\x02 \x01(\x03R\tlogOffset\x12\x1a\n" +
+	"\blocation\x18\x03 \x01(\tR\blocation\"\x96\x01\n" +
 	"\x0eSnapshotCommit\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
 	"\fleader_epoch\x18\x02 \x01(\x05R\vleaderEpoch\x124\n" +
@@ -913,13 +913,13 @@ const file_stave_v1_storage_proto_rawDesc = "" +
 	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12\x12\n" +
 	"\x04from\x18\x04 \x01(\tR\x04from\x12\x14\n" +
 	"\x05limit\x18\x05 \x01(\x04R\x05limitB\v\n" +
-	"\t_table_id\"\xef\x01\n" +
+	"\t_table_id\"\xf2\x01\n" +
 	"\x17GetLakeSnapshotResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12\x1f\n" +
 	"\vsnapshot_id\x18\x03 \x01(\x04R\n" +
-	"snapshotId\x12!\n" +
-	"\fcommitted_ms\x18\x04 \x01(\x03R\vcommittedMs\x12/\n" +
+	"snapshotId\x12$\n" +
+	"\x0ecommit_time_ms\x18\x04 \x01(\x03R\fcommitTimeMs\x12/\n" +
 	"\aoffsets\x18\x05 \x03(\v2\x15.stave.v1.LakeOffsetsR\aoffsets\x12\x12\n" +
 	"\x04next\x18\x06 \x01(\tR\x04next2\xd9\x02\n" +
 	"\aStorage\x12L\n" +

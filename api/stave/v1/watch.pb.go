@@ -254,12 +254,12 @@ func (x *WatchRequest) GetGrouped() bool {
 type WatchHello struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Incarnation *Incarnation           `protobuf:"bytes,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// oldest is the lowest from_revision that a watch can start with now.
-	Oldest uint64 `protobuf:"varint,2,opt,name=oldest,proto3" json:"oldest,omitempty"`
-	// current is the revision that the answering node has.
-	Current       uint64 `protobuf:"varint,3,opt,name=current,proto3" json:"current,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// oldest_revision is the lowest from_revision that a watch can start with now.
+	OldestRevision uint64 `protobuf:"varint,2,opt,name=oldest_revision,json=oldestRevision,proto3" json:"oldest_revision,omitempty"`
+	// current_revision is the revision that the answering node has.
+	CurrentRevision uint64 `protobuf:"varint,3,opt,name=current_revision,json=currentRevision,proto3" json:"current_revision,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *WatchHello) Reset() {
@@ -299,16 +299,16 @@ func (x *WatchHello) GetIncarnation() *Incarnation {
 	return nil
 }
 
-func (x *WatchHello) GetOldest() uint64 {
+func (x *WatchHello) GetOldestRevision() uint64 {
 	if x != nil {
-		return x.Oldest
+		return x.OldestRevision
 	}
 	return 0
 }
 
-func (x *WatchHello) GetCurrent() uint64 {
+func (x *WatchHello) GetCurrentRevision() uint64 {
 	if x != nil {
-		return x.Current
+		return x.CurrentRevision
 	}
 	return 0
 }
@@ -383,8 +383,8 @@ type EventBatch struct {
 	// command is the name of the command, such as RescaleTable.
 	Command string `protobuf:"bytes,2,opt,name=command,proto3" json:"command,omitempty"`
 	// command_kind is the number of the command in the log.
-	CommandKind uint32 `protobuf:"varint,3,opt,name=command_kind,json=commandKind,proto3" json:"command_kind,omitempty"`
-	WallMs      int64  `protobuf:"varint,4,opt,name=wall_ms,json=wallMs,proto3" json:"wall_ms,omitempty"`
+	CommandKind  uint32 `protobuf:"varint,3,opt,name=command_kind,json=commandKind,proto3" json:"command_kind,omitempty"`
+	CommitTimeMs int64  `protobuf:"varint,4,opt,name=commit_time_ms,json=commitTimeMs,proto3" json:"commit_time_ms,omitempty"`
 	// actor is the name of the caller that sent the command. It may be empty.
 	Actor   string    `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
 	Changes []*Change `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`
@@ -445,9 +445,9 @@ func (x *EventBatch) GetCommandKind() uint32 {
 	return 0
 }
 
-func (x *EventBatch) GetWallMs() int64 {
+func (x *EventBatch) GetCommitTimeMs() int64 {
 	if x != nil {
-		return x.WallMs
+		return x.CommitTimeMs
 	}
 	return 0
 }
@@ -726,22 +726,22 @@ const file_stave_v1_watch_proto_rawDesc = "" +
 	"\rbefore_values\x18\x06 \x01(\bR\fbeforeValues\x12\x18\n" +
 	"\agrouped\x18\a \x01(\bR\agroupedB\x10\n" +
 	"\x0e_from_revisionB\x11\n" +
-	"\x0f_until_revision\"w\n" +
+	"\x0f_until_revision\"\x99\x01\n" +
 	"\n" +
 	"WatchHello\x127\n" +
-	"\vincarnation\x18\x01 \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12\x16\n" +
-	"\x06oldest\x18\x02 \x01(\x04R\x06oldest\x12\x18\n" +
-	"\acurrent\x18\x03 \x01(\x04R\acurrent\"\x84\x01\n" +
+	"\vincarnation\x18\x01 \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12'\n" +
+	"\x0foldest_revision\x18\x02 \x01(\x04R\x0eoldestRevision\x12)\n" +
+	"\x10current_revision\x18\x03 \x01(\x04R\x0fcurrentRevision\"\x84\x01\n" +
 	"\x06Change\x12(\n" +
 	"\x04type\x18\x01 \x01(\x0e2\x14.stave.v1.ChangeTypeR\x04type\x12(\n" +
 	"\x06before\x18\x02 \x01(\v2\x10.stave.v1.ObjectR\x06before\x12&\n" +
-	"\x05after\x18\x03 \x01(\v2\x10.stave.v1.ObjectR\x05after\"\xd4\x01\n" +
+	"\x05after\x18\x03 \x01(\v2\x10.stave.v1.ObjectR\x05after\"\xe1\x01\n" +
 	"\n" +
 	"EventBatch\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\acommand\x18\x02 \x01(\tR\acommand\x12!\n" +
-	"\fcommand_kind\x18\x03 \x01(\rR\vcommandKind\x12\x17\n" +
-	"\awall_ms\x18\x04 \x01(\x03R\x06wallMs\x12\x14\n" +
+	"\fcommand_kind\x18\x03 \x01(\rR\vcommandKind\x12$\n" +
+	"\x0ecommit_time_ms\x18\x04 \x01(\x03R\fcommitTimeMs\x12\x14\n" +
 	"\x05actor\x18\x05 \x01(\tR\x05actor\x12*\n" +
 	"\achanges\x18\x06 \x03(\v2\x10.stave.v1.ChangeR\achanges\x12\x12\n" +
 	"\x04more\x18\a \x01(\bR\x04more\"+\n" +

@@ -95,7 +95,7 @@ export async function* follow(query, signal) {
       if (!document.hidden) {
         for await (const m of watch({ ...query, ...where }, run.signal)) {
           if (m.hello) {
-            where.from_revision ??= query.from_revision ?? m.hello.current;
+            where.from_revision ??= query.from_revision ?? m.hello.current_revision;
             where['incarnation.number'] = m.hello.incarnation.number;
             where['incarnation.random'] = m.hello.incarnation.random;
           }

@@ -32,11 +32,11 @@ const slots = 360;
 // lastHour combines the intervals of all members that have the same time: their sum if add is set,
 // else the highest value, for counters that are equal on all members.
 function lastHour(activity, name, add) {
-  const members = activity.members.filter((m) => Number(m.end_ms) > 0);
-  const end = Math.max(...members.map((m) => Number(m.end_ms)));
+  const members = activity.members.filter((m) => Number(m.end_time_ms) > 0);
+  const end = Math.max(...members.map((m) => Number(m.end_time_ms)));
   const values = [];
   for (const m of members) {
-    const late = Math.round((end - Number(m.end_ms)) / activity.interval_ms);
+    const late = Math.round((end - Number(m.end_time_ms)) / activity.interval_ms);
     m[name].forEach((v, i) => {
       const at = late + m[name].length - 1 - i; // how many intervals before end
       if (at < slots) values[at] = add ? (values[at] ?? 0) + v : Math.max(values[at] ?? 0, v);
@@ -46,7 +46,7 @@ function lastHour(activity, name, add) {
 }
 
 function charts(activity) {
-  if (!activity?.members.some((m) => Number(m.end_ms) > 0)) {
+  if (!activity?.members.some((m) => Number(m.end_time_ms) > 0)) {
     return h('p.empty', { 'data-key': 'charts' }, 'Nodes count writes, reads and elections in memory. The first figures are there ten seconds after a node started.');
   }
   const step = activity.interval_ms;

@@ -74,7 +74,7 @@ export function openEvents({ root, signal }) {
         for await (const m of follow(query, mine)) {
           show(message);
           if (m.hello) {
-            oldest = Number(m.hello.oldest);
+            oldest = Number(m.hello.oldest_revision);
             for (const list of [events, waiting]) if (list[0]?.more) list.shift(); // the node sends this incomplete event again
           }
           if (m.batch) add(m.batch);
@@ -93,7 +93,7 @@ export function openEvents({ root, signal }) {
   async function recent(mine) {
     const first = new AbortController();
     try {
-      for await (const { hello } of watch({}, AbortSignal.any([mine, first.signal]))) return Math.max(Number(hello.oldest), Number(hello.current) - before);
+      for await (const { hello } of watch({}, AbortSignal.any([mine, first.signal]))) return Math.max(Number(hello.oldest_revision), Number(hello.current_revision) - before);
     } finally {
       first.abort();
     }
@@ -120,7 +120,7 @@ export function openEvents({ root, signal }) {
       found.length === 0 && h('p.empty', { 'data-key': 'empty' }, part ? 'No change that is shown here fits the filter.'
         : `No such change since revision ${count(began)}. New ones are listed as they happen, and the history of this node goes back to revision ${count(oldest)}.`),
       found.length > 0 && h('div', { 'data-key': 'events' }, table(['#Revision', 'Time', 'Who', 'Command', 'What changed'], found.slice(0, shown).map((e) => [e.revision,
-        count(e.revision), moment(e.wall_ms), e.actor || h('span.note', null, '–'), e.command, details(e)]))),
+        count(e.revision), moment(e.commit_time_ms), e.actor || h('span.note', null, '–'), e.command, details(e)]))),
       found.length > shown && h('p.note', { 'data-key': 'more' }, `The newest ${count(shown)} of ${many(found.length, 'change')} are shown. The filter finds the others.`));
   }
 }

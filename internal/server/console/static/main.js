@@ -28,7 +28,7 @@ const cluster = {
 
 async function ask() {
   try {
-    cluster.status = await get('/v1/cluster', { ask_members: true }, AbortSignal.timeout(5000));
+    cluster.status = await get('/v1/cluster', { query_members: true }, AbortSignal.timeout(5000));
     cluster.failure = null;
     cluster.answered = Date.now();
   } catch (e) {

@@ -4,11 +4,11 @@ import { Refusal, follow, pages, pause, stale } from './api.js';
 
 const rowOf = (table, p) => ({
   id: p.partition_id, order: Number(p.partition_id), name: p.name, count: p.legacy ? table.legacy_count ?? table.bucket_count : p.own_bucket_count,
-  epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.created_ms),
+  epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.create_time_ms),
 });
 
 // wholeTable returns the one row of a table that is not partitioned.
-const wholeTable = (t) => ({ id: '', order: 0, name: 'the whole table', count: t.bucket_count, epoch: Number(t.layout_epoch), legacy: false, created: Number(t.created_ms) });
+const wholeTable = (t) => ({ id: '', order: 0, name: 'the whole table', count: t.bucket_count, epoch: Number(t.layout_epoch), legacy: false, created: Number(t.create_time_ms) });
 
 // keepPartitions reads the partitions of a table and follows their changes until signal is aborted. It
 // calls changed(table, rows, complete, ids) after each page and change: rows are in order of creation,

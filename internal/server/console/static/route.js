@@ -34,7 +34,7 @@ export function openRoute(url, signal, choose) {
 }
 
 function explain({ partition, bucket, bucket_count: size, leader, explanation }) {
-  const { key_columns: columns, key, format, function: name, hash, why } = explanation;
+  const { key_columns: columns, key, format, function: name, hash, bucket_count_source: source } = explanation;
   const step = (what, ...how) => [h('dt', null, what), h('dd', null, ...how)];
   return [
     h('p.result', null, 'Bucket ', h('b', null, bucket), ` of ${size}`, partition && [' in ', h('b', null, partition)],
@@ -43,7 +43,7 @@ function explain({ partition, bucket, bucket_count: size, leader, explanation })
       step(columns.join(', '), h('code', null, key), h('span.note', null, ` encoded as in ${format} tables`)),
       step('hash', h('code', null, `${name} = ${hash}`)),
       step('bucket', h('code', null, `${hash < 0 ? `|${hash}|` : hash} mod ${size} = ${bucket}`))),
-    h('p', null, sentence(why)),
+    h('p', null, sentence(source)),
   ];
 }
 

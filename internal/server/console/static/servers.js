@@ -57,7 +57,7 @@ export function openServers({ root, signal, cluster }) {
       servers.length === 0 && h('p.empty', null, 'No tablet server has registered. Tables work without: Stave then tells where rows go, and not who keeps them. ',
         h('code', null, 'examples/bucketkv'), ' is a server to copy.'),
       servers.length > 0 && found.length === 0 && h('p.empty', null, 'No server fits the filter.'),
-      found.length > 0 && h('section', null, h('h2', null, 'Servers'), racks(found, Number(cluster.status?.cluster.lease_ms ?? 0))),
+      found.length > 0 && h('section', null, h('h2', null, 'Servers'), racks(found, Number(cluster.status?.cluster.lease_clock_ms ?? 0))),
       found.length > shownServers && h('p.note', null, `The first ${count(shownServers)} of ${count(found.length)} are shown. The filter finds the others.`));
   }
 }
@@ -81,7 +81,7 @@ function racks(servers, lease) {
       members.map((s) => h('tr', { 'data-key': s.server_id },
         h('td', { 'data-label': 'Server' }, h('b', null, s.server_id)), h('td', { 'data-label': 'State' }, state(s)),
         bar('Leaders', s.leaders, most.leaders), bar('Replicas', s.replicas, most.replicas),
-        h('td', { 'data-label': 'Lease' }, s.live ? `renewed ${span(Math.max(0, lease - Number(s.renewed_ms)))} ago, lasts ${span(Number(s.ttl_ms))}` : 'over'),
+        h('td', { 'data-label': 'Lease' }, s.live ? `renewed ${span(Math.max(0, lease - Number(s.renew_time_ms)))} ago, lasts ${span(Number(s.ttl_ms))}` : 'over'),
         h('td', { 'data-label': 'Address' }, h('code', null, s.listeners.join(', '))))))));
 }
 
@@ -124,13 +124,13 @@ function moves(answer, names) {
   if (!plan) return h('section', null, head, h('p.empty', null, 'Nothing has been moved yet. ', h('code', null, 'stave rebalance plan'), ' shows what would be, ', h('code', null, 'stave rebalance apply'), ' does it.'));
   const running = plan.status === 'REBALANCE_STATUS_RUNNING';
   const phase = (i) => (running ? answer.phases[i] : plan.moves[i].done ? 'MOVE_PHASE_DONE' : 'MOVE_PHASE_WAITING');
-  const n = { MOVE_PHASE_DONE: 0, MOVE_PHASE_COPYING: 0, MOVE_PHASE_WAITING: 0, MOVE_PHASE_GONE: 0 };
+  const n = { MOVE_PHASE_DONE: 0, MOVE_PHASE_COPYING: 0, MOVE_PHASE_WAITING: 0, MOVE_PHASE_DROPPED: 0 };
   plan.moves.forEach((_, i) => n[phase(i)]++);
   const total = Math.max(1, plan.moves.length);
   const rest = n.MOVE_PHASE_WAITING && (running ? `, ${count(n.MOVE_PHASE_WAITING)} wait` : `, ${count(n.MOVE_PHASE_WAITING)} not carried out`);
   const open = underWay(answer);
   return h('section', null, head,
-    h('p', null, `The plan of ${moment(plan.started_ms)} ${outcomes[plan.status] ?? 'has not begun'}: ${count(n.MOVE_PHASE_DONE)} of ${many(plan.moves.length, 'move')} done`,
+    h('p', null, `The plan of ${moment(plan.start_time_ms)} ${outcomes[plan.status] ?? 'has not begun'}: ${count(n.MOVE_PHASE_DONE)} of ${many(plan.moves.length, 'move')} done`,
       running && `, ${count(n.MOVE_PHASE_COPYING)} copy data`, rest, '.'),
     h('div.progress', { role: 'img', 'aria-label': `${Math.round((100 * n.MOVE_PHASE_DONE) / total)} % done` },
       h('span.done', { '--part': n.MOVE_PHASE_DONE / total }), h('span.copying', { '--part': n.MOVE_PHASE_COPYING / total })),

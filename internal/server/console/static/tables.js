@@ -39,7 +39,7 @@ export function openTables({ root, signal }) {
         : ['There is no table that you may read yet. ', h('code', null, 'stave table create shop.orders --help'), ' shows how one is made.']),
       tables.length > 0 && table(['Table', 'Partitioned by', 'Bucket key', '#Buckets', '#Layout epoch', 'Changed'], tables.map((t) => [t.table_id,
         h('a', { href: `#/table/${encodeURIComponent(t.path)}` }, t.path), t.partition_keys.join(', ') || '–', t.bucket_keys.join(', ') || '–',
-        count(t.bucket_count), count(t.layout_epoch), moment(t.modified_ms)])),
+        count(t.bucket_count), count(t.layout_epoch), moment(t.update_time_ms)])),
       next && h('p', null, h('button', { type: 'button', onclick: () => load(next) }, `Show ${many(pageSize, 'more table')}`)));
   }
   load('');
