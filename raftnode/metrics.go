@@ -69,7 +69,7 @@ func (c collector) values() []metricValue {
 		{"stave_raft_last_index", "Highest Raft index in the log.", float64(s.LastIndex)},
 		{"stave_raft_applied_index", "Highest Raft index applied to the state.", float64(s.AppliedIndex)},
 		{"stave_raft_leading", "1 if this node is serving as leader, 0 otherwise.", flag(s.Role == "leader")},
-		{"stave_raft_gated", "1 if this node cannot be leader because its disk is not accepting writes, 0 otherwise.", flag(n.replica.Status().Held)},
+		{"stave_raft_gated", "1 if this node cannot be leader because its disk is not accepting writes, 0 otherwise.", flag(n.replica.Status().DiskBlocked)},
 		{"stave_raft_diverged", "1 if this node is fenced because its state diverged from the majority, 0 otherwise.", flag(n.diverged.Load() != nil)},
 		{"stave_raft_isolated", "1 if this node is not receiving new writes because it was removed, is fenced, or has had no leader for several election timeouts, 0 otherwise.", flag(n.Isolated() != nil)},
 		{"stave_raft_stalled_followers", "Number of followers that are behind this leader and not making progress.", conditions[consensus.FollowerStalled]},

@@ -71,7 +71,7 @@ func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memb
 		}
 	}
 	start := n.cfg.Clock.Monotonic()
-	for a := range n.replica.Ask(ctx, members, methodReport, binary.BigEndian.AppendUint64(nil, uint64(marker))) {
+	for a := range n.replica.Broadcast(ctx, members, methodReport, binary.BigEndian.AppendUint64(nil, uint64(marker))) {
 		r := &out[slices.Index(members, a.Member)]
 		if a.Err != nil {
 			continue

@@ -145,7 +145,7 @@ func (n *Node) Ready(ctx context.Context) error {
 	switch s := n.replica.Status(); {
 	case n.Err() != nil:
 		return n.Err()
-	case s.Held:
+	case s.DiskBlocked:
 		return unavailable("the disk is not accepting writes")
 	case s.Leader == "":
 		return unavailable("no leader is known")

@@ -41,7 +41,7 @@ func TestNode_RollingUpgrade(t *testing.T) {
 		tooOld := func(what string, err error) {
 			t.Helper()
 			if !errors.Is(err, ErrOldBuild) || !strings.Contains(err.Error(), "level 2") && !strings.Contains(err.Error(), "below 2") ||
-				!strings.Contains(err.Error(), "level 1") && !strings.Contains(err.Error(), "build has 1") {
+				!strings.Contains(err.Error(), "level 1") {
 				t.Errorf("%s: %v", what, err)
 			}
 		}

@@ -56,7 +56,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	}
 	await(t, "NO_LEADER", func() (bool, string) {
 		text := last.must(t, "cluster", "status")
-		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") && strings.Contains(text, "of its log are not in its state"), text
+		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") && strings.Contains(text, "are not applied because no leader has confirmed them"), text
 	})
 	last.fails(t, exitUnavailable, []string{"cannot apply log entries", "--data-dir " + alone.Dir}, "snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
 	last.fails(t, exitUnavailable, []string{"has no state yet"}, "kv", "list", "--consistency", "stale", "--timeout", "1s")

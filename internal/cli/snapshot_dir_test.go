@@ -98,7 +98,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 			}
 		})
 	}
-	runner{}.fails(t, exitRefused, []string{"no data directory"}, "snapshot", "save", filepath.Join(t.TempDir(), "f"), "--data-dir", t.TempDir())
+	runner{}.fails(t, exitRefused, []string{"is not a node's data directory"}, "snapshot", "save", filepath.Join(t.TempDir(), "f"), "--data-dir", t.TempDir())
 }
 
 // rowsOf returns an export without its first line, which has the cluster's history.

@@ -23,10 +23,10 @@ import (
 
 // journal is a minimal state machine that keeps the entries it has applied.
 type journal struct {
-	mu      sync.Mutex
-	index   uint64
-	entries []string
-	refuse  int // how many snapshots Restore refuses
+	mu           sync.Mutex
+	index        uint64
+	entries      []string
+	failRestores int // number of Restore calls that should fail
 
 	persistTime atomic.Int64 // how long the next snapshot takes to write
 }
@@ -72,9 +72,9 @@ func (j *journal) Restore(r io.ReadCloser) error {
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.refuse > 0 {
-		j.refuse--
-		return errors.New("snapshot not taken")
+	if j.failRestores > 0 {
+		j.failRestores--
+		return errors.New("injected restore failure")
 	}
 	var index uint64
 	head, rest, _ := strings.Cut(string(data), "\n")
@@ -96,8 +96,7 @@ func (s journalSnapshot) Persist(sink raft.SnapshotSink) error {
 
 func (journalSnapshot) Release() {}
 
-// cluster is a set of replicas over an in-memory network, in a bubble of virtual
-// time.
+// cluster is a set of replicas connected by an in-memory network, running in a synctest bubble.
 type cluster struct {
 	t        *testing.T
 	dir      string
@@ -108,7 +107,7 @@ type cluster struct {
 	tune     func(*Config)
 }
 
-// inBubble runs a test in virtual time, alongside others.
+// inBubble runs a test in virtual time, in parallel with other tests.
 func inBubble(t *testing.T, f func(t *testing.T)) {
 	t.Helper()
 	t.Parallel()
@@ -143,8 +142,8 @@ func newCluster(t *testing.T, size int, tune func(*Config)) *cluster {
 	return c
 }
 
-// start opens node id on a host, whose directory has the host's name. The returned
-// function waits until the node is open.
+// start opens node id on a host, using a directory named after the host. The returned function
+// waits until the node is open.
 func (c *cluster) start(id, host string) (wait func()) {
 	c.t.Helper()
 	cfg := c.config(id, host)
@@ -193,12 +192,12 @@ func (c *cluster) until(what string, holds func() bool) {
 			for host, r := range c.replicas {
 				c.t.Logf("%s: %+v, conditions %+v, err %v", host, r.Status(), r.Conditions(), r.Err())
 			}
-			c.t.Fatalf("not within 30 s: %s", what)
+			c.t.Fatalf("timed out after 30s waiting for: %s", what)
 		}
 	}
 }
 
-// leader waits for a leader, on one of the given hosts if there are any.
+// leader waits for a leader. If hosts are given, the leader must be on one of them.
 func (c *cluster) leader(hosts ...string) *Replica {
 	c.t.Helper()
 	var l *Replica
@@ -213,7 +212,7 @@ func (c *cluster) leader(hosts ...string) *Replica {
 	return l
 }
 
-// propose returns the outcome of an entry, or an error if it has none within d.
+// propose proposes an entry and returns its outcome, or an error if it does not complete within d.
 func propose(r *Replica, entry string, d time.Duration) error {
 	outcome := make(chan error, 1)
 	if err := r.Propose([]byte(entry), func(_ any, err error) { outcome <- err }); err != nil {
@@ -225,7 +224,7 @@ func propose(r *Replica, entry string, d time.Duration) error {
 	case err := <-outcome:
 		return err
 	case <-timer.C:
-		return errors.New("no outcome in time")
+		return errors.New("timed out waiting for the outcome")
 	}
 }
 
@@ -249,8 +248,8 @@ func (c *cluster) converged() []string {
 	return want
 }
 
-// part cuts the network into groups of hosts.
-func (c *cluster) part(groups ...[]string) {
+// partition splits the network into groups of hosts.
+func (c *cluster) partition(groups ...[]string) {
 	for i, a := range groups {
 		for _, b := range groups[i+1:] {
 			for _, x := range a {

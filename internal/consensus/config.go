@@ -12,87 +12,86 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// Config identifies a replica and describes its environment. Every field is required unless
-// its comment says otherwise.
+// Config configures a replica. Every field is required unless it is documented as optional.
 type Config struct {
-	// ID is the node id, Dir its data directory.
+	// ID is the node ID, and Dir is the data directory.
 	ID, Dir string
-	// Listen is the address of the raft port, Advertise the address at which other nodes
-	// reach it.
+	// Listen is the address to listen on for peer traffic. Advertise is the address that other
+	// nodes use to reach it.
 	Listen, Advertise string
-	// NewAddress, if set, indicates that the system has just chosen the port, so that no existing
-	// cluster can dial it.
+	// NewAddress, if set, indicates that the system has just chosen the port, so no existing
+	// cluster can be dialing it.
 	NewAddress bool
-	// InitialCluster maps the ids of the nodes that begin the cluster to their raft
-	// addresses.
+	// InitialCluster maps the IDs of the nodes that bootstrap the cluster to their Raft addresses.
 	InitialCluster map[string]string
-	// Build is the feature level of this binary, see Replica.RequireBuild.
+	// Build is the feature level of this binary; see Replica.RequireBuild.
 	Build uint32
 
-	// Machine gets the committed entries. See StateMachine.
+	// Machine applies committed entries.
 	Machine StateMachine
-	// Lead is called for each term that this replica leads in. ctx ends with the term
-	// at the latest; Lead must return soon after. Calls never overlap.
+	// Lead is called for each term in which this replica is the leader. ctx is canceled no later
+	// than the end of the term, and Lead must return promptly after that. Calls never overlap.
 	Lead func(ctx context.Context, term uint64)
-	// Handlers serve requests of other members by method, see Replica.Ask. Methods
-	// from 0xF0 belong to this package.
+	// Handlers serve requests from other members, by method; see Replica.Broadcast. Methods 0xF0
+	// and above are reserved for this package.
 	Handlers map[uint8]Handler
 	// MayBeSuccessor, if set, reports whether this cluster may have been created to replace
 	// another one. It is then never stopped as a duplicate.
 	MayBeSuccessor func() bool
-	// OnWait, if set, is called with what Open waits for with a new directory. peers is
-	// true if Open waits only for other nodes to answer.
+	// OnWait, if set, reports what Open is waiting for when the directory is new. peers is true if
+	// Open is only waiting for other nodes to respond.
 	OnWait func(what string, peers bool)
-	// OnNewDirectory, if set, is called before a new directory contacts the initial members.
+	// OnNewDirectory, if set, is called before a replica with a new directory contacts the initial
+	// members.
 	OnNewDirectory func()
 
-	// Timeout is how long a follower waits for the leader and a candidate for votes, and
-	// how long a leader keeps its leadership without hearing from a majority.
+	// Timeout is how long a follower waits for the leader, how long a candidate waits for votes,
+	// and how long a leader remains leader without contact with a quorum.
 	Timeout   time.Duration
 	Snapshots SnapshotPolicy
-	// Verify checks the bytes of an entry each time it is read.
+	// Verify checks an entry's data each time the entry is read.
 	Verify func([]byte) error
 	// OnAppend, if set, is called after each append to the log with the number of entries
 	// and the duration.
 	OnAppend func(entries int, took time.Duration)
-	// Faults injects faults of the disk; nil: none.
+	// Faults, if set, injects disk faults.
 	Faults  raftlog.Faults
 	Network raftnet.Network
-	// TLS is the certificate of this node; nil: connections are not protected.
+	// TLS contains this node's credentials. If it is nil, TLS is disabled.
 	TLS    *certs.Credentials
 	Logger *slog.Logger
 }
 
-// SnapshotPolicy says when a replica takes a snapshot. The log is kept back to the older
-// one of the last two snapshots.
+// SnapshotPolicy specifies when a replica takes a snapshot. The log is retained back to the older
+// of the last two snapshots.
 type SnapshotPolicy struct {
-	// Threshold is the total weight of the entries applied since the last snapshot at which
-	// the next one is due. It is checked at each Interval.
+	// Threshold triggers a snapshot when the total weight of the entries applied since the last
+	// snapshot reaches it. It is checked every Interval.
 	Threshold uint64
-	// Bytes is the total size of these entries at which a snapshot is also due, if they are
-	// larger than the last snapshot: they stay on the disk until the next one. 0: 64 MiB.
+	// Bytes also triggers a snapshot when the total size of those entries reaches both Bytes and
+	// the size of the last snapshot. This limits the disk space that the log uses. The default is
+	// 64 MiB.
 	Bytes    uint64
 	Interval time.Duration
-	// Weigh returns the weight of an entry; nil: each has weight 1.
+	// Weigh returns the weight of an entry. If it is nil, every entry has weight 1.
 	Weigh func(entry []byte) uint64
 }
 
 // StateMachine applies the entries of the log.
 type StateMachine interface {
 	raft.BatchingFSM
-	// Close ends all blocked calls of the machine, including those of ApplyBatch.
+	// Close unblocks all pending calls, including calls to ApplyBatch.
 	Close()
 }
 
-// Handler serves one request of another member and owns req. An error reaches the
-// caller as text.
+// Handler serves a request from another member and takes ownership of req. Only the message of a
+// returned error reaches the caller.
 type Handler func(ctx context.Context, from Member, req []byte) ([]byte, error)
 
-// Member is a node of raft's latest configuration.
+// Member is a node in the latest Raft configuration.
 type Member struct {
 	ID string
-	// Directory is the id of the data directory that votes for the node, or will when the
-	// node is a voter.
+	// Directory is the ID of the node's data directory. Votes are counted by directory ID.
 	Directory string
 	Voter     bool
 }

@@ -7,22 +7,21 @@ import (
 	"time"
 )
 
-// outage is the time for which a node or a leader has been missing.
+// outage tracks how long a node or the leader has been unavailable.
 type outage struct {
-	since    time.Time // zero: it is not missing
+	since    time.Time // zero while it is available
 	reported bool
-	seen     bool // it was there before
+	seen     bool // it has been available at least once
 }
 
-// startFactor is how much longer a node or leader may be missing if it has not been seen
-// since this replica was opened: the nodes of a cluster do not all start at the same
-// moment.
+// startFactor multiplies the reporting threshold for a node or leader that has not been seen since
+// this replica was opened, because the nodes of a cluster do not all start at the same time.
 const startFactor = 5
 
-// update records whether the node or leader is there. began is true once per outage, when
-// it has lasted for patience. ended is true once, at the end of a reported outage.
-func (o *outage) update(there bool, patience time.Duration) (began, ended bool) {
-	if there {
+// update records whether the node or leader is available. began is true once per outage, when the
+// outage has lasted for threshold. ended is true once, at the end of a reported outage.
+func (o *outage) update(available bool, threshold time.Duration) (began, ended bool) {
+	if available {
 		ended = o.reported
 		*o = outage{seen: true}
 		return false, ended
@@ -31,24 +30,24 @@ func (o *outage) update(there bool, patience time.Duration) (began, ended bool) 
 		o.since = time.Now()
 	}
 	if !o.seen {
-		patience *= startFactor
+		threshold *= startFactor
 	}
-	if o.reported || time.Since(o.since) < patience {
+	if o.reported || time.Since(o.since) < threshold {
 		return false, false
 	}
 	o.reported = true
 	return true, false
 }
 
-// isolationTimeout is how long a replica may have no contact with a leader before it counts
-// as isolated: two elections, each of which may take a heartbeat timeout to begin.
+// isolationTimeout returns how long a replica can be without contact with a leader before it is
+// considered isolated. It allows for two elections, each of which may take a heartbeat timeout to
+// start.
 func (r *Replica) isolationTimeout() time.Duration {
 	return 3*r.cfg.Timeout + r.ElectionTimeout()
 }
 
-// watchLeader logs each change of the leader once, and records since when this replica has
-// had no contact with a leader. The log level is Info if the leader is replaced at once,
-// otherwise Error.
+// watchLeader logs each leader change once, and records when this replica lost contact with the
+// leader. It logs at level Info if the leader is replaced promptly, and at level Error otherwise.
 func (r *Replica) watchLeader() {
 	var known string
 	var missing outage
@@ -74,15 +73,15 @@ func (r *Replica) watchLeader() {
 	}
 }
 
-// hasLeaderContact reports whether this replica leads or has contact with its leader. A replica
-// whose disk hangs has no contact, although it may know the leader.
+// hasLeaderContact reports whether this replica is the leader or is in contact with the leader. A
+// replica with a hung disk is not in contact, even if it knows the leader.
 func (r *Replica) hasLeaderContact(s Status) bool {
 	return s.Role == "leader" || s.Leader != "" && time.Since(s.LastContact) < r.isolationTimeout()
 }
 
-// Isolated returns why this replica receives no new entries although it runs: it is no
-// longer a member, has lost its majority as leader, or has had no contact with a leader for
-// several election timeouts. The condition is zero if it receives them.
+// Isolated reports why this replica is running but not receiving new entries: it is no longer a
+// member, it lost its quorum as leader, or it has had no contact with a leader for several election
+// timeouts. It returns the zero Condition if the replica is not isolated.
 func (r *Replica) Isolated() Condition {
 	if why := r.Removed(); why != "" {
 		return Condition{"REMOVED", why}
@@ -90,22 +89,23 @@ func (r *Replica) Isolated() Condition {
 	since := r.silentSince.Load()
 	if since == nil || time.Since(*since) < r.isolationTimeout() || r.hasLeaderContact(r.Status()) {
 		if r.deposed() {
-			return Condition{"NO_LEADER", fmt.Sprintf("node %s stepped down as leader because it cannot reach a majority", r.cfg.ID)}
+			return Condition{"NO_LEADER", fmt.Sprintf("node %s stepped down as leader because it cannot reach a quorum", r.cfg.ID)}
 		}
 		return Condition{}
 	}
-	text := fmt.Sprintf("node %s has heard of no leader for %d s", r.cfg.ID, int(time.Since(*since).Seconds()))
+	message := fmt.Sprintf("node %s has had no contact with a leader for %d s", r.cfg.ID, int(time.Since(*since).Seconds()))
 	if names := r.unreachableNames(); len(names) > 0 {
-		text += fmt.Sprintf(", and %s of %d members do not answer it", strings.Join(names, ", "), len(r.Members()))
+		message += fmt.Sprintf(" and cannot reach %s (the cluster has %d members)", strings.Join(names, ", "), len(r.Members()))
 	}
 	if from, to := r.Unapplied(); to > 0 {
-		text += fmt.Sprintf("; entries %d to %d of its log are not in its state, as no leader has said since its start that they are committed", from, to)
+		message += fmt.Sprintf("; log entries %d to %d are not applied because no leader has confirmed them as committed since the node started", from, to)
 	}
-	return Condition{"NO_LEADER", text}
+	return Condition{"NO_LEADER", message}
 }
 
-// deposed reports whether this replica stepped down as leader and still cannot reach a majority.
-// Most clients are connected to it, and must move before the majority has a new leader.
+// deposed reports whether this replica stepped down as leader and still cannot reach a quorum. Most
+// clients are connected to the old leader, and they must move to another node before the majority
+// has elected a new one.
 func (r *Replica) deposed() bool {
 	i := r.current.Load()
 	if i == nil {
@@ -123,9 +123,9 @@ func (r *Replica) deposed() bool {
 	return reachable <= len(voters)/2
 }
 
-// Unapplied returns the first and last entry that this replica found in its log when it
-// started and has not applied, because no leader has reported since then that they are
-// committed. Each may have been acknowledged. It returns 0, 0 if there are none.
+// Unapplied returns the range of entries that were in the log when this replica started, but that
+// it has not applied because no leader has confirmed them as committed since then. Any of them may
+// have been acknowledged. It returns 0, 0 if there are none.
 func (r *Replica) Unapplied() (from, to uint64) {
 	s := r.Status()
 	if s.Commit > 0 || s.Last <= s.Applied {
@@ -134,23 +134,24 @@ func (r *Replica) Unapplied() (from, to uint64) {
 	return s.Applied + 1, s.Last
 }
 
-// Removed returns why this replica is no longer a member; empty if it is one.
+// Removed returns a message that explains why this replica is no longer a member, or an empty
+// string if it is a member.
 func (r *Replica) Removed() string {
-	if text := r.removed.Load(); text != nil {
-		return *text
+	if message := r.removed.Load(); message != nil {
+		return *message
 	}
 	return ""
 }
 
-// LacksMajority reports whether this replica has no leader only because too few voters
-// answer it.
+// LacksMajority reports whether the only reason this replica has no leader is that it cannot reach
+// a quorum.
 func (r *Replica) LacksMajority() bool {
-	if r.Err() != nil || r.Removed() != "" || r.Leader() != "" || r.terms.has(^fault(0)) {
+	if r.Err() != nil || r.Removed() != "" || r.Leader() != "" || r.terms.has(^blocker(0)) {
 		return false
 	}
 	voters, missing := Voters(r.Members()), r.unreachableNames()
-	answer := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return slices.Contains(missing, m.ID) })
-	return len(answer) <= len(voters)/2
+	responsive := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return slices.Contains(missing, m.ID) })
+	return len(responsive) <= len(voters)/2
 }
 
 func (r *Replica) unreachableNames() []string {
@@ -160,12 +161,11 @@ func (r *Replica) unreachableNames() []string {
 	return nil
 }
 
-// reachability has the outage of each node, by node id. It must be used by one goroutine
-// only.
+// reachability tracks the outage of each node, by node ID. It is not safe for concurrent use.
 type reachability map[string]*outage
 
-// update records whether a node has answered. It logs once when the node has been silent
-// for isolationTimeout, and once when it answers again.
+// update records whether a node responded. It logs once when the node has been unreachable for
+// isolationTimeout, and once when the node responds again.
 func (p reachability) update(r *Replica, node, addr string, err error) {
 	o := p[node]
 	if o == nil {
@@ -182,10 +182,10 @@ func (p reachability) update(r *Replica, node, addr string, err error) {
 
 func (p reachability) missing(node string) bool { return p[node] != nil && !p[node].since.IsZero() }
 
-// toGreet returns the members to greet now: all members while this replica leads, knows no
-// leader, or lacks the address of a member; otherwise the members that did not respond last
-// time or were never greeted. Followers have no other reason to connect to each other, and only a
-// handshake reveals a directory that was rolled back.
+// toGreet returns the members to greet now. If this replica is the leader, knows no leader, or is
+// missing a member's address, it returns all members. Otherwise, it returns the members that did
+// not respond last time or have never been greeted. Followers have no other reason to connect to
+// each other, and only a handshake can reveal that a directory was rolled back.
 func (p reachability) toGreet(r *Replica, members []Member) []Member {
 	leader := r.Leader()
 	if leader == "" || leader == r.cfg.ID || slices.ContainsFunc(members, func(m Member) bool { return r.Address(m) == "" }) {

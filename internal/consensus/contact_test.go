@@ -12,28 +12,28 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// nameless is a network on which one host name does not resolve until it is registered.
-type nameless struct {
+// unresolvedNetwork is a network on which one host name does not resolve until it is registered.
+type unresolvedNetwork struct {
 	raftnet.Network
 	addr  string
 	known *atomic.Bool
 }
 
-func (n nameless) Dial(ctx context.Context, addr string) (net.Conn, error) {
+func (n unresolvedNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if addr == n.addr && !n.known.Load() {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: &net.DNSError{Err: "no such host", Name: "n2", IsNotFound: true}}
 	}
 	return n.Network.Dial(ctx, addr)
 }
 
-// A node that waits for other nodes reports which host name does not resolve.
+// A node that is waiting for other nodes reports which host name does not resolve.
 func TestOpen_NameDoesNotResolve(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var known atomic.Bool
 		waits := make(chan string, 100)
 		newCluster(t, 2, func(cfg *Config) {
 			if cfg.ID == "n1" {
-				cfg.Network = nameless{cfg.Network, "n2:7001", &known}
+				cfg.Network = unresolvedNetwork{cfg.Network, "n2:7001", &known}
 				cfg.OnWait = func(what string, peers bool) {
 					if !peers {
 						what += " and something else"
@@ -44,19 +44,19 @@ func TestOpen_NameDoesNotResolve(t *testing.T) {
 			}
 		})
 		if first := <-waits; first != "the initial members n2 (n2 does not resolve)" {
-			t.Errorf("waits for %q", first)
+			t.Errorf("waiting for %q", first)
 		}
 	})
 }
 
-// An outage is reported once when it has lasted for some time, and its end is reported
-// once. A node that has never been seen gets more time.
+// An outage is reported once after it reaches the threshold, and its end is also reported once. The
+// threshold is higher for a node that has never been seen.
 func TestOutage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var o outage
-		events := func(there bool, d time.Duration) (began, ended int) {
+		events := func(available bool, d time.Duration) (began, ended int) {
 			for range d / time.Second {
-				b, e := o.update(there, 5*time.Second)
+				b, e := o.update(available, 5*time.Second)
 				if b {
 					began++
 				}
@@ -68,7 +68,7 @@ func TestOutage(t *testing.T) {
 			return began, ended
 		}
 		for i, step := range []struct {
-			there        bool
+			available    bool
 			d            time.Duration
 			began, ended int
 		}{
@@ -80,15 +80,15 @@ func TestOutage(t *testing.T) {
 			{true, time.Minute, 0, 1},
 			{false, time.Minute, 1, 0},
 		} {
-			if began, ended := events(step.there, step.d); began != step.began || ended != step.ended {
-				t.Errorf("step %d: %d beginnings and %d ends, want %d and %d", i, began, ended, step.began, step.ended)
+			if began, ended := events(step.available, step.d); began != step.began || ended != step.ended {
+				t.Errorf("step %d: %d starts and %d ends, want %d and %d", i, began, ended, step.began, step.ended)
 			}
 		}
 	})
 }
 
-// A new directory without an initial cluster has no node to ask: Open returns an error
-// instead of waiting.
+// With a new directory and no initial cluster, there is no node to contact, so Open returns an
+// error instead of waiting.
 func TestOpen_NoInitialCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 0, func(cfg *Config) { cfg.InitialCluster = nil })
@@ -96,7 +96,7 @@ func TestOpen_NoInitialCluster(t *testing.T) {
 		defer cancel()
 		r := New(c.config("n1", "n1"))
 		if err := r.Open(ctx); !errors.Is(err, ErrNoInitialCluster) || ctx.Err() != nil {
-			t.Errorf("Open = %v, want an error about the initial cluster before ctx ends", err)
+			t.Errorf("Open = %v, want an error about the initial cluster before ctx is done", err)
 		}
 		if err := r.Close(); err != nil {
 			t.Error(err)
@@ -104,8 +104,8 @@ func TestOpen_NoInitialCluster(t *testing.T) {
 	})
 }
 
-// A new machine replaces a removed one while a lagging member still knows the old one. The
-// newest configuration counts: the node waits until it is added.
+// A new machine replaces a removed one while a lagging member still lists the old one. The newest
+// configuration takes precedence, so the node waits to be added.
 func TestReplica_Decide_MemberBehind(t *testing.T) {
 	r := New(Config{ID: "n2", Advertise: "n2:7001", InitialCluster: map[string]string{"n1": "", "n2": "", "n3": ""}})
 	r.dir = &directory{}
@@ -115,7 +115,7 @@ func TestReplica_Decide_MemberBehind(t *testing.T) {
 	current := introduction{HasLog: true, Commit: 9, Members: []raftnet.Peer{n1, n3}}
 	_, _, wait, err := r.decide(map[string]introduction{"n1": behind, "n3": current}, nil)
 	if err != nil || !strings.Contains(wait, "stave cluster add n2") {
-		t.Errorf("waits for %q, %v", wait, err)
+		t.Errorf("waiting for %q, %v", wait, err)
 	}
 	if _, _, _, err = r.decide(map[string]introduction{"n1": behind, "n3": behind}, nil); !errors.Is(err, ErrForgotten) {
 		t.Errorf("as a member with another directory: %v", err)

@@ -30,17 +30,17 @@ const (
 	identityFormat = 1
 )
 
-// identity records to which node and cluster a directory belongs. Frozen: directory
-// format v1.
+// identity records which node and cluster a directory belongs to. It is part of directory format v1
+// and must not change.
 //
-// It is written first without a cluster, before the node contacts any other, so that the
-// node always gives the same directory id. It is written again with the cluster before
-// raft opens. Initial holds the directory ids of the nodes that began the cluster: they
-// make the first entry of the log.
+// The identity is first written without a cluster, before the node contacts any peer, so that the
+// node always presents the same directory ID. It is written again with the cluster before Raft
+// starts. Initial contains the directory IDs of the nodes that bootstrapped the cluster, which form
+// the first log entry.
 //
-// The file is one JSON object with exactly one valid encoding: the fields in this order,
-// two blanks of indentation, a newline at its end. Sum is over the same bytes with an
-// empty sum, so that no byte can change unnoticed.
+// The file is a JSON object with exactly one valid encoding: the fields in this order, two-space
+// indentation, and a trailing newline. Sum is computed over that encoding with an empty sum, so
+// that any modified byte is detected.
 type identity struct {
 	Format    int               `json:"format"`
 	Node      string            `json:"node_id"`
@@ -48,15 +48,15 @@ type identity struct {
 	Cluster   string            `json:"cluster_id,omitempty"`
 	Initial   map[string]string `json:"initial_directories,omitempty"`
 	Runs      runHistory        `json:"runs"`
-	// Started is true if the directory once held a log. If that log is lost, the
-	// directory must not be used again.
+	// Started is true if the directory has ever contained a log. If that log is lost, the directory
+	// must not be used again.
 	Started bool `json:"started,omitempty"`
-	// Refused is why the cluster has permanently refused the directory; empty: it has
-	// not. The next start may not reach the member that knows the reason.
+	// Refused, if not empty, is the reason why the cluster permanently rejected this directory. It
+	// is stored because the member that knows the reason may be unreachable at the next start.
 	Refused string `json:"refused,omitempty"`
-	// Build is the lowest feature level that may open the directory.
+	// Build is the minimum feature level required to open the directory.
 	Build uint32 `json:"feature_level,omitempty"`
-	// Sum is a CRC-32C in 8 hex digits.
+	// Sum is a CRC-32C as 8 hex digits.
 	Sum string `json:"crc32c"`
 }
 
@@ -74,12 +74,12 @@ func (i identity) encode() ([]byte, error) {
 	return append(data, '\n'), nil
 }
 
-// checksum is a CRC-32C in 8 hex digits.
+// checksum returns the CRC-32C of data as 8 hex digits.
 func checksum(data []byte) []byte {
 	return fmt.Appendf(nil, "%08x", crc32.Checksum(data, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// decodeIdentity accepts only data that encode can return.
+// decodeIdentity parses an identity file. It accepts only the exact encoding that encode produces.
 func decodeIdentity(data []byte) (identity, error) {
 	var i identity
 	d := json.NewDecoder(bytes.NewReader(data))
@@ -88,16 +88,16 @@ func decodeIdentity(data []byte) (identity, error) {
 		return identity{}, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	if i.Format != identityFormat {
-		return identity{}, fmt.Errorf("%w: format %d, this build reads %d", ErrCorrupt, i.Format, identityFormat)
+		return identity{}, fmt.Errorf("%w: unsupported format %d (this build supports format %d)", ErrCorrupt, i.Format, identityFormat)
 	}
 	want, err := i.encode()
 	switch {
 	case err != nil:
 		return identity{}, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	case !bytes.Equal(data, want):
-		return identity{}, fmt.Errorf("%w: its checksum is %q, which is not that of its content", ErrCorrupt, i.Sum)
+		return identity{}, fmt.Errorf("%w: checksum %q does not match the content", ErrCorrupt, i.Sum)
 	case i.Directory == "" || i.Node == "":
-		return identity{}, fmt.Errorf("%w: node or directory id is missing", ErrCorrupt)
+		return identity{}, fmt.Errorf("%w: node ID or directory ID is missing", ErrCorrupt)
 	}
 	return i, nil
 }
@@ -105,8 +105,8 @@ func decodeIdentity(data []byte) (identity, error) {
 // bound reports whether the directory belongs to a cluster.
 func (i identity) bound() bool { return i.Cluster != "" }
 
-// clusterID is a hash of the directories that begin a cluster. Directory ids are random,
-// so that no two clusters have the same id, even if their nodes have the same ids and
+// clusterID returns a hash of the IDs of the directories that bootstrap a cluster. Directory IDs
+// are random, so two clusters have different IDs even if their nodes have the same IDs and
 // addresses.
 func clusterID(initial map[string]string) string {
 	dirs := slices.Sorted(maps.Values(initial))
@@ -114,7 +114,7 @@ func clusterID(initial map[string]string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// directory is the data directory of a running replica, locked against others.
+// directory is the locked data directory of a running replica.
 type directory struct {
 	path string
 	lock raftlog.LockedFile
@@ -123,7 +123,8 @@ type directory struct {
 	id     atomic.Pointer[identity]
 }
 
-// openDirectory locks a directory and reads its identity, or makes one for this node.
+// openDirectory locks the data directory and reads its identity, creating one if the directory is
+// new.
 func openDirectory(cfg *Config) (_ *directory, err error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create data directory: %w", err)
@@ -142,7 +143,7 @@ func openDirectory(cfg *Config) (_ *directory, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := removeUnfinished(filepath.Join(cfg.Dir, snapshotDir), cfg.Logger); err != nil { // first, because they may have filled the disk
+	if err := removeUnfinished(filepath.Join(cfg.Dir, snapshotDir), cfg.Logger); err != nil { // before any write, because they may have filled the disk
 		return nil, err
 	}
 	id.Runs = id.Runs.extend()
@@ -153,7 +154,7 @@ func openDirectory(cfg *Config) (_ *directory, err error) {
 	return d, nil
 }
 
-// loadIdentity reads the identity of a directory, or makes one for a new directory.
+// loadIdentity reads a directory's identity, or creates one if the directory is new.
 func loadIdentity(cfg *Config) (identity, error) {
 	path := filepath.Join(cfg.Dir, identityFile)
 	data, err := os.ReadFile(path)
@@ -173,7 +174,7 @@ func loadIdentity(cfg *Config) (identity, error) {
 	case id.Refused != "":
 		return identity{}, fmt.Errorf("%w: %s", ErrForgotten, id.Refused)
 	case id.Build > cfg.Build:
-		return identity{}, fmt.Errorf("%w: %s takes part in a cluster of feature level %d, this build has %d; start a build of level %d or above",
+		return identity{}, fmt.Errorf("%w: %s belongs to a cluster at feature level %d, but this build supports level %d; use a build that supports level %d or higher",
 			ErrOldBuild, cfg.Dir, id.Build, cfg.Build, id.Build)
 	}
 	return id, nil
@@ -182,7 +183,7 @@ func loadIdentity(cfg *Config) (identity, error) {
 func newIdentity(cfg *Config) (identity, error) {
 	for _, name := range []string{logDir, snapshotDir} {
 		if _, err := os.Stat(filepath.Join(cfg.Dir, name)); err == nil {
-			return identity{}, fmt.Errorf("%w: %s has %s but no %s", ErrCorrupt, cfg.Dir, name, identityFile)
+			return identity{}, fmt.Errorf("%w: %s contains %s but not %s", ErrCorrupt, cfg.Dir, name, identityFile)
 		}
 	}
 	b := make([]byte, 8)
@@ -190,7 +191,7 @@ func newIdentity(cfg *Config) (identity, error) {
 	return identity{Format: identityFormat, Node: cfg.ID, Directory: hex.EncodeToString(b)}, nil
 }
 
-// identity returns the present identity.
+// identity returns the current identity.
 func (d *directory) identity() identity { return *d.id.Load() }
 
 // change applies f to the identity, and stores the result if it differs.
@@ -212,10 +213,9 @@ func (d *directory) change(f func(*identity)) error {
 	return nil
 }
 
-// missing returns an error if the directory was removed or replaced since it was opened.
-// Open files then still accept writes, but the node could not start from them again, so
-// these writes must not be acknowledged. missing ignores other errors, because writes
-// return them too.
+// missing returns an error if the directory has been removed or replaced since it was opened. In
+// that case, open files still accept writes, but the node could not restart from them, so those
+// writes must not be acknowledged. Other errors are ignored, because writes also report them.
 func (d *directory) missing() error {
 	own, err := d.lock.Stat()
 	if err != nil {
@@ -225,13 +225,13 @@ func (d *directory) missing() error {
 		path := filepath.Join(d.path, name)
 		found, err := os.Stat(path)
 		if errors.Is(err, fs.ErrNotExist) || err == nil && name == lockFile && !os.SameFile(own, found) {
-			return fmt.Errorf("%w: %s was removed or replaced while the node ran, and what the node acknowledges would be lost with it", ErrDirGone, path)
+			return fmt.Errorf("%w: %s was removed or replaced while the node was running, so acknowledged writes would be lost", ErrDirGone, path)
 		}
 	}
 	return nil
 }
 
-// save replaces the identity file and returns when it is durable.
+// save atomically replaces the identity file and returns once it is durable.
 func (i identity) save(dir string) error {
 	data, err := i.encode()
 	if err != nil {
@@ -244,8 +244,8 @@ func (i identity) save(dir string) error {
 	return nil
 }
 
-// writeDurable writes to a temporary file, syncs, renames and syncs the directory. step
-// names the failpoint before the rename, if there is one.
+// writeDurable writes data to a temporary file, syncs it, renames it to path, and syncs the
+// directory. step is the failpoint to hit before the rename, if any.
 func writeDurable(path string, data []byte, step string) (err error) {
 	tmp := path + ".tmp"
 	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
@@ -266,8 +266,8 @@ func writeDurable(path string, data []byte, step string) (err error) {
 	return raftlog.SyncDir(filepath.Dir(path))
 }
 
-// IsNew reports whether a data directory belongs to no cluster yet. It returns false for a directory that
-// cannot be read, so that Open reports the problem.
+// IsNew reports whether a data directory does not belong to a cluster yet. It returns false if the
+// directory cannot be read, so that Open reports the problem.
 func IsNew(dir string) bool {
 	data, err := os.ReadFile(filepath.Join(dir, identityFile))
 	var id identity

@@ -19,7 +19,7 @@ func sampleIdentity() identity {
 	}
 }
 
-// The bytes of an identity file are frozen.
+// The encoding of the identity file must not change.
 func TestIdentity_Golden(t *testing.T) {
 	file := filepath.Join("..", "..", "testdata", "golden", "identity-v1.json")
 	got, err := sampleIdentity().encode()
@@ -44,15 +44,15 @@ func TestIdentity_Golden(t *testing.T) {
 	}
 }
 
-// A node detects every changed, missing or added byte in an identity file, and names
+// A node detects any changed, missing or extra byte in the identity file, and the error identifies
 // the file.
-func TestDirectory_DamagedIdentity(t *testing.T) {
+func TestDirectory_CorruptIdentity(t *testing.T) {
 	good, err := sampleIdentity().encode()
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	refused := func(what string, data []byte) {
+	rejected := func(what string, data []byte) {
 		t.Helper()
 		if err := os.WriteFile(filepath.Join(dir, identityFile), data, 0o600); err != nil {
 			t.Fatal(err)
@@ -71,12 +71,12 @@ func TestDirectory_DamagedIdentity(t *testing.T) {
 			}
 		}
 		if _, err := decodeIdentity(good[:i]); !errors.Is(err, ErrCorrupt) {
-			t.Errorf("cut at %d: %v", i, err)
+			t.Errorf("truncated at %d: %v", i, err)
 		}
 	}
-	refused("flipped", bytes.Replace(good, []byte("1123"), []byte("1133"), 1))
-	refused("without its sum", bytes.Replace(good, []byte(`"crc32c"`), []byte(`"crc33c"`), 1))
-	refused("unknown field", bytes.Replace(good, []byte(`"node_id"`), []byte("\"colour\": \"red\",\n  \"node_id\""), 1))
-	refused("more behind it", append(bytes.Clone(good), '\n'))
-	refused("empty", nil)
+	rejected("flipped", bytes.Replace(good, []byte("1123"), []byte("1133"), 1))
+	rejected("missing checksum", bytes.Replace(good, []byte(`"crc32c"`), []byte(`"crc33c"`), 1))
+	rejected("unknown field", bytes.Replace(good, []byte(`"node_id"`), []byte("\"colour\": \"red\",\n  \"node_id\""), 1))
+	rejected("trailing data", append(bytes.Clone(good), '\n'))
+	rejected("empty", nil)
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
-// openStores opens the log and stable stores and the snapshots of the directory.
+// openStores opens the directory's log store, stable store and snapshot store.
 func (r *Replica) openStores() error {
 	snaps, err := openSnapshots(filepath.Join(r.cfg.Dir, snapshotDir), r.log)
 	if err != nil {
@@ -22,11 +22,11 @@ func (r *Replica) openStores() error {
 		OnFault: func(f *raftlog.Fault) {
 			if f == nil {
 				r.log.Info("disk recovered")
-				r.terms.allow(faultDisk)
+				r.terms.allow(blockerDisk)
 				return
 			}
-			r.log.Warn("disk fault, this replica cannot lead", "fault", f.String())
-			r.terms.forbid(faultDisk)
+			r.log.Warn("disk fault; this replica cannot be leader", "fault", f.String())
+			r.terms.forbid(blockerDisk)
 		},
 		OnFatal: func(err error) { r.Fail(fmt.Errorf("disk: %w", err)) },
 	})
@@ -57,20 +57,20 @@ func (r *Replica) lastIndex() uint64 {
 	return max(last, end)
 }
 
-// raftLeads reports whether raft leads. The answer is exact on raft's main goroutine, because
-// only that goroutine stores entries and changes the role.
+// raftLeads reports whether hashicorp/raft is in the leader state. The result is exact on the
+// library's main goroutine, because only that goroutine stores entries and changes the state.
 func (r *Replica) raftLeads() bool {
 	i := r.current.Load()
 	return i != nil && i.raft.State() == raft.Leader
 }
 
-// markStarted records in the identity that the directory holds a log, if last is not 0.
+// markStarted records in the identity that the directory contains a log, unless last is 0.
 func (r *Replica) markStarted(last uint64) error {
 	return r.dir.change(func(id *identity) { id.Started = id.Started || last > 0 })
 }
 
-// checkStarted returns an error if the directory once held a log, and the log, the term or the
-// vote has been lost.
+// checkStarted returns an error if the directory once contained a log but has lost the log, the
+// term or the vote.
 func (r *Replica) checkStarted() error {
 	if !r.dir.identity().Started {
 		return nil
@@ -78,15 +78,15 @@ func (r *Replica) checkStarted() error {
 	index, term := r.snaps.newest()
 	last, err := r.stores.LastIndex()
 	if err != nil {
-		return fmt.Errorf("last index of the log: %w", err)
+		return fmt.Errorf("read last log index: %w", err)
 	}
 	if last == 0 && index == 0 {
-		return r.forgottenError("no log and no snapshot is left")
+		return r.forgottenError("the log and all snapshots are missing")
 	}
 	if last > 0 {
 		l, err := r.stores.Get(last)
 		if err != nil {
-			return fmt.Errorf("last entry of the log: %w", err)
+			return fmt.Errorf("read last log entry: %w", err)
 		}
 		term = max(term, l.Term)
 	}
@@ -96,33 +96,33 @@ func (r *Replica) checkStarted() error {
 		return err
 	}
 	if current < term {
-		return r.forgottenError(fmt.Sprintf("term %d in the stable store is below term %d of log or snapshot", current, term))
+		return r.forgottenError(fmt.Sprintf("the stable store has term %d, but the log or snapshot has term %d", current, term))
 	}
 	return nil
 }
 
-const termKey = "CurrentTerm" // raft's
+const termKey = "CurrentTerm" // the key that hashicorp/raft uses
 
-// storedTerm returns the term that raft last stored, 0 for none.
+// storedTerm returns the term in the stable store, or 0 if there is none.
 func (r *Replica) storedTerm() (uint64, error) {
 	term, err := r.stores.Stable().GetUint64([]byte(termKey))
-	if err != nil && err.Error() != "not found" { // raft compares the text too
-		return 0, fmt.Errorf("current term: %w", err)
+	if err != nil && err.Error() != "not found" { // hashicorp/raft also compares the message
+		return 0, fmt.Errorf("read current term: %w", err)
 	}
 	return term, nil
 }
 
 // forgottenError returns the error for a directory that has lost acknowledged data.
 func (r *Replica) forgottenError(what string) error {
-	return fmt.Errorf("%w: %s: %s, although node %s took part with it; a voter that forgot what it acknowledged loses data",
+	return fmt.Errorf("%w: %s: %s, but node %s has already participated with this directory; a voter that has lost acknowledged state can cause data loss",
 		ErrCorrupt, r.cfg.Dir, what, r.cfg.ID)
 }
 
-// snapshotBroken reports a snapshot that is found damaged while the replica runs, for example
-// when a follower needs it. takeSnapshots replaces it by a new one.
+// snapshotBroken reports a snapshot that is found to be corrupt while the replica is running, for
+// example when a follower needs it. takeSnapshots then replaces it with a new one.
 func (r *Replica) snapshotBroken(id string, err error) {
-	what := fmt.Sprintf("snapshot %s cannot be read (%s); another one takes its place", id, err)
+	what := fmt.Sprintf("snapshot %s cannot be read (%s); a new snapshot will replace it", id, err)
 	if r.snaps.broken.CompareAndSwap(nil, &what) {
-		r.log.Error("snapshot is damaged", "snapshot", id, "action", "taking another one", "error", err)
+		r.log.Error("snapshot is corrupt", "snapshot", id, "action", "taking a new snapshot", "error", err)
 	}
 }

@@ -37,8 +37,8 @@ func (d *hangingDisk) Before(op raftlog.Op) error {
 
 func (d *hangingDisk) After(raftlog.Op) error { return nil }
 
-// makeHang lets writes hang until the returned function is called.
-func (d *hangingDisk) makeHang() (cure func()) {
+// makeHang makes writes hang until the returned function is called.
+func (d *hangingDisk) makeHang() (repair func()) {
 	ch := make(chan struct{})
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -65,7 +65,7 @@ func newDiskCluster(t *testing.T, size int, tune func(*Config)) (*cluster, map[s
 	}), disks
 }
 
-// slowToOpen is a disk on which raft cannot be opened while it hangs.
+// slowToOpen is a disk that blocks Raft startup while it hangs.
 type slowToOpen struct{ *hangingDisk }
 
 func (d slowToOpen) Before(op raftlog.Op) error {
@@ -75,30 +75,30 @@ func (d slowToOpen) Before(op raftlog.Op) error {
 	return d.hangingDisk.Before(op)
 }
 
-// Open and Close return in time when a disk hangs while raft is opened.
+// Open and Close return in time if the disk hangs during Raft startup.
 func TestReplica_CloseWhileOpeningOnHangingDisk(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		disk := &hangingDisk{}
-		cure := disk.makeHang()
+		repair := disk.makeHang()
 		cfg := c.config("n9", "n9")
 		cfg.InitialCluster, cfg.Faults = map[string]string{"n9": "n9:7001"}, slowToOpen{disk}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began := time.Now()
-		time.AfterFunc(15*time.Second, cure) // so that the bubble can end
+		time.AfterFunc(15*time.Second, repair) // let the bubble exit
 		if err := New(cfg).Open(ctx); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("open: %v", err)
 		}
 		if took := time.Since(began); took > 10*time.Second {
 			t.Errorf("closed after %s", took)
 		}
-		cure()
-		synctest.Wait() // the replica still writes into the directory
+		repair()
+		synctest.Wait() // the replica is still writing to the directory
 	})
 }
 
-// A few large entries make a snapshot due, although their number is far below the threshold.
+// A few large entries trigger a snapshot, even though their count is far below the threshold.
 func TestReplica_SnapshotByBytes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) {
@@ -108,15 +108,15 @@ func TestReplica_SnapshotByBytes(t *testing.T) {
 		c.write(l, strings.Repeat("a", 100_000), 5)
 		time.Sleep(time.Second)
 		if end, _ := l.snaps.newest(); end != 0 {
-			t.Errorf("500 KB made a snapshot up to %d", end)
+			t.Errorf("500 KB of entries triggered a snapshot at index %d", end)
 		}
 		c.write(l, strings.Repeat("b", 100_000), 10)
 		c.until("a snapshot is taken", func() bool { return l.snaps.latest.Load() != nil })
 	})
 }
 
-// A node that never runs for a whole interval still takes snapshots. Otherwise its log and
-// its start time would grow without bound.
+// A node that never runs for a whole interval still takes snapshots. Otherwise, its log and its
+// startup time would grow without limit.
 func TestReplica_SnapshotBetweenCrashes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const interval = 10 * time.Second
@@ -130,21 +130,22 @@ func TestReplica_SnapshotBetweenCrashes(t *testing.T) {
 			c.stop("n1")
 			c.start("n1", "n1")()
 		}
-		t.Error("no snapshot in five lives")
+		t.Error("no snapshot after five runs")
 	})
 }
 
-// A snapshot that does not fit on the disk leaves no files, which would keep the disk full.
+// A snapshot that does not fit on the disk leaves no files behind, because they would keep the disk
+// full.
 func TestSnapshotStore_DiskFull(t *testing.T) {
 	if _, err := os.Stat("/dev/full"); err != nil {
-		t.Skip(err) // only Linux has it
+		t.Skip(err) // available only on Linux
 	}
 	inBubble(t, func(t *testing.T) {
 		s, err := openSnapshots(t.TempDir(), slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
-		dir := s.folder(fmt.Sprintf("1-5-%d", time.Now().UnixMilli())) + unfinished // time stands still
+		dir := s.pathOf(fmt.Sprintf("1-5-%d", time.Now().UnixMilli())) + unfinished // the bubble's clock does not advance
 		if err := errors.Join(os.Mkdir(dir, 0o700), os.Symlink("/dev/full", filepath.Join(dir, contentFile))); err != nil {
 			t.Fatal(err)
 		}
@@ -159,18 +160,18 @@ func TestSnapshotStore_DiskFull(t *testing.T) {
 			t.Errorf("cancel: %v", err)
 		}
 		if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%s is still there: %v", dir, err)
+			t.Errorf("%s still exists: %v", dir, err)
 		}
 	})
 }
 
-// brokenDisk fails every operation but the opening of the log.
+// brokenDisk fails every operation except opening the log.
 type brokenDisk struct{}
 
-// A disk that fails or hangs while a replica opens ends Open with the disk error, or with the
-// context's cause. Raft writes its term before it runs, and that write blocks until the
+// If the disk fails or hangs while a replica is opening, Open returns the disk error or the
+// context's cause. hashicorp/raft writes its term at startup, and that write blocks until the
 // stores are closed.
-func TestReplica_OpenOnSickDisk(t *testing.T) {
+func TestReplica_OpenOnFailingDisk(t *testing.T) {
 	for name, disk := range map[string]raftlog.Faults{"broken": brokenDisk{}, "hanging": &hangingDisk{}} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -187,7 +188,7 @@ func TestReplica_OpenOnSickDisk(t *testing.T) {
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 				defer cancel()
-				hangs := time.AfterFunc(time.Minute, func() { panic("Open does not end") }) // a failed test would wait for it
+				hangs := time.AfterFunc(time.Minute, func() { panic("Open did not return") }) // otherwise a failing test would hang
 				err := New(cfg).Open(ctx)
 				hangs.Stop()
 				if want := map[string]error{"broken": syscall.EIO, "hanging": context.DeadlineExceeded}[name]; !errors.Is(err, want) {
@@ -198,8 +199,8 @@ func TestReplica_OpenOnSickDisk(t *testing.T) {
 	}
 }
 
-// For every fault of a directory the error says how to give the node a new directory.
-func TestReplica_CorruptDirectoryNamesTheWayOut(t *testing.T) {
+// For every kind of directory corruption, the error explains how to give the node a new directory.
+func TestReplica_CorruptDirectoryErrorExplainsRecovery(t *testing.T) {
 	for name, damage := range map[string]func(dir string) error{
 		"identity empty":   func(dir string) error { return os.WriteFile(filepath.Join(dir, identityFile), nil, 0o600) },
 		"identity missing": func(dir string) error { return os.Remove(filepath.Join(dir, identityFile)) },
@@ -208,14 +209,14 @@ func TestReplica_CorruptDirectoryNamesTheWayOut(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, nil)
-				c.stop("n1") // at once: it may already have voted
+				c.stop("n1") // stop immediately; it may already have voted
 				cfg := c.config("n1", "n1")
 				if err := damage(cfg.Dir); err != nil {
 					t.Fatal(err)
 				}
 				err := New(cfg).Open(t.Context())
 				if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "stave cluster remove n1") {
-					t.Errorf("opened with %v", err)
+					t.Errorf("Open: %v", err)
 				}
 			})
 		})

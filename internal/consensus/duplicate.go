@@ -9,12 +9,13 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// A cluster can outgrow its initial members. If those lose their directories and restart with
-// unchanged settings, none of them knows about the cluster, and they bootstrap a duplicate at the same
-// addresses. The only evidence is that the original cluster keeps dialing them.
+// A cluster can grow beyond its initial members. If those members lose their directories and
+// restart with unchanged settings, none of them knows about the cluster, so they bootstrap a
+// duplicate at the same addresses. The only evidence is that the original cluster keeps dialing
+// them.
 
-// bootstrapWait is how long a sole initial member waits to be dialed. Members dial a missing one at
-// every maintainInterval, and TCP repeats a lost SYN after a second.
+// bootstrapWait is how long a sole initial member waits to be dialed before it bootstraps. Members
+// dial an unreachable peer every maintainInterval, and TCP retransmits a lost SYN after one second.
 const bootstrapWait = 2 * time.Second
 
 func (r *Replica) startsAlone() bool {
@@ -24,7 +25,7 @@ func (r *Replica) startsAlone() bool {
 // rival is another cluster that has a leader and lists this node as a member.
 type rival struct {
 	condition Condition
-	until     time.Time // it is reported until then, unless it dials again
+	until     time.Time // when to stop reporting it, unless it dials again
 }
 
 // awaitExistingCluster gives an existing cluster time to contact this node before it bootstraps
@@ -36,13 +37,14 @@ func (r *Replica) awaitExistingCluster(ctx context.Context) error {
 	if err := Sleep(ctx, bootstrapWait); err != nil {
 		return err
 	}
-	r.checkingCaller <- struct{}{} // waits for a check in flight
+	r.checkingCaller <- struct{}{} // wait for any check in flight
 	<-r.checkingCaller
 	return r.Err()
 }
 
-// misdirected is called when a node dials this address for another directory. It stops this replica if
-// it is, or is about to start, a duplicate of the caller's cluster.
+// misdirected is called when a node dials this address but expects a different directory. It stops
+// this replica if the replica belongs to, or is about to bootstrap, a duplicate of the caller's
+// cluster.
 func (r *Replica) misdirected(h raftnet.Hello) {
 	if h.Cluster == r.ClusterID() {
 		return
@@ -50,11 +52,11 @@ func (r *Replica) misdirected(h raftnet.Hello) {
 	select {
 	case r.checkingCaller <- struct{}{}:
 	default:
-		return // the caller dials again
+		return // the caller will dial again
 	}
 	if !r.Go(func() {
 		defer func() { <-r.checkingCaller }()
-		if other, err := r.askIdentity(r.ctx, h.From.Addr); err == nil {
+		if other, err := r.queryIdentity(r.ctx, h.From.Addr); err == nil {
 			r.checkDuplicate(other, h.To)
 		}
 	}) {
@@ -62,7 +64,7 @@ func (r *Replica) misdirected(h raftnet.Hello) {
 	}
 }
 
-// checkDuplicate examines another cluster that has dialed this address for a directory.
+// checkDuplicate examines another cluster that dialed this address expecting the given directory.
 func (r *Replica) checkDuplicate(other introduction, dialed string) {
 	lists := func(m Member) bool {
 		return slices.ContainsFunc(other.Members, func(p raftnet.Peer) bool {
@@ -75,7 +77,7 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 		if r.startsAlone() { // otherwise decide queries the other initial members
 			r.retire(r.duplicateReason(other))
 		}
-	case !other.Led: // it may be what is left of a cluster that this one has replaced
+	case !other.HasLeader: // it may be a remnant of a cluster that this one replaced
 	case r.terms.leads() && !r.mayBeFormerMember(other.Node) &&
 		(r.cfg.MayBeSuccessor == nil || !r.cfg.MayBeSuccessor()) && len(slices.DeleteFunc(Voters(r.Members()), lists)) == 0:
 		r.retire(r.duplicateReason(other))

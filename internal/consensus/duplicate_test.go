@@ -62,7 +62,7 @@ func TestReplica_WipedFounderDoesNotBootstrap(t *testing.T) {
 				}
 				time.Sleep(tt.down)
 				c.wantRejected("n1")
-				c.part([]string{"n1"}, tt.others)
+				c.partition([]string{"n1"}, tt.others)
 				c.wantRejected("n1") // as when a supervisor restarts it after its removal
 			})
 		})
@@ -72,7 +72,7 @@ func TestReplica_WipedFounderDoesNotBootstrap(t *testing.T) {
 func TestReplica_DuplicateClusterStopsOnContact(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := grownAndWiped(t, "n2", "n3")
-		c.part([]string{"n1"}, []string{"n2", "n3"})
+		c.partition([]string{"n1"}, []string{"n2", "n3"})
 		c.start("n1", "n1")()
 		duplicate := c.leader("n1")
 		c.leader("n2", "n3")
@@ -84,7 +84,8 @@ func TestReplica_DuplicateClusterStopsOnContact(t *testing.T) {
 	})
 }
 
-// After disaster recovery, a leftover node of the lost cluster must not stop its successor.
+// After disaster recovery, a leftover node from the lost cluster must not stop the replacement
+// cluster.
 func TestReplica_LeftoverNodeDoesNotStopNewCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := grownAndWiped(t, "n2", "n3")
@@ -97,12 +98,12 @@ func TestReplica_LeftoverNodeDoesNotStopNewCluster(t *testing.T) {
 	})
 }
 
-// A cluster that was restored on purpose keeps running when the lost majority returns.
+// A cluster that was deliberately restored keeps running when the lost majority returns.
 func TestReplica_SuccessorReportsOldCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := grownAndWiped(t, "n2", "n3")
 		c.tune = func(cfg *Config) { cfg.MayBeSuccessor = func() bool { return true } }
-		c.part([]string{"n1"}, []string{"n2", "n3"})
+		c.partition([]string{"n1"}, []string{"n2", "n3"})
 		c.start("n1", "n1")()
 		successor := c.leader("n1")
 		c.net.HealAll()

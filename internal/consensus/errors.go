@@ -7,49 +7,48 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
-// Errors of Open, and reasons for which a replica ends by itself.
+// Errors that Open returns, or that Err returns after a replica stops on its own.
 var (
-	// ErrDirInUse is returned when another process runs on the directory.
+	// ErrDirInUse is returned when another process is using the data directory.
 	ErrDirInUse = raftlog.ErrLocked
-	// ErrForeignDir is returned for the directory of another node or cluster.
+	// ErrForeignDir is returned when the data directory belongs to a different node or cluster.
 	ErrForeignDir = errors.New("data directory belongs to another node or cluster")
-	// ErrForgotten is returned when the cluster knows this node with another data
-	// directory, or with a later state of this directory. A voter that lost entries
-	// it had acknowledged could make the cluster lose data.
-	ErrForgotten = errors.New("the cluster knows this node with another data directory")
-	// ErrOldBuild is returned when the cluster uses a feature level that this build
-	// does not have.
+	// ErrForgotten is returned when the cluster knows this node by a different data directory, or
+	// by a more recent state of this directory. A voter that has lost acknowledged entries could
+	// cause the cluster to lose data.
+	ErrForgotten = errors.New("data directory does not match the cluster's record of this node")
+	// ErrOldBuild is returned when the cluster uses a feature level that this build does not
+	// support.
 	ErrOldBuild = errors.New("build is too old for the cluster")
-	// ErrCorrupt is returned when the data on disk is not the data that was written.
+	// ErrCorrupt is returned when the data on disk is corrupt.
 	ErrCorrupt = raftlog.ErrCorrupt
-	// ErrDirGone is the reason when the directory was removed or replaced while the
-	// replica ran.
+	// ErrDirGone is returned when the data directory was removed or replaced while the replica was
+	// running.
 	ErrDirGone = errors.New("data directory is gone")
-	// ErrForked is the reason when the leader replaces an entry that was applied.
-	ErrForked = errors.New("state differs from the cluster's")
-	// ErrClosed is returned by Err, and by calls that need a running replica, after
-	// Close.
+	// ErrForked is returned when the leader overwrites an entry that this replica has already
+	// applied.
+	ErrForked = errors.New("state has diverged from the cluster")
+	// ErrClosed is returned after Close, both by Err and by methods that require a running replica.
 	ErrClosed = errors.New("node is closed")
 )
 
-// Errors of calls. ErrNotLeader and ErrBusy say that nothing entered the log.
+// Errors returned by a running replica. ErrNotLeader and ErrBusy mean that nothing entered the log.
 var (
-	// ErrNotLeader is returned when this replica does not lead.
+	// ErrNotLeader is returned when this replica is not the leader.
 	ErrNotLeader = errors.New("not the leader")
-	// ErrBusy is returned when the leader accepted no entry for two seconds.
-	ErrBusy = errors.New("the leader takes no entries")
+	// ErrBusy is returned when the leader could not accept an entry within two seconds.
+	ErrBusy = errors.New("the leader is not accepting entries")
 	// ErrOutcomeUnknown is returned when an entry may or may not take effect.
 	ErrOutcomeUnknown = errors.New("outcome unknown")
-	// ErrUnavailable is returned when too few members answered in time; nothing was
-	// changed.
+	// ErrUnavailable is returned when too few members responded in time. Nothing was changed.
 	ErrUnavailable = errors.New("unavailable")
-	// ErrInvalid is returned for a change of the members that is not allowed; the
-	// text says why, and what to do instead.
+	// ErrInvalid is returned for a membership change that is not allowed. The message explains why,
+	// and what to do instead.
 	ErrInvalid = errors.New("invalid")
 )
 
-// invalid and unavailable return errors with a text for operators. The kind is found
-// with errors.Is and is not part of the text.
+// invalid and unavailable return errors with a message for operators. They match ErrInvalid and
+// ErrUnavailable with errors.Is, but do not include the sentinel's message.
 func invalid(format string, args ...any) error {
 	return &callError{ErrInvalid, fmt.Sprintf(format, args...)}
 }
@@ -59,9 +58,9 @@ func unavailable(format string, args ...any) error {
 }
 
 type callError struct {
-	kind error
-	text string
+	kind    error
+	message string
 }
 
-func (e *callError) Error() string { return e.text }
+func (e *callError) Error() string { return e.message }
 func (e *callError) Unwrap() error { return e.kind }

@@ -25,10 +25,10 @@ func (c *cluster) followers(l *Replica) []string {
 	return out
 }
 
-// Of five replicas two have hanging disks, and the leader reaches only one of the other
-// two. Three replicas work, so one of them must lead and commit, although the two with
-// hanging disks answer the old leader's heartbeats and so keep it in office.
-func TestReplica_LeaderWithoutMajorityGoes(t *testing.T) {
+// Two of five replicas have hung disks, and the leader can reach only one of the other two
+// followers. Three replicas are healthy, so one of them must become leader and commit, even though
+// the replicas with hung disks keep the old leader in place by responding to its heartbeats.
+func TestReplica_LeaderWithoutQuorumStepsDown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, disks := newDiskCluster(t, 5, nil)
 		l := c.leader()
@@ -50,7 +50,7 @@ func TestReplica_LeaderWithoutMajorityGoes(t *testing.T) {
 			return false
 		})
 		if took := time.Since(began); took > 10*time.Second {
-			t.Errorf("three of five were well, and it took %s", took)
+			t.Errorf("recovery with three of five healthy replicas took %s", took)
 		}
 	})
 }
@@ -66,26 +66,26 @@ func (c *cluster) write(l *Replica, name string, count int) {
 		if err := propose(l, fmt.Sprint(name, i), time.Second); err != nil {
 			c.t.Fatal(err)
 		}
-		time.Sleep(time.Millisecond) // snapshots are taken at intervals
+		time.Sleep(time.Millisecond) // snapshots are taken periodically
 	}
 }
 
-// leaveBehind isolates the first follower for so long that it needs a snapshot.
+// leaveBehind partitions the first follower for long enough that it needs a snapshot.
 func (c *cluster) leaveBehind() (l *Replica, followers []string) {
 	c.t.Helper()
 	l = c.leader()
 	c.write(l, "a", 10)
 	c.converged()
 	f := c.followers(l)
-	c.part([]string{f[0]}, []string{l.cfg.ID, f[1]})
+	c.partition([]string{f[0]}, []string{l.cfg.ID, f[1]})
 	c.write(l, "b", 300)
 	time.Sleep(time.Second)
 	return l, f
 }
 
-// A follower has installed a snapshot and stores the next append on a slow disk. The answer
-// is lost with its connection. The follower must still receive later entries.
-func TestReplica_AnswerLostBehindInstall(t *testing.T) {
+// A follower has installed a snapshot and is storing the next append on a slow disk when its
+// connection breaks, so the response is lost. The follower must still receive later entries.
+func TestReplica_ResponseLostAfterInstall(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, disks := newDiskCluster(t, 3, compacting)
 		l := c.leader()
@@ -93,55 +93,55 @@ func TestReplica_AnswerLostBehindInstall(t *testing.T) {
 		c.converged()
 		f := c.followers(l)
 		late := c.replicas[f[0]]
-		c.part([]string{f[0]}, []string{l.cfg.ID, f[1]})
+		c.partition([]string{f[0]}, []string{l.cfg.ID, f[1]})
 		c.write(l, "b", 150)
 		time.Sleep(time.Second)
 		c.write(l, "c", 5) // after the snapshot
 		c.net.HealAll()
 		c.until("a snapshot is installed", func() bool { return late.Status().SnapshotsInstalled > 0 })
-		for range 20 { // not every round hits the right moment
-			cure := disks[f[0]].makeHang()
+		for range 20 { // not every round hits the race
+			repair := disks[f[0]].makeHang()
 			go func() { _ = propose(l, "d", time.Second) }()
 			time.Sleep(5 * time.Millisecond)
 			c.net.Reset(f[0], l.cfg.ID)
-			cure()
+			repair()
 			time.Sleep(20 * time.Millisecond)
 		}
 		c.converged()
 	})
 }
 
-// If the state machine of a follower fails to restore a snapshot, for example for lack of
-// files or memory, the follower gets the snapshot again.
-func TestReplica_SnapshotNotTaken(t *testing.T) {
+// If a follower's state machine fails to restore a snapshot, for example because it runs out of
+// files or memory, the leader sends the snapshot again.
+func TestReplica_SnapshotRestoreFails(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
 		_, f := c.leaveBehind()
 		late := c.journals[f[0]]
 		late.mu.Lock()
-		late.refuse = 1
+		late.failRestores = 1
 		late.mu.Unlock()
 		c.net.HealAll()
 		c.converged()
-		if late.refuse != 0 {
+		if late.failRestores != 0 {
 			t.Error("no snapshot was sent")
 		}
 	})
 }
 
-// A follower that is far behind comes back at the moment when the third replica is lost.
-// Installing the snapshot must not cost the leader its majority.
+// A follower that is far behind returns just as the third replica is lost. The leader must not lose
+// its quorum while the follower installs the snapshot.
 func TestReplica_InstallKeepsMajority(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
 		l, f := c.leaveBehind()
 		term := l.Status().Term
 		c.net.HealAll()
-		c.part([]string{f[1]}, []string{l.cfg.ID, f[0]})
+		c.partition([]string{f[1]}, []string{l.cfg.ID, f[0]})
 		began := time.Now()
 		c.until("an entry is committed", func() bool { return propose(l, "c", 100*time.Millisecond) == nil })
 		if took := time.Since(began); took > 2*time.Second || l.Status().Term != term {
-			t.Errorf("it took %s, from term %d to %d", took, term, l.Status().Term)
+			t.Errorf("commit took %s, and the term went from %d to %d", took, term, l.Status().Term)
 		}
 	})
 }
@@ -156,8 +156,8 @@ func copyOf(t *testing.T, from, to string) {
 	}
 }
 
-// A directory that was set back to an older copy is refused.
-func TestReplica_OlderCopyRefused(t *testing.T) {
+// A directory that was rolled back to an older copy is rejected.
+func TestReplica_OlderCopyRejected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -173,11 +173,11 @@ func TestReplica_OlderCopyRefused(t *testing.T) {
 		copyOf(t, c.dir+"/copy", c.dir+"/"+old)
 		c.start(old, old)()
 		r := c.replicas[old]
-		c.until("it ends", func() bool { return r.Err() != nil })
+		c.until("the replica stops", func() bool { return r.Err() != nil })
 		if err := r.Err(); !strings.Contains(err.Error(), "older copy") || !strings.Contains(err.Error(), "stave cluster remove") {
-			t.Errorf("ended with %v", err)
+			t.Errorf("stopped with %v", err)
 		}
-		// The copy is still refused after it has been opened many times.
+		// The copy is still rejected after it has been opened many times.
 		c.stop(old)
 		for range 3 {
 			if err := New(c.config(old, old)).Open(t.Context()); !errors.Is(err, ErrForgotten) {
@@ -187,9 +187,9 @@ func TestReplica_OlderCopyRefused(t *testing.T) {
 	})
 }
 
-// A directory is set back to a copy that no member has seen. It lacks an entry, and another
-// entry takes its place. The start does not detect that. But a replica that would have to
-// replace an entry it has applied detects it and ends.
+// A directory is rolled back in a way that no member can detect at startup. It is missing an entry,
+// and a different entry is committed at that index. A replica that would have to overwrite an
+// applied entry detects the problem and stops.
 func TestReplica_AppliedEntryReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -199,7 +199,7 @@ func TestReplica_AppliedEntryReplaced(t *testing.T) {
 		copyOf(t, c.dir+"/n3", c.dir+"/copy")
 		c.stop("n1")
 		c.start("n3", "n3")()
-		for range 5 { // to a later term than the other replicas will reach
+		for range 5 { // advance to a later term than the other replicas will reach
 			l := c.leader()
 			if err := l.TransferLeadership(t.Context(), c.followers(l)[0]); err != nil {
 				t.Fatal(err)
@@ -216,11 +216,11 @@ func TestReplica_AppliedEntryReplaced(t *testing.T) {
 		c.write(c.leader(), "instead", 3)
 		c.converged()
 		c.start("n2", "n2")()
-		c.until("the one that had applied them ends", func() bool { return errors.Is(c.replicas["n1"].Err(), ErrForked) })
+		c.until("the replica that applied the entries stops", func() bool { return errors.Is(c.replicas["n1"].Err(), ErrForked) })
 	})
 }
 
-// Writes do not wait while leadership is transferred to a voter that does not answer.
+// Writes are not blocked by a leadership transfer to an unresponsive voter.
 func TestReplica_TransferToFrozen(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -237,7 +237,7 @@ func TestReplica_TransferToFrozen(t *testing.T) {
 			select {
 			case err := <-ended:
 				if !errors.Is(err, ErrUnavailable) {
-					t.Errorf("transfer ended with %v", err)
+					t.Errorf("transfer returned %v", err)
 				}
 				return
 			case <-time.After(time.Millisecond):
@@ -246,8 +246,8 @@ func TestReplica_TransferToFrozen(t *testing.T) {
 	})
 }
 
-// A read delayed since an earlier term of this leader gets no index of the present term, in
-// which the leader may not know yet which entries are committed.
+// A read that was delayed from an earlier term of this leader does not get an index from the
+// current term, in which the leader may not know yet which entries are committed.
 func TestReplica_ReadIndexOfEarlierTerm(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -290,8 +290,8 @@ func TestReplica_ReadIndexVotersInLaterTerm(t *testing.T) {
 	})
 }
 
-// The target of a transfer has every entry, begins its election and hangs in its disk.
-// Writes must not be refused until the transfer times out.
+// The transfer target has every entry and starts its election, but then its disk hangs. Writes must
+// resume before the transfer times out.
 func TestReplica_TransferStuck(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, disks := newDiskCluster(t, 3, nil)
@@ -299,15 +299,15 @@ func TestReplica_TransferStuck(t *testing.T) {
 		c.write(l, "a", 3)
 		c.converged()
 		target := c.followers(l)[0]
-		cure := disks[target].makeHang()
-		defer cure()
+		repair := disks[target].makeHang()
+		defer repair()
 		began := time.Now()
 		failed := make(chan error, 1)
 		go func() { failed <- l.TransferLeadership(t.Context(), target) }()
 		time.Sleep(time.Millisecond)
 		c.until("an entry is committed", func() bool { return propose(l, "b", time.Second) == nil })
 		if took := time.Since(began); took > l.cfg.Timeout*3/4 {
-			t.Errorf("entries were refused for %s", took)
+			t.Errorf("entries were rejected for %s", took)
 		}
 		if err := <-failed; err == nil {
 			t.Error("leadership was transferred")
@@ -315,7 +315,8 @@ func TestReplica_TransferStuck(t *testing.T) {
 	})
 }
 
-// Leadership moves repeatedly under writes, and no write is lost or refused for long.
+// Leadership is transferred repeatedly under write load. No write is lost, and writes are rejected
+// only briefly.
 func TestReplica_TransferUnderWrites(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -335,7 +336,7 @@ func TestReplica_TransferUnderWrites(t *testing.T) {
 				t.Errorf("round %d: %v", round, err)
 			}
 			if got := c.leader(target); got.cfg.ID != target {
-				t.Errorf("%s leads, not %s", got.cfg.ID, target)
+				t.Errorf("the leader is %s, want %s", got.cfg.ID, target)
 			}
 		}
 		if got := len(c.converged()); got < want {

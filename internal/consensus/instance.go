@@ -17,36 +17,37 @@ import (
 )
 
 const (
-	// answerTimeout is how long an ending replica waits for the outcomes of its proposals, and
-	// shutdownTimeout how long Close waits for the replica to do so.
-	answerTimeout   = time.Second
+	// outcomeTimeout is how long a stopping replica waits for the outcomes of its proposals.
+	// shutdownTimeout is how long Close waits for that to finish.
+	outcomeTimeout  = time.Second
 	shutdownTimeout = 2 * time.Second
-	// logBytes is the default of SnapshotPolicy.Bytes.
+	// logBytes is the default for SnapshotPolicy.Bytes.
 	logBytes = 64 << 20
 )
 
-// instance is a running raft on the stores of a replica.
+// instance is a running hashicorp/raft instance on top of a replica's stores.
 type instance struct {
 	r     *Replica
 	raft  *raft.Raft
 	trans *raftnet.Transport
 
-	notify    chan bool     // raft reports here that leadership begins or ends
-	recheck   chan struct{} // cap 1: makes watchTerms check the leadership again
-	proposals chan proposal // in the order raft got them; has room for all proposals under way
+	notify    chan bool     // receives leadership changes from hashicorp/raft
+	recheck   chan struct{} // capacity 1; makes watchTerms recheck leadership
+	proposals chan proposal // in submission order; large enough for all in-flight proposals
 
 	followed followed
 	stalled  atomic.Pointer[[]Condition] // see replication
-	pending  atomic.Int64                // proposals without an outcome
+	pending  atomic.Int64                // number of proposals without an outcome
 
-	mu                    sync.RWMutex  // guards closing and transferring: raft gets no entry after they are set
-	closing, transferring bool          // no entry is accepted
-	gone                  chan struct{} // closed when no more proposals are answered
+	mu                    sync.RWMutex  // guards closing and transferring
+	closing, transferring bool          // no entry is submitted while either is true
+	gone                  chan struct{} // closed once no more proposals will complete
 }
 
-// runRaft opens raft, sends the result to opened, and answers proposals until the replica ends. Then it
-// closes raft and its connections together, because raft waits for messages that are under way. It returns
-// when every goroutine of raft has ended, which a hanging disk may delay.
+// runRaft starts Raft, sends the result to opened, and delivers proposal outcomes until the replica
+// stops. It then shuts down Raft and closes the transport together, because the shutdown waits for
+// in-flight messages. It returns once all hashicorp/raft goroutines have exited, which a hung disk
+// may delay.
 func (r *Replica) runRaft(opened chan<- error) {
 	i, err := r.openRaft()
 	opened <- err
@@ -56,7 +57,7 @@ func (r *Replica) runRaft(opened chan<- error) {
 	abandon := sync.OnceFunc(func() { close(i.gone) })
 	context.AfterFunc(r.ctx, func() {
 		r.current.Store(nil)
-		time.AfterFunc(answerTimeout, abandon)
+		time.AfterFunc(outcomeTimeout, abandon)
 		i.mu.Lock()
 		defer i.mu.Unlock()
 		i.closing = true
@@ -69,7 +70,7 @@ func (r *Replica) runRaft(opened chan<- error) {
 	_ = down.Error()    //nolint:errcheck // never fails
 }
 
-// openRaft starts raft on the stores of the replica.
+// openRaft starts hashicorp/raft on the replica's stores.
 func (r *Replica) openRaft() (_ *instance, err error) {
 	if err := r.stores.AlignWithSnapshot(r.snaps.newest()); err != nil {
 		return nil, fmt.Errorf("align log with snapshot: %w", err)
@@ -81,8 +82,8 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 		return nil, err
 	}
 	if last, err := r.stores.LastIndex(); err != nil {
-		return nil, fmt.Errorf("last index of the log: %w", err)
-	} else if err := r.markStarted(last); err != nil { // before raft votes
+		return nil, fmt.Errorf("read last log index: %w", err)
+	} else if err := r.markStarted(last); err != nil { // before Raft can vote
 		return nil, err
 	}
 	i := &instance{
@@ -92,12 +93,12 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 		Mux: r.mux, Owner: i, Trusts: r.trusts, PreVoteDelay: r.cfg.Timeout * 3 / 4, Lease: r.cfg.Timeout, VoteLatency: r.voteLatency,
 	})
 	opened := false
-	defer func() { // also when a hanging disk ends this goroutine, see raftlog.Stores.Log
+	defer func() { // also runs if a hung disk exits this goroutine; see raftlog.Stores.Log
 		if !opened {
 			err = errors.Join(err, i.trans.Close())
 		}
 	}()
-	r.terms.control(i.trans) // before raft runs
+	r.terms.control(i.trans) // before Raft starts
 	m := &machine{StateMachine: r.cfg.Machine, r: r, persisting: make(chan struct{}, 1)}
 	i.raft, err = raft.NewRaft(i.raftConfig(), m, snapshotLog{r.stores, r}, r.stores.Stable(), r.snaps, i.trans)
 	if err != nil {
@@ -106,7 +107,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	opened = true
 	r.current.Store(i)
 	i.trans.SetRaft(i.raft)
-	r.Go(func() { r.saveBook(i) })
+	r.Go(func() { r.saveAddressBook(i) })
 	r.Go(i.watchTerms)
 	r.Go((&timers{i: i}).run)
 	r.Go(func() { i.takeSnapshots(m) })
@@ -129,8 +130,9 @@ func (i *instance) raftConfig() *raft.Config {
 	return c
 }
 
-// raftLogger passes the warnings of raft to slog at debug level only, because raft reports several times a
-// second that a peer is down. This package logs each event that an operator may act on once.
+// raftLogger forwards hashicorp/raft warnings to slog at debug level, because the library reports
+// an unreachable peer several times per second. This package logs each actionable event once
+// instead.
 func raftLogger(l *slog.Logger) hclog.Logger {
 	level := hclog.Off
 	if l.Enabled(context.Background(), slog.LevelDebug) {
@@ -140,7 +142,7 @@ func raftLogger(l *slog.Logger) hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{Level: level, Output: out, DisableTime: true})
 }
 
-// await waits until no more proposals are answered, for d at most.
+// await waits up to d until no more proposals will complete.
 func (i *instance) await(d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -150,10 +152,10 @@ func (i *instance) await(d time.Duration) {
 	}
 }
 
-// serverOf returns a member in the form of raft's configuration. The directory is raft's ServerID, so that
-// raft itself counts votes and acknowledgements by directory, and the node id its ServerAddress: raft
-// refuses two directories under one node id, and an id can change its directory only by being removed and
-// added.
+// serverOf converts a member to a raft.Server. The directory ID is the ServerID, so that
+// hashicorp/raft counts votes and acknowledgments by directory. The node ID is the ServerAddress,
+// so that the library rejects two directories with the same node ID. A node ID can therefore change
+// its directory only by being removed and added again.
 func serverOf(node, directory string) raft.Server {
 	return raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(directory), Address: raft.ServerAddress(node)}
 }
@@ -167,7 +169,7 @@ func (i *instance) members() []Member {
 	return out
 }
 
-// view returns the present role of raft; leader is a directory id.
+// view returns the current Raft role, term and leader. leader is a directory ID.
 func (i *instance) view() (follower bool, term uint64, leader string) {
 	state := i.raft.State()
 	term = i.raft.CurrentTerm()
@@ -175,17 +177,19 @@ func (i *instance) view() (follower bool, term uint64, leader string) {
 	return state == raft.Follower, term, string(id)
 }
 
-// Synced implements raftnet.Owner, like the next two methods.
+// Synced implements raftnet.Owner.
 func (i *instance) Synced(index uint64) uint64 { return i.r.stores.Synced(index) }
 
-// Covers reports whether raft has all entries that a snapshot covers. A snapshot in the store is no proof
-// of that: the state machine may have failed to restore it.
+// Covers implements raftnet.Owner. It reports whether Raft already has all the entries that a
+// snapshot covers. Finding the snapshot in the store would not prove that, because the state
+// machine may have failed to restore it.
 func (i *instance) Covers(index, term uint64) bool {
 	l, err := i.r.stores.Get(index)
 	return i.raft.AppliedIndex() >= index || err == nil && l.Term == term
 }
 
-// SnapshotEnd returns where the newest snapshot ends, if raft has applied all of it.
+// SnapshotEnd implements raftnet.Owner. It returns the last index of the newest snapshot, or 0 if
+// Raft has not applied it.
 func (i *instance) SnapshotEnd() uint64 {
 	if end, _ := i.r.snaps.newest(); i.raft.AppliedIndex() >= end {
 		return end

@@ -6,10 +6,10 @@ import (
 	"sync"
 )
 
-// errLeaderChanged cancels the calls to a leader that this replica no longer follows.
+// errLeaderChanged is the cause with which calls to a former leader are canceled.
 var errLeaderChanged = errors.New("lost contact with the leader")
 
-// RemoteLeader is another node in a term in which this replica follows it.
+// RemoteLeader is another node that this replica follows in a specific term.
 type RemoteLeader struct {
 	Member
 	Term uint64
@@ -39,14 +39,14 @@ func (r *Replica) RemoteLeader() (RemoteLeader, bool) {
 	return l, known && l.ID != r.cfg.ID
 }
 
-// followed is raft's last known leader.
+// followed is the last known Raft leader.
 type followed struct {
 	mu     sync.Mutex
 	leader RemoteLeader // only Directory is set in Member
 	cancel context.CancelCauseFunc
 }
 
-// refresh returns raft's current leader, and cancels the calls to the previous one.
+// refresh returns the current Raft leader, and cancels any calls to the previous one.
 func (f *followed) refresh(i *instance) RemoteLeader {
 	f.mu.Lock()
 	defer f.mu.Unlock()

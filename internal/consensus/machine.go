@@ -12,13 +12,13 @@ import (
 	"github.com/stavedb/stave/internal/failpoint"
 )
 
-// machine wraps the state machine for raft.
+// machine wraps the StateMachine for hashicorp/raft.
 type machine struct {
 	StateMachine
 	r          *Replica
-	restoreErr error         // why the last Restore failed: raft does not report it
+	restoreErr error         // error of the last Restore, which hashicorp/raft does not return
 	applied    atomic.Uint64 // total weight of the entries since the last Restore
-	bytes      atomic.Uint64 // total size of these entries
+	bytes      atomic.Uint64 // total size of those entries
 
 	// persisting is a semaphore (capacity 1) held by a snapshot from Persist to Release; see ownSnapshot.
 	persisting chan struct{}
@@ -27,15 +27,17 @@ type machine struct {
 
 var errSnapshotOutdated = errors.New("a newer snapshot was installed")
 
-// ownSnapshot is a snapshot that this replica takes. When one is written, raft sets its last
-// snapshot index without checking whether it has installed a newer snapshot meanwhile. As leader it
-// would then not find the entry before its log, and send its snapshot forever. So an installation
-// either waits until raft has released the snapshot, or makes it fail.
+// ownSnapshot is a snapshot taken by this replica, as opposed to one received from the leader.
+//
+// After writing a snapshot, hashicorp/raft sets its last snapshot index without checking whether it
+// has installed a newer snapshot in the meantime. As leader, it would then fail to find the entry
+// that precedes its log and would resend its snapshot forever. To prevent this, an installation
+// either waits until the snapshot has been released or causes it to fail.
 type ownSnapshot struct {
 	raft.FSMSnapshot
 	m        *machine
-	restores uint64 // when the state was captured
-	holding  bool   // m.persisting
+	restores uint64 // value of m.restores when the state was captured
+	holding  bool   // whether it holds m.persisting
 }
 
 // Snapshot implements raft.FSM.
@@ -47,8 +49,8 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 	return &ownSnapshot{FSMSnapshot: s, m: m, restores: m.restores.Load()}, nil
 }
 
-// Persist implements raft.FSMSnapshot. The exclusion cannot start earlier: until now raft needed
-// its main goroutine, which an installation blocks.
+// Persist implements raft.FSMSnapshot. The semaphore cannot be acquired earlier, because until this
+// point the snapshot depends on the hashicorp/raft main goroutine, which an installation blocks.
 func (s *ownSnapshot) Persist(sink raft.SnapshotSink) error {
 	s.m.persisting <- struct{}{}
 	s.holding = true
@@ -66,8 +68,8 @@ func (s *ownSnapshot) Release() {
 	}
 }
 
-// Restore implements raft.FSM. Raft calls it when it opens, and later on its goroutine for the state
-// machine.
+// Restore implements raft.FSM. hashicorp/raft calls it at startup, and later from its FSM
+// goroutine.
 func (m *machine) Restore(source io.ReadCloser) error {
 	m.persisting <- struct{}{}
 	m.restores.Add(1)
@@ -86,9 +88,9 @@ func (m *machine) Restore(source io.ReadCloser) error {
 // Apply implements raft.FSM.
 func (m *machine) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch waits until the entries are on this node's own disk. Raft counts the leader as a
-// holder of an entry as soon as the log store has accepted it, which may be before it is on the
-// disk.
+// ApplyBatch implements raft.BatchingFSM. It first waits until the entries are durable on this
+// node, because hashicorp/raft counts the leader toward the quorum as soon as the log store accepts
+// an entry, which may be before the entry is synced.
 func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	m.r.stores.WaitSynced(logs[len(logs)-1].Index)
 	weigh := m.r.cfg.Snapshots.Weigh
@@ -103,10 +105,10 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	return m.StateMachine.ApplyBatch(logs)
 }
 
-// takeSnapshots writes a snapshot when one is due, or when the newest one is damaged. Raft's own
-// rule counts entries and ignores their size. The first check comes early, for a node that never
-// runs for long. The intervals differ by up to a half, so that not all members write at the same
-// time.
+// takeSnapshots takes a snapshot when one is due or when the newest one is corrupt. It replaces the
+// hashicorp/raft policy, which counts entries and ignores their size. The first check happens
+// early, in case the node never runs for long. The interval has up to 50% jitter, so that members
+// do not all write snapshots at the same time.
 func (i *instance) takeSnapshots(m *machine) {
 	policy := i.r.cfg.Snapshots
 	limit := cmp.Or(policy.Bytes, logBytes)
@@ -120,8 +122,8 @@ func (i *instance) takeSnapshots(m *machine) {
 		}
 		restores := m.restores.Load()
 		if err := i.finish(i.raft.Snapshot()); err != nil {
-			if m.restores.Load() == restores { // raft does not wrap errSnapshotOutdated
-				i.r.log.Warn("failed to take a snapshot, trying again", "error", err)
+			if m.restores.Load() == restores { // hashicorp/raft does not wrap errSnapshotOutdated
+				i.r.log.Warn("failed to take a snapshot; retrying", "error", err)
 			}
 			continue
 		}

@@ -16,7 +16,7 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 		t.Run(fmt.Sprint("own snapshot starts first=", ownFirst), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, compacting)
-				c.write(c.leader(), strings.Repeat("x", 30_000), 1) // makes the transfer last
+				c.write(c.leader(), strings.Repeat("x", 30_000), 1) // slows down the transfer
 				l, f := c.leaveBehind()
 				late := c.replicas[f[0]]
 				instance := late.current.Load()
@@ -26,7 +26,7 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 					c.journals[f[0]].persistTime.Store(int64(5 * time.Second))
 				} else {
 					c.until("the installation starts", func() bool {
-						names, _ := filepath.Glob(late.snaps.folder("*" + unfinished))
+						names, _ := filepath.Glob(late.snaps.pathOf("*" + unfinished))
 						return len(names) > 0
 					})
 				}
@@ -35,7 +35,7 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 				time.Sleep(10 * time.Second)
 				newest, _ := late.snaps.newest()
 				if got := instance.raft.Stats()["last_snapshot_index"]; got != fmt.Sprint(newest) || late.Status().SnapshotsInstalled == 0 {
-					t.Errorf("raft's last snapshot ends at %s, the newest one at %d; %+v", got, newest, late.Status())
+					t.Errorf("the last Raft snapshot ends at %s, but the newest snapshot ends at %d; %+v", got, newest, late.Status())
 				}
 			})
 		})

@@ -9,29 +9,33 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// enqueueTimeout is how long a call waits for raft to accept an entry.
+// enqueueTimeout is how long a call waits for hashicorp/raft to accept an entry.
 const enqueueTimeout = 2 * time.Second
 
-// proposal is an entry on its way through the log.
+// proposal is an in-flight log entry.
 type proposal struct {
 	future  raft.ApplyFuture
 	outcome func(response any, err error)
 }
 
-// Propose appends an entry at the leader. It returns ErrNotLeader if the entry did not
-// enter the log. Otherwise outcome is called once, with the response of the state machine
-// or an error: ErrNotLeader and ErrBusy mean that the entry did not enter the log after
-// all, ErrOutcomeUnknown that it may have. That call comes soon after Close at the latest,
-// but may take long while a leader's disk hangs. Outcomes are called one at a time, in the
-// order of the entries. outcome must not block, and may propose.
+// Propose appends an entry to the leader's log. It returns ErrNotLeader if the entry did not enter
+// the log.
+//
+// Otherwise, outcome is called exactly once with the state machine's response or an error.
+// ErrNotLeader and ErrBusy mean that the entry did not enter the log after all, and
+// ErrOutcomeUnknown means that it may have. The call can be delayed while the leader's disk is
+// hung, but happens shortly after Close at the latest.
+//
+// Outcomes are delivered one at a time, in log order. outcome must not block, but it may call
+// Propose.
 func (r *Replica) Propose(entry []byte, outcome func(response any, err error)) error {
 	return r.ProposeLog(raft.Log{Data: entry}, outcome)
 }
 
-// ProposeLog is Propose for an entry with Data and Extensions.
+// ProposeLog is like Propose, but takes an entry with both Data and Extensions.
 func (r *Replica) ProposeLog(entry raft.Log, outcome func(response any, err error)) error {
 	i := r.current.Load()
-	if i == nil || r.terms.has(faultDisk|faultEnded) {
+	if i == nil || r.terms.has(blockerDisk|blockerStopped) {
 		return ErrNotLeader
 	}
 	i.mu.RLock()
@@ -41,13 +45,13 @@ func (r *Replica) ProposeLog(entry raft.Log, outcome func(response any, err erro
 	}
 	i.pending.Add(1)
 	p := proposal{i.raft.ApplyLog(entry, enqueueTimeout), outcome}
-	i.endWith(p.future)
+	i.cancelOnShutdown(p.future)
 	i.proposals <- p
 	return nil
 }
 
-// drain waits for the futures in the order of the proposals, which is the order in which
-// raft answers them. Only drain may read these futures.
+// drain waits for the futures in proposal order, which is the order in which hashicorp/raft
+// completes them. Only drain may read these futures.
 func (i *instance) drain() {
 	for p := range i.proposals {
 		err := p.future.Error()
@@ -65,8 +69,8 @@ func (i *instance) drain() {
 	}
 }
 
-// pause makes the instance refuse entries, or accept them again, and reports whether that
-// is a change. When it returns, raft has received every accepted entry.
+// pause sets whether the instance rejects new entries, and reports whether the setting changed.
+// When it returns, every accepted entry has been passed to hashicorp/raft.
 func (i *instance) pause(transferring bool) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -75,18 +79,20 @@ func (i *instance) pause(transferring bool) bool {
 	return was != transferring
 }
 
-// finish waits for any other future of raft, or for the end of the instance.
+// finish waits until a future that is not a proposal completes or the instance stops.
 func (i *instance) finish(f raft.Future) error {
-	i.endWith(f)
+	i.cancelOnShutdown(f)
 	return f.Error()
 }
 
-// endWith makes a future of raft end with ErrRaftShutdown when gone is closed. Raft never
-// answers a future that its main goroutine had not received when it ended, so a caller
-// would wait for it indefinitely. Every future of raft has a field for this purpose, which
-// raft leaves empty in the futures that it returns. A future that is already answered
-// lacks the field. endWith must be called before any goroutine waits for the future.
-func (i *instance) endWith(future any) {
+// cancelOnShutdown makes a future fail with raft.ErrRaftShutdown when gone is closed. It must be
+// called before any goroutine waits for the future.
+//
+// hashicorp/raft never completes a future that its main goroutine had not received before shutdown,
+// so the caller would wait forever. Futures have a ShutdownCh field for this purpose, but the
+// library leaves it nil in the futures that it returns. A future that is returned already completed
+// has no such field. See https://github.com/hashicorp/raft/issues/498.
+func (i *instance) cancelOnShutdown(future any) {
 	v := reflect.ValueOf(future)
 	if v.Kind() != reflect.Pointer || v.Elem().Kind() != reflect.Struct {
 		return

@@ -16,27 +16,27 @@ import (
 
 // Replayed describes the log of a stopped replica.
 type Replayed struct {
-	// Snapshot is the index up to which everything is known to be committed: the end of the
-	// newest snapshot, 0 for none. Last is the index of the last entry of the log, Term its
-	// term.
+	// Snapshot is the last index of the newest snapshot, or 0 if there is none. All entries up to
+	// it are known to be committed. Last and Term are the index and term of the last log entry.
 	Snapshot, Last, Term uint64
 }
 
-// replayBatch is how many entries are applied together.
+// replayBatch is the number of entries that Replay applies at a time.
 const replayBatch = 256
 
-// Replay applies the directory of a stopped replica to a state machine: the newest snapshot,
-// and the whole log after it, as a leader elected with this log would commit it. Replay does
-// not write into the directory. It copies it below scratch, and opens and repairs the log
-// there, as at a start. It returns ErrDirInUse if the replica runs. If the machine stops
-// before an entry, it ends the goroutine that called Replay. Replay also ends with ctx, and
-// always removes the copy.
+// Replay applies the data directory of a stopped replica to a state machine. It restores the newest
+// snapshot and applies all later entries, which is what a leader elected with this log would
+// commit. It returns ErrDirInUse if the replica is running.
+//
+// Replay does not modify dir. It copies dir under scratch, and opens and repairs the copy as it
+// would at startup. It returns early if ctx is done, and always removes the copy. If the state
+// machine cannot apply an entry, it exits the goroutine that called Replay.
 func Replay(ctx context.Context, dir, scratch string, verify func([]byte) error, machine raft.BatchingFSM) (out Replayed, err error) {
 	if _, err := os.Stat(filepath.Join(dir, logDir)); errors.Is(err, fs.ErrNotExist) {
-		return out, fmt.Errorf("%s is no data directory of a node: %w", dir, err)
+		return out, fmt.Errorf("%s is not a node's data directory: %w", dir, err)
 	}
 	lock, err := raftlog.Lock(filepath.Join(dir, lockFile), os.O_RDONLY)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a copied directory may lack the file
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a copied directory may not have a lock file
 		return out, err
 	}
 	defer lock.Close() //nolint:errcheck // only read, or nil
@@ -78,7 +78,7 @@ func Replay(ctx context.Context, dir, scratch string, verify func([]byte) error,
 	}
 	err = r.scan(func(l *raft.Log) error {
 		out.Last, out.Term = l.Index, l.Term
-		if l.Type == raft.LogCommand || l.Type == raft.LogConfiguration { // the types that raft passes to the machine
+		if l.Type == raft.LogCommand || l.Type == raft.LogConfiguration { // the types that hashicorp/raft passes to the state machine
 			entry := *l
 			batch = append(batch, &entry)
 		}
@@ -91,7 +91,7 @@ func Replay(ctx context.Context, dir, scratch string, verify func([]byte) error,
 	return out, err
 }
 
-// untilDone is a file system that opens no files after its context has ended.
+// untilDone is a file system that stops opening files once its context is done.
 type untilDone struct {
 	ctx context.Context //nolint:containedctx // fs.FS has no place for it
 	fs.FS

@@ -19,40 +19,40 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// Replica is one member's copy of the log. All methods may be called concurrently.
+// Replica is one member's copy of the log. Its methods are safe for concurrent use.
 type Replica struct {
-	cfg  Config
-	log  *slog.Logger
-	dir  *directory
-	book *addressBook
-	mux  *raftnet.Mux
-	// stores and snaps are opened before raft, and closed after it.
+	cfg   Config
+	log   *slog.Logger
+	dir   *directory
+	addrs *addressBook
+	mux   *raftnet.Mux
+	// stores and snaps are opened before Raft starts and closed after it stops.
 	stores *raftlog.Stores
 	snaps  *snapshotStore
 
-	current atomic.Pointer[instance] // nil while none is open
+	current atomic.Pointer[instance] // nil while Raft is not running
 	terms   terms
-	lost    atomic.Int64 // lost connections with the leader that are being examined
+	lost    atomic.Int64 // number of lost leader connections being examined
 	// installs counts the snapshots received from a leader.
 	installs atomic.Int64
-	removed  atomic.Pointer[string] // why this replica is no longer a member; nil: it is one
-	// silentSince is when contact with the leader was lost, nil while there is contact.
-	// unreachable has the ids of the members that do not answer.
+	removed  atomic.Pointer[string] // why this replica is no longer a member, or nil if it is one
+	// silentSince is when contact with the leader was lost, or nil while there is contact.
+	// unreachable contains the IDs of the members that are not responding.
 	silentSince atomic.Pointer[time.Time]
 	unreachable atomic.Pointer[[]string]
 	tasks
-	ending sync.Once
-	// shutdown runs close once, for Close.
+	failOnce sync.Once
+	// shutdown runs close at most once.
 	shutdown func() error
-	// changing is held, cap 1, while a member is promoted or removed.
+	// changing is a semaphore (capacity 1) held during a membership change.
 	changing chan struct{}
 	// checkingCaller is a semaphore (capacity 1) held while misdirected queries another cluster.
 	checkingCaller chan struct{}
-	rival          atomic.Pointer[rival] // nil: none was seen
+	rival          atomic.Pointer[rival] // nil if none has been seen
 }
 
-// New returns a replica that is not open yet: it does not lead, knows no members and
-// answers no requests.
+// New returns a replica that has not been opened yet. Until Open is called, it is not the leader,
+// knows no members, and serves no requests.
 func New(cfg Config) *Replica {
 	r := &Replica{cfg: cfg, log: cfg.Logger, changing: make(chan struct{}, 1), checkingCaller: make(chan struct{}, 1)}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
@@ -61,14 +61,14 @@ func New(cfg Config) *Replica {
 	return r
 }
 
-// Open starts the replica. With a new directory it waits until the replica has begun or
-// joined a cluster, or until ctx ends. It does not wait for a leader. After an error the
+// Open starts the replica. If the directory is new, Open blocks until the replica has bootstrapped
+// or joined a cluster, or until ctx is done. It does not wait for a leader. If Open fails, the
 // replica is closed.
 func (r *Replica) Open(ctx context.Context) error {
 	if err := r.open(ctx); err != nil {
 		_ = r.Close() //nolint:errcheck // the first error says more
 		if errors.Is(err, ErrCorrupt) {
-			return fmt.Errorf("%w. If the directory is lost, %s", err, r.replaceCommands())
+			return fmt.Errorf("%w. If the directory cannot be recovered, %s", err, r.replaceCommands())
 		}
 		return err
 	}
@@ -79,18 +79,18 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	if r.dir, err = openDirectory(&r.cfg); err != nil {
 		return err
 	}
-	r.book = openBook(&r.cfg)
+	r.addrs = openAddressBook(&r.cfg)
 	r.checkingCaller <- struct{}{} // misdirected needs r.mux
 	r.mux, err = raftnet.Listen(raftnet.MuxConfig{
 		Network: r.cfg.Network, TLS: r.cfg.TLS, Listen: r.cfg.Listen, Build: r.cfg.Build, Resolver: (*resolver)(r), Logger: r.log,
 		Self: r.self(),
 		Runs: (*runChecker)(r), OnMisdirected: r.misdirected,
 		Admit: r.introduced, MinBuild: func() uint32 { return r.dir.identity().Build },
-		OnRefused: r.refused, OnClosed: r.lostConnection, Identity: r.introduce,
+		OnRefused: r.rejected, OnClosed: r.lostConnection, Identity: r.introduce,
 	})
 	<-r.checkingCaller
 	if err != nil {
-		return fmt.Errorf("listen for nodes on %s: %w", r.cfg.Listen, err)
+		return fmt.Errorf("listen for peers on %s: %w", r.cfg.Listen, err)
 	}
 	if !r.dir.identity().bound() {
 		if err := r.joinOrBootstrap(ctx); err != nil {
@@ -100,14 +100,14 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	if err := r.openStores(); err != nil {
 		return err
 	}
-	if err := r.scan(func(*raft.Log) error { return nil }); err != nil { // raft panics on an entry it cannot read
+	if err := r.scan(func(*raft.Log) error { return nil }); err != nil { // hashicorp/raft panics on an unreadable entry
 		return err
 	}
 	r.handle()
 	r.mux.SetCluster(r.dir.identity().Cluster)
 	opened := make(chan error, 1)
 	r.Go(func() { r.runRaft(opened) })
-	select { // a hanging disk may block raft: Close ends that
+	select { // a hung disk may block startup until Close is called
 	case err = <-opened:
 	case <-ctx.Done():
 		err = fmt.Errorf("open raft: %w", context.Cause(ctx))
@@ -119,35 +119,35 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	}
 	r.Go(r.maintain)
 	r.Go(r.watchLeader)
-	go r.watchDirectory() // a hanging disk may block it, so Close does not wait for it
+	go r.watchDirectory() // Close does not wait for it, because a hung disk may block it
 	return nil
 }
 
-// self returns how this replica introduces itself.
+// self returns the identity that this replica presents to peers.
 func (r *Replica) self() raftnet.Peer {
 	return raftnet.Peer{Node: r.cfg.ID, Directory: r.dir.identity().Directory, Addr: r.cfg.Advertise, Run: r.dir.identity().Runs.latest()}
 }
 
-// ClusterID returns the id of the cluster, DirectoryID that of the data directory.
+// ClusterID returns the cluster ID.
 func (r *Replica) ClusterID() string { return r.dir.identity().Cluster }
 
-// DirectoryID returns the id under which this replica votes.
+// DirectoryID returns the ID of the data directory, under which this replica votes.
 func (r *Replica) DirectoryID() string { return r.dir.identity().Directory }
 
-// Fail ends the replica with an error. Its files stay unchanged; the owner should still
-// call Close. Only the first error counts.
+// Fail stops the replica with an error and leaves its files unchanged. The owner should still call
+// Close. Only the first call has an effect.
 func (r *Replica) Fail(err error) {
-	r.ending.Do(func() {
+	r.failOnce.Do(func() {
 		if !errors.Is(err, ErrClosed) {
 			r.log.Error("node stopped", "error", err)
 		}
-		r.terms.forbid(faultEnded)
+		r.terms.forbid(blockerStopped)
 		r.cancel(err)
 	})
 }
 
-// RequireBuild makes the directory and the raft port refuse builds below a feature
-// level from now on. The level never falls.
+// RequireBuild raises the minimum feature level required to open the data directory or connect to
+// the Raft port. It never lowers the minimum.
 func (r *Replica) RequireBuild(level uint32) error {
 	if r.dir.identity().Build >= level {
 		return nil
@@ -155,16 +155,17 @@ func (r *Replica) RequireBuild(level uint32) error {
 	return r.dir.change(func(id *identity) { id.Build = max(id.Build, level) })
 }
 
-// refused stops this replica if the cluster has reached a feature level that this build lacks.
-// After any other rejection the next connection may be accepted.
-func (r *Replica) refused(why *raftnet.RefusedError) {
+// rejected is called when a peer rejects a connection. It stops this replica if the cluster has
+// reached a feature level that this build does not support. After any other rejection, the next
+// connection may succeed.
+func (r *Replica) rejected(why *raftnet.RefusedError) {
 	if why.Code == raftnet.RefusedBuild {
-		r.Fail(fmt.Errorf("%w: this build has feature level %d: %w", ErrOldBuild, r.cfg.Build, why))
+		r.Fail(fmt.Errorf("%w: this build supports feature level %d: %w", ErrOldBuild, r.cfg.Build, why))
 	}
 }
 
-// retire stops this replica with ErrForgotten, and marks its directory so that it never opens
-// again. It does not block.
+// retire stops this replica with ErrForgotten and marks its directory so that it can never be
+// opened again. It does not block.
 func (r *Replica) retire(reason string) {
 	r.Go(func() { // before Fail, so that Close waits for it
 		if err := r.dir.change(func(id *identity) { id.Refused = cmp.Or(id.Refused, reason) }); err != nil {
@@ -174,40 +175,40 @@ func (r *Replica) retire(reason string) {
 	r.Fail(fmt.Errorf("%w: %s", ErrForgotten, reason))
 }
 
-// introduced is called for each node that connects. A new directory accepts no connection yet, but
-// needs the addresses of the cluster that has added it.
+// introduced is called for each node that connects. A replica with a new directory does not accept
+// connections yet, but it needs the addresses of the cluster that added it.
 func (r *Replica) introduced(p raftnet.Peer) error {
 	if !r.dir.identity().bound() {
-		r.book.learn(unchecked(p))
+		r.addrs.learn(unchecked(p))
 	}
 	return r.checkDirectory(p)
 }
 
-// saveBook writes the address book as soon as it changes: a run that is forgotten in a crash cannot
-// reveal a rollback. It retries after an error.
-func (r *Replica) saveBook(i *instance) {
+// saveAddressBook writes the address book as soon as it changes, because a run that is lost in a
+// crash cannot reveal a rollback. It retries after an error.
+func (r *Replica) saveAddressBook(i *instance) {
 	for r.Err() == nil {
 		select {
-		case <-r.book.changed:
+		case <-r.addrs.changed:
 		case <-time.After(maintainInterval):
 		case <-r.Done():
 		}
-		if err := r.book.save(i.members()); err != nil && r.Err() == nil {
-			r.log.Warn("data directory not written, trying again", "error", err)
+		if err := r.addrs.save(i.members()); err != nil && r.Err() == nil {
+			r.log.Warn("failed to write to the data directory; retrying", "error", err)
 		}
 	}
 }
 
-// Close hands leadership over if this replica leads, ends everything it started and
-// releases the directory. It returns within about 10 s even when a disk hangs; raft then
-// ends when the disk answers again. Further calls return the same error.
+// Close transfers leadership if this replica is the leader, stops all background work, and releases
+// the data directory. It returns within about 10 seconds even if the disk hangs, in which case Raft
+// stops when the disk recovers. Later calls return the same error.
 func (r *Replica) Close() error { return r.shutdown() }
 
 func (r *Replica) close() error {
 	i := r.current.Load()
 	if i != nil && r.terms.leads() && len(Voters(r.Members())) > 1 {
 		if err := r.TransferLeadership(r.ctx, ""); err != nil {
-			r.log.Debug("leadership not handed over", "error", err)
+			r.log.Debug("failed to transfer leadership", "error", err)
 		}
 	}
 	r.Fail(ErrClosed)
@@ -221,7 +222,7 @@ func (r *Replica) close() error {
 	if r.mux != nil {
 		requests.Go(func() { muxErr = r.mux.Close() })
 	}
-	if r.stores != nil { // this ends every call that a disk blocks, including requests of other nodes
+	if r.stores != nil { // unblocks all calls that wait for the disk, including peer requests
 		errs = append(errs, r.stores.Close())
 	}
 	requests.Wait()
@@ -235,7 +236,8 @@ func (r *Replica) close() error {
 
 const maintainInterval = 500 * time.Millisecond
 
-// maintain greets members; see reachability.toGreet.
+// maintain periodically greets members (see reachability.toGreet), and updates the list of
+// unreachable members and this replica's removal status.
 func (r *Replica) maintain() {
 	peers := reachability{}
 	for r.Sleep(maintainInterval) {
@@ -244,18 +246,18 @@ func (r *Replica) maintain() {
 			continue
 		}
 		members := i.members()
-		if err := r.markStarted(r.lastIndex()); err != nil { // a member that joined began without a log
-			r.log.Warn("data directory not written, trying again", "error", err)
+		if err := r.markStarted(r.lastIndex()); err != nil { // a member that joins starts without a log
+			r.log.Warn("failed to write to the data directory; retrying", "error", err)
 		}
 		if len(members) == 0 { // this replica has just joined, and its log is empty
-			members = r.book.contacts()
+			members = r.addrs.contacts()
 		}
 		removed := r.greet(peers, peers.toGreet(r, members))
 		if r.Leader() != "" {
 			removed = nil
 		}
 		if r.removed.Swap(removed) == nil && removed != nil {
-			r.log.Warn("no longer a member", "reason", *removed)
+			r.log.Warn("node is no longer a member", "reason", *removed)
 		}
 		maps.DeleteFunc(peers, func(node string, _ *outage) bool {
 			return !slices.ContainsFunc(members, func(m Member) bool { return m.ID == node })
@@ -265,16 +267,18 @@ func (r *Replica) maintain() {
 	}
 }
 
-// greet connects to members, so that both sides learn each other's address, and asks for
-// the addresses of the other members. So all members find each other after any change of
-// addresses, without a leader. It also asks whether this replica is still a member, and
-// returns the reason if it is not: a leader sends the entry that removes a member to that
-// member only once, and a member that missed it receives nothing more.
+// greet connects to members so that both sides learn each other's address, and requests the
+// addresses of the other members. This lets all members find each other after any address change,
+// even without a leader.
+//
+// It also checks whether this replica is still a member, and returns the reason if it is not. The
+// check is necessary because the leader sends the removal entry to the removed member only once,
+// and a member that misses it receives nothing further.
 func (r *Replica) greet(peers reachability, members []Member) (removed *string) {
 	ctx, cancel := context.WithTimeout(r.ctx, time.Second+r.Slack())
 	defer cancel()
 	self := r.self()
-	for a := range r.Ask(ctx, members, methodGreet, nil) {
+	for a := range r.Broadcast(ctx, members, methodGreet, nil) {
 		if r.ctx.Err() != nil {
 			return nil
 		}
@@ -283,24 +287,24 @@ func (r *Replica) greet(peers reachability, members []Member) (removed *string) 
 		if a.Err != nil || json.Unmarshal(a.Data, &g) != nil {
 			continue
 		}
-		if g.Led && !slices.ContainsFunc(g.Members, func(p raftnet.Peer) bool { return p.Directory == self.Directory }) {
-			text := fmt.Sprintf("node %s is not a member of the cluster any more (known to %s), and gets nothing new; stop it, or bring it back with 'stave cluster add %s=%s'",
+		if g.HasLeader && !slices.ContainsFunc(g.Members, func(p raftnet.Peer) bool { return p.Directory == self.Directory }) {
+			message := fmt.Sprintf("node %s is no longer a member of the cluster (reported by %s) and receives no updates; stop it, or add it back with 'stave cluster add %s=%s'",
 				self.Node, a.Member.ID, self.Node, self.Addr)
 			if slices.ContainsFunc(g.Members, func(p raftnet.Peer) bool { return p.Node == self.Node }) {
-				text = fmt.Sprintf("node %s runs with another data directory now (known to %s): stop this process, and delete %s", self.Node, a.Member.ID, r.cfg.Dir)
+				message = fmt.Sprintf("node %s now uses a different data directory (reported by %s); stop this process and delete %s", self.Node, a.Member.ID, r.cfg.Dir)
 			}
-			removed = &text
+			removed = &message
 		}
-		r.book.learn(g.Members...)
+		r.addrs.learn(g.Members...)
 	}
 	return removed
 }
 
-// watchDirectory ends the replica when its directory is removed or replaced.
+// watchDirectory stops the replica if its directory is removed or replaced.
 func (r *Replica) watchDirectory() {
 	for r.Sleep(time.Second) {
 		if err := r.dir.missing(); err != nil {
-			r.Fail(fmt.Errorf("%w. If the directory cannot be put back, %s", err, r.replaceCommands()))
+			r.Fail(fmt.Errorf("%w. If the directory cannot be restored, %s", err, r.replaceCommands()))
 			return
 		}
 	}

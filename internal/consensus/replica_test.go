@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Replicas with a minimal state machine agree on a log, also after all of them restart.
+// Replicas with a minimal state machine agree on a log, even after all of them restart.
 func TestReplica_AgreesOnALog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -34,8 +34,8 @@ func TestReplica_AgreesOnALog(t *testing.T) {
 	})
 }
 
-// replace gives a node a new machine in the documented way: remove, a new directory at
-// another address, add, promote.
+// replace moves a node to a new machine using the documented procedure: remove it, start it with a
+// new directory at another address, add it, and promote it.
 func (c *cluster) replace(l *Replica, id, host string) {
 	c.t.Helper()
 	if err := l.RemoveMember(id); err != nil {
@@ -58,9 +58,9 @@ func (c *cluster) add(l *Replica, id, host string) {
 	}
 }
 
-// A machine is lost, its node gets a new one under the same id, and the lost machine comes
-// back. The lost machine must not vote again, not even for a member that restarted and
-// reaches no other node.
+// A machine is lost, its node is replaced under the same ID, and the lost machine returns. The lost
+// machine must never vote again, even for a member that has restarted and cannot reach any other
+// node.
 func TestReplica_ReplacedMachineComesBack(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -76,24 +76,24 @@ func TestReplica_ReplacedMachineComesBack(t *testing.T) {
 			}
 		}
 		other, lost := others[0], others[1]
-		c.part([]string{lost}, []string{l.cfg.ID, other, "new"})
+		c.partition([]string{lost}, []string{l.cfg.ID, other, "new"})
 		c.replace(l, lost, "new")
 		if err := propose(l, "together", time.Second); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)
-		c.part([]string{l.cfg.ID, "new"}, []string{other, lost})
+		c.partition([]string{l.cfg.ID, "new"}, []string{other, lost})
 		c.stop(other)
 		c.start(other, other)()
 		c.net.Heal(other, lost)
 		time.Sleep(10 * time.Second)
 		for _, host := range []string{other, lost} {
 			if err := propose(c.replicas[host], "forked", time.Second); err == nil {
-				t.Errorf("%s acknowledged an entry without a majority", host)
+				t.Errorf("%s acknowledged an entry without a quorum", host)
 			}
 		}
 		if err := propose(c.leader(l.cfg.ID, "new"), "kept", time.Second); err != nil {
-			t.Errorf("the majority takes no entries: %v", err)
+			t.Errorf("the majority does not accept entries: %v", err)
 		}
 		c.net.HealAll()
 		back := c.replicas[lost]
@@ -106,9 +106,8 @@ func TestReplica_ReplacedMachineComesBack(t *testing.T) {
 	})
 }
 
-// A new machine replaces a removed one while an isolated member still knows the old one. The
-// new machine waits until it is added, because the members with the newer configuration
-// count.
+// A new machine replaces a removed one while a partitioned member still lists the old one. The new
+// machine waits to be added, because the newer configuration takes precedence.
 func TestReplica_ReplacedWhileMemberBehind(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 4, nil)
@@ -121,13 +120,13 @@ func TestReplica_ReplacedWhileMemberBehind(t *testing.T) {
 		}
 		lost, behind := others[0], others[1]
 		c.stop(lost)
-		c.part([]string{behind}, []string{l.cfg.ID, others[2]})
+		c.partition([]string{behind}, []string{l.cfg.ID, others[2]})
 		c.replace(l, lost, "new")
 	})
 }
 
-// Every initial member is replaced by a node with another id, and then all restart
-// before the first snapshot. They must find each other.
+// Every initial member is replaced by a node with a different ID, and then all nodes restart before
+// the first snapshot. They must find each other.
 func TestReplica_AllReplacedAllRestarted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -189,9 +188,9 @@ func TestReplica_NewAddress(t *testing.T) {
 	})
 }
 
-// A node is added, and immediately all other nodes restart at new addresses. Only the leader
-// knew the address of the new node, which does not know yet that it was added.
-func TestReplica_AllMoveBehindAdd(t *testing.T) {
+// A node is added, and all other nodes immediately restart at new addresses. Only the leader knew
+// the new node's address, and the new node does not know yet that it was added.
+func TestReplica_AllMoveAfterAdd(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		wait := c.start("n4", "n4")
@@ -199,7 +198,7 @@ func TestReplica_AllMoveBehindAdd(t *testing.T) {
 		if err := c.leader().AddMember(t.Context(), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}
-		c.part([]string{"n4"}, []string{"n1", "n2", "n3"})
+		c.partition([]string{"n4"}, []string{"n1", "n2", "n3"})
 		for id := range c.initial {
 			c.stop(id)
 		}
@@ -209,7 +208,7 @@ func TestReplica_AllMoveBehindAdd(t *testing.T) {
 		}
 		c.tune = func(cfg *Config) {
 			cfg.Listen, cfg.Advertise, cfg.Network = moved[cfg.ID], moved[cfg.ID], c.net.Host("new-"+cfg.ID)
-			cfg.InitialCluster = moved // their settings have the new addresses, those of n4 do not
+			cfg.InitialCluster = moved // their settings have the new addresses, but n4's do not
 		}
 		for id := range c.initial {
 			defer c.start(id, id)()
@@ -219,8 +218,8 @@ func TestReplica_AllMoveBehindAdd(t *testing.T) {
 	})
 }
 
-// A node has joined but has no entry yet, and all nodes restart at new addresses. No other
-// node finds it. It finds them by its settings, although it knows no members.
+// A node has joined but has no entries yet when all nodes restart at new addresses. No other node
+// can find it. It must find them through its settings, even though it knows no members.
 func TestReplica_AllMoveBeforeFirstEntry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -228,7 +227,7 @@ func TestReplica_AllMoveBeforeFirstEntry(t *testing.T) {
 		c.write(l, "a", 3)
 		wait := c.start("n4", "n4")
 		time.Sleep(time.Second)
-		c.net.Delay(l.cfg.ID, "n4", 300*time.Millisecond) // it learns that it was added before it gets an entry
+		c.net.Delay(l.cfg.ID, "n4", 300*time.Millisecond) // it learns that it was added before it receives an entry
 		if err := l.AddMember(t.Context(), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}
@@ -256,8 +255,8 @@ func TestReplica_AllMoveBeforeFirstEntry(t *testing.T) {
 	})
 }
 
-// A node that has joined but has no entry yet restarts at a new address. The other nodes know
-// only its old address, and it knows only the nodes that it asked.
+// A node that has joined but has no entries yet restarts at a new address. The other nodes know
+// only its old address, and it knows only the nodes that it contacted.
 func TestReplica_NewAddressBeforeFirstEntry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -265,7 +264,7 @@ func TestReplica_NewAddressBeforeFirstEntry(t *testing.T) {
 		c.write(l, "a", 3)
 		wait := c.start("n4", "n4")
 		time.Sleep(time.Second)
-		c.net.Delay(l.cfg.ID, "n4", 300*time.Millisecond) // it learns that it was added before it gets an entry
+		c.net.Delay(l.cfg.ID, "n4", 300*time.Millisecond) // it learns that it was added before it receives an entry
 		if err := l.AddMember(t.Context(), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}

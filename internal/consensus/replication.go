@@ -8,19 +8,20 @@ import (
 )
 
 // stallTimeouts is the number of election timeouts without progress after which replication is
-// reported as stalled: five seconds by default.
+// reported as stalled. With the default timeout, this is about five seconds.
 const stallTimeouts = 10
 
-// replication tracks the progress of a leader. Only watchTerms uses it.
+// replication tracks a leader's replication progress. Only watchTerms uses it.
 type replication struct {
 	commit    uint64
-	committed time.Time            // when the commit index last moved or was at the end of the log
-	advanced  time.Time            // committed, or the last progress of a voter that holds the commit index back
-	behind    map[string]time.Time // by directory: since when a follower has lacked entries
+	committed time.Time            // when the commit index last advanced or was at the end of the log
+	advanced  time.Time            // like committed, but also updated when a voter needed for the next commit makes progress
+	behind    map[string]time.Time // by directory ID: when each follower fell behind
 }
 
-// update measures the progress in a term that raft leads, 0 for none. It returns the health
-// conditions, and how long uncommitted entries have made no progress toward a majority.
+// update measures replication progress in term, which is 0 if this replica is not the leader. It
+// returns the health conditions, and how long uncommitted entries have made no progress toward a
+// quorum.
 func (p *replication) update(i *instance, term uint64) (conditions []Condition, stuck time.Duration) {
 	now, commit, last := time.Now(), i.raft.CommitIndex(), i.raft.LastIndex()
 	if term == 0 || p.committed.IsZero() || commit != p.commit || commit >= last {
@@ -33,7 +34,7 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 	limit := stallTimeouts*i.r.cfg.Timeout + i.r.ElectionTimeout()
 	if idle := now.Sub(p.committed); idle >= limit {
 		conditions = append(conditions, Condition{CommitStalled, fmt.Sprintf(
-			"leader %s has committed nothing for %s: entries %d to %d have not reached a majority; check the disks and network of the followers",
+			"leader %s has not committed anything for %s: entries %d to %d have not reached a quorum; check the followers' disks and network",
 			i.r.cfg.ID, idle.Truncate(time.Second), commit+1, last)})
 	}
 	behind := map[string]time.Time{}
@@ -48,32 +49,34 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 		}
 		if idle := min(now.Sub(behind[m.Directory]), now.Sub(f.Progress)); idle >= limit {
 			conditions = append(conditions, Condition{FollowerStalled, fmt.Sprintf(
-				"follower %s lacks entries and has made no progress for %s; check its process, disk and network", m.ID, idle.Truncate(time.Second))})
+				"follower %s is behind and has made no progress for %s; check its process, disk and network", m.ID, idle.Truncate(time.Second))})
 		}
 	}
 	p.behind = behind
 	return conditions, now.Sub(p.advanced)
 }
 
-// Limits of compactionLimit, so that a follower that never catches up cannot fill the leader's disk.
+// These limits on compactionLimit prevent a follower that never catches up from filling the
+// leader's disk.
 const (
-	// retainIdle is how long the follower may make no progress, for example to load the snapshot.
+	// retainIdle is how long a follower may go without progress, for example while it loads the
+	// snapshot.
 	retainIdle = time.Minute
-	// retainFactor limits the log to a multiple of the size at which a snapshot is due.
+	// retainFactor limits the log to a multiple of the size that triggers a snapshot.
 	retainFactor = 4
 )
 
-// compactionLimit returns the last index that a compaction may delete. A follower that is sent a
-// snapshot needs the entries after it. If they were deleted during a slow transfer, it would need
-// another snapshot, and so on forever.
+// compactionLimit returns the highest index that a compaction may delete. A follower that is
+// receiving a snapshot needs the entries that follow it. If they were deleted during a slow
+// transfer, the follower would need another snapshot and might never catch up.
 func (r *Replica) compactionLimit() uint64 {
 	limit, i := uint64(math.MaxUint64), r.current.Load()
-	if i == nil || i.ledTerm() == 0 || r.stores.Size() > retainFactor*max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes), r.snaps.size()) {
+	if i == nil || i.leaderTerm() == 0 || r.stores.Size() > retainFactor*max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes), r.snaps.size()) {
 		return limit
 	}
 	for _, m := range i.members() {
-		if f := i.trans.Follower(m.Directory, i.ledTerm()); f.Snapshot > 0 && time.Since(f.Progress) < retainIdle {
-			limit = min(limit, max(f.Snapshot, f.Match)-1) // raft reads the entry before an append
+		if f := i.trans.Follower(m.Directory, i.leaderTerm()); f.Snapshot > 0 && time.Since(f.Progress) < retainIdle {
+			limit = min(limit, max(f.Snapshot, f.Match)-1) // an append reads the preceding entry
 		}
 	}
 	return limit

@@ -8,17 +8,18 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// runHistory has a random token for each time a directory was opened, oldest first.
+// runHistory contains a random token for each run, meaning each time the directory was opened,
+// oldest first.
 //
-// It detects a directory that was rolled back to an older copy, and so lacks entries and votes that
-// it acknowledged. Members remember each other's last run and include it in every handshake. A copy
-// that was made before that run does not have its token, no matter how often it has been opened
-// since.
+// It detects a directory that was rolled back to an older copy and has therefore lost acknowledged
+// entries and votes. Members remember each other's latest run and include it in every handshake. A
+// copy made before that run does not contain its token, no matter how often the copy has been
+// opened since.
 type runHistory []byte
 
 const tokenBytes = 4
 
-// extend returns the history with a new run.
+// extend returns the history with a new run appended.
 func (h runHistory) extend() runHistory {
 	var token [tokenBytes]byte
 	rand.Read(token[:]) //nolint:errcheck // crypto/rand never fails
@@ -36,8 +37,9 @@ func (h runHistory) run(number uint32) raftnet.Run {
 
 func (h runHistory) latest() raftnet.Run { return h.run(uint32(len(h) / tokenBytes)) }
 
-// unchecked returns a peer whose run orders its addresses but proves nothing: the peer may be an
-// older copy, and the original would then be rejected for lacking that run.
+// unchecked returns p without its run token, so that the run orders its addresses but is not used
+// for rollback detection. The peer may be an older copy, and the original would then be rejected
+// for not having that run.
 func unchecked(p raftnet.Peer) raftnet.Peer {
 	p.Run.Token = 0
 	return p
@@ -47,20 +49,20 @@ func unchecked(p raftnet.Peer) raftnet.Peer {
 type runChecker Replica
 
 // Known implements raftnet.RunChecker.
-func (c *runChecker) Known(directory string) raftnet.KnownRuns { return c.book.runs(directory) }
+func (c *runChecker) Known(directory string) raftnet.KnownRuns { return c.addrs.runs(directory) }
 
 // Record implements raftnet.RunChecker.
-func (c *runChecker) Record(p raftnet.Peer) { c.book.recordPeer(p) }
+func (c *runChecker) Record(p raftnet.Peer) { c.addrs.recordPeer(p) }
 
-// Check implements raftnet.RunChecker. It stops the replica if its directory was rolled back.
-// An untrusted peer that reports a rollback only loses its connection.
+// Check implements raftnet.RunChecker. It stops the replica if its directory was rolled back. If
+// the peer that reports the rollback is not trusted, only the connection is closed.
 func (c *runChecker) Check(by raftnet.Peer, known raftnet.KnownRuns) error {
 	r := (*Replica)(c)
 	for _, run := range known {
 		if run.Token != 0 && r.dir.identity().Runs.run(run.Number) != run {
 			err := fmt.Errorf("the data directory of node %s was rolled back to an older copy: it has no record of a start that node %s has seen", r.cfg.ID, by.Node)
 			if r.trusts(by) {
-				r.retire(fmt.Sprintf("%s, and may lack writes that it acknowledged; %s", err, r.replaceCommands()))
+				r.retire(fmt.Sprintf("%s, and may be missing acknowledged writes; %s", err, r.replaceCommands()))
 			}
 			return err
 		}

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// An older copy is detected however often it was started without reaching a member, and the
+// An older copy is detected no matter how often it was started without reaching a member, and the
 // current directory is accepted after any number of such starts.
 func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 	for _, starts := range []int{0, 1, 20} {
@@ -31,7 +31,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 						}
 					}
 					_ = busy.Close()
-					c.part([]string{id}, []string{"n1", "n2", "n3"})
+					c.partition([]string{id}, []string{"n1", "n2", "n3"})
 					for range starts {
 						c.start(id, id)()
 						c.stop(id)
@@ -48,7 +48,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 				later := c.replicas[id].self()
 				for other, r := range c.replicas {
 					if other != id {
-						c.until(other+" sees the start", func() bool { return r.book.runs(later.Directory)[0] == later.Run })
+						c.until(other+" sees the start", func() bool { return r.addrs.runs(later.Directory)[0] == later.Run })
 					}
 				}
 				c.stop(id)
@@ -72,7 +72,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 	}
 }
 
-func TestReplica_DamagedBookRejectsNoDirectory(t *testing.T) {
+func TestReplica_CorruptAddressBookRejectsNoDirectory(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -80,11 +80,11 @@ func TestReplica_DamagedBookRejectsNoDirectory(t *testing.T) {
 		c.converged()
 		id, token := c.followers(l)[0], l.self().Run.Token
 		c.stop(id)
-		path := filepath.Join(c.dir, id, bookFile)
+		path := filepath.Join(c.dir, id, addressBookFile)
 		data, err := os.ReadFile(path)
 		damaged := strings.ReplaceAll(string(data), fmt.Sprint(token), fmt.Sprint(token^1))
 		if err := errors.Join(err, os.WriteFile(path, []byte(damaged), 0o600)); err != nil || damaged == string(data) {
-			t.Fatalf("damage %s: %v", data, err)
+			t.Fatalf("corrupt %s: %v", data, err)
 		}
 		c.start(id, id)()
 		time.Sleep(2 * time.Second)
@@ -105,15 +105,15 @@ func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
 		c.converged()
 		c.stop(id)
 		copyOf(t, dir, dir+".old")
-		c.part([]string{id}, []string{l.cfg.ID})
+		c.partition([]string{id}, []string{l.cfg.ID})
 		c.start(id, id)()
 		later := c.replicas[id].self()
-		c.until("the witness sees the start", func() bool { return c.replicas[witness].book.runs(later.Directory)[0] == later.Run })
+		c.until("the witness sees the start", func() bool { return c.replicas[witness].addrs.runs(later.Directory)[0] == later.Run })
 		c.stop(id)
 
 		copyOf(t, dir+".old", dir)
 		c.start(id, id)()
-		l.book.recordPeer(c.replicas[id].self()) // the copy reaches the leader before the witness's report does
+		l.addrs.recordPeer(c.replicas[id].self()) // the copy reaches the leader before the witness's report does
 		c.net.HealAll()
 		c.until("the copy stops", func() bool { return errors.Is(c.replicas[id].Err(), ErrForgotten) })
 	})

@@ -19,23 +19,22 @@ import (
 	"github.com/stavedb/stave/internal/failpoint"
 )
 
-// damagedDir is where damaged snapshots are set aside, below the snapshots.
-const damagedDir = "damaged"
+// quarantineDir is the subdirectory of the snapshot directory to which corrupt snapshots are moved.
+const quarantineDir = "damaged"
 
-// foundSnapshot is a snapshot as the name of its directory describes it. Raft orders
-// snapshots by their meta files, but a damaged meta file must not decide which
-// snapshot is the newest.
+// foundSnapshot describes a snapshot based on its directory name. hashicorp/raft orders snapshots
+// by their meta files, but a corrupt meta file must not determine which snapshot is the newest.
 type foundSnapshot struct {
 	id          string
 	term, index uint64
 	ms          int64
-	err         error // its fault; nil: it is intact
+	err         error // nil if the snapshot is intact
 }
 
-// choose decides which snapshot the node starts from, before raft reads any: the
-// newest one. If that is damaged, it is set aside if the previous snapshot is intact
-// and the log has all entries between the two. Otherwise choose returns an error,
-// because the state would lack entries.
+// choose selects the snapshot to start from, before hashicorp/raft reads any. Normally this is the
+// newest one. If the newest snapshot is corrupt, choose quarantines it, provided that the previous
+// snapshot is intact and the log contains all entries between the two. Otherwise it returns an
+// error, because the state would be missing entries.
 func (s *snapshotStore) choose(stores *raftlog.Stores, log *slog.Logger) error {
 	found, err := s.reap()
 	if err != nil || len(found) == 0 {
@@ -46,19 +45,19 @@ func (s *snapshotStore) choose(stores *raftlog.Stores, log *slog.Logger) error {
 	}
 	newest := found[0]
 	if newest.err != nil {
-		if err := reachesBack(stores, found); err != nil {
-			return fmt.Errorf("%w: newest snapshot %s: %w; %w", ErrCorrupt, s.folder(newest.id), newest.err, err)
+		if err := checkFallback(stores, found); err != nil {
+			return fmt.Errorf("%w: newest snapshot %s: %w; %w", ErrCorrupt, s.pathOf(newest.id), newest.err, err)
 		}
 	}
 	for _, f := range found {
 		if f.err == nil {
 			continue
 		}
-		to := filepath.Join(s.dir, damagedDir, f.id)
-		if err := s.setAside(f.id, to); err != nil {
-			return fmt.Errorf("set damaged snapshot aside: %w", err)
+		to := filepath.Join(s.dir, quarantineDir, f.id)
+		if err := s.quarantine(f.id, to); err != nil {
+			return fmt.Errorf("quarantine corrupt snapshot: %w", err)
 		}
-		log.Error("snapshot is damaged", "snapshot", f.id, "action", "set aside as "+to, "error", f.err)
+		log.Error("snapshot is corrupt", "snapshot", f.id, "action", "moved to "+to, "error", f.err)
 	}
 	_, err = s.reap()
 	return err
@@ -76,10 +75,10 @@ func (s *snapshotStore) find() ([]foundSnapshot, error) {
 		if _, err := fmt.Sscanf(f.id, "%d-%d-%d", &f.term, &f.index, &f.ms); !e.IsDir() || strings.HasSuffix(f.id, unfinished) {
 			continue
 		} else if err != nil || f.id != fmt.Sprintf("%d-%d-%d", f.term, f.index, f.ms) {
-			if _, err := os.Stat(filepath.Join(s.folder(f.id), metaFile)); err == nil {
-				return nil, fmt.Errorf("%w: %s is not the name of a snapshot", ErrCorrupt, s.folder(f.id))
+			if _, err := os.Stat(filepath.Join(s.pathOf(f.id), metaFile)); err == nil {
+				return nil, fmt.Errorf("%w: %s is not a valid snapshot name", ErrCorrupt, s.pathOf(f.id))
 			}
-			continue // not a snapshot: raft does not read it either
+			continue // not a snapshot; hashicorp/raft also ignores it
 		}
 		out = append(out, f)
 	}
@@ -89,22 +88,22 @@ func (s *snapshotStore) find() ([]foundSnapshot, error) {
 	return out, nil
 }
 
-// check reads a whole snapshot and returns an error if it is damaged.
+// check reads an entire snapshot and returns an error if it is corrupt.
 func (s *snapshotStore) check(f foundSnapshot) error {
-	dir := s.folder(f.id)
+	dir := s.pathOf(f.id)
 	m, err := readMeta(dir)
 	if err != nil {
 		return fmt.Errorf("%s: %w", metaFile, err)
 	}
 	if m.ID != f.id || m.Term != f.term || m.Index != f.index {
-		return fmt.Errorf("%s says it is %s, term %d, index %d", metaFile, m.ID, m.Term, m.Index)
+		return fmt.Errorf("%s does not match the directory name: it has ID %s, term %d, index %d", metaFile, m.ID, m.Term, m.Index)
 	}
 	sum, err := os.ReadFile(filepath.Join(dir, metaSum))
 	if err != nil {
 		return fmt.Errorf("%s: %w", metaSum, err)
 	}
 	if !bytes.Equal(sum, m.sum()) {
-		return fmt.Errorf("checksum of %s is wrong", metaFile)
+		return fmt.Errorf("checksum mismatch in %s", metaFile)
 	}
 	file, err := os.Open(filepath.Join(dir, contentFile))
 	if err != nil {
@@ -117,50 +116,49 @@ func (s *snapshotStore) check(f foundSnapshot) error {
 	case err != nil:
 		return fmt.Errorf("%s: %w", contentFile, err)
 	case size != m.Size:
-		return fmt.Errorf("%s has %d bytes instead of %d", contentFile, size, m.Size)
+		return fmt.Errorf("%s is %d bytes, expected %d", contentFile, size, m.Size)
 	case !bytes.Equal(hash.Sum(nil), m.CRC):
-		return fmt.Errorf("checksum of %s is wrong", contentFile)
+		return fmt.Errorf("checksum mismatch in %s", contentFile)
 	}
 	return nil
 }
 
-// reachesBack returns an error if the log cannot replace the newest snapshot: the
-// previous snapshot must be intact, and the log must have all entries between the
-// two.
-func reachesBack(stores *raftlog.Stores, found []foundSnapshot) error {
+// checkFallback returns an error unless the newest snapshot can be rebuilt. The previous snapshot
+// must be intact, and the log must contain all entries between the two.
+func checkFallback(stores *raftlog.Stores, found []foundSnapshot) error {
 	newest := found[0]
 	if len(found) < 2 {
-		return errors.New("there is no older one")
+		return errors.New("there is no older snapshot")
 	}
 	old := found[1]
 	if old.err != nil {
-		return fmt.Errorf("the older one, %s, is damaged too: %w", old.id, old.err)
+		return fmt.Errorf("the older snapshot %s is also corrupt: %w", old.id, old.err)
 	}
 	first, err := stores.FirstIndex()
 	if err != nil {
-		return fmt.Errorf("first index of the log: %w", err)
+		return fmt.Errorf("read first log index: %w", err)
 	}
 	last, err := stores.LastIndex()
 	if err != nil {
-		return fmt.Errorf("last index of the log: %w", err)
+		return fmt.Errorf("read last log index: %w", err)
 	}
 	if first == 0 || first > old.index+1 || last < newest.index {
-		return fmt.Errorf("the older one ends at index %d, and the log holds only %d to %d", old.index, first, last)
+		return fmt.Errorf("the older snapshot ends at index %d, but the log contains only entries %d to %d", old.index, first, last)
 	}
 	for _, f := range []foundSnapshot{old, newest} {
 		if l, err := stores.Get(f.index); err == nil && l.Term != f.term || err != nil && !errors.Is(err, raft.ErrLogNotFound) {
-			return fmt.Errorf("the log has another entry at index %d than snapshot %s: %w", f.index, f.id, errors.Join(err))
+			return fmt.Errorf("log entry %d does not match snapshot %s: %w", f.index, f.id, errors.Join(err))
 		}
 	}
 	return nil
 }
 
-// setAside moves a damaged snapshot to a directory that raft does not read.
-func (s *snapshotStore) setAside(id, to string) error {
+// quarantine moves a corrupt snapshot to a directory that hashicorp/raft does not read.
+func (s *snapshotStore) quarantine(id, to string) error {
 	if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
 		return err
 	}
-	if err := os.Rename(s.folder(id), to); err != nil {
+	if err := os.Rename(s.pathOf(id), to); err != nil {
 		return err
 	}
 	failpoint.Hit(failpoint.SnapshotAside)
@@ -172,11 +170,11 @@ func (s *snapshotStore) setAside(id, to string) error {
 	return nil
 }
 
-// aside returns the paths of the snapshots that were set aside.
-func (s *snapshotStore) aside() []string {
-	list, err := filepath.Glob(filepath.Join(s.dir, damagedDir, "*"))
+// quarantined returns the paths of the quarantined snapshots.
+func (s *snapshotStore) quarantined() []string {
+	list, err := filepath.Glob(filepath.Join(s.dir, quarantineDir, "*"))
 	if err != nil {
-		return nil // the pattern is good
+		return nil // Glob fails only if the pattern is malformed
 	}
 	return list
 }

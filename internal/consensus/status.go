@@ -7,30 +7,31 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Status is what a replica knows without asking other nodes.
+// Status is a replica's local view of itself and its cluster.
 type Status struct {
-	// Role is "leader", "follower", "candidate", "waiting" while no raft is open, or
-	// "stopped".
+	// Role is "leader", "follower", "candidate", "waiting" (before Raft has started) or "stopped".
 	Role   string
-	Leader string // node id; empty: unknown
-	Term   uint64 // 0 while no raft is open
-	// Commit is the last index that is known to be committed, Last the last index of the log.
+	Leader string // node ID, or empty if unknown
+	Term   uint64 // 0 while Raft is not running
+	// Commit is the highest index known to be committed. Last is the last index in the log.
 	Commit, Last uint64
 	// Applied is the last index that the state machine has received.
 	Applied uint64
-	// LastContact is when the replica last received a message from the leader; zero at the
-	// leader, and if it received none.
+	// LastContact is when the replica last received a message from the leader. It is zero on the
+	// leader, and on a replica that has never received one.
 	LastContact time.Time
-	// SnapshotsInstalled counts the snapshots received from a leader since the start.
+	// SnapshotsInstalled is the number of snapshots received from a leader since the replica
+	// started.
 	SnapshotsInstalled int64
 	Members            []Member
-	// Held is true while the disk accepts no writes, so that this replica cannot lead.
-	Held bool
+	// DiskBlocked is true while the disk is not accepting writes, which prevents this replica from
+	// being leader.
+	DiskBlocked bool
 }
 
 // Status returns the replica's status. It never blocks on a disk or a peer.
 func (r *Replica) Status() Status {
-	s := Status{Role: "waiting", Held: r.terms.has(faultDisk)}
+	s := Status{Role: "waiting", DiskBlocked: r.terms.has(blockerDisk)}
 	i := r.current.Load()
 	if i != nil {
 		s.Leader, s.Term, s.Members = r.Leader(), i.raft.CurrentTerm(), i.members()
@@ -60,14 +61,14 @@ const (
 	CommitStalled   = "COMMIT_STALLED"
 )
 
-// Condition is one fault, with a message for an operator.
+// Condition is a health problem, with a message for the operator.
 type Condition struct {
 	// Code is DISK_STALLED, NO_SPACE, REMOVED, NO_LEADER, FOLLOWER_STALLED, COMMIT_STALLED,
 	// DUPLICATE_CLUSTER, SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
 	Code, Message string
 }
 
-// Conditions returns the current faults.
+// Conditions returns the current health problems.
 func (r *Replica) Conditions() []Condition {
 	var out []Condition
 	add := func(code, format string, args ...any) {
@@ -82,7 +83,7 @@ func (r *Replica) Conditions() []Condition {
 		if f.Err != nil {
 			code = "NO_SPACE"
 		}
-		add(code, "writes are held: %s", f)
+		add(code, "writes are blocked: %s", f)
 	}
 	if why := r.Isolated(); why.Code != "" {
 		out = append(out, why)
@@ -93,14 +94,14 @@ func (r *Replica) Conditions() []Condition {
 	if other := r.rival.Load(); other != nil && time.Now().Before(other.until) {
 		out = append(out, other.condition)
 	}
-	for _, path := range r.snaps.aside() {
-		add("SNAPSHOT_DAMAGED", "%s is damaged and was set aside; the node went on from an older snapshot and its log. Check the disk, then delete that directory", path)
+	for _, path := range r.snaps.quarantined() {
+		add("SNAPSHOT_DAMAGED", "%s is a corrupt snapshot and was quarantined; the node recovered from an older snapshot and its log. Check the disk, then delete that directory", path)
 	}
 	if what := r.snaps.broken.Load(); what != nil {
 		add("SNAPSHOT_DAMAGED", "%s", *what)
 	}
 	if err := r.snaps.unwritten.Load(); err != nil {
-		add("SNAPSHOT_FAILED", "the last snapshot was not written (%s); the log grows until one is", *err)
+		add("SNAPSHOT_FAILED", "failed to write the last snapshot (%s); the log will keep growing until a snapshot succeeds", *err)
 	}
 	return out
 }

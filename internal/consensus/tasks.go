@@ -6,27 +6,29 @@ import (
 	"time"
 )
 
-// tasks runs the goroutines of a replica and of its user. They share a context, which
-// ends when the replica has ended, and Close waits for them.
+// tasks runs the goroutines of a replica and its owner. They share a context that is canceled when
+// the replica stops, and Close waits for them.
 type tasks struct {
 	ctx    context.Context //nolint:containedctx // the replica's own
 	cancel context.CancelCauseFunc
-	mu     sync.Mutex // guards closed, and Add against Wait
+	mu     sync.Mutex // guards closed, and orders wg.Go before wg.Wait
 	closed bool
 	wg     sync.WaitGroup
 }
 
-// Context ends when the replica has ended, and its cause is then Err.
+// Context returns a context that is canceled when the replica stops, with Err as its cause.
 func (t *tasks) Context() context.Context { return t.ctx }
 
-// Done is closed when the replica has ended by itself or by Close.
+// Done returns a channel that is closed when the replica has stopped, either on its own or because
+// of Close.
 func (t *tasks) Done() <-chan struct{} { return t.ctx.Done() }
 
-// Err says why the replica has ended: nil while it runs, ErrClosed after Close.
+// Err returns the reason why the replica stopped. It returns nil while the replica is running, and
+// ErrClosed after Close.
 func (t *tasks) Err() error { return context.Cause(t.ctx) }
 
-// Go starts f in a goroutine. Once Close waits for the tasks, Go does not start f and
-// returns false: a caller that depends on f must check that.
+// Go runs f in a new goroutine and returns true. Once Close has started waiting for the tasks, Go
+// returns false without running f, so a caller that depends on f must check the result.
 func (t *tasks) Go(f func()) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -45,10 +47,10 @@ func (t *tasks) wait() {
 	t.wg.Wait()
 }
 
-// Sleep waits, and reports false when the replica has ended.
+// Sleep waits for d. It returns false if the replica stops first.
 func (t *tasks) Sleep(d time.Duration) bool { return Sleep(t.ctx, d) == nil }
 
-// Sleep waits for d, or returns the cause for which ctx ended first.
+// Sleep waits for d. If ctx is done first, it returns the context's cause.
 func Sleep(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

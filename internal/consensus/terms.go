@@ -10,27 +10,27 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// fault is a reason why this replica must not lead.
-type fault uint8
+// blocker is a bit set of reasons why this replica must not be leader.
+type blocker uint8
 
 const (
-	faultDisk   fault = 1 << iota // writes are held: no message of raft is sent
-	faultFenced                   // see Replica.ForbidLeading: the replica still votes and replicates
-	faultEnded                    // the replica has ended
+	blockerDisk    blocker = 1 << iota // disk writes are blocked; no Raft messages are sent
+	blockerFenced                      // see Replica.ForbidLeading; the replica still votes and replicates
+	blockerStopped                     // the replica has stopped
 )
 
-// terms runs Config.Lead for the terms that this replica leads.
+// terms runs Config.Lead for each term in which this replica is the leader.
 type terms struct {
 	r     *Replica
-	mu    sync.Mutex // guards the rest
+	mu    sync.Mutex // guards the fields below
 	trans *raftnet.Transport
-	// Invariant: if faults is not 0, current is nil.
-	faults  fault
-	current *leading
-	last    *leading // the last term begun: its Lead may still run
+	// Invariant: if blockers is not 0, current is nil.
+	blockers blocker
+	current  *leading
+	last     *leading // the most recently started term, whose Lead may still be running
 }
 
-// leading is one term that this replica leads.
+// leading is one term in which this replica is the leader.
 type leading struct {
 	term   uint64
 	ctx    context.Context //nolint:containedctx // canceled with the term
@@ -38,22 +38,26 @@ type leading struct {
 	done   chan struct{} // closed when Lead has returned
 }
 
-// forbid ends the present term, and no term begins before allow. When forbid returns,
-// this replica no longer serves as leader, and with a disk fault it sends no more
-// messages of raft.
-func (t *terms) forbid(f fault) {
+// forbid adds a blocker. It ends the current term and prevents new terms until allow is called.
+// When forbid returns, this replica no longer serves as leader and, for blockerDisk, no longer
+// sends Raft messages.
+//
+// Blocking outbound messages lets the cluster replace a leader whose disk is hung or failing, which
+// hashicorp/raft does not do on its own. See https://github.com/hashicorp/raft/issues/503 and
+// https://github.com/hashicorp/raft/issues/614.
+func (t *terms) forbid(f blocker) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.faults |= f
+	t.blockers |= f
 	t.endLocked()
 	t.applyLocked()
 }
 
-// allow removes a fault. If raft still leads, its term begins again.
-func (t *terms) allow(f fault) {
+// allow removes a blocker. If this replica is still the Raft leader, it resumes serving its term.
+func (t *terms) allow(f blocker) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.faults &^= f
+	t.blockers &^= f
 	t.applyLocked()
 	if i := t.r.current.Load(); i != nil {
 		select {
@@ -63,7 +67,7 @@ func (t *terms) allow(f fault) {
 	}
 }
 
-// control applies present and later faults to raft's transport.
+// control applies current and future blockers to the transport.
 func (t *terms) control(trans *raftnet.Transport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -73,18 +77,18 @@ func (t *terms) control(trans *raftnet.Transport) {
 
 func (t *terms) applyLocked() {
 	if t.trans != nil {
-		t.trans.SetCandidacy(t.faults == 0)
-		t.trans.BlockOutbound(t.faults&(faultDisk|faultEnded) != 0)
+		t.trans.SetCandidacy(t.blockers == 0)
+		t.trans.BlockOutbound(t.blockers&(blockerDisk|blockerStopped) != 0)
 	}
 }
 
-func (t *terms) has(f fault) bool {
+func (t *terms) has(f blocker) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.faults&f != 0
+	return t.blockers&f != 0
 }
 
-// term returns the term that this replica leads, 0 if none.
+// term returns the term in which this replica is serving as leader, or 0 if it is not.
 func (t *terms) term() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -94,7 +98,8 @@ func (t *terms) term() uint64 {
 	return t.current.term
 }
 
-// context returns a context that is canceled with a term, or false if this replica does not lead it.
+// context returns a context that is canceled when term ends. It returns false if this replica is
+// not the leader of term.
 func (t *terms) context(term uint64) (context.Context, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -104,7 +109,7 @@ func (t *terms) context(term uint64) (context.Context, bool) {
 	return t.current.ctx, true
 }
 
-// lastTerm returns the last term that this replica has led, 0 if none.
+// lastTerm returns the last term in which this replica was the leader, or 0 if there is none.
 func (t *terms) lastTerm() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -123,11 +128,11 @@ func (t *terms) endLocked() {
 	}
 }
 
-// update sets the term that raft leads, 0 for none.
+// update records the term in which this replica is the Raft leader, or 0 if it is not.
 func (t *terms) update(term uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.faults != 0 {
+	if t.blockers != 0 {
 		term = 0
 	}
 	if t.current != nil && t.current.term != term {
@@ -151,11 +156,12 @@ func (t *terms) update(term uint64) {
 	}
 }
 
-// watchTerms follows the leadership of a raft instance. It must always read notify, or
-// raft blocks. A leader hands leadership over if it must not lead, or if it has
-// uncommitted entries that make no progress for three election timeouts. Otherwise
-// no other node would be elected, because followers with hanging disks still answer
-// heartbeats.
+// watchTerms tracks the leadership of a Raft instance. It must keep receiving from notify, or
+// hashicorp/raft blocks.
+//
+// A leader transfers leadership if it is fenced, or if its uncommitted entries make no progress for
+// three election timeouts. Otherwise no other node would be elected, because followers with hung
+// disks still respond to heartbeats.
 func (i *instance) watchTerms() {
 	ticker := time.NewTicker(i.r.cfg.Timeout / 4)
 	defer ticker.Stop()
@@ -171,14 +177,14 @@ func (i *instance) watchTerms() {
 		case <-i.r.Done():
 			return
 		}
-		term := i.ledTerm()
+		term := i.leaderTerm()
 		i.r.terms.update(term)
 		i.followed.refresh(i)
 		conditions, stuck := progress.update(i, term)
 		i.stalled.Store(&conditions)
-		patience := 3 * i.r.ElectionTimeout()
-		stalled := stuck >= patience
-		if term == 0 || i.r.terms.has(faultDisk) || !stalled && !i.r.terms.has(faultFenced) || time.Since(tried) < patience {
+		threshold := 3 * i.r.ElectionTimeout()
+		stalled := stuck >= threshold
+		if term == 0 || i.r.terms.has(blockerDisk) || !stalled && !i.r.terms.has(blockerFenced) || time.Since(tried) < threshold {
 			continue
 		}
 		tried = time.Now()
@@ -187,23 +193,25 @@ func (i *instance) watchTerms() {
 	}
 }
 
-// resign transfers the leadership of a replica that is fenced, or whose commit index is stuck at commit.
+// resign transfers leadership away from a replica that is fenced or whose commit index is stuck at
+// commit.
 //
-// The voter that catches up first may be the slow one that the commit was waiting for. A transfer to it
-// would end a term that has just started to work, and the next leader would do the same.
+// The first voter to catch up may be the slow voter that the commit was waiting for. Transferring
+// to it would end a term that has just started to make progress, and the next leader would do the
+// same. resign therefore aborts if the commit index has advanced.
 func (i *instance) resign(term, commit uint64) {
 	r := i.r
-	fenced := r.terms.has(faultFenced)
+	fenced := r.terms.has(blockerFenced)
 	err := r.transfer(r.ctx, "", func() bool {
 		return fenced || r.Sleep(r.cfg.Timeout/10+r.Slack()) && i.raft.CommitIndex() == commit // its acknowledgment may be in flight
 	})
 	if fenced || i.raft.CommitIndex() == commit || err == nil {
-		r.log.Warn("leader cannot continue, transferring leadership", "term", term, "stalled", !fenced, "error", err)
+		r.log.Warn("leader cannot continue; transferring leadership", "term", term, "stalled", !fenced, "error", err)
 	}
 }
 
-// ledTerm returns the term that raft leads, 0 if it does not.
-func (i *instance) ledTerm() uint64 {
+// leaderTerm returns the current term if hashicorp/raft is in the leader state, and 0 otherwise.
+func (i *instance) leaderTerm() uint64 {
 	term := i.raft.CurrentTerm()
 	if i.raft.State() != raft.Leader || i.raft.CurrentTerm() != term {
 		return 0
@@ -211,6 +219,6 @@ func (i *instance) ledTerm() uint64 {
 	return term
 }
 
-// ForbidLeading stops this replica from leading until it is reopened. The replica still votes
-// and acknowledges entries, because its log is intact.
-func (r *Replica) ForbidLeading() { r.terms.forbid(faultFenced) }
+// ForbidLeading prevents this replica from being leader until it is reopened. The replica still
+// votes and acknowledges entries, because its log is intact.
+func (r *Replica) ForbidLeading() { r.terms.forbid(blockerFenced) }

@@ -7,21 +7,21 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Config.Timeout suits fast disks and a local network. This file extends it where they are slower.
-// Safety does not depend on any timeout.
+// Config.Timeout assumes fast disks and a local network. The code in this file extends it when they
+// are slower. Safety does not depend on any timeout.
 const (
 	// electionSyncs is the number of serial fsyncs in an election: the candidate and then a voter
 	// each store the term and the vote, with two fsyncs per write.
 	electionSyncs = 8
-	// maxSync limits the measured fsync latency, which is outdated if the disk has recovered while
-	// idle. The backoff covers slower disks.
+	// maxSync caps the measured fsync latency, which is outdated if the disk recovered while idle.
+	// The backoff handles slower disks.
 	maxSync = 500 * time.Millisecond
 	// maxBackoff is how many times the election timeout may double.
 	maxBackoff = 7
 )
 
-// Slack returns the time to add to the timeout of a request to all members. It is a few round trips
-// to the most distant member that responds, and negligible on a local network.
+// Slack returns the time to add to the timeout of a broadcast. It is a few round trips to the most
+// distant reachable member, which is negligible on a local network.
 func (r *Replica) Slack() (slack time.Duration) {
 	for _, m := range r.Members() {
 		slack = max(slack, r.mux.Slack(m.Directory))
@@ -29,8 +29,8 @@ func (r *Replica) Slack() (slack time.Duration) {
 	return slack
 }
 
-// ElectionTimeout returns how long an election may take if the disks of the other voters are as fast
-// as this one.
+// ElectionTimeout returns how long an election may take, assuming that the other voters' disks are
+// as fast as this replica's.
 func (r *Replica) ElectionTimeout() time.Duration {
 	if r.current.Load() == nil {
 		return r.cfg.Timeout
@@ -38,22 +38,23 @@ func (r *Replica) ElectionTimeout() time.Duration {
 	return r.cfg.Timeout + r.Slack() + electionSyncs*min(r.stores.SyncLatency().Get(), maxSync)
 }
 
-// voteLatency is the candidate's half of what disks and links add to an election, with a margin.
+// voteLatency returns the candidate's half of the delay that disks and links add to an election,
+// plus a margin.
 func (r *Replica) voteLatency() time.Duration { return (r.ElectionTimeout() - r.cfg.Timeout) * 5 / 8 }
 
-// timers sets raft's timeouts. Only the goroutine in run uses it.
+// timers manages the hashicorp/raft timeouts. Only the goroutine that calls run uses it.
 type timers struct {
 	i *instance
-	// commit is the last commit index seen, and commitTerm the term at that time. Every later term
-	// is an election that has not produced a working leader yet. Thanks to pre-votes, terms do not
-	// advance during a partition.
+	// commit is the last observed commit index, and commitTerm is the term at that time. Each later
+	// term is an election that has not yet produced a working leader. Because of pre-vote (Raft
+	// dissertation, section 9.6), terms do not advance during a partition.
 	commit, commitTerm uint64
 }
 
-// run adjusts the timeouts, and makes raft notice a silent leader in time. A follower in raft checks
-// at random moments, 1 to 2 heartbeat timeouts apart, whether it had contact within the last timeout,
-// so it may need three timeouts to notice. run makes it check after 1.5 to 1.75. The time is random,
-// so that the followers do not become candidates together.
+// run adjusts the timeouts and makes hashicorp/raft detect a silent leader sooner. A follower
+// normally checks for leader contact at random intervals of 1 to 2 heartbeat timeouts, so detection
+// can take three timeouts. run forces a check after 1.5 to 1.75 timeouts. The jitter keeps
+// followers from becoming candidates at the same time.
 func (t *timers) run() {
 	r, interval := t.i.r, t.i.r.cfg.Timeout/4
 	t.commitTerm = t.i.raft.CurrentTerm()
@@ -75,8 +76,8 @@ func (t *timers) run() {
 			continue
 		case <-time.After(wait):
 		}
-		// If this goroutine wakes late, the process had no CPU time, and messages from the leader may
-		// still be unread.
+		// If this goroutine wakes late, the process was starved of CPU, and messages from the
+		// leader may still be unread.
 		follower, _, leader := t.i.view()
 		if time.Since(due) < interval && follower && leader != "" && time.Since(t.i.raft.LastContact()) >= limit {
 			t.recheckLeader()
@@ -85,8 +86,8 @@ func (t *timers) run() {
 	}
 }
 
-// adjust sets both timeouts and returns the heartbeat timeout. The election timeout doubles with each
-// failed election, because this replica cannot measure the disks of the others.
+// adjust sets both timeouts and returns the heartbeat timeout. The election timeout doubles with
+// each failed election, because this replica cannot measure the other voters' disks.
 func (t *timers) adjust() time.Duration {
 	r, base := t.i.r, t.i.r.cfg.Timeout
 	commit := t.i.raft.CommitIndex()
@@ -101,7 +102,7 @@ func (t *timers) adjust() time.Duration {
 	switch {
 	case !follower: // a leader derives its heartbeat interval from the timeout
 	case leader != "":
-		heartbeat += r.mux.Slack(leader).Truncate(base / 4) // in steps, because each decrease wakes raft
+		heartbeat += r.mux.Slack(leader).Truncate(base / 4) // rounded, because each decrease wakes hashicorp/raft
 	case term > t.commitTerm: // an election is in progress, which another candidate would disrupt
 		heartbeat = election
 	}
@@ -109,8 +110,8 @@ func (t *timers) adjust() time.Duration {
 	return heartbeat
 }
 
-// recheckLeader makes raft check its last contact immediately, as it does whenever its heartbeat
-// timeout decreases.
+// recheckLeader makes hashicorp/raft check its last leader contact immediately, which it does
+// whenever its heartbeat timeout decreases.
 func (t *timers) recheckLeader() {
 	c := t.i.raft.ReloadableConfig()
 	t.set(c.HeartbeatTimeout+1, c.ElectionTimeout+1)
@@ -121,12 +122,12 @@ func (t *timers) set(heartbeat, election time.Duration) {
 	c := t.i.raft.ReloadableConfig()
 	c.HeartbeatTimeout, c.ElectionTimeout = heartbeat, election
 	if err := t.i.raft.ReloadConfig(c); err != nil {
-		t.i.r.log.Warn("raft rejected its timeouts", "error", err)
+		t.i.r.log.Warn("failed to update the Raft timeouts", "error", err)
 	}
 }
 
-// observeLeader returns a channel that is ready after raft's leader has changed. Changes that follow
-// each other quickly may be reported once.
+// observeLeader returns a channel that receives a value when the Raft leader changes. Changes in
+// quick succession may be coalesced.
 func (i *instance) observeLeader() <-chan raft.Observation {
 	changed := make(chan raft.Observation, 1)
 	i.raft.RegisterObserver(raft.NewObserver(changed, false, func(o *raft.Observation) bool {

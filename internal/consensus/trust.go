@@ -8,8 +8,9 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// A certificate proves a node ID, but outlives the node's membership. The checks in this file limit
-// what a removed node can do with it. They are skipped without TLS, where a peer can claim any ID.
+// A certificate proves a node ID, but it remains valid after the node is removed. The checks in
+// this file limit what a removed node can do with its certificate. They are skipped without TLS,
+// where a peer can claim any ID.
 
 // checkDirectory rejects a peer that claims the directory of another member. A directory never
 // changes its node ID, so this is correct even if the configuration is outdated.
@@ -20,12 +21,13 @@ func (r *Replica) checkDirectory(p raftnet.Peer) error {
 	return nil
 }
 
-// trusts reports whether a peer may send raft messages to this replica, or report that its directory
-// was rolled back.
+// trusts reports whether a peer is allowed to send Raft messages to this replica, or to report that
+// this replica's directory was rolled back.
 //
-// Membership alone cannot decide that: a lagging replica must vote for and follow a member that it
-// does not know about (Raft dissertation, section 4.1). But it only needs to if no member that it knows
-// is its leader. Waiting for isolationTimeout keeps non-members out during elections and restarts.
+// Membership alone is not a sufficient test, because a lagging replica must be able to vote for and
+// follow a member that it does not know about yet (Raft dissertation, section 4.1). However, that
+// is necessary only when no known member is its leader. Waiting for isolationTimeout keeps
+// non-members out during elections and restarts.
 func (r *Replica) trusts(p raftnet.Peer) bool {
 	if r.cfg.TLS == nil {
 		return true
@@ -52,5 +54,5 @@ func (r *Replica) mayBeFormerMember(node string) bool {
 		return false
 	}
 	id := r.dir.identity()
-	return id.Initial[r.cfg.ID] != id.Directory || slices.ContainsFunc(r.book.contacts(), func(m Member) bool { return m.ID == node })
+	return id.Initial[r.cfg.ID] != id.Directory || slices.ContainsFunc(r.addrs.contacts(), func(m Member) bool { return m.ID == node })
 }

@@ -70,7 +70,7 @@ func TestTrust_RemovedMember(t *testing.T) {
 				case "forged rollback":
 					cfg.Runs = forgedRuns{{Number: 9, Token: 9}}
 				case "forged duplicate":
-					leader.checkDuplicate(introduction{Peer: cfg.Self, Cluster: "other", Led: true, Members: []raftnet.Peer{leader.self(), follower.self()}}, "")
+					leader.checkDuplicate(introduction{Peer: cfg.Self, Cluster: "other", HasLeader: true, Members: []raftnet.Peer{leader.self(), follower.self()}}, "")
 				}
 				mux, err := raftnet.Listen(cfg)
 				if err != nil {
@@ -88,7 +88,7 @@ func TestTrust_RemovedMember(t *testing.T) {
 						t.Errorf("%s: append returned %v; term %d, replica error %v", r.cfg.ID, err, r.Status().Term, r.Err())
 					}
 				}
-				if got := leader.book.peer(Member{Directory: follower.DirectoryID()}); got != follower.self() {
+				if got := leader.addrs.peer(Member{Directory: follower.DirectoryID()}); got != follower.self() {
 					t.Errorf("the address book has %+v for the follower", got)
 				}
 			})

@@ -38,7 +38,7 @@ func TestMembers_AlreadySo(t *testing.T) {
 		for _, addr := range []string{f.id + ":7002", "h:1"} {
 			_, err := leader.cluster.AddMember(f.ctx(), &pb.AddMemberRequest{NodeId: f.id, RaftAddress: addr})
 			refusedAs(t, err, catalog.ErrInvalidArgument)
-			for _, text := range []string{f.id + " is a member already, at " + f.id + ":7001", "not " + addr} {
+			for _, text := range []string{f.id + " is already a member at " + f.id + ":7001", "not responding at " + addr} {
 				if !strings.Contains(err.Error(), text) {
 					t.Errorf("at %s: %v does not say %q", addr, err, text)
 				}

@@ -18,16 +18,16 @@ import (
 )
 
 const (
-	askTimeout  = 2 * time.Second
-	askInterval = 200 * time.Millisecond
+	queryTimeout  = 2 * time.Second
+	queryInterval = 200 * time.Millisecond
 )
 
 // ErrNoInitialCluster is returned for a new directory without Config.InitialCluster.
 var ErrNoInitialCluster = errors.New("no initial members are configured")
 
-// joinOrBootstrap binds a new directory to a cluster: it waits until every initial member
-// has answered and then begins the cluster with them, joins an existing one, or returns an
-// error. When it returns nil, the directory is bound durably.
+// joinOrBootstrap binds a new directory to a cluster. It either joins an existing cluster, or waits
+// until every initial member has responded and bootstraps a cluster with them. When it returns nil,
+// the binding is durable.
 func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 	if len(r.cfg.InitialCluster) == 0 {
 		return fmt.Errorf("data directory %s is new, and %w", r.cfg.Dir, ErrNoInitialCluster)
@@ -35,10 +35,10 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 	if r.cfg.OnNewDirectory != nil {
 		r.cfg.OnNewDirectory()
 	}
-	r.log.Info("data directory is new, asking the initial members", "members", slices.Sorted(maps.Keys(r.cfg.InitialCluster)))
+	r.log.Info("data directory is new; contacting the initial members", "members", slices.Sorted(maps.Keys(r.cfg.InitialCluster)))
 	last, peers := "", reachability{}
 	for {
-		answers, missing, err := r.askMembers(ctx, peers)
+		responses, missing, err := r.queryInitialMembers(ctx, peers)
 		if err != nil {
 			return err
 		}
@@ -46,9 +46,9 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 			return err
 		}
 		if ctx.Err() != nil && last != "" {
-			return fmt.Errorf("waiting for %s: %w", last, context.Cause(ctx)) // no answer could arrive any more
+			return fmt.Errorf("waiting for %s: %w", last, context.Cause(ctx)) // the last round was canceled, so its results are meaningless
 		}
-		cluster, initial, wait, err := r.decide(answers, missing)
+		cluster, initial, wait, err := r.decide(responses, missing)
 		if err != nil {
 			return err
 		}
@@ -58,7 +58,7 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 					return err
 				}
 			}
-			if err := r.book.save(nil); err != nil { // until the log names the members, only the book has their addresses
+			if err := r.addrs.save(nil); err != nil { // until the log lists the members, only the address book does
 				return err
 			}
 			return r.dir.change(func(id *identity) { id.Cluster, id.Initial = cluster, initial })
@@ -70,69 +70,69 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 				r.cfg.OnWait(wait, wait == waitFor(missing))
 			}
 		}
-		if err := Sleep(ctx, askInterval); err != nil {
+		if err := Sleep(ctx, queryInterval); err != nil {
 			return fmt.Errorf("waiting for %s: %w", wait, err)
 		}
 	}
 }
 
-// askMembers asks all other initial members at the same time, and all nodes that introduced
-// themselves since: members of the cluster that added this directory may have new
-// addresses. missing has the initial members without an answer. The error is ErrOldBuild if
-// a member refused this build.
-func (r *Replica) askMembers(ctx context.Context, peers reachability) (answers map[string]introduction, missing []string, err error) {
-	type place struct{ id, addr string }
+// queryInitialMembers concurrently queries the other initial members. It also queries every node
+// that has connected to this one, because the members of the cluster that added this directory may
+// have new addresses. missing lists the initial members that did not respond. The error is
+// ErrOldBuild if a member rejected this build.
+func (r *Replica) queryInitialMembers(ctx context.Context, peers reachability) (responses map[string]introduction, missing []string, err error) {
+	type endpoint struct{ id, addr string }
 	type reply struct {
-		place
+		endpoint
 		a   introduction
 		err error
 	}
-	places := map[place]bool{}
+	endpoints := map[endpoint]bool{}
 	for id, addr := range r.cfg.InitialCluster {
-		places[place{id, addr}] = true
+		endpoints[endpoint{id, addr}] = true
 	}
-	for _, m := range r.book.contacts() {
-		places[place{m.ID, r.Address(m)}] = true
+	for _, m := range r.addrs.contacts() {
+		endpoints[endpoint{m.ID, r.Address(m)}] = true
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	ch := make(chan reply, len(places))
-	asked := 0
-	for p := range places {
+	ch := make(chan reply, len(endpoints))
+	sent := 0
+	for p := range endpoints {
 		if p.id != r.cfg.ID && r.Go(func() {
-			a, err := r.askIdentity(ctx, p.addr)
+			a, err := r.queryIdentity(ctx, p.addr)
 			if err == nil && a.Node != p.id {
-				err = fmt.Errorf("node %s answers at %s, the address of %s", a.Node, p.addr, p.id)
+				err = fmt.Errorf("found node %s at %s, expected node %s", a.Node, p.addr, p.id)
 			}
 			ch <- reply{p, a, err}
 		}) {
-			asked++
+			sent++
 		}
 	}
-	answers, failed := map[string]introduction{}, map[string]error{}
-	for range asked {
+	responses, failed := map[string]introduction{}, map[string]error{}
+	for range sent {
 		a := <-ch
-		var refused *raftnet.RefusedError
-		if errors.As(a.err, &refused) && refused.Code == raftnet.RefusedBuild {
-			err = fmt.Errorf("%w: this build has feature level %d: %w", ErrOldBuild, r.cfg.Build, refused)
+		var rejected *raftnet.RefusedError
+		if errors.As(a.err, &rejected) && rejected.Code == raftnet.RefusedBuild {
+			err = fmt.Errorf("%w: this build supports feature level %d: %w", ErrOldBuild, r.cfg.Build, rejected)
 		}
 		if a.err != nil {
 			failed[a.id] = a.err
 			continue
 		}
-		if known, twice := answers[a.id]; !twice || known.Commit < a.a.Commit {
-			answers[a.id] = a.a
+		if known, twice := responses[a.id]; !twice || known.Commit < a.a.Commit {
+			responses[a.id] = a.a
 		}
-		r.book.learn(append(a.a.Members, a.a.Peer)...)
+		r.addrs.learn(append(a.a.Members, a.a.Peer)...)
 	}
 	for id, addr := range r.cfg.InitialCluster {
-		_, answered := answers[id]
+		_, responded := responses[id]
 		if id == r.cfg.ID || r.ctx.Err() != nil {
 			continue
 		}
 		var name *net.DNSError
 		switch cause := failed[id]; {
-		case answered:
+		case responded:
 			peers.update(r, id, addr, nil)
 			continue
 		case errors.As(cause, &name) && name.IsNotFound:
@@ -143,29 +143,29 @@ func (r *Replica) askMembers(ctx context.Context, peers reachability) (answers m
 		peers.update(r, id, addr, failed[id])
 	}
 	slices.Sort(missing)
-	return answers, missing, err
+	return responses, missing, err
 }
 
-// decide evaluates the answers. It returns the cluster to take part in, with the
-// directories that began it if they are known; or what to wait for; or an error if this
-// directory must not take part.
-func (r *Replica) decide(answers map[string]introduction, missing []string) (cluster string, initial map[string]string, wait string, err error) {
+// decide evaluates the responses and returns one of the following: the cluster to participate in,
+// with its initial directories if they are known; a description of what to wait for; or an error if
+// this directory must not participate.
+func (r *Replica) decide(responses map[string]introduction, missing []string) (cluster string, initial map[string]string, wait string, err error) {
 	own := r.dir.identity().Directory
 	_, isInitial := r.cfg.InitialCluster[r.cfg.ID]
-	newest := uint64(0) // a member that is behind may not know yet that this node was removed
-	for _, a := range answers {
+	newest := uint64(0) // a lagging member may not know yet that this node was removed
+	for _, a := range responses {
 		newest = max(newest, a.Commit)
 	}
-	for _, peer := range slices.Sorted(maps.Keys(answers)) {
-		a := answers[peer]
+	for _, peer := range slices.Sorted(maps.Keys(responses)) {
+		a := responses[peer]
 		if !a.HasLog || len(a.Members) > 0 && a.Commit < newest {
 			continue
 		}
 		i := slices.IndexFunc(a.Members, func(p raftnet.Peer) bool { return p.Node == r.cfg.ID })
 		switch {
 		case i >= 0 && a.Members[i].Directory != own:
-			return "", nil, "", fmt.Errorf("%w: node %s is a member with directory %q, this directory is %q; a voter that forgot what it "+
-				"acknowledged loses data. Either start it with its old data directory, or %s", ErrForgotten, r.cfg.ID, a.Members[i].Directory, own, r.replaceCommands())
+			return "", nil, "", fmt.Errorf("%w: node %s is a member with directory %q, but this directory is %q; a voter that has lost acknowledged "+
+				"state can cause data loss. Either start it with its original data directory, or %s", ErrForgotten, r.cfg.ID, a.Members[i].Directory, own, r.replaceCommands())
 		case i >= 0:
 			return a.Cluster, a.Initial, "", nil
 		case len(a.Members) == 0:
@@ -185,16 +185,16 @@ func (r *Replica) decide(answers map[string]introduction, missing []string) (clu
 	initial = map[string]string{r.cfg.ID: own}
 	for id := range r.cfg.InitialCluster {
 		if id != r.cfg.ID {
-			initial[id] = answers[id].Directory
+			initial[id] = responses[id].Directory
 		}
 	}
 	return clusterID(initial), initial, "", nil
 }
 
-// waitFor names initial members that do not answer.
+// waitFor describes waiting for the initial members that have not responded.
 func waitFor(missing []string) string { return "the initial members " + strings.Join(missing, ", ") }
 
-// replaceCommands returns the commands that give this node a new directory.
+// replaceCommands returns instructions for giving this node a new data directory.
 func (r *Replica) replaceCommands() string {
 	if r.startsAlone() {
 		return fmt.Sprintf("run 'stave cluster remove %s', and start it with an empty directory so that it joins the cluster instead of starting one", r.cfg.ID)
@@ -203,14 +203,14 @@ func (r *Replica) replaceCommands() string {
 		r.cfg.ID, r.cfg.ID, r.cfg.Advertise, r.cfg.ID)
 }
 
-// bootstrap writes the initial configuration into an empty log: the same entry on every
-// initial member. It can be repeated until it succeeds. A member that joined without
-// knowing the initial directories gets this entry from its leader.
+// bootstrap writes the initial configuration to an empty log. Every initial member writes an
+// identical entry. It is safe to retry. A member that joined without knowing the initial
+// directories receives this entry from the leader.
 func (r *Replica) bootstrap() error {
 	initial := r.dir.identity().Initial
 	last, err := r.stores.LastIndex()
 	if err != nil {
-		return fmt.Errorf("last index of the log: %w", err)
+		return fmt.Errorf("read last log index: %w", err)
 	}
 	if snapshot, _ := r.snaps.newest(); last > 0 || snapshot > 0 || initial[r.cfg.ID] != r.dir.identity().Directory {
 		return nil
@@ -220,8 +220,8 @@ func (r *Replica) bootstrap() error {
 		conf.Servers = append(conf.Servers, serverOf(node, initial[node]))
 	}
 	failpoint.Hit(failpoint.BootstrapBegin)
-	// Raft's own bootstrap treats a stored term as an existing log: after a kill between
-	// the two writes it could never be finished.
+	// raft.BootstrapCluster is not used because it treats a stored term as existing state. After a
+	// crash between its two writes, it could never complete.
 	term, err := r.storedTerm()
 	if err != nil {
 		return err
@@ -239,36 +239,35 @@ func (r *Replica) bootstrap() error {
 	return nil
 }
 
-// introduction describes a replica and its cluster, for a new directory that belongs to no
-// cluster yet, and for present and former members, see greet.
+// introduction describes a replica and its cluster. It is sent to nodes with a new directory that
+// does not belong to a cluster yet, and to current and former members; see greet.
 type introduction struct {
 	raftnet.Peer `json:"-"` // from the handshake
 
-	Cluster string            `json:"cluster"` // empty: it belongs to none yet
-	Initial map[string]string `json:"initial"` // the directories that began it, by node id, if they are known
-	HasLog  bool              `json:"has_log"` // the log or a snapshot is not empty
-	Led     bool              `json:"led"`     // it knows a leader
-	// Members is the latest configuration that the replica knows, with the members'
-	// addresses. Commit is its commit index: a replica with a higher one may know later
-	// changes.
+	Cluster   string            `json:"cluster"` // empty if it does not belong to a cluster yet
+	Initial   map[string]string `json:"initial"` // the initial directories by node ID, if known
+	HasLog    bool              `json:"has_log"` // it has log entries or a snapshot
+	HasLeader bool              `json:"led"`     // it knows a leader
+	// Members is the latest configuration that the replica knows, including addresses. Commit is
+	// its commit index. A replica with a higher commit index may know of later changes.
 	Members []raftnet.Peer `json:"members"`
 	Commit  uint64         `json:"commit"`
 }
 
 func (r *Replica) introduce() ([]byte, error) {
 	id := r.dir.identity()
-	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.bound()} // until the log is open it is not known to be empty
+	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.bound()} // assume that there is a log until it has been opened
 	if i := r.current.Load(); i != nil {
-		out.HasLog, out.Led, out.Commit = r.lastIndex() > 0, r.Leader() != "", i.raft.CommitIndex()
+		out.HasLog, out.HasLeader, out.Commit = r.lastIndex() > 0, r.Leader() != "", i.raft.CommitIndex()
 		for _, m := range i.members() {
-			out.Members = append(out.Members, r.book.peer(m))
+			out.Members = append(out.Members, r.addrs.peer(m))
 		}
 	}
 	return json.Marshal(out)
 }
 
-// askIdentity asks the node at an address to introduce itself.
-func (r *Replica) askIdentity(ctx context.Context, addr string) (a introduction, err error) {
+// queryIdentity requests the introduction of the node at addr.
+func (r *Replica) queryIdentity(ctx context.Context, addr string) (a introduction, err error) {
 	p, data, err := r.mux.AskIdentity(ctx, addr)
 	if err == nil {
 		err = json.Unmarshal(data, &a)

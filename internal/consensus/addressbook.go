@@ -14,71 +14,71 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-const bookFile = "addresses.json"
+const addressBookFile = "addresses.json"
 
-// addressBook has the addresses of members. A wrong address only costs an attempt, because
-// a connection to another directory than the wanted one is refused. So the book can be
-// filled without a leader.
+// addressBook stores the addresses of members. An incorrect address only costs a connection
+// attempt, because a connection that reaches the wrong directory is rejected. The address book can
+// therefore be updated without a leader.
 //
-// A directory gives its address in a handshake, and other members pass it on; the address
-// of the latest run counts. If it does not lead to the directory, the replica tries it in
-// turn with the address that the start-up configuration has for the node id.
+// A directory advertises its address in the handshake, and other members relay it. The address from
+// the most recent run takes precedence. If that address does not reach the directory, the replica
+// alternates between it and the node's address in Config.InitialCluster.
 type addressBook struct {
 	path    string
 	log     *slog.Logger
-	initial map[string]string // by node id
+	initial map[string]string // by node ID
 
-	changed chan struct{} // cap 1
+	changed chan struct{} // capacity 1
 	writing sync.Mutex    // held by save
 
-	mu    sync.Mutex          // guards what follows
-	known map[string]*contact // by directory id
-	dirty bool                // not written yet
+	mu    sync.Mutex          // guards the fields below
+	known map[string]*contact // by directory ID
+	dirty bool                // has unsaved changes
 }
 
-// contact is one directory, as it introduced itself.
+// contact is the address book entry for one directory.
 type contact struct {
 	raftnet.Peer
-	// Connected is the last run that this replica was connected to. Peer.Run may come from a
-	// member that has mistaken an older copy for the directory.
+	// Connected is the latest run that this replica has been connected to directly. In contrast,
+	// Peer.Run may come from a member that mistook an older copy for the directory.
 	Connected  raftnet.Run
-	useInitial bool // the address in Peer did not lead to the directory
+	useInitial bool // the address in Peer did not reach the directory
 }
 
-// bookContent is the content of bookFile. It needs a checksum, because a damaged run would get
-// another node's directory rejected.
-type bookContent struct {
+// addressBookContent is the content of addressBookFile. It needs a checksum because a corrupt run
+// would cause another node's directory to be rejected.
+type addressBookContent struct {
 	Contacts []contact `json:"contacts"`
 	Sum      string    `json:"crc32c"`
 }
 
-func bookSum(list []contact) string {
+func addressBookSum(list []contact) string {
 	data, _ := json.Marshal(list) //nolint:errcheck // numbers and strings always encode
 	return string(checksum(data))
 }
 
-func decodeBook(data []byte) ([]contact, error) {
-	var content bookContent
+func decodeAddressBook(data []byte) ([]contact, error) {
+	var content addressBookContent
 	if err := json.Unmarshal(data, &content); err != nil {
 		return nil, err
 	}
-	if content.Sum != bookSum(content.Contacts) {
+	if content.Sum != addressBookSum(content.Contacts) {
 		return nil, errors.New("checksum mismatch")
 	}
 	return content.Contacts, nil
 }
 
-// openBook reads the book of a directory. A damaged book is replaced by an empty one, which
-// fills again.
-func openBook(cfg *Config) *addressBook {
-	b := &addressBook{path: filepath.Join(cfg.Dir, bookFile), log: cfg.Logger, initial: cfg.InitialCluster, known: map[string]*contact{}, changed: make(chan struct{}, 1)}
+// openAddressBook reads the address book from the data directory. If the file is corrupt, it starts
+// with an empty address book, which is repopulated as peers connect.
+func openAddressBook(cfg *Config) *addressBook {
+	b := &addressBook{path: filepath.Join(cfg.Dir, addressBookFile), log: cfg.Logger, initial: cfg.InitialCluster, known: map[string]*contact{}, changed: make(chan struct{}, 1)}
 	data, err := os.ReadFile(b.path)
 	var list []contact
 	if err == nil {
-		list, err = decodeBook(data)
+		list, err = decodeAddressBook(data)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		b.log.Warn("address book not read, beginning a new one", "error", err)
+		b.log.Warn("failed to read the address book; starting with an empty one", "error", err)
 	}
 	for _, c := range list {
 		b.known[c.Directory] = &c
@@ -86,7 +86,7 @@ func openBook(cfg *Config) *addressBook {
 	return b
 }
 
-// recordPeer records a directory that has passed the check of its runs.
+// recordPeer records a directory that has passed the rollback check.
 func (b *addressBook) recordPeer(p raftnet.Peer) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -97,7 +97,7 @@ func (b *addressBook) recordPeer(p raftnet.Peer) {
 	}
 }
 
-// runs returns the runs that a directory must have.
+// runs returns the runs that a directory's history must contain.
 func (b *addressBook) runs(directory string) raftnet.KnownRuns {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -115,7 +115,7 @@ func (b *addressBook) markChangedLocked() {
 	}
 }
 
-// learn records directories that another member has reported.
+// learn records directories reported by another member.
 func (b *addressBook) learn(peers ...raftnet.Peer) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -139,9 +139,9 @@ func (b *addressBook) learnLocked(p raftnet.Peer) {
 	b.markChangedLocked()
 }
 
-// resolve returns the address to try next for a member. The member may have a directory but
-// no id: a replica whose log is still empty knows no members, and must reach the nodes that
-// let it join.
+// resolve returns the next address to try for a member. m may have a directory ID but no node ID,
+// because a replica with an empty log knows no members but must still reach the nodes that admitted
+// it.
 func (b *addressBook) resolve(m Member) (addr string, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -156,7 +156,8 @@ func (b *addressBook) resolve(m Member) (addr string, ok bool) {
 	return initial, configured
 }
 
-// unreachable makes the other address the next to try, if there are two.
+// unreachable records that addr failed, so that the directory's other address, if any, is tried
+// next.
 func (b *addressBook) unreachable(directory, addr string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -175,7 +176,7 @@ func (b *addressBook) peer(m Member) raftnet.Peer {
 	return raftnet.Peer{Node: m.ID, Directory: m.Directory, Addr: b.initial[m.ID]}
 }
 
-// contacts returns every directory that is known, as members.
+// contacts returns every known directory as a Member.
 func (b *addressBook) contacts() []Member {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -186,11 +187,11 @@ func (b *addressBook) contacts() []Member {
 	return out
 }
 
-// maxContacts is the number of directories above which the book drops those of non-members.
+// maxContacts is the address book size above which non-members are dropped.
 const maxContacts = 1024
 
-// save writes the book if it changed. It includes non-members, because a directory can connect
-// before this replica has the entry that adds it.
+// save writes the address book if it has changed. It includes non-members, because a directory can
+// connect before this replica has received the entry that adds it.
 func (b *addressBook) save(members []Member) error {
 	b.writing.Lock()
 	defer b.writing.Unlock()
@@ -208,9 +209,9 @@ func (b *addressBook) save(members []Member) error {
 	if !changed {
 		return nil
 	}
-	data, err := json.MarshalIndent(bookContent{list, bookSum(list)}, "", "  ")
+	data, err := json.MarshalIndent(addressBookContent{list, addressBookSum(list)}, "", "  ")
 	if err == nil {
-		err = writeDurable(b.path, append(data, '\n'), "") // no failpoint: a lost book fills again
+		err = writeDurable(b.path, append(data, '\n'), "") // no failpoint: a lost address book is repopulated
 	}
 	if err != nil {
 		b.mu.Lock()
@@ -220,3 +221,18 @@ func (b *addressBook) save(members []Member) error {
 	}
 	return nil
 }
+
+// resolver implements raftnet.Resolver for a replica.
+type resolver Replica
+
+// Resolve implements raftnet.Resolver.
+func (r *resolver) Resolve(directory string) (string, bool) {
+	m, ok := find((*Replica)(r).Members(), func(m Member) bool { return m.Directory == directory })
+	if !ok {
+		m.Directory = directory
+	}
+	return r.addrs.resolve(m)
+}
+
+// Unreachable implements raftnet.Resolver.
+func (r *resolver) Unreachable(directory, addr string) { r.addrs.unreachable(directory, addr) }

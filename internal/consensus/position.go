@@ -1,0 +1,58 @@
+package consensus
+
+import (
+	"context"
+	"encoding/json"
+)
+
+// position describes the end of a replica's log and the leader that it follows. The field names are
+// JSON keys in the peer protocol.
+type position struct {
+	Follows        bool   // it is a follower, with or without a leader, and is eligible to lead
+	Held           bool   // its disk is not accepting writes
+	Leader         string // directory ID, or empty if unknown
+	Term           uint64
+	Last, LastTerm uint64 // of the last entry; LastTerm is 0 if it was deleted (see snapshotLog.GetLog)
+}
+
+// position returns this replica's current position.
+func (i *instance) position() position {
+	var p position
+	p.Follows, p.Term, p.Leader = i.view()
+	p.Follows = p.Follows && !i.r.terms.has(^blocker(0))
+	p.Held = i.r.terms.has(blockerDisk)
+	p.Last = i.raft.LastIndex()
+	p.LastTerm, _ = i.r.termAt(p.Last)
+	return p
+}
+
+// LogEnd returns the term and index of the last log entry, or zeros if Raft is not running. It may
+// block on the disk.
+func (r *Replica) LogEnd() (term, index uint64) {
+	if r.current.Load() == nil {
+		return 0, 0
+	}
+	index = r.lastIndex()
+	term, _ = r.termAt(index)
+	return term, index
+}
+
+func (r *Replica) servePosition(context.Context, Member, []byte) ([]byte, error) {
+	i := r.current.Load()
+	if i == nil {
+		return nil, ErrUnavailable
+	}
+	return json.Marshal(i.position())
+}
+
+// longer reports whether the log of p is more up to date than that of q. A voter rejects a
+// candidate whose log is less up to date than its own (Raft dissertation, section 3.6.1).
+func (p position) longer(q position) bool {
+	return p.LastTerm > q.LastTerm || p.LastTerm == q.LastTerm && p.Last > q.Last
+}
+
+// before reports whether the replica at p is a better candidate than the replica at q. If their
+// logs are equal, it returns tie.
+func (p position) before(q position, tie bool) bool {
+	return p.longer(q) || !q.longer(p) && tie
+}

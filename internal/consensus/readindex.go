@@ -1,0 +1,71 @@
+package consensus
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"time"
+)
+
+// probeTimeout plus Slack is the timeout for a term probe. A voter that does not respond in time
+// does not count toward the quorum.
+const probeTimeout = time.Second
+
+// serveTerm responds to a term probe. A voter that responds with term T had not reached a later
+// term when the probe arrived, so it had not voted for a candidate in a later term.
+func (r *Replica) serveTerm(context.Context, Member, []byte) ([]byte, error) {
+	i := r.current.Load()
+	if i == nil {
+		return nil, ErrUnavailable
+	}
+	return binary.BigEndian.AppendUint64(nil, i.raft.CurrentTerm()), nil
+}
+
+// ReadIndex returns an index that covers every entry acknowledged before the call. It implements
+// the protocol in section 6.4 of the Raft dissertation.
+//
+// This replica must be the leader of term and must have applied an entry from that term. Until
+// then, its commit index may not cover entries that were acknowledged in an earlier term.
+//
+// ReadIndex reads the commit index and then queries the term of every voter in the latest
+// configuration. If a quorum, including this replica if it is a voter, is still in that term, then
+// no later term had a leader when the index was read.
+func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
+	i := r.current.Load()
+	leading, ok := r.terms.context(term)
+	if i == nil || !ok {
+		return 0, ErrNotLeader
+	}
+	index := i.raft.CommitIndex()
+	voters := Voters(i.members())
+	have, need := 0, len(voters)/2+1
+	if hasMember(voters, r.DirectoryID()) {
+		have++
+	}
+	if have < need {
+		ctx, cancel := context.WithTimeout(ctx, probeTimeout+r.Slack())
+		defer cancel()
+		defer context.AfterFunc(leading, cancel)() // a leader without a quorum steps down
+		var last error
+		for a := range r.Broadcast(ctx, voters, methodTerm, nil) {
+			switch {
+			case a.Err != nil:
+				last = a.Err
+			case len(a.Data) != 8 || binary.BigEndian.Uint64(a.Data) != term:
+				last = fmt.Errorf("%s is not in term %d", a.Member.ID, term)
+			default:
+				have++
+			}
+			if have == need {
+				break
+			}
+		}
+		if have < need && leading.Err() == nil {
+			return 0, unavailable("the leader cannot reach a quorum: %d of %d voters confirmed term %d: %v", have, len(voters), term, last)
+		}
+	}
+	if leading.Err() != nil || i.leaderTerm() != term {
+		return 0, ErrNotLeader
+	}
+	return index, nil
+}

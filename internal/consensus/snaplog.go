@@ -1,0 +1,84 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/hashicorp/raft"
+)
+
+// snapshotLog is the log store passed to hashicorp/raft. It retains the log back to the older of
+// the two snapshots, both for lagging followers and to recover from a corrupt newest snapshot. On
+// its own, the library would retain a fixed number of entries regardless of what the snapshots
+// cover.
+type snapshotLog struct {
+	raft.LogStore
+	r *Replica
+}
+
+// IsMonotonic implements raft.MonotonicLogStore, like the underlying log store.
+func (l snapshotLog) IsMonotonic() bool { return true }
+
+// GetLog implements raft.LogStore.
+//
+// After installing a snapshot, hashicorp/raft deletes its log but keeps the old last index in
+// memory. If that index is beyond the snapshot, the library reads the entry there to check the next
+// append, and would reject the append because the entry is missing. See
+// https://github.com/hashicorp/raft/issues/697.
+//
+// As a workaround, GetLog returns an entry with term 0 for any index beyond the end of the log. The
+// library then detects a conflict, and the append replaces the stale last index. Until then, this
+// replica cannot win an election, because its last entry is older than the committed ones.
+func (l snapshotLog) GetLog(index uint64, out *raft.Log) error {
+	err := l.LogStore.GetLog(index, out)
+	if errors.Is(err, raft.ErrLogNotFound) && index > l.r.lastIndex() {
+		*out, err = raft.Log{Index: index}, nil
+	}
+	return err
+}
+
+// DeleteRange implements raft.LogStore. A range that starts at the first entry and excludes the
+// last one is a compaction, which is limited to the entries that the older snapshot covers. Other
+// ranges (the entire log after a snapshot installation, or a conflicting tail) are deleted as
+// requested.
+func (l snapshotLog) DeleteRange(lo, hi uint64) error {
+	first, err := l.FirstIndex()
+	if err != nil {
+		return err
+	}
+	last, err := l.LastIndex()
+	if err != nil {
+		return err
+	}
+	if lo == first && hi < last {
+		found, err := l.r.snaps.find()
+		if err != nil {
+			return fmt.Errorf("find snapshots: %w", err)
+		}
+		if len(found) < 2 {
+			return nil
+		}
+		if hi = min(hi, found[1].index, l.r.compactionLimit()); hi < lo {
+			return nil
+		}
+	}
+	if err := l.checkNotApplied(lo, hi); err != nil {
+		return err
+	}
+	return l.LogStore.DeleteRange(lo, hi)
+}
+
+// checkNotApplied stops this replica if the leader overwrites an entry that the replica has already
+// applied. An applied entry was committed, so some voter must have lost acknowledged entries, for
+// example because its directory was rolled back. This replica's state has then diverged from the
+// cluster's.
+func (l snapshotLog) checkNotApplied(lo, hi uint64) error {
+	i := l.r.current.Load()
+	if end, _ := l.r.snaps.newest(); i == nil || lo <= end || lo > i.raft.AppliedIndex() {
+		return nil
+	}
+	err := fmt.Errorf("%w: the leader is overwriting entries %d to %d, but this node has already applied up to index %d, "+
+		"so another voter has lost acknowledged entries. Find the node whose data directory was rolled back; then %s", ErrForked, lo, hi, i.raft.AppliedIndex(), l.r.replaceCommands())
+	l.r.Fail(err)
+	return err
+}

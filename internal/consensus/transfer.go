@@ -1,0 +1,134 @@
+package consensus
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+)
+
+// TransferLeadership transfers leadership to the voter with the given ID or, if id is empty, to the
+// first voter that has every entry. When it returns nil, that voter is the leader and this replica
+// is not.
+//
+// It follows section 3.10 of the Raft dissertation. Proposals are rejected with ErrNotLeader for up
+// to half an election timeout while the target catches up, and for up to the same time again while
+// it is being elected.
+//
+// The transfer in hashicorp/raft is not used because, if it is interrupted at the wrong moment, the
+// library rejects all later entries. See https://github.com/hashicorp/raft/issues/696.
+func (r *Replica) TransferLeadership(ctx context.Context, id string) error {
+	return r.transfer(ctx, id, func() bool { return true })
+}
+
+var errTransferUnneeded = errors.New("the transfer is no longer needed")
+
+// transfer implements TransferLeadership. Once the target has every entry, it calls needed and
+// aborts if the result is false.
+func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) error {
+	i := r.current.Load()
+	if i == nil || i.leaderTerm() == 0 {
+		return ErrNotLeader
+	}
+	voters, err := r.candidates(ctx, id)
+	if err != nil {
+		return err
+	}
+	if !i.pause(true) {
+		return unavailable("a leadership transfer is already in progress")
+	}
+	resume := sync.OnceFunc(func() { i.pause(false) })
+	defer resume()
+	term := i.leaderTerm()
+	target, err := r.transferTarget(ctx, i, voters, id)
+	if err != nil {
+		return err
+	}
+	if !needed() {
+		return errTransferUnneeded
+	}
+	if err := i.trans.StartElection(target.Directory); err != nil {
+		return unavailable("transfer leadership to %s: %s", target.ID, err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*r.ElectionTimeout())
+	defer cancel()
+	for start := time.Now(); ; {
+		if time.Since(start) >= r.transferStep() { // the election is stuck, but may still succeed
+			resume()
+		}
+		switch _, _, leader := i.view(); {
+		case i.leaderTerm() == term || leader == "":
+		case leader == target.Directory:
+			return nil
+		default:
+			return unavailable("transfer leadership to %s: %s was elected instead", target.ID, r.Leader())
+		}
+		if err := Sleep(ctx, r.cfg.Timeout/100); err != nil {
+			return fmt.Errorf("transfer leadership to %s: %w: %w", target.ID, ErrOutcomeUnknown, err)
+		}
+	}
+}
+
+// transferStep returns the timeout for each step of a leadership transfer: half of the configured
+// timeout, plus the time that slow disks and links add to an election.
+func (r *Replica) transferStep() time.Duration { return r.ElectionTimeout() - r.cfg.Timeout/2 }
+
+// candidates returns the possible transfer targets: the voter with the given ID, or all voters if
+// id is empty. An explicit target must be reachable, because no entries are accepted while the
+// transfer waits for it.
+func (r *Replica) candidates(ctx context.Context, id string) ([]Member, error) {
+	if id == "" {
+		return Voters(r.Members()), nil
+	}
+	m, known := r.Member(id)
+	switch {
+	case !known:
+		return nil, notMember(id)
+	case !m.Voter:
+		return nil, invalid("node %s is not a voter", id)
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.transferStep())
+	defer cancel()
+	if _, err := r.Call(ctx, m, methodPosition, nil); err != nil && id != r.cfg.ID {
+		return nil, unavailable("node %s is not responding", id)
+	}
+	return []Member{m}, nil
+}
+
+// transferTarget waits up to transferStep for one of the voters to have all of this leader's
+// entries, and returns that voter.
+func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Member, id string) (Member, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.transferStep())
+	defer cancel()
+	// The log may grow until all pending proposals complete. The wait is limited, because a leader
+	// that cannot commit must also be replaceable.
+	for start := time.Now(); i.pending.Load() > 0 && time.Since(start) < r.transferStep()/2; {
+		if err := Sleep(ctx, time.Millisecond); err != nil {
+			return Member{}, err
+		}
+	}
+	for {
+		round, cancel := context.WithTimeout(ctx, r.cfg.Timeout/10+r.Slack()) // a hung voter must not delay the others
+		for a := range r.Broadcast(round, voters, methodPosition, nil) {
+			var p position
+			switch {
+			case a.Err != nil || json.Unmarshal(a.Data, &p) != nil:
+			case p.Follows && p.Leader == r.DirectoryID() && p.Last >= i.raft.LastIndex() && p.LastTerm > 0:
+				cancel()
+				return a.Member, nil
+			case !p.Follows && id != "":
+				cancel()
+				return Member{}, unavailable("node %s cannot become leader at this time", id)
+			}
+		}
+		cancel()
+		if err := Sleep(ctx, time.Millisecond); err != nil {
+			if id != "" {
+				return Member{}, unavailable("node %s is not responding or has not caught up", id)
+			}
+			return Member{}, unavailable("no other voter is reachable and caught up")
+		}
+	}
+}
