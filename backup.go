@@ -21,10 +21,11 @@ type BackupConfig struct {
 	Dir string
 	// Store is an alternative destination to Dir, for example from package s3backup.
 	Store BackupStore
-	// Interval is the time between backups, at least a minute. Default one hour.
+	// Interval is the time between backups. It must be at least one minute. The default is one
+	// hour.
 	Interval time.Duration
-	// Retention determines how many backups are kept: Retention / Interval. A negative value keeps all.
-	// Default 30 days.
+	// Retention determines the number of backups to keep, which is Retention / Interval. A negative
+	// value keeps all backups. The default is 30 days.
 	Retention time.Duration
 }
 

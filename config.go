@@ -27,10 +27,10 @@ type Config struct {
 	// Dir holds the node's data, and is created if needed. Only one node can use it at a time.
 	Dir string
 	// ID identifies the node in its cluster: 1 to 64 letters, digits, '.', '_' and '-'. It is required
-	// with Peers or Join. Default "n1".
+	// with Peers or Join. The default is "n1".
 	ID string
 
-	// Peers maps the IDs of the nodes that start a cluster together to their raft addresses. All of them
+	// Peers maps the IDs of the nodes that start a cluster together to their Raft addresses. All of them
 	// need the same map, and all must be running for the cluster to form. Without Peers and Join,
 	// a new directory starts a cluster of one node.
 	//
@@ -71,7 +71,7 @@ type Config struct {
 	// AuditLog receives a record of each call that is denied permission, and of each call that requires
 	// the operator role.
 	AuditLog slog.Handler
-	// MaxRequests limits the requests per second of one principal. Default: no limit.
+	// MaxRequests limits the requests per second of one principal. By default there is no limit.
 	MaxRequests int
 	// AwaitRestore keeps a new cluster closed to clients until a snapshot is restored into it.
 	// Members are exempt, and so is Server.Client.
@@ -82,15 +82,15 @@ type Config struct {
 	// authorize them. Their messages do not count toward the node's memory budget.
 	// The node itself serves gRPC health and reflection.
 	RegisterServices func(grpc.ServiceRegistrar)
-	// Backup configures periodic backups. Default: none.
+	// Backup configures periodic backups. By default they are disabled.
 	Backup BackupConfig
 
-	// Logger receives lifecycle events, warnings and errors. Default: nothing is logged.
+	// Logger receives lifecycle events, warnings and errors. By default nothing is logged.
 	Logger *slog.Logger
 	// Registerer also receives the node's metrics, which /metrics serves in any case. Several nodes can
 	// share it.
 	Registerer prometheus.Registerer
-	// TracerProvider records a span for each call. Default: no tracing.
+	// TracerProvider records a span for each call. By default tracing is off.
 	TracerProvider trace.TracerProvider
 	// PProf serves the paths under /debug/pprof/ to operators, for example http.DefaultServeMux in a
 	// program that imports net/http/pprof.
@@ -103,13 +103,13 @@ type Config struct {
 	// the cluster's default quota.
 	QuotaBytes int64
 	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. The node
-	// extends it for slow disks and links. Default 500 ms.
+	// extends it for slow disks and links. The default is 500 ms.
 	HeartbeatTimeout time.Duration
-	// SnapshotThreshold is the number of commands between raft snapshots; default 65,536.
+	// SnapshotThreshold is the number of commands between Raft snapshots; default 65,536.
 	// SnapshotInterval is how often the node checks it; default 10 s.
 	SnapshotThreshold uint64
 	SnapshotInterval  time.Duration
-	// MaxInFlight limits the bytes of commands that a leader has not replicated yet. Default 32 MiB.
+	// MaxInFlight limits the bytes of commands that a leader has not replicated yet. The default is 32 MiB.
 	MaxInFlight int64
 
 	// Network replaces TCP for all listeners and connections. It requires neither TLS nor Insecure.
@@ -229,7 +229,7 @@ func (p port) exposed() bool {
 	return err == nil && !certs.Loopback(*p.addr)
 }
 
-// node returns the configuration of the raft node. c must have its defaults.
+// node returns the configuration of the Raft node. c must have its defaults.
 func (c Config) node() raftnode.Config {
 	n := raftnode.Config{
 		ID: c.ID, Dir: c.Dir, RaftAddr: c.RaftAddr, AdvertiseRaft: c.AdvertiseRaft, APIAddr: c.AdvertiseAPI, HTTPAddr: c.AdvertiseHTTP,

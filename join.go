@@ -44,7 +44,7 @@ func (j *joiner) closeAfter(ctx context.Context) {
 	_ = j.close() //nolint:errcheck // the client is not registered
 }
 
-// members returns the ID of the cluster, and the raft addresses of its other members by node ID.
+// members returns the ID of the cluster, and the Raft addresses of its other members by node ID.
 func (j *joiner) members(ctx context.Context) (cluster string, addrs map[string]string, err error) {
 	r, err := j.cluster.Status(ctx, &pb.StatusRequest{})
 	if err != nil {

@@ -82,7 +82,7 @@ type raftNetwork struct {
 // Listen implements raftnode.Network.
 func (n raftNetwork) Listen(string) (net.Listener, error) { return n.listener, nil }
 
-// noNetwork is the network of a node without a raft port.
+// noNetwork is the network of a node without a Raft port.
 type noNetwork struct{}
 
 // Listen implements raftnode.Network. The listener never accepts a connection.

@@ -46,7 +46,7 @@ func TestJoiner_Vote(t *testing.T) {
 			return nil
 		})
 		if len(p.calls) != 2 || p.calls[0] != 18*time.Second || p.calls[1] != 19*time.Second {
-			t.Errorf("asked after %v, want 18 s and 19 s", p.calls)
+			t.Errorf("requested promotion after %v, want 18 s and 19 s", p.calls)
 		}
 	})
 }
@@ -68,7 +68,7 @@ func TestBackupTurn(t *testing.T) {
 	}
 }
 
-// The end of a log is kept in whole lines, however long the log is.
+// Only the tail of a long log is kept, in whole lines.
 func TestRecentLog(t *testing.T) {
 	var r recentLog
 	for i := range 100_000 {

@@ -65,7 +65,7 @@ type Server struct {
 // others, so one goroutine can start several nodes in a row. Calls on its Client wait for a leader
 // within their own timeout; use Ready to wait explicitly.
 //
-// A node that starts a cluster alone on a fixed raft port first waits 2 s, and fails if an existing
+// A node that starts a cluster alone on a fixed Raft port first waits 2 s, and fails if an existing
 // cluster dials it as a member. That detects a lost data directory.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	cfg = cfg.withDefaults()
@@ -366,7 +366,7 @@ func (s *Server) Handler() http.Handler {
 // ID returns the ID of the node.
 func (s *Server) ID() string { return s.cfg.ID }
 
-// RaftAddr returns the advertised address of the raft port, or "" if there is none.
+// RaftAddr returns the advertised address of the Raft port, or "" if there is none.
 func (s *Server) RaftAddr() string { return s.cfg.AdvertiseRaft }
 
 // APIAddr returns the advertised address of the gRPC port, or "" if there is none.

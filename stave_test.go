@@ -145,8 +145,8 @@ func TestStart_ThreeNodesInARow(t *testing.T) {
 	t.Error("the registry does not have the metrics of all nodes")
 }
 
-// authority returns a CA and a function that issues the certificate of a node or client.
-func authority(t *testing.T) (node, user func(name string) *certs.Credentials) {
+// newCA creates a CA and returns functions that issue node and client certificates.
+func newCA(t *testing.T) (node, user func(name string) *certs.Credentials) {
 	ca := certs.Issue{Dir: t.TempDir(), ValidFor: 1000 * time.Hour}
 	if err := ca.CA(); err != nil {
 		t.Fatal(err)
@@ -161,7 +161,7 @@ func authority(t *testing.T) (node, user func(name string) *certs.Credentials) {
 func TestStart_JoinWithTLS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := memnet.New()
-		node, _ := authority(t)
+		node, _ := newCA(t)
 		backups := t.TempDir()
 		config := func(id string, join ...string) stave.Config {
 			return stave.Config{
@@ -277,8 +277,8 @@ func TestServer_HandlerBelowPrefix(t *testing.T) {
 
 // The host's server trusts another CA, which can issue a certificate with any name.
 func TestServer_HandlerAuthenticates(t *testing.T) {
-	node, user := authority(t)
-	foreignNode, foreignUser := authority(t)
+	node, user := newCA(t)
+	foreignNode, foreignUser := newCA(t)
 	s := start(t, stave.Config{TLS: node("n1")})
 	must(s.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Right: catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}}))(t)
 	token, hash := api.NewToken("ann")
@@ -335,7 +335,7 @@ func (hostService) FullDuplexCall(s testpb.TestService_FullDuplexCallServer) err
 }
 
 func TestConfig_RegisterServices(t *testing.T) {
-	node, user := authority(t)
+	node, user := newCA(t)
 	s := start(t, stave.Config{TLS: node("n1"), APIAddr: anyPort, RegisterServices: func(r grpc.ServiceRegistrar) {
 		testpb.RegisterTestServiceServer(r, hostService{})
 	}})

@@ -21,7 +21,7 @@ func errCode(err error) catalog.Code { return api.CodeOf(err) }
 
 // Commands that are issued while others are in flight are sent together, in order, and no timer
 // delays a command.
-func TestDo_LeaveTogether(t *testing.T) {
+func TestDo_BatchesConcurrentCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
 		c := f.client()
@@ -63,8 +63,8 @@ func TestDo_LeaveTogether(t *testing.T) {
 	})
 }
 
-// The commands of one caller take effect in its order, also if the stream breaks and moves all the
-// time.
+// One caller's commands take effect in order, even if the stream keeps breaking and moving between
+// nodes.
 func TestDo_OrderPerCaller(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 3)
@@ -118,14 +118,13 @@ func TestDo_UnexpectedFailure(t *testing.T) {
 		f.locked(func() { bad = false })
 		time.Sleep(10 * time.Second)
 		if s := c.State(); s.Open != 0 || s.Pending != 0 {
-			t.Errorf("something is left: %s", s)
+			t.Errorf("client is not idle: %s", s)
 		}
 	})
 }
 
-// Nodes that refuse at once, as all nodes do without a leader, are called with pauses in between,
-// not in a loop.
-func TestDo_RefusedEverywhere(t *testing.T) {
+// The client backs off if every node rejects calls immediately, as happens without a leader.
+func TestDo_RejectedByAllNodes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 3)
 		c := f.client(WithTimeout(5 * time.Second))
@@ -134,19 +133,19 @@ func TestDo_RefusedEverywhere(t *testing.T) {
 		}
 		asked := 0
 		f.hook(func(*fakeNode, any) error {
-			if asked++; asked > 1000 { // without this limit, virtual time would stand still
+			if asked++; asked > 1000 { // without this limit, a busy loop would stop virtual time
 				return nil
 			}
 			return &api.NotLeaderError{}
 		}, nil)
 		_, err := allocate(t.Context(), c)
 		if err == nil || asked > 100 {
-			t.Errorf("asked %d times in 5 s: %v", asked, err)
+			t.Errorf("%d attempts in 5 s: %v", asked, err)
 		}
 	})
 }
 
-// If the deadline of a command ends before it was sent, the command has no effect.
+// A command whose deadline passes before it is sent has no effect.
 func TestDo_NeverSent(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
@@ -163,13 +162,13 @@ func TestDo_NeverSent(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		if s := c.State(); s.Open != 0 || s.Queued != 0 {
-			t.Errorf("something is left: %s", s)
+			t.Errorf("client is not idle: %s", s)
 		}
 	})
 }
 
-// A command that was never sent does not get an unknown outcome because an earlier command has one,
-// and is not executed after its caller got an error that says that nothing was changed.
+// An unsent command does not inherit the unknown outcome of an earlier command. It is never
+// executed after its caller was told that nothing changed.
 func TestDo_NeverSentBehindUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2)
@@ -211,8 +210,8 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 	})
 }
 
-// If all nodes refer the client to another node, the pauses between attempts grow.
-func TestDo_PausesWhileRefused(t *testing.T) {
+// The backoff grows if every node redirects the client to another.
+func TestDo_BacksOffWhileRejected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2)
 		c := f.client(WithTimeout(10 * time.Second))

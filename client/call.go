@@ -13,30 +13,31 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// call is one call of a client. run repeats it by the same rules whether it is sent alone, in a
-// batch or as a stream.
+// call is the state of one logical call across all its attempts. The same retry rules apply to
+// unary, batched and streaming calls.
 type call struct {
 	c    *Client
 	kind callKind
 	tr   trace
 	// classify maps the error of an attempt to the next step.
 	classify func(context.Context, *link, error) step
-	// ticket is the sequence of a write. run takes it, unless fixed is set: then the caller chooses
-	// the sequences.
+	// ticket contains the sequence number of a write. run allocates it, unless fixed is set, in
+	// which case the caller manages sequence numbers.
 	ticket ticket
 	fixed  bool
-	// readOnly marks a call that need not wait for the end of discovery.
+	// readOnly marks a call that does not have to wait for discovery to finish.
 	readOnly bool
 	// reportsUnknown marks an idempotent call whose outcome is unknown if its response is lost.
 	reportsUnknown bool
-	// sent says that an earlier attempt of a write may have been executed, or may still be.
+	// sent is set if an earlier attempt of a write may have been executed, or may still be
+	// executed.
 	sent       bool
-	unexpected int // answers with an error code that the client does not know
+	unexpected int // number of unclassified errors
 
 	leader   bool            // prefer the leader
 	avoid    map[string]bool // addresses that failed in this round
-	failures int             // attempts that failed in a row
-	since    time.Time       // when the first of them failed
+	failures int             // consecutive failed attempts
+	since    time.Time       // time of the first of those failures
 }
 
 func (c *Client) newCall(method string, kind callKind, leader bool) *call {
@@ -46,23 +47,23 @@ func (c *Client) newCall(method string, kind callKind, leader bool) *call {
 	}
 }
 
-// maxUnexpected is how many unclassified errors a call accepts before it ends.
+// maxUnexpected is the number of unclassified errors after which a call fails.
 const maxUnexpected = 3
 
-// unclassified reports whether the server failed with an error that has no code of its own.
+// unclassified reports whether the server returned an error without a specific code.
 func unclassified(err error) bool { return errors.Is(err, catalog.ErrUnknownServerError) }
 
-// neverRan reports whether an attempt ended before the command was examined: the transport failed,
-// or the caller was not authorized. Such an error says nothing about earlier attempts.
+// neverRan reports whether an attempt failed in the transport or in access control, before the
+// command was evaluated. Such an error reveals nothing about earlier attempts.
 func neverRan(err error) bool {
 	var rpc *api.RPCError
 	return errors.As(err, &rpc) || errors.Is(err, catalog.ErrAuthorization) || errors.Is(err, catalog.ErrAuthenticate)
 }
 
-// run makes attempts until one is answered or ctx ends. It repeats reads on other nodes, writes
-// under the same sequence, and other calls only after an answer that says that nothing was changed.
-// A write whose client record is gone gets a new sequence if no attempt of it may have been
-// executed.
+// run makes attempts until it gets a final response or ctx is done. It retries reads on other
+// nodes, and writes with the same sequence number. Other calls are only retried if the response
+// guarantees that nothing changed. If the client's registration has expired, a write gets a new
+// sequence number, but only if no earlier attempt can have been executed.
 func (a *call) run(ctx context.Context, attempt func(context.Context, *link) error) error {
 	for {
 		if err := a.takeSequence(ctx); err != nil {
@@ -84,17 +85,17 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 		s := a.classify(ctx, l, err)
 		if s == stepDone {
 			if err != nil && a.sent && neverRan(err) {
-				a.tr.answer(err)
+				a.tr.record(err)
 				return a.end(ctx, nil)
 			}
 			a.ticket.complete()
 			return err
 		}
-		cut := expired(ctx) && (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
-		if !cut || a.tr.Last == nil { // an attempt that ctx cut off says less than the answer before it
-			a.tr.answer(err)
+		interrupted := expired(ctx) && (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
+		if !interrupted || a.tr.Last == nil { // prefer the previous response to an attempt that ctx interrupted
+			a.tr.record(err)
 		}
-		if over, err := a.handleFailure(s, err); over {
+		if stop, err := a.handleFailure(s, err); stop {
 			return err
 		}
 		if s == stepLost || s == stepRestored || catalog.AwaitsAck(err) && a.ticket.awaitTurn(ctx, a.c.pool.ctx.Done()) {
@@ -112,20 +113,20 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 	}
 }
 
-// expired reports whether ctx has ended or is about to: its deadline can pass a moment before its timer
-// runs, and an attempt can end in between.
+// expired reports whether ctx is done or past its deadline. An attempt can time out just before the
+// context's timer fires.
 func expired(ctx context.Context) bool {
 	d, limited := ctx.Deadline()
 	return ctx.Err() != nil || limited && !time.Now().Before(d)
 }
 
-// resetFailures resets the failure counts: a stream that is still open has delivered something.
+// resetFailures resets the failure counts after a stream has made progress.
 func (a *call) resetFailures() {
 	a.failures, a.unexpected = 0, 0
 	clear(a.avoid)
 }
 
-// takeSequence gives a write its sequence.
+// takeSequence allocates a sequence number if the call is a write that needs one.
 func (a *call) takeSequence(ctx context.Context) (err error) {
 	if a.kind != kindWrite || a.fixed || a.ticket.reg != nil {
 		return nil
@@ -133,21 +134,21 @@ func (a *call) takeSequence(ctx context.Context) (err error) {
 	if a.ticket, err = a.c.session.begin(ctx); err == nil {
 		return nil
 	}
-	var refusal *catalog.Error
+	var rejection *catalog.Error
 	var failed *CallError
 	switch {
-	case errors.As(err, &failed), errors.As(err, &refusal) && !errors.Is(err, catalog.ErrBusy):
+	case errors.As(err, &failed), errors.As(err, &rejection) && !errors.Is(err, catalog.ErrBusy):
 		return err
 	case a.c.pool.ctx.Err() != nil:
 		return a.tr.fail(a.c.closed())
 	}
-	a.tr.answer(err)
+	a.tr.record(err)
 	return a.tr.fail(a.c.cause(ctx))
 }
 
-// handleFailure updates the call after an answer that is not final. It reports whether the call
-// ends, and with which error.
-func (a *call) handleFailure(s step, err error) (over bool, final error) {
+// handleFailure updates the call after a response that is not final. It reports whether the call
+// must stop, and with which error.
+func (a *call) handleFailure(s step, err error) (stop bool, final error) {
 	if s == stepLost || s == stepRestored {
 		if a.kind != kindWrite {
 			return true, err
@@ -163,7 +164,7 @@ func (a *call) handleFailure(s step, err error) (over bool, final error) {
 		a.ticket = ticket{} // never executed under the old registration
 		return false, nil
 	}
-	if s != stepUnclear && s != stepBroken {
+	if s != stepAmbiguous && s != stepBroken {
 		return false, nil
 	}
 	if unclassified(err) {
@@ -179,8 +180,8 @@ func (a *call) handleFailure(s step, err error) (over bool, final error) {
 	return false, nil
 }
 
-// end returns the error of a call that ran out of time or found no node. noNode, if not nil, says
-// why no node could be used.
+// end returns the error for a call that timed out or found no node. noNode, if not nil, is the
+// reason why no node was usable.
 func (a *call) end(ctx context.Context, noNode error) error {
 	switch {
 	case noNode == nil:
@@ -210,7 +211,7 @@ func (c *Client) try(ctx context.Context, l *link, attempt func(context.Context,
 	return err
 }
 
-// learnLeaderFrom remembers the leader that a refusal names.
+// learnLeaderFrom records the leader hint in err, if any.
 func (c *Client) learnLeaderFrom(err error) {
 	var other *api.NotLeaderError
 	if errors.As(err, &other) {
@@ -218,7 +219,7 @@ func (c *Client) learnLeaderFrom(err error) {
 	}
 }
 
-// unary returns an attempt of a unary call.
+// unary returns the attempt function for a unary call.
 func (c *Client) unary(method string, req, reply any, opts []grpc.CallOption) func(context.Context, *link) error {
 	return func(ctx context.Context, l *link) error {
 		if err := l.conn.Invoke(ctx, method, req, reply, opts...); err != nil {
@@ -231,8 +232,8 @@ func (c *Client) unary(method string, req, reply any, opts []grpc.CallOption) fu
 	}
 }
 
-// backOff prepares the next attempt: on another node, without a pause the first time, or on the
-// same node after a pause. It reports whether there is time for one.
+// backOff waits before the next attempt, and returns false if ctx is done. If step s calls for
+// another node, it marks l as avoided, and the first such retry is immediate.
 func (a *call) backOff(ctx context.Context, l *link, s step) bool {
 	a.c.metrics.retried(s)
 	if a.failures == 0 {
@@ -244,7 +245,7 @@ func (a *call) backOff(ctx context.Context, l *link, s step) bool {
 		if a.avoid == nil {
 			a.avoid = map[string]bool{}
 		}
-		if a.avoid[l.addr] { // a whole round failed
+		if a.avoid[l.addr] { // every node has failed once
 			clear(a.avoid)
 		}
 		a.avoid[l.addr] = true
@@ -253,11 +254,11 @@ func (a *call) backOff(ctx context.Context, l *link, s step) bool {
 	if pauses == 0 {
 		return ctx.Err() == nil
 	}
-	// If the pause kept doubling, a call could wait as long again as the cluster was without a
-	// leader. This limit delays it by at most a fifteenth of that time.
+	// With pure exponential backoff, a call could wait for as long again as the cluster had no
+	// leader. This cap limits the extra delay to 1/15 of the outage.
 	return pause(ctx, backoff(pauses, min(max(time.Since(a.since)/15, electionPause), maxBackoff)))
 }
 
-// electionPause is the longest pause of a call in its first seconds of failures, which an election
-// may explain.
+// electionPause is the maximum backoff during the first seconds of failures, when an election is
+// the likely cause.
 const electionPause = 200 * time.Millisecond

@@ -13,9 +13,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// errgroup.WithContext cancels its context with the error of one call as the cause. The client does not take that
-// error for the answer to another call: a write that was never sent has no unknown outcome, and the client keeps its
-// record, on which the writes of other callers depend.
+// errgroup.WithContext cancels its context with one call's error as the cause. The client must not
+// mistake that error for the response to another call. An unsent write must not report an unknown
+// outcome, and the registration that other callers depend on must survive.
 func TestWrite_CauseOfContext(t *testing.T) {
 	for name, cause := range map[string]error{
 		"none":                     nil,
@@ -40,7 +40,7 @@ func TestWrite_CauseOfContext(t *testing.T) {
 					return status.Error(codes.Unavailable, "down")
 				}
 				return nil
-			}, func(_ *fakeNode, req any) bool { // its first answer is lost, so that it is repeated
+			}, func(_ *fakeNode, req any) bool { // drop its first response to force a retry
 				first := isOther(req) && !lost
 				lost = lost || first
 				return first

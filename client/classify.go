@@ -14,29 +14,30 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// step is what a call does after an answer.
+// step is the action that a call takes after an attempt.
 type step uint8
 
 const (
-	// stepDone: the answer is final.
+	// stepDone means that the response is final.
 	stepDone step = iota
-	// stepAgain: nothing was changed; repeat after a pause.
-	stepAgain
-	// stepElsewhere: nothing was changed; repeat on another node at once.
+	// stepRetry means that nothing changed. Retry after a backoff.
+	stepRetry
+	// stepElsewhere means that nothing changed. Retry on another node immediately.
 	stepElsewhere
-	// stepUnclear: the write may have been executed; repeat with the same sequence after a pause.
-	stepUnclear
-	// stepBroken: like stepUnclear, but on another node at once.
+	// stepAmbiguous means that the write may have been executed. Retry with the same sequence
+	// number after a backoff.
+	stepAmbiguous
+	// stepBroken is like stepAmbiguous, but retries on another node immediately.
 	stepBroken
-	// stepLost: the client record is gone; this attempt was not executed.
+	// stepLost means that the client's registration has expired, and this attempt was not executed.
 	stepLost
-	// stepRestored: the client record is gone, and this attempt may have been executed in a history
-	// that a restore replaced.
+	// stepRestored means that the client's registration no longer exists, and this attempt may have
+	// been executed before a restore.
 	stepRestored
 )
 
-// classify returns the step that follows the error of one attempt. own is the context of the
-// attempt: if it has ended, the caller caused the error, not the network.
+// classify maps the error of one attempt to the next step. own is the attempt's context. If it is
+// done, a cancellation is attributed to the caller instead of the network.
 func classify(own context.Context, err error) step {
 	var stream *streamError
 	if errors.As(err, &stream) {
@@ -52,23 +53,23 @@ func classify(own context.Context, err error) step {
 		return stepDone
 	case catalog.ErrSessionExpired:
 		if !catalog.ClientGone(err) {
-			return stepDone // the lease of a tablet server is over, or a session that the request names
+			return stepDone // a tablet server lease or a session in the request has expired
 		}
 		return stepLost
 	case catalog.ErrRestored, catalog.ErrAlreadyAcknowledged:
 		return stepRestored
-	case catalog.ErrTableImporting, catalog.ErrGracePeriod: // the result of the command, kept for this sequence
+	case catalog.ErrTableImporting, catalog.ErrGracePeriod: // the cluster stores this as the result for the sequence number
 		return stepDone
-	case catalog.ErrUnknownServerError: // an error without a code of its own
-		return stepUnclear
+	case catalog.ErrUnknownServerError: // an error without a specific code
+		return stepAmbiguous
 	}
 	switch api.LookupError(code).Retry {
 	case api.RetryBackoff:
-		return stepAgain
+		return stepRetry
 	case api.RetryElsewhere:
 		return stepElsewhere
 	case api.RetrySameSequence:
-		return stepUnclear
+		return stepAmbiguous
 	default:
 		return stepDone
 	}
@@ -79,29 +80,28 @@ func classifyRPC(own context.Context, c codes.Code) step {
 	case codes.OK:
 		return stepDone
 	case codes.Unimplemented, codes.InvalidArgument, codes.ResourceExhausted, codes.Unauthenticated, codes.PermissionDenied:
-		return stepDone // refused before any handler ran
+		return stepDone // rejected before any handler ran
 	case codes.Canceled, codes.DeadlineExceeded:
 		if own.Err() != nil {
-			return stepUnclear
+			return stepAmbiguous
 		}
 		return stepBroken
 	case codes.Unavailable:
 		return stepBroken
 	default:
-		return stepUnclear
+		return stepAmbiguous
 	}
 }
 
-// callKind says when a call may be repeated.
+// callKind determines when a call may be retried.
 type callKind uint8
 
 const (
-	// kindOnce may be repeated only if it was not executed.
+	// kindOnce may only be retried if it was not executed.
 	kindOnce callKind = iota
-	// kindIdempotent may always be repeated: reads, and calls that have the same effect twice as
-	// once.
+	// kindIdempotent may always be retried.
 	kindIdempotent
-	// kindWrite may be repeated under its sequence.
+	// kindWrite may be retried with the same sequence number.
 	kindWrite
 )
 
@@ -127,14 +127,14 @@ func expiresUnused(req any) bool {
 	return false
 }
 
-// prefersLeader reports whether a request that is no command should go to the leader first. Any
-// node answers it, but another node would have to ask the leader.
+// prefersLeader reports whether a request other than a command should be sent to the leader first.
+// Any node can serve it, but a follower needs an extra round trip to the leader.
 func prefersLeader(req any) bool {
 	switch r := req.(type) {
 	case *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.UnregisterClientRequest:
 		return true // they change the state
 	case *pb.StatusRequest:
-		return false // the status is that of the node that answers
+		return false // each node reports its own status
 	case reader:
 		return linearizable(r)
 	}
@@ -175,7 +175,7 @@ func withRef(req api.Request, ref *pb.ClientRef) proto.Message {
 	return to.Interface()
 }
 
-// setFields sets the fields of from in to. Their values are shared.
+// setFields shallow-copies the populated fields of from into to.
 func setFields(to, from protoreflect.Message) {
 	from.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		to.Set(fd, v)

@@ -14,12 +14,12 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Client makes the calls of one process to one cluster. It may be used by any number of goroutines,
-// and should be shared: it holds the connections, the registration and the watermark of the process.
+// Client is a client for one Stave cluster. It is safe for concurrent use. A process should share
+// one Client, because each has its own connections, registration and watermark.
 type Client struct {
 	cfg     config
 	pool    *pool
-	session *clientSession
+	session *registrar
 	metrics *metrics
 	results outcomes
 	once    sync.Once
@@ -27,9 +27,9 @@ type Client struct {
 
 var _ grpc.ClientConnInterface = (*Client)(nil)
 
-// New returns a client of the cluster at endpoints. Each endpoint is "host:port", or
-// "dns:///host:port" for a name that resolves to several nodes. The client connects when it makes
-// its first call. The error names every wrong endpoint and option.
+// New returns a client for the cluster at endpoints. Each endpoint is either "host:port", or
+// "dns:///host:port" for a name that resolves to several nodes. New does not connect; the client
+// connects on its first call. The error lists every invalid endpoint and option.
 func New(endpoints []string, opts ...Option) (*Client, error) {
 	eps, err := parseEndpoints(endpoints)
 	cfg, oerr := newConfig(opts)
@@ -42,18 +42,20 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 	}
 	c.pool = newPool(&c.cfg, eps, c.metrics)
 	c.pool.onNewCluster = func() { c.session.drop(c.session.active()) }
-	c.session = &clientSession{c: c}
+	c.session = &registrar{c: c}
 	return c, nil
 }
 
-// Close unregisters the client, which takes half a second at most, ends calls in flight with
-// ErrClosed, closes all connections and returns when no goroutine of the client runs any more.
-// Writes of unknown outcome stay so. If the client could be unregistered, those that have not taken
-// effect by then never will. Close may be called again.
+// Close unregisters the client, fails in-flight calls with ErrClosed, closes all connections and
+// waits for the client's goroutines to exit. Unregistering takes at most 500 ms. Close is
+// idempotent.
 //
-// A client ends by itself when another cluster answers at the addresses of its own, as after the
-// loss of a majority: every call and watch then returns an *api.RestoredError, unless
-// WithFollowRestore was given.
+// Close does not resolve writes with an unknown outcome. However, if unregistering succeeded, any
+// such write that has not taken effect never will.
+//
+// A client also closes itself if a different cluster responds at its endpoints, for example after a
+// recovery from quorum loss. Every call and watch then returns an *api.RestoredError. Use
+// WithFollowRestore to change this.
 func (c *Client) Close() error {
 	c.once.Do(func() {
 		c.unregister()
@@ -62,16 +64,16 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// closed returns why the client ended: ErrClosed or an *api.RestoredError.
+// closed returns the reason why the client was closed: ErrClosed or an *api.RestoredError.
 func (c *Client) closed() error { return cmp.Or(context.Cause(c.pool.ctx), ErrClosed) }
 
-// cause returns why a call was cut off: because the client or its context ended; nil if neither
-// did.
+// cause returns the reason why the client was closed or ctx is done, or nil if neither is the case.
 func (c *Client) cause(ctx context.Context) error {
 	return cmp.Or(context.Cause(c.pool.ctx), context.Cause(ctx))
 }
 
-// unregisterBudget is how long Close waits. A client record that stays behind expires.
+// unregisterBudget is how long Close waits to unregister. If that fails, the registration
+// eventually expires.
 const unregisterBudget = 500 * time.Millisecond
 
 func (c *Client) unregister() {
@@ -82,16 +84,17 @@ func (c *Client) unregister() {
 	ctx, cancel := context.WithTimeout(c.pool.ctx, unregisterBudget)
 	defer cancel()
 	if _, err := pb.NewClusterClient(c).UnregisterClient(ctx, &pb.UnregisterClientRequest{ClientId: uint64(id)}); err != nil {
-		c.cfg.logger.Debug("record not given back, it will expire", "client", id, "error", err)
+		c.cfg.logger.Debug("failed to unregister the client, the registration will expire", "client", id, "error", err)
 	}
 }
 
-// spawn runs f in a goroutine, with a context that ends with the client. Close waits for it.
+// spawn runs f in a goroutine that Close waits for. Its context is canceled when the client closes.
+// spawn returns false if the client is already closed.
 func (c *Client) spawn(f func(ctx context.Context)) bool {
 	return c.pool.goFunc(func() { f(c.pool.ctx) })
 }
 
-// withDefaultTimeout gives a context without a deadline the timeout of the client.
+// withDefaultTimeout applies the client's timeout to ctx, unless ctx has a deadline.
 func (c *Client) withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
@@ -99,26 +102,26 @@ func (c *Client) withDefaultTimeout(ctx context.Context) (context.Context, conte
 	return context.WithTimeout(ctx, c.cfg.timeout)
 }
 
-// register gets a client id. It may be repeated: an unused record expires. onAnswer, if not nil, is
-// called with every answer that makes the call continue.
-func (c *Client) register(ctx context.Context, ttl time.Duration, onAnswer func(error)) (catalog.ClientID, error) {
+// register obtains a client ID. It is safe to retry, because unused registrations expire. onRetry,
+// if not nil, is called with each error that causes a retry.
+func (c *Client) register(ctx context.Context, ttl time.Duration, onRetry func(error)) (catalog.ClientID, error) {
 	var res pb.RegisterClientResponse
 	req := &pb.RegisterClientRequest{Name: c.cfg.name, TtlMs: ttl.Milliseconds()}
 	a := c.newCall(pb.Cluster_RegisterClient_FullMethodName, kindIdempotent, true)
-	a.tr.onAnswer = onAnswer
+	a.tr.onRetry = onRetry
 	if err := a.run(ctx, c.unary(a.tr.Method, req, &res, nil)); err != nil {
 		return 0, err
 	}
 	if res.GetClientId() == 0 {
-		return 0, &catalog.Error{Code: catalog.ErrUnknownServerError, Message: "the answer to a registration has no client id"}
+		return 0, &catalog.Error{Code: catalog.ErrUnknownServerError, Message: "the registration response has no client ID"}
 	}
 	return catalog.ClientID(res.GetClientId()), nil
 }
 
-// hasHeader is an answer with a response header, as every Stave node sends.
+// hasHeader is implemented by responses that have a response header.
 type hasHeader interface{ GetHeader() *pb.ResponseHeader }
 
-// pause waits for d. It reports whether ctx is still valid then.
+// pause sleeps for d. It returns false if ctx is done first.
 func pause(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):

@@ -31,23 +31,23 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// New names every wrong endpoint and option, and connects to nothing.
-func TestNew_Problems(t *testing.T) {
+// New reports every invalid endpoint and option, and does not connect.
+func TestNew_InvalidOptions(t *testing.T) {
 	_, err := New([]string{"nohost", "a:0", "http://a:1", ":7401", "ok:7401"},
 		WithTimeout(0), WithName(""), WithDialer(nil), WithLogger(nil), WithRegisterer(nil), WithResolver(nil), WithToken("x"), nil)
 	if err == nil {
 		t.Fatal("no error")
 	}
-	for _, want := range []string{"endpoints[0]", "endpoints[1]", "endpoints[2]", "endpoints[3]", "timeout", "name", "dialer", "logger", "registerer", "resolver", "token is not", "only sent over TLS", "option is nil"} {
+	for _, want := range []string{"endpoints[0]", "endpoints[1]", "endpoints[2]", "endpoints[3]", "timeout", "name", "dialer", "logger", "registerer", "resolver", "token is not", "token requires TLS", "option is nil"} {
 		if !strings.Contains(err.Error(), want) {
-			t.Errorf("error does not name %s: %v", want, err)
+			t.Errorf("error does not mention %s: %v", want, err)
 		}
 	}
 	if strings.Contains(err.Error(), "endpoints[4]") {
-		t.Errorf("error blames a good endpoint: %v", err)
+		t.Errorf("error mentions a valid endpoint: %v", err)
 	}
 	if _, err := New(nil); err == nil {
-		t.Error("no endpoints are accepted")
+		t.Error("an empty endpoint list was accepted")
 	}
 	c, err := New([]string{"dns:///nowhere.invalid:7401"})
 	if err != nil {
@@ -94,8 +94,8 @@ var doers = []doer{
 	}},
 }
 
-// Each error code has a rule for writes: how often the write runs, whether it is repeated, and
-// which error the caller gets. Whatever the code, the command takes effect at most once.
+// Each error code determines whether a write is retried and which error the caller gets. For every
+// code, the command takes effect at most once.
 func TestWrite_EveryCode(t *testing.T) {
 	for _, row := range api.ErrorTable() {
 		if row.Code == catalog.Done {
@@ -140,14 +140,14 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 		t.Errorf("code %v after %d tries, want %v after %d: %v", code, got, wantErr, wantTries, err)
 	}
 	if n, ran := f.counter("c"), wantErr == catalog.Done; n != map[bool]uint64{true: 1}[ran] {
-		t.Errorf("executed %d times, answer %v", n, err)
+		t.Errorf("executed %d times, response %v", n, err)
 	}
 	if s := c.State(); wantErr != catalog.ErrOutcomeUnknown && s.Open != 0 {
 		t.Errorf("%d sequences stay open: %s", s.Open, s)
 	}
 }
 
-// A read is repeated on another node after a temporary failure, and never after a final answer.
+// A read is retried on another node after a transient failure, and never after a final response.
 func TestRead_EveryCode(t *testing.T) {
 	for _, row := range api.ErrorTable() {
 		if row.Code == catalog.Done {
@@ -175,22 +175,22 @@ func TestRead_EveryCode(t *testing.T) {
 					again = row.Code != catalog.ErrTableImporting && row.Code != catalog.ErrGracePeriod
 				}
 				if again && (err != nil || len(nodes) != 2) {
-					t.Errorf("asked %v: %v", nodes, err)
+					t.Errorf("queried %v: %v", nodes, err)
 				}
 				if again && row.Retry == api.RetryElsewhere && nodes[0] == nodes[1] {
-					t.Errorf("asked %v, want two nodes", nodes)
+					t.Errorf("queried %v, want two nodes", nodes)
 				}
 				if !again && (!errors.Is(err, row.Code) || len(nodes) != 1) {
-					t.Errorf("asked %v: %v", nodes, err)
+					t.Errorf("queried %v: %v", nodes, err)
 				}
 			})
 		})
 	}
 }
 
-// If answers are lost and nodes refuse at random, every acknowledged command took effect exactly
-// once, and no id is given twice.
-func TestWrite_LostAnswers(t *testing.T) {
+// With random lost responses and rejections, every acknowledged command takes effect exactly once,
+// and no ID is allocated twice.
+func TestWrite_LostResponses(t *testing.T) {
 	for _, d := range doers {
 		t.Run(d.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -225,10 +225,10 @@ func TestWrite_LostAnswers(t *testing.T) {
 				}
 				wg.Wait()
 				if n := f.counter("c"); n != callers*each || len(ids) != callers*each {
-					t.Errorf("%d commands ran %d times and gave %d ids", callers*each, n, len(ids))
+					t.Errorf("%d commands ran %d times and gave %d IDs", callers*each, n, len(ids))
 				}
 				if s := c.State(); s.Open != 0 || s.Queued != 0 || s.Sent != 0 || s.Registrations != 1 {
-					t.Errorf("something is left: %s", s)
+					t.Errorf("client is not idle: %s", s)
 				}
 			})
 		})
@@ -256,9 +256,9 @@ func TestSession_ExpiresIdle(t *testing.T) {
 	}
 }
 
-// Close unregisters the client, so that short-lived programs leave no records, and does not wait
-// for a cluster that does not answer. No call begins afterwards.
-func TestClose_GivesRecordBack(t *testing.T) {
+// Close unregisters the client, so that short-lived processes leave no registrations behind. It
+// does not wait for an unresponsive cluster, and later calls fail.
+func TestClose_Unregisters(t *testing.T) {
 	for _, answers := range []bool{true, false} {
 		t.Run(fmt.Sprintf("answers=%v", answers), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -290,8 +290,8 @@ func TestClose_GivesRecordBack(t *testing.T) {
 	}
 }
 
-// A write whose answer was lost is never sent again once the client record is gone: under a new id
-// it would run twice.
+// A write whose response was lost is never resent after the registration expires, because it could
+// execute twice under a new client ID.
 func TestSession_LostWhileSent(t *testing.T) {
 	for _, restored := range []bool{false, true} {
 		for _, d := range doers {
@@ -380,8 +380,8 @@ func TestKeyValues_BreaksInTheMiddle(t *testing.T) {
 	})
 }
 
-// If a call ends during an attempt, its error has the answer of the attempt before.
-func TestRead_CutOffKeepsAnswer(t *testing.T) {
+// If a call times out during an attempt, its error includes the previous attempt's response.
+func TestRead_TimeoutKeepsLastError(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
 		f.must(catalog.PutKV{Key: "a"})
@@ -394,7 +394,7 @@ func TestRead_CutOffKeepsAnswer(t *testing.T) {
 			if tries.Add(1) == 1 {
 				return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the reason"}
 			}
-			<-t.Context().Done() // no answer before the deadline
+			<-t.Context().Done() // no response before the deadline
 			return nil
 		}
 		f.mu.Unlock()

@@ -120,7 +120,7 @@ func TestCluster_LeadersKilled(t *testing.T) {
 					}
 					mu.Lock()
 					if ids[id] {
-						t.Errorf("id %d was given twice", id)
+						t.Errorf("ID %d was allocated twice", id)
 					}
 					ids[id] = true
 					mu.Unlock()
@@ -141,7 +141,7 @@ func TestCluster_LeadersKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(rows) != callers*each || len(ids) != callers*each {
-			t.Errorf("%d rows and %d ids for %d jobs", len(rows), len(ids), callers*each)
+			t.Errorf("%d rows and %d IDs for %d jobs", len(rows), len(ids), callers*each)
 		}
 		for _, r := range rows {
 			if r.Version != 1 {
@@ -150,7 +150,7 @@ func TestCluster_LeadersKilled(t *testing.T) {
 		}
 		res, err := cl.Do(t.Context(), catalog.AllocateIDs{Counter: "jobs", Count: 1})
 		if id, _ := res.FirstID(); err != nil || id != callers*each {
-			t.Errorf("the next id is %d, want %d: %v", id, callers*each, err)
+			t.Errorf("the next ID is %d, want %d: %v", id, callers*each, err)
 		}
 		checkSeen(t, w, rows, meta.Revision)
 		t.Log(cl.State())
@@ -190,7 +190,7 @@ func checkSeen(t *testing.T, w *client.Watcher, rows []*catalog.KeyValue, until 
 	}
 	for _, r := range rows {
 		if seen[r.Key] != 1 {
-			t.Errorf("the watch told %s %d times", r.Key, seen[r.Key])
+			t.Errorf("the watch delivered %s %d times", r.Key, seen[r.Key])
 		}
 	}
 }
@@ -296,9 +296,9 @@ func TestCluster_TooManyRequests(t *testing.T) {
 	}
 }
 
-// The token of a caller ends while its write is executed. The caller does not get an error that says that nothing was
-// changed: neither for a command, nor for a restore.
-func TestCluster_TokenEndsDuringWrite(t *testing.T) {
+// If the caller's token expires while a command or restore is executing, the error must not imply
+// that nothing changed.
+func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 	for _, restore := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newSecuredCluster(t)

@@ -12,9 +12,9 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// A node that founded a cluster alone founds another one if it restarts with an empty directory.
-// A new client therefore cannot trust the first endpoint that responds: it queries all of them in
-// parallel and selects a cluster before it sends any call.
+// A node that bootstrapped a one-node cluster bootstraps a new one if it restarts with an empty
+// data directory. A new client therefore cannot trust the first endpoint that responds. It queries
+// all endpoints in parallel and selects a cluster before it sends any call.
 
 const (
 	// discoveryGrace is how long discovery waits for other endpoints after a cluster with several

@@ -1,49 +1,56 @@
-// Package client talks to a Stave cluster.
+// Package client is the Go client for a Stave cluster.
 //
-// A Client keeps one connection to each node it uses, identifies every node by (cluster id, node
-// id) and not by address, and follows the leader. It repeats reads on other nodes. It also repeats
-// writes: each of them carries the client's id and a sequence, so that the cluster executes it once
-// however often it arrives. A Client is a grpc.ClientConnInterface: every generated stub works on
-// it with the same rules.
+// A [Client] keeps one connection to each node that it uses, and follows the Raft leader. It
+// identifies nodes by cluster ID and node ID instead of by address. Failed reads are retried on
+// other nodes. Writes are retried too: each carries a client ID and a sequence number, which the
+// cluster uses to execute it at most once.
+//
+// Client implements grpc.ClientConnInterface, so generated gRPC stubs get the same behavior.
 //
 //	c, err := client.New([]string{"127.0.0.1:7401", "dns:///stave.internal:7401"})
 //	tables := stavev1.NewCatalogClient(c)
 //	res, err := c.Do(ctx, catalog.RescaleTable{Table: "shop.orders", Buckets: 8})
 //
-// A Client opens a Router (OpenRouter), which maps rows to buckets; a Session (OpenSession), for
-// locks; an Election; and a Watcher (Watch), which delivers every change. Tablet servers use package
-// tablet.
+// Use [Client.OpenRouter] to map rows to buckets, [Client.OpenSession] for locks, [Client.Election]
+// for leader election, and [Client.Watch] to stream changes. Tablet servers use package tablet.
 //
 // # Cluster selection
 //
-// Before its first call, a client queries all endpoints in parallel for their cluster IDs. If they
-// differ, it prefers a cluster with several members to a one-node cluster, then the cluster with a
-// majority of the endpoints, and logs a warning. If neither rule selects a cluster, calls fail with
-// ErrNoNode.
+// Before its first call, a client queries all endpoints in parallel for their cluster IDs. If the
+// IDs differ, it logs a warning and prefers a multi-node cluster to a one-node cluster, and then
+// the cluster with a majority of the endpoints. If neither rule selects a cluster, calls fail with
+// [ErrNoNode].
 //
-// An endpoint that refuses connections causes no delay. One that does not respond delays the first
+// An endpoint that refuses connections causes no delay. An unresponsive endpoint delays the first
 // call by 100 ms. If only a one-node cluster responds, reads wait 350 ms, and writes wait until the
-// connection attempt times out after about two seconds. The client then continues to query the other
-// endpoints, and closes with an *api.RestoredError if it finds a larger cluster with a leader.
+// connection attempt times out after about two seconds. The client then keeps querying the other
+// endpoints, and closes with an *api.RestoredError if it finds a larger cluster that has a leader.
 //
 // # Errors
 //
-// An error is a refusal of the cluster, as *catalog.Error or one of the types of package api, or a
-// *CallError that lists the attempts and unwraps to the last answer. errors.Is(err, catalog.ErrX)
-// works on all of them. A write ends with catalog.ErrOutcomeUnknown if it was sent and the client
-// cannot know whether it was executed: its deadline ended, the client's record expired, or the
-// cluster was restored. Any other error of a write says that nothing was changed.
+// If the cluster rejects a request, the error is a *catalog.Error or one of the error types in
+// package api. If a call gets no final response, the error is a [*CallError], which lists the
+// attempts and wraps the last failure. In both cases, use errors.Is with a catalog code, such as
+// catalog.ErrTableNotExist.
+//
+// A write fails with catalog.ErrOutcomeUnknown if it was sent but the client cannot determine
+// whether it was executed. This happens if the deadline passes, the client's registration expires
+// or the cluster is restored. Any other error from a write guarantees that nothing changed.
 //
 // # Batching
 //
-// Commands of Do that are issued while others are in flight to the same node are sent together, in
-// one message. So are linearizable reads of one object (a key, database, table, partition or
-// layout); the reads of one message are answered from one state. No timer delays a call. State and
-// the metrics count the batched calls.
+// Commands that are passed to [Client.Do] while others are in flight to the same node are batched
+// into one message. The same applies to linearizable reads of a single object (a key, database,
+// table, partition or layout), and all reads in a message are served from the same state. Batching
+// uses no timer, so it never delays a call on an idle connection. [Client.State] and the metrics
+// report the number of batched calls.
 //
-// # Exactly once
+// # Exactly-once writes
 //
-// The client registers with the first write. With its writes it sends a watermark, which passes a
-// sequence only when the outcome of that write is known. A write whose caller gave up is cancelled
-// in the background: Outcome returns whether it was executed. If it was not, it never will be.
+// The client registers with the cluster on its first write. Each write carries a watermark, which
+// only advances past a sequence number once the outcome of that write is known. If a caller
+// abandons a write, the client cancels it in the background, and [Client.Outcome] reports whether
+// it was executed. A canceled write that was not executed never will be.
+//
+// The design follows the client sessions in section 6.3 of Diego Ongaro's Raft dissertation.
 package client

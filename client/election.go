@@ -7,36 +7,37 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Election chooses one leader at a time among sessions. It is a lock with a value that other
-// clients can read.
+// Election elects one leader at a time from a set of sessions. It is implemented as a lock with a
+// value that other clients can read.
 type Election struct {
 	c    *Client
 	name string
 }
 
-// Election returns the election with a name. It makes no call.
+// Election returns a handle for the named election. It does not contact the cluster.
 func (c *Client) Election(name string) Election { return Election{c, name} }
 
-// Leader is the current leader: the value that it campaigned with, its session and its token. Token
-// is 0 if there is no leader.
+// Leader describes the leader of an election: the value that it passed to Campaign, its session and
+// its fencing token. Token is 0 if there is no leader.
 type Leader struct {
 	Value   []byte
 	Session catalog.ClientID
 	Token   catalog.Revision
 }
 
-// Leadership is an election that a session won.
+// Leadership is the claim of a session that has won an election.
 type Leadership struct{ *Claim }
 
-// Campaign waits until the session leads, or ctx or the session ends. Sessions lead in the order
-// in which they campaigned. Errors: those of Session.Lock.
+// Campaign blocks until the session becomes the leader, ctx is done or the session expires.
+// Sessions are elected in the order in which they called Campaign. It returns the same errors as
+// Session.Lock.
 func (e Election) Campaign(ctx context.Context, s *Session, value []byte) (Leadership, error) {
 	c, err := s.claim(ctx, "election", e.name, value)
 	return Leadership{c}, err
 }
 
-// Resign gives the leadership to the next session in the queue. An error says that ctx ended first;
-// the client continues to resign in the background.
+// Resign passes leadership to the next session in the queue. If ctx is done first, Resign returns
+// an error and the client finishes resigning in the background.
 func (l Leadership) Resign(ctx context.Context) error { return l.release(ctx) }
 
 // Leader returns the current leader.
@@ -46,11 +47,11 @@ func (e Election) Leader(ctx context.Context) (Leader, error) {
 }
 
 func (e Election) leader(ctx context.Context) (l Leader, key string, at Meta, err error) {
-	key, err = claimsOf("election", e.name)
+	key, err = queuePrefix("election", e.name)
 	if err != nil {
 		return l, key, at, err
 	}
-	rows, at, err := claimsIn(ctx, e.c, key)
+	rows, at, err := readQueue(ctx, e.c, key)
 	for _, r := range rows {
 		if l.Token == 0 || r.CreatedAt < l.Token {
 			l, key = Leader{Value: r.Value, Session: r.Session, Token: r.CreatedAt}, r.Key
@@ -59,11 +60,12 @@ func (e Election) leader(ctx context.Context) (l Leader, key string, at Meta, er
 	return l, key, at, err
 }
 
-// Observe yields the current leader, and then every change: a new leader, or none. It ends with
-// ctx, or after it has yielded an error. Leaders that follow each other quickly may be left out.
+// Observe yields the current leader and then each change, including a change to no leader.
+// Short-lived leaders may be skipped. The iteration stops when ctx is done or after it yields an
+// error.
 func (e Election) Observe(ctx context.Context) iter.Seq2[Leader, error] {
 	return func(yield func(Leader, error) bool) {
-		ctx, cancel := context.WithTimeout(ctx, unhurried)
+		ctx, cancel := context.WithTimeout(ctx, noTimeout)
 		defer cancel()
 		for last, first := (Leader{}), true; ; first = false {
 			now, key, at, err := e.leader(ctx)
@@ -71,7 +73,7 @@ func (e Election) Observe(ctx context.Context) iter.Seq2[Leader, error] {
 				return
 			}
 			if last = now; err == nil {
-				err = changed(ctx, e.c, key, at)
+				err = awaitChange(ctx, e.c, key, at)
 			}
 			switch {
 			case ctx.Err() != nil:

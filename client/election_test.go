@@ -8,9 +8,9 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// A call that waits for an election is answered soon after it, however long it took: the pauses
-// between attempts must not grow with it.
-func TestClient_AnsweredAfterElection(t *testing.T) {
+// A call that waits for an election completes soon afterward. The backoff must not grow in
+// proportion to a long election.
+func TestClient_CompletesSoonAfterElection(t *testing.T) {
 	for _, batching := range []bool{true, false} {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 3)

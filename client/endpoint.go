@@ -18,7 +18,7 @@ const dnsScheme = "dns:///"
 // nodes.
 type endpoint struct {
 	host, port string
-	// dns says that host is resolved by the client into addresses of several nodes.
+	// dns is set if the client resolves host to the addresses of several nodes.
 	dns bool
 }
 
@@ -76,8 +76,8 @@ const (
 	resolveEvery   = time.Second
 )
 
-// resolve looks the names up again in the background, at most once a second. It is called when no
-// connection can be used. Must hold mu.
+// resolve re-resolves the DNS endpoints in the background, at most once per second. It is called
+// when no connection is usable. Must hold mu.
 func (p *pool) resolve(now time.Time) {
 	if p.mu.resolving || now.Before(p.mu.resolveAfter) || !slices.ContainsFunc(p.endpoints, func(e endpoint) bool { return e.dns }) {
 		return
@@ -88,7 +88,7 @@ func (p *pool) resolve(now time.Time) {
 		defer p.mu.Unlock()
 		p.mu.resolving, p.mu.resolveAfter = false, time.Now().Add(resolveEvery)
 		if err != nil {
-			p.cfg.logger.Debug("name not resolved", slog.Any("error", err))
+			p.cfg.logger.Debug("failed to resolve endpoint", slog.Any("error", err))
 		}
 		if len(addrs) > 0 { // keep the old addresses if there is no new one
 			p.mu.resolved = addrs
@@ -98,7 +98,8 @@ func (p *pool) resolve(now time.Time) {
 	})
 }
 
-// lookup returns the addresses of all dns endpoints, each with the name that it was found by.
+// lookup resolves all DNS endpoints. It maps each address to the host:port that it was resolved
+// from.
 func (p *pool) lookup() (addrs map[string]string, err error) {
 	addrs = map[string]string{}
 	ctx, cancel := context.WithTimeout(p.ctx, resolveTimeout)

@@ -11,35 +11,36 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ErrClosed is returned by calls on a client or watcher that was closed. The error also wraps
-// catalog.ErrUnavailable or catalog.ErrOutcomeUnknown, which say whether a write may have been
-// executed.
+// ErrClosed is returned by calls on a closed client or watcher. The returned error also wraps
+// catalog.ErrOutcomeUnknown if a write may have been executed, and catalog.ErrUnavailable
+// otherwise.
 var ErrClosed = errors.New("the client is closed")
 
-// CallError is the error of a call that got no final answer. It unwraps to the code, to the
-// context's error if that ended the call, and to the last answer.
+// CallError is returned for a call that got no final response. It wraps Code and Cause, and also
+// Last unless the outcome is unknown.
 type CallError struct {
 	// Method is the full gRPC method, or the name of a command.
 	Method string
-	// Code is catalog.ErrOutcomeUnknown for a write that may have been executed,
-	// catalog.ErrUnavailable if no node answered, else the code of the last answer.
+	// Code is catalog.ErrOutcomeUnknown for a write that may have been executed, and
+	// catalog.ErrUnavailable if no node responded. Otherwise it is the code of the last response.
 	Code catalog.Code
-	// Attempts counts the attempts. Addresses are their targets, in order of first use.
+	// Attempts is the number of attempts. Addresses lists the nodes that were tried, in order of
+	// first use.
 	Attempts  int
 	Addresses []string
-	// Client and Sequence identify a write of a registered client, for
-	// Client.Outcome; 0 otherwise.
+	// Client and Sequence identify a write with an unknown outcome, and can be passed to
+	// Client.Outcome. They are 0 for other calls.
 	Client   catalog.ClientID
 	Sequence uint64
-	// Last is the last answer or failure; nil if there was none.
+	// Last is the error of the last attempt, or nil if there was none.
 	Last error
-	// Answers has the last answer or failure of each address, in order of first use.
-	Answers []AddressError
-	// Cause is why the call ended: a context's error, ErrClosed, or nil.
+	// AddressErrors contains the last error from each address, in order of first use.
+	AddressErrors []AddressError
+	// Cause is the reason why the client stopped retrying: a context error, ErrClosed or nil.
 	Cause error
 }
 
-// Error returns the code, the attempts and the last answers.
+// Error describes the code, the attempts and the last error from each address.
 func (e *CallError) Error() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: %s", e.Code, path.Base(e.Method))
@@ -49,7 +50,7 @@ func (e *CallError) Error() string {
 	case e.Attempts == 0:
 		b.WriteString(" was not sent")
 	default:
-		b.WriteString(" was not answered")
+		b.WriteString(" got no response")
 	}
 	if e.Attempts > 0 {
 		fmt.Fprintf(&b, " after %d attempts", e.Attempts)
@@ -66,59 +67,60 @@ func (e *CallError) Error() string {
 	if e.Last != nil {
 		fmt.Fprintf(&b, "; last: %s", e.Last)
 	}
-	for _, a := range e.Answers {
+	for _, a := range e.AddressErrors {
 		if e.Last == nil || a.Err.Error() != e.Last.Error() {
-			fmt.Fprintf(&b, "; %s said: %s", a.Addr, a.Err)
+			fmt.Fprintf(&b, "; %s returned: %s", a.Addr, a.Err)
 		}
 	}
 	return b.String()
 }
 
-// Unwrap returns the errors that errors.Is finds, the code first.
+// Unwrap returns the wrapped errors, starting with Code.
 func (e *CallError) Unwrap() []error {
 	out := []error{e.Code}
-	// The cause may be the error of another call, if that cancelled the context. It must not make the outcome of this call unknown.
+	// Cause may be the error of another call that canceled the context. It must not make this
+	// call's outcome appear unknown.
 	if e.Cause != nil && (e.Code == catalog.ErrOutcomeUnknown || !errors.Is(e.Cause, catalog.ErrOutcomeUnknown)) {
 		out = append(out, e.Cause)
 	}
-	// If the outcome of a write is unknown, the last answer must not add a second code. If nothing was
-	// changed, it must not say that the outcome is unknown: it may be about another call on the stream.
+	// If the outcome is unknown, Last must not add a second code. If nothing changed, Last must not
+	// add ErrOutcomeUnknown, which may refer to another call on the same stream.
 	if e.Last != nil && e.Code != catalog.ErrOutcomeUnknown && !errors.Is(e.Last, catalog.ErrOutcomeUnknown) {
 		out = append(out, e.Last)
 	}
 	return out
 }
 
-// AddressError is the last answer or failure of one address.
+// AddressError is the last error from one address.
 type AddressError struct {
 	Addr string
 	Err  error
 }
 
-// trace records the attempts of a call. Code and Cause of its CallError are set when the call ends.
+// trace records the attempts of a call. Code and Cause are only set when the call fails.
 type trace struct {
 	CallError
 	at string // address of the last attempt
-	// onAnswer, if not nil, is called with every answer that made the call continue.
-	onAnswer func(error)
+	// onRetry, if not nil, is called with each error that causes a retry.
+	onRetry func(error)
 }
 
 func newTrace(method string) trace { return trace{CallError: CallError{Method: method}} }
 
-// answer records the result of the last attempt.
-func (t *trace) answer(err error) {
+// record records the error of the latest attempt.
+func (t *trace) record(err error) {
 	t.Last = err
 	if t.at == "" {
 		return // no node was called
 	}
-	i := slices.IndexFunc(t.Answers, func(a AddressError) bool { return a.Addr == t.at })
+	i := slices.IndexFunc(t.AddressErrors, func(a AddressError) bool { return a.Addr == t.at })
 	if i < 0 {
-		t.Answers = append(t.Answers, AddressError{Addr: t.at, Err: err})
+		t.AddressErrors = append(t.AddressErrors, AddressError{Addr: t.at, Err: err})
 	} else {
-		t.Answers[i].Err = err
+		t.AddressErrors[i].Err = err
 	}
-	if t.onAnswer != nil {
-		t.onAnswer(fmt.Errorf("%s: %w", t.at, err))
+	if t.onRetry != nil {
+		t.onRetry(fmt.Errorf("%s: %w", t.at, err))
 	}
 }
 
@@ -132,10 +134,10 @@ func (t *trace) attempt(addr string) {
 
 // fail returns the final error of a call that changed nothing.
 func (t *trace) fail(cause error) error {
-	if errors.Is(cause, catalog.ErrRestored) { // the client itself ended, whatever this call was answered
+	if errors.Is(cause, catalog.ErrRestored) { // the client was closed, which takes precedence over any response
 		return cause
 	}
-	t.Last = t.bestAnswer()
+	t.Last = t.bestError()
 	t.Code, t.Cause = catalog.ErrUnavailable, cause
 	var rpc *api.RPCError
 	if t.Last != nil && !errors.As(t.Last, &rpc) {
@@ -146,13 +148,13 @@ func (t *trace) fail(cause error) error {
 	return &t.CallError
 }
 
-// bestAnswer returns the last answer. If that only names the leader, it returns an answer of another
-// node, which may say more.
-func (t *trace) bestAnswer() error {
+// bestError returns the last error. If that is only a leader redirect, it prefers a more
+// informative error from another node.
+func (t *trace) bestError() error {
 	if !errors.Is(t.Last, catalog.ErrNotLeader) {
 		return t.Last
 	}
-	for _, a := range t.Answers {
+	for _, a := range t.AddressErrors {
 		if !errors.Is(a.Err, catalog.ErrNotLeader) {
 			return a.Err
 		}
@@ -166,10 +168,10 @@ func (t *trace) unknown(tk ticket, cause error) error {
 	return &t.CallError
 }
 
-// problems are errors that print in one line. Addresses with the same error are listed together.
-type problems []error
+// errorList formats several errors on one line, and groups addresses that have the same error.
+type errorList []error
 
-func (p problems) Error() string {
+func (p errorList) Error() string {
 	var texts []string
 	addrs := map[string][]string{}
 	for _, err := range p {
@@ -190,4 +192,4 @@ func (p problems) Error() string {
 	return strings.Join(texts, "; ")
 }
 
-func (p problems) Unwrap() []error { return p }
+func (p errorList) Unwrap() []error { return p }

@@ -11,7 +11,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// Do work that only one process may do, and write the result only if the lock is still held.
+// This example does work that only one process may do, and writes the result only if it still holds
+// the lock.
 func ExampleSession_Lock() {
 	ctx := context.Background()
 	c, err := client.New([]string{"127.0.0.1:7401"})
@@ -34,11 +35,11 @@ func ExampleSession_Lock() {
 		Ops:      []catalog.OpKV{{Key: "last-backup", Value: []byte("2026-11-30")}},
 	})
 	if errors.Is(err, catalog.ErrVersionConflict) {
-		fmt.Println("somebody else holds the lock by now: nothing was written")
+		fmt.Println("the lock was lost, so nothing was written")
 	}
 }
 
-// Lead, or follow the current leader.
+// This example campaigns in an election and observes the current leader.
 func ExampleElection() {
 	ctx := context.Background()
 	c, err := client.New([]string{"127.0.0.1:7401"})
@@ -66,5 +67,5 @@ func ExampleElection() {
 		log.Fatal(err)
 	}
 	defer term.Resign(ctx)
-	<-s.Done() // lead until the session ends, and send term.Token() with each write
+	<-s.Done() // lead until the session expires, and send term.Token() with each write
 }

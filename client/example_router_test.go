@@ -11,8 +11,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// Put a row over HTTP at the tablet server that leads its bucket. The server passes the header to
-// routing.ParseRequest, checks the request, and responds to an error with routing.FormatError.
+// This example writes a row over HTTP to the tablet server that leads its bucket. The server passes
+// the header to routing.ParseRequest, checks the request, and formats any error with
+// routing.FormatError.
 func ExampleRouter_Do() {
 	ctx := context.Background()
 	c, err := client.New([]string{"127.0.0.1:7401"})

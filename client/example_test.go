@@ -13,7 +13,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// Connect to a cluster by a name that resolves to its nodes, and read which node leads.
+// This example connects to a cluster through a DNS name that resolves to its nodes, and prints the
+// leader.
 func ExampleNew() {
 	c, err := client.New([]string{"dns:///stave.internal:7401"}, client.WithName("lake-writer"), client.WithTimeout(5*time.Second))
 	if err != nil {
@@ -27,8 +28,8 @@ func ExampleNew() {
 	fmt.Println(st.GetHeader().GetLeader().GetNodeId())
 }
 
-// Create a table and a partition, and handle the one error that does not say whether the command
-// was executed.
+// This example creates a table and a partition. It also handles catalog.ErrOutcomeUnknown, the only
+// error after which the command may or may not have been executed.
 func ExampleClient_Do() {
 	ctx := context.Background()
 	c, err := client.New([]string{"127.0.0.1:7401"})
@@ -57,7 +58,7 @@ func ExampleClient_Do() {
 	}
 }
 
-// Follow a table. After a restart, the program continues from its last position.
+// This example watches a table, and resumes from its saved position after a restart.
 func ExampleClient_Watch() {
 	ctx := context.Background()
 	c, err := client.New([]string{"127.0.0.1:7401"})
@@ -90,12 +91,12 @@ func ExampleClient_Watch() {
 	}
 }
 
-// loadPosition and savePosition stand for the place where a program stores its position.
+// loadPosition and savePosition represent the application's storage for its watch position.
 func loadPosition() (rev catalog.Opt[catalog.Revision], inc catalog.Incarnation) { return rev, inc }
 
 func savePosition(catalog.Revision, catalog.Incarnation) {}
 
-// Rescale a table and update the lake table first.
+// This example rescales a table and updates the lake table first.
 func ExampleClient_Rescale() {
 	c, err := client.New([]string{"127.0.0.1:7401"})
 	if err != nil {
@@ -105,7 +106,7 @@ func ExampleClient_Rescale() {
 	res, err := c.Rescale(context.Background(), client.Rescale{
 		Table: "shop.orders", Buckets: 8,
 		Propagate: func(_ context.Context, t *catalog.Table) error {
-			fmt.Println("set the bucket option of", t.Path, "to 8") // whatever it was before
+			fmt.Println("set the bucket option of", t.Path, "to 8") // must be idempotent
 			return nil
 		},
 	})

@@ -12,9 +12,9 @@ import (
 // successorPoll is how often another node is queried while the leader does not respond to a probe.
 const successorPoll = 100 * time.Millisecond
 
-// probe probes a link if calls wait or were abandoned, and nothing has arrived for probeEvery. It
-// gives up on a silent leader as soon as another node names a successor, which is usually well
-// before probeTimeout.
+// probe checks a link that has pending or abandoned calls and has received nothing for probeEvery.
+// It gives up on an unresponsive leader as soon as another node reports a successor, which is
+// usually well before probeTimeout.
 func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
 	if l.raw.silence() < probeEvery || !l.abandoned.Swap(false) && l.calls.Load() == 0 {
 		return nil, nil
@@ -37,7 +37,7 @@ func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
 	polling.Wait()
 	if successor != nil && l.raw.silence() >= probeEvery {
 		p.learnLeader(successor)
-		return nil, fmt.Errorf("%s is silent, and %s has replaced it as leader", l.addr, successor.GetNodeId())
+		return nil, fmt.Errorf("%s is not responding, and %s has replaced it as leader", l.addr, successor.GetNodeId())
 	}
 	return st, err
 }

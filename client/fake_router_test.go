@@ -17,7 +17,7 @@ import (
 
 const orders = "shop.orders"
 
-// errDown is the error of a node that does not answer.
+// errDown is the error of a node that does not respond.
 var errDown = status.Error(codes.Unavailable, "the node is down")
 
 func (n *fakeNode) GetTable(_ context.Context, r *pb.GetTableRequest) (*pb.TableResponse, error) {
@@ -47,7 +47,7 @@ func (n *fakeNode) GetDatabase(_ context.Context, r *pb.GetDatabaseRequest) (*pb
 	return &pb.DatabaseResponse{Header: f.header(), Database: api.DatabaseToProto(d)}, nil
 }
 
-// do applies a command, and returns its refusal.
+// do applies a command, and returns its rejection.
 func (f *fake) do(cmd catalog.Command) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

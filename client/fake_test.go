@@ -21,7 +21,7 @@ import (
 )
 
 // fake is a cluster without consensus: all nodes apply commands to one real catalog state, so that
-// clients, sequences and watermarks follow the real rules. Tests can replace or drop answers.
+// clients, sequences and watermarks follow the real rules. Tests can replace or drop responses.
 type fake struct {
 	t   testing.TB
 	net *memnet.Network
@@ -33,7 +33,7 @@ type fake struct {
 	events []*catalog.Event
 	oldest catalog.Revision // of the history of node 0; the other nodes keep everything
 	leader string
-	// before may answer a request instead of the fake. lose decides whether an answer is lost.
+	// before can intercept a request and respond to it. lose decides whether a response is dropped.
 	before func(n *fakeNode, req any) error
 	lose   func(n *fakeNode, req any) bool
 	// batches are the sequences of each message on command streams.
@@ -43,7 +43,7 @@ type fake struct {
 	changed     chan struct{}
 	// cutAfter ends a watch stream after that many messages; 0: never.
 	cutAfter func() int
-	// late is how long the answer to a read of a layout is delayed.
+	// late is how long the response to a read of a layout is delayed.
 	late func() time.Duration
 }
 
@@ -52,7 +52,7 @@ type fakeNode struct {
 	f    *fake
 	id   string
 	addr string
-	// cluster is the cluster id that the node reports.
+	// cluster is the cluster ID that the node reports.
 	cluster string
 	srv     *grpc.Server
 	done    chan struct{}
@@ -87,7 +87,7 @@ func newFake(t testing.TB, size int) *fake {
 	return f
 }
 
-// incarnate begins a history without clients, as a restore does.
+// incarnate starts a new incarnation without clients, as a restore does.
 func (f *fake) incarnate(number uint64) {
 	tx := catalog.NewState().Begin()
 	rev := f.state.Revision() + 1
@@ -98,11 +98,12 @@ func (f *fake) incarnate(number uint64) {
 	f.state = tx.Publish()
 }
 
-// restore is incarnate, and skips the client ids that the old history may have used. Must hold mu.
+// restore is like incarnate, but skips the client IDs that the old incarnation may have used. Must
+// hold mu.
 func (f *fake) restore(number uint64) {
 	f.incarnate(number)
 	tx := f.state.Begin()
-	for range 5 { // ids of the old history are not used again
+	for range 5 { // IDs of the old incarnation are not used again
 		tx.Apply(f.state.Revision()+1, catalog.Envelope{}, catalog.RegisterClient{Name: "gap"})
 	}
 	s := tx.Publish()
@@ -216,7 +217,7 @@ func (f *fake) apply(ref api.Ref, cmd catalog.Command) catalog.Result {
 	return res
 }
 
-var errLost = status.Error(codes.Unavailable, "the answer was lost")
+var errLost = status.Error(codes.Unavailable, "the response was lost")
 
 // unary executes one write as the server does.
 func (n *fakeNode) unary(req api.Request) (*pb.ResponseHeader, *pb.Result, error) {
@@ -419,7 +420,7 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 				o.Outcome = &pb.CommandOutcome_Error{Error: api.ErrorToProto(err)}
 				out.Outcomes = append(out.Outcomes, o)
 				switch classify(context.Background(), err) {
-				case stepAgain, stepElsewhere, stepUnclear:
+				case stepRetry, stepElsewhere, stepAmbiguous:
 					return out, err
 				}
 				continue
@@ -444,7 +445,7 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 	return out, nil
 }
 
-// Reads answers each message as one batch.
+// Reads serves each message as one batch.
 func (n *fakeCluster) Reads(s grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]) error {
 	for {
 		m, err := s.Recv()

@@ -18,19 +18,22 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Invoke makes a unary call. Generated stubs use it. A write gets the client's id and next
-// sequence, unless it already has a client reference, and is repeated under it until it is answered
-// or the deadline ends. A read is repeated on other nodes. Linearizable reads of one object are
-// batched, see WithBatching, unless opts or outgoing metadata are given; batched answers share one
-// header, which must not be changed. Invoke does not change args, and nobody else may change it
-// before Invoke returns.
+// Invoke performs a unary call. It implements grpc.ClientConnInterface for generated stubs.
+//
+// A write is assigned the client's ID and next sequence number, unless it already has a client
+// reference, and is retried until it gets a final response or the deadline passes. A read is
+// retried on other nodes. Linearizable reads of a single object are batched unless the call has
+// options or outgoing metadata; see WithBatching. Batched responses share one header, which must
+// not be modified.
+//
+// Invoke does not modify args, and the caller must not modify it until Invoke returns.
 func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	req, ok := args.(proto.Message)
 	out, ok2 := reply.(proto.Message)
 	if !ok || !ok2 {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "args and reply must be protobuf messages"}
 	}
-	size, err := sendable(req)
+	size, err := checkSendable(req)
 	if err != nil {
 		return err
 	}
@@ -61,12 +64,12 @@ func (c *Client) invoke(ctx context.Context, method string, req proto.Message, s
 		return c.write(ctx, a, w, reply, opts)
 	}
 	if m := c.batchedRead(ctx, req, size, opts); m != nil {
-		return a.run(ctx, c.readTogether(m, size, reply))
+		return a.run(ctx, c.batchedReadAttempt(m, size, reply))
 	}
 	return a.run(ctx, c.unary(method, req, reply, opts))
 }
 
-// write makes a unary write.
+// write performs a unary write.
 func (c *Client) write(ctx context.Context, a *call, req api.Request, reply proto.Message, opts []grpc.CallOption) error {
 	ref := req.GetClient()
 	a.fixed = ref.GetClientId() != 0
@@ -83,9 +86,9 @@ func (c *Client) write(ctx context.Context, a *call, req api.Request, reply prot
 	return err
 }
 
-// resolveOutcome handles a write that ended with an unknown outcome. In the background, it asks the cluster
-// to cancel the write: the answer is the result, or that the write was not executed and never will
-// be. Only then may the watermark pass its sequence.
+// resolveOutcome cancels a write with an unknown outcome in the background. The cluster either
+// returns the write's result, or guarantees that the write will never be executed. Only then may
+// the watermark advance past its sequence number.
 func (c *Client) resolveOutcome(a *call, err error) {
 	t := a.ticket
 	if t.reg == nil || !errors.Is(err, catalog.ErrOutcomeUnknown) {
@@ -118,21 +121,26 @@ func (c *Client) resolveOutcome(a *call, err error) {
 	o.end(OutcomeLost, catalog.Result{})
 }
 
-// Do executes a command exactly once and returns its result. Commands that are issued while others
-// are in flight are sent in one message, in order. If the cluster refuses the command, the error is
-// an *catalog.Error and the result has its code. catalog.ErrOutcomeUnknown says that the command
-// may have been executed, any other error that nothing was changed. cmd must not be changed before
-// Do returns.
+// Do executes a command and returns its result. It retries automatically, and the cluster
+// deduplicates retries, so the command takes effect at most once. Commands that are issued while
+// others are in flight are batched in order.
+//
+// If the cluster rejects the command, the error is a *catalog.Error and the result has the same
+// code. catalog.ErrOutcomeUnknown means that the command may have been executed. Any other error
+// guarantees that nothing changed.
+//
+// cmd must not be modified until Do returns.
 func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
 	req, err := api.RequestFromCommand(cmd)
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	size, err := sendable(req)
+	size, err := checkSendable(req)
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	// A node may refuse a larger message, which would end the stream with all other commands on it.
+	// Send large commands separately. If a node rejected the message, it would close the stream and
+	// fail all other commands on it.
 	if !c.cfg.batching || !c.cfg.sessions || size > maxBatchBytes || c.traced(ctx) {
 		method, reply, err := unaryOf(req)
 		if err != nil {
@@ -153,7 +161,7 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 		}
 		switch {
 		case out.GetSequence() != k.Sequence:
-			return errAnswerOrder
+			return errResponseOrder
 		case out.GetError() != nil:
 			return api.ErrorFromProto(out.GetError())
 		}
@@ -169,19 +177,19 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 
 type hasResult interface{ GetResult() *pb.Result }
 
-// resultOf returns the result of a command from the answer to a write, or from its error.
+// resultOf extracts a command's result from the response or the error.
 func resultOf(reply proto.Message, err error) catalog.Result {
 	if r, ok := reply.(hasResult); ok && err == nil {
 		return api.ResultFromProto(r.GetResult())
 	}
-	var refusal *catalog.Error
-	if errors.As(err, &refusal) {
-		return refusal.Result()
+	var rejection *catalog.Error
+	if errors.As(err, &rejection) {
+		return rejection.Result()
 	}
 	return catalog.Result{Code: api.CodeOf(err)}
 }
 
-// unaryOf returns the unary method that takes req, and an empty answer of that method.
+// unaryOf returns the unary method that accepts req, and an empty response message for it.
 func unaryOf(req api.Request) (method string, reply proto.Message, err error) {
 	name := req.ProtoReflect().Descriptor().FullName()
 	var files []protoreflect.FileDescriptor
@@ -199,11 +207,11 @@ func unaryOf(req api.Request) (method string, reply proto.Message, err error) {
 				}
 				t, err := protoregistry.GlobalTypes.FindMessageByName(m.Output().FullName())
 				if err != nil {
-					return "", nil, fmt.Errorf("answer of %s: %w", m.FullName(), err)
+					return "", nil, fmt.Errorf("response type of %s: %w", m.FullName(), err)
 				}
 				return "/" + string(m.Parent().FullName()) + "/" + string(m.Name()), t.New().Interface(), nil
 			}
 		}
 	}
-	return "", nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("no call takes %s", name)}
+	return "", nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("no RPC method accepts %s", name)}
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// S88: partitions with 2 and 4 buckets have 6 together, with the leader of each, whatever the
-// current default of the table. A table without partitions is listed as one.
-func TestS88_CompleteLayout(t *testing.T) {
+// CompleteLayout returns every bucket with its leader, using each partition's own count. An
+// unpartitioned table is listed as one partition.
+func TestCompleteLayout_ListsAllBuckets(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t).client(client.WithTimeout(time.Minute))

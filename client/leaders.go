@@ -11,25 +11,30 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// AskLeader sends a request about buckets to the tablet server that leads them. Each bucket has the
-// count of its partition, for the server's guard to check. It returns nil if all buckets were
-// answered, else one error per bucket, nil for a bucket that was answered. An error must wrap a
-// catalog.Code; use catalog.ErrNetwork for a server that did not answer.
-type AskLeader func(ctx context.Context, leader routing.Leader, buckets []routing.Request) []error
-
-// AskLeaders sends a request about every bucket of a table to the servers that lead the buckets,
-// for data that only these servers have: log offsets, row counts, rows. It calls ask once per
-// server, for all servers at the same time. Buckets that were refused for a temporary reason are
-// asked about again, at their new leader if it changed. When it returns nil, ask was answered
-// exactly once for each bucket of all partitions. A partition that was dropped meanwhile may be
-// included; a partition that was created meanwhile is not.
+// LeaderQuery sends a request for the given buckets to the tablet server that leads them. Each
+// bucket includes its partition's bucket count, which the server validates.
 //
-// Errors: the first permanent error; catalog.ErrTableNotExist, also if the table was replaced;
-// those of CompleteLayout; the last temporary error if ctx ends.
-func (c *Client) AskLeaders(ctx context.Context, table string, ask AskLeader) error {
+// It returns nil if the request succeeded for all buckets. Otherwise it returns one error per
+// bucket, with nil for those that succeeded. Each error must wrap a catalog.Code; use
+// catalog.ErrNetwork if the server did not respond.
+type LeaderQuery func(ctx context.Context, leader routing.Leader, buckets []routing.Request) []error
+
+// QueryLeaders sends a request for every bucket of a table to the bucket's leader. Use it for data
+// that only tablet servers have, such as log offsets, row counts and rows. It calls query
+// concurrently, once per server. Buckets that fail with a transient error are retried, on their new
+// leader if it changed.
+//
+// If QueryLeaders returns nil, query has succeeded exactly once for each bucket of every partition.
+// Partitions that are dropped during the call may be included, and partitions that are created
+// during the call are not.
+//
+// Otherwise it returns the first permanent error from query, or an error from CompleteLayout. The
+// error is catalog.ErrTableNotExist if the table was dropped or replaced. If ctx is done, the error
+// wraps the last transient error.
+func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQuery) error {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
-	var left map[routing.TableBucket]bool // buckets without an answer; nil: all
+	var left map[routing.TableBucket]bool // buckets that still need a response; nil means all
 	var id catalog.TableID
 	for attempt := 1; ; attempt++ {
 		l, err := c.CompleteLayout(ctx, table)
@@ -39,7 +44,7 @@ func (c *Client) AskLeaders(ctx context.Context, table string, ask AskLeader) er
 		if left == nil {
 			id = l.Table().ID
 		} else if id != l.Table().ID {
-			return &catalog.Error{Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with id %d was replaced", table, id)}
+			return &catalog.Error{Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with ID %d was replaced", table, id)}
 		}
 		list, err := l.Enumerate()
 		if err != nil {
@@ -63,7 +68,7 @@ func (c *Client) AskLeaders(ctx context.Context, table string, ask AskLeader) er
 			g.buckets = append(g.buckets, routing.Request{Bucket: b, Count: p.Count})
 		}
 		var cause error
-		if left, cause, err = askGroups(ctx, groups, ask); err != nil || len(left) == 0 {
+		if left, cause, err = queryGroups(ctx, groups, query); err != nil || len(left) == 0 {
 			return err
 		}
 		if !pause(ctx, backoff(attempt, maxRetryPause)) {
@@ -72,20 +77,21 @@ func (c *Client) AskLeaders(ctx context.Context, table string, ask AskLeader) er
 	}
 }
 
-// leaderGroup is the buckets that one server leads. Those of NoServer have no leader.
+// leaderGroup contains the buckets that one server leads. The group for NoServer contains the
+// leaderless buckets.
 type leaderGroup struct {
 	leader  routing.Leader
 	buckets []routing.Request
 	errs    []error
 }
 
-// askGroups calls ask for all servers. It returns the buckets to ask about again with one of their
-// errors, or the permanent error that ends the request.
-func askGroups(ctx context.Context, groups map[catalog.ServerID]*leaderGroup, ask AskLeader) (left map[routing.TableBucket]bool, cause, err error) {
+// queryGroups calls query for all servers concurrently. It returns either the buckets to retry and
+// one of their errors, or a permanent error.
+func queryGroups(ctx context.Context, groups map[catalog.ServerID]*leaderGroup, query LeaderQuery) (left map[routing.TableBucket]bool, cause, err error) {
 	var wg sync.WaitGroup
 	for server, g := range groups {
 		if server != catalog.NoServer {
-			wg.Go(func() { g.errs = ask(ctx, g.leader, g.buckets) })
+			wg.Go(func() { g.errs = query(ctx, g.leader, g.buckets) })
 		}
 	}
 	wg.Wait()

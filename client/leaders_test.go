@@ -17,14 +17,14 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// asked counts the answers for each bucket.
-type asked struct {
+// queryCounts counts the responses for each bucket.
+type queryCounts struct {
 	mu   sync.Mutex
 	done map[routing.TableBucket]int32
 }
 
-// answer records the answer for one bucket.
-func (a *asked) answer(r routing.Request) {
+// record records the response for one bucket.
+func (a *queryCounts) record(r routing.Request) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.done == nil {
@@ -56,43 +56,43 @@ func asOrders(t *testing.T, cl *client.Client) {
 	}
 }
 
-// Every bucket is answered exactly once, with its partition's count, although servers refuse for a
-// while.
-func TestAskLeaders_Once(t *testing.T) {
+// Every bucket gets exactly one successful request, with its partition's count, even if servers
+// reject requests for a while.
+func TestQueryLeaders_OncePerBucket(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t).client(client.WithTimeout(time.Minute))
 		asOrders(t, cl)
-		var got asked
-		refusals := []catalog.Code{catalog.ErrNotLeaderOrFollower, catalog.ErrNetwork, catalog.ErrLeaderNotAvailable, catalog.ErrUnknownTableOrBucket}
-		err := cl.AskLeaders(t.Context(), "shop.orders", func(_ context.Context, l routing.Leader, buckets []routing.Request) []error {
+		var got queryCounts
+		rejections := []catalog.Code{catalog.ErrNotLeaderOrFollower, catalog.ErrNetwork, catalog.ErrLeaderNotAvailable, catalog.ErrUnknownTableOrBucket}
+		err := cl.QueryLeaders(t.Context(), "shop.orders", func(_ context.Context, l routing.Leader, buckets []routing.Request) []error {
 			errs := make([]error, len(buckets))
 			for i, b := range buckets {
 				got.mu.Lock()
-				refuse := l.Server == 3 && i == 0 && len(refusals) > 0
+				refuse := l.Server == 3 && i == 0 && len(rejections) > 0
 				if refuse {
-					errs[i], refusals = refusals[0], refusals[1:]
+					errs[i], rejections = rejections[0], rejections[1:]
 				}
 				got.mu.Unlock()
 				if !refuse {
-					got.answer(b)
+					got.record(b)
 				}
 			}
 			return errs
 		})
-		if err != nil || len(got.done) != 6 || len(refusals) != 0 {
-			t.Fatalf("%d buckets, %d refusals left, %v", len(got.done), len(refusals), err)
+		if err != nil || len(got.done) != 6 || len(rejections) != 0 {
+			t.Fatalf("%d buckets, %d rejections left, %v", len(got.done), len(rejections), err)
 		}
 		for b, count := range got.done {
 			if want := int32(2 + 2*b.Partition); count != want {
-				t.Errorf("%s was asked for with counts that sum up to %d, want %d once", b, count, want)
+				t.Errorf("%s was queried with counts that sum to %d, want %d once", b, count, want)
 			}
 		}
 	})
 }
 
-// A permanent error ends the request. A partition that was dropped does not.
-func TestAskLeaders_Refused(t *testing.T) {
+// A permanent error fails the request. A dropped partition does not.
+func TestQueryLeaders_PermanentError(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t).client(client.WithTimeout(5 * time.Second))
@@ -103,7 +103,7 @@ func TestAskLeaders_Refused(t *testing.T) {
 			catalog.ErrTableNotExist:       catalog.ErrTableNotExist,
 			catalog.ErrNotLeaderOrFollower: context.DeadlineExceeded,
 		} {
-			err := cl.AskLeaders(t.Context(), "shop.orders", func(_ context.Context, _ routing.Leader, buckets []routing.Request) []error {
+			err := cl.QueryLeaders(t.Context(), "shop.orders", func(_ context.Context, _ routing.Leader, buckets []routing.Request) []error {
 				return slices.Repeat([]error{code}, len(buckets))
 			})
 			if !errors.Is(err, want) || want != nil && !errors.Is(err, code) {
@@ -111,7 +111,7 @@ func TestAskLeaders_Refused(t *testing.T) {
 			}
 		}
 		var drop sync.Once
-		err := cl.AskLeaders(t.Context(), "shop.orders", func(ctx context.Context, _ routing.Leader, buckets []routing.Request) []error {
+		err := cl.QueryLeaders(t.Context(), "shop.orders", func(ctx context.Context, _ routing.Leader, buckets []routing.Request) []error {
 			drop.Do(func() {
 				if _, err := cl.Do(ctx, catalog.DropTable{Table: "shop.orders"}); err != nil {
 					t.Error(err)
@@ -125,8 +125,8 @@ func TestAskLeaders_Refused(t *testing.T) {
 	})
 }
 
-// A lake snapshot and the snapshots of buckets are read as they were committed. A lake snapshot
-// that names too many buckets is refused with limit and size, and can be committed in parts.
+// Lake and bucket snapshots are read back as committed. A lake snapshot with too many buckets is
+// rejected with its size and the limit, and can be committed in parts.
 func TestLakeSnapshot_Parts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long under the race detector")
@@ -155,9 +155,9 @@ func TestLakeSnapshot_Parts(t *testing.T) {
 			commit.Offsets = append(commit.Offsets, o)
 		}
 		_, err := cl.Do(t.Context(), commit)
-		var refusal *catalog.Error
-		if !errors.As(err, &refusal) || refusal.Code != catalog.ErrTooLarge || refusal.Limit != 1<<20 || refusal.Size <= 1<<20 {
-			t.Fatalf("%d buckets at once: %+v, %v", 25*4096, refusal, err)
+		var rejection *catalog.Error
+		if !errors.As(err, &rejection) || rejection.Code != catalog.ErrTooLarge || rejection.Limit != 1<<20 || rejection.Size <= 1<<20 {
+			t.Fatalf("%d buckets in one commit: %+v, %v", 25*4096, rejection, err)
 		}
 		want := commit.Offsets
 		for part := range slices.Chunk(want, 13) {

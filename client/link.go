@@ -50,8 +50,8 @@ type link struct {
 	calls     atomic.Int64
 	abandoned atomic.Bool
 	// commands and reads carry batched calls.
-	commands *commandLane
-	reads    *readLane
+	commands *commandBatcher
+	reads    *readBatcher
 }
 
 // trackedConn notes when bytes last arrived and when the connection ended.
@@ -108,7 +108,7 @@ func (c *trackedConn) silence() time.Duration {
 // errForeign says that an endpoint is not an API address.
 var errForeign = errors.New("no gRPC is spoken there; want the API address of a node, not its HTTP or raft address")
 
-// errWantsTLS says that an endpoint refuses clients without a certificate.
+// errWantsTLS says that an endpoint rejects clients without a certificate.
 var errWantsTLS = errors.New("it wants TLS, and this client has no certificate: name the directory of one with --certs-dir, STAVE_CERTS_DIR or WithCertsDir")
 
 // errRedial keeps grpc from reconnecting by itself.
@@ -123,7 +123,7 @@ type askError struct {
 func (e *askError) Error() string { return fmt.Sprintf("ask %s for its name: %s", e.addr, e.err) }
 func (e *askError) Unwrap() error { return e.err }
 
-// unauthenticatedError says that a node refused the client's token.
+// unauthenticatedError says that a node rejected the client's token.
 type unauthenticatedError struct{ error }
 
 func (*unauthenticatedError) Unwrap() error { return catalog.ErrAuthenticate }

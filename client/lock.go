@@ -13,33 +13,33 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// unhurried is the timeout of calls that must go on until they are answered. Without a deadline
-// they would get the timeout of the client.
-const unhurried = math.MaxInt64 * time.Nanosecond
+// noTimeout is an effectively infinite timeout. A context without any deadline would get the
+// client's default timeout.
+const noTimeout = math.MaxInt64 * time.Nanosecond
 
-// Claim is a lock that a session holds, or an election that it won. It is valid until it is
-// released or the session ends. A holder that was paused or cut off may not notice the end: its
-// writes must be checked by Token or Guard.
+// Claim represents a lock that a session holds, or an election that it has won. It is valid until
+// it is released or the session expires. A paused or partitioned holder may not notice that its
+// claim has expired, so its writes must be fenced with Token or Guard.
 type Claim struct {
 	s     *Session
 	key   string
 	token catalog.Revision
 	once  sync.Once
 	leave chan struct{} // closed when the claim is released
-	gone  chan struct{} // closed when the key is deleted, or the session has ended
+	gone  chan struct{} // closed when the key is deleted or the session has expired
 }
 
-// Token is the revision in which the claim was made. Each later holder has a higher token. A
-// resource that refuses tokens below the highest one it saw accepts nothing from a holder that was
-// replaced.
+// Token returns the claim's fencing token, which is the revision at which the claim was created.
+// Every later holder has a higher token. A resource can exclude previous holders by rejecting
+// tokens below the highest one that it has seen.
 func (c *Claim) Token() catalog.Revision { return c.token }
 
-// Guard is true as long as the claim is valid. Add it to the Compares of a catalog.TxnKV: if the
-// holder was replaced, the transaction is refused with catalog.ErrVersionConflict.
+// Guard returns a comparison that is true while the claim is valid. Add it to the Compares of a
+// catalog.TxnKV, so that the transaction fails with catalog.ErrVersionConflict if the claim was
+// lost.
 func (c *Claim) Guard() catalog.CompareKV { return catalog.CompareKV{Key: c.key, Version: 1} }
 
-// release deletes the key of the claim. If ctx ends first, the deletion continues in the
-// background.
+// release deletes the claim's key. If ctx is done first, the deletion continues in the background.
 func (c *Claim) release(ctx context.Context) error {
 	c.once.Do(func() { close(c.leave) })
 	select {
@@ -50,16 +50,19 @@ func (c *Claim) release(ctx context.Context) error {
 	}
 }
 
-// Lock is a lock that is held.
+// Lock is a held distributed lock.
 type Lock struct{ *Claim }
 
-// Lock waits until the session holds the lock with a name, or ctx or the session ends. Sessions get
-// the lock in the order in which they called Lock. A second Lock of the same session waits, too.
-// Errors: catalog.ErrSessionExpired, and those of Do. The value of the lock's key names the holder,
-// and so does the error of a Lock that did not get the lock.
+// Lock blocks until the session acquires the named lock, ctx is done or the session expires.
+// Sessions acquire the lock in the order in which they called Lock. The lock is not reentrant: a
+// second call on the same session also blocks.
 //
-// After a restore, Lock also waits until earlier holders are guaranteed to have expired, and joins
-// the queue only then. If ctx is done first, the error also matches catalog.ErrGracePeriod.
+// Lock returns catalog.ErrSessionExpired if the session expires, or an error from Client.Do. The
+// value of the lock's key describes the holder, and is included in the error if Lock gives up
+// waiting.
+//
+// After a restore, Lock waits until earlier holders are guaranteed to have expired before it joins
+// the queue. If ctx is done first, the error also matches catalog.ErrGracePeriod.
 func (s *Session) Lock(ctx context.Context, name string) (Lock, error) {
 	host, err := os.Hostname()
 	if err != nil {
@@ -69,26 +72,26 @@ func (s *Session) Lock(ctx context.Context, name string) (Lock, error) {
 	return Lock{c}, err
 }
 
-// Unlock gives the lock to the next session in the queue. An error says that ctx ended first; the
-// client continues to release the lock in the background.
+// Unlock releases the lock to the next session in the queue. If ctx is done first, Unlock returns
+// an error and the client finishes releasing the lock in the background.
 func (l Lock) Unlock(ctx context.Context) error { return l.release(ctx) }
 
-// claimsOf returns the prefix of the keys that form the queue of a lock or an election.
-func claimsOf(kind, name string) (string, error) {
-	const most = catalog.MaxKeyBytes - len("election//") - 2*20 - 1
-	if name == "" || len(name) > most {
-		return "", &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("name of a %s has %d bytes, want 1 to %d", kind, len(name), most)}
+// queuePrefix returns the key prefix for the queue of a lock or an election.
+func queuePrefix(kind, name string) (string, error) {
+	const maxLen = catalog.MaxKeyBytes - len("election//") - 2*20 - 1
+	if name == "" || len(name) > maxLen {
+		return "", &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("%s name has %d bytes, want 1 to %d", kind, len(name), maxLen)}
 	}
 	return kind + "/" + name + "/", nil
 }
 
-// claim adds a key to the queue of a name and waits until it is the first.
+// claim adds a key to the named queue and waits until it is at the front.
 func (s *Session) claim(ctx context.Context, kind, name string, value []byte) (*Claim, error) {
-	queue, err := claimsOf(kind, name)
+	queue, err := queuePrefix(kind, name)
 	if err != nil {
 		return nil, err
 	}
-	ctx, release := context.WithTimeout(ctx, unhurried)
+	ctx, release := context.WithTimeout(ctx, noTimeout)
 	defer release()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -126,12 +129,12 @@ func (s *Session) enqueue(ctx context.Context, queue string, value []byte) (_ *C
 	return nil, err
 }
 
-// holdKey creates the key of a claim, and deletes it when the claim is released. Both calls are
-// repeated until they are answered or the session has ended, even if the caller of Lock has left: a
-// key that stays behind would block the queue.
+// holdKey creates the claim's key and deletes it when the claim is released. It retries both writes
+// until they complete or the session expires, even if Lock has returned, because a leftover key
+// would block the queue.
 func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	defer close(c.gone)
-	ctx, cancel := context.WithTimeout(c.s.life, unhurried)
+	ctx, cancel := context.WithTimeout(c.s.life, noTimeout)
 	defer cancel()
 	res, err := c.s.c.Do(ctx, catalog.PutKV{Key: c.key, Value: value, ExpectedVersion: catalog.Some[uint64](0), Session: c.s.id})
 	c.token = res.Revision
@@ -141,7 +144,7 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	case err == nil:
 	case !errors.Is(err, catalog.ErrOutcomeUnknown) || !errors.As(err, &call):
 		return
-	default: // the create is undecided: the key could appear after it was deleted
+	default: // resolve the put first, or it could take effect after the delete
 		if _, state := c.s.c.Outcome(ctx, call.Client, call.Sequence); state == OutcomeNever {
 			return
 		}
@@ -154,20 +157,21 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 		if _, err := c.s.c.Do(ctx, catalog.DeleteKV{Key: c.key, IfExists: true}); err == nil {
 			return
 		}
-		pause(ctx, maxBackoff) // also after a refusal: the permission may be granted again
+		pause(ctx, maxBackoff) // retry rejections too, because a revoked permission may be granted again
 	}
 }
 
-// await waits until the queue has no older claim. It watches only the claim before its own, so that
-// the end of a claim wakes one waiter.
+// await waits until the queue has no older claim. It only watches its immediate predecessor, so
+// that a release wakes just one waiter. This is the ZooKeeper lock recipe that avoids the herd
+// effect.
 func (c *Claim) await(ctx context.Context, queue string) error {
 	for {
-		rows, meta, err := claimsIn(ctx, c.s.c, queue)
+		rows, meta, err := readQueue(ctx, c.s.c, queue)
 		if err != nil {
 			return err
 		}
 		var first, before *catalog.KeyValue
-		there := false
+		present := false
 		for _, r := range rows {
 			if first == nil || r.CreatedAt < first.CreatedAt {
 				first = r
@@ -175,25 +179,25 @@ func (c *Claim) await(ctx context.Context, queue string) error {
 			if r.CreatedAt < c.token && (before == nil || r.CreatedAt > before.CreatedAt) {
 				before = r
 			}
-			there = there || r.Key == c.key
+			present = present || r.Key == c.key
 		}
 		switch {
-		case !there:
-			if err := c.s.renew(ctx); err != nil { // the session has ended, and the client may not know it yet
+		case !present:
+			if err := c.s.renew(ctx); err != nil { // the session may have expired without the client noticing
 				return err
 			}
-			return &catalog.Error{Code: catalog.ErrKeyNotExist, Message: fmt.Sprintf("key %q, which had the place in the queue, was deleted", c.key)}
+			return &catalog.Error{Code: catalog.ErrKeyNotExist, Message: fmt.Sprintf("queue entry %q was deleted", c.key)}
 		case before == nil:
 			return nil
 		}
-		if err := changed(ctx, c.s.c, before.Key, meta); err != nil {
+		if err := awaitChange(ctx, c.s.c, before.Key, meta); err != nil {
 			return fmt.Errorf("held by %s: %w", first.Value, err)
 		}
 	}
 }
 
-// claimsIn reads a queue, in no order. It skips the keys of longer names that begin with this one.
-func claimsIn(ctx context.Context, c *Client, queue string) (rows []*catalog.KeyValue, meta Meta, err error) {
+// readQueue returns the entries of a queue, unordered. It skips the keys of nested names.
+func readQueue(ctx context.Context, c *Client, queue string) (rows []*catalog.KeyValue, meta Meta, err error) {
 	all, meta, err := c.KeyValues(ctx, queue)
 	for _, r := range all {
 		if !strings.Contains(r.Key[len(queue):], "/") {
@@ -203,8 +207,9 @@ func claimsIn(ctx context.Context, c *Client, queue string) (rows []*catalog.Key
 	return rows, meta, err
 }
 
-// changed waits until a key with the prefix changes after the given state. It may return early.
-func changed(ctx context.Context, c *Client, prefix string, after Meta) error {
+// awaitChange waits until a key with the prefix changes after the given state. It may return
+// spuriously.
+func awaitChange(ctx context.Context, c *Client, prefix string, after Meta) error {
 	w, err := c.Watch(ctx, WatchOptions{
 		From: catalog.Some(after.Revision), Incarnation: after.Incarnation,
 		Filter: WatchFilter{Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}, KeyPrefix: prefix},

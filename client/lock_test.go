@@ -17,14 +17,14 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// on returns a client on its own host, which can be cut off.
+// on returns a client on its own host, which can be partitioned.
 func (c *cluster) on(host string) *client.Client {
 	c.t.Helper()
 	return c.client(client.WithDialer(c.net.Host(host).Dial))
 }
 
-// cutOff cuts a host from all nodes, or connects it again.
-func (c *cluster) cutOff(host string, cut bool) {
+// partitionHost disconnects a host from all nodes, or reconnects it.
+func (c *cluster) partitionHost(host string, cut bool) {
 	for _, id := range c.IDs() {
 		if cut {
 			c.net.CutBoth(host, id)
@@ -57,7 +57,7 @@ func lock(t *testing.T, s *client.Session, name string) client.Lock {
 type lockRound struct {
 	*cluster
 	mu      sync.Mutex
-	holding map[string]*client.Session // sessions that believe to hold the lock
+	holding map[string]*client.Session // sessions that believe they hold the lock
 	tokens  []catalog.Revision         // in the order in which the lock was granted
 	written int
 }
@@ -85,8 +85,8 @@ func (r *lockRound) gone(host string) {
 	delete(r.holding, host)
 }
 
-// contend takes the lock again and again until ctx ends, and writes while it believes to hold it.
-// Sometimes it is cut off meanwhile, and keeps writing.
+// contend repeatedly acquires the lock until ctx is done, and writes while it believes that it
+// holds the lock. It is sometimes partitioned, and keeps writing.
 func (r *lockRound) contend(ctx context.Context, host string, random *rand.Rand) {
 	cl := r.on(host)
 	for ctx.Err() == nil {
@@ -102,14 +102,14 @@ func (r *lockRound) contend(ctx context.Context, host string, random *rand.Rand)
 			r.got(host, s, l.Token())
 			cut := random.IntN(4) == 0
 			if cut {
-				r.cutOff(host, true)
+				r.partitionHost(host, true)
 			}
 			for range 1 + random.IntN(10) {
 				r.write(cl, l)
 				time.Sleep(time.Duration(random.IntN(500)) * time.Millisecond)
 			}
 			if cut {
-				r.cutOff(host, false)
+				r.partitionHost(host, false)
 				r.write(cl, l) // the lock may be lost by now
 			}
 			r.gone(host)
@@ -165,8 +165,8 @@ func (c *cluster) history(prefix string) iter.Seq[client.Batch] {
 	}
 }
 
-// If contenders are cut off and leaders are killed, the lock is never granted while another session
-// may still rely on it, tokens only grow, and the writes of a replaced holder are refused.
+// If contenders are partitioned and leaders are killed, the lock is never granted while another session
+// may still rely on it, tokens only grow, and the writes of a replaced holder are rejected.
 func TestLock_Contenders(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -198,15 +198,15 @@ func TestLock_Contenders(t *testing.T) {
 			}
 			last, events = token, events+1
 		}
-		t.Logf("the lock was got %d times, %d writes were accepted, %d of them answered", len(r.tokens), events, r.written)
+		t.Logf("the lock was acquired %d times, %d writes were accepted, %d of them acknowledged", len(r.tokens), events, r.written)
 		if len(r.tokens) < 13*kills || events < r.written || r.written < 33*kills {
-			t.Error("that is not what contenders do")
+			t.Error("the test produced too little contention")
 		}
 	})
 }
 
-// A session survives an outage of the cluster, however long. It ends when its holder is cut off for
-// the time to live: then everything that it owned is deleted in one event.
+// A session survives a cluster outage of any length. It expires if its holder is partitioned for
+// the TTL, and everything that it owned is then deleted in one event.
 func TestSession_Outage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -229,7 +229,7 @@ func TestSession_Outage(t *testing.T) {
 			t.Errorf("30 s after an outage: %v, safe until %s", s.Err(), s.SafeUntil())
 		}
 		next := openSession(t, c.client(), 3*time.Second)
-		c.cutOff("holder", true)
+		c.partitionHost("holder", true)
 		start := time.Now()
 		taken := lock(t, next, "a")
 		if took := time.Since(start); took < 2*time.Second || took > 5*time.Second || taken.Token() <= l.Token() {
@@ -237,38 +237,38 @@ func TestSession_Outage(t *testing.T) {
 		}
 		for b := range c.history("lock/") {
 			if b.Event.Changes[0].After == nil && len(b.Event.Changes) != 2 {
-				t.Errorf("an event with the end of %d of 2 keys", len(b.Event.Changes))
+				t.Errorf("one event deleted %d of 2 keys", len(b.Event.Changes))
 			}
 		}
 		if s.Err() != nil {
-			t.Errorf("a holder that is cut off cannot know that its session ended: %v", s.Err())
+			t.Errorf("a partitioned holder cannot know that its session expired: %v", s.Err())
 		}
-		c.cutOff("holder", false)
+		c.partitionHost("holder", false)
 		<-s.Done()
 		if !errors.Is(s.Err(), catalog.ErrSessionExpired) {
 			t.Errorf("the session ended with %v", s.Err())
 		}
 		if _, err := s.Lock(t.Context(), "a"); !errors.Is(err, catalog.ErrSessionExpired) {
-			t.Errorf("lock in a session that has ended: %v", err)
+			t.Errorf("Lock on an expired session: %v", err)
 		}
 	})
 }
 
-// A caller that stops waiting leaves no claim in the queue, even if it was cut off.
+// A caller that stops waiting leaves no claim in the queue, even if it was partitioned.
 func TestLock_GivesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		holder, waiter, next := openSession(t, c.client(), time.Hour), openSession(t, c.on("waiter"), time.Hour), openSession(t, c.client(), time.Hour)
 		held := lock(t, holder, "a")
 		for _, cut := range []bool{false, true} {
-			c.cutOff("waiter", cut)
+			c.partitionHost("waiter", cut)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			if _, err := waiter.Lock(ctx, "a"); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("lock of another: %v", err)
+				t.Errorf("Lock while another session holds it: %v", err)
 			}
 			cancel()
 		}
-		c.cutOff("waiter", false)
+		c.partitionHost("waiter", false)
 		if err := held.Unlock(t.Context()); err != nil {
 			t.Error(err)
 		}
@@ -277,16 +277,16 @@ func TestLock_GivesUp(t *testing.T) {
 		if took := time.Since(start); took > 10*time.Second {
 			t.Errorf("the lock was free after %s", took)
 		}
-		other := lock(t, holder, "a/b") // another name, though it begins with the first one
+		other := lock(t, holder, "a/b") // a different lock, although the first name is a prefix of it
 		if other.Token() <= second.Token() {
 			t.Errorf("token %d after %d", other.Token(), second.Token())
 		}
-		// The lock is broken by a delete: the holder's writes are refused.
+		// Deleting the key breaks the lock, so the holder's writes are rejected.
 		if _, err := c.client().Do(t.Context(), catalog.DeleteKV{Key: second.Guard().Key}); err != nil {
 			t.Error(err)
 		}
 		if _, err := c.client().Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{second.Guard()}}); !errors.Is(err, catalog.ErrVersionConflict) {
-			t.Errorf("a broken lock still guards: %v", err)
+			t.Errorf("the guard of a broken lock still passes: %v", err)
 		}
 	})
 }

@@ -19,11 +19,11 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// Defaults and limits of options.
+// Option defaults and limits.
 const (
 	// DefaultTimeout is the timeout of a call whose context has no deadline.
 	DefaultTimeout = 10 * time.Second
-	// DefaultName is the name a client registers with.
+	// DefaultName is the name under which a client registers, unless WithName is used.
 	DefaultName = "stave-client"
 
 	maxNameBytes = 256
@@ -31,13 +31,13 @@ const (
 	maxTimeout   = 24 * time.Hour
 )
 
-// Option changes how a Client works. New reports the problems of all options at once.
+// Option configures a Client. New reports all invalid options together.
 type Option func(*config) error
 
-// option returns an Option that calls set if good, and fails with problem otherwise.
-func option(good bool, problem string, set func(*config)) Option {
+// option returns an Option that calls set if valid is true, and otherwise fails with problem.
+func option(valid bool, problem string, set func(*config)) Option {
 	return func(c *config) error {
-		if !good {
+		if !valid {
 			return errors.New(problem)
 		}
 		set(c)
@@ -48,52 +48,56 @@ func option(good bool, problem string, set func(*config)) Option {
 type config struct {
 	onMismatch func(error)
 	timeout    time.Duration
-	// connect limits the wait for the first connection; 0: only the timeout of the call does.
+	// connect limits the wait for the first connection. If it is 0, only the call's timeout
+	// applies.
 	connect time.Duration
 	name    string
-	// recordTTL is the time to live of the client record; 0: the cluster's default.
+	// recordTTL is the TTL of the client's registration, or 0 for the cluster's default.
 	recordTTL time.Duration
 	dial      func(ctx context.Context, addr string) (net.Conn, error)
-	tls       *certs.Credentials // nil: connections do not use TLS
-	token     *token             // nil: the certificate names the caller
+	tls       *certs.Credentials // nil if TLS is off
+	token     *token             // nil if the certificate identifies the caller
 	resolve   func(ctx context.Context, host string) ([]string, error)
 	logger    *slog.Logger
 	registry  prometheus.Registerer
 	batching  bool
 	sessions  bool
 	follow    bool
-	// tracer is nil without tracing, and tracing is empty then.
+	// tracer and tracing are nil if tracing is off.
 	tracer  oteltrace.Tracer
 	tracing []grpc.DialOption
 }
 
-// WithTimeout sets the timeout of calls whose context has no deadline. It covers all attempts.
-// Default DefaultTimeout; 1 ms to 24 h.
+// WithTimeout sets the timeout for calls whose context has no deadline. It covers all attempts of a
+// call, and must be between 1 ms and 24 h. The default is DefaultTimeout.
 func WithTimeout(d time.Duration) Option {
 	problem := fmt.Sprintf("timeout is %s, want %s to %s", d, minTimeout, maxTimeout)
 	return option(d >= minTimeout && d <= maxTimeout, problem, func(c *config) { c.timeout = d })
 }
 
-// WithConnectTimeout limits how long calls wait for the client's first connection to any node. They
-// end with ErrNoNode after that time, so that a wrong address is reported early. Once the client
-// was connected, only the timeout of a call counts. Default: no limit; 1 ms to 24 h.
+// WithConnectTimeout limits how long calls wait for the client's first connection to any node, so
+// that a wrong address is reported early. After that time they fail with ErrNoNode. Once the client
+// has connected, only the call's own timeout applies. d must be between 1 ms and 24 h. By default
+// there is no separate limit.
 func WithConnectTimeout(d time.Duration) Option {
 	problem := fmt.Sprintf("connect timeout is %s, want %s to %s", d, minTimeout, maxTimeout)
 	return option(d >= minTimeout && d <= maxTimeout, problem, func(c *config) { c.connect = d })
 }
 
-// WithRecordTTL sets how long the cluster keeps the record of a silent client: 1 s to 1 h, which is
-// the default. Set less for programs that make a few writes and end without Close: the cluster
-// keeps catalog.MaxClients records, and then removes those of the clients that were silent longest.
-// A client whose record is gone registers again by itself; only a write that was in flight all that
-// time ends with ErrOutcomeUnknown.
+// WithRecordTTL sets how long the cluster keeps the registration of an idle client. It must be
+// between 1 s and the default of 1 h.
+//
+// Use a shorter TTL for processes that make a few writes and exit without calling Close, because
+// the cluster keeps at most catalog.MaxClients registrations and then evicts the longest-idle ones.
+// A client whose registration has expired registers again automatically. Only a write that was in
+// flight for that whole time fails, with catalog.ErrOutcomeUnknown.
 func WithRecordTTL(d time.Duration) Option {
 	const low, high = time.Duration(catalog.MinClientTTL) * time.Millisecond, time.Duration(catalog.ClientTTL) * time.Millisecond
-	return option(d >= low && d <= high, fmt.Sprintf("record ttl is %s, want %s to %s", d, low, high), func(c *config) { c.recordTTL = d })
+	return option(d >= low && d <= high, fmt.Sprintf("record TTL is %s, want %s to %s", d, low, high), func(c *config) { c.recordTTL = d })
 }
 
-// WithName sets the client's name in the cluster's list of clients. Default DefaultName; 1 to 256
-// bytes.
+// WithName sets the name that appears in the cluster's list of clients. It must be 1 to 256 bytes
+// of UTF-8. The default is DefaultName.
 func WithName(name string) Option {
 	return func(c *config) error {
 		if name == "" || len(name) > maxNameBytes {
@@ -107,17 +111,17 @@ func WithName(name string) Option {
 	}
 }
 
-// WithDialer sets the function that connects to "host:port". Default: TCP.
+// WithDialer sets the function that connects to a "host:port" address. The default dials TCP.
 func WithDialer(dial func(ctx context.Context, addr string) (net.Conn, error)) Option {
 	return option(dial != nil, "dialer is nil, want a function", func(c *config) { c.dial = dial })
 }
 
-// WithCertsDir makes the client connect by TLS, with the certificate in a directory. "stave cert
-// client" makes such a directory; ca.crt, tls.crt and tls.key of another origin work, too. The
-// files are read again for each connection. Default: connections do not use TLS.
+// WithCertsDir enables TLS using the files ca.crt, tls.crt and tls.key in dir. The directory can be
+// created by "stave cert client" or by any other tool. The files are reloaded for each new
+// connection. By default, the client does not use TLS.
 func WithCertsDir(dir string) Option { return WithCertFiles(certs.InDir(dir)) }
 
-// WithCertFiles is WithCertsDir for files with other names.
+// WithCertFiles is like WithCertsDir, but takes the path of each file.
 func WithCertFiles(f certs.Files) Option {
 	return func(c *config) (err error) {
 		c.tls, err = certs.Open(f)
@@ -125,10 +129,12 @@ func WithCertFiles(f certs.Files) Option {
 	}
 }
 
-// WithToken makes the client call as the principal of a token, which "stave access token" prints,
-// whatever its certificate says. A token is only sent over TLS: the client also needs
-// WithCertFiles, for which the file of the authority is enough, or WithCertsDir. Calls fail with
-// catalog.ErrAuthenticate once the token has expired or was revoked. Default: none.
+// WithToken authenticates the client with a token created by "stave access token". The token's
+// principal takes precedence over the client certificate. Calls fail with catalog.ErrAuthenticate
+// once the token expires or is revoked.
+//
+// Tokens are only sent over TLS, so the client also needs WithCertsDir or WithCertFiles. With
+// WithCertFiles, only the CA file is required.
 func WithToken(text string) Option {
 	return func(c *config) error {
 		c.token = &token{}
@@ -136,9 +142,9 @@ func WithToken(text string) Option {
 	}
 }
 
-// WithTokenFile is WithToken for the token in a file. The client reads the file again: within a
-// second after the token was replaced, it opens connections with the new one. Replace a token
-// before it expires.
+// WithTokenFile is like WithToken, but reads the token from a file. The client polls the file, and
+// reconnects with the new token within a second after it changes. Replace the token before it
+// expires.
 func WithTokenFile(path string) Option {
 	return func(c *config) error {
 		c.token = &token{file: path}
@@ -149,27 +155,28 @@ func WithTokenFile(path string) Option {
 	}
 }
 
-// WithResolver sets the function that resolves the host of a "dns:///host:port" endpoint to
-// addresses without port. Default: the system's resolver.
+// WithResolver sets the function that resolves the host in a "dns:///host:port" endpoint. It must
+// return addresses without ports. The default is the system resolver.
 func WithResolver(resolve func(ctx context.Context, host string) ([]string, error)) Option {
 	return option(resolve != nil, "resolver is nil, want a function", func(c *config) { c.resolve = resolve })
 }
 
-// WithLogger sets the logger for changes of connections, sessions and leaders. Default: nothing is
+// WithLogger sets the logger for connection, session and leader changes. By default, nothing is
 // logged.
 func WithLogger(l *slog.Logger) Option {
 	return option(l != nil, "logger is nil, want a logger", func(c *config) { c.logger = l })
 }
 
-// WithRegisterer registers the client's metrics. Several clients may share one
-// registerer; they share the metrics, too. Default: none.
+// WithRegisterer registers the client's Prometheus metrics with r. Clients that share a registerer
+// also share the metrics. By default, the metrics are not registered.
 func WithRegisterer(r prometheus.Registerer) Option {
 	return option(r != nil, "registerer is nil, want a registerer", func(c *config) { c.registry = r })
 }
 
-// WithTracerProvider makes a span for each call of a stub and for each of its attempts. The trace
-// context is sent in the W3C format, so that a server with a tracer continues the trace. Sampled
-// calls are not batched. Default: no tracing, which costs nothing.
+// WithTracerProvider enables OpenTelemetry tracing, with a span for each gRPC call and for each of
+// its attempts. The trace context is propagated in the W3C format, so a server that has tracing
+// enabled continues the trace. Sampled calls are not batched. By default, tracing is off and adds
+// no overhead.
 func WithTracerProvider(tp oteltrace.TracerProvider) Option {
 	return option(tp != nil, "tracer provider is nil, want a tracer provider", func(c *config) {
 		c.tracer = tp.Tracer("github.com/stavedb/stave/client")
@@ -178,32 +185,36 @@ func WithTracerProvider(tp oteltrace.TracerProvider) Option {
 	})
 }
 
-// WithBatching sets whether commands of Do, and linearizable reads of one object, are batched:
-// those that are issued while others are in flight are sent together, on one stream for each kind.
-// Default true.
+// WithBatching enables or disables batching of commands passed to Do and of linearizable
+// single-object reads. With batching, requests that are issued while others are in flight are sent
+// together, on one stream for commands and one for reads. It is enabled by default.
 func WithBatching(on bool) Option {
 	return option(true, "", func(c *config) { c.batching = on })
 }
 
-// WithoutRegistration makes every write a single attempt without deduplication: it is never sent
-// again, and if no answer arrives it ends with catalog.ErrOutcomeUnknown.
+// WithoutRegistration disables client registration, and with it the deduplication of writes. A
+// write that may have been executed is then never retried: if no response arrives, it fails with
+// catalog.ErrOutcomeUnknown.
 func WithoutRegistration() Option {
 	return option(true, "", func(c *config) { c.sessions = false })
 }
 
-// WithFollowRestore makes the client continue with another cluster that answers at the addresses of
-// its own, as after a restore that follows the loss of a majority. Without this option the client
-// ends, since the other cluster may be a wrong one. For the client, the change has the effects of a
-// restore within a cluster: writes in flight end with catalog.ErrOutcomeUnknown, watches without
-// WatchOptions.Snapshot with an *api.RestoredError, and tablet servers have to register again.
-// The new cluster rejects the sessions, guards and leases of the old one.
+// WithFollowRestore lets the client switch to a different cluster that takes over its endpoints, as
+// happens after a recovery from quorum loss. By default the client closes instead, because the new
+// cluster may be the wrong one.
+//
+// A switch has the same effects as a restore within a cluster. In-flight writes fail with
+// catalog.ErrOutcomeUnknown, watches without WatchOptions.Snapshot fail with an *api.RestoredError,
+// and tablet servers must register again. The new cluster rejects the sessions, guards and leases
+// of the old one.
 func WithFollowRestore() Option {
 	return option(true, "", func(c *config) { c.follow = true })
 }
 
-// WithClusterMismatchHandler sets a function that is called when the client starts to ignore an
-// endpoint of another cluster. The error names the endpoint and both cluster IDs, and is also logged
-// as a warning. f may be called concurrently, and must not block or close the client.
+// WithClusterMismatchHandler sets a function to call when the client starts ignoring an endpoint
+// because it belongs to another cluster. The error includes the endpoint and both cluster IDs, and
+// is also logged as a warning. f may be called concurrently, and must not block or close the
+// client.
 func WithClusterMismatchHandler(f func(error)) Option {
 	return option(f != nil, "cluster mismatch handler is nil", func(c *config) { c.onMismatch = f })
 }
@@ -227,7 +238,7 @@ func newConfig(opts []Option) (config, error) {
 		}
 	}
 	if c.token != nil && c.tls == nil {
-		errs = append(errs, errors.New("token is set, and certificates are not: it is only sent over TLS"))
+		errs = append(errs, errors.New("a token requires TLS, but no certificates are configured"))
 	}
 	return c, errors.Join(errs...)
 }

@@ -8,24 +8,26 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// maxOutcomes is how many outcomes are kept of writes that ended with an unknown outcome.
+// maxOutcomes is the number of ambiguous writes whose outcomes are retained.
 const maxOutcomes = catalog.ClientWindow
 
-// OutcomeState says what is known of a write.
+// OutcomeState describes what is known about a write that failed with catalog.ErrOutcomeUnknown.
 type OutcomeState uint8
 
-// States of an outcome.
+// Outcome states.
 const (
-	// OutcomeNone: the write never had an unknown outcome, or its outcome is no longer kept.
+	// OutcomeNone means that the write never had an unknown outcome, or that its outcome is no
+	// longer retained.
 	OutcomeNone OutcomeState = iota
-	// OutcomePending: the client is still asking the cluster.
+	// OutcomePending means that the client is still resolving the outcome.
 	OutcomePending
-	// OutcomeKnown: the write was executed, and the result is known.
+	// OutcomeKnown means that the write was executed and its result is available.
 	OutcomeKnown
-	// OutcomeNever: the write was not executed, and never will be.
+	// OutcomeNever means that the write was not executed and never will be.
 	OutcomeNever
-	// OutcomeLost: the client's record is gone, or the client closed. It will never be known
-	// whether the write was executed. If the record is gone, it cannot be executed any more.
+	// OutcomeLost means that the outcome can no longer be determined, because the client's
+	// registration expired or the client was closed. If the registration expired, the write can no
+	// longer take effect.
 	OutcomeLost
 )
 
@@ -38,11 +40,12 @@ func (s OutcomeState) String() string {
 	return fmt.Sprintf("state %d", uint8(s))
 }
 
-// Outcome returns the outcome of a write that ended with catalog.ErrOutcomeUnknown; Client and
-// Sequence of its CallError identify it. Outcome waits until the write is decided, which needs a
-// leader, or until ctx ends. Before that, an attempt of the write may still arrive, after later
-// writes. The result of an executed write may be a refusal, which is in Result.Code. The last 4,096
-// outcomes are kept.
+// Outcome resolves a write that failed with catalog.ErrOutcomeUnknown. ID and seq are the Client
+// and Sequence fields of its CallError. The client retains the last 4,096 outcomes.
+//
+// Outcome blocks until the outcome is known, which requires a leader, or until ctx is done. Until
+// the outcome is known, the write may still take effect, even after later writes. An executed write
+// may have been rejected, so check Result.Code.
 func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (catalog.Result, OutcomeState) {
 	o := c.results.get(writeID{id, seq})
 	if o == nil {
@@ -58,7 +61,7 @@ func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (
 	return o.result, o.state
 }
 
-// outcome is one write whose outcome was unknown. state and result are set when decided is closed.
+// outcome tracks one ambiguous write. state and result are valid once decided is closed.
 type outcome struct {
 	decided chan struct{}
 	state   OutcomeState
@@ -79,7 +82,7 @@ func (o *outcome) pending() bool {
 	}
 }
 
-// outcomes keeps the writes whose outcome was unknown.
+// outcomes tracks the writes that failed with an unknown outcome.
 type outcomes struct {
 	mu    sync.Mutex
 	byID  map[writeID]*outcome
@@ -91,7 +94,7 @@ type writeID struct {
 	seq    uint64
 }
 
-// open adds a write that is being cancelled in the background.
+// open adds a write that is being canceled in the background.
 func (s *outcomes) open(t ticket) *outcome {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,7 +120,7 @@ func (s *outcomes) get(id writeID) *outcome {
 	return s.byID[id]
 }
 
-// undecided returns the writes that the client is still asking about.
+// undecided returns the writes whose outcome is still pending.
 func (s *outcomes) undecided() (list []*outcome) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ended is a context that has ended.
+// ended is a canceled context.
 var ended = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -51,9 +51,9 @@ func TestOutcome_Never(t *testing.T) {
 	})
 }
 
-// A permission that was revoked between two attempts of a write says nothing about the first
-// attempt.
-func TestWrite_RightLost(t *testing.T) {
+// An authorization error on a retry reveals nothing about the first attempt, so the outcome is
+// unknown.
+func TestWrite_PermissionRevokedBetweenAttempts(t *testing.T) {
 	for _, d := range doers {
 		t.Run(d.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -65,7 +65,7 @@ func TestWrite_RightLost(t *testing.T) {
 				lost := false
 				f.hook(func(*fakeNode, any) error {
 					if lost {
-						return &catalog.Error{Code: catalog.ErrAuthorization, Message: "no right"}
+						return &catalog.Error{Code: catalog.ErrAuthorization, Message: "permission denied"}
 					}
 					return nil
 				}, func(*fakeNode, any) bool { lost = true; return true })
@@ -77,7 +77,7 @@ func TestWrite_RightLost(t *testing.T) {
 	}
 }
 
-// A write that times out is cancelled in the background. Its outcome can be read later, and only
+// A write that times out is canceled in the background. Its outcome can be read later, and only
 // then the watermark passes its sequence.
 func TestOutcome_AfterTimeout(t *testing.T) {
 	for _, d := range doers {

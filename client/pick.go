@@ -22,8 +22,8 @@ const (
 	maxBackoff = 2 * time.Second
 )
 
-// acquire returns a link to a node that is not in avoid, and connects as needed. It returns an
-// avoided node if there is no other. If leader is set, it prefers the leader.
+// acquire returns a link to a node that is not in avoid, connecting if necessary. It falls back to
+// an avoided node if there is no other. If leader is set, it prefers the leader.
 func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[string]bool) (*link, error) {
 	start := time.Now()
 	for {
@@ -34,13 +34,13 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 		}
 		waited := time.Since(start)
 		l, wait := p.choose(waited, leader, readOnly, avoid)
-		changed, hasty := p.mu.changed, p.cfg.connect > 0 && p.mu.cluster == ""
-		hasty = hasty && !slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.candidate != nil && q.candidate.err == nil })
+		changed, failFast := p.mu.changed, p.cfg.connect > 0 && p.mu.cluster == ""
+		failFast = failFast && !slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.candidate != nil && q.candidate.err == nil })
 		p.mu.Unlock()
 		if l != nil {
 			return l, nil
 		}
-		if hasty && waited >= p.cfg.connect {
+		if failFast && waited >= p.cfg.connect {
 			return nil, p.noNode()
 		}
 		select {
@@ -52,11 +52,12 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 	}
 }
 
-// ErrNoNode is in the error of a call that was not sent because the client is connected to no node.
+// ErrNoNode is wrapped by the error of a call that was not sent because the client is not connected
+// to any node.
 var ErrNoNode = errors.New("no node is connected")
 
-// noNodeError is ErrNoNode with the known reasons.
-type noNodeError struct{ known problems }
+// noNodeError is ErrNoNode with the connection errors, if any.
+type noNodeError struct{ known errorList }
 
 func (e *noNodeError) Error() string {
 	if e.known == nil {
@@ -67,7 +68,7 @@ func (e *noNodeError) Error() string {
 
 func (e *noNodeError) Is(target error) bool { return target == ErrNoNode }
 
-// Unwrap returns catalog.ErrAuthenticate if a node refused the client's token.
+// Unwrap returns catalog.ErrAuthenticate if a node rejected the client's token.
 func (e *noNodeError) Unwrap() error {
 	if errors.Is(e.known, catalog.ErrAuthenticate) {
 		return catalog.ErrAuthenticate
@@ -75,7 +76,7 @@ func (e *noNodeError) Unwrap() error {
 	return nil
 }
 
-// unreachable returns why no node can be called now, nil if one can.
+// unreachable returns the reason why no node is usable, or nil if one is.
 func (p *pool) unreachable() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -91,9 +92,9 @@ func (p *pool) noNode() error {
 	return p.noNodeLocked()
 }
 
-// noNodeLocked returns the problem of each address. Must hold mu.
+// noNodeLocked returns an error that describes the state of each address. Must hold mu.
 func (p *pool) noNodeLocked() error {
-	var errs problems
+	var errs errorList
 	for _, q := range p.mu.peers {
 		switch {
 		case q.link != nil:
@@ -102,13 +103,13 @@ func (p *pool) noNodeLocked() error {
 		case q.candidate != nil:
 			errs = append(errs, fmt.Errorf("%s is in cluster %s; waiting for the cluster IDs of the other endpoints", q.addr, q.candidate.cluster))
 		case q.connecting:
-			errs = append(errs, fmt.Errorf("dial %s: no answer yet", q.addr))
+			errs = append(errs, fmt.Errorf("dial %s: no response yet", q.addr))
 		}
 	}
 	return &noNodeError{errs}
 }
 
-// ready returns a link that takes calls and is wanted. It prefers the link that was used last. Must
+// ready returns a usable link that satisfies wanted, preferring the most recently used one. Must
 // hold mu.
 func (p *pool) ready(wanted func(*link) bool) *link {
 	if l := p.mu.current; l != nil && l.ready() && wanted(l) {
@@ -122,8 +123,8 @@ func (p *pool) ready(wanted func(*link) bool) *link {
 	return nil
 }
 
-// choose returns a link, or starts connecting and returns how long to wait before the next call of
-// choose. Must hold mu.
+// choose either returns a link, or starts connecting and returns how long to wait before trying
+// again. Must hold mu.
 func (p *pool) choose(waited time.Duration, leader, readOnly bool, avoid map[string]bool) (*link, time.Duration) {
 	now := time.Now()
 	if p.mu.cluster == "" {
@@ -162,7 +163,7 @@ func (p *pool) choose(waited time.Duration, leader, readOnly bool, avoid map[str
 	case len(untried) > 0 && waited >= stagger*time.Duration(connecting):
 		p.connect(untried[rand.IntN(len(untried))])
 		return nil, stagger
-	case waited < stagger*time.Duration(connecting): // no longer: attempts at silent hosts can overlap indefinitely
+	case waited < stagger*time.Duration(connecting): // wait no longer, because attempts to unresponsive hosts can overlap indefinitely
 		return nil, stagger
 	}
 	if l := p.ready(func(*link) bool { return true }); l != nil { // a node that failed before is better than none
@@ -174,8 +175,8 @@ func (p *pool) choose(waited time.Duration, leader, readOnly bool, avoid map[str
 	return nil, next
 }
 
-// leaderLink returns the link to the leader, or starts connecting to it and returns how long calls
-// should wait for it. A leader that cannot be reached delays only the first calls, not all.
+// leaderLink returns the link to the leader, or starts connecting and returns how long calls should
+// wait for it. An unreachable leader only delays calls during leaderGrace.
 func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait time.Duration) {
 	h := p.mu.leader
 	if h == (hint{}) {
@@ -198,7 +199,7 @@ func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait t
 	return nil, 0
 }
 
-// untried reports whether there may be a node whose id is not in done.
+// untried reports whether there may be a node whose ID is not in done.
 func (p *pool) untried(done map[string]bool) bool {
 	now := time.Now()
 	p.mu.Lock()
@@ -216,9 +217,10 @@ func (p *pool) untried(done map[string]bool) bool {
 	return false
 }
 
-// backoff returns a random pause that doubles with each failure in a row, up to most.
-func backoff(failures int, most time.Duration) time.Duration {
+// backoff returns an exponential backoff with jitter for the given number of consecutive failures,
+// capped at limit.
+func backoff(failures int, limit time.Duration) time.Duration {
 	d := minBackoff << min(failures-1, 10)
-	d = min(max(d, minBackoff), most)
+	d = min(max(d, minBackoff), limit)
 	return d/2 + rand.N(d/2+1)
 }

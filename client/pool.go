@@ -19,7 +19,7 @@ import (
 // peer is one address and its connection.
 type peer struct {
 	addr       string
-	link       *link // to the node at the address; two addresses may share it
+	link       *link // may be shared by two addresses of the same node
 	connecting bool
 	since      time.Time // when connecting began
 	failures   int
@@ -34,7 +34,7 @@ type peer struct {
 	blocksWrites bool
 }
 
-// pool knows the addresses and connections of one cluster.
+// pool manages the addresses and connections of one cluster.
 type pool struct {
 	cfg       *config
 	endpoints []endpoint
@@ -42,7 +42,7 @@ type pool struct {
 	stop      context.CancelCauseFunc
 	wg        sync.WaitGroup
 	// commands and reads count the batched calls.
-	commands, reads laneLoad
+	commands, reads batchLoad
 	// onNewCluster is called before the client follows another cluster. Must not hold mu.
 	onNewCluster func()
 
@@ -52,9 +52,8 @@ type pool struct {
 		cluster string // empty during discovery
 		// provisional is set while the cluster is known only as a one-node cluster.
 		provisional bool
-		// resolved are the addresses of dns endpoints, each with the name that it was found by,
-		// which is in its certificate. members are the addresses in the member list of state
-		// membersAt.
+		// resolved maps the addresses of DNS endpoints to their host names, which are used to
+		// verify certificates. members contains the addresses from the member list as of membersAt.
 		resolved     map[string]string
 		members      []string
 		membersAt    position
@@ -68,7 +67,7 @@ type pool struct {
 
 func (q *peer) connected() bool { return q.link != nil && q.link.ready() }
 
-// position identifies a state. Later states compare higher.
+// position identifies a catalog state. Later states compare greater.
 type position struct {
 	inc catalog.Incarnation
 	rev catalog.Revision
@@ -113,7 +112,7 @@ func (p *pool) close() {
 	p.wg.Wait()
 }
 
-// end ends all calls with cause, and closes all connections. Only the first cause counts.
+// end fails all calls with cause and closes all connections. Only the first cause is kept.
 func (p *pool) end(cause error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -127,7 +126,8 @@ func (p *pool) signal() {
 	p.mu.changed = make(chan struct{})
 }
 
-// rebuild makes the list of peers from all sources. Known peers keep their state. Must hold mu.
+// rebuild recomputes the list of peers from all address sources. Existing peers keep their state.
+// Must hold mu.
 func (p *pool) rebuild() {
 	var addrs []string
 	for _, e := range p.endpoints {
@@ -151,7 +151,7 @@ func (p *pool) rebuild() {
 			peers = append(peers, &peer{addr: a})
 		}
 	}
-	for _, q := range p.mu.peers { // a connection is kept when no source lists its address any more
+	for _, q := range p.mu.peers { // keep connections whose address is no longer listed
 		if (q.link != nil || q.connecting) && !slices.Contains(peers, q) {
 			peers = append(peers, q)
 		}
@@ -177,8 +177,8 @@ func (p *pool) connect(q *peer) {
 	})
 }
 
-// connected adds a new link to the pool, or records why there is none. It reports whether the link
-// is used.
+// connected adds a new link to the pool, or records the connection error. It reports whether the
+// link was kept.
 func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) bool {
 	var mismatch error
 	defer func() { // after mu is released
@@ -217,7 +217,7 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 		q.err = err
 		q.notBefore = time.Now().Add(backoff(q.failures, maxBackoff))
 		if q.failures == 1 {
-			p.cfg.logger.Info("no connection", slog.String("addr", q.addr), slog.Any("error", err))
+			p.cfg.logger.Info("failed to connect", slog.String("addr", q.addr), slog.Any("error", err))
 		}
 		p.rebuild()
 		return false
@@ -225,7 +225,7 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 	q.failures, q.err = 0, nil
 	q.link = cmp.Or(p.ready(func(o *link) bool { return o.id == l.id }), l) // two addresses of one node share a link
 	if q.link == l {
-		p.addLanes(l)
+		p.addBatchers(l)
 		p.cfg.logger.Debug("connected", slog.String("addr", q.addr), slog.String("node", l.id.node))
 		p.goLocked(func() { p.monitor(l) })
 	}
@@ -233,12 +233,12 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 	return q.link == l
 }
 
-// replacedGrace is how long calls may continue with a token that was replaced. After that, watches
-// are resumed and writes repeated, as when a connection breaks.
+// replacedGrace is how long in-flight calls may keep using a replaced token. The connection is then
+// closed, so that watches resume and writes are retried on a new one.
 const replacedGrace = DefaultTimeout
 
-// monitor watches a link until it ends. It removes the link from the pool once the node shuts down
-// or the client has a new token, and closes it if the node is silent.
+// monitor supervises a link until it closes. It removes the link from the pool when the node shuts
+// down or the token changes, and closes it if the node stops responding.
 func (p *pool) monitor(l *link) {
 	defer l.close()
 	t := time.NewTicker(probeEvery)
@@ -269,7 +269,7 @@ func (p *pool) monitor(l *link) {
 		st, err := p.probe(l)
 		t.Reset(probeEvery - l.raw.silence()%probeEvery)
 		if err != nil {
-			p.cfg.logger.Warn("connection is silent", slog.String("addr", l.addr), slog.String("node", l.id.node), slog.Any("cause", err))
+			p.cfg.logger.Warn("node is not responding", slog.String("addr", l.addr), slog.String("node", l.id.node), slog.Any("cause", err))
 			p.forget(l, err)
 			return
 		}
@@ -281,7 +281,7 @@ func (p *pool) monitor(l *link) {
 	}
 }
 
-// forget removes a link from the pool. A silent node is not tried again at once.
+// forget removes a link from the pool. If cause is set, reconnecting is delayed by a backoff.
 func (p *pool) forget(l *link, cause error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -299,7 +299,7 @@ func (p *pool) forget(l *link, cause error) {
 		p.mu.current = nil
 	}
 	if p.mu.leader.node == l.id.node {
-		p.mu.leader = hint{} // it will be named again if it is still the leader
+		p.mu.leader = hint{} // other nodes will report it again if it is still the leader
 	}
 	p.rebuild()
 	p.signal()

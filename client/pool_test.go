@@ -30,8 +30,8 @@ func withKey(f *fake) *fake {
 	return f
 }
 
-// The client follows the leader that answers name, even if its address is not an endpoint, and
-// knows the members in addition to the endpoints.
+// The client follows leader hints, even to an address that is not an endpoint, and discovers the
+// other members.
 func TestPool_FollowsLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
@@ -62,15 +62,15 @@ func TestPool_FollowsLeader(t *testing.T) {
 	})
 }
 
-// A node that stops reading and writing without closing is detected in under five seconds, and
-// another node answers the call in flight.
+// A node that hangs without closing its connection is detected within five seconds, and another
+// node serves the in-flight call.
 func TestPool_BlackHole(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
 		c := f.client()
 		mustRead(t, c)
 		time.Sleep(time.Hour)         // the connection is idle when the node hangs
-		f.net.CutBoth("client", "n1") // the leader, which answers reads
+		f.net.CutBoth("client", "n1") // the leader, which serves reads
 		start := time.Now()
 		mustRead(t, c)
 		if d := time.Since(start); d >= 5*time.Second || d == 0 {
@@ -134,7 +134,7 @@ func TestPool_SwappedAddresses(t *testing.T) {
 		})
 		f.hook(func(n *fakeNode, _ any) error {
 			if n.cluster != "c1" {
-				t.Error("a node of another cluster was asked")
+				t.Error("a request reached a node of another cluster")
 			}
 			return nil
 		}, nil)
@@ -176,8 +176,8 @@ func (f *fake) replace(nodes ...int) {
 	}
 }
 
-// A client whose cluster was replaced by another one ends with RESTORED, whatever call it makes,
-// and does not wait for its own cluster.
+// If the cluster is replaced, every call fails with RESTORED instead of waiting for the old
+// cluster.
 func TestPool_ClusterReplaced(t *testing.T) {
 	for _, batching := range []bool{true, false} {
 		inBubble(t, func(t *testing.T) {
@@ -203,7 +203,7 @@ func TestPool_ClusterReplaced(t *testing.T) {
 				start := time.Now()
 				var restored *api.RestoredError
 				if err := call(); !errors.As(err, &restored) || restored.Incarnation.Number != 9 {
-					t.Errorf("%s: %v, want RESTORED with the new history", what, err)
+					t.Errorf("%s: %v, want RESTORED with the new incarnation", what, err)
 				}
 				if d := time.Since(start); d > 5*time.Second {
 					t.Errorf("%s took %s", what, d)
@@ -213,7 +213,7 @@ func TestPool_ClusterReplaced(t *testing.T) {
 	}
 }
 
-// A client that knows its cluster only by a DNS name also ends when the cluster was replaced.
+// A client that only has a DNS endpoint also closes if the cluster is replaced.
 func TestPool_ClusterReplacedBehindName(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
@@ -231,7 +231,7 @@ func TestPool_ClusterReplacedBehindName(t *testing.T) {
 	})
 }
 
-// An answer without a header is accepted, and an answer of another kind is refused.
+// A response without a header is accepted, and a response of the wrong type is rejected.
 func TestFill_BrokenPeer(t *testing.T) {
 	row := &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Get{Get: &pb.GetResponse{KeyValue: &pb.KeyValue{Key: "k"}}}}
 	var out pb.GetResponse
@@ -239,7 +239,7 @@ func TestFill_BrokenPeer(t *testing.T) {
 		t.Errorf("%v, %v", &out, err)
 	}
 	for _, o := range []*pb.ReadOutcome{row, {}} {
-		if err := fill(&pb.TableResponse{}, nil, o); !errors.Is(err, errWrongAnswer) {
+		if err := fill(&pb.TableResponse{}, nil, o); !errors.Is(err, errWrongResponse) {
 			t.Errorf("%v: %v", o, err)
 		}
 	}
@@ -293,8 +293,8 @@ func TestPool_FollowRestore(t *testing.T) {
 	})
 }
 
-// An address that leads to another cluster is not used, and does not end a client whose own cluster
-// is down for a while.
+// The client ignores an address that belongs to another cluster, and stays open while its own
+// cluster is temporarily down.
 func TestPool_OtherCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
@@ -317,7 +317,8 @@ func TestPool_OtherCluster(t *testing.T) {
 	})
 }
 
-// If every address changes at once, the client reconnects within ten seconds through the DNS name.
+// If all addresses change simultaneously, the client reconnects through the DNS name within ten
+// seconds.
 func TestPool_AllAddressesChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
@@ -377,9 +378,9 @@ func TestPool_OneNodeByTwoNames(t *testing.T) {
 	})
 }
 
-// The final error has the last answer of each node, for reads, batched or not, and for a write
-// whose client could not be registered.
-func TestCallError_TellsEachNode(t *testing.T) {
+// The final error includes the last error from each node. This applies to batched and unbatched
+// reads, and to a write whose client failed to register.
+func TestCallError_ReportsEachNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2)
 		f.hook(func(n *fakeNode, _ any) error {
@@ -393,7 +394,7 @@ func TestCallError_TellsEachNode(t *testing.T) {
 			err := call()
 			for _, n := range f.nodes {
 				if err == nil || !strings.Contains(err.Error(), "the disk of "+n.id+" hangs") {
-					t.Errorf("%s: %v, want what %s said", name, err, n.id)
+					t.Errorf("%s: %v, want the error from %s", name, err, n.id)
 				}
 			}
 		}
@@ -407,7 +408,7 @@ func TestCallError_TellsEachNode(t *testing.T) {
 }
 
 // The final error lists the attempts and their addresses.
-func TestCallError_TellsAttempts(t *testing.T) {
+func TestCallError_ReportsAttempts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2)
 		reg := prometheus.NewRegistry()
@@ -432,7 +433,7 @@ func TestCallError_TellsAttempts(t *testing.T) {
 			}
 		}
 		if n := counted["stave_client_attempts_total"]; int(n) != call.Attempts || counted["stave_client_retries_total"] == 0 {
-			t.Errorf("counted %v, %d told", counted, call.Attempts)
+			t.Errorf("the metric counted %v attempts, the error reports %d", counted, call.Attempts)
 		}
 		for _, n := range f.nodes {
 			n.stop()
@@ -467,8 +468,8 @@ func TestPool_HTTPAddress(t *testing.T) {
 	<-done
 }
 
-// If the leader returns a reason and the other nodes only name the leader, the call ends with the
-// leader's reason.
+// If the leader returns an error and the other nodes only redirect to it, the call fails with the
+// leader's error.
 func TestCallError_LeadersReason(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 2))
@@ -491,8 +492,8 @@ func TestCallError_LeadersReason(t *testing.T) {
 	})
 }
 
-// Attempts to connect to hosts that do not answer do not keep a call from the nodes that refused it
-// during an election.
+// Connection attempts to unresponsive hosts do not prevent a call from retrying the nodes that
+// rejected it during an election.
 func TestPool_TwoSilentHosts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 5))
@@ -509,12 +510,12 @@ func TestPool_TwoSilentHosts(t *testing.T) {
 		}, nil)
 		mustRead(t, c)
 		if d := time.Since(elected); d > time.Second {
-			t.Errorf("answered %s after the election", d)
+			t.Errorf("completed %s after the election", d)
 		}
 	})
 }
 
-// A hanging node is also detected if every call ends between two checks of the connection.
+// A hung node is also detected if every call times out between two connection checks.
 func TestPool_BlackHole_ShortCalls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))

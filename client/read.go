@@ -14,35 +14,38 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// Meta identifies the state that an answer was read from. All rows of one answer are from the same
-// state.
+// Meta identifies the catalog state that a response was read from. All rows in a response come from
+// the same state.
 type Meta struct {
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
-	// Age is the time since the node last heard from the leader, for stale reads; -1 otherwise.
+	// Age is set for stale reads to the time since the node's last contact with the leader. It is
+	// -1 for other reads.
 	Age time.Duration
 }
 
-// ReadOption chooses the state of a read. Default: linearizable.
+// ReadOption sets the consistency of a read. Reads are linearizable by default.
 type ReadOption func(*api.Consistency)
 
-// AtLeast reads a state at or above a revision, on any node, and waits for it.
+// AtLeast allows any node to serve the read once it has applied revision rev. The node waits for
+// the revision if necessary.
 func AtLeast(rev catalog.Revision) ReadOption {
 	return func(c *api.Consistency) { c.Level, c.Revision = api.AtLeast, rev }
 }
 
-// Stale reads the state of any node; Meta.Age says how old it is.
+// Stale allows any node to serve the read from its local state. Meta.Age reports the staleness.
 func Stale() ReadOption {
 	return func(c *api.Consistency) { c.Level, c.Revision = api.Stale, 0 }
 }
 
-// MaxAge makes a stale read continue on another node if the node last heard from the leader longer
-// ago than d. It fails with catalog.ErrUnavailable if no node is recent enough.
+// MaxAge is like Stale, but skips nodes whose last contact with the leader was more than d ago. The
+// read fails with catalog.ErrUnavailable if no node qualifies.
 func MaxAge(d time.Duration) ReadOption {
 	return func(c *api.Consistency) { c.Level, c.Revision, c.MaxAge = api.Stale, 0, d }
 }
 
-// In refuses a state of another incarnation with *api.RestoredError.
+// In requires the read to be served from incarnation i. Otherwise it fails with an
+// *api.RestoredError.
 func In(i catalog.Incarnation) ReadOption {
 	return func(c *api.Consistency) { c.Incarnation = i }
 }
@@ -66,7 +69,7 @@ func metaOf(h *pb.ResponseHeader) Meta {
 	return m
 }
 
-// Database reads one database. Errors: catalog.ErrDatabaseNotExist.
+// Database returns the named database, or catalog.ErrDatabaseNotExist.
 func (c *Client) Database(ctx context.Context, name string, opts ...ReadOption) (*catalog.Database, Meta, error) {
 	res, err := pb.NewCatalogClient(c).GetDatabase(ctx, &pb.GetDatabaseRequest{Consistency: consistency(opts), Name: name})
 	if err != nil {
@@ -75,13 +78,13 @@ func (c *Client) Database(ctx context.Context, name string, opts ...ReadOption) 
 	return api.DatabaseFromProto(res.GetDatabase()), metaOf(res.GetHeader()), nil
 }
 
-// Databases reads all databases in name order, from one state.
+// Databases returns a consistent list of all databases, ordered by name.
 func (c *Client) Databases(ctx context.Context, opts ...ReadOption) ([]*catalog.Database, Meta, error) {
 	return listRows(ctx, c, pb.Catalog_ListDatabases_FullMethodName, &pb.ListDatabasesRequest{Consistency: consistency(opts)},
 		(*pb.ListDatabasesResponse).GetDatabases, infallible(api.DatabaseFromProto))
 }
 
-// Table reads one table by its path "database.table". Errors:
+// Table returns the table at path, which has the form "database.table", or
 // catalog.ErrTableNotExist.
 func (c *Client) Table(ctx context.Context, path string, opts ...ReadOption) (*catalog.Table, Meta, error) {
 	res, err := pb.NewCatalogClient(c).GetTable(ctx, &pb.GetTableRequest{Consistency: consistency(opts), Table: path})
@@ -92,25 +95,25 @@ func (c *Client) Table(ctx context.Context, path string, opts ...ReadOption) (*c
 	return t, metaOf(res.GetHeader()), err
 }
 
-// Tables reads the tables of a database in path order, from one state. An empty database means all
-// tables.
+// Tables returns a consistent list of the tables in a database, ordered by path. If database is
+// empty, it returns the tables of all databases.
 func (c *Client) Tables(ctx context.Context, database string, opts ...ReadOption) ([]*catalog.Table, Meta, error) {
 	return listRows(ctx, c, pb.Catalog_ListTables_FullMethodName, &pb.ListTablesRequest{Consistency: consistency(opts), Database: database},
 		(*pb.ListTablesResponse).GetTables, api.TableFromProto)
 }
 
-// PartitionRow is a partition with its table, from one state.
+// PartitionRow is a partition and its table, read at the same revision.
 type PartitionRow struct {
 	Table     *catalog.Table
 	Partition *catalog.Partition
 }
 
-// Buckets returns the effective bucket count, see catalog.EffectiveCount.
+// Buckets returns the partition's effective bucket count. See catalog.EffectiveCount.
 func (r PartitionRow) Buckets() (int32, error) { return catalog.EffectiveCount(r.Table, r.Partition) }
 
-// Partition reads one partition by the path of its table and its name: the
-// values in partition key order, joined by "$". Errors:
-// catalog.ErrTableNotExist, catalog.ErrPartitionNotExists.
+// Partition returns one partition of the table at the given path. name consists of the partition
+// values in partition key order, joined by "$". It returns catalog.ErrTableNotExist or
+// catalog.ErrPartitionNotExists if the table or partition does not exist.
 func (c *Client) Partition(ctx context.Context, table, name string, opts ...ReadOption) (PartitionRow, Meta, error) {
 	res, err := pb.NewCatalogClient(c).GetPartition(ctx, &pb.GetPartitionRequest{Consistency: consistency(opts), Table: table, Name: name})
 	if err != nil {
@@ -123,14 +126,15 @@ func (c *Client) Partition(ctx context.Context, table, name string, opts ...Read
 	return PartitionRow{t, api.PartitionFromProto(res.GetPartition())}, metaOf(res.GetHeader()), nil
 }
 
-// TablePartitions is a table and its partitions, from one state.
+// TablePartitions is a table and its partitions, read at the same revision.
 type TablePartitions struct {
 	Table      *catalog.Table
 	Partitions []*catalog.Partition
 }
 
-// Partitions reads a table and its partitions in name order, from one state.
-// Errors: catalog.ErrTableNotExist.
+// Partitions returns a table and a consistent list of its partitions, ordered by name. It returns
+// catalog.ErrTableNotExist if the table does not exist, and catalog.ErrTableNotPartitioned if it is
+// unpartitioned.
 func (c *Client) Partitions(ctx context.Context, table string, opts ...ReadOption) (TablePartitions, Meta, error) {
 	pages, meta, err := list[pb.ListPartitionsResponse](ctx, c, pb.Catalog_ListPartitions_FullMethodName,
 		&pb.ListPartitionsRequest{Consistency: consistency(opts), Table: table, Compact: true})
@@ -151,7 +155,7 @@ func (c *Client) Partitions(ctx context.Context, table string, opts ...ReadOptio
 	return out, meta, nil
 }
 
-// KeyValue reads one key. Errors: catalog.ErrKeyNotExist.
+// KeyValue returns the entry for key, or catalog.ErrKeyNotExist.
 func (c *Client) KeyValue(ctx context.Context, key string, opts ...ReadOption) (*catalog.KeyValue, Meta, error) {
 	res, err := pb.NewKVClient(c).Get(ctx, &pb.GetRequest{Consistency: consistency(opts), Key: key})
 	if err != nil {
@@ -160,32 +164,34 @@ func (c *Client) KeyValue(ctx context.Context, key string, opts ...ReadOption) (
 	return api.KeyValueFromProto(res.GetKeyValue()), metaOf(res.GetHeader()), nil
 }
 
-// KeyValues reads the keys with a prefix in byte order, from one state.
+// KeyValues returns a consistent list of the entries whose keys have the given prefix, in byte
+// order.
 func (c *Client) KeyValues(ctx context.Context, prefix string, opts ...ReadOption) ([]*catalog.KeyValue, Meta, error) {
 	return listRows(ctx, c, pb.KV_List_FullMethodName, &pb.ListRequest{Consistency: consistency(opts), Prefix: prefix},
 		(*pb.ListResponse).GetKeyValues, infallible(api.KeyValueFromProto))
 }
 
-// Servers reads the records of all tablet servers in id order, from one state. A server whose lease
-// is over is not Live.
+// Servers returns a consistent list of all tablet servers, ordered by ID. Live is false for a
+// server whose lease has expired.
 func (c *Client) Servers(ctx context.Context, opts ...ReadOption) ([]*catalog.Server, Meta, error) {
 	return listRows(ctx, c, pb.Placement_ListServers_FullMethodName, &pb.ListServersRequest{Consistency: consistency(opts)},
 		(*pb.ListServersResponse).GetServers, api.ServerFromProto)
 }
 
-// TableLayout is what a router needs: a table, partitions, and the servers that lead their buckets,
-// from one state.
+// TableLayout contains the metadata that a router needs: a table, some of its partitions, and the
+// servers that lead their buckets, all read at the same revision.
 type TableLayout struct {
 	Table      *catalog.Table
 	Partitions []*catalog.Partition
 	Servers    []*catalog.Server
-	// Past are the requested partitions that were dropped, if the table has a historical partition.
+	// Past lists the requested partitions that have been dropped. It is only set if the table has a
+	// historical partition.
 	Past []catalog.PastPartition
 }
 
-// Layout reads a table, the partitions with the given names, and the servers
-// that lead their buckets, from one state. A partition that does not exist is
-// left out. Errors: catalog.ErrTableNotExist.
+// Layout returns a consistent view of a table, the named partitions and the servers that lead their
+// buckets. Partitions that do not exist are omitted. It returns catalog.ErrTableNotExist if the
+// table does not exist.
 func (c *Client) Layout(ctx context.Context, table string, names []string, opts ...ReadOption) (TableLayout, Meta, error) {
 	res, err := pb.NewCatalogClient(c).GetLayout(ctx, &pb.GetLayoutRequest{Consistency: consistency(opts), Table: table, Names: names})
 	if err != nil {
@@ -217,7 +223,7 @@ type message[M any] interface {
 	hasHeader
 }
 
-// listRows reads a list whose messages hold rows R, and converts the rows to T.
+// listRows reads a streamed list with rows of type R, and converts the rows to T.
 func listRows[M any, P message[M], R, T any](
 	ctx context.Context, c *Client, method string, req proto.Message, rows func(P) []R, from func(R) (T, error),
 ) (out []T, meta Meta, err error) {
@@ -239,16 +245,16 @@ func infallible[R, T any](from func(R) T) func(R) (T, error) {
 	return func(r R) (T, error) { return from(r), nil }
 }
 
-// Collect makes a call that answers with a list in several messages, and returns all of them.
-// method is the full name in the generated code. All messages are from one state: if the stream
-// breaks, the list is read again from its beginning, on another node.
+// Collect calls a server-streaming list method and returns all response messages. method is the
+// full method name from the generated code. All messages come from the same state: if the stream
+// breaks, Collect restarts the list on another node.
 func Collect[M any, P message[M]](ctx context.Context, c *Client, method string, req proto.Message) ([]P, error) {
 	pages, _, err := list[M, P](ctx, c, method, req)
 	return pages, err
 }
 
 func list[M any, P message[M]](ctx context.Context, c *Client, method string, req proto.Message) (pages []P, meta Meta, err error) {
-	if _, err := sendable(req); err != nil {
+	if _, err := checkSendable(req); err != nil {
 		return nil, Meta{}, err
 	}
 	ctx, cancel := c.withDefaultTimeout(ctx)
@@ -260,9 +266,8 @@ func list[M any, P message[M]](ctx context.Context, c *Client, method string, re
 	return pages, meta, err
 }
 
-// errMixedList says that the messages of one list are from different states. Reading again may
-// help.
-var errMixedList = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the chunks of a list are of different states"}
+// errMixedList means that the messages of a list came from different states. It is retryable.
+var errMixedList = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the chunks of a list were read at different revisions"}
 
 func listOnce[M any, P message[M]](ctx context.Context, c *Client, l *link, method string, req any) (pages []P, meta Meta, err error) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -288,11 +293,13 @@ func listOnce[M any, P message[M]](ctx context.Context, c *Client, l *link, meth
 	}
 }
 
-// CompleteLayout reads all partitions of a table, each with its own bucket count and its leaders.
-// Use it to process all buckets: scans, splits, offsets, statistics, tiering, recovery. See
-// routing.Layout.Enumerate and TableBuckets. All partitions are from one state; the addresses of
-// servers may be newer. Errors: catalog.ErrTableNotExist, those of routing.NewLayout, and those of
-// a read.
+// CompleteLayout returns a layout that contains all partitions of a table, with their bucket counts
+// and leaders. Use it for operations that cover every bucket, such as scans, split planning,
+// statistics, tiering and recovery; see routing.Layout.Enumerate and routing.Layout.TableBuckets.
+//
+// The partitions are read at one revision, but server addresses may be newer. CompleteLayout
+// returns catalog.ErrTableNotExist if the table does not exist, and can also return the errors of
+// routing.NewLayout.
 func (c *Client) CompleteLayout(ctx context.Context, table string, opts ...ReadOption) (*routing.Layout, error) {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()

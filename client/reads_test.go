@@ -42,9 +42,9 @@ func readKey(ctx context.Context, t *testing.T, c *Client, i int) {
 	}
 }
 
-// Reads that are issued while others are in flight are sent together, each gets its own answer, and
+// Reads that are issued while others are in flight are sent together, each gets its own response, and
 // no timer delays a read.
-func TestReads_LeaveTogether(t *testing.T) {
+func TestReads_BatchesConcurrentReads(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f, c := readFake(t, 1)
 		readKey(t.Context(), t, c, 0)
@@ -79,13 +79,13 @@ func TestReads_LeaveTogether(t *testing.T) {
 			t.Errorf("%d reads in messages of %v", n, f.readBatches)
 		}
 		if s := c.State(); s.ReadsQueued != 0 || s.ReadsSent != 0 {
-			t.Errorf("something is left: %s", s)
+			t.Errorf("client is not idle: %s", s)
 		}
 	})
 }
 
-// If one read of a batch is refused, the others are answered.
-func TestReads_RefusedAlone(t *testing.T) {
+// If one read of a batch is rejected, the others succeed.
+func TestReads_RejectionIsIsolated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		_, c := readFake(t, 1)
 		var wg sync.WaitGroup
@@ -102,7 +102,7 @@ func TestReads_RefusedAlone(t *testing.T) {
 	})
 }
 
-// A reply that is used again holds nothing of its previous answer, as with every call of gRPC.
+// A reused reply message retains nothing from the previous response, as in any gRPC call.
 func TestReads_ReplyUsedAgain(t *testing.T) {
 	f := newFake(t, 1).keyed(4)
 	f.must(createDTs("a"))
@@ -118,7 +118,7 @@ func TestReads_ReplyUsedAgain(t *testing.T) {
 	}
 }
 
-// Every kind of read that the message has can be batched, and its answer has all fields.
+// Every read type in the batch message can be batched, and its response has all fields.
 func TestReads_Kinds(t *testing.T) {
 	c := newFake(t, 1).client()
 	reads := (&pb.Read{}).ProtoReflect()
@@ -141,15 +141,15 @@ func TestReads_Kinds(t *testing.T) {
 		}
 		reply := from.New().Interface()
 		if err := fill(reply, nil, o.Interface().(*pb.ReadOutcome)); err != nil || !proto.Equal(reply, from.Interface()) {
-			t.Errorf("the answer %v of kind %s became %v, %v", from, fd.Name(), reply, err)
+			t.Errorf("the response %v of kind %s became %v, %v", from, fd.Name(), reply, err)
 		}
-		if err := fill(&pb.StatusResponse{}, nil, o.Interface().(*pb.ReadOutcome)); !errors.Is(err, errWrongAnswer) {
-			t.Errorf("the answer to another call: %v", err)
+		if err := fill(&pb.StatusResponse{}, nil, o.Interface().(*pb.ReadOutcome)); !errors.Is(err, errWrongResponse) {
+			t.Errorf("the response to another call: %v", err)
 		}
 	}
 }
 
-// Reads are answered although streams break, nodes are busy and the leader changes.
+// Reads succeed despite broken streams, busy nodes and leader changes.
 func TestReads_Survive(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f, c := readFake(t, 3, WithTimeout(time.Minute))
@@ -180,7 +180,7 @@ func TestReads_Survive(t *testing.T) {
 	})
 }
 
-// The deadline of a read ends it, sent or queued, and leaves nothing in the lane.
+// A read fails at its deadline, whether it is sent or queued, and leaves nothing in the batcher.
 func TestReads_Deadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f, c := readFake(t, 1)
@@ -194,12 +194,12 @@ func TestReads_Deadline(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		if s := c.State(); s.ReadsQueued != 0 || s.ReadsSent != 0 {
-			t.Errorf("something is left: %s", s)
+			t.Errorf("client is not idle: %s", s)
 		}
 	})
 }
 
-// Close ends waiting reads.
+// Close fails pending reads.
 func TestReads_Close(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f, c := readFake(t, 1)
@@ -223,8 +223,8 @@ func TestReads_Close(t *testing.T) {
 	})
 }
 
-// A request may be changed as soon as Invoke returns, even if the context ended while the request was being sent. The
-// race detector finds a violation.
+// A request may be modified as soon as Invoke returns, even if the context was canceled during the
+// send. This test relies on the race detector.
 func TestReads_RequestUsedAgain(t *testing.T) {
 	c := newFake(t, 1).client()
 	var wg sync.WaitGroup

@@ -12,15 +12,15 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// registration is one client record of the cluster and the sequences that were taken under it. If the
-// cluster no longer knows the record, the client makes a new registration, and the outcome of writes in
-// flight under the old one is unknown.
+// registration is a client ID issued by the cluster, together with the sequence numbers allocated
+// under it. If the cluster no longer recognizes the ID, the client registers again, and the writes
+// in flight under the old ID have an unknown outcome.
 type registration struct {
 	id catalog.ClientID
 
-	gone chan struct{} // closed when the registration ends
+	gone chan struct{} // closed when the registration is lost
 
-	mu        sync.Mutex // guards the rest
+	mu        sync.Mutex // guards the fields below
 	sequences catalog.Sequences
 	moved     chan struct{} // closed and replaced when the watermark moves
 }
@@ -29,7 +29,7 @@ func newRegistration(id catalog.ClientID) *registration {
 	return &registration{id: id, moved: make(chan struct{}), gone: make(chan struct{})}
 }
 
-// ticket is one sequence of one registration. A client without registration uses the zero ticket.
+// ticket is a sequence number within a registration. Unregistered clients use the zero ticket.
 type ticket struct {
 	reg *registration
 	seq uint64
@@ -50,14 +50,14 @@ func (t ticket) ref() *pb.ClientRef {
 	return &pb.ClientRef{ClientId: uint64(t.reg.id), Sequence: t.seq, Ack: t.reg.watermark()}
 }
 
-// complete records that the outcome is known, or that the sequence was never sent.
+// complete records that the write's outcome is known, or that the write was never sent.
 func (t ticket) complete() {
 	if t.reg != nil {
 		t.reg.complete(t.seq)
 	}
 }
 
-// lost reports whether the registration has ended.
+// lost reports whether the registration was lost.
 func (t ticket) lost() bool {
 	if t.reg == nil {
 		return false
@@ -70,7 +70,8 @@ func (t ticket) lost() bool {
 	}
 }
 
-// awaitTurn waits until all earlier sequences are complete. It reports false if it is interrupted.
+// awaitTurn waits until all earlier sequence numbers are complete. It returns false if it is
+// interrupted.
 func (t ticket) awaitTurn(ctx context.Context, closed <-chan struct{}) bool {
 	if t.reg == nil {
 		return false
@@ -99,8 +100,8 @@ func (r *registration) watermark() uint64 {
 	return r.sequences.Ack()
 }
 
-// take returns the next sequence. If the window is full, it returns a channel that is closed when the
-// window has moved.
+// take allocates the next sequence number. If the window is full, it returns a channel that is
+// closed when the watermark advances.
 func (r *registration) take() (t ticket, wait <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -120,7 +121,7 @@ func (r *registration) complete(seq uint64) {
 	}
 }
 
-// end ends the registration. It returns false if it had ended before.
+// end marks the registration as lost. It returns false if it already was.
 func (r *registration) end() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -131,35 +132,37 @@ func (r *registration) end() bool {
 	return true
 }
 
-// open returns the number of sequences that were taken and are above the watermark, and the watermark.
+// open returns the number of allocated sequence numbers above the watermark, and the watermark
+// itself.
 func (r *registration) open() (n, ack uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.sequences.Open(), r.sequences.Ack()
 }
 
-// clientSession registers the client before its first write, and again when its record is gone.
-type clientSession struct {
+// registrar registers the client before its first write, and again whenever the registration is
+// lost.
+type registrar struct {
 	c *Client
 
 	mu      sync.Mutex
 	current *registration
-	pending *registering
-	count   uint64 // of registrations
+	pending *pendingRegistration
+	count   uint64 // number of registrations
 	closed  bool
 }
 
-// registering is one attempt to register, shared by all callers that wait for it.
-type registering struct {
+// pendingRegistration is an in-flight registration, shared by all callers that wait for it.
+type pendingRegistration struct {
 	done chan struct{}
 	err  error
-	// lastAnswer is the last answer that made the attempt continue; guarded by clientSession.mu.
-	lastAnswer error
+	// lastErr is the most recent error that caused a retry. Guarded by registrar.mu.
+	lastErr error
 }
 
-// begin takes a sequence. It registers first if needed, and waits while the window is full. If it
-// returns an error, nothing was sent.
-func (s *clientSession) begin(ctx context.Context) (ticket, error) {
+// begin allocates a sequence number. It registers the client if necessary, and blocks while the
+// window is full. If it returns an error, the write was not sent.
+func (s *registrar) begin(ctx context.Context) (ticket, error) {
 	for {
 		r, err := s.registration(ctx)
 		if err != nil {
@@ -180,15 +183,15 @@ func (s *clientSession) begin(ctx context.Context) (ticket, error) {
 	}
 }
 
-// errWindow is the last error of a write that waited for the full window.
+// errWindow is reported for a write that timed out waiting for space in the window.
 var errWindow = &catalog.Error{
 	Code: catalog.ErrBusy, Limit: catalog.ClientWindow,
-	Message: "the client's window of writes without an outcome is full",
+	Message: "the client has too many writes in flight",
 }
 
-// registration returns the current registration, or makes one.
-func (s *clientSession) registration(ctx context.Context) (*registration, error) {
-	var last error // the last answer of an attempt that ended while this caller waited
+// registration returns the current registration, registering first if there is none.
+func (s *registrar) registration(ctx context.Context) (*registration, error) {
+	var last error // last error of a registration that timed out while this caller waited
 	for {
 		s.mu.Lock()
 		if s.closed {
@@ -201,10 +204,10 @@ func (s *clientSession) registration(ctx context.Context) (*registration, error)
 		}
 		p := s.pending
 		if p == nil {
-			p = &registering{done: make(chan struct{}), lastAnswer: last}
+			p = &pendingRegistration{done: make(chan struct{}), lastErr: last}
 			if !s.c.spawn(func(ctx context.Context) { s.run(ctx, p) }) {
 				s.mu.Unlock()
-				return nil, ErrClosed // the caller finds the cause
+				return nil, ErrClosed // the caller looks up the actual cause
 			}
 			s.pending = p
 		}
@@ -212,7 +215,7 @@ func (s *clientSession) registration(ctx context.Context) (*registration, error)
 		select {
 		case <-p.done:
 			if errors.Is(p.err, context.DeadlineExceeded) && ctx.Err() == nil {
-				last = p.lastAnswer
+				last = p.lastErr
 			} else if p.err != nil {
 				return nil, p.err
 			}
@@ -222,14 +225,14 @@ func (s *clientSession) registration(ctx context.Context) (*registration, error)
 	}
 }
 
-// errRegistration is the last error of a write whose client is not registered and knows no reason.
+// errRegistration is reported for a write that timed out waiting for the client to register.
 var errRegistration = errors.New("the client is not registered yet")
 
-// unregistered returns why a registration has not ended yet: the last answer, or why no node can be
-// called.
-func (s *clientSession) unregistered(p *registering) error {
+// unregistered returns the error for a caller that gave up on p. It includes the last registration
+// or connection error, if any.
+func (s *registrar) unregistered(p *pendingRegistration) error {
 	s.mu.Lock()
-	last := p.lastAnswer
+	last := p.lastErr
 	s.mu.Unlock()
 	if last == nil {
 		last = s.c.pool.unreachable()
@@ -243,16 +246,17 @@ func (s *clientSession) unregistered(p *registering) error {
 	return fmt.Errorf("%w: %v", errRegistration, last) //nolint:errorlint // the cause is that of the registration, not of the write
 }
 
-// registerBudget limits one registration. Callers that still wait then start another.
+// registerBudget is the timeout for one registration. Callers that are still waiting then start
+// another.
 const registerBudget = 30 * time.Second
 
-func (s *clientSession) run(ctx context.Context, p *registering) {
+func (s *registrar) run(ctx context.Context, p *pendingRegistration) {
 	ctx, cancel := context.WithTimeout(ctx, registerBudget)
 	defer cancel()
 	id, err := s.c.register(ctx, s.c.cfg.recordTTL, func(err error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		p.lastAnswer = err
+		p.lastErr = err
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -266,14 +270,14 @@ func (s *clientSession) run(ctx context.Context, p *registering) {
 }
 
 // active returns the current registration, or nil.
-func (s *clientSession) active() *registration {
+func (s *registrar) active() *registration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.current
 }
 
-// close refuses new writes and returns the record to unregister, 0 if there is none.
-func (s *clientSession) close() catalog.ClientID {
+// close rejects new writes and returns the client ID to unregister, or 0 if there is none.
+func (s *registrar) close() catalog.ClientID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closed = true
@@ -283,9 +287,9 @@ func (s *clientSession) close() catalog.ClientID {
 	return s.current.id
 }
 
-// drop ends a registration that the cluster does not know, or that belongs to a cluster that the client
-// leaves. Its sequences must not reach the new cluster.
-func (s *clientSession) drop(r *registration) {
+// drop discards a registration because the cluster no longer recognizes it, or because the client
+// is switching clusters. Its sequence numbers must never be sent to a different cluster.
+func (s *registrar) drop(r *registration) {
 	if r == nil {
 		return
 	}
@@ -296,6 +300,6 @@ func (s *clientSession) drop(r *registration) {
 	}
 	if r.end() {
 		open, _ := r.open()
-		s.c.cfg.logger.Info("the client's record is gone", slog.Uint64("client", uint64(r.id)), slog.Uint64("open", open))
+		s.c.cfg.logger.Info("client registration was lost", slog.Uint64("client", uint64(r.id)), slog.Uint64("open", open))
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// In whatever order outcomes become known, the watermark passes exactly the sequences that have an
-// outcome and no gap below them. No sequence is taken beyond the window.
+// Regardless of the order in which outcomes arrive, the watermark covers exactly the contiguous
+// prefix of completed sequence numbers. No sequence number is allocated beyond the window.
 func TestRegistration_Watermark(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := newRegistration(1)
@@ -38,7 +38,7 @@ func TestRegistration_Watermark(t *testing.T) {
 				for range rapid.SampledFrom([]int{1, 7, 500, 4096}).Draw(t, "n") {
 					k, wait := r.take()
 					if full := highest-r.watermark() == catalog.ClientWindow; full != (wait != nil) {
-						t.Fatalf("full is %v, told to wait is %v", full, wait != nil)
+						t.Fatalf("window full = %v, but must wait = %v", full, wait != nil)
 					}
 					if wait != nil {
 						return
@@ -51,7 +51,7 @@ func TestRegistration_Watermark(t *testing.T) {
 			},
 			"settle": func(t *rapid.T) {
 				if highest == 0 {
-					t.Skip("nothing was given out")
+					t.Skip("no sequence number was allocated")
 				}
 				lo := max(1, int64(highest)-5000)
 				s := uint64(rapid.Int64Range(lo, int64(highest)+1).Draw(t, "sequence"))
@@ -72,22 +72,22 @@ func TestRegistration_Watermark(t *testing.T) {
 	})
 }
 
-// Outcomes that arrive after a registration has ended have no effect.
-func TestRegistration_SettleAfterDeath(t *testing.T) {
+// Outcomes that arrive after a registration was lost have no effect.
+func TestRegistration_CompleteAfterLoss(t *testing.T) {
 	r := newRegistration(1)
 	k, _ := r.take()
 	if !r.end() || r.end() {
-		t.Error("it does not die once")
+		t.Error("end must return true exactly once")
 	}
 	k.complete()
 	if !k.lost() {
-		t.Error("it lives")
+		t.Error("the registration is not marked as lost")
 	}
 }
 
-// If the window is full, writes wait, State shows it, and they continue as soon as the oldest write has
-// its outcome.
-func TestWindow_HeldBack(t *testing.T) {
+// Writes block while the window is full, which State reports. They continue as soon as the oldest
+// write completes.
+func TestWindow_BlocksWhenFull(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
 		c := f.client()
@@ -106,7 +106,7 @@ func TestWindow_HeldBack(t *testing.T) {
 		}
 		synctest.Wait()
 		if s := c.State(); s.Open != catalog.ClientWindow || s.Queued+s.Sent != 0 || s.Watermark != 0 {
-			t.Errorf("held back wrongly: %s", s)
+			t.Errorf("unexpected state while the window is full: %s", s)
 		}
 		first.complete()
 		wg.Wait()
@@ -116,7 +116,8 @@ func TestWindow_HeldBack(t *testing.T) {
 	})
 }
 
-// Callers beyond the window wait. If their deadline ends, they get BUSY: nothing was sent.
+// Callers block while the window is full. If their deadline passes, they get BUSY because nothing
+// was sent.
 func TestDo_BackPressure(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
@@ -143,7 +144,7 @@ func TestDo_BackPressure(t *testing.T) {
 		if s := c.State(); s.Queued+s.Sent != catalog.ClientWindow {
 			t.Errorf("%d queued, %d sent, want %d in all", s.Queued, s.Sent, catalog.ClientWindow)
 		}
-		short, stop := context.WithTimeout(t.Context(), probeEvery/2) // the fake answers no probe while it holds a call
+		short, stop := context.WithTimeout(t.Context(), probeEvery/2) // the fake responds to no probe while it holds a call
 		defer stop()
 		_, err := allocate(short, c)
 		if code := errCode(err); code != catalog.ErrBusy {
@@ -154,7 +155,7 @@ func TestDo_BackPressure(t *testing.T) {
 	})
 }
 
-// Close ends writes that wait for the window.
+// Close fails writes that are waiting for the window.
 func TestWindow_Close(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newFake(t, 1).client()
@@ -179,8 +180,8 @@ func TestWindow_Close(t *testing.T) {
 	})
 }
 
-// A write waits until its own context ends, not until the shared registration times out, whether it
-// started that registration or joined it late. So does a write of a client that was registered before.
+// A write waits for its own deadline instead of the shared registration's timeout, whether it
+// started that registration or joined it late. The same applies when a client registers again.
 func TestRegistration_LongOutage(t *testing.T) {
 	const outage = registerBudget + 10*time.Second
 	for what, tt := range map[string]struct {

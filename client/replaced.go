@@ -9,14 +9,15 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// otherCluster is a cluster that is not the client's own.
+// otherCluster identifies a cluster other than the one that the client selected.
 type otherCluster struct {
 	id          string
 	incarnation catalog.Incarnation
 }
 
-// checkReplaced ends the client, or makes it follow, if another cluster answers at the addresses of
-// its own. Further attempts would all fail.
+// checkReplaced detects that another cluster has taken over the client's endpoints, in which case
+// retries would never succeed. It then closes the client, or switches clusters if WithFollowRestore
+// is set.
 func (p *pool) checkReplaced() {
 	p.mu.Lock()
 	other, own := p.replacement(), p.mu.cluster
@@ -26,12 +27,12 @@ func (p *pool) checkReplaced() {
 	}
 	attrs := []any{slog.String("own", own), slog.String("other", other.id), slog.String("incarnation", other.incarnation.String())}
 	if !p.cfg.follow {
-		p.cfg.logger.Warn("another cluster took the place of the client's own, the client ends", attrs...)
+		p.cfg.logger.Warn("cluster was replaced by another cluster, closing the client", attrs...)
 		p.end(&api.RestoredError{Incarnation: other.incarnation, Message: fmt.Sprintf(
-			"cluster %s, with history %s, took the place of cluster %s: connect again if it is the right one", other.id, other.incarnation, own)})
+			"cluster %s (incarnation %s) has replaced cluster %s; reconnect if this is expected", other.id, other.incarnation, own)})
 		return
 	}
-	p.cfg.logger.Warn("another cluster took the place of the client's own, the client follows", attrs...)
+	p.cfg.logger.Warn("cluster was replaced by another cluster, switching to it", attrs...)
 	p.onNewCluster()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -56,9 +57,9 @@ func (p *pool) forgetFailures() {
 	}
 }
 
-// replacement returns the cluster that replaced the client's own: no known address leads to the own
-// cluster any more, and more than half of the endpoints lead to the same other cluster. Must hold
-// mu.
+// replacement returns the cluster that has replaced the selected one, or nil. A cluster counts as
+// replaced if none of its known addresses is reachable, and a majority of the endpoints belong to
+// one other cluster. Must hold mu.
 func (p *pool) replacement() *otherCluster {
 	if p.ctx.Err() != nil || p.mu.cluster == "" {
 		return nil

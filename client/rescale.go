@@ -11,36 +11,39 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Rescale changes the default bucket count of a partitioned table. If the table's lake needs the
-// count (catalog.Table.PropagatesRescale), as for tables with a bucket key that are tiered to
-// Paimon, the lake gets it first. For other tables it is catalog.RescaleTable with retries.
+// Rescale is a request to change the default bucket count of a partitioned table. Some lakes must
+// be updated before the change is committed, such as Paimon for a table with a bucket key; see
+// catalog.Table.PropagatesRescale. For other tables, the request is equivalent to
+// catalog.RescaleTable with retries.
 type Rescale struct {
-	// Table is "database.table".
+	// Table is the table path, "database.table".
 	Table   string
 	Buckets int32
-	// ExpectedEpoch, if set, must be the table's layout epoch. Then a conflict is returned to the
-	// caller, and not retried.
+	// ExpectedEpoch, if set, must equal the table's layout epoch. A conflict is then returned to
+	// the caller instead of being retried.
 	ExpectedEpoch catalog.Opt[catalog.Epoch]
-	// Propagate sets the new count in the lake table. It is called with the latest state of the
-	// table before each attempt to commit. So it may be called several times, also for a count that
-	// the lake table already has, and must be idempotent. It is not called for a rescale that the
-	// cluster would refuse. It is not called for a table whose lake has no count either: a Paimon
-	// table without a bucket key keeps its bucket -1. An error ends the rescale with nothing
-	// committed. The table must not be changed. If Propagate is nil, the cluster refuses the
-	// rescale of a table whose lake needs the count.
+	// Propagate sets the new bucket count in the lake table. It is called before each commit
+	// attempt with the latest table state, which it must not modify. It must be idempotent, because
+	// it may be called several times, even if the lake already has the new count. If it returns an
+	// error, the rescale is aborted and nothing is committed.
+	//
+	// Propagate is not called if the cluster would reject the rescale, or if the lake does not
+	// store a count. For example, a Paimon table without a bucket key keeps its bucket count of -1.
+	// If Propagate is nil and the lake needs the count, the cluster rejects the rescale.
 	Propagate func(ctx context.Context, table *catalog.Table) error
-	// Attempts limits the commits that are tried while other clients rescale the table at the same
-	// time; default 3, at most 100.
+	// Attempts is the maximum number of commit attempts if other clients rescale the table
+	// concurrently. The default is 3 and the maximum is 100.
 	Attempts int
 }
 
-// Rescale reads the table, propagates the count and commits it with the table id and the layout
-// epoch that it read. After a conflict it repeats this from the latest state.
+// Rescale changes a table's default bucket count using optimistic concurrency control. It reads the
+// table, propagates the count to the lake, and commits only if the table ID and layout epoch are
+// unchanged. On a conflict, it starts over.
 //
-// Errors: catalog.ErrTableNotExist if the table is gone or was replaced; catalog.ErrVersionConflict
-// if other rescales came first every time, or ExpectedEpoch is not met; the refusals of
-// catalog.RescaleTable; Propagate's; those of Client.Do. Unless it is catalog.ErrOutcomeUnknown,
-// the table was not changed.
+// Rescale returns catalog.ErrTableNotExist if the table was dropped or replaced, and
+// catalog.ErrVersionConflict if every attempt conflicted or ExpectedEpoch does not match. It also
+// returns the errors of r.Propagate, and those of Client.Do for catalog.RescaleTable. Unless the
+// error is catalog.ErrOutcomeUnknown, the table in the catalog is unchanged.
 func (c *Client) Rescale(ctx context.Context, r Rescale) (catalog.Result, error) {
 	r.Attempts = cmp.Or(r.Attempts, 3)
 	if r.Attempts < 1 || r.Attempts > 100 {
@@ -58,7 +61,7 @@ func (c *Client) Rescale(ctx context.Context, r Rescale) (catalog.Result, error)
 		}
 		if first.Set && first.V != t.ID {
 			return catalog.Result{}, &catalog.Error{
-				Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with id %d was dropped; id %d has its name", r.Table, first.V, t.ID),
+				Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with ID %d was dropped and recreated with ID %d", r.Table, first.V, t.ID),
 			}
 		}
 		first = catalog.Some(t.ID)
@@ -67,12 +70,12 @@ func (c *Client) Rescale(ctx context.Context, r Rescale) (catalog.Result, error)
 			return res, err
 		}
 		if attempt >= r.Attempts {
-			return res, fmt.Errorf("rescale of %s: %d attempts: %w", r.Table, attempt, err)
+			return res, fmt.Errorf("rescale of %s failed after %d attempts: %w", r.Table, attempt, err)
 		}
 	}
 }
 
-// rescaleOnce propagates and commits from one state of the table.
+// rescaleOnce makes one attempt to propagate and commit, based on table state t.
 func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (catalog.Result, error) {
 	if r.ExpectedEpoch.Set && r.ExpectedEpoch.V != t.Epoch {
 		return catalog.Result{}, &catalog.Error{
@@ -80,9 +83,9 @@ func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (
 			Message: fmt.Sprintf("table %s is at layout epoch %d, not %d", t.Path, t.Epoch, r.ExpectedEpoch.V),
 		}
 	}
-	tell := r.Propagate != nil && t.PropagatesRescale()
-	if tell {
-		// The lake must not get a count that the cluster would refuse.
+	propagate := r.Propagate != nil && t.PropagatesRescale()
+	if propagate {
+		// The lake must not get a count that the cluster would reject.
 		limit, err := c.bucketLimit(ctx, t)
 		if err == nil {
 			err = t.CheckRescale(r.Buckets, limit)
@@ -95,12 +98,12 @@ func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (
 		}
 	}
 	return c.Do(ctx, catalog.RescaleTable{
-		Table: t.Path, TableID: catalog.Some(t.ID), Buckets: r.Buckets, ExpectedEpoch: catalog.Some(t.Epoch), Propagated: tell,
+		Table: t.Path, TableID: catalog.Some(t.ID), Buckets: r.Buckets, ExpectedEpoch: catalog.Some(t.Epoch), Propagated: propagate,
 	})
 }
 
-// bucketLimit returns the current limit for the table: that of its database, or else of the
-// cluster.
+// bucketLimit returns the bucket limit of the table's database, or of the cluster if the database
+// has none.
 func (c *Client) bucketLimit(ctx context.Context, t *catalog.Table) (uint32, error) {
 	db, m, err := c.Database(ctx, t.Database())
 	if err != nil {

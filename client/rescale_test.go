@@ -49,10 +49,9 @@ func (f *fake) rescale(t *testing.T, n int32, meanwhile func(call int)) (propaga
 	return propagated, err
 }
 
-// S76: after a conflict, a rescale repeats from the latest state, with one propagation before each
-// commit. If conflicts do not end, it fails after a limited number of attempts, and this caller has
-// changed nothing.
-func TestS76_BoundedConflicts(t *testing.T) {
+// After a conflict, a rescale restarts from the latest state and propagates before each commit. If
+// conflicts persist, it fails after a limited number of attempts without changing anything.
+func TestRescale_RetriesConflicts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).tiered(2)
 		propagated, err := f.rescale(t, 6, func(call int) {
@@ -61,21 +60,21 @@ func TestS76_BoundedConflicts(t *testing.T) {
 			}
 		})
 		if tab := f.table(); err != nil || len(propagated) != 2 || propagated[1] != 1 || tab.Buckets != 6 || tab.Epoch != 2 {
-			t.Errorf("one conflict: told at epochs %v, %d buckets at epoch %d: %v", propagated, tab.Buckets, tab.Epoch, err)
+			t.Errorf("one conflict: propagated at epochs %v, %d buckets at epoch %d: %v", propagated, tab.Buckets, tab.Epoch, err)
 		}
 		propagated, err = f.rescale(t, 100, func(call int) {
 			f.must(catalog.RescaleTable{Table: orders, Buckets: int32(10 + call), Propagated: true})
 		})
 		wantCode(t, "conflicts", err, catalog.ErrVersionConflict)
 		if tab := f.table(); len(propagated) != 3 || tab.Buckets != 10+3 {
-			t.Errorf("told at epochs %v, %d buckets", propagated, tab.Buckets)
+			t.Errorf("propagated at epochs %v, %d buckets", propagated, tab.Buckets)
 		}
 	})
 }
 
-// S77: a table that was dropped between read and commit is gone. A new table with its name is not
-// changed.
-func TestS77_DroppedMeanwhile(t *testing.T) {
+// A rescale fails if the table is dropped between the read and the commit. A new table with the
+// same name is not changed.
+func TestRescale_TableDroppedConcurrently(t *testing.T) {
 	for _, again := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 1).tiered(2)
@@ -87,13 +86,13 @@ func TestS77_DroppedMeanwhile(t *testing.T) {
 			})
 			wantCode(t, "rescale", err, catalog.ErrTableNotExist)
 			if len(propagated) != 1 || again && (f.table().Epoch != 0 || f.table().Buckets != 2) {
-				t.Errorf("told at epochs %v, table %+v", propagated, f.table())
+				t.Errorf("propagated at epochs %v, table %+v", propagated, f.table())
 			}
 		})
 	}
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).tiered(2)
-		// A conflict comes first, then another table: the second read detects that.
+		// The table is replaced after a conflict, which the second read detects.
 		propagated, err := f.rescale(t, 6, func(int) {
 			f.must(catalog.RescaleTable{Table: orders, Buckets: 3, Propagated: true})
 			f.hook(func(_ *fakeNode, req any) error {
@@ -107,7 +106,7 @@ func TestS77_DroppedMeanwhile(t *testing.T) {
 		})
 		wantCode(t, "rescale", err, catalog.ErrTableNotExist)
 		if len(propagated) != 1 || f.table().Epoch != 0 {
-			t.Errorf("told at epochs %v, table %+v", propagated, f.table())
+			t.Errorf("propagated at epochs %v, table %+v", propagated, f.table())
 		}
 	})
 }
@@ -115,10 +114,10 @@ func TestS77_DroppedMeanwhile(t *testing.T) {
 // hookless removes the hook that calls it. Must hold mu.
 func (f *fake) hookless() { f.before = nil }
 
-// S72 and S78: a count that can never be committed is not propagated. The current count is
-// propagated again, because an earlier commit may have been lost. An error of the lake, or an
-// unexpected epoch, prevents the commit.
-func TestRescale_Refusals(t *testing.T) {
+// A count that can never be committed is not propagated. The current count is propagated again,
+// because an earlier commit may have been lost. A lake error or an unexpected epoch prevents the
+// commit.
+func TestRescale_Errors(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).tiered(2)
 		f.must(catalog.CreateTable{Table: "shop.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2)})
@@ -142,7 +141,7 @@ func TestRescale_Refusals(t *testing.T) {
 			{"iceberg", Rescale{Table: "shop.ice", Buckets: 4, Propagate: ok}, catalog.ErrInvalidAlterTable, 0},
 			{"missing", Rescale{Table: "shop.none", Buckets: 4, Propagate: ok}, catalog.ErrTableNotExist, 0},
 			{"expected epoch", Rescale{Table: orders, Buckets: 4, ExpectedEpoch: catalog.Some[catalog.Epoch](7), Propagate: ok}, catalog.ErrVersionConflict, 0},
-			{"nobody tells", Rescale{Table: orders, Buckets: 4}, catalog.ErrInvalidAlterTable, 0},
+			{"no Propagate function", Rescale{Table: orders, Buckets: 4}, catalog.ErrInvalidAlterTable, 0},
 			{"attempts", Rescale{Table: orders, Buckets: 4, Attempts: 101}, catalog.ErrInvalidArgument, 0},
 			{"lake down", Rescale{Table: orders, Buckets: 4, Propagate: func(context.Context, *catalog.Table) error { return down }}, down, 0},
 		} {
@@ -186,23 +185,23 @@ func TestRescale_LimitBeforePropagation(t *testing.T) {
 					return err
 				}
 				err := rescale(tc.limit + 1)
-				var refusal *catalog.Error
-				if !errors.As(err, &refusal) || refusal.Code != catalog.ErrBucketMaxNum || refusal.Limit != uint64(tc.limit) || refusal.Size != uint64(tc.limit)+1 {
+				var rejection *catalog.Error
+				if !errors.As(err, &rejection) || rejection.Code != catalog.ErrBucketMaxNum || rejection.Limit != uint64(tc.limit) || rejection.Size != uint64(tc.limit)+1 {
 					t.Errorf("one above: %v", err)
 				}
 				if propagated != 0 || f.table().Epoch != 0 {
-					t.Errorf("one above: the lake was told %d times, table at epoch %d", propagated, f.table().Epoch)
+					t.Errorf("one above: propagated %d times, table at epoch %d", propagated, f.table().Epoch)
 				}
 				if err := rescale(tc.limit); err != nil || propagated != 1 || f.table().Buckets != tc.limit {
-					t.Errorf("the limit itself: %v, told %d times, %d buckets", err, propagated, f.table().Buckets)
+					t.Errorf("at the limit: %v, propagated %d times, %d buckets", err, propagated, f.table().Buckets)
 				}
 			})
 		})
 	}
 }
 
-// A Paimon table without a bucket key has its bucket set to -1, a mode that a count would end: the
-// table is rescaled, and nothing is propagated.
+// A Paimon table without a bucket key has bucket count -1, and setting a count would change its
+// mode. The table is rescaled without propagating anything.
 func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
@@ -217,7 +216,7 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 			return nil
 		}})
 		if err != nil || propagated != 0 {
-			t.Errorf("%v, the lake was told %d times", err, propagated)
+			t.Errorf("%v, propagated %d times", err, propagated)
 		}
 		f.wantLayout(orders, 4, 1)
 	})

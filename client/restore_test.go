@@ -80,7 +80,7 @@ func TestRestore_WaitsForHolders(t *testing.T) {
 				first := lock(t, holder, "job")
 				leaseExpiry := time.Now().Add(10 * time.Second)
 				oldLease := registerTablet(t, old)
-				c.cutOff("old", true)
+				c.partitionHost("old", true)
 				restore(c, backup)
 
 				cl := c.client()

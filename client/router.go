@@ -16,26 +16,30 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// Limits of a router.
+// Upper limits for RouterOptions.
 const (
 	maxRouterPartitions = 1 << 24
 	maxRouterAttempts   = 1000
 )
 
-// RouterOptions configure a router. Zero values mean the default.
+// RouterOptions configures a Router. Zero values select the defaults.
 type RouterOptions struct {
-	// Assign spreads the rows of a table without bucket key; default routing.Sticky.
+	// Assign determines how the rows of a table without a bucket key are distributed. The default
+	// is routing.Sticky.
 	Assign routing.AssignMode
-	// Partitions limits the partitions that are cached. Beyond the limit, the router drops all of
-	// them and looks them up again. Default 100,000, at most 16,777,216.
+	// Partitions is the maximum number of cached partitions. When the limit is exceeded, the whole
+	// cache is cleared. The default is 100,000 and the maximum is 16,777,216.
 	Partitions int
-	// Pending limits the partitions that are being looked up or created. Rows of other unknown
-	// partitions are refused with catalog.ErrBusy meanwhile. Default 16,384.
+	// Pending is the maximum number of partitions that are being looked up or created at one time.
+	// At the limit, rows of other uncached partitions are rejected with catalog.ErrBusy. The
+	// default is 16,384.
 	Pending int
-	// Attempts limits the attempts of one request in Do and Retry, including those that find no
-	// leader, and the repetitions of a lookup whose response is outdated. Default 64, at most 1,000.
-	// Pauses between attempts grow from 10 ms to 1 s, so 64 attempts take about 45 s. That covers the
-	// failover of a tablet server with a lease TTL of up to 20 s.
+	// Attempts is the maximum number of attempts per request in Do and Retry, including attempts
+	// that find no leader. It also limits the retries of a lookup that returns stale metadata. The
+	// default is 64 and the maximum is 1,000.
+	//
+	// The backoff grows from 10 ms to 1 s, so 64 attempts take about 45 s. That covers the failover
+	// of a tablet server with a lease TTL of up to 20 s.
 	Attempts int
 }
 
@@ -62,7 +66,7 @@ func (o RouterOptions) validate() error {
 	return errors.Join(errs...)
 }
 
-// RouteOption changes one call of Router.Do, Route or RouteAll.
+// RouteOption configures one call to Router.Do, Router.Route or Router.RouteAll.
 type RouteOption struct{ create, idempotent bool }
 
 // CreatePartition creates the partition of a row if it does not exist. Without this option, the call
@@ -70,9 +74,9 @@ type RouteOption struct{ create, idempotent bool }
 // partition creates nothing.
 func CreatePartition() RouteOption { return RouteOption{create: true} }
 
-// Idempotent declares that a request may be executed more than once, so that Router.Do also retries it
-// after a transport error. Reads are idempotent. So is a write that replaces a row, if it is acceptable
-// that a repetition overwrites a concurrent write of another process. Appends and increments are not,
+// Idempotent declares that a request may safely be executed more than once, so that Router.Do also
+// retries it after a transport error. Reads are idempotent. So is an upsert, if it is acceptable
+// for a retry to overwrite a concurrent write by another process. Appends and increments are not,
 // unless the server detects duplicates. Route and RouteAll ignore this option.
 func Idempotent() RouteOption { return RouteOption{idempotent: true} }
 
@@ -84,14 +88,17 @@ func mergeRouteOptions(opts []RouteOption) (all RouteOption) {
 	return all
 }
 
-// Router maps the rows of one table to the partition, the bucket, which depends on that partition's
-// own count, and its leader. Routes of cached partitions cost no I/O. The router follows the
-// table's path: if the table is dropped and created again, it returns the routes of the new table.
+// Router maps the rows of one table to their partition, bucket and bucket leader. It caches
+// partition metadata, so routing to a cached partition needs no I/O. A router tracks the table by
+// path: if the table is dropped and recreated, it routes to the new table.
 //
-// Use Do to send one row. Route, RouteAll and Retry are its parts, for writers that send batches.
-// Such a writer sends Route.Request with the rows, passes every failure to Retry, routes the rows
-// again after catalog.ErrStaleMetadata and catalog.ErrPartitionNotExists, and uses routing.KeyOrder so
-// that a retry does not overwrite a newer row.
+// Use Do to send a single row. Writers that send batches use the lower-level methods Route,
+// RouteAll and Retry, and must:
+//
+//   - Send Route.Request with the rows.
+//   - Pass every failure to Retry.
+//   - Reroute the rows after catalog.ErrStaleMetadata or catalog.ErrPartitionNotExists.
+//   - Use routing.KeyOrder, so that a retry does not overwrite a newer row.
 //
 // A Router is safe for concurrent use.
 type Router struct {
@@ -101,17 +108,18 @@ type Router struct {
 	scratch sync.Pool // of *routing.Scratch
 	layout  routerLayout
 	find    *finder
-	order   routing.KeyOrder // of the calls of Do
+	order   routing.KeyOrder // orders the calls to Do
 }
 
-// OpenRouter reads a table and returns a router of its rows. Errors: catalog.ErrTableNotExist,
-// catalog.ErrTableImporting, those of routing.NewTableKeys, and those of a read. Closing the client
-// also closes the router.
+// OpenRouter reads a table's metadata and returns a router for it. It returns
+// catalog.ErrTableNotExist if the table does not exist, and catalog.ErrTableImporting if it is
+// being imported. It can also return the errors of routing.NewTableKeys. Closing the client also
+// closes the router.
 func (c *Client) OpenRouter(ctx context.Context, table string) (*Router, error) {
 	return c.OpenRouterWith(ctx, table, RouterOptions{})
 }
 
-// OpenRouterWith is like OpenRouter, with options. Its error names every invalid option.
+// OpenRouterWith is like OpenRouter, but takes options. The error lists every invalid option.
 func (c *Client) OpenRouterWith(ctx context.Context, table string, o RouterOptions) (*Router, error) {
 	o = o.withDefaults()
 	if err := o.validate(); err != nil {
@@ -127,16 +135,16 @@ func (c *Client) OpenRouterWith(ctx context.Context, table string, o RouterOptio
 	return r, nil
 }
 
-// Close ends blocked calls with ErrClosed and waits for lookups in flight. Earlier routes stay
-// valid. Close may be called again.
+// Close fails blocked calls with ErrClosed and waits for in-flight lookups. Routes that were
+// already returned remain valid. Close is idempotent.
 func (r *Router) Close() error {
 	r.find.close()
-	r.layout.current.Store(nil) // later calls are refused
+	r.layout.current.Store(nil) // later calls are rejected
 	return nil
 }
 
-// Layout returns the cached layout of the table. It reads the table's row if nothing is cached. The
-// layout has only the partitions that were routed to. Errors are those of OpenRouter.
+// Layout returns the table's cached layout, loading it if necessary. The layout only contains the
+// partitions that the router has used. Layout returns the same errors as OpenRouter.
 func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 	if l := r.layout.current.Load(); l != nil {
 		return l, nil
@@ -146,18 +154,25 @@ func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 	return r.find.get(ctx, lookupKey{}, false)
 }
 
-// Route returns the route of a row. A cached partition costs no I/O and no allocation. Otherwise
-// the call blocks until one layout has the partition's id and count, and the bucket is computed
-// with that layout; with CreatePartition a missing partition is created first. However many
-// callers wait, at most one lookup and one creation are in flight per partition.
+// Route returns the route for a row. If the partition is cached, Route performs no I/O and does not
+// allocate. Otherwise it blocks while it looks up the partition, and creates it if CreatePartition
+// is set. The partition ID and bucket count always come from the same layout. Concurrent callers
+// share at most one lookup and one creation per partition, and a failure for one partition does not
+// affect the others.
 //
-// row has one value per column, in order; it is not kept. It may lack columns that were added to the
-// table later, or have columns that the router has not learned of. Errors: those of the row, as from
-// routing.Layout.Route; catalog.ErrPartitionNotExists and catalog.ErrTableNotExist; the refusal of
-// a creation, such as catalog.ErrPartitionMaxNum; catalog.ErrStaleMetadata for a partition whose
-// count cannot be known; catalog.ErrBusy beyond RouterOptions.Pending; a *CallError if the cluster
-// did not answer, ctx ended or the router was closed. If one partition is refused, rows of other
-// partitions are still routed.
+// row must have one value per column, in column order, and is not retained. It may omit columns
+// that were added after the table was created, or include new columns that the router does not know
+// yet.
+//
+// Route returns:
+//
+//   - The errors of routing.Layout.Route for an invalid row.
+//   - catalog.ErrTableNotExist or catalog.ErrPartitionNotExists.
+//   - The cluster's error if it rejects the creation of a partition, such as
+//     catalog.ErrPartitionMaxNum.
+//   - catalog.ErrStaleMetadata if the partition's bucket count cannot be determined.
+//   - catalog.ErrBusy if RouterOptions.Pending is exceeded.
+//   - A *CallError if the cluster did not respond, ctx is done or the router was closed.
 func (r *Router) Route(ctx context.Context, row []routing.Value, opts ...RouteOption) (route routing.Route, err error) {
 	l := r.layout.current.Load()
 	if l == nil {
@@ -169,8 +184,7 @@ func (r *Router) Route(ctx context.Context, row []routing.Value, opts ...RouteOp
 	return r.routeIn(ctx, l, row, opts)
 }
 
-// routeIn routes with the cached layout. If a partition is missing there, it looks the partition
-// up.
+// routeIn routes a row using layout l, and falls back to a lookup if l lacks the partition.
 func (r *Router) routeIn(ctx context.Context, l *routing.Layout, row []routing.Value, opts []RouteOption) (routing.Route, error) {
 	s := r.scratch.Get().(*routing.Scratch)
 	out, err := l.RouteAny(row, s, r.layout.assign)
@@ -186,7 +200,7 @@ func lookupHelps(err error) bool {
 	return errors.Is(err, catalog.ErrPartitionNotExists) || errors.Is(err, catalog.ErrStaleMetadata)
 }
 
-// resolve looks the partition of a row up and routes with the layout found.
+// resolve looks up a row's partition and routes the row using the resulting layout.
 func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteOption) (routing.Route, error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
@@ -208,7 +222,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 		if l, nerr = r.find.get(ctx, lookupKey{name, mergeRouteOptions(opts).create, catalog.Some(table.ID)}, false); nerr != nil {
 			return routing.Route{}, nerr
 		}
-		if errors.Is(err, catalog.ErrStaleMetadata) && l.Table().ID == table.ID { // the partition was read again, so this answer is final
+		if errors.Is(err, catalog.ErrStaleMetadata) && l.Table().ID == table.ID { // the partition was just refreshed, so this result is final
 			return l.RouteAny(row, &s, r.layout.assign)
 		}
 	}
@@ -217,8 +231,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 	}
 }
 
-// partitionOf returns the partition name of a row; empty for a table without
-// partitions.
+// partitionOf returns a row's partition name, or "" for an unpartitioned table.
 func partitionOf(l *routing.Layout, row []routing.Value) (string, error) {
 	n := l.Keys().Partition()
 	if n == nil {
@@ -228,9 +241,10 @@ func partitionOf(l *routing.Layout, row []routing.Value) (string, error) {
 	return string(name), err
 }
 
-// RouteAll routes many rows. Unknown partitions are looked up, and with CreatePartition created, at
-// the same time. errs is nil if every row has a route. Otherwise it has one entry per row, nil for a
-// row that has a route. The rows of one partition are routed with one layout.
+// RouteAll routes a batch of rows. It looks up uncached partitions concurrently, and creates them
+// if CreatePartition is set. All rows of a partition are routed with the same layout. errs is nil
+// if every row was routed. Otherwise it has one entry per row, which is nil for rows that were
+// routed.
 func (r *Router) RouteAll(ctx context.Context, rows [][]routing.Value, opts ...RouteOption) (routes []routing.Route, errs []error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
@@ -266,7 +280,7 @@ func (r *Router) RouteAll(ctx context.Context, rows [][]routing.Value, opts ...R
 					switch {
 					case err != nil:
 						errs[i] = err
-					case l.Table().ID != table: // a new table, in which the row may have another partition
+					case l.Table().ID != table: // the table was recreated, so the row may belong to another partition
 						routes[i], errs[i] = r.Route(ctx, rows[i], opts...)
 					default:
 						routes[i], errs[i] = l.RouteAny(rows[i], &s, r.layout.assign)
@@ -282,17 +296,18 @@ func (r *Router) RouteAll(ctx context.Context, rows [][]routing.Value, opts ...R
 	return routes, errs
 }
 
-// NewBatch reports that a batch of rows without bucket key is full. A sticky router then uses
-// another bucket of that partition, if there is one.
+// NewBatch signals that the batch for a route is full, in a table without a bucket key. In sticky
+// mode, the router then switches to another bucket of that partition, if there is one.
 func (r *Router) NewBatch(full routing.Route) {
 	if full.In != nil {
 		r.layout.assign.NewBatch(full.In, full.Bucket)
 	}
 }
 
-// IsPast reports whether the partition of a row belongs to a period before the one that contains now,
-// by the time unit, format and zone of the table's automatic partitions. It returns false for a
-// partition value that is not a time. Errors: catalog.ErrTableNotPartitioned, and those of Route.
+// IsPast reports whether a row's partition belongs to an earlier period than now, according to the
+// table's auto partitioning time unit, format and zone. It returns false if the partition value is
+// not a valid time. It returns catalog.ErrTableNotPartitioned for an unpartitioned table, and can
+// also return the errors of Route.
 func (r *Router) IsPast(ctx context.Context, row []routing.Value, now time.Time) (bool, error) {
 	l, err := r.Layout(ctx)
 	if err != nil {
@@ -309,17 +324,20 @@ func (r *Router) IsPast(ctx context.Context, row []routing.Value, now time.Time)
 	return s.IsPast(strings.Split(name, "$")[s.KeyIndex], catalog.Millis(now.UnixMilli())), nil
 }
 
-// Historical returns the route of a lookup whose partition was dropped because of its age: the same
-// key in the historical partition, which holds the rows of all such partitions. Call it after Route
-// has refused the row with catalog.ErrPartitionNotExists, if IsPast returns true. Send Request and
-// Past with the lookup: the server checks them with tablet.Server.CheckHistorical. A rejection goes
-// to Retry like any other.
+// Historical returns the route for looking up a row whose partition has expired and been dropped.
+// The table's historical partition serves lookups for all such partitions. Call Historical if Route
+// fails with catalog.ErrPartitionNotExists and IsPast returns true. Send the route's Request and
+// Past with the lookup, so that the server can validate them with tablet.Server.CheckHistorical.
+// Pass rejections to Retry as usual.
 //
-// The row's bucket depends on the count that the dropped partition had, which is read each time,
-// because its name may have been used again. Errors: catalog.ErrPartitionNotExists if the table has
-// no historical partition, so that the row does not exist; catalog.ErrPartitionAlreadyExists if the
-// partition exists again, so that Route has the route; routing.ErrPastCount if the count was not
-// kept; those of Route.
+// The row's bucket depends on the dropped partition's bucket count. Historical reads that count on
+// every call, because the partition name may have been reused. In addition to the errors of Route,
+// it returns:
+//
+//   - catalog.ErrPartitionNotExists if the table has no historical partition, which means that the
+//     row does not exist.
+//   - catalog.ErrPartitionAlreadyExists if the partition was recreated. Use Route instead.
+//   - routing.ErrPastCount if the dropped partition's count was not recorded.
 func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.HistoricalRoute, error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
@@ -331,7 +349,7 @@ func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.H
 	if err != nil {
 		return routing.HistoricalRoute{}, err
 	}
-	if name == catalog.HistoricalPartition { // the historical partition has no other to continue in
+	if name == catalog.HistoricalPartition { // there is no fallback for the historical partition itself
 		return routing.HistoricalRoute{}, &routing.UnknownPartitionError{Table: r.path, Name: name}
 	}
 	if _, known := l.Partition(catalog.HistoricalPartition); !known {

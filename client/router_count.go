@@ -9,12 +9,13 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// CountSource answers the questions of routing.Channels from the cluster's metadata. Create, which
-// Channels calls in strict mode, creates a missing partition and returns its id and count from one
+// CountSource returns a routing.CountSource that reads the cluster's metadata. Its Create method
+// creates a missing partition, and returns the partition's ID and bucket count from the same
 // layout.
 //
-// The source is for the keys of the table that the router has cached now. Once another table has
-// its name, every answer is catalog.ErrTableNotExist: the rows need new Channels.
+// The source is tied to the table that the router currently has cached. If that table is dropped
+// and recreated, every call fails with catalog.ErrTableNotExist, and the caller must create a new
+// routing.Channels.
 func (r *Router) CountSource() routing.CountSource {
 	s := countSource{r: r}
 	if l := r.layout.current.Load(); l != nil {
@@ -55,18 +56,18 @@ func (s countSource) Create(ctx context.Context, partition string) (routing.Part
 	return bucketsOf(p), p.Err
 }
 
-// read always reads the cluster: the router may not have learned yet that the partition was dropped
-// and created again, which Channels learned from a watch.
+// read bypasses the router's cache. Channels may have learned from a watch that the partition was
+// recreated before the router has.
 func (s countSource) read(ctx context.Context, partition string, create bool) (*routing.Layout, error) {
 	ctx, cancel := s.r.c.withDefaultTimeout(ctx)
 	defer cancel()
 	l, err := s.r.find.get(ctx, lookupKey{partition, create, s.table}, true)
 	if !create && errors.Is(err, catalog.ErrPartitionNotExists) {
-		l, err = s.r.Layout(ctx) // the read that did not find the partition has updated the table's row
+		l, err = s.r.Layout(ctx) // the failed lookup still refreshed the table record
 	}
 	if err == nil && s.table.Set && s.table.V != l.Table().ID {
 		err = &catalog.Error{
-			Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with id %d was dropped; id %d has its name", s.r.path, s.table.V, l.Table().ID),
+			Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with ID %d was dropped and recreated with ID %d", s.r.path, s.table.V, l.Table().ID),
 		}
 	}
 	return l, err

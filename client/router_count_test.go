@@ -22,11 +22,11 @@ func channelsOf(t *testing.T, r *Router, n int32, strict bool) *routing.Channels
 	return c
 }
 
-// S98: the rows of a partition that does not exist yet are spread by the table's current count, not
-// by the count when the router was opened, and nothing is created. Once the partition exists, its
-// own count is used. In strict mode the very first row creates it, so that a rescale in between
-// does not move its key. 4 to 6 at 4 channels.
-func TestS98_RouterChannels(t *testing.T) {
+// Rows of a missing partition are distributed using the table's current count, not its count when
+// the router was opened, and nothing is created. Once the partition exists, its own count is used.
+// In strict mode the first row creates the partition, so that a later rescale does not move its
+// key. The test rescales from 4 to 6 buckets with 4 channels.
+func TestRouter_ChannelsMissingPartition(t *testing.T) {
 	for _, strict := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 1).keyed(4)
@@ -66,7 +66,7 @@ func TestS98_RouterChannels(t *testing.T) {
 }
 
 // After a watch has reported that a partition was dropped, its rows are spread by the count of the new
-// partition with the same name, also if the router still has the old partition cached.
+// partition with the same name, even if the router still has the old partition cached.
 func TestRouter_ChannelsFollow(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)
@@ -93,8 +93,8 @@ func TestRouter_ChannelsFollow(t *testing.T) {
 	})
 }
 
-// Channels name a partition by the keys of their table. If a table with other partition keys has taken
-// its name, they report that, and create nothing there.
+// Channels derives partition names from its table's keys. If the table is replaced by one with
+// different partition keys, Channels returns an error and creates nothing.
 func TestRouter_ChannelsOfReplacedTable(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)
@@ -115,9 +115,9 @@ func TestRouter_ChannelsOfReplacedTable(t *testing.T) {
 	})
 }
 
-// S99: while the metadata cannot be read, the lookup fails. It never falls back to the table's
+// While the metadata cannot be read, the lookup fails. It never falls back to the table's
 // count.
-func TestS99_RouterMetadataDown(t *testing.T) {
+func TestRouter_ChannelsMetadataUnavailable(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)
 		r := openRouter(t, f.client(WithTimeout(time.Second)), RouterOptions{})

@@ -148,7 +148,7 @@ func (r *Router) nextRoute(ctx context.Context, row []routing.Value, sent routin
 		return next, err
 	}
 	if attempt >= r.o.Attempts {
-		return routing.Route{}, fmt.Errorf("%w: %s after %d: %w", routing.ErrAttempts, sent.TableBucket(), attempt, err)
+		return routing.Route{}, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts, sent.TableBucket(), attempt, err)
 	}
 	next, routeErr := r.Route(ctx, row, o)
 	if routeErr != nil {
@@ -166,8 +166,8 @@ func (r *Router) nextRoute(ctx context.Context, row []routing.Value, sent routin
 	return next, nil
 }
 
-// classifySendError returns an error from send with the code that Retry needs, and whether the request may have been
-// executed.
+// classifySendError reports whether a request that failed with err may have been executed, and
+// returns err with the code that Retry needs.
 func classifySendError(err error) (maybeExecuted bool, cause error) {
 	code, ok := errors.AsType[catalog.Code](err)
 	if !ok {

@@ -13,7 +13,7 @@ import (
 )
 
 // Each dropped partition costs the cluster one refresh per reader. Some routers (STAVE_ROUNDS sets
-// how many) have a hundred partitions cached, and every request is refused, several for each
+// how many) have a hundred partitions cached, and every request is rejected, several for each
 // partition. Each router reads each partition once and then knows that it is gone.
 func TestRouter_DroppedPartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

@@ -13,59 +13,61 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// lookupKey identifies a lookup: of a partition, or of the table's row if name is empty. Lookups with and without
-// create are separate, so that the latter never wait for a creation.
+// lookupKey identifies a lookup of a partition, or of the table record if name is empty. Lookups
+// with and without create are kept separate, so that plain lookups never wait for a creation.
 type lookupKey struct {
 	name   string
 	create bool
-	// table, if set, is the table whose partition keys gave the name. If another table has taken its place, the
-	// lookup returns that table's layout and creates nothing.
+	// table, if set, is the table whose partition keys produced name. If that table was replaced,
+	// the lookup returns the new table's layout and creates nothing.
 	table catalog.Opt[catalog.TableID]
 }
 
-// lookup is one lookup, shared by all callers that want its answer. layout and err are set when done is closed.
+// lookup is one lookup, shared by all callers with the same key. layout and err are valid once done
+// is closed.
 type lookup struct {
 	key    lookupKey
 	done   chan struct{}
 	layout *routing.Layout
 	err    error
-	next   *lookup // begins when this one ends; guarded by finder.mu
+	next   *lookup // starts when this one finishes; guarded by finder.mu
 }
 
-// finder reads and creates partitions for a router. Each partition has at most one lookup in flight; the lookups of
-// many partitions share calls.
+// finder looks up and creates partitions for a router. There is at most one lookup in flight per
+// key, and lookups for different partitions are coalesced into shared RPCs.
 type finder struct {
 	r       *Router
-	ctx     context.Context // the life of the router, which is within the client's
+	ctx     context.Context // canceled when the router or the client is closed
 	end     context.CancelFunc
 	jobs    sync.WaitGroup
-	reads   *gather[string, found]
-	creates *gather[missing, struct{}]
-	failed  atomic.Pointer[CallError] // the last call, if no node answered it; nil if a node did
+	reads   *coalescer[string, found]
+	creates *coalescer[missing, struct{}]
+	failed  atomic.Pointer[CallError] // error of the last RPC if it got no response, otherwise nil
 
 	mu      sync.Mutex
 	pending map[lookupKey]*lookup // lookups in flight
-	count   int                   // lookups without an outcome
+	count   int                   // number of unfinished lookups
 }
 
 func newFinder(r *Router) *finder {
 	f := &finder{r: r, pending: map[lookupKey]*lookup{}}
 	f.ctx, f.end = context.WithCancel(r.c.pool.ctx)
-	f.reads, f.creates = newGather(maxNamesPerRead, f.read), newGather(maxSpecsPerCreate, f.create)
+	f.reads, f.creates = newCoalescer(maxNamesPerRead, f.read), newCoalescer(maxSpecsPerCreate, f.create)
 	return f
 }
 
 func (f *finder) close() {
-	f.mu.Lock() // no lookup begins afterwards
+	f.mu.Lock() // prevents new lookups from starting
 	f.end()
 	f.mu.Unlock()
 	f.jobs.Wait()
 }
 
-// get returns a layout that answers key. If fresh is set, the layout is read after get was called.
+// get returns a layout that resolves key. If fresh is set, the layout is guaranteed to be read
+// after get was called.
 func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.Layout, error) {
 	for {
-		q, err := f.ask(key, fresh)
+		q, err := f.startOrJoin(key, fresh)
 		if err != nil {
 			return nil, err
 		}
@@ -74,7 +76,7 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 		case <-ctx.Done():
 			t := newTrace(f.what(key))
 			if failed := f.failed.Load(); failed != nil {
-				t.Attempts, t.Addresses, t.Answers, t.Last = failed.Attempts, failed.Addresses, failed.Answers, failed.Last
+				t.Attempts, t.Addresses, t.AddressErrors, t.Last = failed.Attempts, failed.Addresses, failed.AddressErrors, failed.Last
 			} else {
 				t.Last = f.r.c.pool.unreachable()
 			}
@@ -83,15 +85,15 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 			return nil, f.closed(key)
 		}
 		if errors.Is(q.err, context.DeadlineExceeded) && ctx.Err() == nil {
-			continue // the lookup ran out of time before this caller did
+			continue // the shared lookup timed out, but this caller still has time
 		}
 		return q.layout, q.err
 	}
 }
 
-// ask starts a lookup, or joins one that is in flight. A lookup in flight may have read an older state than a fresh
-// caller has seen, so all fresh callers share the next one.
-func (f *finder) ask(key lookupKey, fresh bool) (*lookup, error) {
+// startOrJoin starts a lookup or joins the one in flight. An in-flight lookup may return an older
+// state than a fresh caller has already seen, so fresh callers share the next lookup instead.
+func (f *finder) startOrJoin(key lookupKey, fresh bool) (*lookup, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	current := f.pending[key]
@@ -138,7 +140,7 @@ func (f *finder) what(key lookupKey) string {
 	return "partition '" + key.name + "' of " + f.r.path
 }
 
-// run executes a lookup, and then the lookups that wait for its end.
+// run executes a lookup, and then any lookups that were queued behind it.
 func (f *finder) run(q *lookup) {
 	for q != nil {
 		q.layout, q.err = f.find(q.key)
@@ -155,14 +157,14 @@ func (f *finder) run(q *lookup) {
 	}
 }
 
-// Limits of one call of the finder. They keep the call and its answer below the size of a message in most cases.
+// Limits per RPC. They usually keep the request and the response below the maximum message size.
 const (
 	maxNamesPerRead   = 1024
 	maxSpecsPerCreate = 256
 )
 
-// find reads the partition or table of a key. If the partition is missing and key.create is set, find creates it
-// and reads its id and count.
+// find reads the partition or table for a key. If the partition is missing and key.create is set,
+// find creates it and reads back its ID and bucket count.
 func (f *finder) find(key lookupKey) (*routing.Layout, error) {
 	for range f.r.o.Attempts {
 		a, err := f.reads.do(key.name)
@@ -191,26 +193,26 @@ func (f *finder) find(key lookupKey) (*routing.Layout, error) {
 	}
 }
 
-// budget limits a call of the finder. Callers have a little more time by default, so that they get the cluster's
-// answer and not only a timeout.
+// budget returns the context for one RPC. Its timeout is slightly shorter than the callers'
+// default, so that they get the RPC's error instead of a bare timeout.
 func (f *finder) budget() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(f.ctx, f.r.c.cfg.timeout-f.r.c.cfg.timeout/8)
 }
 
-// note records the error of a call, for callers whose time ends before their own lookup has an answer.
-func (f *finder) note(err error) {
+// recordError saves an RPC's error for callers that time out before their own lookup finishes.
+func (f *finder) recordError(err error) {
 	failed, _ := errors.AsType[*CallError](err)
 	f.failed.Store(failed)
 }
 
-// found is the cached layout after a read. current is false if the answer of the read was outdated.
+// found is the cached layout after a read. current is false if the response was stale.
 type found struct {
 	layout  *routing.Layout
 	current bool
 }
 
-// read reads the table and some of its partitions. An empty name stands for the table's row, which every answer
-// has.
+// read reads the table and the named partitions. An empty name only requests the table record,
+// which every response includes.
 func (f *finder) read(names []string) (found, error) {
 	ctx, cancel := f.budget()
 	defer cancel()
@@ -218,35 +220,35 @@ func (f *finder) read(names []string) (found, error) {
 	f.r.c.metrics.lookups.WithLabelValues("read").Inc()
 	known := f.r.layout.current.Load()
 	got, meta, err := f.r.c.Layout(ctx, f.r.path, names)
-	f.note(err)
+	f.recordError(err)
 	if err != nil {
 		if errors.Is(err, catalog.ErrTableNotExist) && known != nil {
 			f.r.layout.dropTable(known.Table().ID)
 		}
 		return found{}, err
 	}
-	answer, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
+	fetched, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
 	if err != nil {
 		return found{}, err
 	}
 	if known != nil && slices.ContainsFunc(names, func(name string) bool {
-		p, exists := answer.Partition(name)
+		p, exists := fetched.Partition(name)
 		return exists && known.Dropped(name, p.ID)
-	}) { // a tablet server that did not know of a restore reported the drop before this read
-		f.r.layout.forget(answer.Incarnation(), answer.Table().ID)
+	}) { // the drop was reported by a tablet server that was unaware of a restore
+		f.r.layout.forget(fetched.Incarnation(), fetched.Table().ID)
 	}
-	l, current := f.r.layout.add(answer, names)
+	l, current := f.r.layout.add(fetched, names)
 	return found{l, current}, nil
 }
 
-// missing is a partition that a table does not have.
+// missing identifies a partition that must be created.
 type missing struct {
 	table *catalog.Table
 	name  string
 }
 
-// create creates partitions. It returns no error if their table is gone or the outcome unknown: the next read shows
-// what happened, and a second creation changes nothing.
+// create creates partitions. It ignores a dropped table and an unknown outcome, because the next
+// read reveals what happened and creation is idempotent.
 func (f *finder) create(list []missing) (struct{}, error) {
 	ctx, cancel := f.budget()
 	defer cancel()
@@ -259,50 +261,50 @@ func (f *finder) create(list []missing) (struct{}, error) {
 		}
 	}
 	_, err := f.r.c.Do(ctx, catalog.CreatePartitions{Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true, Specs: specs})
-	f.note(err)
+	f.recordError(err)
 	if errors.Is(err, catalog.ErrTableNotExist) || errors.Is(err, catalog.ErrOutcomeUnknown) {
 		err = nil
 	}
 	return struct{}{}, err
 }
 
-// routerLayout is the layout that a router has cached. It merges answers in any order: an old answer does not bring
-// a dropped partition back.
+// routerLayout is a router's layout cache. It tolerates out-of-order responses: a stale response
+// never resurrects a dropped partition.
 type routerLayout struct {
-	current atomic.Pointer[routing.Layout]    // nil while nothing is known; read without mu
-	keys    atomic.Pointer[routing.TableKeys] // of the last layout in current; never reset
-	assign  *routing.Assigners                // forgets partitions together with current
-	limit   int                               // of the number of cached partitions
+	current atomic.Pointer[routing.Layout]    // nil if nothing is cached; read without mu
+	keys    atomic.Pointer[routing.TableKeys] // keys of the most recent layout; never reset
+	assign  *routing.Assigners                // evicts partitions together with current
+	limit   int                               // maximum number of cached partitions
 
-	mu          sync.Mutex          // guards the rest, and changes of current
+	mu          sync.Mutex          // guards the fields below, and writes to current
 	incarnation catalog.Incarnation // the newest incarnation seen
-	floor       catalog.TableID     // tables with a lower id were dropped
+	floor       catalog.TableID     // tables with a lower ID were dropped
 }
 
-// add merges an answer about partitions into the cached layout. If that would exceed the limit, the partitions
-// cached before are dropped. It returns the new layout, or false if the answer is from an older history or a
-// dropped table, so that the lookup must be repeated.
-func (r *routerLayout) add(answer *routing.Layout, names []string) (l *routing.Layout, ok bool) {
+// add merges a response into the cached layout, first evicting all cached partitions if the limit
+// would be exceeded. It returns the new layout. ok is false if the response is from an older
+// incarnation or a dropped table, in which case the lookup must be retried.
+func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.Layout, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	known := r.current.Load()
-	switch order := answer.Incarnation().Compare(r.incarnation); {
+	switch order := fetched.Incarnation().Compare(r.incarnation); {
 	case order < 0:
-		return answer, false
+		return fetched, false
 	case order > 0:
-		r.incarnation, r.floor, known = answer.Incarnation(), 0, nil
+		r.incarnation, r.floor, known = fetched.Incarnation(), 0, nil
 	}
-	if answer.Table().ID < r.floor {
-		return answer, false
+	if fetched.Table().ID < r.floor {
+		return fetched, false
 	}
 	if known != nil {
 		added := 0
 		for _, name := range names {
-			_, exists := answer.Partition(name)
+			_, exists := fetched.Partition(name)
 			switch p, before := known.Partition(name); {
 			case exists && !before:
 				added++
-			case !exists && before && known.Table().ID == answer.Table().ID && p.Revision < answer.Revision():
+			case !exists && before && known.Table().ID == fetched.Table().ID && p.Revision < fetched.Revision():
 				known = known.WithoutDropped(name, p.ID)
 				r.assign.Forget(p.ID)
 			}
@@ -310,14 +312,15 @@ func (r *routerLayout) add(answer *routing.Layout, names []string) (l *routing.L
 		if added > 0 && known.Len()+added > r.limit {
 			known = known.WithoutAll()
 		}
-		answer = known.With(answer)
+		fetched = known.With(fetched)
 	}
-	r.keys.Store(answer.Keys())
-	r.current.Store(answer)
-	return answer, true
+	r.keys.Store(fetched.Keys())
+	r.current.Store(fetched)
+	return fetched, true
 }
 
-// of returns the cached layout if it is of the same table and history as the route, or nil.
+// of returns the cached layout if it has the same table and incarnation as the route, and nil
+// otherwise.
 func (r *routerLayout) of(sent routing.Route) *routing.Layout {
 	if l := r.current.Load(); l != nil && l.Incarnation() == sent.Incarnation && l.Table().ID == sent.Table {
 		return l
@@ -335,7 +338,7 @@ func (r *routerLayout) dropPartition(sent routing.Route) {
 	}
 }
 
-// invalidate removes the partition of a route that was refused, unless a newer count is cached already.
+// invalidate evicts the partition of a rejected route, unless a different count is already cached.
 func (r *routerLayout) invalidate(sent routing.Route) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -347,7 +350,7 @@ func (r *routerLayout) invalidate(sent routing.Route) {
 	}
 }
 
-// forgetLeader makes the next route to the same partition read its leaders again.
+// forgetLeader forces the next route to the same partition to reload its leaders.
 func (r *routerLayout) forgetLeader(sent routing.Route) {
 	if sent.Partition == routing.NoPartition {
 		r.forget(sent.Incarnation, sent.Table)
@@ -356,8 +359,8 @@ func (r *routerLayout) forgetLeader(sent routing.Route) {
 	}
 }
 
-// forget removes all information about a table that may have been dropped. Only a read shows whether it was: after a
-// restore a table exists again, and tablet servers may not have learned that yet.
+// forget evicts a table that may have been dropped. Only a read can confirm the drop, because a
+// restore can bring the table back before tablet servers know about it.
 func (r *routerLayout) forget(in catalog.Incarnation, id catalog.TableID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

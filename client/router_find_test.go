@@ -27,9 +27,9 @@ func (f *fake) onLayouts(do func(read int)) {
 	}, nil)
 }
 
-// An answer about a table that was dropped since is outdated: the lookup is repeated, a limited number of
-// times.
-func TestRouter_AnswerOvertaken(t *testing.T) {
+// A response for a table that has since been dropped is stale, so the lookup is retried a limited
+// number of times.
+func TestRouter_StaleResponse(t *testing.T) {
 	for _, again := range []bool{true, false} {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 1).keyed(2)
@@ -52,13 +52,13 @@ func TestRouter_AnswerOvertaken(t *testing.T) {
 				t.Errorf("%+v after %d reads, %v", out, reads, err)
 			}
 			if !again && (!errors.Is(err, catalog.ErrUnavailable) || reads != 5) {
-				t.Errorf("an answer that stays too old: %+v after %d reads, %v", out, reads, err)
+				t.Errorf("response that stays stale: %+v after %d reads, %v", out, reads, err)
 			}
 		})
 	}
 }
 
-// If the table is replaced, or the answer lost, between lookup and creation, the partition is created once,
+// If the table is replaced, or the response lost, between lookup and creation, the partition is created once,
 // in the current table.
 func TestRouter_CreationOvertaken(t *testing.T) {
 	for name, first := range map[string]func(f *fake) error{
@@ -70,7 +70,7 @@ func TestRouter_CreationOvertaken(t *testing.T) {
 		"outcome unknown": func(f *fake) error {
 			f.apply(noRef, rescaleTo(5))
 			f.apply(noRef, createDTs("new"))
-			return &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the answer is lost"}
+			return &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the response was lost"}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -93,9 +93,9 @@ func TestRouter_CreationOvertaken(t *testing.T) {
 	}
 }
 
-// A lookup that finds the table gone also removes cached partitions. A late answer without a newer partition
-// does not remove that partition.
-func TestRouter_WhatAnswersTakeAway(t *testing.T) {
+// A lookup that finds that the table was dropped also evicts its partitions. A late response that
+// predates a partition does not evict it.
+func TestRouter_Eviction(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		c := f.client()
@@ -113,7 +113,7 @@ func TestRouter_WhatAnswersTakeAway(t *testing.T) {
 		n := f.traffic()
 		r.layout.add(early, []string{"p1"})
 		if mustRoute(t, r, rowOf(3, "p1")); n.layouts.Load() != 0 {
-			t.Error("an answer of before its creation made the router forget a partition")
+			t.Error("a response from before a partition's creation evicted the partition")
 		}
 		f.must(catalog.DropTable{Table: orders})
 		for _, name := range []string{"p2", "p1"} {
@@ -123,8 +123,8 @@ func TestRouter_WhatAnswersTakeAway(t *testing.T) {
 	})
 }
 
-// Rows of more partitions than RouterOptions.Pending are routed in turn.
-func TestRouter_ManyAtOnce(t *testing.T) {
+// If a batch has more partitions than RouterOptions.Pending, they are looked up in chunks.
+func TestRouter_MorePartitionsThanPending(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		r := openRouter(t, newFake(t, 1).keyed(2).client(), RouterOptions{Pending: 4})
 		rows := make([][]routing.Value, 30)
@@ -137,7 +137,7 @@ func TestRouter_ManyAtOnce(t *testing.T) {
 	})
 }
 
-// The lookups of many partitions share calls. An invalid name fails alone.
+// Lookups for many partitions share RPCs. An invalid name does not fail the others.
 func TestRouter_ShareCalls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const partitions, bad = 1000, 77
@@ -168,7 +168,7 @@ func TestRouter_ShareCalls(t *testing.T) {
 	})
 }
 
-// If the answer for several partitions is too large, each of them is still found, even by a router that
+// If the response for several partitions is too large, each of them is still found, even by a router that
 // caches only one.
 func TestRouter_ShareTooLarge(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -195,9 +195,10 @@ func TestRouter_ShareTooLarge(t *testing.T) {
 	})
 }
 
-// A caller waits for all of its own time, whatever happens to the lookup that it started or joined. Its
-// error then has the cluster's answer, even if the call for its partition has not begun.
-func TestRouter_OwnTime(t *testing.T) {
+// A caller waits until its own deadline, regardless of what happens to the lookup that it started
+// or joined. Its error then includes the cluster's response, even if the RPC for its partition has
+// not started.
+func TestRouter_UsesCallerDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		f.must(createDTs("p1"))
@@ -244,7 +245,7 @@ func TestRouter_Closed(t *testing.T) {
 			t.Errorf("a known partition: %v", err)
 		}
 		if _, errs := r.RouteAll(t.Context(), [][]routing.Value{rowOf(3, "p1")}); errs == nil || !errors.Is(errs[0], ErrClosed) {
-			t.Errorf("among many: %v", errs)
+			t.Errorf("RouteAll: %v", errs)
 		}
 	})
 }

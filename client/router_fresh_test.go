@@ -26,9 +26,9 @@ func (f *fake) held() (reads func() int, release func()) {
 	return func() int { f.mu.Lock(); defer f.mu.Unlock(); return n }, sync.OnceFunc(func() { close(hold) })
 }
 
-// A refused request does not use a read that was in flight when it was refused: that read may be
-// older than the refusal. Requests that are refused meanwhile share the next read.
-func TestRouter_RefusalReadsAgain(t *testing.T) {
+// A rejected request does not join an in-flight read, which may predate the rejection. Requests
+// that are rejected in the meantime share the next read.
+func TestRouter_RejectionForcesFreshRead(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		f.must(createDTs("p1"))
@@ -53,9 +53,9 @@ func TestRouter_RefusalReadsAgain(t *testing.T) {
 	})
 }
 
-// A partition that a server reported as dropped does not come back with an answer that was read
-// before the drop and arrives after the refusal.
-func TestRouter_DroppedStaysAway(t *testing.T) {
+// A partition that a server reported as dropped does not come back with a response that was read
+// before the drop and arrives after the rejection.
+func TestRouter_DroppedPartitionStaysEvicted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		f.must(createDTs("p1"))

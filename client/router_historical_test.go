@@ -41,10 +41,10 @@ func TestRouter_IsPast(t *testing.T) {
 	})
 }
 
-// S89: the lookup of a partition that was dropped because of its age continues in the historical
-// partition, with the count of the dropped one, and ends there. This holds before and after a
-// rescale. If a name was used twice, its last partition counts.
-func TestS89_HistoricalLookup(t *testing.T) {
+// A lookup in an expired partition is routed to the historical partition using the dropped
+// partition's count, both before and after a rescale. If a name was used twice, the latest
+// partition applies.
+func TestRouter_HistoricalLookup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).historical()
 		r := openRouter(t, f.client(), RouterOptions{})
@@ -62,7 +62,7 @@ func TestS89_HistoricalLookup(t *testing.T) {
 				t.Fatalf("%s: %+v, %v, want partition 21 and past bucket %+v", what, out, err, want)
 			}
 			if code := guardOfState(t, f).CheckHistorical(out.Request(), out.Past); code != catalog.Done {
-				t.Errorf("%s: the server says %v", what, code)
+				t.Errorf("%s: the server returned %v", what, code)
 			}
 			return out
 		}
@@ -71,7 +71,7 @@ func TestS89_HistoricalLookup(t *testing.T) {
 		old := lookup("after a rescale", was)
 		_, err = reader.Historical(t.Context(), rowOf(9, "2021"))
 		if !errors.Is(err, routing.ErrPastCount) {
-			t.Errorf("a partition that nothing was kept of: %v", err)
+			t.Errorf("partition without a recorded count: %v", err)
 		}
 		_, err = reader.Historical(t.Context(), rowOf(9, catalog.HistoricalPartition))
 		wantCode(t, "the historical partition itself", err, catalog.ErrPartitionNotExists)
@@ -83,7 +83,7 @@ func TestS89_HistoricalLookup(t *testing.T) {
 		f.must(dropDTs("2020"))
 		code := guardOfState(t, f).CheckHistorical(old.Request(), old.Past)
 		if code != catalog.ErrStaleMetadata {
-			t.Errorf("the count of before: %v", code)
+			t.Errorf("with the previous count: %v", code)
 		}
 		_, err = reader.Retry(t.Context(), old.Route, 1, code)
 		wantCode(t, "refused", err, catalog.ErrStaleMetadata)

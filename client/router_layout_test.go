@@ -7,9 +7,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// An answer about a dropped table or partition, or from an older incarnation, changes nothing. A
+// A response about a dropped table or partition, or from an older incarnation, changes nothing. A
 // newer incarnation replaces everything.
-func TestRouterLayout_KeepsWhatIsGone(t *testing.T) {
+func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
 	answer := func(incarnation uint64, table catalog.TableID, revision catalog.Revision, names ...string) *routing.Layout {
 		t.Helper()
 		row := &catalog.Table{
@@ -44,7 +44,7 @@ func TestRouterLayout_KeepsWhatIsGone(t *testing.T) {
 	add := func(l *routing.Layout, name string) bool { _, ok := r.add(l, []string{name}); return ok }
 	early := answer(1, 3, 5, "a", "b")
 	if !add(early, "a") || !add(answer(1, 3, 6), "a") || !add(answer(1, 3, 6, "c"), "c") {
-		t.Error("an answer of the present table is too old")
+		t.Error("a response for the current table was treated as stale")
 	}
 	known("partition a was dropped", "bc")
 	add(early, "a")
@@ -55,7 +55,7 @@ func TestRouterLayout_KeepsWhatIsGone(t *testing.T) {
 	known("more than three partitions", "e")
 	r.dropTable(3)
 	if add(early, "a") {
-		t.Error("an answer about a dropped table is taken")
+		t.Error("a response for a dropped table was accepted")
 	}
 	known("the table was dropped", "nothing")
 	if !add(answer(2, 1, 1, "a"), "a") || add(answer(1, 4, 9, "b"), "b") {

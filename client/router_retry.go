@@ -11,29 +11,33 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// maxRetryPause is the longest pause between attempts of one request.
+// maxRetryPause is the maximum backoff between attempts of one request.
 const maxRetryPause = time.Second
 
-// Retry handles the failure of a request that was sent with a route, by the rules of routing.React.
-// If it returns no error, the same request may be sent again with the returned route, which has the
-// same bucket and pinned count, and the current leader. attempt counts the attempts made, from 1.
-// Retry waits between attempts.
+// Retry handles the failure of a request that was sent with the given route, following
+// routing.React. attempt is the number of attempts so far, starting at 1. cause must wrap a
+// catalog.Code, or the request is not retried. If the server did not respond, wrap
+// catalog.ErrNetwork so that the router looks for a new leader.
 //
-// Otherwise the request has failed, and the router has dropped its outdated metadata: the next
-// Route of the same rows asks the cluster. Errors: cause, if the request must not be repeated, as
-// with STALE_METADATA; a *routing.StaleError if the partition has another count than the pinned
-// one, whatever the server said; catalog.ErrPartitionNotExists or catalog.ErrTableNotExist if the
-// partition or table is gone; routing.ErrAttempts, with cause, after RouterOptions.Attempts; those
-// of a read.
+// If the request may be resent, Retry applies any backoff and returns a route with the same bucket
+// and bucket count, and with the current leader.
 //
-// cause must wrap a catalog.Code; any other error, such as that of a connection, ends the request.
-// If the server did not answer, wrap catalog.ErrNetwork: the router then looks for another leader.
+// Otherwise the request has failed. Retry evicts any stale metadata, so that the next call to Route
+// reloads it, and returns:
+//
+//   - cause, if the request must not be retried, as with catalog.ErrStaleMetadata.
+//   - A *routing.StaleError if the partition's bucket count differs from the route's, regardless of
+//     cause.
+//   - catalog.ErrPartitionNotExists or catalog.ErrTableNotExist if the partition or table was
+//     dropped.
+//   - An error that wraps routing.ErrAttempts and cause after RouterOptions.Attempts attempts.
+//   - The error from refreshing the metadata.
 func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cause error) (routing.Route, error) {
 	if cause == nil {
 		return sent, nil
 	}
 	if code := catalog.Done; !errors.As(cause, &code) {
-		return routing.Route{}, fmt.Errorf("not sent again, the error has no catalog.Code (catalog.ErrNetwork if the server did not answer): %w", cause)
+		return routing.Route{}, fmt.Errorf("not retrying an error without a catalog.Code (wrap catalog.ErrNetwork if the server did not respond): %w", cause)
 	}
 	code := api.CodeOf(cause)
 	what := routing.React(code)
@@ -50,7 +54,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 		return routing.Route{}, cause
 	case attempt >= r.o.Attempts:
 		b := sent.TableBucket()
-		return routing.Route{}, fmt.Errorf("%w: %s after %d: %w", routing.ErrAttempts, b, attempt, cause)
+		return routing.Route{}, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts, b, attempt, cause)
 	}
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()

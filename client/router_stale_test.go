@@ -17,8 +17,8 @@ import (
 
 var noRef api.Ref
 
-// believe makes a router assume that its cached partitions have n buckets.
-func believe(t *testing.T, f *fake, r *Router, name string, n int32) {
+// setCachedCount makes a router's cached partition have n buckets.
+func setCachedCount(t *testing.T, f *fake, r *Router, name string, n int32) {
 	t.Helper()
 	f.mu.Lock()
 	st := f.state
@@ -38,17 +38,17 @@ func believe(t *testing.T, f *fake, r *Router, name string, n int32) {
 	f.must(catalog.PutKV{Key: "a later revision"})
 }
 
-// S83b: with a count that is too large, a route names a bucket that does not exist. After error 21
-// the router reads the partition again, and the request fails as stale.
-func TestS83b_StaleCountTooLarge(t *testing.T) {
+// With too large a count, a route refers to a nonexistent bucket. After UNKNOWN_TABLE_OR_BUCKET,
+// the router refreshes the partition and the request fails as stale.
+func TestRouter_StaleCountTooLarge(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		f.must(createDTs("p1"))
 		r := openRouter(t, f.client(), RouterOptions{})
-		believe(t, f, r, "p1", 4)
+		setCachedCount(t, f, r, "p1", 4)
 		sent := mustRoute(t, r, rowOf(2, "p1"))
 		if sent.Bucket != 2 || sent.Count != 4 {
-			t.Fatalf("the router was not led astray: %+v", sent)
+			t.Fatalf("the route does not use the wrong count: %+v", sent)
 		}
 		_, err := r.Retry(t.Context(), sent, 1, catalog.ErrUnknownTableOrBucket)
 		var stale *routing.StaleError
@@ -61,14 +61,14 @@ func TestS83b_StaleCountTooLarge(t *testing.T) {
 	})
 }
 
-// S84: STALE_METADATA fails at once, and the next route differs. Error 12 is retried a limited
-// number of times, with the pinned count.
-func TestS84_FailFastAndRetry(t *testing.T) {
+// STALE_METADATA fails immediately, and the next route is different. NOT_LEADER_OR_FOLLOWER is
+// retried a limited number of times with the pinned count.
+func TestRouter_FailFastAndRetry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		f.must(createDTs("p1"))
 		r := openRouter(t, f.client(), RouterOptions{Attempts: 4})
-		believe(t, f, r, "p1", 4)
+		setCachedCount(t, f, r, "p1", 4)
 		row := rowOf(3, "p1")
 		sent := mustRoute(t, r, row)
 		start := time.Now()
@@ -108,13 +108,13 @@ func TestS84_FailFastAndRetry(t *testing.T) {
 	})
 }
 
-// A thousand requests that are refused at once for one stale count cause few reads.
+// A thousand concurrent rejections for the same stale count cause few reads.
 func TestRouter_ManyStale(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		f.must(createDTs("p1"))
 		r := openRouter(t, f.client(), RouterOptions{})
-		believe(t, f, r, "p1", 4)
+		setCachedCount(t, f, r, "p1", 4)
 		sent := mustRoute(t, r, rowOf(3, "p1"))
 		n := f.traffic()
 		for range 1000 {
@@ -128,8 +128,8 @@ func TestRouter_ManyStale(t *testing.T) {
 	})
 }
 
-// A partition that was dropped and created again is a new one, whichever answer shows that to the
-// router: 36, or 21 and a refresh, or a refresh for another reason.
+// The router detects a recreated partition through PARTITION_NOT_EXISTS, through the refresh after
+// UNKNOWN_TABLE_OR_BUCKET, or through any other refresh.
 func TestRouter_PartitionRecreated(t *testing.T) {
 	for _, code := range []catalog.Code{catalog.ErrPartitionNotExists, catalog.ErrUnknownTableOrBucket, catalog.ErrNotLeaderOrFollower} {
 		inBubble(t, func(t *testing.T) {
@@ -147,8 +147,7 @@ func TestRouter_PartitionRecreated(t *testing.T) {
 	}
 }
 
-// A table that was dropped and created again is a new one. While it is gone, its rows have no
-// routes.
+// The router treats a recreated table as a new table, and routes no rows while it does not exist.
 func TestRouter_TableRecreated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -174,7 +173,7 @@ func TestRouter_TableRecreated(t *testing.T) {
 	})
 }
 
-// Once the router learns of a restore, it returns no routes of the old history.
+// Once the router learns of a restore, it returns no routes from the old incarnation.
 func TestRouter_Restored(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -189,18 +188,18 @@ func TestRouter_Restored(t *testing.T) {
 			t.Errorf("%+v", out)
 		}
 		n := f.traffic()
-		old.Count = 3 // the same as the new partition, which has the same ids
+		old.Count = 3 // the same as the new partition, which has the same IDs
 		_, err = r.Retry(t.Context(), old, 1, catalog.ErrStaleMetadata)
 		wantCode(t, "a request of the old history", err, catalog.ErrStaleMetadata)
 		if mustRoute(t, r, rowOf(3, "p1")); n.layouts.Load() != 0 {
-			t.Error("a late refusal made the router forget what it knows of the new history")
+			t.Error("a late rejection evicted metadata of the new incarnation")
 		}
 	})
 }
 
-// A restore brings back what was dropped. A tablet server that has not learned of the restore refuses
+// A restore brings back what was dropped. A tablet server that has not learned of the restore rejects
 // the restored table and partition as dropped, and the router then reads them again.
-func TestRouter_RefusedAfterRestore(t *testing.T) {
+func TestRouter_RejectedAfterRestore(t *testing.T) {
 	for _, code := range []catalog.Code{catalog.ErrTableNotExist, catalog.ErrPartitionNotExists} {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 1).keyed(2)
@@ -216,8 +215,8 @@ func TestRouter_RefusedAfterRestore(t *testing.T) {
 	}
 }
 
-// A table that was dropped before a restore may have had a higher id than the restored table of that
-// name. The late refusal of a request to it leaves the restored table routable.
+// A table that was dropped before a restore may have had a higher ID than the restored table of that
+// name. The late rejection of a request to it leaves the restored table routable.
 func TestRouter_RestoredLowerID(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -236,10 +235,10 @@ func TestRouter_RestoredLowerID(t *testing.T) {
 	})
 }
 
-// The test runs random histories of rescales, drops, re-creations and leader changes against
-// routers with caches of every age and requests that were delayed for long. Servers that lead a
-// bucket accept a key only in one bucket per partition id, at any time. A refused request reaches
-// the right bucket within a limited number of attempts.
+// The test runs random sequences of rescales, drops, recreations and leader changes against routers
+// with caches of any age and long-delayed requests. Bucket leaders only ever accept a key in one
+// bucket per partition ID, and a rejected request reaches the correct bucket within a limited
+// number of attempts.
 func TestRouter_OneBucketPerKey(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -264,7 +263,7 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 			key   int32
 		}
 		var late []sent
-		served, refused := 0, map[catalog.Code]int{}
+		served, rejected := 0, map[catalog.Code]int{}
 		for range 400 {
 			name, server := fmt.Sprint("p", rnd.IntN(4)), catalog.ServerID(rnd.IntN(3))
 			switch rnd.IntN(9) {
@@ -284,7 +283,7 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 			for range 10 {
 				i, key := rnd.IntN(len(routers)), int32(rnd.IntN(50))
 				opt := RouteOption{create: i%2 == 0}
-				out, err := serve(t, f, routers[i], rowOf(key, fmt.Sprint("p", rnd.IntN(4))), refused, opt)
+				out, err := serve(t, f, routers[i], rowOf(key, fmt.Sprint("p", rnd.IntN(4))), rejected, opt)
 				if errors.Is(err, catalog.ErrPartitionNotExists) && !opt.create {
 					continue
 				} else if err != nil {
@@ -298,14 +297,14 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 				}
 			}
 		}
-		if served < 500 || refused[catalog.ErrUnknownTableOrBucket] < 50 || refused[catalog.ErrNotLeaderOrFollower] < 50 {
-			t.Errorf("%d rows served, refused %v: the test did not bite", served, refused)
+		if served < 500 || rejected[catalog.ErrUnknownTableOrBucket] < 50 || rejected[catalog.ErrNotLeaderOrFollower] < 50 {
+			t.Errorf("%d rows served, rejections %v; the test needs both", served, rejected)
 		}
 	})
 }
 
 // serve routes a row and sends it until the leader of its bucket accepts it, as a client does.
-func serve(t *testing.T, f *fake, r *Router, row []routing.Value, refused map[catalog.Code]int, opts ...RouteOption) (routing.Route, error) {
+func serve(t *testing.T, f *fake, r *Router, row []routing.Value, rejected map[catalog.Code]int, opts ...RouteOption) (routing.Route, error) {
 	t.Helper()
 	var err error
 	for range 4 {
@@ -321,7 +320,7 @@ func serve(t *testing.T, f *fake, r *Router, row []routing.Value, refused map[ca
 			if code == catalog.Done {
 				return out, nil
 			}
-			refused[code]++
+			rejected[code]++
 			if out, err = r.Retry(t.Context(), out, attempt, code); err != nil {
 				break
 			}

@@ -33,9 +33,9 @@ func TestRouter_OneCall(t *testing.T) {
 	}
 }
 
-// S66: without CreatePartition, a row of a missing partition is refused, and nothing is
+// Without CreatePartition, a row of a missing partition is rejected, and nothing is
 // created.
-func TestS66_DynamicPartitionOff(t *testing.T) {
+func TestRouter_WithoutCreatePartition(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)
 		r := openRouter(t, f.client(), RouterOptions{})
@@ -48,9 +48,9 @@ func TestS66_DynamicPartitionOff(t *testing.T) {
 	})
 }
 
-// S67: five rows create five partitions. Beyond the limit, the call for a new partition fails, and
+// Five rows create five partitions. Beyond the limit, the call for a new partition fails, and
 // rows of existing partitions are still routed.
-func TestS67_DynamicPartitionOn(t *testing.T) {
+func TestRouter_CreatePartition(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)
 		f.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: 10}})
@@ -68,7 +68,8 @@ func TestS67_DynamicPartitionOn(t *testing.T) {
 				t.Errorf("row %d: %+v", i, out)
 			}
 		}
-		// 5 to 9 fit. All at once, ten more exceed the limit, but do not prevent the others.
+		// Partitions 5 to 9 fit. In the same batch, ten more exceed the limit without failing the
+		// others.
 		rows = rows[:0]
 		for i := range 20 {
 			rows = append(rows, rowOf(1, fmt.Sprint(i)))
@@ -94,8 +95,8 @@ func TestS67_DynamicPartitionOn(t *testing.T) {
 	})
 }
 
-// S68: the next call looks a missing partition up again.
-func TestS68_LookupOfMissing(t *testing.T) {
+// The next call looks a missing partition up again.
+func TestRouter_MissingPartitionIsNotCached(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)
 		r := openRouter(t, f.client(), RouterOptions{})
@@ -135,8 +136,8 @@ func TestRouter_ThousandCallers(t *testing.T) {
 	})
 }
 
-// While no node answers, the callers of a partition share one goroutine and one call, further
-// partitions are refused at once, a caller can give up, and Close ends all lookups.
+// While no node responds, the callers for a partition share one goroutine and one RPC, and excess
+// partitions are rejected immediately. A caller can give up, and Close cancels all lookups.
 func TestRouter_Blocked(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)
@@ -191,7 +192,7 @@ func TestRouter_Blocked(t *testing.T) {
 	})
 }
 
-// The id and count of a route come from one layout, whatever rescales happen between lookup and
+// The ID and count of a route come from one layout, whatever rescales happen between lookup and
 // creation, and later rescales do not change the route.
 func TestRouter_OneLayout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -249,7 +250,7 @@ func TestRouter_LookupFails(t *testing.T) {
 	})
 }
 
-// An invalid row is refused with its problem, without a call.
+// An invalid row is rejected without an RPC.
 func TestRouter_BadRows(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -268,7 +269,7 @@ func TestRouter_BadRows(t *testing.T) {
 				t.Errorf("%v: %v, want %v", tc.row, err, tc.want)
 			}
 			if _, errs := r.RouteAll(t.Context(), [][]routing.Value{tc.row}, CreatePartition()); errs == nil || !errors.Is(errs[0], tc.want) {
-				t.Errorf("%v among many: %v, want %v", tc.row, errs, tc.want)
+				t.Errorf("RouteAll with %v: %v, want %v", tc.row, errs, tc.want)
 			}
 		}
 		if n.layouts.Load()+n.creations.Load() != 0 {
@@ -278,7 +279,7 @@ func TestRouter_BadRows(t *testing.T) {
 }
 
 // The error names all invalid options. OpenRouter fails if the table does not exist.
-func TestOpenRouter_Problems(t *testing.T) {
+func TestOpenRouter_Errors(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		c := f.client()

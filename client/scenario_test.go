@@ -15,10 +15,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// S62: the only endpoint first answers that the cluster cannot serve yet. The client retries with
-// growing pauses and connects. If the answers do not change, the call ends at its timeout with the
-// last answer.
-func TestS62_Bootstrap(t *testing.T) {
+// The only endpoint initially responds that the cluster is not ready. The client retries with
+// backoff and connects. If the response never changes, the call times out with the last error.
+func TestClient_WaitsForBootstrap(t *testing.T) {
 	starting := &catalog.Error{Code: catalog.ErrUnavailable, Message: "no leader yet"}
 	for _, bad := range []int{2, 1 << 30} {
 		inBubble(t, func(t *testing.T) {
@@ -35,7 +34,7 @@ func TestS62_Bootstrap(t *testing.T) {
 			took := time.Since(start)
 			if bad == 2 {
 				if err != nil || answers != 3 || took == 0 || took > 300*time.Millisecond {
-					t.Errorf("after two bad answers: %d answers in %s, %v", answers, took, err)
+					t.Errorf("after two errors: %d responses in %s, %v", answers, took, err)
 				} else if err := r.Close(); err != nil {
 					t.Error(err)
 				}
@@ -43,18 +42,18 @@ func TestS62_Bootstrap(t *testing.T) {
 			}
 			var call *CallError
 			if !errors.As(err, &call) || !strings.Contains(err.Error(), "no leader yet") || took > 5*time.Second {
-				t.Errorf("with bad answers only: %v after %s", err, took)
+				t.Errorf("with only errors: %v after %s", err, took)
 			}
 			if answers < 4 || answers > 50 {
-				t.Errorf("asked %d times in 5 s: pauses have to grow, up to a bound", answers)
+				t.Errorf("%d attempts in 5 s, want a capped exponential backoff", answers)
 			}
 		})
 	}
 }
 
-// S62: one of two endpoints is dead. The other is used at once if the dead one refuses connections,
-// and in parallel if it is silent.
-func TestS62_SecondEndpoint(t *testing.T) {
+// One of two endpoints is dead. The other is used immediately if the dead one refuses connections,
+// and in parallel if it does not respond.
+func TestClient_SkipsDeadEndpoint(t *testing.T) {
 	for _, silent := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
 			f := withKey(newFake(t, 1))
@@ -87,23 +86,23 @@ func TestS62_SecondEndpoint(t *testing.T) {
 	}
 }
 
-// S62: a bucket has no leader yet. Two such answers cost two pauses. If the bucket stays without
-// leader, the request fails after the limited attempts, with the cause.
-func TestS62_NoLiveServer(t *testing.T) {
+// The router backs off while a bucket has no leader. If none is elected, the request fails with the
+// cause after the attempt limit.
+func TestRouter_NoBucketLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		f.must(createDTs("p1"))
 		r := openRouter(t, f.client(), RouterOptions{Attempts: 4})
 		out := mustRoute(t, r, rowOf(1, "p1"))
 		if _, led := out.Leader(); led {
-			t.Fatal("somebody leads")
+			t.Fatal("the bucket unexpectedly has a leader")
 		}
 		start := time.Now()
 		var err error
 		attempt := 1
 		for ; err == nil; attempt++ {
 			if attempt > 10 {
-				t.Fatal("tried again forever")
+				t.Fatal("the request was retried forever")
 			}
 			out, err = r.Retry(t.Context(), out, attempt, catalog.ErrLeaderNotAvailable)
 		}
@@ -116,9 +115,9 @@ func TestS62_NoLiveServer(t *testing.T) {
 	})
 }
 
-// S63: the addresses of all nodes change. The client reconnects through its endpoint, and tries no
+// The addresses of all nodes change. The client reconnects through its endpoint, and tries no
 // old address twice meanwhile.
-func TestS63_AllAddressesChanged(t *testing.T) {
+func TestClient_AllAddressesChanged(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
 		var (
@@ -173,9 +172,9 @@ func TestS63_AllAddressesChanged(t *testing.T) {
 	})
 }
 
-// S63: the addresses of tablet servers change. If a server does not answer, the router reads the
+// The addresses of tablet servers change. If a server does not respond, the router reads the
 // layout once, and the request continues at the new address.
-func TestS63_ServersMoved(t *testing.T) {
+func TestRouter_TabletServersMoved(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).served(2, 2)
 		r := openRouter(t, f.client(), RouterOptions{})
@@ -258,10 +257,10 @@ func (f *fake) guardOf(id catalog.ServerID) *routing.Guard {
 	return g
 }
 
-// S64: the leader of a bucket changes between two rows, and one answer is lost. Rows that the old
-// leader refuses with 12 go to the new one, with the same bucket and count and without a pause.
-// Every row is stored once, in order, and one read is enough for all later rows.
-func TestS64_LeaderChange(t *testing.T) {
+// A bucket's leader changes between two rows, and one response is lost. Rows that the old leader
+// rejects with NOT_LEADER_OR_FOLLOWER go to the new leader with the same bucket and count, without
+// a backoff. Every row is stored once and in order, and one read suffices for all later rows.
+func TestRouter_BucketLeaderChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).served(3, 2)
 		r := openRouter(t, f.client(), RouterOptions{})
@@ -269,7 +268,7 @@ func TestS64_LeaderChange(t *testing.T) {
 		first := mustRoute(t, r, row)
 		n, start := f.traffic(), time.Now()
 		log, servers := bucketLog{}, map[catalog.ServerID]bool{}
-		refused := 0
+		rejected := 0
 		for sequence := range 30 {
 			out := mustRoute(t, r, row)
 			if sequence%10 == 5 {
@@ -279,18 +278,18 @@ func TestS64_LeaderChange(t *testing.T) {
 			for attempt := 1; ; attempt++ {
 				l, ok := out.Leader()
 				if !ok {
-					t.Fatalf("row %d: nobody leads %+v", sequence, out)
+					t.Fatalf("row %d: no leader for %+v", sequence, out)
 				}
 				err := log.write(f, l.Server, out.Request(), sequence)
 				if err == nil && sequence == 22 && attempt == 1 {
-					err = catalog.ErrNetwork // stored, and the answer is lost
+					err = catalog.ErrNetwork // stored, and the response is lost
 				}
 				if err == nil {
 					servers[l.Server] = true
 					break
 				}
 				if errors.Is(err, catalog.ErrNotLeaderOrFollower) {
-					refused++
+					rejected++
 				}
 				next, err := r.Retry(t.Context(), out, attempt, err)
 				if err != nil || next.BatchKey() != out.BatchKey() {
@@ -306,18 +305,18 @@ func TestS64_LeaderChange(t *testing.T) {
 		if got := log[first.TableBucket()]; len(log) != 1 || !slices.Equal(got, want) {
 			t.Errorf("stored: %v", log)
 		}
-		if len(servers) < 2 || refused < 2 || int64(refused)+1 != n.layouts.Load() {
-			t.Errorf("servers %v, %d refusals, %d reads", servers, refused, n.layouts.Load())
+		if len(servers) < 2 || rejected < 2 || int64(rejected)+1 != n.layouts.Load() {
+			t.Errorf("servers %v, %d rejections, %d reads", servers, rejected, n.layouts.Load())
 		}
-		if d := time.Since(start); d > minBackoff { // the pause after the lost answer
+		if d := time.Since(start); d > minBackoff { // the pause after the lost response
 			t.Errorf("took %s: a leader that moved needs no pause", d)
 		}
 	})
 }
 
-// S72: a rescale that can never work is refused, by Rescale and by a raw command alike, and changes
-// nothing. A count below one is not propagated, nor the count of a table that cannot be rescaled.
-func TestS72_Refused(t *testing.T) {
+// An invalid rescale is rejected and changes nothing, whether it uses Rescale or a raw command.
+// Nothing is propagated for a count below 1 or for a table that cannot be rescaled.
+func TestRescale_InvalidChangesNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).tiered(2)
 		f.must(catalog.CreateTable{Table: "shop.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2)})
@@ -345,7 +344,7 @@ func TestS72_Refused(t *testing.T) {
 			_, err := c.Rescale(t.Context(), Rescale{Table: tc.table, Buckets: tc.buckets, Propagate: func(context.Context, *catalog.Table) error { propagated++; return nil }})
 			wantCode(t, fmt.Sprint("rescale of ", tc.table, " to ", tc.buckets), err, tc.want)
 			if propagated != 0 {
-				t.Errorf("%s to %d: the lake was told", tc.table, tc.buckets)
+				t.Errorf("%s to %d: the count was propagated", tc.table, tc.buckets)
 			}
 			_, err = c.Do(t.Context(), catalog.RescaleTable{Table: tc.table, Buckets: tc.buckets, Propagated: true})
 			wantCode(t, fmt.Sprint("command for ", tc.table, " to ", tc.buckets), err, tc.want)
@@ -374,9 +373,9 @@ func (f *fake) wantLayout(table string, buckets int32, epoch catalog.Epoch) {
 	}
 }
 
-// S78: a rescale to the current count succeeds and changes nothing: neither epoch nor history, at
+// A rescale to the current count succeeds and changes nothing: neither epoch nor history, at
 // epoch 0 and above, with and without an expected epoch.
-func TestS78_NoOp(t *testing.T) {
+func TestRescale_SameCountIsNoOp(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		f.must(createDTs("p1"))

@@ -12,21 +12,20 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// sendable returns the size of a message. It fails if no node would accept the message, because it
-// is larger than maxMessageBytes or has text that is not UTF-8. Such a message must not join a
-// batch: the whole batch would fail, which looks like a broken stream, and would be sent again and
-// again.
-func sendable(m proto.Message) (size int, err error) {
+// checkSendable returns the encoded size of m, or an error if m exceeds maxMessageBytes or contains
+// invalid UTF-8. Such a message must not join a batch. It would fail the whole batch, which would
+// look like a broken stream and be retried forever.
+func checkSendable(m proto.Message) (size int, err error) {
 	if size = proto.Size(m); size > maxMessageBytes {
 		return 0, &catalog.Error{
 			Code: catalog.ErrTooLarge, Limit: maxMessageBytes, Size: uint64(size),
-			Message: fmt.Sprintf("a message of %d bytes is above %d", size, maxMessageBytes),
+			Message: fmt.Sprintf("message of %d bytes exceeds the limit of %d", size, maxMessageBytes),
 		}
 	}
 	buf := scratch.Get().(*[]byte) //nolint:errcheck,forcetypeassert // the pool holds nothing else
 	out, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend((*buf)[:0], m)
 	if err != nil {
-		return 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: encodingFault(m, err)}
+		return 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: describeEncodingError(m, err)}
 	}
 	if cap(out) <= maxBatchBytes { // do not keep a large buffer
 		*buf = out
@@ -38,8 +37,9 @@ func sendable(m proto.Message) (size int, err error) {
 // scratch holds buffers for the trial encoding in sendable.
 var scratch = sync.Pool{New: func() any { return new([]byte) }}
 
-// encodingFault returns why a message cannot be encoded. It names the text that is not UTF-8.
-func encodingFault(m proto.Message, err error) string {
+// describeEncodingError explains why m cannot be encoded, and identifies any field with invalid
+// UTF-8.
+func describeEncodingError(m proto.Message, err error) string {
 	why := "the message cannot be encoded: " + err.Error()
 	_ = protorange.Range(m.ProtoReflect(), func(p protopath.Values) error { //nolint:errcheck // it returns what the function does
 		last := p.Index(-1)

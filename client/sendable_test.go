@@ -12,9 +12,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Calls that no node would accept are refused at once, batched or not. Other calls that are made at
-// the same time are answered.
-func TestClient_UnsendableAlone(t *testing.T) {
+// Calls that no node would accept fail immediately, whether or not they are batched. Concurrent
+// calls still succeed.
+func TestClient_UnsendableMessageIsIsolated(t *testing.T) {
 	for _, batching := range []bool{true, false} {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 3)
@@ -58,13 +58,13 @@ func TestClient_UnsendableAlone(t *testing.T) {
 			}
 			wg.Wait()
 			if s := c.State(); s.Open != 0 || s.Pending != 0 || s.Queued != 0 {
-				t.Errorf("something is left: %s", s)
+				t.Errorf("client is not idle: %s", s)
 			}
 		})
 	}
 }
 
-// A message that is too large for a node ends neither the stream of commands nor that of reads.
+// A message that is too large for a node does not break the command or read stream.
 func TestClient_TooLargeForNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1) // takes 4 MiB, as gRPC does

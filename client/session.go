@@ -10,29 +10,28 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Session is a record in the cluster that owns locks, leaderships and keys. The client renews it
-// three times per time to live. It ends when it is closed, or when it was not renewed for its time
-// to live while the cluster had a leader: an outage of the cluster ends no session. Everything that
-// it owns is deleted in the same command.
+// Session is a lease that owns locks, election claims and keys. The client renews it three times
+// per TTL. A session lasts until it is closed, or until it goes unrenewed for its TTL while the
+// cluster has a leader, so a cluster outage does not expire it. Everything that the session owns is
+// deleted atomically with it.
 //
-// A process needs one session, however many locks it takes. It may be used by any number of
-// goroutines.
+// A process only needs one session for any number of locks. Session is safe for concurrent use.
 type Session struct {
 	c      *Client
 	id     catalog.ClientID
 	ttl    time.Duration
-	life   context.Context // ends with the session; the cause says why
+	life   context.Context // canceled when the session is closed or expires
 	end    context.CancelCauseFunc
 	sent   atomic.Pointer[time.Time] // when the last successful renewal was sent
-	claims atomic.Uint64             // made so far
+	claims atomic.Uint64             // number of claims created so far
 }
 
-// OpenSession begins a session with a time to live of 1 s to 1 h. Close of the session ends it. If
-// only the client is closed, the session expires after its time to live.
+// OpenSession creates a session with the given TTL, which must be between 1 s and 1 h. Call
+// Session.Close to release it. If only the client is closed, the session expires after its TTL.
 func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, error) {
 	const low, high = time.Duration(catalog.MinClientTTL) * time.Millisecond, time.Duration(catalog.ClientTTL) * time.Millisecond
 	if ttl < low || ttl > high {
-		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("ttl of a session is %s, want %s to %s", ttl, low, high)}
+		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("session TTL is %s, want %s to %s", ttl, low, high)}
 	}
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
@@ -63,26 +62,27 @@ func (s *Session) renew(ctx context.Context) error {
 	return err
 }
 
-// ID identifies the session in catalog.PutKV and catalog.OpKV: the session owns the keys that they
-// write.
+// ID returns the session's ID. Set it in catalog.PutKV or catalog.OpKV to make the session own the
+// key.
 func (s *Session) ID() catalog.ClientID { return s.id }
 
-// Done is closed when the session has certainly ended: it was closed, or the cluster reported that
-// it is gone. While the cluster cannot be reached, use SafeUntil.
+// Done returns a channel that is closed when the session is closed, or when the cluster reports
+// that it has expired. It stays open while the cluster is unreachable, so use SafeUntil to detect a
+// possible expiry.
 func (s *Session) Done() <-chan struct{} { return s.life.Done() }
 
-// Err returns why the session has ended: ErrClosed, or catalog.ErrSessionExpired; nil while it
-// lives.
+// Err returns nil until Done is closed, and then the reason, such as ErrClosed or
+// catalog.ErrSessionExpired.
 func (s *Session) Err() error { return context.Cause(s.life) }
 
-// SafeUntil returns when another session may get the locks of this one: one time to live after the
-// last successful renewal was sent. Every renewal moves it. A holder whose writes are not checked
-// by token must stop at that time.
+// SafeUntil returns the earliest time at which another session could acquire this session's locks.
+// This is one TTL after the last successful renewal was sent, so every renewal extends it. A holder
+// that does not fence its writes with a token must stop by that time.
 func (s *Session) SafeUntil() time.Time { return s.sent.Load().Add(s.ttl) }
 
-// Close ends the session at once, with everything that it owns. It waits until the session would
-// have expired anyway, at most for the client's timeout. An error says that the cluster did not
-// confirm: then the session expires after its time to live.
+// Close deletes the session and everything that it owns. It waits for the cluster's confirmation
+// until the session would have expired anyway, but no longer than the client's timeout. If Close
+// returns an error, the session expires after its TTL instead.
 func (s *Session) Close() error {
 	s.end(ErrClosed)
 	ctx, cancel := context.WithTimeout(context.Background(), min(s.c.cfg.timeout, max(unregisterBudget, time.Until(s.SafeUntil()))))

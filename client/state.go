@@ -10,35 +10,36 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// NodeState is one address as the client sees it.
+// NodeState describes the client's connection to one address.
 type NodeState struct {
 	Addr string
-	// Node is the id of the node at the address; empty without a connection.
+	// Node is the ID of the node at the address, or empty if there is no connection.
 	Node      string
 	Connected bool
-	// Calls counts the calls in flight.
+	// Calls is the number of calls in flight.
 	Calls int64
-	// Problem is the last failure, if there is no connection.
+	// Problem is the last connection error, if there is no connection.
 	Problem string
 }
 
-// State is a snapshot of the client for diagnosis.
+// State is a snapshot of the client's internal state, for diagnostics.
 type State struct {
 	// ClusterID, Leader and LeaderAddr are empty while unknown.
 	ClusterID, Leader, LeaderAddr string
 	Nodes                         []NodeState
-	// Client is the id of the current registration, 0 for none. Registrations counts all
-	// registrations so far.
+	// Client is the ID of the current registration, or 0 if there is none. Registrations is the
+	// number of times that the client has registered.
 	Client        catalog.ClientID
 	Registrations uint64
-	// Open counts the sequences above the watermark. At 4,096, writes wait.
+	// Open is the number of allocated sequence numbers above Watermark. New writes block when it
+	// reaches 4,096.
 	Open, Watermark uint64
-	// Queued counts the commands of Do that wait to be sent, Sent those that wait for their
-	// outcome.
+	// Queued is the number of batched commands that are waiting to be sent. Sent is the number that
+	// are waiting for a response.
 	Queued, Sent int64
 	// ReadsQueued and ReadsSent are the same for linearizable reads of one object.
 	ReadsQueued, ReadsSent int64
-	// Pending counts the writes of unknown outcome that the client is still asking about.
+	// Pending is the number of writes whose unknown outcome the client is still resolving.
 	Pending int
 }
 
@@ -72,7 +73,7 @@ func (c *Client) State() State {
 	return s
 }
 
-// String returns a few lines of text.
+// String returns a multi-line, human-readable summary.
 func (s State) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "cluster %q, leader %q at %q\n", s.ClusterID, s.Leader, s.LeaderAddr)
@@ -93,7 +94,7 @@ func (s State) String() string {
 	return b.String()
 }
 
-// metrics are the client's counters. They also count without a registerer.
+// metrics contains the client's counters. They exist even without a registerer.
 type metrics struct {
 	attempts         prometheus.Counter
 	retries          *prometheus.CounterVec
@@ -104,19 +105,19 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	m := &metrics{
 		attempts: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "stave_client_attempts_total", Help: "Attempts of calls, the first ones included.",
+			Name: "stave_client_attempts_total", Help: "Total number of call attempts, including first attempts.",
 		}),
 		retries: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "stave_client_retries_total", Help: "Answers after which a call was made again, by what they said.",
+			Name: "stave_client_retries_total", Help: "Total number of call retries, by reason.",
 		}, []string{"reason"}),
 		batched: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "stave_client_batched_total", Help: "Commands and reads that were sent together with others, repetitions included.",
+			Name: "stave_client_batched_total", Help: "Total number of commands and reads sent in batches, including retries.",
 		}, []string{"kind"}),
 		batches: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "stave_client_batches_total", Help: "Messages in which they were sent.",
+			Name: "stave_client_batches_total", Help: "Total number of batches of commands and reads sent.",
 		}, []string{"kind"}),
 		lookups: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "stave_client_layout_lookups_total", Help: "Lookups of layouts that were not a hit, by what they found.",
+			Name: "stave_client_layout_lookups_total", Help: "Total number of layout cache misses and of the reads that they caused.",
 		}, []string{"result"}),
 	}
 	if reg == nil {
@@ -140,7 +141,7 @@ func share[C prometheus.Collector](reg prometheus.Registerer, c *C) error {
 }
 
 var stepNames = [...]string{
-	stepAgain: "busy", stepElsewhere: "elsewhere", stepUnclear: "unclear", stepBroken: "broken", stepLost: "session", stepRestored: "restored",
+	stepRetry: "busy", stepElsewhere: "elsewhere", stepAmbiguous: "unclear", stepBroken: "broken", stepLost: "session", stepRestored: "restored",
 }
 
 func (m *metrics) retried(s step) { m.retries.WithLabelValues(stepNames[s]).Inc() }

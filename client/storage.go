@@ -8,20 +8,21 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// LakeSnapshot is the newest lake snapshot of a table. Snapshots are committed with
-// Do and a catalog.CommitLakeSnapshot.
+// LakeSnapshot is the latest lake snapshot of a table. To commit one, pass a
+// catalog.CommitLakeSnapshot to Client.Do.
 type LakeSnapshot struct {
 	Table     catalog.TableID
 	ID        catalog.SnapshotID
 	Committed catalog.Millis // wall time
-	// Offsets has every bucket of the partitions that have data in the lake, in ascending order of
-	// their ids. Readers continue at these offsets; a partition that is missing is read from its
-	// beginning.
+	// Offsets contains the offset of every bucket in the partitions that have data in the lake,
+	// ordered by partition ID. Readers resume at these offsets, and read unlisted partitions from
+	// the beginning.
 	Offsets []catalog.LakeOffsets
 }
 
-// LakeSnapshot reads the newest lake snapshot of a table with all its offsets, from
-// one state. Errors: catalog.ErrTableNotExist, catalog.ErrLakeSnapshotNotExist.
+// LakeSnapshot returns the latest lake snapshot of a table with a consistent list of its offsets.
+// It returns catalog.ErrTableNotExist or catalog.ErrLakeSnapshotNotExist if the table or snapshot
+// does not exist.
 func (c *Client) LakeSnapshot(ctx context.Context, table string, opts ...ReadOption) (LakeSnapshot, Meta, error) {
 	pages, meta, err := list[pb.GetLakeSnapshotResponse](ctx, c, pb.Storage_GetLakeSnapshot_FullMethodName,
 		&pb.GetLakeSnapshotRequest{Consistency: consistency(opts), Table: table})
@@ -36,21 +37,21 @@ func (c *Client) LakeSnapshot(ctx context.Context, table string, opts ...ReadOpt
 	return out, meta, err
 }
 
-// PartitionSnapshots are the snapshots of the buckets of one partition, or of a
-// table without partitions. Snapshots are committed with Do and a
-// catalog.CommitSnapshots.
+// PartitionSnapshots contains the bucket snapshots of one partition or of an unpartitioned table.
+// To commit snapshots, pass a catalog.CommitSnapshots to Client.Do.
 type PartitionSnapshots struct {
 	Table catalog.TableID
 	ID    catalog.Opt[catalog.PartitionID]
 	Name  string
-	// Buckets has one list per bucket, by the partition's own count, each in
-	// ascending order of ids; it is empty for a bucket without snapshots.
+	// Buckets is indexed by bucket ID. Each element lists that bucket's snapshots, ordered by
+	// snapshot ID, and may be empty.
 	Buckets [][]catalog.BucketSnapshot
 }
 
-// Snapshots reads the snapshots of all buckets of a table, in the order of its
-// partitions' names, or of one partition if its name is not empty, from one state.
-// Errors: catalog.ErrTableNotExist, catalog.ErrPartitionNotExists.
+// Snapshots returns a consistent list of a table's bucket snapshots, ordered by partition name. If
+// partition is not empty, the list is limited to that partition. It returns
+// catalog.ErrTableNotExist or catalog.ErrPartitionNotExists if the table or partition does not
+// exist.
 func (c *Client) Snapshots(ctx context.Context, table, partition string, opts ...ReadOption) ([]PartitionSnapshots, Meta, error) {
 	pages, meta, err := list[pb.ListSnapshotsResponse](ctx, c, pb.Storage_ListSnapshots_FullMethodName,
 		&pb.ListSnapshotsRequest{Consistency: consistency(opts), Table: table, Partition: partition})

@@ -15,17 +15,19 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// NewStream opens a stream. Generated stubs use it. A stream with one request, such as a list,
-// begins when its first message is received. Until then it is opened again on another node if that
-// fails, within the timeout of a call. The stream itself lives as long as ctx. Errors are those of
-// Invoke. As with any stream of gRPC, ctx must end or the stream must be read to its end.
+// NewStream opens a stream. It implements grpc.ClientConnInterface for generated stubs, and returns
+// the same errors as Invoke.
+//
+// A server-streaming call, such as a list, is retried on other nodes until its first message
+// arrives or the call times out. After that, the stream lives as long as ctx. As with any gRPC
+// stream, the caller must cancel ctx or read the stream to its end to release it.
 func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	s := &stream{c: c, ctx: ctx, cancel: cancel, desc: desc, method: method, opts: opts}
 	if !desc.ClientStreams {
 		return s, nil
 	}
-	// Messages of the caller are not kept, so that only the opening can be repeated.
+	// The caller's messages are not buffered, so only opening the stream can be retried.
 	err := s.start(kindIdempotent, func(_ context.Context, l *link) (err error) {
 		s.cur, err = l.conn.NewStream(s.ctx, desc, method, opts...)
 		return errorOf(err)
@@ -36,7 +38,7 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 	return s, nil
 }
 
-// stream is one stream of a stub.
+// stream implements grpc.ClientStream for Client.NewStream.
 type stream struct {
 	c      *Client
 	ctx    context.Context //nolint:containedctx // a stream lives as long as its context
@@ -44,16 +46,16 @@ type stream struct {
 	desc   *grpc.StreamDesc
 	method string
 	opts   []grpc.CallOption
-	req    any // of a stream with one request
+	req    any // the request of a server-streaming call
 
-	cur grpc.ClientStream // nil before it began
+	cur grpc.ClientStream // nil until the stream is opened
 	// wrote is set once a message that may change the cluster was sent.
 	wrote atomic.Bool
 }
 
 var _ grpc.ClientStream = (*stream)(nil)
 
-// start makes attempts to open the stream, within the timeout of a call.
+// start opens the stream, retrying until the call's timeout.
 func (s *stream) start(kind callKind, attempt func(context.Context, *link) error) error {
 	limit := s.c.cfg.timeout
 	if d, ok := s.ctx.Deadline(); ok {
@@ -77,7 +79,7 @@ func (s *stream) start(kind callKind, attempt func(context.Context, *link) error
 
 func (s *stream) finish() { s.cancel(nil) }
 
-// first opens a stream with one request and receives its first message.
+// first opens a server-streaming call and receives its first message.
 func (s *stream) first(m any) error {
 	ended := false
 	err := s.start(kindOf(s.req), func(_ context.Context, l *link) (err error) {
@@ -96,7 +98,7 @@ func (s *stream) first(m any) error {
 	return err
 }
 
-// RecvMsg receives the next message, or io.EOF at the end.
+// RecvMsg receives the next message. It returns io.EOF at the end of the stream.
 func (s *stream) RecvMsg(m any) error {
 	var err error
 	if s.cur == nil {
@@ -117,10 +119,11 @@ func (s *stream) RecvMsg(m any) error {
 	return err
 }
 
-// SendMsg sends a message. io.EOF says that the stream ended; RecvMsg returns why.
+// SendMsg sends a message. It returns io.EOF if the stream was closed, in which case RecvMsg
+// returns the reason.
 func (s *stream) SendMsg(m any) error {
 	if p, ok := m.(proto.Message); ok {
-		if _, err := sendable(p); err != nil {
+		if _, err := checkSendable(p); err != nil {
 			return err
 		}
 	}
@@ -137,7 +140,7 @@ func (s *stream) SendMsg(m any) error {
 	return io.EOF
 }
 
-// CloseSend ends the messages of the caller.
+// CloseSend closes the sending side of the stream.
 func (s *stream) CloseSend() error {
 	if !s.desc.ClientStreams {
 		return nil
@@ -145,8 +148,8 @@ func (s *stream) CloseSend() error {
 	return s.cur.CloseSend()
 }
 
-// Header implements grpc.ClientStream. Before the first message of a stream with one request, there
-// is neither header nor trailer.
+// Header implements grpc.ClientStream. A server-streaming call has no header or trailer until its
+// first message is received.
 func (s *stream) Header() (metadata.MD, error) {
 	if s.cur == nil {
 		return nil, nil

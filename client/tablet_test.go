@@ -13,9 +13,9 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// Router.Do works with a tablet server: rows arrive while the table is rescaled and
-// while a partition is created again with another count. A server that is cut off refuses requests
-// once its lease may be over, and serves again after it has registered again.
+// Router.Do works with a real tablet server while the table is rescaled and a partition is
+// recreated with another count. A partitioned server rejects requests once its lease may have
+// expired, and serves again after it re-registers.
 func TestCluster_Examples(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -10,79 +10,81 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// WatchFilter selects the events of a watch; empty fields select everything.
+// WatchFilter selects the events of a watch. The zero value selects all events.
 type WatchFilter struct {
-	// Database selects the rows of one database, Table ("database.table") those of one table and
-	// its partitions. At most one of them is set.
+	// Database selects the objects in one database. Table ("database.table") selects one table and
+	// its partitions. At most one of them may be set.
 	Database, Table string
 	Kinds           []catalog.ObjectKind
-	// KeyPrefix selects the keys of the key-value group with this prefix.
+	// KeyPrefix selects the keys in the key-value store that have this prefix.
 	KeyPrefix string
 }
 
-// WatchOptions configure a watch.
+// WatchOptions configures a watch.
 type WatchOptions struct {
-	// From is the last revision already seen; the watch begins after it. Unset: the watch begins
-	// after the state that is current when Watch is called; Watch then waits for a node to answer.
+	// From is the exclusive start revision. If it is unset, the watch starts after the current
+	// revision. Unless Snapshot is set, Watch then blocks until a node has reported that revision.
 	From catalog.Opt[catalog.Revision]
-	// Incarnation, if not zero, is the incarnation of From.
+	// Incarnation, if not zero, is the incarnation that From refers to.
 	Incarnation catalog.Incarnation
-	// Until is the last revision of the watch, which then ends with io.EOF.
+	// Until is the inclusive end revision. After it, Next returns io.EOF.
 	Until  catalog.Opt[catalog.Revision]
 	Filter WatchFilter
-	// Snapshot delivers one consistent state first. With From it does so only if no node has the
-	// history after From any more, or after a restore, instead of an *api.CompactedError or
-	// *api.RestoredError.
+	// Snapshot starts the watch with a consistent snapshot of the state. If From is set, a snapshot
+	// is only delivered when the watch cannot resume, because every node has compacted its history
+	// or the cluster was restored. Without Snapshot, these cases fail with an *api.CompactedError
+	// or an *api.RestoredError.
 	Snapshot bool
-	// Before also delivers rows as they were before an update.
+	// Before requests the previous value of each updated row.
 	Before bool
 }
 
-// Batch is one step of a watch: all changes of one command, a snapshot, or a bookmark. It belongs
-// to the caller; its rows are immutable.
+// Batch is one item of a watch: the changes made by one command, a snapshot or a bookmark. The
+// caller owns the batch, but must not modify its rows.
 type Batch struct {
 	Incarnation catalog.Incarnation
 	// Revision is the revision to resume from once the batch is processed.
 	Revision catalog.Revision
-	// Event is nil for a bookmark and a snapshot. Without before-values, an update looks like a
-	// creation here; Wire has the difference.
+	// Event is nil for bookmarks and snapshots. Unless WatchOptions.Before is set, updates and
+	// creations look the same here; use Wire to distinguish them.
 	Event *catalog.Event
-	// Snapshot says that Rows are the whole state at Revision, which replaces everything delivered
-	// before.
+	// Snapshot reports whether Rows contains the full state at Revision. A snapshot replaces
+	// everything that was delivered before it.
 	Snapshot bool
 	Rows     []catalog.Object
-	// Wire is the event as it was sent, and Objects the rows, including values that are derived
-	// from other rows, such as effective bucket counts.
+	// Wire and Objects are the protobuf forms of Event and Rows. They include derived values, such
+	// as effective bucket counts.
 	Wire    *pb.EventBatch
 	Objects []*pb.Object
 }
 
-// Bookmark reports whether the batch only says that there are no other changes up to its revision.
+// Bookmark reports whether the batch is a bookmark, which guarantees that all changes up to its
+// revision have been delivered.
 func (b *Batch) Bookmark() bool { return b.Event == nil && !b.Snapshot }
 
 // watchBuffer is how many batches are read ahead of the caller.
 const watchBuffer = 16
 
-// Watcher delivers batches in order. The revisions of events rise strictly, and each event is
-// delivered exactly once, also if connections break or another node takes over.
+// Watcher delivers batches in order. Event revisions strictly increase, and each event is delivered
+// exactly once, even across reconnects and node failures.
 type Watcher struct {
 	cancel context.CancelCauseFunc
-	out    chan Batch // closed at the end
-	err    error      // why it ended; read after out is closed
+	out    chan Batch // closed when the watch stops
+	err    error      // terminal error; valid once out is closed
 }
 
-// Watch begins a watch, which delivers every change that is made after Watch has returned. It lives
-// until ctx ends, Close is called, or Next returns an error. Watch fails if the fields of o
-// contradict each other.
+// Watch starts a watch. By default, it delivers every change that is made after Watch returns. The
+// watch runs until ctx is done, Close is called or it fails. Watch returns an error if the options
+// are invalid.
 func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	if !o.Incarnation.IsZero() && !o.From.Set {
-		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "the incarnation of a watch is set, want none without from"}
+		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "WatchOptions.Incarnation requires WatchOptions.From"}
 	}
 	f := &watchCursor{c: c, o: o, call: c.newCall(pb.Watch_Watch_FullMethodName, kindIdempotent, false), inc: o.Incarnation, begun: make(chan struct{})}
 	f.call.classify = f.classify
 	f.last, f.resume = o.From.V, o.From.Set
 	req := f.request(false)
-	if _, err := sendable(req); err != nil {
+	if _, err := checkSendable(req); err != nil {
 		return nil, err
 	}
 	if err := api.WatchRequestCheck(req); err != nil {
@@ -112,8 +114,9 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	return w, nil
 }
 
-// Next returns the next batch. io.EOF says that Until was reached. After any error but ctx's the
-// watch is over. Only one goroutine may call Next at a time.
+// Next blocks until the next batch is available. It returns io.EOF once WatchOptions.Until is
+// reached. An error from ctx does not affect the watch; any other error is terminal. Next must only
+// be called by one goroutine at a time.
 func (w *Watcher) Next(ctx context.Context) (Batch, error) {
 	select {
 	case b, ok := <-w.out:
@@ -126,8 +129,7 @@ func (w *Watcher) Next(ctx context.Context) (Batch, error) {
 	}
 }
 
-// Close ends the watch and waits until its goroutines have ended. Batches that were not taken are
-// lost.
+// Close stops the watch and waits for its goroutines to exit. Unread batches are discarded.
 func (w *Watcher) Close() error {
 	w.cancel(ErrClosed)
 	for range w.out { //nolint:revive // until it is closed
@@ -139,17 +141,17 @@ func (w *Watcher) Close() error {
 type watchCursor struct {
 	c    *Client
 	o    WatchOptions
-	call *call // repeats the stream, on other nodes
-	// inc and last are the position to continue from, if resume is set. Nothing at or below last is
-	// delivered in inc.
+	call *call // retries the stream on other nodes
+	// If resume is set, inc and last are the position to resume from. No revision at or below last
+	// is delivered in incarnation inc.
 	inc    catalog.Incarnation
 	last   catalog.Revision
 	resume bool
-	begun  chan struct{} // closed when a node has reported its current state, if the watch begins there
-	// compacted are the nodes that no longer have the history after last.
+	begun  chan struct{} // closed once the start revision is known, for a watch that starts at the current revision
+	// compacted contains the nodes that have compacted the history after last.
 	compacted map[string]bool
-	// whole requests a snapshot because no node has the history after last.
-	whole bool
+	// needSnapshot is set if no node has the history after last.
+	needSnapshot bool
 }
 
 func (f *watchCursor) request(snapshot bool) *pb.WatchRequest {
@@ -184,10 +186,10 @@ func (f *watchCursor) classify(ctx context.Context, l *link, err error) step {
 	case errors.Is(err, catalog.ErrRestored):
 		return f.afterRestored(err)
 	}
-	if s := classify(ctx, err); s != stepUnclear {
+	if s := classify(ctx, err); s != stepAmbiguous {
 		return s
 	}
-	return stepElsewhere // a watch retries however often a node fails
+	return stepElsewhere // a watch retries indefinitely
 }
 
 // afterCompacted tries every other node first, because nodes keep histories of different lengths.
@@ -200,12 +202,12 @@ func (f *watchCursor) afterCompacted(l *link) step {
 		if !f.o.Snapshot {
 			return stepDone
 		}
-		f.whole = true
+		f.needSnapshot = true
 	}
 	return stepElsewhere
 }
 
-// afterRestored continues in the new history with a snapshot, if the options ask for one.
+// afterRestored restarts the watch from a snapshot of the new incarnation, if the options allow it.
 func (f *watchCursor) afterRestored(err error) step {
 	var r *api.RestoredError
 	if errors.As(err, &r) && !f.inc.IsZero() && r.Incarnation.Compare(f.inc) < 0 {
@@ -215,5 +217,5 @@ func (f *watchCursor) afterRestored(err error) step {
 		return stepDone
 	}
 	f.inc, f.last, f.resume, f.compacted = catalog.Incarnation{}, 0, false, nil
-	return stepAgain
+	return stepRetry
 }

@@ -11,14 +11,14 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// errWatchOrder says that a node sent messages out of order. Another node may work.
+// errWatchOrder means that a node sent messages out of order. The watch retries on another node.
 var errWatchOrder = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the node's watch stream is out of order"}
 
-// stream delivers the batches of one stream of one node.
+// stream opens a watch stream on one node and delivers its batches.
 func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s, err := pb.NewWatchClient(l.conn).Watch(ctx, f.request(f.o.Snapshot && (!f.resume || f.whole)))
+	s, err := pb.NewWatchClient(l.conn).Watch(ctx, f.request(f.o.Snapshot && (!f.resume || f.needSnapshot)))
 	if err != nil {
 		return errorOf(err)
 	}
@@ -29,7 +29,7 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 		case errors.Is(err, io.EOF) && f.reached():
 			return nil
 		case errors.Is(err, io.EOF):
-			return errStreamEnded
+			return errStreamClosed
 		case err != nil:
 			return errorOf(err)
 		}
@@ -59,18 +59,18 @@ func (f *watchCursor) deliver(ctx context.Context, a *assembly, m *pb.WatchRespo
 	return nil
 }
 
-// advance moves the position behind a delivered batch.
+// advance moves the cursor past a delivered batch.
 func (f *watchCursor) advance(b *Batch) {
 	f.inc, f.last, f.resume = b.Incarnation, b.Revision, true
 	f.compacted = nil
 	f.call.resetFailures()
 	if b.Snapshot {
-		f.whole = false
+		f.needSnapshot = false
 	}
 }
 
-// assembly joins the messages of one stream to batches. If the stream breaks, an incomplete batch
-// is dropped: it will be sent again.
+// assembly reassembles the messages of one stream into batches. If the stream breaks, the partial
+// batch is discarded, and the next stream sends it again.
 type assembly struct {
 	f     *watchCursor
 	inc   catalog.Incarnation
@@ -94,7 +94,7 @@ func (a *assembly) add(m *pb.WatchResponse) (*Batch, error) {
 	case m.GetBookmark() != nil:
 		return a.bookmark(m.GetBookmark())
 	}
-	return nil, nil // an unknown message of a newer server
+	return nil, nil // ignore unknown messages from a newer server
 }
 
 func (a *assembly) greet(h *pb.WatchHello) error {
@@ -106,7 +106,7 @@ func (a *assembly) greet(h *pb.WatchHello) error {
 	if f.resume && !f.inc.IsZero() && a.inc != f.inc {
 		return &api.RestoredError{Incarnation: a.inc}
 	}
-	if !f.resume && !f.o.Snapshot { // the start of the watch is fixed now: it must not move when the stream breaks
+	if !f.resume && !f.o.Snapshot { // pin the start revision, so that it survives a reconnect
 		f.inc, f.last, f.resume = a.inc, catalog.Revision(h.GetCurrentRevision()), true
 		close(f.begun)
 	} else if f.resume {
@@ -162,7 +162,7 @@ func (a *assembly) event(p *pb.EventBatch) (*Batch, error) {
 	}
 	e, err := api.EventFromProto(whole)
 	if err != nil {
-		return nil, fmt.Errorf("event of revision %d: %w", whole.GetRevision(), err)
+		return nil, fmt.Errorf("event at revision %d: %w", whole.GetRevision(), err)
 	}
 	return &Batch{Incarnation: a.inc, Revision: e.Revision, Event: e, Wire: whole}, nil
 }

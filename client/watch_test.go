@@ -63,9 +63,8 @@ func (f *fake) fill(n int) {
 	}
 }
 
-// However the streams are cut, also inside a batch, every event arrives once, complete and in
-// order.
-func TestWatch_CutAnywhere(t *testing.T) {
+// Every event arrives once, complete and in order, wherever the stream breaks, even within a batch.
+func TestWatch_ResumesAfterAnyBreak(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		cuts := rapid.SliceOfN(rapid.IntRange(0, 12), 1, 30).Draw(r, "cuts")
 		from := catalog.Revision(rapid.IntRange(2, 20).Draw(r, "from"))
@@ -151,7 +150,7 @@ func TestWatch_Compacted(t *testing.T) {
 	})
 }
 
-// A restore ends a watch with RESTORED. With the snapshot option, a snapshot of the new history
+// A restore ends a watch with RESTORED. With the snapshot option, a snapshot of the new incarnation
 // replaces the old state instead.
 func TestWatch_Restored(t *testing.T) {
 	for _, snapshot := range []bool{false, true} {
@@ -221,8 +220,8 @@ func TestWatch_NowDoesNotMove(t *testing.T) {
 	})
 }
 
-// A copy that is maintained by a watch with snapshots is exact in the end, however streams are cut,
-// histories trimmed and clusters restored, and it never goes back.
+// A replica maintained by a watch with snapshots converges and never regresses, despite broken
+// streams, compactions and restores.
 func TestWatch_KeepsCopy(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		steps := rapid.SliceOfN(rapid.IntRange(0, 11), 5, 60).Draw(r, "steps")
@@ -274,7 +273,7 @@ func TestWatch_KeepsCopy(t *testing.T) {
 	})
 }
 
-// keepCopy updates the versions by key until ctx ends.
+// keepCopy updates the versions by key until ctx is done.
 func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uint64) {
 	var last position
 	for {
@@ -288,7 +287,7 @@ func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uin
 		}
 		at := position{b.Incarnation, b.Revision}
 		if d := at.compare(last); d < 0 || d == 0 && !b.Snapshot {
-			t.Errorf("told %+v after %+v", at, last)
+			t.Errorf("received %+v after %+v", at, last)
 		}
 		last = at
 		if b.Snapshot {
@@ -310,8 +309,8 @@ func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uin
 	}
 }
 
-// Hosts that do not answer delay the end of a watch whose history is gone only for three attempts to
-// connect.
+// If the history is compacted, unresponsive hosts delay the watch's failure by at most three
+// connection attempts.
 func TestWatch_Compacted_SilentHosts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 5)

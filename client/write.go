@@ -28,18 +28,20 @@ func (c *Client) DropDatabase(ctx context.Context, name string) error {
 
 // TableSpec defines a table for CreateTable. Only Columns is required.
 type TableSpec struct {
-	// Columns are in the order of the values in a row. Their types are written as in SQL: "INT", "STRING".
+	// Columns lists the columns in row order. Types are written as in SQL, such as "INT" or
+	// "STRING".
 	Columns []catalog.NewColumn
-	// PrimaryKey names the columns that identify a row. It must include the partition keys.
+	// PrimaryKey lists the columns that identify a row. It must include the partition keys.
 	PrimaryKey []string
-	// PartitionKeys names the columns that determine the partition of a row. Default: no partitions.
+	// PartitionKeys lists the columns that determine a row's partition. By default, the table is
+	// unpartitioned.
 	PartitionKeys []string
-	// BucketKeys names the columns that determine the bucket of a row. Default: the primary key without
-	// the partition keys.
+	// BucketKeys lists the columns that determine a row's bucket. The default is the primary key
+	// without the partition keys.
 	BucketKeys []string
-	// Buckets is the bucket count of the table, or of each new partition. Default 1.
+	// Buckets is the bucket count of the table, or of each new partition. The default is 1.
 	Buckets int32
-	// ReplicationFactor is the number of replicas of each bucket. Default 1.
+	// ReplicationFactor is the number of replicas of each bucket. The default is 1.
 	ReplicationFactor int32
 	// Properties are the table's settings, such as catalog.PropAutoEnabled. Their keys start with "table.".
 	Properties map[string]string
@@ -72,11 +74,12 @@ func (c *Client) DropTable(ctx context.Context, table string) error {
 	return err
 }
 
-// CreatePartition creates a partition with the table's current bucket count, unless it exists. As in
-// Client.Partition, name is the values of the partition keys in order, joined by "$".
+// CreatePartition creates a partition with the table's current bucket count, unless it exists. name
+// consists of the partition values in partition key order, joined by "$".
 //
-// Errors: catalog.ErrTableNotExist, catalog.ErrTableNotPartitioned, catalog.ErrPartitionSpecInvalid, and
-// catalog.ErrInvalidReplicationFactor if there are too few tablet servers.
+// It can return catalog.ErrTableNotExist, catalog.ErrTableNotPartitioned or
+// catalog.ErrPartitionSpecInvalid. If there are too few tablet servers, it returns
+// catalog.ErrInvalidReplicationFactor.
 func (c *Client) CreatePartition(ctx context.Context, table, name string) error {
 	id, specs, err := c.partitionSpecs(ctx, table, name)
 	if err == nil {
@@ -85,8 +88,9 @@ func (c *Client) CreatePartition(ctx context.Context, table, name string) error 
 	return err
 }
 
-// DropPartition drops a partition if it exists. name is as in CreatePartition. Errors:
-// catalog.ErrTableNotExist, catalog.ErrTableNotPartitioned, catalog.ErrPartitionSpecInvalid.
+// DropPartition drops a partition if it exists. name has the same form as in CreatePartition. It
+// can return catalog.ErrTableNotExist, catalog.ErrTableNotPartitioned or
+// catalog.ErrPartitionSpecInvalid.
 func (c *Client) DropPartition(ctx context.Context, table, name string) error {
 	id, specs, err := c.partitionSpecs(ctx, table, name)
 	if err == nil {
@@ -111,8 +115,9 @@ func (c *Client) partitionSpecs(ctx context.Context, table, name string) (catalo
 	return t.ID, []catalog.PartitionSpec{t.Spec(&catalog.Partition{Name: name})}, nil
 }
 
-// Get returns the value of a key, and its version for CompareAndSet. If the key does not exist, it
-// returns version 0 and catalog.ErrKeyNotExist. KeyValue returns more details.
+// Get returns the value of a key, and its version for use with CompareAndSet. If the key does not
+// exist, it returns version 0 and catalog.ErrKeyNotExist. Use KeyValue to get the key's other
+// metadata.
 func (c *Client) Get(ctx context.Context, key string, opts ...ReadOption) (value []byte, version uint64, err error) {
 	kv, _, err := c.KeyValue(ctx, key, opts...)
 	if err != nil {
@@ -141,8 +146,9 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 	return err
 }
 
-// AllocateIDs reserves n consecutive IDs, 1 to 2^32 of them, and returns the first. The counter is created
-// on first use, and never returns an ID twice. The first ID of a counter may be 0.
+// AllocateIDs reserves n consecutive IDs from the named counter and returns the first. n must be
+// between 1 and 2^32. The counter is created on first use, may start at 0, and never returns an ID
+// twice.
 func (c *Client) AllocateIDs(ctx context.Context, counter string, n uint64) (first uint64, err error) {
 	res, err := c.Do(ctx, catalog.AllocateIDs{Counter: counter, Count: n})
 	first, _ = res.FirstID()

@@ -17,7 +17,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
-// Store is a prefix in a bucket. It is safe for concurrent use.
+// Store keeps backups under a key prefix in an S3 bucket. It is safe for concurrent use.
 type Store struct {
 	client              *minio.Client
 	url, bucket, prefix string
@@ -37,7 +37,7 @@ func Open(text string) (*Store, error) {
 	q := u.Query()
 	for k := range q {
 		if k != "endpoint" && k != "region" && k != "insecure" {
-			return nil, fmt.Errorf("%q: no parameter %q, want endpoint, region or insecure", text, k)
+			return nil, fmt.Errorf("%q: unknown parameter %q, want endpoint, region or insecure", text, k)
 		}
 	}
 	endpoint := "s3.amazonaws.com"

@@ -39,7 +39,7 @@ func TestServer_BackupFlags(t *testing.T) {
 
 func TestOpenBackups_InvalidURL(t *testing.T) {
 	for url, want := range map[string]string{
-		"ftp://x": "want a directory", "s3://": "BUCKET", "s3://b?colour=red": `no parameter "colour"`, "s3://b?endpoint=a b": "s3://b",
+		"ftp://x": "want a directory", "s3://": "BUCKET", "s3://b?colour=red": `unknown parameter "colour"`, "s3://b?endpoint=a b": "s3://b",
 	} {
 		if _, err := openBackupStore(url); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", url, err)

@@ -106,7 +106,7 @@ func (t *Table) Sample(ctx context.Context, limit int) ([]*pb.Row, error) {
 
 // ask calls f with a connection to each leader.
 func (t *Table) ask(ctx context.Context, f func(context.Context, *grpc.ClientConn, []routing.Request) []error) error {
-	return t.client.AskLeaders(ctx, t.path, func(ctx context.Context, l routing.Leader, buckets []routing.Request) []error {
+	return t.client.QueryLeaders(ctx, t.path, func(ctx context.Context, l routing.Leader, buckets []routing.Request) []error {
 		conn, err := t.conn(l.Addr())
 		if err != nil {
 			return slices.Repeat([]error{err}, len(buckets))

@@ -15,7 +15,7 @@ import (
 // Offsets, row counts, a sample of rows and rows by a key prefix are read from the leaders of all
 // buckets, 2 of one partition and 4 of another, also after a server is lost. Each request has the
 // count of its partition.
-func TestBucketKV_AskLeaders(t *testing.T) {
+func TestBucketKV_QueryLeaders(t *testing.T) {
 	addr, dir := newCluster(t), t.TempDir()
 	c := newClient(t, addr)
 	stop := map[catalog.ServerID]func(){}

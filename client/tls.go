@@ -16,12 +16,12 @@ import (
 
 // token is the access token that the client sends. It takes precedence over the certificate.
 type token struct {
-	file string // empty: text never changes
+	file string // empty for a static token
 	text atomic.Pointer[string]
 }
 
-// read returns the token. If it has a file, read loads it again; if the file holds no valid token,
-// for example because it is half written, the previous token stays.
+// read returns the token, first reloading it from its file, if any. If the file is invalid, for
+// example because it is partially written, read returns the previous token.
 func (t *token) read() string {
 	if t.file != "" {
 		_ = t.load() //nolint:errcheck // see above
@@ -59,11 +59,11 @@ func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]strin
 // RequireTransportSecurity implements credentials.PerRPCCredentials.
 func (bearer) RequireTransportSecurity() bool { return true }
 
-// linkCredentials are the credentials of one connection. They record why the handshake failed,
-// because grpc rewords that error or drops it.
+// linkCredentials are the transport credentials of one connection. They record the handshake error,
+// which gRPC would otherwise reword or drop.
 type linkCredentials struct {
 	credentials.TransportCredentials
-	tls    *certs.Credentials // nil: connections do not use TLS
+	tls    *certs.Credentials // nil if TLS is off
 	failed atomic.Pointer[error]
 }
 
@@ -82,19 +82,19 @@ func (l *linkCredentials) ClientHandshake(ctx context.Context, authority string,
 		return c, info, err
 	}
 	if err != nil {
-		l.note(err)
+		l.recordError(err)
 		return nil, nil, err
 	}
 	return &firstRead{Conn: c, l: l}, info, nil
 }
 
-func (l *linkCredentials) note(err error) {
+func (l *linkCredentials) recordError(err error) {
 	err = l.tls.Explain(err)
 	l.failed.Store(&err)
 }
 
-// firstRead records the error of the first read: a server checks the client's certificate after the
-// client has completed its part of the handshake.
+// firstRead records the error of the first read. In TLS 1.3, the server verifies the client
+// certificate after the client has finished its handshake.
 type firstRead struct {
 	net.Conn
 	l    *linkCredentials
@@ -106,7 +106,7 @@ func (c *firstRead) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if !c.done {
 		if c.done = true; err != nil {
-			c.l.note(err)
+			c.l.recordError(err)
 		}
 	}
 	return n, err

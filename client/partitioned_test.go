@@ -13,10 +13,10 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// If a node is cut off from the others or removed, a watch at that node continues at another one
-// and delivers every event exactly once. So does a later watch of the same client. The feed of a
-// tablet server ends, and the next feed uses another node.
-func TestWatch_NodeCutOff(t *testing.T) {
+// If a node is partitioned or removed, its watches resume on another node and deliver every event
+// exactly once, as do later watches of the same client. A tablet server's feed is closed, and the
+// next feed uses another node.
+func TestWatch_NodePartitioned(t *testing.T) {
 	for name, cut := range map[string]func(context.Context, *testcluster.Cluster, string) error{
 		"isolated": func(_ context.Context, c *testcluster.Cluster, id string) error {
 			c.Isolate(id, false)

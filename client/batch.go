@@ -20,87 +20,89 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Limits of one message, and of the number of messages without an answer. Calls that are issued after
-// maxBatches messages wait, and are sent together.
+// Limits on the size of a batch and on the number of batches in flight. Once maxBatches is reached,
+// new calls are queued and then sent together.
 const (
 	maxBatchCalls = 1024
 	maxBatchBytes = 1 << 20
 	maxBatches    = 2
 )
 
-// lane sends calls Q of many callers to one node and returns their answers A. Calls that are issued while
-// others are in flight are sent together, as one message of a stream. It repeats nothing. If the stream
-// ends, all calls on it get its error, and the next call opens a new stream.
-type lane[Q, A any] struct {
+// batcher multiplexes requests of type Q onto a stream to one node, and returns the responses of
+// type A. Requests that are issued while others are in flight are sent in one message. It does not
+// retry. If the stream fails, all of its calls get the error, and the next call opens a new stream.
+type batcher[Q, A any] struct {
 	p    *pool
 	open func(ctx context.Context, reg *registration) (batchStream[Q, A], error)
-	load *laneLoad
+	load *batchLoad
 	mu   sync.Mutex
-	cur  *laneStream[Q, A] // guarded by mu
+	cur  *pipeline[Q, A] // guarded by mu
 }
 
-// laneLoad counts the calls of one kind on all lanes of a client.
-type laneLoad struct {
+// batchLoad counts the calls of one kind across all batchers of a client.
+type batchLoad struct {
 	queued, sent   atomic.Int64
 	calls, batches prometheus.Counter
 }
 
-// batchStream is a stream of messages that each hold several calls or answers, the answers
-// in the order of the calls.
+// batchStream is a stream whose messages each contain several requests or responses. Responses
+// arrive in request order.
 type batchStream[Q, A any] interface {
 	send([]Q) error
 	receive() (*pb.ResponseHeader, []A, error)
 	CloseSend() error
 }
 
-// laneCall is one call on a lane.
-type laneCall[Q, A any] struct {
+// batchedCall is one call in a batcher.
+type batchedCall[Q, A any] struct {
 	msg  Q
 	size int
 	last bool // the last call of its message
-	// done is closed when header, answer and err are set.
-	done   chan struct{}
-	header *pb.ResponseHeader
-	answer A
-	err    error
+	// done is closed once header, response and err are set.
+	done     chan struct{}
+	header   *pb.ResponseHeader
+	response A
+	err      error
 }
 
-// laneStream is one stream of a lane. One goroutine sends on it and another receives, until it ends.
-type laneStream[Q, A any] struct {
-	n    *lane[Q, A]
+// pipeline is one stream of a batcher, with its queued and in-flight calls. It has one sending and
+// one receiving goroutine.
+type pipeline[Q, A any] struct {
+	n    *batcher[Q, A]
 	reg  *registration // the registration of all commands on the stream; nil for reads
 	str  batchStream[Q, A]
 	wake chan struct{} // signals the sender that something changed
 
-	mu      sync.Mutex        // guards the rest
-	queue   []*laneCall[Q, A] // not sent
-	open    []*laneCall[Q, A] // sent, in order, without an answer
-	batches int               // messages with open calls
-	served  bool              // an answer came: the node did not refuse the stream as a whole
-	retired bool              // the stream takes no more calls
+	mu      sync.Mutex           // guards the fields below
+	queue   []*batchedCall[Q, A] // not yet sent
+	open    []*batchedCall[Q, A] // sent and awaiting a response, in order
+	batches int                  // messages in flight
+	served  bool                 // a response arrived, so the node accepted the stream
+	retired bool                 // the stream accepts no more calls
 	ended   bool
 }
 
-// do makes one call and waits for its answer. reg is the registration of a command, nil for a read. If the
-// stream ends, the error is a *streamError.
-func (n *lane[Q, A]) do(ctx context.Context, reg *registration, msg Q, size int) (*pb.ResponseHeader, A, error) {
+// do sends one request and waits for its response. reg is the registration for a command, or nil
+// for a read. If the stream fails, the error is a *streamError.
+func (n *batcher[Q, A]) do(ctx context.Context, reg *registration, msg Q, size int) (*pb.ResponseHeader, A, error) {
 	var none A
-	k := &laneCall[Q, A]{msg: msg, size: size, done: make(chan struct{})}
+	k := &batchedCall[Q, A]{msg: msg, size: size, done: make(chan struct{})}
 	s, err := n.push(k, reg)
 	if err != nil {
 		return nil, none, err
 	}
 	select {
 	case <-k.done:
-		return k.header, k.answer, k.err
+		return k.header, k.response, k.err
 	case <-ctx.Done():
-		// Not the cause of ctx: it may be the error of another call, and would be taken for an answer.
-		return nil, none, &streamError{err: ctx.Err(), sent: !s.withdraw(k)} // k may be answered at the same time
+		// Do not use context.Cause, which may be another call's error and would be mistaken for a
+		// response.
+		return nil, none, &streamError{err: ctx.Err(), sent: !s.withdraw(k)} // k may complete concurrently
 	}
 }
 
 // push queues a call on the current stream, or on a new one.
-func (n *lane[Q, A]) push(k *laneCall[Q, A], reg *registration) (*laneStream[Q, A], error) {
+func (n *batcher[Q, A]) push(k *batchedCall[Q, A], reg *registration) (*pipeline[Q, A], error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s := n.cur
@@ -110,8 +112,8 @@ func (n *lane[Q, A]) push(k *laneCall[Q, A], reg *registration) (*laneStream[Q, 
 	if s != nil {
 		s.retire()
 	}
-	s = &laneStream[Q, A]{n: n, reg: reg, wake: make(chan struct{}, 1)}
-	s.add(k) // before the stream runs, because it may end at once
+	s = &pipeline[Q, A]{n: n, reg: reg, wake: make(chan struct{}, 1)}
+	s.add(k) // before the stream runs, because it may fail immediately
 	if !n.p.goFunc(s.run) {
 		s.withdraw(k)
 		return nil, &streamError{err: context.Cause(n.p.ctx)}
@@ -120,8 +122,8 @@ func (n *lane[Q, A]) push(k *laneCall[Q, A], reg *registration) (*laneStream[Q, 
 	return s, nil
 }
 
-// add queues a call. It returns false if the stream takes no more calls.
-func (s *laneStream[Q, A]) add(k *laneCall[Q, A]) bool {
+// add queues a call. It returns false if the stream is retired.
+func (s *pipeline[Q, A]) add(k *batchedCall[Q, A]) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.retired {
@@ -133,23 +135,23 @@ func (s *laneStream[Q, A]) add(k *laneCall[Q, A]) bool {
 	return true
 }
 
-func (s *laneStream[Q, A]) signal() {
+func (s *pipeline[Q, A]) signal() {
 	select {
 	case s.wake <- struct{}{}:
 	default:
 	}
 }
 
-// retire makes the stream end once all calls on it are answered.
-func (s *laneStream[Q, A]) retire() {
+// retire stops accepting calls, and closes the stream once all its calls have completed.
+func (s *pipeline[Q, A]) retire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.retired = true
 	s.signal()
 }
 
-// withdraw removes a call whose caller has left from the queue. It returns false if the call was sent.
-func (s *laneStream[Q, A]) withdraw(k *laneCall[Q, A]) bool {
+// withdraw removes an abandoned call from the queue. It returns false if the call was already sent.
+func (s *pipeline[Q, A]) withdraw(k *batchedCall[Q, A]) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	i := slices.Index(s.queue, k)
@@ -161,8 +163,8 @@ func (s *laneStream[Q, A]) withdraw(k *laneCall[Q, A]) bool {
 	return true
 }
 
-// run opens the stream and serves it until it ends.
-func (s *laneStream[Q, A]) run() {
+// run opens the stream and serves it until it closes.
+func (s *pipeline[Q, A]) run() {
 	ctx, cancel := context.WithCancel(s.n.p.ctx)
 	defer cancel()
 	str, err := s.n.open(ctx, s.reg)
@@ -175,12 +177,12 @@ func (s *laneStream[Q, A]) run() {
 	s.end(s.receive())
 }
 
-// send sends queued calls until the stream has ended, or is retired and has no more calls.
-func (s *laneStream[Q, A]) send() {
+// send sends queued calls until the stream has failed, or is retired and drained.
+func (s *pipeline[Q, A]) send() {
 	for {
-		batch, over := s.take()
+		batch, finished := s.take()
 		switch {
-		case over:
+		case finished:
 			_ = s.str.CloseSend()
 			return
 		case len(batch) == 0:
@@ -188,14 +190,14 @@ func (s *laneStream[Q, A]) send() {
 		default:
 			s.n.load.batches.Inc()
 			s.n.load.calls.Add(float64(len(batch)))
-			_ = s.str.send(batch) // the receiver learns why it failed
+			_ = s.str.send(batch) // receive reports the error
 		}
 	}
 }
 
-// take moves the calls of one message from the queue to the open calls. over says that there will be no more
-// messages.
-func (s *laneStream[Q, A]) take() (batch []Q, over bool) {
+// take moves the next batch from the queue to the in-flight calls. finished reports that there will
+// be no more batches.
+func (s *pipeline[Q, A]) take() (batch []Q, finished bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ended || s.retired && len(s.queue)+len(s.open) == 0 {
@@ -222,56 +224,58 @@ func (s *laneStream[Q, A]) take() (batch []Q, over bool) {
 	return batch, false
 }
 
-// errStreamEnded says that a node ended a stream without a reason, as it does when it shuts down.
-var errStreamEnded = &api.RPCError{Status: codes.Unavailable, Message: "the node ended the stream"}
+// errStreamClosed means that a node closed a stream without an error, as it does when it shuts
+// down.
+var errStreamClosed = &api.RPCError{Status: codes.Unavailable, Message: "the node closed the stream"}
 
-// errAnswerOrder says that a node sent an answer that matches no call.
-var errAnswerOrder = &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the node's answers are not those of the calls"}
+// errResponseOrder means that a node sent a response that matches no request.
+var errResponseOrder = &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the node's responses do not match the requests"}
 
-// receive delivers answers until the stream ends, and returns why it ended.
-func (s *laneStream[Q, A]) receive() error {
+// receive delivers responses until the stream closes, and returns the reason.
+func (s *pipeline[Q, A]) receive() error {
 	for {
-		h, answers, err := s.str.receive()
+		h, responses, err := s.str.receive()
 		if errors.Is(err, io.EOF) {
-			return errStreamEnded
+			return errStreamClosed
 		} else if err != nil {
 			return errorOf(err)
 		}
 		s.n.p.learnLeader(h.GetLeader())
-		if !s.deliver(h, answers) {
-			return errAnswerOrder
+		if !s.deliver(h, responses) {
+			return errResponseOrder
 		}
 	}
 }
 
-// deliver assigns answers to the oldest open calls.
-func (s *laneStream[Q, A]) deliver(h *pb.ResponseHeader, answers []A) bool {
+// deliver assigns responses to the oldest in-flight calls. It returns false if there are too many
+// responses.
+func (s *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(answers) > len(s.open) {
+	if len(responses) > len(s.open) {
 		return false
 	}
-	s.n.load.sent.Add(-int64(len(answers))) // before a caller can continue and read State
-	for i, a := range answers {
+	s.n.load.sent.Add(-int64(len(responses))) // before waking callers, which may read State
+	for i, a := range responses {
 		k := s.open[i]
 		if k.last {
 			s.batches--
 		}
-		k.header, k.answer = h, a
+		k.header, k.response = h, a
 		close(k.done)
 	}
 	s.served = true
-	s.open = slices.Delete(s.open, 0, len(answers))
+	s.open = slices.Delete(s.open, 0, len(responses))
 	s.signal()
 	return true
 }
 
-// end gives all calls on the stream its error as their answer.
-func (s *laneStream[Q, A]) end(err error) {
+// end fails all queued and in-flight calls with err.
+func (s *pipeline[Q, A]) end(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.retired, s.ended = true, true
-	final := !s.served && classify(context.Background(), err) == stepDone // the node refuses such streams
+	final := !s.served && classify(context.Background(), err) == stepDone // the node rejected the stream itself
 	s.n.load.sent.Add(-int64(len(s.open)))
 	s.n.load.queued.Add(-int64(len(s.queue)))
 	for i, k := range slices.Concat(s.open, s.queue) {
@@ -284,42 +288,42 @@ func (s *laneStream[Q, A]) end(err error) {
 	s.signal()
 }
 
-// streamError says why a call on a lane got no answer.
+// streamError reports why a batched call got no response.
 type streamError struct {
 	err error
-	// sent says that the node may have received the call.
+	// sent is set if the node may have received the call.
 	sent bool
 }
 
 func (e *streamError) Error() string {
 	if e.sent {
-		return fmt.Sprintf("no answer: %s", e.err)
+		return fmt.Sprintf("no response: %s", e.err)
 	}
 	return fmt.Sprintf("not sent: %s", e.err)
 }
 
 func (e *streamError) Unwrap() error { return e.err }
 
-// step returns what a call does when its stream ended with an error of step s.
+// step adjusts s, the step for the stream's error, depending on whether this call was sent.
 func (e *streamError) step(s step) step {
 	switch {
-	case !e.sent && s == stepUnclear:
-		return stepAgain
+	case !e.sent && s == stepAmbiguous:
+		return stepRetry
 	case !e.sent && s == stepBroken:
 		return stepElsewhere
 	case e.sent && s == stepElsewhere:
 		return stepBroken
-	case e.sent && (s == stepAgain || s == stepLost || s == stepDone):
-		// The error that ended the stream was about another call: this one may have been executed.
-		return stepUnclear
+	case e.sent && (s == stepRetry || s == stepLost || s == stepDone):
+		// The stream's error refers to another call, so this one may have been executed.
+		return stepAmbiguous
 	}
 	return s
 }
 
-// Two kinds of calls are batched: commands of Do, and linearizable reads of one object.
+// Two kinds of calls are batched: commands passed to Do, and linearizable reads of a single object.
 type (
-	commandLane = lane[*pb.SequencedCommand, *pb.CommandOutcome]
-	readLane    = lane[*pb.Read, *pb.ReadOutcome]
+	commandBatcher = batcher[*pb.SequencedCommand, *pb.CommandOutcome]
+	readBatcher    = batcher[*pb.Read, *pb.ReadOutcome]
 )
 
 type commandStream struct {
@@ -345,21 +349,21 @@ func (s readStream) receive() (*pb.ResponseHeader, []*pb.ReadOutcome, error) {
 	return m.GetHeader(), m.GetOutcomes(), err
 }
 
-// addLanes opens the lanes of a link, so that calls on it can be batched.
-func (p *pool) addLanes(l *link) {
+// addBatchers creates the batchers of a link.
+func (p *pool) addBatchers(l *link) {
 	node := pb.NewClusterClient(l.conn)
-	l.commands = &commandLane{p: p, load: &p.commands, open: func(ctx context.Context, reg *registration) (batchStream[*pb.SequencedCommand, *pb.CommandOutcome], error) {
+	l.commands = &commandBatcher{p: p, load: &p.commands, open: func(ctx context.Context, reg *registration) (batchStream[*pb.SequencedCommand, *pb.CommandOutcome], error) {
 		s, err := node.Commands(ctx)
 		return commandStream{s, reg}, err
 	}}
-	l.reads = &readLane{p: p, load: &p.reads, open: func(ctx context.Context, _ *registration) (batchStream[*pb.Read, *pb.ReadOutcome], error) {
+	l.reads = &readBatcher{p: p, load: &p.reads, open: func(ctx context.Context, _ *registration) (batchStream[*pb.Read, *pb.ReadOutcome], error) {
 		s, err := node.Reads(ctx)
 		return readStream{s}, err
 	}}
 }
 
-// batchedRead returns a read as a message of the read stream, or nil if it must be sent alone: because of
-// its kind, size or consistency level, or because its caller gave call options or metadata.
+// batchedRead converts req to a message for the read stream. It returns nil if req cannot be
+// batched because of its type, size, consistency level, call options, metadata or tracing.
 func (c *Client) batchedRead(ctx context.Context, req proto.Message, size int, opts []grpc.CallOption) *pb.Read {
 	if r, ok := req.(reader); !ok || !linearizable(r) || !c.cfg.batching || size > maxBatchBytes || c.traced(ctx) {
 		return nil
@@ -372,7 +376,7 @@ func (c *Client) batchedRead(ctx context.Context, req proto.Message, size int, o
 	if _, more := metadata.FromOutgoingContext(ctx); more {
 		return nil
 	}
-	switch r := req.(type) { // copied, because the caller may change req when its context ends, even while it is being sent
+	switch r := req.(type) { // clone req, because the caller may modify it once ctx is done, even during a send
 	case *pb.GetRequest:
 		return &pb.Read{Read: &pb.Read_Get{Get: proto.CloneOf(r)}}
 	case *pb.GetDatabaseRequest:
@@ -387,8 +391,8 @@ func (c *Client) batchedRead(ctx context.Context, req proto.Message, size int, o
 	return nil
 }
 
-// readTogether returns an attempt of a batched read.
-func (c *Client) readTogether(m *pb.Read, size int, reply proto.Message) func(context.Context, *link) error {
+// batchedReadAttempt returns the attempt function for a batched read.
+func (c *Client) batchedReadAttempt(m *pb.Read, size int, reply proto.Message) func(context.Context, *link) error {
 	return func(ctx context.Context, l *link) error {
 		h, out, err := l.reads.do(ctx, nil, m, size)
 		if err != nil {
@@ -398,11 +402,11 @@ func (c *Client) readTogether(m *pb.Read, size int, reply proto.Message) func(co
 	}
 }
 
-// errWrongAnswer says that the answer to a read is of another kind than the read.
-var errWrongAnswer = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the answer is of another kind than the read"}
+// errWrongResponse means that a response has the wrong type for its request.
+var errWrongResponse = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the response type does not match the read request"}
 
-// fill copies an outcome into the reply of a call. It sets the fields one by one, because reflection would
-// take a fifth of the time that this package needs for a read.
+// fill copies an outcome into reply. It sets the fields explicitly, because reflection would
+// account for 20% of this package's time per read.
 func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
 	proto.Reset(reply)
 	switch to := reply.(type) {
@@ -435,5 +439,5 @@ func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
 	if o.GetError() != nil {
 		return api.ErrorFromProto(o.GetError())
 	}
-	return errWrongAnswer
+	return errWrongResponse
 }

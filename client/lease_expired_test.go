@@ -12,8 +12,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// A command in the name of a tablet server without a lease is refused permanently. Its
-// SESSION_EXPIRED is not about the client, which keeps its registration.
+// A command on behalf of a tablet server without a lease is rejected permanently. Its
+// SESSION_EXPIRED does not refer to the client, which keeps its registration.
 func TestCluster_TabletServerWithoutLease(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -28,7 +28,7 @@ func TestCluster_TabletServerWithoutLease(t *testing.T) {
 			begin := time.Now()
 			_, err := cl.Do(ctx, catalog.AckDeletion{Server: 7, Incarnation: 3, Objects: []catalog.DeletionAck{{Table: 1}}})
 			if !errors.Is(err, catalog.ErrSessionExpired) || time.Since(begin) > 5*time.Second {
-				t.Errorf("batching %t: %v after %s, want %v at once", batching, err, time.Since(begin), catalog.ErrSessionExpired)
+				t.Errorf("batching %t: %v after %s, want %v immediately", batching, err, time.Since(begin), catalog.ErrSessionExpired)
 			}
 		}
 	})

@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// If partitions have more buckets together than one answer may contain, a router finds all of them,
+// If partitions have more buckets together than one response may contain, a router finds all of them,
 // even if they are looked up at the same time.
 func TestCluster_WidePartitionsTogether(t *testing.T) {
 	t.Parallel()
@@ -35,7 +35,7 @@ func TestCluster_WidePartitionsTogether(t *testing.T) {
 			do(cmd)
 		}
 		if _, _, err := cl.Layout(t.Context(), "shop.wide", partitions(all)); err == nil {
-			t.Fatal("one answer tells all, so that nothing is tested")
+			t.Fatal("all partitions fit in one response, so the test is ineffective")
 		}
 		router, err := cl.OpenRouter(t.Context(), "shop.wide")
 		if err != nil {

@@ -43,7 +43,7 @@ func TestCluster_WatchUnread(t *testing.T) {
 			}
 		}
 		if cut == 0 {
-			t.Error("no server ended the watch: nothing is shown")
+			t.Error("no server closed the stream, so the test is ineffective")
 		}
 		for got := 0; got < keys; {
 			b, err := w.Next(t.Context())

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// A call gets the error of a stream that cannot be opened, however soon that fails.
-func TestLane_OpenFailsAtOnce(t *testing.T) {
+// A call gets the error of a stream that fails to open, however quickly it fails.
+func TestBatcher_OpenFailsImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFake(t, 1).client().pool
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -18,8 +18,8 @@ func TestLane_OpenFailsAtOnce(t *testing.T) {
 		var callers sync.WaitGroup
 		for range 8 {
 			callers.Go(func() {
-				n := &lane[int, int]{p: p, load: &p.reads, open: func(context.Context, *registration) (batchStream[int, int], error) {
-					return nil, errors.New("no connection")
+				n := &batcher[int, int]{p: p, load: &p.reads, open: func(context.Context, *registration) (batchStream[int, int], error) {
+					return nil, errors.New("failed to connect")
 				}}
 				for i := range 10_000 {
 					if _, _, err := n.do(ctx, nil, 0, 0); err == nil || ctx.Err() != nil {
