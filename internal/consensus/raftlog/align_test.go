@@ -7,12 +7,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A log is emptied if it ends below the snapshot or conflicts with it, and kept in every other
-// case.
+// A log is cleared if it ends before the snapshot or conflicts with it, and is kept otherwise.
 func TestAlign_WithSnapshot(t *testing.T) {
 	tests := []struct {
 		name        string
-		first, last uint64 // of the log, all of term 2; 0 for an empty one
+		first, last uint64 // log range, all in term 2; 0 if the log is empty
 		snap, term  uint64
 		kept        bool
 		err         error
@@ -26,7 +25,7 @@ func TestAlign_WithSnapshot(t *testing.T) {
 		{"tail below", 1, 5, 100, 2, false, nil},
 		{"tail just below", 1, 99, 100, 2, false, nil},
 		{"log follows the snapshot", 11, 20, 10, 1, true, nil},
-		{"log begins at the snapshot", 10, 20, 10, 2, true, nil},
+		{"log starts at the snapshot", 10, 20, 10, 2, true, nil},
 		{"gap", 12, 20, 10, 2, true, errSnapshotGap},
 		{"no snapshot for a compacted log", 2, 20, 0, 0, true, errSnapshotGap},
 	}
@@ -45,19 +44,19 @@ func TestAlign_WithSnapshot(t *testing.T) {
 			if !tt.kept {
 				want = nil
 			}
-			mustHold(t, s, want)
+			mustContain(t, s, want)
 			if tt.err == nil && (len(want) == 0 || want[len(want)-1].Index == tt.snap) {
 				next := entries(tt.snap+1, tt.snap+3, 3)
 				mustStore(t, s, next)
 				want = append(want, next...)
 			}
 			mustClose(t, s)
-			mustHold(t, mustOpen(t, c), want)
+			mustContain(t, mustOpen(t, c), want)
 		})
 	}
 }
 
-// After a kill at any moment of emptying a log, the next alignment empties the rest.
+// After a crash at any point while a log is being cleared, the next alignment clears the rest.
 func TestAlign_KillWhileEmptying(t *testing.T) {
 	f := &faults{}
 	c := Config{Dir: t.TempDir(), Faults: f}
@@ -75,7 +74,7 @@ func TestAlign_KillWhileEmptying(t *testing.T) {
 		if err := re.AlignWithSnapshot(17, 2); err != nil {
 			t.Errorf("align after a kill: %v", err)
 		}
-		mustHold(t, re, nil)
+		mustContain(t, re, nil)
 		mustStore(t, re, entries(18, 20, 2))
 		mustClose(t, re)
 	}

@@ -15,30 +15,31 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// The location of the value in a boltFile. Frozen: log format 1.
+// The location of the value in a boltFile. These names are part of log format 1 and must not
+// change.
 const (
 	boltBucket = "conf" // raft-boltdb's bucket for the stable store
 	boltKey    = "state"
 )
 
-// boltFile is a raft-boltdb stable store that holds one value, followed by its CRC-32C.
+// boltFile is a raft-boltdb stable store that contains a single value followed by its CRC-32C.
 // Writes are atomic. It is not safe for concurrent use.
 //
-// bbolt trusts the pages of its file. A file that this process did not create, or on which
-// a write failed, is therefore never written again: the next write replaces it.
+// bbolt trusts the pages in its file. For that reason, a file is never modified if this process did
+// not create it or if a write to it has failed. The next write replaces the file instead.
 type boltFile struct {
 	path  string
 	store *raftboltdb.BoltStore // nil before the first write and after a failed one
 }
 
-// read returns the value without changing the file. It returns an error instead of an
-// earlier value if the file is damaged. It must be called before the first write.
+// read returns the value without modifying the file. If the file is corrupt, it returns an error
+// rather than an earlier value. It must be called before the first write.
 func (b *boltFile) read() (value []byte, err error) {
 	raw, err := os.ReadFile(b.path)
 	if err != nil {
 		return nil, err
 	}
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a damaged offset can point outside of bbolt's memory map
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a corrupt offset can point outside bbolt's memory map
 	err = guard(func() error {
 		db, err := bbolt.Open(b.path, 0, &bbolt.Options{ReadOnly: true})
 		if err != nil {
@@ -67,9 +68,9 @@ func (b *boltFile) read() (value []byte, err error) {
 	return value, nil
 }
 
-// validMeta verifies the checksum of the bbolt meta page at an offset. bbolt silently falls
-// back to the previous transaction if the newer of its two meta pages is damaged. The layout
-// is that of bbolt's file format 2 (internal/common/meta.go).
+// validMeta verifies the checksum of the bbolt meta page at offset. This is necessary because bbolt
+// silently falls back to the previous transaction if the newer of its two meta pages is corrupt.
+// The layout is that of bbolt file format 2 (internal/common/meta.go).
 func validMeta(file []byte, offset int) bool {
 	const pageHeader, fields = 16, 56
 	if len(file) < offset+pageHeader+fields+8 {
@@ -80,7 +81,7 @@ func validMeta(file []byte, offset int) bool {
 	return sum.Sum64() == binary.NativeEndian.Uint64(meta[fields:])
 }
 
-// write replaces the value and returns when it is durable.
+// write replaces the value and returns once it is durable.
 func (b *boltFile) write(value []byte) (err error) {
 	stored := binary.BigEndian.AppendUint32(bytes.Clone(value), crc32.Checksum(value, castagnoli))
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // the file may have been truncated
@@ -96,8 +97,8 @@ func (b *boltFile) write(value []byte) (err error) {
 	return nil
 }
 
-// create replaces the file. The new file gets its name only when it has a value, so an empty
-// file always indicates damage.
+// create replaces the file. The new file is renamed into place only after it contains a value, so
+// an empty file always indicates corruption.
 func (b *boltFile) create(stored []byte) (err error) {
 	tmp := b.path + ".tmp"
 	if err := os.RemoveAll(tmp); err != nil {

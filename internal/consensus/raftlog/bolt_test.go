@@ -25,8 +25,8 @@ func mustReadFile(t *testing.T, path string) []byte {
 	return data
 }
 
-// Plain raft-boltdb returns the previous value for a flip in the newest meta page, and a
-// wrong one for a flip in the value.
+// Plain raft-boltdb returns the previous value if a bit is flipped in the newest meta page, and an
+// incorrect value if a bit is flipped in the value.
 func TestBoltFile_FlippedBitNeverYieldsAnotherValue(t *testing.T) {
 	b := boltFile{path: filepath.Join(t.TempDir(), "stable.db")}
 	if err := errors.Join(b.write([]byte("term 1006")), b.write([]byte("term 1007")), b.close()); err != nil {
@@ -58,7 +58,8 @@ func TestBoltFile_FlippedBitNeverYieldsAnotherValue(t *testing.T) {
 	}
 }
 
-// A crash leaves one copy behind. Once the newer term has been read, both copies must have it.
+// A crash leaves one copy out of date. Once the newer term has been read, both copies must contain
+// it.
 func TestStable_CrashBetweenCopies(t *testing.T) {
 	key := []byte("CurrentTerm")
 	for behind := range StableFiles {

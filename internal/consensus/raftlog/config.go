@@ -5,79 +5,79 @@ import (
 	"time"
 )
 
-// Config has the directory of the stores and the callbacks for faults. Every field but
-// Dir may have its zero value.
+// Config configures the stores. Only Dir is required.
 type Config struct {
-	// Dir is created if it is missing (mode 0700). No other code may write into it.
+	// Dir is the directory of the stores. It is created with mode 0700 if it does not exist. No
+	// other code may write to it.
 	Dir string
-	// Verify checks the data of a raft.LogCommand entry each time the entry is read,
-	// also from memory. It must not keep or change data and may be called
-	// concurrently. Default: only the store's own checksum is checked.
+	// Verify checks the data of a raft.LogCommand entry each time the entry is read, even from the
+	// cache. It must not retain or modify data, and it may be called concurrently. If it is nil,
+	// only the store's own checksum is verified.
 	Verify func(data []byte) error
-	// Logger receives repairs and the warnings of raft-wal; default: none.
+	// Logger receives repair notices and raft-wal warnings. If it is nil, nothing is logged.
 	Logger *slog.Logger
 
-	// AllowPending is called on the goroutine that appends commands. If it returns
-	// true, the append may return before it is synced, and the owner must delay every
-	// step that depends on the sync, see Stores.Synced. It must return true only for
-	// entries that a leader made itself. Default: never.
+	// AllowPending is called on the goroutine that appends commands. If it returns true, the append
+	// may return before it is synced, and the owner must delay every step that depends on the sync;
+	// see Stores.Synced. It must return true only for entries that this node created as leader. If
+	// it is nil, appends are never pending.
 	AllowPending func() bool
 
-	// OnAppend is called after every append that is on the disk, with the number of
-	// entries and the time to write and sync them, without failed attempts. It runs on
-	// the goroutine that writes and must not block. Default: not called.
+	// OnAppend, if set, is called after each append is synced, with the number of entries and the
+	// time taken to write and sync them, excluding failed attempts. It runs on the writer goroutine
+	// and must not block.
 	OnAppend func(entries int, took time.Duration)
 
-	// OnFault is called when writes begin to hang or fail, and with nil when they
-	// succeed again. OnFatal is called once: with ErrCorrupt if damage is found where
-	// raft would panic, or with the error of a write that is not tried again. From
-	// then on calls of raft block until Close.
+	// OnFault is called when writes start to hang or fail, and with nil when they succeed again.
 	//
-	// Both run one after another on one goroutine of Stores. They may
-	// block, but must not call Close (start a goroutine for that).
+	// OnFatal is called at most once, either with ErrCorrupt if corruption is found where
+	// hashicorp/raft would panic, or with the error of a write that will not be retried. After
+	// that, calls from hashicorp/raft block until Close.
+	//
+	// Both callbacks run sequentially on a single goroutine. They may block, but they must not call
+	// Close directly; start a goroutine to do that.
 	OnFault func(*Fault)
 	OnFatal func(error)
 
-	// Faults, if set, is called before and after every write, for tests of disk hangs
-	// and disk errors. Default: none.
+	// Faults, if set, is called before and after every write. Tests use it to inject disk hangs and
+	// errors.
 	Faults Faults
 
-	// The next two fields are small in tests.
-	segmentBytes int // of raft-wal, whose default of 64 MiB is preallocated and not faster
-	// cacheEntries is how many of the newest entries are kept in memory, at least
-	// maxPending. The leader must have the entries for a follower that is a few
-	// appends behind in memory: reading them from files would put the follower further
-	// behind.
+	// Tests override the next two fields with small values.
+	segmentBytes int // raft-wal's default of 64 MiB is preallocated and no faster
+	// cacheEntries is the number of recent entries cached in memory. It must be at least
+	// maxPending. The cache must cover a follower that is a few appends behind, because reading
+	// those entries from disk would put the follower further behind.
 	cacheEntries int
 }
 
-// Op is one kind of disk operation.
+// Op is a kind of disk operation.
 type Op string
 
 // The operations that are passed to Faults.
 const (
-	// OpOpen opens the files, at Open and again after a write that failed.
+	// OpOpen opens the files, both in Open and after a failed write.
 	OpOpen Op = "open"
 	// OpAppend appends entries to the log.
 	OpAppend Op = "append"
-	// OpDelete deletes entries of the log.
+	// OpDelete deletes entries from the log.
 	OpDelete Op = "delete"
-	// OpSet writes one key of the stable store.
+	// OpSet writes one key to the stable store.
 	OpSet Op = "set"
-	// OpMeta writes the list of segments. It happens inside
-	// OpOpen, OpDelete and OpAppend, and in the background after OpAppend.
+	// OpMeta writes the segment list. It occurs within OpOpen, OpDelete and OpAppend, and in the
+	// background after OpAppend.
 	OpMeta Op = "meta"
 )
 
-// Faults injects faults of the disk. Both methods are called on the
-// goroutine that writes and may block (a hang) or return an error, usually a
-// syscall.Errno. They may be called concurrently for OpMeta and another operation.
+// Faults injects disk faults. Both methods are called on the goroutine that performs the write.
+// They may block to simulate a hang, or return an error, usually a syscall.Errno. Calls for OpMeta
+// may be concurrent with calls for another operation.
 type Faults interface {
-	// Before is called before op touches the disk. If it returns an error, op fails
-	// and writes nothing.
+	// Before is called before op accesses the disk. If it returns an error, op fails without
+	// writing anything.
 	Before(op Op) error
-	// After is called when op has been written. If it returns an error, op fails
-	// although its bytes are in the file, as after a failed fsync.
+	// After is called after op has been written. If it returns an error, op fails even though its
+	// data is in the file, as with a failed fsync.
 	After(op Op) error
 }
 
@@ -104,7 +104,7 @@ func (c Config) withDefaults() Config {
 		c.segmentBytes = 8 << 20
 	}
 	if c.cacheEntries == 0 {
-		c.cacheEntries = 8192 // eight appends of the largest size
+		c.cacheEntries = 8192 // eight maximum-size appends
 	}
 	return c
 }

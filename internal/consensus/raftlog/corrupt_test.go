@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// flipBit damages one bit of a file.
+// flipBit flips one bit in a file.
 func flipBit(t testing.TB, file string, bit int) {
 	t.Helper()
 	b, err := os.ReadFile(file)
@@ -27,7 +27,8 @@ func flipBit(t testing.TB, file string, bit int) {
 	}
 }
 
-// One flipped bit anywhere in the data of raft-wal's tail segment is detected: no entry is dropped or changed silently.
+// A flipped bit anywhere in the data of the raft-wal tail segment is detected. No entry is silently
+// dropped or changed.
 func TestCorrupt_WALTailBits(t *testing.T) {
 	c := Config{Dir: t.TempDir(), segmentBytes: 64 << 10}
 	s := mustOpen(t, c)
@@ -43,43 +44,44 @@ func TestCorrupt_WALTailBits(t *testing.T) {
 	}
 	used := scanTail(b)
 	if used.entries != 40 || used.dirty != used.end {
-		t.Fatalf("undamaged tail: %+v", used)
+		t.Fatalf("intact tail: %+v", used)
 	}
-	// The scan is cheap and is tested with every bit, Open with a sample. Only the reserved bytes of a commit frame,
-	// which have no meaning, are outside every checksum.
+	// The scan is cheap, so it is tested with every bit, while Open is tested with a sample. Only
+	// the unused reserved bytes of a commit frame are not covered by a checksum.
 	reserved := 0
 	b = b[:used.end+sectorSize]
 	for bit := range used.end * 8 {
 		b[bit/8] ^= 1 << (bit % 8)
 		if got := scanTail(b); got == used && b[bit/8&^7] == frameCommit && bit/8%8 >= 1 && bit/8%8 <= 3 {
 			reserved++
-		} else if !got.damaged {
-			t.Errorf("bit %d of byte %d: not seen: %+v", bit%8, bit/8, got)
+		} else if !got.corrupt {
+			t.Errorf("bit %d of byte %d: not detected: %+v", bit%8, bit/8, got)
 		}
 		b[bit/8] ^= 1 << (bit % 8)
 	}
 	if reserved > 10*24 {
-		t.Errorf("%d bits do not matter, want at most those of 10 commit frames", reserved)
+		t.Errorf("%d bits are not checked, want at most the reserved bits of 10 commit frames", reserved)
 	}
 	const seed = 17
 	rnd := rand.New(rand.NewPCG(seed, seed))
 	for range 10 {
 		bit := rnd.IntN(walFrame*8) + rnd.IntN(10)*walFrame*8 // within the first batch
 		dir := copyDir(t, c.Dir)
-		damaged := walFiles(t, dir)[0]
-		flipBit(t, damaged, bit)
-		before, _ := os.ReadFile(damaged)
+		corrupt := walFiles(t, dir)[0]
+		flipBit(t, corrupt, bit)
+		before, _ := os.ReadFile(corrupt)
 		_, err := Open(Config{Dir: dir})
-		if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), damaged) {
-			t.Errorf("bit %d (seed %d): %v, want ErrCorrupt naming %s", bit, seed, err, damaged)
+		if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), corrupt) {
+			t.Errorf("bit %d (seed %d): %v, want ErrCorrupt naming %s", bit, seed, err, corrupt)
 		}
-		if after, _ := os.ReadFile(damaged); !bytes.Equal(before, after) {
-			t.Errorf("bit %d: Open changed a damaged file", bit)
+		if after, _ := os.ReadFile(corrupt); !bytes.Equal(before, after) {
+			t.Errorf("bit %d: Open modified a corrupt file", bit)
 		}
 	}
 }
 
-// A flipped bit in the payload of an entry, in its term or in a configuration entry is detected when the entry is read.
+// A flipped bit in an entry's payload or term, or in a configuration entry, is detected when the
+// entry is read.
 func TestCorrupt_FlippedEntry(t *testing.T) {
 	c := Config{Dir: t.TempDir(), Verify: verifyData, segmentBytes: 4 << 10}
 	s := mustOpen(t, c)
@@ -108,7 +110,7 @@ func TestCorrupt_FlippedEntry(t *testing.T) {
 				t.Errorf("Scan: %v", err)
 			}
 			ended := make(chan bool, 2)
-			for range 2 { // raft's own calls block
+			for range 2 { // calls from Raft block instead
 				go func() {
 					returned := false
 					defer func() { ended <- returned }()
@@ -120,13 +122,13 @@ func TestCorrupt_FlippedEntry(t *testing.T) {
 			wg.Wait()
 			select {
 			case <-ended:
-				t.Error("GetLog came back before Close")
+				t.Error("GetLog exited before Close")
 			default:
 			}
 			mustClose(t, s)
 			for range 2 {
 				if <-ended {
-					t.Error("GetLog returned to raft")
+					t.Error("GetLog returned to its caller")
 				}
 			}
 			if len(called) != 1 {
@@ -136,7 +138,7 @@ func TestCorrupt_FlippedEntry(t *testing.T) {
 	}
 }
 
-// flipNeedle flips one bit in the only place that holds the bytes.
+// flipNeedle flips one bit in the only occurrence of needle.
 func flipNeedle(t testing.TB, dir string, needle []byte) {
 	t.Helper()
 	files := append(walFiles(t, dir), stableFiles(dir)...)
@@ -160,10 +162,10 @@ func flipNeedle(t testing.TB, dir string, needle []byte) {
 	}
 }
 
-// The store's checksum covers the fields that the caller's Verify does not get.
+// The store's checksum covers the fields that are not passed to Config.Verify.
 func TestCorrupt_SumCoversEntry(t *testing.T) {
 	base := raft.Log{Index: 5, Term: 2, Type: raft.LogConfiguration, Data: []byte("data"), Extensions: []byte("ext")}
-	for name, damage := range map[string]func(*raft.Log){
+	for name, corruption := range map[string]func(*raft.Log){
 		"index":      func(l *raft.Log) { l.Index = 6 },
 		"term":       func(l *raft.Log) { l.Term ^= 1 },
 		"type":       func(l *raft.Log) { l.Type = raft.LogCommand },
@@ -173,14 +175,14 @@ func TestCorrupt_SumCoversEntry(t *testing.T) {
 		"extensions": func(l *raft.Log) { l.Extensions = []byte("exT") },
 	} {
 		sealed := sealEntry(&base)
-		damage(sealed)
+		corruption(sealed)
 		if err := readEntry(oneEntry{l: sealed}, 5, new(raft.Log)); !errors.Is(err, ErrCorrupt) {
-			t.Errorf("%s: damage not seen", name)
+			t.Errorf("%s: corruption not detected", name)
 		}
 	}
 	var got raft.Log
 	if err := readEntry(oneEntry{l: sealEntry(&base)}, 5, &got); err != nil || string(got.Data) != "data" || string(base.Data) != "data" {
-		t.Errorf("good entry: %v, %q, %q", err, got.Data, base.Data)
+		t.Errorf("valid entry: %v, %q, %q", err, got.Data, base.Data)
 	}
 }
 
@@ -192,8 +194,8 @@ type oneEntry struct {
 
 func (o oneEntry) GetLog(_ uint64, l *raft.Log) error { *l = *o.l; return nil }
 
-// An entry that is missing inside the log is reported as damage, not as raft's "not found", which would make a leader
-// send a snapshot.
+// An entry that is missing from the middle of the log is reported as corruption rather than
+// raft.ErrLogNotFound, which would make a leader send a snapshot.
 func TestCorrupt_MissingInside(t *testing.T) {
 	s := mustOpen(t, Config{Dir: t.TempDir(), cacheEntries: 4, segmentBytes: 4 << 10})
 	mustStore(t, s, entries(1, 200, 1)) // fills a segment
@@ -207,8 +209,8 @@ func TestCorrupt_MissingInside(t *testing.T) {
 	}
 }
 
-// A list of segments is refused if it is damaged or older than the files, before raft-wal deletes the files that are
-// not in it.
+// A segment list that is corrupt or older than the files is rejected before raft-wal can delete the
+// files that it does not include.
 func TestCorrupt_SegmentList(t *testing.T) {
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10}
 	s := mustOpen(t, c)
@@ -219,7 +221,7 @@ func TestCorrupt_SegmentList(t *testing.T) {
 	mustStore(t, s, entries(11, 100, 1))
 	mustStore(t, s, entries(101, 110, 1))
 	mustClose(t, s)
-	for name, damage := range map[string]func(stable string) error{
+	for name, corruption := range map[string]func(stable string) error{
 		"flipped": func(stable string) error {
 			data, err := os.ReadFile(stable)
 			data[bytes.Index(data, []byte("segments"))] ^= 1
@@ -230,7 +232,7 @@ func TestCorrupt_SegmentList(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := copyDir(t, c.Dir)
 			for _, copied := range stableFiles(dir) {
-				if err := damage(copied); err != nil {
+				if err := corruption(copied); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -238,7 +240,7 @@ func TestCorrupt_SegmentList(t *testing.T) {
 				t.Errorf("open: %v", err)
 			}
 			if n := len(walFiles(t, dir)); n != 2 {
-				t.Errorf("%d segments are left of 2", n)
+				t.Errorf("%d of 2 segments remain", n)
 			}
 		})
 	}

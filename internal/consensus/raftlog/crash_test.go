@@ -10,9 +10,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A write that was interrupted at any byte is dropped at open. All acknowledged entries are kept, and appends
-// work.
-func TestCrash_CutWrite(t *testing.T) {
+// A write that was interrupted at any byte is discarded on open. All acknowledged entries are kept,
+// and appends succeed.
+func TestCrash_TornWrite(t *testing.T) {
 	c := Config{Dir: t.TempDir(), segmentBytes: 64 << 10}
 	s := mustOpen(t, c)
 	mustStore(t, s, entries(1, 8, 1))
@@ -34,14 +34,14 @@ func TestCrash_CutWrite(t *testing.T) {
 	}
 	for cut := start + 1; cut < end-walFrame; cut += 3 {
 		b := append(bytes.Clone(whole[:cut]), make([]byte, end-cut)...)
-		if got := scanTail(b); got.damaged || got.end != start || got.entries != 8 {
-			t.Fatalf("cut at %d: %+v", cut, got)
+		if got := scanTail(b); got.corrupt || got.end != start || got.entries != 8 {
+			t.Fatalf("truncated at %d: %+v", cut, got)
 		}
 	}
-	for lo := start &^ (sectorSize - 1); lo < end; lo += sectorSize { // a sector that was not written because of a power loss
+	for lo := start &^ (sectorSize - 1); lo < end; lo += sectorSize { // simulate a sector lost to power failure
 		b := bytes.Clone(whole[:end])
 		clear(b[max(lo, start):min(lo+sectorSize, end)])
-		if got := scanTail(b); got.damaged || got.end != start {
+		if got := scanTail(b); got.corrupt || got.end != start {
 			t.Fatalf("sector at %d missing: %+v", lo, got)
 		}
 	}
@@ -52,10 +52,10 @@ func TestCrash_CutWrite(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := mustOpen(t, Config{Dir: dir})
-		mustHold(t, s, entries(1, 8, 1))
+		mustContain(t, s, entries(1, 8, 1))
 		mustStore(t, s, entries(9, 30, 2))
 		mustClose(t, s)
-		mustHold(t, mustOpen(t, Config{Dir: dir}), append(entries(1, 8, 1), entries(9, 30, 2)...))
+		mustContain(t, mustOpen(t, Config{Dir: dir}), append(entries(1, 8, 1), entries(9, 30, 2)...))
 	}
 }
 
@@ -75,7 +75,7 @@ func TestCrash_StaleIndexFrame(t *testing.T) {
 	mustClose(t, s)
 	c.Faults = f
 	s = mustOpen(t, c)
-	mustStore(t, s, entries(9, 200, 1)) // seals the segment; the rotation after it fails
+	mustStore(t, s, entries(9, 200, 1)) // seals the segment; the following rotation fails
 	dir := copyDir(t, c.Dir)
 	mustClose(t, s)
 	sealed, _ := os.ReadFile(filepath.Join(dir, walName, filepath.Base(file)))
@@ -83,7 +83,7 @@ func TestCrash_StaleIndexFrame(t *testing.T) {
 	if t2.indexStart == 0 {
 		t.Fatalf("not sealed: %+v", t2)
 	}
-	// Lose one sector of entries and the commit frame, keep the index.
+	// Lose one sector of entries and the commit frame, but keep the index.
 	lo := (t1.end/sectorSize + 1) * sectorSize
 	clear(sealed[t2.end-walFrame : t2.end])
 	torn := bytes.Clone(sealed)
@@ -95,15 +95,15 @@ func TestCrash_StaleIndexFrame(t *testing.T) {
 				t.Fatal(err)
 			}
 			s := mustOpen(t, Config{Dir: dir})
-			mustHold(t, s, entries(1, 8, 1))
+			mustContain(t, s, entries(1, 8, 1))
 			mustStore(t, s, entries(9, 12, 2))
-			mustHold(t, s, append(entries(1, 8, 1), entries(9, 12, 2)...))
+			mustContain(t, s, append(entries(1, 8, 1), entries(9, 12, 2)...))
 		})
 	}
 }
 
-// A kill at every disk operation of a busy store, before and after it: all acknowledged entries are there, and the
-// log is contiguous and accepts appends.
+// A crash is simulated before and after every disk operation of a busy store. All acknowledged
+// entries survive, and the log is contiguous and accepts appends.
 func TestCrash_EveryOperation(t *testing.T) {
 	f := &faults{}
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10, Faults: f}
@@ -121,7 +121,7 @@ func TestCrash_EveryOperation(t *testing.T) {
 		}
 		return nil
 	}
-	// The steps of the background rotation are covered by the copies made at the appends around it.
+	// The copies made at the surrounding appends cover the steps of the background rotation.
 	f.set(func(op Op) error {
 		if op == OpMeta {
 			return nil
@@ -148,7 +148,7 @@ func TestCrash_EveryOperation(t *testing.T) {
 	}
 	mustStore(t, s, entries(41, 45, 2))
 	to = 45
-	from, to = 0, 0 // an install
+	from, to = 0, 0 // a snapshot installation
 	if err := s.DeleteRange(21, 45); err != nil {
 		t.Fatal(err)
 	}
@@ -159,7 +159,7 @@ func TestCrash_EveryOperation(t *testing.T) {
 		var seen, prev uint64
 		err := re.Scan(0, func(l *raft.Log) error {
 			if prev != 0 && l.Index != prev+1 {
-				t.Errorf("moment %d (%s): %d follows %d", i, m.op, l.Index, prev)
+				t.Errorf("crash point %d (%s): %d follows %d", i, m.op, l.Index, prev)
 			}
 			prev = l.Index
 			if m.to != 0 && l.Index >= m.from && l.Index <= m.to {
@@ -168,18 +168,19 @@ func TestCrash_EveryOperation(t *testing.T) {
 			return nil
 		})
 		if err != nil {
-			t.Errorf("moment %d (%s): %v", i, m.op, err)
+			t.Errorf("crash point %d (%s): %v", i, m.op, err)
 		}
 		if m.to != 0 && seen != m.to-m.from+1 {
-			t.Errorf("moment %d (%s): %d of %d acknowledged entries", i, m.op, seen, m.to-m.from+1)
+			t.Errorf("crash point %d (%s): %d of %d acknowledged entries", i, m.op, seen, m.to-m.from+1)
 		}
 		mustStore(t, re, entries(prev+1, prev+3, 9))
 		mustClose(t, re)
 	}
-	t.Logf("%d moments", len(moments))
+	t.Logf("%d crash points", len(moments))
 }
 
-// A kill between seal and rotation leaves a sealed tail in the list; open completes the rotation.
+// A crash between sealing and rotation leaves a sealed tail in the list. Open completes the
+// rotation.
 func TestCrash_SealedTail(t *testing.T) {
 	f := &faults{}
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10, Faults: f}
@@ -193,17 +194,17 @@ func TestCrash_SealedTail(t *testing.T) {
 		t.Fatal(err)
 	}
 	if scanTail(b).indexStart == 0 || len(walFiles(t, c.Dir)) != 1 {
-		t.Fatal("the tail is not a sealed one without successor")
+		t.Fatal("want a sealed tail without a successor")
 	}
 	f.set(nil, nil)
 	s = mustOpen(t, c)
-	mustHold(t, s, entries(1, 200, 1))
+	mustContain(t, s, entries(1, 200, 1))
 	mustStore(t, s, entries(201, 400, 1))
 	mustClose(t, s)
-	mustHold(t, mustOpen(t, c), entries(1, 400, 1))
+	mustContain(t, mustOpen(t, c), entries(1, 400, 1))
 }
 
-// A rotation that fails at run time is repaired by opening the log again, and raft gets no error.
+// A rotation that fails at run time is repaired by reopening the log, and the caller sees no error.
 func TestCrash_SealedAtRunTime(t *testing.T) {
 	f := &faults{}
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10, Faults: f, OnFault: func(tr *Fault) {
@@ -214,7 +215,7 @@ func TestCrash_SealedAtRunTime(t *testing.T) {
 	f.set(times(1, OpMeta, syscall.ENOSPC), nil)
 	mustStore(t, s, entries(6, 200, 1))
 	mustStore(t, s, entries(201, 210, 1))
-	mustHold(t, s, entries(1, 210, 1))
+	mustContain(t, s, entries(1, 210, 1))
 	if n := f.count(OpOpen); n != 2 {
 		t.Errorf("%d opens, want 2", n)
 	}
@@ -235,12 +236,12 @@ func FuzzScanTail(f *testing.F) {
 	f.Add(b[:scanTail(b).end], 100)
 	f.Fuzz(func(t *testing.T, b []byte, cut int) {
 		got := scanTail(b)
-		if got.end < 0 || got.end > got.dirty || got.dirty > len(b) || got.damaged && got.dirty == got.end {
+		if got.end < 0 || got.end > got.dirty || got.dirty > len(b) || got.corrupt && got.dirty == got.end {
 			t.Fatalf("%d bytes: %+v", len(b), got)
 		}
 		again := scanTail(b[:got.end])
-		if again.end != got.end || again.entries != got.entries || again.damaged {
-			t.Fatalf("%+v, its good part alone %+v", got, again)
+		if again.end != got.end || again.entries != got.entries || again.corrupt {
+			t.Fatalf("%+v, but its valid prefix alone gives %+v", got, again)
 		}
 	})
 }

@@ -9,46 +9,46 @@ import (
 )
 
 const (
-	retryFirst = 50 * time.Millisecond
-	retryMost  = time.Second
-	// maxReaders is how many goroutines read the files at a time.
+	minRetryDelay = 50 * time.Millisecond
+	maxRetryDelay = time.Second
+	// maxReaders is the maximum number of goroutines that read the files concurrently.
 	maxReaders = 64
 )
 
-// disk owns the files and does all writes on one goroutine, in order. So a hanging
-// write holds no lock, and every goroutine of raft that waits for it can still be
-// ended.
+// disk owns the files and performs all writes in order on a single writer goroutine. As a result, a
+// hung write holds no lock, and any hashicorp/raft goroutine that waits for it can still be
+// stopped.
 type disk struct {
 	cfg    *Config
 	health *health
-	rewind func(logFile) error // called with a log that was opened again
+	rewind func(logFile) error // called after the log is reopened
 
-	lock   LockedFile // of the directory; closed after the log
+	lock   LockedFile // directory lock; released after the log is closed
 	stable *stableFile
 	log    logFile
-	closed bool // whether log is closed; only the goroutine of the disk uses it
-	// readers holds a token for each reader of the log. The goroutine of the
-	// disk takes all of them before it closes the log: raft-wal panics when it is
-	// read while it is being closed.
+	closed bool // whether log is closed; used only by the writer goroutine
+	// readers is a semaphore with one token per active reader. The writer goroutine acquires all
+	// tokens before it closes the log, because raft-wal panics if it is read while it is being
+	// closed.
 	readers chan struct{}
 
 	jobs    chan *job
 	closing chan struct{} // closed by Stores.Close
 }
 
-// job is one write.
+// job is a single write operation.
 type job struct {
-	op    Op
-	write func(logFile) error // repeated until it succeeds, each time on a log that was opened again
-	then  func()              // called on the goroutine of the disk after write has succeeded
-	done  chan struct{}       // closed after then
+	op        Op
+	write     func(logFile) error // retried until it succeeds; the log is reopened before each retry
+	onSuccess func()              // called on the writer goroutine after write succeeds
+	done      chan struct{}       // closed after onSuccess returns
 }
 
 func newJob(op Op, write func(logFile) error) *job {
-	return &job{op: op, write: write, then: func() {}, done: make(chan struct{})}
+	return &job{op: op, write: write, onSuccess: func() {}, done: make(chan struct{})}
 }
 
-// submit passes a job to the goroutine of the disk and does not wait for it.
+// submit passes a job to the writer goroutine without waiting for it to complete.
 func (d *disk) submit(j *job) error {
 	select {
 	case d.jobs <- j:
@@ -58,8 +58,8 @@ func (d *disk) submit(j *job) error {
 	}
 }
 
-// run submits a job and waits until it is done, however long the disk takes. It
-// returns nil or errClosed.
+// run submits a job and waits for it to complete, however long the disk takes. It returns nil or
+// errClosed.
 func (d *disk) run(j *job) error {
 	if err := d.submit(j); err != nil {
 		return err
@@ -72,8 +72,8 @@ func (d *disk) run(j *job) error {
 	}
 }
 
-// read runs fn on the open log, concurrently with writes and other reads. It waits
-// while the log is being opened again.
+// read runs fn on the open log, concurrently with writes and other reads. It blocks while the log
+// is being reopened.
 func (d *disk) read(fn func(logFile) error) error {
 	select {
 	case <-d.closing:
@@ -89,12 +89,12 @@ func (d *disk) read(fn func(logFile) error) error {
 	return guard(func() error { return fn(d.log) })
 }
 
-// serve runs the jobs until closing.
+// serve is the writer goroutine. It runs jobs until the stores are closed.
 func (d *disk) serve() {
 	defer d.lock.Close()   //nolint:errcheck // a directory that was only read
 	defer d.stable.close() //nolint:errcheck // every write was synced
 	defer d.recordEnd()
-	defer d.shut()
+	defer d.closeLog()
 	for {
 		select {
 		case j := <-d.jobs:
@@ -107,8 +107,8 @@ func (d *disk) serve() {
 	}
 }
 
-// recordEnd records how many entries the closed log has, so that an older copy of the
-// log is detected.
+// recordEnd records the number of entries in the closed log, so that a rollback to an older copy
+// can be detected.
 func (d *disk) recordEnd() {
 	err := d.cfg.Faults.Before(OpMeta)
 	if err == nil {
@@ -119,20 +119,19 @@ func (d *disk) recordEnd() {
 	}
 }
 
-// do repeats a job until it succeeds. It returns false if the disk was closed
-// meanwhile.
+// do retries a job until it succeeds. It returns false if the stores are closed first.
 func (d *disk) do(j *job) bool {
-	wait := retryFirst
+	wait := minRetryDelay
 	for again := false; ; again = true {
 		err := d.attempt(j, again)
 		if err == nil {
 			d.health.recordSuccess()
-			j.then()
+			j.onSuccess()
 			close(j.done)
 			return true
 		}
 		if errors.Is(err, types.ErrSealed) && !again {
-			continue // a rotation failed after an append; opening the log completes it or returns the disk's error
+			continue // a segment rotation failed; reopening the log completes it or returns the disk error
 		}
 		if !d.health.recordFailure(j.op, err) {
 			<-d.closing
@@ -143,13 +142,12 @@ func (d *disk) do(j *job) bool {
 		case <-d.closing:
 			return false
 		}
-		wait = min(2*wait, retryMost)
+		wait = min(2*wait, maxRetryDelay)
 	}
 }
 
-// attempt tries a job once, under the stall timer. After an error the log is opened
-// again, because raft-wal no longer knows the content of its file and refuses further
-// appends.
+// attempt runs a job once under the stall timer. On a retry, it first reopens the log, because
+// after an error raft-wal no longer knows the content of its file and rejects further appends.
 func (d *disk) attempt(j *job, again bool) error {
 	stop := d.health.watch(j.op)
 	defer stop()
@@ -170,7 +168,7 @@ func (d *disk) attempt(j *job, again bool) error {
 }
 
 func (d *disk) reopen() error {
-	d.shut()
+	d.closeLog()
 	log, err := openWAL(d.cfg, d.stable)
 	if err != nil {
 		return err
@@ -185,9 +183,8 @@ func (d *disk) reopen() error {
 	return nil
 }
 
-// shut waits for all readers and closes the log. New readers wait until it is open
-// again.
-func (d *disk) shut() {
+// closeLog waits for all readers and closes the log. New readers block until it is reopened.
+func (d *disk) closeLog() {
 	if d.closed {
 		return
 	}
@@ -196,12 +193,12 @@ func (d *disk) shut() {
 	}
 	d.closed = true
 	if err := guard(d.log.Close); err != nil {
-		d.cfg.Logger.Warn("close of the log", "error", err)
+		d.cfg.Logger.Warn("failed to close the log", "error", err)
 	}
 }
 
-// guard turns a panic of raft-wal on damaged bytes, which would end the process, into
-// an error.
+// guard converts a panic into an error. The storage libraries can panic on corrupt data, which
+// would otherwise crash the process.
 func guard(fn func() error) (err error) {
 	defer func() {
 		if r := recover(); r != nil {

@@ -1,48 +1,56 @@
-// Package raftlog has the log store and the stable store that raft writes to. The log is hashicorp/raft-wal; term and
-// vote are in two copies of a hashicorp/raft-boltdb store. This package adds the following to the
-// libraries:
+// Package raftlog implements the log store and the stable store for hashicorp/raft. The log is
+// stored in hashicorp/raft-wal. The term and vote are stored in two copies of a
+// hashicorp/raft-boltdb store. This package adds the following layers on top of those libraries:
 //
-//	raft
+//	hashicorp/raft
 //	 |            \
-//	Stores         stableStore      what raft sees: contract, checksums, newest entries
+//	Stores         stableStore      store interfaces, checksums, cache of recent entries
 //	 |              |
-//	disk            |               one goroutine that writes; hold, open again, retry
+//	disk            |               single writer goroutine; blocks, reopens and retries
 //	 |              |
-//	raft-wal   ->  stableFile       term, vote and raft-wal's list of segments
+//	raft-wal   ->  stableFile       term, vote and the raft-wal segment list
 //	                |
-//	               boltFile (2x)    raft-boltdb with damage detection
+//	               boltFile (2x)    raft-boltdb with corruption detection
 //
 // # The log
 //
-// If a store allows gaps, raft keeps the old log of a follower after a snapshot install. The follower's own entry at
-// the snapshot's index then conflicts with every append, and the follower downloads snapshots indefinitely. The store
-// is therefore monotonic towards raft, which empties the log instead. A kill between the end of an install and the
-// removal of the old log leaves a log that a monotonic store can never continue; AlignWithSnapshot empties it before
-// raft opens.
+// If a store allows gaps, hashicorp/raft keeps a follower's old log after installing a snapshot.
+// The follower's own entry at the snapshot index can then conflict with every append, so the
+// follower downloads snapshots indefinitely (https://github.com/hashicorp/raft/issues/697). The
+// store therefore reports itself as monotonic, which makes the library clear the log instead. A
+// crash between the installation and the removal of the old log leaves a log that a monotonic store
+// cannot append to. AlignWithSnapshot clears such a log before Raft starts.
 //
-// Each stored entry carries a CRC-32C over index, term, type, data and extensions, after its data (frozen: log format
-// 1), because the library does not verify entries. raft panics if a read fails while it applies entries or starts. So
-// damage is reported through Config.OnFatal, and the call blocks until Close, which ends it with runtime.Goexit.
+// raft-wal does not verify entries, so this package appends a CRC-32C to the data of each entry.
+// The checksum covers the index, term, type, data and extensions, and is part of log format 1.
+// hashicorp/raft panics if a read fails during startup or while it applies entries. Corruption is
+// therefore reported through Config.OnFatal, and the read blocks until Close terminates its
+// goroutine with runtime.Goexit.
 //
-// # disk
+// # Disk errors
 //
-// raft panics when the stable store returns an error, and its idea of the last index is wrong when an append fails
-// after a truncation. So a failed write returns no error: the call blocks while the write is repeated, and
-// Config.OnFault reports that the node cannot lead until it succeeds. After an error of a full or read-only disk, or of
-// too many open files, the write is repeated indefinitely. After EIO or an unknown error it is repeated once in the
-// life of Stores; a second such error is passed to Config.OnFatal. A hanging write blocks only its own goroutine: no
-// lock is held meanwhile, and Close does not wait for it indefinitely.
+// hashicorp/raft panics if the stable store returns an error, and it tracks the wrong last index if
+// an append fails after a truncation. A failed write therefore does not return an error. Instead,
+// the call blocks while the write is retried, and Config.OnFault reports that the node cannot be
+// leader until the write succeeds.
+//
+// If the disk is full or read-only, or there are too many open files, the write is retried
+// indefinitely. After EIO or an unknown error, it is retried only once during the lifetime of
+// Stores; a second such error is passed to Config.OnFatal. A hung write holds no lock and blocks
+// only its own goroutine, and Close does not wait for it indefinitely.
 //
 // # Files
 //
-// raft-wal treats a missing or blank newest segment as a segment that a kill prevented from being written, and the end
-// of the readable data as the end of the log. So the stable file records a segment when its first append is synced,
-// before that append is acknowledged. From then on the file must have its full length and intact entries, and damage
-// before further entries is an error. Two cases cannot be distinguished from a write that was interrupted by power
-// loss: damage in the very last batch when its payload contains an empty disk sector, and zeros in place of whole
-// batches at the end.
+// raft-wal assumes that a missing or blank newest segment was never written because of a crash, and
+// that the log ends where the readable data ends. To detect data loss, the stable file records each
+// segment after its first append is synced and before that append is acknowledged. From then on,
+// the segment file must have its full length and intact entries, and corruption that is followed by
+// further entries is an error. Two cases are indistinguishable from a write that was interrupted by
+// power loss: corruption in the very last batch if its payload contains an all-zero disk sector,
+// and zeros in place of entire batches at the end.
 //
-// raft-wal also seals a full segment and adds its successor to the list in two steps. A kill or a full disk between
-// them leaves a segment that refuses every append, and so does a stale index frame in an interrupted write. Both are
-// repaired when the log is opened, and the log is opened again when a rotation fails at run time.
+// raft-wal also seals a full segment and adds its successor to the segment list in two separate
+// steps. A crash or a full disk between them leaves a segment that rejects every append, as does a
+// stale index frame from an interrupted write. Both are repaired when the log is opened, and the
+// log is reopened if a rotation fails at run time.
 package raftlog

@@ -5,38 +5,38 @@ import (
 	"fmt"
 )
 
-// Errors of Open.
+// Errors returned while opening the stores.
 var (
-	// ErrLocked is returned, within one second, when another process or another
-	// Stores of this process uses the directory.
+	// ErrLocked is returned, within one second, when another process or another Stores in this
+	// process is using the directory.
 	ErrLocked = errors.New("data directory is in use")
-	// ErrLost is returned when acknowledged entries, the term or the vote are lost or
-	// may be lost: a file is missing, blank, too short or older than another one.
-	// Open has deleted no entry.
-	ErrLost = errors.New("what raft wrote is gone")
-	// errSnapshotGap is returned by AlignWithSnapshot when entries between the newest
-	// snapshot and the first stored entry are missing. Nothing was changed; raft must
-	// not be started on such a log. It wraps ErrCorrupt.
-	errSnapshotGap = fmt.Errorf("%w: entries between snapshot and log are missing", ErrCorrupt)
+	// ErrLost is returned when acknowledged entries, the term or the vote have been or may have
+	// been lost, because a file is missing, blank, truncated, or older than another file. Open does
+	// not delete any entries in this case.
+	ErrLost = errors.New("persisted Raft state is missing")
+	// errSnapshotGap is returned by AlignWithSnapshot when entries are missing between the newest
+	// snapshot and the first stored entry. Nothing was changed, and Raft must not be started on
+	// this log. It wraps ErrCorrupt.
+	errSnapshotGap = fmt.Errorf("%w: entries are missing between the snapshot and the log", ErrCorrupt)
 )
 
 // Errors that can occur at any time.
 var (
-	// ErrCorrupt is returned when bytes on the disk differ from the bytes that were
-	// written. The text names the entry or the file. The files are not changed.
+	// ErrCorrupt is returned when the data on disk differs from what was written. The message
+	// identifies the entry or file. The files are left unchanged.
 	ErrCorrupt = errors.New("data directory is corrupt")
-	// errClosed is returned by calls that are blocked at Close or begin later.
+	// errClosed is returned by calls that are blocked when Close is called or that start afterward.
 	errClosed = errors.New("log stores are closed")
-	// errStillWriting is returned by Close when a hanging write prevents it from
-	// closing the files. They are closed and unlocked when that write returns.
-	errStillWriting = errors.New("a write still hangs")
+	// errStillWriting is returned by Close when a hung write prevents it from closing the files.
+	// The files are closed and unlocked once that write returns.
+	errStillWriting = errors.New("a disk write is still blocked")
 )
 
-// Refusals: the caller violated the contract of the store, and nothing was written.
+// Errors returned when the caller violates the store's contract. Nothing was written.
 var (
-	// errGap is returned for entries that do not follow the last stored one.
-	errGap = errors.New("entries do not follow the log")
-	// errTooLarge is returned for an entry above 32 MiB.
+	// errGap is returned for entries that do not directly follow the last stored entry.
+	errGap = errors.New("entries are not contiguous with the log")
+	// errTooLarge is returned for an entry larger than 32 MiB.
 	errTooLarge = errors.New("entry is too large for the log")
 	// errMiddle is returned for a deletion that is neither a prefix nor a
 	// suffix of the log.

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// callbacks records the calls of the callbacks.
+// callbacks records the calls to OnFault and OnFatal.
 type callbacks struct {
 	mu        sync.Mutex
 	faults    []Fault
@@ -32,7 +32,7 @@ func (r *callbacks) hook(c Config) Config {
 	return c
 }
 
-// goWrite runs f as a goroutine of raft would and reports whether it returned.
+// goWrite runs f in its own goroutine, as hashicorp/raft would, and reports whether f returned.
 func goWrite(f func() error) (returned chan error, ended chan struct{}) {
 	returned, ended = make(chan error, 1), make(chan struct{})
 	go func() {
@@ -42,9 +42,9 @@ func goWrite(f func() error) (returned chan error, ended chan struct{}) {
 	return returned, ended
 }
 
-// A failing write blocks, is reported once, and succeeds when the disk works again. No entry is lost or stored
-// twice.
-func TestFault_HeldThenRecovered(t *testing.T) {
+// A failing write blocks, is reported once, and succeeds when the disk recovers. No entry is lost
+// or stored twice.
+func TestFault_BlockedThenRecovered(t *testing.T) {
 	tests := []struct {
 		name  string
 		errno syscall.Errno
@@ -63,14 +63,14 @@ func TestFault_HeldThenRecovered(t *testing.T) {
 		for _, op := range []Op{OpAppend, OpDelete, OpSet} {
 			t.Run(tt.name+" "+string(op), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					heldThenRecovered(t, op, times(tt.times, op, tt.errno), tt.after)
+					blockedThenRecovered(t, op, times(tt.times, op, tt.errno), tt.after)
 				})
 			})
 		}
 	}
 }
 
-func heldThenRecovered(t *testing.T, op Op, fault func(Op) error, after bool) {
+func blockedThenRecovered(t *testing.T, op Op, fault func(Op) error, after bool) {
 	var r callbacks
 	f := &faults{}
 	c := r.hook(Config{Dir: t.TempDir(), Faults: f, segmentBytes: 4 << 10})
@@ -94,7 +94,7 @@ func heldThenRecovered(t *testing.T, op Op, fault func(Op) error, after bool) {
 		err = s.Stable().SetUint64([]byte("CurrentTerm"), 7)
 	}
 	if err != nil {
-		t.Fatalf("returned to raft: %v", err)
+		t.Fatalf("the blocked call returned: %v", err)
 	}
 	synctest.Wait()
 	if len(r.faults) != 1 || r.faults[0].Err == nil || r.faults[0].Op != op || r.recovered != 1 {
@@ -103,17 +103,18 @@ func heldThenRecovered(t *testing.T, op Op, fault func(Op) error, after bool) {
 	if s.Fault() != nil || r.fatal != nil {
 		t.Errorf("fault %v, fatal %v", s.Fault(), r.fatal)
 	}
-	mustHold(t, s, model)
+	mustContain(t, s, model)
 	mustClose(t, s)
 	s = mustOpen(t, Config{Dir: c.Dir})
-	mustHold(t, s, model)
+	mustContain(t, s, model)
 	if n, err := s.Stable().GetUint64([]byte("CurrentTerm")); op == OpSet && (n != 7 || err != nil) {
 		t.Errorf("term %d (%v), want 7", n, err)
 	}
 	mustClose(t, s)
 }
 
-// A hanging write is reported after writeLimit. When the write returns, the call returns and the fault is over.
+// A hung write is reported after writeLimit. When the write completes, the call returns and the
+// fault is cleared.
 func TestFault_Stall(t *testing.T) {
 	for _, op := range []Op{OpAppend, OpDelete, OpSet} {
 		t.Run(string(op), func(t *testing.T) {
@@ -167,8 +168,8 @@ func TestFault_Stall(t *testing.T) {
 	}
 }
 
-// Close returns within 5 s during a hanging write. The blocked call ends without returning, and the files are
-// released when the write returns.
+// Close returns within 5 seconds during a hung write. The blocked call's goroutine exits without
+// returning, and the files are released when the write completes.
 func TestFault_CloseUnderHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		thaw := make(chan struct{})
@@ -198,12 +199,12 @@ func TestFault_CloseUnderHang(t *testing.T) {
 		for i, e := range ends {
 			<-e
 			if len(held[i]) != 0 {
-				t.Errorf("call %d returned %v to raft", i, <-held[i])
+				t.Errorf("blocked call %d returned %v", i, <-held[i])
 			}
 		}
 		f.set(nil, nil)
 		close(thaw)
-		<-s.ended
+		<-s.exited
 		s = mustOpen(t, c)
 		for i, want := range entries(1, 10, 1) {
 			if l, err := s.Get(uint64(i + 1)); err != nil || l.Term != want.Term {
@@ -214,7 +215,7 @@ func TestFault_CloseUnderHang(t *testing.T) {
 	})
 }
 
-// The second I/O error is final: it is reported once, and all calls block until Close.
+// The second I/O error is fatal. It is reported once, and all calls block until Close.
 func TestFault_SecondIOErrorIsFatal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r callbacks
@@ -229,24 +230,24 @@ func TestFault_SecondIOErrorIsFatal(t *testing.T) {
 			t.Errorf("fatal %v, faults %v, recovered %d", r.fatal, r.faults, r.recovered)
 		}
 		if len(returned) != 0 {
-			t.Error("returned to raft")
+			t.Error("the blocked call returned")
 		}
 		mustClose(t, s)
 		<-ended
 		if len(returned) != 0 {
-			t.Error("returned to raft")
+			t.Error("the blocked call returned")
 		}
 	})
 }
 
-// Acknowledged entries that are missing after the log was opened again are reported as damage.
+// Acknowledged entries that are missing after the log is reopened are reported as corruption.
 func TestFault_LostTail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r callbacks
 		f := &faults{}
 		s := mustOpen(t, r.hook(Config{Dir: t.TempDir(), Faults: f}))
 		mustStore(t, s, entries(1, 10, 1))
-		// Entries that the disk loses without the store's knowledge.
+		// Simulate entries that the disk loses silently.
 		if err := s.disk.run(newJob(OpDelete, func(f logFile) error { return f.DeleteRange(10, 10) })); err != nil {
 			t.Fatal(err)
 		}

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Stable values, bounds and recent entries can be read at once during a hang of any disk operation, including
-// opening the files again.
+// Stable values, the log range and recent entries can be read without blocking while any disk
+// operation is hung, including a reopen.
 func TestStores_ReadsDoNotWaitForTheDisk(t *testing.T) {
 	for _, op := range []Op{OpOpen, OpAppend, OpDelete, OpSet, OpMeta} {
 		t.Run(string(op), func(t *testing.T) {
@@ -17,7 +17,7 @@ func TestStores_ReadsDoNotWaitForTheDisk(t *testing.T) {
 				s := mustOpen(t, Config{Dir: t.TempDir(), Faults: f, segmentBytes: 4 << 10})
 				mustStore(t, s, entries(1, 10, 1))
 				thaw := make(chan struct{})
-				full := times(1, OpAppend, syscall.ENOSPC) // opens the files again
+				full := times(1, OpAppend, syscall.ENOSPC) // forces a reopen
 				f.set(func(o Op) error {
 					if o == op {
 						<-thaw
@@ -33,7 +33,7 @@ func TestStores_ReadsDoNotWaitForTheDisk(t *testing.T) {
 						return s.DeleteRange(1, 3)
 					case OpSet:
 						return s.Stable().SetUint64([]byte("CurrentTerm"), 3)
-					case OpMeta: // deleting a suffix changes the list
+					case OpMeta: // deleting a suffix changes the segment list
 						return s.DeleteRange(9, 10)
 					default:
 						return s.StoreLogs(entries(11, 12, 1))

@@ -11,47 +11,47 @@ import (
 	"github.com/stavedb/stave/internal/latency"
 )
 
-// writeLimit is how long one write may take on a fast disk before it is reported as stalled.
-// A limit of many seconds would leave a cluster with a leader that cannot write.
+// writeLimit is how long a write may take on a fast disk before it is reported as stalled. A much
+// higher limit would leave the cluster with a leader that cannot write.
 const writeLimit = 2 * time.Second
 
-// maxSyncsPerWrite is the maximum number of serial fsyncs that one write needs: an append that
-// waits for a segment rotation. A disk that is consistently slow gets time for that many. Otherwise
-// it could commit entries, but would count as stalled in every election.
+// maxSyncsPerWrite is the maximum number of serial fsyncs in one write, which occurs when an append
+// waits for a segment rotation. A consistently slow disk is allowed enough time for that many.
+// Otherwise, it would be reported as stalled in every election even though it can commit entries.
 const maxSyncsPerWrite = 8
 
-// Fault is the disk fault that keeps the stores from writing.
+// Fault describes a disk fault that prevents the stores from writing.
 type Fault struct {
-	// Op is the operation that hangs or fails.
+	// Op is the operation that is hung or failing.
 	Op Op
-	// Err is the error of the operation; nil while it hangs; see writeLimit.
+	// Err is the operation's error, or nil if the operation is hung; see writeLimit.
 	Err error
 }
 
 func (f Fault) String() string {
 	if f.Err == nil {
-		return fmt.Sprintf("%s hangs", f.Op)
+		return fmt.Sprintf("%s is stalled", f.Op)
 	}
 	return fmt.Sprintf("%s: %v", f.Op, f.Err)
 }
 
-// health reports disk faults: once when writes begin to hang or fail, and once when they
-// succeed again. It logs nothing, because the log may be on the same disk.
+// health reports disk faults, once when writes start to hang or fail and once when they succeed
+// again. It does not log, because the log output may be on the same disk.
 type health struct {
 	cfg     *Config
-	changed chan struct{}    // cap 1
-	syncs   latency.Estimate // of one fsync
+	changed chan struct{}    // capacity 1
+	syncs   latency.Estimate // latency of one fsync
 	mu      struct {
 		sync.Mutex
 		fault    *Fault
-		ended    error // the error that ended all writes, or a read by raft
+		fatal    error // the first fatal write or read error
 		ioErrors int
 	}
 }
 
-// notify calls the callbacks until closing.
+// notify invokes the callbacks until closing is closed.
 func (h *health) notify(closing <-chan struct{}) {
-	var faulty, ended bool
+	var faulty, fatal bool
 	for {
 		select {
 		case <-h.changed:
@@ -59,14 +59,14 @@ func (h *health) notify(closing <-chan struct{}) {
 			return
 		}
 		h.mu.Lock()
-		fault, err := h.mu.fault, h.mu.ended
+		fault, err := h.mu.fault, h.mu.fatal
 		h.mu.Unlock()
 		if faulty != (fault != nil) {
 			faulty = fault != nil
 			h.cfg.OnFault(fault)
 		}
-		if err != nil && !ended {
-			ended = true
+		if err != nil && !fatal {
+			fatal = true
 			h.cfg.OnFatal(err)
 		}
 	}
@@ -83,12 +83,12 @@ func (h *health) update(change func()) {
 	}
 }
 
-// watch reports a write as stalled unless it is stopped in time, and measures it.
+// watch times a write, and reports it as stalled unless stop is called in time.
 func (h *health) watch(op Op) (stop func()) {
-	over, start := false, time.Now()
+	finished, start := false, time.Now()
 	t := time.AfterFunc(max(writeLimit, maxSyncsPerWrite*h.syncs.Get()), func() {
 		h.update(func() {
-			if !over { // else the write ended while the timer fired
+			if !finished { // otherwise the write completed just as the timer fired
 				h.mu.fault = &Fault{Op: op}
 			}
 		})
@@ -98,16 +98,16 @@ func (h *health) watch(op Op) (stop func()) {
 		case OpAppend:
 			h.syncs.Add(time.Since(start))
 		case OpSet:
-			h.syncs.Add(time.Since(start) / 2) // see stableFile
+			h.syncs.Add(time.Since(start) / 2) // two serial fsyncs; see stableFile
 		default: // the number of fsyncs varies
 		}
 		if !t.Stop() {
-			h.update(func() { over = true })
+			h.update(func() { finished = true })
 		}
 	}
 }
 
-// recordSuccess records a write that succeeded.
+// recordSuccess clears the current fault after a successful write.
 func (h *health) recordSuccess() {
 	h.mu.Lock()
 	faulty := h.mu.fault != nil
@@ -117,36 +117,36 @@ func (h *health) recordSuccess() {
 	}
 }
 
-// passing are the errors that can end by themselves and do not damage stored data: a
-// disk that is full or read-only, and a process or machine with too many open files.
-var passing = []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EMFILE, syscall.ENFILE}
+// transientErrors are the errors that can resolve on their own and do not corrupt stored data: a
+// full or read-only disk, and too many open files in the process or system.
+var transientErrors = []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EMFILE, syscall.ENFILE}
 
-// recordFailure records a failed write, and reports whether it may be tried again: always after
-// one of the passing errors, once in the life of the stores after an I/O error or an
-// unknown error, and never after damage.
+// recordFailure records a failed write and reports whether it may be retried. Transient errors are
+// always retried. An I/O error or unknown error is retried once during the lifetime of the stores.
+// Corruption is never retried.
 func (h *health) recordFailure(op Op, err error) (retry bool) {
 	h.update(func() {
 		if errors.Is(err, ErrCorrupt) {
 			return
 		}
 		h.mu.fault = &Fault{Op: op, Err: err}
-		retry = slices.ContainsFunc(passing, func(e error) bool { return errors.Is(err, e) })
+		retry = slices.ContainsFunc(transientErrors, func(e error) bool { return errors.Is(err, e) })
 		if !retry {
 			h.mu.ioErrors++
 			retry = h.mu.ioErrors == 1
 		}
 	})
 	if !retry {
-		h.end(fmt.Errorf("%s: %w", op, err))
+		h.setFatal(fmt.Errorf("%s: %w", op, err))
 	}
 	return retry
 }
 
-// end records the error after which calls of raft block until Close.
-func (h *health) end(err error) {
+// setFatal records a fatal error, after which calls from hashicorp/raft block until Close.
+func (h *health) setFatal(err error) {
 	h.update(func() {
-		if h.mu.ended == nil {
-			h.mu.ended = err
+		if h.mu.fatal == nil {
+			h.mu.fatal = err
 		}
 	})
 }

@@ -19,7 +19,7 @@ func (noFSM) Restore(r io.ReadCloser) error       { return r.Close() }
 func (noFSM) Persist(k raft.SnapshotSink) error   { return k.Close() }
 func (noFSM) Release()                            {}
 
-// follower is one raft node, to which a test sends the messages of a leader.
+// follower is a single Raft node to which a test sends leader messages.
 type follower struct {
 	t      testing.TB
 	log    raft.LogStore
@@ -71,7 +71,7 @@ func (f *follower) install(k uint64) {
 	}
 }
 
-// accepts sends the entry that follows the snapshot.
+// accepts sends the entry that follows the snapshot and reports whether it was accepted.
 func (f *follower) accepts(k uint64) bool {
 	f.t.Helper()
 	var resp raft.AppendEntriesResponse
@@ -87,11 +87,12 @@ func (f *follower) accepts(k uint64) bool {
 
 var installCases = []struct {
 	name      string
-	own, snap uint64 // last index of the follower's own, never committed log; last index of the snapshot
+	own, snap uint64 // last index of the follower's uncommitted log, and of the snapshot
 }{{"beyond", 20, 10}, {"at", 10, 10}, {"below", 5, 100}}
 
-// After a snapshot install over its own tail a follower accepts appends, at the latest after raft was opened again. A
-// kill between the install and the removal of the old log does not change that.
+// After installing a snapshot over its own uncommitted tail, a follower accepts appends, at the
+// latest after Raft is restarted. This is also true after a crash between the installation and the
+// removal of the old log. See https://github.com/hashicorp/raft/issues/697.
 func TestInstall_OverOwnTail(t *testing.T) {
 	for _, tt := range installCases {
 		for _, killed := range []bool{false, true} {
@@ -128,7 +129,7 @@ func TestInstall_OverOwnTail(t *testing.T) {
 				f.open()
 				defer f.close()
 				if !f.accepts(tt.snap) {
-					t.Fatal("append refused after re-open")
+					t.Fatal("append rejected after reopening")
 				}
 				if l, err := s.Get(tt.snap + 1); err != nil || string(l.Data) != "good" || l.Term != 2 {
 					t.Errorf("stored %+v, %v", l, err)
@@ -138,7 +139,7 @@ func TestInstall_OverOwnTail(t *testing.T) {
 	}
 }
 
-// seedConfiguration stores the voters as entry 1, so that raft has a configuration.
+// seedConfiguration stores the voters as entry 1, so that Raft has a configuration.
 func seedConfiguration(t testing.TB, s *Stores, last uint64) {
 	t.Helper()
 	if err := s.DeleteRange(1, last); err != nil {

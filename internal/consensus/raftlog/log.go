@@ -14,28 +14,30 @@ import (
 )
 
 const (
-	// maxAppendBytes bounds one append: raft-wal keeps file offsets in 32 bits, and all
-	// other writes wait for the append.
+	// maxAppendBytes limits the size of one append, because raft-wal uses 32-bit file offsets and
+	// all other writes wait for the append.
 	maxAppendBytes = 4 << 20
 	// maxEntryBytes is half the size of the largest entry that raft-wal can read back.
 	maxEntryBytes = 32 << 20
-	// maxCacheBytes bounds the entries kept in memory, whatever their number.
+	// maxCacheBytes limits the total size of the cached entries, regardless of their number.
 	maxCacheBytes = 32 << 20
-	// maxPending is how many entries a pending append may have. Larger appends already
-	// share one sync, and commands that arrive during the sync make the next batch.
+	// maxPending is the maximum number of entries in a pending append. Larger appends already
+	// amortize their sync, and the commands that arrive during the sync form the next batch.
 	maxPending = 4
 )
 
-// pendingAppend is an append that returned to raft before it was synced.
+// pendingAppend is an append that has returned to hashicorp/raft but has not been synced yet.
 //
-// A leader has to store an entry and to send it. hashicorp/raft does these one after the
-// other, so that a command waits for two syncs in a row. A small append of a leader returns
-// as soon as the disk's goroutine has it, and the followers write at the same time. There
-// is at most one pending append, and every other write waits for it. The owner must delay
-// every step that depends on the sync, see Stores.Synced.
+// A leader must both store and replicate each entry. hashicorp/raft does these sequentially, so a
+// command waits for two consecutive syncs. To overlap them (Raft dissertation, section 10.2.1), a
+// small append on the leader returns as soon as the writer goroutine has accepted it, and the
+// followers write in parallel.
+//
+// At most one append is pending, and every other write waits for it. The owner must delay every
+// step that depends on the sync; see Stores.Synced.
 type pendingAppend struct {
 	first uint64
-	done  <-chan struct{} // closed when it is synced
+	done  <-chan struct{} // closed once the append is synced
 }
 
 var (
@@ -43,11 +45,12 @@ var (
 	_ raft.MonotonicLogStore = (*Stores)(nil)
 )
 
-// IsMonotonic is true: raft then empties the log after a snapshot install instead of
-// trusting a gap.
+// IsMonotonic implements raft.MonotonicLogStore. It returns true, so that hashicorp/raft clears the
+// log after installing a snapshot instead of leaving a gap. See
+// https://github.com/hashicorp/raft/issues/697.
 func (s *Stores) IsMonotonic() bool { return true }
 
-// load reads the bounds of a log that was opened for the first time.
+// load reads the first and last index when the log is first opened.
 func (s *Stores) load(f logFile) error {
 	first, err1 := f.FirstIndex()
 	last, err2 := f.LastIndex()
@@ -73,9 +76,9 @@ func (s *Stores) bounds() (first, last uint64) {
 	return s.mu.first, s.mu.last
 }
 
-// GetLog implements raft.LogStore. It returns only raft.ErrLogNotFound. raft panics on any
-// other error while it applies entries or starts, so such an error is reported through
-// Config.OnFatal, and the call blocks until Close.
+// GetLog implements raft.LogStore. The only error that it returns is raft.ErrLogNotFound.
+// hashicorp/raft panics on any other error during startup or while it applies entries, so such
+// errors are reported through Config.OnFatal and the call blocks until Close.
 func (s *Stores) GetLog(index uint64, l *raft.Log) error {
 	got, err := s.Get(index)
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) {
@@ -83,15 +86,15 @@ func (s *Stores) GetLog(index uint64, l *raft.Log) error {
 		return err
 	}
 	if !errors.Is(err, errClosed) {
-		s.disk.health.end(err)
+		s.disk.health.setFatal(err)
 	}
 	<-s.disk.closing
 	return exitIfClosed(errClosed)
 }
 
-// Get returns one verified entry, from memory if it is recent. Errors: raft.ErrLogNotFound,
-// ErrCorrupt, and errClosed. After an error it neither blocks nor calls a callback. Its
-// Data may be shared and must not be changed.
+// Get returns a verified entry, from the cache if it is recent. It can fail with
+// raft.ErrLogNotFound, ErrCorrupt or errClosed. Unlike GetLog, it does not block or invoke a
+// callback after an error. The entry's Data may be shared and must not be modified.
 func (s *Stores) Get(index uint64) (l raft.Log, err error) {
 	s.mu.RLock()
 	within := index != 0 && index >= s.mu.first && index <= s.mu.last
@@ -106,10 +109,10 @@ func (s *Stores) Get(index uint64) (l raft.Log, err error) {
 	if !recent {
 		err = s.disk.read(func(f logFile) error { return readEntry(f, index, &l) })
 		if errors.Is(err, raft.ErrLogNotFound) {
-			if first, last := s.bounds(); index < first || index > last { // deleted meanwhile
+			if first, last := s.bounds(); index < first || index > last { // deleted concurrently
 				return l, err
 			}
-			err = fmt.Errorf("%w: entry %d is missing inside the log", ErrCorrupt, index)
+			err = fmt.Errorf("%w: entry %d is missing from the middle of the log", ErrCorrupt, index)
 		}
 	}
 	if err == nil && l.Type == raft.LogCommand && s.cfg.Verify != nil {
@@ -123,8 +126,8 @@ func (s *Stores) Get(index uint64) (l raft.Log, err error) {
 // StoreLog implements raft.LogStore.
 func (s *Stores) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs implements raft.LogStore. It returns only errGap and errTooLarge. A crash may
-// leave a prefix of logs.
+// StoreLogs implements raft.LogStore. The only errors that it returns are errGap and errTooLarge.
+// After a crash, only a prefix of logs may be stored.
 func (s *Stores) StoreLogs(logs []*raft.Log) error {
 	_, last := s.bounds()
 	for _, l := range logs {
@@ -171,7 +174,7 @@ func (s *Stores) append(logs []*raft.Log) error {
 		return nil
 	})
 	pending := s.mayBePending(logs)
-	j.then = func() {
+	j.onSuccess = func() {
 		s.synced = logs[len(logs)-1].Index
 		s.cfg.OnAppend(len(logs), took)
 		if !pending {
@@ -204,7 +207,7 @@ func (s *Stores) mayBePending(logs []*raft.Log) bool {
 	return s.cfg.AllowPending()
 }
 
-// add makes entries visible to readers, and drops the oldest entries from memory.
+// add makes entries visible to readers and evicts the oldest entries from the cache.
 func (s *Stores) add(logs []*raft.Log, pending *pendingAppend) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -224,9 +227,9 @@ func (s *Stores) add(logs []*raft.Log, pending *pendingAppend) {
 	s.mu.pending = pending
 }
 
-// WaitSynced returns when everything that raft has stored up to an index, which may lie
-// beyond the end of the log, is on the disk. It is for goroutines of raft: after Close it
-// ends them, like every blocked call.
+// WaitSynced blocks until all stored entries up to index are on disk. index may be beyond the end
+// of the log. It is intended for hashicorp/raft goroutines: like every other blocked call, it
+// terminates the calling goroutine on Close.
 func (s *Stores) WaitSynced(index uint64) {
 	for {
 		s.mu.RLock()
@@ -243,8 +246,8 @@ func (s *Stores) WaitSynced(index uint64) {
 	}
 }
 
-// DeleteRange implements raft.LogStore: a prefix or a suffix. It returns only
-// errMiddle.
+// DeleteRange implements raft.LogStore. The range must be a prefix or a suffix of the log. The only
+// error that it returns is errMiddle.
 func (s *Stores) DeleteRange(lo, hi uint64) error { return exitIfClosed(s.deleteRange(lo, hi)) }
 
 // deleteRange hides the entries from readers and then deletes them.
@@ -257,13 +260,13 @@ func (s *Stores) deleteRange(lo, hi uint64) error {
 		return nil
 	case lo > first && hi < last:
 		s.mu.Unlock()
-		return fmt.Errorf("delete %d to %d of %d to %d: %w", lo, hi, first, last, errMiddle)
+		return fmt.Errorf("delete entries %d to %d from log range %d to %d: %w", lo, hi, first, last, errMiddle)
 	case hi < last:
 		s.mu.first = hi + 1
 	default:
 		s.mu.last = lo - 1
 		if lo <= first {
-			lo = 0 // includes entries that a compaction has not deleted yet
+			lo = 0 // include entries that a compaction has not deleted yet
 			s.mu.first, s.mu.last = 0, 0
 		}
 		s.mu.recent, s.mu.bytes = nil, 0
@@ -272,7 +275,7 @@ func (s *Stores) deleteRange(lo, hi uint64) error {
 	return s.disk.run(newJob(OpDelete, func(f logFile) error { return s.delete(f, lo, hi) }))
 }
 
-// delete deletes the existing entries of [lo, hi].
+// delete deletes the entries that exist in the range [lo, hi].
 func (s *Stores) delete(f logFile, lo, hi uint64) error {
 	if hi >= s.synced { // a suffix
 		s.synced = min(s.synced, max(lo, 1)-1)
@@ -292,22 +295,22 @@ func (s *Stores) delete(f logFile, lo, hi uint64) error {
 	return nil
 }
 
-// rewind checks that a log that was opened again has every entry acknowledged to raft. It
-// removes entries of a failed append, which are then written again: after a failed fsync
-// the kernel may mark pages as clean that never reached the disk.
+// rewind checks that a reopened log contains every acknowledged entry. It also removes the entries
+// of a failed append so that they are rewritten, because after a failed fsync the kernel may mark
+// pages as clean even though they never reached the disk.
 func (s *Stores) rewind(f logFile) error {
 	last, err := f.LastIndex()
 	if err != nil || last == s.synced {
 		return err
 	}
 	if last < s.synced {
-		return fmt.Errorf("%w: entry %d was synced, and after opening it again the log ends at %d", ErrCorrupt, s.synced, last)
+		return fmt.Errorf("%w: entry %d was synced, but the reopened log ends at %d", ErrCorrupt, s.synced, last)
 	}
 	return f.DeleteRange(s.synced+1, last)
 }
 
-// exitIfClosed ends the calling goroutine of raft if the stores are closed: raft would panic on
-// an error, and its Shutdown would wait for a call that never returns.
+// exitIfClosed terminates the calling hashicorp/raft goroutine if the stores are closed. Returning
+// an error would make the library panic, and blocking would make its Shutdown wait forever.
 func exitIfClosed(err error) error {
 	if errors.Is(err, errClosed) {
 		runtime.Goexit()
@@ -315,15 +318,15 @@ func exitIfClosed(err error) error {
 	return err
 }
 
-// sumLen is the length of the checksum after the data of every stored entry. Frozen: log
-// format 1.
+// sumLen is the length of the checksum that follows the data of every stored entry. It is part of
+// log format 1 and must not change.
 const sumLen = 4
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// entrySum covers all fields of an entry that raft uses. So it also detects a flipped bit
-// in a term or a configuration entry, which a checksum inside the data cannot. It omits
-// AppendedAt, which is only for operators.
+// entrySum returns a checksum of all the entry fields that Raft uses. Unlike a checksum inside the
+// data, it also detects a flipped bit in the term or in a configuration entry. It omits AppendedAt,
+// which is only informational.
 func entrySum(l *raft.Log, data []byte) uint32 {
 	var head [25]byte
 	binary.BigEndian.PutUint64(head[0:], l.Index)
@@ -335,8 +338,8 @@ func entrySum(l *raft.Log, data []byte) uint32 {
 	return crc32.Update(c, castagnoli, l.Extensions)
 }
 
-// sealEntry returns a copy of l whose data ends with the checksum; l and its data are not
-// changed, because raft still uses both.
+// sealEntry returns a copy of l with the checksum appended to its data. It does not modify l or its
+// data, because hashicorp/raft still uses both.
 func sealEntry(l *raft.Log) *raft.Log {
 	out := *l
 	out.Data = make([]byte, len(l.Data), len(l.Data)+sumLen)
@@ -349,15 +352,15 @@ func sealEntry(l *raft.Log) *raft.Log {
 func readEntry(f logFile, index uint64, l *raft.Log) error {
 	err := f.GetLog(index, l)
 	if errors.Is(err, raft.ErrLogNotFound) {
-		return raft.ErrLogNotFound // raft compares, it does not unwrap
+		return raft.ErrLogNotFound // hashicorp/raft compares with == and does not unwrap
 	}
 	n := len(l.Data) - sumLen
 	switch {
 	case err != nil:
 	case l.Index != index:
-		err = fmt.Errorf("holds index %d", l.Index)
+		err = fmt.Errorf("stored index is %d", l.Index)
 	case n < 0 || binary.BigEndian.Uint32(l.Data[n:]) != entrySum(l, l.Data[:n]):
-		err = errors.New("checksum does not match")
+		err = errors.New("checksum mismatch")
 	case n == 0:
 		l.Data = nil
 	default:

@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The store keeps as many of the newest entries in memory as the two bounds allow, and always the newest one. It keeps
-// no entry of a truncated log.
+// The store caches as many of the newest entries as the count and size limits allow, and always
+// caches the newest one. It caches no entries after a truncation.
 func TestLog_RecentEntries(t *testing.T) {
 	c := Config{Dir: t.TempDir(), cacheEntries: 64}
 	s := mustOpen(t, c)
@@ -18,7 +18,7 @@ func TestLog_RecentEntries(t *testing.T) {
 		for _, l := range logs {
 			l.Data = make([]byte, bytes)
 		}
-		s.add(logs, nil) // in memory only: some are large
+		s.add(logs, nil) // cache only, because some entries are large
 	}
 	want := func(first, last uint64) {
 		t.Helper()
@@ -27,7 +27,7 @@ func TestLog_RecentEntries(t *testing.T) {
 		for i, l := range recent {
 			bytes += len(l.Data)
 			if l.Index != first+uint64(i) {
-				t.Fatalf("entry %d at place %d, want %d to %d", l.Index, i, first, last)
+				t.Fatalf("entry %d at position %d, want %d to %d", l.Index, i, first, last)
 			}
 		}
 		if uint64(len(recent)) != last+1-first || bytes != s.mu.bytes {
@@ -36,7 +36,7 @@ func TestLog_RecentEntries(t *testing.T) {
 	}
 	store(1, 50, 1)
 	want(1, 50)
-	store(51, 300, 1) // more than fit into memory
+	store(51, 300, 1) // more than fit in the cache
 	want(237, 300)
 	store(301, 302, maxCacheBytes/2-20)
 	want(261, 302) // with 40 small entries
@@ -56,7 +56,7 @@ func TestLog_RecentEntries(t *testing.T) {
 	want(308, 309)
 }
 
-// No reader gets a deleted entry, even while its segment still exists.
+// A deleted entry cannot be read, even while its segment still exists.
 func TestStores_DeletedPrefixIsGone(t *testing.T) {
 	s, err := Open(Config{Dir: t.TempDir()})
 	if err != nil {

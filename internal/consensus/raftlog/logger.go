@@ -5,10 +5,9 @@ import (
 	"os"
 )
 
-// Raft-wal imports coreos/pkg/capnslog, which replaces the output of the program's standard
-// logger as soon as it is imported. Stave can be embedded into other programs, so this
-// function restores the logger: packages that are initialised later, such as main, find Go's
-// defaults.
+// raft-wal imports coreos/pkg/capnslog, which redirects the standard logger as a side effect of
+// being imported. Because Stave can be embedded in other applications, this function restores the
+// logger, so that packages that are initialized later, such as main, see Go's defaults.
 func init() {
 	log.SetFlags(log.LstdFlags)
 	log.SetOutput(os.Stderr)

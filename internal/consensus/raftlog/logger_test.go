@@ -8,7 +8,7 @@ import (
 
 var stderr = os.Stderr // package testing changes os.Stderr under -json
 
-// A program that imports this package keeps its standard logger.
+// Importing this package does not change the standard logger.
 func TestStandardLogger(t *testing.T) {
 	if log.Writer() != stderr || log.Flags() != log.LstdFlags {
 		t.Errorf("the standard logger writes to %T with flags %d", log.Writer(), log.Flags())

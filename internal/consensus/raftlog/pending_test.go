@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// awaitSynced calls WaitSynced on its own goroutine, as raft does.
+// awaitSynced calls WaitSynced in its own goroutine, as hashicorp/raft does.
 func awaitSynced(ctx context.Context, s *Stores, index uint64) error {
 	done := make(chan struct{})
 	go func() {
@@ -28,7 +28,7 @@ func awaitSynced(ctx context.Context, s *Stores, index uint64) error {
 	}
 }
 
-// openPending opens stores with ten entries, whose appends may be pending.
+// openPending opens stores that contain ten entries and allow pending appends.
 func openPending(t *testing.T) (*Stores, *faults, Config) {
 	f := &faults{}
 	c := Config{Dir: t.TempDir(), Faults: f, Verify: verifyData, AllowPending: func() bool { return true }}
@@ -40,7 +40,7 @@ func openPending(t *testing.T) (*Stores, *faults, Config) {
 	return s, f, c
 }
 
-// hang lets appends hang until thaw is called.
+// hang makes appends hang until thaw is called.
 func hang(f *faults) (thaw func()) {
 	ch := make(chan struct{})
 	f.set(func(op Op) error {
@@ -52,21 +52,21 @@ func hang(f *faults) (thaw func()) {
 	return func() { f.set(nil, nil); close(ch) }
 }
 
-// A small append of commands returns before it is on the disk. Reads return it, and Synced
-// and WaitSynced report that it is not on the disk. Only one append at a time is pending.
-func TestPending_ReturnsBeforeTheDisk(t *testing.T) {
+// A small append of commands returns before it is on disk. Its entries are readable, but Synced and
+// WaitSynced report that they are not durable. Only one append can be pending at a time.
+func TestPending_ReturnsBeforeSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, f, c := openPending(t)
 		thaw := hang(f)
 		mustStore(t, s, entries(11, 12, 2))
-		mustHold(t, s, slices.Concat(entries(1, 10, 1), entries(11, 12, 2)))
+		mustContain(t, s, slices.Concat(entries(1, 10, 1), entries(11, 12, 2)))
 		for index, want := range map[uint64]uint64{9: 9, 10: 10, 11: 10, 12: 10, 500: 10} {
 			if got := s.Synced(index); got != want {
-				t.Errorf("synced of %d while the append hangs: %d, want %d", index, got, want)
+				t.Errorf("Synced(%d) while the append hangs = %d, want %d", index, got, want)
 			}
 		}
 		if err := awaitSynced(t.Context(), s, 10); err != nil {
-			t.Errorf("what lies below is waited for: %v", err)
+			t.Errorf("waiting for an already synced index: %v", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -83,18 +83,18 @@ func TestPending_ReturnsBeforeTheDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := s.Synced(math.MaxUint64); got != math.MaxUint64 {
-			t.Errorf("synced at the end: %d", got)
+			t.Errorf("final synced index: %d", got)
 		}
 		mustClose(t, s)
 		s = mustOpen(t, c)
-		mustHold(t, s, slices.Concat(entries(1, 10, 1), entries(11, 13, 2)))
+		mustContain(t, s, slices.Concat(entries(1, 10, 1), entries(11, 13, 2)))
 		mustClose(t, s)
 	})
 }
 
-// An append is not pending if its entries were not made by this leader, are not commands, or
-// fill a batch.
-func TestPending_NotFor(t *testing.T) {
+// An append is not pending if its entries were not created by this leader, are not commands, or
+// exceed maxPending.
+func TestPending_IneligibleAppends(t *testing.T) {
 	leads := true
 	many := entries(11, 11+maxPending, 1)
 	noop := []*raft.Log{{Index: 11, Term: 1, Type: raft.LogNoop}}
@@ -102,7 +102,7 @@ func TestPending_NotFor(t *testing.T) {
 		name  string
 		leads bool
 		logs  []*raft.Log
-	}{{"follower", false, entries(11, 11, 1)}, {"no command", true, noop}, {"many", true, many}} {
+	}{{"follower", false, entries(11, 11, 1)}, {"not a command", true, noop}, {"many", true, many}} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s, f, _ := openPending(t)
@@ -112,7 +112,7 @@ func TestPending_NotFor(t *testing.T) {
 				returned, _ := goWrite(func() error { return s.StoreLogs(tt.logs) })
 				synctest.Wait()
 				if len(returned) != 0 || s.Synced(math.MaxUint64) != math.MaxUint64 {
-					t.Error("returned before it was on the disk")
+					t.Error("the append returned before it was on disk")
 				}
 				thaw()
 				if err := <-returned; err != nil {
@@ -124,7 +124,8 @@ func TestPending_NotFor(t *testing.T) {
 	}
 }
 
-// Deletions wait for a pending append, both of a suffix that includes it and of a prefix.
+// Deletions wait for a pending append, whether they delete a prefix or a suffix that includes the
+// append.
 func TestPending_ThenDelete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, f, _ := openPending(t)
@@ -133,24 +134,24 @@ func TestPending_ThenDelete(t *testing.T) {
 		suffix, _ := goWrite(func() error { return s.DeleteRange(12, 13) })
 		synctest.Wait()
 		if len(suffix) != 0 {
-			t.Fatal("deleted what is not written yet")
+			t.Fatal("the deletion completed before the pending append")
 		}
 		thaw()
 		if err := <-suffix; err != nil {
 			t.Fatal(err)
 		}
-		mustHold(t, s, entries(1, 11, 1))
+		mustContain(t, s, entries(1, 11, 1))
 		if err := s.DeleteRange(1, 5); err != nil {
 			t.Fatal(err)
 		}
 		mustStore(t, s, entries(12, 12, 3))
-		mustHold(t, s, slices.Concat(entries(6, 11, 1), entries(12, 12, 3)))
+		mustContain(t, s, slices.Concat(entries(6, 11, 1), entries(12, 12, 3)))
 		mustClose(t, s)
 	})
 }
 
-// A pending append that fails after its call has returned is retried like every other, and
-// counts as synced only when it succeeds.
+// A pending append that fails after its call has returned is retried like any other, and is
+// considered synced only once it succeeds.
 func TestPending_FailsAndRecovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r callbacks
@@ -162,7 +163,7 @@ func TestPending_FailsAndRecovers(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 		defer cancel()
 		if err := awaitSynced(ctx, s, 11); err == nil {
-			t.Error("synced although the append fails")
+			t.Error("reported as synced although the append is failing")
 		}
 		if err := awaitSynced(t.Context(), s, 11); err != nil {
 			t.Fatal(err)
@@ -171,13 +172,13 @@ func TestPending_FailsAndRecovers(t *testing.T) {
 		if len(r.faults) != 1 || r.recovered != 1 || f.count(OpAppend) < 4 {
 			t.Errorf("fault %v, recovered %d, appends %d", r.faults, r.recovered, f.count(OpAppend))
 		}
-		mustHold(t, s, entries(1, 11, 1))
+		mustContain(t, s, entries(1, 11, 1))
 		mustClose(t, s)
 	})
 }
 
-// If a node ends while an append hangs, the append is not stored, and a goroutine of raft
-// that waits for it does not return.
+// If the stores are closed while an append is hung, the append is not stored, and a call that is
+// waiting for it never returns.
 func TestPending_CloseUnderHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &faults{}
@@ -197,14 +198,14 @@ func TestPending_CloseUnderHang(t *testing.T) {
 		}
 		<-ended
 		if len(returned) != 0 {
-			t.Error("a held call returned")
+			t.Error("a blocked call returned")
 		}
 		thaw()
-		<-s.ended
-		// A kill at that moment leaves the synced entries.
+		<-s.exited
+		// A crash at this point leaves only the synced entries.
 		c.Dir = cut
 		s = mustOpen(t, c)
-		mustHold(t, s, entries(1, 10, 1))
+		mustContain(t, s, entries(1, 10, 1))
 		mustClose(t, s)
 	})
 }

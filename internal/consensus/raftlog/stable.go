@@ -10,10 +10,8 @@ import (
 	"io/fs"
 	"log/slog"
 	"maps"
-	"os"
 	"path/filepath"
 	"sync"
-	"syscall"
 
 	"github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal/types"
@@ -21,55 +19,58 @@ import (
 	"github.com/stavedb/stave/internal/failpoint"
 )
 
-// walName is the directory of raft-wal in Config.Dir. Frozen.
+// walName is the raft-wal subdirectory of Config.Dir. It is part of the disk format and must not
+// change.
 const walName = "wal"
 
-// StableFiles are the two copies of the stable store in Config.Dir. Frozen.
+// StableFiles are the names of the two copies of the stable store in Config.Dir. They are part of
+// the disk format and must not change.
 var StableFiles = [2]string{"stable-1.db", "stable-2.db"}
 
-// stableFile keeps term and vote, and raft-wal's list of segments, as one value: no part can
-// be lost or rolled back without the others. It has two copies, so that damage to one loses no
-// data. Each write to a copy is atomic, so both are written in parallel, and a change takes
-// the two serial fsyncs of one bbolt commit.
+// stableFile stores the term, the vote and the raft-wal segment list as a single value, so that no
+// part can be lost or rolled back independently. It keeps two copies, so that corruption of one
+// loses no data. Because each write to a copy is atomic, both are written in parallel, and a change
+// costs only the two serial fsyncs of one bbolt commit.
 type stableFile struct {
 	writing sync.Mutex // guards copies
 	copies  [2]boltFile
 
-	mu     sync.Mutex // guards what follows; never held while the disk is waited for
+	mu     sync.Mutex // guards the fields below; never held during I/O
 	state  stableState
-	synced syncedEntries // the present value; state has the value at its last change
+	synced syncedEntries // the current value; state has the value as of the last write
 }
 
-// stableState is the value of a copy, as JSON. Frozen: log format 1.
+// stableState is the value of each copy, encoded as JSON. It is part of log format 1 and must not
+// change.
 type stableState struct {
 	Version  uint64            `json:"version"` // incremented by each change
-	Values   map[string][]byte `json:"values"`  // what raft stored, by key
+	Values   map[string][]byte `json:"values"`  // values stored by hashicorp/raft
 	Segments segmentState      `json:"segments"`
 }
 
-// segmentState is raft-wal's list of segments, and the number of entries that the newest one
-// must have.
+// segmentState is the raft-wal segment list, with the minimum number of entries that the newest
+// segment must contain.
 type segmentState struct {
 	types.PersistentState
 	Synced syncedEntries
 }
 
-// syncedEntries is the number of synced entries in the newest segment that has any. Each
-// change of the stable file records it, and the first entries of a segment are recorded
-// before they are acknowledged. A segment file with fewer entries has lost some, or is an
-// older copy. Before that record a kill or power loss may have left the file in any state,
-// and it counts as new.
+// syncedEntries is the number of synced entries in the newest non-empty segment. It is recorded
+// with every change to the stable file, and a segment's first entries are recorded before they are
+// acknowledged. A segment file with fewer entries has lost data or is an older copy. Until a
+// segment is first recorded, a crash or power loss may leave its file in any state, so it is
+// treated as new.
 type syncedEntries struct {
-	Segment uint64 // its id; 0 for none
+	Segment uint64 // segment ID, or 0 if there is none
 	Entries uint64
 }
 
-// openStable reads the newer intact copy and makes the other copy equal, because the values
-// that raft reads now must not be lost later. If there is no copy, the directory is new, or
-// has segments that are in no list, see segmentList.Load.
+// openStable reads the newest intact copy and rewrites both copies from it, because values that
+// Raft reads now must not be lost later. If neither copy exists, the directory is either new or has
+// segments that no list refers to; see segmentList.Load.
 func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 	s := &stableFile{}
-	var damage error
+	var corruption error
 	intact := false
 	for i, name := range StableFiles {
 		s.copies[i].path = filepath.Join(dir, name)
@@ -81,16 +82,16 @@ func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
-			damage = errors.Join(damage, err)
+			corruption = errors.Join(corruption, err)
 		case !intact || st.Version > s.state.Version:
 			intact, s.state = true, st
 		}
 	}
-	if damage != nil {
+	if corruption != nil {
 		if !intact {
-			return nil, fmt.Errorf("no intact copy of the stable store: %w", damage)
+			return nil, fmt.Errorf("no intact copy of the stable store: %w", corruption)
 		}
-		log.Warn("repairing a damaged copy of the stable store", "error", damage)
+		log.Warn("repairing a corrupt copy of the stable store", "error", corruption)
 	}
 	s.synced = s.state.Segments.Synced
 	if err := s.writeCopies(s.state); err != nil {
@@ -99,7 +100,7 @@ func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 	return s, nil
 }
 
-// writeCopies returns when both copies are durable.
+// writeCopies writes st to both copies and returns once they are durable.
 func (s *stableFile) writeCopies(st stableState) error {
 	value, err := json.Marshal(st)
 	if err != nil {
@@ -123,8 +124,8 @@ func (s *stableFile) close() error {
 	return errors.Join(s.copies[0].close(), s.copies[1].close())
 }
 
-// sync sets the synced entries for the next change, and reports whether that change must be
-// made now, because these are the first entries of their segment.
+// sync sets the synced entries to record with the next change. It reports whether that change must
+// be made immediately because these are the first entries of their segment.
 func (s *stableFile) sync(now syncedEntries) (first bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,8 +133,8 @@ func (s *stableFile) sync(now syncedEntries) (first bool) {
 	return now.Segment != s.state.Segments.Synced.Segment
 }
 
-// flush stores the synced entries if they are newer than the last change. It is called at a
-// clean end.
+// flush stores the synced entries if they have changed since the last write. It is called on a
+// clean shutdown.
 func (s *stableFile) flush() error {
 	s.mu.Lock()
 	stored := s.synced == s.state.Segments.Synced
@@ -144,7 +145,7 @@ func (s *stableFile) flush() error {
 	return s.change(func(*stableState) {})
 }
 
-// load returns the state, which the caller must not change.
+// load returns the state, which the caller must not modify.
 func (s *stableFile) load() stableState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -171,9 +172,10 @@ func (s *stableFile) change(f func(*stableState)) error {
 	return nil
 }
 
-// raft stores a vote under these keys, the term first, and acts on it only after both calls.
-// They become one write. That saves fsyncs in every election, and a crash cannot leave the new
-// term with an older candidate, for which raft would vote again without checking its log.
+// hashicorp/raft stores a vote under these two keys, term first, and acts on it only after both
+// calls. This package combines them into one write. That saves fsyncs in every election. It also
+// prevents a crash from pairing the new term with an older candidate, for which the library would
+// vote again without checking the candidate's log.
 const (
 	voteTerm      = "LastVoteTerm"
 	voteCandidate = "LastVoteCand"
@@ -182,12 +184,12 @@ const (
 // stableStore implements raft.StableStore.
 type stableStore struct {
 	disk     *disk
-	voteTerm []byte // waits for its candidate; only raft's main goroutine uses it
+	voteTerm []byte // buffered until the candidate is set; used only by Raft's main goroutine
 }
 
 var _ raft.StableStore = (*stableStore)(nil)
 
-// errNotFound must have this text, which raft compares.
+// errNotFound must have exactly this message, because hashicorp/raft compares it.
 var errNotFound = errors.New("not found")
 
 // Set implements raft.StableStore.
@@ -235,41 +237,10 @@ func (s *stableStore) Get(key []byte) ([]byte, error) {
 func (s *stableStore) GetUint64(key []byte) (uint64, error) {
 	val, err := s.Get(key)
 	if err == nil && len(val) != 8 {
-		err = fmt.Errorf("%w: %s has %d bytes, want 8", ErrCorrupt, key, len(val))
+		err = fmt.Errorf("%w: %s is %d bytes, expected 8", ErrCorrupt, key, len(val))
 	}
 	if err != nil {
 		return 0, err
 	}
 	return binary.BigEndian.Uint64(val), nil
-}
-
-// LockedFile is a file or directory that this process has locked.
-type LockedFile struct{ *os.File }
-
-// Close unlocks and closes the file. Closing alone would not be enough: a child process that the
-// host program is starting shares the descriptor, and with it the lock, until its exec.
-func (f LockedFile) Close() error {
-	return errors.Join(syscall.Flock(int(f.Fd()), syscall.LOCK_UN), f.File.Close())
-}
-
-// Lock opens and locks a file or a directory. The lock lasts until the returned file is
-// closed. The error is ErrLocked if it is already locked.
-func Lock(path string, flag int) (LockedFile, error) {
-	f, err := os.OpenFile(path, flag, 0o600)
-	if err != nil {
-		return LockedFile{}, err
-	}
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		return LockedFile{}, errors.Join(fmt.Errorf("lock %s: %w", path, ErrLocked), f.Close())
-	}
-	return LockedFile{f}, nil
-}
-
-// SyncDir makes the names in a directory durable.
-func SyncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }

@@ -13,45 +13,46 @@ import (
 	"github.com/stavedb/stave/internal/latency"
 )
 
-// closeLimit bounds Close while a write hangs.
+// closeLimit is how long Close waits for a hung write.
 const closeLimit = 4 * time.Second
 
-// Stores are the open log and stable store of one node. All methods may be
-// called concurrently, except that AlignWithSnapshot must come before raft.
+// Stores are a node's open log store and stable store. All methods are safe for concurrent use,
+// except that AlignWithSnapshot must be called before Raft starts.
 //
-// Stores implements raft.LogStore. Writes return only refusals: errGap, errTooLarge and
-// errMiddle; GetLog returns only raft.ErrLogNotFound. After any other failure the call
-// blocks. At Close a blocked call ends its goroutine with runtime.Goexit, and so does any
-// later call that needs the disk.
+// Stores implements raft.LogStore. Writes return errors only for contract violations (errGap,
+// errTooLarge and errMiddle), and GetLog returns only raft.ErrLogNotFound. After any other failure,
+// the call blocks. On Close, a blocked call terminates its goroutine with runtime.Goexit, as does
+// any later call that needs the disk.
 //
-// The bounds and the newest entries are kept in memory. A leader sends these entries and
-// every node applies them, and neither may wait for a hanging disk.
+// The first and last index and the most recent entries are kept in memory, so that replicating and
+// applying those entries never waits for a hung disk.
 type Stores struct {
 	cfg    *Config
 	disk   *disk
 	stable stableStore
-	ended  chan struct{} // closed when the disk and callback goroutines have exited
+	exited chan struct{} // closed once the writer and callback goroutines have exited
 
 	mu struct {
 		sync.RWMutex
-		first, last uint64 // of the log, a pending append included; 0, 0 when empty
-		// recent are the newest entries. Invariant: the final one is at last.
+		first, last uint64 // log range, including any pending append; 0, 0 if empty
+		// recent caches the newest entries. Invariant: its final entry has index last.
 		recent  []*raft.Log
-		bytes   int // of recent
+		bytes   int // total size of recent
 		pending *pendingAppend
 	}
 
-	// synced is the last synced index: a log that is opened again must not end before it.
-	// Only the goroutine of the disk uses it.
+	// synced is the last synced index. A reopened log must not end before it. Only the writer
+	// goroutine uses it.
 	synced uint64
 
 	once     sync.Once
 	closeErr error
 }
 
-// Open opens or creates the stores in c.Dir, and repairs them after a kill. Errors: ErrLocked
-// if another process uses them; ErrCorrupt or ErrLost, with all entries unchanged; or an
-// error of the file system. Open returns disk errors at once and does not repeat writes.
+// Open opens or creates the stores in c.Dir and recovers them after a crash. It returns ErrLocked
+// if another process is using them, and ErrCorrupt or ErrLost, without modifying any entries, if
+// they cannot be recovered. File system errors are returned immediately; Open does not retry
+// writes.
 func Open(c Config) (_ *Stores, err error) {
 	c = c.withDefaults()
 	if err := os.MkdirAll(filepath.Join(c.Dir, walName), 0o700); err != nil {
@@ -75,7 +76,7 @@ func Open(c Config) (_ *Stores, err error) {
 	if d.stable, err = openStable(c.Dir, c.Logger); err != nil {
 		return nil, err
 	}
-	s := &Stores{cfg: &c, disk: d, stable: stableStore{disk: d}, ended: make(chan struct{})}
+	s := &Stores{cfg: &c, disk: d, stable: stableStore{disk: d}, exited: make(chan struct{})}
 	d.rewind = s.rewind
 	if err = guard(func() (err error) {
 		if d.log, err = openWAL(&c, d.stable); err != nil {
@@ -93,16 +94,16 @@ func Open(c Config) (_ *Stores, err error) {
 	running.Go(func() { d.health.notify(d.closing) })
 	go func() {
 		running.Wait()
-		close(s.ended)
+		close(s.exited)
 	}()
 	return s, nil
 }
 
-// Stable returns the stable store for raft. Its writes return no error; after a failure they
-// block like those of the log.
+// Stable returns the stable store. Like log writes, its writes block after a failure instead of
+// returning an error.
 func (s *Stores) Stable() raft.StableStore { return &s.stable }
 
-// SyncLatency estimates how long one fsync takes, from recent writes. It does not block.
+// SyncLatency returns the estimated fsync latency, based on recent writes. It does not block.
 func (s *Stores) SyncLatency() *latency.Estimate { return &s.disk.health.syncs }
 
 // Size returns the approximate number of bytes that the log occupies on disk. It does not block.
@@ -110,7 +111,7 @@ func (s *Stores) Size() uint64 {
 	return uint64(len(s.disk.stable.load().Segments.Segments) * s.cfg.segmentBytes)
 }
 
-// Fault returns the present disk fault, nil if there is none. It never waits for the disk.
+// Fault returns the current disk fault, or nil if there is none. It never waits for the disk.
 func (s *Stores) Fault() *Fault {
 	h := s.disk.health
 	h.mu.Lock()
@@ -118,9 +119,9 @@ func (s *Stores) Fault() *Fault {
 	return h.mu.fault
 }
 
-// Scan calls fn for each entry from index from, or from the first entry if that is later, to
-// the entry that is the last when Scan begins. It stops at the first error of fn or Get and
-// returns it.
+// Scan calls fn for each entry, starting at index from (or at the first entry, if that is later)
+// and ending at the entry that was last when Scan was called. It stops at the first error from fn
+// or Get and returns that error.
 func (s *Stores) Scan(from uint64, fn func(*raft.Log) error) error {
 	first, last := s.bounds()
 	for i := max(first, from, 1); i <= last; i++ {
@@ -135,10 +136,10 @@ func (s *Stores) Scan(from uint64, fn func(*raft.Log) error) error {
 	return nil
 }
 
-// Synced returns the highest index, at most the given one, up to which all entries that raft
-// has stored are on the disk. The owner must delay every step that depends on later entries:
-// applying them, sending a commit index that covers them, and acknowledging the log to
-// another leader. It does not block.
+// Synced returns the highest index, no greater than index, up to which all stored entries are on
+// disk. The owner must delay every step that depends on later entries: applying them, sending a
+// commit index that covers them, and acknowledging the log to another leader. Synced does not
+// block.
 func (s *Stores) Synced(index uint64) uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -148,45 +149,46 @@ func (s *Stores) Synced(index uint64) uint64 {
 	return index
 }
 
-// AlignWithSnapshot makes the log fit the newest snapshot, which ends at
-// snapIndex in snapTerm (0, 0 for none). It must be called before raft opens.
+// AlignWithSnapshot makes the log consistent with the newest snapshot, whose last index and term
+// are snapIndex and snapTerm (0, 0 if there is none). It must be called before Raft starts.
 //
-// A log that ends below the snapshot, or whose entry at snapIndex has another term, is
-// emptied: everything in it is either in the snapshot or was never committed. A kill between
-// the end of a snapshot install and the removal of the old log leaves such a log, and a store
-// without gaps would refuse every append. AlignWithSnapshot deletes no other log. It returns
-// errSnapshotGap if the log begins after the end of the snapshot with a gap.
+// It clears a log that ends before the snapshot or whose entry at snapIndex has a different term,
+// because every entry in such a log is either in the snapshot or was never committed. A crash
+// between a snapshot installation and the removal of the old log leaves such a log, and a monotonic
+// store would then reject every append. No other log is modified.
+//
+// It returns errSnapshotGap if there is a gap between the snapshot and the start of the log.
 func (s *Stores) AlignWithSnapshot(snapIndex, snapTerm uint64) error {
 	first, last := s.bounds()
 	if last == 0 || first == snapIndex+1 {
 		return nil
 	}
 	if first > snapIndex+1 {
-		return fmt.Errorf("log begins at %d, snapshot ends at %d: %w", first, snapIndex, errSnapshotGap)
+		return fmt.Errorf("log starts at %d, but the snapshot ends at %d: %w", first, snapIndex, errSnapshotGap)
 	}
 	if last >= snapIndex {
 		l, err := s.Get(snapIndex)
 		if err != nil {
-			return fmt.Errorf("entry at snapshot: %w", err)
+			return fmt.Errorf("read entry at snapshot index: %w", err)
 		}
 		if l.Term == snapTerm {
 			return nil
 		}
 	}
-	s.cfg.Logger.Warn("emptying a log that does not fit the snapshot",
+	s.cfg.Logger.Warn("clearing a log that is inconsistent with the snapshot",
 		"first", first, "last", last, "snapshot", snapIndex, "term", snapTerm)
 	return s.deleteRange(first, last)
 }
 
-// Close ends every blocked call and closes the files. It returns within 5 s, with
-// errStillWriting if a write still hangs then. Further calls return the same error.
+// Close terminates all blocked calls and closes the files. It returns within 5 seconds, with
+// errStillWriting if a write is still hung. Later calls return the same error.
 func (s *Stores) Close() error {
 	s.once.Do(func() {
 		close(s.disk.closing)
 		select {
-		case <-s.ended:
+		case <-s.exited:
 		case <-time.After(closeLimit):
-			s.closeErr = fmt.Errorf("close of log stores: %w", errStillWriting)
+			s.closeErr = fmt.Errorf("close log stores: %w", errStillWriting)
 		}
 	})
 	return s.closeErr

@@ -18,8 +18,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestMain lowers rapid's 100 cases, each of which waits for dozens of
-// fsyncs; -rapid.checks on the command line still wins.
+// TestMain lowers rapid's default of 100 cases, because each case waits for dozens of fsyncs. The
+// -rapid.checks flag still takes precedence.
 func TestMain(m *testing.M) {
 	set := false
 	flag.Parse()
@@ -54,7 +54,7 @@ func mustClose(t testing.TB, s *Stores) {
 	}
 }
 
-// entries returns commands lo to hi of one term; verifyData accepts them.
+// entries returns commands lo through hi in one term. They pass verifyData.
 func entries(lo, hi, term uint64) []*raft.Log {
 	var out []*raft.Log
 	for i := lo; i <= hi; i++ {
@@ -79,8 +79,8 @@ func mustStore(t testing.TB, s *Stores, logs []*raft.Log) {
 	}
 }
 
-// mustHold fails unless the log holds exactly the wanted entries.
-func mustHold(t testing.TB, s *Stores, want []*raft.Log) {
+// mustContain fails the test unless the log contains exactly the wanted entries.
+func mustContain(t testing.TB, s *Stores, want []*raft.Log) {
 	t.Helper()
 	var got []*raft.Log
 	if err := s.Scan(0, func(l *raft.Log) error { got = append(got, l); return nil }); err != nil {
@@ -110,13 +110,13 @@ func copyDir(t testing.TB, from string) string {
 	return to
 }
 
-// A log store returns the stored entries in order, also after it was opened again.
+// A log store returns the stored entries in order, even after it is reopened.
 func TestStores_Contract(t *testing.T) {
 	c := Config{Dir: t.TempDir(), Verify: verifyData, segmentBytes: 16 << 10}
 	s := mustOpen(t, c)
-	mustHold(t, s, nil)
+	mustContain(t, s, nil)
 	if !s.IsMonotonic() {
-		t.Error("not monotonic towards raft")
+		t.Error("IsMonotonic returned false")
 	}
 	all := entries(1, 600, 1)
 	all[3] = &raft.Log{Index: 4, Term: 1, Type: raft.LogNoop}
@@ -127,7 +127,7 @@ func TestStores_Contract(t *testing.T) {
 	for i := 1; i < len(all); i += 7 {
 		mustStore(t, s, all[i:min(i+7, len(all))])
 	}
-	mustHold(t, s, all)
+	mustContain(t, s, all)
 	var l raft.Log
 	for _, i := range []uint64{0, 601, 1 << 40} {
 		if err := s.GetLog(i, &l); err != raft.ErrLogNotFound { //nolint:errorlint // raft compares with ==
@@ -136,13 +136,13 @@ func TestStores_Contract(t *testing.T) {
 	}
 	mustClose(t, s)
 	s = mustOpen(t, c)
-	mustHold(t, s, all)
+	mustContain(t, s, all)
 }
 
-// Entries that do not follow, and deletions in the middle, are refused and change nothing.
-func TestStores_Refusals(t *testing.T) {
+// Non-contiguous appends and deletions from the middle are rejected and change nothing.
+func TestStores_RejectsInvalidWrites(t *testing.T) {
 	s := mustOpen(t, Config{Dir: t.TempDir()})
-	mustStore(t, s, entries(7, 20, 1)) // an empty log takes any start
+	mustStore(t, s, entries(7, 20, 1)) // an empty log can start at any index
 	bad := append(entries(21, 22, 1), entries(24, 24, 1)...)
 	for name, logs := range map[string][]*raft.Log{
 		"gap": entries(22, 23, 1), "overlap": entries(20, 21, 1), "gap inside": bad, "zero": {{Term: 1}},
@@ -154,18 +154,18 @@ func TestStores_Refusals(t *testing.T) {
 	if err := s.DeleteRange(9, 12); !errors.Is(err, errMiddle) {
 		t.Errorf("middle: %v, want errMiddle", err)
 	}
-	mustHold(t, s, entries(7, 20, 1))
+	mustContain(t, s, entries(7, 20, 1))
 	big := &raft.Log{Index: 21, Term: 1, Data: make([]byte, maxEntryBytes+1)}
 	if err := s.StoreLogs([]*raft.Log{big}); !errors.Is(err, errTooLarge) {
 		t.Errorf("big: %v, want errTooLarge", err)
 	}
 	if s.Fault() != nil {
-		t.Errorf("refusals are a fault: %v", s.Fault())
+		t.Errorf("rejections were reported as a fault: %v", s.Fault())
 	}
 	mustStore(t, s, entries(21, 21, 1))
 }
 
-// One StoreLogs above the byte bound is stored whole, in several writes.
+// A StoreLogs call that exceeds the size limit is stored completely, in several writes.
 func TestStores_BigBatch(t *testing.T) {
 	f := &faults{}
 	s := mustOpen(t, Config{Dir: t.TempDir(), Faults: f})
@@ -177,11 +177,10 @@ func TestStores_BigBatch(t *testing.T) {
 	if n := f.count(OpAppend); n != 5 {
 		t.Errorf("20 MiB in %d writes, want 5", n)
 	}
-	mustHold(t, s, logs)
+	mustContain(t, s, logs)
 }
 
-// After random appends and deletions the log has the same entries as a list, also after it was
-// opened again.
+// After random appends and deletions, the log matches a simple model, even after it is reopened.
 func TestStores_Model(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "") //nolint:usetesting // one directory for each check of this test
@@ -249,7 +248,7 @@ func TestStores_Model(t *testing.T) {
 	})
 }
 
-// A kill after a deletion leaves a log without gaps.
+// A crash after a deletion leaves a log without gaps.
 func TestStores_DeleteRange(t *testing.T) {
 	tests := []struct {
 		name     string
@@ -270,7 +269,7 @@ func TestStores_DeleteRange(t *testing.T) {
 			c := Config{Dir: t.TempDir(), Faults: f, segmentBytes: 4 << 10}
 			s := mustOpen(t, c)
 			mustStore(t, s, entries(1, 100, 1))
-			f.set(nil, func(op Op) error { // a rotation may still be under way
+			f.set(nil, func(op Op) error { // a rotation may still be in progress
 				if op == OpDelete {
 					k := copyDir(t, c.Dir)
 					re := mustOpen(t, Config{Dir: k})
@@ -298,12 +297,13 @@ func TestStores_DeleteRange(t *testing.T) {
 			if tt.to > 0 {
 				want = entries(tt.from, tt.to, 1)
 			}
-			mustHold(t, s, want)
+			mustContain(t, s, want)
 		})
 	}
 }
 
-// The stable store keeps raft's keys, and a missing one is raft's "not found".
+// The stable store persists its keys, and returns the "not found" error that hashicorp/raft expects
+// for a missing key.
 func TestStores_Stable(t *testing.T) {
 	c := Config{Dir: t.TempDir()}
 	s := mustOpen(t, c)
@@ -325,8 +325,8 @@ func TestStores_Stable(t *testing.T) {
 	}
 }
 
-// A second Open of the same directory returns ErrLocked within a second, in this process and
-// in another one.
+// Opening the same directory again returns ErrLocked within a second, both in this process and in
+// another one.
 func TestStores_Locked(t *testing.T) {
 	if dir := os.Getenv("RAFTLOG_LOCKED_DIR"); dir != "" {
 		_, err := Open(Config{Dir: dir})
@@ -344,14 +344,14 @@ func TestStores_Locked(t *testing.T) {
 	if err != nil || !bytes.Contains(out, []byte("locked: true")) {
 		t.Errorf("other process: %v\n%s", err, out)
 	}
-	mustStore(t, s, entries(1, 3, 1))                    // the attempt did no harm
+	mustStore(t, s, entries(1, 3, 1))                    // the failed attempt had no effect
 	inherited, err := syscall.Dup(int(s.disk.lock.Fd())) // as in a child process before its exec
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer syscall.Close(inherited)
 	mustClose(t, s)
-	mustHold(t, mustOpen(t, c), entries(1, 3, 1))
+	mustContain(t, mustOpen(t, c), entries(1, 3, 1))
 }
 
 func walFiles(t testing.TB, dir string) []string {

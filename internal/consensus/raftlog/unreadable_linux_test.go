@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// A copy of the stable file that cannot be read, for example because of a bad sector, is written
-// again from the other copy.
+// A copy of the stable file that cannot be read, for example because of a bad sector, is rewritten
+// from the other copy.
 func TestStable_CopyUnreadable(t *testing.T) {
 	const nobody = 65534
 	for i, name := range StableFiles {
@@ -23,7 +23,7 @@ func TestStable_CopyUnreadable(t *testing.T) {
 			if err := errors.Join(err, s.close(), os.Chmod(name, 0o200)); err != nil {
 				t.Fatal(err)
 			}
-			if os.Geteuid() == 0 { // root reads every file
+			if os.Geteuid() == 0 { // root can read every file
 				if err := errors.Join(os.Chown(".", nobody, -1), os.Chown(StableFiles[0], nobody, -1), os.Chown(StableFiles[1], nobody, -1)); err != nil {
 					t.Fatal(err)
 				}
@@ -31,7 +31,7 @@ func TestStable_CopyUnreadable(t *testing.T) {
 			ended := make(chan struct{})
 			go func() {
 				defer close(ended)
-				runtime.LockOSThread() // the thread ends with this goroutine
+				runtime.LockOSThread() // the thread exits with this goroutine
 				if os.Geteuid() == 0 {
 					_ = syscall.Setfsuid(nobody) //nolint:errcheck // the next lines show whether it worked
 				}
@@ -40,7 +40,7 @@ func TestStable_CopyUnreadable(t *testing.T) {
 				}
 				s, err := openStable(".", slog.New(slog.DiscardHandler))
 				if err != nil || s.state.Values["term"][0] != 7 {
-					t.Errorf("opened with %+v, %v", s, err)
+					t.Errorf("Open returned %+v, %v", s, err)
 				}
 			}()
 			<-ended

@@ -26,8 +26,8 @@ func (s *copiedStable) SetUint64(key []byte, val uint64) error {
 	return err
 }
 
-// asks sends the vote request of a candidate whose log ends with an entry of term 1.
-func (f *follower) asks(candidate string, term, last uint64) bool {
+// requestVote sends a vote request from a candidate whose last entry is in term 1.
+func (f *follower) requestVote(candidate string, term, last uint64) bool {
 	f.t.Helper()
 	var resp raft.RequestVoteResponse
 	h := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(candidate), Addr: []byte(candidate)}
@@ -37,9 +37,9 @@ func (f *follower) asks(candidate string, term, last uint64) bool {
 	return resp.Granted
 }
 
-// raft stores the term of a vote and the candidate one after the other. It repeats a stored vote without a check of
-// the candidate's log. A kill between them must not give the vote of an older term to a candidate that lacks
-// committed entries.
+// hashicorp/raft stores a vote's term and candidate in two steps, and repeats a stored vote without
+// checking the candidate's log. A crash between the two steps must not carry a vote from an older
+// term over to a candidate that is missing committed entries.
 func TestStable_KillWithinVote(t *testing.T) {
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10}
 	s := mustOpen(t, c)
@@ -48,29 +48,29 @@ func TestStable_KillWithinVote(t *testing.T) {
 	stable := &copiedStable{StableStore: s.Stable(), t: t, dir: c.Dir}
 	f := &follower{t: t, log: s, stable: stable, snaps: raft.NewInmemSnapshotStore()}
 	f.open()
-	if !f.asks("lead", 2, 3) {
+	if !f.requestVote("lead", 2, 3) {
 		t.Fatal("no vote in term 2")
 	}
 	f.close()
 	mustStore(t, s, entries(4, 6, 1)) // the candidate does not have these entries
 	f.open()
 	stable.was = nil
-	if f.asks("lead", 3, 3) || !f.asks("g", 3, 6) {
-		t.Fatal("the vote of term 3 is not g's")
+	if f.requestVote("lead", 3, 3) || !f.requestVote("g", 3, 6) {
+		t.Fatal("g did not get the vote in term 3")
 	}
 	f.close()
 	if len(stable.was) != 3 {
-		t.Fatalf("%d writes, want those of the term, and of the vote's term and candidate", len(stable.was))
+		t.Fatalf("%d writes, want one each for the term, the vote's term and the vote's candidate", len(stable.was))
 	}
 	for i, dir := range stable.was {
 		s := mustOpen(t, Config{Dir: dir, segmentBytes: c.segmentBytes})
 		f := &follower{t: t, log: s, stable: s.Stable(), snaps: raft.NewInmemSnapshotStore()}
 		f.open()
-		if f.asks("lead", 3, 3) {
-			t.Errorf("killed behind write %d: votes for a candidate that lacks 3 entries", i+1)
+		if f.requestVote("lead", 3, 3) {
+			t.Errorf("crash after write %d: voted for a candidate that is missing 3 entries", i+1)
 		}
-		if !f.asks("g", 3, 6) {
-			t.Errorf("killed behind write %d: no vote for the only candidate that may lead", i+1)
+		if !f.requestVote("g", 3, 6) {
+			t.Errorf("crash after write %d: did not vote for the only eligible candidate", i+1)
 		}
 		f.close()
 	}

@@ -21,7 +21,7 @@ import (
 	"github.com/stavedb/stave/internal/failpoint"
 )
 
-// logFile is the part of raft-wal's log that this package uses.
+// logFile is the subset of the raft-wal API that this package uses.
 type logFile interface {
 	raft.LogStore
 	Close() error
@@ -34,7 +34,7 @@ func openWAL(c *Config, stable *stableFile) (logFile, error) {
 	dir := filepath.Join(c.Dir, walName)
 	list := &segmentList{stable: stable, faults: c.Faults, log: c.Logger}
 	w, err := wal.Open(dir, wal.WithMetaStore(list), wal.WithSegmentFiler(&filer{segment.NewFiler(dir, walfs.New()), list}),
-		wal.WithSegmentSize(c.segmentBytes), wal.WithLogger(hclog.New(&hclog.LoggerOptions{ // raft-wal only logs some errors
+		wal.WithSegmentSize(c.segmentBytes), wal.WithLogger(hclog.New(&hclog.LoggerOptions{ // raft-wal reports some errors only in its log
 			Name: "raft-wal", Level: hclog.Warn, DisableTime: true, Output: slog.NewLogLogger(c.Logger.Handler(), slog.LevelWarn).Writer(),
 		})))
 	switch {
@@ -48,9 +48,9 @@ func openWAL(c *Config, stable *stableFile) (logFile, error) {
 	return w, nil
 }
 
-// segmentList implements raft-wal's types.MetaStore in the stable file. It checks the
-// newest segment before the library reads it, and repairs it after a kill between two
-// steps. The library calls all methods but Load under its own lock.
+// segmentList implements raft-wal's types.MetaStore on top of the stable file. It validates the
+// newest segment before raft-wal reads it, and repairs it after a crash. raft-wal calls every
+// method except Load under its own lock.
 type segmentList struct {
 	stable *stableFile
 	faults Faults
@@ -72,8 +72,8 @@ func (m *segmentList) CommitState(st types.PersistentState) error {
 	return m.faults.After(OpMeta)
 }
 
-// synced records the entries of a segment; see syncedEntries for when the record is
-// stored.
+// synced records the number of synced entries in a segment. See syncedEntries for when the record
+// is written.
 func (m *segmentList) synced(now syncedEntries) error {
 	if !m.stable.sync(now) {
 		return nil
@@ -86,15 +86,15 @@ func (m *segmentList) synced(now syncedEntries) error {
 func (m *segmentList) Load(dir string) (types.PersistentState, error) {
 	m.state = m.stable.load().Segments.PersistentState
 	m.state.Segments = slices.Clone(m.state.Segments)
-	// raft-wal deletes every file that is not in the list. An id is in the list before
-	// its file is created.
+	// raft-wal deletes every file that is not in the list, so reject a list that is out of date. A
+	// segment ID is always added to the list before its file is created.
 	ids, err := segment.NewFiler(dir, walfs.New()).List()
 	if err != nil {
 		return types.PersistentState{}, err
 	}
 	for id := range ids {
 		if id >= m.state.NextSegmentID {
-			return types.PersistentState{}, fmt.Errorf("%w: the list of segments is older than segment %d in %s", ErrLost, id, dir)
+			return types.PersistentState{}, fmt.Errorf("%w: the segment list is older than segment %d in %s", ErrLost, id, dir)
 		}
 	}
 	if len(m.state.Segments) > 0 {
@@ -104,15 +104,15 @@ func (m *segmentList) Load(dir string) (types.PersistentState, error) {
 	return m.state, err
 }
 
-// repairTail checks the newest segment and repairs the effects of a kill. It zeroes an
-// interrupted write, because a stale index frame in it would seal the segment
-// permanently. It adds the missing successor of a sealed segment to the list. It
-// ignores a file that was never written, because raft-wal creates it.
+// repairTail validates the newest segment and repairs the effects of a crash. It zeroes an
+// interrupted write, because a stale index frame in it would seal the segment permanently. If the
+// segment is sealed, it adds the missing successor to the list. It ignores a missing file that was
+// never written, because raft-wal creates it.
 func (m *segmentList) repairTail(dir string) error {
 	info := &m.state.Segments[len(m.state.Segments)-1]
 	file := filepath.Join(dir, segment.FileName(*info))
-	must := m.stable.load().Segments.Synced
-	written := info.ID == must.Segment
+	want := m.stable.load().Segments.Synced
+	written := info.ID == want.Segment
 	f, err := os.OpenFile(file, os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) && !written {
 		return nil
@@ -132,18 +132,18 @@ func (m *segmentList) repairTail(dir string) error {
 	t := scanTail(b)
 	size := max(len(b), int(info.SizeLimit))
 	switch {
-	case t.damaged:
-		return fmt.Errorf("%w: %s is damaged at offset %d, in front of entries that may be acknowledged", ErrCorrupt, file, t.end)
-	case written && (t.entries < must.Entries || len(b) < size):
-		return fmt.Errorf("%w: %s has %d bytes of %d and %d of at least %d entries", ErrLost, file, len(b), size, t.entries, must.Entries)
+	case t.corrupt:
+		return fmt.Errorf("%w: %s has invalid data at offset %d, which affects entries that may have been acknowledged", ErrCorrupt, file, t.end)
+	case written && (t.entries < want.Entries || len(b) < size):
+		return fmt.Errorf("%w: %s has %d of %d bytes and %d entries, expected at least %d entries", ErrLost, file, len(b), size, t.entries, want.Entries)
 	case t.dirty > t.end:
-		m.log.Warn("dropping a write that was cut", "file", file, "offset", t.end, "bytes", t.dirty-t.end)
+		m.log.Warn("discarding an interrupted write", "file", file, "offset", t.end, "bytes", t.dirty-t.end)
 		if _, err := f.WriteAt(make([]byte, t.dirty-t.end), int64(t.end)); err != nil {
 			return err
 		}
 	}
-	// Entries that are read from now on count as stored, but the last batch may only be in
-	// the kernel's cache. After a failed sync the kernel does not write it again by itself.
+	// Entries that are read from now on are considered durable, but the last batch may exist only
+	// in the page cache. Rewrite it, because the kernel does not retry a write after a failed sync.
 	if _, err := f.WriteAt(b[t.last:t.end], int64(t.last)); err != nil {
 		return err
 	}
@@ -166,17 +166,17 @@ func (m *segmentList) repairTail(dir string) error {
 	return m.CommitState(m.state)
 }
 
-// GetStable implements types.MetaStore; raft-wal calls it only for its own StableStore,
-// which is not used.
+// GetStable implements types.MetaStore. raft-wal calls it only for its own StableStore, which is
+// not used.
 func (m *segmentList) GetStable([]byte) ([]byte, error) { return nil, errNotFound }
 
-// SetStable implements types.MetaStore, like GetStable.
+// SetStable implements types.MetaStore. Like GetStable, it is not used.
 func (m *segmentList) SetStable(_, _ []byte) error { return errors.ErrUnsupported }
 
 // Close implements types.MetaStore.
 func (m *segmentList) Close() error { return nil }
 
-// filer is raft-wal's segment filer, with segments that report their synced entries.
+// filer wraps raft-wal's segment filer so that segments report their synced entries.
 type filer struct {
 	*segment.Filer
 	list *segmentList

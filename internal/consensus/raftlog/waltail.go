@@ -5,17 +5,18 @@ import (
 	"hash/crc32"
 )
 
-// This is the part of raft-wal's segment format that a check of the tail needs: a
-// header, then frames, each of 8 bytes and a payload padded to 8 bytes.
+// These constants describe the part of the raft-wal segment format that is needed to validate the
+// tail. A segment is a header followed by frames. Each frame has an 8-byte header and a payload
+// padded to a multiple of 8 bytes.
 //
 //	 0      1      2      3      4      5      6      7      8
 //	+------+------+------+------+------+------+------+------+
 //	| type | reserved           | length, or CRC of a commit |
 //	+------+------+------+------+------+------+------+------+
 //
-// A batch is one or more entry frames, an index frame when it seals the
-// segment, and a commit frame with the CRC-32C of everything since the commit
-// before; the first batch includes the header.
+// A batch consists of one or more entry frames, an index frame if the batch seals the segment, and
+// a commit frame with the CRC-32C of everything since the previous commit. The first batch includes
+// the segment header.
 const (
 	walHeader = 32
 	walFrame  = 8
@@ -24,32 +25,29 @@ const (
 	frameIndex  = 2
 	frameCommit = 3
 
-	// A disk writes whole sectors, and the kernel splits writes at pages.
+	// A disk writes whole sectors, and the kernel splits writes at page boundaries.
 	sectorSize = 512
 	pageSize   = 4096
 )
 
 // tail describes the content of an unsealed segment.
 type tail struct {
-	// end is the offset after the last of the intact batches that follow each other
-	// from the start.
+	// end is the offset just past the run of intact batches at the start of the segment.
 	end int
-	// last is the offset at which the last of these batches begins.
+	// last is the offset at which the last of those batches starts.
 	last int
-	// entries counts the entries in these batches.
+	// entries is the number of entries in those batches.
 	entries uint64
-	// indexStart is the offset of the index if these batches seal the segment, else
-	// 0.
+	// indexStart is the offset of the index if those batches seal the segment, and 0 otherwise.
 	indexStart uint64
-	// dirty is the offset after the last non-zero byte, or end if only zeros follow
-	// end.
+	// dirty is the offset just past the last non-zero byte, or end if only zeros follow end.
 	dirty int
-	// damaged is true if the bytes after end were once completely written, so that
-	// they may have been acknowledged. Otherwise they are an interrupted write.
-	damaged bool
+	// corrupt is true if the bytes after end were once completely written, and so may have been
+	// acknowledged. Otherwise, they are an interrupted write.
+	corrupt bool
 }
 
-// scanTail reads a segment. It never reads beyond b.
+// scanTail parses a segment. It never reads beyond b.
 func scanTail(b []byte) tail {
 	var t tail
 	for t.indexStart == 0 {
@@ -66,7 +64,7 @@ func scanTail(b []byte) tail {
 	}
 	if t.dirty > t.end {
 		t.dirty = min(len(b), (t.dirty+walFrame-1)&^(walFrame-1))
-		t.damaged = goodBatchAfter(b[:t.dirty], t.end) || completeWrite(b[:t.dirty], t.end)
+		t.corrupt = validBatchAfter(b[:t.dirty], t.end) || completeWrite(b[:t.dirty], t.end)
 	}
 	return t
 }
@@ -101,7 +99,7 @@ func walkBatch(b []byte, start int) (batch, bool) {
 			out.indexStart = uint64(pos) + walFrame
 		case frameCommit:
 			if out.entries == 0 && out.indexStart == 0 {
-				return out, false // the checksum of no bytes is 0, which any payload may contain
+				return out, false // the checksum of an empty batch is 0, which any payload may contain
 			}
 			out.end = pos + walFrame
 			out.crc = crc32.Checksum(b[start:pos], castagnoli) == uint32(n)
@@ -114,10 +112,9 @@ func walkBatch(b []byte, start int) (batch, bool) {
 	return out, false
 }
 
-// goodBatchAfter reports whether an intact batch follows after damage. A batch is
-// written only when the previous one is durable, so no batch can follow an
-// interrupted write.
-func goodBatchAfter(b []byte, end int) bool {
+// validBatchAfter reports whether an intact batch follows the invalid data at end. A batch is
+// written only after the previous one is durable, so no batch can follow an interrupted write.
+func validBatchAfter(b []byte, end int) bool {
 	for p := max(end, walHeader-walFrame) + walFrame; p+2*walFrame <= len(b); p += walFrame {
 		if b[p] != frameEntry && b[p] != frameIndex || b[p+1]|b[p+2]|b[p+3] != 0 {
 			continue
@@ -129,18 +126,18 @@ func goodBatchAfter(b []byte, end int) bool {
 	return false
 }
 
-// completeWrite reports whether the last write, in b[end:], was complete, although
-// its checksum does not match. A kill or power loss leaves whole sectors unwritten,
-// which are zeros in a new file. If no sector is missing and the write ends with a
-// commit frame, it was complete and was damaged later. If the payload itself may
-// contain an empty sector, the write counts as interrupted.
+// completeWrite reports whether the last write, in b[end:], was completed even though its checksum
+// does not match. A crash or power loss leaves whole sectors unwritten, and those are zeros in a
+// new file. If no sector is missing and the write ends with a commit frame, the write was completed
+// and later corrupted. If the payload itself contains an all-zero sector, the write is treated as
+// interrupted.
 func completeWrite(b []byte, end int) bool {
 	if len(b)-end < 2*walFrame || len(b)%walFrame != 0 {
 		return false
 	}
 	last := b[len(b)-walFrame:]
 	if crc32.Checksum(b[end:len(b)-walFrame], castagnoli) == binary.LittleEndian.Uint32(last[4:]) {
-		return true // only the type of the commit frame itself is damaged
+		return true // only the type of the commit frame is corrupt
 	}
 	if last[0] != frameCommit || last[1]|last[2]|last[3] != 0 {
 		return false
@@ -155,9 +152,9 @@ func completeWrite(b []byte, end int) bool {
 	if len(b)%pageSize != 0 && binary.LittleEndian.Uint32(last[4:]) != 0 {
 		return true
 	}
-	// The write ends where the kernel may have split a longer one, or in an
-	// incomplete frame. So the frames must lead to its end: payload bytes may look
-	// like a commit frame.
+	// The write ends either where the kernel may have split a longer write, or in an incomplete
+	// frame. Payload bytes can look like a commit frame, so require the frames to lead exactly to
+	// the end.
 	w, ok := walkBatch(b, end)
 	return ok && w.end == len(b)
 }

@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// A log that is older than term and vote is refused: entries may be missing that were acknowledged. The stable file
-// records the number of entries when the stores close, and whenever raft stores a term.
+// A log that is older than the term and vote is rejected, because it may be missing acknowledged
+// entries. The stable file records the number of entries when the stores are closed and whenever a
+// term is stored.
 func TestOpen_OlderLog(t *testing.T) {
 	for _, killed := range []bool{false, true} {
 		t.Run(fmt.Sprint("killed ", killed), func(t *testing.T) {
@@ -30,7 +31,7 @@ func TestOpen_OlderLog(t *testing.T) {
 			if killed {
 				mustClose(t, s)
 			}
-			mustClose(t, mustOpen(t, Config{Dir: copyDir(t, newer)})) // the unchanged copy opens
+			mustClose(t, mustOpen(t, Config{Dir: copyDir(t, newer)})) // the unmodified copy opens
 			for _, file := range stableFiles(older) {
 				now, err := os.ReadFile(filepath.Join(newer, filepath.Base(file)))
 				if err != nil {
@@ -43,13 +44,13 @@ func TestOpen_OlderLog(t *testing.T) {
 			s, err := Open(Config{Dir: older})
 			if !errors.Is(err, ErrLost) {
 				last, _ := s.LastIndex()
-				t.Fatalf("opened with %v, the log ends at %d", err, last)
+				t.Fatalf("Open returned %v, and the log ends at %d", err, last)
 			}
 		})
 	}
 }
 
-// newestSegment returns raft-wal's newest file; names sort by index and id.
+// newestSegment returns the newest raft-wal file. File names sort by index and ID.
 func newestSegment(t testing.TB, dir string) string {
 	t.Helper()
 	files := walFiles(t, dir)
@@ -63,9 +64,9 @@ func stableFiles(dir string) []string {
 	return []string{filepath.Join(dir, StableFiles[0]), filepath.Join(dir, StableFiles[1])}
 }
 
-// A file that held synced entries, or both copies of term and vote, are refused if they are missing, blank,
-// truncated, filled with zeros or damaged in their first bytes, and are not changed. One copy of term and vote may be
-// lost.
+// Open fails, without modifying any file, if a segment with synced entries or both copies of the
+// stable store are missing, blank, truncated, zeroed, or corrupt at the start. Losing one copy of
+// the stable store is tolerated.
 func TestOpen_FileLostItsContent(t *testing.T) {
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10}
 	s := mustOpen(t, c)
@@ -84,24 +85,24 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 		if filepath.Ext(files[0]) == ".db" {
 			used = 2 * os.Getpagesize() // later pages may be free
 		}
-		damages := map[string][]byte{"gone": nil, "zeros": make([]byte, len(whole)), "header": append(make([]byte, 64), whole[64:]...)}
+		corruptions := map[string][]byte{"gone": nil, "zeros": make([]byte, len(whole)), "header": append(make([]byte, 64), whole[64:]...)}
 		for _, n := range []int{0, 1, 31, 32, 100, used / 2, used - 1} {
-			damages[fmt.Sprint("cut to ", n)] = whole[:n]
+			corruptions[fmt.Sprint("truncated to ", n)] = whole[:n]
 		}
-		for name, damage := range damages {
+		for name, corruption := range corruptions {
 			t.Run(fmt.Sprintf("%d %s %s", len(files), filepath.Base(files[0]), name), func(t *testing.T) {
 				dir := copyDir(t, c.Dir)
-				var damaged []string
+				var corrupt []string
 				for _, file := range files {
 					rel, err := filepath.Rel(c.Dir, file)
 					if err != nil {
 						t.Fatal(err)
 					}
-					damaged = append(damaged, filepath.Join(dir, rel))
+					corrupt = append(corrupt, filepath.Join(dir, rel))
 					if name == "gone" {
-						err = os.Remove(damaged[len(damaged)-1])
+						err = os.Remove(corrupt[len(corrupt)-1])
 					} else {
-						err = os.WriteFile(damaged[len(damaged)-1], damage, 0o600)
+						err = os.WriteFile(corrupt[len(corrupt)-1], corruption, 0o600)
 					}
 					if err != nil {
 						t.Fatal(err)
@@ -111,44 +112,44 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 				s, err := Open(Config{Dir: dir})
 				if len(files) == 1 && files[0] != newestSegment(t, c.Dir) {
 					if err != nil {
-						t.Fatalf("refused with one copy whole: %v", err)
+						t.Fatalf("rejected although one copy is intact: %v", err)
 					}
 					term, err := s.Stable().GetUint64([]byte("CurrentTerm"))
 					if err != nil || term != 7 {
 						t.Errorf("term %d, %v", term, err)
 					}
-					mustHold(t, s, entries(1, 201, 1))
+					mustContain(t, s, entries(1, 201, 1))
 					mustClose(t, s)
 					return
 				}
 				if err == nil {
 					last, _ := s.LastIndex()
 					mustClose(t, s)
-					t.Fatalf("opened, the log ends at %d", last)
+					t.Fatalf("Open succeeded, and the log ends at %d", last)
 				}
 				if !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrLost) {
-					t.Errorf("refused with %v", err)
+					t.Errorf("rejected with %v", err)
 				}
-				for _, file := range damaged {
-					if after, _ := os.ReadFile(file); name != "gone" && !bytes.Equal(after, damage) {
-						t.Error("the damaged file was changed")
+				for _, file := range corrupt {
+					if after, _ := os.ReadFile(file); name != "gone" && !bytes.Equal(after, corruption) {
+						t.Error("the corrupt file was modified")
 					}
 				}
 				if n := len(walFiles(t, dir)); n != segments {
-					t.Errorf("%d segments became %d", segments, n)
+					t.Errorf("segment count changed from %d to %d", segments, n)
 				}
 			})
 		}
 	}
 }
 
-// After a kill or power loss at any step of creating a segment the log opens and accepts appends.
+// After a crash or power loss at any step of creating a segment, the log opens and accepts appends.
 func TestOpen_SegmentHalfCreated(t *testing.T) {
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10}
 	s := mustOpen(t, c)
 	mustStore(t, s, entries(1, 200, 1)) // fills a segment
 	mustClose(t, s)
-	mustClose(t, mustOpen(t, c)) // the next segment exists, and was never written
+	mustClose(t, mustOpen(t, c)) // the next segment exists but was never written
 	next := newestSegment(t, c.Dir)
 	dir2 := copyDir(t, c.Dir)
 	s = mustOpen(t, Config{Dir: dir2})
@@ -161,8 +162,8 @@ func TestOpen_SegmentHalfCreated(t *testing.T) {
 	first := scanTail(written).end
 	torn := func(n int) []byte { return append(bytes.Clone(written[:n]), make([]byte, len(written)-n)...) }
 	for name, content := range map[string][]byte{
-		"not created": nil, "not allocated": {}, "allocated in part": make([]byte, 100), "not written": make([]byte, 4<<10),
-		"header written": torn(walHeader), "cut write": torn(first / 2), "cut write in a short file": written[:first/2], "not noted": written,
+		"not created": nil, "not allocated": {}, "partially allocated": make([]byte, 100), "not written": make([]byte, 4<<10),
+		"header written": torn(walHeader), "torn write": torn(first / 2), "torn write in a short file": written[:first/2], "not recorded": written,
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := copyDir(t, c.Dir)
@@ -176,12 +177,12 @@ func TestOpen_SegmentHalfCreated(t *testing.T) {
 				t.Fatal(err)
 			}
 			want := entries(1, 200, 1)
-			if name == "not noted" { // the entries are complete, so they count from now on
+			if name == "not recorded" { // the entries are complete, so they are kept
 				want = entries(1, 210, 1)
 			}
 			for range 3 {
 				s := mustOpen(t, Config{Dir: dir})
-				mustHold(t, s, want)
+				mustContain(t, s, want)
 				more := entries(uint64(len(want))+1, uint64(len(want))+2, 1)
 				mustStore(t, s, more)
 				want = append(want, more...)
@@ -191,8 +192,8 @@ func TestOpen_SegmentHalfCreated(t *testing.T) {
 	}
 }
 
-// The first start of a node can be repeated after a crash during its first write.
-func TestOpen_FirstWriteCutOff(t *testing.T) {
+// A node's first start can be repeated after a crash during its first write.
+func TestOpen_FirstWriteInterrupted(t *testing.T) {
 	c := Config{Dir: t.TempDir()}
 	if err := os.WriteFile(stableFiles(c.Dir)[0]+".tmp", []byte("partial"), 0o600); err != nil {
 		t.Fatal(err)

@@ -40,7 +40,7 @@ func (f *faults) count(op Op) int {
 	return f.counts[op]
 }
 
-// set changes both hooks.
+// set replaces both hooks.
 func (f *faults) set(before, after func(Op) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -1,0 +1,40 @@
+package raftlog
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"syscall"
+)
+
+// LockedFile is a file or directory that this process has locked.
+type LockedFile struct{ *os.File }
+
+// Close unlocks and closes the file. The explicit unlock is necessary because a child process that
+// the host application is starting shares the descriptor, and therefore the lock, until it calls
+// exec.
+func (f LockedFile) Close() error {
+	return errors.Join(syscall.Flock(int(f.Fd()), syscall.LOCK_UN), f.File.Close())
+}
+
+// Lock opens and locks a file or directory. The lock is held until the returned file is closed.
+// Lock returns ErrLocked if the path is already locked.
+func Lock(path string, flag int) (LockedFile, error) {
+	f, err := os.OpenFile(path, flag, 0o600)
+	if err != nil {
+		return LockedFile{}, err
+	}
+	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		return LockedFile{}, errors.Join(fmt.Errorf("lock %s: %w", path, ErrLocked), f.Close())
+	}
+	return LockedFile{f}, nil
+}
+
+// SyncDir makes the entries of a directory durable.
+func SyncDir(dir string) error {
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Sync(), d.Close())
+}
