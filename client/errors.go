@@ -175,10 +175,10 @@ func (p errorList) Error() string {
 	var texts []string
 	addrs := map[string][]string{}
 	for _, err := range p {
-		text, asked := err.Error(), (*askError)(nil)
-		if errors.As(err, &asked) {
-			text = asked.err.Error()
-			addrs[text] = append(addrs[text], asked.addr)
+		text, failed := err.Error(), (*identifyError)(nil)
+		if errors.As(err, &failed) {
+			text = failed.err.Error()
+			addrs[text] = append(addrs[text], failed.addr)
 		}
 		if !slices.Contains(texts, text) {
 			texts = append(texts, text)
@@ -186,7 +186,7 @@ func (p errorList) Error() string {
 	}
 	for i, text := range texts {
 		if at := addrs[text]; at != nil {
-			texts[i] = fmt.Sprintf("ask %s for its name: %s", strings.Join(at, ", "), text)
+			texts[i] = fmt.Sprintf("connect to %s: %s", strings.Join(at, ", "), text)
 		}
 	}
 	return strings.Join(texts, "; ")

@@ -24,7 +24,7 @@ func keepAlive(ctx context.Context, ttl time.Duration, renew func(context.Contex
 		err := renew(timed)
 		cancel()
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // ctx ended
+			return nil //nolint:nilerr // ctx is done
 		}
 		if err == nil {
 			renewed = sent

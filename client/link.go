@@ -21,8 +21,8 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// Timeouts of one connection. A silent connection is closed after at most probeEvery + probeTimeout
-// with calls in flight. The cluster replaces a leader that hangs within one second.
+// Connection timeouts. An unresponsive connection with calls in flight is closed after at most
+// probeEvery + probeTimeout. The cluster replaces a hung leader within one second.
 const (
 	dialTimeout  = 2 * time.Second
 	helloTimeout = 2 * time.Second
@@ -32,21 +32,22 @@ const (
 	maxMessageBytes = 64 << 20
 )
 
-// identity identifies the node on a connection. An address does not: it can move to another node.
+// identity identifies the node on a connection. An address is not enough, because it can move to
+// another node.
 type identity struct{ cluster, node string }
 
-// link is one transport connection to one identified node. It never reconnects, so that its
-// identity cannot change during a call. A new connection to the same address is a new link, which
-// asks the node for its identity first.
+// link is a single transport connection to an identified node. It never reconnects, so its identity
+// cannot change during a call. Reconnecting to an address creates a new link, which identifies the
+// node again.
 type link struct {
 	addr string
 	id   identity
 	conn *grpc.ClientConn
 	raw  *trackedConn
-	// token is sent with all calls; empty: none.
+	// token is sent with every call, unless it is empty.
 	token string
-	// calls counts the calls in flight. abandoned says that the context of a call ended since the last
-	// probe. A link with neither is not probed.
+	// calls is the number of calls in flight. abandoned is set if a call timed out or was canceled
+	// since the last probe. A link with neither is not probed.
 	calls     atomic.Int64
 	abandoned atomic.Bool
 	// commands and reads carry batched calls.
@@ -54,7 +55,7 @@ type link struct {
 	reads    *readBatcher
 }
 
-// trackedConn notes when bytes last arrived and when the connection ended.
+// trackedConn records when data last arrived and when the connection was closed.
 type trackedConn struct {
 	net.Conn
 	lastRead atomic.Int64 // nanoseconds since start
@@ -62,10 +63,10 @@ type trackedConn struct {
 	once     sync.Once
 	closed   chan struct{}
 	plain    bool // the connection does not use TLS
-	// other is set if the first bytes that arrive are not gRPC, which begins with an HTTP/2
-	// settings frame. begun is set after the first bytes. Only one goroutine calls Read.
-	other atomic.Pointer[error]
-	begun bool
+	// other is set if the first bytes received are not gRPC, which starts with an HTTP/2 SETTINGS
+	// frame. started is set once data has arrived. Only one goroutine calls Read.
+	other   atomic.Pointer[error]
+	started bool
 }
 
 func trackConn(c net.Conn, plain bool) *trackedConn {
@@ -75,13 +76,13 @@ func trackConn(c net.Conn, plain bool) *trackedConn {
 func (c *trackedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if n > 0 {
-		if !c.begun {
-			c.begun = true
+		if !c.started {
+			c.started = true
 			switch {
 			case c.plain && certs.IsAlert(p[:n]):
-				c.other.Store(&errWantsTLS)
+				c.other.Store(&errTLSRequired)
 			case bytes.HasPrefix(p[:n], []byte("HTTP/1")), c.plain && n >= frameType && p[frameType-1] != settingsFrame:
-				c.other.Store(&errForeign)
+				c.other.Store(&errNotGRPC)
 			}
 		}
 		c.lastRead.Store(int64(time.Since(c.start)))
@@ -94,7 +95,7 @@ func (c *trackedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// An HTTP/2 frame begins with three bytes for its length and one for its type.
+// An HTTP/2 frame starts with a 3-byte length and a 1-byte type.
 const (
 	frameType     = 4
 	settingsFrame = 4
@@ -105,31 +106,31 @@ func (c *trackedConn) silence() time.Duration {
 	return time.Since(c.start) - time.Duration(c.lastRead.Load())
 }
 
-// errForeign says that an endpoint is not an API address.
-var errForeign = errors.New("no gRPC is spoken there; want the API address of a node, not its HTTP or raft address")
+// errNotGRPC means that an endpoint is not an API address.
+var errNotGRPC = errors.New("not a gRPC endpoint; use the node's API address, not its HTTP or Raft address")
 
-// errWantsTLS says that an endpoint rejects clients without a certificate.
-var errWantsTLS = errors.New("it wants TLS, and this client has no certificate: name the directory of one with --certs-dir, STAVE_CERTS_DIR or WithCertsDir")
+// errTLSRequired means that an endpoint rejects plaintext connections.
+var errTLSRequired = errors.New("the node requires TLS, but this client has no certificate; specify a certificate directory with --certs-dir, STAVE_CERTS_DIR or WithCertsDir")
 
-// errRedial keeps grpc from reconnecting by itself.
-var errRedial = errors.New("the connection ended")
+// errRedial prevents gRPC from reconnecting automatically.
+var errRedial = errors.New("the connection was closed")
 
-// askError says why a node at an address could not be identified.
-type askError struct {
+// identifyError reports why the node at an address could not be identified.
+type identifyError struct {
 	addr string
 	err  error
 }
 
-func (e *askError) Error() string { return fmt.Sprintf("ask %s for its name: %s", e.addr, e.err) }
-func (e *askError) Unwrap() error { return e.err }
+func (e *identifyError) Error() string { return fmt.Sprintf("connect to %s: %s", e.addr, e.err) }
+func (e *identifyError) Unwrap() error { return e.err }
 
-// unauthenticatedError says that a node rejected the client's token.
+// unauthenticatedError reports that a node rejected the client's token.
 type unauthenticatedError struct{ error }
 
 func (*unauthenticatedError) Unwrap() error { return catalog.ErrAuthenticate }
 
-// openLink connects to addr and asks the node for its identity. name is the "host:port" whose host
-// must be in the certificate of the node.
+// openLink connects to addr and queries the node's identity. name is the "host:port" against which
+// the node's certificate is verified.
 func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.StatusResponse, error) {
 	dctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	c, err := cfg.dial(dctx, addr)
@@ -137,7 +138,7 @@ func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.S
 	if err != nil {
 		var op *net.OpError
 		if errors.As(err, &op) && op.Op == "dial" {
-			return nil, nil, err // the error names the address
+			return nil, nil, err // the error already includes the address
 		}
 		return nil, nil, fmt.Errorf("dial %s: %w", addr, err)
 	}
@@ -168,7 +169,7 @@ func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.S
 	defer cancel()
 	st, err := l.status(hctx)
 	if err == nil && (st.GetCluster().GetClusterId() == "" || st.GetNodeId() == "") {
-		err = fmt.Errorf("node %q is part of no cluster yet", st.GetNodeId())
+		err = fmt.Errorf("node %q has not joined a cluster yet", st.GetNodeId())
 	}
 	if st, ok := status.FromError(err); ok && err != nil {
 		err = errors.New(st.Message())
@@ -183,10 +184,10 @@ func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.S
 	}
 	if err != nil {
 		l.close()
-		return nil, nil, &askError{addr, err}
+		return nil, nil, &identifyError{addr, err}
 	}
-	// grpc may answer a call before it reports the connection as ready, and the pool drops a link
-	// that is not ready.
+	// gRPC may complete a call before it reports the connection as ready, and the pool drops links
+	// that are not ready.
 	for l.conn.GetState() == connectivity.Connecting && l.conn.WaitForStateChange(hctx, connectivity.Connecting) {
 	}
 	l.id = identity{st.GetCluster().GetClusterId(), st.GetNodeId()}
@@ -199,7 +200,7 @@ func (l *link) status(ctx context.Context) (*pb.StatusResponse, error) {
 	})
 }
 
-// request opens a stream with one request, and sends it.
+// request opens a server-streaming call and sends its request.
 func (l *link) request(ctx context.Context, method string, req any, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	s, err := l.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method, opts...)
 	if err == nil {
@@ -227,13 +228,13 @@ func (l *link) ready() bool {
 	}
 }
 
-// probe requests the node's status. It returns an error if the node stays silent.
+// probe requests the node's status. It returns an error if the node sends nothing for probeTimeout.
 func (l *link) probe(ctx context.Context) (*pb.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	st, err := l.status(ctx)
 	if status.Code(err) == codes.DeadlineExceeded && l.raw.silence() >= probeTimeout {
-		return nil, fmt.Errorf("nothing arrived from %s for %s", l.addr, l.raw.silence().Round(time.Millisecond))
+		return nil, fmt.Errorf("no response from %s for %s", l.addr, l.raw.silence().Round(time.Millisecond))
 	}
 	return st, nil
 }

@@ -459,7 +459,7 @@ func TestPool_HTTPAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, _, err = c.KeyValue(t.Context(), "k")
-	if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "not its HTTP or raft address") {
+	if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "not its HTTP or Raft address") {
 		t.Errorf("got %v", err)
 	}
 	if err := errors.Join(c.Close(), srv.Close()); err != nil {
