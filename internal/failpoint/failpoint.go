@@ -1,11 +1,10 @@
-// Package failpoint kills the process during a write, for tests of recovery after a
-// kill. Without the build tag stave_failpoints it has no effect: Hit is an empty
-// function that the compiler removes.
+// Package failpoint kills the process at a specific step of a write, for crash recovery tests.
+// Without the stave_failpoints build tag, Hit is an empty function that the compiler removes.
 package failpoint
 
-// Names of the write steps, in the order of a directory's life. A step named
-// "-written" is before the operation that makes the write effective, such as a rename
-// or a commit. A step named "-done" is after it, but before the result is reported.
+// Failpoint names, in the order of a data directory's lifecycle. A "-written" failpoint is hit
+// before the operation that makes the write take effect, such as a rename or a commit. A "-done"
+// failpoint is hit after that operation but before the result is reported.
 const (
 	IdentityWritten = "identity-written"
 	IdentityDone    = "identity-done"
@@ -33,7 +32,7 @@ const (
 	RestoreDone     = "fsm-restore-done"
 )
 
-// Names returns the names of all steps.
+// Names returns the names of all failpoints.
 func Names() []string {
 	return []string{
 		IdentityWritten, IdentityDone, BootstrapBegin, BootstrapDone, StableBegin, StableWritten, StableDone, SegmentWritten, MetaBegin, MetaDone,

@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// Estimate is the smaller of the last two samples. It follows a sustained increase after two
-// samples and ignores a single outlier, such as an operation that hung for an hour, which
-// would inflate a moving average for a long time.
+// Estimate is the smaller of the last two samples. It tracks a sustained increase after two samples
+// but ignores a single outlier, such as an operation that hung for an hour, which would inflate a
+// moving average for a long time.
 //
-// The zero value estimates 0. An Estimate is safe for concurrent use.
+// The zero value is an estimate of 0. An Estimate is safe for concurrent use.
 type Estimate struct {
 	mu             sync.Mutex
 	previous, last time.Duration

@@ -9,22 +9,22 @@ import (
 	"time"
 )
 
-// queue is one direction of a connection: bytes with the time at which they
-// arrive. All fields are guarded by Network.mu.
+// queue is one direction of a connection. It contains bytes along with their arrival times. All
+// fields are guarded by Network.mu.
 type queue struct {
 	n     *Network
 	link  *link
-	ready *sync.Cond // broadcast when readers and writers must check their conditions again
+	ready *sync.Cond // signaled when readers and writers must recheck their conditions
 	segs  []segment
-	size  int // Invariant: the sum of len(segs[i].data); <= queueSize
+	size  int // total length of segs; at most queueSize
 
-	finished  bool      // the writer closed; the reader gets EOF after the bytes
+	finished  bool      // the writer has closed; the reader gets EOF after the queued bytes
 	finishAt  time.Time // when the close arrives
-	abandoned bool      // the reader closed; writes fail
-	broken    bool      // reset: both sides fail at once
+	abandoned bool      // the reader has closed; writes fail
+	broken    bool      // the connection was reset; both sides fail immediately
 }
 
-// segment is the data of one write. Times never decrease along a queue.
+// segment is the data from one write. Arrival times never decrease within a queue.
 type segment struct {
 	at   time.Time
 	data []byte
@@ -34,7 +34,7 @@ func newQueue(n *Network, l *link) *queue {
 	return &queue{n: n, link: l, ready: sync.NewCond(&n.mu)}
 }
 
-// arrival returns when bytes that are written now reach the other side.
+// arrival returns the time at which bytes written now reach the other side.
 func (q *queue) arrival(bytes int) time.Time {
 	at := q.link.transmit(bytes)
 	if k := len(q.segs); k > 0 && q.segs[k-1].at.After(at) {
@@ -43,8 +43,8 @@ func (q *queue) arrival(bytes int) time.Time {
 	return at
 }
 
-// wait blocks until the queue changes or the earliest non-zero time is reached. Must
-// hold Network.mu, which wait releases meanwhile.
+// wait blocks until the queue changes or the earliest non-zero time is reached. The caller must
+// hold Network.mu, which is released while waiting.
 func (q *queue) wait(times ...time.Time) {
 	var first time.Time
 	for _, t := range times {
@@ -85,19 +85,18 @@ func (q *queue) take(p []byte) int {
 	return total
 }
 
-// conn is one end of a connection. Network.mu guards all fields except the constant
-// ones.
+// conn is one end of a connection. Network.mu guards all mutable fields.
 type conn struct {
 	n                     *Network
-	local, remote         string // hosts; never change
-	localAddr, remoteAddr Addr   // never change
-	in, out               *queue // never change
+	local, remote         string // host names; immutable
+	localAddr, remoteAddr Addr   // immutable
+	in, out               *queue // immutable
 
 	closed                bool
 	readUntil, writeUntil time.Time
 }
 
-// Read returns the bytes that have arrived, waiting for the first.
+// Read returns the bytes that have arrived. It blocks until at least one is available.
 func (c *conn) Read(p []byte) (int, error) {
 	c.n.mu.Lock()
 	defer c.n.mu.Unlock()
@@ -115,7 +114,7 @@ func (c *conn) Read(p []byte) (int, error) {
 			return 0, c.fail("read", os.ErrDeadlineExceeded)
 		}
 		if k := q.take(p); k > 0 {
-			q.ready.Broadcast() // there is room for a writer
+			q.ready.Broadcast() // wake a writer that is waiting for space
 			return k, nil
 		}
 		var next time.Time
@@ -132,8 +131,8 @@ func (c *conn) Read(p []byte) (int, error) {
 	}
 }
 
-// Write queues all of p, and waits for room if necessary. With an error it returns
-// how many bytes it has queued.
+// Write queues all of p, blocking while the queue is full. If it fails, it returns the number of
+// bytes that were queued.
 func (c *conn) Write(p []byte) (int, error) {
 	c.n.mu.Lock()
 	defer c.n.mu.Unlock()
@@ -167,19 +166,19 @@ func (c *conn) Write(p []byte) (int, error) {
 	}
 }
 
-// Close closes this end. Written bytes still arrive, and then the other end reads
-// EOF. Unread bytes are lost.
+// Close closes this end of the connection. Bytes that were already written are still delivered,
+// after which the other end reads EOF. Unread bytes are discarded.
 func (c *conn) Close() error {
 	c.n.mu.Lock()
 	defer c.n.mu.Unlock()
 	if c.closed {
 		return c.fail("close", net.ErrClosed)
 	}
-	c.shut()
+	c.closeLocked()
 	return nil
 }
 
-func (c *conn) shut() {
+func (c *conn) closeLocked() {
 	c.closed = true
 	delete(c.n.conns, c)
 	c.out.finished, c.out.finishAt = true, c.out.arrival(0)
@@ -188,7 +187,7 @@ func (c *conn) shut() {
 	c.out.ready.Broadcast()
 }
 
-// reset breaks both directions. Must hold Network.mu.
+// reset breaks both directions. The caller must hold Network.mu.
 func (c *conn) reset() {
 	c.in.broken, c.out.broken = true, true
 	c.in.ready.Broadcast()

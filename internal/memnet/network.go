@@ -10,23 +10,22 @@ import (
 	"time"
 )
 
-// queueSize is how many bytes one direction of a connection holds before a
-// write blocks.
+// queueSize is the number of bytes that one direction of a connection buffers before writes block.
 const queueSize = 256 << 10
 
-// backlog is how many connections may wait for Accept before a dial blocks.
+// backlog is the number of connections that can wait for Accept before dials block.
 const backlog = 128
 
-// Network is a set of hosts and the links between them. All methods of a
-// Network and of everything made from it may be called concurrently. A Network
-// used inside a synctest bubble must be created inside it.
+// Network is a set of hosts and the links between them. A Network and everything created from it
+// are safe for concurrent use. A Network that is used inside a synctest bubble must be created
+// inside that bubble.
 type Network struct {
 	mu        sync.Mutex
-	changed   *sync.Cond // broadcast when waiting dials must check their conditions again
+	changed   *sync.Cond // signaled when blocked dials must recheck their conditions
 	links     map[[2]string]*link
 	listeners map[string]*listener
-	hosts     map[string]string // host by address, also of closed listeners
-	crashed   map[string]bool   // hosts that crashed and do not listen again yet
+	hosts     map[string]string // host by address, including closed listeners
+	crashed   map[string]bool   // hosts that have crashed and are not listening again yet
 	conns     map[*conn]struct{}
 	nextPort  int
 }
@@ -35,10 +34,10 @@ type Network struct {
 type link struct {
 	delay  time.Duration
 	cut    bool
-	budget int64 // bytes until the link cuts itself; negative: no limit
+	budget int64 // bytes remaining until the link is cut; negative if unlimited
 
-	rate int64     // bits per second; 0: no limit
-	idle time.Time // when the link has transmitted everything written so far
+	rate int64     // bits per second; 0 if unlimited
+	idle time.Time // when the link will have transmitted everything written so far
 	loss float64   // probability that a packet is dropped
 	rand *rand.Rand
 }
@@ -50,7 +49,7 @@ const (
 	minRetransmit = 200 * time.Millisecond
 )
 
-// transmit returns when a packet that is written now arrives.
+// transmit returns the arrival time of a packet that is written now.
 func (l *link) transmit(bytes int) time.Time {
 	at := time.Now()
 	if l.rate > 0 {
@@ -80,11 +79,10 @@ func New() *Network {
 	return n
 }
 
-// Host returns the network for the host with a name. The same name always means the
-// same host.
+// Host returns the named host's view of the network. The same name always refers to the same host.
 func (n *Network) Host(name string) *Host { return &Host{n: n, name: name} }
 
-// Cut stops all bytes from one host to another, including those already under way. It
+// Cut stops all traffic from one host to another, including bytes that are already in flight. It
 // does not affect the opposite direction.
 func (n *Network) Cut(from, to string) {
 	n.change(func() { n.link(from, to).cut = true })
@@ -95,8 +93,8 @@ func (n *Network) CutBoth(a, b string) {
 	n.change(func() { n.link(a, b).cut, n.link(b, a).cut = true, true })
 }
 
-// Heal undoes Cut and DropAfter in both directions between two hosts. Queued bytes
-// then arrive.
+// Heal undoes Cut and DropAfter in both directions between two hosts. Queued bytes are then
+// delivered.
 func (n *Network) Heal(a, b string) {
 	n.change(func() {
 		for _, l := range []*link{n.link(a, b), n.link(b, a)} {
@@ -114,8 +112,8 @@ func (n *Network) HealAll() {
 	})
 }
 
-// Delay sets how long a byte travels from one host to another. It applies to bytes
-// written from now on. Bytes always arrive in order.
+// Delay sets the one-way latency from one host to another. It applies to bytes written after the
+// call. Bytes always arrive in order.
 func (n *Network) Delay(from, to string, d time.Duration) {
 	n.change(func() { n.link(from, to).delay = d })
 }
@@ -127,9 +125,9 @@ func (n *Network) Throttle(from, to string, bitsPerSecond int64) {
 	n.change(func() { n.link(from, to).rate = bitsPerSecond })
 }
 
-// Loss drops packets from one host to another with a probability in [0, 1). As with
-// TCP, a dropped packet is retransmitted with exponential backoff, and delays all later
-// bytes of its connection.
+// Loss drops packets from one host to another with the given probability, which must be in [0, 1).
+// As with TCP, a dropped packet is retransmitted with exponential backoff and delays all later
+// bytes on its connection.
 func (n *Network) Loss(from, to string, probability float64, seed uint64) {
 	n.change(func() {
 		l := n.link(from, to)
@@ -137,8 +135,8 @@ func (n *Network) Loss(from, to string, probability float64, seed uint64) {
 	})
 }
 
-// DropAfter lets the given number of further bytes arrive from one host at
-// another, over all their connections together, and then cuts that direction.
+// DropAfter delivers the given number of additional bytes from one host to another, counted across
+// all their connections, and then cuts that direction.
 func (n *Network) DropAfter(from, to string, bytes int64) {
 	n.change(func() {
 		l := n.link(from, to)
@@ -158,14 +156,14 @@ func (n *Network) Reset(a, b string) {
 	})
 }
 
-// Crash resets every connection of a host and closes its listeners, as the end of its
-// process would. The host cannot dial until it listens again.
+// Crash resets all of a host's connections and closes its listeners, as if its process had exited.
+// The host cannot dial until it listens again.
 func (n *Network) Crash(host string) {
 	n.change(func() {
 		n.crashed[host] = true
 		for _, l := range n.listeners {
 			if l.host == host {
-				l.shut()
+				l.closeLocked()
 			}
 		}
 		for c := range n.conns {
@@ -176,15 +174,15 @@ func (n *Network) Crash(host string) {
 	})
 }
 
-// Open returns how many ends of connections are open; a test that has closed all
-// connections expects 0.
+// Open returns the number of open connection endpoints. It is 0 once a test has closed all
+// connections.
 func (n *Network) Open() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return len(n.conns)
 }
 
-// change runs f with mu held, and then wakes all waiting calls.
+// change runs f with mu held and then wakes all blocked calls.
 func (n *Network) change(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -196,7 +194,7 @@ func (n *Network) change(f func()) {
 	}
 }
 
-// link returns the link between two hosts. Must hold mu.
+// link returns the link from one host to another. The caller must hold mu.
 func (n *Network) link(from, to string) *link {
 	k := [2]string{from, to}
 	l := n.links[k]
@@ -207,7 +205,7 @@ func (n *Network) link(from, to string) *link {
 	return l
 }
 
-// Host is the network for one host.
+// Host is one host's view of a Network.
 type Host struct {
 	n    *Network
 	name string
@@ -216,8 +214,8 @@ type Host struct {
 // Network returns the network that the host belongs to.
 func (h *Host) Network() *Network { return h.n }
 
-// Listen starts to accept connections for an address, which is any string not
-// yet listened on. An address that ends in ":0" gets a free port.
+// Listen starts accepting connections on addr, which can be any string that is not already in use.
+// An address that ends in ":0" is assigned a free port.
 func (h *Host) Listen(addr string) (net.Listener, error) {
 	n := h.n
 	n.mu.Lock()
@@ -235,9 +233,9 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 	return l, nil
 }
 
-// Dial connects to an address. Without a listener it fails with ECONNREFUSED. Over a
-// cut link it waits until ctx ends, even without a listener. It also waits while the
-// listener's backlog is full.
+// Dial connects to addr. It fails with ECONNREFUSED if there is no listener. If the link is cut, it
+// blocks until the link is healed or ctx is done, even if there is no listener. It also blocks
+// while the listener's backlog is full.
 func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	n := h.n
 	stop := context.AfterFunc(ctx, func() {
@@ -251,7 +249,7 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	fail := func(err error) (net.Conn, error) {
 		return nil, &net.OpError{Op: "dial", Net: "mem", Addr: Addr(addr), Err: err}
 	}
-	travelled := false
+	traveled := false
 	for {
 		if err := ctx.Err(); err != nil {
 			return fail(err)
@@ -263,8 +261,8 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 			return fail(syscall.ENETDOWN)
 		case known && (n.link(h.name, host).cut || n.link(host, h.name).cut):
 			n.changed.Wait()
-		case l != nil && !travelled:
-			travelled = true
+		case l != nil && !traveled:
+			traveled = true
 			d := n.link(h.name, l.host).delay + n.link(l.host, h.name).delay
 			n.sleep(ctx, d)
 		case l == nil:
@@ -278,7 +276,7 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 }
 
-// sleep waits for d or the end of ctx. Must hold mu, which sleep releases meanwhile.
+// sleep waits for d or until ctx is done. The caller must hold mu, which is released while waiting.
 func (n *Network) sleep(ctx context.Context, d time.Duration) {
 	if d <= 0 {
 		return
@@ -293,14 +291,14 @@ func (n *Network) sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// connect makes the two ends of a connection and queues one at the listener. Must
-// hold mu.
+// connect creates both ends of a connection and queues the server end on the listener. The caller
+// must hold mu.
 func (n *Network) connect(from string, l *listener) *conn {
-	there, back := newQueue(n, n.link(from, l.host)), newQueue(n, n.link(l.host, from))
+	forward, back := newQueue(n, n.link(from, l.host)), newQueue(n, n.link(l.host, from))
 	n.nextPort++
 	port := Addr(fmt.Sprintf("%s:%d", from, n.nextPort))
-	c := &conn{n: n, local: from, remote: l.host, localAddr: port, remoteAddr: Addr(l.addr), in: back, out: there}
-	s := &conn{n: n, local: l.host, remote: from, localAddr: Addr(l.addr), remoteAddr: port, in: there, out: back}
+	c := &conn{n: n, local: from, remote: l.host, localAddr: port, remoteAddr: Addr(l.addr), in: back, out: forward}
+	s := &conn{n: n, local: l.host, remote: from, localAddr: Addr(l.addr), remoteAddr: port, in: forward, out: back}
 	n.conns[c], n.conns[s] = struct{}{}, struct{}{}
 	l.waiting = append(l.waiting, s)
 	l.ready.Signal()
@@ -338,17 +336,17 @@ func (l *listener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// Close stops listening and resets the connections that were not accepted yet.
-// Accepted connections stay open.
+// Close stops listening and resets connections that have not been accepted yet. Accepted
+// connections stay open.
 func (l *listener) Close() error {
 	l.n.mu.Lock()
 	defer l.n.mu.Unlock()
-	l.shut()
+	l.closeLocked()
 	l.n.changed.Broadcast()
 	return nil
 }
 
-func (l *listener) shut() {
+func (l *listener) closeLocked() {
 	if l.closed {
 		return
 	}
@@ -363,7 +361,7 @@ func (l *listener) shut() {
 
 func (l *listener) Addr() net.Addr { return Addr(l.addr) }
 
-// Addr is an address of a Network.
+// Addr is an address on a Network.
 type Addr string
 
 // Network returns "mem".

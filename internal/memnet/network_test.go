@@ -34,8 +34,8 @@ func pair(t *testing.T, n *Network) (client, server net.Conn) {
 	return client, server
 }
 
-// A connection keeps the contract of net.Conn: deadlines, concurrent use,
-// close while blocked.
+// A connection satisfies the net.Conn contract for deadlines, concurrent use, and closing while
+// blocked.
 func TestConn_Contract(t *testing.T) {
 	nettest.TestConn(t, func() (c1, c2 net.Conn, stop func(), err error) {
 		c1, c2 = pair(t, New())
@@ -54,7 +54,7 @@ func TestNetwork_Delay(t *testing.T) {
 		n.Delay("a", "b", 0)
 		mustWrite(t, c, "fast")
 		if got := mustRead(t, s, 8); got != "slowfast" {
-			t.Errorf("read %q: bytes overtook each other", got)
+			t.Errorf("read %q: bytes were reordered", got)
 		}
 		if d := time.Since(start); d != 300*time.Millisecond {
 			t.Errorf("arrived after %v", d)
@@ -63,8 +63,8 @@ func TestNetwork_Delay(t *testing.T) {
 	})
 }
 
-// A cut blocks one direction only. Healing the link delivers the bytes written
-// meanwhile.
+// A cut blocks only one direction. Healing the link delivers the bytes that were written in the
+// meantime.
 func TestNetwork_Cut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := New()
@@ -73,7 +73,7 @@ func TestNetwork_Cut(t *testing.T) {
 		mustWrite(t, c, "held")
 		mustWrite(t, s, "free")
 		if got := mustRead(t, c, 4); got != "free" {
-			t.Errorf("uncut direction gave %q", got)
+			t.Errorf("read %q in the uncut direction", got)
 		}
 		_ = s.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := s.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -88,8 +88,8 @@ func TestNetwork_Cut(t *testing.T) {
 	})
 }
 
-// Over a cut link writes succeed until the buffer is full, then block; the other side
-// does not notice a close.
+// On a cut link, writes succeed until the buffer is full and then block. The other side does not
+// notice a close.
 func TestNetwork_CutFillsBuffer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := New()
@@ -134,7 +134,7 @@ func TestNetwork_DropAfter(t *testing.T) {
 	})
 }
 
-// After Reset reads and writes fail at both ends, including blocked ones.
+// After Reset, reads and writes fail on both ends, including those that are blocked.
 func TestNetwork_Reset(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := New()
@@ -150,8 +150,8 @@ func TestNetwork_Reset(t *testing.T) {
 	})
 }
 
-// A dial waits over a cut link, is refused without a listener, and ends with
-// its context.
+// A dial blocks on a cut link, is refused if there is no listener, and fails when its context is
+// done.
 func TestHost_Dial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := New()
@@ -170,7 +170,7 @@ func TestHost_Dial(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := a.Dial(ctx, "b:1"); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("cut back path: %v", err)
+			t.Errorf("return path cut: %v", err)
 		}
 		time.AfterFunc(time.Minute, n.HealAll)
 		c, err := a.Dial(t.Context(), "b:1")
@@ -214,6 +214,6 @@ func closeAll(t *testing.T, n *Network, cs ...net.Conn) {
 		_ = c.Close()
 	}
 	if k := n.Open(); k != 0 {
-		t.Errorf("%d ends still open", k)
+		t.Errorf("%d endpoints are still open", k)
 	}
 }
