@@ -58,7 +58,7 @@ func (n *Node) compareStates() {
 		switch m := n.marker.Load(); {
 		case m == nil:
 			ctx, cancel := context.WithTimeout(n.replica.Context(), announceTimeout)
-			_, _ = n.submitInternal(ctx, catalog.Checksum{}) //nolint:errcheck // tried again until there is one
+			_, _ = n.submitInternal(ctx, catalog.Checksum{}) //nolint:errcheck // retried until a marker is applied
 			cancel()
 		case m.revision != done && n.compareAt(m.revision):
 			done = m.revision

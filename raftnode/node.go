@@ -62,7 +62,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 		n.replica.Go(n.refreshCertificates)
 	}
 	if err := n.replica.Open(ctx); err != nil {
-		_ = n.Close() //nolint:errcheck // the first error says more
+		_ = n.Close() //nolint:errcheck // the original error is more useful
 		return nil, err
 	}
 	n.replica.Go(n.keepAnnounced)

@@ -41,7 +41,7 @@ func TestNode_InterruptedTransfer(t *testing.T) {
 			<-done
 			c.until("the old leader is reelected", func() bool {
 				if old.leading() == nil {
-					_ = c.leader().TransferLeadership(c.timeout(5*time.Second), old.cfg.ID) //nolint:errcheck // tried again
+					_ = c.leader().TransferLeadership(c.timeout(5*time.Second), old.cfg.ID) //nolint:errcheck // retried
 				}
 				return old.leading() != nil
 			})

@@ -40,7 +40,7 @@ func TestNode_RollingUpgrade(t *testing.T) {
 		level[id] = 1
 		tooOld := func(what string, err error) {
 			t.Helper()
-			if !errors.Is(err, ErrOldBuild) || !strings.Contains(err.Error(), "level 2") && !strings.Contains(err.Error(), "below 2") ||
+			if !errors.Is(err, ErrOldBuild) || !strings.Contains(err.Error(), "level 2") ||
 				!strings.Contains(err.Error(), "level 1") {
 				t.Errorf("%s: %v", what, err)
 			}

@@ -112,8 +112,8 @@ func (r *Replica) queryInitialMembers(ctx context.Context, peers reachability) (
 	responses, failed := map[string]introduction{}, map[string]error{}
 	for range sent {
 		a := <-ch
-		var rejected *raftnet.RefusedError
-		if errors.As(a.err, &rejected) && rejected.Code == raftnet.RefusedBuild {
+		var rejected *raftnet.RejectedError
+		if errors.As(a.err, &rejected) && rejected.Code == raftnet.RejectedBuild {
 			err = fmt.Errorf("%w: this build supports feature level %d: %w", ErrOldBuild, r.cfg.Build, rejected)
 		}
 		if a.err != nil {
@@ -268,7 +268,7 @@ func (r *Replica) introduce() ([]byte, error) {
 
 // queryIdentity requests the introduction of the node at addr.
 func (r *Replica) queryIdentity(ctx context.Context, addr string) (a introduction, err error) {
-	p, data, err := r.mux.AskIdentity(ctx, addr)
+	p, data, err := r.mux.QueryIdentity(ctx, addr)
 	if err == nil {
 		err = json.Unmarshal(data, &a)
 	}

@@ -58,7 +58,7 @@ func (r *Replica) campaign(i *instance) {
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return m == own || m.Directory == p.Leader })
 	agree := 1
-	req, _ := json.Marshal(p) //nolint:errcheck // numbers and texts always encode
+	req, _ := json.Marshal(p) //nolint:errcheck // numbers and strings always encode
 	for a := range r.Broadcast(ctx, others, methodCampaign, req) {
 		switch {
 		case a.Err != nil:
@@ -78,7 +78,7 @@ func (r *Replica) campaign(i *instance) {
 func (r *Replica) leaderExited(i *instance, leader string) bool {
 	ctx, cancel := context.WithTimeout(r.ctx, refusedWithin)
 	defer cancel()
-	for !r.mux.Ended(ctx, leader) {
+	for !r.mux.Exited(ctx, leader) {
 		if _, _, now := i.view(); now != leader && now != "" || Sleep(ctx, refusedWithin/5) != nil {
 			return false
 		}

@@ -219,7 +219,7 @@ func (d *directory) change(f func(*identity)) error {
 func (d *directory) missing() error {
 	own, err := d.lock.Stat()
 	if err != nil {
-		return nil //nolint:nilerr // closed meanwhile
+		return nil //nolint:nilerr // already closed
 	}
 	for _, name := range []string{lockFile, identityFile, filepath.Join(logDir, raftlog.StableFiles[0]), filepath.Join(snapshotDir, raftSnapshots)} {
 		path := filepath.Join(d.path, name)

@@ -66,7 +66,7 @@ func (r *Replica) runRaft(opened chan<- error) {
 	i.drain()
 	abandon()
 	down := i.raft.Shutdown()
-	_ = i.trans.Close() //nolint:errcheck // the port stays with the replica; nothing else can fail
+	_ = i.trans.Close() //nolint:errcheck // does not close the port and cannot fail
 	_ = down.Error()    //nolint:errcheck // never fails
 }
 

@@ -39,7 +39,7 @@ func Replay(ctx context.Context, dir, scratch string, verify func([]byte) error,
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a copied directory may not have a lock file
 		return out, err
 	}
-	defer lock.Close() //nolint:errcheck // only read, or nil
+	defer lock.Close() //nolint:errcheck // read-only, or nil
 	tmp, err := os.MkdirTemp(scratch, "stave-replay-*")
 	if err != nil {
 		return out, fmt.Errorf("copy %s: %w", dir, err)
@@ -93,7 +93,7 @@ func Replay(ctx context.Context, dir, scratch string, verify func([]byte) error,
 
 // untilDone is a file system that stops opening files once its context is done.
 type untilDone struct {
-	ctx context.Context //nolint:containedctx // fs.FS has no place for it
+	ctx context.Context //nolint:containedctx // fs.FS methods take no context
 	fs.FS
 }
 

@@ -66,7 +66,7 @@ func New(cfg Config) *Replica {
 // replica is closed.
 func (r *Replica) Open(ctx context.Context) error {
 	if err := r.open(ctx); err != nil {
-		_ = r.Close() //nolint:errcheck // the first error says more
+		_ = r.Close() //nolint:errcheck // the original error is more useful
 		if errors.Is(err, ErrCorrupt) {
 			return fmt.Errorf("%w. If the directory cannot be recovered, %s", err, r.replaceCommands())
 		}
@@ -86,7 +86,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 		Self: r.self(),
 		Runs: (*runChecker)(r), OnMisdirected: r.misdirected,
 		Admit: r.introduced, MinBuild: func() uint32 { return r.dir.identity().Build },
-		OnRefused: r.rejected, OnClosed: r.lostConnection, Identity: r.introduce,
+		OnRejected: r.rejected, OnClosed: r.lostConnection, Identity: r.introduce,
 	})
 	<-r.checkingCaller
 	if err != nil {
@@ -158,8 +158,8 @@ func (r *Replica) RequireBuild(level uint32) error {
 // rejected is called when a peer rejects a connection. It stops this replica if the cluster has
 // reached a feature level that this build does not support. After any other rejection, the next
 // connection may succeed.
-func (r *Replica) rejected(why *raftnet.RefusedError) {
-	if why.Code == raftnet.RefusedBuild {
+func (r *Replica) rejected(why *raftnet.RejectedError) {
+	if why.Code == raftnet.RejectedBuild {
 		r.Fail(fmt.Errorf("%w: this build supports feature level %d: %w", ErrOldBuild, r.cfg.Build, why))
 	}
 }

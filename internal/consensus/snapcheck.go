@@ -109,7 +109,7 @@ func (s *snapshotStore) check(f foundSnapshot) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", contentFile, err)
 	}
-	defer file.Close() //nolint:errcheck // only read
+	defer file.Close() //nolint:errcheck // read-only
 	hash := crc64.New(crc64.MakeTable(crc64.ECMA))
 	size, err := io.Copy(hash, file)
 	switch {

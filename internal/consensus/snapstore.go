@@ -155,7 +155,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 // Cancel deletes an unfinished snapshot. After a failed write, the hashicorp/raft sink leaves its
 // files behind and keeps the content file open.
 func (s *snapshotSink) Cancel() error {
-	_ = s.SnapshotSink.Cancel() //nolint:errcheck // fails again with the error of the write
+	_ = s.SnapshotSink.Cancel() //nolint:errcheck // only repeats the write error
 	dir := s.s.pathOf(s.ID()) + unfinished
 	_ = os.Truncate(filepath.Join(dir, contentFile), 0) //nolint:errcheck // frees the space of an open file
 	return os.RemoveAll(dir)

@@ -9,7 +9,7 @@ import (
 // tasks runs the goroutines of a replica and its owner. They share a context that is canceled when
 // the replica stops, and Close waits for them.
 type tasks struct {
-	ctx    context.Context //nolint:containedctx // the replica's own
+	ctx    context.Context //nolint:containedctx // the lifetime of the replica
 	cancel context.CancelCauseFunc
 	mu     sync.Mutex // guards closed, and orders wg.Go before wg.Wait
 	closed bool

@@ -91,7 +91,7 @@ func (d *disk) read(fn func(logFile) error) error {
 
 // serve is the writer goroutine. It runs jobs until the stores are closed.
 func (d *disk) serve() {
-	defer d.lock.Close()   //nolint:errcheck // a directory that was only read
+	defer d.lock.Close()   //nolint:errcheck // opened read-only
 	defer d.stable.close() //nolint:errcheck // every write was synced
 	defer d.recordEnd()
 	defer d.closeLog()

@@ -6,15 +6,15 @@ import (
 	"fmt"
 )
 
-// MaxPayload bounds a request and a response of Call, in bytes.
+// MaxPayload is the maximum size, in bytes, of a Call request or response.
 const MaxPayload = 2 << 20
 
-// Bounds of the memory that one connection may hold for requests in progress and
-// unread responses. Above maxHeld a request is refused. Above twice that, a caller
-// that does not read its responses loses the connection.
+// These constants limit the memory that one connection may use for in-flight requests and unread
+// responses. Above maxHeld, requests are rejected. Above twice that, a caller that is not reading
+// its responses is disconnected.
 const (
 	maxHeld     = 64 << 20
-	requestCost = 16 << 10 // counted for each request in addition to its bytes
+	requestCost = 16 << 10 // overhead charged to each request in addition to its size
 )
 
 var (
@@ -22,36 +22,36 @@ var (
 	errNoMethod = errors.New("no such method")
 )
 
-// Handler serves one request from a verified node and owns req. ctx ends when the
-// caller's time is up, when the connection breaks and at Close. Handlers run
-// concurrently, each on its own goroutine. The caller gets the text of an error,
-// truncated to 1,024 bytes.
+// Handler serves a request from a verified node and takes ownership of req. ctx is canceled when
+// the caller's deadline passes, the connection breaks, or the Mux is closed. Handlers run
+// concurrently, each in its own goroutine. The caller receives only the message of a returned
+// error, truncated to 1,024 bytes.
 type Handler func(ctx context.Context, from Peer, req []byte) ([]byte, error)
 
-// Handle sets the handler of a method below 0xF8, from the next request on; nil
-// removes it.
+// Handle registers the handler for a method, which must be below 0xF8. It takes effect with the
+// next request. A nil handler unregisters the method.
 func (m *Mux) Handle(method uint8, h Handler) { m.handlers[method].Store(&h) }
 
-// Call sends a request to a directory's node and waits for its response, which the
-// caller owns. If the error says that the request may have been sent, req may still
-// be in use after Call has returned, and must not be changed. Without a connection
-// Call dials, and shares the attempt with other callers.
+// Call sends a request to the node that has the given directory and waits for the response, which
+// the caller then owns. If there is no connection, Call dials one, sharing the attempt with
+// concurrent callers.
 //
-// Errors: errTooLarge; the error of the handler, as text; otherwise *PeerError, which
-// says whether the request may have been sent, and wraps the cause, such as the end
-// of ctx.
+// Call returns errTooLarge if req exceeds MaxPayload, and an error with the handler's message if
+// the handler failed. Any other error is a *PeerError, which wraps the cause and reports whether
+// the request may have been sent. If it may have been sent, req may still be in use after Call
+// returns and must not be modified.
 func (m *Mux) Call(ctx context.Context, directory string, method uint8, req []byte) ([]byte, error) {
 	if len(req) > MaxPayload {
-		return nil, fmt.Errorf("request of %d bytes, limit %d: %w", len(req), MaxPayload, errTooLarge)
+		return nil, fmt.Errorf("request of %d bytes exceeds the limit of %d: %w", len(req), MaxPayload, errTooLarge)
 	}
-	c, err := m.connect(ctx, directory, laneCalls)
+	c, err := m.connect(ctx, directory, connCalls)
 	if err != nil {
 		return nil, err
 	}
 	return c.send(ctx, method, req).wait(ctx)
 }
 
-// serve starts the handler of a request, or refuses the request.
+// serve starts the handler for a request, or rejects the request.
 func (c *conn) serve(f frame) {
 	ctx, cancel := c.ctx, func() {}
 	if f.budget > 0 {
@@ -74,7 +74,7 @@ func (c *conn) serve(f frame) {
 		defer cancel()
 		resp, err := work()
 		if err == nil && len(resp) > MaxPayload {
-			err = fmt.Errorf("response of %d bytes, limit %d: %w", len(resp), MaxPayload, errTooLarge)
+			err = fmt.Errorf("response of %d bytes exceeds the limit of %d: %w", len(resp), MaxPayload, errTooLarge)
 		}
 		typ := frameResponse
 		if err != nil {

@@ -85,29 +85,29 @@ type node struct {
 	fsm   *commands
 }
 
-// clusterOf configures a cluster of raft nodes over a memnet.
-type clusterOf struct {
+// raftCluster is a cluster of Raft nodes connected by a memnet.
+type raftCluster struct {
 	t     testing.TB
 	net   *memnet.Network
 	nodes []*node
 }
 
 type clusterOptions struct {
-	unwrapped bool // use raft's own network transport
+	unwrapped bool // use the library's own network transport
 	raft      func(*raft.Config)
 	mux       func(*MuxConfig)
 	owner     func(*node) Owner // default: testOwner{}
-	nonvoters int               // how many of the last nodes begin as non-voters
+	nonvoters int               // how many of the last nodes start as non-voters
 
 	preVoteDelay time.Duration
 }
 
-func newCluster(t testing.TB, k int, o clusterOptions) *clusterOf {
+func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 	t.Helper()
 	if o.owner == nil {
 		o.owner = func(*node) Owner { return testOwner{} }
 	}
-	c := &clusterOf{t: t, net: memnet.New()}
+	c := &raftCluster{t: t, net: memnet.New()}
 	var servers raft.Configuration
 	for i, id := range nodeNames(k) {
 		s := raft.Server{ID: idOf(id), Address: raft.ServerAddress(id)}
@@ -153,7 +153,7 @@ func newCluster(t testing.TB, k int, o clusterOptions) *clusterOf {
 	return c
 }
 
-func (c *clusterOf) close() {
+func (c *raftCluster) close() {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		if err := n.raft.Shutdown().Error(); err != nil {
@@ -163,16 +163,16 @@ func (c *clusterOf) close() {
 	for _, n := range c.nodes {
 		_ = n.mux.Close()
 	}
-	// The inner transport's accept loops end by themselves after a pause.
+	// The inner transport's accept loops exit on their own after a delay.
 	time.Sleep(2 * time.Second)
 	if k := c.net.Open(); k != 0 && c.nodes[0].trans != nil {
-		c.t.Errorf("%d ends of connections are still open", k)
+		c.t.Errorf("%d connection endpoints are still open", k)
 	}
 }
 
-// leader waits until one of the given nodes, or of all nodes, leads and accepts a
-// write.
-func (c *clusterOf) leader(among ...*node) *node {
+// leader waits until one of the given nodes, or any node if none is given, is the leader and
+// accepts a write.
+func (c *raftCluster) leader(among ...*node) *node {
 	c.t.Helper()
 	if len(among) == 0 {
 		among = c.nodes
@@ -190,7 +190,7 @@ func (c *clusterOf) leader(among ...*node) *node {
 	return l
 }
 
-func (c *clusterOf) others(than *node) []*node {
+func (c *raftCluster) others(than *node) []*node {
 	var ns []*node
 	for _, n := range c.nodes {
 		if n != than {
@@ -200,39 +200,39 @@ func (c *clusterOf) others(than *node) []*node {
 	return ns
 }
 
-func (c *clusterOf) isolate(n *node) {
+func (c *raftCluster) isolate(n *node) {
 	for _, o := range c.others(n) {
 		c.net.CutBoth(n.id, o.id)
 	}
 }
 
-// messenger sends messages of raft.
+// messenger sends Raft messages.
 type messenger interface {
 	raft.Transport
 	raft.WithPreVote
 	raft.WithClose
 }
 
-// sender returns a raft transport of a node that is not part of the cluster.
-func (c *clusterOf) sender(id string) messenger {
+// sender returns a Raft transport for a node that is not part of the cluster.
+func (c *raftCluster) sender(id string) messenger {
 	if c.nodes[0].trans == nil {
 		return libraryTransport(c.t, c.net, id)
 	}
 	return sender{newTransport(newMux(c.t, c.net, id, nil), testOwner{})}
 }
 
-// sender sends appends unchanged.
+// sender sends appends without modifying them.
 type sender struct{ *Transport }
 
 func (s sender) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	l := laneAppends
+	kind := connAppends
 	if isHeartbeat(args) {
-		l = laneRaft
+		kind = connRaft
 	}
-	return s.ask(s.ctx, id, l, methodAppend, args, resp)
+	return s.roundTrip(s.ctx, id, kind, methodAppend, args, resp)
 }
 
-// libraryTransport is raft's own network transport.
+// libraryTransport returns the network transport that hashicorp/raft provides.
 func libraryTransport(t testing.TB, n *memnet.Network, node string) *raft.NetworkTransport {
 	t.Helper()
 	l, err := n.Host(node).Listen(node + ":7500")
@@ -270,12 +270,12 @@ func (byDirectory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 
 func idOf(node string) raft.ServerID { return raft.ServerID(dirOf(node)) }
 
-// from returns a header as a node would send it.
+// from returns the RPC header that a node would send.
 func from(id string) raft.RPCHeader {
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(dirOf(id)), Addr: []byte(dirOf(id))}
 }
 
-// testOwner is an Owner whose methods call its fields, if these are set.
+// testOwner is an Owner that delegates to its function fields, if they are set.
 type testOwner struct {
 	synced      func(uint64) uint64
 	covers      func(index, term uint64) bool
@@ -302,7 +302,7 @@ func (o testOwner) SnapshotEnd() uint64 {
 type fakeRaft struct {
 	role    raft.RaftState
 	term    uint64
-	leader  string // node id
+	leader  string // node ID
 	members []string
 }
 
@@ -329,7 +329,7 @@ func (f fakeConfiguration) Configuration() (c raft.Configuration) {
 	return c
 }
 
-// newTransport returns a transport without a raft instance: a test receives its
+// newTransport returns a transport without a Raft instance, so that the test can receive its
 // messages.
 func newTransport(m *Mux, o testOwner) *Transport {
 	t := NewTransport(TransportConfig{Mux: m, Owner: o})

@@ -12,78 +12,78 @@ import (
 	"time"
 )
 
-// lane separates the connections with one directory: a message on one of them does not wait
-// for large or slow messages on another.
-type lane uint8
+// connKind identifies the traffic that a connection carries. Each kind has its own connection to a
+// directory, so that small messages do not wait behind large or slow ones.
+type connKind uint8
 
 const (
-	laneIdentity lane = iota // an identity question
-	laneCalls                // requests of Mux.Call
-	laneRaft                 // votes and heartbeats; this lane and all after it are for raft
-	laneAppends              // entries
-	laneSnapshot             // one snapshot
+	connIdentity connKind = iota // an identity query
+	connCalls                    // Mux.Call requests
+	connRaft                     // votes and heartbeats; this and all later kinds carry Raft messages
+	connAppends                  // log entries
+	connSnapshot                 // a single snapshot
 )
 
-// conn is a connection with another node, from before its handshake to its end. The side
-// that dialled sends requests, the other side responds to them in any order. Both sides send
-// a ping each second, so that a silent network can be distinguished from a slow handler.
+// conn is a connection to another node, from before the handshake until it is closed. The dialing
+// side sends requests, and the accepting side responds to them in any order. Both sides send a ping
+// every second, so that a dead network can be distinguished from a slow handler.
 type conn struct {
 	m        *Mux
-	lane     lane // of the side that dialled
-	accepted bool // the other side dialled
-	// peer is the other node. On the side that dialled it has only the directory; on an
-	// accepted connection it is set after the handshake. Written under Mux.mu.
+	kind     connKind // set only on the dialing side
+	accepted bool     // true if the other side dialed
+	// peer is the other node. On the dialing side, only its directory is set. On the accepting
+	// side, it is set after the handshake. It is written under Mux.mu.
 	peer Peer
 
-	ctx    context.Context // ends with the connection; its cause says why
+	ctx    context.Context // canceled, with the reason as its cause, when the connection closes
 	cancel context.CancelCauseFunc
 	ready  chan struct{} // closed after the handshake
 	raw    atomic.Pointer[net.Conn]
 	wire   wire
-	stream net.Conn      // TLS over the wire, or the wire itself
-	r      *bufio.Reader // of the stream
-	nodes  []string      // the ids in the other side's certificate; nil without TLS
+	stream net.Conn      // TLS on top of wire, or wire itself
+	r      *bufio.Reader // reads from stream
+	nodes  []string      // node IDs in the peer's certificate; nil without TLS
 
 	started  time.Time
 	link     atomic.Pointer[link] // empty until the directory is known
 	progress timestamp            // see watch
 	transfer timestamp            // see transferring
 
-	held     atomic.Int64  // bytes held by requests and responses, see maxHeld
-	snapshot *snapshotBody // the snapshot that arrives here; only the reader uses it
+	held     atomic.Int64  // bytes used by requests and responses; see maxHeld
+	snapshot *snapshotBody // the incoming snapshot; used only by the reader goroutine
 
 	wake chan struct{} // wakes the writer when the queue has frames
 	mu   struct {
 		sync.Mutex
-		queue   []frame               // frames in it have not been sent; frames that the writer has taken may have been
-		waiting map[uint64]chan frame // by the id of the request
-		last    uint64                // the last id given to a request
+		queue   []frame               // unsent frames; frames that the writer has taken may have been sent
+		waiting map[uint64]chan frame // by request ID
+		last    uint64                // the last request ID that was assigned
 	}
 }
 
-// close ends the connection; only the first reason counts. After it has returned, nothing
-// more is sent.
+// close closes the connection. Only the first reason is recorded. Nothing is sent after close
+// returns.
 func (c *conn) close(why error) {
 	c.cancel(why)
 	if raw := c.raw.Load(); raw != nil {
-		_ = (*raw).Close() // not the TLS connection, which would first send a closing message
+		_ = (*raw).Close() // not the TLS connection, which would first send a close_notify alert
 	}
 }
 
-// secure sets the network connection and does the TLS handshake on it, if this node has
-// certificates. No frame is sent before.
+// secure attaches the network connection and, if this node has certificates, performs the TLS
+// handshake. No frame is sent before that.
 func (c *conn) secure(raw net.Conn) (err error) {
 	c.raw.Store(&raw)
-	if c.ctx.Err() != nil { // close was called before it could close raw
+	if c.ctx.Err() != nil { // close ran before raw was stored
 		_ = raw.Close()
 	}
 	c.wire.Conn, c.stream = raw, &c.wire
 	if creds := c.m.cfg.TLS; creds != nil {
-		shake := creds.DialPeer
+		handshake := creds.DialPeer
 		if c.accepted {
-			shake = creds.AcceptPeer
+			handshake = creds.AcceptPeer
 		}
-		if c.stream, c.nodes, err = shake(c.ctx, c.stream); err != nil {
+		if c.stream, c.nodes, err = handshake(c.ctx, c.stream); err != nil {
 			return fmt.Errorf("TLS: %w", err)
 		}
 	}
@@ -91,16 +91,16 @@ func (c *conn) secure(raw net.Conn) (err error) {
 	return nil
 }
 
-// validateNode refuses a node id that is not in the other side's certificate.
-func (c *conn) validateNode(p Peer) *RefusedError {
+// validateNode rejects a node ID that is not in the peer's certificate.
+func (c *conn) validateNode(p Peer) *RejectedError {
 	if c.nodes == nil || slices.Contains(c.nodes, p.Node) {
 		return nil
 	}
-	return refused(p.Node, RefusedCertificate, "node %q shows a certificate of %q", p.Node, c.nodes)
+	return rejected(p.Node, RejectedCertificate, "node %q presented a certificate for %q", p.Node, c.nodes)
 }
 
-// carry reads and writes frames until the connection ends, and returns the reason.
-func (c *conn) carry() error {
+// run reads and writes frames until the connection closes, and returns the reason.
+func (c *conn) run() error {
 	c.m.wg.Go(func() { c.close(c.write()) })
 	c.progress.touch()
 	c.ping()
@@ -115,10 +115,10 @@ func (c *conn) carry() error {
 		if err != nil {
 			return err
 		}
-		if first && c.accepted { // the other side has checked the runs in the welcome
+		if first && c.accepted { // the peer has now checked the runs in the Welcome
 			c.m.cfg.Runs.Record(c.peer)
 		}
-		if f.typ != framePing { // pings also arrive over a link that is cut in the other direction
+		if f.typ != framePing { // pings arrive even if the link is down in the other direction
 			c.progress.touch()
 		}
 		switch {
@@ -131,26 +131,26 @@ func (c *conn) carry() error {
 		case f.typ == frameRequest && c.accepted:
 			c.serve(f)
 		case (f.typ == frameResponse || f.typ == frameError) && !c.accepted:
-			if f.typ == frameResponse && c.lane >= laneRaft {
+			if f.typ == frameResponse && c.kind >= connRaft {
 				l.contact.touch()
 			}
 			c.mu.Lock()
-			answer := c.mu.waiting[f.id]
+			response := c.mu.waiting[f.id]
 			delete(c.mu.waiting, f.id)
 			c.mu.Unlock()
-			if answer != nil { // else the caller no longer waits
-				answer <- f
+			if response != nil { // otherwise the caller is no longer waiting
+				response <- f
 			}
 		default:
-			return fmt.Errorf("frame of type %d from this side: %w", f.typ, errMalformed)
+			return fmt.Errorf("unexpected frame type %d: %w", f.typ, errMalformed)
 		}
 	}
 }
 
 func (c *conn) ping() { c.queue(frame{typ: framePing, id: uint64(time.Since(c.started))}, nil) }
 
-// reply queues a frame without a payload. It counts toward maxHeld, because the other side may
-// not be reading.
+// reply queues a frame without a payload. The frame counts toward maxHeld, because the peer may not
+// be reading.
 func (c *conn) reply(f frame) {
 	f.held = requestCost
 	if c.held.Add(f.held) > 2*maxHeld {
@@ -159,8 +159,8 @@ func (c *conn) reply(f frame) {
 	c.queue(f, nil)
 }
 
-// write sends the frames in the queue. It flushes when the queue is empty, so that a single
-// frame is sent at once and frames of many callers are sent together.
+// write sends queued frames. It flushes whenever the queue is empty, so that a single frame is sent
+// immediately while frames from concurrent callers are batched.
 func (c *conn) write() error {
 	w := bufio.NewWriterSize(c.stream, 64<<10)
 	pings := time.NewTicker(pingInterval)
@@ -183,12 +183,12 @@ func (c *conn) write() error {
 				break
 			}
 			for i := range frames {
-				_, _ = w.Write(appendFrameHead(head[:0], &frames[i])) // Flush returns its error
+				_, _ = w.Write(appendFrameHead(head[:0], &frames[i])) // Flush reports any error
 				_, _ = w.Write(frames[i].payload)
 				c.held.Add(-frames[i].held)
 			}
 			clear(frames)
-			runtime.Gosched() // lets other callers add their frames first
+			runtime.Gosched() // let other callers add their frames first
 		}
 		if err := w.Flush(); err != nil {
 			return err
@@ -196,14 +196,14 @@ func (c *conn) write() error {
 	}
 }
 
-// queue adds a frame to the queue of the writer. A request gets its id, and its response
-// goes to answer.
-func (c *conn) queue(f frame, answer chan frame) (id uint64) {
+// queue adds a frame to the writer's queue. If response is not nil, the frame is a request: it is
+// assigned an ID, and its response is delivered to that channel.
+func (c *conn) queue(f frame, response chan frame) (id uint64) {
 	c.mu.Lock()
-	if answer != nil {
+	if response != nil {
 		c.mu.last++
 		f.id = c.mu.last
-		c.mu.waiting[f.id] = answer
+		c.mu.waiting[f.id] = response
 	}
 	c.mu.queue = append(c.mu.queue, f)
 	c.mu.Unlock()
@@ -214,11 +214,11 @@ func (c *conn) queue(f frame, answer chan frame) (id uint64) {
 	return f.id
 }
 
-// call is a request that is under way.
+// call is an in-flight request.
 type call struct {
-	c      *conn
-	id     uint64
-	answer chan frame // gets one response, if any
+	c        *conn
+	id       uint64
+	response chan frame // receives at most one response
 }
 
 // send queues a request. The frame carries the deadline of ctx.
@@ -227,14 +227,14 @@ func (c *conn) send(ctx context.Context, method uint8, req []byte) call {
 	if d, ok := ctx.Deadline(); ok {
 		f.budget = min(max(time.Until(d), time.Microsecond), maxBudget)
 	}
-	answer := make(chan frame, 1)
-	return call{c: c, id: c.queue(f, answer), answer: answer}
+	response := make(chan frame, 1)
+	return call{c: c, id: c.queue(f, response), response: response}
 }
 
-// wait returns the response.
+// wait blocks until the response arrives, ctx is done, or the connection closes.
 func (k call) wait(ctx context.Context) ([]byte, error) {
 	select {
-	case f := <-k.answer:
+	case f := <-k.response:
 		if f.typ == frameError {
 			return nil, &remoteError{k.c.peer.Directory, string(f.payload)}
 		}

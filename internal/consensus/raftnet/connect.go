@@ -8,17 +8,17 @@ import (
 	"slices"
 )
 
-// errAnswered ends the connection of an identity question that has its answer.
-var errAnswered = errors.New("raftnet: identity question answered")
+// errQueryDone closes the connection of a completed identity query.
+var errQueryDone = errors.New("raftnet: identity query completed")
 
-// receive reads and answers the hello on an accepted connection.
+// receive reads the Hello on an accepted connection and responds to it.
 func (m *Mux) receive(c *conn, raw net.Conn) error {
 	if err := c.secure(raw); err != nil {
 		return err
 	}
 	var h Hello
 	err := readHandshake(c.r, frameHello, maxHello, h.fields)
-	var why *RefusedError
+	var why *RejectedError
 	if err == nil {
 		why = m.validateHello(c, h)
 	} else if !errors.As(err, &why) {
@@ -30,7 +30,7 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 		w.Code, w.Reason = why.Code, reasonOf(why.Reason)
 	case h.To == "":
 		if w.Identity, err = m.cfg.Identity(); err != nil {
-			return fmt.Errorf("answer identity question: %w", err)
+			return fmt.Errorf("respond to identity query: %w", err)
 		}
 	default:
 		w.Known = m.cfg.Runs.Known(h.From.Directory)
@@ -40,13 +40,13 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 		return err
 	}
 	if _, err := c.stream.Write(b); err != nil {
-		return fmt.Errorf("answer handshake: %w", err)
+		return fmt.Errorf("respond to handshake: %w", err)
 	}
 	switch {
 	case why != nil:
-		return refused(h.From.Node, why.Code, "%s", why.Reason)
+		return rejected(h.From.Node, why.Code, "%s", why.Reason)
 	case h.To == "":
-		return errAnswered
+		return errQueryDone
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -55,53 +55,53 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	return nil
 }
 
-// validateHello applies the rules to a hello.
-func (m *Mux) validateHello(c *conn, h Hello) *RefusedError {
+// validateHello returns the reason for rejecting a Hello, or nil if it is acceptable.
+func (m *Mux) validateHello(c *conn, h Hello) *RejectedError {
 	if r := c.validateNode(h.From); r != nil {
 		return r
 	}
 	me := m.welcome()
-	refuse := func(code Code, format string, args ...any) *RefusedError {
-		return refused(h.From.Node, code, format, args...)
+	reject := func(code Code, format string, args ...any) *RejectedError {
+		return rejected(h.From.Node, code, format, args...)
 	}
 	switch {
 	case h.From.Node == "" || h.From.Directory == "":
-		return refuse(RefusedMalformed, "node id or directory id is empty")
+		return reject(RejectedMalformed, "node ID or directory ID is empty")
 	case h.From.Node == me.Peer.Node:
-		return refuse(RefusedNode, "node id %q is this node's own", h.From.Node)
+		return reject(RejectedNode, "the peer claims this node's own ID %q", h.From.Node)
 	case h.To == "" && m.cfg.Identity == nil:
-		return refuse(RefusedNotReady, "identity questions are not answered here")
+		return reject(RejectedNotReady, "this node does not serve identity queries")
 	case h.To == "":
 		return m.checkBuild(h.From.Node, h.Build)
 	case h.To != me.Peer.Directory:
 		if m.cfg.OnMisdirected != nil {
 			m.cfg.OnMisdirected(h)
 		}
-		return refuse(RefusedDirectory, "this is node %q with directory %q, not directory %q", me.Peer.Node, me.Peer.Directory, h.To)
+		return reject(RejectedDirectory, "this is node %q with directory %q, not directory %q", me.Peer.Node, me.Peer.Directory, h.To)
 	case me.Cluster != "" && h.Cluster != me.Cluster:
-		return refuse(RefusedCluster, "cluster id is %q here and %q there", me.Cluster, h.Cluster)
+		return reject(RejectedCluster, "cluster ID mismatch: local %q, remote %q", me.Cluster, h.Cluster)
 	}
 	if r := m.admit(h.From, h.Build, h.Known); r != nil {
 		return r
 	}
-	if me.Cluster == "" { // Admit was called first, so the owner knows the caller
-		return refuse(RefusedNotReady, "node %q belongs to no cluster yet", me.Peer.Node)
+	if me.Cluster == "" { // checked after Admit, so that the owner learns about the caller
+		return reject(RejectedNotReady, "node %q does not belong to a cluster yet", me.Peer.Node)
 	}
 	return nil
 }
 
-// connect returns the connection to a directory on a lane, and makes it if there is none.
-// After an error the connection may still be in its handshake.
-func (m *Mux) connect(ctx context.Context, directory string, l lane) (*conn, error) {
+// connect returns the connection of the given kind to a directory, dialing one if necessary. After
+// an error, the connection may still be in its handshake.
+func (m *Mux) connect(ctx context.Context, directory string, kind connKind) (*conn, error) {
 	m.mu.Lock()
 	i := slices.IndexFunc(m.mu.conns, func(c *conn) bool {
-		return c.lane == l && !c.accepted && c.peer.Directory == directory && c.ctx.Err() == nil
+		return c.kind == kind && !c.accepted && c.peer.Directory == directory && c.ctx.Err() == nil
 	})
 	var c *conn
-	if i >= 0 && l != laneSnapshot { // the transfer of an earlier term may still be in flight
+	if i >= 0 && kind != connSnapshot { // a transfer from an earlier term may still be in flight
 		c = m.mu.conns[i]
 	} else {
-		c = m.start(&conn{lane: l, peer: Peer{Directory: directory}}, m.dial)
+		c = m.start(&conn{kind: kind, peer: Peer{Directory: directory}}, m.dial)
 	}
 	m.mu.Unlock()
 	select {
@@ -114,12 +114,12 @@ func (m *Mux) connect(ctx context.Context, directory string, l lane) (*conn, err
 	return c, &PeerError{Directory: directory, Err: context.Cause(ctx)}
 }
 
-// dial connects to the directory that a connection is for, and verifies that this
-// directory answers.
+// dial connects to the connection's target directory and verifies that the responding node has that
+// directory.
 func (m *Mux) dial(c *conn) error {
 	me := m.welcome()
 	if me.Cluster == "" {
-		return refused(me.Peer.Node, RefusedNotReady, "this node belongs to no cluster yet")
+		return rejected(me.Peer.Node, RejectedNotReady, "this node does not belong to a cluster yet")
 	}
 	addr, ok := m.cfg.Resolver.Resolve(c.peer.Directory)
 	if !ok {
@@ -127,16 +127,16 @@ func (m *Mux) dial(c *conn) error {
 	}
 	h := Hello{Cluster: me.Cluster, From: me.Peer, To: c.peer.Directory, Build: m.cfg.Build, Known: m.cfg.Runs.Known(c.peer.Directory)}
 	w, err := m.greet(c, addr, h)
-	r := (*RefusedError)(nil)
-	if errors.As(err, &r) && m.cfg.OnRefused != nil {
-		m.cfg.OnRefused(r)
+	r := (*RejectedError)(nil)
+	if errors.As(err, &r) && m.cfg.OnRejected != nil {
+		m.cfg.OnRejected(r)
 	}
 	switch {
 	case err != nil:
 	case w.Peer.Directory != h.To:
-		r = refused(w.Peer.Node, RefusedDirectory, "node %q with directory %q answered instead", w.Peer.Node, w.Peer.Directory)
+		r = rejected(w.Peer.Node, RejectedDirectory, "node %q with directory %q responded instead", w.Peer.Node, w.Peer.Directory)
 	case w.Cluster != h.Cluster:
-		r = refused(w.Peer.Node, RefusedCluster, "cluster id is %q here and %q there", h.Cluster, w.Cluster)
+		r = rejected(w.Peer.Node, RejectedCluster, "cluster ID mismatch: local %q, remote %q", h.Cluster, w.Cluster)
 	default:
 		r = m.admit(w.Peer, w.Build, w.Known)
 	}
@@ -151,28 +151,28 @@ func (m *Mux) dial(c *conn) error {
 	return nil
 }
 
-// AskIdentity asks the node at an address for its identity, and returns it with the
-// answer of that node's MuxConfig.Identity. Neither node needs to belong to a cluster
-// yet. It ends with ctx, and after five seconds without an answer.
-func (m *Mux) AskIdentity(ctx context.Context, addr string) (Peer, []byte, error) {
+// QueryIdentity queries the node at addr and returns its identity along with the result of its
+// MuxConfig.Identity function. Neither node needs to belong to a cluster. The query fails when ctx
+// is done, or after five seconds without a response.
+func (m *Mux) QueryIdentity(ctx context.Context, addr string) (Peer, []byte, error) {
 	var w Welcome
 	m.mu.Lock()
-	c := m.start(&conn{lane: laneIdentity}, func(c *conn) (err error) {
+	c := m.start(&conn{kind: connIdentity}, func(c *conn) (err error) {
 		if w, err = m.greet(c, addr, Hello{From: m.cfg.Self, Build: m.cfg.Build}); err != nil {
 			return err
 		}
-		return errAnswered
+		return errQueryDone
 	})
 	m.mu.Unlock()
 	defer context.AfterFunc(ctx, func() { c.close(context.Cause(ctx)) })()
 	<-c.ctx.Done()
-	if err := context.Cause(c.ctx); !errors.Is(err, errAnswered) {
-		return Peer{}, nil, fmt.Errorf("ask identity of %s: %w", addr, err)
+	if err := context.Cause(c.ctx); !errors.Is(err, errQueryDone) {
+		return Peer{}, nil, fmt.Errorf("query identity of %s: %w", addr, err)
 	}
 	return w.Peer, w.Identity, nil
 }
 
-// greet connects to an address, says hello and reads the answer.
+// greet connects to addr, sends a Hello, and reads the Welcome.
 func (m *Mux) greet(c *conn, addr string, h Hello) (w Welcome, err error) {
 	raw, err := m.cfg.Network.Dial(c.ctx, addr)
 	if err != nil {
@@ -187,7 +187,7 @@ func (m *Mux) greet(c *conn, addr string, h Hello) (w Welcome, err error) {
 	return w, err
 }
 
-// exchange sends a hello and reads the answer to it.
+// exchange sends a Hello and reads the Welcome.
 func (c *conn) exchange(h Hello) (w Welcome, err error) {
 	b, err := encodeHandshake(frameHello, h.fields)
 	if err != nil {
@@ -199,11 +199,11 @@ func (c *conn) exchange(h Hello) (w Welcome, err error) {
 	if err := readHandshake(c.r, frameWelcome, maxWelcome, w.fields); err != nil {
 		return w, err
 	}
-	if r := c.validateNode(w.Peer); r != nil { // whatever the answer was
+	if r := c.validateNode(w.Peer); r != nil { // even if the Welcome is a rejection
 		return w, r
 	}
 	if w.Code != Accepted {
-		return w, &RefusedError{Code: w.Code, Reason: w.Reason, Node: w.Peer.Node}
+		return w, &RejectedError{Code: w.Code, Reason: w.Reason, Node: w.Peer.Node}
 	}
 	return w, nil
 }

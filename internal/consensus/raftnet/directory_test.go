@@ -12,15 +12,15 @@ import (
 	"github.com/stavedb/stave/internal/memnet"
 )
 
-// headerOf returns the header that raft puts into a node's messages. Raft gets the
-// address from the transport.
+// headerOf returns the header that Raft puts in a node's messages. The address comes from the
+// transport.
 func headerOf(node string, t *Transport) raft.RPCHeader {
 	id := raft.ServerID(t.LocalAddr())
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: t.EncodePeer(id, raft.ServerAddress(node))}
 }
 
-// replaced returns the transports of a replaced node and of its old machine, which
-// came back: one node id with two directories, both reachable.
+// replaced returns the transports of a replaced node's old machine, which has come back, and of its
+// replacement. They have the same node ID but different directories, and both are reachable.
 func replaced(t *testing.T, net *memnet.Network, node string) (old, current *Transport) {
 	t.Helper()
 	open := func(directory string) *Transport {
@@ -29,8 +29,8 @@ func replaced(t *testing.T, net *memnet.Network, node string) (old, current *Tra
 	return open("old"), open("new")
 }
 
-// Messages for a directory never use a connection to another directory of the same
-// node id, and only the directory that did not answer counts as lost.
+// Messages for a directory never use a connection to another directory with the same node ID, and
+// only the directory that did not respond is marked as unreachable.
 func TestTransport_Replaced_Connections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := memnet.New()
@@ -45,21 +45,21 @@ func TestTransport_Replaced_Connections(t *testing.T) {
 				}
 			}()
 		}
-		for range rounds { // from the second round on over existing connections
+		for range rounds { // later rounds reuse existing connections
 			for i, tr := range []*Transport{old, current} {
 				var resp raft.AppendEntriesResponse
 				err := l.AppendEntries(raft.ServerID(tr.LocalAddr()), "n2", &raft.AppendEntriesRequest{RPCHeader: headerOf("n1", l), Term: 7}, &resp)
 				if err != nil || resp.Term != uint64(i) {
-					t.Errorf("to %s: answer of %d, %v", tr.LocalAddr(), resp.Term, err)
+					t.Errorf("to %s: response from %d, %v", tr.LocalAddr(), resp.Term, err)
 				}
 			}
 		}
 		net.CutBoth("n1", "old")
 		if err := l.AppendEntries(raft.ServerID(old.LocalAddr()), "n2", &raft.AppendEntriesRequest{Term: 7}, &raft.AppendEntriesResponse{}); err == nil {
-			t.Error("a cut-off node answered")
+			t.Error("a partitioned node responded")
 		}
-		if !l.reach.isLost(raft.ServerID(old.LocalAddr()), 7) || l.reach.isLost(raft.ServerID(current.LocalAddr()), 7) {
-			t.Error("not the old directory alone counts as lost")
+		if !l.reachability.isLost(raft.ServerID(old.LocalAddr()), 7) || l.reachability.isLost(raft.ServerID(current.LocalAddr()), 7) {
+			t.Error("want only the old directory to be marked as unreachable")
 		}
 		for _, tr := range []*Transport{l, old, current} {
 			_ = tr.Close()
@@ -67,21 +67,21 @@ func TestTransport_Replaced_Connections(t *testing.T) {
 	})
 }
 
-// A voter that voted for one directory of a node refuses the other in that term.
+// A voter that has voted for one directory of a node rejects the other directory in the same term.
 func TestTransport_Replaced_Vote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{raft: func(conf *raft.Config) {
 			conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = time.Hour, time.Hour, time.Hour
 		}})
 		old, current := replaced(t, c.net, "n2")
-		for _, ask := range []struct {
+		for _, tt := range []struct {
 			from *Transport
 			want bool
 		}{{old, true}, {current, false}, {old, true}} {
-			req := &raft.RequestVoteRequest{RPCHeader: headerOf("n2", ask.from), Term: 9, LastLogIndex: 100, LastLogTerm: 8}
+			req := &raft.RequestVoteRequest{RPCHeader: headerOf("n2", tt.from), Term: 9, LastLogIndex: 100, LastLogTerm: 8}
 			var resp raft.RequestVoteResponse
-			if err := ask.from.RequestVote(idOf("n1"), "n1", req, &resp); err != nil || resp.Granted != ask.want {
-				t.Errorf("vote for directory %s: %t, %v, want %t", ask.from.LocalAddr(), resp.Granted, err, ask.want)
+			if err := tt.from.RequestVote(idOf("n1"), "n1", req, &resp); err != nil || resp.Granted != tt.want {
+				t.Errorf("vote for directory %s: %t, %v, want %t", tt.from.LocalAddr(), resp.Granted, err, tt.want)
 			}
 		}
 		_, _ = old.Close(), current.Close()
@@ -89,8 +89,8 @@ func TestTransport_Replaced_Vote(t *testing.T) {
 	})
 }
 
-// A voter can be elected although other nodes do not know yet that it is a voter: the
-// leader that promoted it is lost, and only this voter has the longest log.
+// A voter can be elected even if the other nodes do not know yet that it is a voter. The leader
+// that promoted it is lost, and the new voter has the longest log.
 func TestTransport_VoteForNewVoter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{nonvoters: 1})
@@ -106,7 +106,7 @@ func TestTransport_VoteForNewVoter(t *testing.T) {
 		if err := l.raft.AddVoter(idOf(added.id), raft.ServerAddress(added.id), 0, time.Second).Error(); err != nil {
 			t.Fatal(err)
 		}
-		await(t, "it knows", func() bool { return added.raft.AppliedIndex() == l.raft.LastIndex() })
+		await(t, "the node applies its promotion", func() bool { return added.raft.AppliedIndex() == l.raft.LastIndex() })
 		c.net.HealAll()
 		c.isolate(l)
 		c.leader(other, added)
@@ -115,9 +115,8 @@ func TestTransport_VoteForNewVoter(t *testing.T) {
 	})
 }
 
-// The owner of a raft instance hands leadership over by itself: it accepts no more
-// writes, waits until the other node has all of them, and makes that node start an
-// election.
+// The owner of a Raft instance can transfer leadership itself. It stops accepting writes, waits
+// until the target has all of them, and makes the target start an election.
 func TestTransport_StartElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
@@ -134,9 +133,9 @@ func TestTransport_StartElection(t *testing.T) {
 			if err := l.trans.StartElection(dirOf(target.id)); err != nil {
 				t.Fatal(err)
 			}
-			await(t, "target leads", func() bool { return target.raft.State() == raft.Leader })
+			await(t, "target is the leader", func() bool { return target.raft.State() == raft.Leader })
 			if took := time.Since(start); took > 50*time.Millisecond || target.raft.CurrentTerm() != term+1 {
-				t.Errorf("%s leads after %v in term %d, want at once in term %d", target.id, took, target.raft.CurrentTerm(), term+1)
+				t.Errorf("%s became leader after %v in term %d, want immediately in term %d", target.id, took, target.raft.CurrentTerm(), term+1)
 			}
 			l = target
 		}

@@ -8,44 +8,45 @@ import (
 )
 
 const (
-	// busyAfter is how long raft may work on one message before heartbeats are
-	// answered on its behalf.
+	// busyAfter is how long Raft may spend on one message before the dispatcher starts responding
+	// to heartbeats on its behalf.
 	busyAfter = 20 * time.Millisecond
 	// pollInterval is how often the dispatcher checks waiting heartbeats and delayed requests.
 	pollInterval = 5 * time.Millisecond
 )
 
-// dispatcher passes received messages to raft's main goroutine one at a time, and so knows
-// whether that goroutine is working on a message, and since when. It never blocks on raft:
-// a message waits in a queue as long as its sender waits for the answer.
+// dispatcher passes received messages to Raft's main goroutine one at a time, so it knows whether
+// that goroutine is processing a message and for how long. It never blocks on Raft. A message stays
+// queued for as long as its sender is waiting for the response.
 type dispatcher struct {
 	t       *Transport
 	waiting []*message
-	current *message // the message that raft works on; nil: none
+	current *message // the message that Raft is processing, or nil
 	since   time.Time
-	done    chan raft.RPCResponse // raft's answer to current
+	done    chan raft.RPCResponse // receives Raft's response to current
 	timer   *time.Timer
-	armed   bool // the timer runs
+	armed   bool // whether timer is running
 
-	// delayed has requests for pre-votes that wait because this node still follows a leader
-	// that the candidate has lost. Raft would refuse them at once, and the candidate would
-	// then wait for an election timeout. If this node lost the leader a moment later and
-	// had the shorter log, there would be no leader meanwhile.
+	// delayed contains pre-vote requests (Raft dissertation, section 9.6) that are held back
+	// because this node still follows a leader that the candidate has lost. hashicorp/raft would
+	// reject them immediately, and the candidate would then wait for an election timeout. If this
+	// node lost the leader a moment later and had the shorter log, the cluster would have no leader
+	// during that time.
 	delayed    []*message
-	leaderless time.Time // since when the node follows no leader; zero: it follows one
+	leaderless time.Time // when the node lost its leader; zero while it has one
 }
 
-// message is an RPC on its way to raft.
+// message is an RPC that is waiting to be passed to Raft.
 type message struct {
-	rpc     raft.RPC        // its response channel leads to the sender
-	from    string          // directory id
-	gone    <-chan struct{} // closed when the sender has given up; nil: never
-	offered bool            // offer has prepared it for raft
-	term    uint64          // of a call to start an election: the term of its leader; 0: any
+	rpc     raft.RPC        // its response channel delivers to the sender
+	from    string          // directory ID
+	gone    <-chan struct{} // closed when the sender stops waiting; may be nil
+	offered bool            // whether offer has already rewritten it
+	term    uint64          // for TimeoutNow, the required term, or 0 for any term
 	until   time.Time       // when a delayed request is released
 }
 
-// heartbeat returns the message if it is one.
+// heartbeat returns the request if the message is a heartbeat, and nil otherwise.
 func (m *message) heartbeat() *raft.AppendEntriesRequest {
 	if a, ok := m.rpc.Command.(*raft.AppendEntriesRequest); ok && isHeartbeat(a) {
 		return a
@@ -53,8 +54,8 @@ func (m *message) heartbeat() *raft.AppendEntriesRequest {
 	return nil
 }
 
-// supersedes reports whether m makes an earlier message obsolete: a candidate counts only the
-// responses of its latest round.
+// supersedes reports whether m makes an earlier message obsolete. A candidate counts only the
+// responses to its latest round.
 func (m *message) supersedes(old *message) bool {
 	return m.from == old.from && m.requestsVote() && old.requestsVote()
 }
@@ -87,7 +88,7 @@ func (d *dispatcher) run() {
 			d.finish(resp)
 		case <-d.timer.C:
 			d.armed = false
-			d.answerHeartbeats()
+			d.respondToHeartbeats()
 			d.releasePreVotes()
 		case <-d.t.ctx.Done():
 			return
@@ -95,9 +96,8 @@ func (d *dispatcher) run() {
 	}
 }
 
-// receive adds a message to the queue or to the delayed requests, and drops messages whose
-// sender no longer needs them. Otherwise messages that are sent repeatedly would accumulate
-// while the disk blocks raft.
+// receive queues or delays a message, and drops messages whose senders no longer need a response.
+// Otherwise, retried messages would accumulate while Raft is blocked on the disk.
 func (d *dispatcher) receive(m *message) {
 	for _, queue := range []*[]*message{&d.waiting, &d.delayed} {
 		*queue = slices.DeleteFunc(*queue, func(old *message) bool {
@@ -120,10 +120,10 @@ func (d *dispatcher) receive(m *message) {
 	} else {
 		d.waiting = append(d.waiting, m)
 	}
-	d.answerHeartbeats()
+	d.respondToHeartbeats()
 }
 
-// next returns the first waiting message if raft can receive it now.
+// next returns the first waiting message if Raft can receive it now, and nil otherwise.
 func (d *dispatcher) next() *message {
 	for d.current == nil && len(d.waiting) > 0 && d.t.raft.Load() != nil {
 		m, s := d.waiting[0], d.t.status()
@@ -132,14 +132,15 @@ func (d *dispatcher) next() *message {
 			if !d.t.cannotLead() && s.follower && s.leader == m.from && (m.term == 0 || m.term == s.term) {
 				return m
 			}
-			// Raft would skip the pre-vote and raise its term at once.
+			// hashicorp/raft would skip the pre-vote and increment its term immediately.
 			m.rpc.Respond(nil, errNoCandidate)
 		case *raft.InstallSnapshotRequest:
 			if m.offered || req.Term >= s.term && !d.t.cfg.Owner.Covers(req.LastLogIndex, req.LastLogTerm) {
 				return m
 			}
-			// The snapshot is late. If its term is outdated, raft would receive all of it before
-			// rejecting it. Otherwise raft would install it in any role, and delete the log after it.
+			// The snapshot is stale. If its term is outdated, hashicorp/raft would receive all of
+			// it before rejecting it. Otherwise, the library would install it in any role and
+			// delete the log that follows it.
 			m.rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: d.t.header(), Term: s.term, Success: req.Term >= s.term}, nil)
 		default:
 			return m
@@ -149,13 +150,14 @@ func (d *dispatcher) next() *message {
 	return nil
 }
 
-// offer returns a message as raft gets it: raft answers to the dispatcher.
+// offer returns the RPC to pass to Raft, with the response redirected to the dispatcher.
 //
-// Raft refuses its vote to a candidate that is not a voter in its own configuration, which
-// may be older than the candidate's. If the leader that promoted a node is lost before the
-// other nodes have the new configuration, no leader can be elected: the promoted node has
-// the longest log but gets no votes. The candidate's configuration must count, and raft
-// stores votes by address, so offer removes the candidate's id.
+// hashicorp/raft denies its vote to a candidate that is not a voter in the recipient's
+// configuration, which may be older than the candidate's. If the leader that promoted a node is
+// lost before the other nodes have the new configuration, no leader can be elected, because the
+// promoted node has the longest log but gets no votes. The candidate's configuration must take
+// precedence (Raft dissertation, section 4.1), so offer hides the candidate's ID. This is safe
+// because the library stores votes by address.
 func (d *dispatcher) offer(m *message) raft.RPC {
 	if !m.offered {
 		m.offered = true
@@ -173,14 +175,14 @@ func (d *dispatcher) offer(m *message) raft.RPC {
 	return rpc
 }
 
-// finish passes raft's answer to the sender. Raft can then receive the next message.
+// finish passes Raft's response to the sender. Raft can then receive the next message.
 func (d *dispatcher) finish(resp raft.RPCResponse) {
 	m := d.current
 	d.current = nil
 	m.rpc.Respond(resp.Response, resp.Error)
 }
 
-// arm starts the timer if a heartbeat or a delayed request waits.
+// arm starts the timer if a heartbeat or a delayed request is waiting.
 func (d *dispatcher) arm() {
 	busy := d.current != nil && slices.ContainsFunc(d.waiting, func(m *message) bool { return m.heartbeat() != nil })
 	if !d.armed && (busy || len(d.delayed) > 0) {
@@ -189,30 +191,29 @@ func (d *dispatcher) arm() {
 	}
 }
 
-// answerHeartbeats answers the heartbeats that wait while raft is busy, if they come from
-// the leader that raft follows, in its term. The answer only confirms this, and raft's
-// state is not changed: raft cannot start an election while it is busy, and it renews its
-// own last contact when its work succeeds.
-func (d *dispatcher) answerHeartbeats() {
+// respondToHeartbeats responds to heartbeats that are waiting while Raft is busy, provided that
+// they come from the current leader in the current term. The response only confirms that fact and
+// does not change Raft's state. Raft cannot start an election while it is busy, and it updates its
+// last contact time when its work succeeds.
+func (d *dispatcher) respondToHeartbeats() {
 	if d.current == nil || time.Since(d.since) < busyAfter {
 		return
 	}
 	s := d.t.status()
 	d.waiting = slices.DeleteFunc(d.waiting, func(m *message) bool {
 		h := m.heartbeat()
-		answer := h != nil && s.follower && m.from == s.leader && h.Term == s.term && h.ProtocolVersion == raft.ProtocolVersionMax
-		if answer {
+		response := h != nil && s.follower && m.from == s.leader && h.Term == s.term && h.ProtocolVersion == raft.ProtocolVersionMax
+		if response {
 			m.rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: d.t.header(), Term: s.term, Success: true}, nil)
 		}
-		return answer
+		return response
 	})
 }
 
-// releasePreVotes queues the delayed requests whose time is over, and all of them when the
-// node has followed no leader for an eighth of PreVoteDelay. It does not do so at once,
-// because this node has just become a candidate too, and two candidates could split the
-// votes. Within that time this node wins the election if its log is long enough; otherwise
-// the delayed candidate must win.
+// releasePreVotes queues the delayed requests whose delay has elapsed. It queues all of them once
+// this node has had no leader for an eighth of PreVoteDelay. The extra wait avoids a split vote,
+// because this node has just become a candidate too. If its log is up to date, it wins the election
+// within that time. Otherwise, the delayed candidate must win.
 func (d *dispatcher) releasePreVotes() {
 	now := time.Now()
 	switch {

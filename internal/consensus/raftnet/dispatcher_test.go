@@ -15,16 +15,17 @@ import (
 	"github.com/stavedb/stave/internal/memnet"
 )
 
-// feeding is a transport whose messages a test receives, and a sender of messages.
-func feeding(t *testing.T, o testOwner) (tr *Transport, l sender, stop func()) {
+// transportPair returns a transport whose messages the test receives, and a sender that is
+// connected to it.
+func transportPair(t *testing.T, o testOwner) (tr *Transport, l sender, stop func()) {
 	net := memnet.New()
 	tr = newTransport(newMux(t, net, "n1", nil), o)
 	l = sender{newTransport(newMux(t, net, "l", nil), testOwner{})}
 	return tr, l, func() { _, _ = l.Close(), tr.Close() }
 }
 
-// A restarted node gets the first request for its vote, although the candidate had
-// connections to the previous process.
+// A restarted node receives the first vote request, even though the candidate had connections to
+// the previous process.
 func TestTransport_VoteAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := memnet.New()
@@ -51,16 +52,16 @@ func TestTransport_VoteAfterRestart(t *testing.T) {
 			}
 			net.Crash("n2")
 			_, _ = tr.Close(), voter.Close()
-			synctest.Wait() // a process needs longer to start
+			synctest.Wait() // a real process takes longer to start
 		}
 	})
 }
 
-// While a disk blocks raft, the dispatcher does not accumulate messages that a sender no longer
-// waits for and sends again.
+// While Raft is blocked on the disk, the dispatcher does not accumulate messages that the sender
+// has abandoned and resent.
 func TestTransport_Superseded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tr, l, stop := feeding(t, testOwner{})
+		tr, l, stop := transportPair(t, testOwner{})
 		calls := map[string]func() error{
 			"append": func() error {
 				req := &raft.AppendEntriesRequest{RPCHeader: from("l"), Term: 1, PrevLogEntry: 1, PrevLogTerm: 1}
@@ -80,8 +81,8 @@ func TestTransport_Superseded(t *testing.T) {
 		results := make(chan error, len(calls))
 		for round := range 10 {
 			for name, call := range calls {
-				l.reach.set(idOf("n1"), 0, false)
-				l.reach.set(idOf("n1"), 1, false)
+				l.reachability.set(idOf("n1"), 0, false)
+				l.reachability.set(idOf("n1"), 1, false)
 				go func() {
 					err := call()
 					if err != nil {
@@ -97,7 +98,7 @@ func TestTransport_Superseded(t *testing.T) {
 			l.BlockOutbound(true)
 			for range calls {
 				if err := <-results; !errors.Is(err, errBlocked) {
-					t.Errorf("given up: %v", err)
+					t.Errorf("abandoned request: %v", err)
 				}
 			}
 			l.BlockOutbound(false)
@@ -107,7 +108,7 @@ func TestTransport_Superseded(t *testing.T) {
 			rpc := <-tr.Consumer()
 			if is, ok := rpc.Command.(*raft.InstallSnapshotRequest); ok {
 				if k, err := io.Copy(io.Discard, rpc.Reader); k != is.Size || err != nil {
-					t.Errorf("the snapshot that raft gets has %d bytes, %v", k, err)
+					t.Errorf("Raft received a snapshot of %d bytes, %v", k, err)
 				}
 			}
 			rpc.Respond(&raft.AppendEntriesResponse{}, nil)
@@ -118,19 +119,19 @@ func TestTransport_Superseded(t *testing.T) {
 		synctest.Wait()
 		select {
 		case rpc := <-tr.Consumer():
-			t.Errorf("raft also gets %+v", rpc.Command)
+			t.Errorf("Raft also received %+v", rpc.Command)
 		default:
 		}
 		stop()
 	})
 }
 
-// An append that begins within the follower's snapshot reaches raft without the entries
-// in the snapshot, also if other messages arrive before raft receives it.
+// An append that starts within the follower's snapshot reaches Raft without the entries that the
+// snapshot covers, even if other messages arrive before Raft receives it.
 func TestTransport_AppendWithinSnapshot(t *testing.T) {
 	tests := []struct {
 		name       string
-		prev, last uint64 // of the append
+		prev, last uint64 // range of the append
 		wantPrev   uint64
 		want       []uint64
 	}{
@@ -142,7 +143,7 @@ func TestTransport_AppendWithinSnapshot(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				tr, l, stop := feeding(t, testOwner{snapshotEnd: func() uint64 { return 10 }})
+				tr, l, stop := transportPair(t, testOwner{snapshotEnd: func() uint64 { return 10 }})
 				req := &raft.AppendEntriesRequest{RPCHeader: from("l"), Term: 2, PrevLogEntry: tt.prev, PrevLogTerm: 1}
 				for i := tt.prev + 1; i <= tt.last; i++ {
 					req.Entries = append(req.Entries, &raft.Log{Index: i, Term: 2})
@@ -161,7 +162,7 @@ func TestTransport_AppendWithinSnapshot(t *testing.T) {
 					got = append(got, e.Index)
 				}
 				if d := cmp.Diff(tt.want, got); d != "" || a.PrevLogEntry != tt.wantPrev {
-					t.Errorf("begins behind %d, want %d; entries %s", a.PrevLogEntry, tt.wantPrev, d)
+					t.Errorf("previous index is %d, want %d; entries %s", a.PrevLogEntry, tt.wantPrev, d)
 				}
 				rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 				(<-tr.Consumer()).RespChan <- raft.RPCResponse{Response: &raft.RequestVoteResponse{}}
@@ -174,8 +175,8 @@ func TestTransport_AppendWithinSnapshot(t *testing.T) {
 	}
 }
 
-// Messages that a node receives while it opens raft are answered as soon as raft is open.
-// Otherwise the leader would treat the node as lost.
+// Messages that arrive while Raft is starting get a response as soon as it has started. Otherwise,
+// the leader would treat the node as unreachable.
 func TestTransport_ReceivedBeforeRaft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := memnet.New()
@@ -185,14 +186,14 @@ func TestTransport_ReceivedBeforeRaft(t *testing.T) {
 		go func() {
 			done <- leader.AppendEntries(idOf("n2"), "", &raft.AppendEntriesRequest{RPCHeader: from("n1"), Term: 2}, &raft.AppendEntriesResponse{})
 		}()
-		synctest.Wait() // the message has arrived, and raft is not open yet
+		synctest.Wait() // the message has arrived, but Raft has not started yet
 		opening.SetRaft(fakeRaft{})
 		synctest.Wait()
 		select {
 		case rpc := <-opening.Consumer():
 			rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 		default:
-			t.Error("raft did not get the message")
+			t.Error("Raft did not receive the message")
 		}
 		if err := <-done; err != nil {
 			t.Error(err)
@@ -205,9 +206,8 @@ func TestTransport_ReceivedBeforeRaft(t *testing.T) {
 	})
 }
 
-// A snapshot whose entries a node already has never reaches raft, which would delete the
-// log after it: neither while the node follows, nor while it stands for election in the
-// snapshot's term.
+// A snapshot whose entries the node already has never reaches Raft, which would delete the log that
+// follows it. This applies both to a follower and to a candidate in the snapshot's term.
 func TestTransport_CoveredSnapshot(t *testing.T) {
 	for name, past := range map[string]fakeRaft{
 		"follows": {role: raft.Follower, term: 7, leader: "n1"}, "stands": {role: raft.Candidate, term: 7}, "earlier term": {term: 6},
@@ -223,7 +223,7 @@ func TestTransport_CoveredSnapshot(t *testing.T) {
 					RPCHeader: from("n1"), SnapshotVersion: 1, Term: 7, LastLogIndex: 5, LastLogTerm: 6, Size: 4, Configuration: raft.EncodeConfiguration(raft.Configuration{}),
 				}
 				if err := leader.InstallSnapshot(idOf("n2"), "", req, &resp, strings.NewReader("data")); err != nil || !resp.Success || resp.Term != past.term {
-					t.Errorf("answer %+v, %v", resp, err)
+					t.Errorf("response %+v, %v", resp, err)
 				}
 				for _, tr := range []*Transport{leader, follower} {
 					if err := tr.Close(); err != nil {
@@ -235,15 +235,15 @@ func TestTransport_CoveredSnapshot(t *testing.T) {
 	}
 }
 
-// A node that must not stand for election keeps its term whatever messages it receives
-// and however long it receives none, but still votes and accepts entries.
+// A node that is not allowed to campaign never increments its term, regardless of which messages it
+// receives or how long it receives none. It still votes and accepts entries.
 func TestTransport_NoCandidacy(t *testing.T) {
 	tests := []struct {
 		name    string
 		silence func(*Transport)
 	}{
 		{"candidacy forbidden", func(tr *Transport) { tr.SetCandidacy(false) }},
-		{"gate closed", func(tr *Transport) { tr.BlockOutbound(true) }},
+		{"outbound blocked", func(tr *Transport) { tr.BlockOutbound(true) }},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -254,7 +254,7 @@ func TestTransport_NoCandidacy(t *testing.T) {
 				tt.silence(quiet.trans)
 				term := quiet.raft.CurrentTerm()
 				if err := l.raft.LeadershipTransferToServer(idOf(quiet.id), "").Error(); err == nil {
-					t.Error("leadership was handed to it")
+					t.Error("leadership was transferred to the ineligible node")
 				}
 				c.isolate(quiet)
 				time.Sleep(30 * time.Second)
@@ -263,8 +263,8 @@ func TestTransport_NoCandidacy(t *testing.T) {
 				}
 				c.net.HealAll()
 				l = c.leader()
-				await(t, "it follows", func() bool { return quiet.raft.AppliedIndex() >= l.raft.AppliedIndex() })
-				// With the vote of this node one of the others can be elected.
+				await(t, "the node catches up", func() bool { return quiet.raft.AppliedIndex() >= l.raft.AppliedIndex() })
+				// One of the other nodes can be elected with this node's vote.
 				c.isolate(l)
 				for _, o := range c.others(l) {
 					if o != quiet {
@@ -278,7 +278,7 @@ func TestTransport_NoCandidacy(t *testing.T) {
 	}
 }
 
-// Only the leader that a node follows can make it start an election.
+// Only a node's current leader can make it start an election.
 func TestTransport_TimeoutNow_NotTheLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
@@ -293,7 +293,7 @@ func TestTransport_TimeoutNow_NotTheLeader(t *testing.T) {
 			t.Errorf("%v, then term %d, want %d", err, l.raft.CurrentTerm(), term)
 		}
 		other.trans.Campaign(dirOf(l.id), term)
-		await(t, "the node leads", func() bool { return other.raft.State() == raft.Leader })
+		await(t, "the node is the leader", func() bool { return other.raft.State() == raft.Leader })
 		_ = probe.Close()
 		c.close()
 	})

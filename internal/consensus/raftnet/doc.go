@@ -1,57 +1,59 @@
-// Package raftnet connects raft to the network. It has the port on which nodes verify each
-// other, requests between nodes, and raft's transport with workarounds for faults of the raft
+// Package raftnet connects hashicorp/raft to the network. It provides the port on which nodes
+// verify each other, RPCs between nodes, and a Raft transport with workarounds for bugs in the
 // library.
 //
-//	raft, its owner      the owner
+//	Raft and its owner   the owner
 //	  |                    |
-//	Transport              |        dispatcher and pipeline: raft's messages are requests
+//	Transport              |        dispatcher and pipeline; Raft messages are ordinary requests
 //	  |                    |
-//	Mux.connect         Mux.Call, Mux.AskIdentity
+//	Mux.connect         Mux.Call, Mux.QueryIdentity
 //	  +---------+----------+
 //	          conn                  handshake, frames, requests and responses
 //	            |
 //	          wire                  reports the progress of incomplete frames
 //	            |
-//	         Network                TCP, or one in memory
+//	         Network                TCP or in-memory
 //
-// All traffic shares the port, so that a network fault affects all of it: a leader that can
-// still send term probes can also still replicate. There are several connections with each
-// node, see lane, because a heartbeat must not wait for entries.
+// All traffic shares one port, so a network fault affects all of it equally: a leader that can
+// still send term probes can also still replicate. There are several connections to each node, so
+// that heartbeats do not wait behind log entries; see connKind.
 //
-// A connection leads to a data directory, not to a node id or an address, because a directory
-// votes and acknowledges entries. The dialling side names the directory it wants, and reports
-// an address that leads to another one to the Resolver.
+// A connection is addressed to a data directory rather than to a node ID or a network address,
+// because it is the directory that votes and acknowledges entries. The dialing side specifies the
+// directory that it wants, and notifies the Resolver if an address reaches a different one.
 //
 // # Frames
 //
 //	magic:3 version:1 length:4 sum:4 type:1 method:1 id:8 budget:8 | payload of length bytes
 //
-// Integers are big endian. The sum is a CRC-32C over the frame without itself.
+// Integers are big-endian. The sum is a CRC-32C of the rest of the frame.
 //
-// The side that dialled begins with a hello; the other side answers every hello that it can
-// read with a welcome, and closes the connection if the welcome is a refusal. Both sides
-// validate the other, within five seconds. A hello that names no directory is an identity
-// question: the welcome has the identity of the other node, and the connection ends. Neither
-// side needs to belong to a cluster.
+// The dialing side starts by sending a Hello. The accepting side responds to every readable Hello
+// with a Welcome, and closes the connection if the Welcome is a rejection. Each side validates the
+// other within five seconds. A Hello without a target directory is an identity query: the Welcome
+// contains the accepting node's identity, and the connection is then closed. Neither side of an
+// identity query needs to belong to a cluster.
 //
-// Then the side that dialled sends requests. A request has a method, an id, and as budget the
-// remaining time of the caller, in microseconds. The response or error has the request's id;
-// responses come in any order. Each side sends a ping every second, and progress frames while a
-// large frame arrives. A connection without progress is closed; see stallAfter.
+// After the handshake, the dialing side sends requests. A request has a method, an ID, and a
+// budget, which is the caller's remaining time in microseconds. The response or error carries the
+// request's ID, and responses can arrive in any order. Each side sends a ping every second, and
+// sends progress frames while it is receiving a large frame. A connection that makes no progress is
+// closed; see stallAfter.
 //
-// The payloads of hello and welcome are records of internal/msgpack, see the methods named
-// fields; for those of raft see methodAppend.
+// Hello and Welcome payloads are records of internal/msgpack; see their fields methods. For the
+// payloads of Raft messages, see methodAppend.
 //
 // # Workarounds in Transport
 //
-// docs/CONSENSUS.md lists the faults of the library with the test for each; the comment at
-// each place describes the workaround:
+// docs/CONSENSUS.md lists the library's bugs and the test for each. The workarounds are documented
+// where they are implemented:
 //
-//   - before raft gets a message: validateAppend, skipSnapshot, dispatcher
-//   - before a raft message is sent: Transport.prepare, Transport.heartbeat, reach, pipeline
-//   - on command of the owner: BlockOutbound, SetCandidacy, Campaign, StartElection
+//   - before Raft receives a message: validateAppend, skipSnapshot, dispatcher
+//   - before a Raft message is sent: Transport.prepare, Transport.heartbeat, reachability, pipeline
+//   - at the owner's request: BlockOutbound, SetCandidacy, Campaign, StartElection
 //
-// Every message goes through raft's main goroutine, heartbeats too, which the library would
-// handle on another one. So a heartbeat may have to wait for a slow disk or a snapshot.
-// Therefore the dispatcher answers heartbeats while raft is busy.
+// Every message goes through Raft's main goroutine, including heartbeats, which the library would
+// otherwise handle unsafely on another goroutine (https://github.com/hashicorp/raft/issues/695). A
+// heartbeat may therefore be stuck behind a slow disk or a snapshot, so the dispatcher responds to
+// heartbeats while Raft is busy.
 package raftnet

@@ -14,49 +14,50 @@ var (
 	errStalled = errors.New("raftnet: connection stalled")
 	// errMalformed is returned when received data violates the protocol.
 	errMalformed = errors.New("raftnet: malformed frame")
-	// errTooLarge is returned when a message exceeds its bound; nothing of it was sent.
+	// errTooLarge is returned when a message exceeds its size limit. No part of it was sent.
 	errTooLarge = errors.New("raftnet: message too large")
 	// errSuperseded is the response to a request that was replaced by a later one from the same sender.
 	errSuperseded = errors.New("raftnet: superseded by a later request")
-	// errBlocked is returned for every raft message of a node whose outbound messages are
-	// blocked. The message was not sent, or only a part of it.
+	// errBlocked is returned for every Raft message while outbound messages are blocked. The
+	// message was not sent, or was only partially sent.
 	errBlocked = errors.New("raftnet: outbound messages are blocked")
-	// errNoCandidate is returned for requests for votes of a node that must not
-	// stand for election, and for the call to start one.
-	errNoCandidate = errors.New("raftnet: node is no candidate")
+	// errNoCandidate is returned for vote requests from, and TimeoutNow requests to, a node that is
+	// not allowed to campaign.
+	errNoCandidate = errors.New("raftnet: node is not eligible to campaign")
 )
 
-// RefusedError says why a handshake failed, on either side of it.
-type RefusedError struct {
-	Code   Code   // the rule
-	Reason string // a sentence for an operator, with both values
-	Node   string // the id that the other node gave; may be empty
+// RejectedError describes why a handshake was rejected, by either side.
+type RejectedError struct {
+	Code   Code   // the rule that was violated
+	Reason string // a message for operators, with the conflicting values
+	Node   string // the node ID that the peer presented; may be empty
 }
 
-func refused(node string, code Code, format string, args ...any) *RefusedError {
-	return &RefusedError{Code: code, Reason: fmt.Sprintf(format, args...), Node: node}
+func rejected(node string, code Code, format string, args ...any) *RejectedError {
+	return &RejectedError{Code: code, Reason: fmt.Sprintf(format, args...), Node: node}
 }
 
-// Error names the other node and its reason.
-func (e *RefusedError) Error() string {
-	return fmt.Sprintf("handshake with %q refused (%s): %s", e.Node, e.Code, e.Reason)
+// Error returns a message that includes the peer and the reason.
+func (e *RejectedError) Error() string {
+	return fmt.Sprintf("handshake with %q rejected (%s): %s", e.Node, e.Code, e.Reason)
 }
 
-// PeerError is the error of a call that got no answer. It wraps the cause, which may be
-// the end of the caller's context.
+// PeerError is the error for a call that received no response. It wraps the cause, which may be the
+// caller's context error.
 type PeerError struct {
 	Directory string
-	// MaybeSent is false only if no byte of the request was passed to the network, so
-	// that the other node cannot have executed it.
+	// MaybeSent is false only if no part of the request was passed to the network, in which case
+	// the peer cannot have executed it.
 	MaybeSent bool
 	Err       error
 }
 
-// Error names the node, the cause and whether the request may have arrived.
+// Error returns a message that includes the directory, the cause, and whether the request may have
+// been sent.
 func (e *PeerError) Error() string {
 	sent := "not sent"
 	if e.MaybeSent {
-		sent = "maybe sent"
+		sent = "possibly sent"
 	}
 	return fmt.Sprintf("directory %q unavailable, request %s: %v", e.Directory, sent, e.Err)
 }
@@ -64,7 +65,7 @@ func (e *PeerError) Error() string {
 // Unwrap returns the cause.
 func (e *PeerError) Unwrap() error { return e.Err }
 
-// remoteError is the error of a handler at another node.
+// remoteError is an error returned by a handler on another node.
 type remoteError struct{ directory, message string }
 
 func (e *remoteError) Error() string { return fmt.Sprintf("directory %q: %s", e.directory, e.message) }

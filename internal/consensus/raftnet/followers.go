@@ -7,22 +7,24 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Follower is the state of the replication to one node in one term, which raft does not expose.
+// Follower is the replication state of one node in one term. hashicorp/raft does not expose this
+// information.
 type Follower struct {
 	// Match is the last index that the follower has acknowledged.
 	Match uint64
-	// Snapshot is the end of the last snapshot that was or is being sent; 0 for none.
+	// Snapshot is the last index of the most recent snapshot that was or is being sent, or 0 if
+	// there is none.
 	Snapshot uint64
-	// Progress is when Match last grew or a transfer last advanced; zero for never. Transfers
-	// that keep being repeated without effect do not count.
+	// Progress is when Match last increased or a transfer last advanced, or zero if neither has
+	// happened. Transfers that are repeated without effect do not count.
 	Progress time.Time
 
 	term    uint64
-	retries int // appends and snapshots that were transferred since Match last grew
+	retries int // appends and snapshots transferred since Match last increased
 }
 
-// maxRetries is how many transfers without effect count as progress. The first append after an
-// outage is usually rejected.
+// maxRetries is the number of ineffective transfers that still count as progress. The first append
+// after an outage is usually rejected.
 const maxRetries = 3
 
 type followers struct {
@@ -30,7 +32,7 @@ type followers struct {
 	byID map[raft.ServerID]*Follower
 }
 
-// update changes a follower unless the term is outdated, and returns it.
+// update applies change to a follower's state unless term is outdated, and returns the state.
 func (fs *followers) update(id raft.ServerID, term uint64, change func(*Follower)) Follower {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -59,9 +61,9 @@ func (t *Transport) replicated(id raft.ServerID, term, index uint64, started tim
 
 func lastIndex(a *raft.AppendEntriesRequest) uint64 { return a.PrevLogEntry + uint64(len(a.Entries)) }
 
-// Follower returns the state of the replication to a directory in a term that this node leads.
+// Follower returns the replication state of a directory in a term in which this node is the leader.
 func (t *Transport) Follower(directory string, term uint64) Follower {
-	sending := t.cfg.Mux.connsOf(func(c *conn) bool { return c.lane >= laneAppends && c.peer.Directory == directory })
+	sending := t.cfg.Mux.connsOf(func(c *conn) bool { return c.kind >= connAppends && c.peer.Directory == directory })
 	return t.followers.update(raft.ServerID(directory), term, func(f *Follower) {
 		for _, c := range sending {
 			if at := c.transfer.get(); f.retries < maxRetries && at.After(f.Progress) {

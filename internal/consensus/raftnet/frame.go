@@ -9,56 +9,57 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// ProtocolVersion is the version of the format after a frame's magic. Nodes communicate only
-// with nodes of the same version.
+// ProtocolVersion is the version of the wire format that follows a frame's magic bytes. Nodes
+// communicate only with nodes that use the same version.
 const ProtocolVersion = 1
 
-// tlsHello is the first byte that a node with certificates sends to a node without.
+// tlsHello is the first byte of a TLS handshake, which a node without certificates receives from a
+// node that uses TLS.
 const tlsHello = 22
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 const (
-	// maxMessage bounds the payload of a frame, in bytes.
+	// maxMessage is the maximum size of a frame's payload, in bytes.
 	maxMessage = 32 << 20
-	// frameHead is the length of a frame before its payload.
+	// frameHead is the size of a frame header.
 	frameHead = 30
-	// maxBudget is the longest budget of a request.
+	// maxBudget is the maximum time budget of a request.
 	maxBudget = 24 * time.Hour
-	// payloadStep is how much memory is allocated for a payload before its bytes arrive.
+	// payloadStep is how much memory is allocated for a payload before any of it has arrived.
 	payloadStep = 64 << 10
 )
 
-// frameMagic and the version byte after it begin every frame. Frozen for all protocol
-// versions, so that nodes of different versions can recognise each other.
+// frameMagic and the version byte start every frame. They must be the same in all protocol
+// versions, so that nodes with different versions can recognize each other.
 const frameMagic = "STV"
 
 // frameType is the type of a frame.
 type frameType uint8
 
-// Frozen: protocol version 1.
+// These values are part of protocol version 1 and must not change.
 const (
 	frameRequest  frameType = 1
 	frameResponse frameType = 2
-	frameError    frameType = 3 // a response whose payload is the text of an error
-	framePing     frameType = 4 // its id is the age of the connection at the sender, in nanoseconds
-	frameHello    frameType = 5 // first frame of the dialling side
+	frameError    frameType = 3 // a response whose payload is an error message
+	framePing     frameType = 4 // its ID is the connection's age at the sender, in nanoseconds
+	frameHello    frameType = 5 // first frame from the dialing side
 	frameWelcome  frameType = 6
-	framePong     frameType = 7 // has the id of its ping
-	frameProgress frameType = 8 // a part of a frame has arrived
+	framePong     frameType = 7 // carries the ID of its ping
+	frameProgress frameType = 8 // part of a frame has arrived
 )
 
-// frame is one message of a connection.
+// frame is a single message on a connection.
 type frame struct {
 	typ     frameType
-	method  uint8         // of a request
-	id      uint64        // a response has the id of its request
-	budget  time.Duration // request: how long the caller waits, in microseconds; 0: no bound
+	method  uint8         // requests only
+	id      uint64        // a response carries the ID of its request
+	budget  time.Duration // requests only: the caller's timeout, sent in microseconds; 0 if none
 	payload []byte
-	held    int64 // subtracted from conn.held when the frame is written, see maxHeld; not sent
+	held    int64 // subtracted from conn.held once the frame is written; not sent
 }
 
-// appendFrameHead appends the frame without its payload.
+// appendFrameHead appends the frame header to b.
 func appendFrameHead(b []byte, f *frame) []byte {
 	at := len(b)
 	b = append(append(b, frameMagic...), ProtocolVersion)
@@ -70,16 +71,16 @@ func appendFrameHead(b []byte, f *frame) []byte {
 	return b
 }
 
-// frameSum is the CRC-32C over a frame without its own four bytes.
+// frameSum returns the CRC-32C of a frame, excluding the checksum field.
 func frameSum(head, payload []byte) uint32 {
 	sum := crc32.Checksum(head[:8], castagnoli)
 	sum = crc32.Update(sum, castagnoli, head[12:frameHead])
 	return crc32.Update(sum, castagnoli, payload)
 }
 
-// readFrame reads one frame with a payload of at most limit bytes. The payload is not shared
-// with the reader's buffer; memory for it is taken as its bytes arrive. It returns a
-// *RefusedError if the data is not a frame of this protocol version.
+// readFrame reads a frame whose payload is at most limit bytes. The payload does not share memory
+// with the reader's buffer, and is allocated incrementally as data arrives. readFrame returns a
+// *RejectedError if the data is not a frame of this protocol version.
 func readFrame(r io.Reader, limit int) (f frame, err error) {
 	var head [frameHead]byte
 	if _, err := io.ReadFull(r, head[:4]); err != nil {
@@ -87,20 +88,20 @@ func readFrame(r io.Reader, limit int) (f frame, err error) {
 	}
 	switch {
 	case certs.IsAlert(head[:4]):
-		return f, refused("", RefusedMalformed, "the other side wants TLS, and this node has no certificates")
+		return f, rejected("", RejectedMalformed, "the peer requires TLS, but this node has no certificates")
 	case head[0] == tlsHello:
-		return f, refused("", RefusedMalformed, "the other side speaks TLS, and this node has no certificates")
+		return f, rejected("", RejectedMalformed, "the peer uses TLS, but this node has no certificates")
 	case string(head[:3]) != frameMagic:
-		return f, refused("", RefusedMalformed, "unknown magic %x", head[:3])
+		return f, rejected("", RejectedMalformed, "unknown magic %x", head[:3])
 	case head[3] != ProtocolVersion:
-		return f, refused("", RefusedVersion, "protocol version %d, this node speaks %d", head[3], ProtocolVersion)
+		return f, rejected("", RejectedVersion, "unsupported protocol version %d (this node uses version %d)", head[3], ProtocolVersion)
 	}
 	if _, err := io.ReadFull(r, head[4:]); err != nil {
 		return f, err
 	}
 	size, budget := int(binary.BigEndian.Uint32(head[4:])), binary.BigEndian.Uint64(head[22:])
 	if size > limit || budget > uint64(maxBudget/time.Microsecond) {
-		return f, refused("", RefusedMalformed, "frame of %d bytes, limit %d, budget %d us", size, limit, budget)
+		return f, rejected("", RejectedMalformed, "frame exceeds a limit: %d bytes (limit %d), budget %d us", size, limit, budget)
 	}
 	f = frame{typ: frameType(head[12]), method: head[13], id: binary.BigEndian.Uint64(head[14:]), budget: time.Duration(budget) * time.Microsecond}
 	for at := 0; at < size; at = len(f.payload) {
@@ -110,7 +111,7 @@ func readFrame(r io.Reader, limit int) (f frame, err error) {
 		}
 	}
 	if frameSum(head[:], f.payload) != binary.BigEndian.Uint32(head[8:]) {
-		return f, refused("", RefusedMalformed, "checksum does not match")
+		return f, rejected("", RejectedMalformed, "checksum mismatch")
 	}
 	return f, nil
 }

@@ -8,57 +8,58 @@ import (
 	"github.com/stavedb/stave/internal/msgpack"
 )
 
-// Bounds of the sizes in a handshake.
+// Size limits for the handshake, in bytes.
 const (
-	maxHello   = 4 << 10 // payload of a hello
-	maxWelcome = 2 << 20 // payload of a welcome, which may describe a large cluster
-	maxString  = 255     // bytes of an id or address
-	maxReason  = 1024    // bytes of the sentence of a refusal
+	maxHello   = 4 << 10 // Hello payload
+	maxWelcome = 2 << 20 // Welcome payload, which may describe a large cluster
+	maxString  = 255     // an ID or address
+	maxReason  = 1024    // the reason for a rejection
 )
 
-// Code names the rule by which a handshake was refused.
+// Code identifies the reason why a handshake was rejected.
 type Code string
 
-// Frozen: protocol version 1.
+// These values are part of protocol version 1 and must not change.
 const (
-	Accepted           Code = ""
-	RefusedMalformed   Code = "malformed" // not a handshake
-	RefusedVersion     Code = "protocol version"
-	RefusedCluster     Code = "cluster id"
-	RefusedNode        Code = "node id"      // the caller claims this node's id
-	RefusedDirectory   Code = "directory id" // the caller wanted another directory, or Admit refused its own
-	RefusedBuild       Code = "build level"  // below the level that the cluster uses
-	RefusedNotReady    Code = "not ready"    // this node belongs to no cluster yet
-	RefusedOldCopy     Code = "older copy"   // this node's directory was rolled back
-	RefusedCertificate Code = "certificate"  // not the certificate of the node that the caller claims to be
+	Accepted            Code = ""
+	RejectedMalformed   Code = "malformed" // not a handshake
+	RejectedVersion     Code = "protocol version"
+	RejectedCluster     Code = "cluster id"
+	RejectedNode        Code = "node id"      // the caller claims this node's ID
+	RejectedDirectory   Code = "directory id" // the caller expected a different directory, or Admit rejected it
+	RejectedBuild       Code = "build level"  // the build is below the cluster's feature level
+	RejectedNotReady    Code = "not ready"    // this node does not belong to a cluster yet
+	RejectedOldCopy     Code = "older copy"   // this node's directory was rolled back
+	RejectedCertificate Code = "certificate"  // the certificate does not match the claimed node ID
 )
 
-// Peer is the introduction of a node. Strings are at most 255 bytes.
+// Peer is the identity that a node presents in a handshake. Each string is at most 255 bytes.
 type Peer struct {
-	Node      string // node id
-	Directory string // id of its data directory, which votes for the node
-	Addr      string // address at which other nodes reach its raft port
-	Run       Run    // if a directory has two addresses, the one from the later run is newer
+	Node      string // node ID
+	Directory string // data directory ID, under which the node votes
+	Addr      string // advertised address of the node's Raft port
+	Run       Run    // orders a directory's addresses; the later run wins
 }
 
-// Run identifies one start of a node on a directory. The zero Run stands for none.
+// Run identifies one start of a node with a given directory. The zero value means no run.
 type Run struct {
-	Number uint32 // counts from 1
+	Number uint32 // starts at 1
 	Token  uint32 // random; 0 if the run has not been checked
 }
 
-// KnownRuns are the runs of a directory that another node remembers: the last one that it
-// was connected to, and the last one that any member has reported.
+// KnownRuns are the runs of a directory that another node remembers: the latest run that it was
+// connected to, and the latest run that any member has reported.
 type KnownRuns [2]Run
 
-// RunChecker lets both sides of a handshake verify that their own directory has all runs that
-// the other side remembers. Its methods are called concurrently.
+// RunChecker detects directory rollbacks. It lets each side of a handshake verify that its own
+// directory has all the runs that the other side remembers. Its methods are called concurrently.
 type RunChecker interface {
-	// Known returns the runs of another directory.
+	// Known returns the remembered runs of another directory.
 	Known(directory string) KnownRuns
-	// Check returns an error, which fails the handshake, if this directory lacks a run.
+	// Check returns an error if this node's directory is missing one of the known runs. The error
+	// fails the handshake.
 	Check(by Peer, known KnownRuns) error
-	// Record is called when a peer has passed its check, before any of its messages is handled.
+	// Record is called once a peer has passed its own check, before any of its messages is handled.
 	Record(Peer)
 }
 
@@ -68,28 +69,29 @@ func (noRuns) Known(string) KnownRuns      { return KnownRuns{} }
 func (noRuns) Check(Peer, KnownRuns) error { return nil }
 func (noRuns) Record(Peer)                 {}
 
-// Hello is the first message of the dialling side.
+// Hello is the first message from the dialing side.
 type Hello struct {
-	Cluster string // empty only in an identity question
+	Cluster string // empty only in an identity query
 	From    Peer
 	To      string    // ID of the target directory; empty for an identity query
-	Build   uint32    // build level of the dialing side
-	Known   KnownRuns // of the target directory
+	Build   uint32    // feature level of the dialing side's build
+	Known   KnownRuns // remembered runs of the target directory
 }
 
-// Welcome is the answer to a Hello.
+// Welcome is the response to a Hello.
 type Welcome struct {
 	Code    Code
 	Reason  string // at most 1,024 bytes; empty if accepted
 	Cluster string
 	Peer    Peer
 	Build   uint32
-	Known   KnownRuns // of the dialing side
-	// Identity answers an identity question; otherwise it is empty.
+	Known   KnownRuns // remembered runs of the dialing side
+	// Identity is the response to an identity query. Otherwise, it is empty.
 	Identity []byte
 }
 
-// The fields of each record, for both directions. Frozen: protocol version 1.
+// The fields methods both encode and decode each record. The formats are part of protocol version 1
+// and must not change.
 
 func (p *Peer) fields(c *msgpack.Codec) {
 	c.Record(4)
@@ -131,14 +133,14 @@ func (w *Welcome) fields(c *msgpack.Codec) {
 	c.Blob(&w.Identity)
 }
 
-// text is a string of at most limit bytes.
+// text encodes or decodes a string of at most limit bytes.
 func text[T ~string](c *msgpack.Codec, s *T, limit int) {
 	if msgpack.Str(c, s); len(*s) > limit {
-		c.Fail(fmt.Errorf("string of %d bytes, limit %d: %w", len(*s), limit, errTooLarge))
+		c.Fail(fmt.Errorf("string of %d bytes exceeds the limit of %d: %w", len(*s), limit, errTooLarge))
 	}
 }
 
-// encodeHandshake returns a frame with one record.
+// encodeHandshake returns a frame that contains a single record.
 func encodeHandshake(typ frameType, fields func(*msgpack.Codec)) ([]byte, error) {
 	c := msgpack.NewEncoder(nil)
 	fields(c)
@@ -149,25 +151,25 @@ func encodeHandshake(typ frameType, fields func(*msgpack.Codec)) ([]byte, error)
 	return append(appendFrameHead(nil, &f), f.payload...), nil
 }
 
-// readHandshake reads a frame with one record. It returns a *RefusedError for any
-// other frame.
+// readHandshake reads a frame of type typ that contains a single record. It returns a
+// *RejectedError for any other frame.
 func readHandshake(r io.Reader, typ frameType, limit int, fields func(*msgpack.Codec)) error {
 	f, err := readFrame(r, limit)
 	if err != nil {
 		return fmt.Errorf("read handshake: %w", err)
 	}
 	if f.typ != typ {
-		return refused("", RefusedMalformed, "frame of type %d, want %d", f.typ, typ)
+		return rejected("", RejectedMalformed, "unexpected frame type %d, want %d", f.typ, typ)
 	}
 	c := msgpack.NewDecoder(f.payload)
 	fields(c)
 	if err := c.Finish(); err != nil {
-		return refused("", RefusedMalformed, "%v", err)
+		return rejected("", RejectedMalformed, "%v", err)
 	}
 	return nil
 }
 
-// reasonOf returns an error's text as valid UTF-8 within maxReason.
+// reasonOf truncates an error message to valid UTF-8 of at most maxReason bytes.
 func reasonOf(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxReason-2)], "?")
 }

@@ -18,14 +18,14 @@ import (
 	"github.com/stavedb/stave/internal/msgpack"
 )
 
-func goodHello() Hello {
+func validHello() Hello {
 	return Hello{Cluster: testCluster, From: peerOf("n2"), To: dirOf("n1"), Build: testBuild}
 }
 
-// Every mismatch is answered with its code and a reason, and the connection is
-// closed; a valid hello is accepted.
+// Every mismatch is rejected with its code and a reason, and the connection is closed. A valid
+// Hello is accepted.
 func TestMux_Handshake(t *testing.T) {
-	refuseDir := func(c *MuxConfig) {
+	rejectDir := func(c *MuxConfig) {
 		c.Admit = func(p Peer) error {
 			if p.Directory != dirOf(p.Node) {
 				return errors.New("directory of " + p.Node + " is known as " + dirOf(p.Node))
@@ -42,21 +42,21 @@ func TestMux_Handshake(t *testing.T) {
 		reason string
 	}{
 		{name: "good"},
-		{name: "known directory", mux: refuseDir},
-		{name: "cluster", change: func(h *Hello) { h.Cluster = "other" }, code: RefusedCluster, reason: `"cluster-1" here and "other" there`},
-		{name: "empty cluster", change: func(h *Hello) { h.Cluster = "" }, code: RefusedCluster, reason: `""`},
-		{name: "wanted another directory", change: func(h *Hello) { h.To = dirOf("n3") }, code: RefusedDirectory, reason: `"dir-of-n1", not directory "dir-of-n3"`},
-		{name: "wanted nobody", change: func(h *Hello) { h.To = "" }, code: RefusedNotReady, reason: "identity"},
-		{name: "wanted by node id", change: func(h *Hello) { h.To = "n1" }, code: RefusedDirectory, reason: `not directory "n1"`},
-		{name: "own id", change: func(h *Hello) { h.From.Node = "n1" }, code: RefusedNode, reason: "own"},
-		{name: "no id", change: func(h *Hello) { h.From.Node = "" }, code: RefusedMalformed, reason: "empty"},
-		{name: "no directory", change: func(h *Hello) { h.From.Directory = "" }, code: RefusedMalformed, reason: "empty"},
-		{name: "directory", mux: refuseDir, change: func(h *Hello) { h.From.Directory = "wiped" }, code: RefusedDirectory, reason: "known as dir-of-n2"},
+		{name: "known directory", mux: rejectDir},
+		{name: "cluster", change: func(h *Hello) { h.Cluster = "other" }, code: RejectedCluster, reason: `local "cluster-1", remote "other"`},
+		{name: "empty cluster", change: func(h *Hello) { h.Cluster = "" }, code: RejectedCluster, reason: `""`},
+		{name: "wanted another directory", change: func(h *Hello) { h.To = dirOf("n3") }, code: RejectedDirectory, reason: `"dir-of-n1", not directory "dir-of-n3"`},
+		{name: "no target", change: func(h *Hello) { h.To = "" }, code: RejectedNotReady, reason: "identity"},
+		{name: "target is a node ID", change: func(h *Hello) { h.To = "n1" }, code: RejectedDirectory, reason: `not directory "n1"`},
+		{name: "own ID", change: func(h *Hello) { h.From.Node = "n1" }, code: RejectedNode, reason: "own"},
+		{name: "no ID", change: func(h *Hello) { h.From.Node = "" }, code: RejectedMalformed, reason: "empty"},
+		{name: "no directory", change: func(h *Hello) { h.From.Directory = "" }, code: RejectedMalformed, reason: "empty"},
+		{name: "directory", mux: rejectDir, change: func(h *Hello) { h.From.Directory = "wiped" }, code: RejectedDirectory, reason: "known as dir-of-n2"},
 		{
 			name: "build", mux: func(c *MuxConfig) { c.MinBuild = func() uint32 { return testBuild + 1 } },
-			code: RefusedBuild, reason: "build level 7",
+			code: RejectedBuild, reason: "feature level 7",
 		},
-		{name: "no cluster here", setup: func(m *Mux) { m.SetCluster("") }, code: RefusedNotReady, reason: "no cluster"},
+		{name: "no cluster here", setup: func(m *Mux) { m.SetCluster("") }, code: RejectedNotReady, reason: "does not belong to a cluster"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -66,7 +66,7 @@ func TestMux_Handshake(t *testing.T) {
 				if tt.setup != nil {
 					tt.setup(m)
 				}
-				h := goodHello()
+				h := validHello()
 				if tt.change != nil {
 					tt.change(&h)
 				}
@@ -76,16 +76,16 @@ func TestMux_Handshake(t *testing.T) {
 				}
 				defer c.Close()
 				_, err = plain(c).exchange(h)
-				var refused *RefusedError
+				var rejected *RejectedError
 				switch {
 				case tt.code == Accepted && err == nil:
-				case !errors.As(err, &refused):
+				case !errors.As(err, &rejected):
 					t.Errorf("error %v, want code %v", err, tt.code)
-				case refused.Code != tt.code || !strings.Contains(refused.Reason, tt.reason) || refused.Node != "n1":
-					t.Errorf("refused %+v, want %v with %q", refused, tt.code, tt.reason)
+				case rejected.Code != tt.code || !strings.Contains(rejected.Reason, tt.reason) || rejected.Node != "n1":
+					t.Errorf("rejected with %+v, want %v with %q", rejected, tt.code, tt.reason)
 				default:
 					if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-						t.Errorf("after refusal: %v, want closed", err)
+						t.Errorf("after rejection: %v, want closed", err)
 					}
 				}
 			})
@@ -93,15 +93,15 @@ func TestMux_Handshake(t *testing.T) {
 	}
 }
 
-// framed returns a frame with a checksum that matches.
+// framed returns a frame with a valid checksum.
 func framed(typ frameType, payload []byte) []byte {
 	return append(appendFrameHead(nil, &frame{typ: typ, payload: payload}), payload...)
 }
 
-// Data that is not a handshake is refused or dropped after five seconds at the
-// latest, and leaves no goroutine (the bubble would fail).
+// Data that is not a handshake is rejected or dropped within five seconds. No goroutine is leaked,
+// or the bubble would fail.
 func TestMux_Handshake_Garbage(t *testing.T) {
-	hello := goodHello()
+	hello := validHello()
 	good, err := encodeHandshake(frameHello, hello.fields)
 	if err != nil {
 		t.Fatal(err)
@@ -114,20 +114,20 @@ func TestMux_Handshake_Garbage(t *testing.T) {
 	tests := []struct {
 		name string
 		send []byte
-		code Code // Accepted: there is no answer
+		code Code // Accepted if no response is expected
 	}{
 		{name: "nothing"},
-		{name: "half a head", send: good[:5]},
-		{name: "half a body", send: good[:len(good)-1]},
-		{name: "http", send: []byte("GET / HTTP/1.1\r\nHost: n1\r\n\r\n"), code: RefusedMalformed},
-		{name: "zeros", send: make([]byte, 4096), code: RefusedMalformed},
-		{name: "magic", send: edit(func(b []byte) { b[2] = 'w' }), code: RefusedMalformed},
-		{name: "other version", send: edit(func(b []byte) { b[3] = 2 }), code: RefusedVersion},
-		{name: "flipped bit", send: edit(func(b []byte) { b[40] ^= 4 }), code: RefusedMalformed},
-		{name: "longest length", send: edit(func(b []byte) { b[4] = 255 }), code: RefusedMalformed},
-		{name: "trailing byte in body", send: framed(frameHello, append(bytes.Clone(good[frameHead:]), 0)), code: RefusedMalformed},
-		{name: "a request", send: framed(frameRequest, good[frameHead:]), code: RefusedMalformed},
-		{name: "string beyond body", send: framed(frameHello, []byte{0x94, 0xd9, 200}), code: RefusedMalformed},
+		{name: "partial header", send: good[:5]},
+		{name: "partial body", send: good[:len(good)-1]},
+		{name: "http", send: []byte("GET / HTTP/1.1\r\nHost: n1\r\n\r\n"), code: RejectedMalformed},
+		{name: "zeros", send: make([]byte, 4096), code: RejectedMalformed},
+		{name: "magic", send: edit(func(b []byte) { b[2] = 'w' }), code: RejectedMalformed},
+		{name: "other version", send: edit(func(b []byte) { b[3] = 2 }), code: RejectedVersion},
+		{name: "flipped bit", send: edit(func(b []byte) { b[40] ^= 4 }), code: RejectedMalformed},
+		{name: "longest length", send: edit(func(b []byte) { b[4] = 255 }), code: RejectedMalformed},
+		{name: "trailing byte in body", send: framed(frameHello, append(bytes.Clone(good[frameHead:]), 0)), code: RejectedMalformed},
+		{name: "a request", send: framed(frameRequest, good[frameHead:]), code: RejectedMalformed},
+		{name: "string beyond body", send: framed(frameHello, []byte{0x94, 0xd9, 200}), code: RejectedMalformed},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -157,43 +157,43 @@ func TestMux_Handshake_Garbage(t *testing.T) {
 	}
 }
 
-// noted is a Resolver that records the unreachable addresses.
-type noted struct {
+// recordingResolver is a Resolver that records unreachable addresses.
+type recordingResolver struct {
 	anyNode
 	unreachable []string
 }
 
-func (n *noted) Unreachable(directory, addr string) {
+func (n *recordingResolver) Unreachable(directory, addr string) {
 	n.unreachable = append(n.unreachable, directory+" at "+addr)
 }
 
-// The dialling side validates the answer by the same rules. For every mismatch the
-// address is reported to the resolver.
+// The dialing side validates the Welcome by the same rules. Every mismatch is reported to the
+// resolver.
 func TestMux_Dial_Mismatch(t *testing.T) {
 	other := func(node, directory string) func(*MuxConfig) {
 		return func(c *MuxConfig) { c.Self.Node, c.Self.Directory = node, directory }
 	}
 	tests := []struct {
 		name  string
-		there func(*MuxConfig) // changes the node that listens at n2's address
+		there func(*MuxConfig) // configures the node that listens at n2's address
 		here  func(*MuxConfig)
 		setup func(*Mux)
-		code  Code // Accepted: no refusal, because no node answers
+		code  Code // Accepted if no node responds
 	}{
-		{name: "another node", there: other("n3", dirOf("n3")), code: RefusedDirectory},
-		{name: "another directory of the node", there: other("n2", "new"), code: RefusedDirectory},
-		{name: "another cluster", setup: func(m *Mux) { m.SetCluster("other") }, code: RefusedCluster},
-		{name: "not admitted here", here: func(c *MuxConfig) { c.Admit = refuseAll }, code: RefusedDirectory},
-		{name: "not admitted there", there: func(c *MuxConfig) { c.Admit = refuseAll }, code: RefusedDirectory},
-		{name: "old build", here: func(c *MuxConfig) { c.MinBuild = func() uint32 { return testBuild + 1 } }, code: RefusedBuild},
+		{name: "another node", there: other("n3", dirOf("n3")), code: RejectedDirectory},
+		{name: "another directory of the node", there: other("n2", "new"), code: RejectedDirectory},
+		{name: "another cluster", setup: func(m *Mux) { m.SetCluster("other") }, code: RejectedCluster},
+		{name: "not admitted here", here: func(c *MuxConfig) { c.Admit = rejectAll }, code: RejectedDirectory},
+		{name: "not admitted there", there: func(c *MuxConfig) { c.Admit = rejectAll }, code: RejectedDirectory},
+		{name: "old build", here: func(c *MuxConfig) { c.MinBuild = func() uint32 { return testBuild + 1 } }, code: RejectedBuild},
 		{name: "nobody", setup: func(m *Mux) { _ = m.Close() }},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n, book := memnet.New(), &noted{}
+				n, resolver := memnet.New(), &recordingResolver{}
 				here := newMux(t, n, "n1", func(c *MuxConfig) {
-					c.Resolver = book
+					c.Resolver = resolver
 					if tt.here != nil {
 						tt.here(c)
 					}
@@ -202,12 +202,12 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 				if tt.setup != nil {
 					tt.setup(there)
 				}
-				_, err := here.connect(t.Context(), dirOf("n2"), laneCalls)
-				var refused *RefusedError
-				if errors.As(err, &refused) != (tt.code != Accepted) || (refused != nil && refused.Code != tt.code) || err == nil {
+				_, err := here.connect(t.Context(), dirOf("n2"), connCalls)
+				var rejected *RejectedError
+				if errors.As(err, &rejected) != (tt.code != Accepted) || (rejected != nil && rejected.Code != tt.code) || err == nil {
 					t.Errorf("error %v, want code %v", err, tt.code)
 				}
-				if d := cmp.Diff([]string{dirOf("n2") + " at " + addrOf("n2")}, book.unreachable); d != "" {
+				if d := cmp.Diff([]string{dirOf("n2") + " at " + addrOf("n2")}, resolver.unreachable); d != "" {
 					t.Errorf("reported as unreachable: %s", d)
 				}
 			})
@@ -215,10 +215,10 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 	}
 }
 
-func refuseAll(Peer) error { return errors.New("set back to an older copy") }
+func rejectAll(Peer) error { return errors.New("rolled back to an older copy") }
 
-// The dialling side refuses a node that answers with another directory than the
-// wanted one, even if the accepting side does not check it.
+// The dialing side rejects a node that responds with an unexpected directory, even if the accepting
+// side does not check it.
 func TestMux_Dial_LyingWelcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
@@ -240,40 +240,40 @@ func TestMux_Dial_LyingWelcome(t *testing.T) {
 			b, _ := encodeHandshake(frameWelcome, w.fields)
 			_, _ = c.Write(b)
 		}()
-		_, err = here.connect(t.Context(), dirOf("n2"), laneCalls)
-		var refused *RefusedError
-		if !errors.As(err, &refused) || refused.Code != RefusedDirectory || !strings.Contains(refused.Reason, `"new" answered`) {
+		_, err = here.connect(t.Context(), dirOf("n2"), connCalls)
+		var rejected *RejectedError
+		if !errors.As(err, &rejected) || rejected.Code != RejectedDirectory || !strings.Contains(rejected.Reason, `"new" responded`) {
 			t.Errorf("error %v", err)
 		}
-		if k := n.Open(); k > 1 { // the listener's end
-			t.Errorf("%d ends open", k)
+		if k := n.Open(); k > 1 { // the listener's endpoint
+			t.Errorf("%d endpoints are open", k)
 		}
 	})
 }
 
-// Identity questions are answered without a cluster on either side, with the data of
-// the owner, and end in time if the other node is silent or unreachable.
-func TestAskIdentity(t *testing.T) {
+// Identity queries return the owner's data even if neither side belongs to a cluster, and time out
+// if the other node is silent or unreachable.
+func TestMux_QueryIdentity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		want := strings.Repeat("much of a cluster", 1000)
+		want := strings.Repeat("cluster description", 1000)
 		m := newMux(t, n, "n1", func(c *MuxConfig) { c.Identity = func() ([]byte, error) { return []byte(want), nil } })
 		m.SetCluster("")
 		asks := newMux(t, n, "n2", nil)
 		asks.SetCluster("")
-		ask := func(ctx context.Context, addr string) error {
-			p, got, err := asks.AskIdentity(ctx, addr)
+		query := func(ctx context.Context, addr string) error {
+			p, got, err := asks.QueryIdentity(ctx, addr)
 			if err == nil && (p != peerOf("n1") || string(got) != want) {
-				t.Errorf("%+v says %.40q", p, got)
+				t.Errorf("%+v returned %.40q", p, got)
 			}
 			return err
 		}
-		if err := ask(t.Context(), addrOf("n1")); err != nil {
+		if err := query(t.Context(), addrOf("n1")); err != nil {
 			t.Fatal(err)
 		}
 		start := time.Now()
 		n.Cut("n1", "n2")
-		if err := ask(t.Context(), addrOf("n1")); err == nil || time.Since(start) != stallAfter {
+		if err := query(t.Context(), addrOf("n1")); err == nil || time.Since(start) != stallAfter {
 			t.Errorf("unreachable: %v after %v", err, time.Since(start))
 		}
 		n.HealAll()
@@ -284,18 +284,18 @@ func TestAskIdentity(t *testing.T) {
 		defer mute.Close()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := ask(ctx, "n9:1"); !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("mute: %v", err)
+		if err := query(ctx, "n9:1"); !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("silent node: %v", err)
 		}
 	})
 }
 
 func FuzzReadHello(f *testing.F) {
-	fuzzHandshake(f, frameHello, maxHello, goodHello(), (*Hello).fields)
+	fuzzHandshake(f, frameHello, maxHello, validHello(), (*Hello).fields)
 }
 
 func FuzzReadWelcome(f *testing.F) {
-	w := Welcome{Code: RefusedNode, Reason: "no", Cluster: "c", Peer: peerOf("n1"), Build: 9, Identity: []byte("much")}
+	w := Welcome{Code: RejectedNode, Reason: "no", Cluster: "c", Peer: peerOf("n1"), Build: 9, Identity: []byte("much")}
 	fuzzHandshake(f, frameWelcome, maxWelcome, w, (*Welcome).fields)
 }
 
@@ -322,8 +322,8 @@ func fuzzHandshake[T any](f *testing.F, typ frameType, limit int, seed T, fields
 	})
 }
 
-// The refusals of a node that tries repeatedly are logged once a minute.
-func TestMux_Handshake_LogsSparingly(t *testing.T) {
+// Repeated rejections of the same node are logged once per minute.
+func TestMux_Handshake_LogIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
 		var log bytes.Buffer
@@ -331,13 +331,13 @@ func TestMux_Handshake_LogsSparingly(t *testing.T) {
 		other := newMux(t, n, "n2", nil)
 		other.SetCluster("other")
 		for range 1200 {
-			if _, err := other.connect(t.Context(), dirOf("n1"), laneCalls); !errors.As(err, new(*RefusedError)) {
+			if _, err := other.connect(t.Context(), dirOf("n1"), connCalls); !errors.As(err, new(*RejectedError)) {
 				t.Fatal(err)
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
 		_ = m.Close()
-		if k := strings.Count(log.String(), "handshake refused"); k != 2 {
+		if k := strings.Count(log.String(), "handshake rejected"); k != 2 {
 			t.Errorf("%d lines in two minutes:\n%s", k, log.String())
 		}
 	})

@@ -11,20 +11,21 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Methods of raft. Frozen: protocol version 1. Requests and responses are raft's own
-// records in msgpack; the response to a snapshotPart is empty.
+// Raft methods. The numbers are part of protocol version 1 and must not change. Requests and
+// responses are the hashicorp/raft structs encoded with msgpack, except that methodSnapshotPart has
+// a raw request and an empty response.
 const (
-	methodAppend          uint8 = 0xF8 + iota // must be the first
-	methodVote                                // request for a vote
-	methodPreVote                             // request for a pre-vote
-	methodTimeoutNow                          // call to start an election
-	methodInstallSnapshot                     // head of a snapshot; its parts follow on the same connection
-	methodSnapshotPart                        // bytes of a snapshot
+	methodAppend          uint8 = 0xF8 + iota // must be first
+	methodVote                                // vote request
+	methodPreVote                             // pre-vote request
+	methodTimeoutNow                          // request to start an election
+	methodInstallSnapshot                     // snapshot header; the parts follow on the same connection
+	methodSnapshotPart                        // snapshot data
 )
 
-var handle codec.MsgpackHandle // never changed
+var handle codec.MsgpackHandle // never modified
 
-// post sends a message of raft.
+// post sends a Raft message without waiting for the response.
 func (c *conn) post(ctx context.Context, method uint8, args any) (call, error) {
 	var b []byte
 	if err := codec.NewEncoderBytes(&b, &handle).Encode(args); err != nil {
@@ -33,7 +34,7 @@ func (c *conn) post(ctx context.Context, method uint8, args any) (call, error) {
 	return c.send(ctx, method, b), nil
 }
 
-// read waits for the answer to a message of raft.
+// read waits for the response to a Raft message and decodes it into resp.
 func (k call) read(ctx context.Context, resp any) error {
 	b, err := k.wait(ctx)
 	if err != nil {
@@ -42,10 +43,11 @@ func (k call) read(ctx context.Context, resp any) error {
 	return codec.NewDecoderBytes(b, &handle).Decode(resp)
 }
 
-// ask sends a message and waits for the response as long as the connection makes progress. It also
-// waits for a slow disk at the other node: sending the message again would not help.
-func (t *Transport) ask(ctx context.Context, id raft.ServerID, l lane, method uint8, args, resp any) error {
-	c, err := t.connect(ctx, id, l)
+// roundTrip sends a message and waits for the response for as long as the connection makes
+// progress. It also waits out a slow disk on the peer, because resending the message would not
+// help.
+func (t *Transport) roundTrip(ctx context.Context, id raft.ServerID, kind connKind, method uint8, args, resp any) error {
+	c, err := t.connect(ctx, id, kind)
 	if err != nil {
 		return err
 	}
@@ -56,25 +58,25 @@ func (t *Transport) ask(ctx context.Context, id raft.ServerID, l lane, method ui
 	return k.read(ctx, resp)
 }
 
-// connect returns a connection for raft's messages, unless they are blocked.
-func (t *Transport) connect(ctx context.Context, id raft.ServerID, l lane) (c *conn, err error) {
+// connect returns a connection for Raft messages, or errBlocked if outbound messages are blocked.
+func (t *Transport) connect(ctx context.Context, id raft.ServerID, kind connKind) (c *conn, err error) {
 	if !t.blocked.Load() {
-		c, err = t.cfg.Mux.connect(ctx, string(id), l)
+		c, err = t.cfg.Mux.connect(ctx, string(id), kind)
 	}
-	if t.blocked.Load() { // BlockOutbound may have run before it could close this connection
+	if t.blocked.Load() { // BlockOutbound may have run too early to close this connection
 		return nil, errBlocked
 	}
 	return c, err
 }
 
-// receive passes a message from a connection to the dispatcher. Messages keep the order in which
-// they were sent. The returned function waits for raft's answer.
+// receive passes a message from a connection to the dispatcher, preserving the order in which
+// messages were sent. The returned function waits for Raft's response.
 func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []byte) func() ([]byte, error) {
 	if t.cfg.Trusts != nil && !t.cfg.Trusts(c.peer) {
-		return func() ([]byte, error) { return nil, fmt.Errorf("node %s is not a member here", c.peer.Node) }
+		return func() ([]byte, error) { return nil, fmt.Errorf("node %s is not a member of this cluster", c.peer.Node) }
 	}
-	answer := make(chan raft.RPCResponse, 1)
-	m := &message{rpc: raft.RPC{RespChan: answer}, from: c.peer.Directory, gone: ctx.Done()}
+	response := make(chan raft.RPCResponse, 1)
+	m := &message{rpc: raft.RPC{RespChan: response}, from: c.peer.Directory, gone: ctx.Done()}
 	switch method {
 	case methodAppend:
 		m.rpc.Command = new(raft.AppendEntriesRequest)
@@ -94,7 +96,7 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 		err = validate(m.rpc.Command)
 	}
 	if err != nil {
-		return func() ([]byte, error) { return nil, fmt.Errorf("message of raft: %w", err) }
+		return func() ([]byte, error) { return nil, fmt.Errorf("invalid Raft message: %w", err) }
 	}
 	if h := m.heartbeat(); h != nil {
 		t.lastHeartbeat.Store(&receivedHeartbeat{from: m.from, at: time.Now(), req: *h})
@@ -109,7 +111,7 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 	}
 	return func() ([]byte, error) {
 		select {
-		case a := <-answer:
+		case a := <-response:
 			if a.Error != nil {
 				return nil, a.Error
 			}
@@ -127,23 +129,23 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 	}
 }
 
-// snapshotPart is how many bytes of a snapshot are sent at a time.
+// snapshotPart is the number of snapshot bytes sent at a time.
 const snapshotPart = 512 << 10
 
-// snapshotBody is a snapshot that arrives part by part. Raft reads it on its main goroutine,
-// which a silent sender must not block.
+// snapshotBody is an incoming snapshot that arrives in parts. hashicorp/raft reads it on its main
+// goroutine, so a stalled sender must not block the read indefinitely.
 type snapshotBody struct {
 	c     *conn
 	parts chan []byte
-	rest  []byte          // of the part that is being read
-	gone  <-chan struct{} // closed when the sender has given up
+	rest  []byte          // unread bytes of the current part
+	gone  <-chan struct{} // closed when the sender stops waiting
 }
 
-// take returns a function that passes a part to raft.
+// take returns a function that passes a part to Raft.
 func (s *snapshotBody) take(ctx context.Context, part []byte) func() ([]byte, error) {
 	return func() ([]byte, error) {
 		if s == nil {
-			return nil, fmt.Errorf("part without a snapshot: %w", errMalformed)
+			return nil, fmt.Errorf("snapshot part without a snapshot header: %w", errMalformed)
 		}
 		select {
 		case s.parts <- part:
@@ -163,7 +165,7 @@ func (s *snapshotBody) Read(p []byte) (int, error) {
 		case <-s.gone:
 			return 0, io.ErrUnexpectedEOF
 		case <-time.After(limit):
-			if !s.c.transfer.within(limit) { // the sender responds to pings, but its disk may hang
+			if !s.c.transfer.within(limit) { // the sender responds to pings, but its disk may be hung
 				return 0, errStalled
 			}
 		}
@@ -173,10 +175,10 @@ func (s *snapshotBody) Read(p []byte) (int, error) {
 	return k, nil
 }
 
-// sendSnapshot sends a snapshot over its own connection. It stops when the answer arrives,
-// which may be before the end of the snapshot.
+// sendSnapshot sends a snapshot over a dedicated connection. It stops as soon as the response
+// arrives, which may be before the whole snapshot has been sent.
 func (t *Transport) sendSnapshot(id raft.ServerID, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	c, err := t.connect(t.ctx, id, laneSnapshot)
+	c, err := t.connect(t.ctx, id, connSnapshot)
 	if err != nil {
 		return err
 	}
@@ -185,11 +187,11 @@ func (t *Transport) sendSnapshot(id raft.ServerID, args *raft.InstallSnapshotReq
 	if err != nil {
 		return err
 	}
-	ctx, answered := context.WithCancel(t.ctx)
+	ctx, responded := context.WithCancel(t.ctx)
 	done := make(chan error, 1)
 	go func() {
 		done <- install.read(t.ctx, resp)
-		answered()
+		responded()
 	}()
 	for part := make([]byte, snapshotPart); ; {
 		k, end := io.ReadFull(data, part)

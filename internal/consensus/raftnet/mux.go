@@ -16,76 +16,76 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// maxHandshakes is how many accepted connections may be in their handshake at once. If
-// there are more, the oldest is closed: a node needs milliseconds for its handshake, so
-// that silent connections cannot keep nodes out.
+// maxHandshakes limits the number of accepted connections with a handshake in progress. Beyond the
+// limit, the oldest one is closed. A real node completes its handshake in milliseconds, so idle
+// connections cannot lock nodes out.
 const maxHandshakes = 256
 
-// MuxConfig has the identity of this node and its rules for other nodes.
+// MuxConfig specifies this node's identity and its rules for admitting peers.
 type MuxConfig struct {
-	// Network carries the connections. Default: TCP{}.
+	// Network provides the connections. The default is TCP{}.
 	Network Network
-	// TLS is this node's certificate; every connection then begins with a TLS handshake
-	// in which both sides prove their identity. Default: connections are not protected.
+	// TLS contains this node's credentials. If it is set, every connection starts with a mutual TLS
+	// handshake. Otherwise, connections are neither encrypted nor authenticated.
 	TLS *certs.Credentials
-	// Listen is the address of the raft port to listen on. Required.
+	// Listen is the address on which the Raft port listens. It is required.
 	Listen string
-	// Self is how this node introduces itself. Node and Directory are required.
+	// Self is the identity that this node presents to peers. Node and Directory are required.
 	Self Peer
-	// Build is the build level of this binary.
+	// Build is the feature level of this binary.
 	Build uint32
-	// Resolver gives the address of a directory. Required.
+	// Resolver maps directories to addresses. It is required.
 	Resolver Resolver
-	// Admit is called for every node that introduces itself, in both directions; an error
-	// rejects the connection, and the other side gets its message. Admit must not require
-	// membership: a node that was away while a member was replaced has an old
-	// configuration, and would refuse the leader that has the new one. It may be called
-	// from many goroutines and must not block. Default: every node is admitted.
+	// Admit, if set, is called for the peer of every connection, whether dialed or accepted. An
+	// error rejects the connection, and its message is sent to the peer. Admit must not require
+	// membership, because a node that was down while a member was replaced has an outdated
+	// configuration and would reject the leader that has the new one. It may be called concurrently
+	// and must not block.
 	Admit func(Peer) error
-	// Runs detects directories that were rolled back. Default: none is detected.
+	// Runs, if set, detects directories that were rolled back.
 	Runs RunChecker
-	// OnMisdirected is called when an authenticated node dials this address for another
-	// directory. It must not block. Default: none.
+	// OnMisdirected, if set, is called when an authenticated node dials this address but expects a
+	// different directory. It must not block.
 	OnMisdirected func(Hello)
-	// MinBuild is the lowest build level that may take part. Default: 0.
+	// MinBuild, if set, returns the minimum feature level that a peer's build must support.
 	MinBuild func() uint32
-	// OnRefused is called when another node refuses this one, with its reason. It must
-	// not block. Default: none.
-	OnRefused func(*RefusedError)
-	// OnClosed is called when a connection with a directory has ended for any reason. It
-	// must not block. Default: none.
+	// OnRejected, if set, is called with the reason when a peer rejects this node. It must not
+	// block.
+	OnRejected func(*RejectedError)
+	// OnClosed, if set, is called when a connection to a directory closes for any reason. It must
+	// not block.
 	OnClosed func(directory string)
-	// Identity returns the answer to identity questions, which must be below 2 MiB. It is
-	// called from many goroutines. Default: questions are refused.
+	// Identity returns the response to an identity query, which must be smaller than 2 MiB. It may
+	// be called concurrently. If it is nil, identity queries are rejected.
 	Identity func() ([]byte, error)
-	// Logger gets refused handshakes at level Warn. Default: nothing is logged.
+	// Logger receives rejected handshakes at level Warn. If it is nil, nothing is logged.
 	Logger *slog.Logger
 }
 
-// Mux is the raft port of a node: one listener, on which other nodes identify themselves
-// in a handshake, and the connections in both directions, which carry requests and raft's
-// messages.
+// Mux is a node's Raft port. It consists of one listener, on which peers identify themselves in a
+// handshake, and the inbound and outbound connections that carry requests and Raft messages.
 //
-// Until SetCluster a Mux only answers identity questions and refuses everything
-// else. All methods may be called concurrently.
+// Until SetCluster is called, a Mux serves only identity queries and rejects everything else. Its
+// methods are safe for concurrent use.
 type Mux struct {
 	cfg      MuxConfig
 	listener net.Listener
 	handlers [256]atomic.Pointer[Handler]
 	raft     atomic.Pointer[Transport]
-	links    sync.Map       // of *link, by directory
-	wg       sync.WaitGroup // every goroutine
+	links    sync.Map       // directory ID to *link
+	wg       sync.WaitGroup // tracks all goroutines
 
 	mu struct {
 		sync.Mutex
 		cluster string
-		conns   []*conn              // all of them, oldest first
+		conns   []*conn              // all connections, oldest first
 		logged  map[string]time.Time // see warn
 		closed  bool
 	}
 }
 
-// Listen opens the raft port. The caller must Close it, after the transports that use it.
+// Listen opens the Raft port. The caller must close the Mux after closing the transports that use
+// it.
 func Listen(cfg MuxConfig) (*Mux, error) {
 	if cfg.Network == nil {
 		cfg.Network = TCP{}
@@ -97,7 +97,7 @@ func Listen(cfg MuxConfig) (*Mux, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	if len(cfg.Self.Node) == 0 || len(cfg.Self.Directory) == 0 {
-		return nil, fmt.Errorf("raft port: node id is %q and directory id %q, want both", cfg.Self.Node, cfg.Self.Directory)
+		return nil, fmt.Errorf("raft port: node ID %q and directory ID %q must both be set", cfg.Self.Node, cfg.Self.Directory)
 	}
 	if _, err := encodeHandshake(frameWelcome, (&Welcome{Peer: cfg.Self}).fields); err != nil {
 		return nil, fmt.Errorf("raft port: %w", err)
@@ -112,7 +112,7 @@ func Listen(cfg MuxConfig) (*Mux, error) {
 	return m, nil
 }
 
-// SetCluster sets the cluster id once it is known. From then on the Mux accepts and makes
+// SetCluster sets the cluster ID once it is known. From then on, the Mux accepts and dials
 // connections of every kind.
 func (m *Mux) SetCluster(id string) {
 	m.mu.Lock()
@@ -120,19 +120,19 @@ func (m *Mux) SetCluster(id string) {
 	m.mu.cluster = id
 }
 
-// Addr returns the address the port listens on.
+// Addr returns the listener's address.
 func (m *Mux) Addr() net.Addr { return m.listener.Addr() }
 
-// Disconnect closes every connection with a directory, in both directions.
+// Disconnect closes all inbound and outbound connections with a directory.
 func (m *Mux) Disconnect(directory string) {
 	m.closeConns(errClosed, func(c *conn) bool { return c.peer.Directory == directory })
 }
 
-// Ended reports whether the process with a directory has ended: no connection that it
-// dialled is open, and its host refuses connections to its address. A running leader
-// always has an open connection, so it does not count as ended if only its port refuses
-// new ones. Ended returns false if there is no answer before ctx ends.
-func (m *Mux) Ended(ctx context.Context, directory string) bool {
+// Exited reports whether the process that has a directory has exited, meaning that no connection
+// that it dialed is open and its host refuses new connections to its address. A running leader
+// always has an open connection, so a port that merely refuses new connections is not enough.
+// Exited returns false if ctx is done before it can tell.
+func (m *Mux) Exited(ctx context.Context, directory string) bool {
 	if len(m.connsOf(func(c *conn) bool { return c.accepted && c.peer.Directory == directory })) > 0 {
 		return false
 	}
@@ -144,11 +144,11 @@ func (m *Mux) Ended(ctx context.Context, directory string) bool {
 	if err == nil {
 		_ = c.Close()
 	}
-	return ctx.Err() == nil && errors.Is(err, syscall.ECONNREFUSED) // if there are several addresses, one may not have answered
+	return ctx.Err() == nil && errors.Is(err, syscall.ECONNREFUSED) // with several addresses, one of them may have timed out
 }
 
-// Close stops listening, fails every call, ends the context of every handler, and waits
-// for the handlers.
+// Close stops listening, fails all calls, cancels the contexts of all handlers, and waits for the
+// handlers to return.
 func (m *Mux) Close() error {
 	m.mu.Lock()
 	m.mu.closed = true
@@ -174,8 +174,7 @@ func (m *Mux) connsOf(match func(*conn) bool) []*conn {
 	return slices.DeleteFunc(slices.Clone(m.mu.conns), func(c *conn) bool { return !match(c) })
 }
 
-// start runs a new connection until it ends, beginning with its handshake. Mux.mu must be
-// held.
+// start runs a new connection in the background, starting with its handshake. Mux.mu must be held.
 func (m *Mux) start(c *conn, handshake func(*conn) error) *conn {
 	c.m, c.ready, c.wake, c.mu.waiting = m, make(chan struct{}), make(chan struct{}, 1), map[uint64]chan frame{}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
@@ -191,7 +190,7 @@ func (m *Mux) start(c *conn, handshake func(*conn) error) *conn {
 	m.wg.Go(func() {
 		err := handshake(c)
 		if err == nil {
-			err = c.carry()
+			err = c.run()
 		}
 		c.close(err)
 		m.mu.Lock()
@@ -204,7 +203,7 @@ func (m *Mux) start(c *conn, handshake func(*conn) error) *conn {
 	return c
 }
 
-// accept takes connections until Close.
+// accept accepts connections until Close is called.
 func (m *Mux) accept() {
 	for {
 		raw, err := m.listener.Accept()
@@ -214,7 +213,7 @@ func (m *Mux) accept() {
 			m.start(&conn{accepted: true}, func(c *conn) error {
 				err := m.receive(c, raw)
 				if err != nil {
-					m.logRefusal(raw, err)
+					m.logRejection(raw, err)
 				}
 				return err
 			})
@@ -227,19 +226,19 @@ func (m *Mux) accept() {
 			}
 			return
 		case err != nil:
-			m.warn("accept", "raft port cannot accept", "error", err)
+			m.warn("accept", "failed to accept a connection on the Raft port", "error", err)
 			time.Sleep(100 * time.Millisecond) // too many open files, for example
 			continue
 		}
-		shaking := m.connsOf(func(c *conn) bool { return c.accepted && c.peer.Directory == "" })
-		if len(shaking) > maxHandshakes {
-			shaking[0].close(errors.New("raftnet: too many handshakes"))
+		handshaking := m.connsOf(func(c *conn) bool { return c.accepted && c.peer.Directory == "" })
+		if len(handshaking) > maxHandshakes {
+			handshaking[0].close(errors.New("raftnet: too many handshakes"))
 		}
 	}
 }
 
-// logInterval is how often the same refusal of the same node is logged, because the node
-// tries again many times a second.
+// logInterval limits how often the same rejection of the same node is logged, because the node
+// retries many times per second.
 const logInterval = time.Minute
 
 // warn logs a warning unless the same one was logged within logInterval.
@@ -259,12 +258,12 @@ func (m *Mux) warn(what, text string, args ...any) {
 	}
 }
 
-// logRefusal logs a failed handshake, unless the other side only checked whether the port
-// is open, or this node is not ready, which happens at every start.
-func (m *Mux) logRefusal(c net.Conn, err error) {
-	r := new(RefusedError)
-	if errors.As(err, &r); r.Code != RefusedNotReady && !errors.Is(err, io.EOF) && !errors.Is(err, errAnswered) {
-		m.warn(fmt.Sprint(r.Code, r.Node), "handshake refused", "remote_addr", c.RemoteAddr().String(), "error", err)
+// logRejection logs a failed handshake. It skips port checks that close without sending anything,
+// and rejections because this node is not ready, which occur at every startup.
+func (m *Mux) logRejection(c net.Conn, err error) {
+	r := new(RejectedError)
+	if errors.As(err, &r); r.Code != RejectedNotReady && !errors.Is(err, io.EOF) && !errors.Is(err, errQueryDone) {
+		m.warn(fmt.Sprint(r.Code, r.Node), "handshake rejected", "remote_addr", c.RemoteAddr().String(), "error", err)
 	}
 }
 
@@ -275,22 +274,22 @@ func (m *Mux) welcome() Welcome {
 }
 
 // admit applies the owner's rules to the other side of a connection.
-func (m *Mux) admit(p Peer, build uint32, known KnownRuns) *RefusedError {
+func (m *Mux) admit(p Peer, build uint32, known KnownRuns) *RejectedError {
 	if err := m.cfg.Runs.Check(p, known); err != nil {
-		return refused(p.Node, RefusedOldCopy, "%v", err)
+		return rejected(p.Node, RejectedOldCopy, "%v", err)
 	}
 	if r := m.checkBuild(p.Node, build); r != nil || m.cfg.Admit == nil {
 		return r
 	}
 	if err := m.cfg.Admit(p); err != nil {
-		return refused(p.Node, RefusedDirectory, "%v", err)
+		return rejected(p.Node, RejectedDirectory, "%v", err)
 	}
 	return nil
 }
 
-func (m *Mux) checkBuild(node string, build uint32) *RefusedError {
+func (m *Mux) checkBuild(node string, build uint32) *RejectedError {
 	if m.cfg.MinBuild == nil || build >= m.cfg.MinBuild() {
 		return nil
 	}
-	return refused(node, RefusedBuild, "build level %d of node %q is below %d, which the cluster uses", build, node, m.cfg.MinBuild())
+	return rejected(node, RejectedBuild, "feature level %d of node %q is below the cluster's level %d", build, node, m.cfg.MinBuild())
 }

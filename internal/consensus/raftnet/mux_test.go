@@ -7,9 +7,9 @@ import (
 	"github.com/stavedb/stave/internal/memnet"
 )
 
-// Silent connections do not keep nodes out, although any client can open as many as the port
+// Idle connections cannot lock nodes out, even though any client can open as many as the port
 // accepts.
-func TestMux_CrowdedBySilence(t *testing.T) {
+func TestMux_IdleConnectionsDoNotBlockPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
 		ca := issuer(t)
@@ -23,7 +23,7 @@ func TestMux_CrowdedBySilence(t *testing.T) {
 			defer c.Close() //nolint:errcheck // the connection sends nothing
 			synctest.Wait()
 		}
-		if _, err := newMux(t, n, "n2", withTLS(t, ca, "n2")).connect(t.Context(), dirOf("n1"), laneCalls); err != nil {
+		if _, err := newMux(t, n, "n2", withTLS(t, ca, "n2")).connect(t.Context(), dirOf("n1"), connCalls); err != nil {
 			t.Fatalf("another node: %v", err)
 		}
 	})

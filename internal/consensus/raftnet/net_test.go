@@ -32,8 +32,7 @@ func (anyNode) Resolve(directory string) (string, bool) {
 
 func (anyNode) Unreachable(string, string) {}
 
-// newMux returns the raft port of a node with an identity. change may alter its
-// configuration.
+// newMux returns a node's Raft port. If change is not nil, it can modify the configuration.
 func newMux(t testing.TB, n *memnet.Network, node string, change func(*MuxConfig)) *Mux {
 	t.Helper()
 	cfg := MuxConfig{Network: n.Host(node), Listen: addrOf(node), Self: peerOf(node), Build: testBuild, Resolver: anyNode{}}
@@ -59,7 +58,7 @@ func (s static) Resolve(directory string) (string, bool) {
 
 func (static) Unreachable(string, string) {}
 
-// tcpMuxes returns the raft ports of two nodes, a and b, on real sockets.
+// tcpMuxes returns the Raft ports of two nodes, a and b, on real sockets.
 func tcpMuxes(t testing.TB) (a, b *Mux) {
 	t.Helper()
 	addrs := static{}
@@ -84,7 +83,7 @@ func await(t testing.TB, what string, ok func() bool) {
 	end := time.Now().Add(time.Minute)
 	for !ok() {
 		if time.Now().After(end) {
-			t.Fatalf("%s: not within a minute", what)
+			t.Fatalf("timed out after a minute waiting for: %s", what)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
@@ -98,5 +97,5 @@ func nodeNames(k int) []string {
 	return names
 }
 
-// plain is a connection with another node without TLS, for exchange.
+// plain wraps a connection without TLS, for use with exchange.
 func plain(c net.Conn) *conn { return &conn{stream: c, r: bufio.NewReader(c)} }

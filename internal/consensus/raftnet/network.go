@@ -5,16 +5,16 @@ import (
 	"net"
 )
 
-// Network makes the connections of this package. TCP is the real network; tests use one
-// in memory. Connections must honour deadlines.
+// Network creates the connections for this package. TCP is the real network; tests use an in-memory
+// one. Connections must honor deadlines.
 type Network interface {
 	// Listen accepts connections on an address.
 	Listen(addr string) (net.Listener, error)
-	// Dial connects to an address. It fails when ctx ends.
+	// Dial connects to an address. It fails if ctx is done first.
 	Dial(ctx context.Context, addr string) (net.Conn, error)
 }
 
-// TCP is the network of the operating system.
+// TCP is a Network that uses the operating system's TCP stack.
 type TCP struct{}
 
 // Listen listens on a TCP address, "host:port".
@@ -25,12 +25,12 @@ func (TCP) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, "tcp", addr)
 }
 
-// Resolver finds the raft port of a data directory. It is called for every new
-// connection, from any goroutine, and must not block.
+// Resolver finds the Raft address of a data directory. It is called for every new connection, from
+// any goroutine, and must not block.
 type Resolver interface {
 	// Resolve returns an address to try, or false if it knows none.
 	Resolve(directory string) (addr string, ok bool)
-	// Unreachable reports that an address did not lead to the directory. If another
-	// address is known, Resolve returns that next.
+	// Unreachable reports that an address did not reach the directory. If another address is known,
+	// Resolve returns it next.
 	Unreachable(directory, addr string)
 }

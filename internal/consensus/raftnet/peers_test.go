@@ -20,12 +20,12 @@ import (
 const (
 	methodEcho uint8 = iota + 1
 	methodFail
-	methodWait // waits until its context ends, then sends to ended
+	methodWait // waits until its context is done, then sends to ended
 	methodHuge
 	methodUnknown
 )
 
-// serving returns a port with the handlers of these tests.
+// serving registers the test handlers on a Mux and returns it.
 func serving(t testing.TB, p *Mux) *Mux {
 	t.Helper()
 	p.Handle(methodEcho, func(_ context.Context, from Peer, req []byte) ([]byte, error) {
@@ -40,7 +40,8 @@ func serving(t testing.TB, p *Mux) *Mux {
 	return p
 }
 
-// A call returns the handler's response, its error, or why there was no answer.
+// A call returns the handler's response, the handler's error, or the reason why there was no
+// response.
 func TestPeers_Call(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
@@ -60,7 +61,7 @@ func TestPeers_Call(t *testing.T) {
 		}
 		for method, want := range map[uint8]remoteError{
 			methodFail:    {directory: dirOf("b"), message: "went wrong"},
-			methodHuge:    {directory: dirOf("b"), message: "response of 2097153 bytes, limit 2097152: raftnet: message too large"},
+			methodHuge:    {directory: dirOf("b"), message: "response of 2097153 bytes exceeds the limit of 2097152: raftnet: message too large"},
 			methodUnknown: {directory: dirOf("b"), message: errNoMethod.Error()},
 		} {
 			_, err := a.Call(t.Context(), dirOf("b"), method, nil)
@@ -85,8 +86,7 @@ func wantPeerError(t *testing.T, err error, maybeSent bool, cause error) {
 	}
 }
 
-// The caller's deadline ends both the call and the handler, even if the network is
-// silent.
+// The caller's deadline cancels both the call and the handler, even if the network is silent.
 func TestPeers_Call_Deadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
@@ -103,7 +103,7 @@ func TestPeers_Call_Deadline(t *testing.T) {
 		defer cancel()
 		n.Cut("b", "a")
 		_, err := a.Call(ctx, dirOf("b"), methodWait, nil)
-		wantPeerError(t, err, false, context.DeadlineExceeded) // still dialling
+		wantPeerError(t, err, false, context.DeadlineExceeded) // still dialing
 		n.HealAll()
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
 			t.Fatal(err)
@@ -115,17 +115,17 @@ func TestPeers_Call_Deadline(t *testing.T) {
 		_, err = a.Call(ctx, dirOf("b"), methodWait, nil)
 		wantPeerError(t, err, true, context.DeadlineExceeded)
 		if d := time.Since(start); d != time.Second {
-			t.Errorf("call ended after %v", d)
+			t.Errorf("call returned after %v", d)
 		}
 		if d := (<-ended).Sub(start); d != time.Second {
-			t.Errorf("handler ended after %v", d)
+			t.Errorf("handler returned after %v", d)
 		}
 		n.HealAll()
 	})
 }
 
-// A slow request does not end a connection. A silent network ends it after five
-// seconds, and the next call dials again.
+// A slow request does not close a connection. A silent network closes it after five seconds, and
+// the next call dials again.
 func TestPeers_SilentNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
@@ -148,17 +148,17 @@ func TestPeers_SilentNetwork(t *testing.T) {
 		_, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil)
 		wantPeerError(t, err, true, errStalled)
 		if d := time.Since(start); d < stallAfter || d > stallAfter+2*pingInterval {
-			t.Errorf("given up after %v", d)
+			t.Errorf("connection closed after %v", d)
 		}
 		n.HealAll()
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
-			t.Errorf("after the heal: %v", err)
+			t.Errorf("after healing: %v", err)
 		}
 		time.Sleep(time.Minute)
 	})
 }
 
-// A silent connection also ends if no single call waits for five seconds.
+// A silent connection is closed even if no single call waits for five seconds.
 func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
@@ -183,19 +183,19 @@ func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 			}
 		}
 		if d := time.Since(start); d < stallAfter {
-			t.Errorf("given up after %v", d)
+			t.Errorf("connection closed after %v", d)
 		}
 		n.HealAll()
 		for end := time.Now().Add(stallAfter); call() != nil; {
 			if time.Now().After(end) {
-				t.Fatal("no call gets through after the heal")
+				t.Fatal("no call succeeded after healing")
 			}
 		}
 	})
 }
 
-// A broken connection fails every waiting call at once. Calls to a stopped node fail
-// without being sent. A restarted node is reached again.
+// A broken connection immediately fails every pending call. Calls to a stopped node fail without
+// being sent. A restarted node is reachable again.
 func TestPeers_Restart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
@@ -229,7 +229,7 @@ func TestPeers_Restart(t *testing.T) {
 	})
 }
 
-// Close fails waiting calls and ends handlers' contexts.
+// Close fails pending calls and cancels the handlers' contexts.
 func TestPeers_Close(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
@@ -250,20 +250,20 @@ func TestPeers_Close(t *testing.T) {
 		wantPeerError(t, err, false, errClosed)
 		_ = b.Close()
 		if k := n.Open(); k != 0 {
-			t.Errorf("%d ends open", k)
+			t.Errorf("%d endpoints are open", k)
 		}
 	})
 }
 
-// Disconnect closes the connections in both directions, so that a node with a new
-// directory id is validated again.
+// Disconnect closes the connections in both directions, so that a node with a new directory ID is
+// validated again.
 func TestMux_Disconnect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		var refuse atomic.Bool
+		var reject atomic.Bool
 		ma := newMux(t, n, "a", func(c *MuxConfig) {
 			c.Admit = func(Peer) error {
-				if refuse.Load() {
+				if reject.Load() {
 					return errors.New("removed")
 				}
 				return nil
@@ -277,23 +277,23 @@ func TestMux_Disconnect(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		refuse.Store(true)
+		reject.Store(true)
 		ma.Disconnect(dirOf("b"))
-		if k := n.Open(); k > 2 { // b may not have closed its ends yet
-			t.Errorf("%d ends open", k)
+		if k := n.Open(); k > 2 { // b may not have closed its endpoints yet
+			t.Errorf("%d endpoints are open", k)
 		}
 		synctest.Wait()
 		for from, to := range map[*Mux]string{a: "b", b: "a"} {
-			var r *RefusedError
-			if _, err := from.Call(t.Context(), dirOf(to), methodEcho, nil); !errors.As(err, &r) || r.Code != RefusedDirectory {
+			var r *RejectedError
+			if _, err := from.Call(t.Context(), dirOf(to), methodEcho, nil); !errors.As(err, &r) || r.Code != RejectedDirectory {
 				t.Errorf("call to %s: %v", to, err)
 			}
 		}
 	})
 }
 
-// Responses reach the right callers despite cuts, resets and crashes of connections
-// with 64 callers. No handler receives a call whose error says that it was not sent.
+// With 64 concurrent callers, responses reach the correct callers despite partitions, resets and
+// crashes. No handler receives a call that was reported as not sent.
 func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -328,13 +328,13 @@ func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 					case err == nil && bytes.Equal(got, req):
 						ok.Add(1)
 					case err == nil:
-						t.Error("another call's response")
+						t.Error("received another call's response")
 					case errors.As(err, &p) && p.MaybeSent:
 						unknown.Add(1)
 					case p != nil:
 						unsent.Add(1)
 						if _, bad := seen.Load(string(req[:16])); bad {
-							t.Errorf("call said not sent was served: %v", err)
+							t.Errorf("a call reported as not sent was served: %v", err)
 						}
 					default:
 						t.Errorf("unexpected: %v", err)
@@ -367,14 +367,14 @@ func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 				time.Sleep(time.Duration(r.IntN(30)) * time.Millisecond)
 			}
 		}
-		t.Logf("%d answered, %d not sent, %d unknown", ok.Load(), unsent.Load(), unknown.Load())
+		t.Logf("%d succeeded, %d not sent, %d unknown", ok.Load(), unsent.Load(), unknown.Load())
 		if ok.Load() == 0 || unknown.Load() == 0 {
-			t.Error("the faults tested nothing")
+			t.Error("the faults had no effect, so the test is inconclusive")
 		}
 	})
 }
 
-// More requests than one connection may have in progress are answered busy.
+// Requests beyond a connection's in-flight limit are rejected as busy.
 func TestPeers_Busy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
@@ -400,21 +400,20 @@ func TestPeers_Busy(t *testing.T) {
 	})
 }
 
-// A caller that reads no responses loses its connection before the responses fill the
-// memory.
-func TestPeers_ResponsesNotTaken(t *testing.T) {
+// A caller that does not read its responses is disconnected before they exhaust memory.
+func TestPeers_UnreadResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
 		b := serving(t, newMux(t, n, "n1", nil))
 		defer b.Close()
-		asked := make(chan struct{}) // closed when all requests have arrived: otherwise later ones would be refused
+		asked := make(chan struct{}) // closed once all requests have arrived, or later ones would be rejected
 		b.Handle(methodEcho, func(context.Context, Peer, []byte) ([]byte, error) { <-asked; return make([]byte, MaxPayload), nil })
 		c, err := n.Host("n2").Dial(t.Context(), addrOf("n1"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		if _, err := plain(c).exchange(goodHello()); err != nil {
+		if _, err := plain(c).exchange(validHello()); err != nil {
 			t.Fatal(err)
 		}
 		for i := range uint64(2*maxHeld/MaxPayload + 10) {
@@ -449,7 +448,7 @@ func FuzzReadFrame(f *testing.F) {
 	})
 }
 
-// A node answers over a real socket as over the in-memory network.
+// Calls work the same over a real socket as over the in-memory network.
 func TestPeers_TCP(t *testing.T) {
 	a, _ := tcpPair(t)
 	for i := range 100 {

@@ -7,18 +7,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// pipeline sends appends to one node without waiting for the answers. It ends at the first
-// answer that is not a success, as raft's reader of answers does: later appends need no
-// answer. It also notifies the follower of commits, see notifyCommit.
+// pipeline sends appends to one node without waiting for the responses. Like the response reader in
+// hashicorp/raft, it stops at the first unsuccessful response, so later appends need no response.
+// It also notifies the follower of commits; see notifyCommit.
 type pipeline struct {
 	t    *Transport
 	id   raft.ServerID
 	c    *conn            // closed with the pipeline
-	sent chan *appendCall // one append waits for its answer in receive, and the next one here
+	sent chan *appendCall // unbuffered: one append waits in receive, and the next one waits here
 	out  chan raft.AppendFuture
 }
 
-// appendCall is an append that was sent. It implements raft.AppendFuture.
+// appendCall is an append that has been sent. It implements raft.AppendFuture.
 type appendCall struct {
 	call
 	start time.Time
@@ -32,10 +32,10 @@ func (a *appendCall) Start() time.Time                      { return a.start }
 func (a *appendCall) Request() *raft.AppendEntriesRequest   { return a.args }
 func (a *appendCall) Response() *raft.AppendEntriesResponse { return a.resp }
 
-// AppendEntriesPipeline returns a pipeline that sends consecutive appends without waiting
-// for answers.
+// AppendEntriesPipeline returns a pipeline that sends consecutive appends without waiting for
+// responses.
 func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress) (raft.AppendPipeline, error) {
-	c, err := t.connect(t.ctx, id, laneAppends)
+	c, err := t.connect(t.ctx, id, connAppends)
 	if err != nil {
 		return nil, err
 	}
@@ -44,8 +44,7 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 	return p, nil
 }
 
-// AppendEntries sends one append, see Transport.prepare. It waits while two appends are
-// under way.
+// AppendEntries sends one append; see Transport.prepare. It blocks while two appends are in flight.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	if err := p.t.prepare(p.id, args); err != nil {
 		return nil, err
@@ -63,29 +62,29 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	}
 }
 
-// Consumer returns the answers in the order of the appends.
+// Consumer returns a channel that delivers the responses in the order of the appends.
 func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.out }
 
-// Close closes the connection and ends all waiting calls.
+// Close closes the connection and fails all pending calls.
 func (p *pipeline) Close() error {
 	p.c.close(errClosed)
 	return nil
 }
 
-// receive passes the answers to raft in order. The last one is never a success, which ends
-// raft's reader. Raft's sender does not end the reader if the closed log has ended the
-// sender itself, and then raft could not be shut down.
+// receive passes the responses to Raft in order. The last response is always a failure, which stops
+// the library's response reader. The library's sender normally stops the reader, but it cannot if
+// it was itself terminated by a closed log store, and Raft would then never shut down.
 func (p *pipeline) receive() {
 	last := &appendCall{args: new(raft.AppendEntriesRequest), resp: new(raft.AppendEntriesResponse)}
 	defer func() {
 		p.c.close(errClosed)
 		select {
-		case <-p.out: // makes room for last; only this goroutine sends
+		case <-p.out: // make room for last; only this goroutine sends
 		default:
 		}
 		p.out <- last
 	}()
-	var behind raft.AppendEntriesRequest // an empty append that follows the latest answer
+	var notice raft.AppendEntriesRequest // an empty append that follows the latest acknowledged one
 	wait := notifyAfter
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
@@ -103,10 +102,10 @@ func (p *pipeline) receive() {
 			case <-p.c.ctx.Done():
 				return
 			}
-			behind, wait = follow(a.args), notifyAfter
+			notice, wait = emptyAppendAfter(a.args), notifyAfter
 			timer.Reset(wait)
 		case <-timer.C:
-			if p.notifyCommit(&behind) {
+			if p.notifyCommit(&notice) {
 				wait *= 2
 				timer.Reset(wait)
 			}
@@ -116,13 +115,13 @@ func (p *pipeline) receive() {
 	}
 }
 
-// notifyAfter is how long after an answer a follower is notified that entries are committed,
-// if no append has done so by then. While no new entry is committed, the time to the next
-// check doubles.
+// notifyAfter is the delay between a response and the commit notification to the follower, unless
+// another append has carried the commit index by then. While nothing new is committed, the delay
+// doubles after each check.
 const notifyAfter = time.Millisecond
 
-// follow returns an empty append that follows append a, with the same LeaderCommitIndex.
-func follow(a *raft.AppendEntriesRequest) raft.AppendEntriesRequest {
+// emptyAppendAfter returns an empty append that follows a and has the same LeaderCommitIndex.
+func emptyAppendAfter(a *raft.AppendEntriesRequest) raft.AppendEntriesRequest {
 	e := *a
 	if n := len(a.Entries); n > 0 {
 		e.PrevLogEntry, e.PrevLogTerm = a.Entries[n-1].Index, a.Entries[n-1].Term
@@ -131,17 +130,15 @@ func follow(a *raft.AppendEntriesRequest) raft.AppendEntriesRequest {
 	return e
 }
 
-// notifyCommit sends the append that follows the latest answer, as raft itself does each
-// CommitTimeout, if the commit index has grown since then. It reports whether to check
-// again.
-//
-// Watches and reads after a write at a follower wait for this message.
-func (p *pipeline) notifyCommit(behind *raft.AppendEntriesRequest) (again bool) {
-	if commit := min(p.t.committed(behind.Term), behind.PrevLogEntry); commit > behind.LeaderCommitIndex {
-		behind.LeaderCommitIndex = commit
-		if p.t.ask(p.t.ctx, p.id, laneAppends, methodAppend, behind, new(raft.AppendEntriesResponse)) != nil {
-			return false // the next append fails, too
+// notifyCommit sends an empty append if the commit index has advanced since the latest acknowledged
+// append. hashicorp/raft does this only once per CommitTimeout, which would delay watches and reads
+// after a write on the follower. notifyCommit reports whether to check again later.
+func (p *pipeline) notifyCommit(notice *raft.AppendEntriesRequest) (again bool) {
+	if commit := min(p.t.committed(notice.Term), notice.PrevLogEntry); commit > notice.LeaderCommitIndex {
+		notice.LeaderCommitIndex = commit
+		if p.t.roundTrip(p.t.ctx, p.id, connAppends, methodAppend, notice, new(raft.AppendEntriesResponse)) != nil {
+			return false // the next append will also fail
 		}
 	}
-	return behind.LeaderCommitIndex < behind.PrevLogEntry
+	return notice.LeaderCommitIndex < notice.PrevLogEntry
 }

@@ -9,10 +9,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A pipeline ends at the first answer that is not a success, and so does every later append.
-// After that answer raft's reader reads no more, and raft's sender may not have noticed it
-// yet.
-func TestPipeline_NobodyTakesAnswers(t *testing.T) {
+// A pipeline stops at the first unsuccessful response, and every later append fails. The library's
+// reader stops reading after that response, but its sender may not have noticed yet.
+func TestPipeline_StopsAtFirstFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
 		l := c.leader()
@@ -23,14 +22,14 @@ func TestPipeline_NobodyTakesAnswers(t *testing.T) {
 		}
 		start := time.Now()
 		for i := range uint64(20) {
-			// The append is of an earlier term, so the follower refuses it.
+			// The append is from an earlier term, so the follower rejects it.
 			_, err = p.AppendEntries(&raft.AppendEntriesRequest{RPCHeader: from(l.id), PrevLogEntry: i + 1, PrevLogTerm: 1}, &raft.AppendEntriesResponse{})
 		}
 		if err == nil || time.Since(start) > time.Second {
-			t.Errorf("the last append ended with %v after %v", err, time.Since(start))
+			t.Errorf("the last append returned %v after %v", err, time.Since(start))
 		}
 		if f := <-p.Consumer(); f.Response().Success {
-			t.Errorf("the last answer is %+v, at which raft goes on", f.Response())
+			t.Errorf("the last response is %+v, which does not stop the reader", f.Response())
 		}
 		if err := p.Close(); err != nil {
 			t.Error(err)
@@ -39,9 +38,9 @@ func TestPipeline_NobodyTakesAnswers(t *testing.T) {
 	})
 }
 
-// A pipeline that is closed ends raft's reader of answers, which raft's sender does not do
-// if it has been ended itself.
-func TestPipeline_CloseEndsReader(t *testing.T) {
+// Closing a pipeline stops the library's response reader, which the library's sender does not do if
+// it was itself terminated.
+func TestPipeline_CloseStopsReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
 		l := c.leader()
@@ -52,7 +51,7 @@ func TestPipeline_CloseEndsReader(t *testing.T) {
 		if _, err := p.AppendEntries(&raft.AppendEntriesRequest{RPCHeader: from(l.id), Term: l.raft.CurrentTerm()}, &raft.AppendEntriesResponse{}); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Second) // the answer has arrived
+		time.Sleep(time.Second) // let the response arrive
 		if err := p.Close(); err != nil {
 			t.Error(err)
 		}
@@ -60,25 +59,24 @@ func TestPipeline_CloseEndsReader(t *testing.T) {
 		select {
 		case f := <-p.Consumer():
 			if f.Response().Success || f.Response().Term > f.Request().Term {
-				t.Errorf("the last answer is %+v, at which raft goes on", f.Response())
+				t.Errorf("the last response is %+v, which does not stop the reader", f.Response())
 			}
 		default:
-			t.Error("raft's reader would wait forever")
+			t.Error("the response reader would wait forever")
 		}
 		c.close()
 	})
 }
 
-// Followers apply a write soon after its caller has the result, even if no other write
-// follows and raft's own timer is far off, and also if a follower answers long before the
-// others.
+// Followers apply a write soon after the caller gets the result, even if no other write follows and
+// CommitTimeout is long, and even if one follower responds long before the others.
 func TestPipeline_NotifiesOfCommits(t *testing.T) {
 	for _, late := range []time.Duration{0, 20 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, 3, clusterOptions{raft: func(conf *raft.Config) { conf.CommitTimeout = time.Second }})
 			l := c.leader()
 			others := c.others(l)
-			time.Sleep(5 * time.Second) // until both have a pipeline
+			time.Sleep(5 * time.Second) // wait until both followers have a pipeline
 			l.log.setHold(late)
 			others[1].log.setHold(late)
 			for i := range 20 {
@@ -89,7 +87,7 @@ func TestPipeline_NotifiesOfCommits(t *testing.T) {
 				time.Sleep(3*time.Millisecond + 2*late)
 				for _, f := range others {
 					if got := f.fsm.list(); got[len(got)-1] != fmt.Sprint(i) {
-						t.Errorf("the slower disks take %s: %s has %s, not yet %d", late, f.id, got[len(got)-1], i)
+						t.Errorf("with slow disks taking %s: %s has %s, want %d", late, f.id, got[len(got)-1], i)
 					}
 				}
 			}
@@ -98,21 +96,21 @@ func TestPipeline_NotifiesOfCommits(t *testing.T) {
 	}
 }
 
-// A leader's commit index is valid only for followers of its own term: a later term may have
-// other entries at these indexes.
+// A leader's commit index is valid only for followers in the same term, because a later term may
+// have different entries at those indexes.
 func TestTransport_CommittedInTerm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
 		l := c.leader()
 		term := l.raft.CurrentTerm()
 		if got := l.trans.committed(term); got == 0 || got != l.raft.CommitIndex() {
-			t.Errorf("the leader tells %d", got)
+			t.Errorf("the leader reports %d", got)
 		}
 		if got := l.trans.committed(term - 1); got != 0 {
-			t.Errorf("for an earlier term the leader tells %d", got)
+			t.Errorf("for an earlier term, the leader reports %d", got)
 		}
 		if got := c.others(l)[0].trans.committed(term); got != 0 {
-			t.Errorf("a follower tells %d", got)
+			t.Errorf("a follower reports %d", got)
 		}
 		c.close()
 	})

@@ -10,9 +10,9 @@ import (
 
 const testDelay = 2 * time.Second
 
-// delaying returns a cluster whose nodes delay requests for pre-votes. The voter
-// cannot lead.
-func delaying(t *testing.T) (c *clusterOf, leader, voter, candidate *node) {
+// delaying returns a cluster whose nodes delay pre-vote requests. The returned voter is not allowed
+// to campaign.
+func delaying(t *testing.T) (c *raftCluster, leader, voter, candidate *node) {
 	c = newCluster(t, 3, clusterOptions{preVoteDelay: testDelay})
 	leader = c.leader()
 	voter, candidate = c.others(leader)[0], c.others(leader)[1]
@@ -23,13 +23,13 @@ func delaying(t *testing.T) (c *clusterOf, leader, voter, candidate *node) {
 	return c, leader, voter, candidate
 }
 
-// preVote sends a request to the voter as the candidate's raft would, and returns the
-// answer and the time it took.
-func (c *clusterOf) preVote(voter, candidate *node) (*raft.RequestPreVoteResponse, time.Duration) {
+// preVote sends a pre-vote request from the candidate to the voter, and returns the response and
+// its latency.
+func (c *raftCluster) preVote(voter, candidate *node) (*raft.RequestPreVoteResponse, time.Duration) {
 	c.t.Helper()
 	begin := time.Now()
 	var resp raft.RequestPreVoteResponse
-	err := candidate.trans.ask(candidate.trans.ctx, idOf(voter.id), laneRaft, methodPreVote, &raft.RequestPreVoteRequest{
+	err := candidate.trans.roundTrip(candidate.trans.ctx, idOf(voter.id), connRaft, methodPreVote, &raft.RequestPreVoteRequest{
 		RPCHeader: from(candidate.id), Term: candidate.raft.CurrentTerm() + 1,
 		LastLogIndex: candidate.raft.LastIndex(), LastLogTerm: candidate.raft.CurrentTerm(),
 	}, &resp)
@@ -39,8 +39,7 @@ func (c *clusterOf) preVote(voter, candidate *node) (*raft.RequestPreVoteRespons
 	return &resp, time.Since(begin)
 }
 
-// A request for a pre-vote waits while the voter follows another leader, but no longer
-// than PreVoteDelay.
+// A pre-vote request is delayed while the voter follows another leader, for at most PreVoteDelay.
 func TestTransport_PreVoteDelayed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, leader, voter, candidate := delaying(t)
@@ -62,18 +61,17 @@ func TestTransport_PreVoteDelayed(t *testing.T) {
 		if !resp.Granted || behind < testDelay/8-testDelay/64 || behind > testDelay/4 {
 			t.Errorf("leader lost: granted %t %s later, want true %s later", resp.Granted, behind, testDelay/8)
 		}
-		// No request is delayed when the voter follows no leader.
+		// Requests are not delayed when the voter has no leader.
 		if resp, took = c.preVote(voter, candidate); !resp.Granted || took > testDelay/64 {
-			t.Errorf("without a leader: granted %t after %s, want true at once", resp.Granted, took)
+			t.Errorf("without a leader: granted %t after %s, want true immediately", resp.Granted, took)
 		}
 		c.net.HealAll()
 		c.close()
 	})
 }
 
-// A delayed request does not delay other messages for raft, and ends with the
-// transport.
-func TestTransport_DelayedPreVoteIsAlone(t *testing.T) {
+// A delayed request does not delay other Raft messages, and fails when the transport is closed.
+func TestTransport_DelayedPreVoteDoesNotBlockOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, leader, voter, candidate := delaying(t)
 		asked := make(chan error, 1)
@@ -84,7 +82,7 @@ func TestTransport_DelayedPreVoteIsAlone(t *testing.T) {
 			}, &resp)
 		}()
 		synctest.Wait()
-		c.net.CutBoth(leader.id, candidate.id) // only the voter makes a majority
+		c.net.CutBoth(leader.id, candidate.id) // the leader now needs the voter for its quorum
 		for range 5 {
 			if err := leader.raft.Apply([]byte("x"), time.Second).Error(); err != nil {
 				t.Fatal(err)
@@ -92,13 +90,13 @@ func TestTransport_DelayedPreVoteIsAlone(t *testing.T) {
 		}
 		select {
 		case err := <-asked:
-			t.Errorf("answered meanwhile: %v", err)
+			t.Errorf("the delayed request completed early: %v", err)
 		default:
 		}
 		c.net.HealAll()
 		c.close()
 		if err := <-asked; err == nil {
-			t.Error("answered by a transport that was closed")
+			t.Error("a closed transport responded")
 		}
 	})
 }

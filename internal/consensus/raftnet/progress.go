@@ -8,15 +8,14 @@ import (
 	"github.com/stavedb/stave/internal/latency"
 )
 
-// No message has a deadline of its own, because a large message on a low-bandwidth link would miss it
-// on every attempt. Instead, a connection is closed when it makes no progress.
+// Messages do not have individual deadlines, because a large message on a low-bandwidth link would
+// miss its deadline on every attempt. Instead, a connection is closed when it makes no progress.
 const (
-	// stallAfter is how long a connection may make no progress, and how long a handshake may
-	// take, in addition to stallRoundTrips.
+	// stallAfter is how long a connection may go without progress, and how long a handshake may
+	// take, in addition to stallRoundTrips round trips.
 	stallAfter = 5 * time.Second
-	// raftStallAfter replaces stallAfter for votes, heartbeats and appends on an idle link.
-	// After a network fault TCP's retransmissions are seconds apart, and a new connection
-	// recovers sooner.
+	// raftStallAfter replaces stallAfter for votes, heartbeats and appends on an idle link. After a
+	// network fault, TCP retransmissions are seconds apart, so a new connection recovers sooner.
 	raftStallAfter = 2 * time.Second
 	// stallRoundTrips leaves time for TCP to retransmit a packet several times.
 	stallRoundTrips = 8
@@ -26,7 +25,7 @@ const (
 	progressInterval = 50 * time.Millisecond
 )
 
-// timestamp is a time that goroutines share. Its zero value is the zero time.
+// timestamp is a time that is safe for concurrent use. Its zero value is the zero time.
 type timestamp struct{ at atomic.Pointer[time.Time] }
 
 func (t *timestamp) touch() { t.at.Store(new(time.Now())) }
@@ -41,27 +40,27 @@ func (t *timestamp) get() time.Time {
 	return time.Time{}
 }
 
-// link holds the measurements that all connections with one directory share.
+// link contains the measurements that all connections with one directory share.
 type link struct {
-	roundTrip latency.Estimate // queueing included
-	measured  timestamp        // the last sample of roundTrip
-	transfer  timestamp        // the last progress of an incomplete frame, in either direction
-	contact   timestamp        // transfer, or the last response to a raft message
+	roundTrip latency.Estimate // includes queueing delay
+	measured  timestamp        // when roundTrip was last sampled
+	transfer  timestamp        // when an incomplete frame last made progress, in either direction
+	contact   timestamp        // the later of transfer and the last response to a Raft message
 }
 
-// sampleLifetime is how long the round-trip time to a silent node stays valid.
+// sampleLifetime is how long the round-trip time to a silent node remains valid.
 const sampleLifetime = 10 * time.Second
 
-// measure records the response to a ping. It ignores pings that overlap the previous sample, so that
-// an outage, which delays many, counts once; and pings that waited for a large frame of their own
-// connection.
+// measure records the round-trip time of a ping. It ignores pings that overlap the previous sample,
+// so that an outage that delays many pings counts only once. It also ignores pings that waited
+// behind a large frame on their own connection.
 func (c *conn) measure(sent time.Time) {
 	if l := c.link.Load(); !sent.Before(l.measured.get()) && !sent.Before(c.transfer.get()) {
 		sample := time.Since(sent)
 		l.roundTrip.Add(sample)
 		l.measured.touch()
 		if sample > l.roundTrip.Get()+progressInterval {
-			c.ping() // checks immediately whether the increase persists
+			c.ping() // check immediately whether the increase persists
 		}
 	}
 }
@@ -83,25 +82,25 @@ func (m *Mux) link(directory string) *link {
 	return l.(*link) //nolint:errcheck // the only type in the map
 }
 
-// Slack returns the time to add to a timeout that involves a directory: four round trips,
-// enough to connect with TLS and make a request. It is 0 for a node that has been silent for ten
-// seconds.
+// Slack returns the time to add to a timeout that involves a directory. It is up to four round
+// trips, which is enough to connect with TLS and complete a request. It is 0 for a node that has
+// been silent for ten seconds.
 func (m *Mux) Slack(directory string) time.Duration {
 	const maxMargin = 1500 * time.Millisecond // a longer round trip is mostly queueing, and must not delay a failover further
 	rtt := m.link(directory).rtt()
 	return rtt + min(3*rtt, maxMargin)
 }
 
-// LastContact returns when a directory last responded to a raft message, or a transfer to or
-// from it last made progress. It is the zero time if neither has happened.
+// LastContact returns when a directory last responded to a Raft message, or when a transfer to or
+// from it last made progress. It returns the zero time if neither has happened.
 func (m *Mux) LastContact(directory string) time.Time { return m.link(directory).contact.get() }
 
-// watch closes the connection when it stalls, and returns when it is closed.
+// watch closes the connection if it stalls. It returns once the connection is closed.
 func (c *conn) watch() {
 	for {
 		l := c.link.Load()
 		limit := l.stallLimit()
-		if (c.lane == laneRaft || c.lane == laneAppends) && !l.transfer.within(stallAfter) {
+		if (c.kind == connRaft || c.kind == connAppends) && !l.transfer.within(stallAfter) {
 			limit -= stallAfter - raftStallAfter
 		}
 		left := time.Until(c.progress.get().Add(limit))
@@ -117,7 +116,7 @@ func (c *conn) watch() {
 	}
 }
 
-// transferring records that a part of a frame has arrived, at either side.
+// transferring records that part of a frame has arrived on either side.
 func (c *conn) transferring() {
 	l := c.link.Load()
 	c.progress.touch()
@@ -129,13 +128,13 @@ func (c *conn) transferring() {
 	}
 }
 
-// wire is a network connection that reports the progress of incomplete frames. It is below TLS,
-// because a single TLS record can take longer than a heartbeat timeout. Only the goroutine that
-// reads may use its fields.
+// wire is a network connection that reports the progress of incomplete frames. It sits below TLS,
+// because a single TLS record can take longer than a heartbeat timeout to arrive. Only the reader
+// goroutine may use its fields.
 type wire struct {
 	net.Conn
 	onProgress func() // nil during the handshake
-	partial    bool   // bytes were read since the last complete frame
+	partial    bool   // whether bytes were read since the last complete frame
 	reported   time.Time
 }
 

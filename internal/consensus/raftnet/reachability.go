@@ -9,22 +9,23 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-var errNoAnswer = errors.New("raftnet: node does not answer")
+var errNoResponse = errors.New("raftnet: node is not responding")
 
-// reachInterval is how often a message that waits for a node checks whether the node
-// answers again.
+// reachInterval is how often a message that is waiting for an unreachable node checks whether the
+// node is responding again.
 const reachInterval = 50 * time.Millisecond
 
-// reach has the directories that did not answer the last message, with the term of that
-// message. Raft doubles its pause after each failed append, up to 10 s, and does not
-// notice during the pause that the node is back. For that time the node acknowledges
-// nothing, and if another node fails, the cluster may be unable to write. Heartbeats
-// are repeated after half a heartbeat timeout at most. Therefore appends and snapshots
-// for a node that did not answer wait until a heartbeat has reached it, and so they
-// rarely fail.
-type reach struct{ lost sync.Map } // of terms, by raft.ServerID
+// reachability records the directories that did not respond to the last message, with that
+// message's term.
+//
+// hashicorp/raft doubles its backoff after each failed append, up to 10 seconds, and does not
+// notice during the backoff that the node is back. The node acknowledges nothing in the meantime,
+// so another failure could leave the cluster unable to write. Heartbeats, however, are retried
+// after at most half a heartbeat timeout. Appends and snapshots for an unreachable node therefore
+// wait until a heartbeat reaches it, so that they rarely fail.
+type reachability struct{ lost sync.Map } // raft.ServerID to term
 
-func (r *reach) set(id raft.ServerID, term uint64, lost bool) {
+func (r *reachability) set(id raft.ServerID, term uint64, lost bool) {
 	if lost {
 		r.lost.Store(id, term)
 	} else {
@@ -32,15 +33,15 @@ func (r *reach) set(id raft.ServerID, term uint64, lost bool) {
 	}
 }
 
-func (r *reach) isLost(id raft.ServerID, term uint64) bool {
+func (r *reachability) isLost(id raft.ServerID, term uint64) bool {
 	at, _ := r.lost.Load(id)
 	return at == term
 }
 
-// awaitReach waits until a node answers heartbeats again. It returns an error if the
-// message is no longer needed: this node no longer leads in the term or may not send
-// messages, or the other node is not a member.
-func (t *Transport) awaitReach(id raft.ServerID, term uint64) error {
+// awaitReachable waits until a node responds to heartbeats again. It returns an error if the
+// message is no longer needed, because this node is no longer the leader of term, its outbound
+// messages are blocked, or the other node is no longer a member.
+func (t *Transport) awaitReachable(id raft.ServerID, term uint64) error {
 	ticker := time.NewTicker(reachInterval)
 	defer ticker.Stop()
 	for {
@@ -48,15 +49,15 @@ func (t *Transport) awaitReach(id raft.ServerID, term uint64) error {
 		switch {
 		case t.blocked.Load():
 			return errBlocked
-		case !t.reach.isLost(id, term):
+		case !t.reachability.isLost(id, term):
 			return nil
 		case s.term != term || s.leader != t.cfg.Mux.cfg.Self.Directory || !t.isMember(id):
-			return errNoAnswer
+			return errNoResponse
 		}
 		select {
 		case <-ticker.C:
 		case <-t.ctx.Done():
-			return errNoAnswer
+			return errNoResponse
 		}
 	}
 }

@@ -9,14 +9,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A node has the whole log soon after it is back, however long it was away. Raft's own
-// pause between two appends would have grown to ten seconds.
+// A node catches up soon after it returns, no matter how long it was unreachable. The library's own
+// backoff between appends would have grown to ten seconds.
 func TestTransport_BackAfterLongAbsence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{raft: func(conf *raft.Config) { conf.CommitTimeout = 50 * time.Millisecond }})
 		l := c.leader()
 		away := c.others(l)[0]
-		for round := range 4 { // each round ends at another moment of raft's pause
+		for round := range 4 { // each round ends at a different point in the backoff
 			c.isolate(away)
 			time.Sleep(time.Minute + time.Duration(round)*3*time.Second)
 			if err := l.raft.Apply([]byte("x"), time.Second).Error(); err != nil {
@@ -24,37 +24,37 @@ func TestTransport_BackAfterLongAbsence(t *testing.T) {
 			}
 			back := time.Now()
 			c.net.HealAll()
-			await(t, "the log", func() bool { return away.raft.AppliedIndex() >= l.raft.AppliedIndex() })
-			// A message that was under way when the network healed may first time out,
-			// and the next heartbeat is sent up to half a heartbeat timeout later.
+			await(t, "the node catches up", func() bool { return away.raft.AppliedIndex() >= l.raft.AppliedIndex() })
+			// A message that was in flight when the network healed may have to time out first, and
+			// the next heartbeat is sent up to half a heartbeat timeout later.
 			if took := time.Since(back); took > 3*time.Second {
-				t.Errorf("round %d: it had the log %s after it was back", round, took)
+				t.Errorf("round %d: the node caught up %s after it returned", round, took)
 			}
 		}
 		c.close()
 	})
 }
 
-// awaitReach returns when the node answers again, or with an error when the message is
-// no longer needed.
-func TestTransport_AwaitReach(t *testing.T) {
+// awaitReachable returns when the node responds again, or fails when the message is no longer
+// needed.
+func TestTransport_AwaitReachable(t *testing.T) {
 	const term = 7
 	tests := []struct {
 		name  string
 		then  func(*Transport, *fakeRaft) // changes the state, if set
-		waits bool                        // until the node answers
+		waits bool                        // whether it blocks until the node responds
 		fails bool
 	}{
 		{"nothing", func(*Transport, *fakeRaft) {}, true, false},
 		{"another term", func(_ *Transport, s *fakeRaft) { s.term++ }, false, true},
-		{"no leader any more", func(_ *Transport, s *fakeRaft) { s.leader = "" }, false, true},
+		{"no longer the leader", func(_ *Transport, s *fakeRaft) { s.leader = "" }, false, true},
 		{"removed", func(_ *Transport, s *fakeRaft) { s.members = nil }, false, true},
-		{"gate closed", func(tr *Transport, _ *fakeRaft) { tr.BlockOutbound(true) }, false, true},
+		{"outbound blocked", func(tr *Transport, _ *fakeRaft) { tr.BlockOutbound(true) }, false, true},
 		{"transport closed", func(tr *Transport, _ *fakeRaft) { tr.stop() }, false, true},
-		{"lost in another term only", func(tr *Transport, _ *fakeRaft) { tr.reach.set(idOf("n2"), term-1, true) }, false, false},
+		{"lost in another term only", func(tr *Transport, _ *fakeRaft) { tr.reachability.set(idOf("n2"), term-1, true) }, false, false},
 		{"other node lost", func(tr *Transport, _ *fakeRaft) {
-			tr.reach.set(idOf("n3"), term, true)
-			tr.reach.set(idOf("n2"), term, false)
+			tr.reachability.set(idOf("n3"), term, true)
+			tr.reachability.set(idOf("n2"), term, false)
 		}, false, false},
 	}
 	for _, tt := range tests {
@@ -64,9 +64,9 @@ func TestTransport_AwaitReach(t *testing.T) {
 				tr := c.nodes[0].trans
 				s := fakeRaft{role: raft.Leader, term: term, leader: "n1", members: []string{"n1", "n2", "n3"}}
 				tr.SetRaft(s)
-				tr.reach.set(idOf("n2"), term, true)
+				tr.reachability.set(idOf("n2"), term, true)
 				done := make(chan error, 1)
-				go func() { done <- tr.awaitReach(idOf("n2"), term) }()
+				go func() { done <- tr.awaitReachable(idOf("n2"), term) }()
 				synctest.Wait()
 				tt.then(tr, &s)
 				tr.SetRaft(s)
@@ -75,13 +75,13 @@ func TestTransport_AwaitReach(t *testing.T) {
 				select {
 				case err := <-done:
 					if tt.waits || tt.fails != (err != nil) {
-						t.Errorf("ended with %v", err)
+						t.Errorf("returned %v", err)
 					}
 				default:
 					if !tt.waits {
-						t.Error("goes on waiting")
+						t.Error("still waiting")
 					}
-					tr.reach.set(idOf("n2"), term, false)
+					tr.reachability.set(idOf("n2"), term, false)
 					if err := <-done; err != nil {
 						t.Error(err)
 					}
@@ -92,7 +92,7 @@ func TestTransport_AwaitReach(t *testing.T) {
 	}
 }
 
-// dials counts how often a directory is resolved in order to dial it.
+// dials counts how often a directory is resolved for dialing.
 type dials struct {
 	anyNode
 	directory string
@@ -106,9 +106,9 @@ func (d *dials) Resolve(directory string) (string, bool) {
 	return d.anyNode.Resolve(directory)
 }
 
-// The replication to a node that never answers ends when the node is removed, so that
-// messages are not sent to it indefinitely.
-func TestTransport_RemovedWhileAway(t *testing.T) {
+// Replication to an unresponsive node stops when the node is removed, so that it is not dialed
+// indefinitely.
+func TestTransport_RemovedWhileUnreachable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
 		l := c.leader()
@@ -123,11 +123,11 @@ func TestTransport_RemovedWhileAway(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		before := tried.n.Load()
 		if before == 0 {
-			t.Error("it was not dialled while it was a member")
+			t.Error("the node was not dialed while it was a member")
 		}
 		time.Sleep(20 * time.Second)
 		if more := tried.n.Load() - before; more != 0 {
-			t.Errorf("it was dialled %d times after it was removed", more)
+			t.Errorf("the node was dialed %d times after its removal", more)
 		}
 		c.close()
 	})

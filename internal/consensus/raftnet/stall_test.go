@@ -16,7 +16,7 @@ import (
 	"github.com/stavedb/stave/internal/memnet"
 )
 
-// report adds the median and the 99th percentile of all calls.
+// report reports the median and 99th percentile latency of all calls.
 func report(b *testing.B, took [][]time.Duration) {
 	all := slices.Concat(took...)
 	slices.Sort(all)
@@ -24,8 +24,8 @@ func report(b *testing.B, took [][]time.Duration) {
 	b.ReportMetric(float64(all[len(all)*99/100].Microseconds()), "p99-us")
 }
 
-// pair returns the ports of two nodes and the two ends of a connection from b to a.
-func pair(t *testing.T, change func(node string) func(*MuxConfig)) (n *memnet.Network, dialled, accepted *conn) {
+// pair returns a network with two nodes, and both ends of a connection from b to a.
+func pair(t *testing.T, change func(node string) func(*MuxConfig)) (n *memnet.Network, dialed, accepted *conn) {
 	t.Helper()
 	n = memnet.New()
 	a, b := newMux(t, n, "a", change("a")), newMux(t, n, "b", change("b"))
@@ -37,8 +37,8 @@ func pair(t *testing.T, change func(node string) func(*MuxConfig)) (n *memnet.Ne
 	return n, b.connsOf(all)[0], a.connsOf(all)[0]
 }
 
-// A connection may idle indefinitely. Five seconds without a byte end it on both sides,
-// whatever is under way.
+// A connection can be idle indefinitely. Five seconds without any data close it on both sides,
+// regardless of what is in flight.
 func TestConn_Silence(t *testing.T) {
 	for _, secure := range []bool{false, true} {
 		for name, through := range map[string]int64{"between frames": 0, "inside a frame": 10} {
@@ -52,7 +52,7 @@ func TestConn_Silence(t *testing.T) {
 					n, d, s := pair(t, change)
 					time.Sleep(time.Hour)
 					if d.ctx.Err() != nil || s.ctx.Err() != nil {
-						t.Fatalf("an idle connection ended: %v, %v", context.Cause(d.ctx), context.Cause(s.ctx))
+						t.Fatalf("an idle connection was closed: %v, %v", context.Cause(d.ctx), context.Cause(s.ctx))
 					}
 					if through > 0 {
 						n.DropAfter("a", "b", through)
@@ -74,7 +74,7 @@ func TestConn_Silence(t *testing.T) {
 }
 
 // A call has no deadline while its bytes keep arriving, even within a single TLS record.
-func TestConn_SlowTransferIsNoStall(t *testing.T) {
+func TestConn_SlowTransferIsNotAStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := issuer(t)
 		n, dialed, _ := pair(t, func(node string) func(*MuxConfig) { return withTLS(t, ca, node) })
@@ -87,10 +87,10 @@ func TestConn_SlowTransferIsNoStall(t *testing.T) {
 	})
 }
 
-// If the sender of a snapshot becomes silent, the transfer ends after five seconds on
-// both sides, and the receiver's main goroutine is free again.
+// If the sender of a snapshot goes silent, the transfer fails on both sides after five seconds,
+// which unblocks the receiver's main goroutine.
 func TestTransport_Snapshot_Stall(t *testing.T) {
-	for name, through := range map[string]int64{"after the head": 700, "in the body": 300 << 10} {
+	for name, through := range map[string]int64{"after the header": 700, "in the body": 300 << 10} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				free := make(chan time.Time, 1)
@@ -106,7 +106,7 @@ func TestTransport_Snapshot_Stall(t *testing.T) {
 				start := time.Now()
 				c.net.DropAfter("l", "n1", through)
 				time.AfterFunc(time.Second, func() {
-					_ = receiver.VerifyLeader().Error() // the main goroutine answers
+					_ = receiver.VerifyLeader().Error() // requires a response from the main goroutine
 					free <- time.Now()
 				})
 				err := l.InstallSnapshot(idOf("n1"), "", req, &raft.InstallSnapshotResponse{}, io.LimitReader(zeros{}, size))
@@ -114,10 +114,10 @@ func TestTransport_Snapshot_Stall(t *testing.T) {
 					t.Errorf("sender: %v after %v", err, time.Since(start))
 				}
 				if d := (<-free).Sub(start); d > stallAfter+time.Second {
-					t.Errorf("receiver free after %v", d)
+					t.Errorf("receiver was unblocked after %v", d)
 				}
 				if last := receiver.Stats()["last_snapshot_index"]; last != "0" {
-					t.Errorf("half a snapshot was installed, up to %s", last)
+					t.Errorf("a partial snapshot was installed, up to %s", last)
 				}
 				c.net.HealAll()
 				_ = l.Close()
@@ -131,8 +131,8 @@ type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
 
-// A half-received peer frame ends the connection after five seconds, on the
-// serving and on the calling side.
+// A partially received frame closes the connection after five seconds, on both the serving and the
+// calling side.
 func TestPeers_Stall(t *testing.T) {
 	for _, side := range []string{"request", "response"} {
 		t.Run(side, func(t *testing.T) {
@@ -157,7 +157,7 @@ func TestPeers_Stall(t *testing.T) {
 				}
 				time.Sleep(2 * stallAfter)
 				if open := len(b.connsOf(func(c *conn) bool { return c.accepted })); open != 0 {
-					t.Errorf("serving side still holds %d connections", open)
+					t.Errorf("the serving side still has %d connections", open)
 				}
 				n.HealAll()
 			})
@@ -165,10 +165,10 @@ func TestPeers_Stall(t *testing.T) {
 	}
 }
 
-// A message above the bound ends its connection before its bytes are read.
-func TestConn_BoundsMessages(t *testing.T) {
+// A message that exceeds the size limit closes its connection before its payload is read.
+func TestConn_LimitsMessageSize(t *testing.T) {
 	f := frame{typ: frameRequest, payload: make([]byte, maxMessage+1)}
-	if _, err := readFrame(bytes.NewReader(appendFrameHead(nil, &f)), maxMessage); !errors.As(err, new(*RefusedError)) {
+	if _, err := readFrame(bytes.NewReader(appendFrameHead(nil, &f)), maxMessage); !errors.As(err, new(*RejectedError)) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/goleak"
 )
 
-// Raft messages and calls work over real sockets, and Close leaves no goroutine.
-func TestTCP_LeavesNothing(t *testing.T) {
+// Raft messages and calls work over real sockets, and Close leaks no goroutines.
+func TestTCP_NoGoroutineLeak(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	a, b := tcpMuxes(t)
 	ta, tb := newTransport(a, testOwner{}), newTransport(b, testOwner{})
@@ -42,8 +42,8 @@ func TestTCP_LeavesNothing(t *testing.T) {
 	}
 }
 
-// A transport can be closed and opened again over the same port, as a restart of raft
-// within a process does; meanwhile raft's messages are refused, and calls still work.
+// A transport can be closed and recreated on the same port, as when Raft restarts within a process.
+// In the meantime, Raft messages are rejected but calls still work.
 func TestTransport_Reopen(t *testing.T) {
 	a, b := tcpPair(t)
 	ta := newTransport(a, testOwner{})
@@ -68,8 +68,7 @@ func TestTransport_Reopen(t *testing.T) {
 	}
 }
 
-// An append is cut before the entry that exceeds the bound, but keeps at least one
-// entry.
+// An append is trimmed before the entry that exceeds the limit, but keeps at least one entry.
 func TestTrim(t *testing.T) {
 	entry := func(i, size int) *raft.Log { return &raft.Log{Index: uint64(i), Data: make([]byte, size)} }
 	tests := []struct {

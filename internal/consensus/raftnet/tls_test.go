@@ -16,7 +16,7 @@ import (
 	"github.com/stavedb/stave/internal/memnet"
 )
 
-// issuer returns a new authority whose certificates end after an hour.
+// issuer returns a new CA whose certificates expire after an hour.
 func issuer(t testing.TB) certs.Issue {
 	t.Helper()
 	i := certs.Issue{Dir: t.TempDir(), ValidFor: 100 * time.Hour}
@@ -27,7 +27,7 @@ func issuer(t testing.TB) certs.Issue {
 	return i
 }
 
-// certified returns the certificate of a node, or of a client.
+// certified issues credentials for a node or a client.
 func certified(t testing.TB, i certs.Issue, name string, isNode bool) *certs.Credentials {
 	t.Helper()
 	var err error
@@ -51,17 +51,17 @@ func withTLS(t testing.TB, i certs.Issue, node string) func(*MuxConfig) {
 	return func(c *MuxConfig) { c.TLS = certified(t, i, node, true) }
 }
 
-// A caller that knows everything about a cluster but has no key of a node learns nothing
-// and changes nothing: its messages reach neither the owner nor raft.
+// A caller that knows everything about a cluster but has no node key learns nothing and changes
+// nothing. Its messages reach neither the owner nor Raft.
 func TestTLS_ForgedPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs := issuer(t), issuer(t)
 		n := memnet.New()
-		heard := 0
+		calls := 0
 		m := newMux(t, n, "n1", func(c *MuxConfig) {
 			c.TLS = certified(t, ours, "n1", true)
-			c.Admit = func(Peer) error { heard++; return nil }
-			c.Identity = func() ([]byte, error) { heard++; return []byte(testCluster), nil }
+			c.Admit = func(Peer) error { calls++; return nil }
+			c.Identity = func() ([]byte, error) { calls++; return []byte(testCluster), nil }
 		})
 		tr := newTransport(m, testOwner{})
 		defer tr.Close()
@@ -71,27 +71,27 @@ func TestTLS_ForgedPeer(t *testing.T) {
 		}{
 			{"without TLS", nil},
 			{"client", certified(t, ours, "alice", false)},
-			{"node of another authority", certified(t, theirs, "n2", true)},
+			{"node from another CA", certified(t, theirs, "n2", true)},
 			{"another node", certified(t, ours, "n3", true)},
 		} {
 			forged := newMux(t, n, "n2", func(c *MuxConfig) { c.TLS, c.Self.Run.Number = who.tls, 256 })
-			if _, err := forged.connect(t.Context(), dirOf("n1"), laneCalls); err == nil {
-				t.Errorf("%s opens a connection", who.name)
+			if _, err := forged.connect(t.Context(), dirOf("n1"), connCalls); err == nil {
+				t.Errorf("%s: connection succeeded", who.name)
 			}
-			if _, told, err := forged.AskIdentity(t.Context(), addrOf("n1")); err == nil || told != nil {
-				t.Errorf("%s is told %s", who.name, told)
+			if _, received, err := forged.QueryIdentity(t.Context(), addrOf("n1")); err == nil || received != nil {
+				t.Errorf("%s: received %s", who.name, received)
 			}
 			_ = forged.Close()
 		}
-		if heard > 0 {
-			t.Errorf("the owner was asked %d times", heard)
+		if calls > 0 {
+			t.Errorf("the owner was called %d times", calls)
 		}
 		raw, err := n.Host("n2").Dial(t.Context(), addrOf("n1"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer raw.Close()
-		h := goodHello()
+		h := validHello()
 		b, err := encodeHandshake(frameHello, h.fields)
 		if err != nil {
 			t.Fatal(err)
@@ -100,39 +100,39 @@ func TestTLS_ForgedPeer(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, _ := io.ReadAll(raw); len(got) != 7 || !certs.IsAlert(got) {
-			t.Errorf("a hello without TLS is answered with %q", got)
+			t.Errorf("a Hello without TLS got the response %q", got)
 		}
 	})
 }
 
-// The id in its certificate identifies a node on both sides of a connection. A node that
-// answers at the address of another node is refused, and its answer is ignored.
-func TestTLS_AnswersForAnother(t *testing.T) {
+// On both sides of a connection, a node is identified by the ID in its certificate. A node that
+// responds at another node's address is rejected, and its response is ignored.
+func TestTLS_Impersonation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := issuer(t)
 		n := memnet.New()
-		told := 0
+		received := 0
 		here := newMux(t, n, "n1", func(c *MuxConfig) {
-			c.TLS, c.OnRefused = certified(t, ca, "n1", true), func(r *RefusedError) {
-				if r.Code != RefusedCertificate {
-					told++
+			c.TLS, c.OnRejected = certified(t, ca, "n1", true), func(r *RejectedError) {
+				if r.Code != RejectedCertificate {
+					received++
 				}
 			}
 		})
 		newMux(t, n, "n2", func(c *MuxConfig) {
-			c.TLS, c.Admit = certified(t, ca, "n3", true), func(Peer) error { return &RefusedError{Code: RefusedOldCopy} }
+			c.TLS, c.Admit = certified(t, ca, "n3", true), func(Peer) error { return &RejectedError{Code: RejectedOldCopy} }
 		})
-		_, err := here.connect(t.Context(), dirOf("n2"), laneCalls)
-		if r := (*RefusedError)(nil); !errors.As(err, &r) || r.Code != RefusedCertificate || told > 0 {
-			t.Errorf("%v, and its refusal was believed %d times", err, told)
+		_, err := here.connect(t.Context(), dirOf("n2"), connCalls)
+		if r := (*RejectedError)(nil); !errors.As(err, &r) || r.Code != RejectedCertificate || received > 0 {
+			t.Errorf("%v, and OnRejected was called %d times", err, received)
 		}
-		if _, _, err := here.AskIdentity(t.Context(), addrOf("n2")); !errors.As(err, new(*RefusedError)) {
+		if _, _, err := here.QueryIdentity(t.Context(), addrOf("n2")); !errors.As(err, new(*RejectedError)) {
 			t.Errorf("identity: %v", err)
 		}
 	})
 }
 
-// Both sides report the missing certificates if only one of them has any.
+// If only one side has certificates, both sides report the mismatch.
 func TestTLS_OneSideOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := issuer(t)
@@ -146,16 +146,16 @@ func TestTLS_OneSideOnly(t *testing.T) {
 			to   string
 			want string
 		}{
-			{plain, "n1", "the other side wants TLS, and this node has no certificates"},
+			{plain, "n1", "the peer requires TLS, but this node has no certificates"},
 			{secure, "n2", "the peer does not use TLS"},
 		} {
-			if _, err := tt.from.connect(t.Context(), dirOf(tt.to), laneCalls); err == nil || !strings.Contains(err.Error(), tt.want) {
+			if _, err := tt.from.connect(t.Context(), dirOf(tt.to), connCalls); err == nil || !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("to %s: %v, want %q", tt.to, err, tt.want)
 			}
 		}
-		synctest.Wait() // until both have logged
+		synctest.Wait() // wait until both sides have logged
 		_, _ = secure.Close(), plain.Close()
-		for i, want := range []string{"does not use TLS", "speaks TLS, and this node has no certificates"} {
+		for i, want := range []string{"does not use TLS", "uses TLS, but this node has no certificates"} {
 			if !strings.Contains(logs[i].String(), want) {
 				t.Errorf("log of n%d: %s, want %q", i+1, logs[i].String(), want)
 			}
@@ -163,8 +163,8 @@ func TestTLS_OneSideOnly(t *testing.T) {
 	})
 }
 
-// A cluster with certificates elects, replicates, sends snapshots and replaces a stopped
-// leader. Connections outlive their certificates, and new connections need new
+// A cluster with TLS elects a leader, replicates, sends snapshots, and replaces a stopped leader.
+// Existing connections survive certificate expiration, but new connections require valid
 // certificates.
 func TestTLS_Cluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -179,7 +179,7 @@ func TestTLS_Cluster(t *testing.T) {
 		l := c.leader()
 		time.Sleep(6 * time.Second)
 		if err := l.raft.Apply([]byte("x"), time.Second).Error(); err != nil {
-			t.Errorf("over connections older than the certificates' end: %v", err)
+			t.Errorf("over connections established before the certificates expired: %v", err)
 		}
 		lost := c.others(l)[0]
 		c.isolate(lost)
@@ -192,7 +192,7 @@ func TestTLS_Cluster(t *testing.T) {
 			t.Fatal(err)
 		}
 		if slices.Contains(lost.fsm.list(), "without it") {
-			t.Error("a node connects with a certificate that has ended")
+			t.Error("a node connected with an expired certificate")
 		}
 		ca.Overwrite, ca.ValidFor = true, time.Hour
 		for id, cr := range creds {
@@ -203,6 +203,6 @@ func TestTLS_Cluster(t *testing.T) {
 				t.Fatalf("%s: %v", id, err)
 			}
 		}
-		await(t, "the node to be back", func() bool { return slices.Contains(lost.fsm.list(), "without it") })
+		await(t, "the node reconnects", func() bool { return slices.Contains(lost.fsm.list(), "without it") })
 	})
 }

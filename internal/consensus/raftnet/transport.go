@@ -12,8 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Raft has the methods of the raft instance that a Transport uses. *raft.Raft implements
-// it. The methods do not block.
+// Raft is the subset of *raft.Raft that a Transport uses. Its methods do not block.
 type Raft interface {
 	State() raft.RaftState
 	CurrentTerm() uint64
@@ -22,19 +21,18 @@ type Raft interface {
 	GetConfiguration() raft.ConfigurationFuture
 }
 
-// Owner is implemented by the code that opened the raft instance, which knows its log
-// and snapshots. All methods but Synced are called on the goroutine that feeds raft:
-// they must return soon, and must not close the transport or raft.
+// Owner is implemented by the code that started the Raft instance and has access to its log and
+// snapshots. Every method except Synced is called on the dispatcher goroutine, so it must return
+// quickly and must not close the transport or shut down Raft.
 type Owner interface {
-	// Synced returns the highest index, at most the given one, up to which the log is on
-	// the disk: appends never carry a higher commit index. It is called from many
-	// goroutines.
+	// Synced returns the highest index, no greater than index, up to which the log is on disk.
+	// Appends never carry a higher commit index. It is called concurrently.
 	Synced(index uint64) uint64
-	// Covers reports whether raft has applied or logged every entry of a snapshot that
-	// ends at an index and term. Such a snapshot is acknowledged and not installed.
+	// Covers reports whether Raft has applied or logged every entry of the snapshot that ends at
+	// index and term. Such a snapshot is acknowledged without being installed.
 	Covers(index, term uint64) bool
-	// SnapshotEnd returns the index at which the newest snapshot ends; 0 if there is
-	// none, or if raft has not applied all of it.
+	// SnapshotEnd returns the last index of the newest snapshot. It returns 0 if there is no
+	// snapshot or Raft has not applied all of it.
 	SnapshotEnd() uint64
 }
 
@@ -42,45 +40,47 @@ type Owner interface {
 type TransportConfig struct {
 	Mux   *Mux // carries the messages
 	Owner Owner
-	// Trusts reports whether raft may receive a message from a peer. It is called for each message,
-	// because membership changes while connections stay open, and must not block. Default: all peers.
+	// Trusts reports whether Raft may receive a message from a peer. It is called for each message,
+	// because membership can change while connections stay open, and it must not block. If it is
+	// nil, all peers are trusted.
 	Trusts func(Peer) bool
-	// PreVoteDelay is how long a request for a pre-vote waits at a node that still
-	// follows another leader. If the node loses that leader meanwhile, raft gets the
-	// request an eighth of the delay later; otherwise raft refuses it after the delay.
-	// The delay should be below the shortest election timeout, because a refused
-	// candidate waits for an election timeout too. Default: no request waits.
+	// PreVoteDelay is how long a node that still follows another leader holds back a pre-vote
+	// request. If the node loses its leader in the meantime, Raft receives the request an eighth of
+	// the delay later. Otherwise, Raft receives and rejects it after the full delay.
+	//
+	// The delay should be shorter than the minimum election timeout, because a rejected candidate
+	// also waits for an election timeout. If it is 0, requests are not delayed.
 	PreVoteDelay time.Duration
-	// Lease is raft's LeaderLeaseTimeout. Default: 500 ms, as in raft.
+	// Lease is the Raft instance's LeaderLeaseTimeout. The default is 500 ms, as in hashicorp/raft.
 	Lease time.Duration
-	// VoteLatency returns how long after a granted pre-vote its vote request is expected.
-	// Default: 0.
+	// VoteLatency, if set, returns how long after granting a pre-vote the node should expect the
+	// corresponding vote request.
 	VoteLatency func() time.Duration
 }
 
-// Transport is raft's transport over a Mux, with the workarounds that doc.go lists. It
-// serves one raft instance, which closes it on shutdown.
+// Transport implements raft.Transport on top of a Mux, with the workarounds listed in the package
+// documentation. It serves one Raft instance, which closes it on shutdown.
 //
-// In raft's configuration a ServerID is a directory id, to which messages are sent, and
-// the ServerAddress is a node id, which is only for operators.
+// In the Raft configuration, a ServerID is a directory ID, to which messages are addressed. A
+// ServerAddress is a node ID, which the transport does not use for routing.
 type Transport struct {
-	cfg     TransportConfig
-	raft    atomic.Pointer[Raft]
-	hasRaft chan struct{} // wakes the dispatcher for messages that came before SetRaft
-	reach   reach
+	cfg          TransportConfig
+	raft         atomic.Pointer[Raft]
+	hasRaft      chan struct{} // wakes the dispatcher for messages that arrived before SetRaft
+	reachability reachability
 
 	followers      followers
 	preVoteGranted timestamp
 	lastHeartbeat  atomic.Pointer[receivedHeartbeat]
 
-	blocked     atomic.Bool // raft's own messages are not sent, and no connection is made for them
+	blocked     atomic.Bool // see BlockOutbound
 	noCandidate atomic.Bool
 
 	received chan *message // messages from other nodes and from Campaign
 	toRaft   chan raft.RPC
-	ctx      context.Context // ends with Close
+	ctx      context.Context // canceled by Close
 	stop     context.CancelFunc
-	wg       sync.WaitGroup // the dispatcher
+	wg       sync.WaitGroup // tracks the dispatcher
 }
 
 var (
@@ -89,8 +89,8 @@ var (
 	_ raft.WithClose   = (*Transport)(nil)
 )
 
-// NewTransport starts the transport of a Mux. The caller, or the raft instance it is given
-// to, must Close it. Raft gets no message before SetRaft.
+// NewTransport starts a transport on a Mux. Either the caller or the Raft instance that uses the
+// transport must close it. No message is delivered to Raft until SetRaft is called.
 func NewTransport(cfg TransportConfig) *Transport {
 	t := &Transport{cfg: cfg, hasRaft: make(chan struct{}, 1), received: make(chan *message), toRaft: make(chan raft.RPC)}
 	t.followers.byID = map[raft.ServerID]*Follower{}
@@ -102,7 +102,7 @@ func NewTransport(cfg TransportConfig) *Transport {
 	return t
 }
 
-// SetRaft sets the raft instance that the transport serves.
+// SetRaft sets the Raft instance that the transport serves.
 func (t *Transport) SetRaft(r Raft) {
 	t.raft.Store(&r)
 	select {
@@ -111,29 +111,29 @@ func (t *Transport) SetRaft(r Raft) {
 	}
 }
 
-// status is the present state of the raft instance; zero before SetRaft.
+// status is the current state of the Raft instance. It is zero before SetRaft.
 type status struct {
 	follower bool
 	term     uint64
-	leader   string // directory id; empty: raft knows none
+	leader   string // directory ID, or empty if unknown
 }
 
 func (t *Transport) status() (s status) {
 	if r := t.raft.Load(); r != nil {
 		s.follower = (*r).State() == raft.Follower
-		s.term = (*r).CurrentTerm() // after the role and before the leader, which a new term resets
+		s.term = (*r).CurrentTerm() // read after the role and before the leader, which a new term resets
 		_, leader := (*r).LeaderWithID()
 		s.leader = string(leader)
 	}
 	return s
 }
 
-// members returns raft's latest configuration. It needs SetRaft.
+// members returns the latest Raft configuration. SetRaft must have been called.
 func (t *Transport) members() []raft.Server {
 	return (*t.raft.Load()).GetConfiguration().Configuration().Servers
 }
 
-// anyVoter returns the id of a voter in raft's configuration, nil for none.
+// anyVoter returns the ID of any voter in the Raft configuration, or nil if there is none.
 func (t *Transport) anyVoter() []byte {
 	for _, s := range t.members() {
 		if s.Suffrage == raft.Voter {
@@ -143,9 +143,9 @@ func (t *Transport) anyVoter() []byte {
 	return nil
 }
 
-// committed returns the index up to which a follower may commit, if this node leads in
-// term, else 0. It reads the commit index before the term: a later term may have
-// committed other entries than followers received in this one.
+// committed returns the index up to which a follower may commit, or 0 if this node is not the
+// leader of term. It reads the commit index before the term, because a later term may have
+// committed different entries than the followers received in this one.
 func (t *Transport) committed(term uint64) uint64 {
 	r := t.raft.Load()
 	if r == nil {
@@ -158,33 +158,34 @@ func (t *Transport) committed(term uint64) uint64 {
 	return t.cfg.Owner.Synced(i)
 }
 
-// BlockOutbound blocks or allows all messages that raft sends by itself; answers are
-// always sent. After BlockOutbound(true) has returned, no message is sent that was not
-// already passed to the network, pipelines included, and every call fails with
-// errBlocked until BlockOutbound(false).
+// BlockOutbound blocks or unblocks all messages that Raft initiates. Responses are always sent.
+// After BlockOutbound(true) returns, nothing is sent that had not already been passed to the
+// network, including on pipelines, and every call fails with errBlocked until BlockOutbound(false).
+//
+// It lets the cluster replace a leader whose disk is hung, which would otherwise keep sending
+// heartbeats. See https://github.com/hashicorp/raft/issues/503.
 func (t *Transport) BlockOutbound(blocked bool) {
 	if t.blocked.Store(blocked); blocked {
 		t.closeConns(errBlocked)
 	}
 }
 
-// closeConns closes the connections that were made for raft's messages.
+// closeConns closes the connections that were dialed for Raft messages.
 func (t *Transport) closeConns(why error) {
-	t.cfg.Mux.closeConns(why, func(c *conn) bool { return c.lane >= laneRaft })
+	t.cfg.Mux.closeConns(why, func(c *conn) bool { return c.kind >= connRaft })
 }
 
-// SetCandidacy forbids or allows the node to stand for election: its requests for votes
-// and pre-votes fail at once with errNoCandidate, and a leader's call to start an
-// election is refused. The node still votes, acknowledges entries and, if it leads,
-// replicates. BlockOutbound forbids candidacy too.
+// SetCandidacy allows or forbids the node to campaign. While it is forbidden, the node's vote and
+// pre-vote requests fail immediately with errNoCandidate, and TimeoutNow requests from the leader
+// are rejected. The node still votes, acknowledges entries and, if it is the leader, replicates.
+// BlockOutbound also forbids campaigning.
 func (t *Transport) SetCandidacy(allowed bool) { t.noCandidate.Store(!allowed) }
 
 func (t *Transport) cannotLead() bool { return t.blocked.Load() || t.noCandidate.Load() }
 
-// Campaign makes raft stand for election at once and without a pre-vote, if it still
-// follows this leader in this term. A leader that hands leadership over triggers the
-// same at a follower. The owner calls Campaign when it knows that the leader's process
-// has ended.
+// Campaign makes this node start an election immediately, without a pre-vote, if it still follows
+// the given leader in the given term. It has the same effect as a TimeoutNow request from that
+// leader. The owner calls Campaign when it knows that the leader's process has exited.
 func (t *Transport) Campaign(leader string, term uint64) {
 	rpc := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: t.header()}, RespChan: make(chan raft.RPCResponse, 1)}
 	select {
@@ -193,13 +194,14 @@ func (t *Transport) Campaign(leader string, term uint64) {
 	}
 }
 
-// StartElection makes another directory's node, which must follow this one, stand for
-// election at once and without a pre-vote. It returns when that node has begun.
+// StartElection sends TimeoutNow to a follower of this node, which makes the follower start an
+// election immediately, without a pre-vote (Raft dissertation, section 3.10). It returns once the
+// election has started.
 func (t *Transport) StartElection(directory string) error {
 	return t.TimeoutNow(raft.ServerID(directory), "", &raft.TimeoutNowRequest{RPCHeader: t.header()}, new(raft.TimeoutNowResponse))
 }
 
-// Close ends every message that is under way and the transport's goroutines.
+// Close fails all in-flight messages and stops the transport's goroutines.
 func (t *Transport) Close() error {
 	t.stop()
 	if t.cfg.Mux.raft.CompareAndSwap(t, nil) {
@@ -209,50 +211,49 @@ func (t *Transport) Close() error {
 	return nil
 }
 
-// Consumer returns the channel from which raft's main goroutine receives messages.
+// Consumer returns the channel from which Raft's main goroutine receives messages.
 func (t *Transport) Consumer() <-chan raft.RPC { return t.toRaft }
 
-// header returns the header of raft's messages.
+// header returns the RPC header for this node's Raft messages.
 func (t *Transport) header() raft.RPCHeader {
 	directory := []byte(t.cfg.Mux.cfg.Self.Directory)
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: directory, Addr: directory}
 }
 
-// LocalAddr returns the id of this node's directory.
+// LocalAddr returns this node's directory ID.
 func (t *Transport) LocalAddr() raft.ServerAddress {
 	return raft.ServerAddress(t.cfg.Mux.cfg.Self.Directory)
 }
 
-// EncodePeer returns a server's directory id as bytes. Raft stores it as the candidate
-// of a vote, so that two directories with the same node id never share a vote.
+// EncodePeer returns a server's directory ID as bytes. hashicorp/raft stores this value as the
+// candidate of a vote, so two directories with the same node ID never share a vote.
 func (t *Transport) EncodePeer(id raft.ServerID, _ raft.ServerAddress) []byte { return []byte(id) }
 
 // DecodePeer is the inverse of EncodePeer.
 func (t *Transport) DecodePeer(b []byte) raft.ServerAddress { return raft.ServerAddress(b) }
 
-// SetHeartbeatHandler does nothing: the handler would change term and role
-// while raft's main goroutine may be storing a client's entry as leader of the old
-// term.
+// SetHeartbeatHandler does nothing, which disables the library's heartbeat fast path. The handler
+// could change the term and role while Raft's main goroutine is storing an entry as leader of the
+// old term. See https://github.com/hashicorp/raft/issues/695.
 func (t *Transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// prepare shortens an append to maxAppend, in place, and limits its commit index to the
-// entries that are on this node's disk: raft counts the leader as soon as it has stored
-// an entry, which may be before the entry is on the disk. It also refuses an append that
-// withholdsRemoval refuses.
+// prepare modifies an append in place before it is sent. It trims the append to maxAppend and
+// limits its commit index to the entries on this node's disk, because hashicorp/raft counts the
+// leader toward the quorum as soon as the log store accepts an entry, which may be before the entry
+// is synced. It also applies checkRemoval.
 func (t *Transport) prepare(id raft.ServerID, args *raft.AppendEntriesRequest) error {
 	trim(args, maxAppend)
 	args.LeaderCommitIndex = t.cfg.Owner.Synced(args.LeaderCommitIndex)
-	return withholdsRemoval(id, args)
+	return checkRemoval(id, args)
 }
 
 var errRemoved = errors.New("raftnet: the member is being removed")
 
-// withholdsRemoval refuses an append that has the uncommitted removal of the receiving
-// member, in the term of the removal. Raft would send this entry at once. If the leader
-// were then lost before another member has the entry, the removed member would have the
-// longest log. It must not stand for election and would refuse its vote to all others,
-// so that no leader could be elected.
-func withholdsRemoval(id raft.ServerID, args *raft.AppendEntriesRequest) error {
+// checkRemoval rejects an append that contains the recipient's own uncommitted removal from the
+// current term. hashicorp/raft would send that entry immediately. If the leader were then lost
+// before any other member had the entry, the removed member would have the longest log. It could
+// not campaign and would deny its vote to all others, so no leader could be elected.
+func checkRemoval(id raft.ServerID, args *raft.AppendEntriesRequest) error {
 	for _, e := range args.Entries {
 		if e.Type != raft.LogConfiguration || e.Term != args.Term || e.Index <= args.LeaderCommitIndex {
 			continue
@@ -264,17 +265,17 @@ func withholdsRemoval(id raft.ServerID, args *raft.AppendEntriesRequest) error {
 	return nil
 }
 
-// AppendEntries sends one append, see prepare and reach.
+// AppendEntries sends one append; see prepare and reachability.
 func (t *Transport) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if isHeartbeat(args) {
 		if t.status().leader == t.cfg.Mux.cfg.Self.Directory {
 			return t.heartbeat(id, args, resp)
 		}
-		err := t.ask(t.ctx, id, laneRaft, methodAppend, args, resp) // there is no lease to extend
-		t.reach.set(id, args.Term, err != nil)
+		err := t.roundTrip(t.ctx, id, connRaft, methodAppend, args, resp) // there is no lease to extend
+		t.reachability.set(id, args.Term, err != nil)
 		return err
 	}
-	if err := t.awaitReach(id, args.Term); err != nil {
+	if err := t.awaitReachable(id, args.Term); err != nil {
 		return err
 	}
 	trim(args, maxCatchUp)
@@ -282,10 +283,10 @@ func (t *Transport) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *
 		return err
 	}
 	start := time.Now()
-	err := t.ask(t.ctx, id, laneAppends, methodAppend, args, resp)
+	err := t.roundTrip(t.ctx, id, connAppends, methodAppend, args, resp)
 	t.replicated(id, args.Term, lastIndex(args), start, err == nil && resp.Success)
 	if err != nil {
-		t.reach.set(id, args.Term, true)
+		t.reachability.set(id, args.Term, true)
 	}
 	return err
 }
@@ -295,12 +296,13 @@ func (t *Transport) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *ra
 	if t.noCandidate.Load() {
 		return errNoCandidate
 	}
-	return t.ask(t.ctx, id, laneRaft, methodVote, args, resp)
+	return t.roundTrip(t.ctx, id, connRaft, methodVote, args, resp)
 }
 
-// grantingPreVote is called before a granted pre-vote is sent. Raft also grants one for its
-// current term, in which it may have just become a candidate. Its vote request must arrive
-// first, or the receiver becomes a second candidate.
+// grantingPreVote is called before a granted pre-vote is sent. hashicorp/raft also grants a
+// pre-vote for its current term, in which it may have just become a candidate itself. In that case,
+// the response is delayed so that this node's vote request arrives first. Otherwise, the recipient
+// would become a second candidate.
 func (t *Transport) grantingPreVote(term uint64) {
 	if term > t.status().term {
 		t.preVoteGranted.touch()
@@ -316,9 +318,9 @@ func (t *Transport) sleep(d time.Duration) {
 	}
 }
 
-// RequestPreVote sends a pre-vote request. It first waits for a candidate that has this node's
-// pre-vote: on slow disks that candidate is silent for so long that most elections would
-// otherwise end in a split vote.
+// RequestPreVote sends a pre-vote request (Raft dissertation, section 9.6). If this node has
+// recently granted a pre-vote, it first waits for that candidate's vote request. On slow disks, the
+// candidate is silent for so long that most elections would otherwise end in a split vote.
 func (t *Transport) RequestPreVote(id raft.ServerID, _ raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	if t.cfg.VoteLatency != nil {
 		t.sleep(time.Until(t.preVoteGranted.get().Add(t.cfg.VoteLatency())))
@@ -326,33 +328,33 @@ func (t *Transport) RequestPreVote(id raft.ServerID, _ raft.ServerAddress, args 
 	if t.noCandidate.Load() {
 		return errNoCandidate
 	}
-	return t.ask(t.ctx, id, laneRaft, methodPreVote, args, resp)
+	return t.roundTrip(t.ctx, id, connRaft, methodPreVote, args, resp)
 }
 
-// TimeoutNow asks a node to start an election.
+// TimeoutNow requests that a node start an election.
 func (t *Transport) TimeoutNow(id raft.ServerID, _ raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	// A node whose disk hangs must not start the election at some later time.
-	ctx, cancel := context.WithTimeoutCause(t.ctx, raftStallAfter+t.cfg.Mux.Slack(string(id)), errNoAnswer)
+	// Set a deadline, so that a node with a hung disk does not start the election much later.
+	ctx, cancel := context.WithTimeoutCause(t.ctx, raftStallAfter+t.cfg.Mux.Slack(string(id)), errNoResponse)
 	defer cancel()
-	return t.ask(ctx, id, laneRaft, methodTimeoutNow, args, resp)
+	return t.roundTrip(ctx, id, connRaft, methodTimeoutNow, args, resp)
 }
 
-// InstallSnapshot sends a snapshot, see reach and sendSnapshot.
+// InstallSnapshot sends a snapshot; see reachability and sendSnapshot.
 func (t *Transport) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	if err := t.awaitReach(id, args.Term); err != nil {
+	if err := t.awaitReachable(id, args.Term); err != nil {
 		return err
 	}
 	start := time.Now()
 	t.followers.update(id, args.Term, func(f *Follower) {
 		if f.Snapshot == 0 {
-			f.Progress = start // the log must be kept before the first byte has arrived
+			f.Progress = start // retain the log even before the first byte arrives
 		}
 		f.Snapshot = args.LastLogIndex
 	})
 	err := t.sendSnapshot(id, args, resp, data)
 	t.replicated(id, args.Term, args.LastLogIndex, start, err == nil && resp.Success)
 	if err != nil {
-		t.reach.set(id, args.Term, true)
+		t.reachability.set(id, args.Term, true)
 	}
 	return err
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The wrapper has exactly the optional interfaces of raft's network transport.
+// Transport implements exactly the same optional interfaces as the library's network transport.
 func TestTransport_OptionalInterfaces(t *testing.T) {
 	probe := func(v any) map[string]bool {
 		_, prevote := v.(raft.WithPreVote)
@@ -29,10 +29,10 @@ func TestTransport_OptionalInterfaces(t *testing.T) {
 	}
 }
 
-// Three nodes elect a leader, replace it when it is isolated, and agree after the network
-// heals. An isolated node does not come back with a higher term, because the transport
-// sends its pre-votes, which are refused.
-func TestTransport_Cluster_CutLeader(t *testing.T) {
+// Three nodes elect a leader, replace it when it is partitioned, and converge after the network
+// heals. A partitioned node does not return with a higher term, because the transport supports
+// pre-vote.
+func TestTransport_Cluster_PartitionedLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
 		old := c.leader()
@@ -48,7 +48,7 @@ func TestTransport_Cluster_CutLeader(t *testing.T) {
 		c.net.HealAll()
 		await(t, "old leader follows", func() bool { return old.raft.AppliedIndex() >= l.raft.AppliedIndex() })
 		if got := l.raft.CurrentTerm(); got != term || l.raft.State() != raft.Leader {
-			t.Errorf("after the heal term %d state %v, want term %d and Leader", got, l.raft.State(), term)
+			t.Errorf("after healing: term %d, state %v, want term %d and Leader", got, l.raft.State(), term)
 		}
 		for _, n := range c.nodes {
 			await(t, n.id+" agrees", func() bool { return cmp.Equal(n.fsm.list(), l.fsm.list()) })
@@ -57,10 +57,10 @@ func TestTransport_Cluster_CutLeader(t *testing.T) {
 	})
 }
 
-// ask695 repeats one pattern: a heartbeat of the next term reaches the leader,
-// and a client write is submitted to it at once. It returns how often the
-// ex-leader stored the write under a term it never won.
-func ask695(t *testing.T, rounds int, unwrapped bool) (violations, tries int) {
+// raceHeartbeatWithWrite repeatedly delivers a heartbeat from the next term to the leader and
+// immediately submits a write to it. It returns how often the former leader stored the write in a
+// term that it never won.
+func raceHeartbeatWithWrite(t *testing.T, rounds int, unwrapped bool) (violations, tries int) {
 	c := newCluster(t, 3, clusterOptions{unwrapped: unwrapped})
 	probe := c.sender("probe")
 	for range rounds {
@@ -85,28 +85,28 @@ func ask695(t *testing.T, rounds int, unwrapped bool) (violations, tries int) {
 	return violations, tries
 }
 
-// A heartbeat of a higher term never changes term or role outside raft's main goroutine,
-// so no entry is stored under a term its writer did not win. The library's own transport
-// shows the fault with this pattern.
+// A heartbeat with a higher term never changes the term or role outside Raft's main goroutine, so
+// no node stores an entry in a term that it did not win. The same pattern reproduces the bug with
+// the library's own transport. See https://github.com/hashicorp/raft/issues/695.
 func TestTransport_HeartbeatOfHigherTerm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v, n := ask695(t, 5, true)
-		t.Logf("unwrapped: %d violations in %d tries", v, n)
+		v, n := raceHeartbeatWithWrite(t, 5, true)
+		t.Logf("unwrapped: %d violations in %d attempts", v, n)
 		if v == 0 {
-			t.Error("the unwrapped library shows no violation: the pattern no longer tests anything")
+			t.Error("the library's own transport shows no violation, so the test is inconclusive")
 		}
 	})
 	synctest.Test(t, func(t *testing.T) {
-		v, n := ask695(t, 100, false)
-		t.Logf("wrapped: %d violations in %d tries", v, n)
+		v, n := raceHeartbeatWithWrite(t, 100, false)
+		t.Logf("wrapped: %d violations in %d attempts", v, n)
 		if v > 0 || n != 100 {
-			t.Errorf("%d violations in %d tries, want 0 in 100", v, n)
+			t.Errorf("%d violations in %d attempts, want 0 in 100", v, n)
 		}
 	})
 }
 
-// A follower never commits entries beyond what an append has verified. With the library's
-// own transport a follower applies its diverging entries.
+// A follower never commits entries beyond those that an append has verified. With the library's own
+// transport, a follower applies its diverging entries.
 func TestTransport_ClampsCommitIndex(t *testing.T) {
 	for _, unwrapped := range []bool{true, false} {
 		for _, pipelined := range []bool{false, true} {
@@ -120,7 +120,7 @@ func TestTransport_ClampsCommitIndex(t *testing.T) {
 						}
 					}
 					if want := map[bool]int{true: 5, false: 0}[unwrapped]; bad != want {
-						t.Errorf("%d never committed entries applied, want %d: %q", bad, want, applied)
+						t.Errorf("%d uncommitted entries were applied, want %d: %q", bad, want, applied)
 					}
 					if len(applied) != 9+bad {
 						t.Errorf("applied %q, want the 9 common entries", applied)
@@ -176,9 +176,9 @@ func applyDiverging(t *testing.T, unwrapped, pipelined bool) []string {
 	return c.nodes[0].fsm.list()
 }
 
-// An append that would stop the process or damage the log is refused, and the follower
-// keeps running.
-func TestTransport_RefusesHostileAppends(t *testing.T) {
+// An append that would crash the process or corrupt the log is rejected, and the follower keeps
+// running.
+func TestTransport_RejectsHostileAppends(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, clusterOptions{})
 		l := c.sender("l")
@@ -205,16 +205,16 @@ func TestTransport_RefusesHostileAppends(t *testing.T) {
 			t.Error("snapshot with a bad configuration: accepted")
 		}
 		if got := c.leader().raft.CurrentTerm(); got >= 99 {
-			t.Errorf("term %d came from a refused message", got)
+			t.Errorf("adopted term %d from a rejected message", got)
 		}
 		_ = l.Close()
 		c.close()
 	})
 }
 
-// A follower that is busy with an append for long keeps its leader: heartbeats are
-// answered on its behalf, and no node starts an election. The test also shows that the
-// leader is lost without these answers.
+// A follower that spends a long time on an append keeps its leader, because the dispatcher responds
+// to heartbeats on its behalf and no node starts an election. The test also shows that the leader
+// is lost without those responses.
 func TestTransport_BusyFollower(t *testing.T) {
 	for _, on := range []bool{true, false} {
 		t.Run(fmt.Sprintf("answers=%v", on), func(t *testing.T) {
@@ -236,7 +236,7 @@ func TestTransport_BusyFollower(t *testing.T) {
 				}
 				busy.log.setHold(0)
 				if lost == on {
-					t.Errorf("leader lost: %v, with answers on behalf of the busy follower: %v", lost, on)
+					t.Errorf("leader lost: %v, dispatcher responds to heartbeats: %v", lost, on)
 				}
 				if on {
 					if err := f.Error(); err != nil {
@@ -253,7 +253,8 @@ func TestTransport_BusyFollower(t *testing.T) {
 	}
 }
 
-// Heartbeats are answered on behalf of a busy follower only for its own term and leader.
+// The dispatcher responds on behalf of a busy follower only to heartbeats from the follower's
+// current leader and term.
 func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, clusterOptions{raft: func(conf *raft.Config) {
@@ -287,10 +288,10 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 			t.Errorf("own leader: %+v, %v after %v", resp, err, d)
 		}
 		if d, resp, err = heartbeat(5, "l"); err != nil || !resp.Success || d > time.Millisecond {
-			t.Errorf("own leader, busy for long: %+v, %v after %v", resp, err, d)
+			t.Errorf("own leader, after a long time busy: %+v, %v after %v", resp, err, d)
 		}
 		if f.raft.LastContact() != before || f.raft.CurrentTerm() != 5 {
-			t.Error("an answer on raft's behalf changed raft's state")
+			t.Error("a response from the dispatcher changed Raft's state")
 		}
 		go func() {
 			_, resp, err := heartbeat(4, "l")
@@ -308,7 +309,7 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 		}()
 		time.Sleep(500 * time.Millisecond)
 		if got := f.raft.CurrentTerm(); got != 5 {
-			t.Errorf("term %d while raft is busy in term 5", got)
+			t.Errorf("term %d while Raft is busy in term 5", got)
 		}
 		for range 3 {
 			if err := <-done; err != nil {
@@ -323,9 +324,8 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 	})
 }
 
-// While outbound messages are blocked, a leader sends nothing, not even on open pipelines.
-// It is replaced, and every call fails at once. It takes part again when messages are
-// allowed.
+// While outbound messages are blocked, a leader sends nothing, even on open pipelines. Every call
+// fails immediately, and the leader is replaced. The node participates again once it is unblocked.
 func TestTransport_BlockOutbound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
@@ -363,7 +363,7 @@ func TestTransport_BlockOutbound(t *testing.T) {
 		}
 		time.Sleep(10 * time.Second)
 		if next.raft.State() != raft.Leader {
-			t.Error("the blocked node disturbed the new leader")
+			t.Error("the blocked node disrupted the new leader")
 		}
 		l.trans.BlockOutbound(false)
 		await(t, "blocked node follows", func() bool { return l.raft.AppliedIndex() >= next.raft.AppliedIndex() })
@@ -371,22 +371,22 @@ func TestTransport_BlockOutbound(t *testing.T) {
 	})
 }
 
-// A call that waits for its answer ends when outbound messages are blocked.
+// A call that is waiting for its response fails when outbound messages are blocked.
 func TestTransport_BlockOutbound_CallInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
 		l := c.leader()
 		o := c.others(l)[0]
-		ask := func() error {
+		send := func() error {
 			return l.trans.RequestVote(idOf(o.id), "", &raft.RequestVoteRequest{RPCHeader: from(l.id)}, &raft.RequestVoteResponse{})
 		}
-		if err := ask(); err != nil { // leaves an open connection
+		if err := send(); err != nil { // leaves an open connection
 			t.Fatal(err)
 		}
 		c.net.Cut(o.id, l.id)
 		time.AfterFunc(100*time.Millisecond, func() { l.trans.BlockOutbound(true) })
 		start := time.Now()
-		err := ask()
+		err := send()
 		if !errors.Is(err, errBlocked) || time.Since(start) != 100*time.Millisecond {
 			t.Errorf("%v after %v", err, time.Since(start))
 		}
@@ -396,7 +396,7 @@ func TestTransport_BlockOutbound_CallInFlight(t *testing.T) {
 	})
 }
 
-// A follower that is far behind gets a snapshot, and a long append is cut into pieces that
+// A follower that is far behind receives a snapshot, and a large append is split into pieces that
 // arrive in order.
 func TestTransport_SnapshotAndTrim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -427,7 +427,7 @@ func TestTransport_SnapshotAndTrim(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = r.Close()
-		write(64, maxMessage/60) // raft would send them in one append, which would be too large
+		write(64, maxMessage/60) // hashicorp/raft would send these in a single oversized append
 		c.net.HealAll()
 		await(t, "catch up", func() bool { return behind.raft.AppliedIndex() == l.raft.AppliedIndex() })
 		if got := behind.raft.Stats()["last_snapshot_index"]; got != fmt.Sprint(meta.Index) {
@@ -441,9 +441,9 @@ func TestTransport_SnapshotAndTrim(t *testing.T) {
 	})
 }
 
-// A leader sends followers only a commit index that is on its own disk: until then it does
-// not count for the majority that has the entries.
-func TestTransport_TellsWhatIsSynced(t *testing.T) {
+// A leader never sends a commit index beyond what is on its own disk, because until then it must
+// not count toward the quorum for those entries.
+func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var limit atomic.Uint64 // the last synced index
 		limit.Store(math.MaxUint64)
@@ -451,7 +451,7 @@ func TestTransport_TellsWhatIsSynced(t *testing.T) {
 			return testOwner{synced: func(i uint64) uint64 { return min(i, limit.Load()) }}
 		}})
 		l := c.leader()
-		await(t, "all have it", func() bool {
+		await(t, "all nodes have the entry", func() bool {
 			return c.others(l)[0].raft.AppliedIndex() == l.raft.LastIndex() && c.others(l)[1].raft.AppliedIndex() == l.raft.LastIndex()
 		})
 		synced := l.raft.LastIndex()
@@ -466,7 +466,7 @@ func TestTransport_TellsWhatIsSynced(t *testing.T) {
 			}
 		}
 		limit.Store(math.MaxUint64)
-		await(t, "all apply it", func() bool {
+		await(t, "all nodes apply the entry", func() bool {
 			return c.others(l)[0].raft.AppliedIndex() > synced && c.others(l)[1].raft.AppliedIndex() > synced
 		})
 		if l.raft.State() != raft.Leader {

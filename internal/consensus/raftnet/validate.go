@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// validate refuses messages that would make raft panic.
+// validate rejects messages that would make hashicorp/raft panic.
 func validate(command any) error {
 	switch req := command.(type) {
 	case *raft.AppendEntriesRequest:
@@ -18,32 +18,32 @@ func validate(command any) error {
 	return nil
 }
 
-// validateAppend refuses an append that would make raft panic, at once or at its next start.
-// It also refuses entries that are not consecutive or have no term: a follower's log may
-// return term 0 for entries that it has deleted. It limits the commit index to the entries
-// that the append itself has verified.
+// validateAppend rejects an append that would make hashicorp/raft panic, either immediately or at
+// its next start. It also rejects entries that are not consecutive or have term 0, because a
+// follower's log may return term 0 for entries that it has deleted.
 //
-// Raft commits up to min(leader's commit, own last index). A follower whose log diverges after
-// a matching prefix would then commit its own entries, which were never verified.
+// It also limits the commit index to the entries that the append itself has verified. The library
+// commits up to min(leader's commit index, own last index), so a follower whose log diverges after
+// a matching prefix would otherwise commit its own unverified entries.
 func validateAppend(a *raft.AppendEntriesRequest) error {
 	if a.PrevLogEntry > 0 && a.PrevLogTerm == 0 {
-		return fmt.Errorf("append behind entry %d of no term: %w", a.PrevLogEntry, errMalformed)
+		return fmt.Errorf("append follows entry %d, which has no term: %w", a.PrevLogEntry, errMalformed)
 	}
 	for i, e := range a.Entries {
 		if e == nil || e.Term == 0 {
-			return fmt.Errorf("append without entry %d of %d, or its term: %w", i, len(a.Entries), errMalformed)
+			return fmt.Errorf("append entry %d of %d is missing or has no term: %w", i, len(a.Entries), errMalformed)
 		}
 		if want := a.PrevLogEntry + 1 + uint64(i); e.Index != want {
-			return fmt.Errorf("append with entry %d at position of %d: %w", e.Index, want, errMalformed)
+			return fmt.Errorf("append contains entry %d, expected entry %d: %w", e.Index, want, errMalformed)
 		}
 		switch e.Type {
 		case raft.LogCommand, raft.LogNoop, raft.LogBarrier:
 		case raft.LogConfiguration:
 			if err := validateConfiguration(e.Data); err != nil {
-				return fmt.Errorf("append with entry %d: %w", e.Index, err)
+				return fmt.Errorf("append entry %d: %w", e.Index, err)
 			}
 		default:
-			return fmt.Errorf("append with entry %d of type %d: %w", e.Index, e.Type, errMalformed)
+			return fmt.Errorf("append entry %d has unsupported type %d: %w", e.Index, e.Type, errMalformed)
 		}
 	}
 	verified := a.PrevLogEntry + uint64(len(a.Entries))
@@ -54,8 +54,8 @@ func validateAppend(a *raft.AppendEntriesRequest) error {
 	return nil
 }
 
-// validateConfiguration returns an error if raft cannot decode a configuration: raft panics in
-// that case.
+// validateConfiguration returns an error if a configuration cannot be decoded, because
+// hashicorp/raft would panic on it.
 func validateConfiguration(b []byte) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -66,12 +66,13 @@ func validateConfiguration(b []byte) (err error) {
 	return nil
 }
 
-// skipSnapshot makes an append that begins at or before the end of the follower's snapshot
-// begin after it. Otherwise raft would not find the previous entry in its log and refuse the
-// append. The leader would then send its snapshot, which the follower has, and the same append
-// again, in an endless loop. All entries up to the snapshot's end are committed and need no
-// check, and raft does not check the previous entry of an append that begins at 0. It must be
-// called once per append.
+// skipSnapshot rewrites an append that starts at or before the end of the follower's snapshot so
+// that it starts after the snapshot. It must be called only once per append.
+//
+// Otherwise, hashicorp/raft would not find the previous entry in its log and would reject the
+// append. The leader would then resend a snapshot that the follower already has, followed by the
+// same append, in an endless loop. Entries up to the end of the snapshot are committed and need no
+// check, and the library skips the check if the previous index is 0.
 func skipSnapshot(a *raft.AppendEntriesRequest, end uint64) {
 	if a.PrevLogEntry > end {
 		return
@@ -80,25 +81,25 @@ func skipSnapshot(a *raft.AppendEntriesRequest, end uint64) {
 	a.PrevLogEntry, a.PrevLogTerm = 0, 0
 }
 
-// isHeartbeat reports whether an append was sent by raft's heartbeat loop.
+// isHeartbeat reports whether an append was sent by the hashicorp/raft heartbeat loop.
 func isHeartbeat(a *raft.AppendEntriesRequest) bool {
 	return a.Term != 0 && a.PrevLogEntry == 0 && a.PrevLogTerm == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0
 }
 
 const (
-	// maxAppend is how many bytes of entries one append may have. An append always has at
-	// least one entry, whatever its size. It must be below maxMessage.
+	// maxAppend limits the total size of the entries in one append, although an append always keeps
+	// at least one entry. It must be less than maxMessage.
 	maxAppend = 8 << 20
-	// maxCatchUp replaces maxAppend outside of a pipeline. It limits the wasted traffic when a
+	// maxCatchUp replaces maxAppend outside a pipeline. It limits the traffic that is wasted when a
 	// follower rejects the append or the connection breaks.
 	maxCatchUp = 1 << 20
 	// entryOverhead is the size of an encoded entry without its data, rounded up.
 	entryOverhead = 128
 )
 
-// trim shortens an append to about limit bytes of entries, but to no less than one entry. Raft
-// computes its next index from the shortened request, so the next append has the remaining
-// entries.
+// trim shortens an append to about limit bytes of entries, keeping at least one entry.
+// hashicorp/raft computes its next index from the shortened request, so the remaining entries are
+// sent in the next append.
 func trim(a *raft.AppendEntriesRequest, limit int) {
 	size := 0
 	for i, e := range a.Entries {
