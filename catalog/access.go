@@ -6,8 +6,6 @@ import (
 	"iter"
 	"slices"
 	"strings"
-
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // Role is what a right lets its principal do. Admin includes Writer, Writer includes
@@ -52,12 +50,6 @@ type Right struct {
 	Database string
 }
 
-func (r *Right) fields(c *msgpack.Codec) {
-	c.Record(2)
-	msgpack.Uint(c, &r.Role)
-	c.Repeated(&r.Database)
-}
-
 // String returns the right as the command line takes it.
 func (r Right) String() string {
 	if r.Role.Everywhere() {
@@ -81,13 +73,6 @@ type Token struct {
 	Created, Ends Millis
 }
 
-func (t *Token) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.Blob(&t.Hash)
-	msgpack.Int(c, &t.Created)
-	msgpack.Int(c, &t.Ends)
-}
-
 // ID names the token in lists and to Revoke. It reveals nothing about the secret.
 func (t Token) ID() string { return hex.EncodeToString(t.Hash[:min(6, len(t.Hash))]) }
 
@@ -101,14 +86,6 @@ type Principal struct {
 	Tokens   []Token
 	Revision Revision
 	hashed
-}
-
-func (p *Principal) fields(c *msgpack.Codec) {
-	c.Record(4)
-	c.String(&p.Name)
-	records(c, &p.Rights)
-	records(c, &p.Tokens)
-	msgpack.Uint(c, &p.Revision)
 }
 
 // Allows reports whether one of the rights includes a role in a database, or in all

@@ -119,17 +119,20 @@ func (tx *Txn) setMemberSettings(c SetMemberSettings) (Result, *Error) {
 // FirstLevel is the feature level every cluster begins at.
 const FirstLevel FeatureLevel = 1
 
-// Allows returns nil if commands of a kind may enter the log, else
-// ErrUnsupportedCommandVersion naming both levels: a member that does not know
-// the kind would stop at the entry. The level is never lowered, so that a kind
-// once allowed stays allowed.
-func (s *State) Allows(k Kind) *Error {
-	if low := k.Level(); low > max(s.cluster.Level, FirstLevel) {
-		return refuse(ErrUnsupportedCommandVersion, "command %s needs feature level %d, the cluster is at %d; it rises when every member runs a build of that level",
-			k, low, s.cluster.Level)
+// Allows returns nil if cmd may enter the log. It returns ErrUnsupportedCommandVersion if the cluster
+// has not reached the [RequiredLevel] of cmd, because an older member would stop at the entry. The
+// level never decreases, so a command that is allowed stays allowed.
+func (s *State) Allows(cmd Command) *Error {
+	level, err := RequiredLevel(cmd)
+	if err == nil && level > max(s.cluster.Level, FirstLevel) {
+		return refuse(ErrUnsupportedCommandVersion,
+			"command %s needs feature level %d, the cluster is at %d; upgrade all members first", cmd.Kind(), level, s.cluster.Level)
 	}
-	return nil
+	return err
 }
+
+// checksum changes nothing. The FSM records the state hash at its revision.
+func (*Txn) checksum(Checksum) (Result, *Error) { return Result{}, nil }
 
 func (tx *Txn) setFeatureLevel(c SetFeatureLevel) (Result, *Error) {
 	cl := &tx.s.cluster

@@ -1,9 +1,5 @@
 package catalog
 
-import (
-	"github.com/stavedb/stave/internal/msgpack"
-)
-
 // Limits bound what commands may create. A zero field means: not set here.
 type Limits struct {
 	// Buckets per table that is not partitioned, or per partition.
@@ -15,14 +11,6 @@ type Limits struct {
 	// Bytes is the quota of the cluster or of one database; see State.Quota. A command must fit
 	// into both.
 	Bytes uint64
-}
-
-func (l *Limits) fields(c *msgpack.Codec) {
-	c.Record(4)
-	c.Uint32(&l.Buckets)
-	c.Uint32(&l.Partitions)
-	c.Uint32(&l.Replicas)
-	c.Uint64(&l.Bytes)
 }
 
 // DefaultLimits apply where neither the cluster nor the database sets a limit;
@@ -38,12 +26,6 @@ type MemberSettings struct {
 	Voters uint32
 	// RemoveAfter is how long the voter must not have answered; 0: DefaultRemoveAfter.
 	RemoveAfter Millis
-}
-
-func (s *MemberSettings) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.Uint32(&s.Voters)
-	msgpack.Int(c, &s.RemoveAfter)
 }
 
 // Bounds of MemberSettings.
@@ -100,19 +82,6 @@ type Member struct {
 	hashed
 }
 
-func (m *Member) fields(c *msgpack.Codec) {
-	c.Record(9)
-	c.String(&m.NodeID)
-	c.String(&m.DirectoryID)
-	c.String(&m.RaftAddr)
-	c.String(&m.APIAddr)
-	c.String(&m.HTTPAddr)
-	msgpack.Uint(c, &m.Level)
-	c.String(&m.Build)
-	c.Uint64(&m.Quota)
-	msgpack.Uint(c, &m.Revision)
-}
-
 // Cluster is the one row of cluster-wide state.
 type Cluster struct {
 	// ID is set by the first ActivateIncarnation.
@@ -141,38 +110,10 @@ type Cluster struct {
 	SessionGrace, ServerGrace Grace
 }
 
-func (r *Cluster) fields(c *msgpack.Codec) {
-	c.Record(18)
-	c.String(&r.ID)
-	r.Incarnation.fields(c)
-	c.Uint64(&r.Term)
-	msgpack.Int(c, &r.Coordinator)
-	c.String(&r.Leader)
-	msgpack.Uint(c, &r.Level)
-	r.Limits.fields(c)
-	r.Members.fields(c)
-	msgpack.Int(c, &r.Lease)
-	msgpack.Int(c, &r.Wall)
-	msgpack.Int(c, &r.HeldUntil)
-	msgpack.Uint(c, &r.NextTable)
-	msgpack.Uint(c, &r.NextPartition)
-	msgpack.Uint(c, &r.NextClient)
-	c.Uint64(&r.CounterFloor)
-	msgpack.Int(c, &r.EpochFloor)
-	r.SessionGrace.fields(c)
-	r.ServerGrace.fields(c)
-}
-
 // ImportID names one import: the source's incarnation and revision.
 type ImportID struct {
 	Incarnation Incarnation
 	Revision    Revision
-}
-
-func (i *ImportID) fields(c *msgpack.Codec) {
-	c.Record(2)
-	i.Incarnation.fields(c)
-	msgpack.Uint(c, &i.Revision)
 }
 
 // Client is the record of one registered client. It is also a session: keys may be bound
@@ -194,17 +135,6 @@ type Client struct {
 	results tree[uint64, *storedResult]
 	gen     uint64 // of the transaction that owns the record and may change it in place
 	hashed         // without the results, which are hashed one by one
-}
-
-func (v *Client) fields(c *msgpack.Codec) {
-	c.Record(7)
-	msgpack.Uint(c, &v.ID)
-	c.Uint64(&v.Watermark)
-	msgpack.Int(c, &v.Active)
-	msgpack.Uint(c, &v.ActiveAt)
-	c.String(&v.Name)
-	msgpack.Int(c, &v.TTL)
-	c.Repeated(&v.Owner)
 }
 
 // storedResult is a result with its hash, so that dropping it costs no second
@@ -229,30 +159,12 @@ type KeyValue struct {
 	hashed
 }
 
-func (v *KeyValue) fields(c *msgpack.Codec) {
-	c.Record(7)
-	c.String(&v.Key)
-	c.Blob(&v.Value)
-	c.Uint64(&v.Version)
-	msgpack.Uint(c, &v.CreatedAt)
-	msgpack.Uint(c, &v.Revision)
-	msgpack.Int(c, &v.Wall)
-	msgpack.Uint(c, &v.Session)
-}
-
 // Counter is a named id allocator; Next is the first id not yet given out.
 type Counter struct {
 	Name     string
 	Next     uint64
 	Revision Revision
 	hashed
-}
-
-func (v *Counter) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.String(&v.Name)
-	c.Uint64(&v.Next)
-	msgpack.Uint(c, &v.Revision)
 }
 
 // Import is a running import.
@@ -267,16 +179,6 @@ type Import struct {
 	Tables        []TableID // tables that the import created and has not finished
 	Revision      Revision
 	hashed
-}
-
-func (i *Import) fields(c *msgpack.Codec) {
-	c.Record(6)
-	i.ID.fields(c)
-	c.Uint64(&i.Rows)
-	msgpack.Uint(c, &i.BaseTable)
-	msgpack.Uint(c, &i.BasePartition)
-	list(c, &i.Tables, msgpack.Uint[TableID])
-	msgpack.Uint(c, &i.Revision)
 }
 
 // String returns "number-random@revision".

@@ -1,11 +1,11 @@
+//nolint:revive // the Kind methods are documented on the interface
 package catalog
 
 import (
-	"fmt"
+	"reflect"
 	"strconv"
-	"strings"
 
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 // Kind numbers a command in the log. Numbers are given by hand in blocks of 16
@@ -113,162 +113,212 @@ type Envelope struct {
 	Actor string
 }
 
-func (e *Envelope) fields(c *msgpack.Codec) {
-	c.Record(7)
-	msgpack.Uint(c, &e.Client)
-	c.Uint64(&e.Sequence)
-	c.Uint64(&e.Ack)
-	opt(c, &e.Fence, Fields)
-	msgpack.Int(c, &e.Lease)
-	msgpack.Int(c, &e.Wall)
-	c.Repeated(&e.Actor)
-}
-
 // Fence names one leadership of one incarnation.
 type Fence struct {
 	Incarnation uint64
 	Coordinator CoordinatorEpoch
 }
 
-func (f *Fence) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.Uint64(&f.Incarnation)
-	msgpack.Int(c, &f.Coordinator)
-}
+// commandFlags are the properties of a command kind. The zero value is the safe default: the
+// command is internal, and it is rolled back if it exceeds a quota.
+type commandFlags uint8
 
-// command is everything that the state machine needs to know about a kind.
-type command struct {
-	name string // of the type
-	// version counts the layouts of the record. A changed record is a new version alongside
-	// the old one. 0: there is no such kind.
-	version uint8
-	// level is the feature level that the kind came with; 0: the first.
+const (
+	// public commands may be submitted by clients and embedders. Only a node proposes the others.
+	public commandFlags = 1 << iota
+	// quotaPrechecked commands call State.checkQuota before they write. This is faster than a
+	// rollback, and rejects a large command before it allocates much memory.
+	quotaPrechecked
+	// quotaExempt commands must succeed when the quota is exhausted: deletions, renewals, failover,
+	// and the commands of operators and nodes.
+	quotaExempt
+)
+
+// commandSpec describes one command kind.
+type commandSpec struct {
+	typ   reflect.Type
+	flags commandFlags
+	// level is the feature level that introduced the kind. Zero means FirstLevel.
 	level  FeatureLevel
-	quota  quotaPolicy
 	apply  func(*Txn, Command) (Result, *Error)
-	fields func(*msgpack.Codec, *Command)
+	create func(fill func(any) error) (Command, error)
 }
 
-// of returns the table entry of a kind, from the function that executes it. T is the
-// command's type.
-func of[T Command, P record[T]](apply func(*Txn, T) (Result, *Error)) command {
-	return command{
-		name:    strings.TrimPrefix(fmt.Sprintf("%T", *new(T)), "catalog."),
-		version: 1,
+// The command table, by kind and by type. It is constant after init.
+var (
+	commands       [256]commandSpec
+	commandsByType = map[reflect.Type]*commandSpec{}
+)
+
+// define adds command type T to the command table.
+func define[T Command](apply func(*Txn, T) (Result, *Error), flags commandFlags) *commandSpec {
+	var zero T
+	spec := &commands[zero.Kind()]
+	*spec = commandSpec{
+		typ:   reflect.TypeFor[T](),
+		flags: flags,
 		apply: func(tx *Txn, cmd Command) (Result, *Error) {
-			v, ok := cmd.(T)
-			if !ok {
-				return Result{}, notCommand(cmd)
-			}
-			return apply(tx, v)
+			return apply(tx, cmd.(T)) //nolint:errcheck // State.Allows has checked the type
 		},
-		fields: func(c *msgpack.Codec, cmd *Command) {
-			v, ok := (*cmd).(T)
-			if !ok && !c.Decoding() {
-				c.Fail(notCommand(*cmd))
-				return
-			}
-			if P(&v).fields(c); c.Decoding() {
-				*cmd = v
-			}
+		create: func(fill func(any) error) (Command, error) {
+			var cmd T
+			err := fill(&cmd)
+			return cmd, err
 		},
 	}
+	commandsByType[spec.typ] = spec
+	return spec
 }
 
-func notCommand(cmd Command) *Error {
-	return refuse(ErrUnknownCommand, "command %s is a %T, want a value of package catalog, not a pointer", cmd.Kind(), cmd)
-}
-
-// commands is indexed by Kind. It is filled by init, because the functions it refers to use
-// it themselves.
-var commands [256]command
-
+// The table cannot be a variable initializer, because the apply functions refer to it.
 func init() {
-	commands = [256]command{
-		KindNewTerm:             of((*Txn).newTerm).with(exempt),
-		KindActivateIncarnation: of((*Txn).activateIncarnation).with(exempt),
-		KindSetLimits:           of((*Txn).setLimits).with(exempt),
-		KindSetFeatureLevel:     of((*Txn).setFeatureLevel).with(exempt),
-		KindChecksum:            of(func(*Txn, Checksum) (Result, *Error) { return Result{}, nil }).with(exempt),
-		KindAnnounceMember:      of((*Txn).announceMember).with(exempt),
-		KindForgetMember:        of((*Txn).forgetMember).with(exempt),
-		KindBeginRestore:        of((*Txn).beginRestore).with(exempt),
-		KindRestorePart:         of((*Txn).restorePart).with(prechecked),
-		KindCommitRestore:       of((*Txn).commitRestore).with(exempt),
-		KindAbortRestore:        of((*Txn).abortRestore).with(exempt),
-		KindSetMemberSettings:   of((*Txn).setMemberSettings).with(exempt),
-		KindCreateDatabase:      of((*Txn).createDatabase),
-		KindAlterDatabase:       of((*Txn).alterDatabase),
-		KindDropDatabase:        of((*Txn).dropDatabase).with(exempt),
-		KindCreateTable:         of((*Txn).createTable),
-		KindAlterTable:          of((*Txn).alterTable),
-		KindRescaleTable:        of((*Txn).rescaleTable),
-		KindDropTable:           of((*Txn).dropTable).with(exempt),
-		KindCreatePartitions:    of((*Txn).createPartitions).with(prechecked),
-		KindDropPartitions:      of((*Txn).dropPartitions).with(exempt),
-		KindImportBatch:         of((*Txn).importBatch),
-		KindRegisterServer:      of((*Txn).registerServer).with(prechecked),
-		KindRenewLeases:         of((*Txn).renewLeases).with(exempt),
-		KindExpireServers:       of((*Txn).expireServers).with(exempt),
-		KindUnregisterServer:    of((*Txn).unregisterServer).with(exempt),
-		KindTagServer:           of((*Txn).tagServer).with(exempt),
-		KindAssignPending:       of((*Txn).assignPending).with(prechecked),
-		KindAdjustISR:           of((*Txn).adjustISR).with(exempt),
-		KindElectLeaders:        of((*Txn).electLeaders).with(exempt),
-		KindReassign:            of((*Txn).reassign).with(exempt),
-		KindStartRebalance:      of((*Txn).startRebalance).with(exempt),
-		KindStepRebalance:       of((*Txn).stepRebalance).with(exempt),
-		KindCancelRebalance:     of((*Txn).cancelRebalance).with(exempt),
-		KindAckDeletion:         of((*Txn).ackDeletion).with(exempt),
-		KindPurgeDropped:        of((*Txn).purgeDropped).with(exempt),
-		KindRegisterClient:      of((*Txn).registerClient).with(exempt),
-		KindExpireClients:       of((*Txn).expireClients).with(exempt),
-		KindUnregisterClient:    of((*Txn).unregisterClient).with(exempt),
-		KindCancelWrite:         of((*Txn).cancelWrite).with(exempt),
-		KindPutKV:               of((*Txn).putKV).with(prechecked),
-		KindDeleteKV:            of((*Txn).deleteKV).with(exempt),
-		KindTxnKV:               of((*Txn).txnKV).with(prechecked),
-		KindAllocateIDs:         of((*Txn).allocateIDs),
-		KindCommitSnapshots:     of((*Txn).commitSnapshots),
-		KindCommitLakeSnapshot:  of((*Txn).commitLakeSnapshot),
-		KindGrant:               of((*Txn).grant).with(exempt),
-		KindRevoke:              of((*Txn).revoke).with(exempt),
-		KindAddToken:            of((*Txn).addToken).with(exempt),
-	}
+	define((*Txn).newTerm, quotaExempt)
+	define((*Txn).activateIncarnation, quotaExempt)
+	define((*Txn).setLimits, public|quotaExempt)
+	define((*Txn).setFeatureLevel, quotaExempt)
+	define((*Txn).checksum, quotaExempt)
+	define((*Txn).announceMember, quotaExempt)
+	define((*Txn).forgetMember, quotaExempt)
+	define((*Txn).beginRestore, quotaExempt)
+	define((*Txn).restorePart, quotaPrechecked)
+	define((*Txn).commitRestore, quotaExempt)
+	define((*Txn).abortRestore, quotaExempt)
+	define((*Txn).setMemberSettings, public|quotaExempt)
+	define((*Txn).createDatabase, public)
+	define((*Txn).alterDatabase, public)
+	define((*Txn).dropDatabase, public|quotaExempt)
+	define((*Txn).createTable, public)
+	define((*Txn).alterTable, public)
+	define((*Txn).rescaleTable, public)
+	define((*Txn).dropTable, public|quotaExempt)
+	define((*Txn).createPartitions, public|quotaPrechecked)
+	define((*Txn).dropPartitions, public|quotaExempt)
+	define((*Txn).importBatch, public)
+	define((*Txn).registerServer, public|quotaPrechecked)
+	define((*Txn).renewLeases, quotaExempt)
+	define((*Txn).expireServers, quotaExempt)
+	define((*Txn).unregisterServer, public|quotaExempt)
+	define((*Txn).tagServer, public|quotaExempt)
+	define((*Txn).assignPending, public|quotaPrechecked)
+	define((*Txn).adjustISR, public|quotaExempt)
+	define((*Txn).electLeaders, public|quotaExempt)
+	define((*Txn).reassign, public|quotaExempt)
+	define((*Txn).startRebalance, public|quotaExempt)
+	define((*Txn).stepRebalance, quotaExempt)
+	define((*Txn).cancelRebalance, public|quotaExempt)
+	define((*Txn).ackDeletion, public|quotaExempt)
+	define((*Txn).purgeDropped, quotaExempt)
+	define((*Txn).registerClient, public|quotaExempt)
+	define((*Txn).expireClients, quotaExempt)
+	define((*Txn).unregisterClient, public|quotaExempt)
+	define((*Txn).cancelWrite, public|quotaExempt)
+	define((*Txn).putKV, public|quotaPrechecked)
+	define((*Txn).deleteKV, public|quotaExempt)
+	define((*Txn).txnKV, public|quotaPrechecked)
+	define((*Txn).allocateIDs, public)
+	define((*Txn).commitSnapshots, public)
+	define((*Txn).commitLakeSnapshot, public)
+	define((*Txn).grant, public|quotaExempt)
+	define((*Txn).revoke, public|quotaExempt)
+	define((*Txn).addToken, public|quotaExempt)
 }
 
-// String returns the command's name, as RescaleTable.
+func (NewTerm) Kind() Kind             { return KindNewTerm }
+func (ActivateIncarnation) Kind() Kind { return KindActivateIncarnation }
+func (SetLimits) Kind() Kind           { return KindSetLimits }
+func (SetFeatureLevel) Kind() Kind     { return KindSetFeatureLevel }
+func (Checksum) Kind() Kind            { return KindChecksum }
+func (AnnounceMember) Kind() Kind      { return KindAnnounceMember }
+func (ForgetMember) Kind() Kind        { return KindForgetMember }
+func (BeginRestore) Kind() Kind        { return KindBeginRestore }
+func (RestorePart) Kind() Kind         { return KindRestorePart }
+func (CommitRestore) Kind() Kind       { return KindCommitRestore }
+func (AbortRestore) Kind() Kind        { return KindAbortRestore }
+func (SetMemberSettings) Kind() Kind   { return KindSetMemberSettings }
+func (CreateDatabase) Kind() Kind      { return KindCreateDatabase }
+func (AlterDatabase) Kind() Kind       { return KindAlterDatabase }
+func (DropDatabase) Kind() Kind        { return KindDropDatabase }
+func (CreateTable) Kind() Kind         { return KindCreateTable }
+func (AlterTable) Kind() Kind          { return KindAlterTable }
+func (RescaleTable) Kind() Kind        { return KindRescaleTable }
+func (DropTable) Kind() Kind           { return KindDropTable }
+func (CreatePartitions) Kind() Kind    { return KindCreatePartitions }
+func (DropPartitions) Kind() Kind      { return KindDropPartitions }
+func (ImportBatch) Kind() Kind         { return KindImportBatch }
+func (RegisterServer) Kind() Kind      { return KindRegisterServer }
+func (RenewLeases) Kind() Kind         { return KindRenewLeases }
+func (ExpireServers) Kind() Kind       { return KindExpireServers }
+func (UnregisterServer) Kind() Kind    { return KindUnregisterServer }
+func (TagServer) Kind() Kind           { return KindTagServer }
+func (AssignPending) Kind() Kind       { return KindAssignPending }
+func (AdjustISR) Kind() Kind           { return KindAdjustISR }
+func (ElectLeaders) Kind() Kind        { return KindElectLeaders }
+func (Reassign) Kind() Kind            { return KindReassign }
+func (StartRebalance) Kind() Kind      { return KindStartRebalance }
+func (StepRebalance) Kind() Kind       { return KindStepRebalance }
+func (CancelRebalance) Kind() Kind     { return KindCancelRebalance }
+func (AckDeletion) Kind() Kind         { return KindAckDeletion }
+func (PurgeDropped) Kind() Kind        { return KindPurgeDropped }
+func (RegisterClient) Kind() Kind      { return KindRegisterClient }
+func (ExpireClients) Kind() Kind       { return KindExpireClients }
+func (UnregisterClient) Kind() Kind    { return KindUnregisterClient }
+func (CancelWrite) Kind() Kind         { return KindCancelWrite }
+func (PutKV) Kind() Kind               { return KindPutKV }
+func (DeleteKV) Kind() Kind            { return KindDeleteKV }
+func (TxnKV) Kind() Kind               { return KindTxnKV }
+func (AllocateIDs) Kind() Kind         { return KindAllocateIDs }
+func (CommitSnapshots) Kind() Kind     { return KindCommitSnapshots }
+func (CommitLakeSnapshot) Kind() Kind  { return KindCommitLakeSnapshot }
+func (Grant) Kind() Kind               { return KindGrant }
+func (Revoke) Kind() Kind              { return KindRevoke }
+func (AddToken) Kind() Kind            { return KindAddToken }
+
+// String returns the name of the command type, such as "RescaleTable".
 func (k Kind) String() string {
-	if n := commands[k].name; n != "" {
-		return n
+	if k.Known() {
+		return commands[k].typ.Name()
 	}
 	return "Kind" + strconv.Itoa(int(k))
 }
 
-// Version returns the version in which commands of the kind are written and read; 0 for a
-// kind that this build does not know.
-func (k Kind) Version() uint8 { return commands[k].version }
+// Known reports whether this binary supports the kind.
+func (k Kind) Known() bool { return commands[k].apply != nil }
 
-// Level returns the feature level a cluster must have reached before a command of the kind
-// may enter its log.
-func (k Kind) Level() FeatureLevel { return max(FirstLevel, commands[k].level) }
+// IsPublic reports whether clients and embedders may submit cmd. It returns false for the commands that
+// only a node proposes, and for any type that is not a command of this package, including pointers.
+func IsPublic(cmd Command) bool {
+	spec, ok := commandsByType[reflect.TypeOf(cmd)]
+	return ok && spec.flags&public != 0
+}
 
-// Kinds returns every kind this build knows, in ascending order. The slice is
-// the caller's.
+// Kinds returns all known kinds in ascending order. The caller owns the slice.
 func Kinds() (out []Kind) {
 	for k := range commands {
-		if commands[k].version > 0 {
+		if Kind(k).Known() {
 			out = append(out, Kind(k))
 		}
 	}
 	return out
 }
 
-// CommandOf encodes or decodes a command whose kind is already known.
-func CommandOf(c *msgpack.Codec, kind Kind, cmd *Command) {
-	if fields := commands[kind].fields; fields != nil {
-		fields(c, cmd)
-		return
+// NewCommand returns a command of the given kind. It calls fill with a pointer to a zero value of the
+// command's type, and returns the error of fill, or ErrUnknownCommand if the kind is unknown.
+func NewCommand(kind Kind, fill func(ptr any) error) (Command, error) {
+	if !kind.Known() {
+		return nil, refuse(ErrUnknownCommand, "unknown command %s", kind)
 	}
-	c.Fail(refuse(ErrUnknownCommand, "command %s is not known", kind))
+	return commands[kind].create(fill)
+}
+
+// RequiredLevel returns the feature level that a cluster needs to apply cmd: the level that
+// introduced its kind or, if higher, the newest of its nonzero fields. A field that is added to a
+// command after the first release must be tagged with its level, as in `since:"2"`.
+//
+// The error has code ErrUnknownCommand if cmd is not a command of this package, passed by value.
+func RequiredLevel(cmd Command) (FeatureLevel, *Error) {
+	spec, ok := commandsByType[reflect.TypeOf(cmd)]
+	if !ok {
+		return 0, refuse(ErrUnknownCommand, "unsupported command type %T: want a command of package catalog, passed by value", cmd)
+	}
+	return max(spec.level, FeatureLevel(codec.Version(cmd))), nil
 }

@@ -1,19 +1,11 @@
 package catalog
 
-import "github.com/stavedb/stave/internal/msgpack"
-
 // Grant gives a principal a right. The first right granted in a cluster must be
 // Operator: from then on every caller except the cluster's own nodes needs a right. The
 // database need not exist, and the right stays when the database is dropped.
 type Grant struct {
 	Principal string
 	Right     Right
-}
-
-func (v *Grant) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.String(&v.Principal)
-	v.Right.fields(c)
 }
 
 // Revoke removes a right or a token from a principal. If neither is set it removes all
@@ -25,13 +17,6 @@ type Revoke struct {
 	Token     string
 }
 
-func (v *Revoke) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.String(&v.Principal)
-	opt(c, &v.Right, Fields)
-	c.String(&v.Token)
-}
-
 // AddToken adds a token to a principal, which must have a right. The secret itself is
 // never sent to the cluster.
 type AddToken struct {
@@ -40,11 +25,4 @@ type AddToken struct {
 	Hash []byte
 	// TTL is how long the token lives on the wall clock, up to MaxTokenTTL.
 	TTL Millis
-}
-
-func (v *AddToken) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.String(&v.Principal)
-	c.Blob(&v.Hash)
-	msgpack.Int(c, &v.TTL)
 }

@@ -1,7 +1,5 @@
 package catalog
 
-import "github.com/stavedb/stave/internal/msgpack"
-
 // PutKV writes a value. Result: Version.
 type PutKV struct {
 	Key   string
@@ -15,14 +13,6 @@ type PutKV struct {
 	Session ClientID
 }
 
-func (v *PutKV) fields(c *msgpack.Codec) {
-	c.Record(4)
-	c.String(&v.Key)
-	c.Blob(&v.Value)
-	opt(c, &v.ExpectedVersion, msgpack.Uint[uint64])
-	msgpack.Uint(c, &v.Session)
-}
-
 // DeleteKV removes a key. If the key is absent it fails with ErrKeyNotExist, unless
 // IfExists is set.
 type DeleteKV struct {
@@ -31,23 +21,10 @@ type DeleteKV struct {
 	IfExists        bool
 }
 
-func (v *DeleteKV) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.String(&v.Key)
-	opt(c, &v.ExpectedVersion, msgpack.Uint[uint64])
-	c.Bool(&v.IfExists)
-}
-
 // CompareKV is met when the key has the version; 0 means absent.
 type CompareKV struct {
 	Key     string
 	Version uint64
-}
-
-func (v *CompareKV) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.String(&v.Key)
-	c.Uint64(&v.Version)
 }
 
 // OpKV is one write of a TxnKV.
@@ -59,14 +36,6 @@ type OpKV struct {
 	Session ClientID
 }
 
-func (v *OpKV) fields(c *msgpack.Codec) {
-	c.Record(4)
-	c.String(&v.Key)
-	c.Blob(&v.Value)
-	c.Bool(&v.Delete)
-	msgpack.Uint(c, &v.Session)
-}
-
 // TxnKV executes all operations if all compares are met, else none: it then fails with
 // ErrVersionConflict.
 type TxnKV struct {
@@ -74,20 +43,8 @@ type TxnKV struct {
 	Ops      []OpKV
 }
 
-func (v *TxnKV) fields(c *msgpack.Codec) {
-	c.Record(2)
-	records(c, &v.Compares)
-	records(c, &v.Ops)
-}
-
 // AllocateIDs takes Count ids from a named counter. Result: IDs.
 type AllocateIDs struct {
 	Counter string
 	Count   uint64
-}
-
-func (v *AllocateIDs) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.String(&v.Counter)
-	c.Uint64(&v.Count)
 }

@@ -1,7 +1,5 @@
 package catalog
 
-import "github.com/stavedb/stave/internal/msgpack"
-
 // RegisterServer creates or replaces the record of a tablet server. A server with the same
 // directory id replaces its record at once. Another directory id means other data: it is
 // refused while the old lease is valid, or while only the old directory has the data of some
@@ -14,25 +12,10 @@ type RegisterServer struct {
 	TTL         Millis
 }
 
-func (v *RegisterServer) fields(c *msgpack.Codec) {
-	c.Record(5)
-	msgpack.Int(c, &v.ID)
-	c.String(&v.DirectoryID)
-	texts(c, &v.Listeners)
-	c.String(&v.Rack)
-	msgpack.Int(c, &v.TTL)
-}
-
 // Lease names a server and its incarnation. RenewLeases renews it.
 type Lease struct {
 	ID          ServerID
 	Incarnation ServerIncarnation
-}
-
-func (v *Lease) fields(c *msgpack.Codec) {
-	c.Record(2)
-	msgpack.Int(c, &v.ID)
-	msgpack.Uint(c, &v.Incarnation)
 }
 
 // RenewLeases renews the leases of tablet servers, and clients, to the envelope's lease
@@ -42,12 +25,6 @@ type RenewLeases struct {
 	Clients []ClientID
 }
 
-func (v *RenewLeases) fields(c *msgpack.Codec) {
-	c.Record(2)
-	records(c, &v.Leases)
-	list(c, &v.Clients, msgpack.Uint[ClientID])
-}
-
 // Expiry names the renewal that the proposer saw.
 type Expiry struct {
 	ID          ServerID
@@ -55,21 +32,9 @@ type Expiry struct {
 	RenewedAt   Revision
 }
 
-func (v *Expiry) fields(c *msgpack.Codec) {
-	c.Record(3)
-	msgpack.Int(c, &v.ID)
-	msgpack.Uint(c, &v.Incarnation)
-	msgpack.Uint(c, &v.RenewedAt)
-}
-
 // ExpireServers marks servers dead if their last renewal is still the one named and
 // their TTL is over. It re-elects the leader of every bucket they led.
 type ExpireServers struct{ Servers []Expiry }
-
-func (v *ExpireServers) fields(c *msgpack.Codec) {
-	c.Record(1)
-	records(c, &v.Servers)
-}
 
 // UnregisterServer deletes a record. It is refused while the server holds replicas,
 // unless the server is down and Abandon is set. Then a bucket whose complete data no
@@ -81,13 +46,6 @@ type UnregisterServer struct {
 	Abandon     bool
 }
 
-func (v *UnregisterServer) fields(c *msgpack.Codec) {
-	c.Record(3)
-	msgpack.Int(c, &v.ID)
-	opt(c, &v.Incarnation, msgpack.Uint[ServerIncarnation])
-	c.Bool(&v.Abandon)
-}
-
 // TagServer sets or, with Remove, clears a tag.
 type TagServer struct {
 	IDs    []ServerID
@@ -95,20 +53,8 @@ type TagServer struct {
 	Remove bool
 }
 
-func (v *TagServer) fields(c *msgpack.Codec) {
-	c.Record(3)
-	servers(c, &v.IDs)
-	msgpack.Uint(c, &v.Tag)
-	c.Bool(&v.Remove)
-}
-
 // AssignPending computes assignments for unassigned objects, oldest ids first.
 type AssignPending struct{ MaxReplicas uint32 }
-
-func (v *AssignPending) fields(c *msgpack.Codec) {
-	c.Record(1)
-	c.Uint32(&v.MaxReplicas)
-}
 
 // ISRChange is a new ISR that the leader of a bucket requests.
 type ISRChange struct {
@@ -120,29 +66,12 @@ type ISRChange struct {
 	Standby     []ServerID
 }
 
-func (v *ISRChange) fields(c *msgpack.Codec) {
-	c.Record(6)
-	v.Bucket.fields(c)
-	msgpack.Int(c, &v.LeaderEpoch)
-	msgpack.Int(c, &v.BucketEpoch)
-	msgpack.Int(c, &v.Coordinator)
-	servers(c, &v.ISR)
-	servers(c, &v.Standby)
-}
-
 // AdjustISR changes the in-sync replicas of buckets and continues the running plan.
 // Each change is accepted or refused separately.
 type AdjustISR struct {
 	Server      ServerID
 	Incarnation ServerIncarnation
 	Changes     []ISRChange
-}
-
-func (v *AdjustISR) fields(c *msgpack.Codec) {
-	c.Record(3)
-	msgpack.Int(c, &v.Server)
-	msgpack.Uint(c, &v.Incarnation)
-	records(c, &v.Changes)
 }
 
 // ElectionReason says why leaders are elected.
@@ -162,22 +91,10 @@ type ElectLeaders struct {
 	Server  Opt[ServerID]
 }
 
-func (v *ElectLeaders) fields(c *msgpack.Codec) {
-	c.Record(3)
-	msgpack.Uint(c, &v.Reason)
-	records(c, &v.Buckets)
-	opt(c, &v.Server, msgpack.Int[ServerID])
-}
-
 // Reassign changes the replicas of buckets, all or none, at once: it adds moves to the
 // running plan, or creates a plan with them. From may be empty; otherwise it must equal
 // the bucket's current replicas. Result: Count is how many buckets change.
 type Reassign struct{ Moves []Move }
-
-func (v *Reassign) fields(c *msgpack.Codec) {
-	c.Record(1)
-	records(c, &v.Moves)
-}
 
 // StartRebalance begins a plan; a second one while one runs is refused with
 // ErrRebalanceFailure. From must equal the current replicas of each bucket, else the
@@ -191,45 +108,21 @@ type StartRebalance struct {
 	InFlight uint32
 }
 
-func (v *StartRebalance) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.String(&v.ID)
-	records(c, &v.Moves)
-	c.Uint32(&v.InFlight)
-}
-
 // StepRebalance begins waiting moves of the running plan, up to its InFlight, and ends
 // the plan when no move is left. The state determines which moves begin. AdjustISR does
 // the same when it finishes a move; StepRebalance is for moves that become possible
 // because a server came back or was lost.
 type StepRebalance struct{ ID string }
 
-func (v *StepRebalance) fields(c *msgpack.Codec) {
-	c.Record(1)
-	c.String(&v.ID)
-}
-
 // CancelRebalance ends the running plan; an empty ID matches any plan. Finished moves
 // stay, moves in flight are reverted.
 type CancelRebalance struct{ ID string }
-
-func (v *CancelRebalance) fields(c *msgpack.Codec) {
-	c.Record(1)
-	c.String(&v.ID)
-}
 
 // AckDeletion reports that a server deleted, or failed to delete, its replicas.
 type AckDeletion struct {
 	Server      ServerID
 	Incarnation ServerIncarnation
 	Objects     []DeletionAck
-}
-
-func (v *AckDeletion) fields(c *msgpack.Codec) {
-	c.Record(3)
-	msgpack.Int(c, &v.Server)
-	msgpack.Uint(c, &v.Incarnation)
-	records(c, &v.Objects)
 }
 
 // DeletionAck names a dropped object, or with Bucket the replica of one bucket
@@ -241,26 +134,12 @@ type DeletionAck struct {
 	Failed    bool
 }
 
-func (v *DeletionAck) fields(c *msgpack.Codec) {
-	c.Record(4)
-	msgpack.Uint(c, &v.Table)
-	opt(c, &v.Partition, msgpack.Uint[PartitionID])
-	opt(c, &v.Bucket, msgpack.Int[BucketID])
-	c.Bool(&v.Failed)
-}
-
 // PurgeDropped removes up to Max partitions of dropped tables, and drop records that
 // are not needed any more and are older than Before, or were written while a clock was
 // wrong.
 type PurgeDropped struct {
 	Max    uint32
 	Before Millis
-}
-
-func (v *PurgeDropped) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.Uint32(&v.Max)
-	msgpack.Int(c, &v.Before)
 }
 
 // CommitSnapshots records snapshots of buckets for the server that leads them. Each
@@ -274,25 +153,11 @@ type CommitSnapshots struct {
 	Snapshots   []SnapshotCommit
 }
 
-func (v *CommitSnapshots) fields(c *msgpack.Codec) {
-	c.Record(3)
-	msgpack.Int(c, &v.Server)
-	msgpack.Uint(c, &v.Incarnation)
-	records(c, &v.Snapshots)
-}
-
 // SnapshotCommit is a snapshot that was taken under a leader epoch.
 type SnapshotCommit struct {
 	Bucket      BucketRef
 	LeaderEpoch LeaderEpoch
 	Snapshot    BucketSnapshot
-}
-
-func (v *SnapshotCommit) fields(c *msgpack.Codec) {
-	c.Record(3)
-	v.Bucket.fields(c)
-	msgpack.Int(c, &v.LeaderEpoch)
-	v.Snapshot.fields(c)
 }
 
 // CommitLakeSnapshot makes a snapshot the newest one of a table's lake and records up
@@ -310,15 +175,6 @@ type CommitLakeSnapshot struct {
 	Offsets []LakeOffsets
 }
 
-func (v *CommitLakeSnapshot) fields(c *msgpack.Codec) {
-	c.Record(5)
-	c.String(&v.Table)
-	opt(c, &v.TableID, msgpack.Uint[TableID])
-	msgpack.Uint(c, &v.ID)
-	opt(c, &v.Expected, msgpack.Uint[SnapshotID])
-	records(c, &v.Offsets)
-}
-
 // LakeOffsets are the offsets up to which the lake contains the buckets of one
 // partition, or of a table without partitions.
 type LakeOffsets struct {
@@ -327,20 +183,8 @@ type LakeOffsets struct {
 	Buckets []BucketOffset
 }
 
-func (v *LakeOffsets) fields(c *msgpack.Codec) {
-	c.Record(2)
-	opt(c, &v.Partition, msgpack.Uint[PartitionID])
-	records(c, &v.Buckets)
-}
-
 // BucketOffset is the log offset up to which a bucket was read, exclusive.
 type BucketOffset struct {
 	Bucket BucketID
 	Offset LogOffset
-}
-
-func (v *BucketOffset) fields(c *msgpack.Codec) {
-	c.Record(2)
-	msgpack.Int(c, &v.Bucket)
-	msgpack.Int(c, &v.Offset)
 }

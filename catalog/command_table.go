@@ -1,21 +1,11 @@
 package catalog
 
-import "github.com/stavedb/stave/internal/msgpack"
-
 // CreateDatabase creates a database.
 type CreateDatabase struct {
 	Name        string
 	Comment     string
 	Properties  []Property
 	IfNotExists bool
-}
-
-func (v *CreateDatabase) fields(c *msgpack.Codec) {
-	c.Record(4)
-	c.String(&v.Name)
-	c.String(&v.Comment)
-	records(c, &v.Properties)
-	c.Bool(&v.IfNotExists)
 }
 
 // AlterDatabase changes comment and properties; Set is applied before Reset.
@@ -29,28 +19,11 @@ type AlterDatabase struct {
 	ExpectedRevision Opt[Revision]
 }
 
-func (v *AlterDatabase) fields(c *msgpack.Codec) {
-	c.Record(6)
-	c.String(&v.Name)
-	opt(c, &v.Comment, (*msgpack.Codec).String)
-	records(c, &v.Set)
-	texts(c, &v.Reset)
-	c.Bool(&v.IfExists)
-	opt(c, &v.ExpectedRevision, msgpack.Uint[Revision])
-}
-
 // DropDatabase removes a database; with Cascade also its tables.
 type DropDatabase struct {
 	Name     string
 	Cascade  bool
 	IfExists bool
-}
-
-func (v *DropDatabase) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.String(&v.Name)
-	c.Bool(&v.Cascade)
-	c.Bool(&v.IfExists)
 }
 
 // NewColumn is a column to be created; its id is allocated. Type may be any text
@@ -59,13 +32,6 @@ type NewColumn struct {
 	Name    string
 	Type    DataType
 	Comment string
-}
-
-func (v *NewColumn) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.String(&v.Name)
-	msgpack.Str(c, &v.Type)
-	c.String(&v.Comment)
 }
 
 // CreateTable creates a table. Result: IDs holds the table id, Count its buckets.
@@ -87,21 +53,6 @@ type CreateTable struct {
 	ReplicationFactor int32
 }
 
-func (v *CreateTable) fields(c *msgpack.Codec) {
-	c.Record(11)
-	c.Repeated(&v.Table)
-	c.String(&v.Comment)
-	records(c, &v.Columns)
-	texts(c, &v.PrimaryKey)
-	texts(c, &v.PartitionKeys)
-	texts(c, &v.BucketKeys)
-	opt(c, &v.Buckets, msgpack.Int[int32])
-	records(c, &v.Properties)
-	records(c, &v.CustomProperties)
-	c.Bool(&v.IfNotExists)
-	c.Int32(&v.ReplicationFactor)
-}
-
 // AlterTable either adds columns, or sets and resets properties.
 type AlterTable struct {
 	Table            string
@@ -112,18 +63,6 @@ type AlterTable struct {
 	Comment          Opt[string]
 	IfExists         bool
 	ExpectedRevision Opt[Revision]
-}
-
-func (v *AlterTable) fields(c *msgpack.Codec) {
-	c.Record(8)
-	c.Repeated(&v.Table)
-	opt(c, &v.TableID, msgpack.Uint[TableID])
-	records(c, &v.AddColumns)
-	records(c, &v.Set)
-	texts(c, &v.Reset)
-	opt(c, &v.Comment, (*msgpack.Codec).String)
-	c.Bool(&v.IfExists)
-	opt(c, &v.ExpectedRevision, msgpack.Uint[Revision])
 }
 
 // RescaleTable sets the default bucket count of a partitioned table and raises
@@ -139,15 +78,6 @@ type RescaleTable struct {
 	Propagated bool
 }
 
-func (v *RescaleTable) fields(c *msgpack.Codec) {
-	c.Record(5)
-	c.Repeated(&v.Table)
-	opt(c, &v.TableID, msgpack.Uint[TableID])
-	c.Int32(&v.Buckets)
-	opt(c, &v.ExpectedEpoch, msgpack.Uint[Epoch])
-	c.Bool(&v.Propagated)
-}
-
 // DropTable removes a table with its partitions.
 type DropTable struct {
 	Table    string
@@ -155,19 +85,8 @@ type DropTable struct {
 	IfExists bool
 }
 
-func (v *DropTable) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.Repeated(&v.Table)
-	opt(c, &v.TableID, msgpack.Uint[TableID])
-	c.Bool(&v.IfExists)
-}
-
 // PartitionSpec gives a value to each partition key, in any order.
 type PartitionSpec []Property
-
-func (v *PartitionSpec) fields(c *msgpack.Codec) {
-	list(c, (*[]Property)(v), Fields)
-}
 
 // CreatePartitions creates partitions, all or none, with the table's bucket count
 // at apply. Result: IDs in the order of Specs, including existing partitions if
@@ -185,16 +104,6 @@ type CreatePartitions struct {
 	Automatic bool
 }
 
-func (v *CreatePartitions) fields(c *msgpack.Codec) {
-	c.Record(6)
-	c.Repeated(&v.Table)
-	opt(c, &v.TableID, msgpack.Uint[TableID])
-	records(c, &v.Specs)
-	c.Bool(&v.IfNotExists)
-	list(c, &v.Assignment, servers)
-	c.Bool(&v.Automatic)
-}
-
 // DropPartitions removes partitions, all or none. Specs and IDs may be given
 // together: then IDs[i] must be the current id of Specs[i].
 type DropPartitions struct {
@@ -203,15 +112,6 @@ type DropPartitions struct {
 	Specs    []PartitionSpec
 	IDs      []PartitionID
 	IfExists bool
-}
-
-func (v *DropPartitions) fields(c *msgpack.Codec) {
-	c.Record(5)
-	c.Repeated(&v.Table)
-	opt(c, &v.TableID, msgpack.Uint[TableID])
-	records(c, &v.Specs)
-	list(c, &v.IDs, msgpack.Uint[PartitionID])
-	c.Bool(&v.IfExists)
 }
 
 // ImportBatch adds rows of an export. Identical rows are skipped; any other
@@ -230,29 +130,10 @@ type ImportBatch struct {
 	IDCounters []ImportCounter
 }
 
-func (v *ImportBatch) fields(c *msgpack.Codec) {
-	c.Record(9)
-	v.Import.fields(c)
-	c.Uint64(&v.Skip)
-	c.Bool(&v.Last)
-	opt(c, &v.Counters, Fields)
-	records(c, &v.Databases)
-	records(c, &v.Tables)
-	records(c, &v.Partitions)
-	records(c, &v.KeyValues)
-	records(c, &v.IDCounters)
-}
-
 // ImportCounters are the source's id counters.
 type ImportCounters struct {
 	NextTable     TableID
 	NextPartition PartitionID
-}
-
-func (v *ImportCounters) fields(c *msgpack.Codec) {
-	c.Record(2)
-	msgpack.Uint(c, &v.NextTable)
-	msgpack.Uint(c, &v.NextPartition)
 }
 
 // ImportTable is a table row of an export. Finished says that no partition of
@@ -260,12 +141,6 @@ func (v *ImportCounters) fields(c *msgpack.Codec) {
 type ImportTable struct {
 	Table    Table
 	Finished bool
-}
-
-func (v *ImportTable) fields(c *msgpack.Codec) {
-	c.Record(2)
-	v.Table.fields(c)
-	c.Bool(&v.Finished)
 }
 
 // ImportPartition is a partition row of an export. Its buckets are placed again
@@ -283,18 +158,6 @@ type ImportPartition struct {
 	Past bool
 }
 
-func (v *ImportPartition) fields(c *msgpack.Codec) {
-	c.Record(8)
-	msgpack.Uint(c, &v.Table)
-	msgpack.Uint(c, &v.ID)
-	c.String(&v.Name)
-	c.Int32(&v.Buckets)
-	c.Bool(&v.Legacy)
-	msgpack.Uint(c, &v.Epoch)
-	msgpack.Int(c, &v.Created)
-	c.Bool(&v.Past)
-}
-
 // ImportKeyValue is a key-value row of an export.
 type ImportKeyValue struct {
 	Key     string
@@ -302,21 +165,8 @@ type ImportKeyValue struct {
 	Version uint64
 }
 
-func (v *ImportKeyValue) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.String(&v.Key)
-	c.Blob(&v.Value)
-	c.Uint64(&v.Version)
-}
-
 // ImportCounter is a named counter of an export.
 type ImportCounter struct {
 	Name string
 	Next uint64
-}
-
-func (v *ImportCounter) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.String(&v.Name)
-	c.Uint64(&v.Next)
 }

@@ -1,6 +1,5 @@
+//nolint:revive // the Object methods are documented on the interface
 package catalog
-
-import "github.com/stavedb/stave/internal/msgpack"
 
 // ObjectKind is the type of a row of a state.
 type ObjectKind uint8
@@ -56,8 +55,8 @@ func (k ObjectKind) String() string {
 	return "object"
 }
 
-// newObject returns an empty row, or nil for an unknown kind.
-func newObject(k ObjectKind) Object {
+// NewObject returns a pointer to an empty row of the given kind, or nil if the kind is unknown.
+func NewObject(k ObjectKind) Object {
 	if int(k) < len(objects) {
 		return objects[k].make()
 	}
@@ -68,8 +67,23 @@ func newObject(k ObjectKind) Object {
 // Rows are immutable.
 type Object interface {
 	Object() ObjectKind
-	fields(c *msgpack.Codec)
 }
+
+func (*Cluster) Object() ObjectKind       { return ObjectCluster }
+func (*Database) Object() ObjectKind      { return ObjectDatabase }
+func (*Table) Object() ObjectKind         { return ObjectTable }
+func (*Partition) Object() ObjectKind     { return ObjectPartition }
+func (*Server) Object() ObjectKind        { return ObjectServer }
+func (*Member) Object() ObjectKind        { return ObjectMember }
+func (*KeyValue) Object() ObjectKind      { return ObjectKeyValue }
+func (*Counter) Object() ObjectKind       { return ObjectCounter }
+func (*DroppedObject) Object() ObjectKind { return ObjectDropped }
+func (*Rebalance) Object() ObjectKind     { return ObjectRebalance }
+func (*Import) Object() ObjectKind        { return ObjectImport }
+func (*Client) Object() ObjectKind        { return ObjectClient }
+func (*Stored) Object() ObjectKind        { return ObjectStored }
+func (*Principal) Object() ObjectKind     { return ObjectPrincipal }
+func (*PastPartition) Object() ObjectKind { return ObjectPast }
 
 // Change is one row before and after a command. Before is nil for a new row,
 // After for a deleted one.
@@ -90,5 +104,5 @@ type Event struct {
 	Kind     Kind
 	Wall     Millis
 	Actor    string
-	Changes  []Change
+	Changes  []Change `codec:"-"`
 }

@@ -3,8 +3,6 @@ package catalog
 import (
 	"errors"
 	"time"
-
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // MinRecoveryGrace is the shortest default grace period after the restore of another cluster's
@@ -20,12 +18,6 @@ type Grace struct {
 	// LongestTTL is the longest TTL ever granted. A cluster that restores a snapshot of this one
 	// cannot know the last holders, and waits at least this long.
 	LongestTTL Millis
-}
-
-func (g *Grace) fields(c *msgpack.Codec) {
-	c.Record(2)
-	msgpack.Int(c, &g.Until)
-	msgpack.Int(c, &g.LongestTTL)
 }
 
 // Remaining returns the time left in the grace period at the given lease clock time, or 0.

@@ -1,6 +1,12 @@
 package catalog
 
-import "github.com/stavedb/stave/internal/msgpack"
+import (
+	"encoding/binary"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/stavedb/stave/internal/codec"
+)
 
 // The state hash is the sum, modulo 2^64, of the hashes of all rows, so that a
 // command updates it in time proportional to the rows it changes. A row's hash covers
@@ -10,7 +16,7 @@ import "github.com/stavedb/stave/internal/msgpack"
 // Hash returns the rolling state hash. Equal states have equal hashes on every
 // node; the revision is not part of it.
 func (s *State) Hash() uint64 {
-	return s.hash + new(hasher).row(&s.cluster)
+	return s.hash + codec.Hash(&s.cluster, uint64(ObjectCluster))
 }
 
 // hashed is embedded in every row and holds the row's share of the state hash.
@@ -18,34 +24,32 @@ type hashed struct{ hash uint64 }
 
 func (h *hashed) share() *uint64 { return &h.hash }
 
-// hasher computes hashes one after the other. The zero hasher is ready for use.
-type hasher struct{ c msgpack.Codec }
-
-// begin starts a hash with a kind and returns the codec that hashes the rest.
-func (h *hasher) begin(k ObjectKind) *msgpack.Codec {
-	h.c.StartHash()
-	msgpack.Uint(&h.c, &k)
-	return &h.c
+// hasher computes hashes. Its fields are scratch space that saves allocations. The zero value is
+// ready to use.
+type hasher struct {
+	buf       []byte
+	partition Partition
+	outcome   Result
 }
 
-func (h *hasher) sum() uint64 { return h.c.Sum() }
-
-// row hashes any row. A table or partition must have the sum of its placement.
+// row returns the hash of a row. The placement sum of a table or partition must be up to date.
 func (h *hasher) row(o Object) uint64 {
-	c := h.begin(o.Object())
+	kind := uint64(o.Object())
 	switch r := o.(type) {
 	case *Table:
-		r.plain(c)
-		r.sum.fields(c)
+		bare := *r
+		bare.Placement = nil
+		return codec.Hash(&bare, kind, r.sum.hash)
 	case *Partition:
-		r.plain(c)
-		r.sum.fields(c)
+		h.partition = *r
+		h.partition.Placement = nil
+		return codec.Hash(&h.partition, kind, r.sum.hash)
 	case *Stored:
-		r.plain(c)
-	default:
-		o.fields(c)
+		bare := *r
+		bare.Snapshots = nil
+		return codec.Hash(&bare, kind)
 	}
-	return h.sum()
+	return codec.Hash(o, kind)
 }
 
 // placementSum is the sum of the hashes of the buckets of one placement. It is valid
@@ -54,12 +58,6 @@ type placementSum struct {
 	of       *Placement
 	hash     uint64
 	replicas int // of all buckets, for the size of the row
-}
-
-func (s *placementSum) fields(c *msgpack.Codec) {
-	placed := s.of != nil
-	c.Bool(&placed)
-	c.Uint64(&s.hash)
 }
 
 // sumOf computes the sum from all buckets.
@@ -106,11 +104,8 @@ func (h *hasher) bucket(p *Placement, i int) uint64 {
 	if i < len(p.Replicas) {
 		replicas = p.Replicas[i]
 	}
-	c := h.begin(0)
-	msgpack.Int(c, &i)
-	servers(c, &replicas)
-	s.fields(c, replicas)
-	return h.sum()
+	h.buf = s.appendBinary(binary.AppendVarint(h.buf[:0], int64(i)), replicas)
+	return xxhash.Sum64(h.buf)
 }
 
 var noBucket BucketState
@@ -129,21 +124,13 @@ func (h *hasher) snapshots(r *Stored, bucket BucketID) uint64 {
 	if int(bucket) >= len(r.Snapshots) || len(r.Snapshots[bucket]) == 0 {
 		return 0
 	}
-	c := h.begin(ObjectStored)
-	ref := BucketRef{r.Table, r.Partition, bucket}
-	ref.fields(c)
-	records(c, &r.Snapshots[bucket])
-	return h.sum()
+	return codec.Hash(&r.Snapshots[bucket], uint64(ObjectStored), codec.Hash(BucketRef{r.Table, r.Partition, bucket}))
 }
 
 // result hashes one stored result of a client, without the message: two builds may phrase a
 // refusal differently, or be compiled with Go versions that quote a name differently.
 func (h *hasher) result(id ClientID, seq uint64, r *Result) uint64 {
-	c := h.begin(0)
-	msgpack.Uint(c, &id)
-	c.Uint64(&seq)
-	silent := *r
-	silent.Message = ""
-	silent.fields(c)
-	return h.sum()
+	h.outcome = *r
+	h.outcome.Message = ""
+	return codec.Hash(&h.outcome, uint64(id), seq)
 }

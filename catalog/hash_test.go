@@ -29,7 +29,7 @@ func TestHash_EveryField(t *testing.T) {
 			n++
 			undo := bump(leaf)
 			if hash() == want {
-				t.Errorf("%s takes no part in the hash: it has no line in the method fields", path)
+				t.Errorf("%s takes no part in the hash", path)
 			}
 			undo()
 		})
@@ -38,7 +38,7 @@ func TestHash_EveryField(t *testing.T) {
 		}
 	}
 	for k := ObjectCluster; int(k) < len(objects); k++ {
-		row := newObject(k)
+		row := NewObject(k)
 		check(reflect.TypeOf(row).Elem().Name(), row, func() uint64 {
 			switch r := row.(type) {
 			case *Table:

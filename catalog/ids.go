@@ -3,8 +3,6 @@ package catalog
 import (
 	"cmp"
 	"fmt"
-
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // Identifiers and counters are named types so that they cannot be swapped.
@@ -68,12 +66,6 @@ type Incarnation struct {
 	Random uint64
 }
 
-func (i *Incarnation) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.Uint64(&i.Number)
-	c.Uint64(&i.Random)
-}
-
 // firstClient returns the first client ID of a cluster that starts with this incarnation. It has
 // 52 random bits, so that IDs stay exact in JavaScript.
 func (i Incarnation) firstClient() ClientID { return ClientID(1 + i.Random>>12) }
@@ -101,7 +93,7 @@ func (i Incarnation) String() string { return fmt.Sprintf("%d-%016x", i.Number, 
 // Opt is an optional value of a command or row. The zero Opt is unset.
 type Opt[T any] struct {
 	V   T
-	Set bool
+	Set bool `presence:""`
 }
 
 // Some returns a set Opt.
@@ -118,9 +110,3 @@ func (o Opt[T]) Or(def T) T {
 // Property is one key with its value. Lists of properties are sorted by key and
 // contain each key once.
 type Property struct{ Key, Value string }
-
-func (p *Property) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.Repeated(&p.Key)
-	c.String(&p.Value)
-}

@@ -2,8 +2,6 @@
 
 package catalog
 
-import "github.com/stavedb/stave/internal/msgpack"
-
 // This file simulates the next version: its feature level is one higher and it
 // has one more kind. It is used to test rolling upgrades, mixed clusters, and
 // older builds that read an unknown entry. It is never shipped.
@@ -20,14 +18,8 @@ type NextMarker struct{ Text string }
 // Kind implements Command.
 func (NextMarker) Kind() Kind { return KindNextMarker }
 
-func (v *NextMarker) fields(c *msgpack.Codec) {
-	c.Record(1)
-	c.String(&v.Text)
-}
-
-func init() { // runs after init of command.go
-	commands[KindNextMarker] = of(func(tx *Txn, m NextMarker) (Result, *Error) {
+func init() {
+	define(func(tx *Txn, m NextMarker) (Result, *Error) {
 		return tx.putKV(PutKV{Key: "next", Value: []byte(m.Text)})
-	})
-	commands[KindNextMarker].level = CurrentLevel
+	}, 0).level = CurrentLevel
 }

@@ -2,8 +2,6 @@ package catalog
 
 import (
 	"iter"
-
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // HistoricalPartition is the name of the partition that serves lookups in dropped
@@ -18,13 +16,6 @@ type PastPartition struct {
 	Name  string
 	// Buckets is the effective count of the last partition of that name; 0: unknown.
 	Buckets int32
-}
-
-func (p *PastPartition) fields(c *msgpack.Codec) {
-	c.Record(3)
-	msgpack.Uint(c, &p.Table)
-	c.String(&p.Name)
-	c.Int32(&p.Buckets)
 }
 
 // PastCount returns the bucket count of the last dropped partition of a name. It

@@ -2,8 +2,6 @@ package catalog
 
 import (
 	"cmp"
-
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // Server is the record of one tablet server. UnregisterServer deletes it;
@@ -31,24 +29,6 @@ type Server struct {
 	Owner    string
 	Revision Revision
 	hashed
-}
-
-func (v *Server) fields(c *msgpack.Codec) {
-	c.Record(14)
-	msgpack.Int(c, &v.ID)
-	msgpack.Uint(c, &v.Incarnation)
-	c.String(&v.DirectoryID)
-	texts(c, &v.Listeners)
-	c.String(&v.Rack)
-	msgpack.Int(c, &v.TTL)
-	msgpack.Int(c, &v.Renewed)
-	msgpack.Uint(c, &v.RenewedAt)
-	c.Bool(&v.Live)
-	c.Bool(&v.ShuttingDown)
-	msgpack.Uint(c, &v.Tag)
-	msgpack.Int(c, &v.Registered)
-	c.Repeated(&v.Owner)
-	msgpack.Uint(c, &v.Revision)
 }
 
 // ServerTag keeps new replicas away from a server. A TemporaryOffline server still gets
@@ -98,30 +78,10 @@ type DroppedObject struct {
 	hashed
 }
 
-func (d *DroppedObject) fields(c *msgpack.Codec) {
-	c.Record(10)
-	msgpack.Uint(c, &d.Table)
-	opt(c, &d.Partition, msgpack.Uint[PartitionID])
-	opt(c, &d.Bucket, msgpack.Int[BucketID])
-	c.String(&d.Path)
-	c.String(&d.Name)
-	c.Int32(&d.Buckets)
-	msgpack.Uint(c, &d.Epoch)
-	msgpack.Int(c, &d.Dropped)
-	msgpack.Uint(c, &d.Revision)
-	records(c, &d.Pending)
-}
-
 // PendingDeletion is a server that still holds replicas of a dropped object.
 type PendingDeletion struct {
 	Server ServerID
 	Tries  uint8
-}
-
-func (p *PendingDeletion) fields(c *msgpack.Codec) {
-	c.Record(2)
-	msgpack.Int(c, &p.Server)
-	c.Uint8(&p.Tries)
 }
 
 // Rebalance is the running plan, or the last one if none is running. The replicas of
@@ -141,16 +101,6 @@ type Rebalance struct {
 	Started  Millis
 	Revision Revision
 	hashed
-}
-
-func (r *Rebalance) fields(c *msgpack.Codec) {
-	c.Record(6)
-	c.String(&r.ID)
-	msgpack.Uint(c, &r.Status)
-	records(c, &r.Moves)
-	c.Uint32(&r.InFlight)
-	msgpack.Int(c, &r.Started)
-	msgpack.Uint(c, &r.Revision)
 }
 
 // RebalanceStatus is the status of a plan.
@@ -174,26 +124,11 @@ type Move struct {
 	Done bool
 }
 
-func (m *Move) fields(c *msgpack.Codec) {
-	c.Record(4)
-	m.Bucket.fields(c)
-	servers(c, &m.From)
-	servers(c, &m.To)
-	c.Bool(&m.Done)
-}
-
 // BucketRef names a bucket by ids.
 type BucketRef struct {
 	Table     TableID
 	Partition Opt[PartitionID]
 	Bucket    BucketID
-}
-
-func (r *BucketRef) fields(c *msgpack.Codec) {
-	c.Record(3)
-	msgpack.Uint(c, &r.Table)
-	opt(c, &r.Partition, msgpack.Uint[PartitionID])
-	msgpack.Int(c, &r.Bucket)
 }
 
 // Compare orders buckets by table, partition and number; a table's own buckets come

@@ -160,26 +160,6 @@ func noSpace(scope string, quota, used, bytes int64) *Error {
 		"%s uses %d bytes of its quota of %d, and the command needs at least %d more; delete data or raise the quota", scope, used, quota, bytes)
 }
 
-// quotaPolicy specifies how a kind of command is kept within the quota.
-type quotaPolicy uint8
-
-const (
-	// measured commands are undone if they exceed a quota. This is the default, so that a new
-	// kind cannot escape it.
-	measured quotaPolicy = iota
-	// prechecked commands call State.roomFor before they write. That is faster, and rejects a
-	// large command before it allocates much.
-	prechecked
-	// exempt commands must work at the limit: deletions, renewals, failover, and the commands of
-	// operators and nodes.
-	exempt
-)
-
-func (c command) with(p quotaPolicy) command {
-	c.quota = p
-	return c
-}
-
 // applyMeasured applies a command to a new generation of the state, which it discards if the
 // command fails or exceeds a quota.
 func (tx *Txn) applyMeasured(cmd Command) (Result, *Error) {

@@ -1,9 +1,10 @@
 package catalog
 
 import (
+	"fmt"
 	"slices"
 
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 // Restore is a restore under way: a state that is built alongside the current state,
@@ -21,19 +22,7 @@ type Restore struct {
 	// Pieces are those of a large row that is not complete yet.
 	Pieces [][]byte
 	// State is not checked yet.
-	State *State
-}
-
-// fields encodes or decodes everything but the state.
-func (r *Restore) fields(c *msgpack.Codec) {
-	c.Record(7)
-	msgpack.Uint(c, &r.ID)
-	msgpack.Uint(c, &r.Revision)
-	c.Uint64(&r.Hash)
-	c.Uint32(&r.Parts)
-	c.Uint32(&r.Taken)
-	c.Uint64(&r.Rows)
-	list(c, &r.Pieces, (*msgpack.Codec).Blob)
+	State *State `codec:"-"`
 }
 
 // maxRestoreParts bounds the parts of a restore, each of which is at most one log entry.
@@ -65,6 +54,33 @@ func (s *State) Restorable() *State {
 	return tx.Publish()
 }
 
+// RestoreParts splits the rows of s into numbered parts with at most maxBytes of data each. The
+// caller sets the Restore field of each part. It fails if a row contains invalid UTF-8.
+func (s *State) RestoreParts(maxBytes int) ([]RestorePart, error) {
+	var parts []RestorePart
+	flush := func(data []byte) {
+		for len(data) > 0 {
+			n := min(len(data), maxBytes)
+			parts = append(parts, RestorePart{Number: uint32(len(parts) + 1), Data: slices.Clone(data[:n]), More: n < len(data)})
+			data = data[n:]
+		}
+	}
+	var buf []byte
+	for row := range s.Rows() {
+		start := len(buf)
+		var err error
+		if buf, err = codec.Append(append(buf, byte(row.Object())), row); err != nil {
+			return nil, fmt.Errorf("encode %s row: %w", row.Object(), err)
+		}
+		if len(buf) > maxBytes {
+			flush(buf[:start])
+			buf = append(buf[:0], buf[start:]...)
+		}
+	}
+	flush(buf)
+	return parts, nil
+}
+
 func (tx *Txn) beginRestore(c BeginRestore) (Result, *Error) {
 	if c.Parts == 0 || c.Parts > maxRestoreParts {
 		return Result{}, refuseLimit(ErrTooLarge, maxRestoreParts, uint64(c.Parts), "a restore of %d parts, want 1 to %d", c.Parts, maxRestoreParts)
@@ -89,29 +105,27 @@ func (tx *Txn) restorePart(c RestorePart) (Result, *Error) {
 	if c.Number != r.Taken+1 || c.Number > r.Parts {
 		return Result{}, conflict(uint64(r.Taken), "part %d of %d comes after part %d", c.Number, r.Parts, r.Taken)
 	}
-	next, rows := *r, c.Rows
-	switch {
-	case len(c.Piece) > 0:
-		next.Pieces = append(slices.Clip(r.Pieces), c.Piece)
-	case len(r.Pieces) > 0:
-		var large Object
-		in := msgpack.NewDecoder(slices.Concat(r.Pieces...))
-		if Row(in, &large); in.Finish() != nil {
-			return Result{}, refuse(ErrCorruptMessage, "the large row before part %d: %s", c.Number, in.Err())
-		}
-		next.Pieces, rows = nil, slices.Concat([]Object{large}, rows)
-	}
+	next := *r
+	next.Taken, next.Pieces = c.Number, append(slices.Clip(r.Pieces), c.Data)
 	l := loaderOn(r.State)
-	for i, o := range rows {
-		if first := r.Rows == 0 && i == 0; first != (o.Object() == ObjectCluster) {
-			return Result{}, refuse(ErrCorruptMessage, "part %d: the cluster's row must be the first and only one", c.Number)
+	if !c.More {
+		for data := slices.Concat(next.Pieces...); len(data) > 0; next.Rows++ {
+			row := NewObject(ObjectKind(data[0]))
+			var err error
+			if data, err = codec.Decode(data[1:], row); err != nil {
+				return Result{}, refuse(ErrCorruptMessage, "restore part %d: cannot decode row %d", c.Number, next.Rows)
+			}
+			if (next.Rows == 0) != (row.Object() == ObjectCluster) {
+				return Result{}, refuse(ErrCorruptMessage, "restore part %d: the cluster row must come first, and only once", c.Number)
+			}
+			l.Add(row)
 		}
-		l.Add(o)
+		next.Pieces = nil
 	}
 	if size, quota := l.tx.s.usage.Data, tx.s.Quota(); quota > 0 && size > quota {
 		return Result{}, refuseLimit(ErrNoSpace, uint64(quota), uint64(size), "the snapshot needs at least %d bytes, but the cluster's quota is %d; raise the quota first", size, quota)
 	}
-	next.Taken, next.Rows, next.State = c.Number, r.Rows+uint64(len(rows)), l.tx.Publish()
+	next.State = l.tx.Publish()
 	tx.s.restore = &next
 	return Result{Changed: true}, nil
 }

@@ -37,7 +37,7 @@ func TestMembersAndLevel(t *testing.T) {
 	h.must(ForgetMember{NodeID: "n2"})
 	h.unchanged(ForgetMember{NodeID: "n2"})
 	h.unchanged(Checksum{})
-	h.refused(ErrUnknownCommand, strange{}, "Kind255")
+	h.refused(ErrUnknownCommand, strange{}, "catalog.strange")
 }
 
 // strange is a command that no build knows.

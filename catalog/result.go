@@ -3,8 +3,6 @@ package catalog
 import (
 	"slices"
 	"strings"
-
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // Result is the outcome of a command. It is the same on every node, immutable, and
@@ -38,33 +36,8 @@ type Result struct {
 	Row    uint64
 }
 
-func (r *Result) fields(c *msgpack.Codec) {
-	c.Record(15)
-	msgpack.Int(c, &r.Code)
-	c.String(&r.Message)
-	msgpack.Uint(c, &r.Revision)
-	c.Bool(&r.Changed)
-	records(c, &r.IDs)
-	c.Int32(&r.Count)
-	c.Uint64(&r.Epoch)
-	c.Uint64(&r.Version)
-	c.Uint64(&r.Current)
-	c.Uint64(&r.Limit)
-	c.Uint64(&r.Size)
-	c.Bool(&r.More)
-	list(c, &r.Buckets, msgpack.Int[Code])
-	c.String((*string)(&r.Reason))
-	c.Uint64(&r.Row)
-}
-
 // IDRange is Count ids from First.
 type IDRange struct{ First, Count uint64 }
-
-func (r *IDRange) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.Uint64(&r.First)
-	c.Uint64(&r.Count)
-}
 
 // Err returns nil for Done, else the refusal as an *Error.
 func (r *Result) Err() error {

@@ -154,14 +154,8 @@ func TestAccess_Restore(t *testing.T) {
 				h.must(Grant{"cid", right(Operator, AllDatabases)})
 			}
 			from := old.last.Restorable()
-			rows := []Object{new(Cluster)}
-			*rows[0].(*Cluster) = from.Cluster()
-			for p := range from.Principals() {
-				row := *p
-				rows = append(rows, &row)
-			}
 			id := h.must(BeginRestore{Revision: from.Revision(), Hash: from.Hash(), Parts: 1}).Revision
-			h.must(RestorePart{Restore: id, Number: 1, Rows: rows})
+			h.must(h.onePart(id, from))
 			h.must(CommitRestore{Restore: id, Incarnation: Incarnation{9, 9}})
 			var got []string
 			for p := range h.last.Principals() {

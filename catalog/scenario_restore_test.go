@@ -19,15 +19,22 @@ func (h *history) restoreAt(wall uint64, backup *State) {
 	h.restoreWith(CommitRestore{Incarnation: Incarnation{Number: wall}}, backup)
 }
 
+// onePart returns all rows of a state as a single part of the given restore.
+func (h *history) onePart(restore Revision, s *State) RestorePart {
+	h.t.Helper()
+	parts, err := s.RestoreParts(math.MaxInt)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	parts[0].Restore = restore
+	return parts[0]
+}
+
 func (h *history) restoreWith(commit CommitRestore, backup *State) {
 	h.t.Helper()
 	from := backup.Restorable()
-	var rows []Object
-	for o := range from.Rows() {
-		rows = append(rows, o)
-	}
 	commit.Restore = h.must(BeginRestore{Revision: from.Revision(), Hash: from.Hash(), Parts: 1}).Revision
-	h.must(RestorePart{Restore: commit.Restore, Number: 1, Rows: rows})
+	h.must(h.onePart(commit.Restore, from))
 	res, _ := h.tx.Apply(h.rev+1, h.env, commit) // checkStep does not apply across incarnations
 	h.rev, h.last = res.Revision, h.tx.Publish()
 	if err := h.last.Check(); err != nil || res.Code != Done {

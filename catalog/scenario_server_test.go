@@ -6,7 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 func candidates(ids ...ServerID) []candidate {
@@ -152,10 +152,8 @@ func reload(t interface {
 	t.Helper()
 	l := NewLoader()
 	for o := range s.Rows() {
-		row := o
-		c := msgpack.NewEncoder(nil)
-		Row(c, &row)
-		if Row(msgpack.NewDecoder(c.Bytes()), &row); row == nil {
+		row := NewObject(o.Object())
+		if data, err := codec.Marshal(o); err != nil || codec.Unmarshal(data, row) != nil {
 			t.Fatalf("%s %+v cannot be decoded", o.Object(), o)
 		}
 		l.Add(row)

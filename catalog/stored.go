@@ -2,8 +2,6 @@ package catalog
 
 import (
 	"iter"
-
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // Stored records the data of one table or partition that exists outside its tablet
@@ -24,35 +22,12 @@ type Stored struct {
 	Snapshots [][]BucketSnapshot
 }
 
-func (r *Stored) fields(c *msgpack.Codec) {
-	c.Record(2)
-	r.plain(c)
-	list(c, &r.Snapshots, records)
-}
-
-// plain encodes or decodes all fields but the snapshots, which the state hash sums
-// up by bucket.
-func (r *Stored) plain(c *msgpack.Codec) {
-	c.Record(4)
-	msgpack.Uint(c, &r.Table)
-	opt(c, &r.Partition, msgpack.Uint[PartitionID])
-	r.Lake.fields(c)
-	list(c, &r.Offsets, msgpack.Int[LogOffset])
-}
-
 // LakeSnapshot names a snapshot of a table in its lake. ID 0 stands for none.
 type LakeSnapshot struct {
 	ID SnapshotID
 	// Committed is the wall time of the command, Revision its revision.
 	Committed Millis
 	Revision  Revision
-}
-
-func (l *LakeSnapshot) fields(c *msgpack.Codec) {
-	c.Record(3)
-	msgpack.Uint(c, &l.ID)
-	msgpack.Int(c, &l.Committed)
-	msgpack.Uint(c, &l.Revision)
 }
 
 // BucketSnapshot names a copy of a bucket outside its replicas.
@@ -62,13 +37,6 @@ type BucketSnapshot struct {
 	Offset LogOffset
 	// Place is the location of the copy. Stave does not interpret it.
 	Place string
-}
-
-func (s *BucketSnapshot) fields(c *msgpack.Codec) {
-	c.Record(3)
-	msgpack.Uint(c, &s.ID)
-	msgpack.Int(c, &s.Offset)
-	c.String(&s.Place)
 }
 
 // Bounds of the snapshots of a bucket.

@@ -1,7 +1,5 @@
 package catalog
 
-import "github.com/stavedb/stave/internal/msgpack"
-
 // Database is a name space of tables.
 type Database struct {
 	Name          string
@@ -14,18 +12,6 @@ type Database struct {
 	hashed
 }
 
-func (d *Database) fields(c *msgpack.Codec) {
-	c.Record(8)
-	c.String(&d.Name)
-	c.String(&d.Comment)
-	records(c, &d.Properties)
-	msgpack.Int(c, &d.Created)
-	msgpack.Int(c, &d.Wall)
-	msgpack.Uint(c, &d.CreatedAt)
-	msgpack.Uint(c, &d.Revision)
-	d.Limits.fields(c)
-}
-
 // Column is one column of a schema version.
 type Column struct {
 	ID      ColumnID
@@ -34,24 +20,10 @@ type Column struct {
 	Comment string
 }
 
-func (v *Column) fields(c *msgpack.Codec) {
-	c.Record(4)
-	msgpack.Uint(c, &v.ID)
-	c.String(&v.Name)
-	msgpack.Str(c, &v.Type)
-	c.String(&v.Comment)
-}
-
 // Schema is one version of a table's columns. It never changes.
 type Schema struct {
 	ID      SchemaID
 	Columns []Column
-}
-
-func (v *Schema) fields(c *msgpack.Codec) {
-	c.Record(2)
-	msgpack.Uint(c, &v.ID)
-	records(c, &v.Columns)
 }
 
 // LayoutEntry is one step of a table's layout history.
@@ -60,14 +32,6 @@ type LayoutEntry struct {
 	Buckets  int32
 	Revision Revision
 	Wall     Millis
-}
-
-func (v *LayoutEntry) fields(c *msgpack.Codec) {
-	c.Record(4)
-	msgpack.Uint(c, &v.Epoch)
-	c.Int32(&v.Buckets)
-	msgpack.Uint(c, &v.Revision)
-	msgpack.Int(c, &v.Wall)
 }
 
 // Table is one table, its schema versions and its bucket layout. Partitions are rows
@@ -118,39 +82,6 @@ type Table struct {
 	sum placementSum
 }
 
-func (t *Table) fields(c *msgpack.Codec) {
-	c.Record(2)
-	t.plain(c)
-	placement(c, &t.Placement)
-}
-
-// plain encodes or decodes all fields but the placement, which the state hash sums
-// up by bucket.
-func (t *Table) plain(c *msgpack.Codec) {
-	c.Record(21)
-	msgpack.Uint(c, &t.ID)
-	c.String(&t.Path)
-	c.String(&t.Comment)
-	records(c, &t.Schemas)
-	msgpack.Uint(c, &t.NextColumn)
-	texts(c, &t.PrimaryKey)
-	texts(c, &t.PartitionKeys)
-	texts(c, &t.BucketKeys)
-	c.Int32(&t.Buckets)
-	msgpack.Uint(c, &t.Epoch)
-	opt(c, &t.LegacyCount, msgpack.Int[int32])
-	records(c, &t.History)
-	c.Int32(&t.Replication)
-	records(c, &t.Properties)
-	records(c, &t.CustomProperties)
-	t.Import.fields(c)
-	c.Bool(&t.Dropped)
-	msgpack.Int(c, &t.Created)
-	msgpack.Int(c, &t.Wall)
-	msgpack.Uint(c, &t.CreatedAt)
-	msgpack.Uint(c, &t.Revision)
-}
-
 // Partitioned reports whether the table has partition keys.
 func (t *Table) Partitioned() bool { return len(t.PartitionKeys) > 0 }
 
@@ -184,25 +115,4 @@ type Partition struct {
 	Placement *Placement
 	hashed
 	sum placementSum
-}
-
-func (p *Partition) fields(c *msgpack.Codec) {
-	c.Record(2)
-	p.plain(c)
-	placement(c, &p.Placement)
-}
-
-// plain encodes or decodes all fields but the placement, as Table.plain does.
-func (p *Partition) plain(c *msgpack.Codec) {
-	c.Record(10)
-	msgpack.Uint(c, &p.ID)
-	msgpack.Uint(c, &p.Table)
-	c.String(&p.Name)
-	c.Int32(&p.Buckets)
-	c.Bool(&p.Legacy)
-	c.Bool(&p.Imported)
-	msgpack.Uint(c, &p.Epoch)
-	msgpack.Int(c, &p.Created)
-	msgpack.Uint(c, &p.CreatedAt)
-	msgpack.Uint(c, &p.Revision)
 }

@@ -107,14 +107,12 @@ func (tx *Txn) fenced(env Envelope) *Error {
 
 // execute runs one command. On an error nothing was changed.
 func (tx *Txn) execute(cmd Command) (Result, *Error) {
-	if err := tx.s.Allows(cmd.Kind()); err != nil {
+	if err := tx.s.Allows(cmd); err != nil {
 		return Result{}, err
 	}
-	if apply := commands[cmd.Kind()].apply; apply != nil {
-		if commands[cmd.Kind()].quota == measured {
-			return tx.applyMeasured(cmd)
-		}
-		return apply(tx, cmd)
+	spec := &commands[cmd.Kind()]
+	if spec.flags&(quotaPrechecked|quotaExempt) == 0 {
+		return tx.applyMeasured(cmd)
 	}
-	return Result{}, refuse(ErrUnknownCommand, "command %s is not supported at feature level %d", cmd.Kind(), tx.s.cluster.Level)
+	return spec.apply(tx, cmd)
 }

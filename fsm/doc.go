@@ -6,8 +6,8 @@
 // format v1:
 //
 //	+--------+--------+----------------------------------------------+---------+
-//	| format | count  | count commands, each four msgpack values:    | CRC-32C |
-//	| 01     | u16 BE | kind, version, record envelope, record body  | u32 BE  |
+//	| format | count  | count commands, each with                    | CRC-32C |
+//	| 01     | u16 BE | kind u8, version u8, envelope, body          | u32 BE  |
 //	+--------+--------+----------------------------------------------+---------+
 //
 // The CRC covers everything before it. The encoding is canonical: decoding an entry and

@@ -1,14 +1,16 @@
 package fsm
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"sync"
+	"io"
+	"slices"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 // MaxEntryBytes bounds one log entry, MaxCommands the commands in it.
@@ -24,6 +26,8 @@ const (
 	frameBytes = headBytes + crcBytes
 	// minCommand is a command whose envelope and body are one byte each.
 	minCommand = 4
+	// envelopeBytes is enough for the kind, version and envelope of most commands.
+	envelopeBytes = 64
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -88,61 +92,30 @@ func AppendEntry(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byte,
 // instance), ErrUnknownCommand if its type has no encoding. With an error, buf is
 // returned unchanged.
 func AppendCommand(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byte, error) {
-	if cmd == nil {
-		return buf, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: "no command is given"}
+	level, unknown := catalog.RequiredLevel(cmd)
+	if unknown != nil {
+		return buf, unknown
 	}
-	e, _ := encoders.Get().(*encoder) // nothing else is put
-	defer encoders.Put(e)
-	data, err := e.encode(env, cmd)
+	if buf == nil {
+		buf = make([]byte, 0, envelopeBytes)
+	}
+	data, err := codec.Append(append(buf, byte(cmd.Kind()), byte(level)), &env)
+	if err == nil {
+		data, err = codec.Append(data, cmd)
+	}
 	if err != nil {
-		return buf, err
+		return buf, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("invalid command %s: %v", cmd.Kind(), err)}
 	}
-	return append(buf, data...), nil
-}
-
-// encoder encodes commands one after the other into the same buffer, so that each
-// command is allocated once, with its exact size.
-type encoder struct {
-	c *msgpack.Codec // it keeps the buffer
-	d Decoder
-}
-
-var encoders = sync.Pool{New: func() any { return &encoder{c: msgpack.NewEncoder(nil)} }}
-
-// keptBytes is the largest buffer that an encoder keeps.
-const keptBytes = 64 << 10
-
-// encode returns an encoded command, valid until the next call.
-func (e *encoder) encode(env catalog.Envelope, cmd catalog.Command) ([]byte, error) {
-	kind := cmd.Kind()
-	e.c.Reset(e.c.Bytes()[:0])
-	version := kind.Version()
-	msgpack.Uint(e.c, &kind)
-	e.c.Uint8(&version)
-	catalog.Fields(e.c, &env)
-	catalog.CommandOf(e.c, kind, &cmd)
-	if err := e.c.Finish(); err != nil {
-		if unknown := (*catalog.Error)(nil); errors.As(err, &unknown) {
-			return nil, unknown
-		}
-		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("command %s cannot be encoded: %v", kind, err)}
-	}
-	out := e.c.Bytes()
-	if cap(out) > keptBytes {
-		e.c.Reset(nil)
-	}
-	if size := len(out) + frameBytes; size > MaxEntryBytes {
-		return nil, &catalog.Error{
+	if size := len(data) - len(buf) + frameBytes; size > MaxEntryBytes {
+		return buf, &catalog.Error{
 			Code: catalog.ErrTooLarge, Limit: MaxEntryBytes, Size: uint64(size),
-			Message: fmt.Sprintf("command %s of %d bytes is above %d", kind, size, MaxEntryBytes),
+			Message: fmt.Sprintf("command %s has %d bytes, limit %d", cmd.Kind(), size, MaxEntryBytes),
 		}
 	}
-	decoded, err := e.d.commands(out, 1)
-	if err != nil {
-		return nil, fmt.Errorf("decode %s just encoded: %w", kind, err)
+	if _, err := decodeCommand(data[len(buf):], level, new(Submission)); err != nil {
+		return buf, fmt.Errorf("verify encoding of %s: %w", cmd.Kind(), err)
 	}
-	clear(decoded)
-	return out, nil
+	return data, nil
 }
 
 // VerifyEntry checks length and checksum of an entry and allocates nothing
@@ -171,7 +144,9 @@ func CountCommands(entry []byte) uint64 {
 // Decoder decodes entries. The zero Decoder is ready; it is used by one
 // goroutine at a time.
 type Decoder struct {
-	c   *msgpack.Codec
+	// MaxLevel is the highest command version to accept. Zero means catalog.CurrentLevel.
+	MaxLevel catalog.FeatureLevel
+
 	out []Submission
 }
 
@@ -189,46 +164,45 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 	if count == 0 || count > MaxCommands {
 		return nil, fmt.Errorf("%w: %d commands, want 1 to %d", ErrCorruptEntry, count, MaxCommands)
 	}
-	return d.commands(data[headBytes:len(data)-crcBytes], count)
-}
-
-func (d *Decoder) commands(data []byte, count int) ([]Submission, error) {
-	if d.c == nil {
-		d.c = msgpack.NewDecoder(nil)
-	}
-	d.c.Reset(data)
-	clear(d.out) // the caller owns the commands
-	d.out = d.out[:0]
-	for i := range count {
-		var s Submission
-		kind, err := d.command(&s)
-		if err != nil {
+	clear(d.out) // the caller owns the previous commands
+	d.out = slices.Grow(d.out[:0], count)[:count]
+	data = data[headBytes : len(data)-crcBytes]
+	for i := range d.out {
+		var err error
+		data, err = decodeCommand(data, cmp.Or(d.MaxLevel, catalog.CurrentLevel), &d.out[i])
+		if errors.Is(err, ErrUnknownKind) {
 			return nil, err
+		} else if err != nil {
+			return nil, fmt.Errorf("%w: command %d of %d: %w", ErrCorruptEntry, i+1, count, err)
 		}
-		if err := d.c.Err(); err != nil {
-			return nil, fmt.Errorf("%w: command %d of %d, %s: %w", ErrCorruptEntry, i+1, count, kind, err)
-		}
-		if n := d.c.Values() - 4*i; n != 4 {
-			return nil, fmt.Errorf("%w: command %d of %d, %s: %d values instead of 4", ErrCorruptEntry, i+1, count, kind, n)
-		}
-		d.out = append(d.out, s)
 	}
-	if err := d.c.Finish(); err != nil {
-		return nil, fmt.Errorf("%w: behind %d commands: %w", ErrCorruptEntry, count, err)
+	if len(data) > 0 {
+		return nil, fmt.Errorf("%w: %d trailing bytes", ErrCorruptEntry, len(data))
 	}
 	return d.out, nil
 }
 
-// command decodes the next command. Encoding errors are in d.c.Err.
-func (d *Decoder) command(s *Submission) (kind catalog.Kind, err error) {
-	var version uint8
-	msgpack.Uint(d.c, &kind)
-	d.c.Uint8(&version)
-	if d.c.Err() == nil && (version == 0 || version != kind.Version()) {
-		return kind, &UnknownKindError{Format: formatV1, Kind: kind, Version: version}
+// decodeCommand decodes the first command of data into s and returns the remaining bytes.
+func decodeCommand(data []byte, maxLevel catalog.FeatureLevel, s *Submission) (rest []byte, err error) {
+	if len(data) < minCommand {
+		return nil, io.ErrUnexpectedEOF
 	}
-	if catalog.Fields(d.c, &s.Envelope); d.c.Err() == nil {
-		catalog.CommandOf(d.c, kind, &s.Command)
+	kind, version := catalog.Kind(data[0]), catalog.FeatureLevel(data[1])
+	if !kind.Known() || version > maxLevel {
+		return nil, &UnknownKindError{Format: formatV1, Kind: kind, Version: data[1]}
 	}
-	return kind, nil
+	if rest, err = codec.Decode(data[2:], &s.Envelope); err != nil {
+		return nil, fmt.Errorf("envelope of %s: %w", kind, err)
+	}
+	s.Command, err = catalog.NewCommand(kind, func(cmd any) (err error) {
+		rest, err = codec.Decode(rest, cmd)
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", kind, err)
+	}
+	if level, _ := catalog.RequiredLevel(s.Command); level != version { //nolint:errcheck // NewCommand returns a valid type
+		return nil, fmt.Errorf("%s has version %d, but its fields need version %d", kind, version, level)
+	}
+	return rest, nil
 }

@@ -26,67 +26,6 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 // exact compares unexported fields too.
 var exact = cmp.Exporter(func(reflect.Type) bool { return true })
 
-// samples makes a command of every kind from a seed.
-var samples = map[catalog.Kind]func(uint64, bool) catalog.Command{
-	catalog.KindNewTerm:             sample[catalog.NewTerm],
-	catalog.KindActivateIncarnation: sample[catalog.ActivateIncarnation],
-	catalog.KindSetLimits:           sample[catalog.SetLimits],
-	catalog.KindSetFeatureLevel:     sample[catalog.SetFeatureLevel],
-	catalog.KindChecksum:            sample[catalog.Checksum],
-	catalog.KindAnnounceMember:      sample[catalog.AnnounceMember],
-	catalog.KindForgetMember:        sample[catalog.ForgetMember],
-	catalog.KindBeginRestore:        sample[catalog.BeginRestore],
-	catalog.KindRestorePart: func(seed uint64, sparse bool) catalog.Command {
-		return catalog.RestorePart{Restore: catalog.Revision(seed), Number: 7, Piece: []byte("piece"), Rows: []catalog.Object{
-			testfill.New[catalog.Cluster](seed, sparse), testfill.New[catalog.KeyValue](seed, sparse), testfill.New[catalog.Partition](seed, sparse),
-		}}
-	},
-	catalog.KindCommitRestore:      sample[catalog.CommitRestore],
-	catalog.KindAbortRestore:       sample[catalog.AbortRestore],
-	catalog.KindSetMemberSettings:  sample[catalog.SetMemberSettings],
-	catalog.KindCreateDatabase:     sample[catalog.CreateDatabase],
-	catalog.KindAlterDatabase:      sample[catalog.AlterDatabase],
-	catalog.KindDropDatabase:       sample[catalog.DropDatabase],
-	catalog.KindCreateTable:        sample[catalog.CreateTable],
-	catalog.KindAlterTable:         sample[catalog.AlterTable],
-	catalog.KindRescaleTable:       sample[catalog.RescaleTable],
-	catalog.KindDropTable:          sample[catalog.DropTable],
-	catalog.KindCreatePartitions:   sample[catalog.CreatePartitions],
-	catalog.KindDropPartitions:     sample[catalog.DropPartitions],
-	catalog.KindImportBatch:        sample[catalog.ImportBatch],
-	catalog.KindRegisterServer:     sample[catalog.RegisterServer],
-	catalog.KindRenewLeases:        sample[catalog.RenewLeases],
-	catalog.KindExpireServers:      sample[catalog.ExpireServers],
-	catalog.KindUnregisterServer:   sample[catalog.UnregisterServer],
-	catalog.KindTagServer:          sample[catalog.TagServer],
-	catalog.KindAssignPending:      sample[catalog.AssignPending],
-	catalog.KindAdjustISR:          sample[catalog.AdjustISR],
-	catalog.KindElectLeaders:       sample[catalog.ElectLeaders],
-	catalog.KindReassign:           sample[catalog.Reassign],
-	catalog.KindStartRebalance:     sample[catalog.StartRebalance],
-	catalog.KindStepRebalance:      sample[catalog.StepRebalance],
-	catalog.KindCancelRebalance:    sample[catalog.CancelRebalance],
-	catalog.KindAckDeletion:        sample[catalog.AckDeletion],
-	catalog.KindCommitSnapshots:    sample[catalog.CommitSnapshots],
-	catalog.KindCommitLakeSnapshot: sample[catalog.CommitLakeSnapshot],
-	catalog.KindPurgeDropped:       sample[catalog.PurgeDropped],
-	catalog.KindRegisterClient:     sample[catalog.RegisterClient],
-	catalog.KindExpireClients:      sample[catalog.ExpireClients],
-	catalog.KindUnregisterClient:   sample[catalog.UnregisterClient],
-	catalog.KindCancelWrite:        sample[catalog.CancelWrite],
-	catalog.KindPutKV:              sample[catalog.PutKV],
-	catalog.KindDeleteKV:           sample[catalog.DeleteKV],
-	catalog.KindTxnKV:              sample[catalog.TxnKV],
-	catalog.KindAllocateIDs:        sample[catalog.AllocateIDs],
-	catalog.KindGrant:              sample[catalog.Grant],
-	catalog.KindRevoke:             sample[catalog.Revoke],
-	catalog.KindAddToken:           sample[catalog.AddToken],
-}
-
-func sample[T catalog.Command](seed uint64, sparse bool) catalog.Command {
-	return *testfill.New[T](seed, sparse)
-}
-
 func mustEntry(t testing.TB, env catalog.Envelope, cmd catalog.Command) []byte {
 	t.Helper()
 	data, err := AppendEntry(nil, env, cmd)
@@ -151,12 +90,8 @@ func TestEntry_Limits(t *testing.T) {
 func TestEntry_EveryKindEveryField(t *testing.T) {
 	for _, kind := range catalog.Kinds() {
 		t.Run(kind.String(), func(t *testing.T) {
-			sample, ok := samples[kind]
-			if !ok {
-				t.Fatal("the kind has no sample")
-			}
 			check := func(seed uint64, sparse bool) error {
-				env, cmd := *testfill.New[catalog.Envelope](seed, sparse), sample(seed, sparse)
+				env, cmd := *testfill.New[catalog.Envelope](seed, sparse), testfill.Command(kind, seed, sparse)
 				data, err := AppendEntry([]byte("before"), env, cmd)
 				if err != nil {
 					return err
@@ -204,8 +139,8 @@ func TestEntry_EmptyIsNil(t *testing.T) {
 // Both VerifyEntry and Decode refuse an entry with any flipped bit, and one cut at
 // any byte.
 func TestEntry_EveryByteCounts(t *testing.T) {
-	for kind, make := range samples {
-		data := mustEntry(t, *testfill.New[catalog.Envelope](1, false), make(1, false))
+	for _, kind := range catalog.Kinds() {
+		data := mustEntry(t, *testfill.New[catalog.Envelope](1, false), testfill.Command(kind, 1, false))
 		for i := range data {
 			bad := bytes.Clone(data)
 			bad[i] ^= 1 << (i % 8)
@@ -323,7 +258,7 @@ func TestGolden_Entries(t *testing.T) {
 	var text strings.Builder
 	for _, kind := range catalog.Kinds() {
 		for _, sparse := range []bool{false, true} {
-			env, cmd := testfill.New[catalog.Envelope](uint64(kind), sparse), samples[kind](uint64(kind), sparse)
+			env, cmd := testfill.New[catalog.Envelope](uint64(kind), sparse), testfill.Command(kind, uint64(kind), sparse)
 			fmt.Fprintf(&text, "%s %s\n", kind, hex.EncodeToString(mustEntry(t, *env, cmd)))
 		}
 	}
@@ -367,8 +302,8 @@ func TestGolden_Entries(t *testing.T) {
 // Any input is either refused with a typed error, or its commands encode to the
 // same bytes.
 func FuzzDecode(f *testing.F) {
-	for kind, make := range samples {
-		data := mustEntry(f, *testfill.New[catalog.Envelope](1, false), make(uint64(kind), false))
+	for _, kind := range catalog.Kinds() {
+		data := mustEntry(f, *testfill.New[catalog.Envelope](1, false), testfill.Command(kind, uint64(kind), false))
 		f.Add(data[:len(data)-crcBytes], true)
 	}
 	f.Add(mustEntry(f, catalog.Envelope{}, catalog.Checksum{}), false)

@@ -86,7 +86,7 @@ func New(cfg Config) *FSM {
 	if cfg.MaxLevel == 0 {
 		cfg.MaxLevel = catalog.CurrentLevel
 	}
-	f := &FSM{cfg: cfg, closed: make(chan struct{})}
+	f := &FSM{cfg: cfg, decoder: Decoder{MaxLevel: cfg.MaxLevel}, closed: make(chan struct{})}
 	f.state.Store(catalog.NewState())
 	changed := make(chan struct{})
 	f.changed.Store(&changed)
@@ -233,8 +233,7 @@ func (f *FSM) decode(entry []byte) ([]Submission, error) {
 	return list, nil
 }
 
-// supports returns an error if a machine of this level must not apply a command: the
-// kind needs a later level, or the command raises the cluster to one.
+// supports returns an error if cmd raises the cluster to a feature level above MaxLevel.
 func (f *FSM) supports(cmd catalog.Command) error {
 	var level catalog.FeatureLevel
 	switch c := cmd.(type) {
@@ -242,10 +241,6 @@ func (f *FSM) supports(cmd catalog.Command) error {
 		level = c.Level
 	case catalog.ActivateIncarnation:
 		level = c.Level
-	default:
-		if cmd.Kind().Level() > f.cfg.MaxLevel {
-			return &UnknownKindError{Format: formatV1, Kind: cmd.Kind(), Version: cmd.Kind().Version()}
-		}
 	}
 	if level > f.cfg.MaxLevel {
 		return &LevelError{Have: f.cfg.MaxLevel, Need: level}

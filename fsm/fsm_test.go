@@ -232,7 +232,7 @@ var stopCases = map[string]struct {
 }
 
 // goodCommand puts the key "half".
-var goodCommand = []byte{byte(catalog.KindPutKV), 1, 0x97, 0, 0, 0, 0xc0, 0, 0, 0xa0, 0x94, 0xa4, 'h', 'a', 'l', 'f', 0xc4, 0, 0xc0, 0}
+var goodCommand = []byte{byte(catalog.KindPutKV), 1, 0x97, 0, 0, 0, 0xc0, 0, 0, 0xa0, 0x94, 0xa4, 'h', 'a', 'l', 'f', 0xc0, 0xc0, 0}
 
 // A bad entry stops the machine: earlier entries are applied, the bad one is
 // never skipped, OnStop is called once, and waits end. The same happens after a

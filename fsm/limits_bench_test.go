@@ -185,12 +185,8 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 	replaced.DirectoryID = "new"
 	bench(b, "-new-directory", expired, replaced)
 
-	var rows []catalog.Object
-	for o := range s.Rows() {
-		rows = append(rows, o)
-	}
 	id := s.Revision() + 1
-	restoring := mustApply(b, s, catalog.BeginRestore{Revision: s.Revision(), Hash: s.Hash(), Parts: 1}, catalog.RestorePart{Restore: id, Number: 1, Rows: rows})
+	restoring := mustApply(b, s, catalog.BeginRestore{Revision: s.Revision(), Hash: s.Hash(), Parts: 1}, onePart(b, id, s))
 	bench(b, "", restoring, catalog.CommitRestore{Restore: id, Incarnation: catalog.Incarnation{Number: 1}})
 }
 

@@ -3,6 +3,7 @@ package fsm_test
 import (
 	"errors"
 	"fmt"
+	"math"
 	"reflect"
 	"runtime"
 	"slices"
@@ -86,6 +87,17 @@ func populated(tb testing.TB) *catalog.State {
 	return mustApply(tb, s, testinflate.Setup()...)
 }
 
+// onePart returns all rows of a state as a single part of the given restore.
+func onePart(tb testing.TB, restore catalog.Revision, s *catalog.State) catalog.RestorePart {
+	tb.Helper()
+	parts, err := s.RestoreParts(math.MaxInt)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	parts[0].Restore = restore
+	return parts[0]
+}
+
 // A sample is a valid command and the state in which it has work to do.
 type sample struct {
 	state *catalog.State
@@ -103,10 +115,10 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 	var client *catalog.Client
 	for client = range s.Clients() {
 	}
-	cluster, empty := catalog.NewState().Cluster(), catalog.NewState()
+	empty := catalog.NewState()
 	restore := s.Revision() + 1
 	begin := catalog.BeginRestore{Parts: 1, Hash: empty.Hash()}
-	part := catalog.RestorePart{Restore: restore, Number: 1, Rows: []catalog.Object{&cluster}}
+	part := onePart(tb, restore, empty)
 	member := catalog.AnnounceMember{NodeID: "n1", Level: catalog.CurrentLevel}
 	internal := []catalog.Command{
 		catalog.NewTerm{Term: 1},

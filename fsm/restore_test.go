@@ -2,35 +2,24 @@ package fsm
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
-// restoreOf returns the commands that restore a state, with the first row in pieces and a
-// few rows in each further part. id is the revision of the first command. There is no grace period.
+// restoreOf returns the commands that restore a state without a grace period. The parts are small,
+// so some rows span several of them. id is the revision of the first command.
 func restoreOf(st *catalog.State, id catalog.Revision, inc catalog.Incarnation) []catalog.Command {
 	st = st.Restorable()
-	var rows []catalog.Object
-	for o := range st.Rows() {
-		rows = append(rows, o)
-	}
-	c := msgpack.NewEncoder(nil)
-	catalog.Row(c, &rows[0])
-	var parts []catalog.RestorePart
-	for piece := range slices.Chunk(c.Bytes(), 20) {
-		parts = append(parts, catalog.RestorePart{Piece: piece})
-	}
-	for some := range slices.Chunk(rows[1:], 3) {
-		parts = append(parts, catalog.RestorePart{Rows: some})
+	parts, err := st.RestoreParts(100)
+	if err != nil {
+		panic(err)
 	}
 	out := []catalog.Command{catalog.BeginRestore{Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts))}}
-	for i, part := range parts {
-		part.Restore, part.Number = id, uint32(i+1)
+	for _, part := range parts {
+		part.Restore = id
 		out = append(out, part)
 	}
 	return append(out, catalog.CommitRestore{Restore: id, Incarnation: inc, Grace: catalog.Some[catalog.Millis](0)})
@@ -209,7 +198,7 @@ func TestRestoreCommands_Refusals(t *testing.T) {
 		{"the last part is missing", func(c []catalog.Command) []catalog.Command { return append(c[:len(c)-2:len(c)-2], c[len(c)-1]) }, catalog.ErrVersionConflict},
 		{"a row is missing", func(c []catalog.Command) []catalog.Command {
 			last, _ := c[len(c)-2].(catalog.RestorePart)
-			last.Rows = last.Rows[1:]
+			last.Data = nil
 			c[len(c)-2] = last
 			return c
 		}, catalog.ErrCorruptMessage},

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/internal/consensus"
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 const (
@@ -140,8 +140,7 @@ func (n *Node) QueryActivity(ctx context.Context) map[string]Activity {
 			continue
 		}
 		var theirs Activity
-		in := msgpack.NewDecoder(a.Data)
-		if activityV1(in, &theirs); in.Finish() == nil {
+		if codec.Unmarshal(a.Data, &theirs) == nil {
 			out[a.Member.ID] = theirs
 		}
 	}
@@ -151,27 +150,5 @@ func (n *Node) QueryActivity(ctx context.Context) map[string]Activity {
 func (n *Node) serveActivity(context.Context, consensus.Member, []byte) ([]byte, error) {
 	a := n.Activity()
 	a.Health = a.Health[:min(len(a.Health), maxIssues)]
-	out := msgpack.NewEncoder(nil)
-	activityV1(out, &a)
-	return out.Bytes(), out.Finish()
-}
-
-// activityV1 encodes and decodes an Activity. The format is part of peer protocol v1 and must not
-// change.
-func activityV1(c *msgpack.Codec, a *Activity) {
-	c.Record(5)
-	msgpack.Int(c, &a.End)
-	msgpack.Slice(c, &a.Intervals, activityKept, func(c *msgpack.Codec, i *Interval) {
-		c.Record(3)
-		c.Uint32(&i.Writes)
-		c.Uint32(&i.Reads)
-		c.Uint32(&i.Elections)
-	})
-	c.Uint64(&a.DiskFree)
-	c.Uint64(&a.DiskSize)
-	msgpack.Slice(c, &a.Health, maxIssues, func(c *msgpack.Codec, h *HealthIssue) {
-		c.Record(2)
-		c.String(&h.Code)
-		c.String(&h.Message)
-	})
+	return codec.Marshal(&a)
 }

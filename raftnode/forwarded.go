@@ -148,7 +148,7 @@ func (n *Node) attemptUnsequenced(ctx context.Context, list []Submission, encode
 	}
 	r := n.forwarded.track(leader.Term, len(list))
 	defer n.forwarded.forget(r)
-	out := n.sendForward(ctx, leader, forwardMessage{request: r.id, term: leader.Term, commands: encoded})
+	out := n.sendForward(ctx, leader, forwardMessage{Request: r.id, Term: leader.Term, Commands: encoded})
 	if !slices.ContainsFunc(out, isUnknown) {
 		return out
 	}

@@ -38,7 +38,7 @@ func (n *Node) proposeMarker(ctx context.Context, l *leadership) error {
 		}
 		return err
 	}
-	if n.fsm.State().Allows(m.Kind()) != nil {
+	if n.fsm.State().Allows(m) != nil {
 		return nil
 	}
 	_, err := n.proposeFenced(ctx, l, m)

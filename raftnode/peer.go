@@ -9,9 +9,9 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // Peer protocol methods. The numbers are part of peer protocol v1 and must not change.
@@ -46,24 +46,15 @@ const maxForwarded = 4096
 // forwardMessage is the request for methodForward. The format is part of peer protocol v1 and must
 // not change.
 type forwardMessage struct {
-	request  uint64 // see forwardTag; 0 if the follower does not track the commands
-	term     uint64 // the only term in which the commands may be proposed
-	commands [][]byte
-}
-
-func (m *forwardMessage) fields(c *msgpack.Codec) {
-	c.Record(3)
-	c.Uint64(&m.request)
-	c.Uint64(&m.term)
-	msgpack.Slice(c, &m.commands, maxForwarded, (*msgpack.Codec).Blob)
+	Request  uint64   // see forwardTag; 0 if the follower does not track the commands
+	Term     uint64   // the only term in which the commands may be proposed
+	Commands [][]byte `limit:"4096"` // maxForwarded
 }
 
 // serveForward executes commands forwarded by another node. It never forwards them again.
 func (n *Node) serveForward(ctx context.Context, _ consensus.Member, req []byte) ([]byte, error) {
 	var m forwardMessage
-	in := msgpack.NewDecoder(req)
-	m.fields(in)
-	if err := in.Finish(); err != nil {
+	if err := codec.Unmarshal(req, &m); err != nil {
 		return nil, fmt.Errorf("forwarded commands: %w", err)
 	}
 	outcomes := n.executeForwarded(ctx, m)
@@ -82,10 +73,8 @@ func (n *Node) serveForward(ctx context.Context, _ consensus.Member, req []byte)
 // them, because the state stores each command's result under its sequence number.
 func encodeResults(results []catalog.Result) ([]byte, error) {
 	for whole := len(results); ; {
-		out := msgpack.NewEncoder(nil)
-		msgpack.Slice(out, &results, maxForwarded, catalog.Fields[catalog.Result])
-		if err := out.Finish(); err != nil || len(out.Bytes()) <= raftnet.MaxPayload || whole == 0 {
-			return out.Bytes(), err
+		if data, err := codec.Marshal(results); err != nil || len(data) <= raftnet.MaxPayload || whole == 0 {
+			return data, err
 		}
 		whole /= 2
 		for i := whole; i < len(results); i++ {
@@ -95,8 +84,8 @@ func encodeResults(results []catalog.Result) ([]byte, error) {
 }
 
 func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome {
-	l, commands := n.leading(), m.commands
-	if l == nil || l.term != m.term {
+	l, commands := n.leading(), m.Commands
+	if l == nil || l.term != m.Term {
 		return failAll(len(commands), n.notLeader())
 	}
 	list := make([]Submission, 0, len(commands))
@@ -111,9 +100,9 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 		}
 		list = append(list, one...)
 	}
-	out := n.submitTagged(ctx, l, list, m.request)
+	out := n.submitTagged(ctx, l, list, m.Request)
 	for i, o := range out {
-		if m.request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced && n.currentFence() != l.fence { // rejected by the fence that enqueue added
+		if m.Request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced && n.currentFence() != l.fence { // rejected by the fence that enqueue added
 			out[i] = Outcome{Err: n.notLeader()}
 		}
 	}
@@ -191,26 +180,23 @@ func (n *Node) executeAtLeader(ctx context.Context, list []Submission, encoded [
 		return failAll(len(list), n.notLeader())
 	}
 	if slices.ContainsFunc(list, func(s Submission) bool { return s.Envelope.Client != 0 }) {
-		return n.sendForward(ctx, leader, forwardMessage{term: leader.Term, commands: encoded}) // the client can safely retry on any node
+		return n.sendForward(ctx, leader, forwardMessage{Term: leader.Term, Commands: encoded}) // the client can safely retry on any node
 	}
 	return n.forwardUnsequenced(ctx, list, encoded)
 }
 
 func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m forwardMessage) []Outcome {
-	count := len(m.commands)
-	c := msgpack.NewEncoder(nil)
-	m.fields(c)
-	if err := c.Finish(); err != nil {
+	count := len(m.Commands)
+	req, err := codec.Marshal(&m)
+	if err != nil {
 		return failAll(count, unavailable("forward to %s: %s", leader.ID, err))
 	}
-	data, err := leader.Call(ctx, methodForward, c.Bytes())
+	data, err := leader.Call(ctx, methodForward, req)
 	if err != nil {
 		return failAll(count, n.callError(err))
 	}
 	var results []catalog.Result
-	in := msgpack.NewDecoder(data)
-	msgpack.Slice(in, &results, maxForwarded, catalog.Fields[catalog.Result])
-	if err := in.Finish(); err != nil || len(results) != count {
+	if err := codec.Unmarshal(data, &results); err != nil || len(results) != count {
 		return failAll(count, outcomeUnknown("response from "+leader.ID, fmt.Errorf("%d results for %d commands: %w", len(results), count, err)))
 	}
 	out := make([]Outcome, count)

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // Results that do not fit in one response are replaced with an unknown outcome, never with "nothing
@@ -23,9 +23,7 @@ func TestEncodeResults_TooLarge(t *testing.T) {
 		t.Fatalf("%d bytes, %v", len(data), err)
 	}
 	var got []catalog.Result
-	in := msgpack.NewDecoder(data)
-	msgpack.Slice(in, &got, maxForwarded, catalog.Fields[catalog.Result])
-	if err := in.Finish(); err != nil || len(got) != maxForwarded {
+	if err := codec.Unmarshal(data, &got); err != nil || len(got) != maxForwarded {
 		t.Fatalf("%d results, %v", len(got), err)
 	}
 	returned := 0

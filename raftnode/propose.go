@@ -183,7 +183,7 @@ func (n *Node) wait(ctx context.Context, l *leadership, p commandRef) Outcome {
 // passed since the task planned them.
 func (n *Node) admitCommand(env catalog.Envelope, cmd catalog.Command) error {
 	st := n.fsm.State()
-	if err := st.Allows(cmd.Kind()); err != nil {
+	if err := st.Allows(cmd); err != nil {
 		return err
 	}
 	if c, ok := cmd.(catalog.CreatePartitions); !ok || !c.Automatic || !env.Fence.Set {

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/internal/consensus"
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // memberView is a member as the leader sees it.
@@ -149,8 +149,7 @@ func (n *Node) NextChanges(ctx context.Context) []string {
 		return nil
 	}
 	var next []string
-	in := msgpack.NewDecoder(data)
-	if nextChangesV1(in, &next); in.Finish() != nil {
+	if codec.Unmarshal(data, &next) != nil {
 		return nil
 	}
 	return next
@@ -160,14 +159,5 @@ func (n *Node) serveNextChanges(ctx context.Context, _ consensus.Member, _ []byt
 	if n.leading() == nil {
 		return nil, n.notLeader()
 	}
-	next := n.NextChanges(ctx)
-	out := msgpack.NewEncoder(nil)
-	nextChangesV1(out, &next)
-	return out.Bytes(), out.Finish()
-}
-
-// nextChangesV1 encodes and decodes a list of messages. The format is part of peer protocol v1 and
-// must not change.
-func nextChangesV1(c *msgpack.Codec, next *[]string) {
-	msgpack.Slice(c, next, maxIssues, (*msgpack.Codec).String)
+	return codec.Marshal(n.NextChanges(ctx))
 }

@@ -1,17 +1,13 @@
 package raftnode
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/fsm"
-	"github.com/stavedb/stave/internal/msgpack"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -21,10 +17,7 @@ const (
 	// time.
 	partBytes     = 256 << 10
 	partsInFlight = 4
-	// maxRowBytes is the size of the largest row that is not split into pieces. It leaves room in
-	// the entry for encoding overhead.
-	maxRowBytes = fsm.MaxEntryBytes - 1024
-	// abortTimeout is the timeout for aborting a failed restore.
+	// abortTimeout bounds the abort of a failed restore.
 	abortTimeout = 5 * time.Second
 )
 
@@ -73,8 +66,11 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 		return catalog.Incarnation{}, err
 	}
 	st := snap.State.Restorable()
-	parts := restoreParts(st)
-	l, err := n.requireLeader() // check again: an earlier restore may have started a new incarnation
+	parts, err := st.RestoreParts(partBytes)
+	if err != nil {
+		return catalog.Incarnation{}, err
+	}
+	l, err := n.requireLeader() // again: an earlier restore may have begun a new incarnation
 	if err != nil {
 		return catalog.Incarnation{}, err
 	}
@@ -107,42 +103,14 @@ func (n *Node) awaitFeatureLevel(ctx context.Context, level catalog.FeatureLevel
 	}
 }
 
-// restoreParts splits a state into parts that each fit in a log entry. A row that is too large for
-// an entry is split into pieces.
-func restoreParts(st *catalog.State) (parts []catalog.RestorePart) {
-	c := msgpack.NewEncoder(nil)
-	var part catalog.RestorePart
-	size := 0
-	end := func() { parts, part, size = append(parts, part), catalog.RestorePart{}, 0 }
-	for o := range st.Rows() {
-		c.Reset(c.Bytes()[:0])
-		catalog.Row(c, &o)
-		row := c.Offset()
-		if size > 0 && size+row > partBytes {
-			end()
-		}
-		if row <= maxRowBytes {
-			part.Rows, size = append(part.Rows, o), size+row
-			continue
-		}
-		for piece := range slices.Chunk(bytes.Clone(c.Bytes()), partBytes) {
-			part.Piece = piece
-			end()
-		}
-		end() // a part without a piece completes the row
-	}
-	end()
-	return parts
-}
-
-// proposeParts proposes all parts and waits until they are applied. It returns the error of the
-// first part that fails.
+// proposeParts proposes all parts. It returns when they are applied, or the error of the
+// first that was not.
 func (n *Node) proposeParts(ctx context.Context, l *leadership, id catalog.Revision, parts []catalog.RestorePart) error {
 	for done := 0; done < len(parts); {
 		var next []Submission
 		for i := done; i < min(len(parts), done+partsInFlight); i++ {
 			part := parts[i]
-			part.Restore, part.Number = id, uint32(i+1)
+			part.Restore = id
 			next = append(next, l.fenced(part))
 		}
 		for _, o := range n.submitLocal(ctx, l, next) {

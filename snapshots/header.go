@@ -2,7 +2,6 @@ package snapshots
 
 import (
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 // Version is the format version this build writes.
@@ -19,7 +18,7 @@ const (
 // Header describes the content of a snapshot.
 type Header struct {
 	// Version of the format.
-	Version uint8
+	Version uint8 `codec:"-"`
 	// Level is the feature level of the cluster that wrote it.
 	Level catalog.FeatureLevel
 	// Index is Content.Index.
@@ -55,18 +54,6 @@ type RowCounts struct {
 	Restores, Restored uint64
 }
 
-func headerRecord(c *msgpack.Codec, h *Header) {
-	c.Record(8)
-	msgpack.Uint(c, &h.Level)
-	c.Uint64(&h.Index)
-	msgpack.Uint(c, &h.Revision)
-	catalog.Fields(c, &h.Incarnation)
-	c.String(&h.ClusterID)
-	msgpack.Int(c, &h.Wall)
-	c.Uint64(&h.Hash)
-	rowCounts(c, &h.Rows)
-}
-
 // byTag returns the counters by the tags of rows; nil for rows that are not
 // counted.
 func (n *RowCounts) byTag() [tags]*uint64 {
@@ -80,25 +67,9 @@ func (n *RowCounts) byTag() [tags]*uint64 {
 	}
 }
 
-func rowCounts(c *msgpack.Codec, n *RowCounts) {
-	list := n.byTag()
-	fields := list[catalog.ObjectDatabase:]
-	c.Record(len(fields))
-	for _, f := range fields {
-		c.Uint64(f)
-	}
-}
-
 // trailer ends a snapshot.
 type trailer struct {
-	rows, blocks, hash uint64
-}
-
-func trailerRecord(c *msgpack.Codec, t *trailer) {
-	c.Record(3)
-	c.Uint64(&t.rows)
-	c.Uint64(&t.blocks)
-	c.Uint64(&t.hash)
+	Rows, Blocks, Hash uint64
 }
 
 func headerOf(c *Content, n RowCounts) Header {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 // input reads heads and blocks and verifies their checksums.
@@ -97,9 +97,8 @@ func (in *input) head() (h Header, err error) {
 	if h.Version != Version {
 		return h, nil // this build cannot read its header
 	}
-	c := msgpack.NewDecoder(in.buf[headFixed : len(in.buf)-crcBytes])
-	if headerRecord(c, &h); c.Finish() != nil {
-		return h, in.corrupt("header", c.Err())
+	if err := codec.Unmarshal(in.buf[headFixed:len(in.buf)-crcBytes], &h); err != nil {
+		return h, in.corrupt("invalid header", err)
 	}
 	return h, nil
 }
@@ -132,13 +131,12 @@ func (in *input) block() (kind byte, body []byte, err error) {
 // follows.
 func (in *input) end(body []byte, rows uint64, h *Header) error {
 	var t trailer
-	c := msgpack.NewDecoder(body)
-	if trailerRecord(c, &t); c.Finish() != nil {
-		return in.corrupt("trailer", c.Err())
+	if err := codec.Unmarshal(body, &t); err != nil {
+		return in.corrupt("invalid trailer", err)
 	}
-	if want := (trailer{rows: rows, blocks: in.blocks, hash: h.Hash}); t != want {
+	if want := (trailer{Rows: rows, Blocks: in.blocks, Hash: h.Hash}); t != want {
 		return in.corrupt(fmt.Sprintf("trailer says %d rows in %d blocks with hash %016x, want %d, %d, %016x",
-			t.rows, t.blocks, t.hash, want.rows, want.blocks, want.hash), nil)
+			t.Rows, t.Blocks, t.Hash, want.Rows, want.Blocks, want.Hash), nil)
 	}
 	want := in.sum.Sum64()
 	in.start()

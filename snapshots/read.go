@@ -6,7 +6,7 @@ import (
 	"io"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 // Snapshot is the content of a file. The caller owns it.
@@ -47,7 +47,7 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 		return nil, &LevelError{Have: maxLevel, Need: h.Level, Version: h.Version}
 	}
 	var n RowCounts
-	ld := loading{counts: n.byTag(), loader: catalog.NewLoader(), c: msgpack.NewDecoder(nil)}
+	ld := loading{counts: n.byTag(), loader: catalog.NewLoader()}
 	for {
 		kind, body, err := in.block()
 		if err != nil {
@@ -84,7 +84,6 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 // loading puts rows into a loader.
 type loading struct {
 	loader  *catalog.Loader
-	c       *msgpack.Codec
 	counts  [tags]*uint64
 	rows    uint64
 	history []*catalog.Event
@@ -96,72 +95,60 @@ type loading struct {
 
 // block decodes the rows of one block.
 func (l *loading) block(body []byte) error {
-	l.c.Reset(body)
-	for len(l.c.Bytes()) > 0 {
-		var tag uint8
-		l.c.Uint8(&tag)
-		if err := l.c.Err(); err != nil {
-			return err
-		}
-		values := l.c.Values()
-		if err := l.row(tag); err != nil {
+	for len(body) > 0 {
+		tag := body[0]
+		rest, err := l.row(tag, body[1:])
+		if err != nil {
 			return fmt.Errorf("row %d with tag %d: %w", l.rows, tag, err)
 		}
-		if got := l.c.Values() - values; got != 1 {
-			return fmt.Errorf("row %d with tag %d: %d values instead of 1", l.rows, tag, got)
-		}
+		body = rest
 		l.rows++
 	}
-	return l.c.Finish()
+	return nil
 }
 
-// decode reads one record into a new row, which the caller owns.
-func decode[T any](c *msgpack.Codec, each func(*msgpack.Codec, *T)) (*T, error) {
-	v := new(T)
-	each(c, v)
-	return v, c.Err()
-}
-
-func (l *loading) row(tag uint8) error {
+// row decodes and adds the first row of data, and returns the remaining bytes.
+func (l *loading) row(tag uint8, data []byte) (rest []byte, err error) {
 	if (tag == uint8(catalog.ObjectCluster)) != (l.rows == 0) {
-		return errors.New("the cluster's row must be the first and only one")
+		return nil, errors.New("the cluster row must come first, and only once")
 	}
 	if tag < tags && l.counts[tag] != nil {
 		*l.counts[tag]++
 	}
-	switch tag {
-	case tagResult:
-		v, err := decode(l.c, result)
+	record := newRecord(tag)
+	if record == nil {
+		return nil, errors.New("unknown tag")
+	}
+	if rest, err = codec.Decode(data, record); err != nil {
+		return nil, err
+	}
+	return rest, l.add(record)
+}
+
+func (l *loading) add(record any) error {
+	switch r := record.(type) {
+	case catalog.Object:
+		l.loader.Add(r)
+	case *resultRecord:
+		return l.loader.AddResult(r.Client, r.Sequence, r.Result)
+	case *eventRecord:
+		if n := len(l.history); n > 0 && r.Event.Revision <= l.history[n-1].Revision {
+			return fmt.Errorf("event at revision %d follows revision %d", r.Event.Revision, l.history[n-1].Revision)
+		}
+		e, err := r.decode()
+		l.history = append(l.history, e)
+		return err
+	case *catalog.Restore:
+		l.restore, l.restored = r, catalog.NewLoader()
+	case *objectRecord:
+		o, err := r.decode()
 		if err != nil {
 			return err
 		}
-		return l.loader.AddResult(v.client, v.sequence, v.result)
-	case tagEvent:
-		v, err := decode(l.c, event)
-		if n := len(l.history); n > 0 && err == nil && v.Revision <= l.history[n-1].Revision {
-			return fmt.Errorf("event of revision %d follows that of %d", v.Revision, l.history[n-1].Revision)
+		if l.restored == nil || o == nil {
+			return errors.New("restored row is empty or has no restore")
 		}
-		l.history = append(l.history, v)
-		return err
-	case tagRestore:
-		r, err := decode(l.c, catalog.Fields[catalog.Restore])
-		l.restore, l.restored = r, catalog.NewLoader()
-		return err
-	case tagRestored:
-		o, err := decode(l.c, catalog.Row)
-		switch {
-		case err != nil:
-			return err
-		case l.restored == nil:
-			return errors.New("a restore's row without the restore")
-		}
-		l.restored.Add(*o)
-		return nil
+		l.restored.Add(o)
 	}
-	var o catalog.Object
-	if catalog.RowOf(l.c, catalog.ObjectKind(tag), &o); l.c.Err() != nil {
-		return l.c.Err()
-	}
-	l.loader.Add(o)
 	return nil
 }

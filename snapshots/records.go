@@ -2,9 +2,10 @@ package snapshots
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 // The tag of a row is its catalog.ObjectKind, or one of these. Frozen: snapshot format v1.
@@ -16,43 +17,90 @@ const (
 	tags
 )
 
-// maxList bounds the length of every list. The size of the input bounds it further.
-const maxList = 1 << 26
-
-// object encodes or decodes the record of a catalog row.
-func object(c *msgpack.Codec, o *catalog.Object) { catalog.RowOf(c, (*o).Object(), o) }
-
-// storedResult is one result of a client.
-type storedResult struct {
-	client   catalog.ClientID
-	sequence uint64
-	result   catalog.Result
-}
-
-func result(c *msgpack.Codec, v *storedResult) {
-	c.Record(3)
-	msgpack.Uint(c, &v.client)
-	c.Uint64(&v.sequence)
-	catalog.Fields(c, &v.result)
-}
-
-// event encodes or decodes one event of the watch history.
-func event(c *msgpack.Codec, e *catalog.Event) {
-	c.Record(5)
-	msgpack.Uint(c, &e.Revision)
-	msgpack.Uint(c, &e.Kind)
-	msgpack.Int(c, &e.Wall)
-	c.String(&e.Actor)
-	msgpack.Slice(c, &e.Changes, maxList, change)
-}
-
-// change encodes or decodes the rows before and after; at least one of them must be set.
-func change(c *msgpack.Codec, v *catalog.Change) {
-	c.Record(2)
-	before, after := v.Before != nil, v.After != nil
-	msgpack.Optional(c, &before, &v.Before, catalog.Row)
-	msgpack.Optional(c, &after, &v.After, catalog.Row)
-	if !before && !after || before && after && c.Err() == nil && v.Before.Object() != v.After.Object() {
-		c.Fail(errors.New("a change has no row, or two of different kinds"))
+// newRecord returns a pointer to an empty record for a tag, or nil if the tag is unknown.
+func newRecord(tag uint8) any {
+	switch tag {
+	case tagResult:
+		return new(resultRecord)
+	case tagEvent:
+		return new(eventRecord)
+	case tagRestore:
+		return new(catalog.Restore)
+	case tagRestored:
+		return new(objectRecord)
 	}
+	return catalog.NewObject(catalog.ObjectKind(tag))
+}
+
+// resultRecord is a stored result of a client.
+type resultRecord struct {
+	Client   catalog.ClientID
+	Sequence uint64
+	Result   catalog.Result
+}
+
+// objectRecord is an encoded row of any kind. The zero value means no row.
+type objectRecord struct {
+	Kind catalog.ObjectKind
+	Data []byte
+}
+
+func encodeObject(o catalog.Object) (objectRecord, error) {
+	if o == nil {
+		return objectRecord{}, nil
+	}
+	data, err := codec.Marshal(o)
+	return objectRecord{o.Object(), data}, err
+}
+
+func (r objectRecord) decode() (catalog.Object, error) {
+	if r.Kind == 0 && r.Data == nil {
+		return nil, nil
+	}
+	o := catalog.NewObject(r.Kind)
+	if o == nil {
+		return nil, fmt.Errorf("unknown row kind %d", r.Kind)
+	}
+	return o, codec.Unmarshal(r.Data, o)
+}
+
+// eventRecord is an event of the watch history.
+type eventRecord struct {
+	Event   catalog.Event
+	Changes []changeRecord
+}
+
+type changeRecord struct{ Before, After objectRecord }
+
+func (c changeRecord) validate() error {
+	if before, after := c.Before.Kind, c.After.Kind; before == 0 && after == 0 || before != 0 && after != 0 && before != after {
+		return errors.New("a change must have one row, or two rows of the same kind")
+	}
+	return nil
+}
+
+func encodeEvent(e *catalog.Event) (*eventRecord, error) {
+	r := &eventRecord{Event: *e, Changes: make([]changeRecord, len(e.Changes))}
+	for i, c := range e.Changes {
+		before, beforeErr := encodeObject(c.Before)
+		after, afterErr := encodeObject(c.After)
+		r.Changes[i] = changeRecord{before, after}
+		if err := errors.Join(beforeErr, afterErr, r.Changes[i].validate()); err != nil {
+			return nil, err
+		}
+	}
+	return r, nil
+}
+
+func (r *eventRecord) decode() (*catalog.Event, error) {
+	e := r.Event
+	for _, c := range r.Changes {
+		before, beforeErr := c.Before.decode()
+		after, afterErr := c.After.decode()
+		if err := errors.Join(beforeErr, afterErr, c.validate()); err != nil {
+			return nil, err
+		}
+		e.Changes = append(e.Changes, catalog.Change{Before: before, After: after})
+	}
+	return &e, nil
 }

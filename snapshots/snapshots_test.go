@@ -18,7 +18,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/test/testfill"
 )
 
@@ -27,86 +27,24 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 // exact compares unexported fields too.
 var exact = cmp.Exporter(func(reflect.Type) bool { return true })
 
-func roundTrip[T any](each func(*msgpack.Codec, *T)) func(uint64, bool) error {
-	return func(seed uint64, sparse bool) error {
-		in := testfill.New[T](seed, sparse)
-		c := msgpack.NewEncoder(nil)
-		each(c, in)
-		if err := c.Finish(); err != nil || c.Values() != 1 {
-			return fmt.Errorf("encode %T: %w, %d values", in, err, c.Values())
-		}
-		data := c.Bytes()
-		var out T
-		d := msgpack.NewDecoder(data)
-		each(d, &out)
-		if err := d.Finish(); err != nil {
-			return fmt.Errorf("decode %T: %w", in, err)
-		}
-		if diff := cmp.Diff(in, &out, exact); diff != "" {
-			return fmt.Errorf("%T changed (-encoded +decoded):\n%s", in, diff)
-		}
-		c = msgpack.NewEncoder(nil)
-		if each(c, &out); !bytes.Equal(c.Bytes(), data) {
-			return fmt.Errorf("%T encodes differently after decoding", in)
-		}
-		return nil
-	}
-}
-
-var rowCodecs = map[string]func(uint64, bool) error{
-	"cluster":   roundTrip(catalog.Fields[catalog.Cluster]),
-	"database":  roundTrip(catalog.Fields[catalog.Database]),
-	"table":     roundTrip(catalog.Fields[catalog.Table]),
-	"partition": roundTrip(catalog.Fields[catalog.Partition]),
-	"past":      roundTrip(catalog.Fields[catalog.PastPartition]),
-	"server":    roundTrip(catalog.Fields[catalog.Server]),
-	"member":    roundTrip(catalog.Fields[catalog.Member]),
-	"kv":        roundTrip(catalog.Fields[catalog.KeyValue]),
-	"counter":   roundTrip(catalog.Fields[catalog.Counter]),
-	"import":    roundTrip(catalog.Fields[catalog.Import]),
-	"dropped":   roundTrip(catalog.Fields[catalog.DroppedObject]),
-	"rebalance": roundTrip(catalog.Fields[catalog.Rebalance]),
-	"client":    roundTrip(catalog.Fields[catalog.Client]),
-	"stored":    roundTrip(catalog.Fields[catalog.Stored]),
-	"principal": roundTrip(catalog.Fields[catalog.Principal]),
-	"header": roundTrip(func(c *msgpack.Codec, h *Header) {
-		if c.Decoding() {
-			h.Version = testfill.New[Header](1, false).Version // the version is not part of the record
-		}
-		h.Version = 1
-		headerRecord(c, h)
-	}),
-	"trailer": roundTrip(func(c *msgpack.Codec, t *struct{ Rows, Blocks, Hash uint64 }) {
-		v := trailer{t.Rows, t.Blocks, t.Hash}
-		trailerRecord(c, &v)
-		t.Rows, t.Blocks, t.Hash = v.rows, v.blocks, v.hash
-	}),
-	"result": roundTrip(func(c *msgpack.Codec, r *struct {
-		Client   catalog.ClientID
-		Sequence uint64
-		Result   catalog.Result
-	},
-	) {
-		v := storedResult{r.Client, r.Sequence, r.Result}
-		result(c, &v)
-		r.Client, r.Sequence, r.Result = v.client, v.sequence, v.result
-	}),
-}
-
-// Every row keeps all fields when encoded and decoded: a field missing in a
-// codec would be zero after decoding.
 func TestRecords_EveryField(t *testing.T) {
-	for name, check := range rowCodecs {
-		t.Run(name, func(t *testing.T) {
-			if err := check(1, false); err != nil {
-				t.Fatal(err)
+	records := []any{new(Header), new(trailer)}
+	for tag := uint8(1); tag < tags; tag++ {
+		records = append(records, newRecord(tag))
+	}
+	for _, record := range records {
+		typ := reflect.TypeOf(record).Elem()
+		t.Run(typ.Name(), rapid.MakeCheck(func(rt *rapid.T) {
+			want, got := reflect.New(typ).Interface(), reflect.New(typ).Interface()
+			testfill.Fill(want, rapid.Uint64().Draw(rt, "seed"), rapid.Bool().Draw(rt, "sparse"))
+			data, err := codec.Marshal(want)
+			if err == nil {
+				err = codec.Unmarshal(data, got)
 			}
-			rapid.Check(t, func(rt *rapid.T) {
-				if err := check(rapid.Uint64().Draw(rt, "seed"), rapid.Bool().Draw(rt, "sparse")); err != nil {
-					rt.Fatal(err)
-				}
-			})
-		})
+			if diff := cmp.Diff(want, got, exact); err != nil || diff != "" {
+				rt.Fatalf("error %v (-encoded +decoded):\n%s", err, diff)
+			}
+		}))
 	}
 }
 
@@ -202,7 +140,7 @@ func rehead(data []byte, version byte) []byte {
 	out[len(magic)] = version
 	var b bytes.Buffer
 	w := writer{w: &b, sum: newInput(nil).sum}
-	if err := w.emit(out, "head"); err != nil {
+	if err := w.emit(out); err != nil {
 		panic(err)
 	}
 	return append(b.Bytes(), data[n+crcBytes:]...)
@@ -366,7 +304,7 @@ func repaired(data []byte) []byte {
 			return append(b.Bytes(), rest...)
 		}
 		trailer := at == frameBytes && rest[0] == kindTrailer
-		if err := w.emit(bytes.Clone(rest[:n]), "part"); err != nil {
+		if err := w.emit(bytes.Clone(rest[:n])); err != nil {
 			panic(err)
 		}
 		if rest = rest[n+crcBytes:]; trailer {

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/test/testfill"
 )
 
@@ -143,18 +143,15 @@ func mustWrite(t testing.TB, s *catalog.State, history []*catalog.Event) []byte 
 
 // The final check finds a duplicate row of any kind in a snapshot.
 func TestLoader_RowTwice(t *testing.T) {
-	var rows [][]byte
-	for o := range richState(t).Rows() {
-		c := msgpack.NewEncoder(nil)
-		catalog.Row(c, &o)
-		rows = append(rows, c.Bytes())
-	}
+	rows := slices.Collect(richState(t).Rows())
 	load := func(again int) error {
 		l := catalog.NewLoader()
-		for i, data := range rows {
+		for i, row := range rows {
 			for range 1 + map[bool]int{i == again: 1}[true] {
-				var o catalog.Object
-				catalog.Row(msgpack.NewDecoder(data), &o)
+				o := catalog.NewObject(row.Object())
+				if data, err := codec.Marshal(row); err != nil || codec.Unmarshal(data, o) != nil {
+					t.Fatalf("cannot copy %+v", row)
+				}
 				l.Add(o)
 			}
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 const (
@@ -43,143 +43,133 @@ type Content struct {
 // a row that cannot be encoded. After an error the output is not a valid snapshot.
 func Write(w io.Writer, c Content) error {
 	var n RowCounts
-	(&writer{counts: n.byTag()}).content(&c)
+	counts := n.byTag()
+	for tag := range c.records {
+		if counts[tag] != nil {
+			*counts[tag]++
+		}
+	}
 	h := headerOf(&c, n)
-	wr := writer{w: w, sum: xxhash.New(), buf: make([]byte, frameBytes, blockBytes*5/4), counts: new(RowCounts).byTag()}
-	wr.c = msgpack.NewEncoder(nil)
+	wr := writer{w: w, sum: xxhash.New(), block: make([]byte, frameBytes, blockBytes*5/4)}
 	if err := wr.head(&h); err != nil {
 		return err
 	}
-	wr.c.Reset(wr.buf[:frameBytes])
-	wr.content(&c)
-	if wr.flush(); wr.err != nil {
-		return wr.err
+	for tag, record := range c.records {
+		if err := wr.row(tag, record); err != nil {
+			return err
+		}
 	}
-	return wr.trailer(h.Hash)
+	return wr.finish(h.Hash)
 }
 
-// writer writes rows, or only counts them if it has no codec.
-type writer struct {
-	w            io.Writer
-	c            *msgpack.Codec
-	buf          []byte // of the current block, frame first
-	sum          *xxhash.Digest
-	tag          uint8
-	object       catalog.Object
-	counts       [tags]*uint64
-	rows, blocks uint64
-	err          error
-}
-
-// content writes all rows in their order.
-func (w *writer) content(c *Content) {
+// records yields the rows of a snapshot with their tags, in file order.
+func (c *Content) records(yield func(tag uint8, record any) bool) {
 	for o := range c.State.Rows() {
-		w.object = o
-		put(w, uint8(o.Object()), &w.object, object)
-		if v, ok := o.(*catalog.Client); ok {
-			for seq, r := range v.Results() {
-				put(w, tagResult, &storedResult{v.ID, seq, r}, result)
+		if !yield(uint8(o.Object()), o) {
+			return
+		}
+		if client, ok := o.(*catalog.Client); ok {
+			for seq, r := range client.Results() {
+				if !yield(tagResult, &resultRecord{client.ID, seq, r}) {
+					return
+				}
 			}
 		}
 	}
 	for _, e := range c.History {
-		put(w, tagEvent, e, event)
+		if !yield(tagEvent, e) {
+			return
+		}
 	}
-	if r := c.State.Restore(); r != nil {
-		put(w, tagRestore, r, catalog.Fields[catalog.Restore])
-		if r.Rows > 0 { // else the restore has no cluster row yet
-			for o := range r.State.Rows() {
-				w.object = o
-				put(w, tagRestored, &w.object, catalog.Row)
+	// A restore without rows has no cluster row yet.
+	if r := c.State.Restore(); r != nil && yield(tagRestore, r) && r.Rows > 0 {
+		for o := range r.State.Rows() {
+			if !yield(tagRestored, o) {
+				return
 			}
 		}
 	}
 }
 
-func (w *writer) head(h *Header) error {
-	w.c.Reset(nil)
-	headerRecord(w.c, h)
-	if err := w.c.Finish(); err != nil {
-		return fmt.Errorf("encode snapshot header: %w", err)
-	}
-	body := w.c.Bytes()
-	if len(body) > maxHeader {
-		return fmt.Errorf("encode snapshot header: %d bytes are above %d", len(body), maxHeader)
-	}
-	out := append(make([]byte, 0, headFixed+len(body)+crcBytes), magic...)
-	out = append(out, Version)
-	out = binary.BigEndian.AppendUint32(out, uint32(len(body)))
-	out = append(out, body...)
-	return w.emit(out, "head")
+// writer writes the header, blocks and trailer of a snapshot.
+type writer struct {
+	w            io.Writer
+	block        []byte // the current block, starting with space for its frame
+	sum          *xxhash.Digest
+	rows, blocks uint64
 }
 
-// emit appends the CRC and writes.
-func (w *writer) emit(b []byte, what string) error {
+func (w *writer) head(h *Header) error {
+	body, err := codec.Marshal(h)
+	if err != nil {
+		return fmt.Errorf("encode snapshot header: %w", err)
+	}
+	if len(body) > maxHeader {
+		return fmt.Errorf("encode snapshot header: %d bytes, limit %d", len(body), maxHeader)
+	}
+	out := binary.BigEndian.AppendUint32(append([]byte(magic), Version), uint32(len(body)))
+	return w.emit(append(out, body...))
+}
+
+// emit writes b followed by its CRC.
+func (w *writer) emit(b []byte) error {
 	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
-	_, _ = w.sum.Write(b) // it never errs
+	_, _ = w.sum.Write(b) // never fails
 	if _, err := w.w.Write(b); err != nil {
-		return fmt.Errorf("write snapshot %s: %w", what, err)
+		return fmt.Errorf("write snapshot: %w", err)
 	}
 	return nil
 }
 
-// put writes one row and closes the block when it is full.
-func put[T any](w *writer, tag uint8, v *T, each func(*msgpack.Codec, *T)) {
-	if n := w.counts[tag]; n != nil {
-		*n++
+// row appends a row to the current block, and writes the block when it is full.
+func (w *writer) row(tag uint8, record any) (err error) {
+	if e, ok := record.(*catalog.Event); ok {
+		record, err = encodeEvent(e)
+	} else if o, ok := record.(catalog.Object); ok && tag == tagRestored {
+		record, err = encodeObject(o)
 	}
-	if w.c == nil || w.err != nil {
-		return
+	if err == nil {
+		w.block, err = codec.Append(append(w.block, tag), record)
 	}
-	w.tag = tag
-	w.c.Uint8(&w.tag)
-	each(w.c, v)
+	if size := len(w.block) - frameBytes; err == nil && size > maxBlock {
+		err = fmt.Errorf("%d bytes, limit %d", size, maxBlock)
+	}
+	if err != nil {
+		return fmt.Errorf("encode snapshot row %d with tag %d: %w", w.rows, tag, err)
+	}
 	w.rows++
-	if w.c.Offset() >= blockBytes || w.c.Err() != nil {
-		w.flush()
+	if len(w.block)-frameBytes < blockBytes {
+		return nil
 	}
+	return w.flush(kindBlock)
 }
 
-func (w *writer) flush() {
-	if w.err != nil {
-		return
+// flush writes the current block, unless it is empty.
+func (w *writer) flush(kind byte) error {
+	block := w.block
+	if len(block) == frameBytes {
+		return nil
 	}
-	if err := w.c.Finish(); err != nil {
-		w.err = fmt.Errorf("encode snapshot row %d with tag %d: %w", w.rows, w.tag, err)
-		return
-	}
-	n := w.c.Offset()
-	switch {
-	case n == 0:
-		return
-	case n > maxBlock:
-		w.err = fmt.Errorf("encode snapshot row %d with tag %d: %d bytes are above %d", w.rows, w.tag, n, maxBlock)
-		return
-	}
-	block := w.c.Bytes()
-	block[0] = kindBlock
-	binary.BigEndian.PutUint32(block[1:], uint32(n))
+	block[0] = kind
+	binary.BigEndian.PutUint32(block[1:], uint32(len(block)-frameBytes))
+	w.block = block[:frameBytes]
 	w.blocks++
-	w.err = w.emit(block, "block")
-	w.c.Reset(block[:frameBytes])
+	return w.emit(block)
 }
 
-func (w *writer) trailer(hash uint64) error {
-	t := trailer{rows: w.rows, blocks: w.blocks, hash: hash}
-	w.c.Reset(make([]byte, frameBytes))
-	trailerRecord(w.c, &t)
-	if err := w.c.Finish(); err != nil {
+// finish writes the last block, the trailer and the checksum of the file.
+func (w *writer) finish(hash uint64) (err error) {
+	if err := w.flush(kindBlock); err != nil {
+		return err
+	}
+	if w.block, err = codec.Append(w.block, trailer{Rows: w.rows, Blocks: w.blocks, Hash: hash}); err != nil {
 		return fmt.Errorf("encode snapshot trailer: %w", err)
 	}
-	n := w.c.Offset()
-	out := w.c.Bytes()
-	out[0] = kindTrailer
-	binary.BigEndian.PutUint32(out[1:], uint32(n))
-	if err := w.emit(out, "trailer"); err != nil {
+	if err := w.flush(kindTrailer); err != nil {
 		return err
 	}
 	if _, err := w.w.Write(binary.BigEndian.AppendUint64(nil, w.sum.Sum64())); err != nil {
-		return fmt.Errorf("write snapshot trailer: %w", err)
+		return fmt.Errorf("write snapshot: %w", err)
 	}
 	return nil
 }

@@ -27,14 +27,14 @@ var arrows = map[string][]string{
 	".":                          {"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet", "internal/server"},
 	"stavetest":                  {".", "client", "internal/memnet"},
 	"s3backup":                   {},
-	"catalog":                    {"internal/msgpack"},
+	"catalog":                    {"internal/codec"},
 	"certs":                      {},
 	"internal/autopartition":     {"catalog"},
-	"snapshots":                  {"catalog", "internal/msgpack"},
+	"snapshots":                  {"catalog", "internal/codec"},
 	"watch":                      {"catalog"},
 	"internal/feed":              {"catalog", "routing"},
-	"fsm":                        {"catalog", "snapshots", "watch", "internal/msgpack"},
-	"raftnode":                   {"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission", "internal/consensus", "internal/msgpack", "internal/consensus/raftlog", "internal/consensus/raftnet"},
+	"fsm":                        {"catalog", "snapshots", "watch", "internal/codec"},
+	"raftnode":                   {"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission", "internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet"},
 	"routing":                    {"catalog"},
 	"api":                        {"catalog", "routing", "api/stave/v1"},
 	"api/stave/v1":               {},
@@ -44,12 +44,12 @@ var arrows = map[string][]string{
 	"client":                     {"api", "api/stave/v1", "catalog", "certs", "routing", "internal/autopartition"},
 	"tablet":                     {"api", "api/stave/v1", "catalog", "client", "internal/feed", "routing"},
 	"internal/backup":            {},
-	"internal/msgpack":           {},
+	"internal/codec":             {},
 	"internal/consensus":         {"certs", "internal/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet"},
 	"internal/failpoint":         {},
 	"internal/consensus/raftlog": {"internal/failpoint", "internal/latency"},
 	"internal/latency":           {},
-	"internal/consensus/raftnet": {"certs", "internal/latency", "internal/msgpack"},
+	"internal/consensus/raftnet": {"certs", "internal/latency", "internal/codec"},
 	"internal/memnet":            {"internal/consensus/raftnet"},
 }
 
@@ -62,7 +62,7 @@ var free = []string{"cmd/", "examples/", "internal/cli/", "test/"}
 var banned = map[string][]string{
 	"catalog": {
 		"crypto/rand", "github.com/hashicorp", "google.golang.org", "log", "math/rand",
-		"net", "os", "path/filepath", "reflect", "syscall", "unsafe",
+		"net", "os", "path/filepath", "syscall", "unsafe",
 	},
 }
 

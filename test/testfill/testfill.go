@@ -51,7 +51,7 @@ func (f *filler) fill(v reflect.Value) {
 		f.fill(v.Elem())
 	case reflect.Struct:
 		for i := range v.NumField() {
-			if v.Type().Field(i).IsExported() {
+			if field := v.Type().Field(i); field.IsExported() && field.Tag.Get("codec") != "-" {
 				f.fill(v.Field(i))
 			}
 		}
@@ -82,6 +82,23 @@ func (f *filler) placement() *catalog.Placement {
 // value on every machine.
 func New[T any](seed uint64, sparse bool) *T {
 	v := new(T)
-	(&filler{n: seed, sparse: sparse}).fill(reflect.ValueOf(v).Elem())
+	Fill(v, seed, sparse)
 	return v
+}
+
+// Fill is like New for the zero value that ptr points to.
+func Fill(ptr any, seed uint64, sparse bool) {
+	(&filler{n: seed, sparse: sparse}).fill(reflect.ValueOf(ptr).Elem())
+}
+
+// Command is like New for the command type of a kind. It panics if the kind is unknown.
+func Command(kind catalog.Kind, seed uint64, sparse bool) catalog.Command {
+	cmd, err := catalog.NewCommand(kind, func(ptr any) error {
+		Fill(ptr, seed, sparse)
+		return nil
+	})
+	if err != nil {
+		panic(err)
+	}
+	return cmd
 }

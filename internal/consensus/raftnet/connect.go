@@ -17,7 +17,7 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 		return err
 	}
 	var h Hello
-	err := readHandshake(c.r, frameHello, maxHello, h.fields)
+	err := readHandshake(c.r, frameHello, maxHello, &h)
 	var why *RejectedError
 	if err == nil {
 		why = m.validateHello(c, h)
@@ -35,7 +35,7 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	default:
 		w.Known = m.cfg.Runs.Known(h.From.Directory)
 	}
-	b, err := encodeHandshake(frameWelcome, w.fields)
+	b, err := encodeHandshake(frameWelcome, &w)
 	if err != nil {
 		return err
 	}
@@ -189,14 +189,14 @@ func (m *Mux) greet(c *conn, addr string, h Hello) (w Welcome, err error) {
 
 // exchange sends a Hello and reads the Welcome.
 func (c *conn) exchange(h Hello) (w Welcome, err error) {
-	b, err := encodeHandshake(frameHello, h.fields)
+	b, err := encodeHandshake(frameHello, &h)
 	if err != nil {
 		return w, err
 	}
 	if _, err := c.stream.Write(b); err != nil {
 		return w, fmt.Errorf("write handshake: %w", err)
 	}
-	if err := readHandshake(c.r, frameWelcome, maxWelcome, w.fields); err != nil {
+	if err := readHandshake(c.r, frameWelcome, maxWelcome, &w); err != nil {
 		return w, err
 	}
 	if r := c.validateNode(w.Peer); r != nil { // even if the Welcome is a rejection

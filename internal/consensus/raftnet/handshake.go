@@ -5,7 +5,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/stavedb/stave/internal/msgpack"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 // Size limits for the handshake, in bytes.
@@ -35,9 +35,9 @@ const (
 
 // Peer is the identity that a node presents in a handshake. Each string is at most 255 bytes.
 type Peer struct {
-	Node      string // node ID
-	Directory string // data directory ID, under which the node votes
-	Addr      string // advertised address of the node's Raft port
+	Node      string `limit:"255"` // node ID
+	Directory string `limit:"255"` // data directory ID, under which the node votes
+	Addr      string `limit:"255"` // advertised address of the node's Raft port
 	Run       Run    // orders a directory's addresses; the later run wins
 }
 
@@ -71,18 +71,18 @@ func (noRuns) Record(Peer)                 {}
 
 // Hello is the first message from the dialing side.
 type Hello struct {
-	Cluster string // empty only in an identity query
+	Cluster string `limit:"255"` // empty only in an identity query
 	From    Peer
-	To      string    // ID of the target directory; empty for an identity query
+	To      string    `limit:"255"` // ID of the target directory; empty for an identity query
 	Build   uint32    // feature level of the dialing side's build
 	Known   KnownRuns // remembered runs of the target directory
 }
 
 // Welcome is the response to a Hello.
 type Welcome struct {
-	Code    Code
-	Reason  string // at most 1,024 bytes; empty if accepted
-	Cluster string
+	Code    Code   `limit:"255"`
+	Reason  string `limit:"1024"` // at most 1,024 bytes; empty if accepted
+	Cluster string `limit:"255"`
 	Peer    Peer
 	Build   uint32
 	Known   KnownRuns // remembered runs of the dialing side
@@ -90,70 +90,19 @@ type Welcome struct {
 	Identity []byte
 }
 
-// The fields methods both encode and decode each record. The formats are part of protocol version 1
-// and must not change.
-
-func (p *Peer) fields(c *msgpack.Codec) {
-	c.Record(4)
-	text(c, &p.Node, maxString)
-	text(c, &p.Directory, maxString)
-	text(c, &p.Addr, maxString)
-	p.Run.fields(c)
-}
-
-func (r *Run) fields(c *msgpack.Codec) {
-	c.Record(2)
-	c.Uint32(&r.Number)
-	c.Uint32(&r.Token)
-}
-
-func (k *KnownRuns) fields(c *msgpack.Codec) {
-	c.Record(2)
-	k[0].fields(c)
-	k[1].fields(c)
-}
-
-func (h *Hello) fields(c *msgpack.Codec) {
-	c.Record(5)
-	text(c, &h.Cluster, maxString)
-	h.From.fields(c)
-	text(c, &h.To, maxString)
-	c.Uint32(&h.Build)
-	h.Known.fields(c)
-}
-
-func (w *Welcome) fields(c *msgpack.Codec) {
-	c.Record(7)
-	text(c, &w.Code, maxString)
-	text(c, &w.Reason, maxReason)
-	text(c, &w.Cluster, maxString)
-	w.Peer.fields(c)
-	c.Uint32(&w.Build)
-	w.Known.fields(c)
-	c.Blob(&w.Identity)
-}
-
-// text encodes or decodes a string of at most limit bytes.
-func text[T ~string](c *msgpack.Codec, s *T, limit int) {
-	if msgpack.Str(c, s); len(*s) > limit {
-		c.Fail(fmt.Errorf("string of %d bytes exceeds the limit of %d: %w", len(*s), limit, errTooLarge))
-	}
-}
-
-// encodeHandshake returns a frame that contains a single record.
-func encodeHandshake(typ frameType, fields func(*msgpack.Codec)) ([]byte, error) {
-	c := msgpack.NewEncoder(nil)
-	fields(c)
-	if err := c.Finish(); err != nil {
+// encodeHandshake returns a frame with one record.
+func encodeHandshake(typ frameType, record any) ([]byte, error) {
+	payload, err := codec.Marshal(record)
+	if err != nil {
 		return nil, fmt.Errorf("encode handshake: %w", err)
 	}
-	f := frame{typ: typ, payload: c.Bytes()}
+	f := frame{typ: typ, payload: payload}
 	return append(appendFrameHead(nil, &f), f.payload...), nil
 }
 
-// readHandshake reads a frame of type typ that contains a single record. It returns a
-// *RejectedError for any other frame.
-func readHandshake(r io.Reader, typ frameType, limit int, fields func(*msgpack.Codec)) error {
+// readHandshake reads a frame with one record. It returns a *RejectedError for any
+// other frame.
+func readHandshake(r io.Reader, typ frameType, limit int, record any) error {
 	f, err := readFrame(r, limit)
 	if err != nil {
 		return fmt.Errorf("read handshake: %w", err)
@@ -161,9 +110,7 @@ func readHandshake(r io.Reader, typ frameType, limit int, fields func(*msgpack.C
 	if f.typ != typ {
 		return rejected("", RejectedMalformed, "unexpected frame type %d, want %d", f.typ, typ)
 	}
-	c := msgpack.NewDecoder(f.payload)
-	fields(c)
-	if err := c.Finish(); err != nil {
+	if err := codec.Unmarshal(f.payload, record); err != nil {
 		return rejected("", RejectedMalformed, "%v", err)
 	}
 	return nil

@@ -15,7 +15,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/internal/memnet"
-	"github.com/stavedb/stave/internal/msgpack"
 )
 
 func validHello() Hello {
@@ -102,7 +101,7 @@ func framed(typ frameType, payload []byte) []byte {
 // or the bubble would fail.
 func TestMux_Handshake_Garbage(t *testing.T) {
 	hello := validHello()
-	good, err := encodeHandshake(frameHello, hello.fields)
+	good, err := encodeHandshake(frameHello, &hello)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -144,7 +143,7 @@ func TestMux_Handshake_Garbage(t *testing.T) {
 					t.Fatal(err)
 				}
 				var w Welcome
-				err = readHandshake(c, frameWelcome, maxWelcome, w.fields)
+				err = readHandshake(c, frameWelcome, maxWelcome, &w)
 				if tt.code == Accepted {
 					if !errors.Is(err, io.EOF) || time.Since(start) != stallAfter {
 						t.Errorf("got %+v, %v after %v", w, err, time.Since(start))
@@ -233,11 +232,11 @@ func TestMux_Dial_LyingWelcome(t *testing.T) {
 			if err != nil {
 				return
 			}
-			_ = readHandshake(c, frameHello, maxHello, new(Hello).fields)
+			_ = readHandshake(c, frameHello, maxHello, new(Hello))
 			p := peerOf("n2")
 			p.Directory = "new"
 			w := Welcome{Cluster: testCluster, Peer: p, Build: testBuild}
-			b, _ := encodeHandshake(frameWelcome, w.fields)
+			b, _ := encodeHandshake(frameWelcome, &w)
 			_, _ = c.Write(b)
 		}()
 		_, err = here.connect(t.Context(), dirOf("n2"), connCalls)
@@ -291,18 +290,18 @@ func TestMux_QueryIdentity(t *testing.T) {
 }
 
 func FuzzReadHello(f *testing.F) {
-	fuzzHandshake(f, frameHello, maxHello, validHello(), (*Hello).fields)
+	fuzzHandshake(f, frameHello, maxHello, validHello())
 }
 
 func FuzzReadWelcome(f *testing.F) {
 	w := Welcome{Code: RejectedNode, Reason: "no", Cluster: "c", Peer: peerOf("n1"), Build: 9, Identity: []byte("much")}
-	fuzzHandshake(f, frameWelcome, maxWelcome, w, (*Welcome).fields)
+	fuzzHandshake(f, frameWelcome, maxWelcome, w)
 }
 
 // fuzzHandshake checks that every accepted input is the only encoding of its value.
-func fuzzHandshake[T any](f *testing.F, typ frameType, limit int, seed T, fields func(*T, *msgpack.Codec)) {
+func fuzzHandshake[T any](f *testing.F, typ frameType, limit int, seed T) {
 	encode := func(v *T) ([]byte, error) {
-		return encodeHandshake(typ, func(c *msgpack.Codec) { fields(v, c) })
+		return encodeHandshake(typ, v)
 	}
 	b, err := encode(&seed)
 	if err != nil {
@@ -313,7 +312,7 @@ func fuzzHandshake[T any](f *testing.F, typ frameType, limit int, seed T, fields
 	f.Fuzz(func(t *testing.T, body []byte) {
 		b := framed(typ, body)
 		var v T
-		if err := readHandshake(bytes.NewReader(b), typ, limit, func(c *msgpack.Codec) { fields(&v, c) }); err != nil {
+		if err := readHandshake(bytes.NewReader(b), typ, limit, &v); err != nil {
 			return
 		}
 		if again, err := encode(&v); err != nil || !bytes.Equal(again, b) {

@@ -99,7 +99,7 @@ func Listen(cfg MuxConfig) (*Mux, error) {
 	if len(cfg.Self.Node) == 0 || len(cfg.Self.Directory) == 0 {
 		return nil, fmt.Errorf("raft port: node ID %q and directory ID %q must both be set", cfg.Self.Node, cfg.Self.Directory)
 	}
-	if _, err := encodeHandshake(frameWelcome, (&Welcome{Peer: cfg.Self}).fields); err != nil {
+	if _, err := encodeHandshake(frameWelcome, &Welcome{Peer: cfg.Self}); err != nil {
 		return nil, fmt.Errorf("raft port: %w", err)
 	}
 	l, err := cfg.Network.Listen(cfg.Listen)

@@ -92,7 +92,7 @@ func TestTLS_ForgedPeer(t *testing.T) {
 		}
 		defer raw.Close()
 		h := validHello()
-		b, err := encodeHandshake(frameHello, h.fields)
+		b, err := encodeHandshake(frameHello, &h)
 		if err != nil {
 			t.Fatal(err)
 		}

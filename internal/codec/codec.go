@@ -1,0 +1,169 @@
+// Package codec encodes log entries, snapshot rows and peer messages as MessagePack, using
+// hashicorp/go-msgpack.
+//
+// A struct is an array of its exported fields in declaration order, with embedded structs inlined.
+// Renaming a field therefore changes no byte, and reordering fields changes the format. Supported
+// field types are booleans, integers, strings, slices, arrays, structs, and pointers to types that
+// implement [encoding.BinaryMarshaler]. Maps, floats and interfaces are not supported.
+//
+// # Canonical encoding
+//
+// Every value has exactly one encoding, and decoding rejects all others:
+//
+//   - Integers and lengths use their shortest form.
+//   - Strings are valid UTF-8.
+//   - An empty slice is nil.
+//   - An optional value that is not set is nil.
+//
+// The library is more permissive, so the bytes are also checked against the Go type. On input this
+// happens before anything is allocated, which limits memory use to a small multiple of the input.
+//
+// # Struct tags
+//
+//	codec:"-"     The field is not encoded.
+//	limit:"N"     The string or slice has at most N bytes or elements.
+//	presence:""   This last, boolean field reports whether the struct is set.
+//	since:"N"     The field was added in version N. It follows all older fields.
+//
+// A value is encoded in the oldest version that can represent it: trailing "since" fields are
+// omitted while they are zero. A new binary therefore reads old records, and produces the same bytes
+// and hashes as an old binary until a new field is used.
+//
+// All functions are safe for concurrent use.
+package codec
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"reflect"
+	"sync"
+
+	"github.com/cespare/xxhash/v2"
+	msgpack "github.com/hashicorp/go-msgpack/v2/codec"
+)
+
+// ErrLimit is returned for a string or slice that exceeds its "limit" tag.
+var ErrLimit = errors.New("limit exceeded")
+
+var handle = func() *msgpack.MsgpackHandle {
+	h := &msgpack.MsgpackHandle{WriteExt: true, PositiveIntUnsigned: true}
+	h.StructToArray, h.Canonical, h.ErrorIfNoField = true, true, true
+	// Lengths are verified before decoding, so slices can be allocated with their exact size.
+	h.MaxInitLen = math.MaxInt32
+	return h
+}()
+
+// maxPooledBytes is the size of the largest buffer that is kept for reuse.
+const maxPooledBytes = 64 << 10
+
+// coder holds the library's encoder and decoder, which are expensive to create, and their buffers.
+type coder struct {
+	enc *msgpack.Encoder
+	dec *msgpack.Decoder
+	raw []byte // the library's output
+	normalizer
+}
+
+var coders = sync.Pool{New: func() any {
+	c := &coder{dec: msgpack.NewDecoderBytes(nil, handle)}
+	c.enc = msgpack.NewEncoderBytes(&c.raw, handle)
+	return c
+}}
+
+func acquire() *coder { return coders.Get().(*coder) } //nolint:errcheck // the pool has one type
+
+func (c *coder) release() {
+	if max(cap(c.raw), cap(c.out)) <= maxPooledBytes {
+		c.normalizer = normalizer{out: c.out[:0]}
+		coders.Put(c)
+	}
+}
+
+// encode appends the canonical encoding of v to c.out.
+func (c *coder) encode(v any) error {
+	s, err := schemaOf(v)
+	if err != nil {
+		return err
+	}
+	c.enc.ResetBytes(&c.raw)
+	if err := c.enc.Encode(v); err != nil {
+		return err
+	}
+	return c.normalize(s, c.raw)
+}
+
+// Append appends the encoding of v, a value or a pointer to one, to buf. On error, it returns buf
+// unchanged.
+func Append(buf []byte, v any) ([]byte, error) {
+	c := acquire()
+	defer c.release()
+	if err := c.encode(v); err != nil {
+		return buf, err
+	}
+	return append(buf, c.out...), nil
+}
+
+// Marshal returns the encoding of v, a value or a pointer to one.
+func Marshal(v any) ([]byte, error) { return Append(nil, v) }
+
+// Decode decodes the first value of data into v, which must point to a zero value, and returns the
+// remaining bytes. The decoded value shares no memory with data.
+func Decode(data []byte, v any) (rest []byte, err error) {
+	s, err := schemaOf(v)
+	if err != nil {
+		return nil, err
+	}
+	c := acquire()
+	defer c.release()
+	if err := c.normalize(s, data); err != nil {
+		return nil, err
+	}
+	value := data[:len(data)-len(c.in)]
+	if !bytes.Equal(value, c.out) {
+		return nil, errors.New("encoding is not canonical")
+	}
+	c.dec.ResetBytes(value)
+	err = c.dec.Decode(v)
+	c.dec.ResetBytes([]byte{}) // the pool must not keep data alive
+	return c.in, err
+}
+
+// Unmarshal is like [Decode], but data must contain exactly one value.
+func Unmarshal(data []byte, v any) error {
+	rest, err := Decode(data, v)
+	if err == nil && len(rest) > 0 {
+		return fmt.Errorf("%d trailing bytes", len(rest))
+	}
+	return err
+}
+
+// Hash returns the XXH64 of the prefix, as big-endian numbers, followed by the encoding of v. It does
+// not validate strings or limits. It panics if the type of v is not supported.
+func Hash(v any, prefix ...uint64) uint64 {
+	c := acquire()
+	defer c.release()
+	for _, n := range prefix {
+		c.out = binary.BigEndian.AppendUint64(c.out, n)
+	}
+	c.lenient = true
+	if err := c.encode(v); err != nil {
+		panic(fmt.Sprintf("hash %s: %v", reflect.TypeOf(v), err))
+	}
+	return xxhash.Sum64(c.out)
+}
+
+// Version returns the oldest version that can represent v: the highest "since" tag among its nonzero
+// fields, at any depth, or 1. It is cheap for a type that has no such tags.
+func Version(v any) uint32 {
+	if s, err := schemaOf(v); err != nil || !s.versioned {
+		return 1
+	}
+	c := acquire()
+	defer c.release()
+	c.lenient = true
+	_ = c.encode(v) //nolint:errcheck // Append reports a value that cannot be encoded
+	return max(1, c.version)
+}

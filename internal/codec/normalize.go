@@ -1,0 +1,221 @@
+package codec
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"unicode/utf8"
+)
+
+// Type bytes, from https://github.com/msgpack/msgpack/blob/master/spec.md.
+const (
+	fixArray = 0x90
+	fixStr   = 0xa0
+	nilByte  = 0xc0
+	boolNo   = 0xc2
+	boolYes  = 0xc3
+	bin8     = 0xc4
+	bin32    = 0xc6
+	uint8Tag = 0xcc
+	int8Tag  = 0xd0
+	str8     = 0xd9
+	str32    = 0xdb
+	array16  = 0xdc
+	array32  = 0xdd
+	negFix   = 0xe0
+)
+
+var errLongForm = errors.New("number or length is not in its shortest form")
+
+// normalizer checks one encoded value against a schema and copies it in canonical form. Working on
+// the bytes leaves the Go value, which is often shared and immutable, untouched.
+type normalizer struct {
+	in, out []byte
+	// lenient disables the checks of UTF-8 and limits.
+	lenient bool
+	// version is the highest "since" tag among the fields in out.
+	version uint32
+}
+
+// normalize appends the first value of data to n.out, and leaves the remaining bytes in n.in.
+func (n *normalizer) normalize(s *schema, data []byte) error {
+	n.in = data
+	_, err := n.value(s)
+	return err
+}
+
+// value copies one value and reports whether it is the zero value of its type.
+func (n *normalizer) value(s *schema) (zero bool, err error) {
+	if len(n.in) == 0 {
+		return false, io.ErrUnexpectedEOF
+	}
+	start, tag := n.in, n.in[0]
+	n.in = n.in[1:]
+	switch integer := s.shape == shapeInt || s.shape == shapeUint; {
+	case integer && (tag <= math.MaxInt8 || tag >= negFix), s.shape == shapeBool && (tag == boolNo || tag == boolYes):
+		n.out = append(n.out, tag)
+		return tag == 0 || tag == boolNo, nil
+	case integer && tag >= uint8Tag && tag < int8Tag+4:
+		err = n.integer(s, tag)
+	case tag == nilByte && (s.shape == shapeBytes || s.shape == shapeList || s.optional):
+		return n.null()
+	case s.shape == shapeString && (tag&0xe0 == fixStr || tag >= str8 && tag <= str32),
+		s.shape == shapeBytes && tag >= bin8 && tag <= bin32:
+		if zero, err = n.payload(s, tag); zero && s.shape == shapeBytes {
+			return n.null()
+		}
+	case s.shape >= shapeList && (tag&0xf0 == fixArray || tag == array16 || tag == array32):
+		count, err := n.length(s, tag)
+		if err != nil {
+			return false, err
+		}
+		if s.shape == shapeList {
+			return n.list(s, count)
+		}
+		return n.record(s, count)
+	default:
+		return false, fmt.Errorf("unexpected MessagePack type %#02x", tag)
+	}
+	n.out = append(n.out, start[:len(start)-len(n.in)]...)
+	return zero, err
+}
+
+func (n *normalizer) null() (zero bool, err error) {
+	n.out = append(n.out, nilByte)
+	return true, nil
+}
+
+// number reads a big-endian number of size bytes.
+func (n *normalizer) number(size int) (v uint64, err error) {
+	if len(n.in) < size {
+		return 0, io.ErrUnexpectedEOF
+	}
+	for _, b := range n.in[:size] {
+		v = v<<8 | uint64(b)
+	}
+	n.in = n.in[size:]
+	return v, nil
+}
+
+// integer skips an integer that does not fit in its type byte. The library checks the range of
+// narrow Go types.
+func (n *normalizer) integer(s *schema, tag byte) error {
+	width := (tag - uint8Tag) % 4
+	size := 1 << width
+	v, err := n.number(size)
+	switch signed := int64(v) << (64 - 8*size) >> (64 - 8*size); {
+	case err != nil:
+		return err
+	case tag < int8Tag && v <= [...]uint64{math.MaxInt8, math.MaxUint8, math.MaxUint16, math.MaxUint32}[width],
+		tag >= int8Tag && signed >= [...]int64{-32, math.MinInt8, math.MinInt16, math.MinInt32}[width]:
+		return errLongForm
+	case tag < int8Tag && s.shape == shapeInt && v > math.MaxInt64:
+		return fmt.Errorf("%d overflows int64", v)
+	}
+	return nil
+}
+
+// length reads the length of a string, byte slice or array. Each element takes at least one byte,
+// so a length beyond the end of the input is an error.
+func (n *normalizer) length(s *schema, tag byte) (int, error) {
+	var v, shortest uint64
+	var err error
+	switch tag {
+	case bin8:
+		v, err = n.number(1)
+	case str8:
+		v, err = n.number(1)
+		shortest = 32
+	case array16:
+		v, err = n.number(2)
+		shortest = 16
+	case bin8 + 1, str8 + 1:
+		v, err = n.number(2)
+		shortest = 1 << 8
+	case bin32, str32, array32:
+		v, err = n.number(4)
+		shortest = 1 << 16
+	default:
+		if v = uint64(tag - fixArray); tag >= fixStr {
+			v = uint64(tag - fixStr)
+		}
+	}
+	switch {
+	case err != nil || v > uint64(len(n.in)):
+		return 0, io.ErrUnexpectedEOF
+	case v < shortest:
+		return 0, errLongForm
+	case s.limit > 0 && v > uint64(s.limit) && !n.lenient:
+		return 0, fmt.Errorf("%w: length %d, limit %d", ErrLimit, v, s.limit)
+	}
+	return int(v), nil
+}
+
+// payload skips a string or byte slice.
+func (n *normalizer) payload(s *schema, tag byte) (empty bool, err error) {
+	size, err := n.length(s, tag)
+	if err != nil {
+		return false, err
+	}
+	if s.shape == shapeString && !n.lenient && !utf8.Valid(n.in[:size]) {
+		return false, errors.New("string is not valid UTF-8")
+	}
+	n.in = n.in[size:]
+	return size == 0, nil
+}
+
+func (n *normalizer) list(s *schema, count int) (zero bool, err error) {
+	if count == 0 {
+		return n.null()
+	}
+	n.out = appendArrayHeader(n.out, count)
+	for i := range count {
+		if _, err := n.value(s.elem); err != nil {
+			return false, fmt.Errorf("element %d: %w", i, err)
+		}
+	}
+	return false, nil
+}
+
+func (n *normalizer) record(s *schema, count int) (zero bool, err error) {
+	if count < s.required || count > len(s.fields) {
+		return false, fmt.Errorf("record has %d fields, want %d", count, len(s.fields))
+	}
+	start, version := len(n.out), n.version
+	n.out = appendArrayHeader(n.out, count)
+	body := len(n.out)
+	kept, end := 0, body // the fields up to the last one that cannot be omitted
+	zero = true
+	for i := range count {
+		f := &s.fields[i]
+		fieldZero, err := n.value(f)
+		if err != nil {
+			return false, fmt.Errorf("%s: %w", f.name, err)
+		}
+		if f.since == 0 || !fieldZero {
+			kept, end, n.version = i+1, len(n.out), max(n.version, f.since)
+		}
+		zero = zero && fieldZero
+	}
+	switch {
+	case s.optional && n.out[len(n.out)-1] == boolNo:
+		n.out, n.version = n.out[:start], version
+		return n.null()
+	case kept < count:
+		n.out = slices.Replace(n.out[:end], start, body, appendArrayHeader(nil, kept)...)
+	}
+	return zero, nil
+}
+
+func appendArrayHeader(buf []byte, count int) []byte {
+	switch {
+	case count < 16:
+		return append(buf, fixArray|byte(count))
+	case count <= math.MaxUint16:
+		return binary.BigEndian.AppendUint16(append(buf, array16), uint16(count))
+	}
+	return binary.BigEndian.AppendUint32(append(buf, array32), uint32(count))
+}

@@ -1,0 +1,143 @@
+package codec
+
+import (
+	"encoding"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strconv"
+	"sync"
+)
+
+// shape is the MessagePack type that represents a Go type.
+type shape uint8
+
+const (
+	shapeBool shape = iota
+	shapeInt
+	shapeUint
+	shapeString
+	shapeBytes
+	shapeList   // a slice
+	shapeRecord // a struct or an array
+)
+
+// schema describes the encoding of a Go type, or of a struct field with its tags.
+type schema struct {
+	shape shape
+	name  string // of the field, for errors
+	limit int    // 0 means no limit
+	since uint32 // 0 if the field exists in all versions
+
+	elem   *schema  // of a list
+	fields []schema // of a record
+	// required is the number of fields that exist in all versions.
+	required int
+	// optional reports that the record's last field has the "presence" tag.
+	optional bool
+	// versioned reports that a field at any depth has a "since" tag.
+	versioned bool
+}
+
+var schemas sync.Map // reflect.Type to *schema
+
+// schemaOf returns the schema of v, or of the value that v points to.
+func schemaOf(v any) (*schema, error) {
+	t := reflect.TypeOf(v)
+	if s, ok := schemas.Load(t); ok {
+		return s.(*schema), nil //nolint:errcheck // the map has one value type
+	}
+	if t == nil {
+		return nil, errors.New("value is nil")
+	}
+	elem := t
+	if t.Kind() == reflect.Pointer {
+		elem = t.Elem()
+	}
+	s, err := newSchema(elem)
+	if err != nil {
+		return nil, err
+	}
+	schemas.Store(t, &s)
+	return &s, nil
+}
+
+func newSchema(t reflect.Type) (schema, error) {
+	if t.Kind() == reflect.Pointer && t.Implements(reflect.TypeFor[encoding.BinaryMarshaler]()) {
+		return schema{shape: shapeBytes}, nil
+	}
+	switch t.Kind() {
+	case reflect.Bool:
+		return schema{shape: shapeBool}, nil
+	case reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
+		return schema{shape: shapeInt}, nil
+	case reflect.Uint8, reflect.Uint16, reflect.Uint32, reflect.Uint64:
+		return schema{shape: shapeUint}, nil
+	case reflect.String:
+		return schema{shape: shapeString}, nil
+	case reflect.Slice:
+		if t.Elem() == reflect.TypeFor[byte]() {
+			return schema{shape: shapeBytes}, nil
+		}
+		elem, err := newSchema(t.Elem())
+		return schema{shape: shapeList, elem: &elem, versioned: elem.versioned}, err
+	case reflect.Array:
+		elem, err := newSchema(t.Elem())
+		fields := slices.Repeat([]schema{elem}, t.Len())
+		return schema{shape: shapeRecord, fields: fields, required: t.Len(), versioned: elem.versioned}, err
+	case reflect.Struct:
+		s := schema{shape: shapeRecord}
+		err := s.addFields(t)
+		return s, err
+	default:
+		return schema{}, fmt.Errorf("unsupported type %s", t)
+	}
+}
+
+// addFields appends the fields of a struct, selected by the same rules as in the library.
+func (s *schema) addFields(t reflect.Type) error {
+	for f := range t.Fields() {
+		var err error
+		switch {
+		case f.Tag.Get("codec") == "-":
+		case f.Anonymous && f.Type.Kind() == reflect.Struct:
+			err = s.addFields(f.Type)
+		case f.IsExported():
+			err = s.addField(f)
+		}
+		if err != nil {
+			return fmt.Errorf("%s.%s: %w", t, f.Name, err)
+		}
+	}
+	return nil
+}
+
+func (s *schema) addField(f reflect.StructField) error {
+	field, err := newSchema(f.Type)
+	limit, limitErr := numberTag(f, "limit")
+	since, sinceErr := numberTag(f, "since")
+	if err := errors.Join(err, limitErr, sinceErr); err != nil {
+		return err
+	}
+	field.name, field.limit, field.since = f.Name, int(limit), since
+	if n := len(s.fields); n > 0 && since < s.fields[n-1].since {
+		return errors.New("field follows a field of a later version")
+	}
+	if since == 0 {
+		s.required++
+	}
+	_, s.optional = f.Tag.Lookup("presence")
+	s.versioned = s.versioned || field.versioned || since > 0
+	s.fields = append(s.fields, field)
+	return nil
+}
+
+func numberTag(f reflect.StructField, key string) (uint32, error) {
+	tag, ok := f.Tag.Lookup(key)
+	if !ok {
+		return 0, nil
+	}
+	n, err := strconv.ParseUint(tag, 10, 31)
+	return uint32(n), err
+}
