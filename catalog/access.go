@@ -8,27 +8,27 @@ import (
 	"strings"
 )
 
-// Role is what a right lets its principal do. Admin includes Writer, Writer includes
-// Reader, and Operator includes everything.
+// Role is a set of allowed operations. Admin includes Writer, Writer includes Reader, and Operator
+// includes all roles.
 type Role uint8
 
-// Roles. Frozen: log format v1.
+// Roles. The values are part of the log format.
 const (
-	// Reader reads, lists and watches.
+	// Reader can read, list and watch.
 	Reader Role = 1 + iota
-	// Writer does the regular work of engines: partitions, snapshots, offsets.
+	// Writer can make the routine writes of a storage engine: partitions, snapshots and offsets.
 	Writer
-	// Admin makes, alters and drops databases and tables.
+	// Admin can create, alter and drop databases and tables.
 	Admin
-	// Tablet registers tablet servers, and changes the servers that it registered.
+	// Tablet can register tablet servers and modify the servers that it registered.
 	Tablet
-	// Operator runs the cluster and grants rights.
+	// Operator can administer the cluster and grant permissions.
 	Operator
 )
 
 var roleNames = [...]string{"none", "reader", "writer", "admin", "tablet", "operator"}
 
-// String returns the role as the command line writes it.
+// String returns the lowercase name of the role, such as "reader".
 func (r Role) String() string {
 	if int(r) < len(roleNames) {
 		return roleNames[r]
@@ -36,21 +36,22 @@ func (r Role) String() string {
 	return itoa(int64(r))
 }
 
-// Everywhere reports whether the role holds for the cluster and never for one database.
+// ClusterWide reports whether the role always applies to the whole cluster, never to a single
+// database.
 func (r Role) Everywhere() bool { return r == Tablet || r == Operator }
 
-// AllDatabases is the database of a right that holds in every database, and for objects
-// that belong to no database.
+// AllDatabases is the scope of a permission that applies to every database and to objects outside
+// any database.
 const AllDatabases = "*"
 
-// Right is a role in one database, or in AllDatabases. If the role holds Everywhere,
-// Database is always AllDatabases.
+// Permission is a role in one database or in AllDatabases. For a cluster-wide role, Database is
+// always AllDatabases.
 type Right struct {
 	Role     Role
 	Database string
 }
 
-// String returns the right as the command line takes it.
+// String returns the role, followed by the database unless the role is cluster-wide.
 func (r Right) String() string {
 	if r.Role.Everywhere() {
 		return r.Role.String()
@@ -65,31 +66,33 @@ func (r Right) compare(o Right) int {
 	return int(r.Role) - int(o.Role)
 }
 
-// Token describes a secret with which a program authenticates as a principal.
+// Token describes a secret that a client uses to authenticate as a principal.
 type Token struct {
 	// Hash is the SHA-256 of the secret.
 	Hash []byte
-	// Created and Ends are wall times; the token is invalid from Ends on.
+	// CreateTime and ExpireTime are Unix times. The token is valid only before ExpireTime.
 	Created, Ends Millis
 }
 
-// ID names the token in lists and to Revoke. It reveals nothing about the secret.
+// ID returns a short identifier for use in listings and in [Revoke]. It reveals nothing about the
+// secret.
 func (t Token) ID() string { return hex.EncodeToString(t.Hash[:min(6, len(t.Hash))]) }
 
-// Principal is an identity with rights: the common name of certificates, and the owner
-// of tokens. While the cluster has no principals, every caller may do everything.
+// Principal is an identity with permissions. Callers authenticate as a principal with a token, or
+// with a certificate whose common name is Name. While the cluster has no principals, authorization
+// is disabled.
 type Principal struct {
 	Name string
-	// Rights are sorted and never empty.
+	// Permissions is sorted and never empty.
 	Rights []Right
-	// Tokens are sorted by hash. Expired tokens may be among them.
+	// Tokens is sorted by hash and may include expired tokens.
 	Tokens   []Token
 	Revision Revision
 	hashed
 }
 
-// Allows reports whether one of the rights includes a role in a database, or in all
-// databases if database is AllDatabases. A nil principal is allowed nothing.
+// Allows reports whether p has the role in the database, or in all databases if database is
+// AllDatabases. A nil principal has no permissions.
 func (p *Principal) Allows(role Role, database string) bool {
 	if p == nil {
 		return false
@@ -106,13 +109,13 @@ func (p *Principal) Allows(role Role, database string) bool {
 	return false
 }
 
-// Includes reports whether p may do everything that o may.
+// Includes reports whether p has all permissions of o.
 func (p *Principal) Includes(o *Principal) bool {
 	return p == o || o == nil || !slices.ContainsFunc(o.Rights, func(r Right) bool { return !p.Allows(r.Role, r.Database) })
 }
 
-// RequiresRights reports whether callers need rights. Once true, it becomes false again only if a
-// cluster whose state was lost is restored.
+// AuthorizationEnabled reports whether callers need permissions. Once enabled, authorization can
+// only be disabled by restoring a snapshot without principals into a new cluster.
 func (s *State) RequiresRights() bool { return s.principals.len() > 0 }
 
 // Principal returns a principal by name.
@@ -123,29 +126,36 @@ func (s *State) Principals() iter.Seq[*Principal] {
 	return s.principals.values
 }
 
-// Bounds of the access list.
+// Limits of the access control list.
 const (
 	maxPrincipals = 10_000
-	// maxRights and maxTokens apply to one principal.
-	maxRights = 1_000
-	maxTokens = 100
+	// maxPermissions and maxTokens are per principal.
+	maxPermissions = 1_000
+	maxTokens      = 100
 	// TokenHashBytes is the size of a token's hash.
 	TokenHashBytes = 32
-	// MaxTokenTTL is how long a token may live: ten years.
+	// MaxTokenTTL is the maximum lifetime of a token, about ten years.
 	MaxTokenTTL Millis = 10 * 366 * 86_400_000
 )
 
+// Grant gives a permission to a principal. The first grant in a cluster must be for the Operator
+// role. It enables authorization for all callers except the cluster's own nodes. The database does
+// not have to exist, and the permission remains if the database is dropped.
+type Grant struct {
+	Principal string
+	Right     Right
+}
+
 func (tx *Txn) grant(c Grant) (Result, *Error) {
-	if err := checkRight(c.Principal, c.Right); err != nil {
+	if err := checkPermission(c.Principal, c.Right); err != nil {
 		return Result{}, err
 	}
 	old, ok := tx.s.principals.get(c.Principal)
 	switch {
 	case !tx.s.RequiresRights() && c.Right.Role != Operator:
-		return Result{}, refuse(ErrInvalidArgument, "no right was granted yet, so every certificate may do everything; the first grant ends that and must make an operator: "+
-			"run 'stave access grant %s operator' first", tx.actorOr("YOUR-NAME"))
+		return Result{}, reject(ErrInvalidArgument, "the first grant enables authorization, so it must be for the operator role; make %s an operator first", tx.actorOr("yourself")).because(ReasonOperatorRequired)
 	case !ok && tx.s.principals.len() >= maxPrincipals:
-		return Result{}, refuseLimit(ErrTooLarge, maxPrincipals, maxPrincipals+1, "%d principals have rights, as many as may", maxPrincipals)
+		return Result{}, rejectLimit(ErrTooLarge, maxPrincipals, maxPrincipals+1, "too many principals, limit %d", maxPrincipals)
 	case !ok:
 		old = &Principal{}
 	}
@@ -153,8 +163,8 @@ func (tx *Txn) grant(c Grant) (Result, *Error) {
 	if found {
 		return Result{}, nil
 	}
-	if n := len(old.Rights); n >= maxRights {
-		return Result{}, refuseLimit(ErrTooLarge, maxRights, uint64(n)+1, "%s has %d rights, as many as one may: grant a role in all databases, '%s'",
+	if n := len(old.Rights); n >= maxPermissions {
+		return Result{}, rejectLimit(ErrTooLarge, maxPermissions, uint64(n)+1, "principal %s already has the maximum of %d permissions; grant a role on all databases ('%s') instead",
 			c.Principal, n, AllDatabases)
 	}
 	p := *old
@@ -164,7 +174,7 @@ func (tx *Txn) grant(c Grant) (Result, *Error) {
 	return Result{Changed: true}, nil
 }
 
-// actorOr returns the sender of the command, or other if the sender is not known.
+// actorOr returns the principal that sent the command, or other if it is unknown.
 func (tx *Txn) actorOr(other string) string {
 	if tx.actor == "" {
 		return other
@@ -172,26 +182,35 @@ func (tx *Txn) actorOr(other string) string {
 	return tx.actor
 }
 
-func checkRight(principal string, r Right) *Error {
+func checkPermission(principal string, r Right) *Error {
 	if err := checkPrincipal(principal); err != nil {
 		return err
 	}
 	switch {
 	case r.Role < Reader || r.Role > Operator:
-		return refuse(ErrInvalidArgument, "role %s is not known, want reader, writer, admin, tablet or operator", r.Role)
+		return reject(ErrInvalidArgument, "unknown role %s, want reader, writer, admin, tablet or operator", r.Role)
 	case r.Database == AllDatabases:
 		return nil
 	case r.Role.Everywhere():
-		return refuse(ErrInvalidArgument, "database of role %s is %q, want '%s': the role is not of one database", r.Role, r.Database, AllDatabases)
+		return reject(ErrInvalidArgument, "role %s is cluster-wide: database is %q, want '%s'", r.Role, r.Database, AllDatabases)
 	}
 	return checkDatabaseName(r.Database)
 }
 
 func checkPrincipal(name string) *Error {
 	if name == "" {
-		return refuse(ErrInvalidArgument, "principal is empty, want the common name of a certificate, or a name for tokens")
+		return reject(ErrInvalidArgument, "principal is empty, want a certificate's common name or a name for tokens")
 	}
-	return checkText("principal", name, maxNameBytes)
+	return checkString("principal", name, maxNameBytes)
+}
+
+// Revoke removes a permission or a token from a principal. If neither is set, it removes the
+// principal. A principal that loses its last permission also loses its tokens. The last operator
+// cannot be removed.
+type Revoke struct {
+	Principal string
+	Right     Opt[Right]
+	Token     string
 }
 
 func (tx *Txn) revoke(c Revoke) (Result, *Error) {
@@ -208,7 +227,7 @@ func (tx *Txn) revoke(c Revoke) (Result, *Error) {
 	case c.Token != "":
 		p.Tokens = withoutTokens(old.Tokens, func(t Token) bool { return t.ID() == c.Token || t.Ends <= tx.s.cluster.Wall })
 	case c.Right.Set:
-		if err := checkRight(c.Principal, c.Right.V); err != nil {
+		if err := checkPermission(c.Principal, c.Right.V); err != nil {
 			return Result{}, err
 		}
 		p.Rights = slices.DeleteFunc(slices.Clone(old.Rights), func(r Right) bool { return r == c.Right.V })
@@ -219,7 +238,7 @@ func (tx *Txn) revoke(c Revoke) (Result, *Error) {
 		return Result{}, nil
 	}
 	if old.operates() && !p.operates() && tx.s.operators() == 1 {
-		return Result{}, refuse(ErrInvalidArgument, "%s is the last operator, and somebody must be: run 'stave access grant NAME operator' for another one first", c.Principal)
+		return Result{}, reject(ErrInvalidArgument, "%s is the last operator; grant the operator role to another principal first", c.Principal).because(ReasonOperatorRequired)
 	}
 	if len(p.Rights) == 0 {
 		tx.deletePrincipal(old)
@@ -245,6 +264,16 @@ func (s *State) operators() (n int) {
 	return n
 }
 
+// AddToken adds a token to a principal, which must have a permission. The secret itself is never
+// sent to the cluster.
+type AddToken struct {
+	Principal string
+	// Hash is the SHA-256 of the secret, which must be 256 random bits.
+	Hash []byte
+	// TTL is the lifetime of the token on the wall clock, at most MaxTokenTTL.
+	TTL Millis
+}
+
 func (tx *Txn) addToken(c AddToken) (Result, *Error) {
 	if err := checkPrincipal(c.Principal); err != nil {
 		return Result{}, err
@@ -252,11 +281,11 @@ func (tx *Txn) addToken(c AddToken) (Result, *Error) {
 	old, ok := tx.s.principals.get(c.Principal)
 	switch {
 	case len(c.Hash) != TokenHashBytes:
-		return Result{}, refuse(ErrInvalidArgument, "hash of a token has %d bytes, want the %d of SHA-256", len(c.Hash), TokenHashBytes)
+		return Result{}, reject(ErrInvalidArgument, "token hash has %d bytes, want %d (SHA-256)", len(c.Hash), TokenHashBytes)
 	case c.TTL < 1 || c.TTL > MaxTokenTTL:
-		return Result{}, refuse(ErrInvalidArgument, "ttl %d ms of a token is not in 1..%d ms", c.TTL, MaxTokenTTL)
+		return Result{}, reject(ErrInvalidArgument, "token TTL %d ms is out of range 1..%d ms", c.TTL, MaxTokenTTL)
 	case !ok:
-		return Result{}, refuse(ErrInvalidArgument, "%s has no right that a token could carry: run 'stave access grant %s ROLE DATABASE' first", c.Principal, c.Principal)
+		return Result{}, reject(ErrInvalidArgument, "principal %s has no permissions; grant it a role before creating a token", c.Principal).because(ReasonPermissionRequired)
 	}
 	now := tx.s.cluster.Wall
 	p := *old
@@ -267,7 +296,7 @@ func (tx *Txn) addToken(c AddToken) (Result, *Error) {
 		return Result{}, nil
 	}
 	if n := len(p.Tokens); n >= maxTokens {
-		return Result{}, refuseLimit(ErrTooLarge, maxTokens, uint64(n)+1, "%s already has the maximum of %d tokens: revoke an old token first",
+		return Result{}, rejectLimit(ErrTooLarge, maxTokens, uint64(n)+1, "%s already has the maximum of %d tokens: revoke an old token first",
 			c.Principal, n).because(ReasonTokenLimit)
 	}
 	p.Tokens = slices.Insert(p.Tokens, at, Token{Hash: c.Hash, Created: now, Ends: now + c.TTL})
@@ -275,8 +304,8 @@ func (tx *Txn) addToken(c AddToken) (Result, *Error) {
 	return Result{Changed: true}, nil
 }
 
-// putPrincipal writes a row. Watchers receive no event for principals, written or
-// deleted: callers with the right to see them read the list.
+// putPrincipal writes a principal. Changes to principals produce no watch events; authorized
+// callers list them instead.
 func (tx *Txn) putPrincipal(p *Principal) {
 	old, _ := tx.s.principals.get(p.Name)
 	account(tx, old, p)
@@ -288,8 +317,8 @@ func (tx *Txn) deletePrincipal(p *Principal) {
 	tx.s.principals.delete(tx.s.gen, p.Name)
 }
 
-// keepPrincipals gives a restored state the current access list: a right that was revoked
-// since the snapshot must not come back. A cluster without principals takes the snapshot's
+// keepPrincipals copies the current access control list into a restored state, so that a restore
+// does not bring back a revoked permission. A cluster without principals adopts the snapshot's
 // list.
 func (tx *Txn) keepPrincipals(now *State) {
 	if !now.RequiresRights() {

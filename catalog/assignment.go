@@ -5,13 +5,13 @@ import (
 	"strings"
 )
 
-// candidate is a tablet server that may get replicas.
+// candidate is a tablet server that can be assigned replicas.
 type candidate struct {
 	ID   ServerID
 	Rack string
 }
 
-// alternateRacks takes servers from the racks, sorted by name, in turn.
+// alternateRacks orders servers round-robin by rack, with the racks sorted by name.
 func alternateRacks(servers []candidate) (order []candidate, racks int) {
 	byRack := map[string][]candidate{}
 	var names []string
@@ -35,17 +35,19 @@ func alternateRacks(servers []candidate) (order []candidate, racks int) {
 	return order, len(names)
 }
 
-// follower is the place of the j-th follower of a bucket that begins at first.
+// follower returns the server index of the j-th follower of a bucket whose leader has index first.
 func follower(first, shift, j, n int) int { return (first + 1 + (shift+j)%(n-1)) % n }
 
-// assign spreads the replicas of buckets over servers, the preferred leader of
-// each bucket first. It is Fluss's algorithm: without racks, bucket b has its
-// first replica at (b + start) mod N and the others at distance 1 + (shift + j)
-// mod (N-1) from it, shift growing by one per round over the servers; with a
-// rack on every server, servers are taken from the racks in turn, and a
-// follower is placed on a rack that has none of the bucket's replicas while one
-// is left. order has the servers as alternateRacks returns them; racks is 0 without
-// racks. It fills one array for all buckets.
+// assign distributes the replicas of buckets over N servers, with each bucket's preferred leader
+// first. It uses the algorithm of Apache Fluss and Kafka.
+//
+// Without racks, bucket b has its first replica at index (b + start) mod N, and follower j at
+// distance 1 + (shift + j) mod (N-1) from it; shift increases after each round over the servers.
+// With racks, each follower is placed on a rack that has no replica of the bucket yet, as long as
+// there is one.
+//
+// order is the result of alternateRacks, and racks is 0 if racks are not used. The returned lists
+// share one array.
 func assign(order []candidate, racks int, buckets, replication int32, start, shift int) [][]ServerID {
 	n, r := len(order), int(replication)
 	flat := make([]ServerID, 0, int(buckets)*r)
@@ -69,11 +71,11 @@ func assign(order []candidate, racks int, buckets, replication int32, start, shi
 	return out
 }
 
-// appendRackFollowers scans the servers and takes one only if its rack has no
-// replica of the bucket, or every rack has one.
+// appendRackFollowers appends the followers of a bucket. It skips a server whose rack already has a
+// replica, unless all racks have one.
 func appendRackFollowers(flat []ServerID, from int, order []candidate, racks, first, shift, r int) []ServerID {
 	n := len(order)
-	used := append(make([]string, 0, 8), order[first].Rack) // on the stack for usual replication factors
+	used := append(make([]string, 0, 8), order[first].Rack) // stays on the stack for typical replication factors
 	for k := 0; len(flat)-from < r; k++ {
 		c := order[follower(first, shift*racks, k, n)]
 		seen := slices.Contains(used, c.Rack)
@@ -105,8 +107,8 @@ func (tx *Txn) serverPool() *serverPool {
 	return &tx.pool
 }
 
-// place computes the placement of an object from its id, or nil while no server
-// record exists.
+// place computes the placement of a table or partition from its ID. It returns nil if no server is
+// registered.
 func (p *placer) place(into *Placement, id uint64, t *Table, buckets int32) (*Placement, *Error) {
 	if _, err := p.reserve(t, buckets); err != nil {
 		return nil, err
@@ -114,7 +116,7 @@ func (p *placer) place(into *Placement, id uint64, t *Table, buckets int32) (*Pl
 	return p.build(into, id, t, buckets), nil
 }
 
-// reserve does the checks of place without building anything, and returns the size of the placement.
+// reserve validates a placement without building it, and returns its size in bytes.
 func (p *placer) reserve(t *Table, buckets int32) (int64, *Error) {
 	replicas := uint64(buckets) * uint64(t.Replication)
 	if p.tx.s.servers.len() == 0 {
@@ -123,8 +125,8 @@ func (p *placer) reserve(t *Table, buckets int32) (int64, *Error) {
 	if pool := p.tx.serverPool(); !pool.covers(t.Replication) {
 		return 0, pool.shortage(t.Replication, p.tx.s.servers.len())
 	}
-	// Counted last: an object that cannot be placed uses up nothing of the
-	// command's bound.
+	// Count last, so that an object that cannot be placed does not consume the command's replica
+	// limit.
 	return placementSize(int(buckets), replicas), p.count(replicas)
 }
 
@@ -144,42 +146,43 @@ func (p *placer) build(into *Placement, id uint64, t *Table, buckets int32) *Pla
 	return p.tx.newPlacement(into, t, replicas, isr)
 }
 
-// count adds to the replicas of the command and refuses above the limit.
+// count adds n to the replicas that the command creates, and returns an error if they exceed the
+// limit.
 func (p *placer) count(n uint64) *Error {
 	if n += p.replicas; n > uint64(p.limits.Replicas) {
-		return refuseLimit(ErrTooLarge, uint64(p.limits.Replicas), n, "the command creates %d bucket replicas, above %d", n, p.limits.Replicas)
+		return rejectLimit(ErrTooLarge, uint64(p.limits.Replicas), n, "command creates %d bucket replicas, limit %d", n, p.limits.Replicas)
 	}
 	p.replicas = n
 	return nil
 }
 
-// reserveSupplied is like reserve for an assignment that came with the command.
+// reserveSupplied is like reserve for an assignment that the command specifies.
 func (p *placer) reserveSupplied(t *Table, replicas [][]ServerID) (int64, *Error) {
 	if len(replicas) != int(t.Buckets) {
-		return 0, refuse(ErrStaleMetadata, "the assignment has %d buckets, table %s has %d at layout epoch %d", len(replicas), t.Path, t.Buckets, t.Epoch)
+		return 0, reject(ErrStaleMetadata, "the assignment has %d buckets, table %s has %d at layout epoch %d", len(replicas), t.Path, t.Buckets, t.Epoch)
 	}
 	total := 0
 	for i, list := range replicas {
 		total += len(list)
 		if len(list) == 0 || len(list) > maxReplication {
-			return 0, refuse(ErrInvalidReplicationFactor, "bucket %d has %d replicas, want 1..%d", i, len(list), maxReplication)
+			return 0, reject(ErrInvalidReplicationFactor, "bucket %d has %d replicas, want 1..%d", i, len(list), maxReplication)
 		}
 		live := 0
 		for j, id := range list {
 			v, ok := p.tx.s.servers.get(id)
 			switch {
 			case !ok:
-				return 0, refuse(ErrServerNotExist, "tablet server %d of bucket %d is not registered", id, i)
+				return 0, reject(ErrServerNotExist, "tablet server %d, assigned to bucket %d, is not registered", id, i)
 			case v.Tag == PermanentOffline:
-				return 0, refuse(ErrIneligibleReplica, "tablet server %d of bucket %d is tagged permanent-offline; choose another server", id, i)
+				return 0, reject(ErrIneligibleReplica, "tablet server %d of bucket %d is tagged permanent-offline; choose another server", id, i)
 			case slices.Contains(list[:j], id):
-				return 0, refuse(ErrInvalidArgument, "tablet server %d is given twice for bucket %d", id, i)
+				return 0, reject(ErrInvalidArgument, "tablet server %d is listed twice for bucket %d", id, i)
 			case v.assignable():
 				live++
 			}
 		}
 		if need := minISR(len(list)); live < need {
-			return 0, refuseLimit(ErrInvalidReplicationFactor, uint64(live), uint64(need),
+			return 0, rejectLimit(ErrInvalidReplicationFactor, uint64(live), uint64(need),
 				"bucket %d requires a minimum ISR of %d tablet servers, but there are %d live of %d in %s; "+
 					"start or replace those that are expired, draining or tagged temporary-offline", i, need, live, len(list), idList(list))
 		}
@@ -191,7 +194,7 @@ func (p *placer) reserveSupplied(t *Table, replicas [][]ServerID) (int64, *Error
 func (p *placer) buildSupplied(into *Placement, t *Table, replicas [][]ServerID) *Placement {
 	isr := make([][]ServerID, len(replicas))
 	for i, list := range replicas {
-		isr[i] = keep(list, func(id ServerID) bool {
+		isr[i] = filter(list, func(id ServerID) bool {
 			v, _ := p.tx.s.servers.get(id)
 			return v.assignable()
 		})

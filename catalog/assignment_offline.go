@@ -42,7 +42,7 @@ func (p *serverPool) covers(replication int32) bool {
 func (p *serverPool) shortage(replication int32, registered int) *Error {
 	live, available := len(p.live), len(p.live)+len(p.offline)
 	if int(replication) > available {
-		return refuseLimit(ErrInvalidReplicationFactor, uint64(available), uint64(replication),
+		return rejectLimit(ErrInvalidReplicationFactor, uint64(available), uint64(replication),
 			"Replication factor: %d larger than available tablet servers: %d (%d registered, %d tagged permanent-offline); "+
 				"register %d more, or use a lower replication factor", replication, available, registered, registered-available, int(replication)-available)
 	}
@@ -51,7 +51,7 @@ func (p *serverPool) shortage(replication int32, registered int) *Error {
 		offline[i] = c.ID
 	}
 	need := minISR(int(replication))
-	return refuseLimit(ErrInvalidReplicationFactor, uint64(live), uint64(need),
+	return rejectLimit(ErrInvalidReplicationFactor, uint64(live), uint64(need),
 		"replication factor %d requires a minimum ISR of %d tablet servers, but there are %d live of %d registered; "+
 			"start %d more (servers %s are expired, draining or tagged temporary-offline), or unregister those that are gone",
 		replication, need, live, registered, need-live, idList(offline))
@@ -61,7 +61,7 @@ func (p *serverPool) shortage(replication int32, registered int) *Error {
 // factor. It returns the new lists and their live prefixes. id is the table or partition ID.
 func (tx *Txn) addOffline(lists [][]ServerID, replication int, id uint64) (replicas, isr [][]ServerID) {
 	pool := tx.serverPool()
-	// A server that has been down for long is the last resort, whatever its rack.
+	// A server that has been down for a long time is the last resort, regardless of its rack.
 	var recent, gone []candidate
 	for _, c := range pool.offline {
 		if tx.s.gone(c.ID, tx.s.cluster.Lease) {

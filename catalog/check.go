@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// Check verifies every invariant listed in the package doc by a full scan and
-// returns all violations it finds, up to a hundred, joined. It changes nothing.
+// Check scans the whole state and verifies the invariants listed in the package documentation. It
+// returns up to 100 violations as a joined error.
 func (s *State) Check() error {
 	c := checker{s: s}
 	c.cluster()
@@ -48,14 +48,14 @@ func (c *checker) cluster() {
 		c.failf("I9: coordinator epoch %d is below %d", cl.Coordinator, NoCoordinator)
 	}
 	if cl.NextClient < 1 {
-		c.failf("I6: the client counter is at 0, client ids begin at 1")
+		c.failf("I6: client ID counter is 0, want at least 1")
 	}
 	if cl.Lease < 0 || cl.Wall < 0 || cl.Held() > AgeHold {
 		c.failf("I9: clocks %+v: want none below 0 and HeldUntil at most %d ms above Lease", cl.Clocks, AgeHold)
 	}
 }
 
-// scan adds the hash of a row to the total. key names the row in a violation.
+// scan adds the hash of a row to the total. key identifies the row in error messages.
 func scan[T any, P row[T]](c *checker, key any, v P) {
 	scanned := c.hasher.row(v)
 	c.hash += scanned
@@ -82,12 +82,12 @@ func (c *checker) tables() {
 	}
 	for id := range s.unplacedTables.all {
 		if t, ok := s.tableIDs.get(id); !ok || t.Partitioned() || t.Placement != nil || t.Dropped {
-			c.failf("I10: table %d is listed as unassigned and is not", id)
+			c.failf("I10: table %d is wrongly indexed as unassigned", id)
 		}
 	}
 	for id := range s.purging.all {
 		if t, ok := s.tableIDs.get(id); !ok || !t.Dropped {
-			c.failf("I10: table %d is listed as dropped and is not", id)
+			c.failf("I10: table %d is wrongly indexed as dropped", id)
 		}
 	}
 }
@@ -97,10 +97,10 @@ func (c *checker) table(id TableID, t *Table) {
 	c.sum(ObjectTable, id, t.sum, t.Placement)
 	scan(c, id, t)
 	if t.ID != id {
-		c.failf("I10: table %s with id %d is indexed under %d", t.Path, t.ID, id)
+		c.failf("I10: table %s with ID %d is indexed under %d", t.Path, t.ID, id)
 	}
 	if id >= s.cluster.NextTable {
-		c.failf("I6: table %s has id %d, the counter is at %d", t.Path, id, s.cluster.NextTable)
+		c.failf("I6: table %s has ID %d, but the next table ID is %d", t.Path, id, s.cluster.NextTable)
 	}
 	if !t.Dropped {
 		c.tablesN++
@@ -116,7 +116,7 @@ func (c *checker) table(id TableID, t *Table) {
 	}
 	for i := 1; i < len(t.History); i++ {
 		if t.History[i].Epoch <= t.History[i-1].Epoch {
-			c.failf("I3: layout history of table %s falls from epoch %d to %d", t.Path, t.History[i-1].Epoch, t.History[i].Epoch)
+			c.failf("I3: layout history of table %s goes from epoch %d back to %d", t.Path, t.History[i-1].Epoch, t.History[i].Epoch)
 		}
 	}
 	if t.Dropped && !s.purging.has(id) {
@@ -137,7 +137,7 @@ func (c *checker) table(id TableID, t *Table) {
 		c.failf("I1: table %s at layout epoch 0 has legacy count %d", t.Path, t.LegacyCount.V)
 	}
 	if t.Partitioned() && t.Placement != nil {
-		c.failf("I2: partitioned table %s has a placement of its own", t.Path)
+		c.failf("I2: partitioned table %s has its own placement", t.Path)
 	}
 	if !t.Partitioned() && !t.Dropped && t.Placement == nil && !s.unplacedTables.has(id) {
 		c.failf("I10: unassigned table %s is not listed", t.Path)
@@ -156,7 +156,7 @@ func (c *checker) partitionSets() {
 		for name, p := range set.byName.all {
 			named++
 			if q, ok := s.partIDs.get(p.ID); !ok || q != p || p.Name != name || p.Table != id {
-				c.failf("I10: partition '%s' of table %d is not found by its id %d", name, id, p.ID)
+				c.failf("I10: partition '%s' of table %d is not found by its ID %d", name, id, p.ID)
 			}
 			if p.Legacy {
 				legacy++
@@ -195,7 +195,7 @@ func (c *checker) partitionSets() {
 		c.failf("I10: %d unassigned partitions of %d tables are counted, there are %d of %d", s.unplacedParts, s.unplacedSets.len(), pending, sets)
 	}
 	if n := s.partIDs.len(); n != named {
-		c.failf("I10: %d partition ids for %d partition names", n, named)
+		c.failf("I10: %d partition IDs for %d partition names", n, named)
 	}
 }
 
@@ -228,13 +228,13 @@ func (c *checker) partition(id PartitionID, p *Partition) {
 	c.sum(ObjectPartition, id, p.sum, p.Placement)
 	scan(c, id, p)
 	if id != p.ID || id >= s.cluster.NextPartition {
-		c.failf("I6: partition '%s' has id %d under %d, the counter is at %d", p.Name, p.ID, id, s.cluster.NextPartition)
+		c.failf("I6: partition '%s' has ID %d and is indexed under %d; the next partition ID is %d", p.Name, p.ID, id, s.cluster.NextPartition)
 	}
 	if (p.Buckets == 0) != p.Legacy || p.Buckets < 0 || p.Legacy && !p.Imported {
 		c.failf("I5: partition %d has %d buckets and legacy mark %v", id, p.Buckets, p.Legacy)
 	}
 	if s.droppedParts.has(id) {
-		c.failf("I6: id %d of partition '%s' has a drop record", id, p.Name)
+		c.failf("I6: ID %d of partition '%s' has a drop record", id, p.Name)
 	}
 	t, ok := s.tableIDs.get(p.Table)
 	if !ok {

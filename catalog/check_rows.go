@@ -103,7 +103,7 @@ func (c *checker) dropped() {
 			c.failf("I10: the drop record of table %d is indexed under %d", d.Table, id)
 		}
 		if id >= s.cluster.NextTable {
-			c.failf("I6: dropped table %s had id %d, the counter is at %d", d.Path, id, s.cluster.NextTable)
+			c.failf("I6: dropped table %s had ID %d, but the next table ID is %d", d.Path, id, s.cluster.NextTable)
 		}
 	}
 	for id, d := range s.droppedParts.all {
@@ -112,13 +112,13 @@ func (c *checker) dropped() {
 			c.failf("I10: the drop record of partition %d is indexed under %d", d.Partition.V, id)
 		}
 		if id >= s.cluster.NextPartition {
-			c.failf("I6: dropped partition '%s' had id %d, the counter is at %d", d.Name, id, s.cluster.NextPartition)
+			c.failf("I6: dropped partition '%s' had ID %d, but the next partition ID is %d", d.Name, id, s.cluster.NextPartition)
 		}
 	}
 }
 
-// plan checks the moves of a plan, and that its buckets have only replicas that
-// the plan explains.
+// plan checks the moves of a rebalance, and that each bucket's replicas are consistent with its
+// move.
 func (c *checker) plan(r *Rebalance) {
 	for i := range r.Moves {
 		m := &r.Moves[i]
@@ -126,19 +126,19 @@ func (c *checker) plan(r *Rebalance) {
 			c.failf("I12: %s of rebalance %s is not after %s", m.Bucket, r.ID, r.Moves[i-1].Bucket)
 		}
 		if len(m.To) == 0 || len(m.From) == 0 || slices.Equal(m.From, m.To) {
-			c.failf("I12: the move of %s from %v to %v moves nothing", m.Bucket, m.From, m.To)
+			c.failf("I12: move of %s from %v to %v changes nothing", m.Bucket, m.From, m.To)
 		}
 		_, replicas, ok := c.s.Bucket(m.Bucket)
 		if r.Status != RebalanceRunning || !ok {
 			continue
 		}
-		if !slices.Equal(replicas, m.From) && !m.begunWith(replicas) && !slices.Equal(replicas, m.To) {
+		if !slices.Equal(replicas, m.From) && !m.inProgress(replicas) && !slices.Equal(replicas, m.To) {
 			c.failf("I12: %s has replicas %v during its move from %v to %v", m.Bucket, replicas, m.From, m.To)
 		}
 	}
 }
 
-// movedAway checks the records of replicas that are still to be deleted.
+// movedAway checks the records of replicas that are waiting to be deleted.
 func (c *checker) movedAway() {
 	s := c.s
 	for k, d := range s.droppedBuckets.all {
@@ -147,11 +147,11 @@ func (c *checker) movedAway() {
 		c.key(ObjectDropped, k, ref.key())
 		_, replicas, ok := s.Bucket(ref)
 		if !d.Bucket.Set || !ok || len(d.Pending) == 0 {
-			c.failf("I13: replicas moved away from %s, which is there: %v, are to be deleted by %v", ref, ok, d.Pending)
+			c.failf("I13: invalid deletion record for %s (bucket exists: %v, pending servers: %v)", ref, ok, d.Pending)
 		}
 		for _, p := range d.Pending {
 			if slices.Contains(replicas, p.Server) {
-				c.failf("I13: server %d is to delete its replica of %s and has one in %v", p.Server, ref, replicas)
+				c.failf("I13: server %d has a pending deletion for %s but is among its replicas %v", p.Server, ref, replicas)
 			}
 		}
 	}
@@ -162,11 +162,11 @@ func (c *checker) movedAway() {
 func (c *checker) sessions(held map[ClientID][]string) {
 	s := c.s
 	if len(held) != s.sessions.len() || len(held) > MaxSessions {
-		c.failf("I17: keys live with %d sessions, %d are indexed, at most %d are allowed", len(held), s.sessions.len(), MaxSessions)
+		c.failf("I17: %d sessions own keys, %d are indexed, limit %d", len(held), s.sessions.len(), MaxSessions)
 	}
 	for id, keys := range s.sessions.all {
 		if !slices.Equal(keys, held[id]) || len(keys) > maxSessionKeys || !s.clients.has(id) {
-			c.failf("I17: session %d, which is there: %t, has the keys %q, indexed are %q", id, s.clients.has(id), held[id], keys)
+			c.failf("I17: session %d (exists: %t) owns keys %q, but the index has %q", id, s.clients.has(id), held[id], keys)
 		}
 	}
 }
@@ -176,10 +176,10 @@ func (c *checker) clients() {
 	for id, v := range s.clients.all {
 		scan(c, id, v)
 		if id != v.ID || id == 0 || id >= s.cluster.NextClient {
-			c.failf("I6: client %d is indexed under %d, the counter is at %d", v.ID, id, s.cluster.NextClient)
+			c.failf("I6: client %d is indexed under %d; the next client ID is %d", v.ID, id, s.cluster.NextClient)
 		}
 		if v.TTL < MinClientTTL || v.TTL > ClientTTL {
-			c.failf("I6: client %d has a ttl of %d ms, want %d to %d", id, v.TTL, MinClientTTL, ClientTTL)
+			c.failf("I6: client %d has a TTL of %d ms, want %d to %d", id, v.TTL, MinClientTTL, ClientTTL)
 		}
 		for seq, r := range v.results.all {
 			scanned := c.hasher.result(id, seq, &r.Result)
@@ -193,7 +193,7 @@ func (c *checker) clients() {
 	}
 }
 
-// stored checks the Stored rows of tables and partitions.
+// stored checks the RemoteStorage rows of tables and partitions.
 func (c *checker) stored() {
 	s := c.s
 	for k, r := range s.stored.all {
@@ -204,7 +204,7 @@ func (c *checker) stored() {
 			c.failf("I14: snapshots of table %d, which does not exist", r.Table)
 			continue
 		}
-		count := int32(0) // the row of a partitioned table itself has no buckets
+		count := int32(0) // a partitioned table has no buckets itself
 		if t.Partitioned() == r.Partition.Set {
 			var err *Error
 			if count, err = s.countOf(t, r.Partition); err != nil {
@@ -219,7 +219,7 @@ func (c *checker) stored() {
 		}
 		for _, n := range []int{len(r.Offsets), len(r.Snapshots)} {
 			if n != 0 && n != int(count) {
-				c.failf("I14: offsets or snapshots of %d buckets of %s, which has %d", n, t.Path, count)
+				c.failf("I14: offsets or snapshots cover %d buckets, but %s has %d", n, t.Path, count)
 			}
 		}
 		for i, list := range r.Snapshots {
@@ -232,30 +232,30 @@ func (c *checker) stored() {
 	}
 }
 
-// principals checks the access list.
+// principals checks the access control list.
 func (c *checker) principals() {
 	s := c.s
 	for name, p := range s.principals.all {
 		scan(c, name, p)
 		c.key(ObjectPrincipal, name, p.Name)
 		if len(p.Rights) == 0 {
-			c.failf("I16: principal %s has no right", name)
+			c.failf("I16: principal %s has no permissions", name)
 		}
 		for i, r := range p.Rights {
-			if err := checkRight(name, r); err != nil {
-				c.failf("I16: right %s of principal %s: %s", r, name, err.Message)
+			if err := checkPermission(name, r); err != nil {
+				c.failf("I16: permission %s of principal %s: %s", r, name, err.Message)
 			}
 			if i > 0 && p.Rights[i-1].compare(r) >= 0 {
-				c.failf("I16: right %s of principal %s is not after %s", r, name, p.Rights[i-1])
+				c.failf("I16: permission %s of principal %s is out of order after %s", r, name, p.Rights[i-1])
 			}
 		}
 		for i, t := range p.Tokens {
 			if len(t.Hash) != TokenHashBytes || i > 0 && bytes.Compare(p.Tokens[i-1].Hash, t.Hash) >= 0 {
-				c.failf("I16: token %s of principal %s has a hash of %d bytes, or is not after the one before it", t.ID(), name, len(t.Hash))
+				c.failf("I16: token %s of principal %s is out of order, or its hash size %d is wrong", t.ID(), name, len(t.Hash))
 			}
 		}
 	}
 	if s.RequiresRights() && s.operators() == 0 {
-		c.failf("I16: %d principals have rights and none is an operator", s.principals.len())
+		c.failf("I16: none of the %d principals is an operator", s.principals.len())
 	}
 }

@@ -128,7 +128,7 @@ func TestClient_Window(t *testing.T) {
 func TestClient_TTL(t *testing.T) {
 	h := newHistory(t)
 	for _, bad := range []Millis{-1, 1, MinClientTTL - 1, ClientTTL + 1} {
-		h.refused(ErrInvalidArgument, RegisterClient{TTL: bad}, "ttl "+itoa(int64(bad)), itoa(int64(MinClientTTL)), itoa(int64(ClientTTL)))
+		h.refused(ErrInvalidArgument, RegisterClient{TTL: bad}, "TTL "+itoa(int64(bad)), itoa(int64(MinClientTTL)), itoa(int64(ClientTTL)))
 	}
 	long, short := h.client(), ClientID(h.firstID(RegisterClient{TTL: MinClientTTL}))
 	expire := func() ExpireClients {
@@ -196,7 +196,7 @@ func TestClient_Zero(t *testing.T) {
 	h.as(0, 1, 0).refused(ErrInvalidArgument, PutKV{Key: "k"})
 	h.as(0, 0, 1).refused(ErrInvalidArgument, PutKV{Key: "k"})
 	id := h.client()
-	h.as(id, 0, 0).refused(ErrInvalidArgument, PutKV{Key: "k"}, "sequence of client 1 is 0")
+	h.as(id, 0, 0).refused(ErrInvalidArgument, PutKV{Key: "k"}, "sequence number of client 1 is 0")
 }
 
 // TestClient_Bound: a registration beyond MaxClients removes the clients that were

@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// Done is the code of a command that was carried out.
+// Done is the code of a successful command.
 const Done Code = 0
 
-// Codes of Fluss, with its names and numbers. Code.String returns the name used on the wire.
+// Error codes shared with Apache Fluss, with the same names and numbers.
 const (
 	ErrUnknownServerError                  Code = -1
 	ErrNetwork                             Code = 1
@@ -86,48 +86,54 @@ const (
 	ErrHistoricalPartitionThrottled        Code = 73
 )
 
-// Codes of Stave: from 1000 on, and 74, which has another name in Fluss.
+// Error codes specific to Stave. They start at 1000, except for ErrStaleMetadata.
 const (
-	// ErrStaleMetadata is returned when a route was computed with a bucket count that is not the partition's, or the count
-	// is unknown; never retried with the same bucket. Fluss 1.0 calls it INVALID_BUCKET_ROUTING and does not retry it either.
+	// ErrStaleMetadata means that a route was computed with the wrong bucket count, or that the
+	// count is unknown. Do not retry with the same bucket. Fluss 1.0 calls this code
+	// INVALID_BUCKET_ROUTING.
 	ErrStaleMetadata Code = 74
-	// ErrNotLeader is returned when this node does not lead; the command never entered the log.
+	// ErrNotLeader means that the node is not the leader. The command did not enter the log.
 	ErrNotLeader Code = 1000
-	// ErrOutcomeUnknown is returned when a write may or may not have taken effect and its result can no longer be queried.
+	// ErrOutcomeUnknown means that a write may or may not have been applied.
 	ErrOutcomeUnknown Code = 1001
-	// ErrCompacted is returned when a watch starts before the oldest revision kept.
+	// ErrCompacted means that a watch starts before the oldest retained revision.
 	ErrCompacted Code = 1002
-	// ErrRestored is returned when the incarnation named by the caller is not the current one.
+	// ErrRestored means that the caller's incarnation is not the current one, as happens after a
+	// restore.
 	ErrRestored Code = 1003
-	// ErrFenced is returned when the caller acts under an epoch or server incarnation that was replaced.
+	// ErrFenced means that the caller's epoch or server incarnation has been superseded.
 	ErrFenced      Code = 1004
 	ErrNoSpace     Code = 1005
 	ErrDiskStalled Code = 1006
 	ErrCorruptLog  Code = 1007
 	ErrDiverged    Code = 1008
-	// ErrTooLarge is returned when an object or request is above a limit; Error carries Limit and Size.
+	// ErrTooLarge means that an object or request exceeds a limit. See Error.Limit and Error.Size.
 	ErrTooLarge                  Code = 1009
 	ErrUnknownCommand            Code = 1010
 	ErrUnsupportedCommandVersion Code = 1011
-	// ErrUnavailable is returned when no quorum or no leader answered in time; nothing was changed.
+	// ErrUnavailable means that no leader or quorum responded in time. Nothing was changed.
 	ErrUnavailable Code = 1012
-	// ErrSessionExpired is returned when the client or tablet server record is unknown or expired.
+	// ErrSessionExpired means that the client or tablet server is unknown or has expired.
 	ErrSessionExpired Code = 1013
-	// ErrBusy is returned when a bounded queue or window is full; nothing was changed.
+	// ErrBusy means that a queue or window is full. Nothing was changed.
 	ErrBusy Code = 1014
-	// ErrVersionConflict is returned when an expected epoch or version is not the current one; Error carries Current.
+	// ErrVersionConflict means that the expected epoch or version is not current. See
+	// Error.Current.
 	ErrVersionConflict Code = 1015
 	ErrServerIDInUse   Code = 1016
 	ErrClockJump       Code = 1017
-	// ErrAlreadyAcknowledged is returned when the sequence is at or below the watermark the client sent; it is not executed again.
+	// ErrAlreadyAcknowledged means that the client has already acknowledged this sequence number.
+	// The command is not executed again.
 	ErrAlreadyAcknowledged Code = 1018
-	// ErrTableImporting is returned when the table is being imported: readable, but neither altered nor routed.
+	// ErrTableImporting means that the table is being imported. It can be read, but not altered or
+	// used for routing.
 	ErrTableImporting Code = 1019
-	// ErrInvalidArgument is returned when a request is malformed in a way no other code names.
+	// ErrInvalidArgument means that a request is malformed and no more specific code applies.
 	ErrInvalidArgument Code = 1020
-	// ErrKeyNotExist is returned when a key of the key-value group is not there.
+	// ErrKeyNotExist means that a key does not exist.
 	ErrKeyNotExist Code = 1021
-	// ErrCancelled is returned for a write that its client cancelled before it was executed. The write will never be executed.
+	// ErrCanceled means that the client canceled the write before it was executed. It will never be
+	// executed.
 	ErrCancelled Code = 1022
 	// ErrGracePeriod rejects a session key or a tablet server registration while locks or leases from
 	// before a restore may still be in use. Retry as a new command after the time that GraceRemaining
@@ -238,7 +244,7 @@ var codeNames = map[Code]string{
 	ErrGracePeriod:                         "GRACE_PERIOD",
 }
 
-// Codes returns every known code in ascending order. The slice is the caller's.
+// Codes returns all known codes in ascending order. The caller owns the slice.
 func Codes() []Code {
 	return slices.Sorted(maps.Keys(codeNames))
 }

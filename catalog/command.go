@@ -8,11 +8,11 @@ import (
 	"github.com/stavedb/stave/internal/codec"
 )
 
-// Kind numbers a command in the log. Numbers are given by hand in blocks of 16
-// per group, appended, and never reused. Frozen: log format v1.
+// Kind identifies a command type in the log. Values are assigned in blocks of 16 per group. They
+// are part of the log format: append new ones, and never reuse one.
 type Kind uint8
 
-// Kinds of the cluster group.
+// Cluster commands.
 const (
 	KindNewTerm Kind = 0x10 + iota
 	KindActivateIncarnation
@@ -28,7 +28,7 @@ const (
 	KindSetMemberSettings
 )
 
-// Kinds of the catalog group.
+// Database, table and partition commands.
 const (
 	KindCreateDatabase Kind = 0x20 + iota
 	KindAlterDatabase
@@ -42,7 +42,7 @@ const (
 	KindImportBatch
 )
 
-// Kinds of the placement group.
+// Tablet server and placement commands.
 const (
 	KindRegisterServer Kind = 0x30 + iota
 	KindRenewLeases
@@ -60,7 +60,7 @@ const (
 	KindPurgeDropped
 )
 
-// Kinds of the clients group.
+// Client commands.
 const (
 	KindRegisterClient Kind = 0x40 + iota
 	KindExpireClients
@@ -68,7 +68,7 @@ const (
 	KindCancelWrite
 )
 
-// Kinds of the generic group.
+// Key-value and counter commands.
 const (
 	KindPutKV Kind = 0x50 + iota
 	KindDeleteKV
@@ -76,44 +76,44 @@ const (
 	KindAllocateIDs
 )
 
-// Kinds of the storage group.
+// Remote storage commands.
 const (
 	KindCommitSnapshots Kind = 0x60 + iota
 	KindCommitLakeSnapshot
 )
 
-// Kinds of the access group.
+// Access control commands.
 const (
 	KindGrant Kind = 0x70 + iota
 	KindRevoke
 	KindAddToken
 )
 
-// Command is one change of the state. All commands are plain structs of this
-// package, passed by value, and must not be changed after they are handed over.
+// Command is a change to the state. Commands are structs of this package, passed by value. A
+// command and its slices must not be modified after it is submitted.
 type Command interface {
-	// Kind returns the command's number in the log.
+	// Kind returns the kind of the command.
 	Kind() Kind
 }
 
-// Envelope is what the proposer adds to a command. All of it is replicated.
+// Envelope is the metadata that the proposer adds to a command. It is replicated with the command.
 type Envelope struct {
-	// Client and Sequence identify the command for exactly-once; Client 0 is not
-	// deduplicated and must have Sequence and Ack 0.
+	// Client and Sequence identify the command for exactly-once execution. If Client is 0, the
+	// command is not deduplicated, and Sequence and Ack must be 0.
 	Client   ClientID
 	Sequence uint64
 	// Ack is the client's watermark: the client has received every result up to it.
 	Ack uint64
-	// Fence, if set, is the leadership under which the command was decided; under
-	// another leadership it is refused with ErrFenced.
+	// Fence, if set, is the leadership under which the command was proposed. Under any other
+	// leadership, the command is rejected with ErrFenced.
 	Fence Opt[Fence]
-	// Lease is the proposer's lease clock, Wall its wall clock.
+	// Lease and Wall are the proposer's lease clock and wall clock.
 	Lease, Wall Millis
-	// Actor is the principal that sent the command; may be empty.
+	// Actor is the principal that sent the command. It may be empty.
 	Actor string
 }
 
-// Fence names one leadership of one incarnation.
+// Fence identifies one leadership within one incarnation.
 type Fence struct {
 	Incarnation uint64
 	Coordinator CoordinatorEpoch
@@ -305,7 +305,7 @@ func Kinds() (out []Kind) {
 // command's type, and returns the error of fill, or ErrUnknownCommand if the kind is unknown.
 func NewCommand(kind Kind, fill func(ptr any) error) (Command, error) {
 	if !kind.Known() {
-		return nil, refuse(ErrUnknownCommand, "unknown command %s", kind)
+		return nil, reject(ErrUnknownCommand, "unknown command %s", kind)
 	}
 	return commands[kind].create(fill)
 }
@@ -318,7 +318,7 @@ func NewCommand(kind Kind, fill func(ptr any) error) (Command, error) {
 func RequiredLevel(cmd Command) (FeatureLevel, *Error) {
 	spec, ok := commandsByType[reflect.TypeOf(cmd)]
 	if !ok {
-		return 0, refuse(ErrUnknownCommand, "unsupported command type %T: want a command of package catalog, passed by value", cmd)
+		return 0, reject(ErrUnknownCommand, "unsupported command type %T: want a command of package catalog, passed by value", cmd)
 	}
 	return max(spec.level, FeatureLevel(codec.Version(cmd))), nil
 }

@@ -6,14 +6,14 @@ import (
 	"strings"
 )
 
-// DataType is the canonical text of a column type, as "DECIMAL(10,2) NOT NULL".
-// Only ParseDataType creates values, so that equal types have equal text.
+// DataType is the canonical form of a column type, such as "DECIMAL(10,2) NOT NULL". Values
+// returned by [ParseDataType] can be compared with ==.
 type DataType string
 
 // TypeRoot is a type without its parameters.
 type TypeRoot uint8
 
-// Roots of the column types.
+// Type roots.
 const (
 	InvalidType TypeRoot = iota
 	BooleanType
@@ -42,7 +42,7 @@ var typeNames = [...]string{
 	"BINARY", "BYTES", "DATE", "TIME", "TIMESTAMP", "TIMESTAMP_LTZ", "ARRAY", "MAP", "ROW",
 }
 
-// String returns the name used in type texts.
+// String returns the SQL name of the type root.
 func (r TypeRoot) String() string { return typeNames[r] }
 
 var typeAliases = map[string]string{"INTEGER": "INT", "TIMESTAMP_NTZ": "TIMESTAMP"}
@@ -101,12 +101,12 @@ func (t DataType) Params() (first, second int) {
 	return first, second
 }
 
-// ParseDataType reads a type in any case and spacing and returns its canonical
-// text. Missing parameters take the defaults of SQL: DECIMAL(10,0), CHAR(1),
-// BINARY(1), TIME(0), TIMESTAMP(6), TIMESTAMP_LTZ(6).
+// ParseDataType parses a type, ignoring case and spacing, and returns its canonical form. Omitted
+// parameters get the SQL defaults: DECIMAL(10,0), CHAR(1), BINARY(1), TIME(0), TIMESTAMP(6),
+// TIMESTAMP_LTZ(6).
 func ParseDataType(text string) (DataType, error) {
 	if len(text) > maxTypeBytes {
-		return "", fmt.Errorf("type of %d bytes is longer than %d", len(text), maxTypeBytes)
+		return "", fmt.Errorf("type has %d bytes, limit %d", len(text), maxTypeBytes)
 	}
 	p := typeParser{in: text}
 	out, err := p.parse(0)
@@ -118,10 +118,10 @@ func ParseDataType(text string) (DataType, error) {
 	if err != nil {
 		return "", err
 	}
-	// Defaults make the canonical text longer; ParseDataType must be able to
-	// read that text again, also with the NOT NULL of a key column.
+	// Defaults make the canonical form longer. It must remain parsable, even after NOT NULL is
+	// appended for a key column.
 	if len(out)+len(notNull) > maxTypeBytes {
-		return "", fmt.Errorf("type of %d bytes with its defaults is longer than %d", len(out), maxTypeBytes-len(notNull))
+		return "", fmt.Errorf("type has %d bytes in canonical form, limit %d", len(out), maxTypeBytes-len(notNull))
 	}
 	return DataType(out), nil
 }
@@ -219,7 +219,7 @@ func (p *typeParser) args(root TypeRoot, depth int) (string, error) {
 	}
 }
 
-// number reads an optional "(n)" within the bounds.
+// number parses an optional "(n)" with n between low and high.
 func (p *typeParser) number(def, low, high int) (int, error) {
 	if !p.accept('(') {
 		return def, nil
@@ -261,8 +261,8 @@ func (p *typeParser) decimal() (string, error) {
 	return fmt.Sprintf("(%d,%d)", precision, scale), nil
 }
 
-// nested reads "<T, ...>" with the wanted number of types, or any number of
-// "name T" fields when want is negative.
+// nested parses "<T, ...>" with want types or, if want is negative, with any number of "name T"
+// fields.
 func (p *typeParser) nested(want int, named bool, depth int) (string, error) {
 	if !p.accept('<') {
 		return "", p.errorf("'<'")

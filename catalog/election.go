@@ -2,18 +2,17 @@ package catalog
 
 import "slices"
 
-// The election rules are Fluss's: no unclean election, the preferred leader is the
-// first replica in the list that is alive and in sync, and a table with standby
-// replicas prefers its standby. They depend only on the bucket and on which servers are
-// alive.
+// The election rules follow Apache Fluss. There are no unclean elections. The preferred leader is
+// the first replica that is live and in sync, except that a table with standby replicas prefers its
+// standby. The outcome depends only on the bucket and the set of live servers.
 
-// aliveFunc says whether a server may lead or be in sync.
+// aliveFunc reports whether a server can be a leader or an ISR member.
 type aliveFunc func(ServerID) bool
 
-// startBucket returns the first state of a new bucket, or of a bucket whose data was
-// given up; false while none of its replicas is alive. The epochs continue.
+// startBucket returns the initial state of a new or abandoned bucket, keeping its epochs. It
+// returns false if no replica is live.
 func startBucket(s BucketState, replicas []ServerID, standby bool, alive aliveFunc) (BucketState, bool) {
-	live := keep(replicas, alive)
+	live := filter(replicas, alive)
 	if len(live) == 0 {
 		return s, false
 	}
@@ -24,11 +23,10 @@ func startBucket(s BucketState, replicas []ServerID, standby bool, alive aliveFu
 	return s, true
 }
 
-// electLeader chooses among the replicas that are alive and in isr, in the order of the
-// list. With standby the current standby is preferred as leader, and the next candidate
-// becomes the new standby.
+// electLeader chooses the first replica that is live and in isr. If standby is set, it prefers the
+// current standby, and makes the next candidate the new standby.
 func electLeader(replicas, isr, current []ServerID, standby bool, alive aliveFunc) (leader ServerID, next []ServerID, ok bool) {
-	candidates := keep(replicas, func(id ServerID) bool { return alive(id) && slices.Contains(isr, id) })
+	candidates := filter(replicas, func(id ServerID) bool { return alive(id) && slices.Contains(isr, id) })
 	if len(candidates) == 0 {
 		return NoServer, nil, false
 	}
@@ -59,13 +57,13 @@ func elected(s BucketState, replicas []ServerID, standby bool, alive aliveFunc) 
 	return s, true
 }
 
-// withoutServers returns the state after servers went away, and whether it changed. They leave
-// the ISR only if a live server stays in it: every member of the ISR has all data, so removing
-// the last ones gains nothing. If the leader went away another one is elected, or the bucket has
-// none. The leader epoch rises once.
+// withoutServers returns the state after servers have failed, and whether it changed. Failed
+// servers leave the ISR only if a live member remains, because the last ISR members are the only
+// complete copies. If the leader failed, the leader epoch is incremented and another leader is
+// elected if possible.
 func withoutServers(s BucketState, replicas []ServerID, standby bool, gone, alive aliveFunc) (BucketState, bool) {
 	hit := s.Leader != NoServer && gone(s.Leader)
-	isr := keep(s.ISR, func(id ServerID) bool { return !gone(id) })
+	isr := filter(s.ISR, func(id ServerID) bool { return !gone(id) })
 	shrinks := len(isr) < len(s.ISR) && slices.ContainsFunc(isr, alive)
 	lost := slices.ContainsFunc(s.Standby, gone)
 	if !hit && !shrinks && !lost {
@@ -74,7 +72,7 @@ func withoutServers(s BucketState, replicas []ServerID, standby bool, gone, aliv
 	if shrinks {
 		s.ISR = isr
 	}
-	s.Standby = keep(s.Standby, func(id ServerID) bool { return !gone(id) })
+	s.Standby = filter(s.Standby, func(id ServerID) bool { return !gone(id) })
 	if !hit {
 		s.BucketEpoch++
 		return s, true
@@ -88,19 +86,19 @@ func withoutServers(s BucketState, replicas []ServerID, standby bool, gone, aliv
 	return s, true
 }
 
-// abandoned returns the state after the data of a bucket was given up: that of a new
-// bucket, under later epochs. Its live replicas start with the data they have.
+// abandoned returns the state of a bucket whose data was abandoned. The bucket restarts with higher
+// epochs from whatever data its live replicas have.
 func abandoned(s BucketState, replicas []ServerID, standby bool, alive aliveFunc) BucketState {
 	next := BucketState{Leader: NoServer, LeaderEpoch: s.LeaderEpoch + 1, BucketEpoch: s.BucketEpoch + 1}
 	next, _ = startBucket(next, replicas, standby, alive)
 	return next
 }
 
-// handedOver returns the state after a controlled shutdown of servers: another replica
-// leads, and they are not in the ISR. It returns false if no other replica can lead;
-// then the leader stays.
+// handedOver returns the state after a controlled shutdown: the departing servers leave the ISR and
+// another replica leads. It returns false, leaving the leader in place, if no other replica can
+// lead.
 func handedOver(s BucketState, replicas []ServerID, standby bool, leaving, alive aliveFunc) (BucketState, bool) {
-	isr := keep(s.ISR, func(id ServerID) bool { return !leaving(id) })
+	isr := filter(s.ISR, func(id ServerID) bool { return !leaving(id) })
 	leader, next, ok := electLeader(replicas, isr, s.Standby, standby, func(id ServerID) bool { return alive(id) && !leaving(id) })
 	if !ok {
 		return s, false
@@ -111,8 +109,8 @@ func handedOver(s BucketState, replicas []ServerID, standby bool, leaving, alive
 	return s, true
 }
 
-// reassigned returns the state after an election among new replicas. The first that is
-// alive and in sync leads.
+// reassigned returns the state after electing the first of the given replicas that is live and in
+// sync.
 func reassigned(s BucketState, replicas []ServerID, standby bool, alive aliveFunc) (BucketState, bool) {
 	leader, next, ok := electLeader(replicas, s.ISR, nil, standby, alive)
 	if !ok {
@@ -124,9 +122,9 @@ func reassigned(s BucketState, replicas []ServerID, standby bool, alive aliveFun
 	return s, true
 }
 
-// keep returns the ids that f accepts, in order. If f accepts all of them it returns the input
-// itself.
-func keep(ids []ServerID, f func(ServerID) bool) []ServerID {
+// filter returns the IDs for which f is true, in order. It returns ids itself if f accepts all of
+// them.
+func filter(ids []ServerID, f func(ServerID) bool) []ServerID {
 	for i, id := range ids {
 		if f(id) {
 			continue
@@ -141,4 +139,112 @@ func keep(ids []ServerID, f func(ServerID) bool) []ServerID {
 		return out
 	}
 	return ids
+}
+
+// ElectionReason is the reason for a bucket leader election.
+type ElectionReason uint8
+
+// Election reasons.
+const (
+	ElectDefault ElectionReason = iota
+	ElectPreferred
+	ElectControlledShutdown
+)
+
+// ElectLeaders elects leaders for buckets, or moves all leadership away from a server.
+type ElectLeaders struct {
+	Reason  ElectionReason
+	Buckets []BucketRef
+	Server  Opt[ServerID]
+}
+
+// electLeaders returns a code for each listed bucket in Result.Buckets. For a controlled shutdown,
+// Result.Count is the number of buckets that the server still leads.
+func (tx *Txn) electLeaders(c ElectLeaders) (Result, *Error) {
+	if c.Reason == ElectControlledShutdown {
+		return tx.shutDownServer(c)
+	}
+	if c.Server.Set {
+		return Result{}, reject(ErrInvalidArgument, "a server can only be specified for a controlled shutdown")
+	}
+	if n := len(c.Buckets); n < 1 || n > MaxBucketChanges {
+		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges, uint64(n), "election request has %d buckets, want 1..%d", n, MaxBucketChanges)
+	}
+	r := Result{Buckets: make([]Code, len(c.Buckets))}
+	edits := bucketEdits{}
+	for i, ref := range c.Buckets {
+		s, replicas, ok := edits.bucket(&tx.s, ref)
+		if !ok {
+			r.Buckets[i] = ErrUnknownTableOrBucket
+			continue
+		}
+		next, code := tx.electBucket(c.Reason, ref, s, replicas)
+		if r.Buckets[i] = code; code == Done && next.LeaderEpoch != s.LeaderEpoch {
+			edits[ref] = next
+			r.Changed = true
+		}
+	}
+	tx.setBuckets(edits)
+	return r, nil
+}
+
+func (tx *Txn) electBucket(reason ElectionReason, ref BucketRef, s BucketState, replicas []ServerID) (BucketState, Code) {
+	t, _ := tx.s.tableIDs.get(ref.Table)
+	switch {
+	case reason == ElectPreferred && s.Leader == replicas[0]:
+		return s, Done
+	case reason == ElectPreferred:
+		next, ok := reassigned(s, replicas[:1], false, tx.alive)
+		if !ok {
+			return s, ErrIneligibleReplica
+		}
+		next.Standby = s.Standby
+		if slices.Contains(next.Standby, next.Leader) {
+			next.Standby = nil
+		}
+		return next, Done
+	case s.Leader != NoServer:
+		return s, Done
+	}
+	next, ok := elected(s, replicas, t.standby(), tx.alive)
+	if !ok {
+		return s, ErrLeaderNotAvailable
+	}
+	return next, Done
+}
+
+// shutDownServer moves leadership away from a server and removes it from the ISRs. The server keeps
+// the buckets that no other server can lead.
+func (tx *Txn) shutDownServer(c ElectLeaders) (Result, *Error) {
+	old, ok := tx.s.servers.get(c.Server.V)
+	if !c.Server.Set || !ok {
+		return Result{}, reject(ErrServerNotExist, "tablet server %d is not registered", c.Server.V)
+	}
+	if !old.Live {
+		return Result{}, noLease(old.ID, old.Incarnation, "has an expired lease")
+	}
+	id := c.Server.V
+	var r Result
+	if !old.ShuttingDown {
+		v := *old
+		v.ShuttingDown, v.Revision = true, tx.rev
+		tx.putServer(old, &v, false)
+		r.Changed = true
+	}
+	alive := tx.aliveSet()
+	leaving := serverSet([]ServerID{id})
+	tx.eachPlaced(leaving, func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool) {
+		if s.Leader == id {
+			next, ok := handedOver(s, replicas, standby, leaving, alive)
+			if !ok {
+				r.Count++
+			}
+			r.Changed = r.Changed || ok
+			return next, ok
+		}
+		next, ok := withoutServers(s, replicas, standby, leaving, alive)
+		r.Changed = r.Changed || ok
+		return next, ok
+	})
+	return r, nil
 }

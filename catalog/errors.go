@@ -6,12 +6,11 @@ import (
 	"strconv"
 )
 
-// Code is the stable number of a refusal: Fluss's numbers below 1000, Stave's
-// own from 1000. A Code is an error by itself, so that every code is a
-// sentinel: errors.Is(err, catalog.ErrTableNotExist).
+// Code is a stable error number. Codes below 1000 are shared with Apache Fluss. A Code is itself an
+// error, so it can be used as a sentinel: errors.Is(err, catalog.ErrTableNotExist).
 type Code int32
 
-// String returns the wire name, as TABLE_NOT_EXIST.
+// String returns the name used on the wire, such as "TABLE_NOT_EXIST".
 func (c Code) String() string {
 	if n, ok := codeNames[c]; ok {
 		return n
@@ -19,24 +18,25 @@ func (c Code) String() string {
 	return "CODE_" + strconv.Itoa(int(c))
 }
 
-// Error makes a Code a sentinel error.
+// Error returns the name of the code.
 func (c Code) Error() string { return c.String() }
 
-// Error is a refusal: a result of a command, the same on every node. It is
-// immutable once returned and unwraps to its Code.
+// Error describes why a command or request was rejected. It is immutable, and unwraps to its Code.
 type Error struct {
 	Code Code
-	// Message is one sentence that names field, value and bound.
+	// Message is a human-readable description. Its wording may change between releases.
 	Message string
-	// Current is the epoch or version found, for ErrVersionConflict; the id of the
-	// existing object, for ErrTableAlreadyExist and ErrPartitionAlreadyExists; the epoch
-	// or incarnation that replaced the caller's, for ErrFenced; the watermark, for
-	// ErrAlreadyAcknowledged; the incarnation of the tablet server whose lease is over, or
-	// the session that has ended, for ErrSessionExpired, or 0 if the client's own record
-	// is gone; the remaining milliseconds, for ErrGracePeriod.
+	// Current depends on the code:
+	//
+	//   - ErrVersionConflict: the current epoch or version.
+	//   - ErrTableAlreadyExist, ErrPartitionAlreadyExists: the ID of the existing object.
+	//   - ErrFenced: the epoch or incarnation that superseded the caller's.
+	//   - ErrAlreadyAcknowledged: the client's watermark.
+	//   - ErrSessionExpired: the expired tablet server incarnation or session, or 0 if the caller's
+	//     own client record has expired.
+	//   - ErrGracePeriod: the remaining time in milliseconds.
 	Current uint64
-	// Limit and Size are set for ErrTooLarge and for the limits that have a
-	// code of their own.
+	// Limit and Size are the limit and the value that exceeded it, if there is one.
 	Limit, Size uint64
 	// Reason identifies the condition if Code alone does not. It is usually empty.
 	Reason Reason
@@ -54,6 +54,10 @@ type Reason string
 const (
 	// ReasonTokenLimit means that the principal already has the maximum number of tokens.
 	ReasonTokenLimit Reason = "TOKEN_LIMIT"
+	// ReasonOperatorRequired means that the command would leave the cluster without an operator.
+	ReasonOperatorRequired Reason = "OPERATOR_REQUIRED"
+	// ReasonPermissionRequired means that a principal must have a permission before it gets a token.
+	ReasonPermissionRequired Reason = "PERMISSION_REQUIRED"
 	// ReasonAbandonRequired means that a tablet server that is down still has replicas.
 	// UnregisterServer with Abandon set removes them, even if they are the last copy.
 	ReasonAbandonRequired Reason = "ABANDON_REQUIRED"
@@ -72,31 +76,30 @@ func (e *Error) because(r Reason) *Error {
 	return e
 }
 
-// Error returns "CODE: sentence".
+// Error returns "CODE: message".
 func (e *Error) Error() string { return e.Code.String() + ": " + e.Message }
 
-// Unwrap makes errors.Is(err, code) work.
+// Unwrap returns the code.
 func (e *Error) Unwrap() error { return e.Code }
 
-// ClientGone reports whether an error says that the client's record is unknown or has
-// expired, so that the command was not checked and the client has to register again. The
-// end of a tablet server's lease, or of a session that a command names, has the same code,
-// but is the final answer to the command.
+// ClientGone reports whether err means that the caller's client record is unknown or has expired.
+// The command was then not evaluated, and the client must register again. An expired tablet server
+// lease, or an expired session that a command refers to, has the same code but is a final result.
 func ClientGone(err error) bool {
 	var e *Error
 	return errors.As(err, &e) && e.Code == ErrSessionExpired && e.Current == 0
 }
 
-func refuse(c Code, format string, args ...any) *Error {
+func reject(c Code, format string, args ...any) *Error {
 	return &Error{Code: c, Message: fmt.Sprintf(format, args...)}
 }
 
-func refuseLimit(c Code, limit, size uint64, format string, args ...any) *Error {
+func rejectLimit(c Code, limit, size uint64, format string, args ...any) *Error {
 	return &Error{Code: c, Message: fmt.Sprintf(format, args...), Limit: limit, Size: size}
 }
 
-// exists returns the refusal of a creation. It carries the id of the existing object,
-// so that the loser of a race needs no second call.
+// exists returns the error for creating an object that already exists. It includes the object's ID,
+// so that the loser of a race needs no second request.
 func exists(c Code, id uint64, format string, args ...any) *Error {
 	return &Error{Code: c, Message: fmt.Sprintf(format, args...), Current: id}
 }

@@ -1,10 +1,10 @@
 //nolint:revive // the Object methods are documented on the interface
 package catalog
 
-// ObjectKind is the type of a row of a state.
+// ObjectKind identifies the type of a row.
 type ObjectKind uint8
 
-// Kinds of objects. Frozen: history format v1.
+// Row kinds. The values are part of the snapshot format.
 const (
 	ObjectCluster ObjectKind = 1 + iota
 	ObjectDatabase
@@ -23,8 +23,7 @@ const (
 	ObjectPast
 )
 
-// objects has the JSON name of each kind, and a function that returns an empty
-// row.
+// objects holds the name and constructor of each row kind.
 var objects = [...]struct {
 	name string
 	make func() Object
@@ -63,8 +62,7 @@ func NewObject(k ObjectKind) Object {
 	return nil
 }
 
-// Object is a row of a state: a pointer to one of this package's row types.
-// Rows are immutable.
+// Object is a pointer to one of this package's row types. Rows are immutable.
 type Object interface {
 	Object() ObjectKind
 }
@@ -97,8 +95,8 @@ func (c Change) Kind() ObjectKind {
 	return c.Before.Object()
 }
 
-// Event is everything one command changed. It is immutable; a command that
-// changed nothing has no event.
+// Event describes all changes made by one command. It is immutable. A command that changes nothing
+// produces no event.
 type Event struct {
 	Revision Revision
 	Kind     Kind

@@ -31,7 +31,7 @@ func (g *Grace) check(lease Millis, what string) *Error {
 	if left == 0 {
 		return nil
 	}
-	err := refuse(ErrGracePeriod, "%s from before the restore may still be in use; retry in %s", what, duration(left))
+	err := reject(ErrGracePeriod, "%s from before the restore may still be in use; retry in %s", what, duration(left))
 	err.Current = uint64(left)
 	return err
 }

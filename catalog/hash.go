@@ -8,18 +8,18 @@ import (
 	"github.com/stavedb/stave/internal/codec"
 )
 
-// The state hash is the sum, modulo 2^64, of the hashes of all rows, so that a
-// command updates it in time proportional to the rows it changes. A row's hash covers
-// its kind and its record. A placement contributes the sum of the hashes of its
-// buckets, so that changing a few of many buckets is cheap. Frozen: hash v1.
+// The state hash is the sum, modulo 2^64, of the hashes of all rows, so a command updates it in
+// time proportional to the rows that it changes. A row's hash covers its kind and its encoding. A
+// placement contributes the sum of its buckets' hashes, which makes changing a few buckets cheap.
+// All nodes of a cluster must compute the same hash.
 
-// Hash returns the rolling state hash. Equal states have equal hashes on every
-// node; the revision is not part of it.
+// Hash returns the rolling hash of the state. Equal states have equal hashes on every node. The
+// hash does not cover the revision.
 func (s *State) Hash() uint64 {
 	return s.hash + codec.Hash(&s.cluster, uint64(ObjectCluster))
 }
 
-// hashed is embedded in every row and holds the row's share of the state hash.
+// hashed is embedded in a row to cache its hash.
 type hashed struct{ hash uint64 }
 
 func (h *hashed) share() *uint64 { return &h.hash }
@@ -52,8 +52,8 @@ func (h *hasher) row(o Object) uint64 {
 	return codec.Hash(o, kind)
 }
 
-// placementSum is the sum of the hashes of the buckets of one placement. It is valid
-// for that placement only: a row with another placement must compute it again.
+// placementSum caches the sum of the bucket hashes of one placement. It must be recomputed when the
+// row gets a different placement.
 type placementSum struct {
 	of       *Placement
 	hash     uint64
@@ -74,8 +74,7 @@ func (h *hasher) sumOf(p *Placement) placementSum {
 	return s
 }
 
-// known returns the sum of a placement. It computes the sum only if s is that of
-// another placement.
+// known returns s if it belongs to p, and computes the sum of p otherwise.
 func (h *hasher) known(s placementSum, p *Placement) placementSum {
 	if s.of == p {
 		return s
@@ -94,8 +93,8 @@ func (h *hasher) sumAfter(s placementSum, p, q *Placement, buckets []int) placem
 	return s
 }
 
-// bucket accepts placements with different numbers of states and replica lists: Check
-// hashes such a state and reports it.
+// bucket returns the hash of bucket i. It tolerates a placement whose two lists differ in length,
+// so that Check can report it.
 func (h *hasher) bucket(p *Placement, i int) uint64 {
 	s, replicas := &noBucket, []ServerID(nil)
 	if i < len(p.Buckets) {
@@ -110,7 +109,7 @@ func (h *hasher) bucket(p *Placement, i int) uint64 {
 
 var noBucket BucketState
 
-// stored returns the share of a whole Stored row, snapshots included.
+// stored returns the hash of a RemoteStorage row, including its snapshots.
 func (h *hasher) stored(r *Stored) uint64 {
 	sum := h.row(r)
 	for i := range r.Snapshots {
@@ -119,7 +118,7 @@ func (h *hasher) stored(r *Stored) uint64 {
 	return sum
 }
 
-// snapshots hashes the snapshots of one bucket; 0 if there are none.
+// snapshots returns the hash of one bucket's snapshots, or 0 if there are none.
 func (h *hasher) snapshots(r *Stored, bucket BucketID) uint64 {
 	if int(bucket) >= len(r.Snapshots) || len(r.Snapshots[bucket]) == 0 {
 		return 0
@@ -127,8 +126,8 @@ func (h *hasher) snapshots(r *Stored, bucket BucketID) uint64 {
 	return codec.Hash(&r.Snapshots[bucket], uint64(ObjectStored), codec.Hash(BucketRef{r.Table, r.Partition, bucket}))
 }
 
-// result hashes one stored result of a client, without the message: two builds may phrase a
-// refusal differently, or be compiled with Go versions that quote a name differently.
+// result returns the hash of a client's stored result. It excludes the message, because two builds
+// may word a rejection differently or quote a name differently.
 func (h *hasher) result(id ClientID, seq uint64, r *Result) uint64 {
 	h.outcome = *r
 	h.outcome.Message = ""

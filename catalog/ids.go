@@ -5,62 +5,63 @@ import (
 	"fmt"
 )
 
-// Identifiers and counters are named types so that they cannot be swapped.
+// Identifiers and counters are named types, so that they cannot be mixed up.
 type (
-	// Revision counts the commands that led to a state: each command of the log
-	// raises it by one, also a refused or repeated command. After a restore it
-	// continues above the revisions of both states. It never goes back.
+	// Revision is the version of a state. Every command in the log increments it, including
+	// rejected commands and retries. After a restore, it is higher than the revisions of both
+	// states. It never decreases.
 	Revision uint64
-	// TableID numbers tables from 0; an id is never reused.
+	// TableID identifies a table. IDs start at 0 and are never reused.
 	TableID uint64
-	// PartitionID numbers partitions of all tables from 0; an id is never reused.
+	// PartitionID identifies a partition across all tables. IDs start at 0 and are never reused.
 	PartitionID uint64
-	// SchemaID numbers the schema versions of one table from 1.
+	// SchemaID identifies a schema version within a table, starting at 1.
 	SchemaID uint32
-	// ColumnID numbers the columns of one table from 0, dropped ones included.
+	// ColumnID identifies a column within a table, starting at 0.
 	ColumnID uint32
-	// ServerID is the configured id of a tablet server, >= 0.
+	// ServerID is the configured, non-negative ID of a tablet server.
 	ServerID int32
-	// BucketID is the place of a bucket in its table or partition, from 0.
+	// BucketID is the index of a bucket in its table or partition, starting at 0.
 	BucketID int32
 	// ClientID identifies a registered client or session; 0 means not deduplicated. Each
 	// cluster counts from a random start, so an ID is unknown to every other cluster.
 	ClientID uint64
-	// Epoch is a table's layout epoch: 0 at creation, + 1 per effective rescale.
-	// Fluss 1.0 calls it bucket_count_epoch.
+	// Epoch is a table's layout epoch. It starts at 0, and each rescale that changes the bucket
+	// count increments it. Fluss 1.0 calls it bucket_count_epoch.
 	Epoch uint64
-	// CoordinatorEpoch counts the terms that had a leader, from 0, and skips ahead at a restore;
-	// NoCoordinator before the first.
+	// CoordinatorEpoch counts the Raft terms that had a leader, starting at 0. It skips ahead in a
+	// restore.
 	CoordinatorEpoch int64
 	// LeaderEpoch counts the leader changes of one bucket, from Cluster.EpochFloor.
 	LeaderEpoch int32
 	// BucketEpoch counts the changes of one bucket's state, from Cluster.EpochFloor.
 	BucketEpoch int32
-	// SnapshotID numbers the snapshots of one bucket, or the lake snapshots of one
-	// table; it only grows.
+	// SnapshotID identifies a snapshot of a bucket, or a lake snapshot of a table. Later snapshots
+	// have higher IDs.
 	SnapshotID uint64
-	// LogOffset is a place in the log of one bucket, from 0.
+	// LogOffset is a position in a bucket's log, starting at 0.
 	LogOffset int64
 	// ServerIncarnation identifies one registration of a tablet server. A later registration
 	// has a higher value, even after a restore. Values differ between clusters.
 	ServerIncarnation uint64
-	// Millis is a duration or a point in time in milliseconds. Wall times are
-	// Unix milliseconds.
+	// Millis is a duration or a point in time, in milliseconds. Wall clock times count from the
+	// Unix epoch.
 	Millis int64
-	// FeatureLevel gates command kinds, versions and the snapshot format.
+	// FeatureLevel determines which commands, fields and snapshot formats a cluster may use.
 	FeatureLevel uint32
 )
 
-// NoCoordinator is the coordinator epoch before any term led.
+// NoCoordinator is the coordinator epoch before the first leader is elected.
 const NoCoordinator CoordinatorEpoch = -1
 
 // NoServer is the leader of a bucket that has none.
 const NoServer ServerID = -1
 
-// Incarnation names a history of the cluster: a bootstrap, a restore and a
-// recovery each begin a new one. States are ordered by (Number, revision).
+// Incarnation identifies one continuous history of the cluster. Bootstrap, restore and recovery
+// each start a new incarnation. States are ordered by Number, then by revision.
 type Incarnation struct {
-	// Number is max(previous + 1, wall milliseconds) at the beginning.
+	// Number is the Unix time in milliseconds when the incarnation started, or the previous number
+	// plus 1 if that is higher.
 	Number uint64
 	// Random distinguishes histories whose numbers collide.
 	Random uint64
@@ -76,7 +77,7 @@ func (i Incarnation) serverAt(rev Revision) ServerIncarnation {
 	return ServerIncarnation(i.Number*idsPerMilli + uint64(rev))
 }
 
-// IsZero reports whether no history has begun.
+// IsZero reports whether i is the zero value, which precedes the first incarnation.
 func (i Incarnation) IsZero() bool { return i == Incarnation{} }
 
 // Compare orders by Number, then by Random.
@@ -106,7 +107,3 @@ func (o Opt[T]) Or(def T) T {
 	}
 	return def
 }
-
-// Property is one key with its value. Lists of properties are sorted by key and
-// contain each key once.
-type Property struct{ Key, Value string }

@@ -12,7 +12,7 @@ const CurrentLevel FeatureLevel = 2
 // KindNextMarker is the kind that only this build knows.
 const KindNextMarker Kind = 0x5f
 
-// NextMarker writes its text under the key "next".
+// NextMarker writes Text to the key "next".
 type NextMarker struct{ Text string }
 
 // Kind implements Command.

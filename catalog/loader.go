@@ -58,9 +58,8 @@ func rowsOf[K cmp.Ordered, O Object](t *tree[K, O], yield func(Object) bool) boo
 	return true
 }
 
-// Loader builds a state from rows, as a snapshot holds them. Rows are handed
-// over: the loader keeps them and the caller must not change them. It is used
-// by one goroutine.
+// Loader builds a state from the rows of a snapshot. It takes ownership of the rows, so the caller
+// must not modify them. It is not safe for concurrent use.
 type Loader struct{ tx *Txn }
 
 // NewLoader returns an empty loader.
@@ -69,14 +68,14 @@ func NewLoader() *Loader { return loaderOn(NewState()) }
 // loaderOn returns a loader that adds to a state.
 func loaderOn(s *State) *Loader { return &Loader{tx: s.Begin()} }
 
-// Restore sets the restore under way.
+// Restore sets the restore in progress.
 func (l *Loader) Restore(r *Restore) { l.tx.s.restore = r }
 
-// Built returns the state with the rows added so far, without a check, for Restore.State.
+// Built returns the unverified state with the rows added so far, for use as Restore.State.
 func (l *Loader) Built() *State { return l.tx.Publish() }
 
-// Add adds one row, in the order of Rows. Check finds duplicate keys: the rolling hash
-// then covers one row more than the state has.
+// Add adds a row. Rows must be added in the order of [State.Rows]. Finish detects duplicates,
+// because the rolling hash then covers more rows than the state has.
 func (l *Loader) Add(o Object) {
 	b := l.tx
 	b.changes = b.changes[:0]
@@ -91,7 +90,7 @@ func (l *Loader) Add(o Object) {
 		b.putPartition(nil, r)
 	case *PastPartition:
 		set := b.partitions(r.Table)
-		set.past.delete(b.s.gen, r.Name) // else putPast would subtract a duplicate's share from the hash, and Check would miss it
+		set.past.delete(b.s.gen, r.Name) // otherwise putPast would subtract a duplicate from the hash and hide it from Check
 		b.putPast(set, *r)
 	case *Server:
 		b.putServer(nil, r, true)
@@ -122,11 +121,11 @@ func (l *Loader) Add(o Object) {
 	}
 }
 
-// AddResult adds one stored result of a client that was added.
+// AddResult adds a stored result to a client that has already been added.
 func (l *Loader) AddResult(id ClientID, seq uint64, r Result) error {
 	c, ok := l.tx.s.clients.get(id)
 	if !ok {
-		return fmt.Errorf("client %d of a stored result is missing", id)
+		return fmt.Errorf("stored result refers to unknown client %d", id)
 	}
 	l.tx.record(c, seq, r)
 	return nil

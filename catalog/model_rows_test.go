@@ -347,7 +347,7 @@ func (m *model) runOther(cmd Command) outcome {
 		if old != nil && old.dir != c.DirectoryID && m.lease-old.renewed < old.ttl {
 			return no(ErrServerIDInUse)
 		}
-		if old != nil && old.dir != c.DirectoryID && m.onlyWith(c.ID) > 0 {
+		if old != nil && old.dir != c.DirectoryID && m.soleCopies(c.ID) > 0 {
 			return no(ErrServerIDInUse)
 		}
 		v := &modelServer{dir: c.DirectoryID, incarnation: m.rev, renewed: m.lease, ttl: uint64(c.TTL)}

@@ -21,7 +21,7 @@ func TestModel(t *testing.T) {
 		n := rapid.IntRange(1, 300).Draw(t, "commands")
 		r := &modelRun{t: t, m: newModel(), tx: NewState().Begin(), rnd: rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))}
 		r.last, r.m.leads = r.tx.Publish(), r.leads
-		r.m.onlyWith = func(id ServerID) int { return r.tx.View().onlyWith(id) }
+		r.m.soleCopies = func(id ServerID) int { return r.tx.View().soleCopies(id) }
 		for _, cmd := range modelPrelude() {
 			r.apply(cmd)
 		}

@@ -29,9 +29,9 @@ type model struct {
 	// leads returns the leader of a bucket from the catalog, because the model has no
 	// elections.
 	leads func(BucketRef) (ServerID, LeaderEpoch, bool)
-	// onlyWith returns how many buckets have their data on one server only, for the same
+	// soleCopies returns how many buckets have their data on one server only, for the same
 	// reason.
-	onlyWith func(ServerID) int
+	soleCopies func(ServerID) int
 }
 
 type modelImport struct{ baseTable, basePart uint64 }

@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -10,15 +9,14 @@ const (
 	maxIdentifier = 200
 	maxNameBytes  = 256
 	maxComment    = 4096
-	// maxProperties and maxPropertyBytes bound the properties of one object.
+	// maxProperties is the maximum number of properties of one object.
 	maxProperties = 256
-	// maxPropertyBytes bounds the value of a property.
+	// maxPropertyBytes is the maximum size of a property value.
 	maxPropertyBytes = 4096
 )
 
-// invalidIdentifier returns the reason why a name cannot be an identifier; ""
-// if it can. The rule is Fluss's: 1..200 ASCII letters, digits, '_' and '-',
-// not "." or "..".
+// invalidIdentifier returns the reason why name is not a valid identifier, or "". As in Fluss, an
+// identifier has 1 to 200 ASCII letters, digits, '_' and '-'.
 func invalidIdentifier(name string) string {
 	switch {
 	case name == "":
@@ -45,14 +43,13 @@ func identifierBytes[T string | []byte](name T) bool {
 	return true
 }
 
-// IsIdentifier reports whether name obeys the rule that databases, tables and
-// partition values share: 1..200 ASCII letters, digits, '_' and '-'. It
-// allocates nothing.
+// IsIdentifier reports whether name is valid as a database name, table name or partition value: 1
+// to 200 ASCII letters, digits, '_' and '-'. It does not allocate.
 func IsIdentifier[T string | []byte](name T) bool {
 	return len(name) > 0 && len(name) <= maxIdentifier && identifierBytes(name)
 }
 
-// utf16Len returns the length in UTF-16 code units, which Fluss's rule counts.
+// utf16Len returns the length in UTF-16 code units, which is how Fluss measures names.
 func utf16Len(s string) int {
 	n := 0
 	for _, r := range s {
@@ -88,13 +85,13 @@ func CheckDatabaseName(name string) error {
 
 func checkDatabaseName(name string) *Error {
 	if why := invalidObjectName(name); why != "" {
-		return refuse(ErrInvalidDatabase, "database name %q is invalid: %s", name, why)
+		return reject(ErrInvalidDatabase, "database name %q is invalid: %s", name, why)
 	}
 	return nil
 }
 
-// SplitPath splits "database.table". Both are checked: the error is an *Error
-// with ErrInvalidDatabase or ErrInvalidTable.
+// SplitPath splits "database.table" and validates both names. The error is an *Error with code
+// ErrInvalidDatabase or ErrInvalidTable.
 func SplitPath(path string) (database, table string, err error) {
 	d, t, e := splitPath(path)
 	if e != nil {
@@ -106,13 +103,13 @@ func SplitPath(path string) (database, table string, err error) {
 func splitPath(path string) (database, table string, err *Error) {
 	database, table, ok := strings.Cut(path, ".")
 	if !ok {
-		return "", "", refuse(ErrInvalidTable, "table path %q is invalid: want database.table", path)
+		return "", "", reject(ErrInvalidTable, "table path %q is invalid: want database.table", path)
 	}
 	if err := checkDatabaseName(database); err != nil {
 		return "", "", err
 	}
 	if why := invalidObjectName(table); why != "" {
-		return "", "", refuse(ErrInvalidTable, "table name %q is invalid: %s", table, why)
+		return "", "", reject(ErrInvalidTable, "table name %q is invalid: %s", table, why)
 	}
 	return database, table, nil
 }
@@ -132,41 +129,12 @@ func (t *Table) Name() string {
 // Database returns the name of the table's database.
 func (t *Table) Database() string { return databaseOf(t.Path) }
 
-func checkText(field, v string, limit int) *Error {
+func checkString(field, v string, limit int) *Error {
 	if len(v) > limit {
-		return refuseLimit(ErrTooLarge, uint64(limit), uint64(len(v)), "%s of %d bytes is above %d", field, len(v), limit)
+		return rejectLimit(ErrTooLarge, uint64(limit), uint64(len(v)), "%s has %d bytes, limit %d", field, len(v), limit)
 	}
 	if !utf8.ValidString(v) {
-		return refuse(ErrInvalidArgument, "%s %q is not valid UTF-8", field, v)
+		return reject(ErrInvalidArgument, "%s %q is not valid UTF-8", field, v)
 	}
 	return nil
-}
-
-// sortedProperties checks a list and returns it sorted by key, a new slice.
-func sortedProperties(field string, in []Property) ([]Property, *Error) {
-	if len(in) > maxProperties {
-		return nil, refuseLimit(ErrTooLarge, maxProperties, uint64(len(in)), "%d %s are above %d", len(in), field, maxProperties)
-	}
-	var out []Property
-	for _, p := range in {
-		if err := checkProperty(field, p); err != nil {
-			return nil, err
-		}
-		i, found := findProperty(out, p.Key)
-		if found {
-			return nil, refuse(ErrInvalidConfig, "%s: key %q is given twice", field, p.Key)
-		}
-		out = slices.Insert(out, i, p)
-	}
-	return out, nil
-}
-
-func checkProperty(field string, p Property) *Error {
-	if p.Key == "" {
-		return refuse(ErrInvalidConfig, "%s: a key is empty", field)
-	}
-	if err := checkText(field+": key", p.Key, maxNameBytes); err != nil {
-		return err
-	}
-	return checkText(field+": value of "+p.Key, p.Value, maxPropertyBytes)
 }

@@ -2,129 +2,37 @@ package catalog
 
 import (
 	"cmp"
+	"encoding/binary"
+	"maps"
+	"slices"
 )
 
-// Server is the record of one tablet server. UnregisterServer deletes it;
-// expiry only marks it.
-type Server struct {
-	ID          ServerID
-	Incarnation ServerIncarnation
-	// DirectoryID names the server's data: a server that registers with the same id and
-	// another directory id does not have the data that the ISRs refer to.
-	DirectoryID string
-	// Listeners are "NAME://host:port" or "host:port".
-	Listeners []string
-	Rack      string
-	TTL       Millis
-	// Renewed is the lease clock at the last renewal, RenewedAt its revision.
-	Renewed   Millis
-	RenewedAt Revision
-	// Live is false once the lease expired.
-	Live bool
-	// ShuttingDown is set by a controlled shutdown; such a server leads no bucket.
-	ShuttingDown bool
-	Tag          ServerTag
-	Registered   Millis // wall time of this incarnation's registration
-	// Owner is the principal that registered the server; empty without certificates.
-	Owner    string
-	Revision Revision
-	hashed
+// Placement records which tablet servers host the buckets of a table or partition, and which server
+// leads each bucket. It is immutable. Both lists have one element per bucket.
+type Placement struct {
+	// Replicas[b] are the servers assigned to bucket b, the preferred leader
+	// first. All lists may share one array.
+	Replicas [][]ServerID
+	// Buckets[b] is the state of bucket b.
+	Buckets []BucketState
 }
 
-// ServerTag keeps new replicas away from a server. A TemporaryOffline server still gets
-// the replicas of new buckets that the live servers cannot cover.
-type ServerTag uint8
-
-// Tags of a tablet server.
-const (
-	NoTag ServerTag = iota
-	PermanentOffline
-	TemporaryOffline
-)
-
-// String returns the tag as the command line writes it.
-func (t ServerTag) String() string {
-	switch t {
-	case NoTag:
-		return "none"
-	case PermanentOffline:
-		return "permanent-offline"
-	case TemporaryOffline:
-		return "temporary-offline"
-	default:
-		return itoa(int64(t))
-	}
-}
-
-// DroppedObject is the record of a dropped table or partition that is kept for a
-// retention, and while replicas of it are still to be deleted. With Bucket it records
-// replicas that were moved away from an existing bucket, and is kept until they are
-// deleted.
-type DroppedObject struct {
-	Table     TableID
-	Partition Opt[PartitionID]
-	Bucket    Opt[BucketID]
-	// Path is the table's path and Name the partition's name when dropped.
-	Path, Name string
-	// Buckets is the effective count and Epoch the layout epoch when dropped.
-	Buckets int32
-	Epoch   Epoch
-	// Dropped is the wall time of the drop.
-	Dropped  Millis
-	Revision Revision
-	// Pending are the servers that have not acknowledged the deletion, with the
-	// tries so far; sorted by server.
-	Pending []PendingDeletion
-	hashed
-}
-
-// PendingDeletion is a server that still holds replicas of a dropped object.
-type PendingDeletion struct {
-	Server ServerID
-	Tries  uint8
-}
-
-// Rebalance is the running plan, or the last one if none is running. The replicas of
-// its buckets show the progress of a running plan, see Phase. The row itself is written
-// only when the plan begins and ends, so that a plan of thousands of moves does not
-// flood the history.
+// BucketState is the leader and in-sync replica set (ISR) of one bucket.
 //
-// Invariant: Moves are sorted by bucket and name each bucket once; while the plan
-// runs, the replicas of a bucket are the move's From, its To, or To followed by
-// the rest of From.
-type Rebalance struct {
-	ID     string
-	Status RebalanceStatus
-	Moves  []Move
-	// InFlight is how many moves may copy data at the same time.
-	InFlight uint32
-	Started  Millis
-	Revision Revision
-	hashed
+// Leader is either NoServer or a member of ISR. ISR is a subset of the bucket's replicas, and is
+// not empty if Ready is true.
+type BucketState struct {
+	Leader           ServerID
+	LeaderEpoch      LeaderEpoch
+	BucketEpoch      BucketEpoch
+	CoordinatorEpoch CoordinatorEpoch
+	// Ready is false for a new bucket that never had a live replica.
+	Ready   bool
+	ISR     []ServerID
+	Standby []ServerID
 }
 
-// RebalanceStatus is the status of a plan.
-type RebalanceStatus uint8
-
-// States of a rebalance, with Fluss's numbers.
-const (
-	RebalanceNotStarted RebalanceStatus = iota
-	RebalanceRunning
-	RebalanceFailed
-	RebalanceCompleted
-	RebalanceCanceled
-	RebalanceTimedOut
-)
-
-// Move changes the replicas of one bucket. The first server of To is to lead.
-type Move struct {
-	Bucket   BucketRef
-	From, To []ServerID
-	// Done is set when the plan ends, for the moves that were completed.
-	Done bool
-}
-
-// BucketRef names a bucket by ids.
+// BucketRef identifies a bucket by table, partition and bucket ID.
 type BucketRef struct {
 	Table     TableID
 	Partition Opt[PartitionID]
@@ -160,4 +68,140 @@ func (r BucketRef) String() string {
 		s += "partition " + utoa(uint64(r.Partition.V)) + " of "
 	}
 	return s + "table " + utoa(uint64(r.Table))
+}
+
+// key returns a string that sorts in the order of Compare. The keys of a table, and of a partition,
+// share a prefix.
+func (r BucketRef) key() string {
+	k := objectKey(r.Table, r.Partition)
+	return string(binary.BigEndian.AppendUint32(k, uint32(r.Bucket)))
+}
+
+func objectKey(t TableID, p Opt[PartitionID]) []byte {
+	k := binary.BigEndian.AppendUint64(make([]byte, 0, 21), uint64(t))
+	if !p.Set {
+		return append(k, 0)
+	}
+	return binary.BigEndian.AppendUint64(append(k, 1), uint64(p.V))
+}
+
+// tablePrefix returns the common prefix of the keys of a table and its partitions.
+func tablePrefix(t TableID) string {
+	return string(binary.BigEndian.AppendUint64(nil, uint64(t)))
+}
+
+// bucket finds a bucket's state and replicas.
+func (s *State) bucket(ref BucketRef) (*Placement, bool) {
+	var p *Placement
+	if ref.Partition.Set {
+		row, ok := s.partIDs.get(ref.Partition.V)
+		if !ok || row.Table != ref.Table || s.purging.has(ref.Table) {
+			return nil, false
+		}
+		p = row.Placement
+	} else if row, ok := s.tableIDs.get(ref.Table); ok && !row.Dropped {
+		p = row.Placement
+	}
+	return p, p != nil && ref.Bucket >= 0 && int(ref.Bucket) < len(p.Buckets)
+}
+
+// Bucket returns the state and the replicas of a bucket.
+func (s *State) Bucket(ref BucketRef) (BucketState, []ServerID, bool) {
+	p, ok := s.bucket(ref)
+	if !ok {
+		return BucketState{}, nil, false
+	}
+	return p.Buckets[ref.Bucket], p.Replicas[ref.Bucket], true
+}
+
+// bucketEdits collects the bucket states that one command changes. Writing a row copies its whole
+// placement, and the event keeps that copy, so each row is written only once.
+type bucketEdits map[BucketRef]BucketState
+
+// bucket is like State.Bucket, with the edits applied.
+func (e bucketEdits) bucket(s *State, ref BucketRef) (BucketState, []ServerID, bool) {
+	state, replicas, ok := s.Bucket(ref)
+	if edited, found := e[ref]; found {
+		state = edited
+	}
+	return state, replicas, ok
+}
+
+// setBuckets writes the edits and returns their buckets in order.
+func (tx *Txn) setBuckets(edits bucketEdits) []BucketRef {
+	refs := slices.SortedFunc(maps.Keys(edits), BucketRef.Compare)
+	for i := 0; i < len(refs); {
+		first := refs[i]
+		p, _ := tx.s.bucket(first)
+		q := &Placement{Replicas: p.Replicas, Buckets: slices.Clone(p.Buckets)}
+		var buckets []int
+		for ; i < len(refs) && refs[i].sameObject(first); i++ {
+			s := edits[refs[i]]
+			s.CoordinatorEpoch = tx.s.cluster.Coordinator
+			q.Buckets[refs[i].Bucket] = s
+			buckets = append(buckets, int(refs[i].Bucket))
+		}
+		tx.setPlacement(first, q, buckets)
+	}
+	return refs
+}
+
+// setPlacement writes the placement of a bucket's table or partition, in which
+// some buckets are changed.
+func (tx *Txn) setPlacement(ref BucketRef, q *Placement, buckets []int) {
+	if ref.Partition.Set {
+		old, _ := tx.s.partIDs.get(ref.Partition.V)
+		n := *old
+		n.Placement, n.Revision = q, tx.rev
+		n.sum = tx.hash.sumAfter(old.sum, old.Placement, q, buckets)
+		tx.putPartition(old, &n)
+		return
+	}
+	old, _ := tx.s.tableIDs.get(ref.Table)
+	n := *old
+	n.Placement, n.Revision = q, tx.rev
+	n.sum = tx.hash.sumAfter(old.sum, old.Placement, q, buckets)
+	tx.putTable(old, &n)
+}
+
+// BucketCounts is the number of buckets that a server leads and the number of replicas that it
+// hosts.
+type BucketCounts struct{ Leaders, Replicas int }
+
+// BucketCounts counts the buckets of all servers. It scans all placements.
+func (s *State) BucketCounts() map[ServerID]BucketCounts {
+	out := map[ServerID]BucketCounts{}
+	s.eachBucket(func(_ BucketRef, b BucketState, replicas []ServerID) {
+		for _, id := range replicas {
+			n := out[id]
+			n.Replicas++
+			if id == b.Leader {
+				n.Leaders++
+			}
+			out[id] = n
+		}
+	})
+	return out
+}
+
+// eachBucket calls f for every bucket that can be moved, in order.
+func (s *State) eachBucket(f func(BucketRef, BucketState, []ServerID)) {
+	object := func(ref BucketRef, p *Placement) {
+		if p == nil {
+			return
+		}
+		for i := range p.Replicas {
+			ref.Bucket = BucketID(i)
+			f(ref, p.Buckets[i], p.Replicas[i])
+		}
+	}
+	for id, t := range s.tableIDs.all {
+		if t.Dropped || t.Importing() {
+			continue
+		}
+		object(BucketRef{Table: id}, t.Placement)
+		for q := range s.Partitions(id, "") {
+			object(BucketRef{Table: id, Partition: Some(q.ID)}, q.Placement)
+		}
+	}
 }

@@ -5,6 +5,10 @@ import (
 	"strings"
 )
 
+// Property is a key with a value. Property lists in rows are sorted by key and have no duplicate
+// keys.
+type Property struct{ Key, Value string }
+
 func findProperty(list []Property, key string) (int, bool) {
 	return slices.BinarySearchFunc(list, key, func(p Property, k string) int { return strings.Compare(p.Key, k) })
 }
@@ -17,7 +21,7 @@ func PropertyValue(list []Property, key string) (string, bool) {
 	return "", false
 }
 
-// setProperty returns a new sorted list with the value; the input stays as it is.
+// setProperty returns a sorted copy of list with p added or replaced.
 func setProperty(list []Property, p Property) []Property {
 	i, found := findProperty(list, p.Key)
 	out := slices.Clone(list)
@@ -41,11 +45,11 @@ func resetProperty(list []Property, key string) []Property {
 	return out
 }
 
-// alterProperties sets, then resets, and checks the bounds. It checks the number
-// of changes first, because the work is quadratic in it.
+// alterProperties applies set, then reset, and checks the limits. It checks the number of changes
+// first, because the work is quadratic in it.
 func alterProperties(list, set []Property, reset []string) ([]Property, *Error) {
 	if n := len(reset); n > maxProperties {
-		return nil, refuseLimit(ErrTooLarge, maxProperties, uint64(n), "%d properties to reset are above %d", n, maxProperties)
+		return nil, rejectLimit(ErrTooLarge, maxProperties, uint64(n), "%d properties to reset exceed the limit of %d", n, maxProperties)
 	}
 	set, err := sortedProperties("properties to set", set)
 	if err != nil {
@@ -58,7 +62,36 @@ func alterProperties(list, set []Property, reset []string) ([]Property, *Error) 
 		list = resetProperty(list, k)
 	}
 	if len(list) > maxProperties {
-		return nil, refuseLimit(ErrTooLarge, maxProperties, uint64(len(list)), "%d properties are above %d", len(list), maxProperties)
+		return nil, rejectLimit(ErrTooLarge, maxProperties, uint64(len(list)), "%d properties exceed the limit of %d", len(list), maxProperties)
 	}
 	return list, nil
+}
+
+// sortedProperties validates a property list and returns a copy sorted by key.
+func sortedProperties(field string, in []Property) ([]Property, *Error) {
+	if len(in) > maxProperties {
+		return nil, rejectLimit(ErrTooLarge, maxProperties, uint64(len(in)), "%d %s exceed the limit of %d", len(in), field, maxProperties)
+	}
+	var out []Property
+	for _, p := range in {
+		if err := checkProperty(field, p); err != nil {
+			return nil, err
+		}
+		i, found := findProperty(out, p.Key)
+		if found {
+			return nil, reject(ErrInvalidConfig, "%s: duplicate key %q", field, p.Key)
+		}
+		out = slices.Insert(out, i, p)
+	}
+	return out, nil
+}
+
+func checkProperty(field string, p Property) *Error {
+	if p.Key == "" {
+		return reject(ErrInvalidConfig, "%s: a key is empty", field)
+	}
+	if err := checkString(field+": key", p.Key, maxNameBytes); err != nil {
+		return err
+	}
+	return checkString(field+": value of "+p.Key, p.Value, maxPropertyBytes)
 }

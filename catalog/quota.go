@@ -111,7 +111,7 @@ func (s *State) databaseOf(o Object) string {
 	switch r := o.(type) {
 	case *Database:
 		return r.Name
-	case *DroppedObject: // it can outlive its table for long
+	case *DroppedObject: // it can outlive its table by a long time
 		database, _, _ := strings.Cut(r.Path, ".")
 		return database
 	case *Table:
@@ -137,16 +137,16 @@ func (tx *Txn) charge(o Object, bytes int64) {
 	}
 }
 
-// roomFor returns ErrNoSpace if growing by bytes would exceed the quota of the cluster or that of
-// a database, which may be empty.
-func (s *State) roomFor(database string, bytes int64) *Error {
+// checkQuota returns ErrNoSpace if adding bytes would exceed the quota of the cluster or of the
+// database. The database name may be empty.
+func (s *State) checkQuota(database string, bytes int64) *Error {
 	if quota := s.Quota(); bytes > 0 && quota > 0 && bytes > quota-s.usage.Data {
 		return noSpace("the cluster", quota, s.usage.Data, bytes)
 	}
-	return s.roomIn(database, bytes)
+	return s.checkDatabaseQuota(database, bytes)
 }
 
-func (s *State) roomIn(database string, bytes int64) *Error {
+func (s *State) checkDatabaseQuota(database string, bytes int64) *Error {
 	if d, ok := s.databases.get(database); ok && bytes > 0 && d.Limits.Bytes > 0 {
 		if used, _ := s.usage.databases.get(database); uint64(used+bytes) > d.Limits.Bytes {
 			return noSpace("database "+database, int64(d.Limits.Bytes), used, bytes)
@@ -156,7 +156,7 @@ func (s *State) roomIn(database string, bytes int64) *Error {
 }
 
 func noSpace(scope string, quota, used, bytes int64) *Error {
-	return refuseLimit(ErrNoSpace, uint64(quota), uint64(used+bytes),
+	return rejectLimit(ErrNoSpace, uint64(quota), uint64(used+bytes),
 		"%s uses %d bytes of its quota of %d, and the command needs at least %d more; delete data or raise the quota", scope, used, quota, bytes)
 }
 
@@ -168,11 +168,11 @@ func (tx *Txn) applyMeasured(cmd Command) (Result, *Error) {
 	tx.grown = grown
 	res, err := commands[cmd.Kind()].apply(tx, cmd)
 	tx.grown = nil
-	err = cmp.Or(err, before.roomFor("", tx.s.usage.Data-before.usage.Data))
+	err = cmp.Or(err, before.checkQuota("", tx.s.usage.Data-before.usage.Data))
 	for _, database := range slices.Sorted(maps.Keys(grown)) {
 		was, _ := before.usage.databases.get(database)
 		now, _ := tx.s.usage.databases.get(database)
-		err = cmp.Or(err, before.roomIn(database, now-was))
+		err = cmp.Or(err, before.checkDatabaseQuota(database, now-was))
 	}
 	if err != nil {
 		tx.s, tx.changes, tx.event, tx.poolKnown = before, nil, nil, false
@@ -185,17 +185,17 @@ func (tx *Txn) applyMeasured(cmd Command) (Result, *Error) {
 // quarter of the quota.
 const minClientBudget = 16 << 20
 
-// roomForResult returns ErrBusy if a client must acknowledge results before another is stored. A
+// checkResultBudget returns ErrBusy if a client must acknowledge results before another is stored. A
 // principal may use as much of the budget as is still free, so that some always remains for others
 // (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
 // A client's oldest open sequence is always admitted, so every client makes progress.
-func (s *State) roomForResult(c *Client, sequence uint64) *Error {
+func (s *State) checkResultBudget(c *Client, sequence uint64) *Error {
 	if sequence == c.Watermark+1 || s.usage.Clients < minClientBudget/2 || s.Quota() == 0 {
 		return nil
 	}
 	free := max(0, max(s.Quota()/4, minClientBudget)-s.usage.Clients)
 	if used, _ := s.usage.owners.get(c.Owner); used >= free {
-		err := refuseLimit(ErrBusy, uint64(free), uint64(used),
+		err := rejectLimit(ErrBusy, uint64(free), uint64(used),
 			"the clients of principal %q hold %d bytes of unacknowledged results, limit %d; acknowledge results or close unused clients", c.Owner, used, free)
 		err.Current = c.Watermark + 1
 		return err

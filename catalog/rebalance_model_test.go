@@ -196,7 +196,7 @@ func (m *placementModel) compare(cmd Command, old, s BucketState, had, replicas 
 	if c, ok := cmd.(AdjustISR); ok {
 		synced = slices.Concat(synced, c.Changes[0].ISR)
 	}
-	kept := keep(s.ISR, func(id ServerID) bool { return slices.Contains(synced, id) })
+	kept := filter(s.ISR, func(id ServerID) bool { return slices.Contains(synced, id) })
 	_, unregistered := cmd.(UnregisterServer)
 	abandoned := unregistered && !slices.ContainsFunc(old.ISR, m.last.servers.has)
 	switch {

@@ -5,19 +5,17 @@ import "slices"
 // RebalancePlan is the result of PlanRebalance.
 type RebalancePlan struct {
 	Moves []Move
-	// Copies is how many replicas the moves copy; moves that only change the preferred
-	// leader copy none.
+	// Copies is the number of replicas that the moves copy. A move that only changes the preferred
+	// leader copies none.
 	Copies int
-	// More says that another plan is due after this one: this one reached its limit, or
-	// there are buckets that no server can take. The last plan returns an error for
-	// them.
+	// More reports that another plan is needed after this one, because it reached its limit or some
+	// buckets cannot be placed. In the second case, planning eventually returns an error.
 	More bool
-	// Load is the load of each registered server before and after the plan, by id.
+	// Load lists the load of each registered server before and after the plan, sorted by ID.
 	Load []ServerLoad
 }
 
-// ServerLoad counts the replicas of a server, and the buckets of which it is
-// preferred as leader, before and after a plan.
+// ServerLoad counts a server's replicas and preferred leaderships before and after a plan.
 type ServerLoad struct {
 	ID                          ServerID
 	Replicas, Leaders           int
@@ -31,26 +29,24 @@ type serverLoad struct {
 	from                    *Server
 }
 
-// PlanRebalance computes the moves that
+// PlanRebalance computes moves that:
 //
-//  1. take all replicas off servers tagged PermanentOffline or not registered any
-//     more, and the preferred leadership off servers with any tag,
-//  2. bring every server that may get replicas within 5 % of an even share of
-//     replicas, rounded to whole ones, and
-//  3. do the same for preferred leaders,
+//  1. Remove all replicas from servers that are unregistered or tagged PermanentOffline, and
+//     preferred leaderships from all tagged servers.
+//  2. Bring each eligible server within 5% of an even share of replicas.
+//  3. Do the same for preferred leaders.
 //
-// each with as few moves as a greedy choice needs, never onto fewer racks, and at most
-// limit of them (0 or more than MaxMoves: MaxMoves). Replicas on servers that are down
-// but not tagged stay. Buckets without any copy left come last: their moves fail with a
-// reason. Buckets are selected from all tables in a scattered order, so that no table
-// ends up on one server. The plan depends on the state only: every node computes the
-// same one. Time and memory are proportional to the number of buckets. The error is an
-// *Error with ErrRebalanceFailure while a plan runs, or with
-// ErrInvalidReplicationFactor if replicas have to leave their servers and no server can
-// take them.
+// The planner is greedy and never reduces the number of racks that a bucket spans. It returns at
+// most limit moves; a limit of 0 or above MaxMoves means MaxMoves. Replicas stay on servers that
+// are down but not tagged. Buckets with no remaining copy come last, and their moves fail with a
+// reason. Buckets are visited in a scattered order, so that no table ends up on a single server.
+//
+// The plan depends only on the state. Time and memory are linear in the number of buckets. The
+// error is an *Error with code ErrRebalanceFailure if a rebalance is running, or
+// ErrInvalidReplicationFactor if no server can take the replicas that must move.
 func (s *State) PlanRebalance(limit int) (*RebalancePlan, error) {
 	if r := s.running(); r != nil {
-		return nil, refuse(ErrRebalanceFailure, "rebalance %s is running; wait for it or cancel it", r.ID)
+		return nil, reject(ErrRebalanceFailure, "rebalance %s is running; wait for it or cancel it", r.ID)
 	}
 	if limit < 1 || limit > MaxMoves {
 		limit = MaxMoves
@@ -71,7 +67,7 @@ func (s *State) PlanRebalance(limit int) (*RebalancePlan, error) {
 	return p.plan(), nil
 }
 
-// planBucket is a bucket during planning; to is nil while it is not changed.
+// planBucket is a bucket during planning. Its to field is nil until the bucket is changed.
 type planBucket struct {
 	ref      BucketRef
 	from, to []ServerID
@@ -88,17 +84,17 @@ func (b *planBucket) replicas() []ServerID {
 type planner struct {
 	buckets []planBucket
 	servers map[ServerID]*serverLoad
-	all     []*serverLoad // by id
-	free    []*serverLoad // that may get replicas, by id
-	racks   int           // 0: not every server has a rack
+	all     []*serverLoad // sorted by ID
+	free    []*serverLoad // eligible for new replicas, sorted by ID
+	racks   int           // 0 if some server has no rack
 	changed int
 	limit   int
 	more    bool
-	scans   int // how many more scans of all servers are allowed
+	scans   int // remaining number of scans over all servers
 }
 
-// maxPlanWork bounds how many servers are checked in total while replicas are evened
-// out. Racks can make that search futile.
+// maxPlanWork limits the total number of servers examined while balancing replicas. Rack
+// constraints can make that search fruitless.
 const maxPlanWork = 100_000_000
 
 func newPlanner(s *State, limit int) *planner {
@@ -143,49 +139,8 @@ func newPlanner(s *State, limit int) *planner {
 	return p
 }
 
-// BucketCounts says how many buckets a server leads, and of how many it holds a replica.
-type BucketCounts struct{ Leaders, Replicas int }
-
-// BucketCounts counts the buckets of all servers. It scans all placements.
-func (s *State) BucketCounts() map[ServerID]BucketCounts {
-	out := map[ServerID]BucketCounts{}
-	s.eachBucket(func(_ BucketRef, b BucketState, replicas []ServerID) {
-		for _, id := range replicas {
-			n := out[id]
-			n.Replicas++
-			if id == b.Leader {
-				n.Leaders++
-			}
-			out[id] = n
-		}
-	})
-	return out
-}
-
-// eachBucket passes every bucket that can be moved, in order.
-func (s *State) eachBucket(f func(BucketRef, BucketState, []ServerID)) {
-	object := func(ref BucketRef, p *Placement) {
-		if p == nil {
-			return
-		}
-		for i := range p.Replicas {
-			ref.Bucket = BucketID(i)
-			f(ref, p.Buckets[i], p.Replicas[i])
-		}
-	}
-	for id, t := range s.tableIDs.all {
-		if t.Dropped || t.Importing() {
-			continue
-		}
-		object(BucketRef{Table: id}, t.Placement)
-		for q := range s.Partitions(id, "") {
-			object(BucketRef{Table: id, Partition: Some(q.ID)}, q.Placement)
-		}
-	}
-}
-
-// scattered calls f for all buckets, in an order that separates neighbours, until f
-// returns false.
+// scattered calls f for each bucket until f returns false. It visits adjacent buckets far apart in
+// time.
 func (p *planner) scattered(f func(*planBucket) bool) {
 	n := len(p.buckets)
 	step := max(1, n*618/1000)
@@ -220,7 +175,7 @@ func (p *planner) open(b *planBucket) bool {
 	return true
 }
 
-// place replaces the server in a slot of the bucket's replicas.
+// place assigns a server to a slot in the bucket's replica list.
 func (p *planner) place(b *planBucket, slot int, l *serverLoad) {
 	if old, ok := p.servers[b.to[slot]]; ok {
 		if old.replicas--; slot == 0 {
@@ -253,8 +208,8 @@ func (p *planner) rackConflicts(b *planBucket, slot int, l *serverLoad) int {
 	return n
 }
 
-// best returns the server with the fewest replicas that can take over a slot: it has no
-// replica of the bucket, and its rack has the fewest of them.
+// best returns the least loaded server that can take over a slot: it has no replica of the bucket,
+// and its rack has the fewest.
 func (p *planner) best(b *planBucket, slot int, ok func(*serverLoad) bool) *serverLoad {
 	var out *serverLoad
 	least := 0
@@ -270,9 +225,9 @@ func (p *planner) best(b *planBucket, slot int, ok func(*serverLoad) bool) *serv
 	return out
 }
 
-// drain moves replicas off servers that are permanently gone, and the preferred
-// leadership off all servers with a tag. It handles either buckets that have data or
-// lost buckets.
+// drain moves replicas off servers that are permanently gone, and preferred leaderships off all
+// tagged servers. If lost is true, it handles only buckets with no remaining copy; otherwise it
+// handles all others.
 func (p *planner) drain(lost bool) *Error {
 	anyServer := func(*serverLoad) bool { return true }
 	var failed *Error
@@ -286,8 +241,8 @@ func (p *planner) drain(lost bool) *Error {
 			}
 			to := p.best(b, slot, anyServer)
 			if to == nil && failed == nil {
-				failed = refuseLimit(ErrInvalidReplicationFactor, uint64(len(p.free)), uint64(len(b.from)),
-					"no tablet server can take %s from server %d: it needs %d that are live, not draining and without a tag, and there are %d: register another one, or reassign the bucket to fewer",
+				failed = rejectLimit(ErrInvalidReplicationFactor, uint64(len(p.free)), uint64(len(b.from)),
+					"cannot move %s off server %d: it needs %d tablet servers that are live, not draining and not tagged, but there are %d; register another server, or reassign the bucket to fewer replicas",
 					b.ref, id, len(b.from), len(p.free))
 			}
 			if to == nil {
@@ -308,8 +263,8 @@ func (p *planner) drain(lost bool) *Error {
 	return failed
 }
 
-// successor returns the slot of the replica whose server is preferred leader of the fewest
-// buckets, among servers that may get replicas, or 0.
+// successor returns the slot of the eligible follower with the fewest preferred leaderships, or 0
+// if there is none.
 func (p *planner) successor(b *planBucket, ok func(*serverLoad) bool) int {
 	out := 0
 	for slot, id := range b.replicas() {
@@ -324,8 +279,8 @@ func (p *planner) successor(b *planBucket, ok func(*serverLoad) bool) int {
 	return out
 }
 
-// share is the accepted band around an even share: 5 % around it, rounded to whole
-// numbers, so that even a few replicas are spread evenly.
+// share is the accepted range of load: within 5% of an even share, rounded so that even a few
+// replicas are spread evenly.
 type share struct{ low, even, high int }
 
 func (p *planner) share(count func(*serverLoad) int) share {

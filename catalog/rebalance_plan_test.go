@@ -61,7 +61,7 @@ func (h *history) carryOut(p *RebalancePlan) {
 			}
 			s, replicas := h.bucket(m.Bucket)
 			if s.Leader != NoServer {
-				h.inSync(m.Bucket, keep(replicas, func(id ServerID) bool { v, ok := h.last.Server(id); return ok && v.Live })...)
+				h.inSync(m.Bucket, filter(replicas, func(id ServerID) bool { v, ok := h.last.Server(id); return ok && v.Live })...)
 			}
 		}
 		if _, due := h.last.RebalanceDue(0); due {
@@ -250,7 +250,7 @@ func TestPlan_Bounds(t *testing.T) {
 		t.Errorf("%d copies, more: %v, with nobody to take them", p.Copies, p.More)
 	}
 	h.carryOut(p)
-	h.refusedPlan(ErrInvalidReplicationFactor, "from server 1", "there are 2")
+	h.refusedPlan(ErrInvalidReplicationFactor, "off server 1", "there are 2")
 	h.must(TagServer{IDs: ids(1), Tag: PermanentOffline, Remove: true})
 	ref := partitionRef(h, "p", 0)
 	_, replicas := h.bucket(ref)

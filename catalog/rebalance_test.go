@@ -195,20 +195,20 @@ func TestReassign_Refused(t *testing.T) {
 		code  Code
 		text  string
 	}{
-		{"none", nil, ErrInvalidArgument, "0 moves are not in 1..4096"},
+		{"none", nil, ErrInvalidArgument, "0 moves, want 1..4096"},
 		{"too many", make([]Move, MaxMoves+1), ErrInvalidArgument, "4097 moves"},
 		{"bucket", []Move{{Bucket: far, To: ids(2)}}, ErrUnknownTableOrBucket, "bucket 1 of partition 0"},
 		{"table", []Move{{Bucket: wrong, To: ids(2)}}, ErrUnknownTableOrBucket, "table 77"},
 		{"negative", []Move{{Bucket: BucketRef{Table: ref.Table, Partition: ref.Partition, Bucket: -1}, To: ids(2)}}, ErrUnknownTableOrBucket, "bucket -1"},
 		{"from", []Move{{Bucket: ref, From: ids(1, 0), To: ids(2)}}, ErrVersionConflict, "has replicas [0 1], not [1 0]"},
-		{"no replicas", move(), ErrInvalidReplicationFactor, "to have 0 replicas, want 1..128"},
+		{"no replicas", move(), ErrInvalidReplicationFactor, "would have 0 replicas, want 1..128"},
 		{"many replicas", move(make([]ServerID, 129)...), ErrInvalidReplicationFactor, "129"},
 		{"unknown", move(0, 9), ErrServerNotExist, "tablet server 9"},
-		{"twice", move(2, 2), ErrInvalidArgument, "server 2 is given twice"},
+		{"twice", move(2, 2), ErrInvalidArgument, "server 2 is listed twice"},
 		{"dead", move(0, 3), ErrIneligibleReplica, "tablet server 3"},
 		{"permanent", move(0, 4), ErrIneligibleReplica, "tablet server 4"},
 		{"temporary", move(0, 5), ErrIneligibleReplica, "tablet server 5"},
-		{"same bucket", append(move(2), move(0)...), ErrInvalidArgument, "is named twice"},
+		{"same bucket", append(move(2), move(0)...), ErrInvalidArgument, "duplicate move"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h.t = t
@@ -220,8 +220,8 @@ func TestReassign_Refused(t *testing.T) {
 	h.unchanged(Reassign{Moves: move(0, 1)})
 	h.refused(ErrInvalidArgument, StartRebalance{ID: "r", Moves: move(0, 1)}, "changes nothing")
 	h.refused(ErrVersionConflict, StartRebalance{ID: "r", Moves: []Move{{Bucket: ref, To: ids(2)}}}, "not []")
-	h.refused(ErrInvalidArgument, StartRebalance{Moves: move(2)}, "id is empty")
-	h.refused(ErrInvalidArgument, StartRebalance{ID: "r", Moves: move(2), InFlight: 1025}, "1025 moves in flight are above 1024")
+	h.refused(ErrInvalidArgument, StartRebalance{Moves: move(2)}, "ID is empty")
+	h.refused(ErrInvalidArgument, StartRebalance{ID: "r", Moves: move(2), InFlight: 1025}, "1025 moves in flight exceed the limit of 1024")
 	h.refused(ErrNoRebalanceInProgress, StepRebalance{ID: "r"}, `"r"`)
 	h.refused(ErrNoRebalanceInProgress, CancelRebalance{})
 	h.must(StartRebalance{ID: "r", Moves: move(2)})
@@ -230,7 +230,7 @@ func TestReassign_Refused(t *testing.T) {
 	h.refused(ErrNoRebalanceInProgress, StepRebalance{ID: "s"})
 	h.refused(ErrNoRebalanceInProgress, CancelRebalance{ID: "s"})
 	h.must(CancelRebalance{ID: "r"})
-	h.refused(ErrRebalanceFailure, StartRebalance{ID: "r", Moves: move(2)}, "run already")
+	h.refused(ErrRebalanceFailure, StartRebalance{ID: "r", Moves: move(2)}, "already run")
 }
 
 // TestRebalance_Throttle: no more moves copy data at the same time than the plan

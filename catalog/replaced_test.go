@@ -16,7 +16,7 @@ func TestRegisterServer_OtherDirectory(t *testing.T) {
 	h.wantBucket(ref, NoServer, 1, ids(0, 1), ids(0, 1))
 	h.must(withOther(0))
 	h.wantBucket(ref, NoServer, 1, ids(1), ids(0, 1))
-	h.refused(ErrServerIDInUse, withOther(1), "directory id "+dirOf(1), "1 buckets", "abandon")
+	h.refused(ErrServerIDInUse, withOther(1), "directory "+dirOf(1), "1 buckets", "abandon")
 	h.must(RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.wantBucket(ref, 1, 2, ids(1), ids(0, 1))
 }

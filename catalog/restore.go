@@ -7,8 +7,8 @@ import (
 	"github.com/stavedb/stave/internal/codec"
 )
 
-// Restore is a restore under way: a state that is built alongside the current state,
-// until CommitRestore replaces the current state with it. It is immutable.
+// Restore is a restore in progress: a state that is built next to the current one until
+// CommitRestore swaps them. It is immutable.
 type Restore struct {
 	// ID is the revision of its BeginRestore.
 	ID Revision
@@ -16,22 +16,23 @@ type Restore struct {
 	Revision Revision
 	Hash     uint64
 	Parts    uint32
-	// Taken is how many parts were added to State, and Rows how many rows they had.
-	Taken uint32
-	Rows  uint64
-	// Pieces are those of a large row that is not complete yet.
+	// Received is the number of parts received so far, and Rows is the number of rows added to
+	// State.
+	Received uint32
+	Rows     uint64
+	// Pieces holds the data of a large row that is still incomplete.
 	Pieces [][]byte
-	// State is not checked yet.
+	// State has not been verified yet.
 	State *State `codec:"-"`
 }
 
-// maxRestoreParts bounds the parts of a restore, each of which is at most one log entry.
+// maxRestoreParts is the maximum number of parts in a restore. Each part fits in one log entry.
 const maxRestoreParts = 1 << 16
 
-// Restore returns the restore under way, or nil.
+// Restore returns the restore in progress, or nil.
 func (s *State) Restore() *Restore { return s.restore }
 
-// WithoutRestore returns the state without the restore under way.
+// WithoutRestore returns the state without any restore in progress.
 func (s *State) WithoutRestore() *State {
 	if s.restore == nil {
 		return s
@@ -41,8 +42,8 @@ func (s *State) WithoutRestore() *State {
 	return &c
 }
 
-// Restorable returns what a restore takes from the state of a snapshot: everything but
-// clients, members and a restore that was under way.
+// Restorable returns the part of s that a restore copies: everything except clients, members and
+// any restore in progress.
 func (s *State) Restorable() *State {
 	tx := s.WithoutRestore().Begin()
 	for _, c := range s.clients.all {
@@ -81,20 +82,43 @@ func (s *State) RestoreParts(maxBytes int) ([]RestorePart, error) {
 	return parts, nil
 }
 
+// BeginRestore starts building a new state next to the current one, replacing any restore in
+// progress. Result.Revision identifies the restore. The restore lasts until CommitRestore,
+// AbortRestore or the next term.
+type BeginRestore struct {
+	// Revision is the revision of the snapshot, and Hash is the hash of its [State.Restorable]
+	// state.
+	Revision Revision
+	Hash     uint64
+	// Parts is the number of RestorePart commands that follow.
+	Parts uint32
+}
+
 func (tx *Txn) beginRestore(c BeginRestore) (Result, *Error) {
 	if c.Parts == 0 || c.Parts > maxRestoreParts {
-		return Result{}, refuseLimit(ErrTooLarge, maxRestoreParts, uint64(c.Parts), "a restore of %d parts, want 1 to %d", c.Parts, maxRestoreParts)
+		return Result{}, rejectLimit(ErrTooLarge, maxRestoreParts, uint64(c.Parts), "restore has %d parts, want 1 to %d", c.Parts, maxRestoreParts)
 	}
 	tx.s.restore = &Restore{ID: tx.rev, Revision: c.Revision, Hash: c.Hash, Parts: c.Parts, State: NewState()}
 	return Result{Changed: true}, nil
 }
 
-// restoring returns the restore under way if it is the named one.
+// restoring returns the restore in progress if it has the given ID.
 func (tx *Txn) restoring(id Revision) (*Restore, *Error) {
 	if r := tx.s.restore; r != nil && r.ID == id {
 		return r, nil
 	}
-	return nil, conflict(0, "the restore that began at revision %d is not under way any more", id)
+	return nil, conflict(0, "the restore that started at revision %d is no longer in progress", id)
+}
+
+// RestorePart adds rows to the state that is being restored. [State.RestoreParts] creates the parts.
+type RestorePart struct {
+	Restore Revision
+	// Number is the position of the part, starting at 1.
+	Number uint32
+	// Data contains encoded rows.
+	Data []byte
+	// More reports that the last row in Data continues in the next part.
+	More bool
 }
 
 func (tx *Txn) restorePart(c RestorePart) (Result, *Error) {
@@ -102,33 +126,36 @@ func (tx *Txn) restorePart(c RestorePart) (Result, *Error) {
 	if e != nil {
 		return Result{}, e
 	}
-	if c.Number != r.Taken+1 || c.Number > r.Parts {
-		return Result{}, conflict(uint64(r.Taken), "part %d of %d comes after part %d", c.Number, r.Parts, r.Taken)
+	if c.Number != r.Received+1 || c.Number > r.Parts {
+		return Result{}, conflict(uint64(r.Received), "part %d of %d comes after part %d", c.Number, r.Parts, r.Received)
 	}
 	next := *r
-	next.Taken, next.Pieces = c.Number, append(slices.Clip(r.Pieces), c.Data)
+	next.Received, next.Pieces = c.Number, append(slices.Clip(r.Pieces), c.Data)
 	l := loaderOn(r.State)
 	if !c.More {
 		for data := slices.Concat(next.Pieces...); len(data) > 0; next.Rows++ {
 			row := NewObject(ObjectKind(data[0]))
 			var err error
 			if data, err = codec.Decode(data[1:], row); err != nil {
-				return Result{}, refuse(ErrCorruptMessage, "restore part %d: cannot decode row %d", c.Number, next.Rows)
+				return Result{}, reject(ErrCorruptMessage, "restore part %d: cannot decode row %d", c.Number, next.Rows)
 			}
 			if (next.Rows == 0) != (row.Object() == ObjectCluster) {
-				return Result{}, refuse(ErrCorruptMessage, "restore part %d: the cluster row must come first, and only once", c.Number)
+				return Result{}, reject(ErrCorruptMessage, "restore part %d: the cluster row must come first, and only once", c.Number)
 			}
 			l.Add(row)
 		}
 		next.Pieces = nil
 	}
 	if size, quota := l.tx.s.usage.Data, tx.s.Quota(); quota > 0 && size > quota {
-		return Result{}, refuseLimit(ErrNoSpace, uint64(quota), uint64(size), "the snapshot needs at least %d bytes, but the cluster's quota is %d; raise the quota first", size, quota)
+		return Result{}, rejectLimit(ErrNoSpace, uint64(quota), uint64(size), "the snapshot needs at least %d bytes, but the cluster's quota is %d; raise the quota first", size, quota)
 	}
 	next.State = l.tx.Publish()
 	tx.s.restore = &next
 	return Result{Changed: true}, nil
 }
+
+// AbortRestore discards a restore in progress.
+type AbortRestore struct{ Restore Revision }
 
 func (tx *Txn) abortRestore(c AbortRestore) (Result, *Error) {
 	_, gone := tx.restoring(c.Restore)
@@ -136,6 +163,16 @@ func (tx *Txn) abortRestore(c AbortRestore) (Result, *Error) {
 		tx.s.restore = nil
 	}
 	return Result{Changed: gone == nil}, nil
+}
+
+// CommitRestore verifies the restored state and makes it current, under a new incarnation whose
+// number is higher than those of both states. If verification fails, the current state is
+// unchanged.
+type CommitRestore struct {
+	Restore     Revision
+	Incarnation Incarnation
+	// Grace, if set, replaces the computed grace periods. It is at most ClientTTL.
+	Grace Opt[Millis]
 }
 
 // commitRestore starts a new incarnation with the restored rows. The cluster keeps its ID, level,
@@ -148,19 +185,19 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	}
 	now, from := &tx.s.cluster, &r.State.cluster
 	switch number := max(now.Incarnation.Number, from.Incarnation.Number); {
-	case r.Taken != r.Parts:
-		return Result{}, conflict(uint64(r.Taken), "%d of %d parts are there", r.Taken, r.Parts)
+	case r.Received != r.Parts:
+		return Result{}, conflict(uint64(r.Received), "received only %d of %d parts", r.Received, r.Parts)
 	case c.Incarnation.Number <= number:
-		return Result{}, conflict(number, "incarnation number %d is not above %d", c.Incarnation.Number, number)
+		return Result{}, conflict(number, "incarnation number %d must be higher than %d", c.Incarnation.Number, number)
 	case c.Grace.V < 0 || c.Grace.V > ClientTTL:
-		return Result{}, refuse(ErrInvalidArgument, "grace period %s is not between 0 and %s", duration(c.Grace.V), duration(ClientTTL))
+		return Result{}, reject(ErrInvalidArgument, "grace period %s is not between 0 and %s", duration(c.Grace.V), duration(ClientTTL))
 	case from.Level > now.Level:
-		return Result{}, refuse(ErrUnsupportedCommandVersion, "the snapshot has feature level %d, the cluster is at %d", from.Level, now.Level)
+		return Result{}, reject(ErrUnsupportedCommandVersion, "the snapshot has feature level %d, the cluster is at %d", from.Level, now.Level)
 	case r.State.Hash() != r.Hash:
-		return Result{}, refuse(ErrCorruptMessage, "the restored rows have hash %016x, want %016x", r.State.Hash(), r.Hash)
+		return Result{}, reject(ErrCorruptMessage, "the restored rows have hash %016x, want %016x", r.State.Hash(), r.Hash)
 	}
 	if err := r.State.Check(); err != nil {
-		return Result{}, refuse(ErrCorruptMessage, "the restored rows break a rule: %s", err)
+		return Result{}, reject(ErrCorruptMessage, "the restored state is inconsistent: %s", err)
 	}
 	n := r.State.Begin()
 	b := bumpBetween(from.Incarnation, c.Incarnation)
@@ -187,6 +224,3 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	tx.change(before, tx.clusterRow())
 	return Result{Changed: true, Epoch: uint64(max(cl.Coordinator, 0))}, nil
 }
-
-// Restored reports whether a snapshot was ever restored into this cluster.
-func (c *Cluster) Restored() bool { return c.CounterFloor > 0 }

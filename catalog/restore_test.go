@@ -1,62 +1,201 @@
 package catalog
 
-import "testing"
+import (
+	"math"
+	"testing"
+)
 
-// TestActivateIncarnation: a new incarnation must have a higher number than the
-// current one.
-func TestActivateIncarnation(t *testing.T) {
+// newClusterAt returns a cluster that was bootstrapped at a wall time.
+func newClusterAt(t *testing.T, wall uint64) *history {
 	h := newHistory(t)
-	h.refused(ErrVersionConflict, ActivateIncarnation{ClusterID: "c"}, "incarnation number 0")
-	first := ActivateIncarnation{ClusterID: "c", Incarnation: Incarnation{10, 1}, Level: 1}
-	h.must(first)
-	h.unchanged(first)
-	h.refused(ErrVersionConflict, ActivateIncarnation{ClusterID: "c", Incarnation: Incarnation{10, 2}})
-	h.refused(ErrInvalidArgument, ActivateIncarnation{ClusterID: "x", Incarnation: Incarnation{11, 2}}, "cluster id")
-	h.must(ActivateIncarnation{Incarnation: Incarnation{11, 2}})
-	if c := h.last.Cluster(); c.ID != "c" || c.Level != 1 {
-		t.Errorf("cluster %+v", c)
+	h.must(NewTerm{Term: 1})
+	h.must(ActivateIncarnation{ClusterID: utoa(wall), Incarnation: Incarnation{wall, wall << 32}, Level: 1})
+	return h
+}
+
+// restoreAt restores a backup at a wall time.
+func (h *history) restoreAt(wall uint64, backup *State) {
+	h.t.Helper()
+	h.restoreWith(CommitRestore{Incarnation: Incarnation{Number: wall}}, backup)
+}
+
+// onePart returns all rows of a state as a single part of the given restore.
+func (h *history) onePart(restore Revision, s *State) RestorePart {
+	h.t.Helper()
+	parts, err := s.RestoreParts(math.MaxInt)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	parts[0].Restore = restore
+	return parts[0]
+}
+
+func (h *history) restoreWith(commit CommitRestore, backup *State) {
+	h.t.Helper()
+	from := backup.Restorable()
+	commit.Restore = h.must(BeginRestore{Revision: from.Revision(), Hash: from.Hash(), Parts: 1}).Revision
+	h.must(h.onePart(commit.Restore, from))
+	res, _ := h.tx.Apply(h.rev+1, h.env, commit) // checkStep does not apply across incarnations
+	h.rev, h.last = res.Revision, h.tx.Publish()
+	if err := h.last.Check(); err != nil || res.Code != Done {
+		h.t.Fatal(err, res.Err())
 	}
 }
 
-// TestMembersAndLevel: the feature level rises only when every member announced
-// it.
-func TestMembersAndLevel(t *testing.T) {
-	h := newHistory(t)
-	n1, n2 := AnnounceMember{NodeID: "n1", Level: 2, APIAddr: "a"}, AnnounceMember{NodeID: "n2", Level: 1}
-	h.must(n1)
-	h.must(n2)
-	h.unchanged(n1)
-	h.must(SetFeatureLevel{Level: 1})
-	h.refused(ErrUnsupportedCommandVersion, SetFeatureLevel{Level: 2}, "member n2", "level 1")
-	n2.Level = 2
-	h.must(n2)
-	h.must(SetFeatureLevel{Level: 2})
-	h.unchanged(SetFeatureLevel{Level: 1})
-	h.refused(ErrUnsupportedCommandVersion, AnnounceMember{NodeID: "n3", Level: 1}, "n3")
-	h.refused(ErrInvalidArgument, AnnounceMember{Level: 2}, "node id")
-	h.must(ForgetMember{NodeID: "n2"})
-	h.unchanged(ForgetMember{NodeID: "n2"})
-	h.unchanged(Checksum{})
-	h.refused(ErrUnknownCommand, strange{}, "catalog.strange")
+func leaseFor(ttl Millis) RegisterServer {
+	return RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: ttl}
 }
 
-// strange is a command that no build knows.
-type strange struct{}
+// lockFor opens a session and returns the command that creates its lock key.
+func (h *history) lockFor(ttl Millis) PutKV {
+	return PutKV{Key: "lock", Session: ClientID(h.firstID(RegisterClient{TTL: ttl}))}
+}
 
-func (strange) Kind() Kind { return 255 }
+func TestRestore_NumbersIncrease(t *testing.T) {
+	h := newClusterAt(t, 1_000)
+	h.must(CreateDatabase{Name: "shop"})
+	h.must(plainTable("shop.pending", 1))
+	h.must(leaseFor(1_000))
+	h.must(plainTable("shop.placed", 1))
+	h.must(AllocateIDs{Counter: "old", Count: 50})
+	backup := h.last
 
-// Each member setting can be changed separately, within its bounds.
-func TestMemberSettings(t *testing.T) {
-	h := newHistory(t)
-	h.must(SetMemberSettings{Voters: Some[uint32](3)})
-	h.must(SetMemberSettings{RemoveAfter: Some[Millis](60_000)})
-	if got, want := h.last.Cluster().Members, (MemberSettings{3, 60_000}); got != want {
-		t.Errorf("settings %v, want %v", got, want)
+	highest := map[string]uint64{}
+	use := func(when string, count uint64) {
+		t.Helper()
+		issued := func(name string, first, count uint64) {
+			t.Helper()
+			if was, ok := highest[name]; ok && first <= was || first >= 1<<53 {
+				t.Errorf("%s: %s is %d after %d", when, name, first, was)
+			}
+			highest[name] = first + count - 1
+		}
+		h.env.Lease += ClientTTL
+		for range 2 {
+			issued("coordinator epoch", h.must(NewTerm{Term: h.last.cluster.Term + 1}).Epoch, 1)
+			issued("revision", uint64(h.rev), 1)
+			issued("server incarnation", h.firstID(leaseFor(1_000)), 1)
+			h.must(AssignPending{MaxReplicas: 10})
+			for _, path := range []string{"shop.placed", "shop.pending"} {
+				b := h.table(path).Placement.Buckets[0]
+				issued("leader epoch of "+path, uint64(b.LeaderEpoch), 1)
+				issued("bucket epoch of "+path, uint64(b.BucketEpoch), 1)
+			}
+		}
+		issued("table ID", uint64(h.last.cluster.NextTable), 1_000)
+		issued("partition ID", uint64(h.last.cluster.NextPartition), 2_000_000)
+		for _, name := range []string{"old", "new"} {
+			issued("counter "+name, h.firstID(AllocateIDs{Counter: name, Count: count}), count)
+		}
 	}
-	h.unchanged(SetMemberSettings{})
-	h.unchanged(SetMemberSettings{Voters: Some[uint32](3)})
-	h.refused(ErrTooLarge, SetMemberSettings{Voters: Some[uint32](16)}, "voters", "16", "15")
-	h.refused(ErrInvalidArgument, SetMemberSettings{RemoveAfter: Some[Millis](9_999)}, "9.999s", "10s")
-	h.refused(ErrInvalidArgument, SetMemberSettings{RemoveAfter: Some[Millis](-1)}, "-1ms")
-	h.must(SetMemberSettings{Voters: Some[uint32](0), RemoveAfter: Some[Millis](0)})
+	recoverAt := func(wall uint64, from *State) {
+		h = newClusterAt(t, wall-1)
+		h.restoreAt(wall, from)
+	}
+	use("after the backup", maxAllocate)
+	recoverAt(2_000, backup)
+	use("new cluster", 2_000_000)
+	recoverAt(12_000, backup)
+	second := h.last
+	use("same backup, another cluster", maxAllocate)
+	recoverAt(12_001, second)
+	use("backup of a restored cluster", 1)
+	delete(highest, "table ID") // assumed above, not allocated: the cluster does not know them
+	delete(highest, "partition ID")
+	h.restoreAt(12_002, backup)
+	use("first backup, same cluster", 1)
+	recoverAt(20*365*86_400_000, backup)
+	use("after 20 years", 1)
+}
+
+func TestRestore_WrongClockDoesNotOverflow(t *testing.T) {
+	h := newClusterAt(t, 1)
+	h.must(CreateDatabase{Name: "shop"})
+	h.must(leaseFor(1_000))
+	h.must(plainTable("shop.placed", 1))
+	h.must(ImportBatch{Import: importID, IDCounters: []ImportCounter{{Name: "full", Next: math.MaxInt64 - 1}}})
+	for i := range uint64(3) {
+		before := h.table("shop.placed").Placement.Buckets[0].LeaderEpoch
+		h.restoreAt((i+1)<<50, h.last)
+		if after := h.table("shop.placed").Placement.Buckets[0].LeaderEpoch; after <= before {
+			t.Errorf("leader epoch %d after %d", after, before)
+		}
+	}
+	h.must(AllocateIDs{Counter: "new", Count: 1})
+	h.refused(ErrTooLarge, AllocateIDs{Counter: "full", Count: 1})
+}
+
+// A restore must not revive a lease, or a bucket leader, that was replaced after the backup.
+func TestRestore_ExpiresLeases(t *testing.T) {
+	h := newClusterAt(t, 1)
+	h.must(CreateDatabase{Name: "shop"})
+	old := Lease{ID: 1, Incarnation: ServerIncarnation(h.firstID(leaseFor(1_000)))}
+	h.must(plainTable("shop.placed", 1))
+	backup := h.last
+	h.must(leaseFor(1_000))
+	h.restoreAt(2, backup)
+	h.unchanged(RenewLeases{Leases: []Lease{old}})
+	if b := h.table("shop.placed").Placement.Buckets[0]; b.Leader != NoServer || len(b.ISR) != 1 {
+		t.Errorf("bucket %+v, want its ISR and no leader", b)
+	}
+}
+
+func TestRestore_GracePeriod(t *testing.T) {
+	empty := newClusterAt(t, 1).last
+	used := newClusterAt(t, 1)
+	used.must(leaseFor(90_000))
+	used.must(used.lockFor(120_000))
+	used.must(DeleteKV{Key: "lock"})
+	for _, tt := range []struct {
+		name              string
+		restore           func(h *history)
+		servers, sessions Millis
+	}{
+		{"no holders", func(h *history) {
+			h.must(h.lockFor(9_000))
+			backup := h.last
+			h.must(DeleteKV{Key: "lock"})
+			h.restoreAt(10, backup)
+		}, 0, 0},
+		{"holders that are not in the snapshot, two restores", func(h *history) {
+			backup := h.last
+			h.must(leaseFor(5_000))
+			h.must(h.lockFor(9_000))
+			h.restoreAt(10, backup)
+			h.env.Lease += 1_000
+			h.restoreAt(11, backup)
+		}, 4_000, 8_000},
+		{"other cluster", func(h *history) { h.restoreAt(10, empty) }, 60_000, 60_000},
+		{"other cluster with long TTLs", func(h *history) { h.restoreAt(10, used.last) }, 90_000, 120_000},
+		{"override", func(h *history) {
+			h.restoreAt(10, used.last)
+			h.restoreWith(CommitRestore{Incarnation: Incarnation{Number: 11}, Grace: Some[Millis](7)}, used.last)
+		}, 7, 7},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			h := newClusterAt(t, 2)
+			h.env.Lease = 500
+			tt.restore(h)
+			start := h.env.Lease
+			h.must(NewTerm{Term: 2})
+			h.must(PutKV{Key: "without a session"})
+			grantedAfter := func(wait Millis, cmds ...Command) {
+				t.Helper()
+				for _, cmd := range cmds {
+					if h.env.Lease = start + wait - 1; wait > 0 && h.refused(ErrGracePeriod, cmd, "1ms").Current != 1 {
+						t.Errorf("%s does not report the remaining time", cmd.Kind())
+					}
+				}
+				h.env.Lease = start + wait
+				h.must(cmds[0])
+			}
+			put := h.lockFor(ClientTTL)
+			if tt.servers < tt.sessions {
+				grantedAfter(tt.servers, leaseFor(1_000))
+				grantedAfter(tt.sessions, put, TxnKV{Ops: []OpKV{{Key: "k", Session: put.Session}}})
+			} else {
+				grantedAfter(tt.sessions, put, leaseFor(1_000))
+			}
+		})
+	}
 }

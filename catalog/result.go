@@ -5,41 +5,41 @@ import (
 	"strings"
 )
 
-// Result is the outcome of a command. It is the same on every node, immutable, and
-// stored for a registered client until acknowledged.
+// Result is the outcome of a command. It is immutable and identical on every node. For a registered
+// client, it is stored until the client acknowledges it.
 type Result struct {
-	// Code is Done or the code of a refusal.
+	// Code is Done, or the error code if the command was rejected.
 	Code Code
-	// Message is the sentence of a refusal.
+	// Message describes why the command was rejected.
 	Message string
-	// Revision is that of the executed command, also when the result is returned to a
-	// retry.
+	// Revision is the revision at which the command was executed. A retry returns the original
+	// revision.
 	Revision Revision
-	// Changed is false if the state already was as requested.
+	// Changed is false if the command had no effect.
 	Changed bool
-	// IDs are the ids the command allocated or found, as consecutive runs.
+	// IDs holds the IDs that the command allocated or found, as ranges.
 	IDs []IDRange
 	// Count is a bucket count and Epoch a layout or coordinator epoch.
 	Count int32
 	Epoch uint64
-	// Version of a key after the command.
+	// Version is the version of the key after the command.
 	Version uint64
-	// Current, Limit and Size are details of a refusal, as in Error.
+	// Current, Limit and Size are details of a rejection, as in [Error].
 	Current, Limit, Size uint64
-	// More says that IDs did not fit; the caller reads them from the state.
+	// More reports that IDs was truncated. The caller can read the remaining IDs from the state.
 	More bool
-	// Buckets are the outcomes of an AdjustISR, ElectLeaders or CommitSnapshots, one per
-	// bucket in the command, in order.
+	// Buckets holds one code for each bucket of an AdjustISR, ElectLeaders or CommitSnapshots
+	// command, in order.
 	Buckets []Code
 	// Reason and Row are further details of a rejection, as in Error.
 	Reason Reason
 	Row    uint64
 }
 
-// IDRange is Count ids from First.
+// IDRange is a range of Count consecutive IDs starting at First.
 type IDRange struct{ First, Count uint64 }
 
-// Err returns nil for Done, else the refusal as an *Error.
+// Err returns nil if the command succeeded, and an *Error otherwise.
 func (r *Result) Err() error {
 	if r.Code == Done {
 		return nil
@@ -47,7 +47,7 @@ func (r *Result) Err() error {
 	return &Error{Code: r.Code, Message: r.Message, Current: r.Current, Limit: r.Limit, Size: r.Size, Reason: r.Reason, Row: r.Row}
 }
 
-// FirstID returns the first id, or false if the command returned none.
+// FirstID returns the first ID, or false if the command returned none.
 func (r *Result) FirstID() (uint64, bool) {
 	if len(r.IDs) == 0 {
 		return 0, false
@@ -69,21 +69,20 @@ const (
 	maxMessage = 400
 )
 
-// bound cuts ids and message so that a stored result does not exceed 1 KiB.
-func (r *Result) bound() {
+// trim truncates the IDs and the message, so that a stored result does not exceed 1 KiB.
+func (r *Result) trim() {
 	if len(r.IDs) > maxRanges {
 		r.IDs, r.More = slices.Clone(r.IDs[:maxRanges]), true // a subslice would keep all of them in memory
 	}
-	// The message may quote a refused name that is not valid UTF-8, and it is sent as
-	// text.
+	// The message may quote a rejected name that is not valid UTF-8, which could not be encoded.
 	r.Message = strings.ToValidUTF8(r.Message, "\uFFFD")
 	if len(r.Message) > maxMessage {
-		r.Message = cutText(r.Message, maxMessage)
+		r.Message = truncate(r.Message, maxMessage)
 	}
 }
 
-// cutText cuts s to at most n bytes at a character boundary and marks the cut.
-func cutText(s string, n int) string {
+// truncate shortens s to at most n bytes, ending at a character boundary with "...".
+func truncate(s string, n int) string {
 	n -= len("...")
 	for n > 0 && s[n]&0xC0 == 0x80 {
 		n--
@@ -91,7 +90,7 @@ func cutText(s string, n int) string {
 	return s[:n] + "..."
 }
 
-// Result returns the refusal as the result of a command, from which Result.Err restores it.
+// Result converts the error to a command result. It is the inverse of [Result.Err].
 func (e *Error) Result() Result {
 	return Result{Code: e.Code, Message: e.Message, Current: e.Current, Limit: e.Limit, Size: e.Size, Reason: e.Reason, Row: e.Row}
 }

@@ -5,7 +5,7 @@ import "testing"
 func TestResult_TruncationReleasesIDs(t *testing.T) {
 	all := make([]IDRange, maxSpecs)
 	r := Result{IDs: all}
-	if r.bound(); &r.IDs[0] == &all[0] {
+	if r.trim(); &r.IDs[0] == &all[0] {
 		t.Errorf("a result with %d ID ranges keeps all %d in memory", len(r.IDs), len(all))
 	}
 }

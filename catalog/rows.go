@@ -6,21 +6,21 @@ import (
 	"strconv"
 )
 
-// Only the functions of this file, and those for clients and Stored rows, write rows: they
-// keep the rolling hash, the usage, the indexes and the list of changes together.
+// All rows except clients and RemoteStorage are written through the functions in this file. They
+// keep the rolling hash, the usage, the indexes and the list of changes consistent.
 
 func utoa(v uint64) string { return strconv.FormatUint(v, 10) }
 func itoa(v int64) string  { return strconv.FormatInt(v, 10) }
 
-// eventOf1 is an event with room for one change: most events have no more.
-type eventOf1 struct {
+// smallEvent is an event with inline space for one change, which is all that most events need.
+type smallEvent struct {
 	Event
 	one [1]Change
 }
 
 func (tx *Txn) change(before, after Object) {
 	if tx.event == nil {
-		tx.event = new(eventOf1)
+		tx.event = new(smallEvent)
 	}
 	if tx.changes == nil {
 		tx.changes = tx.event.one[:0]
@@ -34,15 +34,14 @@ func (tx *Txn) clusterRow() *Cluster {
 	return &c
 }
 
-// row is a pointer to a row type that holds its share of the state hash.
+// row is a pointer to a row type that caches its own hash.
 type row[T any] interface {
 	*T
 	Object
 	share() *uint64
 }
 
-// account replaces the share of old in the state hash and the usage with that of v. Either
-// may be nil.
+// account updates the state hash and the usage when v replaces old. Either may be nil.
 func account[T any, P row[T]](tx *Txn, old, v P) {
 	var bytes int64
 	if v != nil {
@@ -92,7 +91,7 @@ func (tx *Txn) putCounter(old, c *Counter)   { put(tx, &tx.s.counters, c.Name, o
 func (tx *Txn) putImport(old, i *Import)     { put(tx, &tx.s.imports, i.ID.String(), old, i) }
 func (tx *Txn) deleteImport(i *Import)       { remove(tx, &tx.s.imports, i.ID.String(), i) }
 
-// putTable writes a table row. A dropped table loses its name.
+// putTable writes a table row. A dropped table is removed from the name index.
 func (tx *Txn) putTable(old, t *Table) {
 	t.sum = tx.hash.known(t.sum, t.Placement)
 	replace(tx, old, t)

@@ -1,19 +1,19 @@
 package catalog
 
-// Sequences numbers the commands of one client record, on the client's side: it knows
-// the next sequence, and the watermark up to which all outcomes are known. Each command
-// carries the watermark, so that the cluster can delete results up to it. The zero value
-// is the state of a new record. It is not safe for concurrent use.
+// Sequences assigns sequence numbers on the client side, and tracks the watermark up to which all
+// outcomes are known. Each command carries the watermark, so that the cluster can discard older
+// results (Raft dissertation, section 6.3). The zero value is ready for a newly registered client.
+// It is not safe for concurrent use.
 type Sequences struct {
 	// last is the last sequence that Next returned. Every sequence up to ack is
 	// complete: its outcome is known, or it was never sent. Invariant: ack <= last <=
 	// ack + ClientWindow.
 	last, ack uint64
-	// complete[s % ClientWindow] holds for sequences s in (ack, last].
+	// complete[s % ClientWindow] is valid for s in (ack, last].
 	complete [ClientWindow]bool
 }
 
-// Next returns the next sequence, or false while ClientWindow sequences are open.
+// Next returns the next sequence number, or false if ClientWindow of them are outstanding.
 func (s *Sequences) Next() (seq uint64, ok bool) {
 	if s.last-s.ack == ClientWindow {
 		return 0, false
@@ -23,8 +23,8 @@ func (s *Sequences) Next() (seq uint64, ok bool) {
 	return s.last, true
 }
 
-// Complete notes that the outcome of a sequence is known, or that it was never sent. It
-// reports whether the watermark moved.
+// Complete records that the outcome of a command is known, or that it was never sent. It reports
+// whether the watermark advanced.
 func (s *Sequences) Complete(seq uint64) (moved bool) {
 	if seq <= s.ack || seq > s.last {
 		return false
@@ -40,5 +40,5 @@ func (s *Sequences) Complete(seq uint64) (moved bool) {
 // Ack returns the watermark.
 func (s *Sequences) Ack() uint64 { return s.ack }
 
-// Open returns how many sequences are above the watermark.
+// Open returns the number of sequence numbers above the watermark.
 func (s *Sequences) Open() uint64 { return s.last - s.ack }

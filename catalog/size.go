@@ -57,7 +57,7 @@ func sizeOf(o Object) int64 {
 
 func keyValueSize(key string, value []byte) int64 { return int64(152 + len(key) + len(value)) }
 
-// partitionSize is without the placement.
+// partitionSize excludes the placement.
 func partitionSize(name string) int64 { return int64(232 + len(name)) }
 
 func placementSize(buckets int, replicas uint64) int64 {
@@ -71,7 +71,7 @@ func (s *placementSum) size() int64 {
 	return placementSize(len(s.of.Buckets), uint64(s.replicas))
 }
 
-// tableSize is without the placement.
+// tableSize excludes the placement.
 func tableSize(t *Table) int64 {
 	n := 512 + len(t.Path) + len(t.Comment) + 32*len(t.History) + propertiesSize(t.Properties) + propertiesSize(t.CustomProperties) +
 		stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) + stringsSize(t.BucketKeys)
@@ -97,7 +97,7 @@ func snapshotsSize(r *Stored, bucket BucketID) (n int64) {
 	return n
 }
 
-// storedSize returns the size of a whole Stored row.
+// storedSize returns the size of a RemoteStorage row, including its snapshots.
 func storedSize(r *Stored) int64 {
 	n := sizeOf(r)
 	for i := range r.Snapshots {

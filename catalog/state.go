@@ -5,9 +5,8 @@ import (
 	"strings"
 )
 
-// State is everything the cluster knows, at one revision. It is immutable: any
-// number of goroutines may read it and keep it. The rows it returns must not be
-// changed by the caller.
+// State is the complete replicated state at one revision. It is immutable, so it is safe for
+// concurrent use and can be retained. Callers must not modify the rows that it returns.
 type State struct {
 	gen      uint64
 	revision Revision
@@ -39,9 +38,9 @@ type State struct {
 
 	principals tree[string, *Principal]
 
-	// Derived, checked by Check: tables without partition keys that have no
-	// placement, tables that have partitions without placement, the number of
-	// those partitions, and dropped tables that still have partitions.
+	// Derived indexes, verified by Check: unpartitioned tables without a placement, tables with
+	// unplaced partitions, the number of those partitions, and dropped tables that still have
+	// partitions.
 	unplacedTables tree[TableID, struct{}]
 	unplacedSets   tree[TableID, struct{}]
 	unplacedParts  int
@@ -72,37 +71,11 @@ func NewState() *State {
 // Revision returns the revision of the last command in the state.
 func (s *State) Revision() Revision { return s.revision }
 
-// Incarnation returns the history the state belongs to.
+// Incarnation returns the incarnation that the state belongs to.
 func (s *State) Incarnation() Incarnation { return s.cluster.Incarnation }
 
 // Cluster returns the cluster-wide row.
 func (s *State) Cluster() Cluster { return s.cluster }
-
-// Limits returns the limits that apply in a database: its own, else the cluster's,
-// else the defaults. For an unknown or empty name it returns the cluster's limits.
-func (s *State) Limits(database string) Limits {
-	l := mergeLimits(DefaultLimits, s.cluster.Limits)
-	if d, ok := s.databases.get(database); ok {
-		l = mergeLimits(l, d.Limits)
-	}
-	return l
-}
-
-func mergeLimits(base, over Limits) Limits {
-	if over.Buckets != 0 {
-		base.Buckets = over.Buckets
-	}
-	if over.Partitions != 0 {
-		base.Partitions = over.Partitions
-	}
-	if over.Replicas != 0 {
-		base.Replicas = over.Replicas
-	}
-	if over.Bytes != 0 {
-		base.Bytes = over.Bytes
-	}
-	return base
-}
 
 // Database returns a database by name.
 func (s *State) Database(name string) (*Database, bool) { return s.databases.get(name) }
@@ -115,7 +88,8 @@ func (s *State) Databases() iter.Seq[*Database] {
 // Table returns a table by path, "database.table".
 func (s *State) Table(path string) (*Table, bool) { return s.tables.get(path) }
 
-// TableByID returns a table by id, also one whose partitions are being purged.
+// TableByID returns a table by ID, including a dropped table whose partitions are still being
+// purged.
 func (s *State) TableByID(id TableID) (*Table, bool) { return s.tableIDs.get(id) }
 
 // Tables returns an iterator over the tables of a database, or of all databases if the name
@@ -136,7 +110,7 @@ func (s *State) TablesByID() iter.Seq[*Table] {
 	return s.tableIDs.values
 }
 
-// Partition returns a partition of a table by name. It allocates nothing.
+// Partition returns a partition of a table by name. It does not allocate.
 func (s *State) Partition(table TableID, name string) (*Partition, bool) {
 	set, ok := s.parts.get(table)
 	if !ok {
@@ -145,7 +119,7 @@ func (s *State) Partition(table TableID, name string) (*Partition, bool) {
 	return set.byName.get(name)
 }
 
-// PartitionByID returns a partition by id.
+// PartitionByID returns a partition by ID.
 func (s *State) PartitionByID(id PartitionID) (*Partition, bool) { return s.partIDs.get(id) }
 
 // Partitions returns an iterator over the partitions of a table in name order, starting at the
@@ -181,7 +155,7 @@ func (s *State) Servers() iter.Seq[*Server] {
 	return s.servers.values
 }
 
-// Member returns the record of a node by id.
+// Member returns the record of a node by ID.
 func (s *State) Member(id string) (*Member, bool) { return s.members.get(id) }
 
 // Members returns an iterator over the node records in ID order.
@@ -197,15 +171,7 @@ func (s *State) Clients() iter.Seq[*Client] {
 	return s.clients.values
 }
 
-// Results returns an iterator over the client's sequences and their stored results, in
-// sequence order.
-func (c *Client) Results() iter.Seq2[uint64, Result] {
-	return func(yield func(uint64, Result) bool) {
-		c.results.all(func(seq uint64, r *storedResult) bool { return yield(seq, r.Result) })
-	}
-}
-
-// KeyValue returns a row of the generic group.
+// KeyValue returns a key-value pair.
 func (s *State) KeyValue(key string) (*KeyValue, bool) { return s.kv.get(key) }
 
 // KeyValues returns an iterator over the key-value pairs in key order, starting at the first
@@ -216,7 +182,7 @@ func (s *State) KeyValues(from string) iter.Seq[*KeyValue] {
 	}
 }
 
-// Counter returns a named id counter.
+// Counter returns a named ID counter.
 func (s *State) Counter(name string) (*Counter, bool) { return s.counters.get(name) }
 
 // Counters returns an iterator over the ID counters in name order.
@@ -251,7 +217,7 @@ func (s *State) DroppedBuckets() iter.Seq[*DroppedObject] {
 // Rebalance returns the last rebalance plan, or nil.
 func (s *State) Rebalance() *Rebalance { return s.rebal }
 
-// Counts returns how many rows of each kind there are.
+// Counts returns the number of rows of each kind.
 func (s *State) Counts() Counts {
 	return Counts{
 		Databases: s.databases.len(), Tables: s.tables.len(), Partitions: s.partIDs.len(), Servers: s.servers.len(),
@@ -259,23 +225,5 @@ func (s *State) Counts() Counts {
 	}
 }
 
-// Counts are numbers of rows.
+// Counts holds the number of rows of each kind.
 type Counts struct{ Databases, Tables, Partitions, Servers, Clients, Keys, Stored, Principals, Unassigned int }
-
-// EffectiveCount is the one rule for the bucket count of a partition: its own;
-// else, if it is marked legacy, the table's legacy count if that is set, else
-// the table's count while its epoch is 0; else ErrStaleMetadata. It never
-// guesses. t must be the partition's table.
-func EffectiveCount(t *Table, p *Partition) (int32, error) {
-	switch {
-	case p.Buckets > 0:
-		return p.Buckets, nil
-	case p.Legacy && t.LegacyCount.Set:
-		return t.LegacyCount.V, nil
-	case p.Legacy && t.Epoch == 0:
-		return t.Buckets, nil
-	default:
-		return 0, refuse(ErrStaleMetadata, "partition '%s' of table %s has no bucket count and the table's layout epoch is %d",
-			p.Name, t.Path, t.Epoch)
-	}
-}

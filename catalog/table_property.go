@@ -3,12 +3,13 @@ package catalog
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 )
 
-// Names of the table properties that Stave itself acts on.
+// Table properties that Stave interprets.
 const (
 	PropReplication      = "table.replication.factor"
 	PropLakeEnabled      = "table.datalake.enabled"
@@ -127,8 +128,8 @@ var durationUnits = map[string]time.Duration{
 	"d": 24 * time.Hour, "day": 24 * time.Hour,
 }
 
-// propertyDuration reads a duration property: a number and one of ns, us, ms, s, min,
-// h, d; without a unit milliseconds.
+// propertyDuration parses a duration property: a number followed by ns, us, ms, s, min, h or d. The
+// default unit is milliseconds.
 func propertyDuration(v string) (time.Duration, error) {
 	v = strings.ToLower(strings.TrimSpace(v))
 	i := 0
@@ -155,10 +156,10 @@ func checkTableProperties(props []Property) *Error {
 	for _, p := range props {
 		rule, ok := propertyRules[p.Key]
 		if !ok {
-			return refuse(ErrInvalidConfig, "'%s' is not a table property", p.Key)
+			return reject(ErrInvalidConfig, "'%s' is not a table property", p.Key)
 		}
 		if err := rule.parse(p.Value); err != nil {
-			return refuse(ErrInvalidConfig, "property '%s': cannot read value '%s': %s", p.Key, p.Value, err)
+			return reject(ErrInvalidConfig, "property '%s': invalid value '%s': %s", p.Key, p.Value, err)
 		}
 	}
 	return nil
@@ -192,8 +193,8 @@ func (t *Table) AutoPartitioned() bool { return t.propertyOn(PropAutoEnabled) }
 // standby reports whether the table keeps standby replicas of its buckets.
 func (t *Table) standby() bool { return len(t.PrimaryKey) > 0 && t.propertyOn(PropStandby) }
 
-// AutoPrecreate returns how many partitions are kept ready, the current one
-// included: 2 if unset, and 0 for a table with several partition keys.
+// AutoPrecreate returns the number of partitions to create in advance, including the current one.
+// It defaults to 2, and is 0 for a table with several partition keys.
 func (t *Table) AutoPrecreate() int {
 	if len(t.PartitionKeys) != 1 {
 		return 0
@@ -201,6 +202,155 @@ func (t *Table) AutoPrecreate() int {
 	return t.propertyInt(PropAutoPrecreate, 2)
 }
 
-// AutoRetention returns how many past partitions are kept, 7 if unset. A
-// negative number keeps all of them.
+// AutoRetention returns the number of past partitions to keep. It defaults to 7. A negative number
+// keeps all of them.
 func (t *Table) AutoRetention() int { return t.propertyInt(PropAutoRetention, 7) }
+
+// This file has the rules that relate properties to each other and to the schema. They are checked
+// when a command is applied, so after v0.1.0, changing a rule requires a new feature level.
+// Otherwise, nodes of different versions would diverge.
+
+// validateFormats checks the formats of the log and of the rows of a primary key table.
+func validateFormats(t *Table) *Error {
+	log, kv := strings.ToLower(t.property(propLogFormat)), strings.ToLower(t.property(propKVFormat))
+	if len(t.PrimaryKey) > 0 && log == "indexed" && kv != "indexed" {
+		return reject(ErrInvalidConfig, "'%s' must be arrow or compacted for a primary key table whose '%s' is compacted, the default, but is indexed", propLogFormat, propKVFormat)
+	}
+	return nil
+}
+
+var versionRoots = []TypeRoot{IntType, BigIntType, TimestampType, TimestampLTZType}
+
+func validateMerge(t *Table) *Error {
+	if len(t.PrimaryKey) == 0 {
+		for _, k := range []string{propMergeEngine, propDeleteBehavior, PropStandby} {
+			if t.property(k) != "" {
+				return reject(ErrInvalidConfig, "'%s' is only supported for primary key tables", k)
+			}
+		}
+	}
+	engine := strings.ToLower(t.property(propMergeEngine))
+	allow := strings.EqualFold(t.property(propDeleteBehavior), "allow")
+	switch {
+	case allow && (engine == "first_row" || engine == "versioned"):
+		return reject(ErrInvalidConfig, "'%s' must be ignore or disable with merge engine %s, which cannot delete, but is allow", propDeleteBehavior, engine)
+	case engine == "aggregation" && strings.EqualFold(t.property(propChangelogImage), "wal"):
+		return reject(ErrInvalidConfig, "'%s' must be full with the aggregation merge engine, which needs it to undo writes, but is wal", propChangelogImage)
+	case engine != "versioned":
+		return nil
+	}
+	name := t.property(propVersionColumn)
+	if name == "" {
+		return reject(ErrInvalidConfig, "'%s' must be set for the versioned merge engine", propVersionColumn)
+	}
+	columns := t.Schema().Columns
+	i := columnIndex(columns, name)
+	if i < 0 {
+		return reject(ErrInvalidConfig, "version column '%s' does not exist", name)
+	}
+	if typ := columns[i].Type; !slices.Contains(versionRoots, typ.Root()) {
+		return reject(ErrInvalidConfig, "version column '%s' has type %s, want INT, BIGINT, TIMESTAMP or TIMESTAMP_LTZ", name, typ)
+	}
+	return nil
+}
+
+// defaultLogTTL is how long a log is kept if its table sets no TTL.
+const defaultLogTTL = 7 * 24 * time.Hour
+
+// validateTTL rejects a local log TTL that is longer than the log TTL. Zero means unlimited.
+func validateTTL(t *Table) *Error {
+	local, err := propertyDuration(t.property(propLogLocalTTL))
+	if err != nil || local == 0 {
+		return nil //nolint:nilerr // unset
+	}
+	ttl, text := defaultLogTTL, "7d, the default"
+	if v := t.property(propLogTTL); v != "" {
+		ttl, _ = propertyDuration(v) //nolint:errcheck // values are checked before
+		text = v
+	}
+	if ttl > 0 && local > ttl {
+		return reject(ErrInvalidConfig, "'%s' %s must be at most '%s', which is %s", propLogLocalTTL, t.property(propLogLocalTTL), propLogTTL, text)
+	}
+	return nil
+}
+
+var statisticsRoots = []TypeRoot{
+	BooleanType, TinyIntType, SmallIntType, IntType, BigIntType, FloatType, DoubleType, StringType, CharType, DecimalType, DateType, TimeType,
+	TimestampType, TimestampLTZType,
+}
+
+// validateStatistics checks that the property is "*" or lists columns of the table.
+func validateStatistics(t *Table) *Error {
+	list, ok := PropertyValue(t.Properties, propStatistics)
+	if !ok || strings.TrimSpace(list) == "*" {
+		return nil
+	}
+	columns := t.Schema().Columns
+	for name := range strings.SplitSeq(list, ",") {
+		name = strings.TrimSpace(name)
+		i := columnIndex(columns, name)
+		if i < 0 {
+			return reject(ErrInvalidConfig, "'%s': column '%s' does not exist; want column names or *", propStatistics, name)
+		}
+		if typ := columns[i].Type; !slices.Contains(statisticsRoots, typ.Root()) {
+			return reject(ErrInvalidConfig, "'%s': column '%s' has type %s, which does not support statistics", propStatistics, name, typ)
+		}
+	}
+	return nil
+}
+
+// validateLake requires a tiered table to have a lake format from its creation, because the format
+// determines the bucket of a key. For a table with a historical partition, it lists all unmet
+// requirements.
+func validateLake(t *Table) *Error {
+	if t.lakeEnabled() && t.LakeFormat() == "" && len(t.BucketKeys) > 0 {
+		return reject(ErrInvalidConfig, "'%s' requires '%s' to be set when the table is created, because the lake format determines how keys are hashed to buckets", PropLakeEnabled, PropLakeFormat)
+	}
+	if !t.propertyOn(PropHistorical) {
+		return nil
+	}
+	var lacks []string
+	for _, r := range []struct {
+		met  bool
+		text string
+	}{
+		{len(t.PrimaryKey) > 0, "a primary key"},
+		{len(t.PartitionKeys) == 1, fmt.Sprintf("exactly one partition key, not %d", len(t.PartitionKeys))},
+		{t.AutoPartitioned(), "'" + PropAutoEnabled + "' true"},
+		{t.lakeEnabled(), "'" + PropLakeEnabled + "' true"},
+		{t.LakeFormat() == "paimon", "'" + PropLakeFormat + "' paimon"},
+	} {
+		if !r.met {
+			lacks = append(lacks, r.text)
+		}
+	}
+	if len(lacks) == 0 {
+		return nil
+	}
+	return reject(ErrInvalidConfig, "'%s' requires %s", PropHistorical, strings.Join(lacks, ", "))
+}
+
+// lakeKeyless lists the column types that each lake format cannot hash.
+var lakeKeyless = map[string][]TypeRoot{
+	"iceberg": {BooleanType, TinyIntType, SmallIntType, TimestampLTZType},
+	"hudi":    {BinaryType, BytesType, FloatType, DoubleType},
+}
+
+// validateLakeKey rejects a bucket key that the lake format cannot hash, because no row could be
+// routed. The hash functions are in package routing.
+func validateLakeKey(t *Table) *Error {
+	format, keys := t.LakeFormat(), t.BucketKeys
+	if format == "iceberg" && len(t.PrimaryKey) > 0 && t.property(PropKVFormatVersion) != "2" {
+		keys = t.physicalPrimaryKey() // it is stored in the format of the bucket key
+	}
+	if format == "iceberg" && len(keys) > 1 {
+		return reject(ErrInvalidConfig, "'%s' iceberg requires a bucket key with one column, got [%s]", PropLakeFormat, strings.Join(keys, ", "))
+	}
+	columns := t.Schema().Columns
+	for _, k := range keys {
+		if typ := columns[columnIndex(columns, k)].Type; slices.Contains(lakeKeyless[format], typ.Root()) {
+			return reject(ErrInvalidConfig, "'%s' %s does not support bucket key column '%s' of type %s", PropLakeFormat, format, k, typ)
+		}
+	}
+	return nil
+}

@@ -4,9 +4,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
-// TimeUnit is the length of an automatic partition.
+// TimeUnit is the time span of an automatic partition.
 type TimeUnit uint8
 
 // Units of automatic partitions.
@@ -20,10 +21,10 @@ const (
 
 var unitNames = [...]string{"YEAR", "QUARTER", "MONTH", "DAY", "HOUR"}
 
-// String returns the unit as in properties.
+// String returns the unit as written in table properties.
 func (u TimeUnit) String() string { return unitNames[u] }
 
-// parseTimeUnit reads a unit in any case.
+// parseTimeUnit parses a unit, ignoring case.
 func parseTimeUnit(s string) (TimeUnit, bool) {
 	for i, n := range unitNames {
 		if strings.EqualFold(s, n) {
@@ -111,7 +112,7 @@ func scanTimeFormat(format string) ([]timeToken, error) {
 	return out, nil
 }
 
-// quotedLiteral reads a literal in single quotes; two quotes are one.
+// quotedLiteral parses a literal in single quotes. Two consecutive quotes represent one quote.
 func quotedLiteral(format string, at int) (text string, n int, err error) {
 	if strings.HasPrefix(format[at:], "''") {
 		return "'", 2, nil
@@ -136,7 +137,7 @@ func quotedLiteral(format string, at int) (text string, n int, err error) {
 // order and of fixed width, and yields valid partition values.
 func validateTimeFormat(unit TimeUnit, format string) error {
 	if len(format) > maxNameBytes {
-		return fmt.Errorf("time format of %d bytes is longer than %d", len(format), maxNameBytes)
+		return fmt.Errorf("time format has %d bytes, limit %d", len(format), maxNameBytes)
 	}
 	tokens, err := scanTimeFormat(format)
 	if err != nil {
@@ -159,7 +160,7 @@ func validateTimeFormat(unit TimeUnit, format string) error {
 	}
 	value := formatTokens(tokens, [...]int{2024, 4, 11, 11, 11})
 	if why := invalidObjectName(value); why != "" {
-		return fmt.Errorf("time format '%s' makes invalid partition values such as '%s': %s", format, value, why)
+		return fmt.Errorf("time format '%s' produces invalid partition values such as '%s': %s", format, value, why)
 	}
 	return nil
 }
@@ -183,4 +184,118 @@ func formatTokens(tokens []timeToken, v [5]int) string {
 		}
 	}
 	return b.String()
+}
+
+// TimeValue is the time that an automatic partition covers, down to its unit;
+// the fields below the unit are 0. Year is 1..9999, Quarter 1..4, Month 1..12,
+// Day 1..31, Hour 0..23. Quarter is set for UnitQuarter only.
+type TimeValue struct{ Year, Quarter, Month, Day, Hour int }
+
+// Years that a partition value can hold.
+const (
+	minTimeYear = 1
+	maxTimeYear = 9999
+)
+
+// TimePattern formats and parses the partition values for one time unit and format. It is immutable
+// and safe for concurrent use.
+//
+// All values of a pattern have the same length, and sort lexically in chronological order.
+type TimePattern struct {
+	unit   TimeUnit
+	format string
+	tokens []timeToken
+}
+
+// NewTimePattern returns the pattern for a format. An empty format selects the unit's default. The
+// format must have exactly the unit's fields, in order and with fixed width, and must produce valid
+// partition values.
+func NewTimePattern(unit TimeUnit, format string) (TimePattern, error) {
+	if format == "" {
+		format = defaultFormats[unit]
+	}
+	if err := validateTimeFormat(unit, format); err != nil {
+		return TimePattern{}, err
+	}
+	tokens, err := scanTimeFormat(format)
+	return TimePattern{unit, format, tokens}, err
+}
+
+// Unit returns the pattern's unit.
+func (p TimePattern) Unit() TimeUnit { return p.unit }
+
+// String returns the format.
+func (p TimePattern) String() string { return p.format }
+
+// Format returns the partition value for v, or false if the year is out of range.
+func (p TimePattern) Format(v TimeValue) (string, bool) {
+	if v.Year < minTimeYear || v.Year > maxTimeYear {
+		return "", false
+	}
+	return formatTokens(p.tokens, [...]int{v.Year, v.Quarter, v.Month, v.Day, v.Hour}), true
+}
+
+// Parse parses a partition value. It accepts only values that Format can return for a valid date.
+func (p TimePattern) Parse(value string) (TimeValue, error) {
+	rest := value
+	n := [...]int{0, 1, 1, 1, 0}
+	for _, t := range p.tokens {
+		if t.text != "" {
+			var ok bool
+			if rest, ok = strings.CutPrefix(rest, t.text); !ok {
+				return TimeValue{}, p.mismatch(value)
+			}
+			continue
+		}
+		num, ok := digits(rest, fieldWidths[t.field])
+		if !ok {
+			return TimeValue{}, p.mismatch(value)
+		}
+		n[t.field], rest = num, rest[fieldWidths[t.field]:]
+	}
+	if rest != "" {
+		return TimeValue{}, p.mismatch(value)
+	}
+	last := [...]int{maxTimeYear, 4, 12, daysIn(n[fieldYear], n[fieldMonth]), 23}
+	var v TimeValue
+	for _, f := range unitFields[p.unit] {
+		if first := [...]int{minTimeYear, 1, 1, 1, 0}[f]; n[f] < first || n[f] > last[f] {
+			return TimeValue{}, fmt.Errorf("value '%s': %s %d is out of range %d..%d", value, fieldNames[f], n[f], first, last[f])
+		}
+		*v.field(f) = n[f]
+	}
+	return v, nil
+}
+
+func (p TimePattern) mismatch(value string) error {
+	return fmt.Errorf("value '%s' does not match the time format '%s' of time unit '%s'", value, p.format, p.unit)
+}
+
+// field returns a pointer to a field.
+func (v *TimeValue) field(f timeField) *int {
+	return [...]*int{&v.Year, &v.Quarter, &v.Month, &v.Day, &v.Hour}[f]
+}
+
+// digits reads exactly n ASCII digits at the beginning of s.
+func digits(s string, n int) (int, bool) {
+	if len(s) < n {
+		return 0, false
+	}
+	out := 0
+	for i := range n {
+		if s[i] < '0' || s[i] > '9' {
+			return 0, false
+		}
+		out = out*10 + int(s[i]-'0')
+	}
+	return out, true
+}
+
+// daysIn returns the number of days in a Gregorian month. It returns 31 for an invalid month, which
+// is rejected elsewhere.
+func daysIn(year, month int) int {
+	if month < 1 || month > 12 {
+		return 31
+	}
+	return time.Date(year, time.Month(month)+1, 0, 0, 0, 0, 0, time.UTC).Day()
 }

@@ -6,10 +6,9 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// tree is an ordered map that a state shares with its successors. A transaction
-// copies it, in constant time, before its first write: gen is the generation of
-// the transaction that owns the nodes, and any other transaction copies them
-// first. Reading is safe for any number of goroutines.
+// tree is a copy-on-write ordered map that a state shares with its successors. gen is the
+// generation of the transaction that owns it. Any other transaction copies it, in constant time,
+// before its first write. Concurrent reads are safe.
 type tree[K cmp.Ordered, V any] struct {
 	m   *btree.Map[K, V]
 	gen uint64

@@ -1,10 +1,10 @@
 package catalog
 
-// Txn applies commands to a private successor of a state. It is used by one goroutine;
-// the states it published stay valid and unchanged. Two transactions on the same state
-// must not be used at the same time.
+// Txn applies commands to a private copy of a state. It is not safe for concurrent use, and two
+// transactions on the same state must not be used concurrently. The states that it publishes are
+// immutable.
 //
-// A command is validated completely before it changes anything.
+// A rejected command has no partial effect.
 type Txn struct {
 	s   State
 	rev Revision // of the command being applied
@@ -12,7 +12,7 @@ type Txn struct {
 	actor string
 	// changes of the command being applied; the first change is stored in event.
 	changes []Change
-	event   *eventOf1
+	event   *smallEvent
 	hash    hasher
 	touched []int     // scratch for the buckets that a command changed in a row
 	plan    []planned // scratch for createPartitions
@@ -24,7 +24,7 @@ type Txn struct {
 	poolKnown bool
 }
 
-// Begin returns a transaction on top of a state.
+// Begin starts a transaction based on s.
 func (s *State) Begin() *Txn {
 	tx := &Txn{s: *s}
 	tx.s.gen++
@@ -44,14 +44,13 @@ func (tx *Txn) Publish() *State {
 // Publish. They no longer count toward the quota, but events keep them in memory.
 func (tx *Txn) Replaced() int64 { return tx.replaced }
 
-// View returns the state that the transaction is working on. It is valid until the next
-// call of Apply and must not leave the goroutine.
+// View returns the transaction's working state. It is valid until the next call to Apply, and must
+// not be shared with other goroutines.
 func (tx *Txn) View() *State { return &tx.s }
 
-// Apply executes one command at its revision, which is above that of the state;
-// in a log it is the next one. The result is the same on every node; event is nil
-// if no row that watchers see changed. The command and its slices become part of
-// the state and must not be changed afterwards.
+// Apply executes a command at revision rev, which must be higher than the state's revision. The
+// result is deterministic. The event is nil if no watched row changed. The command and its slices
+// become part of the state, and must not be modified afterward.
 func (tx *Txn) Apply(rev Revision, env Envelope, cmd Command) (res Result, event *Event) {
 	tx.rev, tx.actor = rev, env.Actor
 	tx.changes = nil
@@ -71,7 +70,7 @@ func (tx *Txn) Apply(rev Revision, env Envelope, cmd Command) (res Result, event
 	} else if res, err = tx.execute(cmd); err != nil {
 		res = err.Result()
 	}
-	res.bound()
+	res.trim()
 	res = tx.stamp(res)
 	if client != nil && tx.s.clients.has(client.ID) { // the command may have removed the client's own record
 		tx.record(client, env.Sequence, res)
@@ -89,7 +88,7 @@ func (tx *Txn) stamp(r Result) Result {
 	return r
 }
 
-// fenced refuses a command that was decided under an earlier leadership.
+// fenced rejects a command that was proposed under a different leadership.
 func (tx *Txn) fenced(env Envelope) *Error {
 	if !env.Fence.Set {
 		return nil
@@ -100,12 +99,12 @@ func (tx *Txn) fenced(env Envelope) *Error {
 	}
 	return &Error{
 		Code: ErrFenced, Current: uint64(max(c.Coordinator, 0)),
-		Message: "the command was decided under another leadership: incarnation " + utoa(f.Incarnation) + ", coordinator epoch " +
-			itoa(int64(f.Coordinator)) + "; current are " + utoa(c.Incarnation.Number) + " and " + itoa(int64(c.Coordinator)),
+		Message: "the command was proposed under a different leadership: incarnation " + utoa(f.Incarnation) + ", coordinator epoch " +
+			itoa(int64(f.Coordinator)) + "; the current values are " + utoa(c.Incarnation.Number) + " and " + itoa(int64(c.Coordinator)),
 	}
 }
 
-// execute runs one command. On an error nothing was changed.
+// execute runs one command. If it returns an error, nothing was changed.
 func (tx *Txn) execute(cmd Command) (Result, *Error) {
 	if err := tx.s.Allows(cmd); err != nil {
 		return Result{}, err

@@ -13,7 +13,7 @@ import (
 	"github.com/stavedb/stave/internal/codec"
 )
 
-// MaxEntryBytes bounds one log entry, MaxCommands the commands in it.
+// MaxEntryBytes and MaxCommands limit the size of a log entry and the number of commands in it.
 const (
 	MaxEntryBytes = 1 << 20
 	MaxCommands   = 4096
@@ -24,7 +24,7 @@ const (
 	headBytes  = 3 // format and number of commands
 	crcBytes   = 4
 	frameBytes = headBytes + crcBytes
-	// minCommand is a command whose envelope and body are one byte each.
+	// minCommand is the size of a command whose envelope and body are one byte each.
 	minCommand = 4
 	// envelopeBytes is enough for the kind, version and envelope of most commands.
 	envelopeBytes = 64
@@ -45,9 +45,8 @@ type Entry struct {
 	size     int // of all commands
 }
 
-// Add appends a command that AppendCommand returned, and reports false if there is no
-// room for it. Every command fits into an empty Entry. The command must not be changed
-// before Seal.
+// Add appends a command encoded by AppendCommand, or returns false if it does not fit. Any command
+// fits in an empty Entry. The command must not be modified before Seal.
 func (e *Entry) Add(command []byte) bool {
 	n := len(e.commands)
 	if n == MaxCommands || n > 0 && headBytes+e.size+len(command)+crcBytes > MaxEntryBytes {
@@ -85,12 +84,12 @@ func AppendEntry(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byte,
 	return append(buf, e.Seal()...), nil
 }
 
-// AppendCommand appends a command, as encoded in a log entry, to buf, which may be nil.
-// It decodes the result once, so that every replica can decode it. The error is a
-// *catalog.Error: ErrTooLarge with Limit and Size if the command is too large for any
-// entry, ErrInvalidArgument if it cannot be encoded (with text that is not UTF-8, for
-// instance), ErrUnknownCommand if its type has no encoding. With an error, buf is
-// returned unchanged.
+// AppendCommand appends the encoding of a command to buf, which may be nil. It verifies that the
+// result can be decoded, because an undecodable entry would stop every replica.
+//
+// On error, it returns buf unchanged and a *catalog.Error: ErrTooLarge if the command does not fit
+// in an entry, ErrInvalidArgument if it cannot be encoded (for example, if a string is not valid
+// UTF-8), or ErrUnknownCommand if its type is not supported.
 func AppendCommand(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byte, error) {
 	level, unknown := catalog.RequiredLevel(cmd)
 	if unknown != nil {
@@ -118,8 +117,8 @@ func AppendCommand(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byt
 	return data, nil
 }
 
-// VerifyEntry checks length and checksum of an entry and allocates nothing
-// unless they are wrong. The error unwraps to ErrCorruptEntry.
+// VerifyEntry checks the length and checksum of an entry. It does not allocate if they are valid.
+// The error wraps ErrCorruptEntry.
 func VerifyEntry(data []byte) error {
 	if len(data) < frameBytes+minCommand || len(data) > MaxEntryBytes {
 		return fmt.Errorf("%w: %d bytes", ErrCorruptEntry, len(data))
@@ -132,8 +131,7 @@ func VerifyEntry(data []byte) error {
 	return nil
 }
 
-// CountCommands returns the number of commands in an entry's head, without checking the
-// entry.
+// CountCommands returns the command count from an entry's header, without verifying the entry.
 func CountCommands(entry []byte) uint64 {
 	if len(entry) < headBytes {
 		return 0
@@ -141,8 +139,7 @@ func CountCommands(entry []byte) uint64 {
 	return uint64(binary.BigEndian.Uint16(entry[1:]))
 }
 
-// Decoder decodes entries. The zero Decoder is ready; it is used by one
-// goroutine at a time.
+// Decoder decodes entries. The zero value is ready to use. It is not safe for concurrent use.
 type Decoder struct {
 	// MaxLevel is the highest command version to accept. Zero means catalog.CurrentLevel.
 	MaxLevel catalog.FeatureLevel

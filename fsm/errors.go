@@ -7,34 +7,34 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Returned while decoding an entry.
+// Decoding errors.
 var (
 	// ErrCorruptEntry is returned when the length, checksum or encoding of an entry is
 	// wrong.
 	ErrCorruptEntry = errors.New("log entry is corrupt")
-	// ErrUnknownKind is what every *UnknownKindError unwraps to.
+	// ErrUnknownKind is wrapped by every *UnknownKindError.
 	ErrUnknownKind = errors.New("log entry of an unknown kind")
 )
 
-// Returned by a machine that no longer applies entries.
+// Errors of an FSM that no longer applies entries.
 var (
 	// ErrClosed is returned by Wait after Close.
 	ErrClosed = errors.New("state machine is closed")
-	// ErrStopped is what every *StopError unwraps to.
+	// ErrStopped is wrapped by every *StopError.
 	ErrStopped = errors.New("state machine stopped")
-	// ErrRepeated is returned by Restore, and is the cause of a stop, if the state already
-	// includes the snapshot or entry.
-	ErrRepeated = errors.New("the state has it already")
+	// ErrRepeated means that the state already includes a snapshot or entry. Restore returns it,
+	// and it stops the FSM in ApplyBatch.
+	ErrRepeated = errors.New("already applied")
 )
 
-// UnknownKindError is returned for an undamaged entry that a newer build wrote.
+// UnknownKindError is returned for an intact entry that was written by a newer binary.
 type UnknownKindError struct {
 	Format  uint8
 	Kind    catalog.Kind
 	Version uint8
 }
 
-// Error names format, kind and version.
+// Error implements the error interface.
 func (e *UnknownKindError) Error() string {
 	return fmt.Sprintf("%v: format %d, kind %s, version %d", ErrUnknownKind, e.Format, e.Kind, e.Version)
 }
@@ -42,24 +42,23 @@ func (e *UnknownKindError) Error() string {
 // Unwrap returns ErrUnknownKind.
 func (e *UnknownKindError) Unwrap() error { return ErrUnknownKind }
 
-// LevelError is returned for an undamaged entry of a cluster whose feature level
-// is above that of this machine.
+// LevelError is returned for an entry that raises the cluster to a feature level that this FSM does
+// not support.
 type LevelError struct{ Have, Need catalog.FeatureLevel }
 
-// Error names both levels.
+// Error implements the error interface.
 func (e *LevelError) Error() string {
 	return fmt.Sprintf("the cluster is at feature level %d, this build has %d; start a build of level %d or above", e.Need, e.Have, e.Need)
 }
 
-// StopError has the entry at which the machine stopped and the cause. It unwraps to
-// ErrStopped and to the cause.
+// StopError describes the entry at which the FSM stopped. It wraps ErrStopped and the cause.
 type StopError struct {
 	// Index is the raft index of the entry.
 	Index uint64
 	Cause error
 }
 
-// Error names index and cause.
+// Error implements the error interface.
 func (e *StopError) Error() string {
 	return fmt.Sprintf("%v at index %d: %v", ErrStopped, e.Index, e.Cause)
 }
@@ -74,5 +73,5 @@ type PanicError struct {
 	Stack []byte
 }
 
-// Error names the command's kind and the value.
+// Error implements the error interface.
 func (e *PanicError) Error() string { return fmt.Sprintf("command %s: panic: %v", e.Kind, e.Value) }

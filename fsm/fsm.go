@@ -12,22 +12,22 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Publisher receives the published events; the watch history is a Publisher. The
-// applying goroutine calls all methods, which must not block.
+// Publisher receives the events of applied commands. The watch history implements it. Its methods
+// are called from the apply goroutine and must not block.
 type Publisher interface {
-	// Publish is called once per batch, or per part of a very large one,
-	// after the state at rev is published, with the
-	// events of the batch in order; there may be none. The publisher owns the slice.
+	// Publish delivers the events of a batch, in order, after the state at rev has been published.
+	// The list may be empty, and a very large batch is delivered in parts. The publisher owns the
+	// slice.
 	Publish(rev catalog.Revision, events []*catalog.Event)
-	// Reset reports that a snapshot replaced the state, which is now at rev of
-	// incarnation inc, with the last events before it.
+	// Reset reports that a snapshot replaced the state, which is now at revision rev of incarnation
+	// inc. events is the history stored in the snapshot.
 	Reset(inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event)
 	// Tail returns the last events, oldest first, at most maxEvents and about maxBytes. The
 	// caller does not change the slice.
 	Tail(maxEvents, maxBytes int) []*catalog.Event
 }
 
-// Bounds of the watch history in a snapshot.
+// Limits of the watch history in a snapshot.
 const (
 	historyEvents = 4096
 	historyBytes  = 8 << 20
@@ -36,18 +36,17 @@ const (
 // keptMarkers is the number of checksum markers whose hash is kept.
 const keptMarkers = 64
 
-// Config has the receivers of an FSM's reports, and its level. Every field may be zero.
+// Config configures an FSM. All fields are optional.
 type Config struct {
 	// Publisher receives events and provides the history for snapshots. Default: none.
 	Publisher Publisher
-	// OnStop is called once, by the applying goroutine, when the machine stops at an
-	// entry.
+	// OnStop is called once, from the apply goroutine, when the FSM stops at an entry.
 	OnStop func(*StopError)
-	// OnChecksum is called by the applying goroutine, after the state is
-	// published, for every checksum marker applied. It must not block.
+	// OnChecksum is called from the apply goroutine for each checksum marker, after the state is
+	// published. It must not block.
 	OnChecksum func(rev catalog.Revision, hash uint64)
-	// MaxLevel is the highest feature level that the machine supports, for snapshots,
-	// the cluster and commands. Default: catalog.CurrentLevel.
+	// MaxLevel is the highest feature level that the FSM supports. It defaults to
+	// catalog.CurrentLevel.
 	MaxLevel catalog.FeatureLevel
 }
 
@@ -60,7 +59,7 @@ type FSM struct {
 	index    atomic.Uint64
 	replaced atomic.Int64                  // see Replaced
 	changed  atomic.Pointer[chan struct{}] // closed and replaced when state and index are stored
-	ended    atomic.Pointer[error]         // why state and index will not change any more; nil: they may
+	ended    atomic.Pointer[error]         // why the FSM no longer applies entries, or nil
 	decoder  Decoder                       // used only by the applying goroutine
 
 	closed    chan struct{}
@@ -81,7 +80,7 @@ type marker struct {
 
 var _ raft.BatchingFSM = (*FSM)(nil)
 
-// New returns a machine with the empty state at index 0.
+// New returns an FSM with an empty state at index 0.
 func New(cfg Config) *FSM {
 	if cfg.MaxLevel == 0 {
 		cfg.MaxLevel = catalog.CurrentLevel
@@ -99,12 +98,11 @@ func (f *FSM) State() *catalog.State { return f.state.Load() }
 // Replaced returns the total size in bytes of all rows that were replaced or deleted since New.
 func (f *FSM) Replaced() int64 { return f.replaced.Load() }
 
-// Index returns the raft index of the last entry received, a command or a
-// configuration, or of the last restored snapshot. The published state is never older
-// than that.
+// Index returns the Raft index of the last applied entry or restored snapshot. The published state
+// is at least that recent.
 func (f *FSM) Index() uint64 { return f.index.Load() }
 
-// Err returns the *StopError of a machine that stopped, else nil.
+// Err returns a *StopError if the FSM has stopped, and nil otherwise.
 func (f *FSM) Err() error {
 	if e := f.stopped.Load(); e != nil {
 		return e
@@ -112,8 +110,8 @@ func (f *FSM) Err() error {
 	return nil
 }
 
-// HashAt returns the state hash right after the checksum marker of revision rev; it is
-// known for the last 64 markers.
+// HashAt returns the state hash at the checksum marker with revision rev. The last 64 markers are
+// retained.
 func (f *FSM) HashAt(rev catalog.Revision) (uint64, bool) {
 	f.markers.Lock()
 	defer f.markers.Unlock()
@@ -125,8 +123,8 @@ func (f *FSM) HashAt(rev catalog.Revision) (uint64, bool) {
 	return 0, false
 }
 
-// Close ends all waits, and the goroutine that a stopped machine holds. It may be
-// called more than once.
+// Close unblocks all waiters, and terminates the apply goroutine of a stopped FSM. It is
+// idempotent.
 func (f *FSM) Close() {
 	f.closeOnce.Do(func() {
 		f.finish(ErrClosed)
@@ -137,10 +135,9 @@ func (f *FSM) Close() {
 // Apply calls ApplyBatch with one entry.
 func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch applies the commands of one raft batch and publishes one state. The response to
-// a command entry is a []catalog.Result with one result per command, to any other entry nil.
-// It does not return if the machine stops, which also happens at an entry that the state
-// already includes.
+// ApplyBatch applies a batch of entries and publishes the resulting state. The response to a
+// command entry is a []catalog.Result with one result per command; the response to any other entry
+// is nil. It does not return if the FSM stops, which also happens if an entry was already applied.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	if f.stopped.Load() != nil {
 		f.hold()
@@ -161,7 +158,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 				run = f.run(logs[:run.done])
 			}
 			if run.cause != nil {
-				run = &batchRun{} // they cannot be applied again, or fail now too: publish nothing more
+				run = &batchRun{} // the earlier entries cannot be replayed; publish nothing more
 			}
 		}
 	}
@@ -185,7 +182,7 @@ type batchRun struct {
 	markers []marker
 	partial bool // a state within the batch was published
 	done    int
-	cause   error        // of the entry at done, nil if all were applied
+	cause   error        // why the entry at done failed, or nil
 	kind    catalog.Kind // of the command being applied
 }
 
@@ -219,7 +216,7 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 	return r
 }
 
-// decode returns the commands of an entry if this machine can apply all of them.
+// decode returns the commands of an entry if this FSM can apply all of them.
 func (f *FSM) decode(entry []byte) ([]Submission, error) {
 	list, err := f.decoder.Decode(entry)
 	if err != nil {
@@ -248,8 +245,8 @@ func (f *FSM) supports(cmd catalog.Command) error {
 	return nil
 }
 
-// apply executes a command at the next revision. So revisions depend only on the
-// commands in the log.
+// apply executes a command at the next revision, so revisions depend only on the commands in the
+// log.
 func (r *batchRun) apply(s *Submission, res *catalog.Result) {
 	rev := r.tx.View().Revision() + 1
 	r.kind = s.Command.Kind()
@@ -286,7 +283,7 @@ func (f *FSM) publishState(r *batchRun, index uint64) {
 	r.events = nil
 }
 
-// adopt replaces the state and index of the machine.
+// adopt replaces the state and index.
 func (f *FSM) adopt(s *catalog.State, index uint64) {
 	f.state.Store(s)
 	f.index.Store(index)
@@ -315,8 +312,8 @@ func (f *FSM) stop(e *StopError) {
 	f.hold()
 }
 
-// hold keeps the goroutine until Close and then ends it: an FSM cannot report to raft
-// that an entry was not applied.
+// hold blocks until Close and then terminates the goroutine. hashicorp/raft gives an FSM no way to
+// report that an entry was not applied.
 func (f *FSM) hold() {
 	<-f.closed
 	runtime.Goexit()

@@ -12,7 +12,7 @@ import (
 // capture is the content of a snapshot; all of it is immutable.
 type capture struct{ snapshots.Content }
 
-// Snapshot captures the state. A stopped machine returns its *StopError.
+// Snapshot captures the state. It returns a *StopError if the FSM has stopped.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	if err := f.Err(); err != nil {
 		return nil, err
@@ -24,9 +24,9 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	return c, nil
 }
 
-// Persist writes the snapshot and closes the sink. It cancels the sink only if
-// writing failed, and then returns an error: a cancelled sink deletes the snapshot,
-// and raft compacts its log after a success.
+// Persist writes the snapshot and closes the sink. If writing fails, it cancels the sink and
+// returns the error: canceling deletes the snapshot, and hashicorp/raft would compact its log after
+// a nil result.
 func (c *capture) Persist(sink raft.SnapshotSink) error {
 	if err := snapshots.Write(sink, c.Content); err != nil {
 		if cancel := sink.Cancel(); cancel != nil {
@@ -43,11 +43,10 @@ func (c *capture) Persist(sink raft.SnapshotSink) error {
 // Release implements raft.FSMSnapshot.
 func (c *capture) Release() {}
 
-// Restore replaces state and index with those of a snapshot that Snapshot captured.
-// It changes nothing until the whole snapshot was read and verified. The error is
-// that of snapshots.Read, or ErrRepeated if the snapshot is not newer than the
-// state, because neither readers nor watchers may go back. It does not return if the
-// machine has stopped.
+// Restore replaces the state and index with those of a snapshot. It changes nothing until the whole
+// snapshot has been verified. It returns the error of snapshots.Read, or ErrRepeated if the
+// snapshot is not newer than the state, because readers and watchers must never go back in time. It
+// does not return if the FSM has stopped.
 func (f *FSM) Restore(source io.ReadCloser) error {
 	if f.stopped.Load() != nil {
 		f.hold()

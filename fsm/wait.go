@@ -6,20 +6,18 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Wait returns the state as soon as the machine's raft index is at least index;
-// the state may be later. The error is ctx's cause, a *StopError when the machine
-// stopped before the index, or ErrClosed.
+// Wait blocks until the FSM has applied the given Raft index, and returns the current state. It
+// returns the context's cause, a *StopError if the FSM stops first, or ErrClosed.
 func (f *FSM) Wait(ctx context.Context, index uint64) (*catalog.State, error) {
 	return f.await(ctx, func() bool { return f.Index() >= index })
 }
 
-// WaitRevision is Wait for a revision of the state.
+// WaitRevision is like Wait for a revision.
 func (f *FSM) WaitRevision(ctx context.Context, rev catalog.Revision) (*catalog.State, error) {
 	return f.await(ctx, func() bool { return f.State().Revision() >= rev })
 }
 
-// await returns the state once there returns true. It calls there after each
-// change.
+// await returns the state once the condition holds. It evaluates the condition after each change.
 func (f *FSM) await(ctx context.Context, there func() bool) (*catalog.State, error) {
 	for {
 		changed := *f.changed.Load() // loaded before the check, so that a change in between closes it
@@ -43,7 +41,7 @@ func (f *FSM) wake() {
 	close(*f.changed.Swap(&next))
 }
 
-// finish ends all waits. Only the first reason is kept.
+// finish unblocks all waiters. Only the first reason is kept.
 func (f *FSM) finish(why error) {
 	f.ended.CompareAndSwap(nil, &why)
 	f.wake()

@@ -17,7 +17,7 @@ const (
 	// time.
 	partBytes     = 256 << 10
 	partsInFlight = 4
-	// abortTimeout bounds the abort of a failed restore.
+	// abortTimeout is the timeout for aborting a failed restore.
 	abortTimeout = 5 * time.Second
 )
 
@@ -70,7 +70,7 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	if err != nil {
 		return catalog.Incarnation{}, err
 	}
-	l, err := n.requireLeader() // again: an earlier restore may have begun a new incarnation
+	l, err := n.requireLeader() // check again: an earlier restore may have started a new incarnation
 	if err != nil {
 		return catalog.Incarnation{}, err
 	}

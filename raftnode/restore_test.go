@@ -210,7 +210,7 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 				c.converge()
 				var once sync.Once
 				f := func() {
-					if r := l.fsm.State().Restore(); r != nil && r.Taken >= after {
+					if r := l.fsm.State().Restore(); r != nil && r.Received >= after {
 						once.Do(func() { c.isolate(l.cfg.ID) })
 					}
 				}
@@ -219,7 +219,7 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 				// Entries that were in flight when the leader was partitioned may be committed,
 				// possibly including all parts.
 				r := l.fsm.State().Restore()
-				if err == nil || errors.Is(err, ErrOutcomeUnknown) && (r == nil || r.Taken < r.Parts) {
+				if err == nil || errors.Is(err, ErrOutcomeUnknown) && (r == nil || r.Received < r.Parts) {
 					t.Errorf("restore: %v with %+v", err, r)
 				}
 				next := c.leaderExcept(l.cfg.ID)

@@ -1,8 +1,8 @@
-// Package snapshots turns a catalog state into bytes and back: versioned,
-// checksummed, streamed, and the same bytes for the same state on every node.
+// Package snapshots reads and writes catalog states as versioned, checksummed streams. The same state
+// produces the same bytes on every node.
 //
-// A file is a head, blocks of rows, and a trailer. Numbers outside the
-// MessagePack parts are big-endian. Frozen: snapshot format v1.
+// A file has a header, blocks of rows, and a trailer. Numbers outside the MessagePack records are
+// big-endian.
 //
 //	head     +----------+---------+----------+-----------------+---------+
 //	         | magic    | version | length   | header          | CRC-32C |
@@ -17,13 +17,8 @@
 //	         | XXH64 of everything before it, u64              |
 //	         +-------------------------------------------------+
 //
-// A CRC covers everything since the previous one. The header has the values that the
-// rows must match: feature level, raft index, revision, incarnation, cluster id, wall
-// clock, state hash and the number of rows of each kind. The trailer repeats the hash
-// and counts rows and blocks. A row is a tag byte and one record; rows come in a
-// fixed order (see the tags in records.go), each kind in ascending order of its key.
-// The watch history comes last and is not part of the state hash.
-//
-// States are immutable, so Write may run while later commands are applied. Read
-// returns nothing until the whole file was verified.
+// Each CRC covers the bytes since the previous one. The trailer repeats the state hash from the
+// [Header], and counts the rows and blocks. A row is a tag byte followed by one record. Rows are in
+// the order of [catalog.State.Rows], followed by the watch history, which the state hash does not
+// cover.
 package snapshots

@@ -7,33 +7,30 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Returned while reading.
+// Errors returned by Read.
 var (
-	// ErrCorrupt is what a *CorruptError unwraps to, unless the input ended
-	// early: a byte was changed, or the rows violate an invariant of the
-	// catalog.
+	// ErrCorrupt means that a checksum is wrong, or that the rows violate a catalog invariant.
 	ErrCorrupt = errors.New("snapshot is corrupt")
-	// ErrTruncated is what a *CorruptError unwraps to if the input ends before
-	// the trailer is complete.
-	ErrTruncated = errors.New("snapshot ends early")
-	// ErrLevel is what every *LevelError unwraps to.
+	// ErrTruncated means that the input ends before the trailer is complete.
+	ErrTruncated = errors.New("snapshot is truncated")
+	// ErrLevel is wrapped by every *LevelError.
 	ErrLevel = errors.New("snapshot needs a newer build")
 )
 
-// CorruptError has the place where a snapshot is damaged. It unwraps to
-// ErrCorrupt, or to ErrTruncated, and to its cause.
+// CorruptError describes where a snapshot is corrupt. It wraps ErrCorrupt or ErrTruncated, and its
+// cause.
 type CorruptError struct {
-	// Offset is the first byte of the damaged block, head or trailer.
+	// Offset is the start of the corrupt block, header or trailer, in bytes.
 	Offset int64
-	// Reason names what was expected.
+	// Reason describes the problem.
 	Reason string
 	// Err is the cause, or nil.
 	Err error
-	// Truncated says that the input ended early.
+	// Truncated reports that the input ended early.
 	Truncated bool
 }
 
-// Error names offset and reason.
+// Error implements the error interface.
 func (e *CorruptError) Error() string {
 	text := fmt.Sprintf("%v at offset %d: %s", e.kind(), e.Offset, e.Reason)
 	if e.Err != nil {
@@ -57,16 +54,16 @@ func (e *CorruptError) Unwrap() []error {
 	return []error{e.kind(), e.Err}
 }
 
-// LevelError is returned for an undamaged snapshot that this build must not
-// read: its format version or its cluster's feature level is too high.
+// LevelError is returned for an intact snapshot whose format version or feature level is too new
+// for this binary.
 type LevelError struct {
-	// Have is the highest level the reader accepts, Need the snapshot's.
+	// Have is the highest level that the reader supports, and Need is the level of the snapshot.
 	Have, Need catalog.FeatureLevel
 	// Version is the format version of the snapshot.
 	Version uint8
 }
 
-// Error names both levels.
+// Error implements the error interface.
 func (e *LevelError) Error() string {
 	return fmt.Sprintf("%v: format version %d at feature level %d, this build reads version %d up to level %d",
 		ErrLevel, e.Version, e.Need, Version, e.Have)

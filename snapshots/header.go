@@ -9,9 +9,9 @@ const Version = 1
 
 const (
 	magic = "STAVSNAP"
-	// maxHeader bounds the header record of a head.
+	// maxHeader is the maximum size of the header record.
 	maxHeader = 4096
-	// headFixed is what precedes the header record.
+	// headFixed is the size of the fields before the header record.
 	headFixed = len(magic) + 1 + 4
 )
 
@@ -34,28 +34,27 @@ type Header struct {
 	Rows RowCounts
 }
 
-// RowCounts are the rows of each kind in a snapshot. The cluster's row is
-// always there and not counted.
+// RowCounts holds the number of rows of each kind in a snapshot. The cluster row is always present
+// and is not counted.
 type RowCounts struct {
 	Databases, Tables, Partitions, Servers, Members, Keys, Counters uint64
-	// Dropped are the records of dropped tables and partitions and of replicas
-	// moved away, Rebalances 0 or 1.
+	// Dropped counts the records of dropped tables, dropped partitions and moved replicas.
+	// Rebalances is 0 or 1.
 	Imports, Dropped, Rebalances uint64
 	Clients, Results             uint64
-	// Stored are the Stored rows of tables and partitions.
+	// RemoteStorage counts the remote storage rows of tables and partitions.
 	Stored uint64
-	// Principals are the rows of the access list.
+	// Principals counts the entries of the access control list.
 	Principals uint64
-	// Past are the bucket counts kept of dropped partitions.
+	// Past counts the retained bucket counts of dropped partitions.
 	Past uint64
-	// Events of the watch history.
+	// Events counts the events of the watch history.
 	Events uint64
-	// Restores is 1 while a restore is under way, Restored counts its rows.
+	// Restores is 1 if a restore is in progress, and Restored counts its rows.
 	Restores, Restored uint64
 }
 
-// byTag returns the counters by the tags of rows; nil for rows that are not
-// counted.
+// byTag returns pointers to the counters, indexed by row tag. Tags that are not counted are nil.
 func (n *RowCounts) byTag() [tags]*uint64 {
 	return [tags]*uint64{
 		catalog.ObjectDatabase: &n.Databases, catalog.ObjectTable: &n.Tables, catalog.ObjectPartition: &n.Partitions,

@@ -12,12 +12,12 @@ import (
 	"github.com/stavedb/stave/internal/codec"
 )
 
-// input reads heads and blocks and verifies their checksums.
+// input reads the header and blocks of a snapshot and verifies their checksums.
 type input struct {
 	r   io.Reader
 	sum *xxhash.Digest
-	// begin is the offset of the current head, block or trailer, off the number
-	// of bytes read.
+	// begin is the offset of the current header, block or trailer, and off is the number of bytes
+	// read.
 	begin, off int64
 	blocks     uint64
 	buf        []byte
@@ -29,7 +29,7 @@ func (in *input) corrupt(reason string, err error) error {
 	return &CorruptError{Offset: in.begin, Reason: reason, Err: err}
 }
 
-// step is how much a length field may make the reader allocate at once.
+// step limits how much memory an unverified length field can make the reader allocate at a time.
 const step = 1 << 20
 
 // read appends n bytes of the input to in.buf.
@@ -55,7 +55,7 @@ func (in *input) read(n int) error {
 	return nil
 }
 
-// start begins a head, block or trailer.
+// start marks the start of a header, block or trailer.
 func (in *input) start() {
 	in.begin = in.off
 	in.buf = in.buf[:0]
@@ -71,7 +71,7 @@ func (in *input) checked() error {
 	if got := crc32.Checksum(in.buf[:n], castagnoli); got != want {
 		return in.corrupt(fmt.Sprintf("checksum is %08x, computed %08x", want, got), nil)
 	}
-	_, _ = in.sum.Write(in.buf) // it never returns an error
+	_, _ = in.sum.Write(in.buf) // never fails
 	return nil
 }
 
@@ -135,7 +135,7 @@ func (in *input) end(body []byte, rows uint64, h *Header) error {
 		return in.corrupt("invalid trailer", err)
 	}
 	if want := (trailer{Rows: rows, Blocks: in.blocks, Hash: h.Hash}); t != want {
-		return in.corrupt(fmt.Sprintf("trailer says %d rows in %d blocks with hash %016x, want %d, %d, %016x",
+		return in.corrupt(fmt.Sprintf("trailer lists %d rows in %d blocks with hash %016x, want %d, %d, %016x",
 			t.Rows, t.Blocks, t.Hash, want.Rows, want.Blocks, want.Hash), nil)
 	}
 	want := in.sum.Sum64()
@@ -149,7 +149,7 @@ func (in *input) end(body []byte, rows uint64, h *Header) error {
 	var one [1]byte
 	switch n, err := io.ReadFull(in.r, one[:]); {
 	case n > 0:
-		return in.corrupt("bytes follow the trailer", nil)
+		return in.corrupt("trailing bytes", nil)
 	case !errors.Is(err, io.EOF):
 		return fmt.Errorf("read snapshot at offset %d: %w", in.off, err)
 	}

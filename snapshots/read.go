@@ -15,15 +15,14 @@ type Snapshot struct {
 	Content
 }
 
-// Inspect reads the head only. It verifies the head's checksum and not the
-// rows. Errors are like those of Read, but a newer version or level is not an
-// error.
+// Inspect reads and verifies only the header. It returns the same errors as Read, except that it
+// accepts a newer version or feature level.
 func Inspect(r io.Reader) (Header, error) {
 	in := newInput(r)
 	return in.head()
 }
 
-// Verify reads everything as Read does and returns only the header.
+// Verify is like Read, but returns only the header.
 func Verify(r io.Reader, maxLevel catalog.FeatureLevel) (Header, error) {
 	s, err := Read(r, maxLevel)
 	if err != nil {
@@ -32,11 +31,9 @@ func Verify(r io.Reader, maxLevel catalog.FeatureLevel) (Header, error) {
 	return s.Header, nil
 }
 
-// Read reads a snapshot up to the end of the input. It returns nothing until it
-// has verified version, level, every checksum and count, the order of the rows,
-// the state hash and every invariant of the catalog. The error is a
-// *CorruptError (ErrCorrupt, ErrTruncated), a *LevelError, or the reader's,
-// wrapped. Memory is bounded by a multiple of the input.
+// Read reads a snapshot to the end of the input. It verifies the version, the feature level, all
+// checksums and counts, the state hash and all catalog invariants. The error is a *CorruptError, a
+// *LevelError, or wraps the reader's error. Memory use is proportional to the input.
 func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	in := newInput(r)
 	h, err := in.head()
@@ -60,7 +57,7 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 			break
 		}
 		if err := ld.block(body); err != nil {
-			return nil, in.corrupt("a row is wrong", err)
+			return nil, in.corrupt("invalid row", err)
 		}
 	}
 	if ld.restore != nil {
@@ -69,14 +66,14 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	}
 	s, err := ld.loader.Finish(h.Revision)
 	if err != nil {
-		return nil, in.corrupt("the state breaks a rule", err)
+		return nil, in.corrupt("inconsistent state", err)
 	}
 	if n := len(ld.history); n > 0 && ld.history[n-1].Revision > h.Revision {
-		return nil, in.corrupt("the watch history goes on after the state", nil)
+		return nil, in.corrupt("the watch history is newer than the state", nil)
 	}
 	c := Content{Index: h.Index, State: s, History: ld.history}
 	if got := headerOf(&c, n); got != h {
-		return nil, in.corrupt(fmt.Sprintf("the rows give header %+v, the file says %+v", got, h), nil)
+		return nil, in.corrupt(fmt.Sprintf("the rows imply header %+v, but the file has %+v", got, h), nil)
 	}
 	return &Snapshot{Header: h, Content: c}, nil
 }
@@ -87,8 +84,7 @@ type loading struct {
 	counts  [tags]*uint64
 	rows    uint64
 	history []*catalog.Event
-	// restore is the restore that was under way, if any, and restored builds
-	// its state.
+	// restore is the restore that was in progress, if any, and restored builds its state.
 	restore  *catalog.Restore
 	restored *catalog.Loader
 }

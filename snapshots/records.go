@@ -8,11 +8,12 @@ import (
 	"github.com/stavedb/stave/internal/codec"
 )
 
-// The tag of a row is its catalog.ObjectKind, or one of these. Frozen: snapshot format v1.
+// The tag of a row is its catalog.ObjectKind or one of these values. They are part of the snapshot
+// format.
 const (
 	tagResult   = 0x10 + iota // follows its client
 	tagEvent                  // of the watch history
-	tagRestore                // a restore under way
+	tagRestore                // a restore in progress
 	tagRestored               // a row of that restore
 	tags
 )

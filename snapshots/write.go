@@ -18,11 +18,11 @@ const (
 	// blockBytes is the size at which a block is closed. A row is never split, so
 	// a block may be longer.
 	blockBytes = 64 << 10
-	// frameBytes are the kind and the length in front of a block.
+	// frameBytes is the size of the kind and length that precede a block.
 	frameBytes = 5
 	crcBytes   = 4
 	sumBytes   = 8
-	// maxBlock bounds the length field; every row is much smaller.
+	// maxBlock limits the length field. Every row is much smaller.
 	maxBlock = 1 << 30
 )
 
@@ -34,13 +34,13 @@ type Content struct {
 	// that does not replace a log.
 	Index uint64
 	State *catalog.State
-	// History are the last events up to the state's revision, oldest first.
+	// History holds the most recent events up to the state's revision, oldest first.
 	History []*catalog.Event
 }
 
-// Write writes a snapshot. It may run while later commands are applied. Equal
-// contents give equal bytes. The error is that of the io.Writer, wrapped, or names
-// a row that cannot be encoded. After an error the output is not a valid snapshot.
+// Write writes a snapshot to w. It can run concurrently with later commands. Equal contents produce
+// equal bytes. The error wraps the writer's error, or identifies a row that cannot be encoded; the
+// output is then not a valid snapshot.
 func Write(w io.Writer, c Content) error {
 	var n RowCounts
 	counts := n.byTag()

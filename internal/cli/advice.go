@@ -29,11 +29,13 @@ func advise(err error, format string, args ...any) error {
 // reasonHints maps the reason of a rejection to the flag or command that resolves it. Servers
 // describe conditions in API terms only.
 var reasonHints = map[catalog.Reason]string{
-	catalog.ReasonTokenLimit:       "use 'stave access revoke PRINCIPAL --token ID'",
-	catalog.ReasonAbandonRequired:  "to abandon replicas, use 'stave tablet unregister ID --abandon'",
-	catalog.ReasonLakeNotRescaled:  "use --no-propagate to set it",
-	catalog.ReasonRateLimit:        "the limit is set by 'stave server --max-requests'",
-	catalog.ReasonNodeCertRequired: "set --certs-dir to the certificate directory of a node",
+	catalog.ReasonTokenLimit:         "use 'stave access revoke PRINCIPAL --token ID'",
+	catalog.ReasonOperatorRequired:   "use 'stave access grant PRINCIPAL operator'",
+	catalog.ReasonPermissionRequired: "use 'stave access grant PRINCIPAL ROLE DATABASE'",
+	catalog.ReasonAbandonRequired:    "to abandon replicas, use 'stave tablet unregister ID --abandon'",
+	catalog.ReasonLakeNotRescaled:    "use --no-propagate to set it",
+	catalog.ReasonRateLimit:          "the limit is set by 'stave server --max-requests'",
+	catalog.ReasonNodeCertRequired:   "set --certs-dir to the certificate directory of a node",
 }
 
 // withHint appends the command-line hint for err, if there is one.

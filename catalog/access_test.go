@@ -1,0 +1,223 @@
+package catalog
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func tokenHash(b byte) []byte { return bytes.Repeat([]byte{b}, TokenHashBytes) }
+
+func right(role Role, db string) Right { return Right{role, db} }
+
+// TestAccess_FirstAndLastOperator: the first grant must be Operator, and the last operator
+// cannot be removed.
+func TestAccess_FirstAndLastOperator(t *testing.T) {
+	h := newHistory(t)
+	h.env.Actor = "ann"
+	if h.last.RequiresRights() {
+		t.Fatal("a new state is closed")
+	}
+	h.refused(ErrInvalidArgument, Grant{"bob", right(Reader, "shop")}, "make ann an operator")
+	h.refused(ErrInvalidArgument, AddToken{"ann", tokenHash(1), 1000}, "has no permissions")
+	h.must(Grant{"ann", right(Operator, AllDatabases)})
+	if !h.last.RequiresRights() {
+		t.Fatal("open after the first grant")
+	}
+	h.unchanged(Grant{"ann", right(Operator, AllDatabases)})
+	h.must(Grant{"ann", right(Reader, "shop")})
+	h.refused(ErrInvalidArgument, Revoke{Principal: "ann"}, "last operator")
+	h.refused(ErrInvalidArgument, Revoke{Principal: "ann", Right: Some(right(Operator, AllDatabases))}, "last operator")
+	h.must(Grant{"bob", right(Operator, AllDatabases)})
+	h.must(Revoke{Principal: "ann", Right: Some(right(Operator, AllDatabases))})
+	h.refused(ErrInvalidArgument, Revoke{Principal: "bob"}, "last operator")
+	h.must(Revoke{Principal: "ann"})
+	if _, ok := h.last.Principal("ann"); ok {
+		t.Error("ann is left without a right")
+	}
+	h.unchanged(Revoke{Principal: "ann"})
+	reload(t, h.last)
+}
+
+// TestAccess_Refusals: each refusal names the wrong value.
+func TestAccess_Refusals(t *testing.T) {
+	h := newHistory(t)
+	h.must(Grant{"ann", right(Operator, AllDatabases)})
+	for _, c := range []struct {
+		cmd  Command
+		code Code
+		text string
+	}{
+		{Grant{"", right(Reader, "a")}, ErrInvalidArgument, "principal is empty"},
+		{Grant{strings.Repeat("x", maxNameBytes+1), right(Reader, "a")}, ErrTooLarge, "principal has"},
+		{Grant{"bob", right(0, "a")}, ErrInvalidArgument, "role none"},
+		{Grant{"bob", right(6, "a")}, ErrInvalidArgument, "role 6"},
+		{Grant{"bob", right(Reader, "")}, ErrInvalidDatabase, ""},
+		{Grant{"bob", right(Reader, "a.b")}, ErrInvalidDatabase, "a.b"},
+		{Grant{"bob", right(Tablet, "a")}, ErrInvalidArgument, "want '*'"},
+		{Revoke{Principal: ""}, ErrInvalidArgument, "principal is empty"},
+		{Revoke{Principal: "ann", Right: Some(right(9, "a"))}, ErrInvalidArgument, "role 9"},
+		{AddToken{"ann", tokenHash(1)[1:], 1}, ErrInvalidArgument, "31 bytes"},
+		{AddToken{"ann", tokenHash(1), 0}, ErrInvalidArgument, "TTL 0 ms"},
+		{AddToken{"ann", tokenHash(1), MaxTokenTTL + 1}, ErrInvalidArgument, "out of range 1.."},
+		{AddToken{"bob", tokenHash(1), 1}, ErrInvalidArgument, "bob has no permissions"},
+	} {
+		h.refused(c.code, c.cmd, c.text)
+	}
+	for i := range maxTokens {
+		h.must(AddToken{"ann", tokenHash(byte(i)), 1000})
+	}
+	h.refused(ErrTooLarge, AddToken{"ann", tokenHash(200), 1000}, "revoke")
+}
+
+// TestAccess_Tokens: expired tokens are removed when a token is added, and all tokens with
+// the last right.
+func TestAccess_Tokens(t *testing.T) {
+	h := newHistory(t)
+	h.must(Grant{"ann", right(Operator, AllDatabases)})
+	h.must(Grant{"bob", right(Reader, "shop")})
+	ids := func() (out []string) {
+		p, _ := h.last.Principal("bob")
+		for _, x := range p.Tokens {
+			out = append(out, x.ID()[:2])
+		}
+		return out
+	}
+	h.must(AddToken{"bob", tokenHash(2), 1000})
+	h.must(AddToken{"bob", tokenHash(1), 5000})
+	h.unchanged(AddToken{"bob", tokenHash(1), 5000})
+	h.env.Wall += 1000
+	if got := ids(); !slices.Equal(got, []string{"01", "02"}) {
+		t.Errorf("tokens %v", got)
+	}
+	h.must(AddToken{"bob", tokenHash(3), 5000})
+	if got := ids(); !slices.Equal(got, []string{"01", "03"}) {
+		t.Errorf("after one ended: %v", got)
+	}
+	h.must(Revoke{Principal: "bob", Token: Token{Hash: tokenHash(1)}.ID()})
+	if got := ids(); !slices.Equal(got, []string{"03"}) {
+		t.Errorf("after one was revoked: %v", got)
+	}
+	h.must(Revoke{Principal: "bob", Right: Some(right(Reader, "shop"))})
+	h.must(Grant{"bob", right(Reader, "shop")})
+	if got := ids(); got != nil {
+		t.Errorf("tokens %v came back with a new right", got)
+	}
+}
+
+// TestPrincipal_Allows: the result for every role in every scope.
+func TestPrincipal_Allows(t *testing.T) {
+	roles := []Role{Reader, Writer, Admin, Tablet, Operator}
+	for _, c := range []struct {
+		have Right
+		// Roles allowed in the database, in another one, and for objects that belong to
+		// none.
+		own, other, all []Role
+	}{
+		{right(Reader, "a"), roles[:1], nil, nil},
+		{right(Writer, "a"), roles[:2], nil, nil},
+		{right(Admin, "a"), roles[:3], nil, nil},
+		{right(Reader, AllDatabases), roles[:1], roles[:1], roles[:1]},
+		{right(Admin, AllDatabases), roles[:3], roles[:3], roles[:3]},
+		{right(Tablet, AllDatabases), nil, nil, roles[3:4]},
+		{right(Operator, AllDatabases), roles, roles, roles},
+	} {
+		p := &Principal{Rights: []Right{c.have}}
+		for db, want := range map[string][]Role{"a": c.own, "b": c.other, AllDatabases: c.all} {
+			for _, role := range roles {
+				if got := p.Allows(role, db); got != slices.Contains(want, role) {
+					t.Errorf("%s allows %s in %s: %v", c.have, role, db, got)
+				}
+			}
+		}
+	}
+	if (*Principal)(nil).Allows(Reader, "a") {
+		t.Error("nobody may read")
+	}
+	wide, narrow := &Principal{Rights: []Right{right(Writer, AllDatabases)}}, &Principal{Rights: []Right{right(Reader, "a"), right(Writer, "b")}}
+	if !wide.Includes(narrow) || narrow.Includes(wide) || !narrow.Includes(nil) {
+		t.Error("Includes is wrong")
+	}
+}
+
+// TestAccess_Restore: a revoked right does not come back, and a cluster without grants
+// takes those of the snapshot.
+func TestAccess_Restore(t *testing.T) {
+	old := newHistory(t)
+	old.must(Grant{"ann", right(Operator, AllDatabases)})
+	old.must(Grant{"bob", right(Admin, AllDatabases)})
+	for name, closed := range map[string]bool{"with grants": true, "without": false} {
+		t.Run(name, func(t *testing.T) {
+			h := newHistory(t)
+			if closed {
+				h.must(Grant{"cid", right(Operator, AllDatabases)})
+			}
+			from := old.last.Restorable()
+			id := h.must(BeginRestore{Revision: from.Revision(), Hash: from.Hash(), Parts: 1}).Revision
+			h.must(h.onePart(id, from))
+			h.must(CommitRestore{Restore: id, Incarnation: Incarnation{9, 9}})
+			var got []string
+			for p := range h.last.Principals() {
+				got = append(got, p.Name)
+			}
+			want := []string{"ann", "bob"}
+			if closed {
+				want = []string{"cid"}
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("principals %v, want %v", got, want)
+			}
+		})
+	}
+}
+
+// TestOwner: the records of tablet servers and clients have the principal that registered
+// them.
+func TestOwner(t *testing.T) {
+	h := newHistory(t)
+	h.env.Actor = "ann"
+	h.must(RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
+	id, _ := func() (uint64, bool) { r := h.must(RegisterClient{}); return r.FirstID() }()
+	s, _ := h.last.Server(1)
+	c, _ := h.last.Client(ClientID(id))
+	if s.Owner != "ann" || c.Owner != "ann" {
+		t.Errorf("owners %q and %q", s.Owner, c.Owner)
+	}
+}
+
+// FuzzAccess: after any sequence of grants and revocations the access list keeps its
+// invariants, and Allows agrees with the granted rights.
+func FuzzAccess(f *testing.F) {
+	f.Add([]byte("\x00\x05*\x00\x01a\x01\x05*"), "ann")
+	f.Add([]byte("\x00\x05*\x02\x01a\x04\x01a\x03\x01a"), "b\xffb")
+	f.Fuzz(func(t *testing.T, steps []byte, name string) {
+		tx := NewState().Begin()
+		rev := Revision(0)
+		for len(steps) >= 3 && rev < 50 {
+			who := []string{"ann", name}[steps[0]>>1&1]
+			r := right(Role(steps[1]%8), string(steps[2:3]))
+			var cmd Command = Grant{who, r}
+			switch steps[0] & 5 {
+			case 1:
+				cmd = Revoke{Principal: who, Right: Some(r)}
+			case 4:
+				cmd = AddToken{who, bytes.Repeat(steps[1:2], TokenHashBytes), Millis(steps[2])}
+			case 5:
+				cmd = Revoke{Principal: who, Token: Token{Hash: bytes.Repeat(steps[1:2], TokenHashBytes)}.ID()}
+			}
+			steps = steps[3:]
+			rev++
+			closed := tx.View().RequiresRights()
+			res, ev := tx.Apply(rev, Envelope{Wall: Millis(rev) * 10, Actor: name}, cmd)
+			if err := tx.View().Check(); err != nil || ev != nil || closed && !tx.View().RequiresRights() {
+				t.Fatalf("after %+v: %v, event %v, closed %v", cmd, err, ev, tx.View().RequiresRights())
+			}
+			if g, ok := cmd.(Grant); ok && res.Code == Done {
+				if p, _ := tx.View().Principal(who); !p.Allows(g.Right.Role, g.Right.Database) {
+					t.Fatalf("%s was granted to %q and is not allowed", g.Right, who)
+				}
+			}
+		}
+	})
+}

@@ -1,0 +1,289 @@
+package catalog
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+)
+
+// Limits of clients and sessions.
+const (
+	// ClientWindow is the maximum distance between a client's sequence number and its watermark.
+	ClientWindow = 4096
+	// MaxClients is the maximum number of client records.
+	MaxClients = 10_000
+	// ClientTTL is the default and maximum time, on the lease clock, after which an inactive client
+	// expires. MinClientTTL is the minimum.
+	ClientTTL    Millis = 3_600_000
+	MinClientTTL Millis = 1_000
+	// MaxSessions limits the clients that own session keys, so that half of MaxClients remains for
+	// other clients. maxSessionKeys limits the keys of one session, because a single command
+	// deletes them all.
+	MaxSessions    = MaxClients / 2
+	maxSessionKeys = maxTxn
+)
+
+// Client is the record of a registered client. It also serves as a session: keys can be attached to
+// it, and are deleted atomically with the record.
+type Client struct {
+	ID ClientID
+	// Watermark is the sequence number up to which the client has acknowledged all results.
+	Watermark uint64
+	// ActiveTime is the lease clock time of the last command or renewal, and ActiveRevision is its
+	// revision.
+	Active   Millis
+	ActiveAt Revision
+	// Name is the name that the client registered with.
+	Name string
+	// TTL is the time, on the lease clock, after which an inactive client expires.
+	TTL Millis
+	// Owner is the principal that registered the client. It is empty without authentication.
+	Owner string
+	// results are the stored results above the watermark.
+	results tree[uint64, *storedResult]
+	gen     uint64 // of the transaction that owns the record and may change it in place
+	hashed         // without the results, which are hashed one by one
+}
+
+// storedResult is an immutable result with its cached hash.
+type storedResult struct {
+	Result
+	hash uint64
+}
+
+// Results returns an iterator over the client's sequences and their stored results, in
+// sequence order.
+func (c *Client) Results() iter.Seq2[uint64, Result] {
+	return func(yield func(uint64, Result) bool) {
+		c.results.all(func(seq uint64, r *storedResult) bool { return yield(seq, r.Result) })
+	}
+}
+
+// admit deduplicates a command (Raft dissertation, section 6.3). It returns the client record in
+// which to store the result, or the stored result of a retry, or an error that is not stored.
+func (tx *Txn) admit(env Envelope) (client *Client, known *Result, err *Error) {
+	if env.Client == 0 {
+		if env.Sequence != 0 || env.Ack != 0 {
+			return nil, nil, reject(ErrInvalidArgument, "sequence %d and ack %d of client 0 must both be 0", env.Sequence, env.Ack)
+		}
+		return nil, nil, nil
+	}
+	c, ok := tx.ownClient(env.Client)
+	if !ok {
+		return nil, nil, reject(ErrSessionExpired, "client %d is not registered or has expired", env.Client)
+	}
+	if env.Sequence == 0 {
+		return nil, nil, reject(ErrInvalidArgument, "sequence number of client %d is 0, want at least 1", env.Client)
+	}
+	c = tx.touch(c, env)
+	if env.Sequence <= c.Watermark {
+		return nil, nil, &Error{
+			Code: ErrAlreadyAcknowledged, Current: c.Watermark,
+			Message: "sequence " + utoa(env.Sequence) + " of client " + utoa(uint64(env.Client)) + " is at or below its watermark " + utoa(c.Watermark),
+		}
+	}
+	if r, ok := c.results.get(env.Sequence); ok {
+		return nil, &r.Result, nil
+	}
+	if env.Sequence-c.Watermark > ClientWindow {
+		return nil, nil, &Error{
+			Code: ErrBusy, Limit: ClientWindow, Size: env.Sequence - c.Watermark,
+			Message: "sequence " + utoa(env.Sequence) + " of client " + utoa(uint64(env.Client)) + " is more than " +
+				utoa(ClientWindow) + " above its watermark " + utoa(c.Watermark),
+		}
+	}
+	if err := tx.s.checkResultBudget(c, env.Sequence); err != nil {
+		return nil, nil, err
+	}
+	return c, nil, nil
+}
+
+// ownClient returns a client record. It returns false if the record does not exist, or if it
+// belongs to another principal and the sender is not an operator. The ownership check is needed
+// because client IDs are sequential and easy to guess.
+func (tx *Txn) ownClient(id ClientID) (*Client, bool) {
+	c, ok := tx.s.clients.get(id)
+	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.s.RequiresRights() {
+		return c, ok
+	}
+	p, _ := tx.s.principals.get(tx.actor)
+	return c, p.Allows(Operator, AllDatabases)
+}
+
+// touch updates a client's activity and watermark. It returns the transaction's own copy of the
+// record.
+func (tx *Txn) touch(c *Client, env Envelope) *Client {
+	if c.gen != tx.s.gen {
+		own := *c
+		own.gen = tx.s.gen
+		c = &own
+		tx.s.clients.set(tx.s.gen, c.ID, c)
+	}
+	tx.s.hash -= c.hash
+	c.Active, c.ActiveAt = tx.s.cluster.Lease, tx.rev
+	if env.Ack > c.Watermark {
+		tx.forget(c, env.Ack)
+		c.Watermark = env.Ack
+	}
+	c.hash = tx.hash.row(c)
+	tx.s.hash += c.hash
+	return c
+}
+
+// forget drops the stored results up to a sequence.
+func (tx *Txn) forget(c *Client, upTo uint64) {
+	for {
+		seq, r, ok := c.results.first()
+		if !ok || seq > upTo {
+			return
+		}
+		tx.s.hash -= r.hash
+		tx.charge(c, -resultSize(&r.Result))
+		c.results.delete(tx.s.gen, seq)
+	}
+}
+
+// record stores the result of an executed command.
+func (tx *Txn) record(c *Client, seq uint64, r Result) {
+	stored := &storedResult{Result: r}
+	stored.hash = tx.hash.result(c.ID, seq, &stored.Result)
+	tx.s.hash += stored.hash
+	tx.charge(c, resultSize(&stored.Result))
+	c.results.set(tx.s.gen, seq, stored)
+}
+
+// RegisterClient creates a client record and returns its ID in Result.IDs.
+//
+// If there are already MaxClients records, 1% of them are evicted first: the least recently active
+// clients of the principal that has the most. Clients that own session keys are never evicted.
+type RegisterClient struct {
+	Name string
+	// TTL is the time, on the lease clock, after which an inactive client expires. It is between
+	// MinClientTTL and ClientTTL. Zero means ClientTTL.
+	TTL Millis
+}
+
+func (tx *Txn) registerClient(c RegisterClient) (Result, *Error) {
+	if err := checkString("client name", c.Name, maxNameBytes); err != nil {
+		return Result{}, err
+	}
+	if c.TTL != 0 && (c.TTL < MinClientTTL || c.TTL > ClientTTL) {
+		return Result{}, reject(ErrInvalidArgument, "client TTL %d ms is out of range %d..%d ms", c.TTL, MinClientTTL, ClientTTL)
+	}
+	if tx.s.clients.len() >= MaxClients {
+		tx.evictClients(MaxClients / 100)
+	}
+	id := tx.s.cluster.NextClient
+	tx.s.cluster.NextClient++
+	row := &Client{ID: id, Active: tx.s.cluster.Lease, ActiveAt: tx.rev, Name: c.Name, TTL: cmp.Or(c.TTL, ClientTTL), Owner: tx.actor, gen: tx.s.gen}
+	account(tx, nil, row)
+	tx.s.clients.set(tx.s.gen, id, row)
+	return Result{Changed: true, IDs: []IDRange{{uint64(id), 1}}}, nil
+}
+
+// evictClients removes n clients, starting with the least recently active ones of the principal
+// that has the most. This way, one principal cannot displace the others. Evicting in batches avoids
+// a full scan for every registration. Sessions that own keys are kept; MaxSessions guarantees that
+// there are enough other clients.
+func (tx *Txn) evictClients(n int) {
+	all, count := make([]*Client, 0, tx.s.clients.len()), map[string]int{}
+	for _, c := range tx.s.clients.all {
+		if !tx.s.sessions.has(c.ID) {
+			all = append(all, c)
+			count[c.Owner]++
+		}
+	}
+	slices.SortFunc(all, func(a, b *Client) int {
+		return cmp.Or(cmp.Compare(count[b.Owner], count[a.Owner]), cmp.Compare(a.ActiveAt, b.ActiveAt), cmp.Compare(a.ID, b.ID))
+	})
+	for _, c := range all[:n] {
+		tx.deleteClient(c)
+	}
+}
+
+// UnregisterClient removes a client record, if it exists, and its session keys. Later commands from
+// that client are rejected.
+type UnregisterClient struct{ ID ClientID }
+
+func (tx *Txn) unregisterClient(c UnregisterClient) (Result, *Error) {
+	row, ok := tx.ownClient(c.ID)
+	switch {
+	case ok:
+		tx.deleteClient(row)
+	case row != nil:
+		return Result{}, SessionEnded(c.ID)
+	}
+	return Result{Changed: ok}, nil
+}
+
+// ClientActivity identifies a client and its last activity as seen by the proposer.
+type ClientActivity struct {
+	ID       ClientID
+	ActiveAt Revision
+}
+
+// ExpireClients removes clients and their session keys. It skips a client that has been active
+// since the given revision, or whose TTL has not elapsed.
+type ExpireClients struct{ Clients []ClientActivity }
+
+func (tx *Txn) expireClients(c ExpireClients) (Result, *Error) {
+	var r Result
+	for _, a := range c.Clients {
+		row, ok := tx.s.clients.get(a.ID)
+		if !ok || row.ActiveAt != a.ActiveAt || tx.s.cluster.Lease-row.Active < row.TTL {
+			continue
+		}
+		tx.deleteClient(row)
+		r.Changed = true
+	}
+	return r, nil
+}
+
+// deleteClient removes a client record and its session keys.
+func (tx *Txn) deleteClient(c *Client) {
+	keys, _ := tx.s.sessions.get(c.ID)
+	for _, k := range keys {
+		v, _ := tx.s.kv.get(k)
+		tx.deleteKeyValue(v)
+	}
+	for _, r := range c.results.all {
+		tx.s.hash -= r.hash
+		tx.charge(c, -resultSize(&r.Result))
+	}
+	account(tx, c, nil)
+	tx.s.clients.delete(tx.s.gen, c.ID)
+}
+
+// CancelWrite replaces the command that its client sent with the same sequence number. If that
+// command was already executed, its result is returned, as for any retry. Otherwise the result is
+// ErrCanceled, and the command will never be executed.
+type CancelWrite struct {
+	// Rejection, if its code is not 0, is returned instead of ErrCanceled. The leader uses it to
+	// reject a command through the log, because an earlier copy of the command may still be in
+	// flight.
+	Refusal Error
+}
+
+func (tx *Txn) cancelWrite(c CancelWrite) (Result, *Error) {
+	if c.Refusal.Code != Done {
+		return Result{}, &c.Refusal
+	}
+	return Result{}, reject(ErrCancelled, "the write was canceled before it was executed")
+}
+
+// ExpiredClients returns up to limit clients that have been inactive for their TTL. It stops early
+// once they own as many keys as one session can.
+func (s *State) ExpiredClients(now Millis, limit int) (due []ClientActivity) {
+	held := 0
+	for c := range s.Clients() {
+		if now-c.Active >= c.TTL {
+			due = append(due, ClientActivity{ID: c.ID, ActiveAt: c.ActiveAt})
+			keys, _ := s.sessions.get(c.ID)
+			held += len(keys)
+		}
+		if len(due) >= limit || held >= maxSessionKeys {
+			break
+		}
+	}
+	return due
+}

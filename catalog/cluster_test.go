@@ -1,0 +1,62 @@
+package catalog
+
+import "testing"
+
+// TestActivateIncarnation: a new incarnation must have a higher number than the
+// current one.
+func TestActivateIncarnation(t *testing.T) {
+	h := newHistory(t)
+	h.refused(ErrVersionConflict, ActivateIncarnation{ClusterID: "c"}, "incarnation number 0")
+	first := ActivateIncarnation{ClusterID: "c", Incarnation: Incarnation{10, 1}, Level: 1}
+	h.must(first)
+	h.unchanged(first)
+	h.refused(ErrVersionConflict, ActivateIncarnation{ClusterID: "c", Incarnation: Incarnation{10, 2}})
+	h.refused(ErrInvalidArgument, ActivateIncarnation{ClusterID: "x", Incarnation: Incarnation{11, 2}}, "cluster ID")
+	h.must(ActivateIncarnation{Incarnation: Incarnation{11, 2}})
+	if c := h.last.Cluster(); c.ID != "c" || c.Level != 1 {
+		t.Errorf("cluster %+v", c)
+	}
+}
+
+// TestMembersAndLevel: the feature level rises only when every member announced
+// it.
+func TestMembersAndLevel(t *testing.T) {
+	h := newHistory(t)
+	n1, n2 := AnnounceMember{NodeID: "n1", Level: 2, APIAddr: "a"}, AnnounceMember{NodeID: "n2", Level: 1}
+	h.must(n1)
+	h.must(n2)
+	h.unchanged(n1)
+	h.must(SetFeatureLevel{Level: 1})
+	h.refused(ErrUnsupportedCommandVersion, SetFeatureLevel{Level: 2}, "member n2", "level 1")
+	n2.Level = 2
+	h.must(n2)
+	h.must(SetFeatureLevel{Level: 2})
+	h.unchanged(SetFeatureLevel{Level: 1})
+	h.refused(ErrUnsupportedCommandVersion, AnnounceMember{NodeID: "n3", Level: 1}, "n3")
+	h.refused(ErrInvalidArgument, AnnounceMember{Level: 2}, "node ID")
+	h.must(ForgetMember{NodeID: "n2"})
+	h.unchanged(ForgetMember{NodeID: "n2"})
+	h.unchanged(Checksum{})
+	h.refused(ErrUnknownCommand, strange{}, "catalog.strange")
+}
+
+// strange is a command that no build knows.
+type strange struct{}
+
+func (strange) Kind() Kind { return 255 }
+
+// Each member setting can be changed separately, within its bounds.
+func TestMemberSettings(t *testing.T) {
+	h := newHistory(t)
+	h.must(SetMemberSettings{Voters: Some[uint32](3)})
+	h.must(SetMemberSettings{RemoveAfter: Some[Millis](60_000)})
+	if got, want := h.last.Cluster().Members, (MemberSettings{3, 60_000}); got != want {
+		t.Errorf("settings %v, want %v", got, want)
+	}
+	h.unchanged(SetMemberSettings{})
+	h.unchanged(SetMemberSettings{Voters: Some[uint32](3)})
+	h.refused(ErrTooLarge, SetMemberSettings{Voters: Some[uint32](16)}, "voters", "16", "15")
+	h.refused(ErrInvalidArgument, SetMemberSettings{RemoveAfter: Some[Millis](9_999)}, "9.999s", "10s")
+	h.refused(ErrInvalidArgument, SetMemberSettings{RemoveAfter: Some[Millis](-1)}, "-1ms")
+	h.must(SetMemberSettings{Voters: Some[uint32](0), RemoveAfter: Some[Millis](0)})
+}

@@ -1,0 +1,113 @@
+package catalog
+
+import "slices"
+
+// Database is a namespace for tables.
+type Database struct {
+	Name          string
+	Comment       string
+	Properties    []Property
+	Created, Wall Millis // Unix times
+	CreatedAt     Revision
+	Revision      Revision // of the last change
+	Limits        Limits   // zero fields are inherited from the cluster
+	hashed
+}
+
+// CreateDatabase creates a database.
+type CreateDatabase struct {
+	Name        string
+	Comment     string
+	Properties  []Property
+	IfNotExists bool
+}
+
+func (tx *Txn) createDatabase(c CreateDatabase) (Result, *Error) {
+	if err := checkDatabaseName(c.Name); err != nil {
+		return Result{}, err
+	}
+	if tx.s.databases.has(c.Name) {
+		if c.IfNotExists {
+			return Result{}, nil
+		}
+		return Result{}, reject(ErrDatabaseAlreadyExist, "database %s already exists", c.Name)
+	}
+	if err := checkString("comment", c.Comment, maxComment); err != nil {
+		return Result{}, err
+	}
+	props, err := sortedProperties("properties", c.Properties)
+	if err != nil {
+		return Result{}, err
+	}
+	now := tx.s.cluster.Wall
+	tx.putDatabase(nil, &Database{
+		Name: c.Name, Comment: c.Comment, Properties: props, Created: now, Wall: now, CreatedAt: tx.rev, Revision: tx.rev,
+	})
+	return Result{Changed: true}, nil
+}
+
+// AlterDatabase changes the comment and properties of a database. Set is applied before Reset.
+type AlterDatabase struct {
+	Name     string
+	Comment  Opt[string]
+	Set      []Property
+	Reset    []string
+	IfExists bool
+	// ExpectedRevision, if set, must equal the revision of the database's last change.
+	ExpectedRevision Opt[Revision]
+}
+
+func (tx *Txn) alterDatabase(c AlterDatabase) (Result, *Error) {
+	d, ok := tx.s.databases.get(c.Name)
+	if !ok {
+		if c.IfExists {
+			return Result{}, nil
+		}
+		return Result{}, reject(ErrDatabaseNotExist, "database %s does not exist", c.Name)
+	}
+	if c.ExpectedRevision.Set && c.ExpectedRevision.V != d.Revision {
+		return Result{}, conflict(uint64(d.Revision), "database %s is at revision %d, expected %d", c.Name, d.Revision, c.ExpectedRevision.V)
+	}
+	props, err := alterProperties(d.Properties, c.Set, c.Reset)
+	if err != nil {
+		return Result{}, err
+	}
+	comment := c.Comment.Or(d.Comment)
+	if err := checkString("comment", comment, maxComment); err != nil {
+		return Result{}, err
+	}
+	if comment == d.Comment && slices.Equal(props, d.Properties) {
+		return Result{}, nil
+	}
+	n := *d
+	n.Comment, n.Properties, n.Wall, n.Revision = comment, props, tx.s.cluster.Wall, tx.rev
+	tx.putDatabase(d, &n)
+	return Result{Changed: true}, nil
+}
+
+// DropDatabase removes a database. With Cascade, it also drops the database's tables.
+type DropDatabase struct {
+	Name     string
+	Cascade  bool
+	IfExists bool
+}
+
+func (tx *Txn) dropDatabase(c DropDatabase) (Result, *Error) {
+	d, ok := tx.s.databases.get(c.Name)
+	if !ok {
+		if c.IfExists {
+			return Result{}, nil
+		}
+		return Result{}, reject(ErrDatabaseNotExist, "database %s does not exist", c.Name)
+	}
+	tables := slices.Collect(tx.s.Tables(c.Name))
+	if len(tables) > 0 && !c.Cascade {
+		return Result{}, reject(ErrDatabaseNotEmpty, "database %s has %d tables", c.Name, len(tables))
+	}
+	budget := dropBudget{maxInlineDrop, maxInlineReplicas}
+	for _, t := range tables {
+		tx.removeTable(t, &budget)
+	}
+	tx.deleteDatabase(d)
+	return Result{Changed: true}, nil
+}

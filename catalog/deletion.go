@@ -1,0 +1,175 @@
+package catalog
+
+import (
+	"slices"
+	"strings"
+)
+
+// AckDeletion reports that a server deleted, or failed to delete, its replicas.
+type AckDeletion struct {
+	Server      ServerID
+	Incarnation ServerIncarnation
+	Objects     []DeletionAck
+}
+
+// DeletionAck identifies a dropped table or partition or, if Bucket is set, a replica that was
+// moved to another server.
+type DeletionAck struct {
+	Table     TableID
+	Partition Opt[PartitionID]
+	Bucket    Opt[BucketID]
+	Failed    bool
+}
+
+// ackDeletion removes a server from the pending list of each acknowledged record. A server is also
+// removed after maxDeletionTries failures.
+func (tx *Txn) ackDeletion(c AckDeletion) (Result, *Error) {
+	if n := len(c.Objects); n < 1 || n > MaxBucketChanges*16 {
+		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges*16, uint64(n), "request has %d deletions, want 1..%d", n, MaxBucketChanges*16)
+	}
+	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
+		return Result{}, err
+	}
+	var r Result
+	for _, o := range c.Objects {
+		d, ok := tx.s.droppedRecord(o)
+		if !ok || d.Table != o.Table {
+			continue
+		}
+		i := slices.IndexFunc(d.Pending, func(p PendingDeletion) bool { return p.Server == c.Server })
+		if i < 0 {
+			continue
+		}
+		n := *d
+		n.Pending, n.Revision = slices.Clone(d.Pending), tx.rev
+		if n.Pending[i].Tries++; !o.Failed || n.Pending[i].Tries >= maxDeletionTries {
+			n.Pending = slices.Delete(n.Pending, i, i+1)
+		}
+		tx.putPending(d, &n)
+		r.Changed = true
+	}
+	return r, nil
+}
+
+func (s *State) droppedRecord(o DeletionAck) (*DroppedObject, bool) {
+	switch {
+	case o.Bucket.Set:
+		return s.droppedBuckets.get(BucketRef{Table: o.Table, Partition: o.Partition, Bucket: o.Bucket.V}.key())
+	case o.Partition.Set:
+		return s.droppedParts.get(o.Partition.V)
+	}
+	return s.droppedTables.get(o.Table)
+}
+
+// putPending writes a record after its list of servers changed. The record of a bucket
+// is deleted once no server has a replica of it to delete.
+func (tx *Txn) putPending(old, d *DroppedObject) {
+	if len(d.Pending) > 0 {
+		tx.putDropped(old, d)
+		return
+	}
+	if d.Pending = nil; d.Bucket.Set {
+		tx.deleteDropped(old)
+		return
+	}
+	tx.putDropped(old, d)
+}
+
+// maxDeletionTries is the number of attempts to delete a replica, as in Fluss.
+const maxDeletionTries = 5
+
+// bucket returns the bucket of a record whose Bucket field is set.
+func (d *DroppedObject) bucket() BucketRef {
+	return BucketRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket.V}
+}
+
+// movedAway records that servers have to delete their replica of a bucket. Servers that
+// are not registered are left out: they cannot delete anything.
+func (tx *Txn) movedAway(ref BucketRef, ids []ServerID) {
+	ids = filter(ids, tx.s.servers.has)
+	if len(ids) == 0 {
+		return
+	}
+	old, _ := tx.s.droppedBuckets.get(ref.key())
+	holders := make(map[ServerID]bool, len(ids))
+	for _, id := range ids {
+		holders[id] = true
+	}
+	var d DroppedObject
+	if old != nil {
+		d = *old
+		for _, p := range old.Pending {
+			delete(holders, p.Server)
+		}
+	} else {
+		d = tx.movedRecord(ref)
+	}
+	d.Pending = append(pendingOf(holders), d.Pending...)
+	slices.SortFunc(d.Pending, func(a, b PendingDeletion) int { return int(a.Server) - int(b.Server) })
+	d.Dropped, d.Revision = tx.s.cluster.Wall, tx.rev
+	tx.putDropped(old, &d)
+}
+
+func (tx *Txn) movedRecord(ref BucketRef) DroppedObject {
+	t, _ := tx.s.tableIDs.get(ref.Table)
+	d := DroppedObject{Table: t.ID, Partition: ref.Partition, Bucket: Some(ref.Bucket), Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch}
+	if ref.Partition.Set {
+		p, _ := tx.s.partIDs.get(ref.Partition.V)
+		d.Name, d.Epoch = p.Name, p.Epoch
+		d.Buckets, _ = EffectiveCount(t, p) //nolint:errcheck // the partition is placed, so that it has a count
+	}
+	return d
+}
+
+// regained removes servers from the list of replica deletions of a bucket, because they
+// get a replica of it again.
+func (tx *Txn) regained(ref BucketRef, ids []ServerID) {
+	old, ok := tx.s.droppedBuckets.get(ref.key())
+	if !ok {
+		return
+	}
+	tx.dropPending(old, func(id ServerID) bool { return slices.Contains(ids, id) })
+}
+
+// dropPending removes servers from a record's list.
+func (tx *Txn) dropPending(old *DroppedObject, gone func(ServerID) bool) {
+	n := *old
+	n.Pending = slices.DeleteFunc(slices.Clone(old.Pending), func(p PendingDeletion) bool { return gone(p.Server) })
+	if len(n.Pending) == len(old.Pending) {
+		return
+	}
+	n.Revision = tx.rev
+	tx.putPending(old, &n)
+}
+
+// movedRecords returns the records of moved replicas for the table or partition with the given key
+// prefix.
+func (s *State) movedRecords(prefix string) (out []*DroppedObject) {
+	s.droppedBuckets.ascend(prefix, func(k string, d *DroppedObject) bool {
+		if strings.HasPrefix(k, prefix) {
+			out = append(out, d)
+			return true
+		}
+		return false
+	})
+	return out
+}
+
+// absorb merges the records of single buckets into holders when the whole object is
+// dropped, and deletes the records.
+func (tx *Txn) absorb(holders map[ServerID]bool, prefix string) {
+	for _, d := range tx.s.movedRecords(prefix) {
+		for _, p := range d.Pending {
+			holders[p.Server] = true
+		}
+		tx.deleteDropped(d)
+	}
+}
+
+// serverForgotten removes an unregistered server from the records of moved replicas, because it
+// will never delete them.
+func (tx *Txn) serverForgotten(id ServerID) {
+	for _, d := range tx.s.movedRecords("") {
+		tx.dropPending(d, func(s ServerID) bool { return s == id })
+	}
+}

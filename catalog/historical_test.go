@@ -1,0 +1,113 @@
+package catalog
+
+import (
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+// TestHistorical_CountsOfDroppedPartitions: a table with historical partitions keeps
+// the count of each dropped partition, also after rescales. If a name was used again
+// it keeps the last count.
+func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
+	h := newHistory(t)
+	h.must(CreateDatabase{Name: "shop"})
+	h.must(historicalTable("shop.orders", 2, "false"))
+	id := h.table("shop.orders").ID
+	h.create("shop.orders", "p0")
+	h.drop("p0") // not kept: the table has no historical partition yet
+	historical := func(v string) AlterTable {
+		return AlterTable{Table: "shop.orders", Set: []Property{{PropHistorical, v}}}
+	}
+	h.must(historical("true"))
+	if p, ok := h.last.Partition(id, HistoricalPartition); !ok || p.Buckets != 2 || p.ID != 1 {
+		t.Fatalf("historical partition %+v", p)
+	}
+	h.create("shop.orders", "p1")
+	h.must(RescaleTable{Table: "shop.orders", Buckets: 4, Propagated: true})
+	h.create("shop.orders", "p2", "p3")
+	h.must(RescaleTable{Table: "shop.orders", Buckets: 3, Propagated: true})
+	h.drop("p1", "p2", "p3")
+	h.create("shop.orders", "p3")
+	h.drop("p3")
+	past := func(s *State) map[string]int32 {
+		out := map[string]int32{}
+		for p := range s.PastPartitions(id) {
+			if n, ok := s.PastCount(id, p.Name); !ok || n != p.Buckets || p.Table != id {
+				t.Errorf("%+v is found as %d, %v", p, n, ok)
+			}
+			out[p.Name] = p.Buckets
+		}
+		return out
+	}
+	if d := cmp.Diff(map[string]int32{"p1": 2, "p2": 4, "p3": 3}, past(h.last)); d != "" {
+		t.Error(d)
+	}
+	if n, ok := h.last.PastCount(id, "p0"); ok {
+		t.Errorf("p0 was dropped before and has %d", n)
+	}
+
+	h.refused(ErrPartitionSpecInvalid, DropPartitions{Table: "shop.orders", Specs: dt(HistoricalPartition)}, PropHistorical)
+	before := h.last
+	h.must(historical("false"))
+	h.drop(HistoricalPartition)
+	if got := past(h.last); len(got) != 0 || len(past(before)) != 3 {
+		t.Errorf("kept without a historical partition: %v", got)
+	}
+	h.must(historical("true"))
+	h.create("shop.orders", "p4")
+	h.drop("p4")
+	h.must(DropTable{Table: "shop.orders"})
+	if n := h.last.pastCounts(id); n != 0 {
+		t.Errorf("a dropped table keeps %d", n)
+	}
+}
+
+// TestHistorical_AtCreation: a table created with historical partitions enabled has
+// its historical partition at once.
+func TestHistorical_AtCreation(t *testing.T) {
+	h := newHistory(t)
+	h.must(CreateDatabase{Name: "d"})
+	h.must(historicalTable("d.t", 5, "true"))
+	if p, ok := h.last.Partition(h.table("d.t").ID, HistoricalPartition); !ok || p.Buckets != 5 {
+		t.Errorf("historical partition %+v", p)
+	}
+}
+
+// TestHistorical_Import: an import includes the counts of dropped partitions, after
+// the historical partition. Sending the rows again changes nothing.
+func TestHistorical_Import(t *testing.T) {
+	h := newHistory(t)
+	past := func(name string, n int32) ImportPartition {
+		return ImportPartition{Table: 5, Name: name, Buckets: n, Past: true}
+	}
+	batch := func(last bool, list ...ImportPartition) ImportBatch {
+		return ImportBatch{Import: importID, Last: last, Partitions: list}
+	}
+	h.must(ImportBatch{Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4, rescaled(6, Some[int32](4)))}})
+	h.refused(ErrPartitionNotExists, batch(false, past("2020", 2)), "no historical partition")
+	h.must(batch(false, ImportPartition{Table: 5, ID: 20, Name: HistoricalPartition, Buckets: 4}))
+	h.refused(ErrInvalidTable, batch(false, past("2020", 0)), "at least 1")
+	h.refused(ErrPartitionSpecInvalid, batch(false, past("20$20", 2)), "20$20")
+	h.refused(ErrPartitionSpecInvalid, batch(false, past(HistoricalPartition, 2)))
+	h.must(batch(false, past("2020", 2), past("2021", 3)))
+	h.must(batch(true, past("2020", 2)))
+	if a, _ := h.last.PastCount(5, "2020"); a != 2 || h.last.pastCounts(5) != 2 {
+		t.Errorf("2020 has %d of %d counts", a, h.last.pastCounts(5))
+	}
+	h.refused(ErrInvalidTable, batch(false, past("2022", 2)), "did not create")
+}
+
+func (h *history) drop(names ...string) {
+	h.t.Helper()
+	h.must(DropPartitions{Table: "shop.orders", Specs: dt(names...)})
+}
+
+// pastCounts returns the number of past partitions that a table keeps.
+func (s *State) pastCounts(table TableID) int {
+	set, ok := s.parts.get(table)
+	if !ok {
+		return 0
+	}
+	return set.past.len()
+}

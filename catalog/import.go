@@ -1,0 +1,309 @@
+package catalog
+
+import "slices"
+
+// ImportID identifies an import by the incarnation and revision of its source.
+type ImportID struct {
+	Incarnation Incarnation
+	Revision    Revision
+}
+
+// String returns "number-random@revision".
+func (i ImportID) String() string { return i.Incarnation.String() + "@" + utoa(uint64(i.Revision)) }
+
+// Import is the record of an import in progress.
+type Import struct {
+	ID ImportID
+	// Rows is the number of rows imported so far. An interrupted import resumes there.
+	Rows uint64
+	// BaseTable and BasePartition are the ID counters at the start of the import. Lower IDs were
+	// already used by this cluster and cannot be imported.
+	BaseTable     TableID
+	BasePartition PartitionID
+	Tables        []TableID // tables that are still being imported
+	Revision      Revision
+	hashed
+}
+
+// MaxImportRows is the maximum number of rows in one ImportBatch.
+const MaxImportRows = 65_536
+
+// maxImportedID limits the IDs, epochs and versions of imported rows, so that the counters that
+// continue from them cannot overflow.
+const maxImportedID = 1 << 62
+
+// ImportBatch adds rows from an export. Rows that already exist unchanged are skipped. Any other
+// conflict rejects the whole batch.
+type ImportBatch struct {
+	Import ImportID
+	// Skip is the number of rows that precede this batch in the export.
+	Skip uint64
+	// Last completes the import and makes its tables usable.
+	Last       bool
+	Counters   Opt[ImportCounters]
+	Databases  []Database
+	Tables     []ImportTable
+	Partitions []ImportPartition
+	KeyValues  []ImportKeyValue
+	IDCounters []ImportCounter
+}
+
+// ImportCounters holds the ID counters of the source cluster.
+type ImportCounters struct {
+	NextTable     TableID
+	NextPartition PartitionID
+}
+
+// ImportTable is a table from an export. Finished means that none of its partitions follow.
+type ImportTable struct {
+	Table    Table
+	Finished bool
+}
+
+// ImportPartition is a partition from an export. Its replicas are assigned when the import of its
+// table is complete.
+type ImportPartition struct {
+	Table   TableID
+	ID      PartitionID
+	Name    string
+	Buckets int32
+	Legacy  bool
+	Epoch   Epoch
+	Created Millis
+	// Past marks a dropped partition, for which only Name and Buckets are kept. It must follow the
+	// historical partition of its table.
+	Past bool
+}
+
+// ImportKeyValue is a key-value row of an export.
+type ImportKeyValue struct {
+	Key     string
+	Value   []byte
+	Version uint64
+}
+
+// ImportCounter is a named counter of an export.
+type ImportCounter struct {
+	Name string
+	Next uint64
+}
+
+// importBatch adds the rows of one batch, all or none. Later rows are checked against
+// earlier ones, so it writes as it validates, and relies on applyMeasured to undo a failure.
+func (tx *Txn) importBatch(c ImportBatch) (Result, *Error) {
+	rows := len(c.Databases) + len(c.Tables) + len(c.Partitions) + len(c.KeyValues) + len(c.IDCounters)
+	if rows > MaxImportRows {
+		return Result{}, rejectLimit(ErrTooLarge, MaxImportRows, uint64(rows), "import batch has %d rows, limit %d", rows, MaxImportRows)
+	}
+	if c.Import == (ImportID{}) {
+		return Result{}, reject(ErrInvalidArgument, "import ID is empty")
+	}
+	im := importer{tx: tx, c: c}
+	err := im.run()
+	return Result{Changed: len(tx.changes) > 0}, err
+}
+
+type importer struct {
+	tx  *Txn
+	c   ImportBatch
+	row *Import // the record of this import
+	old *Import
+	// position is the number of rows visited so far, including the current one.
+	position uint64
+}
+
+func (im *importer) run() *Error {
+	im.old, _ = im.tx.s.imports.get(im.c.Import.String())
+	im.row = &Import{ID: im.c.Import, BaseTable: im.tx.s.cluster.NextTable, BasePartition: im.tx.s.cluster.NextPartition}
+	if im.old != nil {
+		*im.row = *im.old
+		im.row.Tables = slices.Clone(im.old.Tables)
+	}
+	steps := []func() *Error{im.databases, im.tables, im.partitions, im.keyValues, im.idCounters}
+	for _, step := range steps {
+		if err := step(); err != nil {
+			err.Row = im.position
+			return err
+		}
+	}
+	if err := im.counters(); err != nil {
+		return err
+	}
+	return im.finish()
+}
+
+func (im *importer) databases() *Error {
+	for i := range im.c.Databases {
+		im.position++
+		d := im.c.Databases[i]
+		if err := checkDatabaseName(d.Name); err != nil {
+			return err
+		}
+		props, err := sortedProperties("properties", d.Properties)
+		if err != nil {
+			return err
+		}
+		d.Properties = props
+		if have, ok := im.tx.s.databases.get(d.Name); ok {
+			if have.Comment != d.Comment || !slices.Equal(have.Properties, d.Properties) || have.Limits != d.Limits || have.Created != d.Created {
+				return reject(ErrDatabaseAlreadyExist, "database %s already exists and differs from the import", d.Name)
+			}
+			continue
+		}
+		if err := checkString("comment", d.Comment, maxComment); err != nil {
+			return err
+		}
+		if err := checkLimits(d.Limits); err != nil {
+			return err
+		}
+		d.CreatedAt, d.Revision, d.hash = im.tx.rev, im.tx.rev, 0
+		im.tx.putDatabase(nil, &d)
+	}
+	return nil
+}
+
+func (im *importer) tables() *Error {
+	for i := range im.c.Tables {
+		im.position++
+		if err := im.table(im.c.Tables[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// table creates an imported table, or skips it if it already exists.
+func (im *importer) table(row ImportTable) *Error {
+	t := row.Table
+	database, _, err := splitPath(t.Path)
+	if err != nil {
+		return err
+	}
+	if !im.tx.s.databases.has(database) {
+		return reject(ErrDatabaseNotExist, "database %s of imported table %s does not exist", database, t.Path)
+	}
+	if have, ok := im.tx.s.tables.get(t.Path); ok {
+		return im.sameTable(have, &t, row.Finished)
+	}
+	if err := im.freeTableID(&t); err != nil {
+		return err
+	}
+	n, err := im.checkTable(&t, im.tx.s.Limits(database))
+	if err != nil {
+		return err
+	}
+	im.tx.putTable(nil, n)
+	im.tx.s.cluster.NextTable = max(im.tx.s.cluster.NextTable, n.ID+1)
+	im.row.Tables = append(im.row.Tables, n.ID)
+	if row.Finished {
+		return im.finishTable(n)
+	}
+	return nil
+}
+
+// freeTableID rejects an ID that this cluster has already used, because rows routed with that ID
+// must never reach the imported table.
+func (im *importer) freeTableID(t *Table) *Error {
+	if t.ID > maxImportedID {
+		return rejectLimit(ErrTooLarge, maxImportedID, uint64(t.ID), "ID %d of imported table %s exceeds the limit of %d", t.ID, t.Path, uint64(maxImportedID))
+	}
+	if other, ok := im.tx.s.tableIDs.get(t.ID); ok {
+		return reject(ErrTableAlreadyExist, "ID %d of imported table %s belongs to table %s", t.ID, t.Path, other.Path)
+	}
+	if d, ok := im.tx.s.droppedTables.get(t.ID); ok {
+		return reject(ErrTableAlreadyExist, "ID %d of imported table %s belonged to table %s, which was dropped at revision %d; to get it back, restore an earlier snapshot, which replaces the whole state", t.ID, t.Path, d.Path, d.Revision)
+	}
+	if t.ID < im.row.BaseTable {
+		return reject(ErrTableAlreadyExist, "ID %d of imported table %s was already used in this cluster", t.ID, t.Path)
+	}
+	return nil
+}
+
+// checkTable validates an imported table and returns the row to store.
+func (im *importer) checkTable(t *Table, limits Limits) (*Table, *Error) {
+	n, err := newImportedTable(t, limits)
+	if err != nil {
+		return nil, err
+	}
+	n.ID, n.Created, n.Wall = t.ID, t.Created, t.Wall
+	n.CreatedAt, n.Revision, n.Import = im.tx.rev, im.tx.rev, im.c.Import
+	n.History = slices.Clone(t.History)
+	for i := range n.History {
+		n.History[i].Revision = im.tx.rev
+	}
+	return n, nil
+}
+
+// sameTable accepts a table that an earlier run of this import created, if it still
+// equals the imported row apart from revisions and placement.
+func (im *importer) sameTable(have, t *Table, finished bool) *Error {
+	n, err := im.checkTable(t, MaxLimits)
+	if err != nil {
+		return err
+	}
+	if field := tableDifference(have, n); field != "" {
+		return exists(ErrTableAlreadyExist, uint64(have.ID), "table %s already exists with ID %d and differs from the import in its %s", t.Path, have.ID, field)
+	}
+	if finished && have.Import == im.c.Import {
+		return im.finishTable(have)
+	}
+	return nil
+}
+
+// finishTable completes the import of one table and makes it usable.
+func (im *importer) finishTable(t *Table) *Error {
+	cur, ok := im.tx.s.tableIDs.get(t.ID)
+	if !ok || !cur.Importing() {
+		return nil
+	}
+	n := *cur
+	n.Import, n.Revision = ImportID{}, im.tx.rev // UpdateTime keeps the source's value
+	im.tx.putTable(cur, &n)
+	im.row.Tables = slices.DeleteFunc(im.row.Tables, func(id TableID) bool { return id == t.ID })
+	return nil
+}
+
+// finish updates the import record, or deletes it after the last batch.
+func (im *importer) finish() *Error {
+	n := len(im.c.Databases) + len(im.c.Tables) + len(im.c.Partitions) + len(im.c.KeyValues) + len(im.c.IDCounters)
+	if im.c.Last {
+		for _, id := range slices.Clone(im.row.Tables) {
+			if t, ok := im.tx.s.tableIDs.get(id); ok {
+				if err := im.finishTable(t); err != nil {
+					return err
+				}
+			}
+		}
+		if im.old != nil {
+			im.tx.deleteImport(im.old)
+		}
+		return nil
+	}
+	if im.c.Skip > maxImportedID {
+		return rejectLimit(ErrTooLarge, maxImportedID, im.c.Skip, "%d rows to skip exceed the limit of %d", im.c.Skip, uint64(maxImportedID))
+	}
+	if len(im.tx.changes) == 0 { // all rows existed already
+		return nil
+	}
+	im.row.Rows = max(im.row.Rows, im.c.Skip+uint64(n))
+	im.row.Revision = im.tx.rev
+	im.tx.putImport(im.old, im.row)
+	return nil
+}
+
+// leaveImport removes a dropped table from its import record. If no tables remain, the import was
+// abandoned and its record is deleted. Otherwise it would keep all later drop records alive
+// forever.
+func (tx *Txn) leaveImport(t *Table) {
+	old, ok := tx.s.imports.get(t.Import.String())
+	if !ok {
+		return
+	}
+	n := *old
+	n.Tables = slices.DeleteFunc(slices.Clone(old.Tables), func(id TableID) bool { return id == t.ID })
+	if len(n.Tables) == 0 {
+		tx.deleteImport(old)
+		return
+	}
+	tx.putImport(old, &n)
+}

@@ -1,0 +1,253 @@
+package catalog
+
+// Limits of the key-value store.
+const (
+	// MaxKeyBytes and MaxValueBytes are the maximum sizes of a key and a value.
+	MaxKeyBytes   = 1024
+	MaxValueBytes = 512 << 10
+	// maxTxn is the maximum number of comparisons, and of operations, in one TxnKV.
+	maxTxn = 128
+)
+
+// KeyValue is a key-value pair.
+type KeyValue struct {
+	Key   string
+	Value []byte
+	// Version starts at 1 and increases with each write. In comparisons, 0 means that the key does
+	// not exist.
+	Version uint64
+	// CreateRevision and Revision are the revisions of the key's creation and last change.
+	CreatedAt, Revision Revision
+	Wall                Millis
+	// Session is the client that owns the key, or 0. The key is deleted when that client expires or
+	// is closed.
+	Session ClientID
+	hashed
+}
+
+func checkKey(key string) *Error {
+	if key == "" {
+		return reject(ErrInvalidArgument, "key is empty, want 1 to %d bytes", MaxKeyBytes)
+	}
+	return checkString("key", key, MaxKeyBytes)
+}
+
+func checkValue(v []byte) *Error {
+	if len(v) > MaxValueBytes {
+		return rejectLimit(ErrTooLarge, MaxValueBytes, uint64(len(v)), "value has %d bytes, limit %d", len(v), MaxValueBytes)
+	}
+	return nil
+}
+
+func (tx *Txn) version(key string) uint64 {
+	if v, ok := tx.s.kv.get(key); ok {
+		return v.Version
+	}
+	return 0
+}
+
+func (tx *Txn) expectVersion(key string, want Opt[uint64]) *Error {
+	if have := tx.version(key); want.Set && want.V != have {
+		return conflict(have, "key %q has version %d, expected %d", key, have, want.V)
+	}
+	return nil
+}
+
+func (tx *Txn) writeKV(key string, value []byte, session ClientID) uint64 {
+	old, _ := tx.s.kv.get(key)
+	v := &KeyValue{Key: key, Value: value, Version: 1, CreatedAt: tx.rev, Revision: tx.rev, Wall: tx.s.cluster.Wall, Session: session}
+	if old != nil {
+		v.Version, v.CreatedAt = old.Version+1, old.CreatedAt
+	}
+	tx.putKeyValue(old, v)
+	if session != 0 {
+		c, _ := tx.s.clients.get(session)
+		tx.s.cluster.SessionGrace.granted(c.TTL)
+	}
+	return v.Version
+}
+
+// checkSessions rejects writes for a session that has expired or already owns the maximum number of
+// keys. During a grace period it rejects every session key, because any of them may be a lock.
+func (tx *Txn) checkSessions(ops []OpKV) *Error {
+	more := map[ClientID]int{}
+	sessions := tx.s.sessions.len()
+	for _, o := range ops {
+		if o.Delete || o.Session == 0 {
+			continue
+		}
+		if _, ok := tx.ownClient(o.Session); !ok {
+			return SessionEnded(o.Session)
+		}
+		if err := tx.s.cluster.SessionGrace.check(tx.s.cluster.Lease, "locks and other session keys"); err != nil {
+			return err
+		}
+		if old, ok := tx.s.kv.get(o.Key); ok && old.Session == o.Session {
+			continue
+		}
+		more[o.Session]++
+		keys, _ := tx.s.sessions.get(o.Session)
+		if n := len(keys) + more[o.Session]; n > maxSessionKeys {
+			return rejectLimit(ErrTooLarge, maxSessionKeys, uint64(n), "session %d would have %d keys, at most %d are allowed", o.Session, n, maxSessionKeys)
+		} else if n > 1 {
+			continue
+		}
+		if sessions++; sessions > MaxSessions {
+			return rejectLimit(ErrTooLarge, MaxSessions, uint64(sessions), "%d sessions would have keys, at most %d are allowed", sessions, MaxSessions)
+		}
+	}
+	return nil
+}
+
+// SessionExpired returns the error for a command that refers to an expired or closed session. Its
+// Current field is never 0; see [ClientGone].
+func SessionEnded(id ClientID) *Error {
+	return &Error{Code: ErrSessionExpired, Current: uint64(id), Message: "session " + utoa(uint64(id)) + " has expired or was closed"}
+}
+
+// SessionError returns the outcome of a session renewal in the RenewLeases command at the given
+// revision: nil if the session was renewed then or later, and ErrSessionExpired otherwise.
+func (s *State) SessionError(id ClientID, at Revision) error {
+	if c, ok := s.clients.get(id); ok && c.ActiveAt >= at {
+		return nil
+	}
+	return SessionEnded(id)
+}
+
+// checkKeyQuota checks operations on distinct keys against the quota.
+func (tx *Txn) checkKeyQuota(ops ...OpKV) *Error {
+	var bytes int64
+	for _, o := range ops {
+		if old, ok := tx.s.kv.get(o.Key); ok {
+			bytes -= sizeOf(old)
+		}
+		if !o.Delete {
+			bytes += keyValueSize(o.Key, o.Value)
+		}
+	}
+	return tx.s.checkQuota("", bytes)
+}
+
+// PutKV writes a value. Result.Version is the new version of the key.
+type PutKV struct {
+	Key   string
+	Value []byte
+	// ExpectedVersion, if set, must equal the current version. Zero means that the key must not
+	// exist.
+	ExpectedVersion Opt[uint64]
+	// Session, if not 0, attaches the key to a client, so that it is deleted when the client
+	// expires or is closed. The command fails with ErrSessionExpired if the client does not exist,
+	// and with ErrTooLarge if more than MaxSessions sessions would own keys, or the session would
+	// own more than 128. After a restore, it fails with ErrGracePeriod until all earlier sessions
+	// must have expired.
+	Session ClientID
+}
+
+func (tx *Txn) putKV(c PutKV) (Result, *Error) {
+	if err := checkKey(c.Key); err != nil {
+		return Result{}, err
+	}
+	if err := checkValue(c.Value); err != nil {
+		return Result{}, err
+	}
+	if err := tx.expectVersion(c.Key, c.ExpectedVersion); err != nil {
+		return Result{}, err
+	}
+	if err := tx.checkSessions([]OpKV{{Key: c.Key, Session: c.Session}}); err != nil {
+		return Result{}, err
+	}
+	if err := tx.checkKeyQuota(OpKV{Key: c.Key, Value: c.Value}); err != nil {
+		return Result{}, err
+	}
+	return Result{Changed: true, Version: tx.writeKV(c.Key, c.Value, c.Session)}, nil
+}
+
+// DeleteKV removes a key. If the key is absent it fails with ErrKeyNotExist, unless
+// IfExists is set.
+type DeleteKV struct {
+	Key             string
+	ExpectedVersion Opt[uint64]
+	IfExists        bool
+}
+
+func (tx *Txn) deleteKV(c DeleteKV) (Result, *Error) {
+	if err := checkKey(c.Key); err != nil {
+		return Result{}, err
+	}
+	if err := tx.expectVersion(c.Key, c.ExpectedVersion); err != nil {
+		return Result{}, err
+	}
+	v, ok := tx.s.kv.get(c.Key)
+	switch {
+	case ok:
+		tx.deleteKeyValue(v)
+		return Result{Changed: true}, nil
+	case c.IfExists:
+		return Result{}, nil
+	default:
+		return Result{}, reject(ErrKeyNotExist, "key %q does not exist", c.Key)
+	}
+}
+
+// CompareKV succeeds if the key has the given version. Version 0 means that the key does not exist.
+type CompareKV struct {
+	Key     string
+	Version uint64
+}
+
+// OpKV is one write of a TxnKV.
+type OpKV struct {
+	Key    string
+	Value  []byte
+	Delete bool
+	// Session has the same meaning as in PutKV.
+	Session ClientID
+}
+
+// TxnKV atomically executes all operations if all comparisons succeed. Otherwise it fails with
+// ErrVersionConflict and changes nothing.
+type TxnKV struct {
+	Compares []CompareKV
+	Ops      []OpKV
+}
+
+func (tx *Txn) txnKV(c TxnKV) (Result, *Error) {
+	if n := max(len(c.Compares), len(c.Ops)); n > maxTxn {
+		return Result{}, rejectLimit(ErrTooLarge, maxTxn, uint64(n), "transaction has %d compares and %d operations, at most %d each are allowed",
+			len(c.Compares), len(c.Ops), maxTxn)
+	}
+	seen := make(map[string]bool, len(c.Ops))
+	for _, o := range c.Ops {
+		if err := checkKey(o.Key); err != nil {
+			return Result{}, err
+		}
+		if err := checkValue(o.Value); err != nil {
+			return Result{}, err
+		}
+		if seen[o.Key] {
+			return Result{}, reject(ErrInvalidArgument, "key %q is written twice in one transaction", o.Key)
+		}
+		seen[o.Key] = true
+	}
+	for _, p := range c.Compares {
+		if err := tx.expectVersion(p.Key, Some(p.Version)); err != nil {
+			return Result{}, err
+		}
+	}
+	if err := tx.checkSessions(c.Ops); err != nil {
+		return Result{}, err
+	}
+	if err := tx.checkKeyQuota(c.Ops...); err != nil {
+		return Result{}, err
+	}
+	var r Result
+	for _, o := range c.Ops {
+		if !o.Delete {
+			r.Version, r.Changed = tx.writeKV(o.Key, o.Value, o.Session), true
+		} else if v, ok := tx.s.kv.get(o.Key); ok {
+			tx.deleteKeyValue(v)
+			r.Changed = true
+		}
+	}
+	return r, nil
+}

@@ -1,0 +1,244 @@
+package catalog
+
+import "slices"
+
+// Lease identifies the lease of a tablet server incarnation.
+type Lease struct {
+	ID          ServerID
+	Incarnation ServerIncarnation
+}
+
+// RenewLeases renews tablet server leases and client sessions at the envelope's lease clock time.
+// It produces no event.
+type RenewLeases struct {
+	Leases  []Lease
+	Clients []ClientID
+}
+
+// renewLeases skips servers that have expired or registered again. RenewalError reports that to the
+// lease holder.
+func (tx *Txn) renewLeases(c RenewLeases) (Result, *Error) {
+	var r Result
+	for _, l := range c.Leases {
+		old, ok := tx.s.servers.get(l.ID)
+		if !ok || !old.Live || old.Incarnation != l.Incarnation {
+			continue
+		}
+		v := *old
+		v.Renewed, v.RenewedAt = tx.s.cluster.Lease, tx.rev
+		known := tx.poolKnown
+		tx.putServer(old, &v, true)
+		tx.poolKnown = known // a renewal does not change which servers are eligible
+		r.Changed = true
+	}
+	for _, id := range c.Clients {
+		if row, ok := tx.s.clients.get(id); ok {
+			tx.touch(row, Envelope{})
+			r.Changed = true
+		}
+	}
+	return r, nil
+}
+
+// RenewalError returns the outcome of a keepalive in the RenewLeases command at the given revision.
+// It returns nil if the lease was renewed then or later, ErrFenced if the server has registered
+// again, and ErrSessionExpired otherwise.
+func (s *State) RenewalError(l Lease, at Revision) error {
+	v, ok := s.servers.get(l.ID)
+	switch {
+	case !ok:
+		return noLease(l.ID, l.Incarnation, "is not registered")
+	case v.Incarnation != l.Incarnation:
+		return replacedBy(v, l.Incarnation)
+	case !v.Live || v.RenewedAt < at:
+		return noLease(l.ID, l.Incarnation, "has an expired lease")
+	}
+	return nil
+}
+
+// replacedBy returns the error for a request from a superseded server incarnation.
+func replacedBy(v *Server, other ServerIncarnation) *Error {
+	return &Error{
+		Code: ErrFenced, Current: uint64(v.Incarnation),
+		Message: "tablet server " + itoa(int64(v.ID)) + " has incarnation " + utoa(uint64(v.Incarnation)) + ", not " + utoa(uint64(other)),
+	}
+}
+
+// noLease returns the error for a request from a tablet server without a lease. Its Current field
+// is never 0; see ClientGone.
+func noLease(id ServerID, incarnation ServerIncarnation, why string) *Error {
+	return &Error{
+		Code: ErrSessionExpired, Current: max(1, uint64(incarnation)),
+		Message: "tablet server " + itoa(int64(id)) + " " + why,
+	}
+}
+
+// Expiry identifies a tablet server and its last renewal as seen by the proposer.
+type Expiry struct {
+	ID          ServerID
+	Incarnation ServerIncarnation
+	RenewedAt   Revision
+}
+
+// ExpireServers marks servers as not live and elects new leaders for the buckets that they led. It
+// skips a server that has renewed since the given revision, or whose TTL has not elapsed.
+type ExpireServers struct{ Servers []Expiry }
+
+func (tx *Txn) expireServers(c ExpireServers) (Result, *Error) {
+	var r Result
+	var gone []ServerID
+	for _, e := range c.Servers {
+		old, ok := tx.s.servers.get(e.ID)
+		if !ok || !old.Live || old.Incarnation != e.Incarnation || old.RenewedAt != e.RenewedAt ||
+			tx.s.cluster.Lease-old.Renewed < old.TTL {
+			continue
+		}
+		v := *old
+		v.Live, v.ShuttingDown, v.Revision = false, false, tx.rev
+		tx.putServer(old, &v, false)
+		gone = append(gone, e.ID)
+		r.addID(uint64(uint32(e.ID)))
+	}
+	if len(gone) > 0 {
+		tx.serversGone(gone)
+		r.Changed = true
+	}
+	return r, nil
+}
+
+// alive reports whether a server may lead or be in sync.
+func (s *State) alive(id ServerID) bool {
+	v, ok := s.servers.get(id)
+	return ok && v.Live && !v.ShuttingDown
+}
+
+func (tx *Txn) alive(id ServerID) bool { return tx.s.alive(id) }
+
+// aliveSet returns alive precomputed for all servers, for passes over every bucket.
+func (tx *Txn) aliveSet() aliveFunc {
+	set := make(map[ServerID]bool, tx.s.servers.len())
+	for id, v := range tx.s.servers.all {
+		set[id] = v.Live && !v.ShuttingDown
+	}
+	return func(id ServerID) bool { return set[id] }
+}
+
+// serversGone removes servers from every ISR and re-elects the leaders of the buckets they
+// led.
+func (tx *Txn) serversGone(ids []ServerID) {
+	gone := serverSet(ids)
+	alive := tx.aliveSet()
+	tx.eachPlaced(gone, func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool) {
+		return withoutServers(s, replicas, standby, gone, alive)
+	})
+}
+
+// serverSet returns a set of servers. Most sets have one member.
+func serverSet(ids []ServerID) aliveFunc {
+	if len(ids) == 1 {
+		only := ids[0]
+		return func(id ServerID) bool { return id == only }
+	}
+	set := make(map[ServerID]bool, len(ids))
+	for _, id := range ids {
+		set[id] = true
+	}
+	return func(id ServerID) bool { return set[id] }
+}
+
+// serverReturned elects leaders for the buckets that were waiting for a server: new buckets that
+// never had a live replica, and leaderless buckets with the server in their ISR.
+func (tx *Txn) serverReturned(id ServerID) {
+	alive := tx.aliveSet()
+	tx.eachPlaced(serverSet([]ServerID{id}), func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool) {
+		switch {
+		case s.Leader != NoServer:
+			return s, false
+		case !s.Ready:
+			return startBucket(s, replicas, standby, alive)
+		}
+		return elected(s, replicas, standby, alive)
+	})
+}
+
+// bucketChange returns the new state of a bucket, or false if the state stays the same.
+type bucketChange func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool)
+
+// eachPlaced calls f for every bucket with a replica on a server selected by on, and writes the
+// rows that f changed. It visits tables first, then partitions, in ID order.
+func (tx *Txn) eachPlaced(on aliveFunc, f bucketChange) {
+	var tables []*Table
+	for _, t := range tx.s.tableIDs.all {
+		if p := t.Placement; p != nil {
+			if q, sum, ok := tx.changedPlacement(t.standby(), p, t.sum, on, f); ok {
+				n := *t
+				n.Placement, n.sum, n.Revision = q, sum, tx.rev
+				tables = append(tables, t, &n)
+			}
+		}
+	}
+	for i := 0; i < len(tables); i += 2 {
+		tx.putTable(tables[i], tables[i+1])
+	}
+	var parts []*Partition
+	var table *Table
+	standby := false
+	for _, p := range tx.s.partIDs.all {
+		if p.Placement == nil {
+			continue
+		}
+		if table == nil || table.ID != p.Table {
+			table, _ = tx.s.tableIDs.get(p.Table)
+			standby = table.standby()
+		}
+		if q, sum, ok := tx.changedPlacement(standby, p.Placement, p.sum, on, f); ok {
+			n := *p
+			n.Placement, n.sum, n.Revision = q, sum, tx.rev
+			parts = append(parts, p, &n)
+		}
+	}
+	for i := 0; i < len(parts); i += 2 {
+		tx.putPartition(parts[i], parts[i+1])
+	}
+}
+
+// changedPlacement returns a copy of the placement with the buckets that f changed, and
+// its sum, or false if f changed none.
+func (tx *Txn) changedPlacement(standby bool, p *Placement, sum placementSum, on aliveFunc, f bucketChange) (*Placement, placementSum, bool) {
+	var out *Placement
+	buckets := tx.touched[:0]
+	for i, replicas := range p.Replicas {
+		if !slices.ContainsFunc(replicas, on) {
+			continue
+		}
+		s, ok := f(standby, p.Buckets[i], replicas)
+		if !ok {
+			continue
+		}
+		if out == nil {
+			out = &Placement{Replicas: p.Replicas, Buckets: slices.Clone(p.Buckets)}
+		}
+		s.CoordinatorEpoch = tx.s.cluster.Coordinator
+		out.Buckets[i] = s
+		buckets = append(buckets, i)
+	}
+	tx.touched = buckets
+	if out == nil {
+		return nil, placementSum{}, false
+	}
+	return out, tx.hash.sumAfter(sum, p, out, buckets), true
+}
+
+// ExpiredServers returns up to limit live tablet servers whose leases have expired at the given
+// lease clock time. Each Expiry includes the last renewal, so a later renewal invalidates it.
+func (s *State) ExpiredServers(now Millis, limit int) (due []Expiry) {
+	for v := range s.Servers() {
+		if v.Live && now-v.Renewed >= v.TTL {
+			due = append(due, Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewedAt: v.RenewedAt})
+		}
+		if len(due) >= limit {
+			break
+		}
+	}
+	return due
+}

@@ -1,0 +1,288 @@
+package catalog
+
+import (
+	"slices"
+	"strings"
+)
+
+// Partition is one partition of a table. It is immutable: a change of its placement
+// creates a new Partition; ID, Table, Name, Buckets, Epoch and Legacy never change.
+type Partition struct {
+	ID    PartitionID
+	Table TableID
+	// Name is the partition's values in partition key order, joined by "$".
+	Name string
+	// Buckets is the partition's own bucket count. It is 0 if and only if Legacy is set; see
+	// [EffectiveCount].
+	Buckets int32
+	// Legacy marks a partition that was imported without its own bucket count.
+	Legacy bool
+	// Imported reports that the ID, bucket count and epoch were copied from the source of an
+	// import.
+	Imported bool
+	// Epoch is the table's layout epoch at creation.
+	Epoch     Epoch
+	Created   Millis
+	CreatedAt Revision
+	Revision  Revision // of the last change of this row
+	// Placement is nil while unassigned.
+	Placement *Placement
+	hashed
+	sum placementSum
+}
+
+// maxSpecs is the maximum number of partitions in one CreatePartitions.
+const maxSpecs = 16_384
+
+// partitionName validates a spec against the table's keys and joins its values in key order. If
+// create is set, it also rejects the reserved prefix.
+func partitionName(t *Table, spec PartitionSpec, create bool) (string, *Error) {
+	if len(spec) != len(t.PartitionKeys) {
+		return "", reject(ErrPartitionSpecInvalid, "partition spec %s has %d keys, table %s has %d partition keys [%s]",
+			specString(spec), len(spec), t.Path, len(t.PartitionKeys), strings.Join(t.PartitionKeys, ", "))
+	}
+	if len(spec) == 1 && spec[0].Key == t.PartitionKeys[0] {
+		return spec[0].Value, checkPartitionValue(spec[0].Value, create)
+	}
+	sorted := spec
+	if byKey := func(a, b Property) int { return strings.Compare(a.Key, b.Key) }; !slices.IsSortedFunc(spec, byKey) {
+		sorted = slices.Clone(spec)
+		slices.SortStableFunc(sorted, byKey)
+	}
+	var name strings.Builder
+	for i, key := range t.PartitionKeys {
+		value, ok := PropertyValue(sorted, key)
+		if !ok {
+			return "", reject(ErrPartitionSpecInvalid, "partition spec %s does not contain partition key '%s' of table %s", specString(spec), key, t.Path)
+		}
+		if err := checkPartitionValue(value, create); err != nil {
+			return "", err
+		}
+		if i > 0 {
+			name.WriteByte('$')
+		}
+		name.WriteString(value)
+	}
+	return name.String(), nil
+}
+
+// CheckPartitionValue returns an *Error with code ErrPartitionSpecInvalid if v is not a valid
+// partition value. If create is set, it also rejects the prefix "__", which is reserved for
+// internal partitions.
+func CheckPartitionValue(v string, create bool) error {
+	if err := checkPartitionValue(v, create); err != nil {
+		return err
+	}
+	return nil
+}
+
+func checkPartitionValue(v string, create bool) *Error {
+	why := invalidIdentifier(v)
+	if why == "" && create && strings.HasPrefix(v, reservedPrefix) {
+		why = reservedReason
+	}
+	if why != "" {
+		return reject(ErrPartitionSpecInvalid, "partition value %s is invalid: %s", v, why)
+	}
+	return nil
+}
+
+func specString(spec PartitionSpec) string {
+	parts := make([]string, len(spec))
+	for i, p := range spec {
+		parts[i] = p.Key + "=" + p.Value
+	}
+	return "{" + strings.Join(parts, ", ") + "}"
+}
+
+// PartitionName returns the name of the partition that spec describes in table t. If create is set,
+// it rejects values with the reserved prefix "__". The error is an *Error.
+func PartitionName(t *Table, spec PartitionSpec, create bool) (string, error) {
+	if !t.Partitioned() {
+		return "", reject(ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
+	}
+	name, err := partitionName(t, spec, create)
+	if err != nil {
+		return "", err
+	}
+	return name, nil
+}
+
+// Spec returns a partition's values by key, in key order.
+func (t *Table) Spec(p *Partition) PartitionSpec {
+	values := strings.Split(p.Name, "$")
+	spec := make(PartitionSpec, 0, len(t.PartitionKeys))
+	for i, k := range t.PartitionKeys {
+		if i < len(values) {
+			spec = append(spec, Property{k, values[i]})
+		}
+	}
+	return spec
+}
+
+// qualifiedName returns "k1=v1/k2=v2".
+func qualifiedName(keys []string, name string) string {
+	values := strings.Split(name, "$")
+	parts := make([]string, 0, len(keys))
+	for i, k := range keys {
+		if i < len(values) {
+			parts = append(parts, k+"="+values[i])
+		}
+	}
+	return strings.Join(parts, "/")
+}
+
+// PartitionSpec assigns a value to each partition key, in any order.
+type PartitionSpec []Property
+
+// CreatePartitions atomically creates partitions, with the bucket count that the table has when the
+// command is applied. Result.IDs follows the order of Specs, and includes existing partitions if
+// IfNotExists is set. Result.Count and Result.Epoch describe the last partition.
+type CreatePartitions struct {
+	Table       string
+	TableID     Opt[TableID]
+	Specs       []PartitionSpec
+	IfNotExists bool
+	// Assignment, if not empty, is used for every spec instead of the computed
+	// assignment. A majority of each bucket's servers must be live, untagged and not
+	// draining; they form the ISR. No server may be tagged PermanentOffline.
+	Assignment [][]ServerID
+	// Automatic marks a command proposed by the leader's auto-partitioning task.
+	Automatic bool
+}
+
+func (tx *Txn) createPartitions(c CreatePartitions) (Result, *Error) {
+	t, err := tx.findTable(c.Table, c.TableID)
+	if err != nil {
+		return Result{}, err
+	}
+	if err := tx.mutablePartitioned(t); err != nil {
+		return Result{}, err
+	}
+	if n := len(c.Specs); n < 1 || n > maxSpecs {
+		return Result{}, rejectLimit(ErrInvalidArgument, maxSpecs, uint64(n), "request creates %d partitions, want 1..%d", n, maxSpecs)
+	}
+	plan, err := tx.planPartitions(t, c)
+	if err != nil {
+		return Result{}, err
+	}
+	r := tx.createPlanned(t, plan, c.Assignment)
+	clear(plan)
+	return r, nil
+}
+
+// keptPlan is the maximum capacity of the scratch slice that a transaction reuses.
+const keptPlan = 1024
+
+// planned is one spec of a creation: an existing partition or the name of a new one.
+type planned struct {
+	existing *Partition
+	name     string
+}
+
+// planPartitions does every check. It changes nothing and builds no placement, so that a
+// rejection is cheap.
+func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) {
+	limits := tx.s.Limits(t.Database())
+	plan := tx.plan[:0]
+	var seen map[string]bool
+	if len(c.Specs) > 1 {
+		seen = make(map[string]bool, len(c.Specs))
+	}
+	place := tx.placer(limits)
+	have, fresh, bytes := tx.s.PartitionCount(t.ID), 0, int64(0)
+	for _, spec := range c.Specs {
+		name, err := partitionName(t, spec, true)
+		if err != nil {
+			return nil, err
+		}
+		if p, ok := tx.s.Partition(t.ID, name); ok {
+			if !c.IfNotExists {
+				return nil, exists(ErrPartitionAlreadyExists, uint64(p.ID), "Partition '%s' already exists for table %s with ID %d",
+					qualifiedName(t.PartitionKeys, name), t.Path, p.ID)
+			}
+			plan = append(plan, planned{existing: p})
+			continue
+		}
+		if seen != nil {
+			if seen[name] {
+				return nil, reject(ErrInvalidArgument, "duplicate partition '%s'", qualifiedName(t.PartitionKeys, name))
+			}
+			seen[name] = true
+		}
+		if err := checkPartitionLimits(t, have+fresh+1, limits); err != nil {
+			return nil, err
+		}
+		var placed int64
+		if len(c.Assignment) > 0 {
+			placed, err = place.reserveSupplied(t, c.Assignment)
+		} else {
+			placed, err = place.reserve(t, t.Buckets)
+		}
+		if err != nil {
+			return nil, err
+		}
+		bytes += partitionSize(name) + placed
+		if err := tx.s.checkQuota(t.Database(), bytes); err != nil {
+			return nil, err
+		}
+		fresh++
+		plan = append(plan, planned{name: name})
+	}
+	if cap(plan) <= keptPlan {
+		tx.plan = plan
+	}
+	return plan, nil
+}
+
+// checkPartitionLimits returns an error if n partitions, or the table's bucket count, exceed the
+// limits.
+func checkPartitionLimits(t *Table, n int, limits Limits) *Error {
+	if uint64(n) > uint64(limits.Partitions) {
+		return rejectLimit(ErrPartitionMaxNum, uint64(limits.Partitions), uint64(n),
+			"Exceed the maximum number of partitions for table %s, only allow %d partitions.", t.Path, limits.Partitions)
+	}
+	if uint32(t.Buckets) > limits.Buckets {
+		return tooManyBuckets(t.Buckets, limits)
+	}
+	return nil
+}
+
+// newPartition returns the row of the next partition. assignment may be empty.
+func (tx *Txn) newPartition(t *Table, name string, assignment [][]ServerID) *Partition {
+	made := &struct { // one allocation, because most partitions are placed immediately
+		row       Partition
+		placement Placement
+	}{row: Partition{
+		ID: tx.s.cluster.NextPartition, Table: t.ID, Name: name, Buckets: t.Buckets, Epoch: t.Epoch,
+		Created: tx.s.cluster.Wall, CreatedAt: tx.rev, Revision: tx.rev,
+	}}
+	row := &made.row
+	place := placer{tx: tx}
+	if len(assignment) > 0 {
+		row.Placement = place.buildSupplied(&made.placement, t, assignment)
+	} else {
+		row.Placement = place.build(&made.placement, uint64(row.ID), t, t.Buckets)
+	}
+	return row
+}
+
+// createPlanned writes the new rows.
+func (tx *Txn) createPlanned(t *Table, plan []planned, assignment [][]ServerID) Result {
+	var r Result
+	for _, p := range plan {
+		if p.existing != nil {
+			r.addID(uint64(p.existing.ID))
+			// A count that is not known is reported as 0.
+			r.Count, _ = EffectiveCount(t, p.existing) //nolint:errcheck // see above
+			r.Epoch = uint64(p.existing.Epoch)
+			continue
+		}
+		row := tx.newPartition(t, p.name, assignment)
+		tx.s.cluster.NextPartition++
+		tx.putPartition(nil, row)
+		r.addID(uint64(row.ID))
+		r.Count, r.Epoch, r.Changed = row.Buckets, uint64(row.Epoch), true
+	}
+	return r
+}

@@ -1,0 +1,451 @@
+package catalog
+
+import "slices"
+
+// Rebalance is the running or most recent rebalance. Its progress is derived from the replicas of
+// its buckets; see [State.Phase]. The row is only written when the rebalance starts and finishes,
+// so that thousands of moves do not flood the watch history.
+//
+// Moves is sorted by bucket and has no duplicates. While the rebalance runs, a bucket's replicas
+// are its move's From, its To, or To followed by the rest of From.
+type Rebalance struct {
+	ID     string
+	Status RebalanceStatus
+	Moves  []Move
+	// InFlight is the maximum number of moves that copy data concurrently.
+	InFlight uint32
+	Started  Millis
+	Revision Revision
+	hashed
+}
+
+// RebalanceStatus is the status of a rebalance.
+type RebalanceStatus uint8
+
+// Rebalance statuses, numbered as in Fluss.
+const (
+	RebalanceNotStarted RebalanceStatus = iota
+	RebalanceRunning
+	RebalanceFailed
+	RebalanceCompleted
+	RebalanceCanceled
+	RebalanceTimedOut
+)
+
+// Move changes the replicas of one bucket. The first server in To is the preferred leader.
+type Move struct {
+	Bucket   BucketRef
+	From, To []ServerID
+	// Done is set on completed moves when the rebalance finishes.
+	Done bool
+}
+
+// Limits of a rebalance.
+const (
+	// MaxMoves is the maximum number of moves in one rebalance.
+	MaxMoves = 4096
+	// DefaultInFlight and MaxInFlight are the default and maximum number of moves that copy data
+	// concurrently.
+	DefaultInFlight = 32
+	MaxInFlight     = 1024
+)
+
+// running returns the running rebalance, or nil.
+func (s *State) running() *Rebalance {
+	if r := s.rebal; r != nil && r.Status == RebalanceRunning {
+		return r
+	}
+	return nil
+}
+
+// find returns the move of a bucket.
+func (r *Rebalance) find(ref BucketRef) (*Move, bool) {
+	i, ok := slices.BinarySearchFunc(r.Moves, ref, func(m Move, ref BucketRef) int { return m.Bucket.Compare(ref) })
+	if !ok {
+		return nil, false
+	}
+	return &r.Moves[i], true
+}
+
+// StartRebalance starts executing a plan. It fails with ErrRebalanceFailure if another rebalance is
+// running, and with ErrVersionConflict if any Move.From differs from the bucket's current replicas.
+// Result.Count is the number of moves.
+type StartRebalance struct {
+	// ID identifies the rebalance. It must differ from the ID of the previous one.
+	ID    string
+	Moves []Move
+	// InFlight limits the moves that copy data concurrently. Zero means DefaultInFlight.
+	InFlight uint32
+}
+
+func (tx *Txn) startRebalance(c StartRebalance) (Result, *Error) {
+	if err := tx.checkPlan(c); err != nil {
+		return Result{}, err
+	}
+	moves, err := tx.checkMoves(c.Moves, false)
+	if err != nil {
+		return Result{}, err
+	}
+	inFlight := c.InFlight
+	if inFlight == 0 {
+		inFlight = DefaultInFlight
+	}
+	r := &Rebalance{ID: c.ID, Status: RebalanceRunning, Moves: moves, InFlight: inFlight, Started: tx.s.cluster.Wall, Revision: tx.rev}
+	tx.putRebalance(r)
+	tx.stepPlan(r)
+	return Result{Changed: true, Count: int32(len(moves))}, nil
+}
+
+func (tx *Txn) checkPlan(c StartRebalance) *Error {
+	if c.ID == "" {
+		return reject(ErrInvalidArgument, "rebalance ID is empty")
+	}
+	if err := checkString("rebalance ID", c.ID, maxNameBytes); err != nil {
+		return err
+	}
+	if c.InFlight > MaxInFlight {
+		return rejectLimit(ErrInvalidArgument, MaxInFlight, uint64(c.InFlight), "%d moves in flight exceed the limit of %d", c.InFlight, MaxInFlight)
+	}
+	switch r := tx.s.rebal; {
+	case r == nil:
+	case r.Status == RebalanceRunning:
+		return reject(ErrRebalanceFailure, "rebalance %s is running; wait for it or cancel it", r.ID)
+	case r.ID == c.ID:
+		return reject(ErrRebalanceFailure, "rebalance %s has already run; use a different ID", r.ID)
+	}
+	return nil
+}
+
+// checkMoves validates moves and returns them sorted, with the current replicas of
+// each bucket as From. With lax it leaves out moves that change nothing, and accepts
+// an empty From.
+func (tx *Txn) checkMoves(in []Move, lax bool) ([]Move, *Error) {
+	if n := len(in); n < 1 || n > MaxMoves {
+		return nil, rejectLimit(ErrInvalidArgument, MaxMoves, uint64(n), "request has %d moves, want 1..%d", n, MaxMoves)
+	}
+	out := make([]Move, 0, len(in))
+	for _, m := range in {
+		replicas, err := tx.checkMove(m, lax)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.Equal(replicas, m.To) {
+			out = append(out, Move{Bucket: m.Bucket, From: replicas, To: m.To})
+		} else if !lax {
+			return nil, reject(ErrInvalidArgument, "the move of %s changes nothing: it has replicas %s", m.Bucket, idList(replicas))
+		}
+	}
+	slices.SortFunc(out, func(a, b Move) int { return a.Bucket.Compare(b.Bucket) })
+	for i := 1; i < len(out); i++ {
+		if out[i].Bucket == out[i-1].Bucket {
+			return nil, reject(ErrInvalidArgument, "duplicate move of %s", out[i].Bucket)
+		}
+	}
+	return out, nil
+}
+
+// checkMove validates one move and returns the replicas of its bucket.
+func (tx *Txn) checkMove(m Move, lax bool) ([]ServerID, *Error) {
+	_, replicas, ok := tx.s.Bucket(m.Bucket)
+	if !ok {
+		return nil, reject(ErrUnknownTableOrBucket, "%s does not exist or has no replicas yet", m.Bucket)
+	}
+	if t, _ := tx.s.tableIDs.get(m.Bucket.Table); t.Importing() || t.Dropped {
+		return nil, reject(ErrTableImporting, "table %s of %s is being imported or dropped", t.Path, m.Bucket)
+	}
+	if (!lax || len(m.From) > 0) && !slices.Equal(replicas, m.From) {
+		return nil, reject(ErrVersionConflict, "%s has replicas %s, not %s; create a new plan", m.Bucket, idList(replicas), idList(m.From))
+	}
+	if n := len(m.To); n < 1 || n > maxReplication {
+		return nil, rejectLimit(ErrInvalidReplicationFactor, maxReplication, uint64(n), "%s would have %d replicas, want 1..%d", m.Bucket, n, maxReplication)
+	}
+	for i, id := range m.To {
+		v, ok := tx.s.servers.get(id)
+		switch {
+		case slices.Contains(m.To[:i], id):
+			return nil, reject(ErrInvalidArgument, "tablet server %d is listed twice for %s", id, m.Bucket)
+		case slices.Contains(replicas, id): // an existing replica may stay even if its server is not registered
+		case !ok:
+			return nil, reject(ErrServerNotExist, "tablet server %d, a new replica of %s, is not registered", id, m.Bucket)
+		case !v.assignable():
+			return nil, reject(ErrIneligibleReplica, "tablet server %d, a new replica of %s, is not live, is draining or has a tag", id, m.Bucket)
+		}
+	}
+	return replicas, nil
+}
+
+// idList formats IDs as "[1 2 3]". It truncates a list that is too long to be valid.
+func idList(ids []ServerID) string {
+	s := "["
+	for i, id := range ids {
+		if i == maxReplication {
+			return s + " ...]"
+		}
+		if i > 0 {
+			s += " "
+		}
+		s += itoa(int64(id))
+	}
+	return s + "]"
+}
+
+// StepRebalance starts waiting moves, up to the InFlight limit, and finishes the rebalance when no
+// moves remain. AdjustISR does the same whenever it completes a move; StepRebalance handles moves
+// that are unblocked when a server returns or is lost.
+type StepRebalance struct{ ID string }
+
+func (tx *Txn) stepRebalance(c StepRebalance) (Result, *Error) {
+	r := tx.s.running()
+	if r == nil || r.ID != c.ID {
+		return Result{}, reject(ErrNoRebalanceInProgress, "rebalance %q is not running", c.ID)
+	}
+	return Result{Changed: tx.stepPlan(r)}, nil
+}
+
+// CancelRebalance cancels the running rebalance. An empty ID matches any rebalance. Completed moves
+// are kept, and moves in flight are rolled back.
+type CancelRebalance struct{ ID string }
+
+func (tx *Txn) cancelRebalance(c CancelRebalance) (Result, *Error) {
+	r := tx.s.running()
+	switch {
+	case r == nil:
+		return Result{}, reject(ErrNoRebalanceInProgress, "no rebalance is running")
+	case c.ID != "" && r.ID != c.ID:
+		return Result{}, reject(ErrNoRebalanceInProgress, "rebalance %q is not running; the running rebalance is %s", c.ID, r.ID)
+	}
+	return Result{Changed: true, Count: int32(tx.endPlan(r, RebalanceCanceled))}, nil
+}
+
+// Reassign starts moving the replicas of buckets immediately. It adds the moves to the running
+// rebalance, or starts a new one; if any move is invalid, none is started. Move.From must be empty
+// or equal the bucket's current replicas. Result.Count is the number of buckets that change.
+type Reassign struct{ Moves []Move }
+
+func (tx *Txn) reassign(c Reassign) (Result, *Error) {
+	moves, err := tx.checkMoves(c.Moves, true)
+	if err != nil || len(moves) == 0 {
+		return Result{}, err
+	}
+	for _, m := range moves {
+		if o := tx.s.obstacle(m, tx.s.cluster.Lease); o.final {
+			return Result{}, reject(ErrRebalanceFailure, "%s cannot be moved: %s", m.Bucket, o.why)
+		}
+	}
+	r := &Rebalance{
+		ID: "reassign-" + utoa(uint64(tx.rev)), Status: RebalanceRunning, InFlight: MaxInFlight, Started: tx.s.cluster.Wall, Revision: tx.rev,
+	}
+	if old := tx.s.running(); old != nil {
+		if r, err = tx.joined(old, moves); err != nil {
+			return Result{}, err
+		}
+	} else {
+		r.Moves = moves
+	}
+	tx.putRebalance(r)
+	tx.moveBuckets(moves, afterStart)
+	tx.stepPlan(r)
+	return Result{Changed: true, Count: int32(len(moves))}, nil
+}
+
+// joined returns the running rebalance with additional moves, which replace completed moves of the
+// same buckets.
+func (tx *Txn) joined(old *Rebalance, moves []Move) (*Rebalance, *Error) {
+	r := *old
+	r.Revision = tx.rev
+	r.Moves = slices.Clone(old.Moves)
+	for _, m := range moves {
+		i, found := slices.BinarySearchFunc(r.Moves, m.Bucket, func(m Move, ref BucketRef) int { return m.Bucket.Compare(ref) })
+		switch {
+		case !found:
+			r.Moves = slices.Insert(r.Moves, i, m)
+		case tx.s.Phase(r.Moves[i]) != MoveDone:
+			return nil, reject(ErrRebalanceFailure, "%s is being moved to %s by rebalance %s; wait for it or cancel it", m.Bucket, idList(r.Moves[i].To), old.ID)
+		default:
+			r.Moves[i] = m
+		}
+	}
+	if n := len(r.Moves); n > MaxMoves {
+		return nil, rejectLimit(ErrTooLarge, MaxMoves, uint64(n), "rebalance %s would have %d moves, limit %d", old.ID, n, MaxMoves)
+	}
+	return &r, nil
+}
+
+// finishMoves completes the moves that an ISR change has unblocked, and starts the next ones. refs
+// must be sorted.
+func (tx *Txn) finishMoves(refs []BucketRef) {
+	r := tx.s.running()
+	if r == nil {
+		return
+	}
+	var done []Move
+	for _, ref := range refs {
+		m, ok := r.find(ref)
+		if !ok {
+			continue
+		}
+		s, replicas, _ := tx.s.Bucket(ref)
+		if !m.inProgress(replicas) || tx.s.Phase(*m) == MoveDone && !m.grows() {
+			continue
+		}
+		t, _ := tx.s.tableIDs.get(ref.Table)
+		if _, ok := afterFinish(m, s, t.standby(), tx.alive); ok {
+			done = append(done, *m)
+		}
+	}
+	if len(done) == 0 {
+		return
+	}
+	tx.moveBuckets(done, func(m *Move, s BucketState, standby bool, alive aliveFunc) bucketMove {
+		next, _ := afterFinish(m, s, standby, alive)
+		return bucketMove{next, m.To}
+	})
+	tx.stepPlan(r)
+}
+
+// moveBuckets changes the replicas of the buckets in a sorted list of moves. It
+// writes one row for all buckets of a table or partition.
+func (tx *Txn) moveBuckets(moves []Move, f func(*Move, BucketState, bool, aliveFunc) bucketMove) {
+	for len(moves) > 0 {
+		n := 1
+		for n < len(moves) && moves[n].Bucket.sameObject(moves[0].Bucket) {
+			n++
+		}
+		tx.moveObject(moves[:n], f)
+		moves = moves[n:]
+	}
+}
+
+func (tx *Txn) moveObject(moves []Move, f func(*Move, BucketState, bool, aliveFunc) bucketMove) {
+	p, _ := tx.s.bucket(moves[0].Bucket)
+	t, _ := tx.s.tableIDs.get(moves[0].Bucket.Table)
+	q := &Placement{Replicas: slices.Clone(p.Replicas), Buckets: slices.Clone(p.Buckets)}
+	buckets := make([]int, len(moves))
+	for i := range moves {
+		at := moves[i].Bucket.Bucket
+		buckets[i] = int(at)
+		next := f(&moves[i], p.Buckets[at], t.standby(), tx.alive)
+		next.s.CoordinatorEpoch = tx.s.cluster.Coordinator
+		q.Buckets[at], q.Replicas[at] = next.s, next.replicas
+	}
+	tx.setPlacement(moves[0].Bucket, q, buckets)
+	for _, m := range moves {
+		old, now := p.Replicas[m.Bucket.Bucket], q.Replicas[m.Bucket.Bucket]
+		tx.regained(m.Bucket, now)
+		if s := p.Buckets[m.Bucket.Bucket]; s.Ready || s.LeaderEpoch > 0 { // else the bucket had no replica yet
+			tx.movedAway(m.Bucket, filter(old, func(id ServerID) bool { return !slices.Contains(now, id) }))
+		}
+	}
+}
+
+// stepPlan starts and completes the moves that are due, and finishes the rebalance if no other move
+// can complete. It reports whether anything changed.
+func (tx *Txn) stepPlan(r *Rebalance) bool {
+	next := tx.s.planStep(r, tx.s.cluster.Lease)
+	tx.moveBuckets(next.due, afterStart)
+	if next.left == 0 && len(next.due) > 0 { // moves without data to copy are done now
+		next = tx.s.planStep(r, tx.s.cluster.Lease)
+	}
+	if next.left+len(next.due) > 0 {
+		return len(next.due) > 0
+	}
+	status := RebalanceCompleted
+	if next.impossible > 0 {
+		status = RebalanceFailed
+	}
+	tx.endPlan(r, status)
+	return true
+}
+
+// endPlan reverts the moves in flight, marks the completed moves as done, and
+// returns how many were reverted.
+func (tx *Txn) endPlan(r *Rebalance, status RebalanceStatus) int {
+	var back []Move
+	for _, m := range r.Moves {
+		if tx.s.Phase(m) == MoveCopying {
+			back = append(back, m)
+		}
+	}
+	tx.moveBuckets(back, rolledBack)
+	n := *r
+	n.Status, n.Revision = status, tx.rev
+	n.Moves = slices.Clone(r.Moves)
+	for i := range n.Moves {
+		n.Moves[i].Done = tx.s.Phase(n.Moves[i]) == MoveDone
+	}
+	tx.putRebalance(&n)
+	return len(back)
+}
+
+// planStep describes the next step of a plan.
+type planStep struct {
+	// due lists the moves to start, and those that can complete without an AdjustISR from their
+	// leader.
+	due []Move
+	// left is the number of moves that copy data or wait, without the due ones;
+	// impossible is the number of moves that cannot complete.
+	left, impossible int
+}
+
+// planStep decides the next step. Moves that copy no data do not count as in flight,
+// and moves that wait for a server do not delay others.
+func (s *State) planStep(r *Rebalance, now Millis) planStep {
+	var next planStep
+	var waiting []Move
+	inFlight := uint32(0)
+	for _, m := range r.Moves {
+		switch s.Phase(m) {
+		case MoveCopying:
+			switch o := s.obstacle(m, now); {
+			case s.finishable(m):
+				next.due = append(next.due, m)
+			case o.final:
+				next.impossible++
+			default:
+				if next.left++; o.why == "" {
+					inFlight++
+				}
+			}
+		case MoveWaiting:
+			waiting = append(waiting, m)
+		case MoveDone, MoveGone:
+		}
+	}
+	for _, m := range waiting {
+		copies := len(m.added()) > 0
+		switch o := s.obstacle(m, now); {
+		case o.final:
+			next.impossible++
+		case o.why != "" || copies && inFlight >= r.InFlight || m.inProgress(m.From) && !s.finishable(m):
+			next.left++
+		default:
+			next.due = append(next.due, m)
+			if copies {
+				inFlight++
+			}
+		}
+	}
+	return next
+}
+
+// finishable reports whether the next step can complete a move.
+func (s *State) finishable(m Move) bool {
+	state, _, ok := s.Bucket(m.Bucket)
+	if !ok || !state.Ready {
+		return ok
+	}
+	t, _ := s.tableIDs.get(m.Bucket.Table)
+	_, ok = afterFinish(&m, state, t.standby(), s.alive)
+	return ok
+}
+
+// RebalanceDue reports whether StepRebalance would change anything when the lease
+// clock is at now. It checks every move of the plan.
+func (s *State) RebalanceDue(now Millis) (id string, due bool) {
+	r := s.running()
+	if r == nil {
+		return "", false
+	}
+	next := s.planStep(r, max(now, s.cluster.Lease))
+	return r.ID, len(next.due) > 0 || next.left == 0
+}

@@ -1,0 +1,138 @@
+package catalog
+
+// LayoutEntry is an entry in a table's layout history.
+type LayoutEntry struct {
+	Epoch    Epoch
+	Buckets  int32
+	Revision Revision
+	Wall     Millis
+}
+
+// maxHistory is the length at which a table's layout history drops the epochs that have no
+// partitions.
+const maxHistory = 1024
+
+// EffectiveCount returns the bucket count of partition p, which must belong to table t. A partition
+// normally has its own count. A legacy partition uses the table's LegacyCount or, if the table was
+// never rescaled, its Buckets. In any other case, the error has code ErrStaleMetadata: the count is
+// never guessed.
+func EffectiveCount(t *Table, p *Partition) (int32, error) {
+	switch {
+	case p.Buckets > 0:
+		return p.Buckets, nil
+	case p.Legacy && t.LegacyCount.Set:
+		return t.LegacyCount.V, nil
+	case p.Legacy && t.Epoch == 0:
+		return t.Buckets, nil
+	default:
+		return 0, reject(ErrStaleMetadata, "partition '%s' of table %s has no bucket count and the table's layout epoch is %d",
+			p.Name, t.Path, t.Epoch)
+	}
+}
+
+// RescaleTable atomically sets the bucket count for new partitions of a table and increments the
+// table's layout epoch. Existing partitions keep their counts. Setting the current count has no
+// effect. Result.Count and Result.Epoch are the new values.
+type RescaleTable struct {
+	Table         string
+	TableID       Opt[TableID]
+	Buckets       int32
+	ExpectedEpoch Opt[Epoch]
+	// Propagated confirms that the lake table has already been rescaled. It is required if
+	// [Table.PropagatesRescale] is true.
+	Propagated bool
+}
+
+func (tx *Txn) rescaleTable(c RescaleTable) (Result, *Error) {
+	t, err := tx.findTable(c.Table, c.TableID)
+	if err != nil {
+		return Result{}, err
+	}
+	if c.ExpectedEpoch.Set && c.ExpectedEpoch.V != t.Epoch {
+		return Result{}, conflict(uint64(t.Epoch), "table %s is at layout epoch %d, expected %d", t.Path, t.Epoch, c.ExpectedEpoch.V)
+	}
+	if err := t.checkRescale(c.Buckets, tx.s.Limits(t.Database())); err != nil {
+		return Result{}, err
+	}
+	if t.PropagatesRescale() && !c.Propagated && c.Buckets != t.Buckets {
+		return Result{}, reject(ErrInvalidAlterTable, "table %s is tiered to paimon: rescale the lake table first, then retry with propagated set", t.Path).because(ReasonLakeNotRescaled)
+	}
+	r := Result{IDs: []IDRange{{uint64(t.ID), 1}}, Count: c.Buckets, Epoch: uint64(t.Epoch)}
+	if c.Buckets == t.Buckets {
+		return r, nil
+	}
+	n := *t
+	if t.Epoch == 0 && !t.LegacyCount.Set {
+		n.LegacyCount = Some(t.Buckets)
+	}
+	n.Epoch++
+	n.Buckets, n.Revision, n.Wall = c.Buckets, tx.rev, tx.s.cluster.Wall
+	n.History = tx.appendHistory(t, LayoutEntry{Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, Wall: n.Wall})
+	tx.putTable(t, &n)
+	r.Epoch, r.Changed = uint64(n.Epoch), true
+	return r, nil
+}
+
+// CheckRescale reports whether the table can be rescaled to the given bucket count under the given
+// limit. The error is an *Error with code ErrInvalidAlterTable, ErrTableImporting, ErrBucketMaxNum
+// or ErrInvalidConfig.
+func (t *Table) CheckRescale(buckets int32, limit uint32) error {
+	if err := t.checkRescale(buckets, Limits{Buckets: limit}); err != nil {
+		return err
+	}
+	return nil
+}
+
+func (t *Table) checkRescale(buckets int32, limits Limits) *Error {
+	if !t.Partitioned() {
+		return reject(ErrInvalidAlterTable, "table %s is not partitioned: its bucket count is fixed at creation", t.Path)
+	}
+	if err := mutable(t); err != nil {
+		return err
+	}
+	if buckets < 1 {
+		return reject(ErrInvalidAlterTable, "bucket count %d must be at least 1", buckets)
+	}
+	if uint32(buckets) > limits.Buckets {
+		return tooManyBuckets(buckets, limits)
+	}
+	if t.lakeFixesCount() {
+		return reject(ErrInvalidAlterTable, "table %s is tiered to %s, which requires a fixed bucket count", t.Path, t.LakeFormat())
+	}
+	for _, key := range []string{propPaimonBucket, propPaimonBucketBare} {
+		if v, ok := PropertyValue(t.CustomProperties, key); ok {
+			return reject(ErrInvalidConfig, "table %s has property '%s' = '%s', which only a rescale may set", t.Path, key, v)
+		}
+	}
+	return nil
+}
+
+// lakeFixesCount reports whether the table is tiered to a lake that cannot follow
+// a rescale.
+func (t *Table) lakeFixesCount() bool {
+	format := t.LakeFormat()
+	return t.lakeEnabled() && (format == "iceberg" || format == "hudi" || format == "lance")
+}
+
+// PropagatesRescale reports whether the lake table must be rescaled first; see
+// RescaleTable.Propagated. This does not apply to a Paimon table without a bucket key: its bucket
+// option is -1, and setting a count would change its mode.
+func (t *Table) PropagatesRescale() bool {
+	return t.lakeEnabled() && t.LakeFormat() == "paimon" && len(t.BucketKeys) > 0
+}
+
+// appendHistory returns the layout history with e appended. Above maxHistory entries, it drops the
+// epochs that have no partitions.
+func (tx *Txn) appendHistory(t *Table, e LayoutEntry) []LayoutEntry {
+	h := make([]LayoutEntry, 0, len(t.History)+1)
+	if len(t.History) < maxHistory {
+		return append(append(h, t.History...), e)
+	}
+	set, _ := tx.s.parts.get(t.ID)
+	for _, old := range t.History {
+		if set != nil && set.perEpoch.has(old.Epoch) {
+			h = append(h, old)
+		}
+	}
+	return append(h, e)
+}

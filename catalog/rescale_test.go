@@ -1,0 +1,263 @@
+package catalog
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+// TestRescale_BeforeAndAfter: each partition keeps the bucket count it was created
+// with.
+func TestRescale_BeforeAndAfter(t *testing.T) {
+	h := newHistory(t)
+	h.orders(2)
+	h.create("shop.orders", "p1")
+	h.must(RescaleTable{Table: "shop.orders", Buckets: 4})
+	h.create("shop.orders", "p2")
+	h.must(RescaleTable{Table: "shop.orders", Buckets: 3})
+	h.create("shop.orders", "p3")
+	if d := cmp.Diff(map[string]int32{"p1": 2, "p2": 4, "p3": 3}, h.counts("shop.orders")); d != "" {
+		t.Error(d)
+	}
+	got := h.table("shop.orders")
+	var history [][2]int
+	for _, e := range got.History {
+		history = append(history, [2]int{int(e.Epoch), int(e.Buckets)})
+	}
+	if d := cmp.Diff([][2]int{{0, 2}, {1, 4}, {2, 3}}, history); d != "" || got.Epoch != 2 {
+		t.Errorf("epoch %d, history %s", got.Epoch, d)
+	}
+}
+
+// TestRescale_BeforeAnyPartition: a rescale sets the legacy count once, even if the
+// table has no partitions.
+func TestRescale_BeforeAnyPartition(t *testing.T) {
+	h := newHistory(t)
+	h.orders(4)
+	h.must(RescaleTable{Table: "shop.orders", Buckets: 6})
+	h.must(RescaleTable{Table: "shop.orders", Buckets: 8})
+	if got := h.table("shop.orders"); got.LegacyCount != Some[int32](4) || got.Epoch != 2 || got.Buckets != 8 {
+		t.Errorf("legacy count %v, epoch %d, %d buckets", got.LegacyCount, got.Epoch, got.Buckets)
+	}
+}
+
+// TestRescale_LegacyPartitions: rescaling from 4 to 6 to 8 leaves legacy partitions at
+// 4.
+func TestRescale_LegacyPartitions(t *testing.T) {
+	h := newHistory(t)
+	importLegacy(h, 4, "l1", "l2")
+	want := map[string]int32{"l1": 4, "l2": 4}
+	for i, n := range []int32{6, 8} {
+		h.must(RescaleTable{Table: "shop.orders", Buckets: n})
+		name := "n" + itoa(int64(i))
+		h.create("shop.orders", name)
+		want[name] = n
+		if d := cmp.Diff(want, h.counts("shop.orders")); d != "" {
+			t.Errorf("after rescale to %d: -want +got\n%s", n, d)
+		}
+	}
+	if got := h.table("shop.orders"); got.LegacyCount != Some[int32](4) {
+		t.Errorf("legacy count %v", got.LegacyCount)
+	}
+}
+
+// TestS78_SameCount: a rescale to the current count succeeds and does not raise the
+// epoch.
+func TestS78_SameCount(t *testing.T) {
+	h := newHistory(t)
+	h.orders(4)
+	res := h.unchanged(RescaleTable{Table: "shop.orders", Buckets: 4})
+	if res.Count != 4 || res.Epoch != 0 {
+		t.Errorf("result %+v", res)
+	}
+	if got := h.table("shop.orders"); got.LegacyCount.Set || got.Epoch != 0 {
+		t.Errorf("table %+v", got)
+	}
+}
+
+// TestS72_Refusals: each refusal has its code, and the expected epoch is checked
+// first.
+func TestS72_Refusals(t *testing.T) {
+	h := newHistory(t)
+	h.orders(4)
+	h.must(plainTable("shop.plain", 4))
+	id := h.table("shop.orders").ID
+	h.refused(ErrInvalidAlterTable, RescaleTable{Table: "shop.plain", Buckets: 8}, "shop.plain", "not partitioned")
+	for _, n := range []int32{0, -1, -1 << 31} {
+		h.refused(ErrInvalidAlterTable, RescaleTable{Table: "shop.orders", Buckets: n}, "bucket count "+itoa(int64(n))+" must be at least 1")
+	}
+	h.refused(ErrBucketMaxNum, RescaleTable{Table: "shop.orders", Buckets: 4097}, "4097", "4096")
+	h.refused(ErrTableNotExist, RescaleTable{Table: "shop.none", Buckets: 8})
+	h.refused(ErrTableNotExist, RescaleTable{Table: "shop.orders", TableID: Some(id + 1), Buckets: 8})
+	res := h.refused(ErrVersionConflict, RescaleTable{Table: "shop.orders", Buckets: -5, ExpectedEpoch: Some[Epoch](3)})
+	if res.Current != 0 {
+		t.Errorf("current epoch %d, want 0", res.Current)
+	}
+	h.must(RescaleTable{Table: "shop.orders", TableID: Some(id), Buckets: 8, ExpectedEpoch: Some[Epoch](0)})
+	res = h.refused(ErrVersionConflict, RescaleTable{Table: "shop.orders", Buckets: 8, ExpectedEpoch: Some[Epoch](0)})
+	if res.Current != 1 {
+		t.Errorf("current epoch %d, want 1", res.Current)
+	}
+}
+
+// TestRescale_LakesWithOneCount: the bucket count of Iceberg, Hudi and Lance tables
+// never changes. That matters only for a tiered table: a lake format alone does not
+// prevent a rescale, but a rescaled table cannot be tiered to these lakes any more.
+func TestRescale_LakesWithOneCount(t *testing.T) {
+	h := newHistory(t)
+	h.must(CreateDatabase{Name: "d"})
+	on, off := []Property{{PropLakeEnabled, "true"}}, []Property{{PropLakeEnabled, "false"}}
+	for _, format := range []string{"iceberg", "hudi", "lance", "Iceberg"} {
+		name := "d." + format
+		c := ordersTable(name, 2)
+		c.Properties = []Property{{PropLakeFormat, format}}
+		h.must(c)
+		h.must(AlterTable{Table: name, Set: on})
+		h.refused(ErrInvalidAlterTable, RescaleTable{Table: name, Buckets: 4, Propagated: true}, "tiered to")
+		h.must(AlterTable{Table: name, Set: off})
+		h.must(RescaleTable{Table: name, Buckets: 4})
+		h.refused(ErrInvalidAlterTable, AlterTable{Table: name, Set: on}, "layout epoch 1", "tiered to")
+		h.must(AlterTable{Table: name, Set: []Property{{"k", "v"}}}) // everything else may be altered
+	}
+}
+
+// TestRescale_PaimonWithoutBucketKey: the bucket option of such a lake table is -1, a
+// mode and not a count. The lake table needs no rescale, and Propagated is not
+// required.
+func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
+	h := newHistory(t)
+	h.must(CreateDatabase{Name: "d"})
+	h.must(CreateTable{
+		Table: "d.log", Columns: []NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
+		Buckets: Some[int32](2), Properties: []Property{{PropLakeFormat, "paimon"}, {PropLakeEnabled, "true"}},
+	})
+	if got := h.table("d.log"); got.PropagatesRescale() {
+		t.Errorf("the lake table of %+v is to be told", got)
+	}
+	h.must(RescaleTable{Table: "d.log", Buckets: 4})
+}
+
+// TestRescale_Aggregation: a table with the aggregation merge engine can be rescaled.
+// TestAggregation_RestartAfterRescale in routing covers the restart of its writers.
+func TestRescale_Aggregation(t *testing.T) {
+	h := newHistory(t)
+	h.must(CreateDatabase{Name: "d"})
+	c := ordersTable("d.sums", 2)
+	c.Properties = []Property{{propMergeEngine, "aggregation"}}
+	h.must(c)
+	h.must(RescaleTable{Table: "d.sums", Buckets: 3})
+}
+
+// TestAlter_BucketNum: the bucket count is not a property. Setting it as a property is
+// refused with the right command in the message, and so is resetting it.
+func TestAlter_BucketNum(t *testing.T) {
+	h := newHistory(t)
+	h.orders(4)
+	h.refused(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{{"bucket.num", "8"}}}, "bucket.num", "rescale the table")
+	h.refused(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Reset: []string{"bucket.num"}}, "bucket.num", "rescale the table")
+}
+
+// TestRescale_PaimonBucketProperty: a table that has a Paimon bucket property cannot
+// be rescaled.
+func TestRescale_PaimonBucketProperty(t *testing.T) {
+	for _, key := range []string{"paimon.bucket", "bucket"} {
+		tab := &Table{Path: "shop.orders", Buckets: 2, PartitionKeys: []string{"dt"}, CustomProperties: []Property{{key, "4"}}}
+		if err := tab.CheckRescale(4, 4096); !errors.Is(err, ErrInvalidConfig) {
+			t.Errorf("%s: %v", key, err)
+		}
+	}
+}
+
+// TestRescale_Lakes: a table tiered to Paimon can be rescaled after its lake table
+// was.
+func TestRescale_Lakes(t *testing.T) {
+	h := newHistory(t)
+	h.must(CreateDatabase{Name: "d"})
+	c := ordersTable("d.paimon", 2)
+	c.Properties = []Property{{PropLakeFormat, "paimon"}}
+	h.must(c)
+	h.must(RescaleTable{Table: "d.paimon", Buckets: 3}) // not tiered: there is no lake table to rescale
+	h.must(AlterTable{Table: "d.paimon", Set: []Property{{PropLakeEnabled, "true"}}})
+	h.refused(ErrInvalidAlterTable, RescaleTable{Table: "d.paimon", Buckets: 4}, "propagated")
+	h.unchanged(RescaleTable{Table: "d.paimon", Buckets: 3})
+	h.must(RescaleTable{Table: "d.paimon", Buckets: 4, Propagated: true})
+}
+
+// TestS77_DropAndRecreate: a rescale is refused if the table was dropped and created
+// again between read and commit.
+func TestS77_DropAndRecreate(t *testing.T) {
+	h := newHistory(t)
+	was := h.orders(2)
+	h.must(DropTable{Table: "shop.orders", TableID: Some(was.ID)})
+	now := h.orders(5)
+	for _, c := range []Command{
+		RescaleTable{Table: "shop.orders", TableID: Some(was.ID), Buckets: 8},
+		CreatePartitions{Table: "shop.orders", TableID: Some(was.ID), Specs: dt("p")},
+		DropPartitions{Table: "shop.orders", TableID: Some(was.ID), Specs: dt("p"), IfExists: true},
+		AlterTable{Table: "shop.orders", TableID: Some(was.ID), Comment: Some("x")},
+		DropTable{Table: "shop.orders", TableID: Some(was.ID)},
+	} {
+		h.refused(ErrTableNotExist, c, "ID 0", "current ID is 1")
+	}
+	h.unchanged(DropTable{Table: "shop.orders", TableID: Some(was.ID), IfExists: true})
+	if got := h.table("shop.orders"); got != now || got.Epoch != 0 || h.last.PartitionCount(now.ID) != 0 {
+		t.Errorf("the new table was touched: %+v", got)
+	}
+}
+
+// TestRescale_Retries: one rescale sent ten times raises the epoch by one, and
+// every retry gets the first result.
+func TestRescale_Retries(t *testing.T) {
+	h := newHistory(t)
+	h.orders(2)
+	client := h.firstID(RegisterClient{})
+	h.env.Client, h.env.Sequence = ClientID(client), 1
+	first := h.must(RescaleTable{Table: "shop.orders", Buckets: 4})
+	for range 9 {
+		if d := cmp.Diff(first, h.must(RescaleTable{Table: "shop.orders", Buckets: 4})); d != "" {
+			t.Fatalf("retry: %s", d)
+		}
+	}
+	if got := h.table("shop.orders"); got.Epoch != 1 || len(got.History) != 2 {
+		t.Errorf("epoch %d, history %v", got.Epoch, got.History)
+	}
+	if first.Revision == h.rev || !first.Changed {
+		t.Errorf("result %+v at revision %d", first, h.rev)
+	}
+}
+
+// TestRescale_HistoryBound: beyond maxHistory, epochs without partitions are dropped
+// from the history and epochs with partitions stay.
+func TestRescale_HistoryBound(t *testing.T) {
+	tx := NewState().Begin()
+	rev := Revision(0)
+	do := func(c Command) {
+		t.Helper()
+		rev++
+		if r, _ := tx.Apply(rev, Envelope{}, c); r.Code != Done {
+			t.Fatalf("%s: %v", c.Kind(), r.Err())
+		}
+	}
+	do(CreateDatabase{Name: "shop"})
+	do(ordersTable("shop.orders", 1))
+	for i := range maxHistory + 200 {
+		if i%400 == 7 {
+			do(CreatePartitions{Table: "shop.orders", Specs: dt(itoa(int64(i)))})
+		}
+		do(RescaleTable{Table: "shop.orders", Buckets: int32(2 + i%2)})
+	}
+	s := tx.Publish()
+	if err := s.Check(); err != nil {
+		t.Fatal(err)
+	}
+	table, _ := s.Table("shop.orders")
+	if n := len(table.History); n > maxHistory || table.Epoch != maxHistory+200 {
+		t.Errorf("%d entries at epoch %d", n, table.Epoch)
+	}
+	for i, want := range []Epoch{7, 407, 807} {
+		if got := table.History[i].Epoch; got != want {
+			t.Errorf("history entry %d is of epoch %d, want %d, which has a partition", i, got, want)
+		}
+	}
+}

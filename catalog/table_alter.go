@@ -1,0 +1,161 @@
+package catalog
+
+import (
+	"slices"
+	"strings"
+)
+
+// AlterTable either adds columns, or sets and resets properties.
+type AlterTable struct {
+	Table            string
+	TableID          Opt[TableID]
+	AddColumns       []NewColumn
+	Set              []Property
+	Reset            []string
+	Comment          Opt[string]
+	IfExists         bool
+	ExpectedRevision Opt[Revision]
+}
+
+func (tx *Txn) alterTable(c AlterTable) (Result, *Error) {
+	t, err := tx.findTable(c.Table, c.TableID)
+	if err != nil {
+		if c.IfExists && err.Code == ErrTableNotExist {
+			return Result{}, nil
+		}
+		return Result{}, err
+	}
+	if err := mutable(t); err != nil {
+		return Result{}, err
+	}
+	if c.ExpectedRevision.Set && c.ExpectedRevision.V != t.Revision {
+		return Result{}, conflict(uint64(t.Revision), "table %s is at revision %d, expected %d", c.Table, t.Revision, c.ExpectedRevision.V)
+	}
+	if len(c.AddColumns) > 0 && len(c.Set)+len(c.Reset) > 0 {
+		return Result{}, reject(ErrInvalidAlterTable, "table %s: columns and properties cannot be altered in one request", c.Table)
+	}
+	if slices.ContainsFunc(c.Set, func(p Property) bool { return p.Key == propBucketNum }) || slices.Contains(c.Reset, propBucketNum) {
+		return Result{}, reject(ErrInvalidAlterTable, "'%s' of table %s is not a property; rescale the table to change its bucket count", propBucketNum, t.Path)
+	}
+	n := *t
+	if err := n.addColumns(c.AddColumns); err != nil {
+		return Result{}, err
+	}
+	if err := n.alterProperties(c.Set, c.Reset); err != nil {
+		return Result{}, err
+	}
+	if n.Epoch > 0 && n.lakeFixesCount() && !t.lakeFixesCount() {
+		return Result{}, reject(ErrInvalidAlterTable, "table %s was rescaled (layout epoch %d) and cannot be tiered to %s, which requires a fixed bucket count",
+			t.Path, t.Epoch, t.LakeFormat())
+	}
+	n.Comment = c.Comment.Or(t.Comment)
+	if err := checkString("comment", n.Comment, maxComment); err != nil {
+		return Result{}, err
+	}
+	if len(c.AddColumns) == 0 && n.Comment == t.Comment && slices.Equal(n.Properties, t.Properties) &&
+		slices.Equal(n.CustomProperties, t.CustomProperties) {
+		return Result{}, nil
+	}
+	limits := tx.s.Limits(t.Database())
+	// This command does not change the bucket count, so a limit that was lowered later must not
+	// block it.
+	limits.Buckets = max(limits.Buckets, uint32(t.Buckets))
+	if err := validateTable(&n, limits); err != nil {
+		return Result{}, err
+	}
+	historical, err := tx.historicalRow(&n)
+	if err != nil {
+		return Result{}, err
+	}
+	n.Revision, n.Wall = tx.rev, tx.s.cluster.Wall
+	tx.putTable(t, &n)
+	tx.createHistorical(historical)
+	return Result{Changed: true, IDs: []IDRange{{uint64(n.ID), 1}}, Count: n.Buckets, Epoch: uint64(n.Epoch)}, nil
+}
+
+// addColumns creates the next schema version.
+func (t *Table) addColumns(add []NewColumn) *Error {
+	if len(add) == 0 {
+		return nil
+	}
+	if err := checkColumnCount(len(t.Schema().Columns) + len(add)); err != nil {
+		return err
+	}
+	for _, c := range add {
+		if columnIndex(t.Schema().Columns, c.Name) >= 0 {
+			return reject(ErrInvalidAlterTable, "column %s already exists in table %s", c.Name, t.Path)
+		}
+		if typ, err := ParseDataType(string(c.Type)); err == nil && !typ.Nullable() {
+			return reject(ErrInvalidAlterTable, "column %s: an added column must be nullable, but is %s", c.Name, typ)
+		}
+	}
+	columns, err := newColumns(t.Schema().Columns, t.NextColumn, add)
+	if err != nil {
+		return err
+	}
+	next := t.Schema().ID + 1
+	t.Schemas = append(slices.Clip(slices.Clone(t.Schemas)), Schema{ID: next, Columns: columns})
+	t.NextColumn += ColumnID(len(add))
+	return nil
+}
+
+// alterProperties routes each key to the table's or the custom properties.
+func (t *Table) alterProperties(set []Property, reset []string) *Error {
+	if n := max(len(set), len(reset)); n > 2*maxProperties { // each of the two lists has its own limit
+		return rejectLimit(ErrTooLarge, 2*maxProperties, uint64(n), "%d properties to set or reset exceed the limit of %d", n, 2*maxProperties)
+	}
+	var own, custom []Property
+	var ownReset, customReset []string
+	for _, p := range set {
+		if isTableProperty(p.Key) {
+			own = append(own, p)
+		} else {
+			custom = append(custom, p)
+		}
+	}
+	for _, k := range reset {
+		if isTableProperty(k) {
+			ownReset = append(ownReset, k)
+		} else {
+			customReset = append(customReset, k)
+		}
+	}
+	props, err := alterProperties(t.Properties, own, ownReset)
+	if err != nil {
+		return err
+	}
+	for _, p := range own {
+		if err := t.alterable(p.Key, props); err != nil {
+			return err
+		}
+	}
+	for _, k := range ownReset {
+		if err := t.alterable(k, props); err != nil {
+			return err
+		}
+	}
+	t.Properties = props
+	t.CustomProperties, err = alterProperties(t.CustomProperties, custom, customReset)
+	return err
+}
+
+// alterable rejects a change to a property that is fixed at creation.
+func (t *Table) alterable(key string, after []Property) *Error {
+	was, had := PropertyValue(t.Properties, key)
+	is, has := PropertyValue(after, key)
+	if had == has && was == is {
+		return nil
+	}
+	rule, known := propertyRules[key]
+	if !known {
+		return reject(ErrInvalidConfig, "'%s' is not a table property", key)
+	}
+	if !rule.alterable {
+		return reject(ErrInvalidAlterTable, "property '%s' of table %s cannot be altered", key, t.Path)
+	}
+	return nil
+}
+
+func isTableProperty(key string) bool {
+	return strings.HasPrefix(key, tablePropertyPrefix)
+}
