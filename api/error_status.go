@@ -202,10 +202,14 @@ func codeByName(name string) catalog.Code {
 
 // layoutToProto converts a layout.
 func layoutToProto(l Layout) *pb.Layout {
-	return &pb.Layout{
+	p := &pb.Layout{
 		Incarnation: IncarnationToProto(l.Incarnation), Revision: uint64(l.Revision), TableId: uint64(l.TableID), Table: l.Table,
-		PartitionId: optTo[uint64](l.PartitionID), Partition: l.Partition, BucketCount: l.Buckets, LayoutEpoch: uint64(l.Epoch),
+		Partition: l.Partition, BucketCount: l.Buckets, LayoutEpoch: uint64(l.Epoch),
 	}
+	if l.PartitionID.Set {
+		p.PartitionId = (*uint64)(&l.PartitionID.V)
+	}
+	return p
 }
 
 // layoutFromProto converts a layout; nil becomes an empty one.
@@ -214,8 +218,8 @@ func layoutFromProto(p *pb.Layout) Layout {
 		Incarnation: IncarnationFromProto(p.GetIncarnation()), Revision: catalog.Revision(p.GetRevision()), TableID: catalog.TableID(p.GetTableId()),
 		Table: p.GetTable(), Partition: p.GetPartition(), Buckets: p.GetBucketCount(), Epoch: catalog.Epoch(p.GetLayoutEpoch()),
 	}
-	if p != nil {
-		l.PartitionID = optFrom[catalog.PartitionID](p.PartitionId)
+	if p != nil && p.PartitionId != nil {
+		l.PartitionID = catalog.Some(catalog.PartitionID(p.GetPartitionId()))
 	}
 	return l
 }

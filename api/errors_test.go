@@ -11,8 +11,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
@@ -22,11 +24,19 @@ import (
 func wire(t *testing.T, err error) error {
 	t.Helper()
 	st := StatusFromError(err)
-	return ErrorFromStatus(status.FromProto(overTheWire(t, st.Proto())))
+	b, err := proto.Marshal(st.Proto())
+	if err != nil {
+		t.Fatal(err)
+	}
+	var received spb.Status
+	if err := proto.Unmarshal(b, &received); err != nil {
+		t.Fatal(err)
+	}
+	return ErrorFromStatus(status.FromProto(&received))
 }
 
 // Every code has one row, is sent with its number, and arrives as the same
-// sentinel. The two codes with the same name stay distinct.
+// sentinel.
 func TestErrorTable_EveryCode(t *testing.T) {
 	rows := ErrorTable()
 	var listed []catalog.Code

@@ -16,7 +16,7 @@ const (
 )
 
 // ErrToken is returned for a text that is not a token. It never contains the text.
-var ErrToken = errors.New("token is not what 'stave access token' prints")
+var ErrToken = errors.New("malformed token")
 
 // NewToken creates a token for a principal. Callers authenticate with text; the cluster
 // stores hash, see catalog.AddToken.

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // step is the action that a call takes after an attempt.
@@ -109,7 +110,7 @@ type reader interface{ GetConsistency() *pb.Consistency }
 
 func kindOf(req any) callKind {
 	switch req.(type) {
-	case api.Request:
+	case wire.Request:
 		return kindWrite
 	case reader, *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.UnregisterClientRequest, *pb.KeepAliveRequest, *pb.DiagnosticsRequest, *pb.WatchRequest, *pb.FeedRequest:
 		return kindIdempotent
@@ -163,7 +164,7 @@ func errorOf(err error) error {
 }
 
 // withRef returns a copy of a write that carries ref. The other fields are shared.
-func withRef(req api.Request, ref *pb.ClientRef) proto.Message {
+func withRef(req wire.Request, ref *pb.ClientRef) proto.Message {
 	to := req.ProtoReflect().New()
 	setFields(to, req.ProtoReflect())
 	fd := to.Descriptor().Fields().ByName("client")

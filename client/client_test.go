@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 func TestMain(m *testing.M) {
@@ -156,7 +157,7 @@ func TestRead_EveryCode(t *testing.T) {
 		t.Run(row.Name(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				f := newFake(t, 2)
-				f.apply(api.Ref{}, catalog.PutKV{Key: "k", Value: []byte("v")})
+				f.apply(wire.Ref{}, catalog.PutKV{Key: "k", Value: []byte("v")})
 				c := f.client()
 				var nodes []string
 				f.hook(func(n *fakeNode, _ any) error {
@@ -356,7 +357,7 @@ func TestKeyValues_BreaksInTheMiddle(t *testing.T) {
 		var want []string
 		for i := range 9 {
 			want = append(want, fmt.Sprintf("k%d", i))
-			f.apply(api.Ref{}, catalog.PutKV{Key: want[i]})
+			f.apply(wire.Ref{}, catalog.PutKV{Key: want[i]})
 		}
 		chunks := 0
 		f.hook(func(*fakeNode, any) error {
@@ -409,7 +410,7 @@ func TestUnaryOf_EveryCommand(t *testing.T) {
 	command := (&pb.Command{}).ProtoReflect()
 	members := command.Descriptor().Fields()
 	for i := range members.Len() {
-		req := command.NewField(members.Get(i)).Message().Interface().(api.Request)
+		req := command.NewField(members.Get(i)).Message().Interface().(wire.Request)
 		if _, _, err := unaryOf(req); err != nil {
 			t.Error(err)
 		}

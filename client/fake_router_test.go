@@ -9,9 +9,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -33,7 +33,7 @@ func (n *fakeNode) GetTable(_ context.Context, r *pb.GetTableRequest) (*pb.Table
 	if !ok {
 		return nil, wireError(&catalog.Error{Code: catalog.ErrTableNotExist, Message: "no such table"})
 	}
-	return &pb.TableResponse{Header: f.header(), Table: api.TableToProto(t)}, nil
+	return &pb.TableResponse{Header: f.header(), Table: wire.TableToProto(t)}, nil
 }
 
 func (n *fakeNode) GetDatabase(_ context.Context, r *pb.GetDatabaseRequest) (*pb.DatabaseResponse, error) {
@@ -44,14 +44,14 @@ func (n *fakeNode) GetDatabase(_ context.Context, r *pb.GetDatabaseRequest) (*pb
 	if !ok {
 		return nil, wireError(&catalog.Error{Code: catalog.ErrDatabaseNotExist, Message: "no such database"})
 	}
-	return &pb.DatabaseResponse{Header: f.header(), Database: api.DatabaseToProto(d)}, nil
+	return &pb.DatabaseResponse{Header: f.header(), Database: wire.DatabaseToProto(d)}, nil
 }
 
 // do applies a command, and returns its rejection.
 func (f *fake) do(cmd catalog.Command) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	r := f.apply(api.Ref{}, cmd)
+	r := f.apply(wire.Ref{}, cmd)
 	return r.Err()
 }
 

@@ -18,6 +18,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // fake is a cluster without consensus: all nodes apply commands to one real catalog state, so that
@@ -196,7 +197,7 @@ func (f *fake) hook(before func(n *fakeNode, req any) error, lose func(n *fakeNo
 }
 
 func (f *fake) header() *pb.ResponseHeader {
-	h := api.Header(f.state.Incarnation(), f.state.Revision())
+	h := wire.Header(f.state.Incarnation(), f.state.Revision())
 	for _, n := range f.nodes {
 		if n.id == f.leader {
 			h.Leader = &pb.LeaderHint{NodeId: n.id, Address: n.addr}
@@ -206,7 +207,7 @@ func (f *fake) header() *pb.ResponseHeader {
 }
 
 // apply executes one command. Must hold mu.
-func (f *fake) apply(ref api.Ref, cmd catalog.Command) catalog.Result {
+func (f *fake) apply(ref wire.Ref, cmd catalog.Command) catalog.Result {
 	tx := f.state.Begin()
 	res, ev := tx.Apply(f.state.Revision()+1, catalog.Envelope{Client: ref.Client, Sequence: ref.Sequence, Ack: ref.Ack}, cmd)
 	f.state = tx.Publish()
@@ -220,7 +221,7 @@ func (f *fake) apply(ref api.Ref, cmd catalog.Command) catalog.Result {
 var errLost = status.Error(codes.Unavailable, "the response was lost")
 
 // unary executes one write as the server does.
-func (n *fakeNode) unary(req api.Request) (*pb.ResponseHeader, *pb.Result, error) {
+func (n *fakeNode) unary(req wire.Request) (*pb.ResponseHeader, *pb.Result, error) {
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -229,7 +230,7 @@ func (n *fakeNode) unary(req api.Request) (*pb.ResponseHeader, *pb.Result, error
 			return nil, nil, wireError(err)
 		}
 	}
-	cmd, ref, err := api.CommandFromRequest(req)
+	cmd, ref, err := wire.CommandFromRequest(req)
 	if err != nil {
 		return nil, nil, wireError(err)
 	}
@@ -240,7 +241,7 @@ func (n *fakeNode) unary(req api.Request) (*pb.ResponseHeader, *pb.Result, error
 	if err := res.Err(); err != nil {
 		return nil, nil, wireError(err)
 	}
-	return f.header(), api.ResultToProto(&res), nil
+	return f.header(), wire.ResultToProto(&res), nil
 }
 
 func wireError(err error) error {
@@ -250,7 +251,7 @@ func wireError(err error) error {
 	return api.StatusFromError(err).Err()
 }
 
-func (n *fakeNode) write(req api.Request) (*pb.WriteResponse, error) {
+func (n *fakeNode) write(req wire.Request) (*pb.WriteResponse, error) {
 	h, r, err := n.unary(req)
 	if err != nil {
 		return nil, err
@@ -279,7 +280,7 @@ func (n *fakeNode) Get(_ context.Context, r *pb.GetRequest) (*pb.GetResponse, er
 	if !ok {
 		return nil, wireError(&catalog.Error{Code: catalog.ErrKeyNotExist, Message: "no such key"})
 	}
-	return &pb.GetResponse{Header: f.header(), KeyValue: api.KeyValueToProto(v)}, nil
+	return &pb.GetResponse{Header: f.header(), KeyValue: wire.KeyValueToProto(v)}, nil
 }
 
 func (n *fakeNode) GetLayout(_ context.Context, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
@@ -304,16 +305,16 @@ func (n *fakeNode) layout(r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error)
 	if !ok {
 		return nil, wireError(&catalog.Error{Code: catalog.ErrTableNotExist, Message: "no such table"})
 	}
-	out := &pb.GetLayoutResponse{Header: f.header(), Table: api.TableToProto(t)}
+	out := &pb.GetLayoutResponse{Header: f.header(), Table: wire.TableToProto(t)}
 	for _, name := range r.GetNames() {
 		if p, ok := f.state.Partition(t.ID, name); ok {
-			out.Partitions = append(out.Partitions, api.PartitionToProto(t, p))
+			out.Partitions = append(out.Partitions, wire.PartitionToProto(t, p))
 		} else if n, ok := f.state.PastCount(t.ID, name); ok {
-			out.PastPartitions = append(out.PastPartitions, api.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
+			out.PastPartitions = append(out.PastPartitions, wire.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
 		}
 	}
 	for s := range f.state.Servers() { // also servers that lead nothing, which is harmless
-		out.Servers = append(out.Servers, api.ServerToProto(s))
+		out.Servers = append(out.Servers, wire.ServerToProto(s))
 	}
 	return out, nil
 }
@@ -325,7 +326,7 @@ func (n *fakeNode) List(r *pb.ListRequest, s grpc.ServerStreamingServer[pb.ListR
 	f.mu.Unlock()
 	var rows []*pb.KeyValue
 	for v := range st.KeyValues(r.GetPrefix()) {
-		rows = append(rows, api.KeyValueToProto(v))
+		rows = append(rows, wire.KeyValueToProto(v))
 	}
 	for c := range slices.Chunk(rows, 2) {
 		if before != nil {
@@ -345,7 +346,7 @@ func (n *fakeCluster) Status(context.Context, *pb.StatusRequest) (*pb.StatusResp
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	c := f.state.Cluster()
-	out := &pb.StatusResponse{Header: f.header(), NodeId: n.id, Cluster: api.ClusterToProto(&c)}
+	out := &pb.StatusResponse{Header: f.header(), NodeId: n.id, Cluster: wire.ClusterToProto(&c)}
 	out.Cluster.ClusterId = n.cluster
 	for _, m := range f.nodes {
 		out.Members = append(out.Members, &pb.MemberStatus{Member: &pb.Member{NodeId: m.id, ApiAddress: m.addr}})
@@ -362,7 +363,7 @@ func (n *fakeCluster) RegisterClient(_ context.Context, r *pb.RegisterClientRequ
 			return nil, wireError(err)
 		}
 	}
-	res := f.apply(api.Ref{}, catalog.RegisterClient{Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs())})
+	res := f.apply(wire.Ref{}, catalog.RegisterClient{Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs())})
 	id, _ := res.FirstID()
 	return &pb.RegisterClientResponse{Header: f.header(), ClientId: id}, nil
 }
@@ -371,7 +372,7 @@ func (n *fakeCluster) UnregisterClient(_ context.Context, r *pb.UnregisterClient
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.apply(api.Ref{}, catalog.UnregisterClient{ID: catalog.ClientID(r.GetClientId())})
+	f.apply(wire.Ref{}, catalog.UnregisterClient{ID: catalog.ClientID(r.GetClientId())})
 	return &pb.UnregisterClientResponse{Header: f.header()}, nil
 }
 
@@ -411,7 +412,7 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 	f.batches = append(f.batches, seqs)
 	for _, c := range m.GetCommands() {
 		o := &pb.CommandOutcome{Sequence: c.GetSequence()}
-		req := api.RequestOf(c.GetCommand())
+		req := wire.RequestOf(c.GetCommand())
 		if f.before != nil {
 			if err := f.before(n.fakeNode, req); err != nil {
 				if _, foreign := status.FromError(err); foreign { // the transport broke
@@ -426,11 +427,11 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 				continue
 			}
 		}
-		cmd, err := api.CommandFromProto(c.GetCommand())
+		cmd, err := wire.CommandFromProto(c.GetCommand())
 		if err != nil {
 			return out, err
 		}
-		res := f.apply(api.Ref{Client: catalog.ClientID(m.GetClientId()), Sequence: c.GetSequence(), Ack: m.GetAck()}, cmd)
+		res := f.apply(wire.Ref{Client: catalog.ClientID(m.GetClientId()), Sequence: c.GetSequence(), Ack: m.GetAck()}, cmd)
 		if f.lose != nil && f.lose(n.fakeNode, req) {
 			return out, errLost
 		}
@@ -438,7 +439,7 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 		case catalog.ErrSessionExpired, catalog.ErrAlreadyAcknowledged, catalog.ErrBusy:
 			o.Outcome = &pb.CommandOutcome_Error{Error: api.ErrorToProto(res.Err())}
 		default:
-			o.Outcome = &pb.CommandOutcome_Result{Result: api.ResultToProto(&res)}
+			o.Outcome = &pb.CommandOutcome_Result{Result: wire.ResultToProto(&res)}
 		}
 		out.Outcomes = append(out.Outcomes, o)
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Watch serves the events of the fake in fragments of one change each.
@@ -84,7 +85,7 @@ func (w *fakeWatching) flush() error {
 func (w *fakeWatching) snapshot(st *catalog.State) error {
 	var rows []*pb.Object
 	for v := range st.KeyValues("") {
-		o, _ := api.ObjectToProto(v, nil)
+		o, _ := wire.ObjectToProto(v, nil)
 		rows = append(rows, o)
 	}
 	for i := 0; i == 0 || i < len(rows); i++ {
@@ -112,7 +113,7 @@ func (w *fakeWatching) follow(r *pb.WatchRequest, from catalog.Revision, inc cat
 			if e.Revision <= from || r.UntilRevision != nil && uint64(e.Revision) > r.GetUntilRevision() {
 				continue
 			}
-			p, err := api.EventToProto(e, r.GetBeforeValues(), nil)
+			p, err := wire.EventToProto(e, r.GetBeforeValues(), nil)
 			if err != nil {
 				return err
 			}

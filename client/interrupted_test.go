@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Writes that do not use the client's sequences also report a lost response as OUTCOME_UNKNOWN.
@@ -27,7 +28,7 @@ func TestClient_LostResponseIsUnknown(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			sendErr := s.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: api.WrapRequest(&pb.PutRequest{Key: "k"})}}})
+			sendErr := s.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.PutRequest{Key: "k"})}}})
 			_, err = s.Recv()
 			return errors.Join(sendErr, err)
 		},

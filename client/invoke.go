@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Invoke performs a unary call. It implements grpc.ClientConnInterface for generated stubs.
@@ -58,9 +59,9 @@ func (c *Client) traced(ctx context.Context) bool {
 func (c *Client) invoke(ctx context.Context, method string, req proto.Message, size int, reply proto.Message, opts []grpc.CallOption) error {
 	kind := kindOf(req)
 	a := c.newCall(method, kind, kind != kindIdempotent || prefersLeader(req))
-	a.readOnly = !api.Mutates(req)
+	a.readOnly = !wire.Mutates(req)
 	a.reportsUnknown = !a.readOnly && !expiresUnused(req)
-	if w, ok := req.(api.Request); ok {
+	if w, ok := req.(wire.Request); ok {
 		return c.write(ctx, a, w, reply, opts)
 	}
 	if m := c.batchedRead(ctx, req, size, opts); m != nil {
@@ -70,7 +71,7 @@ func (c *Client) invoke(ctx context.Context, method string, req proto.Message, s
 }
 
 // write performs a unary write.
-func (c *Client) write(ctx context.Context, a *call, req api.Request, reply proto.Message, opts []grpc.CallOption) error {
+func (c *Client) write(ctx context.Context, a *call, req wire.Request, reply proto.Message, opts []grpc.CallOption) error {
 	ref := req.GetClient()
 	a.fixed = ref.GetClientId() != 0
 	if !a.fixed && !c.cfg.sessions {
@@ -131,7 +132,7 @@ func (c *Client) resolveOutcome(a *call, err error) {
 //
 // cmd must not be modified until Do returns.
 func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
-	req, err := api.RequestFromCommand(cmd)
+	req, err := wire.RequestFromCommand(cmd)
 	if err != nil {
 		return catalog.Result{}, err
 	}
@@ -152,7 +153,7 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	a := c.newCall(cmd.Kind().String(), kindWrite, true)
-	wrapped := api.WrapRequest(req)
+	wrapped := wire.WrapRequest(req)
 	var out *pb.CommandOutcome
 	err = a.run(ctx, func(ctx context.Context, l *link) (err error) {
 		k := &pb.SequencedCommand{Sequence: a.ticket.seq, Command: wrapped}
@@ -171,7 +172,7 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 		c.resolveOutcome(a, err)
 		return resultOf(nil, err), err
 	}
-	res := api.ResultFromProto(out.GetResult())
+	res := wire.ResultFromProto(out.GetResult())
 	return res, res.Err()
 }
 
@@ -180,7 +181,7 @@ type hasResult interface{ GetResult() *pb.Result }
 // resultOf extracts a command's result from the response or the error.
 func resultOf(reply proto.Message, err error) catalog.Result {
 	if r, ok := reply.(hasResult); ok && err == nil {
-		return api.ResultFromProto(r.GetResult())
+		return wire.ResultFromProto(r.GetResult())
 	}
 	var rejection *catalog.Error
 	if errors.As(err, &rejection) {
@@ -190,7 +191,7 @@ func resultOf(reply proto.Message, err error) catalog.Result {
 }
 
 // unaryOf returns the unary method that accepts req, and an empty response message for it.
-func unaryOf(req api.Request) (method string, reply proto.Message, err error) {
+func unaryOf(req wire.Request) (method string, reply proto.Message, err error) {
 	name := req.ProtoReflect().Descriptor().FullName()
 	var files []protoreflect.FileDescriptor
 	protoregistry.GlobalFiles.RangeFilesByPackage(name.Parent(), func(f protoreflect.FileDescriptor) bool {

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // ended is a canceled context.
@@ -44,7 +45,7 @@ func TestOutcome_Never(t *testing.T) {
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		late := f.apply(api.Ref{Client: call.Client, Sequence: call.Sequence}, catalog.PutKV{Key: "k"})
+		late := f.apply(wire.Ref{Client: call.Client, Sequence: call.Sequence}, catalog.PutKV{Key: "k"})
 		if _, there := f.state.KeyValue("k"); there || late.Code == catalog.Done {
 			t.Errorf("it was executed later: %+v", late)
 		}

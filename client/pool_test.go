@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 func mustRead(t *testing.T, c *Client) {
@@ -26,7 +27,7 @@ func mustRead(t *testing.T, c *Client) {
 }
 
 func withKey(f *fake) *fake {
-	f.apply(api.Ref{}, catalog.PutKV{Key: "k", Value: []byte("v")})
+	f.apply(wire.Ref{}, catalog.PutKV{Key: "k", Value: []byte("v")})
 	return f
 }
 

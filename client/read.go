@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -25,40 +26,42 @@ type Meta struct {
 }
 
 // ReadOption sets the consistency of a read. Reads are linearizable by default.
-type ReadOption func(*api.Consistency)
+type ReadOption func(*readOptions)
+
+type readOptions wire.Consistency
 
 // AtLeast allows any node to serve the read once it has applied revision rev. The node waits for
 // the revision if necessary.
 func AtLeast(rev catalog.Revision) ReadOption {
-	return func(c *api.Consistency) { c.Level, c.Revision = api.AtLeast, rev }
+	return func(c *readOptions) { c.Level, c.Revision = wire.AtLeast, rev }
 }
 
 // Stale allows any node to serve the read from its local state. Meta.Age reports the staleness.
 func Stale() ReadOption {
-	return func(c *api.Consistency) { c.Level, c.Revision = api.Stale, 0 }
+	return func(c *readOptions) { c.Level, c.Revision = wire.Stale, 0 }
 }
 
 // MaxAge is like Stale, but skips nodes whose last contact with the leader was more than d ago. The
 // read fails with catalog.ErrUnavailable if no node qualifies.
 func MaxAge(d time.Duration) ReadOption {
-	return func(c *api.Consistency) { c.Level, c.Revision, c.MaxAge = api.Stale, 0, d }
+	return func(c *readOptions) { c.Level, c.Revision, c.MaxAge = wire.Stale, 0, d }
 }
 
 // In requires the read to be served from incarnation i. Otherwise it fails with an
 // *api.RestoredError.
 func In(i catalog.Incarnation) ReadOption {
-	return func(c *api.Consistency) { c.Incarnation = i }
+	return func(c *readOptions) { c.Incarnation = i }
 }
 
 func consistency(opts []ReadOption) *pb.Consistency {
 	if len(opts) == 0 {
 		return nil // the default
 	}
-	var c api.Consistency
+	var c readOptions
 	for _, o := range opts {
 		o(&c)
 	}
-	return api.ConsistencyToProto(c)
+	return wire.ConsistencyToProto(wire.Consistency(c))
 }
 
 func metaOf(h *pb.ResponseHeader) Meta {
@@ -75,13 +78,13 @@ func (c *Client) Database(ctx context.Context, name string, opts ...ReadOption) 
 	if err != nil {
 		return nil, Meta{}, err
 	}
-	return api.DatabaseFromProto(res.GetDatabase()), metaOf(res.GetHeader()), nil
+	return wire.DatabaseFromProto(res.GetDatabase()), metaOf(res.GetHeader()), nil
 }
 
 // Databases returns a consistent list of all databases, ordered by name.
 func (c *Client) Databases(ctx context.Context, opts ...ReadOption) ([]*catalog.Database, Meta, error) {
 	return listRows(ctx, c, pb.Catalog_ListDatabases_FullMethodName, &pb.ListDatabasesRequest{Consistency: consistency(opts)},
-		(*pb.ListDatabasesResponse).GetDatabases, infallible(api.DatabaseFromProto))
+		(*pb.ListDatabasesResponse).GetDatabases, infallible(wire.DatabaseFromProto))
 }
 
 // Table returns the table at path, which has the form "database.table", or
@@ -91,7 +94,7 @@ func (c *Client) Table(ctx context.Context, path string, opts ...ReadOption) (*c
 	if err != nil {
 		return nil, Meta{}, err
 	}
-	t, err := api.TableFromProto(res.GetTable())
+	t, err := wire.TableFromProto(res.GetTable())
 	return t, metaOf(res.GetHeader()), err
 }
 
@@ -99,7 +102,7 @@ func (c *Client) Table(ctx context.Context, path string, opts ...ReadOption) (*c
 // empty, it returns the tables of all databases.
 func (c *Client) Tables(ctx context.Context, database string, opts ...ReadOption) ([]*catalog.Table, Meta, error) {
 	return listRows(ctx, c, pb.Catalog_ListTables_FullMethodName, &pb.ListTablesRequest{Consistency: consistency(opts), Database: database},
-		(*pb.ListTablesResponse).GetTables, api.TableFromProto)
+		(*pb.ListTablesResponse).GetTables, wire.TableFromProto)
 }
 
 // PartitionRow is a partition and its table, read at the same revision.
@@ -119,11 +122,11 @@ func (c *Client) Partition(ctx context.Context, table, name string, opts ...Read
 	if err != nil {
 		return PartitionRow{}, Meta{}, err
 	}
-	t, err := api.TableFromProto(res.GetTable())
+	t, err := wire.TableFromProto(res.GetTable())
 	if err != nil {
 		return PartitionRow{}, Meta{}, err
 	}
-	return PartitionRow{t, api.PartitionFromProto(res.GetPartition())}, metaOf(res.GetHeader()), nil
+	return PartitionRow{t, wire.PartitionFromProto(res.GetPartition())}, metaOf(res.GetHeader()), nil
 }
 
 // TablePartitions is a table and its partitions, read at the same revision.
@@ -144,12 +147,12 @@ func (c *Client) Partitions(ctx context.Context, table string, opts ...ReadOptio
 	var out TablePartitions
 	for _, m := range pages {
 		if m.GetTable() != nil {
-			if out.Table, err = api.TableFromProto(m.GetTable()); err != nil {
+			if out.Table, err = wire.TableFromProto(m.GetTable()); err != nil {
 				return TablePartitions{}, Meta{}, err
 			}
 		}
 		for _, p := range m.GetPartitions() {
-			out.Partitions = append(out.Partitions, api.PartitionFromProto(p))
+			out.Partitions = append(out.Partitions, wire.PartitionFromProto(p))
 		}
 	}
 	return out, meta, nil
@@ -161,21 +164,21 @@ func (c *Client) KeyValue(ctx context.Context, key string, opts ...ReadOption) (
 	if err != nil {
 		return nil, Meta{}, err
 	}
-	return api.KeyValueFromProto(res.GetKeyValue()), metaOf(res.GetHeader()), nil
+	return wire.KeyValueFromProto(res.GetKeyValue()), metaOf(res.GetHeader()), nil
 }
 
 // KeyValues returns a consistent list of the entries whose keys have the given prefix, in byte
 // order.
 func (c *Client) KeyValues(ctx context.Context, prefix string, opts ...ReadOption) ([]*catalog.KeyValue, Meta, error) {
 	return listRows(ctx, c, pb.KV_List_FullMethodName, &pb.ListRequest{Consistency: consistency(opts), Prefix: prefix},
-		(*pb.ListResponse).GetKeyValues, infallible(api.KeyValueFromProto))
+		(*pb.ListResponse).GetKeyValues, infallible(wire.KeyValueFromProto))
 }
 
 // Servers returns a consistent list of all tablet servers, ordered by ID. Live is false for a
 // server whose lease has expired.
 func (c *Client) Servers(ctx context.Context, opts ...ReadOption) ([]*catalog.Server, Meta, error) {
 	return listRows(ctx, c, pb.Placement_ListServers_FullMethodName, &pb.ListServersRequest{Consistency: consistency(opts)},
-		(*pb.ListServersResponse).GetServers, api.ServerFromProto)
+		(*pb.ListServersResponse).GetServers, wire.ServerFromProto)
 }
 
 // TableLayout contains the metadata that a router needs: a table, some of its partitions, and the
@@ -198,21 +201,21 @@ func (c *Client) Layout(ctx context.Context, table string, names []string, opts 
 		return TableLayout{}, Meta{}, err
 	}
 	var out TableLayout
-	if out.Table, err = api.TableFromProto(res.GetTable()); err != nil {
+	if out.Table, err = wire.TableFromProto(res.GetTable()); err != nil {
 		return TableLayout{}, Meta{}, err
 	}
 	for _, p := range res.GetPartitions() {
-		out.Partitions = append(out.Partitions, api.PartitionFromProto(p))
+		out.Partitions = append(out.Partitions, wire.PartitionFromProto(p))
 	}
 	for _, p := range res.GetServers() {
-		s, err := api.ServerFromProto(p)
+		s, err := wire.ServerFromProto(p)
 		if err != nil {
 			return TableLayout{}, Meta{}, err
 		}
 		out.Servers = append(out.Servers, s)
 	}
 	for _, p := range res.GetPastPartitions() {
-		out.Past = append(out.Past, api.PastPartitionFromProto(p))
+		out.Past = append(out.Past, wire.PastPartitionFromProto(p))
 	}
 	return out, metaOf(res.GetHeader()), nil
 }

@@ -12,9 +12,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // readFake returns a fake with keys k0 to k99, whose values are their names.
@@ -24,7 +24,7 @@ func readFake(t *testing.T, nodes int, opts ...Option) (*fake, *Client) {
 	f.locked(func() {
 		for i := range 100 {
 			key := fmt.Sprintf("k%d", i)
-			f.apply(api.Ref{}, catalog.PutKV{Key: key, Value: []byte(key)})
+			f.apply(wire.Ref{}, catalog.PutKV{Key: key, Value: []byte(key)})
 		}
 	})
 	return f, f.client(opts...)

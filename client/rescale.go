@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Rescale is a request to change the default bucket count of a partitioned table. Some lakes must
@@ -112,7 +112,7 @@ func (c *Client) bucketLimit(ctx context.Context, t *catalog.Table) (uint32, err
 	if own := db.Limits.Buckets; own != 0 {
 		return own, nil
 	}
-	at := api.Consistency{Level: api.AtLeast, Revision: m.Revision, Incarnation: m.Incarnation}
-	st, err := pb.NewClusterClient(c).Status(ctx, &pb.StatusRequest{Consistency: api.ConsistencyToProto(at)})
+	at := wire.Consistency{Level: wire.AtLeast, Revision: m.Revision, Incarnation: m.Incarnation}
+	st, err := pb.NewClusterClient(c).Status(ctx, &pb.StatusRequest{Consistency: wire.ConsistencyToProto(at)})
 	return cmp.Or(st.GetCluster().GetLimits().GetBuckets(), catalog.DefaultLimits.Buckets), err
 }

@@ -12,10 +12,11 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/routing"
 )
 
-var noRef api.Ref
+var noRef wire.Ref
 
 // setCachedCount makes a router's cached partition have n buckets.
 func setCachedCount(t *testing.T, f *fake, r *Router, name string, n int32) {

@@ -3,9 +3,9 @@ package client
 import (
 	"context"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // LakeSnapshot is the latest lake snapshot of a table. To commit one, pass a
@@ -31,7 +31,7 @@ func (c *Client) LakeSnapshot(ctx context.Context, table string, opts ...ReadOpt
 		out.Table, out.ID = catalog.TableID(m.GetTableId()), catalog.SnapshotID(m.GetSnapshotId())
 		out.Committed = catalog.Millis(m.GetCommitTimeMs())
 		for _, o := range m.GetOffsets() {
-			out.Offsets = append(out.Offsets, api.LakeOffsetsFromProto(o))
+			out.Offsets = append(out.Offsets, wire.LakeOffsetsFromProto(o))
 		}
 	}
 	return out, meta, err
@@ -58,7 +58,7 @@ func (c *Client) Snapshots(ctx context.Context, table, partition string, opts ..
 	var out []PartitionSnapshots
 	for _, m := range pages {
 		for _, p := range m.GetPartitions() {
-			row := PartitionSnapshots{Table: catalog.TableID(m.GetTableId()), Name: p.GetPartition(), Buckets: api.SnapshotsFromProto(p)}
+			row := PartitionSnapshots{Table: catalog.TableID(m.GetTableId()), Name: p.GetPartition(), Buckets: wire.SnapshotsFromProto(p)}
 			if p.PartitionId != nil {
 				row.ID = catalog.Some(catalog.PartitionID(p.GetPartitionId()))
 			}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // NewStream opens a stream. It implements grpc.ClientConnInterface for generated stubs, and returns
@@ -131,7 +132,7 @@ func (s *stream) SendMsg(m any) error {
 		s.req = m // RecvMsg sends it
 		return nil
 	}
-	if api.Mutates(m) {
+	if wire.Mutates(m) {
 		s.wrote.Store(true)
 	}
 	if err := s.cur.SendMsg(m); !errors.Is(err, io.EOF) {

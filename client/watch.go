@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // WatchFilter selects the events of a watch. The zero value selects all events.
@@ -87,7 +88,7 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	if _, err := checkSendable(req); err != nil {
 		return nil, err
 	}
-	if err := api.WatchRequestCheck(req); err != nil {
+	if err := wire.WatchRequestCheck(req); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)

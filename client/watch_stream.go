@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // errWatchOrder means that a node sent messages out of order. The watch retries on another node.
@@ -134,7 +135,7 @@ func (a *assembly) snapshot(p *pb.WatchSnapshot) (*Batch, error) {
 	a.snap = nil
 	b.Rows = make([]catalog.Object, len(b.Objects))
 	for i, o := range b.Objects {
-		row, err := api.ObjectFromProto(o)
+		row, err := wire.ObjectFromProto(o)
 		if err != nil {
 			return nil, fmt.Errorf("row %d of a snapshot: %w", i, err)
 		}
@@ -149,7 +150,7 @@ func (a *assembly) event(p *pb.EventBatch) (*Batch, error) {
 	}
 	if a.batch == nil {
 		a.batch = p
-	} else if _, err := api.JoinFragments(a.batch, p); err != nil {
+	} else if _, err := wire.JoinFragments(a.batch, p); err != nil {
 		return nil, errWatchOrder
 	}
 	if a.batch.GetMore() {
@@ -160,7 +161,7 @@ func (a *assembly) event(p *pb.EventBatch) (*Batch, error) {
 	if rev := catalog.Revision(whole.GetRevision()); rev <= a.f.last {
 		return nil, errWatchOrder
 	}
-	e, err := api.EventFromProto(whole)
+	e, err := wire.EventFromProto(whole)
 	if err != nil {
 		return nil, fmt.Errorf("event at revision %d: %w", whole.GetRevision(), err)
 	}

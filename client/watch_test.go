@@ -15,6 +15,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // collect reads a watch to its end.
@@ -59,7 +60,7 @@ func (f *fake) fill(n int) {
 		for j := range 1 + i%4 {
 			cmd.Ops = append(cmd.Ops, catalog.OpKV{Key: fmt.Sprintf("k%d-%d", i%7, j), Value: []byte{byte(i)}})
 		}
-		f.locked(func() { f.apply(api.Ref{}, cmd) })
+		f.locked(func() { f.apply(wire.Ref{}, cmd) })
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/test/testinflate"
 )
 
@@ -211,7 +212,7 @@ func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string
 		}
 	}
 	try("base", func(int) (catalog.Command, error) { return base, nil })
-	req, err := api.RequestFromCommand(base)
+	req, err := wire.RequestFromCommand(base)
 	if err != nil { // only nodes propose it
 		for i := range reflect.TypeOf(base).NumField() {
 			try(reflect.TypeOf(base).Field(i).Name, func(limit int) (catalog.Command, error) { return inflateField(base, i, limit), nil })
@@ -229,11 +230,11 @@ func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string
 			if base.Kind() == catalog.KindImportBatch { // the sample has more than one row
 				limit /= api.MaxCommandBytes / api.MaxImportBytes
 			}
-			req, ok := build(limit).(api.Request)
+			req, ok := build(limit).(wire.Request)
 			if !ok {
 				return nil, nil
 			}
-			cmd, _, err := api.CommandFromRequest(req)
+			cmd, _, err := wire.CommandFromRequest(req)
 			return cmd, err
 		})
 	}

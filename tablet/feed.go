@@ -13,6 +13,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/feed"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 var errFeedStalled = errors.New("the feed has stalled")
@@ -105,7 +106,7 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 			})
 		}
 		for _, p := range m.GetPastPartitions() {
-			step.Past = append(step.Past, api.PastPartitionFromProto(p))
+			step.Past = append(step.Past, wire.PastPartitionFromProto(p))
 		}
 		for _, a := range m.GetActivations() {
 			step.Activations = append(step.Activations, activationFrom(a))
@@ -114,7 +115,7 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 			step.Deletions = append(step.Deletions, deletionFrom(d))
 		}
 		for _, r := range m.GetRemoved() {
-			step.Removed = append(step.Removed, api.BucketRefFromProto(r))
+			step.Removed = append(step.Removed, wire.BucketRefFromProto(r))
 		}
 		if !m.GetMore() {
 			return step, nil
@@ -124,7 +125,7 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 
 func activationFrom(a *pb.Activation) feed.Activation {
 	return feed.Activation{
-		Bucket: api.BucketRefFromProto(a.GetBucket()), Table: a.GetTable(), Partition: a.GetPartition(), Count: a.GetBucketCount(),
+		Bucket: wire.BucketRefFromProto(a.GetBucket()), Table: a.GetTable(), Partition: a.GetPartition(), Count: a.GetBucketCount(),
 		State: catalog.BucketState{
 			Leader: catalog.ServerID(a.GetLeader()), LeaderEpoch: catalog.LeaderEpoch(a.GetLeaderEpoch()), BucketEpoch: catalog.BucketEpoch(a.GetBucketEpoch()),
 			CoordinatorEpoch: catalog.CoordinatorEpoch(a.GetCoordinatorEpoch()), Ready: len(a.GetIsr()) > 0,

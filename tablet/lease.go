@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -154,7 +155,7 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 		}
 		var old *catalog.Server
 		if err == nil {
-			old, err = api.ServerFromProto(r.GetServer())
+			old, err = wire.ServerFromProto(r.GetServer())
 		}
 		switch {
 		case err != nil:
@@ -269,7 +270,7 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 func (s *Server) renew(ctx context.Context, lease catalog.Lease, timeout time.Duration) (catalog.Revision, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	r, err := pb.NewPlacementClient(s.client).KeepAlive(ctx, &pb.KeepAliveRequest{Leases: api.LeasesToProto([]catalog.Lease{lease})})
+	r, err := pb.NewPlacementClient(s.client).KeepAlive(ctx, &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})})
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return 0, catalog.ErrUnavailable

@@ -85,7 +85,7 @@ write() {
 	local i=0 revision
 	while [ ! -e "$dir/stop" ]; do
 		i=$((i + 1))
-		revision=$("$stave" --endpoints "$(cat "$dir/endpoints")" kv put "day/$1/$i" "$i" -o json 2>>"$dir/writer.log" | sed -n 's/.*"revision":\([0-9]*\).*/\1/p') || continue
+		revision=$("$stave" --endpoints "$(cat "$dir/endpoints")" kv put "day/$1/$i" "$i" -o json 2>>"$dir/writer.log" | sed -n 's/.*"revision":"\([0-9]*\)".*/\1/p') || continue
 		[ -z "$revision" ] || echo "day/$1/$i $revision" >>"$dir/acknowledged"
 	done
 }
@@ -203,7 +203,7 @@ if cli kv put early 1 --timeout 1s; then fail "the new cluster took a write befo
 cli --certs-dir "$dir/certs/new1" $restore
 
 say "comparing"
-revision=$(sed -n 's/.*"revision":\([0-9]*\).*/\1/p' "$dir/left")
+revision=$(sed -n 's/.*"revision":"\([0-9]*\)".*/\1/p' "$dir/left")
 cli kv list day/ --keys-only | awk 'NR > 1 { print $1 }' | sort >"$dir/there"
 sort "$dir/acknowledged" | join -v 1 - "$dir/there" >"$dir/missing"
 echo "$(acknowledged) writes were acknowledged, $(wc -l <"$dir/missing") of them are missing; n1 had everything up to revision $revision"

@@ -7,11 +7,11 @@ import (
 
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 const (
@@ -161,7 +161,7 @@ func importedTable(table string, id catalog.TableID) (catalog.Table, error) {
 }
 
 func (s *staveSession) CreatePartition(ctx context.Context, table, name string) (int, error) {
-	p := api.SpecToProto(catalog.PartitionSpec{{Key: partitionKey, Value: name}})
+	p := wire.SpecToProto(catalog.PartitionSpec{{Key: partitionKey, Value: name}})
 	_, err := s.catalog.CreatePartitions(ctx, &pb.CreatePartitionsRequest{Table: stavePath(table), Partitions: []*structpb.Struct{p}})
 	return 0, err
 }

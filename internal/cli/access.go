@@ -32,39 +32,41 @@ The certificates of nodes may always do everything.`
 }
 
 // showPrincipals prints principals with their rights and tokens.
-func (a *app) showPrincipals(v any, rows ...api.Principal) error {
+func (a *app) showPrincipals(v any, list ...*pb.Principal) error {
 	g := newGrid("PRINCIPAL", "RIGHTS", "TOKENS", "REVISION")
-	for _, p := range rows {
-		rights, tokens := make([]string, len(p.Rights)), make([]string, len(p.Tokens))
-		for i, r := range p.Rights {
-			rights[i] = r.Role
-			if r.Database != catalog.AllDatabases || r.Role != catalog.Operator.String() && r.Role != catalog.Tablet.String() {
-				rights[i] += " " + r.Database
+	for _, p := range list {
+		var permissions, tokens []string
+		for _, r := range p.GetPermissions() {
+			role := catalog.Role(r.GetRole())
+			text := role.String()
+			if r.GetDatabase() != catalog.AllDatabases || !role.Everywhere() {
+				text += " " + r.GetDatabase()
 			}
+			permissions = append(permissions, text)
 		}
-		for i, t := range p.Tokens {
-			tokens[i] = t.ID + " until " + time.UnixMilli(t.EndsMS).UTC().Format("2006-01-02 15:04")
+		for _, t := range p.GetTokens() {
+			tokens = append(tokens, t.GetTokenId()+" until "+time.UnixMilli(t.GetExpireTimeMs()).UTC().Format("2006-01-02 15:04"))
 		}
-		g.add(p.Name, strings.Join(rights, ", "), strings.Join(tokens, ", "), p.Revision)
+		g.add(p.GetName(), strings.Join(permissions, ", "), strings.Join(tokens, ", "), p.GetModRevision())
 	}
 	return a.show(v, g)
 }
 
 // showPrincipal prints a principal after a write.
 func (a *app) showPrincipal(name string, r *pb.PrincipalResponse) error {
-	p := api.PrincipalJSON(r.GetPrincipal())
-	if r.GetPrincipal() == nil { // the principal lost its last right
-		p.Name, p.Revision = name, r.GetHeader().GetRevision()
+	p := r.GetPrincipal()
+	if p == nil { // the principal lost its last permission
+		p = &pb.Principal{Name: name, ModRevision: r.GetHeader().GetRevision()}
 	}
-	return a.showPrincipals(p, p)
+	return a.showPrincipals(r, p)
 }
 
 // parseRight parses ROLE [DATABASE].
 func parseRight(args []string) (*pb.Permission, error) {
-	role, ok := api.ParseRole(args[0])
+	role := pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(args[0])])
 	everywhere := catalog.Role(role).Everywhere()
 	switch {
-	case !ok:
+	case role == pb.Role_ROLE_UNSPECIFIED:
 		return nil, usagef("role %q: want reader, writer, admin, tablet or operator", args[0])
 	case len(args) == 1 && !everywhere:
 		return nil, usagef("role %s is one in a database: name it behind the role, or '*' with its quotes for all databases", args[0])
@@ -147,23 +149,23 @@ func (a *app) accessList() *cobra.Command {
 		Example: "  stave access list",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		req := &pb.ListPrincipalsRequest{Consistency: a.read()}
-		list, err := rows(ctx, s, pb.Access_ListPrincipals_FullMethodName, req, (*pb.ListPrincipalsResponse).GetPrincipals, api.PrincipalJSON)
+		list, err := collect[pb.ListPrincipalsResponse](ctx, s, pb.Access_ListPrincipals_FullMethodName, req)
 		if err != nil {
 			return err
 		}
-		if len(list) == 0 && !a.json() {
+		if len(list.GetPrincipals()) == 0 && !a.json() {
 			a.notice("no rights to show: either none was granted yet, and every certificate may do everything, or you have none yourself")
 		}
-		return a.showPrincipals(list, list...)
+		return a.showPrincipals(list, list.GetPrincipals()...)
 	})
 }
 
 // madeToken is the JSON of a new token.
 type madeToken struct {
-	Principal string `json:"principal"`
-	ID        string `json:"token_id"`
-	EndsMS    int64  `json:"ends_ms"`
-	Token     string `json:"token"`
+	Principal    string `json:"principal"`
+	ID           string `json:"token_id"`
+	ExpireTimeMs int64  `json:"expire_time_ms,string"`
+	Token        string `json:"token"`
 }
 
 func (a *app) accessToken() *cobra.Command {
@@ -187,14 +189,14 @@ the cluster; over HTTP the token goes into the header 'Authorization: Bearer TOK
 		made := madeToken{Principal: args[0], ID: catalog.Token{Hash: hash}.ID(), Token: text}
 		for _, t := range r.GetPrincipal().GetTokens() {
 			if t.GetTokenId() == made.ID {
-				made.EndsMS = t.GetExpireTimeMs()
+				made.ExpireTimeMs = t.GetExpireTimeMs()
 			}
 		}
 		if a.json() {
 			return a.show(made, nil)
 		}
 		a.notice("token %s of %s ends on %s; 'stave access revoke %s --token %s' ends it sooner",
-			made.ID, args[0], time.UnixMilli(made.EndsMS).UTC().Format("2006-01-02 15:04 MST"), args[0], made.ID)
+			made.ID, args[0], time.UnixMilli(made.ExpireTimeMs).UTC().Format("2006-01-02 15:04 MST"), args[0], made.ID)
 		return a.print(text + "\n")
 	})
 	c.Flags().DurationVar(&ttl, "ttl", 90*day, "how long the token is valid, up to ten years")

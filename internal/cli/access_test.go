@@ -9,8 +9,9 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"google.golang.org/protobuf/testing/protocmp"
 
-	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/certs"
 )
 
@@ -92,15 +93,12 @@ func TestAccess(t *testing.T) {
 	}
 	program.fails(t, exitRefused, []string{"AUTHENTICATE_EXCEPTION", "the token is unknown, was revoked, or has ended"}, "database", "list", "--timeout", "1s")
 
-	left := decode[[]api.Principal](t, alice.must(t, "access", "list", "-o", "json"))
-	for i := range left {
-		left[i].Revision = 0
+	left := message[pb.ListPrincipalsResponse](t, alice.must(t, "access", "list", "-o", "json")).GetPrincipals()
+	want := []*pb.Principal{
+		{Name: "alice", Permissions: []*pb.Permission{{Role: pb.Role_ROLE_OPERATOR, Database: "*"}}},
+		{Name: "bob", Permissions: []*pb.Permission{{Role: pb.Role_ROLE_READER, Database: "shop"}}},
 	}
-	want := []api.Principal{
-		{Name: "alice", Rights: []api.Right{{Role: "operator", Database: "*"}}, Tokens: []api.Token{}},
-		{Name: "bob", Rights: []api.Right{{Role: "reader", Database: "shop"}}, Tokens: []api.Token{}},
-	}
-	if d := cmp.Diff(want, left); d != "" {
+	if d := cmp.Diff(want, left, protocmp.Transform(), protocmp.IgnoreFields(&pb.Principal{}, "mod_revision")); d != "" {
 		t.Errorf("principals (-want +got):\n%s", d)
 	}
 	if code := b.end(t); code != exitDone {

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/test/testport"
 )
 
@@ -25,7 +25,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	t.Cleanup(func() { _ = d.close() }) //nolint:errcheck // closed below unless the test has failed
 	r, last := runner{endpoints: d.endpoints}, runner{endpoints: d.endpoints[2:]}
 	r.must(t, "kv", "put", "k", "kept")
-	cluster := decode[api.ClusterStatus](t, r.must(t, "cluster", "status", "-o", "json")).ClusterID
+	cluster := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetCluster().GetClusterId()
 	await(t, "the key on the last node", func() (bool, string) {
 		o := last.run(t.Context(), "kv", "get", "k", "--consistency", "stale")
 		return o.code == 0, o.errs
@@ -43,7 +43,10 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		t.Fatalf("exit code %d: %s", o.code, o.errs)
 	}
 	last.must(t, "snapshot", "save", file, "--consistency", "at-least:1")
-	if p := decode[recovery](t, last.must(t, "recover", "plan", "-o", "json")); !p.Lost || p.Answer != 1 || p.Best != "n3" {
+	if p := decode[struct {
+		recovery
+		Members []any `json:"members"`
+	}](t, last.must(t, "recover", "plan", "-o", "json")); !p.Lost || p.Answer != 1 || p.Best != "n3" {
 		t.Errorf("plan %+v, want one from n3", p)
 	}
 

@@ -80,8 +80,8 @@ type listedBackup struct {
 	Name     string    `json:"name"`
 	Cluster  string    `json:"cluster_id"`
 	At       time.Time `json:"at"`
-	Revision uint64    `json:"revision"`
-	Size     int64     `json:"size"`
+	Revision uint64    `json:"revision,string"`
+	Size     int64     `json:"size,string"`
 }
 
 func (a *app) snapshotList() *cobra.Command {

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"crypto/tls"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -13,7 +12,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/stavedb/stave/catalog"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/certs"
 )
 
@@ -117,10 +116,7 @@ func TestServer_Certificates(t *testing.T) {
 	if _, text := get("alice", "GET", "/metrics", ""); !strings.Contains(text, "stave_tls_certificate_end_timestamp_seconds") {
 		t.Error("no metric for the certificate's end")
 	}
-	var last struct{ Revision catalog.Revision }
-	if err := json.Unmarshal([]byte(alice.must(t, "database", "create", "last", "-o", "json")), &last); err != nil {
-		t.Fatal(err)
-	}
+	last := message[pb.DatabaseResponse](t, alice.must(t, "database", "create", "last", "-o", "json")).GetResult()
 	actors := map[string]string{}
 	for line := range strings.Lines(alice.must(t, "watch", "--from", "1", "--until", fmt.Sprint(last.Revision), "-o", "json")) {
 		for _, db := range []string{"shop", "by-node", "web", "last"} {

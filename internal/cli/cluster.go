@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -11,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -49,37 +49,34 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 	if err != nil {
 		return err
 	}
-	v := api.ClusterStatusJSON(r)
-	limits := limitsText(v.Limits)
-	v.Limits = effectiveLimits(v.Limits)
 	if a.json() {
-		return a.show(v, nil)
+		return a.show(r, nil)
 	}
+	h, c, n := r.GetHeader(), r.GetCluster(), r.GetCounts()
 	facts := newGrid()
-	facts.add("cluster", v.ClusterID)
-	facts.add("incarnation", v.Incarnation)
-	facts.add("revision", v.Revision)
-	facts.add("leader", v.Leader)
-	facts.add("term", v.Term)
-	facts.add("coordinator epoch", v.CoordinatorEpoch)
-	facts.add("feature level", v.FeatureLevel)
-	facts.add("answered by", fmt.Sprintf("%s (log applied up to index %d of %d)", v.NodeID, v.AppliedIndex, v.CommitIndex))
-	facts.add("limits", limits)
-	facts.add("settings", settingsText(v.Settings))
-	n := v.Counts
+	facts.add("cluster", c.GetClusterId())
+	facts.add("incarnation", incarnationOf(r))
+	facts.add("revision", h.GetRevision())
+	facts.add("leader", h.GetLeader().GetNodeId())
+	facts.add("term", c.GetTerm())
+	facts.add("coordinator epoch", c.GetCoordinatorEpoch())
+	facts.add("feature level", c.GetFeatureLevel())
+	facts.add("answered by", fmt.Sprintf("%s (log applied up to index %d of %d)", r.GetNodeId(), r.GetAppliedIndex(), r.GetCommitIndex()))
+	facts.add("limits", limitsText(c.GetLimits()))
+	facts.add("settings", settingsText(c.GetMemberSettings()))
 	facts.add("counts", fmt.Sprintf("%d databases, %d tables, %d partitions, %d keys, %d tablet servers, %d clients, %d unassigned",
-		n.Databases, n.Tables, n.Partitions, n.Keys, n.Servers, n.Clients, n.Unassigned))
-	facts.add("usage", usageText(v.Usage))
-	for _, u := range v.DatabaseUsage[:min(len(v.DatabaseUsage), 10)] {
-		facts.add("usage", u.Database+": "+usageText(u))
+		n.GetDatabases(), n.GetTables(), n.GetPartitions(), n.GetKeys(), n.GetServers(), n.GetClients(), n.GetUnassigned()))
+	facts.add("usage", usageText(r.GetUsage()))
+	for _, u := range r.GetDatabaseUsage()[:min(len(r.GetDatabaseUsage()), 10)] {
+		facts.add("usage", u.GetDatabase()+": "+usageText(u))
 	}
-	if v.AgeMS != nil {
-		facts.add("age", fmt.Sprintf("%d ms", *v.AgeMS))
+	if h != nil && h.AgeMs != nil {
+		facts.add("age", fmt.Sprintf("%d ms", h.GetAgeMs()))
 	}
-	for _, c := range conditionsOf(v) {
-		facts.add("condition", c)
+	for _, condition := range conditionsOf(r) {
+		facts.add("condition", condition)
 	}
-	for _, next := range v.Next {
+	for _, next := range r.GetPlannedActions() {
 		facts.add("next", next)
 	}
 	if err := facts.write(a.out); err != nil {
@@ -89,22 +86,25 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 		return err
 	}
 	g := newGrid("NODE", "ROLE", "LEADER", "REACHABLE", "APPLIED", "RAFT", "API", "HTTP", "LEVEL", "BUILD")
-	for _, m := range v.Members {
-		g.add(m.ID, m.Role, m.Leader, orDash(m.Reachable), orDash(m.AppliedRevision), m.RaftAddr, m.APIAddr, m.HTTPAddr, m.FeatureLevel, m.Build)
+	for _, s := range r.GetMembers() {
+		m := s.GetMember()
+		g.add(m.GetNodeId(), enumText(s.GetRole(), "unknown"), s.GetLeader(), orDash(s.Reachable), orDash(s.AppliedRevision),
+			m.GetRaftAddress(), m.GetApiAddress(), m.GetHttpAddress(), m.GetFeatureLevel(), m.GetBuild())
 	}
 	return g.write(a.out)
 }
 
-func usageText(u api.Usage) string {
-	if u.QuotaBytes == 0 {
-		return humanize.IBytes(u.UsedBytes)
+func usageText(u *pb.Usage) string {
+	used, quota := u.GetUsedBytes(), u.GetQuotaBytes()
+	if quota == 0 {
+		return humanize.IBytes(used)
 	}
-	return fmt.Sprintf("%s of %s (%d%%)", humanize.IBytes(u.UsedBytes), humanize.IBytes(u.QuotaBytes), 100*u.UsedBytes/u.QuotaBytes)
+	return fmt.Sprintf("%s of %s (%d%%)", humanize.IBytes(used), humanize.IBytes(quota), 100*used/quota)
 }
 
 // conditionsOf returns the conditions of all members, each once and prefixed with the names of the
 // nodes that have it.
-func conditionsOf(v api.ClusterStatus) []string {
+func conditionsOf(v *pb.StatusResponse) []string {
 	var order []string
 	nodes := map[string][]string{}
 	add := func(id string, conditions []string) {
@@ -117,9 +117,9 @@ func conditionsOf(v api.ClusterStatus) []string {
 			}
 		}
 	}
-	add(v.NodeID, v.Conditions)
-	for _, m := range v.Members {
-		add(m.ID, m.Conditions)
+	add(v.GetNodeId(), v.GetConditions())
+	for _, m := range v.GetMembers() {
+		add(m.GetMember().GetNodeId(), m.GetConditions())
 	}
 	for i, c := range order {
 		order[i] = strings.Join(nodes[c], ", ") + ": " + c
@@ -136,20 +136,7 @@ func (a *app) showChange(already string, r *pb.StatusResponse, err error) error 
 	return a.showStatus(r, err)
 }
 
-// effectiveLimits replaces unset limits with their defaults.
-func effectiveLimits(l api.Limits) api.Limits {
-	fill := func(v *uint32, def uint32) {
-		if *v == 0 {
-			*v = def
-		}
-	}
-	fill(&l.Buckets, catalog.DefaultLimits.Buckets)
-	fill(&l.Partitions, catalog.DefaultLimits.Partitions)
-	fill(&l.Replicas, catalog.DefaultLimits.Replicas)
-	return l
-}
-
-func limitsText(l api.Limits) string {
+func limitsText(l *pb.Limits) string {
 	text := func(set, def uint32) string {
 		if set == 0 {
 			return fmt.Sprintf("%d (default)", def)
@@ -158,7 +145,7 @@ func limitsText(l api.Limits) string {
 	}
 	d := catalog.DefaultLimits
 	return fmt.Sprintf("buckets %s, partitions per table %s, replicas per command %s",
-		text(l.Buckets, d.Buckets), text(l.Partitions, d.Partitions), text(l.Replicas, d.Replicas))
+		text(l.GetBuckets(), d.Buckets), text(l.GetPartitions(), d.Partitions), text(l.GetReplicas(), d.Replicas))
 }
 
 func (a *app) clusterAdd() *cobra.Command {
@@ -238,11 +225,16 @@ func (a *app) clusterLimits() *cobra.Command {
 	return c
 }
 
-func settingsText(s api.Settings) string {
-	if s.Voters == 0 {
+// removeAfter returns the effective value of the remove-after setting.
+func removeAfter(s *pb.MemberSettings) time.Duration {
+	return millis(cmp.Or(s.GetRemoveAfterMs(), int64(catalog.DefaultRemoveAfter)))
+}
+
+func settingsText(s *pb.MemberSettings) string {
+	if s.GetVoters() == 0 {
 		return "voters that do not answer stay (default)"
 	}
-	return fmt.Sprintf("a voter that has not answered for %s is removed if %d others do", time.Duration(s.RemoveAfterMS)*time.Millisecond, s.Voters)
+	return fmt.Sprintf("a voter that has not answered for %s is removed if %d others do", removeAfter(s), s.GetVoters())
 }
 
 func (a *app) clusterSettings() *cobra.Command {

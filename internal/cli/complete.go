@@ -105,15 +105,12 @@ func partitionValues(ctx context.Context, s *connection, before []string) ([]str
 	req := &pb.ListPartitionsRequest{Consistency: staleRead(), Table: before[0], Limit: maxCompleted, Filter: filter}
 	list, err := s.partitions(ctx, req)
 	var out []string
-	for _, p := range list.Partitions {
-		if p.Spec == nil {
-			continue
-		}
-		for _, v := range *p.Spec {
-			if _, given := filter[v.Key]; given {
+	for _, p := range list.GetPartitions() {
+		for _, key := range list.GetTable().GetPartitionKeys() {
+			if _, given := filter[key]; given {
 				continue
 			}
-			if text := v.Key + "=" + v.Value; !slices.Contains(out, text) {
+			if text := key + "=" + p.GetSpec()[key]; !slices.Contains(out, text) {
 				out = append(out, text)
 			}
 			break
@@ -127,14 +124,24 @@ func staleRead() *pb.Consistency {
 	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 }
 
+func namesOf[R any](rows []R, name func(R) string) []string {
+	out := make([]string, len(rows))
+	for i, row := range rows {
+		out[i] = name(row)
+	}
+	return out
+}
+
 func databaseNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
 	req := &pb.ListDatabasesRequest{Consistency: staleRead()}
-	return rows(ctx, s, pb.Catalog_ListDatabases_FullMethodName, req, (*pb.ListDatabasesResponse).GetDatabases, (*pb.Database).GetName)
+	list, err := collect[pb.ListDatabasesResponse](ctx, s, pb.Catalog_ListDatabases_FullMethodName, req)
+	return namesOf(list.GetDatabases(), (*pb.Database).GetName), err
 }
 
 func tableNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
 	req := &pb.ListTablesRequest{Consistency: staleRead()}
-	return rows(ctx, s, pb.Catalog_ListTables_FullMethodName, req, (*pb.ListTablesResponse).GetTables, (*pb.Table).GetPath)
+	list, err := collect[pb.ListTablesResponse](ctx, s, pb.Catalog_ListTables_FullMethodName, req)
+	return namesOf(list.GetTables(), (*pb.Table).GetPath), err
 }
 
 func scopeNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
@@ -148,13 +155,14 @@ func scopeNames(ctx context.Context, s *connection, _ []string) ([]string, error
 
 func principalNames(ctx context.Context, s *connection, _ []string) ([]string, error) {
 	req := &pb.ListPrincipalsRequest{Consistency: staleRead()}
-	return rows(ctx, s, pb.Access_ListPrincipals_FullMethodName, req, (*pb.ListPrincipalsResponse).GetPrincipals, (*pb.Principal).GetName)
+	list, err := collect[pb.ListPrincipalsResponse](ctx, s, pb.Access_ListPrincipals_FullMethodName, req)
+	return namesOf(list.GetPrincipals(), (*pb.Principal).GetName), err
 }
 
 func serverIDs(ctx context.Context, s *connection, _ []string) ([]string, error) {
 	req := &pb.ListServersRequest{Consistency: staleRead()}
-	return rows(ctx, s, pb.Placement_ListServers_FullMethodName, req, (*pb.ListServersResponse).GetServers,
-		func(v *pb.Server) string { return number(v.GetServerId()) })
+	list, err := collect[pb.ListServersResponse](ctx, s, pb.Placement_ListServers_FullMethodName, req)
+	return namesOf(list.GetServers(), func(v *pb.Server) string { return number(v.GetServerId()) }), err
 }
 
 func nodeIDs(ctx context.Context, s *connection, _ []string) ([]string, error) {

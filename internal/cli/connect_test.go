@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
 func TestConnect_EndpointsOfTwoClusters(t *testing.T) {
@@ -13,7 +13,7 @@ func TestConnect_EndpointsOfTwoClusters(t *testing.T) {
 	accidental, _ := newDev(t, 1)
 	want := []string{"warning: ", accidental.endpoints[0]}
 	for _, r := range []runner{original, accidental} {
-		want = append(want, decode[api.ClusterStatus](t, r.must(t, "cluster", "status", "-o", "json")).ClusterID)
+		want = append(want, message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetCluster().GetClusterId())
 	}
 	both := runner{endpoints: []string{accidental.endpoints[0], original.endpoints[0]}}
 	for range 10 {

@@ -5,9 +5,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 func (a *app) databaseCommand() *cobra.Command {
@@ -15,10 +15,10 @@ func (a *app) databaseCommand() *cobra.Command {
 		a.databaseCreate(), a.databaseList(), a.databaseGet(), a.databaseAlter(), a.databaseDrop())
 }
 
-func (a *app) showDatabases(v any, list ...api.Database) error {
+func (a *app) showDatabases(v any, list ...*pb.Database) error {
 	g := newGrid("NAME", "PROPERTIES", "COMMENT", "REVISION")
 	for _, d := range list {
-		g.add(d.Name, pairs(d.Properties), d.Comment, d.Revision)
+		g.add(d.GetName(), pairs(wire.PropertiesFromProto(d.GetProperties())), d.GetComment(), d.GetModRevision())
 	}
 	return a.show(v, g)
 }
@@ -27,8 +27,7 @@ func (a *app) showDatabase(r *pb.DatabaseResponse, err error) error {
 	if r.GetDatabase() == nil {
 		return a.showResult(r, err)
 	}
-	d := api.DatabaseJSON(r.GetDatabase())
-	return a.showDatabases(d, d)
+	return a.showDatabases(r, r.GetDatabase())
 }
 
 func (a *app) databaseCreate() *cobra.Command {
@@ -52,11 +51,11 @@ func (a *app) databaseList() *cobra.Command {
 		Example: "  stave database list -o json",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		req := &pb.ListDatabasesRequest{Consistency: a.read()}
-		list, err := rows(ctx, s, pb.Catalog_ListDatabases_FullMethodName, req, (*pb.ListDatabasesResponse).GetDatabases, api.DatabaseJSON)
+		list, err := collect[pb.ListDatabasesResponse](ctx, s, pb.Catalog_ListDatabases_FullMethodName, req)
 		if err != nil {
 			return err
 		}
-		return a.showDatabases(list, list...)
+		return a.showDatabases(list, list.GetDatabases()...)
 	})
 }
 

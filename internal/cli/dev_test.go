@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/test/testport"
 )
@@ -79,12 +80,12 @@ func TestDev_DataDir(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	args := []string{"--nodes", "3", "--data-dir", dir, "--base-port", "0"}
-	incarnation := func(r runner) api.IncarnationText {
-		return decode[api.ClusterStatus](t, r.must(t, "cluster", "status", "-o", "json")).Incarnation
+	current := func(r runner) incarnation {
+		return incarnationOf(message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")))
 	}
 	b, r := devUp(t, args...)
 	r.must(t, "kv", "put", "a", "kept")
-	first := incarnation(r)
+	first := current(r)
 	if code := b.end(t); code != exitDone {
 		t.Fatalf("dev ended with %d: %s", code, b.errs.String())
 	}
@@ -93,7 +94,7 @@ func TestDev_DataDir(t *testing.T) {
 	if got := r.must(t, "kv", "get", "a", "--raw"); got != "kept" {
 		t.Errorf("after a restart the key holds %q", got)
 	}
-	if again := incarnation(r); again != first {
+	if again := current(r); again != first {
 		t.Errorf("incarnation %s after a restart, was %s", again, first)
 	}
 	checkAdvertised(t, r, 3)
@@ -115,7 +116,7 @@ func TestDev_DataDir(t *testing.T) {
 	}
 	b, r = devUp(t, args...)
 	r.fails(t, exitRefused, []string{"KEY_NOT_EXIST"}, "kv", "get", "a")
-	if again := incarnation(r); catalog.Incarnation(again).Number <= catalog.Incarnation(first).Number {
+	if again := current(r); catalog.Incarnation(again).Number <= catalog.Incarnation(first).Number {
 		t.Errorf("incarnation %s of a new directory is not above %s", again, first)
 	}
 	b.end(t)
@@ -143,7 +144,7 @@ func TestWatch_LeaderStops(t *testing.T) {
 	r.must(t, "database", "create", "shop")
 	r.must(t, "table", "create", "shop.t", "--column", "id INT", "--column", "p STRING", "--partition-key", "p", "--bucket-key", "id")
 	w.awaitText(t, `"command":"CreateTable"`)
-	leader := decode[api.ClusterStatus](t, r.must(t, "cluster", "status", "-o", "json")).Leader
+	leader := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetHeader().GetLeader().GetNodeId()
 	for i, n := range d.nodes {
 		if n != nil && devID(i) == leader {
 			if err := n.Close(); err != nil {
@@ -161,7 +162,7 @@ func TestWatch_LeaderStops(t *testing.T) {
 	}
 	last, names := uint64(0), ""
 	for line := range strings.Lines(w.out.String()) {
-		e := decode[api.Event](t, line)
+		e := message[pb.EventBatch](t, line)
 		if e.Revision <= last {
 			t.Errorf("revision %d after %d", e.Revision, last)
 		}
@@ -242,7 +243,7 @@ func TestBench(t *testing.T) {
 			t.Errorf("%+v", b)
 		}
 	}
-	if out := r.must(t, "database", "list", "-o", "json") + r.must(t, "kv", "list", "-o", "json"); out != "[]\n[]\n" {
+	if out := r.must(t, "database", "list", "-o", "json") + r.must(t, "kv", "list", "-o", "json"); !strings.Contains(out, `"databases":[]`) || !strings.Contains(out, `"key_values":[]`) {
 		t.Errorf("bench left behind: %s", out)
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Exit codes.
@@ -36,7 +37,7 @@ func usagef(format string, args ...any) error {
 func (a *app) report(err error) int {
 	var usage *usageError
 	if errors.As(err, &usage) {
-		a.printError(api.UsageErrorJSON(usage.message))
+		a.printError(wire.Error{Error: wire.ErrorBody{Code: "USAGE", Message: usage.message}})
 		return exitUsage
 	}
 	var said *saidError
@@ -45,24 +46,24 @@ func (a *app) report(err error) int {
 	}
 	var own *localError
 	if errors.As(err, &own) {
-		a.printError(api.Error{Error: api.ErrorBody{Code: "LOCAL", Message: err.Error()}})
+		a.printError(wire.Error{Error: wire.ErrorBody{Code: "LOCAL", Message: err.Error()}})
 		return exitRefused
 	}
 	err = withHint(leaderless(a.elsewhere(fault(err))))
-	body := api.ErrorJSON(err)
+	body := wire.ErrorJSON(err)
 	// The code of a line's error comes after the line.
 	body.Error.Message = strings.Replace(body.Error.Message, ": "+body.Error.Code+": ", ": ", 1)
 	a.printError(body)
 	return exitCode(err)
 }
 
-func (a *app) printError(e api.Error) {
+func (a *app) printError(e wire.Error) {
 	if a.errorLog != nil {
 		a.errorLog.Error(e.Error.Message, "code", e.Error.Code)
 		return
 	}
 	if a.json() {
-		_ = api.WriteJSON(a.errs, e) //nolint:errcheck // there is no other place for the error
+		_ = wire.WriteJSON(a.errs, e) //nolint:errcheck // there is no other place for the error
 		return
 	}
 	a.warn("error: %s: %s", e.Error.Code, strings.ReplaceAll(e.Error.Message, "\n", "; "))

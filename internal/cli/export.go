@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 func (a *app) exportCommand() *cobra.Command {
@@ -16,7 +16,8 @@ func (a *app) exportCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use: "export", Short: "Write the catalog as JSON lines",
 		Long: `Write one state of the catalog as JSON lines: the cluster with its counters, then
-databases, tables, partitions, keys. 'stave import' takes them in another cluster.`,
+databases, tables, partitions and keys, and finally an end record with the row count.
+Use 'stave import' to load the file into another cluster.`,
 		Example: "  stave export --file catalog.jsonl",
 		RunE: func(c *cobra.Command, _ []string) error {
 			return a.stream(c.Context(), func(ctx context.Context, s *connection) error {
@@ -31,7 +32,7 @@ databases, tables, partitions, keys. 'stave import' takes them in another cluste
 					last, err = s.export(ctx, a.read(), w)
 					return err
 				})
-				return a.showResult(last, err)
+				return a.showSaved(last, err)
 			})
 		},
 	}
@@ -45,12 +46,8 @@ func (s *connection) export(ctx context.Context, read *pb.Consistency, w io.Writ
 	stream, err := s.catalog.Export(ctx, &pb.ExportRequest{Consistency: read})
 	err = receive(stream, err, func(r *pb.ExportResponse) error {
 		last = r
-		for _, p := range r.GetRows() {
-			row, err := api.ExportRowFromProto(p)
-			if err != nil {
-				return err
-			}
-			if err := api.WriteExportRow(out, row); err != nil {
+		for _, row := range r.GetRows() {
+			if err := wire.WriteJSON(out, row); err != nil {
 				return err
 			}
 		}

@@ -10,9 +10,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // outputFlag is the value of --output.
@@ -36,12 +36,12 @@ func (o *outputFlag) Set(s string) error {
 
 // consistencyFlag is the value of --consistency.
 type consistencyFlag struct {
-	c     api.Consistency
+	c     wire.Consistency
 	given bool
 }
 
 func (f *consistencyFlag) String() string {
-	if f.c.Level == api.AtLeast {
+	if f.c.Level == wire.AtLeast {
 		return f.c.Level.String() + ":" + positionText(f.c.Revision, f.c.Incarnation)
 	}
 	return f.c.Level.String()
@@ -51,16 +51,16 @@ func (f *consistencyFlag) Set(s string) error {
 	f.given = true
 	level, rest, at := strings.Cut(s, ":")
 	switch {
-	case s == api.Linearizable.String():
-		f.c = api.Consistency{}
-	case s == api.Stale.String():
-		f.c = api.Consistency{Level: api.Stale}
-	case level == api.AtLeast.String() && at:
+	case s == wire.Linearizable.String():
+		f.c = wire.Consistency{}
+	case s == wire.Stale.String():
+		f.c = wire.Consistency{Level: wire.Stale}
+	case level == wire.AtLeast.String() && at:
 		rev, inc, err := parsePosition(rest)
 		if err != nil {
 			return err
 		}
-		f.c = api.Consistency{Level: api.AtLeast, Revision: rev, Incarnation: inc}
+		f.c = wire.Consistency{Level: wire.AtLeast, Revision: rev, Incarnation: inc}
 	default:
 		return fmt.Errorf("want linearizable, stale or at-least:REV[@INCARNATION]")
 	}
@@ -73,14 +73,14 @@ func (f *consistencyFlag) limitAge(most time.Duration) error {
 	switch {
 	case most < time.Millisecond:
 		return usagef("--max-age %s: want 1ms or more", most)
-	case f.given && f.c.Level != api.Stale:
+	case f.given && f.c.Level != wire.Stale:
 		return usagef("--max-age is for stale reads, --consistency is %s", f)
 	}
-	f.c.Level, f.c.MaxAge = api.Stale, most
+	f.c.Level, f.c.MaxAge = wire.Stale, most
 	return nil
 }
 
-func (f *consistencyFlag) proto() *pb.Consistency { return api.ConsistencyToProto(f.c) }
+func (f *consistencyFlag) proto() *pb.Consistency { return wire.ConsistencyToProto(f.c) }
 
 // parsePosition parses "REV" or "REV@INCARNATION".
 func parsePosition(s string) (catalog.Revision, catalog.Incarnation, error) {
@@ -89,7 +89,7 @@ func parsePosition(s string) (catalog.Revision, catalog.Incarnation, error) {
 	if err != nil {
 		return 0, catalog.Incarnation{}, fmt.Errorf("revision %q: want a number from 0", number)
 	}
-	inc, err := api.ParseIncarnation(history)
+	inc, err := parseIncarnation(history)
 	if err != nil || named && inc.IsZero() {
 		return 0, catalog.Incarnation{}, fmt.Errorf("incarnation %q: want NUMBER-RANDOM as answers show it", history)
 	}
@@ -205,4 +205,20 @@ func flagError(err error) string {
 		return fmt.Sprintf("--%s: %s", f.Name, want)
 	}
 	return fmt.Sprintf("--%s is %q, want %s", f.Name, invalid.GetValue(), want)
+}
+
+// parseIncarnation parses the output of catalog.Incarnation.String. The empty string is the zero
+// incarnation.
+func parseIncarnation(s string) (catalog.Incarnation, error) {
+	if s == "" {
+		return catalog.Incarnation{}, nil
+	}
+	number, random, ok := strings.Cut(s, "-")
+	n, err1 := strconv.ParseUint(number, 10, 64)
+	r, err2 := strconv.ParseUint(random, 16, 64)
+	i := catalog.Incarnation{Number: n, Random: r}
+	if !ok || err1 != nil || err2 != nil || i.String() != s {
+		return catalog.Incarnation{}, fmt.Errorf("invalid incarnation %q: want NUMBER-RANDOM, where RANDOM is 16 lowercase hex digits", s)
+	}
+	return i, nil
 }

@@ -11,6 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/stavedb/stave/test/testport"
 )
 
@@ -126,6 +129,19 @@ func await(t testing.TB, what string, f func() (bool, string)) {
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
+}
+
+// message parses one JSON document as a protobuf message. Unknown fields fail the test.
+func message[M any, P interface {
+	*M
+	proto.Message
+}](t testing.TB, text string) P {
+	t.Helper()
+	m := P(new(M))
+	if err := protojson.Unmarshal([]byte(text), m); err != nil {
+		t.Fatalf("%v in %q", err, text)
+	}
+	return m
 }
 
 // decode parses one JSON document.

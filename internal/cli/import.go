@@ -9,7 +9,6 @@ import (
 	"github.com/schollz/progressbar/v3"
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -18,7 +17,7 @@ func (a *app) importCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "import FILE", Short: "Add the rows of an export",
 		Long: `Add the rows of an export; FILE - reads standard input. The whole file is read and
-checked before anything is proposed. Rows that are there already are skipped, so
+checked before anything is proposed; a truncated file is rejected. Rows that are there already are skipped, so
 that the same command resumes an import that was cut short; a row that clashes with
 what is there is refused, and nothing of its batch is taken. Tables cannot be
 altered or routed to before the import has ended.`,
@@ -43,11 +42,11 @@ altered or routed to before the import has ended.`,
 
 // importSum is the JSON of an import that has ended.
 type importSum struct {
-	Incarnation    api.IncarnationText `json:"incarnation"`
-	Revision       uint64              `json:"revision"`
-	Rows           int                 `json:"rows"`
-	Batches        int                 `json:"batches"`
-	ChangedBatches int                 `json:"changed_batches"`
+	Incarnation    incarnation `json:"incarnation"`
+	Revision       uint64      `json:"revision,string"`
+	Rows           int         `json:"rows"`
+	Batches        int         `json:"batches"`
+	ChangedBatches int         `json:"changed_batches"`
 }
 
 // sendImport proposes the batches in order.
@@ -56,11 +55,7 @@ func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (imp
 	defer bar.Close() //nolint:errcheck // only drawn
 	var sum importSum
 	for _, b := range f.batches() {
-		req, err := api.RequestFromCommand(b.cmd)
-		if err != nil {
-			return sum, f.locate(b, err)
-		}
-		r, err := a.sendBatch(ctx, s, req.(*pb.ImportRequest)) //nolint:errcheck,forcetypeassert // an ImportBatch always makes an ImportRequest
+		r, err := a.sendBatch(ctx, s, b.req)
 		if err != nil {
 			err = fault(err)
 			switch code := exitCode(err); {
@@ -72,8 +67,7 @@ func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (imp
 			}
 			return sum, err
 		}
-		h := api.ResultJSON(r.GetHeader())
-		sum.Incarnation, sum.Revision = h.Incarnation, h.Revision
+		sum.Incarnation, sum.Revision = incarnationOf(r), r.GetHeader().GetRevision()
 		sum.Rows += len(b.lines)
 		sum.Batches++
 		if r.GetResult().GetChanged() {

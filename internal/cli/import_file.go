@@ -9,56 +9,41 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // importBatchBytes limits the rows of one batch. It leaves room for the id and the counters below
 // api.MaxImportBytes.
 const importBatchBytes = 120 << 10
 
-// importLine is one row of a file.
+// importLine is a data row with its line number.
 type importLine struct {
 	number int
-	row    api.ExportRow
-	size   int
+	row    *pb.ExportRow
 }
 
-// importFile is a file that was parsed and tried completely.
+// importFile is an export file that was read and validated completely.
 type importFile struct {
 	name    string
-	cluster api.ExportCluster
-	lines   []importLine // without the line of the cluster
+	cluster *pb.ExportRow
+	lines   []importLine // excludes the cluster row and the end record
 }
 
-// readImport parses a whole file and applies it to an empty catalog, line by line. So every error
-// of the file itself is found with its line before anything is proposed.
+// readImport reads a whole file and applies it to an empty catalog, line by line. This finds every
+// error in the file, with its line number, before anything is proposed.
 func readImport(name string, in io.Reader) (*importFile, error) {
-	f := &importFile{name: name}
-	r := api.NewExportReader(name, in)
-	for {
-		row, err := r.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		var broken *api.LineError
-		switch {
-		case err == nil:
-		case errors.As(err, &broken):
-			return nil, err
-		default:
-			return nil, local("read %s: %w", name, err)
-		}
-		if row.Cluster != nil {
-			f.cluster = *row.Cluster
-			continue
-		}
-		f.lines = append(f.lines, importLine{number: r.Line(), row: row, size: proto.Size(api.ExportRowToProto(row))})
+	rows, err := wire.ReadExport(name, in)
+	var malformed *wire.LineError
+	if errors.As(err, &malformed) {
+		return nil, err
+	} else if err != nil {
+		return nil, local("read %s: %w", name, err)
 	}
-	if r.Line() <= 1 && f.cluster.Format == 0 {
-		return nil, &api.LineError{File: name, Line: 1, Err: &catalog.Error{
-			Code: catalog.ErrInvalidArgument, Message: "the file is empty, want a line of kind cluster",
-		}}
+	f := &importFile{name: name, cluster: rows[0]}
+	for i, row := range rows[1:] {
+		f.lines = append(f.lines, importLine{number: i + 2, row: row})
 	}
 	return f, f.try()
 }
@@ -83,24 +68,33 @@ func (f *importFile) try() error {
 	tx.Apply(rev, catalog.Envelope{}, catalog.SetLimits{Limits: catalog.MaxLimits})
 	for _, l := range f.lines {
 		rev++
-		batch := catalog.ImportBatch{Import: f.id()}
-		l.row.AddTo(&batch)
-		res, _ := tx.Apply(rev, catalog.Envelope{}, batch)
-		if err := res.Err(); err != nil {
-			return &api.LineError{File: f.name, Line: l.number, Err: err}
+		cmd, _, err := wire.CommandFromRequest(f.request([]importLine{l}))
+		if err == nil {
+			res, _ := tx.Apply(rev, catalog.Envelope{}, cmd)
+			err = res.Err()
+		}
+		if err != nil {
+			return &wire.LineError{File: f.name, Line: l.number, Err: err}
 		}
 	}
 	return nil
 }
 
-func (f *importFile) id() catalog.ImportID {
-	return f.cluster.ID()
+// request returns a request that imports lines. It does not set the ID counters.
+func (f *importFile) request(lines []importLine) *pb.ImportRequest {
+	req := &pb.ImportRequest{}
+	wire.AddToImport(req, f.cluster)
+	req.Counters = nil
+	for _, l := range lines {
+		wire.AddToImport(req, l.row)
+	}
+	return req
 }
 
 // importBatch is a sequence of lines that is proposed as one command.
 type importBatch struct {
 	lines []importLine
-	cmd   catalog.ImportBatch
+	req   *pb.ImportRequest
 }
 
 // batches splits the file. There is at least one batch, and the last batch ends the import.
@@ -108,19 +102,18 @@ func (f *importFile) batches() []importBatch {
 	var out []importBatch
 	rest := f.lines
 	for sent := 0; len(out) == 0 || len(rest) > 0; {
-		n, size := 0, 0
-		for n < len(rest) && n < catalog.MaxImportRows && (n == 0 || size+rest[n].size <= importBatchBytes) {
-			size += rest[n].size
-			n++
+		n := 0
+		for size := 0; n < len(rest) && n < catalog.MaxImportRows; n++ {
+			if size += proto.Size(rest[n].row); n > 0 && size > importBatchBytes {
+				break
+			}
 		}
-		b := importBatch{lines: rest[:n], cmd: catalog.ImportBatch{Import: f.id(), Skip: uint64(sent), Last: n == len(rest)}}
+		req := f.request(rest[:n])
+		req.Skip, req.Last = uint64(sent), n == len(rest)
 		if len(out) == 0 {
-			b.cmd.Counters = catalog.Some(f.cluster.Counters)
+			req.Counters = f.cluster.GetCluster().GetCounters()
 		}
-		for _, l := range b.lines {
-			l.row.AddTo(&b.cmd)
-		}
-		out = append(out, b)
+		out = append(out, importBatch{lines: rest[:n], req: req})
 		sent += n
 		rest = rest[n:]
 	}
@@ -131,19 +124,14 @@ func (f *importFile) batches() []importBatch {
 // adds the line range of the batch.
 func (f *importFile) locate(b importBatch, err error) error {
 	if len(b.lines) == 0 {
-		return &api.LineError{File: f.name, Line: 1, Err: err}
+		return &wire.LineError{File: f.name, Line: 1, Err: err}
 	}
 	var rejected *catalog.Error
 	if errors.As(err, &rejected) && rejected.Row >= 1 && rejected.Row <= uint64(len(b.lines)) {
 		// The catalog counts rows grouped by kind, and a file may mix the kinds.
 		lines := slices.Clone(b.lines)
-		slices.SortStableFunc(lines, func(x, y importLine) int { return applyOrder(x.row) - applyOrder(y.row) })
-		return &api.LineError{File: f.name, Line: lines[rejected.Row-1].number, Err: err}
+		slices.SortStableFunc(lines, func(x, y importLine) int { return wire.ImportOrder(x.row) - wire.ImportOrder(y.row) })
+		return &wire.LineError{File: f.name, Line: lines[rejected.Row-1].number, Err: err}
 	}
 	return fmt.Errorf("%s:%d-%d: %w", f.name, b.lines[0].number, b.lines[len(b.lines)-1].number, err)
-}
-
-// applyOrder returns the rank of a row's kind in the order that catalog.Error.Row uses.
-func applyOrder(r api.ExportRow) int {
-	return slices.Index([]bool{r.Database != nil, r.Table != nil, r.Partition != nil, r.KeyValue != nil, r.Counter != nil}, true)
 }

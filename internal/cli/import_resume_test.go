@@ -11,7 +11,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -20,45 +19,26 @@ import (
 // returns its path. Line 78 is the key "k/014", in the second batch.
 func twoBatches(t *testing.T) string {
 	t.Helper()
-	day := func(i int) string { return fmt.Sprintf("d%03d", i) }
-	rows := []api.ExportRow{
-		{Cluster: &api.ExportCluster{
-			Format: api.ExportFormat, Incarnation: catalog.Incarnation{Number: 1_700_000_000_000, Random: 7}, Revision: 99,
-			Counters: catalog.ImportCounters{NextTable: 30, NextPartition: 500},
-		}},
-		{Database: &catalog.Database{Name: "shop"}},
-		{Table: &catalog.ImportTable{Table: catalog.Table{
-			ID: 3, Path: "shop.orders", Buckets: 4, PartitionKeys: []string{"dt"}, BucketKeys: []string{"id"}, NextColumn: 2,
-			Schemas:    []catalog.Schema{{ID: 1, Columns: []catalog.Column{{ID: 0, Name: "id", Type: "INT"}, {ID: 1, Name: "dt", Type: "STRING"}}}},
-			History:    []catalog.LayoutEntry{{Epoch: 0, Buckets: 4}},
-			Properties: []catalog.Property{{Key: catalog.PropReplication, Value: "1"}},
-		}}},
+	rows := []string{
+		`{"database":{"name":"shop"}}`,
+		`{"table":{"table":{"table_id":3,"path":"shop.orders","bucket_count":4,"layout_epoch":0,"partition_keys":["dt"],"bucket_keys":["id"],` +
+			`"schemas":[{"id":1,"columns":[{"id":0,"name":"id","type":"INT"},{"id":1,"name":"dt","type":"STRING"}]}],"next_column_id":2,` +
+			`"history":[{"bucket_count":4}],"properties":{"table.replication.factor":"1"}}}}`,
 	}
-	partition := func(i int) api.ExportRow {
-		p := &catalog.ImportPartition{Table: 3, ID: catalog.PartitionID(i), Name: day(i), Legacy: i%2 == 0}
-		if !p.Legacy {
-			p.Buckets = 4
-		}
-		return api.ExportRow{Partition: p}
+	partition := func(i int) string {
+		return fmt.Sprintf(`{"partition":{"table_id":3,"partition_id":%d,"name":"d%03[1]d","legacy":%t,"bucket_count":%d,"layout_epoch":0}}`, i, i%2 == 0, i%2*4)
 	}
 	for i := range 60 {
 		rows = append(rows, partition(i))
 	}
 	for i := range 15 { // more than fits into one batch
-		value := strings.Repeat("v", 10<<10)
-		rows = append(rows, api.ExportRow{KeyValue: &catalog.ImportKeyValue{Key: fmt.Sprintf("k/%03d", i), Value: []byte(value), Version: 2}})
+		rows = append(rows, fmt.Sprintf(`{"key_value":{"key":"k/%03d","text":%q,"version":2}}`, i, strings.Repeat("v", 10<<10)))
 	}
 	for i := range 60 {
 		rows = append(rows, partition(60+i))
 	}
-	var b strings.Builder
-	for _, r := range rows {
-		if err := api.WriteExportRow(&b, r); err != nil {
-			t.Fatal(err)
-		}
-	}
 	path := filepath.Join(t.TempDir(), "two.jsonl")
-	if err := os.WriteFile(path, []byte(b.String()), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte(exportFile(rows...)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return path
@@ -78,19 +58,15 @@ func sendFirst(t *testing.T, r runner, path string, n int) {
 	}
 	defer s.Close()
 	for _, b := range f.batches()[:n] {
-		req, err := api.RequestFromCommand(b.cmd)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := a.sendBatch(t.Context(), s, req.(*pb.ImportRequest)); err != nil {
+		if _, err := a.sendBatch(t.Context(), s, b.req); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-func counts(t *testing.T, r runner) api.Counts {
+func counts(t *testing.T, r runner) *pb.StateCounts {
 	t.Helper()
-	return decode[api.ClusterStatus](t, r.must(t, "cluster", "status", "--consistency", "linearizable", "-o", "json")).Counts
+	return message[pb.StatusResponse](t, r.must(t, "cluster", "status", "--consistency", "linearizable", "-o", "json")).Counts
 }
 
 // After an incomplete import, its tables can be read but not changed, and its ids are not used by
@@ -104,8 +80,8 @@ func TestImport_Resume(t *testing.T) {
 	if some.Tables != 1 || some.Partitions != 60 || some.Keys >= 15 {
 		t.Fatalf("after the first batch: %+v", some)
 	}
-	table := decode[api.Table](t, r.must(t, "table", "get", "shop.orders", "-o", "json"))
-	if !table.Importing {
+	table := message[pb.TableResponse](t, r.must(t, "table", "get", "shop.orders", "-o", "json"))
+	if table.GetTable().GetImport() == nil {
 		t.Errorf("shop.orders is not importing: %+v", table)
 	}
 	for _, args := range [][]string{
@@ -116,9 +92,9 @@ func TestImport_Resume(t *testing.T) {
 		r.fails(t, exitRefused, []string{"TABLE_IMPORTING"}, args...)
 	}
 	r.must(t, "database", "create", "own")
-	own := decode[api.Table](t, r.must(t, "table", "create", "own.t", "--column", "id INT", "-o", "json"))
-	if own.TableID < 30 {
-		t.Errorf("a table made meanwhile has id %d, want 30 or more: the first batch carries the counters", own.TableID)
+	own := message[pb.TableResponse](t, r.must(t, "table", "create", "own.t", "--column", "id INT", "-o", "json"))
+	if own.GetTable().GetTableId() < 30 {
+		t.Errorf("a table made meanwhile has id %d, want 30 or more: the first batch carries the counters", own.GetTable().GetTableId())
 	}
 	r.must(t, "database", "drop", "own", "--cascade")
 

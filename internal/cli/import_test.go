@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,16 +9,24 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 const sample = "../../testdata/sample/catalog.jsonl"
+
+const clusterRow = `{"cluster":{"format":1,"incarnation":{"number":"1700000000000","random":"7"},"revision":"99","counters":{"next_table_id":"30","next_partition_id":"500"}}}` + "\n"
+
+// exportFile returns a complete export that contains the given data rows.
+func exportFile(rows ...string) string {
+	return clusterRow + strings.Join(rows, "\n") + fmt.Sprintf("\n{\"end\":{\"rows\":%d}}\n", len(rows))
+}
 
 // withoutCluster removes the first line of an export, which has the cluster and revision.
 func withoutCluster(t *testing.T, export string) string {
 	t.Helper()
 	first, rest, ok := strings.Cut(export, "\n")
-	if !ok || !strings.Contains(first, `"kind":"cluster"`) {
+	if !ok || !strings.Contains(first, `{"cluster":`) {
 		t.Fatalf("an export begins with %q", first)
 	}
 	return rest
@@ -59,7 +68,7 @@ func TestImport_RoundTrip(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "catalog.jsonl")
 	first.must(t, "export", "--file", path)
 	exported := first.must(t, "export")
-	if !strings.Contains(exported, `"name":"20260605","bucket_count":4,"legacy":false,"layout_epoch":0,"created_ms":0,"past":true`) {
+	if !strings.Contains(exported, `"name":"20260605","bucket_count":4,"legacy":false,"layout_epoch":"0","create_time_ms":"0","past":true`) {
 		t.Error("the export has no count of the dropped partition")
 	}
 
@@ -69,11 +78,11 @@ func TestImport_RoundTrip(t *testing.T) {
 		t.Errorf("export of the second cluster (-first +second):\n%s", d)
 	}
 	second.must(t, "partition", "create", "shop.orders", "dt=2026-12-02")
-	p := decode[api.Partition](t, second.must(t, "partition", "get", "shop.orders", "dt=2026-12-02", "-o", "json"))
-	if p.PartitionID != 4971 || *p.BucketCount != 8 || p.Legacy || *p.LayoutEpoch != 1 {
+	p := message[pb.PartitionResponse](t, second.must(t, "partition", "get", "shop.orders", "dt=2026-12-02", "-o", "json")).GetPartition()
+	if p.GetPartitionId() != 4971 || *p.BucketCount != 8 || p.Legacy || p.GetLayoutEpoch() != 1 {
 		t.Errorf("the next partition: %+v", p)
 	}
-	old := decode[api.Partition](t, second.must(t, "partition", "get", "shop.orders", "dt=2026-06-04", "-o", "json"))
+	old := message[pb.PartitionResponse](t, second.must(t, "partition", "get", "shop.orders", "dt=2026-06-04", "-o", "json")).GetPartition()
 	if *old.BucketCount != 4 || !old.Legacy {
 		t.Errorf("a legacy partition: %+v", old)
 	}
@@ -84,8 +93,10 @@ func TestImport_RoundTrip(t *testing.T) {
 func TestImport_Refusals(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
-	cluster := `{"kind":"cluster","format":1,"incarnation":"1000000000000-00000000000000aa","revision":9,"next_table_id":5,"next_partition_id":50}` + "\n"
-	database := `{"kind":"database","name":"shop"}` + "\n"
+	database := `{"database":{"name":"shop"}}`
+	key := func(name, text string) string {
+		return fmt.Sprintf(`{"key_value":{"key":%q,"text":%q,"version":1}}`, name, text)
+	}
 	r.must(t, "database", "create", "shop", "--comment", "another one")
 	r.must(t, "kv", "put", "taken", "here")
 	before := r.must(t, "export")
@@ -94,15 +105,17 @@ func TestImport_Refusals(t *testing.T) {
 		want       []string
 	}{
 		{"empty", "", []string{":1: ", "INVALID_ARGUMENT"}},
-		{"no cluster", database, []string{":1: ", "cluster in the first line"}},
-		{"format", strings.Replace(cluster, `"format":1`, `"format":7`, 1), []string{":1: ", "format is 7"}},
-		{"unknown field", cluster + `{"kind":"database","name":"x","colour":"red"}`, []string{":2: ", "colour"}},
-		{"cut", cluster + database[:20], []string{":2: "}},
-		{"bad name", cluster + `{"kind":"database","name":"__x"}`, []string{":2: ", "__x"}},
-		{"no such table", cluster + database + `{"kind":"partition","table_id":3,"partition_id":1,"name":"a","legacy":true}`, []string{":3: ", "table id 3"}},
-		{"key twice", cluster + `{"kind":"kv","key":"a","value":"1","version":1}` + "\n" + `{"kind":"kv","key":"a","value":"2","version":1}`, []string{":3: ", `"a"`}},
-		{"clash of a database", cluster + `{"kind":"kv","key":"new","value":"1","version":1}` + "\n" + database, []string{":3: ", "DATABASE_ALREADY_EXIST"}},
-		{"clash of a key", cluster + `{"kind":"kv","key":"taken","value":"1","version":4}`, []string{":2: ", "VERSION_CONFLICT"}},
+		{"no cluster", database, []string{":1: ", "cluster row must be in the first line"}},
+		{"format", strings.Replace(exportFile(database), `"format":1`, `"format":7`, 1), []string{":1: ", "format is 7"}},
+		{"unknown field", exportFile(`{"database":{"name":"x","color":"red"}}`), []string{":2: ", "color"}},
+		{"missing field", exportFile(key("new", "1"), `{"counter":{"name":"c"}}`), []string{":3: ", "counter.next is missing"}},
+		{"truncated within a line", clusterRow + database[:20], []string{":2: "}},
+		{"truncated after a line", clusterRow + key("new", "1") + "\n", []string{":3: ", "the file is truncated"}},
+		{"bad name", exportFile(`{"database":{"name":"__x"}}`), []string{":2: ", "__x"}},
+		{"no such table", exportFile(database, `{"partition":{"table_id":3,"partition_id":1,"name":"a","legacy":true}}`), []string{":3: ", "table id 3"}},
+		{"key twice", exportFile(key("a", "1"), key("a", "2")), []string{":3: ", `"a"`}},
+		{"conflicting database", exportFile(key("new", "1"), database), []string{":3: ", "DATABASE_ALREADY_EXIST"}},
+		{"conflicting key", exportFile(key("new", "1"), key("taken", "1"), `{"database":{"name":"other"}}`), []string{":3: ", "VERSION_CONFLICT"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "in.jsonl")
@@ -127,13 +140,13 @@ func TestImport_Stdin(t *testing.T) {
 	r, _ := newDev(t, 1)
 	r.in = string(text)
 	r.must(t, "import", "-")
-	tables := decode[[]api.Table](t, r.must(t, "table", "list", "-o", "json"))
+	tables := message[pb.ListTablesResponse](t, r.must(t, "table", "list", "-o", "json")).GetTables()
 	if len(tables) != 30 {
 		t.Fatalf("%d tables, want 30", len(tables))
 	}
 	for _, table := range tables {
-		if table.Importing {
-			t.Errorf("%s.%s is still importing", table.Database, table.Name)
+		if table.GetImport() != nil {
+			t.Errorf("%s is still importing", table.GetPath())
 		}
 	}
 }
@@ -152,10 +165,10 @@ func TestImportFile_Batches(t *testing.T) {
 	next, skip := 2, uint64(0)
 	all := f.batches()
 	for i, b := range all {
-		if b.cmd.Skip != skip || b.cmd.Last != (i == len(all)-1) || b.cmd.Counters.Set != (i == 0) {
-			t.Errorf("batch %d: skip %d, last %t, counters %t", i, b.cmd.Skip, b.cmd.Last, b.cmd.Counters.Set)
+		if b.req.Skip != skip || b.req.Last != (i == len(all)-1) || (b.req.GetCounters() != nil) != (i == 0) {
+			t.Errorf("batch %d: skip %d, last %t, counters %t", i, b.req.Skip, b.req.Last, (b.req.GetCounters() != nil))
 		}
-		if _, err := api.RequestFromCommand(b.cmd); err != nil {
+		if _, _, err := wire.CommandFromRequest(b.req); err != nil {
 			t.Errorf("batch %d: %v", i, err)
 		}
 		for _, l := range b.lines {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"encoding/base64"
 	"io"
 	"unicode/utf8"
 
@@ -15,7 +16,7 @@ func (a *app) kvCommand() *cobra.Command {
 	return noun("kv", "Read and write versioned keys", a.kvPut(), a.kvGet(), a.kvDelete(), a.kvList())
 }
 
-func (a *app) showKVs(v any, keysOnly bool, list ...api.KV) error {
+func (a *app) showKVs(v any, keysOnly bool, list ...*pb.KeyValue) error {
 	g := newGrid("KEY", "VERSION", "REVISION", "VALUE")
 	if keysOnly {
 		g.head = g.head[:3]
@@ -23,11 +24,11 @@ func (a *app) showKVs(v any, keysOnly bool, list ...api.KV) error {
 	for _, r := range list {
 		switch {
 		case keysOnly:
-			g.add(r.Key, r.Version, r.Revision)
-		case r.Value != nil:
-			g.add(r.Key, r.Version, r.Revision, *r.Value)
+			g.add(r.GetKey(), r.GetVersion(), r.GetModRevision())
+		case r.Text != nil:
+			g.add(r.GetKey(), r.GetVersion(), r.GetModRevision(), r.GetText())
 		default:
-			g.add(r.Key, r.Version, r.Revision, "base64:"+*r.ValueBase64)
+			g.add(r.GetKey(), r.GetVersion(), r.GetModRevision(), "base64:"+base64.StdEncoding.EncodeToString(r.GetValue()))
 		}
 	}
 	return a.show(v, g)
@@ -55,28 +56,14 @@ func (a *app) kvPut() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return a.showWritten(r.Key, r.Value, w.GetResult())
+				g := newGrid("KEY", "VERSION", "REVISION")
+				g.add(r.GetKey(), w.GetResult().GetVersion(), w.GetResult().GetRevision())
+				return a.show(w, g)
 			})
 		},
 	}
 	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0, "refuse unless the key has this version; 0: is not there")
 	return c
-}
-
-// showWritten prints a key after a put.
-func (a *app) showWritten(key string, value []byte, r *pb.Result) error {
-	v := api.KVJSON(&pb.KeyValue{Key: key, Value: value, Version: r.GetVersion(), ModRevision: r.GetRevision()})
-	g := newGrid("KEY", "VERSION", "REVISION")
-	g.add(v.Key, v.Version, v.Revision)
-	return a.show(writtenKV{KV: v}, g)
-}
-
-// writtenKV is the JSON of a key after a put. It omits the modification time and the revision of
-// its creation, which the answer does not have.
-type writtenKV struct {
-	api.KV
-	ModifiedMS      *int64  `json:"modified_ms,omitempty"`
-	CreatedRevision *uint64 `json:"created_revision,omitempty"`
 }
 
 func (a *app) kvGet() *cobra.Command {
@@ -88,15 +75,14 @@ func (a *app) kvGet() *cobra.Command {
 		if raw && a.json() {
 			return usagef("--raw and -o json exclude each other")
 		}
-		r, err := s.kv.Get(ctx, &pb.GetRequest{Consistency: a.read(), Key: args[0]})
+		r, err := s.kv.Get(ctx, &pb.GetRequest{Consistency: a.read(), Key: args[0], Text: !raw})
 		if err != nil {
 			return err
 		}
 		if raw {
 			return a.print(string(r.GetKeyValue().GetValue()))
 		}
-		row := api.KVJSON(r.GetKeyValue())
-		return a.showKVs(row, false, row)
+		return a.showKVs(r, false, r.GetKeyValue())
 	})
 	c.Flags().BoolVar(&raw, "raw", false, "print the bytes of the value and nothing else")
 	return c
@@ -122,16 +108,12 @@ func (a *app) kvList() *cobra.Command {
 		Use: "list [PREFIX]", Short: "List keys in byte order, from one state",
 		Example: "  stave kv list config/ --limit 10",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		r.Consistency, r.Prefix = a.read(), optionalArg(args)
-		convert := api.KVJSON
-		if r.KeysOnly {
-			convert = api.KeyJSON
-		}
-		list, err := rows(ctx, s, pb.KV_List_FullMethodName, &r, (*pb.ListResponse).GetKeyValues, convert)
+		r.Consistency, r.Prefix, r.Text = a.read(), optionalArg(args), !r.KeysOnly
+		list, err := collect[pb.ListResponse](ctx, s, pb.KV_List_FullMethodName, &r)
 		if err != nil {
 			return err
 		}
-		return a.showKVs(list, r.KeysOnly, list...)
+		return a.showKVs(list, r.KeysOnly, list.GetKeyValues()...)
 	})
 	c.Flags().StringVar(&r.From, "from", "", "first key wanted")
 	c.Flags().Uint64Var(&r.Limit, "limit", 0, "how many at most; 0: all")

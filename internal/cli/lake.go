@@ -9,9 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/client"
 )
 
 func (a *app) lakeCommand() *cobra.Command {
@@ -24,17 +22,20 @@ func (a *app) lakeGet() *cobra.Command {
 		Example: "  stave lake get shop.orders",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		req := &pb.GetLakeSnapshotRequest{Consistency: a.read(), Table: args[0]}
-		chunks, err := client.Collect[pb.GetLakeSnapshotResponse](ctx, s.Client, pb.Storage_GetLakeSnapshot_FullMethodName, req)
+		v, err := collect[pb.GetLakeSnapshotResponse](ctx, s, pb.Storage_GetLakeSnapshot_FullMethodName, req)
 		if err != nil {
 			return err
 		}
-		v := api.LakeSnapshotJSON(chunks)
 		g := newGrid("SNAPSHOT", "PARTITION ID", "LOG OFFSETS")
-		for _, p := range v.Partitions {
-			g.add(v.SnapshotID, orDash(p.PartitionID), p.LogOffsets)
+		for _, p := range v.GetOffsets() {
+			var offsets []int64
+			for _, b := range p.GetBuckets() {
+				offsets = append(offsets, b.GetLogOffset())
+			}
+			g.add(v.GetSnapshotId(), orDash(p.PartitionId), offsets)
 		}
-		if len(v.Partitions) == 0 {
-			g.add(v.SnapshotID, "", "")
+		if len(v.GetOffsets()) == 0 {
+			g.add(v.GetSnapshotId(), "", "")
 		}
 		return a.show(v, g)
 	})

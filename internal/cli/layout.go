@@ -7,7 +7,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -24,7 +23,7 @@ func (a *app) layoutCommand() *cobra.Command {
 		if isCode(err, catalog.ErrTableNotPartitioned) {
 			var r *pb.TableResponse
 			r, err = s.catalog.GetTable(ctx, &pb.GetTableRequest{Consistency: a.read(), Table: args[0]})
-			v = api.PartitionListJSON(r.GetHeader(), r.GetTable(), nil)
+			v = &pb.ListPartitionsResponse{Header: r.GetHeader(), Table: r.GetTable()}
 		}
 		if err != nil {
 			return err
@@ -36,43 +35,43 @@ func (a *app) layoutCommand() *cobra.Command {
 	})
 }
 
-func (a *app) drawLayout(v api.PartitionList) error {
-	t := v.Table
-	head := fmt.Sprintf("%s.%s  table %d, %d buckets at layout epoch %d", t.Database, t.Name, t.TableID, t.BucketCount, t.LayoutEpoch)
+func (a *app) drawLayout(v *pb.ListPartitionsResponse) error {
+	t := v.GetTable()
+	head := fmt.Sprintf("%s  table %d, %d buckets at layout epoch %d", t.GetPath(), t.GetTableId(), t.GetBucketCount(), t.GetLayoutEpoch())
 	if t.LegacyCount != nil {
 		head += fmt.Sprintf(", legacy count %d", *t.LegacyCount)
 	}
-	head += fmt.Sprintf(", revision %d\n", v.Revision)
-	steps := make([]string, len(t.History))
-	for i, h := range t.History {
-		steps[i] = fmt.Sprintf("epoch %d: %d", h.Epoch, h.Count)
+	head += fmt.Sprintf(", revision %d\n", v.GetHeader().GetRevision())
+	steps := make([]string, len(t.GetHistory()))
+	for i, h := range t.GetHistory() {
+		steps[i] = fmt.Sprintf("epoch %d: %d", h.GetEpoch(), h.GetBucketCount())
 	}
 	if err := a.print(head + "history  " + strings.Join(steps, " > ") + "\n\n"); err != nil {
 		return err
 	}
-	widest := t.BucketCount
-	for _, p := range v.Partitions {
+	widest := t.GetBucketCount()
+	for _, p := range v.GetPartitions() {
 		if p.BucketCount != nil {
 			widest = max(widest, *p.BucketCount)
 		}
 	}
 	scale := (widest + layoutWidth - 1) / layoutWidth
 	g := newGrid("PARTITION", "ID", "EPOCH", "COUNT", drawHead(scale))
-	for _, p := range v.Partitions {
+	for _, p := range v.GetPartitions() {
 		epoch, count, bar := "legacy", "?", "?"
-		if p.LayoutEpoch != nil {
-			epoch = fmt.Sprint(*p.LayoutEpoch)
+		if !p.GetLegacy() {
+			epoch = fmt.Sprint(p.GetLayoutEpoch())
 		}
 		if p.BucketCount != nil {
 			count, bar = number(*p.BucketCount), drawBuckets(*p.BucketCount, scale)
 		}
-		g.add(specText(p), p.PartitionID, epoch, count, bar)
+		g.add(specText(t, p), p.GetPartitionId(), epoch, count, bar)
 	}
 	next := "(next partition)"
-	if len(t.PartitionKeys) == 0 {
+	if len(t.GetPartitionKeys()) == 0 {
 		next = "(whole table)"
 	}
-	g.add(next, "-", t.LayoutEpoch, t.BucketCount, drawBuckets(t.BucketCount, scale))
+	g.add(next, "-", t.GetLayoutEpoch(), t.GetBucketCount(), drawBuckets(t.GetBucketCount(), scale))
 	return g.write(a.out)
 }
 

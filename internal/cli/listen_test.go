@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
 // checkAdvertised waits for the given number of members and checks the addresses of each.
@@ -17,13 +17,13 @@ func checkAdvertised(t *testing.T, r runner, members int) {
 		if o.code != exitDone {
 			return false, o.errs
 		}
-		list := decode[api.ClusterStatus](t, o.out).Members
+		list := message[pb.StatusResponse](t, o.out).Members
 		for _, m := range list {
-			if code, _ := probe(m.HTTPAddr, "/readyz"); code != http.StatusOK {
+			if code, _ := probe(m.GetMember().GetHttpAddress(), "/readyz"); code != http.StatusOK {
 				return false, o.out
 			}
-			runner{endpoints: []string{m.APIAddr}}.must(t, "kv", "put", "k", "v")
-			c, err := net.Dial("tcp", m.RaftAddr)
+			runner{endpoints: []string{m.GetMember().GetApiAddress()}}.must(t, "kv", "put", "k", "v")
+			c, err := net.Dial("tcp", m.GetMember().GetRaftAddress())
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -8,6 +8,9 @@ import (
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
+	"google.golang.org/protobuf/proto"
 )
 
 // grid is a text table.
@@ -66,33 +69,88 @@ func (a *app) warn(format string, args ...any) {
 	_, _ = fmt.Fprintln(a.errs, oneLine(fmt.Sprintf(format, args...))) //nolint:errcheck // there is no other place for the error
 }
 
-// show prints v as JSON, or the grid.
+// show prints v as JSON, or the grid. If a command corresponds to an API call, v is the response
+// message, so that the JSON is the same as that of the HTTP API.
 func (a *app) show(v any, g *grid) error {
 	if !a.json() {
 		return g.write(a.out)
 	}
-	if err := api.WriteJSON(a.out, v); err != nil {
+	if err := wire.WriteJSON(a.out, v); err != nil {
 		return local("write output: %w", err)
 	}
 	return nil
 }
 
 // showResult prints the incarnation and revision of an answer without an object.
-func (a *app) showResult(r interface{ GetHeader() *pb.ResponseHeader }, err error) error {
+func (a *app) showResult(r response, err error) error {
 	if err != nil {
 		return err
 	}
-	v := api.ResultJSON(r.GetHeader())
+	g := newGrid("INCARNATION", "REVISION")
+	g.add(incarnationOf(r), r.GetHeader().GetRevision())
+	return a.show(r, g)
+}
+
+// savedState is the JSON of a command that wrote a state to a file.
+type savedState struct {
+	Incarnation incarnation `json:"incarnation"`
+	Revision    uint64      `json:"revision,string"`
+}
+
+// showSaved prints the incarnation and revision of the state that was streamed to a file. last is
+// the last message of the stream.
+func (a *app) showSaved(last response, err error) error {
+	if err != nil {
+		return err
+	}
+	v := savedState{incarnationOf(last), last.GetHeader().GetRevision()}
 	g := newGrid("INCARNATION", "REVISION")
 	g.add(v.Incarnation, v.Revision)
 	return a.show(v, g)
+}
+
+// response is a response message of the API.
+type response interface {
+	proto.Message
+	GetHeader() *pb.ResponseHeader
+}
+
+// incarnation is an incarnation in command output. Its JSON is that of pb.Incarnation.
+type incarnation struct {
+	Number uint64 `json:"number,string"`
+	Random uint64 `json:"random,string"`
+}
+
+func incarnationOf(r response) incarnation {
+	return incarnation(api.IncarnationFromProto(r.GetHeader().GetIncarnation()))
+}
+
+// String returns the form that flags accept, or "" for the zero incarnation.
+func (i incarnation) String() string {
+	if i == (incarnation{}) {
+		return ""
+	}
+	return catalog.Incarnation(i).String()
+}
+
+// enumText formats an enum value without its prefix, in lower case. The zero value is formatted
+// as unspecified.
+func enumText[E interface {
+	~int32
+	fmt.Stringer
+}](value E, unspecified string) string {
+	if value == 0 {
+		return unspecified
+	}
+	prefix := strings.TrimSuffix(E(0).String(), "UNSPECIFIED")
+	return strings.ToLower(strings.TrimPrefix(value.String(), prefix))
 }
 
 // join formats a list for a cell.
 func join(list []string) string { return strings.Join(list, ",") }
 
 // pairs formats properties for a cell.
-func pairs(list api.Properties) string {
+func pairs(list []catalog.Property) string {
 	out := make([]string, len(list))
 	for i, p := range list {
 		out[i] = p.Key + "=" + p.Value

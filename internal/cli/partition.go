@@ -1,16 +1,17 @@
 package cli
 
 import (
-	"cmp"
 	"context"
+	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 func (a *app) partitionCommand() *cobra.Command {
@@ -18,18 +19,26 @@ func (a *app) partitionCommand() *cobra.Command {
 		a.partitionCreate(), a.partitionList(), a.partitionGet(), a.partitionDrop())
 }
 
-// specText formats the spec of a partition as KEY=VALUE/...
-func specText(p api.Partition) string {
-	if p.Spec == nil {
-		return p.Name
+// specText formats the spec of a partition as KEY=VALUE/..., in the order of the table's partition
+// keys. If t is nil, the keys are in alphabetical order.
+func specText(t *pb.Table, p *pb.Partition) string {
+	spec := wire.PropertiesFromProto(p.GetSpec())
+	if len(spec) == 0 {
+		return p.GetName()
 	}
-	return strings.ReplaceAll(pairs(*p.Spec), ",", "/")
+	keys := t.GetPartitionKeys()
+	slices.SortStableFunc(spec, func(a, b catalog.Property) int { return slices.Index(keys, a.Key) - slices.Index(keys, b.Key) })
+	return strings.ReplaceAll(pairs(spec), ",", "/")
 }
 
-func (a *app) showPartitions(v any, list ...api.Partition) error {
+func (a *app) showPartitions(v any, t *pb.Table, list ...*pb.Partition) error {
 	g := newGrid("PARTITION", "ID", "BUCKETS", "EPOCH", "LEGACY", "ASSIGNED", "REVISION")
 	for _, p := range list {
-		g.add(specText(p), p.PartitionID, orDash(p.BucketCount), orDash(p.LayoutEpoch), p.Legacy, len(p.Assignment) > 0, p.Revision)
+		epoch := fmt.Sprint(p.GetLayoutEpoch())
+		if p.GetLegacy() { // the epoch of a legacy partition was never recorded
+			epoch = ""
+		}
+		g.add(specText(t, p), p.GetPartitionId(), orDash(p.BucketCount), epoch, p.GetLegacy(), len(p.GetAssignment().GetBuckets()) > 0, p.GetModRevision())
 	}
 	return a.show(v, g)
 }
@@ -49,14 +58,10 @@ changes afterwards. --and adds further partitions to the same atomic command.`,
 		}
 		r.Table = args[0]
 		made, err := s.catalog.CreatePartitions(ctx, &r)
-		v := api.PartitionListJSON(made.GetHeader(), made.GetTable(), made.GetPartitions())
-		switch {
-		case len(v.Partitions) == 0:
+		if len(made.GetPartitions()) == 0 {
 			return a.showResult(made, err)
-		case len(more) > 0: // always a list with its table, even if only one partition is new
-			return a.showPartitions(v, v.Partitions...)
 		}
-		return a.showPartitions(v.Partitions[0], v.Partitions[0])
+		return a.showPartitions(made, made.GetTable(), made.GetPartitions()...)
 	})
 	c.Flags().StringArrayVar(&more, "and", nil, "another partition, KEY=VALUE,...; all or none are created")
 	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "succeed if the partition is there")
@@ -75,7 +80,7 @@ func specsOf(first, more []string) ([]*structpb.Struct, error) {
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, api.SpecToProto(api.PropertiesFromProto(spec)))
+		out = append(out, wire.SpecToProto(wire.PropertiesFromProto(spec)))
 	}
 	return out, nil
 }
@@ -94,7 +99,7 @@ func (a *app) partitionList() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.showPartitions(v, v.Partitions...)
+		return a.showPartitions(v, v.GetTable(), v.GetPartitions()...)
 	})
 	c.Flags().StringVar(&r.From, "from", "", "first partition name wanted")
 	c.Flags().Uint64Var(&r.Limit, "limit", 0, "how many at most; 0: all")
@@ -102,15 +107,8 @@ func (a *app) partitionList() *cobra.Command {
 }
 
 // partitions reads a complete list.
-func (s *connection) partitions(ctx context.Context, req *pb.ListPartitionsRequest) (api.PartitionList, error) {
-	var first *pb.ListPartitionsResponse
-	var rows []*pb.Partition
-	chunks, err := client.Collect[pb.ListPartitionsResponse](ctx, s.Client, pb.Catalog_ListPartitions_FullMethodName, req)
-	for _, r := range chunks {
-		first = cmp.Or(first, r)
-		rows = append(rows, r.GetPartitions()...)
-	}
-	return api.PartitionListJSON(first.GetHeader(), first.GetTable(), rows), err
+func (s *connection) partitions(ctx context.Context, req *pb.ListPartitionsRequest) (*pb.ListPartitionsResponse, error) {
+	return collect[pb.ListPartitionsResponse](ctx, s, pb.Catalog_ListPartitions_FullMethodName, req)
 }
 
 func (a *app) partitionGet() *cobra.Command {
@@ -126,8 +124,7 @@ func (a *app) partitionGet() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		p := api.PartitionJSON(r.GetTable(), r.GetPartition())
-		return a.showPartitions(p, p)
+		return a.showPartitions(r, r.GetTable(), r.GetPartition())
 	})
 }
 

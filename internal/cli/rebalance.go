@@ -1,13 +1,13 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -44,31 +44,50 @@ func planFlags(c *cobra.Command, limit *int32, moves *bool) {
 }
 
 func (a *app) showPlan(r *pb.PlanRebalanceResponse, moves bool) error {
-	v := api.RebalancePlanJSON(r)
 	g := newGrid("SERVER", "REPLICAS", "AFTER", "PREFERRED LEADER OF", "AFTER")
-	for _, l := range v.Load {
-		g.add(l.ServerID, l.Replicas, l.ReplicasAfter, l.Leaders, l.LeadersAfter)
+	for _, l := range r.GetLoad() {
+		g.add(l.GetServerId(), l.GetReplicas(), l.GetReplicasAfter(), l.GetLeaders(), l.GetLeadersAfter())
 	}
 	if moves {
-		g = movesGrid(v.Moves)
+		g = movesGrid(r.GetMoves(), make([]string, len(r.GetMoves())))
 	}
-	if err := a.show(v, g); err != nil || a.json() {
+	if err := a.show(r, g); err != nil || a.json() {
 		return err
 	}
 	more := ""
-	if v.More {
+	if r.GetMore() {
 		more = "; the plan is cut there, more are left for another one"
 	}
-	return a.print(fmt.Sprintf("%d moves, which copy %d replicas%s\n", len(v.Moves), v.Copies, more))
+	return a.print(fmt.Sprintf("%d moves, which copy %d replicas%s\n", len(r.GetMoves()), r.GetCopies(), more))
 }
 
-func movesGrid(list []api.Move) *grid {
+// movesGrid lists moves. phases has one element for each move.
+func movesGrid(moves []*pb.Move, phases []string) *grid {
 	g := newGrid("TABLE ID", "PARTITION ID", "BUCKET", "FROM", "TO", "PHASE")
-	for _, m := range list {
-		g.add(m.TableID, orDash(m.PartitionID), m.Bucket, m.From, m.To, m.Phase)
+	for i, m := range moves {
+		b := cmp.Or(m.GetBucket(), &pb.BucketRef{})
+		g.add(b.GetTableId(), orDash(b.PartitionId), b.GetBucket(), m.GetFrom(), m.GetTo(), phases[i])
 	}
 	return g
 }
+
+// movePhases returns the phase of each move. After a plan has ended, a move is done or not_done.
+func movePhases(r *pb.RebalanceResponse) []string {
+	var out []string
+	for i, m := range r.GetRebalance().GetMoves() {
+		switch {
+		case i < len(r.GetPhases()):
+			out = append(out, enumText(r.GetPhases()[i], ""))
+		case m.GetDone():
+			out = append(out, "done")
+		default:
+			out = append(out, "not_done")
+		}
+	}
+	return out
+}
+
+func rebalanceStatusText(r *pb.Rebalance) string { return enumText(r.GetStatus(), "not_started") }
 
 // planTries is how often a plan is computed if buckets change before it starts.
 const planTries = 3
@@ -127,33 +146,37 @@ func (a *app) showRebalance(r *pb.RebalanceResponse, err error, moves bool, none
 	if r.GetRebalance() == nil {
 		g := newGrid()
 		g.add(none)
-		return a.show(nil, g)
+		return a.show(r, g)
 	}
-	v := api.RebalanceJSON(r)
-	a.showProblems(v)
-	if moves && !a.json() {
-		return a.show(v, movesGrid(v.Moves))
+	plan, phases := r.GetRebalance(), movePhases(r)
+	a.showProblems(r.GetProblems())
+	if moves {
+		return a.show(r, movesGrid(plan.GetMoves(), phases))
+	}
+	n := map[string]int{}
+	for _, phase := range phases {
+		n[phase]++
 	}
 	g := newGrid("REBALANCE", "STATUS", "MOVES", "WAITING", "COPYING", "DONE", "NOT DONE", "IN FLIGHT", "REVISION")
-	g.add(v.ID, v.Status, len(v.Moves), v.Waiting, v.Copying, v.Done, v.NotDone, v.InFlight, v.Revision)
-	return a.show(v, g)
+	g.add(plan.GetId(), rebalanceStatusText(plan), len(phases), n["waiting"], n["copying"], n["done"]+n["dropped"], n["not_done"], plan.GetInFlight(), plan.GetModRevision())
+	return a.show(r, g)
 }
 
 // maxProblems is how many problems are printed individually.
 const maxProblems = 5
 
 // showProblems prints why moves do not progress, and what can be done.
-func (a *app) showProblems(v api.Rebalance) {
+func (a *app) showProblems(problems []string) {
 	if a.json() {
 		return
 	}
 	n := 0
-	for _, m := range v.Moves {
-		if m.Problem == "" {
+	for _, problem := range problems {
+		if problem == "" {
 			continue
 		}
 		if n++; n <= maxProblems {
-			a.notice("%s", m.Problem)
+			a.notice("%s", problem)
 		}
 	}
 	if n > maxProblems {

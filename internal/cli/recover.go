@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // recovery is the JSON of the instructions for a cluster, based on the answers of its members.
@@ -22,10 +22,10 @@ type recovery struct {
 	Answer int  `json:"answer"`
 	Lost   bool `json:"majority_lost"`
 	// Best is the member with the most complete log. Missing describes the writes that it may lack.
-	Best    string       `json:"best,omitempty"`
-	Missing string       `json:"may_be_missing,omitempty"`
-	Steps   []string     `json:"steps"`
-	Members []api.Member `json:"members"`
+	Best    string             `json:"best,omitempty"`
+	Missing string             `json:"may_be_missing,omitempty"`
+	Steps   []string           `json:"steps"`
+	Members []wire.JSONMessage `json:"members"`
 }
 
 func (a *app) recoverCommand() *cobra.Command {
@@ -43,14 +43,14 @@ changes nothing. Name a node that is left with --endpoints.`,
 		if slices.ContainsFunc(r.GetConditions(), func(c string) bool { return strings.HasPrefix(c, "REMOVED") }) {
 			return local("node %s was removed from the cluster and does not know what is left of it: name another one with --endpoints", r.GetNodeId())
 		}
-		p := planRecovery(api.ClusterStatusJSON(r))
+		p := planRecovery(r)
 		g := newGrid("NODE", "ROLE", "ANSWERS", "LOG TERM", "LOG INDEX", "HEARD OF A LEADER")
-		for _, m := range p.Members {
+		for _, m := range r.GetMembers() {
 			heard := "-"
-			if m.LastContactMS != nil {
-				heard = millis(int64(*m.LastContactMS)).Round(time.Second).String() + " ago"
+			if m.LastContactMs != nil {
+				heard = millis(int64(m.GetLastContactMs())).Round(time.Second).String() + " ago"
 			}
-			g.add(m.ID, m.Role, answers(m), orDash(m.LogTerm), orDash(m.LogIndex), heard)
+			g.add(m.GetMember().GetNodeId(), enumText(m.GetRole(), "unknown"), m.GetReachable(), orDash(m.LogTerm), orDash(m.LogIndex), heard)
 		}
 		if err := a.show(p, g); err != nil || a.json() {
 			return err
@@ -59,22 +59,21 @@ changes nothing. Name a node that is left with --endpoints.`,
 	}))
 }
 
-func answers(m api.Member) bool { return m.Reachable != nil && *m.Reachable }
-
 // planRecovery returns the instructions for a status that has the answers of the members.
-func planRecovery(st api.ClusterStatus) recovery {
-	members := st.Members
-	p := recovery{Members: members}
+func planRecovery(st *pb.StatusResponse) recovery {
+	members := st.GetMembers()
+	var p recovery
 	var silent []string
 	for _, m := range members {
-		if m.Role == "voter" {
+		p.Members = append(p.Members, wire.JSONMessage{Message: m})
+		if m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
 			p.Voters++
-			if answers(m) {
+			if m.GetReachable() {
 				p.Answer++
 			}
 		}
-		if !answers(m) {
-			silent = append(silent, m.ID)
+		if !m.GetReachable() {
+			silent = append(silent, m.GetMember().GetNodeId())
 		}
 	}
 	counted := fmt.Sprintf("%d of %d voters answer", p.Answer, p.Voters)
@@ -85,7 +84,7 @@ func planRecovery(st api.ClusterStatus) recovery {
 			fmt.Sprintf("%s, and a majority is %d: nothing can be written.", counted, p.Voters/2+1),
 			fmt.Sprintf("If enough of %s come back with their directories, start them and do nothing else: then nothing is lost.", strings.Join(silent, ", ")),
 		}
-	case st.Leader == "":
+	case st.GetHeader().GetLeader().GetNodeId() == "":
 		p.Steps = []string{
 			counted + ", which is a majority, but there is no leader. If that lasts for more than a minute, 'stave cluster status' shows what keeps them from electing one.",
 			"If nothing does, start those that do not answer, with their directories: the removal of a member may have been cut off.",
@@ -100,29 +99,22 @@ func planRecovery(st api.ClusterStatus) recovery {
 		}
 		return p
 	}
-	best := slices.MaxFunc(members, func(a, b api.Member) int {
-		return cmp.Or(cmp.Compare(orZero(a.LogTerm), orZero(b.LogTerm)), cmp.Compare(orZero(a.LogIndex), orZero(b.LogIndex)))
+	best := slices.MaxFunc(members, func(a, b *pb.MemberStatus) int {
+		return cmp.Or(cmp.Compare(a.GetLogTerm(), b.GetLogTerm()), cmp.Compare(a.GetLogIndex(), b.GetLogIndex()))
 	})
-	if !answers(best) {
+	if !best.GetReachable() {
 		return p
 	}
-	p.Best = best.ID
-	p.Missing = "writes that were acknowledged by others and had not reached " + best.ID
+	p.Best = best.GetMember().GetNodeId()
+	p.Missing = "writes that were acknowledged by others and had not reached " + p.Best
 	p.Steps = append(p.Steps,
-		fmt.Sprintf("If that does not help, or they are permanently lost, %s has most of what is left. There may be missing: %s.", best.ID, p.Missing),
+		fmt.Sprintf("If that does not help, or they are permanently lost, %s has most of what is left. There may be missing: %s.", p.Best, p.Missing),
 		"  1. Stop every member that is left, so that none goes on alongside the new cluster.",
-		fmt.Sprintf("  2. On the machine of %s, with its --data-dir as DIR: stave snapshot save left.stave --data-dir DIR", best.ID),
+		fmt.Sprintf("  2. On the machine of %s, with its --data-dir as DIR: stave snapshot save left.stave --data-dir DIR", p.Best),
 		"  3. Start a new cluster, with empty directories and --await-restore, so that no program writes to it yet.",
 		"  4. With the certificate of one of its nodes in --certs-dir: stave snapshot restore left.stave --yes")
-	if s := st.Settings; s.Voters > 0 {
-		p.Steps = append(p.Steps, fmt.Sprintf("  5. stave cluster settings --voters %d --remove-after %s", s.Voters, time.Duration(s.RemoveAfterMS)*time.Millisecond))
+	if s := st.GetCluster().GetMemberSettings(); s.GetVoters() > 0 {
+		p.Steps = append(p.Steps, fmt.Sprintf("  5. stave cluster settings --voters %d --remove-after %s", s.GetVoters(), removeAfter(s)))
 	}
 	return p
-}
-
-func orZero(v *uint64) uint64 {
-	if v == nil {
-		return 0
-	}
-	return *v
 }

@@ -4,14 +4,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
 // A new cluster is suggested only if nothing else helps, and from the log that would have won an
 // election.
 func TestPlanRecovery(t *testing.T) {
-	member := func(id, role string, log ...uint64) api.Member {
-		m := api.Member{ID: id, Role: role, Reachable: new(bool)}
+	const voter, nonVoter = pb.MemberRole_MEMBER_ROLE_VOTER, pb.MemberRole_MEMBER_ROLE_NON_VOTER
+	member := func(id string, role pb.MemberRole, log ...uint64) *pb.MemberStatus {
+		m := &pb.MemberStatus{Member: &pb.Member{NodeId: id}, Role: role, Reachable: new(bool)}
 		if len(log) == 2 {
 			*m.Reachable = true
 			m.LogTerm, m.LogIndex = &log[0], &log[1]
@@ -21,22 +22,25 @@ func TestPlanRecovery(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		leader  string
-		members []api.Member
+		members []*pb.MemberStatus
 		best    string
 		lost    bool
 		want    string
 	}{
-		{"all is well", "a", []api.Member{member("a", "voter", 2, 9), member("b", "voter", 2, 9)}, "", false, "nothing to recover"},
-		{"one of three", "a", []api.Member{member("a", "voter", 2, 9), member("b", "voter", 2, 9), member("c", "voter")}, "", false, "stave cluster remove c"},
-		{"two of three", "", []api.Member{member("a", "voter"), member("b", "voter", 2, 9), member("c", "voter")}, "b", true, "If enough of a, c come back"},
-		{"half of four", "", []api.Member{member("a", "voter"), member("b", "voter", 3, 5), member("c", "voter", 2, 9), member("d", "voter")}, "b", true, "a majority is 3"},
-		{"the same term", "", []api.Member{member("a", "voter", 3, 5), member("b", "voter", 3, 6), member("c", "voter"), member("d", "voter"), member("e", "voter")}, "b", true, "On the machine of b"},
-		{"one without a vote has most", "", []api.Member{member("a", "voter", 3, 5), member("b", "non_voter", 3, 6), member("c", "voter"), member("d", "voter")}, "b", true, "On the machine of b"},
-		{"no leader", "", []api.Member{member("a", "voter", 2, 9), member("b", "voter", 2, 8), member("c", "voter")}, "a", false, "a majority, but there is no leader"},
-		{"nobody", "", []api.Member{member("a", "voter"), member("b", "voter"), member("c", "voter")}, "", true, "0 of 3 voters answer"},
+		{"all is well", "a", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 9)}, "", false, "nothing to recover"},
+		{"one of three", "a", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 9), member("c", voter)}, "", false, "stave cluster remove c"},
+		{"two of three", "", []*pb.MemberStatus{member("a", voter), member("b", voter, 2, 9), member("c", voter)}, "b", true, "If enough of a, c come back"},
+		{"half of four", "", []*pb.MemberStatus{member("a", voter), member("b", voter, 3, 5), member("c", voter, 2, 9), member("d", voter)}, "b", true, "a majority is 3"},
+		{"the same term", "", []*pb.MemberStatus{member("a", voter, 3, 5), member("b", voter, 3, 6), member("c", voter), member("d", voter), member("e", voter)}, "b", true, "On the machine of b"},
+		{"one without a vote has most", "", []*pb.MemberStatus{member("a", voter, 3, 5), member("b", nonVoter, 3, 6), member("c", voter), member("d", voter)}, "b", true, "On the machine of b"},
+		{"no leader", "", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 8), member("c", voter)}, "a", false, "a majority, but there is no leader"},
+		{"nobody", "", []*pb.MemberStatus{member("a", voter), member("b", voter), member("c", voter)}, "", true, "0 of 3 voters answer"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			p := planRecovery(api.ClusterStatus{Leader: tt.leader, Members: tt.members, Settings: api.Settings{Voters: 3, RemoveAfterMS: 60_000}})
+			p := planRecovery(&pb.StatusResponse{
+				Header: &pb.ResponseHeader{Leader: &pb.LeaderHint{NodeId: tt.leader}}, Members: tt.members,
+				Cluster: &pb.ClusterState{MemberSettings: &pb.MemberSettings{Voters: 3, RemoveAfterMs: 60_000}},
+			})
 			if text := strings.Join(p.Steps, "\n"); p.Best != tt.best || p.Lost != tt.lost || !strings.Contains(text, tt.want) || strings.Contains(text, "--voters 3 --remove-after 1m0s") != (p.Best != "") {
 				t.Errorf("best %q, lost %t:\n%s", p.Best, p.Lost, text)
 			}

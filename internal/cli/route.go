@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -11,34 +12,6 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
-
-// routeAnswer is the JSON of a route.
-type routeAnswer struct {
-	Table       string       `json:"table"`
-	TableID     uint64       `json:"table_id"`
-	PartitionID *uint64      `json:"partition_id,omitempty"`
-	Partition   string       `json:"partition"`
-	Bucket      int32        `json:"bucket"`
-	BucketCount int32        `json:"bucket_count"`
-	LayoutEpoch uint64       `json:"layout_epoch"`
-	Leader      *routeLeader `json:"leader"`
-	Explain     *routeReason `json:"explain,omitempty"`
-}
-
-type routeLeader struct {
-	ServerID    int32    `json:"server_id"`
-	Listeners   []string `json:"listeners"`
-	LeaderEpoch int32    `json:"leader_epoch"`
-}
-
-type routeReason struct {
-	Format     string   `json:"format"`
-	KeyColumns []string `json:"key_columns"`
-	Key        string   `json:"key"`
-	Function   string   `json:"function"`
-	Hash       int32    `json:"hash"`
-	Why        string   `json:"why"`
-}
 
 func (a *app) routeCommand() *cobra.Command {
 	var r pb.RouteRequest
@@ -56,12 +29,14 @@ count, and who leads the bucket. With --create a missing partition is created.`,
 		if err != nil {
 			return err
 		}
-		if err := a.show(v, v.grid()); err != nil || v.Explain == nil || a.json() {
+		route := v.GetOutcomes()[0].GetRoute()
+		x := route.GetExplanation()
+		if err := a.show(v, routeGrid(r.GetTable(), route)); err != nil || x == nil || a.json() {
 			return err
 		}
-		x := v.Explain
 		return a.print(fmt.Sprintf("\nkey = %s (%s, encoded as in %s tables)\nhash = %s = %d\nbucket = %s mod %d = %d\n%s\n",
-			x.Key, oneLine(strings.Join(x.KeyColumns, ", ")), x.Format, x.Function, x.Hash, magnitude(x.Hash), v.BucketCount, v.Bucket, x.Why))
+			x.GetKey(), oneLine(strings.Join(x.GetKeyColumns(), ", ")), x.GetFormat(), x.GetFunction(), x.GetHash(),
+			magnitude(x.GetHash()), route.GetBucketCount(), route.GetBucket(), x.GetBucketCountSource()))
 	})
 	c.Flags().StringArrayVar(&r.Rows, "row", nil, `the row as a JSON object, such as '{"a":1,"dt":"2026-11-30"}'; columns that are no key may be left out`)
 	c.Flags().BoolVar(&r.CreatePartitions, "create", false, "create the partition if it does not exist")
@@ -78,7 +53,8 @@ func magnitude(hash int32) string {
 	return fmt.Sprint(hash)
 }
 
-func (s *connection) route(ctx context.Context, req *pb.RouteRequest) (*routeAnswer, error) {
+// route routes a single row. If it succeeds, the response contains exactly one route.
+func (s *connection) route(ctx context.Context, req *pb.RouteRequest) (*pb.RouteResponse, error) {
 	res, err := s.catalog.Route(ctx, req)
 	if err != nil {
 		return nil, err
@@ -96,29 +72,18 @@ func (s *connection) route(ctx context.Context, req *pb.RouteRequest) (*routeAns
 		}
 		return nil, err
 	}
-	r := res.GetOutcomes()[0].GetRoute()
-	out := &routeAnswer{
-		Table: req.GetTable(), TableID: res.GetTableId(), PartitionID: r.PartitionId, Partition: r.GetPartition(),
-		Bucket: r.GetBucket(), BucketCount: r.GetBucketCount(), LayoutEpoch: r.GetLayoutEpoch(),
+	if res.GetOutcomes()[0].GetRoute() == nil {
+		return nil, errors.New("the response contains neither a route nor an error")
 	}
-	if v := r.GetLeader(); v != nil {
-		out.Leader = &routeLeader{ServerID: v.GetServerId(), Listeners: v.GetListeners(), LeaderEpoch: v.GetLeaderEpoch()}
-	}
-	if e := r.GetExplanation(); e != nil {
-		out.Explain = &routeReason{Format: e.GetFormat(), KeyColumns: e.GetKeyColumns(), Key: e.GetKey(), Function: e.GetFunction(), Hash: e.GetHash(), Why: e.GetBucketCountSource()}
-	}
-	return out, nil
+	return res, nil
 }
 
-func (r *routeAnswer) grid() *grid {
+func routeGrid(table string, r *pb.RowRoute) *grid {
 	g := newGrid("TABLE", "PARTITION", "ID", "BUCKET", "OF", "TABLE EPOCH", "LEADER")
-	partition, id, leader := "-", "-", "-"
-	if r.PartitionID != nil {
-		partition, id = r.Partition, fmt.Sprint(*r.PartitionID)
+	leader := ""
+	if l := r.GetLeader(); l != nil {
+		leader = fmt.Sprintf("%d (%s)", l.GetServerId(), strings.Join(l.GetListeners(), ", "))
 	}
-	if r.Leader != nil {
-		leader = fmt.Sprintf("%d (%s)", r.Leader.ServerID, strings.Join(r.Leader.Listeners, ", "))
-	}
-	g.add(r.Table, partition, id, r.Bucket, r.BucketCount, r.LayoutEpoch, leader)
+	g.add(table, r.GetPartition(), orDash(r.PartitionId), r.GetBucket(), r.GetBucketCount(), r.GetLayoutEpoch(), leader)
 	return g
 }

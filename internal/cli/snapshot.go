@@ -11,7 +11,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/raftnode"
@@ -74,7 +73,7 @@ highest term, and among those the highest index. If a node cannot be stopped for
 			if args[0] == "-" {
 				return err
 			}
-			return a.showResult(first, err)
+			return a.showSaved(first, err)
 		},
 	}
 	c.Flags().StringVar(&dir, "data-dir", "", "read the data directory of a stopped node instead of asking a cluster")
@@ -83,12 +82,12 @@ highest term, and among those the highest index. If a node cannot be stopped for
 
 // savedDirectory is the JSON of a snapshot that was saved from a data directory.
 type savedDirectory struct {
-	Incarnation api.IncarnationText `json:"incarnation"`
-	Revision    uint64              `json:"revision"`
-	LogTerm     uint64              `json:"log_term"`
-	LogIndex    uint64              `json:"log_index"`
+	Incarnation incarnation `json:"incarnation"`
+	Revision    uint64      `json:"revision,string"`
+	LogTerm     uint64      `json:"log_term,string"`
+	LogIndex    uint64      `json:"log_index,string"`
 	// CommittedIndex is the last log index that is known to be committed.
-	CommittedIndex uint64 `json:"committed_index"`
+	CommittedIndex uint64 `json:"committed_index,string"`
 }
 
 // saveDirectory writes the state of a stopped node to a file.
@@ -114,7 +113,7 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string) error {
 	if log.Last > log.Snapshot {
 		a.notice("entries %d to %d are from the log alone: the last of them may be writes whose callers got no answer; a new leader would keep them as well", log.Snapshot+1, log.Last)
 	}
-	v := savedDirectory{api.IncarnationText(st.Incarnation()), uint64(st.Revision()), log.Term, log.Last, log.Snapshot}
+	v := savedDirectory{incarnation(st.Incarnation()), uint64(st.Revision()), log.Term, log.Last, log.Snapshot}
 	g := newGrid("INCARNATION", "REVISION", "LOG TERM", "LOG INDEX", "COMMITTED")
 	g.add(v.Incarnation, v.Revision, v.LogTerm, v.LogIndex, v.CommittedIndex)
 	return a.show(v, g)
@@ -139,37 +138,37 @@ func (s *connection) saveSnapshot(ctx context.Context, read *pb.Consistency, w i
 
 // snapshotHeader is the JSON of a snapshot file's header.
 type snapshotHeader struct {
-	File         string              `json:"file"`
-	Version      uint8               `json:"version"`
-	FeatureLevel uint32              `json:"feature_level"`
-	ClusterID    string              `json:"cluster_id"`
-	Incarnation  api.IncarnationText `json:"incarnation"`
-	Revision     uint64              `json:"revision"`
-	WallMS       int64               `json:"wall_ms"`
-	Hash         string              `json:"hash"`
-	Rows         snapshotRows        `json:"rows"`
+	File         string       `json:"file"`
+	Version      uint8        `json:"version"`
+	FeatureLevel uint32       `json:"feature_level"`
+	ClusterID    string       `json:"cluster_id"`
+	Incarnation  incarnation  `json:"incarnation"`
+	Revision     uint64       `json:"revision,string"`
+	WallClockMs  int64        `json:"wall_clock_ms,string"`
+	Hash         string       `json:"hash"`
+	Rows         snapshotRows `json:"rows"`
 }
 
 // snapshotRows is the JSON of the row counts of a snapshot file.
 type snapshotRows struct {
-	Databases  uint64 `json:"databases"`
-	Tables     uint64 `json:"tables"`
-	Partitions uint64 `json:"partitions"`
-	Servers    uint64 `json:"servers"`
-	Members    uint64 `json:"members"`
-	Keys       uint64 `json:"keys"`
-	Counters   uint64 `json:"counters"`
-	Imports    uint64 `json:"imports"`
-	Dropped    uint64 `json:"dropped"`
-	Rebalances uint64 `json:"rebalances"`
-	Clients    uint64 `json:"clients"`
-	Results    uint64 `json:"results"`
-	Stored     uint64 `json:"stored"`
-	Principals uint64 `json:"principals"`
-	Past       uint64 `json:"past"`
-	Events     uint64 `json:"events"`
-	Restores   uint64 `json:"restores"`
-	Restored   uint64 `json:"restored"`
+	Databases  uint64 `json:"databases,string"`
+	Tables     uint64 `json:"tables,string"`
+	Partitions uint64 `json:"partitions,string"`
+	Servers    uint64 `json:"servers,string"`
+	Members    uint64 `json:"members,string"`
+	Keys       uint64 `json:"keys,string"`
+	Counters   uint64 `json:"counters,string"`
+	Imports    uint64 `json:"imports,string"`
+	Dropped    uint64 `json:"dropped,string"`
+	Rebalances uint64 `json:"rebalances,string"`
+	Clients    uint64 `json:"clients,string"`
+	Results    uint64 `json:"results,string"`
+	Stored     uint64 `json:"storage_records,string"`
+	Principals uint64 `json:"principals,string"`
+	Past       uint64 `json:"past_partitions,string"`
+	Events     uint64 `json:"events,string"`
+	Restores   uint64 `json:"restores,string"`
+	Restored   uint64 `json:"restored,string"`
 }
 
 func (a *app) snapshotCheck(use, short string, check func(io.Reader) (snapshots.Header, error)) *cobra.Command {
@@ -185,8 +184,8 @@ func (a *app) snapshotCheck(use, short string, check func(io.Reader) (snapshots.
 		}
 		r := h.Rows
 		v := snapshotHeader{
-			File: args[0], Version: h.Version, FeatureLevel: uint32(h.Level), ClusterID: h.ClusterID, Incarnation: api.IncarnationText(h.Incarnation),
-			Revision: uint64(h.Revision), WallMS: int64(h.Wall), Hash: fmt.Sprintf("%016x", h.Hash), Rows: snapshotRows(r),
+			File: args[0], Version: h.Version, FeatureLevel: uint32(h.Level), ClusterID: h.ClusterID, Incarnation: incarnation(h.Incarnation),
+			Revision: uint64(h.Revision), WallClockMs: int64(h.Wall), Hash: fmt.Sprintf("%016x", h.Hash), Rows: snapshotRows(r),
 		}
 		g := newGrid()
 		g.add("file", v.File)

@@ -21,12 +21,12 @@ import (
 
 // restored is the JSON of a restore.
 type restored struct {
-	Incarnation       api.IncarnationText `json:"incarnation"`
-	Revision          uint64              `json:"revision"`
-	SourceIncarnation api.IncarnationText `json:"source_incarnation"`
-	SourceRevision    uint64              `json:"source_revision"`
-	SessionGraceMs    int64               `json:"session_grace_ms"`
-	ServerGraceMs     int64               `json:"server_grace_ms"`
+	Incarnation       incarnation `json:"incarnation"`
+	Revision          uint64      `json:"revision,string"`
+	SourceIncarnation incarnation `json:"source_incarnation"`
+	SourceRevision    uint64      `json:"source_revision,string"`
+	SessionGraceMs    int64       `json:"session_grace_ms,string"`
+	ServerGraceMs     int64       `json:"server_grace_ms,string"`
 	// Tokens are the unexpired tokens that the cluster took from the snapshot.
 	Tokens []restoredToken `json:"restored_tokens,omitempty"`
 }
@@ -49,8 +49,8 @@ func unexpiredTokens(st *catalog.State) (out []restoredToken) {
 
 // hasAccessList reports whether the cluster is known to have principals, which a restore keeps.
 func (s *connection) hasAccessList(ctx context.Context) bool {
-	list, err := rows(ctx, s, pb.Access_ListPrincipals_FullMethodName, &pb.ListPrincipalsRequest{}, (*pb.ListPrincipalsResponse).GetPrincipals, api.PrincipalJSON)
-	return err == nil && len(list) > 0
+	list, err := collect[pb.ListPrincipalsResponse](ctx, s, pb.Access_ListPrincipals_FullMethodName, &pb.ListPrincipalsRequest{})
+	return err == nil && len(list.GetPrincipals()) > 0
 }
 
 func (a *app) warnRestoredAccess(tokens []restoredToken) {
@@ -122,10 +122,9 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 		if err != nil {
 			return err
 		}
-		h := api.ResultJSON(r.GetHeader())
 		v := restored{
-			Incarnation: h.Incarnation, Revision: h.Revision,
-			SourceIncarnation: api.IncarnationText(source.Incarnation), SourceRevision: uint64(source.Revision),
+			Incarnation: incarnationOf(r), Revision: r.GetHeader().GetRevision(),
+			SourceIncarnation: incarnation(source.Incarnation), SourceRevision: uint64(source.Revision),
 			SessionGraceMs: r.GetSessionGraceMs(), ServerGraceMs: r.GetServerGraceMs(),
 		}
 		if restoresAccess {

@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 func (a *app) tableCommand() *cobra.Command {
@@ -16,14 +16,15 @@ func (a *app) tableCommand() *cobra.Command {
 		a.tableCreate(), a.tableList(), a.tableGet(), a.tableAlter(), a.tableRescale(), a.tableDrop())
 }
 
-func (a *app) showTables(v any, list ...api.Table) error {
+func (a *app) showTables(v any, list ...*pb.Table) error {
 	g := newGrid("TABLE", "ID", "BUCKETS", "EPOCH", "LEGACY COUNT", "PARTITION KEYS", "BUCKET KEYS", "REPLICATION", "REVISION")
 	for _, t := range list {
-		name := t.Database + "." + t.Name
-		if t.Importing {
+		name := t.GetPath()
+		if t.GetImport() != nil {
 			name += " (importing)"
 		}
-		g.add(name, t.TableID, t.BucketCount, t.LayoutEpoch, orDash(t.LegacyCount), join(t.PartitionKeys), join(t.BucketKeys), t.ReplicationFactor, t.Revision)
+		g.add(name, t.GetTableId(), t.GetBucketCount(), t.GetLayoutEpoch(), orDash(t.LegacyCount),
+			join(t.GetPartitionKeys()), join(t.GetBucketKeys()), t.GetReplicationFactor(), t.GetModRevision())
 	}
 	return a.show(v, g)
 }
@@ -32,44 +33,43 @@ func (a *app) showTable(r *pb.TableResponse, err error) error {
 	if r.GetTable() == nil {
 		return a.showResult(r, err)
 	}
-	t := api.TableJSON(r.GetTable())
-	return a.showTables(t, t)
+	return a.showTables(r, r.GetTable())
 }
 
 // describeTable prints all properties of a table, one per line.
 func (a *app) describeTable(r *pb.TableResponse, err error) error {
-	if err != nil {
-		return err
+	if r.GetTable() == nil {
+		return a.showResult(r, err)
 	}
-	t := api.TableJSON(r.GetTable())
+	t := r.GetTable()
 	g := newGrid()
-	g.add("table", t.Database+"."+t.Name)
-	g.add("table id", t.TableID)
-	g.add("bucket count", t.BucketCount)
-	g.add("layout epoch", t.LayoutEpoch)
+	g.add("table", t.GetPath())
+	g.add("table id", t.GetTableId())
+	g.add("bucket count", t.GetBucketCount())
+	g.add("layout epoch", t.GetLayoutEpoch())
 	g.add("legacy count", orDash(t.LegacyCount))
-	for _, c := range t.Columns {
-		g.add("column "+c.Name, c.Type)
-	}
-	g.add("primary key", join(t.PrimaryKey))
-	g.add("bucket keys", join(t.BucketKeys))
-	g.add("partition keys", join(t.PartitionKeys))
-	g.add("replication factor", t.ReplicationFactor)
-	for _, h := range t.History {
-		g.add("history", historyText(h))
-	}
-	for _, p := range append(t.Properties, t.CustomProperties...) {
-		g.add("property "+p.Key, p.Value)
-	}
-	if t.Assignment != nil {
-		for _, b := range *t.Assignment {
-			g.add("bucket "+number(b.Bucket), replicasText(b))
+	if schemas := t.GetSchemas(); len(schemas) > 0 {
+		for _, c := range schemas[len(schemas)-1].GetColumns() {
+			g.add("column "+c.GetName(), c.GetType())
 		}
 	}
-	g.add("comment", t.Comment)
-	g.add("importing", t.Importing)
-	g.add("revision", t.Revision)
-	return a.show(t, g)
+	g.add("primary key", join(t.GetPrimaryKey()))
+	g.add("bucket keys", join(t.GetBucketKeys()))
+	g.add("partition keys", join(t.GetPartitionKeys()))
+	g.add("replication factor", t.GetReplicationFactor())
+	for _, h := range t.GetHistory() {
+		g.add("history", historyText(h))
+	}
+	for _, p := range append(wire.PropertiesFromProto(t.GetProperties()), wire.PropertiesFromProto(t.GetCustomProperties())...) {
+		g.add("property "+p.Key, p.Value)
+	}
+	for i, b := range t.GetAssignment().GetBuckets() {
+		g.add("bucket "+number(int32(i)), replicasText(b))
+	}
+	g.add("comment", t.GetComment())
+	g.add("importing", t.GetImport() != nil)
+	g.add("revision", t.GetModRevision())
+	return a.show(r, g)
 }
 
 func (a *app) tableCreate() *cobra.Command {
@@ -122,11 +122,11 @@ func (a *app) tableList() *cobra.Command {
 		Example: "  stave table list shop",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		req := &pb.ListTablesRequest{Consistency: a.read(), Database: optionalArg(args)}
-		list, err := rows(ctx, s, pb.Catalog_ListTables_FullMethodName, req, (*pb.ListTablesResponse).GetTables, api.TableJSON)
+		list, err := collect[pb.ListTablesResponse](ctx, s, pb.Catalog_ListTables_FullMethodName, req)
 		if err != nil {
 			return err
 		}
-		return a.showTables(list, list...)
+		return a.showTables(list, list.GetTables()...)
 	})
 }
 

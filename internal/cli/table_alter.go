@@ -7,22 +7,21 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
 func number(n int32) string { return strconv.FormatInt(int64(n), 10) }
 
-func historyText(h api.LayoutStep) string {
-	return fmt.Sprintf("epoch %d: %d buckets since revision %d", h.Epoch, h.Count, h.Revision)
+func historyText(h *pb.LayoutEntry) string {
+	return fmt.Sprintf("epoch %d: %d buckets since revision %d", h.GetEpoch(), h.GetBucketCount(), h.GetRevision())
 }
 
-func replicasText(b api.Bucket) string {
+func replicasText(b *pb.BucketState) string {
 	leader := "no leader"
 	if b.Leader != nil {
-		leader = "leader " + number(*b.Leader)
+		leader = "leader " + number(b.GetLeader())
 	}
-	return fmt.Sprintf("replicas %v, %s", b.Replicas, leader)
+	return fmt.Sprintf("replicas %v, %s", b.GetReplicas(), leader)
 }
 
 func (a *app) tableAlter() *cobra.Command {

@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 func (a *app) tabletCommand() *cobra.Command {
@@ -109,8 +110,9 @@ func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServe
 	if r.GetServer() == nil {
 		return h, a.showResult(r, nil)
 	}
-	v := tabletServer{Server: api.ServerJSON(r.GetServer())}
-	return h, a.showServers(v, v)
+	g := serverGrid()
+	addServer(g, r.GetServer(), "", "", "")
+	return h, a.show(r, g)
 }
 
 // retryPause is the pause between two registrations.
@@ -159,7 +161,7 @@ func (a *app) keepLease(ctx context.Context, s *connection, h held, ttl time.Dur
 // renewLease sends three keepalives per ttl until ctx is done or one is rejected. The command only
 // keeps a record alive. Unlike a tablet.Server, it must not change ISRs or acknowledge deletions.
 func (a *app) renewLease(ctx context.Context, s *connection, lease catalog.Lease, ttl time.Duration) error {
-	req := &pb.KeepAliveRequest{Leases: api.LeasesToProto([]catalog.Lease{lease})}
+	req := &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})}
 	for failing := false; ; {
 		select {
 		case <-ctx.Done():

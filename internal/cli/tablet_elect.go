@@ -83,10 +83,12 @@ and the buckets that another replica led are shown.`,
 
 // bucketsEverywhere reads the buckets of all partitions of a table.
 func (s *connection) bucketsEverywhere(ctx context.Context, args []string) ([]placed, error) {
-	req := &pb.ListPartitionsRequest{Table: args[0]}
-	list, err := rows(ctx, s, pb.Catalog_ListPartitions_FullMethodName, req, (*pb.ListPartitionsResponse).GetPartitions,
-		func(p *pb.Partition) []placed { return bucketsOf(p.GetTableId(), p, p.GetAssignment()) })
-	return slices.Concat(list...), err
+	list, err := s.partitions(ctx, &pb.ListPartitionsRequest{Table: args[0]})
+	var out []placed
+	for _, p := range list.GetPartitions() {
+		out = append(out, bucketsOf(p.GetTableId(), p, p.GetAssignment())...)
+	}
+	return out, err
 }
 
 // elect elects the preferred leaders of buckets, with as many buckets per command as allowed.

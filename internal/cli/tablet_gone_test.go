@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
 // A tablet server that registered once and is gone does not prevent the creation of tables, and can
@@ -25,8 +25,8 @@ func TestTablet_GoneForGood(t *testing.T) {
 			r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
 			r.must(t, "tablet", "tag", "permanent-offline", "1")
 			o := r.run(t.Context(), "rebalance", "apply", "-o", "json")
-			plan := decode[api.Rebalance](t, o.out)
-			if o.code != exitDone || plan.Status != "failed" || len(plan.Moves) != 2 || !strings.Contains(plan.Moves[1].Problem, "bucket 1 of shop.old: no copy is left") {
+			plan := message[pb.RebalanceResponse](t, o.out)
+			if o.code != exitDone || plan.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_FAILED || len(plan.GetProblems()) != 2 || !strings.Contains(plan.GetProblems()[1], "bucket 1 of shop.old: no copy is left") {
 				t.Errorf("a plan without a copy to move: %+v", plan)
 			}
 		} else {

@@ -6,7 +6,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -24,7 +23,7 @@ func bucketsOf(table uint64, p *pb.Partition, a *pb.Assignment) []placed {
 	for i, b := range a.GetBuckets() {
 		out[i] = placed{BucketState: b, ref: &pb.BucketRef{TableId: table, Bucket: int32(i)}}
 		if p != nil {
-			out[i].ref.PartitionId, out[i].partition = &p.PartitionId, specText(api.PartitionJSON(nil, p))
+			out[i].ref.PartitionId, out[i].partition = &p.PartitionId, specText(nil, p)
 		}
 	}
 	return out
@@ -148,10 +147,9 @@ A replica that is named although it lacks data can become leader, and the data i
 		if b, err = s.bucket(ctx, args, *bucket); err != nil {
 			return err
 		}
-		v := api.Bucket{Bucket: *bucket, Replicas: b.GetReplicas(), Leader: b.Leader, LeaderEpoch: b.GetLeaderEpoch(), ISR: b.GetIsr()}
 		g := newGrid("BUCKET", "REPLICAS", "LEADER", "LEADER EPOCH", "ISR")
-		g.add(v.Bucket, v.Replicas, orDash(v.Leader), v.LeaderEpoch, v.ISR)
-		return a.show(v, g)
+		g.add(*bucket, b.GetReplicas(), orDash(b.Leader), b.GetLeaderEpoch(), b.GetIsr())
+		return a.show(b.BucketState, g)
 	})
 	bucketFlag(c, &bucket)
 	c.Flags().Int32SliceVar(&isr, "in-sync", nil, "tablet servers whose replicas are in sync, the leader among them")

@@ -5,9 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/client"
 )
 
 func (a *app) tabletSnapshots() *cobra.Command {
@@ -29,19 +27,18 @@ one state. Every partition has as many buckets as it was created with.`,
 			}
 			req.Partition = r.GetPartition().GetName()
 		}
-		chunks, err := client.Collect[pb.ListSnapshotsResponse](ctx, s.Client, pb.Storage_ListSnapshots_FullMethodName, req)
+		v, err := collect[pb.ListSnapshotsResponse](ctx, s, pb.Storage_ListSnapshots_FullMethodName, req)
 		if err != nil {
 			return err
 		}
-		v := api.SnapshotListJSON(chunks)
 		g := newGrid("PARTITION", "BUCKET", "SNAPSHOT", "LOG OFFSET", "PLACE")
-		for _, p := range v.Partitions {
-			for _, b := range p.Buckets {
-				for _, x := range b.Snapshots {
-					g.add(p.Name, b.Bucket, x.SnapshotID, x.LogOffset, x.Place)
+		for _, p := range v.GetPartitions() {
+			for i, b := range p.GetBuckets() {
+				for _, x := range b.GetSnapshots() {
+					g.add(p.GetPartition(), i, x.GetSnapshotId(), x.GetLogOffset(), x.GetLocation())
 				}
-				if len(b.Snapshots) == 0 {
-					g.add(p.Name, b.Bucket, "", "", "")
+				if len(b.GetSnapshots()) == 0 {
+					g.add(p.GetPartition(), i, "", "", "")
 				}
 			}
 		}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
@@ -61,15 +60,6 @@ func (a *app) tagVerb(c *cobra.Command, remove bool) *cobra.Command {
 	})
 }
 
-// drained is the JSON of a controlled shutdown.
-type drained struct {
-	ServerID int32 `json:"server_id"`
-	// StillLeads counts the buckets that no other replica could take over.
-	StillLeads  int32               `json:"still_leads"`
-	Incarnation api.IncarnationText `json:"incarnation"`
-	Revision    uint64              `json:"revision"`
-}
-
 func (a *app) tabletDrain() *cobra.Command {
 	return a.verb(&cobra.Command{
 		Use: "drain ID", Short: "Move leadership away from a tablet server that will shut down",
@@ -87,10 +77,8 @@ stay where they are.`,
 		if err != nil {
 			return err
 		}
-		h := api.ResultJSON(r.GetHeader())
-		v := drained{ServerID: id, StillLeads: r.GetResult().GetBucketCount(), Incarnation: h.Incarnation, Revision: h.Revision}
 		g := newGrid("SERVER", "STILL LEADS", "INCARNATION", "REVISION")
-		g.add(v.ServerID, fmt.Sprintf("%d buckets", v.StillLeads), v.Incarnation, v.Revision)
-		return a.show(v, g)
+		g.add(id, fmt.Sprintf("%d buckets", r.GetResult().GetBucketCount()), incarnationOf(r), r.GetHeader().GetRevision())
+		return a.show(r, g)
 	})
 }

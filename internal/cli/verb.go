@@ -9,7 +9,6 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/client"
 )
 
@@ -114,19 +113,23 @@ func arguments(n int) string {
 	return fmt.Sprintf("%d arguments", n)
 }
 
-// rows reads a complete streamed list, from one state, and converts its rows with show.
-func rows[V, R, M any, P interface {
+// collect reads a streamed list from one state and merges its chunks into one message, as the
+// HTTP API does.
+func collect[M any, P interface {
 	*M
-	GetHeader() *pb.ResponseHeader
-}](ctx context.Context, s *connection, method string, req proto.Message, of func(P) []R, show func(R) V) ([]V, error) {
+	response
+}](ctx context.Context, s *connection, method string, req proto.Message) (P, error) {
 	chunks, err := client.Collect[M, P](ctx, s.Client, method, req)
-	out := []V{}
-	for _, chunk := range chunks {
-		for _, r := range of(chunk) {
-			out = append(out, show(r))
-		}
+	if err != nil {
+		return nil, err
 	}
-	return out, err
+	list := P(new(M))
+	m := list.ProtoReflect()
+	for _, chunk := range chunks {
+		m.Clear(m.Descriptor().Fields().ByName("next")) // Merge would ignore an empty value in the chunk
+		proto.Merge(list, P(chunk))
+	}
+	return list, nil
 }
 
 // optionalArg returns the only argument of a verb, or an empty string.

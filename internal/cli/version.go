@@ -6,8 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/snapshots"
 )
@@ -28,7 +28,7 @@ func readVersion() buildVersion {
 	b := raftnode.ReadBuild()
 	return buildVersion{
 		Version: b.Version, Commit: b.Commit, Date: b.Date, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH,
-		FeatureLevel: uint32(catalog.CurrentLevel), SnapshotFormat: snapshots.Version, ExportFormat: api.ExportFormat,
+		FeatureLevel: uint32(catalog.CurrentLevel), SnapshotFormat: snapshots.Version, ExportFormat: wire.ExportFormat,
 	}
 }
 

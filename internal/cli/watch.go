@@ -7,14 +7,15 @@ import (
 	"io"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // shownChanges is how many changes of one command are printed in a line.
@@ -138,29 +139,41 @@ func ended(ctx context.Context, err error) error {
 func (a *app) reachable(ctx context.Context, s *connection) error {
 	ctx, cancel := a.bound(ctx)
 	defer cancel()
-	_, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: api.ConsistencyToProto(api.Consistency{Level: api.Stale})})
+	_, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: wire.ConsistencyToProto(wire.Consistency{Level: wire.Stale})})
 	return err
 }
 
 // showBatch prints one batch. A snapshot is printed like a command that created all of its rows.
 func (a *app) showBatch(b *client.Batch) error {
-	wire := b.Wire
+	event := b.Wire
 	if b.Snapshot {
-		wire = &pb.EventBatch{Revision: uint64(b.Revision), Command: "Snapshot"}
+		event = &pb.EventBatch{Revision: uint64(b.Revision), Command: "Snapshot"}
 		for _, row := range b.Objects {
-			wire.Changes = append(wire.Changes, &pb.Change{Type: pb.ChangeType_CHANGE_TYPE_CREATED, After: row})
+			event.Changes = append(event.Changes, &pb.Change{Type: pb.ChangeType_CHANGE_TYPE_CREATED, After: row})
 		}
 	}
 	var err error
 	if a.json() {
-		err = api.WriteJSON(a.out, api.EventJSON(wire))
+		for _, c := range event.GetChanges() {
+			valueAsText(c.GetBefore().GetKeyValue())
+			valueAsText(c.GetAfter().GetKeyValue())
+		}
+		err = wire.WriteJSON(a.out, event)
 	} else {
-		_, err = fmt.Fprintln(a.out, eventLine(wire))
+		_, err = fmt.Fprintln(a.out, eventLine(event))
 	}
 	if err != nil {
 		return local("write output: %w", err)
 	}
 	return nil
+}
+
+// valueAsText moves a value that is valid UTF-8 to the text field, as the server does for
+// 'stave kv get'. kv may be nil.
+func valueAsText(kv *pb.KeyValue) {
+	if kv != nil && kv.Text == nil && utf8.Valid(kv.GetValue()) {
+		kv.Text, kv.Value = proto.String(string(kv.GetValue())), nil
+	}
 }
 
 // eventLine formats one event.
@@ -231,12 +244,12 @@ func assignmentOf(o *pb.Object) *pb.Assignment {
 
 // serverText describes why a server gets no buckets.
 func serverText(p *pb.Server) string {
-	out, v := "", api.ServerJSON(p)
-	if v.ShuttingDown {
+	out := ""
+	if p.GetShuttingDown() {
 		out = ", draining"
 	}
 	if p.GetTag() != pb.ServerTag_SERVER_TAG_UNSPECIFIED {
-		out += ", tag " + v.Tag
+		out += ", tag " + enumText(p.GetTag(), "")
 	}
 	return out
 }
@@ -261,8 +274,8 @@ func rowText(o *pb.Object) string {
 		t := r.Table
 		return fmt.Sprintf("table %s (id %d, %d buckets, epoch %d)", t.GetPath(), t.GetTableId(), t.GetBucketCount(), t.GetLayoutEpoch())
 	case *pb.Object_Partition:
-		p := api.PartitionJSON(nil, r.Partition)
-		return fmt.Sprintf("partition %s of table %d (id %d, %v buckets)", specText(p), p.TableID, p.PartitionID, orDash(p.BucketCount))
+		p := r.Partition
+		return fmt.Sprintf("partition %s of table %d (id %d, %v buckets)", specText(nil, p), p.GetTableId(), p.GetPartitionId(), orDash(p.BucketCount))
 	case *pb.Object_Server:
 		return fmt.Sprintf("tablet server %d (live: %t)%s", r.Server.GetServerId(), r.Server.GetLive(), serverText(r.Server))
 	case *pb.Object_Member:
@@ -278,8 +291,8 @@ func rowText(o *pb.Object) string {
 		}
 		return fmt.Sprintf("dropped %s %s", d.GetPath(), d.GetName())
 	case *pb.Object_Rebalance:
-		v := api.RebalanceJSON(&pb.RebalanceResponse{Rebalance: r.Rebalance})
-		return fmt.Sprintf("rebalance %s (%s, %d moves)", v.ID, v.Status, len(v.Moves))
+		v := r.Rebalance
+		return fmt.Sprintf("rebalance %s (%s, %d moves)", v.GetId(), rebalanceStatusText(v), len(v.GetMoves()))
 	case *pb.Object_Import:
 		return fmt.Sprintf("import (%d rows)", r.Import.GetRows())
 	case *pb.Object_Client:

@@ -8,13 +8,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
 // revisionOf returns the revision in a JSON answer.
 func revisionOf(t *testing.T, text string) uint64 {
 	t.Helper()
-	return decode[struct{ Revision uint64 }](t, text).Revision
+	return message[pb.WriteResponse](t, text).GetResult().GetRevision()
 }
 
 // fill creates a database with a table, partitions, a rescale and a key, and returns the revisions
@@ -88,7 +88,7 @@ func TestWatch_Until(t *testing.T) {
 	t.Run("json", func(t *testing.T) {
 		last, names := before, []string{}
 		for line := range strings.Lines(r.must(t, append([]string{"watch", "shop.orders", "-o", "json"}, span...)...)) {
-			e := decode[api.Event](t, line)
+			e := message[pb.EventBatch](t, line)
 			if e.Revision <= last || e.Revision > after || len(e.Changes) == 0 {
 				t.Errorf("event after revision %d, until %d: %s", last, after, line)
 			}
@@ -128,8 +128,8 @@ func TestTablet_Keep(t *testing.T) {
 	}
 	live := func() map[int32]bool {
 		out := map[int32]bool{}
-		for _, s := range decode[[]tabletServer](t, r.must(t, "tablet", "list", "-o", "json")) {
-			out[s.ServerID] = s.Live
+		for _, s := range message[pb.ListServersResponse](t, r.must(t, "tablet", "list", "-o", "json")).GetServers() {
+			out[s.GetServerId()] = s.Live
 		}
 		return out
 	}
@@ -147,7 +147,7 @@ func TestSnapshot(t *testing.T) {
 	t.Chdir(t.TempDir())
 	r, _ := newDev(t, 1)
 	r.must(t, "database", "create", "shop")
-	saved := decode[api.Result](t, r.must(t, "snapshot", "save", "backup.stave", "-o", "json"))
+	saved := decode[savedState](t, r.must(t, "snapshot", "save", "backup.stave", "-o", "json"))
 	for _, verb := range []string{"inspect", "verify"} {
 		h := decode[snapshotHeader](t, runner{}.must(t, "snapshot", verb, "backup.stave", "-o", "json"))
 		if h.Revision != saved.Revision || h.Incarnation != saved.Incarnation || h.Rows.Databases != 1 {
@@ -172,14 +172,14 @@ func TestSnapshot(t *testing.T) {
 			t.Errorf("answer %q: exit code %d: %s", answer, code, errs.String())
 		}
 	}
-	if got := decode[[]api.Database](t, r.must(t, "database", "list", "-o", "json")); len(got) != 2 {
+	if got := message[pb.ListDatabasesResponse](t, r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 2 {
 		t.Errorf("databases after restores that were not confirmed: %+v", got)
 	}
 	back := decode[restored](t, r.must(t, "snapshot", "restore", "backup.stave", "--yes", "-o", "json"))
 	if back.SourceRevision != saved.Revision || back.SourceIncarnation != saved.Incarnation || back.Incarnation == saved.Incarnation || back.Revision <= saved.Revision {
 		t.Errorf("restored %+v from %+v", back, saved)
 	}
-	if got := decode[[]api.Database](t, r.must(t, "database", "list", "-o", "json")); len(got) != 1 || got[0].Name != "shop" {
+	if got := message[pb.ListDatabasesResponse](t, r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 || got[0].Name != "shop" {
 		t.Errorf("databases after the restore: %+v", got)
 	}
 	whole, err := os.ReadFile("backup.stave")
@@ -192,7 +192,7 @@ func TestSnapshot(t *testing.T) {
 		}
 		r.fails(t, exitRefused, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "restore", "broken.stave")
 		runner{}.fails(t, exitRefused, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "verify", "broken.stave")
-		if got := decode[[]api.Database](t, r.must(t, "database", "list", "-o", "json")); len(got) != 1 {
+		if got := message[pb.ListDatabasesResponse](t, r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 {
 			t.Errorf("databases after the refused restore of a %s file: %+v", name, got)
 		}
 	}

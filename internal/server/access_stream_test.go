@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // TestAccess_Watch: a watch shows only objects that its caller may read, and ends when a right is
@@ -118,7 +118,7 @@ func TestAccess_Streams(t *testing.T) {
 			return must(p.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 		}
 		create := func(seq uint64, db string) *pb.SequencedCommand {
-			return &pb.SequencedCommand{Sequence: seq, Command: api.WrapRequest(&pb.CreateDatabaseRequest{Name: db})}
+			return &pb.SequencedCommand{Sequence: seq, Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: db})}
 		}
 		codes := func(id uint64, cmds ...*pb.SequencedCommand) (out []catalog.Code) {
 			c := must(bob.cluster.Commands(s.ctx()))(t)
@@ -158,9 +158,9 @@ func TestAccess_QueuedCommands(t *testing.T) {
 		c := must(bob.cluster.Commands(s.ctx()))(t)
 		m := &pb.CommandsRequest{}
 		for range messageCommands - 1 { // their answers fill the window of the stream
-			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: api.WrapRequest(&pb.DropTableRequest{Table: "shop." + strings.Repeat("t", 150)})})
+			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: wire.WrapRequest(&pb.DropTableRequest{Table: "shop." + strings.Repeat("t", 150)})})
 		}
-		m.Commands = append(m.Commands, &pb.SequencedCommand{Command: api.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"})})
+		m.Commands = append(m.Commands, &pb.SequencedCommand{Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"})})
 		s.ok(c.Send(m))
 		time.Sleep(time.Second)
 		s.ok(ann.revoke("bob admin shop"))

@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -292,7 +293,7 @@ func TestAccess_Restarted(t *testing.T) {
 			go func() { ended <- bob.grant("bob operator") }()
 			go func() {
 				c := must(bob.cluster.Commands(s.ctx()))(t)
-				_ = c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: api.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"})}}})
+				_ = c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"})}}})
 				m, err := c.Recv()
 				if err == nil {
 					err = api.ErrorFromProto(m.GetOutcomes()[0].GetError())
@@ -399,7 +400,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 		_, err := access.Grant(n.ctx(), grant)
 		refusedAs(t, err, catalog.ErrSecurityDisabled)
 		c := must(n.cluster.Commands(n.ctx()))(t)
-		if err := c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: api.WrapRequest(grant)}}}); err != nil {
+		if err := c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(grant)}}}); err != nil {
 			t.Fatal(err)
 		}
 		if o := must(c.Recv())(t).GetOutcomes()[0]; catalog.Code(o.GetError().GetDetail().GetCode()) != catalog.ErrSecurityDisabled {

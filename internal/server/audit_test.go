@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // TestAudit: refusals and calls for operators are logged. Each line names the principal, address,
@@ -25,7 +26,7 @@ func TestAudit(t *testing.T) {
 		_ = bob.createTable("shop.t")
 		_, _ = s.at(s.nodes[0], "").cluster.Status(s.ctx(), &pb.StatusRequest{})
 		c := must(bob.cluster.Commands(s.ctx()))(t)
-		s.ok(c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: api.WrapRequest(&pb.DropDatabaseRequest{Name: "shop"})}}}))
+		s.ok(c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.DropDatabaseRequest{Name: "shop"})}}}))
 		must(c.Recv())(t)
 		save := must(ann.cluster.SnapshotSave(s.ctx(), &pb.SnapshotSaveRequest{}))(t)
 		all(t, save, nil)

@@ -23,6 +23,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // raw is an encoded message, which is sent as it is.
@@ -147,7 +148,7 @@ func TestBounds_Requests(t *testing.T) {
 		time.Sleep(time.Second)
 		m, r := &pb.CommandsRequest{}, &pb.ReadsRequest{}
 		for range 8 {
-			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: api.WrapRequest(&pb.PutRequest{Key: "k"})})
+			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: wire.WrapRequest(&pb.PutRequest{Key: "k"})})
 			r.Reads = append(r.Reads, &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}})
 		}
 		s.ok(commands.Send(m))

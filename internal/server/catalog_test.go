@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/testing/protocmp"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Writes have no handlers: each is answered with the message type that its call declares.
@@ -22,7 +22,7 @@ func TestWrites_AnswerAsDeclared(t *testing.T) {
 		methods := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(d.ServiceName)))(t).(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
 			m := methods.Get(i)
-			req, ok := must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()))(t).New().Interface().(api.Request)
+			req, ok := must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()))(t).New().Interface().(wire.Request)
 			if !ok {
 				continue
 			}

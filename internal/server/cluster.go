@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -55,8 +56,8 @@ func (s *Server) readable(ctx context.Context, node string, conditions []string)
 
 // statusView is read, except that a stale view needs no healthy node.
 func (s *Server) statusView(ctx context.Context, want *pb.Consistency) (view, error) {
-	c, err := api.ConsistencyFromProto(want)
-	if err != nil || c.Level != api.Stale {
+	c, err := wire.ConsistencyFromProto(want)
+	if err != nil || c.Level != wire.Stale {
 		return s.read(ctx, want)
 	}
 	st := s.node.State()
@@ -107,7 +108,7 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 	cl, n := v.Cluster(), v.Counts()
 	cl.ID = cmp.Or(cl.ID, st.ClusterID) // a node that was started without a majority may have an empty state
 	out := &pb.StatusResponse{
-		Header: v.header, NodeId: st.ID, Cluster: api.ClusterToProto(&cl), CommitIndex: st.CommitIndex, AppliedIndex: st.AppliedIndex,
+		Header: v.header, NodeId: st.ID, Cluster: wire.ClusterToProto(&cl), CommitIndex: st.CommitIndex, AppliedIndex: st.AppliedIndex,
 		Usage: &pb.Usage{UsedBytes: uint64(v.Usage().Data), QuotaBytes: uint64(v.Quota())},
 		Counts: &pb.StateCounts{
 			Databases: uint64(n.Databases), Tables: uint64(n.Tables), Partitions: uint64(n.Partitions), Servers: uint64(n.Servers),
@@ -134,7 +135,7 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 func memberStatus(v view, st raftnode.Status, m raftnode.MemberStatus) *pb.MemberStatus {
 	out := &pb.MemberStatus{Member: &pb.Member{NodeId: m.ID, RaftAddress: m.RaftAddr}, Leader: m.Leader, Role: pb.MemberRole_MEMBER_ROLE_NON_VOTER}
 	if row, ok := v.Member(m.ID); ok {
-		out.Member = api.MemberToProto(row)
+		out.Member = wire.MemberToProto(row)
 	}
 	if m.Suffrage == "voter" {
 		out.Role = pb.MemberRole_MEMBER_ROLE_VOTER

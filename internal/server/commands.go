@@ -7,9 +7,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -30,7 +30,7 @@ type queued struct {
 	sub      raftnode.Submission
 	size     int
 	err      error
-	req      api.Request
+	req      wire.Request
 	// charged is the memory of the command's message if it is its last command.
 	charged int64
 }
@@ -92,14 +92,14 @@ func (b *commandStream) receive() (out []queued, size int, err error) {
 	}
 	b.client = catalog.Some(m.GetClientId())
 	for i, c := range m.GetCommands() {
-		item := queued{sequence: c.GetSequence(), size: max(proto.Size(c), leastBytes), req: api.RequestOf(c.GetCommand())}
-		var ref api.Ref
+		item := queued{sequence: c.GetSequence(), size: max(proto.Size(c), leastBytes), req: wire.RequestOf(c.GetCommand())}
+		var ref wire.Ref
 		if item.err = in.failed[i]; item.err == nil {
-			ref, item.err = api.StreamRef(m, c)
+			ref, item.err = wire.StreamRef(m, c)
 		}
 		if item.err == nil {
 			item.sub.Envelope = envelope(ref, b.call.name)
-			item.sub.Command, item.err = api.CommandFromProto(c.GetCommand())
+			item.sub.Command, item.err = wire.CommandFromProto(c.GetCommand())
 		}
 		out = append(out, item)
 		size += item.size
@@ -111,7 +111,7 @@ func (b *commandStream) receive() (out []queued, size int, err error) {
 }
 
 // permit decides by a state whether the caller may send a command.
-func (b *commandStream) permit(st *catalog.State, req api.Request) error {
+func (b *commandStream) permit(st *catalog.State, req wire.Request) error {
 	if err := b.s.checkRate(st, &b.call.caller, req); err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func (b *commandStream) answer(list []queued, outcomes []raftnode.Outcome) (msg 
 			}
 			b.s.audit(b.call, c.req, why)
 		}
-		msg.Outcomes[i] = api.OutcomeToProto(c.sequence, result, err)
+		msg.Outcomes[i] = wire.OutcomeToProto(c.sequence, result, err)
 	}
 	msg.Header = b.s.headerAt(highest)
 	return msg, end

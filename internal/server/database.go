@@ -5,9 +5,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // GetDatabase implements pb.CatalogServer.
@@ -22,7 +22,7 @@ func getDatabase(v view, r *pb.GetDatabaseRequest) (*pb.DatabaseResponse, error)
 	if err != nil {
 		return nil, err
 	}
-	return &pb.DatabaseResponse{Header: v.header, Database: api.DatabaseToProto(d)}, nil
+	return &pb.DatabaseResponse{Header: v.header, Database: wire.DatabaseToProto(d)}, nil
 }
 
 func findDatabase(st *catalog.State, name string) (*catalog.Database, error) {
@@ -44,7 +44,7 @@ func (s *service) ListDatabases(r *pb.ListDatabasesRequest, out grpc.ServerStrea
 	}}
 	may := visible(out.Context())
 	for d := range v.Databases() {
-		if d.Name >= r.GetFrom() && may.Allows(catalog.Reader, d.Name) && !list.add(d.Name, api.DatabaseToProto(d)) {
+		if d.Name >= r.GetFrom() && may.Allows(catalog.Reader, d.Name) && !list.add(d.Name, wire.DatabaseToProto(d)) {
 			break
 		}
 	}

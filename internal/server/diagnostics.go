@@ -10,8 +10,8 @@ import (
 
 	"github.com/prometheus/common/expfmt"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Diagnostics implements pb.ClusterServer. If a file cannot be written, the answer has the reason
@@ -47,7 +47,7 @@ func (s *service) writeStatus(ctx context.Context, w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	return api.WriteJSON(w, api.ClusterStatusJSON(st))
+	return wire.WriteJSON(w, st)
 }
 
 func (s *service) writeActivity(ctx context.Context, w io.Writer) error {
@@ -55,7 +55,7 @@ func (s *service) writeActivity(ctx context.Context, w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	return api.HTTPMarshaler().NewEncoder(w).Encode(a)
+	return wire.WriteJSON(w, a)
 }
 
 func (s *Server) writeMetrics(_ context.Context, w io.Writer) error {

@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/feed"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/watch"
 )
@@ -197,10 +198,10 @@ func (f *feeder) sendPart(st *catalog.State, step feed.Step, more bool) error {
 		msg.Epochs = append(msg.Epochs, &pb.TableEpoch{TableId: uint64(e.Table), LayoutEpoch: uint64(e.Epoch), Keyless: e.Keyless})
 	}
 	for _, d := range step.Deletions {
-		msg.Deletions = append(msg.Deletions, api.DeletionToProto(d.Table, d.Partition, d.Bucket))
+		msg.Deletions = append(msg.Deletions, wire.DeletionToProto(d.Table, d.Partition, d.Bucket))
 	}
 	for _, r := range step.Removed {
-		msg.Removed = append(msg.Removed, api.BucketRefToProto(r))
+		msg.Removed = append(msg.Removed, wire.BucketRefToProto(r))
 	}
 	for len(step.Activations) > feedChunk || len(step.Past) > pastChunk {
 		n, past := min(len(step.Activations), feedChunk), min(len(step.Past), pastChunk)
@@ -219,7 +220,7 @@ func (f *feeder) sendPart(st *catalog.State, step feed.Step, more bool) error {
 func pastPartitions(list []catalog.PastPartition) []*pb.PastPartition {
 	out := make([]*pb.PastPartition, len(list))
 	for i, p := range list {
-		out[i] = api.PastPartitionToProto(p)
+		out[i] = wire.PastPartitionToProto(p)
 	}
 	return out
 }
@@ -228,7 +229,7 @@ func activations(list []feed.Activation) []*pb.Activation {
 	out := make([]*pb.Activation, len(list))
 	for i, a := range list {
 		out[i] = &pb.Activation{
-			Bucket: api.BucketRefToProto(a.Bucket), Table: a.Table, Partition: a.Partition, BucketCount: a.Count,
+			Bucket: wire.BucketRefToProto(a.Bucket), Table: a.Table, Partition: a.Partition, BucketCount: a.Count,
 			Leader: int32(a.State.Leader), LeaderEpoch: int32(a.State.LeaderEpoch), BucketEpoch: int32(a.State.BucketEpoch),
 			CoordinatorEpoch: int64(a.State.CoordinatorEpoch), Isr: serverIDs(a.State.ISR), Standby: serverIDs(a.State.Standby),
 			Replicas: serverIDs(a.Replicas),

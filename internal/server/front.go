@@ -13,10 +13,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Front is the HTTP server of a process. It answers the probes while the node opens. When a Server
@@ -228,7 +228,7 @@ func plain(w http.ResponseWriter, status int, line string) {
 func failure(w http.ResponseWriter, status int, err error) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = api.WriteJSON(w, api.ErrorJSON(err)) //nolint:errcheck // the peer is gone
+	_ = wire.WriteJSON(w, wire.ErrorJSON(err)) //nolint:errcheck // the peer is gone
 }
 
 // pieceBytes is written to an HTTP connection at a time, and kernelBytes is the size of its send

@@ -24,6 +24,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -275,7 +276,7 @@ func (s *served) ordersTable(buckets int32) *pb.Table {
 func dts(values ...string) []*structpb.Struct {
 	var out []*structpb.Struct
 	for _, v := range values {
-		out = append(out, api.SpecToProto(catalog.PartitionSpec{{Key: "dt", Value: v}}))
+		out = append(out, wire.SpecToProto(catalog.PartitionSpec{{Key: "dt", Value: v}}))
 	}
 	return out
 }

@@ -30,6 +30,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/internal/server/console"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // openGateway opens the HTTP side, with an in-memory connection to the gRPC side.
@@ -46,8 +47,8 @@ func (s *Server) openGateway() error {
 		return err
 	}
 	mux := runtime.NewServeMux(
-		runtime.WithMarshalerOption(runtime.MIMEWildcard, documents{api.HTTPMarshaler()}),
-		runtime.WithMarshalerOption(linesType, lines{documents{api.HTTPMarshaler()}}),
+		runtime.WithMarshalerOption(runtime.MIMEWildcard, documents{wire.HTTPMarshaler()}),
+		runtime.WithMarshalerOption(linesType, lines{documents{wire.HTTPMarshaler()}}),
 		runtime.WithUnescapingMode(runtime.UnescapingModeAllCharacters),
 		runtime.WithErrorHandler(httpError),
 		// Only the trace headers are passed on.
@@ -244,7 +245,7 @@ func (d documents) Marshal(v any) ([]byte, error) {
 		}
 	case map[string]proto.Message:
 		if st, ok := m["error"].(*spb.Status); ok {
-			return d.Marshaler.Marshal(api.ErrorJSON(errorFromStatus(status.FromProto(st))))
+			return d.Marshaler.Marshal(wire.ErrorJSON(errorFromStatus(status.FromProto(st))))
 		}
 	}
 	text, err := d.Marshaler.Marshal(v)

@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // lines reports whether an HTTP call accepts linesType.
@@ -119,7 +120,7 @@ func gatewayUnary(ctx context.Context, method string, req, reply any, c *grpc.Cl
 		return writeStatus(req, err)
 	}
 	call := callOf(ctx)
-	call.started = api.Mutates(req)
+	call.started = wire.Mutates(req)
 	if err := call.decodeResponse(raw, reply); err != nil {
 		return call.server.status(responseError(req, err))
 	}

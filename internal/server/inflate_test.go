@@ -16,8 +16,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/test/testinflate"
 )
 
@@ -50,7 +50,7 @@ func allRPCs(t *testing.T, st *catalog.State) (out []rpc) {
 					r.base.ProtoReflect().Set(f, protoreflect.ValueOfString(value))
 				}
 			}
-			if api.Mutates(r.base) {
+			if wire.Mutates(r.base) {
 				out = append(out, r)
 			} else {
 				out = slices.Insert(out, 0, r)
@@ -108,8 +108,8 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 
 func decodeToCommand(data []byte, like proto.Message) {
 	m := like.ProtoReflect().New().Interface()
-	if r, ok := m.(api.Request); unmarshal(data, m) == nil && ok {
-		_, _, _ = api.CommandFromRequest(r)
+	if r, ok := m.(wire.Request); unmarshal(data, m) == nil && ok {
+		_, _, _ = wire.CommandFromRequest(r)
 	}
 }
 

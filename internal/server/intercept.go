@@ -17,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // authenticate rejects a call without a certificate or a valid token before its message is decoded.
@@ -76,7 +77,7 @@ func (c *call) respond(req, res any) (any, error) {
 	}
 	c.built()
 	if size := f.size(); size > smallResponse {
-		c.started = api.Mutates(req)
+		c.started = wire.Mutates(req)
 		if err = c.charge(int64(size), c.responsePriority()); err != nil {
 			return nil, responseError(req, err)
 		}
@@ -87,7 +88,7 @@ func (c *call) respond(req, res any) (any, error) {
 // responseError returns the error for a response that does not fit into the budget. BUSY would promise
 // that a write had no effect.
 func responseError(req any, err error) error {
-	if api.Mutates(req) {
+	if wire.Mutates(req) {
 		return outcomeUnknown(err)
 	}
 	return err
@@ -110,7 +111,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, s.cfg.RequestTimeout)
 		defer cancel()
-	} else if api.Mutates(req) { // report OUTCOME_UNKNOWN before the caller's library reports DEADLINE_EXCEEDED
+	} else if wire.Mutates(req) { // report OUTCOME_UNKNOWN before the caller's library reports DEADLINE_EXCEEDED
 		var cancel context.CancelFunc
 		ctx, cancel = beforeDeadline(ctx)
 		defer cancel()
@@ -121,7 +122,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	if err := s.permit(ctx, c, req); err != nil {
 		return nil, err
 	}
-	if w, ok := req.(api.Request); ok {
+	if w, ok := req.(wire.Request); ok {
 		res, err = s.write(ctx, w)
 	} else {
 		res, err = handler(ctx, req)

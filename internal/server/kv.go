@@ -7,9 +7,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Get implements pb.KVServer.
@@ -60,7 +60,7 @@ func (s *service) List(r *pb.ListRequest, out grpc.ServerStreamingServer[pb.List
 
 // keyValue converts a row. If text is set, a value that is UTF-8 is returned as text.
 func keyValue(row *catalog.KeyValue, text bool) *pb.KeyValue {
-	out := api.KeyValueToProto(row)
+	out := wire.KeyValueToProto(row)
 	if text && utf8.Valid(row.Value) {
 		s := string(row.Value)
 		out.Text, out.Value = &s, nil

@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // maxLayout limits the partitions in one GetLayout request.
@@ -52,7 +52,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 		return nil, err
 	}
 	for _, p := range partitions {
-		out.Partitions = append(out.Partitions, api.PartitionToProto(t, p))
+		out.Partitions = append(out.Partitions, wire.PartitionToProto(t, p))
 		addLeaders(leaders, p.Placement)
 	}
 	for _, name := range r.GetNames() {
@@ -60,12 +60,12 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 			continue
 		}
 		if n, kept := v.PastCount(t.ID, name); kept {
-			out.PastPartitions = append(out.PastPartitions, api.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
+			out.PastPartitions = append(out.PastPartitions, wire.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(leaders)) {
 		if row, ok := v.Server(id); ok {
-			out.Servers = append(out.Servers, api.ServerToProto(row))
+			out.Servers = append(out.Servers, wire.ServerToProto(row))
 		}
 	}
 	return out, nil

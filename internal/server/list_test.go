@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // A list in many chunks comes from one state, whatever is written while it is read, and contains
@@ -164,23 +165,16 @@ func TestCatalog_ExportImport(t *testing.T) {
 		must(a.kv.AllocateIDs(a.ctx(), &pb.AllocateIDsRequest{Counter: "n", Count: 5}))(t)
 		rows := exported(t, a)
 		b := newServed(t, nil)
-		var batch catalog.ImportBatch
+		batch := &pb.ImportRequest{}
 		for _, r := range rows {
-			r.AddTo(&batch)
+			wire.AddToImport(batch, r)
 		}
-		importing := batch
-		importing.Partitions, importing.KeyValues, importing.IDCounters = nil, nil, nil
-		send := func(c catalog.ImportBatch) {
-			t.Helper()
-			req := must(api.RequestFromCommand(c))(t)
-			must(b.catalog.Import(b.ctx(), req.(*pb.ImportRequest)))(t)
-		}
-		send(importing)
+		must(b.catalog.Import(b.ctx(), &pb.ImportRequest{Import: batch.Import, Counters: batch.Counters, Databases: batch.Databases, Tables: batch.Tables}))(t)
 		_, err := b.catalog.GetLayout(b.ctx(), &pb.GetLayoutRequest{Table: "shop.orders"})
 		refusedAs(t, err, catalog.ErrTableImporting)
 		batch.Skip, batch.Last = uint64(len(batch.Databases)+len(batch.Tables)), true
 		batch.Databases, batch.Tables = nil, nil
-		send(batch)
+		must(b.catalog.Import(b.ctx(), batch))(t)
 		again := exported(t, b)
 		if d := cmp.Diff(texts(t, rows[1:]), texts(t, again[1:])); d != "" {
 			t.Errorf("the export of the import differs: %s", d)
@@ -188,23 +182,21 @@ func TestCatalog_ExportImport(t *testing.T) {
 	})
 }
 
-func exported(t *testing.T, s *served) []api.ExportRow {
+func exported(t *testing.T, s *served) []*pb.ExportRow {
 	t.Helper()
-	var out []api.ExportRow
+	var out []*pb.ExportRow
 	for _, m := range all(t, must(s.catalog.Export(s.ctx(), &pb.ExportRequest{}))(t), nil) {
-		for _, r := range m.GetRows() {
-			out = append(out, must(api.ExportRowFromProto(r))(t))
-		}
+		out = append(out, m.GetRows()...)
 	}
 	return out
 }
 
-func texts(t *testing.T, rows []api.ExportRow) []string {
+func texts(t *testing.T, rows []*pb.ExportRow) []string {
 	t.Helper()
 	var out []string
 	for _, r := range rows {
 		var b strings.Builder
-		if err := api.WriteExportRow(&b, r); err != nil {
+		if err := wire.WriteJSON(&b, r); err != nil {
 			t.Fatal(err)
 		}
 		out = append(out, b.String())

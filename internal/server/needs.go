@@ -125,7 +125,7 @@ func anywhere(*catalog.State, *caller, any) place { return place{} }
 // inImport is everywhere. Only operators may import the limits of a database.
 func inImport(_ *catalog.State, c *caller, req any) place {
 	for _, d := range req.(*pb.ImportRequest).GetDatabases() {
-		if d.GetLimits() != nil {
+		if proto.Size(d.GetLimits()) > 0 {
 			return place{refused: need{role: catalog.Operator}.refusal(c, catalog.AllDatabases)}
 		}
 	}

@@ -5,9 +5,9 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 func TestNeeds_EveryWriteRequiresPermission(t *testing.T) {
@@ -17,7 +17,7 @@ func TestNeeds_EveryWriteRequiresPermission(t *testing.T) {
 		s.ok(s.at(n, "ann").grant("ann operator"))
 		for typ := range needs {
 			req := reflect.New(typ.Elem()).Interface()
-			if _, write := req.(api.Request); !write && typ != of[pb.UnregisterClientRequest]() && typ != of[pb.RenewClientRequest]() {
+			if _, write := req.(wire.Request); !write && typ != of[pb.UnregisterClientRequest]() && typ != of[pb.RenewClientRequest]() {
 				continue
 			}
 			if _, err := n.srv.decide(n.node.State(), &caller{name: "bob"}, req); !errors.Is(err, catalog.ErrAuthorization) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // outcomeUnknown returns the error of a write that may have entered the log. It does not wrap the
@@ -20,7 +21,7 @@ func outcomeUnknown(cause error) error {
 // closed connection or a panic with OUTCOME_UNKNOWN. It returns other statuses unchanged.
 func writeStatus(req any, err error) error {
 	var rpc *api.RPCError
-	if err == nil || !api.Mutates(req) || !errors.As(api.ErrorFromStatus(status.Convert(err)), &rpc) {
+	if err == nil || !wire.Mutates(req) || !errors.As(api.ErrorFromStatus(status.Convert(err)), &rpc) {
 		return err
 	}
 	switch rpc.Status {

@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // slowCluster returns the leader and a follower of a cluster that needs 150 ms to commit.
@@ -62,7 +62,7 @@ func TestGRPC_InterruptedWriteIsUnknown(t *testing.T) {
 		put := &pb.PutRequest{Key: "k"}
 		send := func(ctx context.Context, s *served) (*pb.CommandsResponse, error) {
 			stream := must(s.cluster.Commands(ctx))(t)
-			if err := stream.Send(&pb.CommandsRequest{ClientId: client, Commands: []*pb.SequencedCommand{{Sequence: 1, Command: api.WrapRequest(put)}}}); err != nil {
+			if err := stream.Send(&pb.CommandsRequest{ClientId: client, Commands: []*pb.SequencedCommand{{Sequence: 1, Command: wire.WrapRequest(put)}}}); err != nil {
 				t.Fatal(err)
 			}
 			return stream.Recv()

@@ -8,9 +8,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Limits of the partitions in the answer to CreatePartitions. If an answer is larger than the caller
@@ -39,7 +39,7 @@ func (w written) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partitions
 			if w.call.build(partitionBytes(p)) != nil {
 				return out // the result has all IDs
 			}
-			row := api.PartitionToProto(t, p)
+			row := wire.PartitionToProto(t, p)
 			if size += proto.Size(row); size > maxAnsweredBytes {
 				return out
 			}
@@ -79,7 +79,7 @@ func getPartition(v view, r *pb.GetPartitionRequest) (*pb.PartitionResponse, err
 	if err != nil {
 		return nil, err
 	}
-	return &pb.PartitionResponse{Header: v.header, Table: withoutHistory(t), Partition: api.PartitionToProto(t, p)}, nil
+	return &pb.PartitionResponse{Header: v.header, Table: withoutHistory(t), Partition: wire.PartitionToProto(t, p)}, nil
 }
 
 // findPartition finds a partition by id, else by name, else by spec.
@@ -97,7 +97,7 @@ func findPartition(st *catalog.State, t *catalog.Table, r *pb.GetPartitionReques
 		return p, nil
 	case name == "":
 		var err error
-		if name, err = catalog.PartitionName(t, api.PropertiesFromProto(r.Spec), false); err != nil {
+		if name, err = catalog.PartitionName(t, wire.PropertiesFromProto(r.Spec), false); err != nil {
 			return nil, err
 		}
 	}
@@ -139,11 +139,11 @@ func (s *service) ListPartitions(r *pb.ListPartitionsRequest, out grpc.ServerStr
 	if err != nil {
 		return err
 	}
-	filter := api.PropertiesFromProto(r.GetFilter())
+	filter := wire.PropertiesFromProto(r.GetFilter())
 	if err := checkFilter(t, filter); err != nil {
 		return err
 	}
-	table := api.TableToProto(t) // only in the first chunk
+	table := wire.TableToProto(t) // only in the first chunk
 	list := chunks[*pb.Partition]{limit: r.GetLimit(), send: func(rows []*pb.Partition, next string) error {
 		msg := &pb.ListPartitionsResponse{Header: v.header, Table: table, Partitions: rows, Next: next}
 		table = nil
@@ -165,9 +165,9 @@ func listed(r *pb.ListPartitionsRequest, t *catalog.Table, p *catalog.Partition)
 		p = &bare
 	}
 	if !r.GetCompact() {
-		return api.PartitionToProto(t, p)
+		return wire.PartitionToProto(t, p)
 	}
-	row := api.PartitionToProto(nil, p)
+	row := wire.PartitionToProto(nil, p)
 	row.BucketCount = nil
 	return row
 }

@@ -11,9 +11,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -178,7 +178,7 @@ func (s *Server) withoutTLS(req any) error {
 // the caller is sent to another node.
 func (s *Server) permit(ctx context.Context, c *call, req any) error {
 	p, err := s.decide(s.node.State(), &c.caller, req)
-	if _, write := req.(api.Request); c.name != "" && (err != nil || write) {
+	if _, write := req.(wire.Request); c.name != "" && (err != nil || write) {
 		newest, nerr := s.newest(ctx)
 		switch {
 		case nerr == nil:
@@ -262,7 +262,7 @@ func (s *service) ListPrincipals(r *pb.ListPrincipalsRequest, out grpc.ServerStr
 	}}
 	all, own := visible(out.Context()).Allows(catalog.Operator, catalog.AllDatabases), callOf(out.Context()).name
 	for p := range v.Principals() {
-		if p.Name >= r.GetFrom() && (all || p.Name == own) && !list.add(p.Name, api.PrincipalToProto(p)) {
+		if p.Name >= r.GetFrom() && (all || p.Name == own) && !list.add(p.Name, wire.PrincipalToProto(p)) {
 			break
 		}
 	}

@@ -6,9 +6,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -21,7 +21,7 @@ func (s *service) KeepAlive(ctx context.Context, r *pb.KeepAliveRequest) (*pb.Ke
 	if n := len(r.GetLeases()); n < 1 || n > maxLeases {
 		return nil, refuse(catalog.ErrInvalidArgument, "leases are %d, want 1..%d", n, maxLeases)
 	}
-	lost, err := s.node.KeepAlive(ctx, api.LeasesFromProto(r.GetLeases()))
+	lost, err := s.node.KeepAlive(ctx, wire.LeasesFromProto(r.GetLeases()))
 	if err != nil {
 		return nil, err
 	}
@@ -31,7 +31,7 @@ func (s *service) KeepAlive(ctx context.Context, r *pb.KeepAliveRequest) (*pb.Ke
 	}
 	out := &pb.KeepAliveResponse{Header: s.header(st)}
 	for _, l := range lost {
-		out.Lost = append(out.Lost, api.LeasesToProto([]catalog.Lease{l.Lease})...)
+		out.Lost = append(out.Lost, wire.LeasesToProto([]catalog.Lease{l.Lease})...)
 	}
 	return out, nil
 }
@@ -42,7 +42,7 @@ func (s *service) GetRebalance(ctx context.Context, r *pb.GetRebalanceRequest) (
 	if err != nil {
 		return nil, err
 	}
-	return api.RebalanceToProto(&pb.RebalanceResponse{Header: v.header}, v.State), nil
+	return wire.RebalanceToProto(&pb.RebalanceResponse{Header: v.header}, v.State), nil
 }
 
 // PlanRebalance implements pb.PlacementServer. Only one plan is computed at a time, because the
@@ -65,7 +65,7 @@ func (s *service) PlanRebalance(ctx context.Context, r *pb.PlanRebalanceRequest)
 	if err != nil {
 		return nil, err
 	}
-	out := api.PlanToProto(plan)
+	out := wire.PlanToProto(plan)
 	out.Header = v.header
 	return out, nil
 }
@@ -80,7 +80,7 @@ func (s *service) GetServer(ctx context.Context, r *pb.GetServerRequest) (*pb.Se
 	if !ok {
 		return nil, refuse(catalog.ErrServerNotExist, "tablet server %d is not registered", r.GetServerId())
 	}
-	return &pb.ServerResponse{Header: v.header, Server: api.ServerToProto(row)}, nil
+	return &pb.ServerResponse{Header: v.header, Server: wire.ServerToProto(row)}, nil
 }
 
 // ListServers implements pb.PlacementServer.
@@ -98,10 +98,10 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 		countsOf = countBuckets(v.State)
 	}
 	list := chunks[*pb.Server]{limit: r.GetLimit(), send: func(rows []*pb.Server, next string) error {
-		return out.Send(&pb.ListServersResponse{Header: v.header, Servers: rows, Next: next, BucketCounts: countsOf(rows)})
+		return out.Send(&pb.ListServersResponse{Header: v.header, Servers: rows, Next: next, BucketCounts: countsOf(rows), LeaseClockMs: int64(v.Cluster().Lease)})
 	}}
 	for row := range v.Servers() {
-		if int64(row.ID) >= from && !list.add(strconv.Itoa(int(row.ID)), api.ServerToProto(row)) {
+		if int64(row.ID) >= from && !list.add(strconv.Itoa(int(row.ID)), wire.ServerToProto(row)) {
 			break
 		}
 	}

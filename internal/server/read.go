@@ -6,9 +6,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -22,7 +22,7 @@ type view struct {
 
 // read returns a state with the requested consistency.
 func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
-	c, err := api.ConsistencyFromProto(want)
+	c, err := wire.ConsistencyFromProto(want)
 	if err != nil {
 		return view{}, err
 	}
@@ -39,7 +39,7 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 	}
 	s.node.CountReads(1)
 	v := view{State: st, header: s.header(st), call: callOf(ctx)}
-	if c.Level == api.Stale {
+	if c.Level == wire.Stale {
 		if err := s.checkAge(v, c.MaxAge); err != nil {
 			return v, err
 		}
@@ -99,14 +99,14 @@ func (s *Server) readForStream(ctx context.Context, want *pb.Consistency) (view,
 	return v, err
 }
 
-func level(c api.Consistency) raftnode.Consistency {
+func level(c wire.Consistency) raftnode.Consistency {
 	l := raftnode.Linearizable
 	switch c.Level {
-	case api.AtLeast:
+	case wire.AtLeast:
 		l = raftnode.AtLeast(c.Revision)
-	case api.Stale:
+	case wire.Stale:
 		l = raftnode.Stale
-	case api.Linearizable:
+	case wire.Linearizable:
 	}
 	if !c.Incarnation.IsZero() {
 		l = l.In(c.Incarnation)
@@ -116,7 +116,7 @@ func level(c api.Consistency) raftnode.Consistency {
 
 // header returns the header for a state, with the leader if it is known.
 func (s *Server) header(st *catalog.State) *pb.ResponseHeader {
-	h := api.Header(st.Incarnation(), st.Revision())
+	h := wire.Header(st.Incarnation(), st.Revision())
 	if id := s.node.Leader(); id != "" {
 		h.Leader = &pb.LeaderHint{NodeId: id}
 		if m, ok := st.Member(id); ok {

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Read stream limits: the reads per message, the pending reads, and the size of a message of
@@ -177,11 +178,11 @@ func readFrom[R consistent, A any](s *Server, c *call, v view, r R, check func(R
 		return none, err
 	}
 	if want := r.GetConsistency(); want != nil {
-		c, err := api.ConsistencyFromProto(want)
+		c, err := wire.ConsistencyFromProto(want)
 		switch {
 		case err != nil:
 			return none, err
-		case c.Level != api.Linearizable:
+		case c.Level != wire.Linearizable:
 			return none, refuse(catalog.ErrInvalidArgument, "consistency.level is %s, want linearizable or none in the stream of reads", want.GetLevel())
 		case !c.Incarnation.IsZero() && c.Incarnation != v.Incarnation():
 			return none, &api.RestoredError{Incarnation: v.Incarnation()}

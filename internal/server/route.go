@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/autopartition"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -36,7 +37,7 @@ func (s *service) Route(ctx context.Context, r *pb.RouteRequest) (*pb.RouteRespo
 	if len(routed.missing) == 0 {
 		return routed.response, nil
 	}
-	res, refusal := s.propose(ctx, envelope(api.Ref{}, callOf(ctx).name), routed.creation())
+	res, refusal := s.propose(ctx, envelope(wire.Ref{}, callOf(ctx).name), routed.creation())
 	if refusal != nil && api.RetryOf(refusal) != api.RetryNone {
 		return nil, refusal
 	}
@@ -221,7 +222,7 @@ func noRoute(err error) *pb.RouteOutcome {
 	if api.CodeOf(err) == catalog.ErrUnknownServerError {
 		err = refuse(catalog.ErrInvalidArgument, "%s", strings.TrimPrefix(err.Error(), "routing: "))
 	}
-	e := api.ErrorJSON(err).Error
+	e := wire.ErrorJSON(err).Error
 	if len(e.Message) > maxRouteMessage { // the message may quote the row
 		e.Message = strings.ToValidUTF8(e.Message[:maxRouteMessage], "") + "..."
 	}

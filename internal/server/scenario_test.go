@@ -5,9 +5,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // S79: lists of partitions run in parallel with rescales and creations, and some partitions were
@@ -20,7 +20,7 @@ func TestS79_ConsistentListing(t *testing.T) {
 		must(s.catalog.Import(s.ctx(), &pb.ImportRequest{
 			Import: &pb.ImportID{Incarnation: &pb.Incarnation{Number: 7, Random: 9}, Revision: 42}, Last: true,
 			Databases: []*pb.Database{{Name: "shop"}}, Partitions: legacy,
-			Tables: []*pb.ImportTable{{Table: api.TableToProto(&catalog.Table{
+			Tables: []*pb.ImportTable{{Table: wire.TableToProto(&catalog.Table{
 				ID: 5, Path: "shop.orders", NextColumn: 2, Buckets: 5, Created: 5, Wall: 6,
 				Schemas:    []catalog.Schema{{ID: 1, Columns: []catalog.Column{{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"}}}},
 				PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},

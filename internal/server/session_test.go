@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // TestAccess_Sessions: only the principal that opened a session, and operators, may renew it, end
@@ -34,8 +34,8 @@ func TestAccess_Sessions(t *testing.T) {
 			},
 			"stream": func(p *principal) error {
 				c := must(p.cluster.Commands(s.ctx()))(t)
-				s.ok(c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: api.WrapRequest(&pb.PutRequest{Key: "k", Session: id})}}}))
-				res := api.ResultFromProto(must(c.Recv())(t).GetOutcomes()[0].GetResult())
+				s.ok(c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.PutRequest{Key: "k", Session: id})}}}))
+				res := wire.ResultFromProto(must(c.Recv())(t).GetOutcomes()[0].GetResult())
 				return res.Err()
 			},
 		}

@@ -11,9 +11,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -57,11 +57,11 @@ func spoolError(err error) error {
 // SnapshotSave implements pb.ClusterServer. It writes the snapshot to a file before it sends the
 // first byte, so that a slow caller delays nobody.
 func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreamingServer[pb.SnapshotChunk]) error {
-	want, err := api.ConsistencyFromProto(r.GetConsistency())
+	want, err := wire.ConsistencyFromProto(r.GetConsistency())
 	if err != nil {
 		return err
 	}
-	if want.Level == api.Stale {
+	if want.Level == wire.Stale {
 		return refuse(catalog.ErrInvalidArgument, "consistency.level is STALE, want LINEARIZABLE, or AT_LEAST with the oldest revision that will do")
 	}
 	f, free, err := s.spool()
@@ -77,7 +77,7 @@ func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreami
 }
 
 // save writes a snapshot with the requested consistency to a file.
-func (s *service) save(ctx context.Context, want api.Consistency, f *os.File) (*catalog.State, error) {
+func (s *service) save(ctx context.Context, want wire.Consistency, f *os.File) (*catalog.State, error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
 	ctx, release := s.node.UntilIsolated(ctx)

@@ -6,9 +6,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // table reads a state and finds a table in it.
@@ -37,12 +37,12 @@ func (s *service) ListSnapshots(r *pb.ListSnapshotsRequest, out grpc.ServerStrea
 		// A partition with an unknown bucket count has no snapshots.
 		count, _ := catalog.EffectiveCount(t, p) //nolint:errcheck // see above
 		stored, _ := v.Stored(t.ID, catalog.Some(p.ID))
-		return list.add(p.Name, api.SnapshotsToProto(p, count, stored))
+		return list.add(p.Name, wire.SnapshotsToProto(p, count, stored))
 	}
 	switch name := r.GetPartition(); {
 	case !t.Partitioned() && name == "":
 		stored, _ := v.Stored(t.ID, catalog.Opt[catalog.PartitionID]{})
-		list.add("", api.SnapshotsToProto(nil, t.Buckets, stored))
+		list.add("", wire.SnapshotsToProto(nil, t.Buckets, stored))
 	case name == "":
 		for p := range v.Partitions(t.ID, r.GetFrom()) {
 			if !add(p) {
@@ -80,7 +80,7 @@ func (s *service) GetLakeSnapshot(r *pb.GetLakeSnapshotRequest, out grpc.ServerS
 	}}
 	for row := range v.StoredOf(t.ID) {
 		id := uint64(row.Partition.V)
-		if len(row.Offsets) != 0 && id >= uint64(from) && !list.add(strconv.FormatUint(id, 10), api.StoredOffsetsToProto(row)) {
+		if len(row.Offsets) != 0 && id >= uint64(from) && !list.add(strconv.FormatUint(id, 10), wire.StoredOffsetsToProto(row)) {
 			break
 		}
 	}

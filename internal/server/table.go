@@ -5,9 +5,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // writtenTable returns the table that a write changed. It looks the table up by the id from the
@@ -21,7 +21,7 @@ func (w written) writtenTable(path string, id *uint64) *pb.Table {
 	if err != nil {
 		return nil
 	}
-	return api.TableToProto(t)
+	return wire.TableToProto(t)
 }
 
 // GetTable implements pb.CatalogServer.
@@ -36,7 +36,7 @@ func getTable(v view, r *pb.GetTableRequest) (*pb.TableResponse, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &pb.TableResponse{Header: v.header, Table: api.TableToProto(t)}, nil
+	return &pb.TableResponse{Header: v.header, Table: wire.TableToProto(t)}, nil
 }
 
 // ListTables implements pb.CatalogServer.
@@ -61,7 +61,7 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 	}}
 	may := visible(out.Context())
 	for t := range v.Tables(r.GetDatabase()) {
-		if t.Path >= r.GetFrom() && may.Allows(catalog.Reader, t.Database()) && !list.add(t.Path, api.TableToProto(t)) {
+		if t.Path >= r.GetFrom() && may.Allows(catalog.Reader, t.Database()) && !list.add(t.Path, wire.TableToProto(t)) {
 			break
 		}
 	}
@@ -73,5 +73,5 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 func withoutHistory(t *catalog.Table) *pb.Table {
 	short := *t
 	short.History = nil
-	return api.TableToProto(&short)
+	return wire.TableToProto(&short)
 }

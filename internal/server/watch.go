@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -263,7 +264,7 @@ func (w *watcher) snapshot() error {
 			continue
 		}
 		var row *pb.Object
-		if row, failed = api.ObjectToProto(o, tables); failed == nil {
+		if row, failed = wire.ObjectToProto(o, tables); failed == nil {
 			list.add("", row)
 		}
 	}

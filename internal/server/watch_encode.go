@@ -7,9 +7,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // fragmentBytes is the approximate size of one message of an event. A change is never split.
@@ -56,7 +56,7 @@ func encodeFragment(ev *catalog.Event, changes []catalog.Change, before bool, ta
 	part := *ev
 	for size := 0; n < len(changes) && size < fragmentBytes; n++ {
 		part.Changes = changes[n : n+1]
-		one, err := api.EventToProto(&part, before, tables)
+		one, err := wire.EventToProto(&part, before, tables)
 		if err != nil {
 			return nil, 0, err
 		}

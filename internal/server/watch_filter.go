@@ -4,9 +4,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -19,7 +19,7 @@ type watchFilter struct {
 
 // newWatchFilter returns the filter of a watch request, or why the request is invalid.
 func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
-	if err := api.WatchRequestCheck(r); err != nil {
+	if err := wire.WatchRequestCheck(r); err != nil {
 		return watchFilter{}, err
 	}
 	p := r.GetFilter()

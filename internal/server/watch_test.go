@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/testing/protocmp"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 type watchStream = grpc.ServerStreamingClient[pb.WatchResponse]
@@ -207,7 +207,7 @@ func TestWatch_Fragments(t *testing.T) {
 			}
 			if parts++; parts == 1 {
 				whole = b
-			} else if _, err := api.JoinFragments(whole, b); err != nil {
+			} else if _, err := wire.JoinFragments(whole, b); err != nil {
 				t.Fatal(err)
 			}
 			if n := proto.Size(m); n > 2*fragmentBytes {

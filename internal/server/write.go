@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -24,8 +25,8 @@ type written struct {
 
 // write submits the command of a unary call once, and answers the call. A refusal is returned as
 // the error.
-func (s *Server) write(ctx context.Context, req api.Request) (proto.Message, error) {
-	cmd, ref, err := api.CommandFromRequest(req)
+func (s *Server) write(ctx context.Context, req wire.Request) (proto.Message, error) {
+	cmd, ref, err := wire.CommandFromRequest(req)
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +37,7 @@ func (s *Server) write(ctx context.Context, req api.Request) (proto.Message, err
 	return w.answer(req), nil
 }
 
-func envelope(r api.Ref, caller string) catalog.Envelope {
+func envelope(r wire.Ref, caller string) catalog.Envelope {
 	return catalog.Envelope{Client: r.Client, Sequence: r.Sequence, Ack: r.Ack, Actor: caller}
 }
 
@@ -50,7 +51,7 @@ func (s *Server) submit(ctx context.Context, env catalog.Envelope, cmd catalog.C
 	if err != nil {
 		return written{}, fmt.Errorf("%s took effect at revision %d, which this node does not have: %w: %w", cmd.Kind(), res.Revision, catalog.ErrOutcomeUnknown, err)
 	}
-	return written{view: v, result: api.ResultToProto(&res), ids: res.IDs}, nil
+	return written{view: v, result: wire.ResultToProto(&res), ids: res.IDs}, nil
 }
 
 // propose submits a command once. If there is a tracer, the command gets its own span, which lasts
@@ -109,12 +110,12 @@ func tableLayout(st *catalog.State, t *catalog.Table) api.Layout {
 
 // answer returns the answer to a write. It includes the object that was written, if the answer has
 // a field for it.
-func (w written) answer(req api.Request) proto.Message {
+func (w written) answer(req wire.Request) proto.Message {
 	switch r := req.(type) {
 	case *pb.CreateDatabaseRequest, *pb.AlterDatabaseRequest:
 		out := &pb.DatabaseResponse{Header: w.header, Result: w.result}
 		if d, ok := w.Database(r.(interface{ GetName() string }).GetName()); ok {
-			out.Database = api.DatabaseToProto(d)
+			out.Database = wire.DatabaseToProto(d)
 		}
 		return out
 	case *pb.CreateTableRequest:
@@ -128,15 +129,15 @@ func (w written) answer(req api.Request) proto.Message {
 	case *pb.RegisterServerRequest:
 		out := &pb.ServerResponse{Header: w.header, Result: w.result}
 		if row, ok := w.Server(catalog.ServerID(r.GetServerId())); ok {
-			out.Server = api.ServerToProto(row)
+			out.Server = wire.ServerToProto(row)
 		}
 		return out
 	case *pb.ReassignRequest, *pb.StartRebalanceRequest, *pb.CancelRebalanceRequest:
-		return api.RebalanceToProto(&pb.RebalanceResponse{Header: w.header, Result: w.result}, w.State)
+		return wire.RebalanceToProto(&pb.RebalanceResponse{Header: w.header, Result: w.result}, w.State)
 	case *pb.GrantRequest, *pb.RevokeRequest, *pb.AddTokenRequest:
 		out := &pb.PrincipalResponse{Header: w.header, Result: w.result}
 		if p, ok := w.Principal(r.(interface{ GetPrincipal() string }).GetPrincipal()); ok {
-			out.Principal = api.PrincipalToProto(p)
+			out.Principal = wire.PrincipalToProto(p)
 		}
 		return out
 	}

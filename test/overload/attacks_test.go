@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // attack starts rate attempts per second while fewer than parallel are in flight, and cancels each
@@ -154,7 +155,7 @@ func createPartitions(ctx context.Context, a *attacker, i int) error {
 			spec, _ := structpb.NewStruct(map[string]any{"p": fmt.Sprint((i*256+j)*16 + k)})
 			req.Partitions = append(req.Partitions, spec)
 		}
-		return api.WrapRequest(req)
+		return wire.WrapRequest(req)
 	})
 }
 
@@ -164,7 +165,7 @@ func cancelWrites(ctx context.Context, a *attacker, i int) error {
 	if err != nil {
 		return err
 	}
-	return a.commands(ctx, res.GetClientId(), catalog.ClientWindow, func(int) *pb.Command { return api.WrapRequest(&pb.CancelWriteRequest{}) })
+	return a.commands(ctx, res.GetClientId(), catalog.ClientWindow, func(int) *pb.Command { return wire.WrapRequest(&pb.CancelWriteRequest{}) })
 }
 
 func adjustISR(ctx context.Context, a *attacker, i int) error {

@@ -25,6 +25,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 var (
@@ -198,7 +199,7 @@ func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) cata
 	wg.Go(func() { // starts now, because the lease could expire during the setup
 		for ctx := r.t.Context(); sleep(ctx, leaseTTL/3); {
 			sent := time.Now()
-			res, err := c.KeepAlive(ctx, &pb.KeepAliveRequest{Leases: api.LeasesToProto([]catalog.Lease{lease})})
+			res, err := c.KeepAlive(ctx, &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})})
 			if len(res.GetLost()) > 0 {
 				err = catalog.ErrSessionExpired
 			}

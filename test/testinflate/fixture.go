@@ -3,8 +3,8 @@ package testinflate
 import (
 	"fmt"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Names of the objects that Setup creates.
@@ -70,9 +70,9 @@ func specs(values ...string) (out []catalog.PartitionSpec) {
 }
 
 // Requests returns Commands as requests, without client references.
-func Requests(s *catalog.State) (out []api.Request) {
+func Requests(s *catalog.State) (out []wire.Request) {
 	for _, cmd := range Commands(s) {
-		req, err := api.RequestFromCommand(cmd)
+		req, err := wire.RequestFromCommand(cmd)
 		if err != nil {
 			panic(err)
 		}

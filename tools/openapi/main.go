@@ -69,12 +69,14 @@ func run(from, to string) error {
 
 func errorSchema() *openapi3.Schema {
 	body := openapi3.NewObjectSchema().
-		WithProperty("code", openapi3.NewStringSchema()).WithProperty("message", openapi3.NewStringSchema()).WithRequired([]string{"code", "message"})
+		WithProperty("code", openapi3.NewStringSchema()).WithProperty("message", openapi3.NewStringSchema()).
+		WithProperty("reason", openapi3.NewStringSchema()).WithRequired([]string{"code", "message"})
 	for name, what := range map[string]string{
-		"current": "The version or epoch found, with VERSION_CONFLICT.",
-		"limit":   "What was allowed.",
-		"size":    "What was asked for.",
-		"oldest":  "The first revision that a watch can start after, with COMPACTED.",
+		"current":         "The version or epoch found, with VERSION_CONFLICT.",
+		"limit":           "What was allowed.",
+		"size":            "What was asked for.",
+		"row":             "The position, starting at 1, of the row that caused an import batch to be rejected.",
+		"oldest_revision": "The first revision that a watch can start after, with COMPACTED.",
 	} {
 		number := openapi3.NewStringSchema().WithFormat("uint64")
 		number.Description = what

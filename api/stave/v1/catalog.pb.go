@@ -2766,10 +2766,16 @@ func (x *ImportPartition) GetPast() bool {
 
 // ImportKeyValue is a key-value row of an export.
 type ImportKeyValue struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Version       uint64                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// An export uses text if the value is valid UTF-8, and value otherwise.
+	//
+	// Types that are valid to be assigned to Content:
+	//
+	//	*ImportKeyValue_Value
+	//	*ImportKeyValue_Text
+	Content       isImportKeyValue_Content `protobuf_oneof:"content"`
+	Version       uint64                   `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2811,11 +2817,29 @@ func (x *ImportKeyValue) GetKey() string {
 	return ""
 }
 
-func (x *ImportKeyValue) GetValue() []byte {
+func (x *ImportKeyValue) GetContent() isImportKeyValue_Content {
 	if x != nil {
-		return x.Value
+		return x.Content
 	}
 	return nil
+}
+
+func (x *ImportKeyValue) GetValue() []byte {
+	if x != nil {
+		if x, ok := x.Content.(*ImportKeyValue_Value); ok {
+			return x.Value
+		}
+	}
+	return nil
+}
+
+func (x *ImportKeyValue) GetText() string {
+	if x != nil {
+		if x, ok := x.Content.(*ImportKeyValue_Text); ok {
+			return x.Text
+		}
+	}
+	return ""
 }
 
 func (x *ImportKeyValue) GetVersion() uint64 {
@@ -2824,6 +2848,22 @@ func (x *ImportKeyValue) GetVersion() uint64 {
 	}
 	return 0
 }
+
+type isImportKeyValue_Content interface {
+	isImportKeyValue_Content()
+}
+
+type ImportKeyValue_Value struct {
+	Value []byte `protobuf:"bytes,2,opt,name=value,proto3,oneof"`
+}
+
+type ImportKeyValue_Text struct {
+	Text string `protobuf:"bytes,4,opt,name=text,proto3,oneof"`
+}
+
+func (*ImportKeyValue_Value) isImportKeyValue_Content() {}
+
+func (*ImportKeyValue_Text) isImportKeyValue_Content() {}
 
 // ImportCounter is a named counter of an export.
 type ImportCounter struct {
@@ -2993,6 +3033,52 @@ func (x *ExportCluster) GetCounters() *ImportCounters {
 	return nil
 }
 
+// ExportEnd is the last row of an export. An export without it was truncated.
+type ExportEnd struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// rows is the number of rows between the cluster row and this row.
+	Rows          uint64 `protobuf:"varint,1,opt,name=rows,proto3" json:"rows,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportEnd) Reset() {
+	*x = ExportEnd{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportEnd) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportEnd) ProtoMessage() {}
+
+func (x *ExportEnd) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportEnd.ProtoReflect.Descriptor instead.
+func (*ExportEnd) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *ExportEnd) GetRows() uint64 {
+	if x != nil {
+		return x.Rows
+	}
+	return 0
+}
+
 // ExportRow is one row of an export.
 type ExportRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3004,6 +3090,7 @@ type ExportRow struct {
 	//	*ExportRow_Partition
 	//	*ExportRow_KeyValue
 	//	*ExportRow_Counter
+	//	*ExportRow_End
 	Row           isExportRow_Row `protobuf_oneof:"row"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3011,7 +3098,7 @@ type ExportRow struct {
 
 func (x *ExportRow) Reset() {
 	*x = ExportRow{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	mi := &file_stave_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3023,7 +3110,7 @@ func (x *ExportRow) String() string {
 func (*ExportRow) ProtoMessage() {}
 
 func (x *ExportRow) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	mi := &file_stave_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3036,7 +3123,7 @@ func (x *ExportRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRow.ProtoReflect.Descriptor instead.
 func (*ExportRow) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ExportRow) GetRow() isExportRow_Row {
@@ -3100,6 +3187,15 @@ func (x *ExportRow) GetCounter() *ImportCounter {
 	return nil
 }
 
+func (x *ExportRow) GetEnd() *ExportEnd {
+	if x != nil {
+		if x, ok := x.Row.(*ExportRow_End); ok {
+			return x.End
+		}
+	}
+	return nil
+}
+
 type isExportRow_Row interface {
 	isExportRow_Row()
 }
@@ -3128,6 +3224,10 @@ type ExportRow_Counter struct {
 	Counter *ImportCounter `protobuf:"bytes,6,opt,name=counter,proto3,oneof"`
 }
 
+type ExportRow_End struct {
+	End *ExportEnd `protobuf:"bytes,7,opt,name=end,proto3,oneof"`
+}
+
 func (*ExportRow_Cluster) isExportRow_Row() {}
 
 func (*ExportRow_Database) isExportRow_Row() {}
@@ -3140,6 +3240,8 @@ func (*ExportRow_KeyValue) isExportRow_Row() {}
 
 func (*ExportRow_Counter) isExportRow_Row() {}
 
+func (*ExportRow_End) isExportRow_Row() {}
+
 // ExportResponse is one chunk of an export.
 type ExportResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3151,7 +3253,7 @@ type ExportResponse struct {
 
 func (x *ExportResponse) Reset() {
 	*x = ExportResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[41]
+	mi := &file_stave_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3163,7 +3265,7 @@ func (x *ExportResponse) String() string {
 func (*ExportResponse) ProtoMessage() {}
 
 func (x *ExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[41]
+	mi := &file_stave_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3176,7 +3278,7 @@ func (x *ExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportResponse.ProtoReflect.Descriptor instead.
 func (*ExportResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ExportResponse) GetHeader() *ResponseHeader {
@@ -3214,7 +3316,7 @@ type ImportRequest struct {
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[42]
+	mi := &file_stave_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3226,7 +3328,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[42]
+	mi := &file_stave_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3239,7 +3341,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ImportRequest) GetClient() *ClientRef {
@@ -3583,11 +3685,13 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x06legacy\x18\x05 \x01(\bR\x06legacy\x12!\n" +
 	"\flayout_epoch\x18\x06 \x01(\x04R\vlayoutEpoch\x12$\n" +
 	"\x0ecreate_time_ms\x18\a \x01(\x03R\fcreateTimeMs\x12\x12\n" +
-	"\x04past\x18\b \x01(\bR\x04past\"R\n" +
+	"\x04past\x18\b \x01(\bR\x04past\"u\n" +
 	"\x0eImportKeyValue\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\"7\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
+	"\x05value\x18\x02 \x01(\fH\x00R\x05value\x12\x14\n" +
+	"\x04text\x18\x04 \x01(\tH\x00R\x04text\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversionB\t\n" +
+	"\acontent\"7\n" +
 	"\rImportCounter\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\x04R\x04next\"H\n" +
@@ -3597,14 +3701,17 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x127\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x124\n" +
-	"\bcounters\x18\x04 \x01(\v2\x18.stave.v1.ImportCountersR\bcounters\"\xd1\x02\n" +
+	"\bcounters\x18\x04 \x01(\v2\x18.stave.v1.ImportCountersR\bcounters\"\x1f\n" +
+	"\tExportEnd\x12\x12\n" +
+	"\x04rows\x18\x01 \x01(\x04R\x04rows\"\xfa\x02\n" +
 	"\tExportRow\x123\n" +
 	"\acluster\x18\x01 \x01(\v2\x17.stave.v1.ExportClusterH\x00R\acluster\x120\n" +
 	"\bdatabase\x18\x02 \x01(\v2\x12.stave.v1.DatabaseH\x00R\bdatabase\x12-\n" +
 	"\x05table\x18\x03 \x01(\v2\x15.stave.v1.ImportTableH\x00R\x05table\x129\n" +
 	"\tpartition\x18\x04 \x01(\v2\x19.stave.v1.ImportPartitionH\x00R\tpartition\x127\n" +
 	"\tkey_value\x18\x05 \x01(\v2\x18.stave.v1.ImportKeyValueH\x00R\bkeyValue\x123\n" +
-	"\acounter\x18\x06 \x01(\v2\x17.stave.v1.ImportCounterH\x00R\acounterB\x05\n" +
+	"\acounter\x18\x06 \x01(\v2\x17.stave.v1.ImportCounterH\x00R\acounter\x12'\n" +
+	"\x03end\x18\a \x01(\v2\x13.stave.v1.ExportEndH\x00R\x03endB\x05\n" +
 	"\x03row\"k\n" +
 	"\x0eExportResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12'\n" +
@@ -3661,7 +3768,7 @@ func file_stave_v1_catalog_proto_rawDescGZIP() []byte {
 	return file_stave_v1_catalog_proto_rawDescData
 }
 
-var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_stave_v1_catalog_proto_goTypes = []any{
 	(*CreateDatabaseRequest)(nil),   // 0: stave.v1.CreateDatabaseRequest
 	(*AlterDatabaseRequest)(nil),    // 1: stave.v1.AlterDatabaseRequest
@@ -3703,154 +3810,156 @@ var file_stave_v1_catalog_proto_goTypes = []any{
 	(*ImportCounter)(nil),           // 37: stave.v1.ImportCounter
 	(*ExportRequest)(nil),           // 38: stave.v1.ExportRequest
 	(*ExportCluster)(nil),           // 39: stave.v1.ExportCluster
-	(*ExportRow)(nil),               // 40: stave.v1.ExportRow
-	(*ExportResponse)(nil),          // 41: stave.v1.ExportResponse
-	(*ImportRequest)(nil),           // 42: stave.v1.ImportRequest
-	nil,                             // 43: stave.v1.CreateDatabaseRequest.PropertiesEntry
-	nil,                             // 44: stave.v1.AlterDatabaseRequest.SetEntry
-	nil,                             // 45: stave.v1.CreateTableRequest.PropertiesEntry
-	nil,                             // 46: stave.v1.CreateTableRequest.CustomPropertiesEntry
-	nil,                             // 47: stave.v1.AlterTableRequest.SetEntry
-	nil,                             // 48: stave.v1.GetPartitionRequest.SpecEntry
-	nil,                             // 49: stave.v1.ListPartitionsRequest.FilterEntry
-	(*ClientRef)(nil),               // 50: stave.v1.ClientRef
-	(*Consistency)(nil),             // 51: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 52: stave.v1.ResponseHeader
-	(*Result)(nil),                  // 53: stave.v1.Result
-	(*Database)(nil),                // 54: stave.v1.Database
-	(*Table)(nil),                   // 55: stave.v1.Table
-	(*structpb.Struct)(nil),         // 56: google.protobuf.Struct
-	(*Partition)(nil),               // 57: stave.v1.Partition
-	(*Server)(nil),                  // 58: stave.v1.Server
-	(*PastPartition)(nil),           // 59: stave.v1.PastPartition
-	(*Incarnation)(nil),             // 60: stave.v1.Incarnation
-	(*ImportID)(nil),                // 61: stave.v1.ImportID
-	(*WriteResponse)(nil),           // 62: stave.v1.WriteResponse
+	(*ExportEnd)(nil),               // 40: stave.v1.ExportEnd
+	(*ExportRow)(nil),               // 41: stave.v1.ExportRow
+	(*ExportResponse)(nil),          // 42: stave.v1.ExportResponse
+	(*ImportRequest)(nil),           // 43: stave.v1.ImportRequest
+	nil,                             // 44: stave.v1.CreateDatabaseRequest.PropertiesEntry
+	nil,                             // 45: stave.v1.AlterDatabaseRequest.SetEntry
+	nil,                             // 46: stave.v1.CreateTableRequest.PropertiesEntry
+	nil,                             // 47: stave.v1.CreateTableRequest.CustomPropertiesEntry
+	nil,                             // 48: stave.v1.AlterTableRequest.SetEntry
+	nil,                             // 49: stave.v1.GetPartitionRequest.SpecEntry
+	nil,                             // 50: stave.v1.ListPartitionsRequest.FilterEntry
+	(*ClientRef)(nil),               // 51: stave.v1.ClientRef
+	(*Consistency)(nil),             // 52: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 53: stave.v1.ResponseHeader
+	(*Result)(nil),                  // 54: stave.v1.Result
+	(*Database)(nil),                // 55: stave.v1.Database
+	(*Table)(nil),                   // 56: stave.v1.Table
+	(*structpb.Struct)(nil),         // 57: google.protobuf.Struct
+	(*Partition)(nil),               // 58: stave.v1.Partition
+	(*Server)(nil),                  // 59: stave.v1.Server
+	(*PastPartition)(nil),           // 60: stave.v1.PastPartition
+	(*Incarnation)(nil),             // 61: stave.v1.Incarnation
+	(*ImportID)(nil),                // 62: stave.v1.ImportID
+	(*WriteResponse)(nil),           // 63: stave.v1.WriteResponse
 }
 var file_stave_v1_catalog_proto_depIdxs = []int32{
-	50, // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	43, // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
-	50, // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	44, // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
-	50, // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	51, // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
-	52, // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
-	53, // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
-	54, // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
-	51, // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
-	52, // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
-	54, // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
-	50, // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
-	7,  // 13: stave.v1.CreateTableRequest.columns:type_name -> stave.v1.NewColumn
-	45, // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
-	46, // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
-	50, // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
-	7,  // 17: stave.v1.AlterTableRequest.add_columns:type_name -> stave.v1.NewColumn
-	47, // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
-	50, // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
-	50, // 20: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
-	51, // 21: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
-	52, // 22: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
-	53, // 23: stave.v1.TableResponse.result:type_name -> stave.v1.Result
-	55, // 24: stave.v1.TableResponse.table:type_name -> stave.v1.Table
-	51, // 25: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
-	52, // 26: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
-	55, // 27: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
-	50, // 28: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
-	56, // 29: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	16, // 30: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
-	52, // 31: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	53, // 32: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
-	55, // 33: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
-	57, // 34: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
-	50, // 35: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
-	56, // 36: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	51, // 37: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
-	48, // 38: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
-	52, // 39: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	55, // 40: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
-	57, // 41: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
-	51, // 42: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
-	49, // 43: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
-	52, // 44: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	55, // 45: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
-	57, // 46: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
-	51, // 47: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
-	52, // 48: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
-	55, // 49: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
-	57, // 50: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
-	58, // 51: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
-	59, // 52: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
-	51, // 53: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
-	52, // 54: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
-	28, // 55: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
-	30, // 56: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
-	29, // 57: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
-	31, // 58: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
-	32, // 59: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
-	55, // 60: stave.v1.ImportTable.table:type_name -> stave.v1.Table
-	51, // 61: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
-	60, // 62: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
-	33, // 63: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
-	39, // 64: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
-	54, // 65: stave.v1.ExportRow.database:type_name -> stave.v1.Database
-	34, // 66: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
-	35, // 67: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
-	36, // 68: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
-	37, // 69: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
-	52, // 70: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
-	40, // 71: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
-	50, // 72: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
-	61, // 73: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
-	33, // 74: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
-	54, // 75: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
-	34, // 76: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
-	35, // 77: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
-	36, // 78: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
-	37, // 79: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
-	0,  // 80: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
-	1,  // 81: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
-	2,  // 82: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
-	3,  // 83: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
-	5,  // 84: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
-	8,  // 85: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
-	9,  // 86: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
-	10, // 87: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
-	11, // 88: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
-	12, // 89: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
-	14, // 90: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
-	17, // 91: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
-	19, // 92: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
-	20, // 93: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
-	22, // 94: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
-	24, // 95: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
-	26, // 96: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
-	38, // 97: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
-	42, // 98: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
-	4,  // 99: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
-	4,  // 100: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
-	62, // 101: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
-	4,  // 102: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
-	6,  // 103: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
-	13, // 104: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
-	13, // 105: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
-	13, // 106: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
-	62, // 107: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
-	13, // 108: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
-	15, // 109: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
-	18, // 110: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
-	62, // 111: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
-	21, // 112: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
-	23, // 113: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
-	25, // 114: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
-	27, // 115: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
-	41, // 116: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
-	62, // 117: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
-	99, // [99:118] is the sub-list for method output_type
-	80, // [80:99] is the sub-list for method input_type
-	80, // [80:80] is the sub-list for extension type_name
-	80, // [80:80] is the sub-list for extension extendee
-	0,  // [0:80] is the sub-list for field type_name
+	51,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	44,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
+	51,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	45,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
+	51,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
+	53,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
+	54,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
+	55,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
+	52,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
+	53,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
+	55,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
+	51,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
+	7,   // 13: stave.v1.CreateTableRequest.columns:type_name -> stave.v1.NewColumn
+	46,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
+	47,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
+	51,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
+	7,   // 17: stave.v1.AlterTableRequest.add_columns:type_name -> stave.v1.NewColumn
+	48,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
+	51,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
+	51,  // 20: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 21: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
+	53,  // 22: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
+	54,  // 23: stave.v1.TableResponse.result:type_name -> stave.v1.Result
+	56,  // 24: stave.v1.TableResponse.table:type_name -> stave.v1.Table
+	52,  // 25: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
+	53,  // 26: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
+	56,  // 27: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
+	51,  // 28: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
+	57,  // 29: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	16,  // 30: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
+	53,  // 31: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	54,  // 32: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
+	56,  // 33: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
+	58,  // 34: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
+	51,  // 35: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
+	57,  // 36: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	52,  // 37: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
+	49,  // 38: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
+	53,  // 39: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	56,  // 40: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
+	58,  // 41: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
+	52,  // 42: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
+	50,  // 43: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
+	53,  // 44: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	56,  // 45: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
+	58,  // 46: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
+	52,  // 47: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
+	53,  // 48: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
+	56,  // 49: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
+	58,  // 50: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
+	59,  // 51: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
+	60,  // 52: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
+	52,  // 53: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
+	53,  // 54: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
+	28,  // 55: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
+	30,  // 56: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
+	29,  // 57: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
+	31,  // 58: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
+	32,  // 59: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
+	56,  // 60: stave.v1.ImportTable.table:type_name -> stave.v1.Table
+	52,  // 61: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
+	61,  // 62: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
+	33,  // 63: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
+	39,  // 64: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
+	55,  // 65: stave.v1.ExportRow.database:type_name -> stave.v1.Database
+	34,  // 66: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
+	35,  // 67: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
+	36,  // 68: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
+	37,  // 69: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
+	40,  // 70: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
+	53,  // 71: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
+	41,  // 72: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
+	51,  // 73: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
+	62,  // 74: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
+	33,  // 75: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
+	55,  // 76: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
+	34,  // 77: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
+	35,  // 78: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
+	36,  // 79: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
+	37,  // 80: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
+	0,   // 81: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
+	1,   // 82: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
+	2,   // 83: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
+	3,   // 84: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
+	5,   // 85: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
+	8,   // 86: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
+	9,   // 87: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
+	10,  // 88: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
+	11,  // 89: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
+	12,  // 90: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
+	14,  // 91: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
+	17,  // 92: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
+	19,  // 93: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
+	20,  // 94: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
+	22,  // 95: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
+	24,  // 96: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
+	26,  // 97: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
+	38,  // 98: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
+	43,  // 99: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
+	4,   // 100: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
+	4,   // 101: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
+	63,  // 102: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
+	4,   // 103: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
+	6,   // 104: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
+	13,  // 105: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
+	13,  // 106: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
+	13,  // 107: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
+	63,  // 108: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
+	13,  // 109: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
+	15,  // 110: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
+	18,  // 111: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
+	63,  // 112: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
+	21,  // 113: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
+	23,  // 114: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
+	25,  // 115: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
+	27,  // 116: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
+	42,  // 117: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
+	63,  // 118: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
+	100, // [100:119] is the sub-list for method output_type
+	81,  // [81:100] is the sub-list for method input_type
+	81,  // [81:81] is the sub-list for extension type_name
+	81,  // [81:81] is the sub-list for extension extendee
+	0,   // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_catalog_proto_init() }
@@ -3877,13 +3986,18 @@ func file_stave_v1_catalog_proto_init() {
 		(*RouteOutcome_Error)(nil),
 	}
 	file_stave_v1_catalog_proto_msgTypes[30].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[40].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[36].OneofWrappers = []any{
+		(*ImportKeyValue_Value)(nil),
+		(*ImportKeyValue_Text)(nil),
+	}
+	file_stave_v1_catalog_proto_msgTypes[41].OneofWrappers = []any{
 		(*ExportRow_Cluster)(nil),
 		(*ExportRow_Database)(nil),
 		(*ExportRow_Table)(nil),
 		(*ExportRow_Partition)(nil),
 		(*ExportRow_KeyValue)(nil),
 		(*ExportRow_Counter)(nil),
+		(*ExportRow_End)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3891,7 +4005,7 @@ func file_stave_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_catalog_proto_rawDesc), len(file_stave_v1_catalog_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   50,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

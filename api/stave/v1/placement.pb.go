@@ -2093,7 +2093,10 @@ type ListServersResponse struct {
 	Next string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
 	// bucket_counts has one element for each element of servers, in the same order, if the
 	// request asked for them.
-	BucketCounts  []*BucketCounts `protobuf:"bytes,4,rep,name=bucket_counts,json=bucketCounts,proto3" json:"bucket_counts,omitempty"`
+	BucketCounts []*BucketCounts `protobuf:"bytes,4,rep,name=bucket_counts,json=bucketCounts,proto3" json:"bucket_counts,omitempty"`
+	// lease_clock_ms is the current value of the lease clock. Subtract Server.renew_time_ms to get
+	// the time since the last replicated renewal.
+	LeaseClockMs  int64 `protobuf:"varint,5,opt,name=lease_clock_ms,json=leaseClockMs,proto3" json:"lease_clock_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2154,6 +2157,13 @@ func (x *ListServersResponse) GetBucketCounts() []*BucketCounts {
 		return x.BucketCounts
 	}
 	return nil
+}
+
+func (x *ListServersResponse) GetLeaseClockMs() int64 {
+	if x != nil {
+		return x.LeaseClockMs
+	}
+	return 0
 }
 
 // AssignPendingRequest limits the work of one AssignPending.
@@ -2364,12 +2374,13 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\fBucketCounts\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x18\n" +
 	"\aleaders\x18\x02 \x01(\rR\aleaders\x12\x1a\n" +
-	"\breplicas\x18\x03 \x01(\rR\breplicas\"\xc4\x01\n" +
+	"\breplicas\x18\x03 \x01(\rR\breplicas\"\xea\x01\n" +
 	"\x13ListServersResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12*\n" +
 	"\aservers\x18\x02 \x03(\v2\x10.stave.v1.ServerR\aservers\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\tR\x04next\x12;\n" +
-	"\rbucket_counts\x18\x04 \x03(\v2\x16.stave.v1.BucketCountsR\fbucketCounts\"f\n" +
+	"\rbucket_counts\x18\x04 \x03(\v2\x16.stave.v1.BucketCountsR\fbucketCounts\x12$\n" +
+	"\x0elease_clock_ms\x18\x05 \x01(\x03R\fleaseClockMs\"f\n" +
 	"\x14AssignPendingRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12!\n" +
 	"\fmax_replicas\x18\x02 \x01(\rR\vmaxReplicas*y\n" +

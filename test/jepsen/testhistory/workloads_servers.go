@@ -9,10 +9,10 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
@@ -174,7 +174,7 @@ func (c *caller) sendTwice(stubs []pb.KVClient, req *pb.AllocateIDsRequest) []ca
 		if r == nil {
 			continue
 		}
-		out = append(out, api.ResultFromProto(r.GetResult()))
+		out = append(out, wire.ResultFromProto(r.GetResult()))
 	}
 	return out
 }

@@ -1,0 +1,94 @@
+package wire
+
+import (
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// Request is the message of a write: one of the members of pb.Command.
+type Request interface {
+	proto.Message
+	// GetClient returns the reference that makes the write exactly-once.
+	GetClient() *pb.ClientRef
+}
+
+// CommandFromRequest converts the message of a unary write. The client reference is
+// checked and returned separately. A message above its bound is refused with
+// ErrTooLarge.
+func CommandFromRequest(req Request) (catalog.Command, Ref, error) {
+	ref, err := refFromProto(req.GetClient())
+	if err != nil {
+		return nil, Ref{}, err
+	}
+	cmd, err := commandFrom(req)
+	return cmd, ref, err
+}
+
+// CommandFromProto converts one command of a batch stream; a client reference
+// inside is ignored. An unset command is refused.
+func CommandFromProto(c *pb.Command) (catalog.Command, error) {
+	req := RequestOf(c)
+	if req == nil {
+		return nil, invalid("command", "not set", "one of the known commands")
+	}
+	return commandFrom(req)
+}
+
+// checkSize refuses a message that cannot become a log entry.
+func checkSize(req Request) error {
+	limit, what := api.MaxCommandBytes, "command"
+	if r, ok := req.(*pb.ImportRequest); ok && importRows(r) > 1 {
+		limit, what = api.MaxImportBytes, "import batch"
+	}
+	if n := proto.Size(req); n > limit {
+		return &catalog.Error{
+			Code: catalog.ErrTooLarge, Limit: uint64(limit), Size: uint64(n),
+			Message: fmt.Sprintf("%s of %d bytes is above %d", what, n, limit),
+		}
+	}
+	return nil
+}
+
+func importRows(r *pb.ImportRequest) int {
+	return len(r.GetDatabases()) + len(r.GetTables()) + len(r.GetPartitions()) + len(r.GetKeyValues()) + len(r.GetIdCounters())
+}
+
+// The oneof of pb.Command, and its members by the type of their message.
+var (
+	commandOneof   = (&pb.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("command")
+	commandMembers = func() map[protoreflect.MessageDescriptor]protoreflect.FieldDescriptor {
+		out := map[protoreflect.MessageDescriptor]protoreflect.FieldDescriptor{}
+		for i := range commandOneof.Fields().Len() {
+			member := commandOneof.Fields().Get(i)
+			out[member.Message()] = member
+		}
+		return out
+	}()
+)
+
+// RequestOf returns the message inside c, or nil if none is set.
+func RequestOf(c *pb.Command) Request {
+	m := c.ProtoReflect()
+	member := m.WhichOneof(commandOneof)
+	if member == nil {
+		return nil
+	}
+	req, _ := m.Get(member).Message().Interface().(Request)
+	return req
+}
+
+// WrapRequest puts a message into a Command, without copying it. For a message that is not a member of the
+// oneof it returns an empty Command.
+func WrapRequest(req Request) *pb.Command {
+	out, m := &pb.Command{}, req.ProtoReflect()
+	if member := commandMembers[m.Descriptor()]; member != nil {
+		out.ProtoReflect().Set(member, protoreflect.ValueOfMessage(m))
+	}
+	return out
+}

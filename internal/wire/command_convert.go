@@ -1,0 +1,268 @@
+package wire
+
+import (
+	"fmt"
+	"slices"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// Every command that clients can send has one case in commandFrom and one in requestFrom.
+
+// commandFrom converts the message of a write. Field values that a command cannot
+// hold are refused with ErrInvalidArgument; the catalog checks everything else.
+func commandFrom(req Request) (catalog.Command, error) {
+	if err := checkSize(req); err != nil {
+		return nil, err
+	}
+	switch r := req.(type) {
+	case *pb.SetLimitsRequest:
+		if r.GetLimits() == nil {
+			return nil, invalid("limits", "not set", "at least one limit")
+		}
+		return catalog.SetLimits{Database: r.GetDatabase(), Limits: limitsFromProto(r.GetLimits())}, nil
+	case *pb.SetMemberSettingsRequest:
+		return catalog.SetMemberSettings{Voters: optFrom[uint32](r.Voters), RemoveAfter: optFrom[catalog.Millis](r.RemoveAfterMs)}, nil
+	case *pb.CancelWriteRequest:
+		return catalog.CancelWrite{}, nil
+	case *pb.PutRequest:
+		value := r.GetValue()
+		if r.Text != nil {
+			if len(value) > 0 {
+				return nil, invalid("text", "there as well as value", "one of them")
+			}
+			value = []byte(r.GetText())
+		}
+		return catalog.PutKV{Key: r.GetKey(), Value: value, ExpectedVersion: optFrom[uint64](r.ExpectedVersion), Session: catalog.ClientID(r.GetSession())}, nil
+	case *pb.DeleteRequest:
+		return catalog.DeleteKV{Key: r.GetKey(), ExpectedVersion: optFrom[uint64](r.ExpectedVersion), IfExists: r.GetIfExists()}, nil
+	case *pb.TxnRequest:
+		return catalog.TxnKV{Compares: each(r.GetCompares(), compareFrom), Ops: each(r.GetOps(), opFrom)}, nil
+	case *pb.AllocateIDsRequest:
+		return catalog.AllocateIDs{Counter: r.GetCounter(), Count: r.GetCount()}, nil
+	case *pb.CreateDatabaseRequest:
+		return catalog.CreateDatabase{
+			Name: r.GetName(), Comment: r.GetComment(), Properties: PropertiesFromProto(r.GetProperties()), IfNotExists: r.GetIfNotExists(),
+		}, nil
+	case *pb.AlterDatabaseRequest:
+		return catalog.AlterDatabase{
+			Name: r.GetName(), Comment: textFrom(r.Comment), Set: PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(),
+			IfExists: r.GetIfExists(), ExpectedRevision: optFrom[catalog.Revision](r.ExpectedRevision),
+		}, nil
+	case *pb.DropDatabaseRequest:
+		return catalog.DropDatabase{Name: r.GetName(), Cascade: r.GetCascade(), IfExists: r.GetIfExists()}, nil
+	case *pb.CreateTableRequest:
+		return createTableFrom(r), nil
+	case *pb.AlterTableRequest:
+		return catalog.AlterTable{
+			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), AddColumns: each(r.GetAddColumns(), newColumnFrom),
+			Set: PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(), Comment: textFrom(r.Comment),
+			IfExists: r.GetIfExists(), ExpectedRevision: optFrom[catalog.Revision](r.ExpectedRevision),
+		}, nil
+	case *pb.RescaleTableRequest:
+		return catalog.RescaleTable{
+			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), Buckets: r.GetBuckets(),
+			ExpectedEpoch: optFrom[catalog.Epoch](r.ExpectedEpoch), Propagated: r.GetPropagated(),
+		}, nil
+	case *pb.DropTableRequest:
+		return catalog.DropTable{Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), IfExists: r.GetIfExists()}, nil
+	case *pb.CreatePartitionsRequest:
+		specs, err := specsFrom(r.GetPartitions())
+		return catalog.CreatePartitions{
+			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), Specs: specs, IfNotExists: r.GetIfNotExists(),
+			Assignment: each(r.GetAssignment(), replicasFrom), Automatic: r.GetAutomatic(),
+		}, err
+	case *pb.DropPartitionsRequest:
+		specs, err := specsFrom(r.GetPartitions())
+		return catalog.DropPartitions{
+			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), Specs: specs,
+			IDs: numbers[catalog.PartitionID](r.GetPartitionIds()), IfExists: r.GetIfExists(),
+		}, err
+	case *pb.ImportRequest:
+		return importFrom(r), nil
+	case *pb.RegisterServerRequest:
+		return catalog.RegisterServer{
+			ID: catalog.ServerID(r.GetServerId()), DirectoryID: r.GetDirectoryId(), Listeners: r.GetListeners(),
+			Rack: r.GetRack(), TTL: catalog.Millis(r.GetTtlMs()),
+		}, nil
+	case *pb.UnregisterServerRequest:
+		return catalog.UnregisterServer{
+			ID: catalog.ServerID(r.GetServerId()), Incarnation: optFrom[catalog.ServerIncarnation](r.Incarnation), Abandon: r.GetAbandon(),
+		}, nil
+	case *pb.AssignPendingRequest:
+		return catalog.AssignPending{MaxReplicas: r.GetMaxReplicas()}, nil
+	case *pb.TagServersRequest:
+		if r.GetTag() < 0 || r.GetTag() > pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE {
+			return nil, invalid("tag", r.GetTag().String(), "a known tag")
+		}
+		return catalog.TagServer{IDs: numbers[catalog.ServerID](r.GetServerIds()), Tag: catalog.ServerTag(r.GetTag()), Remove: r.GetRemove()}, nil
+	case *pb.AdjustISRRequest:
+		return catalog.AdjustISR{
+			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+			Changes: each(r.GetChanges(), isrChangeFrom),
+		}, nil
+	case *pb.ElectLeadersRequest:
+		if r.GetReason() < 0 || r.GetReason() > pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN {
+			return nil, invalid("reason", r.GetReason().String(), "a known reason")
+		}
+		return catalog.ElectLeaders{
+			Reason: catalog.ElectionReason(r.GetReason()), Buckets: each(r.GetBuckets(), BucketRefFromProto), Server: optFrom[catalog.ServerID](r.ServerId),
+		}, nil
+	case *pb.ReassignRequest:
+		return catalog.Reassign{Moves: each(r.GetMoves(), moveFrom)}, nil
+	case *pb.StartRebalanceRequest:
+		return catalog.StartRebalance{ID: r.GetId(), Moves: each(r.GetMoves(), moveFrom), InFlight: r.GetInFlight()}, nil
+	case *pb.CancelRebalanceRequest:
+		return catalog.CancelRebalance{ID: r.GetId()}, nil
+	case *pb.AckDeletionsRequest:
+		return catalog.AckDeletion{
+			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+			Objects: each(r.GetObjects(), deletionAckFrom),
+		}, nil
+	case *pb.CommitSnapshotsRequest:
+		return catalog.CommitSnapshots{
+			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+			Snapshots: each(r.GetSnapshots(), snapshotCommitFrom),
+		}, nil
+	case *pb.CommitLakeSnapshotRequest:
+		return catalog.CommitLakeSnapshot{
+			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), ID: catalog.SnapshotID(r.GetSnapshotId()),
+			Expected: optFrom[catalog.SnapshotID](r.ExpectedId), Offsets: each(r.GetOffsets(), LakeOffsetsFromProto),
+		}, nil
+	case *pb.GrantRequest:
+		return catalog.Grant{Principal: r.GetPrincipal(), Right: rightFrom(r.GetPermission())}, nil
+	case *pb.RevokeRequest:
+		c := catalog.Revoke{Principal: r.GetPrincipal(), Token: r.GetTokenId()}
+		if r.GetPermission() != nil {
+			c.Right = catalog.Some(rightFrom(r.GetPermission()))
+		}
+		return c, nil
+	case *pb.AddTokenRequest:
+		return catalog.AddToken{Principal: r.GetPrincipal(), Hash: r.GetHash(), TTL: catalog.Millis(r.GetTtlMs())}, nil
+	}
+	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("a %T is no command here", req)}
+}
+
+// RequestFromCommand converts a command for a call, without a client reference. The message shares no memory with the
+// command: it may still be in use after the caller returned. A command that only nodes propose is refused with
+// ErrUnknownCommand.
+func RequestFromCommand(cmd catalog.Command) (Request, error) {
+	if req := requestFrom(cmd); req != nil {
+		return req, nil
+	}
+	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf(
+		"a client cannot send a %T, want the value of a command that is not for nodes alone, and no pointer", cmd)}
+}
+
+// requestFrom returns the message of a command, or nil if it has none.
+func requestFrom(cmd catalog.Command) Request {
+	switch c := cmd.(type) {
+	case catalog.SetLimits:
+		l := &pb.Limits{Buckets: c.Limits.Buckets, Partitions: c.Limits.Partitions, Replicas: c.Limits.Replicas, Bytes: c.Limits.Bytes}
+		return &pb.SetLimitsRequest{Database: c.Database, Limits: l}
+	case catalog.SetMemberSettings:
+		return &pb.SetMemberSettingsRequest{Voters: optTo[uint32](c.Voters), RemoveAfterMs: optTo[int64](c.RemoveAfter)}
+	case catalog.CancelWrite:
+		return &pb.CancelWriteRequest{}
+	case catalog.PutKV:
+		return &pb.PutRequest{Key: c.Key, Value: slices.Clone(c.Value), ExpectedVersion: optTo[uint64](c.ExpectedVersion), Session: uint64(c.Session)}
+	case catalog.DeleteKV:
+		return &pb.DeleteRequest{Key: c.Key, ExpectedVersion: optTo[uint64](c.ExpectedVersion), IfExists: c.IfExists}
+	case catalog.TxnKV:
+		return &pb.TxnRequest{Compares: each(c.Compares, compareTo), Ops: each(c.Ops, opTo)}
+	case catalog.AllocateIDs:
+		return &pb.AllocateIDsRequest{Counter: c.Counter, Count: c.Count}
+	case catalog.CreateDatabase:
+		return &pb.CreateDatabaseRequest{
+			Name: c.Name, Comment: c.Comment, Properties: propertiesToProto(c.Properties), IfNotExists: c.IfNotExists,
+		}
+	case catalog.AlterDatabase:
+		return &pb.AlterDatabaseRequest{
+			Name: c.Name, Comment: textTo(c.Comment), Set: propertiesToProto(c.Set), Reset_: slices.Clone(c.Reset),
+			IfExists: c.IfExists, ExpectedRevision: optTo[uint64](c.ExpectedRevision),
+		}
+	case catalog.DropDatabase:
+		return &pb.DropDatabaseRequest{Name: c.Name, Cascade: c.Cascade, IfExists: c.IfExists}
+	case catalog.CreateTable:
+		return &pb.CreateTableRequest{
+			Table: c.Table, Comment: c.Comment, Columns: each(c.Columns, newColumnTo),
+			PrimaryKey: slices.Clone(c.PrimaryKey), PartitionKeys: slices.Clone(c.PartitionKeys), BucketKeys: slices.Clone(c.BucketKeys),
+			Buckets: optTo[int32](c.Buckets), Properties: propertiesToProto(c.Properties),
+			CustomProperties: propertiesToProto(c.CustomProperties), IfNotExists: c.IfNotExists, ReplicationFactor: c.ReplicationFactor,
+		}
+	case catalog.AlterTable:
+		return &pb.AlterTableRequest{
+			Table: c.Table, TableId: optTo[uint64](c.TableID), AddColumns: each(c.AddColumns, newColumnTo),
+			Set: propertiesToProto(c.Set), Reset_: slices.Clone(c.Reset), Comment: textTo(c.Comment), IfExists: c.IfExists,
+			ExpectedRevision: optTo[uint64](c.ExpectedRevision),
+		}
+	case catalog.RescaleTable:
+		return &pb.RescaleTableRequest{
+			Table: c.Table, TableId: optTo[uint64](c.TableID), Buckets: c.Buckets,
+			ExpectedEpoch: optTo[uint64](c.ExpectedEpoch), Propagated: c.Propagated,
+		}
+	case catalog.DropTable:
+		return &pb.DropTableRequest{Table: c.Table, TableId: optTo[uint64](c.TableID), IfExists: c.IfExists}
+	case catalog.CreatePartitions:
+		return &pb.CreatePartitionsRequest{
+			Table: c.Table, TableId: optTo[uint64](c.TableID), Partitions: each(c.Specs, SpecToProto), IfNotExists: c.IfNotExists,
+			Assignment: each(c.Assignment, replicasTo), Automatic: c.Automatic,
+		}
+	case catalog.DropPartitions:
+		return &pb.DropPartitionsRequest{
+			Table: c.Table, TableId: optTo[uint64](c.TableID), Partitions: each(c.Specs, SpecToProto),
+			PartitionIds: numbers[uint64](c.IDs), IfExists: c.IfExists,
+		}
+	case catalog.ImportBatch:
+		return importTo(c)
+	case catalog.RegisterServer:
+		return &pb.RegisterServerRequest{
+			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: slices.Clone(c.Listeners), Rack: c.Rack, TtlMs: int64(c.TTL),
+		}
+	case catalog.UnregisterServer:
+		return &pb.UnregisterServerRequest{ServerId: int32(c.ID), Incarnation: optTo[uint64](c.Incarnation), Abandon: c.Abandon}
+	case catalog.AssignPending:
+		return &pb.AssignPendingRequest{MaxReplicas: c.MaxReplicas}
+	case catalog.TagServer:
+		return &pb.TagServersRequest{ServerIds: numbers[int32](c.IDs), Tag: pb.ServerTag(c.Tag), Remove: c.Remove}
+	case catalog.AdjustISR:
+		return &pb.AdjustISRRequest{
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Changes: each(c.Changes, isrChangeTo),
+		}
+	case catalog.ElectLeaders:
+		return &pb.ElectLeadersRequest{
+			Reason: pb.ElectionReason(c.Reason), Buckets: each(c.Buckets, BucketRefToProto), ServerId: optTo[int32](c.Server),
+		}
+	case catalog.Reassign:
+		return &pb.ReassignRequest{Moves: each(c.Moves, moveTo)}
+	case catalog.StartRebalance:
+		return &pb.StartRebalanceRequest{Id: c.ID, Moves: each(c.Moves, moveTo), InFlight: c.InFlight}
+	case catalog.CancelRebalance:
+		return &pb.CancelRebalanceRequest{Id: c.ID}
+	case catalog.AckDeletion:
+		return &pb.AckDeletionsRequest{
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Objects: each(c.Objects, deletionAckTo),
+		}
+	case catalog.CommitSnapshots:
+		return &pb.CommitSnapshotsRequest{
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Snapshots: each(c.Snapshots, snapshotCommitTo),
+		}
+	case catalog.CommitLakeSnapshot:
+		return &pb.CommitLakeSnapshotRequest{
+			Table: c.Table, TableId: optTo[uint64](c.TableID), SnapshotId: uint64(c.ID), ExpectedId: optTo[uint64](c.Expected),
+			Offsets: each(c.Offsets, lakeOffsetsTo),
+		}
+	case catalog.Grant:
+		return &pb.GrantRequest{Principal: c.Principal, Permission: rightTo(c.Right)}
+	case catalog.Revoke:
+		r := &pb.RevokeRequest{Principal: c.Principal, TokenId: c.Token}
+		if c.Right.Set {
+			r.Permission = rightTo(c.Right.V)
+		}
+		return r
+	case catalog.AddToken:
+		return &pb.AddTokenRequest{Principal: c.Principal, Hash: slices.Clone(c.Hash), TtlMs: int64(c.TTL)}
+	}
+	return nil
+}

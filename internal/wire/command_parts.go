@@ -1,0 +1,119 @@
+package wire
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+
+	"google.golang.org/protobuf/types/known/structpb"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+func createTableFrom(r *pb.CreateTableRequest) catalog.CreateTable {
+	return catalog.CreateTable{
+		Table: r.GetTable(), Comment: r.GetComment(), Columns: each(r.GetColumns(), newColumnFrom),
+		PrimaryKey: r.GetPrimaryKey(), PartitionKeys: r.GetPartitionKeys(), BucketKeys: r.GetBucketKeys(),
+		Buckets: optFrom[int32](r.Buckets), Properties: PropertiesFromProto(r.GetProperties()),
+		CustomProperties: PropertiesFromProto(r.GetCustomProperties()), IfNotExists: r.GetIfNotExists(),
+		ReplicationFactor: r.GetReplicationFactor(),
+	}
+}
+
+func newColumnFrom(c *pb.NewColumn) catalog.NewColumn {
+	return catalog.NewColumn{Name: c.GetName(), Type: catalog.DataType(c.GetType()), Comment: c.GetComment()}
+}
+
+func newColumnTo(c catalog.NewColumn) *pb.NewColumn {
+	return &pb.NewColumn{Name: c.Name, Type: string(c.Type), Comment: c.Comment}
+}
+
+// specsFrom converts the partitions of a request. A value that is not a string, whole
+// number or boolean is refused with ErrInvalidArgument.
+func specsFrom(in []*structpb.Struct) ([]catalog.PartitionSpec, error) {
+	var out []catalog.PartitionSpec
+	for i, p := range in {
+		var spec catalog.PartitionSpec
+		for _, key := range slices.Sorted(maps.Keys(p.GetFields())) {
+			text, err := partitionValue(p.GetFields()[key])
+			if err != nil {
+				value := "a list or an object" // formatting it could take seconds
+				if v := p.GetFields()[key]; v.GetListValue() == nil && v.GetStructValue() == nil {
+					value = v.String()
+				}
+				return nil, invalid(fmt.Sprintf("partitions[%d].%s", i, key), value, "a text, a whole number or a boolean")
+			}
+			spec = append(spec, catalog.Property{Key: key, Value: text})
+		}
+		out = append(out, spec)
+	}
+	return out, nil
+}
+
+func partitionValue(v *structpb.Value) (string, error) {
+	switch k := v.GetKind().(type) {
+	case *structpb.Value_StringValue:
+		return k.StringValue, nil
+	case *structpb.Value_BoolValue:
+		return strconv.FormatBool(k.BoolValue), nil
+	case *structpb.Value_NumberValue:
+		if n := int64(k.NumberValue); float64(n) == k.NumberValue && -maxExact <= n && n <= maxExact {
+			return strconv.FormatInt(n, 10), nil
+		}
+	}
+	return "", errNoText
+}
+
+// maxExact is the largest whole number up to which JSON numbers are exact.
+const maxExact = 1<<53 - 1
+
+var errNoText = errors.New("no text")
+
+// SpecToProto converts a partition spec for CreatePartitionsRequest and DropPartitionsRequest.
+func SpecToProto(s catalog.PartitionSpec) *structpb.Struct {
+	out := &structpb.Struct{Fields: make(map[string]*structpb.Value, len(s))}
+	for _, p := range s {
+		out.Fields[p.Key] = structpb.NewStringValue(p.Value)
+	}
+	return out
+}
+
+func replicasFrom(b *pb.BucketReplicas) []catalog.ServerID {
+	return numbers[catalog.ServerID](b.GetServers())
+}
+
+func replicasTo(r []catalog.ServerID) *pb.BucketReplicas {
+	return &pb.BucketReplicas{Servers: numbers[int32](r)}
+}
+
+func compareFrom(c *pb.TxnCompare) catalog.CompareKV {
+	return catalog.CompareKV{Key: c.GetKey(), Version: c.GetVersion()}
+}
+
+func compareTo(c catalog.CompareKV) *pb.TxnCompare {
+	return &pb.TxnCompare{Key: c.Key, Version: c.Version}
+}
+
+func opFrom(o *pb.TxnOp) catalog.OpKV {
+	return catalog.OpKV{Key: o.GetKey(), Value: o.GetValue(), Delete: o.GetDelete(), Session: catalog.ClientID(o.GetSession())}
+}
+
+func opTo(o catalog.OpKV) *pb.TxnOp {
+	return &pb.TxnOp{Key: o.Key, Value: slices.Clone(o.Value), Delete: o.Delete, Session: uint64(o.Session)}
+}
+
+// rightFrom converts an unknown role to 0xff, which the catalog refuses.
+func rightFrom(p *pb.Permission) catalog.Right {
+	role := p.GetRole()
+	if role < 0 || role > pb.Role_ROLE_OPERATOR {
+		role = 0xff
+	}
+	return catalog.Right{Role: catalog.Role(role), Database: p.GetDatabase()}
+}
+
+func rightTo(r catalog.Right) *pb.Permission {
+	return &pb.Permission{Role: pb.Role(r.Role), Database: r.Database}
+}

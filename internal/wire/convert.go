@@ -1,0 +1,147 @@
+package wire
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// invalid returns the refusal of a field value that the catalog cannot hold.
+func invalid(field string, value any, bound string) error {
+	return &catalog.Error{
+		Code:    catalog.ErrInvalidArgument,
+		Message: fmt.Sprintf("%s is %v, want %s", field, value, bound),
+	}
+}
+
+type integer interface {
+	~int8 | ~int16 | ~int32 | ~int64 | ~uint8 | ~uint16 | ~uint32 | ~uint64
+}
+
+// optTo and optFrom convert between an optional value and a proto pointer of
+// the same width.
+func optTo[P, T integer](o catalog.Opt[T]) *P {
+	if !o.Set {
+		return nil
+	}
+	v := P(o.V)
+	return &v
+}
+
+func optFrom[T, P integer](p *P) catalog.Opt[T] {
+	if p == nil {
+		return catalog.Opt[T]{}
+	}
+	return catalog.Some(T(*p))
+}
+
+func textTo(o catalog.Opt[string]) *string {
+	if !o.Set {
+		return nil
+	}
+	return &o.V
+}
+
+func textFrom(p *string) catalog.Opt[string] {
+	if p == nil {
+		return catalog.Opt[string]{}
+	}
+	return catalog.Some(*p)
+}
+
+// numbers converts a list between types of the same width.
+func numbers[To, From integer](in []From) []To {
+	if len(in) == 0 {
+		return nil
+	}
+	out := make([]To, len(in))
+	for i, v := range in {
+		out[i] = To(v)
+	}
+	return out
+}
+
+// each converts a list; an empty one becomes nil.
+func each[To, From any](in []From, f func(From) To) []To {
+	if len(in) == 0 {
+		return nil
+	}
+	out := make([]To, len(in))
+	for i, v := range in {
+		out[i] = f(v)
+	}
+	return out
+}
+
+// eachErr converts a list and stops at the first error.
+func eachErr[To, From any](in []From, field string, f func(From) (To, error)) ([]To, error) {
+	if len(in) == 0 {
+		return nil, nil
+	}
+	out := make([]To, len(in))
+	for i, v := range in {
+		var err error
+		if out[i], err = f(v); err != nil {
+			return nil, fmt.Errorf("%s[%d]: %w", field, i, err)
+		}
+	}
+	return out, nil
+}
+
+func propertiesToProto(in []catalog.Property) map[string]string {
+	if len(in) == 0 {
+		return nil
+	}
+	out := make(map[string]string, len(in))
+	for _, p := range in {
+		out[p.Key] = p.Value
+	}
+	return out
+}
+
+// PropertiesFromProto converts properties, such as the values of a partition, in the order of their keys.
+func PropertiesFromProto(in map[string]string) []catalog.Property {
+	var out []catalog.Property
+	for _, k := range slices.Sorted(maps.Keys(in)) {
+		out = append(out, catalog.Property{Key: k, Value: in[k]})
+	}
+	return out
+}
+
+func importIDToProto(id catalog.ImportID) *pb.ImportID {
+	if id == (catalog.ImportID{}) {
+		return nil
+	}
+	return &pb.ImportID{Incarnation: api.IncarnationToProto(id.Incarnation), Revision: uint64(id.Revision)}
+}
+
+func importIDFromProto(p *pb.ImportID) catalog.ImportID {
+	return catalog.ImportID{
+		Incarnation: api.IncarnationFromProto(p.GetIncarnation()),
+		Revision:    catalog.Revision(p.GetRevision()),
+	}
+}
+
+func limitsToProto(l catalog.Limits) *pb.Limits {
+	if l == (catalog.Limits{}) {
+		return nil
+	}
+	return &pb.Limits{Buckets: l.Buckets, Partitions: l.Partitions, Replicas: l.Replicas, Bytes: l.Bytes}
+}
+
+func limitsFromProto(p *pb.Limits) catalog.Limits {
+	return catalog.Limits{Buckets: p.GetBuckets(), Partitions: p.GetPartitions(), Replicas: p.GetReplicas(), Bytes: p.GetBytes()}
+}
+
+// byteField converts a number to one byte, or refuses it.
+func byteField(field string, v uint32) (uint8, error) {
+	if v > math.MaxUint8 {
+		return 0, invalid(field, v, "0..255")
+	}
+	return uint8(v), nil
+}

@@ -1,0 +1,346 @@
+package wire
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"google.golang.org/protobuf/proto"
+	"pgregory.net/rapid"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// overTheWire encodes and decodes a message.
+func overTheWire[M proto.Message](t rapid.TB, m M) M {
+	t.Helper()
+	b, err := proto.Marshal(m)
+	if err != nil {
+		t.Fatalf("marshal %T: %v", m, err)
+	}
+	out, ok := m.ProtoReflect().New().Interface().(M)
+	if !ok {
+		t.Fatalf("no new %T", m)
+	}
+	if err := proto.Unmarshal(b, out); err != nil {
+		t.Fatalf("unmarshal %T: %v", m, err)
+	}
+	return out
+}
+
+// commandTo converts a command for a batch stream.
+func commandTo(cmd catalog.Command) (*pb.Command, error) {
+	req, err := RequestFromCommand(cmd)
+	if err != nil {
+		return nil, err
+	}
+	return WrapRequest(req), nil
+}
+
+// commandTypes returns the catalog type of each member of pb.Command, except CancelWrite, whose
+// fields are not part of the API.
+func commandTypes(t testing.TB) []reflect.Type {
+	t.Helper()
+	var out []reflect.Type
+	for i := range commandOneof.Fields().Len() {
+		member := commandOneof.Fields().Get(i)
+		req := (&pb.Command{}).ProtoReflect().NewField(member).Message()
+		for j := range req.Descriptor().Fields().Len() {
+			if f := req.Descriptor().Fields().Get(j); f.Message() != nil && !f.IsList() && !f.IsMap() {
+				req.Mutable(f) // some conversions require their message fields
+			}
+		}
+		cmd, err := commandFrom(req.Interface().(Request))
+		if err != nil {
+			t.Fatalf("%s: %v", member.Name(), err)
+		}
+		if cmd.Kind() != catalog.KindCancelWrite {
+			out = append(out, reflect.TypeOf(cmd))
+		}
+	}
+	return out
+}
+
+// command returns a command of the given type with its fields set.
+func (f *filler) command(typ reflect.Type) catalog.Command {
+	v := reflect.New(typ).Elem()
+	f.fill(v)
+	return v.Interface().(catalog.Command)
+}
+
+// Every command of the API is unchanged after a round trip, and its field
+// number is its kind.
+func TestCommand_RoundTrip(t *testing.T) {
+	for _, typ := range commandTypes(t) {
+		t.Run(typ.Name(), func(t *testing.T) {
+			roundTrip := func(t rapid.TB, f *filler) {
+				c := f.command(typ)
+				m, err := commandTo(c)
+				if err != nil {
+					t.Fatalf("to proto: %v", err)
+				}
+				if member := m.ProtoReflect().WhichOneof(commandOneof); catalog.Kind(member.Number()) != c.Kind() {
+					t.Fatalf("field number %d of %s is not its kind %d", member.Number(), member.Name(), c.Kind())
+				}
+				got, err := CommandFromProto(overTheWire(t, m))
+				if err != nil {
+					t.Fatalf("from proto: %v", err)
+				}
+				if diff := cmp.Diff(c, got, same); diff != "" {
+					t.Fatalf("command changed on the way (-sent +got):\n%s", diff)
+				}
+			}
+			roundTrip(t, &filler{})
+			rapid.Check(t, func(rt *rapid.T) { roundTrip(rt, &filler{t: rt}) })
+		})
+	}
+}
+
+// Every member of the oneof is converted in both directions.
+func TestCommand_EveryMember(t *testing.T) {
+	fields := (&pb.Command{}).ProtoReflect().Descriptor().Oneofs().Get(0).Fields()
+	for i := range fields.Len() {
+		m := (&pb.Command{}).ProtoReflect()
+		m.Set(fields.Get(i), m.NewField(fields.Get(i)))
+		c, ok := m.Interface().(*pb.Command)
+		if !ok {
+			t.Fatal("not a command")
+		}
+		req := RequestOf(c)
+		if req == nil {
+			t.Errorf("%s has no request", fields.Get(i).Name())
+			continue
+		}
+		if !proto.Equal(WrapRequest(req), c) {
+			t.Errorf("%s is not wrapped again", fields.Get(i).Name())
+		}
+		cmd, err := CommandFromProto(c)
+		if errors.Is(err, catalog.ErrUnknownCommand) {
+			t.Errorf("%s is not converted: %v", fields.Get(i).Name(), err)
+		}
+		if err != nil { // an empty message is refused
+			continue
+		}
+		if cmd.Kind() != catalog.Kind(fields.Get(i).Number()) {
+			t.Errorf("%s becomes a %s", fields.Get(i).Name(), cmd.Kind())
+		}
+		if _, err := commandTo(cmd); err != nil {
+			t.Errorf("%s is not converted back: %v", fields.Get(i).Name(), err)
+		}
+	}
+}
+
+// A client cannot send commands that only a leader proposes.
+func TestCommand_NotPartOfTheAPI(t *testing.T) {
+	for _, c := range []catalog.Command{nil, catalog.NewTerm{}, catalog.Checksum{}, catalog.ExpireClients{}, &catalog.PutKV{}} {
+		if _, err := commandTo(c); !errors.Is(err, catalog.ErrUnknownCommand) || !strings.Contains(err.Error(), fmt.Sprintf("%T", c)) {
+			t.Errorf("%T: got %v, want UNKNOWN_COMMAND", c, err)
+		}
+	}
+}
+
+func rowRoundTrip[R any, P interface {
+	*R
+	catalog.Object
+}](t *testing.T,
+) {
+	t.Run(P(new(R)).Object().String(), func(t *testing.T) {
+		checkFilled(t, func(t rapid.TB, row R) {
+			if table, ok := any(&row).(*catalog.Table); ok && len(table.Schemas) == 0 {
+				table.Schemas = []catalog.Schema{{ID: 1}}
+			}
+			m, err := ObjectToProto(P(&row), nil)
+			if err != nil {
+				t.Fatalf("to proto: %v", err)
+			}
+			m = overTheWire(t, m)
+			member := m.ProtoReflect().WhichOneof(m.ProtoReflect().Descriptor().Oneofs().ByName("row"))
+			if got := catalog.ObjectKind(member.Number()); got != P(&row).Object() {
+				t.Fatalf("kind %v, want %v", got, P(&row).Object())
+			}
+			got, err := ObjectFromProto(m)
+			if err != nil {
+				t.Fatalf("from proto: %v", err)
+			}
+			if diff := cmp.Diff(catalog.Object(P(&row)), got, same); diff != "" {
+				t.Fatalf("row changed on the way (-sent +got):\n%s", diff)
+			}
+		})
+	})
+}
+
+// Every row is unchanged after a round trip.
+func TestObject_RoundTrip(t *testing.T) {
+	rowRoundTrip[catalog.Cluster](t)
+	rowRoundTrip[catalog.Database](t)
+	rowRoundTrip[catalog.Table](t)
+	rowRoundTrip[catalog.Partition](t)
+	rowRoundTrip[catalog.Server](t)
+	rowRoundTrip[catalog.Member](t)
+	rowRoundTrip[catalog.KeyValue](t)
+	rowRoundTrip[catalog.Counter](t)
+	rowRoundTrip[catalog.DroppedObject](t)
+	rowRoundTrip[catalog.Rebalance](t)
+	rowRoundTrip[catalog.Import](t)
+	rowRoundTrip[catalog.Client](t)
+}
+
+// A bucket without a leader stays without one.
+func TestPlacement_NoLeader(t *testing.T) {
+	p := &catalog.Placement{Replicas: [][]catalog.ServerID{{0}}, Buckets: []catalog.BucketState{{Leader: catalog.NoServer}}}
+	got := placementFrom(overTheWire(t, placementTo(p)))
+	if diff := cmp.Diff(p, got, same); diff != "" {
+		t.Fatal(diff)
+	}
+}
+
+// Results are unchanged after a round trip.
+func TestResult_RoundTrip(t *testing.T) {
+	checkFilled(t, func(t rapid.TB, r catalog.Result) {
+		if diff := cmp.Diff(r, ResultFromProto(overTheWire(t, ResultToProto(&r))), same); diff != "" {
+			t.Fatal(diff)
+		}
+	})
+}
+
+// Events are unchanged after a round trip, also in fragments. Without
+// before-values only the rows before an update are missing.
+func TestEvent_RoundTrip(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		e := &catalog.Event{Revision: 9, Kind: catalog.KindDropTable, Wall: 7, Actor: "ops"}
+		for range rapid.IntRange(1, 4).Draw(t, "changes") {
+			before, after := filled[catalog.Partition](t), filled[catalog.Partition](t)
+			c := catalog.Change{Before: &before, After: &after}
+			switch rapid.IntRange(0, 2).Draw(t, "type") {
+			case 0:
+				c.Before = nil
+			case 1:
+				c.After = nil
+			}
+			e.Changes = append(e.Changes, c)
+		}
+		whole := rapid.Bool().Draw(t, "before")
+		m, err := EventToProto(e, whole, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		cut := rapid.IntRange(0, len(m.Changes)).Draw(t, "cut")
+		first := &pb.EventBatch{Revision: m.Revision, Command: m.Command, CommandKind: m.CommandKind, CommitTimeMs: m.CommitTimeMs, Actor: m.Actor, Changes: m.Changes[:cut:cut], More: true}
+		done, err := JoinFragments(first, overTheWire(t, &pb.EventBatch{Revision: m.Revision, Changes: m.Changes[cut:]}))
+		if err != nil || !done {
+			t.Fatalf("join: whole %v, %v", done, err)
+		}
+		got, err := EventFromProto(first)
+		if err != nil {
+			t.Fatal(err)
+		}
+		want := *e
+		if !whole {
+			want.Changes = nil
+			for _, c := range e.Changes {
+				if c.After != nil {
+					c.Before = nil
+				}
+				want.Changes = append(want.Changes, c)
+			}
+		}
+		if diff := cmp.Diff(&want, got, same); diff != "" {
+			t.Fatal(diff)
+		}
+	})
+}
+
+// Invalid values that a message can hold but the catalog cannot are refused
+// with the name of the field.
+func TestRefusals(t *testing.T) {
+	consistency := func(c *pb.Consistency) error { _, err := ConsistencyFromProto(c); return err }
+	ref := func(r *pb.ClientRef) error { _, err := refFromProto(r); return err }
+	object := func(o *pb.Object) error { _, err := ObjectFromProto(o); return err }
+	command := func(c *pb.Command) error { _, err := CommandFromProto(c); return err }
+	three := uint64(3)
+	tests := []struct {
+		name  string
+		err   error
+		code  catalog.Code
+		field string
+	}{
+		{"command not set", command(&pb.Command{}), catalog.ErrInvalidArgument, "command"},
+		{"nil command", command(nil), catalog.ErrInvalidArgument, "command"},
+		{"no limits", command(&pb.Command{Command: &pb.Command_SetLimits{}}), catalog.ErrInvalidArgument, "limits"},
+		{"unknown level", consistency(&pb.Consistency{Level: 9}), catalog.ErrInvalidArgument, "consistency.level is 9"},
+		{"revision without level", consistency(&pb.Consistency{MinRevision: 3}), catalog.ErrInvalidArgument, "consistency.min_revision is 3"},
+		{"sequence without client", ref(&pb.ClientRef{Sequence: 4}), catalog.ErrInvalidArgument, "client.sequence is 4"},
+		{"ack without client", ref(&pb.ClientRef{Ack: 4}), catalog.ErrInvalidArgument, "client.ack is 4"},
+		{"client without sequence", ref(&pb.ClientRef{ClientId: 4}), catalog.ErrInvalidArgument, "client.sequence is 0"},
+		{"row not set", object(&pb.Object{}), catalog.ErrInvalidArgument, "object.row"},
+		{"table without schema", object(&pb.Object{Row: &pb.Object_Table{}}), catalog.ErrInvalidArgument, "table.schemas"},
+		{"unknown tag", object(&pb.Object{Row: &pb.Object_Server{Server: &pb.Server{Tag: 7}}}), catalog.ErrInvalidArgument, "server.tag is 7"},
+		{"negative tag", object(&pb.Object{Row: &pb.Object_Server{Server: &pb.Server{Tag: -1}}}), catalog.ErrInvalidArgument, "server.tag is -1"},
+		{"unknown status", object(&pb.Object{Row: &pb.Object_Rebalance{Rebalance: &pb.Rebalance{Status: 6}}}), catalog.ErrInvalidArgument, "rebalance.status is 6"},
+		{
+			"attempts above a byte", object(&pb.Object{Row: &pb.Object_Dropped{Dropped: &pb.DroppedObject{Pending: []*pb.PendingDeletion{{Attempts: 256}}}}}),
+			catalog.ErrInvalidArgument, "attempts is 256",
+		},
+		{
+			"oversize", command(&pb.Command{Command: &pb.Command_Put{Put: &pb.PutRequest{Value: make([]byte, api.MaxCommandBytes)}}}),
+			catalog.ErrTooLarge, "above 1048576",
+		},
+		{
+			"oversize import", command(&pb.Command{Command: &pb.Command_Import{Import: &pb.ImportRequest{
+				KeyValues: []*pb.ImportKeyValue{{Content: &pb.ImportKeyValue_Value{Value: make([]byte, api.MaxImportBytes)}}, {}},
+			}}}), catalog.ErrTooLarge, "above 131072",
+		},
+		{
+			"watch of two", WatchRequestCheck(&pb.WatchRequest{Filter: &pb.WatchFilter{Database: "a", Table: "a.b"}}),
+			catalog.ErrInvalidArgument, "filter.table",
+		},
+		{
+			"watch backwards", WatchRequestCheck(&pb.WatchRequest{FromRevision: &three, UntilRevision: new(uint64)}),
+			catalog.ErrInvalidArgument, "until_revision is 0",
+		},
+		{
+			"watch kinds", WatchRequestCheck(&pb.WatchRequest{Filter: &pb.WatchFilter{Kinds: []pb.ObjectKind{13}}}),
+			catalog.ErrInvalidArgument, "filter.kinds is 13",
+		},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			if !errors.Is(tt.err, tt.code) || !strings.Contains(tt.err.Error(), tt.field) {
+				t.Errorf("got %v, want %v naming %q", tt.err, tt.code, tt.field)
+			}
+		})
+	}
+}
+
+// Invalid bucket counts are passed to the catalog unchanged, because it has its
+// own code for them.
+func TestCommand_CountsAreTheCatalogs(t *testing.T) {
+	cmd, ref, err := CommandFromRequest(&pb.RescaleTableRequest{Client: &pb.ClientRef{ClientId: 1, Sequence: 2, Ack: 1}, Table: "a.b", Buckets: -4})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(catalog.Command(catalog.RescaleTable{Table: "a.b", Buckets: -4}), cmd); diff != "" {
+		t.Error(diff)
+	}
+	if want := (Ref{Client: 1, Sequence: 2, Ack: 1}); ref != want {
+		t.Errorf("got %+v, want %+v", ref, want)
+	}
+}
+
+// A Consistency is unchanged after a round trip.
+func TestConsistency_RoundTrip(t *testing.T) {
+	for _, c := range []Consistency{
+		{},
+		{Level: AtLeast, Revision: 7},
+		{Level: Stale, Incarnation: catalog.Incarnation{Number: 3, Random: 4}},
+	} {
+		if got, err := ConsistencyFromProto(ConsistencyToProto(c)); err != nil || got != c {
+			t.Errorf("got %+v, %v, want %+v", got, err, c)
+		}
+	}
+}

@@ -1,0 +1,121 @@
+package wire
+
+import (
+	"iter"
+	"slices"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// ExportFormat is the version of the export format that this build reads and writes.
+const ExportFormat = 1
+
+// ExportRows returns the export of a state: the cluster row, the data rows in the order that an
+// import requires, and the end record. It omits revisions, placements, session keys and the
+// progress of imports, which are only meaningful in the source cluster.
+func ExportRows(st *catalog.State) iter.Seq[*pb.ExportRow] {
+	return func(yield func(*pb.ExportRow) bool) {
+		c := st.Cluster()
+		if !yield(&pb.ExportRow{Row: &pb.ExportRow_Cluster{Cluster: &pb.ExportCluster{
+			Format: ExportFormat, Incarnation: api.IncarnationToProto(c.Incarnation), Revision: uint64(st.Revision()),
+			Counters: importCountersTo(catalog.ImportCounters{NextTable: c.NextTable, NextPartition: c.NextPartition}),
+		}}}) {
+			return
+		}
+		var n uint64
+		for row := range dataRows(st) {
+			if n++; !yield(row) {
+				return
+			}
+		}
+		yield(&pb.ExportRow{Row: &pb.ExportRow_End{End: &pb.ExportEnd{Rows: n}}})
+	}
+}
+
+func dataRows(st *catalog.State) iter.Seq[*pb.ExportRow] {
+	return func(yield func(*pb.ExportRow) bool) {
+		for d := range st.Databases() {
+			if !yield(databaseRow(d)) {
+				return
+			}
+		}
+		for t := range st.Tables("") {
+			if !yield(tableRow(t, st.PartitionCount(t.ID) == 0)) {
+				return
+			}
+		}
+		for t := range st.Tables("") {
+			for p := range st.Partitions(t.ID, "") {
+				row := catalog.ImportPartition{Table: p.Table, ID: p.ID, Name: p.Name, Buckets: p.Buckets, Legacy: p.Legacy, Epoch: p.Epoch, Created: p.Created}
+				if !yield(partitionRow(row)) {
+					return
+				}
+			}
+			for p := range st.PastPartitions(t.ID) {
+				if p.Buckets != 0 && !yield(partitionRow(catalog.ImportPartition{Table: t.ID, Name: p.Name, Buckets: p.Buckets, Past: true})) {
+					return
+				}
+			}
+		}
+		for k := range st.KeyValues("") {
+			row := catalog.ImportKeyValue{Key: k.Key, Value: k.Value, Version: k.Version}
+			if k.Session == 0 && !yield(&pb.ExportRow{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(row)}}) {
+				return
+			}
+		}
+		for c := range st.Counters() {
+			if !yield(&pb.ExportRow{Row: &pb.ExportRow_Counter{Counter: &pb.ImportCounter{Name: c.Name, Next: c.Next}}}) {
+				return
+			}
+		}
+	}
+}
+
+func databaseRow(d *catalog.Database) *pb.ExportRow {
+	p := DatabaseToProto(d)
+	p.CreateRevision, p.ModRevision = 0, 0
+	return &pb.ExportRow{Row: &pb.ExportRow_Database{Database: p}}
+}
+
+func tableRow(t *catalog.Table, finished bool) *pb.ExportRow {
+	unplaced := *t
+	unplaced.Placement = nil
+	p := TableToProto(&unplaced)
+	p.Import, p.CreateRevision, p.ModRevision = nil, 0, 0
+	for _, e := range p.GetHistory() {
+		e.Revision = 0
+	}
+	return &pb.ExportRow{Row: &pb.ExportRow_Table{Table: &pb.ImportTable{Table: p, Finished: finished}}}
+}
+
+func partitionRow(p catalog.ImportPartition) *pb.ExportRow {
+	return &pb.ExportRow{Row: &pb.ExportRow_Partition{Partition: importPartitionToProto(p)}}
+}
+
+// AddToImport adds an export row to an import request. The cluster row sets the import ID and the
+// counters. The end record is ignored.
+func AddToImport(req *pb.ImportRequest, row *pb.ExportRow) {
+	switch r := row.GetRow().(type) {
+	case *pb.ExportRow_Cluster:
+		req.Import = &pb.ImportID{Incarnation: r.Cluster.GetIncarnation(), Revision: r.Cluster.GetRevision()}
+		req.Counters = r.Cluster.GetCounters()
+	case *pb.ExportRow_Database:
+		req.Databases = append(req.Databases, r.Database)
+	case *pb.ExportRow_Table:
+		req.Tables = append(req.Tables, r.Table)
+	case *pb.ExportRow_Partition:
+		req.Partitions = append(req.Partitions, r.Partition)
+	case *pb.ExportRow_KeyValue:
+		req.KeyValues = append(req.KeyValues, r.KeyValue)
+	case *pb.ExportRow_Counter:
+		req.IdCounters = append(req.IdCounters, r.Counter)
+	}
+}
+
+// ImportOrder returns the rank of a data row's kind in the order in which the catalog applies
+// the rows of a batch. catalog.Error.Row counts rows in this order.
+func ImportOrder(r *pb.ExportRow) int {
+	return slices.Index([]bool{r.GetDatabase() != nil, r.GetTable() != nil, r.GetPartition() != nil, r.GetKeyValue() != nil, r.GetCounter() != nil}, true)
+}

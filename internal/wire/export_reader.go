@@ -1,0 +1,155 @@
+package wire
+
+import (
+	"bufio"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// MaxLineBytes is the maximum length of a line in an export file.
+const MaxLineBytes = 8 << 20
+
+// LineError is an error in one line of a file.
+type LineError struct {
+	File string
+	Line int
+	Err  error
+}
+
+// Error returns "file:line: cause".
+func (e *LineError) Error() string { return fmt.Sprintf("%s:%d: %s", e.File, e.Line, e.Err) }
+
+// Unwrap returns the cause.
+func (e *LineError) Unwrap() error { return e.Err }
+
+// ReadExport reads an export file, in which each line is a pb.ExportRow as JSON. The last line
+// may lack its line feed. It returns every row except the end record, so rows[0] is the cluster
+// row and rows[i] is from line i+1.
+//
+// A malformed line is reported as a *LineError. So is a file without an end record or with a
+// different number of rows than the end record specifies, which catches truncation at a line
+// boundary. Errors from r are returned unchanged.
+func ReadExport(name string, r io.Reader) (rows []*pb.ExportRow, err error) {
+	in := bufio.NewScanner(r)
+	in.Buffer(make([]byte, 64<<10), MaxLineBytes+len("\n"))
+	line, ended := 1, false
+	fail := func(err error) ([]*pb.ExportRow, error) { return nil, &LineError{File: name, Line: line, Err: err} }
+	// After a read error, Scan returns the partial line first. It must not be reported as malformed.
+	for ; in.Scan() && in.Err() == nil; line++ {
+		if ended {
+			return fail(invalidf("unexpected data after the end record"))
+		}
+		row, err := parseExportLine(in.Bytes())
+		switch {
+		case err != nil:
+			return fail(err)
+		case (row.GetCluster() != nil) != (line == 1):
+			return fail(invalidf("the cluster row must be in the first line, and only there"))
+		case row.GetEnd() == nil:
+			rows = append(rows, row)
+		case row.GetEnd().GetRows() != uint64(len(rows)-1):
+			return fail(invalidf("end.rows is %d, but the file contains %d rows; if you added or removed rows, update end.rows", row.GetEnd().GetRows(), len(rows)-1))
+		default:
+			ended = true
+		}
+	}
+	switch err := in.Err(); {
+	case errors.Is(err, bufio.ErrTooLong):
+		return fail(&catalog.Error{Code: catalog.ErrTooLarge, Limit: MaxLineBytes, Message: fmt.Sprintf("the line is longer than %d bytes", MaxLineBytes)})
+	case err != nil:
+		return nil, err
+	case line == 1:
+		return fail(invalidf("the file is empty"))
+	case !ended:
+		return fail(invalidf("the end record is missing: the file is truncated"))
+	}
+	return rows, nil
+}
+
+func invalidf(format string, args ...any) error {
+	return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf(format, args...)}
+}
+
+// protojsonPrefix matches the prefix and position in an error from protojson. The position is
+// relative to the line, so it would contradict the line number of the LineError.
+var protojsonPrefix = regexp.MustCompile(`^proto:\pZ| ?\(line \d+:\d+\)`)
+
+// parseExportLine parses one line. It rejects unknown, duplicate and missing fields with
+// catalog.ErrInvalidArgument, and an unknown format with catalog.ErrUnsupportedVersion.
+func parseExportLine(text []byte) (*pb.ExportRow, error) {
+	row := &pb.ExportRow{}
+	if err := protojson.Unmarshal(text, row); err != nil {
+		return nil, invalidf("invalid row: %s", strings.TrimLeft(protojsonPrefix.ReplaceAllString(err.Error(), ""), ": "))
+	}
+	if row.GetRow() == nil {
+		return nil, invalidf("empty row, want one of cluster, database, table, partition, key_value, counter or end")
+	}
+	// A decoded message does not distinguish a missing field from a zero value.
+	var object map[string]any
+	if err := json.Unmarshal(text, &object); err != nil {
+		return nil, invalidf("invalid row: %s", err)
+	}
+	prefix, names := requiredFields(row)
+	for _, name := range names {
+		if path := prefix + "." + name; !hasField(object, row.ProtoReflect().Descriptor(), path) {
+			return nil, invalidf("required field %s is missing", path)
+		}
+	}
+	if c := row.GetCluster(); c != nil && c.GetFormat() != ExportFormat {
+		return nil, &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: fmt.Sprintf("cluster.format is %d, want %d", c.GetFormat(), ExportFormat)}
+	}
+	return row, nil
+}
+
+// requiredFields returns the fields that a row must specify, relative to prefix. A default of
+// zero would silently change the meaning of these fields; for example, 0 is a valid table ID.
+func requiredFields(row *pb.ExportRow) (prefix string, names []string) {
+	switch r := row.GetRow().(type) {
+	case *pb.ExportRow_Cluster:
+		return "cluster", []string{"format", "incarnation", "revision", "counters.next_table_id", "counters.next_partition_id"}
+	case *pb.ExportRow_Database:
+		return "database", []string{"name"}
+	case *pb.ExportRow_Table:
+		return "table.table", []string{"path", "table_id", "bucket_count", "layout_epoch", "history", "schemas", "next_column_id"}
+	case *pb.ExportRow_Partition:
+		names = []string{"table_id", "partition_id", "name", "legacy"}
+		if !r.Partition.GetLegacy() {
+			names = slices.Concat(names, []string{"bucket_count", "layout_epoch"})
+		}
+		return "partition", names
+	case *pb.ExportRow_KeyValue:
+		if r.KeyValue.GetContent() == nil {
+			return "key_value", []string{"key", "version", "text"}
+		}
+		return "key_value", []string{"key", "version"}
+	case *pb.ExportRow_Counter:
+		return "counter", []string{"name", "next"}
+	}
+	return "end", []string{"rows"}
+}
+
+// hasField reports whether the JSON object of a message of type m has a non-null value at a
+// dotted path of proto field names. Like protojson, it also accepts the camelCase names.
+func hasField(object map[string]any, m protoreflect.MessageDescriptor, path string) bool {
+	name, rest, nested := strings.Cut(path, ".")
+	field := m.Fields().ByName(protoreflect.Name(name))
+	value := object[name]
+	if value == nil {
+		value = object[field.JSONName()]
+	}
+	if inner, ok := value.(map[string]any); ok && nested {
+		return hasField(inner, field.Message(), rest)
+	}
+	return value != nil
+}

@@ -1,0 +1,156 @@
+package wire
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"github.com/google/go-cmp/cmp"
+	"google.golang.org/protobuf/testing/protocmp"
+	"pgregory.net/rapid"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// dataRowsOfEachKind returns random rows, or rows with every field set if t is nil.
+func dataRowsOfEachKind(t *rapid.T) []*pb.ExportRow {
+	database, table := filled[catalog.Database](t), filled[catalog.Table](t)
+	return []*pb.ExportRow{
+		databaseRow(&database), tableRow(&table, true), partitionRow(filled[catalog.ImportPartition](t)),
+		{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(filled[catalog.ImportKeyValue](t))}},
+		{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(catalog.ImportKeyValue{Key: "binary", Value: []byte{0xff, 0}, Version: 1<<64 - 1})}},
+		{Row: &pb.ExportRow_Counter{Counter: importCounterToProto(filled[catalog.ImportCounter](t))}},
+	}
+}
+
+func checkLine(t rapid.TB, row *pb.ExportRow) {
+	t.Helper()
+	var b bytes.Buffer
+	if err := WriteJSON(&b, row); err != nil {
+		t.Fatal(err)
+	}
+	if n := strings.Count(b.String(), "\n"); n != 1 || !strings.HasSuffix(b.String(), "\n") {
+		t.Fatalf("%d line feeds in %q", n, b.String())
+	}
+	got, err := parseExportLine(b.Bytes())
+	if err != nil {
+		t.Fatalf("%v in %s", err, b.String())
+	}
+	if diff := cmp.Diff(row, got, protocmp.Transform()); diff != "" {
+		t.Fatalf("row changed in line %s(-written +read):\n%s", b.String(), diff)
+	}
+}
+
+func TestExportLine_RoundTrip(t *testing.T) {
+	for _, row := range dataRowsOfEachKind(nil) {
+		checkLine(t, row)
+	}
+	rapid.Check(t, func(rt *rapid.T) {
+		for _, row := range dataRowsOfEachKind(rt) {
+			checkLine(rt, row)
+		}
+	})
+}
+
+const (
+	clusterLine   = `{"cluster":{"format":1,"incarnation":{"number":"5","random":"10"},"revision":"9","counters":{"next_table_id":"2","next_partition_id":"3"}}}`
+	partitionLine = `{"partition":{"table_id":"0","partition_id":"18446744073709551615","name":"a","bucket_count":4,"legacy":false,"layout_epoch":"0","createTimeMs":1}}`
+	counterLine   = `{"counter":{"name":"c","next":7}}`
+	completeFile  = clusterLine + "\n" + partitionLine + "\n" + counterLine + "\n" + `{"end":{"rows":"2"}}`
+)
+
+func TestReadExport(t *testing.T) {
+	rows, err := ReadExport("f", strings.NewReader(completeFile))
+	if err != nil {
+		t.Fatal(err)
+	}
+	req := &pb.ImportRequest{}
+	for _, row := range rows {
+		AddToImport(req, row)
+	}
+	want := catalog.ImportBatch{
+		Import:     catalog.ImportID{Incarnation: catalog.Incarnation{Number: 5, Random: 10}, Revision: 9},
+		Counters:   catalog.Some(catalog.ImportCounters{NextTable: 2, NextPartition: 3}),
+		Partitions: []catalog.ImportPartition{{ID: 1<<64 - 1, Name: "a", Buckets: 4, Created: 1}},
+		IDCounters: []catalog.ImportCounter{{Name: "c", Next: 7}},
+	}
+	if diff := cmp.Diff(want, importFrom(req), same); diff != "" {
+		t.Fatal(diff)
+	}
+}
+
+func TestReadExport_RejectsEveryTruncation(t *testing.T) {
+	for n := range len(completeFile) {
+		if _, err := ReadExport("f", strings.NewReader(completeFile[:n])); !errors.Is(err, catalog.ErrInvalidArgument) {
+			t.Errorf("first %d bytes: got %v, want %v", n, err, catalog.ErrInvalidArgument)
+		}
+	}
+}
+
+func TestReadExport_ReturnsReadError(t *testing.T) {
+	in := io.MultiReader(strings.NewReader(completeFile[:20]), iotest.ErrReader(io.ErrClosedPipe))
+	if _, err := ReadExport("f", in); !errors.Is(err, io.ErrClosedPipe) {
+		t.Errorf("got %v, want %v", err, io.ErrClosedPipe)
+	}
+}
+
+func TestReadExport_RejectsDataAfterEnd(t *testing.T) {
+	if _, err := ReadExport("f", strings.NewReader(completeFile+"\n"+counterLine)); err == nil || !strings.HasPrefix(err.Error(), "f:5: ") {
+		t.Errorf("got %v, want an error at f:5", err)
+	}
+}
+
+// The error for an invalid line contains the file name, the line number and the field.
+func TestReadExport_InvalidLines(t *testing.T) {
+	edit := func(old, by string) string { return strings.Replace(partitionLine, old, by, 1) }
+	const invalid = catalog.ErrInvalidArgument
+	for _, tt := range []struct {
+		name, line string
+		code       catalog.Code
+		want       string
+	}{
+		{"unknown field", edit(`"name"`, `"nome":1,"name"`), invalid, `invalid row: unknown field "nome"`},
+		{"wrong case", edit(`"name"`, `"Name"`), invalid, `unknown field "Name"`},
+		{"duplicate field", edit(`"name":"a"`, `"name":"a","name":"b"`), invalid, `duplicate field "name"`},
+		{"missing ID", edit(`"table_id":"0",`, ``), invalid, "partition.table_id is missing"},
+		{"missing count", edit(`"bucket_count":4,`, ``), invalid, "partition.bucket_count is missing"},
+		{"missing epoch", edit(`"layout_epoch":"0",`, ``), invalid, "partition.layout_epoch is missing"},
+		{"missing nested field", `{"table":{"table":{"path":"a.b"}}}`, invalid, "table.table.table_id is missing"},
+		{"missing table", `{"table":{}}`, invalid, "table.table.path is missing"},
+		{"null", edit(`"table_id":"0"`, `"table_id":null`), invalid, "partition.table_id is missing"},
+		{"fraction", edit(`"table_id":"0"`, `"table_id":0.5`), invalid, "tableId"},
+		{"above 64 bits", edit(`18446744073709551615`, `18446744073709551616`), invalid, "partitionId"},
+		{"negative ID", edit(`"table_id":"0"`, `"table_id":-1`), invalid, "tableId"},
+		{"two objects", partitionLine + partitionLine, invalid, "unexpected token"},
+		{"not an object", `[]`, invalid, "unexpected token"},
+		{"empty line", ``, invalid, "invalid row"},
+		{"empty object", `{}`, invalid, "empty row"},
+		{"unknown kind", `{"view":{}}`, invalid, `unknown field "view"`},
+		{"two values", `{"key_value":{"key":"a","text":"x","value":"eA==","version":1}}`, invalid, "already set"},
+		{"no value", `{"key_value":{"key":"a","version":1}}`, invalid, "key_value.text is missing"},
+		{"invalid base64", `{"key_value":{"key":"a","value":"?","version":1}}`, invalid, "field value"},
+		{"duplicate property", `{"database":{"name":"a","properties":{"k":"1","k":"2"}}}`, invalid, "duplicate map key"},
+		{"invalid UTF-8", "{\"counter\":{\"name\":\"\xff\",\"next\":1}}", invalid, "UTF-8"},
+		{"unpaired surrogate", `{"counter":{"name":"a\ud800 and more","next":1}}`, invalid, "invalid escape"},
+		{"second cluster row", clusterLine, invalid, "only there"},
+		{"wrong row count", `{"end":{"rows":1}}`, invalid, "end.rows is 1, but the file contains 0 rows"},
+		{"format", strings.Replace(clusterLine, `"format":1`, `"format":2`, 1), catalog.ErrUnsupportedVersion, "format is 2"},
+		{"too long", strings.Repeat("x", MaxLineBytes+1), catalog.ErrTooLarge, "longer than"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			_, err := ReadExport("catalog.jsonl", strings.NewReader(clusterLine+"\n"+tt.line+"\n"))
+			var at *LineError
+			if !errors.As(err, &at) || !strings.HasPrefix(err.Error(), "catalog.jsonl:2: ") {
+				t.Fatalf("got %v, want an error at catalog.jsonl:2", err)
+			}
+			if api.CodeOf(err) != tt.code || !strings.Contains(err.Error(), tt.want) {
+				t.Errorf("got %v, want %v containing %q", err, tt.code, tt.want)
+			}
+		})
+	}
+}

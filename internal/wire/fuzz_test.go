@@ -1,0 +1,151 @@
+package wire
+
+import (
+	"bytes"
+	"io"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	spb "google.golang.org/genproto/googleapis/rpc/status"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+func seed(f *testing.F, m proto.Message) {
+	b, err := proto.Marshal(m)
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(b)
+}
+
+// Any bytes are either refused or become a command that is unchanged after a
+// round trip.
+func FuzzCommandFromProto(f *testing.F) {
+	for _, typ := range commandTypes(f) {
+		m, err := commandTo((&filler{}).command(typ))
+		if err != nil {
+			f.Fatal(err)
+		}
+		seed(f, m)
+	}
+	f.Fuzz(func(t *testing.T, in []byte) {
+		var m pb.Command
+		if proto.Unmarshal(in, &m) != nil {
+			return
+		}
+		cmd, err := CommandFromProto(&m)
+		if err != nil {
+			if api.CodeOf(err) != catalog.ErrInvalidArgument && api.CodeOf(err) != catalog.ErrTooLarge {
+				t.Fatalf("refused with %v", err)
+			}
+			return
+		}
+		again, err := commandTo(cmd)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := CommandFromProto(again)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if diff := cmp.Diff(cmd, got, same); diff != "" {
+			t.Fatal(diff)
+		}
+	})
+}
+
+// Any bytes are either refused or become an event, and the event always has a
+// JSON form.
+func FuzzEventFromProto(f *testing.F) {
+	table, part := filled[catalog.Table](nil), filled[catalog.Partition](nil)
+	server, plan, dropped := filled[catalog.Server](nil), filled[catalog.Rebalance](nil), filled[catalog.DroppedObject](nil)
+	for _, o := range []catalog.Object{&table, &part, &server, &plan, &dropped} {
+		for _, c := range []catalog.Change{{After: o}, {Before: o, After: o}} {
+			m, err := EventToProto(&catalog.Event{Revision: 1, Kind: catalog.KindDropTable, Changes: []catalog.Change{c}}, true, nil)
+			if err != nil {
+				f.Fatal(err)
+			}
+			seed(f, m)
+		}
+	}
+	f.Fuzz(func(t *testing.T, in []byte) {
+		var m pb.EventBatch
+		if proto.Unmarshal(in, &m) != nil {
+			return
+		}
+		if err := WriteJSON(io.Discard, &m); err != nil {
+			t.Fatal(err)
+		}
+		e, err := EventFromProto(&m)
+		if err != nil {
+			if api.CodeOf(err) != catalog.ErrInvalidArgument {
+				t.Fatalf("refused with %v", err)
+			}
+			return
+		}
+		var table *catalog.Table
+		for _, c := range e.Changes {
+			if row, ok := c.After.(*catalog.Table); ok {
+				table = row
+			}
+		}
+		if _, err := EventToProto(e, true, func(catalog.TableID) *catalog.Table { return table }); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
+
+// Any status becomes an error that can be sent again.
+func FuzzErrorFromStatus(f *testing.F) {
+	for _, err := range []error{
+		&api.NotLeaderError{Leader: "n", Addr: "a"}, &api.StaleMetadataError{Layout: api.Layout{Table: "a.b"}},
+		&api.CompactedError{Oldest: 3}, &api.RestoredError{}, &catalog.Error{Code: catalog.ErrTooLarge, Limit: 1, Size: 2},
+	} {
+		seed(f, api.StatusFromError(err).Proto())
+	}
+	f.Fuzz(func(t *testing.T, in []byte) {
+		var m spb.Status
+		if proto.Unmarshal(in, &m) != nil {
+			return
+		}
+		err := api.ErrorFromStatus(status.FromProto(&m))
+		if (err == nil) != (m.GetCode() == 0) {
+			t.Fatalf("status %d became %v", m.GetCode(), err)
+		}
+		if err == nil {
+			return
+		}
+		again := api.ErrorFromStatus(api.StatusFromError(err))
+		if api.CodeOf(again) != api.CodeOf(err) || api.RetryOf(again) != api.RetryOf(err) {
+			t.Fatalf("%v became %v", err, again)
+		}
+		if err := WriteJSON(io.Discard, ErrorJSON(err)); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
+
+// Any line is either refused with a code, or its row is unchanged after it was
+// written and read again.
+func FuzzParseExportLine(f *testing.F) {
+	for _, row := range dataRowsOfEachKind(nil) {
+		var b bytes.Buffer
+		if err := WriteJSON(&b, row); err != nil {
+			f.Fatal(err)
+		}
+		f.Add(b.Bytes())
+	}
+	f.Fuzz(func(t *testing.T, in []byte) {
+		row, err := parseExportLine(in)
+		if err == nil {
+			checkLine(t, row)
+		} else if c := api.CodeOf(err); c != catalog.ErrInvalidArgument && c != catalog.ErrUnsupportedVersion {
+			t.Fatalf("rejected with %v", err)
+		}
+	})
+}

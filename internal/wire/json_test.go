@@ -1,0 +1,62 @@
+package wire
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"testing"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+func TestWriteJSON(t *testing.T) {
+	for _, tt := range []struct {
+		value any
+		want  string
+	}{
+		{&pb.Counter{Name: "<a> \x1b\u009b", Next: 1<<64 - 1}, `{"name":"<a> \u001b\u009b","next":"18446744073709551615","mod_revision":"0"}`},
+		{[]JSONMessage{{&pb.Lease{ServerId: 1}}}, `[{"server_id":1,"incarnation":"0"}]`},
+		{ErrorJSON(fmt.Errorf("create: %w", catalog.ErrBusy)), `{"error":{"code":"BUSY","message":"create: BUSY"}}`},
+		{
+			ErrorJSON(&catalog.Error{Code: catalog.ErrTooLarge, Message: "m", Reason: catalog.ReasonTokenLimit, Current: 1, Limit: 2, Size: 3, Row: 4}),
+			`{"error":{"code":"TOO_LARGE","message":"m","reason":"TOKEN_LIMIT","current":"1","limit":"2","size":"3","row":"4"}}`,
+		},
+		{ErrorJSON(&api.CompactedError{Message: "m"}), `{"error":{"code":"COMPACTED","message":"m","oldest_revision":"0"}}`},
+	} {
+		var b bytes.Buffer
+		if err := WriteJSON(&b, tt.value); err != nil || b.String() != tt.want+"\n" {
+			t.Errorf("got %s, %v, want %s", b.String(), err, tt.want)
+		}
+	}
+}
+
+// The CLI and the HTTP API encode a message identically, apart from whitespace.
+func TestWriteJSON_MatchesHTTP(t *testing.T) {
+	table := TableToProto(sampleTable())
+	body, err := HTTPMarshaler().Marshal(table)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got, want bytes.Buffer
+	if err := json.Compact(&want, body); err != nil {
+		t.Fatal(err)
+	}
+	if err := WriteJSON(&got, table); err != nil || got.String() != want.String()+"\n" {
+		t.Errorf("got %s, %v, want %s", got.String(), err, want.String())
+	}
+}
+
+// Stored strings cannot send control sequences to the terminal that displays the JSON.
+func TestWriteJSON_Controls(t *testing.T) {
+	in := "\x1b[2J\u009b2J £ é\u0085"
+	var b bytes.Buffer
+	if err := WriteJSON(&b, in); err != nil {
+		t.Fatal(err)
+	}
+	var back string
+	if err := json.Unmarshal(b.Bytes(), &back); err != nil || back != in || b.String() != `"\u001b[2J\u009b2J £ é\u0085"`+"\n" {
+		t.Errorf("%q, which reads as %q: %v", b.String(), back, err)
+	}
+}

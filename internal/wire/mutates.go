@@ -1,0 +1,17 @@
+package wire
+
+import pb "github.com/stavedb/stave/api/stave/v1"
+
+// Mutates reports whether a request may change the cluster. If such a request was sent and its
+// response is lost, the outcome is unknown. A request mutates unless it is known to be read-only.
+func Mutates(req any) bool {
+	switch r := req.(type) {
+	case *pb.RouteRequest:
+		return r.GetCreatePartitions()
+	case *pb.SnapshotRestoreRequest:
+		return r.GetLast()
+	case interface{ GetConsistency() *pb.Consistency }, *pb.ReadsRequest, *pb.ActivityRequest, *pb.DiagnosticsRequest, *pb.WatchRequest, *pb.FeedRequest:
+		return false
+	}
+	return true
+}

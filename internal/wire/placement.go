@@ -1,0 +1,80 @@
+package wire
+
+import (
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+func isrChangeFrom(c *pb.ISRChange) catalog.ISRChange {
+	return catalog.ISRChange{
+		Bucket: BucketRefFromProto(c.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(c.GetLeaderEpoch()), BucketEpoch: catalog.BucketEpoch(c.GetBucketEpoch()),
+		Coordinator: catalog.CoordinatorEpoch(c.GetCoordinatorEpoch()), ISR: numbers[catalog.ServerID](c.GetIsr()),
+		Standby: numbers[catalog.ServerID](c.GetStandby()),
+	}
+}
+
+func isrChangeTo(c catalog.ISRChange) *pb.ISRChange {
+	return &pb.ISRChange{
+		Bucket: BucketRefToProto(c.Bucket), LeaderEpoch: int32(c.LeaderEpoch), BucketEpoch: int32(c.BucketEpoch),
+		CoordinatorEpoch: int64(c.Coordinator), Isr: numbers[int32](c.ISR), Standby: numbers[int32](c.Standby),
+	}
+}
+
+func deletionAckFrom(d *pb.DeletionAck) catalog.DeletionAck {
+	return catalog.DeletionAck{
+		Table: catalog.TableID(d.GetTableId()), Partition: optFrom[catalog.PartitionID](d.PartitionId),
+		Bucket: optFrom[catalog.BucketID](d.Bucket), Failed: d.GetFailed(),
+	}
+}
+
+func deletionAckTo(d catalog.DeletionAck) *pb.DeletionAck {
+	return &pb.DeletionAck{TableId: uint64(d.Table), PartitionId: optTo[uint64](d.Partition), Bucket: optTo[int32](d.Bucket), Failed: d.Failed}
+}
+
+// DeletionToProto returns the message for a table or partition, or one bucket of
+// it, whose replicas have to be deleted.
+func DeletionToProto(table catalog.TableID, partition catalog.Opt[catalog.PartitionID], bucket catalog.Opt[catalog.BucketID]) *pb.Deletion {
+	return &pb.Deletion{TableId: uint64(table), PartitionId: optTo[uint64](partition), Bucket: optTo[int32](bucket)}
+}
+
+// PlanToProto converts a plan that has not begun.
+func PlanToProto(p *catalog.RebalancePlan) *pb.PlanRebalanceResponse {
+	return &pb.PlanRebalanceResponse{
+		Moves: each(p.Moves, moveTo), Copies: int32(p.Copies), More: p.More,
+		Load: each(p.Load, func(l catalog.ServerLoad) *pb.ServerLoad {
+			return &pb.ServerLoad{
+				ServerId: int32(l.ID), Replicas: int32(l.Replicas), Leaders: int32(l.Leaders),
+				ReplicasAfter: int32(l.ReplicasAfter), LeadersAfter: int32(l.LeadersAfter),
+			}
+		}),
+	}
+}
+
+// RebalanceToProto adds the plan of a state to out, with the phase of each move
+// while the plan runs, and the problem of each move. If there is no plan it adds
+// nothing.
+func RebalanceToProto(out *pb.RebalanceResponse, s *catalog.State) *pb.RebalanceResponse {
+	r := s.Rebalance()
+	if r == nil {
+		return out
+	}
+	out.Rebalance, out.Problems = rebalanceTo(r), each(r.Moves, s.MoveProblem)
+	if r.Status == catalog.RebalanceRunning {
+		out.Phases = each(r.Moves, func(m catalog.Move) pb.MovePhase { return pb.MovePhase(s.Phase(m)) + pb.MovePhase_MOVE_PHASE_WAITING })
+	}
+	return out
+}
+
+// LeasesToProto converts leases for KeepAlive.
+func LeasesToProto(in []catalog.Lease) []*pb.Lease {
+	return each(in, func(l catalog.Lease) *pb.Lease {
+		return &pb.Lease{ServerId: int32(l.ID), Incarnation: uint64(l.Incarnation)}
+	})
+}
+
+// LeasesFromProto converts the leases of KeepAlive.
+func LeasesFromProto(in []*pb.Lease) []catalog.Lease {
+	return each(in, func(l *pb.Lease) catalog.Lease {
+		return catalog.Lease{ID: catalog.ServerID(l.GetServerId()), Incarnation: catalog.ServerIncarnation(l.GetIncarnation())}
+	})
+}

@@ -1,0 +1,165 @@
+package wire
+
+import (
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// ClusterToProto converts the cluster-wide row.
+func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
+	return &pb.ClusterState{
+		ClusterId: c.ID, Incarnation: api.IncarnationToProto(c.Incarnation), Term: c.Term, CoordinatorEpoch: int64(c.Coordinator), Leader: c.Leader,
+		FeatureLevel: uint32(c.Level), Limits: limitsToProto(c.Limits), LeaseClockMs: int64(c.Lease), WallClockMs: int64(c.Wall), RetentionHoldUntilMs: int64(c.HeldUntil),
+		NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition), NextClientId: uint64(c.NextClient),
+		CounterFloor: c.CounterFloor, EpochFloor: c.EpochFloor, SessionGrace: graceToProto(c.SessionGrace), ServerGrace: graceToProto(c.ServerGrace),
+		MemberSettings: &pb.MemberSettings{Voters: c.Members.Voters, RemoveAfterMs: int64(c.Members.RemoveAfter)},
+	}
+}
+
+// clusterFromProto converts the cluster-wide row.
+func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
+	return &catalog.Cluster{
+		ID: p.GetClusterId(), Incarnation: api.IncarnationFromProto(p.GetIncarnation()), Term: p.GetTerm(),
+		Coordinator: catalog.CoordinatorEpoch(p.GetCoordinatorEpoch()), Leader: p.GetLeader(), Level: catalog.FeatureLevel(p.GetFeatureLevel()),
+		Limits:    limitsFromProto(p.GetLimits()),
+		Members:   catalog.MemberSettings{Voters: p.GetMemberSettings().GetVoters(), RemoveAfter: catalog.Millis(p.GetMemberSettings().GetRemoveAfterMs())},
+		Clocks:    catalog.Clocks{Lease: catalog.Millis(p.GetLeaseClockMs()), Wall: catalog.Millis(p.GetWallClockMs()), HeldUntil: catalog.Millis(p.GetRetentionHoldUntilMs())},
+		NextTable: catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId()),
+		NextClient: catalog.ClientID(p.GetNextClientId()), CounterFloor: p.GetCounterFloor(), EpochFloor: p.GetEpochFloor(),
+		SessionGrace: graceFromProto(p.GetSessionGrace()), ServerGrace: graceFromProto(p.GetServerGrace()),
+	}
+}
+
+func graceToProto(g catalog.Grace) *pb.GracePeriod {
+	return &pb.GracePeriod{ExpireTimeMs: int64(g.Until), LongestTtlMs: int64(g.LongestTTL)}
+}
+
+func graceFromProto(p *pb.GracePeriod) catalog.Grace {
+	return catalog.Grace{Until: catalog.Millis(p.GetExpireTimeMs()), LongestTTL: catalog.Millis(p.GetLongestTtlMs())}
+}
+
+// MemberToProto converts a row.
+func MemberToProto(m *catalog.Member) *pb.Member {
+	return &pb.Member{
+		NodeId: m.NodeID, DirectoryId: m.DirectoryID, RaftAddress: m.RaftAddr, ApiAddress: m.APIAddr, HttpAddress: m.HTTPAddr,
+		FeatureLevel: uint32(m.Level), Build: m.Build, QuotaBytes: m.Quota, ModRevision: uint64(m.Revision),
+	}
+}
+
+// memberFromProto converts a row.
+func memberFromProto(p *pb.Member) *catalog.Member {
+	return &catalog.Member{
+		NodeID: p.GetNodeId(), DirectoryID: p.GetDirectoryId(), RaftAddr: p.GetRaftAddress(), APIAddr: p.GetApiAddress(), HTTPAddr: p.GetHttpAddress(),
+		Level: catalog.FeatureLevel(p.GetFeatureLevel()), Build: p.GetBuild(), Quota: p.GetQuotaBytes(), Revision: catalog.Revision(p.GetModRevision()),
+	}
+}
+
+func droppedTo(d *catalog.DroppedObject) *pb.DroppedObject {
+	return &pb.DroppedObject{
+		TableId: uint64(d.Table), PartitionId: optTo[uint64](d.Partition), Path: d.Path, Name: d.Name, BucketCount: d.Buckets,
+		LayoutEpoch: uint64(d.Epoch), DropTimeMs: int64(d.Dropped), DropRevision: uint64(d.Revision), Bucket: optTo[int32](d.Bucket),
+		Pending: each(d.Pending, func(p catalog.PendingDeletion) *pb.PendingDeletion {
+			return &pb.PendingDeletion{ServerId: int32(p.Server), Attempts: uint32(p.Tries)}
+		}),
+	}
+}
+
+func droppedFrom(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
+	pending, err := eachErr(p.GetPending(), "dropped.pending", func(d *pb.PendingDeletion) (catalog.PendingDeletion, error) {
+		tries, err := byteField("attempts", d.GetAttempts())
+		return catalog.PendingDeletion{Server: catalog.ServerID(d.GetServerId()), Tries: tries}, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	out := &catalog.DroppedObject{
+		Table: catalog.TableID(p.GetTableId()), Path: p.GetPath(), Name: p.GetName(), Buckets: p.GetBucketCount(),
+		Epoch: catalog.Epoch(p.GetLayoutEpoch()), Dropped: catalog.Millis(p.GetDropTimeMs()), Revision: catalog.Revision(p.GetDropRevision()),
+		Pending: pending,
+	}
+	if p != nil {
+		out.Partition = optFrom[catalog.PartitionID](p.PartitionId)
+		out.Bucket = optFrom[catalog.BucketID](p.Bucket)
+	}
+	return out, nil
+}
+
+func rebalanceTo(r *catalog.Rebalance) *pb.Rebalance {
+	return &pb.Rebalance{
+		Id: r.ID, Status: pb.RebalanceStatus(r.Status), StartTimeMs: int64(r.Started), ModRevision: uint64(r.Revision),
+		Moves: each(r.Moves, moveTo), InFlight: r.InFlight,
+	}
+}
+
+func moveTo(m catalog.Move) *pb.Move {
+	return &pb.Move{Bucket: BucketRefToProto(m.Bucket), From: numbers[int32](m.From), To: numbers[int32](m.To), Done: m.Done}
+}
+
+func moveFrom(m *pb.Move) catalog.Move {
+	return catalog.Move{
+		Bucket: BucketRefFromProto(m.GetBucket()), From: numbers[catalog.ServerID](m.GetFrom()), To: numbers[catalog.ServerID](m.GetTo()), Done: m.GetDone(),
+	}
+}
+
+func rebalanceFrom(p *pb.Rebalance) (*catalog.Rebalance, error) {
+	if s := p.GetStatus(); s < 0 || s > pb.RebalanceStatus_REBALANCE_STATUS_TIMED_OUT {
+		return nil, invalid("rebalance.status", int32(s), "a known status (0..5)")
+	}
+	return &catalog.Rebalance{
+		ID: p.GetId(), Status: catalog.RebalanceStatus(p.GetStatus()), Started: catalog.Millis(p.GetStartTimeMs()), Revision: catalog.Revision(p.GetModRevision()),
+		Moves: each(p.GetMoves(), moveFrom), InFlight: p.GetInFlight(),
+	}, nil
+}
+
+// BucketRefToProto converts the name of a bucket.
+func BucketRefToProto(r catalog.BucketRef) *pb.BucketRef {
+	return &pb.BucketRef{TableId: uint64(r.Table), PartitionId: optTo[uint64](r.Partition), Bucket: int32(r.Bucket)}
+}
+
+// BucketRefFromProto converts the name of a bucket.
+func BucketRefFromProto(p *pb.BucketRef) catalog.BucketRef {
+	out := catalog.BucketRef{Table: catalog.TableID(p.GetTableId()), Bucket: catalog.BucketID(p.GetBucket())}
+	if p != nil {
+		out.Partition = optFrom[catalog.PartitionID](p.PartitionId)
+	}
+	return out
+}
+
+func importRowTo(i *catalog.Import) *pb.Import {
+	return &pb.Import{
+		Id: importIDToProto(i.ID), Rows: i.Rows, BaseTableId: uint64(i.BaseTable), BasePartitionId: uint64(i.BasePartition),
+		TableIds: numbers[uint64](i.Tables), ModRevision: uint64(i.Revision),
+	}
+}
+
+func importRowFrom(p *pb.Import) *catalog.Import {
+	return &catalog.Import{
+		ID: importIDFromProto(p.GetId()), Rows: p.GetRows(), BaseTable: catalog.TableID(p.GetBaseTableId()),
+		BasePartition: catalog.PartitionID(p.GetBasePartitionId()), Tables: numbers[catalog.TableID](p.GetTableIds()), Revision: catalog.Revision(p.GetModRevision()),
+	}
+}
+
+func clientTo(c *catalog.Client) *pb.RegisteredClient {
+	return &pb.RegisteredClient{
+		ClientId: uint64(c.ID), Watermark: c.Watermark, LastActiveTimeMs: int64(c.Active), LastActiveRevision: uint64(c.ActiveAt), Name: c.Name, TtlMs: int64(c.TTL),
+		Owner: c.Owner,
+	}
+}
+
+func clientFrom(p *pb.RegisteredClient) *catalog.Client {
+	return &catalog.Client{
+		ID: catalog.ClientID(p.GetClientId()), Watermark: p.GetWatermark(), Active: catalog.Millis(p.GetLastActiveTimeMs()),
+		ActiveAt: catalog.Revision(p.GetLastActiveRevision()), Name: p.GetName(), TTL: catalog.Millis(p.GetTtlMs()), Owner: p.GetOwner(),
+	}
+}
+
+// PrincipalToProto converts a row, without the hashes of its tokens.
+func PrincipalToProto(p *catalog.Principal) *pb.Principal {
+	return &pb.Principal{
+		Name: p.Name, Permissions: each(p.Rights, rightTo), ModRevision: uint64(p.Revision),
+		Tokens: each(p.Tokens, func(t catalog.Token) *pb.Token {
+			return &pb.Token{TokenId: t.ID(), CreateTimeMs: int64(t.Created), ExpireTimeMs: int64(t.Ends)}
+		}),
+	}
+}

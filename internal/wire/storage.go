@@ -1,0 +1,76 @@
+package wire
+
+import (
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+func snapshotCommitFrom(p *pb.SnapshotCommit) catalog.SnapshotCommit {
+	return catalog.SnapshotCommit{
+		Bucket: BucketRefFromProto(p.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(p.GetLeaderEpoch()), Snapshot: bucketSnapshotFrom(p.GetSnapshot()),
+	}
+}
+
+func snapshotCommitTo(c catalog.SnapshotCommit) *pb.SnapshotCommit {
+	return &pb.SnapshotCommit{Bucket: BucketRefToProto(c.Bucket), LeaderEpoch: int32(c.LeaderEpoch), Snapshot: bucketSnapshotTo(c.Snapshot)}
+}
+
+func bucketSnapshotFrom(p *pb.BucketSnapshot) catalog.BucketSnapshot {
+	return catalog.BucketSnapshot{ID: catalog.SnapshotID(p.GetSnapshotId()), Offset: catalog.LogOffset(p.GetLogOffset()), Place: p.GetLocation()}
+}
+
+func bucketSnapshotTo(s catalog.BucketSnapshot) *pb.BucketSnapshot {
+	return &pb.BucketSnapshot{SnapshotId: uint64(s.ID), LogOffset: int64(s.Offset), Location: s.Place}
+}
+
+// LakeOffsetsFromProto converts the offsets of one partition.
+func LakeOffsetsFromProto(p *pb.LakeOffsets) catalog.LakeOffsets {
+	out := catalog.LakeOffsets{Buckets: each(p.GetBuckets(), func(b *pb.BucketOffset) catalog.BucketOffset {
+		return catalog.BucketOffset{Bucket: catalog.BucketID(b.GetBucket()), Offset: catalog.LogOffset(b.GetLogOffset())}
+	})}
+	if p != nil {
+		out.Partition = optFrom[catalog.PartitionID](p.PartitionId)
+	}
+	return out
+}
+
+func lakeOffsetsTo(o catalog.LakeOffsets) *pb.LakeOffsets {
+	return &pb.LakeOffsets{PartitionId: optTo[uint64](o.Partition), Buckets: each(o.Buckets, func(b catalog.BucketOffset) *pb.BucketOffset {
+		return &pb.BucketOffset{Bucket: int32(b.Bucket), LogOffset: int64(b.Offset)}
+	})}
+}
+
+// StoredOffsetsToProto converts the offsets up to which the lake contains the
+// buckets of a table or partition.
+func StoredOffsetsToProto(r *catalog.Stored) *pb.LakeOffsets {
+	out := &pb.LakeOffsets{PartitionId: optTo[uint64](r.Partition), Buckets: make([]*pb.BucketOffset, len(r.Offsets))}
+	rows := make([]pb.BucketOffset, len(r.Offsets))
+	for i, o := range r.Offsets {
+		rows[i].Bucket, rows[i].LogOffset = int32(i), int64(o)
+		out.Buckets[i] = &rows[i]
+	}
+	return out
+}
+
+// SnapshotsToProto converts the snapshots of a partition with its own bucket count,
+// or of a table without partitions: then p is nil. stored is nil if there are none.
+func SnapshotsToProto(p *catalog.Partition, count int32, stored *catalog.Stored) *pb.PartitionSnapshots {
+	out := &pb.PartitionSnapshots{Buckets: make([]*pb.BucketSnapshots, count)}
+	if p != nil {
+		out.PartitionId, out.Partition = (*uint64)(&p.ID), p.Name
+	}
+	for i := range out.Buckets {
+		out.Buckets[i] = &pb.BucketSnapshots{}
+		if stored != nil && i < len(stored.Snapshots) {
+			out.Buckets[i].Snapshots = each(stored.Snapshots[i], bucketSnapshotTo)
+		}
+	}
+	return out
+}
+
+// SnapshotsFromProto converts the snapshots of each bucket.
+func SnapshotsFromProto(p *pb.PartitionSnapshots) [][]catalog.BucketSnapshot {
+	return each(p.GetBuckets(), func(b *pb.BucketSnapshots) []catalog.BucketSnapshot {
+		return each(b.GetSnapshots(), bucketSnapshotFrom)
+	})
+}
