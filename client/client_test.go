@@ -39,7 +39,7 @@ func TestNew_InvalidOptions(t *testing.T) {
 	if err == nil {
 		t.Fatal("no error")
 	}
-	for _, want := range []string{"endpoints[0]", "endpoints[1]", "endpoints[2]", "endpoints[3]", "timeout", "name", "dialer", "logger", "registerer", "resolver", "token is not", "token requires TLS", "option is nil"} {
+	for _, want := range []string{"endpoints[0]", "endpoints[1]", "endpoints[2]", "endpoints[3]", "timeout", "name", "dialer", "logger", "registerer", "resolver", "malformed token", "token requires TLS", "option is nil"} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("error does not mention %s: %v", want, err)
 		}

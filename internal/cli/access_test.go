@@ -59,7 +59,7 @@ func TestAccess(t *testing.T) {
 		t.Errorf("bob sees the principals\n%s", out)
 	}
 	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": made.Token}}.fails(t, exitUsage, []string{"only sent over TLS"}, "database", "list")
-	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": "x"}}.fails(t, exitUsage, []string{"STAVE_TOKEN: token is not"}, "database", "list")
+	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": "x"}}.fails(t, exitUsage, []string{"STAVE_TOKEN: malformed token"}, "database", "list")
 
 	web := func(method, path, token string) int {
 		t.Helper()
@@ -115,7 +115,7 @@ func TestAccess(t *testing.T) {
 		if err := json.Unmarshal([]byte(line), &l); err != nil {
 			t.Fatalf("%q: %v", line, err)
 		}
-		words := []string{l["principal"], l["method"][strings.LastIndexByte(l["method"], '/')+1:], l["subject"], l["right"], l["database"], l["code"]}
+		words := []string{l["principal"], l["method"][strings.LastIndexByte(l["method"], '/')+1:], l["subject"], l["permission"], l["database"], l["code"]}
 		if s := strings.Join(strings.Fields(strings.Join(words, " ")), " "); len(got) == 0 || got[len(got)-1] != s { // clients may repeat a call
 			got = append(got, s)
 		}

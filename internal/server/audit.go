@@ -76,8 +76,8 @@ func subjects(req any) (out []slog.Attr) {
 	if r, ok := req.(interface{ GetPrincipal() string }); ok {
 		add("subject", r.GetPrincipal())
 	}
-	if r, ok := req.(interface{ GetRight() *pb.Permission }); ok && r.GetRight() != nil {
-		add("right", catalog.Right{Role: catalog.Role(r.GetRight().GetRole()), Database: r.GetRight().GetDatabase()}.String())
+	if r, ok := req.(interface{ GetPermission() *pb.Permission }); ok && r.GetPermission() != nil {
+		add("permission", catalog.Right{Role: catalog.Role(r.GetPermission().GetRole()), Database: r.GetPermission().GetDatabase()}.String())
 	}
 	if r, ok := req.(interface{ GetTokenId() string }); ok {
 		add("token_id", r.GetTokenId())
