@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// lose ends the lease of a server.
+// lose expires the lease of a server.
 func (h *history) lose(id ServerID) {
 	h.t.Helper()
 	h.env.Lease += 10_000
@@ -24,8 +24,8 @@ func (h *history) problem(i int) string {
 	return h.last.MoveProblem(h.last.Rebalance().Moves[i])
 }
 
-// A plan with a bucket that has no copy left ends as failed and names the reason. Its
-// other moves are completed, and later plans work.
+// A plan fails, and reports why, if one of its buckets has no surviving copy. Its other moves still
+// complete, and later plans are not affected.
 func TestRebalance_NoCopyLeft(t *testing.T) {
 	h := placed(t, 4, "1", 2)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]ServerID{{0}, {0}}})
@@ -48,20 +48,20 @@ func TestRebalance_NoCopyLeft(t *testing.T) {
 	}
 	for i := range 2 {
 		if got := h.problem(i); !strings.Contains(got, "no copy is left") || !strings.Contains(got, "[0]") {
-			t.Errorf("move %d: %q, want that no copy is left and who had it", i, got)
+			t.Errorf("move %d: problem = %q, want it to report that no copy is left and list the lost replicas", i, got)
 		}
 	}
 	h.must(UnregisterServer{ID: 1})
-	// Buckets without a copy do not count towards the limit of a plan while other
-	// buckets have to move.
+	// Buckets without a surviving copy do not count toward the plan's move limit while other
+	// buckets still need to move.
 	h.must(TagServer{IDs: ids(2), Tag: PermanentOffline})
 	if p := mustPlan(t, h.last, 1); len(p.Moves) != 1 || slices.Contains(p.Moves[0].From, 0) {
-		t.Errorf("a plan of one move: %+v, want one that can be carried out", p.Moves)
+		t.Errorf("plan limited to one move = %+v, want a move that can be executed", p.Moves)
 	}
 }
 
-// If a server dies while a plan copies data, the plan ends: at once if the server is
-// tagged, else after goneAfter.
+// A plan fails if a server dies while data is being copied: immediately if the server is tagged,
+// and after goneAfter otherwise.
 func TestRebalance_LostWhileCopying(t *testing.T) {
 	for _, tt := range []struct {
 		name string
@@ -77,7 +77,7 @@ func TestRebalance_LostWhileCopying(t *testing.T) {
 				h.must(StartRebalance{ID: "r", Moves: []Move{{Bucket: ref, From: ids(0), To: ids(1)}}})
 				h.lose(tt.dies)
 				if _, due := h.last.RebalanceDue(0); due {
-					t.Fatal("a step is due before the server was waited for")
+					t.Fatal("a step is due before the grace period has elapsed")
 				}
 				if got := h.problem(0); !strings.Contains(got, "is down") {
 					t.Errorf("problem %q, want that the server is down", got)
@@ -98,14 +98,14 @@ func TestRebalance_LostWhileCopying(t *testing.T) {
 					t.Errorf("problem %q, want %q", got, tt.want)
 				}
 				if _, replicas := h.bucket(ref); !slices.Equal(replicas, ids(0)) {
-					t.Errorf("replicas %v after the plan failed, want those before", replicas)
+					t.Errorf("replicas = %v after the plan failed, want the original replicas", replicas)
 				}
 			}
 		})
 	}
 }
 
-// A replica that stays and is down does not block the move of other replicas.
+// An offline replica that is not being moved does not block the move of other replicas.
 func TestRebalance_OtherReplicaDown(t *testing.T) {
 	for _, late := range []bool{false, true} {
 		h, ref := oneBucket(t, 4, 0, 1)
@@ -126,17 +126,16 @@ func TestRebalance_OtherReplicaDown(t *testing.T) {
 	}
 }
 
-// A Reassign that cannot complete is refused with the reason.
+// A Reassign that cannot complete is rejected with the reason.
 func TestReassign_NoCopyLeft(t *testing.T) {
 	h, ref := oneBucket(t, 2, 0)
 	h.lose(0)
 	h.must(TagServer{IDs: ids(0), Tag: PermanentOffline})
-	h.refused(ErrRebalanceFailure, Reassign{Moves: []Move{{Bucket: ref, To: ids(1)}}}, "no copy is left")
+	h.mustReject(ErrRebalanceFailure, Reassign{Moves: []Move{{Bucket: ref, To: ids(1)}}}, "no copy is left")
 }
 
-// A server that is down and holds replicas can be unregistered only with Abandon.
-// Buckets whose data only that server had start again under later epochs, and a plan
-// gives them other replicas.
+// Unregistering an offline server that still has replicas requires Abandon. Buckets whose only copy
+// was on that server restart with higher epochs, and a rebalance plan assigns them new replicas.
 func TestUnregisterServer_Abandon(t *testing.T) {
 	h := placed(t, 3, "1", 1)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("only"), Assignment: [][]ServerID{{0}}})
@@ -144,11 +143,11 @@ func TestUnregisterServer_Abandon(t *testing.T) {
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("late"), Assignment: [][]ServerID{{0, 1}}})
 	only, both, late := partitionRef(h, "only", 0), partitionRef(h, "both", 0), partitionRef(h, "late", 0)
 	h.inSync(late, 0)
-	h.refused(ErrInvalidArgument, UnregisterServer{ID: 0, Abandon: true}, "tag it permanent-offline and rebalance first")
+	h.mustReject(ErrInvalidArgument, UnregisterServer{ID: 0, Abandon: true}, "tag it permanent-offline and rebalance first")
 	h.lose(0)
-	h.refused(ErrInvalidArgument, UnregisterServer{ID: 0}, "3 bucket replicas", "the data of 2 of them", "abandon")
+	h.mustReject(ErrInvalidArgument, UnregisterServer{ID: 0}, "3 bucket replicas", "the data of 2 of them", "abandon")
 	if res := h.must(UnregisterServer{ID: 0, Abandon: true}); res.Count != 2 {
-		t.Errorf("the data of %d buckets was given up, want 2", res.Count)
+		t.Errorf("abandoned the data of %d buckets, want 2", res.Count)
 	}
 	h.wantBucket(only, NoServer, 2, nil, ids(0))
 	h.wantBucket(both, 1, 1, ids(1), ids(0, 1))
@@ -158,17 +157,16 @@ func TestUnregisterServer_Abandon(t *testing.T) {
 		t.Errorf("bucket %+v with replicas %v, want it led by another server at epoch 2", s, replicas)
 	}
 	if got := h.toDelete(only); got != nil {
-		t.Errorf("%v have to delete replicas and are not registered", got)
+		t.Errorf("unregistered servers %v still have pending deletions", got)
 	}
 }
 
-// An abandoned server that comes back before another server has its buckets leads them
-// again.
-func TestUnregisterServer_AbandonedComesBack(t *testing.T) {
+// If an abandoned server returns before its buckets are reassigned, it becomes their leader again.
+func TestUnregisterServer_AbandonedServerReturns(t *testing.T) {
 	h, ref := oneBucket(t, 1, 0)
 	h.lose(0)
 	h.must(UnregisterServer{ID: 0, Abandon: true})
-	h.must(CreatePartitions{Table: "d.t", Specs: dt("q")}) // without servers, as before the first one
+	h.must(CreatePartitions{Table: "d.t", Specs: dt("q")}) // no servers are registered, as in a new cluster
 	h.must(RegisterServer{ID: 0, DirectoryID: dirOf(0), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.wantBucket(ref, 0, 2, ids(0), ids(0))
 }

@@ -11,37 +11,36 @@ func tokenHash(b byte) []byte { return bytes.Repeat([]byte{b}, TokenHashBytes) }
 
 func right(role Role, db string) Right { return Right{role, db} }
 
-// TestAccess_FirstAndLastOperator: the first grant must be Operator, and the last operator
-// cannot be removed.
+// The first grant must be the Operator role, and the last operator cannot be removed.
 func TestAccess_FirstAndLastOperator(t *testing.T) {
 	h := newHistory(t)
 	h.env.Actor = "ann"
 	if h.last.RequiresRights() {
-		t.Fatal("a new state is closed")
+		t.Fatal("a new state enforces access control")
 	}
-	h.refused(ErrInvalidArgument, Grant{"bob", right(Reader, "shop")}, "make ann an operator")
-	h.refused(ErrInvalidArgument, AddToken{"ann", tokenHash(1), 1000}, "has no permissions")
+	h.mustReject(ErrInvalidArgument, Grant{"bob", right(Reader, "shop")}, "make ann an operator")
+	h.mustReject(ErrInvalidArgument, AddToken{"ann", tokenHash(1), 1000}, "has no permissions")
 	h.must(Grant{"ann", right(Operator, AllDatabases)})
 	if !h.last.RequiresRights() {
-		t.Fatal("open after the first grant")
+		t.Fatal("access control is not enforced after the first grant")
 	}
 	h.unchanged(Grant{"ann", right(Operator, AllDatabases)})
 	h.must(Grant{"ann", right(Reader, "shop")})
-	h.refused(ErrInvalidArgument, Revoke{Principal: "ann"}, "last operator")
-	h.refused(ErrInvalidArgument, Revoke{Principal: "ann", Right: Some(right(Operator, AllDatabases))}, "last operator")
+	h.mustReject(ErrInvalidArgument, Revoke{Principal: "ann"}, "last operator")
+	h.mustReject(ErrInvalidArgument, Revoke{Principal: "ann", Right: Some(right(Operator, AllDatabases))}, "last operator")
 	h.must(Grant{"bob", right(Operator, AllDatabases)})
 	h.must(Revoke{Principal: "ann", Right: Some(right(Operator, AllDatabases))})
-	h.refused(ErrInvalidArgument, Revoke{Principal: "bob"}, "last operator")
+	h.mustReject(ErrInvalidArgument, Revoke{Principal: "bob"}, "last operator")
 	h.must(Revoke{Principal: "ann"})
 	if _, ok := h.last.Principal("ann"); ok {
-		t.Error("ann is left without a right")
+		t.Error("ann still exists after losing all permissions")
 	}
 	h.unchanged(Revoke{Principal: "ann"})
 	reload(t, h.last)
 }
 
-// TestAccess_Refusals: each refusal names the wrong value.
-func TestAccess_Refusals(t *testing.T) {
+// Each rejection identifies the invalid value.
+func TestAccess_Rejections(t *testing.T) {
 	h := newHistory(t)
 	h.must(Grant{"ann", right(Operator, AllDatabases)})
 	for _, c := range []struct {
@@ -63,16 +62,16 @@ func TestAccess_Refusals(t *testing.T) {
 		{AddToken{"ann", tokenHash(1), MaxTokenTTL + 1}, ErrInvalidArgument, "out of range 1.."},
 		{AddToken{"bob", tokenHash(1), 1}, ErrInvalidArgument, "bob has no permissions"},
 	} {
-		h.refused(c.code, c.cmd, c.text)
+		h.mustReject(c.code, c.cmd, c.text)
 	}
 	for i := range maxTokens {
 		h.must(AddToken{"ann", tokenHash(byte(i)), 1000})
 	}
-	h.refused(ErrTooLarge, AddToken{"ann", tokenHash(200), 1000}, "revoke")
+	h.mustReject(ErrTooLarge, AddToken{"ann", tokenHash(200), 1000}, "revoke")
 }
 
-// TestAccess_Tokens: expired tokens are removed when a token is added, and all tokens with
-// the last right.
+// Adding a token removes expired tokens. Revoking a principal's last permission removes all of its
+// tokens.
 func TestAccess_Tokens(t *testing.T) {
 	h := newHistory(t)
 	h.must(Grant{"ann", right(Operator, AllDatabases)})
@@ -93,26 +92,26 @@ func TestAccess_Tokens(t *testing.T) {
 	}
 	h.must(AddToken{"bob", tokenHash(3), 5000})
 	if got := ids(); !slices.Equal(got, []string{"01", "03"}) {
-		t.Errorf("after one ended: %v", got)
+		t.Errorf("tokens after one expired: %v", got)
 	}
 	h.must(Revoke{Principal: "bob", Token: Token{Hash: tokenHash(1)}.ID()})
 	if got := ids(); !slices.Equal(got, []string{"03"}) {
-		t.Errorf("after one was revoked: %v", got)
+		t.Errorf("tokens after one was revoked: %v", got)
 	}
 	h.must(Revoke{Principal: "bob", Right: Some(right(Reader, "shop"))})
 	h.must(Grant{"bob", right(Reader, "shop")})
 	if got := ids(); got != nil {
-		t.Errorf("tokens %v came back with a new right", got)
+		t.Errorf("a new grant revived tokens %v", got)
 	}
 }
 
-// TestPrincipal_Allows: the result for every role in every scope.
+// TestPrincipal_Allows covers every role in every scope.
 func TestPrincipal_Allows(t *testing.T) {
 	roles := []Role{Reader, Writer, Admin, Tablet, Operator}
 	for _, c := range []struct {
 		have Right
-		// Roles allowed in the database, in another one, and for objects that belong to
-		// none.
+		// The roles allowed in the granted database, in another database, and for objects outside
+		// any database.
 		own, other, all []Role
 	}{
 		{right(Reader, "a"), roles[:1], nil, nil},
@@ -133,7 +132,7 @@ func TestPrincipal_Allows(t *testing.T) {
 		}
 	}
 	if (*Principal)(nil).Allows(Reader, "a") {
-		t.Error("nobody may read")
+		t.Error("a nil principal is allowed to read")
 	}
 	wide, narrow := &Principal{Rights: []Right{right(Writer, AllDatabases)}}, &Principal{Rights: []Right{right(Reader, "a"), right(Writer, "b")}}
 	if !wide.Includes(narrow) || narrow.Includes(wide) || !narrow.Includes(nil) {
@@ -141,8 +140,8 @@ func TestPrincipal_Allows(t *testing.T) {
 	}
 }
 
-// TestAccess_Restore: a revoked right does not come back, and a cluster without grants
-// takes those of the snapshot.
+// A restore does not bring back a revoked permission. A cluster without grants adopts the grants in
+// the snapshot.
 func TestAccess_Restore(t *testing.T) {
 	old := newHistory(t)
 	old.must(Grant{"ann", right(Operator, AllDatabases)})
@@ -172,8 +171,7 @@ func TestAccess_Restore(t *testing.T) {
 	}
 }
 
-// TestOwner: the records of tablet servers and clients have the principal that registered
-// them.
+// Tablet server and client records store the principal that registered them.
 func TestOwner(t *testing.T) {
 	h := newHistory(t)
 	h.env.Actor = "ann"
@@ -186,8 +184,8 @@ func TestOwner(t *testing.T) {
 	}
 }
 
-// FuzzAccess: after any sequence of grants and revocations the access list keeps its
-// invariants, and Allows agrees with the granted rights.
+// FuzzAccess checks that the access list keeps its invariants after any sequence of grants and
+// revocations, and that Allows agrees with the granted permissions.
 func FuzzAccess(f *testing.F) {
 	f.Add([]byte("\x00\x05*\x00\x01a\x01\x05*"), "ann")
 	f.Add([]byte("\x00\x05*\x02\x01a\x04\x01a\x03\x01a"), "b\xffb")
@@ -211,11 +209,11 @@ func FuzzAccess(f *testing.F) {
 			closed := tx.View().RequiresRights()
 			res, ev := tx.Apply(rev, Envelope{Wall: Millis(rev) * 10, Actor: name}, cmd)
 			if err := tx.View().Check(); err != nil || ev != nil || closed && !tx.View().RequiresRights() {
-				t.Fatalf("after %+v: %v, event %v, closed %v", cmd, err, ev, tx.View().RequiresRights())
+				t.Fatalf("after %+v: %v, event %v, access control enforced %v", cmd, err, ev, tx.View().RequiresRights())
 			}
 			if g, ok := cmd.(Grant); ok && res.Code == Done {
 				if p, _ := tx.View().Principal(who); !p.Allows(g.Right.Role, g.Right.Database) {
-					t.Fatalf("%s was granted to %q and is not allowed", g.Right, who)
+					t.Fatalf("%s was granted to %q but is not allowed", g.Right, who)
 				}
 			}
 		}

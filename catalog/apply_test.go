@@ -1,9 +1,13 @@
 package catalog
 
-import "testing"
+import (
+	"testing"
 
-// TestApply_RescaleThenCreate proves Stave's main rule: a rescale changes the
-// bucket count of new partitions only.
+	"github.com/stavedb/stave/internal/codec"
+)
+
+// TestApply_RescaleThenCreate checks Stave's central rule: a rescale changes the bucket count of
+// new partitions only.
 func TestApply_RescaleThenCreate(t *testing.T) {
 	tx := NewState().Begin()
 	rev := Revision(0)
@@ -43,4 +47,94 @@ func TestApply_RescaleThenCreate(t *testing.T) {
 			t.Errorf("effective count of %s = %d, %v, want %d", name, got, err, want)
 		}
 	}
+}
+
+// The state hash is the same whether commands are applied in batches of any size or the state is
+// reloaded from its rows.
+func TestApply_DeterministicReplay(t *testing.T) {
+	log := replayLog()
+	apply := func(s *State, from, to, batch int) *State {
+		tx := s.Begin()
+		for i := from; i < to; i++ {
+			tx.Apply(Revision(i+1), Envelope{Wall: Millis(i), Lease: Millis(i)}, log[i])
+			if (i+1)%batch == 0 {
+				tx.Publish()
+			}
+		}
+		return tx.Publish()
+	}
+	want := apply(NewState(), 0, len(log), 1)
+	if err := want.Check(); err != nil {
+		t.Fatal(err)
+	}
+	for _, batch := range []int{2, 7, len(log)} {
+		if got := apply(NewState(), 0, len(log), batch); got.Hash() != want.Hash() {
+			t.Errorf("in batches of %d the hash is %x, want %x", batch, got.Hash(), want.Hash())
+		}
+	}
+	for cut := 0; cut <= len(log); cut += 5 {
+		s := reload(t, apply(NewState(), 0, cut, 3))
+		if got := apply(s, cut, len(log), 4); got.Hash() != want.Hash() {
+			t.Errorf("reloaded after %d commands the hash is %x, want %x", cut, got.Hash(), want.Hash())
+		}
+	}
+}
+
+func replayLog() []Command {
+	log := []Command{
+		NewTerm{Term: 1, Leader: "n1"},
+		ActivateIncarnation{ClusterID: "c", Incarnation: Incarnation{1, 2}, Level: 1},
+		CreateDatabase{Name: "shop"},
+		ordersTable("shop.orders", 2),
+		CreatePartitions{Table: "shop.orders", Specs: dt("u1", "u2")},
+		plainTable("shop.plain", 3, replication(2)),
+	}
+	for i := range ServerID(4) {
+		log = append(log, RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, Rack: "r" + itoa(int64(i%2)), TTL: 10_000})
+	}
+	for i := range 20 {
+		log = append(log,
+			CreatePartitions{Table: "shop.orders", Specs: dt("p"+itoa(int64(i)), "q"+itoa(int64(i)))},
+			RescaleTable{Table: "shop.orders", Buckets: int32(i%5 + 1)}, AssignPending{MaxReplicas: 3},
+			DropPartitions{Table: "shop.orders", Specs: dt("p" + itoa(int64(i/2))), IfExists: true}, PutKV{Key: itoa(int64(i % 3)), Value: []byte{byte(i)}},
+			AllocateIDs{Counter: "n", Count: 3},
+		)
+	}
+	return append(log,
+		ImportBatch{Import: importID, Databases: []Database{{Name: "imp"}}, Tables: []ImportTable{exported(50, "imp.t", 4)}},
+		ImportBatch{Import: importID, Skip: 2, Partitions: []ImportPartition{legacyRow(50, 500, "l")}}, DropTable{Table: "shop.plain"},
+	)
+}
+
+// reload copies every row of a state into a new one.
+func reload(t interface {
+	Helper()
+	Fatal(...any)
+	Fatalf(string, ...any)
+}, s *State,
+) *State {
+	t.Helper()
+	l := NewLoader()
+	for o := range s.Rows() {
+		row := NewObject(o.Object())
+		if data, err := codec.Marshal(o); err != nil || codec.Unmarshal(data, row) != nil {
+			t.Fatalf("%s %+v cannot be decoded", o.Object(), o)
+		}
+		l.Add(row)
+		if client, ok := o.(*Client); ok {
+			for seq, res := range client.Results() {
+				if err := l.AddResult(client.ID, seq, res); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+	}
+	out, err := l.Finish(s.Revision())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if out.Hash() != s.Hash() {
+		t.Fatalf("reloaded hash %x, want %x", out.Hash(), s.Hash())
+	}
+	return out
 }

@@ -78,15 +78,15 @@ func TestOfflineReplicas_Rejected(t *testing.T) {
 	create := CreatePartitions{Table: "d.t", Specs: dt("a")}
 	h := placed(t, 3, "3", 2)
 	h.expire(1, 2)
-	h.refused(ErrInvalidReplicationFactor, create, "replication factor 3", "minimum ISR of 2", "1 live of 3 registered", "start 1 more", "[1 2]")
+	h.mustReject(ErrInvalidReplicationFactor, create, "replication factor 3", "minimum ISR of 2", "1 live of 3 registered", "start 1 more", "[1 2]")
 
 	h = placed(t, 3, "3", 2)
 	h.must(TagServer{IDs: ids(1), Tag: PermanentOffline})
-	h.refused(ErrInvalidReplicationFactor, create, "3 larger than available tablet servers: 2", "1 tagged permanent-offline", "register 1 more")
+	h.mustReject(ErrInvalidReplicationFactor, create, "3 larger than available tablet servers: 2", "1 tagged permanent-offline", "register 1 more")
 
 	h = placed(t, 2, "2", 2)
 	h.expire(1)
-	h.refused(ErrInvalidReplicationFactor, create, "minimum ISR of 2", "1 live of 2 registered")
+	h.mustReject(ErrInvalidReplicationFactor, create, "minimum ISR of 2", "1 live of 2 registered")
 }
 
 func TestOfflineReplicas_PendingWaitsForMinISR(t *testing.T) {
@@ -110,7 +110,7 @@ func TestOfflineReplicas_Choice(t *testing.T) {
 		setup func(*history) // servers 2 and 3 are expired
 		want  []ServerID     // the third replica of each bucket
 	}{
-		{"in turn", []string{"", "", "", ""}, func(*history) {}, ids(2, 3, 2, 3)},
+		{"round robin", []string{"", "", "", ""}, func(*history) {}, ids(2, 3, 2, 3)},
 		{"unused rack", []string{"a", "b", "a", "c"}, func(*history) {}, ids(3, 3, 3, 3)},
 		{"no unused rack", []string{"a", "b", "a", "b"}, func(*history) {}, ids(2, 3, 2, 3)},
 		{"not decommissioned", []string{"a", "b", "a", "c"}, func(h *history) {
@@ -118,7 +118,7 @@ func TestOfflineReplicas_Choice(t *testing.T) {
 		}, ids(2, 2, 2, 2)},
 		{"recently seen", []string{"a", "b", "c", "a"}, func(h *history) {
 			h.env.Lease += goneAfter
-			h.mark(3, func(v *Server) { v.Renewed = h.env.Lease })
+			h.editServer(3, func(v *Server) { v.Renewed = h.env.Lease })
 		}, ids(3, 3, 3, 3)},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -181,7 +181,7 @@ func TestOfflineReplicas_Supplied(t *testing.T) {
 		h.must(c)
 		h.wantBucket(partitionRef(h, c.Specs[0][0].Value, 0), 3, 0, ids(3, 2), ids(offline, 3, 2))
 	}
-	h.refused(ErrInvalidReplicationFactor, give(0, 1, 2), "1 live of 3", "minimum ISR of 2")
+	h.mustReject(ErrInvalidReplicationFactor, give(0, 1, 2), "1 live of 3", "minimum ISR of 2")
 	h.must(TagServer{IDs: ids(4), Tag: PermanentOffline})
-	h.refused(ErrIneligibleReplica, give(2, 3, 4), "tablet server 4", "permanent-offline")
+	h.mustReject(ErrIneligibleReplica, give(2, 3, 4), "tablet server 4", "permanent-offline")
 }

@@ -2,8 +2,9 @@ package catalog
 
 import "testing"
 
-// BenchmarkApplyCreatePartitions is the path of every new partition: one spec a
-// command, 4 buckets on 3 replicas, a registered client, published each 64.
+// BenchmarkApplyCreatePartitions measures the common path of partition creation: one spec per
+// command, 4 buckets with 3 replicas each, and a registered client. The state is published every 64
+// commands.
 func BenchmarkApplyCreatePartitions(b *testing.B) {
 	s := NewState().Begin()
 	rev := Revision(0)
@@ -41,7 +42,8 @@ func BenchmarkApplyCreatePartitions(b *testing.B) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "commands/s")
 }
 
-// BenchmarkRescale costs the same with a million legacy partitions as with none.
+// BenchmarkRescale shows that the cost of a rescale is the same with a million legacy partitions as
+// with none.
 func BenchmarkRescale(b *testing.B) {
 	none := NewState().Begin()
 	none.Apply(1, Envelope{}, CreateDatabase{Name: "shop"})
@@ -59,7 +61,7 @@ func BenchmarkRescale(b *testing.B) {
 	}
 }
 
-// BenchmarkPartition is a point read among a million.
+// BenchmarkPartition measures a point lookup among a million partitions.
 func BenchmarkPartition(b *testing.B) {
 	s := millionPartitions(b, false)
 	t, _ := s.Table("shop.orders")
@@ -87,8 +89,8 @@ func BenchmarkCheck(b *testing.B) {
 	}
 }
 
-// BenchmarkHash is what hashing adds to a put of 200 bytes by a registered client:
-// the row, the client's record and the stored result.
+// BenchmarkHash measures the hashing overhead of a 200-byte put by a registered client. The put
+// hashes the row, the client record and the stored result.
 func BenchmarkHash(b *testing.B) {
 	h := &hasher{}
 	kv := &KeyValue{Key: "k00001", Value: make([]byte, 200), Version: 7, CreatedAt: 1 << 20, Revision: 1 << 21, Wall: 1_700_000_000_000}

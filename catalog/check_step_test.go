@@ -6,9 +6,8 @@ import (
 	"slices"
 )
 
-// checkStep verifies the invariants about the states before and after one command:
-// I1, I3, I6, I9, I14 and I18. Both states must belong to one history. It scans both
-// completely.
+// checkStep verifies the invariants that relate the states before and after a command: I1, I3, I6,
+// I9, I14 and I18. Both states must belong to the same history. It scans both in full.
 func checkStep(before, after *State) error {
 	c := stepChecker{before: before, after: after}
 	c.counters()
@@ -50,11 +49,11 @@ func (c *stepChecker) failf(format string, args ...any) {
 func (c *stepChecker) counters() {
 	a, b := &c.before.cluster, &c.after.cluster
 	if b.NextTable < a.NextTable || b.NextPartition < a.NextPartition || b.NextClient < a.NextClient {
-		c.failf("I6: a counter fell: %d %d %d to %d %d %d", a.NextTable, a.NextPartition, a.NextClient, b.NextTable, b.NextPartition, b.NextClient)
+		c.failf("I6: a counter decreased: %d %d %d to %d %d %d", a.NextTable, a.NextPartition, a.NextClient, b.NextTable, b.NextPartition, b.NextClient)
 	}
 	c.before.counters.all(func(name string, v *Counter) bool {
 		if n, ok := c.after.counters.get(name); !ok || n.Next < v.Next {
-			c.failf("I6: counter %s at %d fell or is gone", name, v.Next)
+			c.failf("I6: counter %s at %d decreased or was removed", name, v.Next)
 		}
 		return true
 	})
@@ -72,7 +71,7 @@ func (c *stepChecker) clocks() {
 		}
 	}
 	if c.after.revision < c.before.revision || b.Lease < a.Lease || b.Wall < a.Wall && b.Held() == 0 {
-		c.failf("I9: revision or a clock fell: %d %+v to %d %+v", c.before.revision, a.Clocks, c.after.revision, b.Clocks)
+		c.failf("I9: the revision or a clock decreased: %d %+v to %d %+v", c.before.revision, a.Clocks, c.after.revision, b.Clocks)
 	}
 }
 
@@ -128,21 +127,21 @@ func (c *stepChecker) newBuckets() {
 	})
 }
 
-// stored checks that snapshot ids only grow.
+// stored checks that snapshot IDs never decrease.
 func (c *stepChecker) stored(r, n *Stored) {
 	if n.Lake.ID < r.Lake.ID {
-		c.failf("I14: the lake snapshot of table %d fell from %d to %d", r.Table, r.Lake.ID, n.Lake.ID)
+		c.failf("I14: the lake snapshot of table %d decreased from %d to %d", r.Table, r.Lake.ID, n.Lake.ID)
 	}
 	for i := range r.Snapshots {
 		was, had := r.newest(i)
 		if is, has := n.newest(i); had && (!has || is < was) {
-			c.failf("I14: snapshot %d of bucket %d of table %d is gone and none is newer", was, i, r.Table)
+			c.failf("I14: snapshot %d of bucket %d of table %d was removed without a newer one", was, i, r.Table)
 		}
 	}
 }
 
-// reused finds new rows whose ids were allocated before. An import may use ids
-// above the counters at its beginning.
+// reused reports new rows whose IDs had already been allocated. An import may use any ID above the
+// counter values at the time it started.
 func (c *stepChecker) reused() {
 	table, part := c.before.cluster.NextTable, c.before.cluster.NextPartition
 	c.before.imports.all(func(_ string, i *Import) bool {
@@ -151,19 +150,19 @@ func (c *stepChecker) reused() {
 	})
 	c.after.tableIDs.all(func(id TableID, t *Table) bool {
 		if id < table && !c.before.tableIDs.has(id) {
-			c.failf("I6: id %d of table %s was used before", id, t.Path)
+			c.failf("I6: ID %d of table %s was reused", id, t.Path)
 		}
 		return true
 	})
 	c.after.partIDs.all(func(id PartitionID, p *Partition) bool {
 		if id < part && !c.before.partIDs.has(id) {
-			c.failf("I6: id %d of partition '%s' was used before", id, p.Name)
+			c.failf("I6: ID %d of partition '%s' was reused", id, p.Name)
 		}
 		return true
 	})
 }
 
-// newest returns the highest snapshot id of a bucket, or false if it has none.
+// newest returns the highest snapshot ID of a bucket, or false if the bucket has no snapshots.
 func (r *Stored) newest(bucket int) (SnapshotID, bool) {
 	if bucket >= len(r.Snapshots) || len(r.Snapshots[bucket]) == 0 {
 		return 0, false

@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// broken returns a valid state with rows for every invariant, and a transaction
-// on it in which a test can break one of them.
-func broken(t *testing.T) (*State, *Txn) {
+// corruptibleState returns a valid state with rows that exercise every invariant, and a transaction
+// in which a test can violate one of them.
+func corruptibleState(t *testing.T) (*State, *Txn) {
 	t.Helper()
 	h := newHistory(t)
 	h.must(NewTerm{Term: 1, Leader: "n1"})
@@ -33,8 +33,8 @@ func broken(t *testing.T) (*State, *Txn) {
 	return h.last, h.last.Begin()
 }
 
-// editPartition replaces a partition with a changed copy. Indexes and hash stay
-// correct.
+// editPartition replaces a partition with a modified copy, keeping the indexes and the hash
+// consistent.
 func editPartition(tx *Txn, table, name string, change func(*Partition)) {
 	t, _ := tx.s.Table(table)
 	p, _ := tx.s.Partition(t.ID, name)
@@ -55,9 +55,8 @@ func editTable(tx *Txn, path string, change func(*Table)) {
 	tx.putTable(t, &n)
 }
 
-// TestCheck_NamesTheInvariant: each rule, broken by hand, is reported under its
-// own number and no other.
-func TestCheck_NamesTheInvariant(t *testing.T) {
+// Check reports each violated invariant under its own number and no other.
+func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 	for name, c := range map[string]struct {
 		want  string
 		spoil func(tx *Txn)
@@ -165,7 +164,7 @@ func TestCheck_NamesTheInvariant(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			healthy, b := broken(t)
+			healthy, b := corruptibleState(t)
 			if err := healthy.Check(); err != nil {
 				t.Fatalf("before: %v", err)
 			}
@@ -175,12 +174,12 @@ func TestCheck_NamesTheInvariant(t *testing.T) {
 	}
 }
 
-// expectOnly checks that there is at least one violation, and that all are of
-// one invariant.
+// expectOnly checks that there is at least one violation, and that all violations are of the given
+// invariant.
 func expectOnly(t *testing.T, want string, err error) {
 	t.Helper()
 	if err == nil {
-		t.Fatalf("nothing is reported, want %s", want)
+		t.Fatalf("no violation reported, want %s", want)
 	}
 	for _, line := range strings.Split(err.Error(), "\n") {
 		if !strings.HasPrefix(line, want+":") {
@@ -189,8 +188,8 @@ func expectOnly(t *testing.T, want string, err error) {
 	}
 }
 
-// TestCheckStep_NamesTheInvariant does the same for the rules about two states.
-func TestCheckStep_NamesTheInvariant(t *testing.T) {
+// checkStep reports each violated two-state invariant under its own number and no other.
+func TestCheckStep_ReportsViolatedInvariant(t *testing.T) {
 	for name, c := range map[string]struct {
 		want  string
 		spoil func(tx *Txn)
@@ -227,7 +226,7 @@ func TestCheckStep_NamesTheInvariant(t *testing.T) {
 		"I9 clock back": {"I9", func(tx *Txn) { tx.s.cluster.Wall-- }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			healthy, b := broken(t)
+			healthy, b := corruptibleState(t)
 			if err := checkStep(healthy, healthy); err != nil {
 				t.Fatalf("before: %v", err)
 			}
@@ -237,8 +236,8 @@ func TestCheckStep_NamesTheInvariant(t *testing.T) {
 	}
 }
 
-// TestEffectiveCount_NeverGuesses: a partition without count and mark, or a
-// legacy one of a rescaled table without legacy count, has none.
+// A partition has no effective bucket count if it has neither its own count nor the legacy flag, or
+// if it is a legacy partition of a rescaled table without a legacy count.
 func TestEffectiveCount_NeverGuesses(t *testing.T) {
 	for _, c := range []struct {
 		name string

@@ -7,7 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// as sets the client, sequence and watermark of the next commands.
+// as sets the client ID, sequence number and watermark for subsequent commands.
 func (h *history) as(id ClientID, seq, ack uint64) *history {
 	h.env.Client, h.env.Sequence, h.env.Ack = id, seq, ack
 	return h
@@ -29,7 +29,7 @@ func (h *history) stored(id ClientID) []uint64 {
 	return out
 }
 
-// TestClient_DenseIDs: ids begin at 1, and the id of an expired client is not reused.
+// Client IDs start at 1, and the ID of an expired client is not reused.
 func TestClient_DenseIDs(t *testing.T) {
 	h := newHistory(t)
 	for want := ClientID(1); want <= 3; want++ {
@@ -45,8 +45,8 @@ func TestClient_DenseIDs(t *testing.T) {
 	}
 }
 
-// TestClient_DuplicateGetsFirstResult: a repeated command gets its first result, also if that was
-// a refusal or the state changed since.
+// A duplicate command returns the original result, even if that result was a rejection or the state
+// has changed since.
 func TestClient_DuplicateGetsFirstResult(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
@@ -54,28 +54,27 @@ func TestClient_DuplicateGetsFirstResult(t *testing.T) {
 	h.as(id, 1, 0)
 	first := h.must(CreatePartitions{Table: "shop.orders", Specs: dt("a")})
 	h.as(id, 2, 0)
-	refused := h.refused(ErrPartitionAlreadyExists, CreatePartitions{Table: "shop.orders", Specs: dt("a")})
+	rejected := h.mustReject(ErrPartitionAlreadyExists, CreatePartitions{Table: "shop.orders", Specs: dt("a")})
 	h.as(0, 0, 0).must(DropTable{Table: "shop.orders"})
 	hash := h.last.hash
 	got, ev := h.as(id, 1, 0).try(CreatePartitions{Table: "shop.orders", Specs: dt("a")})
 	if d := cmp.Diff(first, got); d != "" || ev != nil {
 		t.Errorf("retry of 1: event %v, %s", ev, d)
 	}
-	if got, _ := h.as(id, 2, 0).try(PutKV{Key: "other"}); !cmp.Equal(refused, got) {
-		t.Errorf("retry of 2: %+v, want %+v", got, refused)
+	if got, _ := h.as(id, 2, 0).try(PutKV{Key: "other"}); !cmp.Equal(rejected, got) {
+		t.Errorf("retry of 2: %+v, want %+v", got, rejected)
 	}
 	if _, ok := h.last.KeyValue("other"); ok || h.last.hash == hash {
-		t.Error("a retry was executed, or its activity not recorded")
+		t.Error("a retry was executed, or its activity was not recorded")
 	}
-	// The records survive a copy of the state.
+	// Client records survive a copy of the state.
 	if d := cmp.Diff([]uint64{1, 2}, h.stored(id)); d != "" {
 		t.Error(d)
 	}
 	reload(t, h.last)
 }
 
-// TestClient_Acknowledged: commands at or below the watermark are not executed, and
-// have no stored result.
+// Commands at or below the watermark are not executed and have no stored result.
 func TestClient_Acknowledged(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
@@ -88,47 +87,47 @@ func TestClient_Acknowledged(t *testing.T) {
 		t.Error(d)
 	}
 	for _, seq := range []uint64{1, 4} {
-		res := h.as(id, seq, 0).refused(ErrAlreadyAcknowledged, put)
+		res := h.as(id, seq, 0).mustReject(ErrAlreadyAcknowledged, put)
 		if res.Current != 4 {
 			t.Errorf("watermark %d, want 4", res.Current)
 		}
 	}
 	// A command that acknowledges itself is not executed either.
-	h.as(id, 9, 9).refused(ErrAlreadyAcknowledged, put)
+	h.as(id, 9, 9).mustReject(ErrAlreadyAcknowledged, put)
 	if v, _ := h.last.KeyValue("k"); v.Version != 6 || len(h.stored(id)) != 0 {
 		t.Errorf("version %d, stored %v, want 6 and none", v.Version, h.stored(id))
 	}
-	h.as(id, 10, 2).must(put) // an older watermark moves nothing back
+	h.as(id, 10, 2).must(put) // an older watermark is ignored
 	if c, _ := h.last.Client(id); c.Watermark != 9 {
 		t.Errorf("watermark %d, want 9", c.Watermark)
 	}
 }
 
-// TestClient_Window: 4,096 sequences above the watermark are accepted. The next one is
-// refused with BUSY and can be sent again.
+// Up to 4,096 sequence numbers above the watermark are accepted. The next one is rejected with BUSY
+// and can be retried.
 func TestClient_Window(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
 	put := PutKV{Key: "k"}
-	res := h.as(id, ClientWindow+1, 0).refused(ErrBusy, put)
+	res := h.as(id, ClientWindow+1, 0).mustReject(ErrBusy, put)
 	if res.Limit != ClientWindow || res.Size != ClientWindow+1 {
 		t.Errorf("limit %d, size %d", res.Limit, res.Size)
 	}
 	h.as(id, ClientWindow, 0).must(put)
-	h.as(id, ClientWindow+1, 0).refused(ErrBusy, put)
+	h.as(id, ClientWindow+1, 0).mustReject(ErrBusy, put)
 	h.as(id, 1, 0).must(put)
 	h.as(id, ClientWindow+1, 1).must(put)
-	h.as(id, 1<<64-1, 1).refused(ErrBusy, put)
+	h.as(id, 1<<64-1, 1).mustReject(ErrBusy, put)
 	if d := cmp.Diff([]uint64{ClientWindow, ClientWindow + 1}, h.stored(id)); d != "" {
 		t.Error(d)
 	}
 }
 
-// TestClient_TTL: a client may register with a shorter TTL, within bounds.
+// A client may register with a shorter TTL, within limits.
 func TestClient_TTL(t *testing.T) {
 	h := newHistory(t)
 	for _, bad := range []Millis{-1, 1, MinClientTTL - 1, ClientTTL + 1} {
-		h.refused(ErrInvalidArgument, RegisterClient{TTL: bad}, "TTL "+itoa(int64(bad)), itoa(int64(MinClientTTL)), itoa(int64(ClientTTL)))
+		h.mustReject(ErrInvalidArgument, RegisterClient{TTL: bad}, "TTL "+itoa(int64(bad)), itoa(int64(MinClientTTL)), itoa(int64(ClientTTL)))
 	}
 	long, short := h.client(), ClientID(h.firstID(RegisterClient{TTL: MinClientTTL}))
 	expire := func() ExpireClients {
@@ -141,25 +140,25 @@ func TestClient_TTL(t *testing.T) {
 	}
 	h.env.Lease += MinClientTTL - 1
 	h.unchanged(expire())
-	h.as(short, 1, 0).must(PutKV{Key: "k"}) // a command starts the TTL again
+	h.as(short, 1, 0).must(PutKV{Key: "k"}) // a command resets the TTL
 	h.as(0, 0, 0)
 	h.env.Lease += MinClientTTL - 1
 	h.unchanged(expire())
 	h.env.Lease++
 	h.must(expire())
 	if _, ok := h.last.Client(short); ok {
-		t.Error("the client with a short ttl lives")
+		t.Error("the client with the short TTL did not expire")
 	}
 	if _, ok := h.last.Client(long); !ok {
-		t.Error("the other one is gone")
+		t.Error("the client with the default TTL expired")
 	}
 }
 
-// TestClient_Expired: every command of an unknown or expired client is refused.
+// Every command from an unknown or expired client is rejected.
 func TestClient_Expired(t *testing.T) {
 	h := newHistory(t)
 	put := PutKV{Key: "k"}
-	h.as(1, 1, 0).refused(ErrSessionExpired, put, "client 1")
+	h.as(1, 1, 0).mustReject(ErrSessionExpired, put, "client 1")
 	id := h.client()
 	h.as(id, 1, 0).must(put)
 	c, _ := h.last.Client(id)
@@ -170,21 +169,21 @@ func TestClient_Expired(t *testing.T) {
 	h.as(id, 2, 0).must(put)
 	h.as(0, 0, 0)
 	h.env.Lease += ClientTTL
-	h.unchanged(ExpireClients{Clients: []ClientActivity{seen}}) // was active since
+	h.unchanged(ExpireClients{Clients: []ClientActivity{seen}}) // the client has been active since
 	c, _ = h.last.Client(id)
 	res := h.must(ExpireClients{Clients: []ClientActivity{{id, c.ActiveAt}, {id, c.ActiveAt}, {77, 1}}})
 	if !res.Changed {
 		t.Error("nothing expired")
 	}
 	for _, seq := range []uint64{1, 2, 3} {
-		h.as(id, seq, 0).refused(ErrSessionExpired, put)
+		h.as(id, seq, 0).mustReject(ErrSessionExpired, put)
 	}
 	if v, _ := h.last.KeyValue("k"); v.Version != 2 {
 		t.Errorf("version %d, want 2", v.Version)
 	}
 }
 
-// TestClient_Zero: client 0 is not deduplicated and has no numbers.
+// Commands from client 0 have no sequence numbers and are not deduplicated.
 func TestClient_Zero(t *testing.T) {
 	h := newHistory(t)
 	for range 3 {
@@ -193,15 +192,15 @@ func TestClient_Zero(t *testing.T) {
 	if v, _ := h.last.KeyValue("k"); v.Version != 3 {
 		t.Errorf("version %d, want 3", v.Version)
 	}
-	h.as(0, 1, 0).refused(ErrInvalidArgument, PutKV{Key: "k"})
-	h.as(0, 0, 1).refused(ErrInvalidArgument, PutKV{Key: "k"})
+	h.as(0, 1, 0).mustReject(ErrInvalidArgument, PutKV{Key: "k"})
+	h.as(0, 0, 1).mustReject(ErrInvalidArgument, PutKV{Key: "k"})
 	id := h.client()
-	h.as(id, 0, 0).refused(ErrInvalidArgument, PutKV{Key: "k"}, "sequence number of client 1 is 0")
+	h.as(id, 0, 0).mustReject(ErrInvalidArgument, PutKV{Key: "k"}, "sequence number of client 1 is 0")
 }
 
-// TestClient_Bound: a registration beyond MaxClients removes the clients that were
-// silent longest. Their later commands are refused and never executed.
-func TestClient_Bound(t *testing.T) {
+// A registration beyond MaxClients evicts the clients that have been idle the longest. Their later
+// commands are rejected and never executed.
+func TestClient_EvictionAtLimit(t *testing.T) {
 	tx := NewState().Begin()
 	rev := Revision(0)
 	apply := func(env Envelope, cmd Command) Result {
@@ -217,7 +216,7 @@ func TestClient_Bound(t *testing.T) {
 	apply(Envelope{Client: 1, Sequence: 1}, PutKV{Key: "k"})
 	r := apply(Envelope{}, RegisterClient{})
 	if id, ok := r.FirstID(); !ok || id != MaxClients+1 {
-		t.Fatalf("one more: %+v", r)
+		t.Fatalf("registration beyond the limit: %+v", r)
 	}
 	if n := tx.View().Counts().Clients; n <= MaxClients-MaxClients/100 || n > MaxClients {
 		t.Errorf("%d clients", n)
@@ -235,9 +234,8 @@ func TestClient_Bound(t *testing.T) {
 	}
 }
 
-// TestClient_BoundPerOwner: a principal that registers clients without end does not evict clients
-// of other principals.
-func TestClient_BoundPerOwner(t *testing.T) {
+// A principal that keeps registering clients does not evict the clients of other principals.
+func TestClient_EvictionPerOwner(t *testing.T) {
 	tx := NewState().Begin()
 	rev := Revision(0)
 	apply := func(env Envelope, cmd Command) Result {
@@ -256,8 +254,7 @@ func TestClient_BoundPerOwner(t *testing.T) {
 	}
 }
 
-// TestClient_EvictsItself: a registration may remove the record of the client that sent it. Its result is then not
-// stored.
+// A registration may evict the client that sent it. In that case the result is not stored.
 func TestClient_EvictsItself(t *testing.T) {
 	tx := NewState().Begin()
 	apply := func(env Envelope) {
@@ -272,22 +269,21 @@ func TestClient_EvictsItself(t *testing.T) {
 	}
 	apply(Envelope{Actor: "a", Client: 1, Sequence: 1})
 	if _, ok := tx.View().Client(1); ok {
-		t.Error("the client is still there")
+		t.Error("the client was not evicted")
 	}
 	if err := tx.View().Check(); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestUnregisterClient: an unregistered client leaves no rows, and its delayed commands
-// are not executed.
+// An unregistered client leaves no rows behind, and its delayed commands are not executed.
 func TestUnregisterClient(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
 	h.as(id, 1, 0).must(PutKV{Key: "k"})
 	h.as(0, 0, 0).must(UnregisterClient{ID: id})
 	h.unchanged(UnregisterClient{ID: id})
-	h.as(id, 1, 0).refused(ErrSessionExpired, PutKV{Key: "k"})
+	h.as(id, 1, 0).mustReject(ErrSessionExpired, PutKV{Key: "k"})
 	own := h.client()
 	h.as(own, 1, 0).must(UnregisterClient{ID: own})
 	if n := h.last.Counts().Clients; n != 0 {
@@ -295,8 +291,8 @@ func TestUnregisterClient(t *testing.T) {
 	}
 }
 
-// TestResult_Bound: a stored result stays within a kilobyte, and its message is valid UTF-8.
-func TestResult_Bound(t *testing.T) {
+// A stored result is at most a kilobyte, and its message is valid UTF-8.
+func TestResult_SizeLimit(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)
 	for i := range 100 {
@@ -313,13 +309,13 @@ func TestResult_Bound(t *testing.T) {
 	if len(res.IDs) != maxRanges || !res.More {
 		t.Errorf("%d ranges, more %v", len(res.IDs), res.More)
 	}
-	res = h.refused(ErrInvalidDatabase, CreateDatabase{Name: strings.Repeat("é", 5000)})
+	res = h.mustReject(ErrInvalidDatabase, CreateDatabase{Name: strings.Repeat("é", 5000)})
 	if len(res.Message) > maxMessage || !strings.HasSuffix(res.Message, "...") || strings.ContainsRune(res.Message, '\uFFFD') {
 		t.Errorf("message of %d bytes: %q", len(res.Message), res.Message)
 	}
 }
 
-// TestFence: a command decided under another leadership changes nothing.
+// A command that was prepared under a different leader has no effect.
 func TestFence(t *testing.T) {
 	h := newHistory(t)
 	h.must(NewTerm{Term: 3, Leader: "n1"})
@@ -327,7 +323,7 @@ func TestFence(t *testing.T) {
 	h.must(NewTerm{Term: 5, Leader: "n2"})
 	for _, f := range []Fence{{100, 0}, {100, 2}, {99, 1}, {101, 1}} {
 		h.env.Fence = Some(f)
-		res := h.refused(ErrFenced, PutKV{Key: "k"}, "incarnation "+utoa(f.Incarnation))
+		res := h.mustReject(ErrFenced, PutKV{Key: "k"}, "incarnation "+utoa(f.Incarnation))
 		if res.Current != 1 {
 			t.Errorf("current epoch %d, want 1", res.Current)
 		}
@@ -336,8 +332,8 @@ func TestFence(t *testing.T) {
 	h.must(PutKV{Key: "k"})
 }
 
-// TestNewTerm_Idempotent: the first epoch is 0, each later term raises it by one, and a
-// term that is announced twice raises it once.
+// The first coordinator epoch is 0, and each later term increments it. Announcing a term twice
+// increments it only once.
 func TestNewTerm_Idempotent(t *testing.T) {
 	h := newHistory(t)
 	if got := h.last.Cluster().Coordinator; got != NoCoordinator {
@@ -359,8 +355,8 @@ func TestNewTerm_Idempotent(t *testing.T) {
 	}
 }
 
-// TestClientGone: the end of a client's record and that of a tablet server's lease
-// have the same code, but only the first asks the client to register again.
+// An expired client record and an expired tablet server lease produce the same error code, but only
+// the former tells the client to register again.
 func TestClientGone(t *testing.T) {
 	h := placed(t, 1, "1", 1)
 	h.env.Lease = 10_000
@@ -369,50 +365,49 @@ func TestClientGone(t *testing.T) {
 		return AckDeletion{Server: id, Incarnation: i, Objects: []DeletionAck{{Table: 1}}}
 	}
 	for _, cmd := range []Command{ack(0, h.incarnation(0)), ack(7, 1), ack(7, 0), ElectLeaders{Reason: ElectControlledShutdown, Server: Some(ServerID(0))}} {
-		if res := h.refused(ErrSessionExpired, cmd); ClientGone(res.Err()) {
-			t.Errorf("%s %+v says that the client is gone: %+v", cmd.Kind(), cmd, res)
+		if res := h.mustReject(ErrSessionExpired, cmd); ClientGone(res.Err()) {
+			t.Errorf("%s %+v reports an expired client: %+v", cmd.Kind(), cmd, res)
 		}
 	}
-	if res := h.as(9, 1, 0).refused(ErrSessionExpired, PutKV{Key: "k"}); !ClientGone(res.Err()) || ClientGone(nil) {
-		t.Errorf("the client's record is gone, which is not said: %+v", res)
+	if res := h.as(9, 1, 0).mustReject(ErrSessionExpired, PutKV{Key: "k"}); !ClientGone(res.Err()) || ClientGone(nil) {
+		t.Errorf("result does not report the expired client: %+v", res)
 	}
 }
 
-// TestCancelWrite: a sequence is either executed or cancelled: the command that is applied first
-// decides.
+// A sequence number is either executed or canceled, depending on which command is applied first.
 func TestCancelWrite(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
 	done := h.as(id, 1, 0).must(PutKV{Key: "done"})
 	if got, _ := h.as(id, 1, 0).try(CancelWrite{}); !cmp.Equal(done, got) {
-		t.Errorf("cancelled after it was executed: %+v, want %+v", got, done)
+		t.Errorf("cancel after execution: %+v, want %+v", got, done)
 	}
-	never := h.as(id, 2, 0).refused(ErrCancelled, CancelWrite{})
+	never := h.as(id, 2, 0).mustReject(ErrCancelled, CancelWrite{})
 	if got, _ := h.as(id, 2, 0).try(PutKV{Key: "never"}); !cmp.Equal(never, got) {
-		t.Errorf("executed after it was cancelled: %+v, want %+v", got, never)
+		t.Errorf("execution after cancel: %+v, want %+v", got, never)
 	}
 	if _, ok := h.last.KeyValue("never"); ok {
-		t.Error("a cancelled write took effect")
+		t.Error("a canceled write took effect")
 	}
 }
 
-// TestClient_Foreign: a principal cannot send, cancel or end anything with the client
-// id of another principal, because ids are easy to guess. Operators can.
-func TestClient_Foreign(t *testing.T) {
+// Client IDs are easy to guess, so only an operator can send, cancel or unregister with the client
+// ID of another principal.
+func TestClient_OtherPrincipal(t *testing.T) {
 	h := newHistory(t)
 	h.must(Grant{Principal: "root", Right: Right{Role: Operator, Database: AllDatabases}})
 	h.env.Actor = "alice"
 	id := h.client()
 	h.env.Actor = "dave"
-	h.as(id, 1, 0).refused(ErrSessionExpired, CancelWrite{})
-	h.as(0, 0, 0).refused(ErrSessionExpired, PutKV{Key: "k", Session: id})
-	h.refused(ErrSessionExpired, UnregisterClient{ID: id})
+	h.as(id, 1, 0).mustReject(ErrSessionExpired, CancelWrite{})
+	h.as(0, 0, 0).mustReject(ErrSessionExpired, PutKV{Key: "k", Session: id})
+	h.mustReject(ErrSessionExpired, UnregisterClient{ID: id})
 	h.env.Actor = "alice"
 	h.as(id, 1, 0).must(PutKV{Key: "k", Session: id})
 	h.env.Actor = "dave"
-	h.as(0, 0, 0).refused(ErrSessionExpired, PutKV{Key: "k", Session: id})
+	h.as(0, 0, 0).mustReject(ErrSessionExpired, PutKV{Key: "k", Session: id})
 	h.env.Actor = "root"
 	if r := h.as(0, 0, 0).must(UnregisterClient{ID: id}); !r.Changed {
-		t.Error("an operator could not end a client")
+		t.Error("an operator could not unregister a client")
 	}
 }

@@ -2,24 +2,22 @@ package catalog
 
 import "testing"
 
-// TestActivateIncarnation: a new incarnation must have a higher number than the
-// current one.
+// A new incarnation must have a higher number than the current one.
 func TestActivateIncarnation(t *testing.T) {
 	h := newHistory(t)
-	h.refused(ErrVersionConflict, ActivateIncarnation{ClusterID: "c"}, "incarnation number 0")
+	h.mustReject(ErrVersionConflict, ActivateIncarnation{ClusterID: "c"}, "incarnation number 0")
 	first := ActivateIncarnation{ClusterID: "c", Incarnation: Incarnation{10, 1}, Level: 1}
 	h.must(first)
 	h.unchanged(first)
-	h.refused(ErrVersionConflict, ActivateIncarnation{ClusterID: "c", Incarnation: Incarnation{10, 2}})
-	h.refused(ErrInvalidArgument, ActivateIncarnation{ClusterID: "x", Incarnation: Incarnation{11, 2}}, "cluster ID")
+	h.mustReject(ErrVersionConflict, ActivateIncarnation{ClusterID: "c", Incarnation: Incarnation{10, 2}})
+	h.mustReject(ErrInvalidArgument, ActivateIncarnation{ClusterID: "x", Incarnation: Incarnation{11, 2}}, "cluster ID")
 	h.must(ActivateIncarnation{Incarnation: Incarnation{11, 2}})
 	if c := h.last.Cluster(); c.ID != "c" || c.Level != 1 {
 		t.Errorf("cluster %+v", c)
 	}
 }
 
-// TestMembersAndLevel: the feature level rises only when every member announced
-// it.
+// The feature level can be raised only after every member has announced support for it.
 func TestMembersAndLevel(t *testing.T) {
 	h := newHistory(t)
 	n1, n2 := AnnounceMember{NodeID: "n1", Level: 2, APIAddr: "a"}, AnnounceMember{NodeID: "n2", Level: 1}
@@ -27,25 +25,25 @@ func TestMembersAndLevel(t *testing.T) {
 	h.must(n2)
 	h.unchanged(n1)
 	h.must(SetFeatureLevel{Level: 1})
-	h.refused(ErrUnsupportedCommandVersion, SetFeatureLevel{Level: 2}, "member n2", "level 1")
+	h.mustReject(ErrUnsupportedCommandVersion, SetFeatureLevel{Level: 2}, "member n2", "level 1")
 	n2.Level = 2
 	h.must(n2)
 	h.must(SetFeatureLevel{Level: 2})
 	h.unchanged(SetFeatureLevel{Level: 1})
-	h.refused(ErrUnsupportedCommandVersion, AnnounceMember{NodeID: "n3", Level: 1}, "n3")
-	h.refused(ErrInvalidArgument, AnnounceMember{Level: 2}, "node ID")
+	h.mustReject(ErrUnsupportedCommandVersion, AnnounceMember{NodeID: "n3", Level: 1}, "n3")
+	h.mustReject(ErrInvalidArgument, AnnounceMember{Level: 2}, "node ID")
 	h.must(ForgetMember{NodeID: "n2"})
 	h.unchanged(ForgetMember{NodeID: "n2"})
 	h.unchanged(Checksum{})
-	h.refused(ErrUnknownCommand, strange{}, "catalog.strange")
+	h.mustReject(ErrUnknownCommand, unknownCommand{}, "catalog.strange")
 }
 
-// strange is a command that no build knows.
-type strange struct{}
+// unknownCommand is a command that no build supports.
+type unknownCommand struct{}
 
-func (strange) Kind() Kind { return 255 }
+func (unknownCommand) Kind() Kind { return 255 }
 
-// Each member setting can be changed separately, within its bounds.
+// Each member setting can be changed separately, within its limits.
 func TestMemberSettings(t *testing.T) {
 	h := newHistory(t)
 	h.must(SetMemberSettings{Voters: Some[uint32](3)})
@@ -55,8 +53,8 @@ func TestMemberSettings(t *testing.T) {
 	}
 	h.unchanged(SetMemberSettings{})
 	h.unchanged(SetMemberSettings{Voters: Some[uint32](3)})
-	h.refused(ErrTooLarge, SetMemberSettings{Voters: Some[uint32](16)}, "voters", "16", "15")
-	h.refused(ErrInvalidArgument, SetMemberSettings{RemoveAfter: Some[Millis](9_999)}, "9.999s", "10s")
-	h.refused(ErrInvalidArgument, SetMemberSettings{RemoveAfter: Some[Millis](-1)}, "-1ms")
+	h.mustReject(ErrTooLarge, SetMemberSettings{Voters: Some[uint32](16)}, "voters", "16", "15")
+	h.mustReject(ErrInvalidArgument, SetMemberSettings{RemoveAfter: Some[Millis](9_999)}, "9.999s", "10s")
+	h.mustReject(ErrInvalidArgument, SetMemberSettings{RemoveAfter: Some[Millis](-1)}, "-1ms")
 	h.must(SetMemberSettings{Voters: Some[uint32](0), RemoveAfter: Some[Millis](0)})
 }

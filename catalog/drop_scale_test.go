@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// wideTable is a state with 16 servers and a table of 1,000 partitions with 64
-// buckets on 3 replicas each: 192,000 replicas.
+// wideTable returns a state with 16 servers and a table of 1,000 partitions. Each partition has 64
+// buckets with 3 replicas, for 192,000 replicas in total.
 func wideTable(t testing.TB) *State {
 	t.Helper()
 	tx := NewState().Begin()
@@ -36,9 +36,9 @@ func wideTable(t testing.TB) *State {
 	return tx.Publish()
 }
 
-// TestDrop_Wide: a table of 1,000 partitions with 64 buckets is dropped by one
-// command with one small event. Its rows are purged in steps of bounded size. Each
-// server has one pending deletion, until it acknowledges it or fails five times.
+// A table of 1,000 partitions with 64 buckets each is dropped by a single command that emits one
+// small event. Its rows are purged in bounded steps. Each server has one pending deletion until it
+// acknowledges the deletion or fails five times.
 func TestDrop_Wide(t *testing.T) {
 	s := wideTable(t)
 	h := &history{t: t, tx: s.Begin(), rev: s.Revision(), last: s, env: Envelope{Wall: 1}}
@@ -48,12 +48,12 @@ func TestDrop_Wide(t *testing.T) {
 		t.Fatalf("drop: %v, %d changes", res.Err(), len(ev.Changes))
 	}
 	if _, ok := h.last.Table("shop.orders"); ok {
-		t.Fatal("the table is still there")
+		t.Fatal("the table still exists")
 	}
 	if _, _, ok := h.last.Bucket(BucketRef{Table: was.ID, Partition: Some(PartitionID(5))}); ok {
 		t.Error("a bucket of the dropped table is still served")
 	}
-	h.create(h.orders(1).Path, "10000") // the name is free at once
+	h.create(h.orders(1).Path, "10000") // the name can be reused immediately
 	steps := 0
 	for h.last.PartitionCount(was.ID) > 0 {
 		before := h.last.PartitionCount(was.ID)
@@ -82,26 +82,25 @@ func TestDrop_Wide(t *testing.T) {
 		}
 		for i := range tries {
 			if !slices.Contains(pending(), id) {
-				t.Fatalf("server %d was given up after %d tries", id, i)
+				t.Fatalf("gave up on server %d after %d attempts", id, i)
 			}
 			h.must(AckDeletion{Server: id, Incarnation: h.incarnation(id), Objects: []DeletionAck{{Table: was.ID, Failed: failed}}})
 		}
 	}
 	if left := pending(); left != nil {
-		t.Errorf("servers %v are still waited for", left)
+		t.Errorf("servers %v still have pending deletions", left)
 	}
 	h.env.Wall = 10
 	if !h.last.Forgettable(h.env.Wall) {
-		t.Error("the record is not forgettable")
+		t.Error("the drop record cannot be purged")
 	}
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
 	for d := range h.last.DroppedTables() {
-		t.Errorf("record %+v is left", d)
+		t.Errorf("drop record %+v was not purged", d)
 	}
 }
 
-// TestDropDatabase_Wide: the bound on replicas applies to all tables of the
-// database together.
+// The replica limit of a drop applies to all tables of the database combined.
 func TestDropDatabase_Wide(t *testing.T) {
 	h := newHistory(t)
 	for i := range ServerID(3) {
@@ -126,10 +125,9 @@ func TestDropDatabase_Wide(t *testing.T) {
 	}
 }
 
-// TestS52_DropDuringOutage: if the leader of a partition's buckets is down during
-// the drop, its deletion stays pending until the server is back and has deleted its
-// replicas or failed five times.
-func TestS52_DropDuringOutage(t *testing.T) {
+// If a bucket leader is down when its partition is dropped, its deletion stays pending until the
+// server returns and either deletes its replicas or fails five times.
+func TestDrop_DuringOutage(t *testing.T) {
 	h := placed(t, 3, "3", 2)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("p")})
 	s, _ := h.bucket(partitionRef(h, "p", 0))
@@ -142,30 +140,29 @@ func TestS52_DropDuringOutage(t *testing.T) {
 		return ok && slices.ContainsFunc(d.Pending, func(p PendingDeletion) bool { return p.Server == id })
 	}
 	ack := AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []DeletionAck{{Table: table, Partition: Some(part), Failed: true}}}
-	h.refused(ErrSessionExpired, ack)
+	h.mustReject(ErrSessionExpired, ack)
 	h.env.Wall += Millis(30 * 24 * time.Hour / time.Millisecond)
-	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall}) // the record stays as long as a deletion is pending
+	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall}) // the record is kept while a deletion is pending
 	h.must(RegisterServer{ID: s.Leader, DirectoryID: dirOf(int(s.Leader)), Listeners: []string{"h:1"}, TTL: 10_000})
 	ack.Incarnation = h.incarnation(s.Leader)
 	for i := range maxDeletionTries {
 		if !waits(s.Leader) {
-			t.Fatalf("server %d was given up after %d tries", s.Leader, i)
+			t.Fatalf("gave up on server %d after %d attempts", s.Leader, i)
 		}
 		h.must(ack)
 	}
 	if waits(s.Leader) {
-		t.Errorf("server %d is waited for after %d failed tries", s.Leader, maxDeletionTries)
+		t.Errorf("server %d still has a pending deletion after %d failed attempts", s.Leader, maxDeletionTries)
 	}
 	for id := range ServerID(3) {
 		if id != s.Leader && !waits(id) {
-			t.Errorf("server %d is not waited for", id)
+			t.Errorf("server %d has no pending deletion", id)
 		}
 	}
 }
 
-// TestDrop_StuckRecord: a drop record that a server never acknowledges does not
-// block the deletion of younger records, and Forgettable ignores it. It can be
-// deleted once the server is unregistered.
+// A drop record that a server never acknowledges does not block the purge of newer records, and
+// Forgettable ignores it. It can be purged once the server is unregistered.
 func TestDrop_StuckRecord(t *testing.T) {
 	h := placed(t, 3, "1", 1)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("old", "young")})
@@ -182,24 +179,23 @@ func TestDrop_StuckRecord(t *testing.T) {
 	}
 	h.env.Wall += 10
 	if !h.last.Forgettable(h.env.Wall) || h.last.Forgettable(0) {
-		t.Error("the younger record is held up by the older one")
+		t.Error("the older record blocks the purge of the newer one")
 	}
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
 	if _, ok := h.last.droppedParts.get(parts[0]); !ok {
-		t.Error("the record that is waited for is gone")
+		t.Error("a record with a pending deletion was purged")
 	}
 	if _, ok := h.last.droppedParts.get(parts[1]); ok || h.last.Forgettable(h.env.Wall) {
-		t.Error("the record that nobody waits for is left")
+		t.Error("a record without pending deletions was not purged")
 	}
 	h.must(DropTable{Table: "d.t"})
 	h.must(UnregisterServer{ID: stuck})
 	if !h.last.Forgettable(h.env.Wall) {
-		t.Error("a server that is not there any more is waited for")
+		t.Error("an unregistered server still has a pending deletion")
 	}
 }
 
-// BenchmarkDropWide drops a table of 1,000 partitions with 64 buckets on 3
-// replicas; BenchmarkPurgeWide is one step of its purge.
+// BenchmarkDropWide drops a table of 1,000 partitions, each with 64 buckets and 3 replicas.
 func BenchmarkDropWide(b *testing.B) {
 	s := wideTable(b)
 	b.ResetTimer()
@@ -208,7 +204,7 @@ func BenchmarkDropWide(b *testing.B) {
 	}
 }
 
-// BenchmarkPurgeWide is one of the three steps that purge the table's rows.
+// BenchmarkPurgeWide measures one of the three steps that purge the rows of that table.
 func BenchmarkPurgeWide(b *testing.B) {
 	s := wideTable(b)
 	batch := s.Begin()

@@ -6,7 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// fill creates n partitions of a table in large commands.
+// fill creates n partitions in large batches.
 func fill(h *history, path string, n int) {
 	h.t.Helper()
 	for at := 0; at < n; {
@@ -18,8 +18,8 @@ func fill(h *history, path string, n int) {
 	}
 }
 
-// TestDrop_LargeTable: a large table is marked dropped at once, which frees its
-// name, and purged in steps.
+// A large table is marked as dropped immediately, which frees its name, and is then purged in
+// steps.
 func TestDrop_LargeTable(t *testing.T) {
 	h := newHistory(t)
 	h.servers(1, 2)
@@ -52,12 +52,12 @@ func TestDrop_LargeTable(t *testing.T) {
 		left = n
 	}
 	if _, ok := h.last.TableByID(was.ID); ok {
-		t.Error("the purged table is still there")
+		t.Error("the purged table still exists")
 	}
 	if got := h.counts("shop.orders"); got["1000000"] != 3 || h.table("shop.orders") != now {
-		t.Errorf("the new table was touched: %v", got)
+		t.Errorf("the new table was modified: %v", got)
 	}
-	// The record waits for its servers, then for its age.
+	// The record is kept until its servers acknowledge the deletion and it is old enough.
 	h.env.Wall += 500
 	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall})
 	if h.last.Counts().Tables != 1 {
@@ -65,9 +65,8 @@ func TestDrop_LargeTable(t *testing.T) {
 	}
 }
 
-// TestDrop_SmallTable: a table within the bound is removed with its partitions
-// in one command. Its record is deleted when it is old and no deletion is
-// pending.
+// A table below the size limit is removed with its partitions in one command. Its drop record is
+// purged once it is old enough and no deletion is pending.
 func TestDrop_SmallTable(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)
@@ -80,12 +79,11 @@ func TestDrop_SmallTable(t *testing.T) {
 	h.env.Wall++
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
 	for d := range h.last.DroppedTables() {
-		t.Errorf("record %+v is left", d)
+		t.Errorf("drop record %+v was not purged", d)
 	}
 }
 
-// TestDropDatabase_Large: the bound applies to all tables of the database
-// together.
+// The size limit of a drop applies to all tables of the database combined.
 func TestDropDatabase_Large(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "shop"})
@@ -105,8 +103,7 @@ func TestDropDatabase_Large(t *testing.T) {
 	}
 }
 
-// TestDrop_MillionPartitions: the drop of a table costs the same for any number
-// of partitions.
+// The cost of dropping a table does not depend on its number of partitions.
 func TestDrop_MillionPartitions(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a million rows")
@@ -122,7 +119,7 @@ func TestDrop_MillionPartitions(t *testing.T) {
 	}
 }
 
-// millionPartitions loads shop.orders with a million partitions, unplaced.
+// millionPartitions loads shop.orders with a million unassigned partitions.
 func millionPartitions(tb testing.TB, legacy bool) *State {
 	tb.Helper()
 	h := NewState().Begin()

@@ -51,7 +51,7 @@ func TestElection_Vectors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(file.Rows) != file.Count || file.Count == 0 {
-		t.Fatalf("%d rows, the file says %d", len(file.Rows), file.Count)
+		t.Fatalf("got %d rows, the file declares %d", len(file.Rows), file.Count)
 	}
 	for i, r := range file.Rows {
 		alive := func(id ServerID) bool { return slices.Contains(r.Live, id) }
@@ -85,10 +85,10 @@ func TestElection_Vectors(t *testing.T) {
 	}
 }
 
-// TestS44_NewBucket: the first live replica of a new bucket leads it, and all
-// live replicas are its ISR. In a primary-key table the next one may be standby.
-// Without a live replica the bucket waits.
-func TestS44_NewBucket(t *testing.T) {
+// The first live replica of a new bucket becomes its leader, and all live replicas form its ISR. In
+// a primary-key table, the next replica may become the standby. A bucket without a live replica
+// stays uninitialized.
+func TestElection_NewBucket(t *testing.T) {
 	live := func(list ...ServerID) aliveFunc { return func(id ServerID) bool { return slices.Contains(list, id) } }
 	for _, c := range []struct {
 		name    string
@@ -107,7 +107,7 @@ func TestS44_NewBucket(t *testing.T) {
 			t.Errorf("%s: %+v, %v; want %+v, %v", c.name, got, ok, c.want, c.ok)
 		}
 	}
-	// The same through commands, and again when a server comes back.
+	// Repeat the check through commands, and again after a server returns.
 	h, ref := oneBucket(t, 3, 0, 1)
 	h.wantBucket(ref, 0, 0, ids(0, 1), ids(0, 1))
 	h.env.Lease = 20_000
@@ -122,9 +122,9 @@ func TestS44_NewBucket(t *testing.T) {
 	h.wantBucket(partitionRef(h, "q", 0), 1, 0, ids(1), ids(0, 1))
 }
 
-// TestS45_Election: the first replica in the list that is live and in sync leads;
-// the current standby is preferred. Without a live replica nothing changes.
-func TestS45_Election(t *testing.T) {
+// The first replica that is live and in sync becomes the leader, but the current standby is
+// preferred. Nothing changes if no replica is live.
+func TestElection_PrefersStandby(t *testing.T) {
 	live := func(list ...ServerID) aliveFunc { return func(id ServerID) bool { return slices.Contains(list, id) } }
 	for _, c := range []struct {
 		name                     string
@@ -137,7 +137,7 @@ func TestS45_Election(t *testing.T) {
 		{"re-election", ids(2, 4), ids(2, 4), ids(2, 4), nil, false, 2, nil, true},
 		{"no standby known", ids(2, 3, 4), ids(3, 4), ids(2, 3, 4), nil, true, 3, ids(4), true},
 		{"known standby", ids(2, 3, 4), ids(3, 4), ids(2, 3, 4), ids(4), true, 4, ids(3), true},
-		{"nobody live", ids(2, 4), nil, ids(2, 4), nil, false, 4, nil, false},
+		{"no live replica", ids(2, 4), nil, ids(2, 4), nil, false, 4, nil, false},
 		{"outside of the ISR", ids(2, 4), ids(2), ids(4), nil, false, 4, nil, false},
 	} {
 		s := BucketState{Ready: true, Leader: 4, LeaderEpoch: 7, BucketEpoch: 9, ISR: c.isr, Standby: c.was}
@@ -151,10 +151,9 @@ func TestS45_Election(t *testing.T) {
 	}
 }
 
-// TestS49_CoordinatorEpoch: the first leader has epoch 0, each later leader one
-// more. Decisions of a deposed leader are refused, and so is an ISR change with a
-// coordinator epoch from the future.
-func TestS49_CoordinatorEpoch(t *testing.T) {
+// The coordinator epoch is 0 for the first leader and increases by one with each new leader.
+// Commands from a deposed leader are rejected, as is an ISR change with a future coordinator epoch.
+func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 	h := newHistory(t)
 	for i, term := range []uint64{2, 3, 7} {
 		if res := h.must(NewTerm{Term: term, Leader: "n"}); res.Epoch != uint64(i) {
@@ -176,7 +175,7 @@ func TestS49_CoordinatorEpoch(t *testing.T) {
 		ExpireServers{Servers: []Expiry{lease(h, 0)}},
 	} {
 		h.env.Fence = Some(Fence{Coordinator: 1})
-		h.refused(ErrFenced, cmd, "coordinator epoch 1", "2")
+		h.mustReject(ErrFenced, cmd, "coordinator epoch 1", "2")
 		h.env.Fence = Opt[Fence]{}
 	}
 	s, _ := h.bucket(ref)
@@ -187,6 +186,6 @@ func TestS49_CoordinatorEpoch(t *testing.T) {
 	}
 	h.inSync(ref, s.Leader)
 	if got, _ := h.bucket(ref); got.CoordinatorEpoch != 2 {
-		t.Errorf("the bucket was decided under coordinator epoch %d", got.CoordinatorEpoch)
+		t.Errorf("the bucket has coordinator epoch %d", got.CoordinatorEpoch)
 	}
 }

@@ -6,7 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// FuzzParseDataType: no input panics, and canonical text parses to itself.
+// FuzzParseDataType checks that no input causes a panic and that the canonical form parses to
+// itself.
 func FuzzParseDataType(f *testing.F) {
 	for _, s := range []string{
 		"int", "DECIMAL ( 5 , 2 ) not null", "ARRAY<MAP<STRING, ROW<a INT, `b` BYTES NOT NULL>>>", "CHAR(2147483647)", "TIMESTAMP_LTZ(9) NULL", "INT\x00", "ROW<", "MAP<INT>",
@@ -20,7 +21,7 @@ func FuzzParseDataType(f *testing.F) {
 		}
 		for _, canonical := range []DataType{typ, typ.notNull()} {
 			if again, err := ParseDataType(string(canonical)); err != nil || again != canonical {
-				t.Errorf("%q gives %q, which reads as %q, %v", in, canonical, again, err)
+				t.Errorf("%q has canonical form %q, which parses as %q, %v", in, canonical, again, err)
 			}
 		}
 		if typ.Root() == InvalidType || typ.notNull().Nullable() {
@@ -32,7 +33,8 @@ func FuzzParseDataType(f *testing.F) {
 	})
 }
 
-// FuzzSplitPath: an accepted path has two valid names, which join to the input.
+// FuzzSplitPath checks that an accepted path splits into two valid names that join back to the
+// input.
 func FuzzSplitPath(f *testing.F) {
 	for _, s := range []string{"a.b", "a", "a.b.c", "__a.b", ".", "a.", "\xff.b"} {
 		f.Add(s)
@@ -52,8 +54,8 @@ func FuzzSplitPath(f *testing.F) {
 	})
 }
 
-// FuzzTimeFormat: no format panics, and a valid format produces valid partition
-// values.
+// FuzzTimeFormat checks that no format causes a panic and that a valid format produces valid
+// partition values.
 func FuzzTimeFormat(f *testing.F) {
 	for _, s := range []string{"yyyyMMdd", "yyyy-'Q'Q", "'", "''", "yyyy''MM", "'it''s'yyyy", "uuuuLLddHH", "é", "[yyyy]"} {
 		f.Add(uint8(3), s)
@@ -72,7 +74,7 @@ func FuzzTimeFormat(f *testing.F) {
 	})
 }
 
-// FuzzPartitionName: an accepted name splits into the spec it was made from.
+// FuzzPartitionName checks that an accepted name splits back into its original spec.
 func FuzzPartitionName(f *testing.F) {
 	f.Add("2025", "11", false, true)
 	f.Add("__historical__", "a$b", true, false)

@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// history applies commands one by one and verifies after each of them that the
-// invariants hold, that a refusal changed nothing, and at the end that no
-// published state was written again.
+// history applies commands one at a time. After each command it verifies that the invariants hold
+// and that a rejection changed nothing. At the end of the test it verifies that no published state
+// was mutated.
 type history struct {
 	t    testing.TB
 	tx   *Txn
@@ -30,7 +30,7 @@ func newHistory(t testing.TB) *history {
 	t.Cleanup(func() {
 		for i, k := range h.kept {
 			if err := k.s.Check(); err != nil || k.s.Hash() != k.hash {
-				t.Errorf("published state %d at revision %d was written again: hash %x, was %x, check %v", i, k.s.Revision(), k.s.Hash(), k.hash, err)
+				t.Errorf("published state %d at revision %d was mutated: hash %x, was %x, check %v", i, k.s.Revision(), k.s.Hash(), k.hash, err)
 			}
 		}
 	})
@@ -47,7 +47,7 @@ func (h *history) try(cmd Command) (Result, *Event) {
 		h.t.Fatalf("after %s at revision %d: %v", cmd.Kind(), h.rev, err)
 	}
 	if res.Code != Done && (ev != nil || res.Changed) {
-		h.t.Fatalf("%s was refused with %v and still changed something", cmd.Kind(), res.Err())
+		h.t.Fatalf("%s was rejected with %v but changed the state", cmd.Kind(), res.Err())
 	}
 	if len(h.kept) < 200 {
 		h.kept = append(h.kept, keptState{now, now.Hash()})
@@ -56,7 +56,7 @@ func (h *history) try(cmd Command) (Result, *Event) {
 	return res, ev
 }
 
-// must applies a command that succeeds.
+// must applies a command and fails the test unless it succeeds.
 func (h *history) must(cmd Command) Result {
 	h.t.Helper()
 	res, _ := h.try(cmd)
@@ -66,9 +66,9 @@ func (h *history) must(cmd Command) Result {
 	return res
 }
 
-// refused applies a command that is refused with a code and a sentence that
-// contains every text.
-func (h *history) refused(code Code, cmd Command, texts ...string) Result {
+// mustReject applies a command and checks that it is rejected with the given code and with a
+// message that contains all the given substrings.
+func (h *history) mustReject(code Code, cmd Command, texts ...string) Result {
 	h.t.Helper()
 	hash := h.last.hash
 	res, _ := h.try(cmd)
@@ -81,12 +81,12 @@ func (h *history) refused(code Code, cmd Command, texts ...string) Result {
 		}
 	}
 	if h.env.Client == 0 && h.last.hash != hash {
-		h.t.Errorf("%s was refused with %v and changed a row", cmd.Kind(), code)
+		h.t.Errorf("%s was rejected with %v but changed a row", cmd.Kind(), code)
 	}
 	return res
 }
 
-// unchanged applies a command that succeeds and changes nothing.
+// unchanged applies a command and checks that it succeeds without changing anything.
 func (h *history) unchanged(cmd Command) Result {
 	h.t.Helper()
 	hash := h.last.hash
@@ -115,8 +115,8 @@ func (h *history) partition(path, name string) *Partition {
 	return p
 }
 
-// counts returns the effective bucket count of each partition of a table by name; -1 if
-// a count is not known.
+// counts returns the effective bucket count of each partition of a table, by partition name. An
+// unknown count is -1.
 func (h *history) counts(path string) map[string]int32 {
 	h.t.Helper()
 	t, out := h.table(path), map[string]int32{}
@@ -130,7 +130,7 @@ func (h *history) counts(path string) map[string]int32 {
 	return out
 }
 
-// orders creates the rows that most tests begin with: database shop and table shop.orders,
+// orders creates the rows that most tests start with: database shop and table shop.orders,
 // partitioned by dt.
 func (h *history) orders(buckets int32) *Table {
 	h.t.Helper()
@@ -198,13 +198,13 @@ func (h *history) firstID(cmd Command) uint64 {
 	res := h.must(cmd)
 	id, ok := res.FirstID()
 	if !ok {
-		h.t.Fatalf("%s gave no id", cmd.Kind())
+		h.t.Fatalf("%s returned no ID", cmd.Kind())
 	}
 	return id
 }
 
-// mark changes a server's record directly, without a command.
-func (h *history) mark(id ServerID, change func(*Server)) {
+// editServer modifies a server record directly, without a command.
+func (h *history) editServer(id ServerID, change func(*Server)) {
 	h.t.Helper()
 	v, ok := h.last.Server(id)
 	if !ok {

@@ -6,16 +6,16 @@ import (
 	"testing"
 )
 
-// unhashed are fields that are not part of the hash of their row, with the reason.
+// unhashed lists the fields that are excluded from the hash of their row, with the reason.
 var unhashed = map[string]string{
-	"Client.gen":       "who owns the record in memory",
-	"Client.results":   "hashed one by one, see Result",
-	"Result.Message":   "phrased by the build",
+	"Client.gen":       "tracks in-memory ownership of the record",
+	"Client.results":   "hashed individually, see Result",
+	"Result.Message":   "wording depends on the build",
 	"Stored.Snapshots": "hashed by bucket",
 }
 
-// TestHash_EveryField: changing any field of any row changes its hash, also within
-// lists. A row and its copy have the same hash.
+// Changing any field of any row, including list elements, changes the row's hash. A row and its
+// copy have the same hash.
 func TestHash_EveryField(t *testing.T) {
 	h := &hasher{}
 	check := func(name string, row any, hash func() uint64) {
@@ -29,7 +29,7 @@ func TestHash_EveryField(t *testing.T) {
 			n++
 			undo := bump(leaf)
 			if hash() == want {
-				t.Errorf("%s takes no part in the hash", path)
+				t.Errorf("%s does not affect the hash", path)
 			}
 			undo()
 		})
@@ -51,24 +51,24 @@ func TestHash_EveryField(t *testing.T) {
 	}
 	r := &Result{}
 	if h.result(1, 2, r) == h.result(2, 1, r) || h.result(1, 2, r) == h.result(1, 3, r) {
-		t.Error("client and sequence take no part in a result's hash")
+		t.Error("client and sequence do not affect the hash of a result")
 	}
 	check("Result", r, func() uint64 { return h.result(1, 1, r) })
 	s := &BucketSnapshot{}
 	check("BucketSnapshot", s, func() uint64 { return h.snapshots(&Stored{Snapshots: [][]BucketSnapshot{{*s}}}, 0) })
 }
 
-// Nodes whose builds phrase a refusal differently, during an upgrade, have the same state hash. Otherwise the node with
-// the new build would be fenced.
-func TestHash_OtherPhrase(t *testing.T) {
+// During an upgrade, nodes may word a rejection differently. They must still have the same state
+// hash, or the upgraded node would be fenced.
+func TestHash_IgnoresMessageWording(t *testing.T) {
 	hash := func(message string) uint64 {
 		h := newHistory(t)
 		id := h.client()
-		h.as(id, 1, 0).refused(ErrKeyNotExist, CancelWrite{Refusal: Error{Code: ErrKeyNotExist, Message: message}}, message)
+		h.as(id, 1, 0).mustReject(ErrKeyNotExist, CancelWrite{Refusal: Error{Code: ErrKeyNotExist, Message: message}}, message)
 		return h.last.Hash()
 	}
 	if hash("key \"a\" does not exist") != hash("there is no key \"a\"") {
-		t.Error("the message of a refusal is part of the state hash")
+		t.Error("the rejection message affects the state hash")
 	}
 }
 
@@ -115,7 +115,7 @@ func eachLeaf(v reflect.Value, path string, f func(string, reflect.Value)) {
 				continue // the hash itself
 			}
 			if !field.IsExported() {
-				panic("unexported field " + name + " is neither hashed nor excused")
+				panic("unexported field " + name + " is neither hashed nor listed in unhashed")
 			}
 			eachLeaf(v.Field(i), name, f)
 		}
@@ -123,7 +123,7 @@ func eachLeaf(v reflect.Value, path string, f func(string, reflect.Value)) {
 		f(path, v) // set to nil
 		eachLeaf(v.Elem(), path, f)
 	case reflect.Slice:
-		f(path, v) // one element less
+		f(path, v) // remove one element
 		for i := range v.Len() {
 			eachLeaf(v.Index(i), fmt.Sprintf("%s[%d]", path, i), f)
 		}
@@ -153,8 +153,7 @@ func bump(v reflect.Value) (undo func()) {
 	return func() { v.Set(old) }
 }
 
-// TestHash_EnvelopeData: the times and the client of an envelope are part of the
-// hash, its other fields are not.
+// The envelope's timestamps and client affect the hash. Its other fields do not.
 func TestHash_EnvelopeData(t *testing.T) {
 	base := NewState().Begin()
 	base.Apply(1, Envelope{}, RegisterClient{Name: "c"})
@@ -173,11 +172,11 @@ func TestHash_EnvelopeData(t *testing.T) {
 		"client":   {},
 	} {
 		if hash(env) == want {
-			t.Errorf("%s takes no part in the hash", name)
+			t.Errorf("%s does not affect the hash", name)
 		}
 	}
 	// The actor is in the event, not in the state.
 	if hash(Envelope{Client: 1, Sequence: 2, Actor: "me"}) != want {
-		t.Error("the actor takes part in the hash")
+		t.Error("the actor affects the hash")
 	}
 }

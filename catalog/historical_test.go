@@ -6,9 +6,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestHistorical_CountsOfDroppedPartitions: a table with historical partitions keeps
-// the count of each dropped partition, also after rescales. If a name was used again
-// it keeps the last count.
+// A table with historical partitions remembers the bucket count of each dropped partition, even
+// across rescales. If a name was reused, the table keeps the latest count.
 func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "shop"})
@@ -44,27 +43,27 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 		t.Error(d)
 	}
 	if n, ok := h.last.PastCount(id, "p0"); ok {
-		t.Errorf("p0 was dropped before and has %d", n)
+		t.Errorf("p0 was dropped earlier but has count %d", n)
 	}
 
-	h.refused(ErrPartitionSpecInvalid, DropPartitions{Table: "shop.orders", Specs: dt(HistoricalPartition)}, PropHistorical)
+	h.mustReject(ErrPartitionSpecInvalid, DropPartitions{Table: "shop.orders", Specs: dt(HistoricalPartition)}, PropHistorical)
 	before := h.last
 	h.must(historical("false"))
 	h.drop(HistoricalPartition)
 	if got := past(h.last); len(got) != 0 || len(past(before)) != 3 {
-		t.Errorf("kept without a historical partition: %v", got)
+		t.Errorf("counts kept without a historical partition: %v", got)
 	}
 	h.must(historical("true"))
 	h.create("shop.orders", "p4")
 	h.drop("p4")
 	h.must(DropTable{Table: "shop.orders"})
 	if n := h.last.pastCounts(id); n != 0 {
-		t.Errorf("a dropped table keeps %d", n)
+		t.Errorf("a dropped table keeps %d counts", n)
 	}
 }
 
-// TestHistorical_AtCreation: a table created with historical partitions enabled has
-// its historical partition at once.
+// A table that is created with historical partitions enabled gets its historical partition
+// immediately.
 func TestHistorical_AtCreation(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
@@ -74,8 +73,8 @@ func TestHistorical_AtCreation(t *testing.T) {
 	}
 }
 
-// TestHistorical_Import: an import includes the counts of dropped partitions, after
-// the historical partition. Sending the rows again changes nothing.
+// An import includes the bucket counts of dropped partitions, which must follow the historical
+// partition. Resending the rows has no effect.
 func TestHistorical_Import(t *testing.T) {
 	h := newHistory(t)
 	past := func(name string, n int32) ImportPartition {
@@ -85,17 +84,17 @@ func TestHistorical_Import(t *testing.T) {
 		return ImportBatch{Import: importID, Last: last, Partitions: list}
 	}
 	h.must(ImportBatch{Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4, rescaled(6, Some[int32](4)))}})
-	h.refused(ErrPartitionNotExists, batch(false, past("2020", 2)), "no historical partition")
+	h.mustReject(ErrPartitionNotExists, batch(false, past("2020", 2)), "no historical partition")
 	h.must(batch(false, ImportPartition{Table: 5, ID: 20, Name: HistoricalPartition, Buckets: 4}))
-	h.refused(ErrInvalidTable, batch(false, past("2020", 0)), "at least 1")
-	h.refused(ErrPartitionSpecInvalid, batch(false, past("20$20", 2)), "20$20")
-	h.refused(ErrPartitionSpecInvalid, batch(false, past(HistoricalPartition, 2)))
+	h.mustReject(ErrInvalidTable, batch(false, past("2020", 0)), "at least 1")
+	h.mustReject(ErrPartitionSpecInvalid, batch(false, past("20$20", 2)), "20$20")
+	h.mustReject(ErrPartitionSpecInvalid, batch(false, past(HistoricalPartition, 2)))
 	h.must(batch(false, past("2020", 2), past("2021", 3)))
 	h.must(batch(true, past("2020", 2)))
 	if a, _ := h.last.PastCount(5, "2020"); a != 2 || h.last.pastCounts(5) != 2 {
 		t.Errorf("2020 has %d of %d counts", a, h.last.pastCounts(5))
 	}
-	h.refused(ErrInvalidTable, batch(false, past("2022", 2)), "did not create")
+	h.mustReject(ErrInvalidTable, batch(false, past("2022", 2)), "did not create")
 }
 
 func (h *history) drop(names ...string) {

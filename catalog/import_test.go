@@ -8,7 +8,7 @@ import (
 
 var importID = ImportID{Incarnation: Incarnation{Number: 7, Random: 9}, Revision: 42}
 
-// exported is a table row as an export holds it.
+// exported returns a table row as it appears in an export.
 func exported(id TableID, path string, buckets int32, edit ...func(*Table)) ImportTable {
 	t := Table{
 		ID: id, Path: path, NextColumn: 2, Buckets: buckets, Created: 5, Wall: 6,
@@ -36,7 +36,7 @@ func legacyRow(table TableID, id PartitionID, name string) ImportPartition {
 	return ImportPartition{Table: table, ID: id, Name: name, Legacy: true}
 }
 
-// importLegacy imports shop.orders with id 5 and legacy partitions from id 20.
+// importLegacy imports shop.orders with ID 5 and legacy partitions with IDs starting at 20.
 func importLegacy(h *history, buckets int32, partitions ...string) {
 	h.t.Helper()
 	b := ImportBatch{Import: importID, Last: true, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", buckets)}}
@@ -46,8 +46,8 @@ func importLegacy(h *history, buckets int32, partitions ...string) {
 	h.must(b)
 }
 
-// TestImport_Batches: an import of several batches, with commands in between; until the
-// last batch its tables can be read but not changed.
+// An import can span several batches with other commands in between. Its tables are read-only until
+// the last batch.
 func TestImport_Batches(t *testing.T) {
 	h := newHistory(t)
 	first := ImportBatch{
@@ -64,10 +64,10 @@ func TestImport_Batches(t *testing.T) {
 	}
 	closed := func() {
 		t.Helper()
-		h.refused(ErrTableImporting, RescaleTable{Table: "shop.orders", Buckets: 8}, "shop.orders")
-		h.refused(ErrTableImporting, CreatePartitions{Table: "shop.orders", Specs: dt("x")})
-		h.refused(ErrTableImporting, DropPartitions{Table: "shop.orders", Specs: dt("l1")})
-		h.refused(ErrTableImporting, AlterTable{Table: "shop.orders", Comment: Some("x")})
+		h.mustReject(ErrTableImporting, RescaleTable{Table: "shop.orders", Buckets: 8}, "shop.orders")
+		h.mustReject(ErrTableImporting, CreatePartitions{Table: "shop.orders", Specs: dt("x")})
+		h.mustReject(ErrTableImporting, DropPartitions{Table: "shop.orders", Specs: dt("l1")})
+		h.mustReject(ErrTableImporting, AlterTable{Table: "shop.orders", Comment: Some("x")})
 	}
 	h.must(first)
 	closed()
@@ -77,10 +77,10 @@ func TestImport_Batches(t *testing.T) {
 		t.Error(d)
 	}
 	h.must(plainTableIn(h, "own"))
-	// A rerun from the start resumes: existing rows are skipped.
+	// Rerunning the import from the start resumes it, because existing rows are skipped.
 	for _, again := range []ImportBatch{first, second} {
 		if res := h.must(again); len(res.IDs) != 0 {
-			t.Errorf("rerun gave ids %v", res.IDs)
+			t.Errorf("rerun returned IDs %v", res.IDs)
 		}
 	}
 	h.must(third)
@@ -103,7 +103,7 @@ func TestImport_Batches(t *testing.T) {
 		t.Error(d)
 	}
 	// A complete rerun conflicts with the rescale, and changes nothing.
-	h.refused(ErrTableAlreadyExist, first, "shop.orders", "differs")
+	h.mustReject(ErrTableAlreadyExist, first, "shop.orders", "differs")
 }
 
 func plainTableIn(h *history, name string) CreateTable {
@@ -113,8 +113,8 @@ func plainTableIn(h *history, name string) CreateTable {
 	return plainTable("own."+name, 1)
 }
 
-// TestImport_Again: running a finished import again, batch by batch, changes nothing.
-func TestImport_Again(t *testing.T) {
+// Rerunning a finished import batch by batch has no effect.
+func TestImport_Idempotent(t *testing.T) {
 	h := newHistory(t)
 	batches := []ImportBatch{
 		{Import: importID, Counters: Some(ImportCounters{NextTable: 10}), Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4)}},
@@ -129,8 +129,7 @@ func TestImport_Again(t *testing.T) {
 	}
 }
 
-// TestImport_IdenticalRowsSkipped: a finished import that is sent again in one batch
-// changes nothing.
+// Resending a finished import as a single batch has no effect.
 func TestImport_IdenticalRowsSkipped(t *testing.T) {
 	h := newHistory(t)
 	b := ImportBatch{
@@ -147,8 +146,8 @@ func TestImport_IdenticalRowsSkipped(t *testing.T) {
 	h.unchanged(b)
 }
 
-// TestImport_Clashes: any difference refuses the whole batch.
-func TestImport_Clashes(t *testing.T) {
+// Any difference from an existing row causes the whole batch to be rejected.
+func TestImport_Conflicts(t *testing.T) {
 	base := func() ImportBatch {
 		return ImportBatch{
 			Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4)},
@@ -187,12 +186,12 @@ func TestImport_Clashes(t *testing.T) {
 			b := base()
 			c.edit(&b)
 			b.Databases = append([]Database{{Name: "extra"}}, b.Databases...)
-			h.refused(c.code, b, c.text)
+			h.mustReject(c.code, b, c.text)
 		})
 	}
 }
 
-// TestImport_BadRows: malformed rows have a code and change nothing.
+// Malformed rows are rejected with an error code and change nothing.
 func TestImport_BadRows(t *testing.T) {
 	for name, c := range map[string]struct {
 		edit func(*ImportBatch)
@@ -254,7 +253,7 @@ func TestImport_BadRows(t *testing.T) {
 				Partitions: []ImportPartition{{Table: 5, ID: 20, Name: "p", Buckets: 4}},
 			}
 			c.edit(&b)
-			h.refused(c.code, b, c.text)
+			h.mustReject(c.code, b, c.text)
 			if n := h.last.Counts(); n != (Counts{}) {
 				t.Errorf("left over: %+v", n)
 			}
@@ -262,9 +261,8 @@ func TestImport_BadRows(t *testing.T) {
 	}
 }
 
-// TestImport_CountBeforeRescale: tablet servers serve requests without a bucket count
-// while a table is at layout epoch 0. So all its partitions, also dropped ones, must
-// have the table's count.
+// Tablet servers accept requests without a bucket count while a table is at layout epoch 0. All
+// partitions of such a table, including dropped ones, must therefore have the table's bucket count.
 func TestImport_CountBeforeRescale(t *testing.T) {
 	for _, rescales := range [][]func(*Table){nil, {rescaled(6, Some[int32](4))}} {
 		h := newHistory(t)
@@ -273,7 +271,7 @@ func TestImport_CountBeforeRescale(t *testing.T) {
 		h.must(batch(ImportPartition{Table: 5, ID: 20, Name: HistoricalPartition, Buckets: 4}))
 		for _, other := range []ImportPartition{{Table: 5, ID: 21, Name: "p", Buckets: 5}, {Table: 5, Name: "q", Buckets: 5, Past: true}} {
 			if rescales == nil {
-				h.refused(ErrInvalidTable, batch(other), "has 5 buckets", "has 4 and was never rescaled")
+				h.mustReject(ErrInvalidTable, batch(other), "has 5 buckets", "has 4 and was never rescaled")
 			} else {
 				h.must(batch(other))
 			}
@@ -281,8 +279,8 @@ func TestImport_CountBeforeRescale(t *testing.T) {
 	}
 }
 
-// TestImport_LegacyRows: legacy partitions are accepted only for a table that this
-// import created and has not finished, at epoch 0 or with a legacy count.
+// Legacy partitions are accepted only for a table that the same unfinished import created. The
+// table must be at epoch 0 or have a legacy count.
 func TestImport_LegacyRows(t *testing.T) {
 	other := ImportID{Incarnation: Incarnation{Number: 8}, Revision: 1}
 	row := func(id ImportID) ImportBatch {
@@ -307,54 +305,54 @@ func TestImport_LegacyRows(t *testing.T) {
 	t.Run("epoch 1 without legacy count", func(t *testing.T) {
 		h := newHistory(t)
 		h.must(begin(rescaled(8, Opt[int32]{})))
-		h.refused(ErrStaleMetadata, row(importID), "no legacy count")
+		h.mustReject(ErrStaleMetadata, row(importID), "no legacy count")
 	})
 	t.Run("another import", func(t *testing.T) {
 		h := newHistory(t)
 		h.must(begin())
-		h.refused(ErrInvalidTable, row(other), "did not create")
+		h.mustReject(ErrInvalidTable, row(other), "did not create")
 	})
 	t.Run("own table", func(t *testing.T) {
 		h := newHistory(t)
 		h.orders(4)
 		b := row(importID)
 		b.Partitions[0].Table = 0
-		h.refused(ErrInvalidTable, b, "did not create")
+		h.mustReject(ErrInvalidTable, b, "did not create")
 	})
 	t.Run("finished", func(t *testing.T) {
 		h := newHistory(t)
 		b := begin()
 		b.Tables[0].Finished = true
 		h.must(b)
-		h.refused(ErrInvalidTable, row(importID), "did not create")
+		h.mustReject(ErrInvalidTable, row(importID), "did not create")
 		h.must(RescaleTable{Table: "shop.orders", Buckets: 8})
 	})
 }
 
-// TestImport_DropWhileImporting: the drop wins, and the id is never reused, even after
-// old records are purged. An abandoned import does not delay that purge.
+// A table can be dropped while it is being imported. Its ID is never reused, even after old drop
+// records are purged. An abandoned import does not delay that purge.
 func TestImport_DropWhileImporting(t *testing.T) {
 	h := newHistory(t)
 	b := ImportBatch{Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4)}}
 	h.must(b)
 	h.must(DropTable{Table: "shop.orders"})
-	h.refused(ErrTableAlreadyExist, b, "ID 5", "was dropped")
+	h.mustReject(ErrTableAlreadyExist, b, "ID 5", "was dropped")
 	h.env.Wall += 1_000_000
 	if !h.last.Forgettable(h.env.Wall) {
-		t.Error("the record of the drop is kept for an import that has no table left")
+		t.Error("the drop record is kept for an import that has no tables left")
 	}
 	h.must(PurgeDropped{Max: 100, Before: h.env.Wall})
-	h.refused(ErrTableAlreadyExist, b, "ID 5", "already used")
+	h.mustReject(ErrTableAlreadyExist, b, "ID 5", "already used")
 }
 
-// TestImport_UsedIDs: an import cannot use an id that this cluster allocated before.
+// An import cannot use an ID that this cluster has already allocated.
 func TestImport_UsedIDs(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	h.create("shop.orders", "a", "b")
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("a")})
-	h.refused(ErrTableAlreadyExist, ImportBatch{Import: importID, Tables: []ImportTable{exported(0, "shop.x", 4)}}, "belongs to table shop.orders")
+	h.mustReject(ErrTableAlreadyExist, ImportBatch{Import: importID, Tables: []ImportTable{exported(0, "shop.x", 4)}}, "belongs to table shop.orders")
 	h.must(ImportBatch{Import: importID, Tables: []ImportTable{exported(5, "shop.x", 4)}})
-	h.refused(ErrPartitionAlreadyExists, ImportBatch{Import: importID, Partitions: []ImportPartition{legacyRow(5, 0, "l")}}, "was dropped")
-	h.refused(ErrPartitionAlreadyExists, ImportBatch{Import: importID, Partitions: []ImportPartition{legacyRow(5, 1, "l")}}, "belongs to partition 'b'")
+	h.mustReject(ErrPartitionAlreadyExists, ImportBatch{Import: importID, Partitions: []ImportPartition{legacyRow(5, 0, "l")}}, "was dropped")
+	h.mustReject(ErrPartitionAlreadyExists, ImportBatch{Import: importID, Partitions: []ImportPartition{legacyRow(5, 1, "l")}}, "belongs to partition 'b'")
 }

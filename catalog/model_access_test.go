@@ -6,8 +6,7 @@ import (
 	"slices"
 )
 
-// modelPrincipal is the access of one principal: rights, and the end of each
-// token.
+// modelPrincipal stores the permissions of a principal and the expiry time of each of its tokens.
 type modelPrincipal struct {
 	rights map[string]bool // "shop reader"
 	tokens map[string]uint64

@@ -369,9 +369,9 @@ func (m *model) runOther(cmd Command) outcome {
 	case CommitLakeSnapshot:
 		return m.commitLake(c)
 	case PurgeDropped:
-		return outcome{} // the generator never purges with a bound that matches a record
+		return outcome{} // the generator never purges with a cutoff that matches a record
 	}
-	panic("the model does not know " + cmd.Kind().String())
+	panic("the model does not implement " + cmd.Kind().String())
 }
 
 func (m *model) version(k string) uint64 {
@@ -473,8 +473,8 @@ func (m *model) unregister(c UnregisterServer) outcome {
 	return outcome{Changed: true}
 }
 
-// assignPending tries every object in the order of ids. The generator's objects
-// are small, so only the command's bound stops it.
+// assignPending tries every object in ID order. Generated objects are small, so only the command's
+// limit can stop it.
 func (m *model) assignPending(c AssignPending) outcome {
 	if len(m.servers) == 0 {
 		return outcome{}

@@ -12,10 +12,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestModel runs random commands, in random batches, from clients that repeat,
-// skip, acknowledge and expire, against the model: every result, the visible
-// state and the invariants after each one. Earlier published states are
-// verified again at the end.
+// TestModel applies random commands in random batches to both the catalog and the model. Clients
+// retry, skip sequence numbers, acknowledge results and expire. After each command the test
+// compares the results and the visible state, and checks the invariants. At the end it verifies
+// that earlier published states are unchanged.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 300).Draw(t, "commands")
@@ -31,7 +31,7 @@ func TestModel(t *testing.T) {
 		}
 		for _, k := range r.kept {
 			if err := k.s.Check(); err != nil || k.s.Hash() != k.hash {
-				t.Fatalf("published state at revision %d was written again: hash %x, was %x, check %v", k.s.Revision(), k.s.Hash(), k.hash, err)
+				t.Fatalf("published state at revision %d was mutated: hash %x, was %x, check %v", k.s.Revision(), k.s.Hash(), k.hash, err)
 			}
 		}
 		reload(t, r.tx.Publish())
@@ -119,9 +119,9 @@ func (r *modelRun) apply(cmd Command) {
 	}
 }
 
-// followElections copies the revisions of tables whose buckets got other
-// leaders when a server expired or registered again. The model has no elections; other
-// tests cover them.
+// followElections copies into the model the revisions of tables whose bucket leaders changed when a
+// server expired or registered again. The model does not implement elections; other tests cover
+// them.
 func (r *modelRun) followElections(now *State) {
 	for path, t := range r.m.tables {
 		if row, ok := now.Table(path); ok && t.placement != "" && uint64(row.Revision) == r.rev {
@@ -130,8 +130,8 @@ func (r *modelRun) followElections(now *State) {
 	}
 }
 
-// envelope draws client, sequence, watermark and fence, often those of a retry
-// or a mistake.
+// envelope picks a random client, sequence number, watermark and fence. The values often represent
+// a retry or a client error.
 func (r *modelRun) envelope() {
 	r.env.Client, r.env.Sequence, r.env.Ack, r.env.Fence = 0, 0, 0, Opt[Fence]{}
 	if r.between(0, 19) == 0 {
@@ -157,7 +157,7 @@ func (r *modelRun) coin(_ string) bool { return r.rnd.IntN(2) == 0 }
 
 func (r *modelRun) path() string { return r.pick("table", "a.t", "a.u", "b.t") }
 
-// tableID returns no id, the right one or a wrong one.
+// tableID returns no ID, the correct ID or a wrong ID at random.
 func (r *modelRun) tableID(path string) Opt[TableID] {
 	t := r.m.tables[path]
 	if t == nil || r.coin("no id") {
@@ -258,7 +258,7 @@ func (r *modelRun) creation() CreatePartitions {
 			c.Assignment = append(c.Assignment, slices.Repeat([]ServerID{ServerID(r.between(0, 4))}, 1))
 		}
 		if x.rf > 1 {
-			c.Assignment = nil // the model counts replicas by the factor
+			c.Assignment = nil // the model derives the replica count from the replication factor
 		}
 	}
 	return c
@@ -360,7 +360,7 @@ func (r *modelRun) importBatch() ImportBatch {
 	return c
 }
 
-// dump and (*model).dump list what a reader sees, in one order.
+// dump lists the visible state in the same order as model.dump.
 func dump(s *State) []string {
 	var out []string
 	c := s.Cluster()

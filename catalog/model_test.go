@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// model is a second, naive implementation of the catalog: maps, pointers, everything
-// recomputed. It shares only the command types with the package.
+// model is a naive reference implementation of the catalog. It uses plain maps and recomputes all
+// derived values. It shares only the command types with the real implementation.
 type model struct {
 	rev, lease, wall uint64
 	term             uint64
@@ -16,7 +16,7 @@ type model struct {
 	limits           [3]uint64 // buckets, partitions, replicas; 0: default
 	dbs              map[string]*modelDB
 	tables           map[string]*modelTable
-	dead, deadParts  map[uint64]bool // ids of dropped tables and partitions
+	dead, deadParts  map[uint64]bool // IDs of dropped tables and partitions
 	nextTable        uint64
 	nextPart         uint64
 	nextClient       uint64
@@ -26,11 +26,11 @@ type model struct {
 	servers          map[int]*modelServer
 	importing        map[string]*modelImport
 	principals       map[string]*modelPrincipal
-	// leads returns the leader of a bucket from the catalog, because the model has no
-	// elections.
+	// leads returns the leader of a bucket. It reads the real catalog, because the model does not
+	// implement elections.
 	leads func(BucketRef) (ServerID, LeaderEpoch, bool)
-	// soleCopies returns how many buckets have their data on one server only, for the same
-	// reason.
+	// soleCopies returns the number of buckets whose only copy is on the given server. It also
+	// reads the real catalog.
 	soleCopies func(ServerID) int
 }
 
@@ -252,7 +252,7 @@ func (m *model) setLimits(c SetLimits) outcome {
 	return outcome{Changed: changed}
 }
 
-// alterMap sets, then resets, and reports whether anything changed.
+// alterMap applies set and then reset, and reports whether anything changed.
 func alterMap(have map[string]string, set []Property, reset []string) (map[string]string, bool) {
 	out := maps.Clone(have)
 	for _, p := range set {
@@ -318,8 +318,7 @@ func (m *model) drop(path string) {
 	delete(m.importing, t.imp) // abandoned
 }
 
-// place returns a description of the placement that the contract requires, or the code of the
-// refusal.
+// place returns a description of the expected placement, or the code of the expected rejection.
 func (m *model) place(id uint64, buckets, rf int) (string, Code) {
 	if len(m.servers) == 0 {
 		return "", Done

@@ -24,9 +24,8 @@ func names(s *State, id TableID, from string) []string {
 	return out
 }
 
-// TestS20_CreateListDrop: partitions are created, listed and dropped, with and
-// without IfNotExists and IfExists.
-func TestS20_CreateListDrop(t *testing.T) {
+// Partitions can be created, listed and dropped, with and without IfNotExists and IfExists.
+func TestPartitions_CreateListDrop(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	h.must(ageTable("d.t", 3))
@@ -37,11 +36,11 @@ func TestS20_CreateListDrop(t *testing.T) {
 		t.Error(d)
 	}
 	h.must(DropPartitions{Table: "d.t", Specs: age("10")})
-	res := h.refused(ErrPartitionAlreadyExists, CreatePartitions{Table: "d.t", Specs: age("11")}, "Partition 'age=11' already exists for table d.t")
+	res := h.mustReject(ErrPartitionAlreadyExists, CreatePartitions{Table: "d.t", Specs: age("11")}, "Partition 'age=11' already exists for table d.t")
 	if first, _ := eleven.FirstID(); res.Current != first {
-		t.Errorf("the loser learns id %d, want %d", res.Current, first)
+		t.Errorf("duplicate creation reports ID %d, want %d", res.Current, first)
 	}
-	h.refused(ErrPartitionNotExists, DropPartitions{Table: "d.t", Specs: age("13")}, "Partition 'age=13' does not exist for table d.t")
+	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "d.t", Specs: age("13")}, "Partition 'age=13' does not exist for table d.t")
 	again := h.unchanged(CreatePartitions{Table: "d.t", Specs: age("11"), IfNotExists: true})
 	if !cmp.Equal(again.IDs, eleven.IDs) || again.Count != 3 {
 		t.Errorf("again: %+v, want ids %v and 3 buckets", again, eleven.IDs)
@@ -56,18 +55,18 @@ func TestS20_CreateListDrop(t *testing.T) {
 	}
 }
 
-// TestS20_AllOrNothing: one bad spec refuses the whole command.
-func TestS20_AllOrNothing(t *testing.T) {
+// One invalid spec causes the whole command to be rejected.
+func TestCreatePartitions_Atomic(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	h.create("shop.orders", "b")
-	h.refused(ErrPartitionAlreadyExists, CreatePartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
-	h.refused(ErrPartitionSpecInvalid, CreatePartitions{Table: "shop.orders", Specs: dt("a", "$")})
-	h.refused(ErrInvalidArgument, CreatePartitions{Table: "shop.orders", Specs: dt("a", "a")}, "duplicate")
-	h.refused(ErrInvalidArgument, CreatePartitions{Table: "shop.orders"}, "0 partitions")
-	h.refused(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", Specs: dt("b", "z")})
+	h.mustReject(ErrPartitionAlreadyExists, CreatePartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
+	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "shop.orders", Specs: dt("a", "$")})
+	h.mustReject(ErrInvalidArgument, CreatePartitions{Table: "shop.orders", Specs: dt("a", "a")}, "duplicate")
+	h.mustReject(ErrInvalidArgument, CreatePartitions{Table: "shop.orders"}, "0 partitions")
+	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", Specs: dt("b", "z")})
 	if next := h.last.Cluster().NextPartition; next != 1 {
-		t.Errorf("refused creations took ids up to %d", next)
+		t.Errorf("rejected creations consumed IDs up to %d", next)
 	}
 	res := h.must(CreatePartitions{Table: "shop.orders", Specs: dt("a", "b", "c"), IfNotExists: true})
 	if d := cmp.Diff([]IDRange{{1, 1}, {0, 1}, {2, 1}}, res.IDs); d != "" {
@@ -75,25 +74,25 @@ func TestS20_AllOrNothing(t *testing.T) {
 	}
 }
 
-// TestS21_BadSpecs: every bad spec is refused with Fluss's code.
-func TestS21_BadSpecs(t *testing.T) {
+// Every invalid spec is rejected with the same error code as in Fluss.
+func TestCreatePartitions_InvalidSpecs(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	h.must(ageTable("d.t", 1))
 	h.must(plainTable("d.plain", 1))
-	h.refused(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: age("$10")}, "$10", "ASCII alphanumerics")
-	h.refused(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: age("__18")}, "__18", "reserved")
-	h.refused(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"name", "1"}}}}, "does not contain partition key 'age'")
-	h.refused(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{}}})
-	h.refused(ErrTableNotPartitioned, CreatePartitions{Table: "d.plain", Specs: age("1")}, "d.plain")
-	h.refused(ErrTableNotPartitioned, DropPartitions{Table: "d.plain", Specs: age("1")})
-	h.refused(ErrTableNotExist, CreatePartitions{Table: "d.none", Specs: age("1")}, "d.none")
-	h.refused(ErrTableNotExist, DropPartitions{Table: "d.none", Specs: age("1"), IfExists: true})
+	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: age("$10")}, "$10", "ASCII alphanumerics")
+	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: age("__18")}, "__18", "reserved")
+	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"name", "1"}}}}, "does not contain partition key 'age'")
+	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{}}})
+	h.mustReject(ErrTableNotPartitioned, CreatePartitions{Table: "d.plain", Specs: age("1")}, "d.plain")
+	h.mustReject(ErrTableNotPartitioned, DropPartitions{Table: "d.plain", Specs: age("1")})
+	h.mustReject(ErrTableNotExist, CreatePartitions{Table: "d.none", Specs: age("1")}, "d.none")
+	h.mustReject(ErrTableNotExist, DropPartitions{Table: "d.none", Specs: age("1"), IfExists: true})
 }
 
-// TestS22_PartitionLimit: with a limit of ten the eleventh partition is
-// refused, also with many creators, and a drop makes room for another.
-func TestS22_PartitionLimit(t *testing.T) {
+// With a limit of ten, the eleventh partition is rejected, even with many creators. Dropping a
+// partition makes room for another.
+func TestCreatePartitions_PartitionLimit(t *testing.T) {
 	h := newHistory(t)
 	h.must(SetLimits{Limits: Limits{Partitions: 10}})
 	h.orders(1)
@@ -106,15 +105,15 @@ func TestS22_PartitionLimit(t *testing.T) {
 	if ok != 10 {
 		t.Errorf("%d of 20 creators succeeded, want 10", ok)
 	}
-	h.refused(ErrPartitionMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("11")}, "only allow 10 partitions.")
+	h.mustReject(ErrPartitionMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("11")}, "only allow 10 partitions.")
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("0")})
-	h.refused(ErrPartitionMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("11", "12")})
+	h.mustReject(ErrPartitionMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("11", "12")})
 	h.create("shop.orders", "11")
 	h.unchanged(CreatePartitions{Table: "shop.orders", Specs: dt("11"), IfNotExists: true})
 }
 
-// TestS23_MultiKeyNames: values are joined in the table's key order.
-func TestS23_MultiKeyNames(t *testing.T) {
+// A partition name joins the values in the order of the table's partition keys.
+func TestPartitionName_MultipleKeys(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	h.must(CreateTable{
@@ -137,32 +136,31 @@ func TestS23_MultiKeyNames(t *testing.T) {
 	}
 }
 
-// TestS24_TypedValues: the text forms of typed values are valid names.
-func TestS24_TypedValues(t *testing.T) {
+// The string forms of typed values are valid partition names.
+func TestPartitionName_TypedValues(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)
 	h.create("shop.orders", "2024-01-05", "03-25-45_678", "1020304050ff", "5_73", "1_0E10", "NaN", "2025-05-31-03-42-35_", "2025-05-31-03-42-35_4")
-	h.refused(ErrPartitionSpecInvalid, CreatePartitions{Table: "shop.orders", Specs: dt("")}, "empty string")
+	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "shop.orders", Specs: dt("")}, "empty string")
 }
 
-// TestDropPartitions_IDs: an id that is not the current id of its name counts
-// as absent.
+// A partition is treated as absent if the given ID is not its current ID.
 func TestDropPartitions_IDs(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)
 	h.create("shop.orders", "a", "b")
 	h.must(ordersTable("shop.other", 1))
 	h.create("shop.other", "x")
-	h.refused(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []PartitionID{1}}, "dt=a", "ID 1")
-	h.refused(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", IDs: []PartitionID{2}})
-	h.refused(ErrInvalidArgument, DropPartitions{Table: "shop.orders", Specs: dt("a", "b"), IDs: []PartitionID{0}})
-	h.refused(ErrInvalidArgument, DropPartitions{Table: "shop.orders"})
+	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []PartitionID{1}}, "dt=a", "ID 1")
+	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", IDs: []PartitionID{2}})
+	h.mustReject(ErrInvalidArgument, DropPartitions{Table: "shop.orders", Specs: dt("a", "b"), IDs: []PartitionID{0}})
+	h.mustReject(ErrInvalidArgument, DropPartitions{Table: "shop.orders"})
 	h.unchanged(DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []PartitionID{7}, IfExists: true})
 	res := h.must(DropPartitions{Table: "shop.orders", IDs: []PartitionID{1, 0, 1}})
 	if d := cmp.Diff([]IDRange{{1, 1}, {0, 1}}, res.IDs); d != "" {
 		t.Error(d)
 	}
 	h.create("shop.orders", "a")
-	h.refused(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []PartitionID{0}})
+	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []PartitionID{0}})
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []PartitionID{3}})
 }

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// Any accepted input is the only binary form of its placement.
+// FuzzPlacement checks that the encoding is canonical: any accepted input re-encodes to the same
+// bytes.
 func FuzzPlacement(f *testing.F) {
 	seed, err := (&Placement{
 		Replicas: [][]ServerID{{1, 2, 300}, {2}},
@@ -21,14 +22,14 @@ func FuzzPlacement(f *testing.F) {
 		f.Add(seed[:n])
 	}
 	f.Add([]byte{0xfe, 0xff, 0xff, 0xff, 0x0f}) // claims two billion buckets
-	f.Add([]byte{0x80, 0})                      // a long form of zero
+	f.Add([]byte{0x80, 0})                      // a non-minimal encoding of zero
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var p Placement
 		if p.UnmarshalBinary(data) != nil {
 			return
 		}
 		if again, err := p.MarshalBinary(); err != nil || !bytes.Equal(again, data) {
-			t.Errorf("%x is encoded again as %x, error %v", data, again, err)
+			t.Errorf("%x re-encodes as %x, error %v", data, again, err)
 		}
 	})
 }

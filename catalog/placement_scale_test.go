@@ -2,8 +2,8 @@ package catalog
 
 import "testing"
 
-// million returns a state with 1,000,000 buckets on 3 replicas each in 15,625
-// partitions of 8 tables, on 100 servers in 5 racks.
+// million returns a state with 1,000,000 buckets of 3 replicas each. They belong to 15,625
+// partitions of 8 tables and are spread over 100 servers in 5 racks.
 func million(t testing.TB) *State {
 	t.Helper()
 	tx := NewState().Begin()
@@ -36,9 +36,9 @@ func million(t testing.TB) *State {
 	return tx.Publish()
 }
 
-// BenchmarkLoseServer is the loss of one of 100 servers that hold 1,000,000
-// buckets: one command, which elects a leader for each of the 10,000 buckets the
-// server led and removes it from 20,000 other ISRs.
+// BenchmarkLoseServer measures the loss of one of 100 servers that host 1,000,000 buckets. A single
+// command elects new leaders for the 10,000 buckets that the server led and removes the server from
+// 20,000 other ISRs.
 func BenchmarkLoseServer(b *testing.B) {
 	s := million(b)
 	v, _ := s.Server(42)
@@ -68,7 +68,7 @@ func BenchmarkPlanRebalance(b *testing.B) {
 	}
 }
 
-// BenchmarkStepRebalance is a step of a plan of 4,096 moves.
+// BenchmarkStepRebalance measures one step of a plan with 4,096 moves.
 func BenchmarkStepRebalance(b *testing.B) {
 	s := million(b)
 	batch := s.Begin()
@@ -87,9 +87,9 @@ func BenchmarkStepRebalance(b *testing.B) {
 	}
 }
 
-// TestPlacement_Even: after 10,000 creations on 100 servers every server leads
-// within 5 % of an even share of the buckets. The same holds for replicas, unless
-// racks have different sizes: each rack gets the same number.
+// After 10,000 creations on 100 servers, every server leads within 5% of an even share of the
+// buckets. The same is true for replicas unless the racks differ in size, in which case each rack
+// gets the same number.
 func TestPlacement_Even(t *testing.T) {
 	for name, racks := range map[string]int{"no racks": 0, "5 racks": 5, "uneven racks": 7} {
 		t.Run(name, func(t *testing.T) {

@@ -35,14 +35,14 @@ func lease(h *history, id int) Expiry {
 	return Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewedAt: v.RenewedAt}
 }
 
-// TestS50_LostServer: a dead server's buckets get new leaders in one command and one
-// event; replicas stay where they are; when the server comes back, leaders stay too.
-func TestS50_LostServer(t *testing.T) {
+// The buckets of a dead server get new leaders in one command and one event. Replicas do not move,
+// and leadership does not move back when the server returns.
+func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 	h := placed(t, 3, "3", 6)
 	h.must(CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"dt", "p"}}}})
 	before, replicas, _ := h.last.Bucket(partitionRef(h, "p", 0))
 	dead := before.Leader
-	h.unchanged(ExpireServers{Servers: []Expiry{lease(h, int(dead))}}) // its TTL is not over
+	h.unchanged(ExpireServers{Servers: []Expiry{lease(h, int(dead))}}) // the TTL has not elapsed
 	h.env.Lease = 10_000
 	var others []Lease
 	for v := range h.last.Servers() {
@@ -51,17 +51,17 @@ func TestS50_LostServer(t *testing.T) {
 		}
 	}
 	if _, ev := h.try(RenewLeases{Leases: others}); ev != nil {
-		t.Errorf("a renewal made the event %+v", ev)
+		t.Errorf("a renewal emitted event %+v", ev)
 	}
 	stale := lease(h, int(dead))
 	stale.RenewedAt++
 	h.unchanged(ExpireServers{Servers: []Expiry{stale}})
-	for _, o := range others { // a renewed lease does not expire, even if a command names its server
+	for _, o := range others { // a renewed lease does not expire, even if the command lists its server
 		h.unchanged(ExpireServers{Servers: []Expiry{lease(h, int(o.ID))}})
 	}
 	_, ev := h.try(ExpireServers{Servers: []Expiry{lease(h, int(dead))}})
 	if ev == nil || len(ev.Changes) != 2 {
-		t.Fatalf("loss of a server made the event %+v, want the server and the partition", ev)
+		t.Fatalf("server loss emitted event %+v, want changes to the server and the partition", ev)
 	}
 	for i := range 6 {
 		s, r, _ := h.last.Bucket(partitionRef(h, "p", i))
@@ -77,12 +77,11 @@ func TestS50_LostServer(t *testing.T) {
 	}
 	h.must(RegisterServer{ID: dead, DirectoryID: dirOf(int(dead)), Listeners: []string{"h:1"}, TTL: 10_000})
 	if s, _, _ := h.last.Bucket(partitionRef(h, "p", 0)); s.Leader == dead {
-		t.Errorf("leadership moved back by itself: %+v", s)
+		t.Errorf("leadership moved back automatically: %+v", s)
 	}
 }
 
-// TestServers_AllLost: the ISR is never emptied, and the member of it that returns first
-// leads again.
+// The ISR never becomes empty, and the first ISR member to return becomes the leader.
 func TestServers_AllLost(t *testing.T) {
 	h := placed(t, 3, "3", 1)
 	h.must(CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"dt", "p"}}}})
@@ -90,7 +89,7 @@ func TestServers_AllLost(t *testing.T) {
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 0), lease(h, 1), lease(h, 2)}})
 	s, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
 	if s.Leader != NoServer || len(s.ISR) != 3 {
-		t.Fatalf("after the loss of all: %+v", s)
+		t.Fatalf("after all servers were lost: %+v", s)
 	}
 	h.must(RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
 	if s, _, _ = h.last.Bucket(partitionRef(h, "p", 0)); s.Leader != 1 {
@@ -98,31 +97,29 @@ func TestServers_AllLost(t *testing.T) {
 	}
 }
 
-// TestS51_DuplicateRegistration: a server with another directory must wait for the end
-// of the lease. A server with the same directory replaces the old incarnation at once
-// and fences it.
-func TestS51_DuplicateRegistration(t *testing.T) {
+// A server with a different directory ID must wait for the existing lease to expire. A server with
+// the same directory ID replaces and fences the old incarnation immediately.
+func TestRegisterServer_DuplicateID(t *testing.T) {
 	h := placed(t, 3, "3", 1)
 	h.must(CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"dt", "p"}}}})
 	s, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
 	id := s.Leader
 	old := h.incarnation(id)
 	other := RegisterServer{ID: id, DirectoryID: "other", Listeners: []string{"h:1"}, TTL: 10_000}
-	h.refused(ErrServerIDInUse, other, "10000 ms")
+	h.mustReject(ErrServerIDInUse, other, "10000 ms")
 	h.must(RegisterServer{ID: id, DirectoryID: dirOf(int(id)), Listeners: []string{"h:1"}, TTL: 10_000})
 	after, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
 	if after.LeaderEpoch <= s.LeaderEpoch {
 		t.Errorf("the old incarnation still leads: %+v, was %+v", after, s)
 	}
 	change := ISRChange{Bucket: partitionRef(h, "p", 0), LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: []ServerID{id}}
-	h.refused(ErrFenced, AdjustISR{Server: id, Incarnation: old, Changes: []ISRChange{change}}, "incarnation "+utoa(uint64(h.incarnation(id))))
+	h.mustReject(ErrFenced, AdjustISR{Server: id, Incarnation: old, Changes: []ISRChange{change}}, "incarnation "+utoa(uint64(h.incarnation(id))))
 	h.env.Lease = 10_000
 	h.must(other)
 }
 
-// TestS48_AdjustISR: AdjustISR makes its checks in the documented order, and a refusal
-// leaves the bucket as it is.
-func TestS48_AdjustISR(t *testing.T) {
+// AdjustISR runs its checks in the documented order, and a rejection leaves the bucket unchanged.
+func TestAdjustISR_CheckOrder(t *testing.T) {
 	h := placed(t, 4, "3", 1)
 	h.must(CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"dt", "p"}}}})
 	ref := partitionRef(h, "p", 0)
@@ -147,9 +144,9 @@ func TestS48_AdjustISR(t *testing.T) {
 		want   Code
 	}{
 		{"unknown bucket", s.Leader, with(func(c *ISRChange) { c.Bucket.Bucket = 9 }), ErrUnknownTableOrBucket},
-		{"leader epoch of the future", s.Leader, with(func(c *ISRChange) { c.LeaderEpoch++ }), ErrInvalidCoordinator},
-		{"bucket epoch of the future", s.Leader, with(func(c *ISRChange) { c.BucketEpoch++ }), ErrInvalidCoordinator},
-		{"coordinator of the future", s.Leader, with(func(c *ISRChange) { c.Coordinator = 9 }), ErrInvalidCoordinator},
+		{"future leader epoch", s.Leader, with(func(c *ISRChange) { c.LeaderEpoch++ }), ErrInvalidCoordinator},
+		{"future bucket epoch", s.Leader, with(func(c *ISRChange) { c.BucketEpoch++ }), ErrInvalidCoordinator},
+		{"future coordinator epoch", s.Leader, with(func(c *ISRChange) { c.Coordinator = 9 }), ErrInvalidCoordinator},
 		{"old leader epoch", s.Leader, with(func(c *ISRChange) { c.LeaderEpoch-- }), ErrFencedLeaderEpoch},
 		{"old bucket epoch", s.Leader, with(func(c *ISRChange) { c.BucketEpoch-- }), ErrInvalidUpdateVersion},
 		{"not the leader", replicas[1], ok, ErrFencedLeaderEpoch},
@@ -170,8 +167,8 @@ func TestS48_AdjustISR(t *testing.T) {
 	}
 }
 
-// A bucket whose other replica is not in sync keeps its draining leader. When the replica is in sync, another drain moves
-// the leadership to it.
+// A draining server remains the leader of a bucket whose other replica is out of sync. Once that
+// replica is in sync, a second drain transfers leadership to it.
 func TestDrain_Repeated(t *testing.T) {
 	h, ref := oneBucket(t, 2, 0, 1)
 	h.inSync(ref, 0)
@@ -186,9 +183,9 @@ func TestDrain_Repeated(t *testing.T) {
 	h.wantBucket(ref, 1, 1, ids(1), ids(0, 1))
 }
 
-// TestS46_ControlledShutdown: leaders move, followers leave the ISR, and the server
-// keeps buckets that no other server can lead.
-func TestS46_ControlledShutdown(t *testing.T) {
+// In a controlled shutdown, the server hands over leadership and leaves the ISRs in which it is a
+// follower. It keeps the buckets that no other server can lead.
+func TestDrain_ControlledShutdown(t *testing.T) {
 	h := placed(t, 2, "2", 2)
 	h.must(CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"dt", "p"}}}})
 	r := h.must(ElectLeaders{Reason: ElectControlledShutdown, Server: Some[ServerID](0)})
@@ -205,15 +202,14 @@ func TestS46_ControlledShutdown(t *testing.T) {
 	}
 }
 
-// TestTagServer: a tagged server gets no new replica, and unknown tags or servers are
-// refused.
+// A tagged server gets no new replicas. Unknown tags and servers are rejected.
 func TestTagServer(t *testing.T) {
 	h := placed(t, 3, "2", 4)
-	h.refused(ErrServerNotExist, TagServer{IDs: []ServerID{0, 100}, Tag: PermanentOffline}, "100")
+	h.mustReject(ErrServerNotExist, TagServer{IDs: []ServerID{0, 100}, Tag: PermanentOffline}, "100")
 	h.must(TagServer{IDs: []ServerID{0}, Tag: PermanentOffline})
 	h.unchanged(TagServer{IDs: []ServerID{0}, Tag: PermanentOffline})
-	h.refused(ErrServerTagAlreadyExist, TagServer{IDs: []ServerID{0}, Tag: TemporaryOffline})
-	h.refused(ErrServerTagNotExist, TagServer{IDs: []ServerID{1}, Tag: PermanentOffline, Remove: true})
+	h.mustReject(ErrServerTagAlreadyExist, TagServer{IDs: []ServerID{0}, Tag: TemporaryOffline})
+	h.mustReject(ErrServerTagNotExist, TagServer{IDs: []ServerID{1}, Tag: PermanentOffline, Remove: true})
 	h.must(CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"dt", "p"}}}})
 	if n := h.last.replicasOn(0); n != 0 {
 		t.Errorf("a tagged server got %d replicas", n)
@@ -221,8 +217,8 @@ func TestTagServer(t *testing.T) {
 	h.must(TagServer{IDs: []ServerID{0}, Tag: PermanentOffline, Remove: true})
 }
 
-// TestPlacement_Random runs random placement commands; the harness verifies the
-// invariants, I8 among them, after each.
+// TestPlacement_Random applies random placement commands. The harness verifies all invariants,
+// including I8, after each one.
 func TestPlacement_Random(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// fill sets the cluster's quota to what is used now.
+// fill sets the cluster quota to the current usage.
 func (h *history) fill() { h.must(SetLimits{Limits: Limits{Bytes: uint64(h.last.Usage().Data)}}) }
 
 func TestQuota_AtTheLimit(t *testing.T) {
@@ -35,12 +35,12 @@ func TestQuota_AtTheLimit(t *testing.T) {
 		CommitSnapshots{Server: state.Leader, Incarnation: h.incarnation(state.Leader), Snapshots: []SnapshotCommit{{Bucket: bucket, Snapshot: BucketSnapshot{ID: 1, Place: "s3://x"}}}},
 	} {
 		before := h.last.Hash()
-		if h.refused(ErrNoSpace, cmd, "the cluster uses"); h.last.Hash() != before {
+		if h.mustReject(ErrNoSpace, cmd, "the cluster uses"); h.last.Hash() != before {
 			t.Errorf("%s changed the state", cmd.Kind())
 		}
 	}
 	known, _ := h.last.Server(1)
-	h.must(SetLimits{Limits: Limits{Bytes: 1}}) // far above the quota
+	h.must(SetLimits{Limits: Limits{Bytes: 1}}) // usage is now far above the quota
 	for _, cmd := range []Command{
 		PutKV{Key: "k", Value: []byte("54321")},
 		TxnKV{Ops: []OpKV{{Key: "k", Delete: true}, {Key: "x"}}},
@@ -83,14 +83,15 @@ func TestQuota_OverwritesDoNotAccumulate(t *testing.T) {
 	}
 }
 
-// A full database neither blocks the writes of others nor the placement of their partitions.
+// A database that has reached its quota does not block writes or partition placement in other
+// databases.
 func TestQuota_PerDatabase(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
 	h.create("shop.orders", "a", "b", "c", "d")
 	h.must(SetLimits{Database: "shop", Limits: Limits{Bytes: uint64(h.last.LargestDatabases(nil)[0].Used)}})
-	h.refused(ErrNoSpace, CreatePartitions{Table: "shop.orders", Specs: dt("e")}, "database shop uses")
-	h.refused(ErrNoSpace, plainTable("shop.new", 1), "database shop uses")
+	h.mustReject(ErrNoSpace, CreatePartitions{Table: "shop.orders", Specs: dt("e")}, "database shop uses")
+	h.mustReject(ErrNoSpace, plainTable("shop.new", 1), "database shop uses")
 	h.must(CreateDatabase{Name: "other"})
 	h.must(ordersTable("other.orders", 4))
 	h.create("other.orders", "a")
@@ -100,7 +101,7 @@ func TestQuota_PerDatabase(t *testing.T) {
 		t.Errorf("%d partitions are unassigned, assignable: %t", h.last.Counts().Unassigned, h.last.Assignable())
 	}
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
-	h.refused(ErrNoSpace, CreatePartitions{Table: "shop.orders", Specs: dt("e")}) // the records of the drop count too
+	h.mustReject(ErrNoSpace, CreatePartitions{Table: "shop.orders", Specs: dt("e")}) // drop records also count toward the quota
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall + 1})
 	h.create("shop.orders", "e")
 }
@@ -135,7 +136,8 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 	}
 }
 
-// One offset allocates the offsets of all buckets of its partition, even of an unassigned one.
+// Committing one offset allocates offsets for all buckets of its partition, even if the partition
+// is unassigned.
 func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4096)

@@ -7,17 +7,19 @@ import (
 	"testing"
 )
 
-// TestRebalance_Model runs random placement commands and compares the buckets before
-// and after each: the invariants hold, only AdjustISR adds to an ISR, some member of
-// the old ISR stays in it, the leader is alive, only plans change replicas, and a
-// server that lost a replica has to delete it. Data may be given up only if
-// unregistered servers alone had it.
+// TestRebalance_Model applies random placement commands and compares the buckets before and after
+// each one. It checks that:
+//
+//   - the invariants hold, and every leader is alive;
+//   - only AdjustISR adds to an ISR, and at least one member of the old ISR remains;
+//   - only rebalance plans change replicas, and a server that lost a replica must delete it;
+//   - data is abandoned only if all of its copies were on unregistered servers.
 func TestRebalance_Model(t *testing.T) {
 	started, finished := 0, 0
 	for range 30 {
 		seed := rand.Uint64()
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			m := &placementModel{history: placed(t, 6, fmt.Sprint(2+seed%2), 3), r: rand.New(rand.NewPCG(seed, 1)), owed: map[BucketRef]map[ServerID]bool{}}
+			m := &placementModel{history: placed(t, 6, fmt.Sprint(2+seed%2), 3), r: rand.New(rand.NewPCG(seed, 1)), pendingDeletions: map[BucketRef]map[ServerID]bool{}}
 			m.must(plainTable("d.plain", 4, replication(3)))
 			m.must(CreatePartitions{Table: "d.t", Specs: dt("a", "b", "c")})
 			for range 400 {
@@ -27,14 +29,14 @@ func TestRebalance_Model(t *testing.T) {
 		})
 	}
 	if started < 100 || finished < 50 {
-		t.Errorf("%d moves began and %d ended: the commands try too little", started, finished)
+		t.Errorf("only %d moves started and %d finished; the generator covers too little", started, finished)
 	}
 }
 
 type placementModel struct {
 	*history
 	r                 *rand.Rand
-	owed              map[BucketRef]map[ServerID]bool // replicas to be deleted
+	pendingDeletions  map[BucketRef]map[ServerID]bool // replicas to be deleted
 	started, finished int
 }
 
@@ -109,8 +111,8 @@ func (m *placementModel) command() Command {
 	return m.report(refs[m.r.IntN(len(refs))])
 }
 
-// report returns an AdjustISR that the leader of a bucket may send: its ISR has the
-// leader and some other replicas, live or not.
+// report returns a valid AdjustISR from the leader of a bucket. The new ISR contains the leader and
+// some other replicas, which need not be live.
 func (m *placementModel) report(ref BucketRef) Command {
 	s, replicas, _ := m.last.Bucket(ref)
 	isr := []ServerID{s.Leader}
@@ -169,18 +171,18 @@ func (m *placementModel) step(cmd Command) {
 			return
 		}
 		m.compare(cmd, old, s, had, replicas, func(format string, args ...any) { fail(ref, format, args...) })
-		m.owe(ref, old, had, replicas)
+		m.trackDeletions(ref, old, had, replicas)
 	})
-	for ref := range m.owed {
+	for ref := range m.pendingDeletions {
 		if !now[ref] {
-			delete(m.owed, ref)
+			delete(m.pendingDeletions, ref)
 		}
 	}
 	m.deleted(cmd, res)
-	for ref, owed := range m.owed {
+	for ref, pendingDeletions := range m.pendingDeletions {
 		got := m.toDelete(ref)
-		if len(got) != len(owed) || slices.ContainsFunc(got, func(id ServerID) bool { return !owed[id] }) {
-			fail(ref, "%v have replicas to delete, want %v", got, owed)
+		if len(got) != len(pendingDeletions) || slices.ContainsFunc(got, func(id ServerID) bool { return !pendingDeletions[id] }) {
+			fail(ref, "%v have replicas to delete, want %v", got, pendingDeletions)
 		}
 	}
 	for _, mv := range copying {
@@ -201,13 +203,13 @@ func (m *placementModel) compare(cmd Command, old, s BucketState, had, replicas 
 	abandoned := unregistered && !slices.ContainsFunc(old.ISR, m.last.servers.has)
 	switch {
 	case s.LeaderEpoch < old.LeaderEpoch || s.BucketEpoch < old.BucketEpoch:
-		fail("an epoch fell: %+v, was %+v", s, old)
+		fail("an epoch decreased: %+v, was %+v", s, old)
 	case s.Leader != old.Leader && old.Ready && s.LeaderEpoch == old.LeaderEpoch:
 		fail("leader changed within an epoch: %+v, was %+v", s, old)
 	case old.Ready && len(kept) == 0 && !abandoned:
-		fail("nobody who was in sync is: %+v, was %+v", s, old)
+		fail("no member of the old ISR remains: %+v, was %+v", s, old)
 	case old.Ready && len(kept) < len(s.ISR) && !abandoned:
-		fail("ISR grew by itself: %+v, was %+v", s, old)
+		fail("ISR grew without AdjustISR: %+v, was %+v", s, old)
 	case slices.Equal(had, replicas):
 		return
 	}
@@ -221,23 +223,23 @@ func (m *placementModel) compare(cmd Command, old, s BucketState, had, replicas 
 	}
 }
 
-// owe records which servers lost or got a replica.
-func (m *placementModel) owe(ref BucketRef, old BucketState, had, replicas []ServerID) {
+// trackDeletions records which servers lost or gained a replica.
+func (m *placementModel) trackDeletions(ref BucketRef, old BucketState, had, replicas []ServerID) {
 	for _, id := range had {
 		if !slices.Contains(replicas, id) && (old.Ready || old.LeaderEpoch > 0) && m.last.servers.has(id) {
-			if m.owed[ref] == nil {
-				m.owed[ref] = map[ServerID]bool{}
+			if m.pendingDeletions[ref] == nil {
+				m.pendingDeletions[ref] = map[ServerID]bool{}
 			}
-			m.owed[ref][id] = true
+			m.pendingDeletions[ref][id] = true
 		}
 	}
 	for _, id := range replicas {
-		delete(m.owed[ref], id)
+		delete(m.pendingDeletions[ref], id)
 	}
 }
 
-// deleted removes the replicas whose deletion a command acknowledged, or whose server
-// it unregistered.
+// deleted clears the pending deletions that a command acknowledged, or whose server it
+// unregistered.
 func (m *placementModel) deleted(cmd Command, res Result) {
 	if res.Code != Done {
 		return
@@ -245,11 +247,11 @@ func (m *placementModel) deleted(cmd Command, res Result) {
 	switch c := cmd.(type) {
 	case AckDeletion:
 		for _, o := range c.Objects {
-			delete(m.owed[BucketRef{o.Table, o.Partition, o.Bucket.V}], c.Server)
+			delete(m.pendingDeletions[BucketRef{o.Table, o.Partition, o.Bucket.V}], c.Server)
 		}
 	case UnregisterServer:
-		for _, owed := range m.owed {
-			delete(owed, c.ID)
+		for _, pendingDeletions := range m.pendingDeletions {
+			delete(pendingDeletions, c.ID)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// spread returns a history with servers on racks, 0 meaning none, and a
+// spread returns a history with one server per element of racks, where 0 means no rack, and a
 // partition whose buckets have the given replicas.
 func spread(t *testing.T, racks []int, replicas [][]ServerID) *history {
 	t.Helper()
@@ -45,8 +45,8 @@ func mustPlan(t *testing.T, s *State, limit int) *RebalancePlan {
 	return p
 }
 
-// carryOut starts a plan and lets every new replica come into sync.
-func (h *history) carryOut(p *RebalancePlan) {
+// executePlan starts a plan and brings every new replica in sync.
+func (h *history) executePlan(p *RebalancePlan) {
 	h.t.Helper()
 	id := "plan-" + utoa(uint64(h.rev))
 	h.must(StartRebalance{ID: id, Moves: p.Moves, InFlight: 7})
@@ -69,7 +69,7 @@ func (h *history) carryOut(p *RebalancePlan) {
 		}
 	}
 	if r := h.last.Rebalance(); r.Status != RebalanceCompleted {
-		h.t.Fatalf("plan %s is %d after all replicas came into sync", id, r.Status)
+		h.t.Fatalf("plan %s has status %d after all replicas caught up", id, r.Status)
 	}
 }
 
@@ -125,10 +125,10 @@ func zeros(list []int) (out []bool) {
 	return out
 }
 
-// TestPlan_Properties: in random clusters, a completed plan empties the servers to
-// be emptied, moves no bucket onto fewer racks, and evens out replicas and leaders
-// as far as the racks allow. It predicts the load of every server, is the same when
-// computed again, and leaves nothing for a second plan.
+// In random clusters, a completed plan empties the servers that are being decommissioned, never
+// reduces the number of racks of a bucket, and balances replicas and leaders as far as the racks
+// allow. The plan is deterministic, predicts the load of every server, and leaves no work for a
+// second plan.
 func TestPlan_Properties(t *testing.T) {
 	for range 60 {
 		seed := rand.Uint64()
@@ -179,7 +179,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 		}
 	}
 	if len(p.Moves) > 0 {
-		h.carryOut(p)
+		h.executePlan(p)
 	}
 	replicas, leaders := map[ServerID]int{}, map[ServerID]int{}
 	h.last.eachBucket(func(ref BucketRef, _ BucketState, list []ServerID) {
@@ -194,7 +194,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 	low, high := 1<<30, 0
 	for _, l := range p.Load {
 		if l.ReplicasAfter != replicas[l.ID] || l.LeadersAfter != leaders[l.ID] {
-			t.Errorf("server %d has %d replicas and leads %d, the plan said %+v", l.ID, replicas[l.ID], leaders[l.ID], l)
+			t.Errorf("server %d has %d replicas and leads %d, the plan predicted %+v", l.ID, replicas[l.ID], leaders[l.ID], l)
 		}
 		if l.ID != tagged {
 			low, high = min(low, l.ReplicasAfter), max(high, l.ReplicasAfter)
@@ -206,7 +206,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 		n--
 	}
 	if !withRacks && (low < min(total/n, (total*95+100*n-1)/(100*n)) || high > max((total+n-1)/n, total*105/(100*n))) {
-		t.Errorf("replicas per server are %d..%d, %d in all on %d servers", low, high, total, n)
+		t.Errorf("replicas per server are %d..%d, %d in total on %d servers", low, high, total, n)
 	}
 	if second := mustPlan(t, h.last, 0); second.Copies > 0 && !withRacks {
 		t.Errorf("a second plan copies %d replicas: %+v", second.Copies, second.Moves)
@@ -216,12 +216,12 @@ func planProperties(t *testing.T, r *rand.Rand) {
 	}
 }
 
-// TestPlan_DrainKeepsRacks: a replica that leaves a server moves to a rack without
-// another replica of the bucket, even if a server elsewhere has fewer replicas.
+// A replica that leaves a server moves to a rack that has no other replica of the bucket, even if a
+// server in another rack has fewer replicas.
 func TestPlan_DrainKeepsRacks(t *testing.T) {
 	h := spread(t, []int{1, 1, 2, 2}, append(repeat(4, 1, 2), ids(0, 2)))
 	h.must(TagServer{IDs: ids(0), Tag: PermanentOffline})
-	h.carryOut(mustPlan(t, h.last, 0))
+	h.executePlan(mustPlan(t, h.last, 0))
 	for i := range 5 {
 		if _, replicas := h.bucket(partitionRef(h, "p", i)); !slices.Contains(replicas, 1) {
 			t.Errorf("bucket %d has replicas %v, of which none is on rack 1", i, replicas)
@@ -229,9 +229,9 @@ func TestPlan_DrainKeepsRacks(t *testing.T) {
 	}
 }
 
-// TestPlan_Bounds: a plan that reaches its limit sets More, and repeated plans
-// finish the work. If no server can take the replicas, the plan is refused.
-func TestPlan_Bounds(t *testing.T) {
+// A plan that reaches its move limit sets More, and subsequent plans finish the work. The plan is
+// rejected if no server can take the replicas.
+func TestPlan_MoveLimit(t *testing.T) {
 	h := spread(t, make([]int, 4), repeat(30, 0, 1, 2))
 	h.must(TagServer{IDs: ids(0), Tag: PermanentOffline})
 	for left := 30; left > 0; left -= 8 {
@@ -239,7 +239,7 @@ func TestPlan_Bounds(t *testing.T) {
 		if len(p.Moves) != 8 || left > 8 && !p.More {
 			t.Fatalf("%d moves, more: %v, with %d left", len(p.Moves), p.More, left)
 		}
-		h.carryOut(p)
+		h.executePlan(p)
 		if n := h.last.replicasOn(0); n != max(0, left-8) {
 			t.Fatalf("%d replicas are left on server 0", n)
 		}
@@ -247,22 +247,22 @@ func TestPlan_Bounds(t *testing.T) {
 	h.must(TagServer{IDs: ids(1), Tag: PermanentOffline})
 	p := mustPlan(t, h.last, 0) // server 1 can lose only its leadership
 	if p.Copies != 0 || !p.More {
-		t.Errorf("%d copies, more: %v, with nobody to take them", p.Copies, p.More)
+		t.Errorf("%d copies, more: %v, although no server can take them", p.Copies, p.More)
 	}
-	h.carryOut(p)
-	h.refusedPlan(ErrInvalidReplicationFactor, "off server 1", "there are 2")
+	h.executePlan(p)
+	h.mustRejectPlan(ErrInvalidReplicationFactor, "off server 1", "there are 2")
 	h.must(TagServer{IDs: ids(1), Tag: PermanentOffline, Remove: true})
 	ref := partitionRef(h, "p", 0)
 	_, replicas := h.bucket(ref)
 	h.inSync(ref, replicas[0])
 	h.must(StartRebalance{ID: "r", Moves: []Move{{Bucket: ref, From: replicas, To: replicas[1:]}}})
-	h.refusedPlan(ErrRebalanceFailure, "rebalance r is running")
+	h.mustRejectPlan(ErrRebalanceFailure, "rebalance r is running")
 	if _, err := NewState().PlanRebalance(0); err != nil {
-		t.Errorf("plan of nothing: %v", err)
+		t.Errorf("plan for an empty state: %v", err)
 	}
 }
 
-func (h *history) refusedPlan(code Code, texts ...string) {
+func (h *history) mustRejectPlan(code Code, texts ...string) {
 	h.t.Helper()
 	_, err := h.last.PlanRebalance(0)
 	if !errors.Is(err, code) {
@@ -275,14 +275,14 @@ func (h *history) refusedPlan(code Code, texts ...string) {
 	}
 }
 
-// A plan can be started although no server can replace one that was unregistered: its buckets keep it, and their
-// preferred leaders still change.
+// A plan can start even if no server can replace an unregistered one. The affected buckets keep the
+// unregistered replica, and their preferred leaders still change.
 func TestPlan_UnregisteredStays(t *testing.T) {
 	h := spread(t, []int{0, 0, 0}, repeat(2, 0, 1, 2))
 	h.env.Lease += 10_000
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 2)}})
 	h.must(UnregisterServer{ID: 2, Abandon: true})
-	h.carryOut(mustPlan(t, h.last, 0))
+	h.executePlan(mustPlan(t, h.last, 0))
 	a, replicas := h.bucket(partitionRef(h, "p", 0))
 	b, _ := h.bucket(partitionRef(h, "p", 1))
 	if a.Leader == b.Leader || !slices.Contains(replicas, 2) {

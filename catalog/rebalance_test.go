@@ -7,7 +7,7 @@ import (
 
 func ids(list ...ServerID) []ServerID { return list }
 
-// oneBucket returns a history with servers 0..n-1 and one bucket with replicas.
+// oneBucket returns a history with servers 0..n-1 and one bucket with the given replicas.
 func oneBucket(t *testing.T, servers int, replicas ...ServerID) (*history, BucketRef) {
 	t.Helper()
 	h := placed(t, servers, itoa(int64(len(replicas))), 1)
@@ -24,7 +24,7 @@ func (h *history) bucket(ref BucketRef) (BucketState, []ServerID) {
 	return s, replicas
 }
 
-// inSync sends an AdjustISR in the name of the bucket's leader.
+// inSync sends an AdjustISR on behalf of the bucket's leader.
 func (h *history) inSync(ref BucketRef, isr ...ServerID) Result {
 	h.t.Helper()
 	s, _ := h.bucket(ref)
@@ -41,7 +41,7 @@ func (h *history) inSync(ref BucketRef, isr ...ServerID) Result {
 	return res
 }
 
-// toDelete returns the servers that have to delete a replica of a bucket.
+// toDelete returns the servers with a pending deletion of a replica of the bucket.
 func (h *history) toDelete(ref BucketRef) (out []ServerID) {
 	for d := range h.last.DroppedBuckets() {
 		if d.bucket() == ref {
@@ -62,9 +62,9 @@ func (h *history) wantBucket(ref BucketRef, leader ServerID, epoch LeaderEpoch, 
 	}
 }
 
-// TestReassign_Steps: a bucket has old and new replicas until the new ones are in
-// sync; then it has only the new ones, and the first of them leads. The deletion of
-// an old replica is pending until its server acknowledges it.
+// A bucket has both old and new replicas until the new ones are in sync. The old replicas are then
+// removed, and the first new replica becomes the leader. The deletion of an old replica stays
+// pending until its server acknowledges it.
 func TestReassign_Steps(t *testing.T) {
 	h, ref := oneBucket(t, 5, 0, 1, 2)
 	res, ev := h.try(Reassign{Moves: []Move{{Bucket: ref, To: ids(3, 4, 1)}}})
@@ -107,8 +107,7 @@ func TestReassign_Steps(t *testing.T) {
 	h.must(UnregisterServer{ID: 0})
 }
 
-// TestReassign_Kinds: moves without data to copy are done at once, and a move may
-// change the number of replicas.
+// A move that copies no data completes immediately, and a move may change the number of replicas.
 func TestReassign_Kinds(t *testing.T) {
 	for _, c := range []struct {
 		name            string
@@ -163,11 +162,10 @@ func TestReassign_Kinds(t *testing.T) {
 	}
 }
 
-// TestReassign_NewBucket: a bucket that never had a live replica has no data to
-// copy.
+// A bucket that never had a live replica has no data to copy.
 func TestReassign_NewBucket(t *testing.T) {
 	h, ref := oneBucket(t, 3, 0)
-	h.mark(0, func(v *Server) { v.Live = false })
+	h.editServer(0, func(v *Server) { v.Live = false })
 	h.tx.moveBuckets([]Move{{Bucket: ref}}, func(*Move, BucketState, bool, aliveFunc) bucketMove {
 		return bucketMove{BucketState{Leader: NoServer}, ids(0)}
 	})
@@ -175,17 +173,16 @@ func TestReassign_NewBucket(t *testing.T) {
 	h.must(Reassign{Moves: []Move{{Bucket: ref, To: ids(1, 2)}}})
 	h.wantBucket(ref, 1, 0, ids(1, 2), ids(1, 2))
 	if got := h.toDelete(ref); got != nil {
-		t.Errorf("%v have to delete what they never had", got)
+		t.Errorf("servers %v have pending deletions for replicas they never had", got)
 	}
 }
 
-// TestReassign_Refused: every refusal names the bucket or server, the value and the
-// bound, and changes nothing.
-func TestReassign_Refused(t *testing.T) {
+// Every rejection reports the bucket or server, the value and the limit, and changes nothing.
+func TestReassign_Rejections(t *testing.T) {
 	h, ref := oneBucket(t, 6, 0, 1)
 	h.must(TagServer{IDs: ids(4), Tag: PermanentOffline})
 	h.must(TagServer{IDs: ids(5), Tag: TemporaryOffline})
-	h.mark(3, func(v *Server) { v.Live = false })
+	h.editServer(3, func(v *Server) { v.Live = false })
 	far, wrong := ref, ref
 	far.Bucket, wrong.Table = 1, 77
 	move := func(to ...ServerID) []Move { return []Move{{Bucket: ref, From: ids(0, 1), To: to}} }
@@ -212,30 +209,29 @@ func TestReassign_Refused(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h.t = t
-			h.refused(c.code, Reassign{Moves: c.moves}, c.text)
-			h.refused(c.code, StartRebalance{ID: "r", Moves: c.moves}, c.text)
+			h.mustReject(c.code, Reassign{Moves: c.moves}, c.text)
+			h.mustReject(c.code, StartRebalance{ID: "r", Moves: c.moves}, c.text)
 		})
 	}
 	h.t = t
 	h.unchanged(Reassign{Moves: move(0, 1)})
-	h.refused(ErrInvalidArgument, StartRebalance{ID: "r", Moves: move(0, 1)}, "changes nothing")
-	h.refused(ErrVersionConflict, StartRebalance{ID: "r", Moves: []Move{{Bucket: ref, To: ids(2)}}}, "not []")
-	h.refused(ErrInvalidArgument, StartRebalance{Moves: move(2)}, "ID is empty")
-	h.refused(ErrInvalidArgument, StartRebalance{ID: "r", Moves: move(2), InFlight: 1025}, "1025 moves in flight exceed the limit of 1024")
-	h.refused(ErrNoRebalanceInProgress, StepRebalance{ID: "r"}, `"r"`)
-	h.refused(ErrNoRebalanceInProgress, CancelRebalance{})
+	h.mustReject(ErrInvalidArgument, StartRebalance{ID: "r", Moves: move(0, 1)}, "changes nothing")
+	h.mustReject(ErrVersionConflict, StartRebalance{ID: "r", Moves: []Move{{Bucket: ref, To: ids(2)}}}, "not []")
+	h.mustReject(ErrInvalidArgument, StartRebalance{Moves: move(2)}, "ID is empty")
+	h.mustReject(ErrInvalidArgument, StartRebalance{ID: "r", Moves: move(2), InFlight: 1025}, "1025 moves in flight exceed the limit of 1024")
+	h.mustReject(ErrNoRebalanceInProgress, StepRebalance{ID: "r"}, `"r"`)
+	h.mustReject(ErrNoRebalanceInProgress, CancelRebalance{})
 	h.must(StartRebalance{ID: "r", Moves: move(2)})
-	h.refused(ErrRebalanceFailure, StartRebalance{ID: "s", Moves: move(2)}, "rebalance r is running")
-	h.refused(ErrRebalanceFailure, Reassign{Moves: []Move{{Bucket: ref, To: ids(0, 2)}}}, "is being moved to [2] by rebalance r")
-	h.refused(ErrNoRebalanceInProgress, StepRebalance{ID: "s"})
-	h.refused(ErrNoRebalanceInProgress, CancelRebalance{ID: "s"})
+	h.mustReject(ErrRebalanceFailure, StartRebalance{ID: "s", Moves: move(2)}, "rebalance r is running")
+	h.mustReject(ErrRebalanceFailure, Reassign{Moves: []Move{{Bucket: ref, To: ids(0, 2)}}}, "is being moved to [2] by rebalance r")
+	h.mustReject(ErrNoRebalanceInProgress, StepRebalance{ID: "s"})
+	h.mustReject(ErrNoRebalanceInProgress, CancelRebalance{ID: "s"})
 	h.must(CancelRebalance{ID: "r"})
-	h.refused(ErrRebalanceFailure, StartRebalance{ID: "r", Moves: move(2)}, "already run")
+	h.mustReject(ErrRebalanceFailure, StartRebalance{ID: "r", Moves: move(2)}, "already run")
 }
 
-// TestRebalance_Throttle: no more moves copy data at the same time than the plan
-// allows. When a move ends the next one begins, and moves to a server that is down do
-// not delay others.
+// The number of moves that copy data concurrently never exceeds the plan's limit. When a move
+// finishes, the next one starts. Moves to an offline server do not delay other moves.
 func TestRebalance_Throttle(t *testing.T) {
 	h := placed(t, 4, "1", 8)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]ServerID{{0}, {0}, {0}, {0}, {0}, {0}, {0}, {0}}})
@@ -260,7 +256,7 @@ func TestRebalance_Throttle(t *testing.T) {
 	want := func(list ...BucketID) {
 		t.Helper()
 		if got := copying(); !slices.Equal(got, list) {
-			t.Fatalf("buckets %v are copied, want %v", got, list)
+			t.Fatalf("buckets %v are being copied, want %v", got, list)
 		}
 	}
 	want(0, 1)
@@ -275,7 +271,7 @@ func TestRebalance_Throttle(t *testing.T) {
 	want(0, 1, 2, 3)
 	h.unchanged(StepRebalance{ID: "r"})
 	h.inSync(partitionRef(h, "p", 3), 0, 1)
-	want(0, 1, 2, 4) // the next one began with it
+	want(0, 1, 2, 4) // the same command started the next move
 	for len(copying()) > 2 {
 		h.inSync(partitionRef(h, "p", int(copying()[2])), 0, 1)
 	}
@@ -291,8 +287,7 @@ func TestRebalance_Throttle(t *testing.T) {
 	}
 }
 
-// TestRebalance_TargetGone: moves to a server that is not registered any more, or
-// that has to be emptied, are abandoned.
+// Moves to a server that has been unregistered or is being decommissioned are abandoned.
 func TestRebalance_TargetGone(t *testing.T) {
 	h := placed(t, 4, "1", 3)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]ServerID{{0}, {0}, {0}}})
@@ -315,8 +310,8 @@ func TestRebalance_TargetGone(t *testing.T) {
 	}
 }
 
-// TestRebalance_Cancel: finished moves stay, moves in flight are reverted, and a new
-// replica stays if only it has the data.
+// Canceling a plan keeps finished moves and reverts moves in flight. A new replica is kept if it
+// has the only copy of the data.
 func TestRebalance_Cancel(t *testing.T) {
 	h := placed(t, 4, "1", 3)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]ServerID{{0}, {0}, {0, 1}}})
@@ -331,7 +326,7 @@ func TestRebalance_Cancel(t *testing.T) {
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 0), lease(h, 1)}})
 	h.wantBucket(ref(2), 2, 1, ids(2), ids(2, 3, 0, 1))
 	if res := h.must(CancelRebalance{}); res.Count != 2 {
-		t.Errorf("%d moves were taken back, want 2", res.Count)
+		t.Errorf("%d moves were reverted, want 2", res.Count)
 	}
 	h.wantBucket(ref(0), NoServer, 2, ids(1), ids(1))
 	h.wantBucket(ref(1), NoServer, 1, ids(0), ids(0))
@@ -343,17 +338,17 @@ func TestRebalance_Cancel(t *testing.T) {
 	if r.Status != RebalanceCanceled || !r.Moves[0].Done || r.Moves[1].Done || r.Moves[2].Done {
 		t.Errorf("plan: %+v", r)
 	}
-	// Server 1 gets a replica again before it deleted the old one: it has nothing to
-	// delete.
+	// Server 1 is assigned the replica again before it has deleted the old one, which cancels the
+	// deletion.
 	h.must(RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.must(Reassign{Moves: []Move{{Bucket: ref(1), To: ids(1, 0)}}})
 	if got := h.toDelete(ref(1)); got != nil {
-		t.Errorf("%v have to delete a replica they have again", got)
+		t.Errorf("servers %v have a pending deletion for a replica that was reassigned to them", got)
 	}
 }
 
-// TestRebalance_CancelUnderShutdown: a leader that shuts down keeps leading if no
-// other replica can lead, even if a cancelled move would remove its replica.
+// A leader that is shutting down remains the leader if no other replica can take over, even if
+// canceling a move would remove its replica.
 func TestRebalance_CancelUnderShutdown(t *testing.T) {
 	h, ref := oneBucket(t, 4, 0, 2)
 	h.inSync(ref, 0)
@@ -361,14 +356,14 @@ func TestRebalance_CancelUnderShutdown(t *testing.T) {
 	h.inSync(ref, 0, 1)
 	h.must(ElectLeaders{Reason: ElectPreferred, Buckets: []BucketRef{ref}})
 	h.wantBucket(ref, 1, 1, ids(0, 1), ids(1, 3, 0, 2))
-	h.mark(0, func(v *Server) { v.ShuttingDown = true })
+	h.editServer(0, func(v *Server) { v.ShuttingDown = true })
 	h.must(ElectLeaders{Reason: ElectControlledShutdown, Server: Some(ServerID(1))})
 	h.wantBucket(ref, 1, 1, ids(0, 1), ids(1, 3, 0, 2))
 	h.must(CancelRebalance{})
 	h.wantBucket(ref, 1, 1, ids(0, 1), ids(0, 2, 1))
 }
 
-// TestReassign_Joins: a Reassign adds its moves to the running plan.
+// A Reassign adds its moves to the running plan.
 func TestReassign_Joins(t *testing.T) {
 	h := placed(t, 4, "1", 4)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]ServerID{{0}, {0}, {0}, {0}}})
@@ -378,7 +373,7 @@ func TestReassign_Joins(t *testing.T) {
 	}})
 	h.must(Reassign{Moves: []Move{{Bucket: ref(3), To: ids(2)}, {Bucket: ref(1), To: ids(2)}}})
 	h.wantBucket(ref(1), 0, 0, ids(0), ids(2, 0))
-	h.wantBucket(ref(2), 0, 0, ids(0), ids(0)) // waits: three are in flight
+	h.wantBucket(ref(2), 0, 0, ids(0), ids(0)) // queued behind the three moves in flight
 	h.inSync(ref(1), 0, 2)
 	h.wantBucket(ref(1), 2, 1, ids(2), ids(2))
 	h.must(Reassign{Moves: []Move{{Bucket: ref(1), To: ids(3)}}})
@@ -396,8 +391,8 @@ func TestReassign_Joins(t *testing.T) {
 	}
 }
 
-// TestReassign_Dropped: when an object is dropped, the pending deletions of its
-// single buckets move into the record of the drop.
+// When an object is dropped, the pending deletions of its individual buckets move into the drop
+// record.
 func TestReassign_Dropped(t *testing.T) {
 	for _, drop := range []Command{DropPartitions{Table: "d.t", Specs: dt("p")}, DropTable{Table: "d.t"}} {
 		h, ref := oneBucket(t, 3, 0)
@@ -417,7 +412,7 @@ func TestReassign_Dropped(t *testing.T) {
 			check(d)
 		}
 		if got := h.toDelete(ref); got != nil {
-			t.Errorf("%v have to delete replicas of a bucket that is gone", got)
+			t.Errorf("servers %v have pending deletions for a dropped bucket", got)
 		}
 	}
 	h, ref := oneBucket(t, 3, 0)
@@ -425,6 +420,6 @@ func TestReassign_Dropped(t *testing.T) {
 	h.inSync(ref, 0, 1)
 	h.must(UnregisterServer{ID: 0})
 	if got := h.toDelete(ref); got != nil {
-		t.Errorf("%v have to delete replicas and are not registered", got)
+		t.Errorf("unregistered servers %v still have pending deletions", got)
 	}
 }

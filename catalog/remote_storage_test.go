@@ -7,9 +7,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// led creates two servers and the table shop.orders with partition p1 of 2 buckets
-// and p2 of 4.
-func led(t *testing.T) (h *history, p1, p2 *Partition) {
+// historyWithLeaders creates two servers and the table shop.orders. Partition p1 has 2 buckets, and
+// p2 has 4.
+func historyWithLeaders(t *testing.T) (h *history, p1, p2 *Partition) {
 	h = newHistory(t)
 	h.must(NewTerm{Term: 1})
 	h.servers(0, 1)
@@ -39,9 +39,9 @@ func (h *history) snapshots(p *Partition) [][]BucketSnapshot {
 	return r.Snapshots
 }
 
-// A bucket keeps its newest snapshots, as many as the table's property says.
+// A bucket keeps its newest snapshots, up to the number set by the table property.
 func TestSnapshots_NewestKept(t *testing.T) {
-	h, p1, p2 := led(t)
+	h, p1, p2 := historyWithLeaders(t)
 	for id := range SnapshotID(4) {
 		if r := h.must(h.commit(p1, 1, BucketSnapshot{id, LogOffset(id) * 10, "s" + utoa(uint64(id))})); r.Buckets[0] != Done || !r.Changed {
 			t.Fatalf("snapshot %d: %+v", id, r)
@@ -63,11 +63,11 @@ func TestSnapshots_NewestKept(t *testing.T) {
 		t.Errorf("with 1 kept: %v", got)
 	}
 	for _, v := range []string{"0", "17", "x"} {
-		h.refused(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{propSnapshots, v}}}, propSnapshots, "1..16")
+		h.mustReject(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{propSnapshots, v}}}, propSnapshots, "1..16")
 	}
 }
 
-// Only the leader of a bucket commits snapshots of it, under its current epoch.
+// Only the leader of a bucket can commit its snapshots, and only with the current leader epoch.
 func TestSnapshots_StaleLeader(t *testing.T) {
 	h := newHistory(t)
 	h.must(NewTerm{Term: 1})
@@ -103,10 +103,10 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 		{"the old leader", old.Leader, old.LeaderEpoch, ref, 6, ErrFencedLeaderEpoch},
 		{"the old leader with the new epoch", old.Leader, now.LeaderEpoch, ref, 6, ErrFencedLeaderEpoch},
 		{"an old epoch", now.Leader, old.LeaderEpoch, ref, 6, ErrFencedLeaderEpoch},
-		{"an epoch to come", now.Leader, now.LeaderEpoch + 1, ref, 6, ErrInvalidCoordinator},
+		{"a future epoch", now.Leader, now.LeaderEpoch + 1, ref, 6, ErrInvalidCoordinator},
 		{"a bucket above the count", now.Leader, now.LeaderEpoch, BucketRef{Table: ref.Table, Bucket: 2}, 6, ErrUnknownTableOrBucket},
 		{"an old id", now.Leader, now.LeaderEpoch, ref, 4, ErrInvalidUpdateVersion},
-		{"the same again", now.Leader, now.LeaderEpoch, ref, 5, Done},
+		{"a duplicate", now.Leader, now.LeaderEpoch, ref, 5, Done},
 		{"the new leader", now.Leader, now.LeaderEpoch, ref, 6, Done},
 	} {
 		if got := try(c.server, c.epoch, c.ref, c.id); got != c.want {
@@ -114,11 +114,11 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 		}
 	}
 	one := []SnapshotCommit{{Bucket: ref}}
-	h.refused(ErrFenced, CommitSnapshots{Server: now.Leader, Incarnation: 1 << 40, Snapshots: one})
-	h.refused(ErrSessionExpired, CommitSnapshots{Server: 9, Snapshots: one})
-	h.refused(ErrInvalidArgument, CommitSnapshots{Server: now.Leader}, "0 snapshots", "1..256")
-	h.refused(ErrInvalidArgument, CommitSnapshots{Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Offset: -1}}}}, "-1")
-	r := h.refused(ErrTooLarge, CommitSnapshots{Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Place: strings.Repeat("x", 513)}}}}, "513", "512")
+	h.mustReject(ErrFenced, CommitSnapshots{Server: now.Leader, Incarnation: 1 << 40, Snapshots: one})
+	h.mustReject(ErrSessionExpired, CommitSnapshots{Server: 9, Snapshots: one})
+	h.mustReject(ErrInvalidArgument, CommitSnapshots{Server: now.Leader}, "0 snapshots", "1..256")
+	h.mustReject(ErrInvalidArgument, CommitSnapshots{Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Offset: -1}}}}, "-1")
+	r := h.mustReject(ErrTooLarge, CommitSnapshots{Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Place: strings.Repeat("x", 513)}}}}, "513", "512")
 	if r.Limit != 512 || r.Size != 513 {
 		t.Errorf("limit %d, size %d", r.Limit, r.Size)
 	}
@@ -132,9 +132,10 @@ func offsets(p *Partition, pairs ...int64) LakeOffsets {
 	return o
 }
 
-// A lake snapshot is recorded whole or not at all, by the counts of its partitions.
+// A lake snapshot is recorded atomically, and is validated against the bucket count of each
+// partition.
 func TestLakeSnapshot_AllOrNothing(t *testing.T) {
-	h, p1, p2 := led(t)
+	h, p1, p2 := historyWithLeaders(t)
 	commit := func(id SnapshotID, o ...LakeOffsets) CommitLakeSnapshot {
 		return CommitLakeSnapshot{Table: "shop.orders", ID: id, Offsets: o}
 	}
@@ -150,20 +151,20 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 	if d := cmp.Diff([][]LogOffset{{10, 11}, {5, 0, 0, 7}}, [][]LogOffset{lake(p1), lake(p2)}); d != "" {
 		t.Errorf("-want +got\n%s", d)
 	}
-	h.refused(ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20, 2, 20), offsets(p2, 1, 20)), "bucket 2 of partition 0", "2")
-	h.refused(ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20), offsets(p2, 4, 20)), "bucket 4 of partition 1", "4")
-	h.refused(ErrUnknownTableOrBucket, commit(5, offsets(p1, -1, 20)))
-	h.refused(ErrPartitionNotExists, commit(5, offsets(p1, 0, 20), offsets(&Partition{ID: 77}, 0, 1)), "77")
-	h.refused(ErrInvalidArgument, commit(5, offsets(p1, 0, 20), offsets(p1, 1, 1)), "ascending")
-	h.refused(ErrInvalidArgument, commit(5, offsets(p1, 0, 20, 0, 21)), "ascending")
-	h.refused(ErrInvalidArgument, commit(5, offsets(p1, 0, -1)), "-1")
-	h.refused(ErrInvalidArgument, commit(5, LakeOffsets{}), "partition")
-	h.refused(ErrInvalidArgument, commit(0))
-	h.refused(ErrTableNotExist, CommitLakeSnapshot{Table: "shop.orders", TableID: Some[TableID](9), ID: 5})
+	h.mustReject(ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20, 2, 20), offsets(p2, 1, 20)), "bucket 2 of partition 0", "2")
+	h.mustReject(ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20), offsets(p2, 4, 20)), "bucket 4 of partition 1", "4")
+	h.mustReject(ErrUnknownTableOrBucket, commit(5, offsets(p1, -1, 20)))
+	h.mustReject(ErrPartitionNotExists, commit(5, offsets(p1, 0, 20), offsets(&Partition{ID: 77}, 0, 1)), "77")
+	h.mustReject(ErrInvalidArgument, commit(5, offsets(p1, 0, 20), offsets(p1, 1, 1)), "ascending")
+	h.mustReject(ErrInvalidArgument, commit(5, offsets(p1, 0, 20, 0, 21)), "ascending")
+	h.mustReject(ErrInvalidArgument, commit(5, offsets(p1, 0, -1)), "-1")
+	h.mustReject(ErrInvalidArgument, commit(5, LakeOffsets{}), "partition")
+	h.mustReject(ErrInvalidArgument, commit(0))
+	h.mustReject(ErrTableNotExist, CommitLakeSnapshot{Table: "shop.orders", TableID: Some[TableID](9), ID: 5})
 	for _, c := range []CommitLakeSnapshot{
 		commit(4), commit(3), {Table: "shop.orders", ID: 5, Expected: Some[SnapshotID](3)}, {Table: "shop.orders", ID: 5, Expected: Some[SnapshotID](0)},
 	} {
-		if r := h.refused(ErrVersionConflict, c); r.Current != 4 {
+		if r := h.mustReject(ErrVersionConflict, c); r.Current != 4 {
 			t.Errorf("%+v: current %d, want 4", c, r.Current)
 		}
 	}
@@ -173,10 +174,10 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 	}
 }
 
-// The Stored rows are deleted with their partition or table, also if the table is
-// purged in steps. A new table of the same name has none.
+// Stored rows are deleted with their partition or table, even if the table is purged in steps. A
+// new table with the same name does not inherit them.
 func TestStored_Dropped(t *testing.T) {
-	h, p1, p2 := led(t)
+	h, p1, p2 := historyWithLeaders(t)
 	h.must(h.commit(p1, 0, BucketSnapshot{ID: 1}))
 	h.must(h.commit(p2, 3, BucketSnapshot{ID: 1}))
 	h.must(CommitLakeSnapshot{Table: "shop.orders", ID: 1, Offsets: []LakeOffsets{offsets(p1, 0, 1), offsets(p2, 3, 1)}})
@@ -193,9 +194,9 @@ func TestStored_Dropped(t *testing.T) {
 	}
 }
 
-// Stored rows are part of a state that is loaded from its rows.
+// Stored rows survive reloading a state from its rows.
 func TestStored_Reload(t *testing.T) {
-	h, p1, p2 := led(t)
+	h, p1, p2 := historyWithLeaders(t)
 	h.must(h.commit(p1, 0, BucketSnapshot{1, 2, "x"}))
 	h.must(CommitLakeSnapshot{Table: "shop.orders", ID: 1, Offsets: []LakeOffsets{offsets(p2, 3, 1)}})
 	reload(t, h.last)

@@ -7,8 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestRescale_BeforeAndAfter: each partition keeps the bucket count it was created
-// with.
+// Each partition keeps the bucket count that it was created with.
 func TestRescale_BeforeAndAfter(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
@@ -30,8 +29,7 @@ func TestRescale_BeforeAndAfter(t *testing.T) {
 	}
 }
 
-// TestRescale_BeforeAnyPartition: a rescale sets the legacy count once, even if the
-// table has no partitions.
+// A rescale sets the legacy count once, even if the table has no partitions.
 func TestRescale_BeforeAnyPartition(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
@@ -42,8 +40,7 @@ func TestRescale_BeforeAnyPartition(t *testing.T) {
 	}
 }
 
-// TestRescale_LegacyPartitions: rescaling from 4 to 6 to 8 leaves legacy partitions at
-// 4.
+// Rescaling from 4 to 6 to 8 buckets leaves legacy partitions at 4.
 func TestRescale_LegacyPartitions(t *testing.T) {
 	h := newHistory(t)
 	importLegacy(h, 4, "l1", "l2")
@@ -62,9 +59,8 @@ func TestRescale_LegacyPartitions(t *testing.T) {
 	}
 }
 
-// TestS78_SameCount: a rescale to the current count succeeds and does not raise the
-// epoch.
-func TestS78_SameCount(t *testing.T) {
+// A rescale to the current bucket count succeeds without incrementing the epoch.
+func TestRescale_SameCountIsNoOp(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
 	res := h.unchanged(RescaleTable{Table: "shop.orders", Buckets: 4})
@@ -76,35 +72,34 @@ func TestS78_SameCount(t *testing.T) {
 	}
 }
 
-// TestS72_Refusals: each refusal has its code, and the expected epoch is checked
-// first.
-func TestS72_Refusals(t *testing.T) {
+// Each rejection has the expected code, and the expected epoch is checked first.
+func TestRescale_Rejections(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
 	h.must(plainTable("shop.plain", 4))
 	id := h.table("shop.orders").ID
-	h.refused(ErrInvalidAlterTable, RescaleTable{Table: "shop.plain", Buckets: 8}, "shop.plain", "not partitioned")
+	h.mustReject(ErrInvalidAlterTable, RescaleTable{Table: "shop.plain", Buckets: 8}, "shop.plain", "not partitioned")
 	for _, n := range []int32{0, -1, -1 << 31} {
-		h.refused(ErrInvalidAlterTable, RescaleTable{Table: "shop.orders", Buckets: n}, "bucket count "+itoa(int64(n))+" must be at least 1")
+		h.mustReject(ErrInvalidAlterTable, RescaleTable{Table: "shop.orders", Buckets: n}, "bucket count "+itoa(int64(n))+" must be at least 1")
 	}
-	h.refused(ErrBucketMaxNum, RescaleTable{Table: "shop.orders", Buckets: 4097}, "4097", "4096")
-	h.refused(ErrTableNotExist, RescaleTable{Table: "shop.none", Buckets: 8})
-	h.refused(ErrTableNotExist, RescaleTable{Table: "shop.orders", TableID: Some(id + 1), Buckets: 8})
-	res := h.refused(ErrVersionConflict, RescaleTable{Table: "shop.orders", Buckets: -5, ExpectedEpoch: Some[Epoch](3)})
+	h.mustReject(ErrBucketMaxNum, RescaleTable{Table: "shop.orders", Buckets: 4097}, "4097", "4096")
+	h.mustReject(ErrTableNotExist, RescaleTable{Table: "shop.none", Buckets: 8})
+	h.mustReject(ErrTableNotExist, RescaleTable{Table: "shop.orders", TableID: Some(id + 1), Buckets: 8})
+	res := h.mustReject(ErrVersionConflict, RescaleTable{Table: "shop.orders", Buckets: -5, ExpectedEpoch: Some[Epoch](3)})
 	if res.Current != 0 {
 		t.Errorf("current epoch %d, want 0", res.Current)
 	}
 	h.must(RescaleTable{Table: "shop.orders", TableID: Some(id), Buckets: 8, ExpectedEpoch: Some[Epoch](0)})
-	res = h.refused(ErrVersionConflict, RescaleTable{Table: "shop.orders", Buckets: 8, ExpectedEpoch: Some[Epoch](0)})
+	res = h.mustReject(ErrVersionConflict, RescaleTable{Table: "shop.orders", Buckets: 8, ExpectedEpoch: Some[Epoch](0)})
 	if res.Current != 1 {
 		t.Errorf("current epoch %d, want 1", res.Current)
 	}
 }
 
-// TestRescale_LakesWithOneCount: the bucket count of Iceberg, Hudi and Lance tables
-// never changes. That matters only for a tiered table: a lake format alone does not
-// prevent a rescale, but a rescaled table cannot be tiered to these lakes any more.
-func TestRescale_LakesWithOneCount(t *testing.T) {
+// The bucket count of an Iceberg, Hudi or Lance table cannot change. This matters only for tiered
+// tables: a lake format alone does not prevent a rescale, but a rescaled table can no longer be
+// tiered to these formats.
+func TestRescale_FixedCountLakeFormats(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	on, off := []Property{{PropLakeEnabled, "true"}}, []Property{{PropLakeEnabled, "false"}}
@@ -114,17 +109,16 @@ func TestRescale_LakesWithOneCount(t *testing.T) {
 		c.Properties = []Property{{PropLakeFormat, format}}
 		h.must(c)
 		h.must(AlterTable{Table: name, Set: on})
-		h.refused(ErrInvalidAlterTable, RescaleTable{Table: name, Buckets: 4, Propagated: true}, "tiered to")
+		h.mustReject(ErrInvalidAlterTable, RescaleTable{Table: name, Buckets: 4, Propagated: true}, "tiered to")
 		h.must(AlterTable{Table: name, Set: off})
 		h.must(RescaleTable{Table: name, Buckets: 4})
-		h.refused(ErrInvalidAlterTable, AlterTable{Table: name, Set: on}, "layout epoch 1", "tiered to")
+		h.mustReject(ErrInvalidAlterTable, AlterTable{Table: name, Set: on}, "layout epoch 1", "tiered to")
 		h.must(AlterTable{Table: name, Set: []Property{{"k", "v"}}}) // everything else may be altered
 	}
 }
 
-// TestRescale_PaimonWithoutBucketKey: the bucket option of such a lake table is -1, a
-// mode and not a count. The lake table needs no rescale, and Propagated is not
-// required.
+// A Paimon table without a bucket key has the bucket option -1, which is a mode rather than a
+// count. The lake table needs no rescale, so Propagated is not required.
 func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
@@ -133,13 +127,13 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 		Buckets: Some[int32](2), Properties: []Property{{PropLakeFormat, "paimon"}, {PropLakeEnabled, "true"}},
 	})
 	if got := h.table("d.log"); got.PropagatesRescale() {
-		t.Errorf("the lake table of %+v is to be told", got)
+		t.Errorf("table %+v requires propagation to its lake table", got)
 	}
 	h.must(RescaleTable{Table: "d.log", Buckets: 4})
 }
 
-// TestRescale_Aggregation: a table with the aggregation merge engine can be rescaled.
-// TestAggregation_RestartAfterRescale in routing covers the restart of its writers.
+// A table with the aggregation merge engine can be rescaled. TestAggregation_RestartAfterRescale in
+// package routing covers the restart of its writers.
 func TestRescale_Aggregation(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
@@ -149,17 +143,16 @@ func TestRescale_Aggregation(t *testing.T) {
 	h.must(RescaleTable{Table: "d.sums", Buckets: 3})
 }
 
-// TestAlter_BucketNum: the bucket count is not a property. Setting it as a property is
-// refused with the right command in the message, and so is resetting it.
+// The bucket count is not a property. Setting or resetting it as one is rejected with a message
+// that points to the rescale command.
 func TestAlter_BucketNum(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
-	h.refused(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{{"bucket.num", "8"}}}, "bucket.num", "rescale the table")
-	h.refused(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Reset: []string{"bucket.num"}}, "bucket.num", "rescale the table")
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{{"bucket.num", "8"}}}, "bucket.num", "rescale the table")
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Reset: []string{"bucket.num"}}, "bucket.num", "rescale the table")
 }
 
-// TestRescale_PaimonBucketProperty: a table that has a Paimon bucket property cannot
-// be rescaled.
+// A table that has a Paimon bucket property cannot be rescaled.
 func TestRescale_PaimonBucketProperty(t *testing.T) {
 	for _, key := range []string{"paimon.bucket", "bucket"} {
 		tab := &Table{Path: "shop.orders", Buckets: 2, PartitionKeys: []string{"dt"}, CustomProperties: []Property{{key, "4"}}}
@@ -169,8 +162,7 @@ func TestRescale_PaimonBucketProperty(t *testing.T) {
 	}
 }
 
-// TestRescale_Lakes: a table tiered to Paimon can be rescaled after its lake table
-// was.
+// A table that is tiered to Paimon can be rescaled after its lake table has been rescaled.
 func TestRescale_Lakes(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
@@ -179,14 +171,13 @@ func TestRescale_Lakes(t *testing.T) {
 	h.must(c)
 	h.must(RescaleTable{Table: "d.paimon", Buckets: 3}) // not tiered: there is no lake table to rescale
 	h.must(AlterTable{Table: "d.paimon", Set: []Property{{PropLakeEnabled, "true"}}})
-	h.refused(ErrInvalidAlterTable, RescaleTable{Table: "d.paimon", Buckets: 4}, "propagated")
+	h.mustReject(ErrInvalidAlterTable, RescaleTable{Table: "d.paimon", Buckets: 4}, "propagated")
 	h.unchanged(RescaleTable{Table: "d.paimon", Buckets: 3})
 	h.must(RescaleTable{Table: "d.paimon", Buckets: 4, Propagated: true})
 }
 
-// TestS77_DropAndRecreate: a rescale is refused if the table was dropped and created
-// again between read and commit.
-func TestS77_DropAndRecreate(t *testing.T) {
+// A rescale is rejected if the table was dropped and recreated between the read and the commit.
+func TestRescale_RecreatedTable(t *testing.T) {
 	h := newHistory(t)
 	was := h.orders(2)
 	h.must(DropTable{Table: "shop.orders", TableID: Some(was.ID)})
@@ -198,16 +189,16 @@ func TestS77_DropAndRecreate(t *testing.T) {
 		AlterTable{Table: "shop.orders", TableID: Some(was.ID), Comment: Some("x")},
 		DropTable{Table: "shop.orders", TableID: Some(was.ID)},
 	} {
-		h.refused(ErrTableNotExist, c, "ID 0", "current ID is 1")
+		h.mustReject(ErrTableNotExist, c, "ID 0", "current ID is 1")
 	}
 	h.unchanged(DropTable{Table: "shop.orders", TableID: Some(was.ID), IfExists: true})
 	if got := h.table("shop.orders"); got != now || got.Epoch != 0 || h.last.PartitionCount(now.ID) != 0 {
-		t.Errorf("the new table was touched: %+v", got)
+		t.Errorf("the new table was modified: %+v", got)
 	}
 }
 
-// TestRescale_Retries: one rescale sent ten times raises the epoch by one, and
-// every retry gets the first result.
+// Sending the same rescale ten times increments the epoch once, and every retry returns the
+// original result.
 func TestRescale_Retries(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
@@ -227,9 +218,9 @@ func TestRescale_Retries(t *testing.T) {
 	}
 }
 
-// TestRescale_HistoryBound: beyond maxHistory, epochs without partitions are dropped
-// from the history and epochs with partitions stay.
-func TestRescale_HistoryBound(t *testing.T) {
+// When the history exceeds maxHistory, epochs without partitions are removed from it. Epochs with
+// partitions are kept.
+func TestRescale_HistoryLimit(t *testing.T) {
 	tx := NewState().Begin()
 	rev := Revision(0)
 	do := func(c Command) {
@@ -257,7 +248,7 @@ func TestRescale_HistoryBound(t *testing.T) {
 	}
 	for i, want := range []Epoch{7, 407, 807} {
 		if got := table.History[i].Epoch; got != want {
-			t.Errorf("history entry %d is of epoch %d, want %d, which has a partition", i, got, want)
+			t.Errorf("history entry %d has epoch %d, want %d, which has a partition", i, got, want)
 		}
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// newClusterAt returns a cluster that was bootstrapped at a wall time.
+// newClusterAt returns a cluster that was bootstrapped at the given wall time.
 func newClusterAt(t *testing.T, wall uint64) *history {
 	h := newHistory(t)
 	h.must(NewTerm{Term: 1})
@@ -13,7 +13,7 @@ func newClusterAt(t *testing.T, wall uint64) *history {
 	return h
 }
 
-// restoreAt restores a backup at a wall time.
+// restoreAt restores a backup at the given wall time.
 func (h *history) restoreAt(wall uint64, backup *State) {
 	h.t.Helper()
 	h.restoreWith(CommitRestore{Incarnation: Incarnation{Number: wall}}, backup)
@@ -100,7 +100,7 @@ func TestRestore_NumbersIncrease(t *testing.T) {
 	use("same backup, another cluster", maxAllocate)
 	recoverAt(12_001, second)
 	use("backup of a restored cluster", 1)
-	delete(highest, "table ID") // assumed above, not allocated: the cluster does not know them
+	delete(highest, "table ID") // these were assumed above rather than allocated, so the cluster does not know them
 	delete(highest, "partition ID")
 	h.restoreAt(12_002, backup)
 	use("first backup, same cluster", 1)
@@ -122,7 +122,7 @@ func TestRestore_WrongClockDoesNotOverflow(t *testing.T) {
 		}
 	}
 	h.must(AllocateIDs{Counter: "new", Count: 1})
-	h.refused(ErrTooLarge, AllocateIDs{Counter: "full", Count: 1})
+	h.mustReject(ErrTooLarge, AllocateIDs{Counter: "full", Count: 1})
 }
 
 // A restore must not revive a lease, or a bucket leader, that was replaced after the backup.
@@ -182,7 +182,7 @@ func TestRestore_GracePeriod(t *testing.T) {
 			grantedAfter := func(wait Millis, cmds ...Command) {
 				t.Helper()
 				for _, cmd := range cmds {
-					if h.env.Lease = start + wait - 1; wait > 0 && h.refused(ErrGracePeriod, cmd, "1ms").Current != 1 {
+					if h.env.Lease = start + wait - 1; wait > 0 && h.mustReject(ErrGracePeriod, cmd, "1ms").Current != 1 {
 						t.Errorf("%s does not report the remaining time", cmd.Kind())
 					}
 				}

@@ -15,9 +15,9 @@ func (h *history) keysOf(id ClientID) (keys []string) {
 	return keys
 }
 
-// TestSession_KeysEndWithIt: the command that ends a session also deletes its keys, and
-// watchers receive all deletions in one event.
-func TestSession_KeysEndWithIt(t *testing.T) {
+// The command that closes a session also deletes its keys, and watchers receive all the deletions
+// in one event.
+func TestSession_CloseDeletesKeys(t *testing.T) {
 	for name, end := range map[string]func(*history, ClientID) Command{
 		"closed": func(_ *history, id ClientID) Command { return UnregisterClient{ID: id} },
 		"expired": func(h *history, id ClientID) Command {
@@ -38,18 +38,18 @@ func TestSession_KeysEndWithIt(t *testing.T) {
 			}
 			for i, key := range []string{"a", "b", "c"} {
 				if v, ok := event.Changes[i].Before.(*KeyValue); !ok || v.Key != key || event.Changes[i].After != nil {
-					t.Errorf("change %d is %+v, want the end of %s", i, event.Changes[i], key)
+					t.Errorf("change %d is %+v, want the deletion of %s", i, event.Changes[i], key)
 				}
 			}
 			if n := h.last.Counts().Keys; n != 2 {
 				t.Errorf("%d keys are left, want 2", n)
 			}
-			h.refused(ErrSessionExpired, PutKV{Key: "late", Session: id}, "session "+utoa(uint64(id)))
+			h.mustReject(ErrSessionExpired, PutKV{Key: "late", Session: id}, "session "+utoa(uint64(id)))
 		})
 	}
 }
 
-// TestSession_LastWriteDecides: a key belongs to the session that its last write names.
+// A key belongs to the session specified by its last write.
 func TestSession_LastWriteDecides(t *testing.T) {
 	h := newHistory(t)
 	a, b := h.client(), h.client()
@@ -62,12 +62,12 @@ func TestSession_LastWriteDecides(t *testing.T) {
 	h.must(PutKV{Key: "k"})
 	h.must(UnregisterClient{ID: b})
 	if _, ok := h.last.KeyValue("k"); !ok {
-		t.Error("the key went with a session that it no longer lived with")
+		t.Error("the key was deleted with a session that no longer owned it")
 	}
 }
 
-// TestSession_Renewal: a renewal extends a session like a command does, creates no event,
-// and does not bring back a session that has ended.
+// A renewal extends a session just as a command does. It emits no event and does not revive an
+// expired session.
 func TestSession_Renewal(t *testing.T) {
 	h := newHistory(t)
 	id := ClientID(h.firstID(RegisterClient{TTL: MinClientTTL}))
@@ -75,26 +75,26 @@ func TestSession_Renewal(t *testing.T) {
 	for range 3 {
 		h.env.Lease += MinClientTTL - 1
 		if _, event := h.try(RenewLeases{Clients: []ClientID{id, 77}}); event != nil {
-			t.Errorf("a renewal made the event %+v", event)
+			t.Errorf("a renewal emitted event %+v", event)
 		}
 		if err := h.last.SessionError(id, h.rev); err != nil {
 			t.Error(err)
 		}
 	}
 	if err := h.last.SessionError(id, h.rev+1); err == nil {
-		t.Error("a renewal counts that was never made")
+		t.Error("the session was extended without a renewal")
 	}
 	h.env.Lease += MinClientTTL
 	h.must(ExpireClients{Clients: h.last.ExpiredClients(h.env.Lease, 10)})
 	h.unchanged(RenewLeases{Clients: []ClientID{id}})
 	if err := h.last.SessionError(id, h.rev); ClientGone(err) || err == nil {
-		t.Errorf("renewal of a session that has ended: %v, which must not be taken for the end of the caller's record", err)
+		t.Errorf("renewal of an expired session: %v, which must not look like the expiry of the calling client", err)
 	}
 }
 
-// TestSession_Bounds: the keys of a session, and the sessions with keys, are bounded;
-// existing keys do not count twice.
-func TestSession_Bounds(t *testing.T) {
+// The number of keys per session and the number of sessions with keys are limited. Existing keys
+// are not counted twice.
+func TestSession_Limits(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
 	var ops []OpKV
@@ -104,14 +104,14 @@ func TestSession_Bounds(t *testing.T) {
 	h.must(TxnKV{Ops: ops})
 	h.must(TxnKV{Ops: ops})
 	h.must(PutKV{Key: "k0", Session: id})
-	h.refused(ErrTooLarge, PutKV{Key: "more", Session: id}, "129 keys", "128")
+	h.mustReject(ErrTooLarge, PutKV{Key: "more", Session: id}, "129 keys", "128")
 	h.must(DeleteKV{Key: "k0"})
-	h.refused(ErrTooLarge, TxnKV{Ops: []OpKV{{Key: "x", Session: id}, {Key: "y", Session: id}}}, "129 keys")
+	h.mustReject(ErrTooLarge, TxnKV{Ops: []OpKV{{Key: "x", Session: id}, {Key: "y", Session: id}}}, "129 keys")
 	h.must(PutKV{Key: "more", Session: id})
 }
 
-// TestSession_MaxSessions: sessions with keys are never evicted for new clients, and are so
-// few that there is always another client to evict.
+// Sessions with keys are never evicted for new clients. Their limit is low enough that there is
+// always another client to evict.
 func TestSession_MaxSessions(t *testing.T) {
 	tx := NewState().Begin()
 	rev := Revision(0)
@@ -133,7 +133,7 @@ func TestSession_MaxSessions(t *testing.T) {
 	}
 	newest := tx.View().cluster.NextClient - 1
 	if r := apply(PutKV{Key: "one more", Session: newest}); r.Code != ErrTooLarge || r.Limit != MaxSessions {
-		t.Errorf("one session more: %+v", r)
+		t.Errorf("session beyond the limit: %+v", r)
 	}
 	s := tx.Publish()
 	if n := s.Counts(); n.Keys != MaxSessions || n.Clients > MaxClients {
@@ -142,14 +142,14 @@ func TestSession_MaxSessions(t *testing.T) {
 	if err := s.Check(); err != nil {
 		t.Error(err)
 	}
-	// All end together, but in commands of bounded size.
+	// All sessions are due at the same time, but they expire in commands of limited size.
 	due := s.ExpiredClients(2*ClientTTL, MaxClients)
 	if len(due) != maxSessionKeys {
-		t.Errorf("%d sessions end in one command, want %d with a key each", len(due), maxSessionKeys)
+		t.Errorf("%d sessions expire in one command, want %d with one key each", len(due), maxSessionKeys)
 	}
 }
 
-// TestSession_Restore: a restore ends all sessions and deletes their keys.
+// A restore closes all sessions and deletes their keys.
 func TestSession_Restore(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
@@ -163,6 +163,6 @@ func TestSession_Restore(t *testing.T) {
 		t.Errorf("%d keys are restored, want the one without a session", s.Counts().Keys)
 	}
 	if keys := h.keysOf(id); !slices.Equal(keys, []string{"lock"}) {
-		t.Errorf("the state itself has the keys %q", keys)
+		t.Errorf("the source state has keys %q", keys)
 	}
 }

@@ -7,12 +7,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestS01_DuplicateDatabase: a second creation is refused, or changes nothing with
-// IfNotExists.
-func TestS01_DuplicateDatabase(t *testing.T) {
+// Creating an existing database is rejected, or has no effect with IfNotExists.
+func TestCreateDatabase_Duplicate(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d", Comment: "first", Properties: []Property{{"k", "1"}}})
-	h.refused(ErrDatabaseAlreadyExist, CreateDatabase{Name: "d", Comment: "second"}, "database d already exists")
+	h.mustReject(ErrDatabaseAlreadyExist, CreateDatabase{Name: "d", Comment: "second"}, "database d already exists")
 	h.unchanged(CreateDatabase{Name: "d", Comment: "second", IfNotExists: true})
 	d, _ := h.last.Database("d")
 	if d.Comment != "first" || !cmp.Equal(d.Properties, []Property{{"k", "1"}}) {
@@ -20,12 +19,12 @@ func TestS01_DuplicateDatabase(t *testing.T) {
 	}
 }
 
-// TestS02_DropNonEmpty: a database with tables can be dropped only with Cascade.
-func TestS02_DropNonEmpty(t *testing.T) {
+// A database that contains tables can be dropped only with Cascade.
+func TestDropDatabase_NotEmpty(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	h.create("shop.orders", "p1")
-	h.refused(ErrDatabaseNotEmpty, DropDatabase{Name: "shop"}, "shop", "1 tables")
+	h.mustReject(ErrDatabaseNotEmpty, DropDatabase{Name: "shop"}, "shop", "1 tables")
 	h.table("shop.orders")
 	h.must(DropDatabase{Name: "shop", Cascade: true})
 	if c := h.last.Counts(); c.Databases+c.Tables+c.Partitions != 0 {
@@ -33,40 +32,38 @@ func TestS02_DropNonEmpty(t *testing.T) {
 	}
 }
 
-// TestS03_MissingDatabase: there is no default database, and the refusal names the
-// missing one.
-func TestS03_MissingDatabase(t *testing.T) {
+// There is no default database, and the rejection identifies the missing one.
+func TestDatabase_Missing(t *testing.T) {
 	h := newHistory(t)
-	h.refused(ErrDatabaseNotExist, DropDatabase{Name: "fluss"}, "fluss")
+	h.mustReject(ErrDatabaseNotExist, DropDatabase{Name: "fluss"}, "fluss")
 	h.unchanged(DropDatabase{Name: "fluss", IfExists: true})
 	h.must(CreateDatabase{Name: "fluss"})
 	h.must(DropDatabase{Name: "fluss"})
-	h.refused(ErrDatabaseNotExist, plainTable("fluss.t", 1), "fluss")
-	h.refused(ErrDatabaseNotExist, AlterDatabase{Name: "fluss", Set: []Property{{"k", "v"}}})
+	h.mustReject(ErrDatabaseNotExist, plainTable("fluss.t", 1), "fluss")
+	h.mustReject(ErrDatabaseNotExist, AlterDatabase{Name: "fluss", Set: []Property{{"k", "v"}}})
 	h.unchanged(AlterDatabase{Name: "fluss", IfExists: true})
 }
 
-// TestS04_Names: table paths need two valid names. TestVectors_Identifiers covers
-// the names themselves.
-func TestS04_Names(t *testing.T) {
+// A table path must consist of two valid names. TestVectors_Identifiers covers the names
+// themselves.
+func TestCreate_InvalidNames(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
-	h.refused(ErrInvalidDatabase, CreateDatabase{Name: "*invalid_db*"}, "ASCII alphanumerics")
-	h.refused(ErrInvalidDatabase, CreateDatabase{Name: "__internal_db"}, "reserved")
-	h.refused(ErrInvalidTable, plainTable("nodot", 1), "database.table")
-	h.refused(ErrInvalidTable, plainTable("d.__t", 1), "reserved")
-	h.refused(ErrInvalidDatabase, plainTable("*.t", 1))
-	h.refused(ErrInvalidTable, RescaleTable{Table: "d.a.b", Buckets: 1})
-	h.refused(ErrInvalidTable, AlterTable{Table: "d.*", IfExists: true})
-	res := h.refused(ErrInvalidDatabase, CreateDatabase{Name: "\xff"})
+	h.mustReject(ErrInvalidDatabase, CreateDatabase{Name: "*invalid_db*"}, "ASCII alphanumerics")
+	h.mustReject(ErrInvalidDatabase, CreateDatabase{Name: "__internal_db"}, "reserved")
+	h.mustReject(ErrInvalidTable, plainTable("nodot", 1), "database.table")
+	h.mustReject(ErrInvalidTable, plainTable("d.__t", 1), "reserved")
+	h.mustReject(ErrInvalidDatabase, plainTable("*.t", 1))
+	h.mustReject(ErrInvalidTable, RescaleTable{Table: "d.a.b", Buckets: 1})
+	h.mustReject(ErrInvalidTable, AlterTable{Table: "d.*", IfExists: true})
+	res := h.mustReject(ErrInvalidDatabase, CreateDatabase{Name: "\xff"})
 	if !utf8.ValidString(res.Message) {
-		t.Errorf("message %q is not valid text", res.Message)
+		t.Errorf("message %q is not valid UTF-8", res.Message)
 	}
 }
 
-// TestS05_Defaults: a table has one bucket and one replica by default, and a
-// primary key sets further defaults.
-func TestS05_Defaults(t *testing.T) {
+// A table has one bucket and one replica by default. A primary key sets additional defaults.
+func TestCreateTable_Defaults(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	res := h.must(CreateTable{Table: "d.t", Columns: []NewColumn{{Name: "a", Type: "INT"}}, PrimaryKey: []string{"a"}})
@@ -80,78 +77,74 @@ func TestS05_Defaults(t *testing.T) {
 	}
 }
 
-// TestS06_BucketLimit: the bucket limit applies to a table, and the refusal names
-// it.
-func TestS06_BucketLimit(t *testing.T) {
+// The bucket limit applies to a non-partitioned table, and the rejection reports it.
+func TestCreateTable_BucketLimit(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	h.must(plainTable("d.big", 4096))
-	h.refused(ErrBucketMaxNum, plainTable("d.t", 4097))
+	h.mustReject(ErrBucketMaxNum, plainTable("d.t", 4097))
 	h.must(SetLimits{Limits: Limits{Buckets: 30}})
 	h.must(plainTable("d.t30", 30))
-	res := h.refused(ErrBucketMaxNum, plainTable("d.t31", 31),
+	res := h.mustReject(ErrBucketMaxNum, plainTable("d.t31", 31),
 		"Bucket count 31 exceeds the maximum limit 30 for a non-partitioned table or partition.")
 	if res.Limit != 30 || res.Size != 31 {
 		t.Errorf("limit %d, size %d", res.Limit, res.Size)
 	}
-	// A limit that is lowered later does not block other changes of the table.
+	// Lowering the limit later does not block other changes to the table.
 	h.must(AlterTable{Table: "d.big", Comment: Some("x")})
-	// A database's own limit wins over the cluster's.
+	// A database limit overrides the cluster limit.
 	h.must(SetLimits{Database: "d", Limits: Limits{Buckets: 40}})
 	h.must(plainTable("d.t40", 40))
 	h.must(CreateDatabase{Name: "e"})
-	h.refused(ErrBucketMaxNum, plainTable("e.t31", 31))
+	h.mustReject(ErrBucketMaxNum, plainTable("e.t31", 31))
 	h.unchanged(SetLimits{Database: "d", Limits: Limits{Buckets: 40}})
-	h.refused(ErrDatabaseNotExist, SetLimits{Database: "no", Limits: Limits{Buckets: 40}})
-	h.refused(ErrTooLarge, SetLimits{Limits: Limits{Partitions: 10_000_001}}, "partitions", "10000001", "10000000")
+	h.mustReject(ErrDatabaseNotExist, SetLimits{Database: "no", Limits: Limits{Buckets: 40}})
+	h.mustReject(ErrTooLarge, SetLimits{Limits: Limits{Partitions: 10_000_001}}, "partitions", "10000001", "10000000")
 }
 
-// TestS07_LimitPerPartition: the bucket limit applies to each partition, not to
-// their sum.
-func TestS07_LimitPerPartition(t *testing.T) {
+// The bucket limit applies to each partition, not to their sum.
+func TestBucketLimit_AppliesPerPartition(t *testing.T) {
 	h := newHistory(t)
 	h.must(SetLimits{Limits: Limits{Buckets: 30}})
 	h.orders(10)
 	h.create("shop.orders", "1", "2", "3", "4")
-	h.refused(ErrBucketMaxNum, ordersTable("shop.t40", 40), "Bucket count 40 exceeds the maximum limit 30")
+	h.mustReject(ErrBucketMaxNum, ordersTable("shop.t40", 40), "Bucket count 40 exceeds the maximum limit 30")
 	h.must(SetLimits{Limits: Limits{Buckets: 9}})
-	h.refused(ErrBucketMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("5")}, "Bucket count 10")
+	h.mustReject(ErrBucketMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("5")}, "Bucket count 10")
 }
 
-// TestS08_ReplicationFactor: a creation with too many replicas is refused and
-// creates nothing.
-func TestS08_ReplicationFactor(t *testing.T) {
+// A creation with too many replicas is rejected and creates nothing.
+func TestCreateTable_TooManyReplicas(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	h.servers(0, 1, 2)
-	h.refused(ErrInvalidConfig, plainTable("d.t", 1, replication(0)), "'table.replication.factor' must be greater than 0")
-	h.refused(ErrInvalidReplicationFactor, plainTable("d.t", 1, replication(5)), "Replication factor: 5 larger than available tablet servers: 3")
-	h.refused(ErrInvalidConfig, plainTable("d.t", 1, Property{PropReplication, "x"}), PropReplication, "x")
+	h.mustReject(ErrInvalidConfig, plainTable("d.t", 1, replication(0)), "'table.replication.factor' must be greater than 0")
+	h.mustReject(ErrInvalidReplicationFactor, plainTable("d.t", 1, replication(5)), "Replication factor: 5 larger than available tablet servers: 3")
+	h.mustReject(ErrInvalidConfig, plainTable("d.t", 1, Property{PropReplication, "x"}), PropReplication, "x")
 	if c := h.last.Cluster(); c.NextTable != 0 || h.last.Counts().Tables != 0 {
 		t.Errorf("left over: next table %d, %+v", c.NextTable, h.last.Counts())
 	}
-	// Partitioned tables check it when a partition is created.
+	// For a partitioned table, the check happens when a partition is created.
 	c := ordersTable("d.p", 2)
 	c.Properties = []Property{replication(5)}
 	h.must(c)
-	h.refused(ErrInvalidReplicationFactor, CreatePartitions{Table: "d.p", Specs: dt("1")}, "5 larger than available tablet servers: 3")
+	h.mustReject(ErrInvalidReplicationFactor, CreatePartitions{Table: "d.p", Specs: dt("1")}, "5 larger than available tablet servers: 3")
 	h.servers(3, 4)
 	h.create("d.p", "1")
 	h.must(SetLimits{Limits: Limits{Replicas: 100}})
-	h.refused(ErrTooLarge, plainTable("d.big", 21, replication(5)), "105 bucket replicas, limit 100")
-	h.refused(ErrTooLarge, CreatePartitions{Table: "d.p", Specs: dt("2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12")}, "limit 100")
+	h.mustReject(ErrTooLarge, plainTable("d.big", 21, replication(5)), "105 bucket replicas, limit 100")
+	h.mustReject(ErrTooLarge, CreatePartitions{Table: "d.p", Specs: dt("2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12")}, "limit 100")
 }
 
-// TestS09_DuplicateTable: the refusal of a duplicate creation has the id of the
-// existing table.
-func TestS09_DuplicateTable(t *testing.T) {
+// The rejection of a duplicate creation contains the ID of the existing table.
+func TestCreateTable_Duplicate(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	h.must(plainTable("d.a", 1))
 	first := h.must(plainTable("d.t", 3))
-	res := h.refused(ErrTableAlreadyExist, plainTable("d.t", 5), "table d.t already exists")
+	res := h.mustReject(ErrTableAlreadyExist, plainTable("d.t", 5), "table d.t already exists")
 	if id, _ := first.FirstID(); res.Current != id {
-		t.Errorf("refusal carries id %d, want %d", res.Current, id)
+		t.Errorf("rejection has ID %d, want %d", res.Current, id)
 	}
 	again := plainTable("d.t", 5)
 	again.IfNotExists = true
@@ -161,9 +154,8 @@ func TestS09_DuplicateTable(t *testing.T) {
 	}
 }
 
-// TestS10_IDsNeverReused: the id of a dropped table is never reused, even if its
-// name is.
-func TestS10_IDsNeverReused(t *testing.T) {
+// The ID of a dropped table is never reused, even if its name is.
+func TestCreateTable_IDsNeverReused(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	for i := range 10 {
@@ -186,9 +178,9 @@ func TestS10_IDsNeverReused(t *testing.T) {
 	}
 }
 
-// TestS11_Keys: the refusals of invalid keys name the cause.
-// TestVectors_TableValidation covers the rules themselves.
-func TestS11_Keys(t *testing.T) {
+// The rejection of an invalid key reports the cause. TestVectors_TableValidation covers the rules
+// themselves.
+func TestCreateTable_InvalidKeys(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	with := func(edit func(*CreateTable)) CreateTable {
@@ -199,19 +191,18 @@ func TestS11_Keys(t *testing.T) {
 		edit(&c)
 		return c
 	}
-	h.refused(ErrInvalidTable, with(func(c *CreateTable) { c.BucketKeys = []string{"b"} }), "bucket key 'b' is not in the primary key")
-	h.refused(ErrInvalidTable, with(func(c *CreateTable) { c.BucketKeys = []string{"dt"} }), "bucket key 'dt' is a partition key")
-	h.refused(ErrInvalidTable, with(func(c *CreateTable) { c.PrimaryKey = []string{"dt"} }), "[dt]")
-	h.refused(ErrInvalidTable, with(func(c *CreateTable) { c.Columns[2].Type = "DECIMAL(10,2)" }), "dt", "DECIMAL(10,2)")
+	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) { c.BucketKeys = []string{"b"} }), "bucket key 'b' is not in the primary key")
+	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) { c.BucketKeys = []string{"dt"} }), "bucket key 'dt' is a partition key")
+	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) { c.PrimaryKey = []string{"dt"} }), "[dt]")
+	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) { c.Columns[2].Type = "DECIMAL(10,2)" }), "dt", "DECIMAL(10,2)")
 	h.must(with(func(c *CreateTable) { c.Columns[2].Type = "bigint" }))
 	if d := cmp.Diff([]string{"a"}, h.table("d.t").BucketKeys); d != "" {
 		t.Error(d)
 	}
 }
 
-// TestS13_AlterProperties: custom properties can be set and reset, fixed properties
-// cannot.
-func TestS13_AlterProperties(t *testing.T) {
+// Custom properties can be set and reset. Immutable properties cannot.
+func TestAlterTable_Properties(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	before := h.table("shop.orders")
@@ -225,26 +216,26 @@ func TestS13_AlterProperties(t *testing.T) {
 	if _, ok := PropertyValue(h.table("shop.orders").CustomProperties, "k"); ok {
 		t.Error("k is still there after reset")
 	}
-	// Set comes before reset.
+	// Set is applied before Reset.
 	h.unchanged(AlterTable{Table: "shop.orders", Set: []Property{{"n", "1"}}, Reset: []string{"n"}})
-	h.refused(ErrTableNotExist, AlterTable{Table: "shop.no", Set: []Property{{"k", "v"}}})
+	h.mustReject(ErrTableNotExist, AlterTable{Table: "shop.no", Set: []Property{{"k", "v"}}})
 	h.unchanged(AlterTable{Table: "shop.no", Set: []Property{{"k", "v"}}, IfExists: true})
-	h.refused(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "x", Type: "INT"}}, Set: []Property{{"k", "v"}}})
-	h.refused(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{replication(3)}}, PropReplication)
-	h.refused(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{{PropAutoFormat, "yyyy"}}}, PropAutoFormat)
-	h.refused(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Reset: []string{PropReplication}}, PropReplication)
-	h.refused(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{"table.nonsense", "3"}}}, "table.nonsense")
-	h.refused(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{"k", "1"}, {"k", "2"}}}, "duplicate")
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "x", Type: "INT"}}, Set: []Property{{"k", "v"}}})
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{replication(3)}}, PropReplication)
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{{PropAutoFormat, "yyyy"}}}, PropAutoFormat)
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Reset: []string{PropReplication}}, PropReplication)
+	h.mustReject(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{"table.nonsense", "3"}}}, "table.nonsense")
+	h.mustReject(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{"k", "1"}, {"k", "2"}}}, "duplicate")
 	many := make([]Property, maxProperties+1)
 	for i := range many {
 		many[i] = Property{itoa(int64(i)), ""}
 	}
-	h.refused(ErrTooLarge, AlterTable{Table: "shop.orders", Set: many}, "257", "256")
-	h.refused(ErrTooLarge, AlterTable{Table: "shop.orders", Reset: make([]string, maxProperties+1)}, "257", "256")
+	h.mustReject(ErrTooLarge, AlterTable{Table: "shop.orders", Set: many}, "257", "256")
+	h.mustReject(ErrTooLarge, AlterTable{Table: "shop.orders", Reset: make([]string, maxProperties+1)}, "257", "256")
 }
 
-// TestS14_NoOpAlter: setting the current value again changes nothing.
-func TestS14_NoOpAlter(t *testing.T) {
+// Setting a property to its current value has no effect.
+func TestAlterTable_SameValueIsNoOp(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	h.must(AlterTable{Table: "shop.orders", Set: []Property{{"k", "v"}}, Comment: Some("c")})
@@ -258,9 +249,9 @@ func TestS14_NoOpAlter(t *testing.T) {
 	h.unchanged(AlterDatabase{Name: "shop", Set: []Property{{"k", "v"}}, Reset: []string{"absent"}})
 }
 
-// TestS15_LostUpdate: concurrent writes of different keys are both kept, and with
-// an expected revision the second write is refused.
-func TestS15_LostUpdate(t *testing.T) {
+// Concurrent writes to different properties are both kept. With an expected revision, the second
+// write is rejected.
+func TestAlterTable_NoLostUpdate(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	for i := range 100 {
@@ -273,17 +264,16 @@ func TestS15_LostUpdate(t *testing.T) {
 	}
 	at := h.table("shop.orders").Revision
 	h.must(AlterTable{Table: "shop.orders", Set: []Property{{"x", "mine"}}, ExpectedRevision: Some(at)})
-	res := h.refused(ErrVersionConflict, AlterTable{Table: "shop.orders", Set: []Property{{"x", "other"}}, ExpectedRevision: Some(at)})
+	res := h.mustReject(ErrVersionConflict, AlterTable{Table: "shop.orders", Set: []Property{{"x", "other"}}, ExpectedRevision: Some(at)})
 	if want := uint64(h.table("shop.orders").Revision); res.Current != want {
 		t.Errorf("conflict carries %d, want %d", res.Current, want)
 	}
 	d, _ := h.last.Database("shop")
-	h.refused(ErrVersionConflict, AlterDatabase{Name: "shop", ExpectedRevision: Some(d.Revision + 1)})
+	h.mustReject(ErrVersionConflict, AlterDatabase{Name: "shop", ExpectedRevision: Some(d.Revision + 1)})
 }
 
-// TestS16_AddColumn: adding a nullable column at the end creates the next schema
-// version.
-func TestS16_AddColumn(t *testing.T) {
+// Appending a nullable column creates the next schema version.
+func TestAlterTable_AddColumn(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	old := h.table("shop.orders")
@@ -301,10 +291,10 @@ func TestS16_AddColumn(t *testing.T) {
 	if d := cmp.Diff(old.Schemas[0], got.Schemas[0]); d != "" || len(old.Schemas) != 1 || got.NextColumn != 4 {
 		t.Errorf("schema 1 changed: %s", d)
 	}
-	h.refused(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "x", Type: "INT"}}}, "column x already exists")
-	h.refused(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "z", Type: "INT NOT NULL"}}}, "z", "nullable")
-	h.refused(ErrInvalidTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "z", Type: "NUMBER"}}}, "z", "NUMBER")
-	h.refused(ErrInvalidTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "__offset", Type: "INT"}}}, "__offset")
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "x", Type: "INT"}}}, "column x already exists")
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "z", Type: "INT NOT NULL"}}}, "z", "nullable")
+	h.mustReject(ErrInvalidTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "z", Type: "NUMBER"}}}, "z", "NUMBER")
+	h.mustReject(ErrInvalidTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "__offset", Type: "INT"}}}, "__offset")
 }
 
 func TestCreateTable_ReplicationFactorField(t *testing.T) {
@@ -321,7 +311,7 @@ func TestCreateTable_ReplicationFactorField(t *testing.T) {
 			t.Errorf("%s has replication factor %d and properties %v, want 3", c.Table, got.Replication, got.Properties)
 		}
 	}
-	h.refused(ErrInvalidConfig, create("d.t", 3, replication(2)), "replication factor 3 conflicts", "'table.replication.factor' = '2'")
-	h.refused(ErrInvalidConfig, create("d.t", -1), "greater than 0")
-	h.refused(ErrInvalidConfig, create("d.t", 129), "limit of 128")
+	h.mustReject(ErrInvalidConfig, create("d.t", 3, replication(2)), "replication factor 3 conflicts", "'table.replication.factor' = '2'")
+	h.mustReject(ErrInvalidConfig, create("d.t", -1), "greater than 0")
+	h.mustReject(ErrInvalidConfig, create("d.t", 129), "limit of 128")
 }

@@ -8,13 +8,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestParseTimeValue: only values that the format can produce are accepted.
+// Only values that the format can produce are accepted.
 func TestParseTimeValue(t *testing.T) {
 	for _, c := range []struct {
 		unit          TimeUnit
 		format, value string
 		want          TimeValue
-		text          string // of the refusal; empty: accepted
+		text          string // substring of the error; empty if accepted
 	}{
 		{UnitYear, "", "2024", TimeValue{Year: 2024}, ""},
 		{UnitYear, "", "0000", TimeValue{}, "year 0 is out of range 1..9999"},
@@ -53,9 +53,9 @@ var timeFormatsOf = map[TimeUnit][]string{
 	UnitDay: {"", "yyyy-MM-dd", "'d'yyyyMMdd"}, UnitHour: {"", "yyyyMMdd'T'HH"},
 }
 
-// TestTimePattern_Orders: a formatted value parses to the same time, and values
-// sort as strings in the order of time. Retention depends on that order.
-func TestTimePattern_Orders(t *testing.T) {
+// A formatted value parses back to the same time, and values sort lexically in chronological order.
+// Retention depends on that order.
+func TestTimePattern_SortsChronologically(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		unit := TimeUnit(rapid.IntRange(0, int(UnitHour)).Draw(t, "unit"))
 		p, err := NewTimePattern(unit, rapid.SampledFrom(timeFormatsOf[unit]).Draw(t, "format"))
@@ -87,12 +87,12 @@ func TestTimePattern_Orders(t *testing.T) {
 		a, ta, sa := draw("a")
 		b, tb, sb := draw("b")
 		if (ta < tb) != (sa < sb) || len(sa) != len(sb) {
-			t.Fatalf("%+v %q and %+v %q order differently", a, sa, b, sb)
+			t.Fatalf("%+v %q and %+v %q sort differently", a, sa, b, sb)
 		}
 	})
 }
 
-// FuzzParseTimeValue: every accepted value is formatted back to the same text.
+// FuzzParseTimeValue checks that every accepted value formats back to the same string.
 func FuzzParseTimeValue(f *testing.F) {
 	f.Add(uint8(3), "", "20240229")
 	f.Add(uint8(1), "yyyy-'Q'Q", "2024-Q4")
@@ -112,8 +112,8 @@ func FuzzParseTimeValue(f *testing.F) {
 	})
 }
 
-// parseTimeValue reads a partition value of a unit in a format, empty for the
-// unit's default. It is strict; see TimePattern.Parse.
+// parseTimeValue parses a partition value with the given unit and format. An empty format selects
+// the unit's default. Parsing is strict; see TimePattern.Parse.
 func parseTimeValue(unit TimeUnit, format, value string) (TimeValue, error) {
 	p, err := NewTimePattern(unit, format)
 	if err != nil {

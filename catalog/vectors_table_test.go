@@ -38,30 +38,30 @@ func (r tableRow) command() CreateTable {
 	return c
 }
 
-// stricter are rows that upstream accepts and Stave refuses on purpose.
+// stricter lists the rows that Fluss accepts and Stave deliberately rejects.
 var stricter = map[string]Code{
 	"bucket_count_zero":             ErrInvalidTable,  // no row could be routed
-	"bucket_count_negative":         ErrInvalidTable,  // the same
-	"bucket_count_zero_partitioned": ErrInvalidTable,  // every creation of a partition would fail
-	"dup_partition_key":             ErrInvalidTable,  // no spec could name it
-	"dup_bucket_key":                ErrInvalidTable,  // a typing error
-	"precreate_negative":            ErrInvalidConfig, // has no meaning
+	"bucket_count_negative":         ErrInvalidTable,  // no row could be routed
+	"bucket_count_zero_partitioned": ErrInvalidTable,  // every partition creation would fail
+	"dup_partition_key":             ErrInvalidTable,  // no partition spec could match
+	"dup_bucket_key":                ErrInvalidTable,  // almost certainly a typo
+	"precreate_negative":            ErrInvalidConfig, // meaningless
 }
 
-// defaulted are rows that upstream's validator refuses because it ran without
-// the server's defaults, which Stave sets first.
+// defaulted lists the rows that the Fluss validator rejects only because it ran without the server
+// defaults. Stave applies its defaults first.
 var defaulted = map[string]string{
 	"no_distribution_log": "the bucket count defaults to 1",
 	"rf_missing":          "the replication factor defaults to 1",
 }
 
-// elsewhere are rows that need information the catalog does not have.
-var elsewhere = map[string]string{
-	"lake_mismatch": "compares with a lake format of the whole cluster, which is configuration of the proposer",
+// notApplicable lists the rows that need information that the catalog does not have.
+var notApplicable = map[string]string{
+	"lake_mismatch": "depends on a cluster-wide lake format, which is configured on the proposer",
 }
 
 var exceptionCodes = map[string]Code{
-	"IllegalArgumentException":          ErrInvalidTable, // of the descriptor's constructor
+	"IllegalArgumentException":          ErrInvalidTable, // thrown by the descriptor's constructor
 	"IllegalStateException":             ErrInvalidTable,
 	"InvalidTableException":             ErrInvalidTable,
 	"InvalidConfigException":            ErrInvalidConfig,
@@ -69,13 +69,13 @@ var exceptionCodes = map[string]Code{
 	"InvalidReplicationFactorException": ErrInvalidReplicationFactor,
 }
 
-// TestVectors_TableValidation: a table is accepted or refused as in Fluss, with
-// the same code, except for the rows in stricter and defaulted.
+// A table is accepted or rejected as in Fluss, with the same code, except for the rows in stricter
+// and defaulted.
 func TestVectors_TableValidation(t *testing.T) {
 	seen := map[string]bool{}
 	for _, r := range vectors[tableRow](t, "table_validation") {
 		seen[r.ID] = true
-		if _, skip := elsewhere[r.ID]; skip {
+		if _, skip := notApplicable[r.ID]; skip {
 			continue
 		}
 		t.Run(r.ID, func(t *testing.T) {
@@ -92,12 +92,12 @@ func TestVectors_TableValidation(t *testing.T) {
 			}
 			if code, ok := stricter[r.ID]; ok {
 				if r.Result != "ok" {
-					t.Errorf("upstream refuses this too: %s", r.Result)
+					t.Errorf("Fluss also rejects this row: %s", r.Result)
 				}
 				want = code
 			}
 			if want != Done {
-				res := h.refused(want, r.command())
+				res := h.mustReject(want, r.command())
 				t.Log(res.Message)
 				return
 			}
@@ -116,7 +116,7 @@ func TestVectors_TableValidation(t *testing.T) {
 			}
 		})
 	}
-	for id := range elsewhere {
+	for id := range notApplicable {
 		if !seen[id] {
 			t.Errorf("there is no row %s", id)
 		}
@@ -128,8 +128,7 @@ func TestVectors_TableValidation(t *testing.T) {
 	}
 }
 
-// TestCreateTable_Stricter: each refusal that Fluss does not have is tested by
-// name.
+// TestCreateTable_Stricter covers each rejection that Fluss does not have.
 func TestCreateTable_Stricter(t *testing.T) {
 	base := func() CreateTable {
 		return CreateTable{
@@ -161,9 +160,9 @@ func TestCreateTable_Stricter(t *testing.T) {
 			h.must(CreateDatabase{Name: "db"})
 			cmd := base()
 			c.edit(&cmd)
-			h.refused(c.code, cmd, c.text)
+			h.mustReject(c.code, cmd, c.text)
 			if n := h.last.Cluster().NextTable; n != 0 {
-				t.Errorf("a refused creation took table id %d", n-1)
+				t.Errorf("a rejected creation consumed table ID %d", n-1)
 			}
 		})
 	}

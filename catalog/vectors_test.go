@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// vectors reads a file of recorded results of Fluss's code.
+// vectors reads a file of results that were recorded from Fluss.
 func vectors[T any](t *testing.T, name string) []T {
 	t.Helper()
 	var file struct {
@@ -19,7 +19,7 @@ func vectors[T any](t *testing.T, name string) []T {
 	}
 	readVectors(t, name, &file)
 	if len(file.Rows) == 0 || len(file.Rows) != file.Count {
-		t.Fatalf("%s has %d rows, says %d", name, len(file.Rows), file.Count)
+		t.Fatalf("%s has %d rows but declares %d", name, len(file.Rows), file.Count)
 	}
 	return file.Rows
 }
@@ -35,14 +35,14 @@ func readVectors(t *testing.T, name string, into any) {
 	}
 }
 
-// TestVectors_Codes: every upstream code has its number and name here.
+// Every Fluss error code has the same number and name in Stave.
 func TestVectors_Codes(t *testing.T) {
 	for _, r := range vectors[struct {
 		Code Code
 		Name string
 	}](t, "errors") {
 		if r.Code == Done {
-			continue // upstream calls it NONE, which reads like a failure where a check prints it
+			continue // Fluss calls this code NONE, which would look like a failure in output
 		}
 		if got := r.Code.String(); got != r.Name {
 			t.Errorf("code %d is called %s, want %s", r.Code, got, r.Name)
@@ -50,7 +50,7 @@ func TestVectors_Codes(t *testing.T) {
 	}
 }
 
-// TestVectors_Identifiers: database and table names follow the upstream rule.
+// Database and table names follow the same rules as in Fluss.
 func TestVectors_Identifiers(t *testing.T) {
 	for _, r := range vectors[struct {
 		Name            *string
@@ -59,18 +59,18 @@ func TestVectors_Identifiers(t *testing.T) {
 		Database, Table string
 	}](t, "identifiers") {
 		if r.Name == nil {
-			continue // a Go string is never null; the empty one is a row of its own
+			continue // a Go string cannot be null, and the empty string has its own row
 		}
 		name := *r.Name
 		h := newHistory(t)
 		h.must(CreateDatabase{Name: "d"})
 		if want := r.Database != "ok"; want {
-			h.refused(ErrInvalidDatabase, CreateDatabase{Name: name})
+			h.mustReject(ErrInvalidDatabase, CreateDatabase{Name: name})
 		} else {
 			h.must(CreateDatabase{Name: name})
 		}
 		if want := r.Table != "ok"; want {
-			h.refused(ErrInvalidTable, plainTable("d."+name, 1))
+			h.mustReject(ErrInvalidTable, plainTable("d."+name, 1))
 		} else {
 			h.must(plainTable("d."+name, 1))
 		}
@@ -87,8 +87,7 @@ func TestVectors_Identifiers(t *testing.T) {
 	}
 }
 
-// TestVectors_PartitionSpecs: a spec gives the same partition name as in Fluss,
-// or is refused.
+// A spec yields the same partition name as in Fluss, or is rejected.
 func TestVectors_PartitionSpecs(t *testing.T) {
 	for _, r := range vectors[struct {
 		Keys      []string
@@ -144,7 +143,7 @@ func (r assignmentRow) candidates() []candidate {
 	return out
 }
 
-// TestVectors_Assignments: buckets are spread exactly as upstream spreads them.
+// Buckets are assigned exactly as in Fluss.
 func TestVectors_Assignments(t *testing.T) {
 	for i, r := range vectors[assignmentRow](t, "assignments") {
 		got, err := assignAll(r.candidates(), r.Buckets, r.RF, r.Start, r.Shift)
@@ -181,7 +180,7 @@ func TestVectors_Assignments(t *testing.T) {
 	}
 }
 
-// TestVectors_RackAlternation: servers are taken from the racks in turn.
+// Servers are picked from the racks in round-robin order.
 func TestVectors_RackAlternation(t *testing.T) {
 	var file struct {
 		Rows []assignmentRow `json:"rack_alternated"`
@@ -207,8 +206,8 @@ func TestVectors_RackAlternation(t *testing.T) {
 	}
 }
 
-// TestVectors_TimeFormats: a format is accepted exactly when Fluss accepts it,
-// and refused for the same kind of reason.
+// A time format is accepted if and only if Fluss accepts it, and is rejected for the same kind of
+// reason.
 func TestVectors_TimeFormats(t *testing.T) {
 	for _, r := range vectors[struct{ Unit, Fmt, Result string }](t, "auto_partition_formats") {
 		unit, ok := parseTimeUnit(strings.ToLower(r.Unit))

@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/snapshots"
 )
 
-// feed applies commands one after another.
+// feed applies commands to an FSM one at a time.
 type feed struct {
 	t     testing.TB
 	f     *FSM
@@ -45,8 +45,8 @@ func spec(value string) []catalog.PartitionSpec {
 	return []catalog.PartitionSpec{{{Key: "dt", Value: value}}}
 }
 
-// newShop returns a machine with a partitioned table of 4 buckets, three
-// servers if asked for, and client 1.
+// newShop returns an FSM with a partitioned table of 4 buckets, the given number of servers, and
+// client 1.
 func newShop(t testing.TB, cfg Config, servers int) *feed {
 	t.Helper()
 	fd := &feed{t: t, f: New(cfg)}
@@ -71,8 +71,8 @@ func newShop(t testing.TB, cfg Config, servers int) *feed {
 
 const benchBatch = 64
 
-// BenchmarkApply is one CreatePartitions of one spec per entry: checksum,
-// decoding, deduplication, placement, hash, event, in batches of 64.
+// BenchmarkApply applies entries in batches of 64, each with one CreatePartitions of one spec. It
+// covers the checksum, decoding, deduplication, placement, hashing and the event.
 func BenchmarkApply(b *testing.B) {
 	fd := newShop(b, Config{}, 3)
 	var used time.Duration
@@ -102,8 +102,8 @@ func BenchmarkApply(b *testing.B) {
 	b.ReportMetric(float64(b.N)/used.Seconds(), "entries/cpu-s")
 }
 
-// cpuTime returns the CPU time that the process used, which other processes
-// distort less than wall time.
+// cpuTime returns the CPU time used by the process, which is less affected by other processes than
+// wall time.
 func cpuTime(b *testing.B) time.Duration {
 	b.Helper()
 	var r syscall.Rusage
@@ -115,8 +115,8 @@ func cpuTime(b *testing.B) time.Duration {
 
 const million = 1_000_000
 
-// newMillion returns a machine with a million partitions of 4 buckets, and the
-// heap bytes per partition.
+// newMillion returns an FSM with a million partitions of 4 buckets each, and the heap bytes per
+// partition.
 func newMillion(b *testing.B, servers int) (*feed, float64) {
 	b.Helper()
 	fd := newShop(b, Config{}, servers)
@@ -137,8 +137,8 @@ func newMillion(b *testing.B, servers int) (*feed, float64) {
 	return fd, float64(after.HeapAlloc-before.HeapAlloc) / million
 }
 
-// BenchmarkMillion measures heap, snapshot, restore and point reads at a million
-// partitions, not placed and placed.
+// BenchmarkMillion measures heap usage, snapshots, restores and point reads with a million
+// partitions, both unassigned and assigned.
 func BenchmarkMillion(b *testing.B) {
 	for _, tt := range []struct {
 		name    string
@@ -189,8 +189,8 @@ func BenchmarkMillion(b *testing.B) {
 	}
 }
 
-// BenchmarkRescale is RescaleTable through the machine on a table with a million
-// legacy partitions.
+// BenchmarkRescale applies RescaleTable through the FSM to a table with a million legacy
+// partitions.
 func BenchmarkRescale(b *testing.B) {
 	fd := newShop(b, Config{}, 0)
 	s := fd.f.State()

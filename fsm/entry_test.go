@@ -85,8 +85,8 @@ func TestEntry_Limits(t *testing.T) {
 	}
 }
 
-// Commands of every kind keep all fields when encoded and decoded: a field missing
-// in a codec would be zero after decoding.
+// Commands of every kind keep all their fields through encoding and decoding. A field that the
+// codec omits would decode as zero.
 func TestEntry_EveryKindEveryField(t *testing.T) {
 	for _, kind := range catalog.Kinds() {
 		t.Run(kind.String(), func(t *testing.T) {
@@ -125,7 +125,7 @@ func TestEntry_EveryKindEveryField(t *testing.T) {
 	}
 }
 
-// Empty and nil lists are the same bytes.
+// Empty and nil lists have the same encoding.
 func TestEntry_EmptyIsNil(t *testing.T) {
 	a := mustEntry(t, catalog.Envelope{}, catalog.CreatePartitions{Table: "a.b", Specs: []catalog.PartitionSpec{{}}})
 	b := mustEntry(t, catalog.Envelope{}, catalog.CreatePartitions{
@@ -136,9 +136,9 @@ func TestEntry_EmptyIsNil(t *testing.T) {
 	}
 }
 
-// Both VerifyEntry and Decode refuse an entry with any flipped bit, and one cut at
-// any byte.
-func TestEntry_EveryByteCounts(t *testing.T) {
+// VerifyEntry and Decode both reject an entry with any flipped bit, or one that is truncated at any
+// byte.
+func TestEntry_DetectsCorruption(t *testing.T) {
 	for _, kind := range catalog.Kinds() {
 		data := mustEntry(t, *testfill.New[catalog.Envelope](1, false), testfill.Command(kind, 1, false))
 		for i := range data {
@@ -149,7 +149,7 @@ func TestEntry_EveryByteCounts(t *testing.T) {
 				t.Fatalf("%s: byte %d changed: %v", kind, i, err)
 			}
 			if err := VerifyEntry(data[:i]); !errors.Is(err, ErrCorruptEntry) {
-				t.Fatalf("%s: cut at %d: %v", kind, i, err)
+				t.Fatalf("%s: truncated at %d: %v", kind, i, err)
 			}
 		}
 	}
@@ -160,9 +160,9 @@ func seal(data []byte) []byte {
 	return binary.BigEndian.AppendUint32(bytes.Clone(data), crc32.Checksum(data, castagnoli))
 }
 
-// Entries of a newer build and damaged entries give different errors. An entry that
-// is not canonical is refused even if its checksum is right.
-func TestDecode_Refusals(t *testing.T) {
+// Entries from a newer build and corrupt entries produce different errors. A non-canonical entry is
+// rejected even if its checksum is valid.
+func TestDecode_InvalidEntries(t *testing.T) {
 	good := mustEntry(t, catalog.Envelope{}, catalog.SetFeatureLevel{Level: 5})
 	body := good[:len(good)-crcBytes]
 	with := func(at int, b byte) []byte {
@@ -188,12 +188,12 @@ func TestDecode_Refusals(t *testing.T) {
 		{"version", with(4, 2), ErrUnknownKind},
 		{"kind 0", with(3, 0), ErrUnknownKind},
 		{"no command", with(2, 0), ErrCorruptEntry},
-		{"a command too few", with(2, 2), ErrCorruptEntry},
+		{"missing command", with(2, 2), ErrCorruptEntry},
 		{"too many commands", with(1, 0xff), ErrCorruptEntry},
-		{"unknown kind behind others", behind([]byte{0x7e, 1, 0x90, 0x90}), ErrUnknownKind},
-		{"cut command behind others", behind(good[headBytes : len(good)-crcBytes-1]), ErrCorruptEntry},
+		{"unknown kind after valid commands", behind([]byte{0x7e, 1, 0x90, 0x90}), ErrUnknownKind},
+		{"truncated command after valid commands", behind(good[headBytes : len(good)-crcBytes-1]), ErrCorruptEntry},
 		{"trailing byte", seal(append(bytes.Clone(body), 0xc0)), ErrCorruptEntry},
-		{"long number", seal(append(bytes.Clone(body[:len(body)-1]), 0xcc, 5)), ErrCorruptEntry},
+		{"non-minimal integer", seal(append(bytes.Clone(body[:len(body)-1]), 0xcc, 5)), ErrCorruptEntry},
 		{"missing body", seal(body[:len(body)-2]), ErrCorruptEntry},
 		{"other body", with(len(body)-1, 0xc3), ErrCorruptEntry},
 		{"empty", nil, ErrCorruptEntry},
@@ -213,9 +213,9 @@ type foreign struct{}
 
 func (foreign) Kind() catalog.Kind { return catalog.KindPutKV }
 
-// A command that does not fit an entry is refused, and the error has the size and
-// the limit.
-func TestAppendEntry_Refusals(t *testing.T) {
+// A command that does not fit in an entry is rejected with an error that reports the size and the
+// limit.
+func TestAppendEntry_InvalidCommands(t *testing.T) {
 	tests := []struct {
 		name string
 		cmd  catalog.Command
@@ -253,7 +253,7 @@ func TestVerifyEntry_NoAllocation(t *testing.T) {
 	}
 }
 
-// Entries of every released version can always be read.
+// Entries of every released version must remain readable.
 func TestGolden_Entries(t *testing.T) {
 	var text strings.Builder
 	for _, kind := range catalog.Kinds() {
@@ -299,8 +299,8 @@ func TestGolden_Entries(t *testing.T) {
 	}
 }
 
-// Any input is either refused with a typed error, or its commands encode to the
-// same bytes.
+// FuzzDecode checks that any input is either rejected with a typed error or re-encodes to the same
+// bytes.
 func FuzzDecode(f *testing.F) {
 	for _, kind := range catalog.Kinds() {
 		data := mustEntry(f, *testfill.New[catalog.Envelope](1, false), testfill.Command(kind, uint64(kind), false))

@@ -19,7 +19,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// recorder is a publisher that keeps all calls.
+// recorder is a publisher that records all calls.
 type recorder struct {
 	revs   []catalog.Revision
 	events []*catalog.Event
@@ -40,8 +40,7 @@ func (r *recorder) Tail(maxEvents, _ int) []*catalog.Event {
 	return r.events[max(0, len(r.events)-maxEvents):]
 }
 
-// workload returns log entries with commands of many kinds, some of which are
-// refused.
+// workload returns log entries with commands of many kinds, some of which are rejected.
 func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 	t.Helper()
 	fd := &feed{t: t}
@@ -90,7 +89,7 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 			continue
 		}
 		logs = append(logs, fd.log(env, cmd))
-		if x%11 == 0 && env.Client != 0 { // the same entry again: a retry
+		if x%11 == 0 && env.Client != 0 { // repeat the entry to simulate a retry
 			fd.index++
 			logs = append(logs, &raft.Log{Index: fd.index, Type: raft.LogCommand, Data: logs[len(logs)-1].Data})
 		}
@@ -121,8 +120,8 @@ func persisted(t testing.TB, f *FSM) []byte {
 	return sink.Bytes()
 }
 
-// Results, events, hashes and snapshot bytes do not depend on how a log is
-// split into batches, or on whether a node started from a snapshot (S42).
+// Results, events, hashes and snapshot bytes do not depend on how the log is split into batches, or
+// on whether the node started from a snapshot.
 func TestFSM_Deterministic(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs := workload(t, 300, rapid.Uint64().Draw(rt, "seed"))
@@ -165,8 +164,8 @@ func TestFSM_Deterministic(t *testing.T) {
 	})
 }
 
-// The hash of a marker is the state hash at its entry, not at the end of its
-// batch, and only the last 64 are kept.
+// The hash of a marker is the state hash at its entry, not at the end of its batch. Only the last
+// 64 hashes are kept.
 func TestFSM_HashAt(t *testing.T) {
 	var got []catalog.Revision
 	fd := newShop(t, Config{OnChecksum: func(rev catalog.Revision, _ uint64) { got = append(got, rev) }}, 0)
@@ -206,7 +205,7 @@ func TestFSM_PublishesOncePerBatch(t *testing.T) {
 		t.Errorf("published %v, want %v", rec.revs, want)
 	}
 	if out[2] != nil || fd.f.Index() != config.Index || fd.f.State().Revision() != before+2 {
-		t.Errorf("configuration entry: answer %v, index %d, revision %d", out[2], fd.f.Index(), fd.f.State().Revision())
+		t.Errorf("configuration entry: response %v, index %d, revision %d", out[2], fd.f.Index(), fd.f.State().Revision())
 	}
 	hash2 := fd.f.State().Hash()
 	if fd.f.Apply(&raft.Log{Index: config.Index + 1, Type: raft.LogConfiguration}); fd.f.State().Hash() != hash2 || hash == hash2 {
@@ -214,7 +213,7 @@ func TestFSM_PublishesOncePerBatch(t *testing.T) {
 	}
 }
 
-// stopCases are entries that cannot be applied.
+// stopCases lists entries that cannot be applied.
 var stopCases = map[string]struct {
 	data  func() []byte
 	cause error
@@ -222,21 +221,20 @@ var stopCases = map[string]struct {
 	"checksum":     {func() []byte { return []byte("garbage that is no entry") }, ErrCorruptEntry},
 	"unknown kind": {func() []byte { return seal([]byte{formatV1, 0, 1, 0x7e, 1, 0x90, 0x90}) }, ErrUnknownKind},
 	"empty":        {func() []byte { return nil }, ErrCorruptEntry},
-	"unknown kind behind a good command": {func() []byte {
+	"unknown kind after a valid command": {func() []byte {
 		var e Entry
-		e.Add(goodCommand)
+		e.Add(validCommand)
 		e.Add([]byte{0x7e, 1, 0x90, 0x90})
-		e.Add(goodCommand)
+		e.Add(validCommand)
 		return e.Seal()
 	}, ErrUnknownKind},
 }
 
-// goodCommand puts the key "half".
-var goodCommand = []byte{byte(catalog.KindPutKV), 1, 0x97, 0, 0, 0, 0xc0, 0, 0, 0xa0, 0x94, 0xa4, 'h', 'a', 'l', 'f', 0xc0, 0xc0, 0}
+// validCommand puts the key "half".
+var validCommand = []byte{byte(catalog.KindPutKV), 1, 0x97, 0, 0, 0, 0xc0, 0, 0, 0xa0, 0x94, 0xa4, 'h', 'a', 'l', 'f', 0xc0, 0xc0, 0}
 
-// A bad entry stops the machine: earlier entries are applied, the bad one is
-// never skipped, OnStop is called once, and waits end. The same happens after a
-// restart.
+// A bad entry stops the FSM. Earlier entries are applied, the bad entry is never skipped, OnStop is
+// called once, and waiters return. The same happens after a restart.
 func TestFSM_StopsAtBadEntry(t *testing.T) {
 	for name, tt := range stopCases {
 		t.Run(name, func(t *testing.T) {
@@ -269,7 +267,7 @@ func TestFSM_StopsAtBadEntry(t *testing.T) {
 						t.Errorf("wait for an index before the stop: %v", err)
 					}
 					if _, err := f.Snapshot(); !errors.Is(err, ErrStopped) {
-						t.Errorf("Snapshot of a stopped machine = %v", err)
+						t.Errorf("Snapshot of a stopped FSM = %v", err)
 					}
 					f.Close()
 					synctest.Wait()
@@ -282,8 +280,7 @@ func TestFSM_StopsAtBadEntry(t *testing.T) {
 	}
 }
 
-// A panic stops the machine like a bad entry, and the entries before it are
-// applied completely.
+// A panic stops the FSM just as a bad entry does, and the preceding entries are fully applied.
 func TestFSM_StopsAtPanic(t *testing.T) {
 	fd := &feed{t: t}
 	logs := workload(t, 40, 3)
@@ -312,7 +309,7 @@ func TestFSM_StopsAtPanic(t *testing.T) {
 	})
 }
 
-// Wait returns at its index, not before, and leaves no goroutine behind.
+// Wait returns when its index is applied, not earlier, and leaks no goroutine.
 func TestFSM_Wait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		logs := workload(t, 50, 2)
@@ -328,10 +325,10 @@ func TestFSM_Wait(t *testing.T) {
 				woken.Add(1)
 			})
 		}
-		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, errTired)
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, errWaitCanceled)
 		defer cancel()
-		if _, err := f.Wait(ctx, 1_000_000); !errors.Is(err, errTired) {
-			t.Errorf("Wait with a context that ends = %v", err)
+		if _, err := f.Wait(ctx, 1_000_000); !errors.Is(err, errWaitCanceled) {
+			t.Errorf("Wait with a canceled context = %v", err)
 		}
 		if woken.Load() != 0 {
 			t.Errorf("%d woke before anything was applied", woken.Load())
@@ -345,7 +342,7 @@ func TestFSM_Wait(t *testing.T) {
 		wg.Wait()
 		wg.Go(func() {
 			if _, err := f.Wait(t.Context(), 1_000_000); !errors.Is(err, ErrClosed) {
-				t.Errorf("Wait over Close = %v", err)
+				t.Errorf("Wait interrupted by Close = %v", err)
 			}
 		})
 		synctest.Wait()
@@ -357,10 +354,9 @@ func TestFSM_Wait(t *testing.T) {
 	})
 }
 
-var errTired = errors.New("tired of waiting")
+var errWaitCanceled = errors.New("wait canceled")
 
-// B13: the state shares no memory with entries or results: overwriting them
-// does not change its hash.
+// The state shares no memory with entries or results, so overwriting them does not change its hash.
 func TestFSM_NoAliasing(t *testing.T) {
 	logs := workload(t, 200, 4)
 	f := New(Config{})
@@ -379,11 +375,11 @@ func TestFSM_NoAliasing(t *testing.T) {
 	ref := New(Config{})
 	ref.ApplyBatch(workload(t, 200, 4))
 	if f.State().Hash() != ref.State().Hash() {
-		t.Error("the state changed with its entries")
+		t.Error("overwriting the entries changed the state")
 	}
 }
 
-// A published state never changes while later ones are made.
+// Applying later entries never changes a published state.
 func TestFSM_StatesAreImmutable(t *testing.T) {
 	logs := workload(t, 300, 5)
 	f := New(Config{})

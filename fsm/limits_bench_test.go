@@ -92,7 +92,7 @@ func BenchmarkWorstApply(b *testing.B) {
 // bench measures a command that must be accepted.
 func bench(b *testing.B, variant string, s *catalog.State, cmd catalog.Command) {
 	b.Helper()
-	if _, err := logged(cmd); err != nil {
+	if _, err := roundTrip(cmd); err != nil {
 		b.Fatal(err)
 	}
 	b.Run(cmd.Kind().String()+variant, func(b *testing.B) {
@@ -143,7 +143,7 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 	t, _ := s.Table("db.t0")
 	one, _ := s.Server(1)
 
-	// Each element names a different partition for as long as there are any.
+	// Each element refers to a different partition until the partitions run out.
 	isr := catalog.AdjustISR{Server: 1, Incarnation: one.Incarnation}
 	snapshots := catalog.CommitSnapshots{Server: 1, Incarnation: one.Incarnation}
 	lake := catalog.CommitLakeSnapshot{Table: t.Path, ID: 1}

@@ -22,7 +22,7 @@ const maxApplyBytes = 16 << 20
 
 // growthAtQuota lists the kinds that may add bytes to a full catalog, and how many per command.
 var growthAtQuota = map[catalog.Kind]int64{
-	catalog.KindRegisterServer:  1024, // of a known server
+	catalog.KindRegisterServer:  1024, // for a known server
 	catalog.KindGrant:           1024,
 	catalog.KindAddToken:        1024,
 	catalog.KindReassign:        2 << 20, // the plan, and a record for each replica to delete
@@ -30,8 +30,8 @@ var growthAtQuota = map[catalog.Kind]int64{
 	catalog.KindCancelRebalance: 2 << 20,
 }
 
-// logged returns a command as a node reads it from the log.
-func logged(cmd catalog.Command) (catalog.Command, error) {
+// roundTrip returns a command as a node would decode it from the log.
+func roundTrip(cmd catalog.Command) (catalog.Command, error) {
 	entry, err := fsm.AppendEntry(nil, catalog.Envelope{}, cmd)
 	if err != nil {
 		return nil, err
@@ -99,7 +99,7 @@ func onePart(tb testing.TB, restore catalog.Revision, s *catalog.State) catalog.
 	return parts[0]
 }
 
-// A sample is a valid command and the state in which it has work to do.
+// A sample is a valid command together with a state in which it has an effect.
 type sample struct {
 	state *catalog.State
 	cmd   catalog.Command
@@ -197,7 +197,7 @@ func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string
 		for limit := api.MaxCommandBytes; ; {
 			cmd, err := build(limit)
 			if cmd != nil && err == nil {
-				if cmd, err = logged(cmd); err == nil {
+				if cmd, err = roundTrip(cmd); err == nil {
 					f(name, cmd)
 				}
 			}

@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// node is a raft node that can be restarted with the same stores.
+// node is a Raft node that can be restarted with the same stores.
 type node struct {
 	logs  *raft.InmemStore
 	snaps raft.SnapshotStore
@@ -50,8 +50,8 @@ func awaitLeader(t *testing.T, r *raft.Raft) {
 	}
 }
 
-// B11: with the real raft library, a snapshot and a compacted log restore the
-// state after a restart, and configuration entries raise the machine's index.
+// With hashicorp/raft, a snapshot and a compacted log restore the state after a restart, and
+// configuration entries advance the FSM's index.
 func TestRaft_SnapshotRestart(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
@@ -115,9 +115,8 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 	})
 }
 
-// An entry that cannot be applied holds raft's own goroutine, and raft can
-// still shut down once the machine is closed. After a restart the machine stops
-// there again.
+// An entry that cannot be applied blocks the FSM goroutine of hashicorp/raft, but Raft can still
+// shut down once the FSM is closed. After a restart, the FSM stops at the same entry.
 func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{logs: raft.NewInmemStore(), snaps: raft.NewInmemSnapshotStore(), addr: "n1"}
@@ -144,10 +143,10 @@ func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 			}
 			index = stop.Index
 			if _, ok := f.State().KeyValue("before"); !ok {
-				t.Error("the entry in front was not applied")
+				t.Error("the preceding entry was not applied")
 			}
 			if _, ok := f.State().KeyValue("behind"); ok {
-				t.Error("the entry behind was applied")
+				t.Error("the following entry was applied")
 			}
 			f.Close()
 			shutdown(t, r)

@@ -25,8 +25,8 @@ func restoreOf(st *catalog.State, id catalog.Revision, inc catalog.Incarnation) 
 	return append(out, catalog.CommitRestore{Restore: id, Incarnation: inc, Grace: catalog.Some[catalog.Millis](0)})
 }
 
-// restoring returns a machine with rows and a term, and a state with a higher revision
-// from another cluster, to be restored into the machine.
+// restoring returns an FSM that has rows and a term, and a state to restore into it. That state
+// comes from another cluster and has a higher revision.
 func restoring(t *testing.T, cfg Config) (*feed, *catalog.State) {
 	t.Helper()
 	src := newShop(t, Config{}, 3)
@@ -45,9 +45,8 @@ func restoring(t *testing.T, cfg Config) (*feed, *catalog.State) {
 	return fd, src.f.State()
 }
 
-// A restore changes nothing until its last command. That command begins a new incarnation
-// above both revisions. The cluster keeps its members and its leader, and no id is
-// reused.
+// A restore has no visible effect until its last command, which starts a new incarnation above both
+// revisions. The cluster keeps its members and its leader, and no ID is reused.
 func TestRestoreCommands(t *testing.T) {
 	var rec recorder
 	fd, src := restoring(t, Config{Publisher: &rec})
@@ -61,7 +60,7 @@ func TestRestoreCommands(t *testing.T) {
 		t.Fatal("the state changed before the restore was committed")
 	}
 	if got := fd.f.State().Hash(); got == hash {
-		t.Error("the clocks did not go on") // the clocks are part of the hash
+		t.Error("the clocks did not continue from their previous values") // the clocks are part of the hash
 	}
 	before := fd.f.State().Revision()
 	fd.do(cmds[len(cmds)-1])
@@ -74,10 +73,10 @@ func TestRestoreCommands(t *testing.T) {
 		t.Errorf("cluster %+v, was %+v", c, was)
 	}
 	if c.Held() != catalog.AgeHold {
-		t.Errorf("what was restored is safe from deletion by age for %d ms, want %d", c.Held(), catalog.AgeHold)
+		t.Errorf("restored rows are protected from age-based deletion for %d ms, want %d", c.Held(), catalog.AgeHold)
 	}
 	if st.Revision() <= max(before, src.Revision()) || st.Restore() != nil {
-		t.Errorf("revision %d after %d and %d; under way: %v", st.Revision(), before, src.Revision(), st.Restore())
+		t.Errorf("revision %d after %d and %d; restore in progress: %v", st.Revision(), before, src.Revision(), st.Restore())
 	}
 	if _, there := st.KeyValue("before"); there || st.Counts().Partitions != 30 || st.Counts().Clients != 0 {
 		t.Errorf("rows %+v", st.Counts())
@@ -91,7 +90,7 @@ func TestRestoreCommands(t *testing.T) {
 	}
 	for name, want := range map[string]uint64{"both": 3 * catalog.RestoreGap, "own": 2} {
 		if n, ok := st.Counter(name); !ok || n.Next < want {
-			t.Errorf("counter %s: %+v, %d were given out", name, n, want)
+			t.Errorf("counter %s: %+v, %d IDs were allocated", name, n, want)
 		}
 	}
 	for v := range st.Servers() {
@@ -108,8 +107,8 @@ func TestRestoreCommands(t *testing.T) {
 	}
 }
 
-// A tablet server that registers after a restore gets an incarnation that no process had before: a process that was
-// registered after the snapshot stays fenced.
+// A tablet server that registers after a restore gets an incarnation that was never used before, so
+// a process that registered after the snapshot stays fenced.
 func TestRestoreCommands_ServerIncarnations(t *testing.T) {
 	fd := &feed{t: t, f: New(Config{})}
 	used := map[uint64]bool{}
@@ -131,8 +130,8 @@ func TestRestoreCommands_ServerIncarnations(t *testing.T) {
 	register()
 }
 
-// After a restore into a new cluster, the leader of a bucket can still change the ISR: the coordinator epoch is not
-// below that of the bucket.
+// After a restore into a new cluster, a bucket leader can still change the ISR, because the
+// cluster's coordinator epoch is not below the bucket's.
 func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 	src := newShop(t, Config{}, 3)
 	src.do(catalog.NewTerm{Term: 2, Leader: "n2"})
@@ -153,12 +152,12 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 		Bucket: ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, Coordinator: b.CoordinatorEpoch, ISR: []catalog.ServerID{b.Leader},
 	}}})
 	if res.Buckets[0] != catalog.Done {
-		t.Errorf("the new ISR is refused with %s", res.Buckets[0])
+		t.Errorf("the new ISR was rejected with %s", res.Buckets[0])
 	}
 }
 
-// A snapshot taken between any two entries of a restore contains the restore so far,
-// and a machine that starts from it reaches the same state.
+// A snapshot taken between any two entries of a restore contains the partial restore, and an FSM
+// that starts from it reaches the same final state.
 func TestRestoreCommands_Snapshot(t *testing.T) {
 	fd, src := restoring(t, Config{})
 	cmds := restoreOf(src, fd.f.State().Revision()+1, catalog.Incarnation{Number: 100})
@@ -176,7 +175,7 @@ func TestRestoreCommands_Snapshot(t *testing.T) {
 			t.Fatalf("after %d entries: %v", i, err)
 		}
 		if string(persisted(t, f)) != string(file) {
-			t.Errorf("after %d entries: the snapshot of the snapshot differs", i)
+			t.Errorf("after %d entries: the snapshot of the restored FSM differs", i)
 		}
 		f.ApplyBatch(logs[i:])
 		if string(persisted(t, f)) != string(want) {
@@ -185,9 +184,9 @@ func TestRestoreCommands_Snapshot(t *testing.T) {
 	}
 }
 
-// Inconsistent restore commands are refused, and the state stays. The next term,
-// another BeginRestore and AbortRestore discard the restore under way.
-func TestRestoreCommands_Refusals(t *testing.T) {
+// Inconsistent restore commands are rejected and leave the state unchanged. A new term, another
+// BeginRestore or an AbortRestore discards the restore in progress.
+func TestRestoreCommands_Rejections(t *testing.T) {
 	inc := catalog.Incarnation{Number: 100}
 	for _, tt := range []struct {
 		name   string
@@ -224,7 +223,7 @@ func TestRestoreCommands_Refusals(t *testing.T) {
 			}
 			_, there := fd.f.State().KeyValue("before")
 			if last.Code != tt.want || !there || fd.f.State().Incarnation().Number != 7 {
-				t.Errorf("commit: %v, want %v; the old rows are there: %v", last.Err(), tt.want, there)
+				t.Errorf("commit: %v, want %v; old rows exist: %v", last.Err(), tt.want, there)
 			}
 		})
 	}

@@ -15,10 +15,10 @@ import (
 
 func readCloser(data []byte) io.ReadCloser { return io.NopCloser(bytes.NewReader(data)) }
 
-// memSink is a snapshot sink that can fail after some bytes.
+// memSink is an in-memory snapshot sink that can fail after a number of bytes.
 type memSink struct {
 	bytes.Buffer
-	limit            int // 0: none
+	limit            int // 0 means no limit
 	closed, canceled int
 	closeErr         error
 }
@@ -35,7 +35,7 @@ func (s *memSink) Close() error  { s.closed++; return s.closeErr }
 func (s *memSink) Cancel() error { s.canceled++; return nil }
 func (s *memSink) ID() string    { return "mem" }
 
-// B11: the sink is cancelled if writing failed, and never after a success.
+// The sink is canceled if a write fails, and never after a success.
 func TestPersist_Sink(t *testing.T) {
 	fd := newShop(t, Config{}, 3)
 	full := len(persisted(t, fd.f))
@@ -59,8 +59,8 @@ func TestPersist_Sink(t *testing.T) {
 	}
 }
 
-// B11 with raft's own store: after an error in the middle of Persist the older
-// snapshot remains, and a successful snapshot can be opened and restored.
+// With the file store of hashicorp/raft, an error in the middle of Persist leaves the older
+// snapshot in place, and a successful snapshot can be opened and restored.
 func TestPersist_FileStore(t *testing.T) {
 	store, err := raft.NewFileSnapshotStore(t.TempDir(), 2, io.Discard)
 	if err != nil {
@@ -78,7 +78,7 @@ func TestPersist_FileStore(t *testing.T) {
 			t.Fatal(err)
 		}
 		if broken {
-			return snap.Persist(&breaking{SnapshotSink: sink})
+			return snap.Persist(&failingSink{SnapshotSink: sink})
 		}
 		return snap.Persist(sink)
 	}
@@ -104,21 +104,21 @@ func TestPersist_FileStore(t *testing.T) {
 	}
 }
 
-// breaking fails after the head was written.
-type breaking struct {
+// failingSink fails after the header has been written.
+type failingSink struct {
 	raft.SnapshotSink
 	writes int
 }
 
-func (b *breaking) Write(p []byte) (int, error) {
+func (b *failingSink) Write(p []byte) (int, error) {
 	if b.writes++; b.writes > 1 {
 		return 0, errDisk
 	}
 	return b.SnapshotSink.Write(p)
 }
 
-// A failed restore changes nothing. A successful restore replaces the state,
-// and takes index and revision from the snapshot.
+// A failed restore changes nothing. A successful restore replaces the state and adopts the
+// snapshot's index and revision.
 func TestRestore(t *testing.T) {
 	src := newShop(t, Config{}, 3)
 	src.do(catalog.Checksum{})
@@ -145,7 +145,7 @@ func TestRestore(t *testing.T) {
 			}
 			if err != nil {
 				if f.State() != before || f.Index() != index || rec.resets != nil {
-					t.Error("a restore that failed changed something")
+					t.Error("a failed restore changed the state")
 				}
 				return
 			}
@@ -167,8 +167,7 @@ func TestRestore(t *testing.T) {
 	}
 }
 
-// The entry of a rescale has a few dozen bytes, whatever the number of
-// partitions.
+// The log entry of a rescale is a few dozen bytes long, regardless of the number of partitions.
 func TestRescale_EntrySize(t *testing.T) {
 	data := mustEntry(t, *testfill.New[catalog.Envelope](1, false), catalog.RescaleTable{
 		Table: "a_database_with_a_long_name.a_table_with_a_long_name", TableID: catalog.Some[catalog.TableID](1 << 40),

@@ -48,7 +48,7 @@ func TestRecords_EveryField(t *testing.T) {
 	}
 }
 
-// Every object kind that an event can hold has a codec.
+// Every object kind that can appear in an event has a codec.
 func TestHistory_EveryKind(t *testing.T) {
 	seen := map[catalog.ObjectKind]bool{}
 	for _, e := range richHistory() {
@@ -68,8 +68,8 @@ func TestHistory_EveryKind(t *testing.T) {
 	}
 }
 
-// Reading a snapshot gives the same state, hash and history, and writing it
-// again gives the same bytes.
+// Reading a snapshot yields the same state, hash and history, and writing it again yields the same
+// bytes.
 func TestRead_RoundTrip(t *testing.T) {
 	states := map[string]*catalog.State{"empty": catalog.NewState(), "rich": richState(t)}
 	for name, s := range states {
@@ -90,7 +90,7 @@ func TestRead_RoundTrip(t *testing.T) {
 				t.Errorf("%s: history changed:\n%s", name, diff)
 			}
 			if again := mustWrite(t, got.State, got.History); !bytes.Equal(again, data) {
-				t.Errorf("%s: written again it is %d bytes that differ from %d", name, len(again), len(data))
+				t.Errorf("%s: rewritten snapshot (%d bytes) differs from the original (%d bytes)", name, len(again), len(data))
 			}
 			h, err := Inspect(bytes.NewReader(data))
 			if err != nil || h != got.Header {
@@ -100,8 +100,8 @@ func TestRead_RoundTrip(t *testing.T) {
 	}
 }
 
-// Any changed byte and any missing tail is detected.
-func TestRead_EveryByteCounts(t *testing.T) {
+// Any modified byte and any truncation is detected.
+func TestRead_DetectsCorruption(t *testing.T) {
 	data := mustWrite(t, richState(t), richHistory())
 	for i := range data {
 		bad := bytes.Clone(data)
@@ -110,7 +110,7 @@ func TestRead_EveryByteCounts(t *testing.T) {
 			t.Fatalf("byte %d of %d changed: %v", i, len(data), err)
 		}
 		if _, err := Read(bytes.NewReader(data[:i]), catalog.CurrentLevel); !errors.Is(err, ErrTruncated) {
-			t.Fatalf("cut at %d of %d: %v", i, len(data), err)
+			t.Fatalf("truncated at %d of %d: %v", i, len(data), err)
 		}
 	}
 	if _, err := Read(bytes.NewReader(append(data, 0)), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) {
@@ -118,7 +118,7 @@ func TestRead_EveryByteCounts(t *testing.T) {
 	}
 }
 
-// A snapshot of a newer level or version is refused with LevelError, not as
+// A snapshot with a newer feature level or format version is rejected with a LevelError, not as
 // corrupt.
 func TestRead_NewerLevel(t *testing.T) {
 	data := mustWrite(t, richState(t), nil)
@@ -127,14 +127,14 @@ func TestRead_NewerLevel(t *testing.T) {
 	if !errors.As(err, &level) || level.Have != 0 || level.Need != catalog.CurrentLevel || !errors.Is(err, ErrLevel) {
 		t.Errorf("level below the snapshot's: %v", err)
 	}
-	newer := rehead(data, Version+1)
+	newer := withVersion(data, Version+1)
 	if _, err := Read(bytes.NewReader(newer), catalog.CurrentLevel); !errors.As(err, &level) || level.Version != Version+1 {
 		t.Errorf("newer version: %v", err)
 	}
 }
 
-// rehead returns the file with another version and a valid head checksum.
-func rehead(data []byte, version byte) []byte {
+// withVersion returns the file with a different version and a valid header checksum.
+func withVersion(data []byte, version byte) []byte {
 	n := headFixed + int(data[headFixed-1]) + int(data[headFixed-2])<<8
 	out := bytes.Clone(data[:n])
 	out[len(magic)] = version
@@ -146,7 +146,7 @@ func rehead(data []byte, version byte) []byte {
 	return append(b.Bytes(), data[n+crcBytes:]...)
 }
 
-// Write returns the error of the io.Writer, at whatever byte it happens.
+// Write returns the error of the io.Writer, regardless of the offset at which it occurs.
 func TestWrite_Error(t *testing.T) {
 	s := richState(t)
 	full := len(mustWrite(t, s, nil))
@@ -174,8 +174,8 @@ func (w *limitedWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Swapped, missing and repeated blocks are detected, although each block is
-// valid. A row longer than blockBytes gets a block of its own.
+// Swapped, missing and repeated blocks are detected even though each block is valid. A row longer
+// than blockBytes gets its own block.
 func TestRead_Blocks(t *testing.T) {
 	l := catalog.NewLoader()
 	for i := range 40 {
@@ -191,7 +191,7 @@ func TestRead_Blocks(t *testing.T) {
 	}
 	data := mustWrite(t, s, nil)
 	if got, err := Read(bytes.NewReader(data), catalog.CurrentLevel); err != nil || got.State.Hash() != s.Hash() {
-		t.Fatalf("undamaged: %v", err)
+		t.Fatalf("intact snapshot: %v", err)
 	}
 	parts := split(data)
 	if len(parts) < 6 {
@@ -210,7 +210,7 @@ func TestRead_Blocks(t *testing.T) {
 	}
 }
 
-// split cuts a file into head, blocks, trailer and sum.
+// split splits a file into its header, blocks, trailer and checksum.
 func split(data []byte) (parts [][]byte) {
 	for at := headFixed; len(data) > sumBytes; at = frameBytes {
 		n := at + crcBytes + int(data[at-3])<<16 + int(data[at-2])<<8 + int(data[at-1])
@@ -220,7 +220,7 @@ func split(data []byte) (parts [][]byte) {
 	return append(parts, data)
 }
 
-// Files of every released version can always be read. The file is hexadecimal.
+// Snapshots of every released version must remain readable. The golden file is a hex dump.
 func TestGolden(t *testing.T) {
 	dir := filepath.Join("..", "testdata", "golden")
 	file := filepath.Join(dir, "snapshot-v1.txt")
@@ -262,20 +262,21 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-// Any input is either refused with a typed error or equals the output of Write.
+// FuzzRead checks that any input is either rejected with a typed error or identical to the output
+// of Write.
 func FuzzRead(f *testing.F) {
 	f.Add(mustWrite(f, catalog.NewState(), nil), true)
 	f.Add(mustWrite(f, richState(f), richHistory()), true)
 	f.Fuzz(func(t *testing.T, data []byte, repair bool) {
 		if repair {
-			data = repaired(data)
+			data = fixChecksums(data)
 		}
 		s, err := Read(bytes.NewReader(data), catalog.CurrentLevel)
 		switch {
 		case err == nil:
 			var b bytes.Buffer
 			if err := Write(&b, s.Content); err != nil {
-				t.Fatalf("what was read cannot be written: %v", err)
+				t.Fatalf("cannot write the decoded snapshot: %v", err)
 			}
 			again, err := Read(&b, catalog.CurrentLevel)
 			if err != nil || again.Header != s.Header {
@@ -287,8 +288,8 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-// repaired corrects every checksum, so that a fuzzer reaches the rows.
-func repaired(data []byte) []byte {
+// fixChecksums corrects every checksum, so that the fuzzer reaches the rows.
+func fixChecksums(data []byte) []byte {
 	if len(data) < headFixed {
 		return data
 	}

@@ -74,7 +74,7 @@ func placed(buckets int) *catalog.Placement {
 	return p
 }
 
-// richState has at least one row of every kind.
+// richState returns a state with at least one row of every kind.
 func richState(t testing.TB) *catalog.State {
 	t.Helper()
 	l := catalog.NewLoader()
@@ -97,8 +97,8 @@ func richState(t testing.TB) *catalog.State {
 	return s
 }
 
-// silentRows returns Stored rows for the table and a partition of richRows, and a
-// principal. Events never have such rows.
+// silentRows returns a principal, and Stored rows for the table and one partition of richRows.
+// These kinds of row never appear in events.
 func silentRows() []catalog.Object {
 	hash := bytes.Repeat([]byte{7}, catalog.TokenHashBytes)
 	return []catalog.Object{
@@ -114,7 +114,7 @@ func silentRows() []catalog.Object {
 	}
 }
 
-// richHistory has one change of every kind of row that events hold.
+// richHistory returns one change for every kind of row that can appear in an event.
 func richHistory() []*catalog.Event {
 	cl, rows := richRows()
 	first := &catalog.Event{Revision: 4998, Kind: catalog.KindNewTerm, Wall: 5, Actor: "ann", Changes: []catalog.Change{{Before: &cl, After: &cl}}}
@@ -141,8 +141,8 @@ func mustWrite(t testing.TB, s *catalog.State, history []*catalog.Event) []byte 
 	return b.Bytes()
 }
 
-// The final check finds a duplicate row of any kind in a snapshot.
-func TestLoader_RowTwice(t *testing.T) {
+// The loader's final check detects a duplicate row of any kind in a snapshot.
+func TestLoader_DuplicateRow(t *testing.T) {
 	rows := slices.Collect(richState(t).Rows())
 	load := func(again int) error {
 		l := catalog.NewLoader()
@@ -161,9 +161,9 @@ func TestLoader_RowTwice(t *testing.T) {
 	if err := load(-1); err != nil {
 		t.Fatal(err)
 	}
-	for i := 1; i < len(rows); i++ { // the first is the cluster's row, which may be loaded twice
+	for i := 1; i < len(rows); i++ { // skip the cluster row, which may be loaded twice
 		if load(i) == nil {
-			t.Errorf("row %d of %d is there twice, and nobody noticed", i, len(rows))
+			t.Errorf("duplicate of row %d of %d was not detected", i, len(rows))
 		}
 	}
 }

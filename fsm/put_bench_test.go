@@ -11,9 +11,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// BenchmarkPut is one put of 200 bytes per entry, with and without
-// deduplication, in batches of 64; "checksum" is only the check of such an
-// entry. The differences are the cost of each part.
+// BenchmarkPut applies one 200-byte put per entry in batches of 64, with and without deduplication.
+// The "checksum" case only verifies such an entry. The differences between the cases give the cost
+// of each part.
 func BenchmarkPut(b *testing.B) {
 	value := bytes.Repeat([]byte("v"), 200)
 	for _, client := range []catalog.ClientID{0, 1} {

@@ -5,11 +5,11 @@ import (
 	"slices"
 )
 
-// modelStored is the Stored row of a table or partition; both lists are nil or have
-// an element per bucket.
+// modelStored models the Stored row of a table or partition. Each list is either nil or has one
+// element per bucket.
 type modelStored struct {
 	offsets []int64
-	ids     [][]uint64 // of snapshots
+	ids     [][]uint64 // snapshot IDs
 }
 
 func (s modelStored) String() string { return fmt.Sprint("lake ", s.offsets, " snapshots ", s.ids) }
@@ -110,8 +110,7 @@ func (m *model) commitSnapshots(c CommitSnapshots) outcome {
 	return res
 }
 
-// bucketOf draws a bucket of a partition, or of the table itself. Most of them
-// exist.
+// bucketOf picks a random bucket of a partition or of the table itself. The bucket usually exists.
 func (r *modelRun) bucketOf(path string) BucketRef {
 	t := r.m.tables[path]
 	if t == nil {

@@ -2,16 +2,16 @@ package catalog
 
 import "testing"
 
-// The wall clock follows the leaders' clocks, also to a wrong time and back. Every such
-// step delays deletions by age.
+// The wall clock follows the leader's clock, even when that jumps to a wrong time and back. Every
+// such jump delays age-based deletion.
 func TestClocks_After(t *testing.T) {
 	const hour, day = Millis(3_600_000), Millis(86_400_000)
 	for _, c := range []struct {
 		name        string
-		lease, wall Millis // of the envelope, from {hour, day, 0}
+		lease, wall Millis // envelope times; the initial clocks are {hour, day, 0}
 		want        Clocks
 	}{
-		{"as it should be", 2 * hour, day + hour, Clocks{2 * hour, day + hour, 0}},
+		{"normal progress", 2 * hour, day + hour, Clocks{2 * hour, day + hour, 0}},
 		{"no wall time", 2 * hour, 0, Clocks{2 * hour, day, 0}},
 		{"an older command", hour - 5, day - 5, Clocks{hour, day, 0}},
 		{"a little ahead", hour, day + MaxClockStep, Clocks{hour, day + MaxClockStep, 0}},
@@ -37,8 +37,7 @@ func TestClocks_After(t *testing.T) {
 	}
 }
 
-// A drop record that was written while the clocks were in the future is deleted without
-// waiting for that time.
+// A drop record with a timestamp in the future is purged without waiting for that time.
 func TestPurgeDropped_FromWrongTime(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "shop"})
@@ -50,6 +49,6 @@ func TestPurgeDropped_FromWrongTime(t *testing.T) {
 	h.env.Wall = right
 	h.must(PurgeDropped{Max: 10, Before: 1})
 	for d := range h.last.DroppedTables() {
-		t.Errorf("the record of %s is left", d.Path)
+		t.Errorf("the drop record of %s was not purged", d.Path)
 	}
 }

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// The state never goes back, and no entry is applied twice: a machine stops at an entry that it
-// already applied, and refuses a snapshot that is not newer than its state.
-func TestFSM_Repeated(t *testing.T) {
+// The state never moves backward, and no entry is applied twice. The FSM stops at an entry that it
+// has already applied, and rejects a snapshot that is not newer than its state.
+func TestFSM_NeverReapplies(t *testing.T) {
 	stopped := make(chan *StopError, 1)
 	f := New(Config{OnStop: func(e *StopError) { stopped <- e }})
 	logs := workload(t, 100, 11)

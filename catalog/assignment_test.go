@@ -1,0 +1,209 @@
+package catalog
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+func candidates(ids ...ServerID) []candidate {
+	out := make([]candidate, len(ids))
+	for i, id := range ids {
+		out[i].ID = id
+	}
+	return out
+}
+
+// assignAll wraps assign with the argument checks that Fluss performs in the equivalent function.
+func assignAll(servers []candidate, buckets, replication int32, start, shift int) ([][]ServerID, error) {
+	if buckets < 1 {
+		return nil, reject(ErrInvalidTable, "Number of buckets must be larger than 0.")
+	}
+	if replication < 1 {
+		return nil, reject(ErrInvalidReplicationFactor, "Replication factor must be larger than 0.")
+	}
+	if int(replication) > len(servers) {
+		return nil, rejectLimit(ErrInvalidReplicationFactor, uint64(len(servers)), uint64(replication),
+			"Replication factor: %d larger than available tablet servers: %d.", replication, len(servers))
+	}
+	order, racks := servers, 0
+	if !slices.ContainsFunc(servers, func(c candidate) bool { return c.Rack == "" }) {
+		order, racks = alternateRacks(servers)
+	}
+	return assign(order, racks, buckets, replication, start, shift), nil
+}
+
+// Ten buckets are spread over five servers without racks.
+func TestAssignment_WithoutRacks(t *testing.T) {
+	got, err := assignAll(candidates(0, 1, 2, 3, 4), 10, 3, 0, 0)
+	want := [][]ServerID{{0, 1, 2}, {1, 2, 3}, {2, 3, 4}, {3, 4, 0}, {4, 0, 1}, {0, 2, 3}, {1, 3, 4}, {2, 4, 0}, {3, 0, 1}, {4, 1, 2}}
+	if d := cmp.Diff(want, got); d != "" || err != nil {
+		t.Errorf("%v\n%s", err, d)
+	}
+}
+
+// The replicas of every bucket are on different racks. Racks are ignored if any server has none.
+func TestAssignment_RackAware(t *testing.T) {
+	servers := []candidate{{0, "rack1"}, {1, "rack3"}, {2, "rack3"}, {3, "rack2"}, {4, "rack2"}, {5, "rack1"}}
+	got, err := assignAll(servers, 7, 3, 0, 0)
+	want := [][]ServerID{{0, 3, 1}, {3, 1, 5}, {1, 5, 4}, {5, 4, 2}, {4, 2, 0}, {2, 0, 3}, {0, 4, 2}}
+	if d := cmp.Diff(want, got); d != "" || err != nil {
+		t.Errorf("%v\n%s", err, d)
+	}
+	servers[3].Rack = ""
+	got, _ = assignAll(servers, 7, 3, 0, 0)
+	plain, _ := assignAll(candidates(0, 1, 2, 3, 4, 5), 7, 3, 0, 0)
+	if d := cmp.Diff(plain, got); d != "" {
+		t.Error(d)
+	}
+}
+
+// The start index and the shift are derived from the object's ID, so that every node computes the
+// same placement and objects are spread over the servers.
+func TestPlacement_StartAndShift(t *testing.T) {
+	h := newHistory(t)
+	h.must(CreateDatabase{Name: "d"})
+	h.servers(4, 0, 2, 1, 3)
+	for id := range uint64(12) {
+		h.must(plainTable("d.t"+utoa(id), 6, replication(3)))
+		want, _ := assignAll(candidates(0, 1, 2, 3, 4), 6, 3, int(id%5), int(id/5%4))
+		got := h.table("d.t" + utoa(id)).Placement
+		if d := cmp.Diff(want, got.Replicas); d != "" {
+			t.Errorf("table %d: -want +got\n%s", id, d)
+		}
+		for i, b := range got.Buckets {
+			if b.Leader != want[i][0] || !b.Ready || !cmp.Equal(b.ISR, want[i]) || !cmp.Equal(b.Standby, want[i][1:2]) {
+				t.Errorf("bucket %d: %+v", i, b)
+			}
+		}
+	}
+}
+
+// Servers that are tagged, dead or shutting down get no new replicas as long as the other servers
+// satisfy the replication factor.
+func TestAssignment_SkipsUnavailableServers(t *testing.T) {
+	for name, mark := range map[string]func(*Server){
+		"permanent offline": func(v *Server) { v.Tag = PermanentOffline },
+		"temporary offline": func(v *Server) { v.Tag = TemporaryOffline },
+		"dead":              func(v *Server) { v.Live = false },
+		"shutting down":     func(v *Server) { v.ShuttingDown = true },
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHistory(t)
+			h.must(CreateDatabase{Name: "d"})
+			h.servers(0, 1, 2)
+			h.editServer(1, mark)
+			for i := range 6 {
+				h.must(plainTable("d.t"+itoa(int64(i)), 5, replication(2)))
+			}
+			if n := h.last.replicasOn(1); n != 0 {
+				t.Errorf("server 1 got %d replicas", n)
+			}
+		})
+	}
+}
+
+// Objects that were created without servers are assigned in ID order, up to the command's limit.
+// Objects that are being imported, were dropped or cannot be placed do not delay the others.
+func TestAssignPending(t *testing.T) {
+	h := newHistory(t)
+	h.orders(2)
+	h.must(plainTable("shop.plain", 3))
+	h.must(plainTable("shop.five", 3, replication(5)))
+	h.create("shop.orders", "a", "b", "c")
+	h.unchanged(AssignPending{})
+	h.must(ImportBatch{Import: importID, Tables: []ImportTable{exported(50, "shop.imp", 4)}, Partitions: []ImportPartition{legacyRow(50, 500, "l")}})
+	big := ordersTable("shop.big", 1)
+	h.must(big)
+	fill(h, "shop.big", maxInlineDrop+1)
+	h.must(DropTable{Table: "shop.big"})
+	h.servers(7)
+	placed := func(name string) bool { return h.partition("shop.orders", name).Placement != nil }
+	h.must(AssignPending{MaxReplicas: 4}) // the table takes 3 replicas, so a partition with 2 does not fit
+	if h.table("shop.plain").Placement == nil || placed("a") {
+		t.Error("the limit of 4 replicas was exceeded")
+	}
+	h.must(AssignPending{MaxReplicas: 4})
+	if !placed("a") || !placed("b") || placed("c") {
+		t.Error("want a and b placed by the second command")
+	}
+	// An object that exceeds the limit is assigned by a command of its own.
+	h.must(AssignPending{MaxReplicas: 1})
+	if !placed("c") {
+		t.Error("c is not placed")
+	}
+	h.unchanged(AssignPending{})
+	if h.last.Assignable() {
+		t.Error("the leader would propose AssignPending forever")
+	}
+	if h.table("shop.five").Placement != nil || h.partition("shop.imp", "l").Placement != nil {
+		t.Error("an unplaceable or importing object was placed")
+	}
+	h.must(ImportBatch{Import: importID, Last: true})
+	h.must(AssignPending{})
+	if p := h.partition("shop.imp", "l").Placement; p == nil || len(p.Replicas) != 4 {
+		t.Errorf("placement of the legacy partition: %+v", p)
+	}
+	h.servers(1, 2, 3, 4)
+	if !h.last.Assignable() {
+		t.Error("the leader would not propose AssignPending")
+	}
+	h.must(AssignPending{})
+	if h.table("shop.five").Placement == nil {
+		t.Error("five servers are live and the table is not placed")
+	}
+}
+
+// Objects that need more servers than exist do not delay the others, no matter how many there are.
+func TestAssignPending_ManyUnplaceable(t *testing.T) {
+	h := newHistory(t)
+	h.must(CreateDatabase{Name: "shop"})
+	two := ordersTable("shop.two", 1)
+	two.Properties = []Property{replication(2)}
+	h.must(two)
+	h.create("shop.two", "a", "b", "c")
+	h.create(h.orders(1).Path, "a")
+	h.servers(1)
+	h.must(AssignPending{MaxReplicas: 3})
+	if h.partition("shop.orders", "a").Placement == nil {
+		t.Error("the partition is not placed")
+	}
+}
+
+// If servers are registered but none is live, a creation is rejected with that reason.
+func TestPlacement_NoLiveServer(t *testing.T) {
+	h := newHistory(t)
+	h.orders(2)
+	h.servers(1)
+	h.editServer(1, func(v *Server) { v.Live = false })
+	h.mustReject(ErrInvalidReplicationFactor, CreatePartitions{Table: "shop.orders", Specs: dt("a")}, "0 live of 1 registered")
+	h.mustReject(ErrInvalidReplicationFactor, plainTable("shop.t", 1), "0 live of 1 registered")
+	h.must(UnregisterServer{ID: 1})
+	h.create("shop.orders", "a")
+	if h.partition("shop.orders", "a").Placement != nil {
+		t.Error("placed without servers")
+	}
+}
+
+// A supplied assignment that was computed for a different layout is rejected as stale.
+func TestPlacement_Supplied(t *testing.T) {
+	h := newHistory(t)
+	h.orders(2)
+	h.servers(1, 2)
+	give := func(lists ...[]ServerID) CreatePartitions {
+		return CreatePartitions{Table: "shop.orders", Specs: dt("a"), Assignment: lists}
+	}
+	h.mustReject(ErrStaleMetadata, give([]ServerID{1}), "1 buckets", "has 2 at layout epoch 0")
+	h.mustReject(ErrServerNotExist, give([]ServerID{1}, []ServerID{3}), "tablet server 3, assigned to bucket 1")
+	h.mustReject(ErrInvalidArgument, give([]ServerID{1, 1}, []ServerID{2}), "listed twice")
+	h.mustReject(ErrInvalidReplicationFactor, give([]ServerID{1}, nil), "bucket 1 has 0 replicas")
+	h.must(SetLimits{Limits: Limits{Replicas: 3}})
+	h.mustReject(ErrTooLarge, give([]ServerID{1, 2}, []ServerID{2, 1}), "4 bucket replicas, limit 3")
+	h.must(give([]ServerID{2, 1}, []ServerID{1}))
+	if d := cmp.Diff([][]ServerID{{2, 1}, {1}}, h.partition("shop.orders", "a").Placement.Replicas); d != "" {
+		t.Error(d)
+	}
+	h.must(RescaleTable{Table: "shop.orders", Buckets: 3})
+	h.mustReject(ErrStaleMetadata, CreatePartitions{Table: "shop.orders", Specs: dt("b"), Assignment: [][]ServerID{{1}, {2}}}, "layout epoch 1")
+}
