@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// BackupConfig configures periodic backups. Give all nodes the same destination: one of them writes each
-// backup, preferably a follower.
+// BackupConfig configures periodic backups. Use the same destination on all nodes. Each backup is
+// written by only one node, preferably a follower.
 type BackupConfig struct {
 	// Dir is the destination, for example on a network file system.
 	Dir string
@@ -29,7 +29,7 @@ type BackupConfig struct {
 	Retention time.Duration
 }
 
-// BackupStore stores backups as named files. Several processes use it at the same time.
+// BackupStore stores backups as named files. Multiple processes use the same store concurrently.
 type BackupStore interface {
 	// List returns the names of all files with their sizes in bytes.
 	List(ctx context.Context) (map[string]int64, error)
@@ -52,21 +52,22 @@ func (c BackupConfig) validate() error {
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if c.Dir != "" && c.Store != nil {
-		fail("Config.Backup.Dir and Config.Backup.Store are both set, want one of them")
+		fail("Config.Backup.Dir and Config.Backup.Store are mutually exclusive")
 	}
 	if c.Dir == "" && c.Store == nil && c.Interval|c.Retention != 0 {
 		fail("Config.Backup has no destination: set Dir or Store")
 	}
 	if c = c.withDefaults(); c.Interval < time.Minute {
-		fail("Config.Backup.Interval is %s, want 1m or more", c.Interval)
+		fail("Config.Backup.Interval is %s, must be at least 1m", c.Interval)
 	}
 	if c.Retention > 0 && c.Retention < c.Interval {
-		fail("Config.Backup.Retention is %s, want at least Config.Backup.Interval, %s", c.Retention, c.Interval)
+		fail("Config.Backup.Retention is %s, must be at least Config.Backup.Interval (%s)", c.Retention, c.Interval)
 	}
 	return errors.Join(errs...)
 }
 
-// startBackups starts periodic backups, if configured. It returns a function that reports their conditions.
+// startBackups starts periodic backups and returns a function that reports their health conditions.
+// It returns nil if backups are not configured.
 func (s *Server) startBackups() func() []string {
 	cfg := s.cfg.Backup.withDefaults()
 	if cfg.Dir != "" {
@@ -74,22 +75,22 @@ func (s *Server) startBackups() func() []string {
 	} else if cfg.Store == nil {
 		return nil
 	}
-	k := &backup.Keeper{
-		Place: backup.New(cfg.Store), Every: cfg.Interval, Keep: max(0, cfg.Retention),
-		Cluster: s.node.Status().ClusterID, Scratch: s.cfg.Dir, Logger: s.cfg.Logger,
-		Turn: func() int { return backupTurn(s.node.Status()) }, Write: s.writeBackup,
+	scheduler := &backup.Scheduler{
+		Repository: backup.New(cfg.Store), Interval: cfg.Interval, Retention: max(0, cfg.Retention),
+		Cluster: s.node.Status().ClusterID, TempDir: s.cfg.Dir, Logger: s.cfg.Logger,
+		Rank: func() int { return backupRank(s.node.Status()) }, Write: s.writeBackup,
 	}
-	labels := prometheus.Labels{"cluster_id": k.Cluster, "node": s.cfg.ID}
+	labels := prometheus.Labels{"cluster_id": scheduler.Cluster, "node": s.cfg.ID}
 	s.metrics.MustRegister(
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "stave_backup_newest_timestamp_seconds", Help: "Time of the newest backup that this node knows of.", ConstLabels: labels,
-		}, func() float64 { return float64(k.Newest().Unix()) }),
+		}, func() float64 { return float64(scheduler.Newest().Unix()) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "stave_backup_interval_seconds", Help: "Configured time between two backups.", ConstLabels: labels,
-		}, func() float64 { return k.Every.Seconds() }))
-	s.tasks.Go(func() { k.Run(s.ctx) })
+		}, func() float64 { return scheduler.Interval.Seconds() }))
+	s.tasks.Go(func() { scheduler.Run(s.ctx) })
 	return func() []string {
-		if late := k.Late(); late != "" {
+		if late := scheduler.Late(); late != "" {
 			return []string{"BACKUP_LATE: " + late}
 		}
 		return nil
@@ -102,19 +103,19 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer) (uint64, error) {
 		return 0, err
 	}
 	if c := st.Counts(); c.Databases+c.Keys+c.Servers == 0 {
-		return 0, backup.ErrNothing
+		return 0, backup.ErrEmptyState
 	}
 	return uint64(st.Revision()), nil
 }
 
-// backupTurn returns how many members should write a backup before this one. The leader comes last;
-// the others are ordered by ID.
-func backupTurn(s raftnode.Status) int {
-	turn := 0
+// backupRank returns the number of members that take precedence over this one in writing a backup.
+// The leader comes last, and the others are ordered by ID.
+func backupRank(s raftnode.Status) int {
+	rank := 0
 	for _, m := range s.Members {
 		if m.ID != s.ID && !m.Leader && (m.ID < s.ID || s.Leader == s.ID) {
-			turn++
+			rank++
 		}
 	}
-	return turn
+	return rank
 }

@@ -52,7 +52,7 @@ func TestJoiner_Vote(t *testing.T) {
 }
 
 // Each member has a different turn, and the leader has the last one.
-func TestBackupTurn(t *testing.T) {
+func TestBackupRank(t *testing.T) {
 	for leader, want := range map[string][]int{"n1": {2, 0, 1}, "n2": {0, 2, 1}, "n3": {0, 1, 2}, "": {0, 1, 2}} {
 		members := []raftnode.MemberStatus{{ID: "n3"}, {ID: "n1"}, {ID: "n2"}}
 		for i := range members {
@@ -60,7 +60,7 @@ func TestBackupTurn(t *testing.T) {
 		}
 		var got []int
 		for _, id := range []string{"n1", "n2", "n3"} {
-			got = append(got, backupTurn(raftnode.Status{ID: id, Leader: leader, Members: members}))
+			got = append(got, backupRank(raftnode.Status{ID: id, Leader: leader, Members: members}))
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("leader %q: turns %v, want %v", leader, got, want)

@@ -1,10 +1,11 @@
 // Package admission shares a limited resource, such as memory or connections, among principals.
 //
-// A principal may use a multiple of what is still free. One principal therefore never gets
-// everything, and principals that compete converge on equal shares without knowing about each other
-// (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches", 1998).
-// That rule assumes that reservations are released eventually. If they are not, and a principal
-// cannot get an equal share, the largest principal's reservations are evicted.
+// A principal may use up to a multiple of the capacity that is still free. No principal can
+// therefore take the whole budget, and competing principals converge on equal shares without
+// coordination (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet
+// Switches", 1998). The rule assumes that reservations are eventually released. If they are not,
+// and a principal cannot get an equal share, the budget evicts reservations of the principal that
+// uses the most.
 package admission
 
 import (
@@ -20,7 +21,8 @@ import (
 // for the next, so that work in progress can finish while new work is rejected.
 type Priority int64
 
-// A single principal gets one half, two thirds and four fifths of the capacity.
+// At these priorities, a single principal can use one half, two thirds and four fifths of the
+// capacity, respectively.
 const (
 	Low    Priority = 1 // for long-lived reservations, such as connections
 	Normal Priority = 2 // for new requests
@@ -41,7 +43,8 @@ type Principal struct {
 // Error reports that a reservation does not fit. All amounts are in the unit of the budget.
 type Error struct {
 	Principal string
-	// Used is the principal's usage, Need the additional amount, and Limit the principal's current share.
+	// Used is the principal's current usage, Need is the additional amount requested, and Limit is
+	// the principal's current share.
 	Used, Need, Limit int64
 	// Permanent reports that the reservation would not fit into an empty budget either. Used and Limit
 	// then refer to that reservation alone.
@@ -142,7 +145,8 @@ func (r *Reservation) Grow(n int64, priority Priority) error {
 	return nil
 }
 
-// Wait is like Grow, but waits for its turn until ctx is done, unless the error is permanent.
+// Wait is like Grow, but blocks until the amount is granted or ctx is done. It returns a permanent
+// error immediately.
 func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) error {
 	b := r.b
 	b.mu.Lock()
@@ -280,8 +284,9 @@ func (b *Budget) wakeLocked() {
 	}
 }
 
-// victimsLocked selects reservations to evict, if a starved account was denied less than half of an
-// equal share. It takes the largest reservations of the largest account, down to an equal share.
+// victimsLocked selects reservations to evict when an account is denied even half of an equal
+// share. It picks the largest reservations of the largest account until that account is down to an
+// equal share.
 func (b *Budget) victimsLocked(starved *account, n int64) []*Reservation {
 	share := (b.capacity - b.capacity/reserveFraction) / int64(len(b.accounts))
 	if starved.used+n > share/2 {

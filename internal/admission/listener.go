@@ -10,9 +10,9 @@ import (
 // minPending is how long a connection may take to authenticate before a newer one can replace it.
 const minPending = 250 * time.Millisecond
 
-// Listener limits the connections that have no principal yet. When the limit is reached, a new
-// connection replaces one that was rejected, or else the oldest one, so idle connections cannot lock
-// out other clients.
+// Listener limits the number of unauthenticated connections. At the limit, a new connection
+// replaces a rejected connection if there is one, and the oldest connection otherwise. Idle
+// connections therefore cannot lock out other clients.
 type Listener struct {
 	net.Listener
 	limit    int
@@ -63,7 +63,8 @@ func (l *Listener) oldestIfFull() (*Conn, time.Duration) {
 	return c, time.Until(c.protected)
 }
 
-// demote makes a connection the next one to be replaced. Until then it can report the rejection.
+// demote marks a connection as the next one to be replaced. It stays open until then, so that the
+// server can report the rejection.
 func (l *Listener) demote(c *Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

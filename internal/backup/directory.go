@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// A file that is being written has unfinished in its name. It counts as abandoned after the
-// time below.
+// The name of a file that is still being written contains tempMarker. Such a file is considered
+// abandoned after tempMaxAge.
 const (
-	unfinished = ".tmp-"
-	abandoned  = 24 * time.Hour
+	tempMarker = ".tmp-"
+	tempMaxAge = 24 * time.Hour
 )
 
-// Directory is a store in a file system, which may be a network file system.
+// Directory is a Store backed by a local or network file system.
 type Directory string
 
 // String implements Store.
@@ -30,7 +30,7 @@ func (d Directory) List(context.Context) (map[string]int64, error) {
 	}
 	out := map[string]int64{}
 	for _, e := range entries {
-		if info, err := e.Info(); err == nil && info.Mode().IsRegular() { // else it was deleted meanwhile
+		if info, err := e.Info(); err == nil && info.Mode().IsRegular() { // on error, the file was deleted concurrently
 			out[e.Name()] = info.Size()
 		}
 	}
@@ -42,16 +42,16 @@ func (d Directory) Put(_ context.Context, name string, from io.Reader, _ int64) 
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
 	}
-	left, err := filepath.Glob(filepath.Join(string(d), "*"+extension+unfinished+"*"))
+	left, err := filepath.Glob(filepath.Join(string(d), "*"+extension+tempMarker+"*"))
 	if err != nil {
 		return err
 	}
-	for _, f := range left { // files of killed processes
-		if at, err := os.Stat(f); err == nil && time.Since(at.ModTime()) > abandoned {
+	for _, f := range left { // temporary files left by killed processes
+		if at, err := os.Stat(f); err == nil && time.Since(at.ModTime()) > tempMaxAge {
 			_ = os.Remove(f) //nolint:errcheck // the next call tries again
 		}
 	}
-	tmp, err := os.CreateTemp(string(d), name+unfinished+"*")
+	tmp, err := os.CreateTemp(string(d), name+tempMarker+"*")
 	if err != nil {
 		return err
 	}

@@ -59,7 +59,7 @@ func openBackupStore(url string) (backup.Store, error) {
 
 // openBackupFile splits the URL of a backup in an object store, which has /NAME after the prefix. remote
 // is false for the path of a local file.
-func openBackupFile(url string) (p *backup.Place, name string, remote bool, err error) {
+func openBackupFile(url string) (p *backup.Repository, name string, remote bool, err error) {
 	if !strings.HasPrefix(url, s3Scheme) {
 		return nil, "", false, nil
 	}

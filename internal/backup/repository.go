@@ -1,0 +1,156 @@
+// Package backup stores cluster snapshots in a directory or an object store, and creates them
+// periodically.
+//
+// A backup is a single file that is written atomically and verified by reading it back. Its name
+// contains the cluster ID, the creation time and the revision of the state.
+package backup
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Repository is a collection of backups in a directory or an object store. It is safe for
+// concurrent use, including by multiple processes.
+type Repository struct {
+	store Store
+}
+
+// Store stores files by name. See stave.BackupStore for the contract.
+type Store interface {
+	List(ctx context.Context) (map[string]int64, error)
+	Put(ctx context.Context, name string, r io.Reader, size int64) error
+	Get(ctx context.Context, name string) (io.ReadCloser, error)
+	Remove(ctx context.Context, name string) error
+	String() string
+}
+
+// New returns a Repository backed by s.
+func New(s Store) *Repository { return &Repository{s} }
+
+// String describes the store.
+func (repo *Repository) String() string { return repo.store.String() }
+
+// IsName reports whether a file name has the extension of a backup.
+func IsName(name string) bool { return strings.HasSuffix(name, extension) }
+
+// File describes a backup.
+type File struct {
+	Name     string
+	Cluster  string
+	At       time.Time
+	Revision uint64
+	Size     int64
+}
+
+const (
+	extension  = ".stave"
+	timeLayout = "20060102T150405Z"
+)
+
+func fileName(cluster string, at time.Time, revision uint64) string {
+	return fmt.Sprintf("%s-%s-%d%s", cluster, at.UTC().Format(timeLayout), revision, extension)
+}
+
+// parseName parses the name of a backup file. It reports false for any other name.
+func parseName(name string) (f File, ok bool) {
+	rest, ok := strings.CutSuffix(name, extension)
+	parts := strings.Split(rest, "-")
+	if n := len(parts); !ok || n < 3 {
+		return f, false
+	}
+	revision, err1 := strconv.ParseUint(parts[len(parts)-1], 10, 64)
+	at, err2 := time.Parse(timeLayout, parts[len(parts)-2])
+	f = File{Name: name, Cluster: strings.Join(parts[:len(parts)-2], "-"), At: at, Revision: revision}
+	return f, err1 == nil && err2 == nil && f.Cluster != ""
+}
+
+// List returns the backups, newest first. It ignores other files.
+func (repo *Repository) List(ctx context.Context) ([]File, error) {
+	names, err := repo.store.List(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list %s: %w", repo, err)
+	}
+	var out []File
+	for name, size := range names {
+		if f, ok := parseName(name); ok {
+			f.Size = size
+			out = append(out, f)
+		}
+	}
+	slices.SortFunc(out, func(a, b File) int {
+		return cmp.Or(b.At.Compare(a.At), cmp.Compare(b.Revision, a.Revision), cmp.Compare(a.Name, b.Name))
+	})
+	return out, nil
+}
+
+// Save creates a backup from the output of write and verifies it by reading it back. The write
+// function returns the revision of the data. Save stages a copy in tempDir, or in the default
+// temporary directory if tempDir is empty.
+func (repo *Repository) Save(ctx context.Context, cluster, tempDir string, write func(io.Writer) (revision uint64, err error)) (File, error) {
+	f, err := os.CreateTemp(tempDir, "stave-backup-*.tmp")
+	if err != nil {
+		return File{}, err
+	}
+	defer f.Close()                             //nolint:errcheck // the file is already unlinked
+	if err := os.Remove(f.Name()); err != nil { //nolint:gosec // created above
+		return File{}, err
+	}
+	wrote := sha256.New()
+	revision, err := write(io.MultiWriter(f, wrote))
+	if err != nil {
+		return File{}, err
+	}
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return File{}, err
+	}
+	if _, err := f.Seek(0, io.SeekStart); err != nil {
+		return File{}, err
+	}
+	b := File{Cluster: cluster, At: time.Now().UTC().Truncate(time.Second), Revision: revision, Size: size}
+	b.Name = fileName(b.Cluster, b.At, b.Revision)
+	if err := repo.store.Put(ctx, b.Name, f, size); err != nil {
+		return File{}, fmt.Errorf("write %s to %s: %w", b.Name, repo, err)
+	}
+	read := sha256.New()
+	err = repo.Fetch(ctx, b.Name, read)
+	if err == nil && !slices.Equal(read.Sum(nil), wrote.Sum(nil)) {
+		err = fmt.Errorf("verify %s in %s: checksum mismatch", b.Name, repo)
+	}
+	if err != nil {
+		return File{}, errors.Join(err, repo.store.Remove(ctx, b.Name))
+	}
+	return b, nil
+}
+
+// Fetch copies the named backup to w.
+func (repo *Repository) Fetch(ctx context.Context, name string, w io.Writer) error {
+	r, err := repo.store.Get(ctx, name)
+	if err == nil {
+		_, err = io.Copy(w, r)
+		err = errors.Join(err, r.Close())
+	}
+	if err != nil {
+		return fmt.Errorf("read %s from %s: %w", name, repo, err)
+	}
+	return nil
+}
+
+// remove deletes backups.
+func (repo *Repository) remove(ctx context.Context, files []File) error {
+	var errs []error
+	for _, f := range files {
+		errs = append(errs, repo.store.Remove(ctx, f.Name))
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,137 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+)
+
+// Scheduler creates a backup whenever the newest one is older than Interval, and deletes old
+// backups. Every node of a cluster runs a Scheduler on the same repository. The nodes need no other
+// coordination, because the files in the repository show whether a backup is due.
+type Scheduler struct {
+	Repository *Repository
+	// Interval is the time between backups. Retention is how long backups are kept; zero keeps all
+	// of them. The newest Retention/Interval backups are kept regardless of their age, so that a
+	// wrong clock cannot cause them to be deleted.
+	Interval, Retention time.Duration
+	// Cluster is the cluster ID. TempDir is a directory with enough space for a snapshot.
+	Cluster, TempDir string
+	// Rank returns the number of nodes that take precedence over this one in creating a due backup.
+	// For example, followers precede the leader. The higher the rank, the longer this node waits.
+	Rank func() int
+	// Write writes a snapshot of the state and returns its revision. It returns ErrEmptyState if
+	// there is nothing to back up.
+	Write  func(context.Context, io.Writer) (uint64, error)
+	Logger *slog.Logger
+
+	firstDue time.Time  // when the first backup is due
+	mu       sync.Mutex // guards the fields below
+	newest   time.Time  // time of the newest backup, or firstDue if there is none
+	err      error      // result of the last check or attempt
+}
+
+// Run creates and prunes backups until ctx is done.
+func (s *Scheduler) Run(ctx context.Context) {
+	s.firstDue = time.Now()
+	s.setNewest(s.firstDue)
+	for {
+		next, err := s.step(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		s.mu.Lock()
+		s.err = err
+		s.mu.Unlock()
+		if err != nil {
+			s.Logger.Warn("backup failed, retrying", slog.Any("error", err), slog.Int64("wait_ms", next.Milliseconds()))
+		}
+		select {
+		case <-time.After(next):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// ErrEmptyState is returned by Scheduler.Write if the state is empty. An empty state is not backed
+// up, because after a data loss it would become the newest backup just when the operator needs an
+// older one.
+var ErrEmptyState = errors.New("there is nothing to back up")
+
+// slotsPerInterval is the number of time slots in a backup interval. A node delays a due backup by
+// one slot per rank.
+const slotsPerInterval = 20
+
+// step creates a backup if one is due and this node's slot has arrived. It returns the time until
+// the next check.
+func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
+	slot := s.Interval / slotsPerInterval
+	all, err := s.Repository.List(ctx)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // the first backup creates the directory
+		return slot, err
+	}
+	due := s.firstDue
+	all = slices.DeleteFunc(all, func(f File) bool {
+		return f.Cluster != s.Cluster || time.Until(f.At) >= slot // a future timestamp comes from a wrong clock
+	})
+	if len(all) > 0 {
+		s.setNewest(all[0].At)
+		due = all[0].At.Add(s.Interval)
+	}
+	if wait := time.Until(due) + time.Duration(s.Rank())*slot; wait > 0 {
+		return wait, nil
+	}
+	if n := int(s.Retention / s.Interval); n > 0 && len(all) > n { // prune first, to make room for the new backup
+		if err := s.Repository.remove(ctx, all[n:]); err != nil {
+			return slot, err
+		}
+	}
+	f, err := s.Repository.Save(ctx, s.Cluster, s.TempDir, func(w io.Writer) (uint64, error) { return s.Write(ctx, w) })
+	if errors.Is(err, ErrEmptyState) {
+		s.firstDue = time.Now().Add(slot) // the next check
+		s.setNewest(time.Now())
+		return slot, nil
+	}
+	if err != nil {
+		return slot, err
+	}
+	s.setNewest(f.At)
+	s.Logger.Info("backup created", slog.String("file", f.Name), slog.Int64("bytes", f.Size))
+	return s.Interval, nil
+}
+
+func (s *Scheduler) setNewest(at time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.newest = at
+}
+
+// Newest returns the creation time of the newest backup known to this node.
+func (s *Scheduler) Newest() time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.newest
+}
+
+// Late returns a description of the problem if the newest backup is older than twice the interval.
+// Otherwise it returns "".
+func (s *Scheduler) Late() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	age := time.Since(s.newest)
+	if age < 2*s.Interval {
+		return ""
+	}
+	msg := fmt.Sprintf("no backup has been written to %s for %s (the interval is %s)", s.Repository, age.Round(time.Second), s.Interval)
+	if s.err != nil {
+		msg += ": " + s.err.Error()
+	}
+	return msg
+}
