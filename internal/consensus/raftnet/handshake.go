@@ -12,7 +12,6 @@ import (
 const (
 	maxHello   = 4 << 10 // Hello payload
 	maxWelcome = 2 << 20 // Welcome payload, which may describe a large cluster
-	maxString  = 255     // an ID or address
 	maxReason  = 1024    // the reason for a rejection
 )
 

@@ -417,6 +417,10 @@ func TestTransport_SnapshotAndTrim(t *testing.T) {
 				}
 			}
 		}
+		// A cut link delivers its buffered bytes when it heals. Wait until the leader has stopped
+		// sending, or the follower could receive these entries without a snapshot.
+		write(1, 10)
+		time.Sleep(10 * time.Second)
 		write(100, 10)
 		s := l.raft.Snapshot()
 		if err := s.Error(); err != nil {
