@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/internal/failpoint"
 )
 
-// STAVE_FAILPOINT=NAME:N kills this program at the Nth time it reaches a step.
+// STAVE_FAILPOINT=NAME:N kills this process the Nth time it reaches the failpoint NAME.
 var _ = func() bool {
 	name, nth, ok := strings.Cut(os.Getenv("STAVE_FAILPOINT"), ":")
 	n, err := strconv.ParseInt(nth, 10, 64)

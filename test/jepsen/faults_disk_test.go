@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// ownDisks skips a test if nodes cannot have their own file systems.
+// ownDisks skips the test if nodes cannot be given their own file systems.
 func ownDisks(t *testing.T) {
 	t.Helper()
 	if err := testcluster.CanLosePower(); err != nil {
@@ -23,8 +23,8 @@ func ownDisks(t *testing.T) {
 	}
 }
 
-// If one node or all three lose power at any moment, every acknowledged write is there after the
-// restart. The test does not cover a disk that keeps flushed data in its cache.
+// Every acknowledged write survives a power loss of one node or of all three, whenever it occurs.
+// The test does not cover a disk that keeps flushed data in a volatile cache.
 func TestFaults_PowerLoss(t *testing.T) {
 	long(t)
 	ownDisks(t)
@@ -55,10 +55,10 @@ func TestFaults_PowerLoss(t *testing.T) {
 	}
 }
 
-// A leader whose disk hangs is replaced within 6 s, and a leader whose disk is full as soon as its
-// log needs space. It cannot lead again before its disk works. Then it follows within 10 s and has
-// all entries.
-func TestFaults_SickLeaderDisk(t *testing.T) {
+// A leader whose disk hangs is replaced within 6 s. A leader whose disk is full is replaced as soon
+// as its log needs space. The node cannot lead again until its disk recovers, and then it catches
+// up as a follower within 10 s.
+func TestFaults_LeaderDiskFailure(t *testing.T) {
 	long(t)
 	ownDisks(t)
 	for _, fault := range []string{"hang", "full"} {
@@ -75,7 +75,7 @@ func TestFaults_SickLeaderDisk(t *testing.T) {
 			var cure func() error
 			if fault == "hang" {
 				c.must(c.Disk(testcluster.DiskFrozen, lead))
-				cure = func() error { return c.Disk(testcluster.DiskGood, lead) }
+				cure = func() error { return c.Disk(testcluster.DiskHealthy, lead) }
 			} else {
 				ballast := fillDisk(t, filepath.Dir(c.LogDir(lead)))
 				cure = func() error { return os.Remove(ballast) }
@@ -84,32 +84,32 @@ func TestFaults_SickLeaderDisk(t *testing.T) {
 			other := c.awaitLeader(lead)
 			took := time.Since(start)
 			if fault == "hang" && took > 6*time.Second {
-				t.Errorf("another node leads after %s", took)
+				t.Errorf("electing a new leader took %s", took)
 			}
 			l.await(t, 50)
-			// follower returns the state of the node with the fault, which must not lead.
+			// follower returns the status of the faulty node, which must not be the leader.
 			follower := func() testcluster.Status {
 				st, _ := c.Status(t.Context(), lead) //nolint:errcheck // a node that does not answer is not the leader
 				if st.Role == "leader" {
-					t.Fatal("the sick node leads")
+					t.Fatal("the node with the faulty disk is the leader")
 				}
 				return st
 			}
-			for sick := time.Now(); time.Since(sick) < 10*time.Second; time.Sleep(50 * time.Millisecond) {
+			for faulty := time.Now(); time.Since(faulty) < 10*time.Second; time.Sleep(50 * time.Millisecond) {
 				follower()
 			}
 			c.must(cure())
 			cured := time.Now()
-			await(t, "sick node to catch up", func() (bool, string) {
+			await(t, "faulty node to catch up", func() (bool, string) {
 				st := follower()
 				now, err := c.Status(t.Context(), other)
 				return err == nil && st.Ready && st.Revision+500 >= now.Revision, fmt.Sprintf("%+v of %+v, %v", st, now, err)
 			})
 			back := time.Since(cured)
 			if back > 10*time.Second {
-				t.Errorf("well after %s", back)
+				t.Errorf("recovery took %s", back)
 			}
-			t.Logf("another leader after %s, well after %s, longest time without a write %s", took, back, l.gap(start))
+			t.Logf("new leader after %s, recovered after %s, longest write gap %s", took, back, l.gap(start))
 			l.await(t, 50)
 			l.stop()
 			l.verify(t, c.client(lead))
@@ -118,8 +118,9 @@ func TestFaults_SickLeaderDisk(t *testing.T) {
 	}
 }
 
-// After a failed sync the kernel has entries in memory that are not on the disk, and does not write
-// them again. A log that is opened with such entries stores them before it counts them.
+// After a failed fsync, the page cache can hold entries that are not on disk and that the kernel
+// will never write back. When the log is opened, it must persist such entries before it treats them
+// as durable.
 func TestFaults_FailedSync(t *testing.T) {
 	ownDisks(t)
 	dir := t.TempDir()
@@ -182,7 +183,7 @@ func TestFaults_FailedSync(t *testing.T) {
 	}
 }
 
-// A node that was killed while a snapshot filled its disk starts again.
+// A node that was killed while a snapshot was filling its disk can restart.
 func TestFaults_StartOnFullDisk(t *testing.T) {
 	ownDisks(t)
 	cfg := ownDefaults
@@ -196,7 +197,7 @@ func TestFaults_StartOnFullDisk(t *testing.T) {
 	c.open()
 }
 
-// fillDisk fills a file system with one file, and returns its name.
+// fillDisk fills a file system with a single file and returns the file name.
 func fillDisk(t *testing.T, dir string) string {
 	t.Helper()
 	f, err := os.Create(filepath.Join(dir, "ballast"))

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// loadTime is how long elections are counted: STAVE_LOAD_TIME or a minute.
+// loadTime returns how long to count elections: STAVE_LOAD_TIME, or one minute by default.
 func loadTime(t *testing.T) time.Duration {
 	t.Helper()
 	s := os.Getenv("STAVE_LOAD_TIME")
@@ -19,13 +19,13 @@ func loadTime(t *testing.T) time.Duration {
 	}
 	d, err := time.ParseDuration(s)
 	if err != nil || d <= 0 {
-		t.Fatalf("STAVE_LOAD_TIME %q: want a duration above 0", s)
+		t.Fatalf("STAVE_LOAD_TIME %q: want a positive duration", s)
 	}
 	return d
 }
 
-// syncs appends to its own file and syncs it until ctx ends, and returns the duration of each sync.
-// So the test knows how the disk behaved under any load.
+// syncs appends to a scratch file and syncs it until ctx is done. It returns the duration of each
+// sync, which shows how the disk behaved during the test.
 func syncs(ctx context.Context, t *testing.T) []time.Duration {
 	f, err := os.Create(filepath.Join(t.TempDir(), "probe"))
 	if err != nil {
@@ -53,8 +53,8 @@ func syncs(ctx context.Context, t *testing.T) []time.Duration {
 	return out
 }
 
-// hogs keep cores busy for 5 of every 5.5 ms. Without a pause, they would starve the kernel's own
-// threads, and with them every disk.
+// hogs keeps n cores busy for 5 of every 5.5 ms. Without the pause, the busy loops would starve the
+// kernel threads that perform disk I/O.
 func hogs(ctx context.Context, group *sync.WaitGroup, n int) {
 	for range n {
 		group.Go(func() {
@@ -88,8 +88,8 @@ func scribble(ctx context.Context, t *testing.T) {
 	}
 }
 
-// Under full load, with saturated cores and on a busy disk, there is no election, unless the disk
-// itself hung for as long as a follower waits.
+// Full load, saturated cores and a busy disk cause no election, unless the disk itself stalls for
+// as long as the election timeout.
 func TestFaults_ElectionsUnderLoad(t *testing.T) {
 	long(t)
 	for _, kind := range []string{"writes", "cores", "disk"} {
@@ -123,10 +123,10 @@ func TestFaults_ElectionsUnderLoad(t *testing.T) {
 			rate := float64(l.count()-from) / time.Since(start).Seconds()
 			slices.Sort(took)
 			worst := took[len(took)-1]
-			t.Logf("%s: %v elections, %.0f writes/s, longest time without a write %s; a sync alongside it p50 %s, p99 %s, max %s",
+			t.Logf("%s: %v elections, %.0f writes/s, longest write gap %s; concurrent fsync p50 %s, p99 %s, max %s",
 				loadTime(t), elections, rate, l.gap(start), took[len(took)/2], took[len(took)*99/100], worst)
 			if elections > 0 && worst < 500*time.Millisecond {
-				t.Errorf("%v elections, and no sync alongside them took longer than %s", elections, worst)
+				t.Errorf("%v elections, although the slowest concurrent fsync took only %s", elections, worst)
 			}
 		})
 	}

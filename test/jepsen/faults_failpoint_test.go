@@ -12,11 +12,11 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// small makes snapshots, their removal and short logs frequent.
+// small makes nodes take snapshots, remove snapshots and compact their logs frequently.
 var small = testcluster.Config{SnapshotThreshold: 40, SnapshotInterval: 20 * time.Millisecond}
 
-// Each failpoint is reached in one of four situations: in the first start of a directory, under
-// load, when a directory with snapshots is opened again, or by a follower that lags.
+// Each failpoint is reached in one of four situations: on the first start of a data directory,
+// under load, when a directory with snapshots is reopened, or on a lagging follower.
 var (
 	firstStart = []string{
 		failpoint.IdentityWritten, failpoint.IdentityDone, failpoint.BootstrapBegin, failpoint.BootstrapDone,
@@ -33,16 +33,16 @@ var (
 	}
 )
 
-// arm makes a node kill itself when it reaches a step for the nth time after its next start.
+// arm makes a node kill itself the nth time it reaches a failpoint after its next start.
 func (p *processes) arm(id, step string, nth int) {
 	p.env[id] = fmt.Sprintf("STAVE_FAILPOINT=%s:%d", step, nth)
 }
 
-// died waits until an armed node has killed itself.
-func (p *processes) died(id string) {
+// awaitCrash waits until an armed node has killed itself.
+func (p *processes) awaitCrash(id string) {
 	p.t.Helper()
 	if how := p.exit(id); how != "signal: killed" {
-		p.t.Fatalf("%s ended with %s", id, how)
+		p.t.Fatalf("%s exited with %s", id, how)
 	}
 	delete(p.env, id)
 }
@@ -52,13 +52,13 @@ func TestFaults_Failpoints_AllCovered(t *testing.T) {
 	all := slices.Concat(firstStart, underLoad, openAgain, lagging)
 	for _, name := range failpoint.Names() {
 		if !slices.Contains(all, name) {
-			t.Errorf("%s is in no test", name)
+			t.Errorf("no test covers failpoint %s", name)
 		}
 	}
 }
 
-// If a single node is killed at any step of its first start, of writing, of taking and removing
-// snapshots, or of opening, it has every acknowledged write after the next start.
+// A single node keeps every acknowledged write if it is killed at any step of bootstrapping,
+// writing, taking or removing a snapshot, or reopening its directory.
 func TestFaults_Failpoints_SingleNode(t *testing.T) {
 	long(t)
 	program := build(t, "stave_failpoints")
@@ -78,7 +78,7 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 			}
 			c.arm("n1", name, nth)
 			c.must(c.Start("n1"))
-			c.died("n1")
+			c.awaitCrash("n1")
 			c.open()
 			l.await(t, 20)
 			l.stop()
@@ -104,7 +104,7 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 		run(name, "under load", written, nth)
 	}
 	for _, name := range openAgain {
-		run(name, "open again", func(c *processes, l *load) {
+		run(name, "reopen", func(c *processes, l *load) {
 			written(c, l)
 			if name == failpoint.SnapshotAside { // the newest snapshot must be unreadable
 				c.must(os.Truncate(slices.MaxFunc(c.stateFiles("n1"), func(a, b string) int { return indexOf(a) - indexOf(b) }), 10))
@@ -126,8 +126,7 @@ func indexOf(stateFile string) int {
 	return index
 }
 
-// If a follower is killed at any step of catching up by a snapshot, it has all entries after the
-// next start.
+// A follower that is killed at any step of installing a snapshot catches up after it restarts.
 func TestFaults_Failpoints_Lagging(t *testing.T) {
 	long(t)
 	program := build(t, "stave_failpoints")
@@ -147,7 +146,7 @@ func TestFaults_Failpoints_Lagging(t *testing.T) {
 			l.await(t, 400)
 			c.arm(id, name, 1)
 			c.must(c.Start(id))
-			c.died(id)
+			c.awaitCrash(id)
 			c.open(id)
 			l.await(t, 20)
 			l.stop()

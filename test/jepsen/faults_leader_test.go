@@ -9,8 +9,8 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// A leader that is killed is replaced, and no acknowledged write is lost. Certificates do not make
-// this slower.
+// A killed leader is replaced without losing an acknowledged write. TLS does not slow down the
+// failover.
 func TestFaults_LeaderKills(t *testing.T) {
 	long(t)
 	for _, tls := range []bool{false, true} {
@@ -38,7 +38,7 @@ func killLeaders(t *testing.T, tls bool) {
 		c.open(lead)
 	}
 	l.stop()
-	for what, d := range map[string][]time.Duration{"another leader after": elected, "time without a write": gaps} {
+	for what, d := range map[string][]time.Duration{"time to new leader": elected, "write gap": gaps} {
 		slices.Sort(d)
 		t.Logf("%d kills: %s p50 %s, p90 %s, max %s", len(d), what, d[len(d)/2], d[len(d)*9/10], d[len(d)-1])
 	}

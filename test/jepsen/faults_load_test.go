@@ -13,7 +13,7 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// load writes different keys, and records when each write was acknowledged.
+// load writes distinct keys and records when each write was acknowledged.
 type load struct {
 	size   int
 	mu     sync.Mutex
@@ -26,7 +26,7 @@ type load struct {
 
 func (l *load) value(key string) []byte { return bytes.Repeat([]byte(key+" "), l.size/(len(key)+1)+1) }
 
-// run starts writers. They continue until stop, even if writes fail.
+// run starts writers, which keep going after errors until stop is called.
 func (l *load) run(cl *client.Client, writers int) {
 	ctx, cancel := context.WithCancel(context.Background())
 	l.cancel = cancel
@@ -70,7 +70,7 @@ func (l *load) count() int {
 	return len(l.acked)
 }
 
-// await waits until n more writes were acknowledged.
+// await waits until n more writes have been acknowledged.
 func (l *load) await(t *testing.T, n int) {
 	t.Helper()
 	want := l.count() + n
@@ -80,7 +80,7 @@ func (l *load) await(t *testing.T, n int) {
 	})
 }
 
-// gap returns the longest time without an acknowledgement that ended after t.
+// gap returns the longest interval between acknowledgments that ends after t.
 func (l *load) gap(t time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -93,15 +93,15 @@ func (l *load) gap(t time.Time) time.Duration {
 	return longest
 }
 
-// verify reads all keys from some nodes and reports acknowledged writes that are missing or have
-// another value.
+// verify reads all keys through cl and reports acknowledged writes that are missing or have the
+// wrong value.
 func (l *load) verify(t *testing.T, cl *client.Client) {
 	t.Helper()
 	l.mu.Lock()
 	acked := slices.Clone(l.acked)
 	l.mu.Unlock()
 	have := map[string][]byte{}
-	await(t, "read of everything", func() (bool, string) {
+	await(t, "a read of all keys", func() (bool, string) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		list, _, err := cl.KeyValues(ctx, "k")
@@ -114,7 +114,7 @@ func (l *load) verify(t *testing.T, cl *client.Client) {
 	for _, key := range acked {
 		if v, ok := have[key]; !ok || !bytes.Equal(v, l.value(key)) {
 			lost++
-			t.Errorf("acknowledged write %s: there %t, as written %t", key, ok, ok && bytes.Equal(v, l.value(key)))
+			t.Errorf("acknowledged write %s: present %t, value matches %t", key, ok, ok && bytes.Equal(v, l.value(key)))
 		}
 	}
 	t.Logf("%d acknowledged writes, %d lost", len(acked), lost)

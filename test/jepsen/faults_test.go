@@ -17,18 +17,18 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// ownDefaults are the defaults of a node.
+// ownDefaults configures a test cluster with the production defaults of a node.
 var ownDefaults = testcluster.Config{SnapshotThreshold: 1 << 16, SnapshotInterval: 10 * time.Second}
 
 // long skips tests that take minutes.
 func long(t *testing.T) {
 	t.Helper()
 	if os.Getenv("STAVE_FAULTS") == "" {
-		t.Skip("takes minutes: make faults runs it")
+		t.Skip("takes minutes; run it with 'make faults'")
 	}
 }
 
-// seeded returns a random source and logs its seed. STAVE_SEED repeats a seed.
+// seeded returns a random source and logs its seed. Set STAVE_SEED to reuse a seed.
 func seeded(t *testing.T) *rand.Rand {
 	t.Helper()
 	seed := rand.Uint64()
@@ -41,20 +41,20 @@ func seeded(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, 0))
 }
 
-// rounds returns how often a test repeats its fault: STAVE_ROUNDS or n.
+// rounds returns how many times a test repeats its fault: STAVE_ROUNDS, or n by default.
 func rounds(t *testing.T, n int) int {
 	t.Helper()
 	if s := os.Getenv("STAVE_ROUNDS"); s != "" {
 		v, err := strconv.Atoi(s)
 		if err != nil || v < 1 {
-			t.Fatalf("STAVE_ROUNDS %q: want a number above 0", s)
+			t.Fatalf("STAVE_ROUNDS %q: want a positive number", s)
 		}
 		return v
 	}
 	return n
 }
 
-// build builds this test binary, which is also the program of a node, with a build tag.
+// build compiles this test binary, which doubles as the node binary, with the given build tag.
 func build(t *testing.T, tag string) string {
 	t.Helper()
 	bin := filepath.Join(t.TempDir(), tag)
@@ -64,16 +64,16 @@ func build(t *testing.T, tag string) string {
 	return bin
 }
 
-// processes is a cluster of processes without proxies. The test causes its faults directly.
+// processes is a multi-process cluster without proxies. Tests inject faults into it directly.
 type processes struct {
 	*testcluster.Cluster
 	t *testing.T
-	// program and env are the program and environment of each node. The default is this test binary
-	// and no extra variables.
+	// program and env are the binary and the extra environment variables of each node. By default,
+	// a node runs this test binary with no extra variables.
 	program, env map[string]string
 }
 
-// newProcesses prepares a cluster of one program without starting it.
+// newProcesses prepares a cluster whose nodes all run the same binary. It does not start them.
 func newProcesses(t *testing.T, program string, cfg testcluster.Config) *processes {
 	t.Helper()
 	p := &processes{t: t, program: map[string]string{}, env: map[string]string{}}
@@ -98,7 +98,7 @@ func newProcesses(t *testing.T, program string, cfg testcluster.Config) *process
 		if err := c.Finish(); err != nil {
 			t.Error(err)
 		}
-		for _, line := range c.Complaints() {
+		for _, line := range c.FatalLogLines() {
 			t.Error(line)
 		}
 		if t.Failed() {
@@ -118,7 +118,7 @@ func (p *processes) must(err error) {
 	}
 }
 
-// tail returns the last lines that a node printed.
+// tail returns the last lines of a node's output.
 func (p *processes) tail(id string, lines int) string {
 	data, err := os.ReadFile(p.Logs()[id])
 	if err != nil {
@@ -128,7 +128,7 @@ func (p *processes) tail(id string, lines int) string {
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
 
-// open starts the given nodes, or all, and waits until they serve.
+// open starts the given nodes, or all nodes if none is given, and waits until they are ready.
 func (p *processes) open(ids ...string) {
 	p.t.Helper()
 	if len(ids) == 0 {
@@ -151,17 +151,17 @@ func (p *processes) awaitLeader(except string) string {
 	return id
 }
 
-// exit waits until a node has ended by itself with an error, and returns how.
+// exit waits until a node exits with an error on its own, and returns the exit status.
 func (p *processes) exit(id string) string {
 	p.t.Helper()
 	var how *exec.ExitError
-	if err := p.Ended(id, time.Minute); !errors.As(err, &how) {
-		p.t.Fatalf("%s should have ended by itself: %v", id, err)
+	if err := p.AwaitExit(id, time.Minute); !errors.As(err, &how) {
+		p.t.Fatalf("%s should have exited on its own: %v", id, err)
 	}
 	return how.String()
 }
 
-// client returns a client of the given nodes, or all.
+// client returns a client for the given nodes, or for all nodes if none is given.
 func (p *processes) client(ids ...string) *client.Client {
 	p.t.Helper()
 	cl, err := p.Client(ids)

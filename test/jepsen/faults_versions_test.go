@@ -11,8 +11,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The test runs builds of two versions. The feature level rises when the last node runs the newer
-// build, which uses its new commands only then. After that, the older build refuses to start.
+// The test runs two builds with different feature levels. The cluster's level rises, and the new
+// commands become available, only when the last node runs the newer build. From then on, the older
+// build does not start.
 func TestFaults_RollingUpgrade(t *testing.T) {
 	long(t)
 	next := build(t, "stave_next")
@@ -31,24 +32,24 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 	for i, id := range c.Nodes() {
 		l.await(t, 50)
 		if err := marker(); !errors.Is(err, catalog.ErrKeyNotExist) {
-			t.Fatalf("with %d of 3 nodes upgraded the new command is there: %v", i, err)
+			t.Fatalf("the new command is available with only %d of 3 nodes upgraded: %v", i, err)
 		}
 		c.must(c.Kill(id))
 		c.program[id] = next
 		c.open(id)
 	}
-	await(t, "command of the newer build", func() (bool, string) {
+	await(t, "the new command", func() (bool, string) {
 		err := marker()
 		return err == nil, fmt.Sprint(err)
 	})
 	l.await(t, 50)
-	time.Sleep(time.Second) // every directory has stored the level
+	time.Sleep(time.Second) // let every node persist the new level
 	c.must(c.Kill("n1"))
 	c.program["n1"] = ""
 	c.must(c.Start("n1"))
 	c.exit("n1")
 	if text := c.tail("n1", 3); !contains(text, "feature level 2", "this build has 1") {
-		t.Errorf("the older build says: %s", text)
+		t.Errorf("output of the older build: %s", text)
 	}
 	c.program["n1"] = next
 	c.open("n1")
@@ -56,27 +57,27 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 	l.verify(t, c.client("n1"))
 }
 
-// If a newer build breaks this rule, an older build stops before the unknown entry, also after a
-// restart, while the other nodes continue.
+// If a newer build proposes a command without waiting for the feature level, an older build stops
+// before the unknown entry, even after a restart. The other nodes continue.
 func TestFaults_UnknownEntry(t *testing.T) {
 	long(t)
 	c := newProcesses(t, build(t, "stave_next"), ownDefaults)
 	c.program["n3"] = ""
 	c.env["n1"], c.env["n2"] = "STAVE_NEXT_UNGATED=1", "STAVE_NEXT_UNGATED=1"
 	c.must(c.Start(c.Nodes()...))
-	// The newer build proposes its new command when it leads.
-	await(t, "leadership at the newer build", func() (bool, string) {
+	// The newer build proposes its new command when it becomes the leader.
+	await(t, "the newer build to become leader", func() (bool, string) {
 		lead := c.Leader(t.Context())
 		if lead == "n3" {
 			return false, fmt.Sprint(c.Transfer(t.Context()))
 		}
-		return lead != "", "nobody leads"
+		return lead != "", "no leader"
 	})
 	cl := c.client("n1", "n2")
 	for round := range 2 {
 		c.exit("n3")
 		if text := c.tail("n3", 3); !contains(text, "unknown kind", "Kind95") || contains(text, "goroutine ") {
-			t.Errorf("round %d: the older build says: %s", round, text)
+			t.Errorf("round %d: output of the older build: %s", round, text)
 		}
 		l := &load{size: 100}
 		l.run(cl, 2)

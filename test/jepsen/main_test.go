@@ -22,8 +22,8 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testtablet"
 )
 
-// TestMain is also the main function of the processes of a test cluster. These are nodes, which run
-// the server of this program with simulated faults of disk and clock, and tablet servers.
+// TestMain doubles as the main function of the processes in a test cluster: tablet servers, and
+// nodes that run the server with injectable disk and clock faults.
 func TestMain(m *testing.M) {
 	seams, isNode, err := testcluster.NodeSeams()
 	if !isNode {
@@ -34,10 +34,10 @@ func TestMain(m *testing.M) {
 	}
 	switch {
 	case err != nil:
-	case os.Args[1] == testtablet.Verb:
+	case os.Args[1] == testtablet.Subcommand:
 		err = testtablet.Serve(seams.Network.Dial, os.Args[2:])
 	default:
-		err = runSeamed(seams, os.Args[1:])
+		err = runWithSeams(seams, os.Args[1:])
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "node:", err)
@@ -46,13 +46,13 @@ func TestMain(m *testing.M) {
 	os.Exit(0)
 }
 
-// runSeamed is "stave server" with seams for simulated faults.
-func runSeamed(seams testcluster.Seams, args []string) error {
+// runWithSeams runs "stave server" with seams for fault injection.
+func runWithSeams(seams testcluster.Seams, args []string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	var started atomic.Pointer[stave.Server]
 	go func() {
-		_ = seams.Obey(os.Stdin, os.Stdout, func() *raftnode.Node { //nolint:errcheck // no more commands arrive after the parent has exited
+		_ = seams.ServeControl(os.Stdin, os.Stdout, func() *raftnode.Node { //nolint:errcheck // no more commands arrive after the parent has exited
 			if s := started.Load(); s != nil {
 				return s.Node()
 			}
@@ -72,7 +72,7 @@ func runSeamed(seams testcluster.Seams, args []string) error {
 	return nil
 }
 
-// nodeProcess returns the command of a node's process: this test binary.
+// nodeProcess returns the command that runs this test binary as a node.
 func nodeProcess(_ string, args ...string) *exec.Cmd {
 	self, err := os.Executable()
 	if err != nil {
@@ -81,15 +81,16 @@ func nodeProcess(_ string, args ...string) *exec.Cmd {
 	return exec.Command(self, args...)
 }
 
-// inProcess runs a command line for scripts in this process.
+// inProcess runs a stave command line from a script in this process.
 func inProcess(ctx context.Context, in io.Reader, out, errs io.Writer, env map[string]string, dial func(context.Context, string) (net.Conn, error), args []string) int {
 	return cli.Run(ctx, cli.Process{Stdin: in, Stdout: out, Stderr: errs, Dial: dial, LookupEnv: func(k string) (string, bool) {
 		v, ok := env[k]
-		return v, ok || k == "GOGC" // the test sets its own collector options
+		return v, ok || k == "GOGC" // the test sets its own GC options
 	}}, args)
 }
 
-// await waits until f returns true. After a minute, it fails with the state that f returned.
+// await waits until f returns true. After a minute, it fails the test with the last state that f
+// returned.
 func await(t *testing.T, what string, f func() (bool, string)) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {

@@ -14,11 +14,11 @@ import (
 	"time"
 )
 
-var plantMutants = flag.Bool("mutants", false, "plant the bugs of testdata/mutants and run the suite on each")
+var runMutants = flag.Bool("mutants", false, "apply each mutant in testdata/mutants and check that the suite detects it")
 
-// mutant is a planted bug: a change of one file. If the whole system hides a bug by a second
-// defence, unit names the package whose tests must find it. For a bug of the consensus, simulate
-// names the faults with which random histories must find it.
+// mutant is a deliberate bug in one source file. If a second line of defense masks the bug in the
+// full system, unit specifies the package whose tests must detect it. For a consensus bug, simulate
+// specifies the faults under which the simulation must detect it.
 type mutant struct{ name, why, file, unit, simulate, old, new string }
 
 func readMutant(file string) (mutant, error) {
@@ -31,7 +31,7 @@ func readMutant(file string) (mutant, error) {
 	m.old, m.new, _ = strings.Cut(rest, "\n--- new\n")
 	m.new = strings.TrimSuffix(m.new, "\n")
 	if !ok || m.old == "" {
-		return m, fmt.Errorf("%s: want '# why', 'file: NAME', perhaps 'unit: PACKAGE' or 'simulate: FAULTS', '--- old' and '--- new'", file)
+		return m, fmt.Errorf("%s: want '# why', 'file: NAME', optionally 'unit: PACKAGE' or 'simulate: FAULTS', '--- old' and '--- new'", file)
 	}
 	for line := range strings.Lines(head) {
 		if f, ok := strings.CutPrefix(line, "file: "); ok {
@@ -47,8 +47,8 @@ func readMutant(file string) (mutant, error) {
 	return m, nil
 }
 
-// plant writes the changed file and an overlay that replaces the original.
-func (m mutant) plant(dir string) (overlay string, err error) {
+// writeOverlay writes the mutated file and a go build overlay that substitutes it for the original.
+func (m mutant) writeOverlay(dir string) (overlay string, err error) {
 	path, err := filepath.Abs(filepath.Join("../..", m.file))
 	if err != nil {
 		return "", err
@@ -58,7 +58,7 @@ func (m mutant) plant(dir string) (overlay string, err error) {
 		return "", err
 	}
 	if n := strings.Count(string(src), m.old); n != 1 {
-		return "", fmt.Errorf("mutant %s: its old text is %d times in %s, want once", m.name, n, m.file)
+		return "", fmt.Errorf("mutant %s: the old code occurs %d times in %s, want once", m.name, n, m.file)
 	}
 	changed := filepath.Join(dir, filepath.Base(m.file))
 	if err := os.WriteFile(changed, []byte(strings.Replace(string(src), m.old, m.new, 1)), 0o644); err != nil {
@@ -89,44 +89,45 @@ func mutants(t *testing.T) []mutant {
 	return out
 }
 
-// seedLine matches the report of a random history that found a problem.
-var seedLine = regexp.MustCompile(`seed \d+: \d+ problems\n.*|seed \d+ stands still.*`)
+// seedLine matches the report of a simulation run that found a problem.
+var seedLine = regexp.MustCompile(`seed \d+: \d+ problems\n.*|seed \d+ is stuck.*`)
 
-// failedLine matches the output of a test that failed or panicked, unlike that of a failed build.
+// failedLine matches the output of a test that failed or panicked, but not the output of a failed
+// build.
 var failedLine = regexp.MustCompile(`(?m)^\s*--- FAIL: |^panic: `)
 
-// mutantBudget limits the time of the suite for one planted bug, including the build.
+// mutantBudget is the time limit for detecting one mutant, including the build.
 const mutantBudget = 10 * time.Minute
 
-// Each planted bug still matches the current code.
+// Every mutant still applies to the current code.
 func TestMutants_Fit(t *testing.T) {
 	for _, m := range mutants(t) {
-		if _, err := m.plant(t.TempDir()); err != nil || m.why == "" {
+		if _, err := m.writeOverlay(t.TempDir()); err != nil || m.why == "" {
 			t.Errorf("%s: %v", m.name, err)
 		}
 	}
 }
 
-// The suite finds the planted bugs: a torture run in virtual time and a few scripts find most of
-// them, and all scripts find the others.
+// The suite detects every mutant. A torture run in virtual time and a few scripts detect most of
+// them, and the full set of scripts detects the rest.
 func TestMutants(t *testing.T) {
-	if !*plantMutants {
-		t.Skip("takes a minute for each bug: make mutants, or -mutants")
+	if !*runMutants {
+		t.Skip("takes a minute per mutant; run it with 'make mutants' or -mutants")
 	}
 	for _, m := range mutants(t) {
 		t.Run(m.name, func(t *testing.T) {
 			dir := t.TempDir()
-			overlay, err := m.plant(dir)
+			overlay, err := m.writeOverlay(dir)
 			if err != nil {
 				t.Fatal(err)
 			}
-			began := time.Now()
+			started := time.Now()
 			if m.unit != "" {
 				out, err := exec.Command("go", "test", "-failfast", "-overlay", overlay, "../../"+m.unit).CombinedOutput()
 				if err == nil || !failedLine.Match(out) {
 					t.Fatalf("%s\nnot found by the tests of %s: %v\n%s", m.why, m.unit, err, out)
 				}
-				t.Logf("%s\nfound in %s by the tests of %s: %s", m.why, time.Since(began).Round(time.Second), m.unit, firstProblem(string(out)))
+				t.Logf("%s\nfound in %s by the tests of %s: %s", m.why, time.Since(started).Round(time.Second), m.unit, firstProblem(string(out)))
 				return
 			}
 			if m.simulate != "" {
@@ -134,9 +135,9 @@ func TestMutants(t *testing.T) {
 					"-first", "-seeds", "1000", "-only", m.simulate, "-keep", dir).CombinedOutput()
 				found := seedLine.FindString(string(out))
 				if err == nil || found == "" {
-					t.Fatalf("%s\nnot found in 1,000 random histories: %v\n%s", m.why, err, out)
+					t.Fatalf("%s\nnot found in 1,000 simulation runs: %v\n%s", m.why, err, out)
 				}
-				t.Logf("%s\nfound in %s by random histories: %.300s", m.why, time.Since(began).Round(time.Second), found)
+				t.Logf("%s\nfound in %s by the simulation: %.300s", m.why, time.Since(started).Round(time.Second), found)
 				return
 			}
 			bin := filepath.Join(dir, "mutant.test")
@@ -155,16 +156,16 @@ func TestMutants(t *testing.T) {
 					break
 				}
 				if err != nil {
-					t.Logf("%s\nfound in %s in round %d: %s", m.why, time.Since(began).Round(time.Second), round+1, firstProblem(string(out)))
+					t.Logf("%s\nfound in %s in round %d: %s", m.why, time.Since(started).Round(time.Second), round+1, firstProblem(string(out)))
 					return
 				}
 			}
-			t.Errorf("%s\nnot found in %s", m.why, time.Since(began).Round(time.Second))
+			t.Errorf("%s\nnot found in %s", m.why, time.Since(started).Round(time.Second))
 		})
 	}
 }
 
-// firstProblem returns the line of a run that describes the problem.
+// firstProblem returns the first line of test output that describes a problem.
 func firstProblem(out string) string {
 	lines := strings.Split(out, "\n")
 	for i, l := range lines {

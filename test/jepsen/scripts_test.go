@@ -16,16 +16,16 @@ import (
 )
 
 var (
-	runners  = flag.String("runner", "", "what all scripts run on: sim, proc or both; default: a few of them on sim")
-	seedFlag = flag.Uint64("seed", 1, "seed of workloads and faults")
-	keepDir  = flag.String("keep", "", "directory for the histories of failing runs; default: a temporary one")
+	runners  = flag.String("runner", "", "run all scripts on this backend: sim, proc or both (default: a few scripts on sim)")
+	seedFlag = flag.Uint64("seed", 1, "random seed for workloads and faults")
+	keepDir  = flag.String("keep", "", "directory for the histories of failed runs (default: a temporary directory)")
 )
 
-// fewScripts run with all other tests; "make scripts" runs every script.
+// fewScripts lists the scripts that a plain "go test" runs. "make scripts" runs all of them.
 var fewScripts = []string{"isolated_leader.txt", "kill_majority.txt", "stale_route.txt"}
 
-// keptIn returns the directory where a failing run stores its history.
-func keptIn(t *testing.T) string {
+// artifactDir returns the directory in which a failed run saves its history.
+func artifactDir(t *testing.T) string {
 	t.Helper()
 	if *keepDir != "" {
 		return filepath.Join(*keepDir, strings.ReplaceAll(t.Name(), "/", "_"))
@@ -34,11 +34,11 @@ func keptIn(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = os.Remove(dir) }) // this fails if it has files
+	t.Cleanup(func() { _ = os.Remove(dir) }) // fails if the directory is not empty
 	return dir
 }
 
-// Every script of testdata/scripts passes: its faults violate no guarantee of the cluster.
+// No script in testdata/scripts makes the cluster violate a guarantee.
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("../../testdata/scripts/*/*.txt")
 	if err != nil || len(files) == 0 {
@@ -60,11 +60,11 @@ func TestScripts(t *testing.T) {
 					t.Fatal(err)
 				}
 				if only, why := testscript.OnlyIn(text); only != "" && only != kind {
-					t.Skipf("only in %s: %s", only, why)
+					t.Skipf("runs only on %s: %s", only, why)
 				}
-				dir, keep := t.TempDir(), keptIn(t)
+				dir, keep := t.TempDir(), artifactDir(t)
 				if kind == "sim" {
-					t.Parallel() // each test has its own virtual time
+					t.Parallel() // each test has its own virtual clock
 					synctest.Test(t, func(t *testing.T) { runScript(t, kind, file, dir, keep) })
 				} else {
 					runScript(t, kind, file, dir, keep)
@@ -74,8 +74,7 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// encrypted selects half of the tests for a cluster with certificates. The next seed selects the
-// other half.
+// encrypted selects half of the tests to run with TLS. The next seed selects the other half.
 func encrypted(name string) bool {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(name))
@@ -93,7 +92,7 @@ func runScript(t *testing.T, kind, file, dir, keep string) {
 	var log bytes.Buffer
 	err := r.Run(t.Context(), file, &log)
 	if err != nil {
-		t.Errorf("%v\n%s\nagain: go test ./test/jepsen -run '%s' -runner %s -seed %d", err, log.String(), t.Name(), kind, *seedFlag)
+		t.Errorf("%v\n%s\nto reproduce: go test ./test/jepsen -run '%s' -runner %s -seed %d", err, log.String(), t.Name(), kind, *seedFlag)
 	} else if testing.Verbose() {
 		t.Log(log.String())
 	}

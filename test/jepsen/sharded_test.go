@@ -20,7 +20,7 @@ import (
 	"github.com/stavedb/stave/test/testport"
 )
 
-// sharded is three processes of examples/sharded.
+// sharded is a cluster of three examples/sharded processes.
 type sharded struct {
 	t           *testing.T
 	binary, dir string
@@ -57,15 +57,16 @@ func (s *sharded) call(i int, method, path, body string, header ...string) (int,
 	return res.StatusCode, string(text)
 }
 
-// awaitReady waits until a process serves.
+// awaitReady waits until process i serves requests.
 func (s *sharded) awaitReady(i int) {
-	await(s.t, "the start", func() (bool, string) {
+	await(s.t, "the process to start", func() (bool, string) {
 		code, text := s.call(i, "GET", "/stave/readyz", "")
 		return code == http.StatusOK, text
 	})
 }
 
-// awaitSync waits until all replicas are in sync, so that any process may fail. It returns the partitions.
+// awaitSync waits until all replicas are in sync, so that any one process can fail safely. It
+// returns the partitions.
 func (s *sharded) awaitSync() []*pb.Partition {
 	var list pb.ListPartitionsResponse
 	await(s.t, "all replicas", func() (bool, string) {
@@ -79,7 +80,8 @@ func (s *sharded) awaitSync() []*pb.Partition {
 	return list.GetPartitions()
 }
 
-// check writes to every bucket of a day through one process, and reads back everything that was ever written.
+// check writes to every bucket of a day through one process, then reads back everything written so
+// far.
 func (s *sharded) check(via int, day, when string) {
 	s.t.Helper()
 	for k := range 16 {
@@ -137,14 +139,15 @@ func TestShardedExample(t *testing.T) {
 	s.start(leader)
 	s.awaitReady(leader)
 
-	// A request waits in the socket of a paused leader, which has not noticed its replacement when it continues.
+	// A request waits in the socket of a paused leader. When the leader resumes, it does not know
+	// yet that it has been replaced.
 	monday := s.awaitSync()[0]
 	leader = int(monday.GetAssignment().GetBuckets()[0].GetLeader())
 	_ = s.running[leader].Process.Signal(syscall.SIGSTOP)
 	req := routing.Request{Bucket: routing.TableBucket{Table: catalog.TableID(monday.GetTableId()), Partition: catalog.PartitionID(monday.GetPartitionId())}, Count: 4}
 	await(t, "the pause", func() (bool, string) {
 		_, err := (&http.Client{Timeout: 200 * time.Millisecond}).Get("http://" + s.http[leader] + "/stave/livez") //nolint:noctx,bodyclose // it times out
-		return err != nil, "it responds"
+		return err != nil, "still responding"
 	})
 	late := make(chan int)
 	go func() {

@@ -14,22 +14,23 @@ import (
 )
 
 var (
-	tortureTime   = flag.Duration("torture", 0, "how long TestTorture does harm; default: not at all")
-	torturedNodes = flag.Int("nodes", 3, "nodes of TestTorture")
-	noPowerLoss   = flag.Bool("no-power-loss", false, "leave power losses out of TestTorture even where they can be had")
+	tortureTime   = flag.Duration("torture", 0, "how long TestTorture injects faults (default: skip the test)")
+	torturedNodes = flag.Int("nodes", 3, "number of nodes in TestTorture")
+	noPowerLoss   = flag.Bool("no-power-loss", false, "do not inject power losses in TestTorture, even if the machine supports them")
 )
 
-// mustBite are the faults that must have had an effect in a run of two minutes or more; otherwise
-// it proves nothing. A long run, of ten minutes, also needs those of mustBiteLong.
+// requiredEffects lists the faults and effects that must occur in a run of two minutes or more;
+// without them, the run proves nothing. A run of ten minutes or more also needs
+// requiredEffectsLong.
 var (
-	mustBite     = strings.Fields("kill pause isolate leader-change installed duplicate events refused")
-	mustBiteLong = strings.Fields("partition cut drop reset disk-full disk-read-only disk-stall disk-frozen enospc stalled compacted join leave transfer")
+	requiredEffects     = strings.Fields("kill pause isolate leader-change installed duplicate events refused")
+	requiredEffectsLong = strings.Fields("partition cut drop reset disk-full disk-read-only disk-stall disk-frozen enospc stalled compacted join leave transfer")
 )
 
-// Random faults, two kinds at a time, violate no guarantee of a cluster of processes.
+// A multi-process cluster keeps its guarantees under random faults, injected two kinds at a time.
 func TestTorture(t *testing.T) {
 	if *tortureTime == 0 {
-		t.Skip("takes minutes: make torture, or -torture 5m")
+		t.Skip("takes minutes; run it with 'make torture' or -torture 5m")
 	}
 	power := testcluster.CanLosePower()
 	if power != nil {
@@ -37,8 +38,8 @@ func TestTorture(t *testing.T) {
 	}
 	cfg := testcluster.Config{
 		Dir: t.TempDir(), Nodes: *torturedNodes, Spares: 1, Command: nodeProcess,
-		// A node that is away for more than a second needs a snapshot. The archive, which must not
-		// get one, may be delayed by as much.
+		// A node that is down for more than a second needs a snapshot. The archive must never
+		// receive one, so it can lag by at most that long.
 		SnapshotThreshold: 500, SnapshotInterval: 300 * time.Millisecond,
 		TLS: encrypted(t.Name()),
 	}
@@ -52,12 +53,12 @@ func TestTorture(t *testing.T) {
 	torture(t, c, testtorture.Config{
 		Duration: *tortureTime, Seed: *seedFlag, Callers: testtorture.Many(), Every: 2 * time.Second, PowerLoss: cfg.OwnDisks > 0,
 		Pause: time.Millisecond, Log: t.Logf,
-	}, keptIn(t))
+	}, artifactDir(t))
 }
 
-// The same test runs in virtual time for a quarter of a minute.
+// This is TestTorture for 15 seconds of virtual time.
 func TestTorture_Sim(t *testing.T) {
-	dir, keep := t.TempDir(), keptIn(t)
+	dir, keep := t.TempDir(), artifactDir(t)
 	synctest.Test(t, func(t *testing.T) {
 		torture(t, testcluster.NewSim(testcluster.Config{Dir: dir, Spares: 1, SnapshotThreshold: 50, TLS: encrypted(t.Name())}), testtorture.Config{
 			Duration: 15 * time.Second, Seed: *seedFlag, Callers: testtorture.Few(), Every: 3 * time.Second, Pause: 100 * time.Millisecond,
@@ -83,16 +84,16 @@ func torture(t *testing.T, c *testcluster.Cluster, cfg testtorture.Config, keep 
 	t.Log(r)
 	var bites []string
 	if cfg.Duration >= 2*time.Minute {
-		bites = mustBite
+		bites = requiredEffects
 	}
 	if cfg.Duration >= 10*time.Minute {
-		bites = slices.Concat(mustBite, mustBiteLong)
+		bites = slices.Concat(requiredEffects, requiredEffectsLong)
 	}
-	if err := r.Bites(bites...); err != nil {
+	if err := r.RequireEffects(bites...); err != nil {
 		t.Error(err)
 	}
 	if len(r.Problems) > 0 {
-		file, err := testhistory.Keep(keep, c, h, r)
-		t.Errorf("%d problems; history kept in %s %v; again: -run '%s' -torture %s -seed %d", len(r.Problems), file, err, t.Name(), cfg.Duration, cfg.Seed)
+		file, err := testhistory.Save(keep, c, h, r)
+		t.Errorf("%d problems; history saved in %s %v; to reproduce: -run '%s' -torture %s -seed %d", len(r.Problems), file, err, t.Name(), cfg.Duration, cfg.Seed)
 	}
 }

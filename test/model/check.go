@@ -7,24 +7,23 @@ import (
 	"strings"
 )
 
-// step describes one transition: "%s" stands for a node, "%d" for a number. The text is
-// formatted only for the few steps that are printed.
+// step describes one transition. In text, "%s" stands for a node and "%d" for a number. Only the
+// few steps that are printed get formatted.
 type step struct {
 	text string
 	args [3]uint8
-	// fault marks steps that a cluster must not need in order to recover: lost messages,
-	// crashes, new writes.
+	// fault marks steps that recovery must not depend on: lost messages, crashes and new writes.
 	fault bool
 }
 
-func say(text string, args ...uint8) step {
+func action(text string, args ...uint8) step {
 	s := step{text: text}
 	copy(s.args[:], args)
 	return s
 }
 
 func fault(text string, args ...uint8) step {
-	s := say(text, args...)
+	s := action(text, args...)
 	s.fault = true
 	return s
 }
@@ -46,23 +45,23 @@ func (s step) in(nodes []string) string {
 	return b.String()
 }
 
-// system is a set of states and the steps between them. S must have only arrays and
-// numbers, so that == and the hash compare states.
+// system is a transition system. S must consist only of arrays and numbers, so that == and hashing
+// compare states by value.
 type system[S comparable] struct {
 	nodes []string // the names that replace "%s"
 	start S
 	// next calls emit for every possible step in a state, in a fixed order.
 	next func(s S, emit func(step, S))
-	// broken returns the promise that a state breaks, or intact.
-	broken func(S) promise
-	// recovered, if set, describes states one of which must be reachable without a fault
-	// from every state for which judged returns true. If none is reachable, stuck is the
-	// broken promise.
-	recovered, judged func(S) bool
-	stuck             promise
+	// broken returns the property that a state violates, or intact.
+	broken func(S) property
+	// recovered, if set, defines a liveness property: from every state for which mustRecover is
+	// true, a recovered state must be reachable without a fault. Otherwise, stuck is reported as
+	// violated.
+	recovered, mustRecover func(S) bool
+	stuck                  property
 }
 
-// change turns emit into a function that emits a changed copy of s.
+// change wraps emit in a function that emits a modified copy of s.
 func change[S any](s S, emit func(step, S)) func(step, func(*S)) {
 	return func(st step, edit func(*S)) {
 		to := s
@@ -74,28 +73,27 @@ func change[S any](s S, emit func(step, S)) func(step, func(*S)) {
 // outcome is the result of an exploration.
 type outcome struct {
 	states int
-	depth  int     // steps to the farthest state
-	broken promise // the first broken promise, or intact
+	depth  int      // steps to the farthest state
+	broken property // the first violated property, or intact
 	trace  []string
 }
 
-// search holds the states found so far by 64-bit hashes. Among 20 million states the
-// probability that any two share a hash, and one is missed, is about 1 in 100,000.
+// search stores the visited states as 64-bit hashes (hash compaction). With 20 million states, the
+// probability of a collision, which would skip a state, is about 1 in 100,000.
 type search[S comparable] struct {
 	system[S]
 	seed   maphash.Seed
 	index  map[uint64]uint32 // by hash
 	hashes []uint64
 	parent []uint32
-	queue  []S         // found states whose steps were not taken yet
-	ways   [][2]uint32 // every step without a fault, if recovered is set
+	queue  []S         // discovered states that have not been expanded yet
+	edges  [][2]uint32 // every non-fault transition, if recovered is set
 	good   []uint32    // the recovered states
-	must   []uint32    // the judged states
-	bad    promise
+	must   []uint32    // the states that must recover
+	bad    property
 }
 
-// explore visits all states breadth first, so that the trace to a broken promise is as
-// short as possible.
+// explore visits all states breadth first, so that a counterexample is as short as possible.
 func explore[S comparable](sys system[S]) outcome {
 	e := &search[S]{system: sys, seed: maphash.MakeSeed(), index: map[uint64]uint32{}}
 	e.add(sys.start, 0)
@@ -106,7 +104,7 @@ func explore[S comparable](sys system[S]) outcome {
 		for _, s := range level {
 			e.next(s, func(st step, to S) {
 				if i := e.add(to, at); e.recovered != nil && !st.fault {
-					e.ways = append(e.ways, [2]uint32{at, i})
+					e.edges = append(e.edges, [2]uint32{at, i})
 				}
 			})
 			at++
@@ -129,8 +127,8 @@ func explore[S comparable](sys system[S]) outcome {
 	return out
 }
 
-// add returns the number of a state. After the first state that breaks a promise it adds
-// no more states.
+// add returns the index of a state, adding the state if it is new. It adds no more states after the
+// first violation.
 func (e *search[S]) add(s S, from uint32) uint32 {
 	h := maphash.Comparable(e.seed, s)
 	i, known := e.index[h]
@@ -144,25 +142,25 @@ func (e *search[S]) add(s S, from uint32) uint32 {
 	e.queue = append(e.queue, s)
 	if e.recovered != nil && e.recovered(s) {
 		e.good = append(e.good, i)
-	} else if e.recovered != nil && e.judged(s) {
+	} else if e.recovered != nil && e.mustRecover(s) {
 		e.must = append(e.must, i)
 	}
 	e.bad = e.broken(s)
 	return i
 }
 
-// recovering reports for each state whether a recovered state can be reached from it
-// without faults. It walks the ways backwards.
+// recovering reports, for each state, whether a recovered state is reachable from it without
+// faults. It walks the edges backward.
 func (e *search[S]) recovering() []bool {
-	into := make([]uint32, len(e.hashes)+1) // ways into state i: from[into[i]:into[i+1]]
-	for _, w := range e.ways {
+	into := make([]uint32, len(e.hashes)+1) // predecessors of state i: from[into[i]:into[i+1]]
+	for _, w := range e.edges {
 		into[w[1]]++
 	}
 	for i := range e.hashes {
 		into[i+1] += into[i]
 	}
-	from := make([]uint32, len(e.ways))
-	for _, w := range e.ways {
+	from := make([]uint32, len(e.edges))
+	for _, w := range e.edges {
 		into[w[1]]--
 		from[into[w[1]]] = w[0]
 	}
@@ -183,16 +181,16 @@ func (e *search[S]) recovering() []bool {
 	return found
 }
 
-// trace repeats the steps to a state and describes them.
+// trace replays the path to a state and describes its steps.
 func (e *search[S]) trace(end uint32) []string {
-	var way []uint64
+	var path []uint64
 	for ; end != 0; end = e.parent[end] {
-		way = append(way, e.hashes[end])
+		path = append(path, e.hashes[end])
 	}
-	slices.Reverse(way)
+	slices.Reverse(path)
 	at := e.start
 	var out []string
-	for _, want := range way {
+	for _, want := range path {
 		from := at
 		e.next(from, func(st step, to S) {
 			if at == from && maphash.Comparable(e.seed, to) == want {

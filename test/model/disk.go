@@ -1,33 +1,33 @@
 package model
 
-// diskRules are the guards for entries that a leader sends, and that raft counts as
-// stored, before they are on the leader's disk.
+// diskRules are the guards for entries that a leader sends, and that Raft counts as stored, before
+// they are on the leader's disk.
 type diskRules struct {
-	// A leader applies, and therefore answers, only entries that its own disk has.
+	// A leader applies, and therefore responds to, only entries that are on its own disk.
 	AppliesSynced bool
-	// A leader notifies followers only of commits up to the last entry on its own disk.
-	TellsSynced bool
-	// A follower applies no entry beyond the entries that the append with the commit
-	// index has compared.
+	// A leader announces a commit index no higher than the last entry on its own disk.
+	AnnouncesSynced bool
+	// A follower applies only entries that were verified by the append that carried the commit
+	// index.
 	AppliesCompared bool
-	// A directory that lost its log does not take part any more.
-	RefusesBlank bool
+	// A directory that has lost its log no longer participates.
+	RejectsBlank bool
 }
 
-// disk is three voters that crash. A follower syncs entries before it acknowledges them.
+// disk models three voters that can crash. A follower syncs entries before it acknowledges them.
 type disk struct {
 	trio    trio
-	synced  [3]uint8 // the end of the log on the disk
+	synced  [3]uint8 // the last index on disk
 	applied entries  // the longest log that any node has applied
 	crashes uint8
-	broken  promise
+	broken  property
 }
 
 func (r diskRules) system(b bounds) system[disk] {
 	return system[disk]{
 		nodes: []string{"n1", "n2", "n3"}, start: disk{trio: firstLeader()},
 		next:   func(s disk, emit func(step, disk)) { r.next(s, b, change(s, emit)) },
-		broken: func(s disk) promise { return s.broken },
+		broken: func(s disk) property { return s.broken },
 	}
 }
 
@@ -36,43 +36,42 @@ func (r diskRules) next(s disk, b bounds, do func(step, func(*disk))) {
 	for d, m := range s.trio {
 		name := uint8(d)
 		if m.elected() {
-			do(say("%s leads term %d", name, m.term), func(s *disk) { s.trio[d].lead(d, d) })
+			do(action("%s becomes leader in term %d", name, m.term), func(s *disk) { s.trio[d].lead(d, d) })
 		}
 		if m.role == leader {
 			r.replicate(s, d, do)
 			if m.log.n < b.entries {
-				do(say("%s takes a write as entry %d", name, m.log.n+1), func(s *disk) { s.trio[d].store(write|entry(d), d) })
+				do(action("%s appends a write as entry %d", name, m.log.n+1), func(s *disk) { s.trio[d].store(write|entry(d), d) })
 			}
 		}
 		if s.synced[d] < m.log.n {
-			do(say("the disk of %s has entry %d", name, s.synced[d]+1), func(s *disk) {
+			do(action("%s syncs entry %d", name, s.synced[d]+1), func(s *disk) {
 				s.synced[d]++
 				r.leaderApplies(s, d)
 			})
 		}
-		if s.crashes < b.crashes && !m.refused {
+		if s.crashes < b.crashes && !m.excluded {
 			r.crash(s, d, do)
 		}
 	}
 }
 
-// replicate lets a leader send a new entry, or entries that the follower already has. The
-// follower acknowledges the latter even if it was the leader before and its disk does not
-// have them.
+// replicate lets a leader send a new entry, or entries that the follower already has. The follower
+// acknowledges the latter even if it is a former leader that has not synced them.
 func (r diskRules) replicate(s disk, l int, do func(step, func(*disk))) {
 	for f := range s.trio {
 		if f == l {
 			continue
 		}
-		do(say("%s appends to %s", uint8(l), uint8(f)), func(s *disk) {
+		do(action("%s replicates to %s", uint8(l), uint8(f)), func(s *disk) {
 			if index := appendEntries(&s.trio[l], &s.trio[f]); index > 0 {
-				s.synced[f] = s.trio[f].log.n // in order: earlier entries are synced, too
+				s.synced[f] = s.trio[f].log.n // writes are ordered, so earlier entries are synced too
 				r.acknowledged(s, l, f, index)
 			}
 		})
 		has := s.trio[l].log.common(s.trio[f].log)
-		if has > s.trio[l].acked[f] && s.trio[f].term <= s.trio[l].term && !s.trio[f].refused {
-			do(say("%s sends %s entry %d, which it has", uint8(l), uint8(f), has), func(s *disk) {
+		if has > s.trio[l].acked[f] && s.trio[f].term <= s.trio[l].term && !s.trio[f].excluded {
+			do(action("%s sends %s entry %d, which it already has", uint8(l), uint8(f), has), func(s *disk) {
 				s.trio[f].follow(s.trio[l].term)
 				r.acknowledged(s, l, f, has)
 			})
@@ -83,7 +82,7 @@ func (r diskRules) replicate(s disk, l int, do func(step, func(*disk))) {
 // acknowledged handles an append that has verified the follower's log up to an index.
 func (r diskRules) acknowledged(s *disk, l, f int, index uint8) {
 	commit := s.trio[l].commit
-	if r.TellsSynced {
+	if r.AnnouncesSynced {
 		commit = min(commit, s.synced[l])
 	}
 	if r.AppliesCompared {
@@ -120,12 +119,12 @@ func (r diskRules) crash(s disk, d int, do func(step, func(*disk))) {
 		s.trio[d].log, s.synced[d] = m.log.upTo(end), end
 	}
 	for end := s.synced[d]; end <= m.log.n; end++ {
-		do(fault("%s crashes and has its log up to entry %d", name, end), func(s *disk) { restart(s, end) })
+		do(fault("%s crashes and keeps its log up to entry %d", name, end), func(s *disk) { restart(s, end) })
 	}
 	if m.log.n > 0 {
 		do(fault("%s loses its log, but not its term and vote", name), func(s *disk) {
 			restart(s, 0)
-			s.trio[d].refused = r.RefusesBlank
+			s.trio[d].excluded = r.RejectsBlank
 		})
 	}
 }

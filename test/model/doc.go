@@ -1,15 +1,15 @@
-// Package model checks the rules of consensus for every order of events, within bounds.
+// Package model is a bounded model checker for Stave's consensus rules. It explores every
+// interleaving of events within the bounds.
 //
-// It has five small models: changes of the voters (voters.go), entries that are used
-// before they are on the disk (disk.go), linearizable reads (reads.go), snapshots for a
-// follower (install.go) and restores (restore.go). A model consists of a state, the
-// possible steps, and promises. explore visits every reachable state.
+// There are five small models: membership changes (voters.go), entries that are used before they
+// are synced (disk.go), linearizable reads (reads.go), snapshot installation (install.go) and
+// restores (restore.go). A model consists of a state, the possible steps and the properties that
+// must hold. explore visits every reachable state.
 //
-// Each rule that Stave adds to raft is a guard, a field of the model's rules. With all
-// guards on, no promise may break. With one guard off, a test expects that the promise
-// it protects breaks; testdata describes the shortest sequence of steps to it.
+// Each rule that Stave adds to Raft is a guard, a boolean field in the model's rules. With all
+// guards on, every property must hold. With any one guard off, the tests expect a violation of the
+// property that it protects. The shortest counterexamples are in testdata.
 //
-// Ordinary tests use small bounds, and 'make model' (go test -full) uses larger ones
-// that take minutes. docs/MODEL.md describes the limits of the models, and the code of
-// each guard.
+// By default, the tests use small bounds. 'make model' (go test -full) uses larger bounds and takes
+// minutes. docs/MODEL.md describes the limits of the models and where each guard is implemented.
 package model

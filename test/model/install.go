@@ -1,49 +1,50 @@
 package model
 
-// installRules are the guards of a follower that gets snapshots.
+// installRules are the guards of a follower that receives snapshots.
 type installRules struct {
-	// A snapshot is acknowledged, and not installed, if the follower has applied its last
-	// entry or has that entry in its log.
+	// A follower acknowledges a snapshot without installing it if it has applied the snapshot's
+	// last entry or has that entry in its log.
 	SkipsCovered bool
 	// An append skips entries that the log already has.
 	SkipsPresent bool
-	// An append that begins before the end of the follower's snapshot is cut there.
+	// An append that starts before the end of the follower's snapshot is trimmed to start there.
 	CutsAtSnapshot bool
-	// An entry that an install deleted, but that raft remembers, counts as a conflict in an
-	// append, not as an error.
+	// An entry that an install deleted, but that Raft still has cached, is treated as a conflict in
+	// an append, not as an error.
 	ReplacesDeleted bool
-	// When raft is opened, a log that does not fit the snapshot is emptied.
-	EmptiesMisfit bool
+	// On startup, a log that does not match the snapshot is cleared.
+	ClearsMismatchedLog bool
 }
 
-// install is a leader and one follower, with the steps of hashicorp/raft. Other nodes
-// acknowledge the entries that the leader commits, and elect the next leader.
+// install models a leader and one follower as hashicorp/raft implements them. Other nodes, which
+// are not modeled, acknowledge the entries that the leader commits and elect the next leader.
 type install struct {
 	leader   sender
 	follower receiver
-	late     message // a message whose sender no longer waits, but which is still under way
+	late     message // a message that is still in flight after its sender gave up on it
 	owed     uint8   // the last committed entry that the follower acknowledged
 }
 
-// terms is a log: the term of each entry from index 1 on, 0 where there is none.
+// terms represents a log as the term of each entry, starting at index 1. A missing entry is 0.
 type terms [maxEntries + 1]uint8
 
 type sender struct {
 	term, last, commit uint8
 	log                terms // the whole log, although only entries after snapshot can be sent
 	snapshot           uint8
-	next, match        uint8 // what raft knows about the follower
+	next, match        uint8 // nextIndex and matchIndex of the follower
 }
 
 type receiver struct {
 	term           uint8
 	log            terms
-	last, lastTerm uint8 // the end of the log as raft remembers it
+	last, lastTerm uint8 // the last index and term as cached by Raft
 	snapshot, of   uint8 // the last entry of the snapshot, and its term
 	applied        uint8
 }
 
-// message carries the entries (prev, last], or a snapshot up to last. Term 0: none.
+// message carries the entries (prev, last], or a snapshot up to last. A zero term means that there
+// is no message.
 type message struct {
 	term       uint8
 	isSnapshot bool
@@ -57,20 +58,20 @@ func (r installRules) system(b bounds) system[install] {
 	return system[install]{
 		start: s,
 		next:  func(s install, emit func(step, install)) { r.next(s, b, change(s, emit)) },
-		broken: func(s install) promise {
+		broken: func(s install) property {
 			for i := uint8(1); i <= max(s.owed, s.leader.match); i++ {
 				if s.follower.snapshot < i && s.follower.log[i] != s.leader.log[i] {
 					return lostEntries
 				}
 			}
 			if f := s.follower; f.last > max(f.stored(), f.snapshot) && f.lastTerm >= s.leader.log[s.leader.commit] {
-				return claimsDeleted // it could be elected without the committed entries, or refuse its vote to a candidate that has them
+				return claimsDeleted // it could be elected without the committed entries, or deny its vote to a candidate that has them
 			}
 			return intact
 		},
-		recovered: func(s install) bool { return s.leader.match == s.leader.last },
-		judged:    func(install) bool { return true },
-		stuck:     neverFollows,
+		recovered:   func(s install) bool { return s.leader.match == s.leader.last },
+		mustRecover: func(install) bool { return true },
+		stuck:       neverFollows,
 	}
 }
 
@@ -80,23 +81,23 @@ func (r installRules) next(s install, b bounds, do func(step, func(*install))) {
 	if m.isSnapshot {
 		text = "the leader sends, instead of the entries after %d, its snapshot up to %d"
 	}
-	do(say(text, m.prev, m.last), func(s *install) {
+	do(action(text, m.prev, m.last), func(s *install) {
 		ok, last := r.receive(&s.follower, m)
-		s.leader.answered(m, ok, last)
+		s.leader.responded(m, ok, last)
 		s.owed = max(s.owed, min(s.leader.match, s.leader.commit))
 	})
-	do(fault(text+"; the answer is lost", m.prev, m.last), func(s *install) { r.receive(&s.follower, m) })
+	do(fault(text+"; the response is lost", m.prev, m.last), func(s *install) { r.receive(&s.follower, m) })
 	if s.late.term == 0 {
-		do(fault(text+"; the message is late", m.prev, m.last), func(s *install) { s.late = m })
+		do(fault(text+"; the message is delayed", m.prev, m.last), func(s *install) { s.late = m })
 	} else {
-		do(fault("the late message arrives"), func(s *install) {
+		do(fault("the delayed message arrives"), func(s *install) {
 			r.receive(&s.follower, s.late)
 			s.late = message{}
 		})
 	}
 	do(fault("the follower restarts"), func(s *install) { r.open(s) })
 	if m.isSnapshot && f.snapshot < m.last {
-		do(fault("the follower crashes when it has the snapshot up to %d and its old log", m.last), func(s *install) {
+		do(fault("the follower crashes after storing the snapshot up to %d, before clearing its log", m.last), func(s *install) {
 			s.follower.snapshot, s.follower.of = m.last, m.log[m.last]
 			r.open(s)
 		})
@@ -113,7 +114,7 @@ func (r installRules) next(s install, b bounds, do func(step, func(*install))) {
 // proceed emits the steps that do not involve the follower.
 func (l sender) proceed(b bounds, do func(step, func(*install))) {
 	if l.last < b.entries {
-		do(fault("the leader takes a write as entry %d", l.last+1), func(s *install) {
+		do(fault("the leader appends a write as entry %d", l.last+1), func(s *install) {
 			s.leader.last++
 			s.leader.log[s.leader.last] = l.term
 		})
@@ -128,7 +129,7 @@ func (l sender) proceed(b bounds, do func(step, func(*install))) {
 		do(fault("the leader takes a snapshot up to %d and compacts its log", l.commit), func(s *install) { s.leader.snapshot = l.commit })
 	}
 	if l.term < b.terms && l.commit < b.entries {
-		do(fault("another leader replaces what is not committed, from entry %d on", l.commit+1), func(s *install) {
+		do(fault("a new leader overwrites the uncommitted entries, starting at %d", l.commit+1), func(s *install) {
 			clear(s.leader.log[l.commit+1:])
 			s.leader.term, s.leader.last, s.leader.next, s.leader.match = l.term+1, l.commit+1, l.commit+1, 0
 			s.leader.log[l.commit+1] = l.term + 1
@@ -136,8 +137,8 @@ func (l sender) proceed(b bounds, do func(step, func(*install))) {
 	}
 }
 
-// message returns what raft sends next: the entries from next on, or the snapshot if the
-// log lacks these entries or the one before them.
+// message returns what Raft sends next: the entries starting at next, or the snapshot if those
+// entries or their predecessor have been compacted.
 func (l sender) message() message {
 	m := message{term: l.term, prev: l.next - 1, last: l.last, commit: l.commit, log: l.log}
 	if m.prev < l.snapshot {
@@ -146,19 +147,19 @@ func (l sender) message() message {
 	return m
 }
 
-func (l *sender) answered(m message, ok bool, last uint8) {
+func (l *sender) responded(m message, ok bool, last uint8) {
 	if !ok {
 		l.next = max(min(l.next-1, last+1), 1)
 		return
 	}
 	l.next = m.last + 1
-	if m.last > m.prev { // raft counts entries, not empty appends
+	if m.last > m.prev { // empty appends do not advance matchIndex
 		l.match = max(l.match, m.last)
 	}
 }
 
-// receive returns whether the follower acknowledges a message and, if not, the last index
-// that it reports.
+// receive handles a message. It returns whether the follower acknowledges it, and the last index
+// that the follower reports.
 func (r installRules) receive(f *receiver, m message) (ok bool, last uint8) {
 	last = max(f.last, f.snapshot)
 	if m.term < f.term {
@@ -177,7 +178,7 @@ func (r installRules) install(f *receiver, m message) {
 		return
 	}
 	f.snapshot, f.of, f.applied = m.last, m.log[m.last], m.last
-	f.log = terms{} // but raft still remembers its last index
+	f.log = terms{} // Raft keeps its cached last index
 }
 
 func (r installRules) append(f *receiver, m message) bool {
@@ -199,7 +200,7 @@ func (r installRules) append(f *receiver, m message) bool {
 	}
 	if from <= m.last {
 		if !r.ReplacesDeleted && from <= f.last && f.log[from] == 0 || f.stored() > 0 && from > f.stored()+1 {
-			return false // raft does not find an entry that it remembers, or the store refuses a gap
+			return false // Raft cannot find an entry that it has cached, or the store rejects a gap
 		}
 		clear(f.log[from:])
 		copy(f.log[from:m.last+1], m.log[from:])
@@ -209,7 +210,7 @@ func (r installRules) append(f *receiver, m message) bool {
 	return true
 }
 
-// stored returns the last index in the log, 0 if it is empty.
+// stored returns the last index in the log, or 0 if the log is empty.
 func (f *receiver) stored() uint8 {
 	i := uint8(maxEntries)
 	for i > 0 && f.log[i] == 0 {
@@ -218,11 +219,11 @@ func (f *receiver) stored() uint8 {
 	return i
 }
 
-// open starts raft with the data on the disk. Connections end with the old instance.
+// open starts Raft from the data on disk. Messages in flight to the old instance are lost.
 func (r installRules) open(s *install) {
 	f := &s.follower
 	last := f.stored()
-	if r.EmptiesMisfit && (last < f.snapshot || f.log[f.snapshot] != 0 && f.log[f.snapshot] != f.of) {
+	if r.ClearsMismatchedLog && (last < f.snapshot || f.log[f.snapshot] != 0 && f.log[f.snapshot] != f.of) {
 		f.log, last = terms{}, 0
 	}
 	f.last, f.lastTerm = last, f.log[last]

@@ -13,15 +13,14 @@ import (
 )
 
 var (
-	full   = flag.Bool("full", false, "explore the models as far as 'make model' does")
-	update = flag.Bool("update", false, "write the golden files again")
+	full   = flag.Bool("full", false, "use the larger bounds of 'make model'")
+	update = flag.Bool("update", false, "update the golden files")
 )
 
-// Voters: directories are replaced, come back, and are contacted by nodes that
-// restarted with an old state.
+// Directories are replaced, come back, and are contacted by nodes that restarted with an old state.
 func TestVoters(t *testing.T) {
-	check(t, voterRules.system, []bounds{{terms: 2, entries: 4}, {terms: 2, entries: 5, delays: 1}, {terms: 3, entries: 5}}, map[string]promise{
-		"DemandsDirectory":    splitBrain,
+	check(t, voterRules.system, []bounds{{terms: 2, entries: 4}, {terms: 2, entries: 5, delays: 1}, {terms: 3, entries: 5}}, map[string]property{
+		"RequiresDirectory":   splitBrain,
 		"CountsDirectories":   lostWrite,
 		"ChangesOneVoter":     splitBrain,
 		"VotesForAnyone":      neverElected,
@@ -31,51 +30,51 @@ func TestVoters(t *testing.T) {
 	})
 }
 
-// A leader sends entries while its own disk writes them, and crashes.
+// A leader sends entries while it is still syncing them, and crashes.
 func TestDisk(t *testing.T) {
-	check(t, diskRules.system, []bounds{{terms: 2, entries: 3, crashes: 1}, {terms: 2, entries: 4, crashes: 2}, {terms: 3, entries: 4, crashes: 1}}, map[string]promise{
+	check(t, diskRules.system, []bounds{{terms: 2, entries: 3, crashes: 1}, {terms: 2, entries: 4, crashes: 2}, {terms: 3, entries: 4, crashes: 1}}, map[string]property{
 		"AppliesSynced":   lostApplied,
-		"TellsSynced":     lostApplied,
+		"AnnouncesSynced": lostApplied,
 		"AppliesCompared": lostApplied,
-		"RefusesBlank":    lostApplied,
+		"RejectsBlank":    lostApplied,
 	})
 }
 
-// Linearizable reads, confirmed by the terms of the voters.
+// Linearizable reads are confirmed by the terms of the voters.
 func TestReads(t *testing.T) {
-	check(t, readRules.system, []bounds{{terms: 2, entries: 2}, {terms: 2, entries: 4}, {terms: 3, entries: 3}}, map[string]promise{
-		"WaitsForOpening": staleRead,
-		"AsksAfterIndex":  staleRead,
-		"WantsExactTerm":  staleRead,
-		"ChecksItself":    staleRead,
+	check(t, readRules.system, []bounds{{terms: 2, entries: 2}, {terms: 2, entries: 4}, {terms: 3, entries: 3}}, map[string]property{
+		"WaitsForOpening":    staleRead,
+		"ConfirmsAfterIndex": staleRead,
+		"RequiresExactTerm":  staleRead,
+		"ChecksItself":       staleRead,
 	})
 }
 
-// Snapshots for a follower, late and repeated messages, and the recovery from them.
+// A follower receives snapshots and delayed or repeated messages, and must recover.
 func TestInstall(t *testing.T) {
-	check(t, installRules.system, []bounds{{terms: 2, entries: 3}, {terms: 3, entries: 4}}, map[string]promise{
-		"SkipsCovered":    lostEntries,
-		"SkipsPresent":    lostEntries,
-		"CutsAtSnapshot":  neverFollows,
-		"ReplacesDeleted": neverFollows,
-		"EmptiesMisfit":   neverFollows,
+	check(t, installRules.system, []bounds{{terms: 2, entries: 3}, {terms: 3, entries: 4}}, map[string]property{
+		"SkipsCovered":        lostEntries,
+		"SkipsPresent":        lostEntries,
+		"CutsAtSnapshot":      neverFollows,
+		"ReplacesDeleted":     neverFollows,
+		"ClearsMismatchedLog": neverFollows,
 	})
 }
 
-// A restore in several parts, during which the leader is lost.
+// The leader fails during a multi-part restore.
 func TestRestore(t *testing.T) {
-	check(t, restoreRules.system, []bounds{{entries: 4}, {entries: 8}}, map[string]promise{
-		"SwapsInLogOrder": neverCommitted,
-		"NamesRestore":    mixedStates,
-		"ChecksParts":     mixedStates,
-		"KeepsStaged":     unlikeReplicas,
+	check(t, restoreRules.system, []bounds{{entries: 4}, {entries: 8}}, map[string]property{
+		"SwapsInLogOrder":   neverCommitted,
+		"IdentifiesRestore": mixedStates,
+		"ChecksParts":       mixedStates,
+		"KeepsStaged":       divergedState,
 	})
 }
 
-// check explores a model with all guards on, which must keep every promise, and with
-// each guard off, which must break the given promise. Guards are the fields of R.
-// Without -full only the first bounds are used. The counterexamples are golden files.
-func check[R any, S comparable](t *testing.T, build func(R, bounds) system[S], within []bounds, want map[string]promise) {
+// check explores a model with all guards on, where every property must hold, and then with each
+// guard off, where the given property must be violated. The guards are the fields of R. Without
+// -full, only the first bounds are used. The counterexamples are compared with golden files.
+func check[R any, S comparable](t *testing.T, build func(R, bounds) system[S], within []bounds, want map[string]property) {
 	var all R
 	guards := reflect.ValueOf(&all).Elem()
 	for i := range guards.NumField() {
@@ -87,9 +86,9 @@ func check[R any, S comparable](t *testing.T, build func(R, bounds) system[S], w
 		}
 		begin := time.Now()
 		o := explore(build(all, b))
-		t.Logf("all guards on, %+v: %d states, the farthest after %d steps, %s", b, o.states, o.depth, time.Since(begin).Round(time.Millisecond))
+		t.Logf("all guards on, %+v: %d states, depth %d, %s", b, o.states, o.depth, time.Since(begin).Round(time.Millisecond))
 		if o.broken != intact {
-			t.Errorf("with all guards on %s:\n%s", o.broken, strings.Join(o.trace, "\n"))
+			t.Errorf("with all guards on, %s:\n%s", o.broken, strings.Join(o.trace, "\n"))
 		}
 	}
 	table, err := os.ReadFile("../../docs/MODEL.md")
@@ -103,13 +102,13 @@ func check[R any, S comparable](t *testing.T, build func(R, bounds) system[S], w
 		o := exploreUntil(build(all, within[0]), want[name])
 		guards.Field(i).SetBool(true)
 		if o.broken != want[name] || o.broken == intact {
-			t.Errorf("without %s %s, want: %s", name, o.broken, want[name])
+			t.Errorf("without %s: got %q, want %q", name, o.broken, want[name])
 		}
 		row := fmt.Sprintf(`(?m)^\| %s \|.*\| %d \|$`, name, len(o.trace))
 		if !regexp.MustCompile(row).Match(table) {
 			t.Errorf("docs/MODEL.md has no row for %s with %d steps", name, len(o.trace))
 		}
-		fmt.Fprintf(&found, "Without %s %s (%d steps, %d states):\n", name, o.broken, len(o.trace), o.states)
+		fmt.Fprintf(&found, "Without %s, %s (%d steps, %d states):\n", name, o.broken, len(o.trace), o.states)
 		for _, step := range o.trace {
 			fmt.Fprintf(&found, "  %s\n", step)
 		}
@@ -118,11 +117,10 @@ func check[R any, S comparable](t *testing.T, build func(R, bounds) system[S], w
 	compare(t, found.String())
 }
 
-// exploreUntil ignores other broken promises and explores until the expected one
-// breaks.
-func exploreUntil[S comparable](sys system[S], want promise) outcome {
+// exploreUntil explores until the wanted property is violated, ignoring other violations.
+func exploreUntil[S comparable](sys system[S], want property) outcome {
 	broken := sys.broken
-	sys.broken = func(s S) promise {
+	sys.broken = func(s S) property {
 		if p := broken(s); p == want {
 			return p
 		}

@@ -2,16 +2,15 @@ package model
 
 import "math/bits"
 
-// This file has the parts that several models share: promises, bounds, and the rules
-// of raft as in figure 2 of the paper. A request and its answer are one step. If a
-// late or lost answer makes a difference, a model has steps for it.
+// This file contains what the models share: properties, bounds, and the rules in figure 2 of the
+// Raft paper. A request and its response are a single step. Models add separate steps where a
+// delayed or lost response matters.
 
-// promise is a guarantee of a cluster. A state records the first promise that is
-// broken.
-type promise uint8
+// property is a guarantee of the cluster. A state records the first property that is violated.
+type property uint8
 
 const (
-	intact promise = iota
+	intact property = iota
 	splitBrain
 	lostWrite
 	wrongMajority
@@ -23,33 +22,33 @@ const (
 	neverElected
 	neverCommitted
 	mixedStates
-	unlikeReplicas
+	divergedState
 )
 
-func (p promise) String() string {
+func (p property) String() string {
 	return [...]string{
-		intact:         "nothing is broken",
+		intact:         "no property is violated",
 		splitBrain:     "two leaders have acknowledged writes at the same index",
 		lostWrite:      "an acknowledged write is lost",
 		wrongMajority:  "a majority confirms a leader that misses acknowledged writes",
-		lostApplied:    "an entry that was applied, and so answered or read, is lost",
+		lostApplied:    "an applied entry, already visible to clients, is lost",
 		staleRead:      "a linearizable read misses an acknowledged write",
 		lostEntries:    "a follower has lost entries that it acknowledged",
-		claimsDeleted:  "a follower counts deleted entries for as much as committed ones in an election",
-		neverFollows:   "a follower can never follow again",
-		neverElected:   "nobody can be elected although a majority of the voters runs",
+		claimsDeleted:  "a follower's deleted entries make its log look up to date in an election",
+		neverFollows:   "a follower can never catch up",
+		neverElected:   "no leader can be elected although a majority of the voters is running",
 		neverCommitted: "a node serves a state that was never committed",
-		mixedStates:    "a node serves half of a restored state, or parts of two",
-		unlikeReplicas: "a node serves another state than the log says",
+		mixedStates:    "a node serves a partially restored state, or a mix of two restores",
+		divergedState:  "a node serves a state that does not match the log",
 	}[p]
 }
 
-// bounds limit the explored states: the highest term, the length of logs, and the
-// number of crashes and late answers.
+// bounds limit the state space: the highest term, the log length, and the number of crashes and
+// delayed responses.
 type bounds struct{ terms, entries, crashes, delays uint8 }
 
 const (
-	directories = 4 // the highest number in any model
+	directories = 4 // the most that any model uses
 	maxEntries  = 5
 )
 
@@ -59,8 +58,8 @@ const (
 	leader
 )
 
-// entry is a term in the upper three bits and a content in the lower five. The
-// content names the leader: if two ever lead one term, their entries differ.
+// entry packs a term into the upper three bits and the content into the lower five. The content
+// identifies the leader, so that two leaders in the same term would write different entries.
 type entry uint8
 
 const (
@@ -71,13 +70,13 @@ const (
 
 func in(term uint8, content entry) entry { return entry(term)<<5 | content }
 
-// entries is a log. Indexes begin at 1.
+// entries is a log. Indexes start at 1.
 type entries struct {
 	n  uint8
 	at [maxEntries]entry
 }
 
-// term returns the term of an entry, 0 for index 0.
+// term returns the term of an entry, or 0 for index 0.
 func (l entries) term(index uint8) uint8 {
 	if index == 0 {
 		return 0
@@ -99,7 +98,7 @@ func (l entries) upTo(index uint8) entries {
 	return l
 }
 
-// common returns the last index up to which two logs are equal.
+// common returns the length of the common prefix of two logs.
 func (l entries) common(o entries) uint8 {
 	i := uint8(0)
 	for i < min(l.n, o.n) && l.at[i] == o.at[i] {
@@ -119,18 +118,18 @@ func (l entries) upToDate(o entries) bool {
 	return l.n >= o.n
 }
 
-// member is the raft state of one directory.
+// member is the Raft state of one directory.
 type member struct {
 	term, vote uint8 // vote: the directory voted for in this term + 1, or 0
 	role       uint8
-	votes      uint8 // of a candidate: the nodes that voted for it
-	refused    bool  // its directory must not take part any more
+	votes      uint8 // candidate only: bit set of the nodes that voted for it
+	excluded   bool  // the directory no longer participates
 	log        entries
-	commit     uint8              // of a leader
-	acked      [directories]uint8 // of a leader: the index that each node acknowledged
+	commit     uint8              // leader only
+	acked      [directories]uint8 // leader only: the index that each node acknowledged
 }
 
-// follow makes m a follower in a term that is not below its own.
+// follow makes m a follower in the given term, which must be at least its own.
 func (m *member) follow(term uint8) {
 	if term > m.term {
 		m.term, m.vote = term, 0
@@ -143,21 +142,21 @@ func (m *member) campaign(directory, node int) {
 	m.role, m.vote, m.votes = candidate, uint8(directory)+1, 1<<node
 }
 
-// lead makes the candidate the leader of its term, with a first entry of that term.
+// lead makes the candidate the leader and appends the first entry of its term.
 func (m *member) lead(directory, node int) {
 	m.role, m.votes = leader, 0
 	m.store(opening|entry(directory), node)
 }
 
-// store appends an entry to a leader's own log, which raft counts at once.
+// store appends an entry to the leader's own log. Raft counts it as stored immediately.
 func (m *member) store(content entry, node int) {
 	m.log.add(in(m.term, content))
 	m.acked[node] = m.log.n
 }
 
-// requestVote handles the request of a candidate and the answer of a voter.
+// requestVote handles a candidate's request and the voter's response.
 func requestVote(c, voter *member, directory, node int) {
-	if voter.refused {
+	if voter.excluded {
 		return
 	}
 	if voter.term > c.term {
@@ -173,10 +172,10 @@ func requestVote(c, voter *member, directory, node int) {
 	}
 }
 
-// appendEntries sends a follower the next entry that it lacks, if there is one. It
-// returns the index that the follower acknowledges, 0 for none.
+// appendEntries sends a follower the next entry that it lacks, if any. It returns the index that
+// the follower acknowledges, or 0 if the append fails.
 func appendEntries(l, f *member) uint8 {
-	if f.refused {
+	if f.excluded {
 		return 0
 	}
 	if f.term > l.term {
@@ -193,8 +192,8 @@ func appendEntries(l, f *member) uint8 {
 	return index
 }
 
-// acknowledged counts an acknowledgement and reports whether more entries are
-// committed. A leader counts acknowledgements only for entries of its own term.
+// acknowledged records an acknowledgment and reports whether the commit index advanced. A leader
+// commits only entries of its own term by counting replicas (Raft paper, section 5.4.2).
 func (m *member) acknowledged(node int, index, voters uint8) bool {
 	m.acked[node] = max(m.acked[node], index)
 	have := uint8(0)
@@ -216,14 +215,13 @@ func (m *member) acknowledged(node int, index, voters uint8) bool {
 	return true
 }
 
-// trio is three voters that never change, for models without changes of the members.
+// trio is a fixed set of three voters, for models without membership changes.
 type trio [3]member
 
 const allThree = 0b111
 
-// firstLeader is a trio in which n1 leads term 1 with the vote of n2. This start
-// covers all cases, because the names of nodes are interchangeable, and terms without
-// a leader do not matter.
+// firstLeader returns a trio in which n1 leads term 1 with the vote of n2. Starting there loses no
+// generality, because nodes are symmetric and terms without a leader have no effect.
 func firstLeader() trio {
 	var t trio
 	t[0].campaign(0, 0)
@@ -232,20 +230,20 @@ func firstLeader() trio {
 	return t
 }
 
-// elections emits the steps of elections among three voters, except that a candidate
-// becomes the leader.
+// elections emits the election steps of three voters, except for the step in which a candidate
+// becomes leader.
 func elections[S any](t trio, of func(*S) *trio, b bounds, do func(step, func(*S))) {
 	for d, m := range t {
-		if m.role != leader && !m.refused && m.term < b.terms && m.log.n < b.entries {
-			do(say("%s stands for election in term %d", uint8(d), m.term+1), func(s *S) { of(s)[d].campaign(d, d) })
+		if m.role != leader && !m.excluded && m.term < b.terms && m.log.n < b.entries {
+			do(action("%s starts an election in term %d", uint8(d), m.term+1), func(s *S) { of(s)[d].campaign(d, d) })
 		}
 		for to := range t {
 			if m.role == candidate && m.votes>>to&1 == 0 {
-				do(say("%s asks %s for its vote", uint8(d), uint8(to)), func(s *S) { requestVote(&of(s)[d], &of(s)[to], d, to) })
+				do(action("%s requests the vote of %s", uint8(d), uint8(to)), func(s *S) { requestVote(&of(s)[d], &of(s)[to], d, to) })
 			}
 		}
 	}
 }
 
-// elected reports whether a candidate of a trio has the votes that it needs.
+// elected reports whether a candidate in a trio has a majority of the votes.
 func (m *member) elected() bool { return m.role == candidate && bits.OnesCount8(m.votes) > 1 }

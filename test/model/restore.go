@@ -1,44 +1,45 @@
 package model
 
-// restoreRules are the guards of a restore that consists of log entries: its beginning,
-// its parts, its commit.
+// restoreRules are the guards of a restore that is replicated as log entries: a begin entry, the
+// parts, and a commit entry.
 type restoreRules struct {
-	// Every node, including the leader, serves the restored state when it applies the
-	// commit. Without this guard the leader serves it as soon as it has the whole state.
+	// Every node, including the leader, starts serving the restored state when it applies the
+	// commit entry. Without this guard, the leader serves it as soon as it has the whole state.
 	SwapsInLogOrder bool
-	// Parts and the commit name the restore that they belong to.
-	NamesRestore bool
-	// A commit is refused if a part is missing.
+	// The parts and the commit entry identify the restore that they belong to.
+	IdentifiesRestore bool
+	// A commit entry is rejected if a part is missing.
 	ChecksParts bool
-	// A snapshot has both the state that is being built and the state that is served.
+	// A snapshot contains both the staged state and the served state.
 	KeepsStaged bool
 }
 
-// restore is two nodes with one log, and two restores of two parts each. Elections are in
-// other models: the next leader has all committed entries and any part of the others. The
-// sender of a restore does not notice a change of leaders, and continues.
+// restore models two nodes with one log, and two restores of two parts each. Other models cover
+// elections; here, the next leader simply has all committed entries and any prefix of the rest. The
+// sender of a restore does not notice a leader change and keeps sending.
 type restore struct {
 	log       [2 * (parts + 2)]command
 	n         uint8
 	committed uint8
 	leader    uint8
-	sent      [2]uint8 // how many commands of each restore were sent
+	sent      [2]uint8 // number of commands sent for each restore
 	node      [2]machine
-	broken    promise
+	broken    property
 }
 
 const parts = 2
 
-// command is number 0, the beginning, a part, or parts+1, the commit, of restore 1 or 2.
+// command is one entry of restore 1 or 2. Number 0 begins the restore, parts+1 commits it, and the
+// numbers in between are its parts.
 type command struct{ restore, number uint8 }
 
-// content has the restore that each part of a state came from.
+// content records which restore each part of a state came from.
 type content [parts]uint8
 
 type machine struct {
 	applied uint8
 	served  content
-	staging uint8 // the restore that is being built, or 0
+	staging uint8 // the restore being staged, or 0
 	staged  content
 }
 
@@ -46,7 +47,7 @@ func (r restoreRules) system(b bounds) system[restore] {
 	return system[restore]{
 		nodes:  []string{"n1", "n2"},
 		next:   func(s restore, emit func(step, restore)) { r.next(s, b, change(s, emit)) },
-		broken: func(s restore) promise { return s.broken },
+		broken: func(s restore) property { return s.broken },
 	}
 }
 
@@ -55,8 +56,8 @@ func (r restoreRules) apply(m *machine, c command) {
 	switch {
 	case c.number == 0:
 		m.staging, m.staged = c.restore, content{}
-	case m.staging == 0 || r.NamesRestore && m.staging != c.restore:
-		// refused: another restore has begun, or this one is over
+	case m.staging == 0 || r.IdentifiesRestore && m.staging != c.restore:
+		// rejected: another restore has started, or this one has finished
 	case c.number <= parts:
 		m.staged[c.number-1] = c.restore
 	default:
@@ -71,14 +72,14 @@ func (r restoreRules) next(s restore, b bounds, do func(step, func(*restore))) {
 	for i, number := range s.sent {
 		if s.n < b.entries && number < parts+2 {
 			c := command{uint8(i) + 1, number}
-			text := [...]string{"the beginning", "part 1", "part 2", "the commit"}[number]
-			do(say("%s stores "+text+" of restore %d as entry %d", s.leader, c.restore, s.n+1), func(s *restore) { r.store(s, c) })
+			text := [...]string{"the begin entry", "part 1", "part 2", "the commit"}[number]
+			do(action("%s stores "+text+" of restore %d as entry %d", s.leader, c.restore, s.n+1), func(s *restore) { r.store(s, c) })
 		}
 	}
 	if s.committed < s.n {
-		do(say("entry %d is committed", s.committed+1), func(s *restore) { s.committed++ })
+		do(action("entry %d is committed", s.committed+1), func(s *restore) { s.committed++ })
 		for end := s.committed; end <= s.n; end++ {
-			do(fault("%s is cut off, the other node leads with the log up to entry %d", s.leader, end), func(s *restore) {
+			do(fault("%s is partitioned, and the other node becomes leader with the log up to entry %d", s.leader, end), func(s *restore) {
 				clear(s.log[end:])
 				s.n, s.leader = end, 1-s.leader
 				r.check(s)
@@ -87,7 +88,7 @@ func (r restoreRules) next(s restore, b bounds, do func(step, func(*restore))) {
 	}
 	for d, m := range s.node {
 		if m.applied < s.committed {
-			do(say("%s applies entry %d", uint8(d), m.applied+1), func(s *restore) {
+			do(action("%s applies entry %d", uint8(d), m.applied+1), func(s *restore) {
 				r.apply(&s.node[d], s.log[m.applied])
 				r.check(s)
 			})
@@ -123,7 +124,7 @@ func (r restoreRules) check(s *restore) {
 		case m.served != want.served && !r.SwapsInLogOrder:
 			s.broken = neverCommitted
 		case m.served != want.served:
-			s.broken = unlikeReplicas
+			s.broken = divergedState
 		}
 	}
 }

@@ -5,16 +5,15 @@ import (
 	"slices"
 )
 
-// voterRules are the guards for votes and changes of the members.
+// voterRules are the guards for elections and membership changes.
 type voterRules struct {
-	// A message to a member reaches only the directory that the sender's configuration
-	// names, not another directory of the same node.
-	DemandsDirectory bool
-	// Votes, acknowledgements and the right to stand for election belong to a directory,
-	// not to its node.
+	// A message to a member reaches only the directory listed in the sender's configuration, never
+	// another directory of the same node.
+	RequiresDirectory bool
+	// Votes, acknowledgments and eligibility for election belong to a directory, not to its node.
 	CountsDirectories bool
-	// A configuration has one voter more or less than the previous one: the directory of a
-	// node is removed before another one is added.
+	// Consecutive configurations differ by one voter: a node's old directory is removed before its
+	// new one is added.
 	ChangesOneVoter bool
 	// A voter does not check whether the candidate is in the voter's own configuration,
 	// which may be older than the candidate's.
@@ -28,25 +27,25 @@ type voterRules struct {
 	WithholdsRemoval bool
 }
 
-// voters is a cluster of n1, n2 and n3 that changes its members. n3 has two directories, on
-// its old machine and on the new one. Removed machines keep running with their last state,
-// and every node can reach every other node.
+// voters models a cluster of n1, n2 and n3 with membership changes. n3 has two directories, one on
+// its old machine and one on its new machine. Removed machines keep running with their last state,
+// and all nodes can reach each other.
 type voters struct {
 	dir       [directories]member
 	unsynced  uint8 // set of directories whose disk lacks the last entry of the log
-	delays    bool  // answers can be late
-	late      answer
+	delays    bool  // responses can be delayed
+	late      response
 	committed entries // entries that are committed and on the leader's disk: all acknowledged writes
-	broken    promise
+	broken    property
 }
 
-// answer is an acknowledgement under way to a leader. from is the id that it counts for.
-type answer struct{ leader, term, from, index uint8 }
+// response is an acknowledgment in flight to a leader. from is the ID that it counts for.
+type response struct{ leader, term, from, index uint8 }
 
-// nodeOf returns the node that a directory belongs to.
+// nodeOf maps a directory to its node.
 var nodeOf = [directories]int{0, 1, 2, 2}
 
-// id returns the id that raft uses for a directory.
+// id returns the Raft server ID of a directory.
 func (r voterRules) id(d int) int {
 	if r.CountsDirectories {
 		return d
@@ -54,7 +53,7 @@ func (r voterRules) id(d int) int {
 	return nodeOf[d]
 }
 
-// ids returns the set of ids that raft uses for a set of directories.
+// ids returns the set of Raft server IDs for a set of directories.
 func (r voterRules) ids(set uint8) uint8 {
 	ids := uint8(0)
 	for d := range directories {
@@ -88,24 +87,24 @@ func (r voterRules) system(b bounds) system[voters] {
 		recovered: func(s voters) bool {
 			return slices.ContainsFunc(s.dir[:], func(m member) bool { return m.role == leader && m.log.term(m.commit) == m.term })
 		},
-		judged: func(s voters) bool { return s.canElect(b) },
-		stuck:  neverElected,
+		mustRecover: func(s voters) bool { return s.canElect(b) },
+		stuck:       neverElected,
 	}
 }
 
-// canElect reports whether a majority of the voters runs, in the committed configuration
-// and in any later one, and the bounds allow another election.
+// canElect reports whether a majority of the voters is running, both in the committed configuration
+// and in any later one, and whether the bounds allow another election.
 func (s voters) canElect(b bounds) bool {
 	running := uint8(0)
 	for d, m := range s.dir {
-		if !m.refused {
+		if !m.excluded {
 			running |= 1 << d
 		}
 	}
 	enough := func(set uint8) bool { return 2*bits.OnesCount8(set&running) > bits.OnesCount8(set) }
 	for d, m := range s.dir {
 		later := m.log.n > s.committed.n
-		if m.term == b.terms || m.log.n == b.entries || !m.refused && later && voting(m.log)>>d&1 == 1 && !enough(voting(m.log)) {
+		if m.term == b.terms || m.log.n == b.entries || !m.excluded && later && voting(m.log)>>d&1 == 1 && !enough(voting(m.log)) {
 			return false
 		}
 	}
@@ -113,21 +112,21 @@ func (s voters) canElect(b bounds) bool {
 }
 
 func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
-	lost := slices.ContainsFunc(s.dir[:], func(m member) bool { return m.refused })
+	lost := slices.ContainsFunc(s.dir[:], func(m member) bool { return m.excluded })
 	for d, m := range s.dir {
 		name := uint8(d)
-		if m.refused {
+		if m.excluded {
 			continue
 		}
 		if m.role != leader && r.ids(voting(m.log))>>r.id(d)&1 == 1 && m.term < b.terms && m.log.n < b.entries {
-			do(say("%s stands for election in term %d", name, m.term+1), func(s *voters) { s.dir[d].campaign(d, r.id(d)) })
+			do(action("%s starts an election in term %d", name, m.term+1), func(s *voters) { s.dir[d].campaign(d, r.id(d)) })
 		}
 		if s.unsynced>>d&1 == 1 {
-			do(say("the disk of %s has entry %d", name, m.log.n), func(s *voters) {
+			do(action("%s syncs entry %d", name, m.log.n), func(s *voters) {
 				s.unsynced &^= 1 << d
 				s.acknowledge(d)
 			})
-			do(fault("%s crashes and has lost entry %d", name, m.log.n), func(s *voters) {
+			do(fault("%s crashes and loses entry %d", name, m.log.n), func(s *voters) {
 				s.unsynced &^= 1 << d
 				s.dir[d].follow(m.term)
 				s.dir[d].log = m.log.upTo(m.log.n - 1)
@@ -137,11 +136,11 @@ func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
 		case candidate:
 			r.elect(s, d, do)
 		case leader:
-			do(say("%s steps down", name), func(s *voters) { s.dir[d].follow(m.term) })
+			do(action("%s steps down", name), func(s *voters) { s.dir[d].follow(m.term) })
 			if !lost {
-				do(fault("%s is lost for good", name), func(s *voters) {
+				do(fault("%s fails permanently", name), func(s *voters) {
 					s.dir[d].follow(m.term)
-					s.dir[d].refused = true
+					s.dir[d].excluded = true
 				})
 			}
 			r.replicate(s, d, do)
@@ -151,22 +150,22 @@ func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
 		}
 	}
 	if a := s.late; a.term != 0 {
-		do(say("%s gets the late answer", a.leader), func(s *voters) {
-			s.late = answer{}
+		do(action("%s receives the delayed response", a.leader), func(s *voters) {
+			s.late = response{}
 			r.count(s, a)
 		})
 	}
 }
 
-// call runs f for every directory that can answer when directory d calls a member of a set,
-// with the id of that member.
+// call runs f for every directory that can respond when directory d calls one of members, and
+// passes the ID of that member.
 func (r voterRules) call(d int, members uint8, f func(to, id int)) {
 	for m := range directories {
 		if members>>m&1 == 0 || r.id(m) == r.id(d) {
 			continue
 		}
 		for to := range directories {
-			if to == m || !r.DemandsDirectory && nodeOf[to] == nodeOf[m] {
+			if to == m || !r.RequiresDirectory && nodeOf[to] == nodeOf[m] {
 				f(to, r.id(m))
 			}
 		}
@@ -177,7 +176,7 @@ func (r voterRules) elect(s voters, d int, do func(step, func(*voters))) {
 	m := s.dir[d]
 	members := voting(m.log)
 	if 2*bits.OnesCount8(m.votes) > bits.OnesCount8(members) && s.unsynced>>d&1 == 0 {
-		do(say("%s leads term %d", uint8(d), m.term), func(s *voters) {
+		do(action("%s becomes leader in term %d", uint8(d), m.term), func(s *voters) {
 			s.dir[d].lead(d, r.id(d))
 			r.stored(s, d)
 		})
@@ -185,17 +184,17 @@ func (r voterRules) elect(s voters, d int, do func(step, func(*voters))) {
 	r.call(d, members, func(to, id int) {
 		known := r.VotesForAnyone || s.dir[to].log.n == 0 || r.ids(voting(s.dir[to].log))>>r.id(d)&1 == 1
 		if m.votes>>id&1 == 0 && known {
-			do(say("%s asks %s for its vote", uint8(d), uint8(to)), func(s *voters) { requestVote(&s.dir[d], &s.dir[to], d, id) })
+			do(action("%s requests the vote of %s", uint8(d), uint8(to)), func(s *voters) { requestVote(&s.dir[d], &s.dir[to], d, id) })
 		}
 	})
 }
 
-// replicate sends entries to the members, and for some time to removed members. It
-// withholds only an uncommitted removal of the leader's own term: a member that was added
-// again must get its older removal.
+// replicate sends entries to the members and, for a while, to removed members. It withholds only an
+// uncommitted removal from the leader's own term, because a member that was added back must receive
+// its earlier removal.
 func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 	m := s.dir[d]
-	members := uint8(0) // the members since it became the leader
+	members := uint8(0) // all members since d became the leader
 	for i, e := range m.log.at[:m.log.n] {
 		if e&configuration == 0 {
 			continue
@@ -210,17 +209,17 @@ func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 			m.log.term(next+1) == m.term && m.log.at[next]&configuration != 0 && m.log.at[next]>>to&1 == 0 {
 			return
 		}
-		send := func(s *voters) answer {
+		send := func(s *voters) response {
 			had := s.dir[to].log
 			index := appendEntries(&s.dir[d], &s.dir[to])
 			if s.dir[to].log != had {
 				s.unsynced &^= 1 << to // a follower syncs the entries that it stores, and all earlier ones
 			}
-			return answer{uint8(d), m.term, uint8(id), index}
+			return response{uint8(d), m.term, uint8(id), index}
 		}
-		do(say("%s appends to %s", uint8(d), uint8(to)), func(s *voters) { r.count(s, send(s)) })
+		do(action("%s replicates to %s", uint8(d), uint8(to)), func(s *voters) { r.count(s, send(s)) })
 		if s.delays && s.late.term == 0 {
-			do(say("%s appends to %s, whose answer is late", uint8(d), uint8(to)), func(s *voters) {
+			do(action("%s replicates to %s, whose response is delayed", uint8(d), uint8(to)), func(s *voters) {
 				if a := send(s); a.index > 0 {
 					s.late = a
 				}
@@ -229,8 +228,8 @@ func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 	})
 }
 
-// propose emits the entries that a leader can store: a write, or another configuration if
-// the latest one and an entry of the leader's term are committed.
+// propose emits the entries that a leader can append: a write or, once the latest configuration and
+// an entry of the leader's term are committed, a new configuration.
 func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
 	m, name := s.dir[d], uint8(d)
 	store := func(st step, content entry) {
@@ -239,7 +238,7 @@ func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
 			r.stored(s, d)
 		})
 	}
-	store(say("%s takes a write as entry %d", name, m.log.n+1), write|entry(d))
+	store(action("%s appends a write as entry %d", name, m.log.n+1), write|entry(d))
 	members := voting(m.log)
 	if m.log.term(m.commit) != m.term || members != voting(m.log.upTo(m.commit)) {
 		return
@@ -253,11 +252,11 @@ func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
 		}
 		switch {
 		case members&bit != 0 && members != bit && (to != d || !r.KeepsLeader):
-			store(say("%s removes %s", name, uint8(to)), configuration|entry(members&^bit))
+			store(action("%s removes %s", name, uint8(to)), configuration|entry(members&^bit))
 		case members&bit == 0 && others == 0:
-			store(say("%s adds %s", name, uint8(to)), configuration|entry(members|bit))
+			store(action("%s adds %s", name, uint8(to)), configuration|entry(members|bit))
 		case members&bit == 0 && !r.ChangesOneVoter:
-			store(say("%s puts %s in the place of its other directory", name, uint8(to)), configuration|entry(members&^others|bit))
+			store(action("%s swaps in %s for its other directory", name, uint8(to)), configuration|entry(members&^others|bit))
 		}
 	}
 }
@@ -270,14 +269,14 @@ func (r voterRules) stored(s *voters, d int) {
 	}
 	for id := range m.acked {
 		if r.ids(voting(m.log))>>id&1 == 0 {
-			m.acked[id] = 0 // raft drops the acknowledgements of removed voters
+			m.acked[id] = 0 // Raft drops the acknowledgments of removed voters
 		}
 	}
 	r.commit(s, d, r.id(d), 0)
 }
 
-// count counts an acknowledgement if its leader still leads and it comes from a voter.
-func (r voterRules) count(s *voters, a answer) {
+// count counts an acknowledgment if it comes from a voter and its recipient is still the leader.
+func (r voterRules) count(s *voters, a response) {
 	m := &s.dir[a.leader]
 	if m.role == leader && m.term == a.term && r.ids(voting(m.log))>>a.from&1 == 1 {
 		r.commit(s, int(a.leader), int(a.from), a.index)
@@ -291,7 +290,7 @@ func (r voterRules) commit(s *voters, d, from int, index uint8) {
 	}
 }
 
-// acknowledge answers clients for entries that are committed and on the leader's disk.
+// acknowledge responds to clients for the entries that are committed and on the leader's disk.
 func (s *voters) acknowledge(d int) {
 	m := &s.dir[d]
 	log := m.log.upTo(min(m.commit, m.log.n-s.unsynced>>d&1))
@@ -308,10 +307,10 @@ func (s *voters) acknowledge(d int) {
 	}
 }
 
-// check also checks the promise that reads rely on: a leader confirmed by more than half of
-// its voters has committed all writes that were acknowledged before they were asked. A
-// voter that will answer with the leader's term is not in a higher term now.
-func (s voters) check() promise {
+// check returns the violated property, including the one that reads rely on: a leader that a
+// majority of its voters confirms has committed every write that was acknowledged before they were
+// queried. A voter that will respond with the leader's term cannot be in a higher term now.
+func (s voters) check() property {
 	for _, m := range s.dir {
 		if m.role != leader || m.commit == 0 || m.log.term(m.commit) != m.term {
 			continue

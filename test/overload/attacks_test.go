@@ -231,7 +231,7 @@ func unreadFeed(ctx context.Context, a *attacker, i int) error {
 func holdConnection(protocol string) attempt {
 	return func(ctx context.Context, a *attacker, _ int) error {
 		addr, hello, ping := a.target.http, "", "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
-		if protocol == "h2" { // the preface with empty SETTINGS, and a WINDOW_UPDATE as a sign of life
+		if protocol == "h2" { // the preface with empty SETTINGS, and a WINDOW_UPDATE as a keepalive
 			addr, hello, ping = a.target.api, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00", "\x00\x00\x04\x08\x00\x00\x00\x00\x00\x00\x00\x00\x01"
 		}
 		cfg := a.tls.Clone()

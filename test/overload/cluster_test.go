@@ -107,7 +107,7 @@ type principal struct {
 	tls *tls.Config
 }
 
-// principal issues a certificate, and grants right unless it is zero.
+// principal issues a certificate and, unless right is zero, grants that permission.
 func (c *cluster) principal(name string, right catalog.Right) *principal {
 	dir := must(c.issue.Client(name))(c.t)
 	if right != (catalog.Right{}) {

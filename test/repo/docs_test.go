@@ -19,13 +19,13 @@ import (
 
 var runExamples = flag.Bool("examples", false, "run the shell examples of README.md and docs; needs curl, python3 and node")
 
-// example is a fenced block of a page.
+// example is a fenced code block in a Markdown page.
 type example struct {
 	page string
 	line int
 	// note is the HTML comment right before the block.
 	note, language, text string
-	// follows is set if nothing is between this block and the one before.
+	// follows is true if this block comes directly after the previous one.
 	follows bool
 }
 
@@ -50,19 +50,20 @@ func examplesOf(t *testing.T, page string) []example {
 	return out
 }
 
-// examplesShell is what the examples run in.
+// examplesShell is the shell prelude for the examples.
 //
 //go:embed testdata/examples.sh
 var examplesShell string
 
-// Every shell example of README.md and docs does what a reader wants of it, in the order of the pages and in one
-// shell. An example is not run only if a comment right before it gives the reason:
+// Every shell example in README.md and docs works as shown. The examples run in page order in a
+// single shell. An HTML comment directly before an example controls how it runs:
 //
-//	<!-- not run: REASON -->
-//	<!-- before: COMMANDS -->      runs them first
+//	<!-- not run: REASON -->       skips it
+//	<!-- before: COMMANDS -->      runs the commands first
 //	<!-- on hosts 1 2 3 -->        runs it in the background with i=1, i=2 and i=3
 //
-// A text or json block right after an example is what it prints, with "..." for anything.
+// A text or json block directly after an example is its expected output, in which "..." matches
+// anything.
 func TestExamples(t *testing.T) {
 	pages, err := filepath.Glob("docs/*.md")
 	if err != nil {
@@ -83,7 +84,7 @@ func TestExamples(t *testing.T) {
 		switch {
 		case e.language != "sh":
 			if e.language == "" && regexp.MustCompile(`(?m)^(stave|curl) `).MatchString(e.text) {
-				t.Errorf("%s: an example of commands has the language sh", e)
+				t.Errorf("%s: a block of commands must be marked as sh", e)
 			}
 			if last == i-1 && e.follows {
 				prints[last] = e.text
@@ -102,15 +103,15 @@ func TestExamples(t *testing.T) {
 			script += fmt.Sprintf("on_%s <<'END'\n%sEND\n", rest, local.Replace(e.text))
 			continue
 		default:
-			t.Errorf("%s: the comment %q says nothing to the test", e, e.note)
+			t.Errorf("%s: unknown directive %q", e, e.note)
 		}
 		script += local.Replace(e.text)
 	}
 	if ran < 10 {
-		t.Fatalf("%d examples are run", ran)
+		t.Fatalf("only %d examples would run", ran)
 	}
 	if !*runExamples {
-		t.Skip("make examples runs them: they take half a minute, and need curl, python3 and node")
+		t.Skip("takes 30 s and needs curl, python3 and node; run it with 'make examples'")
 	}
 	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", filepath.Join(dir, "bin", "stave"), "./cmd/stave").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -127,7 +128,7 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// runScript runs a script and ends all that it started.
+// runScript runs a script and then kills all processes that it started.
 func runScript(t *testing.T, dir, script string) {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(dir, "script"), []byte(script), 0o600); err != nil {
@@ -147,11 +148,11 @@ func runScript(t *testing.T, dir, script string) {
 	_ = syscall.Kill(-c.Process.Pid, syscall.SIGKILL) //nolint:errcheck // the nodes in the background, if there are any
 	if err != nil {
 		out, _ := exec.Command("sh", "-c", "cd "+dir+"; cat last; cat $(cut -d ' ' -f 1 last); tail -n 3 *.log").Output() //nolint:errcheck // it shows what is there
-		t.Fatalf("%v: the last example and what it printed:\n%s", err, out)
+		t.Fatalf("%v; last example and its output:\n%s", err, out)
 	}
 }
 
-// printed reports whether a text has the parts of another one between "...", in their order. Spaces and line ends do not count.
+// printed reports whether got matches want, in which "..." is a wildcard. Whitespace is ignored.
 func printed(got, want string) bool {
 	squeeze := func(s string) string { return strings.Join(strings.Fields(s), "") }
 	got = squeeze(got)
@@ -165,7 +166,7 @@ func printed(got, want string) bool {
 	return true
 }
 
-// Each Go sample of these pages is a part of example_test.go, so it is compiled and run.
+// Every Go sample in these pages is an excerpt of example_test.go, so it is compiled and run.
 func TestGoSamples_AreQuoted(t *testing.T) {
 	src, err := os.ReadFile("example_test.go")
 	if err != nil {

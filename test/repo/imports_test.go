@@ -21,9 +21,9 @@ import (
 
 const module = "github.com/stavedb/stave"
 
-// arrows says which of our packages each package may import, test files aside.
-// A new package needs a row here; ARCHITECTURE.md explains the table.
-var arrows = map[string][]string{
+// allowedImports lists the packages of this module that each package may import, not counting test
+// files. A new package needs a row here. ARCHITECTURE.md explains the table.
+var allowedImports = map[string][]string{
 	".":                          {"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet", "internal/server"},
 	"stavetest":                  {".", "client", "internal/memnet"},
 	"s3backup":                   {},
@@ -54,12 +54,11 @@ var arrows = map[string][]string{
 	"internal/memnet":            {"internal/consensus/raftnet"},
 }
 
-// free are the trees that may import anything: the program, the examples and
-// what only tests use.
+// free lists the trees that may import anything: the binary, the examples and test-only code.
 var free = []string{"cmd/", "examples/", "internal/cli/", "test/"}
 
-// banned are packages, with everything below them, that a package must not
-// import because its results have to be the same on every node.
+// banned lists the packages, including their subpackages, that a package must not import because it
+// has to be deterministic.
 var banned = map[string][]string{
 	"catalog": {
 		"crypto/rand", "github.com/hashicorp", "google.golang.org", "log", "math/rand",
@@ -78,7 +77,7 @@ func TestImports(t *testing.T) {
 	}
 }
 
-// ARCHITECTURE.md shows the same table. There the generated api/stave/v1 belongs to api.
+// ARCHITECTURE.md shows the same table, with the generated api/stave/v1 counted as part of api.
 func TestImports_Documented(t *testing.T) {
 	page, err := os.ReadFile("ARCHITECTURE.md")
 	if err != nil {
@@ -97,7 +96,7 @@ func TestImports_Documented(t *testing.T) {
 		}
 	}
 	want := map[string][]string{}
-	for pkg, list := range arrows {
+	for pkg, list := range allowedImports {
 		if pkg != "api/stave/v1" {
 			want[pkg] = slices.Sorted(slices.Values(slices.DeleteFunc(slices.Clone(list), func(p string) bool { return p == "api/stave/v1" })))
 		}
@@ -107,8 +106,8 @@ func TestImports_Documented(t *testing.T) {
 	}
 }
 
-// checkImports returns one line per import that breaks a rule and per package
-// without a row, sorted.
+// checkImports returns a sorted list of problems: one for each forbidden import and each package
+// without a row.
 func checkImports(tree fs.FS) ([]string, error) {
 	found := map[string]bool{}
 	err := fs.WalkDir(tree, ".", func(name string, d fs.DirEntry, err error) error {
@@ -125,7 +124,7 @@ func checkImports(tree fs.FS) ([]string, error) {
 			return err
 		}
 		pkg := path.Dir(name)
-		if _, known := arrows[pkg]; !known {
+		if _, known := allowedImports[pkg]; !known {
 			found[fmt.Sprintf("%s: package has no row in the table of imports_test.go", pkg)] = true
 			return nil
 		}
@@ -139,8 +138,8 @@ func checkImports(tree fs.FS) ([]string, error) {
 	return slices.Sorted(maps.Keys(found)), err
 }
 
-// skipForeign skips what is not part of this module: other modules, test data
-// and what the go command ignores.
+// skipForeign skips directories that are not part of this module: other modules, test data, and
+// directories that the go command ignores.
 func skipForeign(tree fs.FS, dir string) error {
 	base := path.Base(dir)
 	if dir == "." {
@@ -181,18 +180,18 @@ func importsOf(tree fs.FS, name string) ([]string, error) {
 
 func allowed(pkg, imported string) bool {
 	if imported == module {
-		return slices.Contains(arrows[pkg], ".")
+		return slices.Contains(allowedImports[pkg], ".")
 	}
 	if ours, ok := strings.CutPrefix(imported, module+"/"); ok {
-		return slices.Contains(arrows[pkg], ours)
+		return slices.Contains(allowedImports[pkg], ours)
 	}
 	return !slices.ContainsFunc(banned[pkg], func(b string) bool {
 		return imported == b || strings.HasPrefix(imported, b+"/")
 	})
 }
 
-// The check sees wrong arrows, banned packages and missing rows, and nothing
-// else. It runs on a tree that breaks each rule once.
+// checkImports reports forbidden imports, banned packages and missing rows, and nothing else. The
+// test tree violates each rule once.
 func TestImports_FindsViolations(t *testing.T) {
 	dir := t.TempDir()
 	for name, src := range map[string]string{
@@ -235,13 +234,13 @@ func TestImports_FindsViolations(t *testing.T) {
 	}
 }
 
-// Rows name only packages that have a row, so that a typing error in the table
-// cannot allow what nobody meant.
+// Rows refer only to packages that have a row, so that a typo in the table cannot allow an
+// unintended import.
 func TestImports_TableIsClosed(t *testing.T) {
-	for pkg, may := range arrows {
+	for pkg, may := range allowedImports {
 		for _, ours := range may {
-			if _, ok := arrows[ours]; !ok || ours == pkg {
-				t.Errorf("row %s names %s", pkg, ours)
+			if _, ok := allowedImports[ours]; !ok || ours == pkg {
+				t.Errorf("row %s refers to %s, which has no row", pkg, ours)
 			}
 		}
 	}

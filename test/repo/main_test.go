@@ -1,4 +1,4 @@
-// Package repo checks the imports and documents of the repository.
+// Package repo checks the repository's import rules and documentation.
 package repo
 
 import (

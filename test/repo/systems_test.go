@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// Each system in docs/SYSTEMS.md has its place in the code and a test.
+// Every system in docs/SYSTEMS.md lists its code and a test.
 func TestSystems_HaveTests(t *testing.T) {
 	page, err := os.ReadFile("docs/SYSTEMS.md")
 	if err != nil {
@@ -32,7 +32,7 @@ func TestSystems_HaveTests(t *testing.T) {
 	}
 }
 
-// Every test that a page names exists.
+// Every test that the documentation mentions exists.
 func TestPages_NamedTestsExist(t *testing.T) {
 	pages, err := filepath.Glob("docs/*.md")
 	if err != nil {
@@ -48,12 +48,12 @@ func TestPages_NamedTestsExist(t *testing.T) {
 		for _, test := range name.FindAllString(string(page), -1) {
 			named++
 			if !exists[test] {
-				t.Errorf("%s: there is no %s", file, test)
+				t.Errorf("%s: test %s does not exist", file, test)
 			}
 		}
 	}
 	if named == 0 {
-		t.Error("no page names a test")
+		t.Error("no page mentions a test")
 	}
 }
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// Every function that docs/TOUR.md names is in the file that it names.
+// Every function that docs/TOUR.md mentions exists in the stated file.
 func TestTour_NamesExist(t *testing.T) {
 	page, err := os.ReadFile("docs/TOUR.md")
 	if err != nil {

@@ -18,23 +18,24 @@ import (
 const (
 	callTimeout = 2 * time.Second
 	tryTimeout  = 700 * time.Millisecond
-	// keyLife is how long callers use a key before a new key replaces it: porcupine
-	// is fast only with few calls per key.
+	// keyLife is how long callers use a key before they move on to a new one. Porcupine is fast
+	// only when each key has few calls.
 	keyLife = 3 * time.Second
 )
 
-// calls records what callers and observers saw.
+// calls records what callers and observers see.
 type calls struct {
 	*testhistory.History
 	w     *world
-	quiet atomic.Bool // callers pause, so that new writes do not hide lost ones
+	quiet atomic.Bool // pauses the callers, so that new writes do not mask lost ones
 	terms map[*process]uint64
 
 	mu     sync.Mutex
 	hashes map[point]seenHash
 }
 
-// point is a revision of an incarnation. All nodes must have the same state at it.
+// point identifies a revision within an incarnation. All nodes must have the same state at a given
+// point.
 type point struct {
 	incarnation catalog.Incarnation
 	revision    catalog.Revision
@@ -46,10 +47,10 @@ type seenHash struct {
 }
 
 func newCalls(w *world) *calls {
-	return &calls{History: testhistory.New(w.began), w: w, hashes: map[point]seenHash{}, terms: map[*process]uint64{}}
+	return &calls{History: testhistory.New(w.started), w: w, hashes: map[point]seenHash{}, terms: map[*process]uint64{}}
 }
 
-// state compares a state of a node with the states of other nodes at the same point.
+// state compares a node's state with the state that other nodes had at the same point.
 func (c *calls) state(by string, st *catalog.State) {
 	if st.Revision() == 0 {
 		return
@@ -62,30 +63,30 @@ func (c *calls) state(by string, st *catalog.State) {
 	}
 	c.mu.Unlock()
 	if known && was.hash != st.Hash() {
-		c.Violation("at revision %d of incarnation %s %s has state %016x, %s has %016x", at.revision, at.incarnation, was.by, was.hash, by, st.Hash())
+		c.Violation("at revision %d of incarnation %s, %s has state hash %016x but %s has %016x", at.revision, at.incarnation, was.by, was.hash, by, st.Hash())
 	}
 }
 
-// observe checks every node's state and term until ctx ends.
+// observe checks every node's state and term until ctx is done.
 func (c *calls) observe(ctx context.Context) {
 	for ctx.Err() == nil {
 		for _, p := range c.w.running() {
 			if st, err := p.node.Read(ctx, raftnode.Stale); err == nil {
 				c.state(p.m.name, st)
 			}
-			switch term := p.node.Status().Term; { // 0 while raft is reopened or closes
+			switch term := p.node.Status().Term; { // 0 while Raft is reopening or closing
 			case term >= c.terms[p]:
 				c.terms[p] = term
 			case term > 0:
 				c.Violation("%s went from term %d back to %d", p.m.name, c.terms[p], term)
 			}
 		}
-		testcluster.Rest(ctx, 100*time.Millisecond)
+		testcluster.Sleep(ctx, 100*time.Millisecond)
 	}
 }
 
-// caller is one client. It runs one command after the other, each under its own
-// sequence, at any node that it reaches.
+// caller simulates one client. It runs commands one at a time, each with its own sequence number,
+// on any node that it can reach.
 type caller struct {
 	c      *calls
 	id     int
@@ -102,12 +103,12 @@ func (c *calls) caller(id int) *caller {
 // next waits while callers pause, and reports whether to make another call.
 func (k *caller) next(ctx context.Context) bool {
 	for k.c.quiet.Load() && ctx.Err() == nil {
-		testcluster.Rest(ctx, 50*time.Millisecond)
+		testcluster.Sleep(ctx, 50*time.Millisecond)
 	}
 	return ctx.Err() == nil
 }
 
-// run makes calls until ctx ends, with pauses of the given average length.
+// run makes calls until ctx is done, pausing for the given average time between them.
 func (k *caller) run(ctx context.Context, rest time.Duration) {
 	version := uint64(0)
 	for n := 0; k.next(ctx); n++ {
@@ -125,11 +126,11 @@ func (k *caller) run(ctx context.Context, rest time.Duration) {
 		default:
 			version = k.read(key)
 		}
-		testcluster.Rest(ctx, time.Duration(k.r.Int64N(int64(2*rest))))
+		testcluster.Sleep(ctx, time.Duration(k.r.Int64N(int64(2*rest))))
 	}
 }
 
-// fill writes new keys in groups, so that logs grow and snapshots become due.
+// fill writes batches of new keys to grow the logs and trigger snapshots.
 func (k *caller) fill(ctx context.Context) {
 	for n := 0; k.next(ctx); n++ {
 		var group sync.WaitGroup
@@ -139,11 +140,11 @@ func (k *caller) fill(ctx context.Context) {
 			group.Go(func() { k.propose(p, key, i%2 == 0) })
 		}
 		group.Wait()
-		testcluster.Rest(ctx, 150*time.Millisecond)
+		testcluster.Sleep(ctx, 150*time.Millisecond)
 	}
 }
 
-// propose writes a key through a node's own client, or without a sequence.
+// propose writes a key, either through the node's built-in client or without a sequence number.
 func (k *caller) propose(p *process, key string, sequenced bool) {
 	if p == nil {
 		return
@@ -158,18 +159,18 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 	} else {
 		res, err = p.node.Submit(ctx, catalog.Envelope{}, op.Command)
 	}
-	op.Result, op.Fate = res, k.c.fate(ctx, p, err)
+	op.Result, op.Outcome = res, k.c.outcome(ctx, p, err)
 	op.Return = k.c.w.now()
 	k.c.Add(op)
 }
 
-// fate returns the outcome that a caller may conclude from an error. The answer of a
-// dead or paused process never arrives.
-func (c *calls) fate(ctx context.Context, p *process, err error) testhistory.Fate {
+// outcome returns the outcome that a caller can infer from err. The response of a process that is
+// dead or stays paused never arrives.
+func (c *calls) outcome(ctx context.Context, p *process, err error) testhistory.Outcome {
 	switch {
 	case !c.arrives(ctx, p), errors.Is(err, raftnode.ErrOutcomeUnknown), errors.Is(err, raftnode.ErrClosed):
 		return testhistory.Unknown
-	case err == nil, isRefusal(err):
+	case err == nil, isRejection(err):
 		return testhistory.Acked
 	default:
 		return testhistory.Failed
@@ -191,12 +192,12 @@ func (c *calls) arrives(ctx context.Context, p *process) bool {
 		if ctx.Err() != nil {
 			return false
 		}
-		testcluster.Rest(ctx, 50*time.Millisecond)
+		testcluster.Sleep(ctx, 50*time.Millisecond)
 	}
 }
 
-// isRefusal reports whether the cluster executed a command and refused it.
-func isRefusal(err error) bool {
+// isRejection reports whether err means that the cluster executed the command and rejected it.
+func isRejection(err error) bool {
 	var e *catalog.Error
 	if !errors.As(err, &e) || errors.Is(err, raftnode.ErrOutcomeUnknown) {
 		return false
@@ -208,7 +209,7 @@ func isRefusal(err error) bool {
 	return false
 }
 
-// reach returns a node that accepts calls, most often the leader; nil if none runs.
+// reach picks a node that accepts calls, usually the leader. It returns nil if no node is running.
 func (k *caller) reach() *process {
 	all := k.c.w.running()
 	if len(all) == 0 {
@@ -226,45 +227,45 @@ func (k *caller) reach() *process {
 	return p
 }
 
-// write runs a command once. It sends the command under one sequence, sometimes to
-// two nodes at once, until it gets an answer or times out.
+// write executes a command at most once. It retries with the same sequence number, sometimes on two
+// nodes concurrently, until it gets a response or times out.
 func (k *caller) write(key string, cmd catalog.Command) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	if !k.register(ctx) {
-		testcluster.Rest(ctx, 100*time.Millisecond)
+		testcluster.Sleep(ctx, 100*time.Millisecond)
 		return
 	}
 	k.seq++
 	env := catalog.Envelope{Client: k.client, Sequence: k.seq, Ack: k.acked}
-	op := testhistory.Op{Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.c.w.now(), Fate: testhistory.Failed}
+	op := testhistory.Op{Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.c.w.now(), Outcome: testhistory.Failed}
 	if key != "" {
 		op.Object = "kv " + key
 	}
 	twice := k.r.IntN(5) == 0
 	for ctx.Err() == nil {
 		res, err := k.send(ctx, env, cmd, twice)
-		if err == nil || isRefusal(err) {
-			op.Fate, op.Result = testhistory.Acked, res
+		if err == nil || isRejection(err) {
+			op.Outcome, op.Result = testhistory.Acked, res
 			if k.acked == k.seq-1 {
 				k.acked = k.seq
 			}
 			break
 		}
 		if errors.Is(err, raftnode.ErrOutcomeUnknown) {
-			op.Fate = testhistory.Unknown
+			op.Outcome = testhistory.Unknown
 		}
 		if catalog.ClientGone(err) {
 			k.client = 0
 			break
 		}
-		testcluster.Rest(ctx, 50*time.Millisecond)
+		testcluster.Sleep(ctx, 50*time.Millisecond)
 	}
 	op.Return = k.c.w.now()
 	k.c.Add(op)
 }
 
-// register gets a client id, unless the caller has one.
+// register obtains a client ID unless the caller already has one.
 func (k *caller) register(ctx context.Context) bool {
 	if k.client != 0 {
 		return true
@@ -278,8 +279,8 @@ func (k *caller) register(ctx context.Context) bool {
 	return ok
 }
 
-// send makes one attempt at a node, or at two nodes at the same time, whose answers
-// must be equal.
+// send makes one attempt. If twice is true, it sends to two nodes concurrently and checks that
+// their responses are equal.
 func (k *caller) send(ctx context.Context, env catalog.Envelope, cmd catalog.Command, twice bool) (catalog.Result, error) {
 	if !twice {
 		return k.sendTo(ctx, k.reach(), env, cmd)
@@ -293,11 +294,11 @@ func (k *caller) send(ctx context.Context, env catalog.Envelope, cmd catalog.Com
 	}
 	both.Wait()
 	for i := range res {
-		if err[i] != nil && !isRefusal(err[i]) {
+		if err[i] != nil && !isRejection(err[i]) {
 			continue
 		}
-		if o := 1 - i; (err[o] == nil || isRefusal(err[o])) && (res[0].Revision != res[1].Revision || res[0].Code != res[1].Code) {
-			k.c.Violation("client %d, sequence %d was answered %+v and %+v", env.Client, env.Sequence, res[0], res[1])
+		if o := 1 - i; (err[o] == nil || isRejection(err[o])) && (res[0].Revision != res[1].Revision || res[0].Code != res[1].Code) {
+			k.c.Violation("client %d, sequence %d got two different responses: %+v and %+v", env.Client, env.Sequence, res[0], res[1])
 		}
 		return res[i], err[i]
 	}
@@ -307,7 +308,7 @@ func (k *caller) send(ctx context.Context, env catalog.Envelope, cmd catalog.Com
 	return res[0], err[0]
 }
 
-// sendTo makes one attempt at a node.
+// sendTo makes one attempt on the given node.
 func (k *caller) sendTo(ctx context.Context, p *process, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
 	if p == nil {
 		return catalog.Result{}, raftnode.ErrUnavailable
@@ -315,13 +316,13 @@ func (k *caller) sendTo(ctx context.Context, p *process, env catalog.Envelope, c
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	res, err := p.node.Submit(ctx, env, cmd)
-	if k.c.fate(ctx, p, err) == testhistory.Unknown {
+	if k.c.outcome(ctx, p, err) == testhistory.Unknown {
 		return catalog.Result{}, raftnode.ErrOutcomeUnknown
 	}
 	return res, err
 }
 
-// read reads a key from some node, and returns its version.
+// read reads a key from a random node and returns its version.
 func (k *caller) read(key string) uint64 {
 	p := k.reach()
 	if p == nil {
@@ -329,20 +330,20 @@ func (k *caller) read(key string) uint64 {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	op := testhistory.Op{Caller: k.id, Object: "kv " + key, Call: k.c.w.now(), Fate: testhistory.Failed}
+	op := testhistory.Op{Caller: k.id, Object: "kv " + key, Call: k.c.w.now(), Outcome: testhistory.Failed}
 	st, err := p.node.Read(ctx, raftnode.Linearizable)
 	if err == nil && k.c.arrives(ctx, p) {
-		seen := look(st, key)
-		op.Fate, op.Read, op.Revision = testhistory.Acked, &seen, st.Revision()
+		seen := lookup(st, key)
+		op.Outcome, op.Read, op.Revision = testhistory.Acked, &seen, st.Revision()
 		k.c.state(p.m.name, st)
 	}
 	op.Return = k.c.w.now()
 	k.c.Add(op)
-	return look(st, key).Version
+	return lookup(st, key).Version
 }
 
-// look returns the value of a key in a state.
-func look(st *catalog.State, key string) testhistory.Seen {
+// lookup returns the version and value of a key in st.
+func lookup(st *catalog.State, key string) testhistory.Seen {
 	if st == nil {
 		return testhistory.Seen{}
 	}

@@ -10,9 +10,8 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testhistory"
 )
 
-// Check checks a history and returns a report. If there are problems, it writes
-// visualizations of them to dir, which it creates. It must be called outside of the
-// bubble.
+// Check checks the history and returns a report. If it finds problems, it creates dir and writes
+// visualizations there. It must be called outside the synctest bubble.
 func (h *History) Check(dir string) *testhistory.Report {
 	r := h.Calls().Report(h.w.counts)
 	if h.Problem != nil {
@@ -26,19 +25,18 @@ func (h *History) Check(dir string) *testhistory.Report {
 // Calls returns all calls of the history.
 func (h *History) Calls() *testhistory.History { return h.w.calls.History }
 
-// ids returns the ids that were given twice, which must not happen even after a
-// restore.
+// ids reports an ID that was allocated twice. That must not happen, even across a restore.
 func (c *calls) ids() []string {
 	given := map[uint64]int{}
 	for i := range c.Ops {
 		op := &c.Ops[i]
-		if op.Fate != testhistory.Acked {
+		if op.Outcome != testhistory.Acked {
 			continue
 		}
 		for _, run := range op.Result.IDs {
 			for id := run.First; id < run.First+run.Count; id++ {
 				if by, twice := given[id]; twice {
-					return []string{fmt.Sprintf("id %d was given to caller %d and to caller %d", id, by, op.Caller)}
+					return []string{fmt.Sprintf("ID %d was allocated to both caller %d and caller %d", id, by, op.Caller)}
 				}
 				given[id] = op.Caller
 			}
@@ -50,8 +48,7 @@ func (c *calls) ids() []string {
 // Events returns the faults and all other actions on the cluster.
 func (h *History) Events() []testcluster.Event { return h.w.Events() }
 
-// Logs writes the logs of the nodes and the list of events to files, and returns these
-// by machine.
+// Logs writes the node logs and the event list to files, and returns their paths by name.
 func (h *History) Logs() map[string]string {
 	out := map[string]string{}
 	var events strings.Builder

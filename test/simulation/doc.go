@@ -1,37 +1,35 @@
-// Package simulation makes random histories of whole clusters in virtual time: a
-// minute of a cluster's life takes less than a second. A seed determines the size of the
-// cluster, its settings, the workload, the faults and their times. It does not determine
-// the order in which goroutines run, so a seed that failed once may need several runs to
-// fail again.
+// Package simulation runs randomized fault scenarios against whole clusters in virtual time. A
+// simulated minute takes less than a second. The seed determines the cluster size, its settings,
+// the workload, and the faults and their timing. It does not determine goroutine scheduling, so a
+// failing seed may need several runs to fail again.
 //
-// # A cluster
+// # Cluster
 //
-// A machine is a directory at an address. Nodes run on machines, as they would in a
-// process, over an in-memory network. Callers use them through package raftnode, without
-// servers and clients in between. Meanwhile an operator replaces machines in the
-// documented way: he removes a node, starts a node with an empty directory at another
-// address, adds and promotes it, and repeats each step until the cluster confirms it. The
-// old machine keeps its directory and may come back with it.
+// A machine is a data directory and an address. Nodes run on machines and communicate over an
+// in-memory network. Callers use package raftnode directly, without gRPC servers or clients.
+// Concurrently, a simulated operator replaces machines by the documented procedure: remove the
+// node, start a node with an empty directory at a new address, then add and promote it. The
+// operator retries each step until the cluster confirms it. The old machine keeps its directory and
+// may come back with it.
 //
-// # A kill
+// # Crashes
 //
-// A machine is killed at a moment when all its goroutines wait. The next process begins
-// with a copy of the directory as it was then. Every write takes time both before and
-// after its bytes are in the file, so that a kill loses unsynced writes, as a power loss
-// does. Files that are written without raftnode's Faults are always complete at a kill:
-// identity, addresses and snapshots.
+// A machine is killed when all of its goroutines are blocked. Its next process starts from a copy
+// of the directory taken at that moment. Each write takes time both before and after its bytes
+// reach the file, so a kill loses unsynced writes as a power loss would. Files that bypass
+// raftnode.Faults (identity, addresses and snapshots) are always complete at a kill.
 //
-// # The judges
+// # Checkers
 //
-//   - porcupine, for every key, with restores as writes of all keys;
-//   - state hashes: one state at each revision of an incarnation, on all nodes;
-//   - exactly once: a command that is sent to two nodes at once has one answer, a
-//     key's version counts its writes, no id is given twice;
-//   - locks: one holder at a time and increasing tokens, even across restores;
-//   - terms, which never fall at a node, and the invariants of the last states;
-//   - recovery of a healed cluster: a write within 10 s, reads at every member and
-//     equal members within 30 s, a change of members completed within a minute;
-//   - progress of a bare majority while disks are slow and links are narrow and lossy;
-//   - no goroutine outlives its node, and none waits for a lock that is held during a
-//     write or a message, which would stop the clock.
+//   - Linearizability: Porcupine checks every key, treating a restore as a write to all keys.
+//   - State hashes: all nodes have the same state at each revision of an incarnation.
+//   - Exactly once: a command sent to two nodes concurrently has one result, a key's version equals
+//     its number of writes, and no ID is allocated twice.
+//   - Locks: there is one holder at a time and tokens increase, even across restores.
+//   - Invariants: a node's term never decreases, and the final states are valid.
+//   - Recovery: a healed cluster accepts a write within 10 s, serves reads on every member and
+//     converges within 30 s, and completes a membership change within a minute.
+//   - Liveness: a bare majority makes progress with slow disks and slow, lossy links.
+//   - Goroutines: none outlives its node, and none waits for a lock that is held during disk or
+//     network I/O, which would stop the virtual clock.
 package simulation

@@ -13,7 +13,7 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testhistory"
 )
 
-// fault is one kind of fault. Its share is its weight in the random choice.
+// fault is one kind of fault. share is its weight in the random choice.
 type fault struct {
 	kind  string
 	share int
@@ -28,7 +28,7 @@ var faults = []fault{
 	{"pause", 2, func(_ context.Context, s *simulation) error {
 		m := s.w.victim()
 		s.w.freeze(m, true)
-		s.w.note("pause", "pause %s", m.name)
+		s.w.record("pause", "pause %s", m.name)
 		return nil
 	}},
 	{"isolate", 3, func(_ context.Context, s *simulation) error { s.w.isolate(s.w.victim()); return nil }},
@@ -40,11 +40,11 @@ var faults = []fault{
 	{"narrow", 2, narrowLinks},
 	{"degraded", 4, degraded},
 	{"wipe", 2, wipeFounder},
-	{"disk", 4, sickDisks},
+	{"disk", 4, faultyDisks},
 	{"clock", 1, func(_ context.Context, s *simulation) error {
 		m, by := s.w.victim(), time.Duration(s.w.r.IntN(121)-60)*time.Minute
 		m.clock.Jump(by)
-		s.w.note("clock", "clock of %s: %s", m.name, by)
+		s.w.record("clock", "clock of %s: %s", m.name, by)
 		return nil
 	}},
 	{"transfer", 1, transfer},
@@ -55,8 +55,8 @@ var faults = []fault{
 	{"set-back", 2, setBack},
 	{"address", 2, newAddress},
 	{"restore", 2, restore},
-	{"restore-cut", 3, restoreAtCutOff},
-	{"install", 4, lostBehindInstall},
+	{"restore-cut", 3, restoreWhileIsolated},
+	{"install", 4, lostAckAfterInstall},
 	{"stuck-leader", 3, stuckLeader},
 	{"blank", 2, blankLog},
 }
@@ -105,7 +105,7 @@ func oneWay(_ context.Context, s *simulation) error {
 			s.w.cut(o, m, true)
 		}
 	}
-	s.w.note("one-way", "%s hears=%t", m.name, out)
+	s.w.record("one-way", "one-way %s, outgoing blocked=%t", m.name, out)
 	return nil
 }
 
@@ -113,7 +113,7 @@ func (s *simulation) resets(m *machine) {
 	for _, o := range s.w.all() {
 		s.w.net.Reset(m.name, o.name)
 	}
-	s.w.note("reset", "reset %s", m.name)
+	s.w.record("reset", "reset %s", m.name)
 }
 
 func slow(_ context.Context, s *simulation) error {
@@ -124,12 +124,12 @@ func slow(_ context.Context, s *simulation) error {
 			}
 		}
 	}
-	s.w.note("slow", "slow links")
+	s.w.record("slow", "slow links")
 	return nil
 }
 
-// sickDisks makes the disks of some members hang or fail; most often it also cuts links.
-func sickDisks(_ context.Context, s *simulation) error {
+// faultyDisks makes the disks of some members stall or fail.
+func faultyDisks(_ context.Context, s *simulation) error {
 	modes := []testcluster.DiskMode{testcluster.DiskStall, testcluster.DiskStall, testcluster.DiskFull, testcluster.DiskReadOnly, testcluster.DiskBroken}
 	mode := pick(s.w.r, modes)
 	for _, m := range s.some(s.w.members()) {
@@ -137,7 +137,7 @@ func sickDisks(_ context.Context, s *simulation) error {
 			if err := m.process().disk.Set(mode); err != nil {
 				return err
 			}
-			s.w.note("disk-"+string(mode), "disk of %s: %s", m.name, mode)
+			s.w.record("disk-"+string(mode), "disk of %s: %s", m.name, mode)
 		}
 	}
 	return nil
@@ -147,14 +147,14 @@ func transfer(ctx context.Context, s *simulation) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	err := s.w.atLeader(ctx, func(ctx context.Context, n *raftnode.Node) error { return n.TransferLeadership(ctx, "") })
-	s.w.note("transfer", "transfer: %v", err)
+	s.w.record("transfer", "transfer: %v", err)
 	return nil
 }
 
-// replace asks the operator to replace a member's machine, which may already be lost.
+// replace has the operator replace a member's machine, and sometimes kills that machine right away.
 func (s *simulation) replace() error {
 	m := pick(s.w.r, s.w.members())
-	if !s.op.ask(job{old: m, sameID: s.sameIDs, before: !s.sameIDs && s.w.r.IntN(2) == 0}) {
+	if !s.op.submit(job{old: m, sameID: s.sameIDs, before: !s.sameIDs && s.w.r.IntN(2) == 0}) {
 		return nil
 	}
 	if s.w.r.IntN(2) == 0 {
@@ -163,7 +163,8 @@ func (s *simulation) replace() error {
 	return nil
 }
 
-// lostMachine removes a machine permanently. The operator only starts a new machine.
+// lostMachine takes a machine down permanently. The operator only starts a new one; the leader
+// removes the old node.
 func lostMachine(_ context.Context, s *simulation) error {
 	if s.sameIDs || !s.op.pause() {
 		return nil
@@ -172,14 +173,14 @@ func lostMachine(_ context.Context, s *simulation) error {
 	s.w.mu.Lock()
 	m.retired, m.lost = true, true
 	s.w.mu.Unlock()
-	s.w.note("lost", "the machine of %s is lost", m.name)
+	s.w.record("lost", "the machine of %s is lost", m.name)
 	err := s.w.kill(m)
-	s.op.jobs <- job{old: m, lost: true} // the job also ends the pause
+	s.op.jobs <- job{old: m, lost: true} // finishing the job resumes the operator
 	return err
 }
 
-// oldReturns starts replaced machines with their old directories, while members restart and the
-// network is partitioned.
+// oldReturns starts replaced machines with their old directories while the network is partitioned
+// and members restart.
 func oldReturns(ctx context.Context, s *simulation) error {
 	var old []*machine
 	for _, m := range s.w.all() {
@@ -194,35 +195,35 @@ func oldReturns(ctx context.Context, s *simulation) error {
 	for _, m := range old {
 		s.w.start(m)
 	}
-	testcluster.Rest(ctx, time.Duration(s.w.r.IntN(500))*time.Millisecond)
+	testcluster.Sleep(ctx, time.Duration(s.w.r.IntN(500))*time.Millisecond)
 	return s.restart(s.some(s.w.members()))
 }
 
-// renew replaces every machine, one after the other, and then restarts all, as in an upgrade of
-// the machines. If the nodes got new ids, no address in their settings is valid afterwards.
+// renew replaces every machine in turn and then restarts all nodes, as in a hardware upgrade. If
+// the nodes got new IDs, none of the addresses in their configuration is valid anymore.
 func renew(ctx context.Context, s *simulation) error {
 	if err := s.w.heal(); err != nil {
 		return err
 	}
 	for _, m := range s.w.members() {
-		if !within(ctx, membersWithin, func() bool { return s.op.ask(job{old: m, sameID: s.sameIDs, before: !s.sameIDs}) }) {
+		if !within(ctx, membershipTimeout, func() bool { return s.op.submit(job{old: m, sameID: s.sameIDs, before: !s.sameIDs}) }) {
 			return nil
 		}
 	}
-	if !within(ctx, membersWithin, s.op.pause) {
+	if !within(ctx, membershipTimeout, s.op.pause) {
 		return nil
 	}
 	defer s.op.resume()
-	s.w.note("renew", "all machines were replaced, all restart")
+	s.w.record("renew", "all machines replaced; restarting all nodes")
 	return restartAll(ctx, s)
 }
 
-// setBack starts a member with an older copy of its directory, which must be rejected. The operator
-// then replaces the node. The original directory cannot be put back: a member that has not seen its
-// last start may have accepted the copy, and the two directories have then diverged.
+// setBack starts a member from an older copy of its directory, which must be rejected. The operator
+// then replaces the node. The original directory cannot be reinstated: a member that missed its
+// last start may have accepted the copy, in which case the two directories have diverged.
 //
-// Replaced machines are down meanwhile: they have not seen the last start either, and together with
-// the copy they could be a majority of an old configuration.
+// Replaced machines are stopped first. They missed the last start too, and together with the copy
+// they could form a majority of an old configuration.
 func setBack(ctx context.Context, s *simulation) error {
 	if err := s.w.heal(); err != nil {
 		return err
@@ -243,23 +244,24 @@ func setBack(ctx context.Context, s *simulation) error {
 	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 { // the copy reaches the other followers first
 		s.w.cut(l, m, true)
 		s.w.start(m)
-		testcluster.Rest(ctx, time.Second)
+		testcluster.Sleep(ctx, time.Second)
 		s.w.connect()
 	}
 	s.w.start(m)
-	s.w.note("set-back", "%s with an older copy of its directory", m.name)
-	if !within(ctx, 5*time.Second, func() bool { return m.process().ended() != nil }) {
-		s.w.calls.Violation("%s runs on an older copy of its directory", m.name)
+	s.w.record("set-back", "%s with an older copy of its directory", m.name)
+	if !within(ctx, 5*time.Second, func() bool { return m.process().exitErr() != nil }) {
+		s.w.calls.Violation("%s is running on an older copy of its directory", m.name)
 	}
-	s.op.jobs <- job{old: m, sameID: s.sameIDs} // the job also ends the pause
-	within(ctx, membersWithin, func() bool { return s.w.isRetired(m) })
+	s.op.jobs <- job{old: m, sameID: s.sameIDs} // finishing the job resumes the operator
+	within(ctx, membershipTimeout, func() bool { return s.w.isRetired(m) })
 	return nil
 }
 
-// rollBack stops a member and gives it a copy of its directory that lacks a start that the leader has
-// seen. It returns false, and leaves the directory unchanged, if the member follows no leader.
+// rollBack stops a member and switches it to a copy of its directory that predates a start the
+// leader has seen. If the member finds no leader, rollBack returns false and leaves the directory
+// unchanged.
 func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
-	if !within(ctx, equalWithin, func() bool { return follows(m) }) {
+	if !within(ctx, convergeTimeout, func() bool { return follows(m) }) {
 		return false, nil
 	}
 	if err := s.w.kill(m); err != nil {
@@ -270,7 +272,7 @@ func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 		return false, err
 	}
 	s.w.start(m)
-	if !within(ctx, equalWithin, func() bool { return follows(m) }) {
+	if !within(ctx, convergeTimeout, func() bool { return follows(m) }) {
 		return false, nil
 	}
 	if err := s.w.kill(m); err != nil {
@@ -279,7 +281,7 @@ func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 	m.dir = older
 	s.w.freeze(m, true)
 	defer s.w.freeze(m, false)
-	for range s.w.r.IntN(4) { // starts that reach no member must not help the copy
+	for range s.w.r.IntN(4) { // restarts that reach no other member must not make the copy acceptable
 		s.w.start(m)
 		if err := s.w.kill(m); err != nil {
 			return false, err
@@ -294,10 +296,11 @@ func follows(m *machine) bool {
 	return n != nil && n.Status().Leader != ""
 }
 
-// newAddress restarts members with their directories at new addresses. The settings have the new
-// addresses, but other nodes read them only when they restart. The settings name the initial
-// nodes. If none of these is a running member that keeps its address, the settings of a moved
-// node name the present members instead: otherwise the nodes might not find each other.
+// newAddress restarts some members at new addresses with their existing directories. The
+// configuration has the new addresses, but other nodes read it only when they restart. It lists the
+// initial nodes. If none of those is a running member with an unchanged address, a moved node is
+// configured with the current members instead, because otherwise the nodes might not find each
+// other.
 func newAddress(_ context.Context, s *simulation) error {
 	moved := s.some(s.w.members())
 	if len(moved) == 0 {
@@ -321,28 +324,28 @@ func newAddress(_ context.Context, s *simulation) error {
 	return nil
 }
 
-// restore saves a snapshot, or restores an earlier one.
+// restore saves a snapshot, waits, and restores the most recently saved snapshot.
 func restore(ctx context.Context, s *simulation) error {
 	s.save(ctx)
-	testcluster.Rest(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
-	s.putBack(ctx, s.w.leader(), 10*time.Second)
+	testcluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
+	s.restoreSaved(ctx, s.w.leader(), 10*time.Second)
 	return nil
 }
 
-// restoreAtCutOff restores a snapshot at a leader that reaches no majority.
-func restoreAtCutOff(ctx context.Context, s *simulation) error {
+// restoreWhileIsolated restores a snapshot on a leader that cannot reach a quorum.
+func restoreWhileIsolated(ctx context.Context, s *simulation) error {
 	s.save(ctx)
 	l := s.w.leader()
 	if l == nil {
 		return nil
 	}
 	s.w.isolate(l)
-	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0) // otherwise the next leader soon has more entries
-	s.putBack(ctx, l, 300*time.Millisecond)
+	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0) // with writes, the next leader soon has a longer log
+	s.restoreSaved(ctx, l, 300*time.Millisecond)
 	return nil
 }
 
-// save takes a snapshot at a random node.
+// save takes a snapshot on the first running node that can serve one.
 func (s *simulation) save(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -355,25 +358,25 @@ func (s *simulation) save(ctx context.Context) {
 	}
 }
 
-// putBack restores the snapshot that was saved last.
-func (s *simulation) putBack(ctx context.Context, at *machine, within time.Duration) {
+// restoreSaved restores the most recently saved snapshot.
+func (s *simulation) restoreSaved(ctx context.Context, at *machine, within time.Duration) {
 	if s.saved == nil || at == nil || at.process().ready() == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	st := s.saved.state
-	r := testhistory.Restored{Call: s.w.now(), See: func(object string) testhistory.Seen { return look(st, object[len("kv "):]) }}
+	r := testhistory.Restored{Call: s.w.now(), See: func(object string) testhistory.Seen { return lookup(st, object[len("kv "):]) }}
 	_, err := at.process().node.Restore(ctx, bytes.NewReader(s.saved.bytes))
-	r.Fate, r.Return = s.w.calls.fate(ctx, at.process(), err), s.w.now()
+	r.Outcome, r.Return = s.w.calls.outcome(ctx, at.process(), err), s.w.now()
 	s.w.calls.AddRestore(r)
-	s.w.note("restore", "restore revision %d at %s: %v", st.Revision(), at.name, err)
+	s.w.record("restore", "restore revision %d at %s: %v", st.Revision(), at.name, err)
 }
 
-// lostBehindInstall isolates a member until it needs a snapshot, and loses its answer to the
-// first entries after the snapshot. The member then has entries that the leader does not know it
-// has.
-func lostBehindInstall(ctx context.Context, s *simulation) error {
+// lostAckAfterInstall isolates a member until it needs a snapshot, and then drops its
+// acknowledgment of the first entries after the snapshot. This leaves the member with entries that
+// the leader does not know it has.
+func lostAckAfterInstall(ctx context.Context, s *simulation) error {
 	l := s.w.leader()
 	if l == nil {
 		return nil
@@ -384,18 +387,18 @@ func lostBehindInstall(ctx context.Context, s *simulation) error {
 		return nil
 	}
 	s.w.isolate(m)
-	testcluster.Rest(ctx, 3*time.Second)
+	testcluster.Sleep(ctx, 3*time.Second)
 	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0)
-	testcluster.Rest(ctx, 300*time.Millisecond)
+	testcluster.Sleep(ctx, 300*time.Millisecond)
 	before := n.Status().SnapshotsInstalled
 	s.w.connect()
-	s.w.note("heal", "connect, quiet=%t", s.w.calls.quiet.Load())
+	s.w.record("heal", "connect, quiet=%t", s.w.calls.quiet.Load())
 	s.w.net.Delay(m.name, l.name, 60*time.Millisecond)
 	defer s.w.net.Delay(m.name, l.name, s.w.latency)
 	if !within(ctx, 2*time.Second, func() bool { return n.Status().SnapshotsInstalled > before }) {
 		return nil // it did not need a snapshot
 	}
-	s.w.note("install", "%s installed a snapshot", m.name)
+	s.w.record("install", "%s installed a snapshot", m.name)
 	at := n.Status().LastIndex
 	if within(ctx, 4*time.Second, func() bool { return n.Status().LastIndex > at }) {
 		s.resets(m)
@@ -403,9 +406,9 @@ func lostBehindInstall(ctx context.Context, s *simulation) error {
 	return nil
 }
 
-// stuckLeader leaves the leader of five nodes without a majority, although three nodes are
-// healthy and one of them reaches the other two. The disks of two followers hang, which still
-// answer heartbeats, and the link to a third follower is cut. Writes must still succeed.
+// stuckLeader leaves the leader of five nodes without a quorum, although three nodes are healthy
+// and one of them can reach the other two. Two followers have stalled disks but still respond to
+// heartbeats, and a third is partitioned from the leader. Writes must still succeed.
 func stuckLeader(ctx context.Context, s *simulation) error {
 	l := s.w.leader()
 	if l == nil || len(s.w.members()) != 5 {
@@ -434,12 +437,12 @@ func stuckLeader(ctx context.Context, s *simulation) error {
 	}
 	s.w.cut(l, others[2], true)
 	s.w.cut(others[2], l, true)
-	s.w.note("stuck-leader", "disks of %s and %s hang, %s does not reach %s", others[0].name, others[1].name, l.name, others[2].name)
-	return s.write("three of five nodes are well")
+	s.w.record("stuck-leader", "disks of %s and %s stall, %s cannot reach %s", others[0].name, others[1].name, l.name, others[2].name)
+	return s.write("the leader lost its quorum, with three of five nodes healthy")
 }
 
-// blankLog blanks the newest log file of a stopped member. The member must then refuse to start,
-// because it lacks entries that it acknowledged. Afterwards blankLog restores the file.
+// blankLog truncates the newest log file of a stopped member. The member must then fail to start,
+// because it lacks entries that it acknowledged. Afterward, blankLog restores the file.
 func blankLog(ctx context.Context, s *simulation) error {
 	m := s.w.victim()
 	if m.process().ready() == nil {
@@ -461,8 +464,8 @@ func blankLog(ctx context.Context, s *simulation) error {
 		return err
 	}
 	s.w.start(m)
-	s.w.note("blank", "%s without the content of %s", m.name, filepath.Base(name))
-	within(ctx, 3*time.Second, func() bool { return m.process().ended() != nil || m.process().ready() != nil })
+	s.w.record("blank", "start %s with %s truncated", m.name, filepath.Base(name))
+	within(ctx, 3*time.Second, func() bool { return m.process().exitErr() != nil || m.process().ready() != nil })
 	if m.process().ready() != nil {
 		s.w.calls.Violation("%s started although its newest log file was blank", m.name)
 	}
@@ -473,9 +476,9 @@ func blankLog(ctx context.Context, s *simulation) error {
 	return os.WriteFile(name, content, 0o600)
 }
 
-// within waits for up to d until holds returns true, and reports whether it did.
+// within waits up to d for holds to return true, and reports whether it did.
 func within(ctx context.Context, d time.Duration, holds func() bool) bool {
-	for end := time.Now().Add(d); !holds(); testcluster.Rest(ctx, 5*time.Millisecond) {
+	for end := time.Now().Add(d); !holds(); testcluster.Sleep(ctx, 5*time.Millisecond) {
 		if time.Now().After(end) {
 			return false
 		}

@@ -13,17 +13,16 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// The worst conditions under which a majority must make progress, and the time that it has for
-// each step.
+// The worst conditions under which a quorum must make progress, and the time limit for each step.
 const (
-	maxFsync     = 300 * time.Millisecond
-	maxRTT       = 300 * time.Millisecond
-	minBandwidth = 1e6 // bits per second
-	maxLoss      = 0.03
-	slowWithin   = time.Minute
+	maxFsync        = 300 * time.Millisecond
+	maxRTT          = 300 * time.Millisecond
+	minBandwidth    = 1e6 // bits per second
+	maxLoss         = 0.03
+	degradedTimeout = time.Minute
 )
 
-// slowDisks picks a random fsync latency for some or all disks. It lasts until the next heal.
+// slowDisks gives some or all disks a random fsync latency until the next heal.
 func slowDisks(_ context.Context, s *simulation) error {
 	slow := s.w.members()
 	if s.w.r.IntN(3) == 0 {
@@ -32,13 +31,13 @@ func slowDisks(_ context.Context, s *simulation) error {
 	fsync := time.Duration(s.w.r.Int64N(int64(maxFsync)))
 	for _, m := range slow {
 		m.fsync.Store(int64(fsync))
-		s.w.note("slow-disk", "fsync at %s takes %s", m.name, fsync)
+		s.w.record("slow-disk", "fsync at %s takes %s", m.name, fsync)
 	}
 	return nil
 }
 
-// narrowLinks picks a random bandwidth, round-trip time and packet loss for all links, or for those
-// of one machine. They last until the next heal.
+// narrowLinks gives all links, or the links of one machine, a random bandwidth, round-trip time and
+// loss rate until the next heal.
 func narrowLinks(_ context.Context, s *simulation) error {
 	r := s.w.r
 	bandwidth := int64(minBandwidth * math.Pow(25, r.Float64()*r.Float64()))
@@ -56,20 +55,21 @@ func narrowLinks(_ context.Context, s *simulation) error {
 			}
 		}
 	}
-	s.w.note("narrow", "links of %s: %d bit/s, RTT %s, %.1f%% loss", only, bandwidth, rtt, 100*loss)
+	s.w.record("narrow", "links of %s: %d bit/s, RTT %s, %.1f%% loss", only, bandwidth, rtt, 100*loss)
 	return nil
 }
 
-// whenStable heals the cluster and calls f with its leader, unless the members are being changed.
+// whenStable heals the cluster and calls f with its leader, unless a membership change is in
+// progress.
 func (s *simulation) whenStable(ctx context.Context, f func(leader *machine) error) error {
 	if err := s.w.heal(); err != nil || !s.op.pause() {
 		return err
 	}
 	defer s.op.resume()
-	if !within(ctx, equalWithin, func() bool {
+	if !within(ctx, convergeTimeout, func() bool {
 		return s.w.leader() != nil && !slices.ContainsFunc(s.w.members(), func(m *machine) bool { return !follows(m) })
 	}) {
-		return fmt.Errorf("not all members follow a leader %s after the heal; %s", equalWithin, s.w.state())
+		return fmt.Errorf("some members have no leader %s after healing; %s", convergeTimeout, s.w.state())
 	}
 	if err := s.readEverywhere(ctx); err != nil {
 		return err
@@ -80,8 +80,8 @@ func (s *simulation) whenStable(ctx context.Context, f func(leader *machine) err
 	return nil
 }
 
-// degraded leaves a bare majority with slow disks, narrow links or both, and with one member that is
-// far behind. Each of its members must write and read while these conditions last.
+// degraded leaves a bare majority running with slow disks, narrow links or both, and with one
+// member far behind. Every remaining member must serve writes and reads under these conditions.
 func degraded(ctx context.Context, s *simulation) error {
 	return s.whenStable(ctx, func(leader *machine) error {
 		r, late := s.w.r, pick(s.w.r, s.w.others(leader))
@@ -91,7 +91,7 @@ func degraded(ctx context.Context, s *simulation) error {
 		if err := s.serves(ctx, leader, catalog.PutKV{Key: "bulk", Value: make([]byte, r.IntN(500_000))}); err != nil {
 			return err
 		}
-		testcluster.Rest(ctx, time.Duration(r.IntN(1500))*time.Millisecond)
+		testcluster.Sleep(ctx, time.Duration(r.IntN(1500))*time.Millisecond)
 		var err error
 		conditions := r.IntN(3)
 		if conditions != 0 {
@@ -101,7 +101,7 @@ func degraded(ctx context.Context, s *simulation) error {
 			err = errors.Join(err, narrowLinks(ctx, s))
 		}
 		s.w.start(late)
-		testcluster.Rest(ctx, time.Duration(r.IntN(2000))*time.Millisecond)
+		testcluster.Sleep(ctx, time.Duration(r.IntN(2000))*time.Millisecond)
 		others := s.w.others(late)
 		r.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
 		minority := len(others) / 2
@@ -118,18 +118,18 @@ func degraded(ctx context.Context, s *simulation) error {
 				err = s.serves(ctx, m, catalog.DeleteKV{Key: "bulk", IfExists: true})
 			}
 		}
-		s.w.note("degraded", "a bare majority served after %s: %v", s.w.now()-start, err)
+		s.w.record("degraded", "a bare majority served requests after %s: %v", s.w.now()-start, err)
 		return err
 	})
 }
 
-// serves returns an error unless a machine executes an idempotent command, and then a linearizable
-// read, in time.
+// serves returns an error unless a machine executes an idempotent command and then a linearizable
+// read within the time limit.
 func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command) error {
-	ctx, cancel := context.WithTimeout(ctx, slowWithin)
+	ctx, cancel := context.WithTimeout(ctx, degradedTimeout)
 	defer cancel()
 	err := errors.New("the node is not open")
-	for ; ctx.Err() == nil; testcluster.Rest(ctx, 100*time.Millisecond) {
+	for ; ctx.Err() == nil; testcluster.Sleep(ctx, 100*time.Millisecond) {
 		n := m.process().ready()
 		if n == nil {
 			continue
@@ -141,21 +141,22 @@ func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command
 			return nil
 		}
 	}
-	return fmt.Errorf("%s made no progress for %s although a majority is up: %w; %s", m.name, slowWithin, err, s.w.state())
+	return fmt.Errorf("%s made no progress for %s although a majority is up: %w; %s", m.name, degradedTimeout, err, s.w.state())
 }
 
-// form starts the cluster: all nodes together, or n1 alone, which the others then join.
+// form bootstraps the cluster, either with all nodes together or with n1 alone and the others
+// joining it.
 func (s *simulation) form(ctx context.Context) {
 	initial := s.w.nodes
 	if s.w.r.IntN(3) == 0 {
 		initial = 1
-		s.w.note("grown", "n1 starts alone")
+		s.w.record("grown", "n1 starts alone")
 	}
 	for i := range initial {
 		id := fmt.Sprintf("n%d", i+1)
 		s.w.first[id] = id + ":7001"
 	}
-	ctx, cancel := context.WithTimeout(ctx, membersWithin)
+	ctx, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
 	for i := range s.w.nodes {
 		if id := fmt.Sprintf("n%d", i+1); i < initial {
@@ -165,12 +166,12 @@ func (s *simulation) form(ctx context.Context) {
 		}
 	}
 	if ctx.Err() != nil {
-		s.w.calls.Violation("the cluster did not grow within %s; %s", membersWithin, s.w.state())
+		s.w.calls.Violation("the cluster did not grow within %s; %s", membershipTimeout, s.w.state())
 	}
 }
 
-// wipeFounder restarts the node that started the cluster alone with an empty directory and unchanged
-// settings. It must not open. Afterward it gets its directory back.
+// wipeFounder restarts the node that bootstrapped the cluster alone, with an empty directory and
+// unchanged settings. The node must fail to open. Afterward, it gets its directory back.
 func wipeFounder(ctx context.Context, s *simulation) error {
 	m := s.w.all()[0]
 	if len(m.initial) != 1 {
@@ -185,13 +186,13 @@ func wipeFounder(ctx context.Context, s *simulation) error {
 		}
 		dir := m.dir
 		m.dir += ".wiped"
-		testcluster.Rest(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
+		testcluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
 		s.w.start(m)
-		s.w.note("wipe", "%s with an empty directory", m.name)
+		s.w.record("wipe", "%s with an empty directory", m.name)
 		p := m.process()
-		within(ctx, writeWithin, func() bool { return p.ended() != nil || p.ready() != nil })
-		if p.ready() != nil || !errors.Is(p.ended(), raftnode.ErrForgotten) {
-			s.w.calls.Violation("%s was not rejected with an empty directory: %v", m.name, p.ended())
+		within(ctx, writeTimeout, func() bool { return p.exitErr() != nil || p.ready() != nil })
+		if p.ready() != nil || !errors.Is(p.exitErr(), raftnode.ErrForgotten) {
+			s.w.calls.Violation("%s was not rejected with an empty directory: %v", m.name, p.exitErr())
 		}
 		err := s.w.kill(m)
 		m.dir = dir

@@ -30,7 +30,7 @@ func (c *calls) contendForLock(ctx context.Context) {
 		contenders.Go(func() {
 			for k := c.caller(20 + i); k.next(ctx); {
 				l.try(ctx, k)
-				testcluster.Rest(ctx, time.Duration(200+k.r.IntN(600))*time.Millisecond)
+				testcluster.Sleep(ctx, time.Duration(200+k.r.IntN(600))*time.Millisecond)
 			}
 		})
 	}

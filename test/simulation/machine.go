@@ -24,22 +24,22 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// machine is one directory at one address. A node that is replaced gets another
-// machine; the old one may come back with its directory.
+// machine is a data directory and an address. A replaced node gets a new machine, and the old one
+// may come back with its directory.
 type machine struct {
-	id      string // id of the node
-	name    string // unique name of the host in the network
+	id      string // node ID
+	name    string // unique host name in the network
 	addr    string
-	moves   int // how often addr changed
-	images  int // how often dir changed
+	moves   int // number of address changes
+	images  int // number of directory copies
 	dir     string
 	initial map[string]string
 	clock   *testcluster.Clock
 	log     *recorder
 	fsync   atomic.Int64            // additional nanoseconds per fsync; see slowDisks
-	retired bool                    // replaced: no longer a member, or about to be removed
+	retired bool                    // replaced: removed or about to be removed
 	lost    bool                    // the machine never starts again
-	current atomic.Pointer[process] // see process
+	current atomic.Pointer[process] // nil while stopped
 }
 
 // process is one run of a node.
@@ -66,8 +66,9 @@ func (p *process) ready() *raftnode.Node {
 	}
 }
 
-// ended returns why the process ended by itself or failed to open; nil if neither.
-func (p *process) ended() error {
+// exitErr returns the error with which the process exited on its own or failed to open, or nil if
+// it did neither.
+func (p *process) exitErr() error {
 	select {
 	case <-p.opened:
 	default:
@@ -84,8 +85,8 @@ func (p *process) ended() error {
 	}
 }
 
-// port is the network of one process. It carries no data after the process is dead,
-// although its goroutines still run.
+// port is the network interface of one process. Once the process is marked dead, the port opens no
+// more connections, even though the goroutines are still running.
 type port struct {
 	raftnode.Network
 	dead atomic.Bool
@@ -106,14 +107,13 @@ func (p *port) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c, err
 }
 
-// disk takes virtual time for every write, half of it before the bytes are in the
-// file and half after. A process that is killed in the first half loses the bytes, as
-// in a power loss.
+// disk makes every write take virtual time, half before the bytes reach the file and half after. A
+// process that is killed during the first half loses the bytes, as in a power loss.
 type disk struct {
 	*testcluster.Disk
 	dead  atomic.Bool
 	takes time.Duration
-	fsync *atomic.Int64 // of the machine
+	fsync *atomic.Int64 // points to machine.fsync
 }
 
 func (d *disk) Before(op raftlog.Op) error {
@@ -132,9 +132,9 @@ func (d *disk) After(op raftlog.Op) error {
 	return d.Disk.After(op)
 }
 
-// wait takes half of a write's time. Other operations take no time, because they run
-// under locks of the library, and a bubble's clock stops while a goroutine waits for
-// a lock.
+// wait sleeps for half the duration of a write. Other operations take no time, because
+// hashicorp/raft runs them under a lock, and virtual time does not advance while a goroutine waits
+// for a lock.
 func (d *disk) wait(op raftlog.Op) {
 	switch fsync := time.Duration(d.fsync.Load()); op {
 	case raftlog.OpAppend:
@@ -145,7 +145,7 @@ func (d *disk) wait(op raftlog.Op) {
 	}
 }
 
-// recorder keeps the log of a machine's processes.
+// recorder collects the log output of a machine's processes.
 type recorder struct {
 	mu   sync.Mutex
 	text []byte
@@ -189,12 +189,12 @@ func (w *world) named(name string) *machine {
 	return nil
 }
 
-// start starts a stopped machine and does not wait until its node is open.
+// start starts a stopped machine without waiting for its node to open.
 func (w *world) start(m *machine) {
 	if m.process() != nil {
 		return
 	}
-	// The settings always name the same nodes, at their present addresses.
+	// The configuration always lists the same nodes, at their current addresses.
 	initial := maps.Clone(m.initial)
 	for id, addr := range w.addresses() {
 		if _, ok := initial[id]; ok {
@@ -207,7 +207,7 @@ func (w *world) start(m *machine) {
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{
 		m: m, cancel: cancel, opened: make(chan struct{}), port: &port{Network: w.net.Host(m.name)},
-		disk: &disk{Disk: testcluster.NewDisk(), takes: w.writeTakes, fsync: &m.fsync},
+		disk: &disk{Disk: testcluster.NewDisk(), takes: w.writeLatency, fsync: &m.fsync},
 	}
 	cfg := raftnode.Config{
 		ID: m.id, Dir: m.dir, RaftAddr: m.addr, APIAddr: m.addr, InitialCluster: initial,
@@ -216,21 +216,21 @@ func (w *world) start(m *machine) {
 		Logger: slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: w.cfg.LogLevel})),
 	}
 	m.current.Store(p)
-	w.note("start", "start %s", m.name)
+	w.record("start", "start %s", m.name)
 	w.background.Go(func() {
 		defer close(p.opened)
 		p.node, p.err = raftnode.Open(ctx, cfg)
 		if p.err != nil && !p.port.dead.Load() {
-			w.note("refused", "%s does not open: %v", m.name, p.err)
+			w.record("refused", "%s failed to open: %v", m.name, p.err)
 		}
 	})
 }
 
-// process returns the process that runs on a machine; nil if there is none.
+// process returns the machine's current process, or nil if it is stopped.
 func (m *machine) process() *process { return m.current.Load() }
 
-// kill ends a machine's process at a moment when all goroutines wait. The next
-// process gets the directory as it is then. Only one goroutine may call kill.
+// kill kills a machine's process once all goroutines are blocked. The next process starts from a
+// copy of the directory taken at that moment. kill must not be called concurrently.
 func (w *world) kill(m *machine) error {
 	p := m.process()
 	if p == nil {
@@ -241,22 +241,22 @@ func (w *world) kill(m *machine) error {
 	m.images++
 	m.dir = filepath.Join(w.cfg.Dir, fmt.Sprintf("%s.%d", m.name, m.images))
 	if err := copyDir(m.dir, was); err != nil {
-		return fmt.Errorf("image of %s: %w", m.name, err)
+		return fmt.Errorf("copy directory of %s: %w", m.name, err)
 	}
 	p.port.dead.Store(true)
 	p.disk.dead.Store(true)
 	w.net.Crash(m.name)
 	m.current.Store(nil)
-	w.note("kill", "kill %s", m.name)
+	w.record("kill", "kill %s", m.name)
 	w.background.Go(func() {
-		_ = p.disk.Set(testcluster.DiskGood) //nolint:errcheck // the mode is known
+		_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is known
 		p.close()
 		_ = os.RemoveAll(was) //nolint:errcheck // otherwise it is removed at the end
 	})
 	return nil
 }
 
-// close ends a process and waits for its end.
+// close stops the process and waits for it to finish.
 func (p *process) close() {
 	p.cancel()
 	<-p.opened
@@ -265,20 +265,20 @@ func (p *process) close() {
 	}
 }
 
-// stop ends a machine's process with a regular shutdown.
+// stop shuts a machine's process down gracefully.
 func (w *world) stop(m *machine) {
 	p := m.process()
 	if p == nil {
 		return
 	}
-	w.note("stop", "stop %s", m.name)
-	_ = p.disk.Set(testcluster.DiskGood) //nolint:errcheck // the mode is known
+	w.record("stop", "stop %s", m.name)
+	_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is known
 	p.close()
 	m.current.Store(nil)
 }
 
-// copyDir copies a directory, but not the holes in its files, which the log store
-// preallocates.
+// copyDir copies a directory. It keeps sparse files sparse, because the log store preallocates its
+// files.
 func copyDir(to, from string) error {
 	return filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {

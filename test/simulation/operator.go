@@ -13,29 +13,29 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// operator changes the members in the documented way during faults: it repeats every
-// step until the cluster confirms it.
+// operator changes the membership by the documented procedure while faults are injected. It retries
+// each step until the cluster confirms it.
 type operator struct {
 	w    *world
 	jobs chan job
-	busy chan struct{} // holds a token while a job is under way
-	next int           // number of the next new node id
+	busy chan struct{} // holds a token while a job is in progress
+	next int           // number for the next new node ID
 }
 
-// job replaces a machine by a new one with an empty directory.
+// job is a request to replace a machine with a new one that has an empty directory.
 type job struct {
 	old    *machine
-	sameID bool // else the new node has a new id
+	sameID bool // the new node reuses the old ID
 	before bool // the new node joins before the old one is removed
-	lost   bool // the old machine never comes back, and the leader removes its node by itself
+	lost   bool // the old machine never returns, and the leader removes its node automatically
 }
 
 func newOperator(w *world) *operator {
 	return &operator{w: w, jobs: make(chan job), busy: make(chan struct{}, 1), next: w.nodes + 1}
 }
 
-// ask gives the operator a job, and returns false if it already has one.
-func (o *operator) ask(j job) bool {
+// submit gives the operator a job. It returns false if the operator is busy.
+func (o *operator) submit(j job) bool {
 	select {
 	case o.busy <- struct{}{}:
 		o.jobs <- j
@@ -45,7 +45,7 @@ func (o *operator) ask(j job) bool {
 	}
 }
 
-// pause prevents new jobs until resume. It returns false if a job is under way.
+// pause blocks new jobs until resume is called. It returns false if a job is in progress.
 func (o *operator) pause() bool {
 	select {
 	case o.busy <- struct{}{}:
@@ -57,7 +57,7 @@ func (o *operator) pause() bool {
 
 func (o *operator) resume() { <-o.busy }
 
-// idle waits until the job under way is done.
+// idle waits until no job is in progress.
 func (o *operator) idle(ctx context.Context) error {
 	select {
 	case o.busy <- struct{}{}:
@@ -68,7 +68,7 @@ func (o *operator) idle(ctx context.Context) error {
 	}
 }
 
-// run executes jobs until ctx ends.
+// run executes jobs until ctx is done.
 func (o *operator) run(ctx context.Context) {
 	for {
 		select {
@@ -82,7 +82,7 @@ func (o *operator) run(ctx context.Context) {
 }
 
 func (o *operator) replace(ctx context.Context, j job) {
-	if !j.lost && o.w.isRetired(j.old) { // the previous job replaced it, and a new machine may have its id now
+	if !j.lost && o.w.isRetired(j.old) { // the previous job replaced it, and a new machine may have its ID now
 		return
 	}
 	id := j.old.id
@@ -90,14 +90,14 @@ func (o *operator) replace(ctx context.Context, j job) {
 		id = fmt.Sprintf("n%d", o.next)
 		o.next++
 	}
-	o.w.note("replace", "replace %s by a new machine as %s, %s", j.old.name, id, map[bool]string{true: "which joins first", false: "after its removal"}[j.before || j.lost])
+	o.w.record("replace", "replace %s with a new machine as %s, %s", j.old.name, id, map[bool]string{true: "adding first", false: "removing first"}[j.before || j.lost])
 	switch {
 	case j.lost:
 		o.settings(ctx, uint32(o.w.nodes))
 		o.join(ctx, id)
 		o.until(ctx, "wait until the leader has removed "+j.old.id, func(_ context.Context, n *raftnode.Node) error {
 			if slices.ContainsFunc(n.Status().Members, func(m raftnode.MemberStatus) bool { return m.ID == j.old.id }) {
-				return errors.New("it is a member")
+				return errors.New("still a member")
 			}
 			return nil
 		})
@@ -111,7 +111,8 @@ func (o *operator) replace(ctx context.Context, j job) {
 	}
 }
 
-// settings sets how many other voters must answer before the leader removes a voter.
+// settings sets how many other voters must be responsive before the leader removes a voter
+// automatically.
 func (o *operator) settings(ctx context.Context, voters uint32) {
 	o.until(ctx, fmt.Sprintf("settings: %d voters", voters), func(ctx context.Context, n *raftnode.Node) error {
 		_, err := n.Propose(ctx, catalog.SetMemberSettings{Voters: catalog.Some(voters), RemoveAfter: catalog.Some(catalog.MinRemoveAfter)})
@@ -119,7 +120,7 @@ func (o *operator) settings(ctx context.Context, voters uint32) {
 	})
 }
 
-// remove removes a node from the cluster. Afterwards its machine is retired.
+// remove removes a node from the cluster and retires its machine.
 func (o *operator) remove(ctx context.Context, m *machine) {
 	o.until(ctx, "remove "+m.id, func(ctx context.Context, n *raftnode.Node) error {
 		err := n.RemoveMember(ctx, m.id)
@@ -148,13 +149,13 @@ func (o *operator) until(ctx context.Context, what string, do func(context.Conte
 		err := o.w.atLeader(try, do)
 		cancel()
 		if err == nil {
-			o.w.note("members", "%s: done", what)
+			o.w.record("members", "%s: done", what)
 			return
 		}
 		if text := err.Error(); text != last {
-			o.w.note("members", "%s: %v", what, err)
+			o.w.record("members", "%s: %v", what, err)
 			last = text
 		}
-		testcluster.Rest(ctx, 200*time.Millisecond)
+		testcluster.Sleep(ctx, 200*time.Millisecond)
 	}
 }

@@ -17,35 +17,35 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testhistory"
 )
 
-// Time limits for a healed cluster.
+// Deadlines for a cluster to recover after its faults are cleared.
 const (
-	writeWithin   = 10 * time.Second
-	membersWithin = 60 * time.Second
-	equalWithin   = 30 * time.Second
+	writeTimeout      = 10 * time.Second
+	membershipTimeout = 60 * time.Second
+	convergeTimeout   = 30 * time.Second
 )
 
-// simulation is a running simulation of one history.
+// simulation is the state of one run.
 type simulation struct {
 	w       *world
 	op      *operator
 	saved   *saved
-	sameIDs bool // nodes keep their ids when their machines are replaced
+	sameIDs bool // nodes keep their IDs when their machines are replaced
 }
 
 // History is the result of a simulation.
 type History struct {
 	w *world
-	// Problem is the error if the healed cluster did not recover; nil if it did.
+	// Problem is not nil if the cluster did not recover after it was healed.
 	Problem error
 }
 
-// Run makes the history of a seed. It must be called in its own bubble.
+// Run runs the simulation for one seed. It must be called in its own synctest bubble.
 func Run(ctx context.Context, cfg Config) *History {
 	w := newWorld(cfg)
 	s := &simulation{w: w, op: newOperator(w), sameIDs: w.r.IntN(2) == 0}
-	w.note("begin", "%d nodes, snapshots after %d entries, links %s, writes %s, same ids %t", w.nodes, w.threshold, w.latency, w.writeTakes, s.sameIDs)
+	w.record("begin", "%d nodes, snapshot threshold %d, link latency %s, write latency %s, same IDs %t", w.nodes, w.threshold, w.latency, w.writeLatency, s.sameIDs)
 	s.form(ctx)
-	load, endLoad := context.WithCancel(ctx)
+	load, stopLoad := context.WithCancel(ctx)
 	rest, endRest := context.WithCancel(ctx)
 	var callers, others sync.WaitGroup
 	for i := range 3 {
@@ -57,9 +57,9 @@ func Run(ctx context.Context, cfg Config) *History {
 	others.Go(func() { w.calls.observe(rest) })
 	err := s.injectFaults(ctx)
 	w.keepStacks(err)
-	err = errors.Join(err, s.recover(ctx, endLoad))
+	err = errors.Join(err, s.recover(ctx, stopLoad))
 	w.keepStacks(err)
-	endLoad()
+	stopLoad()
 	callers.Wait()
 	endRest()
 	others.Wait()
@@ -67,7 +67,7 @@ func Run(ctx context.Context, cfg Config) *History {
 	return &History{w: w, Problem: err}
 }
 
-// keepStacks keeps the stacks of all goroutines at the first error.
+// keepStacks captures the stacks of all goroutines at the first error.
 func (w *world) keepStacks(err error) {
 	if err != nil && w.stacks == nil {
 		all := make([]byte, 16<<20)
@@ -80,7 +80,7 @@ func (w *world) end() {
 	w.connect()
 	for _, m := range w.all() {
 		if p := m.process(); p != nil {
-			_ = p.disk.Set(testcluster.DiskGood) //nolint:errcheck // the mode is known
+			_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is known
 			p.port.dead.Store(true)
 			w.net.Crash(m.name)
 			w.background.Go(p.close)
@@ -89,10 +89,10 @@ func (w *world) end() {
 	w.background.Wait()
 }
 
-// injectFaults injects one fault after the other, sometimes several at once.
+// injectFaults injects a random sequence of faults, some of which overlap.
 func (s *simulation) injectFaults(ctx context.Context) error {
 	r := s.w.r
-	testcluster.Rest(ctx, 2*time.Second)
+	testcluster.Sleep(ctx, 2*time.Second)
 	for range 3 + r.IntN(5) {
 		s.w.calls.quiet.Store(false)
 		for range 1 + r.IntN(2) {
@@ -103,9 +103,9 @@ func (s *simulation) injectFaults(ctx context.Context) error {
 			if err := f.do(ctx, s); err != nil {
 				return fmt.Errorf("%s: %w", f.kind, err)
 			}
-			testcluster.Rest(ctx, time.Duration(r.IntN(700))*time.Millisecond)
+			testcluster.Sleep(ctx, time.Duration(r.IntN(700))*time.Millisecond)
 		}
-		testcluster.Rest(ctx, time.Duration(500+r.IntN(3000))*time.Millisecond)
+		testcluster.Sleep(ctx, time.Duration(500+r.IntN(3000))*time.Millisecond)
 		if r.IntN(4) > 0 {
 			if err := s.w.heal(); err != nil {
 				return err
@@ -115,20 +115,20 @@ func (s *simulation) injectFaults(ctx context.Context) error {
 					return err
 				}
 			}
-			testcluster.Rest(ctx, time.Duration(r.IntN(3000))*time.Millisecond)
+			testcluster.Sleep(ctx, time.Duration(r.IntN(3000))*time.Millisecond)
 		}
 	}
 	return nil
 }
 
-// readEverywhere waits until every member serves reads again. Every member must
-// follow a leader again after the faults.
+// readEverywhere waits until every member serves linearizable reads, which shows that it has found
+// a leader again.
 func (s *simulation) readEverywhere(ctx context.Context) error {
 	for _, m := range s.w.members() {
 		if m.process().ready() == nil {
-			continue // it waits to be added
+			continue // it is waiting to be added
 		}
-		for end := s.w.now() + equalWithin; !s.w.isRetired(m); { // the operator may replace it meanwhile
+		for end := s.w.now() + convergeTimeout; !s.w.isRetired(m); { // the operator may replace it meanwhile
 			call := s.w.now()
 			try, cancel := context.WithTimeout(ctx, 2*time.Second)
 			st, err := m.process().node.Read(try, raftnode.Linearizable)
@@ -138,9 +138,9 @@ func (s *simulation) readEverywhere(ctx context.Context) error {
 				break
 			}
 			if s.w.now() > end {
-				return fmt.Errorf("%s serves no reads %s after the heal: %w; %s", m.name, equalWithin, err, s.w.state())
+				return fmt.Errorf("%s is not serving reads %s after healing: %w; %s", m.name, convergeTimeout, err, s.w.state())
 			}
-			testcluster.Rest(ctx, 20*time.Millisecond) // an isolated node refuses at once
+			testcluster.Sleep(ctx, 20*time.Millisecond) // an isolated node fails the read immediately
 		}
 	}
 	return nil
@@ -162,21 +162,20 @@ func (s *simulation) choose() (fault, bool) {
 	return pick(s.w.r, all), true
 }
 
-// recover heals the cluster permanently and returns an error if it does not recover
-// in time.
-func (s *simulation) recover(ctx context.Context, endLoad func()) error {
+// recover heals the cluster for the last time and returns an error if it does not recover in time.
+func (s *simulation) recover(ctx context.Context, stopLoad func()) error {
 	if err := s.w.heal(); err != nil {
 		return err
 	}
-	if err := s.write("the heal"); err != nil {
+	if err := s.write("healing"); err != nil {
 		return err
 	}
-	change, cancel := context.WithTimeout(ctx, membersWithin)
+	change, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
 	if err := s.op.idle(change); err != nil {
-		return fmt.Errorf("a change of members is not complete %s after the heal; %s", membersWithin, s.w.state())
+		return fmt.Errorf("membership change is still incomplete %s after healing; %s", membershipTimeout, s.w.state())
 	}
-	endLoad()
+	stopLoad()
 	if err := s.equal(ctx); err != nil {
 		return err
 	}
@@ -184,27 +183,27 @@ func (s *simulation) recover(ctx context.Context, endLoad func()) error {
 	return nil
 }
 
-// write returns an error unless a new key can be written within 10 s at some node.
-// since names the preceding event.
+// write returns an error unless some node accepts a write within 10 s. since describes the
+// preceding event for the error message.
 func (s *simulation) write(since string) error {
-	began := time.Now()
+	started := time.Now()
 	k := s.w.calls.caller(8)
-	for time.Since(began) < writeWithin {
+	for time.Since(started) < writeTimeout {
 		k.write("alive", catalog.PutKV{Key: "alive"})
-		if s.w.calls.WroteSince(began, 2*writeWithin) { // the last write may be late
+		if s.w.calls.WroteSince(started, 2*writeTimeout) { // the last write may be late
 			return nil
 		}
 	}
-	return fmt.Errorf("no write within %s since %s; %s", writeWithin, since, s.w.state())
+	return fmt.Errorf("no write succeeded within %s after %s; %s", writeTimeout, since, s.w.state())
 }
 
 // equal waits up to 30 s until all members have the same state.
 func (s *simulation) equal(ctx context.Context) error {
-	for end := s.w.now() + equalWithin; ; {
+	for end := s.w.now() + convergeTimeout; ; {
 		states := map[point]bool{}
 		open := 0
 		for _, m := range s.w.members() {
-			if m.process().ended() != nil {
+			if m.process().exitErr() != nil {
 				break
 			}
 			if n := m.process().ready(); n != nil {
@@ -219,22 +218,22 @@ func (s *simulation) equal(ctx context.Context) error {
 			return nil
 		}
 		if s.w.now() > end {
-			return fmt.Errorf("members are not equal %s after the load ended; %s", equalWithin, s.w.state())
+			return fmt.Errorf("members have not converged %s after the load stopped; %s", convergeTimeout, s.w.state())
 		}
-		testcluster.Rest(ctx, 50*time.Millisecond)
+		testcluster.Sleep(ctx, 50*time.Millisecond)
 	}
 }
 
-// readAll reads every key that was ever written, at every member.
+// readAll reads every key that was ever written, on every member.
 func (s *simulation) readAll(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, equalWithin)
+	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
 	defer cancel()
 	for _, m := range s.w.members() {
 		n := m.process().ready()
 		call := s.w.now()
 		st, err := n.Read(ctx, raftnode.Linearizable)
 		if err != nil {
-			s.w.calls.Violation("read at %s after everything is well: %v", m.name, err)
+			s.w.calls.Violation("read on %s after recovery: %v", m.name, err)
 			continue
 		}
 		if err := st.Check(); err != nil {
@@ -244,12 +243,12 @@ func (s *simulation) readAll(ctx context.Context) {
 	}
 }
 
-// saw records a state that was read as reads of the keys of the last calls.
+// saw records a linearizable read of st as one read for each key of the last calls.
 func (c *calls) saw(by string, call time.Duration, st *catalog.State, last int) {
 	c.state(by, st)
 	now := c.w.now()
 	for _, o := range c.Objects(last) {
-		seen := look(st, o[len("kv "):])
+		seen := lookup(st, o[len("kv "):])
 		c.Add(testhistory.Op{Caller: 10, Object: o, Call: call, Return: now, Read: &seen, Revision: st.Revision()})
 	}
 }
@@ -262,7 +261,7 @@ func (w *world) state() string {
 		case m.process() == nil:
 			lines = append(lines, m.name+" is down")
 		case n == nil:
-			lines = append(lines, fmt.Sprintf("%s is not open: %v", m.name, m.process().ended()))
+			lines = append(lines, fmt.Sprintf("%s is not open: %v", m.name, m.process().exitErr()))
 		default:
 			st := n.Status()
 			var members []string

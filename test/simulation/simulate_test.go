@@ -22,31 +22,30 @@ import (
 
 var (
 	seed    = flag.Uint64("seed", 1, "first seed")
-	seeds   = flag.Uint64("seeds", 4, "how many seeds, from the first on")
-	off     = flag.String("off", "", "kinds of faults to leave out, as restore,return")
-	only    = flag.String("only", "", "kinds of faults to leave in; default: all")
-	keepDir = flag.String("keep", "", "directory for the histories of failing seeds; default: a temporary one")
-	first   = flag.Bool("first", false, "end with the first seed that fails")
-	debug   = flag.Bool("debug", false, "keep all messages of nodes")
+	seeds   = flag.Uint64("seeds", 4, "number of consecutive seeds to run")
+	off     = flag.String("off", "", "comma-separated kinds of faults to exclude, such as restore,return")
+	only    = flag.String("only", "", "comma-separated kinds of faults to inject (default: all)")
+	keepDir = flag.String("keep", "", "directory for the histories of failed seeds (default: a temporary directory)")
+	first   = flag.Bool("first", false, "stop at the first seed that fails")
+	debug   = flag.Bool("debug", false, "record node logs at debug level")
 )
 
-// hangs is how long one history may take in real time before the test fails with its stacks.
-// A history hangs if a goroutine waits for a lock that is held during a write or a message.
+// hangs is how much real time one seed can take before the test fails with a goroutine dump. A
+// simulation hangs if a goroutine waits for a lock that is held during disk or network I/O.
 const hangs = 2 * time.Minute
 
-// clockStopped is the output of a seed's process if every goroutine waits for the clock of
-// the bubble and the runtime does not advance it, see golang/go#76052. The seed is then run
-// again.
-const clockStopped = "the runtime does not move the clock of the bubble"
+// clockStopped is printed by a seed's process if every goroutine is waiting for virtual time but
+// the runtime does not advance it (golang/go#76052). The seed is then rerun.
+const clockStopped = "the runtime is not advancing the bubble's clock"
 
-// reportLine is the prefix of the line with the report of a seed's process.
+// reportLine is the prefix of the output line that contains a seed's report.
 const reportLine = "report: "
 
-// Random histories violate no guarantee of a cluster. Each runs in its own process, so that a
-// panic or a hang does not end the others.
+// The cluster keeps its guarantees in random simulations. Each seed runs in its own process, so
+// that a panic or hang does not affect the others.
 func TestSimulate(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow under the race detector")
 	}
 	if *seeds == 1 {
 		simulate(t)
@@ -72,8 +71,8 @@ func TestSimulate(t *testing.T) {
 				var err error
 				for try := 0; try == 0 || try < 5 && strings.Contains(string(out), clockStopped); try++ {
 					c := exec.CommandContext(t.Context(), self, "-test.run", "^TestSimulate$", "-test.v", "-seeds", "1", "-seed", fmt.Sprint(s),
-						"-off", *off, "-only", *only, "-keep", keptIn(), fmt.Sprintf("-debug=%t", *debug))
-					c.Env = append(os.Environ(), "GOMAXPROCS=1") // the histories run in parallel instead
+						"-off", *off, "-only", *only, "-keep", artifactDir(), fmt.Sprintf("-debug=%t", *debug))
+					c.Env = append(os.Environ(), "GOMAXPROCS=1") // parallelism comes from running several seeds instead
 					out, err = c.CombinedOutput()
 				}
 				mu.Lock()
@@ -91,13 +90,13 @@ func TestSimulate(t *testing.T) {
 	t.Logf("%d of %d seeds failed: %d calls, %d acknowledged, %d unknown, %d failed; %v", failed, made, total.Calls, total.Acked, total.Unknown, total.Failed, total.Counts)
 }
 
-// add adds the report in the output of one seed.
+// add adds the report in one seed's output to total.
 func add(total *testhistory.Report, out string) {
 	_, line, _ := strings.Cut(out, reportLine)
 	line, _, _ = strings.Cut(line, "\n")
 	var r testhistory.Report
 	if json.Unmarshal([]byte(line), &r) != nil {
-		return // the process ended before its report
+		return // the process exited before printing its report
 	}
 	total.Calls += r.Calls
 	total.Acked += r.Acked
@@ -115,16 +114,16 @@ func list(s string) []string {
 	return strings.Split(s, ",")
 }
 
-func keptIn() string {
+func artifactDir() string {
 	if *keepDir != "" {
 		return *keepDir
 	}
 	return filepath.Join(os.TempDir(), fmt.Sprint("stave-histories-", os.Getuid()))
 }
 
-// simulate makes the history of one seed and judges it.
+// simulate runs one seed and checks its history.
 func simulate(t *testing.T) {
-	again := fmt.Sprintf("again: make simulate SEED=%d", *seed)
+	again := fmt.Sprintf("to reproduce: make simulate SEED=%d", *seed)
 	cfg := simulation.Config{Seed: *seed, Dir: memoryDir(t), Off: list(*off), Only: list(*only), LogLevel: slog.LevelInfo}
 	if *debug {
 		cfg.LogLevel = slog.LevelDebug
@@ -140,17 +139,17 @@ func simulate(t *testing.T) {
 			}
 			switch text := stacks(); {
 			case locked.MatchString(text):
-				panic(fmt.Sprintf("seed %d stands still; %s\n%s", *seed, again, text))
+				panic(fmt.Sprintf("seed %d is stuck; %s\n%s", *seed, again, text))
 			case !working.MatchString(text):
 				fmt.Println(clockStopped)
 				os.Exit(1)
-			} // else the machine is only slow
+			} // otherwise the machine is just slow
 		}
 	}()
-	began := time.Now()
+	started := time.Now()
 	h, left := history(t, cfg)
-	made := time.Since(began)
-	keep := filepath.Join(keptIn(), fmt.Sprintf("simulate-%d", *seed))
+	made := time.Since(started)
+	keep := filepath.Join(artifactDir(), fmt.Sprintf("simulate-%d", *seed))
 	r := h.Check(keep)
 	if left != "" {
 		r.Problems = append(r.Problems, left)
@@ -160,21 +159,22 @@ func simulate(t *testing.T) {
 		t.Fatal(err)
 	}
 	fmt.Println(reportLine + string(line))
-	t.Logf("made in %s, judged in %s", made.Round(time.Millisecond), (time.Since(began) - made).Round(time.Millisecond))
+	t.Logf("simulated in %s, checked in %s", made.Round(time.Millisecond), (time.Since(started) - made).Round(time.Millisecond))
 	if len(r.Problems) > 0 {
-		file, err := testhistory.Keep(keep, h, h.Calls(), r)
-		t.Errorf("seed %d: %d problems\n  %s\nhistory kept in %s %v; %s", *seed, len(r.Problems), strings.Join(r.Problems, "\n  "), file, err, again)
+		file, err := testhistory.Save(keep, h, h.Calls(), r)
+		t.Errorf("seed %d: %d problems\n  %s\nhistory saved in %s %v; %s", *seed, len(r.Problems), strings.Join(r.Problems, "\n  "), file, err, again)
 	}
 }
 
-// The stack states of a bubble's goroutine that waits for a lock, and of one that does not
-// wait for the clock.
+// These patterns match the stack header of a bubble goroutine that is waiting for a lock, and of
+// one that is not waiting for the clock.
 var (
 	locked  = regexp.MustCompile(`\[(sync\.|semacquire)[^(\]]*minutes, synctest`)
 	working = regexp.MustCompile(`\[[^(\]]*, synctest`)
 )
 
-// history makes a history in a bubble. left has the goroutines that outlived their nodes.
+// history runs a simulation in a bubble. left contains the stacks of goroutines that outlived their
+// nodes.
 func history(t *testing.T, cfg simulation.Config) (h *simulation.History, left string) {
 	defer func() {
 		if p := recover(); p != nil && h != nil {
@@ -199,7 +199,8 @@ func stacks() string {
 	return strings.Join(out, "\n\n")
 }
 
-// memoryDir returns a directory in memory, where syncs are free, if there is one.
+// memoryDir returns a directory on an in-memory file system, where fsync is free, if one is
+// available.
 func memoryDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("/dev/shm", "stave-simulate-") //nolint:usetesting // t.TempDir is on a disk
 	if err != nil {

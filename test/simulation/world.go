@@ -18,39 +18,39 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// Config describes a history.
+// Config configures a simulation.
 type Config struct {
-	// Seed determines size, settings, workload, faults and their times.
+	// Seed determines the cluster size, settings and workload, and the faults and their timing.
 	Seed uint64
-	// Dir has the directories of all machines; a simulation is much faster if Dir is
-	// in memory.
+	// Dir is the parent of all machine directories. The simulation is much faster if Dir is on an
+	// in-memory file system.
 	Dir string
-	// Off has the kinds of faults to omit; if Only is set, other kinds are omitted
-	// too. See Kinds.
+	// Off lists the kinds of faults to exclude. If Only is not empty, all kinds that it does not
+	// list are excluded too. See Kinds.
 	Off, Only []string
-	// LogLevel is the lowest level of the nodes' log messages that are kept.
+	// LogLevel is the minimum level of the node log messages to record.
 	LogLevel slog.Level
 }
 
-// world is the state of one simulation. Only the goroutine that injects faults uses
-// its random numbers and the machines' fields; mu guards the fields that other
-// goroutines read.
+// world is the simulated environment: machines, network and event log. Only the goroutine that
+// injects faults uses its random source and the fields of the machines. mu guards the fields that
+// other goroutines read.
 type world struct {
-	cfg   Config
-	r     *rand.Rand
-	net   *memnet.Network
-	began time.Time
-	calls *calls
+	cfg     Config
+	r       *rand.Rand
+	net     *memnet.Network
+	started time.Time
+	calls   *calls
 
-	// Settings of the history.
+	// Settings derived from the seed.
 	nodes            int
 	threshold        uint64
 	snapshotInterval time.Duration
 	latency          time.Duration // of every link
-	writeTakes       time.Duration // time that a disk takes for a write
+	writeLatency     time.Duration // duration of a disk write
 
-	background sync.WaitGroup // goroutines that open or end processes
-	stacks     []byte         // of all goroutines at the first error; nil: there was none
+	background sync.WaitGroup // goroutines that open or close processes
+	stacks     []byte         // goroutine dump from the first error, if any
 
 	mu       sync.Mutex
 	machines []*machine // all machines, including retired ones
@@ -64,14 +64,14 @@ type world struct {
 func newWorld(cfg Config) *world {
 	r := rand.New(rand.NewPCG(cfg.Seed, 3))
 	w := &world{
-		cfg: cfg, r: r, net: memnet.New(), began: time.Now(), nodes: 3, threshold: 1 << 16, first: map[string]string{},
-		latency: time.Duration(200+r.IntN(2000)) * time.Microsecond, writeTakes: time.Duration(100+r.IntN(8000)) * time.Microsecond,
+		cfg: cfg, r: r, net: memnet.New(), started: time.Now(), nodes: 3, threshold: 1 << 16, first: map[string]string{},
+		latency: time.Duration(200+r.IntN(2000)) * time.Microsecond, writeLatency: time.Duration(100+r.IntN(8000)) * time.Microsecond,
 		cuts: map[[2]string]bool{}, frozen: map[string]bool{}, counts: map[string]int{},
 	}
 	if r.IntN(3) == 0 {
 		w.nodes = 5
 	}
-	if r.IntN(4) > 0 { // else no log is compacted before the end
+	if r.IntN(4) > 0 { // otherwise no log is ever compacted
 		w.threshold = uint64(8 + r.IntN(40))
 	}
 	w.snapshotInterval = time.Duration(50+r.IntN(600)) * time.Millisecond
@@ -79,9 +79,9 @@ func newWorld(cfg Config) *world {
 	return w
 }
 
-func (w *world) now() time.Duration { return time.Since(w.began) }
+func (w *world) now() time.Duration { return time.Since(w.started) }
 
-func (w *world) note(kind, format string, args ...any) {
+func (w *world) record(kind, format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.counts[kind]++
@@ -107,8 +107,7 @@ func (w *world) all() []*machine {
 	return slices.Clone(w.machines)
 }
 
-// addresses returns the present addresses of the members, for the settings of new
-// machines.
+// addresses returns the current addresses of the members, for configuring new machines.
 func (w *world) addresses() map[string]string {
 	out := map[string]string{}
 	for _, m := range w.members() {
@@ -117,8 +116,8 @@ func (w *world) addresses() map[string]string {
 	return out
 }
 
-// running returns the processes that accept calls, including those of old machines. A
-// paused process also accepts calls, but does not answer.
+// running returns the processes that accept calls, including those on retired machines. A paused
+// process accepts calls but does not respond.
 func (w *world) running() []*process {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -131,7 +130,7 @@ func (w *world) running() []*process {
 	return out
 }
 
-// leader returns the member that leads in the highest term, nil if none leads.
+// leader returns the leader with the highest term, or nil if there is no leader.
 func (w *world) leader() *machine {
 	var out *machine
 	var term uint64
@@ -145,7 +144,7 @@ func (w *world) leader() *machine {
 	return out
 }
 
-// victim returns the leader in two of three cases, otherwise any running member.
+// victim returns the leader two times out of three, and a random member otherwise.
 func (w *world) victim() *machine {
 	if l := w.leader(); l != nil && w.r.IntN(3) > 0 {
 		return l
@@ -153,14 +152,15 @@ func (w *world) victim() *machine {
 	return pick(w.r, w.members())
 }
 
-// others returns all members but one.
+// others returns all members except m.
 func (w *world) others(m *machine) []*machine {
 	return slices.DeleteFunc(w.members(), func(o *machine) bool { return o == m })
 }
 
 func pick[T any](r *rand.Rand, all []T) T { return all[r.IntN(len(all))] }
 
-// applyLinks applies cuts and frozen to the links between two machines. Must hold mu.
+// applyLinks updates the links between two machines to match w.cuts and w.frozen. The caller must
+// hold w.mu.
 func (w *world) applyLinks(a, b string) {
 	frozen := w.frozen[a] || w.frozen[b]
 	ab, ba := frozen || w.cuts[[2]string{a, b}], frozen || w.cuts[[2]string{b, a}]
@@ -191,7 +191,7 @@ func (w *world) isolate(m *machine) {
 			w.cut(o, m, true)
 		}
 	}
-	w.note("isolate", "isolate %s", m.name)
+	w.record("isolate", "isolate %s", m.name)
 }
 
 // partition cuts the links between a group of machines and all others.
@@ -210,7 +210,7 @@ func (w *world) partition(group []*machine) {
 			}
 		}
 	}
-	w.note("partition", "partition %s | %s", strings.Join(in, " "), strings.Join(out, " "))
+	w.record("partition", "partition %s | %s", strings.Join(in, " "), strings.Join(out, " "))
 }
 
 func (w *world) freeze(m *machine, on bool) {
@@ -224,7 +224,7 @@ func (w *world) freeze(m *machine, on bool) {
 	}
 }
 
-// connect ends every fault of the network.
+// connect clears all network faults.
 func (w *world) connect() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -241,19 +241,19 @@ func (w *world) connect() {
 	}
 }
 
-// heal ends all faults and starts the members that are stopped or have ended by
-// themselves, as a supervisor would.
+// heal clears all faults and, like a process supervisor, restarts the members that are stopped or
+// have exited.
 func (w *world) heal() error {
 	w.connect()
-	w.note("heal", "heal")
+	w.record("heal", "heal")
 	for _, m := range w.members() {
 		m.fsync.Store(0)
 		if m.process() != nil {
-			if err := m.process().disk.Set(testcluster.DiskGood); err != nil {
+			if err := m.process().disk.Set(testcluster.DiskHealthy); err != nil {
 				return err
 			}
-			if err := m.process().ended(); err != nil {
-				w.note("ended", "%s ended: %v", m.name, err)
+			if err := m.process().exitErr(); err != nil {
+				w.record("ended", "%s exited: %v", m.name, err)
 				if err := w.kill(m); err != nil {
 					return err
 				}
@@ -264,7 +264,7 @@ func (w *world) heal() error {
 	return nil
 }
 
-// saved is a snapshot with the state in it.
+// saved is a snapshot and the state that it contains.
 type saved struct {
 	bytes []byte
 	state *catalog.State
@@ -277,14 +277,15 @@ func (w *world) Counts() map[string]int {
 	return maps.Clone(w.counts)
 }
 
-// Events returns all actions, in sequence.
+// Events returns all events in order.
 func (w *world) Events() []testcluster.Event {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.events)
 }
 
-// atLeader calls do with one member after the other until the leader has executed it.
+// atLeader calls do on each member that claims to be the leader, until one returns something other
+// than ErrNotLeader.
 func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode.Node) error) error {
 	err := error(raftnode.ErrUnavailable)
 	for _, m := range w.members() {
@@ -299,9 +300,9 @@ func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode
 	return err
 }
 
-// known returns the initial cluster for the settings of a new machine: the initial
-// nodes, as in the settings of all others, or the present members if no initial node
-// is left or the cluster has grown from one node.
+// known returns the initial cluster to configure on a new machine. This is normally the original
+// list of nodes, as on all other machines. It is the current members if none of the original nodes
+// is left or the cluster grew from a single node.
 func (w *world) known() map[string]string {
 	for _, m := range w.members() {
 		if len(w.first) > 1 && w.first[m.id] == m.addr {
@@ -318,5 +319,5 @@ func (w *world) move(m *machine) {
 	m.moves++
 	m.addr = fmt.Sprintf("%s.%d:7001", m.name, m.moves)
 	w.counts["address"]++
-	w.events = append(w.events, testcluster.Event{At: w.now(), Kind: "address", Text: m.name + " is at " + m.addr})
+	w.events = append(w.events, testcluster.Event{At: w.now(), Kind: "address", Text: m.name + " moved to " + m.addr})
 }

@@ -1,5 +1,5 @@
-// Package testfill makes values without zero fields, to test that an encoding
-// includes every field.
+// Package testfill generates values with no zero fields, for testing that an encoding covers every
+// field.
 package testfill
 
 import (
@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// filler gives fields their values.
+// filler assigns pseudorandom values to fields.
 type filler struct {
 	n uint64
 	// sparse leaves about every third field zero.
@@ -61,7 +61,7 @@ func (f *filler) fill(v reflect.Value) {
 			v.SetZero()
 		}
 	default:
-		panic(fmt.Sprintf("no value for a %s", v.Type()))
+		panic(fmt.Sprintf("unsupported type %s", v.Type()))
 	}
 }
 
@@ -77,9 +77,9 @@ func (f *filler) placement() *catalog.Placement {
 	return p
 }
 
-// New returns a value in which all exported fields, including nested ones, are not
-// zero. With sparse about every third field is zero. The same seed gives the same
-// value on every machine.
+// New returns a value whose exported fields, including nested ones, are all nonzero. If sparse is
+// true, about a third of the fields are zero instead. A given seed produces the same value on every
+// machine.
 func New[T any](seed uint64, sparse bool) *T {
 	v := new(T)
 	Fill(v, seed, sparse)

@@ -39,12 +39,12 @@ func Setup() []catalog.Command {
 	)
 }
 
-// Server returns the registration of a tablet server.
+// Server returns a command that registers a tablet server.
 func Server(id catalog.ServerID) catalog.RegisterServer {
 	return catalog.RegisterServer{ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{"a:1", "b:1"}, TTL: catalog.MaxServerTTL}
 }
 
-// Table returns the creation of a table with the columns "id" and "p".
+// Table returns a command that creates a table with the columns "id" and "p".
 func Table(path string, buckets int32, replication int, partitionKeys ...string) catalog.CreateTable {
 	return catalog.CreateTable{
 		Table: path, Columns: []catalog.NewColumn{{Name: "id", Type: "STRING"}, {Name: "p", Type: "STRING"}},
@@ -53,7 +53,7 @@ func Table(path string, buckets int32, replication int, partitionKeys ...string)
 	}
 }
 
-// Partitions returns the creation of count partitions of key "p", numbered from first.
+// Partitions returns a command that creates count partitions of key "p", numbered from first.
 func Partitions(table string, first, count int) catalog.CreatePartitions {
 	c := catalog.CreatePartitions{Table: table}
 	for i := range count {

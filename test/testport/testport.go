@@ -56,7 +56,7 @@ func Addrs(t TB, n int) []string {
 	return r.Addrs
 }
 
-// Close releases the ports. It may be called again.
+// Close releases the ports. It is idempotent.
 func (r *Reservation) Close() (err error) {
 	for _, s := range r.sockets {
 		err = errors.Join(err, s.Close())

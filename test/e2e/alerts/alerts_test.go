@@ -1,4 +1,4 @@
-// Package alerts evaluates the alerts of stave.yml on what clusters report.
+// Package alerts evaluates the alerting rules in stave.yml against simulated cluster metrics.
 package alerts
 
 import (
@@ -22,7 +22,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// Clusters are scraped every scrape for length; faults begin at fault.
+// scrape is the scrape interval, length is the simulated time, and fault is when the faults start.
 const (
 	scrape = 15 * time.Second
 	fault  = 15 * time.Minute
@@ -31,7 +31,7 @@ const (
 
 // point is one sample of a float series.
 type point struct {
-	chunks.Sample // of what no float series is asked
+	chunks.Sample // supplies the methods that are never called on a float series
 	at            int64
 	v             float64
 }
@@ -42,12 +42,13 @@ func (p point) F() float64               { return p.v }
 func (p point) Type() chunkenc.ValueType { return chunkenc.ValFloat }
 func (p point) Copy() chunks.Sample      { return p }
 
-// series is what one figure of a node of a cluster is at a moment; false: it is not scraped.
+// series identifies one metric of one node in a cluster.
 type series struct {
 	metric, cluster, node, label string
 }
 
-// healthy returns a figure of a cluster that n1 leads, where now is the time since the start.
+// healthy returns the value of a series in a healthy cluster led by n1, or false if it is not
+// scraped. now is the time since the start.
 func healthy(s series, now time.Duration) (float64, bool) {
 	sec := now.Seconds()
 	switch s.metric {
@@ -68,12 +69,12 @@ func healthy(s series, now time.Duration) (float64, bool) {
 	case "stave_raft_commit_index", "stave_raft_applied_index":
 		return 1000 * sec, true
 	case "stave_raft_append_duration_seconds_bucket", "stave_server_requests_total":
-		return map[bool]float64{true: 100 * sec}[s.label != "BUSY"], true // no sync takes 0.1 s
+		return map[bool]float64{true: 100 * sec}[s.label != "BUSY"], true // every fsync takes less than 0.1 s
 	}
 	return 0, true
 }
 
-// all is every series that the alerts ask for.
+// all returns every series that the alerts query.
 func all() (out []series) {
 	variants := map[string][]string{
 		"up": {""}, "stave_raft_leading": {""}, "stave_raft_term": {""}, "stave_raft_commit_index": {""}, "stave_raft_applied_index": {""},
@@ -105,7 +106,8 @@ func (s series) labels() labels.Labels {
 	return labels.FromMap(m)
 }
 
-// scraped is what Prometheus has of all clusters when change befalls c1 at fault.
+// scraped returns the data that Prometheus would have for all clusters if change affected c1 from
+// the time of the fault.
 func scraped(change func(s series, since time.Duration, was float64) (float64, bool)) storage.Queryable {
 	var list []storage.Series
 	for _, s := range all() {
@@ -138,7 +140,7 @@ func scraped(change func(s series, since time.Duration, was float64) (float64, b
 	}}
 }
 
-// set hands out series one after the other.
+// set is a storage.SeriesSet backed by a slice.
 type set struct {
 	list []storage.Series
 	at   int
@@ -149,7 +151,7 @@ func (s *set) At() storage.Series                { return s.list[s.at-1] }
 func (s *set) Err() error                        { return nil }
 func (s *set) Warnings() annotations.Annotations { return nil }
 
-// fired returns the alerts that fire, with the cluster each is about.
+// fired returns the alerts that fire, each with its cluster.
 func fired(t *testing.T, engine *promql.Engine, rules []rulefmt.Rule, q storage.Queryable) []string {
 	t.Helper()
 	out := map[string]bool{}
@@ -183,7 +185,7 @@ func fired(t *testing.T, engine *promql.Engine, rules []rulefmt.Rule, q storage.
 	return slices.Sorted(maps.Keys(out))
 }
 
-// Each alert fires for what it is about, for the cluster it befalls, and for nothing else.
+// Each alert fires for its own condition and only for the affected cluster.
 func TestAlerts(t *testing.T) {
 	p := parser.NewParser(parser.Options{})
 	groups, errs := rulefmt.ParseFile("../../../docs/alerts/stave.yml", false, model.UTF8Validation, p, slog.New(slog.DiscardHandler))
@@ -217,7 +219,7 @@ func TestAlerts(t *testing.T) {
 		change func(s series, since time.Duration, was float64) (float64, bool)
 		want   string
 	}{
-		{"all is well", func(_ series, _ time.Duration, was float64) (float64, bool) { return was, true }, ""},
+		{"healthy", func(_ series, _ time.Duration, was float64) (float64, bool) { return was, true }, ""},
 		{"every node is down", down("n1 n2 n3"), "StaveNoLeader c1, StaveNodeDown c1"},
 		{"a follower is down", down("n3"), "StaveNodeDown c1"},
 		{"a majority is down", func(s series, since time.Duration, was float64) (float64, bool) {
@@ -232,13 +234,13 @@ func TestAlerts(t *testing.T) {
 		{"leadership moves", only("stave_raft_leading", func(s series, since time.Duration, _ float64) float64 {
 			return map[bool]float64{true: 1}[s.node == "n2" && since > 0]
 		}), ""},
-		{"a follower is cut off", only("stave_raft_isolated", func(s series, _ time.Duration, _ float64) float64 {
+		{"a follower is partitioned", only("stave_raft_isolated", func(s series, _ time.Duration, _ float64) float64 {
 			return map[bool]float64{true: 1}[s.node == "n3"]
 		}), "StaveNodeCannotServe c1"},
-		{"a disk takes no writes", only("stave_raft_gated", func(s series, _ time.Duration, _ float64) float64 {
+		{"a disk rejects writes", only("stave_raft_gated", func(s series, _ time.Duration, _ float64) float64 {
 			return map[bool]float64{true: 1}[s.node == "n3"]
 		}), "StaveNodeCannotServe c1"},
-		{"an election a minute", only("stave_raft_term", func(_ series, since time.Duration, was float64) float64 { return was + math.Floor(since.Minutes()) }), "StaveElections c1"},
+		{"one election per minute", only("stave_raft_term", func(_ series, since time.Duration, was float64) float64 { return was + math.Floor(since.Minutes()) }), "StaveElections c1"},
 		{"a node applies nothing", only("stave_raft_applied_index", func(s series, since time.Duration, was float64) float64 {
 			if s.node == "n3" {
 				return was - 1000*since.Seconds()
@@ -251,13 +253,13 @@ func TestAlerts(t *testing.T) {
 			}
 			return was
 		}), "StaveSlowDisk c1"},
-		{"a certificate ends tomorrow", only("stave_tls_certificate_end_timestamp_seconds", func(series, time.Duration, float64) float64 { return 86400 }), "StaveCertificateEnds c1"},
-		{"backups do not come", only("stave_backup_newest_timestamp_seconds", func(_ series, _ time.Duration, was float64) float64 { return was - 8000 }), "StaveBackupLate c1"},
+		{"a certificate expires tomorrow", only("stave_tls_certificate_end_timestamp_seconds", func(series, time.Duration, float64) float64 { return 86400 }), "StaveCertificateEnds c1"},
+		{"backups are overdue", only("stave_backup_newest_timestamp_seconds", func(_ series, _ time.Duration, was float64) float64 { return was - 8000 }), "StaveBackupLate c1"},
 		{"a follower makes no progress", only("stave_raft_stalled_followers", func(series, time.Duration, float64) float64 { return 1 }), "StaveFollowerStalled c1"},
 		{"the leader cannot commit", only("stave_raft_commit_stalled", func(series, time.Duration, float64) float64 { return 1 }), "StaveCommitStalled c1"},
 		{"the quota is nearly used up", only("stave_raft_quota_used_bytes", func(series, time.Duration, float64) float64 { return 85 }), "StaveQuotaLow c1"},
 		{"tables without replicas", only("stave_catalog_unassigned", func(series, time.Duration, float64) float64 { return 3 }), "StaveUnassigned c1"},
-		{"writes are refused", only("stave_server_requests_total", func(s series, since time.Duration, was float64) float64 {
+		{"writes are rejected", only("stave_server_requests_total", func(s series, since time.Duration, was float64) float64 {
 			if s.label == "BUSY" {
 				return since.Seconds()
 			}
@@ -266,7 +268,7 @@ func TestAlerts(t *testing.T) {
 	} {
 		got := fired(t, engine, rules, scraped(tt.change))
 		if text := strings.Join(got, ", "); text != tt.want {
-			t.Errorf("%s: %q fire, want %q", tt.name, text, tt.want)
+			t.Errorf("%s: fired %q, want %q", tt.name, text, tt.want)
 		}
 		for _, a := range got {
 			name, _, _ := strings.Cut(a, " ")
@@ -275,7 +277,7 @@ func TestAlerts(t *testing.T) {
 	}
 	for _, r := range rules {
 		if !shown[r.Alert] {
-			t.Errorf("%s was never seen to fire", r.Alert)
+			t.Errorf("no test case fires %s", r.Alert)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// Every query of the dashboard can be read, and asks only for figures that OPERATIONS.md names.
+// Every dashboard query parses and uses only metrics that OPERATIONS.md documents.
 func TestDashboard(t *testing.T) {
 	var board struct {
 		Panels []struct {
@@ -37,7 +37,7 @@ func TestDashboard(t *testing.T) {
 			}
 			parser.Inspect(e, func(n parser.Node, _ []parser.Node) error {
 				if v, ok := n.(*parser.VectorSelector); ok && !strings.Contains(string(docs), "`"+strings.TrimSuffix(v.Name, "_bucket")+"`") {
-					t.Errorf("%s: OPERATIONS.md has no %s", p.Title, v.Name)
+					t.Errorf("%s: OPERATIONS.md does not document %s", p.Title, v.Name)
 				}
 				return nil
 			})

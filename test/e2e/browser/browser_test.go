@@ -20,7 +20,7 @@ import (
 	"github.com/chromedp/chromedp/kb"
 )
 
-// page is a page in a browser.
+// page is a browser tab.
 type page struct {
 	t   *testing.T
 	ctx context.Context
@@ -31,7 +31,7 @@ func newBrowser(t *testing.T, flags ...chromedp.ExecAllocatorOption) context.Con
 	t.Helper()
 	program, err := exec.LookPath("chromium")
 	if err != nil {
-		t.Fatal("the package chromium is missing: ", err)
+		t.Fatal("chromium is not installed: ", err)
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(program), chromedp.UserDataDir(t.TempDir()),
 		chromedp.DisableGPU, chromedp.NoFirstRun, chromedp.Flag("disable-quic", true), chromedp.Flag("disable-background-networking", true),
@@ -49,7 +49,7 @@ func newBrowser(t *testing.T, flags ...chromedp.ExecAllocatorOption) context.Con
 	return ctx
 }
 
-// newPage opens an address. The test fails if a script of the page fails, or if the page violates
+// newPage opens a URL. The test fails if a script on the page throws an error or the page violates
 // its Content-Security-Policy.
 func newPage(t *testing.T, browser context.Context, url string) *page {
 	t.Helper()
@@ -64,7 +64,7 @@ func newPage(t *testing.T, browser context.Context, url string) *page {
 		case *runtime.EventExceptionThrown:
 			faults = append(faults, fmt.Sprintf("%s %+v", e.ExceptionDetails.Text, e.ExceptionDetails.Exception))
 		case *log.EventEntryAdded:
-			if e.Entry.Level == log.EntryLevelError && e.Entry.Source != log.EntrySourceNetwork { // a node that was killed does not answer
+			if e.Entry.Level == log.EntryLevelError && e.Entry.Source != log.EntrySourceNetwork { // requests to a killed node are expected to fail
 				faults = append(faults, e.Entry.Text)
 			}
 		}
@@ -86,11 +86,11 @@ func newPage(t *testing.T, browser context.Context, url string) *page {
 
 func (p *page) run(steps ...chromedp.Action[chromedp.Void]) {
 	p.t.Helper()
-	ask(p, chromedp.Steps(steps...))
+	evaluate(p, chromedp.Steps(steps...))
 }
 
-// ask runs an action that has a result.
-func ask[T any](p *page, a chromedp.Action[T]) T {
+// evaluate runs an action and returns its result.
+func evaluate[T any](p *page, a chromedp.Action[T]) T {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.ctx, 30*time.Second)
 	defer cancel()
@@ -101,10 +101,10 @@ func ask[T any](p *page, a chromedp.Action[T]) T {
 	return out
 }
 
-// open opens another view.
+// open navigates to another view.
 func (p *page) open(hash string) {
 	p.t.Helper()
-	ask(p, chromedp.Evaluate[string](fmt.Sprintf("location.hash = %q", hash)))
+	evaluate(p, chromedp.Evaluate[string](fmt.Sprintf("location.hash = %q", hash)))
 }
 
 func (p *page) resize(width, height int64) {
@@ -112,8 +112,8 @@ func (p *page) resize(width, height int64) {
 	p.run(chromedp.EmulateViewport(width, height))
 }
 
-// colours sets the system's colour scheme: dark or light.
-func (p *page) colours(scheme string) {
+// setColorScheme emulates the system color scheme, dark or light.
+func (p *page) setColorScheme(scheme string) {
 	p.t.Helper()
 	features := []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}
 	if _, err := chromedp.Call(p.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features}); err != nil {
@@ -121,50 +121,50 @@ func (p *page) colours(scheme string) {
 	}
 }
 
-// text returns the visible text of an element; empty if there is none.
+// text returns the visible text of an element, or "" if the element does not exist.
 func (p *page) text(selector string) string {
 	p.t.Helper()
-	return ask(p, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%q)?.innerText ?? ''", selector)))
+	return evaluate(p, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%q)?.innerText ?? ''", selector)))
 }
 
-// sees waits until an element shows all of the texts.
-func (p *page) sees(selector string, want ...string) {
+// awaitText waits until an element contains all of the given strings.
+func (p *page) awaitText(selector string, want ...string) {
 	p.t.Helper()
 	await(p.t, 30*time.Second, fmt.Sprintf("%s with %q", selector, want), func() error {
 		got := p.text(selector)
 		for _, w := range want {
 			if !strings.Contains(got, w) {
-				return errors.New("it shows: " + got)
+				return errors.New("got: " + got)
 			}
 		}
 		return nil
 	})
 }
 
-// types replaces the content of a field by typing text.
-func (p *page) types(selector, text string) {
+// typeText replaces the content of a field by typing text.
+func (p *page) typeText(selector, text string) {
 	p.t.Helper()
-	ask(p, chromedp.Evaluate[bool](fmt.Sprintf("document.querySelector(%q).select(), true", selector)))
+	evaluate(p, chromedp.Evaluate[bool](fmt.Sprintf("document.querySelector(%q).select(), true", selector)))
 	if text == "" {
 		text = kb.Backspace
 	}
 	p.run(chromedp.SendKeys(chromedp.CSS(selector), text))
 }
 
-func (p *page) enters(selector string) {
+func (p *page) pressEnter(selector string) {
 	p.t.Helper()
 	p.run(chromedp.SendKeys(chromedp.CSS(selector), kb.Enter))
 }
 
-func (p *page) clicks(selector string) {
+func (p *page) click(selector string) {
 	p.t.Helper()
 	p.run(chromedp.Click(chromedp.CSS(selector)))
 }
 
-// keeps saves a screenshot of the page under bin, for manual review.
-func (p *page) keeps(name string) {
+// screenshot saves a screenshot of the page under bin, for manual review.
+func (p *page) screenshot(name string) {
 	p.t.Helper()
-	data := ask(p, chromedp.CaptureScreenshot())
+	data := evaluate(p, chromedp.CaptureScreenshot())
 	dir := "../../../bin/console"
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		p.t.Fatal(err)

@@ -19,18 +19,18 @@ import (
 	"github.com/stavedb/stave/test/testport"
 )
 
-var program = flag.String("stave", "../../../bin/stave", "the stave program")
+var program = flag.String("stave", "../../../bin/stave", "path of the stave binary")
 
 // cluster is a set of nodes, each in its own process.
 type cluster struct {
 	t     *testing.T
-	urls  map[string]string // of HTTP, by node
-	api   map[string]string // addresses of gRPC
+	urls  map[string]string // HTTP URLs by node
+	api   map[string]string // gRPC addresses by node
 	nodes map[string]*exec.Cmd
 }
 
-// newCluster starts nodes, with the certificates in the directory certs unless it is empty, and
-// returns when each node is ready.
+// newCluster starts the nodes and waits until all are ready. If certs is not empty, the nodes use
+// the certificates in that directory.
 func newCluster(t *testing.T, size int, certs string) *cluster {
 	t.Helper()
 	c := &cluster{t: t, urls: map[string]string{}, api: map[string]string{}, nodes: map[string]*exec.Cmd{}}
@@ -67,7 +67,7 @@ func newCluster(t *testing.T, size int, certs string) *cluster {
 	return c
 }
 
-// stave runs a command of the program and returns its output.
+// stave runs a stave command and returns its output.
 func stave(t *testing.T, args ...string) string {
 	t.Helper()
 	out, err := exec.Command(*program, args...).Output()
@@ -86,10 +86,10 @@ func kill(cmd *exec.Cmd) {
 	}
 }
 
-var client = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}} // for /readyz only, with certificates
+var client = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}} // used only for /readyz when TLS is on
 
-// try sends a request to a node and reads its answer.
-func (c *cluster) try(method, id, path string, body, answer any) error {
+// try sends a request to a node and decodes the response.
+func (c *cluster) try(method, id, path string, body, response any) error {
 	data, err := json.Marshal(body)
 	if err != nil {
 		return err
@@ -111,16 +111,16 @@ func (c *cluster) try(method, id, path string, body, answer any) error {
 		return err
 	case res.StatusCode != http.StatusOK:
 		return fmt.Errorf("%s %s: %s: %s", method, path, res.Status, text)
-	case answer == nil:
+	case response == nil:
 		return nil
 	}
-	return json.Unmarshal(text, answer)
+	return json.Unmarshal(text, response)
 }
 
-// do is try for requests that must succeed. It uses any node that is running.
-func (c *cluster) do(method, path string, body, answer any) {
+// do is like try, but uses any running node and fails the test on error.
+func (c *cluster) do(method, path string, body, response any) {
 	c.t.Helper()
-	if err := c.try(method, c.any(), path, body, answer); err != nil {
+	if err := c.try(method, c.any(), path, body, response); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -131,7 +131,7 @@ func (c *cluster) any() string {
 			return id
 		}
 	}
-	c.t.Fatal("no node lives")
+	c.t.Fatal("no node is running")
 	return ""
 }
 
@@ -171,14 +171,14 @@ func await(t *testing.T, within time.Duration, what string, f func() error) {
 		time.Sleep(20 * time.Millisecond)
 	}
 	if err != nil {
-		t.Fatalf("%s within %s: %v", what, within, err)
+		t.Fatalf("timed out waiting for %s after %s: %v", what, within, err)
 	}
 }
 
 type object map[string]any
 
-// fill creates a table with 10,000 partitions that was rescaled four times, and tablet servers in
-// three racks that hold them.
+// fill creates a table with 10,000 partitions and four rescales, hosted by tablet servers in three
+// racks.
 func (c *cluster) fill() {
 	c.t.Helper()
 	for id := range 6 {
@@ -207,7 +207,7 @@ func (c *cluster) fill() {
 
 const partitions = 10_000
 
-// create creates the partitions of the hours from..end after the first one.
+// create creates one partition for each hour offset in [from, end).
 func (c *cluster) create(from, end int) {
 	c.t.Helper()
 	var specs []object

@@ -13,8 +13,8 @@ import (
 	"github.com/chromedp/chromedp/kb"
 )
 
-// Each view shows the state of the cluster and follows its changes. It keeps working when the
-// leader is killed and when a majority is gone.
+// Each view shows the cluster's state and updates live. The console keeps working when the leader
+// is killed and when quorum is lost.
 func TestConsole(t *testing.T) {
 	c := newCluster(t, 3, "")
 	c.fill()
@@ -24,9 +24,9 @@ func TestConsole(t *testing.T) {
 
 	t.Run("cluster", func(t *testing.T) {
 		p := p.of(t)
-		p.sees("#node", follower+" follows "+leader)
-		p.sees("main", "10,000", "up to date", "All nodes are well", "Elections")
-		p.keeps("cluster")
+		p.awaitText("#node", follower+" follows "+leader)
+		p.awaitText("main", "10,000", "up to date", "All nodes are well", "Elections")
+		p.screenshot("cluster")
 	})
 	t.Run("table", func(t *testing.T) { testTable(t, c, p.of(t)) })
 	t.Run("servers", func(t *testing.T) { testServers(t, c, p.of(t)) })
@@ -39,46 +39,47 @@ func (p *page) of(t *testing.T) *page { return &page{t, p.ctx} }
 
 func testTable(t *testing.T, c *cluster, p *page) {
 	p.open("#/tables")
-	p.sees("main", "shop.orders", "shop.customers")
-	p.keeps("tables")
-	p.clicks(`a[href="#/table/shop.orders"]`)
-	p.sees(".facts", "10,000", "16 buckets", "dt, hour", "order_id")
-	p.sees(".legend", "epoch 0: 4 buckets", "epoch 4: 16 buckets")
-	p.sees("main", "Choose a bar")
+	p.awaitText("main", "shop.orders", "shop.customers")
+	p.screenshot("tables")
+	p.click(`a[href="#/table/shop.orders"]`)
+	p.awaitText(".facts", "10,000", "16 buckets", "dt, hour", "order_id")
+	p.awaitText(".legend", "epoch 0: 4 buckets", "epoch 4: 16 buckets")
+	p.awaitText("main", "Choose a bar")
 
-	p.types("#row", `{"order_id":42,"dt":"2026-11-01","hour":"07"}`)
-	p.enters("#row")
-	p.sees(".result", "Bucket", "of 8", "2026-11-01$07", "led by server")
-	p.sees(".columns section", "2026-11-01$07", "Leader", "server")
-	p.keeps("table-middle")
+	p.typeText("#row", `{"order_id":42,"dt":"2026-11-01","hour":"07"}`)
+	p.pressEnter("#row")
+	p.awaitText(".result", "Bucket", "of 8", "2026-11-01$07", "led by server")
+	p.awaitText(".columns section", "2026-11-01$07", "Leader", "server")
+	p.screenshot("table-middle")
 	p.run(chromedp.Focus(chromedp.CSS(".scroller canvas")), chromedp.KeyEvent(kb.ArrowRight))
-	p.sees(".columns section", "2026-11-01$08")
+	p.awaitText(".columns section", "2026-11-01$08")
 	p.run(chromedp.MouseEvent(input.DispatchMouseEventTypeMouseMoved, 640, 500))
-	p.sees(".tip", "8 buckets, epoch 2", "led by server")
-	if took := ask(p, chromedp.Evaluate[float64](scrolling, chromedp.EvalAwaitPromise)); took > 8 {
-		t.Errorf("drawing takes %.1f ms while the bars are scrolled, want 8 at most", took)
+	p.awaitText(".tip", "8 buckets, epoch 2", "led by server")
+	if took := evaluate(p, chromedp.Evaluate[float64](scrolling, chromedp.EvalAwaitPromise)); took > 8 {
+		t.Errorf("drawing takes %.1f ms while scrolling, want at most 8", took)
 	}
-	p.types("#row", `{"order_id":42,"dt":"2040-01-01","hour":"07"}`)
-	p.enters("#row")
-	p.sees("main", "2040-01-01$07")
+	p.typeText("#row", `{"order_id":42,"dt":"2040-01-01","hour":"07"}`)
+	p.pressEnter("#row")
+	p.awaitText("main", "2040-01-01$07")
 
-	p.types(`input[type=search]`, "2026-03-01")
-	p.sees(".facts", "24 of 10,000")
-	p.types("input[type=search]", "")
-	p.sees(".facts", "\n10,000")
+	p.typeText(`input[type=search]`, "2026-03-01")
+	p.awaitText(".facts", "24 of 10,000")
+	p.typeText("input[type=search]", "")
+	p.awaitText(".facts", "\n10,000")
 
 	c.do("POST", "/v1/tables/shop.orders:rescale", object{"buckets": 24}, nil)
 	c.create(partitions, partitions+8)
-	p.sees(".facts", "10,008", "24 buckets")
-	p.sees(".legend", "epoch 5: 24 buckets")
-	p.types("#row", `{"order_id":42,"dt":"2026-12-22","hour":"20"}`)
-	p.enters("#row")
-	p.sees(".result", "of 24")
-	p.keeps("table")
+	p.awaitText(".facts", "10,008", "24 buckets")
+	p.awaitText(".legend", "epoch 5: 24 buckets")
+	p.typeText("#row", `{"order_id":42,"dt":"2026-12-22","hour":"20"}`)
+	p.pressEnter("#row")
+	p.awaitText(".result", "of 24")
+	p.screenshot("table")
 	p.phone("table-phone")
 }
 
-// scrolling scrolls through all partitions, and returns the median time of a drawing in ms.
+// scrolling is a script that scrolls through all partitions and returns the median draw time in
+// milliseconds.
 const scrolling = `new Promise((done) => {
   const scroller = document.querySelector('.scroller');
   const took = [];
@@ -96,115 +97,113 @@ const scrolling = `new Promise((done) => {
   scroller.scrollLeft = 0;
 })`
 
-// phone saves a dark screenshot of the page at the width of a phone. No element may be wider than
-// that.
+// phone saves a dark-mode screenshot at phone width and checks that the page does not overflow.
 func (p *page) phone(name string) {
 	p.t.Helper()
 	p.resize(400, 860)
-	p.colours("dark")
-	await(p.t, 10*time.Second, "a page that fits", func() error { // drawings follow a resize in the next frame
-		if width := ask(p, chromedp.Evaluate[int]("document.documentElement.scrollWidth")); width > 400 {
-			return fmt.Errorf("the page is %d pixels wide on a screen of 400", width)
+	p.setColorScheme("dark")
+	await(p.t, 10*time.Second, "the page to fit", func() error { // charts are redrawn in the frame after a resize
+		if width := evaluate(p, chromedp.Evaluate[int]("document.documentElement.scrollWidth")); width > 400 {
+			return fmt.Errorf("the page is %d pixels wide on a 400-pixel screen", width)
 		}
 		return nil
 	})
-	p.keeps(name)
-	p.colours("light")
+	p.screenshot(name)
+	p.setColorScheme("light")
 	p.resize(1280, 860)
 }
 
 func testServers(t *testing.T, c *cluster, p *page) {
 	p.open("#/servers")
-	p.sees("main", "6 of 6", "Rack r1", "10.0.2.15:9123", "Nothing has been moved yet")
+	p.awaitText("main", "6 of 6", "Rack r1", "10.0.2.15:9123", "Nothing has been moved yet")
 	c.do("PUT", "/v1/servers/7", object{"directory_id": "disk-7", "listeners": []string{"10.0.0.16:9123"}, "rack": "r1", "ttl_ms": 600_000}, nil)
 	var plan struct{ Moves []any }
 	c.do("GET", "/v1/rebalance/plan?max_moves=400", nil, &plan)
 	c.do("POST", "/v1/rebalance", object{"id": "grow", "moves": plan.Moves}, nil)
-	p.sees("main", "7 of 7", "copy data", "servers")
-	p.keeps("servers")
+	p.awaitText("main", "7 of 7", "copy data", "servers")
+	p.screenshot("servers")
 	p.phone("servers-phone")
 }
 
 func testEvents(t *testing.T, c *cluster, p *page) {
 	p.open("#/events")
-	p.sees("main", "StartRebalance")
+	p.awaitText("main", "StartRebalance")
 	put := func(key string) (revision string) {
 		var done struct{ Header struct{ Revision string } }
 		c.do("PUT", "/v1/kv/"+key, object{"value": "eA=="}, &done)
 		return done.Header.Revision
 	}
 	first := put("seen-live")
-	p.sees(".events", "key seen-live created")
+	p.awaitText(".events", "key seen-live created")
 
-	p.clicks(".events summary")
-	p.sees(".events pre", `"key": "seen-live"`)
+	p.click(".events summary")
+	p.awaitText(".events pre", `"key": "seen-live"`)
 	put("another")
-	p.sees(".events", "key another created")
-	p.sees(".events details[open]", `"key": "seen-live"`) // an opened element stays open
+	p.awaitText(".events", "key another created")
+	p.awaitText(".events details[open]", `"key": "seen-live"`) // an opened element stays open
 
 	markup := "%3Cimg%20src=x%20onerror=document.title=1%3E" // a name that would run a script if it were treated as markup
 	put(markup)
-	p.sees(".events", "key <img src=x onerror=document.title=1> created")
+	p.awaitText(".events", "key <img src=x onerror=document.title=1> created")
 
-	p.clicks(".toolbar button")
+	p.click(".toolbar button")
 	put("while-paused")
-	p.sees("main", "1 newer change")
+	p.awaitText("main", "1 newer change")
 	if strings.Contains(p.text("main"), "while-paused") {
 		t.Error("a change is shown although the list is paused")
 	}
-	p.clicks(".toolbar button")
-	p.sees(".events", "while-paused")
-	p.types("input[type=search]", "seen-live")
-	p.sees(".events", "seen-live")
+	p.click(".toolbar button")
+	p.awaitText(".events", "while-paused")
+	p.typeText("input[type=search]", "seen-live")
+	p.awaitText(".events", "seen-live")
 	if strings.Contains(p.text(".events"), "while-paused") {
-		t.Error("the filter keeps a change that it does not fit")
+		t.Error("a change is shown although it does not match the filter")
 	}
-	p.types("input[type=search]", "")
-	p.keeps("events")
+	p.typeText("input[type=search]", "")
+	p.screenshot("events")
 	p.phone("events-phone")
 
-	p.types("input[inputmode=numeric]", first)
-	p.enters("input[inputmode=numeric]")
-	p.sees(".events tbody tr:last-child", "seen-live")
-	p.types("input[inputmode=numeric]", "yesterday")
-	p.enters("input[inputmode=numeric]")
-	p.sees("main", "Revision yesterday is not a number")
+	p.typeText("input[inputmode=numeric]", first)
+	p.pressEnter("input[inputmode=numeric]")
+	p.awaitText(".events tbody tr:last-child", "seen-live")
+	p.typeText("input[inputmode=numeric]", "yesterday")
+	p.pressEnter("input[inputmode=numeric]")
+	p.awaitText("main", "Revision yesterday is not a number")
 }
 
 func testLeaderKilled(t *testing.T, c *cluster, p *page, browser context.Context) {
 	leader, follower := c.leader()
 	orphan := newPage(t, browser, c.urls[leader]+"/#/table/shop.orders")
-	orphan.sees(".facts", "10,008")
+	orphan.awaitText(".facts", "10,008")
 	p.run(chromedp.Navigate(c.urls[follower] + "/#/cluster"))
-	p.sees("main", "up to date")
+	p.awaitText("main", "up to date")
 	p.open("#/cluster")
 
 	kill(c.nodes[leader])
 	next, _ := c.leader()
-	p.sees("#node", next)
-	p.sees("main", "does not answer")
-	orphan.sees("#notice", "This node does not answer", "Other nodes", follower)
-	orphan.sees(".facts", "10,008")
-	orphan.keeps("killed")
+	p.awaitText("#node", next)
+	p.awaitText("main", "does not answer")
+	orphan.awaitText("#notice", "This node does not answer", "Other nodes", follower)
+	orphan.awaitText(".facts", "10,008")
+	orphan.screenshot("killed")
 	c.do("PUT", "/v1/kv/after", object{"value": "eA=="}, nil)
-	p.keeps("leader-killed")
+	p.screenshot("leader-killed")
 
 	for id, cmd := range c.nodes {
 		if id != follower {
 			kill(cmd)
 		}
 	}
-	p.sees("#notice", "This node has no leader", "Writes wait")
+	p.awaitText("#notice", "This node has no leader", "Writes wait")
 	p.open("#/table/shop.orders")
-	p.sees(".facts", "10,008")
-	p.types("#row", `{"order_id":42,"dt":"2026-11-01","hour":"07"}`)
-	p.enters("#row")
-	p.sees(".result", "of 8")
-	p.keeps("no-majority")
+	p.awaitText(".facts", "10,008")
+	p.typeText("#row", `{"order_id":42,"dt":"2026-11-01","hour":"07"}`)
+	p.pressEnter("#row")
+	p.awaitText(".result", "of 8")
+	p.screenshot("no-majority")
 }
 
-// With certificates, everybody may load the page, and a caller with a token sees what the token
-// allows.
+// With TLS, anyone can load the page, and a caller with a token sees only what the token permits.
 func TestConsole_Token(t *testing.T) {
 	dir := t.TempDir()
 	stave(t, "cert", "ca", "--dir", dir)
@@ -222,21 +221,21 @@ func TestConsole_Token(t *testing.T) {
 	token := as("access", "token", "ann")
 
 	p := newPage(t, newBrowser(t, chromedp.IgnoreCertErrors), c.urls["n1"]+"/#/tables")
-	p.sees("#notice", "who you are")
-	p.types("#secret", token)
-	p.keeps("token")
-	p.enters("#secret")
-	p.sees("#node", "n1 leads")
-	p.sees("main", "shop.rows")
+	p.awaitText("#notice", "who you are")
+	p.typeText("#secret", token)
+	p.screenshot("token")
+	p.pressEnter("#secret")
+	p.awaitText("#node", "n1 leads")
+	p.awaitText("main", "shop.rows")
 	if strings.Contains(p.text("main"), "wages") {
-		t.Error("a table is shown that the token does not allow to read")
+		t.Error("a table is shown although the token has no permission to read it")
 	}
 	p.open("#/table/wages.rows")
-	p.sees("main", "reader wages")
+	p.awaitText("main", "reader wages")
 	p.open("#/events")
-	p.sees(".events tbody tr:last-child", "n1", "CreateDatabase", "shop") // n1 is the actor: its certificate was used
+	p.awaitText(".events tbody tr:last-child", "n1", "CreateDatabase", "shop") // n1 is the actor: its certificate was used
 	if strings.Contains(p.text("main"), "wages") {
-		t.Error("a change is shown that the token does not allow to read")
+		t.Error("a change is shown although the token has no permission to read it")
 	}
-	p.keeps("events-token")
+	p.screenshot("events-token")
 }

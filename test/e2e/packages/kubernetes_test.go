@@ -17,14 +17,15 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// manifests are the objects of deploy/kubernetes.
+// manifests contains the objects in deploy/kubernetes.
 type manifests struct {
 	service corev1.Service
 	budget  policyv1.PodDisruptionBudget
 	set     appsv1.StatefulSet
 }
 
-// readManifests refuses what the types of Kubernetes do not have.
+// readManifests decodes the manifests strictly, rejecting fields that the Kubernetes types do not
+// have.
 func readManifests(t *testing.T) (m manifests) {
 	t.Helper()
 	text, err := os.ReadFile("../../../deploy/kubernetes/stave.yaml")
@@ -40,7 +41,7 @@ func readManifests(t *testing.T) (m manifests) {
 		name := head.APIVersion + " " + head.Kind
 		into, ok := objects[name]
 		if !ok {
-			t.Fatalf("%s is unexpected or there twice", name)
+			t.Fatalf("%s is unexpected or duplicated", name)
 		}
 		if err := yaml.UnmarshalStrict(doc, into); err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -48,12 +49,12 @@ func readManifests(t *testing.T) (m manifests) {
 		delete(objects, name)
 	}
 	if len(objects) > 0 {
-		t.Errorf("not there: %q", slices.Collect(maps.Keys(objects)))
+		t.Errorf("missing objects: %q", slices.Collect(maps.Keys(objects)))
 	}
 	return m
 }
 
-// What the manifests name in each other is there.
+// The references between the manifests resolve.
 func TestManifests(t *testing.T) {
 	m := readManifests(t)
 	pod := m.set.Spec.Template
@@ -66,7 +67,7 @@ func TestManifests(t *testing.T) {
 		}
 	}
 	if m.set.Spec.ServiceName != m.service.Name || m.service.Spec.ClusterIP != corev1.ClusterIPNone || !m.service.Spec.PublishNotReadyAddresses {
-		t.Errorf("pods have no names of their own while they start: %+v", m.service.Spec)
+		t.Errorf("pods have no DNS names of their own while they start: %+v", m.service.Spec)
 	}
 	c := pod.Spec.Containers[0]
 	ports := map[string]int32{}
@@ -80,7 +81,7 @@ func TestManifests(t *testing.T) {
 	}
 	for _, p := range []*corev1.Probe{c.LivenessProbe, c.ReadinessProbe} {
 		if ports[p.HTTPGet.Port.StrVal] == 0 {
-			t.Errorf("probe of port %s", p.HTTPGet.Port.StrVal)
+			t.Errorf("probe uses unexpected port %s", p.HTTPGet.Port.StrVal)
 		}
 	}
 	volumes := map[string]bool{m.set.Spec.VolumeClaimTemplates[0].Name: true, pod.Spec.Volumes[0].Name: true}
@@ -91,12 +92,12 @@ func TestManifests(t *testing.T) {
 	}
 }
 
-// cluster plays the part of Kubernetes: a pod is a process with the flags, variables, volumes and
-// user of the manifest, and a network with an address of its own that its name leads to.
+// cluster emulates Kubernetes. A pod is a process with the flags, environment, volumes and user
+// from the manifest, in a network namespace with its own address and host name.
 type cluster struct {
 	t       *testing.T
 	m       manifests
-	address map[string]string // of pods by name
+	address map[string]string // by pod name
 	node    map[string]*exec.Cmd
 }
 
@@ -109,7 +110,8 @@ func (c *cluster) names() (out []string) {
 	return out
 }
 
-// command is a command line in the container of a pod; without arguments it is the container's own.
+// command returns a command that runs in a pod's container. Without arguments, it is the
+// container's entry point.
 func (c *cluster) command(pod string, args ...string) *exec.Cmd {
 	spec := c.m.set.Spec.Template.Spec
 	known := map[string]string{}
@@ -141,7 +143,7 @@ func (c *cluster) command(pod string, args ...string) *exec.Cmd {
 	return exec.Command("ip", append(append(line, program), args...)...)
 }
 
-// start starts a pod at an address, which replaces the one it had.
+// start starts a pod at the given address, which replaces its previous one.
 func (c *cluster) start(pod, address string) {
 	c.t.Helper()
 	run(c.t, "ip", "-n", pod, "address", "flush", "dev", "eth0")
@@ -184,7 +186,7 @@ func (c *cluster) awaitReady(pods ...string) {
 	}
 }
 
-// exec is kubectl exec.
+// exec emulates kubectl exec.
 func (c *cluster) exec(pod string, args ...string) string {
 	c.t.Helper()
 	out, err := c.command(pod, args...).CombinedOutput()
@@ -194,8 +196,8 @@ func (c *cluster) exec(pod string, args ...string) string {
 	return string(out)
 }
 
-// Nodes with exactly the flags of the manifest find each other by the names of the headless
-// service, when pods start in order, when one comes back with another address, and when all do.
+// Nodes with exactly the manifest's flags find each other through the headless service's DNS names:
+// when the pods start in order, when one pod returns with a new address, and when all do.
 func TestKubernetes(t *testing.T) {
 	m := readManifests(t)
 	if !sandbox(t) {
@@ -225,7 +227,7 @@ func TestKubernetes(t *testing.T) {
 	pods := c.names()
 	for i, pod := range pods {
 		c.start(pod, fmt.Sprintf("10.0.0.%d", 10+i))
-		await(t, pod+" to live", func() error { return c.probe(pod, m.set.Spec.Template.Spec.Containers[0].LivenessProbe) })
+		await(t, pod+" to be live", func() error { return c.probe(pod, m.set.Spec.Template.Spec.Containers[0].LivenessProbe) })
 	}
 	c.awaitReady(pods...)
 	c.exec(pods[0], "database", "create", "shop")
@@ -250,7 +252,7 @@ func TestKubernetes(t *testing.T) {
 		}
 	}
 	if out := c.exec(pods[0], "debug", "collect", "-"); !strings.HasPrefix(out, "\x1f\x8b") { // gzip
-		t.Errorf("an archive on standard output: %.300q", out)
+		t.Errorf("stdout is not a gzip archive: %.300q", out)
 	}
 	for _, pod := range pods {
 		c.stop(pod)

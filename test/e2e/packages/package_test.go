@@ -14,19 +14,19 @@ import (
 	"time"
 )
 
-// The Debian package is installed; its service runs as it says, as the user it says, and is
-// ready; it is upgraded, removed and purged, and what a node keeps stays.
+// The Debian package installs, and its service becomes ready with the command and user from its
+// unit file. A node's data survives an upgrade, removal and purge of the package.
 func TestPackage(t *testing.T) {
 	if !sandbox(t) {
 		return
 	}
 	debs, err := filepath.Glob("/mnt/stave_*_" + runtime.GOARCH + ".deb")
 	if err != nil || len(debs) != 1 {
-		t.Fatalf("packages %q, want one: run 'make dist': %v", debs, err)
+		t.Fatalf("found packages %q, want exactly one; run 'make dist': %v", debs, err)
 	}
 	run(t, "dpkg", "-i", debs[0])
 	if v := run(t, "stave", "version"); strings.Contains(v, "unknown") || !strings.Contains(v, "commit") {
-		t.Errorf("version of a release:\n%s", v)
+		t.Errorf("unexpected version output for a release:\n%s", v)
 	}
 	const unit, data, config = "/usr/lib/systemd/system/stave.service", "/var/lib/stave", "/etc/stave/stave.toml"
 	if analyze, err := exec.LookPath("systemd-analyze"); err == nil {
@@ -78,7 +78,7 @@ func TestPackage(t *testing.T) {
 		t.Helper()
 		for name, want := range files {
 			if _, err := os.Stat(name); (err == nil) != want {
-				t.Errorf("%s: %s is there: %t, want %t", when, name, !want, want)
+				t.Errorf("%s: %s exists = %t, want %t", when, name, !want, want)
 			}
 		}
 	}
@@ -93,12 +93,12 @@ func TestPackage(t *testing.T) {
 	run(t, "dpkg", "-r", "stave")
 	there("removed", map[string]bool{"/usr/bin/stave": false, unit: false, config: true, data + "/identity.json": true})
 	if out := run(t, "dpkg", "-P", "stave"); !strings.Contains(out, data+" stays") {
-		t.Errorf("purge says %s", out)
+		t.Errorf("purge output: %s", out)
 	}
 	there("purged", map[string]bool{config: false, data + "/identity.json": true})
 }
 
-// settings are those of a unit, the last of each name.
+// settings parses a systemd unit. The last value of each key wins.
 func settings(t *testing.T, unit string) map[string]string {
 	t.Helper()
 	text, err := os.ReadFile(unit)

@@ -1,5 +1,5 @@
-// Package packages has the tests of what a release consists of. They take the programs and
-// packages in dist/, and run in namespaces of their own: nothing of this machine changes.
+// Package packages tests the release artifacts in dist/. The tests run in their own namespaces and
+// do not change the host.
 package packages
 
 import (
@@ -17,12 +17,12 @@ import (
 	"time"
 )
 
-// program is what was built for this machine, as a sandbox sees it.
+// program is the path of the release binary for this machine inside the sandbox.
 const program = "/mnt/stave-linux-" + runtime.GOARCH
 
-// sandbox runs the test that calls it once more, as the first process of a machine whose files
-// are those of this one and whose changes are lost, with a network of its own. It returns true
-// there, and false where the test is done.
+// sandbox reruns the calling test as PID 1 in new namespaces, with its own network and a throwaway
+// overlay of the host's files. It returns true inside the sandbox, and false outside once the test
+// has finished.
 func sandbox(t *testing.T) bool {
 	t.Helper()
 	const variable = "STAVE_SANDBOX"
@@ -31,7 +31,7 @@ func sandbox(t *testing.T) bool {
 		return true
 	}
 	if os.Geteuid() != 0 {
-		t.Skip("only root may make namespaces")
+		t.Skip("creating namespaces requires root")
 	}
 	self, err := os.Executable()
 	if err != nil {
@@ -76,7 +76,7 @@ func enter(t *testing.T, dir string) {
 	run(t, "ip", "link", "set", "lo", "up")
 }
 
-// run runs a program that succeeds and returns its output.
+// run runs a command that must succeed and returns its output.
 func run(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	out, err := exec.Command(name, args...).CombinedOutput()
@@ -86,7 +86,7 @@ func run(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// await asks until there is no error.
+// await calls f until it returns nil.
 func await(t *testing.T, what string, f func() error) {
 	t.Helper()
 	var err error
@@ -95,10 +95,10 @@ func await(t *testing.T, what string, f func() error) {
 			return
 		}
 	}
-	t.Fatalf("waited too long for %s: %v", what, err)
+	t.Fatalf("timed out waiting for %s: %v", what, err)
 }
 
-// probe asks as a kubelet does: it shows no certificate and looks at none.
+// probe sends a request like a kubelet does, without presenting or verifying a certificate.
 func probe(url string) error {
 	c := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	r, err := c.Get(url)

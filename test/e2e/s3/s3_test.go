@@ -1,4 +1,4 @@
-// Package s3 tests backups with an S3 server.
+// Package s3 tests backups against an S3 server.
 package s3
 
 import (
@@ -19,7 +19,7 @@ import (
 	"github.com/stavedb/stave/s3backup"
 )
 
-// start runs a server with one bucket. While cut is true, uploads fail half-way.
+// start runs a server with one bucket. While cut is true, uploads fail halfway through.
 func start(t *testing.T, cut *atomic.Bool) (url string) {
 	t.Setenv("AWS_ACCESS_KEY_ID", "key")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
@@ -39,7 +39,7 @@ func start(t *testing.T, cut *atomic.Bool) (url string) {
 	return "s3://backups/stave/prod?insecure=true&region=us-east-1&endpoint=" + strings.TrimPrefix(s.URL, "http://")
 }
 
-// A backup in an object store is complete or does not exist.
+// A backup in an object store is either complete or absent.
 func TestS3(t *testing.T) {
 	var cut atomic.Bool
 	url := start(t, &cut)
@@ -59,10 +59,10 @@ func TestS3(t *testing.T) {
 	short, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
 	if f, err := save(short); err == nil {
-		t.Fatalf("an upload that broke made %+v", f)
+		t.Fatalf("a failed upload returned %+v", f)
 	}
 	if all, err := p.List(t.Context()); err != nil || len(all) != 0 {
-		t.Fatalf("left of an upload that broke: %v, %v", all, err)
+		t.Fatalf("a failed upload left files behind: %v, %v", all, err)
 	}
 	cut.Store(false)
 	f, err := save(t.Context())
@@ -79,7 +79,7 @@ func TestS3(t *testing.T) {
 	}
 }
 
-// Errors name a missing bucket or a missing file.
+// Errors identify the missing bucket or file.
 func TestS3_Missing(t *testing.T) {
 	url := strings.Replace(start(t, new(atomic.Bool)), "s3://backups", "s3://nowhere", 1)
 	store, err := s3backup.Open(url)
@@ -91,6 +91,6 @@ func TestS3_Missing(t *testing.T) {
 		t.Errorf("list: %v", err)
 	}
 	if err := p.Fetch(t.Context(), "c-1.stave", io.Discard); err == nil {
-		t.Error("a file was read that is not there")
+		t.Error("reading a missing file succeeded")
 	}
 }

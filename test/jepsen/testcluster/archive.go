@@ -13,7 +13,8 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// openArchive starts the member that keeps the whole log, and adds it to the cluster.
+// openArchive starts the archive, the member that retains the entire log, and adds it to the
+// cluster.
 func (c *Cluster) openArchive(ctx context.Context) error {
 	done := make(chan error, 1)
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -34,7 +35,7 @@ func (c *Cluster) openArchive(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return errors.Join(fmt.Errorf("add archive: %w", err), <-done)
 		}
-		Rest(ctx, 200*time.Millisecond)
+		Sleep(ctx, 200*time.Millisecond)
 	}
 	if err := <-done; err != nil {
 		return fmt.Errorf("archive: %w", err)

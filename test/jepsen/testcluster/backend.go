@@ -14,42 +14,42 @@ import (
 
 // Hosts that are not nodes under test.
 const (
-	// ClientHost is the host of all clients; cutting it from a node cuts API calls.
+	// ClientHost is the host that all clients run on. Partitioning it from a node blocks API calls
+	// to that node.
 	ClientHost = "client"
-	// ArchiveHost is the host of the member that keeps the whole log.
+	// ArchiveHost is the host of the archive, the member that retains the entire log.
 	ArchiveHost = "archive"
 )
 
-// ErrUnsupported is returned for an action that a backend cannot run here; the error
-// says why.
-var ErrUnsupported = errors.New("not possible here")
+// ErrUnsupported is wrapped by the error of an action that the backend or the machine does not
+// support.
+var ErrUnsupported = errors.New("not supported in this environment")
 
-// Config describes a cluster. Zero values mean the default.
+// Config configures a cluster. Zero values select the defaults.
 type Config struct {
-	// Nodes is the number of nodes that vote from the beginning; default 3. Spares is
-	// the number of nodes that can be started and added later.
+	// Nodes is the number of initial voters. The default is 3. Spares is the number of additional
+	// nodes that can be started and added later.
 	Nodes, Spares int
-	// Dir holds the directories of all nodes. Required.
+	// Dir is the parent of all node directories. It is required.
 	Dir string
-	// SnapshotThreshold is how many commands make a snapshot due; default 400. The
-	// log keeps twice as many commands.
+	// SnapshotThreshold is the number of commands between snapshots. The default is 400. The log
+	// retains twice as many commands.
 	SnapshotThreshold uint64
-	// SnapshotInterval is how often a node checks whether a snapshot is due; default
-	// 1 s.
+	// SnapshotInterval is how often a node checks whether a snapshot is due. The default is 1 s.
 	SnapshotInterval time.Duration
-	// OwnDisks is the size in megabytes of a separate file system for each node of
-	// proc, which a power loss needs; see CanLosePower. 0: none.
+	// OwnDisks, if not zero, gives each node of the proc backend its own file system of this many
+	// megabytes. PowerLoss requires it; see CanLosePower.
 	OwnDisks int64
-	// Direct omits the proxies of proc, for benchmarks: links cannot be cut or
-	// slowed.
+	// Direct runs the proc backend without proxies, for benchmarks. Links then cannot be cut or
+	// slowed down.
 	Direct bool
-	// TLS gives nodes and clients certificates, in Dir, and encrypts all connections.
+	// TLS issues certificates for nodes and clients under Dir and encrypts all connections.
 	TLS bool
-	// Logger gets the log of the nodes in sim; default: nothing is logged.
+	// Logger receives the node logs of the sim backend. By default, they are discarded.
 	Logger *slog.Logger
-	// Command makes the process of a node, or a process at ClientHost, from its
-	// flags. It is required in proc. The program must call NodeSeams and run a server
-	// with the result.
+	// Command returns the command that runs a node, or a process on ClientHost, with the given
+	// arguments. The proc backend requires it. The binary must call NodeSeams and run a server with
+	// the result.
 	Command func(host string, args ...string) *exec.Cmd
 }
 
@@ -69,41 +69,42 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Status is what a node reports about itself without asking other nodes.
+// Status is a node's local view of itself.
 type Status struct {
 	ID, Role, Leader string
-	Ready            bool // the result of raftnode's Node.Ready; only in proc
+	Ready            bool // the result of raftnode.Node.Ready; proc backend only
 	Term             uint64
 	Revision         catalog.Revision
 	Incarnation      uint64
 	Hash             uint64
-	// Installed counts the snapshots installed since the process began, Full and
-	// Stalled the writes to a full or hanging disk.
+	// Installed counts the snapshots installed since the process started. Full and Stalled count
+	// the writes to a full and to a stalled disk.
 	Installed     int64
 	Full, Stalled int64
-	// Goroutines and Files are those of the process; 0 in sim.
+	// Goroutines and Files count the goroutines and open files of the process. They are 0 in the
+	// sim backend.
 	Goroutines, Files int
 	Health            []string
 }
 
-// link has the faults of one direction between two hosts.
+// link describes the faults on one direction of the connection between two hosts.
 type link struct {
 	cut   bool
 	delay time.Duration
 }
 
-// backend has the operations that differ between sim and proc. Methods may be called
-// concurrently, but only one at a time for each node.
+// backend contains the operations that differ between sim and proc. Its methods can be called
+// concurrently, but not for the same node.
 type backend interface {
 	kind() string
-	// start starts a node and returns before it is open.
+	// start starts a node without waiting for it to open.
 	start(id string) error
 	stop(ctx context.Context, id string) error
 	kill(id string) error
 	pause(id string) error
 	resume(id string) error
 	powerLoss(id string) error
-	// link sets the faults between one host and another, in one direction.
+	// link sets the faults on traffic from one host to another.
 	link(from, to string, l link)
 	reset(a, b string)
 	disk(id string, mode DiskMode) error
@@ -112,10 +113,10 @@ type backend interface {
 	raftAddr(id string) string
 	apiAddr(id string) string
 	dial(ctx context.Context, addr string) (net.Conn, error)
-	// network returns the nodes' network for a host in this process.
+	// network returns the Raft network for a host that runs in this process.
 	network(host string) raftnode.Network
 	dir(id string) string
-	// complaints returns log lines that no node should write, such as panics.
-	complaints() []string
+	// fatalLogLines returns the log lines that indicate a bug, such as panics.
+	fatalLogLines() []string
 	close() error
 }

@@ -9,12 +9,12 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// issue makes the certificates of all hosts of a cluster with TLS.
+// issue creates the certificates of all hosts if the cluster uses TLS.
 func (c Config) issue(nodes []string) error {
 	if !c.TLS {
 		return nil
 	}
-	i := c.authority()
+	i := c.issuer()
 	err := i.CA()
 	for _, id := range nodes {
 		if err == nil {
@@ -27,21 +27,21 @@ func (c Config) issue(nodes []string) error {
 	return err
 }
 
-func (c Config) authority() certs.Issue {
+func (c Config) issuer() certs.Issue {
 	return certs.Issue{Dir: filepath.Join(c.Dir, "certs"), ValidFor: 10 * 365 * 24 * time.Hour}
 }
 
-// Principal returns the directory with the certificate of a client, and makes the
-// certificate if it does not exist. The cluster must have TLS.
+// Principal returns the certificate directory of the named client, and creates the certificate if
+// necessary. The cluster must use TLS.
 func (c *Cluster) Principal(name string) (string, error) {
-	dir, err := c.cfg.authority().Client(name)
+	dir, err := c.cfg.issuer().Client(name)
 	if errors.Is(err, fs.ErrExist) {
 		return c.cfg.certsDir(name), nil
 	}
 	return dir, err
 }
 
-// CertsDir returns the directory of a host's certificate; empty without TLS.
+// CertsDir returns the certificate directory of a host, or "" if TLS is off.
 func (c *Cluster) CertsDir(host string) string { return c.cfg.certsDir(host) }
 
 func (c Config) certsDir(host string) string {
@@ -51,7 +51,7 @@ func (c Config) certsDir(host string) string {
 	return filepath.Join(c.Dir, "certs", host)
 }
 
-// credentials returns the certificate of a host; nil without TLS.
+// credentials returns the TLS credentials of a host, or nil if TLS is off.
 func (c Config) credentials(host string) (*certs.Credentials, error) {
 	if !c.TLS {
 		return nil, nil

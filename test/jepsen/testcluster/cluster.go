@@ -22,41 +22,41 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Cluster is a cluster under test. Its methods may be called concurrently.
+// Cluster is a cluster under test. It is safe for concurrent use.
 type Cluster struct {
 	b       backend
 	cfg     Config
 	ids     []string
 	spares  []string
-	began   time.Time
+	started time.Time
 	archive *raftnode.Node
-	// uncertified is the error of making the certificates.
-	uncertified error
+	// certErr is the error, if any, from issuing the certificates.
+	certErr error
 
 	mu      sync.Mutex
 	joined  []string // spares that are members or are being added
 	running map[string]bool
 	paused  map[string]bool
 	links   map[[2]string]link // by (from, to), without the effects of Drop
-	drops   context.CancelFunc // ends the loop of Drop; nil: none runs
-	dropped chan struct{}      // closed when that loop has ended
-	last    []string           // the nodes that the last action named
+	drops   context.CancelFunc // stops the Drop loop; nil if it is not running
+	dropped chan struct{}      // closed when the Drop loop has exited
+	last    []string           // the result of the last Select
 	leader  string             // the last leader seen
 	counts  map[string]int
 	meters  map[string]*meter
 	events  []Event
-	applied uint64 // the last entry that the archive had applied when it was closed
+	applied uint64 // the archive's applied index when it was closed
 	once    sync.Once
 }
 
-// Event is one action that was carried out.
+// Event records an action that was performed on the cluster.
 type Event struct {
 	At   time.Duration
 	Kind string
 	Text string
 }
 
-// NewSim makes a cluster in virtual time; call it inside a bubble.
+// NewSim creates a cluster that runs in virtual time. It must be called inside a synctest bubble.
 func NewSim(cfg Config) *Cluster {
 	cfg = cfg.withDefaults()
 	c := newCluster(cfg)
@@ -64,7 +64,7 @@ func NewSim(cfg Config) *Cluster {
 	return c
 }
 
-// NewProc makes a cluster of processes.
+// NewProc creates a cluster that runs each node in its own process.
 func NewProc(cfg Config) (*Cluster, error) {
 	cfg = cfg.withDefaults()
 	c := newCluster(cfg)
@@ -80,7 +80,7 @@ func nodeID(i int) string { return fmt.Sprintf("n%d", i+1) }
 
 func newCluster(cfg Config) *Cluster {
 	c := &Cluster{
-		cfg: cfg, began: time.Now(), running: map[string]bool{}, paused: map[string]bool{}, links: map[[2]string]link{},
+		cfg: cfg, started: time.Now(), running: map[string]bool{}, paused: map[string]bool{}, links: map[[2]string]link{},
 		counts: map[string]int{}, meters: map[string]*meter{},
 	}
 	for i := range cfg.Nodes {
@@ -89,26 +89,26 @@ func newCluster(cfg Config) *Cluster {
 	for i := range cfg.Spares {
 		c.spares = append(c.spares, nodeID(cfg.Nodes+i))
 	}
-	c.uncertified = cfg.issue(slices.Concat(c.ids, c.spares, []string{ArchiveHost}))
+	c.certErr = cfg.issue(slices.Concat(c.ids, c.spares, []string{ArchiveHost}))
 	return c
 }
 
 // Kind returns "sim" or "proc".
 func (c *Cluster) Kind() string { return c.b.kind() }
 
-// Began returns when the cluster was made; Event.At counts from then.
-func (c *Cluster) Began() time.Time { return c.began }
+// StartTime returns the time at which the cluster was created. Event.At is relative to it.
+func (c *Cluster) StartTime() time.Time { return c.started }
 
 // Dir returns the directory of the cluster.
 func (c *Cluster) Dir() string { return c.cfg.Dir }
 
-// Nodes returns the ids of the initial nodes, without spares.
+// Nodes returns the IDs of the initial nodes, excluding spares.
 func (c *Cluster) Nodes() []string { return slices.Clone(c.ids) }
 
-// Spares returns the ids of the spares.
+// Spares returns the IDs of the spare nodes.
 func (c *Cluster) Spares() []string { return slices.Clone(c.spares) }
 
-// Running returns the nodes that were started and neither stopped nor killed.
+// Running returns the nodes that have been started and not stopped or killed since.
 func (c *Cluster) Running() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -154,19 +154,19 @@ func (c *Cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c.b.dial(ctx, addr)
 }
 
-// ClientProcess makes a process of this program that gets its network from NodeSeams:
-// faults between ClientHost and the nodes also affect the process. In sim the error
-// wraps ErrUnsupported.
+// ClientProcess returns a command for a client process that gets its network from NodeSeams, so
+// that faults between ClientHost and the nodes affect it. In the sim backend, the error wraps
+// ErrUnsupported.
 func (c *Cluster) ClientProcess(args ...string) (*exec.Cmd, error) {
 	p, ok := c.b.(*proc)
 	if !ok {
-		return nil, fmt.Errorf("process: %w: time is virtual", ErrUnsupported)
+		return nil, fmt.Errorf("client process: %w: the sim backend uses virtual time", ErrUnsupported)
 	}
 	return p.command(ClientHost, args...), nil
 }
 
-// Client makes a client with the given nodes, or all nodes, as endpoints. The caller
-// closes it.
+// Client creates a client for the given nodes, or for all nodes if there are none. The caller must
+// close it.
 func (c *Cluster) Client(nodes []string, opts ...client.Option) (*client.Client, error) {
 	addrs := c.Endpoints()
 	if len(nodes) > 0 {
@@ -191,10 +191,10 @@ func (c *Cluster) initial() map[string]string {
 	return out
 }
 
-// Open starts all nodes and the archive, and returns when a leader serves.
+// Open starts the initial nodes and the archive, and waits for a leader.
 func (c *Cluster) Open(ctx context.Context) error {
-	if c.uncertified != nil {
-		return c.uncertified
+	if c.certErr != nil {
+		return c.certErr
 	}
 	for _, id := range c.ids {
 		if err := c.b.start(id); err != nil {
@@ -220,7 +220,7 @@ func (c *Cluster) Status(ctx context.Context, id string) (Status, error) {
 	return c.b.status(ctx, id)
 }
 
-// Statuses returns the status of each running node that answers.
+// Statuses returns the status of each running node that responds.
 func (c *Cluster) Statuses(ctx context.Context) map[string]Status {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -264,10 +264,10 @@ func leading(all map[string]Status) string {
 	return leader
 }
 
-// Leader returns the node that leads in the highest term, "" if none leads.
+// Leader returns the leader with the highest term, or "" if there is no leader.
 func (c *Cluster) Leader(ctx context.Context) string { return leading(c.Statuses(ctx)) }
 
-// AwaitLeader waits for a leader that is not the given node.
+// AwaitLeader waits until a node other than except is the leader.
 func (c *Cluster) AwaitLeader(ctx context.Context, except string) (leader string, err error) {
 	err = Until(ctx, time.Minute, func(ctx context.Context) string {
 		all := c.Statuses(ctx)
@@ -279,13 +279,13 @@ func (c *Cluster) AwaitLeader(ctx context.Context, except string) (leader string
 	return leader, err
 }
 
-// Difference describes how the states of the running nodes and the archive differ; ""
-// if all are the same.
+// Difference describes how the states of the running nodes and the archive differ. It returns "" if
+// they are identical.
 func (c *Cluster) Difference(ctx context.Context) string {
 	all := c.Statuses(ctx)
 	for _, id := range c.Running() {
 		if _, ok := all[id]; !ok {
-			return id + " does not answer"
+			return id + " is not responding"
 		}
 	}
 	if c.archive != nil {
@@ -309,17 +309,17 @@ func (c *Cluster) Difference(ctx context.Context) string {
 	return strings.Join(lines, "; ")
 }
 
-// AwaitEqual waits until all running nodes have the same state, which is rare while
-// clients write.
+// AwaitEqual waits until all running nodes have the same state. This rarely happens while clients
+// are writing.
 func (c *Cluster) AwaitEqual(ctx context.Context, within time.Duration) error {
 	if err := Until(ctx, within, c.Difference); err != nil {
-		return fmt.Errorf("nodes are not equal after %w", err)
+		return fmt.Errorf("nodes did not converge within %w", err)
 	}
 	return nil
 }
 
-// AwaitApplied waits until all running nodes have the latest revision that one of
-// them has now.
+// AwaitApplied waits until every running node has applied the highest revision that any node had at
+// the time of the call.
 func (c *Cluster) AwaitApplied(ctx context.Context, within time.Duration) error {
 	var latest catalog.Revision
 	for _, st := range c.Statuses(ctx) {
@@ -329,21 +329,21 @@ func (c *Cluster) AwaitApplied(ctx context.Context, within time.Duration) error 
 		all := c.Statuses(ctx)
 		for _, id := range c.Running() {
 			if st, ok := all[id]; !ok {
-				return id + " does not answer"
+				return id + " is not responding"
 			} else if st.Revision < latest {
-				return fmt.Sprintf("%s has revision %d of %d", id, st.Revision, latest)
+				return fmt.Sprintf("%s is at revision %d, want %d", id, st.Revision, latest)
 			}
 		}
 		return ""
 	})
 	if err != nil {
-		return fmt.Errorf("nodes are behind after %w", err)
+		return fmt.Errorf("nodes did not catch up within %w", err)
 	}
 	return nil
 }
 
-// Until calls missing until it returns "". If that takes longer than within, the
-// error has the last text.
+// Until polls missing until it returns "". If that takes longer than within, Until returns an error
+// that contains the last result.
 func Until(ctx context.Context, within time.Duration, missing func(context.Context) string) error {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
@@ -353,15 +353,15 @@ func Until(ctx context.Context, within time.Duration, missing func(context.Conte
 		if now == "" {
 			return nil
 		}
-		if ctx.Err() != nil { // then now may only describe the end of ctx
+		if ctx.Err() != nil { // the latest result may only report the timeout itself
 			return fmt.Errorf("%s: %s", within, cmp.Or(last, now))
 		}
 		last = now
-		Rest(ctx, 50*time.Millisecond)
+		Sleep(ctx, 50*time.Millisecond)
 	}
 }
 
-// Conn calls one node directly, without retries; the caller closes it.
+// Conn returns a direct connection to one node, without retries. The caller must close it.
 func (c *Cluster) Conn(id string) (*grpc.ClientConn, error) {
 	own := insecure.NewCredentials()
 	if c.cfg.TLS {
@@ -374,7 +374,7 @@ func (c *Cluster) Conn(id string) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+c.b.apiAddr(id), grpc.WithTransportCredentials(own), grpc.WithContextDialer(c.b.dial))
 }
 
-// LogDir returns the directory of a node's raft log.
+// LogDir returns the directory of a node's Raft log.
 func (c *Cluster) LogDir(id string) string { return filepath.Join(c.b.dir(id), "raft") }
 
 // SnapshotDir returns the directory of a node's snapshots.
@@ -382,19 +382,17 @@ func (c *Cluster) SnapshotDir(id string) string {
 	return filepath.Join(c.b.dir(id), "snapshots", "snapshots")
 }
 
-// Complaints returns log lines that no node should ever write, such as panics.
-func (c *Cluster) Complaints() []string { return c.b.complaints() }
+// FatalLogLines returns the lines of the node logs that indicate a bug, such as panics.
+func (c *Cluster) FatalLogLines() []string { return c.b.fatalLogLines() }
 
-// Applied returns the index of the last entry that the archive had applied when
-// Finish closed it.
+// Applied returns the archive's applied index at the time Finish closed it.
 func (c *Cluster) Applied() uint64 { return c.applied }
 
-// meter adds up the counters of the processes of one node, each of which counts from
-// 0.
+// meter accumulates a node's counters across restarts. Each process counts from zero.
 type meter struct {
 	last                     Status
-	installed, full, stalled int64 // of processes that have ended
-	goroutines, files        int   // the most seen
+	installed, full, stalled int64 // totals of earlier processes
+	goroutines, files        int   // peak values
 }
 
 func (c *Cluster) meter(id string, st Status) {
@@ -414,13 +412,13 @@ func (c *Cluster) meter(id string, st Status) {
 	m.goroutines, m.files = max(m.goroutines, st.Goroutines), max(m.files, st.Files)
 }
 
-// Meters has the sums of the nodes' counters over all their processes, as of the last
-// requested statuses.
+// Meters contains the counters of all nodes, summed across restarts, as of the last call to
+// Statuses.
 type Meters struct {
-	// Installed counts the installed snapshots, Full and Stalled the writes to a full
-	// or hanging disk.
+	// Installed counts installed snapshots. Full and Stalled count the writes to a full and to a
+	// stalled disk.
 	Installed, Full, Stalled int64
-	// Goroutines and Files are the most that one process had; 0 in sim.
+	// Goroutines and Files are the peak values of any one process. They are 0 in the sim backend.
 	Goroutines, Files int
 }
 
@@ -438,12 +436,12 @@ func (c *Cluster) Meters() Meters {
 	return out
 }
 
-// Finish ends all faults and stops all nodes and the archive. Their files stay. It
-// may be called again.
+// Finish clears all faults and stops the nodes and the archive. It leaves their files in place.
+// Finish is idempotent.
 func (c *Cluster) Finish() error {
 	var err error
 	c.once.Do(func() {
-		c.endDrops()
+		c.stopDrops()
 		err = c.b.close()
 		if c.archive != nil {
 			c.applied = c.archive.Status().AppliedIndex
@@ -454,8 +452,8 @@ func (c *Cluster) Finish() error {
 	return err
 }
 
-// Rest waits for d, or until ctx ends.
-func Rest(ctx context.Context, d time.Duration) {
+// Sleep waits for d or until ctx is done.
+func Sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

@@ -1,26 +1,26 @@
-// Package testcluster runs clusters and injects faults into them. A Cluster takes the
-// same actions with both backends:
+// Package testcluster runs clusters and injects faults into them. A Cluster supports the same
+// actions on two backends:
 //
-//   - sim: real nodes, servers and clients in one process over an in-memory
-//     network, for a testing/synctest bubble, where minutes take milliseconds;
-//   - proc: one process per node over loopback TCP, with a proxy between each pair
-//     of nodes; signals stop and kill the processes.
+//   - sim runs real nodes, servers and clients in one process over an in-memory network. It is
+//     meant for a testing/synctest bubble, where minutes of virtual time take milliseconds.
+//   - proc runs one process per node over loopback TCP, with a proxy between each pair of nodes. It
+//     pauses and kills nodes with signals.
 //
 // # Faults in each backend
 //
-//	action      sim                                    proc
-//	kill        links cut, then a quick close          SIGKILL
-//	pause       every byte to and from it waits        SIGSTOP
-//	cut, slow   internal/memnet                        the proxies
-//	drop        links hang for 50 ms, at random        the same
-//	disk        writes fail or hang, in a seam         the same; the file system can be frozen
-//	clock-jump  the wall clock is offset, in a seam    the same
-//	power-loss  not possible without a file system     ext4 on a loop device that is
-//	                                                   stopped without a flush; root
+//	action      sim                                   proc
+//	kill        cut all links, then close             SIGKILL
+//	pause       hold all traffic of the node          SIGSTOP
+//	cut, slow   internal/memnet                       proxies
+//	drop        stall random links for 50 ms          same as sim
+//	disk        fail or block writes in a seam        same, or freeze the file system
+//	clock-jump  offset the wall clock in a seam       same as sim
+//	power-loss  not supported                         shut down ext4 on a loop device
+//	                                                  without a flush (requires root)
 //
 // # The archive
 //
-// Alongside the nodes there is a member that does not vote, is never harmed and never
-// compacts its log. At the end its log is the history with which all other results are
-// compared.
+// Each cluster has one extra non-voting member, the archive. It is exempt from faults and never
+// compacts its log. At the end of a run, its log is the reference history against which all other
+// results are checked.
 package testcluster

@@ -14,22 +14,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Image is an ext4 file system in a file, on a loop device. Unsynced writes are only
-// in the kernel's memory, and LosePower discards them.
+// Image is an ext4 file system in a file, mounted through a loop device. Unsynced writes exist only
+// in the page cache, and LosePower discards them.
 type Image struct {
-	// Dir is where it is mounted.
+	// Dir is the mount point.
 	Dir     string
 	file    string
 	mounted bool
 }
 
-// Requests of ioctl on a file system of Linux.
+// Linux file system ioctl requests.
 const (
 	fiFreeze     = 0xc0045877
 	fiThaw       = 0xc0045878
 	ext4Shutdown = 0x8004587d
-	// noLogFlush discards the writes in memory, including the journal's, as a power
-	// loss does.
+	// noLogFlush discards all buffered writes, including the journal's, as a power loss would.
 	noLogFlush = 2
 )
 
@@ -44,7 +43,7 @@ func run(name string, args ...string) error {
 // CanLosePower returns an error if this machine cannot mount images.
 func CanLosePower() error {
 	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
-		return fmt.Errorf("power loss: %w: wants Linux and root for loop devices", ErrUnsupported)
+		return fmt.Errorf("power loss: %w: loop devices require Linux and root", ErrUnsupported)
 	}
 	for _, tool := range []string{"mkfs.ext4", "mount", "umount"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -54,7 +53,7 @@ func CanLosePower() error {
 	return nil
 }
 
-// NewImage makes a file system of the given size in dir and mounts it below dir.
+// NewImage creates a file system of the given size in dir and mounts it on a subdirectory of dir.
 func NewImage(dir string, megabytes int64) (*Image, error) {
 	i := &Image{Dir: filepath.Join(dir, "data"), file: filepath.Join(dir, "image")}
 	if err := os.MkdirAll(i.Dir, 0o755); err != nil {
@@ -80,7 +79,7 @@ func (i *Image) Mount() error {
 	return err
 }
 
-// Unmount unmounts the file system. It waits up to 10 s until no process uses it.
+// Unmount unmounts the file system. It retries for up to 10 s while the file system is busy.
 func (i *Image) Unmount() error {
 	if !i.mounted {
 		return nil
@@ -110,17 +109,17 @@ func (i *Image) ioctl(req uint, arg int) error {
 	return nil
 }
 
-// LosePower stops the file system at once: unsynced writes never reach the image.
-// Every call fails until the image was unmounted and mounted again.
+// LosePower shuts down the file system immediately, so unsynced writes never reach the image. All
+// file operations fail until the image is remounted.
 func (i *Image) LosePower() error { return i.ioctl(ext4Shutdown, noLogFlush) }
 
-// Freeze makes every write hang until Thaw.
+// Freeze blocks all writes until Thaw is called.
 func (i *Image) Freeze() error { return i.ioctl(fiFreeze, 0) }
 
 // Thaw undoes Freeze.
 func (i *Image) Thaw() error { return i.ioctl(fiThaw, 0) }
 
-// Keep unmounts the file system and puts a copy of its files in its place.
+// Keep unmounts the file system and replaces it with a plain copy of its files.
 func (i *Image) Keep() error {
 	kept := i.Dir + ".kept"
 	if err := errors.Join(os.Mkdir(kept, 0o755), run("cp", "-a", "--sparse=always", i.Dir+"/.", kept), i.Unmount()); err != nil {

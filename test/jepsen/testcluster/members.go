@@ -11,8 +11,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// ask calls the current leader.
-func (c *Cluster) ask(ctx context.Context, do func(context.Context, pb.ClusterClient) error) error {
+// callCluster calls do with a short-lived client for the Cluster service.
+func (c *Cluster) callCluster(ctx context.Context, do func(context.Context, pb.ClusterClient) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	cl, err := c.Client(nil, client.WithTimeout(5*time.Second))
@@ -24,7 +24,7 @@ func (c *Cluster) ask(ctx context.Context, do func(context.Context, pb.ClusterCl
 }
 
 func (c *Cluster) add(ctx context.Context, id string) error {
-	return c.ask(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
+	return c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
 		_, err := cl.AddMember(ctx, &pb.AddMemberRequest{NodeId: id, RaftAddress: c.b.raftAddr(id)})
 		return err
 	})
@@ -37,8 +37,8 @@ func (c *Cluster) Members() []string {
 	return append(slices.Clone(c.ids), c.joined...)
 }
 
-// Join makes a spare a voter: it starts the node if necessary, adds it and promotes
-// it. It can be called again after an error.
+// Join turns a spare into a voter: it starts the node if necessary, adds it and promotes it. It is
+// safe to retry after an error.
 func (c *Cluster) Join(ctx context.Context, id string) error {
 	c.mu.Lock()
 	if !slices.Contains(c.joined, id) {
@@ -53,21 +53,21 @@ func (c *Cluster) Join(ctx context.Context, id string) error {
 	if err := c.add(ctx, id); err != nil {
 		return fmt.Errorf("add %s: %w", id, err)
 	}
-	err := c.ask(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
+	err := c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
 		_, err := cl.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: id})
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("promote %s: %w", id, err)
 	}
-	c.note("join", "join %s", id)
+	c.record("join", "join %s", id)
 	return nil
 }
 
-// Leave undoes Join: it removes the node, stops it and deletes its directory. It can
-// be called again after an error.
+// Leave undoes Join: it removes the node, kills it and deletes its directory. It is safe to retry
+// after an error.
 func (c *Cluster) Leave(ctx context.Context, id string) error {
-	err := c.ask(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
+	err := c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
 		st, err := cl.Status(ctx, &pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}})
 		if err != nil {
 			return err
@@ -89,18 +89,18 @@ func (c *Cluster) Leave(ctx context.Context, id string) error {
 	c.mu.Lock()
 	c.joined = slices.DeleteFunc(c.joined, func(j string) bool { return j == id })
 	c.mu.Unlock()
-	c.note("leave", "leave %s", id)
+	c.record("leave", "leave %s", id)
 	return os.RemoveAll(c.b.dir(id))
 }
 
-// Transfer hands leadership to another voter.
+// Transfer transfers leadership to another voter.
 func (c *Cluster) Transfer(ctx context.Context) error {
-	err := c.ask(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
+	err := c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
 		_, err := cl.TransferLeadership(ctx, &pb.TransferLeadershipRequest{})
 		return err
 	})
 	if err == nil {
-		c.note("transfer", "transfer")
+		c.record("transfer", "transfer")
 	}
 	return err
 }

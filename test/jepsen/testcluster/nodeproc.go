@@ -17,41 +17,41 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// nodeEnv is set for the process of a node; its value is the node's rerouted network, as
-// JSON.
+// nodeEnv is the environment variable that marks a node process. Its value is the node's
+// proxiedNetwork, encoded as JSON.
 const nodeEnv = "STAVE_TEST_NODE"
 
-// Seams are the values that a node's process must set in raftnode.Config.
+// Seams contains the fault injection hooks that a node process must set in raftnode.Config.
 type Seams struct {
 	Network raftnode.Network
 	Disk    *Disk
 	Clock   *Clock
 }
 
-// NodeSeams returns the seams of this process, and false if no cluster under test
-// started it as a node.
+// NodeSeams returns the seams of this process. It returns false if the process was not started by a
+// Cluster.
 func NodeSeams() (Seams, bool, error) {
 	v, ok := os.LookupEnv(nodeEnv)
 	if !ok {
 		return Seams{}, false, nil
 	}
-	var network rerouted
+	var network proxiedNetwork
 	if err := json.Unmarshal([]byte(v), &network); err != nil {
 		return Seams{}, true, fmt.Errorf("%s: %w", nodeEnv, err)
 	}
 	return Seams{Network: network, Disk: NewDisk(), Clock: NewClock()}, true, nil
 }
 
-// rerouted is TCP whose dials go through the proxies of the parent.
-type rerouted struct {
+// proxiedNetwork is a TCP network that dials through the proxies of the parent process.
+type proxiedNetwork struct {
 	raftnet.TCP `json:"-"`
 	Via         map[string]string
-	Greeted     bool // whether its proxies send a byte when the target has accepted the connection
+	Greeted     bool // the proxies send a byte once the target has accepted the connection
 }
 
-// Dial implements raftnode.Network. The proxy always accepts, so only its first byte
-// shows whether the other node accepted the connection, refused it or is cut off.
-func (r rerouted) Dial(ctx context.Context, addr string) (net.Conn, error) {
+// Dial implements raftnode.Network. The proxy accepts every connection, so Dial waits for its first
+// byte to learn whether the peer accepted the connection, refused it or is partitioned.
+func (r proxiedNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	via, ok := r.Via[addr]
 	if !ok {
 		return r.TCP.Dial(ctx, addr)
@@ -74,25 +74,25 @@ func (r rerouted) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c, nil
 }
 
-// Obey runs the actions that it reads from in, one per line, and answers each with one
-// line on out. It returns at the end of in, when the parent process has ended.
-func (s Seams) Obey(in io.Reader, out io.Writer, node func() *raftnode.Node) error {
+// ServeControl reads control commands from in, one per line, and writes a one-line response for
+// each to out. It returns at EOF, which means that the parent process has exited.
+func (s Seams) ServeControl(in io.Reader, out io.Writer, node func() *raftnode.Node) error {
 	lines := bufio.NewScanner(in)
 	for lines.Scan() {
-		answer, err := s.obey(strings.Fields(lines.Text()), node())
+		response, err := s.execute(strings.Fields(lines.Text()), node())
 		if err != nil {
-			answer = "error " + err.Error()
+			response = "error " + err.Error()
 		}
-		if _, err := fmt.Fprintln(out, answer); err != nil {
+		if _, err := fmt.Fprintln(out, response); err != nil {
 			return err
 		}
 	}
 	return lines.Err()
 }
 
-func (s Seams) obey(words []string, n *raftnode.Node) (string, error) {
+func (s Seams) execute(words []string, n *raftnode.Node) (string, error) {
 	if len(words) == 0 {
-		return "", fmt.Errorf("empty order")
+		return "", fmt.Errorf("empty control command")
 	}
 	switch words[0] {
 	case "disk":
@@ -103,7 +103,7 @@ func (s Seams) obey(words []string, n *raftnode.Node) (string, error) {
 		return "ok", err
 	case "status":
 		if n == nil {
-			return "", fmt.Errorf("not open yet")
+			return "", fmt.Errorf("node is not open yet")
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
@@ -119,5 +119,5 @@ func (s Seams) obey(words []string, n *raftnode.Node) (string, error) {
 		b, err := json.Marshal(st)
 		return string(b), err
 	}
-	return "", fmt.Errorf("unknown order %q", words[0])
+	return "", fmt.Errorf("unknown control command %q", words[0])
 }

@@ -25,31 +25,31 @@ import (
 type proc struct {
 	cfg     Config
 	hosts   []string
-	initial []string          // id=addr of the nodes that begin
-	raft    map[string]string // real raft address by host
+	initial []string          // id=addr of each initial node
+	raft    map[string]string // actual Raft address by host
 	api     map[string]string
 	http    map[string]string
 	gates   map[[2]string]*gate
-	proxies map[[2]string]*proxy // to raft ports by (from, to); from ClientHost to API ports
+	proxies map[[2]string]*proxy // by (from, to); the target is the API port if from is ClientHost, else the Raft port
 	images  map[string]*Image
 	ports   *testport.Reservation
 
-	mu    sync.Mutex
-	procs map[string]*process
-	modes map[string]DiskMode // of disks with another mode than DiskGood
-	said  []string
+	mu         sync.Mutex
+	procs      map[string]*process
+	modes      map[string]DiskMode // the last mode set for each node
+	unexpected []string
 }
 
 // process is one running node.
 type process struct {
-	cmd   *exec.Cmd
-	in    io.WriteCloser
-	out   *bufio.Reader
-	talk  sync.Mutex
-	ended chan struct{}
-	err   error // nil or an *exec.ExitError; valid once ended is closed
-	// broke is true if the disk was ever in mode DiskBroken, which ends a node. proc.mu
-	// guards it.
+	cmd       *exec.Cmd
+	in        io.WriteCloser
+	out       *bufio.Reader
+	controlMu sync.Mutex
+	exited    chan struct{}
+	err       error // nil or an *exec.ExitError; valid once exited is closed
+	// broke is true if the disk has ever been in mode DiskBroken, which makes a node exit. It is
+	// guarded by proc.mu.
 	broke bool
 }
 
@@ -112,7 +112,7 @@ func (p *proc) dial(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 func (p *proc) network(host string) raftnode.Network {
-	return rerouted{Via: p.via(host), Greeted: host != ClientHost}
+	return proxiedNetwork{Via: p.via(host), Greeted: host != ClientHost}
 }
 
 func (p *proc) via(from string) map[string]string {
@@ -125,7 +125,7 @@ func (p *proc) via(from string) map[string]string {
 	return out
 }
 
-// command returns a process whose connections go through the proxies of a host.
+// command returns a command whose connections go through the proxies of a host.
 func (p *proc) command(host string, args ...string) *exec.Cmd {
 	network, err := json.Marshal(p.network(host))
 	if err != nil {
@@ -140,7 +140,7 @@ func (p *proc) start(id string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.procs[id] != nil {
-		return fmt.Errorf("%s runs already", id)
+		return fmt.Errorf("%s is already running", id)
 	}
 	if err := os.MkdirAll(filepath.Join(p.cfg.Dir, id), 0o755); err != nil {
 		return err
@@ -151,7 +151,7 @@ func (p *proc) start(id string) error {
 		"--snapshot-threshold", fmt.Sprint(p.cfg.SnapshotThreshold), "--snapshot-interval", p.cfg.SnapshotInterval.String(),
 		"--certs-dir", p.cfg.certsDir(id),
 	}
-	x := &process{cmd: p.command(id, args...), ended: make(chan struct{})}
+	x := &process{cmd: p.command(id, args...), exited: make(chan struct{})}
 	log, err := os.OpenFile(p.logFile(id), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
@@ -175,13 +175,13 @@ func (p *proc) start(id string) error {
 			err = &exec.ExitError{ProcessState: st}
 		}
 		x.err = err
-		close(x.ended)
+		close(x.exited)
 	}()
 	p.procs[id] = x
 	return nil
 }
 
-// Logs returns the files with the output of the nodes' processes, by node; none in sim.
+// Logs returns the path of each node's log file, by node ID. It is empty in the sim backend.
 func (c *Cluster) Logs() map[string]string {
 	out := map[string]string{}
 	if p, ok := c.b.(*proc); ok {
@@ -200,15 +200,15 @@ func (p *proc) get(id string) (*process, error) {
 	if x := p.procs[id]; x != nil {
 		return x, nil
 	}
-	return nil, fmt.Errorf("%s does not run", id)
+	return nil, fmt.Errorf("%s is not running", id)
 }
 
-// end waits for a process that is ending, and removes it from procs.
-func (p *proc) end(id string, x *process, within time.Duration) error {
+// reap waits for a process to exit and removes it from procs.
+func (p *proc) reap(id string, x *process, within time.Duration) error {
 	select {
-	case <-x.ended:
+	case <-x.exited:
 	case <-time.After(within):
-		return fmt.Errorf("%s does not end within %s", id, within)
+		return fmt.Errorf("%s did not exit within %s", id, within)
 	}
 	_ = x.in.Close()
 	p.mu.Lock()
@@ -222,13 +222,13 @@ func (p *proc) stop(_ context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	if err := p.disk(id, DiskGood); err != nil {
+	if err := p.disk(id, DiskHealthy); err != nil {
 		return err
 	}
 	if err := x.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		return fmt.Errorf("%s ended by itself: %w", id, err)
+		return fmt.Errorf("%s exited unexpectedly: %w", id, err)
 	}
-	if err := p.end(id, x, 30*time.Second); err != nil {
+	if err := p.reap(id, x, 30*time.Second); err != nil {
 		return err
 	}
 	return x.err
@@ -239,38 +239,38 @@ func (p *proc) kill(id string) error {
 	if err != nil {
 		return err
 	}
-	mode, img := p.setMode(id, DiskGood), p.images[id]
+	mode, img := p.setMode(id, DiskHealthy), p.images[id]
 	select {
-	case <-x.ended:
+	case <-x.exited:
 		p.mu.Lock()
 		broke := x.broke
 		p.mu.Unlock()
 		if x.err != nil && !broke {
-			p.say("%s ended by itself: %v", id, x.err)
+			p.reportUnexpected("%s exited unexpectedly: %v", id, x.err)
 		}
 	default:
 	}
 	_ = x.cmd.Process.Kill()
-	if mode == DiskFrozen && img != nil { // a process that hangs in the kernel dies only after the thaw
+	if mode == DiskFrozen && img != nil { // a process that is blocked in the kernel exits only after the thaw
 		if err := img.Thaw(); err != nil {
 			return err
 		}
 	}
-	return p.end(id, x, 10*time.Second)
+	return p.reap(id, x, 10*time.Second)
 }
 
-// Ended waits until a node has ended by itself. The error is an *exec.ExitError if the
-// exit code was not 0, and wraps ErrUnsupported in sim.
-func (c *Cluster) Ended(id string, within time.Duration) error {
+// AwaitExit waits until a node exits on its own. The error is an *exec.ExitError if the exit code
+// is not 0. In the sim backend, it wraps ErrUnsupported.
+func (c *Cluster) AwaitExit(id string, within time.Duration) error {
 	p, ok := c.b.(*proc)
 	if !ok {
-		return fmt.Errorf("end of a process: %w: there is only one", ErrUnsupported)
+		return fmt.Errorf("wait for exit: %w: the sim backend has no node processes", ErrUnsupported)
 	}
 	x, err := p.get(id)
 	if err != nil {
 		return err
 	}
-	if err := p.end(id, x, within); err != nil {
+	if err := p.reap(id, x, within); err != nil {
 		return err
 	}
 	c.down(id)
@@ -286,22 +286,22 @@ func (p *proc) setMode(id string, m DiskMode) DiskMode {
 	}
 	before, faulty := p.modes[id]
 	if p.modes[id] = m; !faulty {
-		return DiskGood
+		return DiskHealthy
 	}
 	return before
 }
 
-// powerLoss stops the node's file system without a flush, and kills the node before it
-// can react.
+// powerLoss shuts down the node's file system without a flush and kills the node before it can
+// react.
 func (p *proc) powerLoss(id string) error {
 	img := p.images[id]
 	if img == nil {
 		if err := CanLosePower(); err != nil {
 			return err
 		}
-		return fmt.Errorf("power loss: %w: the cluster was made without OwnDisks", ErrUnsupported)
+		return fmt.Errorf("power loss: %w: Config.OwnDisks is not set", ErrUnsupported)
 	}
-	if err := p.disk(id, DiskGood); err != nil { // a frozen file system cannot be stopped
+	if err := p.disk(id, DiskHealthy); err != nil { // a frozen file system cannot be shut down
 		return err
 	}
 	if err := p.signal(id, syscall.SIGSTOP); err != nil {
@@ -315,7 +315,7 @@ func (p *proc) signal(id string, sig syscall.Signal) error {
 	if err != nil {
 		return err
 	}
-	if err := x.cmd.Process.Signal(sig); !errors.Is(err, os.ErrProcessDone) { // a disk fault may have ended it
+	if err := x.cmd.Process.Signal(sig); !errors.Is(err, os.ErrProcessDone) { // a disk fault may have made it exit
 		return err
 	}
 	return nil
@@ -338,8 +338,8 @@ func (p *proc) reset(a, b string) {
 	}
 }
 
-// ask sends one action to a node's process and waits for the answer.
-func (p *proc) ask(ctx context.Context, id, order string) (string, error) {
+// control sends a control command to a node process and waits for the response.
+func (p *proc) control(ctx context.Context, id, order string) (string, error) {
 	x, err := p.get(id)
 	if err != nil {
 		return "", err
@@ -350,8 +350,8 @@ func (p *proc) ask(ctx context.Context, id, order string) (string, error) {
 	}
 	ch := make(chan reply, 1)
 	go func() {
-		x.talk.Lock()
-		defer x.talk.Unlock()
+		x.controlMu.Lock()
+		defer x.controlMu.Unlock()
 		if _, err := fmt.Fprintln(x.in, order); err != nil {
 			ch <- reply{"", err}
 			return
@@ -361,19 +361,19 @@ func (p *proc) ask(ctx context.Context, id, order string) (string, error) {
 	}()
 	select {
 	case r := <-ch:
-		if msg, bad := strings.CutPrefix(r.line, "error "); bad {
+		if msg, fatalPatterns := strings.CutPrefix(r.line, "error "); fatalPatterns {
 			return "", fmt.Errorf("%s: %s", id, msg)
 		}
 		return r.line, r.err
 	case <-ctx.Done():
-		return "", fmt.Errorf("%s does not answer: %w", id, ctx.Err())
+		return "", fmt.Errorf("%s is not responding: %w", id, ctx.Err())
 	}
 }
 
 func (p *proc) action(id, format string, args ...any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	_, err := p.ask(ctx, id, fmt.Sprintf(format, args...))
+	_, err := p.control(ctx, id, fmt.Sprintf(format, args...))
 	return err
 }
 
@@ -395,7 +395,7 @@ func (p *proc) disk(id string, mode DiskMode) error {
 func (p *proc) clock(id string, by time.Duration) error { return p.action(id, "clock %s", by) }
 
 func (p *proc) status(ctx context.Context, id string) (Status, error) {
-	line, err := p.ask(ctx, id, "status")
+	line, err := p.control(ctx, id, "status")
 	if err != nil {
 		return Status{}, err
 	}
@@ -406,18 +406,18 @@ func (p *proc) status(ctx context.Context, id string) (Status, error) {
 	return st, nil
 }
 
-func (p *proc) say(format string, args ...any) {
+func (p *proc) reportUnexpected(format string, args ...any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.said = append(p.said, fmt.Sprintf(format, args...))
+	p.unexpected = append(p.unexpected, fmt.Sprintf(format, args...))
 }
 
-// bad has words that must not be in the log of a node.
-var bad = []string{"panic:", "DATA RACE", "fatal error:", "CORRUPT_LOG", "DIVERGED", "goroutine 1 ["}
+// fatalPatterns lists the strings that must never appear in a node's log.
+var fatalPatterns = []string{"panic:", "DATA RACE", "fatal error:", "CORRUPT_LOG", "DIVERGED", "goroutine 1 ["}
 
-func (p *proc) complaints() []string {
+func (p *proc) fatalLogLines() []string {
 	p.mu.Lock()
-	out := append([]string{}, p.said...)
+	out := append([]string{}, p.unexpected...)
 	p.mu.Unlock()
 	for _, id := range p.hosts {
 		f, err := os.Open(p.logFile(id))
@@ -426,7 +426,7 @@ func (p *proc) complaints() []string {
 		}
 		lines := bufio.NewScanner(f)
 		for lines.Scan() {
-			for _, w := range bad {
+			for _, w := range fatalPatterns {
 				if strings.Contains(lines.Text(), w) {
 					out = append(out, id+": "+lines.Text())
 				}

@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// proxy forwards the connections from a dialling host to a listening one.
+// proxy forwards connections from a dialing host to a listening host.
 type proxy struct {
 	l      net.Listener
 	target string
-	greets bool  // sends a byte when the target has accepted the connection
-	out    *gate // dialler to listener
-	in     *gate // listener to dialler
+	greets bool  // send a byte once the target has accepted the connection
+	out    *gate // dialer to listener
+	in     *gate // listener to dialer
 
 	mu    sync.Mutex
 	conns map[net.Conn]struct{}
@@ -22,8 +22,8 @@ type proxy struct {
 	wg    sync.WaitGroup
 }
 
-// gate delays or blocks the bytes of one direction. Both proxies of a pair share the
-// gate of a direction.
+// gate delays or blocks the traffic in one direction. The two proxies between a pair of hosts share
+// one gate per direction.
 type gate struct {
 	mu      sync.Mutex
 	link    link
@@ -43,8 +43,8 @@ func (g *gate) set(l link) {
 	g.changed = make(chan struct{})
 }
 
-// wait returns when the gate is open and bytes that arrived at the given time may
-// pass.
+// wait blocks until the gate is open and the delay has elapsed for bytes that arrived at the given
+// time.
 func (g *gate) wait(arrived time.Time) {
 	for {
 		g.mu.Lock()
@@ -131,8 +131,8 @@ func (p *proxy) serve(c net.Conn) {
 	wg.Wait()
 }
 
-// pump copies until one end is closed, and then closes both. Each buffer waits for
-// the gate, so that a cut also delays bytes that were sent before it.
+// pump copies data until either side is closed, and then closes both. Each buffer passes through
+// the gate, so a cut also holds back bytes that were already in flight.
 func pump(to, from net.Conn, g *gate) {
 	buf := make([]byte, 64<<10)
 	for {
@@ -155,7 +155,7 @@ func pump(to, from net.Conn, g *gate) {
 	}
 }
 
-// abort makes the other end see a reset instead of an end.
+// abort closes c so that the peer sees a connection reset instead of EOF.
 func abort(c net.Conn) {
 	if t, ok := c.(*net.TCPConn); ok {
 		_ = t.SetLinger(0)
@@ -163,7 +163,7 @@ func abort(c net.Conn) {
 	_ = c.Close()
 }
 
-// reset breaks every connection.
+// reset aborts all connections.
 func (p *proxy) reset() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

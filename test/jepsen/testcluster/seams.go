@@ -11,17 +11,17 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
-// DiskMode is how a disk behaves.
+// DiskMode selects the fault that a disk injects.
 type DiskMode string
 
-// The modes of a disk.
+// Disk modes.
 const (
-	DiskGood     DiskMode = "good"
+	DiskHealthy  DiskMode = "good"
 	DiskFull     DiskMode = "full"      // appends fail with ENOSPC before they write
 	DiskReadOnly DiskMode = "read-only" // every write fails with EROFS
-	DiskBroken   DiskMode = "broken"    // every write fails with EIO, which soon ends a node
-	DiskStall    DiskMode = "stall"     // appends hang until the mode changes
-	DiskFrozen   DiskMode = "frozen"    // the file system hangs; the same as stall if the node has no separate file system
+	DiskBroken   DiskMode = "broken"    // every write fails with EIO, which soon makes the node exit
+	DiskStall    DiskMode = "stall"     // appends block until the mode changes
+	DiskFrozen   DiskMode = "frozen"    // the file system is frozen; like DiskStall if the node has no file system of its own
 )
 
 // Disk injects disk faults. It implements raftnode.Faults.
@@ -33,11 +33,11 @@ type Disk struct {
 }
 
 // NewDisk returns a disk without faults.
-func NewDisk() *Disk { return &Disk{mode: DiskGood, changed: make(chan struct{})} }
+func NewDisk() *Disk { return &Disk{mode: DiskHealthy, changed: make(chan struct{})} }
 
-// Set changes the mode and ends a hang of writes.
+// Set changes the mode and wakes up any blocked writes.
 func (d *Disk) Set(m DiskMode) error {
-	if all := []DiskMode{DiskGood, DiskFull, DiskReadOnly, DiskBroken, DiskStall, DiskFrozen}; !slices.Contains(all, m) {
+	if all := []DiskMode{DiskHealthy, DiskFull, DiskReadOnly, DiskBroken, DiskStall, DiskFrozen}; !slices.Contains(all, m) {
 		return fmt.Errorf("disk mode %q: want one of %v", m, all)
 	}
 	d.mu.Lock()
@@ -78,8 +78,7 @@ func (d *Disk) Before(op raftlog.Op) error {
 // After implements raftnode.Faults.
 func (d *Disk) After(raftlog.Op) error { return nil }
 
-// Clock is a clock whose wall time can be made to jump. It implements
-// raftnode.Clock.
+// Clock is a raftnode.Clock whose wall time can jump.
 type Clock struct {
 	origin time.Time
 	offset atomic.Int64

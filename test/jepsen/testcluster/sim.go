@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// sim runs nodes in this process. It must be made and closed inside one bubble.
+// sim runs all nodes in this process. It must be created and closed in the same synctest bubble.
 type sim struct {
 	cfg     Config
 	net     *memnet.Network
@@ -52,7 +52,7 @@ func (s *sim) kind() string                      { return "sim" }
 func (s *sim) raftAddr(id string) string         { return id + ":7001" }
 func (s *sim) apiAddr(id string) string          { return id + ":7401" }
 func (s *sim) dir(id string) string              { return filepath.Join(s.cfg.Dir, id) }
-func (s *sim) complaints() []string              { return nil }
+func (s *sim) fatalLogLines() []string           { return nil }
 func (s *sim) network(h string) raftnode.Network { return s.net.Host(h) }
 
 func (s *sim) dial(ctx context.Context, addr string) (net.Conn, error) {
@@ -69,7 +69,7 @@ func (s *sim) start(id string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.nodes[id] != nil {
-		return fmt.Errorf("%s runs already", id)
+		return fmt.Errorf("%s is already running", id)
 	}
 	if s.clocks[id] == nil {
 		s.clocks[id] = NewClock()
@@ -115,14 +115,14 @@ func (s *sim) take(id string) (*simNode, error) {
 	defer s.mu.Unlock()
 	n := s.nodes[id]
 	if n == nil {
-		return nil, fmt.Errorf("%s does not run", id)
+		return nil, fmt.Errorf("%s is not running", id)
 	}
 	delete(s.nodes, id)
 	return n, nil
 }
 
-// end closes a node; ctx bounds the calls in flight.
-func (n *simNode) end(ctx context.Context) error {
+// shutdown closes the node. It waits for in-flight requests until ctx is done.
+func (n *simNode) shutdown(ctx context.Context) error {
 	n.cancel()
 	<-n.opened
 	if n.node == nil || n.srv == nil {
@@ -142,7 +142,7 @@ func (s *sim) stop(ctx context.Context, id string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	return errors.Join(n.disk.Set(DiskGood), n.end(ctx))
+	return errors.Join(n.disk.Set(DiskHealthy), n.shutdown(ctx))
 }
 
 func (s *sim) kill(id string) error {
@@ -150,13 +150,13 @@ func (s *sim) kill(id string) error {
 	if err != nil {
 		return err
 	}
-	// The node must not send anything when it ends, like a killed process.
+	// Like a killed process, the node must not send anything while it shuts down.
 	s.freeze(id, true)
 	s.net.Crash(id)
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	err = n.disk.Set(DiskGood)
-	_ = n.end(ctx) //nolint:errcheck // the error of a killed node does not matter
+	err = n.disk.Set(DiskHealthy)
+	_ = n.shutdown(ctx) //nolint:errcheck // the error of a killed node does not matter
 	s.freeze(id, false)
 	return err
 }
@@ -165,7 +165,7 @@ func (s *sim) pause(id string) error  { s.freeze(id, true); return nil }
 func (s *sim) resume(id string) error { s.freeze(id, false); return nil }
 
 func (s *sim) powerLoss(string) error {
-	return fmt.Errorf("power loss: %w: sim has no file system of its own", ErrUnsupported)
+	return fmt.Errorf("power loss: %w: the sim backend has no separate file systems", ErrUnsupported)
 }
 
 func (s *sim) freeze(id string, on bool) {
@@ -194,7 +194,8 @@ func (s *sim) link(from, to string, l link) {
 	s.applyLinks(from, to)
 }
 
-// applyLinks applies links and frozen to the network between two hosts. Must hold mu.
+// applyLinks updates the network between two hosts to match s.links and s.frozen. The caller must
+// hold s.mu.
 func (s *sim) applyLinks(a, b string) {
 	ab, ba := s.links[[2]string{a, b}], s.links[[2]string{b, a}]
 	s.net.Delay(a, b, ab.delay)
@@ -216,7 +217,7 @@ func (s *sim) reset(a, b string) { s.net.Reset(a, b) }
 func (s *sim) disk(id string, mode DiskMode) error {
 	n := s.get(id)
 	if n == nil {
-		return fmt.Errorf("%s does not run", id)
+		return fmt.Errorf("%s is not running", id)
 	}
 	return n.disk.Set(mode)
 }
@@ -234,7 +235,7 @@ func (s *sim) clock(id string, by time.Duration) error {
 func (s *sim) status(ctx context.Context, id string) (Status, error) {
 	n := s.get(id)
 	if n == nil {
-		return Status{}, fmt.Errorf("%s does not run", id)
+		return Status{}, fmt.Errorf("%s is not running", id)
 	}
 	s.mu.Lock()
 	frozen := s.frozen[id]
@@ -274,7 +275,7 @@ func (s *sim) close() error {
 	var errs []error
 	s.mu.Lock()
 	for _, n := range s.nodes {
-		errs = append(errs, n.disk.Set(DiskGood))
+		errs = append(errs, n.disk.Set(DiskHealthy))
 	}
 	s.frozen = map[string]bool{}
 	s.mu.Unlock()

@@ -19,20 +19,20 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// Report has the results of the judges.
+// Report contains the results of the checkers.
 type Report struct {
-	// Problems are violations, at most a few of each kind.
+	// Problems lists the violations found. The list is truncated if there are many.
 	Problems []string
-	Calls, Acked, Refused,
+	Calls, Acked, Rejected,
 	Unknown, Failed, Reads int
 	Entries, Repeats, Resent    int
 	Events, WatchSteps, Watches int
 	Compacted                   int
 	Hashes                      int // state hashes compared
-	LogEntries                  int // entries of nodes compared with the archive's
+	LogEntries                  int // node log entries compared with the archive
 	Snapshots                   int // snapshot files compared with the replay
-	Objects                     int // checked by porcupine
-	PausedReading               int // pauses of a leader during reads
+	Objects                     int // objects checked by Porcupine
+	PausedReading               int // leader pauses with reads in flight
 	Counts                      map[string]int
 	Meters                      testcluster.Meters
 }
@@ -43,7 +43,7 @@ func (r *Report) problem(format string, args ...any) {
 	}
 }
 
-// checker is one pass over a history.
+// checker holds the state for checking one history.
 type checker struct {
 	*Report
 	c    *testcluster.Cluster
@@ -53,23 +53,23 @@ type checker struct {
 	seqs map[[2]uint64]uint64 // first revision by (client, sequence)
 }
 
-// Check finishes the cluster and runs all judges on a history. The load must have ended. The
-// error means that there is no log to compare the history with.
+// Check shuts down the cluster and runs all checkers on a history. The load must have stopped.
+// Violations are listed in the report; an error means that the reference log is not available.
 func Check(c *testcluster.Cluster, h *History) (*Report, error) {
 	if err := c.Finish(); err != nil {
 		return nil, fmt.Errorf("finish cluster: %w", err)
 	}
 	j := &checker{Report: h.Report(c.Counts()), c: c, h: h, seqs: map[[2]uint64]uint64{}}
 	j.Meters = c.Meters()
-	for _, line := range c.Complaints() {
-		j.problem("a node said: %s", line)
+	for _, line := range c.FatalLogLines() {
+		j.problem("unexpected node output: %s", line)
 	}
 	logs, err := testcluster.ReadLog(c.LogDir(testcluster.ArchiveHost))
 	if err != nil {
 		return nil, err
 	}
 	j.logs = logs[:min(uint64(len(logs)), c.Applied())]
-	if j.r, err = replay(j.logs, j.asks()); err != nil {
+	if j.r, err = replay(j.logs, j.readChecks()); err != nil {
 		return nil, err
 	}
 	j.Problems = append(j.Problems, j.r.problems...)
@@ -83,42 +83,43 @@ func Check(c *testcluster.Cluster, h *History) (*Report, error) {
 		}
 	}
 	j.PausedReading = h.readingAt(c.Events(), testcluster.PauseLeader)
-	for _, check := range []func(){j.calls, j.fates, j.realTime, j.ids, j.terms, j.hashes, j.nodeLogs, j.snapshots, j.watches, j.objects} {
+	for _, check := range []func(){j.calls, j.outcomes, j.realTime, j.ids, j.terms, j.hashes, j.nodeLogs, j.snapshots, j.watches, j.objects} {
 		check()
 	}
 	return j.Report, nil
 }
 
-// executed returns the revision at which a write of unknown outcome took effect, 0 if none.
+// executed returns the revision at which a write with an unknown outcome took effect, or 0 if it
+// did not.
 func (j *checker) executed(op *Op) uint64 {
 	at := j.seqs[[2]uint64{uint64(op.Client), op.Sequence}]
-	if _, cancelled := j.r.Entries[at].Command.(catalog.CancelWrite); cancelled {
+	if _, canceled := j.r.Entries[at].Command.(catalog.CancelWrite); canceled {
 		return 0
 	}
 	return at
 }
 
-// asks returns the reads, for the comparison with the state at their revision.
-func (j *checker) asks() []ask {
-	var out []ask
+// readChecks returns one check per read, which compares the read with the state at its revision.
+func (j *checker) readChecks() []stateCheck {
+	var out []stateCheck
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
 		if op.Read == nil {
 			continue
 		}
 		j.Reads++
-		out = append(out, ask{op.Revision, func(s *catalog.State) {
-			if want := look(s, op); want != *op.Read {
-				j.problem("caller %d read %q at revision %d: saw %+v, the log says %+v", op.Caller, op.Object+" "+op.Read.Value, op.Revision, *op.Read, want)
+		out = append(out, stateCheck{op.Revision, func(s *catalog.State) {
+			if want := expectedRead(s, op); want != *op.Read {
+				j.problem("caller %d read %q at revision %d: got %+v, want %+v from the log", op.Caller, op.Object+" "+op.Read.Value, op.Revision, *op.Read, want)
 			}
 		}})
 	}
-	slices.SortStableFunc(out, func(a, b ask) int { return int(int64(a.at) - int64(b.at)) })
+	slices.SortStableFunc(out, func(a, b stateCheck) int { return int(int64(a.at) - int64(b.at)) })
 	return out
 }
 
-// look returns what a read should have seen in state s.
-func look(s *catalog.State, op *Op) Seen {
+// expectedRead returns what a read should have observed in state s.
+func expectedRead(s *catalog.State, op *Op) Seen {
 	switch kind, name, _ := strings.Cut(op.Object, " "); {
 	case kind == "kv":
 		if v, ok := s.KeyValue(name); ok {
@@ -144,7 +145,7 @@ func look(s *catalog.State, op *Op) Seen {
 	return Seen{Value: t.Path, Version: uint64(t.ID) + 1, Sum: sum}
 }
 
-// bankSum returns the expected sum of all accounts, 0 before they exist.
+// bankSum returns the expected total of all accounts, or 0 if they do not exist yet.
 func bankSum(s *catalog.State) uint64 {
 	if _, open := s.KeyValue(account(0)); open {
 		return accounts * deposit
@@ -152,36 +153,37 @@ func bankSum(s *catalog.State) uint64 {
 	return 0
 }
 
-// calls compares every answer with the result of its entry.
+// calls compares every response with the result of replaying its log entry.
 func (j *checker) calls() {
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
-		if op.Fate != Acked || op.Command == nil || op.Result.Revision == 0 {
+		if op.Outcome != Acked || op.Command == nil || op.Result.Revision == 0 {
 			continue
 		}
 		if uint64(op.Result.Revision) >= uint64(len(j.r.Entries)) {
-			j.problem("caller %d was answered %s at revision %d, the log ends at %d: an acknowledged command is lost", op.Caller, op.Command.Kind(), op.Result.Revision, len(j.r.Entries)-1)
+			j.problem("acknowledged command lost: caller %d got a response to %s at revision %d, but the log ends at %d", op.Caller, op.Command.Kind(), op.Result.Revision, len(j.r.Entries)-1)
 			continue
 		}
 		e := &j.r.Entries[op.Result.Revision]
 		if c, ok := e.Command.(catalog.CancelWrite); ok && c.Refusal.Code == op.Result.Code {
-			continue // the leader refused it
+			continue // the leader rejected it
 		}
 		if !sameCommand(e.Command, op.Command) {
-			j.problem("caller %d was answered for %+v with revision %d, where the log has %+v", op.Caller, op.Command, op.Result.Revision, e.Command)
-		} else if !sameAnswer(e.Result, op.Result) {
-			j.problem("caller %d was answered %+v for %s at revision %d, the log gives %+v", op.Caller, op.Result, op.Command.Kind(), e.Revision, e.Result)
+			j.problem("caller %d was told that %+v committed at revision %d, but the log has %+v there", op.Caller, op.Command, op.Result.Revision, e.Command)
+		} else if !sameResult(e.Result, op.Result) {
+			j.problem("caller %d got %+v for %s at revision %d, want %+v from the log", op.Caller, op.Result, op.Command.Kind(), e.Revision, e.Result)
 		}
 	}
 }
 
-// fates compares every entry that put a unique value with the outcome that its caller got: a
-// failed write is not in the log, and a write of unknown outcome has its own sequence there.
-func (j *checker) fates() {
+// outcomes compares every entry that wrote a unique value with the outcome reported to its caller.
+// A failed write must not be in the log, and a write with an unknown outcome can only be there
+// under its own sequence number.
+func (j *checker) outcomes() {
 	byValue := map[string]*Op{}
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
-		if c, ok := op.Command.(catalog.PutKV); ok && op.Fate != Acked {
+		if c, ok := op.Command.(catalog.PutKV); ok && op.Outcome != Acked {
 			byValue[c.Key+" "+string(c.Value)] = op
 		}
 	}
@@ -192,8 +194,8 @@ func (j *checker) fates() {
 			continue
 		}
 		op := byValue[c.Key+" "+string(c.Value)]
-		if op != nil && (op.Fate == Failed || op.Client != e.Client || op.Sequence != e.Sequence) {
-			j.problem("revision %d (term %d) has a write of client %d, sequence %d, whose caller %d was told from %s to %s (client %d, sequence %d): %v",
+		if op != nil && (op.Outcome == Failed || op.Client != e.Client || op.Sequence != e.Sequence) {
+			j.problem("revision %d (term %d) has a write by client %d, sequence %d, but the call of caller %d from %s to %s (client %d, sequence %d) returned: %v",
 				e.Revision, e.Term, e.Client, e.Sequence, op.Caller, op.Call, op.Return, op.Client, op.Sequence, op.Err)
 		}
 	}
@@ -211,8 +213,8 @@ func sameCommand(a, b catalog.Command) bool {
 	return errX == nil && errY == nil && bytes.Equal(x, y)
 }
 
-// realTime checks that of two calls that did not overlap the later one has the higher
-// revision.
+// realTime checks that if one call returns before another starts, the later call does not have an
+// earlier revision.
 func (j *checker) realTime() {
 	type edge struct {
 		at  time.Duration
@@ -227,14 +229,14 @@ func (j *checker) realTime() {
 		if op.Command != nil {
 			rev = op.Result.Revision
 		}
-		if op.Fate == Unknown {
+		if op.Outcome == Unknown {
 			rev = catalog.Revision(j.executed(op))
 		}
-		if rev == 0 || op.Fate == Failed {
+		if rev == 0 || op.Outcome == Failed {
 			continue
 		}
 		edges = append(edges, edge{op.Call, op, rev, false})
-		if op.Fate == Acked {
+		if op.Outcome == Acked {
 			edges = append(edges, edge{op.Return, op, rev, true})
 		}
 	}
@@ -244,7 +246,7 @@ func (j *checker) realTime() {
 		}
 		if a.end == b.end {
 			return 0
-		} else if b.end { // at the same time beginnings come first: these calls overlap
+		} else if b.end { // on a tie, starts sort first, so the calls count as concurrent
 			return -1
 		}
 		return 1
@@ -260,21 +262,21 @@ func (j *checker) realTime() {
 			if e.op.Command != nil {
 				what = e.op.Command.Kind().String()
 			}
-			j.problem("caller %d began a %s at %s and got revision %d, but caller %d had been answered with %d at %s",
+			j.problem("caller %d started a %s at %s and got revision %d, but caller %d had already received revision %d at %s",
 				e.op.Caller, what, e.at, e.rev, by.Caller, floor, by.Return)
 		}
 	}
 }
 
-// ids checks that no id was given to two callers, and that the log has no more allocations
-// than the callers made: a failed call changed nothing, and a repeated call was executed once.
+// ids checks that no ID was allocated twice and that the log has no more allocations than the
+// callers made. This shows that failed calls had no effect and that retried calls executed once.
 func (j *checker) ids() {
 	given := map[string]map[uint64]bool{}
 	made := 0
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
-		if _, ok := op.Command.(catalog.AllocateIDs); ok && (op.Fate == Acked ||
-			op.Fate == Unknown && j.executed(op) != 0) {
+		if _, ok := op.Command.(catalog.AllocateIDs); ok && (op.Outcome == Acked ||
+			op.Outcome == Unknown && j.executed(op) != 0) {
 			made++
 		}
 	}
@@ -284,12 +286,12 @@ func (j *checker) ids() {
 		}
 	}
 	if made < 0 {
-		j.problem("the log executed %d allocations that no caller knows of", -made)
+		j.problem("the log has %d allocations that no caller accounts for", -made)
 	}
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
 		c, ok := op.Command.(catalog.AllocateIDs)
-		if !ok || op.Fate != Acked {
+		if !ok || op.Outcome != Acked {
 			continue
 		}
 		if given[c.Counter] == nil {
@@ -298,7 +300,7 @@ func (j *checker) ids() {
 		for _, run := range op.Result.IDs {
 			for k := range run.Count {
 				if given[c.Counter][run.First+k] {
-					j.problem("id %d of counter %s was given twice", run.First+k, c.Counter)
+					j.problem("ID %d of counter %s was allocated twice", run.First+k, c.Counter)
 				}
 				given[c.Counter][run.First+k] = true
 			}
@@ -306,11 +308,11 @@ func (j *checker) ids() {
 	}
 }
 
-// terms checks that terms never fall along the log.
+// terms checks that terms never decrease along the log.
 func (j *checker) terms() {
 	for i := 2; i < len(j.r.Entries); i++ {
 		if j.r.Entries[i].Term < j.r.Entries[i-1].Term {
-			j.problem("revision %d has term %d, the one before %d", i, j.r.Entries[i].Term, j.r.Entries[i-1].Term)
+			j.problem("revision %d has term %d, but the previous revision has term %d", i, j.r.Entries[i].Term, j.r.Entries[i-1].Term)
 		}
 	}
 }
@@ -320,14 +322,14 @@ func (j *checker) hashes() {
 	last := map[string]uint64{}
 	for _, s := range j.h.Samples {
 		if uint64(s.Revision) >= uint64(len(j.r.Entries)) {
-			j.problem("%s was at revision %d, the log ends at %d", s.Node, s.Revision, len(j.r.Entries)-1)
+			j.problem("%s was at revision %d, but the log ends at %d", s.Node, s.Revision, len(j.r.Entries)-1)
 			continue
 		}
 		j.Hashes++
 		if want := j.r.Entries[s.Revision].Hash; want != s.Hash {
-			j.problem("%s had hash %016x at revision %d, the log gives %016x", s.Node, s.Hash, s.Revision, want)
+			j.problem("%s had hash %016x at revision %d, want %016x from the log", s.Node, s.Hash, s.Revision, want)
 		}
-		if s.Term == 0 { // raft was being opened again
+		if s.Term == 0 { // Raft was being reopened
 			continue
 		}
 		if s.Term < last[s.Node] {
@@ -337,7 +339,7 @@ func (j *checker) hashes() {
 	}
 }
 
-// nodeLogs compares the logs in the nodes' directories with that of the archive.
+// nodeLogs compares each node's log on disk with the archive's log.
 func (j *checker) nodeLogs() {
 	for _, id := range j.c.Members() {
 		logs, err := testcluster.ReadLog(j.c.LogDir(id))
@@ -354,11 +356,11 @@ func (j *checker) nodeLogs() {
 			}
 			j.LogEntries++
 			a := j.logs[l.Index-1]
-			if l.Term < a.Term { // uncommitted entries that only this leader had when the cluster was stopped
+			if l.Term < a.Term { // uncommitted entries of a deposed leader, left over when the cluster stopped
 				break
 			}
 			if a.Term != l.Term || a.Type != l.Type || !bytes.Equal(a.Data, l.Data) {
-				j.problem("log of %s has another entry %d: term %d, the archive has term %d", id, l.Index, l.Term, a.Term)
+				j.problem("log of %s differs at entry %d: term %d, archive has term %d", id, l.Index, l.Term, a.Term)
 			}
 		}
 	}
@@ -382,7 +384,7 @@ func (j *checker) snapshots() {
 			}
 			j.Snapshots++
 			if rev := uint64(h.Revision); rev < uint64(len(j.r.Entries)) && j.r.Entries[rev].Hash != h.Hash {
-				j.problem("snapshot %s has hash %016x at revision %d, the log gives %016x", name, h.Hash, rev, j.r.Entries[rev].Hash)
+				j.problem("snapshot %s has hash %016x at revision %d, want %016x from the log", name, h.Hash, rev, j.r.Entries[rev].Hash)
 			}
 		}
 	}
@@ -397,7 +399,7 @@ func inspect(name string) (snapshots.Header, error) {
 	return snapshots.Verify(f, catalog.CurrentLevel)
 }
 
-// watches compares the events that watchers received with those of the log.
+// watches compares the events that watchers received with the events of the replay.
 func (j *checker) watches() {
 	for i := range j.h.Watches {
 		w := &j.h.Watches[i]
@@ -414,7 +416,7 @@ func (j *checker) watches() {
 		}
 		for _, s := range w.Steps {
 			if uint64(s.Revision) >= uint64(len(j.r.Entries)) {
-				j.problem("watcher %d saw revision %d, the log ends at %d", w.Watcher, s.Revision, len(j.r.Entries)-1)
+				j.problem("watcher %d saw revision %d, but the log ends at %d", w.Watcher, s.Revision, len(j.r.Entries)-1)
 				break
 			}
 			if uint64(s.Revision) < next && !(s.Bookmark && uint64(s.Revision) == next-1) {
@@ -423,7 +425,7 @@ func (j *checker) watches() {
 			}
 			for ; next < uint64(s.Revision); next++ {
 				if changes(next) > 0 {
-					j.problem("watcher %d, from %d, was not shown revision %d, and then %d", w.Watcher, w.From, next, s.Revision)
+					j.problem("watcher %d, started at %d, missed revision %d before receiving %d", w.Watcher, w.From, next, s.Revision)
 				}
 			}
 			want := changes(uint64(s.Revision))
@@ -431,7 +433,7 @@ func (j *checker) watches() {
 				j.WatchSteps++
 			}
 			if !s.Bookmark && s.Changes != want || s.Bookmark && uint64(s.Revision) >= next && want > 0 {
-				j.problem("watcher %d saw %d changes at revision %d, the log gives %d", w.Watcher, s.Changes, s.Revision, want)
+				j.problem("watcher %d saw %d changes at revision %d, want %d from the log", w.Watcher, s.Changes, s.Revision, want)
 			}
 			next = max(next, uint64(s.Revision)+1)
 		}

@@ -10,21 +10,21 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// Time limits for a healed cluster.
+// Deadlines for a cluster to recover after its faults are cleared.
 const (
-	writeWithin = 10 * time.Second
-	equalWithin = 30 * time.Second
+	writeTimeout    = 10 * time.Second
+	convergeTimeout = 30 * time.Second
 )
 
-// Touch makes one write.
+// Touch performs a single write.
 func Touch(ctx context.Context, cl *client.Client) error {
 	_, err := cl.Do(ctx, catalog.PutKV{Key: "touch"})
 	return err
 }
 
-// Revive ends all faults and starts the stopped nodes. It returns an error unless a
-// write succeeds within 10 s: its own, or a write of the load in h.
-func Revive(ctx context.Context, c *testcluster.Cluster, h *History) error {
+// Recover clears all faults and restarts the stopped nodes. It returns an error unless a write
+// succeeds within 10 s, either its own or one of the load recorded in h.
+func Recover(ctx context.Context, c *testcluster.Cluster, h *History) error {
 	if err := c.Heal(); err != nil {
 		return fmt.Errorf("heal: %w", err)
 	}
@@ -40,32 +40,32 @@ func Revive(ctx context.Context, c *testcluster.Cluster, h *History) error {
 		return err
 	}
 	defer func() { _ = cl.Close() }()
-	began := time.Now()
-	write, cancel := context.WithTimeout(ctx, writeWithin)
+	started := time.Now()
+	write, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	if err := Touch(write, cl); err != nil && !h.WroteSince(began, writeWithin) {
-		return fmt.Errorf("no write within %s of the heal: %w; %v", time.Since(began).Round(time.Millisecond), err, c.Statuses(ctx))
+	if err := Touch(write, cl); err != nil && !h.WroteSince(started, writeTimeout) {
+		return fmt.Errorf("no write succeeded within %s of healing: %w; %v", time.Since(started).Round(time.Millisecond), err, c.Statuses(ctx))
 	}
 	return nil
 }
 
-// AwaitApplied waits up to 30 s, while the load writes, until every node has the
-// latest revision that one of them has now.
+// AwaitApplied waits up to 30 s for every node to apply the highest revision that any node has now.
+// The load can keep writing meanwhile.
 func AwaitApplied(ctx context.Context, c *testcluster.Cluster) error {
-	return c.AwaitApplied(ctx, equalWithin)
+	return c.AwaitApplied(ctx, convergeTimeout)
 }
 
-// Converge calls Revive, and then waits up to 30 s until all nodes have the same state.
+// Converge calls Recover and then waits up to 30 s for all nodes to have the same state.
 func Converge(ctx context.Context, c *testcluster.Cluster, h *History) error {
-	if err := Revive(ctx, c, h); err != nil {
+	if err := Recover(ctx, c, h); err != nil {
 		return err
 	}
-	return c.AwaitEqual(ctx, equalWithin)
+	return c.AwaitEqual(ctx, convergeTimeout)
 }
 
-// Bites returns an error unless each of the named faults and effects occurred in the
+// RequireEffects returns an error unless each of the named faults and effects occurred during the
 // run.
-func (r *Report) Bites(faults ...string) error {
+func (r *Report) RequireEffects(faults ...string) error {
 	for _, f := range faults {
 		n := r.Counts[f]
 		switch f {
@@ -84,10 +84,10 @@ func (r *Report) Bites(faults ...string) error {
 		case "events":
 			n = r.WatchSteps
 		case "refused":
-			n = r.Refused
+			n = r.Rejected
 		}
 		if n == 0 {
-			return fmt.Errorf("the run did not have what it planned: no %s", f)
+			return fmt.Errorf("expected fault or effect %q did not occur during the run", f)
 		}
 	}
 	return nil

@@ -1,27 +1,25 @@
-// Package testhistory puts load on a cluster under test, records what callers,
-// watchers and observers saw, and checks this history.
+// Package testhistory runs workloads against a cluster under test, records what callers, watchers
+// and observers see, and checks the recorded history.
 //
-// # The judges
+// # Checkers
 //
-// The archive is never harmed and never compacts its log. That log is the order in
-// which all commands took effect, and the judges compare the history with it:
+// The archive is exempt from faults and never compacts its log, so its log defines the order in
+// which all commands took effect. The checkers compare the history with that log:
 //
-//   - replay: the log goes through package catalog; every answer to a caller must
-//     be the result of its entry, every read must match the state at its revision,
-//     and every state hash of a node must match the hash at that revision;
-//   - real time: a call that ended before another one began has the lower
-//     revision, also if their callers differ; with the replay this is
-//     linearizability of the whole history, not only per object;
-//   - porcupine: checks the calls on each object without the log, except that a
-//     call of unknown outcome took effect if and only if the log has its entry;
-//   - logs: every node's log has the archive's entries, byte for byte, and terms
-//     never fall;
-//   - watches: each watcher received exactly the events after its start, once and
-//     in order;
-//   - exactly once: a (client, sequence) has one effect and one answer, however
-//     often it is in the log; no id is given twice;
-//   - leases: no server that was renewed in time has expired;
-//   - invariants: Check during and after the replay.
+//   - Replay: the log is applied with package catalog. Every response must equal the result of its
+//     entry, and every read and every state hash must match the state at its revision.
+//   - Real time: revisions are consistent with the order of non-overlapping calls, across all
+//     callers. Together with the replay, this shows that the whole history is linearizable, not
+//     just each object.
+//   - Porcupine: the calls on each object are linearizable. This check uses the log only to decide
+//     whether and when a call with an unknown outcome took effect.
+//   - Logs: every node's log matches the archive's byte for byte, and terms never decrease.
+//   - Watches: each watcher receives exactly the events after its start revision, once and in
+//     order.
+//   - Exactly once: a (client, sequence) pair has one effect and one response, no matter how often
+//     it appears in the log. No ID is allocated twice.
+//   - Leases: a tablet server that renews its lease in time never expires.
+//   - Invariants: catalog.State.Check passes during and after the replay.
 //
-// The planned faults must also have had an effect, see Bites.
+// A test should also verify that its faults took effect; see [Report.RequireEffects].
 package testhistory

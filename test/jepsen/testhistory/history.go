@@ -10,58 +10,59 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// Fate is how a call ended for its caller.
-type Fate uint8
+// Outcome is the outcome of a call from the caller's point of view.
+type Outcome uint8
 
-// The fates.
+// Call outcomes.
 const (
-	Acked   Fate = iota // answered, possibly with a refusal
-	Unknown             // the call may have been executed
-	Failed              // the call changed nothing
+	Acked   Outcome = iota // the caller received a response, possibly a rejection
+	Unknown                // the call may have been executed
+	Failed                 // the call had no effect
 )
 
-// Op is one call.
+// Op is one recorded call.
 type Op struct {
 	Caller       int
-	Object       string // porcupine checks each object separately; empty: not for porcupine
+	Object       string // Porcupine checks each object separately and skips calls without one
 	Call, Return time.Duration
-	Fate         Fate
+	Outcome      Outcome
 
-	// Command of a write, and its answer if it was Acked. Client and Sequence are
-	// known if the fate is Unknown.
+	// Command is the command of a write, and Result is its response if the outcome is Acked. Client
+	// and Sequence are set if the outcome is Unknown.
 	Command  catalog.Command
 	Result   catalog.Result
 	Client   catalog.ClientID
 	Sequence uint64
-	// Err is the error that the caller of a write got if it was not Acked.
+	// Err is the error returned by a write whose outcome is not Acked.
 	Err error
 
-	// Read is what an acknowledged read saw at Revision.
+	// Read is what a successful read observed at Revision.
 	Read     *Seen
 	Revision catalog.Revision
 }
 
-// Seen is what a read saw of its object. For an absent object it is the zero value.
+// Seen is the state of an object as observed by a read. The zero value means that the object does
+// not exist.
 type Seen struct {
-	Version uint64 // of a key, or the layout epoch of a table
-	Value   string // of a key, or the bucket count of a table
-	Sum     uint64 // checksum of the rows, for reads of several rows
+	Version uint64 // a key's version, or a table's layout epoch
+	Value   string // a key's value, or a table's bucket count
+	Sum     uint64 // checksum of the rows of a multi-row read
 }
 
-// Watched is one step of a watch as its watcher received it.
+// Watched is one event or bookmark that a watcher received.
 type Watched struct {
 	Revision catalog.Revision
 	Changes  int
 	Bookmark bool
 }
 
-// Watch is one watch from its beginning to its end.
+// Watch is the record of one watch stream.
 type Watch struct {
 	Watcher int
 	From    catalog.Revision // exclusive
 	Prefix  bool             // only keys under watchPrefix
 	Steps   []Watched
-	// Compacted is true if the cluster no longer had the history after From.
+	// Compacted is true if the history after From had been compacted.
 	Compacted bool
 }
 
@@ -73,29 +74,29 @@ type Sample struct {
 	Term     uint64
 }
 
-// History records all calls, watches and samples of a run. Its methods may be called
-// concurrently; its fields must only be read after the load has ended.
+// History records all calls, watches and samples of a run. Its methods are safe for concurrent use.
+// Its fields must not be read until the load has stopped.
 type History struct {
-	began time.Time
+	started time.Time
 
 	mu      sync.Mutex
 	Ops     []Op
 	Watches []Watch
 	Samples []Sample
-	// Restores are the restores of the whole cluster.
+	// Restores lists the cluster restores.
 	Restores []Restored
-	// Errors are violations that a caller detected by itself.
+	// Errors lists the violations that callers detected directly.
 	Errors []string
-	// Resent counts the calls that were sent more than once on purpose.
+	// Resent counts the requests that were deliberately sent again.
 	Resent int
 }
 
-// New returns an empty history whose times count from began.
-func New(began time.Time) *History { return &History{began: began} }
+// New returns an empty history whose times are relative to start.
+func New(started time.Time) *History { return &History{started: started} }
 
-func (h *History) now() time.Duration { return time.Since(h.began) }
+func (h *History) now() time.Duration { return time.Since(h.started) }
 
-// Add records a call that has ended.
+// Add records a completed call.
 func (h *History) Add(op Op) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -120,7 +121,7 @@ func (h *History) resent(n int) {
 	h.Resent += n
 }
 
-// AddRestore records a restore that has ended.
+// AddRestore records a completed restore.
 func (h *History) AddRestore(r Restored) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -143,17 +144,17 @@ func (h *History) Len() int {
 	return len(h.Ops)
 }
 
-// WroteSince reports whether a write began after at and was acknowledged within d of at.
+// WroteSince reports whether any write started after at and was acknowledged within d of at.
 func (h *History) WroteSince(at time.Time, d time.Duration) bool {
-	from := at.Sub(h.began)
+	from := at.Sub(h.started)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.ContainsFunc(h.Ops, func(op Op) bool {
-		return op.Command != nil && op.Fate == Acked && op.Call >= from && op.Return < from+d
+		return op.Command != nil && op.Outcome == Acked && op.Call >= from && op.Return < from+d
 	})
 }
 
-// Objects returns the objects of the last n calls, each once.
+// Objects returns the distinct objects of the last n calls.
 func (h *History) Objects(n int) []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -167,12 +168,12 @@ func (h *History) Objects(n int) []string {
 	return slices.Compact(out)
 }
 
-// Report returns a report with the violations that callers detected and the outcomes of
-// the calls.
+// Report returns a report that contains the call counts by outcome and the violations that callers
+// detected.
 func (h *History) Report(faults map[string]int) *Report {
 	r := &Report{Problems: slices.Clone(h.Errors), Counts: faults, Calls: len(h.Ops), Resent: h.Resent}
 	for i := range h.Ops {
-		switch op := &h.Ops[i]; op.Fate {
+		switch op := &h.Ops[i]; op.Outcome {
 		case Unknown:
 			r.Unknown++
 		case Failed:
@@ -180,14 +181,14 @@ func (h *History) Report(faults map[string]int) *Report {
 		case Acked:
 			r.Acked++
 			if op.Result.Revision > 0 && op.Result.Code != catalog.Done {
-				r.Refused++
+				r.Rejected++
 			}
 		}
 	}
 	return r
 }
 
-// readingAt counts the events of a kind that happened while reads were under way.
+// readingAt counts the events of the given kind that occurred while a read was in flight.
 func (h *History) readingAt(events []testcluster.Event, kind string) int {
 	n := 0
 	for _, e := range events {

@@ -15,12 +15,12 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// Load runs callers against a cluster. Several kinds of callers can run together or
-// at different times; all of them write to one History.
+// Load runs workloads against a cluster. Workloads can run concurrently or one after another, and
+// all of them record into the same History.
 type Load struct {
 	C *testcluster.Cluster
 	H *History
-	// Timeout bounds each call. NewLoad sets 2 s.
+	// Timeout is the timeout of each call. NewLoad sets it to 2 s.
 	Timeout time.Duration
 	// Pause is how long a caller waits between calls.
 	Pause time.Duration
@@ -29,8 +29,8 @@ type Load struct {
 	mu      sync.Mutex
 	callers int
 	setup   map[string]bool
-	// setupTurn holds a token during the calls of setup. It is not a mutex, because a
-	// bubble's clock stops while a goroutine waits for a mutex.
+	// setupTurn is a semaphore that serializes setup commands. It cannot be a mutex, because
+	// virtual time does not advance while a goroutine in the bubble waits for a mutex.
 	setupTurn chan struct{}
 	locks     *lockLedger
 }
@@ -49,7 +49,7 @@ type caller struct {
 	seq int
 }
 
-// kinds has the workloads by name.
+// kinds maps workload names to their implementations.
 var kinds = map[string]func(*caller, context.Context){
 	"kv":         (*caller).kv,
 	"layout":     (*caller).layout,
@@ -64,15 +64,15 @@ var kinds = map[string]func(*caller, context.Context){
 	"locks":      (*caller).locks,
 }
 
-// KindNames has the names of the workloads.
+// KindNames lists the workload names in sorted order.
 var KindNames = slices.Sorted(maps.Keys(kinds))
 
-// Run runs n callers of a kind until ctx ends, and returns when all have ended.
-// At most 8 callers share a client.
+// Run runs n callers of the given workload until ctx is done, and waits for them to return. Up to 8
+// callers share one client.
 func (l *Load) Run(ctx context.Context, kind string, n int) error {
 	do := kinds[kind]
 	if do == nil {
-		return fmt.Errorf("no workload %q, want one of %v", kind, KindNames)
+		return fmt.Errorf("unknown workload %q, want one of %v", kind, KindNames)
 	}
 	var wg sync.WaitGroup
 	for i := 0; i < n; i += 8 {
@@ -80,8 +80,8 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 		first := l.callers
 		l.callers += min(8, n-i)
 		l.mu.Unlock()
-		// Every third client knows only one node at the start, so that for a while
-		// some clients depend on a single node.
+		// Every third client starts with a single endpoint, so that some clients depend on one node
+		// for a while.
 		var nodes []string
 		if ids := l.C.Nodes(); first/8%3 == 2 {
 			nodes = []string{ids[first/24%len(ids)]}
@@ -104,7 +104,7 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 	return nil
 }
 
-// Observe samples every node's state hash until ctx ends.
+// Observe samples every node's state hash until ctx is done.
 func (l *Load) Observe(ctx context.Context, every time.Duration) {
 	for ctx.Err() == nil {
 		for id, st := range l.C.Statuses(ctx) {
@@ -112,12 +112,12 @@ func (l *Load) Observe(ctx context.Context, every time.Duration) {
 				l.H.sample(Sample{id, st.Revision, st.Hash, st.Term})
 			}
 		}
-		testcluster.Rest(ctx, every)
+		testcluster.Sleep(ctx, every)
 	}
 }
 
-// once runs the setup commands of a workload once for all callers, and repeats them
-// until they succeed.
+// once runs a workload's setup commands once on behalf of all callers, retrying each until it is
+// acknowledged.
 func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command) bool {
 	select {
 	case c.l.setupTurn <- struct{}{}:
@@ -136,7 +136,7 @@ func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command)
 			if ctx.Err() != nil {
 				return false
 			}
-			if op := c.write("", cmd); op.Fate == Acked {
+			if op := c.write("", cmd); op.Outcome == Acked {
 				break
 			}
 		}
@@ -151,56 +151,56 @@ func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command)
 func (c *caller) next(ctx context.Context) bool {
 	c.seq++
 	if c.l.Pause > 0 {
-		testcluster.Rest(ctx, c.l.Pause)
+		testcluster.Sleep(ctx, c.l.Pause)
 	}
 	return ctx.Err() == nil
 }
 
-// write runs a command and records the outcome. It does not depend on the load's
-// context, so that the end of the load leaves no unknown outcomes.
+// write runs a command and records the outcome. It ignores the load's context, so that stopping the
+// load does not produce unknown outcomes.
 func (c *caller) write(object string, cmd catalog.Command) Op {
 	ctx, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
 	defer cancel()
 	op := Op{Caller: c.id, Object: object, Command: cmd, Call: c.l.H.now()}
 	res, err := c.c.Do(ctx, cmd)
 	op.Return = c.l.H.now()
-	var refusal *catalog.Error
+	var rejection *catalog.Error
 	var call *client.CallError
 	switch {
-	case err == nil, errors.As(err, &refusal) && !errors.As(err, &call):
+	case err == nil, errors.As(err, &rejection) && !errors.As(err, &call):
 		op.Result = res
 	case errors.Is(err, catalog.ErrOutcomeUnknown):
-		op.Fate = Unknown
+		op.Outcome = Unknown
 		if errors.As(err, &call) {
 			op.Client, op.Sequence = call.Client, call.Sequence
 		}
 	default:
-		op.Fate = Failed
+		op.Outcome = Failed
 	}
-	if op.Fate != Acked {
+	if op.Outcome != Acked {
 		op.Err = err
 	}
 	c.l.H.Add(op)
-	if op.Fate != Acked {
-		testcluster.Rest(ctx, 20*time.Millisecond)
+	if op.Outcome != Acked {
+		testcluster.Sleep(ctx, 20*time.Millisecond)
 	}
 	return op
 }
 
-// read makes and records a linearizable read. see returns the zero value for an
-// absent object.
+// read performs and records a linearizable read. see must return the zero value if the object does
+// not exist.
 func (c *caller) read(object string, see func(context.Context) (Seen, client.Meta, error)) (Seen, bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
 	defer cancel()
-	op := Op{Caller: c.id, Object: object, Call: c.l.H.now(), Fate: Failed}
+	op := Op{Caller: c.id, Object: object, Call: c.l.H.now(), Outcome: Failed}
 	seen, meta, err := see(ctx)
 	op.Return = c.l.H.now()
 	if err == nil {
-		op.Fate, op.Read, op.Revision = Acked, &seen, meta.Revision
+		op.Outcome, op.Read, op.Revision = Acked, &seen, meta.Revision
 	}
 	c.l.H.Add(op)
 	if err != nil {
-		testcluster.Rest(ctx, 20*time.Millisecond)
+		testcluster.Sleep(ctx, 20*time.Millisecond)
 	}
 	return seen, err == nil
 }

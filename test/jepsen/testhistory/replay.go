@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 )
 
-// Entry is one command of the log with the results of its replay.
+// Entry is one command in the log, with the results of replaying it.
 type Entry struct {
 	Revision catalog.Revision
 	Term     uint64
@@ -20,8 +20,8 @@ type Entry struct {
 	Command  catalog.Command
 	Result   catalog.Result
 	Repeat   bool // the same (client, sequence) was executed before
-	Changes  int  // changed rows in the event for watchers; 0: no event
-	Prefixed int  // changed rows that are keys under watchPrefix
+	Changes  int  // number of changed rows in the watch event; 0 if there is no event
+	Prefixed int  // number of changed keys under watchPrefix
 	Hash     uint64
 }
 
@@ -34,17 +34,17 @@ type Replay struct {
 	problems []string
 }
 
-// ask is a check of the state at a revision.
-type ask struct {
+// stateCheck is a check to run against the state at a revision.
+type stateCheck struct {
 	at catalog.Revision
 	do func(*catalog.State)
 }
 
-// replay executes a log from its first entry, and runs each ask at its revision. The asks are
+// replay applies a log from its first entry and runs each check at its revision. The checks must be
 // sorted by revision.
-func replay(logs []*raft.Log, asks []ask) (*Replay, error) {
+func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 	if len(logs) == 0 || logs[0].Index != 1 {
-		return nil, errors.New("the log does not begin with entry 1: the archive was given a snapshot")
+		return nil, errors.New("the log does not start at entry 1: the archive received a snapshot")
 	}
 	r := &Replay{Entries: make([]Entry, 0, len(logs)+1)}
 	r.Entries = append(r.Entries, Entry{})
@@ -64,9 +64,9 @@ func replay(logs []*raft.Log, asks []ask) (*Replay, error) {
 			return nil, fmt.Errorf("entry %d: %w", l.Index, err)
 		}
 		for _, s := range list {
-			for len(asks) > 0 && asks[0].at <= tx.View().Revision() {
-				asks[0].do(tx.View())
-				asks = asks[1:]
+			for len(readChecks) > 0 && readChecks[0].at <= tx.View().Revision() {
+				readChecks[0].do(tx.View())
+				readChecks = readChecks[1:]
 			}
 			env, cmd := s.Envelope, s.Command
 			e := Entry{Revision: tx.View().Revision() + 1, Term: l.Term, Client: env.Client, Sequence: env.Sequence, Command: cmd}
@@ -85,7 +85,7 @@ func replay(logs []*raft.Log, asks []ask) (*Replay, error) {
 			}
 		}
 	}
-	for _, a := range asks {
+	for _, a := range readChecks {
 		a.do(tx.View())
 	}
 	r.Final = tx.Publish()
@@ -103,25 +103,25 @@ func (r *Replay) problem(format string, args ...any) {
 
 func (r *Replay) execute(e *Entry, tx *catalog.Txn, env catalog.Envelope, cmd catalog.Command) {
 	dead := r.leases(tx.View(), env, cmd)
-	silent := silentClients(tx.View(), env, cmd)
+	expirable := expirableClients(tx.View(), env, cmd)
 	fenced := staleChanges(tx.View(), cmd)
 	var event *catalog.Event
 	e.Result, event = tx.Apply(e.Revision, env, cmd)
 	if x, ok := cmd.(catalog.ExpireClients); ok {
 		for _, c := range x.Clients {
-			if _, there := tx.View().Client(c.ID); !there && !silent[c.ID] {
-				r.problem("revision %d expired client %d before its time was over", e.Revision, c.ID)
+			if _, there := tx.View().Client(c.ID); !there && !expirable[c.ID] {
+				r.problem("revision %d expired client %d before its TTL had elapsed", e.Revision, c.ID)
 			}
 		}
 	}
 	for _, i := range fenced {
 		if i < len(e.Result.Buckets) && e.Result.Buckets[i] == catalog.Done && !e.Repeat {
-			r.problem("revision %d changed the ISR of bucket %d under epochs that were not the current ones", e.Revision, i)
+			r.problem("revision %d changed the ISR of bucket %d with stale epochs", e.Revision, i)
 		}
 	}
 	for _, id := range dead {
 		if v, ok := tx.View().Server(id); ok && !v.Live {
-			r.problem("revision %d expired tablet server %d before its lease was over", e.Revision, id)
+			r.problem("revision %d expired tablet server %d while its lease was still valid", e.Revision, id)
 		}
 	}
 	if event != nil {
@@ -140,8 +140,8 @@ func prefixed(o catalog.Object) bool {
 	return ok && kv != nil && len(kv.Key) >= len(watchPrefix) && kv.Key[:len(watchPrefix)] == watchPrefix
 }
 
-// leases returns the servers that an ExpireServers command names although their lease has not
-// ended on the clock of the entry.
+// leases returns the servers in an ExpireServers command whose leases are still valid at the
+// entry's lease clock.
 func (r *Replay) leases(s *catalog.State, env catalog.Envelope, cmd catalog.Command) []catalog.ServerID {
 	x, ok := cmd.(catalog.ExpireServers)
 	if !ok {
@@ -157,9 +157,9 @@ func (r *Replay) leases(s *catalog.State, env catalog.Envelope, cmd catalog.Comm
 	return out
 }
 
-// silentClients returns the clients of an ExpireClients command that have expired on the clock
-// of the entry, or that no longer exist.
-func silentClients(s *catalog.State, env catalog.Envelope, cmd catalog.Command) map[catalog.ClientID]bool {
+// expirableClients reports, for each client in an ExpireClients command, whether it no longer
+// exists or has expired at the entry's lease clock.
+func expirableClients(s *catalog.State, env catalog.Envelope, cmd catalog.Command) map[catalog.ClientID]bool {
 	out := map[catalog.ClientID]bool{}
 	x, _ := cmd.(catalog.ExpireClients)
 	now := max(s.Cluster().Lease, env.Lease)
@@ -170,8 +170,8 @@ func silentClients(s *catalog.State, env catalog.Envelope, cmd catalog.Command) 
 	return out
 }
 
-// staleChanges returns the changes of an AdjustISR command whose epochs differ from those of
-// the bucket.
+// staleChanges returns the indexes of the changes in an AdjustISR command whose epochs do not match
+// the bucket's.
 func staleChanges(s *catalog.State, cmd catalog.Command) []int {
 	c, ok := cmd.(catalog.AdjustISR)
 	if !ok {
@@ -187,8 +187,8 @@ func staleChanges(s *catalog.State, cmd catalog.Command) []int {
 	return out
 }
 
-// sameAnswer compares the fields of a result that callers may rely on.
-func sameAnswer(a, b catalog.Result) bool {
+// sameResult compares the result fields that callers can rely on.
+func sameResult(a, b catalog.Result) bool {
 	return a.Code == b.Code && a.Count == b.Count && a.Epoch == b.Epoch && a.Version == b.Version && slices.Equal(a.IDs, b.IDs) &&
 		slices.Equal(a.Buckets, b.Buckets) && a.Current == b.Current
 }

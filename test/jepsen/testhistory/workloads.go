@@ -13,18 +13,18 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// opsPerObject is how many calls an object gets before a new object replaces it: with
-// more calls porcupine soon takes too long.
+// opsPerObject is the number of calls on an object before a workload moves on to a new one. Longer
+// histories make Porcupine too slow.
 const opsPerObject = 220
 
 const watchPrefix = "r/"
 
-// keyOf returns the key for a call: the callers of one client share it.
+// keyOf returns the key for the next call. Callers that share a client share the key.
 func (c *caller) keyOf(of string) string {
 	return fmt.Sprintf("%s%d/%d", of, c.id/8, c.seq*8/opsPerObject)
 }
 
-// kv writes and reads keys, one after the other.
+// kv writes, deletes and reads a sequence of keys.
 func (c *caller) kv(ctx context.Context) {
 	version := uint64(0)
 	for c.next(ctx) {
@@ -49,7 +49,7 @@ func (c *caller) readKey(key string) (Seen, bool) {
 	return c.read("kv "+key, func(ctx context.Context) (Seen, client.Meta, error) {
 		row, meta, err := c.c.KeyValue(ctx, key)
 		if errors.Is(err, catalog.ErrKeyNotExist) {
-			// A refusal has no revision, so read the same key as a list.
+			// A not-found error has no revision, so read the key again with a list request.
 			rows, meta, err := c.c.KeyValues(ctx, key)
 			if err != nil || len(rows) == 0 || rows[0].Key != key {
 				return Seen{}, meta, err
@@ -101,7 +101,7 @@ func (c *caller) layout(ctx context.Context) {
 	}
 }
 
-// ids allocates ids from shared counters.
+// ids allocates IDs from shared counters.
 func (c *caller) ids(ctx context.Context) {
 	for c.next(ctx) {
 		c.write("", catalog.AllocateIDs{Counter: fmt.Sprintf("c%d", c.id%3), Count: 1 + uint64(c.r.IntN(3))})
@@ -112,8 +112,8 @@ func dt(i int) catalog.PartitionSpec {
 	return catalog.PartitionSpec{{Key: "dt", Value: fmt.Sprintf("d%03d", i)}}
 }
 
-// partitions creates and drops partitions of tables that are rescaled, dropped and
-// created again meanwhile.
+// partitions creates and drops partitions while their tables are concurrently rescaled, dropped and
+// recreated.
 func (c *caller) partitions(ctx context.Context) {
 	if !c.once(ctx, "life", catalog.CreateDatabase{Name: "life", IfNotExists: true}, newTable("life.p0", 2), newTable("life.p1", 3)) {
 		return
@@ -153,7 +153,7 @@ func (c *caller) readPartitions(path string) {
 			tables, meta, err := c.c.Tables(ctx, database)
 			for _, t := range tables {
 				if t.Path == path {
-					return Seen{}, meta, errors.New("made again meanwhile")
+					return Seen{}, meta, errors.New("table was recreated concurrently")
 				}
 			}
 			return Seen{Value: path}, meta, err
@@ -173,7 +173,7 @@ const accounts, deposit = 6, 100
 
 func account(i int) string { return fmt.Sprintf("bank/%d", i) }
 
-// bank moves money between accounts in transactions; the sum never changes.
+// bank transfers money between accounts in transactions. The total must never change.
 func (c *caller) bank(ctx context.Context) {
 	var open catalog.TxnKV
 	for i := range accounts {
@@ -205,7 +205,7 @@ func (c *caller) bank(ctx context.Context) {
 			continue
 		}
 		n := 1 + c.r.IntN(have)
-		testcluster.Rest(ctx, time.Duration(c.r.IntN(40))*time.Millisecond) // so that other callers write in between
+		testcluster.Sleep(ctx, time.Duration(c.r.IntN(40))*time.Millisecond) // let other callers write in between
 		c.write("", catalog.TxnKV{
 			Compares: []catalog.CompareKV{{Key: from.Key, Version: from.Version}, {Key: to.Key, Version: to.Version}},
 			Ops:      []catalog.OpKV{{Key: from.Key, Value: []byte(strconv.Itoa(have - n))}, {Key: to.Key, Value: []byte(strconv.Itoa(other + n))}},
@@ -213,8 +213,8 @@ func (c *caller) bank(ctx context.Context) {
 	}
 }
 
-// big creates and drops the largest objects that one command can have: 1,000
-// partitions, and a table of 4,096 buckets.
+// big creates and drops the largest objects that fit in one command: 1,000 partitions, and a table
+// with 4,096 buckets.
 func (c *caller) big(ctx context.Context) {
 	if !c.once(ctx, "big", catalog.CreateDatabase{Name: "big", IfNotExists: true}) {
 		return
@@ -233,6 +233,6 @@ func (c *caller) big(ctx context.Context) {
 		c.write("", catalog.DropTable{Table: all.Table, IfExists: true})
 		c.write("", wide)
 		c.write("", catalog.DropTable{Table: wide.Table, IfExists: true})
-		testcluster.Rest(ctx, 2*time.Second)
+		testcluster.Sleep(ctx, 2*time.Second)
 	}
 }

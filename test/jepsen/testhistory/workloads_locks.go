@@ -14,9 +14,8 @@ import (
 
 const lockTTL = 4 * time.Second
 
-// locks takes locks that other callers also want, and writes as their holder. No caller gets
-// a lock while another holder's session is still safe, and no accepted write has a lower
-// token than an earlier one.
+// locks acquires contended locks and writes under them. No caller may acquire a lock before the
+// previous holder's SafeUntil, and the fencing tokens of accepted writes must never decrease.
 func (c *caller) locks(ctx context.Context) {
 	for c.next(ctx) {
 		s, err := c.c.OpenSession(ctx, lockTTL)
@@ -29,29 +28,29 @@ func (c *caller) locks(ctx context.Context) {
 			if err != nil {
 				break
 			}
-			c.l.locks.got(name, c.id, s, l.Token())
+			c.l.locks.acquired(name, c.id, s, l.Token())
 			for range 1 + c.r.IntN(4) {
 				op := c.write("", catalog.TxnKV{
 					Compares: []catalog.CompareKV{l.Guard()}, Ops: []catalog.OpKV{{Key: "locked/" + name, Value: strconv.AppendUint(nil, uint64(l.Token()), 10)}},
 				})
-				if op.Fate == Acked && op.Result.Code == catalog.Done {
+				if op.Outcome == Acked && op.Result.Code == catalog.Done {
 					c.l.locks.accepted(name, op.Result.Revision, l.Token())
 				}
-				testcluster.Rest(ctx, time.Duration(c.r.IntN(100))*time.Millisecond)
+				testcluster.Sleep(ctx, time.Duration(c.r.IntN(100))*time.Millisecond)
 			}
-			c.l.locks.left(name, c.id)
+			c.l.locks.released(name, c.id)
 			_ = l.Unlock(ctx) //nolint:errcheck // after an error the lock ends with the session
 		}
 		_ = s.Close() //nolint:errcheck // after an error the session expires
 	}
 }
 
-// lockLedger records the locks of all callers of a load.
+// lockLedger tracks the locks held by all callers of a load.
 type lockLedger struct {
 	h       *History
 	mu      sync.Mutex
 	holders map[string]map[int]*client.Session // the callers that believe they hold a lock
-	tokens  map[string]catalog.Revision        // the last token that was given
+	tokens  map[string]catalog.Revision        // the last token granted
 	writes  map[string][]lockedWrite
 }
 
@@ -61,9 +60,9 @@ func newLockLedger(h *History) *lockLedger {
 	return &lockLedger{h: h, holders: map[string]map[int]*client.Session{}, tokens: map[string]catalog.Revision{}, writes: map[string][]lockedWrite{}}
 }
 
-// got records a new holder, unless it was suspended for so long that it may have been
-// replaced.
-func (l *lockLedger) got(name string, caller int, s *client.Session, token catalog.Revision) {
+// acquired records a new holder, unless the caller was suspended for so long that it may already
+// have lost the lock.
+func (l *lockLedger) acquired(name string, caller int, s *client.Session, token catalog.Revision) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if time.Until(s.SafeUntil()) < 0 {
@@ -71,11 +70,11 @@ func (l *lockLedger) got(name string, caller int, s *client.Session, token catal
 	}
 	for other, o := range l.holders[name] {
 		if left := time.Until(o.SafeUntil()); o.Err() == nil && left > 0 {
-			l.h.Violation("caller %d got lock %s while caller %d was safe for another %s", caller, name, other, left)
+			l.h.Violation("caller %d acquired lock %s while caller %d could safely hold it for another %s", caller, name, other, left)
 		}
 	}
 	if last := l.tokens[name]; token <= last {
-		l.h.Violation("caller %d got lock %s with token %d after %d", caller, name, token, last)
+		l.h.Violation("caller %d acquired lock %s with token %d after token %d", caller, name, token, last)
 	}
 	if l.holders[name] == nil {
 		l.holders[name] = map[int]*client.Session{}
@@ -83,13 +82,13 @@ func (l *lockLedger) got(name string, caller int, s *client.Session, token catal
 	l.tokens[name], l.holders[name][caller] = token, s
 }
 
-func (l *lockLedger) left(name string, caller int) {
+func (l *lockLedger) released(name string, caller int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.holders[name], caller)
 }
 
-// accepted records a write that took effect at a revision. Answers come in any order.
+// accepted records a write that took effect at a revision. Responses can arrive in any order.
 func (l *lockLedger) accepted(name string, at, token catalog.Revision) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -18,25 +18,25 @@ import (
 
 const serverTTL = 4 * time.Second
 
-// register repeats the registration of a tablet server until it succeeds, and returns
-// the server's incarnation.
+// register registers a tablet server, retrying until it succeeds, and returns the server's
+// incarnation.
 func (c *caller) register(ctx context.Context, id catalog.ServerID, ttl time.Duration) (catalog.ServerIncarnation, bool) {
 	for ctx.Err() == nil {
 		op := c.write("", catalog.RegisterServer{
 			ID: id, DirectoryID: fmt.Sprintf("d%d", id), Listeners: []string{fmt.Sprintf("INTERNAL://server-%d:1", id)}, TTL: catalog.Millis(ttl.Milliseconds()),
 		})
-		if inc, ok := op.Result.FirstID(); ok && op.Fate == Acked {
+		if inc, ok := op.Result.FirstID(); ok && op.Outcome == Acked {
 			return catalog.ServerIncarnation(inc), true
 		}
-		if op.Fate == Unknown { // if it took effect later, it would end the lease of the next registration
+		if op.Outcome == Unknown { // if it took effect later, it would revoke the lease of the next registration
 			_, _ = c.c.Outcome(ctx, op.Client, op.Sequence)
 		}
 	}
 	return 0, false
 }
 
-// servers registers a tablet server, renews its lease for a while, lets it expire and
-// registers it again. The server must never expire while it is renewed in time.
+// servers repeatedly registers a tablet server, renews its lease for a while and lets it expire.
+// The lease must never expire while it is renewed in time.
 func (c *caller) servers(ctx context.Context) {
 	id := catalog.ServerID(100 + c.id)
 	stub := pb.NewPlacementClient(c.c)
@@ -45,13 +45,13 @@ func (c *caller) servers(ctx context.Context) {
 		if !ok {
 			return
 		}
-		renewed := time.Now() // when the last successful renewal began
+		renewed := time.Now() // start of the last successful renewal
 		for range 10 + c.r.IntN(20) {
 			if !c.next(ctx) {
 				return
 			}
-			testcluster.Rest(ctx, serverTTL/8)
-			began := time.Now()
+			testcluster.Sleep(ctx, serverTTL/8)
+			started := time.Now()
 			callCtx, cancel := context.WithTimeout(context.Background(), serverTTL/2)
 			r, err := stub.KeepAlive(callCtx, &pb.KeepAliveRequest{Leases: []*pb.Lease{{ServerId: int32(id), Incarnation: uint64(inc)}}})
 			cancel()
@@ -59,15 +59,15 @@ func (c *caller) servers(ctx context.Context) {
 				continue
 			}
 			if len(r.GetLost()) == 0 {
-				renewed = began
+				renewed = started
 				continue
 			}
 			if since := time.Since(renewed); since < serverTTL {
-				c.l.H.Violation("tablet server %d was lost %s after a renewal, before its %s were over", id, since, serverTTL)
+				c.l.H.Violation("tablet server %d lost its lease %s after a renewal, but the TTL is %s", id, since, serverTTL)
 			}
 			break
 		}
-		testcluster.Rest(ctx, 3*serverTTL)
+		testcluster.Sleep(ctx, 3*serverTTL)
 	}
 }
 
@@ -85,7 +85,7 @@ func (c *caller) isr(ctx context.Context) {
 	for c.next(ctx) {
 		row, _, err := c.c.Partition(ctx, path, "d000")
 		if err != nil || row.Partition.Placement == nil {
-			testcluster.Rest(ctx, 50*time.Millisecond)
+			testcluster.Sleep(ctx, 50*time.Millisecond)
 			continue
 		}
 		cmd := catalog.AdjustISR{Server: id, Incarnation: inc}
@@ -100,8 +100,8 @@ func (c *caller) isr(ctx context.Context) {
 	}
 }
 
-// echo sends every write several times on purpose, also at the same moment to
-// different nodes, under one sequence. Its answers must be equal.
+// echo deliberately sends each write several times with the same sequence number, including
+// concurrently to different nodes. All responses must be equal.
 func (c *caller) echo(ctx context.Context) {
 	var stubs []pb.KVClient
 	for _, id := range c.l.C.Nodes() {
@@ -128,31 +128,31 @@ func (c *caller) echo(ctx context.Context) {
 	for seq := uint64(1); c.next(ctx); seq++ {
 		cmd := catalog.AllocateIDs{Counter: "echo", Count: 1}
 		req := &pb.AllocateIDsRequest{Client: &pb.ClientRef{ClientId: me, Sequence: seq, Ack: max(seq, 17) - 17}, Counter: cmd.Counter, Count: cmd.Count}
-		op := Op{Caller: c.id, Command: cmd, Client: catalog.ClientID(me), Sequence: seq, Call: c.l.H.now(), Fate: Unknown}
+		op := Op{Caller: c.id, Command: cmd, Client: catalog.ClientID(me), Sequence: seq, Call: c.l.H.now(), Outcome: Unknown}
 		sent := 0
-		for try := 0; try < 20 && (op.Fate != Acked || sent < 3); try++ {
+		for try := 0; try < 20 && (op.Outcome != Acked || sent < 3); try++ {
 			results := c.sendTwice(stubs, req)
 			sent += 2
 			for _, r := range results {
-				if op.Fate != Acked {
-					op.Fate, op.Result, op.Return = Acked, r, c.l.H.now()
-				} else if !sameAnswer(op.Result, r) || op.Result.Revision != r.Revision {
-					c.l.H.Violation("client %d sequence %d was answered %+v and %+v", me, seq, op.Result, r)
+				if op.Outcome != Acked {
+					op.Outcome, op.Result, op.Return = Acked, r, c.l.H.now()
+				} else if !sameResult(op.Result, r) || op.Result.Revision != r.Revision {
+					c.l.H.Violation("client %d, sequence %d got two different responses: %+v and %+v", me, seq, op.Result, r)
 				}
 			}
 			if len(results) == 0 {
-				testcluster.Rest(ctx, 100*time.Millisecond)
+				testcluster.Sleep(ctx, 100*time.Millisecond)
 			}
 		}
 		c.l.H.resent(sent - 1)
-		if op.Fate != Acked {
+		if op.Outcome != Acked {
 			op.Return = c.l.H.now()
 		}
 		c.l.H.Add(op)
 	}
 }
 
-// sendTwice sends one request to two nodes at once and returns the answers.
+// sendTwice sends a request to two nodes concurrently and returns the successful responses.
 func (c *caller) sendTwice(stubs []pb.KVClient, req *pb.AllocateIDsRequest) []catalog.Result {
 	first := c.r.IntN(len(stubs))
 	ch := make(chan *pb.WriteResponse, 2)
@@ -179,8 +179,8 @@ func (c *caller) sendTwice(stubs []pb.KVClient, req *pb.AllocateIDsRequest) []ca
 	return out
 }
 
-// watch follows the history, ends at random, and continues at another node from its
-// last revision, or sometimes from a revision that may be compacted.
+// watch repeatedly watches a random node for a random time. It resumes from the last revision it
+// saw or, occasionally, from an older revision that may be compacted.
 func (c *caller) watch(ctx context.Context) {
 	last := catalog.Revision(0)
 	for c.next(ctx) {
@@ -197,7 +197,7 @@ func (c *caller) watch(ctx context.Context) {
 		rev, compacted := c.watchOnce(ctx, cl, from)
 		_ = cl.Close() //nolint:errcheck // the watch has ended
 		if compacted {
-			// Continue from the present revision of the cluster.
+			// Resume from the cluster's current revision.
 			if _, meta, err := c.c.KeyValues(ctx, "none/"); err == nil {
 				rev = meta.Revision
 			}
@@ -225,7 +225,7 @@ func (c *caller) watchOnce(ctx context.Context, cl *client.Client, from catalog.
 		if err != nil {
 			w.Compacted = errors.Is(err, catalog.ErrCompacted)
 			if !w.Compacted && ctx.Err() == nil && !errors.Is(err, io.EOF) {
-				testcluster.Rest(ctx, 50*time.Millisecond)
+				testcluster.Sleep(ctx, 50*time.Millisecond)
 			}
 			break
 		}

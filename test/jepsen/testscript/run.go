@@ -1,7 +1,7 @@
-// Package testscript runs scripts that inject faults into a cluster and check the
-// results. The language is rsc.io/script with the actions of test/jepsen/testcluster,
-// the workloads and judges of test/jepsen/testhistory, and every verb of the stave
-// program; testdata/README.md describes it.
+// Package testscript runs scripts that inject faults into a cluster and check the results. The
+// language is rsc.io/script, extended with the actions of package testcluster, the workloads and
+// checkers of package testhistory, and all stave subcommands. See testdata/README.md for a
+// reference.
 package testscript
 
 import (
@@ -26,28 +26,26 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testtablet"
 )
 
-// CLI runs one command line of the stave program in this process and returns its
-// exit code.
+// CLI runs a stave command line in this process and returns its exit code.
 type CLI func(ctx context.Context, in io.Reader, out, errs io.Writer, env map[string]string, dial func(context.Context, string) (net.Conn, error), args []string) int
 
-// Runner runs scripts of one kind.
+// Runner runs scripts on one backend.
 type Runner struct {
 	// Kind is "sim" or "proc".
 	Kind string
-	// Open makes a cluster without starting it.
+	// Open creates a cluster without starting it.
 	Open func(testcluster.Config) (*testcluster.Cluster, error)
 	CLI  CLI
-	// Dir is the script's own directory; clusters live in it.
+	// Dir is the script's working directory, which also holds the cluster's files.
 	Dir  string
 	Seed uint64
-	// TLS is the default for scripts that do not say whether the cluster has
-	// certificates.
+	// TLS is the default for scripts that specify neither tls nor plain.
 	TLS bool
-	// Keep is the directory for the history of a failed run.
+	// Keep is the directory in which a failed run saves its history.
 	Keep string
 }
 
-// run is one script under way.
+// run is the state of a running script.
 type run struct {
 	*Runner
 	ctx  context.Context
@@ -55,16 +53,16 @@ type run struct {
 	h    *testhistory.History
 	load *testhistory.Load
 	code int
-	// led is the leader at the last use of the word "leader".
-	led     string
-	observe context.CancelFunc
-	seen    chan struct{}
-	report  *testhistory.Report
-	tablets *testtablet.Servers
+	// lastLeader is the node that the selector "leader" last resolved to.
+	lastLeader string
+	observe    context.CancelFunc
+	seen       chan struct{}
+	report     *testhistory.Report
+	tablets    *testtablet.Servers
 }
 
-// OnlyIn returns the kind of runner that a script is restricted to, and why; "" if
-// there is no restriction. The script has a line "# only RUNNER: reason" for it.
+// OnlyIn returns the backend that a script is restricted to, and the reason, from a line of the
+// form "# only RUNNER: reason". It returns empty strings if there is no such line.
 func OnlyIn(text []byte) (kind, reason string) {
 	for line := range strings.Lines(string(text)) {
 		if rest, ok := strings.CutPrefix(line, "# only "); ok {
@@ -91,18 +89,18 @@ func (r *Runner) Run(ctx context.Context, file string, log io.Writer) (err error
 		if err == nil {
 			err = closed
 		}
-		err = errors.Join(err, x.end(err != nil, log))
+		err = errors.Join(err, x.cleanup(err != nil, log))
 	}()
 	return x.engine().Execute(st, filepath.Base(file), bufio.NewReader(bytes.NewReader(text)), log)
 }
 
-// end stops the cluster and the processes that a script left running. After a failure
-// it also checks and keeps the history.
-func (x *run) end(failed bool, log io.Writer) error {
+// cleanup stops the cluster and any processes that the script left running. After a failure, it
+// also checks and saves the history.
+func (x *run) cleanup(failed bool, log io.Writer) error {
 	if x.c == nil {
 		return nil
 	}
-	x.endBackground()
+	x.stopBackground()
 	if x.report == nil && failed {
 		if r, err := testhistory.Check(x.c, x.h); err == nil {
 			x.report = r
@@ -112,14 +110,14 @@ func (x *run) end(failed bool, log io.Writer) error {
 		_, _ = fmt.Fprintln(log, x.report)
 	}
 	if failed && x.report != nil && x.Keep != "" {
-		file, err := testhistory.Keep(x.Keep, x.c, x.h, x.report)
-		_, _ = fmt.Fprintln(log, "history kept in", file, err)
+		file, err := testhistory.Save(x.Keep, x.c, x.h, x.report)
+		_, _ = fmt.Fprintln(log, "history saved in", file, err)
 	}
 	return x.c.Finish()
 }
 
-// endBackground ends the tablet servers and the observer of the nodes.
-func (x *run) endBackground() {
+// stopBackground stops the tablet servers and the node observer.
+func (x *run) stopBackground() {
 	if x.tablets != nil {
 		if err := x.tablets.Close(); err != nil {
 			x.h.Violation("%v", err)
@@ -139,18 +137,18 @@ func (x *run) engine() *script.Engine {
 		cmds[name] = std[name]
 	}
 	maps.Copy(cmds, x.actions())
-	maps.Copy(cmds, x.others())
+	maps.Copy(cmds, x.clusterCommands())
 	maps.Copy(cmds, x.tabletActions())
 	return &script.Engine{Cmds: cmds, Conds: map[string]script.Cond{
-		"sim":  script.BoolCondition("in virtual time", x.Kind == "sim"),
-		"proc": script.BoolCondition("against processes", x.Kind == "proc"),
-		"power-loss": script.OnceCondition("where power can be lost", func() (bool, error) {
+		"sim":  script.BoolCondition("running in virtual time", x.Kind == "sim"),
+		"proc": script.BoolCondition("running against real processes", x.Kind == "proc"),
+		"power-loss": script.OnceCondition("power loss can be simulated", func() (bool, error) {
 			return x.Kind == "proc" && testcluster.CanLosePower() == nil, nil
 		}),
 	}}
 }
 
-// action makes a script command from an action that needs a cluster.
+// action creates a script command for an action that needs a cluster.
 func (x *run) action(args, summary string, do func(args []string) error) script.Cmd {
 	return script.Command(script.CmdUsage{Summary: summary, Args: args}, func(_ *script.State, args ...string) (script.WaitFunc, error) {
 		if x.c == nil {
@@ -160,7 +158,7 @@ func (x *run) action(args, summary string, do func(args []string) error) script.
 	})
 }
 
-var errNoCluster = errors.New("no cluster: begin with 'cluster'")
+var errNoCluster = errors.New("no cluster; run 'cluster' first")
 
 func (x *run) nodes(words []string) ([]string, error) {
 	if x.c == nil {
@@ -171,7 +169,7 @@ func (x *run) nodes(words []string) ([]string, error) {
 	}
 	ids, err := x.c.Select(x.ctx, words...)
 	if err == nil && slices.Contains(words, "leader") {
-		x.led = ids[slices.Index(words, "leader")]
+		x.lastLeader = ids[slices.Index(words, "leader")]
 	}
 	return ids, err
 }
@@ -179,7 +177,7 @@ func (x *run) nodes(words []string) ([]string, error) {
 func duration(word string) (time.Duration, error) {
 	d, err := time.ParseDuration(strings.TrimPrefix(word, "+"))
 	if err != nil {
-		return 0, fmt.Errorf("duration %q: want one like 500ms, 10s or -1h", word)
+		return 0, fmt.Errorf("invalid duration %q: want a value such as 500ms, 10s or -1h", word)
 	}
 	return d, nil
 }

@@ -17,7 +17,7 @@ func (x *run) tabletActions() map[string]script.Cmd {
 			for _, a := range args {
 				id, err := strconv.Atoi(a)
 				if err != nil || id < 0 {
-					return fmt.Errorf("tablet server %q: want a number from 0", a)
+					return fmt.Errorf("tablet server ID %q: want a non-negative number", a)
 				}
 				if err := do(id); err != nil {
 					return err
@@ -27,7 +27,7 @@ func (x *run) tabletActions() map[string]script.Cmd {
 		}
 	}
 	return map[string]script.Cmd{
-		"start-tablet": x.action("ID...", "start tablet servers; does not wait", func(args []string) error {
+		"start-tablet": x.action("ID...", "start tablet servers without waiting for them", func(args []string) error {
 			if x.tablets == nil {
 				x.tablets = testtablet.New(x.c)
 			}
@@ -39,7 +39,7 @@ func (x *run) tabletActions() map[string]script.Cmd {
 			}
 			return each(x.tablets.Kill)(args)
 		}),
-		"rows": script.Command(script.CmdUsage{Summary: "write rows to tablet servers, read and check them", Args: "N for DURATION", Async: true}, x.rows),
+		"rows": script.Command(script.CmdUsage{Summary: "write rows to tablet servers, then read them back and verify them", Args: "N for DURATION", Async: true}, x.rows),
 	}
 }
 
@@ -49,7 +49,7 @@ func (x *run) rows(_ *script.State, args ...string) (script.WaitFunc, error) {
 		return nil, err
 	}
 	if x.tablets == nil {
-		return nil, fmt.Errorf("no tablet servers: begin with 'start-tablet'")
+		return nil, fmt.Errorf("no tablet servers; run 'start-tablet' first")
 	}
 	var written testtablet.Written
 	done := make(chan error, 1)

@@ -19,22 +19,22 @@ import (
 
 const (
 	table = "rows.t"
-	// keysEach is how many keys a writer has in each partition.
+	// keysEach is the number of keys per writer and partition.
 	keysEach = 40
-	// partitionEvery is how often writers begin a new partition, after a rescale.
+	// partitionEvery is how often the table is rescaled and the writers move to a new partition.
 	partitionEvery = 8 * time.Second
-	putWithin      = 5 * time.Second
-	readWithin     = time.Minute
+	putTimeout     = 5 * time.Second
+	readTimeout    = time.Minute
 )
 
-// key is a row that only one writer writes, with increasing numbers.
+// key identifies a row. A single writer writes increasing numbers to it.
 type key struct {
 	a         int32
 	partition string
 }
 
-// fate has the bounds of a key's stored number: acked <= stored <= tried.
-type fate struct {
+// keyState bounds the number stored under a key: acked <= stored <= tried.
+type keyState struct {
 	acked, tried int
 	home         string // table, partition and bucket of the key; must never change
 }
@@ -44,18 +44,18 @@ type writer struct {
 	id   int32
 	t    *kv.Table
 	r    *rand.Rand
-	keys map[key]*fate
+	keys map[key]*keyState
 }
 
-// Written has the counts of a Write.
+// Written contains the statistics of a call to Write.
 type Written struct {
-	Acked, Refused, Keys int
-	Found                kv.Found
+	Acked, Rejected, Keys int
+	Found                 kv.Found
 }
 
-// Write runs writers that put rows until ctx ends, and rescales the table before each
-// new partition. Then it reads every key and checks the files of all buckets. All
-// faults must have ended by then.
+// Write puts rows from concurrent writers until ctx is done, and rescales the table before each new
+// partition. It then reads back every key and checks the files of all buckets. All faults must have
+// been cleared by that time.
 func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written, error) {
 	var sum Written
 	c, err := s.c.Client(nil, client.WithName("rows"))
@@ -76,7 +76,7 @@ func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written,
 	errs := make([]error, writers)
 	sums := make([]Written, writers)
 	for i := range writers {
-		w := &writer{id: int32(i), t: t, r: rand.New(rand.NewPCG(seed, uint64(i))), keys: map[key]*fate{}}
+		w := &writer{id: int32(i), t: t, r: rand.New(rand.NewPCG(seed, uint64(i))), keys: map[key]*keyState{}}
 		all.Go(func() {
 			for ctx.Err() == nil && errs[i] == nil {
 				errs[i] = w.put(int(newest.Load()), &sums[i])
@@ -85,14 +85,14 @@ func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written,
 		})
 	}
 	r := rand.New(rand.NewPCG(seed, uint64(writers)))
-	for testcluster.Rest(ctx, partitionEvery); ctx.Err() == nil; testcluster.Rest(ctx, partitionEvery) {
+	for testcluster.Sleep(ctx, partitionEvery); ctx.Err() == nil; testcluster.Sleep(ctx, partitionEvery) {
 		// The rescale may fail: the next partition then has the old bucket count.
 		_, _ = c.Do(ctx, catalog.RescaleTable{Table: table, Buckets: 1 + r.Int32N(8)}) //nolint:errcheck // see above
 		newest.Add(1)
 	}
 	all.Wait()
 	for _, w := range sums {
-		sum.Acked, sum.Refused, sum.Keys = sum.Acked+w.Acked, sum.Refused+w.Refused, sum.Keys+w.Keys
+		sum.Acked, sum.Rejected, sum.Keys = sum.Acked+w.Acked, sum.Rejected+w.Rejected, sum.Keys+w.Keys
 	}
 	sum.Found, err = kv.CheckDir(s.dir)
 	return sum, errors.Join(errors.Join(errs...), err)
@@ -118,36 +118,36 @@ func (k key) row() []routing.Value {
 	return []routing.Value{routing.Int(k.a), routing.String(k.partition)}
 }
 
-// put writes one key of the newest partitions with the next number. A put without an
-// acknowledgement may have taken effect.
+// put writes the next number to a random key in one of the newest partitions. An unacknowledged put
+// may still have taken effect.
 func (w *writer) put(newest int, sum *Written) error {
 	k := key{w.id*keysEach + w.r.Int32N(keysEach), "p" + strconv.Itoa(max(0, newest-w.r.IntN(3)))}
 	f := w.keys[k]
 	if f == nil {
-		f = &fate{}
+		f = &keyState{}
 		w.keys[k] = f
 	}
 	f.tried++
-	ctx, cancel := context.WithTimeout(context.Background(), putWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), putTimeout)
 	defer cancel()
 	route, err := w.t.Put(ctx, k.row(), []byte(strconv.Itoa(f.tried)))
 	if err != nil {
-		sum.Refused++
-		testcluster.Rest(ctx, 50*time.Millisecond)
+		sum.Rejected++
+		testcluster.Sleep(ctx, 50*time.Millisecond)
 		return nil
 	}
 	sum.Acked++
 	f.acked = f.tried
-	testcluster.Rest(ctx, 5*time.Millisecond)
+	testcluster.Sleep(ctx, 5*time.Millisecond)
 	return f.at(k, route)
 }
 
 // at records the bucket in which a key was found, and returns an error if it has
 // changed.
-func (f *fate) at(k key, r routing.Route) error {
+func (f *keyState) at(k key, r routing.Route) error {
 	got := fmt.Sprintf("bucket %d of partition %d of table %d", r.Bucket, r.Partition, r.Table)
 	if f.home != "" && f.home != got {
-		return fmt.Errorf("key %d of %s was in %s and is in %s", k.a, k.partition, f.home, got)
+		return fmt.Errorf("key %d of %s moved from %s to %s", k.a, k.partition, f.home, got)
 	}
 	f.home = got
 	return nil
@@ -155,7 +155,7 @@ func (f *fate) at(k key, r routing.Route) error {
 
 // readAll reads every key that was ever acknowledged.
 func (w *writer) readAll(sum *Written) error {
-	ctx, cancel := context.WithTimeout(context.Background(), readWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
 	defer cancel()
 	for k, f := range w.keys {
 		if f.acked == 0 {
@@ -166,7 +166,7 @@ func (w *writer) readAll(sum *Written) error {
 			return fmt.Errorf("key %d of %s, %d acknowledged: %w", k.a, k.partition, f.acked, err)
 		}
 		if got, err := strconv.Atoi(string(row.GetValue())); err != nil || got < f.acked || got > f.tried {
-			return fmt.Errorf("key %d of %s is %q, %d was acknowledged and %d tried", k.a, k.partition, row.GetValue(), f.acked, f.tried)
+			return fmt.Errorf("key %d of %s is %q, want between %d (acknowledged) and %d (attempted)", k.a, k.partition, row.GetValue(), f.acked, f.tried)
 		}
 		if err := f.at(k, route); err != nil {
 			return err

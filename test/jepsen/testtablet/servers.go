@@ -1,8 +1,8 @@
-// Package testtablet runs tablet servers with a cluster under test and writes rows to
-// them through the router. They are the servers of examples/bucketkv, each in its own
-// process. They are killed and restarted while tables are rescaled and nodes of the
-// cluster fail. A key of a partition must always be in one bucket, a bucket must have
-// one writer at a time, and acknowledged rows must be readable.
+// Package testtablet runs tablet servers against a cluster under test and writes rows to them
+// through the router. Each server is an examples/bucketkv server in its own process. Tests kill and
+// restart the servers while tables are rescaled and cluster nodes fail. Throughout, a key must stay
+// in the same bucket of its partition, a bucket must have one writer at a time, and acknowledged
+// rows must remain readable.
 package testtablet
 
 import (
@@ -26,10 +26,10 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// Verb is the first argument of a process that must call Serve.
-const Verb = "tablet"
+// Subcommand is the first argument of a process that must call Serve.
+const Subcommand = "tablet"
 
-// ttl is how long a server's lease lasts without a renewal.
+// ttl is the lease TTL of a tablet server.
 const ttl = 2 * time.Second
 
 // Servers is a set of tablet servers that share one directory.
@@ -41,23 +41,23 @@ type Servers struct {
 	running map[int]*exec.Cmd
 }
 
-// New returns the servers of a cluster without starting any.
+// New returns an empty set of tablet servers for a cluster.
 func New(c *testcluster.Cluster) *Servers {
 	return &Servers{c: c, dir: filepath.Join(c.Dir(), "buckets"), running: map[int]*exec.Cmd{}}
 }
 
-// Start starts a server and does not wait until it is ready.
+// Start starts a server without waiting for it to become ready.
 func (s *Servers) Start(id int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.running[id] != nil {
-		return fmt.Errorf("tablet server %d runs already", id)
+		return fmt.Errorf("tablet server %d is already running", id)
 	}
-	cmd, err := s.c.ClientProcess(Verb, strconv.Itoa(id), s.dir, strings.Join(s.c.Endpoints(), ","))
+	cmd, err := s.c.ClientProcess(Subcommand, strconv.Itoa(id), s.dir, strings.Join(s.c.Endpoints(), ","))
 	if err != nil {
 		return err
 	}
-	if _, err := cmd.StdinPipe(); err != nil { // it is closed when the parent ends
+	if _, err := cmd.StdinPipe(); err != nil { // the pipe closes when the parent exits
 		return err
 	}
 	cmd.Stderr = os.Stderr
@@ -68,17 +68,17 @@ func (s *Servers) Start(id int) error {
 	return nil
 }
 
-// Kill ends a server without a shutdown.
+// Kill terminates a server abruptly.
 func (s *Servers) Kill(id int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	cmd := s.running[id]
 	if cmd == nil {
-		return fmt.Errorf("tablet server %d does not run", id)
+		return fmt.Errorf("tablet server %d is not running", id)
 	}
 	delete(s.running, id)
 	if err := cmd.Process.Kill(); err != nil {
-		return fmt.Errorf("tablet server %d ended by itself: %w", id, err)
+		return fmt.Errorf("tablet server %d exited unexpectedly: %w", id, err)
 	}
 	_ = cmd.Wait() // returns an error, because the process was killed
 	return nil
@@ -99,11 +99,10 @@ func (s *Servers) Close() error {
 	return errors.Join(errs...)
 }
 
-// Serve is the main function of a tablet server's process. It returns when the
-// parent ends.
+// Serve is the main function of a tablet server process. It returns when the parent process exits.
 func Serve(dial func(context.Context, string) (net.Conn, error), args []string) error {
 	if len(args) != 3 {
-		return fmt.Errorf("arguments %q: want id, directory and endpoints", args)
+		return fmt.Errorf("arguments %q: want ID, directory and endpoints", args)
 	}
 	id, err := strconv.ParseInt(args[0], 10, 32)
 	if err != nil {

@@ -9,9 +9,8 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// class is the kind of component that a fault affects. A round has faults of two
-// classes. Process faults come last, so that the other fault still finds a running
-// process.
+// class is the kind of component that a fault affects. Each round combines faults of two classes.
+// Process faults are injected last, so that the other fault still finds a running process.
 type class uint8
 
 const (
@@ -21,44 +20,44 @@ const (
 	process
 )
 
-// fault affects the victim of the round or, if it is wide, any number of nodes. Its
-// share is its weight among the faults of its class. A fault does nothing if it finds
-// no suitable node.
+// fault is a fault that a round can inject. It affects the round's victim or, if wide is set, any
+// number of nodes. share is its weight among the faults of its class. A fault does nothing if there
+// is no suitable node.
 type fault struct {
 	name  string
 	class class
 	share int
 	wide  bool
-	power bool // needs disks that can lose power
+	power bool // requires disks that support power loss
 	do    func(ctx context.Context, t *torturer) error
 }
 
-// faults has all faults.
+// faults lists all faults.
 var faults = []fault{
-	{name: "kill", class: process, share: 3, do: func(_ context.Context, t *torturer) error { return t.gone(t.c.Kill, t.victim) }},
+	{name: "kill", class: process, share: 3, do: func(_ context.Context, t *torturer) error { return t.terminate(t.c.Kill, t.victim) }},
 	{name: "stop", class: process, share: 1, do: func(ctx context.Context, t *torturer) error {
-		return t.gone(func(ids ...string) error { return t.c.Stop(ctx, ids...) }, t.victim)
+		return t.terminate(func(ids ...string) error { return t.c.Stop(ctx, ids...) }, t.victim)
 	}},
 	{name: "restart twice", class: process, share: 1, do: restartTwice},
 	{name: "pause", class: process, share: 3, do: func(_ context.Context, t *torturer) error { return t.pause(t.victim) }},
-	{name: "pause leader after leader", class: process, share: 12, do: pauseLeaders},
+	{name: "pause successive leaders", class: process, share: 12, do: pauseLeaders},
 	{name: "power loss", class: process, share: 12, power: true, do: func(_ context.Context, t *torturer) error { return t.losePower(t.victim) }},
-	{name: "kill majority", class: process, share: 2, wide: true, do: func(_ context.Context, t *torturer) error { return t.gone(t.c.Kill, t.majority()...) }},
-	{name: "kill all", class: process, share: 1, wide: true, do: func(_ context.Context, t *torturer) error { return t.gone(t.c.Kill, t.c.Running()...) }},
-	{name: "power loss of all", class: process, share: 4, wide: true, power: true, do: func(_ context.Context, t *torturer) error {
+	{name: "kill majority", class: process, share: 2, wide: true, do: func(_ context.Context, t *torturer) error { return t.terminate(t.c.Kill, t.majority()...) }},
+	{name: "kill all", class: process, share: 1, wide: true, do: func(_ context.Context, t *torturer) error { return t.terminate(t.c.Kill, t.c.Running()...) }},
+	{name: "power loss on all nodes", class: process, share: 4, wide: true, power: true, do: func(_ context.Context, t *torturer) error {
 		return t.losePower(t.c.Running()...)
 	}},
 	{name: "pause in turn", class: process, share: 1, wide: true, do: pauseInTurn},
 
 	{name: "isolate", class: network, share: 3, do: func(_ context.Context, t *torturer) error { t.c.Isolate(t.victim, false); return nil }},
-	{name: "isolate from clients, too", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.Isolate(t.victim, true); return nil }},
-	{name: "make deaf", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.OneWay(t.victim, true); return nil }},
-	{name: "make mute", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.OneWay(t.victim, false); return nil }},
-	{name: "cut answers to clients", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+	{name: "isolate from nodes and clients", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.Isolate(t.victim, true); return nil }},
+	{name: "block incoming traffic", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.OneWay(t.victim, true); return nil }},
+	{name: "block outgoing traffic", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.OneWay(t.victim, false); return nil }},
+	{name: "block client responses", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
 		t.c.Cut(t.victim, testcluster.ClientHost)
 		return nil
 	}},
-	{name: "cut calls of clients", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+	{name: "block client requests", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
 		t.c.Cut(testcluster.ClientHost, t.victim)
 		return nil
 	}},
@@ -66,7 +65,7 @@ var faults = []fault{
 	{name: "resets", class: network, share: 1, do: func(ctx context.Context, t *torturer) error {
 		for range 5 {
 			t.c.Reset(t.victim)
-			testcluster.Rest(ctx, 150*time.Millisecond)
+			testcluster.Sleep(ctx, 150*time.Millisecond)
 		}
 		return nil
 	}},
@@ -91,10 +90,10 @@ var faults = []fault{
 	{name: "disk freezes", class: disk, share: 1, do: func(_ context.Context, t *torturer) error { return t.disk(testcluster.DiskFrozen, t.victim) }},
 	{name: "disk breaks", class: disk, share: 1, do: func(ctx context.Context, t *torturer) error {
 		err := t.disk(testcluster.DiskBroken, t.victim)
-		testcluster.Rest(ctx, time.Second) // the node may end by itself
-		return errors.Join(err, t.gone(t.c.Kill, t.victim))
+		testcluster.Sleep(ctx, time.Second) // the node may exit on its own
+		return errors.Join(err, t.terminate(t.c.Kill, t.victim))
 	}},
-	{name: "disk full at majority", class: disk, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
+	{name: "disk full on a majority", class: disk, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
 		return t.disk(testcluster.DiskFull, t.majority()...)
 	}},
 
@@ -108,9 +107,9 @@ var faults = []fault{
 		return nil
 	}},
 	{name: "change members", class: cluster, share: 2, do: func(ctx context.Context, t *torturer) error {
-		t.guests, t.changing = !t.guests, true
+		t.wantSpares, t.changing = !t.wantSpares, true
 		if err := t.members(ctx); err != nil {
-			t.Log("         change of members: %v", err) // the heal completes it
+			t.Log("         membership change: %v", err) // heal completes the change
 		}
 		return nil
 	}},
@@ -118,19 +117,19 @@ var faults = []fault{
 
 func restartTwice(ctx context.Context, t *torturer) error {
 	for range 2 {
-		if err := t.gone(t.c.Kill, t.victim); err != nil {
+		if err := t.terminate(t.c.Kill, t.victim); err != nil {
 			return err
 		}
 		if err := t.c.Start(t.victim); err != nil {
 			return err
 		}
-		testcluster.Rest(ctx, 500*time.Millisecond)
+		testcluster.Sleep(ctx, 500*time.Millisecond)
 	}
 	return nil
 }
 
-// pauseLeaders pauses three leaders in sequence, each until another node leads and
-// commits. Meanwhile reads wait at the paused leader.
+// pauseLeaders pauses three successive leaders, each until another node has taken over and
+// committed. Meanwhile, reads queue up at the paused leader.
 func pauseLeaders(ctx context.Context, t *torturer) error {
 	for range 3 {
 		id := t.leader(ctx)
@@ -138,9 +137,9 @@ func pauseLeaders(ctx context.Context, t *torturer) error {
 			return err
 		}
 		for end := time.Now().Add(3 * time.Second); t.c.Leader(ctx) == "" && time.Now().Before(end); {
-			testcluster.Rest(ctx, 50*time.Millisecond)
+			testcluster.Sleep(ctx, 50*time.Millisecond)
 		}
-		testcluster.Rest(ctx, 200*time.Millisecond)
+		testcluster.Sleep(ctx, 200*time.Millisecond)
 		if err := t.c.Resume(id); err != nil {
 			return err
 		}
@@ -153,7 +152,7 @@ func pauseInTurn(ctx context.Context, t *torturer) error {
 		if err := t.pause(id); err != nil {
 			return err
 		}
-		testcluster.Rest(ctx, 700*time.Millisecond)
+		testcluster.Sleep(ctx, 700*time.Millisecond)
 		if err := t.c.Resume(id); err != nil {
 			return err
 		}
@@ -168,12 +167,12 @@ func (t *torturer) majority() []string {
 	return ids[:len(ids)/2+1]
 }
 
-// gone calls end for the nodes that run.
-func (t *torturer) gone(end func(ids ...string) error, ids ...string) error {
+// terminate calls end with those of the given nodes that are running.
+func (t *torturer) terminate(end func(ids ...string) error, ids ...string) error {
 	running, paused := t.c.Running(), t.c.Paused()
 	ids = slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !slices.Contains(running, id) })
 	for _, id := range ids {
-		if slices.Contains(paused, id) { // end needs a process that is not paused
+		if slices.Contains(paused, id) { // end requires a process that is not paused
 			if err := t.c.Resume(id); err != nil {
 				return err
 			}
@@ -182,11 +181,11 @@ func (t *torturer) gone(end func(ids ...string) error, ids ...string) error {
 	return end(ids...)
 }
 
-// losePower makes nodes lose power at the same time. Spares have no separate disk and
+// losePower cuts the power of several nodes at the same time. Spares have no disk of their own and
 // are killed instead.
 func (t *torturer) losePower(ids ...string) error {
 	spare := func(id string) bool { return slices.Contains(t.c.Spares(), id) }
-	return t.gone(func(ids ...string) error {
+	return t.terminate(func(ids ...string) error {
 		i := slices.IndexFunc(ids, spare)
 		if i < 0 {
 			return t.c.PowerLoss(ids...)

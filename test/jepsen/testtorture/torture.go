@@ -1,7 +1,7 @@
-// Package testtorture injects random faults into a cluster under all workloads at
-// once, two kinds of fault at a time, and checks the history with the judges of
-// test/jepsen/testhistory. A seed determines the workloads, the faults and their times,
-// but not the interleaving. The log and the history of a failed run are kept.
+// Package testtorture runs all workloads concurrently against a cluster, injects random faults two
+// kinds at a time, and checks the history with package testhistory. The seed determines the
+// workloads, the faults and their timing, but not the interleaving. The logs and the history of a
+// failed run are saved.
 package testtorture
 
 import (
@@ -19,28 +19,28 @@ import (
 
 // Config configures a run.
 type Config struct {
-	// Duration is the time with faults, without the start and the end of a run.
+	// Duration is how long faults are injected. It excludes startup and the final checks.
 	Duration time.Duration
 	Seed     uint64
-	// Callers is the number of callers of each workload, and Pause how long they wait
-	// between calls.
+	// Callers is the number of callers for each workload. Pause is how long they wait between
+	// calls.
 	Callers map[string]int
 	Pause   time.Duration
-	// Every is the average duration of a round of faults.
+	// Every is the average duration of a round.
 	Every time.Duration
-	// PowerLoss is true if the cluster's disks can lose power.
+	// PowerLoss enables power loss faults. The cluster's disks must support them.
 	PowerLoss bool
-	// Log gets a line per fault; default: none.
+	// Log, if not nil, receives a line for each round of faults.
 	Log func(format string, args ...any)
 }
 
-// Few returns a small number of callers for every workload, for virtual time, where
-// only the number of calls takes real time.
+// Few returns a small number of callers for each workload. It suits virtual time, where the real
+// duration of a run depends only on the number of calls.
 func Few() map[string]int {
 	return map[string]int{"kv": 4, "layout": 4, "ids": 4, "echo": 4, "bank": 2, "partitions": 2, "big": 1, "servers": 2, "isr": 1, "watch": 2, "locks": 3}
 }
 
-// Many returns enough callers to keep processes busy: commands of many callers share
+// Many returns enough callers to keep real processes busy, so that commands are batched into shared
 // messages and syncs.
 func Many() map[string]int {
 	return map[string]int{
@@ -48,7 +48,7 @@ func Many() map[string]int {
 	}
 }
 
-// torturer is one run.
+// torturer is the state of one run.
 type torturer struct {
 	Config
 	c *testcluster.Cluster
@@ -56,22 +56,21 @@ type torturer struct {
 	r *rand.Rand
 	// victim is the node that the faults of this round affect.
 	victim string
-	// guests is true if the cluster's spares should be members, changing is true
-	// while that change is incomplete.
-	guests, changing bool
+	// wantSpares is true if the spares should be members. changing is true while that membership
+	// change is incomplete.
+	wantSpares, changing bool
 }
 
-// Run injects faults into an open cluster, heals it, finishes it and checks its
-// history.
+// Run injects faults into an open cluster, then heals it, shuts it down and checks its history.
 func Run(ctx context.Context, c *testcluster.Cluster, cfg Config) (*testhistory.Report, *testhistory.History, error) {
 	if cfg.Log == nil {
 		cfg.Log = func(string, ...any) {}
 	}
-	h := testhistory.New(c.Began())
+	h := testhistory.New(c.StartTime())
 	t := &torturer{Config: cfg, c: c, h: h, r: rand.New(rand.NewPCG(cfg.Seed, 2))}
 	load := testhistory.NewLoad(c, h, cfg.Seed)
 	load.Pause = cfg.Pause
-	loadCtx, endLoad := context.WithCancel(ctx)
+	loadCtx, stopLoad := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	for _, kind := range testhistory.KindNames {
 		if n := cfg.Callers[kind]; n > 0 {
@@ -86,7 +85,7 @@ func Run(ctx context.Context, c *testcluster.Cluster, cfg Config) (*testhistory.
 	var seen sync.WaitGroup
 	seen.Go(func() { load.Observe(observed, 200*time.Millisecond) })
 	err := t.injectFaults(ctx)
-	endLoad()
+	stopLoad()
 	wg.Wait()
 	err = errors.Join(err, testhistory.Converge(ctx, c, h)) // otherwise the archive could lack the last entries
 	endObserving()
@@ -101,12 +100,12 @@ func Run(ctx context.Context, c *testcluster.Cluster, cfg Config) (*testhistory.
 	return report, h, nil
 }
 
-// injectFaults runs rounds of faults until the time is over. Three of four rounds affect one
-// node, most often the leader, so that the others continue without it. The fourth
-// round may affect any number of nodes. It is a violation if the cluster does not
-// recover after a round, and harm returns an error after three such rounds in a row.
+// injectFaults runs rounds of faults for the configured duration. Three out of four rounds affect a
+// single node, usually the leader, so that the others can continue without it. The fourth can
+// affect any number of nodes. Failing to recover after a round is a violation, and injectFaults
+// returns an error after three such rounds in a row.
 func (t *torturer) injectFaults(ctx context.Context) error {
-	testcluster.Rest(ctx, time.Second)
+	testcluster.Sleep(ctx, time.Second)
 	bad := 0
 	for end, round := time.Now().Add(t.Duration), 1; time.Now().Before(end) && ctx.Err() == nil; round++ {
 		t.victim = t.leader(ctx)
@@ -119,10 +118,10 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 				return fmt.Errorf("%s: %w; %+v", f.name, err, t.c.Statuses(ctx))
 			}
 			names = append(names, f.name)
-			testcluster.Rest(ctx, 300*time.Millisecond)
+			testcluster.Sleep(ctx, 300*time.Millisecond)
 		}
-		t.Log("%6.1f s: %s: %s", time.Since(t.c.Began()).Seconds(), t.victim, strings.Join(names, " + "))
-		testcluster.Rest(ctx, t.Every/2+time.Duration(t.r.Int64N(int64(t.Every))))
+		t.Log("%6.1f s: %s: %s", time.Since(t.c.StartTime()).Seconds(), t.victim, strings.Join(names, " + "))
+		testcluster.Sleep(ctx, t.Every/2+time.Duration(t.r.Int64N(int64(t.Every))))
 		err := t.heal(ctx, round%4 == 0)
 		if err == nil {
 			bad = 0
@@ -160,19 +159,19 @@ func (t *torturer) choose(of class, wide bool) fault {
 	return all[t.r.IntN(len(all))]
 }
 
-// heal ends the faults of one round. It returns an error unless writes work again, a
-// change of members can be completed and, if all is true, all nodes catch up.
+// heal clears the faults of one round. It returns an error unless writes succeed again, any pending
+// membership change completes and, if all is true, all nodes catch up.
 func (t *torturer) heal(ctx context.Context, all bool) error {
-	if err := testhistory.Revive(ctx, t.c, t.h); err != nil {
+	if err := testhistory.Recover(ctx, t.c, t.h); err != nil {
 		return err
 	}
-	change, cancel := context.WithTimeout(ctx, membersWithin)
+	change, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
 	for err := t.members(change); err != nil; err = t.members(change) {
 		if change.Err() != nil {
-			return fmt.Errorf("members are not changed within %s: %w", membersWithin, err)
+			return fmt.Errorf("membership change did not complete within %s: %w", membershipTimeout, err)
 		}
-		testcluster.Rest(change, 100*time.Millisecond)
+		testcluster.Sleep(change, 100*time.Millisecond)
 	}
 	if !all {
 		return nil
@@ -180,16 +179,16 @@ func (t *torturer) heal(ctx context.Context, all bool) error {
 	return testhistory.AwaitApplied(ctx, t.c)
 }
 
-// membersWithin is how long a change of members may take in a healthy cluster.
-const membersWithin = time.Minute
+// membershipTimeout is the time limit for a membership change in a healthy cluster.
+const membershipTimeout = time.Minute
 
-// members adds the spares as voters or removes them, as guests says.
+// members adds the spares as voters or removes them, depending on wantSpares.
 func (t *torturer) members(ctx context.Context) error {
 	if !t.changing {
 		return nil
 	}
 	do := t.c.Leave
-	if t.guests {
+	if t.wantSpares {
 		do = t.c.Join
 	}
 	for _, id := range t.c.Spares() {
@@ -201,7 +200,7 @@ func (t *torturer) members(ctx context.Context) error {
 	return nil
 }
 
-// any returns a random running node, "" if none runs.
+// any returns a random running node, or "" if there is none.
 func (t *torturer) any() string {
 	if ids := t.c.Running(); len(ids) > 0 {
 		return ids[t.r.IntN(len(ids))]

@@ -1,4 +1,4 @@
-# The shell in which TestExamples runs the examples of the pages, one after the other.
+# Prelude of the shell in which TestExamples runs the documentation examples.
 shopt -s expand_aliases
 ln -s "$REPOSITORY/examples" "$REPOSITORY/docs" .
 
@@ -6,14 +6,14 @@ make() { :; } # the test has built bin/stave
 
 curl() { command curl --silent --show-error --fail-with-body "$@"; }
 
-# scp copies to a host, which is a directory.
+# scp simulates a remote host with a local directory.
 scp() {
 	local to=${!#}
 	mkdir -p "${to%%:*}"
 	cp -r "${@:1:$#-1}" "${to/:/\/}"
 }
 
-# on_hosts runs its input in the background on each of the hosts, and waits until all answer.
+# on_hosts runs its input in the background on each host, and waits until all of them respond.
 on_hosts() {
 	local commands i pids=()
 	commands=$(cat)
@@ -23,7 +23,7 @@ on_hosts() {
 		pids[i]=$!
 	done
 	local probe=livez
-	[ $# -eq 1 ] || probe=readyz # one alone waits to be added
+	[ $# -eq 1 ] || probe=readyz # a single new node is not ready until it is added
 	for i in "$@"; do
 		until command curl -skf "https://10.0.0.$i:7501/$probe" >/dev/null; do
 			kill -0 "${pids[i]}"

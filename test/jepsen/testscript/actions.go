@@ -14,7 +14,7 @@ import (
 
 const nodesUsage = "NODE|leader|follower|followers|majority|all|last|down..."
 
-// each makes a script command from an action whose only arguments are nodes.
+// each creates a script command for an action whose only arguments are nodes.
 func (x *run) each(summary string, do func(ids ...string) error) script.Cmd {
 	return x.action(nodesUsage, summary, func(args []string) error {
 		ids, err := x.nodes(args)
@@ -25,44 +25,44 @@ func (x *run) each(summary string, do func(ids ...string) error) script.Cmd {
 	})
 }
 
-// actions returns the commands that inject or end faults.
+// actions returns the commands that inject or clear faults.
 func (x *run) actions() map[string]script.Cmd {
 	disk := func(mode testcluster.DiskMode) func(...string) error {
 		return func(ids ...string) error { return x.c.Disk(mode, ids...) }
 	}
 	return map[string]script.Cmd{
-		"start":      x.each("start nodes; does not wait", func(ids ...string) error { return x.c.Start(ids...) }),
-		"stop":       x.each("stop nodes politely", func(ids ...string) error { return x.c.Stop(x.ctx, ids...) }),
+		"start":      x.each("start nodes without waiting for them", func(ids ...string) error { return x.c.Start(ids...) }),
+		"stop":       x.each("stop nodes gracefully", func(ids ...string) error { return x.c.Stop(x.ctx, ids...) }),
 		"kill":       x.each("kill nodes", func(ids ...string) error { return x.c.Kill(ids...) }),
-		"power-loss": x.each("kill nodes and lose what they did not sync", func(ids ...string) error { return x.c.PowerLoss(ids...) }),
-		"pause":      x.each("stand nodes still", func(ids ...string) error { return x.c.Pause(ids...) }),
-		"resume":     x.each("undo pause", func(ids ...string) error { return x.c.Resume(ids...) }),
+		"power-loss": x.each("kill nodes and discard their unsynced writes", func(ids ...string) error { return x.c.PowerLoss(ids...) }),
+		"pause":      x.each("pause nodes", func(ids ...string) error { return x.c.Pause(ids...) }),
+		"resume":     x.each("resume paused nodes", func(ids ...string) error { return x.c.Resume(ids...) }),
 		"disk-full":  x.each("make writes fail with ENOSPC", disk(testcluster.DiskFull)),
 		"disk-ro":    x.each("make writes fail with EROFS", disk(testcluster.DiskReadOnly)),
 		"disk-stall": x.each("make writes hang", disk(testcluster.DiskStall)),
-		"disk-good":  x.each("undo the other disk orders", disk(testcluster.DiskGood)),
-		"reset": x.each("break all connections of nodes", func(ids ...string) error {
+		"disk-good":  x.each("clear disk faults", disk(testcluster.DiskHealthy)),
+		"reset": x.each("reset all connections of the nodes", func(ids ...string) error {
 			for _, id := range ids {
 				x.c.Reset(id)
 			}
 			return nil
 		}),
-		"bridge": x.action("NODE", "cut the others into halves that both reach NODE", func(args []string) error {
+		"bridge": x.action("NODE", "partition the other nodes into two halves that can both reach NODE", func(args []string) error {
 			ids, err := x.nodes(args)
 			if err == nil {
 				x.c.Bridge(ids[0])
 			}
 			return err
 		}),
-		"heal":       x.action("", "end all faults; nodes that are down stay so", func([]string) error { return x.c.Heal() }),
-		"partition":  x.action("NODES | NODES [| NODES]", "cut groups of nodes from each other", x.partition),
-		"cut":        x.action("FROM TO", "stop bytes in one direction; client and archive are hosts, too", x.cut),
-		"isolate":    x.action("[-clients] NODES", "cut nodes from all others, and with -clients from those", x.isolate),
-		"one-way":    x.action("deaf|mute NODE", "let a node only send, or only receive", x.oneWay),
-		"slow":       x.action("NODES DURATION", "delay every byte to and from nodes", x.slow),
-		"drop":       x.action("PERCENT%", "make all links lossy", x.drop),
-		"clock-jump": x.action("NODES DURATION", "move wall clocks", x.clockJump),
-		"add":        x.action("NODE", "add a started spare as non-voter", x.add),
+		"heal":       x.action("", "clear all faults without restarting stopped nodes", func([]string) error { return x.c.Heal() }),
+		"partition":  x.action("NODES | NODES [| NODES]", "partition the nodes into groups", x.partition),
+		"cut":        x.action("FROM TO", "block traffic in one direction; client and archive are also valid hosts", x.cut),
+		"isolate":    x.action("[-clients] NODES", "partition nodes from all other nodes, and with -clients also from the clients", x.isolate),
+		"one-way":    x.action("deaf|mute NODE", "block a node's incoming (deaf) or outgoing (mute) traffic", x.oneWay),
+		"slow":       x.action("NODES DURATION", "delay all traffic to and from the nodes", x.slow),
+		"drop":       x.action("PERCENT%", "simulate packet loss on all links", x.drop),
+		"clock-jump": x.action("NODES DURATION", "shift the wall clocks of the nodes", x.clockJump),
+		"add":        x.action("NODE", "add a running spare as a non-voter", x.add),
 	}
 }
 
@@ -158,7 +158,7 @@ func (x *run) drop(args []string) error {
 	}
 	n, err := strconv.Atoi(strings.TrimSuffix(args[0], "%"))
 	if err != nil || n < 1 || n > 90 {
-		return fmt.Errorf("share %q: want 1%% to 90%%", args[0])
+		return fmt.Errorf("loss rate %q: want 1%% to 90%%", args[0])
 	}
 	x.c.Drop(float64(n)/100, x.Seed)
 	return nil
@@ -177,8 +177,8 @@ func (x *run) add(args []string) error {
 	return nil
 }
 
-// known has the words that check accepts. All judges always run: the words only
-// document the purpose of the script.
+// known lists the property names that check accepts. They only document the purpose of a script;
+// all checkers always run.
 var known = []string{"linearizable", "invariants", "converged", "exactly-once", "watches", "leases", "logs", "hashes"}
 
 func knownWord(w string) bool { return slices.Contains(known, w) }

@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-func describe(in step, out outcome) string {
+func describe(in step, out output) string {
 	switch {
 	case in.read != nil:
 		return fmt.Sprintf("read: %d %q", in.read.Version, in.read.Value)
@@ -27,9 +27,9 @@ func describe(in step, out outcome) string {
 	return fmt.Sprintf("%s %+v: %s %d", in.cmd.Kind(), in.cmd, out.code, out.version)
 }
 
-// keepObject writes porcupine's visualization of an object and returns its path, or
-// the text of an error.
-func keepObject(dir, name string, info porcupine.LinearizationInfo) string {
+// saveVisualization writes Porcupine's visualization of an object's history. It returns the path of
+// the file, or an error message.
+func saveVisualization(dir, name string, info porcupine.LinearizationInfo) string {
 	file := filepath.Join(dir, "object-"+strings.NewReplacer("/", "_", " ", "_").Replace(name)+".html")
 	if err := errors.Join(os.MkdirAll(dir, 0o755), porcupine.VisualizePath(objectModel, info, file)); err != nil {
 		return err.Error()
@@ -37,17 +37,16 @@ func keepObject(dir, name string, info porcupine.LinearizationInfo) string {
 	return file
 }
 
-// Harmed has the methods of a cluster that Keep needs.
-type Harmed interface {
-	// Logs returns the files with the output of the nodes, by node.
+// Source is the subset of a cluster's methods that Save uses.
+type Source interface {
+	// Logs returns the path of each node's log file, by node ID.
 	Logs() map[string]string
 	Events() []testcluster.Event
 }
 
-// Keep writes a timeline of a run to a directory and returns its file. The timeline
-// has the faults, and below them the results of the calls in each second. Keep also
-// copies the output of the nodes there.
-func Keep(dir string, c Harmed, h *History, r *Report) (string, error) {
+// Save writes a timeline of a run to dir and returns its path. The timeline shows the faults above
+// the call outcomes per second. Save also copies the node logs to dir.
+func Save(dir string, c Source, h *History, r *Report) (string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
 	}
@@ -65,13 +64,13 @@ func Keep(dir string, c Harmed, h *History, r *Report) (string, error) {
 }
 
 const (
-	pixels   = 12 // per second
-	rowTall  = 14
-	barsTall = 160
+	pixels     = 12 // per second
+	rowHeight  = 14
+	barsHeight = 160
 )
 
-// timeline returns a run as HTML with one SVG.
-func timeline(c Harmed, h *History, r *Report) string {
+// timeline renders a run as an HTML page with an inline SVG.
+func timeline(c Source, h *History, r *Report) string {
 	var b strings.Builder
 	type second struct{ acked, unknown, failed int }
 	var bars []second
@@ -82,7 +81,7 @@ func timeline(c Harmed, h *History, r *Report) string {
 			bars = append(bars, second{})
 		}
 		s := &bars[at(op.Return)]
-		switch op.Fate {
+		switch op.Outcome {
 		case Acked:
 			s.acked++
 		case Unknown:
@@ -102,19 +101,19 @@ func timeline(c Harmed, h *History, r *Report) string {
 			lanes[e.Kind] = len(lanes)
 		}
 	}
-	base := (len(lanes)+2)*rowTall + barsTall
+	base := (len(lanes)+2)*rowHeight + barsHeight
 	fmt.Fprintf(&b, "<!doctype html><meta charset=utf-8><title>timeline</title><style>body{font:12px sans-serif}</style>\n")
-	fmt.Fprintf(&b, "<p>%d calls, most in a second: %d acknowledged. Green: acknowledged; orange: outcome unknown; red: failed.</p>\n", len(h.Ops), most)
+	fmt.Fprintf(&b, "<p>%d calls, at most %d per second. Green: acknowledged; orange: outcome unknown; red: failed.</p>\n", len(h.Ops), most)
 	for _, p := range r.Problems {
 		fmt.Fprintf(&b, "<p><b>%s</b></p>\n", html.EscapeString(p))
 	}
 	fmt.Fprintf(&b, "<svg xmlns='http://www.w3.org/2000/svg' width='%d' height='%d' font-size='10'>\n", 120+pixels*(len(bars)+2), base+20)
 	for kind, lane := range lanes {
-		fmt.Fprintf(&b, "<text x='2' y='%d'>%s</text>\n", (lane+1)*rowTall, html.EscapeString(kind))
+		fmt.Fprintf(&b, "<text x='2' y='%d'>%s</text>\n", (lane+1)*rowHeight, html.EscapeString(kind))
 	}
 	for _, e := range events {
 		x := 110 + int(e.At*pixels/time.Second)
-		fmt.Fprintf(&b, "<rect x='%d' y='%d' width='5' height='9'><title>%s %s</title></rect>\n", x, lanes[e.Kind]*rowTall+6, e.At.Round(time.Millisecond), html.EscapeString(e.Text))
+		fmt.Fprintf(&b, "<rect x='%d' y='%d' width='5' height='9'><title>%s %s</title></rect>\n", x, lanes[e.Kind]*rowHeight+6, e.At.Round(time.Millisecond), html.EscapeString(e.Text))
 	}
 	for i, s := range bars {
 		x, y := 110+i*pixels, base
@@ -122,10 +121,10 @@ func timeline(c Harmed, h *History, r *Report) string {
 			n     int
 			color string
 		}{{s.acked, "#4a4"}, {s.unknown, "#fa3"}, {s.failed, "#d33"}} {
-			tall := part.n * barsTall / (2 * most)
-			y -= tall
+			height := part.n * barsHeight / (2 * most)
+			y -= height
 			fmt.Fprintf(&b, "<rect x='%d' y='%d' width='%d' height='%d' fill='%s'><title>%d s: %d acknowledged, %d unknown, %d failed</title></rect>\n",
-				x, y, pixels-2, tall, part.color, i, s.acked, s.unknown, s.failed)
+				x, y, pixels-2, height, part.color, i, s.acked, s.unknown, s.failed)
 		}
 		if i%10 == 0 {
 			fmt.Fprintf(&b, "<text x='%d' y='%d'>%d s</text>\n", x, base+14, i)
@@ -135,14 +134,14 @@ func timeline(c Harmed, h *History, r *Report) string {
 	return b.String()
 }
 
-// String returns the report in a few lines.
+// String returns a multi-line summary of the report.
 func (r *Report) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "calls %d: %d acknowledged (%d refusals), %d unknown, %d failed, %d reads\n", r.Calls, r.Acked, r.Refused, r.Unknown, r.Failed, r.Reads)
-	fmt.Fprintf(&b, "log %d entries, %d duplicates in the log, %d sent again on purpose\n", r.Entries, r.Repeats, r.Resent)
-	fmt.Fprintf(&b, "watches %d (%d compacted), %d events seen, %d made\n", r.Watches, r.Compacted, r.WatchSteps, r.Events)
-	fmt.Fprintf(&b, "compared: %d state hashes, %d log entries of nodes, %d snapshot files; porcupine: %d objects\n", r.Hashes, r.LogEntries, r.Snapshots, r.Objects)
-	fmt.Fprintf(&b, "%d pauses of a leader with reads under way\n", r.PausedReading)
+	fmt.Fprintf(&b, "calls %d: %d acknowledged (%d rejected), %d unknown, %d failed, %d reads\n", r.Calls, r.Acked, r.Rejected, r.Unknown, r.Failed, r.Reads)
+	fmt.Fprintf(&b, "log: %d entries, %d duplicates, %d requests deliberately resent\n", r.Entries, r.Repeats, r.Resent)
+	fmt.Fprintf(&b, "watches %d (%d compacted), %d events received, %d produced\n", r.Watches, r.Compacted, r.WatchSteps, r.Events)
+	fmt.Fprintf(&b, "compared: %d state hashes, %d node log entries, %d snapshot files; Porcupine: %d objects\n", r.Hashes, r.LogEntries, r.Snapshots, r.Objects)
+	fmt.Fprintf(&b, "%d leader pauses with reads in flight\n", r.PausedReading)
 	fmt.Fprintf(&b, "faults %v; snapshots installed %d, ENOSPC %d, stalled writes %d; at most %d goroutines and %d files in a process\n",
 		r.Counts, r.Meters.Installed, r.Meters.Full, r.Meters.Stalled, r.Meters.Goroutines, r.Meters.Files)
 	fmt.Fprintf(&b, "problems: %d", len(r.Problems))

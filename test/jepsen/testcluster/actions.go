@@ -12,32 +12,32 @@ import (
 	"time"
 )
 
-// note records an action that was carried out.
-func (c *Cluster) note(kind, format string, args ...any) {
+// record appends an action to the event list.
+func (c *Cluster) record(kind, format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.counts[kind]++
-	c.events = append(c.events, Event{At: time.Since(c.began), Kind: kind, Text: fmt.Sprintf(format, args...)})
+	c.events = append(c.events, Event{At: time.Since(c.started), Kind: kind, Text: fmt.Sprintf(format, args...)})
 }
 
-// Events returns the actions so far, in sequence.
+// Events returns the actions performed so far, in order.
 func (c *Cluster) Events() []Event {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.events)
 }
 
-// Counts returns how often each kind of action was carried out, and how often a new
-// leader was seen.
+// Counts returns how many times each kind of action was performed and how many leader changes were
+// observed.
 func (c *Cluster) Counts() map[string]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return maps.Clone(c.counts)
 }
 
-// Select turns words into node ids: an id, "leader", "follower" (one of them),
-// "followers", "all", "last" (the nodes of the last action), "down" (the nodes that
-// do not run), "majority" (one more than half).
+// Select resolves selectors to node IDs. A selector is a node ID, "leader", "follower" (any one
+// follower), "followers", "all", "last" (the previous selection), "down" (the members that are not
+// running) or "majority" (the smallest quorum).
 func (c *Cluster) Select(ctx context.Context, words ...string) ([]string, error) {
 	var out []string
 	for _, w := range words {
@@ -67,7 +67,7 @@ func (c *Cluster) Select(ctx context.Context, words ...string) ([]string, error)
 			case w == "leader":
 				out = append(out, l)
 			case len(others) == 0:
-				return nil, errors.New("no follower runs")
+				return nil, errors.New("no follower is running")
 			case w == "follower":
 				out = append(out, others[0])
 			default:
@@ -75,7 +75,7 @@ func (c *Cluster) Select(ctx context.Context, words ...string) ([]string, error)
 			}
 		default:
 			if !slices.Contains(c.ids, w) && !slices.Contains(c.spares, w) {
-				return nil, fmt.Errorf("no node %q", w)
+				return nil, fmt.Errorf("unknown node %q", w)
 			}
 			out = append(out, w)
 		}
@@ -86,7 +86,7 @@ func (c *Cluster) Select(ctx context.Context, words ...string) ([]string, error)
 	return out, nil
 }
 
-// Start starts nodes and does not wait until they are open.
+// Start starts nodes without waiting for them to open.
 func (c *Cluster) Start(ids ...string) error {
 	for _, id := range ids {
 		if err := c.b.start(id); err != nil {
@@ -95,12 +95,12 @@ func (c *Cluster) Start(ids ...string) error {
 		c.mu.Lock()
 		c.running[id] = true
 		c.mu.Unlock()
-		c.note("start", "start %s", id)
+		c.record("start", "start %s", id)
 	}
 	return nil
 }
 
-// down records that a node does not run.
+// down records that a node is no longer running.
 func (c *Cluster) down(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -108,10 +108,10 @@ func (c *Cluster) down(id string) {
 	delete(c.paused, id)
 }
 
-// Stop stops nodes with a regular shutdown.
+// Stop shuts nodes down gracefully.
 func (c *Cluster) Stop(ctx context.Context, ids ...string) error {
 	for _, id := range ids {
-		c.note("stop", "stop %s", id)
+		c.record("stop", "stop %s", id)
 		err := c.b.stop(ctx, id)
 		c.down(id)
 		if err != nil {
@@ -121,10 +121,10 @@ func (c *Cluster) Stop(ctx context.Context, ids ...string) error {
 	return nil
 }
 
-// Kill ends nodes without a shutdown.
+// Kill terminates nodes abruptly.
 func (c *Cluster) Kill(ids ...string) error {
 	for _, id := range ids {
-		c.note("kill", "kill %s", id)
+		c.record("kill", "kill %s", id)
 		err := c.b.kill(id)
 		c.down(id)
 		if err != nil {
@@ -134,8 +134,8 @@ func (c *Cluster) Kill(ids ...string) error {
 	return nil
 }
 
-// PowerLoss ends nodes at the same time, and their disks lose all unsynced writes.
-// The error wraps ErrUnsupported if that is not possible here.
+// PowerLoss kills nodes concurrently and discards their unsynced writes. The error wraps
+// ErrUnsupported if the backend or the machine cannot do this.
 func (c *Cluster) PowerLoss(ids ...string) error {
 	errs := make([]error, len(ids))
 	var all sync.WaitGroup
@@ -143,7 +143,7 @@ func (c *Cluster) PowerLoss(ids ...string) error {
 		all.Go(func() {
 			if errs[i] = c.b.powerLoss(id); errs[i] == nil {
 				c.down(id)
-				c.note("power-loss", "power-loss %s", id)
+				c.record("power-loss", "power-loss %s", id)
 			}
 		})
 	}
@@ -151,7 +151,7 @@ func (c *Cluster) PowerLoss(ids ...string) error {
 	return errors.Join(errs...)
 }
 
-// PauseLeader is an additional kind of event for a pause of the last known leader.
+// PauseLeader is the kind of the extra event that is recorded when the last known leader is paused.
 const PauseLeader = "pause-leader"
 
 // Pause suspends nodes until Resume.
@@ -173,9 +173,9 @@ func (c *Cluster) setPaused(on bool, ids []string) error {
 		c.paused[id] = on
 		led := on && c.leader == id
 		c.mu.Unlock()
-		c.note(name, "%s %s", name, id)
+		c.record(name, "%s %s", name, id)
 		if led {
-			c.note(PauseLeader, "%s led", id)
+			c.record(PauseLeader, "%s was the leader", id)
 		}
 	}
 	return nil
@@ -185,7 +185,7 @@ func (c *Cluster) hosts() []string {
 	return slices.Concat(c.ids, c.spares, []string{ArchiveHost, ClientHost})
 }
 
-// change changes the link from one host to another.
+// change updates the link from one host to another.
 func (c *Cluster) change(from, to string, do func(*link)) {
 	k := [2]string{from, to}
 	c.mu.Lock()
@@ -203,15 +203,14 @@ func (c *Cluster) cutBoth(a, b string) {
 	c.cut(b, a)
 }
 
-// Cut stops bytes in one direction; from and to may also be ClientHost and
-// ArchiveHost.
+// Cut blocks traffic in one direction. Either host can be ClientHost or ArchiveHost.
 func (c *Cluster) Cut(from, to string) {
 	c.cut(from, to)
-	c.note("cut", "cut %s > %s", from, to)
+	c.record("cut", "cut %s > %s", from, to)
 }
 
-// Partition cuts every link between groups of nodes. The archive belongs to the
-// largest group, and clients reach all groups.
+// Partition cuts all links between the given groups of nodes. The archive stays with the largest
+// group, and clients can still reach every group.
 func (c *Cluster) Partition(groups ...[]string) {
 	largest := 0
 	for i, g := range groups {
@@ -236,20 +235,22 @@ func (c *Cluster) Partition(groups ...[]string) {
 			}
 		}
 	}
-	c.note("partition", "partition %s", strings.Join(names, " | "))
+	c.record("partition", "partition %s", strings.Join(names, " | "))
 }
 
-// Isolate cuts a node from all others, and also from clients if clients is true.
+// Isolate partitions a node from all other nodes. If clients is true, it also partitions the node
+// from the clients.
 func (c *Cluster) Isolate(id string, clients bool) {
 	for _, h := range c.hosts() {
 		if h != id && (h != ClientHost || clients) {
 			c.cutBoth(id, h)
 		}
 	}
-	c.note("isolate", "isolate %s", id)
+	c.record("isolate", "isolate %s", id)
 }
 
-// OneWay lets a node only send (deaf) or only receive (mute).
+// OneWay blocks a node's incoming Raft traffic if deaf is true, and its outgoing Raft traffic
+// otherwise.
 func (c *Cluster) OneWay(id string, deaf bool) {
 	for _, h := range c.hosts() {
 		if h == id || h == ClientHost {
@@ -261,10 +262,10 @@ func (c *Cluster) OneWay(id string, deaf bool) {
 			c.cut(id, h)
 		}
 	}
-	c.note("one-way", "one-way %s deaf=%t", id, deaf)
+	c.record("one-way", "one-way %s deaf=%t", id, deaf)
 }
 
-// Bridge cuts the other nodes into two halves that both still reach the bridge.
+// Bridge partitions the other nodes into two halves that can both still reach the given node.
 func (c *Cluster) Bridge(id string) {
 	others := slices.DeleteFunc(slices.Clone(c.ids), func(o string) bool { return o == id })
 	for _, a := range others[:len(others)/2] {
@@ -272,10 +273,10 @@ func (c *Cluster) Bridge(id string) {
 			c.cutBoth(a, b)
 		}
 	}
-	c.note("bridge", "bridge %s", id)
+	c.record("bridge", "bridge %s", id)
 }
 
-// Slow delays every byte to and from a node.
+// Slow delays all traffic to and from a node.
 func (c *Cluster) Slow(id string, by time.Duration) {
 	for _, h := range c.hosts() {
 		if h != id {
@@ -283,29 +284,29 @@ func (c *Cluster) Slow(id string, by time.Duration) {
 			c.change(h, id, func(l *link) { l.delay = by })
 		}
 	}
-	c.note("slow", "slow %s %s", id, by)
+	c.record("slow", "slow %s %s", id, by)
 }
 
-// Reset breaks every connection of a node.
+// Reset resets all connections of a node.
 func (c *Cluster) Reset(id string) {
 	for _, h := range c.hosts() {
 		if h != id {
 			c.b.reset(id, h)
 		}
 	}
-	c.note("reset", "reset %s", id)
+	c.record("reset", "reset %s", id)
 }
 
-// Drop simulates packet loss between nodes as TCP connections see it: each link hangs
-// for 50 ms with the given probability, and some connections break.
+// Drop simulates packet loss as a TCP connection experiences it: every 50 ms, each link stalls with
+// the given probability, and occasionally a connection is reset.
 func (c *Cluster) Drop(share float64, seed uint64) {
-	c.endDrops()
+	c.stopDrops()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	c.mu.Lock()
 	c.drops, c.dropped = cancel, done
 	c.mu.Unlock()
-	c.note("drop", "drop %.0f%%", 100*share)
+	c.record("drop", "drop %.0f%%", 100*share)
 	go func() {
 		defer close(done)
 		r := rand.New(rand.NewPCG(seed, 1))
@@ -325,12 +326,12 @@ func (c *Cluster) Drop(share float64, seed uint64) {
 					}
 				}
 			}
-			Rest(ctx, 50*time.Millisecond)
+			Sleep(ctx, 50*time.Millisecond)
 		}
 	}()
 }
 
-func (c *Cluster) endDrops() {
+func (c *Cluster) stopDrops() {
 	c.mu.Lock()
 	cancel, done := c.drops, c.dropped
 	c.drops = nil
@@ -341,13 +342,13 @@ func (c *Cluster) endDrops() {
 	}
 }
 
-// Disk sets how the disks of nodes behave.
+// Disk sets the disk mode of the given nodes.
 func (c *Cluster) Disk(mode DiskMode, ids ...string) error {
 	for _, id := range ids {
 		if err := c.b.disk(id, mode); err != nil {
 			return err
 		}
-		c.note("disk-"+string(mode), "disk of %s: %s", id, mode)
+		c.record("disk-"+string(mode), "disk of %s: %s", id, mode)
 	}
 	return nil
 }
@@ -358,15 +359,15 @@ func (c *Cluster) ClockJump(by time.Duration, ids ...string) error {
 		if err := c.b.clock(id, by); err != nil {
 			return err
 		}
-		c.note("clock-jump", "clock of %s: %s", id, by)
+		c.record("clock-jump", "clock of %s: %s", id, by)
 	}
 	return nil
 }
 
-// Heal ends every fault of network, disks and pauses. Stopped nodes stay stopped, and
-// clocks stay wrong.
+// Heal clears all network and disk faults and resumes paused nodes. It does not restart stopped
+// nodes or correct clocks.
 func (c *Cluster) Heal() error {
-	c.endDrops()
+	c.stopDrops()
 	c.mu.Lock()
 	pausedNow := c.paused
 	c.paused = map[string]bool{}
@@ -379,7 +380,7 @@ func (c *Cluster) Heal() error {
 		}
 	}
 	for _, id := range c.Running() {
-		errs = append(errs, c.b.disk(id, DiskGood))
+		errs = append(errs, c.b.disk(id, DiskHealthy))
 	}
 	for _, a := range c.hosts() {
 		for _, b := range c.hosts() {
@@ -388,6 +389,6 @@ func (c *Cluster) Heal() error {
 			}
 		}
 	}
-	c.note("heal", "heal")
+	c.record("heal", "heal")
 	return errors.Join(errs...)
 }

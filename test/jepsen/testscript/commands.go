@@ -16,25 +16,25 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testhistory"
 )
 
-// others returns the commands that make a cluster, use it and check its history.
-func (x *run) others() map[string]script.Cmd {
+// clusterCommands returns the commands that create a cluster, use it and check its history.
+func (x *run) clusterCommands() map[string]script.Cmd {
 	return map[string]script.Cmd{
 		"cluster": script.Command(script.CmdUsage{
-			Summary: "make a cluster and wait for its leader", Args: "NODES [spares=N] [snapshot=ENTRIES] [tls|plain] [power]",
+			Summary: "create a cluster and wait for a leader", Args: "NODES [spares=N] [snapshot=ENTRIES] [tls|plain] [power]",
 		}, x.cluster),
-		"stave":   x.command("stave", "VERB ARGS...", "run the stave program", func(args []string) (string, []string, error) { return "", args, nil }),
-		"via":     x.command("via", "NODE VERB ARGS...", "run the stave program with one node's address", x.viaArgs),
-		"as":      x.command("as", "NAME VERB ARGS...", "run the stave program with the certificate of a client NAME", x.asArgs),
-		"code":    x.action("N", "want the last exit code of stave", x.wantCode),
-		"writers": script.Command(script.CmdUsage{Summary: "run callers", Args: "N for DURATION [WORKLOAD...]", Async: true}, x.writers),
+		"stave":   x.command("stave", "SUBCOMMAND ARGS...", "run a stave command", func(args []string) (string, []string, error) { return "", args, nil }),
+		"via":     x.command("via", "NODE SUBCOMMAND ARGS...", "run a stave command against one node", x.viaArgs),
+		"as":      x.command("as", "NAME SUBCOMMAND ARGS...", "run a stave command with the client certificate of NAME", x.asArgs),
+		"code":    x.action("N", "check the exit code of the last stave command", x.wantCode),
+		"writers": script.Command(script.CmdUsage{Summary: "run workloads", Args: "N for DURATION [WORKLOAD...]", Async: true}, x.writers),
 		"await":   x.action("CONDITION [N] [within DURATION]", "wait for leader, new-leader, ready, equal, installed, calls or stalled", x.await),
-		"bit": x.action("FAULT...", "after check: want that faults did something", func(args []string) error {
+		"bit": x.action("FAULT...", "after check, verify that the faults took effect", func(args []string) error {
 			if x.report == nil {
-				return errors.New("bit comes after check")
+				return errors.New("'bit' must come after 'check'")
 			}
-			return x.report.Bites(args...)
+			return x.report.RequireEffects(args...)
 		}),
-		"check": x.action("[WORDS...] [bites FAULT...]", "heal, wait for writes and equal nodes, end the cluster, judge", x.check),
+		"check": x.action("[WORDS...] [bites FAULT...]", "heal the cluster, wait for it to converge, stop it and check the history", x.check),
 	}
 }
 
@@ -68,10 +68,10 @@ func (x *run) cluster(_ *script.State, args ...string) (script.WaitFunc, error) 
 	if x.c, err = x.Open(cfg); err != nil {
 		return nil, err
 	}
-	x.h = testhistory.New(x.c.Began())
+	x.h = testhistory.New(x.c.StartTime())
 	x.load = testhistory.NewLoad(x.c, x.h, x.Seed)
 	x.load.Pause = 20 * time.Millisecond
-	if x.Kind == "sim" { // a longer pause, because every call costs real time
+	if x.Kind == "sim" { // pause longer, because only the calls take real time
 		x.load.Pause = 100 * time.Millisecond
 	}
 	if err := x.c.Open(x.ctx); err != nil {
@@ -120,7 +120,7 @@ func (x *run) asArgs(args []string) (string, []string, error) {
 	return "", append(slices.Clone(args[1:]), "--certs-dir", dir), err
 }
 
-// command makes a command of the stave program.
+// command creates a script command that runs the stave CLI.
 func (x *run) command(name, usage, summary string, parse func([]string) (string, []string, error)) script.Cmd {
 	return script.Command(script.CmdUsage{Summary: summary, Args: usage}, func(_ *script.State, args ...string) (script.WaitFunc, error) {
 		if x.c == nil {
@@ -226,7 +226,7 @@ func (x *run) await(args []string) error {
 	calls := x.h.Len()
 	missing := map[string]func(context.Context) string{
 		"leader":     func(ctx context.Context) string { return x.leaderless(ctx, "") },
-		"new-leader": func(ctx context.Context) string { return x.leaderless(ctx, x.led) },
+		"new-leader": func(ctx context.Context) string { return x.leaderless(ctx, x.lastLeader) },
 		"ready":      x.unwritable,
 		"equal":      x.c.Difference,
 		"installed":  counted("snapshots installed", func() int64 { return x.c.Meters().Installed }),
@@ -237,13 +237,13 @@ func (x *run) await(args []string) error {
 		return fmt.Errorf("condition %q: want leader, new-leader, ready, equal, installed, stalled or calls", args[0])
 	}
 	if err := testcluster.Until(x.ctx, within, missing); err != nil {
-		return fmt.Errorf("%s: not within %w", args[0], err)
+		return fmt.Errorf("%s: timed out after %w", args[0], err)
 	}
 	return nil
 }
 
-// leaderless returns "" if there is a leader other than last, else a text about the
-// present one.
+// leaderless returns "" if a node other than last is the leader. Otherwise, it describes the
+// current leader.
 func (x *run) leaderless(ctx context.Context, last string) string {
 	if l := x.c.Leader(ctx); l == "" || l == last {
 		return "leader " + l
@@ -251,7 +251,7 @@ func (x *run) leaderless(ctx context.Context, last string) string {
 	return ""
 }
 
-// unwritable returns why a write through any node fails, "" if none fails.
+// unwritable attempts a write and returns the error message, or "" if the write succeeds.
 func (x *run) unwritable(ctx context.Context) string {
 	cl, err := x.c.Client(nil)
 	if err == nil {
@@ -264,32 +264,31 @@ func (x *run) unwritable(ctx context.Context) string {
 	return ""
 }
 
-// check heals the cluster, requires that it recovers, finishes it and checks its
-// history.
+// check heals the cluster, waits for it to recover, shuts it down and checks its history.
 func (x *run) check(args []string) error {
-	words, bites := args, []string{}
+	words, effects := args, []string{}
 	if i := slices.Index(args, "bites"); i >= 0 {
-		words, bites = args[:i], args[i+1:]
+		words, effects = args[:i], args[i+1:]
 	}
 	for _, w := range words {
 		if !knownWord(w) {
-			return fmt.Errorf("check %q: want words of %v, and then bites with faults", w, known)
+			return fmt.Errorf("check %q: want any of %v, optionally followed by 'bites FAULT...'", w, known)
 		}
 	}
 	if err := testhistory.Converge(x.ctx, x.c, x.h); err != nil {
 		return err
 	}
-	x.endBackground()
+	x.stopBackground()
 	r, err := testhistory.Check(x.c, x.h)
 	if err != nil {
 		return err
 	}
 	x.report = r
-	if err := r.Bites(bites...); err != nil {
+	if err := r.RequireEffects(effects...); err != nil {
 		return err
 	}
 	if len(r.Problems) > 0 {
-		return fmt.Errorf("%d problems, the first: %s", len(r.Problems), r.Problems[0])
+		return fmt.Errorf("%d problems; first: %s", len(r.Problems), r.Problems[0])
 	}
 	return nil
 }
