@@ -1,7 +1,8 @@
-// Command bucketkv-load writes rows through the router at a limited rate. It makes two calls at a
-// time for each key: with an older and a newer value. It reads every acknowledged row back, and
-// checks that the newer value is stored and that each key of a partition id is in one bucket only.
-// The exit code is 1 if a row was lost, has the older value, or is in two buckets.
+// Command bucketkv-load writes rows through the router at a limited rate. For each key, it issues
+// two concurrent puts, one with an older and one with a newer value. It reads back every
+// acknowledged row and verifies that the newer value is stored and that each key is in only one
+// bucket of its partition. It exits with code 1 if a row is lost, has the older value, or is in two
+// buckets.
 package main
 
 import (
@@ -22,13 +23,13 @@ import (
 )
 
 func main() {
-	endpoints := flag.String("endpoints", "127.0.0.1:7401", "nodes of the cluster, joined by commas")
-	table := flag.String("table", "shop.orders", "table with the columns a INT and dt STRING, both its primary key, partitioned by dt")
-	partitions := flag.Int("partitions", 4, "partitions to write to, one more every rows/partitions rows; created when they are missing")
-	dir := flag.String("dir", "", "directory of the buckets, if it can be read here: checked for two writers of a bucket and a key in two buckets")
-	rows := flag.Int("rows", 1000, "rows to write")
-	rate := flag.Int("rate", 200, "rows a second at most")
-	writers := flag.Int("writers", 8, "rows under way at a time")
+	endpoints := flag.String("endpoints", "127.0.0.1:7401", "comma-separated list of cluster endpoints")
+	table := flag.String("table", "shop.orders", "table to write to; must have the primary key (a INT, dt STRING) and be partitioned by dt")
+	partitions := flag.Int("partitions", 4, "number of partitions to write to; they are created one by one as the load progresses")
+	dir := flag.String("dir", "", "bucket directory; if set, verify that no bucket had two writers and no key is in two buckets")
+	rows := flag.Int("rows", 1000, "number of rows to write")
+	rate := flag.Int("rate", 200, "maximum rows per second")
+	writers := flag.Int("writers", 8, "number of concurrent writers")
 	flag.Parse()
 	l := load{home: map[string]int32{}, counts: map[string]int32{}}
 	err := l.run(*endpoints, *table, *partitions, *rows, *rate, *writers)
@@ -44,17 +45,17 @@ func main() {
 // load counts the acknowledged rows and records their buckets.
 type load struct {
 	mu       sync.Mutex
-	home     map[string]int32 // by table id, partition id and key
+	home     map[string]int32 // bucket by table ID, partition ID and key
 	counts   map[string]int32 // bucket counts by partition
 	failures []string
 	before   func(row int) // if set, called before each row
 	written  int
-	refused  int
+	unacked  int
 }
 
 func (l *load) run(endpoints, path string, partitions, rows, rate, writers int) error {
 	if partitions < 1 || rows < 1 || rate < 1 || writers < 1 {
-		return errors.New("want 1 or more for each of --partitions, --rows, --rate, --writers")
+		return errors.New("--partitions, --rows, --rate and --writers must be at least 1")
 	}
 	c, err := client.New(strings.Split(endpoints, ","), client.WithName("bucketkv-load"))
 	if err != nil {
@@ -88,7 +89,7 @@ func (l *load) run(endpoints, path string, partitions, rows, rate, writers int) 
 	}
 	close(work)
 	wg.Wait()
-	fmt.Printf("%d rows written and read back, %d not acknowledged\n", l.written, l.refused)
+	fmt.Printf("%d rows written and read back, %d not acknowledged\n", l.written, l.unacked)
 	for _, name := range slices.Sorted(maps.Keys(l.counts)) {
 		fmt.Printf("%s has %d buckets\n", name, l.counts[name])
 	}
@@ -105,9 +106,8 @@ func check(dir string) error {
 	return err
 }
 
-// row puts an older and a newer value of a row at the same time, and reads the row back. If the
-// newer put was acknowledged, the row must have its value, unless the partition was dropped
-// meanwhile.
+// row puts an older and a newer value of a row concurrently, and reads the row back. If the newer
+// put was acknowledged, the row must have its value, unless the partition has been dropped since.
 func (l *load) row(ctx context.Context, t *kv.Table, i int, partition string) {
 	row := []routing.Value{routing.Int(int32(i)), routing.String(partition)}
 	value := fmt.Sprint("value of ", i)
@@ -118,29 +118,29 @@ func (l *load) row(ctx context.Context, t *kv.Table, i int, partition string) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "not acknowledged:", err)
 		l.mu.Lock()
-		l.refused++
+		l.unacked++
 		l.mu.Unlock()
 		return
 	}
 	got, route, err := t.Get(ctx, row)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.place(i, put)
+	l.checkBucket(i, put)
 	if err != nil {
-		l.failures = append(l.failures, fmt.Sprintf("row %d of %s was acknowledged and cannot be read: %s", i, partition, err))
+		l.failures = append(l.failures, fmt.Sprintf("row %d of %s was acknowledged but cannot be read: %s", i, partition, err))
 		return
 	}
 	l.written++
-	l.place(i, route)
+	l.checkBucket(i, route)
 	if route.Table == put.Table && route.Partition == put.Partition && string(got.GetValue()) != value {
-		l.failures = append(l.failures, fmt.Sprintf("row %d of %s was acknowledged and reads %q", i, partition, got.GetValue()))
+		l.failures = append(l.failures, fmt.Sprintf("row %d of %s was acknowledged but has the value %q", i, partition, got.GetValue()))
 	}
 }
 
-func (l *load) place(i int, r routing.Route) {
+func (l *load) checkBucket(i int, r routing.Route) {
 	k := fmt.Sprint(r.Table, "/", r.Partition, "/", i)
 	if b, ok := l.home[k]; ok && b != r.Bucket {
-		l.failures = append(l.failures, fmt.Sprintf("%s is in bucket %d and in %d", k, b, r.Bucket))
+		l.failures = append(l.failures, fmt.Sprintf("%s is in both bucket %d and bucket %d", k, b, r.Bucket))
 	}
 	l.home[k] = r.Bucket
 	l.counts[r.Name()] = r.Count

@@ -17,13 +17,13 @@ import (
 	"github.com/stavedb/stave/examples/bucketkv/kv"
 )
 
-// process is a running program.
+// process is a running child process.
 type process struct {
 	cmd *exec.Cmd
 	out *bufio.Scanner
 }
 
-// start runs a program. It is killed when the test ends.
+// start runs a binary and kills it when the test ends.
 func start(t *testing.T, program string, args ...string) *process {
 	t.Helper()
 	cmd := exec.Command(program, args...)
@@ -40,14 +40,14 @@ func start(t *testing.T, program string, args ...string) *process {
 	return p
 }
 
-// kill sends SIGKILL. It returns when the process has ended.
+// kill sends SIGKILL and waits for the process to exit.
 func (p *process) kill() {
 	_ = p.cmd.Process.Kill()
 	_ = p.cmd.Wait()
 }
 
-// until reads the output of the process up to a line with a prefix, and returns the rest of that
-// line; "" if the process ended before.
+// until reads the process's output up to a line with the given prefix and returns the rest of that
+// line. It returns "" if the process exits first.
 func (p *process) until(prefix string) string {
 	for p.out.Scan() {
 		if rest, ok := strings.CutPrefix(p.out.Text(), prefix); ok {
@@ -69,7 +69,7 @@ func build(t *testing.T, dir string, packages ...string) {
 	}
 }
 
-// startCluster starts a cluster in one process and returns its endpoints.
+// startCluster starts a single-process cluster and returns its endpoints.
 func startCluster(t *testing.T, program, dir string) string {
 	t.Helper()
 	endpoints := start(t, program, "dev", "--nodes", "1", "--data-dir", dir, "--base-port", "0").until("ready: export STAVE_ENDPOINTS=")
@@ -79,7 +79,7 @@ func startCluster(t *testing.T, program, dir string) string {
 	return endpoints
 }
 
-// acknowledged waits until n rows are written and read back, or the load has ended.
+// acknowledged waits until n rows have been written and read back, or the load has finished.
 func (l *load) acknowledged(t *testing.T, n int, ended <-chan struct{}) {
 	t.Helper()
 	ticker := time.NewTicker(10 * time.Millisecond)
@@ -93,19 +93,19 @@ func (l *load) acknowledged(t *testing.T, n int, ended <-chan struct{}) {
 		}
 		select {
 		case <-ended:
-			t.Fatalf("the load ended with %d rows, want %d", done, n)
+			t.Fatalf("the load finished with %d rows, want %d", done, n)
 		default:
 		}
 	}
-	t.Fatalf("%d rows are not written within two minutes", n)
+	t.Fatalf("%d rows were not written within two minutes", n)
 }
 
-// Server processes are killed and started again while rows are written and the table is rescaled,
-// to counts that are no multiples. Every acknowledged row can be read, no bucket has two writers at
-// a time, and each key is in one bucket.
+// Server processes are killed and restarted while rows are written and the table is rescaled to
+// bucket counts that are not multiples of each other. Every acknowledged row can be read, no bucket
+// has two writers at once, and each key is in one bucket.
 func TestLoad_ServersKilled(t *testing.T) {
 	if testing.Short() {
-		t.Skip("builds and runs programs for ten seconds")
+		t.Skip("builds binaries and runs them for ten seconds")
 	}
 	bin, dir := t.TempDir(), t.TempDir()
 	build(t, bin, "../../cmd/stave", "../bucketkv")
@@ -113,7 +113,7 @@ func TestLoad_ServersKilled(t *testing.T) {
 	server := func(id int) *process {
 		p := start(t, filepath.Join(bin, "bucketkv"), "--endpoints", endpoints, "--id", strconv.Itoa(id), "--dir", dir, "--ttl", "2s")
 		if p.until("serving on ") == "" {
-			t.Fatalf("server %d does not serve", id)
+			t.Fatalf("server %d did not start serving", id)
 		}
 		return p
 	}
@@ -136,7 +136,8 @@ func TestLoad_ServersKilled(t *testing.T) {
 		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4),
 		Properties: []catalog.Property{{Key: "table.replication.factor", Value: "2"}},
 	})
-	// The first row of a partition waits until the table has the count for that partition.
+	// The first row of a partition waits until the table has the bucket count intended for that
+	// partition.
 	second, third := make(chan struct{}), make(chan struct{})
 	l := load{home: map[string]int32{}, counts: map[string]int32{}, before: func(row int) {
 		switch row {
@@ -175,7 +176,7 @@ func TestLoad_ServersKilled(t *testing.T) {
 			t.Error(err)
 		}
 		if err := p.cmd.Wait(); err != nil {
-			t.Errorf("a server ended with %v", err)
+			t.Errorf("a server exited with %v", err)
 		}
 	}
 	found, err := kv.CheckDir(dir)

@@ -22,18 +22,18 @@ import (
 
 func main() {
 	cfg := kv.Config{ID: -1}
-	endpoints := flag.String("endpoints", "127.0.0.1:7401", "nodes of the cluster, joined by commas")
-	flag.Func("id", "id of this server, 0 or more", func(s string) error {
+	endpoints := flag.String("endpoints", "127.0.0.1:7401", "comma-separated list of cluster endpoints")
+	flag.Func("id", "ID of this server (0 or greater)", func(s string) error {
 		n, err := strconv.ParseInt(s, 10, 32)
 		cfg.ID = catalog.ServerID(n)
 		return err
 	})
-	flag.StringVar(&cfg.Dir, "dir", "", "directory of the buckets, shared by all servers")
-	listen := flag.String("listen", "127.0.0.1:0", "address to serve on")
-	flag.StringVar(&cfg.Address, "advertise", "", "address that clients get; default: the address served on")
-	flag.DurationVar(&cfg.TTL, "ttl", 10*time.Second, "how long the server is believed alive without renewal")
-	flag.DurationVar(&cfg.Snapshots, "snapshots", 0, "how often buckets with new rows are copied to a snapshot; 0: never")
-	stats := flag.String("stats", "", "instead of serving, ask all servers how much the buckets of a table hold")
+	flag.StringVar(&cfg.Dir, "dir", "", "bucket directory, shared by all servers")
+	listen := flag.String("listen", "127.0.0.1:0", "address to listen on")
+	flag.StringVar(&cfg.Address, "advertise", "", "address to advertise to clients (default: the listen address)")
+	flag.DurationVar(&cfg.TTL, "ttl", 10*time.Second, "TTL of the server's lease")
+	flag.DurationVar(&cfg.Snapshots, "snapshots", 0, "interval between snapshots of buckets with new rows (0 disables snapshots)")
+	stats := flag.String("stats", "", "print the bucket sizes of this table and exit")
 	flag.Parse()
 	var err error
 	if *stats != "" {
@@ -49,7 +49,7 @@ func main() {
 
 func run(endpoints, listen string, cfg kv.Config) error {
 	if cfg.ID < 0 || cfg.Dir == "" || cfg.TTL < time.Second {
-		return errors.New("want --id 0 or more, --dir, and --ttl 1s or more")
+		return errors.New("--id (0 or greater) and --dir are required, and --ttl must be at least 1s")
 	}
 	c, err := client.New(strings.Split(endpoints, ","), client.WithName(fmt.Sprint("bucketkv-", cfg.ID)))
 	if err != nil {

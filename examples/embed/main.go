@@ -1,6 +1,6 @@
-// Command embed is a Go program with its own replicated catalog: three nodes in one process. A real
-// program would run one node on each of three machines. The example proposes commands, reads the
-// state and watches changes without a server. See examples/README.md.
+// Command embed shows how to embed a replicated catalog in a Go program. It runs three nodes in one
+// process; a real deployment would run one node on each of three machines. It proposes commands,
+// reads the state and watches for changes, all without a server. See examples/README.md.
 package main
 
 import (
@@ -22,7 +22,7 @@ import (
 )
 
 func main() {
-	dir := flag.String("dir", "", "directory for the nodes' data; default: a temporary one, deleted at the end")
+	dir := flag.String("dir", "", "data directory for the nodes (default: a temporary directory that is removed on exit)")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
@@ -32,11 +32,11 @@ func main() {
 	}
 }
 
-// sayer prints a line.
-type sayer func(format string, args ...any)
+// printer prints a formatted line.
+type printer func(format string, args ...any)
 
 // run opens the nodes, uses them and closes them.
-func run(ctx context.Context, dir string, say sayer) (err error) {
+func run(ctx context.Context, dir string, printf printer) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if dir == "" {
@@ -54,11 +54,11 @@ func run(ctx context.Context, dir string, say sayer) (err error) {
 	if err != nil {
 		return err
 	}
-	return use(ctx, nodes, say)
+	return use(ctx, nodes, printf)
 }
 
-// openNodes opens three nodes that form a new cluster. A node is only ready with a majority, so
-// they are opened at the same time.
+// openNodes opens three nodes that form a new cluster. Open waits for a quorum, so the nodes must
+// be opened concurrently.
 func openNodes(ctx context.Context, dir string) ([]*raftnode.Node, error) {
 	peers, listeners := map[string]string{}, map[string]net.Listener{}
 	for _, id := range []string{"n1", "n2", "n3"} {
@@ -88,7 +88,7 @@ func openNodes(ctx context.Context, dir string) ([]*raftnode.Node, error) {
 	return nodes, errors.Join(errs...)
 }
 
-func use(ctx context.Context, nodes []*raftnode.Node, say sayer) error {
+func use(ctx context.Context, nodes []*raftnode.Node, printf printer) error {
 	writer, reader := nodes[0], nodes[1] // any node accepts commands and serves reads
 	partition := func(name string) catalog.Command {
 		return catalog.CreatePartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: name}}}}
@@ -107,49 +107,49 @@ func use(ctx context.Context, nodes []*raftnode.Node, say sayer) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", cmd.Kind(), err)
 		}
-		say("%s took effect: %t", cmd.Kind(), res.Changed)
+		printf("%s took effect: %t", cmd.Kind(), res.Changed)
 	}
 
-	// A linearizable read sees all these changes, also on another node. The returned state is a
-	// snapshot of the whole catalog and never changes.
+	// A linearizable read sees all of these changes, even on another node. The returned state is an
+	// immutable snapshot of the whole catalog.
 	st, err := reader.Read(ctx, raftnode.Linearizable)
 	if err != nil {
 		return err
 	}
 	table, ok := st.Table("shop.orders")
 	if !ok {
-		return errors.New("shop.orders is not there")
+		return errors.New("table shop.orders does not exist")
 	}
 	for _, name := range []string{"monday", "tuesday"} {
 		p, ok := st.Partition(table.ID, name)
 		if !ok {
-			return fmt.Errorf("partition %s is not there", name)
+			return fmt.Errorf("partition %s does not exist", name)
 		}
 		count, err := catalog.EffectiveCount(table, p)
 		if err != nil {
 			return err
 		}
-		say("%s has %d buckets", name, count)
+		printf("%s has %d buckets", name, count)
 	}
 
-	// A refusal is an *catalog.Error with a code, and changes nothing.
+	// A rejected command changes nothing and returns a *catalog.Error with a code.
 	_, err = writer.Propose(ctx, catalog.RescaleTable{Table: "shop.orders", Buckets: 8, ExpectedEpoch: catalog.Some(table.Epoch + 1)})
 	if !errors.Is(err, catalog.ErrVersionConflict) {
-		return fmt.Errorf("a rescale from another epoch: %w", err)
+		return fmt.Errorf("rescale with the wrong epoch: want a version conflict, got %w", err)
 	}
-	say("refused: %v", catalog.ErrVersionConflict)
+	printf("rejected: %v", catalog.ErrVersionConflict)
 
-	return follow(ctx, reader, st.Revision(), writer, say)
+	return follow(ctx, reader, st.Revision(), writer, printf)
 }
 
-// follow prints the changes after a revision. The leader changes meanwhile.
-func follow(ctx context.Context, n *raftnode.Node, from catalog.Revision, writer *raftnode.Node, say sayer) error {
+// follow watches for changes after a revision, across a leader change.
+func follow(ctx context.Context, n *raftnode.Node, from catalog.Revision, writer *raftnode.Node, printf printer) error {
 	sub, err := n.Watch(watch.Options{From: from})
 	if err != nil {
 		return err
 	}
 	defer sub.Close()
-	// The transfer may succeed or not: the watch misses no event.
+	// The watch misses no events, whether or not the transfer succeeds.
 	_ = writer.TransferLeadership(ctx, "")
 	if _, err := writer.Propose(ctx, catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}}}); err != nil {
 		return err
@@ -168,7 +168,7 @@ func follow(ctx context.Context, n *raftnode.Node, from catalog.Revision, writer
 				gone = append(gone, p.Name)
 			}
 		}
-		say("watched: %s of %s", b.Event.Kind, strings.Join(gone, ", "))
+		printf("watched: %s of %s", b.Event.Kind, strings.Join(gone, ", "))
 		return nil
 	}
 }

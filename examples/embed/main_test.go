@@ -6,11 +6,11 @@ import (
 	"testing"
 )
 
-// The example prints what it should.
+// The example prints the expected output.
 func TestRun(t *testing.T) {
 	var out strings.Builder
-	say := func(format string, args ...any) { out.WriteString(fmt.Sprintf(format, args...) + "\n") }
-	err := run(t.Context(), t.TempDir(), say)
+	printf := func(format string, args ...any) { out.WriteString(fmt.Sprintf(format, args...) + "\n") }
+	err := run(t.Context(), t.TempDir(), printf)
 	if err != nil {
 		t.Fatalf("%v after\n%s", err, out.String())
 	}
@@ -21,10 +21,10 @@ RescaleTable took effect: true
 CreatePartitions took effect: true
 monday has 4 buckets
 tuesday has 6 buckets
-refused: VERSION_CONFLICT
+rejected: VERSION_CONFLICT
 watched: DropPartitions of monday
 `
 	if out.String() != want {
-		t.Errorf("it printed\n%s\nwant\n%s", out.String(), want)
+		t.Errorf("got\n%s\nwant\n%s", out.String(), want)
 	}
 }

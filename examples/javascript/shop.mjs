@@ -1,20 +1,20 @@
-// First steps with Stave over HTTP, with nothing but fetch. It is for Node.js: nodes refuse
-// requests of web pages.
+// Getting started with Stave's HTTP API, using only fetch. Run it with Node.js; Stave rejects
+// cross-origin requests from web pages.
 //
 //     node examples/javascript/shop.mjs http://127.0.0.1:7501
 
 const node = process.argv[2];
 
 async function send(method, path, body) {
-  const answer = await fetch(node + path, { method, body: body && JSON.stringify(body) });
-  if (answer.ok) return answer;
-  const { error } = await answer.json();
+  const response = await fetch(node + path, { method, body: body && JSON.stringify(body) });
+  if (response.ok) return response;
+  const { error } = await response.json();
   throw new Error(`${method} ${path}: ${error.code}: ${error.message}`);
 }
 
 const call = async (...request) => (await send(...request)).json();
 
-// route prints the bucket of each row. What is wrong with one row concerns that row only.
+// route prints the bucket of each row. An invalid row does not affect the others.
 async function route(...rows) {
   const { outcomes } = await call('POST', '/v1/tables/jsshop.orders:route', { rows, create_partitions: true });
   outcomes.forEach(({ route, error }, i) => {
@@ -23,24 +23,24 @@ async function route(...rows) {
   });
 }
 
-// watch yields each change to keys with a prefix after a revision, and goes on there when the
-// stream ends. docs/API.md says what it may end with.
+// watch yields every change after a revision to keys with a prefix. It resumes if the stream is
+// closed. See docs/API.md for the errors that can terminate a watch.
 async function* watch(prefix, revision) {
   for (;; await new Promise((resolve) => setTimeout(resolve, 1000))) {
-    const answer = await send('GET', `/v1/watch?filter.key_prefix=${prefix}&from_revision=${revision}`);
+    const response = await send('GET', `/v1/watch?filter.key_prefix=${prefix}&from_revision=${revision}`);
     try {
-      for await (const { batch, bookmark, error } of documents(answer.body)) {
+      for await (const { batch, bookmark, error } of documents(response.body)) {
         if (['COMPACTED', 'RESTORED'].includes(error?.code)) return console.log('the watch ended:', error.message);
         yield* batch?.changes ?? [];
         if (!batch?.more) revision = (batch ?? bookmark)?.revision ?? revision;
       }
-    } catch (broken) {
-      console.log('the watch goes on after', broken.message);
+    } catch (err) {
+      console.log('resuming the watch after an error:', err.message);
     }
   }
 }
 
-// documents yields those of a body that has one per line.
+// documents yields the values of a newline-delimited JSON body.
 async function* documents(body) {
   let rest = '';
   for await (const text of body.pipeThrough(new TextDecoderStream())) {
@@ -56,12 +56,12 @@ await call('POST', '/v1/tables', {
   columns: [{ name: 'id', type: 'BIGINT' }, { name: 'day', type: 'STRING' }, { name: 'price', type: 'DECIMAL(9,2)' }],
 });
 await call('POST', '/v1/tables/jsshop.orders/partitions', { partitions: [{ day: 'monday' }] });
-// JavaScript rounds whole numbers from 2 ** 53 on: a BIGINT may also be a string.
+// JavaScript loses precision above 2 ** 53, so a BIGINT can also be passed as a string.
 await route({ id: 3, day: 'monday', price: 14.2 }, { id: '1234567890123456789', day: 'monday' }, { id: 'x', day: 'monday' });
 
 const written = await call('PUT', '/v1/kv/jsshop/open', { text: 'from 9 to 5' });
 for await (const change of watch('jsshop/', BigInt(written.header.revision) - 1n)) {
-  console.log('the watch has', change.after.key_value.key);
+  console.log('watch event for', change.after.key_value.key);
   break;
 }
 

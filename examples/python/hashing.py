@@ -1,4 +1,4 @@
-"""The bucket of a row, without Stave and on the standard library alone.
+"""Computes the bucket of a row without Stave, using only the standard library.
 
 It follows docs/HASHING.md. Run as a program, it checks itself against the
 vectors in docs/hashing.json:
@@ -17,7 +17,7 @@ M32, M64 = 2**32 - 1, 2**64 - 1
 
 
 def signed(n):
-    """A 32-bit pattern as a signed number."""
+    """Interprets 32 bits as a signed integer."""
     return n - 2**32 if n >> 31 else n
 
 
@@ -44,7 +44,7 @@ def final(state):
 
 
 def words(state, key):
-    """The hash of all whole words of a key, and the bytes that are left."""
+    """Returns the hash of a key's complete 4-byte words, and the remaining bytes."""
     whole = len(key) // 4 * 4
     for (word,) in struct.iter_unpack("<I", key[:whole]):
         state = h(state, word)
@@ -112,7 +112,7 @@ class Column:
             self.value, self.nanos = self.instant(value.rstrip("Z"))
 
     def instant(self, text):
-        """Milliseconds and the nanoseconds above them. datetime has no nanoseconds."""
+        """Returns milliseconds and the nanoseconds within the millisecond. datetime has no nanoseconds."""
         whole, _, fraction = text.partition(".")
         start = datetime(1970, 1, 1)
         at = datetime.fromisoformat("1970-01-01T" + whole if self.kind == "TIME" else whole)
@@ -120,12 +120,12 @@ class Column:
         return (at - start) // timedelta(milliseconds=1) + nanos // 10**6, nanos % 10**6
 
     def fixed(self):
-        """The value in its own width."""
+        """Encodes the value in the fixed width of its type."""
         return struct.pack("<" + WIDTH.get(self.kind, "q"), self.value)
 
 
 def shortest(n):
-    """The shortest big-endian two's complement."""
+    """Returns the shortest big-endian two's complement encoding of n."""
     return n.to_bytes((n if n >= 0 else ~n).bit_length() // 8 + 1, "big", signed=True)
 
 
@@ -237,7 +237,7 @@ def main(path):
         got = key.hex(), HASH[v["format"]](key), [bucket(v["format"], key, count) for count in published["counts"]]
         if got != (v["key"], v["hash"], v["buckets"]):
             sys.exit(f"{v}: got {got}")
-    print(len(published["vectors"]), "vectors are right")
+    print(len(published["vectors"]), "vectors match")
 
 
 if __name__ == "__main__":

@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Generates the code of client.py from the .proto files, and runs it against
-# `stave dev` and one server of buckets. `make python` builds the programs and
-# calls this. Without Python's gRPC it says so and does nothing, unless
-# STAVE_PYTHON=required.
+# Generates the gRPC stubs for client.py and runs it against `stave dev` and one bucket server.
+# `make python` builds the binaries and runs this script. If gRPC for Python is not installed, the
+# script prints a message and succeeds, unless STAVE_PYTHON=required.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -15,7 +14,7 @@ for p in python3 /usr/bin/python3; do
 done
 plugin=$(command -v grpc_python_plugin || true)
 if [ -z "$python" ] || [ -z "$plugin" ] || ! command -v protoc >/dev/null; then
-	echo "examples/python is skipped: it needs Debian's packages python3-grpcio, protobuf-compiler, libprotobuf-dev and protobuf-compiler-grpc"
+	echo "skipping examples/python: it needs the Debian packages python3-grpcio, protobuf-compiler, libprotobuf-dev and protobuf-compiler-grpc"
 	[ "${STAVE_PYTHON:-}" != required ]
 	exit
 fi
@@ -48,7 +47,7 @@ PROTO
 protoc -I "$dir" -I api -I examples --plugin=protoc-gen-grpc="$plugin" --python_out="$dir" --grpc_out="$dir" \
 	"$dir/rpc_status.proto" api/stave/v1/*.proto examples/bucketkv/v1/*.proto
 
-# await FILE TEXT waits until a server wrote a line that begins so, and prints the rest of it.
+# await FILE PREFIX waits for a line in FILE that starts with PREFIX and prints the rest of it.
 await() {
 	for _ in $(seq 600); do
 		if line=$(grep -m1 "^$2" "$1"); then

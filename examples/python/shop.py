@@ -1,4 +1,4 @@
-"""First steps with Stave over HTTP, on the standard library alone.
+"""Getting started with Stave's HTTP API, using only the standard library.
 
     python3 examples/python/shop.py http://127.0.0.1:7501
 """
@@ -14,18 +14,18 @@ def send(method, path, body=None):
     data = None if body is None else json.dumps(body).encode()
     try:
         return urllib.request.urlopen(urllib.request.Request(node + path, data, method=method), timeout=10)
-    except urllib.error.HTTPError as refused:
-        error = json.load(refused)["error"]
+    except urllib.error.HTTPError as rejected:
+        error = json.load(rejected)["error"]
         sys.exit(f"{method} {path}: {error['code']}: {error['message']}")
 
 
 def call(method, path, body=None):
-    with send(method, path, body) as answer:
-        return json.load(answer)
+    with send(method, path, body) as response:
+        return json.load(response)
 
 
 def route(rows):
-    """Prints the bucket of each row. What is wrong with one row concerns that row only."""
+    """Prints the bucket of each row. An invalid row does not affect the others."""
     request = {"rows": rows, "create_partitions": True}
     for row, outcome in zip(rows, call("POST", "/v1/tables/pyshop.orders:route", request)["outcomes"]):
         if "error" in outcome:
@@ -36,8 +36,8 @@ def route(rows):
 
 
 def watch(prefix, revision):
-    """Yields each change to keys with a prefix after a revision, and goes on there when the stream
-    ends or is silent for ten seconds. docs/API.md says what it may end with."""
+    """Yields every change after a revision to keys with a prefix. Resumes if the stream is closed
+    or idle for ten seconds. See docs/API.md for the errors that can terminate a watch."""
     while True:
         try:
             with send("GET", f"/v1/watch?filter.key_prefix={prefix}&from_revision={revision}") as lines:
@@ -63,7 +63,7 @@ route([{"id": 3, "day": "monday", "price": 14.20}, {"id": 1234567890123456789, "
 
 written = call("PUT", "/v1/kv/pyshop/open", {"text": "from 9 to 5"})
 for change in watch("pyshop/", int(written["header"]["revision"]) - 1):
-    print("the watch has", change["after"]["key_value"]["key"])
+    print("watch event for", change["after"]["key_value"]["key"])
     break
 
 call("POST", "/v1/tables/pyshop.orders:rescale", {"buckets": 6})

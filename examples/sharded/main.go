@@ -29,9 +29,9 @@ import (
 
 func main() {
 	id := flag.Int("id", 0, "index of this process in -peers")
-	raft := flag.String("peers", "127.0.0.1:7700,127.0.0.1:7701,127.0.0.1:7702", "raft addresses of all processes")
+	raft := flag.String("peers", "127.0.0.1:7700,127.0.0.1:7701,127.0.0.1:7702", "comma-separated Raft addresses of all processes")
 	addr := flag.String("addr", "127.0.0.1:8000", "HTTP address of this process")
-	dir := flag.String("dir", "sharded-data", "directory that all processes share")
+	dir := flag.String("dir", "sharded-data", "data directory, shared by all processes")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -124,7 +124,7 @@ func (s *shard) forward(w http.ResponseWriter, r *http.Request) {
 
 // serve executes a request if this process leads its bucket.
 func (s *shard) serve(w http.ResponseWriter, r *http.Request) {
-	value, readErr := io.ReadAll(r.Body) // before the check, because it may take long
+	value, readErr := io.ReadAll(r.Body) // read before the check, because reading can be slow
 	req, err := routing.ParseRequest(r.Header.Get("Bucket"))
 	if err = errors.Join(readErr, err); err == nil {
 		err = s.Check(req)

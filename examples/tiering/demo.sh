@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A table that is written, rescaled, and copied into Parquet files in two rounds.
-# `make demo` builds the programs and calls this; it takes about ten seconds.
+# Writes to a table, rescales it, and copies it into Parquet files in two rounds. `make demo`
+# builds the binaries and runs this script, which takes about ten seconds.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -21,7 +21,7 @@ trap cleanup EXIT
 trap 'exit 130' INT TERM
 
 say() { printf '\n== %s\n' "$*"; }
-# await FILE TEXT waits until a program wrote a line that begins so, and prints the rest of it.
+# await FILE PREFIX waits for a line in FILE that starts with PREFIX and prints the rest of it.
 await() {
 	for _ in $(seq 300); do
 		if line=$(grep -m1 "^$2" "$1"); then
@@ -32,15 +32,15 @@ await() {
 	done
 	return 1
 }
-# load PARTITIONS writes 400 rows, an older and a newer value of each.
+# load PARTITIONS writes 400 rows, each with an older and then a newer value.
 load() { bin/bucketkv-load --endpoints "$endpoints" --rate 2000 --rows 400 --partitions "$1"; }
-# copy WANTED copies what is new, and fails unless that is WANTED.
+# copy WANT copies the new rows and fails unless the output contains the line WANT.
 copy() {
 	bin/tiering --endpoints "$endpoints" --lake "$dir/lake" --every 0 | tee "$dir/round"
 	grep -qx "$1" "$dir/round" || { echo "demo: want $1" >&2; exit 1; }
 }
 
-say "a node, a server of buckets, and a table with 4 buckets for each partition"
+say "start a node and a bucket server, and create a table with 4 buckets per partition"
 bin/stave dev --nodes 1 --data-dir "$dir/data" --base-port 0 >"$dir/stave.log" 2>&1 &
 jobs+=($!)
 endpoints=$(await "$dir/stave.log" "ready: export STAVE_ENDPOINTS=")
@@ -52,14 +52,14 @@ bin/stave database create shop
 bin/stave table create shop.orders --column 'a INT' --column 'dt STRING' --primary-key a,dt --partition-key dt --bucket-key a --buckets 4
 load 1
 
-say "the first round"
+say "first round"
 copy "snapshot 1: 800 rows from 4 of 4 buckets"
 
-say "the rescale from 4 to 6 buckets, and a new partition"
+say "rescale from 4 to 6 buckets and write to a new partition"
 bin/stave table rescale shop.orders --buckets 6
 load 2
 
-say "the second round: p0 goes on in its 4 buckets, p1 begins with 6"
+say "second round: p0 keeps its 4 buckets, p1 starts with 6"
 copy "snapshot 2: 800 rows from 10 of 10 buckets"
 for files in "$dir"/lake/0/*/*/; do echo "snapshot/partition ${files#"$dir"/lake/0/} $(ls "$files" | wc -l) Parquet files"; done
 bin/stave lake get shop.orders

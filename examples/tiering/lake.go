@@ -18,20 +18,20 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// lake is a directory of Parquet files. Each snapshot adds files:
+// lake is a directory of Parquet files. Each snapshot adds these files:
 //
 //	TABLE ID/SNAPSHOT ID/PARTITION/BUCKET.parquet
 //	TABLE ID/SNAPSHOT ID/round.json                log offset of each bucket
 //
-// A snapshot is written to a directory whose name ends in .tmp. Once all of it is on disk, the
-// directory is renamed, which commits all its rows and offsets at once. Only one process at a time
-// can have the lake open; the system releases the lock when that process ends.
+// A snapshot is staged in a directory whose name ends in .tmp. Once it is fully on disk, renaming
+// the directory commits its rows and offsets atomically. Only one process can have the lake open at
+// a time. The operating system releases the lock when that process exits.
 type lake struct {
 	dir  string
 	lock *os.File
 }
 
-// row is one put, in the order of the bucket's log.
+// row is one put from a bucket's log.
 type row struct {
 	Offset int64  `parquet:"offset,delta"`
 	Key    []byte `parquet:"key"`
@@ -67,7 +67,7 @@ func (l *lake) close() error { return l.lock.Close() }
 
 func (l *lake) tableDir(t catalog.TableID) string { return filepath.Join(l.dir, fmt.Sprint(t)) }
 
-// newest returns the newest snapshot of a table, and removes uncommitted snapshots of killed
+// newest returns a table's newest snapshot, and removes uncommitted snapshots left by killed
 // processes.
 func (l *lake) newest(t catalog.TableID) (snapshot, error) {
 	var s snapshot
@@ -85,7 +85,7 @@ func (l *lake) newest(t catalog.TableID) (snapshot, error) {
 		}
 		id, err := strconv.ParseUint(e.Name(), 10, 64)
 		if err != nil {
-			return s, fmt.Errorf("%s is no snapshot", path)
+			return s, fmt.Errorf("%s is not a snapshot", path)
 		}
 		s.ID = max(s.ID, catalog.SnapshotID(id))
 	}
@@ -105,7 +105,7 @@ func (l *lake) stage(t catalog.TableID, id catalog.SnapshotID) (string, error) {
 	return dir, os.MkdirAll(dir, 0o755)
 }
 
-// commit commits a staged snapshot, which is then the newest.
+// commit commits a staged snapshot, making it the newest.
 func (l *lake) commit(dir string, r routing.Round) error {
 	raw, err := json.Marshal(r)
 	if err != nil {

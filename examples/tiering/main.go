@@ -1,5 +1,4 @@
-// Command tiering copies a table of bucketkv into Parquet files, round by round. See
-// examples/README.md.
+// Command tiering incrementally copies a bucketkv table into Parquet files. See examples/README.md.
 package main
 
 import (
@@ -25,16 +24,16 @@ func main() {
 	}
 }
 
-// run copies the table in rounds. It calls step with the name of each step that is done.
+// run copies the table in rounds. It calls step with the name of each completed step.
 func run(args []string, step func(name string)) error {
 	flags := flag.NewFlagSet("tiering", flag.ExitOnError)
-	endpoints := flags.String("endpoints", "127.0.0.1:7401", "nodes of the cluster, joined by commas")
-	table := flags.String("table", "shop.orders", "table to copy, with a primary key")
-	dir := flags.String("lake", "", "directory of the Parquet files")
-	every := flags.Duration("every", 10*time.Second, "pause between rounds; 0: end when there is nothing left to copy")
+	endpoints := flags.String("endpoints", "127.0.0.1:7401", "comma-separated list of cluster endpoints")
+	table := flags.String("table", "shop.orders", "table to copy; must have a primary key")
+	dir := flags.String("lake", "", "output directory for the Parquet files")
+	every := flags.Duration("every", 10*time.Second, "interval between rounds (0 exits when there is nothing left to copy)")
 	_ = flags.Parse(args)
 	if *dir == "" || *every < 0 {
-		return errors.New("want --lake, and --every 0 or more")
+		return errors.New("--lake is required, and --every must not be negative")
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -62,7 +61,7 @@ func run(args []string, step func(name string)) error {
 		case err != nil && (*every == 0 || errors.Is(err, catalog.ErrRestored)): // RESTORED is permanent
 			return err
 		case err != nil:
-			fmt.Fprintln(os.Stderr, "the next round tries again:", err)
+			fmt.Fprintln(os.Stderr, "will retry in the next round:", err)
 		case rows == 0 && *every == 0:
 			return nil
 		}

@@ -103,8 +103,8 @@ func (w *writer) put(partitions ...string) {
 	}
 }
 
-// lakeValues returns the values of all rows in the files of a lake, sorted. It checks that a file
-// has the rows of one bucket in the order of their offsets.
+// lakeValues returns the sorted values of all rows in a lake. It checks that each file contains the
+// rows of one bucket in offset order.
 func lakeValues(t *testing.T, dir string) []string {
 	t.Helper()
 	var out []string
@@ -129,7 +129,7 @@ func lakeValues(t *testing.T, dir string) []string {
 }
 
 // The service is killed after each of its steps, while the table is rescaled and a partition is
-// dropped and created again. At the end, the lake has every row exactly once.
+// dropped and recreated. In the end, the lake contains every row exactly once.
 func TestTiering_KilledAtEveryStep(t *testing.T) {
 	addr, c := newCluster(t)
 	do := func(cmds ...catalog.Command) {
@@ -154,8 +154,8 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 		return table
 	}
 	lake, w := t.TempDir(), writer{t: t, table: open()}
-	// tier runs the service until it is killed after a step, whose name it returns, or until there
-	// is nothing left to copy.
+	// tier runs the service until it is killed or has nothing left to copy. It returns the name of
+	// the step after which it was killed.
 	tier := func(step int) string {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), os.Args[0], "--endpoints", addr, "--lake", lake, "--every", "0")

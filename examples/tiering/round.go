@@ -13,9 +13,10 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// service copies a table to a lake. Only the lake knows the progress: a snapshot is committed there
-// with the offsets that it reached, and then announced in Stave, where readers look it up. If a
-// process is killed between the two steps, the next one announces the snapshot.
+// service copies a table to a lake. The lake is the source of truth for progress: a snapshot is
+// first committed there with the offsets that it reached, and then announced in Stave, where
+// readers look it up. If the process is killed between the two steps, the next process announces
+// the snapshot.
 type service struct {
 	client *client.Client
 	path   string
@@ -24,9 +25,9 @@ type service struct {
 	step   func(name string)
 }
 
-// round copies the new rows of each bucket as one snapshot, and returns the number of rows. If a
-// bucket cannot be read to its end, the snapshot has the rows before the fault, and round returns
-// an error: the next round continues there.
+// round copies the new rows of all buckets into one snapshot and returns the number of rows. If a
+// bucket cannot be read to the end, the snapshot contains the rows read so far and round returns an
+// error. The next round resumes from there.
 func (s *service) round(ctx context.Context) (int, error) {
 	l, err := s.client.CompleteLayout(ctx, s.path)
 	if err != nil {
@@ -47,7 +48,7 @@ func (s *service) round(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	defer func() { _ = os.RemoveAll(dir) }() // this fails if the snapshot was committed
+	defer func() { _ = os.RemoveAll(dir) }() // does nothing once the snapshot is committed
 	s.step("staged")
 	done, err := s.copy(ctx, l, &next, dir)
 	if err != nil || done.rows == 0 {
@@ -66,15 +67,15 @@ func (s *service) round(ctx context.Context) (int, error) {
 	return done.rows, errors.Join(done.unread, err)
 }
 
-// copied is the result of a round's reads, with the errors of buckets that were not read to their
-// end.
+// copied is the result of a round's reads, including the errors of buckets that could not be read
+// to the end.
 type copied struct {
 	rows, buckets int
 	unread        error
 }
 
-// copy writes the new rows of each bucket to a separate file and advances the offsets. Its error is
-// one of the lake.
+// copy writes the new rows of each bucket to a separate file and advances the offsets. It returns
+// an error only if writing to the lake fails.
 func (s *service) copy(ctx context.Context, l *routing.Layout, next *routing.Round, dir string) (copied, error) {
 	var done copied
 	for i := range next.Offsets {
@@ -85,8 +86,8 @@ func (s *service) copy(ctx context.Context, l *routing.Layout, next *routing.Rou
 		if err := f.close(); err != nil {
 			return done, err
 		}
-		if err != nil && !errors.Is(err, catalog.ErrPartitionNotExists) { // the log of a dropped partition has ended
-			done.unread = errors.Join(done.unread, fmt.Errorf("%s from offset %d on: %w", o.Bucket, reached, err))
+		if err != nil && !errors.Is(err, catalog.ErrPartitionNotExists) { // a dropped partition has nothing more to read
+			done.unread = errors.Join(done.unread, fmt.Errorf("read %s at offset %d: %w", o.Bucket, reached, err))
 		}
 		if reached > o.Offset {
 			done.rows, done.buckets = done.rows+int(reached-o.Offset), done.buckets+1
@@ -97,8 +98,8 @@ func (s *service) copy(ctx context.Context, l *routing.Layout, next *routing.Rou
 	return done, nil
 }
 
-// newest returns the newest snapshot in the lake. If the lake is empty, it starts over, with ids
-// above the last one that Stave knows from an earlier lake.
+// newest returns the newest snapshot in the lake. If the lake is empty, copying starts over, with
+// snapshot IDs above the last one that an earlier lake announced in Stave.
 func (s *service) newest(ctx context.Context, t catalog.TableID) (snapshot, error) {
 	last, err := s.lake.newest(t)
 	if err != nil || last.ID > 0 {
@@ -118,9 +119,9 @@ func partitionDir(p *routing.LayoutPartition) string {
 	return p.Name
 }
 
-// announce reports a snapshot of the lake to Stave as the newest one, with the offsets of the
-// partitions that still exist. If a partition was dropped after the layout was read, the next round
-// announces the snapshot.
+// announce records a lake snapshot in Stave as the newest one, with the offsets of the partitions
+// that still exist. If a partition was dropped after the layout was read, the next round announces
+// the snapshot instead.
 func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot) error {
 	if len(snap.Round.Offsets) == 0 {
 		return nil
@@ -141,12 +142,12 @@ func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot
 		at.Buckets = append(at.Buckets, catalog.BucketOffset{Bucket: catalog.BucketID(o.Bucket.Bucket), Offset: catalog.LogOffset(o.Offset)})
 	}
 	_, err := s.client.Do(ctx, c)
-	var refused *catalog.Error
+	var rejected *catalog.Error
 	switch {
 	case errors.Is(err, catalog.ErrPartitionNotExists):
 		return nil
-	case errors.As(err, &refused) && refused.Code == catalog.ErrVersionConflict && refused.Current == uint64(snap.ID):
-		return nil // the snapshot was announced before
+	case errors.As(err, &rejected) && rejected.Code == catalog.ErrVersionConflict && rejected.Current == uint64(snap.ID):
+		return nil // already announced
 	}
 	return err
 }

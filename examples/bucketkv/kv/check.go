@@ -12,22 +12,22 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Found is the result of CheckDir.
+// Found summarizes the data that CheckDir found.
 type Found struct {
 	Partitions, Buckets, Rows, Records int
-	// Writers are the servers that wrote records, ascending.
+	// Writers lists the servers that wrote records, in ascending order.
 	Writers []catalog.ServerID
 }
 
-// CheckDir reads every bucket of a directory and checks the rules that hold whatever happens to
-// servers and routes:
+// CheckDir reads every bucket in a directory and checks the invariants that must hold regardless of
+// server failures and stale routes:
 //
-//   - a bucket has one writer at a time: the leader epochs of its records never
-//     decrease, and only one server wrote in each epoch;
-//   - a key of a partition is in one bucket only.
+//   - A bucket has one writer at a time: the leader epochs of its records never decrease, and only
+//     one server wrote in each epoch.
+//   - A key is in only one bucket of its partition.
 //
-// The error joins all violations. The directory may be in use; an incomplete record at the end of a
-// file is not counted.
+// The error joins all violations. The directory can be in use; an incomplete record at the end of a
+// file is ignored.
 func CheckDir(dir string) (Found, error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*", "*", "*.log"))
 	if err != nil {
@@ -45,7 +45,7 @@ func CheckDir(dir string) (Found, error) {
 		}
 		part, bucket := filepath.Dir(path), strings.TrimSuffix(filepath.Base(path), ".log")
 		if _, err := strconv.ParseInt(bucket, 10, 32); err != nil {
-			errs = append(errs, fmt.Errorf("%s is no bucket", path))
+			errs = append(errs, fmt.Errorf("%s is not a bucket file", path))
 			continue
 		}
 		home := homes[part]
@@ -64,7 +64,7 @@ func CheckDir(dir string) (Found, error) {
 			found.Records++
 			writers[r.server] = true
 			if r.epoch < last.epoch {
-				errs = append(errs, fmt.Errorf("%s: leader epoch %d of server %d behind epoch %d of server %d", path, r.epoch, r.server, last.epoch, last.server))
+				errs = append(errs, fmt.Errorf("%s: leader epoch %d of server %d follows epoch %d of server %d", path, r.epoch, r.server, last.epoch, last.server))
 			}
 			if last.value != nil && r.epoch == last.epoch && r.server != last.server {
 				errs = append(errs, fmt.Errorf("%s: servers %d and %d both wrote in leader epoch %d", path, last.server, r.server, r.epoch))

@@ -23,10 +23,10 @@ func TestCheckDir(t *testing.T) {
 		want string
 	}{
 		{"good", nil, ""},
-		{"an older leader wrote after a newer", []record{{"0", "a", 1, 0}}, "leader epoch 0 of server 1 behind epoch 1 of server 2"},
+		{"an older leader wrote after a newer one", []record{{"0", "a", 1, 0}}, "leader epoch 0 of server 1 follows epoch 1 of server 2"},
 		{"two leaders of one epoch", []record{{"0", "d", 1, 1}}, "servers 2 and 1 both wrote in leader epoch 1"},
 		{"a key in two buckets", []record{{"1", "a", 2, 3}}, "is in bucket 0 and in bucket 1"},
-		{"a foreign file", []record{{"x", "a", 2, 3}}, "is no bucket"},
+		{"a foreign file", []record{{"x", "a", 2, 3}}, "is not a bucket file"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

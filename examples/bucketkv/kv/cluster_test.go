@@ -19,8 +19,8 @@ import (
 
 const orders = "shop.orders"
 
-// newCluster starts a node and returns the address of its API. Its test runs in parallel with
-// others, because these tests mostly wait for leases to expire.
+// newCluster starts a node and returns its API address. It marks the test as parallel, because
+// these tests mostly wait for leases to expire.
 func newCluster(t *testing.T) string {
 	t.Helper()
 	t.Parallel()
@@ -93,8 +93,8 @@ func openOrders(ctx context.Context, t *testing.T, c *client.Client, properties 
 	return table
 }
 
-// S64: a table is rescaled, a partition is dropped and created again, and a server that leads
-// buckets is lost. Meanwhile every acknowledged row stays readable, in the only bucket of its key.
+// A table is rescaled, a partition is dropped and recreated, and a server that leads buckets goes
+// away. Throughout, every acknowledged row stays readable and each key stays in one bucket.
 func TestBucketKV_NothingLost(t *testing.T) {
 	addr, dir := newCluster(t), t.TempDir()
 	c := newClient(t, addr)
@@ -124,7 +124,7 @@ func TestBucketKV_NothingLost(t *testing.T) {
 	phase("rescaled", "p1", "p3")
 	h.drop(ctx, t, c, "p1")
 	mustDo(t, c, catalog.CreatePartitions{Table: orders, Specs: specs("p1")})
-	phase("made again", "p1", "p2")
+	phase("recreated", "p1", "p2")
 	stop[1]() // it hands its buckets over
 	phase("a server lost", "p1", "p2", "p3")
 	stop[1] = startKV(t, addr, 1, dir)
@@ -178,7 +178,7 @@ type acked struct {
 type history struct {
 	mu      sync.Mutex
 	rows    map[string]acked
-	home    map[string]int32 // by partition id and key
+	home    map[string]int32 // bucket by partition ID and key
 	counts  map[int32]bool
 	servers map[int32]bool
 }
@@ -187,8 +187,8 @@ func rowOf(a int32, dt string) []routing.Value {
 	return []routing.Value{routing.Int(a), routing.String(dt)}
 }
 
-// place checks that a key of a partition id is always in the same bucket.
-func (h *history) place(t *testing.T, key int32, r routing.Route) {
+// checkBucket checks that a key always maps to the same bucket within a partition ID.
+func (h *history) checkBucket(t *testing.T, key int32, r routing.Route) {
 	k := fmt.Sprint(r.Table, "/", r.Partition, "/", key)
 	if b, ok := h.home[k]; ok && b != r.Bucket {
 		t.Errorf("%s is in bucket %d and %d", k, b, r.Bucket)
@@ -208,12 +208,12 @@ func (h *history) put(ctx context.Context, t *testing.T, table *kv.Table, key in
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.place(t, key, r)
+	h.checkBucket(t, key, r)
 	h.rows[fmt.Sprint(partition, "/", key)] = acked{key, partition, value}
 }
 
-// drop drops a partition and waits until its servers know. Until then, they accept rows for it,
-// which are dropped with it.
+// drop drops a partition and waits until its servers have noticed. Until then, they still accept
+// rows for it, which are dropped along with it.
 func (h *history) drop(ctx context.Context, t *testing.T, c *client.Client, partition string) {
 	t.Helper()
 	w := watchDeletions(ctx, t, c)
@@ -234,12 +234,12 @@ func (h *history) check(ctx context.Context, t *testing.T, table *kv.Table) {
 			t.Errorf("%s: %q, %v, want %q", k, got.GetValue(), err, a.value)
 			continue
 		}
-		h.place(t, a.key, r)
+		h.checkBucket(t, a.key, r)
 		h.servers[got.GetServerId()] = true
 	}
 }
 
-// A second server with the id of a running one is refused, and reports that.
+// A second server with the ID of a running server is rejected and returns an error.
 func TestBucketKV_IDInUse(t *testing.T) {
 	addr := newCluster(t)
 	c := newClient(t, addr)

@@ -9,9 +9,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// AskWith calls all leaders with a wrong count.
-func (t *Table) AskWith(ctx context.Context, count int32) error {
-	return t.ask(ctx, func(ctx context.Context, conn *grpc.ClientConn, buckets []routing.Request) []error {
+// QueryWithCount queries all leaders with the given bucket count instead of the correct one.
+func (t *Table) QueryWithCount(ctx context.Context, count int32) error {
+	return t.queryLeaders(ctx, func(ctx context.Context, conn *grpc.ClientConn, buckets []routing.Request) []error {
 		errs := make([]error, len(buckets))
 		for i, b := range buckets {
 			b.Count = count

@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// This file reads data that only the leaders of buckets have: log offsets, row counts and rows.
+// This file reads data that only bucket leaders have: log offsets, row counts and rows.
 
 // Stats implements pb.BucketKVServer. Each bucket is accepted or rejected separately.
 func (v service) Stats(_ context.Context, r *pb.StatsRequest) (*pb.StatsResponse, error) {
@@ -38,18 +38,18 @@ func (s *Server) stats(req routing.Request) (*pb.BucketStats, error) {
 	return &pb.BucketStats{Rows: int64(f.rows.Len()), Bytes: f.size, LogEnd: int64(len(f.starts))}, f.err
 }
 
-// BucketStats is the size of a bucket. Its log has the offsets 0 to LogEnd, exclusive.
+// BucketStats describes the size of a bucket. Its log has the offsets [0, LogEnd).
 type BucketStats struct {
 	Bucket              routing.TableBucket
 	Rows, Bytes, LogEnd int64
 }
 
-// Stats reads the size of all buckets from their leaders. It returns every bucket of every
-// partition, in the order of their ids.
+// Stats queries the leaders for the size of every bucket in every partition. The result is sorted
+// by partition and bucket ID.
 func (t *Table) Stats(ctx context.Context) ([]BucketStats, error) {
 	var mu sync.Mutex
 	var out []BucketStats
-	err := t.ask(ctx, func(ctx context.Context, conn *grpc.ClientConn, buckets []routing.Request) []error {
+	err := t.queryLeaders(ctx, func(ctx context.Context, conn *grpc.ClientConn, buckets []routing.Request) []error {
 		req := &pb.StatsRequest{}
 		for _, b := range buckets {
 			req.Buckets = append(req.Buckets, bucketFor(b))
@@ -77,12 +77,12 @@ func (t *Table) Stats(ctx context.Context) ([]BucketStats, error) {
 	return out, err
 }
 
-// Sample returns up to limit rows from anywhere in the table, 1,000 at most.
+// Sample returns up to limit arbitrary rows of the table, and never more than 1,000.
 func (t *Table) Sample(ctx context.Context, limit int) ([]*pb.Row, error) {
 	limit = min(limit, maxScan)
 	var mu sync.Mutex
 	var out []*pb.Row
-	err := t.ask(ctx, func(ctx context.Context, conn *grpc.ClientConn, buckets []routing.Request) []error {
+	err := t.queryLeaders(ctx, func(ctx context.Context, conn *grpc.ClientConn, buckets []routing.Request) []error {
 		errs := make([]error, len(buckets))
 		for i, b := range buckets {
 			mu.Lock()
@@ -104,8 +104,8 @@ func (t *Table) Sample(ctx context.Context, limit int) ([]*pb.Row, error) {
 	return out[:min(len(out), limit)], err
 }
 
-// ask calls f with a connection to each leader.
-func (t *Table) ask(ctx context.Context, f func(context.Context, *grpc.ClientConn, []routing.Request) []error) error {
+// queryLeaders calls f once for each leader, with a connection to it and the buckets that it leads.
+func (t *Table) queryLeaders(ctx context.Context, f func(context.Context, *grpc.ClientConn, []routing.Request) []error) error {
 	return t.client.QueryLeaders(ctx, t.path, func(ctx context.Context, l routing.Leader, buckets []routing.Request) []error {
 		conn, err := t.conn(l.Addr())
 		if err != nil {
@@ -115,15 +115,15 @@ func (t *Table) ask(ctx context.Context, f func(context.Context, *grpc.ClientCon
 	})
 }
 
-// bucketFor returns a bucket with the count of its partition.
+// bucketFor converts a request to a pb.Bucket that includes the partition's bucket count.
 func bucketFor(r routing.Request) *pb.Bucket {
 	return bucketOf(&routing.Route{Table: r.Bucket.Table, Partition: r.Bucket.Partition, Bucket: r.Bucket.Bucket, Count: r.Count})
 }
 
-// Lookup returns the rows whose keys begin with the bucket key of a row, in key order, 1,000 at
-// most. It only reads the columns of the partition key and the bucket key of row: they determine
-// the bucket that has all these rows. The bucket key must be the first columns of the primary key.
-// The table must not have a lake, which would change the encoding of its bucket keys.
+// Lookup returns up to 1,000 rows whose keys start with the bucket key of row, in key order. It
+// uses only the partition key and bucket key columns of row, which determine the one bucket that
+// contains all such rows. The bucket key must be a prefix of the primary key. The table must not
+// have a lake format, because that changes the encoding of bucket keys.
 func (t *Table) Lookup(ctx context.Context, row []routing.Value) ([]*pb.Row, routing.Route, error) {
 	l, err := t.router.Layout(ctx)
 	if err != nil {
@@ -132,7 +132,7 @@ func (t *Table) Lookup(ctx context.Context, row []routing.Value) ([]*pb.Row, rou
 	table := l.Table()
 	primary := routing.PhysicalPrimaryKey(table.PrimaryKey, table.PartitionKeys)
 	if n := len(table.BucketKeys); n > len(primary) || !slices.Equal(table.BucketKeys, primary[:n]) || table.LakeFormat() != "" {
-		return nil, routing.Route{}, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("table %s has no lookup by prefix: bucket key %v, primary key %v, lake %q",
+		return nil, routing.Route{}, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("table %s does not support prefix lookups: bucket key %v, primary key %v, lake format %q",
 			table.Path, table.BucketKeys, primary, table.LakeFormat())}
 	}
 	prefix, err := t.keys.BucketKey().Append(nil, row)

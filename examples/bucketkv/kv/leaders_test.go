@@ -12,9 +12,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// Offsets, row counts, a sample of rows and rows by a key prefix are read from the leaders of all
-// buckets, 2 of one partition and 4 of another, also after a server is lost. Each request has the
-// count of its partition.
+// Offsets, row counts, sample rows and prefix lookups are read from the leaders of all buckets, in
+// one partition with 2 buckets and one with 4, even after a server goes away. Each request carries
+// its partition's bucket count.
 func TestBucketKV_QueryLeaders(t *testing.T) {
 	addr, dir := newCluster(t), t.TempDir()
 	c := newClient(t, addr)
@@ -39,7 +39,7 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 		return []routing.Value{routing.Int(a), routing.Int(b), routing.String(dt)}
 	}
 	for i := range int32(60) {
-		for range 2 { // the log keeps both rows, the table the last one
+		for range 2 { // the log keeps both rows, and the table keeps the last
 			if _, err := table.Put(ctx, rowOf(i%10, i, []string{"p1", "p2"}[i%2]), fmt.Append(nil, i)); err != nil {
 				t.Fatal(err)
 			}
@@ -78,8 +78,9 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 	check()
 }
 
-// A server refuses a request with the count of another partition, and the answer has the right one.
-func TestBucketKV_AskWithOtherCount(t *testing.T) {
+// A server rejects a request with another partition's bucket count and responds with the correct
+// count.
+func TestBucketKV_QueryWithWrongCount(t *testing.T) {
 	addr := newCluster(t)
 	c := newClient(t, addr)
 	startKV(t, addr, 0, t.TempDir())
@@ -88,7 +89,7 @@ func TestBucketKV_AskWithOtherCount(t *testing.T) {
 	if _, err := table.Put(t.Context(), rowOf(1, "p1"), nil); err != nil {
 		t.Fatal(err)
 	}
-	err := table.AskWith(t.Context(), 6)
+	err := table.QueryWithCount(t.Context(), 6)
 	if api.CodeOf(err) != catalog.ErrStaleMetadata {
 		t.Errorf("%v", err)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// maxLogRead limits the bytes of one read of a log, unless a single row is larger.
+// maxLogRead is the maximum size of one log read in bytes, unless a single row is larger.
 const maxLogRead = 1 << 20
 
 type logService struct {
@@ -21,13 +21,13 @@ type logService struct {
 
 // ReadLog implements pb.BucketLogServer.
 func (v logService) ReadLog(_ context.Context, r *pb.ReadLogRequest) (*pb.ReadLogResponse, error) {
-	f, err := v.led(r.GetBucket())
+	f, err := v.ledFile(r.GetBucket())
 	if err != nil {
 		return nil, err
 	}
 	rows, end, err := f.log(r.GetOffset())
 	if err != nil {
-		return nil, failed(err)
+		return nil, statusError(err)
 	}
 	return &pb.ReadLogResponse{Rows: rows, End: end}, nil
 }
@@ -57,15 +57,15 @@ func (b *bucketFile) log(from int64) ([]*pb.Row, int64, error) {
 	for len(raw) > 0 {
 		n, key, r := decodeRecord(raw)
 		if n == 0 {
-			return nil, 0, fmt.Errorf("%w: the row at log offset %d is damaged", catalog.ErrStorage, from+int64(len(rows)))
+			return nil, 0, fmt.Errorf("%w: the row at log offset %d is corrupt", catalog.ErrStorage, from+int64(len(rows)))
 		}
 		rows, raw = append(rows, rowTo(key, r)), raw[n:]
 	}
 	return rows, end, nil
 }
 
-// position returns where the row with an offset begins in the file. At the end of the log, that is
-// where the next row will begin.
+// position returns the file position of the row at a log offset. For the end of the log, it returns
+// the position of the next row.
 func (b *bucketFile) position(offset int64) int64 {
 	if offset == int64(len(b.starts)) {
 		return b.size
@@ -73,10 +73,11 @@ func (b *bucketFile) position(offset int64) int64 {
 	return b.starts[offset]
 }
 
-// ReadLog calls f for the rows of a bucket from an offset on, in the order of their puts, and
-// returns the offset to continue from. It stops at the end that the log had at the first call. p is
-// the bucket's partition in a layout of the table; its leader is called without retries. After an
-// error, all rows before the returned offset were delivered: continue there with a new layout.
+// ReadLog calls f for each row in a bucket's log, starting at offset from, and returns the offset
+// to resume at. It stops once it reaches the log end reported by the first response. p is the
+// bucket's partition in a layout of the table. ReadLog calls the bucket's leader without retries.
+// After an error, all rows before the returned offset have been delivered, and the caller can
+// resume there with a new layout.
 func (t *Table) ReadLog(ctx context.Context, table catalog.TableID, p *routing.LayoutPartition, bucket int32, from int64, f func(offset int64, r *pb.Row) error) (int64, error) {
 	route := routing.Route{Table: table, Partition: p.ID, Bucket: bucket, Count: p.Count, In: p}
 	conn, err := t.conn(route.Addr())

@@ -8,8 +8,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A log has every row that was put, even if its key was put again. After the bucket is reopened,
-// the offsets are the same. Large logs are read in parts.
+// The log contains every put, including overwritten ones. Offsets are stable across a reopen, and
+// large logs are read in chunks.
 func TestStore_Log(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "0.log")
 	large := make([]byte, maxLogRead/3)
@@ -39,7 +39,7 @@ func TestStore_Log(t *testing.T) {
 			}
 		}
 		if reads < 2 {
-			t.Errorf("all in %d reads", reads)
+			t.Errorf("read the whole log in only %d reads", reads)
 		}
 		if rows, got, err := b.log(end); rows != nil || got != end || err != nil {
 			t.Errorf("at the end: %d rows, end %d, %v", len(rows), got, err)

@@ -11,8 +11,8 @@ import (
 	"github.com/stavedb/stave/examples/bucketkv/kv"
 )
 
-// A bucket is moved to another server. The old server serves one replica less, and deletes nothing:
-// the other buckets of the partition and the rows of the moved bucket still exist.
+// When a bucket moves to another server, the old server drops the replica but deletes no data. The
+// moved bucket's rows and the partition's other buckets still exist.
 func TestBucketKV_ReplicaMoved(t *testing.T) {
 	addr, dir := newCluster(t), t.TempDir()
 	c := newClient(t, addr)

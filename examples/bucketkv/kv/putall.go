@@ -10,19 +10,20 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// batch is a set of rows that can be sent together: rows of one bucket, routed with one count.
+// batch is a set of rows that can be sent together, because they were routed to the same bucket
+// with the same bucket count.
 type batch struct {
 	route routing.Route
 	rows  []int
 }
 
-// PutAll stores many rows, with one call per server. It returns nil if all are stored. Otherwise it
-// returns one entry per row: an error if the row may not be stored, else nil. It waits for earlier
-// calls with the same keys.
+// PutAll stores many rows with one request per server. It returns nil if all rows are stored.
+// Otherwise, it returns one entry per row, which is non-nil if the row may not have been stored.
+// PutAll waits for earlier puts of the same keys.
 func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]byte) []error {
 	names := make([]string, 0, len(rows))
 	for _, row := range rows {
-		if name, err := t.rowName(row); err == nil { // a row without a name has no route either
+		if name, err := t.rowName(row); err == nil { // a row that fails here also fails routing below
 			names = append(names, name)
 		}
 	}
@@ -63,8 +64,8 @@ func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]b
 	return nil
 }
 
-// putBatches sends the batches of one server. If a bucket was refused or not answered, putNow sends
-// its rows one by one, with retries and new routes.
+// putBatches sends the batches for one server. If a batch is rejected or gets no response, its rows
+// are sent one by one with putNow, which retries with new routes.
 func (t *Table) putBatches(ctx context.Context, addr string, list []*batch, rows [][]routing.Value, values [][]byte, errs []error) {
 	done := t.putMany(ctx, addr, list, rows, values)
 	for i, b := range list {
@@ -77,7 +78,7 @@ func (t *Table) putBatches(ctx context.Context, addr string, list []*batch, rows
 	}
 }
 
-// putMany makes one call and returns the outcome of each batch, or nil without an answer.
+// putMany sends one request and returns the outcome of each batch, or nil if there is no response.
 func (t *Table) putMany(ctx context.Context, addr string, list []*batch, rows [][]routing.Value, values [][]byte) []*pb.Outcome {
 	req := &pb.PutManyRequest{}
 	for _, b := range list {

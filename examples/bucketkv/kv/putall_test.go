@@ -16,8 +16,8 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// One request covers three buckets, of which one is stale and one dropped: the third is stored. A
-// table that only knows the dropped partition stores all its rows.
+// One request covers three buckets. One is stale and one is dropped, but the third is still stored.
+// A Table that knows only the dropped partition still stores all of its rows.
 func TestBucketKV_ManyBuckets(t *testing.T) {
 	addr, dir := newCluster(t), t.TempDir()
 	c := newClient(t, addr)

@@ -1,12 +1,12 @@
-// Package kv is a small tablet server, built on package tablet.
+// Package kv is a small tablet server built on package tablet.
 //
-// It keeps one file per bucket in a directory that all servers share, like an object store. Nothing
-// is copied between servers. The leader locks the file, and a new leader opens it only after the
-// old one has released the lock. That is this store's fencing: a bucket has one writer, and every
-// leader has all acknowledged rows.
+// It keeps one file per bucket in a directory that all servers share, like an object store, so no
+// data is copied between servers. The leader locks the file, and a new leader can open it only
+// after the old one has released the lock. The lock provides fencing: a bucket has one writer, and
+// every leader has all acknowledged rows.
 //
-// A real server also needs log compaction, deletes, support for more rows than fit into memory, and its own
-// replicated storage.
+// A production server would also need log compaction, deletes, support for data larger than memory,
+// and its own replicated storage.
 package kv
 
 import (
@@ -35,15 +35,16 @@ type Config struct {
 	ID catalog.ServerID
 	// Dir contains the buckets. All servers share it; it must support flock.
 	Dir string
-	// Address is the address for clients; empty: that of the listener.
+	// Address is the address advertised to clients. The default is the listener's address.
 	Address string
-	// TTL is the time to live of the lease without a renewal; default 10 s.
+	// TTL is the TTL of the server's lease. The default is 10 s.
 	TTL time.Duration
-	// Snapshots is the interval at which buckets with new rows are copied to a snapshot; 0: never.
+	// Snapshots is the interval between snapshots of buckets with new rows. Zero disables
+	// snapshots.
 	Snapshots time.Duration
 
 	Client *client.Client
-	Logger *slog.Logger // default: nothing is logged
+	Logger *slog.Logger // by default, nothing is logged
 }
 
 // Server serves the buckets that it leads.
@@ -53,7 +54,7 @@ type Server struct {
 	tablet *tablet.Server // set by Run before it serves requests
 }
 
-// New returns a server. It serves nothing before Run.
+// New returns a server. Call Run to start serving.
 func New(cfg Config) *Server {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -163,7 +164,7 @@ func (fs *files) get(b routing.TableBucket, epoch catalog.LeaderEpoch) (*bucketF
 	defer fs.mu.Unlock()
 	f := fs.open[b]
 	if f == nil || f.epoch != epoch {
-		return nil, errShut
+		return nil, errClosed
 	}
 	if !f.broken() {
 		return f, nil

@@ -12,23 +12,25 @@ import (
 
 const maxScan = 1000
 
-// service answers calls: the tablet server checks them, then the bucket's file executes them.
+// service implements the gRPC API. The tablet server validates each request, and the bucket's file
+// executes it.
 type service struct {
 	pb.UnimplementedBucketKVServer
 	s *Server
 }
 
-// led returns the file of a bucket that this server leads, for a request about one bucket.
-func (v service) led(b *pb.Bucket) (*bucketFile, error) {
+// ledFile returns the file for a single-bucket request if this server leads the bucket.
+func (v service) ledFile(b *pb.Bucket) (*bucketFile, error) {
 	f, err := v.s.file(requestOf(b))
 	if err != nil {
-		return nil, failed(err)
+		return nil, statusError(err)
 	}
 	return f, nil
 }
 
-// failed converts the error of a call to its answer. A STALE_METADATA includes the new layout.
-func failed(err error) error { return api.StatusFromError(err).Err() }
+// statusError converts err to a gRPC status error. A STALE_METADATA status includes the current
+// layout.
+func statusError(err error) error { return api.StatusFromError(err).Err() }
 
 func requestOf(b *pb.Bucket) routing.Request {
 	t := routing.TableBucket{Table: catalog.TableID(b.GetTableId()), Partition: routing.NoPartition, Bucket: b.GetBucket()}
@@ -41,7 +43,7 @@ func requestOf(b *pb.Bucket) routing.Request {
 // Put implements pb.BucketKVServer.
 func (v service) Put(_ context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
 	if err := v.s.put(requestOf(r.GetBucket()), r.GetRows()); err != nil {
-		return nil, failed(err)
+		return nil, statusError(err)
 	}
 	return &pb.PutResponse{}, nil
 }
@@ -64,7 +66,7 @@ func outcomeOf(err error) *pb.Outcome {
 	return &pb.Outcome{Code: int32(api.CodeOf(err)), Message: err.Error()}
 }
 
-// put checks a request and stores its rows.
+// put validates a request and stores its rows.
 func (s *Server) put(req routing.Request, rows []*pb.Row) error {
 	f, err := s.file(req)
 	if err != nil {
@@ -79,14 +81,14 @@ func (s *Server) put(req routing.Request, rows []*pb.Row) error {
 
 // Get implements pb.BucketKVServer.
 func (v service) Get(_ context.Context, r *pb.GetRequest) (*pb.GetResponse, error) {
-	f, err := v.led(r.GetBucket())
+	f, err := v.ledFile(r.GetBucket())
 	if err != nil {
 		return nil, err
 	}
 	got, ok, err := f.get(r.GetKey())
 	switch {
 	case err != nil:
-		return nil, failed(err)
+		return nil, statusError(err)
 	case !ok:
 		return &pb.GetResponse{}, nil
 	}
@@ -99,7 +101,7 @@ func rowTo(key string, r row) *pb.Row {
 
 // Scan implements pb.BucketKVServer.
 func (v service) Scan(_ context.Context, r *pb.ScanRequest) (*pb.ScanResponse, error) {
-	f, err := v.led(r.GetBucket())
+	f, err := v.ledFile(r.GetBucket())
 	if err != nil {
 		return nil, err
 	}
@@ -113,7 +115,7 @@ func (v service) Scan(_ context.Context, r *pb.ScanRequest) (*pb.ScanResponse, e
 		return len(out.Rows) < limit
 	})
 	if err != nil {
-		return nil, failed(err)
+		return nil, statusError(err)
 	}
 	return out, nil
 }

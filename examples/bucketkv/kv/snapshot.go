@@ -17,20 +17,19 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// snapshotsDir contains copies of buckets. The name of a copy begins with the ids of its table and
-// partition, to find it when these are dropped. It ends with the leader epoch, so that a server
-// that does not know yet that it was replaced cannot overwrite a file of its successor.
+// snapshotsDir is the directory for bucket snapshots. A snapshot's file name starts with its table
+// and partition IDs, so that it can be found when they are dropped. The name ends with the leader
+// epoch, so that a deposed leader cannot overwrite a file of its successor.
 const snapshotsDir = "snapshots"
 
-// snapshots regularly copies the buckets that the server leads and that have new rows, at the
-// interval Config.Snapshots.
+// snapshots takes a snapshot of each led bucket with new rows, every Config.Snapshots.
 func (s *Server) snapshots(ctx context.Context) {
 	if s.cfg.Snapshots <= 0 {
 		return
 	}
 	for sleep(ctx, s.cfg.Snapshots); ctx.Err() == nil; sleep(ctx, s.cfg.Snapshots) {
 		if err := s.snapshot(ctx); err != nil && ctx.Err() == nil {
-			s.cfg.Logger.Warn("snapshots of buckets", "error", err)
+			s.cfg.Logger.Warn("failed to snapshot buckets", "error", err)
 		}
 	}
 }
@@ -42,8 +41,8 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// snapshot copies buckets, commits the copies with the leader epochs in which they were made, and
-// deletes old copies. After a failure, the next call tries again.
+// snapshot writes bucket snapshots, commits them with the leader epochs in which they were taken,
+// and deletes old ones. Failed work is retried by the next call.
 func (s *Server) snapshot(ctx context.Context) error {
 	led := s.grown()
 	lease, registered := s.tablet.Lease()
@@ -65,7 +64,7 @@ func (s *Server) snapshot(ctx context.Context) error {
 	tables := map[string]bool{}
 	for i, code := range r.Buckets {
 		switch code {
-		case catalog.Done, catalog.ErrInvalidUpdateVersion: // the previous leader had copied everything
+		case catalog.Done, catalog.ErrInvalidUpdateVersion: // the previous leader's snapshot already has all rows
 			led[i].file.setCopied(commit.Snapshots[i].Snapshot.Offset)
 			tables[led[i].Table] = true
 		default:
@@ -78,8 +77,8 @@ func (s *Server) snapshot(ctx context.Context) error {
 	return err
 }
 
-// prune deletes the copies of a table that are older than the newest one of their bucket and no
-// longer kept by the cluster.
+// prune deletes a table's snapshot files that are older than their bucket's newest snapshot and
+// that the cluster no longer retains.
 func (s *Server) prune(ctx context.Context, table string) error {
 	list, _, err := s.cfg.Client.Snapshots(ctx, table, "")
 	if err != nil {
@@ -95,8 +94,8 @@ func (s *Server) prune(ctx context.Context, table string) error {
 			for _, f := range files {
 				end, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(f), prefix), "-")
 				id, err := strconv.ParseUint(end, 10, 64)
-				place := filepath.Join(snapshotsDir, filepath.Base(f))
-				if err != nil || id >= uint64(kept[len(kept)-1].ID) || slices.ContainsFunc(kept, func(k catalog.BucketSnapshot) bool { return k.Place == place }) {
+				location := filepath.Join(snapshotsDir, filepath.Base(f))
+				if err != nil || id >= uint64(kept[len(kept)-1].ID) || slices.ContainsFunc(kept, func(k catalog.BucketSnapshot) bool { return k.Place == location }) {
 					continue
 				}
 				if err := os.Remove(f); err != nil {
@@ -121,8 +120,8 @@ func refOf(b routing.TableBucket) catalog.BucketRef {
 	return ref
 }
 
-// grown returns buckets with rows that are in no copy yet, as many as one command allows. The next
-// call returns the others.
+// grown returns the buckets that have rows newer than their last snapshot, up to the limit of one
+// command. The next call returns the rest.
 func (s *Server) grown() (out []ledBucket) {
 	s.files.mu.Lock()
 	defer s.files.mu.Unlock()
@@ -146,30 +145,30 @@ func (b *bucketFile) setCopied(end catalog.LogOffset) {
 	b.copied = end
 }
 
-// copyTo copies the current content of a bucket. Existing records never change, so puts can
-// continue meanwhile. The id of the copy is the log offset, which only grows.
+// copyTo writes a snapshot of the bucket. Existing records never change, so puts can continue
+// meanwhile. The snapshot ID is the log end offset, which only increases.
 func (b *bucketFile) copyTo(dir string, ref catalog.BucketRef) (catalog.BucketSnapshot, error) {
 	b.mu.RLock()
 	size, end := b.size, len(b.starts)
 	b.mu.RUnlock()
-	place := filepath.Join(snapshotsDir, fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(ref.Table, ref.Partition), ref.Bucket, end, b.epoch))
+	location := filepath.Join(snapshotsDir, fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(ref.Table, ref.Partition), ref.Bucket, end, b.epoch))
 	err := os.MkdirAll(filepath.Join(dir, snapshotsDir), 0o755)
 	if err == nil {
-		err = writeWhole(filepath.Join(dir, place), io.NewSectionReader(b.f, 0, size))
+		err = writeAtomic(filepath.Join(dir, location), io.NewSectionReader(b.f, 0, size))
 	}
 	if err != nil {
 		return catalog.BucketSnapshot{}, err
 	}
-	return catalog.BucketSnapshot{ID: catalog.SnapshotID(end), Offset: catalog.LogOffset(end), Place: place}, nil
+	return catalog.BucketSnapshot{ID: catalog.SnapshotID(end), Offset: catalog.LogOffset(end), Place: location}, nil
 }
 
-// writeWhole writes a file atomically.
-func writeWhole(path string, r io.Reader) error {
+// writeAtomic writes a file atomically.
+func writeAtomic(path string, r io.Reader) error {
 	f, err := os.CreateTemp(filepath.Dir(path), "new-*")
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.Remove(f.Name()) }() // this fails if the file was renamed
+	defer func() { _ = os.Remove(f.Name()) }() // fails harmlessly after the rename
 	if _, err = io.Copy(f, r); err == nil {
 		err = f.Sync()
 	}
@@ -182,8 +181,7 @@ func writeWhole(path string, r io.Reader) error {
 	return os.Rename(f.Name(), path)
 }
 
-// snapshotPrefix returns the prefix of the names of all copies of a table, or of one of its
-// partitions.
+// snapshotPrefix returns the file name prefix of all snapshots of a table or partition.
 func snapshotPrefix(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) string {
 	if !p.Set {
 		return fmt.Sprintf("%d-", t)
@@ -191,7 +189,7 @@ func snapshotPrefix(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) strin
 	return fmt.Sprintf("%d-%d-", t, p.V)
 }
 
-// removeSnapshots deletes the copies of a dropped table or partition.
+// removeSnapshots deletes the snapshots of a dropped table or partition.
 func removeSnapshots(dir string, d tablet.Deletion) error {
 	files, err := filepath.Glob(filepath.Join(dir, snapshotsDir, snapshotPrefix(d.Table, d.Partition)+"*"))
 	for _, f := range files {

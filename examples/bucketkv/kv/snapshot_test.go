@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/examples/bucketkv/kv"
 )
 
-// The leader of a bucket copies it and commits the copy. The next leader continues with higher ids.
-// Two copies are kept, in the cluster and on disk, and none of a dropped partition.
+// A bucket's leader takes and commits snapshots, and the next leader continues with higher IDs. Two
+// snapshots are retained, both in the cluster and on disk, and none for a dropped partition.
 func TestBucketKV_Snapshots(t *testing.T) {
 	addr, dir := newCluster(t), t.TempDir()
 	c := newClient(t, addr)
@@ -41,7 +41,7 @@ func TestBucketKV_Snapshots(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
 	table := openOrders(ctx, t, c, catalog.Property{Key: "table.replication.factor", Value: "2"})
-	// put stores rows with one key and waits for a copy that has them.
+	// put stores rows with one key and waits for a snapshot that contains them.
 	put := func(rows int, end catalog.LogOffset) (kept []catalog.BucketSnapshot) {
 		t.Helper()
 		var bucket int32
@@ -61,7 +61,7 @@ func TestBucketKV_Snapshots(t *testing.T) {
 			if kept = list[0].Buckets[bucket]; len(list[0].Buckets) == 4 && len(kept) > 0 && kept[len(kept)-1].Offset == end {
 				return kept
 			}
-			time.Sleep(20 * time.Millisecond) // the servers need the processor
+			time.Sleep(20 * time.Millisecond) // leave CPU time for the servers
 		}
 	}
 	put(3, 3)
@@ -90,6 +90,6 @@ func TestBucketKV_Snapshots(t *testing.T) {
 	mustDo(t, c, catalog.DropPartitions{Table: orders, Specs: specs("p1")})
 	awaitDeleted(ctx, t, w)
 	if left, err := filepath.Glob(filepath.Join(dir, "snapshots", "*")); err != nil || len(left) > 0 {
-		t.Errorf("copies of a dropped partition: %v, %v", left, err)
+		t.Errorf("snapshots of a dropped partition: %v, %v", left, err)
 	}
 }

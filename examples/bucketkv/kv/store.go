@@ -18,9 +18,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// ErrLocked is returned for a bucket whose file is open in another server: the previous leader has
-// not closed it yet.
-var ErrLocked = errors.New("the bucket's file is held by another server")
+// ErrLocked is returned when another server has a bucket's file open, because the previous leader
+// has not closed it yet.
+var ErrLocked = errors.New("bucket file is locked by another server")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -36,9 +36,9 @@ type row struct {
 	epoch  catalog.LeaderEpoch
 }
 
-// bucketFile is one bucket: an append-only file, and its rows in memory. The file is locked while
-// it is open, so that only one server at a time writes it. If that process dies, the system
-// releases the lock.
+// bucketFile stores one bucket as an append-only file, with a copy of its rows in memory. The file
+// is locked while it is open, so only one server can write to it at a time. The operating system
+// releases the lock if the process dies.
 //
 //	record: length of key and value u32 | CRC-32C of the rest u32 |
 //	        server u32 | leader epoch u32 | key length uvarint | key | value
@@ -49,7 +49,7 @@ type bucketFile struct {
 	mu   sync.RWMutex
 	f    *os.File
 	size int64 // size of the complete records
-	// starts has the position of each record in the file, by log offset.
+	// starts maps each log offset to the file position of its record.
 	starts []int64
 	// copied is the log offset of the last known snapshot.
 	copied catalog.LogOffset
@@ -71,8 +71,8 @@ func objectPath(dir string, t catalog.TableID, p catalog.PartitionID) string {
 	return filepath.Join(tablePath(dir, t), name)
 }
 
-// openBucket locks and reads a bucket. It removes an incomplete record at the end, which a crash
-// left and which was never acknowledged. Errors: ErrLocked, and those of the disk.
+// openBucket locks and loads a bucket file. It truncates an incomplete final record, which was left
+// by a crash and never acknowledged. It returns ErrLocked if another server has the file open.
 func openBucket(path string) (*bucketFile, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, err
@@ -127,7 +127,8 @@ func appendRecord(out []byte, key, value []byte, server catalog.ServerID, epoch 
 	return out
 }
 
-// decodeRecord decodes the first record and returns its length, 0 if it is incomplete.
+// decodeRecord decodes the first record in b and returns its length, or 0 if the record is
+// incomplete or corrupt.
 func decodeRecord(b []byte) (int, string, row) {
 	if len(b) < recordHeader {
 		return 0, "", row{}
@@ -150,8 +151,8 @@ func decodeRecord(b []byte) (int, string, row) {
 	}
 }
 
-// put stores rows with one write and one fsync. After a failure the file serves no more requests:
-// its content on disk is unknown until a new leader reads it.
+// put stores rows with one write and one fsync. After a failure, the file rejects all requests,
+// because its content on disk is unknown until it is reopened.
 func (b *bucketFile) put(keys, values [][]byte, server catalog.ServerID, epoch catalog.LeaderEpoch) error {
 	var out []byte
 	starts := make([]int64, len(keys))
@@ -187,7 +188,8 @@ func (b *bucketFile) get(key []byte) (row, bool, error) {
 	return r, ok, b.err
 }
 
-// scan calls f for the rows whose keys have a prefix and come after a key, until f returns false.
+// scan calls f for each row whose key has the given prefix and sorts after the given key, until f
+// returns false.
 func (b *bucketFile) scan(prefix, after string, f func(key string, r row) bool) error {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
@@ -200,13 +202,13 @@ func (b *bucketFile) scan(prefix, after string, f func(key string, r row) bool) 
 	return nil
 }
 
-var errShut = &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "the bucket is not led by this server any more"}
+var errClosed = &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "this server no longer leads the bucket"}
 
 // close waits for a running put, closes the file and releases its lock.
 func (b *bucketFile) close() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.err = errShut
+	b.err = errClosed
 	return b.f.Close()
 }
 

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// If a crash leaves an incomplete last record, exactly the acknowledged records before it are read
-// again, and new records can be written.
+// If a crash tears the last record, reopening the file recovers exactly the acknowledged records,
+// and new records can be written.
 func TestStore_TornTail(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "1", "all", "0.log")
 	b, err := openBucket(path)
@@ -30,7 +30,7 @@ func TestStore_TornTail(t *testing.T) {
 	if err := b.close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.put([][]byte{nil}, [][]byte{nil}, 1, 2); !errors.Is(err, errShut) {
+	if err := b.put([][]byte{nil}, [][]byte{nil}, 1, 2); !errors.Is(err, errClosed) {
 		t.Errorf("put after close: %v", err)
 	}
 	raw, err := os.ReadFile(path)
@@ -40,7 +40,7 @@ func TestStore_TornTail(t *testing.T) {
 	for cut := whole; cut < int64(len(raw)); cut++ {
 		for _, flip := range []bool{false, true} {
 			torn := append([]byte{}, raw[:cut]...)
-			if flip { // the length of the file grew before its content was written
+			if flip { // the file was extended before its content was written
 				torn = append(torn, make([]byte, int64(len(raw))-cut)...)
 			}
 			if err := os.WriteFile(path, torn, 0o600); err != nil {

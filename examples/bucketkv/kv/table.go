@@ -17,14 +17,14 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// Table puts and gets the rows of one table at the servers that lead their buckets. It may be used
-// by any number of goroutines.
+// Table reads and writes the rows of one table on the servers that lead their buckets. It is safe
+// for concurrent use.
 type Table struct {
 	client *client.Client
 	path   string
 	router *client.Router
 	keys   *routing.TableKeys
-	// order extends the key order of Router.Do to PutAll and PutLater, so that a retry never
+	// order extends the per-key ordering of Router.Do to PutAll and PutLater, so that a retry never
 	// overwrites a newer row.
 	order routing.KeyOrder
 
@@ -59,15 +59,15 @@ func (t *Table) Close() error {
 	return err
 }
 
-// Put stores a row and returns its route. Repeating a put of the same row changes nothing. Put
-// retries until it has an answer.
+// Put stores a row and returns its route. Puts are idempotent, so Put retries until it gets a
+// response.
 func (t *Table) Put(ctx context.Context, row []routing.Value, value []byte) (routing.Route, error) {
 	return t.PutLater(ctx, row, value)()
 }
 
-// PutLater begins a Put and returns a function that waits for its outcome. If several calls put the
-// same key, the row of the last call stays, whatever is refused in between. The row and the value
-// must not be changed before the outcome is known.
+// PutLater starts a Put and returns a function that waits for its result. If several calls put the
+// same key, the last call wins, even if requests are rejected and retried in between. The caller
+// must not modify row or value until the result is available.
 func (t *Table) PutLater(ctx context.Context, row []routing.Value, value []byte) func() (routing.Route, error) {
 	var route routing.Route
 	name, err := t.rowName(row)
@@ -88,7 +88,7 @@ func (t *Table) PutLater(ctx context.Context, row []routing.Value, value []byte)
 	}
 }
 
-// rowName returns a name for a row of the table: its partition and its key.
+// rowName returns a string that identifies a row by its partition and key.
 func (t *Table) rowName(row []routing.Value) (string, error) {
 	var name []byte
 	if n := t.keys.Partition(); n != nil {
@@ -101,7 +101,7 @@ func (t *Table) rowName(row []routing.Value) (string, error) {
 	return string(name), err
 }
 
-// putNow puts a row after all earlier puts of its key.
+// putNow puts a row immediately. The caller must have waited for all earlier puts of its key.
 func (t *Table) putNow(ctx context.Context, row []routing.Value, value []byte) (routing.Route, error) {
 	key, err := t.key(row)
 	if err != nil {
@@ -149,7 +149,7 @@ func (t *Table) call(
 	return route, err
 }
 
-// bucketOf returns the bucket of a route, with the count in the route.
+// bucketOf converts a route to a pb.Bucket that includes the route's bucket count.
 func bucketOf(r *routing.Route) *pb.Bucket {
 	b := &pb.Bucket{TableId: uint64(r.Table), Bucket: r.Bucket, BucketCount: r.Count}
 	if r.Partition != routing.NoPartition {
@@ -159,8 +159,8 @@ func bucketOf(r *routing.Route) *pb.Bucket {
 	return b
 }
 
-// errorOf returns the error of a call to a server. If the server did not answer, it is
-// catalog.ErrNetwork.
+// errorOf converts the gRPC error of a call to a server. It returns catalog.ErrNetwork if the
+// server did not respond.
 func errorOf(err error) error { return api.ErrorFromStatus(status.Convert(err)) }
 
 // conn returns the connection to the leader of a bucket. addr is empty if there is no leader.

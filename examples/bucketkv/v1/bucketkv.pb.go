@@ -21,14 +21,14 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Bucket is what a route says.
+// Bucket identifies the bucket that a request was routed to.
 type Bucket struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	TableId uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
 	// partition_id is absent for a table without partitions.
 	PartitionId *uint64 `protobuf:"varint,2,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
 	Bucket      int32   `protobuf:"varint,3,opt,name=bucket,proto3" json:"bucket,omitempty"`
-	// bucket_count is the count that bucket was computed with; 0: not known.
+	// bucket_count is the bucket count that was used for routing, or 0 if it is unknown.
 	BucketCount   int32 `protobuf:"varint,4,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -97,7 +97,7 @@ type Row struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// server_id and leader_epoch say who wrote it; answers only.
+	// server_id and leader_epoch identify the writer. They are set only in responses.
 	ServerId      int32 `protobuf:"varint,3,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	LeaderEpoch   int32 `protobuf:"varint,4,opt,name=leader_epoch,json=leaderEpoch,proto3" json:"leader_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -162,7 +162,7 @@ func (x *Row) GetLeaderEpoch() int32 {
 	return 0
 }
 
-// PutRequest holds rows of one bucket, 16 MiB at most.
+// PutRequest contains up to 16 MiB of rows for one bucket.
 type PutRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bucket        *Bucket                `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
@@ -215,7 +215,7 @@ func (x *PutRequest) GetRows() []*Row {
 	return nil
 }
 
-// PutResponse says that all rows are on disk.
+// PutResponse confirms that all rows are on disk.
 type PutResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -252,7 +252,7 @@ func (*PutResponse) Descriptor() ([]byte, []int) {
 	return file_bucketkv_v1_bucketkv_proto_rawDescGZIP(), []int{3}
 }
 
-// PutManyRequest holds rows by bucket, 16 MiB at most.
+// PutManyRequest contains up to 16 MiB of rows, grouped by bucket.
 type PutManyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Buckets       []*PutRequest          `protobuf:"bytes,1,rep,name=buckets,proto3" json:"buckets,omitempty"`
@@ -297,7 +297,7 @@ func (x *PutManyRequest) GetBuckets() []*PutRequest {
 	return nil
 }
 
-// PutManyResponse has the outcome of each bucket, in the order of the request.
+// PutManyResponse contains the outcome of each bucket, in request order.
 type PutManyResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcomes      []*Outcome             `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
@@ -342,12 +342,12 @@ func (x *PutManyResponse) GetOutcomes() []*Outcome {
 	return nil
 }
 
-// Outcome says what became of the rows of one bucket.
+// Outcome is the result for one bucket.
 type Outcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// code is that of Stave's error table; 0: all are on disk.
+	// code is a Stave error code, or 0 on success.
 	Code int32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
-	// message says why not.
+	// message describes the error.
 	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -397,7 +397,7 @@ func (x *Outcome) GetMessage() string {
 	return ""
 }
 
-// GetRequest names a key.
+// GetRequest specifies the key to read.
 type GetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bucket        *Bucket                `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
@@ -450,7 +450,7 @@ func (x *GetRequest) GetKey() []byte {
 	return nil
 }
 
-// GetResponse has no row if there is none.
+// GetResponse contains the row, if it exists.
 type GetResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Row           *Row                   `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`
@@ -495,15 +495,15 @@ func (x *GetResponse) GetRow() *Row {
 	return nil
 }
 
-// ScanRequest asks for the rows behind a key.
+// ScanRequest requests the rows that follow a key.
 type ScanRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Bucket *Bucket                `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
-	// after is exclusive; empty: from the first.
+	// after is the exclusive start key. If it is empty, the scan starts at the first row.
 	After []byte `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
-	// limit is how many rows are wanted, at most 1,000; 0: 1,000.
+	// limit is the maximum number of rows to return. The default and the maximum are 1,000.
 	Limit int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
-	// prefix is what the keys begin with.
+	// prefix restricts the scan to keys with this prefix.
 	Prefix        []byte `protobuf:"bytes,4,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -567,7 +567,7 @@ func (x *ScanRequest) GetPrefix() []byte {
 	return nil
 }
 
-// ScanResponse holds rows in key order; fewer than asked for at the end.
+// ScanResponse contains rows in key order. The last page has fewer rows than the limit.
 type ScanResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          []*Row                 `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
@@ -612,7 +612,7 @@ func (x *ScanResponse) GetRows() []*Row {
 	return nil
 }
 
-// StatsRequest names buckets.
+// StatsRequest specifies the buckets to report on.
 type StatsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Buckets       []*Bucket              `protobuf:"bytes,1,rep,name=buckets,proto3" json:"buckets,omitempty"`
@@ -657,7 +657,7 @@ func (x *StatsRequest) GetBuckets() []*Bucket {
 	return nil
 }
 
-// StatsResponse has an element for each bucket, in the order of the request.
+// StatsResponse contains one element per bucket, in request order.
 type StatsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Buckets       []*BucketStats         `protobuf:"bytes,1,rep,name=buckets,proto3" json:"buckets,omitempty"`
@@ -702,14 +702,14 @@ func (x *StatsResponse) GetBuckets() []*BucketStats {
 	return nil
 }
 
-// BucketStats is how much a bucket holds, if the outcome's code is 0.
+// BucketStats describes the size of a bucket. The sizes are valid if the outcome's code is 0.
 type BucketStats struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Outcome *Outcome               `protobuf:"bytes,1,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// rows counts keys, bytes what the log takes on disk.
+	// rows is the number of keys, and bytes is the size of the log on disk.
 	Rows  int64 `protobuf:"varint,2,opt,name=rows,proto3" json:"rows,omitempty"`
 	Bytes int64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// log_end is the offset that the next row put will have; the first one is 0.
+	// log_end is the offset of the next row to be written. Offsets start at 0.
 	LogEnd        int64 `protobuf:"varint,4,opt,name=log_end,json=logEnd,proto3" json:"log_end,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

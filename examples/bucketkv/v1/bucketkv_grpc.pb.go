@@ -30,22 +30,21 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BucketKV serves the buckets that its server leads. Every bucket is named with
-// the count it was computed with. It is refused with TABLE_NOT_EXIST,
-// PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET, NOT_LEADER_OR_FOLLOWER,
-// STALE_METADATA (which carries the fresh layout), or LEADER_NOT_AVAILABLE while a
-// new leader opens its files. A request for one bucket then fails as a whole.
+// BucketKV serves the buckets that its server leads. Each bucket in a request carries the bucket
+// count that it was computed with. A bucket can be rejected with TABLE_NOT_EXIST,
+// PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET, NOT_LEADER_OR_FOLLOWER, STALE_METADATA (which
+// includes the current layout), or LEADER_NOT_AVAILABLE while a new leader opens its files. A
+// rejection fails the whole request if it is for a single bucket.
 type BucketKVClient interface {
-	// Put stores rows; they are on disk when it answers.
+	// Put stores rows. It responds once they are on disk.
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
-	// PutMany stores rows of many buckets. Each is decided on by itself: one that is
-	// refused does not keep the rows of the others out.
+	// PutMany stores rows in many buckets. Each bucket is accepted or rejected separately.
 	PutMany(ctx context.Context, in *PutManyRequest, opts ...grpc.CallOption) (*PutManyResponse, error)
 	// Get reads one row.
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
 	// Scan reads rows in key order.
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (*ScanResponse, error)
-	// Stats says how much buckets hold. Each is decided on by itself.
+	// Stats returns the sizes of buckets. Each bucket is accepted or rejected separately.
 	Stats(ctx context.Context, in *StatsRequest, opts ...grpc.CallOption) (*StatsResponse, error)
 }
 
@@ -111,22 +110,21 @@ func (c *bucketKVClient) Stats(ctx context.Context, in *StatsRequest, opts ...gr
 // All implementations must embed UnimplementedBucketKVServer
 // for forward compatibility.
 //
-// BucketKV serves the buckets that its server leads. Every bucket is named with
-// the count it was computed with. It is refused with TABLE_NOT_EXIST,
-// PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET, NOT_LEADER_OR_FOLLOWER,
-// STALE_METADATA (which carries the fresh layout), or LEADER_NOT_AVAILABLE while a
-// new leader opens its files. A request for one bucket then fails as a whole.
+// BucketKV serves the buckets that its server leads. Each bucket in a request carries the bucket
+// count that it was computed with. A bucket can be rejected with TABLE_NOT_EXIST,
+// PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET, NOT_LEADER_OR_FOLLOWER, STALE_METADATA (which
+// includes the current layout), or LEADER_NOT_AVAILABLE while a new leader opens its files. A
+// rejection fails the whole request if it is for a single bucket.
 type BucketKVServer interface {
-	// Put stores rows; they are on disk when it answers.
+	// Put stores rows. It responds once they are on disk.
 	Put(context.Context, *PutRequest) (*PutResponse, error)
-	// PutMany stores rows of many buckets. Each is decided on by itself: one that is
-	// refused does not keep the rows of the others out.
+	// PutMany stores rows in many buckets. Each bucket is accepted or rejected separately.
 	PutMany(context.Context, *PutManyRequest) (*PutManyResponse, error)
 	// Get reads one row.
 	Get(context.Context, *GetRequest) (*GetResponse, error)
 	// Scan reads rows in key order.
 	Scan(context.Context, *ScanRequest) (*ScanResponse, error)
-	// Stats says how much buckets hold. Each is decided on by itself.
+	// Stats returns the sizes of buckets. Each bucket is accepted or rejected separately.
 	Stats(context.Context, *StatsRequest) (*StatsResponse, error)
 	mustEmbedUnimplementedBucketKVServer()
 }

@@ -21,7 +21,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ReadLogRequest names the first offset wanted.
+// ReadLogRequest specifies the first offset to read.
 type ReadLogRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bucket        *Bucket                `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
@@ -74,11 +74,11 @@ func (x *ReadLogRequest) GetOffset() int64 {
 	return 0
 }
 
-// ReadLogResponse holds rows of consecutive offsets; none at the end.
+// ReadLogResponse contains rows with consecutive offsets, or none at the end of the log.
 type ReadLogResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Rows  []*Row                 `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
-	// end is the offset that the next row put will have.
+	// end is the offset of the next row to be written.
 	End           int64 `protobuf:"varint,2,opt,name=end,proto3" json:"end,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

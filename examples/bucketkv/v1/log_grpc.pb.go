@@ -26,12 +26,11 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BucketLog reads buckets in the order in which their rows were put. A bucket is
-// refused as by BucketKV.
+// BucketLog reads the rows of a bucket in write order. It rejects buckets as BucketKV does.
 type BucketLogClient interface {
-	// ReadLog returns the rows from an offset on, about 1 MiB at a time. Offsets count
-	// the rows that were put into the bucket, from 0, under all leaders.
-	// LOG_OFFSET_OUT_OF_RANGE_EXCEPTION: the log ends before the offset.
+	// ReadLog returns about 1 MiB of rows, starting at an offset. Offsets number the rows written to
+	// the bucket from 0, across all leaders. An offset beyond the end of the log fails with
+	// LOG_OFFSET_OUT_OF_RANGE_EXCEPTION.
 	ReadLog(ctx context.Context, in *ReadLogRequest, opts ...grpc.CallOption) (*ReadLogResponse, error)
 }
 
@@ -57,12 +56,11 @@ func (c *bucketLogClient) ReadLog(ctx context.Context, in *ReadLogRequest, opts 
 // All implementations must embed UnimplementedBucketLogServer
 // for forward compatibility.
 //
-// BucketLog reads buckets in the order in which their rows were put. A bucket is
-// refused as by BucketKV.
+// BucketLog reads the rows of a bucket in write order. It rejects buckets as BucketKV does.
 type BucketLogServer interface {
-	// ReadLog returns the rows from an offset on, about 1 MiB at a time. Offsets count
-	// the rows that were put into the bucket, from 0, under all leaders.
-	// LOG_OFFSET_OUT_OF_RANGE_EXCEPTION: the log ends before the offset.
+	// ReadLog returns about 1 MiB of rows, starting at an offset. Offsets number the rows written to
+	// the bucket from 0, across all leaders. An offset beyond the end of the log fails with
+	// LOG_OFFSET_OUT_OF_RANGE_EXCEPTION.
 	ReadLog(context.Context, *ReadLogRequest) (*ReadLogResponse, error)
 	mustEmbedUnimplementedBucketLogServer()
 }
