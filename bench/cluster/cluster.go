@@ -15,25 +15,26 @@ import (
 	"github.com/stavedb/stave/test/testport"
 )
 
-// Shape is how many nodes a cluster has.
+// Shape specifies the number of nodes in a cluster.
 type Shape struct {
 	Voters int
-	// Readers get the log and answer reads, but do not vote. Only Stave has them.
+	// Readers is the number of non-voting members, which replicate the log and serve reads. Only
+	// Stave supports them here.
 	Readers int
 }
 
-// Three is the shape of clusters that are compared.
+// Three is the cluster shape used to compare systems.
 var Three = Shape{Voters: 3}
 
-// readyTimeout bounds how long nodes may take until they serve, and pollEvery is
-// how often they are asked.
+// readyTimeout is how long nodes can take to become ready, and pollEvery is how often they are
+// polled.
 const (
 	readyTimeout = 3 * time.Minute
 	pollEvery    = 10 * time.Millisecond
 )
 
-// Cluster is the running servers of one system, with a directory of their own.
-// One goroutine at a time.
+// Cluster is a running cluster of one system, with its own directory. It is not safe for concurrent
+// use.
 type Cluster struct {
 	// Kind is the system.
 	Kind  Kind
@@ -43,7 +44,7 @@ type Cluster struct {
 	ports *testport.Reservation
 }
 
-// Start makes a new cluster below parent and returns once every node serves.
+// Start creates a cluster in a subdirectory of parent and waits until every node is ready.
 func Start(ctx context.Context, k Kind, p Programs, parent string, shape Shape) (*Cluster, error) {
 	sys, err := newSystem(k, p)
 	if err != nil {
@@ -80,11 +81,11 @@ func Start(ctx context.Context, k Kind, p Programs, parent string, shape Shape) 
 	return c, nil
 }
 
-// addReaders makes the readers members, which then serve.
+// addReaders adds the readers as members and waits until they are ready.
 func (c *Cluster) addReaders(ctx context.Context) error {
 	s, ok := c.sys.(staveSystem)
 	if !ok {
-		return fmt.Errorf("%s has no nodes that only read", c.Kind)
+		return fmt.Errorf("%s does not support read-only nodes", c.Kind)
 	}
 	for _, n := range c.nodes {
 		if !n.reader {
@@ -98,7 +99,7 @@ func (c *Cluster) addReaders(ctx context.Context) error {
 	return c.Ready(ctx, true)
 }
 
-// Endpoints are the addresses for clients, in node order.
+// Endpoints returns the client addresses in node order.
 func (c *Cluster) Endpoints() []string {
 	out := make([]string, len(c.nodes))
 	for i, n := range c.nodes {
@@ -107,10 +108,10 @@ func (c *Cluster) Endpoints() []string {
 	return out
 }
 
-// HTTP is the address of a Stave node's HTTP port, where its profiles are.
+// HTTP returns the HTTP address of a Stave node, which serves its profiles.
 func (c *Cluster) HTTP(i int) string { return loopback(c.nodes[i].ports[2]) }
 
-// Run starts the nodes that do not run and returns once every voter serves.
+// Run starts the nodes that are not running and waits until every voter is ready.
 func (c *Cluster) Run(ctx context.Context) error {
 	for i := range c.nodes {
 		if err := c.launch(i); err != nil {
@@ -133,8 +134,8 @@ func (c *Cluster) launch(i int) error {
 	return err
 }
 
-// Ready returns once every voter serves, and every reader if they are asked for. A
-// node that ends meanwhile is an error with the last lines of its log.
+// Ready waits until every voter is ready, and every reader too if readers is true. If a node exits
+// meanwhile, the error includes the end of its log.
 func (c *Cluster) Ready(ctx context.Context, readers bool) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
@@ -160,17 +161,17 @@ func (c *Cluster) awaitNode(ctx context.Context, n *node) error {
 		select {
 		case <-time.After(pollEvery):
 		case <-n.proc.done:
-			return fmt.Errorf("%s node %s ended: %s", c.Kind, n.name, tail(filepath.Join(n.dir, "server.log"), 5))
+			return fmt.Errorf("%s node %s exited: %s", c.Kind, n.name, tail(filepath.Join(n.dir, "server.log"), 5))
 		case <-ctx.Done():
 			return fmt.Errorf("%s node %s is not ready: %w", c.Kind, n.name, err)
 		}
 	}
 }
 
-// Kill ends one node without warning.
+// Kill sends SIGKILL to one node.
 func (c *Cluster) Kill(i int) { c.nodes[i].proc.kill() }
 
-// Stop ends all nodes in order; their data stays for Run.
+// Stop shuts down all nodes gracefully. Their data is kept for the next Run.
 func (c *Cluster) Stop() {
 	var group sync.WaitGroup
 	for _, n := range c.nodes {
@@ -181,7 +182,7 @@ func (c *Cluster) Stop() {
 	group.Wait()
 }
 
-// Close ends all nodes and removes their data.
+// Close kills all nodes and removes their data.
 func (c *Cluster) Close() error {
 	var group sync.WaitGroup
 	for _, n := range c.nodes {
@@ -206,11 +207,11 @@ func (c *Cluster) Resident() ([]int64, error) {
 	return out, nil
 }
 
-// Processor returns the processor time that every node has used.
-func (c *Cluster) Processor() ([]time.Duration, error) {
+// CPUTime returns the CPU time that each node has used.
+func (c *Cluster) CPUTime() ([]time.Duration, error) {
 	var out []time.Duration
 	for _, n := range c.nodes {
-		d, err := n.proc.processor()
+		d, err := n.proc.cpuTime()
 		if err != nil {
 			return nil, err
 		}
@@ -219,16 +220,16 @@ func (c *Cluster) Processor() ([]time.Duration, error) {
 	return out, nil
 }
 
-// ZooKeeperLeader asks every node of a ZooKeeper cluster for its mode and
-// returns the one that leads.
+// ZooKeeperLeader queries the mode of every node in a ZooKeeper cluster and returns the index of
+// the leader.
 func (c *Cluster) ZooKeeperLeader(ctx context.Context) (int, error) {
 	for i, n := range c.nodes {
-		answer, err := fourLetters(ctx, loopback(n.ports[0]), "srvr")
-		if err == nil && strings.Contains(answer, "Mode: leader") {
+		response, err := fourLetters(ctx, loopback(n.ports[0]), "srvr")
+		if err == nil && strings.Contains(response, "Mode: leader") {
 			return i, nil
 		}
 	}
-	return 0, errors.New("no ZooKeeper node leads")
+	return 0, errors.New("no ZooKeeper leader")
 }
 
 func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }

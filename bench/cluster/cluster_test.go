@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// A stopped process is gone when stop returns, and its output is kept.
+// A process has exited when stop returns, and its output is kept.
 func TestProcess(t *testing.T) {
 	shell, err := exec.LookPath("sh")
 	if err != nil {
@@ -19,14 +19,14 @@ func TestProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !p.running() {
-		t.Error("the process ended by itself")
+		t.Error("the process exited on its own")
 	}
-	if cpu, err := p.processor(); err != nil || cpu > time.Minute {
-		t.Errorf("a process that sleeps used %s of processor time, %v", cpu, err)
+	if cpu, err := p.cpuTime(); err != nil || cpu > time.Minute {
+		t.Errorf("a sleeping process used %s of CPU time, %v", cpu, err)
 	}
 	p.stop()
 	if p.running() {
-		t.Error("the process runs after it was stopped")
+		t.Error("the process is still running after stop")
 	}
 	q, err := startProcess(dir, "log2", []string{shell, "-c", "echo one; echo two"})
 	if err != nil {
@@ -38,7 +38,7 @@ func TestProcess(t *testing.T) {
 	}
 }
 
-// Every system is known, and nothing else is.
+// newSystem accepts every Kind and nothing else.
 func TestNewSystem(t *testing.T) {
 	for _, k := range Kinds {
 		if _, err := newSystem(k, Programs{}); err != nil {

@@ -1,5 +1,5 @@
-// Package cluster runs three-process clusters of the systems that are compared,
-// on loopback, with their default timeouts and with every write synced to disk.
+// Package cluster runs multi-process clusters of the benchmarked systems on loopback, with their
+// default timeouts and with every write synced to disk.
 //
-// It ends only processes that it started. Every wait is bounded.
+// It stops only processes that it started, and every wait has a timeout.
 package cluster

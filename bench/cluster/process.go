@@ -16,15 +16,14 @@ import (
 // stopTimeout is how long a process may take to stop before it is killed.
 const stopTimeout = 15 * time.Second
 
-// process is one started server.
+// process is a server process.
 type process struct {
 	cmd  *exec.Cmd
-	done chan struct{} // closed once the process was reaped
+	done chan struct{} // closed once the process has been reaped
 }
 
-// startProcess runs a program whose output goes to the end of a file. It gets a
-// process group of its own, so that an interrupt of the terminal reaches only
-// the caller, which then stops its servers in order.
+// startProcess starts a binary and appends its output to a file. The process gets its own process
+// group, so that Ctrl-C reaches only the benchmark, which then stops its servers cleanly.
 func startProcess(dir, logName string, args []string) (*process, error) {
 	log, err := os.OpenFile(filepath.Join(dir, logName), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -39,7 +38,7 @@ func startProcess(dir, logName string, args []string) (*process, error) {
 	}
 	p := &process{cmd: cmd, done: make(chan struct{})}
 	go func() {
-		_ = cmd.Wait() // how it ended does not matter: it is stopped or killed
+		_ = cmd.Wait() // the exit status is irrelevant, because the process is stopped or killed
 		close(p.done)
 	}()
 	return p, nil
@@ -54,13 +53,13 @@ func (p *process) running() bool {
 	}
 }
 
-// kill ends the process without warning and waits until it is gone.
+// kill sends SIGKILL and waits for the process to exit.
 func (p *process) kill() {
-	_ = p.cmd.Process.Kill() // it may have ended by itself
+	_ = p.cmd.Process.Kill() // it may have exited already
 	<-p.done
 }
 
-// stop asks the process to end, and kills it when it does not.
+// stop sends SIGTERM, and kills the process if it does not exit in time.
 func (p *process) stop() {
 	_ = p.cmd.Process.Signal(syscall.SIGTERM)
 	select {
@@ -74,7 +73,7 @@ func (p *process) stop() {
 func (p *process) resident() (int64, error) {
 	f, err := os.Open(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
 	if err != nil {
-		return 0, fmt.Errorf("memory of process: %w", err)
+		return 0, fmt.Errorf("read process memory: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // only read
 	for s := bufio.NewScanner(f); s.Scan(); {
@@ -83,32 +82,30 @@ func (p *process) resident() (int64, error) {
 			return kb << 10, err
 		}
 	}
-	return 0, errors.New("memory of process: no VmRSS line")
+	return 0, errors.New("read process memory: no VmRSS line")
 }
 
-// ticksPerSecond is the unit of the times in /proc, which Linux never changes.
+// ticksPerSecond is USER_HZ, the fixed unit of the times in /proc.
 const ticksPerSecond = 100
 
-// processor returns the processor time that a process has used, in its own code
-// and in the kernel.
-func (p *process) processor() (time.Duration, error) {
+// cpuTime returns the user and system CPU time that a process has used.
+func (p *process) cpuTime() (time.Duration, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
 	if err != nil {
-		return 0, fmt.Errorf("processor time: %w", err)
+		return 0, fmt.Errorf("read CPU time: %w", err)
 	}
-	// The name in parentheses may hold anything; the fields behind it do not.
+	// The command name in parentheses can contain spaces, so parse only what follows it.
 	_, rest, _ := strings.Cut(string(b), ") ")
 	f := strings.Fields(rest)
 	if len(f) < 13 {
-		return 0, fmt.Errorf("processor time: %d fields behind the name, want 13", len(f))
+		return 0, fmt.Errorf("read CPU time: %d fields after the command name, want 13", len(f))
 	}
 	user, err := strconv.ParseInt(f[11], 10, 64)
 	system, err2 := strconv.ParseInt(f[12], 10, 64)
 	return time.Duration(user+system) * time.Second / ticksPerSecond, errors.Join(err, err2)
 }
 
-// tail returns the last lines of a log, for the error of a cluster that does not
-// come up.
+// tail returns the last lines of a log, for the error message when a cluster fails to start.
 func tail(path string, n int) string {
 	b, err := os.ReadFile(path)
 	if err != nil {

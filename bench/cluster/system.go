@@ -13,45 +13,44 @@ import (
 	"time"
 )
 
-// Kind names a system.
+// Kind identifies a system.
 type Kind string
 
-// The systems.
+// The benchmarked systems.
 const (
 	Stave     Kind = "stave"
 	Etcd      Kind = "etcd"
 	ZooKeeper Kind = "zookeeper"
 )
 
-// Kinds are all systems, in the order they are shown.
+// Kinds lists all systems in display order.
 var Kinds = []Kind{Stave, Etcd, ZooKeeper}
 
-// Programs says where the servers are.
+// Programs contains the paths of the server binaries.
 type Programs struct {
 	Stave, Etcd string
-	// Java runs ZooKeeper's main class from ZooKeeperClasses, a class path.
+	// Java is the java binary, and ZooKeeperClasses is the class path of ZooKeeper.
 	Java, ZooKeeperClasses string
 }
 
-// portsPerNode is how many ports a node of any system needs at most.
+// portsPerNode is the maximum number of ports that a node of any system needs.
 const portsPerNode = 3
 
-// node is one server and where it listens.
+// node is one server and its ports.
 type node struct {
 	name  string
 	dir   string
-	ports [portsPerNode]int // client, peer, and a third one
+	ports [portsPerNode]int // client, peer, and HTTP or election port
 	proc  *process
-	// reader: it is no member at first, and never votes.
+	// reader is true for a non-voter, which is added after the cluster has started.
 	reader bool
 }
 
-// system is how servers of one kind are started and asked.
+// system starts and probes the servers of one kind.
 type system interface {
-	// command returns the arguments that start node i, after writing what files
-	// it needs.
+	// command writes any files that node i needs and returns its command line.
 	command(nodes []*node, i int) ([]string, error)
-	// ready reports why a node does not serve yet.
+	// ready returns an error if a node is not ready yet.
 	ready(ctx context.Context, n *node) error
 }
 
@@ -64,7 +63,7 @@ func newSystem(k Kind, p Programs) (system, error) {
 	case ZooKeeper:
 		return zooKeeperSystem{java: p.Java, classes: p.ZooKeeperClasses}, nil
 	}
-	return nil, fmt.Errorf("system %q is not known, want one of %v", k, Kinds)
+	return nil, fmt.Errorf("unknown system %q, want one of %v", k, Kinds)
 }
 
 type staveSystem struct{ program, store string }
@@ -109,9 +108,8 @@ func (etcdSystem) ready(ctx context.Context, n *node) error {
 	return probe(ctx, "http://"+loopback(n.ports[0])+"/health")
 }
 
-// zooKeeperSystem runs the distribution's jars with the values of its example
-// configuration. Two bounds that only the number of loopback connections hits
-// are lifted.
+// zooKeeperSystem runs the distribution's jars with the settings of its sample configuration,
+// except that it lifts the connection limit, which the many loopback connections would exceed.
 type zooKeeperSystem struct{ java, classes string }
 
 func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
@@ -136,15 +134,15 @@ func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 	return []string{z.java, "-cp", z.classes, "org.apache.zookeeper.server.quorum.QuorumPeerMain", cfg}, nil
 }
 
-// ready asks with the four-letter command "srvr", which a server that does not
-// serve yet answers without a mode.
+// ready sends the four-letter command "srvr". The response includes a mode only once the server is
+// serving.
 func (zooKeeperSystem) ready(ctx context.Context, n *node) error {
-	answer, err := fourLetters(ctx, loopback(n.ports[0]), "srvr")
+	response, err := fourLetters(ctx, loopback(n.ports[0]), "srvr")
 	if err != nil {
 		return err
 	}
-	if !strings.Contains(answer, "Mode: ") {
-		return fmt.Errorf("answer of %s: %s", n.name, strings.TrimSpace(answer))
+	if !strings.Contains(response, "Mode: ") {
+		return fmt.Errorf("response from %s: %s", n.name, strings.TrimSpace(response))
 	}
 	return nil
 }
@@ -188,5 +186,5 @@ func probe(ctx context.Context, url string) error {
 	return nil
 }
 
-// probeTimeout bounds one question whether a node is ready.
+// probeTimeout is the timeout of one readiness probe.
 const probeTimeout = 2 * time.Second

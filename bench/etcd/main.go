@@ -1,5 +1,5 @@
-// Command etcd is an unchanged etcd server, built from its module so that the
-// comparison needs no release binary.
+// Command etcd is an unmodified etcd server. It is built from source so that the comparison needs
+// no release binary.
 package main
 
 import (

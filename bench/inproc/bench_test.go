@@ -1,5 +1,5 @@
-// Package inproc measures three nodes in one process, over loopback and with
-// synced writes: what an embedder gets without the gRPC of a server.
+// Package inproc benchmarks three nodes in one process, over loopback and with synced writes. It
+// shows the performance of an embedded node without gRPC overhead.
 package inproc
 
 import (
@@ -75,7 +75,7 @@ func openNodes(b *testing.B) []*raftnode.Node {
 	return nodes
 }
 
-// calls runs b.N calls from a number of callers and reports their median.
+// calls runs b.N calls from concurrent callers and reports the median latency.
 func calls(b *testing.B, callers int, op func(ctx context.Context, caller int) error) {
 	b.Helper()
 	took := make([][]time.Duration, callers)

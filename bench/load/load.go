@@ -9,30 +9,30 @@ import (
 	"time"
 )
 
-// Op is one call: the nth of a caller. It may be called by all callers at once.
+// Op performs the nth call of a caller. It must be safe for concurrent use.
 type Op func(ctx context.Context, caller, n int) error
 
-// Options say how to call.
+// Options configures Run.
 type Options struct {
 	Callers int
 	// Warmup is not measured.
 	Warmup, Duration time.Duration
-	// Timeout bounds one call, and how long Run goes on behind Duration while no
-	// call succeeded; 0: no bound of ours, and not at all.
+	// Timeout is the timeout of each call. It also limits how long Run continues past Duration if
+	// no call has succeeded. Zero disables both.
 	Timeout time.Duration
 }
 
-// Result is what was measured.
+// Result contains the measurements of Run.
 type Result struct {
 	Elapsed time.Duration
-	// Latencies are those of the successful calls, sorted.
+	// Latencies contains the sorted latencies of the successful calls.
 	Latencies []time.Duration
 	Errors    int
-	// First is one of the errors.
+	// First is the first error of one of the callers.
 	First error
 }
 
-// PerSecond is the rate of successful calls.
+// PerSecond returns the rate of successful calls.
 func (r *Result) PerSecond() float64 {
 	if r.Elapsed <= 0 {
 		return 0
@@ -40,12 +40,10 @@ func (r *Result) PerSecond() float64 {
 	return float64(len(r.Latencies)) / r.Elapsed.Seconds()
 }
 
-// Quantile returns the smallest latency that a share q of the calls did not
-// exceed; 0 without calls.
+// Quantile returns the q-quantile of the latencies, or 0 if there are none.
 func (r *Result) Quantile(q float64) time.Duration { return Quantile(r.Latencies, q) }
 
-// Quantile returns the smallest of sorted values that a share q of them does not
-// exceed; 0 if there are none.
+// Quantile returns the q-quantile of sorted by the nearest-rank method, or 0 if sorted is empty.
 func Quantile(sorted []time.Duration, q float64) time.Duration {
 	if len(sorted) == 0 {
 		return 0
@@ -59,22 +57,22 @@ type run struct {
 	Options
 	op         Op
 	begin, end time.Time
-	// some: a call was counted as a success.
-	some atomic.Bool
+	// succeeded is set once a successful call has been counted.
+	succeeded atomic.Bool
 }
 
-// tally is what one caller saw.
+// tally contains the results of one caller.
 type tally struct {
 	latencies []time.Duration
-	last      time.Time // when the last of them ended
+	last      time.Time // when the last counted call returned
 	errors    int
 	first     error
 }
 
-// Run calls op from o.Callers goroutines, each as soon as its last call
-// returned. Calls are counted that begin after the warm-up and end within the
-// duration; all have returned when Run returns. A duration in which no call
-// succeeded, on a machine that stood still, is prolonged until one does.
+// Run calls op in a closed loop from o.Callers goroutines, and waits for all calls to return. It
+// counts the calls that start after the warm-up and finish within the duration. If no call succeeds
+// in that time, for example because the machine stalled, Run continues until one does or o.Timeout
+// has elapsed.
 func Run(ctx context.Context, o Options, op Op) Result {
 	m := &run{Options: o, op: op, begin: time.Now().Add(o.Warmup)}
 	m.end = m.begin.Add(o.Duration)
@@ -100,12 +98,12 @@ func Run(ctx context.Context, o Options, op Op) Result {
 func (t *tally) loop(ctx context.Context, m *run, caller int) {
 	for n := 0; ctx.Err() == nil; n++ {
 		start := time.Now()
-		if !start.Before(m.end) && (m.some.Load() || start.Sub(m.end) >= m.Timeout) {
+		if !start.Before(m.end) && (m.succeeded.Load() || start.Sub(m.end) >= m.Timeout) {
 			return
 		}
 		err := call(ctx, m.Timeout, m.op, caller, n)
 		now := time.Now()
-		if start.Before(m.begin) || now.After(m.end) && m.some.Load() {
+		if start.Before(m.begin) || now.After(m.end) && m.succeeded.Load() {
 			continue
 		}
 		if err != nil {
@@ -115,7 +113,7 @@ func (t *tally) loop(ctx context.Context, m *run, caller int) {
 			}
 			continue
 		}
-		m.some.Store(true)
+		m.succeeded.Store(true)
 		t.latencies, t.last = append(t.latencies, now.Sub(start)), now
 	}
 }
@@ -129,8 +127,8 @@ func call(ctx context.Context, timeout time.Duration, op Op, caller, n int) erro
 	return op(ctx, caller, n)
 }
 
-// Each calls f for 0..n-1 from a bounded number of goroutines and returns the
-// first error, after which no further call begins.
+// Each calls f for 0..n-1 from at most workers goroutines. It returns the first error and starts no
+// further calls after it.
 func Each(ctx context.Context, workers, n int, f func(ctx context.Context, i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -9,8 +9,7 @@ import (
 	"time"
 )
 
-// A quantile is a value that occurred, and the share q of all values is at or
-// below it.
+// A quantile is an observed value, and a fraction q of all values is at or below it.
 func TestQuantile(t *testing.T) {
 	var ten []time.Duration
 	for i := range 10 {
@@ -29,7 +28,7 @@ func TestQuantile(t *testing.T) {
 	}
 }
 
-// Calls of the warm-up and calls that end too late are not counted.
+// Calls during the warm-up and calls that finish too late are not counted.
 func TestRun_Window(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := Options{Callers: 2, Warmup: time.Second, Duration: 2 * time.Second}
@@ -40,7 +39,7 @@ func TestRun_Window(t *testing.T) {
 			}
 			return nil
 		})
-		// Calls begin every 300 ms from 0; those of 1.2 s to 2.7 s count.
+		// Calls start every 300 ms. Those that start from 1.2 s to 2.7 s are counted.
 		if len(r.Latencies) != 6 || r.Errors != 6 || r.First == nil {
 			t.Errorf("%d calls and %d errors, want 6 and 6", len(r.Latencies), r.Errors)
 		}
@@ -50,13 +49,13 @@ func TestRun_Window(t *testing.T) {
 	})
 }
 
-// A duration without a success is prolonged until there is one, but not forever.
+// A run without a success is extended until there is one, but not forever.
 func TestRun_Prolonged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := Options{Callers: 2, Warmup: time.Second, Duration: 2 * time.Second, Timeout: 10 * time.Second}
 		r := Run(t.Context(), o, func(_ context.Context, _, n int) error {
 			if n == 0 {
-				time.Sleep(5 * time.Second) // from the warm-up to behind the end
+				time.Sleep(5 * time.Second) // from the warm-up until after the end
 				return nil
 			}
 			time.Sleep(2 * time.Second)
@@ -76,7 +75,7 @@ func TestRun_Prolonged(t *testing.T) {
 	})
 }
 
-// The first error ends the rest and is returned.
+// Each stops at the first error and returns it.
 func TestEach_Error(t *testing.T) {
 	var calls atomic.Int64
 	stop := errors.New("stop")
@@ -88,6 +87,6 @@ func TestEach_Error(t *testing.T) {
 		t.Errorf("%d calls, error %v; want at most 4 and %v", calls.Load(), err, stop)
 	}
 	if err := Each(t.Context(), 3, 10, func(context.Context, int) error { return nil }); err != nil {
-		t.Errorf("error without one of a call: %v", err)
+		t.Errorf("got error %v although no call failed", err)
 	}
 }

@@ -2,13 +2,13 @@ package report
 
 import "slices"
 
-// NamedChart is a chart and the file it goes to.
+// NamedChart is a chart and its file name.
 type NamedChart struct {
 	File  string
 	Chart Chart
 }
 
-// Charts draws what the run measured.
+// Charts returns the charts of the run.
 func (r *Run) Charts() []NamedChart {
 	rows := r.Rows()
 	return []NamedChart{
@@ -19,7 +19,7 @@ func (r *Run) Charts() []NamedChart {
 	}
 }
 
-// series collects a system's points of one figure, ordered by x.
+// series returns a system's points for one metric, ordered by x.
 func series(rows []Row, work, metric, system string) []Point {
 	var out []Point
 	last := 0.0
@@ -60,11 +60,11 @@ func (r *Run) rescale(rows []Row) Chart {
 	return c
 }
 
-// latencyCallers is where the distribution of latencies is drawn.
+// latencyCallers is the number of callers for which the latency distribution is charted.
 const latencyCallers = 64
 
-// latency spreads the tail: the x axis is logarithmic in the share of calls that
-// are slower.
+// latency charts the latency distribution. The x axis is logarithmic in the fraction of slower
+// calls, which expands the tail.
 func (r *Run) latency(rows []Row) Chart {
 	c := Chart{Title: "Latency of durable writes, 64 callers", XTitle: "percent of calls that are faster", YTitle: "us", LogX: true, LogY: true}
 	for _, s := range r.Systems {
@@ -87,7 +87,7 @@ func (r *Run) latency(rows []Row) Chart {
 	return c
 }
 
-// failover shows every round, sorted.
+// failover charts the failover times of all rounds in sorted order.
 func (r *Run) failover() Chart {
 	c := Chart{Title: "Time without a write after kill -9 of the leader", XTitle: "share of rounds, percent", YTitle: "ms"}
 	for _, s := range r.Systems {

@@ -2,20 +2,19 @@ package report
 
 import "fmt"
 
-// place names one figure of a run.
-type place struct{ work, point, metric string }
+// metricKey identifies one measurement in a run.
+type metricKey struct{ work, point, metric string }
 
-// Goal is a figure Stave should reach: alongside a peer's, or, without a peer, by
-// itself.
+// Goal is a performance target for Stave, either absolute or relative to a peer.
 type Goal struct {
 	Text string
-	ours place
-	// peer and theirs name what it is compared with; without a peer the figure
-	// itself is compared with the bound.
-	peer   string
-	theirs place
-	bound  float64
-	// less says that the ratio or figure must not be above the bound.
+	ours metricKey
+	// peer and theirs identify the measurement to compare with. Without a peer, Stave's own value
+	// is compared with the threshold.
+	peer      string
+	theirs    metricKey
+	threshold float64
+	// less is true if the threshold is a maximum instead of a minimum.
 	less bool
 }
 
@@ -26,45 +25,45 @@ func at(callers int) string {
 	return Number(callers) + " callers"
 }
 
-func same(text, peer string, p place, bound float64) Goal {
-	return Goal{Text: text, ours: p, peer: peer, theirs: p, bound: bound}
+func same(text, peer string, p metricKey, threshold float64) Goal {
+	return Goal{Text: text, ours: p, peer: peer, theirs: p, threshold: threshold}
 }
 
-// Goals are the figures to reach, medians of one run.
+// Goals lists the performance targets. They apply to the medians of one run.
 var Goals = []Goal{
-	same("durable write, 1 caller: >= 1.2 x etcd", "etcd", place{Write, at(1), Rate}, 1.2),
-	same("durable write, 1 caller: >= 1.8 x ZooKeeper", "zookeeper", place{Write, at(1), Rate}, 1.8),
-	same("durable write, 256 callers: >= 2.2 x etcd", "etcd", place{Write, at(256), Rate}, 2.2),
-	same("durable write, 256 callers: >= 2.2 x ZooKeeper", "zookeeper", place{Write, at(256), Rate}, 2.2),
+	same("durable write, 1 caller: >= 1.2 x etcd", "etcd", metricKey{Write, at(1), Rate}, 1.2),
+	same("durable write, 1 caller: >= 1.8 x ZooKeeper", "zookeeper", metricKey{Write, at(1), Rate}, 1.8),
+	same("durable write, 256 callers: >= 2.2 x etcd", "etcd", metricKey{Write, at(256), Rate}, 2.2),
+	same("durable write, 256 callers: >= 2.2 x ZooKeeper", "zookeeper", metricKey{Write, at(256), Rate}, 2.2),
 	{
 		Text: "create a partition, 256 callers: >= 1.8 x etcd's put",
-		ours: place{Create, at(256), Rate}, peer: "etcd", theirs: place{Write, at(256), Rate}, bound: 1.8,
+		ours: metricKey{Create, at(256), Rate}, peer: "etcd", theirs: metricKey{Write, at(256), Rate}, threshold: 1.8,
 	},
 	{
 		Text: "durable write, 1,024 callers, batching client: >= 6 x etcd's put",
-		ours: place{WriteBatched, at(1024), Rate}, peer: "etcd", theirs: place{Write, at(1024), Rate}, bound: 6,
+		ours: metricKey{WriteBatched, at(1024), Rate}, peer: "etcd", theirs: metricKey{Write, at(1024), Rate}, threshold: 6,
 	},
-	same("linearizable get, 256 callers: >= 2.2 x etcd", "etcd", place{Get, at(256), Rate}, 2.2),
-	same("linearizable get, 256 callers: >= 1.8 x ZooKeeper", "zookeeper", place{Get, at(256), Rate}, 1.8),
-	same("create a partition under rescale: >= 4 x etcd", "etcd", place{CreateUnderRescale, at(256), Rate}, 4),
-	{Text: "create a partition under rescale: no conflict retries at the client", ours: place{CreateUnderRescale, at(256), Retries}, less: true},
-	{Text: "rescale with 1,000,000 uncounted partitions: < 5 ms", ours: place{Rescale, "1,000,000 partitions", Millis}, bound: 5, less: true},
+	same("linearizable get, 256 callers: >= 2.2 x etcd", "etcd", metricKey{Get, at(256), Rate}, 2.2),
+	same("linearizable get, 256 callers: >= 1.8 x ZooKeeper", "zookeeper", metricKey{Get, at(256), Rate}, 1.8),
+	same("create a partition under rescale: >= 4 x etcd", "etcd", metricKey{CreateUnderRescale, at(256), Rate}, 4),
+	{Text: "create a partition under rescale: no conflict retries at the client", ours: metricKey{CreateUnderRescale, at(256), Retries}, less: true},
+	{Text: "rescale with 1,000,000 uncounted partitions: < 5 ms", ours: metricKey{Rescale, "1,000,000 partitions", Millis}, threshold: 5, less: true},
 	{
 		Text: "consistent list of 100,000: >= 3 x etcd",
-		ours: place{List, "100,000 partitions", Millis}, peer: "etcd", theirs: place{List, "100,000 partitions", Millis}, bound: 1.0 / 3, less: true,
+		ours: metricKey{List, "100,000 partitions", Millis}, peer: "etcd", theirs: metricKey{List, "100,000 partitions", Millis}, threshold: 1.0 / 3, less: true,
 	},
 	{
 		Text: "time without a write after kill -9 of the leader: <= 0.8 x etcd's",
-		ours: place{Failover, "kill -9", Millis}, peer: "etcd", theirs: place{Failover, "kill -9", Millis}, bound: 0.8, less: true,
+		ours: metricKey{Failover, "kill -9", Millis}, peer: "etcd", theirs: metricKey{Failover, "kill -9", Millis}, threshold: 0.8, less: true,
 	},
-	{Text: "start-up at 1,000,000 partitions: <= 6 s", ours: place{StartUp, "1,000,000 objects", Millis}, bound: 6000, less: true},
-	{Text: "durable write of a partition, 256 callers: >= 20,000/s", ours: place{Create, at(256), Rate}, bound: 20_000},
-	{Text: "durable write, 1 caller: p50 <= 700 us", ours: place{Write, at(1), P50}, bound: 700, less: true},
-	{Text: "linearizable get, 256 callers: >= 40,000/s", ours: place{Get, at(256), Rate}, bound: 40_000},
-	{Text: "linearizable get, 1 caller: p50 <= 250 us", ours: place{Get, at(1), P50}, bound: 250, less: true},
+	{Text: "start-up at 1,000,000 partitions: <= 6 s", ours: metricKey{StartUp, "1,000,000 objects", Millis}, threshold: 6000, less: true},
+	{Text: "durable write of a partition, 256 callers: >= 20,000/s", ours: metricKey{Create, at(256), Rate}, threshold: 20_000},
+	{Text: "durable write, 1 caller: p50 <= 700 us", ours: metricKey{Write, at(1), P50}, threshold: 700, less: true},
+	{Text: "linearizable get, 256 callers: >= 40,000/s", ours: metricKey{Get, at(256), Rate}, threshold: 40_000},
+	{Text: "linearizable get, 1 caller: p50 <= 250 us", ours: metricKey{Get, at(1), P50}, threshold: 250, less: true},
 }
 
-// Verdict is what a run says about a goal.
+// Verdict is the result of evaluating a goal.
 type Verdict struct {
 	Goal     Goal
 	Measured bool
@@ -72,8 +71,8 @@ type Verdict struct {
 	Reached  bool
 }
 
-// Judge compares a goal with the medians of a run.
-func (g Goal) Judge(rows []Row) Verdict {
+// Evaluate compares a goal with the medians of a run.
+func (g Goal) Evaluate(rows []Row) Verdict {
 	v := Verdict{Goal: g}
 	c, ok := Find(rows, g.ours.work, g.ours.point, g.ours.metric, ours)
 	if !ok || c.Refused != "" {
@@ -88,9 +87,9 @@ func (g Goal) Judge(rows []Row) Verdict {
 		v.Value /= p.Median
 	}
 	v.Measured = true
-	v.Reached = v.Value >= g.bound
+	v.Reached = v.Value >= g.threshold
 	if g.less {
-		v.Reached = v.Value <= g.bound
+		v.Reached = v.Value <= g.threshold
 	}
 	return v
 }
@@ -99,15 +98,15 @@ func (v Verdict) cells() []string {
 	if !v.Measured {
 		return []string{v.Goal.Text, "not measured", ""}
 	}
-	value := figure(v.Value)
+	value := formatValue(v.Value)
 	if v.Goal.peer != "" {
 		value += " x"
 	}
 	if v.Reached {
 		return []string{v.Goal.Text, value, "reached"}
 	}
-	if v.Goal.bound == 0 {
+	if v.Goal.threshold == 0 {
 		return []string{v.Goal.Text, value, "**not reached**"}
 	}
-	return []string{v.Goal.Text, value, fmt.Sprintf("**not reached**, %.0f %% of the bound", v.Value/v.Goal.bound*100)}
+	return []string{v.Goal.Text, value, fmt.Sprintf("**not reached**, %.0f %% of the bound", v.Value/v.Goal.threshold*100)}
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// Machine describes where a run was made.
+// Machine describes the machine that a benchmark ran on.
 type Machine struct {
 	CPU        string `json:"cpu"`
 	Cores      int    `json:"cores"`
@@ -20,8 +20,8 @@ type Machine struct {
 	Java       string `json:"java,omitempty"`
 }
 
-// Describe looks at this machine and the file system of dir. What cannot be
-// found out is "unknown".
+// Describe inspects this machine and the file system of dir. Fields that cannot be determined are
+// "unknown".
 func Describe(dir string) Machine {
 	m := Machine{Cores: runtime.NumCPU(), Go: runtime.Version(), CPU: "unknown", Memory: "unknown", Kernel: "unknown", FileSystem: "unknown"}
 	if v, ok := field("/proc/cpuinfo", "model name"); ok {
@@ -42,7 +42,7 @@ func Describe(dir string) Machine {
 	return m
 }
 
-// field finds the first "name : value" of a file of /proc.
+// field returns the value of the first "name : value" line in a /proc file.
 func field(path, name string) (string, bool) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -57,7 +57,7 @@ func field(path, name string) (string, bool) {
 	return "", false
 }
 
-// fileSystem finds the mount that holds dir.
+// fileSystem returns the type of the file system that contains dir.
 func fileSystem(dir string) (string, bool) {
 	abs, err := filepath.Abs(dir)
 	if err != nil {
@@ -81,7 +81,7 @@ func fileSystem(dir string) (string, bool) {
 	return kind, best != ""
 }
 
-// Lines are a table that describes the machine, with a header.
+// Lines returns the description as table rows, including a header.
 func (m Machine) Lines() [][]string {
 	out := [][]string{
 		{"", "machine"},

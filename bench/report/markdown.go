@@ -6,34 +6,34 @@ import (
 	"strings"
 )
 
-// The measured part of RESULTS.md stands between these lines; everything else in
-// the file is written by hand and kept.
+// These markers delimit the generated section of RESULTS.md. The rest of the file is handwritten
+// and preserved.
 const (
 	BeginMark = "<!-- measured: begin -->"
 	EndMark   = "<!-- measured: end -->"
 )
 
-// WriteMarkdown writes the measured part of RESULTS.md.
+// WriteMarkdown writes the generated section of RESULTS.md.
 func (r *Run) WriteMarkdown(w io.Writer) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "Measured %s, %s in all: up to %d repetitions, %s for each figure of a rate.\n\n",
+	fmt.Fprintf(&b, "Measured %s in %s: up to %d repetitions, %s per throughput measurement.\n\n",
 		r.Begin.UTC().Format("2006-01-02 15:04 MST"), r.Took, r.Reps, r.Duration)
 	MarkdownTable(&b, r.Machine.Lines())
 	b.WriteString("\n### Goals\n\n")
 	rows := r.Rows()
 	goals := [][]string{{"goal", "measured", ""}}
 	for _, g := range Goals {
-		goals = append(goals, g.Judge(rows).cells())
+		goals = append(goals, g.Evaluate(rows).cells())
 	}
 	MarkdownTable(&b, goals)
-	b.WriteString("\n### All figures\n\nMedians, with half the distance of the extremes in percent of the median.\n" +
-		"Of calls/s and deliveries/s more is better, of all others less.\n\n")
+	b.WriteString("\n### All measurements\n\nValues are medians, with half the range as a percentage of the median.\n" +
+		"Higher is better for calls/s and deliveries/s; lower is better for all other metrics.\n\n")
 	MarkdownTable(&b, r.grid())
-	if refused := refusals(rows); len(refused) > 0 {
-		b.WriteString("\nWhat a system refused:\n\n" + strings.Join(refused, "\n") + "\n")
+	if refused := rejections(rows); len(refused) > 0 {
+		b.WriteString("\nOperations that a system rejected:\n\n" + strings.Join(refused, "\n") + "\n")
 	}
 	if len(r.Failed) > 0 {
-		b.WriteString("\nRepetitions that ended with an error and are not in the table:\n\n")
+		b.WriteString("\nFailed repetitions, which are not in the table:\n\n")
 		for _, f := range r.Failed {
 			fmt.Fprintf(&b, "- %s\n", strings.ReplaceAll(f, "\n", " "))
 		}
@@ -46,7 +46,7 @@ func (r *Run) WriteMarkdown(w io.Writer) error {
 	return err
 }
 
-func refusals(rows []Row) []string {
+func rejections(rows []Row) []string {
 	var out []string
 	for _, row := range rows {
 		for _, s := range append([]string{ours}, peers...) {
@@ -58,7 +58,7 @@ func refusals(rows []Row) []string {
 	return out
 }
 
-// Insert replaces the measured part of a document, or appends it.
+// Insert replaces the generated section of a document, or appends it if there is none.
 func Insert(document, measured string) string {
 	part := BeginMark + "\n\n" + strings.TrimSpace(measured) + "\n\n" + EndMark
 	before, rest, ok := strings.Cut(document, BeginMark)

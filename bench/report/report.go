@@ -12,8 +12,7 @@ import (
 	"time"
 )
 
-// Names of what is measured. They are keys of results that are compared over
-// time.
+// Names of the measured operations. They are keys in stored results, so they must not change.
 const (
 	Write              = "durable write"
 	WriteBatched       = "durable write, batching client"
@@ -32,7 +31,7 @@ const (
 	Mixed              = "mixed day"
 )
 
-// Metrics. Of Rate and Deliveries more is better, of the others less.
+// Metrics. Higher is better for Rate and Deliveries, and lower is better for the others.
 const (
 	Rate       = "calls/s"
 	Deliveries = "deliveries/s"
@@ -44,10 +43,10 @@ const (
 	Failures   = "errors"
 )
 
-// Quantiles are the shares of calls whose latencies a sample keeps.
+// Quantiles lists the latency quantiles that a sample records.
 var Quantiles = []float64{0.01, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.995, 0.999}
 
-// Sample is one figure of one repetition on one system.
+// Sample is one measurement from one repetition on one system.
 type Sample struct {
 	Workload string  `json:"workload"`
 	Work     string  `json:"work"`
@@ -57,13 +56,13 @@ type Sample struct {
 	System   string  `json:"system"`
 	Rep      int     `json:"rep"`
 	Value    float64 `json:"value"`
-	// Refused says why the system cannot do it.
+	// Refused, if not empty, is the reason why the system rejected the operation.
 	Refused string `json:"refused,omitempty"`
-	// Quantiles are latencies in microseconds at the shares Quantiles.
+	// Quantiles contains the latency in microseconds at each of the package-level Quantiles.
 	Quantiles []float64 `json:"quantiles_us,omitempty"`
 }
 
-// Run is everything one run measured.
+// Run contains all results of one benchmark run.
 type Run struct {
 	Begin    time.Time `json:"begin"`
 	Took     string    `json:"took"`
@@ -72,18 +71,18 @@ type Run struct {
 	Reps     int       `json:"reps"`
 	Duration string    `json:"duration"`
 	Samples  []Sample  `json:"samples"`
-	// Failed are the repetitions that ended with an error.
+	// Failed contains the errors of failed repetitions.
 	Failed []string `json:"failed,omitempty"`
 }
 
-// WriteJSON writes the run.
+// WriteJSON writes the run as JSON.
 func (r *Run) WriteJSON(w io.Writer) error {
 	e := json.NewEncoder(w)
 	e.SetIndent("", " ")
 	return e.Encode(r)
 }
 
-// ReadJSON reads what WriteJSON wrote.
+// ReadJSON reads a run written by WriteJSON.
 func ReadJSON(in io.Reader) (*Run, error) {
 	var r Run
 	if err := json.NewDecoder(in).Decode(&r); err != nil {
@@ -92,7 +91,7 @@ func ReadJSON(in io.Reader) (*Run, error) {
 	return &r, nil
 }
 
-// Merge adds the samples of another run, of other workloads, on the same machine.
+// Merge adds the samples of another run, which must be of other workloads on the same machine.
 func (r *Run) Merge(o *Run) {
 	r.Samples = append(r.Samples, o.Samples...)
 	r.Failed = append(r.Failed, o.Failed...)
@@ -105,7 +104,7 @@ func (r *Run) Merge(o *Run) {
 	}
 }
 
-// Cell is one system's figure: the median of its repetitions and their spread.
+// Cell summarizes one system's repetitions of a measurement by their median and range.
 type Cell struct {
 	Median, Min, Max float64
 	N                int
@@ -120,7 +119,7 @@ type Row struct {
 	Cells                         map[string]Cell
 }
 
-// Rows groups samples in the order they first occurred.
+// Rows groups the samples into rows, ordered by workload and then by first occurrence.
 func (r *Run) Rows() []Row {
 	type key struct{ workload, work, point, metric string }
 	var rows []Row
@@ -144,8 +143,8 @@ func (r *Run) Rows() []Row {
 	return rows
 }
 
-// summarize takes the median; the quantiles are those of the repetition in the
-// middle, of an even number those of the lower one.
+// summarize computes the median. The quantiles come from the middle repetition, or from the lower
+// of the two middle ones.
 func summarize(samples []Sample) Cell {
 	slices.SortFunc(samples, func(a, b Sample) int { return cmp.Compare(a.Value, b.Value) })
 	for _, s := range samples {
@@ -172,7 +171,7 @@ func Find(rows []Row, work, point, metric, system string) (Cell, bool) {
 // Micros returns a duration in microseconds.
 func Micros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1000 }
 
-// Number writes a whole number with commas.
+// Number formats an integer with thousands separators.
 func Number(n int) string {
 	s := strconv.Itoa(n)
 	for i := len(s) - 3; i > 0; i -= 3 {
@@ -181,8 +180,8 @@ func Number(n int) string {
 	return s
 }
 
-// figure writes a value with three significant digits, large ones in full.
-func figure(v float64) string {
+// formatValue formats v with about three significant digits, or as an integer if it is large.
+func formatValue(v float64) string {
 	switch {
 	case v == 0:
 		return "0"

@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// sampleRun has one rate on three systems and a rescale that one refuses.
+// sampleRun returns a run with one throughput result, and a rescale that one system rejects.
 func sampleRun() *Run {
 	r := &Run{Systems: []string{"stave", "etcd", "zookeeper"}, Reps: 3, Failed: []string{"one\ntwo"}}
 	for rep, v := range []float64{30_000, 10_000, 20_000} {
@@ -27,8 +27,8 @@ func sampleRun() *Run {
 	return r
 }
 
-// A cell is the median of the repetitions with their extremes; a refusal is
-// never a figure.
+// A cell contains the median and range of the repetitions. A rejection is never reported as a
+// value.
 func TestRun_Rows(t *testing.T) {
 	rows := sampleRun().Rows()
 	got, ok := Find(rows, Write, "256 callers", Rate, "stave")
@@ -36,21 +36,21 @@ func TestRun_Rows(t *testing.T) {
 		t.Errorf("cell: %s", cmp.Diff(want, got))
 	}
 	if got, _ := Find(rows, Rescale, "1,000 partitions", Millis, "etcd"); got.Refused != "too many" {
-		t.Errorf("cell of a refusal is %+v", got)
+		t.Errorf("cell of a rejection is %+v", got)
 	}
 	if got := ratio(rows[0], "etcd"); got != "2.50" {
 		t.Errorf("ratio is %s, want 2.50", got)
 	}
 	if got := ratio(rows[1], "etcd"); got != "-" {
-		t.Errorf("ratio to a refusal is %s, want -", got)
+		t.Errorf("ratio to a rejection is %s, want -", got)
 	}
 }
 
-// A goal is reached by the ratio of medians, in its direction, and is not judged
-// without figures.
-func TestGoal_Judge(t *testing.T) {
+// A goal compares the ratio of medians in the right direction, and has no verdict without
+// measurements.
+func TestGoal_Evaluate(t *testing.T) {
 	rows := sampleRun().Rows()
-	p := place{Write, "256 callers", Rate}
+	p := metricKey{Write, "256 callers", Rate}
 	for _, c := range []struct {
 		name              string
 		goal              Goal
@@ -58,28 +58,28 @@ func TestGoal_Judge(t *testing.T) {
 	}{
 		{"above", same("", "etcd", p, 2.4), true, true},
 		{"below", same("", "etcd", p, 2.6), true, false},
-		{"less is better", Goal{ours: p, peer: "etcd", theirs: p, bound: 2.6, less: true}, true, true},
-		{"absolute", Goal{ours: p, bound: 20_001}, true, false},
+		{"less is better", Goal{ours: p, peer: "etcd", theirs: p, threshold: 2.6, less: true}, true, true},
+		{"absolute", Goal{ours: p, threshold: 20_001}, true, false},
 		{"peer not measured", same("", "zookeeper", p, 1), false, false},
-		{"not measured", Goal{ours: place{Get, "1 caller", P50}, bound: 1}, false, false},
+		{"not measured", Goal{ours: metricKey{Get, "1 caller", P50}, threshold: 1}, false, false},
 	} {
-		if v := c.goal.Judge(rows); v.Measured != c.measured || v.Reached != c.reached {
+		if v := c.goal.Evaluate(rows); v.Measured != c.measured || v.Reached != c.reached {
 			t.Errorf("%s: measured %t, reached %t; want %t, %t", c.name, v.Measured, v.Reached, c.measured, c.reached)
 		}
 	}
 }
 
-// Every goal names figures that a run measures.
+// Every goal refers to measurements that a run produces.
 func TestGoals_Names(t *testing.T) {
 	works := []string{Write, WriteBatched, Create, Get, CreateUnderRescale, Rescale, List, StartUp, Failover}
 	for _, g := range Goals {
 		if !slices.Contains(works, g.ours.work) || g.peer != "" && !slices.Contains(peers, g.peer) {
-			t.Errorf("goal %q is of %q alongside %q", g.Text, g.ours.work, g.peer)
+			t.Errorf("goal %q refers to operation %q and peer %q", g.Text, g.ours.work, g.peer)
 		}
 	}
 }
 
-// JSON holds all that table, Markdown and charts need.
+// The JSON form contains everything that the table, Markdown and charts need.
 func TestRun_JSON(t *testing.T) {
 	want := sampleRun()
 	var b bytes.Buffer
@@ -92,7 +92,7 @@ func TestRun_JSON(t *testing.T) {
 	}
 }
 
-// Charts are well-formed, also without figures, and mark refusals.
+// Charts are well formed even without data, and they mark rejections.
 func TestChart_WriteSVG(t *testing.T) {
 	for _, r := range []*Run{sampleRun(), {Systems: []string{"stave"}}} {
 		for _, c := range r.Charts() {
@@ -101,10 +101,10 @@ func TestChart_WriteSVG(t *testing.T) {
 				t.Fatal(err)
 			}
 			if strings.Contains(b.String(), "NaN") || strings.Contains(b.String(), "Inf") {
-				t.Errorf("%s has a place that is no number", c.File)
+				t.Errorf("%s has a coordinate that is not a number", c.File)
 			}
 			if refused := len(r.Samples) > 0 && c.File == "rescale.svg"; refused != strings.Contains(b.String(), "etcd refused") {
-				t.Errorf("%s marks a refusal: %t, want %t", c.File, !refused, refused)
+				t.Errorf("%s marks a rejection: %t, want %t", c.File, !refused, refused)
 			}
 			for d := xml.NewDecoder(&b); ; {
 				if _, err := d.Token(); errors.Is(err, io.EOF) {
@@ -117,7 +117,7 @@ func TestChart_WriteSVG(t *testing.T) {
 	}
 }
 
-// Only the measured part of a document is replaced.
+// Only the generated section of a document is replaced.
 func TestInsert(t *testing.T) {
 	first := Insert("# Results\n\nBy hand.\n", "one")
 	second := Insert(first+"\nAfter.\n", "two")

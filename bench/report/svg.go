@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Point is one point of a line. Failed marks where the system refused; it is
-// drawn as a cross at the height of the point before it.
+// Point is one point of a line. Failed marks an operation that the system rejected, which is drawn
+// as a cross at the height of the previous point.
 type Point struct {
 	X, Y   float64
 	Failed bool
@@ -26,11 +26,11 @@ type Chart struct {
 	Title, XTitle, YTitle string
 	LogX, LogY            bool
 	Lines                 []Line
-	// XTicks, if there are any, are the only ticks of the x axis.
+	// XTicks, if not empty, replaces the default ticks of the x axis.
 	XTicks []Tick
 }
 
-// Tick is a place on an axis and its label.
+// Tick is a labeled position on an axis.
 type Tick struct {
 	At    float64
 	Label string
@@ -41,11 +41,11 @@ const (
 	marginLeft, marginRight, marginTop, margin = 84, 150, 44, 56
 )
 
-var colours = map[string]string{"stave": "#1f6feb", "etcd": "#d9822b", "zookeeper": "#4c9f50"}
+var colors = map[string]string{"stave": "#1f6feb", "etcd": "#d9822b", "zookeeper": "#4c9f50"}
 
-func colour(system string) string {
+func color(system string) string {
 	name, _, _ := strings.Cut(system, ",")
-	if c, ok := colours[name]; ok {
+	if c, ok := colors[name]; ok {
 		return c
 	}
 	return "#666666"
@@ -111,7 +111,7 @@ func (a axis) ticks() []Tick {
 	return out
 }
 
-// short writes a tick's value.
+// short formats a tick label.
 func short(v float64) string {
 	switch {
 	case v >= 1e6:
@@ -122,7 +122,7 @@ func short(v float64) string {
 	return fmt.Sprintf("%.3g", v)
 }
 
-// WriteSVG draws the chart. A chart without a single point says so.
+// WriteSVG draws the chart. A chart without points is labeled "not measured".
 func (c Chart) WriteSVG(w io.Writer) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %d %d" font-family="sans-serif" font-size="12">`+"\n",
@@ -170,12 +170,12 @@ func (c Chart) draw(b *strings.Builder, xs, ys []float64) {
 		drawLine(b, l, x, y)
 		at := top + 10 + float64(i)*20
 		fmt.Fprintf(b, `<line x1="%.1f" y1="%.1f" x2="%.1f" y2="%.1f" stroke="%s" stroke-width="3"%s/>`+"\n",
-			right+12, at, right+32, at, colour(l.Name), dash(l.Name))
+			right+12, at, right+32, at, color(l.Name), dash(l.Name))
 		text(b, right+38, at+4, "start", l.Name, "")
 	}
 }
 
-// dash marks the lines of a second mode of a system.
+// dash returns a dashed stroke for a system's secondary mode, such as batching.
 func dash(name string) string {
 	if strings.Contains(name, ",") {
 		return ` stroke-dasharray="6 4"`
@@ -189,7 +189,7 @@ func drawLine(b *strings.Builder, l Line, x, y axis) {
 	for _, p := range l.Points {
 		if p.Failed {
 			fmt.Fprintf(b, `<path d="M%.1f %.1f l10 10 m0 -10 l-10 10" stroke="%s" stroke-width="3"><title>%s refused</title></path>`+"\n",
-				x.at(p.X)-5, last-5, colour(l.Name), html.EscapeString(l.Name))
+				x.at(p.X)-5, last-5, color(l.Name), html.EscapeString(l.Name))
 			continue
 		}
 		last = y.at(p.Y)
@@ -198,10 +198,10 @@ func drawLine(b *strings.Builder, l Line, x, y axis) {
 			op = "M"
 		}
 		fmt.Fprintf(&path, "%s%.1f %.1f ", op, x.at(p.X), last)
-		fmt.Fprintf(b, `<circle cx="%.1f" cy="%.1f" r="3.5" fill="%s"/>`+"\n", x.at(p.X), last, colour(l.Name))
+		fmt.Fprintf(b, `<circle cx="%.1f" cy="%.1f" r="3.5" fill="%s"/>`+"\n", x.at(p.X), last, color(l.Name))
 	}
 	if path.Len() > 0 {
-		fmt.Fprintf(b, `<path d="%s" fill="none" stroke="%s" stroke-width="2"%s/>`+"\n", strings.TrimSpace(path.String()), colour(l.Name), dash(l.Name))
+		fmt.Fprintf(b, `<path d="%s" fill="none" stroke="%s" stroke-width="2"%s/>`+"\n", strings.TrimSpace(path.String()), color(l.Name), dash(l.Name))
 	}
 }
 

@@ -8,12 +8,13 @@ import (
 	"text/tabwriter"
 )
 
-// ours is the system the ratios are of, and peers are those it is compared with.
+// ours is the system in the numerator of the ratios, and peers are the systems that it is compared
+// with.
 const ours = "stave"
 
 var peers = []string{"etcd", "zookeeper"}
 
-// ratio writes ours divided by the peer's.
+// ratio formats Stave's median divided by the peer's.
 func ratio(r Row, peer string) string {
 	a, ok := r.Cells[ours]
 	b, ok2 := r.Cells[peer]
@@ -30,10 +31,10 @@ func (c Cell) String() string {
 	case c.Refused != "":
 		return "refused"
 	}
-	return figure(c.Median)
+	return formatValue(c.Median)
 }
 
-// spread is half the distance of the extremes, in percent of the median.
+// spread formats half the range as a percentage of the median.
 func (c Cell) spread() string {
 	if c.N < 2 || c.Median == 0 || c.Refused != "" {
 		return ""
@@ -62,7 +63,7 @@ func (r *Run) grid() [][]string {
 	return out
 }
 
-// WriteTable prints all figures with the ratios of Stave to its peers.
+// WriteTable prints all measurements, with the ratios of Stave to its peers.
 func (r *Run) WriteTable(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	for _, line := range r.grid() {
@@ -73,7 +74,7 @@ func (r *Run) WriteTable(w io.Writer) error {
 	return t.Flush()
 }
 
-// MarkdownTable writes lines with a header as a table of Markdown.
+// MarkdownTable writes a Markdown table whose header is the first of lines.
 func MarkdownTable(w io.Writer, lines [][]string) {
 	for i, line := range lines {
 		fmt.Fprintf(w, "| %s |\n", strings.Join(line, " | "))

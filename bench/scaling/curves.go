@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// step is one cell of a line.
+// step measures one cell of a table row.
 type step func() (string, error)
 
 func line(first string, steps ...step) ([]string, error) {
@@ -30,13 +30,13 @@ func line(first string, steps ...step) ([]string, error) {
 	return out, nil
 }
 
-// GrowPartitions measures one table with more and more partitions.
+// GrowPartitions measures one table with an increasing number of partitions.
 func (o Options) GrowPartitions(ctx context.Context) (Table, error) {
 	t := Table{Title: "Partitions of one table", Lines: [][]string{{
 		"partitions", "MB a node", "get/s", "rescale ms", "list ms", "restart ms", "create/s",
 	}}}
 	for _, n := range o.Partitions {
-		err := o.with(ctx, cluster.Three, func(b *bed) error {
+		err := o.with(ctx, cluster.Three, func(b *testbed) error {
 			if err := b.createTable(ctx, 0); err != nil {
 				return err
 			}
@@ -75,9 +75,9 @@ func (o Options) GrowPartitions(ctx context.Context) (Table, error) {
 	return t, nil
 }
 
-// get reads a partition at the default level; which says of what table and which
-// one.
-func (b *bed) get(which func(i int) (table, n int)) load.Op {
+// get returns an operation that reads a partition at the default consistency level. which selects
+// the table and the partition.
+func (b *testbed) get(which func(i int) (table, n int)) load.Op {
 	return func(ctx context.Context, c, i int) error {
 		table, n := which(c*7919 + i*104729)
 		_, err := pb.NewCatalogClient(b.c).GetPartition(ctx, &pb.GetPartitionRequest{Table: path(table), Name: spec(n)[0].Value})
@@ -85,13 +85,13 @@ func (b *bed) get(which func(i int) (table, n int)) load.Op {
 	}
 }
 
-// GrowTables measures more and more tables of perTable partitions each.
+// GrowTables measures an increasing number of tables with perTable partitions each.
 func (o Options) GrowTables(ctx context.Context) (Table, error) {
 	t := Table{Title: fmt.Sprintf("Tables of %d partitions", perTable), Lines: [][]string{{
 		"tables", "created/s", "MB a node", "get/s", "list ms", "restart ms",
 	}}}
 	for _, n := range o.Tables {
-		err := o.with(ctx, cluster.Three, func(b *bed) error {
+		err := o.with(ctx, cluster.Three, func(b *testbed) error {
 			l, err := line(report.Number(n),
 				func() (string, error) {
 					begin := time.Now()
@@ -122,15 +122,15 @@ func (o Options) GrowTables(ctx context.Context) (Table, error) {
 	return t, nil
 }
 
-// GrowNodes measures clusters of several shapes. All nodes and the callers share
-// this machine's cores, so that more nodes give lower rates here; what one call
-// costs each of them is what a real cluster is reckoned from.
+// GrowNodes measures clusters of several shapes. All nodes and callers share this machine's cores,
+// so more nodes mean lower throughput here. Use the CPU time per call to estimate the capacity of a
+// real cluster.
 func (o Options) GrowNodes(ctx context.Context) (Table, error) {
 	t := Table{Title: "Nodes", Lines: [][]string{{
 		"voters + readers", "work", "calls/s", "us of the leader a call", "us of another voter", "us of a reader",
 	}}}
 	for _, s := range o.Shapes {
-		err := o.with(ctx, s, func(b *bed) error { return b.nodes(ctx, s, &t) })
+		err := o.with(ctx, s, func(b *testbed) error { return b.nodes(ctx, s, &t) })
 		if err != nil {
 			return t, fmt.Errorf("%d voters and %d readers: %w", s.Voters, s.Readers, err)
 		}
@@ -138,7 +138,7 @@ func (o Options) GrowNodes(ctx context.Context) (Table, error) {
 	return t, nil
 }
 
-func (b *bed) nodes(ctx context.Context, s cluster.Shape, t *Table) error {
+func (b *testbed) nodes(ctx context.Context, s cluster.Shape, t *Table) error {
 	value := make([]byte, 200)
 	if err := b.do(ctx, catalog.PutKV{Key: "k", Value: value}); err != nil {
 		return err
@@ -152,9 +152,9 @@ func (b *bed) nodes(ctx context.Context, s cluster.Shape, t *Table) error {
 		return err
 	}
 	for _, level := range []pb.ConsistencyLevel{pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE, pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE} {
-		// The last node: a reader where there are some.
+		// Use the last node, which is a reader if there are any.
 		last := s.Voters + s.Readers - 1
-		// A plain connection, because the client goes to the leader by itself.
+		// Use a plain connection, because the client would redirect to the leader.
 		one, err := grpc.NewClient(b.Endpoints()[last], grpc.WithTransportCredentials(insecure.NewCredentials()))
 		if err != nil {
 			return err
@@ -177,10 +177,9 @@ func (b *bed) nodes(ctx context.Context, s cluster.Shape, t *Table) error {
 	return nil
 }
 
-// costs measures a rate and the processor time that a call costs the leader and
-// the others.
-func (b *bed) costs(ctx context.Context, t *Table, s cluster.Shape, name, work string, op load.Op) error {
-	before, err := b.Processor()
+// costs measures the throughput and the CPU time per call on the leader and on the other nodes.
+func (b *testbed) costs(ctx context.Context, t *Table, s cluster.Shape, name, work string, op load.Op) error {
+	before, err := b.CPUTime()
 	if err != nil {
 		return err
 	}
@@ -188,7 +187,7 @@ func (b *bed) costs(ctx context.Context, t *Table, s cluster.Shape, name, work s
 	if len(r.Latencies) == 0 {
 		return fmt.Errorf("%s: no call succeeded: %w", work, r.First)
 	}
-	after, err := b.Processor()
+	after, err := b.CPUTime()
 	if err != nil {
 		return err
 	}
@@ -199,7 +198,7 @@ func (b *bed) costs(ctx context.Context, t *Table, s cluster.Shape, name, work s
 	cost := func(i int) string {
 		return fmt.Sprintf("%.0f", float64((after[i]-before[i]).Microseconds())/float64(len(r.Latencies)))
 	}
-	voter, reader := s.Voters-1, "-" // the last one gets the calls if there is no reader
+	voter, reader := s.Voters-1, "-" // the last voter serves the calls if there is no reader
 	if voter == leader {
 		voter = 0
 	}
@@ -210,8 +209,8 @@ func (b *bed) costs(ctx context.Context, t *Table, s cluster.Shape, name, work s
 	return nil
 }
 
-// leader returns the index of the node that leads.
-func (b *bed) leader(ctx context.Context) (int, error) {
+// leader returns the index of the leader.
+func (b *testbed) leader(ctx context.Context) (int, error) {
 	res, err := pb.NewClusterClient(b.c).Status(ctx, &pb.StatusRequest{})
 	if err != nil {
 		return 0, err
@@ -221,5 +220,5 @@ func (b *bed) leader(ctx context.Context) (int, error) {
 			return i, nil
 		}
 	}
-	return 0, fmt.Errorf("leader %v is no node of the cluster", res.GetHeader().GetLeader())
+	return 0, fmt.Errorf("leader %v is not a node of the cluster", res.GetHeader().GetLeader())
 }

@@ -1,6 +1,5 @@
-// Package scaling measures how one Stave cluster behaves as it grows: in
-// partitions of one table, in tables, and in nodes. There are no peers here; the
-// rows of one run are compared with each other.
+// Package scaling measures how a Stave cluster behaves as the number of partitions, tables or nodes
+// grows. It does not run other systems; the rows of a run are compared with each other.
 package scaling
 
 import (
@@ -21,49 +20,50 @@ const (
 	database  = "scale"
 	buckets   = 4
 	partition = "p"
-	// perCommand is how many partitions one command makes while a table is filled,
-	// and perTable how many each of many tables gets.
+	// perCommand is the number of partitions per command when filling a table. perTable is the
+	// number of partitions per table in GrowTables.
 	perCommand, perTable = 1000, 10
-	// callers share one client.
+	// callers is the number of concurrent callers, which share one client.
 	callers     = 64
 	callTimeout = 30 * time.Second
 	warmup      = 500 * time.Millisecond
 	settle      = 3 * time.Second
 )
 
-// Options say what to measure and with what.
+// Options configures the measurements.
 type Options struct {
 	Programs cluster.Programs
-	// Dir is where the servers keep their data: a real disk, or syncs cost nothing.
+	// Dir is the data directory for the servers. It should be on a real disk; otherwise fsync is
+	// free.
 	Dir string
-	// Duration is how long each rate is measured.
+	// Duration is the duration of each throughput measurement.
 	Duration time.Duration
-	// Partitions and Tables are the sizes of the two curves.
+	// Partitions and Tables are the sizes that GrowPartitions and GrowTables measure.
 	Partitions, Tables []int
 	Shapes             []cluster.Shape
 }
 
-// Table is one curve, with a header.
+// Table contains the results of one series. Its first line is the header.
 type Table struct {
 	Title string
 	Lines [][]string
 }
 
-// bed is a running cluster with a client.
-type bed struct {
+// testbed is a running cluster with a client.
+type testbed struct {
 	o Options
 	*cluster.Cluster
 	c *client.Client
 }
 
-// with runs f on a cluster of its own.
-func (o Options) with(ctx context.Context, shape cluster.Shape, f func(*bed) error) (err error) {
+// with runs f on a fresh cluster.
+func (o Options) with(ctx context.Context, shape cluster.Shape, f func(*testbed) error) (err error) {
 	c, err := cluster.Start(ctx, cluster.Stave, o.Programs, o.Dir, shape)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
-	b := &bed{o: o, Cluster: c}
+	b := &testbed{o: o, Cluster: c}
 	if b.c, err = client.New(c.Endpoints()); err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (o Options) with(ctx context.Context, shape cluster.Shape, f func(*bed) err
 	return f(b)
 }
 
-func (b *bed) do(ctx context.Context, cmd catalog.Command) error {
+func (b *testbed) do(ctx context.Context, cmd catalog.Command) error {
 	_, err := b.c.Do(ctx, cmd)
 	return err
 }
@@ -88,15 +88,15 @@ func spec(n int) catalog.PartitionSpec {
 	return catalog.PartitionSpec{{Key: partition, Value: fmt.Sprintf("v%07d", n)}}
 }
 
-func (b *bed) createTable(ctx context.Context, table int) error {
+func (b *testbed) createTable(ctx context.Context, table int) error {
 	return b.do(ctx, catalog.CreateTable{
 		Table: path(table), Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: partition, Type: "STRING"}},
 		PartitionKeys: []string{partition}, BucketKeys: []string{"id"}, Buckets: catalog.Some[int32](buckets),
 	})
 }
 
-// fill makes the first n partitions of a table.
-func (b *bed) fill(ctx context.Context, table, n int) error {
+// fill creates the first n partitions of a table.
+func (b *testbed) fill(ctx context.Context, table, n int) error {
 	return load.Each(ctx, 4, (n+perCommand-1)/perCommand, func(ctx context.Context, i int) error {
 		cmd := catalog.CreatePartitions{Table: path(table)}
 		for j := i * perCommand; j < min((i+1)*perCommand, n); j++ {
@@ -106,8 +106,8 @@ func (b *bed) fill(ctx context.Context, table, n int) error {
 	})
 }
 
-// rate measures calls a second.
-func (b *bed) rate(ctx context.Context, op load.Op) (string, error) {
+// rate measures calls per second.
+func (b *testbed) rate(ctx context.Context, op load.Op) (string, error) {
 	r := load.Run(ctx, load.Options{Callers: callers, Warmup: warmup, Duration: b.o.Duration, Timeout: callTimeout}, op)
 	if len(r.Latencies) == 0 {
 		return "", fmt.Errorf("no call succeeded: %w", errors.Join(r.First, context.Cause(ctx)))
@@ -115,7 +115,7 @@ func (b *bed) rate(ctx context.Context, op load.Op) (string, error) {
 	return report.Number(int(r.PerSecond())), nil
 }
 
-// took measures one call, as the median of a few.
+// took returns the median duration of five calls.
 func took(f func() error) (string, error) {
 	var all []time.Duration
 	for range 5 {
@@ -131,8 +131,8 @@ func took(f func() error) (string, error) {
 
 func millis(d time.Duration) string { return fmt.Sprintf("%.1f", float64(d.Microseconds())/1000) }
 
-// memory is the median of the nodes, after a while without work.
-func (b *bed) memory(ctx context.Context) (string, error) {
+// memory returns the median resident memory of the nodes after an idle period.
+func (b *testbed) memory(ctx context.Context) (string, error) {
 	select {
 	case <-time.After(settle):
 	case <-ctx.Done():
@@ -146,8 +146,8 @@ func (b *bed) memory(ctx context.Context) (string, error) {
 	return report.Number(int(r[len(r)/2] / 1e6)), nil
 }
 
-// restart stops all nodes and measures how long they take until all serve.
-func (b *bed) restart(ctx context.Context) (string, error) {
+// restart restarts all nodes and measures the time until all are ready.
+func (b *testbed) restart(ctx context.Context) (string, error) {
 	b.Stop()
 	begin := time.Now()
 	if err := b.Run(ctx); err != nil {

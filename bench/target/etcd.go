@@ -12,8 +12,8 @@ import (
 	"github.com/stavedb/stave/bench/load"
 )
 
-// etcdFill is how many operations a transaction has while data is prepared; the
-// server's default limit is 128.
+// etcdFill is the number of operations per transaction when loading data. The server's default
+// limit is 128.
 const etcdFill = 100
 
 // etcdSession is the default client with all endpoints.
@@ -38,7 +38,7 @@ func (s etcdSession) Get(ctx context.Context, key string) ([]byte, error) {
 		return nil, err
 	}
 	if len(res.Kvs) == 0 {
-		return nil, fmt.Errorf("key %s is not there", key)
+		return nil, fmt.Errorf("key %s does not exist", key)
 	}
 	return res.Kvs[0].Value, nil
 }
@@ -87,14 +87,14 @@ func (s etcdSession) table(ctx context.Context, table string) (record, int64, er
 		return record{}, 0, err
 	}
 	if len(res.Kvs) == 0 {
-		return record{}, 0, fmt.Errorf("table %s is not there", table)
+		return record{}, 0, fmt.Errorf("table %s does not exist", table)
 	}
 	r, err := decode(res.Kvs[0].Value)
 	return r, res.Kvs[0].ModRevision, err
 }
 
-// CreatePartition reads the table's count and writes the partition on condition
-// that the table did not change.
+// CreatePartition reads the table's bucket count and writes the partition in a transaction that
+// checks that the table is unchanged.
 func (s etcdSession) CreatePartition(ctx context.Context, table, name string) (int, error) {
 	key := etcdPartition(table, name)
 	for retries := 0; ; retries++ {
@@ -119,7 +119,7 @@ func (s etcdSession) Partition(ctx context.Context, table, name string) error {
 	}
 	for _, r := range res.Responses {
 		if len(r.GetResponseRange().Kvs) == 0 {
-			return fmt.Errorf("partition %s of %s is not there", name, table)
+			return fmt.Errorf("partition %s of %s does not exist", name, table)
 		}
 	}
 	return nil
@@ -139,9 +139,9 @@ func (s etcdSession) Rescale(ctx context.Context, table string, buckets int32) (
 	}
 }
 
-// RescaleImported gives every partition its count in the transaction that
-// changes the table's: otherwise a reader could see the new count with
-// partitions that were written under the old one.
+// RescaleImported writes every partition's bucket count in the same transaction that changes the
+// table's. Otherwise, a reader could apply the new count to partitions that were written with the
+// old one.
 func (s etcdSession) RescaleImported(ctx context.Context, table string, buckets int32) error {
 	t, rev, err := s.table(ctx, table)
 	if err != nil {
@@ -159,11 +159,11 @@ func (s etcdSession) RescaleImported(ctx context.Context, table string, buckets 
 	done, err := s.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(etcdTable(table)), "=", rev)).Then(ops...).Commit()
 	switch {
 	case errors.Is(err, rpctypes.ErrTooManyOps), errors.Is(err, rpctypes.ErrRequestTooLarge):
-		return fmt.Errorf("%w: %w", ErrRefused, err)
+		return fmt.Errorf("%w: %w", ErrRejected, err)
 	case err != nil:
 		return err
 	case !done.Succeeded:
-		return errors.New("the table changed meanwhile")
+		return errors.New("the table was modified concurrently")
 	}
 	return nil
 }
@@ -200,5 +200,5 @@ func (s etcdSession) Leader(ctx context.Context) (int, error) {
 			return i, nil
 		}
 	}
-	return 0, errors.New("no etcd node leads")
+	return 0, errors.New("no etcd leader")
 }

@@ -17,13 +17,13 @@ import (
 const (
 	staveDatabase = "bench"
 	partitionKey  = "p"
-	// staveFill is how many partitions one command makes while a table is filled,
-	// and staveImport how many rows an import batch has.
+	// staveFill is the number of partitions per command when filling a table, and staveImport is
+	// the number of rows per import batch.
 	staveFill, staveImport = 1000, 1000
 )
 
-// staveSession makes one gRPC call for each operation, except those of Batcher
-// and the filling of tables.
+// staveSession makes one gRPC call per operation, except in the Batcher methods and when loading
+// data.
 type staveSession struct {
 	plain, batching *client.Client
 	endpoints       []string
@@ -106,8 +106,8 @@ func (s *staveSession) Fill(ctx context.Context, table string, from, n int) erro
 	})
 }
 
-// Import brings the partitions in as rows of an export, which is how partitions
-// without a count get into Stave. The import's id is the table's.
+// Import loads the partitions as import batches, which is the only way to create partitions without
+// a bucket count in Stave.
 func (s *staveSession) Import(ctx context.Context, table string, n int) error {
 	if err := s.database(ctx); err != nil {
 		return err
@@ -117,7 +117,7 @@ func (s *staveSession) Import(ctx context.Context, table string, n int) error {
 		return err
 	}
 	id := catalog.ImportID{Incarnation: meta.Incarnation, Revision: meta.Revision}
-	first := catalog.PartitionID(uint64(meta.Revision) << 24) // above all ids in use
+	first := catalog.PartitionID(uint64(meta.Revision) << 24) // above all IDs in use
 	row, err := importedTable(table, catalog.TableID(meta.Revision)<<8)
 	if err != nil {
 		return err
@@ -223,5 +223,5 @@ func (s *staveSession) Leader(ctx context.Context) (int, error) {
 			return i, nil
 		}
 	}
-	return 0, fmt.Errorf("leader %q is none of %v", addr, s.endpoints)
+	return 0, fmt.Errorf("leader %q is not one of %v", addr, s.endpoints)
 }

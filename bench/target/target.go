@@ -1,9 +1,10 @@
-// Package target does the same work on every system, each as its users would.
+// Package target implements the benchmark operations on each system, the way that system's users
+// would.
 //
-// Stave keeps tables and partitions as such. On etcd and ZooKeeper they are
-// records of RecordBytes bytes under one key or node each, as systems that keep
-// their metadata there do; the record of a partition holds its bucket count. No
-// ids are allocated on the peers, which real systems would also have to do.
+// Stave stores tables and partitions natively. On etcd and ZooKeeper, each is a record of
+// RecordBytes bytes under one key or znode, as in systems that keep their metadata there. A
+// partition's record contains its bucket count. The etcd and ZooKeeper implementations do not
+// allocate IDs, which a real system would also have to do.
 package target
 
 import (
@@ -19,59 +20,57 @@ import (
 // RecordBytes is the size of every value that is written.
 const RecordBytes = 200
 
-// LegacyBuckets is the count that partitions without one are served with.
+// LegacyBuckets is the effective bucket count of partitions that have none of their own.
 const LegacyBuckets = 4
 
-// ErrRefused is wrapped by a failure that says the system cannot do it at that
-// size, whatever the retries.
-var ErrRefused = errors.New("refused")
+// ErrRejected is wrapped by errors that mean the system cannot perform an operation at this size,
+// even with retries.
+var ErrRejected = errors.New("refused")
 
-// Session is one client process of a system. It may be used by any number of
-// goroutines.
+// Session represents one client process of a system. It is safe for concurrent use.
 type Session interface {
 	// Put writes durably.
 	Put(ctx context.Context, key string, value []byte) error
 	// Get reads the newest acknowledged value.
 	Get(ctx context.Context, key string) ([]byte, error)
-	// Prepare makes all keys with the value, as fast as the system allows.
+	// Prepare creates all keys with the given value, as fast as the system allows.
 	Prepare(ctx context.Context, keys []string, value []byte) error
 
-	// CreateTable makes a partitioned table.
+	// CreateTable creates a partitioned table.
 	CreateTable(ctx context.Context, table string, buckets int32) error
-	// Fill makes partitions from..from+n-1 of a table with the count 4, as fast as
-	// the system allows.
+	// Fill creates the partitions from..from+n-1 of a table with 4 buckets each, as fast as the
+	// system allows.
 	Fill(ctx context.Context, table string, from, n int) error
-	// Import makes a table with n partitions that have no bucket count.
+	// Import creates a table with n partitions that have no bucket count.
 	Import(ctx context.Context, table string, n int) error
-	// CreatePartition makes a partition with the table's count as it is when the
-	// partition appears, and returns how often it had to start over.
+	// CreatePartition atomically creates a partition with the table's current bucket count, and
+	// returns the number of conflict retries.
 	CreatePartition(ctx context.Context, table, name string) (retries int, err error)
-	// Partition reads the newest state of a partition and its table's count.
+	// Partition reads the latest state of a partition and its table's bucket count.
 	Partition(ctx context.Context, table, name string) error
-	// Rescale sets the table's count.
+	// Rescale sets the table's bucket count.
 	Rescale(ctx context.Context, table string, buckets int32) (retries int, err error)
-	// RescaleImported sets the count of a table made by Import so that its
-	// partitions keep the count they were served with; all or nothing.
+	// RescaleImported atomically sets the bucket count of a table created by Import, while its
+	// existing partitions keep their effective count.
 	RescaleImported(ctx context.Context, table string, buckets int32) error
-	// List reads all partitions of a table from one state and counts them.
+	// List reads a consistent snapshot of a table's partitions and returns their number.
 	List(ctx context.Context, table string) (int, error)
 
-	// Watch calls seen once for the value at the begin and then for every change
-	// of the key that the system delivers, until ctx ends.
+	// Watch calls seen once for the key's initial value and then for every change that the system
+	// delivers, until ctx is done.
 	Watch(ctx context.Context, key string, seen func()) error
-	// Leader returns the index of the endpoint that leads.
+	// Leader returns the index of the leader's endpoint.
 	Leader(ctx context.Context) (int, error)
 	Close() error
 }
 
-// Batcher is a session whose client sends what many goroutines ask for
-// together.
+// Batcher is implemented by sessions whose client can batch concurrent requests.
 type Batcher interface {
 	PutBatched(ctx context.Context, key string, value []byte) error
 	CreatePartitionBatched(ctx context.Context, table, name string) error
 }
 
-// Open makes a session of a cluster. It is the caller's to close.
+// Open opens a session on a cluster. The caller must close it.
 func Open(ctx context.Context, c *cluster.Cluster) (Session, error) {
 	switch c.Kind {
 	case cluster.Stave:
@@ -81,24 +80,24 @@ func Open(ctx context.Context, c *cluster.Cluster) (Session, error) {
 	case cluster.ZooKeeper:
 		return openZooKeeper(ctx, c)
 	}
-	return nil, fmt.Errorf("system %q has no client here", c.Kind)
+	return nil, fmt.Errorf("no client for system %q", c.Kind)
 }
 
-// PartitionName names the nth partition of any table.
+// PartitionName returns the name of a table's nth partition.
 func PartitionName(n int) string { return fmt.Sprintf("p%07d", n) }
 
-// record is what the peers keep of a table or a partition.
+// record is how a table or partition is stored in etcd and ZooKeeper.
 type record struct {
 	Buckets int32  `json:"buckets,omitempty"`
 	Epoch   uint64 `json:"epoch"`
 	Padding string `json:"padding,omitempty"`
 }
 
-// encode makes a record of RecordBytes bytes.
+// encode returns the record as JSON, padded to RecordBytes bytes.
 func (r record) encode() []byte {
 	b, err := json.Marshal(r)
 	if err != nil {
-		panic(err) // a struct of numbers and text always has a form
+		panic(err) // cannot fail: numbers and a string
 	}
 	if space := RecordBytes - len(b) - len(`,"padding":""`); space > 0 {
 		r.Padding = strings.Repeat("x", space)

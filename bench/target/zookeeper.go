@@ -13,12 +13,12 @@ import (
 )
 
 const (
-	// zkTimeout is the session timeout that ZooKeeper's own documentation and most
-	// users choose with its default tick.
+	// zkTimeout is a typical session timeout for ZooKeeper's default tick time.
 	zkTimeout = 10 * time.Second
-	// zkFill is how many nodes a multi makes while data is prepared, far below 1 MB.
+	// zkFill is the number of znodes per multi when loading data. It keeps requests well below 1
+	// MB.
 	zkFill = 500
-	// zkReads is how many reads are under way at once while a table is listed.
+	// zkReads is the number of concurrent reads when listing a table.
 	zkReads = 256
 )
 
@@ -26,8 +26,8 @@ type quiet struct{}
 
 func (quiet) Printf(string, ...any) {}
 
-// zkSession is one session of the usual Go client with all endpoints. Its calls
-// have no context: they end with the session.
+// zkSession is one session of the standard Go client, with all endpoints. Its calls take no context
+// and are canceled only when the session closes.
 type zkSession struct {
 	*zk.Conn
 	cluster *cluster.Cluster
@@ -71,7 +71,7 @@ func (s zkSession) Put(_ context.Context, key string, value []byte) error {
 	return err
 }
 
-// Get brings the server it is connected to up to the leader first.
+// Get first syncs the connected server with the leader.
 func (s zkSession) Get(_ context.Context, key string) ([]byte, error) {
 	if _, err := s.Sync(zkKey(key)); err != nil {
 		return nil, err
@@ -80,8 +80,8 @@ func (s zkSession) Get(_ context.Context, key string) ([]byte, error) {
 	return b, err
 }
 
-// make creates a node that may be there.
-func (s zkSession) make(path string, value []byte) error {
+// ensure creates a znode unless it exists.
+func (s zkSession) ensure(path string, value []byte) error {
 	_, err := s.Create(path, value, 0, zkOpen)
 	if errors.Is(err, zk.ErrNodeExists) {
 		return nil
@@ -89,8 +89,8 @@ func (s zkSession) make(path string, value []byte) error {
 	return err
 }
 
-// makeAll creates n nodes in multis.
-func (s zkSession) makeAll(ctx context.Context, n int, path func(i int) string, value []byte) error {
+// createAll creates n znodes in multi requests.
+func (s zkSession) createAll(ctx context.Context, n int, path func(i int) string, value []byte) error {
 	return load.Each(ctx, 8, (n+zkFill-1)/zkFill, func(_ context.Context, b int) error {
 		var ops []any
 		for i := b * zkFill; i < min((b+1)*zkFill, n); i++ {
@@ -102,25 +102,25 @@ func (s zkSession) makeAll(ctx context.Context, n int, path func(i int) string, 
 }
 
 func (s zkSession) Prepare(ctx context.Context, keys []string, value []byte) error {
-	if err := s.make("/kv", nil); err != nil {
+	if err := s.ensure("/kv", nil); err != nil {
 		return err
 	}
-	return s.makeAll(ctx, len(keys), func(i int) string { return zkKey(keys[i]) }, value)
+	return s.createAll(ctx, len(keys), func(i int) string { return zkKey(keys[i]) }, value)
 }
 
 func (s zkSession) CreateTable(_ context.Context, table string, buckets int32) error {
-	return errors.Join(s.make("/tables", nil), s.make(zkTable(table), record{Buckets: buckets}.encode()), s.make(zkPartitions(table), nil))
+	return errors.Join(s.ensure("/tables", nil), s.ensure(zkTable(table), record{Buckets: buckets}.encode()), s.ensure(zkPartitions(table), nil))
 }
 
 func (s zkSession) Fill(ctx context.Context, table string, from, n int) error {
-	return s.makeAll(ctx, n, func(i int) string { return zkPartition(table, PartitionName(from+i)) }, record{Buckets: LegacyBuckets}.encode())
+	return s.createAll(ctx, n, func(i int) string { return zkPartition(table, PartitionName(from+i)) }, record{Buckets: LegacyBuckets}.encode())
 }
 
 func (s zkSession) Import(ctx context.Context, table string, n int) error {
 	if err := s.CreateTable(ctx, table, LegacyBuckets); err != nil {
 		return err
 	}
-	return s.makeAll(ctx, n, func(i int) string { return zkPartition(table, PartitionName(i)) }, record{}.encode())
+	return s.createAll(ctx, n, func(i int) string { return zkPartition(table, PartitionName(i)) }, record{}.encode())
 }
 
 // table reads a table's record and the version to check.
@@ -133,8 +133,8 @@ func (s zkSession) table(table string) (record, int32, error) {
 	return r, stat.Version, err
 }
 
-// CreatePartition reads the table's count and makes the partition on condition
-// that the table did not change.
+// CreatePartition reads the table's bucket count and creates the partition in a multi that checks
+// that the table is unchanged.
 func (s zkSession) CreatePartition(_ context.Context, table, name string) (int, error) {
 	for retries := 0; ; retries++ {
 		t, version, err := s.table(table)
@@ -175,9 +175,9 @@ func (s zkSession) Rescale(_ context.Context, table string, buckets int32) (int,
 	}
 }
 
-// RescaleImported gives every partition its count in the multi that changes the
-// table's. The server drops the connection of a request above 1 MB, the client
-// does not encode one above 1.5 MB.
+// RescaleImported writes every partition's bucket count in the same multi that changes the table's.
+// The server drops the connection on a request above 1 MB, and the client does not encode one above
+// 1.5 MB.
 func (s zkSession) RescaleImported(_ context.Context, table string, buckets int32) error {
 	t, version, err := s.table(table)
 	if err != nil {
@@ -196,17 +196,16 @@ func (s zkSession) RescaleImported(_ context.Context, table string, buckets int3
 		ops = append(ops, &zk.SetDataRequest{Path: path, Data: own, Version: -1})
 	}
 	if _, err = s.Multi(ops...); err != nil && size > 900<<10 {
-		return fmt.Errorf("%w: %d bytes in one multi: %w", ErrRefused, size, err)
+		return fmt.Errorf("%w: %d bytes in one multi: %w", ErrRejected, size, err)
 	}
 	return err
 }
 
-// errMoved says that partitions came or went while they were read.
-var errMoved = errors.New("the list changed meanwhile")
+// errListChanged means that partitions were created or deleted while they were being read.
+var errListChanged = errors.New("the list was modified concurrently")
 
-// List reads the names and then every partition, and is from one state only if
-// no partition came, went or changed meanwhile. There is no single read of many
-// nodes.
+// List reads the names and then each partition, because ZooKeeper has no range read. The result is
+// consistent only if no partition was created, deleted or changed meanwhile.
 func (s zkSession) List(ctx context.Context, table string) (int, error) {
 	if _, err := s.Sync(zkPartitions(table)); err != nil {
 		return 0, err
@@ -224,12 +223,12 @@ func (s zkSession) List(ctx context.Context, table string) (int, error) {
 	}
 	_, after, err := s.Exists(zkPartitions(table))
 	if err == nil && after.Pzxid != before.Pzxid {
-		err = errMoved
+		err = errListChanged
 	}
 	return len(names), err
 }
 
-// Watch sets a new watch with each read: a watch of ZooKeeper fires once.
+// Watch sets a new watch with each read, because a ZooKeeper watch fires only once.
 func (s zkSession) Watch(ctx context.Context, key string, seen func()) error {
 	for {
 		_, _, fired, err := s.GetW(zkKey(key))

@@ -18,10 +18,10 @@ import (
 // keyCount is how many keys are written and read.
 const keyCount = 4096
 
-// theTable is the table that callers share, heatTable that of the warm-up.
+// theTable is the table that callers share, and warmupTable is the one used for warming up.
 const (
-	theTable  = "t"
-	heatTable = "warm"
+	theTable    = "t"
+	warmupTable = "warm"
 )
 
 func keys() []string {
@@ -37,8 +37,8 @@ func value() []byte { return bytes.Repeat([]byte("v"), target.RecordBytes) }
 // pick spreads the nth call of a caller over the keys.
 func pick(ks []string, caller, n int) string { return ks[(caller*61+n)%len(ks)] }
 
-// writes measures one durable write a call, then, where a client has it, the
-// same through a batching client, and the creation of partitions.
+// writes measures durable writes and partition creation with one request per call, and again with a
+// batching client if the system has one.
 func writes(ctx context.Context, r *Run) error {
 	ks, v := keys(), value()
 	ss, err := r.open(ctx, 1)
@@ -112,7 +112,7 @@ func reads(ctx context.Context, r *Run) error {
 	return nil
 }
 
-// rescaleEvery is the pace of the client that rescales.
+// rescaleEvery is the interval between concurrent rescales.
 const rescaleEvery = 100 * time.Millisecond
 
 func createUnderRescale(ctx context.Context, r *Run) error {
@@ -167,12 +167,12 @@ func rescaleSteadily(ctx context.Context, s target.Session) error {
 			return nil
 		}
 		if _, err := s.Rescale(ctx, theTable, int32(2+n%64)); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("rescale alongside the creations: %w", err)
+			return fmt.Errorf("concurrent rescale: %w", err)
 		}
 	}
 }
 
-// mixedCallers is the number of callers of the mixed day.
+// mixedCallers is the number of callers in the mixed workload.
 const mixedCallers = 64
 
 func mixed(ctx context.Context, r *Run) error {
@@ -207,10 +207,10 @@ func mixed(ctx context.Context, r *Run) error {
 	})
 }
 
-// listTimeout bounds one list.
+// listTimeout is the timeout of one list call.
 const listTimeout = time.Minute
 
-// list reads a table again and again from one caller.
+// list repeatedly lists a table from one caller.
 func list(ctx context.Context, r *Run) error {
 	ss, err := r.open(ctx, 1)
 	if err != nil {
@@ -232,7 +232,7 @@ func list(ctx context.Context, r *Run) error {
 		}
 		return err
 	}
-	if err := once(ctx); err != nil { // connections are made, buffers are grown
+	if err := once(ctx); err != nil { // warm up connections and buffers
 		return err
 	}
 	var took []time.Duration

@@ -12,30 +12,30 @@ import (
 	"github.com/stavedb/stave/bench/target"
 )
 
-// watchKey is the key that everybody watches, and waitSeen how long a change may
-// take to reach all of them.
+// watchKey is the key that all watchers watch. deliveryTimeout is how long a change can take to
+// reach all of them.
 const (
-	watchKey = "watched"
-	waitSeen = 30 * time.Second
+	watchKey        = "watched"
+	deliveryTimeout = 30 * time.Second
 )
 
-// crowd counts how many watchers saw the current change.
-type crowd struct {
+// countdown counts the watchers that have yet to see the current change.
+type countdown struct {
 	mu   sync.Mutex
 	left int
 	all  chan struct{}
 }
 
-// expect begins a change that n watchers are to see; the channel is closed when
-// they did.
-func (c *crowd) expect(n int) <-chan struct{} {
+// expect starts a countdown for n watchers. The channel is closed once all of them have seen the
+// change.
+func (c *countdown) expect(n int) <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.left, c.all = n, make(chan struct{})
 	return c.all
 }
 
-func (c *crowd) seen() {
+func (c *countdown) seen() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.left--; c.left == 0 {
@@ -43,8 +43,8 @@ func (c *crowd) seen() {
 	}
 }
 
-// fanOut writes one key, waits until all watchers saw the change, and goes on.
-// Each watcher is a client with connections of its own.
+// fanOut repeatedly writes one key and waits until all watchers have seen the change. Each watcher
+// is a separate client with its own connections.
 func fanOut(ctx context.Context, r *Run) error {
 	ss, err := r.open(ctx, 1)
 	if err != nil {
@@ -79,7 +79,7 @@ func (r *Run) watched(ctx context.Context, writer target.Session, n int) (err er
 	}
 	life, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	var c crowd
+	var c countdown
 	var group sync.WaitGroup
 	defer group.Wait()
 	defer stop(nil)
@@ -116,7 +116,7 @@ func await(ctx context.Context, all <-chan struct{}) error {
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
-	case <-time.After(waitSeen):
-		return errors.New("some watchers saw nothing for " + waitSeen.String())
+	case <-time.After(deliveryTimeout):
+		return errors.New("some watchers saw nothing for " + deliveryTimeout.String())
 	}
 }

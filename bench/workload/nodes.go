@@ -12,8 +12,8 @@ import (
 	"github.com/stavedb/stave/bench/target"
 )
 
-// startUp fills a table, stops all nodes and measures how long they take until
-// every one serves again, and what memory they hold before and after.
+// startUp fills a table, restarts all nodes and measures the time until all are ready. It also
+// measures their memory before and after.
 func startUp(ctx context.Context, r *Run) error {
 	empty, err := r.memory(ctx)
 	if err != nil {
@@ -76,8 +76,8 @@ func (r *Run) memory(ctx context.Context) (float64, error) {
 	return float64(b[len(b)/2]) / 1e6, nil
 }
 
-// The pace of failover: writes begin at a fixed rate whatever becomes of earlier
-// ones, so that calls that hang hide nothing.
+// Timing of the failover workload. Writes start at a fixed rate regardless of earlier ones (open
+// loop), so that hanging calls do not hide the recovery.
 const (
 	writeEvery   = 5 * time.Millisecond
 	writeTimeout = 2 * time.Second
@@ -86,7 +86,7 @@ const (
 	failoverMax  = 30 * time.Second
 )
 
-// acks holds when writes were acknowledged.
+// acks records when writes were acknowledged.
 type acks struct {
 	mu    sync.Mutex
 	times []time.Time
@@ -98,7 +98,7 @@ func (a *acks) add() {
 	a.times = append(a.times, time.Now())
 }
 
-// after counts the acknowledgements since t.
+// after counts the acknowledgments since t.
 func (a *acks) after(t time.Time) (n int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -111,7 +111,7 @@ func (a *acks) after(t time.Time) (n int) {
 	return n
 }
 
-// gap returns the longest time without an acknowledgement that ended after t.
+// gap returns the longest interval between acknowledgments that ends after t.
 func (a *acks) gap(t time.Time) time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -152,7 +152,7 @@ func (r *Run) killLeader(ctx context.Context, ss []target.Session, ks []string) 
 	defer group.Wait()
 	defer stop()
 	group.Go(func() { write(life, &group, ss, ks, &a) })
-	if !rest(life, beforeKill) {
+	if !sleep(life, beforeKill) {
 		return 0, ctx.Err()
 	}
 	leader, err := ss[0].Leader(life)
@@ -161,18 +161,18 @@ func (r *Run) killLeader(ctx context.Context, ss []target.Session, ks []string) 
 	}
 	killed := time.Now()
 	r.Cluster.Kill(leader)
-	// What was acknowledged before but arrives late is no sign of a new leader:
-	// only a steady stream of acknowledgements is.
+	// A late acknowledgment from the old leader does not show that there is a new one, so wait for
+	// a steady stream of acknowledgments.
 	steady := int(afterKill / writeEvery / 2)
-	for rest(life, 100*time.Millisecond) {
+	for sleep(life, 100*time.Millisecond) {
 		if a.after(time.Now().Add(-afterKill)) >= steady && time.Since(killed) > 2*afterKill {
 			return a.gap(killed), nil
 		}
 	}
-	return 0, errors.Join(errors.New("writes did not come back after the leader was killed"), ctx.Err())
+	return 0, errors.Join(errors.New("writes did not resume after the leader was killed"), ctx.Err())
 }
 
-func rest(ctx context.Context, d time.Duration) bool {
+func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true
@@ -181,7 +181,7 @@ func rest(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// write begins a write every writeEvery until ctx ends.
+// write starts a write every writeEvery until ctx is done.
 func write(ctx context.Context, group *sync.WaitGroup, ss []target.Session, ks []string, a *acks) {
 	tick := time.NewTicker(writeEvery)
 	defer tick.Stop()

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// The gap is the longest pause that ends after the kill, not one before it.
+// The gap is the longest pause that ends after the kill. Earlier pauses are ignored.
 func TestAcks_Gap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var a acks
@@ -24,19 +24,19 @@ func TestAcks_Gap(t *testing.T) {
 			t.Errorf("gap is %s, want 3s", got)
 		}
 		if got := a.after(killed.Add(time.Millisecond)); got != 2 {
-			t.Errorf("%d acknowledgements after the kill, want 2", got)
+			t.Errorf("%d acknowledgments after the kill, want 2", got)
 		}
 	})
 }
 
-// A change has reached the crowd with the last watcher that saw it.
-func TestCrowd(t *testing.T) {
-	var c crowd
+// The countdown completes when the last watcher has seen the change.
+func TestCountdown(t *testing.T) {
+	var c countdown
 	all := c.expect(2)
 	c.seen()
 	select {
 	case <-all:
-		t.Fatal("one of two watchers was enough")
+		t.Fatal("the countdown completed after one of two watchers")
 	default:
 	}
 	c.seen()

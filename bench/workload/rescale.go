@@ -10,22 +10,22 @@ import (
 	"github.com/stavedb/stave/bench/target"
 )
 
-// rescaledBuckets is the count that tables are rescaled to.
+// rescaledBuckets is the bucket count that tables are rescaled to.
 const rescaledBuckets = 16
 
-// rescale measures one rescale of tables of rising size. Beyond the first size
-// that a system refuses nothing larger is tried.
+// rescale measures a single rescale on tables of increasing size. Once a system rejects a size,
+// larger sizes are skipped.
 func rescale(ctx context.Context, r *Run) error {
 	ss, err := r.open(ctx, 1)
 	if err != nil {
 		return err
 	}
 	s := ss[0]
-	var refusal error
+	var rejection error
 	for _, n := range r.Scale.RescaleSizes {
 		sample := report.Sample{Work: report.Rescale, Point: report.Number(n) + " partitions", X: float64(n), Metric: report.Millis}
-		if refusal != nil {
-			sample.Refused = "refused already at a smaller size"
+		if rejection != nil {
+			sample.Refused = "already rejected at a smaller size"
 			r.add(sample)
 			continue
 		}
@@ -33,16 +33,16 @@ func rescale(ctx context.Context, r *Run) error {
 		if err := s.Import(ctx, table, n); err != nil {
 			return fmt.Errorf("import of %d partitions: %w", n, err)
 		}
-		// A first read makes connections and fills caches, as a client that has
-		// worked with the table before.
+		// Read once to open connections and fill caches, like a client that has used the table
+		// before.
 		if err := s.Partition(ctx, table, target.PartitionName(n-1)); err != nil {
 			return err
 		}
 		begin := time.Now()
 		err := s.RescaleImported(ctx, table, rescaledBuckets)
 		sample.Value = report.Micros(time.Since(begin)) / 1000
-		if errors.Is(err, target.ErrRefused) {
-			refusal = err
+		if errors.Is(err, target.ErrRejected) {
+			rejection = err
 			sample.Refused = err.Error()
 		} else if err != nil {
 			return fmt.Errorf("rescale of %d partitions: %w", n, err)

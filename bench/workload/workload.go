@@ -1,5 +1,5 @@
-// Package workload holds what is measured: each piece of work runs on a fresh
-// cluster of one system and adds its figures to a run.
+// Package workload defines the benchmark workloads. Each runs on a fresh cluster of one system and
+// adds its samples to a Run.
 package workload
 
 import (
@@ -14,33 +14,33 @@ import (
 	"github.com/stavedb/stave/bench/target"
 )
 
-// Scale says how long and how large.
+// Scale sets the durations and sizes of the workloads.
 type Scale struct {
 	Warmup, Duration time.Duration
-	// Heat is how long a fresh cluster is used before anything is measured:
-	// ZooKeeper's machine code is made while it runs.
-	Heat time.Duration
+	// ClusterWarmup is how long a fresh cluster is exercised before any measurement, so that the
+	// JVM can compile ZooKeeper's hot paths.
+	ClusterWarmup time.Duration
 	// WriteCallers, ReadCallers and BatchCallers are the numbers of callers.
 	WriteCallers, ReadCallers, BatchCallers []int
-	// CreateCallers is the number of callers of the work that is measured at one
-	// number only.
+	// CreateCallers is the number of callers for workloads that are measured at a single
+	// concurrency.
 	CreateCallers int
-	// RescaleSizes are the partitions of tables that are rescaled, rising.
+	// RescaleSizes lists the partition counts of the tables to rescale, in increasing order.
 	RescaleSizes []int
 	// ListSize, Objects and MixedSize are numbers of partitions.
 	ListSize, Objects, MixedSize int
 	Watchers                     []int
 	KillRounds                   int
-	// ListTime is how long a list is repeated; one must fit into it.
+	// ListTime is how long the list workload is repeated.
 	ListTime time.Duration
-	// Settle is how long servers are left alone before their memory is looked at.
+	// Settle is how long servers stay idle before their memory is measured.
 	Settle time.Duration
 }
 
-// Full is what figures are reported of.
+// Full returns the scale used for published results.
 func Full(duration time.Duration) Scale {
 	return Scale{
-		Warmup: time.Second, Duration: duration, Heat: 5 * time.Second,
+		Warmup: time.Second, Duration: duration, ClusterWarmup: 5 * time.Second,
 		WriteCallers: []int{1, 16, 64, 256, 1024}, ReadCallers: []int{1, 64, 256}, BatchCallers: []int{256, 1024},
 		CreateCallers: 256, RescaleSizes: []int{100, 1_000, 10_000, 100_000, 1_000_000},
 		ListSize: 100_000, Objects: 1_000_000, MixedSize: 10_000, Watchers: []int{1, 100, 1000}, KillRounds: 20,
@@ -48,10 +48,10 @@ func Full(duration time.Duration) Scale {
 	}
 }
 
-// Smoke is as small as shows that everything still works.
+// Smoke returns a minimal scale that only checks that the workloads run.
 func Smoke() Scale {
 	return Scale{
-		Warmup: 100 * time.Millisecond, Duration: 300 * time.Millisecond, Heat: 200 * time.Millisecond,
+		Warmup: 100 * time.Millisecond, Duration: 300 * time.Millisecond, ClusterWarmup: 200 * time.Millisecond,
 		WriteCallers: []int{1, 16}, ReadCallers: []int{1, 16}, BatchCallers: []int{16},
 		CreateCallers: 16, RescaleSizes: []int{100, 1_000},
 		ListSize: 1_000, Objects: 5_000, MixedSize: 100, Watchers: []int{1, 10}, KillRounds: 1,
@@ -59,15 +59,15 @@ func Smoke() Scale {
 	}
 }
 
-// Workload is one piece of work.
+// Workload is one benchmark.
 type Workload struct {
-	// ID is the letter it is chosen by.
+	// ID is the letter that selects the workload on the command line.
 	ID    string
 	Title string
 	run   func(ctx context.Context, r *Run) error
 }
 
-// All are the workloads in the order they run.
+// All lists the workloads in the order in which they run.
 var All = []Workload{
 	{"a", "durable write of 200 bytes", writes},
 	{"b", "linearizable get", reads},
@@ -80,11 +80,11 @@ var All = []Workload{
 	{"j", "mixed day: 90 % reads, 9 % creates, 1 % rescales", mixed},
 }
 
-// callersPerSession is how many callers share one client process of a system,
-// and with it one connection to each node.
+// callersPerSession is the number of callers that share one session, and therefore one connection
+// to each node.
 const callersPerSession = 64
 
-// callTimeout bounds one call, so that a system that hangs shows as errors.
+// callTimeout is the timeout of each call, so that a hanging system shows up as errors.
 const callTimeout = 20 * time.Second
 
 // Run is one repetition of a workload on one system.
@@ -92,14 +92,14 @@ type Run struct {
 	Cluster *cluster.Cluster
 	Scale   Scale
 	Rep     int
-	// Samples is what was measured.
+	// Samples contains the measurements.
 	Samples  []report.Sample
 	sessions []target.Session
 }
 
 // Do runs the workload and closes the sessions it opened.
 func (w Workload) Do(ctx context.Context, r *Run) error {
-	err := r.heat(ctx)
+	err := r.warmUp(ctx)
 	if err == nil {
 		err = w.run(ctx, r)
 	}
@@ -112,11 +112,11 @@ func (w Workload) Do(ctx context.Context, r *Run) error {
 	return errors.Join(err, r.close())
 }
 
-// heatCallers is how many callers use a fresh cluster before the measurement.
-const heatCallers = 32
+// warmupCallers is the number of callers that warm up a fresh cluster.
+const warmupCallers = 32
 
-// heat writes and reads for a while.
-func (r *Run) heat(ctx context.Context) error {
+// warmUp runs a mix of writes and reads for Scale.ClusterWarmup.
+func (r *Run) warmUp(ctx context.Context) error {
 	ss, err := r.open(ctx, 1)
 	if err != nil {
 		return err
@@ -125,16 +125,16 @@ func (r *Run) heat(ctx context.Context) error {
 	if err := s.Prepare(ctx, ks, v); err != nil {
 		return err
 	}
-	if err := s.CreateTable(ctx, heatTable, target.LegacyBuckets); err != nil {
+	if err := s.CreateTable(ctx, warmupTable, target.LegacyBuckets); err != nil {
 		return err
 	}
-	res := load.Run(ctx, load.Options{Callers: heatCallers, Duration: r.Scale.Heat, Timeout: callTimeout}, func(ctx context.Context, c, n int) error {
+	res := load.Run(ctx, load.Options{Callers: warmupCallers, Duration: r.Scale.ClusterWarmup, Timeout: callTimeout}, func(ctx context.Context, c, n int) error {
 		switch n % 4 {
 		case 0:
 			_, err := s.Get(ctx, pick(ks, c, n))
 			return err
 		case 1:
-			_, err := s.CreatePartition(ctx, heatTable, fmt.Sprintf("h%d_%d", c, n))
+			_, err := s.CreatePartition(ctx, warmupTable, fmt.Sprintf("h%d_%d", c, n))
 			return err
 		}
 		return s.Put(ctx, pick(ks, c, n), v)
@@ -154,7 +154,7 @@ func (r *Run) close() error {
 	return errors.Join(errs...)
 }
 
-// open makes sure that there are n sessions and returns them.
+// open returns n sessions, opening more if necessary.
 func (r *Run) open(ctx context.Context, n int) ([]target.Session, error) {
 	for len(r.sessions) < n {
 		s, err := target.Open(ctx, r.Cluster)
@@ -166,8 +166,8 @@ func (r *Run) open(ctx context.Context, n int) ([]target.Session, error) {
 	return r.sessions[:n], nil
 }
 
-// forCallers opens as many sessions as callers need, and returns the session of
-// each.
+// forCallers opens enough sessions for the given number of callers, and returns a function that
+// maps a caller to its session.
 func (r *Run) forCallers(ctx context.Context, callers int) (func(caller int) target.Session, error) {
 	ss, err := r.open(ctx, (callers+callersPerSession-1)/callersPerSession)
 	return func(caller int) target.Session { return ss[caller%len(ss)] }, err
@@ -178,11 +178,10 @@ func (r *Run) add(s report.Sample) {
 	r.Samples = append(r.Samples, s)
 }
 
-// quantiles are the shares of calls whose latencies are kept for the chart of
-// the distribution.
+// quantiles lists the latency quantiles recorded for the distribution chart.
 var quantiles = report.Quantiles
 
-// measure runs calls and adds their rate and latencies.
+// measure runs op and records its throughput and latencies.
 func (r *Run) measure(ctx context.Context, work string, callers int, op load.Op) error {
 	res := load.Run(ctx, load.Options{Callers: callers, Warmup: r.Scale.Warmup, Duration: r.Scale.Duration, Timeout: callTimeout}, op)
 	if len(res.Latencies) == 0 {

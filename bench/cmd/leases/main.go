@@ -1,7 +1,6 @@
-// Command leases measures what the leases of many tablet servers cost: three
-// processes on loopback, and servers that renew three times per time to live, each
-// with a call of its own, at whichever node. It prints processor time of each node
-// and entries of the log per second.
+// Command leases measures the cost of many tablet server leases. It runs three nodes on loopback.
+// Each simulated server renews its lease three times per TTL, with its own request to an arbitrary
+// node. The command prints the CPU usage of each node and the log entries per second.
 package main
 
 import (
@@ -45,17 +44,17 @@ func main() {
 func run(ctx context.Context, args []string) (err error) {
 	var o options
 	f := flag.NewFlagSet("leases", flag.ContinueOnError)
-	f.StringVar(&o.stave, "stave", "bin/stave", "the stave program")
+	f.StringVar(&o.stave, "stave", "bin/stave", "path of the stave binary")
 	f.StringVar(&o.dir, "dir", os.TempDir(), "directory for the nodes' data")
-	f.IntVar(&o.servers, "servers", 10_000, "tablet servers")
-	f.IntVar(&o.connections, "connections", 100, "connections to each node that they share")
-	f.DurationVar(&o.ttl, "ttl", 10*time.Second, "time to live of a lease")
+	f.IntVar(&o.servers, "servers", 10_000, "number of tablet servers")
+	f.IntVar(&o.connections, "connections", 100, "number of connections per node, shared by the tablet servers")
+	f.DurationVar(&o.ttl, "ttl", 10*time.Second, "lease TTL")
 	f.DurationVar(&o.duration, "duration", 30*time.Second, "how long to measure")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
 	if o.servers < 1 || o.connections < 1 || o.ttl < time.Second || o.duration < time.Second {
-		return errors.New("want -servers and -connections from 1, -ttl and -duration from 1s")
+		return errors.New("-servers and -connections must be at least 1, and -ttl and -duration at least 1s")
 	}
 	if o.stave, err = filepath.Abs(o.stave); err != nil {
 		return err
@@ -73,7 +72,7 @@ func run(ctx context.Context, args []string) (err error) {
 	return fleet.measure(ctx, c)
 }
 
-// fleet is all tablet servers.
+// fleet is the set of simulated tablet servers.
 type fleet struct {
 	options
 	endpoints  []string
@@ -83,7 +82,7 @@ type fleet struct {
 	renewed    atomic.Int64
 	failed     atomic.Int64
 	lost       atomic.Int64
-	first      atomic.Pointer[error] // one that made a renewal fail
+	first      atomic.Pointer[error] // the first renewal error
 }
 
 func dial(endpoints []string, o options) (*fleet, error) {
@@ -110,7 +109,7 @@ func (f *fleet) close() error {
 	return errors.Join(errs...)
 }
 
-// measure starts the servers, waits until all renew, and looks twice.
+// measure starts the servers, waits until all are renewing, and compares two samples.
 func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
@@ -121,31 +120,31 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 	}
 	for deadline := time.Now().Add(3 * time.Minute); f.registered.Load() < int64(f.servers); time.Sleep(100 * time.Millisecond) {
 		if ctx.Err() != nil || time.Now().After(deadline) {
-			return fmt.Errorf("%d of %d servers are registered after three minutes", f.registered.Load(), f.servers)
+			return fmt.Errorf("only %d of %d servers registered within three minutes", f.registered.Load(), f.servers)
 		}
 	}
 	if err := sleep(ctx, f.ttl); err != nil {
 		return err
 	}
-	before, err := f.look(ctx, c)
+	before, err := f.takeSample(ctx, c)
 	if err != nil {
 		return err
 	}
 	if err := sleep(ctx, f.duration); err != nil {
 		return err
 	}
-	after, err := f.look(ctx, c)
+	after, err := f.takeSample(ctx, c)
 	if err != nil {
 		return err
 	}
 	took := after.at.Sub(before.at).Seconds()
-	fmt.Printf("%d tablet servers with a ttl of %s, %d connections, measured for %.1f s\n", f.servers, f.ttl, len(f.conns), took)
-	fmt.Printf("%.0f renewals/s of %.0f due, %d failed, %d leases lost\n",
+	fmt.Printf("%d tablet servers with a TTL of %s, %d connections, measured for %.1f s\n", f.servers, f.ttl, len(f.conns), took)
+	fmt.Printf("%.0f renewals/s (%.0f expected), %d failed, %d leases lost\n",
 		float64(after.renewed-before.renewed)/took, 3*float64(f.servers)/f.ttl.Seconds(), f.failed.Load(), f.lost.Load())
 	if err := f.first.Load(); err != nil {
-		fmt.Printf("a failure: %v\n", *err)
+		fmt.Printf("first error: %v\n", *err)
 	}
-	fmt.Printf("%.1f entries of the log/s\n", float64(after.revision-before.revision)/took)
+	fmt.Printf("%.1f log entries/s\n", float64(after.revision-before.revision)/took)
 	for i := range f.endpoints {
 		role := "follower"
 		if f.endpoints[i] == after.leader {
@@ -154,7 +153,7 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 		fmt.Printf("n%d, %s: %.1f %% of a core\n", i+1, role, 100*(after.cpu[i]-before.cpu[i]).Seconds()/took)
 	}
 	if before.leader != after.leader {
-		return errors.New("the leader changed meanwhile")
+		return errors.New("the leader changed during the measurement")
 	}
 	return nil
 }
@@ -168,8 +167,8 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// sight is what is known at one moment.
-type sight struct {
+// sample is a point-in-time reading of the counters.
+type sample struct {
 	at       time.Time
 	leader   string
 	revision uint64
@@ -177,18 +176,18 @@ type sight struct {
 	cpu      []time.Duration
 }
 
-func (f *fleet) look(ctx context.Context, c *cluster.Cluster) (sight, error) {
+func (f *fleet) takeSample(ctx context.Context, c *cluster.Cluster) (sample, error) {
 	st, err := pb.NewClusterClient(f.registrar).Status(ctx, &pb.StatusRequest{})
 	if err != nil {
-		return sight{}, err
+		return sample{}, err
 	}
-	cpu, err := c.Processor()
+	cpu, err := c.CPUTime()
 	h := st.GetHeader()
-	return sight{time.Now(), h.GetLeader().GetAddress(), h.GetRevision(), f.renewed.Load(), cpu}, err
+	return sample{time.Now(), h.GetLeader().GetAddress(), h.GetRevision(), f.renewed.Load(), cpu}, err
 }
 
-// serve is one tablet server: it registers, and renews its lease at regular times
-// until ctx ends.
+// serve simulates one tablet server. It registers and then renews its lease periodically until ctx
+// is done.
 func (f *fleet) serve(ctx context.Context, i int) {
 	id, period := catalog.ServerID(i), f.ttl/3
 	node := pb.NewPlacementClient(f.conns[i%len(f.conns)])

@@ -1,9 +1,9 @@
-// Command peers measures Stave alongside etcd and ZooKeeper in one run and writes
-// the figures as a table, JSON, Markdown and charts.
+// Command peers benchmarks Stave against etcd and ZooKeeper in a single run and writes the results
+// as a table, JSON, Markdown and charts.
 //
-// For each workload and repetition every system gets a fresh cluster of three
-// processes, one system after another, so that no idle system disturbs another
-// and drift of the machine meets all of them alike.
+// Each system gets a fresh three-process cluster for every workload and repetition. The systems run
+// one after another, so that they do not disturb each other and drift in the machine's performance
+// affects all of them equally.
 package main
 
 import (
@@ -56,18 +56,18 @@ func parse(args []string) (options, error) {
 		kinds = append(kinds, string(k))
 	}
 	f := flag.NewFlagSet("peers", flag.ContinueOnError)
-	systems := f.String("systems", strings.Join(kinds, ","), "systems to measure, of "+strings.Join(kinds, ", "))
-	works := f.String("workloads", strings.Join(all, ","), "letters of the workloads to run")
+	systems := f.String("systems", strings.Join(kinds, ","), "comma-separated systems to measure: "+strings.Join(kinds, ", "))
+	works := f.String("workloads", strings.Join(all, ","), "comma-separated IDs of the workloads to run")
 	f.IntVar(&o.reps, "reps", 3, "repetitions of each workload on each system")
-	f.DurationVar(&o.duration, "duration", 5*time.Second, "how long each rate is measured")
-	f.IntVar(&o.kills, "kills", 20, "how often the leader is killed in one repetition")
+	f.DurationVar(&o.duration, "duration", 5*time.Second, "duration of each throughput measurement")
+	f.IntVar(&o.kills, "kills", 20, "number of leader kills per repetition")
 	f.StringVar(&o.out, "out", ".", "directory for RESULTS.md, results.json and charts")
-	f.StringVar(&o.dir, "dir", os.TempDir(), "directory for the servers' data; a real disk, or syncs cost nothing")
-	f.StringVar(&o.render, "render", "", "measure nothing; write everything of these results.json files, separated by commas")
-	f.BoolVar(&o.smoke, "smoke", false, "run everything very small, to show that it works; writes nothing")
-	f.StringVar(&o.programs.Stave, "stave", "bin/stave", "the stave program")
-	f.StringVar(&o.programs.Etcd, "etcd", "bin/etcd", "the etcd server")
-	f.StringVar(&o.programs.Java, "java", "java", "the java program")
+	f.StringVar(&o.dir, "dir", os.TempDir(), "data directory for the servers; use a real disk, or fsync is free")
+	f.StringVar(&o.render, "render", "", "skip measuring and render the reports from these comma-separated results.json files")
+	f.BoolVar(&o.smoke, "smoke", false, "run a small smoke test without writing any files")
+	f.StringVar(&o.programs.Stave, "stave", "bin/stave", "path of the stave binary")
+	f.StringVar(&o.programs.Etcd, "etcd", "bin/etcd", "path of the etcd binary")
+	f.StringVar(&o.programs.Java, "java", "java", "path of the java binary")
 	f.StringVar(&o.programs.ZooKeeperClasses, "zookeeper-classes", "/usr/share/java/zookeeper.jar", "class path of ZooKeeper")
 	if err := f.Parse(args); err != nil {
 		return options{}, err
@@ -75,18 +75,18 @@ func parse(args []string) (options, error) {
 	o.systems, o.workloads = strings.Split(*systems, ","), strings.Split(*works, ",")
 	for _, s := range o.systems {
 		if !slices.Contains(kinds, s) {
-			return options{}, fmt.Errorf("-systems %q: want some of %s", s, strings.Join(kinds, ","))
+			return options{}, fmt.Errorf("-systems: unknown system %q, want any of %s", s, strings.Join(kinds, ","))
 		}
 	}
 	for _, w := range o.workloads {
 		if !slices.Contains(all, w) {
-			return options{}, fmt.Errorf("-workloads %q: want some of %s", w, strings.Join(all, ","))
+			return options{}, fmt.Errorf("-workloads: unknown workload %q, want any of %s", w, strings.Join(all, ","))
 		}
 	}
 	if o.reps < 1 || o.kills < 1 || o.duration < 100*time.Millisecond {
-		return options{}, errors.New("want -reps and -kills of at least 1 and a -duration of at least 100ms")
+		return options{}, errors.New("-reps and -kills must be at least 1, and -duration at least 100ms")
 	}
-	for _, path := range []*string{&o.programs.Stave, &o.programs.Etcd} { // servers run in directories of their own
+	for _, path := range []*string{&o.programs.Stave, &o.programs.Etcd} { // servers run in their own working directories
 		var err error
 		if *path, err = filepath.Abs(*path); err != nil {
 			return options{}, err
@@ -128,7 +128,7 @@ func run(ctx context.Context, args []string) error {
 	return write(o, r)
 }
 
-// readAll reads results of several runs as one.
+// readAll reads and merges the results of several runs.
 func readAll(paths []string) (*report.Run, error) {
 	var all *report.Run
 	for _, path := range paths {
@@ -149,8 +149,7 @@ func readAll(paths []string) (*report.Run, error) {
 	return all, nil
 }
 
-// measureAll runs the workloads. A repetition that fails is noted, and the next
-// one goes on.
+// measureAll runs the workloads. It records a failed repetition and continues with the next one.
 func measureAll(ctx context.Context, o options, r *report.Run) {
 	scale := workload.Full(o.duration)
 	scale.KillRounds = o.kills
@@ -197,8 +196,7 @@ func once(ctx context.Context, o options, w workload.Workload, scale workload.Sc
 	return r.Samples, err
 }
 
-// javaVersion is the first line of java's answer, empty if ZooKeeper is not
-// measured.
+// javaVersion returns the first line of "java -version", or "" if ZooKeeper is not measured.
 func javaVersion(ctx context.Context, o options) string {
 	if !slices.Contains(o.systems, string(cluster.ZooKeeper)) {
 		return ""

@@ -1,4 +1,4 @@
-// Command scaling measures Stave clusters that grow, and writes the curves into
+// Command scaling measures Stave clusters of increasing size and writes the results to
 // docs/SCALING.md.
 package main
 
@@ -31,13 +31,13 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	program := flag.String("stave", "bin/stave", "the stave program")
-	out := flag.String("out", "docs/SCALING.md", "the document whose measured part is written; empty: print only")
-	dir := flag.String("dir", os.TempDir(), "directory for the servers' data; a real disk, or syncs cost nothing")
-	duration := flag.Duration("duration", 3*time.Second, "how long each rate is measured")
-	smoke := flag.Bool("smoke", false, "run everything very small, to show that it works")
+	program := flag.String("stave", "bin/stave", "path of the stave binary")
+	out := flag.String("out", "docs/SCALING.md", "document whose measured section is updated (empty to only print the results)")
+	dir := flag.String("dir", os.TempDir(), "data directory for the servers; use a real disk, or fsync is free")
+	duration := flag.Duration("duration", 3*time.Second, "duration of each throughput measurement")
+	smoke := flag.Bool("smoke", false, "run a small smoke test")
 	flag.Parse()
-	path, err := filepath.Abs(*program) // servers run in directories of their own
+	path, err := filepath.Abs(*program) // servers run in their own working directories
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func run(ctx context.Context) error {
 		o.Shapes = []cluster.Shape{{Voters: 3, Readers: 1}}
 	}
 	var document []byte
-	if *out != "" { // before all the work
+	if *out != "" { // fail early, before the measurements
 		if document, err = os.ReadFile(*out); errors.Is(err, fs.ErrNotExist) {
 			document = []byte("# How Stave scales\n")
 		} else if err != nil {

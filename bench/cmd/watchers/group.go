@@ -15,15 +15,15 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// watchersPerClient is how many watchers share one client, and with it one
-// connection to each node.
+// watchersPerClient is the number of watchers that share one client, and therefore one connection
+// to each node.
 const watchersPerClient = 100
 
-// waitAll bounds the wait for what was written to reach all watchers.
-const waitAll = 30 * time.Second
+// deliveryTimeout is how long writes can take to reach all watchers.
+const deliveryTimeout = 30 * time.Second
 
-// crowd are watchers of keys whose values say when they were written.
-type crowd struct {
+// watcherGroup is a set of watchers of keys whose values contain their write time.
+type watcherGroup struct {
 	clients []*client.Client
 	group   sync.WaitGroup
 	stop    context.CancelFunc
@@ -34,10 +34,10 @@ type crowd struct {
 	delays []time.Duration // guarded by mu
 }
 
-// gather opens n watchers; prefix says which keys each of them watches.
-func (b *bench) gather(ctx context.Context, n int, prefix func(int) string) (*crowd, error) {
+// openWatchers opens n watchers. Watcher i watches the keys that start with prefix(i).
+func (b *bench) openWatchers(ctx context.Context, n int, prefix func(int) string) (*watcherGroup, error) {
 	life, stop := context.WithCancel(ctx)
-	c := &crowd{stop: stop, failed: make(chan error, 1)}
+	c := &watcherGroup{stop: stop, failed: make(chan error, 1)}
 	for range (n + watchersPerClient - 1) / watchersPerClient {
 		cl, err := client.New(b.c.Endpoints())
 		if err != nil {
@@ -50,7 +50,7 @@ func (b *bench) gather(ctx context.Context, n int, prefix func(int) string) (*cr
 		if err != nil {
 			return err
 		}
-		if _, err := w.Next(ctx); err != nil { // the snapshot: from here on everything is told
+		if _, err := w.Next(ctx); err != nil { // the snapshot; every later change is delivered as an event
 			return err
 		}
 		c.group.Go(func() { c.follow(life, w) })
@@ -62,7 +62,7 @@ func (b *bench) gather(ctx context.Context, n int, prefix func(int) string) (*cr
 	return c, nil
 }
 
-func (c *crowd) follow(ctx context.Context, w *client.Watcher) {
+func (c *watcherGroup) follow(ctx context.Context, w *client.Watcher) {
 	defer w.Close() //nolint:errcheck // it only waits
 	var delays []time.Duration
 	defer func() {
@@ -76,7 +76,7 @@ func (c *crowd) follow(ctx context.Context, w *client.Watcher) {
 			return
 		}
 		if err == nil && b.Snapshot {
-			err = errors.New("its history was gone")
+			err = errors.New("its history was compacted")
 		}
 		if err != nil {
 			select {
@@ -97,9 +97,9 @@ func (c *crowd) follow(ctx context.Context, w *client.Watcher) {
 	}
 }
 
-// await waits until n events have arrived in all.
-func (c *crowd) await(ctx context.Context, n int64) error {
-	deadline := time.After(waitAll)
+// await waits until a total of n events have arrived.
+func (c *watcherGroup) await(ctx context.Context, n int64) error {
+	deadline := time.After(deliveryTimeout)
 	for c.events.Load() < n {
 		select {
 		case <-time.After(10 * time.Millisecond):
@@ -108,14 +108,14 @@ func (c *crowd) await(ctx context.Context, n int64) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-deadline:
-			return fmt.Errorf("%d of %d events have arrived %s after the last write", c.events.Load(), n, waitAll)
+			return fmt.Errorf("only %d of %d events arrived within %s of the last write", c.events.Load(), n, deliveryTimeout)
 		}
 	}
 	return nil
 }
 
-// close ends all watches. From then on delays has how long each event took, sorted.
-func (c *crowd) close() error {
+// close cancels all watches. Afterward, delays contains the sorted latencies of all events.
+func (c *watcherGroup) close() error {
 	c.stop()
 	c.group.Wait()
 	var errs []error
@@ -126,13 +126,13 @@ func (c *crowd) close() error {
 	return errors.Join(errs...)
 }
 
-// stamped is a value that says when it was written.
+// stamped returns a value that contains the current time.
 func stamped() []byte {
 	return binary.BigEndian.AppendUint64(make([]byte, 0, 8), uint64(time.Now().UnixNano()))
 }
 
-// write puts keys at a steady pace, whatever becomes of earlier ones, and returns
-// how many were written.
+// write puts keys at a fixed rate, without waiting for earlier puts (open loop), and returns the
+// number of writes.
 func write(ctx context.Context, c *client.Client, perSecond int, d time.Duration, key func(int) string) (int, error) {
 	var group sync.WaitGroup
 	n := int(d.Seconds() * float64(perSecond))

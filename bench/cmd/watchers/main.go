@@ -1,10 +1,9 @@
-// Command watchers measures what watches of Stave cost and how soon they tell:
-// many watchers of everything, many that each want a little, many idle ones, one
-// alone, many that are never read, and one whose process is stopped while others
-// write.
+// Command watchers measures the cost and latency of Stave watches in several scenarios: a single
+// watcher, many unfiltered watchers, many filtered watchers, many idle watchers, many watches that
+// are never read, and a watcher whose process is stopped during writes.
 //
-// Each part gets a fresh cluster of processes. The figures are lines of a
-// table as bench/RESULTS.md has it.
+// Each scenario gets a fresh multi-process cluster. The results are printed as table rows for
+// bench/RESULTS.md.
 package main
 
 import (
@@ -24,14 +23,14 @@ import (
 	"github.com/stavedb/stave/bench/cluster"
 )
 
-// scale says how much is done.
+// scale sets the size of the measurements.
 type scale struct {
 	watchers, idle int
 	duration       time.Duration
 	rounds         int
 }
 
-// part is one measurement on a cluster of its own.
+// part is one scenario, which runs on its own cluster.
 type part struct {
 	name   string
 	voters int
@@ -42,11 +41,11 @@ var parts = []part{
 	{"one", 3, one}, {"all", 3, all}, {"filtered", 3, filtered}, {"idle", 3, idle}, {"unread", 1, unread}, {"stopped", 3, stopped},
 }
 
-// bench is what a part works with.
+// bench is the environment of a scenario.
 type bench struct {
 	scale
 	c     *cluster.Cluster
-	stave string // the program
+	stave string // path of the binary
 }
 
 // report prints one line of the table.
@@ -70,30 +69,30 @@ func run(ctx context.Context, args []string) error {
 		names = append(names, p.name)
 	}
 	f := flag.NewFlagSet("watchers", flag.ContinueOnError)
-	program := f.String("stave", "bin/stave", "the stave program")
-	dir := f.String("dir", os.TempDir(), "directory for the servers' data; a real disk, or syncs cost nothing")
-	chosen := f.String("parts", strings.Join(names, ","), "what to measure")
+	program := f.String("stave", "bin/stave", "path of the stave binary")
+	dir := f.String("dir", os.TempDir(), "data directory for the servers; use a real disk, or fsync is free")
+	chosen := f.String("parts", strings.Join(names, ","), "comma-separated scenarios to run")
 	var s scale
-	f.IntVar(&s.watchers, "watchers", 1000, "how many watch at once")
-	f.IntVar(&s.idle, "idle", 10_000, "how many are idle at once")
-	f.DurationVar(&s.duration, "duration", 10*time.Second, "how long each figure is measured")
-	f.IntVar(&s.rounds, "rounds", 5, "how often writes are measured with and without a stopped watcher")
-	profile := f.String("cpuprofile", "", "file for the processor time of the watchers' side")
+	f.IntVar(&s.watchers, "watchers", 1000, "number of concurrent watchers")
+	f.IntVar(&s.idle, "idle", 10_000, "number of idle watchers")
+	f.DurationVar(&s.duration, "duration", 10*time.Second, "duration of each measurement")
+	f.IntVar(&s.rounds, "rounds", 5, "number of write measurements with and without a stopped watcher")
+	profile := f.String("cpuprofile", "", "write a CPU profile of the watcher process to this file")
 	if err := f.Parse(args); errors.Is(err, flag.ErrHelp) {
 		return nil
 	} else if err != nil {
 		return err
 	}
 	if s.watchers < 1 || s.idle < 1 || s.rounds < 1 || s.duration < time.Second {
-		return errors.New("want -watchers, -idle and -rounds of at least 1 and a -duration of at least 1s")
+		return errors.New("-watchers, -idle and -rounds must be at least 1, and -duration at least 1s")
 	}
 	want := strings.Split(*chosen, ",")
 	for _, w := range want {
 		if !slices.Contains(names, w) {
-			return fmt.Errorf("-parts %q: want some of %s", w, strings.Join(names, ","))
+			return fmt.Errorf("-parts: unknown scenario %q, want any of %s", w, strings.Join(names, ","))
 		}
 	}
-	path, err := filepath.Abs(*program) // servers run in directories of their own
+	path, err := filepath.Abs(*program) // servers run in their own working directories
 	if err != nil {
 		return err
 	}

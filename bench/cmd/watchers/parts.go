@@ -26,7 +26,7 @@ const (
 	mib    = 1 << 20
 )
 
-// grown is how many MiB every node has more than before, and their sum.
+// grown returns the memory growth of each node in MiB, and the total.
 func grown(before, after []int64) (each []int64, sum int64) {
 	for i := range after {
 		each = append(each, (after[i]-before[i])/mib)
@@ -35,8 +35,7 @@ func grown(before, after []int64) (each []int64, sum int64) {
 	return each, sum
 }
 
-// one tells how long after its write was answered an event arrives, at the node
-// that leads and at the others.
+// one measures the time from a write's response to its event, on the leader and on each follower.
 func one(ctx context.Context, b *bench) (err error) {
 	c, err := client.New(b.c.Endpoints())
 	if err != nil {
@@ -55,13 +54,13 @@ func one(ctx context.Context, b *bench) (err error) {
 		if addr == c.State().LeaderAddr {
 			role = "the leader"
 		}
-		b.report("delivery after commit, one watcher: p50 < 2 ms", "at %s p50 %s, p99 %s after the writer's answer, %d writes",
+		b.report("delivery after commit, one watcher: p50 < 2 ms", "on %s p50 %s, p99 %s after the write's response, %d writes",
 			role, round(load.Quantile(after, 0.5)), round(load.Quantile(after, 0.99)), len(after))
 	}
 	return nil
 }
 
-// alone writes one key after the other and waits for each event at one node.
+// alone writes keys one at a time and waits for each event on one node.
 func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (after []time.Duration, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -74,7 +73,7 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 	if err != nil {
 		return nil, err
 	}
-	if _, err := w.Recv(); err != nil { // the hello: from here on everything is told
+	if _, err := w.Recv(); err != nil { // the hello message; every later change is delivered
 		return nil, err
 	}
 	arrived := make(chan time.Time, 1)
@@ -94,47 +93,45 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 		if _, err := writer.Do(ctx, catalog.PutKV{Key: prefix, Value: stamped()}); err != nil {
 			return nil, err
 		}
-		answered := time.Now()
+		responded := time.Now()
 		at, ok := <-arrived
 		if !ok {
-			return nil, errors.New("the watch ended")
+			return nil, errors.New("the watch was closed")
 		}
-		after = append(after, max(at.Sub(answered), 0))
+		after = append(after, max(at.Sub(responded), 0))
 	}
 	slices.Sort(after)
 	return after, nil
 }
 
-// all has many watchers of the same 100 writes a second.
+// all measures many watchers that each receive all of 100 writes per second.
 func all(ctx context.Context, b *bench) error {
 	goal := fmt.Sprintf("%d watchers of 100 revisions/s: all delivered, p99 < 500 ms, a server grows by < 256 MB", b.watchers)
-	return b.crowded(ctx, goal, 100, b.watchers, func(int) string { return prefix }, func(int) string { return prefix + "k" })
+	return b.fanOut(ctx, goal, 100, b.watchers, func(int) string { return prefix }, func(int) string { return prefix + "k" })
 }
 
-// filtered has many watchers of one key each, while 1,000 keys a second are
-// written.
+// filtered measures many watchers of one key each, at 1,000 writes per second.
 func filtered(ctx context.Context, b *bench) error {
 	goal := fmt.Sprintf("%d filtered watchers at 1,000 revisions/s: all delivered", b.watchers)
-	return b.crowded(ctx, goal, 1000, 1, func(i int) string { return fmt.Sprintf("%s%d/", prefix, i) },
+	return b.fanOut(ctx, goal, 1000, 1, func(i int) string { return fmt.Sprintf("%s%d/", prefix, i) },
 		func(i int) string { return fmt.Sprintf("%s%d/", prefix, i%b.watchers) })
 }
 
-// crowded writes and waits until every write has reached as many watchers as it
-// should.
-func (b *bench) crowded(ctx context.Context, goal string, perSecond, reach int, watched, key func(int) string) (err error) {
+// fanOut writes keys and waits until each write has reached the expected number of watchers.
+func (b *bench) fanOut(ctx context.Context, goal string, perSecond, reach int, watched, key func(int) string) (err error) {
 	writer, err := client.New(b.c.Endpoints())
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, writer.Close()) }()
-	if _, err := write(ctx, writer, perSecond, time.Second, key); err != nil { // what a server needs anyway
+	if _, err := write(ctx, writer, perSecond, time.Second, key); err != nil { // reach the baseline memory usage first
 		return err
 	}
 	before, err := b.c.Resident()
 	if err != nil {
 		return err
 	}
-	c, err := b.gather(ctx, b.watchers, watched)
+	c, err := b.openWatchers(ctx, b.watchers, watched)
 	if err != nil {
 		return err
 	}
@@ -147,38 +144,38 @@ func (b *bench) crowded(ctx context.Context, goal string, perSecond, reach int, 
 		return err
 	}
 	each, _ := grown(before, after)
-	b.report(goal, "%d of %d events, p50 %s, p99 %s, max %s after the write began; servers grew by %v MiB",
+	b.report(goal, "%d of %d events, p50 %s, p99 %s, max %s after the write started; servers grew by %v MiB",
 		len(c.delays), n*reach, round(load.Quantile(c.delays, 0.5)), round(load.Quantile(c.delays, 0.99)), round(load.Quantile(c.delays, 1)), each)
 	return nil
 }
 
 func round(d time.Duration) time.Duration { return d.Round(10 * time.Microsecond) }
 
-// idle has watchers that are told nothing.
+// idle measures the memory of watchers that receive no events.
 func idle(ctx context.Context, b *bench) error {
 	before, err := b.c.Resident()
 	if err != nil {
 		return err
 	}
-	c, err := b.gather(ctx, b.idle, func(int) string { return "none/" })
+	c, err := b.openWatchers(ctx, b.idle, func(int) string { return "none/" })
 	if err != nil {
 		return err
 	}
-	time.Sleep(3 * time.Second) // the servers' collectors are behind
+	time.Sleep(3 * time.Second) // let the servers' garbage collectors catch up
 	after, err := b.c.Resident()
 	if err = errors.Join(err, c.close()); err != nil {
 		return err
 	}
 	each, sum := grown(before, after)
-	b.report(fmt.Sprintf("%d idle watchers < 400 MB", b.idle), "%d MiB in all, by node %v", sum, each)
+	b.report(fmt.Sprintf("%d idle watchers < 400 MB", b.idle), "%d MiB in total, by node %v", sum, each)
 	return nil
 }
 
-// pendingBytes is what a stopped watcher is behind by before writes are measured.
+// pendingBytes is the backlog of a stopped watcher before writes are measured.
 const pendingBytes = 10 * mib
 
-// stopped compares writes alongside a watcher that reads with those alongside one whose
-// process is stopped, in turn.
+// stopped alternately measures write latency with a reading watcher and with a watcher whose
+// process is stopped.
 func stopped(ctx context.Context, b *bench) (err error) {
 	c, err := client.New(b.c.Endpoints())
 	if err != nil {
@@ -187,7 +184,7 @@ func stopped(ctx context.Context, b *bench) (err error) {
 	defer func() { err = errors.Join(err, c.Close()) }()
 	var p99 [2][]time.Duration
 	for round := range 2 * b.rounds {
-		stop := (round + round/2) % 2 // 0 1 1 0: drift meets both alike
+		stop := (round + round/2) % 2 // the order 0 1 1 0 cancels out drift
 		w := exec.CommandContext(ctx, b.stave, "watch", "-o", "json", "--endpoints", strings.Join(b.c.Endpoints(), ","))
 		out, err := w.StdoutPipe()
 		if err != nil {
@@ -197,7 +194,7 @@ func stopped(ctx context.Context, b *bench) (err error) {
 			return err
 		}
 		d, err := b.withWatcher(ctx, c, w, out, stop == 1)
-		_ = w.Process.Kill() // it may have ended by itself
+		_ = w.Process.Kill() // it may have exited already
 		_ = w.Wait()         // as above
 		if err != nil {
 			return err
@@ -208,13 +205,13 @@ func stopped(ctx context.Context, b *bench) (err error) {
 		slices.Sort(p99[i])
 	}
 	reads, stops := load.Quantile(p99[0], 0.5), load.Quantile(p99[1], 0.5)
-	b.report("one stopped watcher with 10 MB pending moves the p99 of writes by < 10 %", "%+.0f %%: median p99 %s alongside one that reads, %s alongside a stopped one, %d rounds of each: %v and %v",
+	b.report("one stopped watcher with 10 MB pending moves the p99 of writes by < 10 %", "%+.0f %%: median p99 %s with a reading watcher, %s with a stopped one, %d rounds of each: %v and %v",
 		100*(float64(stops)/float64(reads)-1), round(reads), round(stops), b.rounds, p99[0], p99[1])
 	return nil
 }
 
-// withWatcher measures writes alongside a watcher that is at work, or was stopped while
-// it was.
+// withWatcher returns the p99 write latency while a watcher is reading or, if stop is true, stopped
+// in mid-stream.
 func (b *bench) withWatcher(ctx context.Context, c *client.Client, w *exec.Cmd, out io.Reader, stop bool) (time.Duration, error) {
 	var read atomic.Int64
 	go func() {
@@ -228,12 +225,12 @@ func (b *bench) withWatcher(ctx context.Context, c *client.Client, w *exec.Cmd, 
 		}
 	}()
 	value := make([]byte, 100<<10)
-	for begin := time.Now(); read.Load() == 0; { // until it watches
+	for begin := time.Now(); read.Load() == 0; { // until the watch is established
 		if _, err := c.Do(ctx, catalog.PutKV{Key: prefix, Value: value[:1]}); err != nil {
 			return 0, err
 		}
-		if time.Since(begin) > waitAll {
-			return 0, errors.New("the watcher told nothing")
+		if time.Since(begin) > deliveryTimeout {
+			return 0, errors.New("the watcher printed nothing")
 		}
 	}
 	if stop {
@@ -246,7 +243,7 @@ func (b *bench) withWatcher(ctx context.Context, c *client.Client, w *exec.Cmd, 
 			return 0, err
 		}
 	}
-	res := load.Run(ctx, load.Options{Callers: 16, Warmup: time.Second, Duration: b.duration / 2, Timeout: waitAll}, func(ctx context.Context, caller, _ int) error {
+	res := load.Run(ctx, load.Options{Callers: 16, Warmup: time.Second, Duration: b.duration / 2, Timeout: deliveryTimeout}, func(ctx context.Context, caller, _ int) error {
 		_, err := c.Do(ctx, catalog.PutKV{Key: fmt.Sprint(prefix, caller), Value: value[:200]})
 		return err
 	})

@@ -15,15 +15,15 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// What is written alongside watches that are never read: 10 MB a second.
+// The write load for watches that are never read: 10 MB per second.
 const (
 	floodCallers = 10
 	floodBytes   = 10_000
-	floodPause   = 10 * time.Millisecond // of each caller
+	floodPause   = 10 * time.Millisecond // per caller
 	windowBytes  = 64 << 10
 )
 
-// unread has watches whose callers never read, at one node.
+// unread measures the memory of one node with watches that are never read.
 func unread(ctx context.Context, b *bench) (err error) {
 	addr := b.c.Endpoints()[0]
 	writer, err := client.New([]string{addr})
@@ -31,7 +31,7 @@ func unread(ctx context.Context, b *bench) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, writer.Close()) }()
-	if _, err := flood(ctx, writer, b.duration); err != nil { // what a server needs anyway, its history included
+	if _, err := flood(ctx, writer, b.duration); err != nil { // reach the baseline memory usage first, including a full history
 		return err
 	}
 	before, err := b.c.Resident()
@@ -40,7 +40,8 @@ func unread(ctx context.Context, b *bench) (err error) {
 	}
 	conns := make([]*grpc.ClientConn, (b.idle+watchersPerClient-1)/watchersPerClient)
 	for i := range conns {
-		// With windows that stay as they are: gRPC's own grow until this side holds gigabytes.
+		// Use static flow control windows. Dynamic windows would grow until the client buffers
+		// gigabytes.
 		if conns[i], err = grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes)); err != nil {
 			return err
@@ -54,7 +55,7 @@ func unread(ctx context.Context, b *bench) (err error) {
 		if err != nil {
 			return err
 		}
-		_, err = w.Recv() // the hello, and nothing after it
+		_, err = w.Recv() // read only the hello message
 		return err
 	})
 	if err != nil {
@@ -75,13 +76,13 @@ func unread(ctx context.Context, b *bench) (err error) {
 	return nil
 }
 
-// unreadAfter is when a server has given up on a watch that is not read.
+// unreadAfter is long enough for a server to cancel a watch that is not being read.
 const unreadAfter = 70 * time.Second
 
-// flood writes for a time and returns how many MB a second it were.
+// flood writes for the duration d and returns the throughput in MB/s.
 func flood(ctx context.Context, c *client.Client, d time.Duration) (float64, error) {
 	value := make([]byte, floodBytes)
-	res := load.Run(ctx, load.Options{Callers: floodCallers, Duration: d, Timeout: waitAll}, func(ctx context.Context, caller, _ int) error {
+	res := load.Run(ctx, load.Options{Callers: floodCallers, Duration: d, Timeout: deliveryTimeout}, func(ctx context.Context, caller, _ int) error {
 		due := time.After(floodPause)
 		_, err := c.Do(ctx, catalog.PutKV{Key: fmt.Sprint(prefix, caller), Value: value})
 		<-due
