@@ -35,7 +35,7 @@ func TestMembersAndLevel(t *testing.T) {
 	h.must(ForgetMember{NodeID: "n2"})
 	h.unchanged(ForgetMember{NodeID: "n2"})
 	h.unchanged(Checksum{})
-	h.mustReject(ErrUnknownCommand, unknownCommand{}, "catalog.strange")
+	h.mustReject(ErrUnknownCommand, unknownCommand{}, "catalog.unknownCommand")
 }
 
 // unknownCommand is a command that no build supports.
