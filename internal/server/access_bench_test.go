@@ -13,9 +13,9 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// BenchmarkCommands_Rights is BenchmarkCommands with certificates: before the first grant, and
-// after it with a writer.
-func BenchmarkCommands_Rights(b *testing.B) {
+// BenchmarkCommands_AccessControl is BenchmarkCommands with TLS, both before the first grant and
+// after it, as a writer.
+func BenchmarkCommands_AccessControl(b *testing.B) {
 	ca := certs.Issue{Dir: b.TempDir(), ValidFor: time.Hour}
 	creds := map[string]*certs.Credentials{}
 	err := ca.CA()
@@ -61,8 +61,8 @@ func BenchmarkCommands_Rights(b *testing.B) {
 	b.Run("closed", func(b *testing.B) { benchCommands(b, bob) })
 }
 
-// BenchmarkDecide measures the permission check of one command of a stream.
-func BenchmarkDecide(b *testing.B) {
+// BenchmarkAuthorize measures the permission check for one command on a stream.
+func BenchmarkAuthorize(b *testing.B) {
 	node, _ := loopbackNodeWith(b, nil)
 	s := node.srv
 	st := catalog.NewState().Begin()
@@ -73,7 +73,7 @@ func BenchmarkDecide(b *testing.B) {
 	req := &pb.CreatePartitionsRequest{Table: "shop.orders"}
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := s.decide(closed, &caller{name: "bob"}, req); err != nil {
+		if _, err := s.authorizeAt(closed, &caller{name: "bob"}, req); err != nil {
 			b.Fatal(err)
 		}
 	}

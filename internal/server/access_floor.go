@@ -8,9 +8,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// accessFloor is the lowest revision that was the cluster's latest at some time since this server
-// started. Older states must not authorize clients: a node restarts from its snapshot, which may
-// predate a revocation or the first grant.
+// accessFloor is the lowest revision known to have been the cluster's latest at some point since
+// this server started. Older states must not be used to authorize clients, because a node restarts
+// from its snapshot, which may predate a revocation or the first grant.
 type accessFloor struct {
 	revision atomic.Pointer[catalog.Revision] // nil until the node has caught up
 }
@@ -20,7 +20,8 @@ func (f *accessFloor) reached(st *catalog.State) bool {
 	return floor != nil && st.Revision() >= *floor
 }
 
-// record lowers the floor to a state that was just read as the latest.
+// record lowers the floor to the revision of st, which must have just been read as the latest
+// state.
 func (f *accessFloor) record(st *catalog.State) {
 	for {
 		old := f.revision.Load()
@@ -32,11 +33,11 @@ func (f *accessFloor) record(st *catalog.State) {
 
 const accessFloorRetry = 50 * time.Millisecond
 
-// findAccessFloor sets the floor without waiting for a request, so that a node that loses its quorum
-// later can serve stale reads.
+// findAccessFloor establishes the floor without waiting for a request, so that the node can still
+// serve stale reads if it later loses its quorum.
 func (s *Server) findAccessFloor() {
 	for {
-		if _, err := s.newest(s.closing); err == nil {
+		if _, err := s.latestAccessState(s.closing); err == nil {
 			return
 		}
 		select {
@@ -47,10 +48,10 @@ func (s *Server) findAccessFloor() {
 	}
 }
 
-var errUndetermined = refuse(catalog.ErrUnavailable,
+var errUndetermined = reject(catalog.ErrUnavailable,
 	"this node cannot check permissions because it has not caught up with a leader since it started: use another node, or this node's certificate")
 
-// allowedUndetermined reports whether a request is served below the floor.
+// allowedUndetermined reports whether req may be served while the state is below the access floor.
 func allowedUndetermined(req any) bool {
 	switch req.(type) {
 	case nil, *pb.StatusRequest, *pb.ActivityRequest:

@@ -9,7 +9,7 @@ import (
 
 func TestAccess_RemovedMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 3)
+		s := newTLSCluster(t, 3)
 		nodes := s.sorted()
 		id := nodes[2].srv.id
 		ann, atLeader, atFollower := s.at(nodes[0], "ann"), s.at(nodes[0], id), s.at(nodes[1], id)
@@ -17,11 +17,11 @@ func TestAccess_RemovedMember(t *testing.T) {
 		must(ann.cluster.RemoveMember(s.ctx(), &pb.RemoveMemberRequest{NodeId: id}))(t)
 		join := &pb.AddMemberRequest{NodeId: id, RaftAddress: id + ":7001"}
 		for _, removed := range []*principal{atLeader, atFollower} {
-			refusedAs(t, removed.grant("eve operator"), catalog.ErrAuthorization)
+			wantCode(t, removed.grant("eve operator"), catalog.ErrAuthorization)
 			_, err := removed.cluster.AddMember(s.ctx(), join)
-			refusedAs(t, err, catalog.ErrAuthorization)
+			wantCode(t, err, catalog.ErrAuthorization)
 		}
-		// These are the calls of --join, which succeed once an operator has added the node.
+		// A joining node makes these calls. They succeed once an operator has added the node.
 		must(atLeader.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t)
 		must(ann.cluster.AddMember(s.ctx(), join))(t)
 		must(atLeader.cluster.AddMember(s.ctx(), join))(t)

@@ -14,12 +14,12 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// A node that restarts without a quorum must not apply the permissions of its snapshot.
+// A node that restarts without a quorum must not rely on the permissions in its snapshot.
 func TestAccess_OutdatedSnapshot(t *testing.T) {
 	for name, grants := range map[string][]string{"before the first grant": nil, "before a revocation": {"ann operator", "bob operator"}} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				s := newSecured(t, 3)
+				s := newTLSCluster(t, 3)
 				nodes := s.sorted()
 				ann, n, id := s.at(nodes[0], "ann"), nodes[2].node, nodes[2].srv.id
 				restart := func(cfg raftnode.Config) {
@@ -48,17 +48,18 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 				must(s.at(alone, id).kv.Get(s.ctx(), get))(t)
 				must(bob.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t)
 				_, err := bob.kv.Get(s.ctx(), get)
-				refusedAs(t, err, catalog.ErrUnavailable)
+				wantCode(t, err, catalog.ErrUnavailable)
 				_, err = must(bob.catalog.Export(s.ctx(), &pb.ExportRequest{Consistency: get.GetConsistency()}))(t).Recv()
-				refusedAs(t, err, catalog.ErrUnavailable)
+				wantCode(t, err, catalog.ErrUnavailable)
 				w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/debug/pprof/heap", nil)
 				r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{Subject: pkix.Name{CommonName: "bob"}}}}}
-				alone.srv.authenticated(alone.srv.forOperators(http.NotFoundHandler())).ServeHTTP(w, r)
+				alone.srv.authenticated(alone.srv.requireOperator(http.NotFoundHandler())).ServeHTTP(w, r)
 				if w.Code != http.StatusServiceUnavailable {
 					t.Errorf("pprof: status %d", w.Code)
 				}
 
-				// After it has caught up once, even without any request, it serves stale reads in a minority.
+				// Once the node has caught up, even without any request, it serves stale reads
+				// without a quorum.
 				s.net.HealAll()
 				time.Sleep(8 * time.Second)
 				s.net.CutBoth(id, nodes[0].srv.id)

@@ -11,11 +11,11 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// TestAccess_Watch: a watch shows only objects that its caller may read, and ends when a right is
+// A watch includes only objects that its caller may read. It is canceled when a permission is
 // revoked, even if no event follows.
 func TestAccess_Watch(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
 		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob reader lake"), ann.createDatabase("secret"), ann.createDatabase("shop"))
 		for _, busy := range []bool{false, true} {
@@ -26,7 +26,7 @@ func TestAccess_Watch(t *testing.T) {
 					m := must(w.Recv())(t)
 					text := m.String()
 					if strings.Contains(text, "secret") || strings.Contains(text, "ann\" rights") {
-						t.Fatalf("bob is told %s", text)
+						t.Fatalf("bob received %s", text)
 					}
 					if strings.Contains(text, want) {
 						return
@@ -45,10 +45,10 @@ func TestAccess_Watch(t *testing.T) {
 			var err error
 			for start := time.Now(); err == nil; _, err = w.Recv() {
 				if time.Since(start) > 2*time.Second {
-					t.Fatal("the watch goes on")
+					t.Fatal("the watch was not canceled")
 				}
 			}
-			refusedAs(t, err, catalog.ErrAuthorization)
+			wantCode(t, err, catalog.ErrAuthorization)
 			s.ok(func() error {
 				_, err := ann.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "shop.t"})
 				return err
@@ -59,18 +59,18 @@ func TestAccess_Watch(t *testing.T) {
 			if _, err = only.Recv(); err == nil {
 				_, err = only.Recv()
 			}
-			refusedAs(t, err, catalog.ErrAuthorization)
+			wantCode(t, err, catalog.ErrAuthorization)
 			_, _ = ann.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "shop.u", IfExists: true})
 			_, _ = ann.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "secret.t"})
 			s.ok(ann.grant("bob reader shop"), ann.grant("bob reader lake"))
 		}
-		refusedAs(t, func() error {
+		wantCode(t, func() error {
 			w := must(bob.watch.Watch(s.ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Table: "secret.t"}}))(t)
 			_, err := w.Recv()
 			return err
 		}(), catalog.ErrAuthorization)
 		s.ok(ann.grant("tab tablet"))
-		refusedAs(t, func() error {
+		wantCode(t, func() error {
 			w := must(s.at(s.nodes[0], "tab").watch.Watch(s.ctx(), &pb.WatchRequest{}))(t)
 			_, err := w.Recv()
 			return err
@@ -78,11 +78,11 @@ func TestAccess_Watch(t *testing.T) {
 	})
 }
 
-// TestAccess_WatchBehindRevocation: a watch at a node that does not know of a revocation yet must not show what the
-// caller may no longer read.
+// A watch on a node that has not applied a revocation yet must not include objects that the caller
+// may no longer read.
 func TestAccess_WatchBehindRevocation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 3)
+		s := newTLSCluster(t, 3)
 		nodes := s.sorted()
 		ann, bob := s.at(nodes[0], "ann"), s.at(nodes[1], "bob")
 		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob reader secret"), ann.createDatabase("shop"), ann.createDatabase("secret"))
@@ -95,10 +95,10 @@ func TestAccess_WatchBehindRevocation(t *testing.T) {
 		for {
 			m, err := w.Recv()
 			if err != nil {
-				refusedAs(t, err, 0)
+				wantCode(t, err, 0)
 			}
 			if strings.Contains(m.String(), "secret") {
-				t.Fatalf("bob is told %s", m)
+				t.Fatalf("bob received %s", m)
 			}
 			if strings.Contains(m.String(), "shop.t") {
 				return
@@ -107,11 +107,11 @@ func TestAccess_WatchBehindRevocation(t *testing.T) {
 	})
 }
 
-// TestAccess_Streams: the permission of each command and read of a stream is checked, and no caller
-// can write with the client record of another one.
+// Each command and read on a stream is authorized individually, and a caller cannot write with
+// another principal's client record.
 func TestAccess_Streams(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
 		s.ok(ann.grant("ann operator"), ann.grant("bob admin shop"))
 		client := func(p *principal) uint64 {
@@ -133,10 +133,10 @@ func TestAccess_Streams(t *testing.T) {
 		}
 		theirs := client(ann)
 		if got := codes(theirs, create(1, "shop")); !slices.Equal(got, []catalog.Code{catalog.ErrSessionExpired}) {
-			t.Errorf("under the record of ann: %v", got)
+			t.Errorf("with ann's client record: %v", got)
 		}
 		_, err := bob.catalog.DropDatabase(s.ctx(), &pb.DropDatabaseRequest{Name: "shop", Client: &pb.ClientRef{ClientId: theirs, Sequence: 1}})
-		refusedAs(t, err, catalog.ErrSessionExpired)
+		wantCode(t, err, catalog.ErrSessionExpired)
 		r := must(bob.cluster.Reads(s.ctx()))(t)
 		s.ok(r.Send(&pb.ReadsRequest{Reads: []*pb.Read{
 			{Read: &pb.Read_Database{Database: &pb.GetDatabaseRequest{Name: "shop"}}}, {Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}},
@@ -148,16 +148,16 @@ func TestAccess_Streams(t *testing.T) {
 	})
 }
 
-// TestAccess_QueuedCommands: a caller that does not read its answers cannot keep commands for the time after its right was
-// revoked.
+// A caller cannot delay queued commands past the revocation of its permission by not reading its
+// responses.
 func TestAccess_QueuedCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
 		s.ok(ann.grant("ann operator"), ann.grant("bob admin shop"))
 		c := must(bob.cluster.Commands(s.ctx()))(t)
 		m := &pb.CommandsRequest{}
-		for range messageCommands - 1 { // their answers fill the window of the stream
+		for range messageCommands - 1 { // their responses fill the stream's flow control window
 			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: wire.WrapRequest(&pb.DropTableRequest{Table: "shop." + strings.Repeat("t", 150)})})
 		}
 		m.Commands = append(m.Commands, &pb.SequencedCommand{Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"})})

@@ -20,28 +20,28 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// TestNeeds checks every method of the server, and every command and read of a stream: its request
-// must have a row in needs, and the place must be found in the request.
-func TestNeeds(t *testing.T) {
+// Every method of the server, and every command and read on a stream, must have an entry in
+// requirements whose scope function accepts the request.
+func TestRequirements_CoverEveryMethod(t *testing.T) {
 	rows := map[reflect.Type]string{}
 	want := func(m protoreflect.MessageDescriptor, sender string) {
 		mt := must(protoregistry.GlobalTypes.FindMessageByName(m.FullName()))(t)
 		req := mt.New().Interface()
 		typ := reflect.TypeOf(req)
-		n, ok := needs[typ]
+		n, ok := requirements[typ]
 		if !ok {
-			t.Errorf("%s: %s has no row in needs", sender, m.FullName())
+			t.Errorf("%s: %s has no entry in requirements", sender, m.FullName())
 			return
 		}
 		if other, twice := rows[typ]; twice && !strings.HasPrefix(sender, "stream") {
-			t.Errorf("%s and %s share a request, and so a row", sender, other)
+			t.Errorf("%s and %s share a request type, and therefore an entry", sender, other)
 		}
 		rows[typ] = sender
-		if n.in != nil {
-			n.in(catalog.NewState(), &caller{}, req)
+		if n.scope != nil {
+			n.scope(catalog.NewState(), &caller{}, req)
 		}
 	}
-	srv := newServed(t, nil).srv
+	srv := newTestNode(t, nil).srv
 	for name := range srv.grpc.GetServiceInfo() {
 		methods := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name)))(t).(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
@@ -56,22 +56,22 @@ func TestNeeds(t *testing.T) {
 			want(fields.Get(i).Message(), "stream: "+string(fields.Get(i).Name()))
 		}
 	}
-	for typ := range needs {
+	for typ := range requirements {
 		if rows[typ] == "" {
-			t.Errorf("%s has a row, and nothing takes it", typ)
+			t.Errorf("%s has an entry, but no method accepts it", typ)
 		}
 	}
 }
 
-// TestAccess: before the first grant, every certificate may do everything. From the first grant on,
-// each caller may do only what its rights allow, and learns nothing about other objects.
+// Before the first grant, any certificate has full access. After it, each caller may do only what
+// its permissions allow, and learns nothing about other objects.
 func TestAccess(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		n := s.nodes[0]
 		ann, bob := s.at(n, "ann"), s.at(n, "bob")
 		s.ok(bob.createDatabase("shop"), bob.createDatabase("secret"), bob.createTable("shop.t"), bob.createTable("secret.t"))
-		if err := refusedAs(t, ann.grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(), "stave access grant ann operator") {
+		if err := wantCode(t, ann.grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(), "stave access grant ann operator") {
 			t.Errorf("the first grant: %v", err)
 		}
 		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob writer lake"))
@@ -86,39 +86,39 @@ func TestAccess(t *testing.T) {
 			return err
 		}
 		s.ok(read(bob, &pb.GetTableRequest{Table: "shop.t"}), read(bob, &pb.GetTableRequest{TableId: id("shop.t")}))
-		refusedAs(t, bob.createTable("shop.u"), catalog.ErrAuthorization)
-		refusedAs(t, bob.grant("bob operator"), catalog.ErrAuthorization)
+		wantCode(t, bob.createTable("shop.u"), catalog.ErrAuthorization)
+		wantCode(t, bob.grant("bob operator"), catalog.ErrAuthorization)
 		there, missing := id("secret.t"), uint64(77)
-		cid := s.at(n, "cid") // has no right at all
+		cid := s.at(n, "cid") // has no permissions
 		for _, p := range []*principal{bob, cid} {
 			for _, pair := range [][2]*pb.GetTableRequest{
 				{{Table: "secret.t"}, {Table: "secret.x"}},
 				{{TableId: there}, {TableId: &missing}},
 			} {
 				a, b := read(p, pair[0]), read(p, pair[1])
-				same := strings.NewReplacer("secret.t", "X", "secret.x", "X", "id 1", "id X", "id 77", "id X")
+				same := strings.NewReplacer("secret.t", "X", "secret.x", "X", "ID 1", "ID X", "ID 77", "ID X")
 				if a == nil || b == nil || same.Replace(a.Error()) != same.Replace(b.Error()) {
-					t.Errorf("a hidden table: %v; one that is not there: %v", a, b)
+					t.Errorf("hidden table: %v; missing table: %v", a, b)
 				}
 			}
 		}
 		if hidden := slices.ContainsFunc(s.log.lines(t), func(l map[string]string) bool {
 			return l["principal"] == "bob" && strings.HasSuffix(l["method"], "GetTable") && l["table"] == "" && l["code"] == "AUTHORIZATION_EXCEPTION"
 		}); !hidden {
-			t.Error("the audit log does not tell that bob looked for a hidden table by its id")
+			t.Error("the audit log does not record bob's lookup of a hidden table by ID")
 		}
 		_, err := cid.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{})
-		refusedAs(t, err, catalog.ErrAuthorization)
+		wantCode(t, err, catalog.ErrAuthorization)
 		if _, err := cid.cluster.Status(s.ctx(), &pb.StatusRequest{}); err != nil {
-			t.Errorf("status for anybody: %v", err)
+			t.Errorf("status without permissions: %v", err)
 		}
-		refusedAs(t, func() error {
+		wantCode(t, func() error {
 			l, err := cid.catalog.ListDatabases(s.ctx(), &pb.ListDatabasesRequest{})
 			s.ok(err)
 			_, err = l.Recv()
 			return err
 		}(), catalog.ErrAuthorization)
-		refusedAs(t, func() error { _, err := bob.kv.Get(s.ctx(), &pb.GetRequest{Key: "k"}); return err }(), catalog.ErrAuthorization)
+		wantCode(t, func() error { _, err := bob.kv.Get(s.ctx(), &pb.GetRequest{Key: "k"}); return err }(), catalog.ErrAuthorization)
 		s.ok(s.at(n, "n1").createDatabase("by-node"), ann.createDatabase("lake"))
 		rows := all(t, must(bob.access.ListPrincipals(s.ctx(), &pb.ListPrincipalsRequest{}))(t), nil)[0].GetPrincipals()
 		if len(rows) != 1 || rows[0].GetName() != "bob" || len(rows[0].GetPermissions()) != 2 {
@@ -127,10 +127,10 @@ func TestAccess(t *testing.T) {
 	})
 }
 
-// TestAccess_Import: an import sets the limits of a database only if its caller may do that.
+// An import can set database limits only if its caller has permission to set them.
 func TestAccess_Import(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
 		s.ok(ann.grant("ann operator"), ann.grant("bob admin"))
 		load := func(p *principal, name string, l *pb.Limits) error {
@@ -139,15 +139,15 @@ func TestAccess_Import(t *testing.T) {
 		}
 		limits := &pb.Limits{Buckets: catalog.MaxLimits.Buckets}
 		s.ok(load(bob, "a", nil), load(ann, "b", limits))
-		refusedAs(t, load(bob, "c", limits), catalog.ErrAuthorization)
+		wantCode(t, load(bob, "c", limits), catalog.ErrAuthorization)
 	})
 }
 
-// TestAccess_Tokens: a call with a token acts for its principal until the token expires. A caller
-// with neither token nor certificate can only send probes.
+// A call with a token acts as the token's principal until the token expires. A caller with neither
+// a token nor a certificate can only send probes.
 func TestAccess_Tokens(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 3)
+		s := newTLSCluster(t, 3)
 		nodes := s.sorted()
 		ann := s.at(nodes[0], "ann")
 		s.ok(ann.grant("ann operator"), ann.grant("bob admin shop"))
@@ -164,21 +164,21 @@ func TestAccess_Tokens(t *testing.T) {
 			_, err := p.cluster.Status(with(s.ctx(), text), &pb.StatusRequest{})
 			return err
 		}
-		for _, n := range nodes { // each node knows the token at once
+		for _, n := range nodes { // every node accepts the token immediately
 			nobody := s.at(n, "")
 			s.ok(status(nobody, "Bearer "+text))
 			_, err := nobody.cluster.Status(s.ctx(), &pb.StatusRequest{})
-			refusedAs(t, err, catalog.ErrAuthenticate)
+			wantCode(t, err, catalog.ErrAuthenticate)
 			for _, wrong := range []string{text, "Basic " + text, "Bearer " + text[:len(text)-1], "Bearer x", func() string { o, _ := api.NewToken("bob"); return "Bearer " + o }()} {
-				refusedAs(t, status(nobody, wrong), catalog.ErrAuthenticate)
-				refusedAs(t, status(s.at(n, "ann"), wrong), catalog.ErrAuthenticate) // the certificate does not help
+				wantCode(t, status(nobody, wrong), catalog.ErrAuthenticate)
+				wantCode(t, status(s.at(n, "ann"), wrong), catalog.ErrAuthenticate) // the certificate does not help
 			}
 		}
 		nobody := s.at(nodes[0], "")
 		r, err := nobody.catalog.CreateDatabase(with(s.ctx(), "Bearer "+text), &pb.CreateDatabaseRequest{Name: "shop"})
 		s.ok(err)
 		_, err = nobody.catalog.CreateDatabase(with(s.ctx(), "Bearer "+text), &pb.CreateDatabaseRequest{Name: "other"})
-		refusedAs(t, err, catalog.ErrAuthorization)
+		wantCode(t, err, catalog.ErrAuthorization)
 		w := must(ann.watch.Watch(s.ctx(), &pb.WatchRequest{FromRevision: proto.Uint64(r.GetResult().GetRevision() - 1)}))(t)
 		for {
 			if b := must(w.Recv())(t).GetBatch(); b != nil {
@@ -191,9 +191,9 @@ func TestAccess_Tokens(t *testing.T) {
 		idle := must(nobody.cluster.Commands(with(t.Context(), "Bearer "+text)))(t)
 		s.ok(idle.Send(&pb.CommandsRequest{}))
 		time.Sleep(time.Minute)
-		refusedAs(t, status(nobody, "Bearer "+text), catalog.ErrAuthenticate)
+		wantCode(t, status(nobody, "Bearer "+text), catalog.ErrAuthenticate)
 		_, err = idle.Recv()
-		refusedAs(t, err, catalog.ErrAuthenticate)
+		wantCode(t, err, catalog.ErrAuthenticate)
 		_, hash = api.NewToken("bob")
 		add()
 		p := all(t, must(ann.access.ListPrincipals(s.ctx(), &pb.ListPrincipalsRequest{From: "bob"}))(t), nil)[0].GetPrincipals()[0]
@@ -203,18 +203,18 @@ func TestAccess_Tokens(t *testing.T) {
 	})
 }
 
-// TestAccess_Followers: after a grant, any node accepts the caller, and after a revocation, no node
-// accepts its writes.
+// Every node accepts a caller immediately after a grant, and no node accepts its writes after a
+// revocation.
 func TestAccess_Followers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 3)
+		s := newTLSCluster(t, 3)
 		nodes := s.sorted()
 		ann := s.at(nodes[0], "ann")
 		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"))
 		for _, n := range nodes {
 			bob := s.at(n, "bob")
 			for range 20 {
-				refusedAs(t, bob.createTable("shop.t"), catalog.ErrAuthorization)
+				wantCode(t, bob.createTable("shop.t"), catalog.ErrAuthorization)
 				s.ok(ann.grant("bob admin shop"), bob.createTable("shop.t"))
 				s.ok(func() error {
 					_, err := bob.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "shop.t"})
@@ -222,22 +222,22 @@ func TestAccess_Followers(t *testing.T) {
 				}())
 				s.ok(ann.revoke("bob admin shop"))
 				_, err := bob.catalog.GetDatabase(s.ctx(), &pb.GetDatabaseRequest{Name: "shop"})
-				refusedAs(t, err, catalog.ErrAuthorization)
+				wantCode(t, err, catalog.ErrAuthorization)
 			}
 		}
 	})
 }
 
-// TestAccess_GrantUnknown: a node that cannot read the newest state does not say for good that a caller lacks a right or
-// that a token is unknown. The caller would give up, although other nodes serve it.
+// A node that cannot read the latest state must not return a permanent error for a missing
+// permission or an unknown token. The client would give up even though other nodes would serve it.
 func TestAccess_GrantUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 3)
+		s := newTLSCluster(t, 3)
 		nodes := s.sorted()
 		ann, away := s.at(nodes[0], "ann"), nodes[1]
 		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"))
 		bob, nobody := s.at(away, "bob"), s.at(away, "")
-		refusedAs(t, bob.createDatabase("shop"), catalog.ErrAuthorization)
+		wantCode(t, bob.createDatabase("shop"), catalog.ErrAuthorization)
 		s.net.CutBoth(away.srv.id, nodes[0].srv.id)
 		s.net.CutBoth(away.srv.id, nodes[2].srv.id)
 		text, hash := api.NewToken("bob")
@@ -245,21 +245,21 @@ func TestAccess_GrantUnknown(t *testing.T) {
 		must(ann.access.AddToken(s.ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 600_000}))(t)
 		for range 5 {
 			_, err := bob.catalog.GetDatabase(s.ctx(), &pb.GetDatabaseRequest{Name: "shop"})
-			if err := refusedAs(t, err, catalog.ErrUnavailable); !strings.Contains(err.Error(), "bob lacks the right 'reader shop'") {
+			if err := wantCode(t, err, catalog.ErrUnavailable); !strings.Contains(err.Error(), "bob needs the permission 'reader shop'") {
 				t.Error(err)
 			}
 			_, err = nobody.cluster.Status(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+text), &pb.StatusRequest{})
-			refusedAs(t, err, catalog.ErrUnavailable)
+			wantCode(t, err, catalog.ErrUnavailable)
 			time.Sleep(time.Second)
 		}
 	})
 }
 
-// TestAccess_Restarted: a node that does not know the committed state yet must not conclude from
-// its empty state that everybody may do everything, whether it knows a leader or not.
+// A node that has not caught up must not conclude from its empty state that access control is
+// disabled, whether or not it knows a leader.
 func TestAccess_Restarted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 3)
+		s := newTLSCluster(t, 3)
 		nodes := s.sorted()
 		s.ok(s.at(nodes[0], "ann").grant("ann operator"))
 		id := nodes[2].srv.id
@@ -275,11 +275,11 @@ func TestAccess_Restarted(t *testing.T) {
 		n := must(raftnode.Open(s.ctx(), s.cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
 		if n.State().RequiresRights() {
-			t.Fatal("the node knows of rights already")
+			t.Fatal("the node has already applied the grant")
 		}
 		bob := s.at(s.serve(Config{Node: n}), "bob")
 		_, err := bob.cluster.Diagnostics(s.ctx(), &pb.DiagnosticsRequest{})
-		refusedAs(t, err, catalog.ErrUnavailable)
+		wantCode(t, err, catalog.ErrUnavailable)
 		const calls = 200
 		ended := make(chan error, 2*calls)
 		for i := range calls {
@@ -302,25 +302,26 @@ func TestAccess_Restarted(t *testing.T) {
 			}()
 			time.Sleep(20 * time.Millisecond)
 		}
-		refused := 0
+		rejected := 0
 		for range 2 * calls {
 			switch err := <-ended; {
 			case err == nil:
-				t.Fatal("bob, who has no right, wrote")
-			case strings.Contains(err.Error(), "lacks the right"):
-				refused++
+				t.Fatal("bob wrote without permission")
+			case strings.Contains(err.Error(), "needs the permission"):
+				rejected++
 			}
 		}
-		if refused == 0 {
-			t.Error("no call was refused for want of a right")
+		if rejected == 0 {
+			t.Error("no call was denied for lack of permission")
 		}
 	})
 }
 
-// TestAccess_RestartedConditions: such a node does not pass on what the conditions of others say. They name tables.
+// A node that has not caught up does not forward the condition messages of other nodes, because
+// they can mention tables.
 func TestAccess_RestartedConditions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 3)
+		s := newTLSCluster(t, 3)
 		nodes := s.sorted()
 		ann := s.at(nodes[0], "ann")
 		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"))
@@ -335,7 +336,7 @@ func TestAccess_RestartedConditions(t *testing.T) {
 		n := must(raftnode.Open(s.ctx(), s.cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
 		restarted := s.serve(Config{Node: n})
-		time.Sleep(time.Second) // it has met the others
+		time.Sleep(time.Second) // let it connect to the other nodes
 		for name, may := range map[string]bool{"bob": false, nodes[1].srv.id: true} {
 			p := s.at(restarted, name)
 			status := must(p.cluster.Status(s.ctx(), &pb.StatusRequest{QueryMembers: true}))(t).String()
@@ -347,11 +348,10 @@ func TestAccess_RestartedConditions(t *testing.T) {
 	})
 }
 
-// TestAccess_Tablets: only the principal that registered a tablet server, and operators, may change
-// it.
+// Only operators and the principal that registered a tablet server may change it.
 func TestAccess_Tablets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		ann, one, two := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "one"), s.at(s.nodes[0], "two")
 		incarnation := uint64(0)
 		register := func(p *principal, id int32) error {
@@ -377,28 +377,27 @@ func TestAccess_Tablets(t *testing.T) {
 				return err
 			},
 		} {
-			refusedAs(t, call(two), catalog.ErrAuthorization)
-			if name != "register" { // a registration would end the lease
+			wantCode(t, call(two), catalog.ErrAuthorization)
+			if name != "register" { // registering again would invalidate the lease
 				s.ok(call(one), call(ann))
 			}
 		}
 		_, err := one.servers.ElectLeaders(s.ctx(), &pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED})
-		refusedAs(t, err, catalog.ErrAuthorization)
+		wantCode(t, err, catalog.ErrAuthorization)
 		if l := all(t, must(two.servers.ListServers(s.ctx(), &pb.ListServersRequest{}))(t), nil); len(l[0].GetServers()) != 2 || l[0].GetServers()[0].GetOwner() != "one" {
 			t.Errorf("servers %v", l)
 		}
 	})
 }
 
-// TestAccess_WithoutCertificates: callers have no names, so that only requests about rights are
-// refused.
+// Without TLS, callers have no identity, and only access control requests are rejected.
 func TestAccess_WithoutCertificates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		n := newServed(t, nil)
+		n := newTestNode(t, nil)
 		access := pb.NewAccessClient(n.conn)
 		grant := &pb.GrantRequest{Principal: "ann", Permission: &pb.Permission{Role: pb.Role_ROLE_OPERATOR, Database: "*"}}
 		_, err := access.Grant(n.ctx(), grant)
-		refusedAs(t, err, catalog.ErrSecurityDisabled)
+		wantCode(t, err, catalog.ErrSecurityDisabled)
 		c := must(n.cluster.Commands(n.ctx()))(t)
 		if err := c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(grant)}}}); err != nil {
 			t.Fatal(err)
@@ -407,7 +406,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 			t.Errorf("as a command of a stream: %v", o)
 		}
 		if n.node.State().RequiresRights() {
-			t.Error("the cluster is closed")
+			t.Error("access control is enforced")
 		}
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Any node returns the activity of all members. Reads count at the node that answered them, and
+// Any node returns the activity of all members. A read is counted on the node that served it, and
 // writes do not count as reads.
 func TestCluster_Activity(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

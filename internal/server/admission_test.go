@@ -54,7 +54,7 @@ type hostile struct {
 	next   uint32
 }
 
-func (s *served) hostile() *hostile {
+func (s *testNode) hostile() *hostile {
 	c := must(s.listener.Dial())(s.t)
 	s.t.Cleanup(func() { _ = c.Close() })
 	go io.Copy(io.Discard, c) //nolint:errcheck // it ends with the connection
@@ -138,7 +138,7 @@ func TestAdmission_LimitsMemory(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newServed(t, smallBudget)
+				s := newTestNode(t, smallBudget)
 				s.fill(3)
 				h, before := s.hostile(), liveMemory()
 				for range tt.calls {
@@ -154,16 +154,17 @@ func TestAdmission_LimitsMemory(t *testing.T) {
 	}
 }
 
-// guarded returns a node with a small budget, and the principals op, tablets, ann and bob.
-func guarded(t *testing.T) (*secured, *securedNode) {
-	s := newSecured(t, 1, smallBudget)
+// newBudgetedCluster returns a node with a small budget, and the principals op, tablets, ann and
+// bob.
+func newBudgetedCluster(t *testing.T) (*tlsCluster, *tlsNode) {
+	s := newTLSCluster(t, 1, smallBudget)
 	op := s.at(s.nodes[0], "op")
 	s.ok(op.grant("op operator"), op.grant("tablets tablet"), op.grant("ann writer"), op.grant("bob writer"))
 	return s, s.nodes[0]
 }
 
 // checkOthersAreServed makes calls of every kind of principal over new connections.
-func checkOthersAreServed(t *testing.T, s *secured, n *securedNode) {
+func checkOthersAreServed(t *testing.T, s *tlsCluster, n *tlsNode) {
 	t.Helper()
 	must(s.at(n, "bob").kv.Put(s.ctx(), &pb.PutRequest{Key: "k", Value: make([]byte, 100_000)}))(t)
 	tablets := s.at(n, "tablets")
@@ -178,7 +179,7 @@ func untilBusy(t *testing.T, call func() error) error {
 	t.Helper()
 	for range 2000 {
 		if err := call(); err != nil {
-			return refusedAs(t, err, catalog.ErrBusy)
+			return wantCode(t, err, catalog.ErrBusy)
 		}
 	}
 	t.Fatal("no call was rejected")
@@ -187,7 +188,7 @@ func untilBusy(t *testing.T, call func() error) error {
 
 func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s, n := guarded(t)
+		s, n := newBudgetedCluster(t)
 		ann := s.at(n, "ann")
 		ctx, cancel := context.WithCancel(t.Context())
 		watch := func() error {
@@ -219,7 +220,7 @@ func TestAdmission_ConnectionsDoNotLockOthersOut(t *testing.T) {
 	for resource, want := range map[string]string{"memory": "bytes of memory", "files": "ann has 7 connections"} {
 		t.Run(resource, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				s, n := guarded(t)
+				s, n := newBudgetedCluster(t)
 				if resource == "files" {
 					n.srv.budgets.perConnection[1].Budget = admission.NewBudget(16)
 				}
@@ -242,7 +243,7 @@ func TestAdmission_ConnectionsDoNotLockOthersOut(t *testing.T) {
 
 func TestAdmission_UnauthenticatedCallsDoNotLockOthersOut(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s, n := guarded(t)
+		s, n := newBudgetedCluster(t)
 		health := healthpb.NewHealthClient(s.conn(n, ""))
 		_ = untilBusy(t, func() error {
 			_, err := must(health.Watch(t.Context(), &healthpb.HealthCheckRequest{}))(t).Recv()
@@ -257,10 +258,10 @@ func TestAdmission_UnauthenticatedCallsDoNotLockOthersOut(t *testing.T) {
 	})
 }
 
-// A pause of the connection would keep the admitted messages from arriving.
+// Pausing the connection would keep the admitted messages from arriving.
 func TestAdmission_InterleavedLargeMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, smallBudget)
+		s := newTestNode(t, smallBudget)
 		h, start := s.hostile(), time.Now()
 		for range 5 {
 			h.call(pb.Cluster_Commands_FullMethodName, 3_500_000, make([]byte, 100_000))
@@ -274,8 +275,9 @@ func TestAdmission_InterleavedLargeMessages(t *testing.T) {
 	})
 }
 
-// hog takes all memory that callers of an unsecured node could get, except for the given amount.
-func (s *served) hog(spare int64) *admission.Reservation {
+// hog reserves all memory available to the callers of a node without TLS, except for the given
+// amount.
+func (s *testNode) hog(spare int64) *admission.Reservation {
 	b := s.srv.budgets.memory
 	r := must(b.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0, admission.High, nil))(s.t)
 	r.Force(b.Capacity()*4/5 - b.Used() - spare)
@@ -289,7 +291,7 @@ func sizedPut(key string, size int) *pb.SequencedCommand {
 
 func TestAdmission_SharedStreamSurvives(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, smallBudget)
+		s := newTestNode(t, smallBudget)
 		s.fill(1)
 		commands, reads := must(s.cluster.Commands(t.Context()))(t), must(s.cluster.Reads(t.Context()))(t)
 		send := func(want string, list ...*pb.SequencedCommand) {
@@ -335,7 +337,7 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 // BUSY would promise that the write had no effect.
 func TestAdmission_LargeResponseOfWrite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, smallBudget)
+		s := newTestNode(t, smallBudget)
 		c := &call{server: s.srv, memory: must(s.srv.budgets.memory.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0, admission.High, nil))(t)}
 		defer c.memory.Release()
 		s.hog(0)
@@ -351,7 +353,7 @@ func TestAdmission_LargeResponseOfWrite(t *testing.T) {
 // Streams that stay open must not accumulate charges.
 func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		commands, reads := must(s.cluster.Commands(t.Context()))(t), must(s.cluster.Reads(t.Context()))(t)
 		for _, before := range []bool{false, true} {
 			w := must(s.watch.Watch(t.Context(), &pb.WatchRequest{BeforeValues: before, Snapshot: true}))(t)
@@ -386,14 +388,14 @@ func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 // Each unread list keeps its own version of all keys in memory.
 func TestAdmission_LimitsPinnedStates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		must(s.cluster.SetLimits(s.ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Bytes: 16 << 20}}))(t)
 		kv := pb.NewKVClient(s.dialFixed())
 		var lists []grpc.ServerStreamingClient[pb.ListResponse]
 		for range 4 {
 			s.fill(70) // 7 MB
 			lists = append(lists, must(kv.List(t.Context(), &pb.ListRequest{}))(t))
-			time.Sleep(2 * pollEvery)
+			time.Sleep(2 * pollInterval)
 		}
 		for i, want := range []bool{false, true, true, true} {
 			var err error
@@ -409,7 +411,7 @@ func TestAdmission_LimitsPinnedStates(t *testing.T) {
 
 func TestAdmission_HTTP(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, smallBudget)
+		s := newTestNode(t, smallBudget)
 		s.fill(10)
 		l := bufconn.Listen(64 << 10)
 		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // it ends with the server

@@ -12,29 +12,29 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// audit writes a line about a call, or about a command or read of a stream, if the caller lacked a
-// right or if only operators may make the call.
+// audit writes an audit record for a call, or for a command or read on a stream, if it was denied
+// or requires the Operator role.
 func (s *Server) audit(c *call, req any, err error) {
 	if s.cfg.AuditLog == nil {
 		return
 	}
 	code := catalog.Done
 	if err != nil {
-		code = api.CodeOf(s.public(err))
+		code = api.CodeOf(s.clientError(err))
 	}
 	if hidden := (*hiddenError)(nil); errors.As(err, &hidden) {
 		code = catalog.ErrAuthorization
 	}
-	refused := code == catalog.ErrAuthenticate || code == catalog.ErrAuthorization || code == catalog.ErrSecurityDisabled
-	if !refused && !c.operators && (req == nil || needs[reflect.TypeOf(req)].role != catalog.Operator) {
+	rejected := code == catalog.ErrAuthenticate || code == catalog.ErrAuthorization || code == catalog.ErrSecurityDisabled
+	if !rejected && !c.operatorOnly && (req == nil || requirements[reflect.TypeOf(req)].role != catalog.Operator) {
 		return
 	}
 	name := c.name
 	if code == catalog.ErrAuthenticate {
-		name = "" // the name is unproven
+		name = "" // the name is not authenticated
 	}
-	changedNothing := refused || code == catalog.ErrBusy || code == catalog.ErrUnavailable || code == catalog.ErrNotLeader
-	if changedNothing && !s.refusals.allow(name, time.Now()) {
+	changedNothing := rejected || code == catalog.ErrBusy || code == catalog.ErrUnavailable || code == catalog.ErrNotLeader
+	if changedNothing && !s.rejections.allow(name, time.Now()) {
 		return
 	}
 	r := slog.NewRecord(time.Now(), slog.LevelInfo, "", 0)
@@ -43,20 +43,22 @@ func (s *Server) audit(c *call, req any, err error) {
 	r.AddAttrs(slog.String("code", code.String()))
 	ferr := s.cfg.AuditLog.Handle(context.Background(), r)
 	if ferr == nil {
-		s.auditFault.Store(nil)
-	} else if s.auditFault.Swap(&ferr) == nil { // log only the first of several failures in a row
-		s.cfg.Logger.Error("audit log not written", "error", ferr)
+		s.auditErr.Store(nil)
+	} else if s.auditErr.Swap(&ferr) == nil { // log only the first of consecutive failures
+		s.cfg.Logger.Error("failed to write audit log", "error", ferr)
 	}
 }
 
-// maxRefusals is how many refusals per second, for whatever reason, are written for one principal, and
-// for all callers without a certificate or valid token together: refusals must not fill the disk.
-const maxRefusals = 10
+// maxAuditedRejections is the number of rejections per second, for any reason, that are audited per
+// principal. All unauthenticated callers share one allowance. The limit keeps rejected requests
+// from filling the disk.
+const maxAuditedRejections = 10
 
-// maxSubject is how many bytes of a name are logged: a refused caller may send any name.
+// maxSubject is the maximum number of bytes logged per name, because a rejected caller can send a
+// name of any length.
 const maxSubject = 256
 
-// subjects returns the objects that a request names, without any values.
+// subjects returns the names of the objects that a request refers to. It never includes values.
 func subjects(req any) (out []slog.Attr) {
 	add := func(key, value string) {
 		if value != "" {

@@ -15,11 +15,11 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// TestAudit: refusals and calls for operators are logged. Each line names the principal, address,
-// method and objects, and nothing else. If the log cannot be written, that is a condition.
+// Denied calls and operator calls are audited. Each record contains only the principal, address,
+// method, objects and outcome. A failure to write the log is reported as a condition.
 func TestAudit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
 		s.ok(ann.createDatabase("shop"), ann.grant("ann operator"))
 		_, _ = bob.kv.Put(s.ctx(), &pb.PutRequest{Key: "password", Value: []byte("1234")})
@@ -38,7 +38,7 @@ func TestAudit(t *testing.T) {
 			method := l["method"][strings.LastIndexByte(l["method"], '/')+1:]
 			got = append(got, strings.Join(strings.Fields(strings.Join([]string{l["principal"], method, l["database"], l["table"], l["subject"], l["code"]}, " ")), " "))
 			if len(l) > 10 {
-				t.Errorf("line %v says too much", l)
+				t.Errorf("record %v has unexpected fields", l)
 			}
 		}
 		want := []string{
@@ -53,18 +53,18 @@ func TestAudit(t *testing.T) {
 			for range 100 {
 				_, _ = denied.kv.Get(s.ctx(), &pb.GetRequest{Key: "password"})
 			}
-			if n := len(s.log.lines(t)); n < maxRefusals || n > 2*maxRefusals { // the test takes longer than a second
-				t.Errorf("%d lines about 100 refusals", n)
+			if n := len(s.log.lines(t)); n < maxAuditedRejections || n > 2*maxAuditedRejections { // the test takes longer than a second
+				t.Errorf("%d records for 100 rejections", n)
 			}
 		}
 		time.Sleep(time.Second)
 		srv := s.nodes[0].srv
-		srv.cfg.MaxRequests, srv.requests = 1, newRates(1)
+		srv.cfg.MaxRequests, srv.requests = 1, newRateLimiter(1)
 		for range 100 {
 			_ = bob.grant("bob operator")
 		}
-		if n := len(s.log.lines(t)); n > 2*maxRefusals {
-			t.Errorf("%d lines about 100 calls above the limit of their sender", n)
+		if n := len(s.log.lines(t)); n > 2*maxAuditedRejections {
+			t.Errorf("%d records for 100 rate-limited calls", n)
 		}
 		srv.cfg.MaxRequests = 0
 		text, hash := api.NewToken("ann")
@@ -72,19 +72,19 @@ func TestAudit(t *testing.T) {
 		s.log.lines(t)
 		profile := httptest.NewRequest(http.MethodGet, "/debug/pprof/heap", nil)
 		profile.Header.Set("Authorization", "Bearer "+text)
-		srv.authenticated(srv.forOperators(http.NotFoundHandler())).ServeHTTP(httptest.NewRecorder(), profile)
+		srv.authenticated(srv.requireOperator(http.NotFoundHandler())).ServeHTTP(httptest.NewRecorder(), profile)
 		if l := s.log.lines(t); len(l) != 1 || l[0]["principal"] != "ann" || l[0]["method"] != "GET /debug/pprof/heap" || l[0]["code"] != "OK" {
-			t.Errorf("lines about a profile: %v", l)
+			t.Errorf("records for a profile request: %v", l)
 		}
 		conditions := func(p *principal) string {
 			return strings.Join(must(p.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetConditions(), "\n")
 		}
 		s.log.fail = errors.New("disk full")
 		s.ok(ann.grant("bob reader shop"))
-		if got := conditions(ann); !strings.Contains(got, "AUDIT_LOG: it cannot be written") || !strings.Contains(got, "disk full") {
+		if got := conditions(ann); !strings.Contains(got, "AUDIT_LOG: cannot write the audit log") || !strings.Contains(got, "disk full") {
 			t.Errorf("conditions %q", got)
 		}
-		if got := conditions(bob); got != "AUDIT_LOG: callers with the right to read everything see more" { // the sentences could name tables
+		if got := conditions(bob); got != "AUDIT_LOG: details require the reader role on all databases" { // the messages could mention tables
 			t.Errorf("conditions that bob sees: %q", got)
 		}
 		table := catalog.Table{

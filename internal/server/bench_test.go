@@ -11,8 +11,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// BenchmarkUnary measures one call over the loopback interface to a cluster of one node with its
-// log on a real disk.
+// BenchmarkUnary measures one call over the loopback interface to a single-node cluster whose log
+// is on a real disk.
 func BenchmarkUnary(b *testing.B) {
 	_, conn := loopbackNode(b)
 	kv := pb.NewKVClient(conn)
@@ -47,7 +47,7 @@ func BenchmarkUnary(b *testing.B) {
 				}
 				return
 			}
-			b.SetParallelism(bb.callers) // times the number of processors
+			b.SetParallelism(bb.callers) // multiplied by GOMAXPROCS
 			b.RunParallel(func(p *testing.PB) {
 				if err := bb.call(p, 1); err != nil {
 					b.Error(err)
@@ -70,8 +70,8 @@ func one(b *testing.B, kv pb.KVClient, name string) {
 	}
 }
 
-// BenchmarkCommands measures a command stream with 1,024 puts in flight: commands that arrive
-// during a batch are submitted with the next.
+// BenchmarkCommands measures a command stream with 1,024 puts in flight. Commands that arrive
+// during a batch are submitted with the next one.
 func BenchmarkCommands(b *testing.B) {
 	_, conn := loopbackNode(b)
 	benchCommands(b, conn)

@@ -20,20 +20,21 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// call is one gRPC or HTTP call, with the permission that was granted to it.
+// call is the state of one gRPC or HTTP call, including its authorization.
 type call struct {
 	caller
 	method string
 	// request is the original request of an HTTP call.
 	request *http.Request
-	// operators says that only operators may make the call, whatever its message.
-	operators bool
-	permitted atomic.Pointer[permission]
-	// writing is true while a write of a stream is executed and not answered.
+	// operatorOnly is set if the call requires the Operator role regardless of its message.
+	operatorOnly bool
+	authorized   atomic.Pointer[authorization]
+	// writing is true while a write on the stream has been submitted but has no response yet.
 	writing atomic.Bool
 
 	server *Server
-	// memory is the call's part of the budget. building is the part that build has charged.
+	// memory is the call's reservation in the budget. building is the part of it that
+	// chargeResponse has charged.
 	memory   *admission.Reservation
 	building int64
 	// anonymous is set if memory belongs to the budget of the connection instead of a principal.
@@ -44,14 +45,16 @@ type call struct {
 	// The fields below are for gRPC calls.
 	info grpc.MethodInfo
 	conn *meteredConn
-	// holders counts the open stream and the running handler. The last one releases memory.
+	// holders counts the references from the open stream and the running handler. Dropping the last
+	// one releases memory.
 	holders atomic.Int32
 	in      inbound
 	out     outbound
-	cut     chan error // holds at most one reason why this node ends the call, see end
-	// receives and sends are the waits for a message from the caller, and for the caller to read one.
-	receives, sends waits
-	// pinned is set while a stream sends from one state.
+	aborted chan error // holds at most one reason for aborting the call; see abort
+	// receives tracks how long the call has been waiting for the peer to send a message, and sends
+	// how long it has been waiting for the peer to read one.
+	receives, sends waitTracker
+	// pinned is set while the stream is sending data from a single state.
 	pinned atomic.Pointer[pin]
 	// sub is set while the call is a watch or a feed.
 	sub atomic.Pointer[watch.Subscription]
@@ -59,7 +62,7 @@ type call struct {
 
 type callKey struct{}
 
-// callOf returns the call of a context, or nil.
+// callOf returns the call stored in ctx, or nil.
 func callOf(ctx context.Context) *call {
 	c, _ := ctx.Value(callKey{}).(*call)
 	return c
@@ -83,42 +86,44 @@ func (c *call) release() {
 	}
 }
 
-// end ends a stream with an error for its caller. It returns false if the stream was ended before.
-func (c *call) end(why error) bool {
+// abort terminates a stream and reports the given error to the client. It returns false if the
+// stream was already aborted.
+func (c *call) abort(why error) bool {
 	select {
-	case c.cut <- why:
+	case c.aborted <- why:
 		return true
 	default:
 		return false
 	}
 }
 
-// pollEvery is how often the server checks the calls in flight. The length of a wait is counted in
-// polls, not by a clock: the time in which this process was suspended must not count against a peer.
-const pollEvery = 500 * time.Millisecond
+// pollInterval is how often the server checks the calls in flight. Waits are measured in polls
+// rather than with a clock, so that time during which this process was suspended does not count
+// against a peer.
+const pollInterval = 500 * time.Millisecond
 
-// waits tracks how long a call waits for its peer. There is one wait at a time.
-type waits struct {
-	// count is incremented when a wait begins and when it ends: it is odd during a wait.
+// waitTracker measures how long a call has been waiting for its peer. It tracks one wait at a time.
+type waitTracker struct {
+	// count is incremented at the start and at the end of each wait, so it is odd during a wait.
 	count atomic.Uint64
-	// seen is the value of count at the last poll. polls counts the polls in a row that found the
-	// same wait.
+	// seen is the value of count at the last poll. polls is the number of consecutive polls that
+	// observed the same wait.
 	seen  uint64
 	polls int
 }
 
 // poll returns how long the current wait has lasted. Only pollCalls calls it.
-func (w *waits) poll() time.Duration {
+func (w *waitTracker) poll() time.Duration {
 	now := w.count.Load()
 	if now != w.seen || now%2 == 0 {
 		w.seen, w.polls = now, 0
 	} else {
 		w.polls++
 	}
-	return time.Duration(w.polls) * pollEvery
+	return time.Duration(w.polls) * pollInterval
 }
 
-// calls are the open streams.
+// calls is the set of open streams.
 type calls struct {
 	mu  sync.Mutex
 	set map[*call]struct{} // guarded by mu
@@ -146,7 +151,7 @@ func (l *calls) all() []*call {
 // not block.
 func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
 	method, own := s.methods[info.FullMethodName]
-	c := &call{method: info.FullMethodName, info: method, cut: make(chan error, 1), in: inbound{complete: make(chan struct{})}}
+	c := &call{method: info.FullMethodName, info: method, aborted: make(chan error, 1), in: inbound{complete: make(chan struct{})}}
 	c.caller, c.conn = s.callerOf(ctx, info.Header)
 	if s.hosted[c.method] {
 		return s.tapHosted(ctx, c)
@@ -160,7 +165,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 	}
 	if err := s.admit(c, c.conn.socket, c.conn.anonymous, size+headerSize(info.Header), priority); err != nil {
 		err = s.status(err)
-		if own { // the caller chooses the names of unknown methods
+		if own { // unknown method names would make the metric's cardinality unbounded
 			s.metrics.count(c.method, err)
 		}
 		return ctx, err
@@ -169,11 +174,11 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 	return context.WithValue(ctx, callKey{}, c), nil
 }
 
-// tapHosted admits a call to a service of the host program.
+// tapHosted admits a call to a service registered by the embedding application.
 func (s *Server) tapHosted(ctx context.Context, c *call) (context.Context, error) {
 	p, ok := s.principal(&c.caller)
 	if !ok {
-		_, err := s.rights(s.node.State(), &c.caller)
+		_, err := s.permissions(s.node.State(), &c.caller)
 		return ctx, s.status(cmp.Or(err, errUndetermined))
 	}
 	if err := s.admitConnection(c.conn.socket, p); err != nil {
@@ -206,20 +211,22 @@ func headerSize(headers map[string][]string) (n int64) {
 }
 
 const (
-	// stallAfter is how long a send may wait for the peer to read, before the server ends the stream
-	// or the HTTP connection. The peer's machine may still work: a program that forgot a stream
-	// answers the pings of gRPC. A peer counts as reading when it has taken a whole message, or a
-	// quarter of its window if that is more: usually 16 KiB. A peer that reads that much in time is
-	// never cut off, however long the whole takes. After a stream was ended, gRPC keeps the
-	// last message or two until the peer reads them or is gone.
-	stallAfter = time.Minute
-	// slowAfter is how long a watch that is too far behind may wait for its peer.
-	slowAfter = time.Second
+	// stallTimeout is how long a send may wait for the peer to read before the server closes the
+	// stream or the HTTP connection. Keepalives cannot detect this case, because a client that has
+	// abandoned a stream still responds to gRPC pings.
+	//
+	// A peer makes progress when it reads a whole message or a quarter of its flow control window
+	// (usually 16 KiB), whichever is larger. A peer that keeps making progress is never
+	// disconnected, no matter how long the response takes. After a stream is closed, gRPC buffers
+	// the last message or two until the peer reads them or disconnects.
+	stallTimeout = time.Minute
+	// slowTimeout is how long a watch that has fallen too far behind may wait for its peer.
+	slowTimeout = time.Second
 )
 
-// endCalls runs pollCalls until the server closes.
-func (s *Server) endCalls() {
-	t := time.NewTicker(pollEvery)
+// monitorCalls runs pollCalls periodically until the server closes.
+func (s *Server) monitorCalls() {
+	t := time.NewTicker(pollInterval)
 	defer t.Stop()
 	for {
 		select {
@@ -231,35 +238,35 @@ func (s *Server) endCalls() {
 	}
 }
 
-// pollCalls ends streams whose callers lost their permission or make no progress.
+// pollCalls aborts streams whose callers have lost their permission or are not making progress.
 func (s *Server) pollCalls() {
 	calls := s.calls.all()
 	s.limitPinned(calls)
 	for _, c := range calls {
 		received, sent := c.receives.poll(), c.sends.poll()
-		if err := s.stillPermitted(c); err != nil {
-			c.end(err)
-		} else if err := c.unread(sent); err != nil && c.end(err) {
-			s.metrics.cut.Inc()
-		} else if received >= stallAfter && c.method == pb.Cluster_SnapshotRestore_FullMethodName {
-			c.end(refuse(catalog.ErrRequestTimeOut, "the snapshot did not move on for %.0f s", stallAfter.Seconds()))
+		if err := s.checkStillAuthorized(c); err != nil {
+			c.abort(err)
+		} else if err := c.checkStalled(sent); err != nil && c.abort(err) {
+			s.metrics.abortedStreams.Inc()
+		} else if received >= stallTimeout && c.method == pb.Cluster_SnapshotRestore_FullMethodName {
+			c.abort(reject(catalog.ErrRequestTimeOut, "snapshot upload stalled for %.0f s", stallTimeout.Seconds()))
 		}
 	}
 }
 
-// unread returns why a call must end whose peer has read nothing for the time waited; nil if it may
-// continue.
-func (c *call) unread(waited time.Duration) error {
+// checkStalled returns the error with which to abort a call whose peer has not read anything for
+// the given duration, or nil if the call may continue.
+func (c *call) checkStalled(waited time.Duration) error {
 	sub := c.sub.Load()
-	if sub != nil && waited >= slowAfter && sub.Err() != nil {
+	if sub != nil && waited >= slowTimeout && sub.Err() != nil {
 		return sub.Err()
 	}
 	switch {
-	case waited < stallAfter:
+	case waited < stallTimeout:
 		return nil
 	case sub != nil:
-		return refuse(catalog.ErrBusy, "next to nothing of this stream was read for %.0f s: read on from the last revision that you got", stallAfter.Seconds())
+		return reject(catalog.ErrBusy, "stream closed because the client stopped reading for %.0f s: resume from the last revision received", stallTimeout.Seconds())
 	default:
-		return refuse(catalog.ErrRequestTimeOut, "next to nothing of the answer was read for %.0f s: call again, and read without such a pause", stallAfter.Seconds())
+		return reject(catalog.ErrRequestTimeOut, "stream closed because the client stopped reading for %.0f s: retry, and read the response without pausing", stallTimeout.Seconds())
 	}
 }

@@ -21,9 +21,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// dialFixed connects with fixed flow control windows. gRPC's own windows grow, and could accept
+// dialFixed connects with fixed flow control windows. gRPC's dynamic windows could grow to accept
 // everything that is sent.
-func (s *served) dialFixed() *grpc.ClientConn {
+func (s *testNode) dialFixed() *grpc.ClientConn {
 	s.t.Helper()
 	conn := must(grpc.NewClient("passthrough:///memory", grpc.WithStaticStreamWindowSize(1<<16), grpc.WithStaticConnWindowSize(1<<20),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return s.srv.memory.DialContext(ctx) }),
@@ -33,15 +33,15 @@ func (s *served) dialFixed() *grpc.ClientConn {
 }
 
 // fill puts n keys of 100 KB.
-func (s *served) fill(n int) {
+func (s *testNode) fill(n int) {
 	s.t.Helper()
 	for i := range n {
 		must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: fmt.Sprintf("k%02d", i), Value: make([]byte, 100_000)}))(s.t)
 	}
 }
 
-// outgoing returns the number of streams on which the server sends.
-func (s *served) outgoing() int {
+// outgoing returns the number of streams on which the server is sending.
+func (s *testNode) outgoing() int {
 	l := &s.srv.calls
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -59,7 +59,7 @@ func keysOf[M any](s grpc.ServerStreamingClient[M], count func(*M) int) func() (
 	}
 }
 
-// unreadStreams opens one stream of each kind that sends the keys of fill.
+// unreadStreams opens one stream of each kind that returns the keys written by fill.
 func unreadStreams(t *testing.T, conn *grpc.ClientConn, from uint64) map[string]func() (int, error) {
 	t.Helper()
 	ctx := t.Context()
@@ -79,21 +79,21 @@ func unreadStreams(t *testing.T, conn *grpc.ClientConn, from uint64) map[string]
 	}
 }
 
-// A stream that is not read ends after stallAfter. The caller gets the error after the messages
-// that were in flight. It says how to continue.
+// A stream that is not being read is closed after stallTimeout. The client receives the messages in
+// flight and then an error that explains how to continue.
 func TestOutgoing_Unread(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		from := s.put("k")
 		s.fill(20)
 		streams := unreadStreams(t, s.dialFixed(), from)
-		time.Sleep(stallAfter - time.Second)
+		time.Sleep(stallTimeout - time.Second)
 		if n := s.outgoing(); n != len(streams) {
-			t.Errorf("%d streams are left before the time is over, want %d", n, len(streams))
+			t.Errorf("%d streams are open before the timeout, want %d", n, len(streams))
 		}
 		time.Sleep(3 * time.Second)
 		if n := s.outgoing(); n != 0 {
-			t.Errorf("%d streams are left", n)
+			t.Errorf("%d streams are still open", n)
 		}
 		for name, next := range streams {
 			var err error
@@ -104,17 +104,17 @@ func TestOutgoing_Unread(t *testing.T) {
 			if name == "watch" {
 				want = catalog.ErrBusy
 			}
-			if err = refusedAs(t, err, want); !strings.Contains(err.Error(), "was read for 60 s") {
+			if err = wantCode(t, err, want); !strings.Contains(err.Error(), "stopped reading for 60 s") {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
 	})
 }
 
-// A caller that reads slowly gets everything, even if that takes much longer than stallAfter.
+// A slow reader receives everything, even if that takes much longer than stallTimeout.
 func TestOutgoing_SlowReader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		from := s.put("k")
 		s.fill(20)
 		streams, got := unreadStreams(t, s.dialFixed(), from), map[string]int{}
@@ -122,7 +122,7 @@ func TestOutgoing_SlowReader(t *testing.T) {
 			t.Fatal(err)
 		}
 		for len(streams) > 0 {
-			time.Sleep(stallAfter * 2 / 3)
+			time.Sleep(stallTimeout * 2 / 3)
 			for name, next := range streams {
 				n, err := next()
 				if got[name] += n; err != nil {
@@ -136,11 +136,11 @@ func TestOutgoing_SlowReader(t *testing.T) {
 	})
 }
 
-// The same rule applies to HTTP: a connection whose peer reads nothing fails, and frees the memory
-// of its request. A peer that reads a little at a time gets the whole answer.
+// The same rule applies to HTTP. A connection whose peer reads nothing fails and releases the
+// memory of its request. A peer that reads a little at a time receives the whole response.
 func TestOutgoing_HTTP(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		s.fill(20)
 		l := bufconn.Listen(1 << 10)
 		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // ends with Close
@@ -159,7 +159,7 @@ func TestOutgoing_HTTP(t *testing.T) {
 			defer res.Body.Close() //nolint:errcheck // of an in-memory connection
 			for n := 0; ; time.Sleep(pause) {
 				k, err := io.CopyN(io.Discard, res.Body, 200_000)
-				if n += int(k); errors.Is(err, io.EOF) { // another error says that the end is missing
+				if n += int(k); errors.Is(err, io.EOF) { // any other error means that the response was truncated
 					return n, nil
 				} else if err != nil {
 					return n, err
@@ -167,17 +167,17 @@ func TestOutgoing_HTTP(t *testing.T) {
 			}
 		}
 		c, r := get()
-		time.Sleep(2*stallAfter + time.Second)
+		time.Sleep(2*stallTimeout + time.Second)
 		synctest.Wait()
 		if n := s.outgoing(); n != 0 {
-			t.Errorf("%d streams are left", n)
+			t.Errorf("%d streams are still open", n)
 		}
 		if n, err := read(r, 0); err == nil {
-			t.Errorf("a connection that took nothing got %d bytes and a good end", n)
+			t.Errorf("a stalled connection received a complete response of %d bytes", n)
 		}
 		_ = c.Close()
 		c, r = get()
-		if n, err := read(r, stallAfter*2/3); err != nil {
+		if n, err := read(r, stallTimeout*2/3); err != nil {
 			t.Errorf("a slow reader got %d bytes: %v", n, err)
 		}
 		_ = c.Close()

@@ -19,16 +19,16 @@ import (
 	"github.com/stavedb/stave/internal/admission"
 )
 
-// caller identifies the sender of a call by its certificate or token. Whether a token is valid depends on the
-// state.
+// caller identifies the sender of a call by its certificate or token. The token has not been
+// validated, because its validity depends on the state.
 type caller struct {
-	// name is the name of the principal: the common name of a verified certificate, or the name in the token. It
-	// is empty without either.
+	// name is the principal name: the common name of a verified certificate, or the name in the
+	// token. It is empty if the call has neither.
 	name string
 	// nodes are the node IDs in the certificate.
 	nodes []string
-	// token is the hash of the token's secret; nil if the call has no token, and empty if the token is
-	// malformed.
+	// token is the hash of the token's secret. It is nil if the call has no token, and empty if the
+	// token is malformed.
 	token []byte
 	// remote is the address that the call came from.
 	remote string
@@ -46,7 +46,7 @@ func (c *caller) account() string {
 // callerOf returns the caller of a gRPC call, and its connection.
 func (s *Server) callerOf(ctx context.Context, headers metadata.MD) (caller, *meteredConn) {
 	p, _ := peer.FromContext(ctx)
-	info := p.AuthInfo.(connInfo) // portCredentials has accepted every connection
+	info := p.AuthInfo.(connInfo) // every connection goes through portCredentials
 	header := func(name string) string {
 		if v := headers[name]; len(v) == 1 {
 			return v[0]
@@ -62,7 +62,7 @@ func (s *Server) callerOf(ctx context.Context, headers metadata.MD) (caller, *me
 		return c, info.conn
 	case info.local:
 		c := caller{nodes: []string{s.id}, remote: "in-process"}
-		if s.node.TLS() != nil { // the same name as on other nodes, where it uses the certificate
+		if s.node.TLS() != nil { // match the name that other nodes see in the certificate
 			c.name = s.node.TLS().Name()
 		}
 		return c, info.conn
@@ -89,8 +89,9 @@ func newCaller(t *tls.ConnectionState, authorization, remote string) caller {
 	return c
 }
 
-// tokenHeader is the header with the token. With the other headers, the gateway names the caller to the gRPC
-// side. They are valid only on the in-memory connection, where the gateway sets them in every call.
+// tokenHeader carries the bearer token. The HTTP gateway uses the other headers to pass the
+// caller's identity to the gRPC server. They are trusted only on the gateway's in-memory
+// connection, where the gateway overwrites them in every call.
 const (
 	tokenHeader  = "authorization"
 	callerHeader = "stave-caller-bin"
@@ -104,15 +105,15 @@ type connInfo struct {
 	conn    *meteredConn
 	remote  string
 	tls     *tls.ConnectionState // nil without TLS
-	gateway bool                 // the in-memory connection of HTTP
-	local   bool                 // an in-memory connection of the host program
+	gateway bool                 // the HTTP gateway's in-memory connection
+	local   bool                 // an in-memory connection from the embedding application
 }
 
 // AuthType implements credentials.AuthInfo.
 func (connInfo) AuthType() string { return "stave" }
 
-// memoryListener is an in-memory listener, of the gateway or of the host program. portCredentials
-// recognizes its connections.
+// memoryListener is an in-memory listener for the gateway or the embedding application. It marks
+// its connections so that portCredentials can recognize them.
 type memoryListener struct {
 	*bufconn.Listener
 	gateway bool
@@ -132,10 +133,11 @@ func (l memoryListener) Accept() (net.Conn, error) {
 	return memoryConn{c, l.gateway}, nil
 }
 
-// portCredentials accept in-memory connections without TLS, and others with TLS if there are certificates.
+// portCredentials uses TLS for network connections if the node has certificates. In-memory
+// connections never use TLS.
 type portCredentials struct {
 	credentials.TransportCredentials
-	tls    *tls.Config // nil: no certificates
+	tls    *tls.Config // nil without TLS
 	server *Server
 }
 
@@ -148,8 +150,8 @@ func (s *Server) portCredentials() credentials.TransportCredentials {
 	return portCredentials{credentials.NewTLS(conf), conf, s}
 }
 
-// ServerHandshake implements credentials.TransportCredentials. A peer that connects without TLS gets an error
-// before the connection is closed, which grpc's own handshake cannot send.
+// ServerHandshake implements credentials.TransportCredentials. Unlike gRPC's own handshake, it
+// sends an error to a plaintext client before closing the connection.
 func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	info := connInfo{remote: raw.RemoteAddr().String()}
 	memory, inMemory := raw.(memoryConn)
@@ -157,7 +159,7 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	socket, _ := raw.(*admission.Conn)
 	if p.tls != nil && !inMemory {
 		c := tls.Server(raw, p.tls)
-		if err := c.Handshake(); err != nil { // within grpc's ConnectionTimeout
+		if err := c.Handshake(); err != nil { // limited by gRPC's ConnectionTimeout
 			certs.RejectPlaintext(err)
 			_ = raw.Close()
 			return nil, nil, err
@@ -169,12 +171,13 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	return info.conn, info, nil
 }
 
-// authenticated rejects HTTP requests with neither certificate nor token if there is TLS, and those that do not
-// fit into the budget. It adds the call to the request's context.
+// authenticated is HTTP middleware that authenticates and admits a request, and stores its call in
+// the request context. With TLS, it rejects requests that have neither a certificate nor a token.
+// It also rejects requests that exceed the memory budget.
 func (s *Server) authenticated(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := &call{caller: newCaller(r.TLS, r.Header.Get(tokenHeader), r.RemoteAddr), request: r, method: r.Method + " " + r.URL.Path}
-		if err := s.permit(r.Context(), c, nil); err != nil {
+		if err := s.authorize(r.Context(), c, nil); err != nil {
 			s.audit(c, nil, err)
 			w.Header().Set("WWW-Authenticate", "Bearer")
 			httpError(r.Context(), nil, nil, w, r, s.status(err))
@@ -187,31 +190,31 @@ func (s *Server) authenticated(h http.Handler) http.Handler {
 		}
 		defer c.memory.Release()
 		w.Header().Del("Connection")
-		within := bodyWithin
+		timeout := bodyTimeout
 		if r.Body == http.NoBody {
-			within = 0
+			timeout = 0
 		}
-		readWithin(w, within)
+		setReadTimeout(w, timeout)
 		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callKey{}, c)))
 	})
 }
 
-// forOperators refuses HTTP requests of callers that are not operators.
-func (s *Server) forOperators(h http.Handler) http.Handler {
+// requireOperator is HTTP middleware that rejects callers without the Operator role.
+func (s *Server) requireOperator(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := callOf(r.Context())
-		may := visible(r.Context())
-		if may == undetermined {
-			failure(w, http.StatusServiceUnavailable, errUndetermined)
+		perms := callerPermissions(r.Context())
+		if perms == undetermined {
+			writeError(w, http.StatusServiceUnavailable, errUndetermined)
 			return
 		}
-		if !may.Allows(catalog.Operator, catalog.AllDatabases) {
-			err := need{role: catalog.Operator}.refusal(&c.caller, catalog.AllDatabases)
+		if !perms.Allows(catalog.Operator, catalog.AllDatabases) {
+			err := requirement{role: catalog.Operator}.denied(&c.caller, catalog.AllDatabases)
 			s.audit(c, nil, err)
-			failure(w, http.StatusForbidden, err)
+			writeError(w, http.StatusForbidden, err)
 			return
 		}
-		c.operators = true
+		c.operatorOnly = true
 		s.audit(c, nil, nil)
 		h.ServeHTTP(w, r)
 	})

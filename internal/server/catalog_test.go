@@ -14,9 +14,10 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Writes have no handlers: each is answered with the message type that its call declares.
-func TestWrites_AnswerAsDeclared(t *testing.T) {
-	w := written{view: view{State: catalog.NewState()}, result: &pb.Result{}}
+// Writes have no handlers, so check that each one returns the response type that its method
+// declares.
+func TestWrites_ReturnDeclaredType(t *testing.T) {
+	w := writeResult{view: view{State: catalog.NewState()}, result: &pb.Result{}}
 	writes := 0
 	for _, d := range services {
 		methods := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(d.ServiceName)))(t).(protoreflect.ServiceDescriptor).Methods()
@@ -27,8 +28,8 @@ func TestWrites_AnswerAsDeclared(t *testing.T) {
 				continue
 			}
 			writes++
-			if got := w.answer(req).ProtoReflect().Descriptor(); got != m.Output() {
-				t.Errorf("%s is answered with a %s, want %s", m.FullName(), got.Name(), m.Output().Name())
+			if got := w.response(req).ProtoReflect().Descriptor(); got != m.Output() {
+				t.Errorf("%s returns a %s, want %s", m.FullName(), got.Name(), m.Output().Name())
 			}
 		}
 	}
@@ -37,10 +38,10 @@ func TestWrites_AnswerAsDeclared(t *testing.T) {
 	}
 }
 
-// Every answer to a write has the object at or after the write's revision.
-func TestCatalog_WritesAnswerWithTheObject(t *testing.T) {
+// Every write response contains the object as of the write's revision or later.
+func TestCatalog_WritesReturnObject(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		db := must(s.catalog.CreateDatabase(s.ctx(), &pb.CreateDatabaseRequest{Name: "shop", Comment: "c"}))(t)
 		if db.GetDatabase().GetComment() != "c" || !db.GetResult().GetChanged() || db.GetHeader().GetRevision() < db.GetResult().GetRevision() {
 			t.Errorf("create database: %v", db)
@@ -71,15 +72,15 @@ func TestCatalog_WritesAnswerWithTheObject(t *testing.T) {
 		must(s.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "shop.orders"}))(t)
 		must(s.catalog.DropDatabase(s.ctx(), &pb.DropDatabaseRequest{Name: "shop"}))(t)
 		_, err := s.catalog.GetDatabase(s.ctx(), &pb.GetDatabaseRequest{Name: "shop"})
-		refusedAs(t, err, catalog.ErrDatabaseNotExist)
+		wantCode(t, err, catalog.ErrDatabaseNotExist)
 	})
 }
 
-// If a registered client repeats a sequence, it gets the same result, and the command takes effect
-// once.
+// If a registered client repeats a sequence number, it gets the same result, and the command takes
+// effect only once.
 func TestCatalog_RetriedSequence(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		s.ordersTable(4)
 		id := must(s.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{Name: "test"}))(t).GetClientId()
 		var first *pb.TableResponse

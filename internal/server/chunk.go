@@ -8,16 +8,16 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// chunkBytes is the approximate size of a chunk of a list.
+// chunkBytes is the approximate size of one message of a list response.
 const chunkBytes = 64 << 10
 
-// chunks collects the rows of a list and sends them in messages of bounded size. It sends at least
-// one message, so that the caller gets the header.
-type chunks[R proto.Message] struct {
-	// limit is the maximum number of rows; 0: all.
+// chunker collects the rows of a list and sends them in messages of limited size. It always sends
+// at least one message, so that the client receives the response header.
+type chunker[R proto.Message] struct {
+	// limit is the maximum number of rows. Zero means no limit.
 	limit uint64
-	// send sends the rows of a chunk. next is the key of the row after them, where the next page
-	// begins. It is empty if no row follows.
+	// send sends one chunk. next is the key of the row that follows it, at which the next page
+	// starts. It is empty if there are no more rows.
 	send  func(rows []R, next string) error
 	rows  []R
 	bytes int
@@ -27,7 +27,7 @@ type chunks[R proto.Message] struct {
 }
 
 // add adds a row with its key, and reports whether more rows are wanted.
-func (c *chunks[R]) add(key string, row R) bool {
+func (c *chunker[R]) add(key string, row R) bool {
 	full := c.limit > 0 && c.added == c.limit
 	if full || c.bytes >= chunkBytes {
 		c.flush(key)
@@ -41,27 +41,27 @@ func (c *chunks[R]) add(key string, row R) bool {
 	return true
 }
 
-func (c *chunks[R]) flush(next string) {
+func (c *chunker[R]) flush(next string) {
 	c.err = c.send(c.rows, next)
 	c.rows, c.bytes, c.sent = nil, 0, true
 }
 
-// end sends the remaining rows.
-func (c *chunks[R]) end() error {
+// finish sends the remaining rows.
+func (c *chunker[R]) finish() error {
 	if c.err == nil && (len(c.rows) > 0 || !c.sent) {
 		c.flush("")
 	}
 	return c.err
 }
 
-// firstID parses the first id of a list page; empty: 0.
+// firstID parses the ID at which a list page starts. An empty string means 0.
 func firstID(from string, bits int) (int64, error) {
 	if from == "" {
 		return 0, nil
 	}
 	id, err := strconv.ParseInt(from, 10, bits)
 	if err != nil || id < 0 {
-		return 0, refuse(catalog.ErrInvalidArgument, "from is %.64q, want an id", from)
+		return 0, reject(catalog.ErrInvalidArgument, "from is %.64q, must be a non-negative integer ID", from)
 	}
 	return id, nil
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Status implements pb.ClusterServer. Without a consistency level, it answers from the state of
-// this node. So it works without a leader, and on a node that was removed or fenced, which its
-// conditions report.
+// Status implements pb.ClusterServer. By default it reads this node's local state, so it works
+// without a leader and on a node that has been removed or fenced. The conditions in the response
+// report these cases.
 func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusResponse, error) {
 	want := r.GetConsistency()
 	if want.GetLevel() == pb.ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED {
@@ -28,33 +28,34 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 		return nil, err
 	}
 	out := s.clusterStatus(v)
-	if r.GetQueryMembers() { // clients probe without it, and must not scan all databases
+	if r.GetQueryMembers() { // plain liveness probes must not scan all databases
 		out.DatabaseUsage = databaseUsage(ctx, v.State)
-		s.askMembers(ctx, out)
+		s.queryMembers(ctx, out)
 	}
-	out.Conditions = s.readable(ctx, s.id, out.Conditions)
+	out.Conditions = s.redactConditions(ctx, s.id, out.Conditions)
 	for _, m := range out.GetMembers() {
-		m.Conditions = s.readable(ctx, m.GetMember().GetNodeId(), m.Conditions)
+		m.Conditions = s.redactConditions(ctx, m.GetMember().GetNodeId(), m.Conditions)
 	}
 	return out, nil
 }
 
-// readable returns the conditions of a node that the caller may see. Only callers that may read
-// everything get the sentences, which name tables and clients; others get the codes.
-func (s *Server) readable(ctx context.Context, node string, conditions []string) []string {
-	empty := node == s.id && s.node.State().Revision() == 0 // there is nothing to name
-	if empty || visible(ctx).Allows(catalog.Reader, catalog.AllDatabases) {
+// redactConditions returns the conditions of a node as the caller may see them. Condition messages
+// can mention tables and clients, so callers without read access to all databases get only the
+// codes.
+func (s *Server) redactConditions(ctx context.Context, node string, conditions []string) []string {
+	empty := node == s.id && s.node.State().Revision() == 0 // an empty state has nothing to reveal
+	if empty || callerPermissions(ctx).Allows(catalog.Reader, catalog.AllDatabases) {
 		return conditions
 	}
 	out := make([]string, len(conditions))
 	for i, text := range conditions {
 		code, _, _ := strings.Cut(text, ":")
-		out[i] = code + ": callers with the right to read everything see more"
+		out[i] = code + ": details require the reader role on all databases"
 	}
 	return out
 }
 
-// statusView is read, except that a stale view needs no healthy node.
+// statusView is like read, except that a stale read succeeds even if the node is unhealthy.
 func (s *Server) statusView(ctx context.Context, want *pb.Consistency) (view, error) {
 	c, err := wire.ConsistencyFromProto(want)
 	if err != nil || c.Level != wire.Stale {
@@ -68,21 +69,21 @@ func (s *Server) statusView(ctx context.Context, want *pb.Consistency) (view, er
 	return v, s.checkAge(v, c.MaxAge)
 }
 
-// askMembers adds the status that every member reports about itself.
-func (s *Server) askMembers(ctx context.Context, out *pb.StatusResponse) {
+// queryMembers adds each member's self-reported status to out.
+func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	var activity map[string]raftnode.Activity
-	var both sync.WaitGroup // in parallel, since each may take a second
+	var both sync.WaitGroup // each query may take a second, so run them in parallel
 	both.Go(func() { out.PlannedActions = s.node.NextChanges(ctx) })
 	both.Go(func() { activity = s.node.QueryActivity(ctx) })
-	answers := s.node.QueryMembers(ctx)
+	responses := s.node.QueryMembers(ctx)
 	both.Wait()
 	for _, m := range out.GetMembers() {
 		id := m.GetMember().GetNodeId()
-		if m.Conditions = conditionTexts(activity[id].Health); id == out.GetNodeId() {
+		if m.Conditions = formatConditions(activity[id].Health); id == out.GetNodeId() {
 			m.Conditions = out.GetConditions() // includes the conditions that only this server knows
 		}
-		a, asked := answers[id]
-		if !asked {
+		a, requested := responses[id]
+		if !requested {
 			continue
 		}
 		m.Reachable, m.AppliedRevision, m.LastContactMs = &a.Reachable, nil, nil
@@ -96,7 +97,7 @@ func (s *Server) askMembers(ctx context.Context, out *pb.StatusResponse) {
 	}
 }
 
-func conditionTexts(health []raftnode.HealthIssue) (out []string) {
+func formatConditions(health []raftnode.HealthIssue) (out []string) {
 	for _, h := range health {
 		out = append(out, h.Code+": "+h.Message)
 	}
@@ -106,7 +107,7 @@ func conditionTexts(health []raftnode.HealthIssue) (out []string) {
 func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 	st := s.node.Status()
 	cl, n := v.Cluster(), v.Counts()
-	cl.ID = cmp.Or(cl.ID, st.ClusterID) // a node that was started without a majority may have an empty state
+	cl.ID = cmp.Or(cl.ID, st.ClusterID) // the state may be empty if the node started without a quorum
 	out := &pb.StatusResponse{
 		Header: v.header, NodeId: st.ID, Cluster: wire.ClusterToProto(&cl), CommitIndex: st.CommitIndex, AppliedIndex: st.AppliedIndex,
 		Usage: &pb.Usage{UsedBytes: uint64(v.Usage().Data), QuotaBytes: uint64(v.Quota())},
@@ -115,12 +116,12 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 			Clients: uint64(n.Clients), Keys: uint64(n.Keys), Unassigned: uint64(n.Unassigned),
 		},
 	}
-	out.Conditions = conditionTexts(st.Health)
+	out.Conditions = formatConditions(st.Health)
 	if overloaded := s.overloadCondition(); overloaded != "" {
 		out.Conditions = append(out.Conditions, overloaded)
 	}
-	if err := s.auditFault.Load(); err != nil {
-		out.Conditions = append(out.Conditions, "AUDIT_LOG: it cannot be written, and what it should say is lost: "+(*err).Error())
+	if err := s.auditErr.Load(); err != nil {
+		out.Conditions = append(out.Conditions, "AUDIT_LOG: cannot write the audit log, records are being lost: "+(*err).Error())
 	}
 	if s.cfg.Conditions != nil {
 		out.Conditions = append(out.Conditions, s.cfg.Conditions()...)
@@ -131,7 +132,7 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 	return out
 }
 
-// memberStatus returns what this node knows about a member without asking it.
+// memberStatus returns what this node knows about a member without querying it.
 func memberStatus(v view, st raftnode.Status, m raftnode.MemberStatus) *pb.MemberStatus {
 	out := &pb.MemberStatus{Member: &pb.Member{NodeId: m.ID, RaftAddress: m.RaftAddr}, Leader: m.Leader, Role: pb.MemberRole_MEMBER_ROLE_NON_VOTER}
 	if row, ok := v.Member(m.ID); ok {
@@ -153,12 +154,12 @@ func (s *service) RegisterClient(ctx context.Context, r *pb.RegisterClientReques
 		return nil, err
 	}
 	if len(w.ids) == 0 {
-		return nil, refuse(catalog.ErrUnknownServerError, "the registration gave no client id")
+		return nil, reject(catalog.ErrUnknownServerError, "client registration returned no client ID")
 	}
 	return &pb.RegisterClientResponse{Header: w.header, ClientId: w.ids[0].First}, nil
 }
 
-// RenewClient implements pb.ClusterServer. It may be repeated at any time, so it needs no sequence.
+// RenewClient implements pb.ClusterServer. It is idempotent, so it needs no sequence number.
 func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*pb.RenewClientResponse, error) {
 	if err := s.node.RenewClient(ctx, catalog.ClientID(r.GetClientId())); err != nil {
 		return nil, err
@@ -178,17 +179,17 @@ func (s *service) UnregisterClient(ctx context.Context, r *pb.UnregisterClientRe
 // AddMember implements pb.ClusterServer.
 func (s *service) AddMember(ctx context.Context, r *pb.AddMemberRequest) (*pb.StatusResponse, error) {
 	was := s.suffrage(r.GetNodeId())
-	return s.changed(ctx, was == "", s.node.AddMember(ctx, r.GetNodeId(), r.GetRaftAddress()))
+	return s.membershipResponse(ctx, was == "", s.node.AddMember(ctx, r.GetNodeId(), r.GetRaftAddress()))
 }
 
 // PromoteMember implements pb.ClusterServer.
 func (s *service) PromoteMember(ctx context.Context, r *pb.PromoteMemberRequest) (*pb.StatusResponse, error) {
 	was := s.suffrage(r.GetNodeId())
-	return s.changed(ctx, was != "voter", s.node.PromoteMember(ctx, r.GetNodeId()))
+	return s.membershipResponse(ctx, was != "voter", s.node.PromoteMember(ctx, r.GetNodeId()))
 }
 
-// suffrage returns the suffrage of a node in this node's configuration, empty if it is no member.
-// The leader always has the newest configuration.
+// suffrage returns the suffrage of a node in this node's Raft configuration, or "" if it is not a
+// member. The leader always has the latest configuration.
 func (s *service) suffrage(id string) string {
 	for _, m := range s.node.Status().Members {
 		if m.ID == id {
@@ -200,24 +201,24 @@ func (s *service) suffrage(id string) string {
 
 // RemoveMember implements pb.ClusterServer.
 func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (*pb.StatusResponse, error) {
-	return s.changed(ctx, true, s.node.RemoveMember(ctx, r.GetNodeId()))
+	return s.membershipResponse(ctx, true, s.node.RemoveMember(ctx, r.GetNodeId()))
 }
 
 // TransferLeadership implements pb.ClusterServer.
 func (s *service) TransferLeadership(ctx context.Context, r *pb.TransferLeadershipRequest) (*pb.StatusResponse, error) {
-	return s.changed(ctx, r.GetNodeId() != s.id, s.node.TransferLeadership(ctx, r.GetNodeId()))
+	return s.membershipResponse(ctx, r.GetNodeId() != s.id, s.node.TransferLeadership(ctx, r.GetNodeId()))
 }
 
-// changed answers a change of the membership with the status after it. did says whether the change
-// had an effect. The state is this node's: it may have lost leadership.
-func (s *service) changed(ctx context.Context, did bool, err error) (*pb.StatusResponse, error) {
+// membershipResponse returns the cluster status after a membership change. changed reports whether
+// the change had an effect. It reads the local state, because this node may have lost leadership.
+func (s *service) membershipResponse(ctx context.Context, changed bool, err error) (*pb.StatusResponse, error) {
 	if err != nil {
 		return nil, err
 	}
 	st := s.node.State()
 	out := s.clusterStatus(view{State: st, header: s.header(st)})
-	out.Changed = &did
-	s.askMembers(ctx, out)
+	out.Changed = &changed
+	s.queryMembers(ctx, out)
 	return out, nil
 }
 
@@ -225,12 +226,12 @@ func (s *service) changed(ctx context.Context, did bool, err error) (*pb.StatusR
 func (s *service) Activity(ctx context.Context, _ *pb.ActivityRequest) (*pb.ActivityResponse, error) {
 	st := s.node.State()
 	out := &pb.ActivityResponse{Header: s.header(st), IntervalMs: uint32(raftnode.ActivityInterval.Milliseconds())}
-	answers := s.node.QueryActivity(ctx)
+	responses := s.node.QueryActivity(ctx)
 	for _, m := range s.node.Status().Members {
 		row := &pb.MemberActivity{NodeId: m.ID}
-		if a, ok := answers[m.ID]; ok {
+		if a, ok := responses[m.ID]; ok {
 			fillActivity(row, a)
-			row.Conditions = s.readable(ctx, m.ID, row.Conditions)
+			row.Conditions = s.redactConditions(ctx, m.ID, row.Conditions)
 		}
 		out.Members = append(out.Members, row)
 	}
@@ -242,5 +243,5 @@ func fillActivity(row *pb.MemberActivity, a raftnode.Activity) {
 	for _, i := range a.Intervals {
 		row.Writes, row.Reads, row.Elections = append(row.Writes, i.Writes), append(row.Reads, i.Reads), append(row.Elections, i.Elections)
 	}
-	row.Conditions = conditionTexts(a.Health)
+	row.Conditions = formatConditions(a.Health)
 }

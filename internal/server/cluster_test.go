@@ -13,18 +13,18 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A write at a follower is forwarded. The answer comes from a state that includes the write, and
-// names the leader's address.
+// A follower forwards a write. Its response is read from a state that includes the write, and
+// contains the leader's address.
 func TestCluster_WriteAtFollower(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, followers := leaderOf(t, newCluster(t, 3, nil))
 		for _, f := range followers {
 			r := must(f.catalog.CreateDatabase(f.ctx(), &pb.CreateDatabaseRequest{Name: "db_" + f.id}))(t)
 			if r.GetDatabase().GetName() != "db_"+f.id {
-				t.Errorf("%s answers without the database: %v", f.id, r)
+				t.Errorf("%s responded without the database: %v", f.id, r)
 			}
 			if got, want := r.GetHeader().GetLeader(), leader.id+":7401"; got.GetAddress() != want || got.GetNodeId() != leader.id {
-				t.Errorf("%s hints at %v, want %s", f.id, got, want)
+				t.Errorf("%s: leader hint is %v, want %s", f.id, got, want)
 			}
 			for _, level := range []*pb.Consistency{
 				nil,
@@ -33,9 +33,9 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 				must(leader.catalog.GetDatabase(leader.ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.id, Consistency: level}))(t)
 			}
 			_, err := f.cluster.RemoveMember(f.ctx(), &pb.RemoveMemberRequest{NodeId: leader.id})
-			hint, ok := refusedAs(t, err, catalog.ErrNotLeader).(*api.NotLeaderError)
+			hint, ok := wantCode(t, err, catalog.ErrNotLeader).(*api.NotLeaderError)
 			if !ok || hint.Leader != leader.id || hint.Addr != leader.id+":7401" {
-				t.Errorf("%s hints at %+v", f.id, hint)
+				t.Errorf("%s: leader hint is %+v", f.id, hint)
 			}
 		}
 	})
@@ -61,16 +61,16 @@ func TestCluster_Status(t *testing.T) {
 		must(leader.cluster.TransferLeadership(f.ctx(), &pb.TransferLeadershipRequest{NodeId: f.id}))(t)
 		f.await(10*time.Second, "leadership", func() error {
 			if r := f.node.Status().Role; r != "leader" {
-				return refuse(catalog.ErrUnavailable, "%s", r)
+				return reject(catalog.ErrUnavailable, "%s", r)
 			}
 			return nil
 		})
 	})
 }
 
-func TestCluster_Refusals(t *testing.T) {
+func TestCluster_InvalidRequests(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		other := &pb.Incarnation{Number: 1, Random: 2}
 		for _, tt := range []struct {
 			name string
@@ -121,11 +121,11 @@ func TestCluster_Refusals(t *testing.T) {
 				_, err := s.cluster.RemoveMember(s.ctx(), &pb.RemoveMemberRequest{NodeId: s.id})
 				return err
 			}},
-			{"limits of nothing", catalog.ErrInvalidArgument, func() error {
+			{"no limits", catalog.ErrInvalidArgument, func() error {
 				_, err := s.cluster.SetLimits(s.ctx(), &pb.SetLimitsRequest{})
 				return err
 			}},
-			{"layout of too many", catalog.ErrTooLarge, func() error {
+			{"layout of too many partitions", catalog.ErrTooLarge, func() error {
 				_, err := s.catalog.GetLayout(s.ctx(), &pb.GetLayoutRequest{Table: "a.b", Names: make([]string, maxLayout+1)})
 				return err
 			}},
@@ -137,7 +137,7 @@ func TestCluster_Refusals(t *testing.T) {
 		} {
 			t.Log(tt.name)
 			before := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetCounts()
-			refusedAs(t, tt.call(), tt.code)
+			wantCode(t, tt.call(), tt.code)
 			if after := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetCounts(); after.String() != before.String() {
 				t.Errorf("%s changed %v to %v", tt.name, before, after)
 			}
@@ -145,23 +145,23 @@ func TestCluster_Refusals(t *testing.T) {
 	})
 }
 
-// A read that waits fails a little before its deadline, with the revision that the node has.
-func TestRead_TellsBeforeTheDeadline(t *testing.T) {
+// A blocked read fails shortly before its deadline and reports the node's current revision.
+func TestRead_FailsBeforeDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 40}
 		_, err := s.kv.Get(timeout(t, 5*time.Second), &pb.GetRequest{Key: "k", Consistency: level})
-		refusedAs(t, err, catalog.ErrUnavailable)
+		wantCode(t, err, catalog.ErrUnavailable)
 		if !strings.Contains(err.Error(), "revision 1099511627776 has not been applied yet (this node is at revision ") {
-			t.Errorf("what was waited for is not told: %v", err)
+			t.Errorf("the error does not report the awaited revision: %v", err)
 		}
 	})
 }
 
-// A read that is invalid in any state is refused at once, not after the wait for a state.
-func TestRead_RefusesBeforeItWaits(t *testing.T) {
+// A read that is invalid in any state is rejected immediately, without waiting for a state.
+func TestRead_ValidatesBeforeWaiting(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 40}
 		for name, call := range map[string]func() error{
 			"key": func() error {
@@ -197,10 +197,10 @@ func TestRead_RefusesBeforeItWaits(t *testing.T) {
 				return err
 			},
 		} {
-			began := time.Now()
+			started := time.Now()
 			err := call()
-			if code := api.CodeOf(api.ErrorFromStatus(status.Convert(err))); code == catalog.Done || code == catalog.ErrUnavailable || time.Since(began) > 0 {
-				t.Errorf("%s: %v after %s", name, err, time.Since(began))
+			if code := api.CodeOf(api.ErrorFromStatus(status.Convert(err))); code == catalog.Done || code == catalog.ErrUnavailable || time.Since(started) > 0 {
+				t.Errorf("%s: %v after %s", name, err, time.Since(started))
 			}
 		}
 	})
@@ -208,7 +208,7 @@ func TestRead_RefusesBeforeItWaits(t *testing.T) {
 
 func TestHealth(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		h := healthpb.NewHealthClient(s.conn)
 		for _, name := range []string{"", "stave.v1.Catalog"} {
 			if r := must(h.Check(s.ctx(), &healthpb.HealthCheckRequest{Service: name}))(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {

@@ -16,13 +16,14 @@ import (
 	"github.com/stavedb/stave/internal/admission"
 )
 
-// frame is an encoded message, in pieces. Pieces may be shared and must not be modified, so a
-// thousand streams that wait for their peers hold only one copy of each piece.
+// frame is an encoded message, split into buffers. The buffers are shared and must not be modified,
+// which allows any number of blocked streams to reference a single copy.
 type frame mem.BufferSlice
 
 func (f frame) size() int { return mem.BufferSlice(f).Len() }
 
-// encode does not use gRPC's buffer pool, which returns 1 MiB for anything above 32 KiB.
+// encode marshals m. It avoids gRPC's buffer pool, which returns 1 MiB for anything larger than 32
+// KiB.
 func encode(m any) (frame, error) {
 	switch m := m.(type) {
 	case frame:
@@ -62,14 +63,17 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 func (codec) Name() string { return grpcproto.Name }
 
 const (
-	// valueBytes is the minimum memory of a nested message and its domain object, and fieldBytes the
-	// memory per field of its type. An empty message has two bytes on the wire.
+	// valueBytes is the minimum memory used by a nested message and its domain object, and
+	// fieldBytes is the memory per field of its type. By comparison, an empty message takes two
+	// bytes on the wire.
 	valueBytes, fieldBytes = 256, 48
-	// copies is the memory per encoded byte: the decoded message, the command, and its log entry.
+	// copies is the memory used per encoded byte, covering the decoded message, the command and its
+	// log entry.
 	copies = 4
 	// numberBytes is the additional memory per byte of a packed list of numbers.
 	numberBytes = 16
-	// uncountedBytes is the size up to which the charge of a call or item covers a message.
+	// uncountedBytes is the size up to which a message is covered by the fixed charge for its call
+	// or item.
 	uncountedBytes = 64
 )
 
@@ -81,7 +85,8 @@ type footprint struct {
 	malformed bool
 }
 
-// measure returns the footprint of an encoded message. It stops counting below messageDepth.
+// measure returns the footprint of an encoded message. It does not descend deeper than
+// messageDepth.
 func measure(m protoreflect.MessageDescriptor, b []byte) (f footprint) {
 	if len(b) > uncountedBytes {
 		f.add(shapeOf(m), b, 1)
@@ -112,8 +117,8 @@ func (f *footprint) add(m *shape, b []byte, depth int) {
 	}
 }
 
-// shape has the memory costs of a message type. Looking them up in the descriptor would take as long as
-// decoding.
+// shape stores the precomputed memory costs of a message type. Looking them up in the descriptor
+// would take as long as decoding.
 type shape struct {
 	fields []fieldShape // by field number
 }
@@ -169,8 +174,8 @@ func emptyBytes(m protoreflect.MessageDescriptor) int64 {
 	return int64(max(valueBytes, fieldBytes*fields))
 }
 
-// firstField returns the first field of an encoded message: all of its bytes, and its value if it is
-// length-delimited. whole is nil if b is malformed.
+// firstField parses the first field of an encoded message. whole is the entire field, or nil if b
+// is malformed. value is the payload of a length-delimited field.
 func firstField(b []byte) (number protowire.Number, kind protowire.Type, whole, value []byte) {
 	number, kind, tag := protowire.ConsumeTag(b)
 	var n int
@@ -188,11 +193,11 @@ func firstField(b []byte) (number protowire.Number, kind protowire.Type, whole, 
 	return number, kind, b[:tag+n], value
 }
 
-// check returns an error if a request is malformed or exceeds the limits that are the same on every node.
+// check returns an error if the request is malformed or exceeds the fixed limits.
 func (f footprint) check() error {
 	switch {
 	case f.malformed:
-		return refuse(catalog.ErrInvalidArgument, "the request is not a valid proto3 message")
+		return reject(catalog.ErrInvalidArgument, "the request is not a valid proto3 message")
 	case f.depth > messageDepth:
 		return tooLarge(messageDepth, f.depth, "the request has more than %d levels of nesting", messageDepth)
 	case f.values > messageValues:
@@ -205,7 +210,7 @@ func (f footprint) check() error {
 func (c *call) decode(b []byte, into proto.Message, priority admission.Priority) (int64, error) {
 	f := measure(into.ProtoReflect().Descriptor(), b)
 	if err := f.check(); err != nil {
-		c.server.metrics.refused("request_size")()
+		c.server.metrics.rejected("request_size")()
 		return 0, err
 	}
 	if f.bytes > 0 {
@@ -218,16 +223,16 @@ func (c *call) decode(b []byte, into proto.Message, priority admission.Priority)
 
 func unmarshal(b []byte, into proto.Message) error {
 	if err := (proto.UnmarshalOptions{RecursionLimit: messageDepth, DiscardUnknown: true}).Unmarshal(b, into); err != nil {
-		return refuse(catalog.ErrInvalidArgument, "invalid %s: %s", into.ProtoReflect().Descriptor().Name(), err)
+		return reject(catalog.ErrInvalidArgument, "invalid %s: %s", into.ProtoReflect().Descriptor().Name(), err)
 	}
 	return nil
 }
 
-// batch is a message of a shared stream, whose items are calls from different callers. An item that is
-// invalid or does not fit into the budget fails without affecting the others.
+// batch is a message on a shared stream. Its items may come from different callers, so an item that
+// is invalid or exceeds the budget fails without affecting the others.
 type batch struct {
 	message proto.Message
-	// items is the name of the list in message, and limit its maximum length.
+	// items is the name of the repeated field in message, and limit is its maximum length.
 	items protoreflect.Name
 	limit int
 
@@ -238,7 +243,7 @@ type batch struct {
 	charged int64
 }
 
-// decodeBatch is decode for a batch. An error closes the stream.
+// decodeBatch is like decode, but for a batch. An error closes the stream.
 func (c *call) decodeBatch(ctx context.Context, b []byte, into *batch) error {
 	m := into.message.ProtoReflect()
 	field := m.Descriptor().Fields().ByName(into.items)
@@ -246,7 +251,7 @@ func (c *call) decodeBatch(ctx context.Context, b []byte, into *batch) error {
 	for rest := b; len(rest) > 0; {
 		number, _, whole, _ := firstField(rest)
 		if whole == nil {
-			return refuse(catalog.ErrInvalidArgument, "invalid %s: malformed field at byte %d", m.Descriptor().Name(), len(b)-len(rest))
+			return reject(catalog.ErrInvalidArgument, "invalid %s: malformed field at byte %d", m.Descriptor().Name(), len(b)-len(rest))
 		}
 		if rest = rest[len(whole):]; number == field.Number() {
 			n++
@@ -286,7 +291,7 @@ func (c *call) decodeBatch(ctx context.Context, b []byte, into *batch) error {
 		charged, err := c.decode(value, item, admission.High)
 		if into.charged += charged; err != nil {
 			into.failed[list.Len()-1] = err
-			_ = unmarshal(numericFields(value), item) //nolint:errcheck // the item has its error
+			_ = unmarshal(numericFields(value), item) //nolint:errcheck // the item has already failed
 		}
 	}
 	return nil

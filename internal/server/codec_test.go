@@ -38,7 +38,8 @@ func TestHTTP_NestingDepth(t *testing.T) {
 	}
 }
 
-// Whatever the decoder accepts was measured completely. It skips unknown groups, for example.
+// FuzzMeasure checks that any message the decoder accepts is measured completely. For example, the
+// decoder skips unknown groups.
 func FuzzMeasure(f *testing.F) {
 	ops := bytes.Repeat([]byte("\x1a\x00"), uncountedBytes)
 	f.Add(ops)

@@ -13,35 +13,38 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Limits of one batch, so that a follower can forward it in one message; of one message; and of the
-// commands that a stream holds before it stops reading.
+// batchBytes limits a batch, so that a follower can forward it in one message. messageCommands
+// limits the commands per message. queueBytes limits the commands that a stream buffers before it
+// stops reading.
 const (
 	batchBytes      = 512 << 10
 	messageCommands = 4096
 	queueBytes      = 4 << 20
-	// leastBytes is the minimum size that a command is counted with, so that a batch has at most
-	// 1024 commands.
-	leastBytes = batchBytes / 1024
+	// minCommandBytes is the minimum accounted size of a command, which limits a batch to 1024
+	// commands.
+	minCommandBytes = batchBytes / 1024
 )
 
-// queued is one command of a stream, or the error that refuses it.
-type queued struct {
+// queuedCommand is a command received on a stream, or the error with which it was rejected.
+type queuedCommand struct {
 	sequence uint64
 	sub      raftnode.Submission
 	size     int
 	err      error
 	req      wire.Request
-	// charged is the memory of the command's message if it is its last command.
+	// charged is the memory charged for the enclosing message. It is set only on the message's last
+	// command.
 	charged int64
 }
 
-// commandStream answers one stream of commands. Commands that arrive while a batch is in flight are
-// submitted together as the next batch. One batch is in flight at a time, which preserves the order.
+// commandStream serves one Commands stream. Commands that arrive while a batch is in flight are
+// submitted together as the next batch. Only one batch is in flight at a time, which preserves
+// their order.
 type commandStream struct {
 	grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]
 	s    *Server
 	call *call
-	// client is the client id of the first message. Only receive uses it.
+	// client is the client ID of the first message. Only receive uses it.
 	client catalog.Opt[uint64]
 }
 
@@ -68,8 +71,8 @@ func (s *service) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, p
 	}
 }
 
-// batchSize returns how many of the first commands fit into one batch.
-func batchSize(list []queued) int {
+// batchSize returns the number of leading commands in list that fit in one batch.
+func batchSize(list []queuedCommand) int {
 	size := list[0].size
 	for i := 1; i < len(list); i++ {
 		if size += list[i].size; size > batchBytes {
@@ -79,20 +82,20 @@ func batchSize(list []queued) int {
 	return len(list)
 }
 
-// receive converts the commands of the next message. An invalid command is refused alone; a message
-// that breaks the rules of the stream ends it.
-func (b *commandStream) receive() (out []queued, size int, err error) {
+// receive reads the next message and converts its commands. An invalid command is rejected
+// individually. A message that violates the stream protocol closes the stream.
+func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 	m := &pb.CommandsRequest{}
 	in := batch{message: m, items: "commands", limit: messageCommands}
 	if err := b.RecvMsg(&in); err != nil {
 		return nil, 0, err
 	}
 	if b.client.Set && m.GetClientId() != b.client.V {
-		return nil, 0, refuse(catalog.ErrInvalidArgument, "client_id is %d, want %d in all messages of the stream", m.GetClientId(), b.client.V)
+		return nil, 0, reject(catalog.ErrInvalidArgument, "client_id is %d, but must be %d in every message of this stream", m.GetClientId(), b.client.V)
 	}
 	b.client = catalog.Some(m.GetClientId())
 	for i, c := range m.GetCommands() {
-		item := queued{sequence: c.GetSequence(), size: max(proto.Size(c), leastBytes), req: wire.RequestOf(c.GetCommand())}
+		item := queuedCommand{sequence: c.GetSequence(), size: max(proto.Size(c), minCommandBytes), req: wire.RequestOf(c.GetCommand())}
 		var ref wire.Ref
 		if item.err = in.failed[i]; item.err == nil {
 			ref, item.err = wire.StreamRef(m, c)
@@ -110,38 +113,39 @@ func (b *commandStream) receive() (out []queued, size int, err error) {
 	return out, size, nil
 }
 
-// permit decides by a state whether the caller may send a command.
-func (b *commandStream) permit(st *catalog.State, req wire.Request) error {
+// authorize checks the caller's rate limit, and its permission in st to send req.
+func (b *commandStream) authorize(st *catalog.State, req wire.Request) error {
 	if err := b.s.checkRate(st, &b.call.caller, req); err != nil {
 		return err
 	}
-	_, err := b.s.decide(st, &b.call.caller, req)
+	_, err := b.s.authorizeAt(st, &b.call.caller, req)
 	return err
 }
 
-// run submits the permitted commands of a batch and answers it. An error ends the stream. Rights are
-// checked only now: a caller that does not read its answers can keep commands waiting for minutes.
-func (b *commandStream) run(ctx context.Context, list []queued) error {
-	b.call.writing.Store(true) // before rights are checked: they may end between the check and the submission
+// run submits the authorized commands of a batch and sends the response. An error closes the
+// stream. Permissions are checked here rather than on receipt, because a client that does not read
+// its responses can keep commands queued for minutes.
+func (b *commandStream) run(ctx context.Context, list []queuedCommand) error {
+	b.call.writing.Store(true) // set first: a permission may be revoked between the check and the submission
 	subs := make([]raftnode.Submission, 0, len(list))
-	st, unknown := b.s.newest(ctx)
+	st, unknown := b.s.latestAccessState(ctx)
 	for i := range list {
 		c := &list[i]
 		if c.err == nil {
 			c.err = unknown
 		}
 		if c.err == nil {
-			c.err = b.permit(st, c.req)
+			c.err = b.authorize(st, c.req)
 		}
 		if c.err == nil {
 			subs = append(subs, c.sub)
 		}
 	}
-	bounded, cancel := b.s.bounded(ctx)
+	bounded, cancel := b.s.withRequestTimeout(ctx)
 	outcomes := b.s.node.SubmitAll(bounded, subs)
 	cancel()
 	b.s.metrics.commands.Add(float64(len(list)))
-	msg, end := b.answer(list, outcomes)
+	msg, end := b.buildResponse(list, outcomes)
 	if err := b.Send(msg); err != nil {
 		return err
 	}
@@ -152,9 +156,9 @@ func (b *commandStream) run(ctx context.Context, list []queued) error {
 	return end
 }
 
-// answer builds the answer of a batch, in the order of its commands. end is the first error after
-// which no further command may be proposed.
-func (b *commandStream) answer(list []queued, outcomes []raftnode.Outcome) (msg *pb.CommandsResponse, end error) {
+// buildResponse returns the response to a batch, with outcomes in command order. end is the first
+// error after which no more commands may be proposed.
+func (b *commandStream) buildResponse(list []queuedCommand, outcomes []raftnode.Outcome) (msg *pb.CommandsResponse, end error) {
 	msg = &pb.CommandsResponse{Outcomes: make([]*pb.CommandOutcome, len(list))}
 	var highest catalog.Revision
 	for i, c := range list {
@@ -169,7 +173,7 @@ func (b *commandStream) answer(list []queued, outcomes []raftnode.Outcome) (msg 
 				err = o.Err
 			}
 		}
-		err = b.s.public(err)
+		err = b.s.clientError(err)
 		if end == nil && raftnode.EndsBatch(err) && !errors.Is(err, catalog.ErrBusy) { // other callers share the stream
 			end = err
 		}
@@ -186,8 +190,8 @@ func (b *commandStream) answer(list []queued, outcomes []raftnode.Outcome) (msg 
 	return msg, end
 }
 
-// executed reports whether a command has a result, which may be a refusal. A command that was
-// refused because of its client record was not executed, and neither was a command without revision.
+// executed reports whether a command has a result, which may be a rejection. A command was not
+// executed if it has no revision or was rejected because of its client record.
 func executed(o *raftnode.Outcome) bool {
 	if o.Err == nil {
 		return true
@@ -199,8 +203,8 @@ func executed(o *raftnode.Outcome) bool {
 	return o.Result.Revision != 0 && !catalog.ClientGone(o.Result.Err())
 }
 
-// headerAt returns the header of an answer about a revision that this node may not have yet. 0 means
-// the node's own revision.
+// headerAt returns a response header for revision rev, which this node may not have applied yet. If
+// rev is 0, it uses the node's current revision.
 func (s *Server) headerAt(rev catalog.Revision) *pb.ResponseHeader {
 	h := s.header(s.node.State())
 	if rev != 0 {

@@ -36,8 +36,8 @@ func outcomes(t *testing.T, s pb.Cluster_CommandsClient, n int) []*pb.CommandOut
 	return out
 }
 
-// Commands of a stream are executed in order, each with an outcome. A refused or malformed command
-// does not end the stream, and a retry gets the same result.
+// Commands on a stream are executed in order, and each has an outcome. A rejected or malformed
+// command does not close the stream, and a retry gets the same result.
 func TestCommands_OrderAndOutcomes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newCluster(t, 3, nil)
@@ -64,12 +64,12 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 				}
 				got := outcomes(t, stream, len(list))
 				if _, err := stream.Recv(); !errors.Is(err, io.EOF) {
-					t.Errorf("the stream ends with %v", err)
+					t.Errorf("the stream failed with %v", err)
 				}
 				var last uint64
 				for j, o := range got {
 					if o.GetSequence() != uint64(j+1) {
-						t.Fatalf("outcome %d is of sequence %d", j, o.GetSequence())
+						t.Fatalf("outcome %d has sequence %d", j, o.GetSequence())
 					}
 					if r := o.GetResult(); r != nil {
 						if r.GetRevision() <= last {
@@ -94,8 +94,8 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 	})
 }
 
-// If a node cannot get a command executed, it ends the stream, and the outcomes say that nothing
-// was executed.
+// If a node cannot get a command executed, it closes the stream, and the outcomes report that
+// nothing was executed.
 func TestCommands_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, followers := leaderOf(t, newCluster(t, 3, func(c *Config) { c.RequestTimeout = 2 * time.Second }))
@@ -117,18 +117,18 @@ func TestCommands_NoLeader(t *testing.T) {
 		for _, o := range outcomes(t, stream, 2) {
 			err := api.ErrorFromProto(o.GetError())
 			if !raftnode.EndsBatch(err) {
-				t.Errorf("sequence %d: %v, want an error that ends the stream", o.GetSequence(), err)
+				t.Errorf("sequence %d: %v, want an error that closes the stream", o.GetSequence(), err)
 			}
 		}
 		if _, err := stream.Recv(); err == nil || errors.Is(err, io.EOF) {
-			t.Errorf("the stream goes on or ends well: %v", err)
+			t.Errorf("the stream did not fail: %v", err)
 		}
 	})
 }
 
-func TestCommands_Refusals(t *testing.T) {
+func TestCommands_InvalidMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		for name, msgs := range map[string][]*pb.CommandsRequest{
 			"another client":    {{ClientId: 1}, {ClientId: 2}},
 			"without a client":  {{Ack: 0}, {ClientId: 1}},
@@ -137,12 +137,12 @@ func TestCommands_Refusals(t *testing.T) {
 			stream := must(s.cluster.Commands(s.ctx()))(t)
 			for _, m := range msgs {
 				if err := stream.Send(m); err != nil {
-					break // ended already
+					break // the stream is already closed
 				}
 			}
 			t.Log(name)
 			_, err := stream.Recv()
-			refusedAs(t, err, catalog.ErrInvalidArgument)
+			wantCode(t, err, catalog.ErrInvalidArgument)
 		}
 		stream := must(s.cluster.Commands(s.ctx()))(t)
 		if err := stream.Send(&pb.CommandsRequest{ClientId: 999, Commands: []*pb.SequencedCommand{putCommand(0, "a"), putCommand(1, "a")}}); err != nil {
@@ -170,9 +170,9 @@ func TestCommands_Batch(t *testing.T) {
 		{"large last", []int{1, 1, batchBytes}, []int{2, 1}},
 		{"many", make([]int, 1025), []int{1024, 1}},
 	} {
-		var list []queued
+		var list []queuedCommand
 		for _, n := range tt.sizes {
-			list = append(list, queued{size: max(n, leastBytes)})
+			list = append(list, queuedCommand{size: max(n, minCommandBytes)})
 		}
 		var got []int
 		for len(list) > 0 {
@@ -185,8 +185,7 @@ func TestCommands_Batch(t *testing.T) {
 	}
 }
 
-// A requestQueue returns the items in the order of arrival, and stops receiving while too many of them
-// wait.
+// A requestQueue returns items in arrival order, and stops receiving while too many are queued.
 func TestRequestQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.WithValue(t.Context(), callKey{}, &call{}))
@@ -219,11 +218,11 @@ func TestRequestQueue(t *testing.T) {
 	})
 }
 
-// A panic in the receiving function ends the stream, and not the node.
+// A panic in the receive function closes the stream without crashing the node.
 func TestReceive_Panic(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		ctx := context.WithValue(t.Context(), callKey{}, &call{method: "m"})
-		in := receive(ctx, newServed(t, nil).srv, 1, func() ([]int, int, error) { panic("fault") })
+		in := receive(ctx, newTestNode(t, nil).srv, 1, func() ([]int, int, error) { panic("fault") })
 		if list, err := in.take(nil); len(list) != 0 || err == nil {
 			t.Errorf("got %v, %v", list, err)
 		}

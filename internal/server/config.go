@@ -15,64 +15,69 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Config configures a server. Node is required; zero values of all other fields mean the default.
+// Config configures a Server. Node is required. The zero value of any other field selects its
+// default.
 type Config struct {
-	// Node is the open node. The server does not close it.
+	// Node is the node to serve. It must be open, and the server does not close it.
 	Node *raftnode.Node
-	// Logger logs panics of handlers and failures of listeners; default: nothing is logged.
+	// Logger receives handler panics and listener failures. By default, nothing is logged.
 	Logger *slog.Logger
-	// Registerer registers the server's metrics, and Gatherer is what /metrics shows; default:
-	// none, and /metrics does not exist.
+	// Registerer registers the server's metrics, and Gatherer provides the contents of /metrics. By
+	// default, no metrics are registered and /metrics is not served.
 	Registerer prometheus.Registerer
 	Gatherer   prometheus.Gatherer
-	// TracerProvider records a span for each call, within the caller's trace, and in it a span for
-	// the proposal of its command. That costs a twentieth of a small call; default: no tracing,
-	// which costs nothing.
+	// TracerProvider records a span for each call in the caller's trace, with a child span for the
+	// Raft proposal. Tracing adds about 5% to the cost of a small call. By default it is disabled
+	// and has no overhead.
 	TracerProvider trace.TracerProvider
-	// PProf, if set, serves /debug/pprof/. It shows the memory of the process to operators, or to
-	// everybody if there are no certificates.
+	// PProf, if set, serves /debug/pprof/. Profiles expose process memory, so they require the
+	// Operator role. Without TLS, anyone can read them.
 	PProf http.Handler
-	// RegisterServices, if set, registers services of the host program. Their callers are authenticated,
-	// and their connections are charged, but nothing else applies to them.
+	// RegisterServices, if set, registers the gRPC services of the embedding application. The
+	// server authenticates their callers and charges their connections, but applies no other checks
+	// or limits.
 	RegisterServices func(grpc.ServiceRegistrar)
-	// Front, if set, is the HTTP server that already answers probes. The server takes it over and
-	// closes it.
+	// Front, if set, is an HTTP server that is already serving health probes. The Server takes
+	// ownership of it and closes it.
 	Front *Front
-	// AuditLog gets a record of each call that was refused for lack of a right, and of each call
-	// that only operators may make: principal, address, method, objects and outcome, but no values.
-	// It gets at most ten refusals a second for each principal. If it fails, the error is logged
-	// and shown as a condition, and calls continue. Default: none.
+	// AuditLog, if set, receives a record for each call that was denied and each call that requires
+	// the Operator role. A record contains the principal, address, method, object names and
+	// outcome, but no values. At most ten rejections per second are recorded for each principal. If
+	// the handler fails, the error is logged and reported as a condition, and calls continue.
 	AuditLog slog.Handler
-	// Conditions returns further problems of this node, each as CODE: sentence; default: none.
+	// Conditions, if set, returns additional problems of this node, each in the form "CODE:
+	// message".
 	Conditions func() []string
-	// RecentLog returns the last log lines of the process, for Cluster.Diagnostics; default: none.
+	// RecentLog, if set, returns the most recent log lines of the process for Cluster.Diagnostics.
 	RecentLog func() string
-	// SpoolDir holds snapshots while they are sent or received; default: the
-	// system's directory for temporary files. It needs room for a whole snapshot.
+	// SpoolDir stores snapshots while they are being sent or received. It needs enough space for a
+	// whole snapshot. The default is os.TempDir().
 	SpoolDir string
 
-	// HTTPHosts are additional names by which clients without certificates may reach the HTTP port,
-	// in addition to the addresses that the nodes announce. Other names are refused, because a web page
-	// could make its own name resolve to this node. Addresses and names without a dot are always
-	// allowed.
+	// HTTPHosts lists additional host names that are accepted in the Host header when TLS is off.
+	// The addresses that nodes advertise, IP addresses and names without a dot are always accepted.
+	// Other names are rejected to prevent DNS rebinding attacks.
 	HTTPHosts []string
 
-	// RequestTimeout limits a unary call whose caller gave no deadline, and the reads at the
-	// beginning of a stream; default 30 s.
+	// RequestTimeout is the timeout for unary calls without a deadline, and for the initial reads
+	// of a stream. The default is 30 seconds.
 	RequestTimeout time.Duration
-	// AwaitRestore keeps a new cluster closed until a snapshot was restored into it: until then,
-	// only callers with a node's certificate get more than its status. Without this option,
-	// programs could write data that the restore replaces, and anybody could become operator.
+	// AwaitRestore makes a new cluster reject requests until a snapshot has been restored into it.
+	// Until then, callers without a node certificate can only read its status. Without this option,
+	// clients could write data that the restore would overwrite, and anyone could become an
+	// operator.
 	AwaitRestore bool
-	// MaxRequests limits the requests that one principal, or one address without certificates, may
-	// send in a second: calls, and each command and read of a stream. Further requests get BUSY,
-	// which clients repeat after a pause. Default 0: no limit, since a principal may be one person
-	// or a thousand programs.
+	// MaxRequests is the maximum number of requests per second for each principal, or for each
+	// address without TLS. Every call counts, as does every command and read on a stream. Excess
+	// requests fail with BUSY, and clients retry them after a delay. The default of 0 means no
+	// limit, because a principal may be one person or a thousand processes.
 	MaxRequests int
-	// RequestBytes is the memory that connections, requests and responses may use together. Principals
-	// share it, and calls above a principal's share get BUSY. Default: Node.RequestBytes.
+	// RequestBytes is the total memory available to connections, requests and responses. Principals
+	// share it, and calls that exceed a principal's share fail with BUSY. The default is
+	// Node.RequestBytes.
 	RequestBytes int64
-	// MaxSnapshot limits the size of a snapshot sent to be restored, in bytes; default 16 GiB.
+	// MaxSnapshot is the maximum size in bytes of a snapshot uploaded for a restore. The default is
+	// 16 GiB.
 	MaxSnapshot int64
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/internal/admission"
 )
 
-// Sizes in the HTTP/2 framing (RFC 9113, section 4.1), and of the prefix of a gRPC message.
+// Sizes used in HTTP/2 framing (RFC 9113, section 4.1), and the size of the gRPC message prefix.
 const (
 	frameHeaderBytes = 9
 	maxFrameBytes    = 16 << 10 // gRPC closes a connection that sends a larger frame
@@ -41,7 +41,7 @@ type meteredConn struct {
 	in      *bufio.Reader
 	unread  int // bytes of the current frame
 	headers frameHeader
-	// ended belongs to the call whose last frame is the current one.
+	// ended is set if the current frame is the last frame of a call.
 	ended *inbound
 
 	// Only one goroutine writes at a time.
@@ -125,7 +125,7 @@ func (m *meteredConn) Read(p []byte) (int, error) {
 
 // inspect examines the next frame before gRPC reads it.
 func (m *meteredConn) inspect() error {
-	if m.ended != nil { // not earlier: the handler would wake up only to wait for gRPC
+	if m.ended != nil { // deferred until now so that the handler does not wake up only to wait for gRPC
 		m.ended.finish()
 		m.ended = nil
 	}
@@ -195,12 +195,12 @@ func (m *meteredConn) Close() error {
 	return m.Conn.Close()
 }
 
-// inbound follows the messages in the DATA frames of a call.
+// inbound tracks the message boundaries in the DATA frames of a call.
 type inbound struct {
 	// complete is closed when all messages have been admitted and have arrived.
 	complete chan struct{}
-	// charged is the part of the call's memory for messages that gRPC has not delivered yet, and slack the
-	// part for the unused space in their buffers.
+	// charged is the memory charged for messages that gRPC has not delivered yet, and slack is the
+	// memory charged for the unused space in their buffers.
 	charged, slack atomic.Int64
 
 	// Only the connection's reading goroutine uses these fields.
@@ -243,7 +243,7 @@ func (c *call) accept(h frameHeader, data []byte) bool {
 	}
 	if err != nil {
 		in.rejected = true
-		c.end(err)
+		c.abort(err)
 	} else if h.endsStream() {
 		c.conn.ended = in
 	}
@@ -263,7 +263,8 @@ func bufferBytes(length int) int64 {
 	return overhead + int64(length)
 }
 
-// chargeSlack keeps a message in tiny or padded frames from using many times its size.
+// chargeSlack charges unused buffer space. Otherwise a message sent in tiny or padded frames could
+// use many times its size.
 func (c *call) chargeSlack(n int64) error {
 	if c.info.IsClientStream && c.in.slack.Load() < 4*maxFrameBytes { // flow control splits a few frames of any client
 		c.memory.Force(n)
@@ -300,18 +301,18 @@ func (c *call) admitMessages(data []byte) error {
 // they arrive, incomplete messages could fill the budget and wait for each other.
 func (c *call) admitMessage(size int64) error {
 	if size > messageBytes {
-		return tooLarge(messageBytes, int(size), "a message of %d bytes is above the limit of %d", size, messageBytes)
+		return tooLarge(messageBytes, int(size), "message of %d bytes exceeds the limit of %d", size, messageBytes)
 	}
 	size += prefixBytes
 	if !c.info.IsClientStream {
 		return c.charge(size, admission.Normal)
 	}
-	// Other calls share this stream, so the connection is paused instead. Small messages need not wait
-	// for the principal's large ones.
+	// Other calls share this stream, so pause the connection instead of failing. Small messages
+	// need not wait behind the principal's large ones.
 	if size <= maxFrameBytes && c.memory.Grow(size, admission.High) == nil || c.memory.Grow(size, admission.Normal) == nil {
 		return nil
 	}
-	if c.conn.receiving() { // a pause would keep that message from releasing its memory
+	if c.conn.receiving() { // pausing would keep the incomplete message from releasing its memory
 		return c.charge(size, admission.High)
 	}
 	ctx, cancel := context.WithTimeout(c.server.closing, sharedWait)
@@ -337,7 +338,7 @@ type outbound struct {
 	bytes, charged int64 // guarded by mu
 }
 
-// queuedCost returns what a message is charged until it is written.
+// queuedCost returns the charge for a message that has not been written yet.
 func queuedCost(size int) int64 { return int64(size) + prefixBytes + queuedBytes }
 
 // add records a message that was charged with queuedCost.

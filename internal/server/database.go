@@ -12,7 +12,7 @@ import (
 
 // GetDatabase implements pb.CatalogServer.
 func (s *service) GetDatabase(ctx context.Context, r *pb.GetDatabaseRequest) (*pb.DatabaseResponse, error) {
-	return answer(ctx, s.Server, r, checkDatabase, getDatabase)
+	return serveRead(ctx, s.Server, r, checkDatabase, getDatabase)
 }
 
 func checkDatabase(r *pb.GetDatabaseRequest) error { return catalog.CheckDatabaseName(r.GetName()) }
@@ -28,7 +28,7 @@ func getDatabase(v view, r *pb.GetDatabaseRequest) (*pb.DatabaseResponse, error)
 func findDatabase(st *catalog.State, name string) (*catalog.Database, error) {
 	d, ok := st.Database(name)
 	if !ok {
-		return nil, refuse(catalog.ErrDatabaseNotExist, "database %s does not exist", name)
+		return nil, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", name)
 	}
 	return d, nil
 }
@@ -39,14 +39,14 @@ func (s *service) ListDatabases(r *pb.ListDatabasesRequest, out grpc.ServerStrea
 	if err != nil {
 		return err
 	}
-	list := chunks[*pb.Database]{limit: r.GetLimit(), send: func(rows []*pb.Database, next string) error {
+	list := chunker[*pb.Database]{limit: r.GetLimit(), send: func(rows []*pb.Database, next string) error {
 		return out.Send(&pb.ListDatabasesResponse{Header: v.header, Databases: rows, Next: next})
 	}}
-	may := visible(out.Context())
+	perms := callerPermissions(out.Context())
 	for d := range v.Databases() {
-		if d.Name >= r.GetFrom() && may.Allows(catalog.Reader, d.Name) && !list.add(d.Name, wire.DatabaseToProto(d)) {
+		if d.Name >= r.GetFrom() && perms.Allows(catalog.Reader, d.Name) && !list.add(d.Name, wire.DatabaseToProto(d)) {
 			break
 		}
 	}
-	return list.end()
+	return list.finish()
 }

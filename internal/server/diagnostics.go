@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Diagnostics implements pb.ClusterServer. If a file cannot be written, the answer has the reason
-// instead, and all other files.
+// Diagnostics implements pb.ClusterServer. If one file cannot be generated, the response contains
+// the error in its place and still includes the other files.
 func (s *service) Diagnostics(ctx context.Context, _ *pb.DiagnosticsRequest) (*pb.DiagnosticsResponse, error) {
 	out := &pb.DiagnosticsResponse{Header: s.header(s.node.State()), NodeId: s.id}
 	for _, part := range []struct {
@@ -60,7 +60,7 @@ func (s *service) writeActivity(ctx context.Context, w io.Writer) error {
 
 func (s *Server) writeMetrics(_ context.Context, w io.Writer) error {
 	if s.cfg.Gatherer == nil {
-		return errors.New("the node gathers no metrics")
+		return errors.New("metrics are not enabled on this node")
 	}
 	families, err := s.cfg.Gatherer.Gather()
 	if err != nil && len(families) == 0 {
@@ -74,8 +74,8 @@ func (s *Server) writeMetrics(_ context.Context, w io.Writer) error {
 	return nil
 }
 
-// writeGoroutines writes each stack once, with the number of goroutines that have it. The form with
-// one entry per goroutine would stop the node while it is written.
+// writeGoroutines writes each distinct stack once, with its number of goroutines. The format that
+// lists every goroutine would stop the world while it is collected.
 func writeGoroutines(_ context.Context, w io.Writer) error {
 	return pprof.Lookup("goroutine").WriteTo(w, 1)
 }
@@ -83,7 +83,7 @@ func writeGoroutines(_ context.Context, w io.Writer) error {
 func writeBuild(_ context.Context, w io.Writer) error {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
-		return errors.New("the program was built without module support")
+		return errors.New("the binary was built without module support")
 	}
 	_, err := io.WriteString(w, info.String())
 	return err
@@ -91,7 +91,7 @@ func writeBuild(_ context.Context, w io.Writer) error {
 
 func (s *Server) writeLog(_ context.Context, w io.Writer) error {
 	if s.cfg.RecentLog == nil {
-		return errors.New("the process keeps no recent lines of its log")
+		return errors.New("recent log lines are not retained on this node")
 	}
 	_, err := io.WriteString(w, s.cfg.RecentLog())
 	return err

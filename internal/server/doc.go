@@ -1,4 +1,4 @@
-// Package server answers gRPC and HTTP calls from a raftnode.Node.
+// Package server serves the gRPC and HTTP APIs of a raftnode.Node.
 //
 //	s, err := server.New(server.Config{Node: node, Logger: log})
 //	go s.Serve(apiListener, httpListener)
@@ -6,27 +6,28 @@
 //
 // # Guarantees
 //
-// A write is submitted once. Its answer has the object at or after the revision of the result,
-// never before. A list, a layout, an export and a snapshot come from one state; every chunk has its
-// incarnation and revision. A request that cannot be executed gets a code and a sentence and
-// changes nothing. No request can stop the node.
+// Each write is submitted once. Its response contains the object as of the write's revision or
+// later, never earlier. Lists, layouts, exports and snapshots are each read from a single state,
+// and every chunk carries that state's incarnation and revision. A request that cannot be executed
+// fails with a code and a message, and changes nothing. No request can crash the node.
 //
 // # HTTP
 //
-// HTTP requests go through the same gRPC server over an in-memory connection, so that every limit,
-// metric and log line applies to both. On HTTP, streams are lines of JSON. Before a node is open, a
-// Front answers the probes.
+// HTTP requests are forwarded to the gRPC server over an in-memory connection, so limits, metrics
+// and logging apply equally to both protocols. Over HTTP, streams are newline-delimited JSON. A
+// Front serves health probes until the node is open.
 //
 // # Admission
 //
-// Every connection and call is authenticated, and then charged to its principal in one memory budget;
-// admission.go lists what is charged when. conn.go follows the HTTP/2 frames, codec.go charges a message
-// before it is decoded, and pinned.go limits the old states that slow streams keep in memory.
+// Every connection and call is authenticated and then charged to its principal in a single memory
+// budget. admission.go lists what is charged and when. conn.go tracks HTTP/2 frames, codec.go
+// charges a message before it is decoded, and pinned.go limits the old states that slow streams
+// keep in memory.
 //
 // # Watches
 //
-// An event is encoded once, split into messages of bounded size, and the encoded form is kept with
-// it in the history. Every watch that shows the whole event sends those bytes. Each watch has a
-// goroutine that sends, and one that can end the call while the first waits for a peer that does
-// not read.
+// Each event is encoded once, split into messages of limited size, and cached with the event in the
+// history. Every watch that matches the whole event sends the same bytes. A watch has two
+// goroutines: one sends, and the other can abort the call while the first is blocked on a peer that
+// is not reading.
 package server

@@ -13,27 +13,27 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// refuse returns the refusal of a request.
-func refuse(code catalog.Code, format string, args ...any) error {
+// reject returns an error that rejects a request with the given code.
+func reject(code catalog.Code, format string, args ...any) error {
 	return &catalog.Error{Code: code, Message: fmt.Sprintf(format, args...)}
 }
 
-// tooLarge returns the refusal of a request above a limit, and busy that of one more object than
-// limit.
+// tooLarge returns a TOO_LARGE error for a request whose size exceeds limit.
 func tooLarge(limit, size int, format string, args ...any) error {
 	return &catalog.Error{Code: catalog.ErrTooLarge, Limit: uint64(limit), Size: uint64(size), Message: fmt.Sprintf(format, args...)}
 }
 
+// busy returns a BUSY error for a request that would exceed limit by one.
 func busy(limit int, format string, args ...any) error {
 	return &catalog.Error{Code: catalog.ErrBusy, Limit: uint64(limit), Size: uint64(limit) + 1, Message: fmt.Sprintf(format, args...)}
 }
 
-// closingError returns the error that ends streams when the server closes.
-func closingError() error { return refuse(catalog.ErrUnavailable, "this node is being closed") }
+// closingError returns the error that terminates streams when the server shuts down.
+func closingError() error { return reject(catalog.ErrUnavailable, "node is shutting down") }
 
-// public converts an error of the node or the history to the error for the caller: with the
-// leader's address, and always with a code.
-func (s *Server) public(err error) error {
+// clientError converts an error from the node or the watch history to the form that clients see. It
+// adds the error code and, for a NotLeaderError, the leader's address.
+func (s *Server) clientError(err error) error {
 	var (
 		notLeader *raftnode.NotLeaderError
 		restored  *raftnode.RestoredError
@@ -57,21 +57,21 @@ func (s *Server) public(err error) error {
 	case errors.As(err, &replaced):
 		return &api.RestoredError{Incarnation: replaced.Incarnation}
 	case errors.As(err, &slow):
-		// Not from slow.Last: revisions up to there were read from the history, but may never have
-		// been sent.
-		return refuse(catalog.ErrBusy, "this stream is read too slowly: read on from the last revision that you got")
+		// Do not report slow.Last. Revisions up to it were read from the history, but may never
+		// have been sent.
+		return reject(catalog.ErrBusy, "stream closed because the client is reading too slowly: resume from the last revision received")
 	case errors.As(err, &compacted):
 		return &api.CompactedError{Oldest: lowestStart(compacted.Oldest)}
-	case errors.As(err, &code), isForeign(err):
+	case errors.As(err, &code), isStatusOrContextError(err):
 		return err
 	case errors.Is(err, raftnode.ErrClosed), errors.Is(err, watch.ErrClosed), s.node.Err() != nil:
-		return refuse(catalog.ErrUnavailable, "this node has ended: %s", err)
+		return reject(catalog.ErrUnavailable, "node has stopped: %s", err)
 	}
 	return err
 }
 
-// lowestStart returns the lowest revision that a watch can start from, given the first revision that
-// the history has: the start is exclusive.
+// lowestStart returns the lowest revision that a watch can start from, given the oldest revision in
+// the history. The start revision is exclusive.
 func lowestStart(oldest catalog.Revision) catalog.Revision {
 	if oldest == 0 {
 		return 0
@@ -79,8 +79,8 @@ func lowestStart(oldest catalog.Revision) catalog.Revision {
 	return oldest - 1
 }
 
-// isForeign reports whether an error has its own gRPC status, or comes from a context.
-func isForeign(err error) bool {
+// isStatusOrContextError reports whether err has its own gRPC status or is a context error.
+func isStatusOrContextError(err error) bool {
 	var st interface{ GRPCStatus() *status.Status }
 	return errors.As(err, &st) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 }
@@ -98,7 +98,8 @@ func (s *Server) notLeader(e *raftnode.NotLeaderError) error {
 	return out
 }
 
-// withReason sets the reason of an error that refuse or busy has just created, and returns the error.
+// withReason sets the reason of an error that was just created by reject or busy, and returns the
+// error.
 func withReason(r catalog.Reason, err error) error {
 	var e *catalog.Error
 	if errors.As(err, &e) {

@@ -13,7 +13,7 @@ func (s *service) Export(r *pb.ExportRequest, out grpc.ServerStreamingServer[pb.
 	if err != nil {
 		return err
 	}
-	list := chunks[*pb.ExportRow]{send: func(rows []*pb.ExportRow, _ string) error {
+	list := chunker[*pb.ExportRow]{send: func(rows []*pb.ExportRow, _ string) error {
 		return out.Send(&pb.ExportResponse{Header: v.header, Rows: rows})
 	}}
 	for row := range wire.ExportRows(v.State) {
@@ -21,5 +21,5 @@ func (s *service) Export(r *pb.ExportRequest, out grpc.ServerStreamingServer[pb.
 			break
 		}
 	}
-	return list.end()
+	return list.finish()
 }

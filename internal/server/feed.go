@@ -16,7 +16,7 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// Limits of one message.
+// Maximum number of elements per feed message.
 const (
 	feedChunk = 512    // activations
 	pastChunk = 16_384 // past partitions
@@ -33,7 +33,7 @@ func (s *service) Feed(r *pb.FeedRequest, out grpc.ServerStreamingServer[pb.Feed
 		s: s.Server, feed: feed.New(catalog.ServerID(r.GetServerId())),
 		lease: catalog.Lease{ID: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation())},
 	}
-	return s.follow(out, &f.sender, func() error { return f.begin(out.Context(), r) }, f.run)
+	return s.follow(out, &f.sender, func() error { return f.start(out.Context(), r) }, f.run)
 }
 
 // feeder serves one feed.
@@ -50,8 +50,9 @@ type feeder struct {
 	sent catalog.Revision
 }
 
-// begin continues from the requested position if the history still has it, else with a snapshot.
-func (f *feeder) begin(ctx context.Context, r *pb.FeedRequest) error {
+// start resumes from the requested revision if it is still in the history, and from a snapshot
+// otherwise.
+func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
 	v, err := f.s.readForStream(ctx, nil)
 	if err != nil {
 		return err
@@ -83,16 +84,17 @@ func (f *feeder) subscribe(o watch.Options) error {
 	return err
 }
 
-// run sends every change until the registration or the call ends.
+// run sends every change until the server's registration is no longer valid or the call is
+// canceled.
 func (f *feeder) run(ctx context.Context) error {
 	if f.snap != nil {
-		if err := f.snap.RenewalError(f.lease, 0); err != nil { // begin checked an earlier state
+		if err := f.snap.RenewalError(f.lease, 0); err != nil { // start checked an earlier state
 			return err
 		}
 		if err := f.sendSnapshot(ctx); err != nil {
 			return err
 		}
-		f.snap = nil // do not keep the state once it was sent
+		f.snap = nil // allow the state to be garbage collected
 	}
 	unpin(ctx)
 	for {
@@ -136,7 +138,7 @@ func (f *feeder) sendProgress(ctx context.Context) error {
 	return f.sendBatch(ctx, watch.Batch{Revision: f.sub.Last()})
 }
 
-// sendBatch sends a bookmark, or what an event changed for the server.
+// sendBatch sends a bookmark, or the changes in an event that affect the tablet server.
 func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
 	st, err := f.s.node.Read(ctx, raftnode.Stale)
 	if err != nil {
@@ -145,7 +147,7 @@ func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
 	if b.Bookmark() {
 		return f.sendStep(st, feed.Step{Revision: b.Revision})
 	}
-	if f.concerns(b.Event) {
+	if f.changesOwnRecord(b.Event) {
 		if err := st.RenewalError(f.lease, 0); err != nil {
 			return err
 		}
@@ -156,15 +158,16 @@ func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
 	return nil
 }
 
-// snapshotPartBytes is the memory of one part of a snapshot, with a partition of 4,096 buckets.
+// snapshotPartBytes is the memory needed for one part of a snapshot, assuming a partition with
+// 4,096 buckets.
 const snapshotPartBytes = 1 << 20
 
 func (f *feeder) sendSnapshot(ctx context.Context) error {
 	c := callOf(ctx)
-	if err := c.build(snapshotPartBytes); err != nil {
+	if err := c.chargeResponse(snapshotPartBytes); err != nil {
 		return err
 	}
-	defer c.built()
+	defer c.releaseResponse()
 	for part, more := range f.feed.Snapshot(f.snap) {
 		if err := f.sendPart(f.snap, part, more); err != nil {
 			return err
@@ -173,8 +176,8 @@ func (f *feeder) sendSnapshot(ctx context.Context) error {
 	return nil
 }
 
-// concerns reports whether an event changed the server's own record.
-func (f *feeder) concerns(e *catalog.Event) bool {
+// changesOwnRecord reports whether an event changed the tablet server's own record.
+func (f *feeder) changesOwnRecord(e *catalog.Event) bool {
 	for _, c := range e.Changes {
 		if v, ok := c.After.(*catalog.Server); ok && v.ID == f.lease.ID {
 			return true
@@ -186,7 +189,8 @@ func (f *feeder) concerns(e *catalog.Event) bool {
 	return false
 }
 
-// sendStep sends a step in as many messages as it needs. The revision is reached with the last message.
+// sendStep sends a step, split into several messages if necessary. The client reaches the step's
+// revision with the last message.
 func (f *feeder) sendStep(st *catalog.State, step feed.Step) error {
 	return f.sendPart(st, step, false)
 }

@@ -29,11 +29,11 @@ func nextStep(t *testing.T, stream grpc.ServerStreamingClient[pb.FeedResponse]) 
 	}
 }
 
-// A tablet server learns of its buckets with their count, of every rescale and of replicas to
-// delete. Its feed ends when its incarnation is replaced.
+// A tablet server's feed reports its buckets with their bucket count, every rescale, and the
+// replicas to delete. The feed is closed when the server's incarnation is replaced.
 func TestFeed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		ctx := timeout(t, time.Minute)
 		register := func() uint64 {
 			t.Helper()
@@ -98,7 +98,7 @@ func TestFeed(t *testing.T) {
 			_, err = old.Recv()
 		}
 		if api.CodeOf(api.ErrorFromStatus(status.Convert(err))) != catalog.ErrFenced {
-			t.Errorf("a replaced incarnation was fed: %v", err)
+			t.Errorf("a replaced incarnation opened a feed: %v", err)
 		}
 		if _, err := s.placement.AckDeletions(ctx, ack); api.CodeOf(api.ErrorFromStatus(status.Convert(err))) != catalog.ErrFenced {
 			t.Errorf("a replaced incarnation acknowledged: %v", err)
@@ -106,12 +106,12 @@ func TestFeed(t *testing.T) {
 	})
 }
 
-// A server that holds the historical partition learns of every dropped partition, however many
-// there are: at the beginning, and when one is dropped. A layout has the dropped partitions that
-// are requested.
+// A server that hosts the historical partition receives every dropped partition, no matter how many
+// there are, both in the initial snapshot and on each drop. A layout includes the dropped
+// partitions that were requested.
 func TestFeed_PastPartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		ctx := timeout(t, time.Minute)
 		do := func(c catalog.Command) catalog.Result {
 			t.Helper()
@@ -182,10 +182,10 @@ func TestFeed_PastPartitions(t *testing.T) {
 	})
 }
 
-// If a server does not read its feed, the feed ends with BUSY.
+// A feed that the server does not read is closed with BUSY.
 func TestFeed_SlowReader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		ctx := timeout(t, time.Minute)
 		inc := must(s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000}))(t).GetServer().GetIncarnation()
 		stream := must(s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc}))(t)
@@ -204,12 +204,13 @@ func TestFeed_SlowReader(t *testing.T) {
 		for err == nil {
 			_, err = stream.Recv()
 		}
-		refusedAs(t, err, catalog.ErrBusy)
+		wantCode(t, err, catalog.ErrBusy)
 	})
 }
 
-// A registration that is replaced while its feed begins does not get the buckets of the next one.
-func TestFeed_ReplacedWhileItBegins(t *testing.T) {
+// A registration that is replaced while its feed is starting does not receive the buckets of its
+// successor.
+func TestFeed_ReplacedDuringStart(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		net := memnet.New()
 		leader, followers := leaderOf(t, newClusterOn(t, net, 3, nil))
@@ -219,11 +220,11 @@ func TestFeed_ReplacedWhileItBegins(t *testing.T) {
 		}
 		old, at := register(), followers[0]
 		must(at.node.Read(at.ctx(), raftnode.Linearizable))(t)
-		const read = 20 * time.Millisecond // the time that a read takes at the follower
+		const read = 20 * time.Millisecond // latency of a read on the follower
 		net.Delay(at.id, leader.id, read)
 		stream := must(at.placement.Feed(at.ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: old}))(t)
 		time.Sleep(read + read/2)
 		register()
-		endedAs(t, stream, catalog.ErrFenced)
+		wantStreamError(t, stream, catalog.ErrFenced)
 	})
 }

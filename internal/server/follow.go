@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// sender is the sending side of a stream that follows the history: a watch or a feed.
+// sender is the sending side of a watch or feed stream.
 type sender struct {
 	out grpc.ServerStream
 	sub *watch.Subscription
@@ -18,11 +18,11 @@ type sender struct {
 
 func (w *sender) send(m any) error { return w.out.SendMsg(m) }
 
-// follow runs a stream that follows the history: begin subscribes, and run sends
-// until the stream is over, or the server closes.
-func (s *Server) follow(out grpc.ServerStream, w *sender, begin func() error, run func(context.Context) error) error {
+// follow serves a watch or feed stream. It calls start to subscribe to the history, and then run,
+// which sends events until the stream or the server is closed.
+func (s *Server) follow(out grpc.ServerStream, w *sender, start func() error, run func(context.Context) error) error {
 	w.out = out
-	if err := begin(); err != nil {
+	if err := start(); err != nil {
 		return err
 	}
 	defer w.sub.Close()
@@ -30,17 +30,18 @@ func (s *Server) follow(out grpc.ServerStream, w *sender, begin func() error, ru
 	defer s.metrics.watches.Dec()
 	c := callOf(out.Context())
 	c.sub.Store(w.sub)
-	defer context.AfterFunc(s.closing, func() { c.end(closingError()) })()
+	defer context.AfterFunc(s.closing, func() { c.abort(closingError()) })()
 	return run(out.Context())
 }
 
-// beginTries limits the attempts to subscribe if the history drops the state's revision in between.
-const beginTries = 3
+// subscribeAttempts limits the attempts to subscribe when the state's revision is compacted between
+// the read and the subscription.
+const subscribeAttempts = 3
 
-// subscribeToState reads a state and subscribes from its revision, so that no event is missing.
+// subscribeToState reads a state and subscribes from its revision, so that no event is missed.
 func (s *Server) subscribeToState(ctx context.Context, subscribe func(watch.Options) error) (*catalog.State, error) {
 	var err error
-	for range beginTries {
+	for range subscribeAttempts {
 		v, rerr := s.readForStream(ctx, nil)
 		if rerr != nil {
 			return nil, rerr

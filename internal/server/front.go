@@ -19,21 +19,21 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Front is the HTTP server of a process. It answers the probes while the node opens. When a Server
-// takes it over through Config.Front, it serves the whole API. All methods may be called
-// concurrently.
+// Front is the HTTP server of a node. It serves health probes while the node is opening, and the
+// whole API once a Server has taken it over through Config.Front. It is safe for concurrent use.
 type Front struct {
-	http    *http.Server
-	tls     *certs.Credentials
-	handler atomic.Pointer[http.Handler]
-	refused atomic.Pointer[func()] // called for each connection beyond the limit
+	http     *http.Server
+	tls      *certs.Credentials
+	handler  atomic.Pointer[http.Handler]
+	rejected atomic.Pointer[func()] // called for each connection beyond the limit
 }
 
-// NewFront returns a Front that answers /livez with 200, /readyz with 503 and the reason, which may be
-// empty, and all other paths with 503 and UNAVAILABLE. It uses TLS if there are certificates.
+// NewFront returns a Front that responds to /livez with 200, to /readyz with 503 and the reason
+// (which may be empty), and to all other paths with 503 and UNAVAILABLE. It uses TLS if c is not
+// nil.
 func NewFront(reason func() Waiting, c *certs.Credentials) *Front {
 	f := newFront(slog.New(slog.DiscardHandler), c)
-	f.take(liveHandler(reason), func() {})
+	f.setHandler(startupHandler(reason), func() {})
 	return f
 }
 
@@ -41,9 +41,9 @@ func newFront(log *slog.Logger, c *certs.Credentials) *Front {
 	f := &Front{tls: c}
 	f.http = &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.TLS != nil && len(r.TLS.PeerCertificates) == 0 { // otherwise anybody could occupy all connections
+			if r.TLS != nil && len(r.TLS.PeerCertificates) == 0 { // otherwise anonymous clients could occupy all connections
 				w.Header().Set("Connection", "close")
-				readWithin(w, headerWithin)
+				setReadTimeout(w, headerTimeout)
 			}
 			(*f.handler.Load()).ServeHTTP(w, r)
 		}),
@@ -53,15 +53,15 @@ func newFront(log *slog.Logger, c *certs.Credentials) *Front {
 			}
 			return context.WithValue(ctx, socketKey{}, c)
 		},
-		ReadHeaderTimeout: headerWithin, // also of the TLS handshake
-		ReadTimeout:       bodyWithin,
+		ReadHeaderTimeout: headerTimeout, // also limits the TLS handshake
+		ReadTimeout:       bodyTimeout,
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    headerBytes,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		Protocols:         new(http.Protocols),
 	}
 	f.http.Protocols.SetHTTP1(true)
-	if c != nil { // probes show no certificate
+	if c != nil { // probes do not present a certificate
 		f.http.TLSConfig = c.Server(tls.VerifyClientCertIfGiven, "http/1.1")
 	}
 	return f
@@ -75,37 +75,39 @@ func socketOf(ctx context.Context) *admission.Conn {
 	return c
 }
 
-// How long a connection may take for its TLS handshake and for the headers of a request, and then
-// for the body.
+// headerTimeout limits the TLS handshake and the reading of request headers. bodyTimeout limits the
+// reading of the body.
 const (
-	headerWithin = 5 * time.Second
-	bodyWithin   = time.Minute
+	headerTimeout = 5 * time.Second
+	bodyTimeout   = time.Minute
 )
 
-// readWithin limits the rest of a request; 0: no limit. The answer must also end within that time,
-// because net/http reads on to notice that the peer is gone.
-func readWithin(w http.ResponseWriter, d time.Duration) {
+// setReadTimeout sets the timeout for reading the rest of a request. Zero means no timeout. The
+// response must also complete within that time, because net/http keeps reading in the background to
+// detect a disconnected peer.
+func setReadTimeout(w http.ResponseWriter, d time.Duration) {
 	var end time.Time
 	if d > 0 {
 		end = time.Now().Add(d)
 	}
-	_ = http.NewResponseController(w).SetReadDeadline(end) //nolint:errcheck // the deadline of the server stays
+	_ = http.NewResponseController(w).SetReadDeadline(end) //nolint:errcheck // the server's default deadline still applies
 }
 
-// take sets the handler for all further requests, and the function that counts refused connections.
-func (f *Front) take(h http.Handler, refused func()) {
+// setHandler sets the handler for all subsequent requests, and the function that counts rejected
+// connections.
+func (f *Front) setHandler(h http.Handler, rejected func()) {
 	f.handler.Store(&h)
-	f.refused.Store(&refused)
+	f.rejected.Store(&rejected)
 }
 
-// Mounted returns the handler for another HTTP server. That server's TLS configuration may trust other CAs,
-// so client certificates are verified again. Without TLS, it must be reached over loopback unless
-// insecure is set.
+// Mounted returns a handler to mount in another HTTP server. That server may trust other CAs, so
+// the handler verifies client certificates again. Without TLS, it accepts only loopback connections
+// unless insecure is set.
 func (f *Front) Mounted(insecure bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 		if f.tls == nil && !insecure && local != nil && !local.IP.IsLoopback() {
-			failure(w, http.StatusForbidden, refuse(catalog.ErrAuthorization,
+			writeError(w, http.StatusForbidden, reject(catalog.ErrAuthorization,
 				"this node has no certificates and only serves loopback addresses: set Config.TLS, or Config.Insecure in a trusted network"))
 			return
 		}
@@ -124,23 +126,23 @@ func (f *Front) Mounted(insecure bool) http.Handler {
 	})
 }
 
-// Serve answers requests on a listener until Close, and then returns nil.
+// Serve serves requests on l. It returns nil after Close.
 func (f *Front) Serve(l net.Listener) error {
 	serve := f.http.Serve
 	if f.http.TLSConfig != nil {
 		serve = func(l net.Listener) error { return f.http.ServeTLS(l, "", "") }
 	}
-	if err := serve(listen(idleTimeoutListener{l}, func() { (*f.refused.Load())() })); !errors.Is(err, http.ErrServerClosed) {
+	if err := serve(listen(idleTimeoutListener{l}, func() { (*f.rejected.Load())() })); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil
 }
 
-// Close closes the listeners, waits for running requests until ctx ends, and then cuts off the
-// rest.
+// Close closes the listeners and waits for in-flight requests. When ctx is done, it closes the
+// remaining connections.
 func (f *Front) Close(ctx context.Context) error {
-	f.take(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		failure(w, http.StatusServiceUnavailable, closingError())
+	f.setHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		writeError(w, http.StatusServiceUnavailable, closingError())
 	}), func() {})
 	err := f.http.Shutdown(ctx)
 	if err != nil {
@@ -149,53 +151,55 @@ func (f *Front) Close(ctx context.Context) error {
 	return err
 }
 
-// Waiting says why a node is not open yet.
+// Waiting describes why a node is not open yet.
 type Waiting struct {
 	Reason string
-	// Peers says that the node only waits for other nodes that do not answer.
+	// Peers reports that the node is only waiting for unreachable peers.
 	Peers bool
 }
 
-// liveHandler answers for a process whose node is not open yet, see NewFront.
-func liveHandler(reason func() Waiting) http.Handler {
+// startupHandler serves requests while the node is not open yet. See NewFront.
+func startupHandler(reason func() Waiting) http.Handler {
 	return readOnly(map[string]http.Handler{
-		"/livez": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { plain(w, http.StatusOK, "ok") }),
+		"/livez": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "ok") }),
 		"/readyz": readyHandler(func(context.Context) (bool, error) {
-			why := reason()
-			return why.Peers, errors.New("node is not open yet: " + why.Reason)
+			err := reason()
+			return err.Peers, errors.New("node is not open yet: " + err.Reason)
 		}),
 	}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		failure(w, http.StatusServiceUnavailable, refuse(catalog.ErrUnavailable, "node is not open yet: %s", reason().Reason))
+		writeError(w, http.StatusServiceUnavailable, reject(catalog.ErrUnavailable, "node is not open yet: %s", reason().Reason))
 	}))
 }
 
-// readyHandler answers /readyz. ready returns why the node is not ready, or nil, and whether only
-// other nodes are missing. An orchestrator may start the nodes one after the other, each when the
-// previous one is ready. It must not wait for missing nodes, and asks with exclude=peers.
-func readyHandler(ready func(context.Context) (peers bool, why error)) http.Handler {
+// readyHandler serves /readyz. The ready function returns nil if the node is ready. Otherwise it
+// returns the reason, and whether the node is only waiting for its peers.
+//
+// An orchestrator that starts each node only after the previous one is ready would deadlock waiting
+// for a quorum. It avoids this by passing exclude=peers.
+func readyHandler(ready func(context.Context) (peers bool, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		exclude := r.URL.Query()["exclude"]
 		for _, e := range exclude {
 			if e != "peers" {
-				plain(w, http.StatusBadRequest, fmt.Sprintf("exclude is %.64q, want peers", e))
+				writeText(w, http.StatusBadRequest, fmt.Sprintf("exclude is %.64q, must be \"peers\"", e))
 				return
 			}
 		}
-		peers, why := ready(r.Context())
+		peers, err := ready(r.Context())
 		switch {
-		case why == nil:
-			plain(w, http.StatusOK, "ok")
+		case err == nil:
+			writeText(w, http.StatusOK, "ok")
 		case peers && len(exclude) > 0:
-			plain(w, http.StatusOK, "ok, but for other nodes: "+why.Error())
+			writeText(w, http.StatusOK, "ok, waiting for peers: "+err.Error())
 		default:
-			plain(w, http.StatusServiceUnavailable, why.Error())
+			writeText(w, http.StatusServiceUnavailable, err.Error())
 		}
 	})
 }
 
-// readOnly answers GET and HEAD of the paths in own, refuses their other methods, and passes every
-// other path to rest unchanged. http.ServeMux would redirect to a cleaned path, but a key may
-// contain two slashes in a row.
+// readOnly serves GET and HEAD requests for the paths in own, rejects other methods on those paths,
+// and passes all other paths to rest unchanged. http.ServeMux cannot be used because it redirects
+// to a cleaned path, and a key may contain consecutive slashes.
 func readOnly(own map[string]http.Handler, rest http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h, ok := own[r.URL.Path]
@@ -206,40 +210,41 @@ func readOnly(own map[string]http.Handler, rest http.Handler) http.Handler {
 			h.ServeHTTP(w, r)
 		default:
 			w.Header().Set("Allow", "GET, HEAD")
-			failure(w, http.StatusMethodNotAllowed, notServed(r, http.StatusMethodNotAllowed))
+			writeError(w, http.StatusMethodNotAllowed, notServed(r, http.StatusMethodNotAllowed))
 		}
 	})
 }
 
-// notServed returns the refusal of an unknown path or method.
+// notServed returns the error for an unknown path or method.
 func notServed(r *http.Request, status int) error {
-	return refuse(catalog.ErrUnknownCommand, "%s %s is not part of the API: %s; see /openapi.json", r.Method, r.URL.Path, http.StatusText(status))
+	return reject(catalog.ErrUnknownCommand, "%s %s is not part of the API: %s; see /openapi.json", r.Method, r.URL.Path, http.StatusText(status))
 }
 
-// plain answers a probe with one line.
-func plain(w http.ResponseWriter, status int, line string) {
+// writeText responds with one line of plain text.
+func writeText(w http.ResponseWriter, status int, line string) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	_, _ = io.WriteString(w, line+"\n") //nolint:errcheck // the peer is gone
+	_, _ = io.WriteString(w, line+"\n") //nolint:errcheck // the peer has disconnected
 }
 
-// failure answers with the JSON of an error.
-func failure(w http.ResponseWriter, status int, err error) {
+// writeError responds with the JSON form of err.
+func writeError(w http.ResponseWriter, status int, err error) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = wire.WriteJSON(w, wire.ErrorJSON(err)) //nolint:errcheck // the peer is gone
+	_ = wire.WriteJSON(w, wire.ErrorJSON(err)) //nolint:errcheck // the peer has disconnected
 }
 
-// pieceBytes is written to an HTTP connection at a time, and kernelBytes is the size of its send
-// buffer. With small sizes, the server notices that a slow peer is still reading.
+// writeChunkBytes is the size of each write to an HTTP connection, and sendBufferBytes is the size
+// of its socket send buffer. Both are small so that the server can see that a slow peer is still
+// reading.
 const (
-	pieceBytes  = 16 << 10
-	kernelBytes = 256 << 10
+	writeChunkBytes = 16 << 10
+	sendBufferBytes = 256 << 10
 )
 
-// idleTimeoutListener is a listener whose connections fail if their peer reads nothing for
-// stallAfter. The whole answer may take longer.
+// idleTimeoutListener is a listener whose connections fail if the peer reads nothing for
+// stallTimeout. The whole response may take longer.
 type idleTimeoutListener struct{ net.Listener }
 
 // Accept implements net.Listener.
@@ -249,7 +254,7 @@ func (l idleTimeoutListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	if t, ok := c.(*net.TCPConn); ok {
-		_ = t.SetWriteBuffer(kernelBytes) //nolint:errcheck // it also works with another size
+		_ = t.SetWriteBuffer(sendBufferBytes) //nolint:errcheck // the default size also works
 	}
 	return idleTimeoutConn{c}, nil
 }
@@ -260,10 +265,10 @@ type idleTimeoutConn struct{ net.Conn }
 func (c idleTimeoutConn) Write(p []byte) (int, error) {
 	done := 0
 	for {
-		if err := c.SetWriteDeadline(time.Now().Add(stallAfter)); err != nil {
+		if err := c.SetWriteDeadline(time.Now().Add(stallTimeout)); err != nil {
 			return done, err
 		}
-		n, err := c.Conn.Write(p[done:min(len(p), done+pieceBytes)])
+		n, err := c.Conn.Write(p[done:min(len(p), done+writeChunkBytes)])
 		if done += n; err != nil || done == len(p) {
 			return done, err
 		}

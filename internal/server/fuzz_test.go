@@ -26,7 +26,7 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// methods returns all calls of the API.
+// methods returns all methods of the API.
 func methods(tb testing.TB) []protoreflect.MethodDescriptor {
 	tb.Helper()
 	var out []protoreflect.MethodDescriptor
@@ -57,7 +57,8 @@ func loopbackNode(tb testing.TB) (*raftnode.Node, *grpc.ClientConn) {
 	return n.Node, conn
 }
 
-// loopbackNodeWith serves a node with certificates. The connection has none.
+// loopbackNodeWith serves a node with the given certificates. The returned connection has no
+// certificate.
 func loopbackNodeWith(tb testing.TB, own *certs.Credentials) (loopback, *grpc.ClientConn) {
 	tb.Helper()
 	n, err := raftnode.Open(timeout(tb, time.Minute), raftnode.Config{
@@ -95,11 +96,11 @@ func loopbackNodeWith(tb testing.TB, own *certs.Credentials) (loopback, *grpc.Cl
 	return loopback{n, srv, l.Addr().String()}, conn
 }
 
-// FuzzHandlers sends random messages to all calls of a running node: no handler panics, every error
-// has a code of the error table, and the node keeps working.
+// FuzzHandlers sends random messages to all methods of a running node. It checks that no handler
+// panics, that every error has a Stave error code, and that the node keeps working.
 func FuzzHandlers(f *testing.F) {
 	if testing.Short() {
-		f.Skip("takes long under the race detector")
+		f.Skip("too slow with the race detector")
 	}
 	list := methods(f)
 	for i := range list {
@@ -117,11 +118,11 @@ func FuzzHandlers(f *testing.F) {
 		if st.Code() == codes.Internal || st.Code() == codes.Unimplemented && !strings.Contains(string(m.FullName()), "Import") {
 			t.Fatalf("%s of %v: %v", m.FullName(), req, err)
 		}
-		if api.CodeOf(api.ErrorFromStatus(st)) == catalog.ErrUnknownServerError || strings.Contains(st.Message(), "the handler of") {
+		if api.CodeOf(api.ErrorFromStatus(st)) == catalog.ErrUnknownServerError || strings.Contains(st.Message(), "internal error in") {
 			t.Fatalf("%s of %v: an error without a code: %v", m.FullName(), req, err)
 		}
 		if err := n.Err(); err != nil {
-			t.Fatalf("%s of %v ended the node: %v", m.FullName(), req, err)
+			t.Fatalf("%s of %v stopped the node: %v", m.FullName(), req, err)
 		}
 		if seed%64 != 0 {
 			return
@@ -136,7 +137,7 @@ func FuzzHandlers(f *testing.F) {
 	})
 }
 
-// invoke makes a call. Of a stream, it reads at most a few messages.
+// invoke calls a method. For a stream, it reads at most a few messages.
 func invoke(t *testing.T, conn *grpc.ClientConn, m protoreflect.MethodDescriptor, req proto.Message) error {
 	t.Helper()
 	name := "/" + string(m.Parent().FullName()) + "/" + string(m.Name())
@@ -158,7 +159,7 @@ func invoke(t *testing.T, conn *grpc.ClientConn, m protoreflect.MethodDescriptor
 	}
 	short, stop := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer stop()
-	context.AfterFunc(short, cancel) // a watch has no end
+	context.AfterFunc(short, cancel) // a watch never finishes on its own
 	for range 100 {
 		if err := s.RecvMsg(res); err != nil {
 			if errors.Is(err, io.EOF) || short.Err() != nil && status.Code(err) == codes.Canceled {
@@ -179,7 +180,7 @@ func newMessage(t *testing.T, d protoreflect.MessageDescriptor) proto.Message {
 	return mt.New().Interface()
 }
 
-// words are names that commands may use repeatedly, and some invalid names.
+// words contains a few names, so that commands refer to the same objects. Some of them are invalid.
 var words = []string{
 	"shop", "shop.orders", "orders", "dt", "a", "b", "INT", "STRING", "table.replication.factor", "1", "x", "", "k/1", "n1", "n2:1", "h:9123",
 	"__x", "a.b.c", "$", "a$b", "\x00", "é", strings.Repeat("y", 300), "DECIMAL(99,99)", "table.auto-partition.enabled", "true",

@@ -28,8 +28,8 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// served is one node with its server and an in-memory client connection.
-type served struct {
+// testNode is a node with its server and an in-memory client connection.
+type testNode struct {
 	t        *testing.T
 	id       string
 	cfg      raftnode.Config
@@ -55,12 +55,12 @@ func inBubble(t *testing.T, f func(t *testing.T)) {
 }
 
 // newCluster opens nodes in one process and serves each of them.
-func newCluster(t *testing.T, size int, tune func(*Config)) []*served {
+func newCluster(t *testing.T, size int, tune func(*Config)) []*testNode {
 	t.Helper()
 	return newClusterOn(t, memnet.New(), size, tune)
 }
 
-func newClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config)) []*served {
+func newClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config)) []*testNode {
 	t.Helper()
 	peers := map[string]string{}
 	for i := range size {
@@ -84,7 +84,7 @@ func newClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config
 			ch <- opened{cfg, n, err}
 		}()
 	}
-	var out []*served
+	var out []*testNode
 	for range size {
 		o := <-ch
 		if o.err != nil {
@@ -101,8 +101,8 @@ func newClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config
 	return out
 }
 
-// raftAddr returns the raft address of a node in a cluster of the given size. On a fixed port, a single node
-// would first wait for an existing cluster.
+// raftAddr returns the Raft address of a node in a cluster of the given size. On a fixed port, a
+// single node would first wait for an existing cluster.
 func raftAddr(id string, size int) string {
 	if size == 1 {
 		return id + ":0"
@@ -111,7 +111,7 @@ func raftAddr(id string, size int) string {
 }
 
 // announced returns an error until the node's state has the API address of every member.
-func (s *served) announced() error {
+func (s *testNode) announced() error {
 	for _, m := range s.node.Status().Members {
 		if row, ok := s.node.State().Member(m.ID); !ok || row.APIAddr == "" {
 			return fmt.Errorf("%s did not announce itself", m.ID)
@@ -127,7 +127,7 @@ func testLog() *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
-func serveNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *served {
+func serveNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *testNode {
 	t.Helper()
 	cfg := Config{Node: n, Logger: testLog(), SpoolDir: t.TempDir()}
 	if tune != nil {
@@ -138,7 +138,7 @@ func serveNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *s
 		t.Fatalf("new server: %v", err)
 	}
 	l := bufconn.Listen(1 << 20)
-	s := &served{t: t, id: id, node: n, srv: srv, listener: l, ended: make(chan error, 1)}
+	s := &testNode{t: t, id: id, node: n, srv: srv, listener: l, ended: make(chan error, 1)}
 	go func() { s.ended <- srv.Serve(l, nil) }()
 	s.conn, err = grpc.NewClient("passthrough:///"+id,
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }),
@@ -152,9 +152,9 @@ func serveNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *s
 	return s
 }
 
-func (s *served) close() { s.closing.Do(s.closeAll) }
+func (s *testNode) close() { s.closing.Do(s.closeAll) }
 
-func (s *served) closeAll() {
+func (s *testNode) closeAll() {
 	if err := s.conn.Close(); err != nil {
 		s.t.Errorf("close client of %s: %v", s.id, err)
 	}
@@ -174,8 +174,8 @@ func (s *served) closeAll() {
 	}
 }
 
-// newServed opens a cluster of one node.
-func newServed(t *testing.T, tune func(*Config)) *served {
+// newTestNode opens a single-node cluster.
+func newTestNode(t *testing.T, tune func(*Config)) *testNode {
 	t.Helper()
 	return newCluster(t, 1, tune)[0]
 }
@@ -186,10 +186,10 @@ func timeout(t testing.TB, d time.Duration) context.Context {
 	return ctx
 }
 
-func (s *served) ctx() context.Context { return timeout(s.t, 20*time.Second) }
+func (s *testNode) ctx() context.Context { return timeout(s.t, 20*time.Second) }
 
 // await calls f until it returns no error.
-func (s *served) await(d time.Duration, what string, f func() error) {
+func (s *testNode) await(d time.Duration, what string, f func() error) {
 	s.t.Helper()
 	deadline := time.Now().Add(d)
 	var err error
@@ -203,7 +203,7 @@ func (s *served) await(d time.Duration, what string, f func() error) {
 }
 
 // leaderOf returns the leader of a cluster and its followers.
-func leaderOf(t *testing.T, nodes []*served) (leader *served, followers []*served) {
+func leaderOf(t *testing.T, nodes []*testNode) (leader *testNode, followers []*testNode) {
 	t.Helper()
 	nodes[0].await(30*time.Second, "leader", func() error {
 		leader, followers = nil, nil
@@ -233,8 +233,8 @@ func must[T any](v T, err error) func(t *testing.T) T {
 	}
 }
 
-// refusedAs checks that an error has a code, and returns it as callers see it.
-func refusedAs(t *testing.T, err error, code catalog.Code) error {
+// wantCode checks that err has the given code, and returns the error as clients see it.
+func wantCode(t *testing.T, err error, code catalog.Code) error {
 	t.Helper()
 	out := api.ErrorFromStatus(status.Convert(err))
 	if api.CodeOf(out) != code {
@@ -263,7 +263,7 @@ func all[M any](t *testing.T, s grpc.ServerStreamingClient[M], err error) []*M {
 }
 
 // ordersTable creates a database and the partitioned table "shop.orders".
-func (s *served) ordersTable(buckets int32) *pb.Table {
+func (s *testNode) ordersTable(buckets int32) *pb.Table {
 	s.t.Helper()
 	must(s.catalog.CreateDatabase(s.ctx(), &pb.CreateDatabaseRequest{Name: "shop", IfNotExists: true}))(s.t)
 	r := must(s.catalog.CreateTable(s.ctx(), &pb.CreateTableRequest{

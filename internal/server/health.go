@@ -15,29 +15,29 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// readyWait is how long a probe waits until the node has applied everything that was committed
-// before.
+// readyWait is how long a readiness probe waits for the node to apply all previously committed
+// entries.
 const readyWait = time.Second
 
-// notReady are the conditions that explain why a node is not ready.
+// notReady lists the conditions that explain why a node is not ready.
 var notReady = []string{"DISK_STALLED", "NO_SPACE", "REMOVED", "NO_LEADER", catalog.ErrDiverged.String()}
 
-// Ready returns why the node does not serve yet, as /readyz does, or nil if it does. peers says
-// that the node only waits for other nodes that do not answer.
-func (s *Server) Ready(ctx context.Context) (peers bool, why error) {
-	why = s.ready(ctx)
-	return s.node.LacksMajority() && !s.certificateInvalid(), why
+// Ready runs the same check as /readyz. It returns nil if the node can serve requests, and the
+// reason otherwise. peers reports that the node is only waiting for unreachable peers.
+func (s *Server) Ready(ctx context.Context) (peers bool, err error) {
+	err = s.ready(ctx)
+	return s.node.LacksMajority() && !s.certificateInvalid(), err
 }
 
 func (s *Server) certificateInvalid() bool { return s.node.TLS() != nil && !s.node.TLS().Valid() }
 
-// ready returns why the node does not serve yet, with the condition that explains it if there is
-// one.
+// ready returns nil if the node can serve requests. Otherwise it returns the reason, including the
+// condition that explains it, if any.
 func (s *Server) ready(ctx context.Context) error {
 	if s.isClosing() {
-		return fmt.Errorf("node %s is being closed", s.id)
+		return fmt.Errorf("node %s is shutting down", s.id)
 	}
-	if s.certificateInvalid() { // raft continues on its open connections, but no client can connect
+	if s.certificateInvalid() { // Raft continues on its open connections, but no client can connect
 		return fmt.Errorf("node %s: CERTIFICATE: the certificate has expired or is not valid yet", s.id)
 	}
 	ctx, cancel := context.WithTimeout(ctx, max(readyWait, 2*s.node.ElectionTimeout()))
@@ -47,19 +47,19 @@ func (s *Server) ready(ctx context.Context) error {
 		return nil
 	}
 	health := s.node.Status().Health
-	why := slices.IndexFunc(health, func(h raftnode.HealthIssue) bool { return slices.Contains(notReady, h.Code) })
+	i := slices.IndexFunc(health, func(h raftnode.HealthIssue) bool { return slices.Contains(notReady, h.Code) })
 	switch {
-	case why < 0:
+	case i < 0:
 		return fmt.Errorf("node %s: %w", s.id, err)
-	case s.node.TLS() != nil: // probes need no certificate
-		return fmt.Errorf("node %s: %s: 'stave cluster status' says more", s.id, health[why].Code)
+	case s.node.TLS() != nil: // probes are unauthenticated, so omit the details
+		return fmt.Errorf("node %s: %s: run 'stave cluster status' for details", s.id, health[i].Code)
 	default:
-		return fmt.Errorf("node %s: %s: %s", s.id, health[why].Code, health[why].Message)
+		return fmt.Errorf("node %s: %s: %s", s.id, health[i].Code, health[i].Message)
 	}
 }
 
-// healthService implements the health protocol of grpc. The empty name and the names of all
-// services get the same answer.
+// healthService implements the gRPC health checking protocol. It reports the same status for the
+// empty service name and for every known service.
 type healthService struct {
 	healthpb.UnimplementedHealthServer
 	s *Server
@@ -79,17 +79,17 @@ func (h *healthService) now(ctx context.Context) healthpb.HealthCheckResponse_Se
 // Check implements healthpb.HealthServer.
 func (h *healthService) Check(ctx context.Context, r *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
 	if !known(r.GetService()) {
-		return nil, status.Errorf(codes.NotFound, "service %q is not served here", r.GetService())
+		return nil, status.Errorf(codes.NotFound, "unknown service %q", r.GetService())
 	}
 	return &healthpb.HealthCheckResponse{Status: h.now(ctx)}, nil
 }
 
-// healthEvery is how often a health watch checks the node.
-const healthEvery = 500 * time.Millisecond
+// healthInterval is how often a health watch checks the node.
+const healthInterval = 500 * time.Millisecond
 
-// Watch implements healthpb.HealthServer: it sends every change of the answer.
+// Watch implements healthpb.HealthServer. It sends the status whenever it changes.
 func (h *healthService) Watch(r *healthpb.HealthCheckRequest, out grpc.ServerStreamingServer[healthpb.HealthCheckResponse]) error {
-	t := time.NewTicker(healthEvery)
+	t := time.NewTicker(healthInterval)
 	defer t.Stop()
 	last := healthpb.HealthCheckResponse_UNKNOWN
 	for {

@@ -10,7 +10,7 @@ import (
 
 func TestReady_ExpiredCertificate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		n := s.nodes[0]
 		renew := func(d time.Duration) {
 			must(certs.Issue{Dir: s.ca.Dir, ValidFor: d, Overwrite: true}.Node("n1", nil))(t)

@@ -19,12 +19,12 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// lines reports whether an HTTP call accepts linesType.
-func (c *call) lines() bool {
+// acceptsNDJSON reports whether an HTTP call accepts ndjsonType.
+func (c *call) acceptsNDJSON() bool {
 	for _, accept := range c.request.Header.Values("Accept") {
 		for kind := range strings.SplitSeq(accept, ",") {
 			kind, _, _ = strings.Cut(kind, ";")
-			if strings.EqualFold(strings.TrimSpace(kind), linesType) {
+			if strings.EqualFold(strings.TrimSpace(kind), ndjsonType) {
 				return true
 			}
 		}
@@ -32,8 +32,8 @@ func (c *call) lines() bool {
 	return false
 }
 
-// checkQuery refuses query parameters that the call does not have, or takes in its body. The
-// gateway would ignore them, and with them the condition of a write.
+// checkQuery rejects query parameters that are unknown or that belong in the request body. The
+// gateway would silently ignore them, which could drop the condition of a write.
 func checkQuery(r *http.Request, method string) error {
 	if r.URL.RawQuery == "" {
 		return nil
@@ -46,16 +46,16 @@ func checkQuery(r *http.Request, method string) error {
 	input := d.(protoreflect.MethodDescriptor).Input()
 	for key := range r.URL.Query() {
 		if r.Method != http.MethodGet && r.Method != http.MethodDelete { // the gateway would ignore the parameter
-			return api.StatusFromError(refuse(catalog.ErrInvalidArgument, "query parameter %.64q: %s takes its fields in the body", key, r.Method)).Err()
+			return api.StatusFromError(reject(catalog.ErrInvalidArgument, "query parameter %.64q: %s takes its fields in the body", key, r.Method)).Err()
 		}
 		if !hasField(input, key) {
-			return api.StatusFromError(refuse(catalog.ErrInvalidArgument, "unknown query parameter %.64q: want one of %s", key, strings.Join(parameters(input, ""), ", "))).Err()
+			return api.StatusFromError(reject(catalog.ErrInvalidArgument, "unknown query parameter %.64q: want one of %s", key, strings.Join(parameters(input, ""), ", "))).Err()
 		}
 	}
 	return nil
 }
 
-// parameters names the query parameters that fill the fields of m.
+// parameters returns the names of the query parameters that correspond to the fields of m.
 func parameters(m protoreflect.MessageDescriptor, prefix string) (out []string) {
 	for i := range m.Fields().Len() {
 		f := m.Fields().Get(i)
@@ -72,8 +72,8 @@ func parameters(m protoreflect.MessageDescriptor, prefix string) (out []string) 
 	return out
 }
 
-// hasField reports whether path names a field of m or of a message in it, by its proto or JSON
-// name. A map field needs a key in brackets.
+// hasField reports whether path identifies a field of m or of a nested message, by its proto or
+// JSON name. A map field requires a key in brackets.
 func hasField(m protoreflect.MessageDescriptor, path string) bool {
 	path, key, keyed := strings.Cut(path, "[")
 	if keyed && strings.Index(key, "]") != len(key)-1 {
@@ -95,7 +95,8 @@ func hasField(m protoreflect.MessageDescriptor, path string) bool {
 	return true
 }
 
-// gatewayContext checks a call of the gateway, and replaces the headers that identify the caller.
+// gatewayContext validates the query of a gateway call and overwrites the headers that identify the
+// caller.
 func gatewayContext(ctx context.Context, method string) (context.Context, error) {
 	c := callOf(ctx)
 	if err := checkQuery(c.request, method); err != nil {
@@ -127,17 +128,19 @@ func gatewayUnary(ctx context.Context, method string, req, reply any, c *grpc.Cl
 	return nil
 }
 
-// gatewayWindow is how much of a stream the gateway receives before it is charged for the messages.
+// gatewayWindow is the gateway's flow control window, which limits how much of a stream it buffers
+// before the messages are charged.
 const gatewayWindow = 64 << 10
 
-// decodeResponse charges an HTTP call for a response of the gRPC side and its JSON, and decodes it.
+// decodeResponse decodes a response from the gRPC server, and charges the HTTP call for the message
+// and its JSON form.
 func (c *call) decodeResponse(raw undecoded, into any) error {
 	m, ok := into.(proto.Message)
 	if !ok {
 		return fmt.Errorf("unsupported message type %T", into)
 	}
 	if len(raw) > smallResponse {
-		if err := c.build(2 * measure(m.ProtoReflect().Descriptor(), raw).bytes); err != nil {
+		if err := c.chargeResponse(2 * measure(m.ProtoReflect().Descriptor(), raw).bytes); err != nil {
 			return err
 		}
 	}
@@ -145,19 +148,19 @@ func (c *call) decodeResponse(raw undecoded, into any) error {
 	return proto.Unmarshal(raw, m)
 }
 
-// chargedStream is a stream of the gateway that charges its HTTP call.
+// chargedStream is a gateway stream that charges received messages to its HTTP call.
 type chargedStream struct {
 	grpc.ClientStream
 	c *call
-	// joined is set if the messages are joined to one page. Otherwise each is written before the next is
-	// received.
+	// joined is set if the messages are merged into one page. Otherwise each message is written
+	// before the next is received.
 	joined bool
 }
 
 // RecvMsg implements grpc.ClientStream.
 func (s *chargedStream) RecvMsg(into any) error {
 	if !s.joined {
-		s.c.built()
+		s.c.releaseResponse()
 	}
 	var raw undecoded
 	if err := s.ClientStream.RecvMsg(&raw); err != nil {
@@ -180,18 +183,18 @@ func gatewayStream(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, 
 		return nil, err
 	}
 	charged := &chargedStream{ClientStream: stream, c: call}
-	if call.lines() {
+	if call.acceptsNDJSON() {
 		return charged, nil
 	}
 	return &listPage{chargedStream: charged}, nil
 }
 
-// pageBytes is the approximate size of a list page, which is one JSON document. As JSON it is about
-// three times as large. A page has at least one row.
+// pageBytes is the approximate protobuf size of a list page, which is sent as one JSON document
+// about three times as large. A page has at least one row.
 const pageBytes = 1 << 20
 
-// listPage joins the chunks of a list to one message, up to pageBytes. Its field next says where
-// the next page begins. Other streams pass unchanged.
+// listPage merges the chunks of a list into one message of up to pageBytes, whose next field
+// identifies the start of the next page. Other streams pass through unchanged.
 type listPage struct {
 	*chargedStream
 	done bool
@@ -217,20 +220,20 @@ func (p *listPage) RecvMsg(into any) error {
 	m := page.ProtoReflect()
 	for size := proto.Size(page); m.Get(next).String() != "" && size < pageBytes; {
 		chunk := m.New()
-		if err := p.chargedStream.RecvMsg(chunk.Interface()); err == io.EOF { //nolint:errorlint // grpc gives io.EOF itself
-			return nil // the limit is reached: next is the first row beyond it
+		if err := p.chargedStream.RecvMsg(chunk.Interface()); err == io.EOF { //nolint:errorlint // gRPC returns io.EOF unwrapped
+			return nil // the row limit was reached; next is the first row beyond it
 		} else if err != nil {
 			return err
 		}
 		size += proto.Size(chunk.Interface())
-		m.Clear(next) // an empty next of the chunk would not replace it
+		m.Clear(next) // Merge would not overwrite it with an empty value
 		proto.Merge(page, chunk.Interface())
 	}
 	return nil
 }
 
-// nextField returns the field next, which every chunk of a list has, and no other message of a
-// stream.
+// nextField returns the field named next, or nil. Among streamed messages, only list chunks have
+// this field.
 func nextField(m protoreflect.MessageDescriptor) protoreflect.FieldDescriptor {
 	return m.Fields().ByName("next")
 }

@@ -39,7 +39,7 @@ func (w web) send(method, path string, body io.Reader) (int, string, http.Header
 		w.t.Fatal(err)
 	}
 	if method == http.MethodPost {
-		req.Header.Set("Content-Type", "application/x-www-form-urlencoded") // as curl -d
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded") // like curl -d
 	}
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
@@ -54,13 +54,13 @@ func (w web) send(method, path string, body io.Reader) (int, string, http.Header
 }
 
 // newWeb opens a node and serves HTTP on the loopback interface, first with a Front.
-func newWeb(t *testing.T) (web, *served) {
+func newWeb(t *testing.T) (web, *testNode) {
 	t.Helper()
 	l := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	w := web{t, "http://" + l.Addr().String()}
 	front := NewFront(func() Waiting { return Waiting{Reason: "waits for n2", Peers: true} }, nil)
 	go func() { _ = front.Serve(l) }() //nolint:errcheck // ends with Close
-	for path, want := range map[string]string{"/livez": "200 ok", "/readyz": "503 node is not open yet: waits for n2", "/readyz?exclude=peers": "200 ok, but", "/v1/databases": `503 {"error":`} {
+	for path, want := range map[string]string{"/livez": "200 ok", "/readyz": "503 node is not open yet: waits for n2", "/readyz?exclude=peers": "200 ok, waiting for peers", "/v1/databases": `503 {"error":`} {
 		code, text, _ := w.do("GET", path, "")
 		if got := fmt.Sprintf("%d %s", code, text); !strings.HasPrefix(got, want) {
 			t.Errorf("%s before the node is open: %s, want %s", path, got, want)
@@ -121,7 +121,7 @@ func TestHTTP(t *testing.T) {
 		{"PUT", "/v1/kv/greeting", `{"text":"again","expected_version":"7"}`, 409, `"current":"1"`},
 		{"PUT", "/v1/kv/greeting?expected_version=7", `{"text":"again"}`, 400, `in the body`},
 		{"PUT", "/v1/kv/greeting", `{"text":"a"}{"text":"b"}`, 400, `more than one JSON document`},
-		{"DELETE", "/v1/kv/greeting", `{"expected_version":"7"}`, 400, `takes no body`},
+		{"DELETE", "/v1/kv/greeting", `{"expected_version":"7"}`, 400, `does not accept a request body`},
 		{"GET", "/v1/databases/shop?consistency.level=CONSISTENCY_LEVEL_STALE", "", 200, `"name":"shop"`},
 		{"GET", "/v1/databases/shop?consistency.minRevision=1&consistency.level=CONSISTENCY_LEVEL_AT_LEAST", "", 200, `"name":"shop"`},
 		{"GET", "/v1/tables/shop.x", "", 404, `{"error":{"code":"TABLE_NOT_EXIST"`},
@@ -151,7 +151,7 @@ func TestHTTP(t *testing.T) {
 			t.Errorf("%s %s: %d %s, want %d with %s", tt.method, tt.path, code, text, tt.code, tt.want)
 		}
 		if strings.HasPrefix(text, "{") && !strings.HasSuffix(text, "}\n") {
-			t.Errorf("%s %s: no whole line: %q", tt.method, tt.path, text)
+			t.Errorf("%s %s: no trailing newline: %q", tt.method, tt.path, text)
 		}
 	}
 	if _, _, header := w.do("DELETE", "/livez", ""); header.Get("Allow") != "GET, HEAD" {
@@ -163,22 +163,22 @@ func TestHTTP(t *testing.T) {
 	}
 }
 
-// A body above the limit is answered and not cut off, with or without a length and whatever it
-// begins with. No part of it is executed.
+// A body above the limit gets an error response rather than a closed connection, with or without a
+// Content-Length and regardless of its contents. No part of it is executed.
 func TestHTTP_LongBodies(t *testing.T) {
 	w, _ := newWeb(t)
 	text := `{"value":"` + strings.Repeat("A", 8*bodyBytes) + `"}`
 	for name, body := range map[string]io.Reader{"with length": strings.NewReader(text), "chunked": io.MultiReader(strings.NewReader(text))} {
-		code, answer, header := w.send("PUT", "/v1/kv/long", body)
-		if code != http.StatusRequestEntityTooLarge || !strings.Contains(answer, `"TOO_LARGE"`) || !strings.Contains(answer, "4194304") {
-			t.Errorf("%s: %d %s", name, code, answer)
+		code, response, header := w.send("PUT", "/v1/kv/long", body)
+		if code != http.StatusRequestEntityTooLarge || !strings.Contains(response, `"TOO_LARGE"`) || !strings.Contains(response, "4194304") {
+			t.Errorf("%s: %d %s", name, code, response)
 		}
 		if got := header.Get("Content-Type"); got != "application/json" {
 			t.Errorf("%s: content type %q", name, got)
 		}
 	}
-	if code, answer, _ := w.do("GET", "/v1/kv/long", ""); code != 404 {
-		t.Errorf("after the refusals: %d %s", code, answer)
+	if code, response, _ := w.do("GET", "/v1/kv/long", ""); code != 404 {
+		t.Errorf("after the rejections: %d %s", code, response)
 	}
 }
 
@@ -187,8 +187,8 @@ func squeeze(s string) string {
 	return strings.NewReplacer(`": "`, `":"`, `":  `, `":`, `": `, `":`, `, "`, `,"`).Replace(s)
 }
 
-// listed reads one page of a list, which must be one JSON document, and returns the values of one
-// field of its rows.
+// listed reads one page of a list, which must be a single JSON document, and returns the given
+// field of each row.
 func (w web) listed(path, rows, field string) (values []string, next string) {
 	w.t.Helper()
 	code, text, header := w.do("GET", path, "")
@@ -202,11 +202,11 @@ func (w web) listed(path, rows, field string) (values []string, next string) {
 	return values, page["next"].(string)
 }
 
-// Every list is one JSON document, however long, and can be read in pages. A row that exists all
-// the time is in exactly one page, whatever other rows are created and dropped.
+// Every list is a single JSON document, regardless of its length, and can be paginated. A row that
+// exists throughout appears in exactly one page, even if other rows are created and dropped.
 func TestHTTP_Lists(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow with the race detector")
 	}
 	w, _ := newWeb(t)
 	post := func(path, body string) {
@@ -241,7 +241,7 @@ func TestHTTP_Lists(t *testing.T) {
 		{"/v1/tables?database=a&", "", "2", "tables", "path", "[a.a a.b] [a.c]"},
 		{"/v1/servers?", "", "2", "servers", "server_id", "[9 10] [11]"},
 		{"/v1/kv?keys_only=true&", "", "2", "key_values", "key", "[a b] [c d]"},
-		{"/v1/kv?", "", "0", "key_values", "key", "[a b c] [d]"}, // a page also ends at its maximum size
+		{"/v1/kv?", "", "0", "key_values", "key", "[a b c] [d]"}, // a page is also limited by size
 		{"/v1/tables/a.a/partitions?", "1997", "2", "partitions", "name", fmt.Sprint(names[1997:1999], names[1999:])},
 		{"/v1/tables/a.a/snapshots?", "1997", "2", "partitions", "partition", fmt.Sprint(names[1997:1999], names[1999:])},
 	} {
@@ -258,16 +258,16 @@ func TestHTTP_Lists(t *testing.T) {
 	post("/v1/tables/a.a/partitions:drop", `{"partitions":[`+specs[5]+`,`+specs[100]+`]}`)
 	post("/v1/tables/a.a/partitions", `{"partitions":[{"dt":"0000"}]}`)
 	if got, _ := w.listed("/v1/tables/a.a/partitions?limit=2&from="+next, "partitions", "name"); !slices.Equal(got, names[101:103]) {
-		t.Errorf("after partitions came and went: %v, want %v", got, names[101:103])
+		t.Errorf("after creating and dropping partitions: %v, want %v", got, names[101:103])
 	}
 	if code, text, _ := w.do("GET", "/v1/servers?from=x", ""); code != 400 || !strings.Contains(text, `from is \"x\"`) {
-		t.Errorf("a wrong from: %d %s", code, text)
+		t.Errorf("invalid from: %d %s", code, text)
 	}
 	req := must(http.NewRequestWithContext(t.Context(), "GET", w.base+"/v1/tables/a.a/partitions", nil))(t)
 	req.Header.Set("Accept", "text/plain, application/x-ndjson; q=0.9")
 	res := must(http.DefaultClient.Do(req))(t)
 	defer res.Body.Close() //nolint:errcheck // read to its end
-	if text := must(io.ReadAll(res.Body))(t); strings.Count(string(text), "\n") < 2 || res.Header.Get("Content-Type") != linesType {
+	if text := must(io.ReadAll(res.Body))(t); strings.Count(string(text), "\n") < 2 || res.Header.Get("Content-Type") != ndjsonType {
 		t.Errorf("as lines: %s with %d lines", res.Header.Get("Content-Type"), strings.Count(string(text), "\n"))
 	}
 }
@@ -284,19 +284,19 @@ func TestHTTP_Streams(t *testing.T) {
 		t.Fatal(err)
 	}
 	code, text, header := w.do("GET", "/v1/watch?snapshot=true&filter.kinds=OBJECT_KIND_DATABASE&until_revision="+status.Header.Revision, "")
-	if lines := strings.Split(strings.TrimSpace(text), "\n"); code != 200 || header.Get("Content-Type") != linesType || len(lines) != 3 || !strings.Contains(lines[0], "hello") || !strings.Contains(lines[2], "bookmark") {
+	if lines := strings.Split(strings.TrimSpace(text), "\n"); code != 200 || header.Get("Content-Type") != ndjsonType || len(lines) != 3 || !strings.Contains(lines[0], "hello") || !strings.Contains(lines[2], "bookmark") {
 		t.Errorf("watch: %d %s", code, text)
 	}
 	code, text, _ = w.do("GET", "/v1/tables/a.b/partitions", "")
 	if code != 404 || !strings.HasPrefix(text, `{"error":{"code":"TABLE_NOT_EXIST"`) {
-		t.Errorf("refused list: %d %s", code, text)
+		t.Errorf("rejected list: %d %s", code, text)
 	}
 }
 
-// A stream over HTTP lasts until its reader ends it.
-func TestHTTP_WatchLasts(t *testing.T) {
+// An HTTP stream stays open until the client closes it.
+func TestHTTP_WatchStaysOpen(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s, network := newServed(t, nil), memnet.New()
+		s, network := newTestNode(t, nil), memnet.New()
 		l := must(network.Host("n1").Listen("n1:7501"))(t)
 		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // it ends with the server
 		c := must(network.Host("client").Dial(t.Context(), "n1:7501"))(t)
@@ -309,7 +309,7 @@ func TestHTTP_WatchLasts(t *testing.T) {
 			}
 		}
 		until("hello")
-		time.Sleep(2 * bodyWithin)
+		time.Sleep(2 * bodyTimeout)
 		must(s.catalog.CreateDatabase(s.ctx(), &pb.CreateDatabaseRequest{Name: "late"}))(t)
 		until("late")
 	})

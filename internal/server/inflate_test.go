@@ -60,17 +60,18 @@ func allRPCs(t *testing.T, st *catalog.State) (out []rpc) {
 	return out
 }
 
-// Every field of every request is inflated. Decoding must not allocate more than the request is charged,
-// apart from the garbage of growing lists, and the whole call no more than the request budget of the
-// smallest node. The test measures the process, so it does not run in parallel with others.
+// The test inflates every field of every request. Decoding must not allocate more than the request
+// is charged, apart from the garbage of growing lists. The whole call must not allocate more than
+// the request budget of the smallest node. The test measures the whole process, so it does not run
+// in parallel with others.
 func TestAdmission_InflatedRequests(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long under the race detector")
+		t.Skip("too slow with the race detector")
 	}
 	const budget, quota = 64 << 20, 16 << 20
 	limits := catalog.SetLimits{Limits: catalog.Limits{Bytes: quota}}
 	synctest.Test(t, func(t *testing.T) {
-		s := newServed(t, func(c *Config) { c.RequestBytes = budget })
+		s := newTestNode(t, func(c *Config) { c.RequestBytes = budget })
 		for _, cmd := range append(testinflate.Setup(), limits) {
 			must(s.node.Propose(s.ctx(), cmd))(t)
 		}
@@ -114,7 +115,7 @@ func decodeToCommand(data []byte, like proto.Message) {
 }
 
 // callOnce sends one encoded message to a method of any kind, and receives the first response.
-func (s *served) callOnce(method string, data []byte) error {
+func (s *testNode) callOnce(method string, data []byte) error {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 10*time.Millisecond)
 	defer cancel()
 	stream, err := s.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method, grpc.ForceCodecV2(rawCodec{}))

@@ -23,14 +23,15 @@ import (
 // authenticate rejects a call without a certificate or a valid token before its message is decoded.
 // Server.tap cannot do that: it must not block, and checking a new token may require the leader.
 func (s *Server) authenticate(ctx context.Context, c *call) error {
-	if _, err := s.rights(s.node.State(), &c.caller); err == nil || c.method == healthpb.Health_Watch_FullMethodName || c.method == healthpb.Health_Check_FullMethodName {
+	if _, err := s.permissions(s.node.State(), &c.caller); err == nil || c.method == healthpb.Health_Watch_FullMethodName || c.method == healthpb.Health_Check_FullMethodName {
 		return nil
 	}
-	return s.permit(ctx, c, nil)
+	return s.authorize(ctx, c, nil)
 }
 
-// withAdmission returns a service whose unary methods authenticate the caller and charge the request
-// before they decode it. gRPC runs unary interceptors only after that.
+// withAdmission returns a copy of the service whose unary methods authenticate the caller and
+// charge the request before decoding it. An interceptor cannot do this, because gRPC runs unary
+// interceptors after decoding.
 func (s *Server) withAdmission(d grpc.ServiceDesc) *grpc.ServiceDesc {
 	d.Methods = slices.Clone(d.Methods)
 	for i, m := range d.Methods {
@@ -60,7 +61,7 @@ func (s *Server) receiveUnary(ctx context.Context, c *call, recv func(any) error
 	}
 	select { // recv cannot be interrupted with a status of our choice
 	case <-c.in.complete:
-	case err := <-c.cut:
+	case err := <-c.aborted:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
@@ -75,7 +76,7 @@ func (c *call) respond(req, res any) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.built()
+	c.releaseResponse()
 	if size := f.size(); size > smallResponse {
 		c.started = wire.Mutates(req)
 		if err = c.charge(int64(size), c.responsePriority()); err != nil {
@@ -94,8 +95,8 @@ func responseError(req any, err error) error {
 	return err
 }
 
-// unary checks the permission of a call, limits its time, converts its error to a status and counts it. It
-// answers writes itself: they have no handlers.
+// unary is the interceptor for unary calls. It authorizes the call, applies the timeout, converts
+// the error to a status and records metrics. It executes writes itself, so they have no handlers.
 func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (res any, err error) {
 	start := time.Now()
 	c := callOf(ctx)
@@ -119,7 +120,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	if err := s.checkRate(s.node.State(), &c.caller, req); err != nil {
 		return nil, err
 	}
-	if err := s.permit(ctx, c, req); err != nil {
+	if err := s.authorize(ctx, c, req); err != nil {
 		return nil, err
 	}
 	if w, ok := req.(wire.Request); ok {
@@ -133,8 +134,8 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	return c.respond(req, res)
 }
 
-// stream checks the permission of each message, converts the error that ends a stream to a status and counts
-// the call.
+// stream is the interceptor for streaming calls. It authorizes each message, converts the final
+// error to a status and records metrics.
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	if s.hosted[info.FullMethod] {
 		return handler(srv, ss)
@@ -145,9 +146,9 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	}
 	s.calls.add(c)
 	defer s.calls.remove(c)
-	p := &permittedStream{ServerStream: ss, s: s, c: c, many: info.IsClientStream}
-	// The handler has its own goroutine, so that the call can end with a reason while the handler waits for
-	// the peer.
+	p := &authorizedStream{ServerStream: ss, s: s, c: c, many: info.IsClientStream}
+	// The handler runs in its own goroutine, so that the call can be aborted with a specific error
+	// while the handler is blocked on the peer.
 	ended := make(chan error, 1)
 	s.group.Go(func() {
 		defer c.release()
@@ -161,7 +162,7 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	var err error
 	select {
 	case err = <-ended:
-	case err = <-c.cut:
+	case err = <-c.aborted:
 	}
 	s.audit(c, p.first.Load(), err)
 	if err != nil && c.writing.Load() {
@@ -172,21 +173,22 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	return err
 }
 
-// permittedStream checks the permission of each received message, and checks before each sent message that
-// the caller still has it.
-type permittedStream struct {
+// authorizedStream authorizes each received message. Before each send, it checks that the caller is
+// still authorized.
+type authorizedStream struct {
 	grpc.ServerStream
 	s    *Server
 	c    *call
-	many bool // the caller sends several requests
+	many bool // the client sends multiple requests
 	// first is the request that the audit log records.
 	first atomic.Value
-	// decoded is the charge for the last request, and objects that for the largest response.
+	// decoded is the charge for the last request, and objects is the charge for the Go objects of
+	// the largest response.
 	decoded, objects int64
 }
 
 // RecvMsg implements grpc.ServerStream.
-func (p *permittedStream) RecvMsg(m any) error {
+func (p *authorizedStream) RecvMsg(m any) error {
 	p.c.memory.Shrink(p.decoded)
 	p.c.receives.count.Add(1)
 	var err error
@@ -205,21 +207,21 @@ func (p *permittedStream) RecvMsg(m any) error {
 		}
 		p.first.Store(first)
 	}
-	if !p.many { // each item of a stream is counted when it is answered
+	if !p.many { // on a client stream, each item is counted when it is processed
 		if err := p.s.checkRate(p.s.node.State(), &p.c.caller, m); err != nil {
 			return err
 		}
 	}
-	err = p.s.permit(p.Context(), p.c, m)
+	err = p.s.authorize(p.Context(), p.c, m)
 	if err == nil && p.many {
-		p.c.permitted.Store(&permission{nil, p.c.permitted.Load().rights})
+		p.c.authorized.Store(&authorization{nil, p.c.authorized.Load().principal})
 	}
 	return err
 }
 
-// SendMsg implements grpc.ServerStream. It waits until the peer takes the message.
-func (p *permittedStream) SendMsg(m any) error {
-	if err := p.s.stillPermitted(p.c); err != nil {
+// SendMsg implements grpc.ServerStream. It blocks until flow control accepts the message.
+func (p *authorizedStream) SendMsg(m any) error {
+	if err := p.s.checkStillAuthorized(p.c); err != nil {
 		return err
 	}
 	p.c.sends.count.Add(1)
@@ -241,9 +243,9 @@ func (p *permittedStream) SendMsg(m any) error {
 // sharedFrame is a frame whose memory belongs to the watch history.
 type sharedFrame frame
 
-// charge encodes a response and charges it. A stream that waits for memory must not hold more than it
-// is charged for, so a large response of its own fails instead.
-func (p *permittedStream) charge(m any) (frame, error) {
+// charge encodes a response and charges it. A stream that waits for memory must not hold more than
+// it has been charged for, so a large unshared response fails instead of waiting.
+func (p *authorizedStream) charge(m any) (frame, error) {
 	if f, ok := m.(sharedFrame); ok {
 		return frame(f), p.c.await(p.Context(), queuedCost(frame(f).size()), admission.High)
 	}
@@ -253,7 +255,7 @@ func (p *permittedStream) charge(m any) (frame, error) {
 	}
 	size := f.size()
 	switch _, encoded := m.(frame); {
-	case p.many: // the items of the request were charged for it
+	case p.many: // the charge for the request's items already covers the response
 		p.c.memory.Force(queuedCost(size))
 	case size <= smallResponse:
 		err = p.c.await(p.Context(), queuedCost(size), admission.High)
@@ -284,22 +286,22 @@ func (s *Server) recovering(method string, handler func() error) (err error) {
 	return handler()
 }
 
-// status returns the gRPC status with which a call ends.
+// status converts err to the gRPC status error that is returned to the client.
 func (s *Server) status(err error) error {
 	if err == nil {
 		return nil
 	}
-	return api.StatusFromError(s.public(err)).Err()
+	return api.StatusFromError(s.clientError(err)).Err()
 }
 
-// panicked logs a panic of a handler and returns the error for its caller.
+// panicked logs a handler panic and returns the error for the client.
 func (s *Server) panicked(method string, p any) error {
 	s.cfg.Logger.LogAttrs(context.Background(), slog.LevelError, "handler panicked",
 		slog.String("method", method), slog.String("panic", fmt.Sprint(p)), slog.String("stack", string(debug.Stack())))
-	return status.Error(codes.Internal, "the handler of "+method+" failed; the node's log says where")
+	return status.Error(codes.Internal, "internal error in "+method+"; see the node's log for details")
 }
 
-// bounded returns a context for the reads at the beginning of a stream.
-func (s *Server) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+// withRequestTimeout applies Config.RequestTimeout to an operation within a stream.
+func (s *Server) withRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, s.cfg.RequestTimeout)
 }

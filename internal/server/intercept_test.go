@@ -14,17 +14,17 @@ import (
 // The message is malformed, so decoding it first would return another error.
 func TestAuthenticate_BeforeDecoding(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		for service, info := range s.nodes[0].srv.grpc.GetServiceInfo() {
 			if strings.HasPrefix(service, "grpc.health.") {
 				continue
 			}
 			conn := s.conn(s.nodes[0], "")
 			for _, m := range info.Methods {
-				time.Sleep(time.Second / maxRefusals)
+				time.Sleep(time.Second / maxAuditedRejections)
 				method := "/" + service + "/" + m.Name
 				err := conn.Invoke(s.ctx(), method, raw("\xff"), &pb.WriteResponse{}, grpc.ForceCodecV2(rawCodec{}))
-				refusedAs(t, err, catalog.ErrAuthenticate)
+				wantCode(t, err, catalog.ErrAuthenticate)
 				if l := s.log.lines(t); len(l) != 1 || l[0]["method"] != method {
 					t.Errorf("%s: audit records %v", method, l)
 				}

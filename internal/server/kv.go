@@ -14,12 +14,12 @@ import (
 
 // Get implements pb.KVServer.
 func (s *service) Get(ctx context.Context, r *pb.GetRequest) (*pb.GetResponse, error) {
-	return answer(ctx, s.Server, r, checkKey, getKey)
+	return serveRead(ctx, s.Server, r, checkKey, getKey)
 }
 
 func checkKey(r *pb.GetRequest) error {
 	if r.GetKey() == "" {
-		return refuse(catalog.ErrInvalidArgument, "key is empty, want 1 to %d bytes", catalog.MaxKeyBytes)
+		return reject(catalog.ErrInvalidArgument, "key is empty, must be 1 to %d bytes", catalog.MaxKeyBytes)
 	}
 	return nil
 }
@@ -27,7 +27,7 @@ func checkKey(r *pb.GetRequest) error {
 func getKey(v view, r *pb.GetRequest) (*pb.GetResponse, error) {
 	row, ok := v.KeyValue(r.GetKey())
 	if !ok {
-		return nil, refuse(catalog.ErrKeyNotExist, "key %q does not exist", r.GetKey())
+		return nil, reject(catalog.ErrKeyNotExist, "key %q does not exist", r.GetKey())
 	}
 	return &pb.GetResponse{Header: v.header, KeyValue: keyValue(row, r.GetText())}, nil
 }
@@ -38,7 +38,7 @@ func (s *service) List(r *pb.ListRequest, out grpc.ServerStreamingServer[pb.List
 	if err != nil {
 		return err
 	}
-	list := chunks[*pb.KeyValue]{limit: r.GetLimit(), send: func(rows []*pb.KeyValue, next string) error {
+	list := chunker[*pb.KeyValue]{limit: r.GetLimit(), send: func(rows []*pb.KeyValue, next string) error {
 		return out.Send(&pb.ListResponse{Header: v.header, KeyValues: rows, Next: next})
 	}}
 	prefix := r.GetPrefix()
@@ -55,10 +55,11 @@ func (s *service) List(r *pb.ListRequest, out grpc.ServerStreamingServer[pb.List
 			break
 		}
 	}
-	return list.end()
+	return list.finish()
 }
 
-// keyValue converts a row. If text is set, a value that is UTF-8 is returned as text.
+// keyValue converts a row to its protobuf form. If text is set and the value is valid UTF-8, it is
+// returned in the Text field.
 func keyValue(row *catalog.KeyValue, text bool) *pb.KeyValue {
 	out := wire.KeyValueToProto(row)
 	if text && utf8.Valid(row.Value) {

@@ -10,21 +10,21 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// maxLayout limits the partitions in one GetLayout request.
+// maxLayout limits the number of partitions in one GetLayout request.
 const maxLayout = 4096
 
-// maxLayoutBuckets limits the buckets of these partitions together. An answer takes about 35 bytes
-// for each, is built in memory, and no client accepts more than 64 MiB.
+// maxLayoutBuckets limits the total number of buckets in those partitions. The response is built in
+// memory and takes about 35 bytes per bucket, and clients accept at most 64 MiB.
 const maxLayoutBuckets = 1 << 20
 
 // GetLayout implements pb.CatalogServer.
 func (s *service) GetLayout(ctx context.Context, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
-	return answer(ctx, s.Server, r, checkLayout, getLayout)
+	return serveRead(ctx, s.Server, r, checkLayout, getLayout)
 }
 
 func checkLayout(r *pb.GetLayoutRequest) error {
 	if n := len(r.GetNames()) + len(r.GetPartitionIds()); n > maxLayout {
-		return tooLarge(maxLayout, n, "names and partition_ids are more than 4096 together")
+		return tooLarge(maxLayout, n, "names and partition_ids together exceed the limit of 4096 entries")
 	}
 	return checkTable(r.GetTable(), r.TableId)
 }
@@ -35,7 +35,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 		return nil, err
 	}
 	if t.Importing() {
-		return nil, refuse(catalog.ErrTableImporting, "table %s has no routes before its import has ended", t.Path)
+		return nil, reject(catalog.ErrTableImporting, "table %s cannot be routed to until its import has finished", t.Path)
 	}
 	out := &pb.GetLayoutResponse{Header: v.header, Table: withoutHistory(t)}
 	leaders := map[catalog.ServerID]bool{}
@@ -48,7 +48,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	for _, p := range partitions {
 		size += partitionBytes(p)
 	}
-	if err := v.call.build(size); err != nil {
+	if err := v.call.chargeResponse(size); err != nil {
 		return nil, err
 	}
 	for _, p := range partitions {
@@ -78,12 +78,13 @@ func checkBuckets(t *catalog.Table, list []*catalog.Partition) error {
 		all += uint64(n)
 	}
 	if len(list) > 1 && all > maxLayoutBuckets {
-		return tooLarge(maxLayoutBuckets, int(all), "the %d partitions have %d buckets together, above %d: ask for fewer of them", len(list), all, maxLayoutBuckets)
+		return tooLarge(maxLayoutBuckets, int(all), "the %d partitions have %d buckets in total, above the limit of %d: request fewer partitions", len(list), all, maxLayoutBuckets)
 	}
 	return nil
 }
 
-// requestedPartitions returns the requested partitions that exist, each once, names first.
+// requestedPartitions returns the requested partitions that exist, without duplicates. Partitions
+// requested by name come first.
 func requestedPartitions(st *catalog.State, t *catalog.Table, r *pb.GetLayoutRequest) []*catalog.Partition {
 	var out []*catalog.Partition
 	seen := map[catalog.PartitionID]bool{}

@@ -15,11 +15,11 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// A list in many chunks comes from one state, whatever is written while it is read, and contains
-// its table once.
+// A list with many chunks is read from a single state, regardless of concurrent writes, and
+// contains its table only once.
 func TestCatalog_ListPartitions_OneState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		s.ordersTable(64)
 		var names []string
 		for i := range 3 {
@@ -63,7 +63,7 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 
 func TestCatalog_Lists(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		empty := all(t, must(s.catalog.ListDatabases(s.ctx(), &pb.ListDatabasesRequest{}))(t), nil)
 		if len(empty) != 1 || empty[0].GetHeader().GetRevision() == 0 {
 			t.Errorf("an empty list: %v, want one message with a header", empty)
@@ -114,10 +114,10 @@ func TestCatalog_Lists(t *testing.T) {
 	})
 }
 
-// A layout has the requested partitions that exist, and the servers that lead their buckets.
+// A layout contains the requested partitions that exist, and the servers that lead their buckets.
 func TestCatalog_GetLayout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		reg := must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
 			ServerId: 7, DirectoryId: "d7", Listeners: []string{"h7:9123"}, TtlMs: 60_000,
 		}))(t)
@@ -148,30 +148,30 @@ func TestCatalog_GetLayout(t *testing.T) {
 		_, err := s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: dts("c"), Assignment: []*pb.BucketReplicas{{Servers: []int32{7}}},
 		})
-		stale, ok := refusedAs(t, err, catalog.ErrStaleMetadata).(*api.StaleMetadataError)
+		stale, ok := wantCode(t, err, catalog.ErrStaleMetadata).(*api.StaleMetadataError)
 		if !ok || stale.Layout.Buckets != 2 || stale.Layout.Table != "shop.orders" {
 			t.Errorf("stale metadata carries %+v", stale)
 		}
 	})
 }
 
-// A cluster imports the export of another one, and its own export is the same.
+// A cluster that imports another cluster's export produces an identical export.
 func TestCatalog_ExportImport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		a := newServed(t, nil)
+		a := newTestNode(t, nil)
 		a.ordersTable(4)
 		must(a.catalog.CreatePartitions(a.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("a", "b")}))(t)
 		must(a.kv.Put(a.ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
 		must(a.kv.AllocateIDs(a.ctx(), &pb.AllocateIDsRequest{Counter: "n", Count: 5}))(t)
 		rows := exported(t, a)
-		b := newServed(t, nil)
+		b := newTestNode(t, nil)
 		batch := &pb.ImportRequest{}
 		for _, r := range rows {
 			wire.AddToImport(batch, r)
 		}
 		must(b.catalog.Import(b.ctx(), &pb.ImportRequest{Import: batch.Import, Counters: batch.Counters, Databases: batch.Databases, Tables: batch.Tables}))(t)
 		_, err := b.catalog.GetLayout(b.ctx(), &pb.GetLayoutRequest{Table: "shop.orders"})
-		refusedAs(t, err, catalog.ErrTableImporting)
+		wantCode(t, err, catalog.ErrTableImporting)
 		batch.Skip, batch.Last = uint64(len(batch.Databases)+len(batch.Tables)), true
 		batch.Databases, batch.Tables = nil, nil
 		must(b.catalog.Import(b.ctx(), batch))(t)
@@ -182,7 +182,7 @@ func TestCatalog_ExportImport(t *testing.T) {
 	})
 }
 
-func exported(t *testing.T, s *served) []*pb.ExportRow {
+func exported(t *testing.T, s *testNode) []*pb.ExportRow {
 	t.Helper()
 	var out []*pb.ExportRow
 	for _, m := range all(t, must(s.catalog.Export(s.ctx(), &pb.ExportRequest{}))(t), nil) {
@@ -204,11 +204,11 @@ func texts(t *testing.T, rows []*pb.ExportRow) []string {
 	return out
 }
 
-// The answer to a write fits into gRPC's default of 4 MiB. A caller cannot tell an answer that is too
-// large from a request that was refused.
-func TestCreatePartitions_LargeAnswer(t *testing.T) {
+// The response to a write fits in gRPC's default limit of 4 MiB, because a client cannot
+// distinguish an oversized response from a rejected request.
+func TestCreatePartitions_LargeResponse(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}))(t)
 		s.ordersTable(4096)
 		r := &pb.CreatePartitionsRequest{Table: "shop.orders", IfNotExists: true}

@@ -13,9 +13,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A change that has no effect is answered with changed = false, and a member is not added with a
-// second address.
-func TestMembers_AlreadySo(t *testing.T) {
+// A membership change that has no effect returns changed = false, and a member cannot be added
+// again with a different address.
+func TestMembers_NoOpChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, followers := leaderOf(t, newCluster(t, 3, nil))
 		f := followers[0]
@@ -37,10 +37,10 @@ func TestMembers_AlreadySo(t *testing.T) {
 		}
 		for _, addr := range []string{f.id + ":7002", "h:1"} {
 			_, err := leader.cluster.AddMember(f.ctx(), &pb.AddMemberRequest{NodeId: f.id, RaftAddress: addr})
-			refusedAs(t, err, catalog.ErrInvalidArgument)
+			wantCode(t, err, catalog.ErrInvalidArgument)
 			for _, text := range []string{f.id + " is already a member at " + f.id + ":7001", "not responding at " + addr} {
 				if !strings.Contains(err.Error(), text) {
-					t.Errorf("at %s: %v does not say %q", addr, err, text)
+					t.Errorf("at %s: %v does not contain %q", addr, err, text)
 				}
 			}
 		}
@@ -54,17 +54,17 @@ func TestMembers_AlreadySo(t *testing.T) {
 	})
 }
 
-// A leader that is asked to remove itself transfers leadership and names the next leader, which
-// removes it. The caller only has to follow the hints.
+// A leader that receives a request to remove itself transfers leadership and returns a hint to the
+// new leader, which removes it. The client only has to follow the hints.
 func TestMembers_RemoveLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newCluster(t, 3, nil)
 		leader, followers := leaderOf(t, nodes)
 		_, err := leader.cluster.RemoveMember(leader.ctx(), &pb.RemoveMemberRequest{NodeId: leader.id})
-		refusedAs(t, err, catalog.ErrNotLeader)
-		asked := leader
+		wantCode(t, err, catalog.ErrNotLeader)
+		requested := leader
 		leader.await(20*time.Second, "removal", func() error {
-			r, err := asked.cluster.RemoveMember(leader.ctx(), &pb.RemoveMemberRequest{NodeId: leader.id})
+			r, err := requested.cluster.RemoveMember(leader.ctx(), &pb.RemoveMemberRequest{NodeId: leader.id})
 			if err == nil {
 				if r.Changed == nil || !r.GetChanged() || len(r.GetMembers()) != 2 {
 					t.Errorf("removed: %v", r)
@@ -75,7 +75,7 @@ func TestMembers_RemoveLeader(t *testing.T) {
 			if errors.As(api.ErrorFromStatus(status.Convert(err)), &hint) {
 				for _, n := range nodes {
 					if n.id == hint.Leader {
-						asked = n
+						requested = n
 					}
 				}
 			}
@@ -85,7 +85,7 @@ func TestMembers_RemoveLeader(t *testing.T) {
 			must(f.kv.Put(f.ctx(), &pb.PutRequest{Key: f.id, Value: []byte("v")}))(t)
 			for _, m := range f.node.Status().Members {
 				if m.ID == leader.id {
-					t.Errorf("%s is a member still for %s", leader.id, f.id)
+					t.Errorf("%s is still a member according to %s", leader.id, f.id)
 				}
 			}
 		}

@@ -15,19 +15,19 @@ import (
 	"github.com/stavedb/stave/internal/admission"
 )
 
-// metrics are the metrics of the server.
+// metrics contains the server's Prometheus collectors.
 type metrics struct {
-	reg      prometheus.Registerer // gets all metrics as one collector; it may discard them
-	all      *prometheus.Registry
-	requests *prometheus.CounterVec
-	duration *prometheus.HistogramVec
-	commands prometheus.Counter
-	reads    prometheus.Counter
-	rounds   prometheus.Counter
-	watches  prometheus.Gauge
-	events   prometheus.Counter
-	cut      prometheus.Counter
-	bounds   *prometheus.CounterVec
+	reg            prometheus.Registerer // receives all metrics as one collector, and may discard them
+	all            *prometheus.Registry
+	requests       *prometheus.CounterVec
+	duration       *prometheus.HistogramVec
+	commands       prometheus.Counter
+	reads          prometheus.Counter
+	rounds         prometheus.Counter
+	watches        prometheus.Gauge
+	events         prometheus.Counter
+	abortedStreams prometheus.Counter
+	rejections     *prometheus.CounterVec
 }
 
 func newMetrics(reg prometheus.Registerer, cluster, node string, memory *admission.Budget) (*metrics, error) {
@@ -37,32 +37,32 @@ func newMetrics(reg prometheus.Registerer, cluster, node string, memory *admissi
 		all: all,
 		reg: prometheus.WrapRegistererWith(prometheus.Labels{"cluster_id": cluster, "node": node}, reg),
 		requests: with.NewCounterVec(prometheus.CounterOpts{
-			Name: "stave_server_requests_total", Help: "Calls that ended, by method and code.",
+			Name: "stave_server_requests_total", Help: "Completed calls, by method and code.",
 		}, []string{"method", "code"}),
 		duration: with.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "stave_server_request_duration_seconds", Help: "Durations of unary calls, by method.",
+			Name: "stave_server_request_duration_seconds", Help: "Duration of unary calls, by method.",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 2.5, 14),
 		}, []string{"method"}),
 		commands: with.NewCounter(prometheus.CounterOpts{
-			Name: "stave_server_stream_commands_total", Help: "Commands received on batch streams.",
+			Name: "stave_server_stream_commands_total", Help: "Commands received on command streams.",
 		}),
 		reads: with.NewCounter(prometheus.CounterOpts{
-			Name: "stave_server_stream_reads_total", Help: "Reads received on streams of reads.",
+			Name: "stave_server_stream_reads_total", Help: "Reads received on read streams.",
 		}),
 		rounds: with.NewCounter(prometheus.CounterOpts{
-			Name: "stave_server_stream_read_batches_total", Help: "Batches in which reads of streams were answered.",
+			Name: "stave_server_stream_read_batches_total", Help: "Batches of reads served on read streams.",
 		}),
 		watches: with.NewGauge(prometheus.GaugeOpts{
-			Name: "stave_server_watches", Help: "Watches that are open.",
+			Name: "stave_server_watches", Help: "Number of open watches.",
 		}),
 		events: with.NewCounter(prometheus.CounterOpts{
 			Name: "stave_server_watch_events_total", Help: "Events sent to watches.",
 		}),
-		cut: with.NewCounter(prometheus.CounterOpts{
-			Name: "stave_server_streams_cut_total", Help: "Streams ended because their peer did not read, watches among them.",
+		abortedStreams: with.NewCounter(prometheus.CounterOpts{
+			Name: "stave_server_streams_cut_total", Help: "Streams, including watches, closed because the client stopped reading.",
 		}),
-		bounds: with.NewCounterVec(prometheus.CounterOpts{
-			Name: "stave_server_refused_total", Help: "Connections and messages refused because of a bound, by its name.",
+		rejections: with.NewCounterVec(prometheus.CounterOpts{
+			Name: "stave_server_refused_total", Help: "Connections and messages rejected for exceeding a limit, by limit name.",
 		}, []string{"bound"}),
 	}
 	with.NewGaugeFunc(prometheus.GaugeOpts{
@@ -72,7 +72,7 @@ func newMetrics(reg prometheus.Registerer, cluster, node string, memory *admissi
 		Name: "stave_server_request_memory_limit_bytes", Help: "Memory that connections, requests and responses may use.",
 	}).Set(float64(memory.Capacity()))
 	if err := m.reg.Register(all); errors.As(err, &prometheus.AlreadyRegisteredError{}) {
-		return nil, fmt.Errorf("metrics of a server of node %s are registered already: %w", node, err)
+		return nil, fmt.Errorf("server metrics for node %s are already registered: %w", node, err)
 	} else if err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
@@ -81,16 +81,16 @@ func newMetrics(reg prometheus.Registerer, cluster, node string, memory *admissi
 
 func (m *metrics) unregister() { m.reg.Unregister(m.all) }
 
-// refused returns a function that counts a refusal by the given limit.
-func (m *metrics) refused(bound string) func() { return m.bounds.WithLabelValues(bound).Inc }
+// rejected returns a function that counts a rejection caused by the named limit.
+func (m *metrics) rejected(limit string) func() { return m.rejections.WithLabelValues(limit).Inc }
 
-// observe counts a unary call.
+// observe records the outcome and duration of a unary call.
 func (m *metrics) observe(method string, err error, took time.Duration) {
 	m.count(method, err)
 	m.duration.WithLabelValues(label(method)).Observe(took.Seconds())
 }
 
-// count counts a call by the code of the status it ended with.
+// count counts a completed call by its status code.
 func (m *metrics) count(method string, err error) {
 	m.requests.WithLabelValues(label(method), codeLabel(err)).Inc()
 }
@@ -99,7 +99,7 @@ func label(method string) string {
 	return strings.TrimPrefix(strings.TrimPrefix(method, "/"), "stave.v1.")
 }
 
-// codeLabel returns OK, the name of a code of the error table, or a code of grpc.
+// codeLabel returns "OK", the name of a Stave error code, or a gRPC code with the prefix "RPC_".
 func codeLabel(err error) string {
 	st := status.Convert(err)
 	if st.Code() == codes.OK {

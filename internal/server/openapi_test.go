@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The description of the HTTP API has every path of http.yaml: `make generate` was run.
+// The OpenAPI description contains every path in http.yaml. If not, run "make generate".
 func TestOpenAPI_EveryPath(t *testing.T) {
 	var doc struct {
 		Paths map[string]map[string]struct{ OperationID string }

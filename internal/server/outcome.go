@@ -14,11 +14,11 @@ import (
 // outcomeUnknown returns the error of a write that may have entered the log. It does not wrap the
 // cause, whose code could promise that nothing was changed.
 func outcomeUnknown(cause error) error {
-	return refuse(catalog.ErrOutcomeUnknown, "the write may or may not have been applied: %s", status.Convert(cause).Message())
+	return reject(catalog.ErrOutcomeUnknown, "the write may or may not have been applied: %s", status.Convert(cause).Message())
 }
 
-// writeStatus replaces the status of a write that was interrupted by a deadline, a cancellation, a
-// closed connection or a panic with OUTCOME_UNKNOWN. It returns other statuses unchanged.
+// writeStatus returns OUTCOME_UNKNOWN for a write that was interrupted by a deadline, a
+// cancellation, a closed connection or a panic. It returns other statuses unchanged.
 func writeStatus(req any, err error) error {
 	var rpc *api.RPCError
 	if err == nil || !wire.Mutates(req) || !errors.As(api.ErrorFromStatus(status.Convert(err)), &rpc) {

@@ -14,7 +14,7 @@ import (
 )
 
 // slowCluster returns the leader and a follower of a cluster that needs 150 ms to commit.
-func slowCluster(t *testing.T) (leader, follower *served) {
+func slowCluster(t *testing.T) (leader, follower *testNode) {
 	t.Helper()
 	network := memnet.New()
 	leader, followers := leaderOf(t, newClusterOn(t, network, 3, nil))
@@ -28,7 +28,7 @@ func slowCluster(t *testing.T) (leader, follower *served) {
 func TestHTTP_InterruptedWriteIsUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, follower := slowCluster(t)
-		check := func(ctx context.Context, s *served, method, path, body, limit string) {
+		check := func(ctx context.Context, s *testNode, method, path, body, limit string) {
 			t.Helper()
 			r, w := httptest.NewRequestWithContext(ctx, method, "http://127.0.0.1"+path, strings.NewReader(body)), httptest.NewRecorder()
 			r.Header.Set("Grpc-Timeout", limit)
@@ -37,7 +37,7 @@ func TestHTTP_InterruptedWriteIsUnknown(t *testing.T) {
 				t.Errorf("%s %s at %s: %d %s", method, path, s.id, w.Code, w.Body)
 			}
 		}
-		for _, s := range []*served{leader, follower} {
+		for _, s := range []*testNode{leader, follower} {
 			check(t.Context(), s, "PUT", "/v1/kv/k", "{}", "100m")
 			check(t.Context(), s, "DELETE", "/v1/kv/k", "", "100m")
 			check(t.Context(), s, "POST", "/v1/clients", "{}", "100m")
@@ -60,16 +60,16 @@ func TestGRPC_InterruptedWriteIsUnknown(t *testing.T) {
 		leader, follower := slowCluster(t)
 		client := must(leader.cluster.RegisterClient(leader.ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 		put := &pb.PutRequest{Key: "k"}
-		send := func(ctx context.Context, s *served) (*pb.CommandsResponse, error) {
+		send := func(ctx context.Context, s *testNode) (*pb.CommandsResponse, error) {
 			stream := must(s.cluster.Commands(ctx))(t)
 			if err := stream.Send(&pb.CommandsRequest{ClientId: client, Commands: []*pb.SequencedCommand{{Sequence: 1, Command: wire.WrapRequest(put)}}}); err != nil {
 				t.Fatal(err)
 			}
 			return stream.Recv()
 		}
-		for _, s := range []*served{leader, follower} {
+		for _, s := range []*testNode{leader, follower} {
 			_, err := s.kv.Put(timeout(t, 100*time.Millisecond), put)
-			_ = refusedAs(t, err, catalog.ErrOutcomeUnknown)
+			_ = wantCode(t, err, catalog.ErrOutcomeUnknown)
 			res := must(send(timeout(t, 100*time.Millisecond), s))(t)
 			if got := res.GetOutcomes()[0]; got.GetError().GetName() != "OUTCOME_UNKNOWN" {
 				t.Errorf("stream at %s: %v", s.id, got)
@@ -77,10 +77,10 @@ func TestGRPC_InterruptedWriteIsUnknown(t *testing.T) {
 		}
 		time.AfterFunc(50*time.Millisecond, func() {
 			for _, c := range leader.srv.calls.all() {
-				c.end(c.unread(stallAfter))
+				c.abort(c.checkStalled(stallTimeout))
 			}
 		})
 		_, err := send(leader.ctx(), leader)
-		_ = refusedAs(t, err, catalog.ErrOutcomeUnknown)
+		_ = wantCode(t, err, catalog.ErrOutcomeUnknown)
 	})
 }

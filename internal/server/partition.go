@@ -13,34 +13,36 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Limits of the partitions in the answer to CreatePartitions. If an answer is larger than the caller
-// accepts, 4 MiB by default, gRPC reports an error that looks like a refusal of the request.
+// Limits on the partitions included in a CreatePartitions response. If a response exceeds the
+// client's receive limit (4 MiB by default), gRPC reports an error that looks as if the request was
+// rejected.
 const (
-	maxAnswered      = 1024
-	maxAnsweredBytes = 2 << 20
+	maxResponsePartitions     = 1024
+	maxResponsePartitionBytes = 2 << 20
 )
 
-// createdPartitions answers CreatePartitions with the first partitions of its result.
-func (w written) createdPartitions(r *pb.CreatePartitionsRequest) *pb.PartitionsResponse {
+// createdPartitions builds the CreatePartitions response, with as many of the resulting partitions
+// as fit.
+func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.PartitionsResponse {
 	out := &pb.PartitionsResponse{Header: w.header, Result: w.result}
 	t, err := findTable(w.State, r.GetTable(), r.TableId)
 	if err != nil {
-		return out // the table was dropped since; the write took effect
+		return out // the write took effect, but the table has since been dropped
 	}
 	out.Table = withoutHistory(t)
 	w.call.started = true
 	size := 0
 	for _, run := range w.ids {
-		for i := uint64(0); i < run.Count && len(out.Partitions) < maxAnswered; i++ {
+		for i := uint64(0); i < run.Count && len(out.Partitions) < maxResponsePartitions; i++ {
 			p, ok := w.PartitionByID(catalog.PartitionID(run.First + i))
 			if !ok || p.Table != t.ID {
 				continue
 			}
-			if w.call.build(partitionBytes(p)) != nil {
-				return out // the result has all IDs
+			if w.call.chargeResponse(partitionBytes(p)) != nil {
+				return out // the result still lists all IDs
 			}
 			row := wire.PartitionToProto(t, p)
-			if size += proto.Size(row); size > maxAnsweredBytes {
+			if size += proto.Size(row); size > maxResponsePartitionBytes {
 				return out
 			}
 			out.Partitions = append(out.Partitions, row)
@@ -60,12 +62,12 @@ func partitionBytes(p *catalog.Partition) int64 {
 
 // GetPartition implements pb.CatalogServer.
 func (s *service) GetPartition(ctx context.Context, r *pb.GetPartitionRequest) (*pb.PartitionResponse, error) {
-	return answer(ctx, s.Server, r, checkPartition, getPartition)
+	return serveRead(ctx, s.Server, r, checkPartition, getPartition)
 }
 
 func checkPartition(r *pb.GetPartitionRequest) error {
 	if r.PartitionId == nil && r.GetName() == "" && r.Spec == nil {
-		return refuse(catalog.ErrInvalidArgument, "partition_id, name and spec are not set, want one of them")
+		return reject(catalog.ErrInvalidArgument, "one of partition_id, name or spec is required")
 	}
 	return checkTable(r.GetTable(), r.TableId)
 }
@@ -82,17 +84,17 @@ func getPartition(v view, r *pb.GetPartitionRequest) (*pb.PartitionResponse, err
 	return &pb.PartitionResponse{Header: v.header, Table: withoutHistory(t), Partition: wire.PartitionToProto(t, p)}, nil
 }
 
-// findPartition finds a partition by id, else by name, else by spec.
+// findPartition looks up a partition by ID, name or spec, in that order of precedence.
 func findPartition(st *catalog.State, t *catalog.Table, r *pb.GetPartitionRequest) (*catalog.Partition, error) {
 	if !t.Partitioned() {
-		return nil, refuse(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
+		return nil, reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
 	}
 	name := r.GetName()
 	switch {
 	case r.PartitionId != nil:
 		p, ok := st.PartitionByID(catalog.PartitionID(r.GetPartitionId()))
 		if !ok || p.Table != t.ID {
-			return nil, refuse(catalog.ErrPartitionNotExists, "table %s has no partition with id %d", t.Path, r.GetPartitionId())
+			return nil, reject(catalog.ErrPartitionNotExists, "table %s has no partition with ID %d", t.Path, r.GetPartitionId())
 		}
 		return p, nil
 	case name == "":
@@ -103,13 +105,14 @@ func findPartition(st *catalog.State, t *catalog.Table, r *pb.GetPartitionReques
 	}
 	p, ok := partitionNamed(st, t, name)
 	if !ok {
-		return nil, refuse(catalog.ErrPartitionNotExists, "table %s has no partition %s", t.Path, name)
+		return nil, reject(catalog.ErrPartitionNotExists, "table %s has no partition %s", t.Path, name)
 	}
 	return p, nil
 }
 
-// partitionNamed finds a partition by its name, 2026-11-30$11, or by its spec in the form of the
-// command line: dt=2026-11-30/hour=11. No name contains an equals sign.
+// partitionNamed looks up a partition by its name (2026-11-30$11) or by its spec in command-line
+// form (dt=2026-11-30/hour=11). The forms are unambiguous, because a name cannot contain an equals
+// sign.
 func partitionNamed(st *catalog.State, t *catalog.Table, name string) (*catalog.Partition, bool) {
 	if p, ok := st.Partition(t.ID, name); ok || !strings.Contains(name, "=") {
 		return p, ok
@@ -143,22 +146,22 @@ func (s *service) ListPartitions(r *pb.ListPartitionsRequest, out grpc.ServerStr
 	if err := checkFilter(t, filter); err != nil {
 		return err
 	}
-	table := wire.TableToProto(t) // only in the first chunk
-	list := chunks[*pb.Partition]{limit: r.GetLimit(), send: func(rows []*pb.Partition, next string) error {
+	table := wire.TableToProto(t) // sent only in the first chunk
+	list := chunker[*pb.Partition]{limit: r.GetLimit(), send: func(rows []*pb.Partition, next string) error {
 		msg := &pb.ListPartitionsResponse{Header: v.header, Table: table, Partitions: rows, Next: next}
 		table = nil
 		return out.Send(msg)
 	}}
 	for p := range v.Partitions(t.ID, r.GetFrom()) {
-		if matchesSpec(t, p, filter) && !list.add(p.Name, listed(r, t, p)) {
+		if matchesSpec(t, p, filter) && !list.add(p.Name, partitionRow(r, t, p)) {
 			break
 		}
 	}
-	return list.end()
+	return list.finish()
 }
 
-// listed returns the row of a partition in a list.
-func listed(r *pb.ListPartitionsRequest, t *catalog.Table, p *catalog.Partition) *pb.Partition {
+// partitionRow converts a partition to its row in a list response.
+func partitionRow(r *pb.ListPartitionsRequest, t *catalog.Table, p *catalog.Partition) *pb.Partition {
 	if r.GetOmitAssignment() {
 		bare := *p
 		bare.Placement = nil
@@ -175,11 +178,11 @@ func listed(r *pb.ListPartitionsRequest, t *catalog.Table, p *catalog.Partition)
 // checkFilter checks that the filter uses only partition keys of the table.
 func checkFilter(t *catalog.Table, filter catalog.PartitionSpec) error {
 	if len(filter) > 0 && !t.Partitioned() {
-		return refuse(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
+		return reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
 	}
 	for _, f := range filter {
 		if !slices.Contains(t.PartitionKeys, f.Key) {
-			return refuse(catalog.ErrPartitionSpecInvalid, "filter: %q is not a partition key of table %s", f.Key, t.Path)
+			return reject(catalog.ErrPartitionSpecInvalid, "filter: %q is not a partition key of table %s", f.Key, t.Path)
 		}
 	}
 	return nil

@@ -8,11 +8,11 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// pin describes the state that a stream sends from. The stream keeps the rows of that state in memory
-// after they are replaced, and the quota no longer counts them.
+// pin describes the state from which a stream is sending. The stream keeps that state's rows in
+// memory even after they have been replaced and no longer count toward the quota.
 type pin struct {
-	size int64 // of the state
-	// replaced is raftnode.Node.ReplacedBytes when the state was read.
+	size int64 // size of the state in bytes
+	// replaced is the value of raftnode.Node.ReplacedBytes when the state was read.
 	replaced int64
 }
 
@@ -23,9 +23,9 @@ func (s *Server) pin(ctx context.Context, st *catalog.State) {
 
 func unpin(ctx context.Context) { callOf(ctx).pinned.Store(nil) }
 
-// limitPinned closes streams until the rows that only they keep in memory fit into the quota, for which
-// a node has spare memory. It closes the oldest streams of the principal that retains the most. A single
-// stream is never closed.
+// limitPinned closes streams until the old rows that they retain fit within the quota, an amount of
+// memory that a node keeps in reserve. It closes the oldest streams of the principal that retains
+// the most. A stream is never closed if it is the only one.
 func (s *Server) limitPinned(calls []*call) {
 	type holder struct {
 		*call
@@ -40,7 +40,8 @@ func (s *Server) limitPinned(calls []*call) {
 	}
 	slices.SortFunc(holders, func(a, b holder) int { return cmp.Compare(a.replaced, b.replaced) })
 	for {
-		// A state holds only the rows that were replaced before the next newer one was read.
+		// Each state accounts only for the rows that were replaced before the next newer state was
+		// read.
 		kept, total, next := map[string]int64{}, int64(0), s.node.ReplacedBytes()
 		for _, h := range slices.Backward(holders) {
 			n := min(h.size, next-h.replaced)
@@ -53,8 +54,8 @@ func (s *Server) limitPinned(calls []*call) {
 		victim := slices.MaxFunc(holders, func(a, b holder) int { return cmp.Compare(kept[a.account()], kept[b.account()]) })
 		holders = slices.DeleteFunc(holders, func(h holder) bool {
 			oldest := h.account() == victim.account() && h.replaced == victim.replaced
-			if oldest && h.end(busy(int(limit), "slow streams keep %d bytes of old rows in memory, above the limit of %d: retry, and read faster or in pages", total, limit)) {
-				s.metrics.cut.Inc()
+			if oldest && h.abort(busy(int(limit), "slow streams are keeping %d bytes of old rows in memory, above the limit of %d: retry, and read faster or use pagination", total, limit)) {
+				s.metrics.abortedStreams.Inc()
 			}
 			return oldest
 		})

@@ -12,14 +12,13 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// maxLeases limits the leases of one KeepAlive.
+// maxLeases limits the number of leases in one KeepAlive request.
 const maxLeases = 4096
 
-// KeepAlive implements pb.PlacementServer. It may be repeated at any time, so it needs no client
-// record.
+// KeepAlive implements pb.PlacementServer. It is idempotent, so it needs no client record.
 func (s *service) KeepAlive(ctx context.Context, r *pb.KeepAliveRequest) (*pb.KeepAliveResponse, error) {
 	if n := len(r.GetLeases()); n < 1 || n > maxLeases {
-		return nil, refuse(catalog.ErrInvalidArgument, "leases are %d, want 1..%d", n, maxLeases)
+		return nil, reject(catalog.ErrInvalidArgument, "leases has %d entries, must have 1 to %d", n, maxLeases)
 	}
 	lost, err := s.node.KeepAlive(ctx, wire.LeasesFromProto(r.GetLeases()))
 	if err != nil {
@@ -49,13 +48,13 @@ func (s *service) GetRebalance(ctx context.Context, r *pb.GetRebalanceRequest) (
 // cost grows with the number of buckets.
 func (s *service) PlanRebalance(ctx context.Context, r *pb.PlanRebalanceRequest) (*pb.PlanRebalanceResponse, error) {
 	if n := r.GetMaxMoves(); n < 0 || n > catalog.MaxMoves {
-		return nil, refuse(catalog.ErrInvalidArgument, "max_moves %d is not in 0..%d", n, catalog.MaxMoves)
+		return nil, reject(catalog.ErrInvalidArgument, "max_moves %d is out of range 0..%d", n, catalog.MaxMoves)
 	}
 	select {
 	case s.planning <- struct{}{}:
 		defer func() { <-s.planning }()
 	default:
-		return nil, refuse(catalog.ErrBusy, "a plan is being computed already; try again")
+		return nil, reject(catalog.ErrBusy, "another rebalance plan is being computed: retry later")
 	}
 	v, err := s.read(ctx, r.GetConsistency())
 	if err != nil {
@@ -78,7 +77,7 @@ func (s *service) GetServer(ctx context.Context, r *pb.GetServerRequest) (*pb.Se
 	}
 	row, ok := v.Server(catalog.ServerID(r.GetServerId()))
 	if !ok {
-		return nil, refuse(catalog.ErrServerNotExist, "tablet server %d is not registered", r.GetServerId())
+		return nil, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", r.GetServerId())
 	}
 	return &pb.ServerResponse{Header: v.header, Server: wire.ServerToProto(row)}, nil
 }
@@ -97,7 +96,7 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 	if r.GetBucketCounts() {
 		countsOf = countBuckets(v.State)
 	}
-	list := chunks[*pb.Server]{limit: r.GetLimit(), send: func(rows []*pb.Server, next string) error {
+	list := chunker[*pb.Server]{limit: r.GetLimit(), send: func(rows []*pb.Server, next string) error {
 		return out.Send(&pb.ListServersResponse{Header: v.header, Servers: rows, Next: next, BucketCounts: countsOf(rows), LeaseClockMs: int64(v.Cluster().Lease)})
 	}}
 	for row := range v.Servers() {
@@ -105,11 +104,11 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 			break
 		}
 	}
-	return list.end()
+	return list.finish()
 }
 
 // countBuckets counts the buckets of all servers in one scan. The returned function looks up the
-// counts of some servers.
+// counts for the given servers.
 func countBuckets(st *catalog.State) func([]*pb.Server) []*pb.BucketCounts {
 	counts := st.BucketCounts()
 	return func(rows []*pb.Server) []*pb.BucketCounts {

@@ -6,29 +6,31 @@ import (
 	"io"
 )
 
-// requestQueue holds the items that arrive on a stream while earlier ones are answered. One goroutine
-// receives and one answers.
+// requestQueue buffers the items that arrive on a stream while earlier ones are being processed. It
+// has one producer and one consumer goroutine.
 type requestQueue[T any] struct {
-	// waiting holds the list of received items until it is taken.
+	// waiting contains the list of received items until the consumer takes it.
 	waiting chan []T
-	// end is why the stream ended, nil if the caller ended it. It is set before waiting is closed.
+	// end is the error that terminated the stream, or nil if the client closed it. It is set before
+	// waiting is closed.
 	end error
 }
 
-// receive fills a requestQueue with the items that next returns, until the stream ends. size is the size of
-// these items. While more than most is waiting, it does not receive, and so the caller stops sending.
-func receive[T any](ctx context.Context, s *Server, most int, next func() (items []T, size int, err error)) *requestQueue[T] {
+// receive starts a goroutine that fills a requestQueue by calling next, which returns items and
+// their total size. While the queued size exceeds limit, the goroutine stops receiving, which
+// applies backpressure to the client.
+func receive[T any](ctx context.Context, s *Server, limit int, next func() (items []T, size int, err error)) *requestQueue[T] {
 	q := &requestQueue[T]{waiting: make(chan []T, 1)}
 	s.group.Go(func() {
 		defer close(q.waiting)
-		q.end = s.recovering(callOf(ctx).method, func() error { return q.fill(ctx, most, next) })
+		q.end = s.recovering(callOf(ctx).method, func() error { return q.fill(ctx, limit, next) })
 	})
 	return q
 }
 
-// fill receives until the stream ends, and returns why; nil if the caller ended it.
-func (q *requestQueue[T]) fill(ctx context.Context, most int, next func() ([]T, int, error)) error {
-	last := 0 // size of the waiting list, unless it was taken
+// fill receives items until the stream terminates. It returns nil if the client closed the stream.
+func (q *requestQueue[T]) fill(ctx context.Context, limit int, next func() ([]T, int, error)) error {
+	last := 0 // size of the list limit recently put in q.waiting
 	for {
 		items, size, err := next()
 		if errors.Is(err, io.EOF) {
@@ -36,7 +38,7 @@ func (q *requestQueue[T]) fill(ctx context.Context, most int, next func() ([]T, 
 		} else if err != nil {
 			return err
 		}
-		if last <= most {
+		if last <= limit {
 			select {
 			case list := <-q.waiting:
 				items, size = append(list, items...), last+size
@@ -55,8 +57,8 @@ func (q *requestQueue[T]) fill(ctx context.Context, most int, next func() ([]T, 
 	}
 }
 
-// take waits for items and returns all that have arrived. If there are none, the stream is over: with
-// the returned error, or because the server closes.
+// take waits for items and returns all that have arrived. It returns no items if the stream has
+// terminated or the server is closing. The error is nil if the client closed the stream.
 func (q *requestQueue[T]) take(closing <-chan struct{}) ([]T, error) {
 	select {
 	case items, ok := <-q.waiting:

@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// view is the state that an answer is read from, with the header of the answer.
+// view is the state from which a response is read, together with the response header.
 type view struct {
 	*catalog.State
 	header *pb.ResponseHeader
@@ -35,7 +35,7 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 		return view{}, err
 	}
 	if st.Incarnation().IsZero() {
-		return view{}, refuse(catalog.ErrUnavailable, "node %s has no state yet: it has heard from no leader since its start", s.id)
+		return view{}, reject(catalog.ErrUnavailable, "node %s has no state yet: it has not been in contact with a leader since it started", s.id)
 	}
 	s.node.CountReads(1)
 	v := view{State: st, header: s.header(st), call: callOf(ctx)}
@@ -44,29 +44,29 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 			return v, err
 		}
 	}
-	return v, s.permitFrom(ctx, st)
+	return v, s.reauthorize(ctx, st)
 }
 
-// checkAge sets the age of a stale view in its header. It refuses a view that is older than most;
-// 0: any age is accepted.
-func (s *Server) checkAge(v view, most time.Duration) error {
+// checkAge records the age of a stale view in its header, and returns an error if the view is older
+// than maxAge. A maxAge of 0 accepts any age.
+func (s *Server) checkAge(v view, maxAge time.Duration) error {
 	v.header.AgeMs = s.age()
 	switch age := v.header.AgeMs; {
-	case most == 0 || age != nil && *age <= uint64(most.Milliseconds()):
+	case maxAge == 0 || age != nil && *age <= uint64(maxAge.Milliseconds()):
 		return nil
 	case age == nil:
-		return refuse(catalog.ErrUnavailable, "node %s has not heard of a leader yet, consistency.max_age_ms is %d", s.id, most.Milliseconds())
+		return reject(catalog.ErrUnavailable, "node %s has had no contact with a leader yet, and consistency.max_age_ms is %d", s.id, maxAge.Milliseconds())
 	default:
-		return refuse(catalog.ErrUnavailable, "node %s last heard of the leader %d ms ago, consistency.max_age_ms is %d", s.id, *age, most.Milliseconds())
+		return reject(catalog.ErrUnavailable, "node %s last had contact with the leader %d ms ago, and consistency.max_age_ms is %d", s.id, *age, maxAge.Milliseconds())
 	}
 }
 
-// consistent is a request with a consistency level.
-type consistent interface{ GetConsistency() *pb.Consistency }
+// readRequest is a request with a consistency level.
+type readRequest interface{ GetConsistency() *pb.Consistency }
 
-// answer answers a unary read from a state with the requested consistency. An invalid request is
-// refused before it waits for that state.
-func answer[R consistent, A any](ctx context.Context, s *Server, r R, check func(R) error, from func(view, R) (A, error)) (A, error) {
+// serveRead serves a unary read from a state with the requested consistency. It validates the
+// request before waiting for that state.
+func serveRead[R readRequest, A any](ctx context.Context, s *Server, r R, check func(R) error, from func(view, R) (A, error)) (A, error) {
 	var none A
 	if err := check(r); err != nil {
 		return none, err
@@ -78,8 +78,8 @@ func answer[R consistent, A any](ctx context.Context, s *Server, r R, check func
 	return from(v, r)
 }
 
-// beforeDeadline returns a context that ends a little before its caller's deadline, so that the caller
-// still gets the reason.
+// beforeDeadline returns a context that expires shortly before the deadline of ctx, so that the
+// client still receives the specific error.
 func beforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	d, ok := ctx.Deadline()
 	if !ok {
@@ -88,9 +88,10 @@ func beforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithDeadline(ctx, d.Add(-min(time.Until(d)/10, 200*time.Millisecond)))
 }
 
-// readForStream is read for the beginning of a stream, which has no deadline of its own.
+// readForStream is like read, for the start of a stream. It applies the request timeout, because a
+// stream has no deadline of its own, and pins the state.
 func (s *Server) readForStream(ctx context.Context, want *pb.Consistency) (view, error) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withRequestTimeout(ctx)
 	defer cancel()
 	v, err := s.read(ctx, want)
 	if err == nil {
@@ -114,7 +115,7 @@ func level(c wire.Consistency) raftnode.Consistency {
 	return l
 }
 
-// header returns the header for a state, with the leader if it is known.
+// header returns the response header for st, including the leader if it is known.
 func (s *Server) header(st *catalog.State) *pb.ResponseHeader {
 	h := wire.Header(st.Incarnation(), st.Revision())
 	if id := s.node.Leader(); id != "" {
@@ -126,7 +127,7 @@ func (s *Server) header(st *catalog.State) *pb.ResponseHeader {
 	return h
 }
 
-// apiAddr returns the API address that a node announced, empty if it did not.
+// apiAddr returns the API address that a node has announced, or "" if there is none.
 func (s *Server) apiAddr(id string) string {
 	m, ok := s.node.State().Member(id)
 	if !ok {
@@ -135,8 +136,8 @@ func (s *Server) apiAddr(id string) string {
 	return m.APIAddr
 }
 
-// age returns the time since this node last heard from the leader, in milliseconds; nil if it never
-// did.
+// age returns the milliseconds since this node's last contact with the leader, or nil if there has
+// been none.
 func (s *Server) age() *uint64 {
 	st := s.node.Status()
 	switch {
@@ -148,11 +149,11 @@ func (s *Server) age() *uint64 {
 	return proto.Uint64(uint64(max(0, time.Since(st.LastContact).Milliseconds())))
 }
 
-// checkTable refuses a request that does not name a table.
+// checkTable returns an error unless a request specifies a valid table path or a table ID.
 func checkTable(path string, id *uint64) error {
 	switch {
 	case path == "" && id == nil:
-		return refuse(catalog.ErrInvalidArgument, "table is empty and table_id is not set, want one of them")
+		return reject(catalog.ErrInvalidArgument, "one of table or table_id is required")
 	case path == "":
 		return nil
 	}
@@ -160,11 +161,11 @@ func checkTable(path string, id *uint64) error {
 	return err
 }
 
-func noTable(id uint64) error {
-	return refuse(catalog.ErrTableNotExist, "table with id %d does not exist", id)
+func tableNotFound(id uint64) error {
+	return reject(catalog.ErrTableNotExist, "table with ID %d does not exist", id)
 }
 
-// findTable finds a table by path, by id, or by both.
+// findTable looks up a table by path, by ID, or by both.
 func findTable(st *catalog.State, path string, id *uint64) (*catalog.Table, error) {
 	if err := checkTable(path, id); err != nil {
 		return nil, err
@@ -172,22 +173,22 @@ func findTable(st *catalog.State, path string, id *uint64) (*catalog.Table, erro
 	if path == "" {
 		t, ok := st.TableByID(catalog.TableID(*id))
 		if !ok || t.Dropped {
-			return nil, noTable(*id)
+			return nil, tableNotFound(*id)
 		}
 		return t, nil
 	}
 	t, ok := st.Table(path)
 	switch {
 	case !ok:
-		return nil, refuse(catalog.ErrTableNotExist, "table %s does not exist", path)
+		return nil, reject(catalog.ErrTableNotExist, "table %s does not exist", path)
 	case id != nil && uint64(t.ID) != *id:
-		return nil, refuse(catalog.ErrTableNotExist, "table %s with id %d does not exist, its id is %d", path, *id, t.ID)
+		return nil, reject(catalog.ErrTableNotExist, "table %s with ID %d does not exist; its current ID is %d", path, *id, t.ID)
 	}
 	return t, nil
 }
 
-// readLatest performs a linearizable read. It waits long enough for a failover, and then fails, so that
-// the caller can try another node.
+// readLatest performs a linearizable read. It waits long enough for a failover and then fails, so
+// that the client can try another node.
 func (s *Server) readLatest(ctx context.Context) (*catalog.State, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(4*s.node.ElectionTimeout(), s.cfg.RequestTimeout))
 	defer cancel()

@@ -12,26 +12,26 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Read stream limits: the reads per message, the pending reads, and the size of a message of
-// outcomes.
+// Limits of a read stream: the number of reads per request, and the approximate size of a response.
 const (
-	readMessage   = 1024
-	readAnswer    = 1 << 20
-	readOverheads = 64 // overhead of one outcome, which is not measured
+	maxReadsPerMessage = 1024
+	readResponseBytes  = 1 << 20
+	outcomeOverhead    = 64 // estimated overhead of one outcome
 )
 
-// readStream answers one stream of reads.
+// readStream serves one Reads stream.
 type readStream struct {
 	grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]
 	s    *Server
 	call *call
 }
 
-// queuedRead is one read of a stream, or the error that rejects it.
+// queuedRead is a read received on a stream, or the error with which it was rejected.
 type queuedRead struct {
 	*pb.Read
 	err error
-	// charged is the memory of the read's message if it is its last read.
+	// charged is the memory charged for the enclosing message. It is set only on the message's last
+	// read.
 	charged int64
 }
 
@@ -53,7 +53,7 @@ func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.Read
 
 func (r *readStream) receive() ([]queuedRead, int, error) {
 	m := &pb.ReadsRequest{}
-	in := batch{message: m, items: "reads", limit: readMessage}
+	in := batch{message: m, items: "reads", limit: maxReadsPerMessage}
 	if err := r.RecvMsg(&in); err != nil || len(m.GetReads()) == 0 {
 		return nil, 0, err
 	}
@@ -65,27 +65,27 @@ func (r *readStream) receive() ([]queuedRead, int, error) {
 	return out, int(in.charged), nil
 }
 
-// run answers a batch from one state, which includes everything that was committed when the last
-// read of the batch arrived. An error ends the stream.
+// run serves a batch from a single state, which includes everything that was committed when the
+// last read of the batch arrived. An error closes the stream.
 func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	r.s.metrics.reads.Add(float64(len(batch)))
 	r.s.metrics.rounds.Inc()
 	st, err := r.s.readLatest(ctx)
 	if err != nil {
-		return r.refuse(batch, r.s.public(err))
+		return r.failBatch(batch, r.s.clientError(err))
 	}
 	r.s.node.CountReads(len(batch))
 	header, v := r.s.header(st), view{State: st, call: r.call}
 	outs, size := make([]*pb.ReadOutcome, 0, len(batch)), 0
 	for i, read := range batch {
-		out, n := r.answer(v, read)
+		out, n := r.execute(v, read)
 		size += n
 		outs = append(outs, out)
-		if size >= readAnswer || i == len(batch)-1 {
+		if size >= readResponseBytes || i == len(batch)-1 {
 			if err := r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs}); err != nil {
 				return err
 			}
-			r.call.built()
+			r.call.releaseResponse()
 			outs, size = make([]*pb.ReadOutcome, 0, len(batch)-1-i), 0
 		}
 	}
@@ -95,25 +95,26 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	return nil
 }
 
-// answer returns the outcome of a read and its size. It charges an outcome that itemBytes does not cover.
-func (r *readStream) answer(v view, read queuedRead) (*pb.ReadOutcome, int) {
+// execute returns the outcome of a read and its size. It charges for an outcome that itemBytes does
+// not cover.
+func (r *readStream) execute(v view, read queuedRead) (*pb.ReadOutcome, int) {
 	err := read.err
 	if err == nil {
-		before := r.call.building // the handler may charge a part itself
+		before := r.call.building // the handler may charge part of the response itself
 		out := r.s.outcome(r.call, v, read.Read)
 		size := outcomeSize(out)
 		if more := objectFactor*int64(size) - (r.call.building - before); size > itemBytes/2 && more > 0 {
-			err = r.call.build(more)
+			err = r.call.chargeResponse(more)
 		}
 		if err == nil {
 			return out, size
 		}
 	}
-	return &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Error{Error: api.ErrorToProto(err)}}, readOverheads
+	return &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Error{Error: api.ErrorToProto(err)}}, outcomeOverhead
 }
 
-// refuse answers all reads of a batch with the same error, and ends the stream with it.
-func (r *readStream) refuse(batch []queuedRead, err error) error {
+// failBatch fails every read in a batch with err, and returns err to close the stream.
+func (r *readStream) failBatch(batch []queuedRead, err error) error {
 	out := &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Error{Error: api.ErrorToProto(err)}}
 	msg := &pb.ReadsResponse{Header: r.s.headerAt(0), Outcomes: make([]*pb.ReadOutcome, len(batch))}
 	for i := range msg.Outcomes {
@@ -128,12 +129,12 @@ func (r *readStream) refuse(batch []queuedRead, err error) error {
 // outcomeSize returns the approximate size of an outcome in bytes.
 func outcomeSize(o *pb.ReadOutcome) int {
 	if get, ok := o.GetOutcome().(*pb.ReadOutcome_Get); ok {
-		return len(get.Get.GetKeyValue().GetKey()) + len(get.Get.GetKeyValue().GetValue()) + readOverheads
+		return len(get.Get.GetKeyValue().GetKey()) + len(get.Get.GetKeyValue().GetValue()) + outcomeOverhead
 	}
 	return proto.Size(o)
 }
 
-// outcome answers one read.
+// outcome dispatches one read to its handler.
 func (s *Server) outcome(c *call, v view, r *pb.Read) *pb.ReadOutcome {
 	out := &pb.ReadOutcome{}
 	var err error
@@ -159,21 +160,21 @@ func (s *Server) outcome(c *call, v view, r *pb.Read) *pb.ReadOutcome {
 		o.Layout, err = readFrom(s, c, v, q.Layout, checkLayout, getLayout)
 		out.Outcome = o
 	default:
-		err = refuse(catalog.ErrInvalidArgument, "read is not set, or its kind is not known to this node")
+		err = reject(catalog.ErrInvalidArgument, "read is not set, or its type is unknown to this node")
 	}
 	if err != nil {
-		out.Outcome = &pb.ReadOutcome_Error{Error: api.ErrorToProto(s.public(err))}
+		out.Outcome = &pb.ReadOutcome_Error{Error: api.ErrorToProto(s.clientError(err))}
 	}
 	return out
 }
 
-// readFrom answers a read from a given state.
-func readFrom[R consistent, A any](s *Server, c *call, v view, r R, check func(R) error, from func(view, R) (A, error)) (A, error) {
+// readFrom authorizes, validates and serves a read from the given view.
+func readFrom[R readRequest, A any](s *Server, c *call, v view, r R, check func(R) error, from func(view, R) (A, error)) (A, error) {
 	var none A
 	if err := s.checkRate(v.State, &c.caller, r); err != nil {
 		return none, err
 	}
-	if _, err := s.decide(v.State, &c.caller, r); err != nil {
+	if _, err := s.authorizeAt(v.State, &c.caller, r); err != nil {
 		s.audit(c, r, err)
 		return none, err
 	}
@@ -183,7 +184,7 @@ func readFrom[R consistent, A any](s *Server, c *call, v view, r R, check func(R
 		case err != nil:
 			return none, err
 		case c.Level != wire.Linearizable:
-			return none, refuse(catalog.ErrInvalidArgument, "consistency.level is %s, want linearizable or none in the stream of reads", want.GetLevel())
+			return none, reject(catalog.ErrInvalidArgument, "consistency.level is %s, but a read stream supports only linearizable reads", want.GetLevel())
 		case !c.Incarnation.IsZero() && c.Incarnation != v.Incarnation():
 			return none, &api.RestoredError{Incarnation: v.Incarnation()}
 		}

@@ -31,8 +31,8 @@ func readOutcomes(t *testing.T, s pb.Cluster_ReadsClient, n int) (out []*pb.Read
 	return out, headers
 }
 
-// Every kind of read gets its outcome, in order, on every node. A refused read does not end the
-// stream, and a batch sees everything that was written before.
+// Every kind of read gets its outcome, in order, on every node. A rejected read does not close the
+// stream, and a batch sees all earlier writes.
 func TestReads_Outcomes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newCluster(t, 3, nil)
@@ -90,15 +90,15 @@ func TestReads_Outcomes(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, err := stream.Recv(); !errors.Is(err, io.EOF) {
-				t.Errorf("the stream ends with %v", err)
+				t.Errorf("the stream failed with %v", err)
 			}
 		}
 	})
 }
 
-// Large outcomes are split into messages that a caller can receive, in order and from one state,
-// while the values change.
-func TestReads_LargeAnswers(t *testing.T) {
+// Large outcomes are split into messages that a client can receive. They arrive in order and from a
+// single state, even while the values change.
+func TestReads_LargeResponses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newCluster(t, 1, nil)[0]
 		const size, n = 200 << 10, 40
@@ -119,16 +119,16 @@ func TestReads_LargeAnswers(t *testing.T) {
 				t.Errorf("outcome %d: key %s with %d bytes at %d", i, row.GetKey(), len(row.GetValue()), headers[i].GetRevision())
 			}
 		}
-		if err := stream.Send(&pb.ReadsRequest{Reads: make([]*pb.Read, readMessage+1)}); err != nil {
+		if err := stream.Send(&pb.ReadsRequest{Reads: make([]*pb.Read, maxReadsPerMessage+1)}); err != nil {
 			t.Fatal(err)
 		}
 		_, err := stream.Recv()
-		refusedAs(t, err, catalog.ErrTooLarge)
+		wantCode(t, err, catalog.ErrTooLarge)
 	})
 }
 
-// Without a leader, every read of a batch gets that error within two seconds, and the stream ends, so
-// that the caller uses another node.
+// Without a leader, every read in a batch fails within two seconds, and the stream is closed so
+// that the client switches to another node.
 func TestReads_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, followers := leaderOf(t, newCluster(t, 3, nil))
@@ -149,7 +149,7 @@ func TestReads_NoLeader(t *testing.T) {
 			}
 		}
 		_, err := stream.Recv()
-		refusedAs(t, err, catalog.ErrUnavailable)
+		wantCode(t, err, catalog.ErrUnavailable)
 		if d := time.Since(start); d > 2*time.Second {
 			t.Errorf("took %s", d)
 		}

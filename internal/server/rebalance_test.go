@@ -9,12 +9,12 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The buckets of a tablet server are moved away. The new server learns of its replicas before the
-// old ones are removed. The old server learns of each replica that it must delete, and is not sent
-// a deletion again that it acknowledged.
+// When the buckets of a tablet server are moved, the new server is notified of its replicas before
+// the old ones are removed. The old server is notified of each replica that it must delete, and an
+// acknowledged deletion is not sent again.
 func TestRebalance(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		ctx := timeout(t, time.Minute)
 		must := func(_ any, err error) {
 			t.Helper()
@@ -34,11 +34,11 @@ func TestRebalance(t *testing.T) {
 			}
 		}
 		_, err := s.placement.CancelRebalance(ctx, &pb.CancelRebalanceRequest{})
-		refusedAs(t, err, catalog.ErrNoRebalanceInProgress)
+		wantCode(t, err, catalog.ErrNoRebalanceInProgress)
 		_, err = s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{MaxMoves: -1})
-		refusedAs(t, err, catalog.ErrInvalidArgument)
+		wantCode(t, err, catalog.ErrInvalidArgument)
 		if r, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{}); err != nil || r.GetRebalance() != nil {
-			t.Fatalf("a plan before any: %v, %v", r, err)
+			t.Fatalf("before the first plan: %v, %v", r, err)
 		}
 		must(s.placement.TagServers(ctx, &pb.TagServersRequest{ServerIds: []int32{1}, Tag: pb.ServerTag_SERVER_TAG_PERMANENT_OFFLINE}))
 		old, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: incs[1]})
@@ -57,7 +57,7 @@ func TestRebalance(t *testing.T) {
 			t.Fatalf("started: %v, %v", r, err)
 		}
 		_, err = s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{})
-		refusedAs(t, err, catalog.ErrRebalanceFailure)
+		wantCode(t, err, catalog.ErrRebalanceFailure)
 		// The new server reports itself in sync for each replica that it gets.
 		synced := map[int32]bool{}
 		for len(synced) < 2 {
@@ -91,11 +91,11 @@ func TestRebalance(t *testing.T) {
 			return nextStep(t, f).GetDeletions()
 		}
 		if got := again(); len(got) != 2 {
-			t.Errorf("a new feed tells the deletions %v, want both", got)
+			t.Errorf("a new feed reports deletions %v, want both", got)
 		}
 		must(s.placement.AckDeletions(ctx, ack))
 		if got := again(); len(got) != 0 {
-			t.Errorf("acknowledged deletions are told again: %v", got)
+			t.Errorf("acknowledged deletions were sent again: %v", got)
 		}
 		end, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{})
 		if err != nil || end.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_COMPLETED || len(end.GetPhases()) != 0 {

@@ -15,31 +15,31 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// maxRouteRows and maxRouteBytes limit the rows of one Route.
+// maxRouteRows and maxRouteBytes limit the number and total size of the rows in one Route request.
 const (
 	maxRouteRows  = 1024
 	maxRouteBytes = 1 << 20
-	// maxRouteMessage limits the error message of one row.
+	// maxRouteMessage limits the length of the error message for one row.
 	maxRouteMessage = 1 << 10
 )
 
 // Route implements pb.CatalogServer.
 func (s *service) Route(ctx context.Context, r *pb.RouteRequest) (*pb.RouteResponse, error) {
 	if r.GetCreatePartitions() {
-		if err := s.permit(ctx, callOf(ctx), &pb.CreatePartitionsRequest{Table: r.GetTable(), TableId: r.TableId}); err != nil {
+		if err := s.authorize(ctx, callOf(ctx), &pb.CreatePartitionsRequest{Table: r.GetTable(), TableId: r.TableId}); err != nil {
 			return nil, err
 		}
 	}
-	routed, err := answer(ctx, s.Server, r, checkRoute, routeRows)
+	routed, err := serveRead(ctx, s.Server, r, checkRoute, routeRows)
 	if err != nil {
 		return nil, err
 	}
 	if len(routed.missing) == 0 {
 		return routed.response, nil
 	}
-	res, refusal := s.propose(ctx, envelope(wire.Ref{}, callOf(ctx).name), routed.creation())
-	if refusal != nil && api.RetryOf(refusal) != api.RetryNone {
-		return nil, refusal
+	res, rejectErr := s.propose(ctx, envelope(wire.Ref{}, callOf(ctx).name), routed.createCommand())
+	if rejectErr != nil && api.RetryOf(rejectErr) != api.RetryNone {
+		return nil, rejectErr
 	}
 	v, err := s.readAtLeast(ctx, max(res.Revision, routed.revision))
 	if err == nil {
@@ -50,9 +50,9 @@ func (s *service) Route(ctx context.Context, r *pb.RouteRequest) (*pb.RouteRespo
 	} else if err != nil {
 		return nil, err
 	}
-	if refusal != nil {
+	if rejectErr != nil {
 		for i := range routed.missing {
-			routed.response.Outcomes[i] = noRoute(refusal)
+			routed.response.Outcomes[i] = noRoute(rejectErr)
 		}
 	}
 	return routed.response, nil
@@ -61,34 +61,34 @@ func (s *service) Route(ctx context.Context, r *pb.RouteRequest) (*pb.RouteRespo
 func checkRoute(r *pb.RouteRequest) error {
 	switch n := len(r.GetRows()); {
 	case n == 0:
-		return refuse(catalog.ErrInvalidArgument, `rows is empty, want 1 to %d JSON objects of columns, as {"a":1}`, maxRouteRows)
+		return reject(catalog.ErrInvalidArgument, `rows is empty, must have 1 to %d JSON objects of column values, such as {"a":1}`, maxRouteRows)
 	case n > maxRouteRows:
-		return tooLarge(maxRouteRows, n, "rows has %d rows, want 1 to %d", n, maxRouteRows)
+		return tooLarge(maxRouteRows, n, "rows has %d entries, must have 1 to %d", n, maxRouteRows)
 	}
 	size := 0
 	for _, row := range r.GetRows() {
 		size += len(row)
 	}
 	if size > maxRouteBytes {
-		return tooLarge(maxRouteBytes, size, "rows has %d bytes, want %d at most", size, maxRouteBytes)
+		return tooLarge(maxRouteBytes, size, "rows has %d bytes, above the limit of %d", size, maxRouteBytes)
 	}
 	return checkTable(r.GetTable(), r.TableId)
 }
 
-// routedRows are the outcomes of rows, routed by one state.
+// routedRows is the result of routing a request's rows against a single state.
 type routedRows struct {
 	response *pb.RouteResponse
 	revision catalog.Revision
 	table    *catalog.Table
-	// missing has the partitions to create, by the indexes of their rows.
+	// missing maps a row index to the name of the partition that must be created for it.
 	missing map[int]string
 }
 
-// creation returns the command that creates the missing partitions.
-func (r *routedRows) creation() catalog.CreatePartitions {
+// createCommand returns the command that creates the missing partitions.
+func (r *routedRows) createCommand() catalog.CreatePartitions {
 	cmd := catalog.CreatePartitions{Table: r.table.Path, TableID: catalog.Some(r.table.ID), IfNotExists: true}
 	seen := map[string]bool{}
-	for i := range r.response.Outcomes { // in the order of the rows, so that ids follow it
+	for i := range r.response.Outcomes { // iterate in row order, so that IDs are assigned in that order
 		if name, ok := r.missing[i]; ok && !seen[name] {
 			seen[name] = true
 			cmd.Specs = append(cmd.Specs, specNamed(r.table, name))
@@ -101,13 +101,13 @@ func specNamed(t *catalog.Table, name string) catalog.PartitionSpec {
 	return t.Spec(&catalog.Partition{Name: name})
 }
 
-// rowRouter routes rows by one state.
+// rowRouter routes rows against a single state.
 type rowRouter struct {
 	view
 	table *catalog.Table
-	// layout has the columns and keys of the table, and no partitions.
+	// layout has the table's columns and keys, but no partitions.
 	layout *routing.Layout
-	key    []byte // scratch
+	key    []byte // scratch buffer
 }
 
 func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
@@ -120,8 +120,8 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 		return routedRows{}, err
 	}
 	if router.layout.Keys().BucketKey() == nil {
-		return routedRows{}, refuse(catalog.ErrInvalidArgument, "table %s has no bucket key, so that its rows may be in any bucket; "+
-			"a table has one if it is created with a bucket key or a primary key", t.Path)
+		return routedRows{}, reject(catalog.ErrInvalidArgument, "table %s has no bucket key, so a row may be in any bucket; "+
+			"create the table with a bucket key or a primary key to route its rows", t.Path)
 	}
 	out := routedRows{
 		response: &pb.RouteResponse{Header: v.header, TableId: uint64(t.ID), Outcomes: make([]*pb.RouteOutcome, len(r.GetRows()))},
@@ -130,10 +130,10 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 	for i, text := range r.GetRows() {
 		route, err := router.route(text, r.GetExplain())
 		if unknown := (*routing.UnknownPartitionError)(nil); errors.As(err, &unknown) {
-			err = refuse(catalog.ErrPartitionNotExists, "partition '%s' of table %s does not exist", unknown.Name, t.Path)
+			err = reject(catalog.ErrPartitionNotExists, "partition '%s' of table %s does not exist", unknown.Name, t.Path)
 			if r.GetCreatePartitions() {
-				if refusal := router.creatable(unknown.Name); refusal != nil {
-					err = refusal
+				if rejectErr := router.checkCreatable(unknown.Name); rejectErr != nil {
+					err = rejectErr
 				} else {
 					out.missing[i] = unknown.Name
 				}
@@ -148,8 +148,8 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 	return out, nil
 }
 
-// layoutOf returns a layout with one partition, or none. It has no leaders, because it would list
-// the leaders of all buckets.
+// layoutOf returns a layout that contains only partition p, or no partition if p is nil. It omits
+// the placement, because the layout would otherwise list the leaders of all buckets.
 func (r *rowRouter) layoutOf(p *catalog.Partition) (*routing.Layout, error) {
 	t := *r.table
 	t.Placement = nil
@@ -207,9 +207,9 @@ func (r *rowRouter) explain(p *catalog.Partition, row []routing.Value) (*pb.Rout
 	return &pb.RouteExplanation{KeyColumns: e.KeyColumns, Key: e.Key, Format: e.Format, Function: e.Function, Hash: e.Hash, BucketCountSource: e.Why}, err
 }
 
-// creatable returns why a partition cannot be created, if its name is the reason. Such a partition
-// must be left out, because all missing partitions are created in one command.
-func (r *rowRouter) creatable(name string) error {
+// checkCreatable returns an error if a partition with this name cannot be created. Such a partition
+// must be excluded, because it would fail the single command that creates all missing partitions.
+func (r *rowRouter) checkCreatable(name string) error {
 	spec := specNamed(r.table, name)
 	if _, err := catalog.PartitionName(r.table, spec, true); err != nil {
 		return err
@@ -217,10 +217,11 @@ func (r *rowRouter) creatable(name string) error {
 	return autopartition.CheckCreate(r.table, spec, r.Cluster().Wall)
 }
 
-// noRoute returns the outcome of a row that has no route. An error without a code is about the row.
+// noRoute returns the outcome for a row that cannot be routed. An error without a code means that
+// the row is invalid.
 func noRoute(err error) *pb.RouteOutcome {
 	if api.CodeOf(err) == catalog.ErrUnknownServerError {
-		err = refuse(catalog.ErrInvalidArgument, "%s", strings.TrimPrefix(err.Error(), "routing: "))
+		err = reject(catalog.ErrInvalidArgument, "%s", strings.TrimPrefix(err.Error(), "routing: "))
 	}
 	e := wire.ErrorJSON(err).Error
 	if len(e.Message) > maxRouteMessage { // the message may quote the row

@@ -11,8 +11,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// routes returns the routes of rows as "partition bucket/count", or the code of the refusal.
-func (s *served) routes(r *pb.RouteRequest) []string {
+// routes returns the route of each row as "partition bucket/count", or its error code.
+func (s *testNode) routes(r *pb.RouteRequest) []string {
 	s.t.Helper()
 	var out []string
 	for _, o := range must(s.catalog.Route(s.ctx(), r))(s.t).GetOutcomes() {
@@ -26,10 +26,11 @@ func (s *served) routes(r *pb.RouteRequest) []string {
 	return out
 }
 
-// Each row has its own outcome: its bucket by the count of its partition, also after a rescale, or its error.
+// Each row has its own outcome: either an error, or a bucket computed from its partition's bucket
+// count, even after a rescale.
 func TestCatalog_Route(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d1", Listeners: []string{"t1:9123"}, TtlMs: 600_000}))(t)
 		s.ordersTable(4)
 		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("old")}))(t)
@@ -56,23 +57,23 @@ func TestCatalog_Route(t *testing.T) {
 			code catalog.Code
 			want string
 		}{
-			{&pb.RouteRequest{Table: "shop.orders"}, catalog.ErrInvalidArgument, "rows is empty, want 1 to 1024"},
-			{&pb.RouteRequest{Table: "shop.orders", Rows: make([]string, 1025)}, catalog.ErrTooLarge, "rows has 1025 rows, want 1 to 1024"},
+			{&pb.RouteRequest{Table: "shop.orders"}, catalog.ErrInvalidArgument, "rows is empty, must have 1 to 1024"},
+			{&pb.RouteRequest{Table: "shop.orders", Rows: make([]string, 1025)}, catalog.ErrTooLarge, "rows has 1025 entries, must have 1 to 1024"},
 			{&pb.RouteRequest{Table: "shop.none", Rows: r.GetRows()}, catalog.ErrTableNotExist, "shop.none"},
 		} {
 			_, err := s.catalog.Route(s.ctx(), tt.r)
-			if err := refusedAs(t, err, tt.code); !strings.Contains(err.Error(), tt.want) {
+			if err := wantCode(t, err, tt.code); !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("%v, want %q", err, tt.want)
 			}
 		}
 	})
 }
 
-// Missing partitions are created together, each once, with the count of the table. If a value is not valid for
-// a partition, or a limit is reached, only the rows concerned are refused.
+// Missing partitions are created in one command, once each, with the table's bucket count. If a
+// partition value is invalid or a limit is reached, only the affected rows fail.
 func TestCatalog_Route_CreatePartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		s.ordersTable(4)
 		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("old")}))(t)
 		must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
@@ -97,10 +98,10 @@ func TestCatalog_Route_CreatePartitions(t *testing.T) {
 	})
 }
 
-// Reading routes requires the right to read. Creating partitions requires the right to write.
-func TestCatalog_Route_Rights(t *testing.T) {
+// Routing rows requires the Reader role. Creating partitions requires the Writer role.
+func TestCatalog_Route_Permissions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
 		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"), ann.grant("bob reader shop"))
 		must(ann.catalog.CreateTable(s.ctx(), &pb.CreateTableRequest{
@@ -110,7 +111,7 @@ func TestCatalog_Route_Rights(t *testing.T) {
 		must(bob.catalog.Route(s.ctx(), r))(t)
 		r.CreatePartitions = true
 		_, err := bob.catalog.Route(s.ctx(), r)
-		refusedAs(t, err, catalog.ErrAuthorization)
+		wantCode(t, err, catalog.ErrAuthorization)
 		s.ok(ann.grant("bob writer shop"))
 		if o := must(bob.catalog.Route(s.ctx(), r))(t).GetOutcomes()[0]; o.GetRoute().GetPartition() != "x" {
 			t.Errorf("a writer gets %v", o)
@@ -118,7 +119,7 @@ func TestCatalog_Route_Rights(t *testing.T) {
 	})
 }
 
-// Over HTTP, rows are plain JSON objects, and no digit of a number is lost.
+// Over HTTP, rows are plain JSON objects, and numbers keep their full precision.
 func TestHTTP_Route(t *testing.T) {
 	w, _ := newWeb(t)
 	w.do("POST", "/v1/databases", `{"name":"shop"}`)
@@ -130,7 +131,7 @@ func TestHTTP_Route(t *testing.T) {
 		{`{"rows":[{"id":1,"x":"\ud800"},{"id":1}]}`, `an unpaired surrogate"}},{"route":`},
 		{`{"rows":["{\"id\":1}",null,7]}`, `"outcomes":[{"error":{"code":"INVALID_ARGUMENT","message":"invalid row: expected a JSON object"}},`},
 		{`{"rows":[{"id":1}],"row":1}`, `unknown field`},
-		{`{"rows":{"id":1}}`, `rows is {\"id\":1}, want a list of JSON objects`},
+		{`{"rows":{"id":1}}`, `rows is {\"id\":1}, must be a list of JSON objects`},
 		{"{\"rows\":[{\"id\":1,\"x\":\"\xff\"}]}", `not valid UTF-8`},
 		{`{"rows":null}`, `rows is empty`},
 		{``, `rows is empty`},
@@ -142,10 +143,10 @@ func TestHTTP_Route(t *testing.T) {
 	}
 }
 
-// Lists of partitions can omit the assignments, and lists of servers can have bucket counts.
-func TestLists_ForManyRows(t *testing.T) {
+// Partition lists can omit assignments, and server lists can include bucket counts.
+func TestLists_AssignmentAndCountOptions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		for id := range int32(2) {
 			must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: id + 1, DirectoryId: "d" + string('1'+id), Listeners: []string{"t:9123"}, TtlMs: 600_000}))(t)
 		}

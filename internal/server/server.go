@@ -22,15 +22,15 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Server answers the calls of one node. All methods may be called concurrently.
+// Server serves the API of one node. It is safe for concurrent use.
 type Server struct {
 	cfg     Config
 	node    *raftnode.Node
-	id      string // of the node
+	id      string // node ID
 	metrics *metrics
 	grpc    *grpc.Server
-	memory  *bufconn.Listener // connects HTTP to grpc
-	local   *bufconn.Listener // connects the host program to grpc
+	memory  *bufconn.Listener // connects the HTTP gateway to the gRPC server
+	local   *bufconn.Listener // connects the embedding application to the gRPC server
 	gateway *grpc.ClientConn
 	front   *Front
 	calls   calls
@@ -38,30 +38,31 @@ type Server struct {
 	budgets *budgets
 	methods map[string]grpc.MethodInfo // by full name
 	hosted  map[string]bool            // the methods of Config.RegisterServices
-	spools  chan struct{}              // holds one value for each snapshot in transfer
+	spools  chan struct{}              // semaphore for snapshot transfers
 
 	hostedCalls       atomic.Int64 // in flight
 	serving, draining atomic.Bool
-	closing           context.Context //nolint:containedctx // ends when Close begins, which ends streams
+	closing           context.Context //nolint:containedctx // canceled when Close starts, which terminates streams
 	close             context.CancelFunc
-	// planning holds a value while a plan is computed.
+	// planning is a semaphore that allows one rebalance plan to be computed at a time.
 	planning chan struct{}
-	// auditFault is the error of the last write to the audit log, nil if it succeeded.
-	auditFault atomic.Pointer[error]
-	// requests limits the requests of each principal, and refusals the audit log lines about
-	// refusals.
-	requests, refusals *rates
-	once               sync.Once
-	group              sync.WaitGroup
+	// auditErr is the error from the last write to the audit log, or nil if it succeeded.
+	auditErr atomic.Pointer[error]
+	// requests limits the request rate of each principal. rejections limits the rate of audit
+	// records for rejected requests.
+	requests, rejections *rateLimiter
+	once                 sync.Once
+	group                sync.WaitGroup
 }
 
-// services are the services of the API.
+// services lists the gRPC services of the API.
 var services = []*grpc.ServiceDesc{
 	&pb.Catalog_ServiceDesc, &pb.Placement_ServiceDesc, &pb.Storage_ServiceDesc, &pb.KV_ServiceDesc, &pb.Watch_ServiceDesc, &pb.Cluster_ServiceDesc,
 	&pb.Access_ServiceDesc,
 }
 
-// service has the handlers of all calls of the API, except for writes, which Server.unary answers.
+// service implements the handlers of all API calls except writes, which Server.unary executes
+// directly.
 type service struct {
 	*Server
 	pb.UnimplementedCatalogServer
@@ -73,13 +74,14 @@ type service struct {
 	pb.UnimplementedAccessServer
 }
 
-// New returns a server. It accepts no connections before Serve, and must be closed in any case.
+// New returns a Server. It accepts no network connections until Serve is called. The caller must
+// call Close even if it never calls Serve.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("config: %w", err)
 	}
 	s := &Server{cfg: cfg.withDefaults(), node: cfg.Node, planning: make(chan struct{}, 1), spools: make(chan struct{}, maxSpools)}
-	s.requests, s.refusals = newRates(s.cfg.MaxRequests), newRates(maxRefusals)
+	s.requests, s.rejections = newRateLimiter(s.cfg.MaxRequests), newRateLimiter(maxAuditedRejections)
 	s.budgets = newBudgets(s.cfg.RequestBytes)
 	s.closing, s.close = context.WithCancel(context.Background())
 	st := s.node.Status()
@@ -116,12 +118,13 @@ func New(cfg Config) (*Server, error) {
 	}
 	s.local = bufconn.Listen(memoryBuffer)
 	s.serveMemory(memoryListener{s.local, false})
-	s.group.Go(s.endCalls)
+	s.group.Go(s.monitorCalls)
 	s.group.Go(s.findAccessFloor)
 	return s, nil
 }
 
-// registrar registers the services of the host program. gRPC would exit the process on a duplicate.
+// registrar registers the services of the embedding application. It reports a duplicate service as
+// an error, whereas gRPC would exit the process.
 type registrar struct {
 	server *grpc.Server
 	err    error
@@ -136,8 +139,8 @@ func (r *registrar) RegisterService(d *grpc.ServiceDesc, impl any) {
 	r.server.RegisterService(d, impl)
 }
 
-// DrainHosted rejects new calls to the services of the host program, and waits until those in flight have
-// finished or ctx is done. They can still use the node meanwhile.
+// DrainHosted rejects new calls to the services of the embedding application, and waits until the
+// calls in flight have finished or ctx is done. Those calls can still use the node in the meantime.
 func (s *Server) DrainHosted(ctx context.Context) {
 	s.draining.Store(true)
 	for s.hostedCalls.Load() > 0 && ctx.Err() == nil {
@@ -158,13 +161,14 @@ func methodsOf(s *grpc.Server) map[string]grpc.MethodInfo {
 // memoryBuffer is the buffer size of an in-memory connection in each direction.
 const memoryBuffer = 256 << 10
 
-// DialLocal returns an in-memory gRPC connection without TLS, whose caller is this node.
+// DialLocal returns an in-memory gRPC connection without TLS. Calls on it are authenticated as this
+// node.
 func (s *Server) DialLocal(ctx context.Context) (net.Conn, error) { return s.local.DialContext(ctx) }
 
-// Flow control windows: how many bytes a client may send that the server has not read yet, on one
-// stream, and on all streams of a connection together.
+// Flow control windows limit how many unread bytes a client may send per stream and per connection.
 const (
-	// A unary handler waits for its whole message before it reads, so the window must hold it.
+	// A unary handler waits for its whole message before reading it, so the message must fit in the
+	// window.
 	streamWindow = messageBytes + maxFrameBytes
 	connWindow   = 4 << 20
 )
@@ -173,13 +177,14 @@ func (s *Server) options() []grpc.ServerOption {
 	out := []grpc.ServerOption{
 		grpc.ForceServerCodecV2(codec{}),
 		grpc.Creds(s.portCredentials()),
-		// Without workers every call starts a new goroutine, whose stack has to grow again. A write
+		// Without workers, every call starts a new goroutine whose stack has to grow again. A write
 		// occupies its worker until it is applied, so there must be more workers than cores.
 		grpc.NumStreamWorkers(uint32(128 * runtime.GOMAXPROCS(0))),
-		// Fixed windows: gRPC's estimator would ping the peer as long as data arrives.
+		// Use static windows, because gRPC's BDP estimator would keep pinging the peer while data
+		// arrives.
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
-		grpc.ReadBufferSize(0), // meteredConn has the buffer
+		grpc.ReadBufferSize(0), // meteredConn already buffers reads
 		grpc.MaxRecvMsgSize(messageBytes),
 		grpc.InTapHandle(s.tap),
 		grpc.ChainStreamInterceptor(s.stream),
@@ -196,12 +201,14 @@ func (s *Server) options() []grpc.ServerOption {
 	return out
 }
 
-// Serve answers calls on both listeners until Close, and then returns nil, or until one of them
-// fails. Either may be nil. It closes the listeners and may be called once. If the node has
-// certificates, both listeners use TLS.
+// Serve serves gRPC on api and HTTP on http. Either listener may be nil. Both use TLS if the node
+// has certificates.
+//
+// Serve blocks until a listener fails or Close is called, and returns nil in the latter case. It
+// closes the listeners and may be called only once.
 func (s *Server) Serve(api, http net.Listener) error {
 	if !s.serving.CompareAndSwap(false, true) {
-		return errors.New("server: Serve was called before")
+		return errors.New("server: Serve called more than once")
 	}
 	ends := make(chan error, 2)
 	n := 0
@@ -219,7 +226,7 @@ func (s *Server) Serve(api, http net.Listener) error {
 		})
 	}
 	serve(api, "grpc", func(l net.Listener) error {
-		return s.grpc.Serve(listen(l, s.metrics.refused("pending_connections")))
+		return s.grpc.Serve(listen(l, s.metrics.rejected("pending_connections")))
 	})
 	serve(http, "http", s.front.Serve)
 	for range n {
@@ -238,8 +245,8 @@ func (s *Server) Serve(api, http net.Listener) error {
 
 func (s *Server) isClosing() bool { return s.closing.Err() != nil }
 
-// Close ends streams with UNAVAILABLE, waits for running calls until ctx ends, and then cuts them
-// off. It closes the listeners, and returns ctx's error if calls were cut off.
+// Close closes the listeners, terminates streams with UNAVAILABLE, and waits for calls in flight.
+// If ctx is done first, it aborts the remaining calls and returns the context's error.
 func (s *Server) Close(ctx context.Context) error {
 	var err error
 	s.once.Do(func() {

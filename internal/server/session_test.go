@@ -10,12 +10,12 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// TestAccess_Sessions: only the principal that opened a session, and operators, may renew it, end
-// it and create its keys. Other callers get the error for an ended session, which does not refer to
-// their own record.
+// Only operators and the principal that opened a session may renew it, close it or create keys in
+// it. Other callers get the error for an expired session, which does not refer to their own client
+// record.
 func TestAccess_Sessions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		ann, bob, cid := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob"), s.at(s.nodes[0], "cid")
 		s.ok(ann.grant("ann operator"), ann.grant("bob writer"), ann.grant("cid writer"))
 		id := must(bob.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{TtlMs: 10_000}))(t).GetClientId()
@@ -42,18 +42,18 @@ func TestAccess_Sessions(t *testing.T) {
 		for name, f := range use {
 			s.ok(f(bob), f(ann))
 			if err := f(cid); err == nil || !strings.Contains(err.Error(), "session "+strconv.FormatUint(id, 10)+" has ended") {
-				t.Errorf("%s in another's session: %v", name, err)
+				t.Errorf("%s in another principal's session: %v", name, err)
 			}
 		}
 		_, err := cid.cluster.UnregisterClient(s.ctx(), &pb.UnregisterClientRequest{ClientId: id})
-		refusedAs(t, err, catalog.ErrSessionExpired)
+		wantCode(t, err, catalog.ErrSessionExpired)
 		s.ok(use["renew"](bob))
 		_, err = ann.cluster.UnregisterClient(s.ctx(), &pb.UnregisterClientRequest{ClientId: id})
 		s.ok(err)
-		refusedAs(t, use["renew"](bob), catalog.ErrSessionExpired)
+		wantCode(t, use["renew"](bob), catalog.ErrSessionExpired)
 		_, err = bob.kv.Get(s.ctx(), &pb.GetRequest{Key: "k"})
-		refusedAs(t, err, catalog.ErrKeyNotExist)
+		wantCode(t, err, catalog.ErrKeyNotExist)
 		_, err = bob.cluster.RenewClient(s.ctx(), &pb.RenewClientRequest{})
-		refusedAs(t, err, catalog.ErrInvalidArgument)
+		wantCode(t, err, catalog.ErrInvalidArgument)
 	})
 }

@@ -20,18 +20,18 @@ import (
 // snapshotChunk is the size of the snapshot data in one message.
 const snapshotChunk = 256 << 10
 
-// maxSpools limits the snapshots that are sent or received at the same time. Each has a temporary
-// file as large as the state, usually on the disk of the log.
+// maxSpools limits the number of concurrent snapshot transfers. Each needs a temporary file as
+// large as the state, usually on the same disk as the log.
 const maxSpools = 4
 
-// spool creates a temporary file for a snapshot. The file has no name, so that nothing remains if
-// the process is killed. free closes it and releases its disk space.
+// spool creates a temporary file for a snapshot. The file is unlinked immediately, so nothing is
+// left behind if the process is killed. Calling free closes it and releases its disk space.
 func (s *Server) spool() (f *os.File, free func(), err error) {
 	select {
 	case s.spools <- struct{}{}:
 	default:
-		s.metrics.refused("snapshots")()
-		return nil, nil, busy(maxSpools, "this node sends and receives %d snapshots, as many as it may at a time: try again when one is done, or ask another node", maxSpools)
+		s.metrics.rejected("snapshots")()
+		return nil, nil, busy(maxSpools, "this node has reached its limit of %d concurrent snapshot transfers: retry later, or use another node", maxSpools)
 	}
 	f, err = os.CreateTemp(s.cfg.SpoolDir, "stave-snapshot-*.tmp")
 	if err == nil {
@@ -49,20 +49,20 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 	}, nil
 }
 
-// spoolError returns the error for a fault of the directory for temporary files.
+// spoolError converts a failure of the temporary file to a NO_SPACE error.
 func spoolError(err error) error {
-	return refuse(catalog.ErrNoSpace, "spool a snapshot: %s", err)
+	return reject(catalog.ErrNoSpace, "temporary snapshot file: %s", err)
 }
 
-// SnapshotSave implements pb.ClusterServer. It writes the snapshot to a file before it sends the
-// first byte, so that a slow caller delays nobody.
+// SnapshotSave implements pb.ClusterServer. It writes the whole snapshot to a file before sending
+// it, so that a slow client does not block anything else.
 func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreamingServer[pb.SnapshotChunk]) error {
 	want, err := wire.ConsistencyFromProto(r.GetConsistency())
 	if err != nil {
 		return err
 	}
 	if want.Level == wire.Stale {
-		return refuse(catalog.ErrInvalidArgument, "consistency.level is STALE, want LINEARIZABLE, or AT_LEAST with the oldest revision that will do")
+		return reject(catalog.ErrInvalidArgument, "consistency.level is STALE, must be LINEARIZABLE, or AT_LEAST with the oldest acceptable revision")
 	}
 	f, free, err := s.spool()
 	if err != nil {
@@ -78,12 +78,12 @@ func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreami
 
 // save writes a snapshot with the requested consistency to a file.
 func (s *service) save(ctx context.Context, want wire.Consistency, f *os.File) (*catalog.State, error) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withRequestTimeout(ctx)
 	defer cancel()
 	ctx, release := s.node.UntilIsolated(ctx)
 	defer release()
 	st, err := s.node.Snapshot(ctx, level(want), f)
-	return st, fileOrOther(err)
+	return st, wrapFileError(err)
 }
 
 func (s *service) sendFile(f *os.File, h *pb.ResponseHeader, out grpc.ServerStreamingServer[pb.SnapshotChunk]) error {
@@ -106,8 +106,8 @@ func (s *service) sendFile(f *os.File, h *pb.ResponseHeader, out grpc.ServerStre
 	return nil
 }
 
-// SnapshotRestore implements pb.ClusterServer. The node gets the snapshot only after the last chunk
-// has arrived, and verifies all of it before it changes anything.
+// SnapshotRestore implements pb.ClusterServer. It passes the snapshot to the node only after the
+// last chunk has arrived, and the node verifies all of it before changing anything.
 func (s *service) SnapshotRestore(in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse]) error {
 	if s.node.Leader() != s.id {
 		return &raftnode.NotLeaderError{}
@@ -134,11 +134,11 @@ func (s *service) SnapshotRestore(in grpc.ClientStreamingServer[pb.SnapshotResto
 		callOf(in.Context()).writing.Store(false) // Restore reports an unknown outcome itself
 		return restoreError(err)
 	}
-	ctx, cancel := s.bounded(in.Context())
+	ctx, cancel := s.withRequestTimeout(in.Context())
 	defer cancel()
 	st, err := s.node.Read(ctx, raftnode.Linearizable.In(inc))
 	if err != nil {
-		return fmt.Errorf("restored as incarnation %s, which cannot be read: %w", inc, err)
+		return fmt.Errorf("snapshot was restored as incarnation %s, but reading the new state failed: %w", inc, err)
 	}
 	cl := st.Cluster()
 	return in.SendAndClose(&pb.SnapshotRestoreResponse{
@@ -146,22 +146,22 @@ func (s *service) SnapshotRestore(in grpc.ClientStreamingServer[pb.SnapshotResto
 	})
 }
 
-// receive writes the caller's chunks to a file, and returns the last one.
+// receive writes the client's chunks to f and returns the last chunk.
 func (s *service) receive(in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse], f *os.File) (*pb.SnapshotRestoreRequest, error) {
 	size := int64(0)
 	for {
 		m, err := in.Recv()
 		if errors.Is(err, io.EOF) {
-			return nil, refuse(catalog.ErrInvalidArgument, "the snapshot ends after %d bytes without a chunk marked last", size)
+			return nil, reject(catalog.ErrInvalidArgument, "snapshot upload was closed after %d bytes without a chunk marked last", size)
 		}
 		if err != nil {
 			return nil, err
 		}
 		if n := len(m.GetData()); n > snapshotChunk {
-			return nil, tooLarge(snapshotChunk, n, "data of %d bytes is above %d", n, snapshotChunk)
+			return nil, tooLarge(snapshotChunk, n, "snapshot chunk of %d bytes exceeds the limit of %d", n, snapshotChunk)
 		}
 		if size += int64(len(m.GetData())); size > s.cfg.MaxSnapshot {
-			return nil, tooLarge(int(s.cfg.MaxSnapshot), int(size), "the snapshot is above %d bytes", s.cfg.MaxSnapshot)
+			return nil, tooLarge(int(s.cfg.MaxSnapshot), int(size), "snapshot exceeds the limit of %d bytes", s.cfg.MaxSnapshot)
 		}
 		if _, err := f.Write(m.GetData()); err != nil {
 			return nil, spoolError(err)
@@ -175,8 +175,9 @@ func (s *service) receive(in grpc.ClientStreamingServer[pb.SnapshotRestoreReques
 	}
 }
 
-// fileOrOther adds a code to a fault of the temporary file.
-func fileOrOther(err error) error {
+// wrapFileError converts an error from the temporary file with spoolError, and returns other errors
+// unchanged.
+func wrapFileError(err error) error {
 	var pe *fs.PathError
 	if errors.As(err, &pe) {
 		return spoolError(err)
@@ -184,16 +185,16 @@ func fileOrOther(err error) error {
 	return err
 }
 
-// restoreError adds a code to an error of Restore. An error that has no code and is not about a
-// file says that the snapshot is corrupt.
+// restoreError adds a code to an error from Restore. An error that has no code and is not a file
+// error means that the snapshot is corrupt.
 func restoreError(err error) error {
 	var code catalog.Code
 	var pe *fs.PathError
 	switch {
-	case errors.As(err, &code), errors.Is(err, raftnode.ErrClosed), isForeign(err):
+	case errors.As(err, &code), errors.Is(err, raftnode.ErrClosed), isStatusOrContextError(err):
 		return err
 	case errors.As(err, &pe):
 		return spoolError(err)
 	}
-	return refuse(catalog.ErrCorruptMessage, "%s", err)
+	return reject(catalog.ErrCorruptMessage, "%s", err)
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-func (s *served) save() []byte {
+func (s *testNode) save() []byte {
 	s.t.Helper()
 	var out bytes.Buffer
 	chunks := all(s.t, must(s.cluster.SnapshotSave(s.ctx(), &pb.SnapshotSaveRequest{}))(s.t), nil)
@@ -28,20 +28,20 @@ func (s *served) save() []byte {
 	return out.Bytes()
 }
 
-func (s *served) restore(data []byte, last bool) (*pb.SnapshotRestoreResponse, error) {
+func (s *testNode) restore(data []byte, last bool) (*pb.SnapshotRestoreResponse, error) {
 	s.t.Helper()
 	stream := must(s.cluster.SnapshotRestore(s.ctx()))(s.t)
 	for off := 0; off < len(data); off += 100 << 10 {
 		end := min(off+100<<10, len(data))
 		if err := stream.Send(&pb.SnapshotRestoreRequest{Data: data[off:end], Last: last && end == len(data)}); err != nil {
-			break // the answer says why
+			break // the response contains the error
 		}
 	}
 	return stream.CloseAndRecv()
 }
 
-// A restore brings back the content of a snapshot, on every node, as a new incarnation. Watches end
-// with RESTORED, and earlier positions are compacted.
+// A restore installs the contents of a snapshot on every node as a new incarnation. Watches fail
+// with RESTORED, and earlier revisions are compacted.
 func TestSnapshot_SaveAndRestore(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newCluster(t, 3, nil)
@@ -54,7 +54,7 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 		data := followers[0].save()
 		leader.put("after")
 		_, err := followers[0].restore(data, true)
-		refusedAs(t, err, catalog.ErrNotLeader)
+		wantCode(t, err, catalog.ErrNotLeader)
 		var watches []watchStream
 		for _, n := range nodes {
 			w, _ := n.open(&pb.WatchRequest{})
@@ -68,9 +68,9 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 			for err = nil; err == nil; {
 				_, err = watches[i].Recv()
 			}
-			refusedAs(t, err, catalog.ErrRestored)
+			wantCode(t, err, catalog.ErrRestored)
 			_, err := n.kv.Get(n.ctx(), &pb.GetRequest{Key: "after"})
-			refusedAs(t, err, catalog.ErrKeyNotExist)
+			wantCode(t, err, catalog.ErrKeyNotExist)
 			must(n.kv.Get(n.ctx(), &pb.GetRequest{Key: "g"}))(t)
 			compactedAndSnapshot(t, n, old)
 		}
@@ -78,20 +78,20 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 }
 
 // compactedAndSnapshot starts watches from a revision of an old incarnation.
-func compactedAndSnapshot(t *testing.T, n *served, old *pb.ResponseHeader) {
+func compactedAndSnapshot(t *testing.T, n *testNode, old *pb.ResponseHeader) {
 	t.Helper()
 	from := old.GetRevision()
 	_, err := must(n.watch.Watch(n.ctx(), &pb.WatchRequest{FromRevision: &from, Incarnation: old.GetIncarnation(), Snapshot: true}))(t).Recv()
-	refusedAs(t, err, catalog.ErrRestored)
+	wantCode(t, err, catalog.ErrRestored)
 	_, err = must(n.watch.Watch(n.ctx(), &pb.WatchRequest{FromRevision: &from}))(t).Recv()
-	c, ok := refusedAs(t, err, catalog.ErrCompacted).(*api.CompactedError)
+	c, ok := wantCode(t, err, catalog.ErrCompacted).(*api.CompactedError)
 	if !ok || uint64(c.Oldest) <= from {
 		t.Fatalf("compacted: %+v", c)
 	}
 	oldest := uint64(c.Oldest)
 	_, hello := n.open(&pb.WatchRequest{FromRevision: &oldest})
 	if hello.GetOldestRevision() != oldest {
-		t.Errorf("hello says %d is the oldest start, the error %d", hello.GetOldestRevision(), oldest)
+		t.Errorf("oldest start revision is %d in the hello, but %d in the error", hello.GetOldestRevision(), oldest)
 	}
 	w, _ := n.open(&pb.WatchRequest{FromRevision: &from, Snapshot: true})
 	rows := 0
@@ -113,11 +113,11 @@ func compactedAndSnapshot(t *testing.T, n *served, old *pb.ResponseHeader) {
 	}
 }
 
-// A snapshot that is damaged or incomplete changes nothing and leaves no file.
-func TestSnapshot_RestoreRefusals(t *testing.T) {
+// A corrupt or incomplete snapshot changes nothing and leaves no file behind.
+func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		dir := t.TempDir()
-		s := newServed(t, func(c *Config) { c.SpoolDir, c.MaxSnapshot = dir, 1<<20 })
+		s := newTestNode(t, func(c *Config) { c.SpoolDir, c.MaxSnapshot = dir, 1<<20 })
 		s.put("k")
 		data := s.save()
 		damaged := bytes.Clone(data)
@@ -137,7 +137,7 @@ func TestSnapshot_RestoreRefusals(t *testing.T) {
 		} {
 			t.Log(tt.name)
 			_, err := s.restore(tt.data, tt.last)
-			refusedAs(t, err, tt.code)
+			wantCode(t, err, tt.code)
 		}
 		after := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
 		if before.String() != after.String() {
@@ -148,22 +148,22 @@ func TestSnapshot_RestoreRefusals(t *testing.T) {
 		}
 		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 		_, err := must(s.cluster.SnapshotSave(s.ctx(), &pb.SnapshotSaveRequest{Consistency: level}))(t).Recv()
-		refusedAs(t, err, catalog.ErrInvalidArgument)
+		wantCode(t, err, catalog.ErrInvalidArgument)
 	})
 }
 
-// Callers that stop during a snapshot transfer occupy a bounded number of files. No file remains
-// after a kill, and the callers lose their place to others after a while.
-func TestSnapshot_CallersStandStill(t *testing.T) {
+// Clients that stall during a snapshot transfer occupy a limited number of files, and eventually
+// lose their slots to other clients. The files are unlinked, so none would remain after a crash.
+func TestSnapshot_StalledClients(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		dir := t.TempDir()
-		s := newServed(t, func(c *Config) { c.SpoolDir = dir })
+		s := newTestNode(t, func(c *Config) { c.SpoolDir = dir })
 		for i := range 3 {
 			must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: string(rune('a' + i)), Value: make([]byte, 500<<10)}))(t)
 		}
 		conn := s.dialFixed()
 		ctx, still := t.Context(), pb.NewClusterClient(conn)
-		for what, begin := range map[string]func() error{
+		for what, start := range map[string]func() error{
 			"save": func() error {
 				_, err := must(still.SnapshotSave(ctx, &pb.SnapshotSaveRequest{}))(t).Recv()
 				return err
@@ -174,19 +174,19 @@ func TestSnapshot_CallersStandStill(t *testing.T) {
 		} {
 			t.Log(what)
 			for range maxSpools {
-				if err := begin(); err != nil {
+				if err := start(); err != nil {
 					t.Fatal(err)
 				}
 			}
 			synctest.Wait()
 			_, err := must(s.cluster.SnapshotSave(ctx, &pb.SnapshotSaveRequest{}))(t).Recv()
-			refusedAs(t, err, catalog.ErrBusy)
+			wantCode(t, err, catalog.ErrBusy)
 			_, err = s.restore([]byte("x"), true)
-			refusedAs(t, err, catalog.ErrBusy)
+			wantCode(t, err, catalog.ErrBusy)
 			if left := must(os.ReadDir(dir))(t); len(left) != 0 {
-				t.Errorf("files with a name: %v", left)
+				t.Errorf("files were not unlinked: %v", left)
 			}
-			time.Sleep(stallAfter + 2*time.Second)
+			time.Sleep(stallTimeout + 2*time.Second)
 			s.save()
 		}
 	})

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// table reads a state and finds a table in it.
+// table reads a state and looks up a table in it.
 func (s *service) table(ctx context.Context, c *pb.Consistency, path string, id *uint64) (view, *catalog.Table, error) {
 	if err := checkTable(path, id); err != nil {
 		return view{}, nil, err
@@ -30,7 +30,7 @@ func (s *service) ListSnapshots(r *pb.ListSnapshotsRequest, out grpc.ServerStrea
 	if err != nil {
 		return err
 	}
-	list := chunks[*pb.PartitionSnapshots]{limit: r.GetLimit(), send: func(rows []*pb.PartitionSnapshots, next string) error {
+	list := chunker[*pb.PartitionSnapshots]{limit: r.GetLimit(), send: func(rows []*pb.PartitionSnapshots, next string) error {
 		return out.Send(&pb.ListSnapshotsResponse{Header: v.header, TableId: uint64(t.ID), Partitions: rows, Next: next})
 	}}
 	add := func(p *catalog.Partition) bool {
@@ -56,7 +56,7 @@ func (s *service) ListSnapshots(r *pb.ListSnapshotsRequest, out grpc.ServerStrea
 		}
 		add(p)
 	}
-	return list.end()
+	return list.finish()
 }
 
 // GetLakeSnapshot implements pb.StorageServer.
@@ -71,9 +71,9 @@ func (s *service) GetLakeSnapshot(r *pb.GetLakeSnapshotRequest, out grpc.ServerS
 	}
 	newest := v.LakeSnapshot(t.ID)
 	if newest.ID == 0 {
-		return refuse(catalog.ErrLakeSnapshotNotExist, "table %s has no lake snapshot", t.Path)
+		return reject(catalog.ErrLakeSnapshotNotExist, "table %s has no lake snapshot", t.Path)
 	}
-	list := chunks[*pb.LakeOffsets]{limit: r.GetLimit(), send: func(rows []*pb.LakeOffsets, next string) error {
+	list := chunker[*pb.LakeOffsets]{limit: r.GetLimit(), send: func(rows []*pb.LakeOffsets, next string) error {
 		return out.Send(&pb.GetLakeSnapshotResponse{
 			Header: v.header, TableId: uint64(t.ID), SnapshotId: uint64(newest.ID), CommitTimeMs: int64(newest.Committed), Offsets: rows, Next: next,
 		})
@@ -84,5 +84,5 @@ func (s *service) GetLakeSnapshot(r *pb.GetLakeSnapshotRequest, out grpc.ServerS
 			break
 		}
 	}
-	return list.end()
+	return list.finish()
 }

@@ -7,11 +7,11 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Each partition is listed with the bucket count of its creation, and a lake snapshot is complete
-// or does not exist.
+// Each partition is listed with the bucket count that it was created with, and a lake snapshot is
+// committed atomically.
 func TestStorage_OwnCounts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		storage := pb.NewStorageClient(s.conn)
 		server := must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}))(t)
 		s.ordersTable(2)
@@ -44,18 +44,18 @@ func TestStorage_OwnCounts(t *testing.T) {
 			{PartitionId: &p2.PartitionId, Buckets: []*pb.BucketOffset{{Bucket: 4, LogOffset: 10}}},
 		}}
 		_, err = storage.CommitLakeSnapshot(s.ctx(), lake)
-		refusedAs(t, err, catalog.ErrUnknownTableOrBucket)
+		wantCode(t, err, catalog.ErrUnknownTableOrBucket)
 		got, err := storage.GetLakeSnapshot(s.ctx(), &pb.GetLakeSnapshotRequest{Table: "shop.orders"})
 		if err == nil {
 			_, err = got.Recv()
 		}
-		refusedAs(t, err, catalog.ErrLakeSnapshotNotExist)
+		wantCode(t, err, catalog.ErrLakeSnapshotNotExist)
 		lake.Offsets[1].Buckets[0].Bucket = 3
 		must(storage.CommitLakeSnapshot(s.ctx(), lake))(t)
 		got, err = storage.GetLakeSnapshot(s.ctx(), &pb.GetLakeSnapshotRequest{Table: "shop.orders"})
-		answer := all(t, got, err)[0]
-		if o := answer.GetOffsets(); answer.GetSnapshotId() != 1 || len(o) != 2 || len(o[0].GetBuckets()) != 2 || o[1].GetBuckets()[3].GetLogOffset() != 10 {
-			t.Errorf("lake snapshot: %v", answer)
+		response := all(t, got, err)[0]
+		if o := response.GetOffsets(); response.GetSnapshotId() != 1 || len(o) != 2 || len(o[0].GetBuckets()) != 2 || o[1].GetBuckets()[3].GetLogOffset() != 10 {
+			t.Errorf("lake snapshot: %v", response)
 		}
 	})
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// writtenTable returns the table that a write changed. It looks the table up by the id from the
-// result or the request, so that a new table at the same path is not returned instead. It returns
-// nil if the table was dropped since.
-func (w written) writtenTable(path string, id *uint64) *pb.Table {
+// writtenTable returns the table that a write changed, or nil if the table has since been dropped.
+// It looks the table up by the ID in the result or the request, so that it never returns a new
+// table at the same path.
+func (w writeResult) writtenTable(path string, id *uint64) *pb.Table {
 	if len(w.ids) > 0 {
 		id = &w.ids[0].First
 	}
@@ -26,7 +26,7 @@ func (w written) writtenTable(path string, id *uint64) *pb.Table {
 
 // GetTable implements pb.CatalogServer.
 func (s *service) GetTable(ctx context.Context, r *pb.GetTableRequest) (*pb.TableResponse, error) {
-	return answer(ctx, s.Server, r, checkGetTable, getTable)
+	return serveRead(ctx, s.Server, r, checkGetTable, getTable)
 }
 
 func checkGetTable(r *pb.GetTableRequest) error { return checkTable(r.GetTable(), r.TableId) }
@@ -56,20 +56,20 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 			return err
 		}
 	}
-	list := chunks[*pb.Table]{limit: r.GetLimit(), send: func(rows []*pb.Table, next string) error {
+	list := chunker[*pb.Table]{limit: r.GetLimit(), send: func(rows []*pb.Table, next string) error {
 		return out.Send(&pb.ListTablesResponse{Header: v.header, Tables: rows, Next: next})
 	}}
-	may := visible(out.Context())
+	perms := callerPermissions(out.Context())
 	for t := range v.Tables(r.GetDatabase()) {
-		if t.Path >= r.GetFrom() && may.Allows(catalog.Reader, t.Database()) && !list.add(t.Path, wire.TableToProto(t)) {
+		if t.Path >= r.GetFrom() && perms.Allows(catalog.Reader, t.Database()) && !list.add(t.Path, wire.TableToProto(t)) {
 			break
 		}
 	}
-	return list.end()
+	return list.finish()
 }
 
-// withoutHistory returns a table's message for answers about its partitions. It omits the layout
-// history, which would be most of the message if the table was rescaled often.
+// withoutHistory converts a table for use in a response about its partitions. It omits the layout
+// history, which would dominate the message for a frequently rescaled table.
 func withoutHistory(t *catalog.Table) *pb.Table {
 	short := *t
 	short.History = nil

@@ -16,24 +16,24 @@ import (
 
 // databaseUsage returns the usage of the largest databases that the caller may read.
 func databaseUsage(ctx context.Context, st *catalog.State) (out []*pb.Usage) {
-	may := visible(ctx)
-	for _, d := range st.LargestDatabases(func(name string) bool { return may.Allows(catalog.Reader, name) }) {
+	perms := callerPermissions(ctx)
+	for _, d := range st.LargestDatabases(func(name string) bool { return perms.Allows(catalog.Reader, name) }) {
 		out = append(out, &pb.Usage{Database: d.Name, UsedBytes: uint64(d.Used), QuotaBytes: uint64(d.Quota)})
 	}
 	return out
 }
 
-// serveMetrics omits the series of databases that the caller may not read, because any
-// certificate can scrape metrics.
+// serveMetrics serves /metrics. Any authenticated caller can scrape it, so it omits the series of
+// databases that the caller may not read.
 func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
-	may := visible(r.Context())
+	perms := callerPermissions(r.Context())
 	hidden := func(l *dto.LabelPair) bool {
-		return l.GetName() == "database" && !may.Allows(catalog.Reader, l.GetValue())
+		return l.GetName() == "database" && !perms.Allows(catalog.Reader, l.GetValue())
 	}
 	promhttp.HandlerFor(prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
 		families, err := s.cfg.Gatherer.Gather()
 		for _, f := range families {
-			if strings.HasPrefix(f.GetName(), "stave_") { // the registry may be the host program's
+			if strings.HasPrefix(f.GetName(), "stave_") { // the registry may belong to the embedding application
 				f.Metric = slices.DeleteFunc(f.Metric, func(m *dto.Metric) bool { return slices.ContainsFunc(m.GetLabel(), hidden) })
 			}
 		}

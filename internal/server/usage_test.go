@@ -14,7 +14,7 @@ import (
 
 func TestUsage_OnlyOfReadableDatabases(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		ann := s.at(s.nodes[0], "ann")
 		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"), ann.createDatabase("secret"), ann.grant("bob reader shop"))
 		registry, sizes := prometheus.NewRegistry(), prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "stave_size"}, []string{"database"})
@@ -29,7 +29,7 @@ func TestUsage_OnlyOfReadableDatabases(t *testing.T) {
 			}
 			c, page := &call{caller: caller{name: name}}, httptest.NewRecorder()
 			ctx := context.WithValue(s.ctx(), callKey{}, c)
-			s.ok(srv.permit(ctx, c, &pb.StatusRequest{}))
+			s.ok(srv.authorize(ctx, c, &pb.StatusRequest{}))
 			srv.serveMetrics(page, httptest.NewRequestWithContext(ctx, http.MethodGet, "/metrics", nil))
 			if strings.Count(page.Body.String(), "database=") != want {
 				t.Errorf("%s scrapes %s", name, page.Body)

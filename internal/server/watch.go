@@ -20,36 +20,38 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 	if err != nil {
 		return err
 	}
-	w := &watcher{s: s.Server, asked: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped()}
-	return s.follow(out, &w.sender, func() error { return w.begin(out.Context(), r) }, w.run)
+	w := &watcher{s: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped()}
+	return s.follow(out, &w.sender, func() error { return w.start(out.Context(), r) }, w.run)
 }
 
-// watcher is one watch.
+// watcher serves one watch stream.
 type watcher struct {
 	sender
 	s *Server
-	// asked is the filter of the request, and filter what the caller may see of it.
-	asked, filter watchFilter
-	before        bool
-	until         *uint64
-	// grouped says that the peer accepts several messages in one. group is the message that is
-	// being built, of groupSize bytes.
+	// requested is the filter in the request. filter is that filter restricted to what the caller
+	// may see.
+	requested, filter watchFilter
+	before            bool
+	until             *uint64
+	// grouped is set if the client accepts several messages combined into one. group is the
+	// combined message being built, and groupSize is its size in bytes.
 	grouped   bool
 	group     frame
 	groupSize int
-	// private is set if group has bytes that were encoded for this watch alone.
+	// private is set if group contains bytes that were encoded for this watch alone.
 	private bool
 	// snap, if set, is sent before the events that follow it.
 	snap *catalog.State
-	// from is where the watch starts, reported the last revision that the peer was sent.
+	// from is the revision at which the watch starts, and reported is the last revision sent to the
+	// client.
 	from, reported catalog.Revision
 	synced         bool
 }
 
-// begin subscribes from the requested position, or from a state.
-func (w *watcher) begin(ctx context.Context, r *pb.WatchRequest) error {
+// start subscribes from the requested revision, or from the current state.
+func (w *watcher) start(ctx context.Context, r *pb.WatchRequest) error {
 	if r.FromRevision != nil {
-		// A node that has just started may have no state, and not know its incarnation.
+		// A node that has just started may have no state yet, and so may not know its incarnation.
 		if _, err := w.s.readForStream(ctx, &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1}); err != nil {
 			return err
 		}
@@ -69,18 +71,19 @@ func (w *watcher) begin(ctx context.Context, r *pb.WatchRequest) error {
 	return err
 }
 
-// subscribe restricts the watch by the rights in the latest state that was read. Before that read,
-// the node may not have known of a revocation, and only later ones end the watch.
+// subscribe subscribes to the history, with the filter restricted by the caller's permissions in
+// the most recently read state. An earlier state might be missing a revocation, and only later
+// revocations cancel the watch.
 func (w *watcher) subscribe(o watch.Options) error {
-	w.filter = w.asked
-	if err := w.filter.restrict(visible(w.out.Context())); err != nil {
+	w.filter = w.requested
+	if err := w.filter.restrict(callerPermissions(w.out.Context())); err != nil {
 		return err
 	}
 	o.Filter = w.filter.history
-	o.Before = true // without it an update looks like a creation
+	o.Before = true // otherwise an update would look like a creation
 	o.BookmarkEvery = watch.DefaultBookmarkEvery
 	if w.until != nil {
-		o.BookmarkEvery = 1 // report the end as soon as it is reached
+		o.BookmarkEvery = 1 // report the end revision as soon as it is reached
 	}
 	sub, err := w.s.node.Watch(o)
 	if err != nil {
@@ -90,17 +93,17 @@ func (w *watcher) subscribe(o watch.Options) error {
 	return nil
 }
 
-// run sends all messages of the watch. It returns nil at until.
+// run sends all messages of the watch. It returns nil when it reaches w.until.
 func (w *watcher) run(ctx context.Context) error {
-	if err := w.hello(); err != nil {
+	if err := w.sendHello(); err != nil {
 		return err
 	}
-	if err := w.snapshot(); err != nil {
+	if err := w.sendSnapshot(); err != nil {
 		return err
 	}
 	unpin(ctx)
 	if w.until != nil && catalog.Revision(*w.until) <= w.from {
-		return w.bookmark(catalog.Revision(*w.until))
+		return w.sendBookmark(catalog.Revision(*w.until))
 	}
 	for {
 		b, err := w.next(ctx)
@@ -108,19 +111,18 @@ func (w *watcher) run(ctx context.Context) error {
 			return err
 		}
 		if w.until != nil && b.Revision > catalog.Revision(*w.until) {
-			return w.bookmark(catalog.Revision(*w.until))
+			return w.sendBookmark(catalog.Revision(*w.until))
 		}
-		if err := w.batch(b); err != nil {
+		if err := w.sendBatch(b); err != nil {
 			return err
 		}
 		if w.until != nil && b.Revision == catalog.Revision(*w.until) {
-			return w.bookmark(b.Revision)
+			return w.sendBookmark(b.Revision)
 		}
 	}
 }
 
-// next returns the next batch. Before it waits, or ends the watch, it sends the messages that are
-// in the group.
+// next returns the next batch. It flushes the current group before it blocks or returns an error.
 func (w *watcher) next(ctx context.Context) (watch.Batch, error) {
 	b, ok, err := w.sub.TryNext()
 	if ok {
@@ -135,7 +137,7 @@ func (w *watcher) next(ctx context.Context) (watch.Batch, error) {
 	return w.sub.Next(ctx)
 }
 
-func (w *watcher) hello() error {
+func (w *watcher) sendHello() error {
 	h := w.sub.Hello()
 	inc := h.Incarnation
 	if inc.IsZero() { // the watch starts from a state whose incarnation is not published yet
@@ -146,10 +148,10 @@ func (w *watcher) hello() error {
 	}}})
 }
 
-// batch sends an event, or a bookmark if one is due.
-func (w *watcher) batch(b watch.Batch) error {
+// sendBatch sends an event, or a bookmark if one is due.
+func (w *watcher) sendBatch(b watch.Batch) error {
 	if !b.Bookmark() {
-		sent, err := w.event(b)
+		sent, err := w.sendEvent(b)
 		if err != nil {
 			return err
 		}
@@ -159,18 +161,18 @@ func (w *watcher) batch(b watch.Batch) error {
 			return nil
 		}
 	}
-	// The history reports positions at the requested interval, but it does not know which events
-	// this filter drops.
+	// The history emits bookmarks at the requested interval, but it does not know which events this
+	// filter drops.
 	first := b.Bookmark() && !w.synced
 	w.synced = w.synced || b.Bookmark()
 	if b.Revision > w.reported && (first || b.Revision-w.reported >= watch.DefaultBookmarkEvery) {
-		return w.bookmark(b.Revision)
+		return w.sendBookmark(b.Revision)
 	}
 	return nil
 }
 
-// event sends the changes of an event that pass the filter, and reports whether there were any.
-func (w *watcher) event(b watch.Batch) (bool, error) {
+// sendEvent sends the changes in an event that pass the filter, and reports whether there were any.
+func (w *watcher) sendEvent(b watch.Batch) (bool, error) {
 	ev := w.filter.keep(b.Event)
 	switch {
 	case len(ev.Changes) == 0:
@@ -188,7 +190,7 @@ func (w *watcher) event(b watch.Batch) (bool, error) {
 
 func (w *watcher) addBlock(ev *catalog.Event, block []byte, private bool) error {
 	if len(block) == 0 {
-		return refuse(catalog.ErrUnknownServerError, "the event of revision %d cannot be sent; the node's log says why", ev.Revision)
+		return reject(catalog.ErrUnknownServerError, "cannot encode the event at revision %d; see the node's log for details", ev.Revision)
 	}
 	for e, err := range elements(block) {
 		if err != nil {
@@ -202,11 +204,11 @@ func (w *watcher) addBlock(ev *catalog.Event, block []byte, private bool) error 
 	return nil
 }
 
-// groupBytes is the approximate size of a message that groups others.
+// groupBytes is the approximate size of a combined message.
 const groupBytes = 32 << 10
 
-// add sends a message, or adds it to a group if the peer accepts that. A watch that is behind then
-// needs less time per event, and catches up.
+// add sends a message, or appends it to the current group if the client accepts groups. Grouping
+// reduces the cost per event, which helps a lagging watch catch up.
 func (w *watcher) add(e element) error {
 	piece := e.field
 	if len(w.group) == 0 {
@@ -233,7 +235,7 @@ func (w *watcher) flush() error {
 	return w.send(sharedFrame(f))
 }
 
-func (w *watcher) bookmark(rev catalog.Revision) error {
+func (w *watcher) sendBookmark(rev catalog.Revision) error {
 	if err := w.flush(); err != nil {
 		return err
 	}
@@ -241,26 +243,26 @@ func (w *watcher) bookmark(rev catalog.Revision) error {
 	return w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Bookmark{Bookmark: &pb.WatchBookmark{Revision: uint64(rev)}}})
 }
 
-// snapshot sends the rows of the state that the watch starts with, if the caller asked for them.
-func (w *watcher) snapshot() error {
+// sendSnapshot sends the rows of the watch's initial state, if the client requested them.
+func (w *watcher) sendSnapshot() error {
 	st := w.snap
 	if st == nil {
 		return nil
 	}
-	w.snap = nil // do not keep the state while the watch lasts
+	w.snap = nil // do not retain the state for the lifetime of the watch
 	part := func(rows []*pb.Object, more bool) error {
 		return w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Snapshot{
 			Snapshot: &pb.WatchSnapshot{Revision: uint64(st.Revision()), Rows: rows, More: more},
 		}})
 	}
-	list := chunks[*pb.Object]{send: func(rows []*pb.Object, _ string) error { return part(rows, true) }}
+	list := chunker[*pb.Object]{send: func(rows []*pb.Object, _ string) error { return part(rows, true) }}
 	tables := func(id catalog.TableID) *catalog.Table {
 		t, _ := st.TableByID(id)
 		return t
 	}
 	var failed error
 	for o := range st.Rows() {
-		if failed != nil || list.err != nil || !w.filter.row(o, st) {
+		if failed != nil || list.err != nil || !w.filter.matchesRow(o, st) {
 			continue
 		}
 		var row *pb.Object

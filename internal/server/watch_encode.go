@@ -12,11 +12,11 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// fragmentBytes is the approximate size of one message of an event. A change is never split.
+// fragmentBytes is the approximate size of one message of an event. A single change is never split.
 const fragmentBytes = 128 << 10
 
-// encodeEvent returns the messages of an event without before-values as one block of elements. It
-// returns nothing if a row cannot be encoded, which is a bug.
+// encodeEvent encodes the messages of an event, without before-values, as one block of elements. It
+// returns nil if a row cannot be encoded, which indicates a bug.
 func (s *Server) encodeEvent(ev *catalog.Event) (all []byte) {
 	for block := range s.fragments(ev, false) {
 		if block == nil {
@@ -31,15 +31,16 @@ func (s *Server) encodeEvent(ev *catalog.Event) (all []byte) {
 	return all
 }
 
-// fragments yields the messages of an event, each as a block of one element, or nil if a row cannot
-// be encoded. It converts one message at a time, because a whole event needs many times its size.
+// fragments yields each message of an event as a block of one element, or nil if a row cannot be
+// encoded. It converts one message at a time, because converting a whole event would need many
+// times its size in memory.
 func (s *Server) fragments(ev *catalog.Event, before bool) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		tables := s.tablesOf(ev)
 		for rest := ev.Changes; len(rest) > 0; {
 			message, n, err := encodeFragment(ev, rest, before, tables)
 			if err != nil {
-				s.cfg.Logger.Error("event not encoded", "revision", ev.Revision, "error", err)
+				s.cfg.Logger.Error("failed to encode event", "revision", ev.Revision, "error", err)
 				yield(nil)
 				return
 			}
@@ -50,7 +51,7 @@ func (s *Server) fragments(ev *catalog.Event, before bool) iter.Seq[[]byte] {
 	}
 }
 
-// encodeFragment returns a message with the first n changes.
+// encodeFragment encodes the leading changes that fit in one message, and returns their number.
 func encodeFragment(ev *catalog.Event, changes []catalog.Change, before bool, tables func(catalog.TableID) *catalog.Table) (message []byte, n int, err error) {
 	var batch *pb.EventBatch
 	part := *ev
@@ -71,8 +72,9 @@ func encodeFragment(ev *catalog.Event, changes []catalog.Change, before bool, ta
 	return message, n, err
 }
 
-// tablesOf returns a function that finds the table of a partition, in the event itself if both were
-// dropped together, else in this node's state. Any state will do: an effective count never changes.
+// tablesOf returns a function that looks up the table of a partition. It searches the event first,
+// in case both were dropped together, and then this node's state. Any state works, because a
+// partition's effective bucket count never changes.
 func (s *Server) tablesOf(ev *catalog.Event) func(catalog.TableID) *catalog.Table {
 	var st *catalog.State
 	return func(id catalog.TableID) *catalog.Table {
@@ -94,14 +96,14 @@ func (s *Server) tablesOf(ev *catalog.Event) func(catalog.TableID) *catalog.Tabl
 	}
 }
 
-// moreField is the number of the field more of a WatchResponse.
+// moreField is the field number of WatchResponse.more.
 const moreField = 5
 
-// element is a WatchResponse, encoded as an element of the field more of another WatchResponse. It
-// can be sent alone or after others without a copy.
+// element is a WatchResponse encoded as an entry of the more field of another WatchResponse. It can
+// be sent on its own or appended to other messages without copying.
 type element struct {
 	field []byte
-	head  int // bytes of field before the message
+	head  int // offset of the message in field
 }
 
 func (e element) message() []byte { return e.field[e.head:] }
@@ -118,7 +120,7 @@ func elements(block []byte) iter.Seq2[element, error] {
 			_, _, tag := protowire.ConsumeTag(block)
 			message, n := protowire.ConsumeBytes(block[max(tag, 0):])
 			if tag < 0 || n < 0 {
-				yield(element{}, fmt.Errorf("block of messages is cut: %d bytes are left", len(block)))
+				yield(element{}, fmt.Errorf("truncated message block: %d bytes remaining", len(block)))
 				return
 			}
 			end := tag + n

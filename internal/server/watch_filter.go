@@ -10,14 +10,13 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// watchFilter selects the events of a watch: by the filter of the history, and by the prefix of
-// keys.
+// watchFilter selects the events of a watch by a history filter and a key prefix.
 type watchFilter struct {
 	history watch.Filter
 	prefix  string
 }
 
-// newWatchFilter returns the filter of a watch request, or why the request is invalid.
+// newWatchFilter validates a watch request and returns its filter.
 func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 	if err := wire.WatchRequestCheck(r); err != nil {
 		return watchFilter{}, err
@@ -43,13 +42,13 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 		return f, nil
 	}
 	if f.scoped() || len(f.history.Kinds) > 0 && !slices.Contains(f.history.Kinds, catalog.ObjectKeyValue) {
-		return watchFilter{}, refuse(catalog.ErrInvalidArgument, "filter.key_prefix is %q, want it empty where the other fields leave no keys", f.prefix)
+		return watchFilter{}, reject(catalog.ErrInvalidArgument, "filter.key_prefix is %q, but the other filter fields exclude all keys", f.prefix)
 	}
 	f.history.Kinds = []catalog.ObjectKind{catalog.ObjectKeyValue}
 	return f, nil
 }
 
-// restrict limits a watch that names no database or table to the databases that its caller may
+// restrict limits a watch that specifies no database or table to the databases that its caller may
 // read.
 func (f *watchFilter) restrict(p *catalog.Principal) error {
 	if f.scoped() || p.Allows(catalog.Reader, catalog.AllDatabases) {
@@ -60,26 +59,26 @@ func (f *watchFilter) restrict(p *catalog.Principal) error {
 			f.history.Databases = append(f.history.Databases, r.Database)
 		}
 	}
-	if !f.scoped() { // the watch would show everything
-		return refuse(catalog.ErrAuthorization, "%s may read no database", p.Name)
+	if !f.scoped() { // an empty filter would match everything
+		return reject(catalog.ErrAuthorization, "permission denied: %s has no read access to any database", p.Name)
 	}
 	return nil
 }
 
 func (f *watchFilter) scoped() bool { return len(f.history.Databases)+len(f.history.Tables) > 0 }
 
-// keep returns the event without the changes that the prefix excludes. If the prefix excludes none,
+// keep returns the event without the changes that the key prefix excludes. If nothing is excluded,
 // it returns ev itself.
 func (f *watchFilter) keep(ev *catalog.Event) *catalog.Event {
-	if f.prefix == "" || !slices.ContainsFunc(ev.Changes, f.foreign) {
+	if f.prefix == "" || !slices.ContainsFunc(ev.Changes, f.excludes) {
 		return ev
 	}
 	part := *ev
-	part.Changes = slices.DeleteFunc(slices.Clone(ev.Changes), f.foreign)
+	part.Changes = slices.DeleteFunc(slices.Clone(ev.Changes), f.excludes)
 	return &part
 }
 
-func (f *watchFilter) foreign(c catalog.Change) bool {
+func (f *watchFilter) excludes(c catalog.Change) bool {
 	o := c.After
 	if o == nil {
 		o = c.Before
@@ -88,10 +87,10 @@ func (f *watchFilter) foreign(c catalog.Change) bool {
 	return !ok || !strings.HasPrefix(row.Key, f.prefix)
 }
 
-// row reports whether the watch shows a row of a state.
-func (f *watchFilter) row(o catalog.Object, st *catalog.State) bool {
+// matchesRow reports whether the watch includes a row of st.
+func (f *watchFilter) matchesRow(o catalog.Object, st *catalog.State) bool {
 	if o.Object() > catalog.ObjectClient || len(f.history.Kinds) > 0 && !slices.Contains(f.history.Kinds, o.Object()) {
-		return false // watches do not show the kinds above ObjectClient
+		return false // watches never include the kinds above ObjectClient
 	}
 	if kv, ok := o.(*catalog.KeyValue); ok && !strings.HasPrefix(kv.Key, f.prefix) {
 		return false
@@ -99,7 +98,7 @@ func (f *watchFilter) row(o catalog.Object, st *catalog.State) bool {
 	if !f.scoped() {
 		return true
 	}
-	var path string // of the table that the row belongs to
+	var path string // path of the row's table
 	switch r := o.(type) {
 	case *catalog.Database:
 		return slices.Contains(f.history.Databases, r.Name)

@@ -20,7 +20,7 @@ import (
 
 type watchStream = grpc.ServerStreamingClient[pb.WatchResponse]
 
-func (s *served) open(r *pb.WatchRequest) (watchStream, *pb.WatchHello) {
+func (s *testNode) open(r *pb.WatchRequest) (watchStream, *pb.WatchHello) {
 	s.t.Helper()
 	w := must(s.watch.Watch(s.t.Context(), r))(s.t)
 	m, err := w.Recv()
@@ -33,12 +33,12 @@ func (s *served) open(r *pb.WatchRequest) (watchStream, *pb.WatchHello) {
 	return w, m.GetHello()
 }
 
-func (s *served) put(key string) uint64 {
+func (s *testNode) put(key string) uint64 {
 	s.t.Helper()
 	return must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: key}))(s.t).GetResult().GetRevision()
 }
 
-// keys reads a watch up to the bookmark that ends it.
+// keys reads a watch up to its final bookmark.
 func keys(t *testing.T, w watchStream) (keys []string, last uint64) {
 	t.Helper()
 	for {
@@ -72,8 +72,8 @@ func keys(t *testing.T, w watchStream) (keys []string, last uint64) {
 	}
 }
 
-// A watch delivers every change after its start once, and can be resumed from any revision that it
-// reported, on any node.
+// A watch delivers every change after its start revision exactly once, and can be resumed on any
+// node from any revision that it reported.
 func TestWatch_Resume(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newCluster(t, 3, nil)
@@ -95,17 +95,17 @@ func TestWatch_Resume(t *testing.T) {
 			}
 			w, _ := n.open(&pb.WatchRequest{FromRevision: &revs[5], UntilRevision: &revs[5]})
 			if got, last := keys(t, w); len(got) != 0 || last != revs[5] {
-				t.Errorf("%s: nothing to tell, got %v up to %d", n.id, got, last)
+				t.Errorf("%s: want no events, got %v up to %d", n.id, got, last)
 			}
 		}
 	})
 }
 
-// Without a start revision, a watch begins at the current state. A watch from a future revision
-// waits.
+// Without a start revision, a watch starts at the current state. A watch from a future revision
+// waits for it.
 func TestWatch_Starts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		first := s.put("before")
 		until := first + 3
 		now, _ := s.open(&pb.WatchRequest{UntilRevision: &until, Filter: &pb.WatchFilter{Kinds: []pb.ObjectKind{pb.ObjectKind_OBJECT_KIND_KEY_VALUE}}})
@@ -130,10 +130,10 @@ func TestWatch_Starts(t *testing.T) {
 	})
 }
 
-// An update is marked as such, and includes the row before it only if the caller asked for that.
+// An update is marked as such, and includes the previous row only if the client requested it.
 func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		from := s.put("a/1")
 		s.ordersTable(4)
 		s.put("a/1")
@@ -163,7 +163,7 @@ func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 			}
 		}
 		_, err := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "a", KeyPrefix: "b"}}))(t).Recv()
-		refusedAs(t, err, catalog.ErrInvalidArgument)
+		wantCode(t, err, catalog.ErrInvalidArgument)
 	})
 }
 
@@ -186,10 +186,10 @@ func describe(c *pb.Change) string {
 	return fmt.Sprintf("%s %s before=%v", strings.TrimPrefix(c.GetType().String(), "CHANGE_TYPE_"), what, c.GetBefore() != nil)
 }
 
-// A large event arrives in fragments that can be joined to the whole event.
+// A large event arrives in fragments that can be reassembled into the whole event.
 func TestWatch_Fragments(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		s.ordersTable(4)
 		from := s.put("k")
 		var names []string
@@ -220,11 +220,11 @@ func TestWatch_Fragments(t *testing.T) {
 	})
 }
 
-// If a peer does not read, its watch ends with BUSY, can resume from the last revision that it
-// received, and delays no other watch.
+// If a client does not read, its watch fails with BUSY without delaying other watches. The client
+// can resume from the last revision that it received.
 func TestWatch_SlowReader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		from := s.put("k")
 		w, _ := s.open(&pb.WatchRequest{FromRevision: &from})
 		value := make([]byte, 100<<10)
@@ -241,8 +241,8 @@ func TestWatch_SlowReader(t *testing.T) {
 				last = max(last, m.GetBatch().GetRevision())
 			}
 		}
-		if err := refusedAs(t, err, catalog.ErrBusy); strings.ContainsAny(err.Error(), "0123456789") {
-			t.Errorf("%v: names a revision, though what led up to it may never have been sent", err)
+		if err := wantCode(t, err, catalog.ErrBusy); strings.ContainsAny(err.Error(), "0123456789") {
+			t.Errorf("%v: the error reports a revision, although earlier events may never have been sent", err)
 		}
 		again, _ := s.open(&pb.WatchRequest{FromRevision: &last, UntilRevision: &until})
 		got, end := keys(t, again)
@@ -252,10 +252,10 @@ func TestWatch_SlowReader(t *testing.T) {
 	})
 }
 
-// Watches end when the server closes.
-func TestServer_Close_EndsWatches(t *testing.T) {
+// Watches are terminated when the server closes.
+func TestServer_Close_TerminatesWatches(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		w, _ := s.open(&pb.WatchRequest{})
 		if err := s.srv.Close(s.ctx()); err != nil {
 			t.Errorf("close: %v", err)
@@ -264,15 +264,15 @@ func TestServer_Close_EndsWatches(t *testing.T) {
 		for err == nil {
 			_, err = w.Recv()
 		}
-		refusedAs(t, err, catalog.ErrUnavailable)
+		wantCode(t, err, catalog.ErrUnavailable)
 	})
 }
 
-// A watch that is behind gets several messages as one if it asked for that. The content is the
-// same.
+// A lagging watch that requested grouping receives several messages combined into one, with the
+// same contents.
 func TestWatch_Grouped(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		from := s.put("k")
 		var until uint64
 		for i := range 1000 {
@@ -296,7 +296,7 @@ func TestWatch_Grouped(t *testing.T) {
 			}
 		}
 		if d := cmp.Diff(received[0], received[1], protocmp.Transform()); d != "" {
-			t.Errorf("grouped, the watch tells something else: %s", d)
+			t.Errorf("the grouped watch differs: %s", d)
 		}
 		if messages[0] != 1001 || messages[1] > 20 {
 			t.Errorf("%d messages, and %d with groups", messages[0], messages[1])

@@ -16,15 +16,15 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// written is an executed write, with a state that includes it.
-type written struct {
+// writeResult is the result of an executed write, with a state that includes it.
+type writeResult struct {
 	view
 	result *pb.Result
 	ids    []catalog.IDRange
 }
 
-// write submits the command of a unary call once, and answers the call. A refusal is returned as
-// the error.
+// write submits the command of a unary call once and builds the response. A rejected command is
+// returned as an error.
 func (s *Server) write(ctx context.Context, req wire.Request) (proto.Message, error) {
 	cmd, ref, err := wire.CommandFromRequest(req)
 	if err != nil {
@@ -34,7 +34,7 @@ func (s *Server) write(ctx context.Context, req wire.Request) (proto.Message, er
 	if err != nil {
 		return nil, err
 	}
-	return w.answer(req), nil
+	return w.response(req), nil
 }
 
 func envelope(r wire.Ref, caller string) catalog.Envelope {
@@ -42,20 +42,20 @@ func envelope(r wire.Ref, caller string) catalog.Envelope {
 }
 
 // submit submits a command once and reads a state that includes it.
-func (s *Server) submit(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (written, error) {
+func (s *Server) submit(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (writeResult, error) {
 	res, err := s.propose(ctx, env, cmd)
 	if err != nil {
-		return written{}, s.withLayout(ctx, cmd, res, err)
+		return writeResult{}, s.withLayout(ctx, cmd, res, err)
 	}
 	v, err := s.readAtLeast(ctx, res.Revision)
 	if err != nil {
-		return written{}, fmt.Errorf("%s took effect at revision %d, which this node does not have: %w: %w", cmd.Kind(), res.Revision, catalog.ErrOutcomeUnknown, err)
+		return writeResult{}, fmt.Errorf("%s took effect at revision %d, which this node has not applied yet: %w: %w", cmd.Kind(), res.Revision, catalog.ErrOutcomeUnknown, err)
 	}
-	return written{view: v, result: wire.ResultToProto(&res), ids: res.IDs}, nil
+	return writeResult{view: v, result: wire.ResultToProto(&res), ids: res.IDs}, nil
 }
 
-// propose submits a command once. If there is a tracer, the command gets its own span, which lasts
-// until the outcome is known, whichever node leads.
+// propose submits a command once. If tracing is enabled, the command gets its own span, which lasts
+// until the outcome is known, regardless of which node is the leader.
 func (s *Server) propose(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
 	if s.cfg.TracerProvider == nil {
 		return s.node.Submit(ctx, env, cmd)
@@ -70,7 +70,7 @@ func (s *Server) propose(ctx context.Context, env catalog.Envelope, cmd catalog.
 	return res, err
 }
 
-// readAtLeast returns a state at or above a revision.
+// readAtLeast returns a state at revision rev or later.
 func (s *Server) readAtLeast(ctx context.Context, rev catalog.Revision) (view, error) {
 	st, err := s.node.Read(ctx, raftnode.AtLeast(rev))
 	if err != nil {
@@ -79,11 +79,11 @@ func (s *Server) readAtLeast(ctx context.Context, rev catalog.Revision) (view, e
 	return view{State: st, header: s.header(st), call: callOf(ctx)}, nil
 }
 
-// withLayout adds the current layout to STALE_METADATA, so that the caller needs no second call. It
-// returns other errors unchanged.
+// withLayout attaches the current layout to a STALE_METADATA error, which saves the client a second
+// call. It returns other errors unchanged.
 func (s *Server) withLayout(ctx context.Context, cmd catalog.Command, res catalog.Result, err error) error {
-	var refusal *catalog.Error
-	if !errors.As(err, &refusal) || refusal.Code != catalog.ErrStaleMetadata {
+	var rejectErr *catalog.Error
+	if !errors.As(err, &rejectErr) || rejectErr.Code != catalog.ErrStaleMetadata {
 		return err
 	}
 	c, ok := cmd.(catalog.CreatePartitions)
@@ -98,7 +98,7 @@ func (s *Server) withLayout(ctx context.Context, cmd catalog.Command, res catalo
 	if !found {
 		return err
 	}
-	return &api.StaleMetadataError{Layout: tableLayout(v.State, t), Message: refusal.Message}
+	return &api.StaleMetadataError{Layout: tableLayout(v.State, t), Message: rejectErr.Message}
 }
 
 // tableLayout returns the layout of a table, without partitions.
@@ -108,9 +108,9 @@ func tableLayout(st *catalog.State, t *catalog.Table) api.Layout {
 	}
 }
 
-// answer returns the answer to a write. It includes the object that was written, if the answer has
+// response builds the response to a write. It includes the written object if the response type has
 // a field for it.
-func (w written) answer(req wire.Request) proto.Message {
+func (w writeResult) response(req wire.Request) proto.Message {
 	switch r := req.(type) {
 	case *pb.CreateDatabaseRequest, *pb.AlterDatabaseRequest:
 		out := &pb.DatabaseResponse{Header: w.header, Result: w.result}

@@ -1,4 +1,5 @@
-// Package console holds the web console: static files that read a cluster through its JSON API.
+// Package console embeds the web console, a set of static files that display a cluster by reading
+// its JSON API.
 package console
 
 import (
@@ -14,17 +15,19 @@ import (
 //go:embed static
 var static embed.FS
 
-// policy allows the page to load its own files and to call its own node, and nothing else.
+// policy is the Content Security Policy. It allows the page only to load its own files and call its
+// own node.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// types has the content types of the files. Those of package mime depend on the system.
+// types maps file extensions to content types. Package mime is not used because its table depends
+// on the system.
 var types = map[string]string{
 	".css": "text/css; charset=utf-8", ".html": "text/html; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
 }
 
-// Files returns a handler for the path of each file. The files contain no data of the cluster and need
-// no authentication.
+// Files returns a handler for each file, keyed by URL path. The files contain no cluster data and
+// need no authentication.
 func Files() map[string]http.Handler {
 	out := map[string]http.Handler{}
 	entries, _ := static.ReadDir("static") //nolint:errcheck // it is embedded

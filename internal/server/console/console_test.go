@@ -31,7 +31,8 @@ func TestFiles(t *testing.T) {
 	}
 }
 
-// All files together are at most 200 KB. They load nothing from other hosts and create no markup from data.
+// The files total at most 200 KB. They load nothing from other hosts and never build markup from
+// data.
 func TestFiles_Content(t *testing.T) {
 	size := 0
 	forbidden := regexp.MustCompile(`innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|https?://|style="|<script>| on\w+="`)
@@ -41,7 +42,7 @@ func TestFiles_Content(t *testing.T) {
 		}
 		data, err := static.ReadFile(name)
 		size += len(data)
-		text := strings.ReplaceAll(string(data), "http://www.w3.org/2000/svg", "") // a name space
+		text := strings.ReplaceAll(string(data), "http://www.w3.org/2000/svg", "") // an XML namespace
 		if found := forbidden.FindString(text); found != "" {
 			t.Errorf("%s has %q", name, found)
 		}

@@ -26,7 +26,7 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// raw is an encoded message, which is sent as it is.
+// raw is an already encoded message that is sent unchanged.
 type raw []byte
 
 type rawCodec struct{ codec }
@@ -44,9 +44,9 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// Decoding a message of many small values must not take hundreds of times its size.
-func TestBounds_DecodedSize(t *testing.T) {
-	s := newServed(t, nil)
+// Decoding a message of many small values must not allocate hundreds of times its size.
+func TestLimits_DecodedSize(t *testing.T) {
+	s := newTestNode(t, nil)
 	for name, tt := range map[string]struct {
 		method string
 		field  string // an empty element of a list, encoded
@@ -78,7 +78,7 @@ func TestBounds_DecodedSize(t *testing.T) {
 }
 
 // The same applies to the JSON of an HTTP body.
-func TestBounds_DecodedJSON(t *testing.T) {
+func TestLimits_DecodedJSON(t *testing.T) {
 	w, _ := newWeb(t)
 	for path, body := range map[string][3]string{
 		"/v1/kv:txn":                {`{"ops":[`, `{}`, `]}`},
@@ -102,26 +102,26 @@ func TestBounds_DecodedJSON(t *testing.T) {
 		t.Errorf("a large message: %d %s", code, text)
 	}
 	if code, text, _ := w.do("PUT", "/v1/kv/k", `{"text":"\"`+strings.Repeat("{", 300_000)+`"}`); code != 200 {
-		t.Errorf("brackets in a text: %d %s", code, text)
+		t.Errorf("brackets in a string: %d %s", code, text)
 	}
 }
 
-// Headers are decoded before the call is checked, so their size is limited.
-func TestBounds_Headers(t *testing.T) {
-	s := newServed(t, nil)
+// Headers are decoded before the call is authenticated, so their size must be limited.
+func TestLimits_Headers(t *testing.T) {
+	s := newTestNode(t, nil)
 	ctx := metadata.AppendToOutgoingContext(s.ctx(), "x-long", strings.Repeat("a", headerBytes))
 	if _, err := s.cluster.Status(ctx, &pb.StatusRequest{}); err == nil || !strings.Contains(err.Error(), "header list size") {
-		t.Errorf("headers above the bound: %v", err)
+		t.Errorf("headers above the limit: %v", err)
 	}
 }
 
-// A principal cannot send more than its limit of requests per second, on whatever path, and cannot use up the limit of
-// another principal, not even with an invalid token in that principal's name.
-func TestBounds_Requests(t *testing.T) {
+// A principal cannot exceed its request rate limit through any API. It also cannot exhaust another
+// principal's limit, even with an invalid token in that principal's name.
+func TestLimits_RequestRate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		srv := s.nodes[0].srv
-		srv.cfg.MaxRequests, srv.requests = 10, newRates(10)
+		srv.cfg.MaxRequests, srv.requests = 10, newRateLimiter(10)
 		ann, bob, nobody := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob"), s.at(s.nodes[0], "")
 		list := func(p *principal) error {
 			l, err := p.catalog.ListDatabases(s.ctx(), &pb.ListDatabasesRequest{})
@@ -140,8 +140,8 @@ func TestBounds_Requests(t *testing.T) {
 		for range 5 {
 			s.ok(list(ann), get(ann))
 		}
-		refusedAs(t, get(ann), catalog.ErrBusy)
-		refusedAs(t, list(ann), catalog.ErrBusy)
+		wantCode(t, get(ann), catalog.ErrBusy)
+		wantCode(t, list(ann), catalog.ErrBusy)
 		_, err := ann.cluster.Status(s.ctx(), &pb.StatusRequest{})
 		s.ok(err)
 		commands, reads := must(ann.cluster.Commands(s.ctx()))(t), must(ann.cluster.Reads(s.ctx()))(t)
@@ -161,23 +161,23 @@ func TestBounds_Requests(t *testing.T) {
 			busy += strings.Count(o.GetError().GetMessage(), "requests per second")
 		}
 		if busy != 6 {
-			t.Errorf("%d of 16 commands and reads were refused, want 6", busy)
+			t.Errorf("%d of 16 commands and reads were rejected, want 6", busy)
 		}
 		forged, _ := api.NewToken("bob")
 		for range 20 {
 			_, err := nobody.kv.Get(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+forged), &pb.GetRequest{Key: "k"})
-			refusedAs(t, err, catalog.ErrAuthenticate)
+			wantCode(t, err, catalog.ErrAuthenticate)
 		}
 		s.ok(get(bob))
 	})
 }
 
-// The number of tracked callers is limited, and silent callers are removed.
-func TestRates(t *testing.T) {
-	r, now := newRates(1), time.Now()
+// The number of tracked callers is limited, and idle callers are removed.
+func TestRateLimiter(t *testing.T) {
+	r, now := newRateLimiter(1), time.Now()
 	for i := range maxRates {
 		if !r.allow(strconv.Itoa(i), now) {
-			t.Fatalf("caller %d is refused", i)
+			t.Fatalf("caller %d was rejected", i)
 		}
 	}
 	if r.allow("more", now) || len(r.of) != maxRates {
@@ -189,9 +189,9 @@ func TestRates(t *testing.T) {
 }
 
 // An HTTP connection without credentials is closed after one response.
-func TestBounds_UnauthenticatedHTTP(t *testing.T) {
+func TestLimits_UnauthenticatedHTTP(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		n := s.nodes[0]
 		network := memnet.New()
 		l := must(network.Host("n1").Listen("n1:7501"))(t)
@@ -220,7 +220,7 @@ func TestBounds_UnauthenticatedHTTP(t *testing.T) {
 			"token":       {"GET /v1/databases HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer " + text + "\r\n\r\n", false},
 		} {
 			c := dial()
-			s.ok(func() error { _, err := c.Write([]byte(tt.request)); return err }(), c.SetReadDeadline(time.Now().Add(2*headerWithin)))
+			s.ok(func() error { _, err := c.Write([]byte(tt.request)); return err }(), c.SetReadDeadline(time.Now().Add(2*headerTimeout)))
 			text, err := io.ReadAll(c)
 			if closed := !errors.Is(err, os.ErrDeadlineExceeded); closed != tt.closed {
 				t.Errorf("%s: closed %v, want %v: %v after %q", name, closed, tt.closed, err, text)
@@ -230,16 +230,16 @@ func TestBounds_UnauthenticatedHTTP(t *testing.T) {
 	})
 }
 
-// The node stops receiving from a caller that sends large reads and takes no answers. Without that, one stream could
-// fill its memory.
-func TestReads_LargeWhileAnswersWait(t *testing.T) {
+// The node stops receiving from a client that sends large reads without reading the responses.
+// Otherwise a single stream could exhaust its memory.
+func TestReads_Backpressure(t *testing.T) {
 	_, conn := loopbackNode(t)
 	s := must(pb.NewClusterClient(conn).Reads(t.Context()))(t)
 	small := &pb.ReadsRequest{}
-	for range readMessage {
+	for range maxReadsPerMessage {
 		small.Reads = append(small.Reads, &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: strings.Repeat("k", 900)}}})
 	}
-	for range 2 { // their answers fill the window of the stream
+	for range 2 { // their responses fill the stream's flow control window
 		if err := s.Send(small); err != nil {
 			t.Fatal(err)
 		}
@@ -259,10 +259,10 @@ func TestReads_LargeWhileAnswersWait(t *testing.T) {
 				t.Fatal(err)
 			}
 		case <-time.After(2 * time.Second):
-			return // the node holds n messages
+			return // the node has buffered n messages
 		}
 		if n == most-1 {
-			t.Errorf("the node took %d messages of 4 MiB", most)
+			t.Errorf("the node accepted %d messages of 4 MiB", most)
 		}
 	}
 }

@@ -20,8 +20,8 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// follows opens a watch and the feed of a tablet server at a node.
-func (s *served) follows(lease *pb.Lease) (grpc.ServerStreamingClient[pb.WatchResponse], grpc.ServerStreamingClient[pb.FeedResponse]) {
+// openStreams opens a watch and a tablet server feed on a node.
+func (s *testNode) openStreams(lease *pb.Lease) (grpc.ServerStreamingClient[pb.WatchResponse], grpc.ServerStreamingClient[pb.FeedResponse]) {
 	s.t.Helper()
 	w := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{}))(s.t)
 	must(w.Recv())(s.t)
@@ -30,24 +30,24 @@ func (s *served) follows(lease *pb.Lease) (grpc.ServerStreamingClient[pb.WatchRe
 	return w, f
 }
 
-// endedAs reads a stream to its end, which must be an error with the given code.
-func endedAs[M any](t *testing.T, s grpc.ServerStreamingClient[M], code catalog.Code) {
+// wantStreamError reads a stream to its end and checks that it fails with the given code.
+func wantStreamError[M any](t *testing.T, s grpc.ServerStreamingClient[M], code catalog.Code) {
 	t.Helper()
 	for {
 		if _, err := s.Recv(); err != nil {
-			refusedAs(t, err, code)
+			wantCode(t, err, code)
 			return
 		}
 	}
 }
 
-// diverge opens the node again with a different command in its log at the place where the other
-// nodes put a key.
-func (s *served) diverge(key string) *served {
+// diverge reopens the node with a different command in its log at the index where the other nodes
+// put the key.
+func (s *testNode) diverge(key string) *testNode {
 	s.t.Helper()
 	s.close()
 	stores := must(raftlog.Open(raftlog.Config{Dir: filepath.Join(s.cfg.Dir, "raft"), Verify: fsm.VerifyEntry}))(s.t)
-	var logs []*raft.Log // the entries from the replaced one on
+	var logs []*raft.Log // the replaced entry and all later ones
 	err := stores.Scan(0, func(l *raft.Log) error {
 		l = &raft.Log{Index: l.Index, Term: l.Term, Type: l.Type, Data: l.Data, Extensions: l.Extensions, AppendedAt: l.AppendedAt}
 		if len(logs) == 0 && bytes.Contains(l.Data, []byte(key)) {
@@ -68,27 +68,27 @@ func (s *served) diverge(key string) *served {
 	return serveNode(s.t, s.id, must(raftnode.Open(s.ctx(), s.cfg))(s.t), nil)
 }
 
-// A node that no longer gets new entries ends its watches and feeds, and refuses new ones. It may be cut
-// off from the others, removed from the cluster, or fenced. It still answers Status.
-func TestServer_CutOffNodeEndsStreams(t *testing.T) {
+// A node that is partitioned, removed or fenced no longer receives new entries. It closes its
+// watches and feeds and rejects new ones, but still serves Status.
+func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 	for name, c := range map[string]struct {
-		cut       func(t *testing.T, net *memnet.Network, leader, node *served)
+		cut       func(t *testing.T, net *memnet.Network, leader, node *testNode)
 		condition string
 		code      catalog.Code
-		stale     bool // stale reads are answered
+		stale     bool // stale reads are still served
 	}{
-		"isolated": {func(_ *testing.T, net *memnet.Network, _, node *served) {
+		"isolated": {func(_ *testing.T, net *memnet.Network, _, node *testNode) {
 			for _, id := range []string{"n1", "n2", "n3"} {
 				if id != node.id {
 					net.CutBoth(id, node.id)
 				}
 			}
 		}, "NO_LEADER", catalog.ErrUnavailable, true},
-		"removed": {func(t *testing.T, _ *memnet.Network, leader, node *served) {
+		"removed": {func(t *testing.T, _ *memnet.Network, leader, node *testNode) {
 			must(leader.cluster.RemoveMember(leader.ctx(), &pb.RemoveMemberRequest{NodeId: node.id}))(t)
 		}, "REMOVED", catalog.ErrUnavailable, false},
-		"fenced": {func(t *testing.T, _ *memnet.Network, leader, _ *served) {
-			for range 1000 { // after which the nodes compare their states
+		"fenced": {func(t *testing.T, _ *memnet.Network, leader, _ *testNode) {
+			for range 1000 { // enough entries to trigger a state comparison
 				must(leader.kv.Put(leader.ctx(), &pb.PutRequest{Key: "k"}))(t)
 			}
 		}, "DIVERGED", catalog.ErrDiverged, false},
@@ -99,7 +99,7 @@ func TestServer_CutOffNodeEndsStreams(t *testing.T) {
 				nodes := newClusterOn(t, net, 3, nil)
 				leader, followers := leaderOf(t, nodes)
 				node := followers[0]
-				node.await(30*time.Second, "takes part", func() error { time.Sleep(time.Second); return nil })
+				node.await(30*time.Second, "joining", func() error { time.Sleep(time.Second); return nil })
 				if c.code == catalog.ErrDiverged {
 					time.Sleep(5 * time.Second) // the nodes have just compared their states
 					must(leader.kv.Put(leader.ctx(), &pb.PutRequest{Key: "differs"}))(t)
@@ -109,16 +109,16 @@ func TestServer_CutOffNodeEndsStreams(t *testing.T) {
 				}
 				r := must(leader.placement.RegisterServer(leader.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000}))(t)
 				lease := &pb.Lease{ServerId: 1, Incarnation: r.GetServer().GetIncarnation()}
-				watch, feed := node.follows(lease)
+				watch, feed := node.openStreams(lease)
 				c.cut(t, net, leader, node)
-				began := time.Now()
-				endedAs(t, watch, c.code)
-				endedAs(t, feed, c.code)
-				if took := time.Since(began); took > 5*time.Second {
-					t.Errorf("streams ended after %s", took)
+				started := time.Now()
+				wantStreamError(t, watch, c.code)
+				wantStreamError(t, feed, c.code)
+				if took := time.Since(started); took > 5*time.Second {
+					t.Errorf("streams were closed after %s", took)
 				}
 				again := must(node.watch.Watch(node.ctx(), &pb.WatchRequest{FromRevision: new(uint64)}))(t)
-				endedAs(t, again, c.code)
+				wantStreamError(t, again, c.code)
 
 				st := must(node.cluster.Status(node.ctx(), &pb.StatusRequest{}))(t)
 				if !slices.ContainsFunc(st.GetConditions(), func(s string) bool { return strings.HasPrefix(s, c.condition+": ") }) {
@@ -127,30 +127,30 @@ func TestServer_CutOffNodeEndsStreams(t *testing.T) {
 				stale := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 				_, err := node.catalog.GetDatabase(node.ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
 				if c.stale {
-					refusedAs(t, err, catalog.ErrDatabaseNotExist)
+					wantCode(t, err, catalog.ErrDatabaseNotExist)
 				} else {
-					refusedAs(t, err, c.code)
+					wantCode(t, err, c.code)
 				}
 				stale.MaxAgeMs = 1000
 				_, err = node.catalog.GetDatabase(node.ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
-				refusedAs(t, err, c.code)
+				wantCode(t, err, c.code)
 				_, err = leader.catalog.GetDatabase(leader.ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
-				refusedAs(t, err, catalog.ErrDatabaseNotExist)
+				wantCode(t, err, catalog.ErrDatabaseNotExist)
 
 				net.HealAll()
 				if c.condition == "NO_LEADER" {
 					node.await(30*time.Second, "serves again", node.node.Isolated)
 					time.Sleep(time.Second)
-					node.follows(lease)
+					node.openStreams(lease)
 				}
 			})
 		})
 	}
 }
 
-// A linearizable read without a deadline ends within a few seconds after the majority is lost.
-// Later reads end at once.
-func TestServer_ReadWithoutMajority(t *testing.T) {
+// A linearizable read without a deadline fails within a few seconds after the quorum is lost. Later
+// reads fail immediately.
+func TestServer_ReadWithoutQuorum(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		net := memnet.New()
 		nodes := newClusterOn(t, net, 3, nil)
@@ -163,13 +163,13 @@ func TestServer_ReadWithoutMajority(t *testing.T) {
 		}
 		for _, most := range []time.Duration{5 * time.Second, 10 * time.Millisecond} {
 			for _, n := range nodes {
-				began := time.Now()
+				started := time.Now()
 				_, err := n.catalog.GetDatabase(timeout(t, time.Minute), &pb.GetDatabaseRequest{Name: "none"})
-				if e := refusedAs(t, err, catalog.ErrUnavailable); !strings.Contains(e.Error(), "leader") {
-					t.Errorf("the error does not name the reason: %s", e)
+				if e := wantCode(t, err, catalog.ErrUnavailable); !strings.Contains(e.Error(), "leader") {
+					t.Errorf("the error does not report the reason: %s", e)
 				}
-				if took := time.Since(began); took > most {
-					t.Errorf("answered after %s, want %s at most", took, most)
+				if took := time.Since(started); took > most {
+					t.Errorf("responded after %s, want at most %s", took, most)
 				}
 			}
 		}

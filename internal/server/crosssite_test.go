@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Web pages of other sites can neither write nor read. Programs and users are not affected.
-func TestHTTP_OtherSites(t *testing.T) {
+// Pages on other websites can neither write nor read. Other clients are not affected.
+func TestHTTP_RejectsCrossSite(t *testing.T) {
 	w, s := newWeb(t)
 	s.srv.cfg.HTTPHosts = []string{"stave.example.com"}
 	for _, tt := range []struct {
@@ -18,10 +18,10 @@ func TestHTTP_OtherSites(t *testing.T) {
 		{"curl -d", "POST", "", "Content-Type", "application/x-www-form-urlencoded", 200},
 		{"form of another site", "POST", "", "Sec-Fetch-Site", "cross-site", 403},
 		{"another site, old browser", "POST", "", "Origin", "http://evil.example", 403},
-		{"neighbour on another port", "POST", "", "Sec-Fetch-Site", "same-site", 403},
+		{"same host, other port", "POST", "", "Sec-Fetch-Site", "same-site", 403},
 		{"own page", "POST", "", "Sec-Fetch-Site", "same-origin", 200},
-		{"read through a name of another site", "GET", "evil.example:7501", "", "", 403},
-		{"write through a name of another site", "POST", "evil.example", "Origin", "http://evil.example", 403},
+		{"read via DNS rebinding", "GET", "evil.example:7501", "", "", 403},
+		{"write via DNS rebinding", "POST", "evil.example", "Origin", "http://evil.example", 403},
 		{"configured name", "GET", "Stave.example.com.:7501", "", "", 200},
 		{"name of a service", "GET", "stave:7501", "", "", 200},
 		{"address", "GET", "[::1]:7501", "", "", 200},

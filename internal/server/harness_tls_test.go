@@ -25,17 +25,17 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// secured is a cluster with certificates.
-type secured struct {
+// tlsCluster is a test cluster with TLS enabled.
+type tlsCluster struct {
 	t     *testing.T
 	ca    certs.Issue
-	nodes []*securedNode
+	nodes []*tlsNode
 	log   *auditLines
 	net   *memnet.Network
 	cfgs  map[string]raftnode.Config
 }
 
-type securedNode struct {
+type tlsNode struct {
 	node *raftnode.Node
 	srv  *Server
 	l    *bufconn.Listener
@@ -73,9 +73,9 @@ func (a *auditLines) lines(t *testing.T) (out []map[string]string) {
 	return out
 }
 
-func newSecured(t *testing.T, size int, tune ...func(*Config)) *secured {
+func newTLSCluster(t *testing.T, size int, tune ...func(*Config)) *tlsCluster {
 	t.Helper()
-	s := &secured{
+	s := &tlsCluster{
 		t: t, ca: certs.Issue{Dir: t.TempDir(), ValidFor: 10_000 * time.Hour}, log: &auditLines{}, net: memnet.New(), cfgs: map[string]raftnode.Config{},
 	}
 	if err := s.ca.CA(); err != nil {
@@ -128,7 +128,7 @@ func newSecured(t *testing.T, size int, tune ...func(*Config)) *secured {
 	return s
 }
 
-func (s *secured) serve(cfg Config) *securedNode {
+func (s *tlsCluster) serve(cfg Config) *tlsNode {
 	s.t.Helper()
 	cfg.Logger, cfg.SpoolDir = testLog(), s.t.TempDir()
 	srv := must(New(cfg))(s.t)
@@ -142,14 +142,14 @@ func (s *secured) serve(cfg Config) *securedNode {
 			s.t.Error(err)
 		}
 	})
-	return &securedNode{cfg.Node, srv, l}
+	return &tlsNode{cfg.Node, srv, l}
 }
 
-// sorted returns the leader first, then the other nodes.
-func (s *secured) sorted() []*securedNode {
+// sorted returns the nodes with the leader first.
+func (s *tlsCluster) sorted() []*tlsNode {
 	out := slices.Clone(s.nodes)
-	slices.SortFunc(out, func(a, b *securedNode) int { return strings.Compare(b.node.Status().Role, a.node.Status().Role) })
-	if i := slices.IndexFunc(out, func(n *securedNode) bool { return n.node.Status().Role == "leader" }); i > 0 {
+	slices.SortFunc(out, func(a, b *tlsNode) int { return strings.Compare(b.node.Status().Role, a.node.Status().Role) })
+	if i := slices.IndexFunc(out, func(n *tlsNode) bool { return n.node.Status().Role == "leader" }); i > 0 {
 		out[0], out[i] = out[i], out[0]
 	}
 	return out
@@ -157,7 +157,7 @@ func (s *secured) sorted() []*securedNode {
 
 // principal is a client of one node.
 type principal struct {
-	*secured
+	*tlsCluster
 	catalog pb.CatalogClient
 	kv      pb.KVClient
 	servers pb.PlacementClient
@@ -166,8 +166,8 @@ type principal struct {
 	access  pb.AccessClient
 }
 
-// at connects to a node with the certificate of a client or a node, or without any.
-func (s *secured) at(n *securedNode, name string, opts ...grpc.DialOption) *principal {
+// at connects to a node with the named client or node certificate, or without a certificate.
+func (s *tlsCluster) at(n *tlsNode, name string, opts ...grpc.DialOption) *principal {
 	s.t.Helper()
 	conn := s.conn(n, name, opts...)
 	return &principal{
@@ -175,7 +175,7 @@ func (s *secured) at(n *securedNode, name string, opts ...grpc.DialOption) *prin
 	}
 }
 
-func (s *secured) conn(n *securedNode, name string, opts ...grpc.DialOption) *grpc.ClientConn {
+func (s *tlsCluster) conn(n *tlsNode, name string, opts ...grpc.DialOption) *grpc.ClientConn {
 	s.t.Helper()
 	files := certs.InDir(filepath.Join(s.ca.Dir, name))
 	if name == "" {
@@ -190,27 +190,27 @@ func (s *secured) conn(n *securedNode, name string, opts ...grpc.DialOption) *gr
 	return conn
 }
 
-func (s *secured) ctx() context.Context { return timeout(s.t, 20*time.Second) }
+func (s *tlsCluster) ctx() context.Context { return timeout(s.t, 20*time.Second) }
 
-// grant grants a right, given as "NAME ROLE [DATABASE]".
+// grant grants a permission of the form "NAME ROLE [DATABASE]".
 func (p *principal) grant(text string) error {
-	name, r := parseRight(text)
+	name, r := parsePermission(text)
 	_, err := p.access.Grant(p.ctx(), &pb.GrantRequest{Principal: name, Permission: r})
 	return err
 }
 
 func (p *principal) revoke(text string) error {
-	name, r := parseRight(text)
+	name, r := parsePermission(text)
 	_, err := p.access.Revoke(p.ctx(), &pb.RevokeRequest{Principal: name, Permission: r})
 	return err
 }
 
-func parseRight(text string) (string, *pb.Permission) {
+func parsePermission(text string) (string, *pb.Permission) {
 	f := append(strings.Fields(text), catalog.AllDatabases)
 	return f[0], &pb.Permission{Role: pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(f[1])]), Database: f[2]}
 }
 
-func (s *secured) ok(errs ...error) {
+func (s *tlsCluster) ok(errs ...error) {
 	s.t.Helper()
 	if err := errors.Join(errs...); err != nil {
 		s.t.Fatal(err)

@@ -10,12 +10,12 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// S79: lists of partitions run in parallel with rescales and creations, and some partitions were
-// imported without a count. Each list comes from one state: above epoch 0 every partition has a
-// count, which is that of the epoch in which it was created.
-func TestS79_ConsistentListing(t *testing.T) {
+// Partitions are listed concurrently with rescales and creations, and some partitions were imported
+// without a bucket count. Each list must come from a single state: above epoch 0, every partition
+// has the bucket count of the epoch in which it was created.
+func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newServed(t, nil)
+		s := newTestNode(t, nil)
 		legacy := []*pb.ImportPartition{{TableId: 5, PartitionId: 20, Name: "l1", Legacy: true}, {TableId: 5, PartitionId: 21, Name: "l2", Legacy: true}}
 		must(s.catalog.Import(s.ctx(), &pb.ImportRequest{
 			Import: &pb.ImportID{Incarnation: &pb.Incarnation{Number: 7, Random: 9}, Revision: 42}, Last: true,
@@ -56,7 +56,7 @@ func TestS79_ConsistentListing(t *testing.T) {
 		}
 		wg.Wait()
 		if e := s.listOnce(t); e != writers*rounds {
-			t.Errorf("the last list is of epoch %d, want %d", e, writers*rounds)
+			t.Errorf("the last list has epoch %d, want %d", e, writers*rounds)
 		}
 		for i, seen := range epochs {
 			if len(seen) < 2 {
@@ -67,7 +67,7 @@ func TestS79_ConsistentListing(t *testing.T) {
 }
 
 // listOnce checks one list and returns its epoch.
-func (s *served) listOnce(t *testing.T) uint64 {
+func (s *testNode) listOnce(t *testing.T) uint64 {
 	t.Helper()
 	var table *pb.Table
 	counts := map[uint64]int32{} // by epoch

@@ -10,17 +10,17 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-func TestNeeds_EveryWriteRequiresPermission(t *testing.T) {
+func TestRequirements_EveryWriteRequiresPermission(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newSecured(t, 1)
+		s := newTLSCluster(t, 1)
 		n := s.nodes[0]
 		s.ok(s.at(n, "ann").grant("ann operator"))
-		for typ := range needs {
+		for typ := range requirements {
 			req := reflect.New(typ.Elem()).Interface()
-			if _, write := req.(wire.Request); !write && typ != of[pb.UnregisterClientRequest]() && typ != of[pb.RenewClientRequest]() {
+			if _, write := req.(wire.Request); !write && typ != typeOf[pb.UnregisterClientRequest]() && typ != typeOf[pb.RenewClientRequest]() {
 				continue
 			}
-			if _, err := n.srv.decide(n.node.State(), &caller{name: "bob"}, req); !errors.Is(err, catalog.ErrAuthorization) {
+			if _, err := n.srv.authorizeAt(n.node.State(), &caller{name: "bob"}, req); !errors.Is(err, catalog.ErrAuthorization) {
 				t.Errorf("%s without permissions: %v", typ, err)
 			}
 		}

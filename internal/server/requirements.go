@@ -1,0 +1,227 @@
+package server
+
+import (
+	"reflect"
+	"strings"
+
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	reflectionalphapb "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// requirement is the permission that a request requires: a role, and the scope in which the caller
+// must have it. If scope is nil, any authenticated caller may send the request.
+type requirement struct {
+	role  catalog.Role
+	scope func(*catalog.State, *caller, any) scope
+}
+
+// unauthenticated is the pseudo-role for requests that need neither a certificate nor a token.
+const unauthenticated catalog.Role = 0xff
+
+// requirements has an entry for every message that starts a call, and for every command and read on
+// a stream. Messages without an entry are rejected.
+var requirements = map[reflect.Type]requirement{
+	typeOf[pb.CreateDatabaseRequest]():   {catalog.Admin, nameScope},
+	typeOf[pb.AlterDatabaseRequest]():    {catalog.Admin, nameScope},
+	typeOf[pb.DropDatabaseRequest]():     {catalog.Admin, nameScope},
+	typeOf[pb.GetDatabaseRequest]():      {catalog.Reader, nameScope},
+	typeOf[pb.ListDatabasesRequest]():    {catalog.Reader, anyDatabase},
+	typeOf[pb.CreateTableRequest]():      {catalog.Admin, tableScope},
+	typeOf[pb.AlterTableRequest]():       {catalog.Admin, tableScope},
+	typeOf[pb.RescaleTableRequest]():     {catalog.Admin, tableScope},
+	typeOf[pb.DropTableRequest]():        {catalog.Admin, tableScope},
+	typeOf[pb.GetTableRequest]():         {catalog.Reader, tableScope},
+	typeOf[pb.ListTablesRequest]():       {catalog.Reader, databaseScope},
+	typeOf[pb.CreatePartitionsRequest](): {catalog.Writer, tableScope},
+	typeOf[pb.DropPartitionsRequest]():   {catalog.Writer, tableScope},
+	typeOf[pb.GetPartitionRequest]():     {catalog.Reader, tableScope},
+	typeOf[pb.ListPartitionsRequest]():   {catalog.Reader, tableScope},
+	typeOf[pb.GetLayoutRequest]():        {catalog.Reader, tableScope},
+	typeOf[pb.RouteRequest]():            {catalog.Reader, tableScope}, // create_partitions also requires the permission for CreatePartitionsRequest
+	typeOf[pb.ExportRequest]():           {catalog.Reader, allDatabases},
+	typeOf[pb.ImportRequest]():           {catalog.Admin, importScope},
+
+	typeOf[pb.CommitLakeSnapshotRequest](): {catalog.Writer, tableScope},
+	typeOf[pb.GetLakeSnapshotRequest]():    {catalog.Reader, tableScope},
+	typeOf[pb.ListSnapshotsRequest]():      {catalog.Reader, tableScope},
+	typeOf[pb.CommitSnapshotsRequest]():    {catalog.Tablet, serverScope},
+
+	typeOf[pb.RegisterServerRequest]():   {catalog.Tablet, serverScope},
+	typeOf[pb.KeepAliveRequest]():        {catalog.Tablet, serverScope},
+	typeOf[pb.UnregisterServerRequest](): {catalog.Tablet, serverScope},
+	typeOf[pb.AdjustISRRequest]():        {catalog.Tablet, serverScope},
+	typeOf[pb.AckDeletionsRequest]():     {catalog.Tablet, serverScope},
+	typeOf[pb.FeedRequest]():             {catalog.Tablet, serverScope},
+	typeOf[pb.ElectLeadersRequest]():     {catalog.Tablet, serverScope},
+	typeOf[pb.GetServerRequest]():        {catalog.Reader, anyDatabase},
+	typeOf[pb.ListServersRequest]():      {catalog.Reader, anyDatabase},
+	typeOf[pb.AssignPendingRequest]():    {catalog.Operator, allDatabases},
+	typeOf[pb.TagServersRequest]():       {catalog.Operator, allDatabases},
+	typeOf[pb.ReassignRequest]():         {catalog.Operator, allDatabases},
+	typeOf[pb.PlanRebalanceRequest]():    {catalog.Operator, allDatabases},
+	typeOf[pb.StartRebalanceRequest]():   {catalog.Operator, allDatabases},
+	typeOf[pb.CancelRebalanceRequest]():  {catalog.Operator, allDatabases},
+	typeOf[pb.GetRebalanceRequest]():     {catalog.Reader, allDatabases},
+
+	typeOf[pb.PutRequest]():         {catalog.Writer, allDatabases},
+	typeOf[pb.DeleteRequest]():      {catalog.Writer, allDatabases},
+	typeOf[pb.TxnRequest]():         {catalog.Writer, allDatabases},
+	typeOf[pb.AllocateIDsRequest](): {catalog.Writer, allDatabases},
+	typeOf[pb.GetRequest]():         {catalog.Reader, allDatabases},
+	typeOf[pb.ListRequest]():        {catalog.Reader, allDatabases},
+
+	typeOf[pb.WatchRequest](): {catalog.Reader, filterScope},
+
+	typeOf[pb.StatusRequest]():             {},
+	typeOf[pb.ActivityRequest]():           {},
+	typeOf[pb.DiagnosticsRequest]():        {catalog.Operator, allDatabases}, // exposes process memory
+	typeOf[pb.RegisterClientRequest]():     {catalog.Reader, anyDatabase},    // a client record takes space and may evict another
+	typeOf[pb.RenewClientRequest]():        {catalog.Reader, clientScope},
+	typeOf[pb.UnregisterClientRequest]():   {catalog.Reader, anyDatabase},
+	typeOf[pb.CancelWriteRequest]():        {catalog.Reader, anyDatabase}, // the caller must own the client
+	typeOf[pb.CommandsRequest]():           {},                            // each command is checked
+	typeOf[pb.ReadsRequest]():              {},                            // each read is checked
+	typeOf[pb.AddMemberRequest]():          {catalog.Operator, allDatabases},
+	typeOf[pb.PromoteMemberRequest]():      {catalog.Operator, allDatabases},
+	typeOf[pb.RemoveMemberRequest]():       {catalog.Operator, allDatabases},
+	typeOf[pb.TransferLeadershipRequest](): {catalog.Operator, allDatabases},
+	typeOf[pb.SetLimitsRequest]():          {catalog.Operator, allDatabases},
+	typeOf[pb.SetMemberSettingsRequest]():  {catalog.Operator, allDatabases},
+	typeOf[pb.SnapshotSaveRequest]():       {catalog.Operator, allDatabases},
+	typeOf[pb.SnapshotRestoreRequest]():    {catalog.Operator, allDatabases},
+
+	typeOf[pb.GrantRequest]():          {catalog.Operator, allDatabases},
+	typeOf[pb.RevokeRequest]():         {catalog.Operator, allDatabases},
+	typeOf[pb.AddTokenRequest]():       {catalog.Operator, allDatabases},
+	typeOf[pb.ListPrincipalsRequest](): {},
+
+	typeOf[healthpb.HealthCheckRequest]():               {role: unauthenticated},
+	typeOf[reflectionpb.ServerReflectionRequest]():      {},
+	typeOf[reflectionalphapb.ServerReflectionRequest](): {}, //nolint:staticcheck // older tools still use it
+}
+
+func typeOf[M any]() reflect.Type { return reflect.TypeFor[*M]() }
+
+// scope is the set of databases on which the caller needs a role.
+type scope struct {
+	// database is a database name or catalog.AllDatabases. If it is empty, any permission is
+	// sufficient, and the response is filtered to what the caller may see.
+	database string
+	// hidden, if set, is returned instead of a permission error that would reveal that an object
+	// exists.
+	hidden error
+	// denied, if set, is returned to any caller that is not an operator.
+	denied error
+}
+
+func allDatabases(*catalog.State, *caller, any) scope { return scope{database: catalog.AllDatabases} }
+
+func anyDatabase(*catalog.State, *caller, any) scope { return scope{} }
+
+// importScope is all databases, except that only operators may import database limits.
+func importScope(_ *catalog.State, c *caller, req any) scope {
+	for _, d := range req.(*pb.ImportRequest).GetDatabases() {
+		if proto.Size(d.GetLimits()) > 0 {
+			return scope{denied: requirement{role: catalog.Operator}.denied(c, catalog.AllDatabases)}
+		}
+	}
+	return scope{database: catalog.AllDatabases}
+}
+
+// scopeOf returns the scope for a database name. An empty name maps to all databases. Such a
+// request is rejected later and reveals nothing.
+func scopeOf(database string) scope {
+	if database == "" {
+		return scope{database: catalog.AllDatabases}
+	}
+	return scope{database: database}
+}
+
+func nameScope(_ *catalog.State, _ *caller, req any) scope {
+	return scopeOf(req.(interface{ GetName() string }).GetName())
+}
+
+// databaseScope is the scope of a request that lists one database, or all databases that the caller
+// may see.
+func databaseScope(_ *catalog.State, _ *caller, req any) scope {
+	return scope{database: req.(interface{ GetDatabase() string }).GetDatabase()}
+}
+
+// tableScope derives the scope from the table path, so that a denial does not reveal whether the
+// table exists. If the request has only a table ID, a table that the caller may not see is reported
+// as not found.
+func tableScope(st *catalog.State, _ *caller, req any) scope {
+	if path := req.(interface{ GetTable() string }).GetTable(); path != "" {
+		database, _, _ := strings.Cut(path, ".")
+		return scopeOf(database)
+	}
+	r, ok := req.(interface {
+		proto.Message
+		GetTableId() uint64
+	})
+	if !ok {
+		return scopeOf("")
+	}
+	if m := r.ProtoReflect(); !m.Has(m.Descriptor().Fields().ByName("table_id")) {
+		return scope{} // the handler rejects the request regardless of permissions
+	}
+	if t, ok := st.TableByID(catalog.TableID(r.GetTableId())); ok && !t.Dropped {
+		return scope{database: t.Database(), hidden: tableNotFound(r.GetTableId())}
+	}
+	return scope{}
+}
+
+// filterScope returns the scope that a watch filter selects.
+func filterScope(_ *catalog.State, _ *caller, req any) scope {
+	switch f := req.(*pb.WatchRequest).GetFilter(); {
+	case f.GetDatabase() != "":
+		return scopeOf(f.GetDatabase())
+	case f.GetTable() != "":
+		database, _, _ := strings.Cut(f.GetTable(), ".")
+		return scopeOf(database)
+	case f.GetKeyPrefix() != "":
+		return scopeOf("")
+	}
+	return scope{}
+}
+
+// clientScope rejects the renewal of another principal's client with the same error as for a
+// missing client. The catalog checks the owner for all other commands, but it cannot for renewals,
+// which are batched into one command without an actor.
+func clientScope(st *catalog.State, c *caller, req any) scope {
+	id := catalog.ClientID(req.(*pb.RenewClientRequest).GetClientId())
+	if row, ok := st.Client(id); ok && row.Owner != "" && row.Owner != c.name {
+		return scope{denied: catalog.SessionEnded(id)}
+	}
+	return scope{}
+}
+
+// serverScope requires each tablet server in the request to be either unregistered or registered by
+// the caller.
+func serverScope(st *catalog.State, c *caller, req any) scope {
+	var ids []int32
+	switch r := req.(type) {
+	case *pb.KeepAliveRequest:
+		for _, l := range r.GetLeases() {
+			ids = append(ids, l.GetServerId())
+		}
+	case *pb.ElectLeadersRequest: // a server may hand over its own bucket leaderships when it shuts down
+		if r.ServerId == nil || len(r.GetBuckets()) > 0 || r.GetReason() != pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN {
+			return scope{denied: requirement{role: catalog.Operator}.denied(c, catalog.AllDatabases)}
+		}
+		ids = append(ids, r.GetServerId())
+	default:
+		ids = append(ids, req.(interface{ GetServerId() int32 }).GetServerId())
+	}
+	for _, id := range ids {
+		if row, ok := st.Server(catalog.ServerID(id)); ok && row.Owner != "" && row.Owner != c.name {
+			return scope{denied: reject(catalog.ErrAuthorization, "permission denied: tablet server %d was not registered by %s; only its owner or an operator can change it", id, c.name)}
+		}
+	}
+	return scope{database: catalog.AllDatabases}
+}
