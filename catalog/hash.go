@@ -24,32 +24,21 @@ type hashed struct{ hash uint64 }
 
 func (h *hashed) share() *uint64 { return &h.hash }
 
-// hasher computes hashes. Its fields are scratch space that saves allocations. The zero value is
-// ready to use.
+// hasher computes hashes. The zero value is ready to use.
 type hasher struct {
-	buf       []byte
-	partition Partition
-	outcome   Result
+	buf []byte // scratch space
 }
 
 // row returns the hash of a row. The placement sum of a table or partition must be up to date.
-func (h *hasher) row(o Object) uint64 {
-	kind := uint64(o.Object())
+func (*hasher) row(o Object) uint64 {
+	var placement uint64
 	switch r := o.(type) {
 	case *Table:
-		bare := *r
-		bare.Placement = nil
-		return codec.Hash(&bare, kind, r.sum.hash)
+		placement = r.sum.hash
 	case *Partition:
-		h.partition = *r
-		h.partition.Placement = nil
-		return codec.Hash(&h.partition, kind, r.sum.hash)
-	case *Stored:
-		bare := *r
-		bare.Snapshots = nil
-		return codec.Hash(&bare, kind)
+		placement = r.sum.hash
 	}
-	return codec.Hash(o, kind)
+	return codec.Hash(o, uint64(o.Object()), placement)
 }
 
 // placementSum caches the sum of the bucket hashes of one placement. It must be recomputed when the
@@ -129,7 +118,5 @@ func (h *hasher) snapshots(r *Stored, bucket BucketID) uint64 {
 // result returns the hash of a client's stored result. It excludes the message, because two builds
 // may word a rejection differently or quote a name differently.
 func (h *hasher) result(id ClientID, seq uint64, r *Result) uint64 {
-	h.outcome = *r
-	h.outcome.Message = ""
-	return codec.Hash(&h.outcome, uint64(id), seq)
+	return codec.Hash(r, uint64(id), seq)
 }

@@ -26,7 +26,7 @@ type Partition struct {
 	CreatedAt Revision
 	Revision  Revision // of the last change of this row
 	// Placement is nil while unassigned.
-	Placement *Placement
+	Placement *Placement `hash:"-"`
 	hashed
 	sum placementSum
 }

@@ -21,7 +21,7 @@ type Stored struct {
 	// there.
 	Offsets []LogOffset
 	// Snapshots[b] holds the retained snapshots of bucket b, in ascending order.
-	Snapshots [][]BucketSnapshot
+	Snapshots [][]BucketSnapshot `hash:"-"`
 }
 
 // LakeSnapshot identifies a snapshot of a table in its lake. ID 0 means that there is none.

@@ -11,7 +11,7 @@ type Result struct {
 	// Code is Done, or the error code if the command was rejected.
 	Code Code
 	// Message describes why the command was rejected.
-	Message string
+	Message string `hash:"-"`
 	// Revision is the revision at which the command was executed. A retry returns the original
 	// revision.
 	Revision Revision

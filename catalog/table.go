@@ -57,7 +57,7 @@ type Table struct {
 	CreatedAt     Revision
 	Revision      Revision // of the last change of this row
 	// Placement is nil if the table is partitioned or has not been assigned replicas yet.
-	Placement *Placement
+	Placement *Placement `hash:"-"`
 	hashed
 	sum placementSum
 }

@@ -196,8 +196,11 @@ func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m
 		return failAll(count, n.callError(err))
 	}
 	var results []catalog.Result
-	if err := codec.Unmarshal(data, &results); err != nil || len(results) != count {
-		return failAll(count, outcomeUnknown("response from "+leader.ID, fmt.Errorf("%d results for %d commands: %w", len(results), count, err)))
+	if err = codec.Unmarshal(data, &results); err == nil && len(results) != count {
+		err = fmt.Errorf("%d results for %d commands", len(results), count)
+	}
+	if err != nil {
+		return failAll(count, outcomeUnknown("response from "+leader.ID, err))
 	}
 	out := make([]Outcome, count)
 	for i, res := range results {

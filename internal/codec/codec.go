@@ -21,6 +21,7 @@
 // # Struct tags
 //
 //	codec:"-"     The field is not encoded.
+//	hash:"-"      Hash ignores the field. It cannot hash pointer fields.
 //	limit:"N"     The string or slice has at most N bytes or elements.
 //	presence:""   This last, boolean field reports whether the struct is set.
 //	since:"N"     The field was added in version N. It follows all older fields.
@@ -34,14 +35,11 @@ package codec
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
-	"reflect"
 	"sync"
 
-	"github.com/cespare/xxhash/v2"
 	msgpack "github.com/hashicorp/go-msgpack/v2/codec"
 )
 
@@ -140,21 +138,6 @@ func Unmarshal(data []byte, v any) error {
 	return err
 }
 
-// Hash returns the XXH64 of the prefix, as big-endian numbers, followed by the encoding of v. It does
-// not validate strings or limits. It panics if the type of v is not supported.
-func Hash(v any, prefix ...uint64) uint64 {
-	c := acquire()
-	defer c.release()
-	for _, n := range prefix {
-		c.out = binary.BigEndian.AppendUint64(c.out, n)
-	}
-	c.lenient = true
-	if err := c.encode(v); err != nil {
-		panic(fmt.Sprintf("hash %s: %v", reflect.TypeOf(v), err))
-	}
-	return xxhash.Sum64(c.out)
-}
-
 // Version returns the oldest version that can represent v: the highest "since" tag among its nonzero
 // fields, at any depth, or 1. It is cheap for a type that has no such tags.
 func Version(v any) uint32 {
@@ -163,7 +146,6 @@ func Version(v any) uint32 {
 	}
 	c := acquire()
 	defer c.release()
-	c.lenient = true
 	_ = c.encode(v) //nolint:errcheck // Append reports a value that cannot be encoded
 	return max(1, c.version)
 }

@@ -34,8 +34,6 @@ var errLongForm = errors.New("number or length is not in its shortest form")
 // the bytes leaves the Go value, which is often shared and immutable, untouched.
 type normalizer struct {
 	in, out []byte
-	// lenient disables the checks of UTF-8 and limits.
-	lenient bool
 	// version is the highest "since" tag among the fields in out.
 	version uint32
 }
@@ -148,7 +146,7 @@ func (n *normalizer) length(s *schema, tag byte) (int, error) {
 		return 0, io.ErrUnexpectedEOF
 	case v < shortest:
 		return 0, errLongForm
-	case s.limit > 0 && v > uint64(s.limit) && !n.lenient:
+	case s.limit > 0 && v > uint64(s.limit):
 		return 0, fmt.Errorf("%w: length %d, limit %d", ErrLimit, v, s.limit)
 	}
 	return int(v), nil
@@ -160,7 +158,7 @@ func (n *normalizer) payload(s *schema, tag byte) (empty bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if s.shape == shapeString && !n.lenient && !utf8.Valid(n.in[:size]) {
+	if s.shape == shapeString && !utf8.Valid(n.in[:size]) {
 		return false, errors.New("string is not valid UTF-8")
 	}
 	n.in = n.in[size:]

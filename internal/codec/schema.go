@@ -27,8 +27,11 @@ const (
 type schema struct {
 	shape shape
 	name  string // of the field, for errors
+	index []int  // of the field, for reflect.Value.FieldByIndex
 	limit int    // 0 means no limit
 	since uint32 // 0 if the field exists in all versions
+	// unhashed reports that the field has the tag hash:"-".
+	unhashed bool
 
 	elem   *schema  // of a list
 	fields []schema // of a record
@@ -88,7 +91,7 @@ func newSchema(t reflect.Type) (schema, error) {
 		return schema{shape: shapeRecord, fields: fields, required: t.Len(), versioned: elem.versioned}, err
 	case reflect.Struct:
 		s := schema{shape: shapeRecord}
-		err := s.addFields(t)
+		err := s.addFields(t, nil)
 		return s, err
 	default:
 		return schema{}, fmt.Errorf("unsupported type %s", t)
@@ -96,13 +99,14 @@ func newSchema(t reflect.Type) (schema, error) {
 }
 
 // addFields appends the fields of a struct, selected by the same rules as in the library.
-func (s *schema) addFields(t reflect.Type) error {
+func (s *schema) addFields(t reflect.Type, parent []int) error {
 	for f := range t.Fields() {
+		f.Index = slices.Concat(parent, f.Index)
 		var err error
 		switch {
 		case f.Tag.Get("codec") == "-":
 		case f.Anonymous && f.Type.Kind() == reflect.Struct:
-			err = s.addFields(f.Type)
+			err = s.addFields(f.Type, f.Index)
 		case f.IsExported():
 			err = s.addField(f)
 		}
@@ -121,6 +125,7 @@ func (s *schema) addField(f reflect.StructField) error {
 		return err
 	}
 	field.name, field.limit, field.since = f.Name, int(limit), since
+	field.index, field.unhashed = f.Index, f.Tag.Get("hash") == "-"
 	if n := len(s.fields); n > 0 && since < s.fields[n-1].since {
 		return errors.New("field follows a field of a later version")
 	}

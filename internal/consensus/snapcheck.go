@@ -146,8 +146,12 @@ func checkFallback(stores *raftlog.Stores, found []foundSnapshot) error {
 		return fmt.Errorf("the older snapshot ends at index %d, but the log contains only entries %d to %d", old.index, first, last)
 	}
 	for _, f := range []foundSnapshot{old, newest} {
-		if l, err := stores.Get(f.index); err == nil && l.Term != f.term || err != nil && !errors.Is(err, raft.ErrLogNotFound) {
-			return fmt.Errorf("log entry %d does not match snapshot %s: %w", f.index, f.id, errors.Join(err))
+		switch l, err := stores.Get(f.index); {
+		case errors.Is(err, raft.ErrLogNotFound):
+		case err != nil:
+			return fmt.Errorf("read log entry %d: %w", f.index, err)
+		case l.Term != f.term:
+			return fmt.Errorf("log entry %d has term %d, but snapshot %s has term %d", f.index, l.Term, f.id, f.term)
 		}
 	}
 	return nil
