@@ -3,7 +3,7 @@ version: "2"
 run:
   timeout: 10m
   tests: true
-  # One that runs at the same time, as in another clone, is waited for.
+  # Wait for a concurrent run, for example in another clone, instead of failing.
   allow-serial-runners: true
 
 linters:
@@ -24,25 +24,25 @@ linters:
     - usetesting
   settings:
     errcheck:
-      # What these return adds nothing to the error of the call before them.
+      # Errors from these functions add nothing to the error of the preceding call.
       exclude-functions:
         - (io.ReadCloser).Close
         - (net/http.ResponseWriter).Write
         - (*google.golang.org/grpc.ClientConn).Close
     exhaustive:
       default-signifies-exhaustive: true
-      # A switch on a code of the error table names the few it treats apart.
+      # A switch on an error code lists only the codes that need special handling.
       ignore-types: ^github\.com/stavedb/stave/catalog\.Code$
     forbidigo:
       analyze-types: true
-      # Apply depends on the state and the entry alone.
+      # Apply must depend only on the state and the entry.
       forbid:
         - pattern: ^time\.(Now|Since|Until|Sleep|After|AfterFunc|Tick|NewTicker|NewTimer)$
           pkg: ^time$
-          msg: the proposer puts time into the command
+          msg: Apply must be deterministic; have the proposer put the time into the command
         - pattern: ^rand\.
           pkg: ^(math/rand|math/rand/v2|crypto/rand)$
-          msg: the proposer puts random values into the command
+          msg: Apply must be deterministic; have the proposer put random values into the command
     revive:
       rules:
         - name: blank-imports
@@ -67,28 +67,28 @@ linters:
         - name: var-declaration
         - name: var-naming
     staticcheck:
-      # The linter's own defaults, less two suggestions that are taste.
+      # The defaults, minus two suggestions that are a matter of taste.
       checks: [all, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022, -QF1001, -QF1008]
     usetesting:
       os-temp-dir: true
-      context-background: false # a test's context has ended when Cleanup runs
+      context-background: false # a test's context is already canceled when Cleanup runs
       context-todo: true
   exclusions:
     generated: strict
     rules:
-      # In a test an error that is not looked at shows in what the test asserts next.
+      # In tests, an unchecked error surfaces in the next assertion.
       - path: _test\.go$
         linters: [errcheck, errorlint, exhaustive]
-      # The example is kept short: it does not check errors while it exits.
+      # To stay short, this example does not check errors on shutdown.
       - path: examples/sharded/
         linters: [errcheck]
-      # Java's short ids of time zones.
+      # Java's short time zone IDs.
       - path: autopartition/zone\.go$
         linters: [misspell]
-      # raft v1.7.3 itself still reads and writes this field.
+      # hashicorp/raft v1.7.3 still reads and writes this field.
       - linters: [staticcheck]
         text: 'SA1019: .*AppendEntriesRequest\)\.Leader is deprecated'
-      # The replicated state machine alone must not know time and chance.
+      # Only the replicated state machine is barred from using clocks and randomness.
       - path-except: ^(catalog|fsm)/
         linters: [forbidigo]
       - path: _test\.go$

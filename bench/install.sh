@@ -1,6 +1,5 @@
 #!/bin/sh
-# Installs what the comparison needs alongside Go, if it is missing: ZooKeeper's
-# jars and a Java to run them.
+# Installs ZooKeeper and a Java runtime for the comparison benchmarks, if they are missing.
 set -eu
 
 missing=
@@ -11,7 +10,7 @@ command -v java >/dev/null 2>&1 || missing="$missing default-jre-headless"
 as_root=
 [ "$(id -u)" = 0 ] || as_root=sudo
 if ! command -v apt-get >/dev/null 2>&1; then
-	echo "install.sh: no apt-get; install these by hand:$missing" >&2
+	echo "install.sh: apt-get not found; install these packages manually:$missing" >&2
 	exit 1
 fi
 $as_root apt-get update -q

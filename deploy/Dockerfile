@@ -1,4 +1,4 @@
-# The program that 'make dist' built, and the licences of what is in it:
+# Builds an image with the binary and license notices from 'make dist':
 #
 #	docker build -f deploy/Dockerfile -t stave dist
 FROM scratch
@@ -6,8 +6,8 @@ ARG TARGETARCH
 COPY stave-linux-${TARGETARCH} /stave
 COPY LICENSES /LICENSES
 USER 65532:65532
-# gRPC, HTTP, and other nodes.
+# gRPC, HTTP and Raft.
 EXPOSE 7401 7501 7601
-# Asks this node, by the variables that it was started with, see docs/OPERATIONS.md.
+# Queries this node, using the container's environment variables. See docs/OPERATIONS.md.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["/stave", "cluster", "status"]
 ENTRYPOINT ["/stave"]

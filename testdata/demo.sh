@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# A rescale on a cluster of three processes, with the leader killed in the middle.
-# Run from the root of the repository, as `make demo` does. It ends with an error
-# if any bucket count, layout epoch or id is not what it has to be, and takes
-# about ten seconds.
+# Rescales a table on a three-process cluster and kills the leader halfway through. Run it from
+# the repository root, as `make demo` does. It takes about ten seconds and fails if any bucket
+# count, layout epoch or ID is wrong.
 set -euo pipefail
 
 table=shop.orders
@@ -20,7 +19,7 @@ cleanup() {
 	done
 	wait 2>/dev/null || true
 	if [ $rc -ne 0 ]; then
-		echo "demo: FAILED; the end of the nodes' logs:" >&2
+		echo "demo: FAILED; last lines of the node logs:" >&2
 		tail -n 5 "$dir"/n*.log >&2 || true
 	fi
 	rm -rf "$dir"
@@ -33,7 +32,7 @@ say() { printf '\n== %s\n' "$*"; }
 fail() { echo "demo: $*" >&2; exit 1; }
 # want WHAT GOT WANTED
 want() { [ "$2" = "$3" ] || fail "$1 is '$2', want '$3'"; }
-# cli VERB: everything after the build ends within a minute, or fails.
+# cli ARGS... runs a stave command. It fails once the demo is about to exceed a minute.
 cli() {
 	[ "$SECONDS" -lt 50 ] || fail "took longer than 50 s"
 	"$stave" --endpoints "$endpoints" --timeout 9s "$@"
@@ -47,16 +46,16 @@ start() {
 	pids[$1]=$!
 }
 
-# await COMMAND: until it succeeds.
+# await COMMAND retries COMMAND until it succeeds.
 await() {
 	while [ "$SECONDS" -lt 50 ]; do
 		"$@" >/dev/null 2>&1 && return
 		for pid in "${pids[@]}"; do
-			[ "$pid" = 0 ] || kill -0 "$pid" 2>/dev/null || fail "a node ended by itself"
+			[ "$pid" = 0 ] || kill -0 "$pid" 2>/dev/null || fail "a node exited unexpectedly"
 		done
 		sleep 0.2
 	done
-	fail "waited too long for: $*"
+	fail "timed out waiting for: $*"
 }
 
 # Columns: partition, id, buckets, epoch, legacy.
@@ -64,16 +63,16 @@ partitions() { cli partition list "$table" "$@" | awk 'NR > 1 { print $1, $2, $3
 # Columns: buckets, epoch, legacy count.
 layout() { cli table list shop | awk -v t="$table" '$1 == t { print $3, $4, $5 }'; }
 leader() { cli cluster status | awk '$1 == "leader" { print $2 }'; }
-# summary FILE: how many partitions share a count and an epoch.
+# summary FILE counts the partitions by bucket count and epoch.
 summary() { awk '{ n[$3 " buckets, epoch " $4 ", legacy " $5]++ } END { for (k in n) print n[k], "partitions:", k }' "$1" | sort; }
 
-say "building, and starting three nodes in $dir"
+say "building and starting three nodes in $dir"
 go build -o "$dir/" ./cmd/stave ./test/testport/reserve
 mkfifo "$dir/addrs"
 "$dir/reserve" -n 9 >"$dir/addrs" &
 pids[0]=$!
 disown
-read -ra addrs <"$dir/addrs" # three each for the API, HTTP and raft
+read -ra addrs <"$dir/addrs" # three each for the API, HTTP and Raft
 endpoints=${addrs[0]},${addrs[1]},${addrs[2]}
 SECONDS=0
 for i in 1 2 3; do start $i; done
@@ -83,10 +82,10 @@ cli cluster status
 say "importing $sample"
 cli import "$sample"
 want "number of tables" "$(cli table list | awk 'NR > 1' | wc -l | tr -d ' ')" 30
-want "rows of partitions" "$(cli cluster status | sed -n 's/.* tables, \([0-9]*\) partitions.*/\1/p')" 4968
+want "number of partitions" "$(cli cluster status | sed -n 's/.* tables, \([0-9]*\) partitions.*/\1/p')" 4968
 want "an export without its first line" "$(cli export | tail -n +2 | cksum)" "$(tail -n +2 $sample | cksum)"
 
-say "a partition before the rescale"
+say "creating a partition before the rescale"
 want "$table before" "$(layout)" "4 0 -"
 cli partition create "$table" dt=2026-12-01
 partitions >"$dir/before"
@@ -95,7 +94,7 @@ want "legacy partitions before" "$(grep -c ' true$' "$dir/before")" 60
 want "the new partition" "$(grep '^dt=2026-12-01 ' "$dir/before")" "dt=2026-12-01 4968 4 0 false"
 summary "$dir/before"
 
-say "the rescale from 4 to 8 buckets"
+say "rescaling from 4 to 8 buckets"
 cli table rescale "$table" --buckets 8 --expect-epoch 0
 
 victim=$(leader)
@@ -104,7 +103,7 @@ kill -9 "${pids[${victim#n}]}"
 wait "${pids[${victim#n}]}" 2>/dev/null || true
 pids[${victim#n}]=0
 
-say "a partition after the rescale, from the two nodes that are left"
+say "creating a partition after the rescale, on the two remaining nodes"
 cli partition create "$table" dt=2026-12-02
 want "$table after" "$(layout)" "8 1 4"
 partitions >"$dir/after"
@@ -112,18 +111,18 @@ grep -v '^dt=2026-12-02 ' "$dir/after" >"$dir/kept"
 cmp -s "$dir/before" "$dir/kept" || fail "a partition changed: $(diff "$dir/before" "$dir/kept" | head -5)"
 want "the new partition" "$(grep '^dt=2026-12-02 ' "$dir/after")" "dt=2026-12-02 4969 8 1 false"
 summary "$dir/after"
-[ "$(leader)" != "$victim" ] || fail "$victim still leads"
+[ "$(leader)" != "$victim" ] || fail "$victim is still the leader"
 
-say "the same rescale again changes nothing"
+say "repeating the rescale, which changes nothing"
 cli table rescale "$table" --buckets 8
 want "$table after a repeated rescale" "$(layout)" "8 1 4"
 
-say "$victim comes back and catches up"
+say "restarting $victim, which catches up"
 start "${victim#n}"
 endpoints=${addrs[${victim#n} - 1]}
 await "$stave" --endpoints "$endpoints" --timeout 2s cluster status
 partitions >"$dir/returned"
-cmp -s "$dir/after" "$dir/returned" || fail "$victim shows other partitions"
+cmp -s "$dir/after" "$dir/returned" || fail "$victim has different partitions"
 cli layout "$table" | sed -n '1,6p;179,$p'
 
 say "stopping the nodes"
@@ -132,4 +131,4 @@ for i in 1 2 3; do
 	wait "${pids[$i]}" || fail "n$i did not stop cleanly"
 	pids[$i]=0
 done
-say "done: every count, epoch and id is as it has to be"
+say "done: all bucket counts, epochs and IDs are correct"

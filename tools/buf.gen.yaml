@@ -8,6 +8,6 @@ plugins:
     opt: [paths=source_relative]
   - local: [go, tool, -modfile=tools/go.mod, protoc-gen-grpc-gateway]
     out: .
-    # The HTTP paths stand in a file of their own, so that the .proto files
-    # need no imports but Google's well-known types.
+    # The HTTP mappings are in a separate file, so that the .proto files import only Google's
+    # well-known types.
     opt: [paths=source_relative, grpc_api_configuration=api/stave/v1/http.yaml]

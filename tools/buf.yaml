@@ -5,8 +5,7 @@ lint:
   use:
     - STANDARD
   except:
-    # One file holds the messages several services share, and some answers are
-    # the object itself.
+    # Several services share messages from one file, and some RPCs return the object itself.
     - RPC_REQUEST_RESPONSE_UNIQUE
     - RPC_RESPONSE_STANDARD_NAME
     - RPC_REQUEST_STANDARD_NAME

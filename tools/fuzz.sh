@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs every fuzz target of the module, each for the time given (default 10s).
-# A failing input is kept in the package's testdata/fuzz.
+# Runs each fuzz target in the module for the given time (default 10s). Failing inputs are saved
+# in the package's testdata/fuzz directory.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 time=${1:-10s}

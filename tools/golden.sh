@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes the golden files of every package whose tests define the flag -update.
+# Updates the golden files of every package whose tests define an -update flag.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 find . -name '*_test.go' -not -path './bench/*' -not -path '*/testdata/*' -print0 |

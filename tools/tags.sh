@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Prints the build tags of our own that occur in the tree, one a line, each with
-# the packages that have files for it: every word of a go:build line that is no
-# system, architecture or tag of the go command.
+# Prints the project's custom build tags, one per line, each followed by the packages that use it.
+# A custom tag is any word in a go:build line that is not a GOOS, a GOARCH or a tag known to the
+# go command.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 known="ignore|race|cgo|unix|go1\.[0-9]+|gc|gccgo|msan|asan|$(go tool dist list | tr / '\n' | sort -u | paste -sd '|')"

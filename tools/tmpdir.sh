@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Prints a directory for the files of builds and tests. Nodes under test sync theirs all the time, which
-# takes no time in memory: it is there if it has 4 GiB free and programs may run in it, which
-# most containers do not allow, and TMPDIR or /tmp otherwise.
+# Prints a temporary directory for builds and tests. Nodes under test call fsync constantly, which
+# is free on tmpfs, so the script prefers /dev/shm if TMPDIR is unset. It requires 4 GiB of free
+# space there and permission to execute files, which most containers deny. Otherwise, it prints
+# TMPDIR or /tmp.
 set -euo pipefail
 dir=/dev/shm/stave-$(id -u)
 if [ -z "${TMPDIR:-}" ] && [ "$(df -k --output=avail /dev/shm 2>/dev/null | tail -n 1)" -gt $((4 << 20)) ] 2>/dev/null &&

@@ -153,7 +153,7 @@ func fourLetters(ctx context.Context, addr, command string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	defer c.Close() //nolint:errcheck // the answer is all that counts
+	defer c.Close() //nolint:errcheck // only the response matters
 	if at, ok := ctx.Deadline(); ok {
 		if err := c.SetDeadline(at); err != nil {
 			return "", err
@@ -175,7 +175,7 @@ func probe(ctx context.Context, url string) error {
 	if err != nil {
 		return err
 	}
-	defer res.Body.Close() //nolint:errcheck // only read
+	defer res.Body.Close() //nolint:errcheck // read-only
 	b, err := io.ReadAll(io.LimitReader(res.Body, 1<<10))
 	if err != nil {
 		return err

@@ -48,7 +48,7 @@ func field(path, name string) (string, bool) {
 	if err != nil {
 		return "", false
 	}
-	defer f.Close() //nolint:errcheck // only read
+	defer f.Close() //nolint:errcheck // read-only
 	for s := bufio.NewScanner(f); s.Scan(); {
 		if k, v, ok := strings.Cut(s.Text(), ":"); ok && strings.TrimSpace(k) == name {
 			return strings.TrimSpace(v), true

@@ -9,7 +9,7 @@ license: Apache-2.0
 description: |-
   Replicated metadata store for tables, partitions and buckets
   Stave keeps the metadata of streaming stores, lake writers and sharded servers
-  on three or more nodes. This package has the program and a service for one node.
+  on three or more nodes. This package contains the binary and a systemd unit.
 depends: [adduser]
 contents:
   - {src: "dist/stave-linux-${ARCH}", dst: /usr/bin/stave, expand: true, file_info: {mode: 0755}}

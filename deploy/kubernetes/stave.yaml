@@ -1,5 +1,5 @@
-# A cluster of three nodes. docs/OPERATIONS.md says how to make the certificates and what to
-# change. Clients in the cluster use the endpoint dns:///stave.NAMESPACE.svc:7401.
+# A three-node cluster. See docs/OPERATIONS.md for how to create the certificates and what to
+# customize. In-cluster clients use the endpoint dns:///stave.NAMESPACE.svc:7401.
 apiVersion: v1
 kind: Service
 metadata:
@@ -73,7 +73,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            # Variables, so that 'kubectl exec stave-0 -- /stave cluster status' has them as well.
+            # Set in the environment, so that 'kubectl exec stave-0 -- /stave cluster status' uses them too.
             - {name: STAVE_TLS_CA, value: /etc/stave/certs/ca.crt}
             - {name: STAVE_TLS_CERT, value: /etc/stave/certs/$(POD_NAME).crt}
             - {name: STAVE_TLS_KEY, value: /etc/stave/certs/$(POD_NAME).key}

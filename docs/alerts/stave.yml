@@ -1,71 +1,71 @@
-# Alerts for Prometheus; load them as a rule file. They hold for any number of clusters in
-# one Prometheus. Only StaveNodeDown depends on your configuration: the scrape job of the
-# HTTP ports is called stave.
+# Prometheus alerting rules for Stave. They support any number of clusters in one Prometheus. Only
+# StaveNodeDown depends on your configuration: it assumes that the job that scrapes the HTTP ports
+# is named stave.
 groups:
   - name: stave
     rules:
       - alert: StaveNoLeader
-        # Every cluster that had metrics within a day, but for those with one leader: a
-        # cluster whose nodes are all down has no metrics any more.
+        # Matches every cluster that reported metrics in the last day and does not have exactly one
+        # leader. The lookback is needed because a cluster whose nodes are all down has no metrics.
         expr: group by (cluster_id) (last_over_time(stave_raft_leading[1d])) unless sum by (cluster_id) (stave_raft_leading) == 1
         for: 30s
         labels: {severity: critical}
-        annotations: {summary: "cluster {{ $labels.cluster_id }} has no leader, and takes no writes"}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} has no leader and cannot accept writes"}
       - alert: StaveNodeDown
         expr: up{job="stave"} == 0
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} does not answer"}
+        annotations: {summary: "{{ $labels.instance }} is down or unreachable"}
       - alert: StaveNodeCannotServe
         expr: max by (cluster_id, node) (stave_raft_isolated) > 0 or max by (cluster_id, node) (stave_raft_gated) > 0
         for: 10s
         labels: {severity: critical}
-        annotations: {summary: "node {{ $labels.node }} is cut off, removed or fenced, or its disk takes no writes: ask it with 'stave cluster status'"}
+        annotations: {summary: "node {{ $labels.node }} is partitioned, removed or fenced, or cannot write to its disk; run 'stave cluster status' against it"}
       - alert: StaveElections
         expr: max by (cluster_id) (increase(stave_raft_term[10m])) > 3
         labels: {severity: warning}
-        annotations: {summary: "cluster {{ $labels.cluster_id }} changes its leader again and again: look at disks and network"}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} has frequent leader elections; check the disks and the network"}
       - alert: StaveNodeBehind
         expr: max by (cluster_id) (stave_raft_commit_index) - min by (cluster_id) (stave_raft_applied_index) > 100000
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "a node of cluster {{ $labels.cluster_id }} does not keep up"}
+        annotations: {summary: "a node of cluster {{ $labels.cluster_id }} is more than 100,000 entries behind"}
       - alert: StaveFollowerStalled
         expr: max by (cluster_id) (stave_raft_stalled_followers) > 0
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "a follower of cluster {{ $labels.cluster_id }} makes no replication progress: 'stave cluster status' names it"}
+        annotations: {summary: "a follower of cluster {{ $labels.cluster_id }} is making no replication progress; run 'stave cluster status' to identify it"}
       - alert: StaveCommitStalled
         expr: max by (cluster_id) (stave_raft_commit_stalled) > 0
         for: 10s
         labels: {severity: critical}
-        annotations: {summary: "the leader of cluster {{ $labels.cluster_id }} cannot commit writes: check the disks and network of its followers"}
+        annotations: {summary: "the leader of cluster {{ $labels.cluster_id }} cannot commit writes; check the disks and network of its followers"}
       - alert: StaveSlowDisk
-        # Every write waits for one sync, and an election for eight.
+        # Every write waits for one fsync, and an election waits for eight.
         expr: histogram_quantile(0.99, sum by (cluster_id, node, le) (rate(stave_raft_append_duration_seconds_bucket[5m]))) > 0.25
         labels: {severity: warning}
-        annotations: {summary: "node {{ $labels.node }} syncs its log too slowly"}
+        annotations: {summary: "node {{ $labels.node }} has a p99 log fsync latency above 250 ms"}
       - alert: StaveQuotaLow
         expr: max by (cluster_id) (stave_raft_quota_used_bytes) > 0.8 * max by (cluster_id) (stave_raft_quota_bytes)
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "cluster {{ $labels.cluster_id }} uses more than 80% of its quota: delete data or add memory"}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} is using more than 80% of its quota; delete data or add memory"}
       - alert: StaveCertificateEnds
         expr: min by (cluster_id, node) (stave_tls_certificate_end_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
-        annotations: {summary: "a certificate of node {{ $labels.node }} ends within two weeks"}
+        annotations: {summary: "a certificate of node {{ $labels.node }} expires within two weeks"}
       - alert: StaveBackupLate
         expr: time() - max by (cluster_id) (stave_backup_newest_timestamp_seconds) > 2 * max by (cluster_id) (stave_backup_interval_seconds)
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "cluster {{ $labels.cluster_id }} has no recent backup: 'stave cluster status' says why"}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} has no recent backup; run 'stave cluster status' for the cause"}
       - alert: StaveUnassigned
         expr: max by (cluster_id) (stave_catalog_unassigned) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "cluster {{ $labels.cluster_id }} has too few tablet servers for its tables; drop this rule if you have none"}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} has too few tablet servers for its tables; remove this rule if you do not run tablet servers"}
       - alert: StaveRefusesWrites
         expr: sum by (cluster_id, code) (rate(stave_server_requests_total{code=~"BUSY|OUTCOME_UNKNOWN"}[5m])) > 0
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "cluster {{ $labels.cluster_id }} answers {{ $labels.code }}"}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} is failing requests with {{ $labels.code }}"}

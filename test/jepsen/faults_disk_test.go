@@ -89,7 +89,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			l.await(t, 50)
 			// follower returns the status of the faulty node, which must not be the leader.
 			follower := func() testcluster.Status {
-				st, _ := c.Status(t.Context(), lead) //nolint:errcheck // a node that does not answer is not the leader
+				st, _ := c.Status(t.Context(), lead) //nolint:errcheck // a node that does not respond is not the leader
 				if st.Role == "leader" {
 					t.Fatal("the node with the faulty disk is the leader")
 				}
@@ -170,7 +170,7 @@ func TestFaults_FailedSync(t *testing.T) {
 	if err := disk.LosePower(); err != nil {
 		t.Fatal(err)
 	}
-	_ = s.Close() //nolint:errcheck // nothing can be written any more
+	_ = s.Close() //nolint:errcheck // the output is closed
 	if err := errors.Join(disk.Unmount(), disk.Mount()); err != nil {
 		t.Fatal(err)
 	}

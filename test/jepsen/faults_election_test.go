@@ -32,7 +32,7 @@ func syncs(ctx context.Context, t *testing.T) []time.Duration {
 		t.Error(err)
 		return nil
 	}
-	defer f.Close() //nolint:errcheck // the file is not needed any more
+	defer f.Close() //nolint:errcheck // the file is not needed anymore
 	var out []time.Duration
 	for ctx.Err() == nil {
 		start := time.Now()
@@ -74,7 +74,7 @@ func scribble(ctx context.Context, t *testing.T) {
 		t.Error(err)
 		return
 	}
-	defer f.Close() //nolint:errcheck // the file is not needed any more
+	defer f.Close() //nolint:errcheck // the file is not needed anymore
 	buf := make([]byte, 1<<20)
 	for i := 0; ctx.Err() == nil; i = (i + 1) % 64 {
 		if _, err := f.WriteAt(buf, int64(i)<<20); err != nil {

@@ -82,14 +82,14 @@ func torture(t *testing.T, c *testcluster.Cluster, cfg testtorture.Config, keep 
 		t.Fatal(err)
 	}
 	t.Log(r)
-	var bites []string
+	var effects []string
 	if cfg.Duration >= 2*time.Minute {
-		bites = requiredEffects
+		effects = requiredEffects
 	}
 	if cfg.Duration >= 10*time.Minute {
-		bites = slices.Concat(requiredEffects, requiredEffectsLong)
+		effects = slices.Concat(requiredEffects, requiredEffectsLong)
 	}
-	if err := r.RequireEffects(bites...); err != nil {
+	if err := r.RequireEffects(effects...); err != nil {
 		t.Error(err)
 	}
 	if len(r.Problems) > 0 {

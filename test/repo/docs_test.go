@@ -147,7 +147,7 @@ func runScript(t *testing.T, dir, script string) {
 	err = c.Run()
 	_ = syscall.Kill(-c.Process.Pid, syscall.SIGKILL) //nolint:errcheck // the nodes in the background, if there are any
 	if err != nil {
-		out, _ := exec.Command("sh", "-c", "cd "+dir+"; cat last; cat $(cut -d ' ' -f 1 last); tail -n 3 *.log").Output() //nolint:errcheck // it shows what is there
+		out, _ := exec.Command("sh", "-c", "cd "+dir+"; cat last; cat $(cut -d ' ' -f 1 last); tail -n 3 *.log").Output() //nolint:errcheck // best-effort diagnostics
 		t.Fatalf("%v; last example and its output:\n%s", err, out)
 	}
 }

@@ -249,7 +249,7 @@ func (w *world) kill(m *machine) error {
 	m.current.Store(nil)
 	w.record("kill", "kill %s", m.name)
 	w.background.Go(func() {
-		_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is known
+		_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is valid
 		p.close()
 		_ = os.RemoveAll(was) //nolint:errcheck // otherwise it is removed at the end
 	})
@@ -272,7 +272,7 @@ func (w *world) stop(m *machine) {
 		return
 	}
 	w.record("stop", "stop %s", m.name)
-	_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is known
+	_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is valid
 	p.close()
 	m.current.Store(nil)
 }

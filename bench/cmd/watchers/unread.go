@@ -46,7 +46,7 @@ func unread(ctx context.Context, b *bench) (err error) {
 			grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes)); err != nil {
 			return err
 		}
-		defer conns[i].Close() //nolint:errcheck // nothing of it is used any more
+		defer conns[i].Close() //nolint:errcheck // the connection is no longer used
 	}
 	life, end := context.WithCancel(ctx)
 	defer end()

@@ -92,7 +92,7 @@ func TestPackage(t *testing.T) {
 	}
 	run(t, "dpkg", "-r", "stave")
 	there("removed", map[string]bool{"/usr/bin/stave": false, unit: false, config: true, data + "/identity.json": true})
-	if out := run(t, "dpkg", "-P", "stave"); !strings.Contains(out, data+" stays") {
+	if out := run(t, "dpkg", "-P", "stave"); !strings.Contains(out, data+" was not removed") {
 		t.Errorf("purge output: %s", out)
 	}
 	there("purged", map[string]bool{config: false, data + "/identity.json": true})

@@ -97,7 +97,7 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 		}
 		wg.Go(func() {
 			group.Wait()
-			_ = cl.Close() //nolint:errcheck // all calls have ended
+			_ = cl.Close() //nolint:errcheck // all calls have returned
 		})
 	}
 	wg.Wait()

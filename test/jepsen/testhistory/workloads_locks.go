@@ -39,7 +39,7 @@ func (c *caller) locks(ctx context.Context) {
 				testcluster.Sleep(ctx, time.Duration(c.r.IntN(100))*time.Millisecond)
 			}
 			c.l.locks.released(name, c.id)
-			_ = l.Unlock(ctx) //nolint:errcheck // after an error the lock ends with the session
+			_ = l.Unlock(ctx) //nolint:errcheck // after an error the lock is released when the session expires
 		}
 		_ = s.Close() //nolint:errcheck // after an error the session expires
 	}

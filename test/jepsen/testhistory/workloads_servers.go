@@ -195,7 +195,7 @@ func (c *caller) watch(ctx context.Context) {
 			from = catalog.Revision(c.r.Uint64N(uint64(last) + 1))
 		}
 		rev, compacted := c.watchOnce(ctx, cl, from)
-		_ = cl.Close() //nolint:errcheck // the watch has ended
+		_ = cl.Close() //nolint:errcheck // the watch is finished
 		if compacted {
 			// Resume from the cluster's current revision.
 			if _, meta, err := c.c.KeyValues(ctx, "none/"); err == nil {
@@ -236,7 +236,7 @@ func (c *caller) watchOnce(ctx context.Context, cl *client.Client, from catalog.
 		w.Steps = append(w.Steps, step)
 		last = b.Revision
 	}
-	_ = stream.Close() //nolint:errcheck // its end was recorded
+	_ = stream.Close() //nolint:errcheck // the result is already recorded
 	c.l.H.addWatch(w)
 	return last, w.Compacted
 }
