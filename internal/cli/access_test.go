@@ -38,7 +38,7 @@ func TestAccess(t *testing.T) {
 
 	bob.fails(t, exitRefused, []string{"'stave access grant bob operator' first"}, "access", "grant", "bob", "reader", "shop")
 	alice.must(t, "access", "grant", "alice", "operator")
-	bob.fails(t, exitRefused, []string{"AUTHORIZATION_EXCEPTION: bob has no right"}, "database", "list")
+	bob.fails(t, exitRefused, []string{"AUTHORIZATION_EXCEPTION: permission denied: bob has no permissions"}, "database", "list")
 	if o := alice.run(t.Context(), "access", "grant", "bob", "reader", "shpo"); o.code != exitDone || !strings.Contains(o.errs, "database shpo does not exist yet") {
 		t.Errorf("a right in a database that is not there: exit code %d, %q", o.code, o.errs)
 	}
@@ -91,7 +91,7 @@ func TestAccess(t *testing.T) {
 	if code := web("GET", "/v1/databases/shop", made.Token); code != http.StatusUnauthorized {
 		t.Errorf("a revoked token over HTTP: %d", code)
 	}
-	program.fails(t, exitRefused, []string{"AUTHENTICATE_EXCEPTION", "the token is unknown, was revoked, or has ended"}, "database", "list", "--timeout", "1s")
+	program.fails(t, exitRefused, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"}, "database", "list", "--timeout", "1s")
 
 	left := message[pb.ListPrincipalsResponse](t, alice.must(t, "access", "list", "-o", "json")).GetPrincipals()
 	want := []*pb.Principal{

@@ -25,7 +25,7 @@ func TestConsole(t *testing.T) {
 	t.Run("cluster", func(t *testing.T) {
 		p := p.of(t)
 		p.awaitText("#node", follower+" follows "+leader)
-		p.awaitText("main", "10,000", "up to date", "All nodes are well", "Elections")
+		p.awaitText("main", "10,000", "up to date", "All nodes are healthy", "Elections")
 		p.screenshot("cluster")
 	})
 	t.Run("table", func(t *testing.T) { testTable(t, c, p.of(t)) })
@@ -44,7 +44,7 @@ func testTable(t *testing.T, c *cluster, p *page) {
 	p.click(`a[href="#/table/shop.orders"]`)
 	p.awaitText(".facts", "10,000", "16 buckets", "dt, hour", "order_id")
 	p.awaitText(".legend", "epoch 0: 4 buckets", "epoch 4: 16 buckets")
-	p.awaitText("main", "Choose a bar")
+	p.awaitText("main", "Select a bar")
 
 	p.typeText("#row", `{"order_id":42,"dt":"2026-11-01","hour":"07"}`)
 	p.pressEnter("#row")
@@ -115,12 +115,12 @@ func (p *page) phone(name string) {
 
 func testServers(t *testing.T, c *cluster, p *page) {
 	p.open("#/servers")
-	p.awaitText("main", "6 of 6", "Rack r1", "10.0.2.15:9123", "Nothing has been moved yet")
+	p.awaitText("main", "6 of 6", "Rack r1", "10.0.2.15:9123", "No rebalance has run yet")
 	c.do("PUT", "/v1/servers/7", object{"directory_id": "disk-7", "listeners": []string{"10.0.0.16:9123"}, "rack": "r1", "ttl_ms": 600_000}, nil)
 	var plan struct{ Moves []any }
 	c.do("GET", "/v1/rebalance/plan?max_moves=400", nil, &plan)
 	c.do("POST", "/v1/rebalance", object{"id": "grow", "moves": plan.Moves}, nil)
-	p.awaitText("main", "7 of 7", "copy data", "servers")
+	p.awaitText("main", "7 of 7", "copying data", "servers")
 	p.screenshot("servers")
 	p.phone("servers-phone")
 }
@@ -182,8 +182,8 @@ func testLeaderKilled(t *testing.T, c *cluster, p *page, browser context.Context
 	kill(c.nodes[leader])
 	next, _ := c.leader()
 	p.awaitText("#node", next)
-	p.awaitText("main", "does not answer")
-	orphan.awaitText("#notice", "This node does not answer", "Other nodes", follower)
+	p.awaitText("main", "unreachable")
+	orphan.awaitText("#notice", "This node is not responding", "Other nodes", follower)
 	orphan.awaitText(".facts", "10,008")
 	orphan.screenshot("killed")
 	c.do("PUT", "/v1/kv/after", object{"value": "eA=="}, nil)
@@ -194,7 +194,7 @@ func testLeaderKilled(t *testing.T, c *cluster, p *page, browser context.Context
 			kill(cmd)
 		}
 	}
-	p.awaitText("#notice", "This node has no leader", "Writes wait")
+	p.awaitText("#notice", "This node has no leader", "Writes are blocked")
 	p.open("#/table/shop.orders")
 	p.awaitText(".facts", "10,008")
 	p.typeText("#row", `{"order_id":42,"dt":"2026-11-01","hour":"07"}`)
@@ -221,11 +221,11 @@ func TestConsole_Token(t *testing.T) {
 	token := as("access", "token", "ann")
 
 	p := newPage(t, newBrowser(t, chromedp.IgnoreCertErrors), c.urls["n1"]+"/#/tables")
-	p.awaitText("#notice", "who you are")
+	p.awaitText("#notice", "not authenticated")
 	p.typeText("#secret", token)
 	p.screenshot("token")
 	p.pressEnter("#secret")
-	p.awaitText("#node", "n1 leads")
+	p.awaitText("#node", "n1 is the leader")
 	p.awaitText("main", "shop.rows")
 	if strings.Contains(p.text("main"), "wages") {
 		t.Error("a table is shown although the token has no permission to read it")

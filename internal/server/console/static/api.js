@@ -1,4 +1,4 @@
-// Calls of the JSON API. Reads are stale, so that every node answers them, also without a majority.
+// Client for the JSON API. It uses stale reads, so that any node can serve them, even without a quorum.
 
 const tokenKey = 'stave.token';
 
@@ -7,8 +7,8 @@ export const token = {
   set: (text) => (text ? sessionStorage.setItem(tokenKey, text) : sessionStorage.removeItem(tokenKey)),
 };
 
-// Refusal is an error of the API. code is its name, such as TABLE_NOT_EXIST.
-export class Refusal extends Error {
+// APIError is an error returned by the API. code is the error name, such as TABLE_NOT_EXIST.
+export class APIError extends Error {
   constructor(status, { code, message }) {
     super(message);
     this.status = status;
@@ -23,10 +23,10 @@ async function call(path, query, signal, accept, body) {
   }
   const headers = { Accept: accept };
   if (token.get()) headers.Authorization = `Bearer ${token.get()}`;
-  const answer = await fetch(url, { method: body ? 'POST' : 'GET', body, headers, signal, cache: 'no-store' });
-  if (answer.ok) return answer;
-  const refusal = await answer.json().catch(() => null);
-  throw new Refusal(answer.status, refusal?.error ?? { code: `HTTP ${answer.status}`, message: answer.statusText });
+  const response = await fetch(url, { method: body ? 'POST' : 'GET', body, headers, signal, cache: 'no-store' });
+  if (response.ok) return response;
+  const payload = await response.json().catch(() => null);
+  throw new APIError(response.status, payload?.error ?? { code: `HTTP ${response.status}`, message: response.statusText });
 }
 
 // get returns one JSON document.
@@ -34,16 +34,17 @@ export async function get(path, query, signal) {
   return (await call(path, query ?? {}, signal, 'application/json')).json();
 }
 
-// route returns the route of a row, which is JSON as it was typed: JSON.parse would round large numbers.
+// route returns the route of a row. The row is sent exactly as typed, because JSON.parse would round
+// large numbers.
 export async function route(table, row, signal) {
   try {
     JSON.parse(row);
   } catch (e) {
-    throw new Refusal(400, { code: 'INVALID_ARGUMENT', message: `the row is not JSON: ${e.message}` });
+    throw new APIError(400, { code: 'INVALID_ARGUMENT', message: `the row is not valid JSON: ${e.message}` });
   }
   const body = `{"consistency":{"level":"${stale['consistency.level']}"},"explain":true,"rows":[${row}]}`;
   const [{ route, error }] = (await (await call(`${table}:route`, {}, signal, 'application/json', body)).json()).outcomes;
-  if (error) throw new Refusal(200, error);
+  if (error) throw new APIError(200, error);
   return route;
 }
 
@@ -52,7 +53,7 @@ export const nodeURL = (member) => `${location.protocol}//${member.http_address}
 
 export const stale = { 'consistency.level': 'CONSISTENCY_LEVEL_STALE' };
 
-// pages yields the pages of a list. limit bounds the rows of the first page, so that it arrives soon.
+// pages yields the pages of a list. limit applies only to the first page, so that it arrives quickly.
 export async function* pages(path, query, signal, limit) {
   for (let from; ; limit = undefined) {
     const page = await get(path, { ...query, from, limit }, signal);
@@ -62,28 +63,28 @@ export async function* pages(path, query, signal, limit) {
   }
 }
 
-// watch yields the messages of a watch. It throws a Refusal if the node ends the watch.
+// watch yields the messages of a watch. It throws an APIError if the node cancels the watch.
 export async function* watch(query, signal) {
-  const answer = await call('/v1/watch', query, signal, 'application/x-ndjson');
+  const response = await call('/v1/watch', query, signal, 'application/x-ndjson');
   let rest = '';
-  for await (const text of texts(answer.body.pipeThrough(new TextDecoderStream()))) {
+  for await (const text of texts(response.body.pipeThrough(new TextDecoderStream()))) {
     const lines = (rest + text).split('\n');
     rest = lines.pop();
     for (const line of lines) {
       if (!line) continue;
       const message = JSON.parse(line);
-      if (message.error) throw new Refusal(answer.status, message.error);
+      if (message.error) throw new APIError(response.status, message.error);
       yield message;
     }
   }
 }
 
-// temporary are the codes after which a watch is opened again.
+// temporary contains the error codes after which a watch is reopened.
 const temporary = new Set(['UNAVAILABLE', 'BUSY']);
 
 // follow yields the messages of a watch, and resumes it after the last revision when the connection
-// breaks. A hidden page has no connection, because browsers limit their number per node. follow
-// throws a Refusal if it cannot resume: COMPACTED or RESTORED.
+// breaks. It disconnects while the page is hidden, because browsers limit the connections per host. It
+// throws an APIError if it cannot resume (COMPACTED or RESTORED).
 export async function* follow(query, signal) {
   const where = {};
   while (!signal.aborted) {
@@ -104,7 +105,7 @@ export async function* follow(query, signal) {
         }
       }
     } catch (e) {
-      if (e instanceof Refusal && !temporary.has(e.code)) throw e;
+      if (e instanceof APIError && !temporary.has(e.code)) throw e;
     } finally {
       signal.removeEventListener('abort', end);
       document.removeEventListener('visibilitychange', end);
@@ -127,7 +128,7 @@ async function* texts(stream) { // some browsers cannot iterate a stream
   }
 }
 
-// pause waits for ms. It returns false, at once, if signal is aborted.
+// pause waits for ms milliseconds. It returns false immediately if signal is aborted.
 export function pause(ms, signal) {
   return new Promise((resolve) => {
     const end = () => {
@@ -142,7 +143,8 @@ export function pause(ms, signal) {
 }
 
 // repeat calls f every ms until signal is aborted, except while the page is hidden. f returns its
-// error or null. repeat ends if a right is missing, because the audit log records each such call.
+// error or null. repeat stops if permission is denied, because each denied call is written to the
+// audit log.
 export async function repeat(ms, signal, f) {
   do {
     if (!document.hidden && [401, 403].includes((await f())?.status)) return;

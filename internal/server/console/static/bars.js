@@ -1,18 +1,18 @@
-// Partitions as bars, with one cell per bucket, coloured by layout epoch. Only visible bars are
-// drawn: the cost of a frame does not depend on the number of partitions.
+// Draws partitions as bars, with one cell per bucket, colored by layout epoch. Only visible bars are
+// drawn, so the cost of a frame does not depend on the number of partitions.
 
 import { h } from './element.js';
-import { many } from './format.js';
+import { plural } from './format.js';
 
 const height = 232; // of the tallest bar
-const above = 22; // space for the labels of epochs
-const below = 22; // space for the names of partitions
+const above = 22; // space for epoch labels
+const below = 22; // space for partition names
 const gap = 2;
-const colours = 6; // --epoch-0 to --epoch-5; epoch 6 has the colour of epoch 0
+const colors = 6; // --epoch-0 to --epoch-5; epoch 6 has the color of epoch 0
 
-export const epochColour = (epoch) => `var(--epoch-${Number(epoch) % colours})`;
+export const epochColor = (epoch) => `var(--epoch-${Number(epoch) % colors})`;
 
-// openBars returns the drawing. It calls select(row) when a bar is chosen, and hover(row, bucket,
+// openBars returns the chart. It calls select(row) when a bar is selected, and hover(row, bucket,
 // event) when the pointer moves; bucket is -1 if the pointer is above the bar.
 export function openBars({ signal, select, hover }) {
   const all = h('canvas');
@@ -23,27 +23,27 @@ export function openBars({ signal, select, hover }) {
   const scroller = h('div.scroller', null, canvas, extent);
   const root = h('div.bars', null, overview, scroller);
   let rows = [];
-  let chosen = null; // the id of a row
-  let marked = -1; // a bucket of the chosen row; -1: none
+  let chosen = null; // ID of the selected row
+  let marked = -1; // highlighted bucket of the selected row, or -1
   let step = 14; // width of a bar and its gap
-  let paint = null; // colours of the theme; null: not read yet
+  let paint = null; // theme colors, or null until they are read
   let queued = false;
-  let outdated = true; // the overview must be drawn again
+  let outdated = true; // the overview must be redrawn
 
   const draw = () => {
     if (!queued) requestAnimationFrame(() => { queued = false; drawAll(); });
     queued = true;
   };
-  const drawAnew = () => { outdated = true; draw(); };
+  const redraw = () => { outdated = true; draw(); };
 
   function palette() {
     const probe = root.appendChild(h('i'));
     const read = (name) => { probe.style.color = `var(--${name})`; return getComputedStyle(probe).color; };
-    paint = { text: read('text'), faint: read('faint'), line: read('line'), accent: read('accent'), back: read('back'), epochs: Array.from({ length: colours }, (_, i) => read(`epoch-${i}`)) };
+    paint = { text: read('text'), faint: read('faint'), line: read('line'), accent: read('accent'), back: read('back'), epochs: Array.from({ length: colors }, (_, i) => read(`epoch-${i}`)) };
     probe.remove();
   }
 
-  const colourOf = (row) => (row.legacy ? paint.faint : paint.epochs[row.epoch % colours]);
+  const colorOf = (row) => (row.legacy ? paint.faint : paint.epochs[row.epoch % colors]);
 
   function context(c, width, tall) {
     const dots = devicePixelRatio;
@@ -96,12 +96,12 @@ export function openBars({ signal, select, hover }) {
     g.strokeStyle = paint.line;
     g.lineWidth = 1;
     for (let n = top / 4; n <= top; n += top / 4) line(g, 0, floor - n * cell, width);
-    let named = -Infinity; // the end of the last label of an epoch
-    let labelled = -Infinity; // the end of the last name of a partition
+    let named = -Infinity; // right edge of the last epoch label
+    let labeled = -Infinity; // right edge of the last partition name
     for (let i = first; i < end; i++) {
       const row = rows[i];
       const x = i * step - scroller.scrollLeft;
-      g.fillStyle = colourOf(row);
+      g.fillStyle = colorOf(row);
       if (cell >= 3) for (let b = 0; b < row.count; b++) g.fillRect(x, floor - (b + 1) * cell + 1, step - gap, cell - 1);
       else g.fillRect(x, floor - row.count * cell, step - gap, row.count * cell);
       if (row.id === chosen) {
@@ -120,10 +120,10 @@ export function openBars({ signal, select, hover }) {
         g.fillText(text, Math.max(0, x), 12);
         named = Math.max(0, x) + g.measureText(text).width + 12;
       }
-      if (x >= labelled && x >= 0) {
+      if (x >= labeled && x >= 0) {
         g.fillStyle = paint.faint;
         g.fillText(row.name, x, floor + 15);
-        labelled = x + g.measureText(row.name).width + 18;
+        labeled = x + g.measureText(row.name).width + 18;
       }
     }
     g.fillStyle = paint.faint;
@@ -148,7 +148,7 @@ export function openBars({ signal, select, hover }) {
     g.stroke();
   }
 
-  // drawOverview draws all rows in the width of the page. Of rows that share a pixel it draws the tallest.
+  // drawOverview fits all rows into the page width. If rows share a pixel, it draws the tallest.
   function drawOverview() {
     const width = scroller.clientWidth;
     const tall = 36;
@@ -159,7 +159,7 @@ export function openBars({ signal, select, hover }) {
       const end = Math.max(Math.floor((x * rows.length) / width) + 1, Math.floor(((x + 1) * rows.length) / width));
       let highest = rows[Math.floor((x * rows.length) / width)];
       for (let i = Math.floor((x * rows.length) / width); i < end; i++) if (rows[i].count > highest.count) highest = rows[i];
-      g.fillStyle = colourOf(highest);
+      g.fillStyle = colorOf(highest);
       const bar = Math.max(2, (highest.count / most) * (tall - 6));
       g.fillRect(x, tall - 3 - bar, 1, bar);
     }
@@ -177,7 +177,7 @@ export function openBars({ signal, select, hover }) {
     if (!row) return;
     chosen = row.id;
     marked = bucket;
-    canvas.setAttribute('aria-label', `Partition ${row.name}: ${many(row.count, 'bucket')}, layout epoch ${row.epoch}. Arrow keys choose another one.`);
+    canvas.setAttribute('aria-label', `Partition ${row.name}: ${plural(row.count, 'bucket')}, layout epoch ${row.epoch}. Use the arrow keys to select another partition.`);
     select(row);
     draw();
   }
@@ -209,22 +209,22 @@ export function openBars({ signal, select, hover }) {
   overview.onpointerdown = (event) => { overview.setPointerCapture(event.pointerId); drag(event); };
   overview.onpointermove = drag;
   scroller.addEventListener('scroll', () => { hover(null); draw(); }, { passive: true, signal });
-  addEventListener('theme', () => { paint = null; drawAnew(); }, { signal });
-  const sizes = new ResizeObserver(drawAnew);
+  addEventListener('theme', () => { paint = null; redraw(); }, { signal });
+  const sizes = new ResizeObserver(redraw);
   sizes.observe(scroller);
   signal.addEventListener('abort', () => sizes.disconnect());
 
   return {
     root,
-    // show replaces the rows. If the last one was visible, the new last one is, too.
+    // show replaces the rows. If the chart was scrolled to the end, it stays there.
     show(next) {
       if (!rows.length && next.length) step = Math.max(step, Math.min(92, Math.floor(scroller.clientWidth / next.length))); // few rows get wide bars
       const atEnd = scroller.scrollLeft + scroller.clientWidth >= rows.length * step - step;
       rows = next;
       extent.style.width = `${rows.length * step}px`;
       if (atEnd) scroller.scrollLeft = rows.length * step;
-      canvas.setAttribute('aria-label', `${many(rows.length, 'partition')} as bars of buckets. Arrow keys choose one.`);
-      drawAnew();
+      canvas.setAttribute('aria-label', `${plural(rows.length, 'partition')} as bars of buckets. Use the arrow keys to select a partition.`);
+      redraw();
     },
     // choose selects row i, scrolls to it and marks a bucket, if one is given. It does nothing if i is -1.
     choose(i, bucket) {
@@ -232,7 +232,7 @@ export function openBars({ signal, select, hover }) {
       reveal(i);
       choose(i, bucket);
     },
-    // zoom multiplies the width of the bars. The bar in the middle stays there.
+    // zoom scales the width of the bars, keeping the middle bar in place.
     zoom(factor) {
       const middle = (scroller.scrollLeft + scroller.clientWidth / 2) / step;
       step = Math.max(4, Math.min(92, step * factor));

@@ -1,17 +1,17 @@
-// The leaders and replicas of the buckets of a partition.
+// Shows the leader and replicas of each bucket of a partition.
 
 import { get, stale } from './api.js';
 import { h, problem, show } from './element.js';
-import { many, moment } from './format.js';
+import { moment, plural } from './format.js';
 
 const keptLayouts = 200;
 const shownBuckets = 1024;
 
-// openBuckets returns a list of the buckets of the chosen partition, and a tooltip for the bar under
+// openBuckets returns a list of the buckets of the selected partition, and a tooltip for the bar under
 // the pointer. A partition is a row of keepPartitions.
 export function openBuckets(url, signal) {
-  const layouts = new Map(); // promises of buckets, by partition id
-  const root = h('section', null, h('h2', null, 'Partition'), h('p.empty', null, 'Choose a bar to see who leads its buckets.'));
+  const layouts = new Map(); // promises of buckets, by partition ID
+  const root = h('section', null, h('h2', null, 'Partition'), h('p.empty', null, 'Select a bar to see its bucket leaders.'));
   const tip = h('div.tip', { hidden: true });
   let chosen = null;
   let hovered = 0;
@@ -31,8 +31,8 @@ export function openBuckets(url, signal) {
   async function choose(row) {
     chosen = row;
     const head = () => [h('h2', null, row.id ? 'Partition ' : 'Buckets of ', h('span.name', null, row.name)),
-      h('p', null, `${many(row.count, 'bucket')}, ${row.legacy ? 'imported without a layout epoch' : `from layout epoch ${row.epoch}`}, created ${moment(row.created)}.`)];
-    show(root, head(), h('p.note', null, 'Reading who leads its buckets …'));
+      h('p', null, `${plural(row.count, 'bucket')}, ${row.legacy ? 'imported without a layout epoch' : `from layout epoch ${row.epoch}`}, created ${moment(row.created)}.`)];
+    show(root, head(), h('p.note', null, 'Loading bucket leaders…'));
     try {
       const buckets = await read(row);
       if (chosen === row) show(root, head(), table(buckets));
@@ -45,7 +45,7 @@ export function openBuckets(url, signal) {
     root,
     tip,
     choose,
-    // forget drops partitions that changed from the cache. rows are all partitions.
+    // forget removes changed partitions from the cache. rows lists all partitions.
     forget(ids, rows) {
       for (const id of ids) layouts.delete(id);
       const row = chosen && ids.includes(chosen.id) && rows.find((r) => r.id === chosen.id);
@@ -56,15 +56,15 @@ export function openBuckets(url, signal) {
       const mine = ++hovered;
       tip.hidden = !row;
       if (!row) return;
-      const tell = (leader) => show(tip, h('b', null, row.name), h('div', null, `${many(row.count, 'bucket')}, ${row.legacy ? 'imported' : `epoch ${row.epoch}`}`),
+      const showTip = (leader) => show(tip, h('b', null, row.name), h('div', null, `${plural(row.count, 'bucket')}, ${row.legacy ? 'imported' : `epoch ${row.epoch}`}`),
         h('div', null, `created ${moment(row.created)}`), bucket >= 0 && h('div', null, `bucket ${bucket}: ${leader}`));
-      tell('…');
+      showTip('…');
       tip.style.left = `${Math.min(event.clientX + 14, innerWidth - tip.offsetWidth - 8)}px`;
       tip.style.top = `${event.clientY + 16}px`;
-      setTimeout(async () => { // no request for bars that the pointer only crosses
+      setTimeout(async () => { // skip the request if the pointer only passes over the bar
         if (mine !== hovered || bucket < 0) return;
         const buckets = await read(row).catch(() => null);
-        if (buckets && mine === hovered) tell(leaderOf(buckets[bucket]));
+        if (buckets && mine === hovered) showTip(leaderOf(buckets[bucket]));
       }, 80);
     },
   };
@@ -73,7 +73,7 @@ export function openBuckets(url, signal) {
 const leaderOf = (b) => (!b ? 'not assigned to tablet servers' : b.leader === null ? 'no leader' : `led by server ${b.leader}`);
 
 function table(buckets) {
-  if (buckets.length === 0) return h('p.empty', null, 'No tablet servers hold its buckets. They are assigned when servers register, and a table works without.');
+  if (buckets.length === 0) return h('p.empty', null, 'These buckets are not assigned yet. They will be assigned when tablet servers register. The table can be used without them.');
   return h('div.scroll', null, h('table', null,
     h('thead', null, h('tr', null, ['Bucket', 'Leader', 'In sync', 'Replicas'].map((t) => h('th', null, t)))),
     h('tbody', null, buckets.slice(0, shownBuckets).map((b, i) => h('tr', null, h('td', null, i),

@@ -1,4 +1,4 @@
-// Small charts of a number over the last hour.
+// Small time series charts for the last hour.
 
 import { h, show } from './element.js';
 import { clock } from './format.js';
@@ -6,8 +6,8 @@ import { clock } from './format.js';
 const width = 360;
 const height = 56;
 
-// chart returns a chart with room for slots values. The last value belongs to the step ms before end.
-// text formats a value. With bars, values above 0 are bars instead of a line.
+// chart returns a chart with room for slots values. The last value covers the step ms before end.
+// text formats a value. If bars is set, positive values are drawn as bars instead of a line.
 export function chart({ title, summary, values, end, step, slots, text, bars }) {
   const most = Math.max(...values, 0);
   const x = (i) => ((slots - values.length + i) / slots) * width;
@@ -29,7 +29,7 @@ export function chart({ title, summary, values, end, step, slots, text, bars }) 
   return h('figure.chart', { 'data-key': title },
     h('figcaption', null, h('b', null, title), h('span', null, summary)),
     h('div.plot', null, area, h('span', { 'data-own': '' }, reading)),
-    h('div.axis', null, h('span', null, '1 hour ago'), h('span', null, most > 0 && `top ${text(most)}`), h('span', null, 'now')));
+    h('div.axis', null, h('span', null, '1 hour ago'), h('span', null, most > 0 && `max ${text(most)}`), h('span', null, 'now')));
 }
 
 function outline(values, x, y) {

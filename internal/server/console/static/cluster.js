@@ -1,9 +1,9 @@
-// The view of the cluster: nodes, the activity of the last hour, conditions.
+// Cluster view: nodes, activity in the last hour, and conditions.
 
 import { get, nodeURL, repeat } from './api.js';
 import { chart } from './chart.js';
 import { badge, fact, h, show, table } from './element.js';
-import { bytes, count, many, rate, span } from './format.js';
+import { bytes, count, plural, rate, span } from './format.js';
 
 export function openCluster({ root, signal, cluster }) {
   let activity = null;
@@ -29,8 +29,8 @@ function facts({ header, cluster, counts }) {
 
 const slots = 360;
 
-// lastHour combines the intervals of all members that have the same time: their sum if add is set,
-// else the highest value, for counters that are equal on all members.
+// lastHour merges the matching intervals of all members. It sums them if add is set. Otherwise it
+// takes the maximum, which suits counters that are the same on all members.
 function lastHour(activity, name, add) {
   const members = activity.members.filter((m) => Number(m.end_time_ms) > 0);
   const end = Math.max(...members.map((m) => Number(m.end_time_ms)));
@@ -47,7 +47,7 @@ function lastHour(activity, name, add) {
 
 function charts(activity) {
   if (!activity?.members.some((m) => Number(m.end_time_ms) > 0)) {
-    return h('p.empty', { 'data-key': 'charts' }, 'Nodes count writes, reads and elections in memory. The first figures are there ten seconds after a node started.');
+    return h('p.empty', { 'data-key': 'charts' }, 'Nodes count writes, reads and elections in memory. The first measurements appear ten seconds after a node starts.');
   }
   const step = activity.interval_ms;
   const perSecond = (v) => rate((v * 1000) / step);
@@ -59,7 +59,7 @@ function charts(activity) {
   const held = values.reduce((a, b) => a + b, 0);
   return h('section.charts', { 'data-key': 'charts' },
     speed('Writes', 'writes', false), speed('Reads', 'reads', true),
-    chart({ title: 'Elections', summary: held ? `${held} in this hour` : 'none in this hour', values, end, step, slots, text: (v) => many(v, 'election'), bars: true }));
+    chart({ title: 'Elections', summary: held ? `${held} in the last hour` : 'none in the last hour', values, end, step, slots, text: (v) => plural(v, 'election'), bars: true }));
 }
 
 function nodes(status, activity) {
@@ -70,33 +70,33 @@ function nodes(status, activity) {
     const a = m.reachable ? activity?.members.find((x) => x.node_id === id) : null;
     const speed = (list) => (a?.reachable && list?.length ? rate((list.at(-1) * 1000) / activity.interval_ms) : '–');
     return [id,
-      [http ? h('a', { href: nodeURL(m.member) }, id) : id, id === status.node_id && h('span.note', null, ' this page')],
-      m.leader ? h('b', null, 'leader') : m.role === 'MEMBER_ROLE_VOTER' ? 'follower' : 'does not vote',
+      [http ? h('a', { href: nodeURL(m.member) }, id) : id, id === status.node_id && h('span.note', null, ' this node')],
+      m.leader ? h('b', null, 'leader') : m.role === 'MEMBER_ROLE_VOTER' ? 'follower' : 'non-voter',
       state(m, newest), disk(a), speed(a?.writes), speed(a?.reads), h('code', null, api || raft), build || '–'];
   });
   return h('section', null, h('h2', null, 'Nodes'), table(['Node', 'Role', 'State', 'Disk', '#Writes', '#Reads', 'Address', 'Build'], rows));
 }
 
-// state describes the state of a node in words.
+// state returns a badge for the state of a node.
 function state(m, newest) {
-  if (!m.reachable) return badge('bad', 'does not answer');
+  if (!m.reachable) return badge('bad', 'unreachable');
   const lag = newest - Number(m.applied_revision ?? 0);
-  if (!m.leader && m.last_contact_ms === null) return badge('warn', 'has heard of no leader');
-  if (Number(m.last_contact_ms) > 3000) return badge('warn', `heard of the leader ${span(Number(m.last_contact_ms))} ago`);
-  if (lag > 1000) return badge('warn', `${many(lag, 'write')} behind`);
-  return badge('good', lag > 0 ? `${many(lag, 'write')} behind` : 'up to date');
+  if (!m.leader && m.last_contact_ms === null) return badge('warn', 'no leader contact');
+  if (Number(m.last_contact_ms) > 3000) return badge('warn', `last leader contact ${span(Number(m.last_contact_ms))} ago`);
+  if (lag > 1000) return badge('warn', `${plural(lag, 'write')} behind`);
+  return badge('good', lag > 0 ? `${plural(lag, 'write')} behind` : 'up to date');
 }
 
 function disk(a) {
   const size = Number(a?.disk_size ?? 0);
   if (!size) return '–';
   const used = 1 - Number(a.disk_free) / size;
-  return h('span.disk', { title: `${bytes(size)} in all` }, h('span.meter', { class: used > 0.9 ? 'meter full' : 'meter', '--part': used.toFixed(3) }), `${bytes(Number(a.disk_free))} free`);
+  return h('span.disk', { title: `${bytes(size)} total` }, h('span.meter', { class: used > 0.9 ? 'meter full' : 'meter', '--part': used.toFixed(3) }), `${bytes(Number(a.disk_free))} free`);
 }
 
 function conditions(status, activity) {
   const rows = status.members.flatMap(({ member: { node_id: node }, reachable }) => {
-    if (!reachable) return [{ node, sentence: `does not answer ${status.node_id}: it has ended, or the network between them is cut` }];
+    if (!reachable) return [{ node, sentence: `is unreachable from ${status.node_id}: it is down, or the network is partitioned` }];
     const own = node === status.node_id ? status.conditions : activity?.members.find((m) => m.node_id === node)?.conditions;
     return (own ?? []).map((text) => {
       const [, code, sentence] = text.match(/^([A-Z_]+): (.*)$/s) ?? ['', '', text];
@@ -105,5 +105,5 @@ function conditions(status, activity) {
   });
   return h('section', null, h('h2', null, 'Conditions'), rows.length > 0
     ? h('ul.conditions', null, rows.map(({ node, code, sentence }) => h('li', null, h('b', null, node), ' ', sentence, ' ', code && h('code', null, code))))
-    : h('p.empty', null, 'All nodes are well. What needs attention, such as a full disk, a wrong clock or a certificate that ends soon, is listed here.'));
+    : h('p.empty', null, 'All nodes are healthy. Problems such as a full disk, clock skew or an expiring certificate will be listed here.'));
 }

@@ -1,11 +1,12 @@
-// Elements are created from text and attributes, never from markup, because users choose names.
+// DOM helpers. Elements are built from text and attributes, never from markup, because object names
+// are untrusted input.
 
 import { sentence } from './format.js';
 
 const svgNames = new Set(['svg', 'path', 'line', 'rect', 'g']);
 
-// h returns a new element. name is a tag with classes, such as 'td.number'. Properties that begin with
-// "on" are event handlers, and those that begin with "--" are CSS variables. Children that are null,
+// h returns a new element. name is a tag with classes, such as 'td.number'. Properties that start with
+// "on" are event handlers, and those that start with "--" are CSS variables. Children that are null,
 // undefined or false are ignored.
 export function h(name, properties, ...children) {
   const [tag, ...classes] = name.split('.');
@@ -22,16 +23,17 @@ export function h(name, properties, ...children) {
   return e;
 }
 
-// problem returns a message for an error. It returns null if the node did not answer or wants a token:
-// main.js shows these above all views.
+// problem returns a message for an error. It returns null if the node did not respond or requires
+// a token, because main.js shows those errors above every view.
 export const problem = (e, ...more) => (e?.code && e.status !== 401 ? h('p.bad', null, sentence(e.message), ...more) : null);
 
-// fact is one of the figures at the top of a view, and badge a state with a coloured dot: good, warn or bad.
+// fact returns a summary value for the top of a view. badge returns a status with a colored dot; kind
+// is good, warn or bad.
 export const fact = (name, value) => h('div', null, h('dt', null, name), h('dd', null, value));
 export const badge = (kind, text) => h(`span.state.${kind}`, null, text);
 
-// table returns a table of rows, each a key and its cells. The name of a column of numbers begins with '#'.
-// On a narrow page each cell shows the name of its column.
+// table returns a table in which each row is a key followed by its cells. A leading '#' marks a numeric
+// column. On a narrow page, each cell shows its column name.
 export function table(columns, rows) {
   const of = columns.map((c) => ({ class: c.startsWith('#') && 'number', 'data-label': c.replace('#', '') }));
   return h('table.stacked', null,
@@ -44,7 +46,7 @@ function nodes(children) {
     .map((c) => (c instanceof Node ? c : document.createTextNode(c)));
 }
 
-// show replaces the content of parent by children, which must not be used again. Existing elements are
+// show replaces the content of parent with children, which must not be reused. Existing elements are
 // updated instead of replaced where possible, to keep focus, selection and scroll positions. data-key
 // identifies an element that may move. The content of elements with data-own is not changed.
 export function show(parent, ...children) {

@@ -1,12 +1,12 @@
-// The view of events: every change, live, with its actor.
+// Events view: a live list of all changes and the principals that made them.
 
 import { follow, pause, watch } from './api.js';
 import { h, problem, show, table } from './element.js';
-import { count, many, moment } from './format.js';
+import { count, moment, plural } from './format.js';
 
 const kept = 1000; // events in memory
 const shown = 300; // rows of the list
-const before = 200; // revisions before the current one that the list begins with
+const before = 200; // number of past revisions to show initially
 
 const kinds = {
   TABLE: 'tables', PARTITION: 'partitions', SERVER: 'tablet servers', DATABASE: 'databases', KEY_VALUE: 'keys', REBALANCE: 'rebalances',
@@ -19,13 +19,13 @@ export function openEvents({ root, signal }) {
   let paused = false;
   let run = new AbortController();
   let oldest = 0;
-  let began = 0; // the revision that the list begins after
+  let startRevision = 0; // the list starts after this revision
   let queued = false;
 
   const toggle = h('button', { type: 'button', onclick: () => setPaused(!paused) }, 'Pause');
-  const kind = h('select', { 'aria-label': 'Kind', onchange: () => begin() }, h('option', { value: '' }, 'all changes'),
+  const kind = h('select', { 'aria-label': 'Kind', onchange: () => start() }, h('option', { value: '' }, 'all changes'),
     Object.entries(kinds).map(([value, text]) => h('option', { value }, text)));
-  const filter = h('input', { type: 'search', placeholder: 'Filter by name or who', 'aria-label': 'Changes that contain', spellcheck: 'false', oninput: render });
+  const filter = h('input', { type: 'search', placeholder: 'Filter by name or principal', 'aria-label': 'Filter changes', spellcheck: 'false', oninput: render });
   const from = h('input', { type: 'text', inputmode: 'numeric', placeholder: 'Revision', 'aria-label': 'Go back to this revision', size: 10 });
   const message = h('div', { role: 'status' });
   const list = h('div');
@@ -36,7 +36,7 @@ export function openEvents({ root, signal }) {
   addEventListener('keydown', (event) => {
     if (event.key === 'p' && !event.ctrlKey && !event.metaKey && !/INPUT|SELECT/.test(event.target.nodeName)) setPaused(!paused);
   }, { signal });
-  begin();
+  start();
 
   function setPaused(on) {
     paused = on;
@@ -55,11 +55,12 @@ export function openEvents({ root, signal }) {
       show(message, h('p.bad', null, `Revision ${revision} is not a number.`));
       return;
     }
-    begin(revision && Math.max(0, Number(revision) - 1));
+    start(revision && Math.max(0, Number(revision) - 1));
   }
 
-  // begin clears the list and follows the changes after a revision, or without one the latest changes.
-  async function begin(after) {
+  // start clears the list and follows the changes after the given revision, or the latest changes by
+  // default.
+  async function start(after) {
     run.abort();
     run = new AbortController();
     const mine = run.signal;
@@ -69,8 +70,8 @@ export function openEvents({ root, signal }) {
     show(message);
     for (let next = after; !mine.aborted; next = undefined) {
       try {
-        began = next || await recent(mine);
-        const query = { from_revision: began, before_values: true, 'filter.kinds': kind.value && `OBJECT_KIND_${kind.value}` };
+        startRevision = next || await recent(mine);
+        const query = { from_revision: startRevision, before_values: true, 'filter.kinds': kind.value && `OBJECT_KIND_${kind.value}` };
         for await (const m of follow(query, mine)) {
           show(message);
           if (m.hello) {
@@ -82,7 +83,7 @@ export function openEvents({ root, signal }) {
         }
       } catch (e) {
         if (mine.aborted) return;
-        show(message, problem(e, e.code === 'COMPACTED' && [' ', h('button', { type: 'button', onclick: () => begin() }, 'Show the latest changes')]));
+        show(message, problem(e, e.code === 'COMPACTED' && [' ', h('button', { type: 'button', onclick: () => start() }, 'Show the latest changes')]));
         if (e.code && e.code !== 'RESTORED') return;
       }
       await pause(1000, mine);
@@ -97,7 +98,7 @@ export function openEvents({ root, signal }) {
     } finally {
       first.abort();
     }
-    throw new Error('the watch ended before it began');
+    throw new Error('the watch was closed before its first message');
   }
 
   function add(batch) {
@@ -114,14 +115,14 @@ export function openEvents({ root, signal }) {
 
   function render() {
     const part = filter.value.trim().toLowerCase();
-    const found = part ? events.filter((e) => `${e.command} ${e.actor} ${e.revision} ${words(e)}`.toLowerCase().includes(part)) : events;
+    const found = part ? events.filter((e) => `${e.command} ${e.actor} ${e.revision} ${summary(e)}`.toLowerCase().includes(part)) : events;
     show(list,
-      paused && h('p.note', { 'data-key': 'paused' }, waiting.length ? `Paused. ${many(waiting.length, 'newer change')} will be shown when you resume.` : 'Paused.'),
-      found.length === 0 && h('p.empty', { 'data-key': 'empty' }, part ? 'No change that is shown here fits the filter.'
-        : `No such change since revision ${count(began)}. New ones are listed as they happen, and the history of this node goes back to revision ${count(oldest)}.`),
-      found.length > 0 && h('div', { 'data-key': 'events' }, table(['#Revision', 'Time', 'Who', 'Command', 'What changed'], found.slice(0, shown).map((e) => [e.revision,
+      paused && h('p.note', { 'data-key': 'paused' }, waiting.length ? `Paused. ${plural(waiting.length, 'newer change')} will be shown when you resume.` : 'Paused.'),
+      found.length === 0 && h('p.empty', { 'data-key': 'empty' }, part ? 'No changes match the filter.'
+        : `No changes since revision ${count(startRevision)}. New changes appear as they happen. This node's history goes back to revision ${count(oldest)}.`),
+      found.length > 0 && h('div', { 'data-key': 'events' }, table(['#Revision', 'Time', 'Principal', 'Command', 'What changed'], found.slice(0, shown).map((e) => [e.revision,
         count(e.revision), moment(e.commit_time_ms), e.actor || h('span.note', null, '–'), e.command, details(e)]))),
-      found.length > shown && h('p.note', { 'data-key': 'more' }, `The newest ${count(shown)} of ${many(found.length, 'change')} are shown. The filter finds the others.`));
+      found.length > shown && h('p.note', { 'data-key': 'more' }, `Showing the latest ${count(shown)} of ${plural(found.length, 'change')}. Use the filter to find others.`));
   }
 }
 
@@ -129,17 +130,17 @@ function details(e) {
   return h('details', { 'data-key': e.revision, ontoggle: (event) => {
     const at = event.currentTarget;
     if (at.open) show(at.querySelector('pre'), JSON.stringify(e.changes.slice(0, 20), null, 1));
-  } }, h('summary', null, words(e)), h('pre', { 'data-own': '' }));
+  } }, h('summary', null, summary(e)), h('pre', { 'data-own': '' }));
 }
 
-// words describes an event in one line. Of rows with the same kind of change it names the first.
-function words(e) {
-  if (!e.words || e.counted !== e.changes.length) {
+// summary describes an event in one line. Among similar changes, it lists only the first.
+function summary(e) {
+  if (!e.summary || e.counted !== e.changes.length) {
     const alike = Map.groupBy(e.changes, (c) => `${c.type} ${kindOf(c)}`);
-    e.words = [...alike.values()].map((list) => change(list[0]) + (list.length > 1 ? `, and ${count(list.length - 1)} more like it` : '')).join('; ');
+    e.summary = [...alike.values()].map((list) => change(list[0]) + (list.length > 1 ? `, and ${count(list.length - 1)} similar` : '')).join('; ');
     e.counted = e.changes.length;
   }
-  return e.words || 'nothing that is shown';
+  return e.summary || 'no visible changes';
 }
 
 const kindOf = ({ before: was, after: is }) => Object.keys(is ?? was).find((k) => (is ?? was)[k]);
@@ -159,9 +160,9 @@ function change({ type, before: was, after: is }) {
     case 'key_value': return `key ${row.key}${what}: version ${from('version')}`;
     case 'counter': return `counter ${row.name}: next ${from('next')}`;
     case 'client': return `client ${row.client_id}${row.name && ` (${row.name})`}${what || ' was active'}`;
-    case 'cluster': return old && old.leader !== row.leader ? `${row.leader} leads, term ${row.term}` : `cluster: term ${row.term}, led by ${row.leader || 'nobody'}`;
+    case 'cluster': return old && old.leader !== row.leader ? `${row.leader} became leader, term ${row.term}` : `cluster: term ${row.term}, leader ${row.leader || 'none'}`;
     case 'rebalance': return `rebalance ${row.id}: ${row.status.replace('REBALANCE_STATUS_', '').toLowerCase().replace('_', ' ')}`;
-    case 'dropped': return `dropped ${row.path} ${row.name}`.trim() + (what === ' deleted' ? ' is forgotten' : '');
+    case 'dropped': return `dropped ${row.path} ${row.name}`.trim() + (what === ' deleted' ? ' was purged' : '');
     default: return `${kind}${what || ' changed'}`;
   }
 }
@@ -169,7 +170,7 @@ function change({ type, before: was, after: is }) {
 // leaders describes which buckets of a partition changed their leader.
 function leaders(old, row) {
   const now = row.assignment?.buckets ?? [];
-  const changed = now.flatMap((b, i) => (b.leader === old.assignment?.buckets[i]?.leader ? [] : [`bucket ${i} led by ${b.leader ?? 'nobody'}`]));
+  const changed = now.flatMap((b, i) => (b.leader === old.assignment?.buckets[i]?.leader ? [] : [`bucket ${i} leader ${b.leader ?? 'none'}`]));
   if (changed.length === 0) return '';
-  return `, ${changed.slice(0, 2).join(', ')}${changed.length > 2 ? ` and ${many(changed.length - 2, 'more')}`.replace(/s$/, '') : ''}`;
+  return `, ${changed.slice(0, 2).join(', ')}${changed.length > 2 ? ` and ${plural(changed.length - 2, 'more')}`.replace(/s$/, '') : ''}`;
 }

@@ -1,14 +1,14 @@
-// Formats of numbers, times and sizes.
+// Formatting of numbers, times and sizes.
 
 const numbers = new Intl.NumberFormat('en');
 const short = new Intl.NumberFormat('en', { maximumSignificantDigits: 3 });
 
 export const count = (n) => numbers.format(Number(n));
 
-// many returns a count with its noun: "1 bucket", "8 buckets".
-export const many = (n, noun) => `${count(n)} ${noun}${Number(n) === 1 ? '' : 's'}`;
+// plural returns a count with its noun: "1 bucket", "8 buckets".
+export const plural = (n, noun) => `${count(n)} ${noun}${Number(n) === 1 ? '' : 's'}`;
 
-// sentence returns the message of an error with a capital letter and a full stop.
+// sentence capitalizes an error message and ends it with a period.
 export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}${/[.!?]$/.test(text) ? '' : '.'}`;
 
 // rate formats a number per second.

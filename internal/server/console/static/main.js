@@ -1,4 +1,4 @@
-// The frame of the console: navigation, the state of the node, token and theme.
+// Application shell: navigation, node status, token and theme.
 
 import { get, nodeURL, repeat, token } from './api.js';
 import { h, show } from './element.js';
@@ -10,15 +10,15 @@ import { openTable } from './table.js';
 import { openTables } from './tables.js';
 
 const $ = (id) => document.getElementById(id);
-let asking = new AbortController();
+let polling = new AbortController();
 
-// cluster holds the last status of the cluster, which all views share.
+// cluster stores the latest cluster status, which all views share.
 const cluster = {
   status: null,
   failure: null,
-  answered: Date.now(),
+  updatedAt: Date.now(),
   listeners: new Set(),
-  // follow calls f with the last status and with each new one until signal is aborted.
+  // follow calls f with the latest status and with each new one until signal is aborted.
   follow(signal, f) {
     this.listeners.add(f);
     signal.addEventListener('abort', () => this.listeners.delete(f));
@@ -26,11 +26,11 @@ const cluster = {
   },
 };
 
-async function ask() {
+async function refreshStatus() {
   try {
     cluster.status = await get('/v1/cluster', { query_members: true }, AbortSignal.timeout(5000));
     cluster.failure = null;
-    cluster.answered = Date.now();
+    cluster.updatedAt = Date.now();
   } catch (e) {
     cluster.failure = e;
   }
@@ -39,27 +39,27 @@ async function ask() {
   return cluster.failure;
 }
 
-// showNotice shows above the view why the page may be out of date.
+// showNotice shows a banner that explains why the page may be out of date.
 function showNotice() {
   const { status, failure } = cluster;
   const leader = status?.header.leader?.node_id;
   $('node').className = failure ? 'bad' : leader ? 'good' : 'warn';
   show($('node'), status ? h('span', { title: 'The node that serves this page' }, status.node_id) : 'This node',
-    failure ? (failure.status === 401 ? ' wants a token' : ' does not answer') : leader ? (leader === status.node_id ? ' leads' : ` follows ${leader}`) : ' has no leader');
+    failure ? (failure.status === 401 ? ' requires a token' : ' is not responding') : leader ? (leader === status.node_id ? ' is the leader' : ` follows ${leader}`) : ' has no leader');
   document.title = status ? `${status.node_id} · Stave` : 'Stave';
   if (failure?.status === 401) {
     openToken(true);
-    show($('notice'), h('p.bad', null, h('b', null, 'This node wants to know who you are. '), sentence(failure.message)));
+    show($('notice'), h('p.bad', null, h('b', null, 'You are not authenticated. '), sentence(failure.message)));
   } else if (failure) {
     const others = (status?.members ?? []).filter((m) => m.member.node_id !== status.node_id && m.member.http_address);
-    show($('notice'), h('p.bad', null, h('b', null, failure.status ? `${sentence(failure.message)} ` : 'This node does not answer. '),
-      status && `What is shown is ${span(Date.now() - cluster.answered)} old. `,
+    show($('notice'), h('p.bad', null, h('b', null, failure.status ? `${sentence(failure.message)} ` : 'This node is not responding. '),
+      status && `The data shown is ${span(Date.now() - cluster.updatedAt)} old. `,
       others.length > 0 && ['Other nodes: ', others.map((m, i) => [i > 0 && ', ', h('a', { href: nodeURL(m.member) }, m.member.node_id)]), '.']));
   } else if (!leader) {
     const age = status.header.age_ms;
     show($('notice'), h('p.warn', null, h('b', null, 'This node has no leader. '),
-      age ? `It shows the state of ${span(Number(age))} ago. ` : 'It shows the state that it has. ',
-      'Writes wait until more than half of the voters reach each other.'));
+      age ? `The data shown is ${span(Number(age))} old. ` : 'The data shown may be out of date. ',
+      'Writes are blocked until a quorum of voters is available.'));
   } else {
     show($('notice'));
   }
@@ -68,7 +68,7 @@ function showNotice() {
 const views = { cluster: openCluster, tables: openTables, table: openTable, servers: openServers, events: openEvents };
 let current = new AbortController();
 
-// route opens the view of an address such as #/table/shop.orders.
+// route opens the view for a URL fragment such as #/table/shop.orders.
 function route() {
   const [, name, argument = ''] = location.hash.match(/^#\/(\w+)\/?(.*)$/) ?? ['', 'cluster'];
   const open = views[name] ?? openCluster;
@@ -99,9 +99,9 @@ function useToken(text) {
   $('secret').value = '';
   $('access').classList.toggle('set', text !== '');
   openToken(false);
-  asking.abort();
-  asking = new AbortController();
-  repeat(2000, asking.signal, ask);
+  polling.abort();
+  polling = new AbortController();
+  repeat(2000, polling.signal, refreshStatus);
   route();
 }
 
@@ -112,12 +112,12 @@ $('token').onsubmit = (event) => {
 $('forget').onclick = () => useToken('');
 $('access').classList.toggle('set', token.get() !== '');
 
-const themes = ['', 'light', 'dark']; // '': as the system
+const themes = ['', 'light', 'dark']; // '' follows the system setting
 
 function showTheme(theme) {
   document.documentElement.dataset.theme = theme;
   $('theme').textContent = `◐ ${theme || 'auto'}`;
-  $('theme').title = 'Colours: those of the system, light or dark';
+  $('theme').title = 'Color theme: system, light or dark';
   dispatchEvent(new Event('theme'));
 }
 
@@ -135,4 +135,4 @@ addEventListener('hashchange', () => {
   scrollTo(0, 0);
 });
 route();
-repeat(2000, asking.signal, ask);
+repeat(2000, polling.signal, refreshStatus);

@@ -1,18 +1,18 @@
-// The partitions of a table, updated by a watch.
+// Loads the partitions of a table and keeps them up to date with a watch.
 
-import { Refusal, follow, pages, pause, stale } from './api.js';
+import { APIError, follow, pages, pause, stale } from './api.js';
 
 const rowOf = (table, p) => ({
   id: p.partition_id, order: Number(p.partition_id), name: p.name, count: p.legacy ? table.legacy_count ?? table.bucket_count : p.own_bucket_count,
   epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.create_time_ms),
 });
 
-// wholeTable returns the one row of a table that is not partitioned.
+// wholeTable returns the single row for a non-partitioned table.
 const wholeTable = (t) => ({ id: '', order: 0, name: 'the whole table', count: t.bucket_count, epoch: Number(t.layout_epoch), legacy: false, created: Number(t.create_time_ms) });
 
 // keepPartitions reads the partitions of a table and follows their changes until signal is aborted. It
-// calls changed(table, rows, complete, ids) after each page and change: rows are in order of creation,
-// and ids are those of changed partitions. It calls failed(error) when a request fails.
+// calls changed(table, rows, complete, ids) after each page and each change. rows are in creation order,
+// and ids lists the changed partitions. It calls failed(error) when a request fails.
 export async function keepPartitions(path, signal, changed, failed) {
   do {
     try {
@@ -47,7 +47,7 @@ async function readAndFollow(path, signal, changed) {
   let timer = 0;
   for await (const message of follow(query, signal)) {
     for (const { type, before, after } of message.batch?.changes ?? []) {
-      if (before?.table && (type === 'CHANGE_TYPE_DELETED' || after.table.dropped)) throw new Refusal(404, { code: 'TABLE_NOT_EXIST', message: `table ${path} was dropped` });
+      if (before?.table && (type === 'CHANGE_TYPE_DELETED' || after.table.dropped)) throw new APIError(404, { code: 'TABLE_NOT_EXIST', message: `table ${path} was dropped` });
       if (type === 'CHANGE_TYPE_DELETED') {
         if (before.partition) rows.delete(before.partition.partition_id);
         continue;
@@ -62,7 +62,7 @@ async function readAndFollow(path, signal, changed) {
         if (table.partition_keys.length === 0) rows.set('', wholeTable(table));
       }
     }
-    timer ||= setTimeout(() => { // one update for many changes
+    timer ||= setTimeout(() => { // coalesce changes into one update
       timer = 0;
       if (!signal.aborted) report(true, ids);
       ids = [];

@@ -4,23 +4,23 @@ import { route } from './api.js';
 import { h, problem, show } from './element.js';
 import { sentence } from './format.js';
 
-// openRoute returns the form for a table. It calls choose(partition id, bucket) for each answer.
+// openRoute returns the form for a table. It calls choose(partitionID, bucket) for each response.
 export function openRoute(url, signal, choose) {
   const row = h('input', { id: 'row', type: 'text', spellcheck: 'false', autocomplete: 'off' });
-  const answer = h('div', { role: 'status' });
+  const response = h('div', { role: 'status' });
   let suggested = '';
   const root = h('section', null,
     h('h2', null, h('label', { for: 'row' }, 'Where does a row go?')),
-    h('form.row', { onsubmit: ask }, row, h('button', { type: 'submit' }, 'Show bucket')), answer);
+    h('form.row', { onsubmit: submit }, row, h('button', { type: 'submit' }, 'Show bucket')), response);
 
-  async function ask(event) {
+  async function submit(event) {
     event.preventDefault();
     try {
       const found = await route(url, row.value, signal);
       choose(found.partition_id ?? '', found.bucket);
-      show(answer, explain(found));
+      show(response, explain(found));
     } catch (e) {
-      if (!signal.aborted) show(answer, problem(e));
+      if (!signal.aborted) show(response, problem(e));
     }
   }
 

@@ -1,8 +1,8 @@
-// The view of tablet servers: buckets, leases and the progress of a rebalance.
+// Tablet servers view: buckets, leases and rebalance progress.
 
 import { get, pages, repeat, stale } from './api.js';
 import { badge, fact, h, problem, show, table } from './element.js';
-import { count, many, moment, sentence, span } from './format.js';
+import { count, moment, plural, sentence, span } from './format.js';
 
 const shownServers = 500;
 const shownMoves = 6;
@@ -11,8 +11,8 @@ export function openServers({ root, signal, cluster }) {
   let servers = null;
   let rebalance = null;
   let failure = null;
-  const names = new Map(); // paths of tables and names of partitions, by id
-  const search = h('input', { type: 'search', placeholder: 'Filter by id, rack or address', 'aria-label': 'Servers whose id, rack or address contains', spellcheck: 'false', oninput: render });
+  const names = new Map(); // table paths and partition names, by ID
+  const search = h('input', { type: 'search', placeholder: 'Filter by ID, rack or address', 'aria-label': 'Filter servers by ID, rack or address', spellcheck: 'false', oninput: render });
   const overview = h('div');
   const list = h('div');
   root.append(h('div.toolbar', null, h('h1', null, 'Tablet servers'), search), overview, list);
@@ -34,10 +34,10 @@ export function openServers({ root, signal, cluster }) {
   repeat(2000, signal, async () => {
     try {
       const next = await get('/v1/rebalance', stale, signal);
-      await learnNames(names, underWay(next), signal);
+      await loadNames(names, inFlight(next), signal);
       rebalance = next;
     } catch (e) {
-      if (e.status === 403) rebalance = { refused: e.message }; // it needs another right than the servers
+      if (e.status === 403) rebalance = { denied: e.message }; // this needs a different permission than listing servers
       return e;
     } finally {
       render();
@@ -54,11 +54,11 @@ export function openServers({ root, signal, cluster }) {
     const part = search.value.trim().toLowerCase();
     const found = part ? servers.filter((s) => [s.server_id, s.rack, ...s.listeners].some((t) => String(t).toLowerCase().includes(part))) : servers;
     show(list,
-      servers.length === 0 && h('p.empty', null, 'No tablet server has registered. Tables work without: Stave then tells where rows go, and not who keeps them. ',
-        h('code', null, 'examples/bucketkv'), ' is a server to copy.'),
-      servers.length > 0 && found.length === 0 && h('p.empty', null, 'No server fits the filter.'),
+      servers.length === 0 && h('p.empty', null, 'No tablet servers are registered. Tables still work: Stave routes rows to buckets, but does not assign buckets to servers. See ',
+        h('code', null, 'examples/bucketkv'), ' for an example server.'),
+      servers.length > 0 && found.length === 0 && h('p.empty', null, 'No servers match the filter.'),
       found.length > 0 && h('section', null, h('h2', null, 'Servers'), racks(found, Number(cluster.status?.cluster.lease_clock_ms ?? 0))),
-      found.length > shownServers && h('p.note', null, `The first ${count(shownServers)} of ${count(found.length)} are shown. The filter finds the others.`));
+      found.length > shownServers && h('p.note', null, `Showing the first ${count(shownServers)} of ${count(found.length)} servers. Use the filter to find others.`));
   }
 }
 
@@ -66,7 +66,7 @@ function facts(servers, unassigned) {
   const sum = (name) => servers.reduce((n, s) => n + s[name], 0);
   const live = servers.filter((s) => s.live).length;
   return h('dl.facts', null, fact('Live', `${count(live)} of ${count(servers.length)}`), fact('Racks', count(new Set(servers.map((s) => s.rack)).size)),
-    fact('Buckets led', count(sum('leaders'))), fact('Replicas', count(sum('replicas'))), fact('Waiting for servers', count(unassigned)));
+    fact('Bucket leaders', count(sum('leaders'))), fact('Replicas', count(sum('replicas'))), fact('Unassigned', count(unassigned)));
 }
 
 function racks(servers, lease) {
@@ -76,34 +76,34 @@ function racks(servers, lease) {
   return h('table.stacked', null,
     h('thead', null, h('tr', null, ['Server', 'State', 'Leaders', 'Replicas', 'Lease', 'Address'].map((t) => h('th', null, t)))),
     [...groups].sort(([a], [b]) => (a < b ? -1 : 1)).map(([rack, members]) => h('tbody', { 'data-key': `rack ${rack}` },
-      h('tr.rack', null, h('th', { scope: 'rowgroup', colspan: 2 }, rack ? `Rack ${rack}` : 'No rack', h('span.note', null, ` ${many(members.length, 'server')}`)),
+      h('tr.rack', null, h('th', { scope: 'rowgroup', colspan: 2 }, rack ? `Rack ${rack}` : 'No rack', h('span.note', null, ` ${plural(members.length, 'server')}`)),
         ['leaders', 'replicas'].map((k) => h('td', null, `${count(members.reduce((n, s) => n + s[k], 0))} ${k}`)), h('td', { colspan: 2 })),
       members.map((s) => h('tr', { 'data-key': s.server_id },
         h('td', { 'data-label': 'Server' }, h('b', null, s.server_id)), h('td', { 'data-label': 'State' }, state(s)),
         bar('Leaders', s.leaders, most.leaders), bar('Replicas', s.replicas, most.replicas),
-        h('td', { 'data-label': 'Lease' }, s.live ? `renewed ${span(Math.max(0, lease - Number(s.renew_time_ms)))} ago, lasts ${span(Number(s.ttl_ms))}` : 'over'),
+        h('td', { 'data-label': 'Lease' }, s.live ? `renewed ${span(Math.max(0, lease - Number(s.renew_time_ms)))} ago, TTL ${span(Number(s.ttl_ms))}` : 'expired'),
         h('td', { 'data-label': 'Address' }, h('code', null, s.listeners.join(', '))))))));
 }
 
 function state(s) {
   if (!s.live) return badge('bad', 'expired');
-  if (s.tag === 'SERVER_TAG_PERMANENT_OFFLINE') return badge('warn', 'to be emptied');
-  if (s.tag === 'SERVER_TAG_TEMPORARY_OFFLINE') return badge('warn', 'gets nothing new');
+  if (s.tag === 'SERVER_TAG_PERMANENT_OFFLINE') return badge('warn', 'permanent-offline');
+  if (s.tag === 'SERVER_TAG_TEMPORARY_OFFLINE') return badge('warn', 'temporary-offline');
   return s.shutting_down ? badge('warn', 'shutting down') : badge('good', 'live');
 }
 
 const outcomes = {
-  REBALANCE_STATUS_RUNNING: 'runs', REBALANCE_STATUS_COMPLETED: 'is complete', REBALANCE_STATUS_FAILED: 'failed',
-  REBALANCE_STATUS_CANCELED: 'was cancelled', REBALANCE_STATUS_TIMED_OUT: 'took too long and was ended',
+  REBALANCE_STATUS_RUNNING: 'is running', REBALANCE_STATUS_COMPLETED: 'is complete', REBALANCE_STATUS_FAILED: 'failed',
+  REBALANCE_STATUS_CANCELED: 'was canceled', REBALANCE_STATUS_TIMED_OUT: 'timed out',
 };
 
-// underWay returns the moves that copy data or have a problem.
-function underWay({ rebalance: plan, phases, problems }) {
+// inFlight returns the moves that are copying data or have a problem.
+function inFlight({ rebalance: plan, phases, problems }) {
   return (plan?.moves ?? []).map((move, i) => ({ ...move, problem: problems[i], copies: phases[i] === 'MOVE_PHASE_COPYING' })).filter((m) => m.copies || m.problem);
 }
 
-// learnNames adds the names of the tables and partitions in the first moves of list.
-async function learnNames(names, list, signal) {
+// loadNames adds the names of the tables and partitions in the first moves of list.
+async function loadNames(names, list, signal) {
   const unknown = list.slice(0, shownMoves).filter(({ bucket: b }) => !names.has(`${b.table_id}/${b.partition_id}`));
   if (unknown.length === 0) return;
   for await (const page of pages('/v1/tables', stale, signal)) for (const t of page.tables) names.set(t.table_id, t.path);
@@ -116,25 +116,25 @@ async function learnNames(names, list, signal) {
   }
 }
 
-function moves(answer, names) {
+function moves(response, names) {
   const head = h('h2', null, 'Rebalance');
-  if (!answer) return null;
-  if (answer.refused) return h('section', null, head, h('p.empty', null, sentence(answer.refused)));
-  const plan = answer.rebalance;
-  if (!plan) return h('section', null, head, h('p.empty', null, 'Nothing has been moved yet. ', h('code', null, 'stave rebalance plan'), ' shows what would be, ', h('code', null, 'stave rebalance apply'), ' does it.'));
+  if (!response) return null;
+  if (response.denied) return h('section', null, head, h('p.empty', null, sentence(response.denied)));
+  const plan = response.rebalance;
+  if (!plan) return h('section', null, head, h('p.empty', null, 'No rebalance has run yet. Use ', h('code', null, 'stave rebalance plan'), ' to preview one and ', h('code', null, 'stave rebalance apply'), ' to start it.'));
   const running = plan.status === 'REBALANCE_STATUS_RUNNING';
-  const phase = (i) => (running ? answer.phases[i] : plan.moves[i].done ? 'MOVE_PHASE_DONE' : 'MOVE_PHASE_WAITING');
+  const phase = (i) => (running ? response.phases[i] : plan.moves[i].done ? 'MOVE_PHASE_DONE' : 'MOVE_PHASE_WAITING');
   const n = { MOVE_PHASE_DONE: 0, MOVE_PHASE_COPYING: 0, MOVE_PHASE_WAITING: 0, MOVE_PHASE_DROPPED: 0 };
   plan.moves.forEach((_, i) => n[phase(i)]++);
   const total = Math.max(1, plan.moves.length);
-  const rest = n.MOVE_PHASE_WAITING && (running ? `, ${count(n.MOVE_PHASE_WAITING)} wait` : `, ${count(n.MOVE_PHASE_WAITING)} not carried out`);
-  const open = underWay(answer);
+  const rest = n.MOVE_PHASE_WAITING && (running ? `, ${count(n.MOVE_PHASE_WAITING)} waiting` : `, ${count(n.MOVE_PHASE_WAITING)} not executed`);
+  const open = inFlight(response);
   return h('section', null, head,
-    h('p', null, `The plan of ${moment(plan.start_time_ms)} ${outcomes[plan.status] ?? 'has not begun'}: ${count(n.MOVE_PHASE_DONE)} of ${many(plan.moves.length, 'move')} done`,
-      running && `, ${count(n.MOVE_PHASE_COPYING)} copy data`, rest, '.'),
-    h('div.progress', { role: 'img', 'aria-label': `${Math.round((100 * n.MOVE_PHASE_DONE) / total)} % done` },
+    h('p', null, `The rebalance from ${moment(plan.start_time_ms)} ${outcomes[plan.status] ?? 'has not started'}: ${count(n.MOVE_PHASE_DONE)} of ${plural(plan.moves.length, 'move')} done`,
+      running && `, ${count(n.MOVE_PHASE_COPYING)} copying data`, rest, '.'),
+    h('div.progress', { role: 'img', 'aria-label': `${Math.round((100 * n.MOVE_PHASE_DONE) / total)}% done` },
       h('span.done', { '--part': n.MOVE_PHASE_DONE / total }), h('span.copying', { '--part': n.MOVE_PHASE_COPYING / total })),
-    open.length > 0 && table(['Bucket', 'Of', 'From servers', 'To servers', ''], open.slice(0, shownMoves).map(({ bucket: b, from, to, problem }) => [
+    open.length > 0 && table(['Bucket', 'Table', 'From servers', 'To servers', ''], open.slice(0, shownMoves).map(({ bucket: b, from, to, problem }) => [
       `${b.partition_id} ${b.bucket}`, b.bucket, names.get(`${b.table_id}/${b.partition_id}`) ?? '…', from.join(', '), to.join(', '), h('span.warn', null, problem)])),
-    open.length > shownMoves && h('p.note', null, `and ${many(open.length - shownMoves, 'more move')}`));
+    open.length > shownMoves && h('p.note', null, `and ${plural(open.length - shownMoves, 'more move')}`));
 }

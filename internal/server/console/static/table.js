@@ -1,9 +1,9 @@
-// The view of a table: partitions over time, the buckets of one of them, the route of a row.
+// Table view: partitions over time, the buckets of the selected partition, and row routing.
 
-import { epochColour, openBars } from './bars.js';
+import { epochColor, openBars } from './bars.js';
 import { openBuckets } from './buckets.js';
 import { fact, h, problem, show } from './element.js';
-import { count, many } from './format.js';
+import { count, plural } from './format.js';
 import { keepPartitions } from './partitions.js';
 import { openRoute } from './route.js';
 
@@ -17,10 +17,10 @@ export function openTable({ root, signal, argument: path }) {
   const bars = openBars({ signal, select: buckets.choose, hover: buckets.hover });
   const route = openRoute(url, signal, (id, bucket) => bars.choose(rows.findIndex((r) => r.id === id), bucket));
   const about = h('div', null, heading(path));
-  const message = h('div', { role: 'status' }, h('p.note', null, 'Reading the partitions …'));
+  const message = h('div', { role: 'status' }, h('p.note', null, 'Loading partitions…'));
   const legend = h('div.legend');
-  const filter = h('input', { type: 'search', placeholder: 'Filter, such as 2026-12', 'aria-label': 'Partitions whose name contains', spellcheck: 'false', oninput: arrange });
-  const jump = h('input', { type: 'text', placeholder: 'Go to a partition', 'aria-label': 'Go to the first partition that begins with', spellcheck: 'false' });
+  const filter = h('input', { type: 'search', placeholder: 'Filter, e.g. 2026-12', 'aria-label': 'Filter partitions by name', spellcheck: 'false', oninput: arrange });
+  const jump = h('input', { type: 'text', placeholder: 'Go to a partition', 'aria-label': 'Go to the first partition with this prefix', spellcheck: 'false' });
   const order = h('select', { 'aria-label': 'Order', onchange: arrange }, h('option', { value: 'created' }, 'by creation'), h('option', { value: 'name' }, 'by name'));
   const zoom = (sign, label, factor) => h('button', { type: 'button', 'aria-label': label, title: label, onclick: () => bars.zoom(factor) }, sign);
   const toolbar = h('form.toolbar', { onsubmit: goTo }, filter, jump, order, zoom('−', 'Narrower bars', 0.7), zoom('+', 'Wider bars', 1.4));
@@ -33,7 +33,7 @@ export function openTable({ root, signal, argument: path }) {
     all = list;
     route.suggest(table, all);
     buckets.forget(table.partition_keys.length ? changed : [''], all);
-    show(message, !whole && h('p.note', null, `${count(all.length)} partitions, and reading more …`));
+    show(message, !whole && h('p.note', null, `Loaded ${count(all.length)} partitions, loading more…`));
     arrange();
   }, (e) => show(message, problem(e)));
 
@@ -47,14 +47,14 @@ export function openTable({ root, signal, argument: path }) {
     bars.root.hidden = !rows.length;
     bars.show(rows);
     show(about, heading(path), facts(table, all, rows));
-    show(legend, rows.length ? epochs(rows, (i) => bars.choose(i)) : nothing(table, all));
+    show(legend, rows.length ? epochs(rows, (i) => bars.choose(i)) : emptyMessage(table, all));
   }
 
   function goTo(event) {
     event.preventDefault();
     const name = jump.value.trim();
     const i = name ? rows.findIndex((r) => r.name.startsWith(name)) : -1;
-    show(message, name && i < 0 && h('p.note', null, `No partition shown here begins with ${name}.`));
+    show(message, name && i < 0 && h('p.note', null, `No displayed partition starts with ${name}.`));
     bars.choose(i);
   }
 }
@@ -65,7 +65,7 @@ function facts(table, all, rows) {
   return h('dl.facts', null,
     table.partition_keys.length > 0 && [
       fact('Partitions', rows.length < all.length ? `${count(rows.length)} of ${count(all.length)}` : count(all.length)),
-      fact('New ones get', many(table.bucket_count, 'bucket')), fact('Partitioned by', table.partition_keys.join(', '))],
+      fact('New partitions get', plural(table.bucket_count, 'bucket')), fact('Partitioned by', table.partition_keys.join(', '))],
     fact('Buckets', count(all.reduce((sum, r) => sum + r.count, 0))), fact('Layout epoch', count(table.layout_epoch)),
     fact('Bucket key', table.bucket_keys.join(', ') || 'none'), fact('Replicas', count(table.replication_factor)));
 }
@@ -79,12 +79,12 @@ function epochs(rows, goTo) {
     else found.set(epoch, { first: i, size, partitions: 1 });
   });
   return [...found].sort(([a], [b]) => a - b).slice(-8).map(([epoch, { first, size, partitions }]) => h('button.epoch', {
-    type: 'button', '--colour': epochColour(epoch), title: `${many(partitions, 'partition')}; go to the first`, onclick: () => goTo(first),
-  }, `epoch ${epoch}: ${many(size, 'bucket')}`));
+    type: 'button', '--color': epochColor(epoch), title: `${plural(partitions, 'partition')}; go to the first`, onclick: () => goTo(first),
+  }, `epoch ${epoch}: ${plural(size, 'bucket')}`));
 }
 
-function nothing(table, all) {
-  if (all.length) return h('p.empty', null, 'No partition fits the filter.');
-  return h('p.empty', null, `There are no partitions yet. The first one gets ${many(table.bucket_count, 'bucket')}: `,
+function emptyMessage(table, all) {
+  if (all.length) return h('p.empty', null, 'No partitions match the filter.');
+  return h('p.empty', null, `There are no partitions yet. The first one will have ${plural(table.bucket_count, 'bucket')}: `,
     h('code', null, `stave partition create ${table.path} ${table.partition_keys.map((k) => `${k}=VALUE`).join(' ')}`));
 }

@@ -1,8 +1,8 @@
-// The view of all tables.
+// Tables view: the list of all tables.
 
 import { get, stale } from './api.js';
 import { h, problem, show, table } from './element.js';
-import { count, many, moment } from './format.js';
+import { count, moment, plural } from './format.js';
 
 const pageSize = 200;
 
@@ -10,17 +10,17 @@ export function openTables({ root, signal }) {
   let tables = [];
   let next = '';
   let failure = null;
-  let asked = 0;
-  const search = h('input', { type: 'search', placeholder: 'Begins with, such as shop.', 'aria-label': 'Tables whose name begins with', spellcheck: 'false', oninput: () => load('') });
+  let requestCount = 0;
+  const search = h('input', { type: 'search', placeholder: 'Name prefix, e.g. shop.', 'aria-label': 'Filter tables by name prefix', spellcheck: 'false', oninput: () => load('') });
   const list = h('div');
   root.append(h('div.toolbar', null, h('h1', null, 'Tables'), search), list);
 
   async function load(from) {
-    const mine = ++asked;
+    const mine = ++requestCount;
     const prefix = search.value.trim();
     try {
       const page = await get('/v1/tables', { ...stale, from: from || prefix, limit: pageSize }, signal);
-      if (mine !== asked) return; // the search text has changed since
+      if (mine !== requestCount) return; // the search text has changed since
       const found = page.tables.filter((t) => t.path.startsWith(prefix) && !t.dropped);
       tables = from ? tables.concat(found) : found;
       next = page.next.startsWith(prefix) ? page.next : '';
@@ -35,12 +35,12 @@ export function openTables({ root, signal }) {
   function render() {
     show(list,
       problem(failure),
-      !failure && tables.length === 0 && h('p.empty', null, search.value.trim() ? 'No table that you may read begins so.'
-        : ['There is no table that you may read yet. ', h('code', null, 'stave table create shop.orders --help'), ' shows how one is made.']),
-      tables.length > 0 && table(['Table', 'Partitioned by', 'Bucket key', '#Buckets', '#Layout epoch', 'Changed'], tables.map((t) => [t.table_id,
+      !failure && tables.length === 0 && h('p.empty', null, search.value.trim() ? 'No tables that you can access have this prefix.'
+        : ['There are no tables that you can access yet. Run ', h('code', null, 'stave table create shop.orders --help'), ' to learn how to create one.']),
+      tables.length > 0 && table(['Table', 'Partitioned by', 'Bucket key', '#Buckets', '#Layout epoch', 'Modified'], tables.map((t) => [t.table_id,
         h('a', { href: `#/table/${encodeURIComponent(t.path)}` }, t.path), t.partition_keys.join(', ') || '–', t.bucket_keys.join(', ') || '–',
         count(t.bucket_count), count(t.layout_epoch), moment(t.update_time_ms)])),
-      next && h('p', null, h('button', { type: 'button', onclick: () => load(next) }, `Show ${many(pageSize, 'more table')}`)));
+      next && h('p', null, h('button', { type: 'button', onclick: () => load(next) }, `Show ${plural(pageSize, 'more table')}`)));
   }
   load('');
 }
