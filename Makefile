@@ -176,7 +176,7 @@ bench-peers: bench-programs ## compare with etcd and ZooKeeper; updates bench/RE
 	bench/install.sh
 	bin/peers -stave bin/stave -etcd bin/etcd -out bench $(PEERFLAGS)
 
-bench-scaling: bench-programs ## measure clusters of increasing size; updates docs/SCALING.md (10 minutes)
+bench-scaling: bench-programs ## measure clusters of increasing size; updates docs/guides/scaling.md (10 minutes)
 	bin/scaling -stave bin/stave
 
 bench-leases: bench-programs ## measure the cost of 10,000 tablet server leases (1 minute)

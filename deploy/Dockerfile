@@ -8,6 +8,6 @@ COPY LICENSES /LICENSES
 USER 65532:65532
 # gRPC, HTTP and Raft.
 EXPOSE 7401 7501 7601
-# Queries this node, using the container's environment variables. See docs/OPERATIONS.md.
+# Queries this node, using the container's environment variables. See docs/guides/operations.md.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["/stave", "cluster", "status"]
 ENTRYPOINT ["/stave"]

@@ -25,6 +25,6 @@
 // # Layering
 //
 // Package internal/consensus stores the log, elects the leader, and confirms leadership for reads;
-// see docs/CONSENSUS.md. This package adds the catalog state machine, exactly-once commands, three
+// see docs/internals/consensus.md. This package adds the catalog state machine, exactly-once commands, three
 // read consistency modes, the leader's background tasks, and state comparison between replicas.
 package raftnode

@@ -19,9 +19,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-var update = flag.Bool("update", false, "rewrite docs/hashing.json")
+var update = flag.Bool("update", false, "rewrite docs/reference/hashing.json")
 
-// publishedVector is one line of docs/hashing.json: a bucket key, and its encoding and buckets in one format.
+// publishedVector is one line of docs/reference/hashing.json: a bucket key, and its encoding and buckets in one format.
 type publishedVector struct {
 	Format  string            `json:"format"`
 	Types   []string          `json:"types"`
@@ -31,10 +31,10 @@ type publishedVector struct {
 	Buckets []int32           `json:"buckets"`
 }
 
-// docs/hashing.json has the valid keys of key_encoders.json, as this package encodes them. Values have the form that
+// docs/reference/hashing.json has the valid keys of key_encoders.json, as this package encodes them. Values have the form that
 // RowFromJSON reads.
 func TestPublishedVectors(t *testing.T) {
-	const published = "../docs/hashing.json"
+	const published = "../docs/reference/hashing.json"
 	file := readVectors[encoderRow](t, "key_encoders.json", 264)
 	var out bytes.Buffer
 	fmt.Fprintf(&out, "{\"counts\": %s, \"vectors\": [", mustJSON(t, file.NumBuckets))
@@ -85,7 +85,7 @@ func TestPublishedVectors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(string(want), out.String()); d != "" {
-		t.Errorf("docs/hashing.json is out of date; run 'make golden' (-file +code):\n%s", d)
+		t.Errorf("docs/reference/hashing.json is out of date; run 'make golden' (-file +code):\n%s", d)
 	}
 }
 

@@ -22,7 +22,7 @@
 //   - The old leader was closed.
 //   - The old leader was replaced by a process with the same ID. Start waits until the earlier lease
 //     has expired, unless the earlier process was closed or drained.
-//   - The cluster was restored from a snapshot, within the limits in docs/RESTORE.md.
+//   - The cluster was restored from a snapshot, within the limits in docs/guides/restore.md.
 //
 // # Fencing with the leader epoch
 //

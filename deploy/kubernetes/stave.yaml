@@ -1,4 +1,4 @@
-# A three-node cluster. See docs/OPERATIONS.md for how to create the certificates and what to
+# A three-node cluster. See docs/guides/operations.md for how to create the certificates and what to
 # customize. In-cluster clients use the endpoint dns:///stave.NAMESPACE.svc:7401.
 apiVersion: v1
 kind: Service

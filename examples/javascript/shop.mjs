@@ -24,7 +24,7 @@ async function route(...rows) {
 }
 
 // watch yields every change after a revision to keys with a prefix. It resumes if the stream is
-// closed. See docs/API.md for the errors that can terminate a watch.
+// closed. See docs/reference/api.md for the errors that can terminate a watch.
 async function* watch(prefix, revision) {
   for (;; await new Promise((resolve) => setTimeout(resolve, 1000))) {
     const response = await send('GET', `/v1/watch?filter.key_prefix=${prefix}&from_revision=${revision}`);

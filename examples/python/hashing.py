@@ -1,9 +1,9 @@
 """Computes the bucket of a row without Stave, using only the standard library.
 
-It follows docs/HASHING.md. Run as a program, it checks itself against the
-vectors in docs/hashing.json:
+It follows docs/reference/hashing.md. Run as a program, it checks itself against the
+vectors in docs/reference/hashing.json:
 
-    python3 examples/python/hashing.py docs/hashing.json
+    python3 examples/python/hashing.py docs/reference/hashing.json
 """
 
 import base64

@@ -37,7 +37,7 @@ def route(rows):
 
 def watch(prefix, revision):
     """Yields every change after a revision to keys with a prefix. Resumes if the stream is closed
-    or idle for ten seconds. See docs/API.md for the errors that can terminate a watch."""
+    or idle for ten seconds. See docs/reference/api.md for the errors that can terminate a watch."""
     while True:
         try:
             with send("GET", f"/v1/watch?filter.key_prefix={prefix}&from_revision={revision}") as lines:

@@ -94,7 +94,7 @@ func (a *app) certCommand() *cobra.Command {
 
 Each gets a directory of its own, which is copied to where it is used and named there
 with --certs-dir or STAVE_CERTS_DIR. Nodes and clients read files that changed without a
-restart. Certificates of another origin serve as well: see docs/SECURITY.md.`
+restart. Certificates of another origin serve as well: see docs/guides/security.md.`
 	return c
 }
 

@@ -28,7 +28,7 @@ The command gets SIGTERM when the session of the lock was not renewed for two th
 get the lock. If this program is paused or killed, nobody ends the command in time. What
 it writes must then be refused by its token: STAVE_LOCK_TOKEN grows from holder to
 holder, and the key STAVE_LOCK_KEY is there, with version 1, for as long as the lock is
-held. See docs/LOCKS.md.`,
+held. See docs/guides/locks.md.`,
 		Example: `  stave lock jobs/nightly -- ./backup.sh --all
   stave lock jobs/nightly --wait 1s -- ./backup.sh    # or fail, with exit status 1`,
 		Args: func(c *cobra.Command, args []string) error {

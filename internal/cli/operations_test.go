@@ -8,10 +8,10 @@ import (
 	"testing"
 )
 
-// docs/OPERATIONS.md lists every metric of a node.
+// docs/guides/operations.md lists every metric of a node.
 func TestOperations_Metrics(t *testing.T) {
 	t.Parallel()
-	doc, err := os.ReadFile("../../docs/OPERATIONS.md")
+	doc, err := os.ReadFile("../../docs/guides/operations.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +34,7 @@ func TestOperations_Metrics(t *testing.T) {
 		n++
 		name, _, _ = strings.Cut("stave_"+name, " ")
 		if !strings.Contains(string(doc), "`"+name+"`") {
-			t.Errorf("%s is not in docs/OPERATIONS.md", name)
+			t.Errorf("%s is not in docs/guides/operations.md", name)
 		}
 	}
 	if n < 20 {

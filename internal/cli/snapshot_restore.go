@@ -72,7 +72,7 @@ the URL of a backup in an object store, as s3://BUCKET/PREFIX/NAME.
 
 All sessions and tablet server leases are revoked. No lock or lease is granted during a
 grace period, in which the old ones expire. IDs, revisions and epochs skip ahead, so
-that they do not repeat. See docs/RESTORE.md.
+that they do not repeat. See docs/guides/restore.md.
 
 What the cluster holds now is gone afterwards: it asks before it begins, and where
 there is no terminal to ask at it needs --yes.`,

@@ -11,5 +11,5 @@
 // property that it protects. The shortest counterexamples are in testdata.
 //
 // By default, the tests use small bounds. 'make model' (go test -full) uses larger bounds and takes
-// minutes. docs/MODEL.md describes the limits of the models and where each guard is implemented.
+// minutes. docs/internals/model.md describes the limits of the models and where each guard is implemented.
 package model

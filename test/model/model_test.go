@@ -91,7 +91,7 @@ func check[R any, S comparable](t *testing.T, build func(R, bounds) system[S], w
 			t.Errorf("with all guards on, %s:\n%s", o.broken, strings.Join(o.trace, "\n"))
 		}
 	}
-	table, err := os.ReadFile("../../docs/MODEL.md")
+	table, err := os.ReadFile("../../docs/internals/model.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,7 +106,7 @@ func check[R any, S comparable](t *testing.T, build func(R, bounds) system[S], w
 		}
 		row := fmt.Sprintf(`(?m)^\| %s \|.*\| %d \|$`, name, len(o.trace))
 		if !regexp.MustCompile(row).Match(table) {
-			t.Errorf("docs/MODEL.md has no row for %s with %d steps", name, len(o.trace))
+			t.Errorf("docs/internals/model.md has no row for %s with %d steps", name, len(o.trace))
 		}
 		fmt.Fprintf(&found, "Without %s, %s (%d steps, %d states):\n", name, o.broken, len(o.trace), o.states)
 		for _, step := range o.trace {

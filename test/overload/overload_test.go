@@ -1,5 +1,5 @@
 // Package overload checks that abusive callers cannot exhaust the nodes of a real cluster or lock
-// out other callers. See "Overload" in docs/TESTING.md.
+// out other callers. See "Overload" in docs/internals/testing.md.
 package overload
 
 import (

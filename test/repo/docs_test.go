@@ -2,6 +2,7 @@ package repo
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	_ "embed"
 	"flag"
@@ -11,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -50,6 +52,63 @@ func examplesOf(t *testing.T, page string) []example {
 	return out
 }
 
+// documentation returns the README and the pages in docs, in the order in which their examples run.
+func documentation(t *testing.T) []string {
+	t.Helper()
+	const first = "docs/guides/getting-started.md"
+	pages, err := filepath.Glob("docs/*/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	pages = slices.DeleteFunc(pages, func(page string) bool { return page == first })
+	slices.SortFunc(pages, func(a, b string) int { return strings.Compare(filepath.Base(a), filepath.Base(b)) })
+	return append([]string{"README.md", first}, pages...)
+}
+
+// markdownFiles returns all Markdown files that are meant to be read.
+func markdownFiles(t *testing.T) []string {
+	t.Helper()
+	return append(documentation(t), "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/README.md",
+		"bench/RESULTS.md", "examples/README.md", "testdata/README.md")
+}
+
+func readFile(t *testing.T, name string) string {
+	t.Helper()
+	data, err := os.ReadFile(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(data)
+}
+
+func TestPages_LinksResolve(t *testing.T) {
+	link := regexp.MustCompile(`\]\(([^):\s]+)\)`)
+	heading, punctuation := regexp.MustCompile(`(?m)^#+ (.*)$`), regexp.MustCompile(`[^\w -]`)
+	for _, page := range markdownFiles(t) {
+		for _, m := range link.FindAllStringSubmatch(fence.ReplaceAllString(readFile(t, page), ""), -1) {
+			file, anchor, _ := strings.Cut(m[1], "#")
+			target := filepath.Join(filepath.Dir(page), cmp.Or(file, filepath.Base(page)))
+			isAnchor := func(h []string) bool {
+				return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-") == anchor
+			}
+			if _, err := os.Stat(target); err != nil {
+				t.Errorf("%s: link to %s: %v", page, m[1], err)
+			} else if anchor != "" && !slices.ContainsFunc(heading.FindAllStringSubmatch(readFile(t, target), -1), isAnchor) {
+				t.Errorf("%s: link to %s: no such heading", page, m[1])
+			}
+		}
+	}
+}
+
+func TestIndex_ListsEveryPage(t *testing.T) {
+	index := readFile(t, "docs/README.md")
+	for _, page := range documentation(t)[1:] {
+		if !strings.Contains(index, "("+strings.TrimPrefix(page, "docs/")+")") {
+			t.Errorf("docs/README.md does not link to %s", page)
+		}
+	}
+}
+
 // examplesShell is the shell prelude for the examples.
 //
 //go:embed testdata/examples.sh
@@ -65,12 +124,8 @@ var examplesShell string
 // A text or json block directly after an example is its expected output, in which "..." matches
 // anything.
 func TestExamples(t *testing.T) {
-	pages, err := filepath.Glob("docs/*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
 	var list []example
-	for _, page := range append([]string{"README.md"}, pages...) {
+	for _, page := range documentation(t) {
 		list = append(list, examplesOf(t, page)...)
 	}
 	dir := t.TempDir()
@@ -173,7 +228,7 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 		t.Fatal(err)
 	}
 	words := func(s string) string { return strings.Join(strings.Fields(s), " ") }
-	for _, page := range []string{"README.md", "docs/EMBEDDING.md"} {
+	for _, page := range []string{"README.md", "docs/guides/embedding.md"} {
 		for _, e := range examplesOf(t, page) {
 			if e.language == "go" && !strings.Contains(words(string(src)), words(e.text)) {
 				t.Errorf("%s: the sample is not in example_test.go", e)

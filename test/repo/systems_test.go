@@ -3,15 +3,14 @@ package repo
 import (
 	"io/fs"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 )
 
-// Every system in docs/SYSTEMS.md lists its code and a test.
+// Every system in docs/internals/systems.md lists its code and a test.
 func TestSystems_HaveTests(t *testing.T) {
-	page, err := os.ReadFile("docs/SYSTEMS.md")
+	page, err := os.ReadFile("docs/internals/systems.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,13 +33,9 @@ func TestSystems_HaveTests(t *testing.T) {
 
 // Every test that the documentation mentions exists.
 func TestPages_NamedTestsExist(t *testing.T) {
-	pages, err := filepath.Glob("docs/*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
 	exists, name := declaredTests(t), regexp.MustCompile(`\bTest[A-Z]\w*`)
 	named := 0
-	for _, file := range append([]string{"README.md", "ARCHITECTURE.md", "bench/RESULTS.md", "testdata/README.md"}, pages...) {
+	for _, file := range markdownFiles(t) {
 		page, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)

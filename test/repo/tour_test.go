@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// Every function that docs/TOUR.md mentions exists in the stated file.
+// Every function that docs/internals/tour.md mentions exists in the stated file.
 func TestTour_NamesExist(t *testing.T) {
-	page, err := os.ReadFile("docs/TOUR.md")
+	page, err := os.ReadFile("docs/internals/tour.md")
 	if err != nil {
 		t.Fatal(err)
 	}

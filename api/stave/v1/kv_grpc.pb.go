@@ -49,7 +49,7 @@ type KVClient interface {
 	// TOO_LARGE.
 	Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// AllocateIDs takes ids from a named counter. No id is returned twice, even after a restore
-	// (docs/RESTORE.md has the limits). Errors: INVALID_ARGUMENT.
+	// (docs/guides/restore.md has the limits). Errors: INVALID_ARGUMENT.
 	AllocateIDs(ctx context.Context, in *AllocateIDsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 }
 
@@ -152,7 +152,7 @@ type KVServer interface {
 	// TOO_LARGE.
 	Txn(context.Context, *TxnRequest) (*WriteResponse, error)
 	// AllocateIDs takes ids from a named counter. No id is returned twice, even after a restore
-	// (docs/RESTORE.md has the limits). Errors: INVALID_ARGUMENT.
+	// (docs/guides/restore.md has the limits). Errors: INVALID_ARGUMENT.
 	AllocateIDs(context.Context, *AllocateIDsRequest) (*WriteResponse, error)
 	mustEmbedUnimplementedKVServer()
 }

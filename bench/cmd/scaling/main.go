@@ -1,5 +1,5 @@
 // Command scaling measures Stave clusters of increasing size and writes the results to
-// docs/SCALING.md.
+// docs/guides/scaling.md.
 package main
 
 import (
@@ -32,7 +32,7 @@ func main() {
 
 func run(ctx context.Context) error {
 	program := flag.String("stave", "bin/stave", "path of the stave binary")
-	out := flag.String("out", "docs/SCALING.md", "document whose measured section is updated (empty to only print the results)")
+	out := flag.String("out", "docs/guides/scaling.md", "document whose measured section is updated (empty to only print the results)")
 	dir := flag.String("dir", os.TempDir(), "data directory for the servers; use a real disk, or fsync is free")
 	duration := flag.Duration("duration", 3*time.Second, "duration of each throughput measurement")
 	smoke := flag.Bool("smoke", false, "run a small smoke test")

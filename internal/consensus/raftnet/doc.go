@@ -45,7 +45,7 @@
 //
 // # Workarounds in Transport
 //
-// docs/CONSENSUS.md lists the library's bugs and the test for each. The workarounds are documented
+// docs/internals/consensus.md lists the library's bugs and the test for each. The workarounds are documented
 // where they are implemented:
 //
 //   - before Raft receives a message: validateAppend, skipSnapshot, dispatcher

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// Every dashboard query parses and uses only metrics that OPERATIONS.md documents.
+// Every dashboard query parses and uses only metrics that docs/guides/operations.md documents.
 func TestDashboard(t *testing.T) {
 	var board struct {
 		Panels []struct {
@@ -24,7 +24,7 @@ func TestDashboard(t *testing.T) {
 	if err != nil || len(board.Panels) == 0 {
 		t.Fatalf("%d panels, %v", len(board.Panels), err)
 	}
-	docs, err := os.ReadFile("../../../docs/OPERATIONS.md")
+	docs, err := os.ReadFile("../../../docs/guides/operations.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func TestDashboard(t *testing.T) {
 			}
 			parser.Inspect(e, func(n parser.Node, _ []parser.Node) error {
 				if v, ok := n.(*parser.VectorSelector); ok && !strings.Contains(string(docs), "`"+strings.TrimSuffix(v.Name, "_bucket")+"`") {
-					t.Errorf("%s: OPERATIONS.md does not document %s", p.Title, v.Name)
+					t.Errorf("%s: docs/guides/operations.md does not document %s", p.Title, v.Name)
 				}
 				return nil
 			})
