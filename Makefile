@@ -149,7 +149,7 @@ overload: ## overload three 1 GiB nodes for DURATION (Linux); saves logs and pro
 	$(ON_DISK) $(GO) test -count=1 -timeout 0 -v -artifacts -outputdir $(CURDIR)/bin ./test/overload -duration $(DURATION) $(OVERLOADFLAGS)
 
 mutants: ## check that the test suite detects every mutant in testdata/mutants
-	$(GO) test -count=1 -timeout 0 ./test/jepsen -run 'TestMutants$$' -v -mutants
+	$(GO) test -count=1 -timeout 0 ./test/jepsen -run TestMutants -v -mutants
 
 model: ## model-check the consensus rules with large bounds (2 minutes on one core)
 	$(GO) test -count=1 -timeout 30m ./test/model -v -full

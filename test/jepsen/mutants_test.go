@@ -99,11 +99,17 @@ var failedLine = regexp.MustCompile(`(?m)^\s*--- FAIL: |^panic: `)
 // mutantBudget is the time limit for detecting one mutant, including the build.
 const mutantBudget = 10 * time.Minute
 
-// Every mutant still applies to the current code.
+// Every mutant still applies to the current code. With -mutants, it must also compile.
 func TestMutants_Fit(t *testing.T) {
 	for _, m := range mutants(t) {
-		if _, err := m.writeOverlay(t.TempDir()); err != nil || m.why == "" {
+		overlay, err := m.writeOverlay(t.TempDir())
+		if err != nil || m.why == "" {
 			t.Errorf("%s: %v", m.name, err)
+		} else if *runMutants {
+			build := exec.CommandContext(t.Context(), "go", "build", "-overlay", overlay, "../../"+filepath.Dir(m.file))
+			if out, err := build.CombinedOutput(); err != nil {
+				t.Errorf("%s does not compile: %v\n%s", m.name, err, out)
+			}
 		}
 	}
 }
