@@ -71,7 +71,7 @@ func TestAccess(t *testing.T) {
 		n := s.nodes[0]
 		ann, bob := s.at(n, "ann"), s.at(n, "bob")
 		s.ok(bob.createDatabase("shop"), bob.createDatabase("secret"), bob.createTable("shop.t"), bob.createTable("secret.t"))
-		if err := wantCode(t, ann.grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(), "stave access grant ann operator") {
+		if err := wantCode(t, ann.grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(), "make ann an operator") {
 			t.Errorf("the first grant: %v", err)
 		}
 		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob writer lake"))

@@ -57,7 +57,7 @@ type hostile struct {
 func (s *testNode) hostile() *hostile {
 	c := must(s.listener.Dial())(s.t)
 	s.t.Cleanup(func() { _ = c.Close() })
-	go io.Copy(io.Discard, c) //nolint:errcheck // it ends with the connection
+	go io.Copy(io.Discard, c) //nolint:errcheck // returns when the connection closes
 	h := &hostile{t: s.t, framer: http2.NewFramer(c, nil), next: 1}
 	must(io.WriteString(c, http2.ClientPreface))(s.t)
 	h.check(h.framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize}))
@@ -414,7 +414,7 @@ func TestAdmission_HTTP(t *testing.T) {
 		s := newTestNode(t, smallBudget)
 		s.fill(10)
 		l := bufconn.Listen(64 << 10)
-		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // it ends with the server
+		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		for name, request := range map[string]string{
 			"incomplete bodies": "POST /v1/kv:txn HTTP/1.1\r\nHost: n1\r\nContent-Length: 4000000\r\n\r\n" + strings.Repeat(" ", 1_000_000),
 			"unread pages":      "GET /v1/kv HTTP/1.1\r\nHost: n1\r\n\r\n",

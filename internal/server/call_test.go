@@ -143,7 +143,7 @@ func TestOutgoing_HTTP(t *testing.T) {
 		s := newTestNode(t, nil)
 		s.fill(20)
 		l := bufconn.Listen(1 << 10)
-		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // ends with Close
+		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		get := func() (net.Conn, *bufio.Reader) {
 			c := must(l.DialContext(t.Context()))(t)
 			if _, err := io.WriteString(c, "GET /v1/export HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n"); err != nil {

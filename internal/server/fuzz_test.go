@@ -76,7 +76,7 @@ func loopbackNodeWith(tb testing.TB, own *certs.Credentials) (loopback, *grpc.Cl
 	if err != nil {
 		tb.Fatal(err)
 	}
-	go func() { _ = srv.Serve(l, nil) }() //nolint:errcheck // ends with Close
+	go func() { _ = srv.Serve(l, nil) }() //nolint:errcheck // returns when the server closes
 	tb.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()

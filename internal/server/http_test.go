@@ -59,7 +59,7 @@ func newWeb(t *testing.T) (web, *testNode) {
 	l := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	w := web{t, "http://" + l.Addr().String()}
 	front := NewFront(func() Waiting { return Waiting{Reason: "waits for n2", Peers: true} }, nil)
-	go func() { _ = front.Serve(l) }() //nolint:errcheck // ends with Close
+	go func() { _ = front.Serve(l) }() //nolint:errcheck // returns when the server closes
 	for path, want := range map[string]string{"/livez": "200 ok", "/readyz": "503 node is not open yet: waits for n2", "/readyz?exclude=peers": "200 ok, waiting for peers", "/v1/databases": `503 {"error":`} {
 		code, text, _ := w.do("GET", path, "")
 		if got := fmt.Sprintf("%d %s", code, text); !strings.HasPrefix(got, want) {
@@ -298,7 +298,7 @@ func TestHTTP_WatchStaysOpen(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s, network := newTestNode(t, nil), memnet.New()
 		l := must(network.Host("n1").Listen("n1:7501"))(t)
-		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // it ends with the server
+		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		c := must(network.Host("client").Dial(t.Context(), "n1:7501"))(t)
 		defer c.Close()
 		must(io.WriteString(c, "GET /v1/watch HTTP/1.1\r\nHost: n1\r\n\r\n"))(t)

@@ -195,7 +195,7 @@ func TestLimits_UnauthenticatedHTTP(t *testing.T) {
 		n := s.nodes[0]
 		network := memnet.New()
 		l := must(network.Host("n1").Listen("n1:7501"))(t)
-		go func() { _ = n.srv.front.Serve(l) }() //nolint:errcheck // it ends with the server
+		go func() { _ = n.srv.front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		ann := s.at(n, "ann")
 		text, hash := api.NewToken("ann")
 		s.ok(ann.grant("ann operator"))

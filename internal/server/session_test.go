@@ -41,7 +41,7 @@ func TestAccess_Sessions(t *testing.T) {
 		}
 		for name, f := range use {
 			s.ok(f(bob), f(ann))
-			if err := f(cid); err == nil || !strings.Contains(err.Error(), "session "+strconv.FormatUint(id, 10)+" has ended") {
+			if err := f(cid); err == nil || !strings.Contains(err.Error(), "session "+strconv.FormatUint(id, 10)+" has expired") {
 				t.Errorf("%s in another principal's session: %v", name, err)
 			}
 		}
