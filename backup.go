@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/stavedb/stave/internal/backup"
+	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -50,25 +50,25 @@ func (c BackupConfig) withDefaults() BackupConfig {
 
 func (c BackupConfig) validate() error {
 	var errs []error
-	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	fail := func(format string, args ...any) { errs = append(errs, configerr.Errorf(format, args...)) }
 	if c.Dir != "" && c.Store != nil {
-		fail("Config.Backup.Dir and Config.Backup.Store are mutually exclusive")
+		fail("%s and %s are mutually exclusive", field("Backup.Dir"), field("Backup.Store"))
 	}
 	if c.Dir == "" && c.Store == nil && c.Interval|c.Retention != 0 {
-		fail("Config.Backup has no destination: set Dir or Store")
+		fail("%s has no destination: set Dir or Store", field("Backup"))
 	}
 	if c = c.withDefaults(); c.Interval < time.Minute {
-		fail("Config.Backup.Interval is %s, must be at least 1m", c.Interval)
+		fail("%s is %s, must be at least 1m", field("Backup.Interval"), c.Interval)
 	}
 	if c.Retention > 0 && c.Retention < c.Interval {
-		fail("Config.Backup.Retention is %s, must be at least Config.Backup.Interval (%s)", c.Retention, c.Interval)
+		fail("%s is %s, must be at least %s (%s)", field("Backup.Retention"), c.Retention, field("Backup.Interval"), c.Interval)
 	}
 	return errors.Join(errs...)
 }
 
 // startBackups starts periodic backups and returns a function that reports their health conditions.
 // It returns nil if backups are not configured.
-func (s *Server) startBackups() func() []string {
+func (s *Server) startBackups() func() []raftnode.HealthIssue {
 	cfg := s.cfg.Backup.withDefaults()
 	if cfg.Dir != "" {
 		cfg.Store = backup.Directory(cfg.Dir)
@@ -89,9 +89,9 @@ func (s *Server) startBackups() func() []string {
 			Name: "stave_backup_interval_seconds", Help: "Configured time between two backups.", ConstLabels: labels,
 		}, func() float64 { return scheduler.Interval.Seconds() }))
 	s.tasks.Go(func() { scheduler.Run(s.ctx) })
-	return func() []string {
+	return func() []raftnode.HealthIssue {
 		if late := scheduler.Late(); late != "" {
-			return []string{"BACKUP_LATE: " + late}
+			return []raftnode.HealthIssue{{Code: "BACKUP_LATE", Message: late}}
 		}
 		return nil
 	}

@@ -3,7 +3,6 @@ package stave
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"net"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -157,47 +157,50 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
+// field is the name of a Config field in an error message.
+type field = configerr.Field
+
 // Validate reports all invalid fields. Start calls it.
 func (c Config) Validate() error {
 	c = c.withDefaults()
 	var errs []error
-	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	fail := func(format string, args ...any) { errs = append(errs, configerr.Errorf(format, args...)) }
 	switch {
 	case len(c.Peers) > 0 && len(c.Join) > 0:
-		fail("Config.Join and Config.Peers are both set: use Config.Join to join a running cluster, or Config.Peers to start one")
+		fail("%s and %s are both set: use %s to join a running cluster, or %s to start one", field("Join"), field("Peers"), field("Join"), field("Peers"))
 	case len(c.Peers)+len(c.Join) == 0:
 	case c.ID == "":
-		return errors.New("Config.ID is not set, but Config.Peers and Config.Join require it") //nolint:staticcheck // it names a field
+		return configerr.Errorf("%s is not set, but %s and %s require it", field("ID"), field("Peers"), field("Join"))
 	case c.RaftAddr == "" && len(c.Peers) > 0:
-		fail("Config.ID is %q, which is not among the IDs in Config.Peers: %s", c.ID, strings.Join(slices.Sorted(maps.Keys(c.Peers)), ", "))
+		fail("%s is %q, which is not among the IDs in %s: %s", field("ID"), c.ID, field("Peers"), strings.Join(slices.Sorted(maps.Keys(c.Peers)), ", "))
 	case c.RaftAddr == "":
-		fail("Config.RaftAddr is not set, but Config.Join requires it")
+		fail("%s is not set, but %s requires it", field("RaftAddr"), field("Join"))
 	}
 	if len(c.Join) > 0 {
 		if cl, err := client.New(c.Join); err != nil {
-			fail("Config.Join: %w", err)
+			fail("%s: %w", field("Join"), err)
 		} else {
 			errs = append(errs, cl.Close())
 		}
 	} else if c.NonVoter {
-		fail("Config.NonVoter is set without Config.Join: initial members are always voters")
+		fail("%s is set without %s: initial members are always voters", field("NonVoter"), field("Join"))
 	}
 	if c.TLS != nil && c.Insecure {
-		fail("Config.Insecure is set although Config.TLS provides certificates: remove one of them")
+		fail("%s is set although %s provides certificates: remove one of them", field("Insecure"), field("TLS"))
 	}
 	if i := slices.IndexFunc(c.ports(), port.exposed); i >= 0 && c.TLS == nil && !c.Insecure && c.Network == nil {
 		p := c.ports()[i]
-		fail("other machines can reach Config.%sAddr %s, and the node has no certificates: set Config.TLS, or Config.Insecure in a trusted network", p.name, *p.addr)
+		fail("other machines can reach %s %s, and the node has no certificates: set %s, or %s in a trusted network", field(p.name+"Addr"), *p.addr, field("TLS"), field("Insecure"))
 	}
 	for _, p := range c.ports() {
 		errs = append(errs, p.validate())
 	}
 	if c.MaxRequests < 0 {
-		fail("Config.MaxRequests is %d, want 0 or more", c.MaxRequests)
+		fail("%s is %d, want 0 or more", field("MaxRequests"), c.MaxRequests)
 	}
 	errs = append(errs, c.Backup.validate())
 	if err := c.node().Validate(); err != nil {
-		errs = append(errs, errors.New(strings.ReplaceAll(err.Error(), "Config.InitialCluster", "Config.Peers")))
+		errs = append(errs, configerr.Rename(err, map[field]field{"InitialCluster": "Peers"}))
 	}
 	return errors.Join(errs...)
 }
@@ -210,15 +213,15 @@ func (p port) validate() error {
 		return nil
 	}
 	if _, _, err := net.SplitHostPort(*p.addr); err != nil {
-		return fmt.Errorf("Config.%sAddr is %q, want host:port", p.name, *p.addr) //nolint:staticcheck // it names a field
+		return configerr.Errorf("%s is %q, want host:port", field(p.name+"Addr"), *p.addr)
 	}
 	if p.name == "Raft" {
 		return nil // raftnode checks the advertised address
 	}
 	if host, port, err := net.SplitHostPort(*p.advertised); err != nil || port == "" {
-		return fmt.Errorf("invalid Config.Advertise%s %q: want host:port", p.name, *p.advertised)
+		return configerr.Errorf("invalid %s %q: want host:port", field("Advertise"+p.name), *p.advertised)
 	} else if host == "" || net.ParseIP(host).IsUnspecified() {
-		return fmt.Errorf("others cannot connect to the wildcard address %q: set Config.Advertise%s", *p.advertised, p.name)
+		return configerr.Errorf("others cannot connect to the wildcard address %q: set %s", *p.advertised, field("Advertise"+p.name))
 	}
 	return nil
 }

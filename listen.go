@@ -3,13 +3,13 @@ package stave
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"sync"
 	"syscall"
 
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -28,9 +28,9 @@ func (c *Config) listen() error {
 		}
 		l, err := c.network().Listen(*p.addr)
 		if errors.Is(err, syscall.EADDRINUSE) {
-			return fmt.Errorf("port %s is in use; stop the other program, or change Config.%sAddr: %w", *p.addr, p.name, syscall.EADDRINUSE)
+			return configerr.Errorf("port %s is in use; stop the other program, or change %s: %w", *p.addr, field(p.name+"Addr"), syscall.EADDRINUSE)
 		} else if err != nil {
-			return fmt.Errorf("listen on Config.%sAddr: %w", p.name, err)
+			return configerr.Errorf("listen on %s: %w", field(p.name+"Addr"), err)
 		}
 		*p.listener = l
 	}
@@ -90,7 +90,7 @@ func (noNetwork) Listen(string) (net.Listener, error) { return noListener{bufcon
 
 // Dial implements raftnode.Network.
 func (noNetwork) Dial(context.Context, string) (net.Conn, error) {
-	return nil, errors.New("this node has no raft port: set Config.RaftAddr")
+	return nil, configerr.Errorf("this node has no raft port: set %s", field("RaftAddr"))
 }
 
 type noListener struct{ net.Listener }

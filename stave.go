@@ -20,6 +20,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 	"github.com/stavedb/stave/internal/server"
@@ -176,9 +177,9 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	}
 	switch st := s.node.Status(); {
 	case joined != "" && joined != st.ClusterID && len(st.Members) == 1:
-		return fmt.Errorf("data directory %s belongs to cluster %s, but Config.Join leads to cluster %s: use an empty Config.Dir to join it", s.cfg.Dir, st.ClusterID, joined)
+		return configerr.Errorf("data directory %s belongs to cluster %s, but %s leads to cluster %s: use an empty %s to join it", s.cfg.Dir, st.ClusterID, field("Join"), joined, field("Dir"))
 	case s.cfg.RaftAddr == "" && len(st.Members) > 1:
-		return fmt.Errorf("data directory %s belongs to a cluster of %d nodes, but the node has no raft port: set Config.RaftAddr", s.cfg.Dir, len(st.Members))
+		return configerr.Errorf("data directory %s belongs to a cluster of %d nodes, but the node has no raft port: set %s", s.cfg.Dir, len(st.Members), field("RaftAddr"))
 	}
 	process := prometheus.NewRegistry() // separate, because Config.Registerer usually has these already
 	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -216,7 +217,7 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 	}
 	s.waiting.Store(&server.Waiting{Reason: "it is waiting for a response from the cluster to join at " + strings.Join(s.cfg.Join, ", ")})
 	if cluster, addrs, err = join.members(s.ctx); err != nil {
-		return "", nil, fmt.Errorf("data directory %s is new, and the cluster of Config.Join does not respond: %w", s.cfg.Dir, err)
+		return "", nil, configerr.Errorf("data directory %s is new, and the cluster of %s does not respond: %w", s.cfg.Dir, field("Join"), err)
 	}
 	return cluster, addrs, nil
 }
@@ -225,9 +226,9 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 func explain(dir string, err error) error {
 	switch {
 	case errors.Is(err, consensus.ErrNoInitialCluster):
-		return fmt.Errorf("%w: set Config.Peers to start a cluster, or Config.Join to join one", err)
+		return configerr.Errorf("%w: set %s to start a cluster, or %s to join one", err, field("Peers"), field("Join"))
 	case errors.Is(err, raftnode.ErrDirInUse):
-		return fmt.Errorf("%w: another node is running in %s; stop it, or change Config.Dir", err, dir)
+		return configerr.Errorf("%w: another node is running in %s; stop it, or change %s", err, dir, field("Dir"))
 	case errors.Is(err, syscall.ENOSPC):
 		return fmt.Errorf("no space is left for data directory %s: %w", dir, err)
 	case errors.Is(err, syscall.EROFS):
@@ -235,7 +236,7 @@ func explain(dir string, err error) error {
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("data directory %s cannot be written by this user: %w", dir, err)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
-		return fmt.Errorf("data directory %s cannot be created; change Config.Dir: %w", dir, err)
+		return configerr.Errorf("data directory %s cannot be created; change %s: %w", dir, field("Dir"), err)
 	}
 	return err
 }

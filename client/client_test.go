@@ -39,12 +39,12 @@ func TestNew_InvalidOptions(t *testing.T) {
 	if err == nil {
 		t.Fatal("no error")
 	}
-	for _, want := range []string{"endpoints[0]", "endpoints[1]", "endpoints[2]", "endpoints[3]", "timeout", "name", "dialer", "logger", "registerer", "resolver", "malformed token", "token requires TLS", "option is nil"} {
+	for _, want := range []string{`"nohost"`, `"a:0"`, `"http://a:1"`, `":7401"`, "timeout", "name", "dialer", "logger", "registerer", "resolver", "malformed token", "token requires TLS", "option is nil"} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("error does not mention %s: %v", want, err)
 		}
 	}
-	if strings.Contains(err.Error(), "endpoints[4]") {
+	if strings.Contains(err.Error(), "ok:7401") {
 		t.Errorf("error mentions a valid endpoint: %v", err)
 	}
 	if _, err := New(nil); err == nil {

@@ -39,10 +39,10 @@ func parseEndpoints(in []string) ([]endpoint, error) {
 		errs []error
 		seen = map[endpoint]bool{}
 	)
-	for i, s := range in {
+	for _, s := range in {
 		e, err := parseEndpoint(s)
 		if err != nil {
-			errs = append(errs, fmt.Errorf("endpoints[%d] is %q: %w", i, s, err))
+			errs = append(errs, fmt.Errorf("invalid endpoint %q: %w", s, err))
 			continue
 		}
 		if !seen[e] {

@@ -80,7 +80,7 @@ func (c *trackedConn) Read(p []byte) (int, error) {
 			c.started = true
 			switch {
 			case c.plain && certs.IsAlert(p[:n]):
-				c.other.Store(&errTLSRequired)
+				c.other.Store(&ErrTLSRequired)
 			case bytes.HasPrefix(p[:n], []byte("HTTP/1")), c.plain && n >= frameType && p[frameType-1] != settingsFrame:
 				c.other.Store(&errNotGRPC)
 			}
@@ -109,11 +109,17 @@ func (c *trackedConn) silence() time.Duration {
 // errNotGRPC means that an endpoint is not an API address.
 var errNotGRPC = errors.New("not a gRPC endpoint; use the node's API address, not its HTTP or Raft address")
 
-// errTLSRequired means that an endpoint rejects plaintext connections.
-var errTLSRequired = errors.New("the node requires TLS, but this client has no certificate; specify a certificate directory with --certs-dir, STAVE_CERTS_DIR or WithCertsDir")
+// ErrTLSRequired is wrapped by the error of a call if a node rejects plaintext connections. Use
+// WithCertsDir or another TLS option.
+var ErrTLSRequired = errors.New("the node requires TLS, but this client has no certificate")
 
 // errRedial prevents gRPC from reconnecting automatically.
 var errRedial = errors.New("the connection was closed")
+
+// dialError reports that a connection to an address could not be established.
+type dialError struct{ error }
+
+func (e *dialError) Unwrap() error { return e.error }
 
 // identifyError reports why the node at an address could not be identified.
 type identifyError struct {
@@ -138,9 +144,9 @@ func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.S
 	if err != nil {
 		var op *net.OpError
 		if errors.As(err, &op) && op.Op == "dial" {
-			return nil, nil, err // the error already includes the address
+			return nil, nil, &dialError{err} // the error already includes the address
 		}
-		return nil, nil, fmt.Errorf("dial %s: %w", addr, err)
+		return nil, nil, &dialError{fmt.Errorf("dial %s: %w", addr, err)}
 	}
 	l := &link{addr: addr, raw: trackConn(c, cfg.tls == nil)}
 	secured := newLinkCredentials(cfg.tls)

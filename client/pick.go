@@ -56,20 +56,30 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 // to any node.
 var ErrNoNode = errors.New("no node is connected")
 
-// noNodeError is ErrNoNode with the connection errors, if any.
-type noNodeError struct{ known errorList }
+// NoNodeError matches ErrNoNode and describes why each address is not connected.
+type NoNodeError struct{ known errorList }
 
-func (e *noNodeError) Error() string {
+// Error lists the connection errors.
+func (e *NoNodeError) Error() string {
 	if e.known == nil {
 		return ErrNoNode.Error()
 	}
 	return ErrNoNode.Error() + ": " + e.known.Error()
 }
 
-func (e *noNodeError) Is(target error) bool { return target == ErrNoNode }
+// Is matches ErrNoNode, and ErrTLSRequired if a node rejected a plaintext connection.
+func (e *NoNodeError) Is(target error) bool {
+	return target == ErrNoNode || target == ErrTLSRequired && errors.Is(e.known, ErrTLSRequired)
+}
+
+// DialFailed reports whether at least one address did not accept a connection.
+func (e *NoNodeError) DialFailed() bool {
+	var dial *dialError
+	return errors.As(e.known, &dial)
+}
 
 // Unwrap returns catalog.ErrAuthenticate if a node rejected the client's token.
-func (e *noNodeError) Unwrap() error {
+func (e *NoNodeError) Unwrap() error {
 	if errors.Is(e.known, catalog.ErrAuthenticate) {
 		return catalog.ErrAuthenticate
 	}
@@ -103,10 +113,10 @@ func (p *pool) noNodeLocked() error {
 		case q.candidate != nil:
 			errs = append(errs, fmt.Errorf("%s is in cluster %s; waiting for the cluster IDs of the other endpoints", q.addr, q.candidate.cluster))
 		case q.connecting:
-			errs = append(errs, fmt.Errorf("dial %s: no response yet", q.addr))
+			errs = append(errs, &dialError{fmt.Errorf("dial %s: no response yet", q.addr)})
 		}
 	}
-	return &noNodeError{errs}
+	return &NoNodeError{errs}
 }
 
 // ready returns a usable link that satisfies wanted, preferring the most recently used one. Must

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
@@ -153,6 +154,9 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
+// field is the name of a Config field in an error message.
+type field = configerr.Field
+
 var validID = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
 // Validate reports every invalid field, with its value and limit. The zero value of an optional
@@ -162,15 +166,15 @@ func (c Config) Validate() error {
 		c = c.boundTo(c.RaftListener.Addr().String())
 	}
 	var errs []error
-	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	fail := func(format string, args ...any) { errs = append(errs, configerr.Errorf(format, args...)) }
 	if !validID.MatchString(c.ID) {
-		fail("Config.ID %q is invalid: must be 1 to 64 letters, digits, '.', '_' or '-'", c.ID)
+		fail("%s %q is invalid: must be 1 to 64 letters, digits, '.', '_' or '-'", field("ID"), c.ID)
 	}
 	if c.Dir == "" {
-		fail("Config.Dir is not set")
+		fail("%s is not set", field("Dir"))
 	}
 	if c.RaftAddr == "" {
-		fail("Config.RaftAddr is not set")
+		fail("%s is not set", field("RaftAddr"))
 	}
 	if c.TLS != nil && len(c.TLS.Nodes()) == 0 {
 		fail("%s is a client certificate; node %q requires a node certificate from 'stave cert node' or certs.Issue.Node", c.TLS, c.ID)
@@ -179,64 +183,69 @@ func (c Config) Validate() error {
 	}
 	if c.Network == nil && c.RaftAddr != "" {
 		if err := c.checkSecure(c.RaftAddr); err != nil {
-			fail("Config.RaftAddr %w", err)
+			fail("%s %w", field("RaftAddr"), err)
 		}
 	}
 	d := c.withDefaults()
 	// The node's own port is not known until it starts listening.
 	pending := func(addr string) bool { return addr == d.AdvertiseRaft && raftnet.HasZeroPort(c.RaftAddr) }
 	if d.AdvertiseRaft != "" { // empty only if RaftAddr is missing, which is reported above
-		if err := checkAddress("Config.AdvertiseRaft", d.AdvertiseRaft, pending(d.AdvertiseRaft)); err != nil {
-			errs = append(errs, err)
+		if err := checkAddress(d.AdvertiseRaft, pending(d.AdvertiseRaft)); err != nil {
+			fail("%s %w", field("AdvertiseRaft"), err)
 		}
 	}
 	for id, addr := range c.InitialCluster {
 		if !validID.MatchString(id) {
-			fail("Config.InitialCluster: invalid ID %q: must be 1 to 64 letters, digits, '.', '_' or '-'", id)
+			fail("%s: invalid ID %q: must be 1 to 64 letters, digits, '.', '_' or '-'", field("InitialCluster"), id)
 		}
-		if err := checkAddress("Config.InitialCluster: address of "+id, addr, id == c.ID && pending(addr)); err != nil {
-			errs = append(errs, err)
+		if err := checkAddress(addr, id == c.ID && pending(addr)); err != nil {
+			fail("%s: address of %s %w", field("InitialCluster"), id, err)
 		}
 	}
 	if own, ok := c.InitialCluster[c.ID]; ok && own != d.AdvertiseRaft {
-		fail("Config.InitialCluster: address of %s is %s, but the node advertises %s", c.ID, own, d.AdvertiseRaft)
+		fail("%s: address of %s is %s, but the node advertises %s", field("InitialCluster"), c.ID, own, d.AdvertiseRaft)
 	}
 	if v := d.HeartbeatTimeout; v < 10*time.Millisecond || v > time.Minute {
-		fail("Config.HeartbeatTimeout %s must be between 10ms and 1m", v)
+		fail("%s %s must be between 10ms and 1m", field("HeartbeatTimeout"), v)
 	}
 	if v := d.SnapshotInterval; v < 5*time.Millisecond || v > 24*time.Hour {
-		fail("Config.SnapshotInterval %s must be between 5ms and 24h", v)
+		fail("%s %s must be between 5ms and 24h", field("SnapshotInterval"), v)
 	}
 	if c.MemoryBytes < 0 {
-		fail("Config.MemoryBytes %d must not be negative", c.MemoryBytes)
+		fail("%s %d must not be negative", field("MemoryBytes"), c.MemoryBytes)
 	}
 	if c.QuotaBytes < 0 {
-		fail("Config.QuotaBytes %d must not be negative", c.QuotaBytes)
+		fail("%s %d must not be negative", field("QuotaBytes"), c.QuotaBytes)
 	}
 	if d.MaxInFlight < 2<<20 {
-		fail("Config.MaxInFlight %d must be at least %d bytes", d.MaxInFlight, 2<<20)
+		fail("%s %d must be at least %d bytes", field("MaxInFlight"), d.MaxInFlight, 2<<20)
 	}
 	return errors.Join(errs...)
 }
 
 // checkAdvertised returns an error unless addr is a host:port that other nodes can connect
 // to.
-func checkAdvertised(what, addr string) error { return checkAddress(what, addr, false) }
+func checkAdvertised(what, addr string) error {
+	if err := checkAddress(addr, false); err != nil {
+		return fmt.Errorf("%s %w", what, err)
+	}
+	return nil
+}
 
 // checkAddress is like checkAdvertised, but accepts port 0 if allowZero is true.
-func checkAddress(what, addr string, allowZero bool) error {
+func checkAddress(addr string, allowZero bool) error {
 	host, port, err := net.SplitHostPort(addr)
 	switch {
 	case err != nil:
-		return fmt.Errorf("%s %q: %w", what, addr, err)
+		return fmt.Errorf("%q: %w", addr, err)
 	case host == "" || port == "" || port == "0" && !allowZero:
-		return fmt.Errorf("%s %q: must include a host and a port", what, addr)
+		return fmt.Errorf("%q: must include a host and a port", addr)
 	}
 	if n, err := strconv.ParseUint(port, 10, 16); err == nil && n == 0 && port != "0" || errors.Is(err, strconv.ErrRange) {
-		return fmt.Errorf("%s %q: port %q must be between 1 and 65535", what, addr, port)
+		return fmt.Errorf("%q: port %q must be between 1 and 65535", addr, port)
 	}
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
-		return fmt.Errorf("%s %q: other nodes cannot connect to a wildcard address", what, addr)
+		return fmt.Errorf("%q: other nodes cannot connect to a wildcard address", addr)
 	}
 	return nil
 }

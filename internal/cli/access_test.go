@@ -36,7 +36,7 @@ func TestAccess(t *testing.T) {
 		return o.code == exitDone, o.errs + b.errs.String()
 	})
 
-	bob.fails(t, exitRefused, []string{"'stave access grant bob operator' first"}, "access", "grant", "bob", "reader", "shop")
+	bob.fails(t, exitRefused, []string{"make bob an operator first"}, "access", "grant", "bob", "reader", "shop")
 	alice.must(t, "access", "grant", "alice", "operator")
 	bob.fails(t, exitRefused, []string{"AUTHORIZATION_EXCEPTION: permission denied: bob has no permissions"}, "database", "list")
 	if o := alice.run(t.Context(), "access", "grant", "bob", "reader", "shpo"); o.code != exitDone || !strings.Contains(o.errs, "database shpo does not exist yet") {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -54,7 +55,8 @@ func withHint(err error) error {
 // from, and how to set others.
 func (a *app) elsewhere(err error) error {
 	var call *client.CallError
-	if !errors.As(err, &call) || call.Attempts > 0 || !errors.Is(err, client.ErrNoNode) {
+	var noNode *client.NoNodeError
+	if !errors.As(err, &call) || call.Attempts > 0 || !errors.As(err, &noNode) {
 		return err
 	}
 	if call.Code == catalog.ErrAuthenticate { // a node answered, so the addresses are right
@@ -64,12 +66,14 @@ func (a *app) elsewhere(err error) error {
 	if len(a.endpoints) == 0 && from == "--endpoints" {
 		from = "the default"
 	}
-	text := call.Last.Error()
-	text = text[max(0, strings.Index(text, client.ErrNoNode.Error())):]
-	if !strings.Contains(text, "dial ") { // every address answered
-		return &catalog.Error{Code: call.Code, Message: text}
+	plain := &catalog.Error{Code: call.Code, Message: noNode.Error()}
+	if errors.Is(noNode, client.ErrTLSRequired) {
+		return advise(plain, "set --certs-dir or STAVE_CERTS_DIR")
 	}
-	return advise(&catalog.Error{Code: call.Code, Message: text},
+	if !noNode.DialFailed() {
+		return plain
+	}
+	return advise(plain,
 		"looked for the cluster at %s (%s): name its nodes with --endpoints HOST:PORT,... or STAVE_ENDPOINTS, or start one with 'stave dev'", strings.Join(endpoints, ","), from)
 }
 
@@ -79,10 +83,27 @@ const recoverAdvice = "'stave recover plan' says which nodes answer, and what to
 // leaderless adds recoverAdvice to an error if the nodes that answered know no leader.
 func leaderless(err error) error {
 	var given *advice
-	if exitCode(err) != exitUnavailable || errors.As(err, &given) || !strings.Contains(err.Error(), (&api.NotLeaderError{}).Error()) {
+	if exitCode(err) != exitUnavailable || errors.As(err, &given) || !noLeaderKnown(err) {
 		return err
 	}
 	return advise(err, recoverAdvice)
+}
+
+// noLeaderKnown reports whether a node rejected a call because it does not know a leader.
+func noLeaderKnown(err error) bool {
+	var notLeader *api.NotLeaderError
+	if errors.As(err, &notLeader) && notLeader.Leader == "" {
+		return true
+	}
+	var call *client.CallError
+	return errors.As(err, &call) && slices.ContainsFunc(call.AddressErrors, func(r client.AddressError) bool {
+		return errors.As(r.Err, &notLeader) && notLeader.Leader == ""
+	})
+}
+
+// hasCondition reports whether the responding node has the condition with the given code.
+func hasCondition(st *pb.StatusResponse, code string) bool {
+	return slices.ContainsFunc(st.GetConditions(), func(c *pb.Condition) bool { return c.GetCode() == code })
 }
 
 // withoutMajority adds to an error how to save a snapshot if too few voters answer.

@@ -55,7 +55,7 @@ func TestServer_Certificates(t *testing.T) {
 		r    runner
 		want string
 	}{
-		{"no certificate", r, "the node requires TLS, but this client has no certificate; specify a certificate directory with --certs-dir"},
+		{"no certificate", r, "the node requires TLS, but this client has no certificate; set --certs-dir"},
 		{"other authority", r.certified(filepath.Join(theirs, "alice")), "is not signed by a CA in " + filepath.Join(theirs, "alice", "ca.crt")},
 		{"ended", r.certified(filepath.Join(ours, "bob")), "expired on"},
 		{"HTTP port", runner{endpoints: []string{flagOf(args, "--http-addr")}}.certified(filepath.Join(ours, "alice")), "is it the HTTP port"},

@@ -107,8 +107,9 @@ func usageText(u *pb.Usage) string {
 func conditionsOf(v *pb.StatusResponse) []string {
 	var order []string
 	nodes := map[string][]string{}
-	add := func(id string, conditions []string) {
-		for _, c := range conditions {
+	add := func(id string, conditions []*pb.Condition) {
+		for _, condition := range conditions {
+			c := condition.GetCode() + ": " + condition.GetMessage()
 			if nodes[c] == nil {
 				order = append(order, c)
 			}

@@ -141,7 +141,7 @@ func TestServer_Usage(t *testing.T) {
 		want []string
 	}{
 		{"nothing", []string{"server"}, []string{"--id is not set", "--data-dir is not set", "--raft-addr", "--api-addr", "--http-addr"}},
-		{"id", with("--id", "a b"), []string{`--id is "a b"`}},
+		{"id", with("--id", "a b"), []string{`--id "a b" is invalid`}},
 		{"cluster", with("--initial-cluster", "nonsense"), []string{`"nonsense" is not ID=HOST:PORT`}},
 		{"cluster twice", with("--initial-cluster", "n2=h:1,n2=h:2"), []string{"there twice"}},
 		{"own address", with("--advertise-raft", "10.0.0.1:9"), []string{"address of n1 is 127.0.0.1:1"}},

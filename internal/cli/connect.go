@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"os"
-	"regexp"
 	"strings"
 	"time"
 
@@ -68,16 +67,13 @@ func (a *app) connect(opts ...client.Option) (*connection, error) {
 	}
 	c, err := client.New(endpoints, opts...)
 	if err != nil {
-		return nil, usagef("%s: %s", from, goNames.ReplaceAllString(err.Error(), ""))
+		return nil, usagef("%s: %s", from, cmp.Or(errors.Unwrap(err), err))
 	}
 	return &connection{
 		Client: c, catalog: pb.NewCatalogClient(c), placement: pb.NewPlacementClient(c), storage: pb.NewStorageClient(c),
 		kv: pb.NewKVClient(c), cluster: pb.NewClusterClient(c), access: pb.NewAccessClient(c),
 	}, nil
 }
-
-// goNames matches the parts of client.New's errors that are only useful to Go programmers.
-var goNames = regexp.MustCompile(`client options: |endpoints\[\d+\] is `)
 
 // recordTTL returns how long the cluster keeps the client record of this program: twice the
 // timeout, at least a minute. Most runs write once, and there may be thousands of them in an hour.

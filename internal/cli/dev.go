@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -97,7 +98,7 @@ type devCluster struct {
 }
 
 // devFlagNames maps the fields of stave.Config to the flags of stave dev.
-var devFlagNames = strings.NewReplacer("Config.Dir", "--data-dir", "Config.RaftAddr", "--base-port", "Config.APIAddr", "--base-port", "Config.HTTPAddr", "--base-port")
+var devFlagNames = map[configerr.Field]string{"Dir": "--data-dir", "RaftAddr": "--base-port", "APIAddr": "--base-port", "HTTPAddr": "--base-port"}
 
 // openDev starts all nodes.
 func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, error) {
@@ -122,7 +123,7 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 	for _, c := range configs {
 		s, err := stave.Start(ctx, c)
 		if err != nil {
-			return nil, errors.Join(&localError{withFlags(err, devFlagNames)}, d.close())
+			return nil, errors.Join(&localError{configerr.Rename(err, devFlagNames)}, d.close())
 		}
 		d.nodes, d.endpoints, d.httpAddrs = append(d.nodes, s), append(d.endpoints, s.APIAddr()), append(d.httpAddrs, s.HTTPAddr())
 	}
@@ -204,7 +205,7 @@ func (d *devCluster) awaitReads(ctx context.Context) error {
 	defer cancel()
 	for _, n := range d.nodes {
 		if err := n.Ready(ctx); n.Err() != nil {
-			return local("node %s stopped: %w", n.ID(), withFlags(n.Err(), devFlagNames))
+			return local("node %s stopped: %w", n.ID(), configerr.Rename(n.Err(), devFlagNames))
 		} else if err != nil {
 			return fmt.Errorf("no leader within %s: %w", devReady, err)
 		}

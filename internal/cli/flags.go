@@ -31,7 +31,7 @@ func (o *outputFlag) Set(s string) error {
 		*o = v
 		return nil
 	}
-	return fmt.Errorf("want table or json")
+	return wantError("table or json")
 }
 
 // consistencyFlag is the value of --consistency.
@@ -62,7 +62,7 @@ func (f *consistencyFlag) Set(s string) error {
 		}
 		f.c = wire.Consistency{Level: wire.AtLeast, Revision: rev, Incarnation: inc}
 	default:
-		return fmt.Errorf("want linearizable, stale or at-least:REV[@INCARNATION]")
+		return wantError("linearizable, stale or at-least:REV[@INCARNATION]")
 	}
 	return nil
 }
@@ -177,6 +177,11 @@ var flagRanges = map[string]uint64{
 	"int": math.MaxInt, "int32": math.MaxInt32, "int64": math.MaxInt64, "uint32": math.MaxUint32, "uint64": math.MaxUint64,
 }
 
+// wantError is the error for an invalid flag value. It describes the valid values.
+type wantError string
+
+func (e wantError) Error() string { return "want " + string(e) }
+
 // flagError describes the values that a flag accepts, if it got an invalid one.
 func flagError(err error) string {
 	var unknown *pflag.NotExistError
@@ -188,7 +193,9 @@ func flagError(err error) string {
 		return err.Error()
 	}
 	f := invalid.GetFlag()
-	want, plain := strings.CutPrefix(invalid.Unwrap().Error(), "want ")
+	var expected wantError
+	plain := errors.As(err, &expected)
+	want := string(expected)
 	most, number := flagRanges[f.Value.Type()]
 	switch {
 	case f.Value.Type() == "duration":
@@ -202,7 +209,7 @@ func flagError(err error) string {
 	case number:
 		want = "a whole number"
 	case !plain:
-		return fmt.Sprintf("--%s: %s", f.Name, want)
+		return fmt.Sprintf("--%s: %s", f.Name, invalid.Unwrap())
 	}
 	return fmt.Sprintf("--%s is %q, want %s", f.Name, invalid.GetValue(), want)
 }

@@ -112,7 +112,7 @@ func TestImport_Refusals(t *testing.T) {
 		{"truncated within a line", clusterRow + database[:20], []string{":2: "}},
 		{"truncated after a line", clusterRow + key("new", "1") + "\n", []string{":3: ", "the file is truncated"}},
 		{"bad name", exportFile(`{"database":{"name":"__x"}}`), []string{":2: ", "__x"}},
-		{"no such table", exportFile(database, `{"partition":{"table_id":3,"partition_id":1,"name":"a","legacy":true}}`), []string{":3: ", "table id 3"}},
+		{"no such table", exportFile(database, `{"partition":{"table_id":3,"partition_id":1,"name":"a","legacy":true}}`), []string{":3: ", "table ID 3"}},
 		{"key twice", exportFile(key("a", "1"), key("a", "2")), []string{":3: ", `"a"`}},
 		{"conflicting database", exportFile(key("new", "1"), database), []string{":3: ", "DATABASE_ALREADY_EXIST"}},
 		{"conflicting key", exportFile(key("new", "1"), key("taken", "1"), `{"database":{"name":"other"}}`), []string{":3: ", "VERSION_CONFLICT"}},

@@ -40,7 +40,7 @@ changes nothing. Name a node that is left with --endpoints.`,
 		if err != nil {
 			return err
 		}
-		if slices.ContainsFunc(r.GetConditions(), func(c string) bool { return strings.HasPrefix(c, "REMOVED") }) {
+		if hasCondition(r, "REMOVED") {
 			return local("node %s was removed from the cluster and does not know what is left of it: name another one with --endpoints", r.GetNodeId())
 		}
 		p := planRecovery(r)

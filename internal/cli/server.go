@@ -15,6 +15,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/configerr"
 )
 
 // serverFlags are the flags of a node. Flags that need no conversion are stored in node.
@@ -81,7 +82,7 @@ func (a *app) runServer(ctx context.Context, cfg stave.Config) error {
 	}
 	s, err := start(ctx, cfg)
 	if err != nil {
-		return ended(ctx, &localError{withFlags(err, serverFlagNames)})
+		return ended(ctx, &localError{configerr.Rename(err, serverFlagNames)})
 	}
 	if s.ReadyExceptPeers(ctx) == nil {
 		if err := a.notify("READY=1"); err != nil {
@@ -101,35 +102,18 @@ func waitFor(ctx context.Context, s *stave.Server) error {
 	if n := s.Node(); n != nil && errors.Is(s.Err(), n.Err()) { // the node has logged it
 		return &saidError{fmt.Errorf("node stopped: %w", s.Err()), exitRefused}
 	}
-	return &localError{withFlags(s.Err(), serverFlagNames)}
+	return &localError{configerr.Rename(s.Err(), serverFlagNames)}
 }
 
 // serverFlagNames maps the fields of stave.Config to their flags.
-var serverFlagNames = strings.NewReplacer(
-	"Config.ID", "--id", "Config.Dir", "--data-dir", "Config.Peers", "--initial-cluster", "Config.Join", "--join", "Config.NonVoter", "--non-voter",
-	"Config.RaftAddr", "--raft-addr", "Config.APIAddr", "--api-addr", "Config.HTTPAddr", "--http-addr",
-	"Config.AdvertiseRaft", "--advertise-raft", "Config.AdvertiseAPI", "--advertise-api", "Config.AdvertiseHTTP", "--advertise-http",
-	"set Config.TLS, or Config.Insecure", "create them with 'stave cert' and set --certs-dir, or use --insecure",
-	"Config.TLS", "--certs-dir", "Config.Insecure", "--insecure",
-	"Config.MaxRequests", "--max-requests", "Config.Backup.Interval", "--backup-every", "Config.Backup.Retention", "--backup-keep",
-	"Config.QuotaBytes", "--quota-bytes", "Config.HeartbeatTimeout", "--heartbeat-timeout", "Config.SnapshotInterval", "--snapshot-interval",
-	"Config.MaxInFlight", "--max-in-flight",
-)
-
-// renamedError is an error of package stave whose message names flags instead of fields.
-type renamedError struct {
-	error
-	names *strings.Replacer
-}
-
-func (e *renamedError) Error() string { return e.names.Replace(e.error.Error()) }
-func (e *renamedError) Unwrap() error { return e.error }
-
-func withFlags(err error, names *strings.Replacer) error {
-	if err == nil {
-		return nil
-	}
-	return &renamedError{err, names}
+var serverFlagNames = map[configerr.Field]string{
+	"ID": "--id", "Dir": "--data-dir", "Peers": "--initial-cluster", "Join": "--join", "NonVoter": "--non-voter",
+	"RaftAddr": "--raft-addr", "APIAddr": "--api-addr", "HTTPAddr": "--http-addr",
+	"AdvertiseRaft": "--advertise-raft", "AdvertiseAPI": "--advertise-api", "AdvertiseHTTP": "--advertise-http",
+	"TLS": "--certs-dir (see 'stave cert')", "Insecure": "--insecure",
+	"MaxRequests": "--max-requests", "Backup.Interval": "--backup-every", "Backup.Retention": "--backup-keep",
+	"QuotaBytes": "--quota-bytes", "HeartbeatTimeout": "--heartbeat-timeout", "SnapshotInterval": "--snapshot-interval",
+	"MaxInFlight": "--max-in-flight",
 }
 
 // notify reports a change to the service manager, as sd_notify(3) does, if there is one.
@@ -216,7 +200,7 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 	if f.pprof {
 		cfg.PProf = profiles()
 	}
-	fail(withFlags(cfg.Validate(), serverFlagNames))
+	fail(configerr.Rename(cfg.Validate(), serverFlagNames))
 	return cfg, firstUsage(errors.Join(errs...))
 }
 

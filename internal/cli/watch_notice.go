@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"errors"
-	"slices"
 	"strings"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -42,7 +41,7 @@ func (a *app) notices(ctx context.Context, s *connection, o client.WatchOptions)
 		a.notice("%s does not exist: waiting for it to be created", absent)
 	}
 	st, err := s.cluster.Status(ctx, &pb.StatusRequest{})
-	if err == nil && slices.ContainsFunc(st.GetConditions(), func(c string) bool { return strings.HasPrefix(c, "NO_LEADER") }) {
+	if err == nil && hasCondition(st, "NO_LEADER") {
 		a.notice("the cluster has no leader, and nothing is shown until it has one; %s", recoverAdvice)
 	}
 	if !o.From.Set {

@@ -12,6 +12,7 @@ import (
 
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/admission"
 )
@@ -174,14 +175,14 @@ func (s *Server) recordRejection(resource, principal string) {
 }
 
 // overloadCondition returns the OVERLOADED condition if a call was rejected within the last minute,
-// and "" otherwise.
-func (s *Server) overloadCondition() string {
+// and nil otherwise.
+func (s *Server) overloadCondition() *pb.Condition {
 	r := s.budgets.rejected.Load()
 	if r == nil || time.Since(r.at) > time.Minute {
-		return ""
+		return nil
 	}
-	return fmt.Sprintf("OVERLOADED: %s exceeded its share of memory or connections; calls use %d of %d MiB",
-		r.principal, s.budgets.memory.Used()>>20, s.budgets.memory.Capacity()>>20)
+	return &pb.Condition{Code: "OVERLOADED", Message: fmt.Sprintf("%s exceeded its share of memory or connections; calls use %d of %d MiB",
+		r.principal, s.budgets.memory.Used()>>20, s.budgets.memory.Capacity()>>20)}
 }
 
 // charge adds n bytes to the call's reservation, or returns BUSY or TOO_LARGE.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"runtime"
@@ -201,7 +200,7 @@ func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
 		checkOthersAreServed(t, s, n)
 		must(ann.kv.Put(s.ctx(), &pb.PutRequest{Key: "k"}))(t)
 		conditions := func() string {
-			return fmt.Sprint(must(s.at(n, "op").cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetConditions())
+			return conditionsText(must(s.at(n, "op").cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetConditions())
 		}
 		if c := conditions(); !strings.Contains(c, "OVERLOADED: ann") {
 			t.Errorf("conditions %s", c)

@@ -77,7 +77,7 @@ func TestAudit(t *testing.T) {
 			t.Errorf("records for a profile request: %v", l)
 		}
 		conditions := func(p *principal) string {
-			return strings.Join(must(p.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetConditions(), "\n")
+			return conditionsText(must(p.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetConditions())
 		}
 		s.log.fail = errors.New("disk full")
 		s.ok(ann.grant("bob reader shop"))
@@ -96,7 +96,7 @@ func TestAudit(t *testing.T) {
 		}))(t)
 		for _, p := range []*principal{ann, bob} {
 			members := must(p.cluster.Activity(s.ctx(), &pb.ActivityRequest{}))(t).GetMembers()
-			if got := members[0].GetConditions(); len(got) != 1 || strings.Contains(got[0], "secret") != (p == ann) {
+			if got := members[0].GetConditions(); len(got) != 1 || strings.Contains(got[0].GetMessage(), "secret") != (p == ann) {
 				t.Errorf("conditions of a member: %q", got)
 			}
 		}
@@ -106,4 +106,13 @@ func TestAudit(t *testing.T) {
 			t.Errorf("conditions %q", got)
 		}
 	})
+}
+
+// conditionsText formats conditions as "CODE: message", one per line.
+func conditionsText(conditions []*pb.Condition) string {
+	var lines []string
+	for _, c := range conditions {
+		lines = append(lines, c.GetCode()+": "+c.GetMessage())
+	}
+	return strings.Join(lines, "\n")
 }

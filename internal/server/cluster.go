@@ -3,7 +3,6 @@ package server
 import (
 	"cmp"
 	"context"
-	"strings"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
@@ -42,15 +41,14 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 // redactConditions returns the conditions of a node as the caller may see them. Condition messages
 // can mention tables and clients, so callers without read access to all databases get only the
 // codes.
-func (s *Server) redactConditions(ctx context.Context, node string, conditions []string) []string {
+func (s *Server) redactConditions(ctx context.Context, node string, conditions []*pb.Condition) []*pb.Condition {
 	empty := node == s.id && s.node.State().Revision() == 0 // an empty state has nothing to reveal
 	if empty || callerPermissions(ctx).Allows(catalog.Reader, catalog.AllDatabases) {
 		return conditions
 	}
-	out := make([]string, len(conditions))
-	for i, text := range conditions {
-		code, _, _ := strings.Cut(text, ":")
-		out[i] = code + ": details require the reader role on all databases"
+	out := make([]*pb.Condition, len(conditions))
+	for i, c := range conditions {
+		out[i] = &pb.Condition{Code: c.GetCode(), Message: "details require the reader role on all databases"}
 	}
 	return out
 }
@@ -79,7 +77,7 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	both.Wait()
 	for _, m := range out.GetMembers() {
 		id := m.GetMember().GetNodeId()
-		if m.Conditions = formatConditions(activity[id].Health); id == out.GetNodeId() {
+		if m.Conditions = conditionsToProto(activity[id].Health); id == out.GetNodeId() {
 			m.Conditions = out.GetConditions() // includes the conditions that only this server knows
 		}
 		a, requested := responses[id]
@@ -97,9 +95,9 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	}
 }
 
-func formatConditions(health []raftnode.HealthIssue) (out []string) {
+func conditionsToProto(health []raftnode.HealthIssue) (out []*pb.Condition) {
 	for _, h := range health {
-		out = append(out, h.Code+": "+h.Message)
+		out = append(out, &pb.Condition{Code: h.Code, Message: h.Message})
 	}
 	return out
 }
@@ -116,15 +114,15 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 			Clients: uint64(n.Clients), Keys: uint64(n.Keys), Unassigned: uint64(n.Unassigned),
 		},
 	}
-	out.Conditions = formatConditions(st.Health)
-	if overloaded := s.overloadCondition(); overloaded != "" {
+	out.Conditions = conditionsToProto(st.Health)
+	if overloaded := s.overloadCondition(); overloaded != nil {
 		out.Conditions = append(out.Conditions, overloaded)
 	}
 	if err := s.auditErr.Load(); err != nil {
-		out.Conditions = append(out.Conditions, "AUDIT_LOG: cannot write the audit log, records are being lost: "+(*err).Error())
+		out.Conditions = append(out.Conditions, &pb.Condition{Code: "AUDIT_LOG", Message: "cannot write the audit log, records are being lost: " + (*err).Error()})
 	}
 	if s.cfg.Conditions != nil {
-		out.Conditions = append(out.Conditions, s.cfg.Conditions()...)
+		out.Conditions = append(out.Conditions, conditionsToProto(s.cfg.Conditions())...)
 	}
 	for _, m := range st.Members {
 		out.Members = append(out.Members, memberStatus(v, st, m))
@@ -243,5 +241,5 @@ func fillActivity(row *pb.MemberActivity, a raftnode.Activity) {
 	for _, i := range a.Intervals {
 		row.Writes, row.Reads, row.Elections = append(row.Writes, i.Writes), append(row.Reads, i.Reads), append(row.Elections, i.Elections)
 	}
-	row.Conditions = formatConditions(a.Health)
+	row.Conditions = conditionsToProto(a.Health)
 }

@@ -45,9 +45,8 @@ type Config struct {
 	// outcome, but no values. At most ten rejections per second are recorded for each principal. If
 	// the handler fails, the error is logged and reported as a condition, and calls continue.
 	AuditLog slog.Handler
-	// Conditions, if set, returns additional problems of this node, each in the form "CODE:
-	// message".
-	Conditions func() []string
+	// Conditions, if set, returns additional problems of this node.
+	Conditions func() []raftnode.HealthIssue
 	// RecentLog, if set, returns the most recent log lines of the process for Cluster.Diagnostics.
 	RecentLog func() string
 	// SpoolDir stores snapshots while they are being sent or received. It needs enough space for a

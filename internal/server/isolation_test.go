@@ -121,7 +121,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 				wantStreamError(t, again, c.code)
 
 				st := must(node.cluster.Status(node.ctx(), &pb.StatusRequest{}))(t)
-				if !slices.ContainsFunc(st.GetConditions(), func(s string) bool { return strings.HasPrefix(s, c.condition+": ") }) {
+				if !slices.ContainsFunc(st.GetConditions(), func(got *pb.Condition) bool { return got.GetCode() == c.condition }) {
 					t.Errorf("conditions %q, want %s", st.GetConditions(), c.condition)
 				}
 				stale := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}

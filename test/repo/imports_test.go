@@ -24,7 +24,7 @@ const module = "github.com/stavedb/stave"
 // allowedImports lists the packages of this module that each package may import, not counting test
 // files. A new package needs a row here. ARCHITECTURE.md explains the table.
 var allowedImports = map[string][]string{
-	".":                          {"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet", "internal/server"},
+	".":                          {"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet", "internal/server", "internal/configerr"},
 	"stavetest":                  {".", "client", "internal/memnet"},
 	"s3backup":                   {},
 	"catalog":                    {"internal/codec"},
@@ -34,12 +34,13 @@ var allowedImports = map[string][]string{
 	"watch":                      {"catalog"},
 	"internal/feed":              {"catalog", "routing"},
 	"fsm":                        {"catalog", "snapshots", "watch", "internal/codec"},
-	"raftnode":                   {"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission", "internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet"},
+	"raftnode":                   {"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission", "internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet", "internal/configerr"},
 	"routing":                    {"catalog"},
 	"api":                        {"catalog", "routing", "api/stave/v1"},
 	"api/stave/v1":               {},
 	"internal/server":            {"api", "api/stave/v1", "internal/wire", "internal/autopartition", "catalog", "certs", "internal/feed", "raftnode", "watch", "routing", "internal/server/console", "internal/admission"},
 	"internal/wire":              {"api", "api/stave/v1", "catalog"},
+	"internal/configerr":         {},
 	"internal/admission":         {},
 	"internal/server/console":    {},
 	"client":                     {"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "internal/autopartition"},

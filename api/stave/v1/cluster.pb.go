@@ -127,6 +127,61 @@ func (x *StatusRequest) GetQueryMembers() bool {
 	return false
 }
 
+// Condition is a current problem or warning of a node.
+type Condition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// code is the stable name of the condition, such as NO_LEADER or CLOCK_JUMP.
+	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	// message describes the condition for people. Programs should not parse it.
+	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Condition) Reset() {
+	*x = Condition{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Condition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Condition) ProtoMessage() {}
+
+func (x *Condition) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Condition.ProtoReflect.Descriptor instead.
+func (*Condition) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Condition) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *Condition) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
 // MemberStatus is the status of one member.
 type MemberStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -146,14 +201,14 @@ type MemberStatus struct {
 	LogIndex        *uint64 `protobuf:"varint,8,opt,name=log_index,json=logIndex,proto3,oneof" json:"log_index,omitempty"`
 	// conditions are the conditions of this member, as in StatusResponse. They are present with
 	// query_members if the member answered.
-	Conditions    []string `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	Conditions    []*Condition `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[1]
+	mi := &file_stave_v1_cluster_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -165,7 +220,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[1]
+	mi := &file_stave_v1_cluster_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -178,7 +233,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{1}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *MemberStatus) GetMember() *Member {
@@ -237,7 +292,7 @@ func (x *MemberStatus) GetLogIndex() uint64 {
 	return 0
 }
 
-func (x *MemberStatus) GetConditions() []string {
+func (x *MemberStatus) GetConditions() []*Condition {
 	if x != nil {
 		return x.Conditions
 	}
@@ -261,7 +316,7 @@ type StateCounts struct {
 
 func (x *StateCounts) Reset() {
 	*x = StateCounts{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[2]
+	mi := &file_stave_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -273,7 +328,7 @@ func (x *StateCounts) String() string {
 func (*StateCounts) ProtoMessage() {}
 
 func (x *StateCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[2]
+	mi := &file_stave_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -286,7 +341,7 @@ func (x *StateCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateCounts.ProtoReflect.Descriptor instead.
 func (*StateCounts) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *StateCounts) GetDatabases() uint64 {
@@ -350,9 +405,8 @@ type StatusResponse struct {
 	CommitIndex  uint64       `protobuf:"varint,5,opt,name=commit_index,json=commitIndex,proto3" json:"commit_index,omitempty"`
 	AppliedIndex uint64       `protobuf:"varint,6,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	Counts       *StateCounts `protobuf:"bytes,7,opt,name=counts,proto3" json:"counts,omitempty"`
-	// conditions are the faults and warnings that the answering node has now, each as
-	// "CLOCK_JUMP: sentence".
-	Conditions []string `protobuf:"bytes,8,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// conditions are the faults and warnings that the answering node has now.
+	Conditions []*Condition `protobuf:"bytes,8,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// changed is present after a call that changes members or the leader. It is false if
 	// everything already was as requested.
 	Changed *bool `protobuf:"varint,9,opt,name=changed,proto3,oneof" json:"changed,omitempty"`
@@ -370,7 +424,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[3]
+	mi := &file_stave_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -382,7 +436,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[3]
+	mi := &file_stave_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -395,7 +449,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StatusResponse) GetHeader() *ResponseHeader {
@@ -447,7 +501,7 @@ func (x *StatusResponse) GetCounts() *StateCounts {
 	return nil
 }
 
-func (x *StatusResponse) GetConditions() []string {
+func (x *StatusResponse) GetConditions() []*Condition {
 	if x != nil {
 		return x.Conditions
 	}
@@ -496,7 +550,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[4]
+	mi := &file_stave_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -508,7 +562,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[4]
+	mi := &file_stave_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -521,7 +575,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Usage) GetDatabase() string {
@@ -554,7 +608,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[5]
+	mi := &file_stave_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -566,7 +620,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[5]
+	mi := &file_stave_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -579,7 +633,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 // MemberActivity is the activity of one member since its start. A restart of the member resets
@@ -600,16 +654,15 @@ type MemberActivity struct {
 	// data; 0: unknown.
 	DiskFree uint64 `protobuf:"varint,7,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`
 	DiskSize uint64 `protobuf:"varint,8,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
-	// conditions are the faults and warnings that the member has now, each as "CLOCK_JUMP:
-	// sentence".
-	Conditions    []string `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// conditions are the faults and warnings that the member has now.
+	Conditions    []*Condition `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MemberActivity) Reset() {
 	*x = MemberActivity{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +674,7 @@ func (x *MemberActivity) String() string {
 func (*MemberActivity) ProtoMessage() {}
 
 func (x *MemberActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +687,7 @@ func (x *MemberActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberActivity.ProtoReflect.Descriptor instead.
 func (*MemberActivity) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MemberActivity) GetNodeId() string {
@@ -693,7 +746,7 @@ func (x *MemberActivity) GetDiskSize() uint64 {
 	return 0
 }
 
-func (x *MemberActivity) GetConditions() []string {
+func (x *MemberActivity) GetConditions() []*Condition {
 	if x != nil {
 		return x.Conditions
 	}
@@ -713,7 +766,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -725,7 +778,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -738,7 +791,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ActivityResponse) GetHeader() *ResponseHeader {
@@ -771,7 +824,7 @@ type DiagnosticsRequest struct {
 
 func (x *DiagnosticsRequest) Reset() {
 	*x = DiagnosticsRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -783,7 +836,7 @@ func (x *DiagnosticsRequest) String() string {
 func (*DiagnosticsRequest) ProtoMessage() {}
 
 func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -796,7 +849,7 @@ func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsRequest.ProtoReflect.Descriptor instead.
 func (*DiagnosticsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 // DiagnosticFile is one file about a node.
@@ -812,7 +865,7 @@ type DiagnosticFile struct {
 
 func (x *DiagnosticFile) Reset() {
 	*x = DiagnosticFile{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -824,7 +877,7 @@ func (x *DiagnosticFile) String() string {
 func (*DiagnosticFile) ProtoMessage() {}
 
 func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -837,7 +890,7 @@ func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticFile.ProtoReflect.Descriptor instead.
 func (*DiagnosticFile) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DiagnosticFile) GetName() string {
@@ -874,7 +927,7 @@ type DiagnosticsResponse struct {
 
 func (x *DiagnosticsResponse) Reset() {
 	*x = DiagnosticsResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +939,7 @@ func (x *DiagnosticsResponse) String() string {
 func (*DiagnosticsResponse) ProtoMessage() {}
 
 func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +952,7 @@ func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsResponse.ProtoReflect.Descriptor instead.
 func (*DiagnosticsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DiagnosticsResponse) GetHeader() *ResponseHeader {
@@ -936,7 +989,7 @@ type RegisterClientRequest struct {
 
 func (x *RegisterClientRequest) Reset() {
 	*x = RegisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -948,7 +1001,7 @@ func (x *RegisterClientRequest) String() string {
 func (*RegisterClientRequest) ProtoMessage() {}
 
 func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -961,7 +1014,7 @@ func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientRequest.ProtoReflect.Descriptor instead.
 func (*RegisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RegisterClientRequest) GetName() string {
@@ -989,7 +1042,7 @@ type RegisterClientResponse struct {
 
 func (x *RegisterClientResponse) Reset() {
 	*x = RegisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1001,7 +1054,7 @@ func (x *RegisterClientResponse) String() string {
 func (*RegisterClientResponse) ProtoMessage() {}
 
 func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1014,7 +1067,7 @@ func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientResponse.ProtoReflect.Descriptor instead.
 func (*RegisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RegisterClientResponse) GetHeader() *ResponseHeader {
@@ -1041,7 +1094,7 @@ type RenewClientRequest struct {
 
 func (x *RenewClientRequest) Reset() {
 	*x = RenewClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1106,7 @@ func (x *RenewClientRequest) String() string {
 func (*RenewClientRequest) ProtoMessage() {}
 
 func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1119,7 @@ func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientRequest.ProtoReflect.Descriptor instead.
 func (*RenewClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RenewClientRequest) GetClientId() uint64 {
@@ -1086,7 +1139,7 @@ type RenewClientResponse struct {
 
 func (x *RenewClientResponse) Reset() {
 	*x = RenewClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1098,7 +1151,7 @@ func (x *RenewClientResponse) String() string {
 func (*RenewClientResponse) ProtoMessage() {}
 
 func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1111,7 +1164,7 @@ func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientResponse.ProtoReflect.Descriptor instead.
 func (*RenewClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RenewClientResponse) GetHeader() *ResponseHeader {
@@ -1131,7 +1184,7 @@ type UnregisterClientRequest struct {
 
 func (x *UnregisterClientRequest) Reset() {
 	*x = UnregisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1143,7 +1196,7 @@ func (x *UnregisterClientRequest) String() string {
 func (*UnregisterClientRequest) ProtoMessage() {}
 
 func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1156,7 +1209,7 @@ func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UnregisterClientRequest) GetClientId() uint64 {
@@ -1176,7 +1229,7 @@ type UnregisterClientResponse struct {
 
 func (x *UnregisterClientResponse) Reset() {
 	*x = UnregisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1188,7 +1241,7 @@ func (x *UnregisterClientResponse) String() string {
 func (*UnregisterClientResponse) ProtoMessage() {}
 
 func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1201,7 +1254,7 @@ func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientResponse.ProtoReflect.Descriptor instead.
 func (*UnregisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *UnregisterClientResponse) GetHeader() *ResponseHeader {
@@ -1222,7 +1275,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1234,7 +1287,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1247,7 +1300,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1274,7 +1327,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1339,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1352,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1319,7 +1372,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1384,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1397,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1364,7 +1417,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1376,7 +1429,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1389,7 +1442,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -1409,7 +1462,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1474,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1487,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SnapshotSaveRequest) GetConsistency() *Consistency {
@@ -1458,7 +1511,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1470,7 +1523,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1483,7 +1536,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SnapshotChunk) GetHeader() *ResponseHeader {
@@ -1529,7 +1582,7 @@ type SnapshotRestoreRequest struct {
 
 func (x *SnapshotRestoreRequest) Reset() {
 	*x = SnapshotRestoreRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1541,7 +1594,7 @@ func (x *SnapshotRestoreRequest) String() string {
 func (*SnapshotRestoreRequest) ProtoMessage() {}
 
 func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1554,7 +1607,7 @@ func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SnapshotRestoreRequest) GetData() []byte {
@@ -1592,7 +1645,7 @@ type SnapshotRestoreResponse struct {
 
 func (x *SnapshotRestoreResponse) Reset() {
 	*x = SnapshotRestoreResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1604,7 +1657,7 @@ func (x *SnapshotRestoreResponse) String() string {
 func (*SnapshotRestoreResponse) ProtoMessage() {}
 
 func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1617,7 +1670,7 @@ func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SnapshotRestoreResponse) GetHeader() *ResponseHeader {
@@ -1648,7 +1701,10 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x16stave/v1/cluster.proto\x12\bstave.v1\x1a\x17stave/v1/commands.proto\x1a\x15stave/v1/header.proto\x1a\x14stave/v1/reads.proto\x1a\x13stave/v1/rows.proto\"m\n" +
 	"\rStatusRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12#\n" +
-	"\rquery_members\x18\x02 \x01(\bR\fqueryMembers\"\xae\x03\n" +
+	"\rquery_members\x18\x02 \x01(\bR\fqueryMembers\"9\n" +
+	"\tCondition\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\tR\x04code\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\"\xc3\x03\n" +
 	"\fMemberStatus\x12(\n" +
 	"\x06member\x18\x01 \x01(\v2\x10.stave.v1.MemberR\x06member\x12(\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.stave.v1.MemberRoleR\x04role\x12\x16\n" +
@@ -1657,9 +1713,9 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x10applied_revision\x18\x05 \x01(\x04H\x01R\x0fappliedRevision\x88\x01\x01\x12+\n" +
 	"\x0flast_contact_ms\x18\x06 \x01(\x04H\x02R\rlastContactMs\x88\x01\x01\x12\x1e\n" +
 	"\blog_term\x18\a \x01(\x04H\x03R\alogTerm\x88\x01\x01\x12 \n" +
-	"\tlog_index\x18\b \x01(\x04H\x04R\blogIndex\x88\x01\x01\x12\x1e\n" +
+	"\tlog_index\x18\b \x01(\x04H\x04R\blogIndex\x88\x01\x01\x123\n" +
 	"\n" +
-	"conditions\x18\t \x03(\tR\n" +
+	"conditions\x18\t \x03(\v2\x13.stave.v1.ConditionR\n" +
 	"conditionsB\f\n" +
 	"\n" +
 	"_reachableB\x13\n" +
@@ -1679,7 +1735,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x04keys\x18\x06 \x01(\x04R\x04keys\x12\x1e\n" +
 	"\n" +
 	"unassigned\x18\a \x01(\x04R\n" +
-	"unassigned\"\x89\x04\n" +
+	"unassigned\"\x9e\x04\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -1687,9 +1743,9 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\amembers\x18\x04 \x03(\v2\x16.stave.v1.MemberStatusR\amembers\x12!\n" +
 	"\fcommit_index\x18\x05 \x01(\x04R\vcommitIndex\x12#\n" +
 	"\rapplied_index\x18\x06 \x01(\x04R\fappliedIndex\x12-\n" +
-	"\x06counts\x18\a \x01(\v2\x15.stave.v1.StateCountsR\x06counts\x12\x1e\n" +
+	"\x06counts\x18\a \x01(\v2\x15.stave.v1.StateCountsR\x06counts\x123\n" +
 	"\n" +
-	"conditions\x18\b \x03(\tR\n" +
+	"conditions\x18\b \x03(\v2\x13.stave.v1.ConditionR\n" +
 	"conditions\x12\x1d\n" +
 	"\achanged\x18\t \x01(\bH\x00R\achanged\x88\x01\x01\x12'\n" +
 	"\x0fplanned_actions\x18\n" +
@@ -1704,7 +1760,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"used_bytes\x18\x02 \x01(\x04R\tusedBytes\x12\x1f\n" +
 	"\vquota_bytes\x18\x03 \x01(\x04R\n" +
 	"quotaBytes\"\x11\n" +
-	"\x0fActivityRequest\"\x8d\x02\n" +
+	"\x0fActivityRequest\"\xa2\x02\n" +
 	"\x0eMemberActivity\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1c\n" +
 	"\treachable\x18\x02 \x01(\bR\treachable\x12\x1e\n" +
@@ -1713,9 +1769,9 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x05reads\x18\x05 \x03(\rR\x05reads\x12\x1c\n" +
 	"\telections\x18\x06 \x03(\rR\telections\x12\x1b\n" +
 	"\tdisk_free\x18\a \x01(\x04R\bdiskFree\x12\x1b\n" +
-	"\tdisk_size\x18\b \x01(\x04R\bdiskSize\x12\x1e\n" +
+	"\tdisk_size\x18\b \x01(\x04R\bdiskSize\x123\n" +
 	"\n" +
-	"conditions\x18\t \x03(\tR\n" +
+	"conditions\x18\t \x03(\v2\x13.stave.v1.ConditionR\n" +
 	"conditions\"\x99\x01\n" +
 	"\x10ActivityResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x1f\n" +
@@ -1808,106 +1864,110 @@ func file_stave_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_stave_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                   // 0: stave.v1.MemberRole
 	(*StatusRequest)(nil),             // 1: stave.v1.StatusRequest
-	(*MemberStatus)(nil),              // 2: stave.v1.MemberStatus
-	(*StateCounts)(nil),               // 3: stave.v1.StateCounts
-	(*StatusResponse)(nil),            // 4: stave.v1.StatusResponse
-	(*Usage)(nil),                     // 5: stave.v1.Usage
-	(*ActivityRequest)(nil),           // 6: stave.v1.ActivityRequest
-	(*MemberActivity)(nil),            // 7: stave.v1.MemberActivity
-	(*ActivityResponse)(nil),          // 8: stave.v1.ActivityResponse
-	(*DiagnosticsRequest)(nil),        // 9: stave.v1.DiagnosticsRequest
-	(*DiagnosticFile)(nil),            // 10: stave.v1.DiagnosticFile
-	(*DiagnosticsResponse)(nil),       // 11: stave.v1.DiagnosticsResponse
-	(*RegisterClientRequest)(nil),     // 12: stave.v1.RegisterClientRequest
-	(*RegisterClientResponse)(nil),    // 13: stave.v1.RegisterClientResponse
-	(*RenewClientRequest)(nil),        // 14: stave.v1.RenewClientRequest
-	(*RenewClientResponse)(nil),       // 15: stave.v1.RenewClientResponse
-	(*UnregisterClientRequest)(nil),   // 16: stave.v1.UnregisterClientRequest
-	(*UnregisterClientResponse)(nil),  // 17: stave.v1.UnregisterClientResponse
-	(*AddMemberRequest)(nil),          // 18: stave.v1.AddMemberRequest
-	(*PromoteMemberRequest)(nil),      // 19: stave.v1.PromoteMemberRequest
-	(*RemoveMemberRequest)(nil),       // 20: stave.v1.RemoveMemberRequest
-	(*TransferLeadershipRequest)(nil), // 21: stave.v1.TransferLeadershipRequest
-	(*SnapshotSaveRequest)(nil),       // 22: stave.v1.SnapshotSaveRequest
-	(*SnapshotChunk)(nil),             // 23: stave.v1.SnapshotChunk
-	(*SnapshotRestoreRequest)(nil),    // 24: stave.v1.SnapshotRestoreRequest
-	(*SnapshotRestoreResponse)(nil),   // 25: stave.v1.SnapshotRestoreResponse
-	(*Consistency)(nil),               // 26: stave.v1.Consistency
-	(*Member)(nil),                    // 27: stave.v1.Member
-	(*ResponseHeader)(nil),            // 28: stave.v1.ResponseHeader
-	(*ClusterState)(nil),              // 29: stave.v1.ClusterState
-	(*CancelWriteRequest)(nil),        // 30: stave.v1.CancelWriteRequest
-	(*SetLimitsRequest)(nil),          // 31: stave.v1.SetLimitsRequest
-	(*SetMemberSettingsRequest)(nil),  // 32: stave.v1.SetMemberSettingsRequest
-	(*CommandsRequest)(nil),           // 33: stave.v1.CommandsRequest
-	(*ReadsRequest)(nil),              // 34: stave.v1.ReadsRequest
-	(*WriteResponse)(nil),             // 35: stave.v1.WriteResponse
-	(*CommandsResponse)(nil),          // 36: stave.v1.CommandsResponse
-	(*ReadsResponse)(nil),             // 37: stave.v1.ReadsResponse
+	(*Condition)(nil),                 // 2: stave.v1.Condition
+	(*MemberStatus)(nil),              // 3: stave.v1.MemberStatus
+	(*StateCounts)(nil),               // 4: stave.v1.StateCounts
+	(*StatusResponse)(nil),            // 5: stave.v1.StatusResponse
+	(*Usage)(nil),                     // 6: stave.v1.Usage
+	(*ActivityRequest)(nil),           // 7: stave.v1.ActivityRequest
+	(*MemberActivity)(nil),            // 8: stave.v1.MemberActivity
+	(*ActivityResponse)(nil),          // 9: stave.v1.ActivityResponse
+	(*DiagnosticsRequest)(nil),        // 10: stave.v1.DiagnosticsRequest
+	(*DiagnosticFile)(nil),            // 11: stave.v1.DiagnosticFile
+	(*DiagnosticsResponse)(nil),       // 12: stave.v1.DiagnosticsResponse
+	(*RegisterClientRequest)(nil),     // 13: stave.v1.RegisterClientRequest
+	(*RegisterClientResponse)(nil),    // 14: stave.v1.RegisterClientResponse
+	(*RenewClientRequest)(nil),        // 15: stave.v1.RenewClientRequest
+	(*RenewClientResponse)(nil),       // 16: stave.v1.RenewClientResponse
+	(*UnregisterClientRequest)(nil),   // 17: stave.v1.UnregisterClientRequest
+	(*UnregisterClientResponse)(nil),  // 18: stave.v1.UnregisterClientResponse
+	(*AddMemberRequest)(nil),          // 19: stave.v1.AddMemberRequest
+	(*PromoteMemberRequest)(nil),      // 20: stave.v1.PromoteMemberRequest
+	(*RemoveMemberRequest)(nil),       // 21: stave.v1.RemoveMemberRequest
+	(*TransferLeadershipRequest)(nil), // 22: stave.v1.TransferLeadershipRequest
+	(*SnapshotSaveRequest)(nil),       // 23: stave.v1.SnapshotSaveRequest
+	(*SnapshotChunk)(nil),             // 24: stave.v1.SnapshotChunk
+	(*SnapshotRestoreRequest)(nil),    // 25: stave.v1.SnapshotRestoreRequest
+	(*SnapshotRestoreResponse)(nil),   // 26: stave.v1.SnapshotRestoreResponse
+	(*Consistency)(nil),               // 27: stave.v1.Consistency
+	(*Member)(nil),                    // 28: stave.v1.Member
+	(*ResponseHeader)(nil),            // 29: stave.v1.ResponseHeader
+	(*ClusterState)(nil),              // 30: stave.v1.ClusterState
+	(*CancelWriteRequest)(nil),        // 31: stave.v1.CancelWriteRequest
+	(*SetLimitsRequest)(nil),          // 32: stave.v1.SetLimitsRequest
+	(*SetMemberSettingsRequest)(nil),  // 33: stave.v1.SetMemberSettingsRequest
+	(*CommandsRequest)(nil),           // 34: stave.v1.CommandsRequest
+	(*ReadsRequest)(nil),              // 35: stave.v1.ReadsRequest
+	(*WriteResponse)(nil),             // 36: stave.v1.WriteResponse
+	(*CommandsResponse)(nil),          // 37: stave.v1.CommandsResponse
+	(*ReadsResponse)(nil),             // 38: stave.v1.ReadsResponse
 }
 var file_stave_v1_cluster_proto_depIdxs = []int32{
-	26, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
-	27, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
+	27, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
+	28, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
 	0,  // 2: stave.v1.MemberStatus.role:type_name -> stave.v1.MemberRole
-	28, // 3: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
-	29, // 4: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
-	2,  // 5: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
-	3,  // 6: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
-	5,  // 7: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
-	5,  // 8: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
-	28, // 9: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	7,  // 10: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	28, // 11: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	10, // 12: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	28, // 13: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	28, // 14: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	28, // 15: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	26, // 16: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	28, // 17: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	28, // 18: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 19: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	6,  // 20: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	9,  // 21: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	12, // 22: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	14, // 23: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	16, // 24: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	30, // 25: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	18, // 26: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	19, // 27: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	20, // 28: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	21, // 29: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	31, // 30: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	32, // 31: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	22, // 32: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	24, // 33: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	33, // 34: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	34, // 35: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	4,  // 36: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	8,  // 37: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	11, // 38: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	13, // 39: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	15, // 40: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	17, // 41: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	35, // 42: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	4,  // 43: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	4,  // 44: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	4,  // 45: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	4,  // 46: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	35, // 47: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	35, // 48: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	23, // 49: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	25, // 50: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	36, // 51: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	37, // 52: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	36, // [36:53] is the sub-list for method output_type
-	19, // [19:36] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	2,  // 3: stave.v1.MemberStatus.conditions:type_name -> stave.v1.Condition
+	29, // 4: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
+	30, // 5: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
+	3,  // 6: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
+	4,  // 7: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
+	2,  // 8: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
+	6,  // 9: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
+	6,  // 10: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
+	2,  // 11: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
+	29, // 12: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	8,  // 13: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	29, // 14: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	11, // 15: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	29, // 16: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	29, // 17: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	29, // 18: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	27, // 19: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	29, // 20: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	29, // 21: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	1,  // 22: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	7,  // 23: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	10, // 24: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	13, // 25: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	15, // 26: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	17, // 27: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	31, // 28: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	19, // 29: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	20, // 30: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	21, // 31: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	22, // 32: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	32, // 33: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	33, // 34: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	23, // 35: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	25, // 36: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	34, // 37: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	35, // 38: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	5,  // 39: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	9,  // 40: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	12, // 41: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	14, // 42: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	16, // 43: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	18, // 44: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	36, // 45: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	5,  // 46: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	5,  // 47: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	5,  // 48: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	5,  // 49: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	36, // 50: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	36, // 51: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	24, // 52: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	26, // 53: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	37, // 54: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	38, // 55: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	39, // [39:56] is the sub-list for method output_type
+	22, // [22:39] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }
@@ -1919,16 +1979,16 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_header_proto_init()
 	file_stave_v1_reads_proto_init()
 	file_stave_v1_rows_proto_init()
-	file_stave_v1_cluster_proto_msgTypes[1].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[3].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[23].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[24].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_cluster_proto_rawDesc), len(file_stave_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   25,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

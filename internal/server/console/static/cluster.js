@@ -98,10 +98,7 @@ function conditions(status, activity) {
   const rows = status.members.flatMap(({ member: { node_id: node }, reachable }) => {
     if (!reachable) return [{ node, sentence: `is unreachable from ${status.node_id}: it is down, or the network is partitioned` }];
     const own = node === status.node_id ? status.conditions : activity?.members.find((m) => m.node_id === node)?.conditions;
-    return (own ?? []).map((text) => {
-      const [, code, sentence] = text.match(/^([A-Z_]+): (.*)$/s) ?? ['', '', text];
-      return { node, code, sentence: sentence.replace(`node ${node} `, '') };
-    });
+    return (own ?? []).map(({ code, message }) => ({ node, code, sentence: message.replace(`node ${node} `, '') }));
   });
   return h('section', null, h('h2', null, 'Conditions'), rows.length > 0
     ? h('ul.conditions', null, rows.map(({ node, code, sentence }) => h('li', null, h('b', null, node), ' ', sentence, ' ', code && h('code', null, code))))

@@ -1,0 +1,86 @@
+// Package configerr creates errors that refer to the fields of a Config. A caller that fills the
+// Config from another source, such as command-line flags, can present these errors with its own
+// names for the fields.
+package configerr
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Field is the name of a Config field, such as "Dir" or "Backup.Interval". Pass it to Errorf as
+// an argument for %s.
+type Field string
+
+// String returns the name with the prefix "Config.".
+func (f Field) String() string { return "Config." + string(f) }
+
+// Errorf is like fmt.Errorf, but keeps the arguments so that Rename can replace those of type
+// Field.
+func Errorf(format string, args ...any) error {
+	return &fieldError{fmt.Errorf(format, args...), format, args}
+}
+
+type fieldError struct {
+	err    error
+	format string
+	args   []any
+}
+
+func (e *fieldError) Error() string { return e.err.Error() }
+func (e *fieldError) Unwrap() error { return e.err }
+
+// Rename wraps err in an error whose message uses names[f] in place of each field f that is in
+// names. It applies to every error from Errorf in the tree of err. A name may itself be a Field,
+// which a later call can rename again. Rename returns nil if err is nil.
+func Rename[N ~string](err error, names map[Field]N) error {
+	if err == nil {
+		return nil
+	}
+	return &renamedError{err, func(arg any) any {
+		if f, ok := arg.(Field); ok && names[f] != "" {
+			return names[f]
+		}
+		return arg
+	}}
+}
+
+type renamedError struct {
+	err    error
+	rename func(arg any) any
+}
+
+func (e *renamedError) Error() string { return message(e.err, e.rename) }
+func (e *renamedError) Unwrap() error { return e.err }
+
+// message returns the message of err with rename applied to the arguments of Errorf.
+func message(err error, rename func(any) any) string {
+	var wrapped []error
+	switch e := err.(type) { //nolint:errorlint // this function walks the tree itself
+	case *renamedError:
+		return message(e.err, func(arg any) any { return rename(e.rename(arg)) })
+	case *fieldError:
+		args := slices.Clone(e.args)
+		for i, arg := range args {
+			if inner, ok := arg.(error); ok {
+				args[i] = &renamedError{inner, rename}
+			} else {
+				args[i] = rename(arg)
+			}
+		}
+		return fmt.Errorf(e.format, args...).Error()
+	case interface{ Unwrap() error }:
+		wrapped = []error{e.Unwrap()}
+	case interface{ Unwrap() []error }:
+		wrapped = e.Unwrap()
+	}
+	// Other wrappers cannot be formatted again, but their messages contain the wrapped ones.
+	text := err.Error()
+	for _, inner := range wrapped {
+		if inner != nil {
+			text = strings.Replace(text, inner.Error(), message(inner, rename), 1)
+		}
+	}
+	return text
+}
