@@ -1,4 +1,7 @@
 version: v2
+inputs:
+  - directory: .
+    paths: [api/stave]
 plugins:
   - local: [go, tool, -modfile=tools/go.mod, protoc-gen-go]
     out: .
@@ -8,6 +11,4 @@ plugins:
     opt: [paths=source_relative]
   - local: [go, tool, -modfile=tools/go.mod, protoc-gen-grpc-gateway]
     out: .
-    # The HTTP mappings are in a separate file, so that the .proto files import only Google's
-    # well-known types.
-    opt: [paths=source_relative, grpc_api_configuration=api/stave/v1/http.yaml]
+    opt: [paths=source_relative]

@@ -2,6 +2,8 @@ version: v2
 modules:
   - path: api
 lint:
+  ignore:
+    - api/google # unmodified copies from github.com/googleapis/googleapis
   use:
     - STANDARD
   except:

@@ -45,7 +45,7 @@ message Status {
 }
 PROTO
 protoc -I "$dir" -I api -I examples --plugin=protoc-gen-grpc="$plugin" --python_out="$dir" --grpc_out="$dir" \
-	"$dir/rpc_status.proto" api/stave/v1/*.proto examples/bucketkv/v1/*.proto
+	"$dir/rpc_status.proto" api/google/api/*.proto api/stave/v1/*.proto examples/bucketkv/v1/*.proto
 
 # await FILE PREFIX waits for a line in FILE that starts with PREFIX and prints the rest of it.
 await() {

@@ -2,13 +2,16 @@ package server
 
 import (
 	"encoding/json"
-	"os"
-	"regexp"
 	"strings"
 	"testing"
+
+	"google.golang.org/genproto/googleapis/api/annotations"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// The OpenAPI description contains every path in http.yaml. If not, run "make generate".
+// Every write has an HTTP rule, and the OpenAPI document contains every rule.
 func TestOpenAPI_EveryPath(t *testing.T) {
 	var doc struct {
 		Paths map[string]map[string]struct{ OperationID string }
@@ -16,18 +19,22 @@ func TestOpenAPI_EveryPath(t *testing.T) {
 	if err := json.Unmarshal(openAPI, &doc); err != nil {
 		t.Fatal(err)
 	}
-	rules, err := os.ReadFile("../../api/stave/v1/http.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	list := regexp.MustCompile(`selector: stave\.v1\.(\w+)\.(\w+), (\w+): "([^"]+)"`).FindAllStringSubmatch(string(rules), -1)
-	if len(list) < 50 {
-		t.Fatalf("%d rules in http.yaml", len(list))
-	}
-	for _, r := range list {
-		path := strings.ReplaceAll(r[4], "=**", "")
-		if got, want := doc.Paths[path][r[3]].OperationID, r[1]+"_"+r[2]; got != want {
-			t.Errorf("%s %s is %q, want %s", r[3], path, got, want)
+	for _, d := range services {
+		service := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(d.ServiceName)))(t).(protoreflect.ServiceDescriptor)
+		for i := range service.Methods().Len() {
+			m := service.Methods().Get(i)
+			if !proto.HasExtension(m.Options(), annotations.E_Http) {
+				if m.Input().Fields().ByName("client") != nil {
+					t.Errorf("%s has no HTTP rule", m.FullName())
+				}
+				continue
+			}
+			rule := proto.GetExtension(m.Options(), annotations.E_Http).(proto.Message).ProtoReflect()
+			verb := rule.WhichOneof(rule.Descriptor().Oneofs().ByName("pattern"))
+			path := strings.ReplaceAll(rule.Get(verb).String(), "=**", "")
+			if got, want := doc.Paths[path][string(verb.Name())].OperationID, string(service.Name()+"_"+m.Name()); got != want {
+				t.Errorf("%s %s is %q, want %s; run make generate", verb.Name(), path, got, want)
+			}
 		}
 	}
 }

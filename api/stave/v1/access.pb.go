@@ -7,6 +7,7 @@
 package stavev1
 
 import (
+	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -662,7 +663,7 @@ var File_stave_v1_access_proto protoreflect.FileDescriptor
 
 const file_stave_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15stave/v1/access.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\"L\n" +
+	"\x15stave/v1/access.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\"L\n" +
 	"\n" +
 	"Permission\x12\"\n" +
 	"\x04role\x18\x01 \x01(\x0e2\x0e.stave.v1.RoleR\x04role\x12\x1a\n" +
@@ -715,12 +716,12 @@ const file_stave_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"ROLE_ADMIN\x10\x03\x12\x0f\n" +
 	"\vROLE_TABLET\x10\x04\x12\x11\n" +
-	"\rROLE_OPERATOR\x10\x052\xa1\x02\n" +
-	"\x06Access\x12<\n" +
-	"\x05Grant\x12\x16.stave.v1.GrantRequest\x1a\x1b.stave.v1.PrincipalResponse\x12>\n" +
-	"\x06Revoke\x12\x17.stave.v1.RevokeRequest\x1a\x1b.stave.v1.PrincipalResponse\x12B\n" +
-	"\bAddToken\x12\x19.stave.v1.AddTokenRequest\x1a\x1b.stave.v1.PrincipalResponse\x12U\n" +
-	"\x0eListPrincipals\x12\x1f.stave.v1.ListPrincipalsRequest\x1a .stave.v1.ListPrincipalsResponse0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\rROLE_OPERATOR\x10\x052\xc2\x03\n" +
+	"\x06Access\x12i\n" +
+	"\x05Grant\x12\x16.stave.v1.GrantRequest\x1a\x1b.stave.v1.PrincipalResponse\"+\x82\xd3\xe4\x93\x02%:\x01*\" /v1/principals/{principal}:grant\x12l\n" +
+	"\x06Revoke\x12\x17.stave.v1.RevokeRequest\x1a\x1b.stave.v1.PrincipalResponse\",\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/principals/{principal}:revoke\x12p\n" +
+	"\bAddToken\x12\x19.stave.v1.AddTokenRequest\x1a\x1b.stave.v1.PrincipalResponse\",\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/principals/{principal}/tokens\x12m\n" +
+	"\x0eListPrincipals\x12\x1f.stave.v1.ListPrincipalsRequest\x1a .stave.v1.ListPrincipalsResponse\"\x16\x82\xd3\xe4\x93\x02\x10\x12\x0e/v1/principals0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_access_proto_rawDescOnce sync.Once

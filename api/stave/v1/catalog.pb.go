@@ -7,6 +7,7 @@
 package stavev1
 
 import (
+	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	structpb "google.golang.org/protobuf/types/known/structpb"
@@ -3418,7 +3419,7 @@ var File_stave_v1_catalog_proto protoreflect.FileDescriptor
 
 const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\n" +
-	"\x16stave/v1/catalog.proto\x12\bstave.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\xa6\x02\n" +
+	"\x16stave/v1/catalog.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\xa6\x02\n" +
 	"\x15CreateDatabaseRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -3731,30 +3732,33 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"key_values\x18\t \x03(\v2\x18.stave.v1.ImportKeyValueR\tkeyValues\x128\n" +
 	"\vid_counters\x18\n" +
 	" \x03(\v2\x17.stave.v1.ImportCounterR\n" +
-	"idCounters2\xe8\n" +
+	"idCounters2\xc0\x0f\n" +
+	"\aCatalog\x12g\n" +
+	"\x0eCreateDatabase\x12\x1f.stave.v1.CreateDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/databases\x12l\n" +
+	"\rAlterDatabase\x12\x1e.stave.v1.AlterDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*2\x14/v1/databases/{name}\x12d\n" +
+	"\fDropDatabase\x12\x1d.stave.v1.DropDatabaseRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16*\x14/v1/databases/{name}\x12e\n" +
+	"\vGetDatabase\x12\x1c.stave.v1.GetDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x1c\x82\xd3\xe4\x93\x02\x16\x12\x14/v1/databases/{name}\x12i\n" +
+	"\rListDatabases\x12\x1e.stave.v1.ListDatabasesRequest\x1a\x1f.stave.v1.ListDatabasesResponse\"\x15\x82\xd3\xe4\x93\x02\x0f\x12\r/v1/databases0\x01\x12[\n" +
+	"\vCreateTable\x12\x1c.stave.v1.CreateTableRequest\x1a\x17.stave.v1.TableResponse\"\x15\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
+	"/v1/tables\x12a\n" +
 	"\n" +
-	"\aCatalog\x12M\n" +
-	"\x0eCreateDatabase\x12\x1f.stave.v1.CreateDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\x12K\n" +
-	"\rAlterDatabase\x12\x1e.stave.v1.AlterDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\x12F\n" +
-	"\fDropDatabase\x12\x1d.stave.v1.DropDatabaseRequest\x1a\x17.stave.v1.WriteResponse\x12G\n" +
-	"\vGetDatabase\x12\x1c.stave.v1.GetDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\x12R\n" +
-	"\rListDatabases\x12\x1e.stave.v1.ListDatabasesRequest\x1a\x1f.stave.v1.ListDatabasesResponse0\x01\x12D\n" +
-	"\vCreateTable\x12\x1c.stave.v1.CreateTableRequest\x1a\x17.stave.v1.TableResponse\x12B\n" +
+	"AlterTable\x12\x1b.stave.v1.AlterTableRequest\x1a\x17.stave.v1.TableResponse\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*2\x12/v1/tables/{table}\x12m\n" +
+	"\fRescaleTable\x12\x1d.stave.v1.RescaleTableRequest\x1a\x17.stave.v1.TableResponse\"%\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/tables/{table}:rescale\x12\\\n" +
+	"\tDropTable\x12\x1a.stave.v1.DropTableRequest\x1a\x17.stave.v1.WriteResponse\"\x1a\x82\xd3\xe4\x93\x02\x14*\x12/v1/tables/{table}\x12Z\n" +
+	"\bGetTable\x12\x19.stave.v1.GetTableRequest\x1a\x17.stave.v1.TableResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/v1/tables/{table}\x12]\n" +
 	"\n" +
-	"AlterTable\x12\x1b.stave.v1.AlterTableRequest\x1a\x17.stave.v1.TableResponse\x12F\n" +
-	"\fRescaleTable\x12\x1d.stave.v1.RescaleTableRequest\x1a\x17.stave.v1.TableResponse\x12@\n" +
-	"\tDropTable\x12\x1a.stave.v1.DropTableRequest\x1a\x17.stave.v1.WriteResponse\x12>\n" +
-	"\bGetTable\x12\x19.stave.v1.GetTableRequest\x1a\x17.stave.v1.TableResponse\x12I\n" +
-	"\n" +
-	"ListTables\x12\x1b.stave.v1.ListTablesRequest\x1a\x1c.stave.v1.ListTablesResponse0\x01\x12S\n" +
-	"\x10CreatePartitions\x12!.stave.v1.CreatePartitionsRequest\x1a\x1c.stave.v1.PartitionsResponse\x12J\n" +
-	"\x0eDropPartitions\x12\x1f.stave.v1.DropPartitionsRequest\x1a\x17.stave.v1.WriteResponse\x12J\n" +
-	"\fGetPartition\x12\x1d.stave.v1.GetPartitionRequest\x1a\x1b.stave.v1.PartitionResponse\x12U\n" +
-	"\x0eListPartitions\x12\x1f.stave.v1.ListPartitionsRequest\x1a .stave.v1.ListPartitionsResponse0\x01\x12D\n" +
-	"\tGetLayout\x12\x1a.stave.v1.GetLayoutRequest\x1a\x1b.stave.v1.GetLayoutResponse\x128\n" +
-	"\x05Route\x12\x16.stave.v1.RouteRequest\x1a\x17.stave.v1.RouteResponse\x12=\n" +
-	"\x06Export\x12\x17.stave.v1.ExportRequest\x1a\x18.stave.v1.ExportResponse0\x01\x12:\n" +
-	"\x06Import\x12\x17.stave.v1.ImportRequest\x1a\x17.stave.v1.WriteResponseB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"ListTables\x12\x1b.stave.v1.ListTablesRequest\x1a\x1c.stave.v1.ListTablesResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
+	"/v1/tables0\x01\x12}\n" +
+	"\x10CreatePartitions\x12!.stave.v1.CreatePartitionsRequest\x1a\x1c.stave.v1.PartitionsResponse\"(\x82\xd3\xe4\x93\x02\":\x01*\"\x1d/v1/tables/{table}/partitions\x12y\n" +
+	"\x0eDropPartitions\x12\x1f.stave.v1.DropPartitionsRequest\x1a\x17.stave.v1.WriteResponse\"-\x82\xd3\xe4\x93\x02':\x01*\"\"/v1/tables/{table}/partitions:drop\x12x\n" +
+	"\fGetPartition\x12\x1d.stave.v1.GetPartitionRequest\x1a\x1b.stave.v1.PartitionResponse\",\x82\xd3\xe4\x93\x02&\x12$/v1/tables/{table}/partitions/{name}\x12|\n" +
+	"\x0eListPartitions\x12\x1f.stave.v1.ListPartitionsRequest\x1a .stave.v1.ListPartitionsResponse\"%\x82\xd3\xe4\x93\x02\x1f\x12\x1d/v1/tables/{table}/partitions0\x01\x12g\n" +
+	"\tGetLayout\x12\x1a.stave.v1.GetLayoutRequest\x1a\x1b.stave.v1.GetLayoutResponse\"!\x82\xd3\xe4\x93\x02\x1b\x12\x19/v1/tables/{table}/layout\x12]\n" +
+	"\x05Route\x12\x16.stave.v1.RouteRequest\x1a\x17.stave.v1.RouteResponse\"#\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/v1/tables/{table}:route\x12Q\n" +
+	"\x06Export\x12\x17.stave.v1.ExportRequest\x1a\x18.stave.v1.ExportResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
+	"/v1/export0\x01\x12Q\n" +
+	"\x06Import\x12\x17.stave.v1.ImportRequest\x1a\x17.stave.v1.WriteResponse\"\x15\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
+	"/v1/importB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_catalog_proto_rawDescOnce sync.Once

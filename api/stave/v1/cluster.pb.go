@@ -7,6 +7,7 @@
 package stavev1
 
 import (
+	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -1698,7 +1699,7 @@ var File_stave_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16stave/v1/cluster.proto\x12\bstave.v1\x1a\x17stave/v1/commands.proto\x1a\x15stave/v1/header.proto\x1a\x14stave/v1/reads.proto\x1a\x13stave/v1/rows.proto\"m\n" +
+	"\x16stave/v1/cluster.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17stave/v1/commands.proto\x1a\x15stave/v1/header.proto\x1a\x14stave/v1/reads.proto\x1a\x13stave/v1/rows.proto\"m\n" +
 	"\rStatusRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12#\n" +
 	"\rquery_members\x18\x02 \x01(\bR\fqueryMembers\"9\n" +
@@ -1830,22 +1831,21 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_VOTER\x10\x01\x12\x19\n" +
-	"\x15MEMBER_ROLE_NON_VOTER\x10\x022\x80\n" +
-	"\n" +
-	"\aCluster\x12;\n" +
-	"\x06Status\x12\x17.stave.v1.StatusRequest\x1a\x18.stave.v1.StatusResponse\x12A\n" +
-	"\bActivity\x12\x19.stave.v1.ActivityRequest\x1a\x1a.stave.v1.ActivityResponse\x12J\n" +
-	"\vDiagnostics\x12\x1c.stave.v1.DiagnosticsRequest\x1a\x1d.stave.v1.DiagnosticsResponse\x12S\n" +
-	"\x0eRegisterClient\x12\x1f.stave.v1.RegisterClientRequest\x1a .stave.v1.RegisterClientResponse\x12J\n" +
-	"\vRenewClient\x12\x1c.stave.v1.RenewClientRequest\x1a\x1d.stave.v1.RenewClientResponse\x12Y\n" +
-	"\x10UnregisterClient\x12!.stave.v1.UnregisterClientRequest\x1a\".stave.v1.UnregisterClientResponse\x12D\n" +
-	"\vCancelWrite\x12\x1c.stave.v1.CancelWriteRequest\x1a\x17.stave.v1.WriteResponse\x12A\n" +
-	"\tAddMember\x12\x1a.stave.v1.AddMemberRequest\x1a\x18.stave.v1.StatusResponse\x12I\n" +
-	"\rPromoteMember\x12\x1e.stave.v1.PromoteMemberRequest\x1a\x18.stave.v1.StatusResponse\x12G\n" +
-	"\fRemoveMember\x12\x1d.stave.v1.RemoveMemberRequest\x1a\x18.stave.v1.StatusResponse\x12S\n" +
-	"\x12TransferLeadership\x12#.stave.v1.TransferLeadershipRequest\x1a\x18.stave.v1.StatusResponse\x12@\n" +
-	"\tSetLimits\x12\x1a.stave.v1.SetLimitsRequest\x1a\x17.stave.v1.WriteResponse\x12P\n" +
-	"\x11SetMemberSettings\x12\".stave.v1.SetMemberSettingsRequest\x1a\x17.stave.v1.WriteResponse\x12H\n" +
+	"\x15MEMBER_ROLE_NON_VOTER\x10\x022\xd3\r\n" +
+	"\aCluster\x12P\n" +
+	"\x06Status\x12\x17.stave.v1.StatusRequest\x1a\x18.stave.v1.StatusResponse\"\x13\x82\xd3\xe4\x93\x02\r\x12\v/v1/cluster\x12_\n" +
+	"\bActivity\x12\x19.stave.v1.ActivityRequest\x1a\x1a.stave.v1.ActivityResponse\"\x1c\x82\xd3\xe4\x93\x02\x16\x12\x14/v1/cluster/activity\x12k\n" +
+	"\vDiagnostics\x12\x1c.stave.v1.DiagnosticsRequest\x1a\x1d.stave.v1.DiagnosticsResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/v1/cluster/diagnostics\x12k\n" +
+	"\x0eRegisterClient\x12\x1f.stave.v1.RegisterClientRequest\x1a .stave.v1.RegisterClientResponse\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/clients\x12t\n" +
+	"\vRenewClient\x12\x1c.stave.v1.RenewClientRequest\x1a\x1d.stave.v1.RenewClientResponse\"(\x82\xd3\xe4\x93\x02\":\x01*\"\x1d/v1/clients/{client_id}:renew\x12z\n" +
+	"\x10UnregisterClient\x12!.stave.v1.UnregisterClientRequest\x1a\".stave.v1.UnregisterClientResponse\"\x1f\x82\xd3\xe4\x93\x02\x19*\x17/v1/clients/{client_id}\x12\x85\x01\n" +
+	"\vCancelWrite\x12\x1c.stave.v1.CancelWriteRequest\x1a\x17.stave.v1.WriteResponse\"?\x82\xd3\xe4\x93\x029*7/v1/clients/{client.client_id}/writes/{client.sequence}\x12a\n" +
+	"\tAddMember\x12\x1a.stave.v1.AddMemberRequest\x1a\x18.stave.v1.StatusResponse\"\x1e\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/cluster/members\x12{\n" +
+	"\rPromoteMember\x12\x1e.stave.v1.PromoteMemberRequest\x1a\x18.stave.v1.StatusResponse\"0\x82\xd3\xe4\x93\x02*:\x01*\"%/v1/cluster/members/{node_id}:promote\x12n\n" +
+	"\fRemoveMember\x12\x1d.stave.v1.RemoveMemberRequest\x1a\x18.stave.v1.StatusResponse\"%\x82\xd3\xe4\x93\x02\x1f*\x1d/v1/cluster/members/{node_id}\x12t\n" +
+	"\x12TransferLeadership\x12#.stave.v1.TransferLeadershipRequest\x1a\x18.stave.v1.StatusResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/cluster:transfer\x12_\n" +
+	"\tSetLimits\x12\x1a.stave.v1.SetLimitsRequest\x1a\x17.stave.v1.WriteResponse\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*\x1a\x12/v1/cluster/limits\x12q\n" +
+	"\x11SetMemberSettings\x12\".stave.v1.SetMemberSettingsRequest\x1a\x17.stave.v1.WriteResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\x1a\x14/v1/cluster/settings\x12H\n" +
 	"\fSnapshotSave\x12\x1d.stave.v1.SnapshotSaveRequest\x1a\x17.stave.v1.SnapshotChunk0\x01\x12X\n" +
 	"\x0fSnapshotRestore\x12 .stave.v1.SnapshotRestoreRequest\x1a!.stave.v1.SnapshotRestoreResponse(\x01\x12E\n" +
 	"\bCommands\x12\x19.stave.v1.CommandsRequest\x1a\x1a.stave.v1.CommandsResponse(\x010\x01\x12<\n" +

@@ -7,6 +7,7 @@
 package stavev1
 
 import (
+	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -696,7 +697,7 @@ var File_stave_v1_kv_proto protoreflect.FileDescriptor
 
 const file_stave_v1_kv_proto_rawDesc = "" +
 	"\n" +
-	"\x11stave/v1/kv.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\xe2\x01\n" +
+	"\x11stave/v1/kv.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\xe2\x01\n" +
 	"\n" +
 	"PutRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x10\n" +
@@ -750,14 +751,15 @@ const file_stave_v1_kv_proto_rawDesc = "" +
 	"\x12AllocateIDsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x18\n" +
 	"\acounter\x18\x02 \x01(\tR\acounter\x12\x14\n" +
-	"\x05count\x18\x03 \x01(\x04R\x05count2\xdf\x02\n" +
-	"\x02KV\x124\n" +
-	"\x03Put\x12\x14.stave.v1.PutRequest\x1a\x17.stave.v1.WriteResponse\x122\n" +
-	"\x03Get\x12\x14.stave.v1.GetRequest\x1a\x15.stave.v1.GetResponse\x12:\n" +
-	"\x06Delete\x12\x17.stave.v1.DeleteRequest\x1a\x17.stave.v1.WriteResponse\x127\n" +
-	"\x04List\x12\x15.stave.v1.ListRequest\x1a\x16.stave.v1.ListResponse0\x01\x124\n" +
-	"\x03Txn\x12\x14.stave.v1.TxnRequest\x1a\x17.stave.v1.WriteResponse\x12D\n" +
-	"\vAllocateIDs\x12\x1c.stave.v1.AllocateIDsRequest\x1a\x17.stave.v1.WriteResponseB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x05count\x18\x03 \x01(\x04R\x05count2\x80\x04\n" +
+	"\x02KV\x12P\n" +
+	"\x03Put\x12\x14.stave.v1.PutRequest\x1a\x17.stave.v1.WriteResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\x1a\x0f/v1/kv/{key=**}\x12K\n" +
+	"\x03Get\x12\x14.stave.v1.GetRequest\x1a\x15.stave.v1.GetResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/v1/kv/{key=**}\x12S\n" +
+	"\x06Delete\x12\x17.stave.v1.DeleteRequest\x1a\x17.stave.v1.WriteResponse\"\x17\x82\xd3\xe4\x93\x02\x11*\x0f/v1/kv/{key=**}\x12G\n" +
+	"\x04List\x12\x15.stave.v1.ListRequest\x1a\x16.stave.v1.ListResponse\"\x0e\x82\xd3\xe4\x93\x02\b\x12\x06/v1/kv0\x01\x12K\n" +
+	"\x03Txn\x12\x14.stave.v1.TxnRequest\x1a\x17.stave.v1.WriteResponse\"\x15\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
+	"/v1/kv:txn\x12p\n" +
+	"\vAllocateIDs\x12\x1c.stave.v1.AllocateIDsRequest\x1a\x17.stave.v1.WriteResponse\"*\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/counters/{counter}:allocateB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_kv_proto_rawDescOnce sync.Once

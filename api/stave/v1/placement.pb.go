@@ -7,6 +7,7 @@
 package stavev1
 
 import (
+	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -2224,7 +2225,7 @@ var File_stave_v1_placement_proto protoreflect.FileDescriptor
 
 const file_stave_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"\x18stave/v1/placement.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\x9e\x01\n" +
+	"\x18stave/v1/placement.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\x9e\x01\n" +
 	"\x11TagServersRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1d\n" +
 	"\n" +
@@ -2393,25 +2394,25 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x12MOVE_PHASE_WAITING\x10\x01\x12\x16\n" +
 	"\x12MOVE_PHASE_COPYING\x10\x02\x12\x13\n" +
 	"\x0fMOVE_PHASE_DONE\x10\x03\x12\x16\n" +
-	"\x12MOVE_PHASE_DROPPED\x10\x042\x9c\t\n" +
-	"\tPlacement\x12K\n" +
-	"\x0eRegisterServer\x12\x1f.stave.v1.RegisterServerRequest\x1a\x18.stave.v1.ServerResponse\x12D\n" +
-	"\tKeepAlive\x12\x1a.stave.v1.KeepAliveRequest\x1a\x1b.stave.v1.KeepAliveResponse\x12N\n" +
-	"\x10UnregisterServer\x12!.stave.v1.UnregisterServerRequest\x1a\x17.stave.v1.WriteResponse\x12A\n" +
-	"\tGetServer\x12\x1a.stave.v1.GetServerRequest\x1a\x18.stave.v1.ServerResponse\x12L\n" +
-	"\vListServers\x12\x1c.stave.v1.ListServersRequest\x1a\x1d.stave.v1.ListServersResponse0\x01\x12H\n" +
-	"\rAssignPending\x12\x1e.stave.v1.AssignPendingRequest\x1a\x17.stave.v1.WriteResponse\x12B\n" +
+	"\x12MOVE_PHASE_DROPPED\x10\x042\xa6\r\n" +
+	"\tPlacement\x12o\n" +
+	"\x0eRegisterServer\x12\x1f.stave.v1.RegisterServerRequest\x1a\x18.stave.v1.ServerResponse\"\"\x82\xd3\xe4\x93\x02\x1c:\x01*\x1a\x17/v1/servers/{server_id}\x12f\n" +
+	"\tKeepAlive\x12\x1a.stave.v1.KeepAliveRequest\x1a\x1b.stave.v1.KeepAliveResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/servers:keepalive\x12o\n" +
+	"\x10UnregisterServer\x12!.stave.v1.UnregisterServerRequest\x1a\x17.stave.v1.WriteResponse\"\x1f\x82\xd3\xe4\x93\x02\x19*\x17/v1/servers/{server_id}\x12b\n" +
+	"\tGetServer\x12\x1a.stave.v1.GetServerRequest\x1a\x18.stave.v1.ServerResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/v1/servers/{server_id}\x12a\n" +
+	"\vListServers\x12\x1c.stave.v1.ListServersRequest\x1a\x1d.stave.v1.ListServersResponse\"\x13\x82\xd3\xe4\x93\x02\r\x12\v/v1/servers0\x01\x12g\n" +
+	"\rAssignPending\x12\x1e.stave.v1.AssignPendingRequest\x1a\x17.stave.v1.WriteResponse\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1/servers:assign\x12^\n" +
 	"\n" +
-	"TagServers\x12\x1b.stave.v1.TagServersRequest\x1a\x17.stave.v1.WriteResponse\x12@\n" +
-	"\tAdjustISR\x12\x1a.stave.v1.AdjustISRRequest\x1a\x17.stave.v1.WriteResponse\x12F\n" +
-	"\fElectLeaders\x12\x1d.stave.v1.ElectLeadersRequest\x1a\x17.stave.v1.WriteResponse\x12B\n" +
-	"\bReassign\x12\x19.stave.v1.ReassignRequest\x1a\x1b.stave.v1.RebalanceResponse\x12P\n" +
-	"\rPlanRebalance\x12\x1e.stave.v1.PlanRebalanceRequest\x1a\x1f.stave.v1.PlanRebalanceResponse\x12N\n" +
-	"\x0eStartRebalance\x12\x1f.stave.v1.StartRebalanceRequest\x1a\x1b.stave.v1.RebalanceResponse\x12J\n" +
-	"\fGetRebalance\x12\x1d.stave.v1.GetRebalanceRequest\x1a\x1b.stave.v1.RebalanceResponse\x12P\n" +
-	"\x0fCancelRebalance\x12 .stave.v1.CancelRebalanceRequest\x1a\x1b.stave.v1.RebalanceResponse\x12F\n" +
-	"\fAckDeletions\x12\x1d.stave.v1.AckDeletionsRequest\x1a\x17.stave.v1.WriteResponse\x127\n" +
-	"\x04Feed\x12\x15.stave.v1.FeedRequest\x1a\x16.stave.v1.FeedResponse0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"TagServers\x12\x1b.stave.v1.TagServersRequest\x1a\x17.stave.v1.WriteResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/servers:tag\x12n\n" +
+	"\tAdjustISR\x12\x1a.stave.v1.AdjustISRRequest\x1a\x17.stave.v1.WriteResponse\",\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/servers/{server_id}:adjustIsr\x12d\n" +
+	"\fElectLeaders\x12\x1d.stave.v1.ElectLeadersRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/servers:elect\x12c\n" +
+	"\bReassign\x12\x19.stave.v1.ReassignRequest\x1a\x1b.stave.v1.RebalanceResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/servers:reassign\x12l\n" +
+	"\rPlanRebalance\x12\x1e.stave.v1.PlanRebalanceRequest\x1a\x1f.stave.v1.PlanRebalanceResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/v1/rebalance/plan\x12h\n" +
+	"\x0eStartRebalance\x12\x1f.stave.v1.StartRebalanceRequest\x1a\x1b.stave.v1.RebalanceResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/rebalance\x12a\n" +
+	"\fGetRebalance\x12\x1d.stave.v1.GetRebalanceRequest\x1a\x1b.stave.v1.RebalanceResponse\"\x15\x82\xd3\xe4\x93\x02\x0f\x12\r/v1/rebalance\x12q\n" +
+	"\x0fCancelRebalance\x12 .stave.v1.CancelRebalanceRequest\x1a\x1b.stave.v1.RebalanceResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/rebalance:cancel\x12w\n" +
+	"\fAckDeletions\x12\x1d.stave.v1.AckDeletionsRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:ackDeletions\x12]\n" +
+	"\x04Feed\x12\x15.stave.v1.FeedRequest\x1a\x16.stave.v1.FeedResponse\"$\x82\xd3\xe4\x93\x02\x1e\x12\x1c/v1/servers/{server_id}/feed0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_placement_proto_rawDescOnce sync.Once

@@ -7,6 +7,7 @@
 package stavev1
 
 import (
+	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -850,7 +851,7 @@ var File_stave_v1_storage_proto protoreflect.FileDescriptor
 
 const file_stave_v1_storage_proto_rawDesc = "" +
 	"\n" +
-	"\x16stave/v1/storage.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"l\n" +
+	"\x16stave/v1/storage.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"l\n" +
 	"\x0eBucketSnapshot\x12\x1f\n" +
 	"\vsnapshot_id\x18\x01 \x01(\x04R\n" +
 	"snapshotId\x12\x1d\n" +
@@ -921,12 +922,12 @@ const file_stave_v1_storage_proto_rawDesc = "" +
 	"snapshotId\x12$\n" +
 	"\x0ecommit_time_ms\x18\x04 \x01(\x03R\fcommitTimeMs\x12/\n" +
 	"\aoffsets\x18\x05 \x03(\v2\x15.stave.v1.LakeOffsetsR\aoffsets\x12\x12\n" +
-	"\x04next\x18\x06 \x01(\tR\x04next2\xd9\x02\n" +
-	"\aStorage\x12L\n" +
-	"\x0fCommitSnapshots\x12 .stave.v1.CommitSnapshotsRequest\x1a\x17.stave.v1.WriteResponse\x12R\n" +
-	"\rListSnapshots\x12\x1e.stave.v1.ListSnapshotsRequest\x1a\x1f.stave.v1.ListSnapshotsResponse0\x01\x12R\n" +
-	"\x12CommitLakeSnapshot\x12#.stave.v1.CommitLakeSnapshotRequest\x1a\x17.stave.v1.WriteResponse\x12X\n" +
-	"\x0fGetLakeSnapshot\x12 .stave.v1.GetLakeSnapshotRequest\x1a!.stave.v1.GetLakeSnapshotResponse0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x04next\x18\x06 \x01(\tR\x04next2\x8c\x04\n" +
+	"\aStorage\x12\x80\x01\n" +
+	"\x0fCommitSnapshots\x12 .stave.v1.CommitSnapshotsRequest\x1a\x17.stave.v1.WriteResponse\"2\x82\xd3\xe4\x93\x02,:\x01*\"'/v1/servers/{server_id}:commitSnapshots\x12x\n" +
+	"\rListSnapshots\x12\x1e.stave.v1.ListSnapshotsRequest\x1a\x1f.stave.v1.ListSnapshotsResponse\"$\x82\xd3\xe4\x93\x02\x1e\x12\x1c/v1/tables/{table}/snapshots0\x01\x12\x7f\n" +
+	"\x12CommitLakeSnapshot\x12#.stave.v1.CommitLakeSnapshotRequest\x1a\x17.stave.v1.WriteResponse\"+\x82\xd3\xe4\x93\x02%:\x01*\" /v1/tables/{table}/lake-snapshot\x12\x82\x01\n" +
+	"\x0fGetLakeSnapshot\x12 .stave.v1.GetLakeSnapshotRequest\x1a!.stave.v1.GetLakeSnapshotResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/tables/{table}/lake-snapshot0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_storage_proto_rawDescOnce sync.Once

@@ -7,6 +7,7 @@
 package stavev1
 
 import (
+	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -710,7 +711,7 @@ var File_stave_v1_watch_proto protoreflect.FileDescriptor
 
 const file_stave_v1_watch_proto_rawDesc = "" +
 	"\n" +
-	"\x14stave/v1/watch.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\x8a\x01\n" +
+	"\x14stave/v1/watch.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\x8a\x01\n" +
 	"\vWatchFilter\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12*\n" +
@@ -763,9 +764,9 @@ const file_stave_v1_watch_proto_rawDesc = "" +
 	"\x17CHANGE_TYPE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13CHANGE_TYPE_CREATED\x10\x01\x12\x17\n" +
 	"\x13CHANGE_TYPE_UPDATED\x10\x02\x12\x17\n" +
-	"\x13CHANGE_TYPE_DELETED\x10\x032C\n" +
-	"\x05Watch\x12:\n" +
-	"\x05Watch\x12\x16.stave.v1.WatchRequest\x1a\x17.stave.v1.WatchResponse0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x13CHANGE_TYPE_DELETED\x10\x032V\n" +
+	"\x05Watch\x12M\n" +
+	"\x05Watch\x12\x16.stave.v1.WatchRequest\x1a\x17.stave.v1.WatchResponse\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/watch0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_watch_proto_rawDescOnce sync.Once
