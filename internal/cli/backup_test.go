@@ -29,8 +29,8 @@ func TestServer_Backup(t *testing.T) {
 // Invalid flags for backups are refused before the node starts.
 func TestServer_BackupFlags(t *testing.T) {
 	for _, c := range []struct{ flags, want string }{
-		{"--backup-to /b --backup-every 1s", "--backup-every is 1s, want 1m or more"},
-		{"--backup-to /b --backup-keep 1m", "--backup-keep is 1m0s, want at least --backup-every"},
+		{"--backup-to /b --backup-every 1s", "--backup-every is 1s, must be at least 1m"},
+		{"--backup-to /b --backup-keep 1m", "--backup-keep is 1m0s, must be at least --backup-every"},
 		{"--backup-to ftp://b", "want a directory, or s3://BUCKET/PREFIX"},
 	} {
 		runner{}.fails(t, exitUsage, []string{c.want}, append(oneNode(t, "n1", t.TempDir()), strings.Fields(c.flags)...)...)
