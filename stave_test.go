@@ -172,7 +172,7 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		bConfig := config("b", a.APIAddr())
 		b := start(t, bConfig)
 		ready(t, b)
-		must(b.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Right: catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}}))(t)
+		must(b.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}}))(t)
 		must(b.Client().Put(t.Context(), "k", nil))(t)
 		time.Sleep(15 * time.Second)
 		must(pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}))(t) // only the leader executes it
@@ -280,7 +280,7 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 	node, user := newCA(t)
 	foreignNode, foreignUser := newCA(t)
 	s := start(t, stave.Config{TLS: node("n1")})
-	must(s.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Right: catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}}))(t)
+	must(s.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}}))(t)
 	token, hash := api.NewToken("ann")
 	must(pb.NewAccessClient(s.Client()).AddToken(t.Context(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 3_600_000}))(t)
 

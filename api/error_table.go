@@ -171,6 +171,6 @@ var errorRows = [...]ErrorRow{
 	{catalog.ErrTableImporting, codes.FailedPrecondition, RetryBackoff},
 	{catalog.ErrInvalidArgument, codes.InvalidArgument, RetryNone},
 	{catalog.ErrKeyNotExist, codes.NotFound, RetryNone},
-	{catalog.ErrCancelled, codes.Aborted, RetryNone},
+	{catalog.ErrCanceled, codes.Aborted, RetryNone},
 	{catalog.ErrGracePeriod, codes.FailedPrecondition, RetryBackoff},
 }

@@ -38,7 +38,7 @@ func (r Role) String() string {
 
 // ClusterWide reports whether the role always applies to the whole cluster, never to a single
 // database.
-func (r Role) Everywhere() bool { return r == Tablet || r == Operator }
+func (r Role) ClusterWide() bool { return r == Tablet || r == Operator }
 
 // AllDatabases is the scope of a permission that applies to every database and to objects outside
 // any database.
@@ -46,20 +46,20 @@ const AllDatabases = "*"
 
 // Permission is a role in one database or in AllDatabases. For a cluster-wide role, Database is
 // always AllDatabases.
-type Right struct {
+type Permission struct {
 	Role     Role
 	Database string
 }
 
 // String returns the role, followed by the database unless the role is cluster-wide.
-func (r Right) String() string {
-	if r.Role.Everywhere() {
+func (r Permission) String() string {
+	if r.Role.ClusterWide() {
 		return r.Role.String()
 	}
 	return r.Role.String() + " " + r.Database
 }
 
-func (r Right) compare(o Right) int {
+func (r Permission) compare(o Permission) int {
 	if c := strings.Compare(r.Database, o.Database); c != 0 {
 		return c
 	}
@@ -71,7 +71,7 @@ type Token struct {
 	// Hash is the SHA-256 of the secret.
 	Hash []byte
 	// CreateTime and ExpireTime are Unix times. The token is valid only before ExpireTime.
-	Created, Ends Millis
+	CreateTime, ExpireTime Millis
 }
 
 // ID returns a short identifier for use in listings and in [Revoke]. It reveals nothing about the
@@ -84,7 +84,7 @@ func (t Token) ID() string { return hex.EncodeToString(t.Hash[:min(6, len(t.Hash
 type Principal struct {
 	Name string
 	// Permissions is sorted and never empty.
-	Rights []Right
+	Permissions []Permission
 	// Tokens is sorted by hash and may include expired tokens.
 	Tokens   []Token
 	Revision Revision
@@ -97,11 +97,11 @@ func (p *Principal) Allows(role Role, database string) bool {
 	if p == nil {
 		return false
 	}
-	for _, r := range p.Rights {
+	for _, r := range p.Permissions {
 		switch {
 		case r.Role == Operator, r.Role == role && r.Database == database:
 			return true
-		case role.Everywhere() || r.Role.Everywhere():
+		case role.ClusterWide() || r.Role.ClusterWide():
 		case r.Role >= role && (r.Database == database || r.Database == AllDatabases):
 			return true
 		}
@@ -111,12 +111,12 @@ func (p *Principal) Allows(role Role, database string) bool {
 
 // Includes reports whether p has all permissions of o.
 func (p *Principal) Includes(o *Principal) bool {
-	return p == o || o == nil || !slices.ContainsFunc(o.Rights, func(r Right) bool { return !p.Allows(r.Role, r.Database) })
+	return p == o || o == nil || !slices.ContainsFunc(o.Permissions, func(r Permission) bool { return !p.Allows(r.Role, r.Database) })
 }
 
 // AuthorizationEnabled reports whether callers need permissions. Once enabled, authorization can
 // only be disabled by restoring a snapshot without principals into a new cluster.
-func (s *State) RequiresRights() bool { return s.principals.len() > 0 }
+func (s *State) AuthorizationEnabled() bool { return s.principals.len() > 0 }
 
 // Principal returns a principal by name.
 func (s *State) Principal(name string) (*Principal, bool) { return s.principals.get(name) }
@@ -142,34 +142,34 @@ const (
 // role. It enables authorization for all callers except the cluster's own nodes. The database does
 // not have to exist, and the permission remains if the database is dropped.
 type Grant struct {
-	Principal string
-	Right     Right
+	Principal  string
+	Permission Permission
 }
 
 func (tx *Txn) grant(c Grant) (Result, *Error) {
-	if err := checkPermission(c.Principal, c.Right); err != nil {
+	if err := checkPermission(c.Principal, c.Permission); err != nil {
 		return Result{}, err
 	}
 	old, ok := tx.s.principals.get(c.Principal)
 	switch {
-	case !tx.s.RequiresRights() && c.Right.Role != Operator:
+	case !tx.s.AuthorizationEnabled() && c.Permission.Role != Operator:
 		return Result{}, reject(ErrInvalidArgument, "the first grant enables authorization, so it must be for the operator role; make %s an operator first", tx.actorOr("yourself")).because(ReasonOperatorRequired)
 	case !ok && tx.s.principals.len() >= maxPrincipals:
 		return Result{}, rejectLimit(ErrTooLarge, maxPrincipals, maxPrincipals+1, "too many principals, limit %d", maxPrincipals)
 	case !ok:
 		old = &Principal{}
 	}
-	at, found := slices.BinarySearchFunc(old.Rights, c.Right, Right.compare)
+	at, found := slices.BinarySearchFunc(old.Permissions, c.Permission, Permission.compare)
 	if found {
 		return Result{}, nil
 	}
-	if n := len(old.Rights); n >= maxPermissions {
+	if n := len(old.Permissions); n >= maxPermissions {
 		return Result{}, rejectLimit(ErrTooLarge, maxPermissions, uint64(n)+1, "principal %s already has the maximum of %d permissions; grant a role on all databases ('%s') instead",
 			c.Principal, n, AllDatabases)
 	}
 	p := *old
 	p.Name, p.Revision = c.Principal, tx.rev
-	p.Rights = slices.Insert(slices.Clone(old.Rights), at, c.Right)
+	p.Permissions = slices.Insert(slices.Clone(old.Permissions), at, c.Permission)
 	tx.putPrincipal(&p)
 	return Result{Changed: true}, nil
 }
@@ -182,7 +182,7 @@ func (tx *Txn) actorOr(other string) string {
 	return tx.actor
 }
 
-func checkPermission(principal string, r Right) *Error {
+func checkPermission(principal string, r Permission) *Error {
 	if err := checkPrincipal(principal); err != nil {
 		return err
 	}
@@ -191,7 +191,7 @@ func checkPermission(principal string, r Right) *Error {
 		return reject(ErrInvalidArgument, "unknown role %s, want reader, writer, admin, tablet or operator", r.Role)
 	case r.Database == AllDatabases:
 		return nil
-	case r.Role.Everywhere():
+	case r.Role.ClusterWide():
 		return reject(ErrInvalidArgument, "role %s is cluster-wide: database is %q, want '%s'", r.Role, r.Database, AllDatabases)
 	}
 	return checkDatabaseName(r.Database)
@@ -208,9 +208,9 @@ func checkPrincipal(name string) *Error {
 // principal. A principal that loses its last permission also loses its tokens. The last operator
 // cannot be removed.
 type Revoke struct {
-	Principal string
-	Right     Opt[Right]
-	Token     string
+	Principal  string
+	Permission Opt[Permission]
+	Token      string
 }
 
 func (tx *Txn) revoke(c Revoke) (Result, *Error) {
@@ -225,22 +225,22 @@ func (tx *Txn) revoke(c Revoke) (Result, *Error) {
 	p.Revision = tx.rev
 	switch {
 	case c.Token != "":
-		p.Tokens = withoutTokens(old.Tokens, func(t Token) bool { return t.ID() == c.Token || t.Ends <= tx.s.cluster.Wall })
-	case c.Right.Set:
-		if err := checkPermission(c.Principal, c.Right.V); err != nil {
+		p.Tokens = withoutTokens(old.Tokens, func(t Token) bool { return t.ID() == c.Token || t.ExpireTime <= tx.s.cluster.Wall })
+	case c.Permission.Set:
+		if err := checkPermission(c.Principal, c.Permission.V); err != nil {
 			return Result{}, err
 		}
-		p.Rights = slices.DeleteFunc(slices.Clone(old.Rights), func(r Right) bool { return r == c.Right.V })
+		p.Permissions = slices.DeleteFunc(slices.Clone(old.Permissions), func(r Permission) bool { return r == c.Permission.V })
 	default:
-		p.Rights = nil
+		p.Permissions = nil
 	}
-	if len(p.Rights) == len(old.Rights) && len(p.Tokens) == len(old.Tokens) {
+	if len(p.Permissions) == len(old.Permissions) && len(p.Tokens) == len(old.Tokens) {
 		return Result{}, nil
 	}
 	if old.operates() && !p.operates() && tx.s.operators() == 1 {
 		return Result{}, reject(ErrInvalidArgument, "%s is the last operator; grant the operator role to another principal first", c.Principal).because(ReasonOperatorRequired)
 	}
-	if len(p.Rights) == 0 {
+	if len(p.Permissions) == 0 {
 		tx.deletePrincipal(old)
 	} else {
 		tx.putPrincipal(&p)
@@ -290,7 +290,7 @@ func (tx *Txn) addToken(c AddToken) (Result, *Error) {
 	now := tx.s.cluster.Wall
 	p := *old
 	p.Revision = tx.rev
-	p.Tokens = withoutTokens(old.Tokens, func(t Token) bool { return t.Ends <= now })
+	p.Tokens = withoutTokens(old.Tokens, func(t Token) bool { return t.ExpireTime <= now })
 	at, found := slices.BinarySearchFunc(p.Tokens, c.Hash, func(t Token, h []byte) int { return bytes.Compare(t.Hash, h) })
 	if found {
 		return Result{}, nil
@@ -299,7 +299,7 @@ func (tx *Txn) addToken(c AddToken) (Result, *Error) {
 		return Result{}, rejectLimit(ErrTooLarge, maxTokens, uint64(n)+1, "%s already has the maximum of %d tokens: revoke an old token first",
 			c.Principal, n).because(ReasonTokenLimit)
 	}
-	p.Tokens = slices.Insert(p.Tokens, at, Token{Hash: c.Hash, Created: now, Ends: now + c.TTL})
+	p.Tokens = slices.Insert(p.Tokens, at, Token{Hash: c.Hash, CreateTime: now, ExpireTime: now + c.TTL})
 	tx.putPrincipal(&p)
 	return Result{Changed: true}, nil
 }
@@ -321,7 +321,7 @@ func (tx *Txn) deletePrincipal(p *Principal) {
 // does not bring back a revoked permission. A cluster without principals adopts the snapshot's
 // list.
 func (tx *Txn) keepPrincipals(now *State) {
-	if !now.RequiresRights() {
+	if !now.AuthorizationEnabled() {
 		return
 	}
 	var restored []*Principal

@@ -9,27 +9,27 @@ import (
 
 func tokenHash(b byte) []byte { return bytes.Repeat([]byte{b}, TokenHashBytes) }
 
-func right(role Role, db string) Right { return Right{role, db} }
+func right(role Role, db string) Permission { return Permission{role, db} }
 
 // The first grant must be the Operator role, and the last operator cannot be removed.
 func TestAccess_FirstAndLastOperator(t *testing.T) {
 	h := newHistory(t)
 	h.env.Actor = "ann"
-	if h.last.RequiresRights() {
+	if h.last.AuthorizationEnabled() {
 		t.Fatal("a new state enforces access control")
 	}
 	h.mustReject(ErrInvalidArgument, Grant{"bob", right(Reader, "shop")}, "make ann an operator")
 	h.mustReject(ErrInvalidArgument, AddToken{"ann", tokenHash(1), 1000}, "has no permissions")
 	h.must(Grant{"ann", right(Operator, AllDatabases)})
-	if !h.last.RequiresRights() {
+	if !h.last.AuthorizationEnabled() {
 		t.Fatal("access control is not enforced after the first grant")
 	}
 	h.unchanged(Grant{"ann", right(Operator, AllDatabases)})
 	h.must(Grant{"ann", right(Reader, "shop")})
 	h.mustReject(ErrInvalidArgument, Revoke{Principal: "ann"}, "last operator")
-	h.mustReject(ErrInvalidArgument, Revoke{Principal: "ann", Right: Some(right(Operator, AllDatabases))}, "last operator")
+	h.mustReject(ErrInvalidArgument, Revoke{Principal: "ann", Permission: Some(right(Operator, AllDatabases))}, "last operator")
 	h.must(Grant{"bob", right(Operator, AllDatabases)})
-	h.must(Revoke{Principal: "ann", Right: Some(right(Operator, AllDatabases))})
+	h.must(Revoke{Principal: "ann", Permission: Some(right(Operator, AllDatabases))})
 	h.mustReject(ErrInvalidArgument, Revoke{Principal: "bob"}, "last operator")
 	h.must(Revoke{Principal: "ann"})
 	if _, ok := h.last.Principal("ann"); ok {
@@ -56,7 +56,7 @@ func TestAccess_Rejections(t *testing.T) {
 		{Grant{"bob", right(Reader, "a.b")}, ErrInvalidDatabase, "a.b"},
 		{Grant{"bob", right(Tablet, "a")}, ErrInvalidArgument, "want '*'"},
 		{Revoke{Principal: ""}, ErrInvalidArgument, "principal is empty"},
-		{Revoke{Principal: "ann", Right: Some(right(9, "a"))}, ErrInvalidArgument, "role 9"},
+		{Revoke{Principal: "ann", Permission: Some(right(9, "a"))}, ErrInvalidArgument, "role 9"},
 		{AddToken{"ann", tokenHash(1)[1:], 1}, ErrInvalidArgument, "31 bytes"},
 		{AddToken{"ann", tokenHash(1), 0}, ErrInvalidArgument, "TTL 0 ms"},
 		{AddToken{"ann", tokenHash(1), MaxTokenTTL + 1}, ErrInvalidArgument, "out of range 1.."},
@@ -98,7 +98,7 @@ func TestAccess_Tokens(t *testing.T) {
 	if got := ids(); !slices.Equal(got, []string{"03"}) {
 		t.Errorf("tokens after one was revoked: %v", got)
 	}
-	h.must(Revoke{Principal: "bob", Right: Some(right(Reader, "shop"))})
+	h.must(Revoke{Principal: "bob", Permission: Some(right(Reader, "shop"))})
 	h.must(Grant{"bob", right(Reader, "shop")})
 	if got := ids(); got != nil {
 		t.Errorf("a new grant revived tokens %v", got)
@@ -109,7 +109,7 @@ func TestAccess_Tokens(t *testing.T) {
 func TestPrincipal_Allows(t *testing.T) {
 	roles := []Role{Reader, Writer, Admin, Tablet, Operator}
 	for _, c := range []struct {
-		have Right
+		have Permission
 		// The roles allowed in the granted database, in another database, and for objects outside
 		// any database.
 		own, other, all []Role
@@ -122,7 +122,7 @@ func TestPrincipal_Allows(t *testing.T) {
 		{right(Tablet, AllDatabases), nil, nil, roles[3:4]},
 		{right(Operator, AllDatabases), roles, roles, roles},
 	} {
-		p := &Principal{Rights: []Right{c.have}}
+		p := &Principal{Permissions: []Permission{c.have}}
 		for db, want := range map[string][]Role{"a": c.own, "b": c.other, AllDatabases: c.all} {
 			for _, role := range roles {
 				if got := p.Allows(role, db); got != slices.Contains(want, role) {
@@ -134,7 +134,7 @@ func TestPrincipal_Allows(t *testing.T) {
 	if (*Principal)(nil).Allows(Reader, "a") {
 		t.Error("a nil principal is allowed to read")
 	}
-	wide, narrow := &Principal{Rights: []Right{right(Writer, AllDatabases)}}, &Principal{Rights: []Right{right(Reader, "a"), right(Writer, "b")}}
+	wide, narrow := &Principal{Permissions: []Permission{right(Writer, AllDatabases)}}, &Principal{Permissions: []Permission{right(Reader, "a"), right(Writer, "b")}}
 	if !wide.Includes(narrow) || narrow.Includes(wide) || !narrow.Includes(nil) {
 		t.Error("Includes is wrong")
 	}
@@ -198,7 +198,7 @@ func FuzzAccess(f *testing.F) {
 			var cmd Command = Grant{who, r}
 			switch steps[0] & 5 {
 			case 1:
-				cmd = Revoke{Principal: who, Right: Some(r)}
+				cmd = Revoke{Principal: who, Permission: Some(r)}
 			case 4:
 				cmd = AddToken{who, bytes.Repeat(steps[1:2], TokenHashBytes), Millis(steps[2])}
 			case 5:
@@ -206,14 +206,14 @@ func FuzzAccess(f *testing.F) {
 			}
 			steps = steps[3:]
 			rev++
-			closed := tx.View().RequiresRights()
+			closed := tx.View().AuthorizationEnabled()
 			res, ev := tx.Apply(rev, Envelope{Wall: Millis(rev) * 10, Actor: name}, cmd)
-			if err := tx.View().Check(); err != nil || ev != nil || closed && !tx.View().RequiresRights() {
-				t.Fatalf("after %+v: %v, event %v, access control enforced %v", cmd, err, ev, tx.View().RequiresRights())
+			if err := tx.View().Check(); err != nil || ev != nil || closed && !tx.View().AuthorizationEnabled() {
+				t.Fatalf("after %+v: %v, event %v, access control enforced %v", cmd, err, ev, tx.View().AuthorizationEnabled())
 			}
 			if g, ok := cmd.(Grant); ok && res.Code == Done {
-				if p, _ := tx.View().Principal(who); !p.Allows(g.Right.Role, g.Right.Database) {
-					t.Fatalf("%s was granted to %q but is not allowed", g.Right, who)
+				if p, _ := tx.View().Principal(who); !p.Allows(g.Permission.Role, g.Permission.Database) {
+					t.Fatalf("%s was granted to %q but is not allowed", g.Permission, who)
 				}
 			}
 		}

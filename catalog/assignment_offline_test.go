@@ -118,7 +118,7 @@ func TestOfflineReplicas_Choice(t *testing.T) {
 		}, ids(2, 2, 2, 2)},
 		{"recently seen", []string{"a", "b", "c", "a"}, func(h *history) {
 			h.env.Lease += goneAfter
-			h.editServer(3, func(v *Server) { v.Renewed = h.env.Lease })
+			h.editServer(3, func(v *Server) { v.RenewTime = h.env.Lease })
 		}, ids(3, 3, 3, 3)},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

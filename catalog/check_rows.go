@@ -198,7 +198,7 @@ func (c *checker) stored() {
 	s := c.s
 	for k, r := range s.stored.all {
 		c.hash += c.hasher.stored(r)
-		c.key(ObjectStored, k, r.key())
+		c.key(ObjectRemoteStorage, k, r.key())
 		t, ok := s.tableIDs.get(r.Table)
 		if !ok {
 			c.failf("I14: snapshots of table %d, which does not exist", r.Table)
@@ -238,15 +238,15 @@ func (c *checker) principals() {
 	for name, p := range s.principals.all {
 		scan(c, name, p)
 		c.key(ObjectPrincipal, name, p.Name)
-		if len(p.Rights) == 0 {
+		if len(p.Permissions) == 0 {
 			c.failf("I16: principal %s has no permissions", name)
 		}
-		for i, r := range p.Rights {
+		for i, r := range p.Permissions {
 			if err := checkPermission(name, r); err != nil {
 				c.failf("I16: permission %s of principal %s: %s", r, name, err.Message)
 			}
-			if i > 0 && p.Rights[i-1].compare(r) >= 0 {
-				c.failf("I16: permission %s of principal %s is out of order after %s", r, name, p.Rights[i-1])
+			if i > 0 && p.Permissions[i-1].compare(r) >= 0 {
+				c.failf("I16: permission %s of principal %s is out of order after %s", r, name, p.Permissions[i-1])
 			}
 		}
 		for i, t := range p.Tokens {
@@ -255,7 +255,7 @@ func (c *checker) principals() {
 			}
 		}
 	}
-	if s.RequiresRights() && s.operators() == 0 {
+	if s.AuthorizationEnabled() && s.operators() == 0 {
 		c.failf("I16: none of the %d principals is an operator", s.principals.len())
 	}
 }

@@ -26,7 +26,7 @@ func checkStep(before, after *State) error {
 	})
 	c.reused()
 	c.newBuckets()
-	before.stored.all(func(k string, r *Stored) bool {
+	before.stored.all(func(k string, r *RemoteStorage) bool {
 		if n, ok := after.stored.get(k); ok && n != r {
 			c.stored(r, n)
 		}
@@ -104,7 +104,7 @@ func (c *stepChecker) partition(p, q *Partition) {
 	if was != is || (err1 == nil) != (err2 == nil) {
 		c.failf("I1: partition %d '%s' went from %d to %d buckets", p.ID, p.Name, was, is)
 	}
-	if q.Table != p.Table || q.Name != p.Name || q.Epoch != p.Epoch || q.Legacy != p.Legacy || q.CreatedAt != p.CreatedAt {
+	if q.Table != p.Table || q.Name != p.Name || q.Epoch != p.Epoch || q.Legacy != p.Legacy || q.CreateRevision != p.CreateRevision {
 		c.failf("I6: id %d went from partition '%s' of table %d to '%s' of table %d", p.ID, p.Name, p.Table, q.Name, q.Table)
 	}
 }
@@ -128,7 +128,7 @@ func (c *stepChecker) newBuckets() {
 }
 
 // stored checks that snapshot IDs never decrease.
-func (c *stepChecker) stored(r, n *Stored) {
+func (c *stepChecker) stored(r, n *RemoteStorage) {
 	if n.Lake.ID < r.Lake.ID {
 		c.failf("I14: the lake snapshot of table %d decreased from %d to %d", r.Table, r.Lake.ID, n.Lake.ID)
 	}
@@ -163,7 +163,7 @@ func (c *stepChecker) reused() {
 }
 
 // newest returns the highest snapshot ID of a bucket, or false if the bucket has no snapshots.
-func (r *Stored) newest(bucket int) (SnapshotID, bool) {
+func (r *RemoteStorage) newest(bucket int) (SnapshotID, bool) {
 	if bucket >= len(r.Snapshots) || len(r.Snapshots[bucket]) == 0 {
 		return 0, false
 	}

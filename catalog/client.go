@@ -31,8 +31,8 @@ type Client struct {
 	Watermark uint64
 	// ActiveTime is the lease clock time of the last command or renewal, and ActiveRevision is its
 	// revision.
-	Active   Millis
-	ActiveAt Revision
+	ActiveTime     Millis
+	ActiveRevision Revision
 	// Name is the name that the client registered with.
 	Name string
 	// TTL is the time, on the lease clock, after which an inactive client expires.
@@ -103,7 +103,7 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *Result, err *Error) {
 // because client IDs are sequential and easy to guess.
 func (tx *Txn) ownClient(id ClientID) (*Client, bool) {
 	c, ok := tx.s.clients.get(id)
-	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.s.RequiresRights() {
+	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.s.AuthorizationEnabled() {
 		return c, ok
 	}
 	p, _ := tx.s.principals.get(tx.actor)
@@ -120,7 +120,7 @@ func (tx *Txn) touch(c *Client, env Envelope) *Client {
 		tx.s.clients.set(tx.s.gen, c.ID, c)
 	}
 	tx.s.hash -= c.hash
-	c.Active, c.ActiveAt = tx.s.cluster.Lease, tx.rev
+	c.ActiveTime, c.ActiveRevision = tx.s.cluster.Lease, tx.rev
 	if env.Ack > c.Watermark {
 		tx.forget(c, env.Ack)
 		c.Watermark = env.Ack
@@ -175,7 +175,7 @@ func (tx *Txn) registerClient(c RegisterClient) (Result, *Error) {
 	}
 	id := tx.s.cluster.NextClient
 	tx.s.cluster.NextClient++
-	row := &Client{ID: id, Active: tx.s.cluster.Lease, ActiveAt: tx.rev, Name: c.Name, TTL: cmp.Or(c.TTL, ClientTTL), Owner: tx.actor, gen: tx.s.gen}
+	row := &Client{ID: id, ActiveTime: tx.s.cluster.Lease, ActiveRevision: tx.rev, Name: c.Name, TTL: cmp.Or(c.TTL, ClientTTL), Owner: tx.actor, gen: tx.s.gen}
 	account(tx, nil, row)
 	tx.s.clients.set(tx.s.gen, id, row)
 	return Result{Changed: true, IDs: []IDRange{{uint64(id), 1}}}, nil
@@ -194,7 +194,7 @@ func (tx *Txn) evictClients(n int) {
 		}
 	}
 	slices.SortFunc(all, func(a, b *Client) int {
-		return cmp.Or(cmp.Compare(count[b.Owner], count[a.Owner]), cmp.Compare(a.ActiveAt, b.ActiveAt), cmp.Compare(a.ID, b.ID))
+		return cmp.Or(cmp.Compare(count[b.Owner], count[a.Owner]), cmp.Compare(a.ActiveRevision, b.ActiveRevision), cmp.Compare(a.ID, b.ID))
 	})
 	for _, c := range all[:n] {
 		tx.deleteClient(c)
@@ -211,15 +211,15 @@ func (tx *Txn) unregisterClient(c UnregisterClient) (Result, *Error) {
 	case ok:
 		tx.deleteClient(row)
 	case row != nil:
-		return Result{}, SessionEnded(c.ID)
+		return Result{}, SessionExpired(c.ID)
 	}
 	return Result{Changed: ok}, nil
 }
 
 // ClientActivity identifies a client and its last activity as seen by the proposer.
 type ClientActivity struct {
-	ID       ClientID
-	ActiveAt Revision
+	ID             ClientID
+	ActiveRevision Revision
 }
 
 // ExpireClients removes clients and their session keys. It skips a client that has been active
@@ -230,7 +230,7 @@ func (tx *Txn) expireClients(c ExpireClients) (Result, *Error) {
 	var r Result
 	for _, a := range c.Clients {
 		row, ok := tx.s.clients.get(a.ID)
-		if !ok || row.ActiveAt != a.ActiveAt || tx.s.cluster.Lease-row.Active < row.TTL {
+		if !ok || row.ActiveRevision != a.ActiveRevision || tx.s.cluster.Lease-row.ActiveTime < row.TTL {
 			continue
 		}
 		tx.deleteClient(row)
@@ -261,14 +261,14 @@ type CancelWrite struct {
 	// Rejection, if its code is not 0, is returned instead of ErrCanceled. The leader uses it to
 	// reject a command through the log, because an earlier copy of the command may still be in
 	// flight.
-	Refusal Error
+	Rejection Error
 }
 
 func (tx *Txn) cancelWrite(c CancelWrite) (Result, *Error) {
-	if c.Refusal.Code != Done {
-		return Result{}, &c.Refusal
+	if c.Rejection.Code != Done {
+		return Result{}, &c.Rejection
 	}
-	return Result{}, reject(ErrCancelled, "the write was canceled before it was executed")
+	return Result{}, reject(ErrCanceled, "the write was canceled before it was executed")
 }
 
 // ExpiredClients returns up to limit clients that have been inactive for their TTL. It stops early
@@ -276,8 +276,8 @@ func (tx *Txn) cancelWrite(c CancelWrite) (Result, *Error) {
 func (s *State) ExpiredClients(now Millis, limit int) (due []ClientActivity) {
 	held := 0
 	for c := range s.Clients() {
-		if now-c.Active >= c.TTL {
-			due = append(due, ClientActivity{ID: c.ID, ActiveAt: c.ActiveAt})
+		if now-c.ActiveTime >= c.TTL {
+			due = append(due, ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
 			keys, _ := s.sessions.get(c.ID)
 			held += len(keys)
 		}

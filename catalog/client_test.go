@@ -39,7 +39,7 @@ func TestClient_DenseIDs(t *testing.T) {
 	}
 	c, _ := h.last.Client(3)
 	h.env.Lease += ClientTTL
-	h.must(ExpireClients{Clients: []ClientActivity{{3, c.ActiveAt}}})
+	h.must(ExpireClients{Clients: []ClientActivity{{3, c.ActiveRevision}}})
 	if got := h.client(); got != 4 {
 		t.Errorf("client %d after an expiry, want 4", got)
 	}
@@ -134,7 +134,7 @@ func TestClient_TTL(t *testing.T) {
 		var c ExpireClients
 		for _, id := range []ClientID{long, short} {
 			v, _ := h.last.Client(id)
-			c.Clients = append(c.Clients, ClientActivity{id, v.ActiveAt})
+			c.Clients = append(c.Clients, ClientActivity{id, v.ActiveRevision})
 		}
 		return c
 	}
@@ -162,7 +162,7 @@ func TestClient_Expired(t *testing.T) {
 	id := h.client()
 	h.as(id, 1, 0).must(put)
 	c, _ := h.last.Client(id)
-	seen := ClientActivity{id, c.ActiveAt}
+	seen := ClientActivity{id, c.ActiveRevision}
 	h.as(0, 0, 0)
 	h.env.Lease += ClientTTL - 1
 	h.unchanged(ExpireClients{Clients: []ClientActivity{seen}}) // not old enough
@@ -171,7 +171,7 @@ func TestClient_Expired(t *testing.T) {
 	h.env.Lease += ClientTTL
 	h.unchanged(ExpireClients{Clients: []ClientActivity{seen}}) // the client has been active since
 	c, _ = h.last.Client(id)
-	res := h.must(ExpireClients{Clients: []ClientActivity{{id, c.ActiveAt}, {id, c.ActiveAt}, {77, 1}}})
+	res := h.must(ExpireClients{Clients: []ClientActivity{{id, c.ActiveRevision}, {id, c.ActiveRevision}, {77, 1}}})
 	if !res.Changed {
 		t.Error("nothing expired")
 	}
@@ -382,7 +382,7 @@ func TestCancelWrite(t *testing.T) {
 	if got, _ := h.as(id, 1, 0).try(CancelWrite{}); !cmp.Equal(done, got) {
 		t.Errorf("cancel after execution: %+v, want %+v", got, done)
 	}
-	never := h.as(id, 2, 0).mustReject(ErrCancelled, CancelWrite{})
+	never := h.as(id, 2, 0).mustReject(ErrCanceled, CancelWrite{})
 	if got, _ := h.as(id, 2, 0).try(PutKV{Key: "never"}); !cmp.Equal(never, got) {
 		t.Errorf("execution after cancel: %+v, want %+v", got, never)
 	}
@@ -395,7 +395,7 @@ func TestCancelWrite(t *testing.T) {
 // ID of another principal.
 func TestClient_OtherPrincipal(t *testing.T) {
 	h := newHistory(t)
-	h.must(Grant{Principal: "root", Right: Right{Role: Operator, Database: AllDatabases}})
+	h.must(Grant{Principal: "root", Permission: Permission{Role: Operator, Database: AllDatabases}})
 	h.env.Actor = "alice"
 	id := h.client()
 	h.env.Actor = "dave"

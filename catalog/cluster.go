@@ -10,10 +10,10 @@ type Cluster struct {
 	// Coordinator is the coordinator epoch of that term.
 	Coordinator CoordinatorEpoch
 	// Leader is the ID of the node that announced Term.
-	Leader  string
-	Level   FeatureLevel
-	Limits  Limits
-	Members MemberSettings
+	Leader         string
+	Level          FeatureLevel
+	Limits         Limits
+	MemberSettings MemberSettings
 	Clocks
 	// The next ID of each kind. These counters never decrease.
 	NextTable     TableID

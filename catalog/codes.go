@@ -134,7 +134,7 @@ const (
 	ErrKeyNotExist Code = 1021
 	// ErrCanceled means that the client canceled the write before it was executed. It will never be
 	// executed.
-	ErrCancelled Code = 1022
+	ErrCanceled Code = 1022
 	// ErrGracePeriod rejects a session key or a tablet server registration while locks or leases from
 	// before a restore may still be in use. Retry as a new command after the time that GraceRemaining
 	// returns.
@@ -240,7 +240,7 @@ var codeNames = map[Code]string{
 	ErrTableImporting:                      "TABLE_IMPORTING",
 	ErrInvalidArgument:                     "INVALID_ARGUMENT",
 	ErrKeyNotExist:                         "KEY_NOT_EXIST",
-	ErrCancelled:                           "CANCELLED",
+	ErrCanceled:                            "CANCELLED",
 	ErrGracePeriod:                         "GRACE_PERIOD",
 }
 

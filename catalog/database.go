@@ -4,13 +4,13 @@ import "slices"
 
 // Database is a namespace for tables.
 type Database struct {
-	Name          string
-	Comment       string
-	Properties    []Property
-	Created, Wall Millis // Unix times
-	CreatedAt     Revision
-	Revision      Revision // of the last change
-	Limits        Limits   // zero fields are inherited from the cluster
+	Name                   string
+	Comment                string
+	Properties             []Property
+	CreateTime, UpdateTime Millis // Unix times
+	CreateRevision         Revision
+	Revision               Revision // of the last change
+	Limits                 Limits   // zero fields are inherited from the cluster
 	hashed
 }
 
@@ -41,7 +41,7 @@ func (tx *Txn) createDatabase(c CreateDatabase) (Result, *Error) {
 	}
 	now := tx.s.cluster.Wall
 	tx.putDatabase(nil, &Database{
-		Name: c.Name, Comment: c.Comment, Properties: props, Created: now, Wall: now, CreatedAt: tx.rev, Revision: tx.rev,
+		Name: c.Name, Comment: c.Comment, Properties: props, CreateTime: now, UpdateTime: now, CreateRevision: tx.rev, Revision: tx.rev,
 	})
 	return Result{Changed: true}, nil
 }
@@ -80,7 +80,7 @@ func (tx *Txn) alterDatabase(c AlterDatabase) (Result, *Error) {
 		return Result{}, nil
 	}
 	n := *d
-	n.Comment, n.Properties, n.Wall, n.Revision = comment, props, tx.s.cluster.Wall, tx.rev
+	n.Comment, n.Properties, n.UpdateTime, n.Revision = comment, props, tx.s.cluster.Wall, tx.rev
 	tx.putDatabase(d, &n)
 	return Result{Changed: true}, nil
 }

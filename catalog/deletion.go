@@ -42,7 +42,7 @@ func (tx *Txn) ackDeletion(c AckDeletion) (Result, *Error) {
 		}
 		n := *d
 		n.Pending, n.Revision = slices.Clone(d.Pending), tx.rev
-		if n.Pending[i].Tries++; !o.Failed || n.Pending[i].Tries >= maxDeletionTries {
+		if n.Pending[i].Attempts++; !o.Failed || n.Pending[i].Attempts >= maxDeletionTries {
 			n.Pending = slices.Delete(n.Pending, i, i+1)
 		}
 		tx.putPending(d, &n)
@@ -106,7 +106,7 @@ func (tx *Txn) movedAway(ref BucketRef, ids []ServerID) {
 	}
 	d.Pending = append(pendingOf(holders), d.Pending...)
 	slices.SortFunc(d.Pending, func(a, b PendingDeletion) int { return int(a.Server) - int(b.Server) })
-	d.Dropped, d.Revision = tx.s.cluster.Wall, tx.rev
+	d.DropTime, d.Revision = tx.s.cluster.Wall, tx.rev
 	tx.putDropped(old, &d)
 }
 

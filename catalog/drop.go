@@ -15,7 +15,7 @@ type DroppedObject struct {
 	Buckets int32
 	Epoch   Epoch
 	// DropTime is the Unix time of the drop.
-	Dropped  Millis
+	DropTime Millis
 	Revision Revision
 	// Pending lists the servers that have not acknowledged the deletion, sorted by ID.
 	Pending []PendingDeletion
@@ -24,8 +24,8 @@ type DroppedObject struct {
 
 // PendingDeletion is a server that still holds replicas of a dropped object.
 type PendingDeletion struct {
-	Server ServerID
-	Tries  uint8
+	Server   ServerID
+	Attempts uint8
 }
 
 // Limits on what one command removes. A larger table is marked as dropped and then purged in steps
@@ -68,7 +68,7 @@ func (tx *Txn) removeTable(t *Table, budget *dropBudget) {
 	left := *budget
 	if count > left.partitions || tx.take(t.ID, &left) < count {
 		n := *t
-		n.Dropped, n.Import, n.Revision, n.Wall = true, ImportID{}, tx.rev, tx.s.cluster.Wall
+		n.Dropped, n.Import, n.Revision, n.UpdateTime = true, ImportID{}, tx.rev, tx.s.cluster.Wall
 		tx.putTable(t, &n)
 		return
 	}
@@ -117,7 +117,7 @@ func (tx *Txn) removePartitions(id TableID, n int) {
 // servers are listed.
 func (tx *Txn) recordDrop(t *Table) {
 	d := &DroppedObject{
-		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, Dropped: tx.s.cluster.Wall, Revision: tx.rev,
+		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.s.cluster.Wall, Revision: tx.rev,
 	}
 	holders := map[ServerID]bool{}
 	tx.addHolders(holders, t.Placement)
@@ -256,7 +256,7 @@ func (tx *Txn) dropPartition(t *Table, p *Partition) {
 	tx.recordPast(p, count)
 	tx.putDropped(nil, &DroppedObject{
 		Table: t.ID, Partition: Some(p.ID), Path: t.Path, Name: p.Name, Buckets: count, Epoch: p.Epoch,
-		Dropped: tx.s.cluster.Wall, Revision: tx.rev, Pending: pendingOf(holders),
+		DropTime: tx.s.cluster.Wall, Revision: tx.rev, Pending: pendingOf(holders),
 	})
 }
 
@@ -306,7 +306,7 @@ func (s *State) expiredRecords(before Millis, limit int) []*DroppedObject {
 			return false
 		}
 		// A record with a future timestamp was written while the clock was wrong.
-		if (d.Dropped < before || d.Dropped > s.cluster.Wall) && !s.stillNeeded(d) {
+		if (d.DropTime < before || d.DropTime > s.cluster.Wall) && !s.stillNeeded(d) {
 			out = append(out, d)
 		}
 		return true

@@ -135,7 +135,7 @@ func millionPartitions(tb testing.TB, legacy bool) *State {
 	l.Add(d)
 	l.Add(t)
 	for i := range PartitionID(1_000_000) {
-		p := &Partition{ID: i, Name: utoa(uint64(1_000_000 + i)), Buckets: 4, CreatedAt: 3, Revision: 3}
+		p := &Partition{ID: i, Name: utoa(uint64(1_000_000 + i)), Buckets: 4, CreateRevision: 3, Revision: 3}
 		if legacy {
 			p.Buckets, p.Legacy, p.Imported = 0, true, true
 		}

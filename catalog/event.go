@@ -18,7 +18,7 @@ const (
 	ObjectRebalance
 	ObjectImport
 	ObjectClient
-	ObjectStored
+	ObjectRemoteStorage
 	ObjectPrincipal
 	ObjectPast
 )
@@ -28,22 +28,22 @@ var objects = [...]struct {
 	name string
 	make func() Object
 }{
-	0:               {"none", func() Object { return nil }},
-	ObjectCluster:   {"cluster", func() Object { return new(Cluster) }},
-	ObjectDatabase:  {"database", func() Object { return new(Database) }},
-	ObjectTable:     {"table", func() Object { return new(Table) }},
-	ObjectPartition: {"partition", func() Object { return new(Partition) }},
-	ObjectServer:    {"server", func() Object { return new(Server) }},
-	ObjectMember:    {"member", func() Object { return new(Member) }},
-	ObjectKeyValue:  {"kv", func() Object { return new(KeyValue) }},
-	ObjectCounter:   {"counter", func() Object { return new(Counter) }},
-	ObjectDropped:   {"dropped", func() Object { return new(DroppedObject) }},
-	ObjectRebalance: {"rebalance", func() Object { return new(Rebalance) }},
-	ObjectImport:    {"import", func() Object { return new(Import) }},
-	ObjectClient:    {"client", func() Object { return new(Client) }},
-	ObjectStored:    {"stored", func() Object { return new(Stored) }},
-	ObjectPrincipal: {"principal", func() Object { return new(Principal) }},
-	ObjectPast:      {"past", func() Object { return new(PastPartition) }},
+	0:                   {"none", func() Object { return nil }},
+	ObjectCluster:       {"cluster", func() Object { return new(Cluster) }},
+	ObjectDatabase:      {"database", func() Object { return new(Database) }},
+	ObjectTable:         {"table", func() Object { return new(Table) }},
+	ObjectPartition:     {"partition", func() Object { return new(Partition) }},
+	ObjectServer:        {"server", func() Object { return new(Server) }},
+	ObjectMember:        {"member", func() Object { return new(Member) }},
+	ObjectKeyValue:      {"kv", func() Object { return new(KeyValue) }},
+	ObjectCounter:       {"counter", func() Object { return new(Counter) }},
+	ObjectDropped:       {"dropped", func() Object { return new(DroppedObject) }},
+	ObjectRebalance:     {"rebalance", func() Object { return new(Rebalance) }},
+	ObjectImport:        {"import", func() Object { return new(Import) }},
+	ObjectClient:        {"client", func() Object { return new(Client) }},
+	ObjectRemoteStorage: {"stored", func() Object { return new(RemoteStorage) }},
+	ObjectPrincipal:     {"principal", func() Object { return new(Principal) }},
+	ObjectPast:          {"past", func() Object { return new(PastPartition) }},
 }
 
 // String returns the name used in JSON.
@@ -79,7 +79,7 @@ func (*DroppedObject) Object() ObjectKind { return ObjectDropped }
 func (*Rebalance) Object() ObjectKind     { return ObjectRebalance }
 func (*Import) Object() ObjectKind        { return ObjectImport }
 func (*Client) Object() ObjectKind        { return ObjectClient }
-func (*Stored) Object() ObjectKind        { return ObjectStored }
+func (*RemoteStorage) Object() ObjectKind { return ObjectRemoteStorage }
 func (*Principal) Object() ObjectKind     { return ObjectPrincipal }
 func (*PastPartition) Object() ObjectKind { return ObjectPast }
 
@@ -98,9 +98,9 @@ func (c Change) Kind() ObjectKind {
 // Event describes all changes made by one command. It is immutable. A command that changes nothing
 // produces no event.
 type Event struct {
-	Revision Revision
-	Kind     Kind
-	Wall     Millis
-	Actor    string
-	Changes  []Change `codec:"-"`
+	Revision   Revision
+	Kind       Kind
+	CommitTime Millis
+	Actor      string
+	Changes    []Change `codec:"-"`
 }

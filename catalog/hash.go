@@ -99,7 +99,7 @@ func (h *hasher) bucket(p *Placement, i int) uint64 {
 var noBucket BucketState
 
 // stored returns the hash of a RemoteStorage row, including its snapshots.
-func (h *hasher) stored(r *Stored) uint64 {
+func (h *hasher) stored(r *RemoteStorage) uint64 {
 	sum := h.row(r)
 	for i := range r.Snapshots {
 		sum += h.snapshots(r, BucketID(i))
@@ -108,11 +108,11 @@ func (h *hasher) stored(r *Stored) uint64 {
 }
 
 // snapshots returns the hash of one bucket's snapshots, or 0 if there are none.
-func (h *hasher) snapshots(r *Stored, bucket BucketID) uint64 {
+func (h *hasher) snapshots(r *RemoteStorage, bucket BucketID) uint64 {
 	if int(bucket) >= len(r.Snapshots) || len(r.Snapshots[bucket]) == 0 {
 		return 0
 	}
-	return codec.Hash(&r.Snapshots[bucket], uint64(ObjectStored), codec.Hash(BucketRef{r.Table, r.Partition, bucket}))
+	return codec.Hash(&r.Snapshots[bucket], uint64(ObjectRemoteStorage), codec.Hash(BucketRef{r.Table, r.Partition, bucket}))
 }
 
 // result returns the hash of a client's stored result. It excludes the message, because two builds

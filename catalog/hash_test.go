@@ -8,10 +8,10 @@ import (
 
 // unhashed lists the fields that are excluded from the hash of their row, with the reason.
 var unhashed = map[string]string{
-	"Client.gen":       "tracks in-memory ownership of the record",
-	"Client.results":   "hashed individually, see Result",
-	"Result.Message":   "wording depends on the build",
-	"Stored.Snapshots": "hashed by bucket",
+	"Client.gen":              "tracks in-memory ownership of the record",
+	"Client.results":          "hashed individually, see Result",
+	"Result.Message":          "wording depends on the build",
+	"RemoteStorage.Snapshots": "hashed by bucket",
 }
 
 // Changing any field of any row, including list elements, changes the row's hash. A row and its
@@ -55,7 +55,7 @@ func TestHash_EveryField(t *testing.T) {
 	}
 	check("Result", r, func() uint64 { return h.result(1, 1, r) })
 	s := &BucketSnapshot{}
-	check("BucketSnapshot", s, func() uint64 { return h.snapshots(&Stored{Snapshots: [][]BucketSnapshot{{*s}}}, 0) })
+	check("BucketSnapshot", s, func() uint64 { return h.snapshots(&RemoteStorage{Snapshots: [][]BucketSnapshot{{*s}}}, 0) })
 }
 
 // During an upgrade, nodes may word a rejection differently. They must still have the same state
@@ -64,7 +64,7 @@ func TestHash_IgnoresMessageWording(t *testing.T) {
 	hash := func(message string) uint64 {
 		h := newHistory(t)
 		id := h.client()
-		h.as(id, 1, 0).mustReject(ErrKeyNotExist, CancelWrite{Refusal: Error{Code: ErrKeyNotExist, Message: message}}, message)
+		h.as(id, 1, 0).mustReject(ErrKeyNotExist, CancelWrite{Rejection: Error{Code: ErrKeyNotExist, Message: message}}, message)
 		return h.last.Hash()
 	}
 	if hash("key \"a\" does not exist") != hash("there is no key \"a\"") {

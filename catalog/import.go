@@ -63,13 +63,13 @@ type ImportTable struct {
 // ImportPartition is a partition from an export. Its replicas are assigned when the import of its
 // table is complete.
 type ImportPartition struct {
-	Table   TableID
-	ID      PartitionID
-	Name    string
-	Buckets int32
-	Legacy  bool
-	Epoch   Epoch
-	Created Millis
+	Table      TableID
+	ID         PartitionID
+	Name       string
+	Buckets    int32
+	Legacy     bool
+	Epoch      Epoch
+	CreateTime Millis
 	// Past marks a dropped partition, for which only Name and Buckets are kept. It must follow the
 	// historical partition of its table.
 	Past bool
@@ -145,7 +145,7 @@ func (im *importer) databases() *Error {
 		}
 		d.Properties = props
 		if have, ok := im.tx.s.databases.get(d.Name); ok {
-			if have.Comment != d.Comment || !slices.Equal(have.Properties, d.Properties) || have.Limits != d.Limits || have.Created != d.Created {
+			if have.Comment != d.Comment || !slices.Equal(have.Properties, d.Properties) || have.Limits != d.Limits || have.CreateTime != d.CreateTime {
 				return reject(ErrDatabaseAlreadyExist, "database %s already exists and differs from the import", d.Name)
 			}
 			continue
@@ -156,7 +156,7 @@ func (im *importer) databases() *Error {
 		if err := checkLimits(d.Limits); err != nil {
 			return err
 		}
-		d.CreatedAt, d.Revision, d.hash = im.tx.rev, im.tx.rev, 0
+		d.CreateRevision, d.Revision, d.hash = im.tx.rev, im.tx.rev, 0
 		im.tx.putDatabase(nil, &d)
 	}
 	return nil
@@ -225,8 +225,8 @@ func (im *importer) checkTable(t *Table, limits Limits) (*Table, *Error) {
 	if err != nil {
 		return nil, err
 	}
-	n.ID, n.Created, n.Wall = t.ID, t.Created, t.Wall
-	n.CreatedAt, n.Revision, n.Import = im.tx.rev, im.tx.rev, im.c.Import
+	n.ID, n.CreateTime, n.UpdateTime = t.ID, t.CreateTime, t.UpdateTime
+	n.CreateRevision, n.Revision, n.Import = im.tx.rev, im.tx.rev, im.c.Import
 	n.History = slices.Clone(t.History)
 	for i := range n.History {
 		n.History[i].Revision = im.tx.rev

@@ -24,7 +24,7 @@ func (im *importer) partition(r *ImportPartition) *Error {
 		return im.past(t, r)
 	}
 	if have, ok := im.tx.s.Partition(t.ID, r.Name); ok {
-		if have.ID != r.ID || have.Buckets != r.Buckets || have.Legacy != r.Legacy || have.Epoch != r.Epoch || have.Created != r.Created {
+		if have.ID != r.ID || have.Buckets != r.Buckets || have.Legacy != r.Legacy || have.Epoch != r.Epoch || have.CreateTime != r.CreateTime {
 			return reject(ErrPartitionAlreadyExists, "partition '%s' of table %s already exists with ID %d and differs from the import", r.Name, t.Path, have.ID)
 		}
 		return nil
@@ -37,8 +37,8 @@ func (im *importer) partition(r *ImportPartition) *Error {
 	}
 	p := &Partition{
 		ID: r.ID, Table: r.Table, Name: r.Name, Buckets: r.Buckets, Legacy: r.Legacy, Imported: true,
-		Epoch: r.Epoch, Created: r.Created,
-		CreatedAt: im.tx.rev, Revision: im.tx.rev,
+		Epoch: r.Epoch, CreateTime: r.CreateTime,
+		CreateRevision: im.tx.rev, Revision: im.tx.rev,
 	}
 	im.tx.putPartition(nil, p)
 	im.tx.s.cluster.NextPartition = max(im.tx.s.cluster.NextPartition, p.ID+1)
@@ -141,7 +141,7 @@ func (im *importer) keyValues() *Error {
 			continue
 		}
 		im.tx.putKeyValue(nil, &KeyValue{
-			Key: r.Key, Value: r.Value, Version: r.Version, CreatedAt: im.tx.rev, Revision: im.tx.rev, Wall: im.tx.s.cluster.Wall,
+			Key: r.Key, Value: r.Value, Version: r.Version, CreateRevision: im.tx.rev, Revision: im.tx.rev, UpdateTime: im.tx.s.cluster.Wall,
 		})
 	}
 	return nil
@@ -275,7 +275,9 @@ func checkVersions(t *Table) *Error {
 // placement and Import are not compared.
 func tableDifference(have, row *Table) string {
 	same := func(a, b Schema) bool { return a.ID == b.ID && slices.Equal(a.Columns, b.Columns) }
-	entry := func(a, b LayoutEntry) bool { return a.Epoch == b.Epoch && a.Buckets == b.Buckets && a.Wall == b.Wall }
+	entry := func(a, b LayoutEntry) bool {
+		return a.Epoch == b.Epoch && a.Buckets == b.Buckets && a.UpdateTime == b.UpdateTime
+	}
 	for _, f := range []struct {
 		name string
 		same bool
@@ -292,7 +294,7 @@ func tableDifference(have, row *Table) string {
 		{"properties", slices.Equal(have.Properties, row.Properties)},
 		{"custom properties", slices.Equal(have.CustomProperties, row.CustomProperties)},
 		{"comment", have.Comment == row.Comment},
-		{"creation time", have.Created == row.Created},
+		{"creation time", have.CreateTime == row.CreateTime},
 	} {
 		if !f.same {
 			return f.name

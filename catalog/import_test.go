@@ -11,11 +11,11 @@ var importID = ImportID{Incarnation: Incarnation{Number: 7, Random: 9}, Revision
 // exported returns a table row as it appears in an export.
 func exported(id TableID, path string, buckets int32, edit ...func(*Table)) ImportTable {
 	t := Table{
-		ID: id, Path: path, NextColumn: 2, Buckets: buckets, Created: 5, Wall: 6,
+		ID: id, Path: path, NextColumn: 2, Buckets: buckets, CreateTime: 5, UpdateTime: 6,
 		Schemas:    []Schema{{ID: 1, Columns: []Column{{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"}}}},
 		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 		Properties: []Property{{PropReplication, "1"}},
-		History:    []LayoutEntry{{Epoch: 0, Buckets: buckets, Revision: 3, Wall: 5}},
+		History:    []LayoutEntry{{Epoch: 0, Buckets: buckets, Revision: 3, UpdateTime: 5}},
 	}
 	for _, f := range edit {
 		f(&t)
@@ -28,7 +28,7 @@ func rescaled(buckets int32, legacy Opt[int32]) func(*Table) {
 	return func(t *Table) {
 		t.Epoch++
 		t.Buckets, t.LegacyCount = buckets, legacy
-		t.History = append(t.History, LayoutEntry{Epoch: t.Epoch, Buckets: buckets, Wall: 6})
+		t.History = append(t.History, LayoutEntry{Epoch: t.Epoch, Buckets: buckets, UpdateTime: 6})
 	}
 }
 
@@ -52,11 +52,11 @@ func TestImport_Batches(t *testing.T) {
 	h := newHistory(t)
 	first := ImportBatch{
 		Import: importID, Counters: Some(ImportCounters{NextTable: 10, NextPartition: 100}),
-		Databases: []Database{{Name: "shop", Comment: "c", Limits: Limits{Buckets: 64}, Created: 4}},
+		Databases: []Database{{Name: "shop", Comment: "c", Limits: Limits{Buckets: 64}, CreateTime: 4}},
 		Tables:    []ImportTable{exported(5, "shop.orders", 4), exported(6, "shop.clicks", 2)},
 	}
 	second := ImportBatch{Import: importID, Skip: 3, Partitions: []ImportPartition{
-		legacyRow(5, 21, "l1"), {Table: 6, ID: 20, Name: "p", Buckets: 2, Created: 8}, legacyRow(5, 22, "l2"),
+		legacyRow(5, 21, "l1"), {Table: 6, ID: 20, Name: "p", Buckets: 2, CreateTime: 8}, legacyRow(5, 22, "l2"),
 	}}
 	third := ImportBatch{
 		Import: importID, Skip: 6, Last: true, KeyValues: []ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 9}},
@@ -94,7 +94,7 @@ func TestImport_Batches(t *testing.T) {
 	if n, _ := h.last.Counter("n"); n.Next != 50 {
 		t.Errorf("counter %+v", n)
 	}
-	if got := h.table("shop.orders"); got.Importing() || got.History[0].Revision >= h.rev || got.Created != 5 || got.Wall != 6 {
+	if got := h.table("shop.orders"); got.Importing() || got.History[0].Revision >= h.rev || got.CreateTime != 5 || got.UpdateTime != 6 {
 		t.Errorf("table %+v", got)
 	}
 	h.must(RescaleTable{Table: "shop.orders", Buckets: 6})

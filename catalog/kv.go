@@ -17,8 +17,8 @@ type KeyValue struct {
 	// not exist.
 	Version uint64
 	// CreateRevision and Revision are the revisions of the key's creation and last change.
-	CreatedAt, Revision Revision
-	Wall                Millis
+	CreateRevision, Revision Revision
+	UpdateTime               Millis
 	// Session is the client that owns the key, or 0. The key is deleted when that client expires or
 	// is closed.
 	Session ClientID
@@ -55,9 +55,9 @@ func (tx *Txn) expectVersion(key string, want Opt[uint64]) *Error {
 
 func (tx *Txn) writeKV(key string, value []byte, session ClientID) uint64 {
 	old, _ := tx.s.kv.get(key)
-	v := &KeyValue{Key: key, Value: value, Version: 1, CreatedAt: tx.rev, Revision: tx.rev, Wall: tx.s.cluster.Wall, Session: session}
+	v := &KeyValue{Key: key, Value: value, Version: 1, CreateRevision: tx.rev, Revision: tx.rev, UpdateTime: tx.s.cluster.Wall, Session: session}
 	if old != nil {
-		v.Version, v.CreatedAt = old.Version+1, old.CreatedAt
+		v.Version, v.CreateRevision = old.Version+1, old.CreateRevision
 	}
 	tx.putKeyValue(old, v)
 	if session != 0 {
@@ -77,7 +77,7 @@ func (tx *Txn) checkSessions(ops []OpKV) *Error {
 			continue
 		}
 		if _, ok := tx.ownClient(o.Session); !ok {
-			return SessionEnded(o.Session)
+			return SessionExpired(o.Session)
 		}
 		if err := tx.s.cluster.SessionGrace.check(tx.s.cluster.Lease, "locks and other session keys"); err != nil {
 			return err
@@ -101,17 +101,17 @@ func (tx *Txn) checkSessions(ops []OpKV) *Error {
 
 // SessionExpired returns the error for a command that refers to an expired or closed session. Its
 // Current field is never 0; see [ClientGone].
-func SessionEnded(id ClientID) *Error {
+func SessionExpired(id ClientID) *Error {
 	return &Error{Code: ErrSessionExpired, Current: uint64(id), Message: "session " + utoa(uint64(id)) + " has expired or was closed"}
 }
 
 // SessionError returns the outcome of a session renewal in the RenewLeases command at the given
 // revision: nil if the session was renewed then or later, and ErrSessionExpired otherwise.
 func (s *State) SessionError(id ClientID, at Revision) error {
-	if c, ok := s.clients.get(id); ok && c.ActiveAt >= at {
+	if c, ok := s.clients.get(id); ok && c.ActiveRevision >= at {
 		return nil
 	}
-	return SessionEnded(id)
+	return SessionExpired(id)
 }
 
 // checkKeyQuota checks operations on distinct keys against the quota.

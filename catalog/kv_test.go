@@ -26,7 +26,7 @@ func TestKV_Versions(t *testing.T) {
 	put(2, Opt[uint64]{}, "a") // writing the same value increments the version
 	put(3, Some[uint64](2), "b")
 	v, _ := h.last.KeyValue("k")
-	if string(v.Value) != "b" || v.CreatedAt >= v.Revision || v.Revision != h.rev {
+	if string(v.Value) != "b" || v.CreateRevision >= v.Revision || v.Revision != h.rev {
 		t.Errorf("row %+v", v)
 	}
 	h.mustReject(ErrVersionConflict, DeleteKV{Key: "k", ExpectedVersion: Some[uint64](2)})

@@ -25,7 +25,7 @@ func (tx *Txn) renewLeases(c RenewLeases) (Result, *Error) {
 			continue
 		}
 		v := *old
-		v.Renewed, v.RenewedAt = tx.s.cluster.Lease, tx.rev
+		v.RenewTime, v.RenewRevision = tx.s.cluster.Lease, tx.rev
 		known := tx.poolKnown
 		tx.putServer(old, &v, true)
 		tx.poolKnown = known // a renewal does not change which servers are eligible
@@ -50,7 +50,7 @@ func (s *State) RenewalError(l Lease, at Revision) error {
 		return noLease(l.ID, l.Incarnation, "is not registered")
 	case v.Incarnation != l.Incarnation:
 		return replacedBy(v, l.Incarnation)
-	case !v.Live || v.RenewedAt < at:
+	case !v.Live || v.RenewRevision < at:
 		return noLease(l.ID, l.Incarnation, "has an expired lease")
 	}
 	return nil
@@ -75,9 +75,9 @@ func noLease(id ServerID, incarnation ServerIncarnation, why string) *Error {
 
 // Expiry identifies a tablet server and its last renewal as seen by the proposer.
 type Expiry struct {
-	ID          ServerID
-	Incarnation ServerIncarnation
-	RenewedAt   Revision
+	ID            ServerID
+	Incarnation   ServerIncarnation
+	RenewRevision Revision
 }
 
 // ExpireServers marks servers as not live and elects new leaders for the buckets that they led. It
@@ -89,8 +89,8 @@ func (tx *Txn) expireServers(c ExpireServers) (Result, *Error) {
 	var gone []ServerID
 	for _, e := range c.Servers {
 		old, ok := tx.s.servers.get(e.ID)
-		if !ok || !old.Live || old.Incarnation != e.Incarnation || old.RenewedAt != e.RenewedAt ||
-			tx.s.cluster.Lease-old.Renewed < old.TTL {
+		if !ok || !old.Live || old.Incarnation != e.Incarnation || old.RenewRevision != e.RenewRevision ||
+			tx.s.cluster.Lease-old.RenewTime < old.TTL {
 			continue
 		}
 		v := *old
@@ -233,8 +233,8 @@ func (tx *Txn) changedPlacement(standby bool, p *Placement, sum placementSum, on
 // lease clock time. Each Expiry includes the last renewal, so a later renewal invalidates it.
 func (s *State) ExpiredServers(now Millis, limit int) (due []Expiry) {
 	for v := range s.Servers() {
-		if v.Live && now-v.Renewed >= v.TTL {
-			due = append(due, Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewedAt: v.RenewedAt})
+		if v.Live && now-v.RenewTime >= v.TTL {
+			due = append(due, Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision})
 		}
 		if len(due) >= limit {
 			break

@@ -68,7 +68,7 @@ func (tx *Txn) setLimits(c SetLimits) (Result, *Error) {
 			return Result{}, nil
 		}
 		n := *d
-		n.Limits, n.Revision, n.Wall = l, tx.rev, tx.s.cluster.Wall
+		n.Limits, n.Revision, n.UpdateTime = l, tx.rev, tx.s.cluster.Wall
 		tx.putDatabase(d, &n)
 		return Result{Changed: true}, nil
 	}

@@ -104,7 +104,7 @@ func (l *Loader) Add(o Object) {
 		b.putImport(nil, r)
 	case *DroppedObject:
 		b.putDropped(nil, r)
-	case *Stored:
+	case *RemoteStorage:
 		b.s.hash += b.hash.stored(r)
 		b.charge(r, storedSize(r))
 		b.s.stored.set(b.s.gen, r.key(), r)

@@ -98,7 +98,7 @@ type SetMemberSettings struct {
 }
 
 func (tx *Txn) setMemberSettings(c SetMemberSettings) (Result, *Error) {
-	s := tx.s.cluster.Members
+	s := tx.s.cluster.MemberSettings
 	if c.Voters.Set {
 		s.Voters = c.Voters.V
 	}
@@ -112,11 +112,11 @@ func (tx *Txn) setMemberSettings(c SetMemberSettings) (Result, *Error) {
 		return Result{}, reject(ErrInvalidArgument, "invalid removal delay %s: want %s to %s, or 0 for the default of %s",
 			duration(s.RemoveAfter), duration(MinRemoveAfter), duration(maxRemoveAfter), duration(DefaultRemoveAfter))
 	}
-	if s == tx.s.cluster.Members {
+	if s == tx.s.cluster.MemberSettings {
 		return Result{}, nil
 	}
 	before := tx.clusterRow()
-	tx.s.cluster.Members = s
+	tx.s.cluster.MemberSettings = s
 	tx.change(before, tx.clusterRow())
 	return Result{Changed: true}, nil
 }

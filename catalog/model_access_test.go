@@ -18,11 +18,11 @@ func (p *modelPrincipal) dump(name string) string {
 
 func dumpPrincipal(p *Principal) string {
 	m := modelPrincipal{rights: map[string]bool{}, tokens: map[string]uint64{}}
-	for _, r := range p.Rights {
+	for _, r := range p.Permissions {
 		m.rights[r.Database+" "+r.Role.String()] = true
 	}
 	for _, t := range p.Tokens {
-		m.tokens[t.ID()] = uint64(t.Ends)
+		m.tokens[t.ID()] = uint64(t.ExpireTime)
 	}
 	return m.dump(p.Name)
 }
@@ -30,7 +30,7 @@ func dumpPrincipal(p *Principal) string {
 const modelOperator = "* operator"
 
 func (m *model) grant(c Grant) outcome {
-	right := c.Right.Database + " " + c.Right.Role.String()
+	right := c.Permission.Database + " " + c.Permission.Role.String()
 	if len(m.principals) == 0 && right != modelOperator {
 		return no(ErrInvalidArgument)
 	}
@@ -55,9 +55,9 @@ func (m *model) revoke(c Revoke) outcome {
 		return outcome{Changed: len(p.tokens) < before}
 	}
 	left := map[string]bool{}
-	if c.Right.Set {
+	if c.Permission.Set {
 		left = maps.Clone(p.rights)
-		delete(left, c.Right.V.Database+" "+c.Right.V.Role.String())
+		delete(left, c.Permission.V.Database+" "+c.Permission.V.Role.String())
 	}
 	if len(left) == len(p.rights) {
 		return outcome{}
@@ -95,13 +95,13 @@ func (r *modelRun) accessCommand(kind Kind) Command {
 	who := r.pick("principal", "ann", "bob", "cid")
 	hash := make([]byte, TokenHashBytes)
 	hash[0] = byte(r.between(1, 3))
-	right := Right{Role(r.between(1, 5)), AllDatabases}
-	if !right.Role.Everywhere() && r.coin("one database") {
+	right := Permission{Role(r.between(1, 5)), AllDatabases}
+	if !right.Role.ClusterWide() && r.coin("one database") {
 		right.Database = r.pick("db", "a", "b")
 	}
 	switch {
 	case kind == KindGrant:
-		return Grant{Principal: who, Right: right}
+		return Grant{Principal: who, Permission: right}
 	case kind == KindAddToken:
 		return AddToken{Principal: who, Hash: hash, TTL: one(r, []Millis{1, 6_000, 5_000_000})}
 	case r.between(0, 3) == 0:
@@ -109,5 +109,5 @@ func (r *modelRun) accessCommand(kind Kind) Command {
 	case r.between(0, 3) == 0:
 		return Revoke{Principal: who}
 	}
-	return Revoke{Principal: who, Right: Some(right)}
+	return Revoke{Principal: who, Permission: Some(right)}
 }

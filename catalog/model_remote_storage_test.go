@@ -162,7 +162,7 @@ func (r *modelRun) leads(ref BucketRef) (ServerID, LeaderEpoch, bool) {
 
 func dumpStored(s *State, t TableID, p Opt[PartitionID]) string {
 	var m modelStored
-	if r, ok := s.Stored(t, p); ok {
+	if r, ok := s.RemoteStorage(t, p); ok {
 		for _, o := range r.Offsets {
 			m.offsets = append(m.offsets, int64(o))
 		}

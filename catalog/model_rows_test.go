@@ -287,7 +287,7 @@ func (m *model) runOther(cmd Command) outcome {
 	case ExpireClients:
 		var res outcome
 		for _, a := range c.Clients {
-			if x := m.clients[uint64(a.ID)]; x != nil && x.activeAt == uint64(a.ActiveAt) && m.lease-x.active >= x.ttl {
+			if x := m.clients[uint64(a.ID)]; x != nil && x.activeAt == uint64(a.ActiveRevision) && m.lease-x.active >= x.ttl {
 				m.endClient(uint64(a.ID))
 				res.Changed = true
 			}

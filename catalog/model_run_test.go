@@ -324,7 +324,7 @@ func (r *modelRun) otherCommand(kind Kind) Command {
 	case KindExpireServers:
 		e := Expiry{ID: ServerID(r.between(0, 4))}
 		if v := r.m.servers[int(e.ID)]; v != nil { // the generator does not renew server leases
-			e.Incarnation, e.RenewedAt = ServerIncarnation(v.incarnation), Revision(v.incarnation)
+			e.Incarnation, e.RenewRevision = ServerIncarnation(v.incarnation), Revision(v.incarnation)
 		}
 		return ExpireServers{Servers: []Expiry{e}}
 	case KindTagServer:
@@ -366,7 +366,7 @@ func dump(s *State) []string {
 	c := s.Cluster()
 	out = append(out, fmt.Sprint("cluster ", c.Term, c.Coordinator, c.NextTable, c.NextPartition, c.NextClient, c.Lease, c.Wall, " at ", s.Revision()))
 	for d := range s.Databases() {
-		out = append(out, fmt.Sprintf("db %s %q %v rev %d created %d", d.Name, d.Comment, d.Properties, d.Revision, d.Created))
+		out = append(out, fmt.Sprintf("db %s %q %v rev %d created %d", d.Name, d.Comment, d.Properties, d.Revision, d.CreateTime))
 	}
 	replicas := func(p *Placement) (text string) {
 		if p != nil {
@@ -403,7 +403,7 @@ func dump(s *State) []string {
 		for range v.Results() {
 			n++
 		}
-		out = append(out, fmt.Sprintf("client %d %d active %d %d results %d", v.ID, v.Watermark, v.Active, v.ActiveAt, n))
+		out = append(out, fmt.Sprintf("client %d %d active %d %d results %d", v.ID, v.Watermark, v.ActiveTime, v.ActiveRevision, n))
 	}
 	return out
 }

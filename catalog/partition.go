@@ -21,10 +21,10 @@ type Partition struct {
 	// import.
 	Imported bool
 	// Epoch is the table's layout epoch at creation.
-	Epoch     Epoch
-	Created   Millis
-	CreatedAt Revision
-	Revision  Revision // of the last change of this row
+	Epoch          Epoch
+	CreateTime     Millis
+	CreateRevision Revision
+	Revision       Revision // of the last change of this row
 	// Placement is nil while unassigned.
 	Placement *Placement `hash:"-"`
 	hashed
@@ -255,7 +255,7 @@ func (tx *Txn) newPartition(t *Table, name string, assignment [][]ServerID) *Par
 		placement Placement
 	}{row: Partition{
 		ID: tx.s.cluster.NextPartition, Table: t.ID, Name: name, Buckets: t.Buckets, Epoch: t.Epoch,
-		Created: tx.s.cluster.Wall, CreatedAt: tx.rev, Revision: tx.rev,
+		CreateTime: tx.s.cluster.Wall, CreateRevision: tx.rev, Revision: tx.rev,
 	}}
 	row := &made.row
 	place := placer{tx: tx}

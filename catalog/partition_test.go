@@ -50,7 +50,7 @@ func TestPartitions_CreateListDrop(t *testing.T) {
 		t.Error(d)
 	}
 	d, ok := h.last.droppedParts.get(0)
-	if !ok || d.Name != "10" || d.Buckets != 3 || d.Dropped != h.env.Wall || len(d.Pending) != 0 {
+	if !ok || d.Name != "10" || d.Buckets != 3 || d.DropTime != h.env.Wall || len(d.Pending) != 0 {
 		t.Errorf("drop record: %+v, %v", d, ok)
 	}
 }

@@ -45,7 +45,7 @@ func BenchmarkLoseServer(b *testing.B) {
 	b.ResetTimer()
 	for range b.N {
 		batch := s.Begin()
-		_, ev := batch.Apply(s.Revision()+1, Envelope{Lease: 20_000}, ExpireServers{Servers: []Expiry{{42, v.Incarnation, v.RenewedAt}}})
+		_, ev := batch.Apply(s.Revision()+1, Envelope{Lease: 20_000}, ExpireServers{Servers: []Expiry{{42, v.Incarnation, v.RenewRevision}}})
 		if len(ev.Changes) < 1000 {
 			b.Fatalf("%d changes", len(ev.Changes))
 		}

@@ -32,7 +32,7 @@ func partitionRef(h *history, name string, bucket int) BucketRef {
 
 func lease(h *history, id int) Expiry {
 	v, _ := h.last.Server(ServerID(id))
-	return Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewedAt: v.RenewedAt}
+	return Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision}
 }
 
 // The buckets of a dead server get new leaders in one command and one event. Replicas do not move,
@@ -54,7 +54,7 @@ func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 		t.Errorf("a renewal emitted event %+v", ev)
 	}
 	stale := lease(h, int(dead))
-	stale.RenewedAt++
+	stale.RenewRevision++
 	h.unchanged(ExpireServers{Servers: []Expiry{stale}})
 	for _, o := range others { // a renewed lease does not expire, even if the command lists its server
 		h.unchanged(ExpireServers{Servers: []Expiry{lease(h, int(o.ID))}})

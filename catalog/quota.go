@@ -120,7 +120,7 @@ func (s *State) databaseOf(o Object) string {
 		t, _ = s.tableIDs.get(r.Table)
 	case *PastPartition:
 		t, _ = s.tableIDs.get(r.Table)
-	case *Stored:
+	case *RemoteStorage:
 		t, _ = s.tableIDs.get(r.Table)
 	}
 	if t == nil {
@@ -216,7 +216,7 @@ func (c *checker) usage() {
 	for o := range c.s.Rows() {
 		size := sizeOf(o)
 		switch r := o.(type) {
-		case *Stored:
+		case *RemoteStorage:
 			size = storedSize(r)
 		case *Client:
 			for _, result := range r.results.all {

@@ -32,7 +32,7 @@ func TestQuota_AtTheLimit(t *testing.T) {
 		CreatePartitions{Table: "shop.orders", Specs: dt("c")},
 		ImportBatch{Import: ImportID{Revision: 1}, Databases: []Database{{Name: "imported"}}},
 		RegisterServer{ID: 9, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000},
-		CommitSnapshots{Server: state.Leader, Incarnation: h.incarnation(state.Leader), Snapshots: []SnapshotCommit{{Bucket: bucket, Snapshot: BucketSnapshot{ID: 1, Place: "s3://x"}}}},
+		CommitSnapshots{Server: state.Leader, Incarnation: h.incarnation(state.Leader), Snapshots: []SnapshotCommit{{Bucket: bucket, Snapshot: BucketSnapshot{ID: 1, Location: "s3://x"}}}},
 	} {
 		before := h.last.Hash()
 		if h.mustReject(ErrNoSpace, cmd, "the cluster uses"); h.last.Hash() != before {
@@ -49,7 +49,7 @@ func TestQuota_AtTheLimit(t *testing.T) {
 		RegisterClient{},
 		RenewLeases{Leases: []Lease{{ID: 1, Incarnation: known.Incarnation}}},
 		RegisterServer{ID: 1, DirectoryID: known.DirectoryID, Listeners: []string{"a-longer-host-name:1"}, TTL: 10_000},
-		Grant{Principal: "ann", Right: Right{Operator, AllDatabases}},
+		Grant{Principal: "ann", Permission: Permission{Operator, AllDatabases}},
 		DropPartitions{Table: "shop.orders", Specs: dt("a")},
 		DropDatabase{Name: "shop", Cascade: true},
 	} {

@@ -13,9 +13,9 @@ type Rebalance struct {
 	Status RebalanceStatus
 	Moves  []Move
 	// InFlight is the maximum number of moves that copy data concurrently.
-	InFlight uint32
-	Started  Millis
-	Revision Revision
+	InFlight  uint32
+	StartTime Millis
+	Revision  Revision
 	hashed
 }
 
@@ -90,7 +90,7 @@ func (tx *Txn) startRebalance(c StartRebalance) (Result, *Error) {
 	if inFlight == 0 {
 		inFlight = DefaultInFlight
 	}
-	r := &Rebalance{ID: c.ID, Status: RebalanceRunning, Moves: moves, InFlight: inFlight, Started: tx.s.cluster.Wall, Revision: tx.rev}
+	r := &Rebalance{ID: c.ID, Status: RebalanceRunning, Moves: moves, InFlight: inFlight, StartTime: tx.s.cluster.Wall, Revision: tx.rev}
 	tx.putRebalance(r)
 	tx.stepPlan(r)
 	return Result{Changed: true, Count: int32(len(moves))}, nil
@@ -233,7 +233,7 @@ func (tx *Txn) reassign(c Reassign) (Result, *Error) {
 		}
 	}
 	r := &Rebalance{
-		ID: "reassign-" + utoa(uint64(tx.rev)), Status: RebalanceRunning, InFlight: MaxInFlight, Started: tx.s.cluster.Wall, Revision: tx.rev,
+		ID: "reassign-" + utoa(uint64(tx.rev)), Status: RebalanceRunning, InFlight: MaxInFlight, StartTime: tx.s.cluster.Wall, Revision: tx.rev,
 	}
 	if old := tx.s.running(); old != nil {
 		if r, err = tx.joined(old, moves); err != nil {
@@ -408,7 +408,7 @@ func (s *State) planStep(r *Rebalance, now Millis) planStep {
 			}
 		case MoveWaiting:
 			waiting = append(waiting, m)
-		case MoveDone, MoveGone:
+		case MoveDone, MoveDropped:
 		}
 	}
 	for _, m := range waiting {

@@ -71,7 +71,7 @@ func (m *placementModel) command() Command {
 			return RenewLeases{Leases: []Lease{{id, v.Incarnation}}}
 		}
 		m.env.Lease += 10_000
-		return ExpireServers{Servers: []Expiry{{id, v.Incarnation, v.RenewedAt}}}
+		return ExpireServers{Servers: []Expiry{{id, v.Incarnation, v.RenewRevision}}}
 	case 2:
 		return TagServer{IDs: ids(id), Tag: ServerTag(1 + m.r.IntN(2)), Remove: m.r.IntN(3) > 0}
 	case 3:

@@ -14,8 +14,8 @@ const (
 	MoveCopying
 	// MoveDone means that the bucket has only its new replicas.
 	MoveDone
-	// MoveGone means that the bucket was dropped.
-	MoveGone
+	// MoveDropped means that the bucket was dropped.
+	MoveDropped
 )
 
 // String returns the name used in JSON.
@@ -29,7 +29,7 @@ func (s *State) Phase(m Move) MovePhase {
 	state, replicas, ok := s.Bucket(m.Bucket)
 	switch {
 	case !ok:
-		return MoveGone
+		return MoveDropped
 	case slices.Equal(replicas, m.To):
 		if m.grows() && state.Ready && !allIn(m.added(), state.ISR) {
 			return MoveCopying
@@ -152,7 +152,7 @@ const goneAfter Millis = 300_000
 // gone reports whether a server is not expected to come back.
 func (s *State) gone(id ServerID, now Millis) bool {
 	v, ok := s.servers.get(id)
-	return !ok || !v.Live && (v.Tag == PermanentOffline || now-v.Renewed >= v.TTL+goneAfter)
+	return !ok || !v.Live && (v.Tag == PermanentOffline || now-v.RenewTime >= v.TTL+goneAfter)
 }
 
 // obstacle is the reason why a move is blocked. The zero value means that it is not blocked.

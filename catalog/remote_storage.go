@@ -11,7 +11,7 @@ import (
 // and is deleted with its table or partition.
 //
 // Offsets and Snapshots are either nil or have one element per bucket.
-type Stored struct {
+type RemoteStorage struct {
 	Table TableID
 	// Partition is unset in the row of a table.
 	Partition Opt[PartitionID]
@@ -28,8 +28,8 @@ type Stored struct {
 type LakeSnapshot struct {
 	ID SnapshotID
 	// CommitTime and Revision are the Unix time and revision of the commit.
-	Committed Millis
-	Revision  Revision
+	CommitTime Millis
+	Revision   Revision
 }
 
 // BucketSnapshot describes a copy of a bucket in remote storage.
@@ -38,7 +38,7 @@ type BucketSnapshot struct {
 	// Offset is the first log offset that the snapshot does not include.
 	Offset LogOffset
 	// Location is where the snapshot is stored. Stave does not interpret it.
-	Place string
+	Location string
 }
 
 // Limits of bucket snapshots.
@@ -54,35 +54,35 @@ const (
 func (t *Table) snapshotsKept() int { return t.propertyInt(propSnapshots, defaultSnapshots) }
 
 // RemoteStorage returns the remote storage row of a table or of one of its partitions.
-func (s *State) Stored(t TableID, p Opt[PartitionID]) (*Stored, bool) {
+func (s *State) RemoteStorage(t TableID, p Opt[PartitionID]) (*RemoteStorage, bool) {
 	return s.stored.get(string(objectKey(t, p)))
 }
 
 // RemoteStorageOf returns an iterator over the remote storage rows of a table: first its own, then
 // those of its partitions in ID order.
-func (s *State) StoredOf(t TableID) iter.Seq[*Stored] {
-	return func(yield func(*Stored) bool) {
-		s.stored.ascend(tablePrefix(t), func(_ string, r *Stored) bool { return r.Table == t && yield(r) })
+func (s *State) RemoteStorageOf(t TableID) iter.Seq[*RemoteStorage] {
+	return func(yield func(*RemoteStorage) bool) {
+		s.stored.ascend(tablePrefix(t), func(_ string, r *RemoteStorage) bool { return r.Table == t && yield(r) })
 	}
 }
 
 // LakeSnapshot returns the newest lake snapshot of a table; its ID is 0 if there
 // is none.
 func (s *State) LakeSnapshot(t TableID) LakeSnapshot {
-	if r, ok := s.Stored(t, Opt[PartitionID]{}); ok {
+	if r, ok := s.RemoteStorage(t, Opt[PartitionID]{}); ok {
 		return r.Lake
 	}
 	return LakeSnapshot{}
 }
 
-func (r *Stored) key() string { return string(objectKey(r.Table, r.Partition)) }
+func (r *RemoteStorage) key() string { return string(objectKey(r.Table, r.Partition)) }
 
 // editStored returns the current row and a copy to modify. If there is no row, it returns nil and
 // an empty row.
-func (s *State) editStored(t TableID, p Opt[PartitionID]) (old, edited *Stored) {
-	old, ok := s.Stored(t, p)
+func (s *State) editStored(t TableID, p Opt[PartitionID]) (old, edited *RemoteStorage) {
+	old, ok := s.RemoteStorage(t, p)
 	if !ok {
-		return nil, &Stored{Table: t, Partition: p}
+		return nil, &RemoteStorage{Table: t, Partition: p}
 	}
 	n := *old
 	return old, &n
@@ -90,7 +90,7 @@ func (s *State) editStored(t TableID, p Opt[PartitionID]) (old, edited *Stored) 
 
 // putStored writes a row without an event, because such changes are frequent and readers query the
 // rows that they need. buckets lists the buckets whose snapshots differ between old and r.
-func (tx *Txn) putStored(old, r *Stored, buckets ...BucketID) {
+func (tx *Txn) putStored(old, r *RemoteStorage, buckets ...BucketID) {
 	tx.s.hash += tx.hash.row(r)
 	bytes := sizeOf(r)
 	if old != nil {
@@ -111,7 +111,7 @@ func (tx *Txn) putStored(old, r *Stored, buckets ...BucketID) {
 
 // deleteStored deletes the RemoteStorage row of a dropped table or partition.
 func (tx *Txn) deleteStored(t TableID, p Opt[PartitionID]) {
-	if r, ok := tx.s.Stored(t, p); ok {
+	if r, ok := tx.s.RemoteStorage(t, p); ok {
 		tx.s.hash -= tx.hash.stored(r)
 		tx.charge(r, -storedSize(r))
 		tx.s.stored.delete(tx.s.gen, r.key())
@@ -148,7 +148,7 @@ func (tx *Txn) commitSnapshots(c CommitSnapshots) (Result, *Error) {
 		if s.Snapshot.Offset < 0 {
 			return Result{}, reject(ErrInvalidArgument, "snapshot offset %d of %s must not be negative", s.Snapshot.Offset, s.Bucket)
 		}
-		if err := checkString("snapshot location", s.Snapshot.Place, maxLocationBytes); err != nil {
+		if err := checkString("snapshot location", s.Snapshot.Location, maxLocationBytes); err != nil {
 			return Result{}, err
 		}
 	}
@@ -206,7 +206,7 @@ func (tx *Txn) commitSnapshot(server ServerID, c *SnapshotCommit, edits snapshot
 		return ErrFencedLeaderEpoch
 	}
 	list, edited := edits[c.Bucket]
-	if row, ok := tx.s.Stored(c.Bucket.Table, c.Bucket.Partition); ok && !edited && len(row.Snapshots) > 0 {
+	if row, ok := tx.s.RemoteStorage(c.Bucket.Table, c.Bucket.Partition); ok && !edited && len(row.Snapshots) > 0 {
 		list = row.Snapshots[c.Bucket.Bucket]
 	}
 	if k := len(list); k > 0 && c.Snapshot == list[k-1] {
@@ -277,7 +277,7 @@ func (tx *Txn) commitLakeSnapshot(c CommitLakeSnapshot) (Result, *Error) {
 		tx.putLakeOffsets(t, &c.Offsets[i], counts[i])
 	}
 	old, n := tx.s.editStored(t.ID, Opt[PartitionID]{})
-	n.Lake = LakeSnapshot{ID: c.ID, Committed: tx.s.cluster.Wall, Revision: tx.rev}
+	n.Lake = LakeSnapshot{ID: c.ID, CommitTime: tx.s.cluster.Wall, Revision: tx.rev}
 	tx.putStored(old, n)
 	return Result{Changed: true}, nil
 }
@@ -313,7 +313,7 @@ func (s *State) checkLakeOffsets(t *Table, offsets []LakeOffsets) ([]int32, *Err
 func (s *State) checkOffsetQuota(t *Table, offsets []LakeOffsets, counts []int32) *Error {
 	var bytes int64
 	for i, o := range offsets {
-		if old, ok := s.Stored(t.ID, o.Partition); len(o.Buckets) > 0 && (!ok || len(old.Offsets) == 0) {
+		if old, ok := s.RemoteStorage(t.ID, o.Partition); len(o.Buckets) > 0 && (!ok || len(old.Offsets) == 0) {
 			bytes += offsetBytes * int64(counts[i])
 		}
 	}

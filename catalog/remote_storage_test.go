@@ -32,7 +32,7 @@ func (h *history) commit(p *Partition, bucket BucketID, s BucketSnapshot) Commit
 }
 
 func (h *history) snapshots(p *Partition) [][]BucketSnapshot {
-	r, ok := h.last.Stored(p.Table, Some(p.ID))
+	r, ok := h.last.RemoteStorage(p.Table, Some(p.ID))
 	if !ok {
 		return nil
 	}
@@ -118,7 +118,7 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 	h.mustReject(ErrSessionExpired, CommitSnapshots{Server: 9, Snapshots: one})
 	h.mustReject(ErrInvalidArgument, CommitSnapshots{Server: now.Leader}, "0 snapshots", "1..256")
 	h.mustReject(ErrInvalidArgument, CommitSnapshots{Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Offset: -1}}}}, "-1")
-	r := h.mustReject(ErrTooLarge, CommitSnapshots{Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Place: strings.Repeat("x", 513)}}}}, "513", "512")
+	r := h.mustReject(ErrTooLarge, CommitSnapshots{Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Location: strings.Repeat("x", 513)}}}}, "513", "512")
 	if r.Limit != 512 || r.Size != 513 {
 		t.Errorf("limit %d, size %d", r.Limit, r.Size)
 	}
@@ -140,7 +140,7 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 		return CommitLakeSnapshot{Table: "shop.orders", ID: id, Offsets: o}
 	}
 	lake := func(p *Partition) []LogOffset {
-		r, _ := h.last.Stored(p.Table, Some(p.ID))
+		r, _ := h.last.RemoteStorage(p.Table, Some(p.ID))
 		if r == nil {
 			return nil
 		}
@@ -182,11 +182,11 @@ func TestStored_Dropped(t *testing.T) {
 	h.must(h.commit(p2, 3, BucketSnapshot{ID: 1}))
 	h.must(CommitLakeSnapshot{Table: "shop.orders", ID: 1, Offsets: []LakeOffsets{offsets(p1, 0, 1), offsets(p2, 3, 1)}})
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("p1")})
-	if n := h.last.Counts().Stored; n != 2 || h.snapshots(p1) != nil {
+	if n := h.last.Counts().RemoteStorage; n != 2 || h.snapshots(p1) != nil {
 		t.Errorf("%d rows left, p1 has %v", n, h.snapshots(p1))
 	}
 	h.must(DropTable{Table: "shop.orders"})
-	if n := h.last.Counts().Stored; n != 0 {
+	if n := h.last.Counts().RemoteStorage; n != 0 {
 		t.Errorf("%d rows left", n)
 	}
 	if again := h.orders(2); h.last.LakeSnapshot(again.ID).ID != 0 {

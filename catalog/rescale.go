@@ -2,10 +2,10 @@ package catalog
 
 // LayoutEntry is an entry in a table's layout history.
 type LayoutEntry struct {
-	Epoch    Epoch
-	Buckets  int32
-	Revision Revision
-	Wall     Millis
+	Epoch      Epoch
+	Buckets    int32
+	Revision   Revision
+	UpdateTime Millis
 }
 
 // maxHistory is the length at which a table's layout history drops the epochs that have no
@@ -66,8 +66,8 @@ func (tx *Txn) rescaleTable(c RescaleTable) (Result, *Error) {
 		n.LegacyCount = Some(t.Buckets)
 	}
 	n.Epoch++
-	n.Buckets, n.Revision, n.Wall = c.Buckets, tx.rev, tx.s.cluster.Wall
-	n.History = tx.appendHistory(t, LayoutEntry{Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, Wall: n.Wall})
+	n.Buckets, n.Revision, n.UpdateTime = c.Buckets, tx.rev, tx.s.cluster.Wall
+	n.History = tx.appendHistory(t, LayoutEntry{Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, UpdateTime: n.UpdateTime})
 	tx.putTable(t, &n)
 	r.Epoch, r.Changed = uint64(n.Epoch), true
 	return r, nil

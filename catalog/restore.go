@@ -212,7 +212,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	n.fenceServers(&tx.s, b)
 	n.keepPrincipals(&tx.s)
 	cl := &n.s.cluster
-	cl.ID, cl.Incarnation, cl.Level, cl.Members = now.ID, c.Incarnation, now.Level, now.Members
+	cl.ID, cl.Incarnation, cl.Level, cl.MemberSettings = now.ID, c.Incarnation, now.Level, now.MemberSettings
 	cl.Term, cl.Leader = now.Term, now.Leader
 	cl.NextClient = now.NextClient
 	cl.SessionGrace, cl.ServerGrace = tx.s.graceAfterRestore(from, c.Grace)

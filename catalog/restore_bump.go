@@ -61,7 +61,7 @@ func (tx *Txn) bumpCounters(replaced *State, b restoreBump) {
 func (tx *Txn) fenceServers(replaced *State, b restoreBump) {
 	for v := range tx.Publish().Servers() {
 		row := *v
-		row.Live, row.ShuttingDown, row.Renewed, row.Revision = false, false, replaced.cluster.Lease, tx.rev
+		row.Live, row.ShuttingDown, row.RenewTime, row.Revision = false, false, replaced.cluster.Lease, tx.rev
 		tx.putServer(v, &row, true)
 	}
 	cl := &tx.s.cluster

@@ -19,14 +19,14 @@ type Server struct {
 	Rack      string
 	TTL       Millis
 	// RenewTime is the lease clock time of the last renewal, and RenewRevision is its revision.
-	Renewed   Millis
-	RenewedAt Revision
+	RenewTime     Millis
+	RenewRevision Revision
 	// Live is false once the lease expired.
 	Live bool
 	// ShuttingDown is set during a controlled shutdown. Such a server is not elected as a leader.
 	ShuttingDown bool
 	Tag          ServerTag
-	Registered   Millis // Unix time at which this incarnation registered
+	RegisterTime Millis // Unix time at which this incarnation registered
 	// Owner is the principal that registered the server. It is empty without authentication.
 	Owner    string
 	Revision Revision
@@ -94,9 +94,9 @@ func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
 		return Result{}, err
 	}
 	old, _ := tx.s.servers.get(c.ID)
-	if old != nil && old.Live && old.DirectoryID != c.DirectoryID && cl.Lease-old.Renewed < old.TTL {
+	if old != nil && old.Live && old.DirectoryID != c.DirectoryID && cl.Lease-old.RenewTime < old.TTL {
 		return Result{}, reject(ErrServerIDInUse, "tablet server %d is registered with directory ID %s for another %d ms",
-			c.ID, old.DirectoryID, old.TTL-(cl.Lease-old.Renewed))
+			c.ID, old.DirectoryID, old.TTL-(cl.Lease-old.RenewTime))
 	}
 	other := old != nil && old.DirectoryID != c.DirectoryID
 	if other {
@@ -107,7 +107,7 @@ func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
 	}
 	v := &Server{
 		ID: c.ID, Incarnation: cl.Incarnation.serverAt(tx.rev), DirectoryID: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack, TTL: c.TTL,
-		Renewed: cl.Lease, RenewedAt: tx.rev, Live: true, Registered: cl.Wall, Owner: tx.actor, Revision: tx.rev,
+		RenewTime: cl.Lease, RenewRevision: tx.rev, Live: true, RegisterTime: cl.Wall, Owner: tx.actor, Revision: tx.rev,
 	}
 	growth := sizeOf(v)
 	if old != nil {

@@ -81,6 +81,6 @@ func TestUnregisterServer_FencesOldIncarnations(t *testing.T) {
 		h.mustReject(ErrFenced, AdjustISR{Server: 1, Incarnation: old, Changes: []ISRChange{{}}}, "not "+utoa(uint64(old)))
 		h.mustReject(ErrFenced, UnregisterServer{ID: 1, Incarnation: Some(old)}, "not "+utoa(uint64(old)))
 		h.unchanged(RenewLeases{Leases: []Lease{{1, old}}})
-		h.unchanged(ExpireServers{Servers: []Expiry{{1, old, v.RenewedAt}}})
+		h.unchanged(ExpireServers{Servers: []Expiry{{1, old, v.RenewRevision}}})
 	}
 }

@@ -39,11 +39,11 @@ func sizeOf(o Object) int64 {
 		n = 176 + len(r.Path) + len(r.Name) + 8*len(r.Pending)
 	case *Client:
 		n = 160 + len(r.Name) + len(r.Owner)
-	case *Stored: // without its snapshots, see snapshotsSize
+	case *RemoteStorage: // without its snapshots, see snapshotsSize
 		n = 176 + offsetBytes*len(r.Offsets) + sliceBytes*len(r.Snapshots)
 	case *Principal:
 		n = 144 + len(r.Name) + 80*len(r.Tokens)
-		for _, right := range r.Rights {
+		for _, right := range r.Permissions {
 			n += 8 + stringBytes + len(right.Database)
 		}
 	case *Rebalance:
@@ -88,17 +88,17 @@ func tableSize(t *Table) int64 {
 }
 
 // snapshotsSize returns the size of the snapshots of one bucket.
-func snapshotsSize(r *Stored, bucket BucketID) (n int64) {
+func snapshotsSize(r *RemoteStorage, bucket BucketID) (n int64) {
 	if int(bucket) < len(r.Snapshots) {
 		for _, s := range r.Snapshots[bucket] {
-			n += int64(40 + len(s.Place))
+			n += int64(40 + len(s.Location))
 		}
 	}
 	return n
 }
 
 // storedSize returns the size of a RemoteStorage row, including its snapshots.
-func storedSize(r *Stored) int64 {
+func storedSize(r *RemoteStorage) int64 {
 	n := sizeOf(r)
 	for i := range r.Snapshots {
 		n += snapshotsSize(r, BucketID(i))

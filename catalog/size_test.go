@@ -48,7 +48,7 @@ func BenchmarkSize(b *testing.B) {
 		"small value": func(i int) Object { return &KeyValue{Key: name(i), Value: make([]byte, 8)} },
 		"large value": func(i int) Object { return &KeyValue{Key: name(i), Value: make([]byte, 5000)} },
 		"session key": func(i int) Object { return &KeyValue{Key: name(i), Session: ClientID(i + 1)} },
-		"offsets":     func(i int) Object { return &Stored{Table: TableID(i), Offsets: make([]LogOffset, 64)} },
+		"offsets":     func(i int) Object { return &RemoteStorage{Table: TableID(i), Offsets: make([]LogOffset, 64)} },
 		"after failover": func(i int) Object {
 			p, _ := partition(64)(i).(*Partition)
 			for k, s := range p.Placement.Buckets {
@@ -66,10 +66,10 @@ func BenchmarkSize(b *testing.B) {
 			return &DroppedObject{Table: TableID(i), Path: name(i), Pending: make([]PendingDeletion, 3)}
 		},
 		"snapshots": func(i int) Object {
-			return &Stored{Table: TableID(i), Snapshots: [][]BucketSnapshot{{{Place: name(1)}, {Place: name(2)}}}}
+			return &RemoteStorage{Table: TableID(i), Snapshots: [][]BucketSnapshot{{{Location: name(1)}, {Location: name(2)}}}}
 		},
 		"principal": func(i int) Object {
-			return &Principal{Name: name(i), Rights: []Right{{Reader, name(i)}}, Tokens: []Token{{Hash: make([]byte, 32)}}}
+			return &Principal{Name: name(i), Permissions: []Permission{{Reader, name(i)}}, Tokens: []Token{{Hash: make([]byte, 32)}}}
 		},
 	} {
 		kinds[kind] = func(l *Loader, i int) { l.Add(row(i)) }

@@ -34,7 +34,7 @@ type State struct {
 	// droppedBuckets are the records of replicas that were moved away.
 	droppedBuckets tree[string, *DroppedObject]
 
-	stored tree[string, *Stored] // by objectKey
+	stored tree[string, *RemoteStorage] // by objectKey
 
 	principals tree[string, *Principal]
 
@@ -221,9 +221,9 @@ func (s *State) Rebalance() *Rebalance { return s.rebal }
 func (s *State) Counts() Counts {
 	return Counts{
 		Databases: s.databases.len(), Tables: s.tables.len(), Partitions: s.partIDs.len(), Servers: s.servers.len(),
-		Clients: s.clients.len(), Keys: s.kv.len(), Stored: s.stored.len(), Principals: s.principals.len(), Unassigned: s.unplacedTables.len() + s.unplacedParts,
+		Clients: s.clients.len(), Keys: s.kv.len(), RemoteStorage: s.stored.len(), Principals: s.principals.len(), Unassigned: s.unplacedTables.len() + s.unplacedParts,
 	}
 }
 
 // Counts holds the number of rows of each kind.
-type Counts struct{ Databases, Tables, Partitions, Servers, Clients, Keys, Stored, Principals, Unassigned int }
+type Counts struct{ Databases, Tables, Partitions, Servers, Clients, Keys, RemoteStorage, Principals, Unassigned int }

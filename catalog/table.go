@@ -52,10 +52,10 @@ type Table struct {
 	Import ImportID
 	// Dropped marks a table whose partitions are still being purged. The table and its partitions
 	// can no longer be found by name.
-	Dropped       bool
-	Created, Wall Millis
-	CreatedAt     Revision
-	Revision      Revision // of the last change of this row
+	Dropped                bool
+	CreateTime, UpdateTime Millis
+	CreateRevision         Revision
+	Revision               Revision // of the last change of this row
 	// Placement is nil if the table is partitioned or has not been assigned replicas yet.
 	Placement *Placement `hash:"-"`
 	hashed

@@ -67,7 +67,7 @@ func (tx *Txn) alterTable(c AlterTable) (Result, *Error) {
 	if err != nil {
 		return Result{}, err
 	}
-	n.Revision, n.Wall = tx.rev, tx.s.cluster.Wall
+	n.Revision, n.UpdateTime = tx.rev, tx.s.cluster.Wall
 	tx.putTable(t, &n)
 	tx.createHistorical(historical)
 	return Result{Changed: true, IDs: []IDRange{{uint64(n.ID), 1}}, Count: n.Buckets, Epoch: uint64(n.Epoch)}, nil

@@ -54,8 +54,8 @@ func (tx *Txn) createTable(c CreateTable) (Result, *Error) {
 	}
 	cl := &tx.s.cluster
 	t.ID = cl.NextTable
-	t.Created, t.Wall, t.CreatedAt, t.Revision = cl.Wall, cl.Wall, tx.rev, tx.rev
-	t.History = []LayoutEntry{{Epoch: 0, Buckets: t.Buckets, Revision: tx.rev, Wall: cl.Wall}}
+	t.CreateTime, t.UpdateTime, t.CreateRevision, t.Revision = cl.Wall, cl.Wall, tx.rev, tx.rev
+	t.History = []LayoutEntry{{Epoch: 0, Buckets: t.Buckets, Revision: tx.rev, UpdateTime: cl.Wall}}
 	if !t.Partitioned() {
 		p := tx.placer(limits)
 		bytes, err := p.reserve(t, t.Buckets)

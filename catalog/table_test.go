@@ -209,7 +209,7 @@ func TestAlterTable_Properties(t *testing.T) {
 	h.env.Wall += 10
 	h.must(AlterTable{Table: "shop.orders", Set: []Property{{"k", "v"}, {"a", "b"}, {PropAutoRetention, "3"}}})
 	got := h.table("shop.orders")
-	if v, _ := PropertyValue(got.CustomProperties, "k"); v != "v" || got.Wall != before.Wall+10 || got.Revision <= before.Revision {
+	if v, _ := PropertyValue(got.CustomProperties, "k"); v != "v" || got.UpdateTime != before.UpdateTime+10 || got.Revision <= before.Revision {
 		t.Errorf("after set: %+v", got)
 	}
 	h.must(AlterTable{Table: "shop.orders", Reset: []string{"k"}})

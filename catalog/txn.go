@@ -77,7 +77,7 @@ func (tx *Txn) Apply(rev Revision, env Envelope, cmd Command) (res Result, event
 	}
 	if len(tx.changes) > 0 {
 		event = &tx.event.Event
-		*event = Event{Revision: tx.rev, Kind: cmd.Kind(), Wall: c.Wall, Actor: env.Actor, Changes: tx.changes}
+		*event = Event{Revision: tx.rev, Kind: cmd.Kind(), CommitTime: c.Wall, Actor: env.Actor, Changes: tx.changes}
 		tx.event = nil
 	}
 	return res, event

@@ -310,7 +310,7 @@ func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 				}
 			}
 			for _, who := range []string{"alice", "ops"} {
-				do(catalog.Grant{Principal: who, Right: catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}})
+				do(catalog.Grant{Principal: who, Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}})
 			}
 			var snapshot bytes.Buffer
 			if _, err := c.node("n1").Snapshot(t.Context(), raftnode.Linearizable, &snapshot); err != nil {

@@ -53,8 +53,8 @@ func (e Election) leader(ctx context.Context) (l Leader, key string, at Meta, er
 	}
 	rows, at, err := readQueue(ctx, e.c, key)
 	for _, r := range rows {
-		if l.Token == 0 || r.CreatedAt < l.Token {
-			l, key = Leader{Value: r.Value, Session: r.Session, Token: r.CreatedAt}, r.Key
+		if l.Token == 0 || r.CreateRevision < l.Token {
+			l, key = Leader{Value: r.Value, Session: r.Session, Token: r.CreateRevision}, r.Key
 		}
 	}
 	return l, key, at, err

@@ -110,7 +110,7 @@ func (f *fake) restore(number uint64) {
 	s := tx.Publish()
 	var ids []catalog.ClientActivity
 	for c := range s.Clients() {
-		ids = append(ids, catalog.ClientActivity{ID: c.ID, ActiveAt: c.ActiveAt})
+		ids = append(ids, catalog.ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
 	}
 	tx.Apply(s.Revision()+1, catalog.Envelope{Lease: catalog.ClientTTL * 2}, catalog.ExpireClients{Clients: ids})
 	f.state, f.events = tx.Publish(), nil
@@ -121,7 +121,7 @@ func (f *fake) restore(number uint64) {
 func (f *fake) expire() {
 	var ids []catalog.ClientActivity
 	for c := range f.state.Clients() {
-		ids = append(ids, catalog.ClientActivity{ID: c.ID, ActiveAt: c.ActiveAt})
+		ids = append(ids, catalog.ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
 	}
 	tx := f.state.Begin()
 	tx.Apply(f.state.Revision()+1, catalog.Envelope{Lease: f.state.Cluster().Lease + catalog.ClientTTL*2}, catalog.ExpireClients{Clients: ids})

@@ -105,7 +105,7 @@ func (c *Client) resolveOutcome(a *call, err error) {
 				return c.unary(again.tr.Method, &pb.CancelWriteRequest{Client: t.ref()}, reply, nil)(ctx, l)
 			})
 			switch {
-			case errors.Is(err, catalog.ErrCancelled):
+			case errors.Is(err, catalog.ErrCanceled):
 				o.end(OutcomeNever, catalog.Result{})
 				return
 			case !errors.Is(err, catalog.ErrOutcomeUnknown):

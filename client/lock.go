@@ -173,10 +173,10 @@ func (c *Claim) await(ctx context.Context, queue string) error {
 		var first, before *catalog.KeyValue
 		present := false
 		for _, r := range rows {
-			if first == nil || r.CreatedAt < first.CreatedAt {
+			if first == nil || r.CreateRevision < first.CreateRevision {
 				first = r
 			}
-			if r.CreatedAt < c.token && (before == nil || r.CreatedAt > before.CreatedAt) {
+			if r.CreateRevision < c.token && (before == nil || r.CreateRevision > before.CreateRevision) {
 				before = r
 			}
 			present = present || r.Key == c.key

@@ -17,10 +17,10 @@ func (f *fake) historical() *fake {
 		Import: catalog.ImportID{Incarnation: catalog.Incarnation{Number: 7, Random: 9}, Revision: 42}, Last: true,
 		Databases: []catalog.Database{{Name: "shop"}},
 		Tables: []catalog.ImportTable{{Table: catalog.Table{
-			ID: 5, Path: orders, NextColumn: 2, Buckets: 2, Created: 5, Wall: 6,
+			ID: 5, Path: orders, NextColumn: 2, Buckets: 2, CreateTime: 5, UpdateTime: 6,
 			Schemas:    []catalog.Schema{{ID: 1, Columns: []catalog.Column{{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"}}}},
 			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
-			History: []catalog.LayoutEntry{{Buckets: 2, Revision: 3, Wall: 5}},
+			History: []catalog.LayoutEntry{{Buckets: 2, Revision: 3, UpdateTime: 5}},
 		}}},
 		Partitions: []catalog.ImportPartition{
 			{Table: 5, ID: 20, Name: "2020", Buckets: 2}, {Table: 5, ID: 21, Name: catalog.HistoricalPartition, Buckets: 3},

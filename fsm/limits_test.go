@@ -137,7 +137,7 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 		catalog.PurgeDropped{Max: 4096},
 		catalog.RegisterClient{},
 		catalog.UnregisterClient{ID: client.ID},
-		catalog.ExpireClients{Clients: []catalog.ClientActivity{{ID: client.ID, ActiveAt: client.ActiveAt}}},
+		catalog.ExpireClients{Clients: []catalog.ClientActivity{{ID: client.ID, ActiveRevision: client.ActiveRevision}}},
 	}
 	long, _ := s.Table(testinflate.LongTable)
 	s = mustApply(tb, s, map[catalog.Kind][]catalog.Command{
@@ -166,7 +166,7 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 func expiry(s *catalog.State, ids ...catalog.ServerID) (c catalog.ExpireServers) {
 	for _, id := range ids {
 		v, _ := s.Server(id)
-		c.Servers = append(c.Servers, catalog.Expiry{ID: id, Incarnation: v.Incarnation, RenewedAt: v.RenewedAt})
+		c.Servers = append(c.Servers, catalog.Expiry{ID: id, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision})
 	}
 	return c
 }

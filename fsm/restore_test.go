@@ -69,7 +69,7 @@ func TestRestoreCommands(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := st.Cluster()
-	if c.ID != "own" || c.Incarnation != inc || c.Term != 9 || c.Leader != "m1" || c.Members.Voters != 3 || c.Coordinator <= was.Coordinator || c.Lease < was.Lease {
+	if c.ID != "own" || c.Incarnation != inc || c.Term != 9 || c.Leader != "m1" || c.MemberSettings.Voters != 3 || c.Coordinator <= was.Coordinator || c.Lease < was.Lease {
 		t.Errorf("cluster %+v, was %+v", c, was)
 	}
 	if c.Held() != catalog.AgeHold {
@@ -94,8 +94,8 @@ func TestRestoreCommands(t *testing.T) {
 		}
 	}
 	for v := range st.Servers() {
-		if v.Renewed != c.Lease {
-			t.Errorf("server %d was renewed at %d of %d", v.ID, v.Renewed, c.Lease)
+		if v.RenewTime != c.Lease {
+			t.Errorf("server %d was renewed at %d of %d", v.ID, v.RenewTime, c.Lease)
 		}
 	}
 	if last := rec.events[len(rec.events)-1]; last.Kind != catalog.KindCommitRestore || last.Revision != st.Revision() {

@@ -130,7 +130,7 @@ func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command,
 		}
 		// An earlier copy of the command may already be in the log. If it was executed, CancelWrite
 		// returns its result.
-		cmd = catalog.CancelWrite{Refusal: *rejection}
+		cmd = catalog.CancelWrite{Rejection: *rejection}
 	}
 	if tag.Request != 0 && !env.Fence.Set {
 		// The follower resends the command once a later term has started, so this copy must not

@@ -18,10 +18,10 @@ func checkPublic(env catalog.Envelope, cmd catalog.Command) error {
 		}
 		message = "CreatePartitions.Automatic with a fence is reserved for the leader"
 	case catalog.CancelWrite:
-		if c.Refusal.Code == catalog.Done {
+		if c.Rejection.Code == catalog.Done {
 			return nil
 		}
-		message = "CancelWrite.Refusal is reserved for the leader"
+		message = "CancelWrite.Rejection is reserved for the leader"
 	default:
 		if catalog.IsPublic(cmd) {
 			return nil

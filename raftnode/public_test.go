@@ -37,7 +37,7 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 				catalog.ExpireClients{},
 				catalog.StepRebalance{},
 				catalog.PurgeDropped{},
-				catalog.CancelWrite{Refusal: catalog.Error{Code: catalog.ErrNotLeader}},
+				catalog.CancelWrite{Rejection: catalog.Error{Code: catalog.ErrNotLeader}},
 			} {
 				rejected := func(res catalog.Result, err error) {
 					t.Helper()

@@ -116,7 +116,7 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 		members = append(members, m)
 	}
 	w.lost = lost
-	remove, next := nextRemoval(st.Cluster().Members, members)
+	remove, next := nextRemoval(st.Cluster().MemberSettings, members)
 	if level := nextFeatureLevel(members); level != "" {
 		next = append(next, level)
 	}

@@ -43,7 +43,7 @@ type RowCounts struct {
 	Imports, Dropped, Rebalances uint64
 	Clients, Results             uint64
 	// RemoteStorage counts the remote storage rows of tables and partitions.
-	Stored uint64
+	RemoteStorage uint64
 	// Principals counts the entries of the access control list.
 	Principals uint64
 	// Past counts the retained bucket counts of dropped partitions.
@@ -60,7 +60,7 @@ func (n *RowCounts) byTag() [tags]*uint64 {
 		catalog.ObjectDatabase: &n.Databases, catalog.ObjectTable: &n.Tables, catalog.ObjectPartition: &n.Partitions,
 		catalog.ObjectServer: &n.Servers, catalog.ObjectMember: &n.Members, catalog.ObjectKeyValue: &n.Keys,
 		catalog.ObjectCounter: &n.Counters, catalog.ObjectDropped: &n.Dropped, catalog.ObjectRebalance: &n.Rebalances,
-		catalog.ObjectImport: &n.Imports, catalog.ObjectClient: &n.Clients, catalog.ObjectStored: &n.Stored,
+		catalog.ObjectImport: &n.Imports, catalog.ObjectClient: &n.Clients, catalog.ObjectRemoteStorage: &n.RemoteStorage,
 		catalog.ObjectPrincipal: &n.Principals, catalog.ObjectPast: &n.Past,
 		tagResult: &n.Results, tagEvent: &n.Events, tagRestore: &n.Restores, tagRestored: &n.Restored,
 	}

@@ -22,7 +22,7 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 		t.ID = catalog.TableID(3 * i)
 		t.Import = catalog.ImportID{}
 		t.Buckets, t.Epoch, t.Dropped, t.Placement = 3, 2, false, nil
-		t.History = []catalog.LayoutEntry{{Epoch: 0, Buckets: 5, Revision: 10, Wall: 99}, {Epoch: 2, Buckets: 3, Revision: 20, Wall: 100}}
+		t.History = []catalog.LayoutEntry{{Epoch: 0, Buckets: 5, Revision: 10, UpdateTime: 99}, {Epoch: 2, Buckets: 3, Revision: 20, UpdateTime: 100}}
 		t.LegacyCount = catalog.Some[int32](5)
 	}
 	orders.Path, pages.Path, gone.Path = "shop.orders", "shop.pages", "shop.gone"
@@ -103,13 +103,13 @@ func silentRows() []catalog.Object {
 	hash := bytes.Repeat([]byte{7}, catalog.TokenHashBytes)
 	return []catalog.Object{
 		&catalog.Principal{
-			Name: "ann", Rights: []catalog.Right{{Role: catalog.Operator, Database: catalog.AllDatabases}, {Role: catalog.Reader, Database: "shop"}},
-			Tokens: []catalog.Token{{Hash: hash, Created: 5, Ends: 6}}, Revision: 4000,
+			Name: "ann", Permissions: []catalog.Permission{{Role: catalog.Operator, Database: catalog.AllDatabases}, {Role: catalog.Reader, Database: "shop"}},
+			Tokens: []catalog.Token{{Hash: hash, CreateTime: 5, ExpireTime: 6}}, Revision: 4000,
 		},
-		&catalog.Stored{Table: 0, Lake: catalog.LakeSnapshot{ID: 7, Committed: 99, Revision: 4000}},
-		&catalog.Stored{
+		&catalog.RemoteStorage{Table: 0, Lake: catalog.LakeSnapshot{ID: 7, CommitTime: 99, Revision: 4000}},
+		&catalog.RemoteStorage{
 			Table: 0, Partition: catalog.Some[catalog.PartitionID](9), Offsets: []catalog.LogOffset{1, 0, 1 << 40},
-			Snapshots: [][]catalog.BucketSnapshot{nil, {{ID: 1, Offset: 5, Place: "a"}, {ID: 2, Offset: 6}}, nil},
+			Snapshots: [][]catalog.BucketSnapshot{nil, {{ID: 1, Offset: 5, Location: "a"}, {ID: 2, Offset: 6}}, nil},
 		},
 	}
 }
@@ -117,7 +117,7 @@ func silentRows() []catalog.Object {
 // richHistory returns one change for every kind of row that can appear in an event.
 func richHistory() []*catalog.Event {
 	cl, rows := richRows()
-	first := &catalog.Event{Revision: 4998, Kind: catalog.KindNewTerm, Wall: 5, Actor: "ann", Changes: []catalog.Change{{Before: &cl, After: &cl}}}
+	first := &catalog.Event{Revision: 4998, Kind: catalog.KindNewTerm, CommitTime: 5, Actor: "ann", Changes: []catalog.Change{{Before: &cl, After: &cl}}}
 	second := &catalog.Event{Revision: 5000, Kind: catalog.KindCreateTable}
 	for i, r := range rows {
 		switch i % 3 {

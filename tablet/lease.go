@@ -166,7 +166,7 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 			first = old
 			*lastErr = errors.New("the lease of the previous registration has not expired")
 			s.cfg.Logger.Info("waiting for the previous lease to expire", "ttl", time.Duration(old.TTL)*time.Millisecond)
-		case old.Renewed-first.Renewed > old.TTL: // more than a final in-flight renewal can explain
+		case old.RenewTime-first.RenewTime > old.TTL: // more than a final in-flight renewal can explain
 			*lastErr = nil
 			return &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
 				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID", old.Listeners, s.cfg.ID)}

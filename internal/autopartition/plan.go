@@ -78,7 +78,7 @@ func (s *Strategy) valueOf(p *catalog.Partition) string {
 // the delay, but no earlier than the table's last modification, which makes partitions due
 // immediately.
 func (s *Strategy) creationTime(t *catalog.Table, wall catalog.Millis) catalog.Millis {
-	return max(wall-catalog.Millis(s.Delay/time.Millisecond), min(t.Wall, wall))
+	return max(wall-catalog.Millis(s.Delay/time.Millisecond), min(t.UpdateTime, wall))
 }
 
 // planCreates checks the values in order. Each value either exists, consumes quota or terminates

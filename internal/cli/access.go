@@ -39,7 +39,7 @@ func (a *app) showPrincipals(v any, list ...*pb.Principal) error {
 		for _, r := range p.GetPermissions() {
 			role := catalog.Role(r.GetRole())
 			text := role.String()
-			if r.GetDatabase() != catalog.AllDatabases || !role.Everywhere() {
+			if r.GetDatabase() != catalog.AllDatabases || !role.ClusterWide() {
 				text += " " + r.GetDatabase()
 			}
 			permissions = append(permissions, text)
@@ -64,7 +64,7 @@ func (a *app) showPrincipal(name string, r *pb.PrincipalResponse) error {
 // parseRight parses ROLE [DATABASE].
 func parseRight(args []string) (*pb.Permission, error) {
 	role := pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(args[0])])
-	everywhere := catalog.Role(role).Everywhere()
+	everywhere := catalog.Role(role).ClusterWide()
 	switch {
 	case role == pb.Role_ROLE_UNSPECIFIED:
 		return nil, usagef("role %q: want reader, writer, admin, tablet or operator", args[0])

@@ -39,7 +39,7 @@ type restoredToken struct {
 func unexpiredTokens(st *catalog.State) (out []restoredToken) {
 	for p := range st.Principals() {
 		for _, t := range p.Tokens {
-			if time.Now().UnixMilli() < int64(t.Ends) {
+			if time.Now().UnixMilli() < int64(t.ExpireTime) {
 				out = append(out, restoredToken{p.Name, t.ID()})
 			}
 		}
@@ -103,7 +103,7 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 		if err != nil {
 			return snapshots.Header{}, err
 		}
-		hasPrincipals, tokens = s.State.RequiresRights(), unexpiredTokens(s.State)
+		hasPrincipals, tokens = s.State.AuthorizationEnabled(), unexpiredTokens(s.State)
 		return s.Header, nil
 	})
 	if err != nil {

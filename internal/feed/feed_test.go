@@ -186,7 +186,7 @@ func randomCommand(r *rand.Rand, st *catalog.State) catalog.Command {
 		return catalog.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000}
 	default:
 		v, _ := st.Server(id)
-		return catalog.ExpireServers{Servers: []catalog.Expiry{{ID: id, Incarnation: v.Incarnation, RenewedAt: v.RenewedAt}}}
+		return catalog.ExpireServers{Servers: []catalog.Expiry{{ID: id, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision}}}
 	}
 }
 

@@ -34,7 +34,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 		register(id)
 	}
 	env.Lease = 5000
-	do(catalog.ExpireServers{Servers: []catalog.Expiry{{ID: offline, Incarnation: server(offline).Incarnation, RenewedAt: server(offline).RenewedAt}}})
+	do(catalog.ExpireServers{Servers: []catalog.Expiry{{ID: offline, Incarnation: server(offline).Incarnation, RenewRevision: server(offline).RenewRevision}}})
 	do(catalog.CreateDatabase{Name: "d"})
 	do(catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},

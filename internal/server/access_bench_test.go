@@ -66,8 +66,8 @@ func BenchmarkAuthorize(b *testing.B) {
 	node, _ := loopbackNodeWith(b, nil)
 	s := node.srv
 	st := catalog.NewState().Begin()
-	st.Apply(1, catalog.Envelope{}, catalog.Grant{Principal: "ann", Right: catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}})
-	st.Apply(2, catalog.Envelope{}, catalog.Grant{Principal: "bob", Right: catalog.Right{Role: catalog.Writer, Database: "shop"}})
+	st.Apply(1, catalog.Envelope{}, catalog.Grant{Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}})
+	st.Apply(2, catalog.Envelope{}, catalog.Grant{Principal: "bob", Permission: catalog.Permission{Role: catalog.Writer, Database: "shop"}})
 	closed := st.Publish()
 	s.floor.record(closed)
 	req := &pb.CreatePartitionsRequest{Table: "shop.orders"}

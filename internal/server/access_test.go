@@ -274,7 +274,7 @@ func TestAccess_Restarted(t *testing.T) {
 		others(s.net.CutBoth)
 		n := must(raftnode.Open(s.ctx(), s.cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
-		if n.State().RequiresRights() {
+		if n.State().AuthorizationEnabled() {
 			t.Fatal("the node has already applied the grant")
 		}
 		bob := s.at(s.serve(Config{Node: n}), "bob")
@@ -405,7 +405,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 		if o := must(c.Recv())(t).GetOutcomes()[0]; catalog.Code(o.GetError().GetDetail().GetCode()) != catalog.ErrSecurityDisabled {
 			t.Errorf("as a command of a stream: %v", o)
 		}
-		if n.node.State().RequiresRights() {
+		if n.node.State().AuthorizationEnabled() {
 			t.Error("access control is enforced")
 		}
 	})

@@ -79,7 +79,7 @@ func subjects(req any) (out []slog.Attr) {
 		add("subject", r.GetPrincipal())
 	}
 	if r, ok := req.(interface{ GetPermission() *pb.Permission }); ok && r.GetPermission() != nil {
-		add("permission", catalog.Right{Role: catalog.Role(r.GetPermission().GetRole()), Database: r.GetPermission().GetDatabase()}.String())
+		add("permission", catalog.Permission{Role: catalog.Role(r.GetPermission().GetRole()), Database: r.GetPermission().GetDatabase()}.String())
 	}
 	if r, ok := req.(interface{ GetTokenId() string }); ok {
 		add("token_id", r.GetTokenId())

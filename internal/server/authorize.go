@@ -26,7 +26,7 @@ type authorization struct {
 
 // Sentinel principals with all permissions and with none.
 var (
-	allowAll = &catalog.Principal{Rights: []catalog.Right{{Role: catalog.Operator, Database: catalog.AllDatabases}}}
+	allowAll = &catalog.Principal{Permissions: []catalog.Permission{{Role: catalog.Operator, Database: catalog.AllDatabases}}}
 	denyAll  = &catalog.Principal{}
 	// undetermined represents a client's permissions in a state that may be missing grants and
 	// revocations from before this node started. It allows nothing. See accessFloor.
@@ -48,7 +48,7 @@ func (s *Server) permissions(st *catalog.State, c *caller) (*catalog.Principal, 
 		return allowAll, nil
 	case !s.floor.reached(st):
 		return undetermined, nil
-	case !st.RequiresRights():
+	case !st.AuthorizationEnabled():
 		return allowAll, nil
 	case !ok:
 		return denyAll, nil
@@ -66,7 +66,7 @@ func (s *Server) isMember(c *caller) bool {
 func hasToken(p *catalog.Principal, hash []byte) bool {
 	for _, t := range p.Tokens {
 		if subtle.ConstantTimeCompare(t.Hash, hash) == 1 {
-			return time.Now().UnixMilli() < int64(t.Ends)
+			return time.Now().UnixMilli() < int64(t.ExpireTime)
 		}
 	}
 	return false
@@ -105,9 +105,9 @@ func (s *Server) authorizeAt(st *catalog.State, c *caller, req any) (*catalog.Pr
 	switch {
 	case sc.denied != nil:
 		return nil, sc.denied
-	case sc.database == "" && len(p.Rights) > 0, sc.database != "" && p.Allows(n.role, sc.database):
+	case sc.database == "" && len(p.Permissions) > 0, sc.database != "" && p.Allows(n.role, sc.database):
 		return p, nil
-	case sc.hidden != nil && len(p.Rights) > 0:
+	case sc.hidden != nil && len(p.Permissions) > 0:
 		return nil, &hiddenError{sc.hidden}
 	case sc.hidden != nil:
 		sc.database = ""
@@ -146,8 +146,8 @@ func (n requirement) denied(c *caller, database string) error {
 	if database == "" {
 		return reject(catalog.ErrAuthorization, "permission denied: %s has no permissions; an operator can grant one with 'stave access grant %s ROLE DATABASE'", c.name, c.name)
 	}
-	r := catalog.Right{Role: n.role, Database: database}
-	if database == catalog.AllDatabases && !r.Role.Everywhere() {
+	r := catalog.Permission{Role: n.role, Database: database}
+	if database == catalog.AllDatabases && !r.Role.ClusterWide() {
 		return reject(catalog.ErrAuthorization, "permission denied: %s needs the %s role on all databases; an operator can grant it with 'stave access grant %s %s'",
 			c.name, r.Role, c.name, shellQuoted(r))
 	}
@@ -155,7 +155,7 @@ func (n requirement) denied(c *caller, database string) error {
 }
 
 // shellQuoted formats a permission for use as shell arguments.
-func shellQuoted(r catalog.Right) string {
+func shellQuoted(r catalog.Permission) string {
 	return strings.ReplaceAll(r.String(), catalog.AllDatabases, `"`+catalog.AllDatabases+`"`)
 }
 

@@ -21,10 +21,10 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 			Import: &pb.ImportID{Incarnation: &pb.Incarnation{Number: 7, Random: 9}, Revision: 42}, Last: true,
 			Databases: []*pb.Database{{Name: "shop"}}, Partitions: legacy,
 			Tables: []*pb.ImportTable{{Table: wire.TableToProto(&catalog.Table{
-				ID: 5, Path: "shop.orders", NextColumn: 2, Buckets: 5, Created: 5, Wall: 6,
+				ID: 5, Path: "shop.orders", NextColumn: 2, Buckets: 5, CreateTime: 5, UpdateTime: 6,
 				Schemas:    []catalog.Schema{{ID: 1, Columns: []catalog.Column{{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"}}}},
 				PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
-				History: []catalog.LayoutEntry{{Buckets: 5, Revision: 3, Wall: 5}},
+				History: []catalog.LayoutEntry{{Buckets: 5, Revision: 3, UpdateTime: 5}},
 			})}},
 		}))(t)
 		const writers, rounds = 4, 20

@@ -196,7 +196,7 @@ func filterScope(_ *catalog.State, _ *caller, req any) scope {
 func clientScope(st *catalog.State, c *caller, req any) scope {
 	id := catalog.ClientID(req.(*pb.RenewClientRequest).GetClientId())
 	if row, ok := st.Client(id); ok && row.Owner != "" && row.Owner != c.name {
-		return scope{denied: catalog.SessionEnded(id)}
+		return scope{denied: catalog.SessionExpired(id)}
 	}
 	return scope{}
 }

@@ -36,12 +36,12 @@ func (s *service) ListSnapshots(r *pb.ListSnapshotsRequest, out grpc.ServerStrea
 	add := func(p *catalog.Partition) bool {
 		// A partition with an unknown bucket count has no snapshots.
 		count, _ := catalog.EffectiveCount(t, p) //nolint:errcheck // see above
-		stored, _ := v.Stored(t.ID, catalog.Some(p.ID))
+		stored, _ := v.RemoteStorage(t.ID, catalog.Some(p.ID))
 		return list.add(p.Name, wire.SnapshotsToProto(p, count, stored))
 	}
 	switch name := r.GetPartition(); {
 	case !t.Partitioned() && name == "":
-		stored, _ := v.Stored(t.ID, catalog.Opt[catalog.PartitionID]{})
+		stored, _ := v.RemoteStorage(t.ID, catalog.Opt[catalog.PartitionID]{})
 		list.add("", wire.SnapshotsToProto(nil, t.Buckets, stored))
 	case name == "":
 		for p := range v.Partitions(t.ID, r.GetFrom()) {
@@ -75,10 +75,10 @@ func (s *service) GetLakeSnapshot(r *pb.GetLakeSnapshotRequest, out grpc.ServerS
 	}
 	list := chunker[*pb.LakeOffsets]{limit: r.GetLimit(), send: func(rows []*pb.LakeOffsets, next string) error {
 		return out.Send(&pb.GetLakeSnapshotResponse{
-			Header: v.header, TableId: uint64(t.ID), SnapshotId: uint64(newest.ID), CommitTimeMs: int64(newest.Committed), Offsets: rows, Next: next,
+			Header: v.header, TableId: uint64(t.ID), SnapshotId: uint64(newest.ID), CommitTimeMs: int64(newest.CommitTime), Offsets: rows, Next: next,
 		})
 	}}
-	for row := range v.StoredOf(t.ID) {
+	for row := range v.RemoteStorageOf(t.ID) {
 		id := uint64(row.Partition.V)
 		if len(row.Offsets) != 0 && id >= uint64(from) && !list.add(strconv.FormatUint(id, 10), wire.StoredOffsetsToProto(row)) {
 			break

@@ -54,8 +54,8 @@ func (f *watchFilter) restrict(p *catalog.Principal) error {
 	if f.scoped() || p.Allows(catalog.Reader, catalog.AllDatabases) {
 		return nil
 	}
-	for _, r := range p.Rights {
-		if !r.Role.Everywhere() {
+	for _, r := range p.Permissions {
+		if !r.Role.ClusterWide() {
 			f.history.Databases = append(f.history.Databases, r.Database)
 		}
 	}

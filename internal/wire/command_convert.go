@@ -131,11 +131,11 @@ func commandFrom(req Request) (catalog.Command, error) {
 			Expected: optFrom[catalog.SnapshotID](r.ExpectedId), Offsets: each(r.GetOffsets(), LakeOffsetsFromProto),
 		}, nil
 	case *pb.GrantRequest:
-		return catalog.Grant{Principal: r.GetPrincipal(), Right: rightFrom(r.GetPermission())}, nil
+		return catalog.Grant{Principal: r.GetPrincipal(), Permission: rightFrom(r.GetPermission())}, nil
 	case *pb.RevokeRequest:
 		c := catalog.Revoke{Principal: r.GetPrincipal(), Token: r.GetTokenId()}
 		if r.GetPermission() != nil {
-			c.Right = catalog.Some(rightFrom(r.GetPermission()))
+			c.Permission = catalog.Some(rightFrom(r.GetPermission()))
 		}
 		return c, nil
 	case *pb.AddTokenRequest:
@@ -254,11 +254,11 @@ func requestFrom(cmd catalog.Command) Request {
 			Offsets: each(c.Offsets, lakeOffsetsTo),
 		}
 	case catalog.Grant:
-		return &pb.GrantRequest{Principal: c.Principal, Permission: rightTo(c.Right)}
+		return &pb.GrantRequest{Principal: c.Principal, Permission: rightTo(c.Permission)}
 	case catalog.Revoke:
 		r := &pb.RevokeRequest{Principal: c.Principal, TokenId: c.Token}
-		if c.Right.Set {
-			r.Permission = rightTo(c.Right.V)
+		if c.Permission.Set {
+			r.Permission = rightTo(c.Permission.V)
 		}
 		return r
 	case catalog.AddToken:

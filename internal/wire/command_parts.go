@@ -106,14 +106,14 @@ func opTo(o catalog.OpKV) *pb.TxnOp {
 }
 
 // rightFrom converts an unknown role to 0xff, which the catalog refuses.
-func rightFrom(p *pb.Permission) catalog.Right {
+func rightFrom(p *pb.Permission) catalog.Permission {
 	role := p.GetRole()
 	if role < 0 || role > pb.Role_ROLE_OPERATOR {
 		role = 0xff
 	}
-	return catalog.Right{Role: catalog.Role(role), Database: p.GetDatabase()}
+	return catalog.Permission{Role: catalog.Role(role), Database: p.GetDatabase()}
 }
 
-func rightTo(r catalog.Right) *pb.Permission {
+func rightTo(r catalog.Permission) *pb.Permission {
 	return &pb.Permission{Role: pb.Role(r.Role), Database: r.Database}
 }

@@ -212,7 +212,7 @@ func TestResult_RoundTrip(t *testing.T) {
 // before-values only the rows before an update are missing.
 func TestEvent_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		e := &catalog.Event{Revision: 9, Kind: catalog.KindDropTable, Wall: 7, Actor: "ops"}
+		e := &catalog.Event{Revision: 9, Kind: catalog.KindDropTable, CommitTime: 7, Actor: "ops"}
 		for range rapid.IntRange(1, 4).Draw(t, "changes") {
 			before, after := filled[catalog.Partition](t), filled[catalog.Partition](t)
 			c := catalog.Change{Before: &before, After: &after}

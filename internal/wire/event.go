@@ -31,7 +31,7 @@ func ResultFromProto(p *pb.Result) catalog.Result {
 // an update are left out. tables is as in ObjectToProto.
 func EventToProto(e *catalog.Event, before bool, tables func(catalog.TableID) *catalog.Table) (*pb.EventBatch, error) {
 	out := &pb.EventBatch{
-		Revision: uint64(e.Revision), Command: e.Kind.String(), CommandKind: uint32(e.Kind), CommitTimeMs: int64(e.Wall), Actor: e.Actor,
+		Revision: uint64(e.Revision), Command: e.Kind.String(), CommandKind: uint32(e.Kind), CommitTimeMs: int64(e.CommitTime), Actor: e.Actor,
 	}
 	changes, err := eachErr(e.Changes, "changes", func(c catalog.Change) (*pb.Change, error) { return changeTo(c, before, tables) })
 	if err != nil {
@@ -76,7 +76,7 @@ func EventFromProto(p *pb.EventBatch) (*catalog.Event, error) {
 		return nil, err
 	}
 	return &catalog.Event{
-		Revision: catalog.Revision(p.GetRevision()), Kind: catalog.Kind(kind), Wall: catalog.Millis(p.GetCommitTimeMs()), Actor: p.GetActor(), Changes: changes,
+		Revision: catalog.Revision(p.GetRevision()), Kind: catalog.Kind(kind), CommitTime: catalog.Millis(p.GetCommitTimeMs()), Actor: p.GetActor(), Changes: changes,
 	}, nil
 }
 

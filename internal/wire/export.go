@@ -48,7 +48,7 @@ func dataRows(st *catalog.State) iter.Seq[*pb.ExportRow] {
 		}
 		for t := range st.Tables("") {
 			for p := range st.Partitions(t.ID, "") {
-				row := catalog.ImportPartition{Table: p.Table, ID: p.ID, Name: p.Name, Buckets: p.Buckets, Legacy: p.Legacy, Epoch: p.Epoch, Created: p.Created}
+				row := catalog.ImportPartition{Table: p.Table, ID: p.ID, Name: p.Name, Buckets: p.Buckets, Legacy: p.Legacy, Epoch: p.Epoch, CreateTime: p.CreateTime}
 				if !yield(partitionRow(row)) {
 					return
 				}

@@ -76,7 +76,7 @@ func TestReadExport(t *testing.T) {
 	want := catalog.ImportBatch{
 		Import:     catalog.ImportID{Incarnation: catalog.Incarnation{Number: 5, Random: 10}, Revision: 9},
 		Counters:   catalog.Some(catalog.ImportCounters{NextTable: 2, NextPartition: 3}),
-		Partitions: []catalog.ImportPartition{{ID: 1<<64 - 1, Name: "a", Buckets: 4, Created: 1}},
+		Partitions: []catalog.ImportPartition{{ID: 1<<64 - 1, Name: "a", Buckets: 4, CreateTime: 1}},
 		IDCounters: []catalog.ImportCounter{{Name: "c", Next: 7}},
 	}
 	if diff := cmp.Diff(want, importFrom(req), same); diff != "" {

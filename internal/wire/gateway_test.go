@@ -145,9 +145,9 @@ func sampleTable() *catalog.Table {
 		},
 		PrimaryKey: []string{"id", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"id"},
 		Buckets: 8, Epoch: 1, LegacyCount: catalog.Some[int32](4),
-		History:     []catalog.LayoutEntry{{Epoch: 0, Buckets: 4, Revision: 10, Wall: 1000}, {Epoch: 1, Buckets: 8, Revision: 12, Wall: 2000}},
+		History:     []catalog.LayoutEntry{{Epoch: 0, Buckets: 4, Revision: 10, UpdateTime: 1000}, {Epoch: 1, Buckets: 8, Revision: 12, UpdateTime: 2000}},
 		Replication: 3,
 		Properties:  []catalog.Property{{Key: "table.log.ttl", Value: "7 d"}, {Key: "table.replication.factor", Value: "3"}},
-		Created:     1000, Wall: 2000, CreatedAt: 10, Revision: 12,
+		CreateTime:  1000, UpdateTime: 2000, CreateRevision: 10, Revision: 12,
 	}
 }

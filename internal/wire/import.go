@@ -60,7 +60,7 @@ func importTableFromProto(p *pb.ImportTable) catalog.ImportTable {
 func importPartitionToProto(r catalog.ImportPartition) *pb.ImportPartition {
 	return &pb.ImportPartition{
 		TableId: uint64(r.Table), PartitionId: uint64(r.ID), Name: r.Name, BucketCount: r.Buckets, Legacy: r.Legacy,
-		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.Created), Past: r.Past,
+		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.CreateTime), Past: r.Past,
 	}
 }
 
@@ -68,7 +68,7 @@ func importPartitionToProto(r catalog.ImportPartition) *pb.ImportPartition {
 func importPartitionFromProto(p *pb.ImportPartition) catalog.ImportPartition {
 	return catalog.ImportPartition{
 		Table: catalog.TableID(p.GetTableId()), ID: catalog.PartitionID(p.GetPartitionId()), Name: p.GetName(), Buckets: p.GetBucketCount(),
-		Legacy: p.GetLegacy(), Epoch: catalog.Epoch(p.GetLayoutEpoch()), Created: catalog.Millis(p.GetCreateTimeMs()), Past: p.GetPast(),
+		Legacy: p.GetLegacy(), Epoch: catalog.Epoch(p.GetLayoutEpoch()), CreateTime: catalog.Millis(p.GetCreateTimeMs()), Past: p.GetPast(),
 	}
 }
 

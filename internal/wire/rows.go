@@ -10,8 +10,8 @@ import (
 // DatabaseToProto converts a row.
 func DatabaseToProto(d *catalog.Database) *pb.Database {
 	return &pb.Database{
-		Name: d.Name, Comment: d.Comment, Properties: propertiesToProto(d.Properties), CreateTimeMs: int64(d.Created), UpdateTimeMs: int64(d.Wall),
-		CreateRevision: uint64(d.CreatedAt), ModRevision: uint64(d.Revision), Limits: limitsToProto(d.Limits),
+		Name: d.Name, Comment: d.Comment, Properties: propertiesToProto(d.Properties), CreateTimeMs: int64(d.CreateTime), UpdateTimeMs: int64(d.UpdateTime),
+		CreateRevision: uint64(d.CreateRevision), ModRevision: uint64(d.Revision), Limits: limitsToProto(d.Limits),
 	}
 }
 
@@ -19,8 +19,8 @@ func DatabaseToProto(d *catalog.Database) *pb.Database {
 func DatabaseFromProto(p *pb.Database) *catalog.Database {
 	return &catalog.Database{
 		Name: p.GetName(), Comment: p.GetComment(), Properties: PropertiesFromProto(p.GetProperties()),
-		Created: catalog.Millis(p.GetCreateTimeMs()), Wall: catalog.Millis(p.GetUpdateTimeMs()),
-		CreatedAt: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Limits: limitsFromProto(p.GetLimits()),
+		CreateTime: catalog.Millis(p.GetCreateTimeMs()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
+		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Limits: limitsFromProto(p.GetLimits()),
 	}
 }
 
@@ -31,8 +31,8 @@ func TableToProto(t *catalog.Table) *pb.Table {
 		PrimaryKey: t.PrimaryKey, PartitionKeys: t.PartitionKeys, BucketKeys: t.BucketKeys,
 		BucketCount: t.Buckets, LayoutEpoch: uint64(t.Epoch), LegacyCount: optTo[int32](t.LegacyCount), History: each(t.History, layoutEntryTo),
 		ReplicationFactor: t.Replication, Properties: propertiesToProto(t.Properties), CustomProperties: propertiesToProto(t.CustomProperties),
-		Import: importIDToProto(t.Import), Dropped: t.Dropped, CreateTimeMs: int64(t.Created), UpdateTimeMs: int64(t.Wall),
-		CreateRevision: uint64(t.CreatedAt), ModRevision: uint64(t.Revision), Assignment: placementTo(t.Placement),
+		Import: importIDToProto(t.Import), Dropped: t.Dropped, CreateTimeMs: int64(t.CreateTime), UpdateTimeMs: int64(t.UpdateTime),
+		CreateRevision: uint64(t.CreateRevision), ModRevision: uint64(t.Revision), Assignment: placementTo(t.Placement),
 	}
 }
 
@@ -53,8 +53,8 @@ func tableFrom(p *pb.Table) *catalog.Table {
 		Epoch: catalog.Epoch(p.GetLayoutEpoch()), History: each(p.GetHistory(), layoutEntryFrom), Replication: p.GetReplicationFactor(),
 		Properties: PropertiesFromProto(p.GetProperties()), CustomProperties: PropertiesFromProto(p.GetCustomProperties()),
 		Import: importIDFromProto(p.GetImport()), Dropped: p.GetDropped(),
-		Created: catalog.Millis(p.GetCreateTimeMs()), Wall: catalog.Millis(p.GetUpdateTimeMs()),
-		CreatedAt: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Placement: placementFrom(p.GetAssignment()),
+		CreateTime: catalog.Millis(p.GetCreateTimeMs()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
+		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Placement: placementFrom(p.GetAssignment()),
 	}
 	if p != nil {
 		t.LegacyCount = optFrom[int32](p.LegacyCount)
@@ -75,12 +75,12 @@ func schemaFrom(p *pb.Schema) catalog.Schema {
 }
 
 func layoutEntryTo(e catalog.LayoutEntry) *pb.LayoutEntry {
-	return &pb.LayoutEntry{Epoch: uint64(e.Epoch), BucketCount: e.Buckets, Revision: uint64(e.Revision), UpdateTimeMs: int64(e.Wall)}
+	return &pb.LayoutEntry{Epoch: uint64(e.Epoch), BucketCount: e.Buckets, Revision: uint64(e.Revision), UpdateTimeMs: int64(e.UpdateTime)}
 }
 
 func layoutEntryFrom(p *pb.LayoutEntry) catalog.LayoutEntry {
 	return catalog.LayoutEntry{
-		Epoch: catalog.Epoch(p.GetEpoch()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()), Wall: catalog.Millis(p.GetUpdateTimeMs()),
+		Epoch: catalog.Epoch(p.GetEpoch()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
 	}
 }
 
@@ -132,7 +132,7 @@ func placementFrom(p *pb.Assignment) *catalog.Placement {
 func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 	out := &pb.Partition{
 		PartitionId: uint64(r.ID), TableId: uint64(r.Table), Name: r.Name, OwnBucketCount: r.Buckets, Legacy: r.Legacy, Imported: r.Imported,
-		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.Created), CreateRevision: uint64(r.CreatedAt), ModRevision: uint64(r.Revision),
+		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.CreateTime), CreateRevision: uint64(r.CreateRevision), ModRevision: uint64(r.Revision),
 		Assignment: placementTo(r.Placement),
 	}
 	if t == nil {
@@ -152,8 +152,8 @@ func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 func PartitionFromProto(p *pb.Partition) *catalog.Partition {
 	return &catalog.Partition{
 		ID: catalog.PartitionID(p.GetPartitionId()), Table: catalog.TableID(p.GetTableId()), Name: p.GetName(), Buckets: p.GetOwnBucketCount(),
-		Legacy: p.GetLegacy(), Imported: p.GetImported(), Epoch: catalog.Epoch(p.GetLayoutEpoch()), Created: catalog.Millis(p.GetCreateTimeMs()),
-		CreatedAt: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Placement: placementFrom(p.GetAssignment()),
+		Legacy: p.GetLegacy(), Imported: p.GetImported(), Epoch: catalog.Epoch(p.GetLayoutEpoch()), CreateTime: catalog.Millis(p.GetCreateTimeMs()),
+		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Placement: placementFrom(p.GetAssignment()),
 	}
 }
 
@@ -171,8 +171,8 @@ func PastPartitionFromProto(p *pb.PastPartition) catalog.PastPartition {
 func ServerToProto(v *catalog.Server) *pb.Server {
 	return &pb.Server{
 		ServerId: int32(v.ID), Incarnation: uint64(v.Incarnation), DirectoryId: v.DirectoryID, Listeners: v.Listeners, Rack: v.Rack,
-		TtlMs: int64(v.TTL), RenewTimeMs: int64(v.Renewed), RenewRevision: uint64(v.RenewedAt), Live: v.Live, ShuttingDown: v.ShuttingDown,
-		Tag: pb.ServerTag(v.Tag), RegisterTimeMs: int64(v.Registered), Owner: v.Owner, ModRevision: uint64(v.Revision),
+		TtlMs: int64(v.TTL), RenewTimeMs: int64(v.RenewTime), RenewRevision: uint64(v.RenewRevision), Live: v.Live, ShuttingDown: v.ShuttingDown,
+		Tag: pb.ServerTag(v.Tag), RegisterTimeMs: int64(v.RegisterTime), Owner: v.Owner, ModRevision: uint64(v.Revision),
 	}
 }
 
@@ -183,16 +183,16 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 	}
 	return &catalog.Server{
 		ID: catalog.ServerID(p.GetServerId()), Incarnation: catalog.ServerIncarnation(p.GetIncarnation()), DirectoryID: p.GetDirectoryId(),
-		Listeners: p.GetListeners(), Rack: p.GetRack(), TTL: catalog.Millis(p.GetTtlMs()), Renewed: catalog.Millis(p.GetRenewTimeMs()),
-		RenewedAt: catalog.Revision(p.GetRenewRevision()), Live: p.GetLive(), ShuttingDown: p.GetShuttingDown(), Tag: catalog.ServerTag(p.GetTag()),
-		Registered: catalog.Millis(p.GetRegisterTimeMs()), Owner: p.GetOwner(), Revision: catalog.Revision(p.GetModRevision()),
+		Listeners: p.GetListeners(), Rack: p.GetRack(), TTL: catalog.Millis(p.GetTtlMs()), RenewTime: catalog.Millis(p.GetRenewTimeMs()),
+		RenewRevision: catalog.Revision(p.GetRenewRevision()), Live: p.GetLive(), ShuttingDown: p.GetShuttingDown(), Tag: catalog.ServerTag(p.GetTag()),
+		RegisterTime: catalog.Millis(p.GetRegisterTimeMs()), Owner: p.GetOwner(), Revision: catalog.Revision(p.GetModRevision()),
 	}, nil
 }
 
 // KeyValueToProto converts a row.
 func KeyValueToProto(v *catalog.KeyValue) *pb.KeyValue {
 	return &pb.KeyValue{
-		Key: v.Key, Value: v.Value, Version: v.Version, CreateRevision: uint64(v.CreatedAt), ModRevision: uint64(v.Revision), UpdateTimeMs: int64(v.Wall),
+		Key: v.Key, Value: v.Value, Version: v.Version, CreateRevision: uint64(v.CreateRevision), ModRevision: uint64(v.Revision), UpdateTimeMs: int64(v.UpdateTime),
 		Session: uint64(v.Session),
 	}
 }
@@ -200,8 +200,8 @@ func KeyValueToProto(v *catalog.KeyValue) *pb.KeyValue {
 // KeyValueFromProto converts a row.
 func KeyValueFromProto(p *pb.KeyValue) *catalog.KeyValue {
 	return &catalog.KeyValue{
-		Key: p.GetKey(), Value: p.GetValue(), Version: p.GetVersion(), CreatedAt: catalog.Revision(p.GetCreateRevision()),
-		Revision: catalog.Revision(p.GetModRevision()), Wall: catalog.Millis(p.GetUpdateTimeMs()), Session: catalog.ClientID(p.GetSession()),
+		Key: p.GetKey(), Value: p.GetValue(), Version: p.GetVersion(), CreateRevision: catalog.Revision(p.GetCreateRevision()),
+		Revision: catalog.Revision(p.GetModRevision()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()), Session: catalog.ClientID(p.GetSession()),
 	}
 }
 

@@ -13,7 +13,7 @@ func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 		FeatureLevel: uint32(c.Level), Limits: limitsToProto(c.Limits), LeaseClockMs: int64(c.Lease), WallClockMs: int64(c.Wall), RetentionHoldUntilMs: int64(c.HeldUntil),
 		NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition), NextClientId: uint64(c.NextClient),
 		CounterFloor: c.CounterFloor, EpochFloor: c.EpochFloor, SessionGrace: graceToProto(c.SessionGrace), ServerGrace: graceToProto(c.ServerGrace),
-		MemberSettings: &pb.MemberSettings{Voters: c.Members.Voters, RemoveAfterMs: int64(c.Members.RemoveAfter)},
+		MemberSettings: &pb.MemberSettings{Voters: c.MemberSettings.Voters, RemoveAfterMs: int64(c.MemberSettings.RemoveAfter)},
 	}
 }
 
@@ -22,10 +22,10 @@ func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 	return &catalog.Cluster{
 		ID: p.GetClusterId(), Incarnation: api.IncarnationFromProto(p.GetIncarnation()), Term: p.GetTerm(),
 		Coordinator: catalog.CoordinatorEpoch(p.GetCoordinatorEpoch()), Leader: p.GetLeader(), Level: catalog.FeatureLevel(p.GetFeatureLevel()),
-		Limits:    limitsFromProto(p.GetLimits()),
-		Members:   catalog.MemberSettings{Voters: p.GetMemberSettings().GetVoters(), RemoveAfter: catalog.Millis(p.GetMemberSettings().GetRemoveAfterMs())},
-		Clocks:    catalog.Clocks{Lease: catalog.Millis(p.GetLeaseClockMs()), Wall: catalog.Millis(p.GetWallClockMs()), HeldUntil: catalog.Millis(p.GetRetentionHoldUntilMs())},
-		NextTable: catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId()),
+		Limits:         limitsFromProto(p.GetLimits()),
+		MemberSettings: catalog.MemberSettings{Voters: p.GetMemberSettings().GetVoters(), RemoveAfter: catalog.Millis(p.GetMemberSettings().GetRemoveAfterMs())},
+		Clocks:         catalog.Clocks{Lease: catalog.Millis(p.GetLeaseClockMs()), Wall: catalog.Millis(p.GetWallClockMs()), HeldUntil: catalog.Millis(p.GetRetentionHoldUntilMs())},
+		NextTable:      catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId()),
 		NextClient: catalog.ClientID(p.GetNextClientId()), CounterFloor: p.GetCounterFloor(), EpochFloor: p.GetEpochFloor(),
 		SessionGrace: graceFromProto(p.GetSessionGrace()), ServerGrace: graceFromProto(p.GetServerGrace()),
 	}
@@ -58,9 +58,9 @@ func memberFromProto(p *pb.Member) *catalog.Member {
 func droppedTo(d *catalog.DroppedObject) *pb.DroppedObject {
 	return &pb.DroppedObject{
 		TableId: uint64(d.Table), PartitionId: optTo[uint64](d.Partition), Path: d.Path, Name: d.Name, BucketCount: d.Buckets,
-		LayoutEpoch: uint64(d.Epoch), DropTimeMs: int64(d.Dropped), DropRevision: uint64(d.Revision), Bucket: optTo[int32](d.Bucket),
+		LayoutEpoch: uint64(d.Epoch), DropTimeMs: int64(d.DropTime), DropRevision: uint64(d.Revision), Bucket: optTo[int32](d.Bucket),
 		Pending: each(d.Pending, func(p catalog.PendingDeletion) *pb.PendingDeletion {
-			return &pb.PendingDeletion{ServerId: int32(p.Server), Attempts: uint32(p.Tries)}
+			return &pb.PendingDeletion{ServerId: int32(p.Server), Attempts: uint32(p.Attempts)}
 		}),
 	}
 }
@@ -68,14 +68,14 @@ func droppedTo(d *catalog.DroppedObject) *pb.DroppedObject {
 func droppedFrom(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
 	pending, err := eachErr(p.GetPending(), "dropped.pending", func(d *pb.PendingDeletion) (catalog.PendingDeletion, error) {
 		tries, err := byteField("attempts", d.GetAttempts())
-		return catalog.PendingDeletion{Server: catalog.ServerID(d.GetServerId()), Tries: tries}, err
+		return catalog.PendingDeletion{Server: catalog.ServerID(d.GetServerId()), Attempts: tries}, err
 	})
 	if err != nil {
 		return nil, err
 	}
 	out := &catalog.DroppedObject{
 		Table: catalog.TableID(p.GetTableId()), Path: p.GetPath(), Name: p.GetName(), Buckets: p.GetBucketCount(),
-		Epoch: catalog.Epoch(p.GetLayoutEpoch()), Dropped: catalog.Millis(p.GetDropTimeMs()), Revision: catalog.Revision(p.GetDropRevision()),
+		Epoch: catalog.Epoch(p.GetLayoutEpoch()), DropTime: catalog.Millis(p.GetDropTimeMs()), Revision: catalog.Revision(p.GetDropRevision()),
 		Pending: pending,
 	}
 	if p != nil {
@@ -87,7 +87,7 @@ func droppedFrom(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
 
 func rebalanceTo(r *catalog.Rebalance) *pb.Rebalance {
 	return &pb.Rebalance{
-		Id: r.ID, Status: pb.RebalanceStatus(r.Status), StartTimeMs: int64(r.Started), ModRevision: uint64(r.Revision),
+		Id: r.ID, Status: pb.RebalanceStatus(r.Status), StartTimeMs: int64(r.StartTime), ModRevision: uint64(r.Revision),
 		Moves: each(r.Moves, moveTo), InFlight: r.InFlight,
 	}
 }
@@ -107,7 +107,7 @@ func rebalanceFrom(p *pb.Rebalance) (*catalog.Rebalance, error) {
 		return nil, invalid("rebalance.status", int32(s), "a known status (0..5)")
 	}
 	return &catalog.Rebalance{
-		ID: p.GetId(), Status: catalog.RebalanceStatus(p.GetStatus()), Started: catalog.Millis(p.GetStartTimeMs()), Revision: catalog.Revision(p.GetModRevision()),
+		ID: p.GetId(), Status: catalog.RebalanceStatus(p.GetStatus()), StartTime: catalog.Millis(p.GetStartTimeMs()), Revision: catalog.Revision(p.GetModRevision()),
 		Moves: each(p.GetMoves(), moveFrom), InFlight: p.GetInFlight(),
 	}, nil
 }
@@ -142,24 +142,24 @@ func importRowFrom(p *pb.Import) *catalog.Import {
 
 func clientTo(c *catalog.Client) *pb.RegisteredClient {
 	return &pb.RegisteredClient{
-		ClientId: uint64(c.ID), Watermark: c.Watermark, LastActiveTimeMs: int64(c.Active), LastActiveRevision: uint64(c.ActiveAt), Name: c.Name, TtlMs: int64(c.TTL),
+		ClientId: uint64(c.ID), Watermark: c.Watermark, LastActiveTimeMs: int64(c.ActiveTime), LastActiveRevision: uint64(c.ActiveRevision), Name: c.Name, TtlMs: int64(c.TTL),
 		Owner: c.Owner,
 	}
 }
 
 func clientFrom(p *pb.RegisteredClient) *catalog.Client {
 	return &catalog.Client{
-		ID: catalog.ClientID(p.GetClientId()), Watermark: p.GetWatermark(), Active: catalog.Millis(p.GetLastActiveTimeMs()),
-		ActiveAt: catalog.Revision(p.GetLastActiveRevision()), Name: p.GetName(), TTL: catalog.Millis(p.GetTtlMs()), Owner: p.GetOwner(),
+		ID: catalog.ClientID(p.GetClientId()), Watermark: p.GetWatermark(), ActiveTime: catalog.Millis(p.GetLastActiveTimeMs()),
+		ActiveRevision: catalog.Revision(p.GetLastActiveRevision()), Name: p.GetName(), TTL: catalog.Millis(p.GetTtlMs()), Owner: p.GetOwner(),
 	}
 }
 
 // PrincipalToProto converts a row, without the hashes of its tokens.
 func PrincipalToProto(p *catalog.Principal) *pb.Principal {
 	return &pb.Principal{
-		Name: p.Name, Permissions: each(p.Rights, rightTo), ModRevision: uint64(p.Revision),
+		Name: p.Name, Permissions: each(p.Permissions, rightTo), ModRevision: uint64(p.Revision),
 		Tokens: each(p.Tokens, func(t catalog.Token) *pb.Token {
-			return &pb.Token{TokenId: t.ID(), CreateTimeMs: int64(t.Created), ExpireTimeMs: int64(t.Ends)}
+			return &pb.Token{TokenId: t.ID(), CreateTimeMs: int64(t.CreateTime), ExpireTimeMs: int64(t.ExpireTime)}
 		}),
 	}
 }

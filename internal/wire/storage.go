@@ -16,11 +16,11 @@ func snapshotCommitTo(c catalog.SnapshotCommit) *pb.SnapshotCommit {
 }
 
 func bucketSnapshotFrom(p *pb.BucketSnapshot) catalog.BucketSnapshot {
-	return catalog.BucketSnapshot{ID: catalog.SnapshotID(p.GetSnapshotId()), Offset: catalog.LogOffset(p.GetLogOffset()), Place: p.GetLocation()}
+	return catalog.BucketSnapshot{ID: catalog.SnapshotID(p.GetSnapshotId()), Offset: catalog.LogOffset(p.GetLogOffset()), Location: p.GetLocation()}
 }
 
 func bucketSnapshotTo(s catalog.BucketSnapshot) *pb.BucketSnapshot {
-	return &pb.BucketSnapshot{SnapshotId: uint64(s.ID), LogOffset: int64(s.Offset), Location: s.Place}
+	return &pb.BucketSnapshot{SnapshotId: uint64(s.ID), LogOffset: int64(s.Offset), Location: s.Location}
 }
 
 // LakeOffsetsFromProto converts the offsets of one partition.
@@ -42,7 +42,7 @@ func lakeOffsetsTo(o catalog.LakeOffsets) *pb.LakeOffsets {
 
 // StoredOffsetsToProto converts the offsets up to which the lake contains the
 // buckets of a table or partition.
-func StoredOffsetsToProto(r *catalog.Stored) *pb.LakeOffsets {
+func StoredOffsetsToProto(r *catalog.RemoteStorage) *pb.LakeOffsets {
 	out := &pb.LakeOffsets{PartitionId: optTo[uint64](r.Partition), Buckets: make([]*pb.BucketOffset, len(r.Offsets))}
 	rows := make([]pb.BucketOffset, len(r.Offsets))
 	for i, o := range r.Offsets {
@@ -54,7 +54,7 @@ func StoredOffsetsToProto(r *catalog.Stored) *pb.LakeOffsets {
 
 // SnapshotsToProto converts the snapshots of a partition with its own bucket count,
 // or of a table without partitions: then p is nil. stored is nil if there are none.
-func SnapshotsToProto(p *catalog.Partition, count int32, stored *catalog.Stored) *pb.PartitionSnapshots {
+func SnapshotsToProto(p *catalog.Partition, count int32, stored *catalog.RemoteStorage) *pb.PartitionSnapshots {
 	out := &pb.PartitionSnapshots{Buckets: make([]*pb.BucketSnapshots, count)}
 	if p != nil {
 		out.PartitionId, out.Partition = (*uint64)(&p.ID), p.Name

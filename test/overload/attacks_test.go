@@ -29,7 +29,7 @@ import (
 // after hold. The rates are low, so that the attackers leave most of the CPU to the nodes.
 type attack struct {
 	name     string
-	right    catalog.Right
+	right    catalog.Permission
 	rate     float64
 	parallel int
 	hold     time.Duration
@@ -56,7 +56,7 @@ const (
 )
 
 func attacks() []attack {
-	var none catalog.Right
+	var none catalog.Permission
 	reader, writer, tablet := everywhere(catalog.Reader), everywhere(catalog.Writer), everywhere(catalog.Tablet)
 	waiting := &pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60}}
 	waiting.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 1000, protowire.BytesType), make([]byte, large)))
@@ -64,7 +64,7 @@ func attacks() []attack {
 	body := []byte(`{"rows":["` + strings.Repeat("x", large) + `"]}`)
 	const s, m = time.Second, time.Minute
 	return []attack{
-		{"partitions", catalog.Right{Role: catalog.Writer, Database: "wide"}, 0.2, 2, m, createPartitions},
+		{"partitions", catalog.Permission{Role: catalog.Writer, Database: "wide"}, 0.2, 2, m, createPartitions},
 		{"anonymous", none, 20, 64, 10 * s, call(pb.Catalog_CreatePartitions_FullMethodName, nestedStruct())},
 		{"nested", none, 10, 64, 10 * s, call(pb.Catalog_CreatePartitions_FullMethodName, nestedStruct())},
 		{"results", reader, 0.5, 2, m, cancelWrites},

@@ -79,14 +79,14 @@ func startCluster(t *testing.T) *cluster {
 		t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait(); log.Close() })
 		n.pid, c.nodes = cmd.Process.Pid, append(c.nodes, n)
 	}
-	c.operator = c.principal("operator", catalog.Right{})
+	c.operator = c.principal("operator", catalog.Permission{})
 	c.admin = c.client(c.operator)
-	c.do(catalog.Grant{Principal: "operator", Right: everywhere(catalog.Operator)})
+	c.do(catalog.Grant{Principal: "operator", Permission: everywhere(catalog.Operator)})
 	return c
 }
 
-func everywhere(r catalog.Role) catalog.Right {
-	return catalog.Right{Role: r, Database: catalog.AllDatabases}
+func everywhere(r catalog.Role) catalog.Permission {
+	return catalog.Permission{Role: r, Database: catalog.AllDatabases}
 }
 
 func (c *cluster) do(cmd catalog.Command) {
@@ -108,10 +108,10 @@ type principal struct {
 }
 
 // principal issues a certificate and, unless right is zero, grants that permission.
-func (c *cluster) principal(name string, right catalog.Right) *principal {
+func (c *cluster) principal(name string, right catalog.Permission) *principal {
 	dir := must(c.issue.Client(name))(c.t)
-	if right != (catalog.Right{}) {
-		c.do(catalog.Grant{Principal: name, Right: right})
+	if right != (catalog.Permission{}) {
+		c.do(catalog.Grant{Principal: name, Permission: right})
 	}
 	return &principal{dir, must(certs.Open(certs.InDir(dir)))(c.t).Client()}
 }

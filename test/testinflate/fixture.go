@@ -104,7 +104,7 @@ func Commands(s *catalog.State) []catalog.Command {
 		}
 	}
 	snapshot := func(b catalog.BucketID) catalog.SnapshotCommit {
-		return catalog.SnapshotCommit{Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, Snapshot: catalog.BucketSnapshot{ID: 1, Place: "s3://b"}}
+		return catalog.SnapshotCommit{Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, Snapshot: catalog.BucketSnapshot{ID: 1, Location: "s3://b"}}
 	}
 	move := func(b catalog.BucketID) catalog.Move {
 		return catalog.Move{Bucket: catalog.BucketRef{Table: flat.ID, Bucket: b}, From: flat.Placement.Replicas[b], To: ids{Servers + 1}}
@@ -120,7 +120,7 @@ func Commands(s *catalog.State) []catalog.Command {
 	partition := func(i uint64) catalog.ImportPartition {
 		return catalog.ImportPartition{Table: 1 << 20, ID: catalog.PartitionID(1<<20 + i), Name: fmt.Sprint("p", i), Buckets: 1}
 	}
-	right := catalog.Right{Role: catalog.Operator, Database: catalog.AllDatabases}
+	right := catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}
 	return []catalog.Command{
 		catalog.SetLimits{Database: Database, Limits: catalog.Limits{Partitions: 100_000}},
 		catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)},
@@ -163,7 +163,7 @@ func Commands(s *catalog.State) []catalog.Command {
 		catalog.AllocateIDs{Counter: "counter", Count: 1},
 		catalog.CommitSnapshots{Server: leader.ID, Incarnation: leader.Incarnation, Snapshots: []catalog.SnapshotCommit{snapshot(0), snapshot(Servers)}},
 		catalog.CommitLakeSnapshot{Table: LongTable, ID: 1, Offsets: []catalog.LakeOffsets{offsets(p0.ID), offsets(p0.ID + 1)}},
-		catalog.Grant{Principal: Principal, Right: right},
+		catalog.Grant{Principal: Principal, Permission: right},
 		catalog.Revoke{Principal: Principal, Token: "0123456789ab"},
 		catalog.AddToken{Principal: Principal, Hash: make([]byte, catalog.TokenHashBytes), TTL: 1000},
 	}

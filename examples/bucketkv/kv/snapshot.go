@@ -95,7 +95,7 @@ func (s *Server) prune(ctx context.Context, table string) error {
 				end, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(f), prefix), "-")
 				id, err := strconv.ParseUint(end, 10, 64)
 				location := filepath.Join(snapshotsDir, filepath.Base(f))
-				if err != nil || id >= uint64(kept[len(kept)-1].ID) || slices.ContainsFunc(kept, func(k catalog.BucketSnapshot) bool { return k.Place == location }) {
+				if err != nil || id >= uint64(kept[len(kept)-1].ID) || slices.ContainsFunc(kept, func(k catalog.BucketSnapshot) bool { return k.Location == location }) {
 					continue
 				}
 				if err := os.Remove(f); err != nil {
@@ -159,7 +159,7 @@ func (b *bucketFile) copyTo(dir string, ref catalog.BucketRef) (catalog.BucketSn
 	if err != nil {
 		return catalog.BucketSnapshot{}, err
 	}
-	return catalog.BucketSnapshot{ID: catalog.SnapshotID(end), Offset: catalog.LogOffset(end), Place: location}, nil
+	return catalog.BucketSnapshot{ID: catalog.SnapshotID(end), Offset: catalog.LogOffset(end), Location: location}, nil
 }
 
 // writeAtomic writes a file atomically.

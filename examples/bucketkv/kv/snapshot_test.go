@@ -82,7 +82,7 @@ func TestBucketKV_Snapshots(t *testing.T) {
 	if len(kept) != 2 || kept[0].Offset < 4 {
 		t.Errorf("kept after the leader was lost: %+v", kept)
 	}
-	if _, err := os.Stat(filepath.Join(dir, kept[1].Place)); err != nil {
+	if _, err := os.Stat(filepath.Join(dir, kept[1].Location)); err != nil {
 		t.Error(err)
 	}
 	stop[leader.Server] = start(leader.Server) // each server that has a replica deletes it

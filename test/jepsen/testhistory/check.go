@@ -165,7 +165,7 @@ func (j *checker) calls() {
 			continue
 		}
 		e := &j.r.Entries[op.Result.Revision]
-		if c, ok := e.Command.(catalog.CancelWrite); ok && c.Refusal.Code == op.Result.Code {
+		if c, ok := e.Command.(catalog.CancelWrite); ok && c.Rejection.Code == op.Result.Code {
 			continue // the leader rejected it
 		}
 		if !sameCommand(e.Command, op.Command) {

@@ -150,7 +150,7 @@ func (r *Replay) leases(s *catalog.State, env catalog.Envelope, cmd catalog.Comm
 	now := max(s.Cluster().Lease, env.Lease)
 	var out []catalog.ServerID
 	for _, e := range x.Servers {
-		if v, ok := s.Server(e.ID); ok && v.Live && now-v.Renewed < v.TTL {
+		if v, ok := s.Server(e.ID); ok && v.Live && now-v.RenewTime < v.TTL {
 			out = append(out, e.ID)
 		}
 	}
@@ -165,7 +165,7 @@ func expirableClients(s *catalog.State, env catalog.Envelope, cmd catalog.Comman
 	now := max(s.Cluster().Lease, env.Lease)
 	for _, c := range x.Clients {
 		v, ok := s.Client(c.ID)
-		out[c.ID] = !ok || now-v.Active >= v.TTL
+		out[c.ID] = !ok || now-v.ActiveTime >= v.TTL
 	}
 	return out
 }
