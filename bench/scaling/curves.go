@@ -32,8 +32,8 @@ func line(first string, steps ...step) ([]string, error) {
 
 // GrowPartitions measures one table with an increasing number of partitions.
 func (o Options) GrowPartitions(ctx context.Context) (Table, error) {
-	t := Table{Title: "Partitions of one table", Lines: [][]string{{
-		"partitions", "MB a node", "get/s", "rescale ms", "list ms", "restart ms", "create/s",
+	t := Table{Title: "Partitions in one table", Lines: [][]string{{
+		"partitions", "MB per node", "get/s", "rescale ms", "list ms", "restart ms", "create/s",
 	}}}
 	for _, n := range o.Partitions {
 		err := o.with(ctx, cluster.Three, func(b *testbed) error {
@@ -87,8 +87,8 @@ func (b *testbed) get(which func(i int) (table, n int)) load.Op {
 
 // GrowTables measures an increasing number of tables with perTable partitions each.
 func (o Options) GrowTables(ctx context.Context) (Table, error) {
-	t := Table{Title: fmt.Sprintf("Tables of %d partitions", perTable), Lines: [][]string{{
-		"tables", "created/s", "MB a node", "get/s", "list ms", "restart ms",
+	t := Table{Title: fmt.Sprintf("Tables with %d partitions each", perTable), Lines: [][]string{{
+		"tables", "created/s", "MB per node", "get/s", "list ms", "restart ms",
 	}}}
 	for _, n := range o.Tables {
 		err := o.with(ctx, cluster.Three, func(b *testbed) error {
@@ -127,7 +127,7 @@ func (o Options) GrowTables(ctx context.Context) (Table, error) {
 // real cluster.
 func (o Options) GrowNodes(ctx context.Context) (Table, error) {
 	t := Table{Title: "Nodes", Lines: [][]string{{
-		"voters + readers", "work", "calls/s", "us of the leader a call", "us of another voter", "us of a reader",
+		"voters + non-voters", "workload", "calls/s", "leader CPU µs/call", "follower CPU µs/call", "non-voter CPU µs/call",
 	}}}
 	for _, s := range o.Shapes {
 		err := o.with(ctx, s, func(b *testbed) error { return b.nodes(ctx, s, &t) })
@@ -159,9 +159,9 @@ func (b *testbed) nodes(ctx context.Context, s cluster.Shape, t *Table) error {
 		if err != nil {
 			return err
 		}
-		work := "linearizable get at one node"
+		work := "linearizable get on one node"
 		if level == pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE {
-			work = "stale get at one node"
+			work = "stale get on one node"
 		}
 		err = b.costs(ctx, t, s, name, work, func(ctx context.Context, _, _ int) error {
 			_, err := pb.NewKVClient(one).Get(ctx, &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Level: level}})

@@ -73,7 +73,7 @@ func run(ctx context.Context) error {
 	if *out == "" {
 		return nil
 	}
-	measured := fmt.Sprintf("Measured %s in %s, %s for each rate, 64 callers.\n\n", begin.UTC().Format("2006-01-02 15:04 MST"),
+	measured := fmt.Sprintf("Measured %s in %s, %s per throughput measurement, with 64 callers.\n\n", begin.UTC().Format("2006-01-02 15:04 MST"),
 		time.Since(begin).Round(time.Second), o.Duration)
 	var m strings.Builder
 	report.MarkdownTable(&m, report.Describe(*dir).Lines())
