@@ -21,11 +21,11 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations: {summary: "node {{ $labels.node }} is partitioned, removed or fenced, or cannot write to its disk; run 'stave cluster status' against it"}
-      - alert: StaveElections
+      - alert: StaveFrequentElections
         expr: max by (cluster_id) (increase(stave_raft_term[10m])) > 3
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} has frequent leader elections; check the disks and the network"}
-      - alert: StaveNodeBehind
+      - alert: StaveNodeLagging
         expr: max by (cluster_id) (stave_raft_commit_index) - min by (cluster_id) (stave_raft_applied_index) > 100000
         for: 1m
         labels: {severity: warning}
@@ -50,21 +50,21 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} is using more than 80% of its quota; delete data or add memory"}
-      - alert: StaveCertificateEnds
+      - alert: StaveCertificateExpiring
         expr: min by (cluster_id, node) (stave_tls_certificate_end_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
         annotations: {summary: "a certificate of node {{ $labels.node }} expires within two weeks"}
-      - alert: StaveBackupLate
+      - alert: StaveBackupOverdue
         expr: time() - max by (cluster_id) (stave_backup_newest_timestamp_seconds) > 2 * max by (cluster_id) (stave_backup_interval_seconds)
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} has no recent backup; run 'stave cluster status' for the cause"}
-      - alert: StaveUnassigned
+      - alert: StaveUnassignedBuckets
         expr: max by (cluster_id) (stave_catalog_unassigned) > 0
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} has too few tablet servers for its tables; remove this rule if you do not run tablet servers"}
-      - alert: StaveRefusesWrites
+      - alert: StaveRejectingWrites
         expr: sum by (cluster_id, code) (rate(stave_server_requests_total{code=~"BUSY|OUTCOME_UNKNOWN"}[5m])) > 0
         for: 1m
         labels: {severity: warning}

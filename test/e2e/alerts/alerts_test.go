@@ -240,31 +240,31 @@ func TestAlerts(t *testing.T) {
 		{"a disk rejects writes", only("stave_raft_gated", func(s series, _ time.Duration, _ float64) float64 {
 			return map[bool]float64{true: 1}[s.node == "n3"]
 		}), "StaveNodeCannotServe c1"},
-		{"one election per minute", only("stave_raft_term", func(_ series, since time.Duration, was float64) float64 { return was + math.Floor(since.Minutes()) }), "StaveElections c1"},
+		{"one election per minute", only("stave_raft_term", func(_ series, since time.Duration, was float64) float64 { return was + math.Floor(since.Minutes()) }), "StaveFrequentElections c1"},
 		{"a node applies nothing", only("stave_raft_applied_index", func(s series, since time.Duration, was float64) float64 {
 			if s.node == "n3" {
 				return was - 1000*since.Seconds()
 			}
 			return was
-		}), "StaveNodeBehind c1"},
+		}), "StaveNodeLagging c1"},
 		{"half of the syncs are slow", only("stave_raft_append_duration_seconds_bucket", func(s series, since time.Duration, was float64) float64 {
 			if s.label == "0.1" {
 				return was - 50*since.Seconds()
 			}
 			return was
 		}), "StaveSlowDisk c1"},
-		{"a certificate expires tomorrow", only("stave_tls_certificate_end_timestamp_seconds", func(series, time.Duration, float64) float64 { return 86400 }), "StaveCertificateEnds c1"},
-		{"backups are overdue", only("stave_backup_newest_timestamp_seconds", func(_ series, _ time.Duration, was float64) float64 { return was - 8000 }), "StaveBackupLate c1"},
+		{"a certificate expires tomorrow", only("stave_tls_certificate_end_timestamp_seconds", func(series, time.Duration, float64) float64 { return 86400 }), "StaveCertificateExpiring c1"},
+		{"backups are overdue", only("stave_backup_newest_timestamp_seconds", func(_ series, _ time.Duration, was float64) float64 { return was - 8000 }), "StaveBackupOverdue c1"},
 		{"a follower makes no progress", only("stave_raft_stalled_followers", func(series, time.Duration, float64) float64 { return 1 }), "StaveFollowerStalled c1"},
 		{"the leader cannot commit", only("stave_raft_commit_stalled", func(series, time.Duration, float64) float64 { return 1 }), "StaveCommitStalled c1"},
 		{"the quota is nearly used up", only("stave_raft_quota_used_bytes", func(series, time.Duration, float64) float64 { return 85 }), "StaveQuotaLow c1"},
-		{"tables without replicas", only("stave_catalog_unassigned", func(series, time.Duration, float64) float64 { return 3 }), "StaveUnassigned c1"},
+		{"tables without replicas", only("stave_catalog_unassigned", func(series, time.Duration, float64) float64 { return 3 }), "StaveUnassignedBuckets c1"},
 		{"writes are rejected", only("stave_server_requests_total", func(s series, since time.Duration, was float64) float64 {
 			if s.label == "BUSY" {
 				return since.Seconds()
 			}
 			return was
-		}), "StaveRefusesWrites c1"},
+		}), "StaveRejectingWrites c1"},
 	} {
 		got := fired(t, engine, rules, scraped(tt.change))
 		if text := strings.Join(got, ", "); text != tt.want {
