@@ -15,25 +15,25 @@ import (
 const day = 24 * time.Hour
 
 func (a *app) accessCommand() *cobra.Command {
-	c := noun("access", "Show and change who may do what", a.accessGrant(), a.accessRevoke(), a.accessList(), a.accessToken())
-	c.Long = `Show and change who may do what. A principal is the common name of a certificate, or a
-name that has tokens. Until the first grant every certificate of the cluster's authority
-may do everything; from then on a principal may do only what its rights allow:
+	c := commandGroup("access", "Manage permissions and tokens", a.accessGrant(), a.accessRevoke(), a.accessList(), a.accessToken())
+	c.Long = `Manage permissions and tokens. A principal is the common name of a certificate, or a name
+for which tokens were issued. Until the first grant, every certificate signed by the
+cluster's CA has full access. After that, a principal is limited to its roles:
 
   reader DATABASE     read, list and watch
-  writer DATABASE     also partitions and lake snapshots
-  admin DATABASE      also create, alter and drop the database and its tables
-  tablet              register tablet servers, and change those it registered
-  operator            everything, including members, snapshots and rights
+  writer DATABASE     as reader, and manage partitions and lake snapshots
+  admin DATABASE      as writer, and create, alter and drop the database and its tables
+  tablet              register tablet servers, and modify the ones it registered
+  operator            full access, including membership, snapshots and permissions
 
-'*' for DATABASE stands for all of them, and for keys and exports, which belong to none.
-The certificates of nodes may always do everything.`
+Use '*' as DATABASE for all databases. It also covers keys and exports, which do not belong
+to a database. Node certificates always have full access.`
 	return c
 }
 
-// showPrincipals prints principals with their rights and tokens.
+// showPrincipals prints principals with their permissions and tokens.
 func (a *app) showPrincipals(v any, list ...*pb.Principal) error {
-	g := newGrid("PRINCIPAL", "RIGHTS", "TOKENS", "REVISION")
+	g := newGrid("PRINCIPAL", "ROLES", "TOKENS", "REVISION")
 	for _, p := range list {
 		var permissions, tokens []string
 		for _, r := range p.GetPermissions() {
@@ -61,42 +61,45 @@ func (a *app) showPrincipal(name string, r *pb.PrincipalResponse) error {
 	return a.showPrincipals(r, p)
 }
 
-// parseRight parses ROLE [DATABASE].
-func parseRight(args []string) (*pb.Permission, error) {
+// parsePermission parses ROLE [DATABASE].
+func parsePermission(args []string) (*pb.Permission, error) {
 	role := pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(args[0])])
 	everywhere := catalog.Role(role).ClusterWide()
 	switch {
 	case role == pb.Role_ROLE_UNSPECIFIED:
-		return nil, usagef("role %q: want reader, writer, admin, tablet or operator", args[0])
+		return nil, usagef("invalid role %q: must be reader, writer, admin, tablet or operator", args[0])
 	case len(args) == 1 && !everywhere:
-		return nil, usagef("role %s is one in a database: name it behind the role, or '*' with its quotes for all databases", args[0])
+		return nil, usagef("role %s requires a database: specify its name, or '*' (quoted) for all databases", args[0])
 	case len(args) == 1:
 		return &pb.Permission{Role: role, Database: catalog.AllDatabases}, nil
 	case everywhere && args[1] != catalog.AllDatabases:
-		return nil, usagef("role %s is not one in a database: leave %s out", args[0], args[1])
+		return nil, usagef("role %s applies to the whole cluster: remove the argument %s", args[0], args[1])
 	}
 	return &pb.Permission{Role: role, Database: args[1]}, nil
 }
 
 func (a *app) accessGrant() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "grant NAME ROLE [DATABASE]", Short: "Give a principal a right",
-		Long: `Give a principal a right: reader, writer or admin of a database, which need not exist yet,
-or tablet or operator. The first grant of a cluster must make an operator, which should be
-you: from then on everybody else needs a right, and there is always an operator.`,
+	return a.subcommand(&cobra.Command{
+		Use: "grant NAME ROLE [DATABASE]", Short: "Grant a role to a principal",
+		Long: `Grant a role to a principal. The roles reader, writer and admin apply to a database, which
+does not have to exist yet. The roles tablet and operator apply to the whole cluster.
+
+The first grant in a cluster must be the operator role, and you should grant it to
+yourself. From then on, all other principals need a role, and the cluster always has at
+least one operator.`,
 		Example: `  stave access grant alice operator
   stave access grant etl writer shop
   stave access grant bob reader '*'`,
 	}, func(ctx context.Context, s *connection, args []string) error {
-		right, err := parseRight(args[1:])
+		permission, err := parsePermission(args[1:])
 		if err != nil {
 			return err
 		}
-		r, err := s.access.Grant(ctx, &pb.GrantRequest{Principal: args[0], Permission: right})
+		r, err := s.access.Grant(ctx, &pb.GrantRequest{Principal: args[0], Permission: permission})
 		if err != nil {
 			return err
 		}
-		if name := right.GetDatabase(); name != catalog.AllDatabases && !a.json() {
+		if name := permission.GetDatabase(); name != catalog.AllDatabases && !a.json() {
 			if _, err := s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Name: name}); isCode(err, catalog.ErrDatabaseNotExist) {
 				a.notice("database %s does not exist yet", name)
 			}
@@ -107,11 +110,14 @@ you: from then on everybody else needs a right, and there is always an operator.
 
 func (a *app) accessRevoke() *cobra.Command {
 	var token *string
-	c := a.verb(&cobra.Command{
-		Use: "revoke NAME [ROLE [DATABASE]]", Short: "Take a right, a token or everything from a principal",
-		Long: `Take one right from a principal, one token, or without either all that it has. Streams
-that need the right end. What the principal does not have is no error. With its last right
-a principal loses its tokens, and the last operator cannot be revoked.`,
+	c := a.subcommand(&cobra.Command{
+		Use: "revoke NAME [ROLE [DATABASE]]", Short: "Revoke roles or tokens from a principal",
+		Long: `Revoke a role or a token from a principal. If neither is specified, all of its roles and
+tokens are revoked. Streams that depend on a revoked role are canceled. Revoking something
+that the principal does not have is not an error.
+
+A principal that loses its last role also loses its tokens. The last operator cannot be
+revoked.`,
 		Example: `  stave access revoke bob reader shop
   stave access revoke bob --token 1f8a0c22d9be
   stave access revoke bob`,
@@ -119,13 +125,13 @@ a principal loses its tokens, and the last operator cannot be revoked.`,
 		req := &pb.RevokeRequest{Principal: args[0]}
 		switch {
 		case token != nil && *token == "":
-			return usagef("--token is empty: want an ID as 'stave access list' shows it") // an empty id would revoke everything
+			return usagef("--token must not be empty: specify a token ID from 'stave access list'") // an empty ID would revoke everything
 		case token != nil && len(args) > 1:
-			return usagef("--token and a role exclude each other")
+			return usagef("--token cannot be combined with a role")
 		case token != nil:
 			req.TokenId = *token
 		case len(args) > 1:
-			if req.Permission, err = parseRight(args[1:]); err != nil {
+			if req.Permission, err = parsePermission(args[1:]); err != nil {
 				return err
 			}
 		}
@@ -134,7 +140,7 @@ a principal loses its tokens, and the last operator cannot be revoked.`,
 			return err
 		}
 		if !r.GetResult().GetChanged() && !a.json() {
-			a.notice("nothing changed: %s does not have that", args[0])
+			a.notice("nothing changed: %s has no such role or token", args[0])
 		}
 		return a.showPrincipal(args[0], r)
 	})
@@ -143,25 +149,25 @@ a principal loses its tokens, and the last operator cannot be revoked.`,
 }
 
 func (a *app) accessList() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "list", Short: "Show who may do what",
-		Long:    "Show principals with their rights and tokens, in name order. Only operators see those of others.",
+	return a.subcommand(&cobra.Command{
+		Use: "list", Short: "List principals with their roles and tokens",
+		Long:    "List principals with their roles and tokens, sorted by name. Only operators can see other\nprincipals.",
 		Example: "  stave access list",
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		req := &pb.ListPrincipalsRequest{Consistency: a.read()}
+		req := &pb.ListPrincipalsRequest{Consistency: a.readConsistency()}
 		list, err := collect[pb.ListPrincipalsResponse](ctx, s, pb.Access_ListPrincipals_FullMethodName, req)
 		if err != nil {
 			return err
 		}
 		if len(list.GetPrincipals()) == 0 && !a.json() {
-			a.notice("no rights to show: either none was granted yet, and every certificate may do everything, or you have none yourself")
+			a.notice("no permissions found: either you have none, or none have been granted yet and every certificate has full access")
 		}
 		return a.showPrincipals(list, list.GetPrincipals()...)
 	})
 }
 
-// madeToken is the JSON of a new token.
-type madeToken struct {
+// issuedToken is the JSON output of 'stave access token'.
+type issuedToken struct {
 	Principal    string `json:"principal"`
 	ID           string `json:"token_id"`
 	ExpireTimeMs int64  `json:"expire_time_ms,string"`
@@ -170,35 +176,37 @@ type madeToken struct {
 
 func (a *app) accessToken() *cobra.Command {
 	var ttl time.Duration
-	c := a.verb(&cobra.Command{
-		Use: "token NAME", Short: "Make a token for a program without a certificate",
-		Long: `Make a token with which a program calls as a principal that has a right, and print it. It
-cannot be shown again: the cluster keeps a hash. The program also needs the file ca.crt of
-the cluster; over HTTP the token goes into the header 'Authorization: Bearer TOKEN'.`,
+	c := a.subcommand(&cobra.Command{
+		Use: "token NAME", Short: "Create a token for a client that has no certificate",
+		Long: `Create and print a token that authenticates a client as the given principal, which must
+already have a role. The cluster stores only a hash, so the token cannot be shown again.
+
+The client also needs the cluster's ca.crt. Over HTTP, send the token in the header
+'Authorization: Bearer TOKEN'.`,
 		Example: `  stave access token etl --ttl 720h > etl.token
   stave table list shop --certs-dir certs --token-file etl.token`,
 	}, func(ctx context.Context, s *connection, args []string) error {
-		if most := time.Duration(catalog.MaxTokenTTL) * time.Millisecond; ttl < time.Second || ttl > most {
-			return usagef("--ttl %s: want 1s to %s", ttl, most)
+		if maximum := time.Duration(catalog.MaxTokenTTL) * time.Millisecond; ttl < time.Second || ttl > maximum {
+			return usagef("invalid --ttl %s: must be between 1s and %s", ttl, maximum)
 		}
 		text, hash := api.NewToken(args[0])
 		r, err := s.access.AddToken(ctx, &pb.AddTokenRequest{Principal: args[0], Hash: hash, TtlMs: ttl.Milliseconds()})
 		if err != nil {
 			return err
 		}
-		made := madeToken{Principal: args[0], ID: catalog.Token{Hash: hash}.ID(), Token: text}
+		created := issuedToken{Principal: args[0], ID: catalog.Token{Hash: hash}.ID(), Token: text}
 		for _, t := range r.GetPrincipal().GetTokens() {
-			if t.GetTokenId() == made.ID {
-				made.ExpireTimeMs = t.GetExpireTimeMs()
+			if t.GetTokenId() == created.ID {
+				created.ExpireTimeMs = t.GetExpireTimeMs()
 			}
 		}
 		if a.json() {
-			return a.show(made, nil)
+			return a.show(created, nil)
 		}
-		a.notice("token %s of %s ends on %s; 'stave access revoke %s --token %s' ends it sooner",
-			made.ID, args[0], time.UnixMilli(made.ExpireTimeMs).UTC().Format("2006-01-02 15:04 MST"), args[0], made.ID)
+		a.notice("token %s for %s expires on %s; to revoke it earlier, run 'stave access revoke %s --token %s'",
+			created.ID, args[0], time.UnixMilli(created.ExpireTimeMs).UTC().Format("2006-01-02 15:04 MST"), args[0], created.ID)
 		return a.print(text + "\n")
 	})
-	c.Flags().DurationVar(&ttl, "ttl", 90*day, "how long the token is valid, up to ten years")
+	c.Flags().DurationVar(&ttl, "ttl", 90*day, "lifetime of the token, up to ten years")
 	return c
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// An operator grants and revokes rights and tokens. A caller that lacks a right gets an error that
-// names it. A token works over gRPC and HTTP until it is revoked. The audit log has a line about
-// each refusal and each call of the operator.
+// An operator grants and revokes permissions and tokens. A caller that lacks a permission gets an
+// error that identifies it. A token works over gRPC and HTTP until it is revoked. The audit log
+// records every denied call and every operator call.
 func TestAccess(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -30,35 +30,35 @@ func TestAccess(t *testing.T) {
 	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(ca, "n1"), "--audit-log", log)
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
-	alice, bob := r.certified(filepath.Join(ca, "alice")), r.certified(filepath.Join(ca, "bob"))
+	alice, bob := r.withCerts(filepath.Join(ca, "alice")), r.withCerts(filepath.Join(ca, "bob"))
 	await(t, "the server", func() (bool, string) {
-		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists", "--timeout", "1s") // an earlier try may have timed out and still been executed
-		return o.code == exitDone, o.errs + b.errs.String()
+		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists", "--timeout", "1s") // an earlier attempt may have timed out but still been applied
+		return o.code == exitOK, o.errs + b.errs.String()
 	})
 
-	bob.fails(t, exitRefused, []string{"make bob an operator first"}, "access", "grant", "bob", "reader", "shop")
+	bob.fails(t, exitFailure, []string{"make bob an operator first"}, "access", "grant", "bob", "reader", "shop")
 	alice.must(t, "access", "grant", "alice", "operator")
-	bob.fails(t, exitRefused, []string{"AUTHORIZATION_EXCEPTION: permission denied: bob has no permissions"}, "database", "list")
-	if o := alice.run(t.Context(), "access", "grant", "bob", "reader", "shpo"); o.code != exitDone || !strings.Contains(o.errs, "database shpo does not exist yet") {
-		t.Errorf("a right in a database that is not there: exit code %d, %q", o.code, o.errs)
+	bob.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION: permission denied: bob has no permissions"}, "database", "list")
+	if o := alice.run(t.Context(), "access", "grant", "bob", "reader", "shpo"); o.code != exitOK || !strings.Contains(o.errs, "database shpo does not exist yet") {
+		t.Errorf("grant on a nonexistent database: exit code %d, %q", o.code, o.errs)
 	}
 	alice.must(t, "access", "revoke", "bob", "reader", "shpo")
 	alice.must(t, "access", "grant", "bob", "reader", "shop")
 	bob.must(t, "database", "get", "shop")
-	bob.fails(t, exitRefused, []string{"'stave access grant bob admin shop'"}, "database", "drop", "shop")
+	bob.fails(t, exitFailure, []string{"'stave access grant bob admin shop'"}, "database", "drop", "shop")
 
-	made := decode[madeToken](t, alice.must(t, "access", "token", "bob", "--ttl", "1h", "-o", "json"))
+	created := decode[issuedToken](t, alice.must(t, "access", "token", "bob", "--ttl", "1h", "-o", "json"))
 	file := filepath.Join(dir, "token")
-	if err := os.WriteFile(file, []byte(made.Token+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(created.Token+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	r.must(t, "database", "get", "shop", "--token-file", file, "--tls-ca", filepath.Join(ca, certs.CAFile))
-	program := runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": made.Token, "STAVE_CERTS_DIR": ca}}
+	program := runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": created.Token, "STAVE_CERTS_DIR": ca}}
 	program.must(t, "database", "get", "shop")
-	if out := program.must(t, "access", "list"); !strings.Contains(out, made.ID) || strings.Contains(out, "alice") {
-		t.Errorf("bob sees the principals\n%s", out)
+	if out := program.must(t, "access", "list"); !strings.Contains(out, created.ID) || strings.Contains(out, "alice") {
+		t.Errorf("principals visible to bob:\n%s", out)
 	}
-	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": made.Token}}.fails(t, exitUsage, []string{"only sent over TLS"}, "database", "list")
+	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": created.Token}}.fails(t, exitUsage, []string{"only sent over TLS"}, "database", "list")
 	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": "x"}}.fails(t, exitUsage, []string{"STAVE_TOKEN: malformed token"}, "database", "list")
 
 	web := func(method, path, token string) int {
@@ -81,17 +81,17 @@ func TestAccess(t *testing.T) {
 		_ = res.Body.Close()
 		return res.StatusCode
 	}
-	if code := web("GET", "/v1/databases/shop", made.Token); code != http.StatusOK {
-		t.Errorf("a token over HTTP: %d", code)
+	if code := web("GET", "/v1/databases/shop", created.Token); code != http.StatusOK {
+		t.Errorf("HTTP request with a token: status %d", code)
 	}
-	if code := web("DELETE", "/v1/databases/shop", made.Token); code != http.StatusForbidden {
-		t.Errorf("a right that the token's principal lacks: %d", code)
+	if code := web("DELETE", "/v1/databases/shop", created.Token); code != http.StatusForbidden {
+		t.Errorf("HTTP request without the required permission: status %d", code)
 	}
-	alice.must(t, "access", "revoke", "bob", "--token", made.ID)
-	if code := web("GET", "/v1/databases/shop", made.Token); code != http.StatusUnauthorized {
-		t.Errorf("a revoked token over HTTP: %d", code)
+	alice.must(t, "access", "revoke", "bob", "--token", created.ID)
+	if code := web("GET", "/v1/databases/shop", created.Token); code != http.StatusUnauthorized {
+		t.Errorf("HTTP request with a revoked token: status %d", code)
 	}
-	program.fails(t, exitRefused, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"}, "database", "list", "--timeout", "1s")
+	program.fails(t, exitFailure, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"}, "database", "list", "--timeout", "1s")
 
 	left := message[pb.ListPrincipalsResponse](t, alice.must(t, "access", "list", "-o", "json")).GetPrincipals()
 	want := []*pb.Principal{
@@ -101,7 +101,7 @@ func TestAccess(t *testing.T) {
 	if d := cmp.Diff(want, left, protocmp.Transform(), protocmp.IgnoreFields(&pb.Principal{}, "mod_revision")); d != "" {
 		t.Errorf("principals (-want +got):\n%s", d)
 	}
-	if code := b.end(t); code != exitDone {
+	if code := b.end(t); code != exitOK {
 		t.Errorf("exit code %d: %s", code, b.errs.String())
 	}
 

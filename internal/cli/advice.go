@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// advice is an error with instructions for this program.
+// advice wraps an error with a hint about which flag or command to use next.
 type advice struct {
 	err  error
 	text string
@@ -24,7 +24,7 @@ func (e *advice) Error() string { return e.err.Error() + "; " + e.text }
 func (e *advice) Unwrap() error { return e.err }
 
 func advise(err error, format string, args ...any) error {
-	return &advice{fault(err), fmt.Sprintf(format, args...)}
+	return &advice{apiError(err), fmt.Sprintf(format, args...)}
 }
 
 // reasonHints maps the reason of a rejection to the flag or command that resolves it. Servers
@@ -51,20 +51,20 @@ func withHint(err error) error {
 	return err
 }
 
-// elsewhere improves the error of a call that reached no node. It says where the addresses came
-// from, and how to set others.
-func (a *app) elsewhere(err error) error {
+// withEndpointHint rewrites the error of a call that did not reach any node. It reports where the
+// endpoints came from and how to override them.
+func (a *app) withEndpointHint(err error) error {
 	var call *client.CallError
 	var noNode *client.NoNodeError
 	if !errors.As(err, &call) || call.Attempts > 0 || !errors.As(err, &noNode) {
 		return err
 	}
-	if call.Code == catalog.ErrAuthenticate { // a node answered, so the addresses are right
+	if call.Code == catalog.ErrAuthenticate { // a node responded, so the endpoints are correct
 		return &catalog.Error{Code: call.Code, Message: call.Last.Error()}
 	}
 	endpoints, from := a.addresses()
 	if len(a.endpoints) == 0 && from == "--endpoints" {
-		from = "the default"
+		from = "default"
 	}
 	plain := &catalog.Error{Code: call.Code, Message: noNode.Error()}
 	if errors.Is(noNode, client.ErrTLSRequired) {
@@ -74,14 +74,14 @@ func (a *app) elsewhere(err error) error {
 		return plain
 	}
 	return advise(plain,
-		"looked for the cluster at %s (%s): name its nodes with --endpoints HOST:PORT,... or STAVE_ENDPOINTS, or start one with 'stave dev'", strings.Join(endpoints, ","), from)
+		"tried %s (%s): specify the cluster's nodes with --endpoints HOST:PORT,... or STAVE_ENDPOINTS, or start a cluster with 'stave dev'", strings.Join(endpoints, ","), from)
 }
 
-// recoverAdvice is for errors that say that there is no leader.
-const recoverAdvice = "'stave recover plan' says which nodes answer, and what to do"
+// recoverAdvice is the hint for errors caused by a missing leader.
+const recoverAdvice = "run 'stave recover plan' to see which nodes are reachable and how to recover"
 
-// leaderless adds recoverAdvice to an error if the nodes that answered know no leader.
-func leaderless(err error) error {
+// withRecoverHint adds recoverAdvice to err if the responding nodes do not know a leader.
+func withRecoverHint(err error) error {
 	var given *advice
 	if exitCode(err) != exitUnavailable || errors.As(err, &given) || !noLeaderKnown(err) {
 		return err
@@ -106,27 +106,28 @@ func hasCondition(st *pb.StatusResponse, code string) bool {
 	return slices.ContainsFunc(st.GetConditions(), func(c *pb.Condition) bool { return c.GetCode() == code })
 }
 
-// withoutMajority adds to an error how to save a snapshot if too few voters answer.
-func (s *connection) withoutMajority(ctx context.Context, err error, file string) error {
+// withQuorumHint adds instructions for saving a snapshot offline to err if a quorum of voters is
+// not reachable.
+func (s *connection) withQuorumHint(ctx context.Context, err error, file string) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	r, serr := s.cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true})
 	if serr != nil {
 		return err
 	}
-	voters, answer := 0, 0
+	voters, reachable := 0, 0
 	for _, m := range r.GetMembers() {
 		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
 			continue
 		}
 		voters++
 		if m.GetReachable() {
-			answer++
+			reachable++
 		}
 	}
-	if 2*answer > voters {
+	if 2*reachable > voters {
 		return err
 	}
-	return advise(err, "%d of %d voters answer: if the others are permanently lost, stop those that are left, and 'stave snapshot save %s --data-dir DIR' writes all that the directory of one holds",
-		answer, voters, file)
+	return advise(err, "%d of %d voters are reachable: if the others are permanently lost, stop the remaining nodes and run 'stave snapshot save %s --data-dir DIR' to save the state from a data directory",
+		reachable, voters, file)
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/stavedb/stave/test/testport"
 )
 
-// Without a majority, the error of a snapshot contains a command line that works. A node that is
-// started alone has not applied its log: it answers with its status, but returns neither an older
-// state than it acknowledged nor an empty one.
+// Without a quorum, the error from 'snapshot save' suggests a command that works. A node that is
+// restarted alone has not applied its log. It reports its status, but never serves a state that is
+// empty or older than what it acknowledged.
 func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	t.Parallel()
 	f := devFlags{nodes: 3, addrs: testport.Addrs(t, 9), dir: t.TempDir()}
@@ -46,7 +46,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	if p := decode[struct {
 		recovery
 		Members []any `json:"members"`
-	}](t, last.must(t, "recover", "plan", "-o", "json")); !p.Lost || p.Answer != 1 || p.Best != "n3" {
+	}](t, last.must(t, "recover", "plan", "-o", "json")); !p.Lost || p.Reachable != 1 || p.Best != "n3" {
 		t.Errorf("plan %+v, want one from n3", p)
 	}
 
@@ -73,8 +73,8 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	}
 }
 
-// If no node can be reached, the error lists the addresses and the reasons, and says how to set
-// other addresses.
+// If no node is reachable, the error lists each address with its failure, and explains how to set
+// other endpoints.
 func TestAdvice_NoNode(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {

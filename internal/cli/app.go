@@ -25,14 +25,14 @@ const (
 	connectTimeout = 3 * time.Second
 )
 
-// app is one run of the program: its input and output, and the flags that all verbs share.
+// app holds the state of one invocation: its input, its output and the global flags.
 type app struct {
 	in        io.Reader
 	out, errs io.Writer
 	env       func(string) (string, bool)
-	// atTerminal says that in is a terminal; if false, in is checked.
+	// atTerminal forces in to be treated as a terminal. If it is false, in is inspected.
 	atTerminal bool
-	// dial replaces the function that connects to nodes; nil: TCP.
+	// dial connects to nodes. If it is nil, TCP is used.
 	dial func(ctx context.Context, addr string) (net.Conn, error)
 	// start replaces stave.Start if it is not nil.
 	start func(context.Context, stave.Config) (*stave.Server, error)
@@ -42,24 +42,24 @@ type app struct {
 	certs       certFlags
 	tokenFile   string
 	timeout     time.Duration
-	waits       bool // --timeout is given: also wait for a cluster that is starting
+	waits       bool // --timeout was set, so also wait for a cluster that is starting
 	consistency consistencyFlag
 	maxAge      time.Duration
 
-	// began is set once the command line was parsed. An earlier error is a usage error.
-	began bool
+	// parsed is set once the command line has been parsed. Any earlier error is a usage error.
+	parsed bool
 
-	// errorLog, if set, logs the final error of a node whose log is JSON.
+	// errorLog, if set, receives the final error of a server that logs in JSON format.
 	errorLog *slog.Logger
 
-	// ballast stays allocated while the program runs, see ballastBytes.
+	// ballast stays allocated until the process exits. See ballastBytes.
 	ballast []byte
 }
 
 // run executes one command line and returns the exit code.
 func (a *app) run(ctx context.Context, args []string) int {
 	root := a.root()
-	root.SetArgs(append([]string{}, args...)) // nil would mean the arguments of the process
+	root.SetArgs(append([]string{}, args...)) // with a nil slice, cobra would use os.Args
 	root.SetIn(a.in)
 	texts := &textWriter{w: a.out}
 	root.SetOut(texts)
@@ -70,17 +70,18 @@ func (a *app) run(ctx context.Context, args []string) int {
 	case texts.err != nil:
 		err = local("write output: %w", texts.err)
 	case err == nil:
-		return exitDone
-	case !a.began && !errors.As(err, &usage):
+		return exitOK
+	case !a.parsed && !errors.As(err, &usage):
 		err = &usageError{message: firstLine(err.Error())}
 	}
-	if asksJSON(args) {
+	if hasJSONFlag(args) {
 		a.output = outputJSON
 	}
 	return a.report(err)
 }
 
-// textWriter writes helps and completions. cobra ignores some write errors, so err keeps the first one.
+// textWriter receives help text and completion scripts. It records the first write error, because
+// cobra ignores some of them.
 type textWriter struct {
 	w   io.Writer
 	err error
@@ -100,8 +101,8 @@ func firstLine(s string) string {
 	return line
 }
 
-// asksJSON finds -o json in a command line that may be invalid elsewhere.
-func asksJSON(args []string) bool {
+// hasJSONFlag reports whether args contain -o json. It works even if args cannot be parsed.
+func hasJSONFlag(args []string) bool {
 	for i, arg := range args {
 		switch arg {
 		case "--":
@@ -120,10 +121,10 @@ func asksJSON(args []string) bool {
 func (a *app) root() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "stave",
-		Short: "Replicated metadata of tables, partitions and buckets",
-		Long: `Stave keeps the metadata of tables that are split into partitions and buckets,
-on three or more nodes. A partition's bucket count is fixed at its creation, and a
-change of the table's default is one atomic command.`,
+		Short: "A replicated metadata store for tables, partitions and buckets",
+		Long: `Stave is a replicated metadata store for tables that are divided into partitions and
+buckets. A cluster runs on three or more nodes. The bucket count of a partition is fixed
+when the partition is created, and a table's default bucket count can be changed atomically.`,
 		Example: `  stave dev
   export STAVE_ENDPOINTS=127.0.0.1:7401
   stave database create shop
@@ -133,7 +134,7 @@ change of the table's default is one atomic command.`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		PersistentPreRunE: func(c *cobra.Command, _ []string) error {
-			a.began, a.waits = true, c.Flags().Changed("timeout")
+			a.parsed, a.waits = true, c.Flags().Changed("timeout")
 			if err := checkGlobalFlags(c); err != nil {
 				return err
 			}
@@ -153,33 +154,43 @@ change of the table's default is one atomic command.`,
 	a.output = outputTable
 	f := root.PersistentFlags()
 	f.VarP(&a.output, "output", "o", "output format: table or json")
-	f.StringSliceVar(&a.endpoints, "endpoints", nil, "API addresses of nodes, HOST:PORT,... (STAVE_ENDPOINTS; default "+defaultEndpoint+")")
+	f.StringSliceVar(&a.endpoints, "endpoints", nil, "comma-separated gRPC endpoints, as HOST:PORT (env STAVE_ENDPOINTS, default "+defaultEndpoint+")")
 	a.certs.define(f)
-	f.StringVar(&a.tokenFile, "token-file", "", "file with a token to call with instead of a certificate; ca.crt is still needed (STAVE_TOKEN: the token itself)")
-	f.DurationVar(&a.timeout, "timeout", defaultTimeout, "how long a call may take, retries included; 0: no bound; unless given, 2s if no node can be reached")
-	f.Var(&a.consistency, "consistency", "freshness of reads: linearizable, stale or at-least:REV[@INCARNATION]")
-	f.DurationVar(&a.maxAge, "max-age", 0, "read stale, but from no node that last heard of the leader longer ago")
-	root.AddCommand(
-		a.devCommand(), a.serverCommand(), a.certCommand(), a.accessCommand(),
-		a.databaseCommand(), a.tableCommand(), a.partitionCommand(), a.lakeCommand(), a.layoutCommand(), a.routeCommand(), a.kvCommand(), a.lockCommand(), a.tabletCommand(),
-		a.rebalanceCommand(),
-		a.clusterCommand(), a.snapshotCommand(), a.recoverCommand(), a.debugCommand(), a.exportCommand(), a.importCommand(), a.watchCommand(), a.benchCommand(),
-		a.versionCommand(), a.completionCommand(),
-	)
+	f.StringVar(&a.tokenFile, "token-file", "", "authenticate with the token in this file instead of a certificate; requires ca.crt (env STAVE_TOKEN holds the token itself)")
+	f.DurationVar(&a.timeout, "timeout", defaultTimeout, "timeout for a request, including retries (0 disables it); unless this flag is set, fail after 3s if no node is reachable")
+	f.Var(&a.consistency, "consistency", "read consistency: linearizable, stale or at-least:REV[@INCARNATION]")
+	f.DurationVar(&a.maxAge, "max-age", 0, "maximum staleness allowed for stale reads (implies --consistency stale)")
+	addSection(root, "Run a cluster", a.devCommand(), a.serverCommand())
+	addSection(root, "Tables and routing", a.databaseCommand(), a.tableCommand(), a.partitionCommand(), a.layoutCommand(), a.routeCommand(), a.lakeCommand(), a.watchCommand())
+	addSection(root, "Keys and locks", a.kvCommand(), a.lockCommand())
+	addSection(root, "Tablet servers", a.tabletCommand(), a.rebalanceCommand())
+	addSection(root, "Security", a.certCommand(), a.accessCommand())
+	addSection(root, "Operations", a.clusterCommand(), a.snapshotCommand(), a.recoverCommand(), a.exportCommand(), a.importCommand(), a.debugCommand(), a.benchCommand())
+	addSection(root, "Other", a.versionCommand(), a.completionCommand())
+	root.SetHelpCommandGroupID("Other")
 	a.finish(root)
 	root.InitDefaultHelpCmd()
 	help, _, _ := root.Find([]string{"help"}) //nolint:errcheck // the command exists
 	help.Args = func(_ *cobra.Command, args []string) error {
-		if c, rest, _ := root.Find(args); len(rest) > 0 && c.HasSubCommands() { //nolint:errcheck // wantVerb returns the error
-			return wantVerb(c, rest)
+		if c, rest, _ := root.Find(args); len(rest) > 0 && c.HasSubCommands() { //nolint:errcheck // requireSubcommand returns the error
+			return requireSubcommand(c, rest)
 		}
 		return nil
 	}
 	return root
 }
 
-// terminal reports whether w is a terminal.
-func terminal(w io.Writer) bool {
+// addSection adds commands to root and lists them under a title in its help.
+func addSection(root *cobra.Command, title string, commands ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+	for _, c := range commands {
+		c.GroupID = title
+	}
+	root.AddCommand(commands...)
+}
+
+// isTerminal reports whether w is a terminal.
+func isTerminal(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
@@ -187,5 +198,5 @@ func terminal(w io.Writer) bool {
 // json reports whether output is JSON.
 func (a *app) json() bool { return a.output == outputJSON }
 
-// read returns the consistency of a request; nil is linearizable.
-func (a *app) read() *pb.Consistency { return a.consistency.proto() }
+// readConsistency returns the consistency level for read requests. Nil means linearizable.
+func (a *app) readConsistency() *pb.Consistency { return a.consistency.proto() }

@@ -17,25 +17,25 @@ import (
 	"github.com/stavedb/stave/s3backup"
 )
 
-// backupFlags are the flags for backups of a node.
+// backupFlags configure the periodic backups of a node.
 type backupFlags struct {
 	to          string
 	every, keep time.Duration
 }
 
 func (f *backupFlags) define(s *pflag.FlagSet) {
-	s.StringVar(&f.to, "backup-to", "", "directory or s3://BUCKET/PREFIX that gets a snapshot every --backup-every, from one node; the same for all nodes")
-	s.DurationVar(&f.every, "backup-every", time.Hour, "time between two backups")
-	s.DurationVar(&f.keep, "backup-keep", 30*24*time.Hour, "keep as many backups as are made in this time; 0: all")
+	s.StringVar(&f.to, "backup-to", "", "directory or s3://BUCKET/PREFIX for periodic backups, which one node writes; must be the same on all nodes")
+	s.DurationVar(&f.every, "backup-every", time.Hour, "interval between backups")
+	s.DurationVar(&f.keep, "backup-keep", 30*24*time.Hour, "retention period; keeps as many backups as are taken in this period (0 keeps all)")
 }
 
-// config converts the flags.
+// config converts the flags to a stave.BackupConfig.
 func (f *backupFlags) config() (stave.BackupConfig, error) {
 	if f.to == "" {
 		return stave.BackupConfig{}, nil
 	}
 	if f.every <= 0 || f.keep < 0 {
-		return stave.BackupConfig{}, fmt.Errorf("--backup-every is %s and --backup-keep is %s, want positive durations", f.every, f.keep)
+		return stave.BackupConfig{}, fmt.Errorf("--backup-every (%s) must be positive and --backup-keep (%s) must not be negative", f.every, f.keep)
 	}
 	store, err := openBackupStore(f.to)
 	if err != nil {
@@ -52,13 +52,13 @@ func openBackupStore(url string) (backup.Store, error) {
 	case strings.HasPrefix(url, s3Scheme):
 		return s3backup.Open(url)
 	case strings.Contains(url, "://"):
-		return nil, fmt.Errorf("%q: want a directory, or %sBUCKET/PREFIX", url, s3Scheme)
+		return nil, fmt.Errorf("invalid location %q: must be a directory or %sBUCKET/PREFIX", url, s3Scheme)
 	}
 	return backup.Directory(url), nil
 }
 
-// openBackupFile splits the URL of a backup in an object store, which has /NAME after the prefix. remote
-// is false for the path of a local file.
+// openBackupFile splits the URL of a backup in an object store into its repository and its name,
+// which is the last path element. If url is a local path, remote is false.
 func openBackupFile(url string) (p *backup.Repository, name string, remote bool, err error) {
 	if !strings.HasPrefix(url, s3Scheme) {
 		return nil, "", false, nil
@@ -66,7 +66,7 @@ func openBackupFile(url string) (p *backup.Repository, name string, remote bool,
 	address, query, _ := strings.Cut(url, "?")
 	i := strings.LastIndex(address, "/")
 	if name = address[i+1:]; !backup.IsName(name) {
-		return nil, "", true, fmt.Errorf("%q is not a backup: 'stave snapshot list' shows the backups", url)
+		return nil, "", true, fmt.Errorf("%q is not a backup: use 'stave snapshot list' to list backups", url)
 	}
 	if address = address[:i]; query != "" {
 		address += "?" + query
@@ -75,7 +75,7 @@ func openBackupFile(url string) (p *backup.Repository, name string, remote bool,
 	return backup.New(store), name, true, err
 }
 
-// listedBackup is the JSON of a backup in a list.
+// listedBackup is one element of the JSON output of 'stave snapshot list'.
 type listedBackup struct {
 	Name     string    `json:"name"`
 	Cluster  string    `json:"cluster_id"`
@@ -86,23 +86,23 @@ type listedBackup struct {
 
 func (a *app) snapshotList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list PLACE", Short: "List the backups in a directory or object store, newest first",
-		Long: `List the backups that nodes with --backup-to made in a directory or object store,
-newest first. PLACE is what --backup-to was given. Other files are not shown.`,
+		Use: "list LOCATION", Short: "List the backups in a directory or object store",
+		Long: `List the backups in a directory or object store, newest first. LOCATION is the value of the
+server's --backup-to flag. Files that are not backups are ignored.`,
 		Example: "  stave snapshot list s3://backups/stave",
 		RunE: func(c *cobra.Command, args []string) error {
 			store, err := openBackupStore(args[0])
 			if err != nil {
 				return usagef("%s", err)
 			}
-			ctx, cancel := a.bound(c.Context())
+			ctx, cancel := a.withTimeout(c.Context())
 			defer cancel()
 			files, err := backup.New(store).List(ctx)
 			if err != nil {
 				return local("%w", err)
 			}
 			list := []listedBackup{}
-			g := newGrid("NAME", "CLUSTER", "AT", "REVISION", "SIZE")
+			g := newGrid("NAME", "CLUSTER", "TIME", "REVISION", "SIZE")
 			for _, f := range files {
 				list = append(list, listedBackup(f))
 				g.add(f.Name, f.Cluster, f.At.Format(time.RFC3339), f.Revision, f.Size)
@@ -112,10 +112,10 @@ newest first. PLACE is what --backup-to was given. Other files are not shown.`,
 	}
 }
 
-// withSnapshot calls do with the path of a snapshot file. If name is a URL of an object store, do
-// gets a temporary copy.
+// withSnapshot calls do with the path of a snapshot file. If name is an object store URL, the
+// snapshot is first downloaded to a temporary file.
 func withSnapshot(ctx context.Context, name string, do func(path string) error) error {
-	place, file, remote, err := openBackupFile(name)
+	repo, file, remote, err := openBackupFile(name)
 	if err != nil {
 		return usagef("%s", err)
 	}
@@ -126,7 +126,7 @@ func withSnapshot(ctx context.Context, name string, do func(path string) error) 
 	if err != nil {
 		return local("fetch %s: %w", name, err)
 	}
-	err = errors.Join(place.Fetch(ctx, file, tmp), tmp.Close())
+	err = errors.Join(repo.Fetch(ctx, file, tmp), tmp.Close())
 	if err != nil {
 		err = local("%w", err)
 	} else {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// A node makes its first backup soon after the first write, and a cluster can be restored from it.
+// A node takes its first backup soon after the first write, and a cluster can be restored from it.
 func TestServer_Backup(t *testing.T) {
 	t.Parallel()
 	place := filepath.Join(t.TempDir(), "backups")
@@ -17,7 +17,7 @@ func TestServer_Backup(t *testing.T) {
 	var list []listedBackup
 	await(t, "a backup", func() (bool, string) {
 		o := r.run(t.Context(), "snapshot", "list", place, "-o", "json")
-		return o.code == exitDone && json.Unmarshal([]byte(o.out), &list) == nil && len(list) == 1, o.out + o.errs
+		return o.code == exitOK && json.Unmarshal([]byte(o.out), &list) == nil && len(list) == 1, o.out + o.errs
 	})
 	r.must(t, "database", "create", "later")
 	r.must(t, "snapshot", "restore", filepath.Join(place, list[0].Name), "--yes")
@@ -26,12 +26,12 @@ func TestServer_Backup(t *testing.T) {
 	}
 }
 
-// Invalid flags for backups are refused before the node starts.
+// Invalid backup flags are rejected before the node starts.
 func TestServer_BackupFlags(t *testing.T) {
 	for _, c := range []struct{ flags, want string }{
 		{"--backup-to /b --backup-every 1s", "--backup-every is 1s, must be at least 1m"},
 		{"--backup-to /b --backup-keep 1m", "--backup-keep is 1m0s, must be at least --backup-every"},
-		{"--backup-to ftp://b", "want a directory, or s3://BUCKET/PREFIX"},
+		{"--backup-to ftp://b", "must be a directory or s3://BUCKET/PREFIX"},
 	} {
 		runner{}.fails(t, exitUsage, []string{c.want}, append(oneNode(t, "n1", t.TempDir()), strings.Fields(c.flags)...)...)
 	}
@@ -39,7 +39,7 @@ func TestServer_BackupFlags(t *testing.T) {
 
 func TestOpenBackups_InvalidURL(t *testing.T) {
 	for url, want := range map[string]string{
-		"ftp://x": "want a directory", "s3://": "BUCKET", "s3://b?colour=red": `unknown parameter "colour"`, "s3://b?endpoint=a b": "s3://b",
+		"ftp://x": "must be a directory", "s3://": "BUCKET", "s3://b?colour=red": `unknown parameter "colour"`, "s3://b?endpoint=a b": "s3://b",
 	} {
 		if _, err := openBackupStore(url); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", url, err)
@@ -49,9 +49,9 @@ func TestOpenBackups_InvalidURL(t *testing.T) {
 		t.Errorf("%v %q %t %v", p, name, remote, err)
 	}
 	if _, _, remote, err := openBackupFile("s3://b/some/where"); !remote || err == nil {
-		t.Errorf("a place was taken for a file: %v", err)
+		t.Errorf("a backup location was accepted as a backup file: %v", err)
 	}
 	if _, _, remote, err := openBackupFile("backup.stave"); remote || err != nil {
-		t.Errorf("a file of this machine: %t, %v", remote, err)
+		t.Errorf("local file: remote = %t, err = %v", remote, err)
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// workersPerClient is how many workers share one client, with one connection to each node.
+// workersPerClient is the number of workers that share a client, which has one connection per node.
 const workersPerClient = 64
 
 // benchFlags configure a benchmark.
@@ -27,19 +27,23 @@ type benchFlags struct {
 	batch     bool
 }
 
-// benchKinds are the operations that can be measured, in this order.
+// benchKinds lists the available workloads in the order in which they run.
 var benchKinds = []string{"kv", "partition", "rescale", "read"}
 
 func (a *app) benchCommand() *cobra.Command {
 	var f benchFlags
 	c := &cobra.Command{
-		Use: "bench", Short: "Measure writes, reads and rescales",
-		Long: `Measure how many operations a second the cluster answers and how long they take, one
-gRPC call each; with --batch all callers share one client, which sends what is waiting
-together. It works in a database and keys of its own, and removes them.
+		Use: "bench", Short: "Benchmark writes, reads and rescales",
+		Long: `Measure the throughput and latency of a cluster. Each operation is one gRPC call. With
+--batch, all workers share one client, which batches pending operations. The benchmark
+uses its own database and keys, and deletes them afterward.
 
-kv puts a key, partition creates a partition, rescale sets a table's bucket count,
-read gets a database at the level of --consistency.`,
+The workloads are:
+
+  kv          put a key
+  partition   create a partition
+  rescale     set the bucket count of a table
+  read        get a database at the level given by --consistency`,
 		Example: "  stave bench --clients 64 --duration 10s --kind kv,read",
 		RunE: func(c *cobra.Command, _ []string) error {
 			if err := f.check(); err != nil {
@@ -48,32 +52,32 @@ read gets a database at the level of --consistency.`,
 			return a.bench(c.Context(), f)
 		},
 	}
-	c.Flags().StringSliceVar(&f.kinds, "kind", benchKinds, "what to measure: kv, partition, rescale, read")
-	c.Flags().IntVar(&f.workers, "clients", 16, "how many callers work at once")
-	c.Flags().DurationVar(&f.duration, "duration", 5*time.Second, "how long to measure each kind")
+	c.Flags().StringSliceVar(&f.kinds, "kind", benchKinds, "workloads to run: kv, partition, rescale, read")
+	c.Flags().IntVar(&f.workers, "clients", 16, "number of concurrent workers")
+	c.Flags().DurationVar(&f.duration, "duration", 5*time.Second, "duration of each workload")
 	c.Flags().BoolVar(&f.batch, "batch", false, "share one client that batches writes and linearizable reads")
-	c.Flags().IntVar(&f.valueSize, "value-size", 128, "bytes of a value, with kv")
+	c.Flags().IntVar(&f.valueSize, "value-size", 128, "value size in bytes for the kv workload")
 	return c
 }
 
 func (f *benchFlags) check() error {
 	for _, k := range f.kinds {
 		if !slices.Contains(benchKinds, k) {
-			return usagef("--kind %q: want %s", k, strings.Join(benchKinds, ", "))
+			return usagef("invalid --kind %q: must be one of %s", k, strings.Join(benchKinds, ", "))
 		}
 	}
 	switch {
 	case f.workers < 1 || f.workers > 10_000:
-		return usagef("--clients %d: want 1 to 10000", f.workers)
+		return usagef("invalid --clients %d: must be between 1 and 10000", f.workers)
 	case f.duration < 100*time.Millisecond || f.duration > time.Hour:
-		return usagef("--duration %s: want 100ms to 1h", f.duration)
+		return usagef("invalid --duration %s: must be between 100ms and 1h", f.duration)
 	case f.valueSize < 0 || f.valueSize > catalog.MaxValueBytes:
-		return usagef("--value-size %d: want 0 to %d", f.valueSize, catalog.MaxValueBytes)
+		return usagef("invalid --value-size %d: must be between 0 and %d", f.valueSize, catalog.MaxValueBytes)
 	}
 	return nil
 }
 
-// benchResult is the JSON result of one kind.
+// benchResult is the JSON output for one workload.
 type benchResult struct {
 	Kind       string  `json:"kind"`
 	Clients    int     `json:"clients"`
@@ -117,7 +121,7 @@ func (a *app) bench(ctx context.Context, f benchFlags) (err error) {
 }
 
 func benchGrid(results []benchResult) *grid {
-	g := newGrid("KIND", "CLIENTS", "OPERATIONS", "ERRORS", "PER SECOND", "P50", "P90", "P99", "MAX")
+	g := newGrid("KIND", "CLIENTS", "OPERATIONS", "ERRORS", "OPS/SEC", "P50", "P90", "P99", "MAX")
 	us := func(n int64) time.Duration { return time.Duration(n) * time.Microsecond }
 	for _, r := range results {
 		g.add(r.Kind, r.Clients, r.Operations, r.Errors, fmt.Sprintf("%.0f", r.PerSecond), us(r.P50US), us(r.P90US), us(r.P99US), us(r.MaxUS))
@@ -125,7 +129,7 @@ func benchGrid(results []benchResult) *grid {
 	return g
 }
 
-// bencher is the state of one run.
+// bencher holds the state of one benchmark run.
 type bencher struct {
 	app      *app
 	flags    benchFlags
@@ -161,9 +165,10 @@ func (b *bencher) close() error {
 
 func (b *bencher) table() string { return b.database + ".t" }
 
-// prepare creates a database and a table without a practical limit of partitions.
+// prepare creates the benchmark's database and table, and raises the partition limit to its
+// maximum.
 func (b *bencher) prepare(ctx context.Context) error {
-	ctx, cancel := b.app.bound(ctx)
+	ctx, cancel := b.app.withTimeout(ctx)
 	defer cancel()
 	s, buckets := b.sessions[0], int32(4)
 	_, err := s.catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: b.database})
@@ -181,9 +186,9 @@ func (b *bencher) prepare(ctx context.Context) error {
 	return err
 }
 
-// remove removes everything that the run created.
+// remove deletes everything that the benchmark created.
 func (b *bencher) remove(ctx context.Context) error {
-	ctx, cancel := b.app.bound(ctx)
+	ctx, cancel := b.app.withTimeout(ctx)
 	defer cancel()
 	s := b.sessions[0]
 	_, err := s.catalog.DropDatabase(ctx, &pb.DropDatabaseRequest{Name: b.database, Cascade: true, IfExists: true})

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// benchRescales is how many different bucket counts the rescales use.
+// benchRescales is the number of distinct bucket counts that the rescale workload uses.
 const benchRescales = 16
 
 // tally is the result of one worker.
@@ -21,28 +21,28 @@ type tally struct {
 	first     error
 }
 
-// measure runs one kind for its duration, and waits for calls in flight.
+// measure runs one workload for the configured duration and waits for in-flight calls.
 func (b *bencher) measure(ctx context.Context, kind string) (benchResult, error) {
 	tallies := make([]tally, b.flags.workers)
-	begin := time.Now()
+	start := time.Now()
 	var group sync.WaitGroup
 	for w := range tallies {
 		group.Go(func() {
 			op := b.operation(kind, w)
-			for n := 0; ctx.Err() == nil && (n == 0 || time.Since(begin) < b.flags.duration); n++ {
+			for n := 0; ctx.Err() == nil && (n == 0 || time.Since(start) < b.flags.duration); n++ {
 				tallies[w].call(ctx, b.app, op, n)
 			}
 		})
 	}
 	group.Wait()
-	return sum(kind, time.Since(begin), tallies)
+	return sum(kind, time.Since(start), tallies)
 }
 
-// call makes one call and records its result.
+// call runs one operation and records its result.
 func (t *tally) call(ctx context.Context, a *app, op func(context.Context, int) error, n int) {
-	ctx, cancel := a.bound(ctx)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
-	begin := time.Now()
+	start := time.Now()
 	if err := op(ctx, n); err != nil {
 		t.errors++
 		if t.first == nil {
@@ -50,7 +50,7 @@ func (t *tally) call(ctx context.Context, a *app, op func(context.Context, int) 
 		}
 		return
 	}
-	t.latencies = append(t.latencies, time.Since(begin))
+	t.latencies = append(t.latencies, time.Since(start))
 }
 
 func sum(kind string, took time.Duration, tallies []tally) (benchResult, error) {
@@ -74,8 +74,7 @@ func sum(kind string, took time.Duration, tallies []tally) (benchResult, error) 
 	return r, first
 }
 
-// percentile returns the smallest latency that p percent of the calls did not
-// exceed, in microseconds; 0 without calls.
+// percentile returns the pth percentile (nearest rank) in microseconds, or 0 if sorted is empty.
 func percentile(sorted []time.Duration, p int) int64 {
 	if len(sorted) == 0 {
 		return 0
@@ -86,7 +85,7 @@ func percentile(sorted []time.Duration, p int) int64 {
 
 func (b *bencher) key(worker int) string { return fmt.Sprintf("%s/%d", b.database, worker) }
 
-// operation returns the nth call of one worker.
+// operation returns a function that runs the nth operation of a worker.
 func (b *bencher) operation(kind string, worker int) func(context.Context, int) error {
 	s := b.sessions[worker%len(b.sessions)]
 	write := func(ctx context.Context, c catalog.Command) error {
@@ -110,7 +109,7 @@ func (b *bencher) operation(kind string, worker int) func(context.Context, int) 
 		}
 	default: // read
 		return func(ctx context.Context, _ int) error {
-			_, err := s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Consistency: b.app.read(), Name: b.database})
+			_, err := s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Consistency: b.app.readConsistency(), Name: b.database})
 			return err
 		}
 	}

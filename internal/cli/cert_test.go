@@ -16,14 +16,14 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// certified returns a runner with the certificate in a directory.
-func (r runner) certified(dir string) runner {
+// withCerts returns a runner that uses the certificates in dir.
+func (r runner) withCerts(dir string) runner {
 	return runner{endpoints: r.endpoints, env: map[string]string{"STAVE_CERTS_DIR": dir}}
 }
 
-// The three commands create everything that a node and its clients need. A caller without a valid
-// certificate gets an error that says what is missing. The history names the principal of each
-// write, which no header can change.
+// The three cert subcommands create everything that a node and its clients need. A caller without a
+// valid certificate gets an error that explains what is missing. The history records the principal
+// of each write, and no header can override it.
 func TestServer_Certificates(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -33,8 +33,8 @@ func TestServer_Certificates(t *testing.T) {
 		runner{}.must(t, "cert", "client", "alice", "--dir", ca)
 	}
 	runner{}.must(t, "cert", "node", "n1", "--dir", ours)
-	runner{}.fails(t, exitRefused, []string{"no such file", "'stave cert ca'"}, "cert", "client", "alice", "--dir", filepath.Join(dir, "none"))
-	runner{}.fails(t, exitRefused, []string{"tls.key", "replace it with --overwrite"}, "cert", "client", "alice", "--dir", ours)
+	runner{}.fails(t, exitFailure, []string{"no such file", "'stave cert ca'"}, "cert", "client", "alice", "--dir", filepath.Join(dir, "none"))
+	runner{}.fails(t, exitFailure, []string{"tls.key", "replace it with --overwrite"}, "cert", "client", "alice", "--dir", ours)
 	ended := certs.Issue{Dir: ours, ValidFor: -time.Minute}
 	if _, err := ended.Client("bob"); err != nil {
 		t.Fatal(err)
@@ -42,13 +42,13 @@ func TestServer_Certificates(t *testing.T) {
 	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(ours, "n1"))
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
-	alice := r.certified(filepath.Join(ours, "alice"))
+	alice := r.withCerts(filepath.Join(ours, "alice"))
 	await(t, "the server", func() (bool, string) {
 		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
-		return o.code == exitDone, o.errs + b.errs.String()
+		return o.code == exitOK, o.errs + b.errs.String()
 	})
 	alice.must(t, "database", "create", "shop")
-	r.certified(filepath.Join(ours, "n1")).must(t, "database", "create", "by-node")
+	r.withCerts(filepath.Join(ours, "n1")).must(t, "database", "create", "by-node")
 
 	for _, c := range []struct {
 		name string
@@ -56,10 +56,10 @@ func TestServer_Certificates(t *testing.T) {
 		want string
 	}{
 		{"no certificate", r, "the node requires TLS, but this client has no certificate; set --certs-dir"},
-		{"other authority", r.certified(filepath.Join(theirs, "alice")), "is not signed by a CA in " + filepath.Join(theirs, "alice", "ca.crt")},
-		{"ended", r.certified(filepath.Join(ours, "bob")), "expired on"},
-		{"HTTP port", runner{endpoints: []string{flagOf(args, "--http-addr")}}.certified(filepath.Join(ours, "alice")), "is it the HTTP port"},
-		{"raft port", runner{endpoints: []string{flagOf(args, "--raft-addr")}}.certified(filepath.Join(ours, "alice")), "is it the Raft port"},
+		{"other CA", r.withCerts(filepath.Join(theirs, "alice")), "is not signed by a CA in " + filepath.Join(theirs, "alice", "ca.crt")},
+		{"ended", r.withCerts(filepath.Join(ours, "bob")), "expired on"},
+		{"HTTP port", runner{endpoints: []string{flagOf(args, "--http-addr")}}.withCerts(filepath.Join(ours, "alice")), "is it the HTTP port"},
+		{"raft port", runner{endpoints: []string{flagOf(args, "--raft-addr")}}.withCerts(filepath.Join(ours, "alice")), "is it the Raft port"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			c.r.fails(t, exitUnavailable, []string{c.want}, "database", "list", "--timeout", "1s")
@@ -69,7 +69,7 @@ func TestServer_Certificates(t *testing.T) {
 
 	web := "https://" + flagOf(args, "--http-addr")
 	get := func(cert, method, path, body string) (int, string) {
-		conf := &tls.Config{InsecureSkipVerify: true} // as a kubelet's probe
+		conf := &tls.Config{InsecureSkipVerify: true} // like a kubelet probe
 		if cert != "" {
 			c, err := certs.Open(certs.InDir(filepath.Join(ours, cert)))
 			if err != nil {
@@ -114,7 +114,7 @@ func TestServer_Certificates(t *testing.T) {
 		}
 	}
 	if _, text := get("alice", "GET", "/metrics", ""); !strings.Contains(text, "stave_tls_certificate_end_timestamp_seconds") {
-		t.Error("no metric for the certificate's end")
+		t.Error("the certificate expiry metric is missing")
 	}
 	last := message[pb.DatabaseResponse](t, alice.must(t, "database", "create", "last", "-o", "json")).GetResult()
 	actors := map[string]string{}
@@ -127,9 +127,9 @@ func TestServer_Certificates(t *testing.T) {
 		}
 	}
 	if d := cmp.Diff(map[string]string{"shop": "alice", "by-node": "n1", "web": "alice", "last": "alice"}, actors); d != "" {
-		t.Errorf("who created which database: %s", d)
+		t.Errorf("principals that created the databases: %s", d)
 	}
-	if code := b.end(t); code != exitDone {
+	if code := b.end(t); code != exitOK {
 		t.Errorf("exit code %d: %s", code, b.errs.String())
 	}
 }

@@ -17,22 +17,23 @@ import (
 )
 
 func (a *app) clusterCommand() *cobra.Command {
-	return noun("cluster", "Show and change the cluster",
+	return commandGroup("cluster", "Manage cluster membership, limits and settings",
 		a.clusterStatus(), a.clusterAdd(), a.clusterPromote(), a.clusterRemove(), a.clusterTransfer(), a.clusterLimits(), a.clusterSettings())
 }
 
 func (a *app) clusterStatus() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "status", Short: "Show members, leader, revision and counts",
-		Long: `Show the cluster as the answering node sees it, also while there is no leader: unlike
-other reads this one is stale unless --consistency says otherwise. Every member is
-asked, for a second at most: reachable is whether it answered the answering node, and
-applied the revision it has. Limits are those in force where a database sets none of
-its own. What the leader will do by itself about members that do not answer, or why it
-does nothing, stands behind "next".`,
+	return a.subcommand(&cobra.Command{
+		Use: "status", Short: "Show the members, leader, revision and object counts",
+		Long: `Show the cluster status as seen by the responding node. Unlike other reads, this one is
+stale unless --consistency is set, so it also works when there is no leader.
+
+The responding node queries every member with a timeout of one second. REACHABLE shows
+whether the member responded, and APPLIED shows its latest revision. The limits apply to
+databases that do not set their own. Lines labeled "next" describe what the leader will do
+about unreachable members, or why it will not act.`,
 		Example: "  stave cluster status --consistency linearizable",
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		read := a.read()
+		read := a.readConsistency()
 		if a.consistency.given && read == nil {
 			read = linearizable()
 		}
@@ -40,7 +41,7 @@ does nothing, stands behind "next".`,
 	})
 }
 
-// linearizable is for calls whose default is a stale read.
+// linearizable returns an explicit linearizable level, for calls that default to a stale read.
 func linearizable() *pb.Consistency {
 	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
 }
@@ -61,7 +62,7 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 	facts.add("term", c.GetTerm())
 	facts.add("coordinator epoch", c.GetCoordinatorEpoch())
 	facts.add("feature level", c.GetFeatureLevel())
-	facts.add("answered by", fmt.Sprintf("%s (log applied up to index %d of %d)", r.GetNodeId(), r.GetAppliedIndex(), r.GetCommitIndex()))
+	facts.add("served by", fmt.Sprintf("%s (log applied up to index %d of %d)", r.GetNodeId(), r.GetAppliedIndex(), r.GetCommitIndex()))
 	facts.add("limits", limitsText(c.GetLimits()))
 	facts.add("settings", settingsText(c.GetMemberSettings()))
 	facts.add("counts", fmt.Sprintf("%d databases, %d tables, %d partitions, %d keys, %d tablet servers, %d clients, %d unassigned",
@@ -128,8 +129,8 @@ func conditionsOf(v *pb.StatusResponse) []string {
 	return order
 }
 
-// showChange prints the status after a change of the membership. It prints a notice if the change
-// had no effect; JSON has the field changed instead.
+// showChange prints the status after a membership change. If the change had no effect, it prints a
+// notice, except in JSON output, which has the changed field for that purpose.
 func (a *app) showChange(already string, r *pb.StatusResponse, err error) error {
 	if err == nil && r.Changed != nil && !r.GetChanged() && !a.json() {
 		a.notice("nothing changed: node %s", already)
@@ -150,37 +151,38 @@ func limitsText(l *pb.Limits) string {
 }
 
 func (a *app) clusterAdd() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "add ID=HOST:PORT", Short: "Add a node that gets the log but does not vote",
-		Long: `Add a node that runs and waits with an empty directory; HOST:PORT is its raft
-address. It gets the log but does not vote until it is promoted.`,
+	return a.subcommand(&cobra.Command{
+		Use: "add ID=HOST:PORT", Short: "Add a node as a non-voting member",
+		Long: `Add a node as a non-voting member. The node must already be running with an empty data
+directory. HOST:PORT is its Raft address. The node replicates the log, but does not vote
+until it is promoted.`,
 		Example: "  stave cluster add n4=10.0.0.4:7601",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		id, addr, ok := strings.Cut(args[0], "=")
 		if !ok || id == "" || addr == "" {
-			return usagef("%q: want ID=HOST:PORT", args[0])
+			return usagef("invalid member %q: expected ID=HOST:PORT", args[0])
 		}
 		r, err := s.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: id, RaftAddress: addr})
 		if r.GetChanged() && !a.json() {
-			a.notice("node %s gets the log and does not vote: 'stave cluster promote %s' once it has caught up", id, id)
+			a.notice("node %s was added as a non-voting member: run 'stave cluster promote %s' once it has caught up", id, id)
 		}
-		return a.showChange(fmt.Sprintf("%s is a member at %s already; if its directory was emptied, run 'stave cluster remove %[1]s' first", id, addr), r, err)
+		return a.showChange(fmt.Sprintf("%s is already a member at %s; if its data directory was wiped, run 'stave cluster remove %[1]s' first", id, addr), r, err)
 	})
 }
 
 func (a *app) clusterPromote() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "promote ID", Short: "Make a member vote once it has caught up",
+	return a.subcommand(&cobra.Command{
+		Use: "promote ID", Short: "Promote a member to a voter once it has caught up",
 		Example: "  stave cluster promote n4",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r, err := s.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: args[0]})
-		return a.showChange(args[0]+" votes already", r, err)
+		return a.showChange(args[0]+" is already a voter", r, err)
 	})
 }
 
 func (a *app) clusterRemove() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "remove ID", Short: "Remove a node permanently; a leader first transfers leadership",
+	return a.subcommand(&cobra.Command{
+		Use: "remove ID", Short: "Remove a member permanently (a leader transfers leadership first)",
 		Example: "  stave cluster remove n3",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		return a.showStatus(s.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: args[0]}))
@@ -188,8 +190,8 @@ func (a *app) clusterRemove() *cobra.Command {
 }
 
 func (a *app) clusterTransfer() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "transfer [ID]", Short: "Hand leadership to a voter; default: the voter with the longest log",
+	return a.subcommand(&cobra.Command{
+		Use: "transfer [ID]", Short: "Transfer leadership to a voter (by default, the most up-to-date one)",
 		Example: "  stave cluster transfer n2",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		id := optionalArg(args)
@@ -197,32 +199,33 @@ func (a *app) clusterTransfer() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		// The answer came before the new leader was known. A linearizable read waits for it.
+		// The response arrives before the new leader is known. A linearizable read waits for the
+		// election.
 		r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable(), QueryMembers: true})
 		if err == nil {
 			r.Changed = done.Changed
 		}
-		return a.showChange(id+" leads already", r, err)
+		return a.showChange(id+" is already the leader", r, err)
 	})
 }
 
 func (a *app) clusterLimits() *cobra.Command {
 	r := pb.SetLimitsRequest{Limits: &pb.Limits{}}
-	c := a.verb(&cobra.Command{
-		Use: "limits", Short: "Set limits of the cluster or of one database",
-		Long:    "Set limits of the cluster, or those that hold in one database before the cluster's. Limits left out stay.",
+	c := a.subcommand(&cobra.Command{
+		Use: "limits", Short: "Set limits for the cluster or a database",
+		Long:    "Set limits for the cluster or for one database. Database limits override cluster limits.\nLimits that are not specified are left unchanged.",
 		Example: "  stave cluster limits --partitions 1000000 --database shop",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		if r.Limits.Buckets == 0 && r.Limits.Partitions == 0 && r.Limits.Replicas == 0 && r.Limits.Bytes == 0 {
-			return usagef("nothing to change: want --buckets, --partitions, --replicas or --quota-bytes above 0")
+			return usagef("nothing to change: set --buckets, --partitions, --replicas or --quota-bytes to a positive value")
 		}
 		return a.showResult(s.cluster.SetLimits(ctx, &r))
 	})
-	c.Flags().Uint32Var(&r.Limits.Buckets, "buckets", 0, "buckets per table that is not partitioned, or per partition")
-	c.Flags().Uint32Var(&r.Limits.Partitions, "partitions", 0, "partitions per table")
-	c.Flags().Uint32Var(&r.Limits.Replicas, "replicas", 0, "replicas created by one command")
-	c.Flags().Uint64Var(&r.Limits.Bytes, "quota-bytes", 0, "maximum size of the cluster's state, or of the database")
-	c.Flags().StringVar(&r.Database, "database", "", "set the limits of one database")
+	c.Flags().Uint32Var(&r.Limits.Buckets, "buckets", 0, "maximum number of buckets per partition or unpartitioned table")
+	c.Flags().Uint32Var(&r.Limits.Partitions, "partitions", 0, "maximum number of partitions per table")
+	c.Flags().Uint32Var(&r.Limits.Replicas, "replicas", 0, "maximum number of replicas that one command can create")
+	c.Flags().Uint64Var(&r.Limits.Bytes, "quota-bytes", 0, "maximum size in bytes of the cluster state, or of the database")
+	c.Flags().StringVar(&r.Database, "database", "", "apply the limits to this database only")
 	return c
 }
 
@@ -233,31 +236,32 @@ func removeAfter(s *pb.MemberSettings) time.Duration {
 
 func settingsText(s *pb.MemberSettings) string {
 	if s.GetVoters() == 0 {
-		return "voters that do not answer stay (default)"
+		return "unreachable voters are not removed (default)"
 	}
-	return fmt.Sprintf("a voter that has not answered for %s is removed if %d others do", removeAfter(s), s.GetVoters())
+	return fmt.Sprintf("a voter is removed after being unreachable for %s if %d other voters are reachable", removeAfter(s), s.GetVoters())
 }
 
 func (a *app) clusterSettings() *cobra.Command {
 	var r pb.SetMemberSettingsRequest
 	var after *time.Duration
-	c := a.verb(&cobra.Command{
-		Use: "settings", Short: "Let the leader remove voters that do not answer",
-		Long: `Set when the leader removes a voter by itself: if it has not answered for --remove-after
-while --voters others do, because a new node took its place. With a smaller number than the
-cluster has, a lost voter is removed although none took its place. Settings left out stay.`,
+	c := a.subcommand(&cobra.Command{
+		Use: "settings", Short: "Configure automatic removal of unreachable voters",
+		Long: `Configure automatic removal of unreachable voters. The leader removes a voter that has been
+unreachable for --remove-after if --voters other voters are reachable, which normally means
+that a new node has replaced it. If --voters is less than the cluster size, a lost voter is
+removed even without a replacement. Settings that are not specified are left unchanged.`,
 		Example: "  stave cluster settings --voters 3 --remove-after 10m",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		if after != nil {
 			r.RemoveAfterMs = proto.Int64(after.Milliseconds())
 		}
 		if r.Voters == nil && r.RemoveAfterMs == nil {
-			return usagef("nothing to change: want --voters or --remove-after")
+			return usagef("nothing to change: specify --voters or --remove-after")
 		}
 		return a.showResult(s.cluster.SetMemberSettings(ctx, &r))
 	})
 	f := c.Flags()
-	optional(f, f.Uint32Var, &r.Voters, "voters", 0, "how many other voters must answer, usually the size of the cluster; 0: none is removed")
-	optional(f, f.DurationVar, &after, "remove-after", 10*time.Minute, "how long the voter must not have answered, 10s to 720h")
+	optional(f, f.Uint32Var, &r.Voters, "voters", 0, "number of other voters that must be reachable, usually the cluster size (0 disables removal)")
+	optional(f, f.DurationVar, &after, "remove-after", 10*time.Minute, "time a voter must be unreachable before it is removed, from 10s to 720h")
 	return c
 }

@@ -12,10 +12,10 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// completeTimeout limits the calls to the cluster for one press of the tab key.
+// completeTimeout limits the time spent querying the cluster for one shell completion.
 const completeTimeout = time.Second
 
-// flagWords are the completions of flags.
+// flagWords maps flag names to their completions.
 var flagWords = map[string][]cobra.Completion{
 	"output":      {string(outputTable), string(outputJSON)},
 	"consistency": {"linearizable", "stale", "at-least:"},
@@ -23,12 +23,12 @@ var flagWords = map[string][]cobra.Completion{
 	"log-format":  {"text", "json"},
 }
 
-// names returns the completions of an argument, given the arguments before it.
-type names func(ctx context.Context, s *connection, before []string) ([]string, error)
+// completer returns the completions of an argument, given the preceding arguments.
+type completer func(ctx context.Context, s *connection, before []string) ([]string, error)
 
-// argumentNames has the completions of arguments by their word in the usage line. If the word is
-// ambiguous, the noun stands before it.
-var argumentNames = map[string]names{
+// argumentNames maps the placeholders in usage lines to their completers. An ambiguous placeholder
+// is prefixed with its command group.
+var argumentNames = map[string]completer{
 	"DB.T":       tableNames,
 	"[DB]":       databaseNames,
 	"[DB[.T]]":   scopeNames,
@@ -44,11 +44,12 @@ var argumentNames = map[string]names{
 	"cluster [ID]":  nodeIDs,
 }
 
-// wantsFile are the words of usage lines that mean a file or a directory.
-var wantsFile = []string{"FILE", "[FILE]", "PLACE"}
+// filePlaceholders lists the placeholders in usage lines that stand for a file or directory.
+var filePlaceholders = []string{"FILE", "[FILE]", "LOCATION"}
 
-// completeArgs completes an argument with names from the cluster, or with files if the argument is
-// a file. It returns nothing if no node answers at once, or if the name is that of a new object.
+// completeArgs completes an argument with names from the cluster, or with file names for a file
+// argument. It returns nothing if no node responds in time, or if the argument is the name of a new
+// object.
 func (a *app) completeArgs(c *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	words := argumentsOf(c)
 	more := len(words) > 0 && words[len(words)-1][0] == '.'
@@ -64,7 +65,7 @@ func (a *app) completeArgs(c *cobra.Command, args []string, _ string) ([]cobra.C
 	if find == nil {
 		find = argumentNames[c.Parent().Name()+" "+word]
 	}
-	if slices.Contains(wantsFile, word) {
+	if slices.Contains(filePlaceholders, word) {
 		return nil, cobra.ShellCompDirectiveDefault
 	}
 	if find == nil {
@@ -81,18 +82,18 @@ func (a *app) completeArgs(c *cobra.Command, args []string, _ string) ([]cobra.C
 		cobra.CompDebugln(err.Error(), false)
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	out = slices.DeleteFunc(out, func(name string) bool { return strings.ContainsFunc(name, special) })
+	out = slices.DeleteFunc(out, func(name string) bool { return strings.ContainsFunc(name, isShellSpecial) })
 	return out, cobra.ShellCompDirectiveNoFileComp
 }
 
-// special reports whether a shell may give a character a meaning. Names with such characters are not
-// offered: other users may have chosen them, and bash runs a command in the line, $(...), at the next
-// press of the tab key.
-func special(r rune) bool {
+// isShellSpecial reports whether r may have a special meaning in a shell. Names that contain such
+// characters are not offered as completions: another user may have chosen the name, and bash would
+// execute an embedded $(...) on the next press of the tab key.
+func isShellSpecial(r rune) bool {
 	return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("_-.=@:/+,", r)
 }
 
-// maxCompleted limits the partitions that are read.
+// maxCompleted limits the number of partitions read for a completion.
 const maxCompleted = 1000
 
 // partitionValues returns the values of the first missing partition key, from the partitions that
@@ -119,7 +120,7 @@ func partitionValues(ctx context.Context, s *connection, before []string) ([]str
 	return out, err
 }
 
-// staleRead is the consistency for completions. It needs no leader.
+// staleRead returns the consistency level for completions, which works without a leader.
 func staleRead() *pb.Consistency {
 	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 }

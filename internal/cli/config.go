@@ -11,17 +11,17 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// configFlag is the flag that names a configuration file; the file cannot set it.
+// configFlag is the flag that specifies the configuration file. It cannot be set in that file.
 const configFlag = "config"
 
-// fillFlags sets every flag that is not on the command line. The value comes from the variable
-// STAVE_NAME, in capitals and with _ for -, or else from the TOML file that --config or
-// STAVE_CONFIG names. The file has one key per flag, with - or _, and no tables. Unknown keys are
-// refused with their line.
+// fillFlags sets the flags that are not on the command line. A value comes from the flag's
+// environment variable (see envVar), or else from the TOML file specified by --config or
+// STAVE_CONFIG. The file has one key per flag, spelled with hyphens or underscores, and no tables.
+// Unknown keys are rejected with their line number.
 func fillFlags(f *pflag.FlagSet, env func(string) (string, bool)) error {
 	path := f.Lookup(configFlag).Value.String()
 	if !f.Changed(configFlag) {
-		if v, ok := env(variable(configFlag)); ok {
+		if v, ok := env(envVar(configFlag)); ok {
 			path = v
 		}
 	}
@@ -41,11 +41,11 @@ func fillFlags(f *pflag.FlagSet, env func(string) (string, bool)) error {
 			errs = append(errs, usagef("%s: unknown key %q", file.at(key), file.entries[key].spelled))
 		}
 	}
-	return firstUsage(errors.Join(errs...))
+	return asUsageError(errors.Join(errs...))
 }
 
-// firstUsage converts joined errors to one usage error.
-func firstUsage(err error) error {
+// asUsageError converts joined errors to a single-line usage error.
+func asUsageError(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -56,9 +56,9 @@ func fillFlag(f *pflag.FlagSet, flag *pflag.Flag, env func(string) (string, bool
 	if flag.Changed || flag.Name == configFlag || flag.Name == "help" {
 		return nil
 	}
-	if v, ok := env(variable(flag.Name)); ok {
+	if v, ok := env(envVar(flag.Name)); ok {
 		if err := f.Set(flag.Name, v); err != nil {
-			return fmt.Errorf("variable %s: %w", variable(flag.Name), err)
+			return fmt.Errorf("environment variable %s: %w", envVar(flag.Name), err)
 		}
 		return nil
 	}
@@ -70,12 +70,12 @@ func fillFlag(f *pflag.FlagSet, flag *pflag.Flag, env func(string) (string, bool
 	return nil
 }
 
-// variable returns the name of the environment variable for a flag.
-func variable(flag string) string {
+// envVar returns the name of the environment variable for a flag.
+func envVar(flag string) string {
 	return "STAVE_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
-// configFile holds the keys of a file by the flag that they set.
+// configFile holds the entries of a configuration file, keyed by flag name.
 type configFile struct {
 	path    string
 	entries map[string]configEntry
@@ -93,7 +93,7 @@ func (c configFile) at(key string) string { return fmt.Sprintf("%s:%d", c.path, 
 func readConfig(path string) (configFile, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return configFile{}, usagef("configuration: %s", err)
+		return configFile{}, usagef("read configuration file: %s", err)
 	}
 	var values map[string]any
 	meta, err := toml.Decode(string(data), &values)
@@ -108,12 +108,12 @@ func readConfig(path string) (configFile, error) {
 	lines := keyLines(string(data))
 	for _, key := range meta.Keys() {
 		if len(key) > 1 { // a table, or a dotted key, which implies one
-			return c, usagef("%s:%d: %s: is a table, want one key per flag and no tables", path, lines[key[0]], key[0])
+			return c, usagef("%s:%d: %s: tables are not supported; use one top-level key per flag", path, lines[key[0]], key[0])
 		}
 		e := configEntry{spelled: key[0], line: lines[key[0]]}
 		name := strings.ReplaceAll(key[0], "_", "-")
 		if old, ok := c.entries[name]; ok {
-			return c, usagef("%s:%d: %q is set twice, also in line %d", path, e.line, e.spelled, old.line)
+			return c, usagef("%s:%d: %q is already set on line %d", path, e.line, e.spelled, old.line)
 		}
 		if e.value, err = tomlText(values[key[0]]); err != nil {
 			return c, usagef("%s:%d: %s: %s", path, e.line, e.spelled, err)
@@ -124,7 +124,7 @@ func readConfig(path string) (configFile, error) {
 	return c, nil
 }
 
-// tomlText converts a value to the text that its flag takes.
+// tomlText converts a TOML value to the string form that its flag accepts.
 func tomlText(v any) (string, error) {
 	switch v := v.(type) {
 	case string:
@@ -138,15 +138,15 @@ func tomlText(v any) (string, error) {
 		for i, e := range v {
 			s, ok := e.(string)
 			if !ok {
-				return "", fmt.Errorf("want a list of strings")
+				return "", fmt.Errorf("list elements must be strings")
 			}
 			parts[i] = s
 		}
 		return strings.Join(parts, ","), nil
 	case map[string]any:
-		return "", fmt.Errorf("is a table, want one key per flag and no tables")
+		return "", fmt.Errorf("tables are not supported; use one top-level key per flag")
 	default:
-		return "", fmt.Errorf("want a string, a whole number, true, false or a list of strings")
+		return "", fmt.Errorf("value must be a string, an integer, a boolean or a list of strings")
 	}
 }
 

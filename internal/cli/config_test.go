@@ -27,7 +27,7 @@ func writeConfig(t *testing.T, text string) string {
 	return path
 }
 
-// A flag overrides a variable, a variable the file, and the file the default.
+// The order of precedence is flag, environment variable, file, default.
 func TestFillFlags_Precedence(t *testing.T) {
 	path := writeConfig(t, `id = "file"
 raft_addr = "file:1"
@@ -64,7 +64,7 @@ heartbeat-timeout = "700ms"
 	}
 }
 
-// Every flag of a server has a variable.
+// Every server flag can be set with an environment variable.
 func TestFillFlags_EveryVariable(t *testing.T) {
 	s, _ := configFlags()
 	values := map[string]string{"string": "v", "bool": "true", "duration": "3s", "uint64": "9", "int64": "9", "float64": "9", "int": "9", "stringSlice": "a=b:1,c=d:1"}
@@ -76,9 +76,9 @@ func TestFillFlags_EveryVariable(t *testing.T) {
 		}
 		v, ok := values[f.Value.Type()]
 		if !ok {
-			t.Fatalf("flag %s has type %s: give it a value here", f.Name, f.Value.Type())
+			t.Fatalf("flag %s has type %s: add a test value for that type", f.Name, f.Value.Type())
 		}
-		env[variable(f.Name)] = v
+		env[envVar(f.Name)] = v
 		want[f.Name] = v
 	})
 	if err := fillFlags(s, func(k string) (string, bool) { v, ok := env[k]; return v, ok }); err != nil {
@@ -91,8 +91,8 @@ func TestFillFlags_EveryVariable(t *testing.T) {
 	}
 }
 
-// Errors in a file or variable are reported with their place.
-func TestFillFlags_Refusals(t *testing.T) {
+// Errors in a file or environment variable are reported with their location.
+func TestFillFlags_Errors(t *testing.T) {
 	for _, c := range []struct {
 		name, file string
 		env        map[string]string
@@ -100,13 +100,13 @@ func TestFillFlags_Refusals(t *testing.T) {
 	}{
 		{"unknown key", "id = \"n1\"\n\n# comment\nraft_adr = \"x\"\n", nil, `:4: unknown key "raft_adr"`},
 		{"unknown key, quoted", "\"idd\" = \"n1\"\n", nil, `:1: unknown key "idd"`},
-		{"table", "id = \"n1\"\n[raft]\naddr = \"x\"\n", nil, ":2: raft: is a table"},
-		{"dotted key", "raft.addr = \"x\"\n", nil, ":1: raft: is a table"},
-		{"twice, spelled twice", "raft-addr = \"a:1\"\nraft_addr = \"a:1\"\n", nil, ":2: \"raft_addr\" is set twice, also in line 1"},
+		{"table", "id = \"n1\"\n[raft]\naddr = \"x\"\n", nil, ":2: raft: tables are not supported"},
+		{"dotted key", "raft.addr = \"x\"\n", nil, ":1: raft: tables are not supported"},
+		{"duplicate key with different spelling", "raft-addr = \"a:1\"\nraft_addr = \"a:1\"\n", nil, ":2: \"raft_addr\" is already set on line 1"},
 		{"syntax", "id = n1\n", nil, ":1: "},
 		{"not a number", "id = \"a\"\nsnapshot-threshold = \"many\"\n", nil, ":2: invalid argument \"many\""},
-		{"float", "max-in-flight = 1.5\n", nil, ":1: max-in-flight: want a string, a whole number"},
-		{"list of numbers", "initial-cluster = [1]\n", nil, ":1: initial-cluster: want a list of strings"},
+		{"float", "max-in-flight = 1.5\n", nil, ":1: max-in-flight: value must be a string, an integer"},
+		{"list of numbers", "initial-cluster = [1]\n", nil, ":1: initial-cluster: list elements must be strings"},
 		{"config in config", "config = \"other.toml\"\n", nil, `:1: unknown key "config"`},
 		{"bad variable", "", map[string]string{"STAVE_PPROF": "perhaps"}, "variable STAVE_PPROF: "},
 		{"missing file", "", map[string]string{"STAVE_CONFIG": "/nonexistent/stave.toml"}, "no such file"},
@@ -122,13 +122,13 @@ func TestFillFlags_Refusals(t *testing.T) {
 			}
 			err := fillFlags(s, func(k string) (string, bool) { v, ok := c.env[k]; return v, ok })
 			if err == nil || !strings.Contains(err.Error(), c.want) {
-				t.Errorf("got %v, want %q in it", err, c.want)
+				t.Errorf("got %v, want an error containing %q", err, c.want)
 			}
 		})
 	}
 }
 
-// A server reports all problems of its flags, and exits with 2.
+// The server reports all invalid flags and exits with 2.
 func TestServer_Usage(t *testing.T) {
 	good := []string{
 		"server", "--id", "n1", "--data-dir", t.TempDir(), "--raft-addr", "127.0.0.1:1", "--api-addr", "127.0.0.1:2", "--http-addr", "127.0.0.1:3",
@@ -140,16 +140,16 @@ func TestServer_Usage(t *testing.T) {
 		args []string
 		want []string
 	}{
-		{"nothing", []string{"server"}, []string{"--id is not set", "--data-dir is not set", "--raft-addr", "--api-addr", "--http-addr"}},
+		{"nothing", []string{"server"}, []string{"--id is required", "--data-dir is required", "--raft-addr", "--api-addr", "--http-addr"}},
 		{"id", with("--id", "a b"), []string{`--id "a b" is invalid`}},
-		{"cluster", with("--initial-cluster", "nonsense"), []string{`"nonsense" is not ID=HOST:PORT`}},
-		{"cluster twice", with("--initial-cluster", "n2=h:1,n2=h:2"), []string{"there twice"}},
+		{"cluster", with("--initial-cluster", "nonsense"), []string{`"nonsense": expected ID=HOST:PORT`}},
+		{"duplicate member", with("--initial-cluster", "n2=h:1,n2=h:2"), []string{"more than once"}},
 		{"own address", with("--advertise-raft", "10.0.0.1:9"), []string{"address of n1 is 127.0.0.1:1"}},
 		{"wildcard", with("--api-addr", "0.0.0.0:2"), []string{"--advertise-api", "wildcard"}},
 		{"level", with("--log-level", "loud"), []string{`--log-level "loud"`}},
 		{"format", with("--log-format", "xml"), []string{`--log-format "xml"`}},
 		{"time", with("--heartbeat-timeout", "1ns"), []string{"--heartbeat-timeout 1ns"}},
-		{"argument", with("extra"), []string{"wants no arguments, got 1"}},
+		{"argument", with("extra"), []string{"takes no arguments, got 1"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			runner{}.fails(t, exitUsage, c.want, c.args...)
@@ -194,7 +194,7 @@ func TestDeploy_Flags(t *testing.T) {
 	if s, f = configFlags(); s.Parse(args) != nil || len(f.cluster) != 3 {
 		t.Errorf("flags of the manifest: %q", args)
 	}
-	f.node.Insecure = true // in place of the certificates
+	f.node.Insecure = true // the test has no certificates
 	if _, err := f.nodeConfig(&app{errs: io.Discard}); err != nil {
 		t.Errorf("the manifest: %v", err)
 	}

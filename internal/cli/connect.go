@@ -30,13 +30,13 @@ type connection struct {
 	access    pb.AccessClient
 }
 
-// connect opens a connection to the endpoints of the flag, else of STAVE_ENDPOINTS, else the default.
-// Operations are not batched, unless opts enable it.
+// connect creates a client for the configured endpoints. Batching is disabled unless opts enable
+// it.
 func (a *app) connect(opts ...client.Option) (*connection, error) {
 	endpoints, from := a.addresses()
 	opts = append([]client.Option{client.WithBatching(false), client.WithRecordTTL(a.recordTTL())}, opts...)
 	opts = append(opts, client.WithClusterMismatchHandler(func(err error) { a.warn("warning: %s", err) }))
-	if a.timeout > 0 { // this also limits how long a stream may take to begin
+	if a.timeout > 0 { // this also limits how long a stream may take to start
 		opts = append(opts, client.WithTimeout(min(max(a.timeout, time.Millisecond), 24*time.Hour)))
 	}
 	if !a.waits {
@@ -75,14 +75,15 @@ func (a *app) connect(opts ...client.Option) (*connection, error) {
 	}, nil
 }
 
-// recordTTL returns how long the cluster keeps the client record of this program: twice the
-// timeout, at least a minute. Most runs write once, and there may be thousands of them in an hour.
+// recordTTL returns how long the cluster keeps the client record of this invocation: twice the
+// timeout, but at least a minute. It is short because most invocations write only once, and there
+// may be thousands per hour.
 func (a *app) recordTTL() time.Duration {
-	const most = time.Duration(catalog.ClientTTL) * time.Millisecond
+	const maximum = time.Duration(catalog.ClientTTL) * time.Millisecond
 	if a.timeout <= 0 {
-		return most
+		return maximum
 	}
-	return min(max(time.Minute, 2*a.timeout), most)
+	return min(max(time.Minute, 2*a.timeout), maximum)
 }
 
 // addresses returns the endpoints and the setting that they come from.
@@ -100,8 +101,8 @@ func (a *app) addresses() (endpoints []string, from string) {
 	return endpoints, from
 }
 
-// token returns the token in the file of --token-file, else that in STAVE_TOKEN, else an empty
-// string.
+// token returns the token from --token-file, or else from STAVE_TOKEN. It returns "" if neither is
+// set.
 func (a *app) token() (string, error) {
 	text, from := "", "STAVE_TOKEN"
 	if a.tokenFile != "" {
@@ -122,36 +123,36 @@ func (a *app) token() (string, error) {
 	return text, nil
 }
 
-// certificate returns the files that the flags name, else the variables of the same name. With a
-// token, only the authority is needed.
+// certificate returns the TLS files specified by the flags or their environment variables. If token
+// is true, only the CA is required.
 func (a *app) certificate(token bool) (files certs.Files, given bool, err error) {
 	f := a.certs
 	for name, v := range map[string]*string{"certs-dir": &f.dir, "tls-ca": &f.files.CA, "tls-cert": &f.files.Cert, "tls-key": &f.files.Key} {
 		if *v == "" {
-			*v, _ = a.env(variable(name))
+			*v, _ = a.env(envVar(name))
 		}
 	}
 	if !token {
 		return f.locate()
 	}
 	if f.files.CA == "" && f.dir == "" {
-		return files, false, usagef("a token is only sent over TLS: name the directory of the cluster's ca.crt with --certs-dir, or the file with --tls-ca")
+		return files, false, usagef("a token is only sent over TLS: specify the cluster's ca.crt with --certs-dir or --tls-ca")
 	}
 	return certs.Files{CA: cmp.Or(f.files.CA, certs.InDir(f.dir).CA)}, true, nil
 }
 
-// call runs f with a connection and a context that ends with --timeout.
+// call runs f with a connection and a context that expires after --timeout.
 func (a *app) call(ctx context.Context, f func(context.Context, *connection) error) error {
 	if a.timeout < 0 {
-		return usagef("--timeout %s: want 0 or more", a.timeout)
+		return usagef("invalid --timeout %s: must not be negative", a.timeout)
 	}
-	ctx, cancel := a.bound(ctx)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	return a.stream(ctx, f)
 }
 
-// bound returns a context that ends with --timeout.
-func (a *app) bound(ctx context.Context) (context.Context, context.CancelFunc) {
+// withTimeout returns a context that expires after --timeout.
+func (a *app) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if a.timeout <= 0 {
 		return context.WithCancel(ctx)
 	}
@@ -164,9 +165,10 @@ func (a *app) stream(ctx context.Context, f func(context.Context, *connection) e
 }
 
 // followUsage is the help text of --follow-restore.
-const followUsage = "go on after a restore, also in another cluster at the same addresses"
+const followUsage = "continue after a restore, even into a new cluster at the same endpoints"
 
-// streamFollowing is stream with a connection that can follow another cluster after a restore.
+// streamFollowing is like stream, but if follow is set, the connection accepts a different cluster
+// after a restore.
 func (a *app) streamFollowing(ctx context.Context, follow bool, f func(context.Context, *connection) error) error {
 	var opts []client.Option
 	if follow {

@@ -19,7 +19,7 @@ func TestConnect_EndpointsOfTwoClusters(t *testing.T) {
 	for range 10 {
 		both.must(t, "kv", "put", "k", "v")
 	}
-	accidental.fails(t, exitRefused, []string{"KEY_NOT_EXIST"}, "kv", "get", "k")
+	accidental.fails(t, exitFailure, []string{"KEY_NOT_EXIST"}, "kv", "get", "k")
 	if t.Failed() {
 		return
 	}

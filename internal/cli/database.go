@@ -11,7 +11,7 @@ import (
 )
 
 func (a *app) databaseCommand() *cobra.Command {
-	return noun("database", "Create, show and drop databases",
+	return commandGroup("database", "Manage databases",
 		a.databaseCreate(), a.databaseList(), a.databaseGet(), a.databaseAlter(), a.databaseDrop())
 }
 
@@ -32,25 +32,25 @@ func (a *app) showDatabase(r *pb.DatabaseResponse, err error) error {
 
 func (a *app) databaseCreate() *cobra.Command {
 	var r pb.CreateDatabaseRequest
-	c := a.verb(&cobra.Command{
+	c := a.subcommand(&cobra.Command{
 		Use: "create NAME", Short: "Create a database",
 		Example: "  stave database create shop --comment 'orders and clicks' --property owner=web",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Name = args[0]
 		return a.showDatabase(s.catalog.CreateDatabase(ctx, &r))
 	})
-	c.Flags().StringVar(&r.Comment, "comment", "", "text for people")
-	propertyFlag(c.Flags(), &r.Properties, "`KEY=VALUE`; may be repeated")
-	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "succeed if the database is there")
+	c.Flags().StringVar(&r.Comment, "comment", "", "free-form description")
+	propertyFlag(c.Flags(), &r.Properties, "set a property, as `KEY=VALUE` (can be repeated)")
+	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the database already exists")
 	return c
 }
 
 func (a *app) databaseList() *cobra.Command {
-	return a.verb(&cobra.Command{
+	return a.subcommand(&cobra.Command{
 		Use: "list", Short: "List all databases",
 		Example: "  stave database list -o json",
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		req := &pb.ListDatabasesRequest{Consistency: a.read()}
+		req := &pb.ListDatabasesRequest{Consistency: a.readConsistency()}
 		list, err := collect[pb.ListDatabasesResponse](ctx, s, pb.Catalog_ListDatabases_FullMethodName, req)
 		if err != nil {
 			return err
@@ -60,49 +60,49 @@ func (a *app) databaseList() *cobra.Command {
 }
 
 func (a *app) databaseGet() *cobra.Command {
-	return a.verb(&cobra.Command{
+	return a.subcommand(&cobra.Command{
 		Use: "get NAME", Short: "Show a database",
 		Example: "  stave database get shop",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		return a.showDatabase(s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Consistency: a.read(), Name: args[0]}))
+		return a.showDatabase(s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Consistency: a.readConsistency(), Name: args[0]}))
 	})
 }
 
 func (a *app) databaseAlter() *cobra.Command {
 	var r pb.AlterDatabaseRequest
-	c := a.verb(&cobra.Command{
+	c := a.subcommand(&cobra.Command{
 		Use: "alter NAME", Short: "Change a database's comment and properties",
 		Example: "  stave database alter shop --property owner=data --reset tier",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if len(r.Set)+len(r.Reset_) == 0 && r.Comment == nil {
-			return usagef("nothing to change: want --comment, --property or --reset")
+			return usagef("nothing to change: specify --comment, --property or --reset")
 		}
 		r.Name = args[0]
 		return a.showDatabase(s.catalog.AlterDatabase(ctx, &r))
 	})
 	f := c.Flags()
 	optional(f, f.StringVar, &r.Comment, "comment", "", "new comment")
-	propertyFlag(f, &r.Set, "`KEY=VALUE` to set; may be repeated")
-	f.StringArrayVar(&r.Reset_, "reset", nil, "KEY to remove; may be repeated")
-	f.BoolVar(&r.IfExists, "if-exists", false, "succeed if the database is not there")
-	optional(f, f.Uint64Var, &r.ExpectedRevision, "expect-revision", 0, "refuse unless the database is at this revision")
+	propertyFlag(f, &r.Set, "set a property, as `KEY=VALUE` (can be repeated)")
+	f.StringArrayVar(&r.Reset_, "reset", nil, "remove the property with this `KEY` (can be repeated)")
+	f.BoolVar(&r.IfExists, "if-exists", false, "do not fail if the database does not exist")
+	optional(f, f.Uint64Var, &r.ExpectedRevision, "expect-revision", 0, "fail unless the database is at this revision")
 	return c
 }
 
 func (a *app) databaseDrop() *cobra.Command {
 	var r pb.DropDatabaseRequest
-	c := a.verb(&cobra.Command{
+	c := a.subcommand(&cobra.Command{
 		Use: "drop NAME", Short: "Drop a database",
 		Example: "  stave database drop shop --cascade",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Name = args[0]
 		w, err := s.catalog.DropDatabase(ctx, &r)
 		if isCode(err, catalog.ErrDatabaseNotEmpty) {
-			err = advise(err, "--cascade drops them, too")
+			err = advise(err, "use --cascade to drop its tables as well")
 		}
 		return a.showResult(w, err)
 	})
-	c.Flags().BoolVar(&r.Cascade, "cascade", false, "drop its tables, too")
-	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "succeed if the database is not there")
+	c.Flags().BoolVar(&r.Cascade, "cascade", false, "also drop all tables in the database")
+	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the database does not exist")
 	return c
 }

@@ -20,19 +20,21 @@ import (
 )
 
 func (a *app) debugCommand() *cobra.Command {
-	return noun("debug", "Collect what is needed to find a fault", a.debugCollect())
+	return commandGroup("debug", "Collect diagnostic information", a.debugCollect())
 }
 
 func (a *app) debugCollect() *cobra.Command {
 	return &cobra.Command{
-		Use: "collect [FILE]", Short: "Write an archive about every node, for the maintainers",
-		Long: `Write an archive with the status, conditions, activity, metrics, goroutines, build and
-last log lines of every node that answers; its index.json names what is missing, and why.
-It holds no keys, values, rows, certificates or tokens. Names of tables, partitions and
-clients may be in conditions and in the log. FILE is stave-debug-TIME.tar.gz by default; -
-is standard output.
+		Use: "collect [FILE]", Short: "Collect diagnostics from all nodes into an archive",
+		Long: `Write an archive with the status, conditions, activity, metrics, goroutines, build
+information and recent log lines of every reachable node. Its index.json lists anything
+that could not be collected, with the reason.
 
-It takes the right 'operator'.`,
+The archive contains no keys, values, rows, certificates or tokens. Conditions and logs may
+include the names of tables, partitions and clients.
+
+FILE defaults to stave-debug-TIME.tar.gz. Use - for standard output. This command requires
+the operator role.`,
 		Example: "  stave debug collect",
 		RunE: func(c *cobra.Command, args []string) error {
 			now := time.Now().UTC()
@@ -41,8 +43,8 @@ It takes the right 'operator'.`,
 			if len(args) == 1 {
 				file = args[0]
 			}
-			if file == "-" && terminal(a.out) {
-				return usagef("an archive is binary and does not go to a terminal: name a file, or send the output to one")
+			if file == "-" && isTerminal(a.out) {
+				return usagef("cannot write a binary archive to a terminal: specify a file or redirect the output")
 			}
 			nodes, err := a.collect(c.Context())
 			if err != nil {
@@ -56,7 +58,7 @@ It takes the right 'operator'.`,
 			if err := writeFile(file, write); err != nil {
 				return err
 			}
-			a.notice("%s is written: look at it before you hand it on", file)
+			a.notice("wrote %s: review its contents before sharing it", file)
 			g := newGrid("NODE", "ADDRESS", "FILES", "MISSING")
 			for _, n := range nodes {
 				g.add(n.Node, n.Address, len(n.Files), strings.Join(n.Missing, "; "))
@@ -66,27 +68,27 @@ It takes the right 'operator'.`,
 	}
 }
 
-// debugIndex is index.json of an archive.
+// debugIndex is the content of index.json in a debug archive.
 type debugIndex struct {
 	Time      time.Time    `json:"time"`
 	Collector buildVersion `json:"collector"`
 	Nodes     []debugNode  `json:"nodes"`
 }
 
-// debugNode is the data from the node at one address.
+// debugNode holds the diagnostics collected from one address.
 type debugNode struct {
-	// Node is the node's id, empty if it is unknown.
+	// Node is the node ID, or empty if it is unknown.
 	Node    string   `json:"node"`
 	Address string   `json:"address"`
 	Files   []string `json:"files"`
-	// Missing has one line with the reason for each missing file.
+	// Missing lists the files that could not be collected, each with the reason.
 	Missing []string `json:"missing"`
 
-	texts []string // of Files
+	texts []string // the contents of Files
 }
 
-// collect reads from each endpoint and each member of the cluster, one after the other. It fails if
-// none of them answers.
+// collect queries each endpoint and each cluster member in turn. It fails only if none of them
+// responds.
 func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 	var st *pb.StatusResponse
 	if err := a.call(ctx, func(ctx context.Context, s *connection) (err error) {
@@ -104,36 +106,36 @@ func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 	}
 	endpoints, _ := a.addresses()
 	for _, addr := range endpoints {
-		if !strings.HasPrefix(addr, "dns:") { // a DNS name stands for several nodes
+		if !strings.HasPrefix(addr, "dns:") { // a DNS name resolves to several nodes
 			targets = append(targets, target{ids[addr], addr})
 		}
 	}
 	var out []debugNode
 	var first error
-	asked, answered := map[target]bool{}, map[string]bool{}
+	queried, responded := map[target]bool{}, map[string]bool{}
 	for _, to := range append(targets, members...) {
-		if asked[to] || answered[to.id] {
+		if queried[to] || responded[to.id] {
 			continue
 		}
-		asked[to] = true
+		queried[to] = true
 		n, err := a.diagnose(ctx, to.id, to.addr)
 		switch {
 		case err != nil:
 			first = cmp.Or(first, err)
-		case answered[n.Node]:
+		case responded[n.Node]:
 			continue
 		default:
-			answered[n.Node] = true
+			responded[n.Node] = true
 		}
 		out = append(out, n)
 	}
-	if len(answered) == 0 {
+	if len(responded) == 0 {
 		return nil, first
 	}
 	return out, ctx.Err()
 }
 
-// diagnose reads from the node at one address, and from no other node.
+// diagnose collects diagnostics from the node at addr, without failing over to another node.
 func (a *app) diagnose(ctx context.Context, id, addr string) (debugNode, error) {
 	n := debugNode{Node: id, Address: addr, Files: []string{}, Missing: []string{}}
 	dial := a.dial
@@ -146,13 +148,13 @@ func (a *app) diagnose(ctx context.Context, id, addr string) (debugNode, error) 
 	alone.endpoints = []string{addr}
 	alone.dial = func(ctx context.Context, to string) (net.Conn, error) {
 		if to != addr {
-			return nil, fmt.Errorf("%s is another node", to)
+			return nil, fmt.Errorf("%s is not the requested node", to)
 		}
 		return dial(ctx, to)
 	}
 	if addr == "" {
-		err := fmt.Errorf("member %s has not announced yet where it is", id)
-		n.Missing = append(n.Missing, "everything: "+err.Error())
+		err := fmt.Errorf("member %s has not advertised its API address yet", id)
+		n.Missing = append(n.Missing, "all files: "+err.Error())
 		return n, err
 	}
 	err := alone.call(ctx, func(ctx context.Context, s *connection) error {
@@ -171,17 +173,17 @@ func (a *app) diagnose(ctx context.Context, id, addr string) (debugNode, error) 
 		return nil
 	})
 	if err != nil {
-		n.Missing = append(n.Missing, "everything: "+err.Error())
+		n.Missing = append(n.Missing, "all files: "+err.Error())
 	}
 	return n, err
 }
 
-// write writes the archive. All its files are in the directory dir.
+// write writes the archive, with all files under the directory dir.
 func (x debugIndex) write(w io.Writer, dir string) error {
 	zip := gzip.NewWriter(w)
 	files := tar.NewWriter(zip)
 	add := func(text string, names ...string) error {
-		for i, name := range names { // the names come from the nodes
+		for i, name := range names { // the names come from the nodes and are not trusted
 			names[i] = path.Clean("/" + name)
 		}
 		name := path.Join(append([]string{dir}, names...)...)

@@ -41,18 +41,18 @@ func readArchive(t *testing.T, r io.Reader) map[string]string {
 	}
 }
 
-// debugFiles has a text that each file of a node must contain.
+// debugFiles maps each file of a node to a string that it must contain.
 var debugFiles = map[string]string{
 	"status.json": `"node_id":"`, "activity.json": `"interval_ms":10000`, "metrics.txt": "stave_build_info{", "goroutines.txt": "goroutine profile: total ",
 	"build.txt": "github.com/stavedb/stave", "log.txt": `msg="node started"`,
 }
 
-// An archive has the files of each node that answers, even if the endpoints name only one node. For
-// the other nodes it has the reasons.
+// An archive contains the files of every reachable node, even if only one endpoint is given. For
+// unreachable nodes, it records the reason.
 func TestDebug_Collect(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 3)
-	await(t, "the addresses of all", func() (bool, string) {
+	await(t, "the addresses of all members", func() (bool, string) {
 		o := r.run(t.Context(), "cluster", "status")
 		return strings.Count(o.out, "127.0.0.1:") == 9, o.out + o.errs
 	})
@@ -77,7 +77,7 @@ func TestDebug_Collect(t *testing.T) {
 	for _, n := range index.Nodes {
 		got[n.Node+" "+n.Address] = len(n.Files)
 		if lacks := len(n.Missing) > 0; lacks != (n.Node == "n3") || lacks && !strings.Contains(n.Missing[0], "connection refused") {
-			t.Errorf("%s lacks %q", n.Node, n.Missing)
+			t.Errorf("%s is missing %q", n.Node, n.Missing)
 		}
 		for _, name := range n.Files {
 			text := files[path.Join(n.Node, name)]
@@ -85,7 +85,7 @@ func TestDebug_Collect(t *testing.T) {
 				t.Errorf("%s of %s: %.300q", name, n.Node, text)
 			}
 			if name == "log.txt" && strings.Contains(text, " node=n") && strings.Count(text, " node="+n.Node) != strings.Count(text, " node=n") {
-				t.Errorf("the log of %s has lines of others:\n%s", n.Node, text)
+				t.Errorf("the log of %s contains lines from other nodes:\n%s", n.Node, text)
 			}
 		}
 	}
@@ -94,7 +94,7 @@ func TestDebug_Collect(t *testing.T) {
 		t.Errorf("files by node (-want +got):\n%s", diff)
 	}
 
-	// All names of the nodes are given: each node is in the archive once.
+	// Each node appears once in the archive, even if it is also listed as an endpoint.
 	r.endpoints = append(r.endpoints, strings.Replace(d.endpoints[1], devHost, "localhost", 1))
 	again := readArchive(t, strings.NewReader(r.must(t, "debug", "collect", "-")))
 	if n := strings.Count(again["index.json"], `"address"`); n != 3 || len(again) != len(files) {
@@ -103,7 +103,7 @@ func TestDebug_Collect(t *testing.T) {
 	runner{endpoints: []string{"127.0.0.1:1"}}.fails(t, exitUnavailable, []string{"connection refused"}, "debug", "collect", file)
 }
 
-// Only operators may collect, and the archive contains neither data of users nor secrets.
+// Only operators can collect diagnostics, and the archive contains no user data or secrets.
 func TestDebug_Secrets(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -113,10 +113,10 @@ func TestDebug_Secrets(t *testing.T) {
 	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(dir, "n1"), "--log-level", "debug")
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
-	alice, bob := r.certified(filepath.Join(dir, "alice")), r.certified(filepath.Join(dir, "bob"))
+	alice, bob := r.withCerts(filepath.Join(dir, "alice")), r.withCerts(filepath.Join(dir, "bob"))
 	await(t, "the server", func() (bool, string) {
 		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
-		return o.code == exitDone, o.errs + b.errs.String()
+		return o.code == exitOK, o.errs + b.errs.String()
 	})
 	alice.must(t, "access", "grant", "alice", "operator")
 	alice.must(t, "access", "grant", "bob", "admin", "*")
@@ -126,11 +126,11 @@ func TestDebug_Secrets(t *testing.T) {
 	alice.must(t, "database", "create", "shop")
 	alice.must(t, "table", "create", "shop.t", "--column", "id INT -- planted-comment", "--column", "day STRING", "--partition-key", "day", "--property", "owner=planted-owner")
 	alice.must(t, "partition", "create", "shop.t", "day=planted-day")
-	alice.fails(t, exitRefused, []string{"planted-day"}, "partition", "create", "shop.t", "day=planted-day")
+	alice.fails(t, exitFailure, []string{"planted-day"}, "partition", "create", "shop.t", "day=planted-day")
 
-	bob.fails(t, exitRefused, []string{"AUTHORIZATION_EXCEPTION", "operator"}, "debug", "collect", filepath.Join(dir, "none"))
+	bob.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION", "operator"}, "debug", "collect", filepath.Join(dir, "none"))
 	if _, err := os.Stat(filepath.Join(dir, "none")); err == nil {
-		t.Error("bob has an archive")
+		t.Error("an archive was written for bob, who is not an operator")
 	}
 	files := readArchive(t, strings.NewReader(alice.must(t, "debug", "collect", "-")))
 	if len(files) != len(debugFiles)+1 {
@@ -147,11 +147,11 @@ func TestDebug_Secrets(t *testing.T) {
 	for name, text := range files {
 		for _, s := range secrets {
 			if strings.Contains(text, s) {
-				t.Errorf("%s holds %.20q", name, s)
+				t.Errorf("%s contains %.20q", name, s)
 			}
 		}
 	}
-	if code := b.end(t); code != exitDone {
+	if code := b.end(t); code != exitOK {
 		t.Errorf("exit code %d: %s", code, b.errs.String())
 	}
 }

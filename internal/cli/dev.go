@@ -28,21 +28,21 @@ const (
 	devReady = 60 * time.Second
 )
 
-// devFlags are the flags of a cluster within this process.
+// devFlags configure an in-process cluster.
 type devFlags struct {
 	nodes, basePort int
 	dir, logLevel   string
-	memory          int64 // for all nodes together: they share the memory of the process
-	// addrs, if set, replaces basePort: the API, HTTP and raft address of each node.
+	memory          int64 // total for all nodes, which share the process
+	// addrs, if set, overrides basePort. It lists the API, HTTP and Raft address of each node.
 	addrs []string
 }
 
 func (a *app) devCommand() *cobra.Command {
 	var f devFlags
 	c := &cobra.Command{
-		Use: "dev", Short: "Run a cluster of several nodes on this machine",
+		Use: "dev", Short: "Run a local multi-node cluster for development",
 		Long: `Run a cluster in a single process on the loopback interface. API ports start at the
-base port + 1, HTTP ports at + 101, and raft ports at + 201. The command prints a line
+base port + 1, HTTP ports at + 101, and Raft ports at + 201. The command prints a line
 that starts with "ready:" once a leader is serving requests, and shuts down gracefully
 when interrupted. Without --data-dir, all data is deleted on exit.`,
 		Example: "  stave dev --data-dir ./stave-data",
@@ -69,17 +69,17 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 	f.memory = a.tuneMemory()
 	if f.dir == "" {
 		if f.dir, err = os.MkdirTemp("", "stave-dev-*"); err != nil {
-			return local("temporary directory: %w", err)
+			return local("create temporary directory: %w", err)
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(f.dir)) }()
 	}
 	d, err := openDev(ctx, f, log)
 	if err != nil {
-		return ended(ctx, err)
+		return ignoreInterrupt(ctx, err)
 	}
 	defer func() { err = errors.Join(err, d.close()) }()
 	if err := d.awaitReads(ctx); err != nil {
-		return ended(ctx, err)
+		return ignoreInterrupt(ctx, err)
 	}
 	if f.basePort == 0 {
 		a.warn("http: %s", strings.Join(d.httpAddrs, ","))
@@ -133,9 +133,9 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 func (f devFlags) check() error {
 	switch {
 	case f.nodes < 1 || f.nodes > maxDevNodes:
-		return usagef("--nodes %d: want 1 to %d", f.nodes, maxDevNodes)
+		return usagef("invalid --nodes %d: must be between 1 and %d", f.nodes, maxDevNodes)
 	case f.basePort < 0 || f.basePort+201+f.nodes > 65535:
-		return usagef("--base-port %d: want 0 to %d", f.basePort, 65535-201-f.nodes)
+		return usagef("invalid --base-port %d: must be between 0 and %d", f.basePort, 65535-201-f.nodes)
 	}
 	return nil
 }
@@ -170,11 +170,11 @@ func (f devFlags) configs(log *slog.Logger) []stave.Config {
 	return out
 }
 
-// checkDir refuses a directory that does not have the data of exactly this many nodes. A node whose
-// directory is missing must not start with an empty one: it could vote, but would have lost entries
-// that it acknowledged.
+// checkDir rejects a directory that has data for a different number of nodes. A node whose
+// directory is missing must not start with an empty one: it could vote, although it has lost
+// entries that it acknowledged.
 func (f devFlags) checkDir() error {
-	var begun, missing []string
+	var started, missing []string
 	for i := range f.nodes {
 		dir := filepath.Join(f.dir, devID(i))
 		if _, err := os.Stat(filepath.Join(dir, "identity.json")); errors.Is(err, fs.ErrNotExist) {
@@ -182,24 +182,24 @@ func (f devFlags) checkDir() error {
 		} else if err != nil {
 			return local("read %s: %w", dir, err)
 		} else if !consensus.IsNew(dir) {
-			begun = append(begun, devID(i))
+			started = append(started, devID(i))
 		}
 	}
-	if len(begun) == 0 {
+	if len(started) == 0 {
 		return nil
 	}
 	if len(missing) > 0 {
-		return local("%s holds the data of %s, but that of %s is gone. Put %s back, or delete %s to begin a new cluster",
-			f.dir, strings.Join(begun, ", "), strings.Join(missing, ", "), filepath.Join(f.dir, missing[0]), f.dir)
+		return local("%s contains data for %s, but the data for %s is missing: restore %s, or delete %s to start a new cluster",
+			f.dir, strings.Join(started, ", "), strings.Join(missing, ", "), filepath.Join(f.dir, missing[0]), f.dir)
 	}
 	if _, err := os.Stat(filepath.Join(f.dir, devID(f.nodes))); err == nil {
-		return local("%s holds the data of more than %d nodes: start it with the --nodes it was made with", f.dir, f.nodes)
+		return local("%s contains data for more than %d nodes: use the --nodes value that it was created with", f.dir, f.nodes)
 	}
 	return nil
 }
 
-// awaitReads returns when every node answers a linearizable read, so that every node knows the
-// cluster's state.
+// awaitReads waits until every node serves a linearizable read, and therefore has the current
+// state.
 func (d *devCluster) awaitReads(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, devReady)
 	defer cancel()
@@ -213,7 +213,7 @@ func (d *devCluster) awaitReads(ctx context.Context) error {
 	return nil
 }
 
-// wait returns when ctx ends, or with the error of the first node that fails.
+// wait blocks until ctx is done or a node fails, and returns the error of that node.
 func (d *devCluster) wait(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -230,7 +230,7 @@ func (d *devCluster) wait(ctx context.Context) error {
 	return <-ends
 }
 
-// close stops the nodes one after the other, so that each leader transfers its leadership.
+// close stops the nodes one at a time, so that each leader can transfer leadership.
 func (d *devCluster) close() error {
 	var errs []error
 	for _, n := range d.nodes {

@@ -19,7 +19,7 @@ import (
 	"github.com/stavedb/stave/test/testport"
 )
 
-// running is a command line that runs until it is interrupted.
+// running is a command that runs in the background until it is interrupted.
 type running struct {
 	out, errs syncBuffer
 	interrupt context.CancelFunc
@@ -35,26 +35,26 @@ func (r runner) background(t *testing.T, args ...string) *running {
 	return b
 }
 
-// end interrupts the command line and returns its exit code.
+// end interrupts the command and returns its exit code.
 func (b *running) end(t *testing.T) int {
 	t.Helper()
 	b.interrupt()
 	return b.wait(t)
 }
 
-// wait returns the exit code once the command line has ended.
+// wait waits for the command to exit and returns its exit code.
 func (b *running) wait(t *testing.T) int {
 	t.Helper()
 	select {
 	case code := <-b.code:
 		return code
 	case <-time.After(30 * time.Second):
-		t.Fatalf("the command does not end; it printed %q and %q", b.out.String(), b.errs.String())
+		t.Fatalf("the command did not exit; stdout %q, stderr %q", b.out.String(), b.errs.String())
 		return 0
 	}
 }
 
-// awaitText waits until the output contains a text.
+// awaitText waits until the output contains text.
 func (b *running) awaitText(t *testing.T, text string) {
 	t.Helper()
 	await(t, text, func() (bool, string) {
@@ -74,8 +74,8 @@ func devUp(t *testing.T, args ...string) (*running, runner) {
 	return b, runner{endpoints: strings.Split(endpoints, ",")}
 }
 
-// A directory is kept across runs. If the folder of one node is missing, the directory is refused.
-// If the whole directory is missing, a new cluster with a new incarnation begins.
+// A data directory persists across runs. It is rejected if the subdirectory of one node is missing.
+// If the whole directory is missing, a new cluster starts with a new incarnation.
 func TestDev_DataDir(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
@@ -86,36 +86,36 @@ func TestDev_DataDir(t *testing.T) {
 	b, r := devUp(t, args...)
 	r.must(t, "kv", "put", "a", "kept")
 	first := current(r)
-	if code := b.end(t); code != exitDone {
-		t.Fatalf("dev ended with %d: %s", code, b.errs.String())
+	if code := b.end(t); code != exitOK {
+		t.Fatalf("dev exited with %d: %s", code, b.errs.String())
 	}
 
 	b, r = devUp(t, args...)
 	if got := r.must(t, "kv", "get", "a", "--raw"); got != "kept" {
-		t.Errorf("after a restart the key holds %q", got)
+		t.Errorf("value after a restart is %q", got)
 	}
 	if again := current(r); again != first {
 		t.Errorf("incarnation %s after a restart, was %s", again, first)
 	}
 	checkAdvertised(t, r, 3)
-	runner{}.fails(t, exitRefused, []string{"another node is running in"}, append([]string{"dev"}, args...)...)
+	runner{}.fails(t, exitFailure, []string{"another node is running in"}, append([]string{"dev"}, args...)...)
 	taken := fmt.Sprint(netip.MustParseAddrPort(r.endpoints[0]).Port() - 1)
-	runner{}.fails(t, exitRefused, []string{"is in use", "--base-port"}, "dev", "--base-port", taken)
+	runner{}.fails(t, exitFailure, []string{"is in use", "--base-port"}, "dev", "--base-port", taken)
 	b.end(t)
-	runner{}.fails(t, exitRefused, []string{"more than 2 nodes", dir}, "dev", "--nodes", "2", "--data-dir", dir)
+	runner{}.fails(t, exitFailure, []string{"more than 2 nodes", dir}, "dev", "--nodes", "2", "--data-dir", dir)
 
 	if err := os.RemoveAll(filepath.Join(dir, "n2")); err != nil {
 		t.Fatal(err)
 	}
-	runner{}.fails(t, exitRefused, []string{"n1, n3", "that of n2 is gone", "Put " + filepath.Join(dir, "n2"), "delete " + dir}, append([]string{"dev"}, args...)...)
+	runner{}.fails(t, exitFailure, []string{"n1, n3", "the data for n2 is missing", "restore " + filepath.Join(dir, "n2"), "delete " + dir}, append([]string{"dev"}, args...)...)
 	if _, err := os.Stat(filepath.Join(dir, "n2")); err == nil {
-		t.Error("the refused start made the folder of n2")
+		t.Error("the rejected start created the directory of n2")
 	}
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
 	b, r = devUp(t, args...)
-	r.fails(t, exitRefused, []string{"KEY_NOT_EXIST"}, "kv", "get", "a")
+	r.fails(t, exitFailure, []string{"KEY_NOT_EXIST"}, "kv", "get", "a")
 	if again := current(r); catalog.Incarnation(again).Number <= catalog.Incarnation(first).Number {
 		t.Errorf("incarnation %s of a new directory is not above %s", again, first)
 	}
@@ -128,8 +128,8 @@ func TestDev_Temporary(t *testing.T) {
 	t.Setenv("TMPDIR", tmp)
 	b, r := devUp(t, "--nodes", "1", "--base-port", "0")
 	r.must(t, "database", "create", "shop")
-	if code := b.end(t); code != exitDone {
-		t.Errorf("dev ended with %d: %s", code, b.errs.String())
+	if code := b.end(t); code != exitOK {
+		t.Errorf("dev exited with %d: %s", code, b.errs.String())
 	}
 	if left, err := os.ReadDir(tmp); err != nil || len(left) > 0 {
 		t.Errorf("dev left %v behind (%v)", left, err)
@@ -157,8 +157,8 @@ func TestWatch_LeaderStops(t *testing.T) {
 		r.must(t, "partition", "create", "shop.t", fmt.Sprintf("p=%d", i))
 	}
 	w.awaitText(t, `"name":"4"`)
-	if code := w.end(t); code != exitDone {
-		t.Errorf("an interrupted watch ended with %d: %s", code, w.errs.String())
+	if code := w.end(t); code != exitOK {
+		t.Errorf("an interrupted watch exited with %d: %s", code, w.errs.String())
 	}
 	last, names := uint64(0), ""
 	for line := range strings.Lines(w.out.String()) {
@@ -174,7 +174,7 @@ func TestWatch_LeaderStops(t *testing.T) {
 	}
 }
 
-// A node that waits for others answers probes, and stops on an interrupt.
+// A node that is waiting for its peers responds to probes and stops when interrupted.
 func TestServer_Waiting(t *testing.T) {
 	addrs := testport.Addrs(t, 3)
 	args := []string{
@@ -200,8 +200,8 @@ func TestServer_Waiting(t *testing.T) {
 		return code == http.StatusServiceUnavailable && strings.Contains(body, "it is waiting for the initial members n2"), fmt.Sprint(code, body, err)
 	})
 	runner{endpoints: []string{addrs[0]}}.fails(t, exitUnavailable, []string{"UNAVAILABLE"}, "kv", "get", "a", "--timeout", "300ms")
-	if code := b.end(t); code != exitDone {
-		t.Errorf("an interrupted server ended with %d: %s", code, b.errs.String())
+	if code := b.end(t); code != exitOK {
+		t.Errorf("an interrupted server exited with %d: %s", code, b.errs.String())
 	}
 }
 
@@ -211,10 +211,10 @@ func TestExitCode(t *testing.T) {
 		err  error
 		want int
 	}{
-		{&catalog.Error{Code: catalog.ErrTableNotExist}, exitRefused},
-		{&catalog.Error{Code: catalog.ErrVersionConflict}, exitRefused},
-		{errors.New("nobody knows"), exitRefused},
-		{local("disk: %w", os.ErrPermission), exitRefused},
+		{&catalog.Error{Code: catalog.ErrTableNotExist}, exitFailure},
+		{&catalog.Error{Code: catalog.ErrVersionConflict}, exitFailure},
+		{errors.New("unclassified error"), exitFailure},
+		{local("disk: %w", os.ErrPermission), exitFailure},
 		{usagef("wrong"), exitUsage},
 		{fmt.Errorf("flags: %w", usagef("wrong")), exitUsage},
 		{&catalog.Error{Code: catalog.ErrUnavailable}, exitUnavailable},
@@ -230,7 +230,7 @@ func TestExitCode(t *testing.T) {
 	}
 }
 
-// bench ends after its duration, counts its operations and removes its data.
+// The benchmark stops after its duration, counts its operations and deletes its data.
 func TestBench(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)

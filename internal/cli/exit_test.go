@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A cell shows the whole text, and no text can control the terminal.
+// A cell shows the whole string, with terminal control characters escaped.
 func TestOneLine(t *testing.T) {
 	for in, want := range map[string]string{
 		"dt=2026-12-17 é 表":          "dt=2026-12-17 é 表",
@@ -24,7 +24,7 @@ func TestOneLine(t *testing.T) {
 	}
 }
 
-// No message controls the terminal either: it may have the name of a column that another user chose.
+// Messages are escaped too, because they may contain a column name that another user chose.
 func TestOneLine_Messages(t *testing.T) {
 	r, _ := newDev(t, 1)
 	column := "a\x1b]0;title\a"
@@ -42,15 +42,15 @@ func TestOneLine_Messages(t *testing.T) {
 	}
 }
 
-// If the connection breaks during a restore, the error says whether the state may have changed.
+// If the connection is lost during a restore, the error reports whether the state may have changed.
 func TestRestoreOutcome(t *testing.T) {
 	broken := &api.RPCError{Status: codes.Unavailable, Message: "connection reset"}
 	for whole, want := range map[bool]catalog.Code{false: catalog.ErrUnavailable, true: catalog.ErrOutcomeUnknown} {
 		if got := api.CodeOf(restoreOutcome(broken, whole)); got != want {
-			t.Errorf("sent whole %t: %s, want %s", whole, got, want)
+			t.Errorf("whole file sent = %t: got %s, want %s", whole, got, want)
 		}
 	}
 	if got := api.CodeOf(restoreOutcome(catalog.ErrBusy, true)); got != catalog.ErrBusy {
-		t.Errorf("an answer of the node became %s", got)
+		t.Errorf("an error from the node was converted to %s", got)
 	}
 }

@@ -14,33 +14,33 @@ import (
 func (a *app) exportCommand() *cobra.Command {
 	var file string
 	c := &cobra.Command{
-		Use: "export", Short: "Write the catalog as JSON lines",
-		Long: `Write one state of the catalog as JSON lines: the cluster with its counters, then
-databases, tables, partitions and keys, and finally an end record with the row count.
-Use 'stave import' to load the file into another cluster.`,
+		Use: "export", Short: "Export the catalog as JSON lines",
+		Long: `Export a consistent view of the catalog as JSON lines. The output contains the cluster and
+its counters, then the databases, tables, partitions and keys, and finally an end record
+with the row count. Use 'stave import' to load the file into another cluster.`,
 		Example: "  stave export --file catalog.jsonl",
 		RunE: func(c *cobra.Command, _ []string) error {
 			return a.stream(c.Context(), func(ctx context.Context, s *connection) error {
 				if file == "" || file == "-" {
 					return a.writeOut(func(w io.Writer) error {
-						_, err := s.export(ctx, a.read(), w)
+						_, err := s.export(ctx, a.readConsistency(), w)
 						return err
 					})
 				}
 				var last *pb.ExportResponse
 				err := writeFile(file, func(w io.Writer) (err error) {
-					last, err = s.export(ctx, a.read(), w)
+					last, err = s.export(ctx, a.readConsistency(), w)
 					return err
 				})
 				return a.showSaved(last, err)
 			})
 		},
 	}
-	c.Flags().StringVar(&file, "file", "", "write to this file, whole or not at all, instead of standard output; - is standard output")
+	c.Flags().StringVar(&file, "file", "", "write atomically to this file instead of standard output (- for standard output)")
 	return c
 }
 
-// export writes all rows of one state, and returns the last message of the stream.
+// export writes all rows at one revision to w, and returns the last message of the stream.
 func (s *connection) export(ctx context.Context, read *pb.Consistency, w io.Writer) (last *pb.ExportResponse, err error) {
 	out := bufio.NewWriterSize(w, 64<<10)
 	stream, err := s.catalog.Export(ctx, &pb.ExportRequest{Consistency: read})

@@ -10,9 +10,8 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
-// writeFile writes a new file through a temporary one in the same directory. path then has either
-// everything that f wrote, durably, or its old content. A symbolic link is kept, and a pipe or a
-// device is written to directly.
+// writeFile atomically and durably replaces path with the output of f, using a temporary file in
+// the same directory. It follows symbolic links, and writes directly to pipes and devices.
 func writeFile(path string, f func(io.Writer) error) (err error) {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
@@ -69,8 +68,9 @@ func (d diskWriter) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// writeOut lets f write to standard output without blocking. Data that, for example, a pager has
-// not read yet waits in memory, because a node ends a stream that is not read.
+// writeOut gives f a non-blocking writer for standard output. Data that a slow reader, such as a
+// pager, has not consumed is buffered in memory, because a node closes a stream that is not being
+// read.
 func (a *app) writeOut(f func(io.Writer) error) error {
 	q := &outQueue{}
 	q.changed.L = &q.mu
@@ -84,16 +84,16 @@ func (a *app) writeOut(f func(io.Writer) error) error {
 	return err
 }
 
-// outQueue holds data that was written and not yet copied.
+// outQueue is an unbounded buffer of data that has not been copied to the output yet.
 type outQueue struct {
 	mu      sync.Mutex
 	changed sync.Cond
 	parts   [][]byte
 	closed  bool
-	err     error // the error of copying
+	err     error // the error from copyTo
 }
 
-// Write implements io.Writer. It never waits.
+// Write implements io.Writer. It never blocks.
 func (q *outQueue) Write(p []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -105,7 +105,7 @@ func (q *outQueue) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// close ends the data. After an error, the waiting data is dropped.
+// close marks the end of the data. If err is not nil, buffered data is discarded.
 func (q *outQueue) close(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

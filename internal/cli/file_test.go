@@ -12,9 +12,9 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// Only regular files are replaced: data is written into a pipe, a link is followed, and a directory
-// is refused.
-func TestWriteFile_NoFile(t *testing.T) {
+// Only regular files are replaced. A pipe is written to, a link is followed, and a directory is
+// rejected.
+func TestWriteFile_NonRegularFile(t *testing.T) {
 	dir := t.TempDir()
 	pipe, link, file := filepath.Join(dir, "pipe"), filepath.Join(dir, "link"), filepath.Join(dir, "file")
 	hello := func(w io.Writer) error {
@@ -24,7 +24,7 @@ func TestWriteFile_NoFile(t *testing.T) {
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r, err := os.OpenFile(pipe, os.O_RDWR, 0) // with its own writer, the pipe opens without waiting for another one
+	r, err := os.OpenFile(pipe, os.O_RDWR, 0) // O_RDWR keeps the open from blocking until there is a writer
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,18 +50,18 @@ func TestWriteFile_NoFile(t *testing.T) {
 		t.Error(err)
 	}
 	if got, err := os.ReadFile(file); err != nil || string(got) != "hello" {
-		t.Errorf("the file behind the link holds %q: %v", got, err)
+		t.Errorf("the link target contains %q: %v", got, err)
 	}
 	if err := writeFile(dir, hello); err == nil {
-		t.Error("a folder was written to")
+		t.Error("writing to a directory succeeded")
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 3 {
-		t.Errorf("files are left: %v, %v", left, err)
+		t.Errorf("leftover files: %v, %v", left, err)
 	}
 }
 
-// Data for standard output is read from the cluster at once, however slowly the output is read, and
-// arrives completely.
+// A slow reader of standard output does not block the stream from the cluster, and receives all
+// data.
 func TestWriteOut_SlowReader(t *testing.T) {
 	r, w := io.Pipe()
 	a := &app{out: w}
@@ -89,11 +89,11 @@ func TestWriteOut_SlowReader(t *testing.T) {
 	}
 	_ = r.Close()
 	if err := a.writeOut(func(w io.Writer) error { _, err := io.WriteString(w, "x"); return err }); err == nil {
-		t.Error("no error although the reader is gone")
+		t.Error("no error after the reader was closed")
 	}
 }
 
-// A file that was written is there after a power loss.
+// A written file survives a power loss.
 func TestWriteFile_PowerLoss(t *testing.T) {
 	if err := testcluster.CanLosePower(); err != nil {
 		t.Skip(err)

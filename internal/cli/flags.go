@@ -31,7 +31,7 @@ func (o *outputFlag) Set(s string) error {
 		*o = v
 		return nil
 	}
-	return wantError("table or json")
+	return expectedError("table or json")
 }
 
 // consistencyFlag is the value of --consistency.
@@ -62,21 +62,21 @@ func (f *consistencyFlag) Set(s string) error {
 		}
 		f.c = wire.Consistency{Level: wire.AtLeast, Revision: rev, Incarnation: inc}
 	default:
-		return wantError("linearizable, stale or at-least:REV[@INCARNATION]")
+		return expectedError("linearizable, stale or at-least:REV[@INCARNATION]")
 	}
 	return nil
 }
 
-// limitAge makes reads stale reads with a maximum age. It fails if another consistency level was
-// given.
-func (f *consistencyFlag) limitAge(most time.Duration) error {
+// limitAge selects stale reads with a maximum age. It fails if a different consistency level was
+// set.
+func (f *consistencyFlag) limitAge(maximum time.Duration) error {
 	switch {
-	case most < time.Millisecond:
-		return usagef("--max-age %s: want 1ms or more", most)
+	case maximum < time.Millisecond:
+		return usagef("invalid --max-age %s: must be at least 1ms", maximum)
 	case f.given && f.c.Level != wire.Stale:
-		return usagef("--max-age is for stale reads, --consistency is %s", f)
+		return usagef("--max-age requires stale reads, but --consistency is %s", f)
 	}
-	f.c.Level, f.c.MaxAge = wire.Stale, most
+	f.c.Level, f.c.MaxAge = wire.Stale, maximum
 	return nil
 }
 
@@ -87,11 +87,11 @@ func parsePosition(s string) (catalog.Revision, catalog.Incarnation, error) {
 	number, history, named := strings.Cut(s, "@")
 	rev, err := strconv.ParseUint(number, 10, 64)
 	if err != nil {
-		return 0, catalog.Incarnation{}, fmt.Errorf("revision %q: want a number from 0", number)
+		return 0, catalog.Incarnation{}, fmt.Errorf("invalid revision %q: must be a non-negative integer", number)
 	}
 	inc, err := parseIncarnation(history)
 	if err != nil || named && inc.IsZero() {
-		return 0, catalog.Incarnation{}, fmt.Errorf("incarnation %q: want NUMBER-RANDOM as answers show it", history)
+		return 0, catalog.Incarnation{}, fmt.Errorf("invalid incarnation %q: expected NUMBER-RANDOM, as shown by 'stave cluster status'", history)
 	}
 	return catalog.Revision(rev), inc, nil
 }
@@ -108,10 +108,10 @@ func positionText(rev catalog.Revision, inc catalog.Incarnation) string {
 func addPair(to map[string]string, what, arg string) error {
 	k, v, ok := strings.Cut(arg, "=")
 	if !ok || k == "" {
-		return usagef("%s %q: want KEY=VALUE", what, arg)
+		return usagef("invalid %s %q: expected KEY=VALUE", what, arg)
 	}
 	if _, ok := to[k]; ok {
-		return usagef("%s %q is given twice", what, k)
+		return usagef("%s %q is specified more than once", what, k)
 	}
 	to[k] = v
 	return nil
@@ -141,21 +141,21 @@ func columnFlag(f *pflag.FlagSet, to *[]*pb.NewColumn, name, usage string) {
 		text, comment, _ := strings.Cut(arg, " -- ")
 		name, typ, ok := strings.Cut(strings.TrimSpace(text), " ")
 		if !ok || name == "" || strings.TrimSpace(typ) == "" {
-			return usagef("column %q: want 'NAME TYPE', as 'id BIGINT NOT NULL'", arg)
+			return usagef("invalid column %q: expected 'NAME TYPE', such as 'id BIGINT NOT NULL'", arg)
 		}
 		*to = append(*to, &pb.NewColumn{Name: name, Type: strings.TrimSpace(typ), Comment: strings.TrimSpace(comment)})
 		return nil
 	})
 }
 
-// optional defines a flag whose variable stays nil unless it is given.
+// optional defines a flag whose variable stays nil unless the flag is set.
 func optional[T comparable](f *pflag.FlagSet, define func(to *T, name string, value T, usage string), to **T, name string, value T, usage string) {
 	v := new(T)
 	define(v, name, value, usage)
 	flag := f.Lookup(name)
 	flag.Value = &optionalValue[T]{flag.Value, v, to}
 	if value == *new(T) {
-		flag.DefValue = "" // the help shows no default
+		flag.DefValue = "" // omit the default from the help
 	}
 }
 
@@ -171,47 +171,47 @@ func (o *optionalValue[T]) Set(s string) error {
 	return o.Value.Set(s)
 }
 
-// flagRanges are the maximum values of numeric flags, by pflag's types. Nobody runs into the
-// minimum of a signed type.
+// flagRanges maps pflag's numeric types to their maximum values. The minimums of signed types are
+// omitted because they do not matter in practice.
 var flagRanges = map[string]uint64{
 	"int": math.MaxInt, "int32": math.MaxInt32, "int64": math.MaxInt64, "uint32": math.MaxUint32, "uint64": math.MaxUint64,
 }
 
-// wantError is the error for an invalid flag value. It describes the valid values.
-type wantError string
+// expectedError reports an invalid flag value. The string describes the valid values.
+type expectedError string
 
-func (e wantError) Error() string { return "want " + string(e) }
+func (e expectedError) Error() string { return "expected " + string(e) }
 
-// flagError describes the values that a flag accepts, if it got an invalid one.
+// flagError formats a flag parsing error. For an invalid value, it describes the accepted values.
 func flagError(err error) string {
 	var unknown *pflag.NotExistError
 	if errors.As(err, &unknown) && unknown.GetSpecifiedShortnames() != "" {
-		return fmt.Sprintf("unknown flag -%s; an argument that begins with a dash stands behind --, as in 'stave kv put -- KEY -5'", unknown.GetSpecifiedShortnames())
+		return fmt.Sprintf("unknown flag -%s; put -- before arguments that start with a dash, as in 'stave kv put -- KEY -5'", unknown.GetSpecifiedShortnames())
 	}
 	var invalid *pflag.InvalidValueError
 	if !errors.As(err, &invalid) {
 		return err.Error()
 	}
 	f := invalid.GetFlag()
-	var expected wantError
+	var expected expectedError
 	plain := errors.As(err, &expected)
 	want := string(expected)
-	most, number := flagRanges[f.Value.Type()]
+	maximum, number := flagRanges[f.Value.Type()]
 	switch {
 	case f.Value.Type() == "duration":
-		want = "a duration as 10s, 1m30s or 500ms"
+		want = "a duration such as 10s, 1m30s or 500ms"
 	case f.Value.Type() == "bool":
 		want = "true or false"
 	case number && strings.HasPrefix(f.Value.Type(), "uint"):
-		want = fmt.Sprintf("a whole number from 0 to %d", most)
+		want = fmt.Sprintf("an integer from 0 to %d", maximum)
 	case number && errors.Is(err, strconv.ErrRange):
-		want = fmt.Sprintf("a whole number up to %d", most)
+		want = fmt.Sprintf("an integer up to %d", maximum)
 	case number:
-		want = "a whole number"
+		want = "an integer"
 	case !plain:
 		return fmt.Sprintf("--%s: %s", f.Name, invalid.Unwrap())
 	}
-	return fmt.Sprintf("--%s is %q, want %s", f.Name, invalid.GetValue(), want)
+	return fmt.Sprintf("invalid --%s %q: expected %s", f.Name, invalid.GetValue(), want)
 }
 
 // parseIncarnation parses the output of catalog.Incarnation.String. The empty string is the zero
@@ -225,7 +225,7 @@ func parseIncarnation(s string) (catalog.Incarnation, error) {
 	r, err2 := strconv.ParseUint(random, 16, 64)
 	i := catalog.Incarnation{Number: n, Random: r}
 	if !ok || err1 != nil || err2 != nil || i.String() != s {
-		return catalog.Incarnation{}, fmt.Errorf("invalid incarnation %q: want NUMBER-RANDOM, where RANDOM is 16 lowercase hex digits", s)
+		return catalog.Incarnation{}, fmt.Errorf("invalid incarnation %q: expected NUMBER-RANDOM, where RANDOM is 16 lowercase hex digits", s)
 	}
 	return i, nil
 }

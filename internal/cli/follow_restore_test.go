@@ -8,8 +8,8 @@ import (
 	"github.com/stavedb/stave/test/testport"
 )
 
-// After the loss of a majority, a new cluster uses the old addresses. Open commands end with
-// RESTORED, or continue there with --follow-restore.
+// After a loss of quorum, a new cluster starts at the old addresses. Running commands fail with
+// RESTORED, or continue in the new cluster with --follow-restore.
 func TestFollowRestore(t *testing.T) {
 	t.Parallel()
 	f := devFlags{nodes: 1, addrs: testport.Addrs(t, 3)}
@@ -58,8 +58,8 @@ func TestFollowRestore(t *testing.T) {
 		}
 	}()
 	for i, p := range all[:2] {
-		await(t, "the end of "+strings.Join(commands[i], " "), func() (bool, string) { return len(p.code) > 0, p.errs.String() })
-		if code, text := <-p.code, p.errs.String(); code != exitRefused || !strings.Contains(text, "error: RESTORED: ") {
+		await(t, "the exit of "+strings.Join(commands[i], " "), func() (bool, string) { return len(p.code) > 0, p.errs.String() })
+		if code, text := <-p.code, p.errs.String(); code != exitFailure || !strings.Contains(text, "error: RESTORED: ") {
 			t.Errorf("%v: exit code %d: %s", commands[i], code, text)
 		}
 	}

@@ -45,8 +45,8 @@ func TestTranscripts(t *testing.T) {
 	}
 }
 
-// replay runs the command lines of a transcript and returns it with their current output. Comments
-// stay.
+// replay runs the commands in a transcript and returns the transcript with their current output.
+// Comments are preserved.
 func replay(t *testing.T, r runner, transcript string) string {
 	t.Helper()
 	var b strings.Builder

@@ -63,22 +63,23 @@ func (r runner) start(ctx context.Context, out, errs io.Writer, args ...string) 
 		if k == "STAVE_ENDPOINTS" && !ok {
 			return "127.0.0.1:1", true // the default endpoint may be the developer's cluster
 		}
-		return v, ok || k == "GOGC" // the test sets its own collector options
+		return v, ok || k == "GOGC" // keep the server from changing the GC settings of the test process
 	}}
 	return a.run(ctx, args)
 }
 
-// must runs a command line that succeeds and returns its output.
+// must runs a command that is expected to succeed, and returns its output.
 func (r runner) must(t testing.TB, args ...string) string {
 	t.Helper()
 	o := r.run(t.Context(), args...)
-	if o.code != exitDone {
+	if o.code != exitOK {
 		t.Fatalf("stave %s: exit code %d: %s", strings.Join(args, " "), o.code, o.errs)
 	}
 	return o.out
 }
 
-// fails runs a command line that must end with an exit code and an error that contains every text.
+// fails runs a command that is expected to exit with code and to print an error that contains all
+// of texts.
 func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 	t.Helper()
 	o := r.run(t.Context(), args...)
@@ -91,7 +92,7 @@ func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 		}
 	}
 	if strings.Contains(o.errs, "goroutine ") {
-		t.Errorf("stave %s: the error holds a stack trace: %s", strings.Join(args, " "), o.errs)
+		t.Errorf("stave %s: the error contains a stack trace: %s", strings.Join(args, " "), o.errs)
 	}
 }
 
@@ -115,7 +116,8 @@ func newDev(t testing.TB, nodes int) (runner, *devCluster) {
 	return runner{endpoints: d.endpoints}, d
 }
 
-// await waits until f returns true. After a minute, it fails with the text from f.
+// await waits until f returns true. After a minute, it fails the test with the string that f
+// returned.
 func await(t testing.TB, what string, f func() (bool, string)) {
 	t.Helper()
 	deadline := time.Now().Add(time.Minute)
@@ -125,7 +127,7 @@ func await(t testing.TB, what string, f func() (bool, string)) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("waited too long for %s: %s", what, state)
+			t.Fatalf("timed out waiting for %s: %s", what, state)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}

@@ -9,56 +9,56 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// eachVerb calls f with every command that can be run.
-func eachVerb(c *cobra.Command, f func(*cobra.Command)) {
+// eachSubcommand calls f for every runnable command.
+func eachSubcommand(c *cobra.Command, f func(*cobra.Command)) {
 	for _, sub := range c.Commands() {
-		eachVerb(sub, f)
+		eachSubcommand(sub, f)
 	}
 	if !c.HasSubCommands() && c.Name() != "help" {
 		f(c)
 	}
 }
 
-// Every verb has a description, an example of itself, and descriptions of all its flags.
+// Every subcommand has a description and an example, and every flag has a description.
 func TestHelp(t *testing.T) {
 	a := &app{}
-	verbs := 0
-	eachVerb(a.root(), func(c *cobra.Command) {
-		verbs++
+	subcommands := 0
+	eachSubcommand(a.root(), func(c *cobra.Command) {
+		subcommands++
 		path := c.CommandPath()
 		if c.Short == "" || !strings.Contains(c.Example, "stave "+strings.TrimPrefix(path, "stave ")) {
-			t.Errorf("%s: short text %q, example %q", path, c.Short, c.Example)
+			t.Errorf("%s: short description %q, example %q", path, c.Short, c.Example)
 		}
 		if usage := c.LocalFlags().FlagUsages(); strings.Contains(usage, "   \n") {
-			t.Errorf("%s: a flag without a text:\n%s", path, usage)
+			t.Errorf("%s: a flag has no description:\n%s", path, usage)
 		}
 		if out := (runner{}).must(t, append(strings.Fields(path)[1:], "--help")...); !strings.Contains(out, c.Example) {
 			t.Errorf("%s --help does not show its example:\n%s", path, out)
 		}
 	})
-	if verbs < 40 {
-		t.Errorf("%d verbs were looked at", verbs)
+	if subcommands < 40 {
+		t.Errorf("only %d subcommands were checked", subcommands)
 	}
 }
 
-// If a text cannot be written, the program fails: on a full disk, half of a completion script may
-// remain.
-func TestHelp_NotWritten(t *testing.T) {
+// A command fails if its help or script cannot be written. Otherwise, a full disk could silently
+// leave a truncated completion script.
+func TestHelp_WriteError(t *testing.T) {
 	for _, line := range []string{"--help", "help", "--version", "table create --help", "completion bash", "version"} {
 		full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 		if err != nil {
-			t.Skip(err) // only Linux has it
+			t.Skip(err) // /dev/full exists only on Linux
 		}
 		var errs syncBuffer
 		code := runner{}.start(t.Context(), full, &errs, strings.Fields(line)...)
-		if _ = full.Close(); code != exitRefused || !strings.Contains(errs.String(), "LOCAL: write output") {
+		if _ = full.Close(); code != exitFailure || !strings.Contains(errs.String(), "LOCAL: write output") {
 			t.Errorf("%s: exit code %d, %s", line, code, errs.String())
 		}
 	}
 }
 
-// Names are completed from the cluster, and fixed words without it. If no node answers, there are
-// no completions.
+// Object names are completed from the cluster, so they are not offered if no node responds. Fixed
+// words are completed without a cluster.
 func TestCompletion(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
@@ -91,7 +91,7 @@ func TestCompletion(t *testing.T) {
 		{r, "partition get shop.p", []string{"day=1", "day=2"}},
 		{r, "partition get shop.p day=1", []string{"hour=1", "hour=2"}},
 		{r, "partition list shop.nothing", nil},
-		{r, "partition get shop.x", nil}, // a shell would run the command in the name of the key
+		{r, "partition get shop.x", nil}, // a shell would execute the command embedded in the key name
 		{r, "tablet drain", []string{"7"}},
 		{r, "cluster remove", []string{"n1"}},
 		{nobody, "table get", nil},

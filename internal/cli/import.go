@@ -15,12 +15,13 @@ import (
 
 func (a *app) importCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "import FILE", Short: "Add the rows of an export",
-		Long: `Add the rows of an export; FILE - reads standard input. The whole file is read and
-checked before anything is proposed; a truncated file is rejected. Rows that are there already are skipped, so
-that the same command resumes an import that was cut short; a row that clashes with
-what is there is refused, and nothing of its batch is taken. Tables cannot be
-altered or routed to before the import has ended.`,
+		Use: "import FILE", Short: "Import the catalog from an export file",
+		Long: `Import a file written by 'stave export'. Use - to read from standard input.
+
+The whole file is validated before anything is written, and a truncated file is rejected.
+Rows that already exist are skipped, so you can resume an interrupted import by running the
+same command again. If a row conflicts with existing data, its whole batch is rejected.
+Imported tables cannot be altered or used for routing until the import completes.`,
 		Example: "  stave import catalog.jsonl",
 		RunE: func(c *cobra.Command, args []string) error {
 			f, err := a.openImport(args[0])
@@ -40,8 +41,8 @@ altered or routed to before the import has ended.`,
 	}
 }
 
-// importSum is the JSON of an import that has ended.
-type importSum struct {
+// importSummary is the JSON output of 'stave import'.
+type importSummary struct {
 	Incarnation    incarnation `json:"incarnation"`
 	Revision       uint64      `json:"revision,string"`
 	Rows           int         `json:"rows"`
@@ -50,16 +51,16 @@ type importSum struct {
 }
 
 // sendImport proposes the batches in order.
-func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (importSum, error) {
+func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (importSummary, error) {
 	bar := a.progress(len(f.lines), "import")
-	defer bar.Close() //nolint:errcheck // only drawn
-	var sum importSum
+	defer bar.Close() //nolint:errcheck // the progress bar is cosmetic
+	var sum importSummary
 	for _, b := range f.batches() {
 		r, err := a.sendBatch(ctx, s, b.req)
 		if err != nil {
-			err = fault(err)
+			err = apiError(err)
 			switch code := exitCode(err); {
-			case code == exitRefused:
+			case code == exitFailure:
 				err = f.locate(b, err)
 			case code == exitUnavailable && sum.ChangedBatches > 0:
 				err = &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: fmt.Sprintf(
@@ -73,26 +74,26 @@ func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (imp
 		if r.GetResult().GetChanged() {
 			sum.ChangedBatches++
 		}
-		_ = bar.Add(len(b.lines)) //nolint:errcheck // only drawn
+		_ = bar.Add(len(b.lines)) //nolint:errcheck // the progress bar is cosmetic
 	}
 	return sum, nil
 }
 
 func (a *app) sendBatch(ctx context.Context, s *connection, req *pb.ImportRequest) (*pb.WriteResponse, error) {
-	ctx, cancel := a.bound(ctx)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	return s.catalog.Import(ctx, req)
 }
 
-// progress draws a progress bar on a terminal, and nothing otherwise.
+// progress returns a progress bar that is visible only on a terminal.
 func (a *app) progress(total int, what string) *progressbar.ProgressBar {
 	w := io.Discard
-	if terminal(a.errs) && !a.json() {
+	if isTerminal(a.errs) && !a.json() {
 		w = a.errs
 	}
 	return progressbar.NewOptions(total,
 		progressbar.OptionSetWriter(w), progressbar.OptionSetDescription(what), progressbar.OptionShowCount(),
 		progressbar.OptionThrottle(100*time.Millisecond), progressbar.OptionSetWidth(30),
-		progressbar.OptionOnCompletion(func() { _, _ = io.WriteString(w, "\n") }), //nolint:errcheck // only drawn
+		progressbar.OptionOnCompletion(func() { _, _ = io.WriteString(w, "\n") }), //nolint:errcheck // the progress bar is cosmetic
 	)
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// importBatchBytes limits the rows of one batch. It leaves room for the id and the counters below
-// api.MaxImportBytes.
+// importBatchBytes limits the size of the rows in one batch. It leaves room below
+// api.MaxImportBytes for the ID and the counters.
 const importBatchBytes = 120 << 10
 
 // importLine is a data row with its line number.
@@ -45,7 +45,7 @@ func readImport(name string, in io.Reader) (*importFile, error) {
 	for i, row := range rows[1:] {
 		f.lines = append(f.lines, importLine{number: i + 2, row: row})
 	}
-	return f, f.try()
+	return f, f.dryRun()
 }
 
 // openImport reads a file, or standard input for "-".
@@ -57,12 +57,12 @@ func (a *app) openImport(path string) (*importFile, error) {
 	if err != nil {
 		return nil, local("open import: %w", err)
 	}
-	defer in.Close() //nolint:errcheck // only read
+	defer in.Close() //nolint:errcheck // the file is read-only
 	return readImport(path, in)
 }
 
-// try applies the file to an empty catalog with the highest limits.
-func (f *importFile) try() error {
+// dryRun applies the file to an empty catalog with the maximum limits.
+func (f *importFile) dryRun() error {
 	tx := catalog.NewState().Begin()
 	rev := catalog.Revision(1)
 	tx.Apply(rev, catalog.Envelope{}, catalog.SetLimits{Limits: catalog.MaxLimits})
@@ -97,7 +97,7 @@ type importBatch struct {
 	req   *pb.ImportRequest
 }
 
-// batches splits the file. There is at least one batch, and the last batch ends the import.
+// batches splits the file into at least one batch. The last batch completes the import.
 func (f *importFile) batches() []importBatch {
 	var out []importBatch
 	rest := f.lines

@@ -69,8 +69,8 @@ func counts(t *testing.T, r runner) *pb.StateCounts {
 	return message[pb.StatusResponse](t, r.must(t, "cluster", "status", "--consistency", "linearizable", "-o", "json")).Counts
 }
 
-// After an incomplete import, its tables can be read but not changed, and its ids are not used by
-// others. The same command completes the import.
+// After an incomplete import, the imported tables are read-only and their IDs are reserved. Running
+// the same command again completes the import.
 func TestImport_Resume(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
@@ -89,16 +89,16 @@ func TestImport_Resume(t *testing.T) {
 		{"partition", "create", "shop.orders", "dt=2026-12-01"},
 		{"table", "alter", "shop.orders", "--comment", "x"},
 	} {
-		r.fails(t, exitRefused, []string{"TABLE_IMPORTING"}, args...)
+		r.fails(t, exitFailure, []string{"TABLE_IMPORTING"}, args...)
 	}
 	r.must(t, "database", "create", "own")
 	own := message[pb.TableResponse](t, r.must(t, "table", "create", "own.t", "--column", "id INT", "-o", "json"))
 	if own.GetTable().GetTableId() < 30 {
-		t.Errorf("a table made meanwhile has id %d, want 30 or more: the first batch carries the counters", own.GetTable().GetTableId())
+		t.Errorf("a table created during the import has ID %d, want at least 30: the first batch sets the counters", own.GetTable().GetTableId())
 	}
 	r.must(t, "database", "drop", "own", "--cascade")
 
-	sum := decode[importSum](t, r.must(t, "import", path, "-o", "json"))
+	sum := decode[importSummary](t, r.must(t, "import", path, "-o", "json"))
 	if sum.Rows != 137 || sum.Batches != 2 {
 		t.Errorf("resumed import: %+v", sum)
 	}
@@ -110,17 +110,17 @@ func TestImport_Resume(t *testing.T) {
 	r.must(t, "table", "rescale", "shop.orders", "--buckets", "8")
 }
 
-// If the cluster refuses a batch, the error names file and line, and nothing of the batch is
-// imported. Once the conflict is removed, the same command continues.
+// If the cluster rejects a batch, the error includes the file and line, and no row of the batch is
+// imported. Once the conflict is resolved, the same command resumes the import.
 func TestImport_FailingBatch(t *testing.T) {
 	r, _ := newDev(t, 1)
 	path := twoBatches(t)
 	r.must(t, "kv", "put", "k/014", "mine")
 	sendFirst(t, r, path, 1)
 	before := r.must(t, "export")
-	r.fails(t, exitRefused, []string{path + ":78: ", "VERSION_CONFLICT", `key "k/014" already exists and differs from the import`}, "import", path)
+	r.fails(t, exitFailure, []string{path + ":78: ", "VERSION_CONFLICT", `key "k/014" already exists and differs from the import`}, "import", path)
 	if d := cmp.Diff(withoutCluster(t, before), withoutCluster(t, r.must(t, "export"))); d != "" {
-		t.Errorf("the refused batch left something (-before +after):\n%s", d)
+		t.Errorf("the rejected batch changed the state (-before +after):\n%s", d)
 	}
 	r.must(t, "kv", "delete", "k/014")
 	r.must(t, "import", path)
@@ -142,7 +142,7 @@ func (f *failingImport) Import(context.Context, *pb.ImportRequest, ...grpc.CallO
 	return &pb.WriteResponse{Result: &pb.Result{Changed: true}}, nil
 }
 
-// Exit code 3 promises that nothing was changed.
+// Exit code 3 guarantees that nothing was changed, so a partial import must not use it.
 func TestImport_PartialIsUnknown(t *testing.T) {
 	a := &app{}
 	f, err := a.openImport(twoBatches(t))

@@ -27,21 +27,21 @@ func withoutCluster(t *testing.T, export string) string {
 	t.Helper()
 	first, rest, ok := strings.Cut(export, "\n")
 	if !ok || !strings.Contains(first, `{"cluster":`) {
-		t.Fatalf("an export begins with %q", first)
+		t.Fatalf("the export starts with %q", first)
 	}
 	return rest
 }
 
-// An import of another cluster's export gives the same export, line for line, including counters. A
-// second run of the import changes nothing. New ids continue after those of the source.
+// Importing an export into another cluster reproduces it line for line, including the counters.
+// Repeating the import changes nothing. New IDs continue after those of the source.
 func TestImport_RoundTrip(t *testing.T) {
 	t.Parallel()
 	first, _ := newDev(t, 1)
-	sum := decode[importSum](t, first.must(t, "import", sample, "-o", "json"))
+	sum := decode[importSummary](t, first.must(t, "import", sample, "-o", "json"))
 	if sum.Rows != 5008 || sum.Batches < 2 || sum.ChangedBatches != sum.Batches {
 		t.Errorf("import of the sample: %+v", sum)
 	}
-	if again := decode[importSum](t, first.must(t, "import", sample, "-o", "json")); again.ChangedBatches != 0 || again.Rows != 5008 {
+	if again := decode[importSummary](t, first.must(t, "import", sample, "-o", "json")); again.ChangedBatches != 0 || again.Rows != 5008 {
 		t.Errorf("import of the sample again: %+v", again)
 	}
 	lines, err := os.ReadFile(sample)
@@ -90,7 +90,7 @@ func TestImport_RoundTrip(t *testing.T) {
 
 // Every error in a file is reported with its line before anything is proposed. A conflict with the
 // cluster is reported, too, and its batch is not imported.
-func TestImport_Refusals(t *testing.T) {
+func TestImport_InvalidFile(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	database := `{"database":{"name":"shop"}}`
@@ -122,15 +122,15 @@ func TestImport_Refusals(t *testing.T) {
 			if err := os.WriteFile(path, []byte(c.file), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			r.fails(t, exitRefused, append(c.want, path), "import", path)
+			r.fails(t, exitFailure, append(c.want, path), "import", path)
 			if d := cmp.Diff(withoutCluster(t, before), withoutCluster(t, r.must(t, "export"))); d != "" {
-				t.Errorf("a refused import changed the cluster (-before +after):\n%s", d)
+				t.Errorf("a rejected import changed the cluster (-before +after):\n%s", d)
 			}
 		})
 	}
 }
 
-// An import reads standard input, and its tables can be used after it has ended.
+// An import can read from standard input, and its tables are usable once it completes.
 func TestImport_Stdin(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile(sample)

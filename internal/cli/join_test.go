@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A node with a new directory joins by itself. A node that was removed does not return.
+// A node with a new data directory joins automatically. A removed node does not rejoin.
 func TestServer_Join(t *testing.T) {
 	t.Parallel()
 	first := oneNode(t, "n1", t.TempDir())
@@ -27,7 +27,7 @@ func TestServer_Join(t *testing.T) {
 	}
 	b := runner{}.background(t, second...)
 	role("non_voter")
-	if code := b.end(t); code != exitDone {
+	if code := b.end(t); code != exitOK {
 		t.Fatalf("exit code %d: %s", code, b.errs.String())
 	}
 	r.must(t, "cluster", "remove", "n2")
@@ -38,7 +38,7 @@ func TestServer_Join(t *testing.T) {
 		return strings.Contains(o.out, "REMOVED"), o.out + o.errs
 	})
 	role("")
-	if code := b.end(t); code != exitDone {
+	if code := b.end(t); code != exitOK {
 		t.Errorf("exit code %d: %s", code, b.errs.String())
 	}
 }

@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) kvCommand() *cobra.Command {
-	return noun("kv", "Read and write versioned keys", a.kvPut(), a.kvGet(), a.kvDelete(), a.kvList())
+	return commandGroup("kv", "Read and write versioned keys", a.kvPut(), a.kvGet(), a.kvDelete(), a.kvList())
 }
 
 func (a *app) showKVs(v any, keysOnly bool, list ...*pb.KeyValue) error {
@@ -37,12 +37,12 @@ func (a *app) showKVs(v any, keysOnly bool, list ...*pb.KeyValue) error {
 func (a *app) kvPut() *cobra.Command {
 	var r pb.PutRequest
 	c := &cobra.Command{
-		Use: "put KEY VALUE", Short: "Write a value; VALUE - reads it from standard input",
+		Use: "put KEY VALUE", Short: "Set the value of a key (VALUE - reads from standard input)",
 		Example: `  stave kv put config/mode ready
-  stave kv put config/mode ready --expect-version 0   # only if the key is not there`,
+  stave kv put config/mode ready --expect-version 0   # only if the key does not exist`,
 		RunE: func(c *cobra.Command, args []string) error {
 			r.Key, r.Value = args[0], []byte(args[1])
-			if args[1] == "-" { // this may take longer than a call
+			if args[1] == "-" { // reading the input does not count toward --timeout
 				var err error
 				if r.Value, err = io.ReadAll(io.LimitReader(a.in, api.MaxCommandBytes+1)); err != nil {
 					return local("read value: %w", err)
@@ -62,20 +62,20 @@ func (a *app) kvPut() *cobra.Command {
 			})
 		},
 	}
-	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0, "refuse unless the key has this version; 0: is not there")
+	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0, "fail unless the key has this version (0 means that it must not exist)")
 	return c
 }
 
 func (a *app) kvGet() *cobra.Command {
 	var raw bool
-	c := a.verb(&cobra.Command{
-		Use: "get KEY", Short: "Show a key",
+	c := a.subcommand(&cobra.Command{
+		Use: "get KEY", Short: "Get the value of a key",
 		Example: "  stave kv get config/mode --raw",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if raw && a.json() {
-			return usagef("--raw and -o json exclude each other")
+			return usagef("--raw cannot be combined with -o json")
 		}
-		r, err := s.kv.Get(ctx, &pb.GetRequest{Consistency: a.read(), Key: args[0], Text: !raw})
+		r, err := s.kv.Get(ctx, &pb.GetRequest{Consistency: a.readConsistency(), Key: args[0], Text: !raw})
 		if err != nil {
 			return err
 		}
@@ -84,39 +84,39 @@ func (a *app) kvGet() *cobra.Command {
 		}
 		return a.showKVs(r, false, r.GetKeyValue())
 	})
-	c.Flags().BoolVar(&raw, "raw", false, "print the bytes of the value and nothing else")
+	c.Flags().BoolVar(&raw, "raw", false, "print only the raw bytes of the value")
 	return c
 }
 
 func (a *app) kvDelete() *cobra.Command {
 	var r pb.DeleteRequest
-	c := a.verb(&cobra.Command{
-		Use: "delete KEY", Short: "Remove a key",
+	c := a.subcommand(&cobra.Command{
+		Use: "delete KEY", Short: "Delete a key",
 		Example: "  stave kv delete config/mode --if-exists",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Key = args[0]
 		return a.showResult(s.kv.Delete(ctx, &r))
 	})
-	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0, "refuse unless the key has this version")
-	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "succeed if the key is not there")
+	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0, "fail unless the key has this version")
+	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the key does not exist")
 	return c
 }
 
 func (a *app) kvList() *cobra.Command {
 	var r pb.ListRequest
-	c := a.verb(&cobra.Command{
-		Use: "list [PREFIX]", Short: "List keys in byte order, from one state",
+	c := a.subcommand(&cobra.Command{
+		Use: "list [PREFIX]", Short: "List keys in byte order at a single revision",
 		Example: "  stave kv list config/ --limit 10",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		r.Consistency, r.Prefix, r.Text = a.read(), optionalArg(args), !r.KeysOnly
+		r.Consistency, r.Prefix, r.Text = a.readConsistency(), optionalArg(args), !r.KeysOnly
 		list, err := collect[pb.ListResponse](ctx, s, pb.KV_List_FullMethodName, &r)
 		if err != nil {
 			return err
 		}
 		return a.showKVs(list, r.KeysOnly, list.GetKeyValues()...)
 	})
-	c.Flags().StringVar(&r.From, "from", "", "first key wanted")
-	c.Flags().Uint64Var(&r.Limit, "limit", 0, "how many at most; 0: all")
-	c.Flags().BoolVar(&r.KeysOnly, "keys-only", false, "leave the values out")
+	c.Flags().StringVar(&r.From, "from", "", "start listing at this key")
+	c.Flags().Uint64Var(&r.Limit, "limit", 0, "maximum number of results (0 is unlimited)")
+	c.Flags().BoolVar(&r.KeysOnly, "keys-only", false, "list only the keys, without their values")
 	return c
 }

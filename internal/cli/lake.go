@@ -13,15 +13,15 @@ import (
 )
 
 func (a *app) lakeCommand() *cobra.Command {
-	return noun("lake", "Show and commit lake snapshots of tables", a.lakeGet(), a.lakeCommit())
+	return commandGroup("lake", "Manage the lake snapshots of tables", a.lakeGet(), a.lakeCommit())
 }
 
 func (a *app) lakeGet() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "get DB.T", Short: "Show the newest lake snapshot of a table, with the log offset of each bucket",
+	return a.subcommand(&cobra.Command{
+		Use: "get DB.T", Short: "Show the latest lake snapshot of a table and its log offsets",
 		Example: "  stave lake get shop.orders",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		req := &pb.GetLakeSnapshotRequest{Consistency: a.read(), Table: args[0]}
+		req := &pb.GetLakeSnapshotRequest{Consistency: a.readConsistency(), Table: args[0]}
 		v, err := collect[pb.GetLakeSnapshotResponse](ctx, s, pb.Storage_GetLakeSnapshot_FullMethodName, req)
 		if err != nil {
 			return err
@@ -44,16 +44,16 @@ func (a *app) lakeGet() *cobra.Command {
 func (a *app) lakeCommit() *cobra.Command {
 	var r pb.CommitLakeSnapshotRequest
 	var offsets []string
-	c := a.verb(&cobra.Command{
+	c := a.subcommand(&cobra.Command{
 		Use: "commit DB.T SNAPSHOT --offset [PARTITION:]BUCKET=OFFSET", Short: "Commit a lake snapshot of a table",
-		Long: `Make a snapshot the newest one of a table's lake and say up to which log offset it has
-buckets; those that are not named stay as they were. All or nothing. Services that
-tier tables do so through the API; this is for repairs and rehearsals.`,
+		Long: `Atomically record a snapshot as the latest lake snapshot of a table, along with the log
+offset that it covers for each bucket. Buckets that are not specified keep their offsets.
+Tiering services do this through the API. Use this command for repairs and testing.`,
 		Example: "  stave lake commit shop.orders 7 --offset 2026-11-30:0=1200 --offset 2026-11-30:1=1180",
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		r.Table = args[0]
 		if r.SnapshotId, err = strconv.ParseUint(args[1], 10, 64); err != nil || r.SnapshotId == 0 {
-			return usagef("snapshot %q: want a number, 1 or above", args[1])
+			return usagef("invalid snapshot ID %q: must be a positive integer", args[1])
 		}
 		named, err := parseOffsets(offsets)
 		if err != nil {
@@ -73,8 +73,8 @@ tier tables do so through the API; this is for repairs and rehearsals.`,
 		slices.SortFunc(r.Offsets, func(a, b *pb.LakeOffsets) int { return cmp.Compare(a.GetPartitionId(), b.GetPartitionId()) })
 		return a.showResult(s.storage.CommitLakeSnapshot(ctx, &r))
 	})
-	c.Flags().StringArrayVar(&offsets, "offset", nil, "log offset up to which the lake has a bucket, exclusive; may be repeated")
-	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedId, "expect-snapshot", 0, "refuse unless this is the newest snapshot; 0: there is none")
+	c.Flags().StringArrayVar(&offsets, "offset", nil, "log end offset (exclusive) of a bucket in the lake, as `[PARTITION:]BUCKET=OFFSET` (can be repeated)")
+	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedId, "expect-snapshot", 0, "fail unless this is the latest snapshot (0 means that there must be none)")
 	return c
 }
 
@@ -90,7 +90,7 @@ func parseOffsets(args []string) (map[string][]*pb.BucketOffset, error) {
 		b, err1 := strconv.ParseInt(bucket, 10, 32)
 		o, err2 := strconv.ParseInt(offset, 10, 64)
 		if err1 != nil || err2 != nil {
-			return nil, usagef("--offset %q: want [PARTITION:]BUCKET=OFFSET, as 2026-11-30:0=1200", arg)
+			return nil, usagef("invalid --offset %q: expected [PARTITION:]BUCKET=OFFSET, such as 2026-11-30:0=1200", arg)
 		}
 		out[name] = append(out[name], &pb.BucketOffset{Bucket: int32(b), LogOffset: o})
 	}

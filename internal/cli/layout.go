@@ -11,18 +11,18 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// layoutWidth is how many buckets are drawn individually.
+// layoutWidth is the maximum width of a bucket bar, in characters.
 const layoutWidth = 64
 
 func (a *app) layoutCommand() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "layout DB.T", Short: "Draw a table's partitions with their bucket counts and epochs",
+	return a.subcommand(&cobra.Command{
+		Use: "layout DB.T", Short: "Show the bucket count and layout epoch of each partition of a table",
 		Example: "  stave layout shop.orders",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		v, err := s.partitions(ctx, &pb.ListPartitionsRequest{Consistency: a.read(), Table: args[0]})
+		v, err := s.partitions(ctx, &pb.ListPartitionsRequest{Consistency: a.readConsistency(), Table: args[0]})
 		if isCode(err, catalog.ErrTableNotPartitioned) {
 			var r *pb.TableResponse
-			r, err = s.catalog.GetTable(ctx, &pb.GetTableRequest{Consistency: a.read(), Table: args[0]})
+			r, err = s.catalog.GetTable(ctx, &pb.GetTableRequest{Consistency: a.readConsistency(), Table: args[0]})
 			v = &pb.ListPartitionsResponse{Header: r.GetHeader(), Table: r.GetTable()}
 		}
 		if err != nil {
@@ -82,7 +82,7 @@ func drawHead(scale int32) string {
 	return fmt.Sprintf("BUCKETS (one # per %d)", scale)
 }
 
-// drawBuckets draws n buckets, scale per mark, with at least one mark.
+// drawBuckets returns a bar for n buckets with one mark per scale buckets, rounded up.
 func drawBuckets(n, scale int32) string {
 	return strings.Repeat("#", int((n+scale-1)/scale))
 }

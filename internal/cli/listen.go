@@ -13,7 +13,7 @@ import (
 // inherit adopts the sockets that are specified as fd://N.
 func inherit(cfg *stave.Config) error {
 	var files []*os.File
-	defer func() { // not earlier: a duplicate could take the number of a later flag
+	defer func() { // close them last, or a duplicate could reuse the descriptor number of a later flag
 		for _, f := range files {
 			_ = f.Close() //nolint:errcheck // the listener has its own descriptor
 		}
@@ -32,7 +32,7 @@ func inherit(cfg *stave.Config) error {
 			_, err = syscall.Getsockname(fd)
 		}
 		if err != nil || seen[fd] {
-			return usagef("%s %s: want the descriptor of an inherited socket that no other flag uses", p.flag, p.addr)
+			return usagef("%s %s: must be the descriptor of an inherited socket that no other flag uses", p.flag, p.addr)
 		}
 		f := os.NewFile(uintptr(fd), p.addr)
 		files, seen[fd] = append(files, f), true

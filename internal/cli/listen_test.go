@@ -14,7 +14,7 @@ func checkAdvertised(t *testing.T, r runner, members int) {
 	t.Helper()
 	await(t, "working advertised addresses", func() (bool, string) {
 		o := r.run(t.Context(), "cluster", "status", "-o", "json")
-		if o.code != exitDone {
+		if o.code != exitOK {
 			return false, o.errs
 		}
 		list := message[pb.StatusResponse](t, o.out).Members

@@ -20,25 +20,27 @@ func (a *app) lockCommand() *cobra.Command {
 	var wait *time.Duration
 	c := &cobra.Command{
 		Use: "lock NAME -- COMMAND [ARG...]", Short: "Run a command while holding a lock",
-		Long: `Wait for a lock, run a command while holding it, and exit with the status of the
-command. Of those that wait, the first one to ask is next.
+		Long: `Acquire a lock, run a command while holding it, and exit with the command's exit status.
+Waiters acquire the lock in the order in which they requested it.
 
-The command gets SIGTERM when the session of the lock was not renewed for two thirds of
---ttl, as when this machine is cut off from the cluster, and SIGKILL before another one can
-get the lock. If this program is paused or killed, nobody ends the command in time. What
-it writes must then be refused by its token: STAVE_LOCK_TOKEN grows from holder to
-holder, and the key STAVE_LOCK_KEY is there, with version 1, for as long as the lock is
-held. See docs/guides/locks.md.`,
+If the lock's session cannot be renewed for two thirds of --ttl, for example during a
+network partition, the command receives SIGTERM. It receives SIGKILL before another client
+can acquire the lock.
+
+If stave itself is paused or killed, it cannot stop the command in time, so the command's
+writes must be fenced. STAVE_LOCK_TOKEN is a fencing token that increases with each holder.
+STAVE_LOCK_KEY is a key that exists, with version 1, for as long as the lock is held. See
+docs/guides/locks.md.`,
 		Example: `  stave lock jobs/nightly -- ./backup.sh --all
-  stave lock jobs/nightly --wait 1s -- ./backup.sh    # or fail, with exit status 1`,
+  stave lock jobs/nightly --wait 1s -- ./backup.sh    # exits with 1 if the lock is busy`,
 		Args: func(c *cobra.Command, args []string) error {
 			if c.ArgsLenAtDash() != 1 || len(args) < 2 {
-				return usagef("'%s' wants NAME -- COMMAND [ARG...]", c.CommandPath())
+				return usagef("'%s' requires NAME -- COMMAND [ARG...]", c.CommandPath())
 			}
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			run := exec.Command(args[1], args[2:]...) //nolint:gosec,noctx // the user chose the command, and supervise ends it
+			run := exec.Command(args[1], args[2:]...) //nolint:gosec,noctx // the user chose the command, and supervise terminates it
 			if run.Err != nil {
 				return usagef("%s", run.Err)
 			}
@@ -49,18 +51,18 @@ held. See docs/guides/locks.md.`,
 				if err != nil {
 					return err
 				}
-				return held.run(ctx, run, !a.asks())
+				return held.run(ctx, run, !a.interactive())
 			})
 		},
 	}
-	c.Flags().DurationVar(&ttl, "ttl", 30*time.Second, "how long the lock stays taken after this machine was lost")
-	optional(c.Flags(), c.Flags().DurationVar, &wait, "wait", 0, "fail if the lock is not free within this time; unless given, wait")
+	c.Flags().DurationVar(&ttl, "ttl", 30*time.Second, "time after which the lock is released if this client fails")
+	optional(c.Flags(), c.Flags().DurationVar, &wait, "wait", 0, "maximum time to wait for the lock (default: wait indefinitely)")
 	return c
 }
 
-// sessionPatience is how much longer than --wait a session may take to open, because of an
-// election.
-const sessionPatience = 2 * time.Second
+// sessionOpenSlack is the time, in addition to --wait, that opening a session may take. It allows
+// for a leader election.
+const sessionOpenSlack = 2 * time.Second
 
 // heldLock is a lock with its own session.
 type heldLock struct {
@@ -71,10 +73,10 @@ type heldLock struct {
 }
 
 func (a *app) lock(ctx context.Context, s *connection, name string, ttl time.Duration, wait *time.Duration) (*heldLock, error) {
-	opening, cancel := a.bound(ctx)
+	opening, cancel := a.withTimeout(ctx)
 	defer cancel()
 	if wait != nil {
-		opening, cancel = context.WithTimeout(opening, *wait+sessionPatience)
+		opening, cancel = context.WithTimeout(opening, *wait+sessionOpenSlack)
 		defer cancel()
 	}
 	session, err := s.OpenSession(opening, ttl)
@@ -90,30 +92,29 @@ func (a *app) lock(ctx context.Context, s *connection, name string, ttl time.Dur
 		return &heldLock{l, name, session, ttl}, nil
 	}
 	if wait != nil && errors.Is(err, context.DeadlineExceeded) {
-		err = local("not free after %s: %w", wait, err)
+		err = local("lock not acquired within %s: %w", wait, err)
 	}
 	return nil, errors.Join(err, session.Close())
 }
 
-// run runs a command until it ends, or until it must be ended because the lock may be lost or ctx
-// ended. Then it releases the lock. If group is set, the command gets its own process group, which
-// is ended as a whole.
+// run runs c and then releases the lock. It terminates c early if the lock may be lost or ctx is
+// done. If group is set, c runs in its own process group, and signals go to the whole group.
 func (l *heldLock) run(ctx context.Context, c *exec.Cmd, group bool) error {
 	c.Env = append(c.Environ(), "STAVE_LOCK_TOKEN="+strconv.FormatUint(uint64(l.Token()), 10), "STAVE_LOCK_KEY="+l.Guard().Key)
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: group}
 	if err := c.Start(); err != nil {
-		return errors.Join(local("run the command: %w", err), l.session.Close())
+		return errors.Join(local("start command: %w", err), l.session.Close())
 	}
 	pid := c.Process.Pid
 	if group {
 		pid = -pid
 	}
-	ended := make(chan struct{})
+	exited := make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(exited)
 		_ = c.Wait() //nolint:errcheck // the process state has the result
 	}()
-	lost := l.supervise(ctx, ended, func(s syscall.Signal) { _ = syscall.Kill(pid, s) }) //nolint:errcheck // the process may have ended
+	lost := l.supervise(ctx, exited, func(s syscall.Signal) { _ = syscall.Kill(pid, s) }) //nolint:errcheck // the process may have exited
 	closed := l.session.Close()
 	if lost != nil {
 		return lost
@@ -122,24 +123,23 @@ func (l *heldLock) run(ctx context.Context, c *exec.Cmd, group bool) error {
 		if s, ok := c.ProcessState.Sys().(syscall.WaitStatus); ok && s.Signaled() {
 			code = 128 + int(s.Signal()) // the exit status that shells use
 		}
-		return &saidError{fmt.Errorf("exit status %d", code), code}
+		return &reportedError{fmt.Errorf("exit status %d", code), code}
 	}
 	return closed
 }
 
-// supervise returns when the command has ended. If ctx ends, it passes that on as SIGTERM. If the
-// lock may be lost, it ends the command before another session can get the lock, and returns the
-// reason.
-func (l *heldLock) supervise(ctx context.Context, ended <-chan struct{}, signal func(syscall.Signal)) (lost error) {
+// supervise waits for the command to exit. If ctx is done, it sends SIGTERM. If the lock may be
+// lost, it kills the command before another session can acquire the lock, and returns the reason.
+func (l *heldLock) supervise(ctx context.Context, exited <-chan struct{}, signal func(syscall.Signal)) (lost error) {
 	loss := make(chan error, 1)
 	go func() { loss <- l.awaitLoss() }()
 	select {
-	case <-ended:
+	case <-exited:
 		return nil
 	case <-ctx.Done():
 		signal(syscall.SIGTERM)
 		select {
-		case <-ended:
+		case <-exited:
 			return nil
 		case lost = <-loss:
 		}
@@ -147,16 +147,16 @@ func (l *heldLock) supervise(ctx context.Context, ended <-chan struct{}, signal 
 	}
 	signal(syscall.SIGTERM)
 	select {
-	case <-ended:
+	case <-exited:
 	case <-l.session.Done():
 	case <-time.After(time.Until(l.session.SafeUntil()) - l.ttl/10):
 	}
-	signal(syscall.SIGKILL) // also to the other processes of its group
-	<-ended
-	return &catalog.Error{Code: catalog.ErrSessionExpired, Message: "the command was ended, since lock " + l.name + " may be lost: " + lost.Error()}
+	signal(syscall.SIGKILL) // this also kills the rest of its process group
+	<-exited
+	return &catalog.Error{Code: catalog.ErrSessionExpired, Message: "the command was terminated because lock " + l.name + " may have been lost: " + lost.Error()}
 }
 
-// awaitLoss waits until the session has ended, or was not renewed for two thirds of its time to live,
+// awaitLoss waits until the session is closed or has not been renewed for two thirds of its TTL,
 // and returns the reason.
 func (l *heldLock) awaitLoss() error {
 	for {

@@ -25,11 +25,11 @@ type lockedCommand struct {
 	t    *testing.T
 	dir  string
 	ttl  string
-	cmd  *exec.Cmd // the program, if it is a separate process
+	cmd  *exec.Cmd // the stave process, if it runs separately
 	errs syncBuffer
 }
 
-// args returns the arguments of the program. The command ends with status 3.
+// args returns the arguments for stave. The locked command exits with status 3.
 func (l *lockedCommand) args() []string {
 	script := `cd "$0"; echo "$STAVE_LOCK_TOKEN $STAVE_LOCK_KEY $$" >tmp && mv tmp token; while ! test -e end; do sleep 0.05; done; exit 3`
 	return []string{"lock", "job", "--ttl", l.ttl, "--", "sh", "-c", script, l.dir}
@@ -52,8 +52,8 @@ func startLocked(t *testing.T, r runner, ttl string) *lockedCommand {
 	return l
 }
 
-// holds waits until the command runs, and returns its token, the guard and its process id.
-func (l *lockedCommand) holds() (token uint64, guard catalog.CompareKV, pid int) {
+// awaitHeld waits until the command is running, and returns its token, guard and process ID.
+func (l *lockedCommand) awaitHeld() (token uint64, guard catalog.CompareKV, pid int) {
 	l.t.Helper()
 	await(l.t, "the lock", func() (bool, string) {
 		b, err := os.ReadFile(filepath.Join(l.dir, "token"))
@@ -76,19 +76,19 @@ func (l *lockedCommand) signal(s syscall.Signal) {
 	}
 }
 
-// ends waits until the program ends and checks its exit code.
-func (l *lockedCommand) ends(code int) {
+// awaitExit waits for stave to exit and checks its exit code.
+func (l *lockedCommand) awaitExit(code int) {
 	l.t.Helper()
 	err := l.cmd.Wait()
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != code {
-		l.t.Errorf("stave lock ended with %v, want exit code %d: %s", err, code, l.errs.String())
+		l.t.Errorf("stave lock exited with %v, want exit code %d: %s", err, code, l.errs.String())
 	}
 }
 
-// If a holder is paused for longer than its session lives, another holder gets the lock. While both
-// believe to hold it, only writes with the later token are accepted. When the first holder
-// continues, it ends its command.
+// If a holder is paused for longer than its session TTL, another client acquires the lock. While
+// both believe that they hold it, only writes with the newer token are accepted. When the first
+// holder resumes, it terminates its command.
 func TestLock_PausedHolder(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 3)
@@ -102,18 +102,18 @@ func TestLock_PausedHolder(t *testing.T) {
 		return err
 	}
 	first := startLocked(t, r, "5s")
-	token, guard, pid := first.holds()
+	token, guard, pid := first.awaitHeld()
 	if err := write(token, guard); err != nil {
 		t.Errorf("the holder's write: %v", err)
 	}
 	second := startLocked(t, r, "1m")
 	first.signal(syscall.SIGSTOP)
-	later, laterGuard, _ := second.holds()
+	later, laterGuard, _ := second.awaitHeld()
 	if later <= token {
 		t.Errorf("token %d after %d", later, token)
 	}
 	if err := syscall.Kill(pid, 0); err != nil {
-		t.Errorf("the command of the paused holder has ended, which proves nothing: %v", err)
+		t.Errorf("the paused holder's command exited early, so the test is inconclusive: %v", err)
 	}
 	if err := write(later, laterGuard); err != nil {
 		t.Errorf("the new holder's write: %v", err)
@@ -122,19 +122,19 @@ func TestLock_PausedHolder(t *testing.T) {
 		t.Errorf("the replaced holder's write: %v", err)
 	}
 	first.signal(syscall.SIGCONT)
-	first.ends(exitRefused)
+	first.awaitExit(exitFailure)
 	if !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
-		t.Errorf("the replaced holder says %q", first.errs.String())
+		t.Errorf("the replaced holder printed %q", first.errs.String())
 	}
-	await(t, "the end of the command", func() (bool, string) { return syscall.Kill(pid, 0) != nil, "it runs" })
+	await(t, "the command to exit", func() (bool, string) { return syscall.Kill(pid, 0) != nil, "still running" })
 	if err := os.WriteFile(filepath.Join(second.dir, "end"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	second.ends(3)
+	second.awaitExit(3)
 }
 
-// A holder that is cut off ends its command before another holder gets the lock.
-func TestLock_CutOffHolder(t *testing.T) {
+// A partitioned holder terminates its command before another client acquires the lock.
+func TestLock_PartitionedHolder(t *testing.T) {
 	t.Parallel()
 	_, d := newDev(t, 1)
 	c, err := client.New(d.endpoints)
@@ -152,7 +152,7 @@ func TestLock_CutOffHolder(t *testing.T) {
 	}}
 	ended := make(chan int, 1)
 	go func() { ended <- a.run(t.Context(), first.args()) }()
-	token, _, pid := first.holds()
+	token, _, pid := first.awaitHeld()
 	link.cut()
 	s, err := c.OpenSession(t.Context(), time.Minute)
 	if err != nil {
@@ -165,12 +165,12 @@ func TestLock_CutOffHolder(t *testing.T) {
 	if err := syscall.Kill(pid, 0); err == nil {
 		t.Errorf("command %d still runs, and the next holder has token %d after %d", pid, next.Token(), token)
 	}
-	if code := <-ended; code != exitRefused || !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
+	if code := <-ended; code != exitFailure || !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
 		t.Errorf("exit code %d: %s", code, first.errs.String())
 	}
 }
 
-// cutLink makes connections until it is cut.
+// cutLink is a dialer that simulates a network partition once cut is called.
 type cutLink struct {
 	mu    sync.Mutex
 	conns []net.Conn
@@ -198,18 +198,18 @@ func (l *cutLink) cut() {
 	}
 }
 
-// An interrupt reaches the command, and the program returns its exit status.
+// An interrupt is forwarded to the command, and stave exits with the command's status.
 func TestLock_Interrupted(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	l := startLocked(t, r, "1m")
-	l.holds()
+	l.awaitHeld()
 	l.signal(syscall.SIGTERM)
-	l.ends(128 + int(syscall.SIGTERM))
+	l.awaitExit(128 + int(syscall.SIGTERM))
 	r.must(t, "lock", "job", "--wait", "30s", "--", "true") // the lock was released before its session expired
 }
 
-// The program waits for another holder's lock for the time in --wait.
+// If another client holds the lock, stave waits for at most --wait.
 func TestLock_Busy(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 1)
@@ -225,7 +225,7 @@ func TestLock_Busy(t *testing.T) {
 	if _, err := s.Lock(t.Context(), "job"); err != nil {
 		t.Fatal(err)
 	}
-	r.fails(t, exitRefused, []string{"LOCAL", "not free after 1s: lock job: held by stave-client on "}, "lock", "job", "--wait", "1s", "--", "true")
+	r.fails(t, exitFailure, []string{"LOCAL", "lock not acquired within 1s: lock job: held by stave-client on "}, "lock", "job", "--wait", "1s", "--", "true")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var out, errs syncBuffer

@@ -6,7 +6,7 @@ import (
 	"os"
 )
 
-// newLogger returns a logger that writes to the program's error output.
+// newLogger returns a logger that writes to standard error.
 func (a *app) newLogger(level slog.Level, format string) (*slog.Logger, error) {
 	o := &slog.HandlerOptions{Level: level}
 	switch format {
@@ -15,18 +15,18 @@ func (a *app) newLogger(level slog.Level, format string) (*slog.Logger, error) {
 	case "json":
 		return slog.New(slog.NewJSONHandler(a.errs, o)), nil
 	}
-	return nil, usagef("--log-format %q: want text or json", format)
+	return nil, usagef("invalid --log-format %q: must be text or json", format)
 }
 
 func parseLevel(s string) (slog.Level, error) {
 	var l slog.Level
 	if err := l.UnmarshalText([]byte(s)); err != nil {
-		return 0, usagef("--log-level %q: want debug, info, warn or error", s)
+		return 0, usagef("invalid --log-level %q: must be debug, info, warn or error", s)
 	}
 	return l, nil
 }
 
-// openAudit opens the file of --audit-log for appending. "-" means out, and "" no log.
+// openAudit opens the audit log for appending. The path "-" selects out, and "" disables the log.
 func openAudit(path string, out io.Writer) (slog.Handler, io.Closer, error) {
 	switch path {
 	case "":

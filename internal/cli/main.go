@@ -17,9 +17,10 @@ type Process struct {
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
 	LookupEnv      func(string) (string, bool)
-	// Dial connects to nodes; default TCP.
+	// Dial connects to nodes. If it is nil, TCP is used.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
-	// Start starts the node of "stave server"; default stave.Start. Tests use it to inject faults.
+	// Start starts the node for "stave server". If it is nil, stave.Start is used. Tests set it to
+	// inject faults.
 	Start func(context.Context, stave.Config) (*stave.Server, error)
 }
 

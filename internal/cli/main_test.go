@@ -21,7 +21,7 @@ func TestMain(m *testing.M) {
 // programEnv makes a process of this test binary run as "stave".
 const programEnv = "STAVE_TEST_PROGRAM"
 
-// nodeProcess returns the command of a node's process: this test binary.
+// nodeProcess returns a command that runs this test binary as a node.
 func nodeProcess(_ string, args ...string) *exec.Cmd {
 	self, err := os.Executable()
 	if err != nil {

@@ -8,18 +8,19 @@ import (
 )
 
 const (
-	// nodeGCPercent is how much garbage a node may accumulate, relative to its live memory.
-	// Applying commands allocates little per command, but copies tree nodes all the time. At Go's
-	// default of 100, the collector, which marks the whole catalog each time, takes a fifth of the
-	// apply speed (204 thousand CreatePartitions/s per core, against 255 thousand at 200). The
-	// price is memory: up to three times the live memory instead of twice.
+	// nodeGCPercent is the default GOGC value of a node. Applying a command allocates little, but
+	// constantly copies tree nodes, and every GC cycle marks the whole catalog. At Go's default of
+	// 100, this costs a fifth of the apply throughput (204,000 CreatePartitions per second per
+	// core, compared with 255,000 at 200). In exchange, the heap can grow to three times the live
+	// data instead of two.
 	nodeGCPercent = 200
-	// ballastBytes counts as live memory but is never touched, so it takes no physical memory.
-	// Without it, a node with a small catalog would collect several times a second under load,
-	// which costs a tenth of its processor time. The price is up to 64 MiB more garbage.
+	// ballastBytes is the size of an allocation that counts as live heap but is never touched, so
+	// it uses no physical memory. Without it, a node with a small catalog would run the GC several
+	// times per second under load, which costs a tenth of its CPU time. In exchange, up to 64 MiB
+	// more garbage can accumulate.
 	ballastBytes = 32 << 20
-	// memoryShare is the part of the machine's or the container's memory above which the collector
-	// runs more often.
+	// memoryShare is the fraction of the machine's or container's memory that is used as the Go
+	// runtime's soft memory limit.
 	memoryShare = 0.8
 )
 

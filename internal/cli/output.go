@@ -56,7 +56,7 @@ func (g *grid) write(w io.Writer) error {
 	return nil
 }
 
-// print writes a text to the output.
+// print writes a string to standard output.
 func (a *app) print(text string) error {
 	if _, err := io.WriteString(a.out, text); err != nil {
 		return local("write output: %w", err)
@@ -64,9 +64,9 @@ func (a *app) print(text string) error {
 	return nil
 }
 
-// warn writes a line to the error output.
+// warn writes a line to standard error.
 func (a *app) warn(format string, args ...any) {
-	_, _ = fmt.Fprintln(a.errs, oneLine(fmt.Sprintf(format, args...))) //nolint:errcheck // there is no other place for the error
+	_, _ = fmt.Fprintln(a.errs, oneLine(fmt.Sprintf(format, args...))) //nolint:errcheck // there is nowhere else to report the error
 }
 
 // show prints v as JSON, or the grid. If a command corresponds to an API call, v is the response
@@ -81,7 +81,7 @@ func (a *app) show(v any, g *grid) error {
 	return nil
 }
 
-// showResult prints the incarnation and revision of an answer without an object.
+// showResult prints the incarnation and revision of a response that contains no object.
 func (a *app) showResult(r response, err error) error {
 	if err != nil {
 		return err
@@ -91,7 +91,7 @@ func (a *app) showResult(r response, err error) error {
 	return a.show(r, g)
 }
 
-// savedState is the JSON of a command that wrote a state to a file.
+// savedState is the JSON output of a command that saves the state to a file.
 type savedState struct {
 	Incarnation incarnation `json:"incarnation"`
 	Revision    uint64      `json:"revision,string"`
@@ -133,8 +133,8 @@ func (i incarnation) String() string {
 	return catalog.Incarnation(i).String()
 }
 
-// enumText formats an enum value without its prefix, in lower case. The zero value is formatted
-// as unspecified.
+// enumText formats an enum value in lower case, without its prefix. For the zero value, it returns
+// unspecified.
 func enumText[E interface {
 	~int32
 	fmt.Stringer

@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) partitionCommand() *cobra.Command {
-	return noun("partition", "Create, show and drop partitions",
+	return commandGroup("partition", "Manage partitions",
 		a.partitionCreate(), a.partitionList(), a.partitionGet(), a.partitionDrop())
 }
 
@@ -46,10 +46,10 @@ func (a *app) showPartitions(v any, t *pb.Table, list ...*pb.Partition) error {
 func (a *app) partitionCreate() *cobra.Command {
 	var r pb.CreatePartitionsRequest
 	var more []string
-	c := a.verb(&cobra.Command{
+	c := a.subcommand(&cobra.Command{
 		Use: "create DB.T KEY=VALUE ...", Short: "Create a partition with the table's current bucket count",
-		Long: `Create a partition with the bucket count the table has at that moment; it never
-changes afterwards. --and adds further partitions to the same atomic command.`,
+		Long: `Create a partition with the table's current bucket count. The bucket count of a partition
+never changes. Use --and to create several partitions atomically.`,
 		Example: `  stave partition create shop.orders dt=2026-11-30
   stave partition create shop.clicks dt=2026-11-30 hour=11 --and dt=2026-11-30,hour=12`,
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
@@ -57,18 +57,18 @@ changes afterwards. --and adds further partitions to the same atomic command.`,
 			return err
 		}
 		r.Table = args[0]
-		made, err := s.catalog.CreatePartitions(ctx, &r)
-		if len(made.GetPartitions()) == 0 {
-			return a.showResult(made, err)
+		created, err := s.catalog.CreatePartitions(ctx, &r)
+		if len(created.GetPartitions()) == 0 {
+			return a.showResult(created, err)
 		}
-		return a.showPartitions(made, made.GetTable(), made.GetPartitions()...)
+		return a.showPartitions(created, created.GetTable(), created.GetPartitions()...)
 	})
-	c.Flags().StringArrayVar(&more, "and", nil, "another partition, KEY=VALUE,...; all or none are created")
-	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "succeed if the partition is there")
+	c.Flags().StringArrayVar(&more, "and", nil, "additional partition to create atomically, as `KEY=VALUE,...` (can be repeated)")
+	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the partition already exists")
 	return c
 }
 
-// specsOf parses the spec in the arguments and those of --and.
+// specsOf parses the partition specs from the positional arguments and the --and flags.
 func specsOf(first, more []string) ([]*structpb.Struct, error) {
 	specs := [][]string{first}
 	for _, s := range more {
@@ -87,32 +87,32 @@ func specsOf(first, more []string) ([]*structpb.Struct, error) {
 
 func (a *app) partitionList() *cobra.Command {
 	var r pb.ListPartitionsRequest
-	c := a.verb(&cobra.Command{
-		Use: "list DB.T [KEY=VALUE ...]", Short: "List the partitions of a table, from one state",
+	c := a.subcommand(&cobra.Command{
+		Use: "list DB.T [KEY=VALUE ...]", Short: "List the partitions of a table at a single revision",
 		Example: "  stave partition list shop.clicks dt=2026-11-30",
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		if r.Filter, err = parseSpec(args[1:]); err != nil {
 			return err
 		}
-		r.Consistency, r.Table = a.read(), args[0]
+		r.Consistency, r.Table = a.readConsistency(), args[0]
 		v, err := s.partitions(ctx, &r)
 		if err != nil {
 			return err
 		}
 		return a.showPartitions(v, v.GetTable(), v.GetPartitions()...)
 	})
-	c.Flags().StringVar(&r.From, "from", "", "first partition name wanted")
-	c.Flags().Uint64Var(&r.Limit, "limit", 0, "how many at most; 0: all")
+	c.Flags().StringVar(&r.From, "from", "", "start listing at this partition name")
+	c.Flags().Uint64Var(&r.Limit, "limit", 0, "maximum number of results (0 is unlimited)")
 	return c
 }
 
-// partitions reads a complete list.
+// partitions returns all partitions that match req in a single response.
 func (s *connection) partitions(ctx context.Context, req *pb.ListPartitionsRequest) (*pb.ListPartitionsResponse, error) {
 	return collect[pb.ListPartitionsResponse](ctx, s, pb.Catalog_ListPartitions_FullMethodName, req)
 }
 
 func (a *app) partitionGet() *cobra.Command {
-	return a.verb(&cobra.Command{
+	return a.subcommand(&cobra.Command{
 		Use: "get DB.T KEY=VALUE ...", Short: "Show a partition",
 		Example: "  stave partition get shop.orders dt=2026-11-30",
 	}, func(ctx context.Context, s *connection, args []string) error {
@@ -120,7 +120,7 @@ func (a *app) partitionGet() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		r, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{Consistency: a.read(), Table: args[0], Spec: spec})
+		r, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{Consistency: a.readConsistency(), Table: args[0], Spec: spec})
 		if err != nil {
 			return err
 		}
@@ -131,7 +131,7 @@ func (a *app) partitionGet() *cobra.Command {
 func (a *app) partitionDrop() *cobra.Command {
 	var r pb.DropPartitionsRequest
 	var more []string
-	c := a.verb(&cobra.Command{
+	c := a.subcommand(&cobra.Command{
 		Use: "drop DB.T KEY=VALUE ...", Short: "Drop a partition",
 		Example: "  stave partition drop shop.orders dt=2026-11-30",
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
@@ -141,7 +141,7 @@ func (a *app) partitionDrop() *cobra.Command {
 		r.Table = args[0]
 		return a.showResult(s.catalog.DropPartitions(ctx, &r))
 	})
-	c.Flags().StringArrayVar(&more, "and", nil, "another partition, KEY=VALUE,...; all or none are dropped")
-	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "succeed if the partition is not there")
+	c.Flags().StringArrayVar(&more, "and", nil, "additional partition to drop atomically, as `KEY=VALUE,...` (can be repeated)")
+	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the partition does not exist")
 	return c
 }

@@ -13,22 +13,23 @@ import (
 )
 
 func (a *app) rebalanceCommand() *cobra.Command {
-	return noun("rebalance", "Move buckets so that tablet servers are emptied or evenly loaded",
+	return commandGroup("rebalance", "Move buckets to balance or decommission tablet servers",
 		a.rebalancePlan(), a.rebalanceApply(), a.rebalanceStatus(), a.rebalanceCancel())
 }
 
 func (a *app) rebalancePlan() *cobra.Command {
 	var limit int32
 	var moves bool
-	c := a.verb(&cobra.Command{
-		Use: "plan", Short: "Show what a rebalance would do",
-		Long: `Compute the moves that take all replicas off tablet servers tagged permanent-offline,
-take leadership off servers with any tag, and even out replicas and preferred leaders
-over the others, with few moves and never onto fewer racks. Nothing is changed. What
-is on servers that are down and have no tag stays.`,
+	c := a.subcommand(&cobra.Command{
+		Use: "plan", Short: "Preview a rebalance without changing anything",
+		Long: `Compute a rebalance plan without applying it. The plan moves all replicas off tablet servers
+tagged permanent-offline, moves leadership off servers with any tag, and balances replicas
+and preferred leaders across the remaining servers. It keeps the number of moves low and
+never reduces the number of racks that a bucket spans. Replicas on untagged servers that
+are down are not moved.`,
 		Example: "  stave rebalance plan --moves",
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		r, err := s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{Consistency: a.read(), MaxMoves: limit})
+		r, err := s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{Consistency: a.readConsistency(), MaxMoves: limit})
 		if err != nil {
 			return err
 		}
@@ -39,12 +40,12 @@ is on servers that are down and have no tag stays.`,
 }
 
 func planFlags(c *cobra.Command, limit *int32, moves *bool) {
-	c.Flags().Int32Var(limit, "max-moves", 0, fmt.Sprintf("how many buckets at most; 0: %d", catalog.MaxMoves))
-	c.Flags().BoolVar(moves, "moves", false, "list the moves")
+	c.Flags().Int32Var(limit, "max-moves", 0, fmt.Sprintf("maximum number of buckets to move (0 defaults to %d)", catalog.MaxMoves))
+	c.Flags().BoolVar(moves, "moves", false, "list the individual moves")
 }
 
 func (a *app) showPlan(r *pb.PlanRebalanceResponse, moves bool) error {
-	g := newGrid("SERVER", "REPLICAS", "AFTER", "PREFERRED LEADER OF", "AFTER")
+	g := newGrid("SERVER", "REPLICAS", "AFTER", "PREFERRED LEADERS", "AFTER")
 	for _, l := range r.GetLoad() {
 		g.add(l.GetServerId(), l.GetReplicas(), l.GetReplicasAfter(), l.GetLeaders(), l.GetLeadersAfter())
 	}
@@ -56,9 +57,9 @@ func (a *app) showPlan(r *pb.PlanRebalanceResponse, moves bool) error {
 	}
 	more := ""
 	if r.GetMore() {
-		more = "; the plan is cut there, more are left for another one"
+		more = "; the plan was truncated, and the remaining moves need another rebalance"
 	}
-	return a.print(fmt.Sprintf("%d moves, which copy %d replicas%s\n", len(r.GetMoves()), r.GetCopies(), more))
+	return a.print(fmt.Sprintf("%d moves, %d replicas to copy%s\n", len(r.GetMoves()), r.GetCopies(), more))
 }
 
 // movesGrid lists moves. phases has one element for each move.
@@ -71,7 +72,8 @@ func movesGrid(moves []*pb.Move, phases []string) *grid {
 	return g
 }
 
-// movePhases returns the phase of each move. After a plan has ended, a move is done or not_done.
+// movePhases returns the phase of each move. Once a plan has finished, every move is done or
+// not_done.
 func movePhases(r *pb.RebalanceResponse) []string {
 	var out []string
 	for i, m := range r.GetRebalance().GetMoves() {
@@ -89,35 +91,37 @@ func movePhases(r *pb.RebalanceResponse) []string {
 
 func rebalanceStatusText(r *pb.Rebalance) string { return enumText(r.GetStatus(), "not_started") }
 
-// planTries is how often a plan is computed if buckets change before it starts.
-const planTries = 3
+// planAttempts limits how many times a plan is computed if buckets change before it can start.
+const planAttempts = 3
 
 func (a *app) rebalanceApply() *cobra.Command {
 	var limit int32
 	var moves bool
 	var r pb.StartRebalanceRequest
-	c := a.verb(&cobra.Command{
-		Use: "apply", Short: "Compute a plan and begin it",
-		Long: `Compute a plan, as 'stave rebalance plan' does, and begin it. It is carried out by the
-cluster, whichever node leads, with a bounded number of moves at a time: a bucket gets its new
-replicas, and loses the old ones when the new ones are in sync. One plan runs at a time;
-a notice says when it was cut and another one has to follow.`,
+	c := a.subcommand(&cobra.Command{
+		Use: "apply", Short: "Compute a rebalance plan and start it",
+		Long: `Compute a plan, as 'stave rebalance plan' does, and start it. The cluster runs the plan in
+the background, across leader changes, with a limited number of concurrent moves. Each move
+adds the new replicas of a bucket, and removes the old ones once the new ones are in sync.
+
+Only one plan runs at a time. If the plan was truncated, a notice tells you to run the
+command again.`,
 		Example: "  stave rebalance apply --in-flight 8",
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		begun, more, err := s.applyPlan(ctx, limit, &r)
+		started, more, err := s.applyPlan(ctx, limit, &r)
 		if more && err == nil {
-			a.notice("the plan is cut at %d moves, more are left: apply again when it is completed", len(begun.GetRebalance().GetMoves()))
+			a.notice("the plan was truncated to %d moves: run this command again after it completes", len(started.GetRebalance().GetMoves()))
 		}
-		return a.showRebalance(begun, err, moves, "nothing to do")
+		return a.showRebalance(started, err, moves, "nothing to do")
 	})
 	planFlags(c, &limit, &moves)
-	c.Flags().Uint32Var(&r.InFlight, "in-flight", 0, fmt.Sprintf("how many moves copy data at a time, up to %d; 0: %d", catalog.MaxInFlight, catalog.DefaultInFlight))
-	c.Flags().StringVar(&r.Id, "id", "", "names the plan; default: made from the time")
+	c.Flags().Uint32Var(&r.InFlight, "in-flight", 0, fmt.Sprintf("maximum number of moves that copy data concurrently, up to %d (0 defaults to %d)", catalog.MaxInFlight, catalog.DefaultInFlight))
+	c.Flags().StringVar(&r.Id, "id", "", "ID of the plan (default: generated from the current time)")
 	return c
 }
 
-// applyPlan computes a plan and starts it. An answer without a plan says that there is nothing to
-// do. more says that the plan was cut at the limit.
+// applyPlan computes a plan and starts it. If there is nothing to do, the response contains no
+// plan. more reports whether the plan was truncated to the limit.
 func (s *connection) applyPlan(ctx context.Context, limit int32, req *pb.StartRebalanceRequest) (r *pb.RebalanceResponse, more bool, err error) {
 	if req.Id == "" {
 		req.Id = "rebalance-" + time.Now().UTC().Format("20060102-150405.000")
@@ -132,13 +136,13 @@ func (s *connection) applyPlan(ctx context.Context, limit int32, req *pb.StartRe
 		}
 		req.Moves = plan.GetMoves()
 		r, err := s.placement.StartRebalance(ctx, req)
-		if err == nil || try == planTries || !isCode(err, catalog.ErrVersionConflict) {
+		if err == nil || try == planAttempts || !isCode(err, catalog.ErrVersionConflict) {
 			return r, plan.GetMore(), err
 		}
 	}
 }
 
-// showRebalance prints a plan, or the text none if there is no plan.
+// showRebalance prints a plan, or the string none if there is no plan.
 func (a *app) showRebalance(r *pb.RebalanceResponse, err error, moves bool, none string) error {
 	if err != nil {
 		return err
@@ -162,10 +166,10 @@ func (a *app) showRebalance(r *pb.RebalanceResponse, err error, moves bool, none
 	return a.show(r, g)
 }
 
-// maxProblems is how many problems are printed individually.
+// maxProblems is the maximum number of problems that are printed individually.
 const maxProblems = 5
 
-// showProblems prints why moves do not progress, and what can be done.
+// showProblems prints the reasons why moves are not making progress.
 func (a *app) showProblems(problems []string) {
 	if a.json() {
 		return
@@ -180,28 +184,28 @@ func (a *app) showProblems(problems []string) {
 		}
 	}
 	if n > maxProblems {
-		a.notice("%d more moves have a problem: 'stave rebalance status -o json' tells each", n-maxProblems)
+		a.notice("%d more moves have problems: run 'stave rebalance status -o json' to see all of them", n-maxProblems)
 	}
 }
 
 func (a *app) rebalanceStatus() *cobra.Command {
 	var moves bool
-	c := a.verb(&cobra.Command{
-		Use: "status", Short: "Show the plan that runs, or the last one",
+	c := a.subcommand(&cobra.Command{
+		Use: "status", Short: "Show the current or most recent rebalance",
 		Example: "  stave rebalance status --moves",
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		r, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{Consistency: a.read()})
-		return a.showRebalance(r, err, moves, "no rebalance was begun yet")
+		r, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{Consistency: a.readConsistency()})
+		return a.showRebalance(r, err, moves, "no rebalance has been started")
 	})
-	c.Flags().BoolVar(&moves, "moves", false, "list the moves")
+	c.Flags().BoolVar(&moves, "moves", false, "list the individual moves")
 	return c
 }
 
 func (a *app) rebalanceCancel() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "cancel [ID]", Short: "End the running plan",
-		Long: `End the running plan: moves that are done stay, moves in flight are taken back. With
-ID only that plan is ended.`,
+	return a.subcommand(&cobra.Command{
+		Use: "cancel [ID]", Short: "Cancel the running rebalance",
+		Long: `Cancel the running rebalance. Completed moves are kept, and in-flight moves are rolled back.
+If ID is specified, only the rebalance with that ID is canceled.`,
 		Example: "  stave rebalance cancel",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r, err := s.placement.CancelRebalance(ctx, &pb.CancelRebalanceRequest{Id: optionalArg(args)})

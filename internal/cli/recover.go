@@ -14,13 +14,13 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// recovery is the JSON of the instructions for a cluster, based on the answers of its members.
+// recovery is the JSON output of 'stave recover plan'.
 type recovery struct {
-	// Voters counts all voters, Answer the voters that answer. Lost says that these are no
-	// majority.
-	Voters int  `json:"voters"`
-	Answer int  `json:"answer"`
-	Lost   bool `json:"majority_lost"`
+	// Voters is the number of voters, and Reachable is the number that responded. Lost reports
+	// whether the cluster has lost its quorum.
+	Voters    int  `json:"voters"`
+	Reachable int  `json:"answer"`
+	Lost      bool `json:"majority_lost"`
 	// Best is the member with the most complete log. Missing describes the writes that it may lack.
 	Best    string             `json:"best,omitempty"`
 	Missing string             `json:"may_be_missing,omitempty"`
@@ -29,11 +29,11 @@ type recovery struct {
 }
 
 func (a *app) recoverCommand() *cobra.Command {
-	return noun("recover", "Find out what to do when members are lost", a.verb(&cobra.Command{
-		Use: "plan", Short: "Tell what is left of a cluster, and the commands that help",
-		Long: `Tell which members answer, which of them has most of the log, what may be missing there,
-and the commands that bring the cluster back. It asks one node, which asks the others, and
-changes nothing. Name a node that is left with --endpoints.`,
+	return commandGroup("recover", "Recover from the loss of cluster members", a.subcommand(&cobra.Command{
+		Use: "plan", Short: "Show the surviving members and the steps to recover the cluster",
+		Long: `Show which members are reachable, which one has the most up-to-date log, which writes it may
+be missing, and the commands to recover the cluster. This command makes no changes. It
+contacts one node, which queries the others, so set --endpoints to a surviving node.`,
 		Example: "  stave recover plan --endpoints 10.0.0.3:7401",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		r, err := s.cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true})
@@ -41,16 +41,16 @@ changes nothing. Name a node that is left with --endpoints.`,
 			return err
 		}
 		if hasCondition(r, "REMOVED") {
-			return local("node %s was removed from the cluster and does not know what is left of it: name another one with --endpoints", r.GetNodeId())
+			return local("node %s was removed from the cluster and does not know its current state: specify another node with --endpoints", r.GetNodeId())
 		}
 		p := planRecovery(r)
-		g := newGrid("NODE", "ROLE", "ANSWERS", "LOG TERM", "LOG INDEX", "HEARD OF A LEADER")
+		g := newGrid("NODE", "ROLE", "REACHABLE", "LOG TERM", "LOG INDEX", "LAST LEADER CONTACT")
 		for _, m := range r.GetMembers() {
-			heard := "-"
+			lastContact := "-"
 			if m.LastContactMs != nil {
-				heard = millis(int64(m.GetLastContactMs())).Round(time.Second).String() + " ago"
+				lastContact = millis(int64(m.GetLastContactMs())).Round(time.Second).String() + " ago"
 			}
-			g.add(m.GetMember().GetNodeId(), enumText(m.GetRole(), "unknown"), m.GetReachable(), orDash(m.LogTerm), orDash(m.LogIndex), heard)
+			g.add(m.GetMember().GetNodeId(), enumText(m.GetRole(), "unknown"), m.GetReachable(), orDash(m.LogTerm), orDash(m.LogIndex), lastContact)
 		}
 		if err := a.show(p, g); err != nil || a.json() {
 			return err
@@ -59,42 +59,42 @@ changes nothing. Name a node that is left with --endpoints.`,
 	}))
 }
 
-// planRecovery returns the instructions for a status that has the answers of the members.
+// planRecovery derives recovery steps from a status that was requested with QueryMembers.
 func planRecovery(st *pb.StatusResponse) recovery {
 	members := st.GetMembers()
 	var p recovery
-	var silent []string
+	var unreachable []string
 	for _, m := range members {
 		p.Members = append(p.Members, wire.JSONMessage{Message: m})
 		if m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
 			p.Voters++
 			if m.GetReachable() {
-				p.Answer++
+				p.Reachable++
 			}
 		}
 		if !m.GetReachable() {
-			silent = append(silent, m.GetMember().GetNodeId())
+			unreachable = append(unreachable, m.GetMember().GetNodeId())
 		}
 	}
-	counted := fmt.Sprintf("%d of %d voters answer", p.Answer, p.Voters)
-	p.Lost = 2*p.Answer <= p.Voters
+	counted := fmt.Sprintf("%d of %d voters are reachable", p.Reachable, p.Voters)
+	p.Lost = 2*p.Reachable <= p.Voters
 	switch {
 	case p.Lost:
 		p.Steps = []string{
-			fmt.Sprintf("%s, and a majority is %d: nothing can be written.", counted, p.Voters/2+1),
-			fmt.Sprintf("If enough of %s come back with their directories, start them and do nothing else: then nothing is lost.", strings.Join(silent, ", ")),
+			fmt.Sprintf("%s, but a quorum requires %d. The cluster cannot accept writes.", counted, p.Voters/2+1),
+			fmt.Sprintf("If enough of %s can be restarted with their data directories, restart them. No data is lost, and no other steps are needed.", strings.Join(unreachable, ", ")),
 		}
 	case st.GetHeader().GetLeader().GetNodeId() == "":
 		p.Steps = []string{
-			counted + ", which is a majority, but there is no leader. If that lasts for more than a minute, 'stave cluster status' shows what keeps them from electing one.",
-			"If nothing does, start those that do not answer, with their directories: the removal of a member may have been cut off.",
+			counted + ", which is a quorum, but there is no leader. If this lasts longer than a minute, run 'stave cluster status' to see what prevents an election.",
+			"If it shows no cause, restart the unreachable members with their data directories: a member removal may have been interrupted.",
 		}
-	case len(silent) == 0:
-		p.Steps = []string{counted + ": there is nothing to recover."}
+	case len(unreachable) == 0:
+		p.Steps = []string{counted + ". There is nothing to recover."}
 		return p
 	default:
-		p.Steps = []string{counted + ", which is a majority: nothing is lost. If a member is permanently lost, take its vote and add another node:"}
-		for _, id := range silent {
+		p.Steps = []string{counted + ", which is a quorum, so no data is lost. If a member is permanently lost, remove it and add a new node:"}
+		for _, id := range unreachable {
 			p.Steps = append(p.Steps, "  stave cluster remove "+id)
 		}
 		return p
@@ -106,15 +106,15 @@ func planRecovery(st *pb.StatusResponse) recovery {
 		return p
 	}
 	p.Best = best.GetMember().GetNodeId()
-	p.Missing = "writes that were acknowledged by others and had not reached " + p.Best
+	p.Missing = "writes that other members acknowledged but had not replicated to " + p.Best
 	p.Steps = append(p.Steps,
-		fmt.Sprintf("If that does not help, or they are permanently lost, %s has most of what is left. There may be missing: %s.", p.Best, p.Missing),
-		"  1. Stop every member that is left, so that none goes on alongside the new cluster.",
-		fmt.Sprintf("  2. On the machine of %s, with its --data-dir as DIR: stave snapshot save left.stave --data-dir DIR", p.Best),
-		"  3. Start a new cluster, with empty directories and --await-restore, so that no program writes to it yet.",
-		"  4. With the certificate of one of its nodes in --certs-dir: stave snapshot restore left.stave --yes")
+		fmt.Sprintf("If that does not help, or they are permanently lost, recover from %s, which has the most up-to-date log. It may be missing %s.", p.Best, p.Missing),
+		"  1. Stop all surviving members, so that none keeps running alongside the new cluster.",
+		fmt.Sprintf("  2. On the host of %s, where DIR is its data directory, run: stave snapshot save left.stave --data-dir DIR", p.Best),
+		"  3. Start a new cluster with empty data directories and --await-restore, which keeps clients from writing to it.",
+		"  4. With --certs-dir set to a node certificate of the new cluster, run: stave snapshot restore left.stave --yes")
 	if s := st.GetCluster().GetMemberSettings(); s.GetVoters() > 0 {
-		p.Steps = append(p.Steps, fmt.Sprintf("  5. stave cluster settings --voters %d --remove-after %s", s.GetVoters(), removeAfter(s)))
+		p.Steps = append(p.Steps, fmt.Sprintf("  5. Run: stave cluster settings --voters %d --remove-after %s", s.GetVoters(), removeAfter(s)))
 	}
 	return p
 }

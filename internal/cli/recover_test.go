@@ -7,8 +7,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// A new cluster is suggested only if nothing else helps, and from the log that would have won an
-// election.
+// The plan suggests a new cluster only as a last resort, and builds it from the log that would have
+// won an election.
 func TestPlanRecovery(t *testing.T) {
 	const voter, nonVoter = pb.MemberRole_MEMBER_ROLE_VOTER, pb.MemberRole_MEMBER_ROLE_NON_VOTER
 	member := func(id string, role pb.MemberRole, log ...uint64) *pb.MemberStatus {
@@ -27,14 +27,14 @@ func TestPlanRecovery(t *testing.T) {
 		lost    bool
 		want    string
 	}{
-		{"all is well", "a", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 9)}, "", false, "nothing to recover"},
+		{"all healthy", "a", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 9)}, "", false, "nothing to recover"},
 		{"one of three", "a", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 9), member("c", voter)}, "", false, "stave cluster remove c"},
-		{"two of three", "", []*pb.MemberStatus{member("a", voter), member("b", voter, 2, 9), member("c", voter)}, "b", true, "If enough of a, c come back"},
-		{"half of four", "", []*pb.MemberStatus{member("a", voter), member("b", voter, 3, 5), member("c", voter, 2, 9), member("d", voter)}, "b", true, "a majority is 3"},
-		{"the same term", "", []*pb.MemberStatus{member("a", voter, 3, 5), member("b", voter, 3, 6), member("c", voter), member("d", voter), member("e", voter)}, "b", true, "On the machine of b"},
-		{"one without a vote has most", "", []*pb.MemberStatus{member("a", voter, 3, 5), member("b", nonVoter, 3, 6), member("c", voter), member("d", voter)}, "b", true, "On the machine of b"},
-		{"no leader", "", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 8), member("c", voter)}, "a", false, "a majority, but there is no leader"},
-		{"nobody", "", []*pb.MemberStatus{member("a", voter), member("b", voter), member("c", voter)}, "", true, "0 of 3 voters answer"},
+		{"two of three", "", []*pb.MemberStatus{member("a", voter), member("b", voter, 2, 9), member("c", voter)}, "b", true, "If enough of a, c can be restarted"},
+		{"half of four", "", []*pb.MemberStatus{member("a", voter), member("b", voter, 3, 5), member("c", voter, 2, 9), member("d", voter)}, "b", true, "a quorum requires 3"},
+		{"the same term", "", []*pb.MemberStatus{member("a", voter, 3, 5), member("b", voter, 3, 6), member("c", voter), member("d", voter), member("e", voter)}, "b", true, "On the host of b"},
+		{"non-voter has the longest log", "", []*pb.MemberStatus{member("a", voter, 3, 5), member("b", nonVoter, 3, 6), member("c", voter), member("d", voter)}, "b", true, "On the host of b"},
+		{"no leader", "", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 8), member("c", voter)}, "a", false, "a quorum, but there is no leader"},
+		{"nobody", "", []*pb.MemberStatus{member("a", voter), member("b", voter), member("c", voter)}, "", true, "0 of 3 voters are reachable"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			p := planRecovery(&pb.StatusResponse{

@@ -15,16 +15,17 @@ import (
 
 func (a *app) routeCommand() *cobra.Command {
 	var r pb.RouteRequest
-	c := a.verb(&cobra.Command{
-		Use: "route DB.T", Short: "Tell the one bucket of a row",
-		Long: `Tell the partition and the bucket that a row belongs to, by the partition's own bucket
-count, and who leads the bucket. With --create a missing partition is created.`,
+	c := a.subcommand(&cobra.Command{
+		Use: "route DB.T", Short: "Show which bucket a row belongs to",
+		Long: `Show the partition and bucket that a row belongs to, and the leader of that bucket. The
+bucket is computed from the partition's own bucket count. Use --create to create the
+partition if it does not exist.`,
 		Example: `  stave route shop.orders --row '{"a":1,"dt":"2026-11-30"}' --explain`,
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if len(r.Rows) != 1 {
-			return usagef("--row is given %d times, want one row, as a JSON object of its columns; POST /v1/tables/%s:route takes many", len(r.Rows), args[0])
+			return usagef("--row must be specified exactly once, got %d; to route several rows, use POST /v1/tables/%s:route", len(r.Rows), args[0])
 		}
-		r.Consistency, r.Table = a.read(), args[0]
+		r.Consistency, r.Table = a.readConsistency(), args[0]
 		v, err := s.route(ctx, &r)
 		if err != nil {
 			return err
@@ -38,9 +39,9 @@ count, and who leads the bucket. With --create a missing partition is created.`,
 			x.GetKey(), oneLine(strings.Join(x.GetKeyColumns(), ", ")), x.GetFormat(), x.GetFunction(), x.GetHash(),
 			magnitude(x.GetHash()), route.GetBucketCount(), route.GetBucket(), x.GetBucketCountSource()))
 	})
-	c.Flags().StringArrayVar(&r.Rows, "row", nil, `the row as a JSON object, such as '{"a":1,"dt":"2026-11-30"}'; columns that are no key may be left out`)
+	c.Flags().StringArrayVar(&r.Rows, "row", nil, `row as a JSON object, such as '{"a":1,"dt":"2026-11-30"}'; non-key columns can be omitted`)
 	c.Flags().BoolVar(&r.CreatePartitions, "create", false, "create the partition if it does not exist")
-	c.Flags().BoolVar(&r.Explain, "explain", false, "show the encoded key, the function and where the count comes from")
+	c.Flags().BoolVar(&r.Explain, "explain", false, "show the encoded key, the hash function and the source of the bucket count")
 	return c
 }
 
@@ -60,7 +61,7 @@ func (s *connection) route(ctx context.Context, req *pb.RouteRequest) (*pb.Route
 		return nil, err
 	}
 	if len(res.GetOutcomes()) != 1 {
-		return nil, fmt.Errorf("%d outcomes for one row", len(res.GetOutcomes()))
+		return nil, fmt.Errorf("expected 1 outcome in the response, got %d", len(res.GetOutcomes()))
 	}
 	if e := res.GetOutcomes()[0].GetError(); e != nil {
 		err := api.ErrorFromProto(&pb.Error{Name: e.GetCode(), Message: e.GetMessage()})
@@ -68,7 +69,7 @@ func (s *connection) route(ctx context.Context, req *pb.RouteRequest) (*pb.Route
 		case isCode(err, catalog.ErrInvalidArgument):
 			return nil, usagef("--row: %s", e.GetMessage())
 		case isCode(err, catalog.ErrPartitionNotExists) && !req.GetCreatePartitions():
-			return nil, &catalog.Error{Code: catalog.ErrPartitionNotExists, Message: e.GetMessage() + "; --create creates it"}
+			return nil, &catalog.Error{Code: catalog.ErrPartitionNotExists, Message: e.GetMessage() + "; use --create to create it"}
 		}
 		return nil, err
 	}

@@ -33,7 +33,7 @@ type serverFlags struct {
 func (a *app) serverCommand() *cobra.Command {
 	var f serverFlags
 	c := &cobra.Command{
-		Use: "server", Short: "Run one node",
+		Use: "server", Short: "Run a cluster node",
 		Long: `Run one node of a cluster. Every flag can also be set with an environment variable
 (STAVE_RAFT_ADDR for --raft-addr) or in the TOML file given by --config (raft_addr).
 Flags take precedence over environment variables, which take precedence over the file.
@@ -82,7 +82,7 @@ func (a *app) runServer(ctx context.Context, cfg stave.Config) error {
 	}
 	s, err := start(ctx, cfg)
 	if err != nil {
-		return ended(ctx, &localError{configerr.Rename(err, serverFlagNames)})
+		return ignoreInterrupt(ctx, &localError{configerr.Rename(err, serverFlagNames)})
 	}
 	if s.ReadyExceptPeers(ctx) == nil {
 		if err := a.notify("READY=1"); err != nil {
@@ -92,7 +92,7 @@ func (a *app) runServer(ctx context.Context, cfg stave.Config) error {
 	return errors.Join(waitFor(ctx, s), s.Close())
 }
 
-// waitFor returns nil when ctx is done, or the error that has stopped a node.
+// waitFor blocks until ctx is done or the node stops. If the node stopped, it returns the cause.
 func waitFor(ctx context.Context, s *stave.Server) error {
 	select {
 	case <-ctx.Done():
@@ -100,7 +100,7 @@ func waitFor(ctx context.Context, s *stave.Server) error {
 	case <-s.Done():
 	}
 	if n := s.Node(); n != nil && errors.Is(s.Err(), n.Err()) { // the node has logged it
-		return &saidError{fmt.Errorf("node stopped: %w", s.Err()), exitRefused}
+		return &reportedError{fmt.Errorf("node stopped: %w", s.Err()), exitFailure}
 	}
 	return &localError{configerr.Rename(s.Err(), serverFlagNames)}
 }
@@ -116,7 +116,7 @@ var serverFlagNames = map[configerr.Field]string{
 	"MaxInFlight": "--max-in-flight",
 }
 
-// notify reports a change to the service manager, as sd_notify(3) does, if there is one.
+// notify sends a state change to the service manager, if there is one. See sd_notify(3).
 func (a *app) notify(state string) error {
 	socket, ok := a.env("NOTIFY_SOCKET")
 	if !ok || socket == "" {
@@ -144,7 +144,7 @@ func (f *serverFlags) define(s *pflag.FlagSet) {
 	f.certs.define(s)
 	f.backup.define(s)
 	s.BoolVar(&r.Insecure, "insecure", false, "accept remote connections without TLS; anyone who can connect can read, change and delete all data")
-	s.StringSliceVar(&f.cluster, "initial-cluster", nil, "initial cluster members and their raft addresses for bootstrapping, as ID=HOST:PORT,...")
+	s.StringSliceVar(&f.cluster, "initial-cluster", nil, "initial cluster members and their Raft addresses for bootstrapping, as ID=HOST:PORT,...")
 	s.StringSliceVar(&r.Join, "join", nil, "API addresses (HOST:PORT,...) of an existing cluster to join, instead of --initial-cluster; a new node adds itself and becomes a voter after it has been ready for 10s")
 	s.BoolVar(&r.NonVoter, "non-voter", false, "with --join, remain a non-voting member that serves reads and does not participate in elections")
 	s.DurationVar(&r.HeartbeatTimeout, "heartbeat-timeout", 0, "time to wait for the leader or for votes, and before a leader without a quorum steps down (0 defaults to 500ms)")
@@ -161,7 +161,8 @@ func (f *serverFlags) define(s *pflag.FlagSet) {
 	s.BoolVar(&f.pprof, "pprof", false, "enable runtime profiling data at /debug/pprof on the HTTP port")
 }
 
-// nodeConfig checks the flags and reports all problems at once.
+// nodeConfig validates the flags and converts them to a stave.Config. It reports all problems in
+// one error.
 func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 	var errs []error
 	fail := func(err error) { errs = append(errs, err) }
@@ -171,11 +172,11 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 		{"--id", cfg.ID}, {"--data-dir", cfg.Dir}, {"--raft-addr", cfg.RaftAddr}, {"--api-addr", cfg.APIAddr}, {"--http-addr", cfg.HTTPAddr},
 	} {
 		if r.value == "" {
-			fail(fmt.Errorf("%s is not set", r.flag))
+			fail(fmt.Errorf("%s is required", r.flag))
 		}
 	}
 	if len(errs) > 0 {
-		return cfg, firstUsage(errors.Join(errs...))
+		return cfg, asUsageError(errors.Join(errs...))
 	}
 	err := inherit(&cfg)
 	if err != nil {
@@ -201,7 +202,7 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 		cfg.PProf = profiles()
 	}
 	fail(configerr.Rename(cfg.Validate(), serverFlagNames))
-	return cfg, firstUsage(errors.Join(errs...))
+	return cfg, asUsageError(errors.Join(errs...))
 }
 
 func profiles() http.Handler {
@@ -220,10 +221,10 @@ func parseMembers(list []string) (map[string]string, error) {
 	for _, m := range list {
 		id, addr, ok := strings.Cut(strings.TrimSpace(m), "=")
 		if !ok || id == "" || addr == "" {
-			return nil, fmt.Errorf("--initial-cluster: %q is not ID=HOST:PORT", m)
+			return nil, fmt.Errorf("invalid --initial-cluster entry %q: expected ID=HOST:PORT", m)
 		}
 		if _, twice := out[id]; twice {
-			return nil, fmt.Errorf("--initial-cluster: node %s is there twice", id)
+			return nil, fmt.Errorf("--initial-cluster lists node %s more than once", id)
 		}
 		out[id] = addr
 	}

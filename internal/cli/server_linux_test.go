@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// A full and a read-only file system lead to different errors at the start.
+// A full file system and a read-only file system cause different startup errors.
 func TestServer_BadFileSystem(t *testing.T) {
 	for _, c := range []struct{ name, options, want string }{
 		{"full", "size=4k,nr_inodes=3", "no space is left for data directory "},
@@ -16,7 +16,7 @@ func TestServer_BadFileSystem(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			dir := t.TempDir()
 			if err := syscall.Mount("none", dir, "tmpfs", 0, strings.TrimSuffix(c.options, "ro")); err != nil {
-				t.Skipf("this user may not mount a file system to try it on: %v", err)
+				t.Skipf("cannot mount a test file system: %v", err)
 			}
 			defer func() {
 				if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
@@ -25,10 +25,10 @@ func TestServer_BadFileSystem(t *testing.T) {
 			}()
 			if c.options == "ro" {
 				if err := syscall.Mount("none", dir, "tmpfs", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
-					t.Skipf("this user may not make a file system read-only: %v", err)
+					t.Skipf("cannot remount the file system read-only: %v", err)
 				}
 			}
-			runner{}.fails(t, exitRefused, []string{"LOCAL", dir, c.want}, oneNode(t, "n1", filepath.Join(dir, "data"))...)
+			runner{}.fails(t, exitFailure, []string{"LOCAL", dir, c.want}, oneNode(t, "n1", filepath.Join(dir, "data"))...)
 		})
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/test/testport"
 )
 
-// oneNode returns the command line of a cluster of one node in dir. id may differ from the id in
+// oneNode returns the command line for a single-node cluster in dir. id may differ from the ID in
 // the initial cluster.
 func oneNode(t *testing.T, id, dir string) []string {
 	t.Helper()
@@ -32,17 +32,17 @@ func flagOf(args []string, name string) string {
 	return ""
 }
 
-// serve runs a server until the test calls stop, which checks that it ends without an error.
+// serve runs a server until the test calls stop, which checks that it exits without an error.
 func serve(t *testing.T, args []string) (r runner, stop func()) {
 	t.Helper()
 	b := runner{}.background(t, args...)
 	r = runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	await(t, "the server", func() (bool, string) {
 		o := r.run(t.Context(), "database", "list", "--timeout", "1s")
-		return o.code == exitDone, o.errs + b.errs.String()
+		return o.code == exitOK, o.errs + b.errs.String()
 	})
 	return r, func() {
-		if code := b.end(t); code != exitDone {
+		if code := b.end(t); code != exitOK {
 			t.Errorf("interrupted server: exit code %d: %s", code, b.errs.String())
 		}
 	}
@@ -56,10 +56,10 @@ func TestServer_Directory(t *testing.T) {
 	args := oneNode(t, "n1", dir)
 	r, stop := serve(t, args)
 	r.must(t, "database", "create", "shop")
-	runner{}.fails(t, exitRefused, []string{"LOCAL", dir, "stop it, or change --data-dir"}, oneNode(t, "n1", dir)...)
+	runner{}.fails(t, exitFailure, []string{"LOCAL", dir, "stop it, or change --data-dir"}, oneNode(t, "n1", dir)...)
 	stop()
 
-	runner{}.fails(t, exitRefused, []string{dir + " belongs to node n1, not to n2"}, oneNode(t, "n2", dir)...)
+	runner{}.fails(t, exitFailure, []string{dir + " belongs to node n1, not to n2"}, oneNode(t, "n2", dir)...)
 
 	r, stop = serve(t, args)
 	if got := r.must(t, "database", "list"); !strings.Contains(got, "shop") {
@@ -70,10 +70,10 @@ func TestServer_Directory(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "identity.json"), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	runner{}.fails(t, exitRefused, []string{"identity.json", "corrupt"}, args...)
+	runner{}.fails(t, exitFailure, []string{"identity.json", "corrupt"}, args...)
 }
 
-// If a port is in use, the error names the flag that sets it.
+// If a port is in use, the error identifies the flag that sets it.
 func TestServer_PortInUse(t *testing.T) {
 	for _, flag := range []string{"--raft-addr", "--api-addr", "--http-addr"} {
 		t.Run(flag, func(t *testing.T) {
@@ -83,12 +83,13 @@ func TestServer_PortInUse(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer l.Close()
-			runner{}.fails(t, exitRefused, []string{"LOCAL", "port " + flagOf(args, flag) + " is in use", flag}, args...)
+			runner{}.fails(t, exitFailure, []string{"LOCAL", "port " + flagOf(args, flag) + " is in use", flag}, args...)
 		})
 	}
 }
 
-// A data directory that cannot be created or written is refused with one sentence that names it.
+// A data directory that cannot be created or written is rejected with a one-line error that
+// includes its path.
 func TestServer_BadDirectory(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -97,10 +98,10 @@ func TestServer_BadDirectory(t *testing.T) {
 	for _, c := range []struct{ name, dir, want string }{
 		{"a file", file, "cannot be created; change --data-dir"},
 		{"below a file", filepath.Join(file, "data"), "cannot be created"},
-		{"where nothing can be made", "/dev/null/stave", "cannot be created"},
+		{"below a device", "/dev/null/stave", "cannot be created"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			runner{}.fails(t, exitRefused, []string{"LOCAL", c.dir, c.want}, oneNode(t, "n1", c.dir)...)
+			runner{}.fails(t, exitFailure, []string{"LOCAL", c.dir, c.want}, oneNode(t, "n1", c.dir)...)
 		})
 	}
 }
@@ -114,7 +115,7 @@ func TestServer_FatalErrorAsJSON(t *testing.T) {
 	for _, args := range [][]string{oneNode(t, "n1", dir), {"server", "--id", "n1"}} {
 		o := runner{}.run(t.Context(), append(args, "--log-format", "json")...)
 		var line struct{ Level, Msg, Code string }
-		if err := json.Unmarshal([]byte(o.errs), &line); err != nil || line.Level != "ERROR" || line.Msg == "" || line.Code == "" || o.code == exitDone {
+		if err := json.Unmarshal([]byte(o.errs), &line); err != nil || line.Level != "ERROR" || line.Msg == "" || line.Code == "" || o.code == exitOK {
 			t.Errorf("exit code %d, want one line of JSON: %v: %s", o.code, err, o.errs)
 		}
 	}

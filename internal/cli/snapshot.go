@@ -17,14 +17,14 @@ import (
 	"github.com/stavedb/stave/snapshots"
 )
 
-// snapshotChunk is how many bytes of a file are sent in one message.
+// snapshotChunk is the number of bytes of a snapshot file sent per message.
 const snapshotChunk = 256 << 10
 
 func (a *app) snapshotCommand() *cobra.Command {
-	return noun("snapshot", "Save, check and restore the whole state",
+	return commandGroup("snapshot", "Save, verify and restore cluster snapshots",
 		a.snapshotSave(),
-		a.snapshotCheck("inspect FILE", "Show the header of a snapshot file, without a cluster", snapshots.Inspect),
-		a.snapshotCheck("verify FILE", "Check every byte and invariant of a snapshot file, without a cluster", func(r io.Reader) (snapshots.Header, error) {
+		a.snapshotCheck("inspect FILE", "Show the header of a snapshot file (offline)", snapshots.Inspect),
+		a.snapshotCheck("verify FILE", "Verify the integrity and invariants of a snapshot file (offline)", func(r io.Reader) (snapshots.Header, error) {
 			return snapshots.Verify(r, catalog.CurrentLevel)
 		}),
 		a.snapshotRestore(),
@@ -34,39 +34,41 @@ func (a *app) snapshotCommand() *cobra.Command {
 func (a *app) snapshotSave() *cobra.Command {
 	var dir string
 	c := &cobra.Command{
-		Use: "save FILE", Short: "Write a snapshot of the whole state to a file",
-		Long: `Write a snapshot of the whole state to a file, whole or not at all, or to standard
-output for -. It holds everything that was acknowledged before. A file of that name is
-replaced once the new one is whole.
+		Use: "save FILE", Short: "Save a snapshot of the cluster state to a file",
+		Long: `Save a snapshot of the cluster state to FILE, or to standard output if FILE is -. The
+snapshot includes every write that was acknowledged before the command started. An existing
+file is replaced atomically once the snapshot is complete.
 
-Where a majority of the voters is permanently lost, --data-dir writes what the directory of
-a stopped node holds, its whole log included, and leaves the directory as it is. A copy of
-that is made alongside FILE meanwhile. Of several directories take the one whose log has the
-highest term, and among those the highest index. If a node cannot be stopped for that,
---consistency at-least:REV with its address alone as --endpoints writes what it has applied.`,
+If the cluster has permanently lost its quorum, use --data-dir to save the state from the
+data directory of a stopped node, including its entire log. The directory is not modified;
+a temporary copy is created next to FILE. If several directories are available, choose the
+one whose log has the highest term, and then the highest index.
+
+If the node cannot be stopped, set --endpoints to that node only and use --consistency
+at-least:REV to save the state that it has applied.`,
 		Example: "  stave snapshot save backup.stave\n  stave snapshot save left.stave --data-dir /var/lib/stave",
 		RunE: func(c *cobra.Command, args []string) error {
 			if c.Flags().Changed("data-dir") {
 				if args[0] == "-" {
-					return usagef("--data-dir makes a copy alongside the snapshot: name a file instead of -")
+					return usagef("--data-dir cannot be used with standard output, because it creates a temporary copy next to the snapshot: specify a file")
 				}
 				return a.saveDirectory(c.Context(), args[0], dir)
 			}
 			write := func(f func(io.Writer) error) error { return writeFile(args[0], f) }
 			if args[0] == "-" {
-				if terminal(a.out) {
-					return usagef("a snapshot is binary and does not go to a terminal: name a file, or send the output to one")
+				if isTerminal(a.out) {
+					return usagef("cannot write a binary snapshot to a terminal: specify a file or redirect the output")
 				}
 				write = a.writeOut
 			}
 			var first *pb.SnapshotChunk
 			err := a.stream(c.Context(), func(ctx context.Context, s *connection) error {
 				err := write(func(w io.Writer) (err error) {
-					first, err = s.saveSnapshot(ctx, a.read(), w)
+					first, err = s.saveSnapshot(ctx, a.readConsistency(), w)
 					return err
 				})
 				if err != nil && exitCode(err) == exitUnavailable {
-					return s.withoutMajority(ctx, err, args[0])
+					return s.withQuorumHint(ctx, err, args[0])
 				}
 				return err
 			})
@@ -76,11 +78,11 @@ highest term, and among those the highest index. If a node cannot be stopped for
 			return a.showSaved(first, err)
 		},
 	}
-	c.Flags().StringVar(&dir, "data-dir", "", "read the data directory of a stopped node instead of asking a cluster")
+	c.Flags().StringVar(&dir, "data-dir", "", "read from the data directory of a stopped node instead of a running cluster")
 	return c
 }
 
-// savedDirectory is the JSON of a snapshot that was saved from a data directory.
+// savedDirectory is the JSON output of 'stave snapshot save --data-dir'.
 type savedDirectory struct {
 	Incarnation incarnation `json:"incarnation"`
 	Revision    uint64      `json:"revision,string"`
@@ -94,16 +96,16 @@ type savedDirectory struct {
 func (a *app) saveDirectory(ctx context.Context, path, dir string) error {
 	scratch := filepath.Dir(path)
 	if at, err := os.Stat(path); err == nil && !at.Mode().IsRegular() {
-		scratch = "" // use the system's directory, because path is a pipe or a device
+		scratch = "" // path is a pipe or a device, so use the system's temporary directory
 	}
 	st, log, err := raftnode.ReplayDir(ctx, dir, scratch)
 	switch {
 	case errors.Is(err, raftnode.ErrDirInUse):
-		return local("%w: stop the node that runs on it, or leave out --data-dir and name the node with --endpoints", err)
+		return local("%w: stop the node, or omit --data-dir and specify the node with --endpoints", err)
 	case err != nil:
 		return local("read data directory: %w", err)
 	case st.Incarnation().IsZero():
-		return local("%s holds no state: the node never took part in a cluster that had a leader", dir)
+		return local("%s contains no state: the node was never part of a cluster with a leader", dir)
 	}
 	if err := writeFile(path, func(w io.Writer) error {
 		return snapshots.Write(w, snapshots.Content{State: st.WithoutRestore()})
@@ -111,7 +113,7 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string) error {
 		return err
 	}
 	if log.Last > log.Snapshot {
-		a.notice("entries %d to %d are from the log alone: the last of them may be writes whose callers got no answer; a new leader would keep them as well", log.Snapshot+1, log.Last)
+		a.notice("entries %d to %d were replayed from the log: the last ones may be unacknowledged writes, which a new leader would also keep", log.Snapshot+1, log.Last)
 	}
 	v := savedDirectory{incarnation(st.Incarnation()), uint64(st.Revision()), log.Term, log.Last, log.Snapshot}
 	g := newGrid("INCARNATION", "REVISION", "LOG TERM", "LOG INDEX", "COMMITTED")
@@ -131,12 +133,12 @@ func (s *connection) saveSnapshot(ctx context.Context, read *pb.Consistency, w i
 		return err
 	})
 	if err == nil && !last {
-		err = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the snapshot's stream ended early"}
+		err = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the snapshot stream ended unexpectedly"}
 	}
 	return first, err
 }
 
-// snapshotHeader is the JSON of a snapshot file's header.
+// snapshotHeader is the JSON output of 'stave snapshot inspect' and 'stave snapshot verify'.
 type snapshotHeader struct {
 	File         string       `json:"file"`
 	Version      uint8        `json:"version"`
@@ -149,26 +151,26 @@ type snapshotHeader struct {
 	Rows         snapshotRows `json:"rows"`
 }
 
-// snapshotRows is the JSON of the row counts of a snapshot file.
+// snapshotRows holds the row counts of a snapshot file.
 type snapshotRows struct {
-	Databases  uint64 `json:"databases,string"`
-	Tables     uint64 `json:"tables,string"`
-	Partitions uint64 `json:"partitions,string"`
-	Servers    uint64 `json:"servers,string"`
-	Members    uint64 `json:"members,string"`
-	Keys       uint64 `json:"keys,string"`
-	Counters   uint64 `json:"counters,string"`
-	Imports    uint64 `json:"imports,string"`
-	Dropped    uint64 `json:"dropped,string"`
-	Rebalances uint64 `json:"rebalances,string"`
-	Clients    uint64 `json:"clients,string"`
-	Results    uint64 `json:"results,string"`
-	Stored     uint64 `json:"storage_records,string"`
-	Principals uint64 `json:"principals,string"`
-	Past       uint64 `json:"past_partitions,string"`
-	Events     uint64 `json:"events,string"`
-	Restores   uint64 `json:"restores,string"`
-	Restored   uint64 `json:"restored,string"`
+	Databases     uint64 `json:"databases,string"`
+	Tables        uint64 `json:"tables,string"`
+	Partitions    uint64 `json:"partitions,string"`
+	Servers       uint64 `json:"servers,string"`
+	Members       uint64 `json:"members,string"`
+	Keys          uint64 `json:"keys,string"`
+	Counters      uint64 `json:"counters,string"`
+	Imports       uint64 `json:"imports,string"`
+	Dropped       uint64 `json:"dropped,string"`
+	Rebalances    uint64 `json:"rebalances,string"`
+	Clients       uint64 `json:"clients,string"`
+	Results       uint64 `json:"results,string"`
+	RemoteStorage uint64 `json:"storage_records,string"`
+	Principals    uint64 `json:"principals,string"`
+	Past          uint64 `json:"past_partitions,string"`
+	Events        uint64 `json:"events,string"`
+	Restores      uint64 `json:"restores,string"`
+	Restored      uint64 `json:"restored,string"`
 }
 
 func (a *app) snapshotCheck(use, short string, check func(io.Reader) (snapshots.Header, error)) *cobra.Command {
@@ -208,7 +210,7 @@ func checkSnapshot(path string, check func(io.Reader) (snapshots.Header, error))
 	if err != nil {
 		return snapshots.Header{}, local("open snapshot: %w", err)
 	}
-	defer f.Close() //nolint:errcheck // only read
+	defer f.Close() //nolint:errcheck // the file is read-only
 	h, err := check(f)
 	switch {
 	case err == nil:

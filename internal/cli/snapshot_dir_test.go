@@ -42,9 +42,9 @@ func fingerprint(t *testing.T, dir string) string {
 	return out.String()
 }
 
-// Only one directory is left of a cluster, and its node does not start. All writes are saved from
-// its log, with and without a snapshot before it, and start a new cluster. The directory is not
-// changed. A directory in use is refused.
+// Only one data directory of a cluster survives, and its node cannot start. All writes are saved
+// from its log, with or without a preceding snapshot, and are restored into a new cluster. The
+// directory is not modified. A directory that is in use is rejected.
 func TestSnapshotSave_DataDir(t *testing.T) {
 	for _, threshold := range []string{"0", "20"} {
 		t.Run("threshold "+threshold, func(t *testing.T) {
@@ -65,7 +65,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 				r.must(t, "kv", "put", "last", "v")
 			}
 			want := r.must(t, "export")
-			runner{}.fails(t, exitRefused, []string{"in use", "stop the node"}, "snapshot", "save", file, "--data-dir", dir)
+			runner{}.fails(t, exitFailure, []string{"in use", "stop the node"}, "snapshot", "save", file, "--data-dir", dir)
 			stop()
 
 			before := fingerprint(t, dir)
@@ -74,7 +74,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 				t.Errorf("the directory was changed:\n%s\nwas\n%s", after, before)
 			}
 			if left, err := os.ReadDir(filepath.Dir(file)); err != nil || len(left) != 1 {
-				t.Errorf("left alongside the file: %v, %v", left, err)
+				t.Errorf("leftover files next to the snapshot: %v, %v", left, err)
 			}
 			if (saved.CommittedIndex > 0) != (threshold != "0") || saved.LogIndex < saved.CommittedIndex || saved.LogTerm == 0 {
 				t.Errorf("saved %+v", saved)
@@ -84,7 +84,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 			end()
 			scratch := t.TempDir()
 			if _, _, err := raftnode.ReplayDir(ended, dir, scratch); !errors.Is(err, context.Canceled) {
-				t.Errorf("ended by its caller: %v", err)
+				t.Errorf("canceled by the caller: %v", err)
 			}
 			if left, err := os.ReadDir(scratch); err != nil || len(left) > 0 {
 				t.Errorf("left behind: %v, %v", left, err)
@@ -98,7 +98,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 			}
 		})
 	}
-	runner{}.fails(t, exitRefused, []string{"is not a node's data directory"}, "snapshot", "save", filepath.Join(t.TempDir(), "f"), "--data-dir", t.TempDir())
+	runner{}.fails(t, exitFailure, []string{"is not a node's data directory"}, "snapshot", "save", filepath.Join(t.TempDir(), "f"), "--data-dir", t.TempDir())
 }
 
 // rowsOf returns an export without its first line, which has the cluster's history.

@@ -19,7 +19,7 @@ import (
 	"github.com/stavedb/stave/snapshots"
 )
 
-// restored is the JSON of a restore.
+// restored is the JSON output of 'stave snapshot restore'.
 type restored struct {
 	Incarnation       incarnation `json:"incarnation"`
 	Revision          uint64      `json:"revision,string"`
@@ -27,7 +27,7 @@ type restored struct {
 	SourceRevision    uint64      `json:"source_revision,string"`
 	SessionGraceMs    int64       `json:"session_grace_ms,string"`
 	ServerGraceMs     int64       `json:"server_grace_ms,string"`
-	// Tokens are the unexpired tokens that the cluster took from the snapshot.
+	// Tokens lists the unexpired tokens that were restored from the snapshot.
 	Tokens []restoredToken `json:"restored_tokens,omitempty"`
 }
 
@@ -64,24 +64,24 @@ func (a *app) snapshotRestore() *cobra.Command {
 	var yes bool
 	var grace *time.Duration
 	c := &cobra.Command{
-		Use: "restore FILE", Short: "Replace the state of the whole cluster by a snapshot",
-		Long: `Replace the state of the whole cluster by a snapshot. A new incarnation begins: every
-watch, cached layout and registered client ends with RESTORED. The file is checked
-here before anything is sent, and by the leader before anything is changed. FILE may be
-the URL of a backup in an object store, as s3://BUCKET/PREFIX/NAME.
+		Use: "restore FILE", Short: "Replace the cluster state with a snapshot",
+		Long: `Replace the state of the entire cluster with a snapshot. The restore starts a new
+incarnation, so all watches, cached layouts and registered clients fail with RESTORED. The
+file is verified locally before it is sent, and again by the leader before anything is
+changed. FILE can also be the URL of a backup, such as s3://BUCKET/PREFIX/NAME.
 
 All sessions and tablet server leases are revoked. No lock or lease is granted during a
 grace period, in which the old ones expire. IDs, revisions and epochs skip ahead, so
 that they do not repeat. See docs/guides/restore.md.
 
-What the cluster holds now is gone afterwards: it asks before it begins, and where
-there is no terminal to ask at it needs --yes.`,
+The current state of the cluster is lost. The command prompts for confirmation, and
+requires --yes if standard input is not a terminal.`,
 		Example: "  stave snapshot save before.stave && stave snapshot restore backup.stave --yes",
 		RunE: func(c *cobra.Command, args []string) error {
 			var graceMs *uint32
 			if grace != nil {
 				if *grace < 0 || grace.Milliseconds() > int64(catalog.ClientTTL) {
-					return usagef("--grace-period %s: want 0 to 1h", grace)
+					return usagef("invalid --grace-period %s: must be between 0 and 1h", grace)
 				}
 				ms := uint32(grace.Milliseconds())
 				graceMs = &ms
@@ -89,12 +89,13 @@ there is no terminal to ask at it needs --yes.`,
 			return withSnapshot(c.Context(), args[0], func(path string) error { return a.restoreFile(c.Context(), args[0], path, yes, graceMs) })
 		},
 	}
-	c.Flags().BoolVar(&yes, "yes", false, "do not ask")
-	optional(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0, "grant no lock or lease for this long; default: computed from their TTLs")
+	c.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
+	optional(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0, "time during which no locks or leases are granted (default: computed from their TTLs)")
 	return c
 }
 
-// restoreFile checks and restores the snapshot with a name, whose file is at path.
+// restoreFile verifies and restores the snapshot file at path. name identifies the snapshot in the
+// confirmation prompt.
 func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, graceMs *uint32) error {
 	var hasPrincipals bool
 	var tokens []restoredToken
@@ -109,16 +110,16 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 	if err != nil {
 		return err
 	}
-	question := fmt.Sprintf("Replace the state of the whole cluster by %s (incarnation %s, revision %d: %d databases, %d tables, %d keys)?",
+	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: %d databases, %d tables, %d keys)?",
 		name, source.Incarnation, source.Revision, source.Rows.Databases, source.Rows.Tables, source.Rows.Keys)
 	if err := a.confirm(yes, question); err != nil {
 		return err
 	}
 	return a.stream(ctx, func(ctx context.Context, s *connection) error {
-		patience, cancel := a.bound(ctx)
+		retryCtx, cancel := a.withTimeout(ctx)
 		defer cancel()
-		restoresAccess := hasPrincipals && !s.hasAccessList(patience)
-		r, err := s.restoreSnapshot(ctx, patience, path, graceMs)
+		restoresAccess := hasPrincipals && !s.hasAccessList(retryCtx)
+		r, err := s.restoreSnapshot(ctx, retryCtx, path, graceMs)
 		if err != nil {
 			return err
 		}
@@ -143,44 +144,44 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 	})
 }
 
-// confirm asks at the terminal before a change that cannot be undone, unless --yes is set.
+// confirm prompts for confirmation of an irreversible change, unless yes is set.
 func (a *app) confirm(yes bool, question string) error {
 	if yes {
 		return nil
 	}
-	if !a.asks() {
-		return usagef("%s There is no terminal to ask at: confirm with --yes", question)
+	if !a.interactive() {
+		return usagef("%s Cannot prompt because standard input is not a terminal: confirm with --yes", question)
 	}
-	if _, err := fmt.Fprintf(a.errs, "%s Type yes to go on: ", question); err != nil {
-		return local("ask: %w", err)
+	if _, err := fmt.Fprintf(a.errs, "%s Type yes to continue: ", question); err != nil {
+		return local("write prompt: %w", err)
 	}
 	answer, err := bufio.NewReader(a.in).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
-		return local("read the answer: %w", err)
+		return local("read confirmation: %w", err)
 	}
 	if strings.TrimSpace(answer) != "yes" {
-		return local("not confirmed, nothing was changed")
+		return local("not confirmed; nothing was changed")
 	}
 	return nil
 }
 
-// asks reports whether the input is a terminal.
-func (a *app) asks() bool {
+// interactive reports whether standard input is a terminal.
+func (a *app) interactive() bool {
 	f, ok := a.in.(*os.File)
 	return a.atTerminal || ok && term.IsTerminal(int(f.Fd()))
 }
 
-// restoreSnapshot sends a file to the leader. NOT_LEADER says that nothing was restored: it then
-// tries again until patience ends. After any other error the file is not sent again, because the
-// cluster cannot recognize a repeated restore.
-func (s *connection) restoreSnapshot(ctx, patience context.Context, path string, graceMs *uint32) (*pb.SnapshotRestoreResponse, error) {
+// restoreSnapshot sends a snapshot file to the leader. NOT_LEADER guarantees that nothing was
+// restored, so it retries that error until retryCtx is done. It does not retry other errors,
+// because the cluster cannot detect a duplicate restore.
+func (s *connection) restoreSnapshot(ctx, retryCtx context.Context, path string, graceMs *uint32) (*pb.SnapshotRestoreResponse, error) {
 	for {
 		r, err := sendSnapshot(ctx, s.cluster, path, graceMs)
-		if err = fault(err); !errors.Is(err, catalog.ErrNotLeader) {
+		if err = apiError(err); !errors.Is(err, catalog.ErrNotLeader) {
 			return r, err
 		}
 		select {
-		case <-patience.Done():
+		case <-retryCtx.Done():
 			return nil, err
 		case <-time.After(restorePause):
 		}
@@ -190,19 +191,19 @@ func (s *connection) restoreSnapshot(ctx, patience context.Context, path string,
 // restorePause is the pause before the next attempt to find a leader.
 const restorePause = 100 * time.Millisecond
 
-// restoreOutcome returns the error of a restore. If the connection broke, the restore may have
-// taken place only if the whole file was sent.
+// restoreOutcome classifies the error of a restore. If the connection was lost, the restore can
+// have taken effect only if the whole file was sent.
 func restoreOutcome(err error, whole bool) error {
-	err = fault(err)
+	err = apiError(err)
 	rpc := (*api.RPCError)(nil)
 	switch {
 	case errors.Is(err, catalog.ErrOutcomeUnknown), whole && errors.As(err, &rpc):
 		return &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the restore was not confirmed: " + err.Error() +
-			"; if it took place, 'stave cluster status' shows another incarnation"}
+			"; if it took effect, 'stave cluster status' shows a new incarnation"}
 	case !errors.As(err, &rpc):
 		return err
 	}
-	return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the connection broke while the snapshot was sent, nothing was changed: " + rpc.Message}
+	return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the connection was lost while sending the snapshot; nothing was changed: " + rpc.Message}
 }
 
 func sendSnapshot(ctx context.Context, c pb.ClusterClient, path string, graceMs *uint32) (*pb.SnapshotRestoreResponse, error) {
@@ -210,7 +211,7 @@ func sendSnapshot(ctx context.Context, c pb.ClusterClient, path string, graceMs 
 	if err != nil {
 		return nil, local("open snapshot: %w", err)
 	}
-	defer f.Close() //nolint:errcheck // only read
+	defer f.Close() //nolint:errcheck // the file is read-only
 	stream, err := c.SnapshotRestore(ctx)
 	if err != nil {
 		return nil, restoreOutcome(err, false)

@@ -15,7 +15,7 @@ func TestSnapshotRestore_GracePeriod(t *testing.T) {
 	if got := decode[restored](t, r.must(t, "snapshot", "restore", file, "--yes", "-o", "json")); got.ServerGraceMs == 0 || got.SessionGraceMs != 0 {
 		t.Errorf("%+v, want a grace period for tablet servers only", got)
 	}
-	r.fails(t, exitRefused, []string{"GRACE_PERIOD", "retry in"}, register...)
+	r.fails(t, exitFailure, []string{"GRACE_PERIOD", "retry in"}, register...)
 	r.fails(t, exitUsage, []string{"--grace-period 2h"}, "snapshot", "restore", file, "--yes", "--grace-period", "2h")
 	r.must(t, "snapshot", "restore", file, "--yes", "--grace-period", "0s")
 	r.must(t, register...)

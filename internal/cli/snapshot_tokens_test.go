@@ -15,15 +15,15 @@ func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
 	start := func(flags ...string) runner {
 		args := append(oneNode(t, "n1", filepath.Join(t.TempDir(), "data")), "--certs-dir", cert)
 		runner{}.background(t, append(args, flags...)...)
-		return runner{endpoints: []string{flagOf(args, "--api-addr")}}.certified(cert)
+		return runner{endpoints: []string{flagOf(args, "--api-addr")}}.withCerts(cert)
 	}
 	old, fresh := start(), start("--await-restore")
 	old.must(t, "access", "grant", "alice", "operator", "--timeout", "1m")
-	token := decode[madeToken](t, old.must(t, "access", "token", "alice", "-o", "json"))
+	token := decode[issuedToken](t, old.must(t, "access", "token", "alice", "-o", "json"))
 	old.must(t, "snapshot", "save", file)
 	for _, listed := range []bool{true, false} { // the second restore keeps the cluster's access list
 		o := fresh.run(t.Context(), "snapshot", "restore", file, "--yes", "--timeout", "1m")
-		if o.code != exitDone || strings.Contains(o.errs, "stave access revoke alice --token "+token.ID) != listed {
+		if o.code != exitOK || strings.Contains(o.errs, "stave access revoke alice --token "+token.ID) != listed {
 			t.Errorf("exit code %d, output %q; want token listed: %v", o.code, o.errs, listed)
 		}
 	}

@@ -14,13 +14,14 @@ import (
 	"github.com/stavedb/stave/test/testport"
 )
 
-// probe returns the status and text of a path on a node's HTTP port; 0 if there is no answer.
+// probe requests a path on a node's HTTP port and returns the status and body. The status is 0 if
+// there is no response.
 func probe(addr, path string) (int, string) {
 	resp, err := http.Get("http://" + addr + path) //nolint:noctx // a server of this test
 	if err != nil {
 		return 0, err.Error()
 	}
-	defer resp.Body.Close() //nolint:errcheck // only read
+	defer resp.Body.Close() //nolint:errcheck // the file is read-only
 	text, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return 0, err.Error()
@@ -65,7 +66,7 @@ func TestServer_Notifies(t *testing.T) {
 	manager, l := serviceManager(t)
 	second := oneNode(t, "n2", t.TempDir())
 	b := manager.background(t, append(second, "--initial-cluster", flagOf(first, "--initial-cluster"))...)
-	await(t, "the question to be added", func() (bool, string) {
+	await(t, "the node to wait to be added", func() (bool, string) {
 		_, text := probe(flagOf(second, "--http-addr"), "/readyz")
 		return strings.Contains(text, "stave cluster add"), text
 	})
@@ -76,11 +77,11 @@ func TestServer_Notifies(t *testing.T) {
 	if got := notified(t, l, time.Minute); got != "READY=1" {
 		t.Errorf("%q after it was added: %s", got, b.errs.String())
 	}
-	if code := b.end(t); code != exitDone {
+	if code := b.end(t); code != exitOK {
 		t.Errorf("exit code %d: %s", code, b.errs.String())
 	}
 	if got := notified(t, l, time.Millisecond); got != "" {
-		t.Errorf("%q as well", got)
+		t.Errorf("unexpected second notification %q", got)
 	}
 	stop()
 }
@@ -125,7 +126,7 @@ func TestServer_StartedOneByOne(t *testing.T) {
 			t.Errorf("an unknown exclusion: %d %s", code, text)
 		}
 		for _, b := range nodes {
-			if code := b.end(t); code != exitDone {
+			if code := b.end(t); code != exitOK {
 				t.Errorf("exit code %d: %s", code, b.errs.String())
 			}
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 func (a *app) tableCommand() *cobra.Command {
-	return noun("table", "Create, show, rescale and drop tables",
+	return commandGroup("table", "Manage tables",
 		a.tableCreate(), a.tableList(), a.tableGet(), a.tableAlter(), a.tableRescale(), a.tableDrop())
 }
 
@@ -44,7 +44,7 @@ func (a *app) describeTable(r *pb.TableResponse, err error) error {
 	t := r.GetTable()
 	g := newGrid()
 	g.add("table", t.GetPath())
-	g.add("table id", t.GetTableId())
+	g.add("table ID", t.GetTableId())
 	g.add("bucket count", t.GetBucketCount())
 	g.add("layout epoch", t.GetLayoutEpoch())
 	g.add("legacy count", orDash(t.LegacyCount))
@@ -75,15 +75,15 @@ func (a *app) describeTable(r *pb.TableResponse, err error) error {
 func (a *app) tableCreate() *cobra.Command {
 	var r pb.CreateTableRequest
 	var replication *int32
-	c := a.verb(&cobra.Command{
+	c := a.subcommand(&cobra.Command{
 		Use: "create DB.T", Short: "Create a table",
-		Long: `Create a table at layout epoch 0. Properties that begin with "table." are Stave's,
-all others are kept as custom properties.`,
+		Long: `Create a table at layout epoch 0. Properties that start with "table." are interpreted by
+Stave. All others are stored as custom properties.`,
 		Example: `  stave table create shop.orders --column 'id INT' --column 'dt STRING' \
     --primary-key id,dt --partition-key dt --bucket-key id --buckets 4`,
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if len(r.Columns) == 0 {
-			return usagef("a table wants at least one --column 'NAME TYPE'")
+			return usagef("at least one --column 'NAME TYPE' is required")
 		}
 		r.Table, r.Properties = args[0], map[string]string{}
 		for k, v := range r.CustomProperties {
@@ -94,34 +94,34 @@ all others are kept as custom properties.`,
 		}
 		if replication != nil {
 			if _, ok := r.Properties[catalog.PropReplication]; ok {
-				return usagef("--replication-factor and --property %s exclude each other", catalog.PropReplication)
+				return usagef("--replication-factor cannot be combined with --property %s", catalog.PropReplication)
 			}
 			if *replication < 1 { // the request would treat 0 as unset
-				return usagef("--replication-factor must be at least 1, but is %d", *replication)
+				return usagef("invalid --replication-factor %d: must be at least 1", *replication)
 			}
 			r.ReplicationFactor = *replication
 		}
 		return a.showTable(s.catalog.CreateTable(ctx, &r))
 	})
 	f := c.Flags()
-	columnFlag(f, &r.Columns, "column", "'`NAME TYPE` [NOT NULL] [-- COMMENT]'; repeated, in order")
-	f.StringSliceVar(&r.PrimaryKey, "primary-key", nil, "columns of the primary key, comma-separated")
-	f.StringSliceVar(&r.PartitionKeys, "partition-key", nil, "columns that name a partition, comma-separated")
-	f.StringSliceVar(&r.BucketKeys, "bucket-key", nil, "columns that choose a bucket; default: the primary key without partition keys")
-	optional(f, f.Int32Var, &r.Buckets, "buckets", 1, "buckets of the table, or of its next partitions")
-	optional(f, f.Int32Var, &replication, "replication-factor", 1, "replicas of each bucket")
-	propertyFlag(f, &r.CustomProperties, "`KEY=VALUE`; may be repeated")
-	f.StringVar(&r.Comment, "comment", "", "text for people")
-	f.BoolVar(&r.IfNotExists, "if-not-exists", false, "succeed if the table is there")
+	columnFlag(f, &r.Columns, "column", "column definition, as '`NAME TYPE` [NOT NULL] [-- COMMENT]' (repeat for each column, in order)")
+	f.StringSliceVar(&r.PrimaryKey, "primary-key", nil, "comma-separated primary key columns")
+	f.StringSliceVar(&r.PartitionKeys, "partition-key", nil, "comma-separated partition key columns")
+	f.StringSliceVar(&r.BucketKeys, "bucket-key", nil, "comma-separated bucket key columns (default: the primary key without the partition keys)")
+	optional(f, f.Int32Var, &r.Buckets, "buckets", 1, "number of buckets in the table, or in each new partition")
+	optional(f, f.Int32Var, &replication, "replication-factor", 1, "number of replicas per bucket")
+	propertyFlag(f, &r.CustomProperties, "set a property, as `KEY=VALUE` (can be repeated)")
+	f.StringVar(&r.Comment, "comment", "", "free-form description")
+	f.BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the table already exists")
 	return c
 }
 
 func (a *app) tableList() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "list [DB]", Short: "List the tables of a database, or all",
+	return a.subcommand(&cobra.Command{
+		Use: "list [DB]", Short: "List the tables in one database or in all databases",
 		Example: "  stave table list shop",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		req := &pb.ListTablesRequest{Consistency: a.read(), Database: optionalArg(args)}
+		req := &pb.ListTablesRequest{Consistency: a.readConsistency(), Database: optionalArg(args)}
 		list, err := collect[pb.ListTablesResponse](ctx, s, pb.Catalog_ListTables_FullMethodName, req)
 		if err != nil {
 			return err
@@ -131,10 +131,10 @@ func (a *app) tableList() *cobra.Command {
 }
 
 func (a *app) tableGet() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "get DB.T", Short: "Show a table with columns, layout history and properties",
+	return a.subcommand(&cobra.Command{
+		Use: "get DB.T", Short: "Show a table with its columns, layout history and properties",
 		Example: "  stave table get shop.orders",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		return a.describeTable(s.catalog.GetTable(ctx, &pb.GetTableRequest{Consistency: a.read(), Table: args[0]}))
+		return a.describeTable(s.catalog.GetTable(ctx, &pb.GetTableRequest{Consistency: a.readConsistency(), Table: args[0]}))
 	})
 }

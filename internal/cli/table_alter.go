@@ -26,64 +26,64 @@ func replicasText(b *pb.BucketState) string {
 
 func (a *app) tableAlter() *cobra.Command {
 	var r pb.AlterTableRequest
-	c := a.verb(&cobra.Command{
-		Use: "alter DB.T", Short: "Add columns, or change properties and comment",
-		Long: "Add columns at the end of the schema, or change properties and comment; not both in one command.",
+	c := a.subcommand(&cobra.Command{
+		Use: "alter DB.T", Short: "Add columns to a table, or change its properties and comment",
+		Long: "Append columns to the schema of a table, or change its properties and comment. The two kinds\nof change cannot be combined in one command.",
 		Example: `  stave table alter shop.orders --add-column 'note STRING'
   stave table alter shop.orders --property owner=web --reset tier`,
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if len(r.AddColumns)+len(r.Set)+len(r.Reset_) == 0 && r.Comment == nil {
-			return usagef("nothing to change: want --add-column, --property, --reset or --comment")
+			return usagef("nothing to change: specify --add-column, --property, --reset or --comment")
 		}
 		r.Table = args[0]
 		return a.showTable(s.catalog.AlterTable(ctx, &r))
 	})
 	f := c.Flags()
-	columnFlag(f, &r.AddColumns, "add-column", "'`NAME TYPE` [-- COMMENT]'; may be repeated")
-	propertyFlag(f, &r.Set, "`KEY=VALUE` to set; may be repeated")
-	f.StringArrayVar(&r.Reset_, "reset", nil, "KEY to remove; may be repeated")
+	columnFlag(f, &r.AddColumns, "add-column", "column to append, as '`NAME TYPE` [-- COMMENT]' (can be repeated)")
+	propertyFlag(f, &r.Set, "set a property, as `KEY=VALUE` (can be repeated)")
+	f.StringArrayVar(&r.Reset_, "reset", nil, "remove the property with this `KEY` (can be repeated)")
 	optional(f, f.StringVar, &r.Comment, "comment", "", "new comment")
-	f.BoolVar(&r.IfExists, "if-exists", false, "succeed if the table is not there")
-	optional(f, f.Uint64Var, &r.ExpectedRevision, "expect-revision", 0, "refuse unless the table is at this revision")
+	f.BoolVar(&r.IfExists, "if-exists", false, "do not fail if the table does not exist")
+	optional(f, f.Uint64Var, &r.ExpectedRevision, "expect-revision", 0, "fail unless the table is at this revision")
 	return c
 }
 
 func (a *app) tableRescale() *cobra.Command {
 	var r pb.RescaleTableRequest
 	var buckets *int32
-	c := a.verb(&cobra.Command{
-		Use: "rescale DB.T --buckets N", Short: "Set the bucket count of partitions created from now on",
-		Long: `Set the bucket count of partitions created from now on and raise the layout epoch by
-one, in one atomic command. Existing partitions keep their count, legacy ones the
-count the table had before its first rescale. The current count changes nothing.
+	c := a.subcommand(&cobra.Command{
+		Use: "rescale DB.T --buckets N", Short: "Change the bucket count for new partitions",
+		Long: `Atomically set the bucket count for new partitions and increment the layout epoch. Existing
+partitions keep their bucket count. Legacy partitions keep the count that the table had
+before its first rescale. Rescaling to the current count has no effect.
 
-The lake table of a table with a bucket key that is tiered to Paimon must be told
-first; --no-propagate says that this was done, or is not wanted. Tables tiered to
+If the table has a bucket key and is tiered to Paimon, rescale the lake table first. Then
+pass --no-propagate to confirm that this is done or not needed. Tables that are tiered to
 Iceberg, Hudi or Lance cannot be rescaled.`,
 		Example: "  stave table rescale shop.orders --buckets 8 --expect-epoch 0",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if buckets == nil {
-			return usagef("a rescale wants --buckets N")
+			return usagef("--buckets is required")
 		}
 		r.Table, r.Buckets = args[0], *buckets
 		return a.showTable(s.catalog.RescaleTable(ctx, &r))
 	})
 	f := c.Flags()
 	optional(f, f.Int32Var, &buckets, "buckets", 0, "new bucket count")
-	optional(f, f.Uint64Var, &r.ExpectedEpoch, "expect-epoch", 0, "refuse unless the table is at this layout epoch")
-	f.BoolVar(&r.Propagated, "no-propagate", false, "the lake table is rescaled already, or need not be")
+	optional(f, f.Uint64Var, &r.ExpectedEpoch, "expect-epoch", 0, "fail unless the table is at this layout epoch")
+	f.BoolVar(&r.Propagated, "no-propagate", false, "confirm that the lake table is already rescaled or does not need to be")
 	return c
 }
 
 func (a *app) tableDrop() *cobra.Command {
 	var r pb.DropTableRequest
-	c := a.verb(&cobra.Command{
-		Use: "drop DB.T", Short: "Drop a table with its partitions",
+	c := a.subcommand(&cobra.Command{
+		Use: "drop DB.T", Short: "Drop a table and its partitions",
 		Example: "  stave table drop shop.orders --if-exists",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Table = args[0]
 		return a.showResult(s.catalog.DropTable(ctx, &r))
 	})
-	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "succeed if the table is not there")
+	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the table does not exist")
 	return c
 }

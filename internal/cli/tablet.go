@@ -17,7 +17,7 @@ import (
 )
 
 func (a *app) tabletCommand() *cobra.Command {
-	return noun("tablet", "Register, show, tag and drain tablet servers",
+	return commandGroup("tablet", "Manage tablet servers and bucket replicas",
 		a.tabletRegister(), a.tabletList(), a.tabletTag(), a.tabletUntag(), a.tabletDrain(), a.tabletUnregister(),
 		a.tabletReassign(), a.tabletElect(), a.tabletISR(), a.tabletSnapshots(), a.tabletSnapshot())
 }
@@ -29,12 +29,13 @@ func (a *app) tabletRegister() *cobra.Command {
 	var keep, follow bool
 	c := &cobra.Command{
 		Use: "register ID --listener HOST:PORT", Short: "Register a tablet server",
-		Long: `Register a tablet server, or register it again. The record lives for --ttl unless it
-is renewed; a second server with the same id and another directory id is refused
-until then. With --keep it renews the record until an interrupt, and ends with
-SESSION_EXPIRED if the record is lost or replaced, and with RESTORED if that came with a
-restore, or another cluster took the place of this one. With --follow-restore it then
-registers again. With --keep it waits for the grace period that follows a restore.`,
+		Long: `Register or re-register a tablet server. The registration expires after --ttl unless it is
+renewed. Until then, a server with the same ID but a different directory ID is rejected.
+
+With --keep, the command waits out any grace period after a restore, and then renews the
+lease until it is interrupted. It fails with SESSION_EXPIRED if the registration expires or
+is replaced, and with RESTORED if the cluster is restored or replaced by another cluster.
+With --follow-restore, it registers again instead of failing with RESTORED.`,
 		Example: `  stave tablet register 1 --listener 10.0.0.1:9123 --rack r1 --ttl 1m
   stave tablet register 2 --listener CLIENT://10.0.0.2:9124 --keep`,
 		RunE: func(c *cobra.Command, args []string) error {
@@ -43,10 +44,10 @@ registers again. With --keep it waits for the grace period that follows a restor
 				return err
 			}
 			if len(listeners) == 0 {
-				return usagef("a tablet server wants at least one --listener HOST:PORT")
+				return usagef("at least one --listener HOST:PORT is required")
 			}
 			if ttl < time.Millisecond {
-				return usagef("--ttl %s: want 1ms or more", ttl)
+				return usagef("invalid --ttl %s: must be at least 1ms", ttl)
 			}
 			if directory == "" {
 				directory = defaultDirectory(id, listeners)
@@ -55,7 +56,7 @@ registers again. With --keep it waits for the grace period that follows a restor
 				ServerId: id, DirectoryId: directory, Listeners: listeners, Rack: rack, TtlMs: ttl.Milliseconds(),
 			}
 			if follow && !keep {
-				return usagef("--follow-restore is for --keep, which is not set")
+				return usagef("--follow-restore requires --keep")
 			}
 			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *connection) error {
 				h, err := a.register(ctx, s, req)
@@ -67,46 +68,46 @@ registers again. With --keep it waits for the grace period that follows a restor
 				}
 				err = a.keepLease(ctx, s, h, ttl)
 				for follow && isCode(err, catalog.ErrRestored) {
-					a.notice("%s: registering again", fault(err))
+					a.notice("%s: registering again", apiError(err))
 					if h, err = a.registerAgain(ctx, s, req); err == nil {
 						err = a.keepLease(ctx, s, h, ttl)
 					}
 				}
-				return ended(ctx, err)
+				return ignoreInterrupt(ctx, err)
 			})
 		},
 	}
-	c.Flags().StringSliceVar(&listeners, "listener", nil, "HOST:PORT or NAME://HOST:PORT; may be repeated")
-	c.Flags().StringVar(&rack, "rack", "", "where the server stands")
-	c.Flags().DurationVar(&ttl, "ttl", 10*time.Second, "how long the record lives without renewal")
-	c.Flags().BoolVar(&keep, "keep", false, "renew the record every third of --ttl until an interrupt")
+	c.Flags().StringSliceVar(&listeners, "listener", nil, "address of the server, as HOST:PORT or NAME://HOST:PORT (can be repeated)")
+	c.Flags().StringVar(&rack, "rack", "", "rack of the server")
+	c.Flags().DurationVar(&ttl, "ttl", 10*time.Second, "time after which the lease expires unless it is renewed")
+	c.Flags().BoolVar(&keep, "keep", false, "renew the lease three times per --ttl until interrupted")
 	c.Flags().BoolVar(&follow, "follow-restore", false, followUsage)
-	c.Flags().StringVar(&directory, "directory-id", "", "names the server's data; default: made from id and listeners")
+	c.Flags().StringVar(&directory, "directory-id", "", "ID of the server's data directory (default: derived from the server ID and listeners)")
 	return c
 }
 
-// held is a lease with the incarnation of the cluster that granted it.
-type held struct {
+// heldLease is a lease together with the incarnation of the cluster that granted it.
+type heldLease struct {
 	lease       catalog.Lease
 	incarnation catalog.Incarnation
 }
 
 // register sends a registration, prints the record and returns its lease.
-func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServerRequest) (held, error) {
+func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServerRequest) (heldLease, error) {
 	if a.timeout < 0 {
-		return held{}, usagef("--timeout %s: want 0 or more", a.timeout)
+		return heldLease{}, usagef("invalid --timeout %s: must not be negative", a.timeout)
 	}
-	ctx, cancel := a.bound(ctx)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	r, err := s.placement.RegisterServer(ctx, req)
 	if err != nil {
-		return held{}, err
+		return heldLease{}, err
 	}
 	ids := r.GetResult().GetIds()
 	if len(ids) != 1 {
-		return held{}, &catalog.Error{Code: catalog.ErrUnknownServerError, Message: "the registration gave no incarnation"}
+		return heldLease{}, &catalog.Error{Code: catalog.ErrUnknownServerError, Message: "the registration response contains no incarnation"}
 	}
-	h := held{catalog.Lease{ID: catalog.ServerID(req.GetServerId()), Incarnation: catalog.ServerIncarnation(ids[0].GetFirst())}, api.IncarnationFromProto(r.GetHeader().GetIncarnation())}
+	h := heldLease{catalog.Lease{ID: catalog.ServerID(req.GetServerId()), Incarnation: catalog.ServerIncarnation(ids[0].GetFirst())}, api.IncarnationFromProto(r.GetHeader().GetIncarnation())}
 	if r.GetServer() == nil {
 		return h, a.showResult(r, nil)
 	}
@@ -115,35 +116,35 @@ func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServe
 	return h, a.show(r, g)
 }
 
-// retryPause is the pause between two registrations.
+// retryPause is the delay between registration attempts.
 const retryPause = 100 * time.Millisecond
 
-// maxGracePause limits that pause during a grace period, which another restore may shorten.
+// maxGracePause limits the delay during a grace period, which another restore may shorten.
 const maxGracePause = 10 * time.Second
 
-// registerAgain registers until that succeeds or is refused: a cluster that was just restored may
-// have no leader yet, or be in its grace period.
-func (a *app) registerAgain(ctx context.Context, s *connection, req *pb.RegisterServerRequest) (held, error) {
+// registerAgain retries a registration until it succeeds or is rejected. A cluster that was just
+// restored may have no leader yet, or may be in its grace period.
+func (a *app) registerAgain(ctx context.Context, s *connection, req *pb.RegisterServerRequest) (heldLease, error) {
 	for {
 		h, err := a.register(ctx, s, req)
 		pause := retryPause
-		if left, ok := catalog.GraceRemaining(fault(err)); ok {
-			a.notice("%s", fault(err))
+		if left, ok := catalog.GraceRemaining(apiError(err)); ok {
+			a.notice("%s", apiError(err))
 			pause = min(left, maxGracePause)
-		} else if err == nil || exitCode(err) == exitRefused {
+		} else if err == nil || exitCode(err) == exitFailure {
 			return h, err
 		}
 		select {
 		case <-ctx.Done():
-			return held{}, err
+			return heldLease{}, err
 		case <-time.After(pause):
 		}
 	}
 }
 
-// keepLease renews a lease until ctx ends, and then returns nil. If the lease is lost, it returns
-// an error: RESTORED if the cluster was restored.
-func (a *app) keepLease(ctx context.Context, s *connection, h held, ttl time.Duration) error {
+// keepLease renews a lease until ctx is done, and then returns nil. If the lease is lost, it
+// returns an error, which is RESTORED if the cluster was restored.
+func (a *app) keepLease(ctx context.Context, s *connection, h heldLease, ttl time.Duration) error {
 	err := a.renewLease(ctx, s, h.lease, ttl)
 	if !isCode(err, catalog.ErrSessionExpired) {
 		return err
@@ -153,7 +154,7 @@ func (a *app) keepLease(ctx context.Context, s *connection, h held, ttl time.Dur
 	// Linearizable, because the node that responds may not have applied the restore yet.
 	st, serr := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}})
 	if now := api.IncarnationFromProto(st.GetHeader().GetIncarnation()); serr == nil && now != h.incarnation {
-		return &api.RestoredError{Incarnation: now, Message: fmt.Sprintf("the lease of tablet server %d is lost with a restore", h.lease.ID)}
+		return &api.RestoredError{Incarnation: now, Message: fmt.Sprintf("the lease of tablet server %d was revoked by a restore", h.lease.ID)}
 	}
 	return err
 }
@@ -176,18 +177,18 @@ func (a *app) renewLease(ctx context.Context, s *connection, lease catalog.Lease
 			return nil //nolint:nilerr // an interrupt is the normal way to stop
 		case len(r.GetLost()) > 0:
 			return &catalog.Error{Code: catalog.ErrSessionExpired, Message: fmt.Sprintf(
-				"the lease of tablet server %d, incarnation %d, is lost: it expired, or the server was registered again", lease.ID, lease.Incarnation)}
-		case err != nil && exitCode(err) == exitRefused:
+				"the lease of tablet server %d, incarnation %d, was lost: it expired, or the server registered again", lease.ID, lease.Incarnation)}
+		case err != nil && exitCode(err) == exitFailure:
 			return err
 		case err != nil && !failing && !a.json():
-			a.warn("warning: not renewed, trying on: %s", fault(err))
+			a.warn("warning: failed to renew the lease, retrying: %s", apiError(err))
 		}
 		failing = err != nil
 	}
 }
 
-// defaultDirectory returns the same directory id for the same server id and listeners, so that a
-// repeated registration replaces its own record.
+// defaultDirectory derives a directory ID from the server ID and listeners, so that a repeated
+// registration replaces its own record.
 func defaultDirectory(id int32, listeners []string) string {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%d\x00%s", id, strings.Join(listeners, "\x00")) //nolint:errcheck // a hash never fails
@@ -196,15 +197,15 @@ func defaultDirectory(id int32, listeners []string) string {
 
 func (a *app) tabletUnregister() *cobra.Command {
 	var r pb.UnregisterServerRequest
-	c := a.verb(&cobra.Command{
-		Use: "unregister ID", Short: "Delete the record of a tablet server that holds no replica",
-		Long: `Delete the record of a tablet server. A server that holds replicas is refused, so no
-bucket changes. If the server still runs, its next renewal ends with SESSION_EXPIRED,
-and it gets no replicas until it registers again.
+	c := a.subcommand(&cobra.Command{
+		Use: "unregister ID", Short: "Unregister a tablet server that has no replicas",
+		Long: `Unregister a tablet server. The command fails if the server hosts replicas, so no bucket is
+affected. If the server is still running, its next lease renewal fails with SESSION_EXPIRED,
+and it is not assigned replicas until it registers again.
 
-With --abandon a server that is down goes with what it holds. Buckets of which no other
-server has all data LOSE IT: they start over, with what their other replicas have, or
-empty. The next 'stave rebalance apply' gives other servers in its place.`,
+With --abandon, a server that is down is removed along with its replicas. This causes DATA
+LOSS for buckets that have no other complete replica: they restart from the data on their
+remaining replicas, or empty. The next 'stave rebalance apply' assigns replacement servers.`,
 		Example: "  stave tablet unregister 1\n  stave tablet unregister 1 --abandon",
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		if r.ServerId, err = parseServerID(args[0]); err != nil {
@@ -216,23 +217,23 @@ empty. The next 'stave rebalance apply' gives other servers in its place.`,
 		}
 		w, err := s.placement.UnregisterServer(ctx, &r)
 		if n := w.GetResult().GetBucketCount(); n > 0 && !a.json() {
-			a.notice("the data of %d buckets was given up; 'stave rebalance apply' gives them other servers", n)
+			a.notice("abandoned the data of %d buckets; run 'stave rebalance apply' to assign them to other servers", n)
 		}
 		if err == nil && was.GetServer().GetLive() && !a.json() {
-			a.notice("tablet server %d was live: it held no bucket, and gets none until it registers again", r.ServerId)
+			a.notice("tablet server %d was still live: it had no replicas, and will not be assigned any until it registers again", r.ServerId)
 		}
 		return a.showResult(w, err)
 	})
-	optional(c.Flags(), c.Flags().Uint64Var, &r.Incarnation, "incarnation", 0, "refuse unless it is the current registration")
-	c.Flags().BoolVar(&r.Abandon, "abandon", false, "give up what a server that is down holds, also the last copy")
+	optional(c.Flags(), c.Flags().Uint64Var, &r.Incarnation, "incarnation", 0, "fail unless the server's current registration has this incarnation")
+	c.Flags().BoolVar(&r.Abandon, "abandon", false, "abandon the replicas of a server that is down, even if they are the last copy")
 	return c
 }
 
-// parseServerID parses the id of a tablet server.
+// parseServerID parses a tablet server ID.
 func parseServerID(s string) (int32, error) {
 	id, err := strconv.ParseInt(s, 10, 32)
 	if err != nil || id < 0 {
-		return 0, usagef("server id %q: want a number from 0 to 2147483647", s)
+		return 0, usagef("invalid server ID %q: must be an integer from 0 to 2147483647", s)
 	}
 	return int32(id), nil
 }

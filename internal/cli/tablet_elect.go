@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// elected is the JSON of an election's result for one bucket.
+// elected is the JSON output of 'stave tablet elect' for one bucket.
 type elected struct {
 	// Partition is set if the command covers several partitions.
 	Partition string `json:"partition,omitempty"`
@@ -22,7 +22,7 @@ type elected struct {
 	Preferred   int32  `json:"preferred"`
 }
 
-// outcome returns the code as text.
+// outcome returns the value of the OUTCOME column.
 func (e elected) outcome() string {
 	if e.Code == catalog.Code(0).String() {
 		return "done"
@@ -32,12 +32,14 @@ func (e elected) outcome() string {
 
 func (a *app) tabletElect() *cobra.Command {
 	var only []int32
-	c := a.verb(&cobra.Command{
-		Use: "elect DB.T [KEY=VALUE ...]", Short: "Let preferred leaders lead",
-		Long: `Move the leadership of the buckets of a table or partition to the first of their
-replicas, where that one is alive and in sync. Leaders that failed over do not move
-back by themselves. Without a partition a partitioned table is gone through as a whole,
-and the buckets that another replica led are shown.`,
+	c := a.subcommand(&cobra.Command{
+		Use: "elect DB.T [KEY=VALUE ...]", Short: "Move bucket leadership to the preferred leaders",
+		Long: `Move the leadership of each bucket in a table or partition to its preferred leader (the
+first replica), if that replica is live and in sync. Leadership does not move back
+automatically after a failover.
+
+If the table is partitioned and no partition is specified, the command covers all partitions
+and shows only the buckets that were not led by their preferred leader.`,
 		Example: "  stave tablet elect shop.orders\n  stave tablet elect shop.orders dt=2026-11-30",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		read, everywhere := s.buckets, false
@@ -47,7 +49,7 @@ and the buckets that another replica led are shown.`,
 				return err
 			}
 			if everywhere = len(r.GetTable().GetPartitionKeys()) > 0; everywhere {
-				read = s.bucketsEverywhere
+				read = s.allBuckets
 			}
 		}
 		list, err := read(ctx, args)
@@ -55,7 +57,7 @@ and the buckets that another replica led are shown.`,
 			return err
 		}
 		if everywhere {
-			list = slices.DeleteFunc(list, func(b placed) bool { return b.Leader != nil && b.GetLeader() == b.GetReplicas()[0] })
+			list = slices.DeleteFunc(list, func(b assignedBucket) bool { return b.Leader != nil && b.GetLeader() == b.GetReplicas()[0] })
 		}
 		if len(only) > 0 {
 			list = nil
@@ -77,14 +79,14 @@ and the buckets that another replica led are shown.`,
 		}
 		return a.showElected(list, codes, now, everywhere)
 	})
-	c.Flags().Int32SliceVar(&only, "bucket", nil, "numbers of the buckets; default: all")
+	c.Flags().Int32SliceVar(&only, "bucket", nil, "comma-separated bucket numbers (default: all buckets)")
 	return c
 }
 
-// bucketsEverywhere reads the buckets of all partitions of a table.
-func (s *connection) bucketsEverywhere(ctx context.Context, args []string) ([]placed, error) {
+// allBuckets reads the buckets of all partitions of a table.
+func (s *connection) allBuckets(ctx context.Context, args []string) ([]assignedBucket, error) {
 	list, err := s.partitions(ctx, &pb.ListPartitionsRequest{Table: args[0]})
-	var out []placed
+	var out []assignedBucket
 	for _, p := range list.GetPartitions() {
 		out = append(out, bucketsOf(p.GetTableId(), p, p.GetAssignment())...)
 	}
@@ -92,7 +94,7 @@ func (s *connection) bucketsEverywhere(ctx context.Context, args []string) ([]pl
 }
 
 // elect elects the preferred leaders of buckets, with as many buckets per command as allowed.
-func (s *connection) elect(ctx context.Context, list []placed) (codes []int32, err error) {
+func (s *connection) elect(ctx context.Context, list []assignedBucket) (codes []int32, err error) {
 	for some := range slices.Chunk(list, catalog.MaxBucketChanges) {
 		req := &pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED}
 		for _, b := range some {
@@ -107,14 +109,14 @@ func (s *connection) elect(ctx context.Context, list []placed) (codes []int32, e
 	return codes, nil
 }
 
-// showElected prints the current leaders of buckets after an election with these codes.
-func (a *app) showElected(list []placed, codes []int32, now []placed, everywhere bool) error {
+// showElected prints the result code and the current leader of each bucket after an election.
+func (a *app) showElected(list []assignedBucket, codes []int32, now []assignedBucket, everywhere bool) error {
 	type id struct {
 		partition uint64
 		bucket    int32
 	}
-	idOf := func(b placed) id { return id{b.ref.GetPartitionId(), b.ref.GetBucket()} }
-	current := map[id]placed{}
+	idOf := func(b assignedBucket) id { return id{b.ref.GetPartitionId(), b.ref.GetBucket()} }
+	current := map[id]assignedBucket{}
 	for _, b := range now {
 		current[idOf(b)] = b
 	}
@@ -127,7 +129,7 @@ func (a *app) showElected(list []placed, codes []int32, now []placed, everywhere
 	for i, was := range list {
 		b, ok := current[idOf(was)]
 		if !ok || i >= len(codes) {
-			continue // the bucket was dropped meanwhile
+			continue // the bucket was dropped in the meantime
 		}
 		v := elected{
 			Bucket: b.ref.GetBucket(), Code: catalog.Code(codes[i]).String(), Leader: b.Leader, LeaderEpoch: b.GetLeaderEpoch(), Preferred: b.GetReplicas()[0],

@@ -33,14 +33,14 @@ func serverState(s *pb.Server) string {
 }
 
 func (a *app) tabletList() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "list", Short: "List all tablet servers with the buckets they hold",
-		Long: `List all tablet servers with the buckets they hold and lead, from one state. The lease
-age counts from the last renewal that was replicated; leaders keep fresher ones in
-memory.`,
+	return a.subcommand(&cobra.Command{
+		Use: "list", Short: "List tablet servers with their leader and replica counts",
+		Long: `List all tablet servers with their leader and replica counts at a single revision. LEASE AGE
+is the time since the last replicated renewal. The cluster leader may have more recent
+renewals in memory.`,
 		Example: "  stave tablet list",
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		req := &pb.ListServersRequest{Consistency: a.read(), BucketCounts: true}
+		req := &pb.ListServersRequest{Consistency: a.readConsistency(), BucketCounts: true}
 		list, err := collect[pb.ListServersResponse](ctx, s, pb.Placement_ListServers_FullMethodName, req)
 		if err != nil {
 			return err

@@ -10,18 +10,18 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// placed is a bucket with replicas.
-type placed struct {
+// assignedBucket is a bucket that has been assigned replicas.
+type assignedBucket struct {
 	*pb.BucketState
 	ref *pb.BucketRef
-	// partition is the spec of the bucket's partition; empty for a table without partitions.
+	// partition is the spec of the bucket's partition, or empty for an unpartitioned table.
 	partition string
 }
 
-func bucketsOf(table uint64, p *pb.Partition, a *pb.Assignment) []placed {
-	out := make([]placed, len(a.GetBuckets()))
+func bucketsOf(table uint64, p *pb.Partition, a *pb.Assignment) []assignedBucket {
+	out := make([]assignedBucket, len(a.GetBuckets()))
 	for i, b := range a.GetBuckets() {
-		out[i] = placed{BucketState: b, ref: &pb.BucketRef{TableId: table, Bucket: int32(i)}}
+		out[i] = assignedBucket{BucketState: b, ref: &pb.BucketRef{TableId: table, Bucket: int32(i)}}
 		if p != nil {
 			out[i].ref.PartitionId, out[i].partition = &p.PartitionId, specText(nil, p)
 		}
@@ -30,7 +30,7 @@ func bucketsOf(table uint64, p *pb.Partition, a *pb.Assignment) []placed {
 }
 
 // buckets reads the buckets of a table, or of the partition with the given spec.
-func (s *connection) buckets(ctx context.Context, args []string) ([]placed, error) {
+func (s *connection) buckets(ctx context.Context, args []string) ([]assignedBucket, error) {
 	spec, err := parseSpec(args[1:])
 	if err != nil {
 		return nil, err
@@ -42,27 +42,27 @@ func (s *connection) buckets(ctx context.Context, args []string) ([]placed, erro
 	}
 	r, err := s.catalog.GetTable(ctx, &pb.GetTableRequest{Table: args[0]})
 	if keys := r.GetTable().GetPartitionKeys(); len(keys) > 0 {
-		return nil, usagef("table %s is partitioned by %s: name a partition, as KEY=VALUE", args[0], join(keys))
+		return nil, usagef("table %s is partitioned by %s: specify a partition as KEY=VALUE", args[0], join(keys))
 	}
 	return bucketsOf(r.GetTable().GetTableId(), nil, r.GetTable().GetAssignment()), err
 }
 
 // bucket reads one bucket.
-func (s *connection) bucket(ctx context.Context, args []string, n int32) (placed, error) {
+func (s *connection) bucket(ctx context.Context, args []string, n int32) (assignedBucket, error) {
 	all, err := s.buckets(ctx, args)
 	switch {
 	case err != nil:
-		return placed{}, err
+		return assignedBucket{}, err
 	case len(all) == 0:
-		return placed{}, &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the buckets have no replicas yet; they get them once enough tablet servers are registered"}
+		return assignedBucket{}, &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the buckets have no replicas yet; replicas are assigned once enough tablet servers are registered"}
 	case n < 0 || int(n) >= len(all):
-		return placed{}, usagef("--bucket %d: the buckets that have replicas are 0..%d", n, len(all)-1)
+		return assignedBucket{}, usagef("invalid --bucket %d: must be between 0 and %d", n, len(all)-1)
 	}
 	return all[n], nil
 }
 
-// ledBucket reads a bucket and the record of its leader.
-func (s *connection) ledBucket(ctx context.Context, args []string, n int32) (placed, *pb.Server, error) {
+// bucketWithLeader reads a bucket and the record of its leader.
+func (s *connection) bucketWithLeader(ctx context.Context, args []string, n int32) (assignedBucket, *pb.Server, error) {
 	b, err := s.bucket(ctx, args, n)
 	if err != nil {
 		return b, nil, err
@@ -74,9 +74,9 @@ func (s *connection) ledBucket(ctx context.Context, args []string, n int32) (pla
 	return b, r.GetServer(), err
 }
 
-// refused returns the error of a command that changed one bucket: that of the bucket in the answer,
-// else err.
-func refused(r *pb.WriteResponse, err error, format string, args ...any) error {
+// bucketError returns the per-bucket error in the response to a command that changes one bucket. If
+// there is none, it returns err.
+func bucketError(r *pb.WriteResponse, err error, format string, args ...any) error {
 	for _, code := range r.GetResult().GetBucketCodes() {
 		if c := catalog.Code(code); c != catalog.Done {
 			return &catalog.Error{Code: c, Message: fmt.Sprintf(format, args...)}
@@ -88,16 +88,16 @@ func refused(r *pb.WriteResponse, err error, format string, args ...any) error {
 func (a *app) tabletReassign() *cobra.Command {
 	var bucket *int32
 	var replicas []int32
-	c := a.verb(&cobra.Command{
-		Use: "reassign DB.T [KEY=VALUE ...]", Short: "Give a bucket other replicas",
-		Long: `Give a bucket of a table or partition other replicas, the preferred leader first. The
-new ones are added at once; the old ones go when all new ones are in sync. It runs as
-a rebalance of its own, or as part of the one that runs, and can be watched and
-cancelled as such.`,
+	c := a.subcommand(&cobra.Command{
+		Use: "reassign DB.T [KEY=VALUE ...]", Short: "Reassign the replicas of a bucket",
+		Long: `Assign a new list of replicas to a bucket, with the preferred leader first. The new replicas
+are added immediately, and the old ones are removed once all new ones are in sync. The move
+runs as its own rebalance, or as part of the running one. Use 'stave rebalance' to monitor
+or cancel it.`,
 		Example: "  stave tablet reassign shop.orders dt=2026-11-30 --bucket 0 --replicas 4,5,6",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if bucket == nil || len(replicas) == 0 {
-			return usagef("a reassignment wants --bucket and --replicas")
+			return usagef("--bucket and --replicas are required")
 		}
 		b, err := s.bucket(ctx, args, *bucket)
 		if err != nil {
@@ -110,28 +110,30 @@ cancelled as such.`,
 		return a.showRebalance(r, err, false, "nothing to do")
 	})
 	bucketFlag(c, &bucket)
-	c.Flags().Int32SliceVar(&replicas, "replicas", nil, "tablet servers, the preferred leader first")
+	c.Flags().Int32SliceVar(&replicas, "replicas", nil, "comma-separated tablet server IDs, with the preferred leader first")
 	return c
 }
 
 func bucketFlag(c *cobra.Command, n **int32) {
-	optional(c.Flags(), c.Flags().Int32Var, n, "bucket", 0, "number of the bucket")
+	optional(c.Flags(), c.Flags().Int32Var, n, "bucket", 0, "bucket number")
 }
 
 func (a *app) tabletISR() *cobra.Command {
 	var bucket *int32
 	var isr []int32
-	c := a.verb(&cobra.Command{
-		Use: "isr DB.T [KEY=VALUE ...]", Short: "Say which replicas of a bucket are in sync",
-		Long: `Say in the name of the leader of a bucket which of its replicas are in sync. Leaders do
-so by themselves through the API; this is for rehearsals, and for servers that cannot.
-A replica that is named although it lacks data can become leader, and the data is lost.`,
+	c := a.subcommand(&cobra.Command{
+		Use: "isr DB.T [KEY=VALUE ...]", Short: "Set the in-sync replicas (ISR) of a bucket",
+		Long: `Set the in-sync replicas (ISR) of a bucket on behalf of its leader. Leaders normally do this
+through the API. Use this command for testing, or for servers that cannot use the API.
+
+Warning: if you list a replica that is missing data, it can become the leader, and that data
+is lost.`,
 		Example: "  stave tablet isr shop.orders dt=2026-11-30 --bucket 0 --in-sync 4,5,6",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if bucket == nil || len(isr) == 0 {
-			return usagef("an ISR wants --bucket and --in-sync")
+			return usagef("--bucket and --in-sync are required")
 		}
-		b, leader, err := s.ledBucket(ctx, args, *bucket)
+		b, leader, err := s.bucketWithLeader(ctx, args, *bucket)
 		if err != nil {
 			return err
 		}
@@ -141,7 +143,7 @@ A replica that is named although it lacks data can become leader, and the data i
 				CoordinatorEpoch: b.GetCoordinatorEpoch(), Isr: isr, Standby: b.GetStandby(),
 			}},
 		})
-		if err := refused(r, err, "replicas %v of bucket %d as in sync, with replicas %v and leader %d", isr, *bucket, b.GetReplicas(), b.GetLeader()); err != nil {
+		if err := bucketError(r, err, "cannot set ISR %v for bucket %d, which has replicas %v and leader %d", isr, *bucket, b.GetReplicas(), b.GetLeader()); err != nil {
 			return err
 		}
 		if b, err = s.bucket(ctx, args, *bucket); err != nil {
@@ -152,6 +154,6 @@ A replica that is named although it lacks data can become leader, and the data i
 		return a.show(b.BucketState, g)
 	})
 	bucketFlag(c, &bucket)
-	c.Flags().Int32SliceVar(&isr, "in-sync", nil, "tablet servers whose replicas are in sync, the leader among them")
+	c.Flags().Int32SliceVar(&isr, "in-sync", nil, "comma-separated IDs of the in-sync tablet servers, including the leader")
 	return c
 }

@@ -9,19 +9,19 @@ import (
 )
 
 func (a *app) tabletSnapshots() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "snapshots DB.T [KEY=VALUE ...]", Short: "List the snapshots of buckets",
-		Long: `List the snapshots that are kept of each bucket of a table, or of one partition, from
-one state. Every partition has as many buckets as it was created with.`,
+	return a.subcommand(&cobra.Command{
+		Use: "snapshots DB.T [KEY=VALUE ...]", Short: "List bucket snapshots",
+		Long: `List the retained snapshots of each bucket in a table or partition at a single revision.
+Each partition is listed with the bucket count that it was created with.`,
 		Example: "  stave tablet snapshots shop.orders\n  stave tablet snapshots shop.orders dt=2026-11-30",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		spec, err := parseSpec(args[1:])
 		if err != nil {
 			return err
 		}
-		req := &pb.ListSnapshotsRequest{Consistency: a.read(), Table: args[0]}
+		req := &pb.ListSnapshotsRequest{Consistency: a.readConsistency(), Table: args[0]}
 		if len(spec) > 0 {
-			r, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{Consistency: a.read(), Table: args[0], Spec: spec})
+			r, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{Consistency: a.readConsistency(), Table: args[0], Spec: spec})
 			if err != nil {
 				return err
 			}
@@ -31,7 +31,7 @@ one state. Every partition has as many buckets as it was created with.`,
 		if err != nil {
 			return err
 		}
-		g := newGrid("PARTITION", "BUCKET", "SNAPSHOT", "LOG OFFSET", "PLACE")
+		g := newGrid("PARTITION", "BUCKET", "SNAPSHOT", "LOG OFFSET", "LOCATION")
 		for _, p := range v.GetPartitions() {
 			for i, b := range p.GetBuckets() {
 				for _, x := range b.GetSnapshots() {
@@ -50,18 +50,19 @@ func (a *app) tabletSnapshot() *cobra.Command {
 	var bucket *int32
 	var id *uint64
 	var x pb.BucketSnapshot
-	c := a.verb(&cobra.Command{
-		Use: "snapshot DB.T [KEY=VALUE ...]", Short: "Commit a snapshot of a bucket",
-		Long: `Say in the name of the leader of a bucket that there is a snapshot of it. Leaders do so
-by themselves through the API; this is for rehearsals, and for servers that cannot. A
-replica that recovers from a snapshot that is not there, or lacks data, loses data.`,
+	c := a.subcommand(&cobra.Command{
+		Use: "snapshot DB.T [KEY=VALUE ...]", Short: "Commit a bucket snapshot",
+		Long: `Commit a bucket snapshot on behalf of the bucket's leader. Leaders normally do this through
+the API. Use this command for testing, or for servers that cannot use the API.
+
+Warning: a replica that recovers from a missing or incomplete snapshot loses data.`,
 		Example: "  stave tablet snapshot shop.orders dt=2026-11-30 --bucket 0 --id 7 --log-offset 1200 --place s3://backup/orders/7",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if bucket == nil || id == nil {
-			return usagef("a snapshot wants --bucket and --id")
+			return usagef("--bucket and --id are required")
 		}
 		x.SnapshotId = *id
-		b, leader, err := s.ledBucket(ctx, args, *bucket)
+		b, leader, err := s.bucketWithLeader(ctx, args, *bucket)
 		if err != nil {
 			return err
 		}
@@ -69,11 +70,11 @@ replica that recovers from a snapshot that is not there, or lacks data, loses da
 			ServerId: leader.GetServerId(), Incarnation: leader.GetIncarnation(),
 			Snapshots: []*pb.SnapshotCommit{{Bucket: b.ref, LeaderEpoch: b.GetLeaderEpoch(), Snapshot: &x}},
 		})
-		return a.showResult(r, refused(r, err, "snapshot %d of bucket %d, led by %d at leader epoch %d", *id, *bucket, b.GetLeader(), b.GetLeaderEpoch()))
+		return a.showResult(r, bucketError(r, err, "cannot commit snapshot %d for bucket %d, which has leader %d at leader epoch %d", *id, *bucket, b.GetLeader(), b.GetLeaderEpoch()))
 	})
 	bucketFlag(c, &bucket)
-	optional(c.Flags(), c.Flags().Uint64Var, &id, "id", 0, "id of the snapshot, above those that are there")
-	c.Flags().Int64Var(&x.LogOffset, "log-offset", 0, "log offset up to which it has the bucket, exclusive")
-	c.Flags().StringVar(&x.Location, "place", "", "where it is")
+	optional(c.Flags(), c.Flags().Uint64Var, &id, "id", 0, "snapshot ID; must be greater than the existing IDs")
+	c.Flags().Int64Var(&x.LogOffset, "log-offset", 0, "log end offset (exclusive) that the snapshot covers")
+	c.Flags().StringVar(&x.Location, "place", "", "storage location of the snapshot")
 	return c
 }

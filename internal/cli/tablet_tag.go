@@ -21,29 +21,30 @@ func parseTag(s string) (pb.ServerTag, error) {
 	case tagTemporary:
 		return pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE, nil
 	}
-	return 0, usagef("tag %q: want %s or %s, and the ids of servers behind it", s, tagPermanent, tagTemporary)
+	return 0, usagef("invalid tag %q: must be %s or %s, followed by server IDs", s, tagPermanent, tagTemporary)
 }
 
 func (a *app) tabletTag() *cobra.Command {
-	return a.tagVerb(&cobra.Command{
-		Use: "tag TAG ID ...", Short: "Keep new replicas away from tablet servers",
-		Long: `Set a tag, permanent-offline or temporary-offline, on tablet servers, all or none. A
-tagged server keeps its replicas. A permanent-offline server gets no new ones, and a
-temporary-offline server only those that the live servers cannot cover. A server has one tag.`,
+	return a.tagSubcommand(&cobra.Command{
+		Use: "tag TAG ID ...", Short: "Tag tablet servers to keep new replicas off them",
+		Long: `Atomically tag tablet servers as permanent-offline or temporary-offline. A server has at most
+one tag, and a tagged server keeps its existing replicas. A permanent-offline server is not
+assigned new replicas. A temporary-offline server is assigned only those that cannot be
+placed on the live servers.`,
 		Example: "  stave tablet tag permanent-offline 1 2",
 	}, false)
 }
 
 func (a *app) tabletUntag() *cobra.Command {
-	return a.tagVerb(&cobra.Command{
-		Use: "untag TAG ID ...", Short: "Remove a tag of tablet servers",
-		Long:    "Remove a tag of tablet servers, all or none. It is refused if one of them does not have the tag.",
+	return a.tagSubcommand(&cobra.Command{
+		Use: "untag TAG ID ...", Short: "Remove a tag from tablet servers",
+		Long:    "Atomically remove a tag from tablet servers. The command fails if any of them does not have\nthe tag.",
 		Example: "  stave tablet untag permanent-offline 1 2",
 	}, true)
 }
 
-func (a *app) tagVerb(c *cobra.Command, remove bool) *cobra.Command {
-	return a.verb(c, func(ctx context.Context, s *connection, args []string) error {
+func (a *app) tagSubcommand(c *cobra.Command, remove bool) *cobra.Command {
+	return a.subcommand(c, func(ctx context.Context, s *connection, args []string) error {
 		tag, err := parseTag(args[0])
 		if err != nil {
 			return err
@@ -61,12 +62,12 @@ func (a *app) tagVerb(c *cobra.Command, remove bool) *cobra.Command {
 }
 
 func (a *app) tabletDrain() *cobra.Command {
-	return a.verb(&cobra.Command{
-		Use: "drain ID", Short: "Move leadership away from a tablet server that will shut down",
-		Long: `Move the leadership of every bucket away from a tablet server, before it is shut down.
-Buckets without another replica in sync stay; their number is shown, and the command
-can be repeated. The server leads nothing new until it registers again. Its replicas
-stay where they are.`,
+	return a.subcommand(&cobra.Command{
+		Use: "drain ID", Short: "Move leadership off a tablet server before shutting it down",
+		Long: `Move the leadership of all buckets off a tablet server before shutting it down. The server
+keeps leading buckets that have no other in-sync replica. The command shows how many remain,
+and can be repeated. The server is not elected leader again until it re-registers. Its
+replicas are not moved.`,
 		Example: "  stave tablet drain 1",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		id, err := parseServerID(args[0])

@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/snapshots"
 )
 
-// buildVersion is the JSON of the program's version.
+// buildVersion is the JSON output of 'stave version'.
 type buildVersion struct {
 	Version        string `json:"version"`
 	Commit         string `json:"commit"`
@@ -34,7 +34,7 @@ func readVersion() buildVersion {
 
 func (a *app) versionCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "version", Short: "Show the version of this program and of its formats",
+		Use: "version", Short: "Show the version of stave and its file formats",
 		Example: "  stave version -o json",
 		RunE: func(*cobra.Command, []string) error {
 			v := readVersion()
@@ -51,7 +51,7 @@ func (a *app) versionCommand() *cobra.Command {
 
 func (a *app) completionCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "completion bash|zsh|fish|powershell", Short: "Print a completion script for a shell",
+		Use: "completion bash|zsh|fish|powershell", Short: "Generate a shell completion script",
 		Example:   "  source <(stave completion bash)",
 		ValidArgs: []cobra.Completion{"bash", "zsh", "fish", "powershell"},
 		RunE: func(c *cobra.Command, args []string) error {
@@ -66,7 +66,7 @@ func (a *app) completionCommand() *cobra.Command {
 			case "powershell":
 				return root.GenPowerShellCompletionWithDesc(out)
 			}
-			return usagef("shell %q: want bash, zsh, fish or powershell", args[0])
+			return usagef("unsupported shell %q: must be bash, zsh, fish or powershell", args[0])
 		},
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// shownChanges is how many changes of one command are printed in a line.
+// shownChanges is the maximum number of changes printed per command.
 const shownChanges = 4
 
 func (a *app) watchCommand() *cobra.Command {
@@ -26,14 +26,17 @@ func (a *app) watchCommand() *cobra.Command {
 	var follow bool
 	var o client.WatchOptions
 	c := &cobra.Command{
-		Use: "watch [DB[.T]]", Short: "Show every change, in order",
-		Long: `Show every change after --from, each exactly once and in order, one line per command
-that changed something; of everything, of one database, or of one table with its
-partitions. It goes on across elections and broken connections until --until or an
-interrupt. With --snapshot the rows as they are come first, as one line. What does not
-exist, and a --from that the cluster has not reached, is waited for, and said on stderr.
-It ends with RESTORED when the state is replaced by a backup, or the cluster by another
-one; with --follow-restore it goes on there, beginning with the rows as they are.`,
+		Use: "watch [DB[.T]]", Short: "Watch for changes",
+		Long: `Print every change after --from exactly once and in order, with one line per command. You
+can watch everything, one database, or one table and its partitions. The watch continues
+across leader elections and reconnects until it reaches --until or is interrupted. With
+--snapshot, the current rows are printed first, on one line.
+
+If the database or table does not exist, or the cluster has not reached --from, the command
+prints a notice to standard error and waits.
+
+The watch fails with RESTORED if the cluster is restored from a backup or replaced by
+another cluster. With --follow-restore, it continues from a snapshot of the new state.`,
 		Example: `  stave watch shop.orders
   stave watch --key-prefix config/
   stave watch --from 120 --until 180 -o json`,
@@ -41,11 +44,11 @@ one; with --follow-restore it goes on there, beginning with the rows as they are
 			if err := watchOptions(&o, args, from, until); err != nil {
 				return err
 			}
-			o.Before = o.Before || !a.json() // to find out which buckets changed
+			o.Before = o.Before || !a.json() // needed to determine which buckets changed
 			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *connection) error {
 				err := a.watch(ctx, s, o)
 				for follow && isCode(err, catalog.ErrRestored) {
-					a.notice("%s: going on with what is there now", fault(err))
+					a.notice("%s: continuing from the current state", apiError(err))
 					o.From, o.Incarnation, o.Snapshot = catalog.Opt[catalog.Revision]{}, catalog.Incarnation{}, true
 					err = a.watch(ctx, s, o)
 				}
@@ -53,12 +56,12 @@ one; with --follow-restore it goes on there, beginning with the rows as they are
 			})
 		},
 	}
-	c.Flags().StringVar(&o.Filter.KeyPrefix, "key-prefix", "", "show only keys that begin so")
-	c.Flags().StringVar(&from, "from", "", "REV[@INCARNATION] already seen; default: what is current")
-	c.Flags().StringVar(&until, "until", "", "REV to end after")
+	c.Flags().StringVar(&o.Filter.KeyPrefix, "key-prefix", "", "only watch keys with this prefix")
+	c.Flags().StringVar(&from, "from", "", "start after this revision, as `REV[@INCARNATION]` (default: the current revision)")
+	c.Flags().StringVar(&until, "until", "", "exit after reaching revision `REV`")
 	c.Flags().BoolVar(&follow, "follow-restore", false, followUsage)
-	c.Flags().BoolVar(&o.Snapshot, "snapshot", false, "show one consistent state first; with --from, only if the history is gone")
-	c.Flags().BoolVar(&o.Before, "before", false, "show rows as they were before an update, too (JSON)")
+	c.Flags().BoolVar(&o.Snapshot, "snapshot", false, "print a consistent snapshot first; with --from, only if that revision has been compacted")
+	c.Flags().BoolVar(&o.Before, "before", false, "include the previous version of updated rows in JSON output")
 	return c
 }
 
@@ -66,9 +69,9 @@ func watchOptions(o *client.WatchOptions, args []string, from, until string) err
 	if len(args) == 1 {
 		switch {
 		case o.Filter.KeyPrefix != "":
-			return usagef("--key-prefix %q and %s exclude each other: a key belongs to no database", o.Filter.KeyPrefix, args[0])
+			return usagef("--key-prefix %q cannot be combined with %s: keys do not belong to a database", o.Filter.KeyPrefix, args[0])
 		case args[0] == "":
-			return usagef("want DB or DB.T, got an empty name")
+			return usagef("the name must not be empty: expected DB or DB.T")
 		case strings.Contains(args[0], "."):
 			o.Filter.Table = args[0]
 		default:
@@ -85,7 +88,7 @@ func watchOptions(o *client.WatchOptions, args []string, from, until string) err
 	if until != "" {
 		rev, inc, err := parsePosition(until)
 		if err != nil || !inc.IsZero() {
-			return usagef("--until %q: want a revision", until)
+			return usagef("invalid --until %q: must be a revision number", until)
 		}
 		o.Until = catalog.Some(rev)
 	}
@@ -95,12 +98,12 @@ func watchOptions(o *client.WatchOptions, args []string, from, until string) err
 	return nil
 }
 
-// watch prints batches until the watch ends. An interrupt is not an error.
+// watch prints batches until the watch is closed. An interrupt is not an error.
 func (a *app) watch(ctx context.Context, s *connection, o client.WatchOptions) error {
 	if err := a.reachable(ctx, s); err != nil {
-		return ended(ctx, err)
+		return ignoreInterrupt(ctx, err)
 	}
-	if !o.Until.Set { // a watch with an end may be about dropped objects
+	if !o.Until.Set { // a watch with --until may refer to objects that have since been dropped
 		checked := a.notices(ctx, s, o)
 		if !o.From.Set && !o.Snapshot {
 			o.From = checked
@@ -110,14 +113,14 @@ func (a *app) watch(ctx context.Context, s *connection, o client.WatchOptions) e
 	if err != nil {
 		return err
 	}
-	defer w.Close() //nolint:errcheck // it only waits
+	defer w.Close() //nolint:errcheck // Close only waits for the watch to stop
 	for {
 		b, err := w.Next(ctx)
 		switch {
 		case errors.Is(err, io.EOF):
 			return nil
 		case err != nil:
-			return ended(ctx, err)
+			return ignoreInterrupt(ctx, err)
 		case b.Bookmark():
 			continue
 		}
@@ -127,17 +130,18 @@ func (a *app) watch(ctx context.Context, s *connection, o client.WatchOptions) e
 	}
 }
 
-// ended drops the error of an operation that was interrupted.
-func ended(ctx context.Context, err error) error {
+// ignoreInterrupt returns nil if ctx is done, and err otherwise.
+func ignoreInterrupt(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
-		return nil //nolint:nilerr // ctx ended
+		return nil //nolint:nilerr // an interrupt is not an error
 	}
 	return err
 }
 
-// reachable fails if no node answers in time, since a watch would retry indefinitely.
+// reachable returns an error if no node responds within --timeout. Without this check, a watch
+// would retry indefinitely.
 func (a *app) reachable(ctx context.Context, s *connection) error {
-	ctx, cancel := a.bound(ctx)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	_, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: wire.ConsistencyToProto(wire.Consistency{Level: wire.Stale})})
 	return err
@@ -205,14 +209,14 @@ func changeText(c *pb.Change) string {
 	return sign + " " + rowText(row) + placementText(c)
 }
 
-// shownBuckets is how many buckets of one row are printed for an event.
+// shownBuckets is the maximum number of buckets printed per row in an event.
 const shownBuckets = 3
 
 // placementText describes the buckets of a row whose replicas or leaders have changed.
 func placementText(c *pb.Change) string {
 	before, after := assignmentOf(c.GetBefore()).GetBuckets(), assignmentOf(c.GetAfter()).GetBuckets()
 	if len(before) != len(after) {
-		return "" // the row is new or dropped, or got its first placement
+		return "" // the row was created, dropped, or assigned replicas for the first time
 	}
 	var out strings.Builder
 	n := 0
@@ -227,7 +231,7 @@ func placementText(c *pb.Change) string {
 		if b.Leader != nil {
 			leader = "leader " + number(b.GetLeader())
 		}
-		fmt.Fprintf(&out, ", bucket %d: %s (epoch %d), in sync %v of %v", i, leader, b.GetLeaderEpoch(), b.GetIsr(), b.GetReplicas())
+		fmt.Fprintf(&out, ", bucket %d: %s (epoch %d), ISR %v of %v", i, leader, b.GetLeaderEpoch(), b.GetIsr(), b.GetReplicas())
 	}
 	if n > shownBuckets {
 		fmt.Fprintf(&out, ", and %d more buckets", n-shownBuckets)
@@ -242,7 +246,7 @@ func assignmentOf(o *pb.Object) *pb.Assignment {
 	return o.GetTable().GetAssignment()
 }
 
-// serverText describes why a server gets no buckets.
+// serverText describes the states that keep a server from being assigned buckets.
 func serverText(p *pb.Server) string {
 	out := ""
 	if p.GetShuttingDown() {

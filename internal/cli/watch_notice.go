@@ -10,12 +10,14 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// notices prints to stderr why a watch may stay silent: the watched object does not exist, or the
-// start revision is not reached yet. The watch waits for both. Errors of these checks are ignored.
-// If it returns a revision, a watch from that revision also shows the creation of an object that
-// was reported as missing.
+// notices prints to standard error why a watch may produce no output: the watched object does not
+// exist, or the cluster has not reached the start revision. The watch waits in both cases. Errors
+// from these checks are ignored.
+//
+// If notices returns a revision, a watch from that revision includes the creation of any object
+// that was reported as missing.
 func (a *app) notices(ctx context.Context, s *connection, o client.WatchOptions) (checked catalog.Opt[catalog.Revision]) {
-	ctx, cancel := a.bound(ctx)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	if o.Filter.Table != "" || o.Filter.Database != "" {
 		if now, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable()}); err == nil {
@@ -42,7 +44,7 @@ func (a *app) notices(ctx context.Context, s *connection, o client.WatchOptions)
 	}
 	st, err := s.cluster.Status(ctx, &pb.StatusRequest{})
 	if err == nil && hasCondition(st, "NO_LEADER") {
-		a.notice("the cluster has no leader, and nothing is shown until it has one; %s", recoverAdvice)
+		a.notice("the cluster has no leader, so no changes are shown until one is elected; %s", recoverAdvice)
 	}
 	if !o.From.Set {
 		return checked

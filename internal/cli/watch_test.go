@@ -11,7 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// revisionOf returns the revision in a JSON answer.
+// revisionOf returns the revision in a JSON response.
 func revisionOf(t *testing.T, text string) uint64 {
 	t.Helper()
 	return message[pb.WriteResponse](t, text).GetResult().GetRevision()
@@ -30,9 +30,9 @@ func fill(t *testing.T, r runner) (before, after uint64) {
 	return before, after
 }
 
-// shown returns the lines of a watch without revisions and times, and without the lines that
-// clients and nodes cause by themselves.
-func shown(out string) []string {
+// watchLines returns the output lines of a watch without revisions and times. It omits the
+// background activity of clients and nodes.
+func watchLines(out string) []string {
 	var list []string
 	for line := range strings.Lines(out) {
 		fields := strings.SplitN(strings.TrimSpace(line), " ", 3)
@@ -60,7 +60,7 @@ var filled = []string{
 	"PutKV: + key last (version 1)",
 }
 
-// A watch shows every change of its scope, once and in order, and ends at --until.
+// A watch shows every change in its scope exactly once and in order, and exits at --until.
 func TestWatch_Until(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
@@ -80,7 +80,7 @@ func TestWatch_Until(t *testing.T) {
 			if c.scope != "" {
 				args = append(args, c.scope)
 			}
-			if got := shown(r.must(t, args...)); !slices.Equal(got, c.want) {
+			if got := watchLines(r.must(t, args...)); !slices.Equal(got, c.want) {
 				t.Errorf("watch %s:\n%s\nwant:\n%s", c.scope, strings.Join(got, "\n"), strings.Join(c.want, "\n"))
 			}
 		})
@@ -100,18 +100,18 @@ func TestWatch_Until(t *testing.T) {
 		}
 	})
 	t.Run("snapshot", func(t *testing.T) {
-		got := shown(r.must(t, "watch", "shop.orders", "--snapshot", "--until", fmt.Sprint(before)))
+		got := watchLines(r.must(t, "watch", "shop.orders", "--snapshot", "--until", fmt.Sprint(before)))
 		if len(got) != 1 || !strings.HasPrefix(got[0], "Snapshot: + table shop.orders (id 0, 8 buckets, epoch 1); + partition dt=1") {
 			t.Errorf("watch with a snapshot: %q", got)
 		}
 	})
-	t.Run("another history", func(t *testing.T) {
-		r.fails(t, exitRefused, []string{"RESTORED"}, "watch", "--from", fmt.Sprintf("%d@1-00000000000000aa", before))
+	t.Run("different incarnation", func(t *testing.T) {
+		r.fails(t, exitFailure, []string{"RESTORED"}, "watch", "--from", fmt.Sprintf("%d@1-00000000000000aa", before))
 	})
 }
 
-// --keep renews a registration until an interrupt, and ends with SESSION_EXPIRED once another
-// registration has replaced it.
+// With --keep, a registration is renewed until the command is interrupted. The command fails with
+// SESSION_EXPIRED once another registration replaces it.
 func TestTablet_Keep(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
@@ -123,7 +123,7 @@ func TestTablet_Keep(t *testing.T) {
 	kept, lost := keep("1"), keep("2")
 	r.must(t, "tablet", "register", "3", "--listener", "h:3", "--ttl", "3s")
 	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
-	if code := lost.wait(t); code != exitRefused || !strings.Contains(lost.errs.String(), "error: SESSION_EXPIRED: the lease of tablet server 2") {
+	if code := lost.wait(t); code != exitFailure || !strings.Contains(lost.errs.String(), "error: SESSION_EXPIRED: the lease of tablet server 2") {
 		t.Errorf("replaced registration: exit code %d: %s", code, lost.errs.String())
 	}
 	live := func() map[int32]bool {
@@ -135,23 +135,23 @@ func TestTablet_Keep(t *testing.T) {
 	}
 	await(t, "server 3 to expire", func() (bool, string) { return !live()[3], fmt.Sprint(live()) })
 	if !live()[1] {
-		t.Error("server 1 expired although it is kept")
+		t.Error("server 1 expired despite --keep")
 	}
-	if code := kept.end(t); code != exitDone || strings.Contains(kept.errs.String(), "error:") { // on a busy machine, a late renewal causes a warning
+	if code := kept.end(t); code != exitOK || strings.Contains(kept.errs.String(), "error:") { // on a busy machine, a late renewal causes a warning
 		t.Errorf("interrupted registration: exit code %d: %s", code, kept.errs.String())
 	}
 }
 
-// A snapshot is checked without a cluster, and a restore brings its state back.
+// A snapshot can be verified offline, and restoring it brings back its state.
 func TestSnapshot(t *testing.T) {
 	t.Chdir(t.TempDir())
 	r, _ := newDev(t, 1)
 	r.must(t, "database", "create", "shop")
 	saved := decode[savedState](t, r.must(t, "snapshot", "save", "backup.stave", "-o", "json"))
-	for _, verb := range []string{"inspect", "verify"} {
-		h := decode[snapshotHeader](t, runner{}.must(t, "snapshot", verb, "backup.stave", "-o", "json"))
+	for _, subcommand := range []string{"inspect", "verify"} {
+		h := decode[snapshotHeader](t, runner{}.must(t, "snapshot", subcommand, "backup.stave", "-o", "json"))
 		if h.Revision != saved.Revision || h.Incarnation != saved.Incarnation || h.Rows.Databases != 1 {
-			t.Errorf("%s: %+v, saved as %+v", verb, h, saved)
+			t.Errorf("%s: %+v, saved as %+v", subcommand, h, saved)
 		}
 	}
 	if err := os.WriteFile("piped.stave", []byte(r.must(t, "snapshot", "save", "-")), 0o600); err != nil {
@@ -168,8 +168,8 @@ func TestSnapshot(t *testing.T) {
 		a := &app{in: strings.NewReader(answer), atTerminal: true, out: io.Discard, errs: &errs, env: func(k string) (string, bool) {
 			return strings.Join(r.endpoints, ","), k == "STAVE_ENDPOINTS"
 		}}
-		if code := a.run(t.Context(), []string{"snapshot", "restore", "backup.stave"}); code != exitRefused || !strings.Contains(errs.String(), "Type yes") {
-			t.Errorf("answer %q: exit code %d: %s", answer, code, errs.String())
+		if code := a.run(t.Context(), []string{"snapshot", "restore", "backup.stave"}); code != exitFailure || !strings.Contains(errs.String(), "Type yes") {
+			t.Errorf("input %q: exit code %d: %s", answer, code, errs.String())
 		}
 	}
 	if got := message[pb.ListDatabasesResponse](t, r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 2 {
@@ -190,15 +190,16 @@ func TestSnapshot(t *testing.T) {
 		if err := os.WriteFile("broken.stave", data, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		r.fails(t, exitRefused, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "restore", "broken.stave")
-		runner{}.fails(t, exitRefused, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "verify", "broken.stave")
+		r.fails(t, exitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "restore", "broken.stave")
+		runner{}.fails(t, exitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "verify", "broken.stave")
 		if got := message[pb.ListDatabasesResponse](t, r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 {
-			t.Errorf("databases after the refused restore of a %s file: %+v", name, got)
+			t.Errorf("databases after the rejected restore of a %s file: %+v", name, got)
 		}
 	}
 }
 
-// If a watch waits for something, a notice says so. Then the watch shows it.
+// A watch prints a notice while it waits for an object or revision, and shows the change once it
+// happens.
 func TestWatch_Notices(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
@@ -216,7 +217,7 @@ func TestWatch_Notices(t *testing.T) {
 		await(t, "the notice", func() (bool, string) {
 			return strings.HasPrefix(b.errs.String(), c.notice), c.name + ": " + b.errs.String()
 		})
-		if code := b.end(t); code != exitDone {
+		if code := b.end(t); code != exitOK {
 			t.Errorf("%s: exit code %d: %s", c.name, code, b.errs.String())
 		}
 	}

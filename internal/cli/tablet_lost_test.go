@@ -7,16 +7,16 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// A tablet server that registered once and is gone does not prevent the creation of tables, and can
-// be removed with the commands in the errors, whether there are other servers or not.
-func TestTablet_GoneForGood(t *testing.T) {
+// A tablet server that is permanently lost does not prevent table creation. It can be removed with
+// the commands that the errors suggest, whether or not there are other servers.
+func TestTablet_PermanentlyLost(t *testing.T) {
 	t.Parallel()
 	for _, others := range []bool{false, true} {
 		r, _ := newDev(t, 1)
 		r.must(t, "database", "create", "shop")
 		r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "3s")
 		r.must(t, "table", "create", "shop.old", "--column", "a INT", "--buckets", "2")
-		await(t, "the end of the lease", func() (bool, string) {
+		await(t, "the lease to expire", func() (bool, string) {
 			text := r.must(t, "tablet", "list")
 			return strings.Contains(text, "expired"), text
 		})
@@ -26,13 +26,13 @@ func TestTablet_GoneForGood(t *testing.T) {
 			r.must(t, "tablet", "tag", "permanent-offline", "1")
 			o := r.run(t.Context(), "rebalance", "apply", "-o", "json")
 			plan := message[pb.RebalanceResponse](t, o.out)
-			if o.code != exitDone || plan.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_FAILED || len(plan.GetProblems()) != 2 || !strings.Contains(plan.GetProblems()[1], "bucket 1 of shop.old: no copy is left") {
+			if o.code != exitOK || plan.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_FAILED || len(plan.GetProblems()) != 2 || !strings.Contains(plan.GetProblems()[1], "bucket 1 of shop.old: no copy is left") {
 				t.Errorf("a plan without a copy to move: %+v", plan)
 			}
 		} else {
-			r.fails(t, exitRefused, []string{"0 live of 1 registered", "unregister"}, create...)
+			r.fails(t, exitFailure, []string{"0 live of 1 registered", "unregister"}, create...)
 		}
-		r.fails(t, exitRefused, []string{"2 bucket replicas", "--abandon"}, "tablet", "unregister", "1")
+		r.fails(t, exitFailure, []string{"2 bucket replicas", "--abandon"}, "tablet", "unregister", "1")
 		r.must(t, "tablet", "unregister", "1", "--abandon")
 		r.must(t, create...)
 		if !others {
@@ -40,7 +40,7 @@ func TestTablet_GoneForGood(t *testing.T) {
 		}
 		r.must(t, "rebalance", "apply")
 		if text := r.must(t, "tablet", "elect", "shop.old"); strings.Count(text, "done") != 2 {
-			t.Errorf("buckets of the server that is gone: %s", text)
+			t.Errorf("buckets of the lost server: %s", text)
 		}
 	}
 }

@@ -5,20 +5,20 @@ import (
 	"testing"
 )
 
-// The error of an invalid command line has the field, the value and the accepted values. No node is
-// called before.
-func TestBadInput_Usage(t *testing.T) {
+// The error for an invalid command line includes the field, the value and the accepted values. It
+// is reported without contacting a node.
+func TestUsage_InvalidInput(t *testing.T) {
 	r := runner{endpoints: []string{"127.0.0.1:1"}}
 	for _, tt := range []struct {
 		line  string
 		texts []string
 	}{
 		{"table rescale a.b --buckets 4294967296", []string{"--buckets", `"4294967296"`, "2147483647"}},
-		{"table rescale a.b --buckets many", []string{"--buckets", `"many"`, "whole number"}},
+		{"table rescale a.b --buckets many", []string{"--buckets", `"many"`, "an integer"}},
 		{"table rescale a.b --buckets 4 --expect-epoch -1", []string{"--expect-epoch", `"-1"`, "from 0"}},
 		{"table rescale a.b --buckets 4 --no-propagate=maybe", []string{"--no-propagate", `"maybe"`, "true or false"}},
 		{"tablet register 1 --listener h:1 --ttl 10", []string{"--ttl", `"10"`, "10s"}},
-		{"tablet register x --listener h:1", []string{"server id", `"x"`, "0 to 2147483647"}},
+		{"tablet register x --listener h:1", []string{"server ID", `"x"`, "0 to 2147483647"}},
 		{"tablet tag 7 1", []string{"tag", `"7"`, "permanent-offline"}},
 		{"cluster limits --partitions -1", []string{"--partitions", `"-1"`, "4294967295"}},
 		{"cluster add n4", []string{`"n4"`, "ID=HOST:PORT"}},
@@ -27,12 +27,12 @@ func TestBadInput_Usage(t *testing.T) {
 		{"kv get a -o yaml", []string{"output", `"yaml"`, "table or json"}},
 		{"kv get a --endpoints 127.0.0.1:70000", []string{"--endpoints", `"70000"`, "1 to 65535"}},
 		{"kv get a --endpoints http://h:1", []string{"--endpoints", `"http://h:1"`, "host:port"}},
-		{"watch --from x", []string{"--from", `"x"`, "number"}},
+		{"watch --from x", []string{"--from", `"x"`, "integer"}},
 		{"partition create a.b dt", []string{`"dt"`, "KEY=VALUE"}},
 		{"table create a.b --column a", []string{`"a"`, "NAME TYPE"}},
 		{"kv get", []string{"1 argument", "got 0"}},
 		{"tables", []string{`"tables"`, "table"}},
-		{"help nope", []string{`"nope"`, "want one of"}},
+		{"help nope", []string{`"nope"`, "available commands"}},
 		{"help table nope", []string{`"nope"`, "'stave table'"}},
 	} {
 		r.fails(t, exitUsage, append(tt.texts, "USAGE"), strings.Fields(tt.line)...)

@@ -12,64 +12,64 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// action executes a verb: it checks the arguments and flags, calls the cluster, and prints the
-// answer. Nothing is sent before its first call.
+// action implements a subcommand: it validates the arguments and flags, calls the cluster, and
+// prints the response. The connection sends nothing before the first call.
 type action func(ctx context.Context, s *connection, args []string) error
 
-// verb returns a command that calls the cluster within --timeout. Its usage line defines the number
-// of arguments, see wantArgs, and their completions, see completeArgs.
-func (a *app) verb(c *cobra.Command, do action) *cobra.Command {
+// subcommand sets up c to run do with a connection, within --timeout. The usage line of c
+// determines the number of arguments (see checkArgs) and their completions (see completeArgs).
+func (a *app) subcommand(c *cobra.Command, do action) *cobra.Command {
 	c.RunE = func(c *cobra.Command, args []string) error {
 		return a.call(c.Context(), func(ctx context.Context, s *connection) error { return do(ctx, s, args) })
 	}
 	return c
 }
 
-// noun returns a command that only has verbs.
-func noun(use, short string, verbs ...*cobra.Command) *cobra.Command {
+// commandGroup returns a command that only contains subcommands.
+func commandGroup(use, short string, subcommands ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short}
-	c.AddCommand(verbs...)
+	c.AddCommand(subcommands...)
 	return c
 }
 
-// finish adds completions and the check of arguments to a command and its sub-commands.
+// finish adds completions and argument validation to c and its subcommands.
 func (a *app) finish(c *cobra.Command) {
 	for _, sub := range c.Commands() {
 		a.finish(sub)
 	}
 	for flag, words := range flagWords {
 		complete := cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)
-		_ = c.RegisterFlagCompletionFunc(flag, complete) //nolint:errcheck // c has no such flag, or a sub-command registered it
+		_ = c.RegisterFlagCompletionFunc(flag, complete) //nolint:errcheck // c has no such flag, or a subcommand registered it
 	}
 	switch {
 	case !c.Runnable():
-		c.Args, c.RunE = cobra.ArbitraryArgs, wantVerb
+		c.Args, c.RunE = cobra.ArbitraryArgs, requireSubcommand
 	case c.Args == nil:
-		c.Args = wantArgs
+		c.Args = checkArgs
 		if c.ValidArgs == nil {
 			c.ValidArgsFunction = a.completeArgs
 		}
 	}
 }
 
-// wantVerb refuses a noun without a verb, or with an unknown verb. Without it, cobra would print
-// the help and succeed.
-func wantVerb(c *cobra.Command, args []string) error {
-	var verbs []string
+// requireSubcommand rejects a command group with a missing or unknown subcommand. By default, cobra
+// would print the help and succeed.
+func requireSubcommand(c *cobra.Command, args []string) error {
+	var subcommands []string
 	for _, sub := range c.Commands() {
 		if sub.IsAvailableCommand() && sub.Name() != "help" {
-			verbs = append(verbs, sub.Name())
+			subcommands = append(subcommands, sub.Name())
 		}
 	}
-	list := strings.Join(verbs, ", ")
+	list := strings.Join(subcommands, ", ")
 	if len(args) == 0 {
-		return usagef("'%s' wants one of: %s", c.CommandPath(), list)
+		return usagef("'%s' requires a subcommand: %s", c.CommandPath(), list)
 	}
 	c.SuggestionsMinimumDistance = 2
 	if near := c.SuggestionsFor(args[0]); len(near) > 0 {
 		return usagef("unknown command %q for '%s': did you mean %s?", args[0], c.CommandPath(), strings.Join(near, " or "))
 	}
-	return usagef("unknown command %q for '%s', want one of: %s", args[0], c.CommandPath(), list)
+	return usagef("unknown command %q for '%s'; available commands: %s", args[0], c.CommandPath(), list)
 }
 
 // argumentsOf returns the arguments in a usage line, without the flags after them.
@@ -78,29 +78,29 @@ func argumentsOf(c *cobra.Command) []string {
 	return strings.Fields(line)[1:]
 }
 
-// wantArgs checks the number of arguments against the usage line: [X] is optional, and "..." means
-// any number of further ones.
-func wantArgs(c *cobra.Command, args []string) error {
-	least, most := 0, 0
+// checkArgs checks the number of arguments against the usage line, where [X] is optional and "..."
+// allows any number of additional arguments.
+func checkArgs(c *cobra.Command, args []string) error {
+	minimum, maximum := 0, 0
 	for _, word := range argumentsOf(c) {
 		if word[0] != '.' {
-			most++
+			maximum++
 		}
 		if word[0] != '.' && word[0] != '[' {
-			least++
+			minimum++
 		}
 	}
-	want := arguments(least)
+	want := arguments(minimum)
 	switch {
 	case strings.Contains(c.Use, "..."):
-		want, most = "at least "+want, math.MaxInt
-	case least < most:
-		want = fmt.Sprintf("%d to %d arguments", least, most)
+		want, maximum = "at least "+want, math.MaxInt
+	case minimum < maximum:
+		want = fmt.Sprintf("%d to %d arguments", minimum, maximum)
 	}
-	if least <= len(args) && len(args) <= most {
+	if minimum <= len(args) && len(args) <= maximum {
 		return nil
 	}
-	return usagef("'%s' wants %s, got %d: usage is '%s'", c.CommandPath(), want, len(args), strings.TrimSuffix(c.UseLine(), " [flags]"))
+	return usagef("'%s' takes %s, got %d; usage: '%s'", c.CommandPath(), want, len(args), strings.TrimSuffix(c.UseLine(), " [flags]"))
 }
 
 func arguments(n int) string {
@@ -113,7 +113,7 @@ func arguments(n int) string {
 	return fmt.Sprintf("%d arguments", n)
 }
 
-// collect reads a streamed list from one state and merges its chunks into one message, as the
+// collect reads a streamed list at a single revision and merges its chunks into one message, as the
 // HTTP API does.
 func collect[M any, P interface {
 	*M
@@ -132,5 +132,5 @@ func collect[M any, P interface {
 	return list, nil
 }
 
-// optionalArg returns the only argument of a verb, or an empty string.
+// optionalArg returns the only argument of a subcommand, or "" if there is none.
 func optionalArg(args []string) string { return strings.Join(args, "") }
