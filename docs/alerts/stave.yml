@@ -59,7 +59,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} has no recent backup; run 'stave cluster status' for the cause"}
-      - alert: StaveUnassignedBuckets
+      - alert: StavePlacementPending
         expr: max by (cluster_id) (stave_catalog_unassigned) > 0
         for: 5m
         labels: {severity: warning}

@@ -258,7 +258,7 @@ func TestAlerts(t *testing.T) {
 		{"a follower makes no progress", only("stave_raft_stalled_followers", func(series, time.Duration, float64) float64 { return 1 }), "StaveFollowerStalled c1"},
 		{"the leader cannot commit", only("stave_raft_commit_stalled", func(series, time.Duration, float64) float64 { return 1 }), "StaveCommitStalled c1"},
 		{"the quota is nearly used up", only("stave_raft_quota_used_bytes", func(series, time.Duration, float64) float64 { return 85 }), "StaveQuotaLow c1"},
-		{"tables without replicas", only("stave_catalog_unassigned", func(series, time.Duration, float64) float64 { return 3 }), "StaveUnassignedBuckets c1"},
+		{"tables without replicas", only("stave_catalog_unassigned", func(series, time.Duration, float64) float64 { return 3 }), "StavePlacementPending c1"},
 		{"writes are rejected", only("stave_server_requests_total", func(s series, since time.Duration, was float64) float64 {
 			if s.label == "BUSY" {
 				return since.Seconds()
