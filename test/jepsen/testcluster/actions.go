@@ -249,20 +249,20 @@ func (c *Cluster) Isolate(id string, clients bool) {
 	c.record("isolate", "isolate %s", id)
 }
 
-// OneWay blocks a node's incoming Raft traffic if deaf is true, and its outgoing Raft traffic
+// OneWay blocks a node's incoming Raft traffic if inbound is true, and its outgoing Raft traffic
 // otherwise.
-func (c *Cluster) OneWay(id string, deaf bool) {
+func (c *Cluster) OneWay(id string, inbound bool) {
 	for _, h := range c.hosts() {
 		if h == id || h == ClientHost {
 			continue
 		}
-		if deaf {
+		if inbound {
 			c.cut(h, id)
 		} else {
 			c.cut(id, h)
 		}
 	}
-	c.record("one-way", "one-way %s deaf=%t", id, deaf)
+	c.record("one-way", "one-way %s inbound=%t", id, inbound)
 }
 
 // Bridge partitions the other nodes into two halves that can both still reach the given node.

@@ -83,7 +83,7 @@ func (r *Report) RequireEffects(faults ...string) error {
 			n = r.Unknown
 		case "events":
 			n = r.WatchSteps
-		case "refused":
+		case "rejected":
 			n = r.Rejected
 		}
 		if n == 0 {

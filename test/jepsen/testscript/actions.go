@@ -40,7 +40,7 @@ func (x *run) actions() map[string]script.Cmd {
 		"disk-full":  x.each("make writes fail with ENOSPC", disk(testcluster.DiskFull)),
 		"disk-ro":    x.each("make writes fail with EROFS", disk(testcluster.DiskReadOnly)),
 		"disk-stall": x.each("make writes hang", disk(testcluster.DiskStall)),
-		"disk-good":  x.each("clear disk faults", disk(testcluster.DiskHealthy)),
+		"disk-heal":  x.each("clear disk faults", disk(testcluster.DiskHealthy)),
 		"reset": x.each("reset all connections of the nodes", func(ids ...string) error {
 			for _, id := range ids {
 				x.c.Reset(id)
@@ -58,7 +58,7 @@ func (x *run) actions() map[string]script.Cmd {
 		"partition":  x.action("NODES | NODES [| NODES]", "partition the nodes into groups", x.partition),
 		"cut":        x.action("FROM TO", "block traffic in one direction; client and archive are also valid hosts", x.cut),
 		"isolate":    x.action("[-clients] NODES", "partition nodes from all other nodes, and with -clients also from the clients", x.isolate),
-		"one-way":    x.action("deaf|mute NODE", "block a node's incoming (deaf) or outgoing (mute) traffic", x.oneWay),
+		"one-way":    x.action("inbound|outbound NODE", "block a node's inbound or outbound traffic", x.oneWay),
 		"slow":       x.action("NODES DURATION", "delay all traffic to and from the nodes", x.slow),
 		"drop":       x.action("PERCENT%", "simulate packet loss on all links", x.drop),
 		"clock-jump": x.action("NODES DURATION", "shift the wall clocks of the nodes", x.clockJump),
@@ -113,12 +113,12 @@ func (x *run) isolate(args []string) error {
 }
 
 func (x *run) oneWay(args []string) error {
-	if len(args) != 2 || args[0] != "deaf" && args[0] != "mute" {
+	if len(args) != 2 || args[0] != "inbound" && args[0] != "outbound" {
 		return script.ErrUsage
 	}
 	ids, err := x.nodes(args[1:])
 	if err == nil {
-		x.c.OneWay(ids[0], args[0] == "deaf")
+		x.c.OneWay(ids[0], args[0] == "inbound")
 	}
 	return err
 }

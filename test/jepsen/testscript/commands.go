@@ -28,13 +28,13 @@ func (x *run) clusterCommands() map[string]script.Cmd {
 		"code":    x.action("N", "check the exit code of the last stave command", x.wantCode),
 		"writers": script.Command(script.CmdUsage{Summary: "run workloads", Args: "N for DURATION [WORKLOAD...]", Async: true}, x.writers),
 		"await":   x.action("CONDITION [N] [within DURATION]", "wait for leader, new-leader, ready, equal, installed, calls or stalled", x.await),
-		"bit": x.action("FAULT...", "after check, verify that the faults took effect", func(args []string) error {
+		"effective": x.action("FAULT...", "after check, verify that the faults took effect", func(args []string) error {
 			if x.report == nil {
-				return errors.New("'bit' must come after 'check'")
+				return errors.New("'effective' must come after 'check'")
 			}
 			return x.report.RequireEffects(args...)
 		}),
-		"check": x.action("[WORDS...] [bites FAULT...]", "heal the cluster, wait for it to converge, stop it and check the history", x.check),
+		"check": x.action("[WORDS...] [effective FAULT...]", "heal the cluster, wait for it to converge, stop it and check the history", x.check),
 	}
 }
 
@@ -267,12 +267,12 @@ func (x *run) unwritable(ctx context.Context) string {
 // check heals the cluster, waits for it to recover, shuts it down and checks its history.
 func (x *run) check(args []string) error {
 	words, effects := args, []string{}
-	if i := slices.Index(args, "bites"); i >= 0 {
+	if i := slices.Index(args, "effective"); i >= 0 {
 		words, effects = args[:i], args[i+1:]
 	}
 	for _, w := range words {
 		if !knownWord(w) {
-			return fmt.Errorf("check %q: want any of %v, optionally followed by 'bites FAULT...'", w, known)
+			return fmt.Errorf("check %q: want any of %v, optionally followed by 'effective FAULT...'", w, known)
 		}
 	}
 	if err := testhistory.Converge(x.ctx, x.c, x.h); err != nil {
