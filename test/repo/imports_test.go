@@ -84,7 +84,7 @@ func TestImports_Documented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, table, _ := strings.Cut(string(page), "## Packages and arrows")
+	_, table, _ := strings.Cut(string(page), "## Packages and dependencies")
 	table, _, _ = strings.Cut(table, "\n## ")
 	shown := map[string][]string{}
 	for _, row := range regexp.MustCompile("(?m)^\\| `(\\S+)` \\| .* \\| (.*) \\|$").FindAllStringSubmatch(table, -1) {
