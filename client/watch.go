@@ -88,7 +88,7 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	if _, err := checkSendable(req); err != nil {
 		return nil, err
 	}
-	if err := wire.WatchRequestCheck(req); err != nil {
+	if err := wire.ValidateWatchRequest(req); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -18,7 +18,7 @@ type watchFilter struct {
 
 // newWatchFilter validates a watch request and returns its filter.
 func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
-	if err := wire.WatchRequestCheck(r); err != nil {
+	if err := wire.ValidateWatchRequest(r); err != nil {
 		return watchFilter{}, err
 	}
 	p := r.GetFilter()

@@ -11,16 +11,15 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Request is the message of a write: one of the members of pb.Command.
+// Request is a write request message, that is, one of the members of pb.Command.
 type Request interface {
 	proto.Message
-	// GetClient returns the reference that makes the write exactly-once.
+	// GetClient returns the client reference that is used to deduplicate the write.
 	GetClient() *pb.ClientRef
 }
 
-// CommandFromRequest converts the message of a unary write. The client reference is
-// checked and returned separately. A message above its bound is refused with
-// ErrTooLarge.
+// CommandFromRequest converts a unary write request to a command. It validates the client reference
+// and returns it separately. An oversized request is rejected with ErrTooLarge.
 func CommandFromRequest(req Request) (catalog.Command, Ref, error) {
 	ref, err := refFromProto(req.GetClient())
 	if err != nil {
@@ -30,8 +29,8 @@ func CommandFromRequest(req Request) (catalog.Command, Ref, error) {
 	return cmd, ref, err
 }
 
-// CommandFromProto converts one command of a batch stream; a client reference
-// inside is ignored. An unset command is refused.
+// CommandFromProto converts one command of a batch stream, ignoring any client reference in it. An
+// unset command is rejected.
 func CommandFromProto(c *pb.Command) (catalog.Command, error) {
 	req := RequestOf(c)
 	if req == nil {
@@ -40,7 +39,7 @@ func CommandFromProto(c *pb.Command) (catalog.Command, error) {
 	return commandFrom(req)
 }
 
-// checkSize refuses a message that cannot become a log entry.
+// checkSize rejects a request that is too large for a log entry.
 func checkSize(req Request) error {
 	limit, what := api.MaxCommandBytes, "command"
 	if r, ok := req.(*pb.ImportRequest); ok && importRows(r) > 1 {
@@ -49,7 +48,7 @@ func checkSize(req Request) error {
 	if n := proto.Size(req); n > limit {
 		return &catalog.Error{
 			Code: catalog.ErrTooLarge, Limit: uint64(limit), Size: uint64(n),
-			Message: fmt.Sprintf("%s of %d bytes is above %d", what, n, limit),
+			Message: fmt.Sprintf("%s of %d bytes exceeds the limit of %d", what, n, limit),
 		}
 	}
 	return nil
@@ -59,7 +58,7 @@ func importRows(r *pb.ImportRequest) int {
 	return len(r.GetDatabases()) + len(r.GetTables()) + len(r.GetPartitions()) + len(r.GetKeyValues()) + len(r.GetIdCounters())
 }
 
-// The oneof of pb.Command, and its members by the type of their message.
+// commandOneof is the oneof of pb.Command, and commandMembers indexes its fields by message type.
 var (
 	commandOneof   = (&pb.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("command")
 	commandMembers = func() map[protoreflect.MessageDescriptor]protoreflect.FieldDescriptor {
@@ -83,8 +82,8 @@ func RequestOf(c *pb.Command) Request {
 	return req
 }
 
-// WrapRequest puts a message into a Command, without copying it. For a message that is not a member of the
-// oneof it returns an empty Command.
+// WrapRequest wraps req in a Command without copying it. If req is not a member of the oneof, it
+// returns an empty Command.
 func WrapRequest(req Request) *pb.Command {
 	out, m := &pb.Command{}, req.ProtoReflect()
 	if member := commandMembers[m.Descriptor()]; member != nil {

@@ -10,8 +10,8 @@ import (
 
 // Every command that clients can send has one case in commandFrom and one in requestFrom.
 
-// commandFrom converts the message of a write. Field values that a command cannot
-// hold are refused with ErrInvalidArgument; the catalog checks everything else.
+// commandFrom converts a write request to a command. It rejects field values that a command cannot
+// represent with ErrInvalidArgument, and leaves all other validation to the catalog.
 func commandFrom(req Request) (catalog.Command, error) {
 	if err := checkSize(req); err != nil {
 		return nil, err
@@ -30,7 +30,7 @@ func commandFrom(req Request) (catalog.Command, error) {
 		value := r.GetValue()
 		if r.Text != nil {
 			if len(value) > 0 {
-				return nil, invalid("text", "there as well as value", "one of them")
+				return nil, invalid("text", "set together with value", "only one of them")
 			}
 			value = []byte(r.GetText())
 		}
@@ -47,7 +47,7 @@ func commandFrom(req Request) (catalog.Command, error) {
 		}, nil
 	case *pb.AlterDatabaseRequest:
 		return catalog.AlterDatabase{
-			Name: r.GetName(), Comment: textFrom(r.Comment), Set: PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(),
+			Name: r.GetName(), Comment: optStringFrom(r.Comment), Set: PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(),
 			IfExists: r.GetIfExists(), ExpectedRevision: optFrom[catalog.Revision](r.ExpectedRevision),
 		}, nil
 	case *pb.DropDatabaseRequest:
@@ -57,7 +57,7 @@ func commandFrom(req Request) (catalog.Command, error) {
 	case *pb.AlterTableRequest:
 		return catalog.AlterTable{
 			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), AddColumns: each(r.GetAddColumns(), newColumnFrom),
-			Set: PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(), Comment: textFrom(r.Comment),
+			Set: PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(), Comment: optStringFrom(r.Comment),
 			IfExists: r.GetIfExists(), ExpectedRevision: optFrom[catalog.Revision](r.ExpectedRevision),
 		}, nil
 	case *pb.RescaleTableRequest:
@@ -131,31 +131,31 @@ func commandFrom(req Request) (catalog.Command, error) {
 			Expected: optFrom[catalog.SnapshotID](r.ExpectedId), Offsets: each(r.GetOffsets(), LakeOffsetsFromProto),
 		}, nil
 	case *pb.GrantRequest:
-		return catalog.Grant{Principal: r.GetPrincipal(), Permission: rightFrom(r.GetPermission())}, nil
+		return catalog.Grant{Principal: r.GetPrincipal(), Permission: permissionFrom(r.GetPermission())}, nil
 	case *pb.RevokeRequest:
 		c := catalog.Revoke{Principal: r.GetPrincipal(), Token: r.GetTokenId()}
 		if r.GetPermission() != nil {
-			c.Permission = catalog.Some(rightFrom(r.GetPermission()))
+			c.Permission = catalog.Some(permissionFrom(r.GetPermission()))
 		}
 		return c, nil
 	case *pb.AddTokenRequest:
 		return catalog.AddToken{Principal: r.GetPrincipal(), Hash: r.GetHash(), TTL: catalog.Millis(r.GetTtlMs())}, nil
 	}
-	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("a %T is no command here", req)}
+	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unsupported command type %T", req)}
 }
 
-// RequestFromCommand converts a command for a call, without a client reference. The message shares no memory with the
-// command: it may still be in use after the caller returned. A command that only nodes propose is refused with
-// ErrUnknownCommand.
+// RequestFromCommand converts a command to a request without a client reference. The request shares
+// no memory with the command, because it may still be in use after the caller has returned.
+// Internal commands, which only nodes propose, are rejected with ErrUnknownCommand.
 func RequestFromCommand(cmd catalog.Command) (Request, error) {
 	if req := requestFrom(cmd); req != nil {
 		return req, nil
 	}
 	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf(
-		"a client cannot send a %T, want the value of a command that is not for nodes alone, and no pointer", cmd)}
+		"unsupported command type %T: clients cannot send internal commands or pointers to commands", cmd)}
 }
 
-// requestFrom returns the message of a command, or nil if it has none.
+// requestFrom returns the request for a command, or nil if the command is not part of the API.
 func requestFrom(cmd catalog.Command) Request {
 	switch c := cmd.(type) {
 	case catalog.SetLimits:
@@ -179,7 +179,7 @@ func requestFrom(cmd catalog.Command) Request {
 		}
 	case catalog.AlterDatabase:
 		return &pb.AlterDatabaseRequest{
-			Name: c.Name, Comment: textTo(c.Comment), Set: propertiesToProto(c.Set), Reset_: slices.Clone(c.Reset),
+			Name: c.Name, Comment: optStringTo(c.Comment), Set: propertiesToProto(c.Set), Reset_: slices.Clone(c.Reset),
 			IfExists: c.IfExists, ExpectedRevision: optTo[uint64](c.ExpectedRevision),
 		}
 	case catalog.DropDatabase:
@@ -194,7 +194,7 @@ func requestFrom(cmd catalog.Command) Request {
 	case catalog.AlterTable:
 		return &pb.AlterTableRequest{
 			Table: c.Table, TableId: optTo[uint64](c.TableID), AddColumns: each(c.AddColumns, newColumnTo),
-			Set: propertiesToProto(c.Set), Reset_: slices.Clone(c.Reset), Comment: textTo(c.Comment), IfExists: c.IfExists,
+			Set: propertiesToProto(c.Set), Reset_: slices.Clone(c.Reset), Comment: optStringTo(c.Comment), IfExists: c.IfExists,
 			ExpectedRevision: optTo[uint64](c.ExpectedRevision),
 		}
 	case catalog.RescaleTable:
@@ -254,11 +254,11 @@ func requestFrom(cmd catalog.Command) Request {
 			Offsets: each(c.Offsets, lakeOffsetsTo),
 		}
 	case catalog.Grant:
-		return &pb.GrantRequest{Principal: c.Principal, Permission: rightTo(c.Permission)}
+		return &pb.GrantRequest{Principal: c.Principal, Permission: permissionTo(c.Permission)}
 	case catalog.Revoke:
 		r := &pb.RevokeRequest{Principal: c.Principal, TokenId: c.Token}
 		if c.Permission.Set {
-			r.Permission = rightTo(c.Permission.V)
+			r.Permission = permissionTo(c.Permission.V)
 		}
 		return r
 	case catalog.AddToken:

@@ -31,8 +31,8 @@ func newColumnTo(c catalog.NewColumn) *pb.NewColumn {
 	return &pb.NewColumn{Name: c.Name, Type: string(c.Type), Comment: c.Comment}
 }
 
-// specsFrom converts the partitions of a request. A value that is not a string, whole
-// number or boolean is refused with ErrInvalidArgument.
+// specsFrom converts the partition specs of a request. A value that is not a string, an integer or
+// a boolean is rejected with ErrInvalidArgument.
 func specsFrom(in []*structpb.Struct) ([]catalog.PartitionSpec, error) {
 	var out []catalog.PartitionSpec
 	for i, p := range in {
@@ -44,7 +44,7 @@ func specsFrom(in []*structpb.Struct) ([]catalog.PartitionSpec, error) {
 				if v := p.GetFields()[key]; v.GetListValue() == nil && v.GetStructValue() == nil {
 					value = v.String()
 				}
-				return nil, invalid(fmt.Sprintf("partitions[%d].%s", i, key), value, "a text, a whole number or a boolean")
+				return nil, invalid(fmt.Sprintf("partitions[%d].%s", i, key), value, "a string, an integer or a boolean")
 			}
 			spec = append(spec, catalog.Property{Key: key, Value: text})
 		}
@@ -64,13 +64,13 @@ func partitionValue(v *structpb.Value) (string, error) {
 			return strconv.FormatInt(n, 10), nil
 		}
 	}
-	return "", errNoText
+	return "", errPartitionValue
 }
 
-// maxExact is the largest whole number up to which JSON numbers are exact.
+// maxExact is the largest integer up to which a float64 represents all integers unambiguously.
 const maxExact = 1<<53 - 1
 
-var errNoText = errors.New("no text")
+var errPartitionValue = errors.New("unsupported partition value")
 
 // SpecToProto converts a partition spec for CreatePartitionsRequest and DropPartitionsRequest.
 func SpecToProto(s catalog.PartitionSpec) *structpb.Struct {
@@ -105,8 +105,8 @@ func opTo(o catalog.OpKV) *pb.TxnOp {
 	return &pb.TxnOp{Key: o.Key, Value: slices.Clone(o.Value), Delete: o.Delete, Session: uint64(o.Session)}
 }
 
-// rightFrom converts an unknown role to 0xff, which the catalog refuses.
-func rightFrom(p *pb.Permission) catalog.Permission {
+// permissionFrom converts a permission. An unknown role becomes 0xff, which the catalog rejects.
+func permissionFrom(p *pb.Permission) catalog.Permission {
 	role := p.GetRole()
 	if role < 0 || role > pb.Role_ROLE_OPERATOR {
 		role = 0xff
@@ -114,6 +114,6 @@ func rightFrom(p *pb.Permission) catalog.Permission {
 	return catalog.Permission{Role: catalog.Role(role), Database: p.GetDatabase()}
 }
 
-func rightTo(r catalog.Permission) *pb.Permission {
+func permissionTo(r catalog.Permission) *pb.Permission {
 	return &pb.Permission{Role: pb.Role(r.Role), Database: r.Database}
 }

@@ -11,11 +11,11 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// invalid returns the refusal of a field value that the catalog cannot hold.
-func invalid(field string, value any, bound string) error {
+// invalid returns the error for a field value that the catalog cannot represent.
+func invalid(field string, value any, want string) error {
 	return &catalog.Error{
 		Code:    catalog.ErrInvalidArgument,
-		Message: fmt.Sprintf("%s is %v, want %s", field, value, bound),
+		Message: fmt.Sprintf("%s is %v, want %s", field, value, want),
 	}
 }
 
@@ -40,14 +40,14 @@ func optFrom[T, P integer](p *P) catalog.Opt[T] {
 	return catalog.Some(T(*p))
 }
 
-func textTo(o catalog.Opt[string]) *string {
+func optStringTo(o catalog.Opt[string]) *string {
 	if !o.Set {
 		return nil
 	}
 	return &o.V
 }
 
-func textFrom(p *string) catalog.Opt[string] {
+func optStringFrom(p *string) catalog.Opt[string] {
 	if p == nil {
 		return catalog.Opt[string]{}
 	}
@@ -104,7 +104,7 @@ func propertiesToProto(in []catalog.Property) map[string]string {
 	return out
 }
 
-// PropertiesFromProto converts properties, such as the values of a partition, in the order of their keys.
+// PropertiesFromProto converts a map, such as a partition spec, to properties sorted by key.
 func PropertiesFromProto(in map[string]string) []catalog.Property {
 	var out []catalog.Property
 	for _, k := range slices.Sorted(maps.Keys(in)) {
@@ -138,7 +138,7 @@ func limitsFromProto(p *pb.Limits) catalog.Limits {
 	return catalog.Limits{Buckets: p.GetBuckets(), Partitions: p.GetPartitions(), Replicas: p.GetReplicas(), Bytes: p.GetBytes()}
 }
 
-// byteField converts a number to one byte, or refuses it.
+// byteField converts v to a byte, or returns an error if it is out of range.
 func byteField(field string, v uint32) (uint8, error) {
 	if v > math.MaxUint8 {
 		return 0, invalid(field, v, "0..255")

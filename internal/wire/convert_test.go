@@ -92,7 +92,7 @@ func TestCommand_RoundTrip(t *testing.T) {
 					t.Fatalf("from proto: %v", err)
 				}
 				if diff := cmp.Diff(c, got, same); diff != "" {
-					t.Fatalf("command changed on the way (-sent +got):\n%s", diff)
+					t.Fatalf("command changed in the round trip (-sent +got):\n%s", diff)
 				}
 			}
 			roundTrip(t, &filler{})
@@ -123,7 +123,7 @@ func TestCommand_EveryMember(t *testing.T) {
 		if errors.Is(err, catalog.ErrUnknownCommand) {
 			t.Errorf("%s is not converted: %v", fields.Get(i).Name(), err)
 		}
-		if err != nil { // an empty message is refused
+		if err != nil { // an empty message is rejected
 			continue
 		}
 		if cmd.Kind() != catalog.Kind(fields.Get(i).Number()) {
@@ -168,7 +168,7 @@ func rowRoundTrip[R any, P interface {
 				t.Fatalf("from proto: %v", err)
 			}
 			if diff := cmp.Diff(catalog.Object(P(&row)), got, same); diff != "" {
-				t.Fatalf("row changed on the way (-sent +got):\n%s", diff)
+				t.Fatalf("row changed in the round trip (-sent +got):\n%s", diff)
 			}
 		})
 	})
@@ -190,7 +190,7 @@ func TestObject_RoundTrip(t *testing.T) {
 	rowRoundTrip[catalog.Client](t)
 }
 
-// A bucket without a leader stays without one.
+// A bucket without a leader has no leader after a round trip.
 func TestPlacement_NoLeader(t *testing.T) {
 	p := &catalog.Placement{Replicas: [][]catalog.ServerID{{0}}, Buckets: []catalog.BucketState{{Leader: catalog.NoServer}}}
 	got := placementFrom(overTheWire(t, placementTo(p)))
@@ -208,8 +208,8 @@ func TestResult_RoundTrip(t *testing.T) {
 	})
 }
 
-// Events are unchanged after a round trip, also in fragments. Without
-// before-values only the rows before an update are missing.
+// Events are unchanged after a round trip, even when fragmented. Without before_values, only the
+// previous versions of updated rows are lost.
 func TestEvent_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		e := &catalog.Event{Revision: 9, Kind: catalog.KindDropTable, CommitTime: 7, Actor: "ops"}
@@ -255,9 +255,9 @@ func TestEvent_RoundTrip(t *testing.T) {
 	})
 }
 
-// Invalid values that a message can hold but the catalog cannot are refused
-// with the name of the field.
-func TestRefusals(t *testing.T) {
+// A value that a message can represent but the catalog cannot is rejected with an error that
+// includes the field name.
+func TestConvert_RejectsInvalidValues(t *testing.T) {
 	consistency := func(c *pb.Consistency) error { _, err := ConsistencyFromProto(c); return err }
 	ref := func(r *pb.ClientRef) error { _, err := refFromProto(r); return err }
 	object := func(o *pb.Object) error { _, err := ObjectFromProto(o); return err }
@@ -288,30 +288,30 @@ func TestRefusals(t *testing.T) {
 		},
 		{
 			"oversize", command(&pb.Command{Command: &pb.Command_Put{Put: &pb.PutRequest{Value: make([]byte, api.MaxCommandBytes)}}}),
-			catalog.ErrTooLarge, "above 1048576",
+			catalog.ErrTooLarge, "limit of 1048576",
 		},
 		{
 			"oversize import", command(&pb.Command{Command: &pb.Command_Import{Import: &pb.ImportRequest{
 				KeyValues: []*pb.ImportKeyValue{{Content: &pb.ImportKeyValue_Value{Value: make([]byte, api.MaxImportBytes)}}, {}},
-			}}}), catalog.ErrTooLarge, "above 131072",
+			}}}), catalog.ErrTooLarge, "limit of 131072",
 		},
 		{
-			"watch of two", WatchRequestCheck(&pb.WatchRequest{Filter: &pb.WatchFilter{Database: "a", Table: "a.b"}}),
+			"watch of a database and a table", ValidateWatchRequest(&pb.WatchRequest{Filter: &pb.WatchFilter{Database: "a", Table: "a.b"}}),
 			catalog.ErrInvalidArgument, "filter.table",
 		},
 		{
-			"watch backwards", WatchRequestCheck(&pb.WatchRequest{FromRevision: &three, UntilRevision: new(uint64)}),
+			"watch backwards", ValidateWatchRequest(&pb.WatchRequest{FromRevision: &three, UntilRevision: new(uint64)}),
 			catalog.ErrInvalidArgument, "until_revision is 0",
 		},
 		{
-			"watch kinds", WatchRequestCheck(&pb.WatchRequest{Filter: &pb.WatchFilter{Kinds: []pb.ObjectKind{13}}}),
+			"watch kinds", ValidateWatchRequest(&pb.WatchRequest{Filter: &pb.WatchFilter{Kinds: []pb.ObjectKind{13}}}),
 			catalog.ErrInvalidArgument, "filter.kinds is 13",
 		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			if !errors.Is(tt.err, tt.code) || !strings.Contains(tt.err.Error(), tt.field) {
-				t.Errorf("got %v, want %v naming %q", tt.err, tt.code, tt.field)
+				t.Errorf("got %v, want %v containing %q", tt.err, tt.code, tt.field)
 			}
 		})
 	}
@@ -319,7 +319,7 @@ func TestRefusals(t *testing.T) {
 
 // Invalid bucket counts are passed to the catalog unchanged, because it has its
 // own code for them.
-func TestCommand_CountsAreTheCatalogs(t *testing.T) {
+func TestCommand_PassesInvalidCountsThrough(t *testing.T) {
 	cmd, ref, err := CommandFromRequest(&pb.RescaleTableRequest{Client: &pb.ClientRef{ClientId: 1, Sequence: 2, Ack: 1}, Table: "a.b", Buckets: -4})
 	if err != nil {
 		t.Fatal(err)

@@ -5,7 +5,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ResultToProto converts a result.
+// ResultToProto converts a result to its message.
 func ResultToProto(r *catalog.Result) *pb.Result {
 	return &pb.Result{
 		Code: int32(r.Code), Message: r.Message, Revision: uint64(r.Revision), Changed: r.Changed,
@@ -15,7 +15,7 @@ func ResultToProto(r *catalog.Result) *pb.Result {
 	}
 }
 
-// ResultFromProto converts a result; nil becomes an empty one.
+// ResultFromProto converts a message to a result. Nil becomes the zero result.
 func ResultFromProto(p *pb.Result) catalog.Result {
 	return catalog.Result{
 		Code: catalog.Code(p.GetCode()), Message: p.GetMessage(), Revision: catalog.Revision(p.GetRevision()), Changed: p.GetChanged(),
@@ -27,8 +27,8 @@ func ResultFromProto(p *pb.Result) catalog.Result {
 	}
 }
 
-// EventToProto converts an event into one batch. Without before, the rows before
-// an update are left out. tables is as in ObjectToProto.
+// EventToProto converts an event to a single batch. Unless before is set, it omits the previous
+// versions of updated rows. See ObjectToProto for tables.
 func EventToProto(e *catalog.Event, before bool, tables func(catalog.TableID) *catalog.Table) (*pb.EventBatch, error) {
 	out := &pb.EventBatch{
 		Revision: uint64(e.Revision), Command: e.Kind.String(), CommandKind: uint32(e.Kind), CommitTimeMs: int64(e.CommitTime), Actor: e.Actor,
@@ -63,9 +63,9 @@ func changeTo(c catalog.Change, before bool, tables func(catalog.TableID) *catal
 	return out, nil
 }
 
-// EventFromProto checks and converts a whole batch: fragments are joined by the
-// caller. An update without before-values has Before nil, like a creation; only
-// the message distinguishes them.
+// EventFromProto validates and converts a complete batch. The caller must join fragments first. An
+// update without its previous row has a nil Before, like a creation, so only the message can
+// distinguish the two.
 func EventFromProto(p *pb.EventBatch) (*catalog.Event, error) {
 	kind, err := byteField("command_kind", p.GetCommandKind())
 	if err != nil {
@@ -94,15 +94,15 @@ func changeFrom(p *pb.Change) (c catalog.Change, err error) {
 	switch p.GetType() {
 	case pb.ChangeType_CHANGE_TYPE_CREATED:
 		if c.After == nil || c.Before != nil {
-			return catalog.Change{}, invalid("change.type", "CREATED", "a change with only a row after")
+			return catalog.Change{}, invalid("change.type", "CREATED", "after to be set and before to be unset")
 		}
 	case pb.ChangeType_CHANGE_TYPE_UPDATED:
 		if c.After == nil {
-			return catalog.Change{}, invalid("change.after", "not set", "the row after an update")
+			return catalog.Change{}, invalid("change.after", "not set", "the updated row")
 		}
 	case pb.ChangeType_CHANGE_TYPE_DELETED:
 		if c.Before == nil || c.After != nil {
-			return catalog.Change{}, invalid("change.type", "DELETED", "a change with only a row before")
+			return catalog.Change{}, invalid("change.type", "DELETED", "before to be set and after to be unset")
 		}
 	default:
 		return catalog.Change{}, invalid("change.type", int32(p.GetType()), "a known type (1..3)")
@@ -110,12 +110,11 @@ func changeFrom(p *pb.Change) (c catalog.Change, err error) {
 	return c, nil
 }
 
-// JoinFragments appends the changes of next to batch, which must be of the same
-// revision, and reports whether the batch is complete. batch then shares memory
-// with next.
+// JoinFragments appends the changes of next to batch, which must have the same revision, and
+// reports whether the batch is complete. Afterward, batch shares memory with next.
 func JoinFragments(batch, next *pb.EventBatch) (whole bool, err error) {
 	if batch.GetRevision() != next.GetRevision() {
-		return false, invalid("batch.revision", next.GetRevision(), "that of the fragment before")
+		return false, invalid("batch.revision", next.GetRevision(), "the revision of the previous fragment")
 	}
 	batch.Changes = append(batch.Changes, next.GetChanges()...)
 	batch.More = next.GetMore()

@@ -23,8 +23,7 @@ func seed(f *testing.F, m proto.Message) {
 	f.Add(b)
 }
 
-// Any bytes are either refused or become a command that is unchanged after a
-// round trip.
+// Any input is either rejected or decoded to a command that is unchanged after a round trip.
 func FuzzCommandFromProto(f *testing.F) {
 	for _, typ := range commandTypes(f) {
 		m, err := commandTo((&filler{}).command(typ))
@@ -41,7 +40,7 @@ func FuzzCommandFromProto(f *testing.F) {
 		cmd, err := CommandFromProto(&m)
 		if err != nil {
 			if api.CodeOf(err) != catalog.ErrInvalidArgument && api.CodeOf(err) != catalog.ErrTooLarge {
-				t.Fatalf("refused with %v", err)
+				t.Fatalf("rejected with %v", err)
 			}
 			return
 		}
@@ -59,8 +58,7 @@ func FuzzCommandFromProto(f *testing.F) {
 	})
 }
 
-// Any bytes are either refused or become an event, and the event always has a
-// JSON form.
+// Any input is either rejected or decoded to an event that can be encoded as JSON.
 func FuzzEventFromProto(f *testing.F) {
 	table, part := filled[catalog.Table](nil), filled[catalog.Partition](nil)
 	server, plan, dropped := filled[catalog.Server](nil), filled[catalog.Rebalance](nil), filled[catalog.DroppedObject](nil)
@@ -84,7 +82,7 @@ func FuzzEventFromProto(f *testing.F) {
 		e, err := EventFromProto(&m)
 		if err != nil {
 			if api.CodeOf(err) != catalog.ErrInvalidArgument {
-				t.Fatalf("refused with %v", err)
+				t.Fatalf("rejected with %v", err)
 			}
 			return
 		}
@@ -130,8 +128,8 @@ func FuzzErrorFromStatus(f *testing.F) {
 	})
 }
 
-// Any line is either refused with a code, or its row is unchanged after it was
-// written and read again.
+// Any line is either rejected with an error code or parsed to a row that is unchanged after a round
+// trip.
 func FuzzParseExportLine(f *testing.F) {
 	for _, row := range dataRowsOfEachKind(nil) {
 		var b bytes.Buffer

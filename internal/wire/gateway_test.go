@@ -17,7 +17,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// recorder answers every unary call of the test and keeps its request.
+// recorder responds to the test's unary calls and records their requests.
 type recorder struct {
 	pb.UnimplementedCatalogServer
 	pb.UnimplementedPlacementServer
@@ -65,8 +65,8 @@ func (r *recorder) Txn(_ context.Context, m *pb.TxnRequest) (*pb.WriteResponse, 
 	return &pb.WriteResponse{}, nil
 }
 
-// HTTP paths reach the right call with the right fields, and 64-bit numbers are
-// strings in both directions.
+// HTTP paths map to the correct methods and fields, and 64-bit integers are strings in both
+// directions.
 func TestGateway(t *testing.T) {
 	r := &recorder{}
 	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, HTTPMarshaler()))
@@ -84,7 +84,7 @@ func TestGateway(t *testing.T) {
 		method, path, body string
 		want               proto.Message
 		status             int
-		says               string
+		wantBody           string
 	}{
 		{
 			"GET", "/v1/tables/shop.orders?table_id=0&consistency.level=CONSISTENCY_LEVEL_AT_LEAST&consistency.min_revision=9", "",
@@ -117,8 +117,8 @@ func TestGateway(t *testing.T) {
 			w := httptest.NewRecorder()
 			mux.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), tt.method, tt.path, strings.NewReader(tt.body)))
 			body := strings.ReplaceAll(w.Body.String(), " ", "")
-			if w.Code != tt.status || !strings.Contains(body, tt.says) {
-				t.Errorf("got %d %s, want %d with %s", w.Code, body, tt.status, tt.says)
+			if w.Code != tt.status || !strings.Contains(body, tt.wantBody) {
+				t.Errorf("got %d %s, want %d with %s", w.Code, body, tt.status, tt.wantBody)
 			}
 			if diff := cmp.Diff(tt.want, r.got, protocmp.Transform()); diff != "" {
 				t.Errorf("request differs (-want +got):\n%s", diff)

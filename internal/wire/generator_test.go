@@ -13,8 +13,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// same compares catalog values. An empty list equals nil, and hashes are ignored,
-// because they belong to the state that has the row.
+// same compares catalog values. It treats an empty list as nil, and ignores hashes, which depend on
+// the state that contains the row.
 var same = cmp.Options{
 	cmpopts.EquateEmpty(),
 	cmpopts.IgnoreUnexported(
@@ -23,8 +23,8 @@ var same = cmp.Options{
 	),
 }
 
-// filler sets every exported field of a value: at random, or, if t is nil, to
-// something that is not zero, so that a test finds a forgotten field.
+// filler sets every exported field of a value. It uses random values, or nonzero values if t is
+// nil, so that tests detect a field that a conversion omits.
 type filler struct {
 	t *rapid.T
 	n int64
@@ -101,7 +101,7 @@ func (f *filler) fill(v reflect.Value) {
 	case reflect.Struct:
 		f.fields(v)
 	default:
-		panic("no way to fill " + v.Type().String())
+		panic("cannot fill " + v.Type().String())
 	}
 }
 

@@ -45,18 +45,16 @@ func importCountersTo(c catalog.ImportCounters) *pb.ImportCounters {
 	return &pb.ImportCounters{NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition)}
 }
 
-// importTableToProto converts a table row of an export.
 func importTableToProto(t catalog.ImportTable) *pb.ImportTable {
 	return &pb.ImportTable{Table: TableToProto(&t.Table), Finished: t.Finished}
 }
 
-// importTableFromProto converts a table row of an export. The catalog refuses a
-// row without a schema.
+// importTableFromProto converts a table row of an export. It does not check for a schema, because
+// the catalog does.
 func importTableFromProto(p *pb.ImportTable) catalog.ImportTable {
 	return catalog.ImportTable{Table: *tableFrom(p.GetTable()), Finished: p.GetFinished()}
 }
 
-// importPartitionToProto converts a partition row of an export.
 func importPartitionToProto(r catalog.ImportPartition) *pb.ImportPartition {
 	return &pb.ImportPartition{
 		TableId: uint64(r.Table), PartitionId: uint64(r.ID), Name: r.Name, BucketCount: r.Buckets, Legacy: r.Legacy,
@@ -64,7 +62,6 @@ func importPartitionToProto(r catalog.ImportPartition) *pb.ImportPartition {
 	}
 }
 
-// importPartitionFromProto converts a partition row of an export.
 func importPartitionFromProto(p *pb.ImportPartition) catalog.ImportPartition {
 	return catalog.ImportPartition{
 		Table: catalog.TableID(p.GetTableId()), ID: catalog.PartitionID(p.GetPartitionId()), Name: p.GetName(), Buckets: p.GetBucketCount(),
@@ -72,7 +69,6 @@ func importPartitionFromProto(p *pb.ImportPartition) catalog.ImportPartition {
 	}
 }
 
-// importKeyValueToProto converts a key-value row of an export.
 func importKeyValueToProto(r catalog.ImportKeyValue) *pb.ImportKeyValue {
 	if utf8.Valid(r.Value) {
 		return &pb.ImportKeyValue{Key: r.Key, Content: &pb.ImportKeyValue_Text{Text: string(r.Value)}, Version: r.Version}
@@ -80,7 +76,6 @@ func importKeyValueToProto(r catalog.ImportKeyValue) *pb.ImportKeyValue {
 	return &pb.ImportKeyValue{Key: r.Key, Content: &pb.ImportKeyValue_Value{Value: r.Value}, Version: r.Version}
 }
 
-// importKeyValueFromProto converts a key-value row of an export.
 func importKeyValueFromProto(p *pb.ImportKeyValue) catalog.ImportKeyValue {
 	value := p.GetValue()
 	if text := p.GetText(); text != "" {
@@ -89,12 +84,10 @@ func importKeyValueFromProto(p *pb.ImportKeyValue) catalog.ImportKeyValue {
 	return catalog.ImportKeyValue{Key: p.GetKey(), Value: value, Version: p.GetVersion()}
 }
 
-// importCounterToProto converts a counter of an export.
 func importCounterToProto(r catalog.ImportCounter) *pb.ImportCounter {
 	return &pb.ImportCounter{Name: r.Name, Next: r.Next}
 }
 
-// importCounterFromProto converts a counter of an export.
 func importCounterFromProto(p *pb.ImportCounter) catalog.ImportCounter {
 	return catalog.ImportCounter{Name: p.GetName(), Next: p.GetNext()}
 }

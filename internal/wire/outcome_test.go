@@ -56,9 +56,8 @@ func TestStreamRef(t *testing.T) {
 	}
 }
 
-// outcomeFrom returns the outcome of one command of a batch stream. A refusal
-// is both a result and an error, as in a unary call. If neither is set it
-// returns catalog.ErrOutcomeUnknown.
+// outcomeFrom decodes the outcome of one command of a batch stream. As in a unary call, a rejection
+// yields both a result and an error. If neither is set, it returns catalog.ErrOutcomeUnknown.
 func outcomeFrom(p *pb.CommandOutcome) (catalog.Result, error) {
 	switch o := p.GetOutcome().(type) {
 	case *pb.CommandOutcome_Result:
@@ -67,5 +66,5 @@ func outcomeFrom(p *pb.CommandOutcome) (catalog.Result, error) {
 	case *pb.CommandOutcome_Error:
 		return catalog.Result{}, api.ErrorFromProto(o.Error)
 	}
-	return catalog.Result{}, &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the answer holds neither a result nor an error"}
+	return catalog.Result{}, &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the response contains neither a result nor an error"}
 }

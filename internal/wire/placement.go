@@ -31,13 +31,13 @@ func deletionAckTo(d catalog.DeletionAck) *pb.DeletionAck {
 	return &pb.DeletionAck{TableId: uint64(d.Table), PartitionId: optTo[uint64](d.Partition), Bucket: optTo[int32](d.Bucket), Failed: d.Failed}
 }
 
-// DeletionToProto returns the message for a table or partition, or one bucket of
-// it, whose replicas have to be deleted.
+// DeletionToProto returns the message that tells a server to delete its replicas of a table, a
+// partition or a single bucket.
 func DeletionToProto(table catalog.TableID, partition catalog.Opt[catalog.PartitionID], bucket catalog.Opt[catalog.BucketID]) *pb.Deletion {
 	return &pb.Deletion{TableId: uint64(table), PartitionId: optTo[uint64](partition), Bucket: optTo[int32](bucket)}
 }
 
-// PlanToProto converts a plan that has not begun.
+// PlanToProto converts a rebalance plan that has not been started.
 func PlanToProto(p *catalog.RebalancePlan) *pb.PlanRebalanceResponse {
 	return &pb.PlanRebalanceResponse{
 		Moves: each(p.Moves, moveTo), Copies: int32(p.Copies), More: p.More,
@@ -50,9 +50,8 @@ func PlanToProto(p *catalog.RebalancePlan) *pb.PlanRebalanceResponse {
 	}
 }
 
-// RebalanceToProto adds the plan of a state to out, with the phase of each move
-// while the plan runs, and the problem of each move. If there is no plan it adds
-// nothing.
+// RebalanceToProto adds the rebalance plan in s, if any, to out. It includes the problem of each
+// move and, while the plan is running, its phase.
 func RebalanceToProto(out *pb.RebalanceResponse, s *catalog.State) *pb.RebalanceResponse {
 	r := s.Rebalance()
 	if r == nil {

@@ -10,10 +10,10 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Level is how fresh the state of a read must be.
+// Level is the consistency level of a read.
 type Level uint8
 
-// Levels of reads.
+// Consistency levels.
 const (
 	Linearizable Level = iota
 	AtLeast
@@ -36,12 +36,12 @@ func (l Level) String() string {
 // Consistency is the consistency that a read requires. The zero value is linearizable.
 type Consistency struct {
 	Level Level
-	// Revision that the state must have reached, with AtLeast.
+	// Revision is the minimum revision for AtLeast.
 	Revision catalog.Revision
-	// Incarnation, if not zero, must be the cluster's.
+	// Incarnation, if not zero, must be the cluster's current incarnation.
 	Incarnation catalog.Incarnation
-	// MaxAge, with Stale, is how long ago the node may have last had contact with the
-	// leader; 0: any time. It is sent in whole milliseconds.
+	// MaxAge, for Stale, is the maximum time since the node's last contact with the leader. Zero
+	// means no limit. It is truncated to milliseconds on the wire.
 	MaxAge time.Duration
 }
 
@@ -62,12 +62,12 @@ func ConsistencyToProto(c Consistency) *pb.Consistency {
 	return out
 }
 
-// ConsistencyFromProto checks and converts p; nil is linearizable. An unknown
-// level, and a revision or an age without the level that uses it, are refused.
+// ConsistencyFromProto validates and converts p. Nil means linearizable. It rejects an unknown
+// level, and a revision or maximum age that does not apply to the level.
 func ConsistencyFromProto(p *pb.Consistency) (Consistency, error) {
-	const most = uint64(math.MaxInt64 / time.Millisecond)
-	if p.GetMaxAgeMs() > most {
-		return Consistency{}, invalid("consistency.max_age_ms", p.GetMaxAgeMs(), fmt.Sprintf("%d or below", most))
+	const maxAgeMs = uint64(math.MaxInt64 / time.Millisecond)
+	if p.GetMaxAgeMs() > maxAgeMs {
+		return Consistency{}, invalid("consistency.max_age_ms", p.GetMaxAgeMs(), fmt.Sprintf("at most %d", maxAgeMs))
 	}
 	if p.GetMaxAgeMs() != 0 && p.GetLevel() != pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE {
 		return Consistency{}, invalid("consistency.max_age_ms", p.GetMaxAgeMs(), "0 unless the level is STALE")
@@ -90,42 +90,42 @@ func ConsistencyFromProto(p *pb.Consistency) (Consistency, error) {
 	return c, nil
 }
 
-// Ref identifies a write for exactly-once. The zero Ref is not deduplicated.
+// Ref identifies a write for deduplication. A write with the zero Ref is not deduplicated.
 type Ref struct {
 	Client        catalog.ClientID
 	Sequence, Ack uint64
 }
 
-// refFromProto checks and converts p. Without a client there is no sequence and
-// no watermark; a client's sequences begin at 1.
+// refFromProto validates and converts p. Sequence numbers start at 1, and both the sequence number
+// and the watermark require a client ID.
 func refFromProto(p *pb.ClientRef) (Ref, error) {
 	r := Ref{Client: catalog.ClientID(p.GetClientId()), Sequence: p.GetSequence(), Ack: p.GetAck()}
 	switch {
 	case r.Client == 0 && r.Sequence != 0:
-		return Ref{}, invalid("client.sequence", r.Sequence, "0 while client.client_id is 0")
+		return Ref{}, invalid("client.sequence", r.Sequence, "0 when client.client_id is 0")
 	case r.Client == 0 && r.Ack != 0:
-		return Ref{}, invalid("client.ack", r.Ack, "0 while client.client_id is 0")
+		return Ref{}, invalid("client.ack", r.Ack, "0 when client.client_id is 0")
 	case r.Client != 0 && r.Sequence == 0:
-		return Ref{}, invalid("client.sequence", 0, "1 or above")
+		return Ref{}, invalid("client.sequence", 0, "at least 1")
 	}
 	return r, nil
 }
 
-// Header returns the header of a response from the state at a revision.
+// Header returns the response header for the given incarnation and revision.
 func Header(i catalog.Incarnation, r catalog.Revision) *pb.ResponseHeader {
 	return &pb.ResponseHeader{Incarnation: api.IncarnationToProto(i), Revision: uint64(r)}
 }
 
-// WatchRequestCheck refuses a watch that contradicts itself.
-func WatchRequestCheck(r *pb.WatchRequest) error {
+// ValidateWatchRequest rejects a watch request with invalid or contradictory fields.
+func ValidateWatchRequest(r *pb.WatchRequest) error {
 	f := r.GetFilter()
 	switch {
 	case f.GetDatabase() != "" && f.GetTable() != "":
-		return invalid("filter.table", f.GetTable(), "empty while filter.database is set")
+		return invalid("filter.table", f.GetTable(), "an empty string when filter.database is set")
 	case r.UntilRevision != nil && r.FromRevision != nil && r.GetUntilRevision() < r.GetFromRevision():
-		return invalid("until_revision", r.GetUntilRevision(), "from_revision or above")
+		return invalid("until_revision", r.GetUntilRevision(), "at least from_revision")
 	case r.Incarnation != nil && r.FromRevision == nil:
-		return invalid("incarnation", api.IncarnationFromProto(r.Incarnation), "none without from_revision")
+		return invalid("incarnation", api.IncarnationFromProto(r.Incarnation), "it unset when from_revision is unset")
 	}
 	for _, k := range f.GetKinds() {
 		if k < pb.ObjectKind_OBJECT_KIND_CLUSTER || k > pb.ObjectKind_OBJECT_KIND_CLIENT {
@@ -135,22 +135,22 @@ func WatchRequestCheck(r *pb.WatchRequest) error {
 	return nil
 }
 
-// StreamRef returns the reference of one command in a batch stream. Without a client
-// the sequence only identifies the command within its stream, and the Ref is zero. With
-// a client it is checked as in RefFromProto.
+// StreamRef returns the Ref of one command in a batch stream. Without a client ID, the sequence
+// number only identifies the command within its stream, and the Ref is zero. Otherwise, it is
+// validated like the reference of a unary write.
 func StreamRef(m *pb.CommandsRequest, c *pb.SequencedCommand) (Ref, error) {
 	if m.GetClientId() == 0 {
 		if m.GetAck() != 0 {
-			return Ref{}, invalid("ack", m.GetAck(), "0 while client_id is 0")
+			return Ref{}, invalid("ack", m.GetAck(), "0 when client_id is 0")
 		}
 		return Ref{}, nil
 	}
 	return refFromProto(&pb.ClientRef{ClientId: m.GetClientId(), Sequence: c.GetSequence(), Ack: m.GetAck()})
 }
 
-// OutcomeToProto makes the response to one command of a batch stream: the result of an
-// executed command, which may be a refusal, or the error because of which it was not
-// executed, or may not have been.
+// OutcomeToProto returns the response to one command of a batch stream. If err is nil, the command
+// was executed and r is its result, which may be a rejection. Otherwise, the command was not
+// executed or its outcome is unknown.
 func OutcomeToProto(sequence uint64, r *catalog.Result, err error) *pb.CommandOutcome {
 	out := &pb.CommandOutcome{Sequence: sequence}
 	if err != nil {

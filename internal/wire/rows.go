@@ -7,7 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// DatabaseToProto converts a row.
+// DatabaseToProto converts a database to its message.
 func DatabaseToProto(d *catalog.Database) *pb.Database {
 	return &pb.Database{
 		Name: d.Name, Comment: d.Comment, Properties: propertiesToProto(d.Properties), CreateTimeMs: int64(d.CreateTime), UpdateTimeMs: int64(d.UpdateTime),
@@ -15,7 +15,7 @@ func DatabaseToProto(d *catalog.Database) *pb.Database {
 	}
 }
 
-// DatabaseFromProto converts a row; nil becomes an empty row.
+// DatabaseFromProto converts a message to a database. Nil becomes an empty database.
 func DatabaseFromProto(p *pb.Database) *catalog.Database {
 	return &catalog.Database{
 		Name: p.GetName(), Comment: p.GetComment(), Properties: PropertiesFromProto(p.GetProperties()),
@@ -24,7 +24,7 @@ func DatabaseFromProto(p *pb.Database) *catalog.Database {
 	}
 }
 
-// TableToProto converts a row.
+// TableToProto converts a table to its message.
 func TableToProto(t *catalog.Table) *pb.Table {
 	return &pb.Table{
 		TableId: uint64(t.ID), Path: t.Path, Comment: t.Comment, Schemas: each(t.Schemas, schemaTo), NextColumnId: uint32(t.NextColumn),
@@ -36,8 +36,8 @@ func TableToProto(t *catalog.Table) *pb.Table {
 	}
 }
 
-// TableFromProto checks and converts a row. A row without a schema is refused,
-// because catalog.Table.Schema needs one.
+// TableFromProto validates and converts a table. It rejects a table without a schema, because
+// catalog.Table.Schema requires one.
 func TableFromProto(p *pb.Table) (*catalog.Table, error) {
 	if len(p.GetSchemas()) == 0 {
 		return nil, invalid("table.schemas", "empty", "at least one schema")
@@ -127,8 +127,8 @@ func placementFrom(p *pb.Assignment) *catalog.Placement {
 	return out
 }
 
-// PartitionToProto converts a row. With its table t it also carries the spec
-// and the effective count, if that is known; t may be nil.
+// PartitionToProto converts a partition to its message. If its table t is not nil, the message
+// includes the spec and, if known, the effective bucket count.
 func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 	out := &pb.Partition{
 		PartitionId: uint64(r.ID), TableId: uint64(r.Table), Name: r.Name, OwnBucketCount: r.Buckets, Legacy: r.Legacy, Imported: r.Imported,
@@ -148,7 +148,8 @@ func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 	return out
 }
 
-// PartitionFromProto converts a row; fields derived from the table are left out.
+// PartitionFromProto converts a message to a partition, ignoring the fields that are derived from
+// the table.
 func PartitionFromProto(p *pb.Partition) *catalog.Partition {
 	return &catalog.Partition{
 		ID: catalog.PartitionID(p.GetPartitionId()), Table: catalog.TableID(p.GetTableId()), Name: p.GetName(), Buckets: p.GetOwnBucketCount(),
@@ -167,7 +168,7 @@ func PastPartitionFromProto(p *pb.PastPartition) catalog.PastPartition {
 	return catalog.PastPartition{Table: catalog.TableID(p.GetTableId()), Name: p.GetName(), Buckets: p.GetBucketCount()}
 }
 
-// ServerToProto converts a row.
+// ServerToProto converts a tablet server record to its message.
 func ServerToProto(v *catalog.Server) *pb.Server {
 	return &pb.Server{
 		ServerId: int32(v.ID), Incarnation: uint64(v.Incarnation), DirectoryId: v.DirectoryID, Listeners: v.Listeners, Rack: v.Rack,
@@ -176,7 +177,7 @@ func ServerToProto(v *catalog.Server) *pb.Server {
 	}
 }
 
-// ServerFromProto checks and converts a row.
+// ServerFromProto validates and converts a tablet server record.
 func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 	if t := p.GetTag(); t < 0 || t > pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE {
 		return nil, invalid("server.tag", int32(t), "a known tag (0..2)")
@@ -189,7 +190,7 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 	}, nil
 }
 
-// KeyValueToProto converts a row.
+// KeyValueToProto converts a key-value pair to its message.
 func KeyValueToProto(v *catalog.KeyValue) *pb.KeyValue {
 	return &pb.KeyValue{
 		Key: v.Key, Value: v.Value, Version: v.Version, CreateRevision: uint64(v.CreateRevision), ModRevision: uint64(v.Revision), UpdateTimeMs: int64(v.UpdateTime),
@@ -197,7 +198,7 @@ func KeyValueToProto(v *catalog.KeyValue) *pb.KeyValue {
 	}
 }
 
-// KeyValueFromProto converts a row.
+// KeyValueFromProto converts a message to a key-value pair.
 func KeyValueFromProto(p *pb.KeyValue) *catalog.KeyValue {
 	return &catalog.KeyValue{
 		Key: p.GetKey(), Value: p.GetValue(), Version: p.GetVersion(), CreateRevision: catalog.Revision(p.GetCreateRevision()),
@@ -205,8 +206,8 @@ func KeyValueFromProto(p *pb.KeyValue) *catalog.KeyValue {
 	}
 }
 
-// ObjectToProto converts any row. tables finds the table of a partition, so that
-// the partition carries its effective count; it may be nil, or return nil.
+// ObjectToProto converts a row of any kind. tables looks up the table of a partition, so that the
+// message can include the effective bucket count. It may be nil or return nil.
 func ObjectToProto(o catalog.Object, tables func(catalog.TableID) *catalog.Table) (*pb.Object, error) {
 	switch r := o.(type) {
 	case *catalog.Cluster:
@@ -238,11 +239,11 @@ func ObjectToProto(o catalog.Object, tables func(catalog.TableID) *catalog.Table
 	case *catalog.Client:
 		return &pb.Object{Row: &pb.Object_Client{Client: clientTo(r)}}, nil
 	}
-	return nil, fmt.Errorf("row of type %T has no message", o)
+	return nil, fmt.Errorf("unsupported row type %T", o)
 }
 
-// ObjectFromProto checks and converts any row; an unset row is refused. A client
-// row has no stored results.
+// ObjectFromProto validates and converts a row of any kind. It rejects an unset row. Client rows
+// are returned without their stored results.
 func ObjectFromProto(p *pb.Object) (catalog.Object, error) {
 	switch r := p.GetRow().(type) {
 	case *pb.Object_Cluster:
@@ -250,11 +251,11 @@ func ObjectFromProto(p *pb.Object) (catalog.Object, error) {
 	case *pb.Object_Database:
 		return DatabaseFromProto(r.Database), nil
 	case *pb.Object_Table:
-		return pointer(TableFromProto(r.Table))
+		return asObject(TableFromProto(r.Table))
 	case *pb.Object_Partition:
 		return PartitionFromProto(r.Partition), nil
 	case *pb.Object_Server:
-		return pointer(ServerFromProto(r.Server))
+		return asObject(ServerFromProto(r.Server))
 	case *pb.Object_Member:
 		return memberFromProto(r.Member), nil
 	case *pb.Object_KeyValue:
@@ -263,9 +264,9 @@ func ObjectFromProto(p *pb.Object) (catalog.Object, error) {
 		c := r.Counter
 		return &catalog.Counter{Name: c.GetName(), Next: c.GetNext(), Revision: catalog.Revision(c.GetModRevision())}, nil
 	case *pb.Object_Dropped:
-		return pointer(droppedFrom(r.Dropped))
+		return asObject(droppedFrom(r.Dropped))
 	case *pb.Object_Rebalance:
-		return pointer(rebalanceFrom(r.Rebalance))
+		return asObject(rebalanceFrom(r.Rebalance))
 	case *pb.Object_Import:
 		return importRowFrom(r.Import), nil
 	case *pb.Object_Client:
@@ -274,8 +275,9 @@ func ObjectFromProto(p *pb.Object) (catalog.Object, error) {
 	return nil, invalid("object.row", "not set", "one of the known rows")
 }
 
-// pointer returns an untyped nil with an error, instead of a typed one.
-func pointer[T catalog.Object](o T, err error) (catalog.Object, error) {
+// asObject returns o as a catalog.Object. On error, it returns a nil interface rather than a typed
+// nil.
+func asObject[T catalog.Object](o T, err error) (catalog.Object, error) {
 	if err != nil {
 		return nil, err
 	}

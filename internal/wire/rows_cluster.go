@@ -17,7 +17,6 @@ func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 	}
 }
 
-// clusterFromProto converts the cluster-wide row.
 func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 	return &catalog.Cluster{
 		ID: p.GetClusterId(), Incarnation: api.IncarnationFromProto(p.GetIncarnation()), Term: p.GetTerm(),
@@ -39,7 +38,7 @@ func graceFromProto(p *pb.GracePeriod) catalog.Grace {
 	return catalog.Grace{Until: catalog.Millis(p.GetExpireTimeMs()), LongestTTL: catalog.Millis(p.GetLongestTtlMs())}
 }
 
-// MemberToProto converts a row.
+// MemberToProto converts a member to its message.
 func MemberToProto(m *catalog.Member) *pb.Member {
 	return &pb.Member{
 		NodeId: m.NodeID, DirectoryId: m.DirectoryID, RaftAddress: m.RaftAddr, ApiAddress: m.APIAddr, HttpAddress: m.HTTPAddr,
@@ -47,7 +46,6 @@ func MemberToProto(m *catalog.Member) *pb.Member {
 	}
 }
 
-// memberFromProto converts a row.
 func memberFromProto(p *pb.Member) *catalog.Member {
 	return &catalog.Member{
 		NodeID: p.GetNodeId(), DirectoryID: p.GetDirectoryId(), RaftAddr: p.GetRaftAddress(), APIAddr: p.GetApiAddress(), HTTPAddr: p.GetHttpAddress(),
@@ -112,12 +110,12 @@ func rebalanceFrom(p *pb.Rebalance) (*catalog.Rebalance, error) {
 	}, nil
 }
 
-// BucketRefToProto converts the name of a bucket.
+// BucketRefToProto converts a bucket reference to its message.
 func BucketRefToProto(r catalog.BucketRef) *pb.BucketRef {
 	return &pb.BucketRef{TableId: uint64(r.Table), PartitionId: optTo[uint64](r.Partition), Bucket: int32(r.Bucket)}
 }
 
-// BucketRefFromProto converts the name of a bucket.
+// BucketRefFromProto converts a message to a bucket reference.
 func BucketRefFromProto(p *pb.BucketRef) catalog.BucketRef {
 	out := catalog.BucketRef{Table: catalog.TableID(p.GetTableId()), Bucket: catalog.BucketID(p.GetBucket())}
 	if p != nil {
@@ -154,10 +152,10 @@ func clientFrom(p *pb.RegisteredClient) *catalog.Client {
 	}
 }
 
-// PrincipalToProto converts a row, without the hashes of its tokens.
+// PrincipalToProto converts a principal to its message, omitting the token hashes.
 func PrincipalToProto(p *catalog.Principal) *pb.Principal {
 	return &pb.Principal{
-		Name: p.Name, Permissions: each(p.Permissions, rightTo), ModRevision: uint64(p.Revision),
+		Name: p.Name, Permissions: each(p.Permissions, permissionTo), ModRevision: uint64(p.Revision),
 		Tokens: each(p.Tokens, func(t catalog.Token) *pb.Token {
 			return &pb.Token{TokenId: t.ID(), CreateTimeMs: int64(t.CreateTime), ExpireTimeMs: int64(t.ExpireTime)}
 		}),

@@ -40,8 +40,7 @@ func lakeOffsetsTo(o catalog.LakeOffsets) *pb.LakeOffsets {
 	})}
 }
 
-// StoredOffsetsToProto converts the offsets up to which the lake contains the
-// buckets of a table or partition.
+// StoredOffsetsToProto converts the lake offsets of the buckets of a table or partition.
 func StoredOffsetsToProto(r *catalog.RemoteStorage) *pb.LakeOffsets {
 	out := &pb.LakeOffsets{PartitionId: optTo[uint64](r.Partition), Buckets: make([]*pb.BucketOffset, len(r.Offsets))}
 	rows := make([]pb.BucketOffset, len(r.Offsets))
@@ -52,8 +51,8 @@ func StoredOffsetsToProto(r *catalog.RemoteStorage) *pb.LakeOffsets {
 	return out
 }
 
-// SnapshotsToProto converts the snapshots of a partition with its own bucket count,
-// or of a table without partitions: then p is nil. stored is nil if there are none.
+// SnapshotsToProto converts the snapshots of a partition with count buckets, or of an unpartitioned
+// table if p is nil. stored is nil if there are no snapshots.
 func SnapshotsToProto(p *catalog.Partition, count int32, stored *catalog.RemoteStorage) *pb.PartitionSnapshots {
 	out := &pb.PartitionSnapshots{Buckets: make([]*pb.BucketSnapshots, count)}
 	if p != nil {
