@@ -15,16 +15,17 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// ErrorDomain is the domain of every ErrorInfo.
+// ErrorDomain is the domain of the google.rpc.ErrorInfo in every Stave error.
 const ErrorDomain = "stave"
 
 // metadataCode is the key of the numeric code in ErrorInfo.
 const metadataCode = "code"
 
-// StatusFromError returns the status that carries err, with ErrorInfo and
-// pb.ErrorDetail. A *routing.StaleError, as of a routing.Guard, arrives as a
-// *StaleMetadataError with the fresh layout. nil is OK. An error without a code is
-// UNKNOWN_SERVER_ERROR; a context's error keeps its own status, without details.
+// StatusFromError converts err to a gRPC status with an ErrorInfo and a pb.ErrorDetail.
+//
+// A nil error becomes OK, and an error without a code becomes UNKNOWN_SERVER_ERROR. A context error
+// becomes the corresponding gRPC status, without details. A *routing.StaleError from a
+// routing.Guard is decoded by the receiver as a *StaleMetadataError with the current layout.
 func StatusFromError(err error) *status.Status {
 	if err == nil {
 		return status.New(codes.OK, "")
@@ -38,14 +39,14 @@ func StatusFromError(err error) *status.Status {
 	full, derr := st.WithDetails(&errdetails.ErrorInfo{
 		Reason: e.GetName(), Domain: ErrorDomain, Metadata: map[string]string{metadataCode: strconv.Itoa(int(code))},
 	}, e.GetDetail())
-	if derr != nil { // returned only for status OK, which no refusal has
+	if derr != nil { // WithDetails fails only for status OK, which no error has
 		return status.New(codes.Unknown, err.Error())
 	}
 	return full
 }
 
-// foreignStatus returns the status of an error without a Stave code, if gRPC or a
-// context returned the error.
+// foreignStatus returns the status of a gRPC or context error that has no Stave code, and nil for
+// any other error.
 func foreignStatus(err error) *status.Status {
 	var rpc *RPCError
 	if errors.As(err, &rpc) {
@@ -67,7 +68,7 @@ func foreignStatus(err error) *status.Status {
 	return nil
 }
 
-// ErrorToProto returns the message that carries a non-nil err inside a stream.
+// ErrorToProto converts a non-nil error to a message that can be sent within a stream.
 func ErrorToProto(err error) *pb.Error {
 	code := CodeOf(err)
 	if code == catalog.Done {
@@ -76,7 +77,7 @@ func ErrorToProto(err error) *pb.Error {
 	d := &pb.ErrorDetail{Code: int32(code)}
 	message := err.Error()
 	var (
-		refusal   *catalog.Error
+		rejection *catalog.Error
 		notLeader *NotLeaderError
 		stale     *StaleMetadataError
 		route     *routing.StaleError
@@ -85,39 +86,39 @@ func ErrorToProto(err error) *pb.Error {
 	)
 	switch {
 	case errors.As(err, &notLeader):
-		message = plain(err, notLeader, notLeader.Message)
+		message = messageOf(err, notLeader, notLeader.Message)
 		if notLeader.Leader != "" || notLeader.Addr != "" {
 			d.Leader = &pb.LeaderHint{NodeId: notLeader.Leader, Address: notLeader.Addr}
 		}
 	case errors.As(err, &stale):
-		message = plain(err, stale, stale.Message)
+		message = messageOf(err, stale, stale.Message)
 		d.Layout = layoutToProto(stale.Layout)
 	case errors.As(err, &route):
-		message = plain(err, route, strings.TrimPrefix(route.Error(), code.String()+": "))
+		message = messageOf(err, route, strings.TrimPrefix(route.Error(), code.String()+": "))
 		d.Layout = layoutToProto(freshLayout(route))
 	case errors.As(err, &compacted):
-		message = plain(err, compacted, compacted.Message)
+		message = messageOf(err, compacted, compacted.Message)
 		oldest := uint64(compacted.Oldest)
 		d.OldestRevision = &oldest
 	case errors.As(err, &restored):
-		message = plain(err, restored, restored.Message)
+		message = messageOf(err, restored, restored.Message)
 		d.Incarnation = &pb.Incarnation{Number: restored.Incarnation.Number, Random: restored.Incarnation.Random}
-	case errors.As(err, &refusal):
-		message = plain(err, refusal, refusal.Message)
-		d.Limit, d.Size, d.Current = refusal.Limit, refusal.Size, refusal.Current
-		d.Reason, d.Row = string(refusal.Reason), refusal.Row
+	case errors.As(err, &rejection):
+		message = messageOf(err, rejection, rejection.Message)
+		d.Limit, d.Size, d.Current = rejection.Limit, rejection.Size, rejection.Current
+		d.Reason, d.Row = string(rejection.Reason), rejection.Row
 	}
-	if len(message) > maxErrorBytes { // it quotes a request; the end has the limit and the next step
+	if len(message) > maxErrorBytes { // cut the quoted request in the middle; the limit and the hint are at the end
 		message = strings.ToValidUTF8(message[:maxErrorBytes/2]+"..."+message[len(message)-maxErrorBytes/2:], "")
 	}
 	return &pb.Error{Name: code.String(), Message: message, Detail: d}
 }
 
-// maxErrorBytes limits the message of an error. gRPC libraries reject trailers above 8 KiB.
+// maxErrorBytes limits the length of an error message, because gRPC libraries reject trailers
+// larger than 8 KiB.
 const maxErrorBytes = 2 << 10
 
-// freshLayout returns the current layout, from the error with which a guard
-// refused a bucket.
+// freshLayout extracts the current layout from a routing.Guard's error.
 func freshLayout(e *routing.StaleError) Layout {
 	l := Layout{
 		Incarnation: e.Incarnation, Revision: e.Revision, TableID: e.Bucket.Table, Table: e.Table, Partition: e.Partition,
@@ -129,19 +130,19 @@ func freshLayout(e *routing.StaleError) Layout {
 	return l
 }
 
-// plain returns the message alone if the error was not wrapped, so that the code
-// does not appear twice, else the text of the whole chain.
-func plain(err, inner error, sentence string) string {
-	if err == inner { //nolint:errorlint // identity is the question
-		return sentence
+// messageOf returns message if err is inner itself, so that the code does not appear twice. If
+// inner is wrapped, it returns the message of the whole chain.
+func messageOf(err, inner error, message string) string {
+	if err == inner { //nolint:errorlint // this compares identity on purpose
+		return message
 	}
 	return err.Error()
 }
 
-// ErrorFromStatus returns the error that st carries: *NotLeaderError,
-// *StaleMetadataError, *CompactedError, *RestoredError or *catalog.Error, each
-// unwrapping to its catalog.Code; *RPCError if the status does not come from a
-// Stave node. For OK it returns nil.
+// ErrorFromStatus converts a gRPC status to an error. The error is a *NotLeaderError,
+// *StaleMetadataError, *CompactedError, *RestoredError or *catalog.Error, each of which unwraps to
+// its catalog.Code. If the status did not come from a Stave node, the error is an *RPCError.
+// ErrorFromStatus returns nil for OK.
 func ErrorFromStatus(st *status.Status) error {
 	if st.Code() == codes.OK {
 		return nil
@@ -168,8 +169,8 @@ func ErrorFromStatus(st *status.Status) error {
 	return ErrorFromProto(e)
 }
 
-// ErrorFromProto returns the error that e carries, as ErrorFromStatus does. It
-// is never nil: an error without a code is catalog.ErrUnknownServerError.
+// ErrorFromProto converts e to an error, like ErrorFromStatus. It never returns nil: a message
+// without a code becomes catalog.ErrUnknownServerError.
 func ErrorFromProto(e *pb.Error) error {
 	d := e.GetDetail()
 	code := catalog.Code(d.GetCode())
@@ -190,7 +191,7 @@ func ErrorFromProto(e *pb.Error) error {
 	}
 }
 
-// codeByName finds a code by its name, for errors that arrived without the number.
+// codeByName looks up a code by name, for errors that were received without a numeric code.
 func codeByName(name string) catalog.Code {
 	for _, r := range errorRows {
 		if r.Code != catalog.Done && r.Name() == name {
@@ -200,7 +201,6 @@ func codeByName(name string) catalog.Code {
 	return catalog.ErrUnknownServerError
 }
 
-// layoutToProto converts a layout.
 func layoutToProto(l Layout) *pb.Layout {
 	p := &pb.Layout{
 		Incarnation: IncarnationToProto(l.Incarnation), Revision: uint64(l.Revision), TableId: uint64(l.TableID), Table: l.Table,
@@ -212,7 +212,7 @@ func layoutToProto(l Layout) *pb.Layout {
 	return p
 }
 
-// layoutFromProto converts a layout; nil becomes an empty one.
+// layoutFromProto returns the zero Layout if p is nil.
 func layoutFromProto(p *pb.Layout) Layout {
 	l := Layout{
 		Incarnation: IncarnationFromProto(p.GetIncarnation()), Revision: catalog.Revision(p.GetRevision()), TableID: catalog.TableID(p.GetTableId()),

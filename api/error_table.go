@@ -8,36 +8,35 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Retry is what a caller may do after an error.
+// Retry classifies an error by how the caller can recover from it.
 type Retry uint8
 
-// Classes of retries.
+// Retry classes.
 const (
-	// RetryNone: sending the request again gives the same answer, or is not
-	// allowed.
+	// RetryNone means that a retry would fail in the same way, or is not allowed.
 	RetryNone Retry = iota
-	// RetryBackoff: send the request to the same node again, after a pause.
-	// Nothing was changed.
+	// RetryBackoff means that nothing was changed, and the request can be retried on the same node
+	// after a delay.
 	RetryBackoff
-	// RetryElsewhere: send the request at once to the leader that the error names,
-	// or to another node. Nothing was changed.
+	// RetryElsewhere means that nothing was changed, and the request can be retried immediately on
+	// the leader identified in the error, or on another node.
 	RetryElsewhere
-	// RetryRefresh: read the metadata again and compute the route again. Never
-	// send the request to the same bucket again.
+	// RetryRefresh means that the caller must refresh its metadata and recompute the route. It must
+	// not resend the request to the same bucket.
 	RetryRefresh
-	// RetrySession: open a new session (client or server registration). Only
-	// requests that were never sent may use it.
+	// RetrySession means that the caller must open a new session (a client or server registration).
+	// Only requests that were never sent can use the new session.
 	RetrySession
-	// RetryResync: read a state again and continue from its revision.
+	// RetryResync means that the caller must read a new snapshot and continue from its revision.
 	RetryResync
-	// RetrySameSequence: a registered client sends the same sequence again. Other
-	// callers must not retry.
+	// RetrySameSequence means that a registered client can retry with the same sequence number.
+	// Other callers must not retry.
 	RetrySameSequence
 )
 
 var retryNames = [...]string{"none", "backoff", "elsewhere", "refresh", "session", "resync", "same-sequence"}
 
-// String returns the name used in documents and metrics.
+// String returns the name used in the documentation and in metrics.
 func (r Retry) String() string {
 	if int(r) < len(retryNames) {
 		return retryNames[r]
@@ -45,8 +44,8 @@ func (r Retry) String() string {
 	return "unknown"
 }
 
-// ErrorRow has the gRPC status and the retry class of one code. The sentinel is
-// Code itself: errors.Is(err, row.Code).
+// ErrorRow maps an error code to its gRPC status and retry class. Code is also a sentinel error,
+// for use with errors.Is.
 type ErrorRow struct {
 	Code   catalog.Code
 	Status codes.Code
@@ -56,12 +55,11 @@ type ErrorRow struct {
 // Name returns the reason sent in ErrorInfo.
 func (r ErrorRow) Name() string { return r.Code.String() }
 
-// ErrorTable returns the one table of all codes, in ascending order. The slice
-// is the caller's.
+// ErrorTable returns the rows for all error codes, in ascending order. The caller owns the slice.
 func ErrorTable() []ErrorRow { return slices.Clone(errorRows[:]) }
 
-// LookupError returns the row of a code. An unknown code, from a newer peer, gets
-// gRPC UNKNOWN and no retry.
+// LookupError returns the row for a code. An unknown code, such as one from a newer node, maps to
+// the gRPC status UNKNOWN and to RetryNone.
 func LookupError(c catalog.Code) ErrorRow {
 	i, ok := slices.BinarySearchFunc(errorRows[:], c, func(r ErrorRow, c catalog.Code) int { return int(r.Code) - int(c) })
 	if !ok {

@@ -10,100 +10,97 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// NotLeaderError is returned when a node that does not lead receives a request
-// that needs the leader. The command never entered the log. It unwraps to
-// catalog.ErrNotLeader.
+// NotLeaderError is returned when a request that requires the leader is sent to another node. The
+// command was not appended to the log. The error unwraps to catalog.ErrNotLeader.
 type NotLeaderError struct {
-	// Leader is the node id and Addr the API address of the leader, where known.
+	// Leader and Addr are the node ID and API address of the leader, if known.
 	Leader, Addr string
-	// Message is a sentence, or empty.
+	// Message, if not empty, replaces the default description.
 	Message string
 }
 
-// Error returns "NOT_LEADER: sentence".
+// Error returns "NOT_LEADER: " followed by a description.
 func (e *NotLeaderError) Error() string {
-	msg := "this node does not lead and knows no leader"
+	msg := "this node is not the leader, and no leader is known"
 	if e.Leader != "" {
-		msg = fmt.Sprintf("this node does not lead; the leader is %s at %s", e.Leader, e.Addr)
+		msg = fmt.Sprintf("this node is not the leader; the leader is %s at %s", e.Leader, e.Addr)
 	}
-	return sentence(catalog.ErrNotLeader, e.Message, msg)
+	return formatError(catalog.ErrNotLeader, e.Message, msg)
 }
 
 // Unwrap returns catalog.ErrNotLeader.
 func (e *NotLeaderError) Unwrap() error { return catalog.ErrNotLeader }
 
-// Layout is how the rows of one table or partition are distributed over buckets,
-// at one revision of one incarnation.
+// Layout describes how the rows of a table or partition are distributed over buckets, as of one
+// revision of one incarnation.
 type Layout struct {
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
 	TableID     catalog.TableID
-	// Table is "database.table".
+	// Table is the table path, as "database.table".
 	Table string
-	// PartitionID is unset for the table as a whole.
+	// PartitionID is unset if the layout describes the whole table.
 	PartitionID catalog.Opt[catalog.PartitionID]
 	Partition   string
-	// Buckets is the effective count.
+	// Buckets is the effective bucket count.
 	Buckets int32
 	Epoch   catalog.Epoch
 }
 
-// StaleMetadataError is returned when a bucket was computed with a bucket count
-// that is not the current one of the table or partition. It unwraps to
-// catalog.ErrStaleMetadata.
+// StaleMetadataError is returned when a bucket was computed with an outdated bucket count for the
+// table or partition. It unwraps to catalog.ErrStaleMetadata.
 type StaleMetadataError struct {
-	// Layout is the current layout. Route again with it, and never retry the
-	// same bucket.
+	// Layout is the current layout. Use it to recompute the route instead of retrying the same
+	// bucket.
 	Layout  Layout
 	Message string
 }
 
-// Error returns "STALE_METADATA: sentence".
+// Error returns "STALE_METADATA: " followed by a description.
 func (e *StaleMetadataError) Error() string {
 	l := &e.Layout
-	return sentence(catalog.ErrStaleMetadata, e.Message,
+	return formatError(catalog.ErrStaleMetadata, e.Message,
 		fmt.Sprintf("%s has %d buckets at layout epoch %d", l.Table, l.Buckets, l.Epoch))
 }
 
 // Unwrap returns catalog.ErrStaleMetadata.
 func (e *StaleMetadataError) Unwrap() error { return catalog.ErrStaleMetadata }
 
-// CompactedError is returned when a watch would start before the oldest revision
-// kept. It unwraps to catalog.ErrCompacted.
+// CompactedError is returned when the start revision of a watch has been compacted. It unwraps to
+// catalog.ErrCompacted.
 type CompactedError struct {
 	// Oldest is the lowest revision that a watch can start from.
 	Oldest  catalog.Revision
 	Message string
 }
 
-// Error returns "COMPACTED: sentence".
+// Error returns "COMPACTED: " followed by a description.
 func (e *CompactedError) Error() string {
-	return sentence(catalog.ErrCompacted, e.Message, fmt.Sprintf("the history begins after revision %d", e.Oldest))
+	return formatError(catalog.ErrCompacted, e.Message, fmt.Sprintf("the history has been compacted up to revision %d", e.Oldest))
 }
 
 // Unwrap returns catalog.ErrCompacted.
 func (e *CompactedError) Unwrap() error { return catalog.ErrCompacted }
 
-// RestoredError is returned when the history that the caller refers to is not
-// the current one. It unwraps to catalog.ErrRestored.
+// RestoredError is returned when a request refers to an incarnation other than the current one. It
+// unwraps to catalog.ErrRestored.
 type RestoredError struct {
 	// Incarnation is the cluster's current incarnation.
 	Incarnation catalog.Incarnation
 	Message     string
 }
 
-// Error returns "RESTORED: sentence".
+// Error returns "RESTORED: " followed by a description.
 func (e *RestoredError) Error() string {
-	return sentence(catalog.ErrRestored, e.Message, "the cluster's history is now "+e.Incarnation.String())
+	return formatError(catalog.ErrRestored, e.Message, "the cluster's incarnation is now "+e.Incarnation.String())
 }
 
 // Unwrap returns catalog.ErrRestored.
 func (e *RestoredError) Unwrap() error { return catalog.ErrRestored }
 
-// RPCError is an error that does not come from a Stave node, but from the
-// transport, a proxy or the caller's own context. Whether a write arrived is
-// unknown. It unwraps to a catalog.Code and, for a context's error, to that
-// error.
+// RPCError is an error from the transport, a proxy or the caller's context, rather than from a
+// Stave node. After an RPCError, the outcome of a write is unknown. It unwraps to a catalog.Code
+// and, if a context caused it, to the context's error.
 type RPCError struct {
 	Status  codes.Code
 	Message string
@@ -114,7 +111,7 @@ func (e *RPCError) Error() string {
 	return e.Code().String() + ": rpc " + e.Status.String() + ": " + e.Message
 }
 
-// Unwrap returns the errors that errors.Is finds.
+// Unwrap returns the error code and, if applicable, the context's error.
 func (e *RPCError) Unwrap() []error {
 	switch e.Status {
 	case codes.Canceled:
@@ -126,7 +123,7 @@ func (e *RPCError) Unwrap() []error {
 	}
 }
 
-// Code returns the code nearest to the status.
+// Code returns the error code that most closely matches the gRPC status.
 func (e *RPCError) Code() catalog.Code {
 	switch e.Status {
 	case codes.DeadlineExceeded, codes.Canceled:
@@ -148,15 +145,15 @@ func (e *RPCError) Code() catalog.Code {
 	}
 }
 
-func sentence(c catalog.Code, message, fallback string) string {
+func formatError(c catalog.Code, message, fallback string) string {
 	if message == "" {
 		message = fallback
 	}
 	return c.String() + ": " + message
 }
 
-// CodeOf returns the code of an error: the first catalog.Code in its chain, Done
-// for nil, and ErrUnknownServerError for an error without a code.
+// CodeOf returns the first catalog.Code in the chain of err. It returns catalog.Done for nil, and
+// catalog.ErrUnknownServerError for an error without a code.
 func CodeOf(err error) catalog.Code {
 	if err == nil {
 		return catalog.Done
@@ -168,8 +165,8 @@ func CodeOf(err error) catalog.Code {
 	return catalog.ErrUnknownServerError
 }
 
-// RetryOf returns the retry class of an error. After an error of the transport
-// the outcome of a write is unknown; the class then applies to reads only.
+// RetryOf returns the retry class of an error. For a transport error, the class applies only to
+// reads, because the outcome of a write is unknown.
 func RetryOf(err error) Retry {
 	var rpc *RPCError
 	if errors.As(err, &rpc) && rpc.Status == codes.Unavailable {

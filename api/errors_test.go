@@ -20,7 +20,7 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// wire sends a status as gRPC does.
+// wire passes an error through the gRPC status encoding.
 func wire(t *testing.T, err error) error {
 	t.Helper()
 	st := StatusFromError(err)
@@ -35,8 +35,7 @@ func wire(t *testing.T, err error) error {
 	return ErrorFromStatus(status.FromProto(&received))
 }
 
-// Every code has one row, is sent with its number, and arrives as the same
-// sentinel.
+// Every code has exactly one row, is sent with its number, and is decoded as the same sentinel.
 func TestErrorTable_EveryCode(t *testing.T) {
 	rows := ErrorTable()
 	var listed []catalog.Code
@@ -51,7 +50,7 @@ func TestErrorTable_EveryCode(t *testing.T) {
 			continue
 		}
 		t.Run(fmt.Sprintf("%d %s", r.Code, r.Name()), func(t *testing.T) {
-			want := &catalog.Error{Code: r.Code, Message: "a sentence", Limit: 1, Size: 2, Current: 3}
+			want := &catalog.Error{Code: r.Code, Message: "some message", Limit: 1, Size: 2, Current: 3}
 			st := StatusFromError(want)
 			if st.Code() != r.Status || r.Status == codes.OK {
 				t.Errorf("status %v, want %v", st.Code(), r.Status)
@@ -65,9 +64,9 @@ func TestErrorTable_EveryCode(t *testing.T) {
 			if !errors.Is(got, r.Code) || CodeOf(got) != r.Code || RetryOf(got) != r.Retry {
 				t.Errorf("got %v with code %d and retry %v", got, CodeOf(got), RetryOf(got))
 			}
-			var refusal *catalog.Error
-			if errors.As(got, &refusal) {
-				if diff := cmp.Diff(want, refusal); diff != "" {
+			var rejection *catalog.Error
+			if errors.As(got, &rejection) {
+				if diff := cmp.Diff(want, rejection); diff != "" {
 					t.Error(diff)
 				}
 			} else if r.Code != catalog.ErrNotLeader {
@@ -115,8 +114,8 @@ func TestErrorTable_Vectors(t *testing.T) {
 	}
 }
 
-// A write with unknown outcome has status UNKNOWN, because middleware would
-// retry it with UNAVAILABLE.
+// A write with an unknown outcome has the status UNKNOWN, because middleware would retry
+// UNAVAILABLE.
 func TestErrorTable_OutcomeUnknown(t *testing.T) {
 	st := StatusFromError(fmt.Errorf("propose RescaleTable: %w: %w", catalog.ErrOutcomeUnknown, context.DeadlineExceeded))
 	if st.Code() != codes.Unknown {
@@ -127,7 +126,7 @@ func TestErrorTable_OutcomeUnknown(t *testing.T) {
 	}
 }
 
-// Typed errors arrive with their data and unwrap to their code.
+// Typed errors keep their fields in a round trip and unwrap to their code.
 func TestErrors_Typed(t *testing.T) {
 	layout := Layout{
 		Incarnation: catalog.Incarnation{Number: 1, Random: 2}, Revision: 3, TableID: 0, Table: "shop.orders",
@@ -162,28 +161,28 @@ func TestErrors_Typed(t *testing.T) {
 	}
 }
 
-// A route that a guard refuses as stale arrives with the current layout: that
-// of the partition, or of a table without partitions.
+// A guard's stale route error is decoded with the current layout of the partition or unpartitioned
+// table.
 func TestErrors_StaleRoute(t *testing.T) {
 	for _, id := range []catalog.PartitionID{7, routing.NoPartition} {
-		refused := &routing.StaleError{
+		rejected := &routing.StaleError{
 			Incarnation: catalog.Incarnation{Number: 4, Random: 5}, Revision: 12, Bucket: routing.TableBucket{Table: 3, Partition: id, Bucket: 1},
 			Table: "d.t", Partition: "p", Sent: 4, Count: 2, Epoch: 6,
 		}
 		want := &StaleMetadataError{
-			Layout:  Layout{Incarnation: refused.Incarnation, Revision: 12, TableID: 3, Table: "d.t", Partition: "p", Buckets: 2, Epoch: 6},
-			Message: refused.Bucket.String() + " was routed with 4 buckets, but the count is 2 (layout epoch 6)",
+			Layout:  Layout{Incarnation: rejected.Incarnation, Revision: 12, TableID: 3, Table: "d.t", Partition: "p", Buckets: 2, Epoch: 6},
+			Message: rejected.Bucket.String() + " was routed with 4 buckets, but the count is 2 (layout epoch 6)",
 		}
 		if id != routing.NoPartition {
 			want.Layout.PartitionID = catalog.Some(id)
 		}
-		if diff := cmp.Diff(error(want), wire(t, refused)); diff != "" {
+		if diff := cmp.Diff(error(want), wire(t, rejected)); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
 		}
 	}
 }
 
-// Errors that do not come from a Stave node are not taken for Stave's errors.
+// Errors from other sources are not mistaken for Stave errors.
 func TestErrors_Foreign(t *testing.T) {
 	unavailable := ErrorFromStatus(status.New(codes.Unavailable, "connection refused"))
 	if errors.Is(unavailable, catalog.ErrUnavailable) || !errors.Is(unavailable, catalog.ErrNetwork) || RetryOf(unavailable) != RetryElsewhere {
@@ -212,6 +211,6 @@ func TestErrors_Foreign(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := ErrorFromStatus(newer); CodeOf(got) != 1999 || RetryOf(got) != RetryNone {
-		t.Errorf("a code of a newer node: %v", got)
+		t.Errorf("unknown code from a newer node: %v", got)
 	}
 }

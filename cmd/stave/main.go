@@ -1,7 +1,9 @@
-// Command stave runs Stave nodes and talks to them: `stave help` lists the subcommands.
+// Command stave is the Stave server and command-line client. Run "stave help" for a list of
+// subcommands.
 //
-// Exit codes: 0 done, 1 refused, 2 wrong usage, 3 unavailable (nothing was
-// changed), 4 the outcome of a write is unknown.
+// The exit code is 0 on success, 1 if the request was rejected or failed locally, 2 for a usage
+// error, 3 if the cluster is unavailable and nothing was changed, and 4 if the outcome of a write
+// is unknown.
 package main
 
 import (

@@ -1,5 +1,7 @@
-// Command openapi turns what protoc-gen-openapiv2 makes of the .proto files into the OpenAPI 3
-// description that nodes serve, and validates it:
+// Command openapi converts the output of protoc-gen-openapiv2 to the OpenAPI 3 specification that
+// nodes serve, and validates it.
+//
+// Usage:
 //
 //	openapi stave.swagger.json openapi.json
 package main
@@ -36,11 +38,11 @@ func run(from, to string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", from, err)
 	}
-	doc.OpenAPI = "3.1.0" // the first with mutualTLS
+	doc.OpenAPI = "3.1.0" // the first version that supports mutualTLS
 	doc.Info = &openapi3.Info{
 		Title: "Stave", Version: "v1", License: &openapi3.License{Name: "Apache-2.0"},
-		Description: "The HTTP API of a Stave node. 64-bit numbers are strings, as in protobuf's JSON. Every path is on every node. " +
-			"A client shows a certificate or a token, unless the cluster runs without certificates.",
+		Description: "The HTTP API of a Stave node. 64-bit integers are strings, as in the protobuf JSON mapping. Every node serves every path. " +
+			"Clients authenticate with a certificate or a token, unless the cluster runs without TLS.",
 	}
 	doc.Servers = openapi3.Servers{{URL: "/"}}
 	doc.Components.SecuritySchemes = openapi3.SecuritySchemes{
@@ -48,13 +50,13 @@ func run(from, to string) error {
 		"certificate": {Value: openapi3.NewSecurityScheme().WithType("mutualTLS")},
 	}
 	doc.Security = openapi3.SecurityRequirements{{"token": {}}, {"certificate": {}}, {}}
-	refusal := errorSchema()
-	doc.Components.Schemas["Error"] = openapi3.NewSchemaRef("", refusal)
-	// Over HTTP the rows are objects; their text is for gRPC.
+	errorBody := errorSchema()
+	doc.Components.Schemas["Error"] = openapi3.NewSchemaRef("", errorBody)
+	// Rows are JSON objects over HTTP. Only gRPC encodes them as strings.
 	doc.Components.Schemas["RouteBody"].Value.Properties["rows"].Value.Items = openapi3.NewSchemaRef("", openapi3.NewObjectSchema())
 	for _, item := range doc.Paths.Map() {
 		for _, op := range item.Operations() {
-			describe(op, refusal)
+			describe(op, errorBody)
 		}
 	}
 	if err := doc.Validate(context.Background()); err != nil {
@@ -72,11 +74,11 @@ func errorSchema() *openapi3.Schema {
 		WithProperty("code", openapi3.NewStringSchema()).WithProperty("message", openapi3.NewStringSchema()).
 		WithProperty("reason", openapi3.NewStringSchema()).WithRequired([]string{"code", "message"})
 	for name, what := range map[string]string{
-		"current":         "The version or epoch found, with VERSION_CONFLICT.",
-		"limit":           "What was allowed.",
-		"size":            "What was asked for.",
+		"current":         "The current version or epoch, for VERSION_CONFLICT.",
+		"limit":           "The limit that was exceeded.",
+		"size":            "The requested amount.",
 		"row":             "The position, starting at 1, of the row that caused an import batch to be rejected.",
-		"oldest_revision": "The first revision that a watch can start after, with COMPACTED.",
+		"oldest_revision": "The oldest revision that a watch can start after, for COMPACTED.",
 	} {
 		number := openapi3.NewStringSchema().WithFormat("uint64")
 		number.Description = what
@@ -85,9 +87,10 @@ func errorSchema() *openapi3.Schema {
 	return openapi3.NewObjectSchema().WithProperty("error", body).WithRequired([]string{"error"})
 }
 
-// describe gives an operation what the HTTP server makes of it: a stream is one JSON document if
-// it is a list, else a document per line, and a refusal has a body of its own.
-func describe(op *openapi3.Operation, refusal *openapi3.Schema) {
+// describe adjusts an operation to match the behavior of the HTTP server. A streamed list is a
+// single JSON document, any other stream has one document per line, and errors use the Error
+// schema.
+func describe(op *openapi3.Operation, errorBody *openapi3.Schema) {
 	for _, p := range op.Parameters {
 		if name, isMap := strings.CutSuffix(p.Value.Name, "[string]"); isMap { // name[KEY]=VALUE
 			p.Value.Name, p.Value.Style, p.Value.Explode = name, "deepObject", openapi3.Ptr(true)
@@ -98,7 +101,7 @@ func describe(op *openapi3.Operation, refusal *openapi3.Schema) {
 	op.Summary, op.Description, _ = strings.Cut(text, ". ")
 	op.Summary = strings.TrimSuffix(op.Summary, ".")
 	ok := op.Responses.Status(200).Value
-	success := "Done."
+	success := "Success."
 	for _, media := range ok.Content {
 		stream := media.Schema.Value
 		if stream == nil || !strings.HasPrefix(stream.Title, "Stream result of ") {
@@ -106,14 +109,14 @@ func describe(op *openapi3.Operation, refusal *openapi3.Schema) {
 		}
 		media.Schema = stream.Properties["result"]
 		if media.Schema.Value == nil || media.Schema.Value.Properties["next"] == nil {
-			success = "One document per line. A stream that ends early ends with a line that is an Error."
+			success = "One JSON document per line. If the stream fails, the last line is an Error."
 			ok.Content = openapi3.Content{"application/x-ndjson": media}
 		}
 	}
 	ok.Description = &success
-	failure := "Refused, or not served: `error.code` says why."
+	failure := "The request was rejected or could not be served. See `error.code` for the reason."
 	op.Responses.Set("default", &openapi3.ResponseRef{Value: &openapi3.Response{
 		Description: &failure,
-		Content:     openapi3.NewContentWithJSONSchemaRef(openapi3.NewSchemaRef("#/components/schemas/Error", refusal)),
+		Content:     openapi3.NewContentWithJSONSchemaRef(openapi3.NewSchemaRef("#/components/schemas/Error", errorBody)),
 	}})
 }

@@ -22,8 +22,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Role is what a permission allows. Writer includes reader, admin includes writer, and operator
-// includes everything.
+// Role is a set of allowed operations. Writer includes reader, admin includes writer, and operator
+// includes all roles.
 type Role int32
 
 const (
@@ -82,8 +82,8 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_access_proto_rawDescGZIP(), []int{0}
 }
 
-// Permission is a role in one database, or in all databases: "*". The database of the roles tablet
-// and operator is always "*".
+// Permission is a role in one database, or in all databases if database is "*". For the tablet and
+// operator roles, database is always "*".
 type Permission struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Role          Role                   `protobuf:"varint,1,opt,name=role,proto3,enum=stave.v1.Role" json:"role,omitempty"`
@@ -141,7 +141,7 @@ type Token struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	TokenId      string                 `protobuf:"bytes,1,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
 	CreateTimeMs int64                  `protobuf:"varint,2,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
-	// expire_time_ms is the time at which the token becomes invalid.
+	// expire_time_ms is the time at which the token expires.
 	ExpireTimeMs  int64 `protobuf:"varint,3,opt,name=expire_time_ms,json=expireTimeMs,proto3" json:"expire_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -198,8 +198,8 @@ func (x *Token) GetExpireTimeMs() int64 {
 	return 0
 }
 
-// Principal is an identity that has permissions: the common name of certificates, and the owner of
-// tokens.
+// Principal is an identity that has permissions. A caller authenticates as a principal with a
+// certificate that has its name as the common name, or with one of its tokens.
 type Principal struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -270,7 +270,7 @@ func (x *Principal) GetModRevision() uint64 {
 	return 0
 }
 
-// GrantRequest gives a principal a permission.
+// GrantRequest grants a permission to a principal.
 type GrantRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -331,8 +331,8 @@ func (x *GrantRequest) GetPermission() *Permission {
 	return nil
 }
 
-// RevokeRequest removes a permission or a token from a principal. Without both it removes all permissions
-// and tokens.
+// RevokeRequest revokes a permission or a token from a principal. If neither is set, it revokes all
+// permissions and tokens.
 type RevokeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -406,9 +406,9 @@ type AddTokenRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Client    *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	Principal string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
-	// hash is the SHA-256 of the secret.
+	// hash is the SHA-256 hash of the secret.
 	Hash []byte `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`
-	// ttl_ms is how long the token is valid, up to ten years.
+	// ttl_ms is the lifetime of the token, up to ten years.
 	TtlMs         int64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -472,8 +472,8 @@ func (x *AddTokenRequest) GetTtlMs() int64 {
 	return 0
 }
 
-// PrincipalResponse carries the principal after a write. principal is absent if it has no
-// permissions.
+// PrincipalResponse contains the principal after a write. The principal field is unset if no
+// permissions remain.
 type PrincipalResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -538,7 +538,8 @@ func (x *PrincipalResponse) GetPrincipal() *Principal {
 type ListPrincipalsRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	// from is the first name to return, limit the highest number of principals (0: all).
+	// from is the first name to return, and limit is the maximum number of principals (0 means no
+	// limit).
 	From          string `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	Limit         uint64 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -601,8 +602,8 @@ type ListPrincipalsResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Header     *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Principals []*Principal           `protobuf:"bytes,2,rep,name=principals,proto3" json:"principals,omitempty"`
-	// next is the value of from that continues the list after this chunk; empty: the list is
-	// complete.
+	// next is the value to pass as from to continue the list after this chunk. It is empty if the
+	// list is complete.
 	Next          string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -29,24 +29,24 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Access manages the permissions of principals. Until the first permission is granted, every caller may
-// do everything. In a cluster without certificates, all calls of this service fail with
+// Access manages the permissions of principals. Until the first permission is granted, every caller
+// has full access. If the cluster runs without TLS, all methods of this service fail with
 // SECURITY_DISABLED_EXCEPTION.
 type AccessClient interface {
-	// Grant gives a principal a permission. Errors: INVALID_ARGUMENT (also: the first permission granted is
-	// not operator), INVALID_DATABASE_EXCEPTION, TOO_LARGE.
+	// Grant grants a permission to a principal. Errors: INVALID_ARGUMENT (including when the first
+	// permission granted is not the operator role), INVALID_DATABASE_EXCEPTION, TOO_LARGE.
 	Grant(ctx context.Context, in *GrantRequest, opts ...grpc.CallOption) (*PrincipalResponse, error)
-	// Revoke removes a permission, a token, or everything from a principal. Removing what the
-	// principal does not have is no error. Errors: INVALID_ARGUMENT (also: the principal is the
-	// last operator).
+	// Revoke revokes a permission, a token, or all of them from a principal. Revoking something that
+	// the principal does not have is not an error. Errors: INVALID_ARGUMENT (including when the
+	// principal is the last operator).
 	Revoke(ctx context.Context, in *RevokeRequest, opts ...grpc.CallOption) (*PrincipalResponse, error)
-	// AddToken adds a token to a principal that has a permission. A call with the header
-	// "authorization: Bearer TOKEN" has the permissions of the principal. A token is
-	// base64url(principal) "." base64url(secret). The caller generates the secret, 32 random
-	// bytes, and sends only its hash. Errors: INVALID_ARGUMENT, TOO_LARGE.
+	// AddToken adds a token to a principal that has at least one permission. A request with the
+	// header "authorization: Bearer TOKEN" has the permissions of that principal. A token has the
+	// form base64url(principal) "." base64url(secret). The caller generates the secret, which is 32
+	// random bytes, and sends only its hash. Errors: INVALID_ARGUMENT, TOO_LARGE.
 	AddToken(ctx context.Context, in *AddTokenRequest, opts ...grpc.CallOption) (*PrincipalResponse, error)
-	// ListPrincipals streams the principals that have permissions, in name order. A caller that is not
-	// an operator gets only its own principal.
+	// ListPrincipals streams the principals that have permissions, sorted by name. A caller that is
+	// not an operator receives only its own principal.
 	ListPrincipals(ctx context.Context, in *ListPrincipalsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListPrincipalsResponse], error)
 }
 
@@ -111,24 +111,24 @@ type Access_ListPrincipalsClient = grpc.ServerStreamingClient[ListPrincipalsResp
 // All implementations must embed UnimplementedAccessServer
 // for forward compatibility.
 //
-// Access manages the permissions of principals. Until the first permission is granted, every caller may
-// do everything. In a cluster without certificates, all calls of this service fail with
+// Access manages the permissions of principals. Until the first permission is granted, every caller
+// has full access. If the cluster runs without TLS, all methods of this service fail with
 // SECURITY_DISABLED_EXCEPTION.
 type AccessServer interface {
-	// Grant gives a principal a permission. Errors: INVALID_ARGUMENT (also: the first permission granted is
-	// not operator), INVALID_DATABASE_EXCEPTION, TOO_LARGE.
+	// Grant grants a permission to a principal. Errors: INVALID_ARGUMENT (including when the first
+	// permission granted is not the operator role), INVALID_DATABASE_EXCEPTION, TOO_LARGE.
 	Grant(context.Context, *GrantRequest) (*PrincipalResponse, error)
-	// Revoke removes a permission, a token, or everything from a principal. Removing what the
-	// principal does not have is no error. Errors: INVALID_ARGUMENT (also: the principal is the
-	// last operator).
+	// Revoke revokes a permission, a token, or all of them from a principal. Revoking something that
+	// the principal does not have is not an error. Errors: INVALID_ARGUMENT (including when the
+	// principal is the last operator).
 	Revoke(context.Context, *RevokeRequest) (*PrincipalResponse, error)
-	// AddToken adds a token to a principal that has a permission. A call with the header
-	// "authorization: Bearer TOKEN" has the permissions of the principal. A token is
-	// base64url(principal) "." base64url(secret). The caller generates the secret, 32 random
-	// bytes, and sends only its hash. Errors: INVALID_ARGUMENT, TOO_LARGE.
+	// AddToken adds a token to a principal that has at least one permission. A request with the
+	// header "authorization: Bearer TOKEN" has the permissions of that principal. A token has the
+	// form base64url(principal) "." base64url(secret). The caller generates the secret, which is 32
+	// random bytes, and sends only its hash. Errors: INVALID_ARGUMENT, TOO_LARGE.
 	AddToken(context.Context, *AddTokenRequest) (*PrincipalResponse, error)
-	// ListPrincipals streams the principals that have permissions, in name order. A caller that is not
-	// an operator gets only its own principal.
+	// ListPrincipals streams the principals that have permissions, sorted by name. A caller that is
+	// not an operator receives only its own principal.
 	ListPrincipals(*ListPrincipalsRequest, grpc.ServerStreamingServer[ListPrincipalsResponse]) error
 	mustEmbedUnimplementedAccessServer()
 }

@@ -195,7 +195,7 @@ func (x *AlterDatabaseRequest) GetExpectedRevision() uint64 {
 	return 0
 }
 
-// DropDatabaseRequest removes a database.
+// DropDatabaseRequest drops a database.
 type DropDatabaseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -317,7 +317,7 @@ func (x *GetDatabaseRequest) GetName() string {
 	return ""
 }
 
-// DatabaseResponse carries one database. result is present after a write.
+// DatabaseResponse contains one database. result is set after a write.
 type DatabaseResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -382,7 +382,8 @@ func (x *DatabaseResponse) GetDatabase() *Database {
 type ListDatabasesRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	// from is the first name to return, limit the highest number of databases (0: all).
+	// from is the first name to return, and limit is the maximum number of databases (0 means no
+	// limit).
 	From          string `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	Limit         uint64 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -445,8 +446,8 @@ type ListDatabasesResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Header    *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Databases []*Database            `protobuf:"bytes,2,rep,name=databases,proto3" json:"databases,omitempty"`
-	// next is the value of from that continues the list after this chunk; empty: the list is
-	// complete.
+	// next is the value to pass as from to continue the list after this chunk. It is empty if the
+	// list is complete.
 	Next          string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -503,7 +504,7 @@ func (x *ListDatabasesResponse) GetNext() string {
 	return ""
 }
 
-// NewColumn is a column to be created. The cluster allocates its id.
+// NewColumn is a column to be created. The cluster allocates its ID.
 type NewColumn struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -569,16 +570,16 @@ func (x *NewColumn) GetComment() string {
 type CreateTableRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	// table is "database.table".
+	// table is the table path, as "database.table".
 	Table         string       `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	Comment       string       `protobuf:"bytes,3,opt,name=comment,proto3" json:"comment,omitempty"`
 	Columns       []*NewColumn `protobuf:"bytes,4,rep,name=columns,proto3" json:"columns,omitempty"`
 	PrimaryKey    []string     `protobuf:"bytes,5,rep,name=primary_key,json=primaryKey,proto3" json:"primary_key,omitempty"`
 	PartitionKeys []string     `protobuf:"bytes,6,rep,name=partition_keys,json=partitionKeys,proto3" json:"partition_keys,omitempty"`
 	BucketKeys    []string     `protobuf:"bytes,7,rep,name=bucket_keys,json=bucketKeys,proto3" json:"bucket_keys,omitempty"`
-	// buckets is the bucket count; absent: 1.
+	// buckets is the bucket count; the default is 1.
 	Buckets *int32 `protobuf:"varint,8,opt,name=buckets,proto3,oneof" json:"buckets,omitempty"`
-	// properties have keys that begin with "table.".
+	// properties are the table properties whose keys start with "table.".
 	Properties       map[string]string `protobuf:"bytes,9,rep,name=properties,proto3" json:"properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	CustomProperties map[string]string `protobuf:"bytes,10,rep,name=custom_properties,json=customProperties,proto3" json:"custom_properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	IfNotExists      bool              `protobuf:"varint,11,opt,name=if_not_exists,json=ifNotExists,proto3" json:"if_not_exists,omitempty"`
@@ -709,7 +710,7 @@ type AlterTableRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	Table  string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
-	// table_id, if set, must be the current id of table.
+	// table_id, if set, must be the current ID of the table.
 	TableId          *uint64           `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
 	AddColumns       []*NewColumn      `protobuf:"bytes,4,rep,name=add_columns,json=addColumns,proto3" json:"add_columns,omitempty"`
 	Set              map[string]string `protobuf:"bytes,5,rep,name=set,proto3" json:"set,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -822,8 +823,8 @@ type RescaleTableRequest struct {
 	TableId       *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
 	Buckets       int32                  `protobuf:"varint,4,opt,name=buckets,proto3" json:"buckets,omitempty"`
 	ExpectedEpoch *uint64                `protobuf:"varint,5,opt,name=expected_epoch,json=expectedEpoch,proto3,oneof" json:"expected_epoch,omitempty"`
-	// propagated says that the table in the lake was rescaled first. It is required for a table
-	// with a bucket key whose lake format is paimon.
+	// propagated confirms that the lake table has already been rescaled. It is required if the table
+	// has a bucket key and its lake format is paimon.
 	Propagated    bool `protobuf:"varint,6,opt,name=propagated,proto3" json:"propagated,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -901,7 +902,7 @@ func (x *RescaleTableRequest) GetPropagated() bool {
 	return false
 }
 
-// DropTableRequest removes a table.
+// DropTableRequest drops a table.
 type DropTableRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -970,8 +971,8 @@ func (x *DropTableRequest) GetIfExists() bool {
 	return false
 }
 
-// GetTableRequest reads a table by path, or by id if the path is empty. If both are set, the id
-// must be the current id of the table at that path.
+// GetTableRequest reads a table by path, or by ID if the path is empty. If both are set, the ID
+// must be the current ID of the table at that path.
 type GetTableRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Consistency   *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
@@ -1032,13 +1033,13 @@ func (x *GetTableRequest) GetTableId() uint64 {
 	return 0
 }
 
-// TableResponse carries one table. result is present after a write.
+// TableResponse contains one table. result is set after a write.
 type TableResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Result *Result                `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
-	// table may be at a later revision than the write. It is absent if the table was dropped
-	// since.
+	// table may reflect a later revision than the write. It is unset if the table has since been
+	// dropped.
 	Table         *Table `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1100,7 +1101,7 @@ type ListTablesRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	Database    string                 `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
-	// from is the first path to return, limit the highest number of tables (0: all).
+	// from is the first path to return, and limit is the maximum number of tables (0 means no limit).
 	From          string `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	Limit         uint64 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1170,8 +1171,8 @@ type ListTablesResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Tables []*Table               `protobuf:"bytes,2,rep,name=tables,proto3" json:"tables,omitempty"`
-	// next is the value of from that continues the list after this chunk; empty: the list is
-	// complete.
+	// next is the value to pass as from to continue the list after this chunk. It is empty if the
+	// list is complete.
 	Next          string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1228,7 +1229,7 @@ func (x *ListTablesResponse) GetNext() string {
 	return ""
 }
 
-// BucketReplicas are the servers that hold the replicas of one bucket.
+// BucketReplicas lists the servers that host the replicas of one bucket.
 type BucketReplicas struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Servers       []int32                `protobuf:"varint,1,rep,packed,name=servers,proto3" json:"servers,omitempty"`
@@ -1279,13 +1280,13 @@ type CreatePartitionsRequest struct {
 	Client  *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	Table   string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	TableId *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
-	// partitions give a value to each partition key, such as {"dt": "2026-11-30"}. Whole numbers
-	// and booleans are converted to text.
+	// partitions lists the partitions to create. Each has a value for every partition key, such as
+	// {"dt": "2026-11-30"}. Integers and booleans are converted to strings.
 	Partitions  []*structpb.Struct `protobuf:"bytes,4,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	IfNotExists bool               `protobuf:"varint,5,opt,name=if_not_exists,json=ifNotExists,proto3" json:"if_not_exists,omitempty"`
-	// assignment, if not empty, has the servers of each bucket. It is used for every partition.
+	// assignment, if not empty, lists the servers for each bucket. It applies to every partition.
 	Assignment []*BucketReplicas `protobuf:"bytes,6,rep,name=assignment,proto3" json:"assignment,omitempty"`
-	// automatic says that the cluster itself creates the partitions, by the table's
+	// automatic indicates that the cluster itself is creating the partitions, based on the table's
 	// auto-partition properties.
 	Automatic     bool `protobuf:"varint,7,opt,name=automatic,proto3" json:"automatic,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1371,15 +1372,15 @@ func (x *CreatePartitionsRequest) GetAutomatic() bool {
 	return false
 }
 
-// PartitionsResponse is the answer to CreatePartitions.
+// PartitionsResponse is the response to CreatePartitions.
 type PartitionsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Result *Result                `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
-	// table has no layout history here.
+	// table omits the layout history.
 	Table *Table `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`
-	// partitions are those of result.ids, in the order of the request: at most 1,024, and at most
-	// 2 MiB. Read the others with GetLayout.
+	// partitions are the partitions in result.ids, in request order. The list is limited to 1,024
+	// partitions and 2 MiB. Use GetLayout to read the rest.
 	Partitions    []*Partition `protobuf:"bytes,4,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1443,8 +1444,8 @@ func (x *PartitionsResponse) GetPartitions() []*Partition {
 	return nil
 }
 
-// DropPartitionsRequest removes partitions by their values, by id, or by both. If both are set,
-// partition_ids[i] must be the current id of partitions[i].
+// DropPartitionsRequest identifies the partitions to drop by their values, their IDs, or both. If
+// both are set, partition_ids[i] must be the current ID of partitions[i].
 type DropPartitionsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -1529,15 +1530,14 @@ func (x *DropPartitionsRequest) GetIfExists() bool {
 	return false
 }
 
-// GetPartitionRequest reads one partition: by id if it is set, else by name if it is set, else
-// by spec.
+// GetPartitionRequest identifies a partition by ID, name or spec, in that order of precedence.
 type GetPartitionRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	Table       string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	TableId     *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
-	// name is the partition's values in partition key order, joined by "$", or the form that the
-	// command line shows: dt=2026-11-30/hour=11.
+	// name is the partition's values in partition key order, joined by "$". The form that the CLI
+	// prints, such as dt=2026-11-30/hour=11, is also accepted.
 	Name          string            `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	Spec          map[string]string `protobuf:"bytes,5,rep,name=spec,proto3" json:"spec,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	PartitionId   *uint64           `protobuf:"varint,6,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
@@ -1617,11 +1617,11 @@ func (x *GetPartitionRequest) GetPartitionId() uint64 {
 	return 0
 }
 
-// PartitionResponse carries one partition and its table.
+// PartitionResponse contains one partition and its table.
 type PartitionResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// table has no layout history here.
+	// table omits the layout history.
 	Table         *Table     `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	Partition     *Partition `protobuf:"bytes,3,opt,name=partition,proto3" json:"partition,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1685,7 +1685,8 @@ type ListPartitionsRequest struct {
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	Table       string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	TableId     *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
-	// from is the first name to return, limit the highest number of partitions (0: all).
+	// from is the first name to return, and limit is the maximum number of partitions (0 means no
+	// limit).
 	From  string `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
 	Limit uint64 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	// filter selects the partitions that have these values for these partition keys.
@@ -1693,7 +1694,7 @@ type ListPartitionsRequest struct {
 	// compact omits spec and bucket_count from the partitions. Callers that list many partitions
 	// can compute both from the table and the other fields.
 	Compact bool `protobuf:"varint,7,opt,name=compact,proto3" json:"compact,omitempty"`
-	// omit_assignment omits the assignments, which are most of the size of the partitions.
+	// omit_assignment omits the replica assignments, which make up most of the size of a partition.
 	OmitAssignment bool `protobuf:"varint,8,opt,name=omit_assignment,json=omitAssignment,proto3" json:"omit_assignment,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1785,14 +1786,14 @@ func (x *ListPartitionsRequest) GetOmitAssignment() bool {
 	return false
 }
 
-// ListPartitionsResponse is one chunk of a list. table is present in the first chunk only.
+// ListPartitionsResponse is one chunk of a list. table is set in the first chunk only.
 type ListPartitionsResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Header     *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Table      *Table                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	Partitions []*Partition           `protobuf:"bytes,3,rep,name=partitions,proto3" json:"partitions,omitempty"`
-	// next is the value of from that continues the list after this chunk; empty: the list is
-	// complete.
+	// next is the value to pass as from to continue the list after this chunk. It is empty if the
+	// list is complete.
 	Next          string `protobuf:"bytes,4,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1856,13 +1857,13 @@ func (x *ListPartitionsResponse) GetNext() string {
 	return ""
 }
 
-// GetLayoutRequest requests what a router needs to know about a table.
+// GetLayoutRequest requests the routing metadata of a table.
 type GetLayoutRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	Table       string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	TableId     *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
-	// names and partition_ids choose the partitions.
+	// names and partition_ids select the partitions.
 	Names         []string `protobuf:"bytes,4,rep,name=names,proto3" json:"names,omitempty"`
 	PartitionIds  []uint64 `protobuf:"varint,5,rep,packed,name=partition_ids,json=partitionIds,proto3" json:"partition_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1934,17 +1935,17 @@ func (x *GetLayoutRequest) GetPartitionIds() []uint64 {
 	return nil
 }
 
-// GetLayoutResponse has the layout of a table, all from one state.
+// GetLayoutResponse contains the layout of a table at a single revision.
 type GetLayoutResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// table has no layout history here.
+	// table omits the layout history.
 	Table      *Table       `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	Partitions []*Partition `protobuf:"bytes,3,rep,name=partitions,proto3" json:"partitions,omitempty"`
-	// servers are the leaders of the buckets in this answer.
+	// servers are the leaders of the buckets in this response.
 	Servers []*Server `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
-	// past_partitions has the requested names whose partitions were dropped, if the table has a historical
-	// partition. Lookups in them go to the historical partition, with these bucket counts.
+	// past_partitions lists the requested partitions that were dropped, if the table has a historical
+	// partition. Lookups for them are routed to the historical partition, using these bucket counts.
 	PastPartitions []*PastPartition `protobuf:"bytes,5,rep,name=past_partitions,json=pastPartitions,proto3" json:"past_partitions,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2021,15 +2022,16 @@ type RouteRequest struct {
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	Table       string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	TableId     *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
-	// rows are 1 to 1,024 JSON objects of columns, such as {"a":1,"dt":"2026-11-30"}. Over HTTP
-	// they are objects. Over gRPC they are the text of the objects, so that every digit of a
-	// number is kept. Only the partition keys and bucket keys are needed.
+	// rows contains 1 to 1,024 JSON objects that map column names to values, such as
+	// {"a":1,"dt":"2026-11-30"}. Over HTTP, they are JSON objects. Over gRPC, they are JSON strings,
+	// which preserves the precision of numbers. Only the partition key and bucket key columns are
+	// required.
 	Rows []string `protobuf:"bytes,4,rep,name=rows,proto3" json:"rows,omitempty"`
-	// create_partitions creates the missing partitions of the rows in one command, with the
-	// bucket count that the table has when it is applied. The caller needs the right to create
+	// create_partitions creates any missing partitions in a single command, with the bucket count
+	// that the table has when the command is applied. The caller needs permission to create
 	// partitions.
 	CreatePartitions bool `protobuf:"varint,5,opt,name=create_partitions,json=createPartitions,proto3" json:"create_partitions,omitempty"`
-	// explain adds to each route how its bucket was computed.
+	// explain adds an explanation of how the bucket was computed to each route.
 	Explain       bool `protobuf:"varint,6,opt,name=explain,proto3" json:"explain,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2107,7 +2109,7 @@ func (x *RouteRequest) GetExplain() bool {
 	return false
 }
 
-// RouteResponse has an outcome for each row, in the order of the rows.
+// RouteResponse contains one outcome per row, in request order.
 type RouteResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2168,7 +2170,7 @@ func (x *RouteResponse) GetOutcomes() []*RouteOutcome {
 	return nil
 }
 
-// RouteOutcome is the route of a row, or the error that explains why it has none.
+// RouteOutcome is either the route of a row or an error.
 type RouteOutcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Outcome:
@@ -2251,7 +2253,7 @@ func (*RouteOutcome_Route) isRouteOutcome_Outcome() {}
 
 func (*RouteOutcome_Error) isRouteOutcome_Outcome() {}
 
-// RouteError says why a row has no route.
+// RouteError describes why a row could not be routed.
 type RouteError struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// code is the name of an error, such as PARTITION_NOT_EXISTS.
@@ -2305,20 +2307,20 @@ func (x *RouteError) GetMessage() string {
 	return ""
 }
 
-// RowRoute is the bucket of a row. It is valid as long as the partition exists. Send
-// partition_id, bucket and bucket_count with the row, so that the tablet server can refuse a
-// wrong route.
+// RowRoute identifies the bucket of a row. It is valid for as long as the partition exists. Send
+// partition_id, bucket and bucket_count with the row, so that the tablet server can reject an
+// incorrect route.
 type RowRoute struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// partition is empty, and partition_id absent, if the table is not partitioned.
+	// partition is empty, and partition_id unset, if the table is not partitioned.
 	Partition   string  `protobuf:"bytes,1,opt,name=partition,proto3" json:"partition,omitempty"`
 	PartitionId *uint64 `protobuf:"varint,2,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
 	Bucket      int32   `protobuf:"varint,3,opt,name=bucket,proto3" json:"bucket,omitempty"`
-	// bucket_count is the bucket count of the partition, or of a table without partitions.
+	// bucket_count is the bucket count of the partition, or of an unpartitioned table.
 	BucketCount int32 `protobuf:"varint,4,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	// layout_epoch is the current layout epoch of the table.
 	LayoutEpoch uint64 `protobuf:"varint,5,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
-	// leader is absent if the bucket has no leader.
+	// leader is unset if the bucket has no leader.
 	Leader        *BucketLeader     `protobuf:"bytes,6,opt,name=leader,proto3" json:"leader,omitempty"`
 	Explanation   *RouteExplanation `protobuf:"bytes,7,opt,name=explanation,proto3" json:"explanation,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2466,18 +2468,18 @@ func (x *BucketLeader) GetLeaderEpoch() int32 {
 	return 0
 }
 
-// RouteExplanation has the values from which a bucket was computed.
+// RouteExplanation contains the values from which a bucket was computed.
 type RouteExplanation struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	KeyColumns []string               `protobuf:"bytes,1,rep,name=key_columns,json=keyColumns,proto3" json:"key_columns,omitempty"`
-	// key is the encoded bucket key in hex, format the name of the encoding.
+	// key is the encoded bucket key in hexadecimal, and format is the name of the encoding.
 	Key    string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Format string `protobuf:"bytes,3,opt,name=format,proto3" json:"format,omitempty"`
 	// function is the name of the hash function, and hash its result for the key. Invariant:
 	// bucket == |hash| mod bucket_count.
 	Function string `protobuf:"bytes,4,opt,name=function,proto3" json:"function,omitempty"`
 	Hash     int32  `protobuf:"varint,5,opt,name=hash,proto3" json:"hash,omitempty"`
-	// bucket_count_source says in one sentence where bucket_count comes from.
+	// bucket_count_source is a human-readable description of where bucket_count comes from.
 	BucketCountSource string `protobuf:"bytes,6,opt,name=bucket_count_source,json=bucketCountSource,proto3" json:"bucket_count_source,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -2555,7 +2557,7 @@ func (x *RouteExplanation) GetBucketCountSource() string {
 	return ""
 }
 
-// ImportCounters are the id counters of the cluster that was exported.
+// ImportCounters are the ID counters of the cluster that was exported.
 type ImportCounters struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	NextTableId     uint64                 `protobuf:"varint,1,opt,name=next_table_id,json=nextTableId,proto3" json:"next_table_id,omitempty"`
@@ -2612,7 +2614,7 @@ func (x *ImportCounters) GetNextPartitionId() uint64 {
 type ImportTable struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Table *Table                 `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
-	// finished says that no more partitions of the table follow.
+	// finished indicates that no more partitions of the table follow.
 	Finished      bool `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2668,12 +2670,12 @@ type ImportPartition struct {
 	TableId     uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
 	PartitionId uint64                 `protobuf:"varint,2,opt,name=partition_id,json=partitionId,proto3" json:"partition_id,omitempty"`
 	Name        string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	// bucket_count is the partition's own bucket count; 0 if legacy is set.
+	// bucket_count is the partition's own bucket count, or 0 if legacy is set.
 	BucketCount  int32  `protobuf:"varint,4,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	Legacy       bool   `protobuf:"varint,5,opt,name=legacy,proto3" json:"legacy,omitempty"`
 	LayoutEpoch  uint64 `protobuf:"varint,6,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
 	CreateTimeMs int64  `protobuf:"varint,7,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
-	// past says that the partition was dropped. Only its name and bucket_count are kept.
+	// past indicates that the partition was dropped. Only its name and bucket_count are kept.
 	Past          bool `protobuf:"varint,8,opt,name=past,proto3" json:"past,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2919,7 +2921,7 @@ func (x *ImportCounter) GetNext() uint64 {
 	return 0
 }
 
-// ExportRequest requests the rows of one state.
+// ExportRequest requests an export of the catalog.
 type ExportRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Consistency   *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
@@ -3301,9 +3303,9 @@ type ImportRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	Import *ImportID              `protobuf:"bytes,2,opt,name=import,proto3" json:"import,omitempty"`
-	// skip is how many rows of the file were sent before this batch.
+	// skip is the number of rows in the file that precede this batch.
 	Skip uint64 `protobuf:"varint,3,opt,name=skip,proto3" json:"skip,omitempty"`
-	// last ends the import. Its tables can then be used.
+	// last completes the import, which makes its tables usable.
 	Last          bool               `protobuf:"varint,4,opt,name=last,proto3" json:"last,omitempty"`
 	Counters      *ImportCounters    `protobuf:"bytes,5,opt,name=counters,proto3" json:"counters,omitempty"`
 	Databases     []*Database        `protobuf:"bytes,6,rep,name=databases,proto3" json:"databases,omitempty"`

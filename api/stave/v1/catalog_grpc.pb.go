@@ -44,10 +44,13 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Catalog holds databases, tables and partitions. Every write is atomic and takes effect at one
-// revision. In addition to the errors named at each call, any write may fail with NOT_LEADER,
-// BUSY or UNAVAILABLE (nothing was changed), with OUTCOME_UNKNOWN, or, with a client reference,
-// with SESSION_EXPIRED or ALREADY_ACKNOWLEDGED. Any read may fail with UNAVAILABLE or RESTORED.
+// Catalog manages databases, tables and partitions. Every write is atomic and takes effect at a
+// single revision.
+//
+// In addition to the errors listed for each method, any write can fail with NOT_LEADER, BUSY or
+// UNAVAILABLE, which mean that nothing was changed, or with OUTCOME_UNKNOWN. A write with a client
+// reference can also fail with SESSION_EXPIRED or ALREADY_ACKNOWLEDGED. Any read can fail with
+// UNAVAILABLE or RESTORED.
 type CatalogClient interface {
 	// CreateDatabase creates a database. Errors: DATABASE_ALREADY_EXIST unless if_not_exists,
 	// INVALID_DATABASE_EXCEPTION.
@@ -55,12 +58,12 @@ type CatalogClient interface {
 	// AlterDatabase changes the comment and the properties of a database. Errors:
 	// DATABASE_NOT_EXIST unless if_exists, VERSION_CONFLICT.
 	AlterDatabase(ctx context.Context, in *AlterDatabaseRequest, opts ...grpc.CallOption) (*DatabaseResponse, error)
-	// DropDatabase removes a database, and with cascade also its tables. Errors:
+	// DropDatabase drops a database, and also its tables if cascade is set. Errors:
 	// DATABASE_NOT_EXIST unless if_exists, DATABASE_NOT_EMPTY.
 	DropDatabase(ctx context.Context, in *DropDatabaseRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// GetDatabase reads one database. Errors: DATABASE_NOT_EXIST.
 	GetDatabase(ctx context.Context, in *GetDatabaseRequest, opts ...grpc.CallOption) (*DatabaseResponse, error)
-	// ListDatabases streams all databases in name order, all from one state.
+	// ListDatabases streams all databases at a single revision, sorted by name.
 	ListDatabases(ctx context.Context, in *ListDatabasesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListDatabasesResponse], error)
 	// CreateTable creates a table at layout epoch 0. Errors: TABLE_ALREADY_EXIST unless
 	// if_not_exists, DATABASE_NOT_EXIST, INVALID_TABLE_EXCEPTION, INVALID_REPLICATION_FACTOR,
@@ -70,51 +73,52 @@ type CatalogClient interface {
 	// TABLE_NOT_EXIST, INVALID_ALTER_TABLE_EXCEPTION, INVALID_CONFIG_EXCEPTION,
 	// VERSION_CONFLICT, TABLE_IMPORTING.
 	AlterTable(ctx context.Context, in *AlterTableRequest, opts ...grpc.CallOption) (*TableResponse, error)
-	// RescaleTable sets the bucket count of partitions created from now on, and raises the layout
-	// epoch by one. Existing partitions keep their bucket counts. A request with the current
-	// count succeeds and changes nothing. The cost does not depend on the number of partitions.
-	// Errors: TABLE_NOT_EXIST, INVALID_ALTER_TABLE_EXCEPTION (also for a table without
-	// partitions), BUCKET_MAX_NUM_EXCEPTION, VERSION_CONFLICT (carries the current epoch),
-	// TABLE_IMPORTING.
+	// RescaleTable sets the bucket count for new partitions and increments the layout epoch. Existing
+	// partitions keep their bucket counts. A request for the current count succeeds and has no
+	// effect. The cost does not depend on the number of partitions. Errors: TABLE_NOT_EXIST,
+	// INVALID_ALTER_TABLE_EXCEPTION (including for an unpartitioned table), BUCKET_MAX_NUM_EXCEPTION,
+	// VERSION_CONFLICT (includes the current epoch), TABLE_IMPORTING.
 	RescaleTable(ctx context.Context, in *RescaleTableRequest, opts ...grpc.CallOption) (*TableResponse, error)
-	// DropTable removes a table with its partitions. Their ids are never reused. Errors:
-	// TABLE_NOT_EXIST unless if_exists.
+	// DropTable drops a table and its partitions. Their IDs are never reused. Errors: TABLE_NOT_EXIST
+	// unless if_exists.
 	DropTable(ctx context.Context, in *DropTableRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// GetTable reads one table by path or id. Errors: TABLE_NOT_EXIST.
+	// GetTable reads one table by path or ID. Errors: TABLE_NOT_EXIST.
 	GetTable(ctx context.Context, in *GetTableRequest, opts ...grpc.CallOption) (*TableResponse, error)
-	// ListTables streams tables in path order, all from one state.
+	// ListTables streams tables at a single revision, sorted by path.
 	ListTables(ctx context.Context, in *ListTablesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListTablesResponse], error)
-	// CreatePartitions creates partitions, all or none, and assigns servers to them. They get the
-	// bucket count that the table has when the command is applied. Errors: TABLE_NOT_EXIST,
-	// PARTITION_ALREADY_EXISTS unless if_not_exists, PARTITION_SPEC_INVALID_EXCEPTION,
-	// PARTITION_MAX_NUM_EXCEPTION, INVALID_REPLICATION_FACTOR, STALE_METADATA (the length of
-	// assignment is not the bucket count), INELIGIBLE_REPLICA_EXCEPTION (assignment names a
-	// permanent-offline server), TOO_LARGE, TABLE_IMPORTING.
+	// CreatePartitions atomically creates partitions and assigns their buckets to tablet servers. The
+	// partitions get the bucket count that the table has when the command is applied. Errors:
+	// TABLE_NOT_EXIST, PARTITION_ALREADY_EXISTS unless if_not_exists,
+	// PARTITION_SPEC_INVALID_EXCEPTION, PARTITION_MAX_NUM_EXCEPTION, INVALID_REPLICATION_FACTOR,
+	// STALE_METADATA (the length of assignment differs from the bucket count),
+	// INELIGIBLE_REPLICA_EXCEPTION (assignment includes a permanent-offline server), TOO_LARGE,
+	// TABLE_IMPORTING.
 	CreatePartitions(ctx context.Context, in *CreatePartitionsRequest, opts ...grpc.CallOption) (*PartitionsResponse, error)
-	// DropPartitions removes partitions, all or none. Errors: TABLE_NOT_EXIST,
-	// PARTITION_NOT_EXISTS unless if_exists.
+	// DropPartitions atomically drops partitions. Errors: TABLE_NOT_EXIST, PARTITION_NOT_EXISTS
+	// unless if_exists.
 	DropPartitions(ctx context.Context, in *DropPartitionsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// GetPartition reads one partition by name, spec or id. Errors:
-	// TABLE_NOT_EXIST, PARTITION_NOT_EXISTS.
+	// GetPartition reads one partition by name, spec or ID. Errors: TABLE_NOT_EXIST,
+	// PARTITION_NOT_EXISTS.
 	GetPartition(ctx context.Context, in *GetPartitionRequest, opts ...grpc.CallOption) (*PartitionResponse, error)
-	// ListPartitions streams a table and its partitions in name order, all from one state.
-	// Errors: TABLE_NOT_EXIST.
+	// ListPartitions streams a table and its partitions at a single revision, sorted by name. Errors:
+	// TABLE_NOT_EXIST.
 	ListPartitions(ctx context.Context, in *ListPartitionsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListPartitionsResponse], error)
-	// GetLayout reads a table, chosen partitions and the servers that lead their buckets, all
-	// from one state. This is all that a router needs. Partitions that do not exist are omitted.
-	// Errors: TABLE_NOT_EXIST, TABLE_IMPORTING, TOO_LARGE (too many partitions or buckets).
+	// GetLayout returns the metadata that a router needs for a table. It reads the table, the
+	// requested partitions and the leaders of their buckets at a single revision. Partitions that do
+	// not exist are omitted. Errors: TABLE_NOT_EXIST, TABLE_IMPORTING, TOO_LARGE (too many partitions
+	// or buckets).
 	GetLayout(ctx context.Context, in *GetLayoutRequest, opts ...grpc.CallOption) (*GetLayoutResponse, error)
-	// Route returns the bucket of each of many rows, all from one state. It is for callers
-	// without the hash functions. On request it first creates the missing partitions. An error
-	// that concerns one row is returned as the outcome of that row. Errors: TABLE_NOT_EXIST,
-	// TABLE_IMPORTING, TOO_LARGE (too many rows), INVALID_ARGUMENT (no rows, or a table without a
-	// bucket key).
+	// Route computes the bucket of each row at a single revision. It is intended for clients that do
+	// not implement the hash functions. If create_partitions is set, it first creates any missing
+	// partitions. An error that affects only one row is returned in the outcome for that row. Errors:
+	// TABLE_NOT_EXIST, TABLE_IMPORTING, TOO_LARGE (too many rows), INVALID_ARGUMENT (no rows, or the
+	// table has no bucket key).
 	Route(ctx context.Context, in *RouteRequest, opts ...grpc.CallOption) (*RouteResponse, error)
-	// Export streams the rows of one state in the order that Import needs.
+	// Export streams the catalog at a single revision, in the order that Import requires.
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportResponse], error)
-	// Import adds rows of an export, the whole batch or nothing. Rows that exist already and are
-	// identical are skipped, so that an interrupted import can be repeated. Errors: TOO_LARGE (a
-	// batch of several rows above 128 KiB), and the errors of creating the objects in the batch.
+	// Import atomically adds a batch of exported rows. Rows that already exist with identical content
+	// are skipped, so an interrupted import can be retried. Errors: TOO_LARGE (a batch with more than
+	// one row exceeds 128 KiB), and any error from creating the objects in the batch.
 	Import(ctx context.Context, in *ImportRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 }
 
@@ -356,10 +360,13 @@ func (c *catalogClient) Import(ctx context.Context, in *ImportRequest, opts ...g
 // All implementations must embed UnimplementedCatalogServer
 // for forward compatibility.
 //
-// Catalog holds databases, tables and partitions. Every write is atomic and takes effect at one
-// revision. In addition to the errors named at each call, any write may fail with NOT_LEADER,
-// BUSY or UNAVAILABLE (nothing was changed), with OUTCOME_UNKNOWN, or, with a client reference,
-// with SESSION_EXPIRED or ALREADY_ACKNOWLEDGED. Any read may fail with UNAVAILABLE or RESTORED.
+// Catalog manages databases, tables and partitions. Every write is atomic and takes effect at a
+// single revision.
+//
+// In addition to the errors listed for each method, any write can fail with NOT_LEADER, BUSY or
+// UNAVAILABLE, which mean that nothing was changed, or with OUTCOME_UNKNOWN. A write with a client
+// reference can also fail with SESSION_EXPIRED or ALREADY_ACKNOWLEDGED. Any read can fail with
+// UNAVAILABLE or RESTORED.
 type CatalogServer interface {
 	// CreateDatabase creates a database. Errors: DATABASE_ALREADY_EXIST unless if_not_exists,
 	// INVALID_DATABASE_EXCEPTION.
@@ -367,12 +374,12 @@ type CatalogServer interface {
 	// AlterDatabase changes the comment and the properties of a database. Errors:
 	// DATABASE_NOT_EXIST unless if_exists, VERSION_CONFLICT.
 	AlterDatabase(context.Context, *AlterDatabaseRequest) (*DatabaseResponse, error)
-	// DropDatabase removes a database, and with cascade also its tables. Errors:
+	// DropDatabase drops a database, and also its tables if cascade is set. Errors:
 	// DATABASE_NOT_EXIST unless if_exists, DATABASE_NOT_EMPTY.
 	DropDatabase(context.Context, *DropDatabaseRequest) (*WriteResponse, error)
 	// GetDatabase reads one database. Errors: DATABASE_NOT_EXIST.
 	GetDatabase(context.Context, *GetDatabaseRequest) (*DatabaseResponse, error)
-	// ListDatabases streams all databases in name order, all from one state.
+	// ListDatabases streams all databases at a single revision, sorted by name.
 	ListDatabases(*ListDatabasesRequest, grpc.ServerStreamingServer[ListDatabasesResponse]) error
 	// CreateTable creates a table at layout epoch 0. Errors: TABLE_ALREADY_EXIST unless
 	// if_not_exists, DATABASE_NOT_EXIST, INVALID_TABLE_EXCEPTION, INVALID_REPLICATION_FACTOR,
@@ -382,51 +389,52 @@ type CatalogServer interface {
 	// TABLE_NOT_EXIST, INVALID_ALTER_TABLE_EXCEPTION, INVALID_CONFIG_EXCEPTION,
 	// VERSION_CONFLICT, TABLE_IMPORTING.
 	AlterTable(context.Context, *AlterTableRequest) (*TableResponse, error)
-	// RescaleTable sets the bucket count of partitions created from now on, and raises the layout
-	// epoch by one. Existing partitions keep their bucket counts. A request with the current
-	// count succeeds and changes nothing. The cost does not depend on the number of partitions.
-	// Errors: TABLE_NOT_EXIST, INVALID_ALTER_TABLE_EXCEPTION (also for a table without
-	// partitions), BUCKET_MAX_NUM_EXCEPTION, VERSION_CONFLICT (carries the current epoch),
-	// TABLE_IMPORTING.
+	// RescaleTable sets the bucket count for new partitions and increments the layout epoch. Existing
+	// partitions keep their bucket counts. A request for the current count succeeds and has no
+	// effect. The cost does not depend on the number of partitions. Errors: TABLE_NOT_EXIST,
+	// INVALID_ALTER_TABLE_EXCEPTION (including for an unpartitioned table), BUCKET_MAX_NUM_EXCEPTION,
+	// VERSION_CONFLICT (includes the current epoch), TABLE_IMPORTING.
 	RescaleTable(context.Context, *RescaleTableRequest) (*TableResponse, error)
-	// DropTable removes a table with its partitions. Their ids are never reused. Errors:
-	// TABLE_NOT_EXIST unless if_exists.
+	// DropTable drops a table and its partitions. Their IDs are never reused. Errors: TABLE_NOT_EXIST
+	// unless if_exists.
 	DropTable(context.Context, *DropTableRequest) (*WriteResponse, error)
-	// GetTable reads one table by path or id. Errors: TABLE_NOT_EXIST.
+	// GetTable reads one table by path or ID. Errors: TABLE_NOT_EXIST.
 	GetTable(context.Context, *GetTableRequest) (*TableResponse, error)
-	// ListTables streams tables in path order, all from one state.
+	// ListTables streams tables at a single revision, sorted by path.
 	ListTables(*ListTablesRequest, grpc.ServerStreamingServer[ListTablesResponse]) error
-	// CreatePartitions creates partitions, all or none, and assigns servers to them. They get the
-	// bucket count that the table has when the command is applied. Errors: TABLE_NOT_EXIST,
-	// PARTITION_ALREADY_EXISTS unless if_not_exists, PARTITION_SPEC_INVALID_EXCEPTION,
-	// PARTITION_MAX_NUM_EXCEPTION, INVALID_REPLICATION_FACTOR, STALE_METADATA (the length of
-	// assignment is not the bucket count), INELIGIBLE_REPLICA_EXCEPTION (assignment names a
-	// permanent-offline server), TOO_LARGE, TABLE_IMPORTING.
+	// CreatePartitions atomically creates partitions and assigns their buckets to tablet servers. The
+	// partitions get the bucket count that the table has when the command is applied. Errors:
+	// TABLE_NOT_EXIST, PARTITION_ALREADY_EXISTS unless if_not_exists,
+	// PARTITION_SPEC_INVALID_EXCEPTION, PARTITION_MAX_NUM_EXCEPTION, INVALID_REPLICATION_FACTOR,
+	// STALE_METADATA (the length of assignment differs from the bucket count),
+	// INELIGIBLE_REPLICA_EXCEPTION (assignment includes a permanent-offline server), TOO_LARGE,
+	// TABLE_IMPORTING.
 	CreatePartitions(context.Context, *CreatePartitionsRequest) (*PartitionsResponse, error)
-	// DropPartitions removes partitions, all or none. Errors: TABLE_NOT_EXIST,
-	// PARTITION_NOT_EXISTS unless if_exists.
+	// DropPartitions atomically drops partitions. Errors: TABLE_NOT_EXIST, PARTITION_NOT_EXISTS
+	// unless if_exists.
 	DropPartitions(context.Context, *DropPartitionsRequest) (*WriteResponse, error)
-	// GetPartition reads one partition by name, spec or id. Errors:
-	// TABLE_NOT_EXIST, PARTITION_NOT_EXISTS.
+	// GetPartition reads one partition by name, spec or ID. Errors: TABLE_NOT_EXIST,
+	// PARTITION_NOT_EXISTS.
 	GetPartition(context.Context, *GetPartitionRequest) (*PartitionResponse, error)
-	// ListPartitions streams a table and its partitions in name order, all from one state.
-	// Errors: TABLE_NOT_EXIST.
+	// ListPartitions streams a table and its partitions at a single revision, sorted by name. Errors:
+	// TABLE_NOT_EXIST.
 	ListPartitions(*ListPartitionsRequest, grpc.ServerStreamingServer[ListPartitionsResponse]) error
-	// GetLayout reads a table, chosen partitions and the servers that lead their buckets, all
-	// from one state. This is all that a router needs. Partitions that do not exist are omitted.
-	// Errors: TABLE_NOT_EXIST, TABLE_IMPORTING, TOO_LARGE (too many partitions or buckets).
+	// GetLayout returns the metadata that a router needs for a table. It reads the table, the
+	// requested partitions and the leaders of their buckets at a single revision. Partitions that do
+	// not exist are omitted. Errors: TABLE_NOT_EXIST, TABLE_IMPORTING, TOO_LARGE (too many partitions
+	// or buckets).
 	GetLayout(context.Context, *GetLayoutRequest) (*GetLayoutResponse, error)
-	// Route returns the bucket of each of many rows, all from one state. It is for callers
-	// without the hash functions. On request it first creates the missing partitions. An error
-	// that concerns one row is returned as the outcome of that row. Errors: TABLE_NOT_EXIST,
-	// TABLE_IMPORTING, TOO_LARGE (too many rows), INVALID_ARGUMENT (no rows, or a table without a
-	// bucket key).
+	// Route computes the bucket of each row at a single revision. It is intended for clients that do
+	// not implement the hash functions. If create_partitions is set, it first creates any missing
+	// partitions. An error that affects only one row is returned in the outcome for that row. Errors:
+	// TABLE_NOT_EXIST, TABLE_IMPORTING, TOO_LARGE (too many rows), INVALID_ARGUMENT (no rows, or the
+	// table has no bucket key).
 	Route(context.Context, *RouteRequest) (*RouteResponse, error)
-	// Export streams the rows of one state in the order that Import needs.
+	// Export streams the catalog at a single revision, in the order that Import requires.
 	Export(*ExportRequest, grpc.ServerStreamingServer[ExportResponse]) error
-	// Import adds rows of an export, the whole batch or nothing. Rows that exist already and are
-	// identical are skipped, so that an interrupted import can be repeated. Errors: TOO_LARGE (a
-	// batch of several rows above 128 KiB), and the errors of creating the objects in the batch.
+	// Import atomically adds a batch of exported rows. Rows that already exist with identical content
+	// are skipped, so an interrupted import can be retried. Errors: TOO_LARGE (a batch with more than
+	// one row exceeds 128 KiB), and any error from creating the objects in the batch.
 	Import(context.Context, *ImportRequest) (*WriteResponse, error)
 	mustEmbedUnimplementedCatalogServer()
 }

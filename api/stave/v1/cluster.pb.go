@@ -22,7 +22,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// MemberRole says whether a member votes.
+// MemberRole indicates whether a member votes.
 type MemberRole int32
 
 const (
@@ -72,13 +72,13 @@ func (MemberRole) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
-// StatusRequest asks for the status. Without a consistency level, the answer is from the state
-// that the node has.
+// StatusRequest requests the cluster status. If consistency is not set, the node responds from its
+// local state.
 type StatusRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	// query_members makes the node ask every other member, for one second at most. The status then
-	// says for each member whether it answered, and which state it has.
+	// query_members makes the node query every other member, with a timeout of one second. The
+	// response then includes the reachability and state of each member.
 	QueryMembers  bool `protobuf:"varint,2,opt,name=query_members,json=queryMembers,proto3" json:"query_members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -133,7 +133,7 @@ type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// code is the stable name of the condition, such as NO_LEADER or CLOCK_JUMP.
 	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
-	// message describes the condition for people. Programs should not parse it.
+	// message is a human-readable description. Clients should not parse it.
 	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -186,22 +186,22 @@ func (x *Condition) GetMessage() string {
 // MemberStatus is the status of one member.
 type MemberStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// member.node_id is always present. The other fields of member are present once the node has
-	// announced itself.
+	// member.node_id is always set. The other fields of member are set once the node has announced
+	// itself.
 	Member *Member    `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
 	Role   MemberRole `protobuf:"varint,2,opt,name=role,proto3,enum=stave.v1.MemberRole" json:"role,omitempty"`
 	Leader bool       `protobuf:"varint,3,opt,name=leader,proto3" json:"leader,omitempty"`
-	// reachable says whether the member answered. It is present for the answering node, and with
-	// query_members for all members. applied_revision is present if the member answered. With
-	// query_members, so are last_contact_ms, the time since the member last heard from the leader,
-	// and log_term and log_index, the position of the last entry in its log.
+	// reachable indicates whether the member responded. It is set for the responding node, and for
+	// all members if query_members is set. applied_revision is set if the member responded. With
+	// query_members, a member that responded also has last_contact_ms, the time since its last
+	// contact with the leader, and log_term and log_index, the position of its last log entry.
 	Reachable       *bool   `protobuf:"varint,4,opt,name=reachable,proto3,oneof" json:"reachable,omitempty"`
 	AppliedRevision *uint64 `protobuf:"varint,5,opt,name=applied_revision,json=appliedRevision,proto3,oneof" json:"applied_revision,omitempty"`
 	LastContactMs   *uint64 `protobuf:"varint,6,opt,name=last_contact_ms,json=lastContactMs,proto3,oneof" json:"last_contact_ms,omitempty"`
 	LogTerm         *uint64 `protobuf:"varint,7,opt,name=log_term,json=logTerm,proto3,oneof" json:"log_term,omitempty"`
 	LogIndex        *uint64 `protobuf:"varint,8,opt,name=log_index,json=logIndex,proto3,oneof" json:"log_index,omitempty"`
-	// conditions are the conditions of this member, as in StatusResponse. They are present with
-	// query_members if the member answered.
+	// conditions are the conditions of this member, as in StatusResponse. They are included if
+	// query_members is set and the member responded.
 	Conditions    []*Condition `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -300,7 +300,7 @@ func (x *MemberStatus) GetConditions() []*Condition {
 	return nil
 }
 
-// StateCounts are the numbers of objects in the state.
+// StateCounts contains the number of objects of each kind.
 type StateCounts struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Databases  uint64                 `protobuf:"varint,1,opt,name=databases,proto3" json:"databases,omitempty"`
@@ -309,7 +309,7 @@ type StateCounts struct {
 	Servers    uint64                 `protobuf:"varint,4,opt,name=servers,proto3" json:"servers,omitempty"`
 	Clients    uint64                 `protobuf:"varint,5,opt,name=clients,proto3" json:"clients,omitempty"`
 	Keys       uint64                 `protobuf:"varint,6,opt,name=keys,proto3" json:"keys,omitempty"`
-	// unassigned is the number of tables and partitions that wait for tablet servers.
+	// unassigned is the number of tables and partitions that are waiting for replicas to be assigned.
 	Unassigned    uint64 `protobuf:"varint,7,opt,name=unassigned,proto3" json:"unassigned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -398,26 +398,26 @@ func (x *StateCounts) GetUnassigned() uint64 {
 type StatusResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// node_id is the node that answered.
+	// node_id is the ID of the responding node.
 	NodeId  string          `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Cluster *ClusterState   `protobuf:"bytes,3,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	Members []*MemberStatus `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty"`
-	// commit_index and applied_index are positions in the log of the answering node.
+	// commit_index and applied_index are positions in the log of the responding node.
 	CommitIndex  uint64       `protobuf:"varint,5,opt,name=commit_index,json=commitIndex,proto3" json:"commit_index,omitempty"`
 	AppliedIndex uint64       `protobuf:"varint,6,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	Counts       *StateCounts `protobuf:"bytes,7,opt,name=counts,proto3" json:"counts,omitempty"`
-	// conditions are the faults and warnings that the answering node has now.
+	// conditions are the current problems and warnings of the responding node.
 	Conditions []*Condition `protobuf:"bytes,8,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	// changed is present after a call that changes members or the leader. It is false if
-	// everything already was as requested.
+	// changed is set in response to a membership or leadership change. It is false if the request had
+	// no effect.
 	Changed *bool `protobuf:"varint,9,opt,name=changed,proto3,oneof" json:"changed,omitempty"`
-	// planned_actions is present with query_members. Its sentences say what the leader will do about each
-	// member that does not answer, or why it does nothing.
+	// planned_actions describes what the leader will do about each unreachable member, or why it will
+	// not act. It is included if query_members is set.
 	PlannedActions []string `protobuf:"bytes,10,rep,name=planned_actions,json=plannedActions,proto3" json:"planned_actions,omitempty"`
 	// usage is the size of the whole state.
 	Usage *Usage `protobuf:"bytes,11,opt,name=usage,proto3" json:"usage,omitempty"`
-	// database_usage has the 100 largest databases that the caller may read, largest first.
-	// It is present with query_members.
+	// database_usage lists the 100 largest databases that the caller can read, largest first. It is
+	// included if query_members is set.
 	DatabaseUsage []*Usage `protobuf:"bytes,12,rep,name=database_usage,json=databaseUsage,proto3" json:"database_usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -537,7 +537,8 @@ func (x *StatusResponse) GetDatabaseUsage() []*Usage {
 	return nil
 }
 
-// Usage is the accounted size of the state or of one database. All nodes compute the same.
+// Usage is the accounted size of the cluster state or of one database. It is identical on all
+// nodes.
 type Usage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// database is empty for the whole state.
@@ -637,25 +638,25 @@ func (*ActivityRequest) Descriptor() ([]byte, []int) {
 	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
-// MemberActivity is the activity of one member since its start. A restart of the member resets
-// it.
+// MemberActivity is the activity of one member. It is reset when the member restarts.
 type MemberActivity struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// reachable is false if the member did not answer. The other fields are then empty.
+	// reachable is false if the member did not respond. The other fields are then empty.
 	Reachable bool `protobuf:"varint,2,opt,name=reachable,proto3" json:"reachable,omitempty"`
-	// end_time_ms is the end of the last interval in Unix milliseconds; 0: no interval has ended yet.
+	// end_time_ms is the end of the last interval in Unix milliseconds, or 0 if no interval has
+	// elapsed yet.
 	EndTimeMs int64 `protobuf:"varint,3,opt,name=end_time_ms,json=endTimeMs,proto3" json:"end_time_ms,omitempty"`
-	// writes, reads and elections have one number for each interval, oldest first: the commands
-	// applied, the reads answered, and the leaders elected.
+	// writes, reads and elections have one element per interval, oldest first. They count applied
+	// commands, served reads and leader elections.
 	Writes    []uint32 `protobuf:"varint,4,rep,packed,name=writes,proto3" json:"writes,omitempty"`
 	Reads     []uint32 `protobuf:"varint,5,rep,packed,name=reads,proto3" json:"reads,omitempty"`
 	Elections []uint32 `protobuf:"varint,6,rep,packed,name=elections,proto3" json:"elections,omitempty"`
-	// disk_free and disk_size are the free and the total bytes of the file system that holds the
-	// data; 0: unknown.
+	// disk_free and disk_size are the free and total bytes of the file system that contains the data
+	// directory, or 0 if unknown.
 	DiskFree uint64 `protobuf:"varint,7,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`
 	DiskSize uint64 `protobuf:"varint,8,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
-	// conditions are the faults and warnings that the member has now.
+	// conditions are the current problems and warnings of the member.
 	Conditions    []*Condition `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -754,7 +755,7 @@ func (x *MemberActivity) GetConditions() []*Condition {
 	return nil
 }
 
-// ActivityResponse has the activity of each member.
+// ActivityResponse contains the activity of each member.
 type ActivityResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -853,12 +854,12 @@ func (*DiagnosticsRequest) Descriptor() ([]byte, []int) {
 	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
-// DiagnosticFile is one file about a node.
+// DiagnosticFile is one file of diagnostic output.
 type DiagnosticFile struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Text  string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
-	// error says why there is no text; empty: there is a text.
+	// error describes why the file could not be collected. It is empty on success.
 	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -915,11 +916,11 @@ func (x *DiagnosticFile) GetError() string {
 	return ""
 }
 
-// DiagnosticsResponse holds the files of one node.
+// DiagnosticsResponse contains the files of one node.
 type DiagnosticsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// node_id is the node that answered.
+	// node_id is the ID of the responding node.
 	NodeId        string            `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Files         []*DiagnosticFile `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -981,8 +982,8 @@ func (x *DiagnosticsResponse) GetFiles() []*DiagnosticFile {
 type RegisterClientRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// ttl_ms is how long the client id lives without a command or a renewal, 1 s to 1 h; 0: 1 h.
-	// Time without a leader does not count.
+	// ttl_ms is the time after which the client ID expires without a command or a renewal, from 1
+	// second to 1 hour. 0 means 1 hour. Time without a leader does not count.
 	TtlMs         int64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1032,7 +1033,7 @@ func (x *RegisterClientRequest) GetTtlMs() int64 {
 	return 0
 }
 
-// RegisterClientResponse carries the client id.
+// RegisterClientResponse contains the client ID.
 type RegisterClientResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1085,7 +1086,7 @@ func (x *RegisterClientResponse) GetClientId() uint64 {
 	return 0
 }
 
-// RenewClientRequest names the client to renew.
+// RenewClientRequest specifies the client to renew.
 type RenewClientRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClientId      uint64                 `protobuf:"varint,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
@@ -1130,7 +1131,7 @@ func (x *RenewClientRequest) GetClientId() uint64 {
 	return 0
 }
 
-// RenewClientResponse says that the client was renewed.
+// RenewClientResponse confirms that the client was renewed.
 type RenewClientResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1175,7 +1176,7 @@ func (x *RenewClientResponse) GetHeader() *ResponseHeader {
 	return nil
 }
 
-// UnregisterClientRequest names the client to unregister.
+// UnregisterClientRequest specifies the client to unregister.
 type UnregisterClientRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClientId      uint64                 `protobuf:"varint,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
@@ -1220,7 +1221,7 @@ func (x *UnregisterClientRequest) GetClientId() uint64 {
 	return 0
 }
 
-// UnregisterClientResponse says that the client id has ended.
+// UnregisterClientResponse confirms that the client ID is no longer registered.
 type UnregisterClientResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1265,7 +1266,7 @@ func (x *UnregisterClientResponse) GetHeader() *ResponseHeader {
 	return nil
 }
 
-// AddMemberRequest names a node and the address at which it listens for raft.
+// AddMemberRequest specifies a node and its Raft address.
 type AddMemberRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	NodeId        string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -1318,7 +1319,7 @@ func (x *AddMemberRequest) GetRaftAddress() string {
 	return ""
 }
 
-// PromoteMemberRequest names the member to promote.
+// PromoteMemberRequest specifies the member to promote.
 type PromoteMemberRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	NodeId        string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -1363,7 +1364,7 @@ func (x *PromoteMemberRequest) GetNodeId() string {
 	return ""
 }
 
-// RemoveMemberRequest names the member to remove.
+// RemoveMemberRequest specifies the member to remove.
 type RemoveMemberRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	NodeId        string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -1408,7 +1409,7 @@ func (x *RemoveMemberRequest) GetNodeId() string {
 	return ""
 }
 
-// TransferLeadershipRequest names the voter that is to lead; empty: any voter.
+// TransferLeadershipRequest specifies the new leader. If node_id is empty, any voter can be chosen.
 type TransferLeadershipRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	NodeId        string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -1498,12 +1499,12 @@ func (x *SnapshotSaveRequest) GetConsistency() *Consistency {
 	return nil
 }
 
-// SnapshotChunk is a part of a snapshot file, at most 256 KiB.
+// SnapshotChunk is one chunk of a snapshot file, at most 256 KiB.
 type SnapshotChunk struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Data   []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	// size is the size of the whole file in bytes; 0: unknown.
+	// size is the size of the whole file in bytes, or 0 if unknown.
 	Size          uint64 `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
 	Last          bool   `protobuf:"varint,4,opt,name=last,proto3" json:"last,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1568,14 +1569,15 @@ func (x *SnapshotChunk) GetLast() bool {
 	return false
 }
 
-// SnapshotRestoreRequest is a part of a snapshot file, at most 256 KiB.
+// SnapshotRestoreRequest is one chunk of a snapshot file, at most 256 KiB.
 type SnapshotRestoreRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Data  []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	// last marks the end of the file. Without it nothing is restored.
+	// last marks the end of the file. Nothing is restored until it is received.
 	Last bool `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
-	// grace_period_ms, in the last message, replaces the computed time in which no lock or lease
-	// is granted. It is at most one hour. A value that is too short allows two holders of a lock.
+	// grace_period_ms, in the last message, overrides the computed period during which no locks or
+	// leases are granted. The maximum is one hour. If it is too short, two clients can hold the same
+	// lock.
 	GracePeriodMs *uint32 `protobuf:"varint,3,opt,name=grace_period_ms,json=gracePeriodMs,proto3,oneof" json:"grace_period_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1632,13 +1634,13 @@ func (x *SnapshotRestoreRequest) GetGracePeriodMs() uint32 {
 	return 0
 }
 
-// SnapshotRestoreResponse names the new incarnation, in its header.
+// SnapshotRestoreResponse contains the new incarnation in its header.
 type SnapshotRestoreResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// session_grace_ms is how long session keys, such as locks, are rejected with GRACE_PERIOD.
 	SessionGraceMs int64 `protobuf:"varint,2,opt,name=session_grace_ms,json=sessionGraceMs,proto3" json:"session_grace_ms,omitempty"`
-	// server_grace_ms is the same for tablet server registrations.
+	// server_grace_ms is how long tablet server registrations are rejected with GRACE_PERIOD.
 	ServerGraceMs int64 `protobuf:"varint,3,opt,name=server_grace_ms,json=serverGraceMs,proto3" json:"server_grace_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -42,77 +42,77 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Cluster manages the cluster itself: its members, clients, limits and snapshots.
+// Cluster manages membership, client registrations, limits and snapshots.
 type ClusterClient interface {
-	// Status returns the cluster as the answering node sees it, even without a leader. It needs a
-	// leader only if the request asks for a linearizable read.
+	// Status returns the cluster status as seen by the responding node. It works without a leader,
+	// unless the request specifies a linearizable read.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// Activity returns the activity of the last hour, the disk space and the conditions of each
-	// member. The answering node asks the other members, for one second at most.
+	// Activity returns each member's activity over the last hour, disk space and conditions. The
+	// responding node queries the other members with a timeout of one second.
 	Activity(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*ActivityResponse, error)
-	// Diagnostics returns files with which the maintainers can find a fault of the answering
-	// node. The files contain no keys, values, rows or tokens.
+	// Diagnostics returns files for troubleshooting the responding node. The files contain no keys,
+	// values, rows or tokens.
 	Diagnostics(ctx context.Context, in *DiagnosticsRequest, opts ...grpc.CallOption) (*DiagnosticsResponse, error)
-	// RegisterClient returns a client id for exactly-once writes, or for a session: keys can be
-	// bound to it, see PutRequest.session. The id expires after an hour (or ttl_ms) without a
-	// command or a renewal. The cluster keeps 10,000 clients. Above that it removes clients of
-	// the principal that has the most, longest silent first, but none with keys.
+	// RegisterClient returns a client ID for exactly-once writes or for a session. Keys can be
+	// attached to a session; see PutRequest.session. The ID expires after ttl_ms (one hour by
+	// default) without a command or a renewal. The cluster keeps up to 10,000 clients. Beyond that,
+	// it evicts the least recently active clients of the principal that has the most, but never a
+	// client that has keys attached.
 	RegisterClient(ctx context.Context, in *RegisterClientRequest, opts ...grpc.CallOption) (*RegisterClientResponse, error)
-	// RenewClient extends the life of a client id by its ttl_ms. The caller must count this time
-	// from the moment it sent the call. Errors: SESSION_EXPIRED (the id has expired, and the keys
-	// bound to it were deleted).
+	// RenewClient renews a client ID for another ttl_ms. The caller must measure that time from when
+	// it sent the request. Errors: SESSION_EXPIRED (the ID has expired, and its keys were deleted).
 	RenewClient(ctx context.Context, in *RenewClientRequest, opts ...grpc.CallOption) (*RenewClientResponse, error)
-	// UnregisterClient ends a client id and deletes the keys bound to it. Later writes with the
-	// id fail with SESSION_EXPIRED and are never executed. It is no error if the id has ended
-	// already.
+	// UnregisterClient releases a client ID and deletes the keys attached to it. Later writes with
+	// that ID fail with SESSION_EXPIRED and are never executed. It is not an error if the ID has
+	// already expired or been released.
 	UnregisterClient(ctx context.Context, in *UnregisterClientRequest, opts ...grpc.CallOption) (*UnregisterClientResponse, error)
-	// CancelWrite ends a write that was sent but not answered. If the write was executed, the
-	// call returns its result. Otherwise it fails with CANCELLED, and the write will never be
-	// executed. The field client names the write by its client id and sequence. Errors:
-	// SESSION_EXPIRED (the client's record has ended: the write will not be executed any more,
-	// but may have been executed before).
+	// CancelWrite resolves a write that was sent but received no response. The client field
+	// identifies the write by client ID and sequence number. If the write was executed, CancelWrite
+	// returns its result. Otherwise, it fails with CANCELLED, and the write will never be executed.
+	// Errors: SESSION_EXPIRED (the client has expired, so the write can no longer be executed, but it
+	// may have been executed earlier).
 	CancelWrite(ctx context.Context, in *CancelWriteRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// AddMember adds a node that receives the log but does not vote. Repeating the call changes
-	// nothing. Errors: INVALID_ARGUMENT (also: the node is a member with another address),
-	// UNAVAILABLE (the node does not answer), NOT_LEADER.
+	// AddMember adds a node as a non-voting member. The call is idempotent. Errors: INVALID_ARGUMENT
+	// (including when the node is already a member with a different address), UNAVAILABLE (the node
+	// is unreachable), NOT_LEADER.
 	AddMember(ctx context.Context, in *AddMemberRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// PromoteMember makes a member a voter once it has caught up. Errors: INVALID_ARGUMENT (no
+	// PromoteMember promotes a member to a voter once it has caught up. Errors: INVALID_ARGUMENT (no
 	// such member), BUSY (the member is too far behind).
 	PromoteMember(ctx context.Context, in *PromoteMemberRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// RemoveMember removes a node from the cluster until AddMember adds it again. A leader that
-	// is asked to remove itself removes nothing: it hands leadership over and answers NOT_LEADER,
-	// and the caller must ask the new leader. Errors: INVALID_ARGUMENT (no such member, the only
-	// voter, or a voter without which too few voters answer), UNAVAILABLE.
+	// RemoveMember removes a node from the cluster. The node can rejoin only through AddMember. If
+	// the node is the leader, it transfers leadership instead and responds with NOT_LEADER, and the
+	// caller must retry on the new leader. Errors: INVALID_ARGUMENT (no such member, it is the only
+	// voter, or too few reachable voters would remain), UNAVAILABLE.
 	RemoveMember(ctx context.Context, in *RemoveMemberRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// TransferLeadership hands leadership to a voter that is up to date. Errors:
-	// INVALID_ARGUMENT, UNAVAILABLE.
+	// TransferLeadership transfers leadership to an up-to-date voter. Errors: INVALID_ARGUMENT,
+	// UNAVAILABLE.
 	TransferLeadership(ctx context.Context, in *TransferLeadershipRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// SetLimits changes the limits of the cluster or of one database. Errors: DATABASE_NOT_EXIST,
-	// TOO_LARGE (above the highest possible limit).
+	// TOO_LARGE (a limit exceeds its maximum).
 	SetLimits(ctx context.Context, in *SetLimitsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// SetMemberSettings changes when the leader removes a voter that does not answer. Errors:
-	// TOO_LARGE and INVALID_ARGUMENT (a setting is out of bounds).
+	// SetMemberSettings configures the automatic removal of unreachable voters. Errors: TOO_LARGE or
+	// INVALID_ARGUMENT (a setting is out of range).
 	SetMemberSettings(ctx context.Context, in *SetMemberSettingsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// SnapshotSave streams a snapshot of a linearizable state. The snapshot contains its
-	// checksum. With AT_LEAST, the snapshot has the state of the answering node, at or above that
-	// revision. This also works after a majority of the voters was lost. STALE is refused. A
-	// stream that ends without a chunk marked last is incomplete.
+	// SnapshotSave streams a checksummed snapshot of the cluster state. The read is linearizable by
+	// default. With AT_LEAST, the snapshot contains the state of the responding node at or after the
+	// given revision, which also works after a loss of quorum. STALE is rejected. The snapshot is
+	// incomplete unless the final chunk has last set.
 	SnapshotSave(ctx context.Context, in *SnapshotSaveRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SnapshotChunk], error)
-	// SnapshotRestore replaces the state of the cluster and begins a new incarnation. Every watch
-	// ends with RESTORED, and so does every request that names the old incarnation. The snapshot
-	// is verified before anything changes. Errors: CORRUPT_MESSAGE, UNSUPPORTED_VERSION,
-	// NOT_LEADER (send the snapshot to the leader).
+	// SnapshotRestore replaces the cluster state and starts a new incarnation. All watches fail with
+	// RESTORED, as does any request that specifies the old incarnation. The snapshot is verified
+	// before anything is changed. Errors: CORRUPT_MESSAGE, UNSUPPORTED_VERSION, NOT_LEADER (send the
+	// snapshot to the leader).
 	SnapshotRestore(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SnapshotRestoreRequest, SnapshotRestoreResponse], error)
-	// Commands proposes batches of writes and returns one outcome per command, in order. The
-	// first NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN ends the stream, and no later command is
-	// proposed. BUSY and TOO_LARGE do not end it, so a later command may be executed although an
-	// earlier one was not. A registered client sends commands without an outcome again, with the
-	// same sequences.
+	// Commands proposes batches of writes and returns one outcome per command, in order. The first
+	// NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN error closes the stream, and no later command is
+	// proposed. BUSY and TOO_LARGE do not close the stream, so a later command may be executed even
+	// though an earlier one was not. A registered client resends any command that has no outcome,
+	// with the same sequence number.
 	Commands(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CommandsRequest, CommandsResponse], error)
-	// Reads answers batches of linearizable reads and returns one outcome per read, in order.
-	// Reads that arrive while a batch is in progress are answered together, from one state. If no
-	// leader confirms the state in time, all reads of the batch get UNAVAILABLE and the stream
-	// ends. Errors: TOO_LARGE.
+	// Reads serves batches of linearizable reads and returns one outcome per read, in order. Reads
+	// that arrive while a batch is in progress are served together, at a single revision. If no
+	// leader confirms the state in time, all reads in the batch fail with UNAVAILABLE and the stream
+	// is closed. Errors: TOO_LARGE.
 	Reads(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ReadsRequest, ReadsResponse], error)
 }
 
@@ -316,77 +316,77 @@ type Cluster_ReadsClient = grpc.BidiStreamingClient[ReadsRequest, ReadsResponse]
 // All implementations must embed UnimplementedClusterServer
 // for forward compatibility.
 //
-// Cluster manages the cluster itself: its members, clients, limits and snapshots.
+// Cluster manages membership, client registrations, limits and snapshots.
 type ClusterServer interface {
-	// Status returns the cluster as the answering node sees it, even without a leader. It needs a
-	// leader only if the request asks for a linearizable read.
+	// Status returns the cluster status as seen by the responding node. It works without a leader,
+	// unless the request specifies a linearizable read.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
-	// Activity returns the activity of the last hour, the disk space and the conditions of each
-	// member. The answering node asks the other members, for one second at most.
+	// Activity returns each member's activity over the last hour, disk space and conditions. The
+	// responding node queries the other members with a timeout of one second.
 	Activity(context.Context, *ActivityRequest) (*ActivityResponse, error)
-	// Diagnostics returns files with which the maintainers can find a fault of the answering
-	// node. The files contain no keys, values, rows or tokens.
+	// Diagnostics returns files for troubleshooting the responding node. The files contain no keys,
+	// values, rows or tokens.
 	Diagnostics(context.Context, *DiagnosticsRequest) (*DiagnosticsResponse, error)
-	// RegisterClient returns a client id for exactly-once writes, or for a session: keys can be
-	// bound to it, see PutRequest.session. The id expires after an hour (or ttl_ms) without a
-	// command or a renewal. The cluster keeps 10,000 clients. Above that it removes clients of
-	// the principal that has the most, longest silent first, but none with keys.
+	// RegisterClient returns a client ID for exactly-once writes or for a session. Keys can be
+	// attached to a session; see PutRequest.session. The ID expires after ttl_ms (one hour by
+	// default) without a command or a renewal. The cluster keeps up to 10,000 clients. Beyond that,
+	// it evicts the least recently active clients of the principal that has the most, but never a
+	// client that has keys attached.
 	RegisterClient(context.Context, *RegisterClientRequest) (*RegisterClientResponse, error)
-	// RenewClient extends the life of a client id by its ttl_ms. The caller must count this time
-	// from the moment it sent the call. Errors: SESSION_EXPIRED (the id has expired, and the keys
-	// bound to it were deleted).
+	// RenewClient renews a client ID for another ttl_ms. The caller must measure that time from when
+	// it sent the request. Errors: SESSION_EXPIRED (the ID has expired, and its keys were deleted).
 	RenewClient(context.Context, *RenewClientRequest) (*RenewClientResponse, error)
-	// UnregisterClient ends a client id and deletes the keys bound to it. Later writes with the
-	// id fail with SESSION_EXPIRED and are never executed. It is no error if the id has ended
-	// already.
+	// UnregisterClient releases a client ID and deletes the keys attached to it. Later writes with
+	// that ID fail with SESSION_EXPIRED and are never executed. It is not an error if the ID has
+	// already expired or been released.
 	UnregisterClient(context.Context, *UnregisterClientRequest) (*UnregisterClientResponse, error)
-	// CancelWrite ends a write that was sent but not answered. If the write was executed, the
-	// call returns its result. Otherwise it fails with CANCELLED, and the write will never be
-	// executed. The field client names the write by its client id and sequence. Errors:
-	// SESSION_EXPIRED (the client's record has ended: the write will not be executed any more,
-	// but may have been executed before).
+	// CancelWrite resolves a write that was sent but received no response. The client field
+	// identifies the write by client ID and sequence number. If the write was executed, CancelWrite
+	// returns its result. Otherwise, it fails with CANCELLED, and the write will never be executed.
+	// Errors: SESSION_EXPIRED (the client has expired, so the write can no longer be executed, but it
+	// may have been executed earlier).
 	CancelWrite(context.Context, *CancelWriteRequest) (*WriteResponse, error)
-	// AddMember adds a node that receives the log but does not vote. Repeating the call changes
-	// nothing. Errors: INVALID_ARGUMENT (also: the node is a member with another address),
-	// UNAVAILABLE (the node does not answer), NOT_LEADER.
+	// AddMember adds a node as a non-voting member. The call is idempotent. Errors: INVALID_ARGUMENT
+	// (including when the node is already a member with a different address), UNAVAILABLE (the node
+	// is unreachable), NOT_LEADER.
 	AddMember(context.Context, *AddMemberRequest) (*StatusResponse, error)
-	// PromoteMember makes a member a voter once it has caught up. Errors: INVALID_ARGUMENT (no
+	// PromoteMember promotes a member to a voter once it has caught up. Errors: INVALID_ARGUMENT (no
 	// such member), BUSY (the member is too far behind).
 	PromoteMember(context.Context, *PromoteMemberRequest) (*StatusResponse, error)
-	// RemoveMember removes a node from the cluster until AddMember adds it again. A leader that
-	// is asked to remove itself removes nothing: it hands leadership over and answers NOT_LEADER,
-	// and the caller must ask the new leader. Errors: INVALID_ARGUMENT (no such member, the only
-	// voter, or a voter without which too few voters answer), UNAVAILABLE.
+	// RemoveMember removes a node from the cluster. The node can rejoin only through AddMember. If
+	// the node is the leader, it transfers leadership instead and responds with NOT_LEADER, and the
+	// caller must retry on the new leader. Errors: INVALID_ARGUMENT (no such member, it is the only
+	// voter, or too few reachable voters would remain), UNAVAILABLE.
 	RemoveMember(context.Context, *RemoveMemberRequest) (*StatusResponse, error)
-	// TransferLeadership hands leadership to a voter that is up to date. Errors:
-	// INVALID_ARGUMENT, UNAVAILABLE.
+	// TransferLeadership transfers leadership to an up-to-date voter. Errors: INVALID_ARGUMENT,
+	// UNAVAILABLE.
 	TransferLeadership(context.Context, *TransferLeadershipRequest) (*StatusResponse, error)
 	// SetLimits changes the limits of the cluster or of one database. Errors: DATABASE_NOT_EXIST,
-	// TOO_LARGE (above the highest possible limit).
+	// TOO_LARGE (a limit exceeds its maximum).
 	SetLimits(context.Context, *SetLimitsRequest) (*WriteResponse, error)
-	// SetMemberSettings changes when the leader removes a voter that does not answer. Errors:
-	// TOO_LARGE and INVALID_ARGUMENT (a setting is out of bounds).
+	// SetMemberSettings configures the automatic removal of unreachable voters. Errors: TOO_LARGE or
+	// INVALID_ARGUMENT (a setting is out of range).
 	SetMemberSettings(context.Context, *SetMemberSettingsRequest) (*WriteResponse, error)
-	// SnapshotSave streams a snapshot of a linearizable state. The snapshot contains its
-	// checksum. With AT_LEAST, the snapshot has the state of the answering node, at or above that
-	// revision. This also works after a majority of the voters was lost. STALE is refused. A
-	// stream that ends without a chunk marked last is incomplete.
+	// SnapshotSave streams a checksummed snapshot of the cluster state. The read is linearizable by
+	// default. With AT_LEAST, the snapshot contains the state of the responding node at or after the
+	// given revision, which also works after a loss of quorum. STALE is rejected. The snapshot is
+	// incomplete unless the final chunk has last set.
 	SnapshotSave(*SnapshotSaveRequest, grpc.ServerStreamingServer[SnapshotChunk]) error
-	// SnapshotRestore replaces the state of the cluster and begins a new incarnation. Every watch
-	// ends with RESTORED, and so does every request that names the old incarnation. The snapshot
-	// is verified before anything changes. Errors: CORRUPT_MESSAGE, UNSUPPORTED_VERSION,
-	// NOT_LEADER (send the snapshot to the leader).
+	// SnapshotRestore replaces the cluster state and starts a new incarnation. All watches fail with
+	// RESTORED, as does any request that specifies the old incarnation. The snapshot is verified
+	// before anything is changed. Errors: CORRUPT_MESSAGE, UNSUPPORTED_VERSION, NOT_LEADER (send the
+	// snapshot to the leader).
 	SnapshotRestore(grpc.ClientStreamingServer[SnapshotRestoreRequest, SnapshotRestoreResponse]) error
-	// Commands proposes batches of writes and returns one outcome per command, in order. The
-	// first NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN ends the stream, and no later command is
-	// proposed. BUSY and TOO_LARGE do not end it, so a later command may be executed although an
-	// earlier one was not. A registered client sends commands without an outcome again, with the
-	// same sequences.
+	// Commands proposes batches of writes and returns one outcome per command, in order. The first
+	// NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN error closes the stream, and no later command is
+	// proposed. BUSY and TOO_LARGE do not close the stream, so a later command may be executed even
+	// though an earlier one was not. A registered client resends any command that has no outcome,
+	// with the same sequence number.
 	Commands(grpc.BidiStreamingServer[CommandsRequest, CommandsResponse]) error
-	// Reads answers batches of linearizable reads and returns one outcome per read, in order.
-	// Reads that arrive while a batch is in progress are answered together, from one state. If no
-	// leader confirms the state in time, all reads of the batch get UNAVAILABLE and the stream
-	// ends. Errors: TOO_LARGE.
+	// Reads serves batches of linearizable reads and returns one outcome per read, in order. Reads
+	// that arrive while a batch is in progress are served together, at a single revision. If no
+	// leader confirms the state in time, all reads in the batch fail with UNAVAILABLE and the stream
+	// is closed. Errors: TOO_LARGE.
 	Reads(grpc.BidiStreamingServer[ReadsRequest, ReadsResponse]) error
 	mustEmbedUnimplementedClusterServer()
 }

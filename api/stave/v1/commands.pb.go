@@ -21,8 +21,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Command is one write of any kind. Its field numbers are the numbers of the commands in the
-// log. The field client of a request is used only in unary calls.
+// Command is a write of any kind. Its field numbers match the command kinds in the log. The client
+// field of a request is used only in unary calls.
 type Command struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Command:
@@ -585,11 +585,11 @@ func (*Command_Revoke) isCommand_Command() {}
 
 func (*Command_AddToken) isCommand_Command() {}
 
-// SequencedCommand is one command in the stream of commands.
+// SequencedCommand is one command in the Commands stream.
 type SequencedCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// sequence is the client's sequence, as in ClientRef. Without a client, it is any number that
-	// identifies the command within this stream.
+	// sequence is the client's sequence number, as in ClientRef. For an unregistered client, it is
+	// any number that identifies the command within this stream.
 	Sequence      uint64   `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	Command       *Command `protobuf:"bytes,2,opt,name=command,proto3" json:"command,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -640,13 +640,13 @@ func (x *SequencedCommand) GetCommand() *Command {
 	return nil
 }
 
-// CommandsRequest carries commands that are proposed together, in order.
+// CommandsRequest contains commands that are proposed together, in order.
 type CommandsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// client_id must be the same in all messages of a stream; 0: the commands are not
+	// client_id must be the same in all messages of a stream. If it is 0, commands are not
 	// deduplicated.
 	ClientId uint64 `protobuf:"varint,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
-	// ack says which results the client has, as in ClientRef.
+	// ack acknowledges the results that the client has received, as in ClientRef.
 	Ack           uint64              `protobuf:"varint,2,opt,name=ack,proto3" json:"ack,omitempty"`
 	Commands      []*SequencedCommand `protobuf:"bytes,3,rep,name=commands,proto3" json:"commands,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -784,12 +784,12 @@ type isCommandOutcome_Outcome interface {
 }
 
 type CommandOutcome_Result struct {
-	// result is present if the command was executed, even if it was refused then.
+	// result is set if the command was applied to the state machine, even if it was rejected there.
 	Result *Result `protobuf:"bytes,2,opt,name=result,proto3,oneof"`
 }
 
 type CommandOutcome_Error struct {
-	// error is present if the command was not executed, or if it is unknown whether it was.
+	// error is set if the command was not executed or its outcome is unknown.
 	Error *Error `protobuf:"bytes,3,opt,name=error,proto3,oneof"`
 }
 
@@ -797,7 +797,7 @@ func (*CommandOutcome_Result) isCommandOutcome_Outcome() {}
 
 func (*CommandOutcome_Error) isCommandOutcome_Outcome() {}
 
-// CommandsResponse carries outcomes in the order of the commands.
+// CommandsResponse contains outcomes in the order of the commands.
 type CommandsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -850,7 +850,7 @@ func (x *CommandsResponse) GetOutcomes() []*CommandOutcome {
 	return nil
 }
 
-// CancelWriteRequest names the write to cancel, by its client id and sequence.
+// CancelWriteRequest specifies the write to cancel, by its client ID and sequence.
 type CancelWriteRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -895,11 +895,11 @@ func (x *CancelWriteRequest) GetClient() *ClientRef {
 	return nil
 }
 
-// SetLimitsRequest sets the limits that are not 0. The others stay as they are.
+// SetLimitsRequest sets the nonzero limits and leaves the others unchanged.
 type SetLimitsRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	// database is the database whose limits are set; empty: those of the whole cluster.
+	// database is the database to set limits for. If it is empty, the limits apply to the cluster.
 	Database      string  `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
 	Limits        *Limits `protobuf:"bytes,3,opt,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -957,15 +957,15 @@ func (x *SetLimitsRequest) GetLimits() *Limits {
 	return nil
 }
 
-// SetMemberSettingsRequest changes the settings that are present. The others stay as they are.
+// SetMemberSettingsRequest changes the fields that are set and leaves the others unchanged.
 type SetMemberSettingsRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	// voters is how many other voters must answer before the leader removes a voter that does
-	// not, at most 15; 0: the leader removes none.
+	// voters is the number of other voters that must be reachable for the leader to remove an
+	// unreachable voter, up to 15. 0 disables removal.
 	Voters *uint32 `protobuf:"varint,2,opt,name=voters,proto3,oneof" json:"voters,omitempty"`
-	// remove_after_ms is how long a voter must not have answered before it is removed, 10 s to 30
-	// days; 0: ten minutes.
+	// remove_after_ms is how long a voter must be unreachable before it is removed, from 10 seconds
+	// to 30 days. 0 means 10 minutes.
 	RemoveAfterMs *int64 `protobuf:"varint,3,opt,name=remove_after_ms,json=removeAfterMs,proto3,oneof" json:"remove_after_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

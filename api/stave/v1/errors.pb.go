@@ -28,14 +28,14 @@ type Layout struct {
 	Incarnation *Incarnation           `protobuf:"bytes,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Revision    uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	TableId     uint64                 `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
-	// table is "database.table".
+	// table is the table path, as "database.table".
 	Table string `protobuf:"bytes,4,opt,name=table,proto3" json:"table,omitempty"`
-	// partition_id is absent if the layout is that of a whole table.
+	// partition_id is unset if the layout is that of a whole table.
 	PartitionId *uint64 `protobuf:"varint,5,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
 	// partition is the partition's name: its values in partition key order, joined by "$".
 	Partition string `protobuf:"bytes,6,opt,name=partition,proto3" json:"partition,omitempty"`
-	// bucket_count is the effective bucket count. For a partitioned table as a whole, it is the
-	// count of partitions created from now on.
+	// bucket_count is the effective bucket count. For a partitioned table, it is the count for new
+	// partitions.
 	BucketCount   int32  `protobuf:"varint,7,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	LayoutEpoch   uint64 `protobuf:"varint,8,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -128,27 +128,27 @@ func (x *Layout) GetLayoutEpoch() uint64 {
 	return 0
 }
 
-// ErrorDetail is the typed detail of every failed call. It comes with a google.rpc.ErrorInfo,
+// ErrorDetail is attached to the status of every failed call, together with a google.rpc.ErrorInfo
 // whose domain is "stave" and whose reason is the name of the code.
 type ErrorDetail struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// code is the stable number of the error.
+	// code is the stable numeric error code.
 	Code int32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
-	// limit is what was allowed, size what was requested.
+	// limit is the limit that was exceeded, and size is the requested amount.
 	Limit uint64 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	Size  uint64 `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
-	// current is the epoch or version found, with VERSION_CONFLICT and FENCED. With
-	// SESSION_EXPIRED, 0 means that the record of the calling client is gone, and that the client
-	// must register again. Any other value means that the lease of a tablet server, or a session,
-	// has ended: this answer is final. With GRACE_PERIOD, it is the remaining time in milliseconds.
+	// current depends on the code. For VERSION_CONFLICT and FENCED, it is the current epoch or
+	// version. For GRACE_PERIOD, it is the remaining time in milliseconds. For SESSION_EXPIRED, 0
+	// means that the calling client's record no longer exists and the client must register again. Any
+	// other value means that a tablet server lease or a session has expired, and the error is final.
 	Current uint64 `protobuf:"varint,4,opt,name=current,proto3" json:"current,omitempty"`
-	// leader is present with NOT_LEADER if a leader is known.
+	// leader is set for NOT_LEADER if a leader is known.
 	Leader *LeaderHint `protobuf:"bytes,5,opt,name=leader,proto3" json:"leader,omitempty"`
-	// oldest_revision is the lowest revision that a watch can start after. It is present with COMPACTED.
+	// oldest_revision is the lowest revision that a watch can start after. It is set for COMPACTED.
 	OldestRevision *uint64 `protobuf:"varint,6,opt,name=oldest_revision,json=oldestRevision,proto3,oneof" json:"oldest_revision,omitempty"`
-	// incarnation is the cluster's current one. It is present with RESTORED.
+	// incarnation is the cluster's current incarnation. It is set for RESTORED.
 	Incarnation *Incarnation `protobuf:"bytes,7,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// layout is the current layout. It is present with STALE_METADATA.
+	// layout is the current layout. It is set for STALE_METADATA.
 	Layout *Layout `protobuf:"bytes,8,opt,name=layout,proto3" json:"layout,omitempty"`
 	// reason identifies the condition if the code alone does not, for example TOKEN_LIMIT or
 	// ABANDON_REQUIRED. It is usually empty. Clients must tolerate reasons that they do not know.
@@ -261,8 +261,7 @@ func (x *ErrorDetail) GetRow() uint64 {
 	return 0
 }
 
-// Error is an error inside a stream. It has the same content as the gRPC status of a failed
-// call.
+// Error is an error within a stream. It has the same content as the gRPC status of a failed call.
 type Error struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// name is the name of detail.code, such as TABLE_NOT_EXIST.

@@ -21,19 +21,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ConsistencyLevel says how recent the state of a read is.
+// ConsistencyLevel specifies how up to date a read must be.
 type ConsistencyLevel int32
 
 const (
 	// The default level, which is linearizable except for Cluster.Status.
 	ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED ConsistencyLevel = 0
-	// The state includes every write that any node acknowledged before the read began.
+	// The read reflects every write that any node acknowledged before the read started.
 	ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE ConsistencyLevel = 1
-	// The state is at or above revision Consistency.min_revision. The read waits until the node has
-	// such a state.
+	// The read reflects at least revision Consistency.min_revision. It waits until the node has
+	// reached that revision.
 	ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST ConsistencyLevel = 2
-	// The state is the current one of the answering node. ResponseHeader.age_ms says how old it
-	// is.
+	// The read is served from the local state of the responding node. ResponseHeader.age_ms reports
+	// its staleness.
 	ConsistencyLevel_CONSISTENCY_LEVEL_STALE ConsistencyLevel = 3
 )
 
@@ -80,13 +80,13 @@ func (ConsistencyLevel) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_header_proto_rawDescGZIP(), []int{0}
 }
 
-// Incarnation names one history of the cluster. A bootstrap, a restore and a recovery each
-// begin a new history. States are ordered by incarnation number, then by revision. Data that a
-// caller caches is valid in one incarnation only.
+// Incarnation identifies one history of the cluster. Every bootstrap, restore and recovery starts a
+// new incarnation. States are ordered by incarnation number, and then by revision. Cached data is
+// valid only within the incarnation that it was read from.
 type Incarnation struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Number uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// random distinguishes histories that have the same number.
+	// random distinguishes incarnations that have the same number.
 	Random        uint64 `protobuf:"varint,2,opt,name=random,proto3" json:"random,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -136,17 +136,17 @@ func (x *Incarnation) GetRandom() uint64 {
 	return 0
 }
 
-// ClientRef makes a write exactly-once. A write without it, or with client_id 0, is not
-// deduplicated and must never be sent again.
+// ClientRef provides exactly-once semantics for a write. A write without a ClientRef, or with
+// client_id 0, is not deduplicated and must never be resent.
 type ClientRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// client_id is the id that Cluster.RegisterClient returned.
+	// client_id is the ID that Cluster.RegisterClient returned.
 	ClientId uint64 `protobuf:"varint,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
-	// sequence is a number from 1 that the client chooses for each command. A retry has the same
-	// sequence.
+	// sequence is a number that the client assigns to each command, starting at 1. A retry must use
+	// the same number.
 	Sequence uint64 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// ack says that the client has the results of all sequences up to this one. The cluster
-	// deletes these results. A sequence may be at most 4,096 above ack.
+	// ack acknowledges the results of all sequence numbers up to and including this one, and the
+	// cluster discards those results. sequence can exceed ack by at most 4,096.
 	Ack           uint64 `protobuf:"varint,3,opt,name=ack,proto3" json:"ack,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -203,19 +203,19 @@ func (x *ClientRef) GetAck() uint64 {
 	return 0
 }
 
-// Consistency chooses the state of a read. Without it, the read is linearizable, except
-// Cluster.Status.
+// Consistency specifies the consistency of a read. If it is not set, reads are linearizable, except
+// for Cluster.Status.
 type Consistency struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Level ConsistencyLevel       `protobuf:"varint,1,opt,name=level,proto3,enum=stave.v1.ConsistencyLevel" json:"level,omitempty"`
-	// min_revision is the lowest revision that the state may have. It is used with
-	// CONSISTENCY_LEVEL_AT_LEAST.
+	// min_revision is the minimum revision for CONSISTENCY_LEVEL_AT_LEAST.
 	MinRevision uint64 `protobuf:"varint,2,opt,name=min_revision,json=minRevision,proto3" json:"min_revision,omitempty"`
-	// incarnation, if set, must be the cluster's current one. Otherwise the read fails with
+	// incarnation, if set, must be the cluster's current incarnation. Otherwise, the read fails with
 	// RESTORED.
 	Incarnation *Incarnation `protobuf:"bytes,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// max_age_ms, if not 0, limits the age of a STALE read. The read fails with UNAVAILABLE if
-	// the node last heard from the leader longer ago. Another node may have a newer state.
+	// max_age_ms, if not 0, is the maximum staleness of a STALE read. If the node's last contact with
+	// the leader is older than this, the read fails with UNAVAILABLE. Another node may be more up to
+	// date.
 	MaxAgeMs      uint64 `protobuf:"varint,4,opt,name=max_age_ms,json=maxAgeMs,proto3" json:"max_age_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -279,7 +279,7 @@ func (x *Consistency) GetMaxAgeMs() uint64 {
 	return 0
 }
 
-// LeaderHint names the leader that the answering node knew. It may be out of date.
+// LeaderHint identifies the leader known to the responding node. It may be out of date.
 type LeaderHint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// node_id is empty when no leader is known.
@@ -335,18 +335,19 @@ func (x *LeaderHint) GetAddress() string {
 	return ""
 }
 
-// ResponseHeader is in every answer, and in every message of a streamed answer except a watch.
+// ResponseHeader is included in every response, and in every message of a stream other than a
+// watch.
 type ResponseHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// incarnation and revision name the state that was read. After a write, this state includes
-	// the write but may be later: Result.revision is the revision of the write. All chunks of one
-	// list have the same incarnation and revision.
+	// incarnation and revision identify the state that was read. After a write, this state includes
+	// the write but may be more recent; Result.revision is the revision of the write itself. All
+	// chunks of a list have the same incarnation and revision.
 	Incarnation *Incarnation `protobuf:"bytes,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Revision    uint64       `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// leader is absent if the answering node knows no leader.
+	// leader is unset if the responding node does not know the leader.
 	Leader *LeaderHint `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
-	// age_ms is the time since the node last heard from the leader, in milliseconds. It is
-	// present for stale reads, unless the node has not heard from a leader yet.
+	// age_ms is the time in milliseconds since the node's last contact with the leader. It is set for
+	// stale reads, unless the node has not had contact with a leader yet.
 	AgeMs         *uint64 `protobuf:"varint,4,opt,name=age_ms,json=ageMs,proto3,oneof" json:"age_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -410,7 +411,7 @@ func (x *ResponseHeader) GetAgeMs() uint64 {
 	return 0
 }
 
-// IDRange is a run of count consecutive ids, of which first is the lowest.
+// IDRange is a range of count consecutive IDs, starting at first.
 type IDRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	First         uint64                 `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
@@ -467,18 +468,18 @@ func (x *IDRange) GetCount() uint64 {
 // client and sequence gets the same Result.
 type Result struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// code is 0 if the command was carried out, else the number of the error that refused it.
+	// code is 0 if the command succeeded, or the error code if it was rejected.
 	Code int32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
-	// message is the text of the error.
+	// message is the error message.
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	// revision is the revision at which the command was executed. A retry gets the same revision.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// changed is false if the state already was as requested.
+	// changed is false if the command had no effect.
 	Changed bool `protobuf:"varint,4,opt,name=changed,proto3" json:"changed,omitempty"`
-	// ids are the ids that the command allocated or found, as consecutive runs in order.
+	// ids are the IDs that the command allocated or found, as an ordered list of ranges.
 	Ids         []*IDRange `protobuf:"bytes,5,rep,name=ids,proto3" json:"ids,omitempty"`
 	BucketCount int32      `protobuf:"varint,6,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
-	// epoch is a layout epoch, or a coordinator epoch if the command is about one.
+	// epoch is a layout epoch or a coordinator epoch, depending on the command.
 	Epoch uint64 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// version is the version of a key after the command.
 	Version uint64 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
@@ -486,11 +487,10 @@ type Result struct {
 	Current uint64 `protobuf:"varint,9,opt,name=current,proto3" json:"current,omitempty"`
 	Limit   uint64 `protobuf:"varint,10,opt,name=limit,proto3" json:"limit,omitempty"`
 	Size    uint64 `protobuf:"varint,11,opt,name=size,proto3" json:"size,omitempty"`
-	// more says that ids is incomplete, because not all ids fit. The caller can read the others
-	// from the state.
+	// more indicates that ids was truncated. The caller can get the remaining IDs with a read.
 	More bool `protobuf:"varint,12,opt,name=more,proto3" json:"more,omitempty"`
-	// bucket_codes has a code for each bucket in an AdjustISR, ElectLeaders or CommitSnapshots,
-	// in their order: 0, or the number of an error.
+	// bucket_codes has one element per bucket of an AdjustISR, ElectLeaders or CommitSnapshots
+	// request, in request order. Each is 0 or an error code.
 	BucketCodes []int32 `protobuf:"varint,13,rep,packed,name=bucket_codes,json=bucketCodes,proto3" json:"bucket_codes,omitempty"`
 	// reason and row are further details of the error, as in ErrorDetail.
 	Reason        string `protobuf:"bytes,14,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -634,11 +634,11 @@ func (x *Result) GetRow() uint64 {
 	return 0
 }
 
-// WriteResponse is the answer to a write that returns no object.
+// WriteResponse is the response to a write that returns no object.
 type WriteResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// result.code is always 0 here, because a refused write ends the call with an error.
+	// result.code is always 0, because a rejected write fails the call with an error.
 	Result        *Result `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

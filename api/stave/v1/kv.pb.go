@@ -28,13 +28,13 @@ type PutRequest struct {
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	Key    string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Value  []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
-	// expected_version is the version that the key must have; 0: the key must not exist. Absent:
-	// any version.
+	// expected_version, if set, is the version that the key must have. 0 means that the key must not
+	// exist.
 	ExpectedVersion *uint64 `protobuf:"varint,4,opt,name=expected_version,json=expectedVersion,proto3,oneof" json:"expected_version,omitempty"`
-	// text is the value as text. It is used instead of value.
+	// text is the value as a string. It is an alternative to value.
 	Text *string `protobuf:"bytes,5,opt,name=text,proto3,oneof" json:"text,omitempty"`
-	// session is the id of a client. The key is deleted when this client is unregistered or
-	// expires. 0: the key stays until it is deleted.
+	// session, if not 0, is the ID of a client to attach the key to. The key is deleted when that
+	// client is unregistered or expires.
 	Session       uint64 `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -117,7 +117,7 @@ type GetRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	Key         string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// text requests the value as text, in KeyValue.text, if it is valid UTF-8.
+	// text requests that the value be returned in KeyValue.text if it is valid UTF-8.
 	Text          bool `protobuf:"varint,3,opt,name=text,proto3" json:"text,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -174,7 +174,7 @@ func (x *GetRequest) GetText() bool {
 	return false
 }
 
-// GetResponse carries one key with its value.
+// GetResponse contains one key with its value.
 type GetResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -227,7 +227,7 @@ func (x *GetResponse) GetKeyValue() *KeyValue {
 	return nil
 }
 
-// DeleteRequest removes one key.
+// DeleteRequest deletes one key.
 type DeleteRequest struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Client          *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -300,14 +300,14 @@ func (x *DeleteRequest) GetIfExists() bool {
 type ListRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	// prefix selects the keys that begin with it; empty: all keys.
+	// prefix limits the list to keys with this prefix. If it is empty, all keys are listed.
 	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// from is the first key to return, limit the highest number of keys (0: all).
+	// from is the first key to return, and limit is the maximum number of keys (0 means no limit).
 	From  string `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	Limit uint64 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// keys_only omits the values.
 	KeysOnly bool `protobuf:"varint,5,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
-	// text is as in GetRequest.
+	// text has the same meaning as in GetRequest.
 	Text          bool `protobuf:"varint,6,opt,name=text,proto3" json:"text,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -390,8 +390,8 @@ type ListResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Header    *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	KeyValues []*KeyValue            `protobuf:"bytes,2,rep,name=key_values,json=keyValues,proto3" json:"key_values,omitempty"`
-	// next is the value of from that continues the list after this chunk; empty: the list is
-	// complete.
+	// next is the value to pass as from to continue the list after this chunk. It is empty if the
+	// list is complete.
 	Next          string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -448,7 +448,8 @@ func (x *ListResponse) GetNext() string {
 	return ""
 }
 
-// TxnCompare is met if the key has the version; 0: if the key does not exist.
+// TxnCompare succeeds if the key has the given version. Version 0 means that the key must not
+// exist.
 type TxnCompare struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -507,7 +508,7 @@ type TxnOp struct {
 	Key    string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value  []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Delete bool                   `protobuf:"varint,3,opt,name=delete,proto3" json:"delete,omitempty"`
-	// session is as in PutRequest.
+	// session has the same meaning as in PutRequest.
 	Session       uint64 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -571,7 +572,7 @@ func (x *TxnOp) GetSession() uint64 {
 	return 0
 }
 
-// TxnRequest holds operations that are executed all or none.
+// TxnRequest contains comparisons and the operations to execute atomically if they succeed.
 type TxnRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -632,7 +633,7 @@ func (x *TxnRequest) GetOps() []*TxnOp {
 	return nil
 }
 
-// AllocateIDsRequest takes count ids from a counter.
+// AllocateIDsRequest allocates count IDs from a counter.
 type AllocateIDsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`

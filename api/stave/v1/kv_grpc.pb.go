@@ -34,22 +34,22 @@ const (
 // KV is a small versioned key-value store. It shares the history and the revisions of the
 // catalog.
 type KVClient interface {
-	// Put writes a value and returns its new version. Errors: VERSION_CONFLICT (carries the
-	// current version), TOO_LARGE, SESSION_EXPIRED (the session has ended), GRACE_PERIOD (a session
-	// key shortly after a restore).
+	// Put sets the value of a key and returns its new version. Errors: VERSION_CONFLICT (includes the
+	// current version), TOO_LARGE, SESSION_EXPIRED (the session has expired), GRACE_PERIOD (a session
+	// key was written shortly after a restore).
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// Get reads one key. Errors: KEY_NOT_EXIST.
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
-	// Delete removes a key. Errors: KEY_NOT_EXIST unless if_exists,
-	// VERSION_CONFLICT.
+	// Delete deletes a key. Errors: KEY_NOT_EXIST unless if_exists, VERSION_CONFLICT.
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// List streams keys in byte order, all from one state.
+	// List streams keys in byte order at a single revision.
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListResponse], error)
-	// Txn executes all operations if all compares are met, else none. Errors: VERSION_CONFLICT,
-	// TOO_LARGE.
+	// Txn atomically executes all operations if all comparisons succeed, and none otherwise. Errors:
+	// VERSION_CONFLICT, TOO_LARGE.
 	Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// AllocateIDs takes ids from a named counter. No id is returned twice, even after a restore
-	// (docs/guides/restore.md has the limits). Errors: INVALID_ARGUMENT.
+	// AllocateIDs allocates IDs from a named counter. An ID is never returned twice, even after a
+	// restore (see docs/guides/restore.md for the limits of this guarantee). Errors:
+	// INVALID_ARGUMENT.
 	AllocateIDs(ctx context.Context, in *AllocateIDsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 }
 
@@ -137,22 +137,22 @@ func (c *kVClient) AllocateIDs(ctx context.Context, in *AllocateIDsRequest, opts
 // KV is a small versioned key-value store. It shares the history and the revisions of the
 // catalog.
 type KVServer interface {
-	// Put writes a value and returns its new version. Errors: VERSION_CONFLICT (carries the
-	// current version), TOO_LARGE, SESSION_EXPIRED (the session has ended), GRACE_PERIOD (a session
-	// key shortly after a restore).
+	// Put sets the value of a key and returns its new version. Errors: VERSION_CONFLICT (includes the
+	// current version), TOO_LARGE, SESSION_EXPIRED (the session has expired), GRACE_PERIOD (a session
+	// key was written shortly after a restore).
 	Put(context.Context, *PutRequest) (*WriteResponse, error)
 	// Get reads one key. Errors: KEY_NOT_EXIST.
 	Get(context.Context, *GetRequest) (*GetResponse, error)
-	// Delete removes a key. Errors: KEY_NOT_EXIST unless if_exists,
-	// VERSION_CONFLICT.
+	// Delete deletes a key. Errors: KEY_NOT_EXIST unless if_exists, VERSION_CONFLICT.
 	Delete(context.Context, *DeleteRequest) (*WriteResponse, error)
-	// List streams keys in byte order, all from one state.
+	// List streams keys in byte order at a single revision.
 	List(*ListRequest, grpc.ServerStreamingServer[ListResponse]) error
-	// Txn executes all operations if all compares are met, else none. Errors: VERSION_CONFLICT,
-	// TOO_LARGE.
+	// Txn atomically executes all operations if all comparisons succeed, and none otherwise. Errors:
+	// VERSION_CONFLICT, TOO_LARGE.
 	Txn(context.Context, *TxnRequest) (*WriteResponse, error)
-	// AllocateIDs takes ids from a named counter. No id is returned twice, even after a restore
-	// (docs/guides/restore.md has the limits). Errors: INVALID_ARGUMENT.
+	// AllocateIDs allocates IDs from a named counter. An ID is never returned twice, even after a
+	// restore (see docs/guides/restore.md for the limits of this guarantee). Errors:
+	// INVALID_ARGUMENT.
 	AllocateIDs(context.Context, *AllocateIDsRequest) (*WriteResponse, error)
 	mustEmbedUnimplementedKVServer()
 }

@@ -22,7 +22,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ElectionReason says why leaders are elected.
+// ElectionReason indicates why leaders are elected.
 type ElectionReason int32
 
 const (
@@ -132,7 +132,7 @@ func (MovePhase) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_placement_proto_rawDescGZIP(), []int{1}
 }
 
-// TagServersRequest names servers and a tag to set or remove.
+// TagServersRequest specifies servers and a tag to set or remove.
 type TagServersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -201,8 +201,7 @@ func (x *TagServersRequest) GetRemove() bool {
 	return false
 }
 
-// ISRChange is a change that the leader of a bucket requests, with the epochs that the leader
-// knows.
+// ISRChange is an ISR change requested by a bucket leader, with the epochs known to that leader.
 type ISRChange struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	Bucket           *BucketRef             `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
@@ -287,7 +286,7 @@ func (x *ISRChange) GetStandby() []int32 {
 	return nil
 }
 
-// AdjustISRRequest holds the changes that one tablet server requests.
+// AdjustISRRequest contains the changes that one tablet server requests.
 type AdjustISRRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -356,7 +355,7 @@ func (x *AdjustISRRequest) GetChanges() []*ISRChange {
 	return nil
 }
 
-// ElectLeadersRequest names the buckets that need leaders, or the server that shuts down.
+// ElectLeadersRequest specifies the buckets that need leaders, or the server that is shutting down.
 type ElectLeadersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -425,8 +424,8 @@ func (x *ElectLeadersRequest) GetServerId() int32 {
 	return 0
 }
 
-// ReassignRequest holds moves. If the field from of a move is empty, the bucket may have any
-// replicas.
+// ReassignRequest contains the moves to start. If the from field of a move is empty, the bucket's
+// current replicas are not checked.
 type ReassignRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -479,11 +478,11 @@ func (x *ReassignRequest) GetMoves() []*Move {
 	return nil
 }
 
-// PlanRebalanceRequest requests a plan of limited size.
+// PlanRebalanceRequest requests a rebalance plan.
 type PlanRebalanceRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	// max_moves is the highest number of moves in the plan, 1 to 4096; 0: 4096.
+	// max_moves is the maximum number of moves in the plan, from 1 to 4096. 0 means 4096.
 	MaxMoves      int32 `protobuf:"varint,2,opt,name=max_moves,json=maxMoves,proto3" json:"max_moves,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -533,8 +532,8 @@ func (x *PlanRebalanceRequest) GetMaxMoves() int32 {
 	return 0
 }
 
-// ServerLoad counts the replicas of a server, and the buckets whose preferred leader it is,
-// before and after a plan.
+// ServerLoad contains the number of replicas and preferred leaders on a server, before and after a
+// plan.
 type ServerLoad struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ServerId      int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
@@ -618,7 +617,7 @@ type PlanRebalanceResponse struct {
 	Moves  []*Move                `protobuf:"bytes,2,rep,name=moves,proto3" json:"moves,omitempty"`
 	// copies is the number of replicas whose data must be copied.
 	Copies int32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
-	// more says that another plan is needed after this one.
+	// more indicates that the plan was truncated and another one is needed afterward.
 	More          bool          `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
 	Load          []*ServerLoad `protobuf:"bytes,5,rep,name=load,proto3" json:"load,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -690,14 +689,15 @@ func (x *PlanRebalanceResponse) GetLoad() []*ServerLoad {
 	return nil
 }
 
-// StartRebalanceRequest holds the plan to start.
+// StartRebalanceRequest contains the plan to start.
 type StartRebalanceRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	// id names the plan. It must differ from the id of the previous plan.
+	// id identifies the plan. It must differ from the ID of the previous plan.
 	Id    string  `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	Moves []*Move `protobuf:"bytes,3,rep,name=moves,proto3" json:"moves,omitempty"`
-	// in_flight is how many moves may copy data at the same time, 1 to 1024; 0: 32.
+	// in_flight is the maximum number of moves that copy data concurrently, from 1 to 1024. 0 means
+	// 32.
 	InFlight      uint32 `protobuf:"varint,4,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -761,7 +761,7 @@ func (x *StartRebalanceRequest) GetInFlight() uint32 {
 	return 0
 }
 
-// GetRebalanceRequest reads the running plan, or the last one.
+// GetRebalanceRequest reads the running plan, or the most recent one.
 type GetRebalanceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Consistency   *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
@@ -806,11 +806,11 @@ func (x *GetRebalanceRequest) GetConsistency() *Consistency {
 	return nil
 }
 
-// CancelRebalanceRequest names the plan to cancel.
+// CancelRebalanceRequest specifies the plan to cancel.
 type CancelRebalanceRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	// id is the id of the running plan; empty: any plan.
+	// id, if not empty, must be the ID of the running plan.
 	Id            string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -860,17 +860,17 @@ func (x *CancelRebalanceRequest) GetId() string {
 	return ""
 }
 
-// RebalanceResponse carries a plan. result is present after a write.
+// RebalanceResponse contains a plan. result is set after a write.
 type RebalanceResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Result *Result                `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
-	// rebalance is absent if there has never been a plan.
+	// rebalance is unset if there has never been a plan.
 	Rebalance *Rebalance `protobuf:"bytes,3,opt,name=rebalance,proto3" json:"rebalance,omitempty"`
 	// phases has the phase of each move, in the order of the moves, while the plan is running.
 	Phases []MovePhase `protobuf:"varint,4,rep,packed,name=phases,proto3,enum=stave.v1.MovePhase" json:"phases,omitempty"`
-	// problems has one sentence for each move, in the order of the moves. It says what blocks the
-	// move, or why the move was not carried out. It is empty if there is no problem.
+	// problems has one element per move, in the same order. Each describes what is blocking the move
+	// or why it was not completed, and is empty if there is no problem.
 	Problems      []string `protobuf:"bytes,5,rep,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -941,7 +941,7 @@ func (x *RebalanceResponse) GetProblems() []string {
 	return nil
 }
 
-// DeletionAck says whether a server deleted its replicas of a dropped table or partition.
+// DeletionAck reports whether a server deleted its replicas of a dropped table or partition.
 type DeletionAck struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	TableId     uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
@@ -1012,7 +1012,7 @@ func (x *DeletionAck) GetBucket() int32 {
 	return 0
 }
 
-// AckDeletionsRequest holds the deletions that one tablet server reports.
+// AckDeletionsRequest contains the deletions that one tablet server reports.
 type AckDeletionsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -1081,14 +1081,13 @@ func (x *AckDeletionsRequest) GetObjects() []*DeletionAck {
 	return nil
 }
 
-// FeedRequest names the registration of a tablet server, and the position from which the feed
-// continues.
+// FeedRequest identifies a tablet server's registration and the position to resume from.
 type FeedRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	ServerId    int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	Incarnation uint64                 `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// from_revision is the last revision that the server received; absent: the feed begins with a
-	// snapshot.
+	// from_revision is the last revision that the server received. If it is unset, the feed starts
+	// with a snapshot.
 	FromRevision *uint64 `protobuf:"varint,3,opt,name=from_revision,json=fromRevision,proto3,oneof" json:"from_revision,omitempty"`
 	// cluster_incarnation is the incarnation of the cluster in which the server received from_revision.
 	ClusterIncarnation *Incarnation `protobuf:"bytes,4,opt,name=cluster_incarnation,json=clusterIncarnation,proto3" json:"cluster_incarnation,omitempty"`
@@ -1154,8 +1153,8 @@ func (x *FeedRequest) GetClusterIncarnation() *Incarnation {
 	return nil
 }
 
-// Activation is the state of one bucket of which the server holds a replica. It includes the
-// bucket count, so that a leader knows the count before it serves requests.
+// Activation is the state of a bucket that has a replica on the server. It includes the bucket
+// count, so that a leader knows the count before it serves requests.
 type Activation struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Bucket    *BucketRef             `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
@@ -1281,14 +1280,14 @@ func (x *Activation) GetReplicas() []int32 {
 	return nil
 }
 
-// TableEpoch is the layout epoch of a table. The server receives it for tables of which it
-// holds replicas, and at a rescale for any table.
+// TableEpoch is the layout epoch of a table. A server receives it for the tables that it hosts
+// replicas of, and for any table that is rescaled.
 type TableEpoch struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	TableId     uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
 	LayoutEpoch uint64                 `protobuf:"varint,2,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
-	// keyless says that the table has no bucket key. Its rows may be in any bucket, so the server
-	// does not check the bucket counts of requests.
+	// keyless indicates that the table has no bucket key. Its rows can be in any bucket, so the
+	// server does not check the bucket count in requests.
 	Keyless       bool `protobuf:"varint,3,opt,name=keyless,proto3" json:"keyless,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1345,8 +1344,8 @@ func (x *TableEpoch) GetKeyless() bool {
 	return false
 }
 
-// Deletion names a table or partition whose replicas the server must delete and acknowledge. If
-// partition_id is absent, it is the whole table.
+// Deletion identifies a table or partition whose replicas the server must delete and then
+// acknowledge. If partition_id is unset, it applies to the whole table.
 type Deletion struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	TableId     uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
@@ -1409,9 +1408,9 @@ func (x *Deletion) GetBucket() int32 {
 	return 0
 }
 
-// FeedResponse is one step of the feed, or a part of it. The server knows everything up to
-// revision after the message in which more is false. A snapshot replaces everything that the
-// server knew.
+// FeedResponse is one update of the feed, or a fragment of one. After a message in which more is
+// false, the server is up to date as of revision. A snapshot replaces all of the server's previous
+// state.
 type FeedResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Header      *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1420,11 +1419,11 @@ type FeedResponse struct {
 	Epochs      []*TableEpoch          `protobuf:"bytes,4,rep,name=epochs,proto3" json:"epochs,omitempty"`
 	Activations []*Activation          `protobuf:"bytes,5,rep,name=activations,proto3" json:"activations,omitempty"`
 	Deletions   []*Deletion            `protobuf:"bytes,6,rep,name=deletions,proto3" json:"deletions,omitempty"`
-	// removed are the buckets of which the server holds no replica any more.
+	// removed lists the buckets that no longer have a replica on the server.
 	Removed []*BucketRef `protobuf:"bytes,7,rep,name=removed,proto3" json:"removed,omitempty"`
 	More    bool         `protobuf:"varint,8,opt,name=more,proto3" json:"more,omitempty"`
-	// past_partitions are the dropped partitions of tables with a historical partition, if the server holds
-	// replicas of the historical partition.
+	// past_partitions lists the dropped partitions of each table whose historical partition has
+	// replicas on the server.
 	PastPartitions []*PastPartition `protobuf:"bytes,9,rep,name=past_partitions,json=pastPartitions,proto3" json:"past_partitions,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1528,12 +1527,12 @@ type RegisterServerRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Client   *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	ServerId int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	// directory_id identifies the server's data directory. It distinguishes a restarted server
-	// from another server with the same id.
+	// directory_id identifies the server's data directory. It distinguishes a restarted server from
+	// another server with the same ID.
 	DirectoryId string `protobuf:"bytes,3,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
 	// listeners are the server's addresses, each "NAME://host:port" or "host:port".
 	Listeners []string `protobuf:"bytes,4,rep,name=listeners,proto3" json:"listeners,omitempty"`
-	// rack names the rack of the server. It may be empty.
+	// rack is the rack of the server. It can be empty.
 	Rack string `protobuf:"bytes,5,opt,name=rack,proto3" json:"rack,omitempty"`
 	// ttl_ms is how long the lease is valid without KeepAlive.
 	TtlMs         int64 `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
@@ -1613,7 +1612,7 @@ func (x *RegisterServerRequest) GetTtlMs() int64 {
 	return 0
 }
 
-// ServerResponse carries the record of one tablet server. result is present after a write.
+// ServerResponse contains the record of one tablet server. result is set after a write.
 type ServerResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1674,7 +1673,7 @@ func (x *ServerResponse) GetServer() *Server {
 	return nil
 }
 
-// Lease names a registration of a tablet server.
+// Lease identifies a registration of a tablet server.
 type Lease struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ServerId      int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
@@ -1772,7 +1771,7 @@ func (x *KeepAliveRequest) GetLeases() []*Lease {
 	return nil
 }
 
-// KeepAliveResponse names the leases that were not renewed.
+// KeepAliveResponse lists the leases that were not renewed.
 type KeepAliveResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1830,11 +1829,11 @@ type UnregisterServerRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Client   *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	ServerId int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	// incarnation, if set, must be the server's current one.
+	// incarnation, if set, must be the server's current incarnation.
 	Incarnation *uint64 `protobuf:"varint,3,opt,name=incarnation,proto3,oneof" json:"incarnation,omitempty"`
-	// abandon gives up the data of a server that is down. A bucket whose complete data no
-	// registered server has starts again with the data of its other replicas, or empty.
-	// bucket_count of the result is the number of such buckets.
+	// abandon discards the replicas of a server that is down. A bucket that has no complete replica
+	// on another registered server loses data: it restarts from its remaining replicas, or empty.
+	// result.bucket_count is the number of such buckets.
 	Abandon       bool `protobuf:"varint,4,opt,name=abandon,proto3" json:"abandon,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1955,11 +1954,11 @@ func (x *GetServerRequest) GetServerId() int32 {
 type ListServersRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	// from is the first id to return, limit the highest number of servers (0: all).
+	// from is the first ID to return, and limit is the maximum number of servers (0 means no limit).
 	From  string `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	Limit uint64 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
-	// bucket_counts requests the bucket counts of each server. The node must scan all buckets for
-	// them.
+	// bucket_counts requests the leader and replica counts of each server, which requires a scan of
+	// all buckets.
 	BucketCounts  bool `protobuf:"varint,4,opt,name=bucket_counts,json=bucketCounts,proto3" json:"bucket_counts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2023,7 +2022,8 @@ func (x *ListServersRequest) GetBucketCounts() bool {
 	return false
 }
 
-// BucketCounts says how many buckets a server leads, and of how many it holds a replica.
+// BucketCounts contains the number of buckets that a server leads and the number of replicas that
+// it hosts.
 type BucketCounts struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ServerId      int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
@@ -2089,11 +2089,10 @@ type ListServersResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Header  *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Servers []*Server              `protobuf:"bytes,2,rep,name=servers,proto3" json:"servers,omitempty"`
-	// next is the value of from that continues the list after this chunk; empty: the list is
-	// complete.
+	// next is the value to pass as from to continue the list after this chunk. It is empty if the
+	// list is complete.
 	Next string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
-	// bucket_counts has one element for each element of servers, in the same order, if the
-	// request asked for them.
+	// bucket_counts, if requested, has one element per server, in the same order as servers.
 	BucketCounts []*BucketCounts `protobuf:"bytes,4,rep,name=bucket_counts,json=bucketCounts,proto3" json:"bucket_counts,omitempty"`
 	// lease_clock_ms is the current value of the lease clock. Subtract Server.renew_time_ms to get
 	// the time since the last replicated renewal.
@@ -2171,7 +2170,7 @@ func (x *ListServersResponse) GetLeaseClockMs() int64 {
 type AssignPendingRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	// max_replicas is the highest number of replicas to assign; 0: the cluster's limit.
+	// max_replicas is the maximum number of replicas to assign. 0 means the cluster's limit.
 	MaxReplicas   uint32 `protobuf:"varint,2,opt,name=max_replicas,json=maxReplicas,proto3" json:"max_replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -41,76 +41,75 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Placement holds the records of tablet servers and assigns buckets to them.
+// Placement manages tablet server registrations and assigns buckets to the servers.
 type PlacementClient interface {
-	// RegisterServer creates or replaces the record of a tablet server. ids of the result holds
-	// the server's incarnation. A server with the same directory id replaces its record at once
-	// and gets a new incarnation, which is higher than all earlier ones. After a restore the call
-	// fails with GRACE_PERIOD until earlier leases must have expired.
-	// Errors: SERVER_ID_IN_USE (the id is registered with another directory id, and its lease is
-	// valid or only that directory has the data of a bucket), INVALID_ARGUMENT.
+	// RegisterServer creates or replaces the registration of a tablet server. result.ids contains the
+	// server's incarnation. A server with the same directory ID replaces its registration immediately
+	// and gets a new incarnation, which is higher than all previous ones. After a restore, the call
+	// fails with GRACE_PERIOD until all earlier leases are guaranteed to have expired. Errors:
+	// SERVER_ID_IN_USE (the ID is registered with a different directory ID, and either its lease is
+	// valid or that directory has the only copy of a bucket), INVALID_ARGUMENT.
 	RegisterServer(ctx context.Context, in *RegisterServerRequest, opts ...grpc.CallOption) (*ServerResponse, error)
-	// KeepAlive renews the leases of tablet servers, except those that the answer lists in lost.
-	// The record of a server in lost is gone, has expired or has another incarnation, and the
-	// server must register again.
+	// KeepAlive renews the leases of tablet servers. The response lists the leases that could not be
+	// renewed because the registration was deleted, has expired or has a different incarnation. Those
+	// servers must register again.
 	KeepAlive(ctx context.Context, in *KeepAliveRequest, opts ...grpc.CallOption) (*KeepAliveResponse, error)
-	// UnregisterServer deletes the record of a server that holds no replica. With abandon it also
-	// deletes the record of a server that holds replicas but is down. Errors:
-	// SERVER_NOT_EXIST_EXCEPTION, FENCED, INVALID_ARGUMENT (the server still holds replicas; size
-	// is their number).
+	// UnregisterServer deletes the registration of a server that hosts no replicas. If abandon is
+	// set, it also accepts a server that hosts replicas but is down. Errors:
+	// SERVER_NOT_EXIST_EXCEPTION, FENCED, INVALID_ARGUMENT (the server still hosts replicas; size is
+	// their number).
 	UnregisterServer(ctx context.Context, in *UnregisterServerRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// GetServer reads the record of one tablet server. Errors: SERVER_NOT_EXIST_EXCEPTION.
 	GetServer(ctx context.Context, in *GetServerRequest, opts ...grpc.CallOption) (*ServerResponse, error)
-	// ListServers streams the records of all tablet servers in id order, all from one state.
+	// ListServers streams the records of all tablet servers at a single revision, sorted by ID.
 	ListServers(ctx context.Context, in *ListServersRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListServersResponse], error)
-	// AssignPending assigns servers to tables and partitions that were created while there were
-	// none, lowest ids first. changed of the result is false if nothing was assigned. Errors:
-	// INVALID_REPLICATION_FACTOR.
+	// AssignPending assigns servers to the tables and partitions that were created while no servers
+	// were available. It starts with the lowest IDs. result.changed is false if nothing was assigned.
+	// Errors: INVALID_REPLICATION_FACTOR.
 	AssignPending(ctx context.Context, in *AssignPendingRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// TagServers sets or removes a tag on servers, all or none. A permanent-offline server gets no new
-	// replicas, and a temporary-offline server only those that the live servers cannot cover.
-	// Errors: SERVER_NOT_EXIST_EXCEPTION, SEVER_TAG_ALREADY_EXIST_EXCEPTION,
+	// TagServers atomically sets or removes a tag on servers. A permanent-offline server is not
+	// assigned new replicas. A temporary-offline server is assigned only those that cannot be placed
+	// on the live servers. Errors: SERVER_NOT_EXIST_EXCEPTION, SEVER_TAG_ALREADY_EXIST_EXCEPTION,
 	// SEVER_TAG_NOT_EXIST_EXCEPTION.
 	TagServers(ctx context.Context, in *TagServersRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// AdjustISR changes the in-sync replicas of buckets at the request of their leader. Each
-	// change is accepted or refused separately: bucket_codes of the result has a code for each.
-	// Errors: SESSION_EXPIRED and FENCED (the calling server has no valid lease, or was
-	// registered again).
+	// AdjustISR changes the in-sync replicas of buckets at the request of their leader. Each change
+	// is accepted or rejected individually, as reported in result.bucket_codes. Errors:
+	// SESSION_EXPIRED or FENCED (the calling server has no valid lease, or has registered again).
 	AdjustISR(ctx context.Context, in *AdjustISRRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// ElectLeaders elects leaders for buckets, or moves all leadership away from a server that
-	// shuts down. bucket_codes of the result has a code for each bucket named. bucket_count is
-	// the number of buckets that the server still leads.
+	// ElectLeaders elects leaders for buckets, or moves all leadership off a server that is shutting
+	// down. result.bucket_codes has a code for each requested bucket. result.bucket_count is the
+	// number of buckets that the server still leads.
 	ElectLeaders(ctx context.Context, in *ElectLeadersRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// Reassign changes the replicas of buckets, all or none, at once. It adds the new replicas,
-	// and removes the old ones when the new ones are in sync. The moves become a plan, or join
-	// the running plan. Errors: UNKNOWN_TABLE_OR_BUCKET_EXCEPTION, VERSION_CONFLICT (from does
-	// not equal the bucket's replicas), SERVER_NOT_EXIST_EXCEPTION, INELIGIBLE_REPLICA_EXCEPTION
-	// (a new server is down, draining or tagged), INVALID_REPLICATION_FACTOR,
-	// REBALANCE_FAILURE_EXCEPTION (the bucket is being moved, or no copy of its data is left),
-	// TOO_LARGE.
+	// Reassign starts moving the replicas of buckets. All moves start immediately, or none does. Each
+	// move adds the new replicas, and removes the old ones once the new ones are in sync. The moves
+	// form a new plan or join the running one. Errors: UNKNOWN_TABLE_OR_BUCKET_EXCEPTION,
+	// VERSION_CONFLICT (from differs from the bucket's replicas), SERVER_NOT_EXIST_EXCEPTION,
+	// INELIGIBLE_REPLICA_EXCEPTION (a new server is down, draining or tagged),
+	// INVALID_REPLICATION_FACTOR, REBALANCE_FAILURE_EXCEPTION (the bucket is already being moved, or
+	// no copy of its data remains), TOO_LARGE.
 	Reassign(ctx context.Context, in *ReassignRequest, opts ...grpc.CallOption) (*RebalanceResponse, error)
-	// PlanRebalance computes moves but does not start them. They take all replicas off servers
-	// tagged PERMANENT_OFFLINE, take leadership off servers with any tag, and distribute replicas
-	// and leaders evenly. Errors: REBALANCE_FAILURE_EXCEPTION (a plan is running),
-	// INVALID_REPLICATION_FACTOR (no server can take the replicas that must move).
+	// PlanRebalance computes a rebalance plan without starting it. The plan moves all replicas off
+	// servers tagged PERMANENT_OFFLINE, moves leadership off servers with any tag, and distributes
+	// replicas and leaders evenly. Errors: REBALANCE_FAILURE_EXCEPTION (a plan is running),
+	// INVALID_REPLICATION_FACTOR (no server can accept the replicas that must move).
 	PlanRebalance(ctx context.Context, in *PlanRebalanceRequest, opts ...grpc.CallOption) (*PlanRebalanceResponse, error)
-	// StartRebalance starts a plan. Errors: the errors of Reassign, and
-	// REBALANCE_FAILURE_EXCEPTION while another plan is running.
+	// StartRebalance starts a rebalance plan. Errors: those of Reassign, and
+	// REBALANCE_FAILURE_EXCEPTION if another plan is running.
 	StartRebalance(ctx context.Context, in *StartRebalanceRequest, opts ...grpc.CallOption) (*RebalanceResponse, error)
-	// GetRebalance reads the running plan, or else the last plan. There may be none.
+	// GetRebalance returns the running plan or the most recent one, if any.
 	GetRebalance(ctx context.Context, in *GetRebalanceRequest, opts ...grpc.CallOption) (*RebalanceResponse, error)
-	// CancelRebalance ends the running plan. Finished moves stay, and unfinished moves are
-	// reverted. Errors: NO_REBALANCE_IN_PROGRESS_EXCEPTION.
+	// CancelRebalance cancels the running plan. Completed moves are kept, and unfinished moves are
+	// rolled back. Errors: NO_REBALANCE_IN_PROGRESS_EXCEPTION.
 	CancelRebalance(ctx context.Context, in *CancelRebalanceRequest, opts ...grpc.CallOption) (*RebalanceResponse, error)
-	// AckDeletions reports which replicas of dropped tables and partitions, or of moved buckets,
-	// a server has deleted or failed to delete. Errors: SESSION_EXPIRED and FENCED (the calling
-	// server has no valid lease, or was registered again).
+	// AckDeletions reports which replicas a server has deleted or failed to delete. The replicas
+	// belong to dropped tables, dropped partitions or moved buckets. Errors: SESSION_EXPIRED or
+	// FENCED (the calling server has no valid lease, or has registered again).
 	AckDeletions(ctx context.Context, in *AckDeletionsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// Feed streams what a tablet server must know about its own buckets. It begins with a
-	// snapshot, unless it can continue from the server's position, and then sends every change.
-	// The server receives the layout epoch of a table before it activates the first bucket of the
-	// table, and at every rescale. Errors: FENCED and SESSION_EXPIRED (the server's incarnation
-	// is not the current one), RESTORED.
+	// Feed streams the state of a tablet server's buckets to that server. It starts with a snapshot,
+	// unless it can resume from the server's position, and then sends every change. The server
+	// receives the layout epoch of a table before the first activation of one of its buckets, and
+	// again on every rescale. Errors: FENCED or SESSION_EXPIRED (the server's incarnation is not
+	// current), RESTORED.
 	Feed(ctx context.Context, in *FeedRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FeedResponse], error)
 }
 
@@ -304,76 +303,75 @@ type Placement_FeedClient = grpc.ServerStreamingClient[FeedResponse]
 // All implementations must embed UnimplementedPlacementServer
 // for forward compatibility.
 //
-// Placement holds the records of tablet servers and assigns buckets to them.
+// Placement manages tablet server registrations and assigns buckets to the servers.
 type PlacementServer interface {
-	// RegisterServer creates or replaces the record of a tablet server. ids of the result holds
-	// the server's incarnation. A server with the same directory id replaces its record at once
-	// and gets a new incarnation, which is higher than all earlier ones. After a restore the call
-	// fails with GRACE_PERIOD until earlier leases must have expired.
-	// Errors: SERVER_ID_IN_USE (the id is registered with another directory id, and its lease is
-	// valid or only that directory has the data of a bucket), INVALID_ARGUMENT.
+	// RegisterServer creates or replaces the registration of a tablet server. result.ids contains the
+	// server's incarnation. A server with the same directory ID replaces its registration immediately
+	// and gets a new incarnation, which is higher than all previous ones. After a restore, the call
+	// fails with GRACE_PERIOD until all earlier leases are guaranteed to have expired. Errors:
+	// SERVER_ID_IN_USE (the ID is registered with a different directory ID, and either its lease is
+	// valid or that directory has the only copy of a bucket), INVALID_ARGUMENT.
 	RegisterServer(context.Context, *RegisterServerRequest) (*ServerResponse, error)
-	// KeepAlive renews the leases of tablet servers, except those that the answer lists in lost.
-	// The record of a server in lost is gone, has expired or has another incarnation, and the
-	// server must register again.
+	// KeepAlive renews the leases of tablet servers. The response lists the leases that could not be
+	// renewed because the registration was deleted, has expired or has a different incarnation. Those
+	// servers must register again.
 	KeepAlive(context.Context, *KeepAliveRequest) (*KeepAliveResponse, error)
-	// UnregisterServer deletes the record of a server that holds no replica. With abandon it also
-	// deletes the record of a server that holds replicas but is down. Errors:
-	// SERVER_NOT_EXIST_EXCEPTION, FENCED, INVALID_ARGUMENT (the server still holds replicas; size
-	// is their number).
+	// UnregisterServer deletes the registration of a server that hosts no replicas. If abandon is
+	// set, it also accepts a server that hosts replicas but is down. Errors:
+	// SERVER_NOT_EXIST_EXCEPTION, FENCED, INVALID_ARGUMENT (the server still hosts replicas; size is
+	// their number).
 	UnregisterServer(context.Context, *UnregisterServerRequest) (*WriteResponse, error)
 	// GetServer reads the record of one tablet server. Errors: SERVER_NOT_EXIST_EXCEPTION.
 	GetServer(context.Context, *GetServerRequest) (*ServerResponse, error)
-	// ListServers streams the records of all tablet servers in id order, all from one state.
+	// ListServers streams the records of all tablet servers at a single revision, sorted by ID.
 	ListServers(*ListServersRequest, grpc.ServerStreamingServer[ListServersResponse]) error
-	// AssignPending assigns servers to tables and partitions that were created while there were
-	// none, lowest ids first. changed of the result is false if nothing was assigned. Errors:
-	// INVALID_REPLICATION_FACTOR.
+	// AssignPending assigns servers to the tables and partitions that were created while no servers
+	// were available. It starts with the lowest IDs. result.changed is false if nothing was assigned.
+	// Errors: INVALID_REPLICATION_FACTOR.
 	AssignPending(context.Context, *AssignPendingRequest) (*WriteResponse, error)
-	// TagServers sets or removes a tag on servers, all or none. A permanent-offline server gets no new
-	// replicas, and a temporary-offline server only those that the live servers cannot cover.
-	// Errors: SERVER_NOT_EXIST_EXCEPTION, SEVER_TAG_ALREADY_EXIST_EXCEPTION,
+	// TagServers atomically sets or removes a tag on servers. A permanent-offline server is not
+	// assigned new replicas. A temporary-offline server is assigned only those that cannot be placed
+	// on the live servers. Errors: SERVER_NOT_EXIST_EXCEPTION, SEVER_TAG_ALREADY_EXIST_EXCEPTION,
 	// SEVER_TAG_NOT_EXIST_EXCEPTION.
 	TagServers(context.Context, *TagServersRequest) (*WriteResponse, error)
-	// AdjustISR changes the in-sync replicas of buckets at the request of their leader. Each
-	// change is accepted or refused separately: bucket_codes of the result has a code for each.
-	// Errors: SESSION_EXPIRED and FENCED (the calling server has no valid lease, or was
-	// registered again).
+	// AdjustISR changes the in-sync replicas of buckets at the request of their leader. Each change
+	// is accepted or rejected individually, as reported in result.bucket_codes. Errors:
+	// SESSION_EXPIRED or FENCED (the calling server has no valid lease, or has registered again).
 	AdjustISR(context.Context, *AdjustISRRequest) (*WriteResponse, error)
-	// ElectLeaders elects leaders for buckets, or moves all leadership away from a server that
-	// shuts down. bucket_codes of the result has a code for each bucket named. bucket_count is
-	// the number of buckets that the server still leads.
+	// ElectLeaders elects leaders for buckets, or moves all leadership off a server that is shutting
+	// down. result.bucket_codes has a code for each requested bucket. result.bucket_count is the
+	// number of buckets that the server still leads.
 	ElectLeaders(context.Context, *ElectLeadersRequest) (*WriteResponse, error)
-	// Reassign changes the replicas of buckets, all or none, at once. It adds the new replicas,
-	// and removes the old ones when the new ones are in sync. The moves become a plan, or join
-	// the running plan. Errors: UNKNOWN_TABLE_OR_BUCKET_EXCEPTION, VERSION_CONFLICT (from does
-	// not equal the bucket's replicas), SERVER_NOT_EXIST_EXCEPTION, INELIGIBLE_REPLICA_EXCEPTION
-	// (a new server is down, draining or tagged), INVALID_REPLICATION_FACTOR,
-	// REBALANCE_FAILURE_EXCEPTION (the bucket is being moved, or no copy of its data is left),
-	// TOO_LARGE.
+	// Reassign starts moving the replicas of buckets. All moves start immediately, or none does. Each
+	// move adds the new replicas, and removes the old ones once the new ones are in sync. The moves
+	// form a new plan or join the running one. Errors: UNKNOWN_TABLE_OR_BUCKET_EXCEPTION,
+	// VERSION_CONFLICT (from differs from the bucket's replicas), SERVER_NOT_EXIST_EXCEPTION,
+	// INELIGIBLE_REPLICA_EXCEPTION (a new server is down, draining or tagged),
+	// INVALID_REPLICATION_FACTOR, REBALANCE_FAILURE_EXCEPTION (the bucket is already being moved, or
+	// no copy of its data remains), TOO_LARGE.
 	Reassign(context.Context, *ReassignRequest) (*RebalanceResponse, error)
-	// PlanRebalance computes moves but does not start them. They take all replicas off servers
-	// tagged PERMANENT_OFFLINE, take leadership off servers with any tag, and distribute replicas
-	// and leaders evenly. Errors: REBALANCE_FAILURE_EXCEPTION (a plan is running),
-	// INVALID_REPLICATION_FACTOR (no server can take the replicas that must move).
+	// PlanRebalance computes a rebalance plan without starting it. The plan moves all replicas off
+	// servers tagged PERMANENT_OFFLINE, moves leadership off servers with any tag, and distributes
+	// replicas and leaders evenly. Errors: REBALANCE_FAILURE_EXCEPTION (a plan is running),
+	// INVALID_REPLICATION_FACTOR (no server can accept the replicas that must move).
 	PlanRebalance(context.Context, *PlanRebalanceRequest) (*PlanRebalanceResponse, error)
-	// StartRebalance starts a plan. Errors: the errors of Reassign, and
-	// REBALANCE_FAILURE_EXCEPTION while another plan is running.
+	// StartRebalance starts a rebalance plan. Errors: those of Reassign, and
+	// REBALANCE_FAILURE_EXCEPTION if another plan is running.
 	StartRebalance(context.Context, *StartRebalanceRequest) (*RebalanceResponse, error)
-	// GetRebalance reads the running plan, or else the last plan. There may be none.
+	// GetRebalance returns the running plan or the most recent one, if any.
 	GetRebalance(context.Context, *GetRebalanceRequest) (*RebalanceResponse, error)
-	// CancelRebalance ends the running plan. Finished moves stay, and unfinished moves are
-	// reverted. Errors: NO_REBALANCE_IN_PROGRESS_EXCEPTION.
+	// CancelRebalance cancels the running plan. Completed moves are kept, and unfinished moves are
+	// rolled back. Errors: NO_REBALANCE_IN_PROGRESS_EXCEPTION.
 	CancelRebalance(context.Context, *CancelRebalanceRequest) (*RebalanceResponse, error)
-	// AckDeletions reports which replicas of dropped tables and partitions, or of moved buckets,
-	// a server has deleted or failed to delete. Errors: SESSION_EXPIRED and FENCED (the calling
-	// server has no valid lease, or was registered again).
+	// AckDeletions reports which replicas a server has deleted or failed to delete. The replicas
+	// belong to dropped tables, dropped partitions or moved buckets. Errors: SESSION_EXPIRED or
+	// FENCED (the calling server has no valid lease, or has registered again).
 	AckDeletions(context.Context, *AckDeletionsRequest) (*WriteResponse, error)
-	// Feed streams what a tablet server must know about its own buckets. It begins with a
-	// snapshot, unless it can continue from the server's position, and then sends every change.
-	// The server receives the layout epoch of a table before it activates the first bucket of the
-	// table, and at every rescale. Errors: FENCED and SESSION_EXPIRED (the server's incarnation
-	// is not the current one), RESTORED.
+	// Feed streams the state of a tablet server's buckets to that server. It starts with a snapshot,
+	// unless it can resume from the server's position, and then sends every change. The server
+	// receives the layout epoch of a table before the first activation of one of its buckets, and
+	// again on every rescale. Errors: FENCED or SESSION_EXPIRED (the server's incarnation is not
+	// current), RESTORED.
 	Feed(*FeedRequest, grpc.ServerStreamingServer[FeedResponse]) error
 	mustEmbedUnimplementedPlacementServer()
 }

@@ -21,8 +21,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Read is one read in the stream of reads. Every read there is linearizable: its consistency
-// may not have another level.
+// Read is one read in the Reads stream. These reads are always linearizable and must not specify
+// another consistency level.
 type Read struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Read:
@@ -153,7 +153,7 @@ func (*Read_Partition) isRead_Read() {}
 
 func (*Read_Layout) isRead_Read() {}
 
-// ReadsRequest carries reads that are answered together, at most 1,024.
+// ReadsRequest contains up to 1,024 reads that are served together.
 type ReadsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Reads         []*Read                `protobuf:"bytes,1,rep,name=reads,proto3" json:"reads,omitempty"`
@@ -198,7 +198,7 @@ func (x *ReadsRequest) GetReads() []*Read {
 	return nil
 }
 
-// ReadOutcome is the outcome of one read. The answer in it has no header: the header of
+// ReadOutcome is the outcome of one read. The embedded response has no header; the header of
 // ReadsResponse applies.
 type ReadOutcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -331,7 +331,7 @@ type ReadOutcome_Layout struct {
 }
 
 type ReadOutcome_Error struct {
-	// error is the reason why the read was refused or could not be answered.
+	// error is set if the read was rejected or could not be served.
 	Error *Error `protobuf:"bytes,6,opt,name=error,proto3,oneof"`
 }
 
@@ -347,8 +347,8 @@ func (*ReadOutcome_Layout) isReadOutcome_Outcome() {}
 
 func (*ReadOutcome_Error) isReadOutcome_Outcome() {}
 
-// ReadsResponse carries outcomes in the order of the reads. All are from the state that header
-// names. Large outcomes are distributed over several messages.
+// ReadsResponse contains outcomes in request order, all from the revision in header. Large batches
+// of outcomes are split across several messages.
 type ReadsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`

@@ -75,7 +75,7 @@ func (ServerTag) EnumDescriptor() ([]byte, []int) {
 type RebalanceStatus int32
 
 const (
-	// The plan has not begun.
+	// The plan has not started.
 	RebalanceStatus_REBALANCE_STATUS_UNSPECIFIED RebalanceStatus = 0
 	RebalanceStatus_REBALANCE_STATUS_RUNNING     RebalanceStatus = 1
 	RebalanceStatus_REBALANCE_STATUS_FAILED      RebalanceStatus = 2
@@ -211,17 +211,17 @@ func (ObjectKind) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_rows_proto_rawDescGZIP(), []int{2}
 }
 
-// Limits are the highest numbers of objects that commands may create. 0 means that the limit is
-// not set here.
+// Limits restricts the number of objects that commands can create. 0 means that the limit is not
+// set at this level.
 type Limits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// buckets is the limit for one partition, or for one table that is not partitioned.
+	// buckets is the maximum number of buckets per partition or unpartitioned table.
 	Buckets uint32 `protobuf:"varint,1,opt,name=buckets,proto3" json:"buckets,omitempty"`
-	// partitions is the limit for one table.
+	// partitions is the maximum number of partitions per table.
 	Partitions uint32 `protobuf:"varint,2,opt,name=partitions,proto3" json:"partitions,omitempty"`
-	// replicas is the limit for the replicas that one command creates.
+	// replicas is the maximum number of replicas that one command can create.
 	Replicas uint32 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// bytes is the quota of the cluster or of one database. A command must fit into both.
+	// bytes is the quota of the cluster or of one database. A command must stay within both quotas.
 	Bytes         uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -285,13 +285,13 @@ func (x *Limits) GetBytes() uint64 {
 	return 0
 }
 
-// MemberSettings say when the leader removes a voter that does not answer.
+// MemberSettings configures the automatic removal of unreachable voters.
 type MemberSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// voters is how many other voters must answer before a voter is removed; 0: the leader
-	// removes none.
+	// voters is the number of other voters that must be reachable for a voter to be removed. 0
+	// disables removal.
 	Voters uint32 `protobuf:"varint,1,opt,name=voters,proto3" json:"voters,omitempty"`
-	// remove_after_ms is how long a voter must not have answered before it is removed; 0: ten
+	// remove_after_ms is how long a voter must be unreachable before it is removed. 0 means 10
 	// minutes.
 	RemoveAfterMs int64 `protobuf:"varint,2,opt,name=remove_after_ms,json=removeAfterMs,proto3" json:"remove_after_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -342,35 +342,36 @@ func (x *MemberSettings) GetRemoveAfterMs() int64 {
 	return 0
 }
 
-// ClusterState is the state that exists once per cluster.
+// ClusterState contains the cluster-wide state.
 type ClusterState struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId   string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Incarnation *Incarnation           `protobuf:"bytes,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Term        uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
-	// coordinator_epoch is the epoch of the term's leader; -1: there has been no leader yet.
+	// coordinator_epoch is the epoch of the current term's leader, or -1 if there has never been a
+	// leader.
 	CoordinatorEpoch int64   `protobuf:"varint,4,opt,name=coordinator_epoch,json=coordinatorEpoch,proto3" json:"coordinator_epoch,omitempty"`
 	Leader           string  `protobuf:"bytes,5,opt,name=leader,proto3" json:"leader,omitempty"`
 	FeatureLevel     uint32  `protobuf:"varint,6,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	Limits           *Limits `protobuf:"bytes,7,opt,name=limits,proto3" json:"limits,omitempty"`
-	// lease_clock_ms is the lease clock, which advances only while there is a leader. Leases and
-	// sessions expire by it. Server.renew_time_ms and RegisteredClient.last_active_time_ms are times of this
-	// clock.
+	// lease_clock_ms is the lease clock, which advances only while there is a leader. It determines
+	// when leases and sessions expire. Server.renew_time_ms and RegisteredClient.last_active_time_ms
+	// are measured on this clock.
 	LeaseClockMs int64 `protobuf:"varint,8,opt,name=lease_clock_ms,json=leaseClockMs,proto3" json:"lease_clock_ms,omitempty"`
-	// wall_clock_ms is the wall clock of the leaders, Unix milliseconds.
+	// wall_clock_ms is the wall-clock time recorded by the leader, in Unix milliseconds.
 	WallClockMs     int64  `protobuf:"varint,9,opt,name=wall_clock_ms,json=wallClockMs,proto3" json:"wall_clock_ms,omitempty"`
 	NextTableId     uint64 `protobuf:"varint,10,opt,name=next_table_id,json=nextTableId,proto3" json:"next_table_id,omitempty"`
 	NextPartitionId uint64 `protobuf:"varint,11,opt,name=next_partition_id,json=nextPartitionId,proto3" json:"next_partition_id,omitempty"`
 	NextClientId    uint64 `protobuf:"varint,12,opt,name=next_client_id,json=nextClientId,proto3" json:"next_client_id,omitempty"`
-	// retention_hold_until_ms is a time of the lease clock. Until lease_clock_ms reaches it, nothing is deleted
-	// because of its age.
+	// retention_hold_until_ms suspends age-based deletion until lease_clock_ms reaches this value.
 	RetentionHoldUntilMs int64           `protobuf:"varint,13,opt,name=retention_hold_until_ms,json=retentionHoldUntilMs,proto3" json:"retention_hold_until_ms,omitempty"`
 	MemberSettings       *MemberSettings `protobuf:"bytes,14,opt,name=member_settings,json=memberSettings,proto3" json:"member_settings,omitempty"`
 	// counter_floor is the first ID of a new named counter, and epoch_floor the first leader and
 	// bucket epoch of a newly placed bucket. A restore raises both.
 	CounterFloor uint64 `protobuf:"varint,15,opt,name=counter_floor,json=counterFloor,proto3" json:"counter_floor,omitempty"`
 	EpochFloor   int32  `protobuf:"varint,16,opt,name=epoch_floor,json=epochFloor,proto3" json:"epoch_floor,omitempty"`
-	// session_grace delays session keys after a restore, server_grace tablet server registrations.
+	// session_grace and server_grace are the grace periods after a restore for session keys and for
+	// tablet server registrations.
 	SessionGrace  *GracePeriod `protobuf:"bytes,17,opt,name=session_grace,json=sessionGrace,proto3" json:"session_grace,omitempty"`
 	ServerGrace   *GracePeriod `protobuf:"bytes,18,opt,name=server_grace,json=serverGrace,proto3" json:"server_grace,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -588,7 +589,7 @@ func (x *GracePeriod) GetLongestTtlMs() int64 {
 	return 0
 }
 
-// Database is a name space of tables.
+// Database is a namespace for tables.
 type Database struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Name         string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -600,7 +601,7 @@ type Database struct {
 	CreateRevision uint64 `protobuf:"varint,6,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	// mod_revision is the revision of the last change.
 	ModRevision uint64 `protobuf:"varint,7,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
-	// limits replace the limits of the cluster in this database. A limit of 0 replaces nothing.
+	// limits override the cluster's limits for this database. A limit of 0 means no override.
 	Limits        *Limits `protobuf:"bytes,8,opt,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -815,7 +816,7 @@ func (x *Schema) GetColumns() []*Column {
 	return nil
 }
 
-// LayoutEntry is one step of a table's layout history.
+// LayoutEntry is one entry in a table's layout history.
 type LayoutEntry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -940,9 +941,9 @@ func (x *ImportID) GetRevision() uint64 {
 // BucketState is the placement and leadership of one bucket.
 type BucketState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// replicas are the tablet servers assigned to the bucket, the preferred leader first.
+	// replicas are the tablet servers assigned to the bucket, with the preferred leader first.
 	Replicas []int32 `protobuf:"varint,1,rep,packed,name=replicas,proto3" json:"replicas,omitempty"`
-	// leader is absent while the bucket has no leader.
+	// leader is unset while the bucket has no leader.
 	Leader           *int32 `protobuf:"varint,2,opt,name=leader,proto3,oneof" json:"leader,omitempty"`
 	LeaderEpoch      int32  `protobuf:"varint,3,opt,name=leader_epoch,json=leaderEpoch,proto3" json:"leader_epoch,omitempty"`
 	BucketEpoch      int32  `protobuf:"varint,4,opt,name=bucket_epoch,json=bucketEpoch,proto3" json:"bucket_epoch,omitempty"`
@@ -1041,8 +1042,7 @@ func (x *BucketState) GetStandby() []int32 {
 	return nil
 }
 
-// Assignment says which servers hold the buckets of one table or partition, in the order of the
-// buckets.
+// Assignment lists the replicas of each bucket of a table or partition, in bucket order.
 type Assignment struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Buckets       []*BucketState         `protobuf:"bytes,1,rep,name=buckets,proto3" json:"buckets,omitempty"`
@@ -1091,7 +1091,7 @@ func (x *Assignment) GetBuckets() []*BucketState {
 type Table struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	TableId uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
-	// path is "database.table".
+	// path has the form "database.table".
 	Path    string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Comment string `protobuf:"bytes,3,opt,name=comment,proto3" json:"comment,omitempty"`
 	// schemas are all schema versions. The last one is current.
@@ -1101,22 +1101,22 @@ type Table struct {
 	// partition_keys is empty for a table that is not partitioned.
 	PartitionKeys []string `protobuf:"bytes,7,rep,name=partition_keys,json=partitionKeys,proto3" json:"partition_keys,omitempty"`
 	BucketKeys    []string `protobuf:"bytes,8,rep,name=bucket_keys,json=bucketKeys,proto3" json:"bucket_keys,omitempty"`
-	// bucket_count is the bucket count of the table, or of partitions created from now on if the
-	// table is partitioned.
+	// bucket_count is the bucket count of the table or, if it is partitioned, of its new partitions.
 	BucketCount int32  `protobuf:"varint,9,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	LayoutEpoch uint64 `protobuf:"varint,10,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
-	// legacy_count is the effective bucket count of legacy partitions. It is absent until the
-	// first rescale of the table.
+	// legacy_count is the effective bucket count of legacy partitions. It is unset until the first
+	// rescale of the table.
 	LegacyCount       *int32         `protobuf:"varint,11,opt,name=legacy_count,json=legacyCount,proto3,oneof" json:"legacy_count,omitempty"`
 	History           []*LayoutEntry `protobuf:"bytes,12,rep,name=history,proto3" json:"history,omitempty"`
 	ReplicationFactor int32          `protobuf:"varint,13,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"`
-	// properties have keys that begin with "table."; custom_properties have all other keys.
+	// properties contains the keys that start with "table.", and custom_properties contains all
+	// others.
 	Properties       map[string]string `protobuf:"bytes,14,rep,name=properties,proto3" json:"properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	CustomProperties map[string]string `protobuf:"bytes,15,rep,name=custom_properties,json=customProperties,proto3" json:"custom_properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// import is present while an import creates the table. The table can then be read, but not
-	// altered, and its rows cannot be routed.
+	// import is set while the table is being imported. During that time, the table can be read, but
+	// cannot be altered or used for routing.
 	Import *ImportID `protobuf:"bytes,16,opt,name=import,proto3" json:"import,omitempty"`
-	// dropped says that the table was dropped, and that its partitions are still being removed.
+	// dropped indicates that the table was dropped, and that its partitions are still being removed.
 	Dropped      bool  `protobuf:"varint,17,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	CreateTimeMs int64 `protobuf:"varint,18,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
 	UpdateTimeMs int64 `protobuf:"varint,19,opt,name=update_time_ms,json=updateTimeMs,proto3" json:"update_time_ms,omitempty"`
@@ -1124,8 +1124,8 @@ type Table struct {
 	CreateRevision uint64 `protobuf:"varint,20,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	// mod_revision is the revision of the last change.
 	ModRevision uint64 `protobuf:"varint,21,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
-	// assignment has the servers of a table that is not partitioned. It is absent until servers
-	// are assigned.
+	// assignment is the replica assignment of an unpartitioned table. It is unset until servers are
+	// assigned.
 	Assignment    *Assignment `protobuf:"bytes,22,opt,name=assignment,proto3" json:"assignment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1320,9 +1320,9 @@ type Partition struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	PartitionId uint64                 `protobuf:"varint,1,opt,name=partition_id,json=partitionId,proto3" json:"partition_id,omitempty"`
 	TableId     uint64                 `protobuf:"varint,2,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
-	// name is the values in partition key order, joined by "$".
+	// name is the partition's values in partition key order, joined by "$".
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	// own_bucket_count is the partition's own bucket count; 0 for a legacy partition, which was
+	// own_bucket_count is the partition's own bucket count, or 0 for a legacy partition, which was
 	// imported without one.
 	OwnBucketCount int32 `protobuf:"varint,4,opt,name=own_bucket_count,json=ownBucketCount,proto3" json:"own_bucket_count,omitempty"`
 	Legacy         bool  `protobuf:"varint,5,opt,name=legacy,proto3" json:"legacy,omitempty"`
@@ -1335,12 +1335,12 @@ type Partition struct {
 	CreateRevision uint64 `protobuf:"varint,9,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	// mod_revision is the revision of the last change.
 	ModRevision uint64 `protobuf:"varint,10,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
-	// assignment is absent until servers are assigned.
+	// assignment is unset until servers are assigned.
 	Assignment *Assignment `protobuf:"bytes,11,opt,name=assignment,proto3" json:"assignment,omitempty"`
-	// bucket_count is the effective bucket count, which every route must use. It is absent if it
+	// bucket_count is the effective bucket count, which must be used for routing. It is unset if it
 	// is unknown, or if the partition was read without its table.
 	BucketCount *int32 `protobuf:"varint,12,opt,name=bucket_count,json=bucketCount,proto3,oneof" json:"bucket_count,omitempty"`
-	// spec has the values by partition key. It is empty if the partition was read without its
+	// spec maps each partition key to its value. It is empty if the partition was read without its
 	// table.
 	Spec          map[string]string `protobuf:"bytes,13,rep,name=spec,proto3" json:"spec,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
@@ -1469,12 +1469,12 @@ func (x *Partition) GetSpec() map[string]string {
 }
 
 // PastPartition is the record of a dropped partition. It is kept if the table has a historical
-// partition, in which its rows can still be looked up.
+// partition, where the rows can still be looked up.
 type PastPartition struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	TableId uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
 	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// bucket_count is the count by which the rows of the partition were distributed; 0: unknown.
+	// bucket_count is the bucket count that the partition had, or 0 if it is unknown.
 	BucketCount   int32 `protobuf:"varint,3,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1535,8 +1535,8 @@ func (x *PastPartition) GetBucketCount() int32 {
 type Server struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	ServerId int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	// incarnation identifies a registration of the server. The first one is the revision of the
-	// registration, and each further registration adds 1.
+	// incarnation identifies a registration of the server. It starts at the revision of the first
+	// registration and is incremented by each later one.
 	Incarnation   uint64   `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	DirectoryId   string   `protobuf:"bytes,3,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
 	Listeners     []string `protobuf:"bytes,4,rep,name=listeners,proto3" json:"listeners,omitempty"`
@@ -1551,7 +1551,7 @@ type Server struct {
 	RegisterTimeMs int64     `protobuf:"varint,12,opt,name=register_time_ms,json=registerTimeMs,proto3" json:"register_time_ms,omitempty"`
 	// mod_revision is the revision of the last change.
 	ModRevision uint64 `protobuf:"varint,13,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
-	// owner is the principal that registered the server; empty without certificates.
+	// owner is the principal that registered the server, or empty if TLS is off.
 	Owner         string `protobuf:"bytes,14,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1685,7 +1685,7 @@ func (x *Server) GetOwner() string {
 	return ""
 }
 
-// Member has the data that a node last announced about itself.
+// Member contains the information that a node most recently announced about itself.
 type Member struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	NodeId      string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -1698,8 +1698,8 @@ type Member struct {
 	Build        string `protobuf:"bytes,7,opt,name=build,proto3" json:"build,omitempty"`
 	// mod_revision is the revision of the last change.
 	ModRevision uint64 `protobuf:"varint,8,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
-	// quota_bytes is the quota that fits the node; 0 for a non-voter. The smallest one is the
-	// default quota of the cluster.
+	// quota_bytes is the largest quota that the node can support, or 0 for a non-voter. The smallest
+	// value among the voters is the cluster's default quota.
 	QuotaBytes    uint64 `protobuf:"varint,9,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1803,18 +1803,18 @@ type KeyValue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// version is 1 when the key is created, and rises by 1 with each change.
+	// version is 1 when the key is created, and is incremented by each change.
 	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	// create_revision is the revision at which the object was created.
 	CreateRevision uint64 `protobuf:"varint,4,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	// mod_revision is the revision of the last change.
 	ModRevision  uint64 `protobuf:"varint,5,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	UpdateTimeMs int64  `protobuf:"varint,6,opt,name=update_time_ms,json=updateTimeMs,proto3" json:"update_time_ms,omitempty"`
-	// text is the value if the request asked for text and the value is valid UTF-8. value is then
-	// empty.
+	// text contains the value if the request set text and the value is valid UTF-8. In that case,
+	// value is empty.
 	Text *string `protobuf:"bytes,7,opt,name=text,proto3,oneof" json:"text,omitempty"`
-	// session is the id of the client whose end deletes the key; 0: the key stays until it is
-	// deleted.
+	// session is the ID of the client that the key is attached to, or 0 if there is none. The key is
+	// deleted when that client is unregistered or expires.
 	Session       uint64 `protobuf:"varint,8,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1906,11 +1906,11 @@ func (x *KeyValue) GetSession() uint64 {
 	return 0
 }
 
-// Counter is a named counter from which ids are allocated.
+// Counter is a named counter from which IDs are allocated.
 type Counter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// next is the lowest id that was not allocated yet.
+	// next is the lowest ID that has not been allocated yet.
 	Next uint64 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`
 	// mod_revision is the revision of the last change.
 	ModRevision   uint64 `protobuf:"varint,3,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
@@ -1969,7 +1969,7 @@ func (x *Counter) GetModRevision() uint64 {
 	return 0
 }
 
-// PendingDeletion names a server that still holds replicas of a dropped table or partition.
+// PendingDeletion identifies a server that still hosts replicas of a dropped table or partition.
 type PendingDeletion struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ServerId      int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
@@ -2140,7 +2140,7 @@ func (x *DroppedObject) GetBucket() int32 {
 	return 0
 }
 
-// BucketRef identifies a bucket by the ids of its table and partition, and by its number.
+// BucketRef identifies a bucket by the IDs of its table and partition, and by its number.
 type BucketRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TableId       uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
@@ -2206,9 +2206,9 @@ type Move struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Bucket *BucketRef             `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
 	From   []int32                `protobuf:"varint,2,rep,packed,name=from,proto3" json:"from,omitempty"`
-	// to are the new replicas, the preferred leader first.
+	// to lists the new replicas, with the preferred leader first.
 	To []int32 `protobuf:"varint,3,rep,packed,name=to,proto3" json:"to,omitempty"`
-	// done says that the move was carried out. It is set when the plan ends.
+	// done indicates that the move was completed. It is set when the plan finishes.
 	Done          bool `protobuf:"varint,4,opt,name=done,proto3" json:"done,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2272,7 +2272,7 @@ func (x *Move) GetDone() bool {
 	return false
 }
 
-// Rebalance is the running plan, or the last one.
+// Rebalance is the running plan, or the most recent one.
 type Rebalance struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Id          string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2281,7 +2281,7 @@ type Rebalance struct {
 	StartTimeMs int64                  `protobuf:"varint,4,opt,name=start_time_ms,json=startTimeMs,proto3" json:"start_time_ms,omitempty"`
 	// mod_revision is the revision of the last change.
 	ModRevision uint64 `protobuf:"varint,5,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
-	// in_flight is how many moves may copy data at the same time.
+	// in_flight is the maximum number of moves that copy data concurrently.
 	InFlight      uint32 `protobuf:"varint,6,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2457,7 +2457,7 @@ type RegisteredClient struct {
 	LastActiveRevision uint64 `protobuf:"varint,4,opt,name=last_active_revision,json=lastActiveRevision,proto3" json:"last_active_revision,omitempty"`
 	Name               string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
 	TtlMs              int64  `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// owner is the principal that registered the client; empty without certificates.
+	// owner is the principal that registered the client, or empty if TLS is off.
 	Owner         string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

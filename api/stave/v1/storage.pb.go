@@ -22,14 +22,14 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// BucketSnapshot names a copy of a bucket that is stored outside the bucket's replicas.
+// BucketSnapshot describes a copy of a bucket that is stored outside its replicas.
 type BucketSnapshot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// snapshot_id is higher than the ids of all earlier snapshots of the bucket.
+	// snapshot_id is greater than the IDs of all earlier snapshots of the bucket.
 	SnapshotId uint64 `protobuf:"varint,1,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
-	// log_offset is the end of the bucket's log in the copy, exclusive.
+	// log_offset is the log end offset (exclusive) that the snapshot covers.
 	LogOffset int64 `protobuf:"varint,2,opt,name=log_offset,json=logOffset,proto3" json:"log_offset,omitempty"`
-	// location is the location of the copy, at most 512 bytes. Stave does not interpret it.
+	// location is where the snapshot is stored, in up to 512 bytes. Stave does not interpret it.
 	Location      string `protobuf:"bytes,3,opt,name=location,proto3" json:"location,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -147,7 +147,7 @@ func (x *SnapshotCommit) GetSnapshot() *BucketSnapshot {
 	return nil
 }
 
-// CommitSnapshotsRequest holds 1 to 256 snapshots of one tablet server.
+// CommitSnapshotsRequest contains 1 to 256 snapshots from one tablet server.
 type CommitSnapshotsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -221,12 +221,12 @@ type ListSnapshotsRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	Table       string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
-	// table_id, if set, must be the current id of table.
+	// table_id, if set, must be the current ID of the table.
 	TableId *uint64 `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
-	// partition is the name of one partition; empty: all partitions.
+	// partition, if not empty, limits the list to the partition with this name.
 	Partition string `protobuf:"bytes,4,opt,name=partition,proto3" json:"partition,omitempty"`
-	// from is the first partition name to return, limit the highest number of partitions (0:
-	// all).
+	// from is the first partition name to return, and limit is the maximum number of partitions (0
+	// means no limit).
 	From          string `protobuf:"bytes,5,opt,name=from,proto3" json:"from,omitempty"`
 	Limit         uint64 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -305,7 +305,7 @@ func (x *ListSnapshotsRequest) GetLimit() uint64 {
 	return 0
 }
 
-// BucketSnapshots has the snapshots that are kept of one bucket, in ascending order.
+// BucketSnapshots lists the retained snapshots of one bucket, in ascending order.
 type BucketSnapshots struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Snapshots     []*BucketSnapshot      `protobuf:"bytes,1,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
@@ -350,8 +350,8 @@ func (x *BucketSnapshots) GetSnapshots() []*BucketSnapshot {
 	return nil
 }
 
-// PartitionSnapshots has one element for each bucket of a partition, or of a table without
-// partitions.
+// PartitionSnapshots contains one element for each bucket of a partition, or of an unpartitioned
+// table.
 type PartitionSnapshots struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	PartitionId   *uint64                `protobuf:"varint,1,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
@@ -418,8 +418,8 @@ type ListSnapshotsResponse struct {
 	Header     *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	TableId    uint64                 `protobuf:"varint,2,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
 	Partitions []*PartitionSnapshots  `protobuf:"bytes,3,rep,name=partitions,proto3" json:"partitions,omitempty"`
-	// next is the value of from that continues the list after this chunk; empty: the list is
-	// complete.
+	// next is the value to pass as from to continue the list after this chunk. It is empty if the
+	// list is complete.
 	Next          string `protobuf:"bytes,4,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -483,7 +483,7 @@ func (x *ListSnapshotsResponse) GetNext() string {
 	return ""
 }
 
-// BucketOffset is the end of a bucket's log in the lake, exclusive.
+// BucketOffset is the log end offset (exclusive) of a bucket in the lake.
 type BucketOffset struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bucket        int32                  `protobuf:"varint,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
@@ -536,8 +536,7 @@ func (x *BucketOffset) GetLogOffset() int64 {
 	return 0
 }
 
-// LakeOffsets are the offsets of the buckets of one partition, or of a table without
-// partitions.
+// LakeOffsets are the offsets of the buckets of one partition, or of an unpartitioned table.
 type LakeOffsets struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	PartitionId *uint64                `protobuf:"varint,1,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
@@ -591,16 +590,16 @@ func (x *LakeOffsets) GetBuckets() []*BucketOffset {
 	return nil
 }
 
-// CommitLakeSnapshotRequest names a snapshot of the lake, with the offsets that changed.
+// CommitLakeSnapshotRequest specifies a lake snapshot and the offsets that changed.
 type CommitLakeSnapshotRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	Table  string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
-	// table_id, if set, must be the current id of table.
+	// table_id, if set, must be the current ID of the table.
 	TableId *uint64 `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
-	// snapshot_id is 1 or above, and higher than the id of the previous snapshot.
+	// snapshot_id must be at least 1 and greater than the ID of the previous snapshot.
 	SnapshotId uint64 `protobuf:"varint,4,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
-	// expected_id, if set, must be the id of the newest snapshot; 0: there must be none.
+	// expected_id, if set, must be the ID of the latest snapshot. 0 means that there must be none.
 	ExpectedId *uint64 `protobuf:"varint,5,opt,name=expected_id,json=expectedId,proto3,oneof" json:"expected_id,omitempty"`
 	// offsets are in ascending order of partition_id, and each partition occurs once.
 	Offsets       []*LakeOffsets `protobuf:"bytes,6,rep,name=offsets,proto3" json:"offsets,omitempty"`
@@ -680,14 +679,15 @@ func (x *CommitLakeSnapshotRequest) GetOffsets() []*LakeOffsets {
 	return nil
 }
 
-// GetLakeSnapshotRequest reads the newest lake snapshot of a table.
+// GetLakeSnapshotRequest reads the latest lake snapshot of a table.
 type GetLakeSnapshotRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	Table       string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
-	// table_id, if set, must be the current id of table.
+	// table_id, if set, must be the current ID of the table.
 	TableId *uint64 `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
-	// from is the first partition_id to return, limit the highest number of partitions (0: all).
+	// from is the first partition_id to return, and limit is the maximum number of partitions (0
+	// means no limit).
 	From          string `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
 	Limit         uint64 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -768,8 +768,8 @@ type GetLakeSnapshotResponse struct {
 	SnapshotId   uint64                 `protobuf:"varint,3,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
 	CommitTimeMs int64                  `protobuf:"varint,4,opt,name=commit_time_ms,json=commitTimeMs,proto3" json:"commit_time_ms,omitempty"`
 	Offsets      []*LakeOffsets         `protobuf:"bytes,5,rep,name=offsets,proto3" json:"offsets,omitempty"`
-	// next is the value of from that continues the list after this chunk; empty: the list is
-	// complete.
+	// next is the value to pass as from to continue the list after this chunk. It is empty if the
+	// list is complete.
 	Next          string `protobuf:"bytes,6,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

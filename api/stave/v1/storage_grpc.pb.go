@@ -29,35 +29,34 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Storage records the data of tables that exists outside the tablet servers: snapshots of
-// buckets, and the offsets up to which a lake contains the buckets. The records are deleted
-// with their table or partition. Watches do not report them. Any call may also fail with the
-// errors that Catalog lists for all calls.
+// Storage tracks table data that is stored outside the tablet servers: bucket snapshots, and the
+// log offsets up to which buckets have been tiered to a lake. These records are deleted with their
+// table or partition, and are not reported by watches. Any method can also fail with the general
+// errors listed for Catalog.
 type StorageClient interface {
-	// CommitSnapshots records snapshots of buckets for the server that leads the buckets. Each
-	// snapshot is accepted or refused separately: bucket_codes of the result has a code for each.
-	// FENCED_LEADER_EPOCH_EXCEPTION: the server does not lead the bucket under that epoch any
-	// more. INVALID_COORDINATOR_EXCEPTION: the epoch is above the current one.
-	// INVALID_UPDATE_VERSION_EXCEPTION: the snapshot id is not above the newest one.
-	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION: the bucket does not exist. Only the newest snapshots of
-	// a bucket are kept. Their number is the table's property table.snapshot.num-retained
-	// (default 2, at most 16). Errors: SESSION_EXPIRED and FENCED (the calling server has no
-	// valid lease, or was registered again), INVALID_ARGUMENT, TOO_LARGE.
+	// CommitSnapshots records bucket snapshots taken by the buckets' leader. Each snapshot is
+	// accepted or rejected individually, as reported in result.bucket_codes:
+	// FENCED_LEADER_EPOCH_EXCEPTION (the server no longer leads the bucket at that epoch),
+	// INVALID_COORDINATOR_EXCEPTION (the epoch is greater than the current one),
+	// INVALID_UPDATE_VERSION_EXCEPTION (the snapshot ID is not greater than the latest one) or
+	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION (the bucket does not exist). The table property
+	// table.snapshot.num-retained sets how many of a bucket's latest snapshots are retained (default
+	// 2, maximum 16). Errors: SESSION_EXPIRED or FENCED (the calling server has no valid lease, or
+	// has registered again), INVALID_ARGUMENT, TOO_LARGE.
 	CommitSnapshots(ctx context.Context, in *CommitSnapshotsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// ListSnapshots streams the snapshots of a table, all from one state. The list has one
-	// element per partition, in name order, or one element for a table without partitions. Each
-	// element has one list of snapshots per bucket. Errors: TABLE_NOT_EXIST,
-	// PARTITION_NOT_EXISTS.
+	// ListSnapshots streams the bucket snapshots of a table at a single revision. The list has one
+	// element per partition, sorted by name, or a single element for an unpartitioned table. Each
+	// element has one list of snapshots per bucket. Errors: TABLE_NOT_EXIST, PARTITION_NOT_EXISTS.
 	ListSnapshots(ctx context.Context, in *ListSnapshotsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListSnapshotsResponse], error)
-	// CommitLakeSnapshot records the newest snapshot of a table's lake, and up to which offset it
-	// contains each bucket that is named. Other buckets keep their offsets. The call records
-	// everything or nothing. Errors: TABLE_NOT_EXIST, VERSION_CONFLICT (snapshot_id is not above
-	// the newest id, or the newest id is not expected_id; carries the newest id),
-	// PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET_EXCEPTION, INVALID_ARGUMENT, TABLE_IMPORTING,
-	// TOO_LARGE (above 1 MiB, some 100,000 buckets: commit them with several snapshots).
+	// CommitLakeSnapshot atomically records the latest lake snapshot of a table and its log offsets.
+	// Buckets that are not specified keep their offsets. Errors: TABLE_NOT_EXIST, VERSION_CONFLICT
+	// (snapshot_id is not greater than the latest ID, or expected_id does not match it; includes the
+	// latest ID), PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET_EXCEPTION, INVALID_ARGUMENT,
+	// TABLE_IMPORTING, TOO_LARGE (the request exceeds 1 MiB, or about 100,000 buckets; split it into
+	// several snapshots).
 	CommitLakeSnapshot(ctx context.Context, in *CommitLakeSnapshotRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// GetLakeSnapshot streams the newest lake snapshot of a table, all from one state. It has the
-	// offsets of all partitions of which the lake contains data. Errors: TABLE_NOT_EXIST,
+	// GetLakeSnapshot streams the latest lake snapshot of a table at a single revision. It includes
+	// the offsets of all partitions that have data in the lake. Errors: TABLE_NOT_EXIST,
 	// LAKE_SNAPSHOT_NOT_EXIST.
 	GetLakeSnapshot(ctx context.Context, in *GetLakeSnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GetLakeSnapshotResponse], error)
 }
@@ -132,35 +131,34 @@ type Storage_GetLakeSnapshotClient = grpc.ServerStreamingClient[GetLakeSnapshotR
 // All implementations must embed UnimplementedStorageServer
 // for forward compatibility.
 //
-// Storage records the data of tables that exists outside the tablet servers: snapshots of
-// buckets, and the offsets up to which a lake contains the buckets. The records are deleted
-// with their table or partition. Watches do not report them. Any call may also fail with the
-// errors that Catalog lists for all calls.
+// Storage tracks table data that is stored outside the tablet servers: bucket snapshots, and the
+// log offsets up to which buckets have been tiered to a lake. These records are deleted with their
+// table or partition, and are not reported by watches. Any method can also fail with the general
+// errors listed for Catalog.
 type StorageServer interface {
-	// CommitSnapshots records snapshots of buckets for the server that leads the buckets. Each
-	// snapshot is accepted or refused separately: bucket_codes of the result has a code for each.
-	// FENCED_LEADER_EPOCH_EXCEPTION: the server does not lead the bucket under that epoch any
-	// more. INVALID_COORDINATOR_EXCEPTION: the epoch is above the current one.
-	// INVALID_UPDATE_VERSION_EXCEPTION: the snapshot id is not above the newest one.
-	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION: the bucket does not exist. Only the newest snapshots of
-	// a bucket are kept. Their number is the table's property table.snapshot.num-retained
-	// (default 2, at most 16). Errors: SESSION_EXPIRED and FENCED (the calling server has no
-	// valid lease, or was registered again), INVALID_ARGUMENT, TOO_LARGE.
+	// CommitSnapshots records bucket snapshots taken by the buckets' leader. Each snapshot is
+	// accepted or rejected individually, as reported in result.bucket_codes:
+	// FENCED_LEADER_EPOCH_EXCEPTION (the server no longer leads the bucket at that epoch),
+	// INVALID_COORDINATOR_EXCEPTION (the epoch is greater than the current one),
+	// INVALID_UPDATE_VERSION_EXCEPTION (the snapshot ID is not greater than the latest one) or
+	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION (the bucket does not exist). The table property
+	// table.snapshot.num-retained sets how many of a bucket's latest snapshots are retained (default
+	// 2, maximum 16). Errors: SESSION_EXPIRED or FENCED (the calling server has no valid lease, or
+	// has registered again), INVALID_ARGUMENT, TOO_LARGE.
 	CommitSnapshots(context.Context, *CommitSnapshotsRequest) (*WriteResponse, error)
-	// ListSnapshots streams the snapshots of a table, all from one state. The list has one
-	// element per partition, in name order, or one element for a table without partitions. Each
-	// element has one list of snapshots per bucket. Errors: TABLE_NOT_EXIST,
-	// PARTITION_NOT_EXISTS.
+	// ListSnapshots streams the bucket snapshots of a table at a single revision. The list has one
+	// element per partition, sorted by name, or a single element for an unpartitioned table. Each
+	// element has one list of snapshots per bucket. Errors: TABLE_NOT_EXIST, PARTITION_NOT_EXISTS.
 	ListSnapshots(*ListSnapshotsRequest, grpc.ServerStreamingServer[ListSnapshotsResponse]) error
-	// CommitLakeSnapshot records the newest snapshot of a table's lake, and up to which offset it
-	// contains each bucket that is named. Other buckets keep their offsets. The call records
-	// everything or nothing. Errors: TABLE_NOT_EXIST, VERSION_CONFLICT (snapshot_id is not above
-	// the newest id, or the newest id is not expected_id; carries the newest id),
-	// PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET_EXCEPTION, INVALID_ARGUMENT, TABLE_IMPORTING,
-	// TOO_LARGE (above 1 MiB, some 100,000 buckets: commit them with several snapshots).
+	// CommitLakeSnapshot atomically records the latest lake snapshot of a table and its log offsets.
+	// Buckets that are not specified keep their offsets. Errors: TABLE_NOT_EXIST, VERSION_CONFLICT
+	// (snapshot_id is not greater than the latest ID, or expected_id does not match it; includes the
+	// latest ID), PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET_EXCEPTION, INVALID_ARGUMENT,
+	// TABLE_IMPORTING, TOO_LARGE (the request exceeds 1 MiB, or about 100,000 buckets; split it into
+	// several snapshots).
 	CommitLakeSnapshot(context.Context, *CommitLakeSnapshotRequest) (*WriteResponse, error)
-	// GetLakeSnapshot streams the newest lake snapshot of a table, all from one state. It has the
-	// offsets of all partitions of which the lake contains data. Errors: TABLE_NOT_EXIST,
+	// GetLakeSnapshot streams the latest lake snapshot of a table at a single revision. It includes
+	// the offsets of all partitions that have data in the lake. Errors: TABLE_NOT_EXIST,
 	// LAKE_SNAPSHOT_NOT_EXIST.
 	GetLakeSnapshot(*GetLakeSnapshotRequest, grpc.ServerStreamingServer[GetLakeSnapshotResponse]) error
 	mustEmbedUnimplementedStorageServer()

@@ -22,7 +22,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ChangeType says what happened to a row.
+// ChangeType is the kind of change to a row.
 type ChangeType int32
 
 const (
@@ -75,18 +75,18 @@ func (ChangeType) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_watch_proto_rawDescGZIP(), []int{0}
 }
 
-// WatchFilter selects the events that a caller receives. An empty field excludes nothing.
-// Bookmarks report the revisions whose events were filtered out.
+// WatchFilter selects the events that a caller receives. An empty field matches everything.
+// Bookmarks report progress past events that were filtered out.
 type WatchFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// database selects the rows of one database, table those of one table and its partitions
-	// ("database.table"). At most one of them may be set.
+	// database selects the rows of one database. table ("database.table") selects a table and its
+	// partitions. At most one of them can be set.
 	Database string `protobuf:"bytes,1,opt,name=database,proto3" json:"database,omitempty"`
 	Table    string `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	// kinds selects rows by their kind.
 	Kinds []ObjectKind `protobuf:"varint,3,rep,packed,name=kinds,proto3,enum=stave.v1.ObjectKind" json:"kinds,omitempty"`
-	// key_prefix selects the keys of the key-value store that begin with it, and excludes all
-	// other rows.
+	// key_prefix selects the keys with this prefix in the key-value store, and excludes all other
+	// rows.
 	KeyPrefix     string `protobuf:"bytes,4,opt,name=key_prefix,json=keyPrefix,proto3" json:"key_prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -150,23 +150,23 @@ func (x *WatchFilter) GetKeyPrefix() string {
 	return ""
 }
 
-// WatchRequest says where a watch starts and what it reports.
+// WatchRequest specifies where a watch starts and what it reports.
 type WatchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// from_revision is exclusive: the first event has a higher revision. Absent: the watch starts
-	// after the state that is current when the call arrives.
+	// from_revision is exclusive: the first event has a higher revision. If it is unset, the watch
+	// starts after the current revision.
 	FromRevision *uint64 `protobuf:"varint,1,opt,name=from_revision,json=fromRevision,proto3,oneof" json:"from_revision,omitempty"`
-	// incarnation, if set, is the one in which the caller received from_revision.
+	// incarnation, if set, is the incarnation that from_revision belongs to.
 	Incarnation *Incarnation `protobuf:"bytes,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// until_revision is the last revision that is reported. The stream then ends with a bookmark.
+	// until_revision is the last revision to report. The stream then sends a bookmark and is closed.
 	UntilRevision *uint64      `protobuf:"varint,3,opt,name=until_revision,json=untilRevision,proto3,oneof" json:"until_revision,omitempty"`
 	Filter        *WatchFilter `protobuf:"bytes,4,opt,name=filter,proto3" json:"filter,omitempty"`
-	// snapshot requests one consistent state first, then every later event. If from_revision is
-	// set, the state is sent only if the watch would otherwise fail with COMPACTED.
+	// snapshot requests a consistent snapshot first, followed by all later events. If from_revision
+	// is set, the snapshot is sent only if the watch would otherwise fail with COMPACTED.
 	Snapshot bool `protobuf:"varint,5,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// before_values requests, for each update, also the row as it was before.
+	// before_values includes the previous version of the row in each update.
 	BeforeValues bool `protobuf:"varint,6,opt,name=before_values,json=beforeValues,proto3" json:"before_values,omitempty"`
-	// grouped allows the server to put several messages into one, see WatchResponse.more.
+	// grouped allows the server to combine several messages into one. See WatchResponse.more.
 	Grouped       bool `protobuf:"varint,7,opt,name=grouped,proto3" json:"grouped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -255,9 +255,9 @@ func (x *WatchRequest) GetGrouped() bool {
 type WatchHello struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Incarnation *Incarnation           `protobuf:"bytes,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// oldest_revision is the lowest from_revision that a watch can start with now.
+	// oldest_revision is the lowest from_revision that is currently available.
 	OldestRevision uint64 `protobuf:"varint,2,opt,name=oldest_revision,json=oldestRevision,proto3" json:"oldest_revision,omitempty"`
-	// current_revision is the revision that the answering node has.
+	// current_revision is the latest revision on the responding node.
 	CurrentRevision uint64 `protobuf:"varint,3,opt,name=current_revision,json=currentRevision,proto3" json:"current_revision,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -318,9 +318,9 @@ func (x *WatchHello) GetCurrentRevision() uint64 {
 type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Type  ChangeType             `protobuf:"varint,1,opt,name=type,proto3,enum=stave.v1.ChangeType" json:"type,omitempty"`
-	// before is present for a deletion, and for an update if before_values was requested.
+	// before is set for a deletion, and for an update if before_values was requested.
 	Before *Object `protobuf:"bytes,2,opt,name=before,proto3" json:"before,omitempty"`
-	// after is absent for a deletion.
+	// after is unset for a deletion.
 	After         *Object `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -377,7 +377,7 @@ func (x *Change) GetAfter() *Object {
 	return nil
 }
 
-// EventBatch has all changes of one command, or a part of them.
+// EventBatch contains all changes made by one command, or a fragment of them.
 type EventBatch struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -389,7 +389,7 @@ type EventBatch struct {
 	// actor is the name of the caller that sent the command. It may be empty.
 	Actor   string    `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
 	Changes []*Change `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`
-	// more says that the next message continues this batch.
+	// more indicates that the next message continues this batch.
 	More          bool `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -474,7 +474,7 @@ func (x *EventBatch) GetMore() bool {
 	return false
 }
 
-// WatchBookmark says that all events up to revision were sent.
+// WatchBookmark indicates that all events up to revision were sent.
 type WatchBookmark struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -519,13 +519,12 @@ func (x *WatchBookmark) GetRevision() uint64 {
 	return 0
 }
 
-// WatchSnapshot is a part of the state at one revision. Later events follow after the last
-// part.
+// WatchSnapshot is one chunk of the state at a single revision. Events follow the last chunk.
 type WatchSnapshot struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Rows     []*Object              `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
-	// more says that another part follows.
+	// more indicates that another chunk follows.
 	More          bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -592,8 +591,9 @@ type WatchResponse struct {
 	//	*WatchResponse_Bookmark
 	//	*WatchResponse_Snapshot
 	Message isWatchResponse_Message `protobuf_oneof:"message"`
-	// more has the messages that follow this one, in order, if several were ready at once. It is
-	// used only with WatchRequest.grouped. The messages in it have an empty more.
+	// more contains the messages that follow this one, in order, if several were ready at the same
+	// time. It is used only with WatchRequest.grouped. The nested messages do not use more
+	// themselves.
 	More          []*WatchResponse `protobuf:"bytes,5,rep,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -26,15 +26,14 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Watch reports every change of the state, in order.
+// Watch reports every change to the state, in order.
 type WatchClient interface {
-	// Watch streams events in the order of their revisions, each exactly once. All changes of one
-	// command are in one event. No event is at or below from_revision. The first message is a
-	// WatchHello. The stream ends at until_revision, or with an error: COMPACTED if the history
-	// no longer reaches back to from_revision (carries the oldest possible one), RESTORED if
-	// incarnation is not the cluster's or the cluster was restored, BUSY if the caller reads too
-	// slowly and must resume from the last revision that it received. If from_revision is in the
-	// future, the watch waits for it.
+	// Watch streams events in revision order, each exactly once. The first message is a WatchHello.
+	// All changes made by one command are in one event, and all events are after from_revision. If
+	// from_revision is in the future, the watch waits for it. The stream is closed at until_revision.
+	// Errors: COMPACTED (from_revision has been compacted; includes the oldest available revision),
+	// RESTORED (incarnation is not current, or the cluster was restored), BUSY (the caller is reading
+	// too slowly, and must resume from the last revision that it received).
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
 }
 
@@ -69,15 +68,14 @@ type Watch_WatchClient = grpc.ServerStreamingClient[WatchResponse]
 // All implementations must embed UnimplementedWatchServer
 // for forward compatibility.
 //
-// Watch reports every change of the state, in order.
+// Watch reports every change to the state, in order.
 type WatchServer interface {
-	// Watch streams events in the order of their revisions, each exactly once. All changes of one
-	// command are in one event. No event is at or below from_revision. The first message is a
-	// WatchHello. The stream ends at until_revision, or with an error: COMPACTED if the history
-	// no longer reaches back to from_revision (carries the oldest possible one), RESTORED if
-	// incarnation is not the cluster's or the cluster was restored, BUSY if the caller reads too
-	// slowly and must resume from the last revision that it received. If from_revision is in the
-	// future, the watch waits for it.
+	// Watch streams events in revision order, each exactly once. The first message is a WatchHello.
+	// All changes made by one command are in one event, and all events are after from_revision. If
+	// from_revision is in the future, the watch waits for it. The stream is closed at until_revision.
+	// Errors: COMPACTED (from_revision has been compacted; includes the oldest available revision),
+	// RESTORED (incarnation is not current, or the cluster was restored), BUSY (the caller is reading
+	// too slowly, and must resume from the last revision that it received).
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
 	mustEmbedUnimplementedWatchServer()
 }
