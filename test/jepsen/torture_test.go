@@ -23,7 +23,7 @@ var (
 // without them, the run proves nothing. A run of ten minutes or more also needs
 // requiredEffectsLong.
 var (
-	requiredEffects     = strings.Fields("kill pause isolate leader-change installed duplicate events refused")
+	requiredEffects     = strings.Fields("kill pause isolate leader-change installed duplicate events rejected")
 	requiredEffectsLong = strings.Fields("partition cut drop reset disk-full disk-read-only disk-stall disk-frozen enospc stalled compacted join leave transfer")
 )
 
