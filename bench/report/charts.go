@@ -44,7 +44,7 @@ func (c *Chart) add(name string, points []Point) {
 }
 
 func (r *Run) throughput(rows []Row) Chart {
-	c := Chart{Title: "Durable writes of 200 bytes", XTitle: "callers", YTitle: "writes/s", LogX: true, LogY: true}
+	c := Chart{Title: "Durable writes of 200 bytes", XTitle: "clients", YTitle: "writes/s", LogX: true, LogY: true}
 	for _, s := range r.Systems {
 		c.add(s, series(rows, Write, Rate, s))
 		c.add(s+", batched", series(rows, WriteBatched, Rate, s))
@@ -53,7 +53,7 @@ func (r *Run) throughput(rows []Row) Chart {
 }
 
 func (r *Run) rescale(rows []Row) Chart {
-	c := Chart{Title: "Rescale of partitions without a count (x: refused)", XTitle: "partitions", YTitle: "ms", LogX: true, LogY: true}
+	c := Chart{Title: "Rescale with legacy partitions (x: rejected)", XTitle: "partitions", YTitle: "ms", LogX: true, LogY: true}
 	for _, s := range r.Systems {
 		c.add(s, series(rows, Rescale, Millis, s))
 	}
@@ -66,7 +66,7 @@ const latencyCallers = 64
 // latency charts the latency distribution. The x axis is logarithmic in the fraction of slower
 // calls, which expands the tail.
 func (r *Run) latency(rows []Row) Chart {
-	c := Chart{Title: "Latency of durable writes, 64 callers", XTitle: "percent of calls that are faster", YTitle: "us", LogX: true, LogY: true}
+	c := Chart{Title: "Latency of durable writes, 64 clients", XTitle: "percentile", YTitle: "us", LogX: true, LogY: true}
 	for _, s := range r.Systems {
 		cell, ok := Find(rows, Write, at(latencyCallers), Rate, s)
 		if !ok || len(cell.Quantiles) != len(Quantiles) {
@@ -89,7 +89,7 @@ func (r *Run) latency(rows []Row) Chart {
 
 // failover charts the failover times of all rounds in sorted order.
 func (r *Run) failover() Chart {
-	c := Chart{Title: "Time without a write after kill -9 of the leader", XTitle: "share of rounds, percent", YTitle: "ms"}
+	c := Chart{Title: "Write downtime after kill -9 of the leader", XTitle: "percent of rounds", YTitle: "ms"}
 	for _, s := range r.Systems {
 		var values []float64
 		for _, v := range r.Samples {

@@ -31,36 +31,36 @@ func same(text, peer string, p metricKey, threshold float64) Goal {
 
 // Goals lists the performance targets. They apply to the medians of one run.
 var Goals = []Goal{
-	same("durable write, 1 caller: >= 1.2 x etcd", "etcd", metricKey{Write, at(1), Rate}, 1.2),
-	same("durable write, 1 caller: >= 1.8 x ZooKeeper", "zookeeper", metricKey{Write, at(1), Rate}, 1.8),
-	same("durable write, 256 callers: >= 2.2 x etcd", "etcd", metricKey{Write, at(256), Rate}, 2.2),
-	same("durable write, 256 callers: >= 2.2 x ZooKeeper", "zookeeper", metricKey{Write, at(256), Rate}, 2.2),
+	same("durable write, 1 client: >= 1.2 x etcd", "etcd", metricKey{Write, at(1), Rate}, 1.2),
+	same("durable write, 1 client: >= 1.8 x ZooKeeper", "zookeeper", metricKey{Write, at(1), Rate}, 1.8),
+	same("durable write, 256 clients: >= 2.2 x etcd", "etcd", metricKey{Write, at(256), Rate}, 2.2),
+	same("durable write, 256 clients: >= 2.2 x ZooKeeper", "zookeeper", metricKey{Write, at(256), Rate}, 2.2),
 	{
-		Text: "create a partition, 256 callers: >= 1.8 x etcd's put",
+		Text: "create a partition, 256 clients: >= 1.8 x etcd's put",
 		ours: metricKey{Create, at(256), Rate}, peer: "etcd", theirs: metricKey{Write, at(256), Rate}, threshold: 1.8,
 	},
 	{
-		Text: "durable write, 1,024 callers, batching client: >= 6 x etcd's put",
+		Text: "durable write, 1,024 clients, batched: >= 6 x etcd's put",
 		ours: metricKey{WriteBatched, at(1024), Rate}, peer: "etcd", theirs: metricKey{Write, at(1024), Rate}, threshold: 6,
 	},
-	same("linearizable get, 256 callers: >= 2.2 x etcd", "etcd", metricKey{Get, at(256), Rate}, 2.2),
-	same("linearizable get, 256 callers: >= 1.8 x ZooKeeper", "zookeeper", metricKey{Get, at(256), Rate}, 1.8),
+	same("linearizable get, 256 clients: >= 2.2 x etcd", "etcd", metricKey{Get, at(256), Rate}, 2.2),
+	same("linearizable get, 256 clients: >= 1.8 x ZooKeeper", "zookeeper", metricKey{Get, at(256), Rate}, 1.8),
 	same("create a partition under rescale: >= 4 x etcd", "etcd", metricKey{CreateUnderRescale, at(256), Rate}, 4),
 	{Text: "create a partition under rescale: no conflict retries at the client", ours: metricKey{CreateUnderRescale, at(256), Retries}, less: true},
-	{Text: "rescale with 1,000,000 uncounted partitions: < 5 ms", ours: metricKey{Rescale, "1,000,000 partitions", Millis}, threshold: 5, less: true},
+	{Text: "rescale with 1,000,000 legacy partitions: < 5 ms", ours: metricKey{Rescale, "1,000,000 partitions", Millis}, threshold: 5, less: true},
 	{
 		Text: "consistent list of 100,000: >= 3 x etcd",
 		ours: metricKey{List, "100,000 partitions", Millis}, peer: "etcd", theirs: metricKey{List, "100,000 partitions", Millis}, threshold: 1.0 / 3, less: true,
 	},
 	{
-		Text: "time without a write after kill -9 of the leader: <= 0.8 x etcd's",
+		Text: "write downtime after kill -9 of the leader: <= 0.8 x etcd's",
 		ours: metricKey{Failover, "kill -9", Millis}, peer: "etcd", theirs: metricKey{Failover, "kill -9", Millis}, threshold: 0.8, less: true,
 	},
-	{Text: "start-up at 1,000,000 partitions: <= 6 s", ours: metricKey{StartUp, "1,000,000 objects", Millis}, threshold: 6000, less: true},
-	{Text: "durable write of a partition, 256 callers: >= 20,000/s", ours: metricKey{Create, at(256), Rate}, threshold: 20_000},
-	{Text: "durable write, 1 caller: p50 <= 700 us", ours: metricKey{Write, at(1), P50}, threshold: 700, less: true},
-	{Text: "linearizable get, 256 callers: >= 40,000/s", ours: metricKey{Get, at(256), Rate}, threshold: 40_000},
-	{Text: "linearizable get, 1 caller: p50 <= 250 us", ours: metricKey{Get, at(1), P50}, threshold: 250, less: true},
+	{Text: "startup with 1,000,000 partitions: <= 6 s", ours: metricKey{StartUp, "1,000,000 objects", Millis}, threshold: 6000, less: true},
+	{Text: "durable write of a partition, 256 clients: >= 20,000/s", ours: metricKey{Create, at(256), Rate}, threshold: 20_000},
+	{Text: "durable write, 1 client: p50 <= 700 us", ours: metricKey{Write, at(1), P50}, threshold: 700, less: true},
+	{Text: "linearizable get, 256 clients: >= 40,000/s", ours: metricKey{Get, at(256), Rate}, threshold: 40_000},
+	{Text: "linearizable get, 1 client: p50 <= 250 us", ours: metricKey{Get, at(1), P50}, threshold: 250, less: true},
 }
 
 // Verdict is the result of evaluating a goal.
@@ -108,5 +108,5 @@ func (v Verdict) cells() []string {
 	if v.Goal.threshold == 0 {
 		return []string{v.Goal.Text, value, "**not reached**"}
 	}
-	return []string{v.Goal.Text, value, fmt.Sprintf("**not reached**, %.0f %% of the bound", v.Value/v.Goal.threshold*100)}
+	return []string{v.Goal.Text, value, fmt.Sprintf("**not reached**, %.0f%% of the target", v.Value/v.Goal.threshold*100)}
 }

@@ -89,7 +89,7 @@ func (m Machine) Lines() [][]string {
 		{"cores", fmt.Sprint(m.Cores)},
 		{"memory", m.Memory},
 		{"kernel", m.Kernel},
-		{"file system of the data", m.FileSystem},
+		{"data file system", m.FileSystem},
 		{"Go", m.Go},
 	}
 	if m.Java != "" {

@@ -29,8 +29,8 @@ func (r *Run) WriteMarkdown(w io.Writer) error {
 	b.WriteString("\n### All measurements\n\nValues are medians, with half the range as a percentage of the median.\n" +
 		"Higher is better for calls/s and deliveries/s; lower is better for all other metrics.\n\n")
 	MarkdownTable(&b, r.grid())
-	if refused := rejections(rows); len(refused) > 0 {
-		b.WriteString("\nOperations that a system rejected:\n\n" + strings.Join(refused, "\n") + "\n")
+	if rejected := rejections(rows); len(rejected) > 0 {
+		b.WriteString("\nOperations that a system rejected:\n\n" + strings.Join(rejected, "\n") + "\n")
 	}
 	if len(r.Failed) > 0 {
 		b.WriteString("\nFailed repetitions, which are not in the table:\n\n")
@@ -51,7 +51,7 @@ func rejections(rows []Row) []string {
 	for _, row := range rows {
 		for _, s := range append([]string{ours}, peers...) {
 			if c := row.Cells[s]; c.Refused != "" {
-				out = append(out, fmt.Sprintf("- %s, %s, %s: %s", s, row.Work, row.Point, strings.ReplaceAll(c.Refused, "\n", " ")))
+				out = append(out, labels.Replace(fmt.Sprintf("- %s, %s, %s: %s", s, row.Work, row.Point, strings.ReplaceAll(c.Refused, "\n", " "))))
 			}
 		}
 	}

@@ -103,7 +103,7 @@ func TestChart_WriteSVG(t *testing.T) {
 			if strings.Contains(b.String(), "NaN") || strings.Contains(b.String(), "Inf") {
 				t.Errorf("%s has a coordinate that is not a number", c.File)
 			}
-			if refused := len(r.Samples) > 0 && c.File == "rescale.svg"; refused != strings.Contains(b.String(), "etcd refused") {
+			if refused := len(r.Samples) > 0 && c.File == "rescale.svg"; refused != strings.Contains(b.String(), "etcd rejected") {
 				t.Errorf("%s marks a rejection: %t, want %t", c.File, !refused, refused)
 			}
 			for d := xml.NewDecoder(&b); ; {

@@ -188,7 +188,7 @@ func drawLine(b *strings.Builder, l Line, x, y axis) {
 	last := y.from
 	for _, p := range l.Points {
 		if p.Failed {
-			fmt.Fprintf(b, `<path d="M%.1f %.1f l10 10 m0 -10 l-10 10" stroke="%s" stroke-width="3"><title>%s refused</title></path>`+"\n",
+			fmt.Fprintf(b, `<path d="M%.1f %.1f l10 10 m0 -10 l-10 10" stroke="%s" stroke-width="3"><title>%s rejected</title></path>`+"\n",
 				x.at(p.X)-5, last-5, color(l.Name), html.EscapeString(l.Name))
 			continue
 		}

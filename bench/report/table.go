@@ -29,7 +29,7 @@ func (c Cell) String() string {
 	case c.N == 0:
 		return "-"
 	case c.Refused != "":
-		return "refused"
+		return "rejected"
 	}
 	return formatValue(c.Median)
 }
@@ -44,13 +44,13 @@ func (c Cell) spread() string {
 
 // grid returns the header and the lines of the table.
 func (r *Run) grid() [][]string {
-	head := append([]string{"", "work", "at", "figure"}, r.Systems...)
+	head := append([]string{"", "workload", "scale", "metric"}, r.Systems...)
 	for _, p := range peers {
 		head = append(head, "stave / "+p)
 	}
 	out := [][]string{head}
 	for _, row := range r.Rows() {
-		line := []string{row.Workload, row.Work, row.Point, row.Metric}
+		line := []string{row.Workload, labels.Replace(row.Work), labels.Replace(row.Point), row.Metric}
 		for _, s := range r.Systems {
 			c := row.Cells[s]
 			line = append(line, c.String()+c.spread())

@@ -25,7 +25,7 @@ const LegacyBuckets = 4
 
 // ErrRejected is wrapped by errors that mean the system cannot perform an operation at this size,
 // even with retries.
-var ErrRejected = errors.New("refused")
+var ErrRejected = errors.New("rejected")
 
 // Session represents one client process of a system. It is safe for concurrent use.
 type Session interface {
