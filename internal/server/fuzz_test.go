@@ -141,7 +141,11 @@ func FuzzHandlers(f *testing.F) {
 func invoke(t *testing.T, conn *grpc.ClientConn, m protoreflect.MethodDescriptor, req proto.Message) error {
 	t.Helper()
 	name := "/" + string(m.Parent().FullName()) + "/" + string(m.Name())
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	timeout := 2 * time.Second
+	if m.IsStreamingServer() {
+		timeout = 200 * time.Millisecond // an idle watch or feed lasts until the deadline
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	res := newMessage(t, m.Output())
 	if !m.IsStreamingClient() && !m.IsStreamingServer() {

@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"bytes"
 	"encoding/binary"
 	"hash/crc32"
 )
@@ -58,7 +59,11 @@ func scanTail(b []byte) tail {
 		t.last, t.end, t.indexStart = t.end, batch.end, batch.indexStart
 		t.entries += batch.entries
 	}
-	t.dirty = len(b)
+	// Most of a preallocated segment is zero, so skip it in blocks.
+	var zeros [4096]byte
+	for t.dirty = len(b); bytes.HasSuffix(b[t.end:t.dirty], zeros[:]); {
+		t.dirty -= len(zeros)
+	}
 	for t.dirty > t.end && b[t.dirty-1] == 0 {
 		t.dirty--
 	}
