@@ -82,6 +82,7 @@ func readFile(t *testing.T, name string) string {
 }
 
 func TestPages_LinksResolve(t *testing.T) {
+	chdirRoot(t)
 	link := regexp.MustCompile(`\]\(([^):\s]+)\)`)
 	heading, punctuation := regexp.MustCompile(`(?m)^#+ (.*)$`), regexp.MustCompile(`[^\w -]`)
 	for _, page := range markdownFiles(t) {
@@ -101,6 +102,7 @@ func TestPages_LinksResolve(t *testing.T) {
 }
 
 func TestIndex_ListsEveryPage(t *testing.T) {
+	chdirRoot(t)
 	index := readFile(t, "docs/README.md")
 	for _, page := range documentation(t)[1:] {
 		if !strings.Contains(index, "("+strings.TrimPrefix(page, "docs/")+")") {
@@ -124,6 +126,7 @@ var examplesShell string
 // A text or json block directly after an example is its expected output, in which "..." matches
 // anything.
 func TestExamples(t *testing.T) {
+	chdirRoot(t)
 	var list []example
 	for _, page := range documentation(t) {
 		list = append(list, examplesOf(t, page)...)
@@ -223,6 +226,7 @@ func printed(got, want string) bool {
 
 // Every Go sample in these pages is an excerpt of example_test.go, so it is compiled and run.
 func TestGoSamples_AreQuoted(t *testing.T) {
+	chdirRoot(t)
 	src, err := os.ReadFile("example_test.go")
 	if err != nil {
 		t.Fatal(err)

@@ -69,6 +69,7 @@ var banned = map[string][]string{
 
 // The packages of this module import each other only as the table allows.
 func TestImports(t *testing.T) {
+	chdirRoot(t)
 	problems, err := checkImports(os.DirFS("."))
 	if err != nil {
 		t.Fatal(err)
@@ -80,6 +81,7 @@ func TestImports(t *testing.T) {
 
 // ARCHITECTURE.md shows the same table, with the generated api/stave/v1 counted as part of api.
 func TestImports_Documented(t *testing.T) {
+	chdirRoot(t)
 	page, err := os.ReadFile("ARCHITECTURE.md")
 	if err != nil {
 		t.Fatal(err)

@@ -1,16 +1,11 @@
-// Package repo checks the repository's import rules and documentation.
+// Package repo checks the imports and documents of the repository.
 package repo
 
-import (
-	"log"
-	"os"
-	"testing"
-)
+import "testing"
 
-// TestMain runs the tests from the root of the repository.
-func TestMain(m *testing.M) {
-	if err := os.Chdir("../.."); err != nil {
-		log.Fatal(err)
-	}
-	m.Run()
+// chdirRoot changes to the root of the repository for the duration of a test. Doing this in TestMain
+// would hide the change from the go command, which would then cache results despite modified files.
+func chdirRoot(t *testing.T) {
+	t.Helper()
+	t.Chdir("../..")
 }

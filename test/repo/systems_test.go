@@ -10,6 +10,7 @@ import (
 
 // Every system in docs/internals/systems.md lists its code and a test.
 func TestSystems_HaveTests(t *testing.T) {
+	chdirRoot(t)
 	page, err := os.ReadFile("docs/internals/systems.md")
 	if err != nil {
 		t.Fatal(err)
@@ -33,6 +34,7 @@ func TestSystems_HaveTests(t *testing.T) {
 
 // Every test that the documentation mentions exists.
 func TestPages_NamedTestsExist(t *testing.T) {
+	chdirRoot(t)
 	exists, name := declaredTests(t), regexp.MustCompile(`\bTest[A-Z]\w*`)
 	named := 0
 	for _, file := range markdownFiles(t) {

@@ -9,6 +9,7 @@ import (
 
 // Every function that docs/internals/tour.md mentions exists in the stated file.
 func TestTour_NamesExist(t *testing.T) {
+	chdirRoot(t)
 	page, err := os.ReadFile("docs/internals/tour.md")
 	if err != nil {
 		t.Fatal(err)
