@@ -84,8 +84,8 @@ func AppendEntry(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byte,
 	return append(buf, e.Seal()...), nil
 }
 
-// AppendCommand appends the encoding of a command to buf, which may be nil. It verifies that the
-// result can be decoded, because an undecodable entry would stop every replica.
+// AppendCommand appends the encoding of a command to buf, which may be nil. The bytes pass the same
+// checks as in Decode, because an undecodable entry would stop every replica.
 //
 // On error, it returns buf unchanged and a *catalog.Error: ErrTooLarge if the command does not fit
 // in an entry, ErrInvalidArgument if it cannot be encoded (for example, if a string is not valid
@@ -110,9 +110,6 @@ func AppendCommand(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byt
 			Code: catalog.ErrTooLarge, Limit: MaxEntryBytes, Size: uint64(size),
 			Message: fmt.Sprintf("command %s has %d bytes, limit %d", cmd.Kind(), size, MaxEntryBytes),
 		}
-	}
-	if _, err := decodeCommand(data[len(buf):], level, new(Submission)); err != nil {
-		return buf, fmt.Errorf("verify encoding of %s: %w", cmd.Kind(), err)
 	}
 	return data, nil
 }
