@@ -190,7 +190,7 @@ func (c Config) Validate() error {
 	}
 	if i := slices.IndexFunc(c.ports(), port.exposed); i >= 0 && c.TLS == nil && !c.Insecure && c.Network == nil {
 		p := c.ports()[i]
-		fail("other machines can reach %s %s, and the node has no certificates: set %s, or %s in a trusted network", field(p.name+"Addr"), *p.addr, field("TLS"), field("Insecure"))
+		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network", field(p.name+"Addr"), *p.addr, field("TLS"), field("Insecure"))
 	}
 	for _, p := range c.ports() {
 		errs = append(errs, p.validate())
@@ -221,7 +221,7 @@ func (p port) validate() error {
 	if host, port, err := net.SplitHostPort(*p.advertised); err != nil || port == "" {
 		return configerr.Errorf("invalid %s %q: want host:port", field("Advertise"+p.name), *p.advertised)
 	} else if host == "" || net.ParseIP(host).IsUnspecified() {
-		return configerr.Errorf("others cannot connect to the wildcard address %q: set %s", *p.advertised, field("Advertise"+p.name))
+		return configerr.Errorf("cannot advertise the wildcard address %q: set %s", *p.advertised, field("Advertise"+p.name))
 	}
 	return nil
 }

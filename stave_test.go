@@ -221,7 +221,7 @@ func TestConfig_ErrorsNameFields(t *testing.T) {
 		"Config.Join: client options":         {ID: "a", RaftAddr: anyPort, Join: []string{"h"}},
 		"Config.NonVoter":                     {NonVoter: true},
 		`Config.APIAddr is "7401"`:            {APIAddr: "7401"},
-		"reach Config.HTTPAddr 10.0.0.1:80":   {HTTPAddr: "10.0.0.1:80"},
+		"Config.HTTPAddr 10.0.0.1:80 is reachable":   {HTTPAddr: "10.0.0.1:80"},
 		"set Config.AdvertiseAPI":             {APIAddr: ":0", Insecure: true},
 		"Config.AdvertiseRaft":                {RaftAddr: "0.0.0.0:0", Insecure: true},
 		"Config.Backup.Interval is 1s":        {Backup: stave.BackupConfig{Dir: "b", Interval: time.Second}},

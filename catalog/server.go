@@ -225,7 +225,7 @@ func (tx *Txn) unregisterServer(c UnregisterServer) (Result, *Error) {
 	}
 	n := tx.s.replicasOn(c.ID)
 	if n > 0 && (v.Live || !c.Abandon) {
-		err := rejectLimit(ErrInvalidArgument, 0, uint64(n), "tablet server %d still holds %d bucket replicas; %s", c.ID, n, tx.s.removalAdvice(v))
+		err := rejectLimit(ErrInvalidArgument, 0, uint64(n), "tablet server %d still hosts %d bucket replicas; %s", c.ID, n, tx.s.removalAdvice(v))
 		if !v.Live {
 			err.Reason = ReasonAbandonRequired
 		}

@@ -108,7 +108,7 @@ func (f *Front) Mounted(insecure bool) http.Handler {
 		local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 		if f.tls == nil && !insecure && local != nil && !local.IP.IsLoopback() {
 			writeError(w, http.StatusForbidden, reject(catalog.ErrAuthorization,
-				"this node has no certificates and only serves loopback addresses: set Config.TLS, or Config.Insecure in a trusted network"))
+				"this node has no certificates and only serves loopback addresses: set Config.TLS, or Config.Insecure on a trusted network"))
 			return
 		}
 		r = r.Clone(r.Context())

@@ -48,7 +48,7 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 	c.program["n1"] = ""
 	c.must(c.Start("n1"))
 	c.exit("n1")
-	if text := c.tail("n1", 3); !contains(text, "feature level 2", "this build has 1") {
+	if text := c.tail("n1", 3); !contains(text, "feature level 2", "this build supports level 1") {
 		t.Errorf("output of the older build: %s", text)
 	}
 	c.program["n1"] = next
