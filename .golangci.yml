@@ -98,7 +98,13 @@ formatters:
   enable:
     - gci
     - gofumpt
+    - golines
   settings:
+    golines:
+      max-len: 120
+      tab-len: 1
+      reformat-tags: false
+      chain-split-dots: false
     gci:
       sections: [standard, default, localmodule]
     gofumpt:

@@ -61,7 +61,8 @@ func (c BackupConfig) validate() error {
 		fail("%s is %s, must be at least 1m", field("Backup.Interval"), c.Interval)
 	}
 	if c.Retention > 0 && c.Retention < c.Interval {
-		fail("%s is %s, must be at least %s (%s)", field("Backup.Retention"), c.Retention, field("Backup.Interval"), c.Interval)
+		fail("%s is %s, must be at least %s (%s)", field("Backup.Retention"), c.Retention,
+			field("Backup.Interval"), c.Interval)
 	}
 	return errors.Join(errs...)
 }
@@ -83,7 +84,8 @@ func (s *Server) startBackups() func() []raftnode.HealthIssue {
 	labels := prometheus.Labels{"cluster_id": scheduler.Cluster, "node": s.cfg.ID}
 	s.metrics.MustRegister(
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "stave_backup_newest_timestamp_seconds", Help: "Time of the newest backup that this node knows of.", ConstLabels: labels,
+			Name: "stave_backup_newest_timestamp_seconds", Help: "Time of the newest backup that this node knows of.",
+			ConstLabels: labels,
 		}, func() float64 { return float64(scheduler.Newest().Unix()) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "stave_backup_interval_seconds", Help: "Configured time between two backups.", ConstLabels: labels,

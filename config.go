@@ -167,12 +167,14 @@ func (c Config) Validate() error {
 	fail := func(format string, args ...any) { errs = append(errs, configerr.Errorf(format, args...)) }
 	switch {
 	case len(c.Peers) > 0 && len(c.Join) > 0:
-		fail("%s and %s are both set: use %s to join a running cluster, or %s to start one", field("Join"), field("Peers"), field("Join"), field("Peers"))
+		fail("%s and %s are both set: use %s to join a running cluster, or %s to start one", field("Join"), field("Peers"),
+			field("Join"), field("Peers"))
 	case len(c.Peers)+len(c.Join) == 0:
 	case c.ID == "":
 		return configerr.Errorf("%s is not set, but %s and %s require it", field("ID"), field("Peers"), field("Join"))
 	case c.RaftAddr == "" && len(c.Peers) > 0:
-		fail("%s is %q, which is not among the IDs in %s: %s", field("ID"), c.ID, field("Peers"), strings.Join(slices.Sorted(maps.Keys(c.Peers)), ", "))
+		fail("%s is %q, which is not among the IDs in %s: %s", field("ID"), c.ID, field("Peers"),
+			strings.Join(slices.Sorted(maps.Keys(c.Peers)), ", "))
 	case c.RaftAddr == "":
 		fail("%s is not set, but %s requires it", field("RaftAddr"), field("Join"))
 	}
@@ -190,7 +192,8 @@ func (c Config) Validate() error {
 	}
 	if i := slices.IndexFunc(c.ports(), port.exposed); i >= 0 && c.TLS == nil && !c.Insecure && c.Network == nil {
 		p := c.ports()[i]
-		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network", field(p.name+"Addr"), *p.addr, field("TLS"), field("Insecure"))
+		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
+			field(p.name+"Addr"), *p.addr, field("TLS"), field("Insecure"))
 	}
 	for _, p := range c.ports() {
 		errs = append(errs, p.validate())
@@ -235,7 +238,8 @@ func (p port) exposed() bool {
 // node returns the configuration of the Raft node. c must have its defaults.
 func (c Config) node() raftnode.Config {
 	n := raftnode.Config{
-		ID: c.ID, Dir: c.Dir, RaftAddr: c.RaftAddr, AdvertiseRaft: c.AdvertiseRaft, APIAddr: c.AdvertiseAPI, HTTPAddr: c.AdvertiseHTTP,
+		ID: c.ID, Dir: c.Dir, RaftAddr: c.RaftAddr, AdvertiseRaft: c.AdvertiseRaft, APIAddr: c.AdvertiseAPI,
+		HTTPAddr:       c.AdvertiseHTTP,
 		InitialCluster: c.Peers, TLS: c.TLS, Insecure: c.Insecure,
 		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,

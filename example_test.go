@@ -127,10 +127,11 @@ func Example_shardedServer() {
 	defer router.Close()
 	write := func(day string, id int32) error {
 		var sent routing.Route
-		err := router.Do(ctx, []routing.Value{routing.String(day), routing.Int(id)}, func(_ context.Context, r routing.Route) error {
-			sent = r
-			return handle(r.Request()) // a real client sends the request to r.Addr()
-		}, client.CreatePartition())
+		err := router.Do(ctx, []routing.Value{routing.String(day), routing.Int(id)},
+			func(_ context.Context, r routing.Route) error {
+				sent = r
+				return handle(r.Request()) // a real client sends the request to r.Addr()
+			}, client.CreatePartition())
 		fmt.Printf("%s: bucket %d of %d\n", day, sent.Bucket, sent.Count)
 		return err
 	}

@@ -28,7 +28,9 @@ const (
 
 // newJoiner returns a joiner that uses the API addresses of the cluster.
 func (s *Server) newJoiner() (*joiner, error) {
-	opts := []client.Option{client.WithName("join " + s.cfg.ID), client.WithoutRegistration(), client.WithDialer(s.cfg.network().Dial)}
+	opts := []client.Option{
+		client.WithName("join " + s.cfg.ID), client.WithoutRegistration(), client.WithDialer(s.cfg.network().Dial),
+	}
 	if s.cfg.TLS != nil {
 		opts = append(opts, client.WithCertFiles(s.cfg.TLS.Files()))
 	}

@@ -28,7 +28,8 @@ func (c *Config) listen() error {
 		}
 		l, err := c.network().Listen(*p.addr)
 		if errors.Is(err, syscall.EADDRINUSE) {
-			return configerr.Errorf("port %s is in use; stop the other program, or change %s: %w", *p.addr, field(p.name+"Addr"), syscall.EADDRINUSE)
+			return configerr.Errorf("port %s is in use; stop the other program, or change %s: %w", *p.addr,
+				field(p.name+"Addr"), syscall.EADDRINUSE)
 		} else if err != nil {
 			return configerr.Errorf("listen on %s: %w", field(p.name+"Addr"), err)
 		}
@@ -68,7 +69,8 @@ func (l tcpListener) Close() error {
 		return err
 	}
 	if raw, err := f.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) }) //nolint:errcheck // only Linux supports it for listeners
+		//nolint:errcheck // only Linux supports it for listeners
+		_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) })
 	}
 	return errors.Join(err, f.Close())
 }

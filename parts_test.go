@@ -26,7 +26,9 @@ type promotions struct {
 	began time.Time
 }
 
-func (p *promotions) PromoteMember(context.Context, *pb.PromoteMemberRequest, ...grpc.CallOption) (*pb.StatusResponse, error) {
+func (p *promotions) PromoteMember(
+	context.Context, *pb.PromoteMemberRequest, ...grpc.CallOption,
+) (*pb.StatusResponse, error) {
 	p.calls = append(p.calls, time.Since(p.began))
 	if len(p.calls) == 1 {
 		return nil, errors.New("no leader")
@@ -75,7 +77,8 @@ func TestRecentLog(t *testing.T) {
 		fmt.Fprintf(&r, "line %d\n", i)
 	}
 	text := r.String()
-	if len(text) < recentBytes-100 || len(text) > 2*recentBytes || !strings.HasPrefix(text, "line ") || !strings.HasSuffix(text, "\nline 99999\n") {
+	if len(text) < recentBytes-100 || len(text) > 2*recentBytes || !strings.HasPrefix(text, "line ") ||
+		!strings.HasSuffix(text, "\nline 99999\n") {
 		t.Errorf("%d bytes, from %.20q", len(text), text)
 	}
 }

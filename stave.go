@@ -118,7 +118,8 @@ func newServer(cfg Config) (_ *Server, err error) {
 	s.cfg.Logger = slog.New(slog.NewMultiHandler(cfg.Logger.Handler(), slog.NewTextHandler(&s.recent, nil)))
 	s.waiting.Store(&server.Waiting{Reason: "it is opening its data directory"})
 	s.front = server.NewFront(func() server.Waiting { return *s.waiting.Load() }, cfg.TLS)
-	s.client, err = client.New([]string{s.localAddr()}, client.WithDialer(s.dial), client.WithName("node "+cfg.ID), client.WithLogger(cfg.Logger))
+	s.client, err = client.New([]string{s.localAddr()}, client.WithDialer(s.dial), client.WithName("node "+cfg.ID),
+		client.WithLogger(cfg.Logger))
 	if err == nil && cfg.APIListener != nil {
 		s.cfg.APIListener = rejectUntil(s.opened, cfg.APIListener, &s.tasks)
 	}
@@ -177,16 +178,21 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	}
 	switch st := s.node.Status(); {
 	case joined != "" && joined != st.ClusterID && len(st.Members) == 1:
-		return configerr.Errorf("data directory %s belongs to cluster %s, but %s leads to cluster %s: use an empty %s to join it", s.cfg.Dir, st.ClusterID, field("Join"), joined, field("Dir"))
+		return configerr.Errorf("data directory %s belongs to cluster %s, but %s leads to cluster %s: "+
+			"use an empty %s to join it", s.cfg.Dir, st.ClusterID, field("Join"), joined, field("Dir"))
 	case s.cfg.RaftAddr == "" && len(st.Members) > 1:
-		return configerr.Errorf("data directory %s belongs to a cluster of %d nodes, but the node has no raft port: set %s", s.cfg.Dir, len(st.Members), field("RaftAddr"))
+		return configerr.Errorf("data directory %s belongs to a cluster of %d nodes, but the node has no raft port: set %s",
+			s.cfg.Dir, len(st.Members), field("RaftAddr"))
 	}
 	process := prometheus.NewRegistry() // separate, because Config.Registerer usually has these already
 	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	s.api, err = server.New(server.Config{
-		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Front: s.front, Registerer: s.metrics, Gatherer: prometheus.Gatherers{s.metrics, process},
-		TracerProvider: s.cfg.TracerProvider, PProf: s.cfg.PProf, AuditLog: s.cfg.AuditLog, Conditions: s.startBackups(), RecentLog: s.recent.String,
-		HTTPHosts: s.cfg.HTTPHosts, AwaitRestore: s.cfg.AwaitRestore, MaxRequests: s.cfg.MaxRequests, RegisterServices: s.cfg.RegisterServices,
+		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Front: s.front, Registerer: s.metrics,
+		Gatherer:       prometheus.Gatherers{s.metrics, process},
+		TracerProvider: s.cfg.TracerProvider, PProf: s.cfg.PProf, AuditLog: s.cfg.AuditLog, Conditions: s.startBackups(),
+		RecentLog: s.recent.String,
+		HTTPHosts: s.cfg.HTTPHosts, AwaitRestore: s.cfg.AwaitRestore, MaxRequests: s.cfg.MaxRequests,
+		RegisterServices: s.cfg.RegisterServices,
 	})
 	if err != nil {
 		return err
@@ -215,9 +221,12 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 		cluster, addrs, _ = join.members(ctx) //nolint:errcheck // see above
 		return cluster, addrs, nil
 	}
-	s.waiting.Store(&server.Waiting{Reason: "it is waiting for a response from the cluster to join at " + strings.Join(s.cfg.Join, ", ")})
+	s.waiting.Store(&server.Waiting{
+		Reason: "it is waiting for a response from the cluster to join at " + strings.Join(s.cfg.Join, ", "),
+	})
 	if cluster, addrs, err = join.members(s.ctx); err != nil {
-		return "", nil, configerr.Errorf("data directory %s is new, and the cluster of %s does not respond: %w", s.cfg.Dir, field("Join"), err)
+		return "", nil, configerr.Errorf("data directory %s is new, and the cluster of %s does not respond: %w",
+			s.cfg.Dir, field("Join"), err)
 	}
 	return cluster, addrs, nil
 }

@@ -165,17 +165,21 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		backups := t.TempDir()
 		config := func(id string, join ...string) stave.Config {
 			return stave.Config{
-				ID: id, Dir: t.TempDir(), Join: join, RaftAddr: id + ":1", APIAddr: id + ":2", TLS: node(id), Network: network.Host(id), Backup: stave.BackupConfig{Dir: backups},
+				ID: id, Dir: t.TempDir(), Join: join, RaftAddr: id + ":1", APIAddr: id + ":2", TLS: node(id),
+				Network: network.Host(id), Backup: stave.BackupConfig{Dir: backups},
 			}
 		}
 		a := start(t, config("a"))
 		bConfig := config("b", a.APIAddr())
 		b := start(t, bConfig)
 		ready(t, b)
-		must(b.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}}))(t)
+		must(b.Client().Do(t.Context(), catalog.Grant{
+			Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
+		}))(t)
 		must(b.Client().Put(t.Context(), "k", nil))(t)
 		time.Sleep(15 * time.Second)
-		must(pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}))(t) // only the leader executes it
+		// only the leader executes it
+		must(pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}))(t)
 		if time.Sleep(time.Second); !b.Node().Leads() {
 			t.Errorf("b did not become a voter and the leader: %+v", b.Node().Status())
 		}
@@ -212,21 +216,21 @@ func TestStart_JoinWithTLS(t *testing.T) {
 func TestConfig_ErrorsNameFields(t *testing.T) {
 	peers := map[string]string{"a": "127.0.0.1:1", "b": "127.0.0.1:2"}
 	for want, cfg := range map[string]stave.Config{
-		"Config.ID is not set":                {Peers: peers},
-		`Config.ID "a b" is invalid`:          {ID: "a b"},
-		"not among the IDs in Config.Peers":   {ID: "c", Peers: peers},
-		"Config.Peers: address of b":          {ID: "a", Peers: map[string]string{"a": "127.0.0.1:1", "b": "nowhere"}},
-		"Config.Join and Config.Peers":        {ID: "a", Peers: peers, Join: []string{"h:1"}},
-		"Config.RaftAddr is not set":          {ID: "a", Join: []string{"h:1"}},
-		"Config.Join: client options":         {ID: "a", RaftAddr: anyPort, Join: []string{"h"}},
-		"Config.NonVoter":                     {NonVoter: true},
-		`Config.APIAddr is "7401"`:            {APIAddr: "7401"},
-		"Config.HTTPAddr 10.0.0.1:80 is reachable":   {HTTPAddr: "10.0.0.1:80"},
-		"set Config.AdvertiseAPI":             {APIAddr: ":0", Insecure: true},
-		"Config.AdvertiseRaft":                {RaftAddr: "0.0.0.0:0", Insecure: true},
-		"Config.Backup.Interval is 1s":        {Backup: stave.BackupConfig{Dir: "b", Interval: time.Second}},
-		"Config.HeartbeatTimeout 1ns":         {HeartbeatTimeout: 1},
-		"set Config.Peers to start a cluster": {RequireExisting: true},
+		"Config.ID is not set":                     {Peers: peers},
+		`Config.ID "a b" is invalid`:               {ID: "a b"},
+		"not among the IDs in Config.Peers":        {ID: "c", Peers: peers},
+		"Config.Peers: address of b":               {ID: "a", Peers: map[string]string{"a": "127.0.0.1:1", "b": "nowhere"}},
+		"Config.Join and Config.Peers":             {ID: "a", Peers: peers, Join: []string{"h:1"}},
+		"Config.RaftAddr is not set":               {ID: "a", Join: []string{"h:1"}},
+		"Config.Join: client options":              {ID: "a", RaftAddr: anyPort, Join: []string{"h"}},
+		"Config.NonVoter":                          {NonVoter: true},
+		`Config.APIAddr is "7401"`:                 {APIAddr: "7401"},
+		"Config.HTTPAddr 10.0.0.1:80 is reachable": {HTTPAddr: "10.0.0.1:80"},
+		"set Config.AdvertiseAPI":                  {APIAddr: ":0", Insecure: true},
+		"Config.AdvertiseRaft":                     {RaftAddr: "0.0.0.0:0", Insecure: true},
+		"Config.Backup.Interval is 1s":             {Backup: stave.BackupConfig{Dir: "b", Interval: time.Second}},
+		"Config.HeartbeatTimeout 1ns":              {HeartbeatTimeout: 1},
+		"set Config.Peers to start a cluster":      {RequireExisting: true},
 	} {
 		cfg.Dir = t.TempDir()
 		_, err := stave.Start(t.Context(), cfg)
@@ -262,15 +266,18 @@ func TestServer_HandlerBelowPrefix(t *testing.T) {
 	for _, prefix := range []string{"/x/stave", "/x/stave/"} {
 		h := http.StripPrefix(prefix, s.Handler())
 		for path, want := range map[string]string{
-			"": `src="console/main.js"`, "console/api.js": "fetch", "readyz": "ok", "metrics": "stave_raft_", "v1/kv/a%2F%2Fb?text=true": `"v"`,
+			"": `src="console/main.js"`, "console/api.js": "fetch", "readyz": "ok", "metrics": "stave_raft_",
+			"v1/kv/a%2F%2Fb?text=true": `"v"`,
 		} {
-			if code, text := serve(h, httptest.NewRequest("GET", "http://localhost/x/stave/"+path, nil)); code != http.StatusOK || !strings.Contains(text, want) {
+			if code, text := serve(h, httptest.NewRequest("GET", "http://localhost/x/stave/"+path,
+				nil)); code != http.StatusOK || !strings.Contains(text, want) {
 				t.Errorf("%s below %s: %d %.100s", path, prefix, code, text)
 			}
 		}
 	}
 	public := context.WithValue(t.Context(), http.LocalAddrContextKey, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1)})
-	if code, text := serve(s.Handler(), httptest.NewRequestWithContext(public, "GET", "http://10.0.0.1/v1/kv", nil)); code != http.StatusForbidden {
+	if code, text := serve(s.Handler(),
+		httptest.NewRequestWithContext(public, "GET", "http://10.0.0.1/v1/kv", nil)); code != http.StatusForbidden {
 		t.Errorf("a public address without TLS: %d %s", code, text)
 	}
 }
@@ -280,9 +287,13 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 	node, user := newCA(t)
 	foreignNode, foreignUser := newCA(t)
 	s := start(t, stave.Config{TLS: node("n1")})
-	must(s.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}}))(t)
+	must(s.Client().Do(t.Context(), catalog.Grant{
+		Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
+	}))(t)
 	token, hash := api.NewToken("ann")
-	must(pb.NewAccessClient(s.Client()).AddToken(t.Context(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 3_600_000}))(t)
+	must(pb.NewAccessClient(s.Client()).AddToken(t.Context(), &pb.AddTokenRequest{
+		Principal: "ann", Hash: hash, TtlMs: 3_600_000,
+	}))(t)
 
 	host := httptest.NewUnstartedServer(s.Handler())
 	hostCert := foreignNode("n1")
@@ -298,7 +309,8 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 		token string
 		want  int
 	}{
-		"operator": {cert: ann, want: 200}, "no permission": {cert: bob, want: 403}, "token": {token: token, want: 200}, "nothing": {want: 401},
+		"operator": {cert: ann, want: 200}, "no permission": {cert: bob, want: 403}, "token": {token: token, want: 200},
+		"nothing":        {want: 401},
 		"foreign client": {cert: foreignUser("ann"), want: 401}, "foreign node": {cert: hostCert, want: 401},
 	} {
 		conf := &tls.Config{}
@@ -354,7 +366,8 @@ func TestConfig_RegisterServices(t *testing.T) {
 	if _, err := stream.Recv(); status.Code(err) != codes.Aborted || status.Convert(err).Message() != "ann100000" {
 		t.Errorf("stream: %v", err)
 	}
-	if _, err := dial(&tls.Config{RootCAs: conf.RootCAs}).UnaryCall(t.Context(), &testpb.SimpleRequest{}); status.Code(err) != codes.Unauthenticated {
+	if _, err := dial(&tls.Config{RootCAs: conf.RootCAs}).UnaryCall(t.Context(),
+		&testpb.SimpleRequest{}); status.Code(err) != codes.Unauthenticated {
 		t.Errorf("without a certificate: %v", err)
 	}
 }
@@ -384,7 +397,8 @@ func TestServer_CloseLetsHostedCallsUseTheClient(t *testing.T) {
 			cfg.RegisterServices = func(r grpc.ServiceRegistrar) { testpb.RegisterTestServiceServer(r, slowService{server: &s}) }
 		})
 		s = cl.Server("n1")
-		conn := must(grpc.NewClient("passthrough:///"+s.APIAddr(), grpc.WithContextDialer(cl.Dial), grpc.WithTransportCredentials(insecure.NewCredentials())))(t)
+		conn := must(grpc.NewClient("passthrough:///"+s.APIAddr(), grpc.WithContextDialer(cl.Dial),
+			grpc.WithTransportCredentials(insecure.NewCredentials())))(t)
 		defer conn.Close()
 		time.AfterFunc(time.Second, func() { _ = s.Close() })
 		must(testpb.NewTestServiceClient(conn).EmptyCall(t.Context(), &testpb.Empty{}))(t)
@@ -393,7 +407,9 @@ func TestServer_CloseLetsHostedCallsUseTheClient(t *testing.T) {
 
 func TestImport_LinksOnlyWhatANodeNeeds(t *testing.T) {
 	deps := string(must(exec.Command("go", "list", "-deps", ".").Output())(t))
-	for _, pkg := range []string{"net/http/pprof", "github.com/minio/", "github.com/spf13/", "github.com/BurntSushi/", "github.com/KimMachineGun/"} {
+	for _, pkg := range []string{
+		"net/http/pprof", "github.com/minio/", "github.com/spf13/", "github.com/BurntSushi/", "github.com/KimMachineGun/",
+	} {
 		if strings.Contains(deps, "\n"+pkg) {
 			t.Errorf("package stave depends on %s", pkg)
 		}

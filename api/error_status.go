@@ -187,7 +187,10 @@ func ErrorFromProto(e *pb.Error) error {
 	case code == catalog.ErrRestored && d.GetIncarnation() != nil:
 		return &RestoredError{Incarnation: IncarnationFromProto(d.GetIncarnation()), Message: e.GetMessage()}
 	default:
-		return &catalog.Error{Code: code, Message: e.GetMessage(), Limit: d.GetLimit(), Size: d.GetSize(), Current: d.GetCurrent(), Reason: catalog.Reason(d.GetReason()), Row: d.GetRow()}
+		return &catalog.Error{
+			Code: code, Message: e.GetMessage(), Limit: d.GetLimit(), Size: d.GetSize(), Current: d.GetCurrent(),
+			Reason: catalog.Reason(d.GetReason()), Row: d.GetRow(),
+		}
 	}
 }
 
@@ -203,7 +206,8 @@ func codeByName(name string) catalog.Code {
 
 func layoutToProto(l Layout) *pb.Layout {
 	p := &pb.Layout{
-		Incarnation: IncarnationToProto(l.Incarnation), Revision: uint64(l.Revision), TableId: uint64(l.TableID), Table: l.Table,
+		Incarnation: IncarnationToProto(l.Incarnation), Revision: uint64(l.Revision),
+		TableId: uint64(l.TableID), Table: l.Table,
 		Partition: l.Partition, BucketCount: l.Buckets, LayoutEpoch: uint64(l.Epoch),
 	}
 	if l.PartitionID.Set {
@@ -215,8 +219,10 @@ func layoutToProto(l Layout) *pb.Layout {
 // layoutFromProto returns the zero Layout if p is nil.
 func layoutFromProto(p *pb.Layout) Layout {
 	l := Layout{
-		Incarnation: IncarnationFromProto(p.GetIncarnation()), Revision: catalog.Revision(p.GetRevision()), TableID: catalog.TableID(p.GetTableId()),
-		Table: p.GetTable(), Partition: p.GetPartition(), Buckets: p.GetBucketCount(), Epoch: catalog.Epoch(p.GetLayoutEpoch()),
+		Incarnation: IncarnationFromProto(p.GetIncarnation()), Revision: catalog.Revision(p.GetRevision()),
+		TableID: catalog.TableID(p.GetTableId()),
+		Table:   p.GetTable(), Partition: p.GetPartition(), Buckets: p.GetBucketCount(),
+		Epoch: catalog.Epoch(p.GetLayoutEpoch()),
 	}
 	if p != nil && p.PartitionId != nil {
 		l.PartitionID = catalog.Some(catalog.PartitionID(p.GetPartitionId()))

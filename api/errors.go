@@ -76,7 +76,8 @@ type CompactedError struct {
 
 // Error returns "COMPACTED: " followed by a description.
 func (e *CompactedError) Error() string {
-	return formatError(catalog.ErrCompacted, e.Message, fmt.Sprintf("the history has been compacted up to revision %d", e.Oldest))
+	return formatError(catalog.ErrCompacted, e.Message,
+		fmt.Sprintf("the history has been compacted up to revision %d", e.Oldest))
 }
 
 // Unwrap returns catalog.ErrCompacted.

@@ -142,7 +142,9 @@ func TestErrors_Typed(t *testing.T) {
 		{"stale", &StaleMetadataError{Layout: layout, Message: "m"}, catalog.ErrStaleMetadata},
 		{"compacted", &CompactedError{Oldest: 0, Message: "m"}, catalog.ErrCompacted},
 		{"restored", &RestoredError{Incarnation: catalog.Incarnation{Number: 5}}, catalog.ErrRestored},
-		{"conflict", &catalog.Error{Code: catalog.ErrVersionConflict, Message: "m", Current: 1 << 63}, catalog.ErrVersionConflict},
+		{"conflict", &catalog.Error{
+			Code: catalog.ErrVersionConflict, Message: "m", Current: 1 << 63,
+		}, catalog.ErrVersionConflict},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -166,11 +168,15 @@ func TestErrors_Typed(t *testing.T) {
 func TestErrors_StaleRoute(t *testing.T) {
 	for _, id := range []catalog.PartitionID{7, routing.NoPartition} {
 		rejected := &routing.StaleError{
-			Incarnation: catalog.Incarnation{Number: 4, Random: 5}, Revision: 12, Bucket: routing.TableBucket{Table: 3, Partition: id, Bucket: 1},
+			Incarnation: catalog.Incarnation{Number: 4, Random: 5}, Revision: 12, Bucket: routing.TableBucket{
+				Table: 3, Partition: id, Bucket: 1,
+			},
 			Table: "d.t", Partition: "p", Sent: 4, Count: 2, Epoch: 6,
 		}
 		want := &StaleMetadataError{
-			Layout:  Layout{Incarnation: rejected.Incarnation, Revision: 12, TableID: 3, Table: "d.t", Partition: "p", Buckets: 2, Epoch: 6},
+			Layout: Layout{
+				Incarnation: rejected.Incarnation, Revision: 12, TableID: 3, Table: "d.t", Partition: "p", Buckets: 2, Epoch: 6,
+			},
 			Message: rejected.Bucket.String() + " was routed with 4 buckets, but the count is 2 (layout epoch 6)",
 		}
 		if id != routing.NoPartition {
@@ -185,10 +191,13 @@ func TestErrors_StaleRoute(t *testing.T) {
 // Errors from other sources are not mistaken for Stave errors.
 func TestErrors_Foreign(t *testing.T) {
 	unavailable := ErrorFromStatus(status.New(codes.Unavailable, "connection refused"))
-	if errors.Is(unavailable, catalog.ErrUnavailable) || !errors.Is(unavailable, catalog.ErrNetwork) || RetryOf(unavailable) != RetryElsewhere {
+	if errors.Is(unavailable, catalog.ErrUnavailable) || !errors.Is(unavailable, catalog.ErrNetwork) ||
+		RetryOf(unavailable) != RetryElsewhere {
 		t.Errorf("transport: %v, retry %v", unavailable, RetryOf(unavailable))
 	}
-	foreign, err := status.New(codes.NotFound, "x").WithDetails(&errdetails.ErrorInfo{Domain: "other", Reason: "TABLE_NOT_EXIST"})
+	foreign, err := status.New(codes.NotFound, "x").WithDetails(&errdetails.ErrorInfo{
+		Domain: "other", Reason: "TABLE_NOT_EXIST",
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -206,7 +215,9 @@ func TestErrors_Foreign(t *testing.T) {
 	if StatusFromError(nil).Code() != codes.OK || ErrorFromStatus(nil) != nil {
 		t.Error("nil is not OK")
 	}
-	newer, err := status.New(codes.Aborted, "x").WithDetails(&errdetails.ErrorInfo{Domain: "stave", Reason: "NEWER", Metadata: map[string]string{"code": "1999"}})
+	newer, err := status.New(codes.Aborted, "x").WithDetails(&errdetails.ErrorInfo{
+		Domain: "stave", Reason: "NEWER", Metadata: map[string]string{"code": "1999"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -42,7 +42,8 @@ func ParseToken(text string) (principal string, hash []byte, err error) {
 	e := base64.RawURLEncoding.Strict()
 	decodedName, err1 := e.DecodeString(name)
 	decodedSecret, err2 := e.DecodeString(secret)
-	if err1 != nil || err2 != nil || len(decodedName) == 0 || !utf8.Valid(decodedName) || len(decodedSecret) != secretBytes || encodeToken(string(decodedName), decodedSecret) != text {
+	if err1 != nil || err2 != nil || len(decodedName) == 0 || !utf8.Valid(decodedName) ||
+		len(decodedSecret) != secretBytes || encodeToken(string(decodedName), decodedSecret) != text {
 		return "", nil, ErrToken
 	}
 	sum := sha256.Sum256(decodedSecret)

@@ -22,7 +22,9 @@ func TestToken(t *testing.T) {
 // input in an error.
 func FuzzParseToken(f *testing.F) {
 	text, _ := NewToken("alice")
-	for _, s := range []string{text, text[:len(text)-1], text + "=", text + "\n", "." + text, "", ".", "YQ.", strings.Repeat("a", 2000)} {
+	for _, s := range []string{
+		text, text[:len(text)-1], text + "=", text + "\n", "." + text, "", ".", "YQ.", strings.Repeat("a", 2000),
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

@@ -143,7 +143,8 @@ func TestUnregisterServer_Abandon(t *testing.T) {
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("late"), Assignment: [][]ServerID{{0, 1}}})
 	only, both, late := partitionRef(h, "only", 0), partitionRef(h, "both", 0), partitionRef(h, "late", 0)
 	h.inSync(late, 0)
-	h.mustReject(ErrInvalidArgument, UnregisterServer{ID: 0, Abandon: true}, "tag it permanent-offline and rebalance first")
+	h.mustReject(ErrInvalidArgument, UnregisterServer{ID: 0, Abandon: true},
+		"tag it permanent-offline and rebalance first")
 	h.lose(0)
 	h.mustReject(ErrInvalidArgument, UnregisterServer{ID: 0}, "3 bucket replicas", "the data of 2 of them", "abandon")
 	if res := h.must(UnregisterServer{ID: 0, Abandon: true}); res.Count != 2 {

@@ -111,7 +111,9 @@ func (p *Principal) Allows(role Role, database string) bool {
 
 // Includes reports whether p has all permissions of o.
 func (p *Principal) Includes(o *Principal) bool {
-	return p == o || o == nil || !slices.ContainsFunc(o.Permissions, func(r Permission) bool { return !p.Allows(r.Role, r.Database) })
+	return p == o || o == nil || !slices.ContainsFunc(o.Permissions, func(r Permission) bool {
+		return !p.Allows(r.Role, r.Database)
+	})
 }
 
 // AuthorizationEnabled reports whether callers need permissions. Once enabled, authorization can
@@ -153,9 +155,12 @@ func (tx *Txn) grant(c Grant) (Result, *Error) {
 	old, ok := tx.s.principals.get(c.Principal)
 	switch {
 	case !tx.s.AuthorizationEnabled() && c.Permission.Role != Operator:
-		return Result{}, reject(ErrInvalidArgument, "the first grant enables authorization, so it must be for the operator role; make %s an operator first", tx.actorOr("yourself")).because(ReasonOperatorRequired)
+		return Result{}, reject(ErrInvalidArgument,
+			"the first grant enables authorization, so it must be for the operator role; make %s an operator first",
+			tx.actorOr("yourself")).because(ReasonOperatorRequired)
 	case !ok && tx.s.principals.len() >= maxPrincipals:
-		return Result{}, rejectLimit(ErrTooLarge, maxPrincipals, maxPrincipals+1, "too many principals, limit %d", maxPrincipals)
+		return Result{}, rejectLimit(ErrTooLarge, maxPrincipals, maxPrincipals+1,
+			"too many principals, limit %d", maxPrincipals)
 	case !ok:
 		old = &Principal{}
 	}
@@ -164,7 +169,8 @@ func (tx *Txn) grant(c Grant) (Result, *Error) {
 		return Result{}, nil
 	}
 	if n := len(old.Permissions); n >= maxPermissions {
-		return Result{}, rejectLimit(ErrTooLarge, maxPermissions, uint64(n)+1, "principal %s already has the maximum of %d permissions; grant a role on all databases ('%s') instead",
+		return Result{}, rejectLimit(ErrTooLarge, maxPermissions, uint64(n)+1,
+			"principal %s already has the maximum of %d permissions; grant a role on all databases ('%s') instead",
 			c.Principal, n, AllDatabases)
 	}
 	p := *old
@@ -192,7 +198,8 @@ func checkPermission(principal string, r Permission) *Error {
 	case r.Database == AllDatabases:
 		return nil
 	case r.Role.ClusterWide():
-		return reject(ErrInvalidArgument, "role %s is cluster-wide: database is %q, want '%s'", r.Role, r.Database, AllDatabases)
+		return reject(ErrInvalidArgument,
+			"role %s is cluster-wide: database is %q, want '%s'", r.Role, r.Database, AllDatabases)
 	}
 	return checkDatabaseName(r.Database)
 }
@@ -225,12 +232,16 @@ func (tx *Txn) revoke(c Revoke) (Result, *Error) {
 	p.Revision = tx.rev
 	switch {
 	case c.Token != "":
-		p.Tokens = withoutTokens(old.Tokens, func(t Token) bool { return t.ID() == c.Token || t.ExpireTime <= tx.s.cluster.Wall })
+		p.Tokens = withoutTokens(old.Tokens, func(t Token) bool {
+			return t.ID() == c.Token || t.ExpireTime <= tx.s.cluster.Wall
+		})
 	case c.Permission.Set:
 		if err := checkPermission(c.Principal, c.Permission.V); err != nil {
 			return Result{}, err
 		}
-		p.Permissions = slices.DeleteFunc(slices.Clone(old.Permissions), func(r Permission) bool { return r == c.Permission.V })
+		p.Permissions = slices.DeleteFunc(slices.Clone(old.Permissions), func(r Permission) bool {
+			return r == c.Permission.V
+		})
 	default:
 		p.Permissions = nil
 	}
@@ -238,7 +249,9 @@ func (tx *Txn) revoke(c Revoke) (Result, *Error) {
 		return Result{}, nil
 	}
 	if old.operates() && !p.operates() && tx.s.operators() == 1 {
-		return Result{}, reject(ErrInvalidArgument, "%s is the last operator; grant the operator role to another principal first", c.Principal).because(ReasonOperatorRequired)
+		return Result{}, reject(ErrInvalidArgument,
+			"%s is the last operator; grant the operator role to another principal first",
+			c.Principal).because(ReasonOperatorRequired)
 	}
 	if len(p.Permissions) == 0 {
 		tx.deletePrincipal(old)
@@ -285,7 +298,9 @@ func (tx *Txn) addToken(c AddToken) (Result, *Error) {
 	case c.TTL < 1 || c.TTL > MaxTokenTTL:
 		return Result{}, reject(ErrInvalidArgument, "token TTL %d ms is out of range 1..%d ms", c.TTL, MaxTokenTTL)
 	case !ok:
-		return Result{}, reject(ErrInvalidArgument, "principal %s has no permissions; grant it a role before creating a token", c.Principal).because(ReasonPermissionRequired)
+		return Result{}, reject(ErrInvalidArgument,
+			"principal %s has no permissions; grant it a role before creating a token",
+			c.Principal).because(ReasonPermissionRequired)
 	}
 	now := tx.s.cluster.Wall
 	p := *old
@@ -296,7 +311,8 @@ func (tx *Txn) addToken(c AddToken) (Result, *Error) {
 		return Result{}, nil
 	}
 	if n := len(p.Tokens); n >= maxTokens {
-		return Result{}, rejectLimit(ErrTooLarge, maxTokens, uint64(n)+1, "%s already has the maximum of %d tokens: revoke an old token first",
+		return Result{}, rejectLimit(ErrTooLarge, maxTokens, uint64(n)+1,
+			"%s already has the maximum of %d tokens: revoke an old token first",
 			c.Principal, n).because(ReasonTokenLimit)
 	}
 	p.Tokens = slices.Insert(p.Tokens, at, Token{Hash: c.Hash, CreateTime: now, ExpireTime: now + c.TTL})

@@ -27,7 +27,8 @@ func TestAccess_FirstAndLastOperator(t *testing.T) {
 	h.unchanged(Grant{"ann", right(Operator, AllDatabases)})
 	h.must(Grant{"ann", right(Reader, "shop")})
 	h.mustReject(ErrInvalidArgument, Revoke{Principal: "ann"}, "last operator")
-	h.mustReject(ErrInvalidArgument, Revoke{Principal: "ann", Permission: Some(right(Operator, AllDatabases))}, "last operator")
+	h.mustReject(ErrInvalidArgument, Revoke{Principal: "ann", Permission: Some(right(Operator, AllDatabases))},
+		"last operator")
 	h.must(Grant{"bob", right(Operator, AllDatabases)})
 	h.must(Revoke{Principal: "ann", Permission: Some(right(Operator, AllDatabases))})
 	h.mustReject(ErrInvalidArgument, Revoke{Principal: "bob"}, "last operator")
@@ -134,7 +135,9 @@ func TestPrincipal_Allows(t *testing.T) {
 	if (*Principal)(nil).Allows(Reader, "a") {
 		t.Error("a nil principal is allowed to read")
 	}
-	wide, narrow := &Principal{Permissions: []Permission{right(Writer, AllDatabases)}}, &Principal{Permissions: []Permission{right(Reader, "a"), right(Writer, "b")}}
+	wide, narrow := &Principal{Permissions: []Permission{right(Writer, AllDatabases)}}, &Principal{
+		Permissions: []Permission{right(Reader, "a"), right(Writer, "b")},
+	}
 	if !wide.Includes(narrow) || narrow.Includes(wide) || !narrow.Includes(nil) {
 		t.Error("Includes is wrong")
 	}

@@ -90,19 +90,25 @@ func replayLog() []Command {
 		plainTable("shop.plain", 3, replication(2)),
 	}
 	for i := range ServerID(4) {
-		log = append(log, RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, Rack: "r" + itoa(int64(i%2)), TTL: 10_000})
+		log = append(log, RegisterServer{
+			ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, Rack: "r" + itoa(int64(i%2)), TTL: 10_000,
+		})
 	}
 	for i := range 20 {
 		log = append(log,
 			CreatePartitions{Table: "shop.orders", Specs: dt("p"+itoa(int64(i)), "q"+itoa(int64(i)))},
 			RescaleTable{Table: "shop.orders", Buckets: int32(i%5 + 1)}, AssignPending{MaxReplicas: 3},
-			DropPartitions{Table: "shop.orders", Specs: dt("p" + itoa(int64(i/2))), IfExists: true}, PutKV{Key: itoa(int64(i % 3)), Value: []byte{byte(i)}},
+			DropPartitions{Table: "shop.orders", Specs: dt("p" + itoa(int64(i/2))), IfExists: true}, PutKV{
+				Key: itoa(int64(i % 3)), Value: []byte{byte(i)},
+			},
 			AllocateIDs{Counter: "n", Count: 3},
 		)
 	}
 	return append(log,
 		ImportBatch{Import: importID, Databases: []Database{{Name: "imp"}}, Tables: []ImportTable{exported(50, "imp.t", 4)}},
-		ImportBatch{Import: importID, Skip: 2, Partitions: []ImportPartition{legacyRow(50, 500, "l")}}, DropTable{Table: "shop.plain"},
+		ImportBatch{Import: importID, Skip: 2, Partitions: []ImportPartition{legacyRow(50, 500, "l")}}, DropTable{
+			Table: "shop.plain",
+		},
 	)
 }
 

@@ -150,7 +150,8 @@ func (p *placer) build(into *Placement, id uint64, t *Table, buckets int32) *Pla
 // limit.
 func (p *placer) count(n uint64) *Error {
 	if n += p.replicas; n > uint64(p.limits.Replicas) {
-		return rejectLimit(ErrTooLarge, uint64(p.limits.Replicas), n, "command creates %d bucket replicas, limit %d", n, p.limits.Replicas)
+		return rejectLimit(ErrTooLarge, uint64(p.limits.Replicas), n,
+			"command creates %d bucket replicas, limit %d", n, p.limits.Replicas)
 	}
 	p.replicas = n
 	return nil
@@ -159,7 +160,8 @@ func (p *placer) count(n uint64) *Error {
 // reserveSupplied is like reserve for an assignment that the command specifies.
 func (p *placer) reserveSupplied(t *Table, replicas [][]ServerID) (int64, *Error) {
 	if len(replicas) != int(t.Buckets) {
-		return 0, reject(ErrStaleMetadata, "the assignment has %d buckets, table %s has %d at layout epoch %d", len(replicas), t.Path, t.Buckets, t.Epoch)
+		return 0, reject(ErrStaleMetadata,
+			"the assignment has %d buckets, table %s has %d at layout epoch %d", len(replicas), t.Path, t.Buckets, t.Epoch)
 	}
 	total := 0
 	for i, list := range replicas {
@@ -174,7 +176,8 @@ func (p *placer) reserveSupplied(t *Table, replicas [][]ServerID) (int64, *Error
 			case !ok:
 				return 0, reject(ErrServerNotExist, "tablet server %d, assigned to bucket %d, is not registered", id, i)
 			case v.Tag == PermanentOffline:
-				return 0, reject(ErrIneligibleReplica, "tablet server %d of bucket %d is tagged permanent-offline; choose another server", id, i)
+				return 0, reject(ErrIneligibleReplica,
+					"tablet server %d of bucket %d is tagged permanent-offline; choose another server", id, i)
 			case slices.Contains(list[:j], id):
 				return 0, reject(ErrInvalidArgument, "tablet server %d is listed twice for bucket %d", id, i)
 			case v.assignable():
@@ -184,7 +187,8 @@ func (p *placer) reserveSupplied(t *Table, replicas [][]ServerID) (int64, *Error
 		if need := minISR(len(list)); live < need {
 			return 0, rejectLimit(ErrInvalidReplicationFactor, uint64(live), uint64(need),
 				"bucket %d requires a minimum ISR of %d tablet servers, but there are %d live of %d in %s; "+
-					"start or replace those that are expired, draining or tagged temporary-offline", i, need, live, len(list), idList(list))
+					"start or replace those that are expired, draining or tagged temporary-offline", i, need, live,
+				len(list), idList(list))
 		}
 	}
 	return placementSize(len(replicas), uint64(total)), p.count(uint64(total))

@@ -44,7 +44,8 @@ func (p *serverPool) shortage(replication int32, registered int) *Error {
 	if int(replication) > available {
 		return rejectLimit(ErrInvalidReplicationFactor, uint64(available), uint64(replication),
 			"Replication factor: %d larger than available tablet servers: %d (%d registered, %d tagged permanent-offline); "+
-				"register %d more, or use a lower replication factor", replication, available, registered, registered-available, int(replication)-available)
+				"register %d more, or use a lower replication factor", replication, available, registered, registered-available,
+			int(replication)-available)
 	}
 	offline := make([]ServerID, len(p.offline))
 	for i, c := range p.offline {

@@ -25,17 +25,21 @@ func (h *history) wantOffline(p *Placement, isr []ServerID, offline ...ServerID)
 		h.t.Fatal("the buckets have no replicas")
 	}
 	for b, s := range p.Buckets {
-		if !slices.Equal(slices.Sorted(slices.Values(s.ISR)), isr) || !slices.Equal(p.Replicas[b], slices.Concat(s.ISR, offline)) ||
+		if !slices.Equal(slices.Sorted(slices.Values(s.ISR)), isr) ||
+			!slices.Equal(p.Replicas[b], slices.Concat(s.ISR, offline)) ||
 			s.Leader != s.ISR[0] || len(s.Standby) > 0 && !slices.Contains(isr, s.Standby[0]) {
-			h.t.Errorf("bucket %d has replicas %v and state %+v, want ISR %v and offline replicas %v", b, p.Replicas[b], s, isr, offline)
+			h.t.Errorf("bucket %d has replicas %v and state %+v, want ISR %v and offline replicas %v", b,
+				p.Replicas[b], s, isr, offline)
 		}
 	}
 }
 
 func TestOfflineReplicas_EveryCreation(t *testing.T) {
 	for name, takeOffline := range map[string]func(*history){
-		"expired":           func(h *history) { h.expire(1) },
-		"draining":          func(h *history) { h.must(ElectLeaders{Reason: ElectControlledShutdown, Server: Some[ServerID](1)}) },
+		"expired": func(h *history) { h.expire(1) },
+		"draining": func(h *history) {
+			h.must(ElectLeaders{Reason: ElectControlledShutdown, Server: Some[ServerID](1)})
+		},
 		"temporary-offline": func(h *history) { h.must(TagServer{IDs: ids(1), Tag: TemporaryOffline}) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -48,7 +52,9 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 			h.create("d.t", "pending")
 			imported := exported(7, "d.imported", 4)
 			imported.Table.Properties, imported.Table.Replication = []Property{replication(3)}, 3
-			h.must(ImportBatch{Import: ImportID{Revision: 1}, Tables: []ImportTable{imported}, Partitions: []ImportPartition{legacyRow(7, 9, "a")}, Last: true})
+			h.must(ImportBatch{Import: ImportID{Revision: 1}, Tables: []ImportTable{imported}, Partitions: []ImportPartition{
+				legacyRow(7, 9, "a"),
+			}, Last: true})
 			h.servers(0, 1, 2)
 			takeOffline(h)
 
@@ -78,11 +84,13 @@ func TestOfflineReplicas_Rejected(t *testing.T) {
 	create := CreatePartitions{Table: "d.t", Specs: dt("a")}
 	h := placed(t, 3, "3", 2)
 	h.expire(1, 2)
-	h.mustReject(ErrInvalidReplicationFactor, create, "replication factor 3", "minimum ISR of 2", "1 live of 3 registered", "start 1 more", "[1 2]")
+	h.mustReject(ErrInvalidReplicationFactor, create, "replication factor 3", "minimum ISR of 2",
+		"1 live of 3 registered", "start 1 more", "[1 2]")
 
 	h = placed(t, 3, "3", 2)
 	h.must(TagServer{IDs: ids(1), Tag: PermanentOffline})
-	h.mustReject(ErrInvalidReplicationFactor, create, "3 larger than available tablet servers: 2", "1 tagged permanent-offline", "register 1 more")
+	h.mustReject(ErrInvalidReplicationFactor, create,
+		"3 larger than available tablet servers: 2", "1 tagged permanent-offline", "register 1 more")
 
 	h = placed(t, 2, "2", 2)
 	h.expire(1)

@@ -37,7 +37,9 @@ func assignAll(servers []candidate, buckets, replication int32, start, shift int
 // Ten buckets are spread over five servers without racks.
 func TestAssignment_WithoutRacks(t *testing.T) {
 	got, err := assignAll(candidates(0, 1, 2, 3, 4), 10, 3, 0, 0)
-	want := [][]ServerID{{0, 1, 2}, {1, 2, 3}, {2, 3, 4}, {3, 4, 0}, {4, 0, 1}, {0, 2, 3}, {1, 3, 4}, {2, 4, 0}, {3, 0, 1}, {4, 1, 2}}
+	want := [][]ServerID{
+		{0, 1, 2}, {1, 2, 3}, {2, 3, 4}, {3, 4, 0}, {4, 0, 1}, {0, 2, 3}, {1, 3, 4}, {2, 4, 0}, {3, 0, 1}, {4, 1, 2},
+	}
 	if d := cmp.Diff(want, got); d != "" || err != nil {
 		t.Errorf("%v\n%s", err, d)
 	}
@@ -113,7 +115,9 @@ func TestAssignPending(t *testing.T) {
 	h.must(plainTable("shop.five", 3, replication(5)))
 	h.create("shop.orders", "a", "b", "c")
 	h.unchanged(AssignPending{})
-	h.must(ImportBatch{Import: importID, Tables: []ImportTable{exported(50, "shop.imp", 4)}, Partitions: []ImportPartition{legacyRow(50, 500, "l")}})
+	h.must(ImportBatch{Import: importID, Tables: []ImportTable{exported(50, "shop.imp", 4)}, Partitions: []ImportPartition{
+		legacyRow(50, 500, "l"),
+	}})
 	big := ordersTable("shop.big", 1)
 	h.must(big)
 	fill(h, "shop.big", maxInlineDrop+1)
@@ -177,7 +181,8 @@ func TestPlacement_NoLiveServer(t *testing.T) {
 	h.orders(2)
 	h.servers(1)
 	h.editServer(1, func(v *Server) { v.Live = false })
-	h.mustReject(ErrInvalidReplicationFactor, CreatePartitions{Table: "shop.orders", Specs: dt("a")}, "0 live of 1 registered")
+	h.mustReject(ErrInvalidReplicationFactor, CreatePartitions{Table: "shop.orders", Specs: dt("a")},
+		"0 live of 1 registered")
 	h.mustReject(ErrInvalidReplicationFactor, plainTable("shop.t", 1), "0 live of 1 registered")
 	h.must(UnregisterServer{ID: 1})
 	h.create("shop.orders", "a")
@@ -205,5 +210,7 @@ func TestPlacement_Supplied(t *testing.T) {
 		t.Error(d)
 	}
 	h.must(RescaleTable{Table: "shop.orders", Buckets: 3})
-	h.mustReject(ErrStaleMetadata, CreatePartitions{Table: "shop.orders", Specs: dt("b"), Assignment: [][]ServerID{{1}, {2}}}, "layout epoch 1")
+	h.mustReject(ErrStaleMetadata, CreatePartitions{
+		Table: "shop.orders", Specs: dt("b"), Assignment: [][]ServerID{{1}, {2}},
+	}, "layout epoch 1")
 }

@@ -93,7 +93,10 @@ func BenchmarkCheck(b *testing.B) {
 // hashes the row, the client record and the stored result.
 func BenchmarkHash(b *testing.B) {
 	h := &hasher{}
-	kv := &KeyValue{Key: "k00001", Value: make([]byte, 200), Version: 7, CreateRevision: 1 << 20, Revision: 1 << 21, UpdateTime: 1_700_000_000_000}
+	kv := &KeyValue{
+		Key: "k00001", Value: make([]byte, 200), Version: 7, CreateRevision: 1 << 20, Revision: 1 << 21,
+		UpdateTime: 1_700_000_000_000,
+	}
 	client := &Client{ID: 1 << 10, Name: "loader", Watermark: 1 << 20, ActiveTime: 1 << 30, ActiveRevision: 1 << 21}
 	result := &Result{Code: Done, Revision: 1 << 21}
 	var sum uint64

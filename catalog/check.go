@@ -116,7 +116,8 @@ func (c *checker) table(id TableID, t *Table) {
 	}
 	for i := 1; i < len(t.History); i++ {
 		if t.History[i].Epoch <= t.History[i-1].Epoch {
-			c.failf("I3: layout history of table %s goes from epoch %d back to %d", t.Path, t.History[i-1].Epoch, t.History[i].Epoch)
+			c.failf("I3: layout history of table %s goes from epoch %d back to %d", t.Path,
+				t.History[i-1].Epoch, t.History[i].Epoch)
 		}
 	}
 	if t.Dropped && !s.purging.has(id) {
@@ -192,7 +193,8 @@ func (c *checker) partitionSets() {
 		}
 	}
 	if s.unplacedParts != pending || s.unplacedSets.len() != sets {
-		c.failf("I10: %d unassigned partitions of %d tables are counted, there are %d of %d", s.unplacedParts, s.unplacedSets.len(), pending, sets)
+		c.failf("I10: %d unassigned partitions of %d tables are counted, there are %d of %d", s.unplacedParts,
+			s.unplacedSets.len(), pending, sets)
 	}
 	if n := s.partIDs.len(); n != named {
 		c.failf("I10: %d partition IDs for %d partition names", n, named)
@@ -228,7 +230,8 @@ func (c *checker) partition(id PartitionID, p *Partition) {
 	c.sum(ObjectPartition, id, p.sum, p.Placement)
 	scan(c, id, p)
 	if id != p.ID || id >= s.cluster.NextPartition {
-		c.failf("I6: partition '%s' has ID %d and is indexed under %d; the next partition ID is %d", p.Name, p.ID, id, s.cluster.NextPartition)
+		c.failf("I6: partition '%s' has ID %d and is indexed under %d; the next partition ID is %d", p.Name, p.ID, id,
+			s.cluster.NextPartition)
 	}
 	if (p.Buckets == 0) != p.Legacy || p.Buckets < 0 || p.Legacy && !p.Imported {
 		c.failf("I5: partition %d has %d buckets and legacy mark %v", id, p.Buckets, p.Legacy)
@@ -260,6 +263,8 @@ func (c *checker) partition(id PartitionID, p *Partition) {
 
 // inHistory reports whether the table once had the partition's layout.
 func inHistory(t *Table, p *Partition) bool {
-	i, ok := slices.BinarySearchFunc(t.History, p.Epoch, func(e LayoutEntry, epoch Epoch) int { return cmp.Compare(e.Epoch, epoch) })
+	i, ok := slices.BinarySearchFunc(t.History, p.Epoch, func(e LayoutEntry, epoch Epoch) int {
+		return cmp.Compare(e.Epoch, epoch)
+	})
 	return ok && t.History[i].Buckets == p.Buckets
 }

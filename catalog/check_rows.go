@@ -11,7 +11,8 @@ func (c *checker) placement(kind ObjectKind, id uint64, p *Placement, count int)
 		return
 	}
 	if len(p.Replicas) != count || len(p.Buckets) != count {
-		c.failf("I2: %s %d has %d buckets, %d replica lists and %d bucket states", kind, id, count, len(p.Replicas), len(p.Buckets))
+		c.failf("I2: %s %d has %d buckets, %d replica lists and %d bucket states", kind, id, count,
+			len(p.Replicas), len(p.Buckets))
 		return
 	}
 	for i := range p.Buckets {
@@ -225,7 +226,8 @@ func (c *checker) stored() {
 		for i, list := range r.Snapshots {
 			for j := range list {
 				if j > 0 && list[j].ID <= list[j-1].ID || j == maxSnapshots {
-					c.failf("I14: snapshot %d of bucket %d of %s is number %d and follows %d", list[j].ID, i, t.Path, j, list[max(0, j-1)].ID)
+					c.failf("I14: snapshot %d of bucket %d of %s is number %d and follows %d", list[j].ID, i, t.Path, j,
+						list[max(0, j-1)].ID)
 				}
 			}
 		}

@@ -49,7 +49,8 @@ func (c *stepChecker) failf(format string, args ...any) {
 func (c *stepChecker) counters() {
 	a, b := &c.before.cluster, &c.after.cluster
 	if b.NextTable < a.NextTable || b.NextPartition < a.NextPartition || b.NextClient < a.NextClient {
-		c.failf("I6: a counter decreased: %d %d %d to %d %d %d", a.NextTable, a.NextPartition, a.NextClient, b.NextTable, b.NextPartition, b.NextClient)
+		c.failf("I6: a counter decreased: %d %d %d to %d %d %d", a.NextTable, a.NextPartition, a.NextClient, b.NextTable,
+			b.NextPartition, b.NextClient)
 	}
 	c.before.counters.all(func(name string, v *Counter) bool {
 		if n, ok := c.after.counters.get(name); !ok || n.Next < v.Next {
@@ -67,11 +68,13 @@ func (c *stepChecker) clocks() {
 			want = 1
 		}
 		if b.Term < a.Term || b.Coordinator-a.Coordinator != want {
-			c.failf("I9: coordinator epoch went from %d to %d between terms %d and %d", a.Coordinator, b.Coordinator, a.Term, b.Term)
+			c.failf("I9: coordinator epoch went from %d to %d between terms %d and %d", a.Coordinator,
+				b.Coordinator, a.Term, b.Term)
 		}
 	}
 	if c.after.revision < c.before.revision || b.Lease < a.Lease || b.Wall < a.Wall && b.Held() == 0 {
-		c.failf("I9: the revision or a clock decreased: %d %+v to %d %+v", c.before.revision, a.Clocks, c.after.revision, b.Clocks)
+		c.failf("I9: the revision or a clock decreased: %d %+v to %d %+v", c.before.revision, a.Clocks,
+			c.after.revision, b.Clocks)
 	}
 }
 
@@ -85,7 +88,8 @@ func (c *stepChecker) table(t, n *Table) {
 			want = Some(t.Buckets)
 		}
 		if n.LegacyCount != want {
-			c.failf("I1: the legacy count of table %s went from %v to %v at layout epoch %d, want %v", t.Path, t.LegacyCount, n.LegacyCount, n.Epoch, want)
+			c.failf("I1: the legacy count of table %s went from %v to %v at layout epoch %d, want %v", t.Path, t.LegacyCount,
+				n.LegacyCount, n.Epoch, want)
 		}
 	default:
 		c.failf("I3: table %s went from epoch %d with %d buckets, legacy count %v, to %d with %d, %v",
@@ -104,7 +108,8 @@ func (c *stepChecker) partition(p, q *Partition) {
 	if was != is || (err1 == nil) != (err2 == nil) {
 		c.failf("I1: partition %d '%s' went from %d to %d buckets", p.ID, p.Name, was, is)
 	}
-	if q.Table != p.Table || q.Name != p.Name || q.Epoch != p.Epoch || q.Legacy != p.Legacy || q.CreateRevision != p.CreateRevision {
+	if q.Table != p.Table || q.Name != p.Name || q.Epoch != p.Epoch || q.Legacy != p.Legacy ||
+		q.CreateRevision != p.CreateRevision {
 		c.failf("I6: id %d went from partition '%s' of table %d to '%s' of table %d", p.ID, p.Name, p.Table, q.Name, q.Table)
 	}
 }
@@ -115,7 +120,8 @@ func (c *stepChecker) newBuckets() {
 		if _, _, ok := c.before.Bucket(ref); ok {
 			return
 		}
-		if len(s.ISR) <= len(replicas)/2 || s.Leader != s.ISR[0] || len(s.Standby) > 0 && !slices.Contains(s.ISR, s.Standby[0]) {
+		if len(s.ISR) <= len(replicas)/2 || s.Leader != s.ISR[0] ||
+			len(s.Standby) > 0 && !slices.Contains(s.ISR, s.Standby[0]) {
 			c.failf("I18: new %s has replicas %v and state %+v", ref, replicas, s)
 		}
 		for _, id := range replicas {

@@ -23,7 +23,11 @@ func corruptibleState(t *testing.T) (*State, *Txn) {
 	h.must(RescaleTable{Table: "shop.orders", Buckets: 4})
 	h.create("shop.orders", "p1", "gone")
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("gone")})
-	h.must(ImportBatch{Import: importID, Last: true, Tables: []ImportTable{exported(5, "shop.legacy", 3)}, Partitions: []ImportPartition{legacyRow(5, 20, "l")}})
+	h.must(ImportBatch{
+		Import: importID, Last: true, Tables: []ImportTable{exported(5, "shop.legacy", 3)}, Partitions: []ImportPartition{
+			legacyRow(5, 20, "l"),
+		},
+	})
 	h.must(RescaleTable{Table: "shop.legacy", Buckets: 6})
 	h.must(PutKV{Key: "k", Value: []byte("v")})
 	h.must(AllocateIDs{Counter: "n", Count: 3})
@@ -204,7 +208,9 @@ func TestCheckStep_ReportsViolatedInvariant(t *testing.T) {
 		"I3 epoch by two": {"I3", func(tx *Txn) {
 			editTable(tx, "shop.orders", func(t *Table) { t.Epoch, t.Buckets = 3, 9 })
 		}},
-		"I3 epoch back":          {"I3", func(tx *Txn) { editTable(tx, "shop.orders", func(t *Table) { t.Epoch, t.Buckets = 0, 2 }) }},
+		"I3 epoch back": {"I3", func(tx *Txn) {
+			editTable(tx, "shop.orders", func(t *Table) { t.Epoch, t.Buckets = 0, 2 })
+		}},
 		"I3 epoch without count": {"I3", func(tx *Txn) { editTable(tx, "shop.orders", func(t *Table) { t.Epoch = 2 }) }},
 		"I6 counter back":        {"I6", func(tx *Txn) { tx.s.cluster.NextPartition-- }},
 		"I6 named counter back": {"I6", func(tx *Txn) {

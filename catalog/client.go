@@ -64,7 +64,8 @@ func (c *Client) Results() iter.Seq2[uint64, Result] {
 func (tx *Txn) admit(env Envelope) (client *Client, known *Result, err *Error) {
 	if env.Client == 0 {
 		if env.Sequence != 0 || env.Ack != 0 {
-			return nil, nil, reject(ErrInvalidArgument, "sequence %d and ack %d of client 0 must both be 0", env.Sequence, env.Ack)
+			return nil, nil, reject(ErrInvalidArgument,
+				"sequence %d and ack %d of client 0 must both be 0", env.Sequence, env.Ack)
 		}
 		return nil, nil, nil
 	}
@@ -79,7 +80,8 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *Result, err *Error) {
 	if env.Sequence <= c.Watermark {
 		return nil, nil, &Error{
 			Code: ErrAlreadyAcknowledged, Current: c.Watermark,
-			Message: "sequence " + utoa(env.Sequence) + " of client " + utoa(uint64(env.Client)) + " is at or below its watermark " + utoa(c.Watermark),
+			Message: "sequence " + utoa(env.Sequence) + " of client " + utoa(uint64(env.Client)) +
+				" is at or below its watermark " + utoa(c.Watermark),
 		}
 	}
 	if r, ok := c.results.get(env.Sequence); ok {
@@ -168,14 +170,18 @@ func (tx *Txn) registerClient(c RegisterClient) (Result, *Error) {
 		return Result{}, err
 	}
 	if c.TTL != 0 && (c.TTL < MinClientTTL || c.TTL > ClientTTL) {
-		return Result{}, reject(ErrInvalidArgument, "client TTL %d ms is out of range %d..%d ms", c.TTL, MinClientTTL, ClientTTL)
+		return Result{}, reject(ErrInvalidArgument,
+			"client TTL %d ms is out of range %d..%d ms", c.TTL, MinClientTTL, ClientTTL)
 	}
 	if tx.s.clients.len() >= MaxClients {
 		tx.evictClients(MaxClients / 100)
 	}
 	id := tx.s.cluster.NextClient
 	tx.s.cluster.NextClient++
-	row := &Client{ID: id, ActiveTime: tx.s.cluster.Lease, ActiveRevision: tx.rev, Name: c.Name, TTL: cmp.Or(c.TTL, ClientTTL), Owner: tx.actor, gen: tx.s.gen}
+	row := &Client{
+		ID: id, ActiveTime: tx.s.cluster.Lease, ActiveRevision: tx.rev, Name: c.Name, TTL: cmp.Or(c.TTL, ClientTTL),
+		Owner: tx.actor, gen: tx.s.gen,
+	}
 	account(tx, nil, row)
 	tx.s.clients.set(tx.s.gen, id, row)
 	return Result{Changed: true, IDs: []IDRange{{uint64(id), 1}}}, nil
@@ -194,7 +200,8 @@ func (tx *Txn) evictClients(n int) {
 		}
 	}
 	slices.SortFunc(all, func(a, b *Client) int {
-		return cmp.Or(cmp.Compare(count[b.Owner], count[a.Owner]), cmp.Compare(a.ActiveRevision, b.ActiveRevision), cmp.Compare(a.ID, b.ID))
+		return cmp.Or(cmp.Compare(count[b.Owner], count[a.Owner]), cmp.Compare(a.ActiveRevision, b.ActiveRevision),
+			cmp.Compare(a.ID, b.ID))
 	})
 	for _, c := range all[:n] {
 		tx.deleteClient(c)

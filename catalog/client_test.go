@@ -127,7 +127,8 @@ func TestClient_Window(t *testing.T) {
 func TestClient_TTL(t *testing.T) {
 	h := newHistory(t)
 	for _, bad := range []Millis{-1, 1, MinClientTTL - 1, ClientTTL + 1} {
-		h.mustReject(ErrInvalidArgument, RegisterClient{TTL: bad}, "TTL "+itoa(int64(bad)), itoa(int64(MinClientTTL)), itoa(int64(ClientTTL)))
+		h.mustReject(ErrInvalidArgument, RegisterClient{TTL: bad}, "TTL "+itoa(int64(bad)), itoa(int64(MinClientTTL)),
+			itoa(int64(ClientTTL)))
 	}
 	long, short := h.client(), ClientID(h.firstID(RegisterClient{TTL: MinClientTTL}))
 	expire := func() ExpireClients {
@@ -310,7 +311,8 @@ func TestResult_SizeLimit(t *testing.T) {
 		t.Errorf("%d ranges, more %v", len(res.IDs), res.More)
 	}
 	res = h.mustReject(ErrInvalidDatabase, CreateDatabase{Name: strings.Repeat("é", 5000)})
-	if len(res.Message) > maxMessage || !strings.HasSuffix(res.Message, "...") || strings.ContainsRune(res.Message, '\uFFFD') {
+	if len(res.Message) > maxMessage || !strings.HasSuffix(res.Message, "...") ||
+		strings.ContainsRune(res.Message, '\uFFFD') {
 		t.Errorf("message of %d bytes: %q", len(res.Message), res.Message)
 	}
 }
@@ -364,7 +366,9 @@ func TestClientGone(t *testing.T) {
 	ack := func(id ServerID, i ServerIncarnation) AckDeletion {
 		return AckDeletion{Server: id, Incarnation: i, Objects: []DeletionAck{{Table: 1}}}
 	}
-	for _, cmd := range []Command{ack(0, h.incarnation(0)), ack(7, 1), ack(7, 0), ElectLeaders{Reason: ElectControlledShutdown, Server: Some(ServerID(0))}} {
+	for _, cmd := range []Command{ack(0, h.incarnation(0)), ack(7, 1), ack(7, 0), ElectLeaders{
+		Reason: ElectControlledShutdown, Server: Some(ServerID(0)),
+	}} {
 		if res := h.mustReject(ErrSessionExpired, cmd); ClientGone(res.Err()) {
 			t.Errorf("%s %+v reports an expired client: %+v", cmd.Kind(), cmd, res)
 		}

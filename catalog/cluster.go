@@ -68,7 +68,8 @@ func (tx *Txn) activateIncarnation(c ActivateIncarnation) (Result, *Error) {
 		return Result{}, nil
 	}
 	if c.Incarnation.Number <= cl.Incarnation.Number {
-		return Result{}, conflict(cl.Incarnation.Number, "incarnation number %d must be higher than the current %d", c.Incarnation.Number, cl.Incarnation.Number)
+		return Result{}, conflict(cl.Incarnation.Number,
+			"incarnation number %d must be higher than the current %d", c.Incarnation.Number, cl.Incarnation.Number)
 	}
 	if cl.ID != "" && c.ClusterID != "" && c.ClusterID != cl.ID {
 		return Result{}, reject(ErrInvalidArgument, "cluster ID %q differs from the current %q", c.ClusterID, cl.ID)
@@ -97,7 +98,8 @@ func (s *State) Allows(cmd Command) *Error {
 	level, err := RequiredLevel(cmd)
 	if err == nil && level > max(s.cluster.Level, FirstLevel) {
 		return reject(ErrUnsupportedCommandVersion,
-			"command %s needs feature level %d, the cluster is at %d; upgrade all members first", cmd.Kind(), level, s.cluster.Level)
+			"command %s needs feature level %d, the cluster is at %d; upgrade all members first", cmd.Kind(),
+			level, s.cluster.Level)
 	}
 	return err
 }
@@ -118,7 +120,8 @@ func (tx *Txn) setFeatureLevel(c SetFeatureLevel) (Result, *Error) {
 	}
 	for _, m := range tx.s.members.all {
 		if m.Level < c.Level {
-			return Result{}, reject(ErrUnsupportedCommandVersion, "member %s announced feature level %d, below %d", m.NodeID, m.Level, c.Level)
+			return Result{}, reject(ErrUnsupportedCommandVersion,
+				"member %s announced feature level %d, below %d", m.NodeID, m.Level, c.Level)
 		}
 	}
 	before := tx.clusterRow()

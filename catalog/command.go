@@ -318,7 +318,8 @@ func NewCommand(kind Kind, fill func(ptr any) error) (Command, error) {
 func RequiredLevel(cmd Command) (FeatureLevel, *Error) {
 	spec, ok := commandsByType[reflect.TypeOf(cmd)]
 	if !ok {
-		return 0, reject(ErrUnknownCommand, "unsupported command type %T: want a command of package catalog, passed by value", cmd)
+		return 0, reject(ErrUnknownCommand,
+			"unsupported command type %T: want a command of package catalog, passed by value", cmd)
 	}
 	return max(spec.level, FeatureLevel(codec.Version(cmd))), nil
 }

@@ -27,7 +27,8 @@ func (tx *Txn) allocateIDs(c AllocateIDs) (Result, *Error) {
 		return Result{}, err
 	}
 	if c.Count < 1 || c.Count > maxAllocate {
-		return Result{}, rejectLimit(ErrInvalidArgument, maxAllocate, c.Count, "count %d is out of range 1..%d", c.Count, uint64(maxAllocate))
+		return Result{}, rejectLimit(ErrInvalidArgument, maxAllocate, c.Count, "count %d is out of range 1..%d", c.Count,
+			uint64(maxAllocate))
 	}
 	old, _ := tx.s.counters.get(c.Counter)
 	n := &Counter{Name: c.Counter, Next: tx.s.cluster.CounterFloor, Revision: tx.rev}
@@ -35,7 +36,8 @@ func (tx *Txn) allocateIDs(c AllocateIDs) (Result, *Error) {
 		n.Next = old.Next
 	}
 	if n.Next > math.MaxInt64-c.Count {
-		return Result{}, rejectLimit(ErrTooLarge, math.MaxInt64, n.Next, "counter %s is at %d and cannot allocate %d more IDs", c.Counter, n.Next, c.Count)
+		return Result{}, rejectLimit(ErrTooLarge, math.MaxInt64, n.Next,
+			"counter %s is at %d and cannot allocate %d more IDs", c.Counter, n.Next, c.Count)
 	}
 	r := Result{Changed: true, IDs: []IDRange{{n.Next, c.Count}}}
 	n.Next += c.Count

@@ -41,7 +41,8 @@ func (tx *Txn) createDatabase(c CreateDatabase) (Result, *Error) {
 	}
 	now := tx.s.cluster.Wall
 	tx.putDatabase(nil, &Database{
-		Name: c.Name, Comment: c.Comment, Properties: props, CreateTime: now, UpdateTime: now, CreateRevision: tx.rev, Revision: tx.rev,
+		Name: c.Name, Comment: c.Comment, Properties: props, CreateTime: now, UpdateTime: now,
+		CreateRevision: tx.rev, Revision: tx.rev,
 	})
 	return Result{Changed: true}, nil
 }
@@ -66,7 +67,8 @@ func (tx *Txn) alterDatabase(c AlterDatabase) (Result, *Error) {
 		return Result{}, reject(ErrDatabaseNotExist, "database %s does not exist", c.Name)
 	}
 	if c.ExpectedRevision.Set && c.ExpectedRevision.V != d.Revision {
-		return Result{}, conflict(uint64(d.Revision), "database %s is at revision %d, expected %d", c.Name, d.Revision, c.ExpectedRevision.V)
+		return Result{}, conflict(uint64(d.Revision),
+			"database %s is at revision %d, expected %d", c.Name, d.Revision, c.ExpectedRevision.V)
 	}
 	props, err := alterProperties(d.Properties, c.Set, c.Reset)
 	if err != nil {

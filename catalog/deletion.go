@@ -25,7 +25,8 @@ type DeletionAck struct {
 // removed after maxDeletionTries failures.
 func (tx *Txn) ackDeletion(c AckDeletion) (Result, *Error) {
 	if n := len(c.Objects); n < 1 || n > MaxBucketChanges*16 {
-		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges*16, uint64(n), "request has %d deletions, want 1..%d", n, MaxBucketChanges*16)
+		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges*16, uint64(n),
+			"request has %d deletions, want 1..%d", n, MaxBucketChanges*16)
 	}
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return Result{}, err
@@ -112,7 +113,9 @@ func (tx *Txn) movedAway(ref BucketRef, ids []ServerID) {
 
 func (tx *Txn) movedRecord(ref BucketRef) DroppedObject {
 	t, _ := tx.s.tableIDs.get(ref.Table)
-	d := DroppedObject{Table: t.ID, Partition: ref.Partition, Bucket: Some(ref.Bucket), Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch}
+	d := DroppedObject{
+		Table: t.ID, Partition: ref.Partition, Bucket: Some(ref.Bucket), Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch,
+	}
 	if ref.Partition.Set {
 		p, _ := tx.s.partIDs.get(ref.Partition.V)
 		d.Name, d.Epoch = p.Name, p.Epoch

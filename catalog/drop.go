@@ -180,8 +180,11 @@ func (tx *Txn) dropPartitions(c DropPartitions) (Result, *Error) {
 		return Result{}, err
 	}
 	var r Result
-	if t.propertyOn(PropHistorical) && slices.ContainsFunc(victims, func(p *Partition) bool { return p.Name == HistoricalPartition }) {
-		return Result{}, reject(ErrPartitionSpecInvalid, "partition '%s' of table %s cannot be dropped while '%s' is true", HistoricalPartition, t.Path, PropHistorical)
+	if t.propertyOn(PropHistorical) && slices.ContainsFunc(victims, func(p *Partition) bool {
+		return p.Name == HistoricalPartition
+	}) {
+		return Result{}, reject(ErrPartitionSpecInvalid,
+			"partition '%s' of table %s cannot be dropped while '%s' is true", HistoricalPartition, t.Path, PropHistorical)
 	}
 	for _, p := range victims {
 		tx.dropPartition(t, p)
@@ -195,7 +198,8 @@ func (tx *Txn) dropPartitions(c DropPartitions) (Result, *Error) {
 func (tx *Txn) findPartitions(t *Table, c DropPartitions) ([]*Partition, *Error) {
 	n := max(len(c.Specs), len(c.IDs))
 	if n == 0 || n > maxInlineDrop {
-		return nil, rejectLimit(ErrInvalidArgument, maxInlineDrop, uint64(n), "request drops %d partitions, want 1..%d", n, maxInlineDrop)
+		return nil, rejectLimit(ErrInvalidArgument, maxInlineDrop, uint64(n),
+			"request drops %d partitions, want 1..%d", n, maxInlineDrop)
 	}
 	if len(c.Specs) > 0 && len(c.IDs) > 0 && len(c.Specs) != len(c.IDs) {
 		return nil, reject(ErrInvalidArgument, "request has %d partition IDs for %d specs", len(c.IDs), len(c.Specs))

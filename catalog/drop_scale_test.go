@@ -84,7 +84,9 @@ func TestDrop_Wide(t *testing.T) {
 			if !slices.Contains(pending(), id) {
 				t.Fatalf("gave up on server %d after %d attempts", id, i)
 			}
-			h.must(AckDeletion{Server: id, Incarnation: h.incarnation(id), Objects: []DeletionAck{{Table: was.ID, Failed: failed}}})
+			h.must(AckDeletion{
+				Server: id, Incarnation: h.incarnation(id), Objects: []DeletionAck{{Table: was.ID, Failed: failed}},
+			})
 		}
 	}
 	if left := pending(); left != nil {
@@ -139,7 +141,9 @@ func TestDrop_DuringOutage(t *testing.T) {
 		d, ok := h.last.droppedParts.get(part)
 		return ok && slices.ContainsFunc(d.Pending, func(p PendingDeletion) bool { return p.Server == id })
 	}
-	ack := AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []DeletionAck{{Table: table, Partition: Some(part), Failed: true}}}
+	ack := AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []DeletionAck{
+		{Table: table, Partition: Some(part), Failed: true},
+	}}
 	h.mustReject(ErrSessionExpired, ack)
 	h.env.Wall += Millis(30 * 24 * time.Hour / time.Millisecond)
 	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall}) // the record is kept while a deletion is pending
@@ -175,7 +179,9 @@ func TestDrop_StuckRecord(t *testing.T) {
 			stuck = s.Leader
 			continue
 		}
-		h.must(AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []DeletionAck{{Table: table, Partition: Some(parts[i])}}})
+		h.must(AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []DeletionAck{
+			{Table: table, Partition: Some(parts[i])},
+		}})
 	}
 	h.env.Wall += 10
 	if !h.last.Forgettable(h.env.Wall) || h.last.Forgettable(0) {

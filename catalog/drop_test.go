@@ -36,7 +36,8 @@ func TestDrop_LargeTable(t *testing.T) {
 	for d := range h.last.DroppedTables() {
 		record = d
 	}
-	if d := cmp.Diff([]PendingDeletion{{Server: 1}, {Server: 2}}, record.Pending); d != "" || record.Buckets != 2 || record.Path != "shop.orders" {
+	if d := cmp.Diff([]PendingDeletion{{Server: 1}, {Server: 2}}, record.Pending); d != "" || record.Buckets != 2 ||
+		record.Path != "shop.orders" {
 		t.Errorf("record %+v", record)
 	}
 	now := h.orders(3)

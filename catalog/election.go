@@ -25,7 +25,9 @@ func startBucket(s BucketState, replicas []ServerID, standby bool, alive aliveFu
 
 // electLeader chooses the first replica that is live and in isr. If standby is set, it prefers the
 // current standby, and makes the next candidate the new standby.
-func electLeader(replicas, isr, current []ServerID, standby bool, alive aliveFunc) (leader ServerID, next []ServerID, ok bool) {
+func electLeader(
+	replicas, isr, current []ServerID, standby bool, alive aliveFunc,
+) (leader ServerID, next []ServerID, ok bool) {
 	candidates := filter(replicas, func(id ServerID) bool { return alive(id) && slices.Contains(isr, id) })
 	if len(candidates) == 0 {
 		return NoServer, nil, false
@@ -99,7 +101,9 @@ func abandoned(s BucketState, replicas []ServerID, standby bool, alive aliveFunc
 // lead.
 func handedOver(s BucketState, replicas []ServerID, standby bool, leaving, alive aliveFunc) (BucketState, bool) {
 	isr := filter(s.ISR, func(id ServerID) bool { return !leaving(id) })
-	leader, next, ok := electLeader(replicas, isr, s.Standby, standby, func(id ServerID) bool { return alive(id) && !leaving(id) })
+	leader, next, ok := electLeader(replicas, isr, s.Standby, standby, func(id ServerID) bool {
+		return alive(id) && !leaving(id)
+	})
 	if !ok {
 		return s, false
 	}
@@ -168,7 +172,8 @@ func (tx *Txn) electLeaders(c ElectLeaders) (Result, *Error) {
 		return Result{}, reject(ErrInvalidArgument, "a server can only be specified for a controlled shutdown")
 	}
 	if n := len(c.Buckets); n < 1 || n > MaxBucketChanges {
-		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges, uint64(n), "election request has %d buckets, want 1..%d", n, MaxBucketChanges)
+		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges, uint64(n),
+			"election request has %d buckets, want 1..%d", n, MaxBucketChanges)
 	}
 	r := Result{Buckets: make([]Code, len(c.Buckets))}
 	edits := bucketEdits{}
@@ -188,7 +193,9 @@ func (tx *Txn) electLeaders(c ElectLeaders) (Result, *Error) {
 	return r, nil
 }
 
-func (tx *Txn) electBucket(reason ElectionReason, ref BucketRef, s BucketState, replicas []ServerID) (BucketState, Code) {
+func (tx *Txn) electBucket(
+	reason ElectionReason, ref BucketRef, s BucketState, replicas []ServerID,
+) (BucketState, Code) {
 	t, _ := tx.s.tableIDs.get(ref.Table)
 	switch {
 	case reason == ElectPreferred && s.Leader == replicas[0]:

@@ -20,8 +20,9 @@ type electionState struct {
 
 func (e electionState) bucket() BucketState {
 	return BucketState{
-		Ready: true, Leader: e.Leader, LeaderEpoch: e.LeaderEpoch, BucketEpoch: e.BucketEpoch, CoordinatorEpoch: e.CoordinatorEpoch,
-		ISR: e.ISR, Standby: e.Standby,
+		Ready: true, Leader: e.Leader, LeaderEpoch: e.LeaderEpoch, BucketEpoch: e.BucketEpoch,
+		CoordinatorEpoch: e.CoordinatorEpoch,
+		ISR:              e.ISR, Standby: e.Standby,
 	}
 }
 
@@ -102,7 +103,8 @@ func TestElection_NewBucket(t *testing.T) {
 		{"nobody", nil, true, BucketState{Leader: NoServer}, false},
 	} {
 		got, ok := startBucket(BucketState{Leader: NoServer}, ids(0, 1, 2), c.standby, live(c.live...))
-		if ok != c.ok || got.Ready != c.want.Ready || got.Leader != c.want.Leader || got.LeaderEpoch != 0 || got.BucketEpoch != 0 ||
+		if ok != c.ok || got.Ready != c.want.Ready || got.Leader != c.want.Leader || got.LeaderEpoch != 0 ||
+			got.BucketEpoch != 0 ||
 			!slices.Equal(got.ISR, c.want.ISR) || !slices.Equal(got.Standby, c.want.Standby) {
 			t.Errorf("%s: %+v, %v; want %+v, %v", c.name, got, ok, c.want, c.ok)
 		}
@@ -179,7 +181,9 @@ func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 		h.env.Fence = Opt[Fence]{}
 	}
 	s, _ := h.bucket(ref)
-	change := ISRChange{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, Coordinator: 3, ISR: ids(s.Leader)}
+	change := ISRChange{
+		Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, Coordinator: 3, ISR: ids(s.Leader),
+	}
 	res := h.must(AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []ISRChange{change}})
 	if res.Buckets[0] != ErrInvalidCoordinator {
 		t.Errorf("coordinator epoch 3: %v, want %v", res.Buckets[0], ErrInvalidCoordinator)

@@ -10,7 +10,8 @@ import (
 // itself.
 func FuzzParseDataType(f *testing.F) {
 	for _, s := range []string{
-		"int", "DECIMAL ( 5 , 2 ) not null", "ARRAY<MAP<STRING, ROW<a INT, `b` BYTES NOT NULL>>>", "CHAR(2147483647)", "TIMESTAMP_LTZ(9) NULL", "INT\x00", "ROW<", "MAP<INT>",
+		"int", "DECIMAL ( 5 , 2 ) not null", "ARRAY<MAP<STRING, ROW<a INT, `b` BYTES NOT NULL>>>", "CHAR(2147483647)",
+		"TIMESTAMP_LTZ(9) NULL", "INT\x00", "ROW<", "MAP<INT>",
 	} {
 		f.Add(s)
 	}
@@ -48,7 +49,8 @@ func FuzzSplitPath(f *testing.F) {
 			return
 		}
 		table := &Table{Path: in}
-		if d+"."+n != in || table.Database() != d || table.Name() != n || CheckDatabaseName(d) != nil || !utf8.ValidString(in) {
+		if d+"."+n != in || table.Database() != d || table.Name() != n || CheckDatabaseName(d) != nil ||
+			!utf8.ValidString(in) {
 			t.Errorf("%q: %q and %q", in, d, n)
 		}
 	})
@@ -57,7 +59,9 @@ func FuzzSplitPath(f *testing.F) {
 // FuzzTimeFormat checks that no format causes a panic and that a valid format produces valid
 // partition values.
 func FuzzTimeFormat(f *testing.F) {
-	for _, s := range []string{"yyyyMMdd", "yyyy-'Q'Q", "'", "''", "yyyy''MM", "'it''s'yyyy", "uuuuLLddHH", "é", "[yyyy]"} {
+	for _, s := range []string{
+		"yyyyMMdd", "yyyy-'Q'Q", "'", "''", "yyyy''MM", "'it''s'yyyy", "uuuuLLddHH", "é", "[yyyy]",
+	} {
 		f.Add(uint8(3), s)
 	}
 	f.Fuzz(func(t *testing.T, unit uint8, format string) {

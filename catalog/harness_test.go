@@ -30,7 +30,8 @@ func newHistory(t testing.TB) *history {
 	t.Cleanup(func() {
 		for i, k := range h.kept {
 			if err := k.s.Check(); err != nil || k.s.Hash() != k.hash {
-				t.Errorf("published state %d at revision %d was mutated: hash %x, was %x, check %v", i, k.s.Revision(), k.s.Hash(), k.hash, err)
+				t.Errorf("published state %d at revision %d was mutated: hash %x, was %x, check %v", i, k.s.Revision(),
+					k.s.Hash(), k.hash, err)
 			}
 		}
 	})
@@ -158,7 +159,10 @@ func historicalTable(path string, buckets int32, on string) CreateTable {
 }
 
 func plainTable(path string, buckets int32, props ...Property) CreateTable {
-	return CreateTable{Table: path, Columns: []NewColumn{{Name: "a", Type: "INT"}}, PrimaryKey: []string{"a"}, Buckets: Some(buckets), Properties: props}
+	return CreateTable{
+		Table: path, Columns: []NewColumn{{Name: "a", Type: "INT"}}, PrimaryKey: []string{"a"},
+		Buckets: Some(buckets), Properties: props,
+	}
 }
 
 func dt(values ...string) []PartitionSpec {
@@ -177,7 +181,9 @@ func (h *history) create(path string, values ...string) Result {
 func (h *history) servers(ids ...ServerID) {
 	h.t.Helper()
 	for _, id := range ids {
-		h.must(RegisterServer{ID: id, DirectoryID: "dir" + itoa(int64(id)), Listeners: []string{"h" + itoa(int64(id)) + ":9123"}, TTL: 10_000})
+		h.must(RegisterServer{
+			ID: id, DirectoryID: "dir" + itoa(int64(id)), Listeners: []string{"h" + itoa(int64(id)) + ":9123"}, TTL: 10_000,
+		})
 	}
 }
 

@@ -112,7 +112,8 @@ func (h *hasher) snapshots(r *RemoteStorage, bucket BucketID) uint64 {
 	if int(bucket) >= len(r.Snapshots) || len(r.Snapshots[bucket]) == 0 {
 		return 0
 	}
-	return codec.Hash(&r.Snapshots[bucket], uint64(ObjectRemoteStorage), codec.Hash(BucketRef{r.Table, r.Partition, bucket}))
+	return codec.Hash(&r.Snapshots[bucket], uint64(ObjectRemoteStorage),
+		codec.Hash(BucketRef{r.Table, r.Partition, bucket}))
 }
 
 // result returns the hash of a client's stored result. It excludes the message, because two builds

@@ -55,7 +55,9 @@ func TestHash_EveryField(t *testing.T) {
 	}
 	check("Result", r, func() uint64 { return h.result(1, 1, r) })
 	s := &BucketSnapshot{}
-	check("BucketSnapshot", s, func() uint64 { return h.snapshots(&RemoteStorage{Snapshots: [][]BucketSnapshot{{*s}}}, 0) })
+	check("BucketSnapshot", s, func() uint64 {
+		return h.snapshots(&RemoteStorage{Snapshots: [][]BucketSnapshot{{*s}}}, 0)
+	})
 }
 
 // During an upgrade, nodes may word a rejection differently. They must still have the same state
@@ -64,7 +66,9 @@ func TestHash_IgnoresMessageWording(t *testing.T) {
 	hash := func(message string) uint64 {
 		h := newHistory(t)
 		id := h.client()
-		h.as(id, 1, 0).mustReject(ErrKeyNotExist, CancelWrite{Rejection: Error{Code: ErrKeyNotExist, Message: message}}, message)
+		h.as(id, 1, 0).mustReject(ErrKeyNotExist, CancelWrite{
+			Rejection: Error{Code: ErrKeyNotExist, Message: message},
+		}, message)
 		return h.last.Hash()
 	}
 	if hash("key \"a\" does not exist") != hash("there is no key \"a\"") {

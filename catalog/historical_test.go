@@ -46,7 +46,9 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 		t.Errorf("p0 was dropped earlier but has count %d", n)
 	}
 
-	h.mustReject(ErrPartitionSpecInvalid, DropPartitions{Table: "shop.orders", Specs: dt(HistoricalPartition)}, PropHistorical)
+	h.mustReject(ErrPartitionSpecInvalid, DropPartitions{
+		Table: "shop.orders", Specs: dt(HistoricalPartition),
+	}, PropHistorical)
 	before := h.last
 	h.must(historical("false"))
 	h.drop(HistoricalPartition)
@@ -83,7 +85,9 @@ func TestHistorical_Import(t *testing.T) {
 	batch := func(last bool, list ...ImportPartition) ImportBatch {
 		return ImportBatch{Import: importID, Last: last, Partitions: list}
 	}
-	h.must(ImportBatch{Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4, rescaled(6, Some[int32](4)))}})
+	h.must(ImportBatch{Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{
+		exported(5, "shop.orders", 4, rescaled(6, Some[int32](4))),
+	}})
 	h.mustReject(ErrPartitionNotExists, batch(false, past("2020", 2)), "no historical partition")
 	h.must(batch(false, ImportPartition{Table: 5, ID: 20, Name: HistoricalPartition, Buckets: 4}))
 	h.mustReject(ErrInvalidTable, batch(false, past("2020", 0)), "at least 1")

@@ -93,7 +93,8 @@ type ImportCounter struct {
 func (tx *Txn) importBatch(c ImportBatch) (Result, *Error) {
 	rows := len(c.Databases) + len(c.Tables) + len(c.Partitions) + len(c.KeyValues) + len(c.IDCounters)
 	if rows > MaxImportRows {
-		return Result{}, rejectLimit(ErrTooLarge, MaxImportRows, uint64(rows), "import batch has %d rows, limit %d", rows, MaxImportRows)
+		return Result{}, rejectLimit(ErrTooLarge, MaxImportRows, uint64(rows), "import batch has %d rows, limit %d",
+			rows, MaxImportRows)
 	}
 	if c.Import == (ImportID{}) {
 		return Result{}, reject(ErrInvalidArgument, "import ID is empty")
@@ -145,7 +146,8 @@ func (im *importer) databases() *Error {
 		}
 		d.Properties = props
 		if have, ok := im.tx.s.databases.get(d.Name); ok {
-			if have.Comment != d.Comment || !slices.Equal(have.Properties, d.Properties) || have.Limits != d.Limits || have.CreateTime != d.CreateTime {
+			if have.Comment != d.Comment || !slices.Equal(have.Properties, d.Properties) || have.Limits != d.Limits ||
+				have.CreateTime != d.CreateTime {
 				return reject(ErrDatabaseAlreadyExist, "database %s already exists and differs from the import", d.Name)
 			}
 			continue
@@ -205,13 +207,16 @@ func (im *importer) table(row ImportTable) *Error {
 // must never reach the imported table.
 func (im *importer) freeTableID(t *Table) *Error {
 	if t.ID > maxImportedID {
-		return rejectLimit(ErrTooLarge, maxImportedID, uint64(t.ID), "ID %d of imported table %s exceeds the limit of %d", t.ID, t.Path, uint64(maxImportedID))
+		return rejectLimit(ErrTooLarge, maxImportedID, uint64(t.ID),
+			"ID %d of imported table %s exceeds the limit of %d", t.ID, t.Path, uint64(maxImportedID))
 	}
 	if other, ok := im.tx.s.tableIDs.get(t.ID); ok {
 		return reject(ErrTableAlreadyExist, "ID %d of imported table %s belongs to table %s", t.ID, t.Path, other.Path)
 	}
 	if d, ok := im.tx.s.droppedTables.get(t.ID); ok {
-		return reject(ErrTableAlreadyExist, "ID %d of imported table %s belonged to table %s, which was dropped at revision %d; to get it back, restore an earlier snapshot, which replaces the whole state", t.ID, t.Path, d.Path, d.Revision)
+		return reject(ErrTableAlreadyExist,
+			"ID %d of imported table %s belonged to table %s, which was dropped at revision %d; "+
+				"to get it back, restore an earlier snapshot, which replaces the whole state", t.ID, t.Path, d.Path, d.Revision)
 	}
 	if t.ID < im.row.BaseTable {
 		return reject(ErrTableAlreadyExist, "ID %d of imported table %s was already used in this cluster", t.ID, t.Path)
@@ -242,7 +247,8 @@ func (im *importer) sameTable(have, t *Table, finished bool) *Error {
 		return err
 	}
 	if field := tableDifference(have, n); field != "" {
-		return exists(ErrTableAlreadyExist, uint64(have.ID), "table %s already exists with ID %d and differs from the import in its %s", t.Path, have.ID, field)
+		return exists(ErrTableAlreadyExist, uint64(have.ID),
+			"table %s already exists with ID %d and differs from the import in its %s", t.Path, have.ID, field)
 	}
 	if finished && have.Import == im.c.Import {
 		return im.finishTable(have)
@@ -280,7 +286,8 @@ func (im *importer) finish() *Error {
 		return nil
 	}
 	if im.c.Skip > maxImportedID {
-		return rejectLimit(ErrTooLarge, maxImportedID, im.c.Skip, "%d rows to skip exceed the limit of %d", im.c.Skip, uint64(maxImportedID))
+		return rejectLimit(ErrTooLarge, maxImportedID, im.c.Skip, "%d rows to skip exceed the limit of %d", im.c.Skip,
+			uint64(maxImportedID))
 	}
 	if len(im.tx.changes) == 0 { // all rows existed already
 		return nil

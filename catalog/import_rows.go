@@ -24,13 +24,16 @@ func (im *importer) partition(r *ImportPartition) *Error {
 		return im.past(t, r)
 	}
 	if have, ok := im.tx.s.Partition(t.ID, r.Name); ok {
-		if have.ID != r.ID || have.Buckets != r.Buckets || have.Legacy != r.Legacy || have.Epoch != r.Epoch || have.CreateTime != r.CreateTime {
-			return reject(ErrPartitionAlreadyExists, "partition '%s' of table %s already exists with ID %d and differs from the import", r.Name, t.Path, have.ID)
+		if have.ID != r.ID || have.Buckets != r.Buckets || have.Legacy != r.Legacy || have.Epoch != r.Epoch ||
+			have.CreateTime != r.CreateTime {
+			return reject(ErrPartitionAlreadyExists,
+				"partition '%s' of table %s already exists with ID %d and differs from the import", r.Name, t.Path, have.ID)
 		}
 		return nil
 	}
 	if t.Import != im.c.Import {
-		return reject(ErrInvalidTable, "partition '%s' is imported into table %s, which this import did not create", r.Name, t.Path)
+		return reject(ErrInvalidTable,
+			"partition '%s' is imported into table %s, which this import did not create", r.Name, t.Path)
 	}
 	if err := im.checkPartition(t, r); err != nil {
 		return err
@@ -51,13 +54,17 @@ func (im *importer) past(t *Table, r *ImportPartition) *Error {
 		return nil
 	}
 	if t.Import != im.c.Import {
-		return reject(ErrInvalidTable, "past partition '%s' is imported into table %s, which this import did not create", r.Name, t.Path)
+		return reject(ErrInvalidTable,
+			"past partition '%s' is imported into table %s, which this import did not create", r.Name, t.Path)
 	}
 	if _, ok := im.tx.s.Partition(t.ID, HistoricalPartition); !ok {
-		return reject(ErrPartitionNotExists, "past partition '%s' is imported into table %s, which has no historical partition", r.Name, t.Path)
+		return reject(ErrPartitionNotExists,
+			"past partition '%s' is imported into table %s, which has no historical partition", r.Name, t.Path)
 	}
-	if name, err := partitionName(t, t.Spec(&Partition{Name: r.Name}), false); err != nil || name != r.Name || name == HistoricalPartition {
-		return reject(ErrPartitionSpecInvalid, "name '%s' of an imported past partition is not valid for table %s", r.Name, t.Path)
+	if name, err := partitionName(t, t.Spec(&Partition{Name: r.Name}), false); err != nil || name != r.Name ||
+		name == HistoricalPartition {
+		return reject(ErrPartitionSpecInvalid,
+			"name '%s' of an imported past partition is not valid for table %s", r.Name, t.Path)
 	}
 	if r.Buckets < 1 {
 		return reject(ErrInvalidTable, "bucket count %d of past partition '%s' must be at least 1", r.Buckets, r.Name)
@@ -71,23 +78,29 @@ func (im *importer) past(t *Table, r *ImportPartition) *Error {
 
 func (im *importer) checkPartition(t *Table, r *ImportPartition) *Error {
 	if !t.Partitioned() {
-		return reject(ErrTableNotPartitioned, "partition '%s' is imported into table %s, which is not partitioned", r.Name, t.Path)
+		return reject(ErrTableNotPartitioned,
+			"partition '%s' is imported into table %s, which is not partitioned", r.Name, t.Path)
 	}
 	spec := t.Spec(&Partition{Name: r.Name})
 	if name, err := partitionName(t, spec, false); err != nil || name != r.Name {
 		return reject(ErrPartitionSpecInvalid, "name '%s' of an imported partition is not valid for table %s", r.Name, t.Path)
 	}
 	if other, ok := im.tx.s.partIDs.get(r.ID); ok {
-		return reject(ErrPartitionAlreadyExists, "ID %d of imported partition '%s' belongs to partition '%s'", r.ID, r.Name, other.Name)
+		return reject(ErrPartitionAlreadyExists,
+			"ID %d of imported partition '%s' belongs to partition '%s'", r.ID, r.Name, other.Name)
 	}
 	if r.ID > maxImportedID {
-		return rejectLimit(ErrTooLarge, maxImportedID, uint64(r.ID), "ID %d of imported partition '%s' exceeds the limit of %d", r.ID, r.Name, uint64(maxImportedID))
+		return rejectLimit(ErrTooLarge, maxImportedID, uint64(r.ID),
+			"ID %d of imported partition '%s' exceeds the limit of %d", r.ID, r.Name, uint64(maxImportedID))
 	}
 	if d, ok := im.tx.s.droppedParts.get(r.ID); ok {
-		return reject(ErrPartitionAlreadyExists, "ID %d of imported partition '%s' belonged to partition '%s', which was dropped at revision %d", r.ID, r.Name, d.Name, d.Revision)
+		return reject(ErrPartitionAlreadyExists,
+			"ID %d of imported partition '%s' belonged to partition '%s', which was dropped at revision %d", r.ID,
+			r.Name, d.Name, d.Revision)
 	}
 	if r.ID < im.row.BasePartition {
-		return reject(ErrPartitionAlreadyExists, "ID %d of imported partition '%s' was already used in this cluster", r.ID, r.Name)
+		return reject(ErrPartitionAlreadyExists,
+			"ID %d of imported partition '%s' was already used in this cluster", r.ID, r.Name)
 	}
 	limits := im.tx.s.Limits(t.Database())
 	if n := im.tx.s.PartitionCount(t.ID) + 1; uint64(n) > uint64(limits.Partitions) {
@@ -96,11 +109,14 @@ func (im *importer) checkPartition(t *Table, r *ImportPartition) *Error {
 	}
 	switch {
 	case r.Epoch > t.Epoch:
-		return reject(ErrInvalidTable, "partition '%s' has layout epoch %d, table %s is at %d", r.Name, r.Epoch, t.Path, t.Epoch)
+		return reject(ErrInvalidTable,
+			"partition '%s' has layout epoch %d, table %s is at %d", r.Name, r.Epoch, t.Path, t.Epoch)
 	case r.Legacy && r.Buckets != 0:
 		return reject(ErrInvalidTable, "legacy partition '%s' has bucket count %d, want none", r.Name, r.Buckets)
 	case r.Legacy && t.Epoch > 0 && !t.LegacyCount.Set:
-		return reject(ErrStaleMetadata, "partition '%s' is a legacy partition, but table %s is at layout epoch %d and has no legacy count", r.Name, t.Path, t.Epoch)
+		return reject(ErrStaleMetadata,
+			"partition '%s' is a legacy partition, but table %s is at layout epoch %d and has no legacy count",
+			r.Name, t.Path, t.Epoch)
 	case r.Legacy:
 		return nil
 	case r.Buckets < 1:
@@ -117,7 +133,8 @@ func (im *importer) checkPartition(t *Table, r *ImportPartition) *Error {
 // by the counts of other partitions.
 func checkFirstCount(t *Table, r *ImportPartition) *Error {
 	if t.Epoch == 0 && r.Buckets != t.Buckets && r.Name != HistoricalPartition {
-		return reject(ErrInvalidTable, "partition '%s' has %d buckets, table %s has %d and was never rescaled", r.Name, r.Buckets, t.Path, t.Buckets)
+		return reject(ErrInvalidTable,
+			"partition '%s' has %d buckets, table %s has %d and was never rescaled", r.Name, r.Buckets, t.Path, t.Buckets)
 	}
 	return nil
 }
@@ -132,7 +149,8 @@ func (im *importer) keyValues() *Error {
 			return err
 		}
 		if r.Version < 1 || r.Version > maxImportedID {
-			return reject(ErrInvalidArgument, "version %d of imported key %q is out of range 1..%d", r.Version, r.Key, uint64(maxImportedID))
+			return reject(ErrInvalidArgument,
+				"version %d of imported key %q is out of range 1..%d", r.Version, r.Key, uint64(maxImportedID))
 		}
 		if have, ok := im.tx.s.kv.get(r.Key); ok {
 			if have.Version != r.Version || !bytes.Equal(have.Value, r.Value) || have.Session != 0 {
@@ -141,7 +159,8 @@ func (im *importer) keyValues() *Error {
 			continue
 		}
 		im.tx.putKeyValue(nil, &KeyValue{
-			Key: r.Key, Value: r.Value, Version: r.Version, CreateRevision: im.tx.rev, Revision: im.tx.rev, UpdateTime: im.tx.s.cluster.Wall,
+			Key: r.Key, Value: r.Value, Version: r.Version, CreateRevision: im.tx.rev, Revision: im.tx.rev,
+			UpdateTime: im.tx.s.cluster.Wall,
 		})
 	}
 	return nil
@@ -173,7 +192,8 @@ func (im *importer) counters() *Error {
 	const highest = maxImportedID
 	v, cl := im.c.Counters.V, &im.tx.s.cluster
 	if v.NextTable > highest || v.NextPartition > highest {
-		return rejectLimit(ErrTooLarge, highest, max(uint64(v.NextTable), uint64(v.NextPartition)), "imported ID counters exceed the limit of %d", uint64(highest))
+		return rejectLimit(ErrTooLarge, highest, max(uint64(v.NextTable), uint64(v.NextPartition)),
+			"imported ID counters exceed the limit of %d", uint64(highest))
 	}
 	before := im.tx.clusterRow()
 	cl.NextTable = max(cl.NextTable, v.NextTable)
@@ -191,8 +211,10 @@ const maxImportedColumn = 1 << 30
 // copy that shares no memory with the command. The caller sets the IDs, times and Import.
 func newImportedTable(t *Table, limits Limits) (*Table, *Error) {
 	n := &Table{
-		Path: t.Path, Comment: t.Comment, NextColumn: t.NextColumn, Buckets: t.Buckets, Epoch: t.Epoch, LegacyCount: t.LegacyCount,
-		PrimaryKey: slices.Clone(t.PrimaryKey), PartitionKeys: slices.Clone(t.PartitionKeys), BucketKeys: slices.Clone(t.BucketKeys),
+		Path: t.Path, Comment: t.Comment, NextColumn: t.NextColumn, Buckets: t.Buckets, Epoch: t.Epoch,
+		LegacyCount: t.LegacyCount,
+		PrimaryKey:  slices.Clone(t.PrimaryKey), PartitionKeys: slices.Clone(t.PartitionKeys),
+		BucketKeys: slices.Clone(t.BucketKeys),
 	}
 	if err := checkString("comment", t.Comment, maxComment); err != nil {
 		return nil, err
@@ -236,7 +258,8 @@ func importedSchemas(t *Table) ([]Schema, *Error) {
 		add := make([]NewColumn, len(s.Columns))
 		for j, c := range s.Columns {
 			if c.ID >= t.NextColumn || j > 0 && c.ID <= s.Columns[j-1].ID {
-				return nil, reject(ErrInvalidTable, "imported table %s: column %s has ID %d, want increasing IDs below %d", t.Path, c.Name, c.ID, t.NextColumn)
+				return nil, reject(ErrInvalidTable,
+					"imported table %s: column %s has ID %d, want increasing IDs below %d", t.Path, c.Name, c.ID, t.NextColumn)
 			}
 			add[j] = NewColumn{Name: c.Name, Type: c.Type, Comment: c.Comment}
 		}
@@ -263,7 +286,8 @@ func checkVersions(t *Table) *Error {
 				is[j].Type = is[j].Type.notNull()
 			}
 			if j >= len(is) || is[j].ID != c.ID || is[j].Name != c.Name || is[j].Type != c.Type {
-				return reject(ErrInvalidTable, "imported table %s: schema %d does not keep column %s %s with ID %d", t.Path, t.Schemas[i].ID, c.Name, c.Type, c.ID)
+				return reject(ErrInvalidTable, "imported table %s: schema %d does not keep column %s %s with ID %d", t.Path,
+					t.Schemas[i].ID, c.Name, c.Type, c.ID)
 			}
 		}
 	}
@@ -307,11 +331,13 @@ func tableDifference(have, row *Table) string {
 // that a legacy count is only set after epoch 0.
 func checkLayout(t *Table, limits Limits) *Error {
 	if t.Epoch > maxImportedID || t.NextColumn > maxImportedColumn {
-		return reject(ErrInvalidTable, "imported table %s: layout epoch %d or column counter %d is too high, limits %d and %d",
+		return reject(ErrInvalidTable,
+			"imported table %s: layout epoch %d or column counter %d is too high, limits %d and %d",
 			t.Path, t.Epoch, t.NextColumn, uint64(maxImportedID), maxImportedColumn)
 	}
 	if !t.Partitioned() && t.Epoch != 0 {
-		return reject(ErrInvalidTable, "imported table %s is not partitioned and is at layout epoch %d, want 0", t.Path, t.Epoch)
+		return reject(ErrInvalidTable,
+			"imported table %s is not partitioned and is at layout epoch %d, want 0", t.Path, t.Epoch)
 	}
 	if t.LegacyCount.Set && t.LegacyCount.V > 0 && uint32(t.LegacyCount.V) > limits.Buckets {
 		return tooManyBuckets(t.LegacyCount.V, limits)
@@ -321,15 +347,18 @@ func checkLayout(t *Table, limits Limits) *Error {
 	}
 	for i, e := range t.History {
 		if e.Buckets < 1 || i > 0 && e.Epoch <= t.History[i-1].Epoch {
-			return reject(ErrInvalidTable, "imported table %s: layout history entry %d has epoch %d and %d buckets", t.Path, i, e.Epoch, e.Buckets)
+			return reject(ErrInvalidTable,
+				"imported table %s: layout history entry %d has epoch %d and %d buckets", t.Path, i, e.Epoch, e.Buckets)
 		}
 	}
 	if last := t.History[len(t.History)-1]; last.Epoch != t.Epoch || last.Buckets != t.Buckets {
-		return reject(ErrInvalidTable, "imported table %s: layout history ends at epoch %d with %d buckets, the table is at %d with %d",
+		return reject(ErrInvalidTable,
+			"imported table %s: layout history ends at epoch %d with %d buckets, the table is at %d with %d",
 			t.Path, last.Epoch, last.Buckets, t.Epoch, t.Buckets)
 	}
 	if t.LegacyCount.Set && (t.Epoch == 0 || t.LegacyCount.V < 1) {
-		return reject(ErrInvalidTable, "imported table %s has legacy count %d at layout epoch %d", t.Path, t.LegacyCount.V, t.Epoch)
+		return reject(ErrInvalidTable,
+			"imported table %s has legacy count %d at layout epoch %d", t.Path, t.LegacyCount.V, t.Epoch)
 	}
 	return nil
 }

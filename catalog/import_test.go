@@ -12,7 +12,9 @@ var importID = ImportID{Incarnation: Incarnation{Number: 7, Random: 9}, Revision
 func exported(id TableID, path string, buckets int32, edit ...func(*Table)) ImportTable {
 	t := Table{
 		ID: id, Path: path, NextColumn: 2, Buckets: buckets, CreateTime: 5, UpdateTime: 6,
-		Schemas:    []Schema{{ID: 1, Columns: []Column{{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"}}}},
+		Schemas: []Schema{
+			{ID: 1, Columns: []Column{{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"}}},
+		},
 		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 		Properties: []Property{{PropReplication, "1"}},
 		History:    []LayoutEntry{{Epoch: 0, Buckets: buckets, Revision: 3, UpdateTime: 5}},
@@ -39,7 +41,9 @@ func legacyRow(table TableID, id PartitionID, name string) ImportPartition {
 // importLegacy imports shop.orders with ID 5 and legacy partitions with IDs starting at 20.
 func importLegacy(h *history, buckets int32, partitions ...string) {
 	h.t.Helper()
-	b := ImportBatch{Import: importID, Last: true, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", buckets)}}
+	b := ImportBatch{Import: importID, Last: true, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{
+		exported(5, "shop.orders", buckets),
+	}}
 	for i, n := range partitions {
 		b.Partitions = append(b.Partitions, legacyRow(5, PartitionID(20+i), n))
 	}
@@ -94,7 +98,8 @@ func TestImport_Batches(t *testing.T) {
 	if n, _ := h.last.Counter("n"); n.Next != 50 {
 		t.Errorf("counter %+v", n)
 	}
-	if got := h.table("shop.orders"); got.Importing() || got.History[0].Revision >= h.rev || got.CreateTime != 5 || got.UpdateTime != 6 {
+	if got := h.table("shop.orders"); got.Importing() || got.History[0].Revision >= h.rev || got.CreateTime != 5 ||
+		got.UpdateTime != 6 {
 		t.Errorf("table %+v", got)
 	}
 	h.must(RescaleTable{Table: "shop.orders", Buckets: 6})
@@ -117,7 +122,10 @@ func plainTableIn(h *history, name string) CreateTable {
 func TestImport_Idempotent(t *testing.T) {
 	h := newHistory(t)
 	batches := []ImportBatch{
-		{Import: importID, Counters: Some(ImportCounters{NextTable: 10}), Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4)}},
+		{
+			Import: importID, Counters: Some(ImportCounters{NextTable: 10}), Databases: []Database{{Name: "shop"}},
+			Tables: []ImportTable{exported(5, "shop.orders", 4)},
+		},
 		{Import: importID, Skip: 2, Partitions: []ImportPartition{legacyRow(5, 21, "l1")}},
 		{Import: importID, Skip: 3, Last: true, KeyValues: []ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 9}}},
 	}
@@ -161,24 +169,34 @@ func TestImport_Conflicts(t *testing.T) {
 		text string
 	}{
 		"database comment": {func(b *ImportBatch) { b.Databases[0].Comment = "x" }, ErrDatabaseAlreadyExist, "database shop"},
-		"database limits":  {func(b *ImportBatch) { b.Databases[0].Limits.Buckets = 9 }, ErrDatabaseAlreadyExist, "database shop"},
-		"table id":         {func(b *ImportBatch) { b.Tables[0].Table.ID = 6 }, ErrTableAlreadyExist, "its id"},
-		"table comment":    {func(b *ImportBatch) { b.Tables[0].Table.Comment = "x" }, ErrTableAlreadyExist, "its comment"},
+		"database limits": {func(b *ImportBatch) {
+			b.Databases[0].Limits.Buckets = 9
+		}, ErrDatabaseAlreadyExist, "database shop"},
+		"table id":      {func(b *ImportBatch) { b.Tables[0].Table.ID = 6 }, ErrTableAlreadyExist, "its id"},
+		"table comment": {func(b *ImportBatch) { b.Tables[0].Table.Comment = "x" }, ErrTableAlreadyExist, "its comment"},
 		"table property": {func(b *ImportBatch) {
 			b.Tables[0].Table.CustomProperties = []Property{{"k", "v"}}
 		}, ErrTableAlreadyExist, "its custom properties"},
 		"table column type": {func(b *ImportBatch) {
 			b.Tables[0].Table.Schemas[0].Columns[0].Type = "BIGINT NOT NULL"
 		}, ErrTableAlreadyExist, "its columns"},
-		"table history": {func(b *ImportBatch) { rescaled(8, Some[int32](4))(&b.Tables[0].Table) }, ErrTableAlreadyExist, "its bucket count"},
-		"other path":    {func(b *ImportBatch) { b.Tables[0].Table.Path = "shop.other" }, ErrTableAlreadyExist, "belongs to table shop.orders"},
-		"partition id":  {func(b *ImportBatch) { b.Partitions[0].ID = 21 }, ErrPartitionAlreadyExists, "already exists with ID 20"},
+		"table history": {func(b *ImportBatch) {
+			rescaled(8, Some[int32](4))(&b.Tables[0].Table)
+		}, ErrTableAlreadyExist, "its bucket count"},
+		"other path": {
+			func(b *ImportBatch) { b.Tables[0].Table.Path = "shop.other" }, ErrTableAlreadyExist, "belongs to table shop.orders",
+		},
+		"partition id": {
+			func(b *ImportBatch) { b.Partitions[0].ID = 21 }, ErrPartitionAlreadyExists, "already exists with ID 20",
+		},
 		"partition count": {func(b *ImportBatch) {
 			b.Partitions[0].Buckets = 3
 		}, ErrPartitionAlreadyExists, "differs"},
-		"partition name": {func(b *ImportBatch) { b.Partitions[0].Name = "q" }, ErrPartitionAlreadyExists, "belongs to partition 'p'"},
-		"key value":      {func(b *ImportBatch) { b.KeyValues[0].Value = []byte("w") }, ErrVersionConflict, `"k"`},
-		"key version":    {func(b *ImportBatch) { b.KeyValues[0].Version = 3 }, ErrVersionConflict, `"k"`},
+		"partition name": {
+			func(b *ImportBatch) { b.Partitions[0].Name = "q" }, ErrPartitionAlreadyExists, "belongs to partition 'p'",
+		},
+		"key value":   {func(b *ImportBatch) { b.KeyValues[0].Value = []byte("w") }, ErrVersionConflict, `"k"`},
+		"key version": {func(b *ImportBatch) { b.KeyValues[0].Version = 3 }, ErrVersionConflict, `"k"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHistory(t)
@@ -207,10 +225,12 @@ func TestImport_BadRows(t *testing.T) {
 			t := &b.Tables[0].Table
 			t.Schemas = append(t.Schemas, Schema{ID: 2, Columns: []Column{{ID: 1, Name: "dt", Type: "STRING NOT NULL"}}})
 		}, ErrInvalidTable, "schema 2 does not keep column a"},
-		"column counter": {func(b *ImportBatch) { b.Tables[0].Table.NextColumn = 1<<32 - 1 }, ErrInvalidTable, "column counter"},
-		"column id":      {func(b *ImportBatch) { b.Tables[0].Table.NextColumn = 1 }, ErrInvalidTable, "column dt"},
-		"no history":     {func(b *ImportBatch) { b.Tables[0].Table.History = nil }, ErrInvalidTable, "history"},
-		"history end":    {func(b *ImportBatch) { b.Tables[0].Table.Buckets = 5 }, ErrInvalidTable, "history ends"},
+		"column counter": {func(b *ImportBatch) {
+			b.Tables[0].Table.NextColumn = 1<<32 - 1
+		}, ErrInvalidTable, "column counter"},
+		"column id":   {func(b *ImportBatch) { b.Tables[0].Table.NextColumn = 1 }, ErrInvalidTable, "column dt"},
+		"no history":  {func(b *ImportBatch) { b.Tables[0].Table.History = nil }, ErrInvalidTable, "history"},
+		"history end": {func(b *ImportBatch) { b.Tables[0].Table.Buckets = 5 }, ErrInvalidTable, "history ends"},
 		"legacy count at epoch 0": {func(b *ImportBatch) {
 			b.Tables[0].Table.LegacyCount = Some[int32](3)
 		}, ErrInvalidTable, "legacy count 3"},
@@ -228,23 +248,35 @@ func TestImport_BadRows(t *testing.T) {
 			t.Epoch = 1<<64 - 1
 			t.History[0].Epoch = t.Epoch
 		}, ErrInvalidTable, "layout epoch"},
-		"table id that would overflow":     {func(b *ImportBatch) { b.Tables[0].Table.ID = 1<<64 - 1 }, ErrTooLarge, "ID 18446744073709551615"},
-		"partition id that would overflow": {func(b *ImportBatch) { b.Partitions[0].ID = 1<<64 - 1 }, ErrTooLarge, "ID 18446744073709551615"},
+		"table id that would overflow": {func(b *ImportBatch) {
+			b.Tables[0].Table.ID = 1<<64 - 1
+		}, ErrTooLarge, "ID 18446744073709551615"},
+		"partition id that would overflow": {func(b *ImportBatch) {
+			b.Partitions[0].ID = 1<<64 - 1
+		}, ErrTooLarge, "ID 18446744073709551615"},
 		"counters that would overflow": {func(b *ImportBatch) {
 			b.Counters = Some(ImportCounters{NextPartition: 1 << 63})
 		}, ErrTooLarge, "counters"},
-		"partition without count or mark": {func(b *ImportBatch) { b.Partitions[0].Buckets = 0 }, ErrStaleMetadata, "not marked as legacy"},
-		"legacy with a count":             {func(b *ImportBatch) { b.Partitions[0].Legacy = true }, ErrInvalidTable, "legacy"},
-		"partition count above limit":     {func(b *ImportBatch) { b.Partitions[0].Buckets = 4097 }, ErrBucketMaxNum, "4097"},
-		"partition epoch":                 {func(b *ImportBatch) { b.Partitions[0].Epoch = 1 }, ErrInvalidTable, "epoch 1"},
+		"partition without count or mark": {func(b *ImportBatch) {
+			b.Partitions[0].Buckets = 0
+		}, ErrStaleMetadata, "not marked as legacy"},
+		"legacy with a count": {func(b *ImportBatch) {
+			b.Partitions[0].Legacy = true
+		}, ErrInvalidTable, "legacy"},
+		"partition count above limit": {func(b *ImportBatch) { b.Partitions[0].Buckets = 4097 }, ErrBucketMaxNum, "4097"},
+		"partition epoch":             {func(b *ImportBatch) { b.Partitions[0].Epoch = 1 }, ErrInvalidTable, "epoch 1"},
 		"epoch of a legacy partition": {func(b *ImportBatch) {
 			b.Partitions[0] = legacyRow(5, 20, "p")
 			b.Partitions[0].Epoch = 1
 		}, ErrInvalidTable, "epoch 1"},
 		"partition name":        {func(b *ImportBatch) { b.Partitions[0].Name = "a$b" }, ErrPartitionSpecInvalid, "a$b"},
 		"partition of no table": {func(b *ImportBatch) { b.Partitions[0].Table = 77 }, ErrTableNotExist, "77"},
-		"key version":           {func(b *ImportBatch) { b.KeyValues = []ImportKeyValue{{Key: "k"}} }, ErrInvalidArgument, "version 0"},
-		"counter":               {func(b *ImportBatch) { b.IDCounters = []ImportCounter{{Name: "", Next: 1}} }, ErrInvalidArgument, "counter"},
+		"key version": {func(b *ImportBatch) {
+			b.KeyValues = []ImportKeyValue{{Key: "k"}}
+		}, ErrInvalidArgument, "version 0"},
+		"counter": {func(b *ImportBatch) {
+			b.IDCounters = []ImportCounter{{Name: "", Next: 1}}
+		}, ErrInvalidArgument, "counter"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHistory(t)
@@ -267,9 +299,13 @@ func TestImport_CountBeforeRescale(t *testing.T) {
 	for _, rescales := range [][]func(*Table){nil, {rescaled(6, Some[int32](4))}} {
 		h := newHistory(t)
 		batch := func(list ...ImportPartition) ImportBatch { return ImportBatch{Import: importID, Partitions: list} }
-		h.must(ImportBatch{Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4, rescales...)}})
+		h.must(ImportBatch{Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{
+			exported(5, "shop.orders", 4, rescales...),
+		}})
 		h.must(batch(ImportPartition{Table: 5, ID: 20, Name: HistoricalPartition, Buckets: 4}))
-		for _, other := range []ImportPartition{{Table: 5, ID: 21, Name: "p", Buckets: 5}, {Table: 5, Name: "q", Buckets: 5, Past: true}} {
+		for _, other := range []ImportPartition{
+			{Table: 5, ID: 21, Name: "p", Buckets: 5}, {Table: 5, Name: "q", Buckets: 5, Past: true},
+		} {
 			if rescales == nil {
 				h.mustReject(ErrInvalidTable, batch(other), "has 5 buckets", "has 4 and was never rescaled")
 			} else {
@@ -287,7 +323,9 @@ func TestImport_LegacyRows(t *testing.T) {
 		return ImportBatch{Import: id, Partitions: []ImportPartition{legacyRow(5, 20, "l")}}
 	}
 	begin := func(edit ...func(*Table)) ImportBatch {
-		return ImportBatch{Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4, edit...)}}
+		return ImportBatch{Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{
+			exported(5, "shop.orders", 4, edit...),
+		}}
 	}
 	t.Run("epoch 0", func(t *testing.T) {
 		h := newHistory(t)
@@ -333,7 +371,9 @@ func TestImport_LegacyRows(t *testing.T) {
 // records are purged. An abandoned import does not delay that purge.
 func TestImport_DropWhileImporting(t *testing.T) {
 	h := newHistory(t)
-	b := ImportBatch{Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4)}}
+	b := ImportBatch{
+		Import: importID, Databases: []Database{{Name: "shop"}}, Tables: []ImportTable{exported(5, "shop.orders", 4)},
+	}
 	h.must(b)
 	h.must(DropTable{Table: "shop.orders"})
 	h.mustReject(ErrTableAlreadyExist, b, "ID 5", "was dropped")
@@ -351,8 +391,13 @@ func TestImport_UsedIDs(t *testing.T) {
 	h.orders(2)
 	h.create("shop.orders", "a", "b")
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("a")})
-	h.mustReject(ErrTableAlreadyExist, ImportBatch{Import: importID, Tables: []ImportTable{exported(0, "shop.x", 4)}}, "belongs to table shop.orders")
+	h.mustReject(ErrTableAlreadyExist, ImportBatch{Import: importID, Tables: []ImportTable{exported(0, "shop.x", 4)}},
+		"belongs to table shop.orders")
 	h.must(ImportBatch{Import: importID, Tables: []ImportTable{exported(5, "shop.x", 4)}})
-	h.mustReject(ErrPartitionAlreadyExists, ImportBatch{Import: importID, Partitions: []ImportPartition{legacyRow(5, 0, "l")}}, "was dropped")
-	h.mustReject(ErrPartitionAlreadyExists, ImportBatch{Import: importID, Partitions: []ImportPartition{legacyRow(5, 1, "l")}}, "belongs to partition 'b'")
+	h.mustReject(ErrPartitionAlreadyExists, ImportBatch{
+		Import: importID, Partitions: []ImportPartition{legacyRow(5, 0, "l")},
+	}, "was dropped")
+	h.mustReject(ErrPartitionAlreadyExists, ImportBatch{
+		Import: importID, Partitions: []ImportPartition{legacyRow(5, 1, "l")},
+	}, "belongs to partition 'b'")
 }

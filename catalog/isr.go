@@ -27,7 +27,8 @@ type AdjustISR struct {
 // adjustISR also completes the moves whose new replicas are now in sync, and starts the next ones.
 func (tx *Txn) adjustISR(c AdjustISR) (Result, *Error) {
 	if n := len(c.Changes); n < 1 || n > MaxBucketChanges {
-		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges, uint64(n), "request has %d ISR changes, want 1..%d", n, MaxBucketChanges)
+		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges, uint64(n),
+			"request has %d ISR changes, want 1..%d", n, MaxBucketChanges)
 	}
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return Result{}, err

@@ -55,7 +55,10 @@ func (tx *Txn) expectVersion(key string, want Opt[uint64]) *Error {
 
 func (tx *Txn) writeKV(key string, value []byte, session ClientID) uint64 {
 	old, _ := tx.s.kv.get(key)
-	v := &KeyValue{Key: key, Value: value, Version: 1, CreateRevision: tx.rev, Revision: tx.rev, UpdateTime: tx.s.cluster.Wall, Session: session}
+	v := &KeyValue{
+		Key: key, Value: value, Version: 1, CreateRevision: tx.rev, Revision: tx.rev,
+		UpdateTime: tx.s.cluster.Wall, Session: session,
+	}
 	if old != nil {
 		v.Version, v.CreateRevision = old.Version+1, old.CreateRevision
 	}
@@ -88,12 +91,14 @@ func (tx *Txn) checkSessions(ops []OpKV) *Error {
 		more[o.Session]++
 		keys, _ := tx.s.sessions.get(o.Session)
 		if n := len(keys) + more[o.Session]; n > maxSessionKeys {
-			return rejectLimit(ErrTooLarge, maxSessionKeys, uint64(n), "session %d would have %d keys, at most %d are allowed", o.Session, n, maxSessionKeys)
+			return rejectLimit(ErrTooLarge, maxSessionKeys, uint64(n),
+				"session %d would have %d keys, at most %d are allowed", o.Session, n, maxSessionKeys)
 		} else if n > 1 {
 			continue
 		}
 		if sessions++; sessions > MaxSessions {
-			return rejectLimit(ErrTooLarge, MaxSessions, uint64(sessions), "%d sessions would have keys, at most %d are allowed", sessions, MaxSessions)
+			return rejectLimit(ErrTooLarge, MaxSessions, uint64(sessions),
+				"%d sessions would have keys, at most %d are allowed", sessions, MaxSessions)
 		}
 	}
 	return nil
@@ -102,7 +107,9 @@ func (tx *Txn) checkSessions(ops []OpKV) *Error {
 // SessionExpired returns the error for a command that refers to an expired or closed session. Its
 // Current field is never 0; see [ClientGone].
 func SessionExpired(id ClientID) *Error {
-	return &Error{Code: ErrSessionExpired, Current: uint64(id), Message: "session " + utoa(uint64(id)) + " has expired or was closed"}
+	return &Error{
+		Code: ErrSessionExpired, Current: uint64(id), Message: "session " + utoa(uint64(id)) + " has expired or was closed",
+	}
 }
 
 // SessionError returns the outcome of a session renewal in the RenewLeases command at the given
@@ -213,7 +220,8 @@ type TxnKV struct {
 
 func (tx *Txn) txnKV(c TxnKV) (Result, *Error) {
 	if n := max(len(c.Compares), len(c.Ops)); n > maxTxn {
-		return Result{}, rejectLimit(ErrTooLarge, maxTxn, uint64(n), "transaction has %d compares and %d operations, at most %d each are allowed",
+		return Result{}, rejectLimit(ErrTooLarge, maxTxn, uint64(n),
+			"transaction has %d compares and %d operations, at most %d each are allowed",
 			len(c.Compares), len(c.Ops), maxTxn)
 	}
 	seen := make(map[string]bool, len(c.Ops))

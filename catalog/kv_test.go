@@ -17,7 +17,8 @@ func TestKV_Versions(t *testing.T) {
 			t.Errorf("version %d, want %d", res.Version, want)
 		}
 	}
-	h.mustReject(ErrVersionConflict, PutKV{Key: "k", ExpectedVersion: Some[uint64](1)}, `key "k" has version 0, expected 1`)
+	h.mustReject(ErrVersionConflict, PutKV{Key: "k", ExpectedVersion: Some[uint64](1)},
+		`key "k" has version 0, expected 1`)
 	put(1, Some[uint64](0), "a")
 	res := h.mustReject(ErrVersionConflict, PutKV{Key: "k", ExpectedVersion: Some[uint64](0)})
 	if res.Current != 1 {

@@ -60,7 +60,8 @@ func (s *State) RenewalError(l Lease, at Revision) error {
 func replacedBy(v *Server, other ServerIncarnation) *Error {
 	return &Error{
 		Code: ErrFenced, Current: uint64(v.Incarnation),
-		Message: "tablet server " + itoa(int64(v.ID)) + " has incarnation " + utoa(uint64(v.Incarnation)) + ", not " + utoa(uint64(other)),
+		Message: "tablet server " + itoa(int64(v.ID)) + " has incarnation " + utoa(uint64(v.Incarnation)) + ", not " +
+			utoa(uint64(other)),
 	}
 }
 
@@ -204,7 +205,9 @@ func (tx *Txn) eachPlaced(on aliveFunc, f bucketChange) {
 
 // changedPlacement returns a copy of the placement with the buckets that f changed, and
 // its sum, or false if f changed none.
-func (tx *Txn) changedPlacement(standby bool, p *Placement, sum placementSum, on aliveFunc, f bucketChange) (*Placement, placementSum, bool) {
+func (tx *Txn) changedPlacement(
+	standby bool, p *Placement, sum placementSum, on aliveFunc, f bucketChange,
+) (*Placement, placementSum, bool) {
 	var out *Placement
 	buckets := tx.touched[:0]
 	for i, replicas := range p.Replicas {

@@ -84,7 +84,8 @@ func (tx *Txn) setLimits(c SetLimits) (Result, *Error) {
 
 func checkLimits(l Limits) *Error {
 	if l.Bytes > MaxLimits.Bytes {
-		return rejectLimit(ErrTooLarge, MaxLimits.Bytes, l.Bytes, "quota of %d bytes exceeds the maximum of %d", l.Bytes, MaxLimits.Bytes)
+		return rejectLimit(ErrTooLarge, MaxLimits.Bytes, l.Bytes,
+			"quota of %d bytes exceeds the maximum of %d", l.Bytes, MaxLimits.Bytes)
 	}
 	for _, f := range []struct {
 		name       string
@@ -95,7 +96,8 @@ func checkLimits(l Limits) *Error {
 		{"replicas", l.Replicas, MaxLimits.Replicas},
 	} {
 		if f.value > f.max {
-			return rejectLimit(ErrTooLarge, uint64(f.max), uint64(f.value), "%s limit %d exceeds the maximum of %d", f.name, f.value, f.max)
+			return rejectLimit(ErrTooLarge, uint64(f.max), uint64(f.value), "%s limit %d exceeds the maximum of %d",
+				f.name, f.value, f.max)
 		}
 	}
 	return nil

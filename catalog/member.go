@@ -61,7 +61,8 @@ func (tx *Txn) announceMember(c AnnounceMember) (Result, *Error) {
 		return Result{}, reject(ErrInvalidArgument, "node ID is empty")
 	}
 	if c.Level < tx.s.cluster.Level {
-		return Result{}, reject(ErrUnsupportedCommandVersion, "member %s supports feature level %d, the cluster is at %d", c.NodeID, c.Level, tx.s.cluster.Level)
+		return Result{}, reject(ErrUnsupportedCommandVersion,
+			"member %s supports feature level %d, the cluster is at %d", c.NodeID, c.Level, tx.s.cluster.Level)
 	}
 	m := &Member{
 		NodeID: c.NodeID, DirectoryID: c.DirectoryID, RaftAddr: c.RaftAddr, APIAddr: c.APIAddr, HTTPAddr: c.HTTPAddr,
@@ -106,7 +107,8 @@ func (tx *Txn) setMemberSettings(c SetMemberSettings) (Result, *Error) {
 		s.RemoveAfter = c.RemoveAfter.V
 	}
 	if s.Voters > maxVoters {
-		return Result{}, rejectLimit(ErrTooLarge, maxVoters, uint64(s.Voters), "%d voters exceed the maximum of %d", s.Voters, maxVoters)
+		return Result{}, rejectLimit(ErrTooLarge, maxVoters, uint64(s.Voters), "%d voters exceed the maximum of %d",
+			s.Voters, maxVoters)
 	}
 	if s.RemoveAfter != 0 && (s.RemoveAfter < MinRemoveAfter || s.RemoveAfter > maxRemoveAfter) {
 		return Result{}, reject(ErrInvalidArgument, "invalid removal delay %s: want %s to %s, or 0 for the default of %s",

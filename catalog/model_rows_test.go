@@ -157,7 +157,8 @@ func (m *model) importBatch(c ImportBatch) outcome {
 			return no(ErrDatabaseNotExist)
 		}
 		if have := next.tables[r.Path]; have != nil {
-			same := have.id == uint64(r.ID) && have.buckets == int(r.Buckets) && have.epoch == 0 && have.partitioned && have.rf == 1 &&
+			same := have.id == uint64(r.ID) && have.buckets == int(r.Buckets) && have.epoch == 0 &&
+				have.partitioned && have.rf == 1 &&
 				have.lake == "" && have.comment == "" && len(have.custom) == 0 && have.layouts[0] == "imported"
 			if !same {
 				return no(ErrTableAlreadyExist)
@@ -171,8 +172,9 @@ func (m *model) importBatch(c ImportBatch) outcome {
 			return no(ErrBucketMaxNum)
 		}
 		next.tables[r.Path] = &modelTable{
-			id: uint64(r.ID), buckets: int(r.Buckets), rf: 1, partitioned: true, custom: map[string]string{}, parts: map[string]*modelPart{},
-			imp: key, rev: m.rev, layouts: []string{"imported"},
+			id: uint64(r.ID), buckets: int(r.Buckets), rf: 1, partitioned: true, custom: map[string]string{},
+			parts: map[string]*modelPart{},
+			imp:   key, rev: m.rev, layouts: []string{"imported"},
 		}
 		next.nextTable = max(next.nextTable, uint64(r.ID)+1)
 	}
@@ -515,7 +517,9 @@ func (m *model) assignPending(c AssignPending) outcome {
 		if t.imp != "" {
 			continue
 		}
-		names := slices.SortedFunc(maps.Keys(t.parts), func(a, b string) int { return int(t.parts[a].id) - int(t.parts[b].id) })
+		names := slices.SortedFunc(maps.Keys(t.parts), func(a, b string) int {
+			return int(t.parts[a].id) - int(t.parts[b].id)
+		})
 		for _, v := range names {
 			if p := t.parts[v]; p.placement == "" {
 				try(p.id, t.effective(p), t.rf, db, &p.placement)
@@ -526,5 +530,7 @@ func (m *model) assignPending(c AssignPending) outcome {
 }
 
 func (m *model) byID() []string {
-	return slices.SortedFunc(maps.Keys(m.tables), func(a, b string) int { return int(m.tables[a].id) - int(m.tables[b].id) })
+	return slices.SortedFunc(maps.Keys(m.tables), func(a, b string) int {
+		return int(m.tables[a].id) - int(m.tables[b].id)
+	})
 }

@@ -19,7 +19,9 @@ import (
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 300).Draw(t, "commands")
-		r := &modelRun{t: t, m: newModel(), tx: NewState().Begin(), rnd: rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))}
+		r := &modelRun{
+			t: t, m: newModel(), tx: NewState().Begin(), rnd: rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0)),
+		}
 		r.last, r.m.leads = r.tx.Publish(), r.leads
 		r.m.soleCopies = func(id ServerID) int { return r.tx.View().soleCopies(id) }
 		for _, cmd := range modelPrelude() {
@@ -31,7 +33,8 @@ func TestModel(t *testing.T) {
 		}
 		for _, k := range r.kept {
 			if err := k.s.Check(); err != nil || k.s.Hash() != k.hash {
-				t.Fatalf("published state at revision %d was mutated: hash %x, was %x, check %v", k.s.Revision(), k.s.Hash(), k.hash, err)
+				t.Fatalf("published state at revision %d was mutated: hash %x, was %x, check %v", k.s.Revision(),
+					k.s.Hash(), k.hash, err)
 			}
 		}
 		reload(t, r.tx.Publish())
@@ -58,7 +61,11 @@ func modelPrelude() []Command {
 		ordersTable("a.t", 4), plainTable("b.t", 3),
 		RegisterClient{},
 		RegisterClient{},
-		ImportBatch{Import: ImportID{Revision: 1}, Tables: []ImportTable{exported(2, "a.u", 4)}, Partitions: []ImportPartition{legacyRow(2, 0, "l1")}, Last: true},
+		ImportBatch{
+			Import: ImportID{Revision: 1}, Tables: []ImportTable{exported(2, "a.u", 4)}, Partitions: []ImportPartition{
+				legacyRow(2, 0, "l1"),
+			}, Last: true,
+		},
 	}
 }
 
@@ -86,7 +93,10 @@ func (r *modelRun) apply(cmd Command) {
 	r.env.Wall += passed + Millis(r.between(-5, 20))
 	want := r.m.apply(r.rev, r.env, cmd)
 	res, ev := r.tx.Apply(Revision(r.rev), r.env, cmd)
-	got := outcome{Code: res.Code, Count: int(res.Count), Epoch: res.Epoch, Version: res.Version, Changed: res.Changed, Rev: uint64(res.Revision), Buckets: res.Buckets}
+	got := outcome{
+		Code: res.Code, Count: int(res.Count), Epoch: res.Epoch, Version: res.Version, Changed: res.Changed,
+		Rev: uint64(res.Revision), Buckets: res.Buckets,
+	}
 	for _, run := range res.IDs {
 		for i := range run.Count {
 			got.IDs = append(got.IDs, run.First+i)
@@ -145,7 +155,8 @@ func (r *modelRun) envelope() {
 	if c := r.m.clients[uint64(r.env.Client)]; c != nil {
 		mark = c.watermark
 	}
-	r.env.Sequence = mark + one(r, []uint64{0, 1, 2, 3, 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 4096, 4097})
+	r.env.Sequence = mark +
+		one(r, []uint64{0, 1, 2, 3, 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 4096, 4097})
 	r.env.Ack = mark + one(r, []uint64{0, 0, 0, 0, 0, 1, 9})
 }
 
@@ -213,7 +224,9 @@ func (r *modelRun) command() Command {
 		return c
 	case KindRescaleTable:
 		path := r.path()
-		c := RescaleTable{Table: path, TableID: r.tableID(path), Buckets: int32(r.between(-1, 9)), Propagated: r.coin("propagated")}
+		c := RescaleTable{
+			Table: path, TableID: r.tableID(path), Buckets: int32(r.between(-1, 9)), Propagated: r.coin("propagated"),
+		}
 		if x := r.m.tables[path]; x != nil && r.coin("expect") {
 			c.ExpectedEpoch = Some(Epoch(max(0, int(x.epoch)+r.between(-1, 1))))
 		}
@@ -265,12 +278,18 @@ func (r *modelRun) creation() CreatePartitions {
 }
 
 var modelKinds = []Kind{
-	KindNewTerm, KindSetLimits, KindCreateDatabase, KindCreateDatabase, KindAlterDatabase, KindCreateTable, KindCreateTable,
-	KindCreateTable, KindAlterTable, KindRescaleTable, KindRescaleTable, KindRescaleTable, KindDropTable, KindCreatePartitions,
-	KindCreatePartitions, KindCreatePartitions, KindCreatePartitions, KindDropPartitions, KindImportBatch, KindImportBatch, KindRegisterClient,
-	KindExpireClients, KindUnregisterClient, KindRenewLeases, KindPutKV, KindPutKV, KindDeleteKV, KindTxnKV, KindAllocateIDs, KindRegisterServer, KindRegisterServer, KindUnregisterServer,
-	KindAssignPending, KindPurgeDropped, KindDropDatabase, KindCommitSnapshots, KindCommitSnapshots, KindCommitSnapshots, KindCommitLakeSnapshot,
-	KindCommitLakeSnapshot, KindGrant, KindGrant, KindRevoke, KindAddToken, KindRegisterServer, KindExpireServers, KindTagServer,
+	KindNewTerm, KindSetLimits, KindCreateDatabase, KindCreateDatabase, KindAlterDatabase,
+	KindCreateTable, KindCreateTable,
+	KindCreateTable, KindAlterTable, KindRescaleTable, KindRescaleTable, KindRescaleTable, KindDropTable,
+	KindCreatePartitions,
+	KindCreatePartitions, KindCreatePartitions, KindCreatePartitions, KindDropPartitions, KindImportBatch,
+	KindImportBatch, KindRegisterClient,
+	KindExpireClients, KindUnregisterClient, KindRenewLeases, KindPutKV, KindPutKV, KindDeleteKV, KindTxnKV,
+	KindAllocateIDs, KindRegisterServer, KindRegisterServer, KindUnregisterServer,
+	KindAssignPending, KindPurgeDropped, KindDropDatabase, KindCommitSnapshots, KindCommitSnapshots, KindCommitSnapshots,
+	KindCommitLakeSnapshot,
+	KindCommitLakeSnapshot, KindGrant, KindGrant, KindRevoke, KindAddToken, KindRegisterServer,
+	KindExpireServers, KindTagServer,
 }
 
 func (r *modelRun) otherCommand(kind Kind) Command {
@@ -328,7 +347,10 @@ func (r *modelRun) otherCommand(kind Kind) Command {
 		}
 		return ExpireServers{Servers: []Expiry{e}}
 	case KindTagServer:
-		return TagServer{IDs: ids(ServerID(r.between(0, 4))), Tag: one(r, []ServerTag{PermanentOffline, TemporaryOffline}), Remove: r.coin("remove")}
+		return TagServer{
+			IDs: ids(ServerID(r.between(0, 4))), Tag: one(r, []ServerTag{PermanentOffline, TemporaryOffline}),
+			Remove: r.coin("remove"),
+		}
 	case KindUnregisterServer:
 		c := UnregisterServer{ID: ServerID(r.between(0, 4))}
 		if v, ok := r.m.servers[int(c.ID)]; ok && r.coin("incarnation") {
@@ -355,7 +377,8 @@ func (r *modelRun) importBatch() ImportBatch {
 		c.Tables = []ImportTable{exported(id, path, int32(r.between(1, 9)))}
 	}
 	for range r.between(0, 2) {
-		c.Partitions = append(c.Partitions, legacyRow(id, PartitionID(r.upTo(0, r.m.nextPart+3)), r.pick("name", "l1", "l2", "1")))
+		c.Partitions = append(c.Partitions,
+			legacyRow(id, PartitionID(r.upTo(0, r.m.nextPart+3)), r.pick("name", "l1", "l2", "1")))
 	}
 	return c
 }
@@ -364,9 +387,11 @@ func (r *modelRun) importBatch() ImportBatch {
 func dump(s *State) []string {
 	var out []string
 	c := s.Cluster()
-	out = append(out, fmt.Sprint("cluster ", c.Term, c.Coordinator, c.NextTable, c.NextPartition, c.NextClient, c.Lease, c.Wall, " at ", s.Revision()))
+	out = append(out, fmt.Sprint("cluster ", c.Term, c.Coordinator, c.NextTable, c.NextPartition, c.NextClient, c.Lease,
+		c.Wall, " at ", s.Revision()))
 	for d := range s.Databases() {
-		out = append(out, fmt.Sprintf("db %s %q %v rev %d created %d", d.Name, d.Comment, d.Properties, d.Revision, d.CreateTime))
+		out = append(out, fmt.Sprintf("db %s %q %v rev %d created %d", d.Name, d.Comment, d.Properties,
+			d.Revision, d.CreateTime))
 	}
 	replicas := func(p *Placement) (text string) {
 		if p != nil {
@@ -377,12 +402,14 @@ func dump(s *State) []string {
 		return text
 	}
 	for t := range s.Tables("") {
-		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", t.Path, t.ID, t.Buckets, t.Epoch,
+		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", t.Path,
+			t.ID, t.Buckets, t.Epoch,
 			t.LegacyCount.V, t.CustomProperties, t.Comment, t.Revision, replicas(t.Placement), s.LakeSnapshot(t.ID).ID,
 			dumpStored(s, t.ID, Opt[PartitionID]{})))
 		for p := range s.Partitions(t.ID, "") {
 			n, err := EffectiveCount(t, p)
-			out = append(out, fmt.Sprintf("  %s %d count %d %v epoch %d %s %s", p.Name, p.ID, n, err, p.Epoch, replicas(p.Placement),
+			out = append(out, fmt.Sprintf("  %s %d count %d %v epoch %d %s %s", p.Name, p.ID, n, err, p.Epoch,
+				replicas(p.Placement),
 				dumpStored(s, t.ID, Some(p.ID))))
 		}
 	}
@@ -403,7 +430,8 @@ func dump(s *State) []string {
 		for range v.Results() {
 			n++
 		}
-		out = append(out, fmt.Sprintf("client %d %d active %d %d results %d", v.ID, v.Watermark, v.ActiveTime, v.ActiveRevision, n))
+		out = append(out, fmt.Sprintf("client %d %d active %d %d results %d", v.ID, v.Watermark, v.ActiveTime,
+			v.ActiveRevision, n))
 	}
 	return out
 }
@@ -416,18 +444,22 @@ func properties(m map[string]string) (out []Property) {
 }
 
 func (m *model) dump() []string {
-	out := []string{fmt.Sprint("cluster ", m.term, m.coordinator, m.nextTable, m.nextPart, m.nextClient, m.lease, m.wall, " at ", m.rev)}
+	out := []string{
+		fmt.Sprint("cluster ", m.term, m.coordinator, m.nextTable, m.nextPart, m.nextClient, m.lease, m.wall, " at ", m.rev),
+	}
 	for _, n := range slices.Sorted(maps.Keys(m.dbs)) {
 		d := m.dbs[n]
 		out = append(out, fmt.Sprintf("db %s %q %v rev %d created %d", n, d.comment, properties(d.props), d.rev, d.created))
 	}
 	for _, n := range slices.Sorted(maps.Keys(m.tables)) {
 		t := m.tables[n]
-		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", n, t.id, t.buckets, t.epoch, t.legacy,
+		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", n,
+			t.id, t.buckets, t.epoch, t.legacy,
 			properties(t.custom), t.comment, t.rev, t.placement, t.lakeID, t.stored))
 		for _, v := range slices.Sorted(maps.Keys(t.parts)) {
 			p := t.parts[v]
-			out = append(out, fmt.Sprintf("  %s %d count %d %v epoch %d %s %s", v, p.id, t.effective(p), nil, p.epoch, p.placement, p.stored))
+			out = append(out, fmt.Sprintf("  %s %d count %d %v epoch %d %s %s", v, p.id, t.effective(p), nil, p.epoch,
+				p.placement, p.stored))
 		}
 	}
 	for _, k := range slices.Sorted(maps.Keys(m.kv)) {
@@ -444,7 +476,8 @@ func (m *model) dump() []string {
 	}
 	for _, id := range slices.Sorted(maps.Keys(m.clients)) {
 		c := m.clients[id]
-		out = append(out, fmt.Sprintf("client %d %d active %d %d results %d", id, c.watermark, c.active, c.activeAt, len(c.results)))
+		out = append(out, fmt.Sprintf("client %d %d active %d %d results %d", id, c.watermark, c.active,
+			c.activeAt, len(c.results)))
 	}
 	return out
 }

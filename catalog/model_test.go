@@ -107,8 +107,10 @@ type outcome struct {
 
 func newModel() *model {
 	return &model{
-		coordinator: -1, nextClient: 1, dbs: map[string]*modelDB{}, tables: map[string]*modelTable{}, dead: map[uint64]bool{}, deadParts: map[uint64]bool{},
-		clients: map[uint64]*modelClient{}, kv: map[string]*modelKV{}, counters: map[string]uint64{}, servers: map[int]*modelServer{},
+		coordinator: -1, nextClient: 1, dbs: map[string]*modelDB{}, tables: map[string]*modelTable{},
+		dead: map[uint64]bool{}, deadParts: map[uint64]bool{},
+		clients: map[uint64]*modelClient{}, kv: map[string]*modelKV{}, counters: map[string]uint64{},
+		servers:   map[int]*modelServer{},
 		importing: map[string]*modelImport{}, principals: map[string]*modelPrincipal{},
 	}
 }
@@ -369,8 +371,9 @@ func (m *model) createTable(c CreateTable) outcome {
 		return no(ErrTableAlreadyExist)
 	}
 	t := &modelTable{
-		id: m.nextTable, buckets: int(c.Buckets.Or(1)), rf: 1, partitioned: len(c.PartitionKeys) > 0, custom: map[string]string{},
-		parts: map[string]*modelPart{}, rev: m.rev, comment: c.Comment,
+		id: m.nextTable, buckets: int(c.Buckets.Or(1)), rf: 1, partitioned: len(c.PartitionKeys) > 0,
+		custom: map[string]string{},
+		parts:  map[string]*modelPart{}, rev: m.rev, comment: c.Comment,
 	}
 	for _, p := range c.Properties {
 		switch p.Key {

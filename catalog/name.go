@@ -63,7 +63,8 @@ func utf16Len(s string) int {
 
 const reservedPrefix = "__"
 
-const reservedReason = "'__' is not allowed as prefix, since it is reserved for internal databases/internal tables/internal partitions"
+const reservedReason = "'__' is not allowed as prefix, since it is reserved for internal databases/internal " +
+	"tables/internal partitions"
 
 func invalidObjectName(name string) string {
 	if why := invalidIdentifier(name); why != "" {

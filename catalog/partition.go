@@ -53,7 +53,8 @@ func partitionName(t *Table, spec PartitionSpec, create bool) (string, *Error) {
 	for i, key := range t.PartitionKeys {
 		value, ok := PropertyValue(sorted, key)
 		if !ok {
-			return "", reject(ErrPartitionSpecInvalid, "partition spec %s does not contain partition key '%s' of table %s", specString(spec), key, t.Path)
+			return "", reject(ErrPartitionSpecInvalid,
+				"partition spec %s does not contain partition key '%s' of table %s", specString(spec), key, t.Path)
 		}
 		if err := checkPartitionValue(value, create); err != nil {
 			return "", err
@@ -160,7 +161,8 @@ func (tx *Txn) createPartitions(c CreatePartitions) (Result, *Error) {
 		return Result{}, err
 	}
 	if n := len(c.Specs); n < 1 || n > maxSpecs {
-		return Result{}, rejectLimit(ErrInvalidArgument, maxSpecs, uint64(n), "request creates %d partitions, want 1..%d", n, maxSpecs)
+		return Result{}, rejectLimit(ErrInvalidArgument, maxSpecs, uint64(n),
+			"request creates %d partitions, want 1..%d", n, maxSpecs)
 	}
 	plan, err := tx.planPartitions(t, c)
 	if err != nil {

@@ -36,11 +36,13 @@ func TestPartitions_CreateListDrop(t *testing.T) {
 		t.Error(d)
 	}
 	h.must(DropPartitions{Table: "d.t", Specs: age("10")})
-	res := h.mustReject(ErrPartitionAlreadyExists, CreatePartitions{Table: "d.t", Specs: age("11")}, "Partition 'age=11' already exists for table d.t")
+	res := h.mustReject(ErrPartitionAlreadyExists, CreatePartitions{Table: "d.t", Specs: age("11")},
+		"Partition 'age=11' already exists for table d.t")
 	if first, _ := eleven.FirstID(); res.Current != first {
 		t.Errorf("duplicate creation reports ID %d, want %d", res.Current, first)
 	}
-	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "d.t", Specs: age("13")}, "Partition 'age=13' does not exist for table d.t")
+	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "d.t", Specs: age("13")},
+		"Partition 'age=13' does not exist for table d.t")
 	again := h.unchanged(CreatePartitions{Table: "d.t", Specs: age("11"), IfNotExists: true})
 	if !cmp.Equal(again.IDs, eleven.IDs) || again.Count != 3 {
 		t.Errorf("again: %+v, want ids %v and 3 buckets", again, eleven.IDs)
@@ -82,7 +84,8 @@ func TestCreatePartitions_InvalidSpecs(t *testing.T) {
 	h.must(plainTable("d.plain", 1))
 	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: age("$10")}, "$10", "ASCII alphanumerics")
 	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: age("__18")}, "__18", "reserved")
-	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"name", "1"}}}}, "does not contain partition key 'age'")
+	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"name", "1"}}}},
+		"does not contain partition key 'age'")
 	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{}}})
 	h.mustReject(ErrTableNotPartitioned, CreatePartitions{Table: "d.plain", Specs: age("1")}, "d.plain")
 	h.mustReject(ErrTableNotPartitioned, DropPartitions{Table: "d.plain", Specs: age("1")})
@@ -117,7 +120,9 @@ func TestPartitionName_MultipleKeys(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	h.must(CreateTable{
-		Table: "d.t", Columns: []NewColumn{{Name: "id", Type: "INT"}, {Name: "pt", Type: "STRING"}, {Name: "hour", Type: "STRING"}},
+		Table: "d.t", Columns: []NewColumn{
+			{Name: "id", Type: "INT"}, {Name: "pt", Type: "STRING"}, {Name: "hour", Type: "STRING"},
+		},
 		PartitionKeys: []string{"pt", "hour"},
 	})
 	for _, s := range [][2]string{{"2024", "11"}, {"2025", "11"}, {"2025", "10"}, {"2026", "11"}} {
@@ -140,7 +145,8 @@ func TestPartitionName_MultipleKeys(t *testing.T) {
 func TestPartitionName_TypedValues(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)
-	h.create("shop.orders", "2024-01-05", "03-25-45_678", "1020304050ff", "5_73", "1_0E10", "NaN", "2025-05-31-03-42-35_", "2025-05-31-03-42-35_4")
+	h.create("shop.orders", "2024-01-05", "03-25-45_678", "1020304050ff", "5_73", "1_0E10", "NaN", "2025-05-31-03-42-35_",
+		"2025-05-31-03-42-35_4")
 	h.mustReject(ErrPartitionSpecInvalid, CreatePartitions{Table: "shop.orders", Specs: dt("")}, "empty string")
 }
 
@@ -151,7 +157,8 @@ func TestDropPartitions_IDs(t *testing.T) {
 	h.create("shop.orders", "a", "b")
 	h.must(ordersTable("shop.other", 1))
 	h.create("shop.other", "x")
-	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []PartitionID{1}}, "dt=a", "ID 1")
+	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []PartitionID{1}},
+		"dt=a", "ID 1")
 	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "shop.orders", IDs: []PartitionID{2}})
 	h.mustReject(ErrInvalidArgument, DropPartitions{Table: "shop.orders", Specs: dt("a", "b"), IDs: []PartitionID{0}})
 	h.mustReject(ErrInvalidArgument, DropPartitions{Table: "shop.orders"})

@@ -41,7 +41,9 @@ func (s *BucketState) appendBinary(buf []byte, replicas []ServerID) []byte {
 		flags |= flagOwnISR
 	}
 	buf = appendServers(buf, replicas)
-	for _, n := range [...]int64{int64(s.Leader), int64(s.LeaderEpoch), int64(s.BucketEpoch), int64(s.CoordinatorEpoch), flags} {
+	for _, n := range [...]int64{
+		int64(s.Leader), int64(s.LeaderEpoch), int64(s.BucketEpoch), int64(s.CoordinatorEpoch), flags,
+	} {
 		buf = binary.AppendVarint(buf, n)
 	}
 	if flags&flagOwnISR != 0 {

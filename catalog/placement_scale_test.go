@@ -17,7 +17,9 @@ func million(t testing.TB) *State {
 	do(NewTerm{Term: 1})
 	do(CreateDatabase{Name: "d"})
 	for i := range 100 {
-		do(RegisterServer{ID: ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000, Rack: "r" + itoa(int64(i%5))})
+		do(RegisterServer{
+			ID: ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000, Rack: "r" + itoa(int64(i%5)),
+		})
 	}
 	left := 15_625
 	for i := range 8 {
@@ -45,7 +47,9 @@ func BenchmarkLoseServer(b *testing.B) {
 	b.ResetTimer()
 	for range b.N {
 		batch := s.Begin()
-		_, ev := batch.Apply(s.Revision()+1, Envelope{Lease: 20_000}, ExpireServers{Servers: []Expiry{{42, v.Incarnation, v.RenewRevision}}})
+		_, ev := batch.Apply(s.Revision()+1, Envelope{Lease: 20_000}, ExpireServers{
+			Servers: []Expiry{{42, v.Incarnation, v.RenewRevision}},
+		})
 		if len(ev.Changes) < 1000 {
 			b.Fatalf("%d changes", len(ev.Changes))
 		}

@@ -16,8 +16,11 @@ func placed(t *testing.T, servers int, replication string, buckets int32) *histo
 	}
 	h.must(CreateDatabase{Name: "d"})
 	h.must(CreateTable{
-		Table: "d.t", Columns: []NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PrimaryKey: []string{"a", "dt"},
-		PartitionKeys: []string{"dt"}, Buckets: Some(buckets), Properties: []Property{{PropReplication, replication}, {PropStandby, "false"}},
+		Table: "d.t", Columns: []NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PrimaryKey:    []string{"a", "dt"},
+		PartitionKeys: []string{"dt"}, Buckets: Some(buckets), Properties: []Property{
+			{PropReplication, replication}, {PropStandby, "false"},
+		},
 	})
 	return h
 }
@@ -68,7 +71,8 @@ func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 		if s.Leader == dead || s.Leader == NoServer || slices.Contains(s.ISR, dead) || len(s.ISR) != 2 {
 			t.Errorf("bucket %d after the loss of %d: %+v", i, dead, s)
 		}
-		if i == 0 && (!slices.Equal(r, replicas) || s.LeaderEpoch != before.LeaderEpoch+1 || s.BucketEpoch != before.BucketEpoch+1) {
+		if i == 0 && (!slices.Equal(r, replicas) || s.LeaderEpoch != before.LeaderEpoch+1 ||
+			s.BucketEpoch != before.BucketEpoch+1) {
 			t.Errorf("bucket 0: replicas %v, state %+v, before %v %+v", r, s, replicas, before)
 		}
 	}
@@ -112,8 +116,11 @@ func TestRegisterServer_DuplicateID(t *testing.T) {
 	if after.LeaderEpoch <= s.LeaderEpoch {
 		t.Errorf("the old incarnation still leads: %+v, was %+v", after, s)
 	}
-	change := ISRChange{Bucket: partitionRef(h, "p", 0), LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: []ServerID{id}}
-	h.mustReject(ErrFenced, AdjustISR{Server: id, Incarnation: old, Changes: []ISRChange{change}}, "incarnation "+utoa(uint64(h.incarnation(id))))
+	change := ISRChange{
+		Bucket: partitionRef(h, "p", 0), LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: []ServerID{id},
+	}
+	h.mustReject(ErrFenced, AdjustISR{Server: id, Incarnation: old, Changes: []ISRChange{change}},
+		"incarnation "+utoa(uint64(h.incarnation(id))))
 	h.env.Lease = 10_000
 	h.must(other)
 }
@@ -152,7 +159,9 @@ func TestAdjustISR_CheckOrder(t *testing.T) {
 		{"not the leader", replicas[1], ok, ErrFencedLeaderEpoch},
 		{"without the leader", s.Leader, with(func(c *ISRChange) { c.ISR = replicas[1:] }), ErrIneligibleReplica},
 		{"empty", s.Leader, with(func(c *ISRChange) { c.ISR = nil }), ErrIneligibleReplica},
-		{"outside the replicas", s.Leader, with(func(c *ISRChange) { c.ISR = []ServerID{s.Leader, outside} }), ErrFencedLeaderEpoch},
+		{"outside the replicas", s.Leader, with(func(c *ISRChange) {
+			c.ISR = []ServerID{s.Leader, outside}
+		}), ErrFencedLeaderEpoch},
 		{"unregistered", s.Leader, with(func(c *ISRChange) { c.ISR = []ServerID{s.Leader, 77} }), ErrIneligibleReplica},
 	} {
 		r := h.must(AdjustISR{Server: tc.server, Incarnation: h.incarnation(tc.server), Changes: []ISRChange{tc.change}})
@@ -160,9 +169,12 @@ func TestAdjustISR_CheckOrder(t *testing.T) {
 			t.Errorf("%s: %v, want %v", tc.name, r.Buckets[0], tc.want)
 		}
 	}
-	r := h.must(AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []ISRChange{ok, with(func(c *ISRChange) { c.Bucket.Bucket = 9 })}})
+	r := h.must(AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []ISRChange{
+		ok, with(func(c *ISRChange) { c.Bucket.Bucket = 9 }),
+	}})
 	after, _, _ := h.last.Bucket(ref)
-	if r.Buckets[0] != Done || r.Buckets[1] != ErrUnknownTableOrBucket || after.BucketEpoch != s.BucketEpoch+1 || !slices.Equal(after.ISR, shrunk) {
+	if r.Buckets[0] != Done || r.Buckets[1] != ErrUnknownTableOrBucket || after.BucketEpoch != s.BucketEpoch+1 ||
+		!slices.Equal(after.ISR, shrunk) {
 		t.Errorf("adjusted: %v, %+v", r.Buckets, after)
 	}
 }

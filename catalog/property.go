@@ -49,7 +49,8 @@ func resetProperty(list []Property, key string) []Property {
 // first, because the work is quadratic in it.
 func alterProperties(list, set []Property, reset []string) ([]Property, *Error) {
 	if n := len(reset); n > maxProperties {
-		return nil, rejectLimit(ErrTooLarge, maxProperties, uint64(n), "%d properties to reset exceed the limit of %d", n, maxProperties)
+		return nil, rejectLimit(ErrTooLarge, maxProperties, uint64(n),
+			"%d properties to reset exceed the limit of %d", n, maxProperties)
 	}
 	set, err := sortedProperties("properties to set", set)
 	if err != nil {
@@ -62,7 +63,8 @@ func alterProperties(list, set []Property, reset []string) ([]Property, *Error) 
 		list = resetProperty(list, k)
 	}
 	if len(list) > maxProperties {
-		return nil, rejectLimit(ErrTooLarge, maxProperties, uint64(len(list)), "%d properties exceed the limit of %d", len(list), maxProperties)
+		return nil, rejectLimit(ErrTooLarge, maxProperties, uint64(len(list)), "%d properties exceed the limit of %d",
+			len(list), maxProperties)
 	}
 	return list, nil
 }
@@ -70,7 +72,8 @@ func alterProperties(list, set []Property, reset []string) ([]Property, *Error) 
 // sortedProperties validates a property list and returns a copy sorted by key.
 func sortedProperties(field string, in []Property) ([]Property, *Error) {
 	if len(in) > maxProperties {
-		return nil, rejectLimit(ErrTooLarge, maxProperties, uint64(len(in)), "%d %s exceed the limit of %d", len(in), field, maxProperties)
+		return nil, rejectLimit(ErrTooLarge, maxProperties, uint64(len(in)), "%d %s exceed the limit of %d", len(in),
+			field, maxProperties)
 	}
 	var out []Property
 	for _, p := range in {

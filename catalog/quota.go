@@ -157,7 +157,8 @@ func (s *State) checkDatabaseQuota(database string, bytes int64) *Error {
 
 func noSpace(scope string, quota, used, bytes int64) *Error {
 	return rejectLimit(ErrNoSpace, uint64(quota), uint64(used+bytes),
-		"%s uses %d bytes of its quota of %d, and the command needs at least %d more; delete data or raise the quota", scope, used, quota, bytes)
+		"%s uses %d bytes of its quota of %d, and the command needs at least %d more; delete data or raise the quota",
+		scope, used, quota, bytes)
 }
 
 // applyMeasured applies a command to a new generation of the state, which it discards if the
@@ -196,7 +197,8 @@ func (s *State) checkResultBudget(c *Client, sequence uint64) *Error {
 	free := max(0, max(s.Quota()/4, minClientBudget)-s.usage.Clients)
 	if used, _ := s.usage.owners.get(c.Owner); used >= free {
 		err := rejectLimit(ErrBusy, uint64(free), uint64(used),
-			"the clients of principal %q hold %d bytes of unacknowledged results, limit %d; acknowledge results or close unused clients", c.Owner, used, free)
+			"the clients of principal %q hold %d bytes of unacknowledged results, limit %d; "+
+				"acknowledge results or close unused clients", c.Owner, used, free)
 		err.Current = c.Watermark + 1
 		return err
 	}
@@ -228,6 +230,7 @@ func (c *checker) usage() {
 	got := &c.s.usage
 	equal := func(a, b *tree[string, int64]) bool { return maps.Equal(maps.Collect(a.all), maps.Collect(b.all)) }
 	if got.Usage != want.Usage || !equal(&got.databases, &want.databases) || !equal(&got.owners, &want.owners) {
-		c.failf("I11: rolling usage %+v differs from the scan's %+v, in total, by database or by principal", got.Usage, want.Usage)
+		c.failf("I11: rolling usage %+v differs from the scan's %+v, in total, by database or by principal",
+			got.Usage, want.Usage)
 	}
 }

@@ -32,7 +32,9 @@ func TestQuota_AtTheLimit(t *testing.T) {
 		CreatePartitions{Table: "shop.orders", Specs: dt("c")},
 		ImportBatch{Import: ImportID{Revision: 1}, Databases: []Database{{Name: "imported"}}},
 		RegisterServer{ID: 9, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000},
-		CommitSnapshots{Server: state.Leader, Incarnation: h.incarnation(state.Leader), Snapshots: []SnapshotCommit{{Bucket: bucket, Snapshot: BucketSnapshot{ID: 1, Location: "s3://x"}}}},
+		CommitSnapshots{Server: state.Leader, Incarnation: h.incarnation(state.Leader), Snapshots: []SnapshotCommit{
+			{Bucket: bucket, Snapshot: BucketSnapshot{ID: 1, Location: "s3://x"}},
+		}},
 	} {
 		before := h.last.Hash()
 		if h.mustReject(ErrNoSpace, cmd, "the cluster uses"); h.last.Hash() != before {
@@ -61,7 +63,9 @@ func TestQuota_AtTheLimit(t *testing.T) {
 func TestQuota_UndoWithinBatch(t *testing.T) {
 	run := func(middle Command) *State {
 		tx := NewState().Begin()
-		for i, cmd := range []Command{SetLimits{Limits: Limits{Bytes: 1000}}, CreateDatabase{Name: "a"}, middle, CreateDatabase{Name: "c"}} {
+		for i, cmd := range []Command{
+			SetLimits{Limits: Limits{Bytes: 1000}}, CreateDatabase{Name: "a"}, middle, CreateDatabase{Name: "c"},
+		} {
 			tx.Apply(Revision(i+1), Envelope{}, cmd)
 		}
 		return tx.Publish()
@@ -101,7 +105,8 @@ func TestQuota_PerDatabase(t *testing.T) {
 		t.Errorf("%d partitions are unassigned, assignable: %t", h.last.Counts().Unassigned, h.last.Assignable())
 	}
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
-	h.mustReject(ErrNoSpace, CreatePartitions{Table: "shop.orders", Specs: dt("e")}) // drop records also count toward the quota
+	// drop records also count toward the quota
+	h.mustReject(ErrNoSpace, CreatePartitions{Table: "shop.orders", Specs: dt("e")})
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall + 1})
 	h.create("shop.orders", "e")
 }
@@ -149,7 +154,9 @@ func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 	commit := CommitLakeSnapshot{Table: "shop.orders", ID: 1}
 	for i := range 2000 {
 		id := apply(CreatePartitions{Table: "shop.orders", Specs: dt(fmt.Sprint(i))}).IDs[0].First
-		commit.Offsets = append(commit.Offsets, LakeOffsets{Partition: Some(PartitionID(id)), Buckets: []BucketOffset{{Offset: 1}}})
+		commit.Offsets = append(commit.Offsets, LakeOffsets{
+			Partition: Some(PartitionID(id)), Buckets: []BucketOffset{{Offset: 1}},
+		})
 	}
 	apply(SetLimits{Limits: Limits{Bytes: 1 << 20}})
 	var before, after runtime.MemStats

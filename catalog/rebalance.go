@@ -90,7 +90,9 @@ func (tx *Txn) startRebalance(c StartRebalance) (Result, *Error) {
 	if inFlight == 0 {
 		inFlight = DefaultInFlight
 	}
-	r := &Rebalance{ID: c.ID, Status: RebalanceRunning, Moves: moves, InFlight: inFlight, StartTime: tx.s.cluster.Wall, Revision: tx.rev}
+	r := &Rebalance{
+		ID: c.ID, Status: RebalanceRunning, Moves: moves, InFlight: inFlight, StartTime: tx.s.cluster.Wall, Revision: tx.rev,
+	}
 	tx.putRebalance(r)
 	tx.stepPlan(r)
 	return Result{Changed: true, Count: int32(len(moves))}, nil
@@ -104,7 +106,8 @@ func (tx *Txn) checkPlan(c StartRebalance) *Error {
 		return err
 	}
 	if c.InFlight > MaxInFlight {
-		return rejectLimit(ErrInvalidArgument, MaxInFlight, uint64(c.InFlight), "%d moves in flight exceed the limit of %d", c.InFlight, MaxInFlight)
+		return rejectLimit(ErrInvalidArgument, MaxInFlight, uint64(c.InFlight),
+			"%d moves in flight exceed the limit of %d", c.InFlight, MaxInFlight)
 	}
 	switch r := tx.s.rebal; {
 	case r == nil:
@@ -132,7 +135,8 @@ func (tx *Txn) checkMoves(in []Move, lax bool) ([]Move, *Error) {
 		if !slices.Equal(replicas, m.To) {
 			out = append(out, Move{Bucket: m.Bucket, From: replicas, To: m.To})
 		} else if !lax {
-			return nil, reject(ErrInvalidArgument, "the move of %s changes nothing: it has replicas %s", m.Bucket, idList(replicas))
+			return nil, reject(ErrInvalidArgument,
+				"the move of %s changes nothing: it has replicas %s", m.Bucket, idList(replicas))
 		}
 	}
 	slices.SortFunc(out, func(a, b Move) int { return a.Bucket.Compare(b.Bucket) })
@@ -154,10 +158,12 @@ func (tx *Txn) checkMove(m Move, lax bool) ([]ServerID, *Error) {
 		return nil, reject(ErrTableImporting, "table %s of %s is being imported or dropped", t.Path, m.Bucket)
 	}
 	if (!lax || len(m.From) > 0) && !slices.Equal(replicas, m.From) {
-		return nil, reject(ErrVersionConflict, "%s has replicas %s, not %s; create a new plan", m.Bucket, idList(replicas), idList(m.From))
+		return nil, reject(ErrVersionConflict,
+			"%s has replicas %s, not %s; create a new plan", m.Bucket, idList(replicas), idList(m.From))
 	}
 	if n := len(m.To); n < 1 || n > maxReplication {
-		return nil, rejectLimit(ErrInvalidReplicationFactor, maxReplication, uint64(n), "%s would have %d replicas, want 1..%d", m.Bucket, n, maxReplication)
+		return nil, rejectLimit(ErrInvalidReplicationFactor, maxReplication, uint64(n),
+			"%s would have %d replicas, want 1..%d", m.Bucket, n, maxReplication)
 	}
 	for i, id := range m.To {
 		v, ok := tx.s.servers.get(id)
@@ -168,7 +174,8 @@ func (tx *Txn) checkMove(m Move, lax bool) ([]ServerID, *Error) {
 		case !ok:
 			return nil, reject(ErrServerNotExist, "tablet server %d, a new replica of %s, is not registered", id, m.Bucket)
 		case !v.assignable():
-			return nil, reject(ErrIneligibleReplica, "tablet server %d, a new replica of %s, is not live, is draining or has a tag", id, m.Bucket)
+			return nil, reject(ErrIneligibleReplica,
+				"tablet server %d, a new replica of %s, is not live, is draining or has a tag", id, m.Bucket)
 		}
 	}
 	return replicas, nil
@@ -212,7 +219,8 @@ func (tx *Txn) cancelRebalance(c CancelRebalance) (Result, *Error) {
 	case r == nil:
 		return Result{}, reject(ErrNoRebalanceInProgress, "no rebalance is running")
 	case c.ID != "" && r.ID != c.ID:
-		return Result{}, reject(ErrNoRebalanceInProgress, "rebalance %q is not running; the running rebalance is %s", c.ID, r.ID)
+		return Result{}, reject(ErrNoRebalanceInProgress,
+			"rebalance %q is not running; the running rebalance is %s", c.ID, r.ID)
 	}
 	return Result{Changed: true, Count: int32(tx.endPlan(r, RebalanceCanceled))}, nil
 }
@@ -233,7 +241,8 @@ func (tx *Txn) reassign(c Reassign) (Result, *Error) {
 		}
 	}
 	r := &Rebalance{
-		ID: "reassign-" + utoa(uint64(tx.rev)), Status: RebalanceRunning, InFlight: MaxInFlight, StartTime: tx.s.cluster.Wall, Revision: tx.rev,
+		ID: "reassign-" + utoa(uint64(tx.rev)), Status: RebalanceRunning, InFlight: MaxInFlight,
+		StartTime: tx.s.cluster.Wall, Revision: tx.rev,
 	}
 	if old := tx.s.running(); old != nil {
 		if r, err = tx.joined(old, moves); err != nil {
@@ -255,18 +264,22 @@ func (tx *Txn) joined(old *Rebalance, moves []Move) (*Rebalance, *Error) {
 	r.Revision = tx.rev
 	r.Moves = slices.Clone(old.Moves)
 	for _, m := range moves {
-		i, found := slices.BinarySearchFunc(r.Moves, m.Bucket, func(m Move, ref BucketRef) int { return m.Bucket.Compare(ref) })
+		i, found := slices.BinarySearchFunc(r.Moves, m.Bucket, func(m Move, ref BucketRef) int {
+			return m.Bucket.Compare(ref)
+		})
 		switch {
 		case !found:
 			r.Moves = slices.Insert(r.Moves, i, m)
 		case tx.s.Phase(r.Moves[i]) != MoveDone:
-			return nil, reject(ErrRebalanceFailure, "%s is being moved to %s by rebalance %s; wait for it or cancel it", m.Bucket, idList(r.Moves[i].To), old.ID)
+			return nil, reject(ErrRebalanceFailure,
+				"%s is being moved to %s by rebalance %s; wait for it or cancel it", m.Bucket, idList(r.Moves[i].To), old.ID)
 		default:
 			r.Moves[i] = m
 		}
 	}
 	if n := len(r.Moves); n > MaxMoves {
-		return nil, rejectLimit(ErrTooLarge, MaxMoves, uint64(n), "rebalance %s would have %d moves, limit %d", old.ID, n, MaxMoves)
+		return nil, rejectLimit(ErrTooLarge, MaxMoves, uint64(n),
+			"rebalance %s would have %d moves, limit %d", old.ID, n, MaxMoves)
 	}
 	return &r, nil
 }

@@ -19,7 +19,10 @@ func TestRebalance_Model(t *testing.T) {
 	for range 30 {
 		seed := rand.Uint64()
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			m := &placementModel{history: placed(t, 6, fmt.Sprint(2+seed%2), 3), r: rand.New(rand.NewPCG(seed, 1)), pendingDeletions: map[BucketRef]map[ServerID]bool{}}
+			m := &placementModel{
+				history: placed(t, 6, fmt.Sprint(2+seed%2), 3), r: rand.New(rand.NewPCG(seed, 1)),
+				pendingDeletions: map[BucketRef]map[ServerID]bool{},
+			}
 			m.must(plainTable("d.plain", 4, replication(3)))
 			m.must(CreatePartitions{Table: "d.t", Specs: dt("a", "b", "c")})
 			for range 400 {
@@ -121,7 +124,9 @@ func (m *placementModel) report(ref BucketRef) Command {
 			isr = append(isr, id)
 		}
 	}
-	c := AdjustISR{Server: s.Leader, Changes: []ISRChange{{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr}}}
+	c := AdjustISR{Server: s.Leader, Changes: []ISRChange{
+		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr},
+	}}
 	if v, ok := m.last.Server(s.Leader); ok {
 		c.Incarnation = v.Incarnation
 	}
@@ -181,7 +186,9 @@ func (m *placementModel) step(cmd Command) {
 	m.deleted(cmd, res)
 	for ref, pendingDeletions := range m.pendingDeletions {
 		got := m.toDelete(ref)
-		if len(got) != len(pendingDeletions) || slices.ContainsFunc(got, func(id ServerID) bool { return !pendingDeletions[id] }) {
+		if len(got) != len(pendingDeletions) || slices.ContainsFunc(got, func(id ServerID) bool {
+			return !pendingDeletions[id]
+		}) {
 			fail(ref, "%v have replicas to delete, want %v", got, pendingDeletions)
 		}
 	}

@@ -233,7 +233,10 @@ func (s *State) sourceObstacle(isr []ServerID, now Millis) obstacle {
 	if away.Set {
 		return obstacle{why: "tablet server " + itoa(int64(away.V)) + ", which has the data, is down"}
 	}
-	return obstacle{why: "no copy is left: all data was on tablet servers " + idList(isr) + ", which are gone; restart one of them, or unregister them and abandon the data", final: true}
+	return obstacle{
+		why: "no copy is left: all data was on tablet servers " + idList(isr) +
+			", which are gone; restart one of them, or unregister them and abandon the data", final: true,
+	}
 }
 
 // targetObstacle returns an obstacle if a target server cannot receive data. A tag only blocks a

@@ -242,7 +242,8 @@ func (p *planner) drain(lost bool) *Error {
 			to := p.best(b, slot, anyServer)
 			if to == nil && failed == nil {
 				failed = rejectLimit(ErrInvalidReplicationFactor, uint64(len(p.free)), uint64(len(b.from)),
-					"cannot move %s off server %d: it needs %d tablet servers that are live, not draining and not tagged, but there are %d; register another server, or reassign the bucket to fewer replicas",
+					"cannot move %s off server %d: it needs %d tablet servers that are live, not draining and not tagged, "+
+						"but there are %d; register another server, or reassign the bucket to fewer replicas",
 					b.ref, id, len(b.from), len(p.free))
 			}
 			if to == nil {

@@ -88,8 +88,12 @@ func TestPlan_Table(t *testing.T) {
 		{"even", make([]int, 4), even, nil, 0, 0, []int{2, 2, 2, 2}, []int{1, 1, 1, 1}},
 		{"new server", make([]int, 5), repeat(20, 0, 1, 2, 3), nil, 17, 16, []int{16, 16, 16, 16, 16}, []int{4, 4, 4, 4, 4}},
 		{"leaders only", make([]int, 2), repeat(10, 0, 1), nil, 5, 0, []int{10, 10}, []int{5, 5}},
-		{"drain", make([]int, 5), even, map[ServerID]ServerTag{1: PermanentOffline}, 2, 2, []int{2, 0, 2, 2, 2}, []int{1, 0, 1, 1, 1}},
-		{"upgrade", make([]int, 4), even, map[ServerID]ServerTag{1: TemporaryOffline}, 1, 0, []int{2, 2, 2, 2}, []int{1, 0, 2, 1}},
+		{"drain", make([]int, 5), even, map[ServerID]ServerTag{1: PermanentOffline}, 2, 2, []int{2, 0, 2, 2, 2}, []int{
+			1, 0, 1, 1, 1,
+		}},
+		{"upgrade", make([]int, 4), even, map[ServerID]ServerTag{
+			1: TemporaryOffline,
+		}, 1, 0, []int{2, 2, 2, 2}, []int{1, 0, 2, 1}},
 		{"racks", []int{1, 1, 2, 2}, repeat(4, 0, 2), nil, 4, 4, []int{2, 2, 2, 2}, []int{1, 1, 1, 1}},
 		{"one server", make([]int, 1), repeat(4, 0), nil, 0, 0, []int{4}, []int{4}},
 	} {
@@ -110,7 +114,8 @@ func TestPlan_Table(t *testing.T) {
 			if slices.Max(replicas) != slices.Max(c.after) || !slices.Equal(zeros(replicas), zeros(c.after)) {
 				t.Errorf("replicas afterwards: %v, want %v", replicas, c.after)
 			}
-			if c.leaders != nil && (slices.Max(leaders) != slices.Max(c.leaders) || !slices.Equal(zeros(leaders), zeros(c.leaders))) {
+			if c.leaders != nil && (slices.Max(leaders) != slices.Max(c.leaders) ||
+				!slices.Equal(zeros(leaders), zeros(c.leaders))) {
 				t.Errorf("leaders afterwards: %v, want %v", leaders, c.leaders)
 			}
 		})

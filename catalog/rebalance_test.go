@@ -196,7 +196,9 @@ func TestReassign_Rejections(t *testing.T) {
 		{"too many", make([]Move, MaxMoves+1), ErrInvalidArgument, "4097 moves"},
 		{"bucket", []Move{{Bucket: far, To: ids(2)}}, ErrUnknownTableOrBucket, "bucket 1 of partition 0"},
 		{"table", []Move{{Bucket: wrong, To: ids(2)}}, ErrUnknownTableOrBucket, "table 77"},
-		{"negative", []Move{{Bucket: BucketRef{Table: ref.Table, Partition: ref.Partition, Bucket: -1}, To: ids(2)}}, ErrUnknownTableOrBucket, "bucket -1"},
+		{"negative", []Move{
+			{Bucket: BucketRef{Table: ref.Table, Partition: ref.Partition, Bucket: -1}, To: ids(2)},
+		}, ErrUnknownTableOrBucket, "bucket -1"},
 		{"from", []Move{{Bucket: ref, From: ids(1, 0), To: ids(2)}}, ErrVersionConflict, "has replicas [0 1], not [1 0]"},
 		{"no replicas", move(), ErrInvalidReplicationFactor, "would have 0 replicas, want 1..128"},
 		{"many replicas", move(make([]ServerID, 129)...), ErrInvalidReplicationFactor, "129"},
@@ -218,12 +220,14 @@ func TestReassign_Rejections(t *testing.T) {
 	h.mustReject(ErrInvalidArgument, StartRebalance{ID: "r", Moves: move(0, 1)}, "changes nothing")
 	h.mustReject(ErrVersionConflict, StartRebalance{ID: "r", Moves: []Move{{Bucket: ref, To: ids(2)}}}, "not []")
 	h.mustReject(ErrInvalidArgument, StartRebalance{Moves: move(2)}, "ID is empty")
-	h.mustReject(ErrInvalidArgument, StartRebalance{ID: "r", Moves: move(2), InFlight: 1025}, "1025 moves in flight exceed the limit of 1024")
+	h.mustReject(ErrInvalidArgument, StartRebalance{ID: "r", Moves: move(2), InFlight: 1025},
+		"1025 moves in flight exceed the limit of 1024")
 	h.mustReject(ErrNoRebalanceInProgress, StepRebalance{ID: "r"}, `"r"`)
 	h.mustReject(ErrNoRebalanceInProgress, CancelRebalance{})
 	h.must(StartRebalance{ID: "r", Moves: move(2)})
 	h.mustReject(ErrRebalanceFailure, StartRebalance{ID: "s", Moves: move(2)}, "rebalance r is running")
-	h.mustReject(ErrRebalanceFailure, Reassign{Moves: []Move{{Bucket: ref, To: ids(0, 2)}}}, "is being moved to [2] by rebalance r")
+	h.mustReject(ErrRebalanceFailure, Reassign{Moves: []Move{{Bucket: ref, To: ids(0, 2)}}},
+		"is being moved to [2] by rebalance r")
 	h.mustReject(ErrNoRebalanceInProgress, StepRebalance{ID: "s"})
 	h.mustReject(ErrNoRebalanceInProgress, CancelRebalance{ID: "s"})
 	h.must(CancelRebalance{ID: "r"})
@@ -234,7 +238,9 @@ func TestReassign_Rejections(t *testing.T) {
 // finishes, the next one starts. Moves to an offline server do not delay other moves.
 func TestRebalance_Throttle(t *testing.T) {
 	h := placed(t, 4, "1", 8)
-	h.must(CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]ServerID{{0}, {0}, {0}, {0}, {0}, {0}, {0}, {0}}})
+	h.must(CreatePartitions{
+		Table: "d.t", Specs: dt("p"), Assignment: [][]ServerID{{0}, {0}, {0}, {0}, {0}, {0}, {0}, {0}},
+	})
 	var moves []Move
 	for i := range 8 {
 		to := ids(1)
@@ -317,7 +323,9 @@ func TestRebalance_Cancel(t *testing.T) {
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]ServerID{{0}, {0}, {0, 1}}})
 	ref := func(i int) BucketRef { return partitionRef(h, "p", i) }
 	h.must(StartRebalance{ID: "r", InFlight: 2, Moves: []Move{
-		{Bucket: ref(0), From: ids(0), To: ids(1)}, {Bucket: ref(1), From: ids(0), To: ids(1)}, {Bucket: ref(2), From: ids(0, 1), To: ids(2, 3)},
+		{Bucket: ref(0), From: ids(0), To: ids(1)}, {Bucket: ref(1), From: ids(0), To: ids(1)}, {
+			Bucket: ref(2), From: ids(0, 1), To: ids(2, 3),
+		},
 	}})
 	h.inSync(ref(0), 0, 1)
 	h.inSync(ref(2), 0, 1, 2)

@@ -141,12 +141,14 @@ type SnapshotCommit struct {
 // or rejects each snapshot separately.
 func (tx *Txn) commitSnapshots(c CommitSnapshots) (Result, *Error) {
 	if n := len(c.Snapshots); n < 1 || n > MaxBucketChanges {
-		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges, uint64(n), "request has %d snapshots, want 1..%d", n, MaxBucketChanges)
+		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges, uint64(n), "request has %d snapshots, want 1..%d",
+			n, MaxBucketChanges)
 	}
 	for i := range c.Snapshots {
 		s := &c.Snapshots[i]
 		if s.Snapshot.Offset < 0 {
-			return Result{}, reject(ErrInvalidArgument, "snapshot offset %d of %s must not be negative", s.Snapshot.Offset, s.Bucket)
+			return Result{}, reject(ErrInvalidArgument,
+				"snapshot offset %d of %s must not be negative", s.Snapshot.Offset, s.Bucket)
 		}
 		if err := checkString("snapshot location", s.Snapshot.Location, maxLocationBytes); err != nil {
 			return Result{}, err
@@ -262,9 +264,11 @@ func (tx *Txn) commitLakeSnapshot(c CommitLakeSnapshot) (Result, *Error) {
 	case c.ID == 0:
 		return Result{}, reject(ErrInvalidArgument, "lake snapshot ID of table %s is 0, want at least 1", t.Path)
 	case c.Expected.Set && c.Expected.V != newest:
-		return Result{}, conflict(uint64(newest), "the latest lake snapshot of table %s is %d, expected %d", t.Path, newest, c.Expected.V)
+		return Result{}, conflict(uint64(newest),
+			"the latest lake snapshot of table %s is %d, expected %d", t.Path, newest, c.Expected.V)
 	case c.ID <= newest:
-		return Result{}, conflict(uint64(newest), "lake snapshot ID %d of table %s must be higher than the latest, %d", c.ID, t.Path, newest)
+		return Result{}, conflict(uint64(newest),
+			"lake snapshot ID %d of table %s must be higher than the latest, %d", c.ID, t.Path, newest)
 	}
 	counts, err := tx.s.checkLakeOffsets(t, c.Offsets)
 	if err != nil {
@@ -288,7 +292,8 @@ func (s *State) checkLakeOffsets(t *Table, offsets []LakeOffsets) ([]int32, *Err
 	for i := range offsets {
 		o := &offsets[i]
 		if i > 0 && o.Partition.V <= offsets[i-1].Partition.V {
-			return nil, reject(ErrInvalidArgument, "lake offsets list partition %d after %d, want ascending IDs", o.Partition.V, offsets[i-1].Partition.V)
+			return nil, reject(ErrInvalidArgument,
+				"lake offsets list partition %d after %d, want ascending IDs", o.Partition.V, offsets[i-1].Partition.V)
 		}
 		var err *Error
 		if counts[i], err = s.countOf(t, o.Partition); err != nil {
@@ -299,7 +304,8 @@ func (s *State) checkLakeOffsets(t *Table, offsets []LakeOffsets) ([]int32, *Err
 			case b.Bucket < 0 || int32(b.Bucket) >= counts[i]:
 				return nil, reject(ErrUnknownTableOrBucket, "%s does not exist: the bucket count is %d", ref, counts[i])
 			case j > 0 && b.Bucket <= o.Buckets[j-1].Bucket:
-				return nil, reject(ErrInvalidArgument, "%s is listed after bucket %d, want ascending IDs", ref, o.Buckets[j-1].Bucket)
+				return nil, reject(ErrInvalidArgument,
+					"%s is listed after bucket %d, want ascending IDs", ref, o.Buckets[j-1].Bucket)
 			case b.Offset < 0:
 				return nil, reject(ErrInvalidArgument, "lake offset %d of %s must not be negative", b.Offset, ref)
 			}
@@ -326,7 +332,8 @@ func (s *State) countOf(t *Table, id Opt[PartitionID]) (int32, *Error) {
 	case t.Partitioned() && !id.Set:
 		return 0, reject(ErrInvalidArgument, "table %s is partitioned, but a lake offset specifies no partition", t.Path)
 	case !t.Partitioned() && id.Set:
-		return 0, reject(ErrInvalidArgument, "table %s is not partitioned, but a lake offset specifies partition %d", t.Path, id.V)
+		return 0, reject(ErrInvalidArgument,
+			"table %s is not partitioned, but a lake offset specifies partition %d", t.Path, id.V)
 	case !id.Set:
 		return t.Buckets, nil
 	}
@@ -336,7 +343,8 @@ func (s *State) countOf(t *Table, id Opt[PartitionID]) (int32, *Error) {
 	}
 	n, err := EffectiveCount(t, p)
 	if err != nil {
-		return 0, reject(ErrStaleMetadata, "lake offsets of partition '%s' of table %s: its bucket count is not known", p.Name, t.Path)
+		return 0, reject(ErrStaleMetadata,
+			"lake offsets of partition '%s' of table %s: its bucket count is not known", p.Name, t.Path)
 	}
 	return n, nil
 }

@@ -26,7 +26,9 @@ func (h *history) commit(p *Partition, bucket BucketID, s BucketSnapshot) Commit
 	h.t.Helper()
 	ref := BucketRef{p.Table, Some(p.ID), bucket}
 	state, _, _ := h.last.Bucket(ref)
-	c := CommitSnapshots{Server: max(0, state.Leader), Snapshots: []SnapshotCommit{{Bucket: ref, LeaderEpoch: state.LeaderEpoch, Snapshot: s}}}
+	c := CommitSnapshots{
+		Server: max(0, state.Leader), Snapshots: []SnapshotCommit{{Bucket: ref, LeaderEpoch: state.LeaderEpoch, Snapshot: s}},
+	}
 	c.Incarnation = h.incarnation(c.Server)
 	return c
 }
@@ -43,7 +45,9 @@ func (h *history) snapshots(p *Partition) [][]BucketSnapshot {
 func TestSnapshots_NewestKept(t *testing.T) {
 	h, p1, p2 := historyWithLeaders(t)
 	for id := range SnapshotID(4) {
-		if r := h.must(h.commit(p1, 1, BucketSnapshot{id, LogOffset(id) * 10, "s" + utoa(uint64(id))})); r.Buckets[0] != Done || !r.Changed {
+		if r := h.must(h.commit(p1, 1, BucketSnapshot{
+			id, LogOffset(id) * 10, "s" + utoa(uint64(id)),
+		})); r.Buckets[0] != Done || !r.Changed {
 			t.Fatalf("snapshot %d: %+v", id, r)
 		}
 	}
@@ -63,7 +67,8 @@ func TestSnapshots_NewestKept(t *testing.T) {
 		t.Errorf("with 1 kept: %v", got)
 	}
 	for _, v := range []string{"0", "17", "x"} {
-		h.mustReject(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{propSnapshots, v}}}, propSnapshots, "1..16")
+		h.mustReject(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{propSnapshots, v}}},
+			propSnapshots, "1..16")
 	}
 }
 
@@ -104,7 +109,9 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 		{"the old leader with the new epoch", old.Leader, now.LeaderEpoch, ref, 6, ErrFencedLeaderEpoch},
 		{"an old epoch", now.Leader, old.LeaderEpoch, ref, 6, ErrFencedLeaderEpoch},
 		{"a future epoch", now.Leader, now.LeaderEpoch + 1, ref, 6, ErrInvalidCoordinator},
-		{"a bucket above the count", now.Leader, now.LeaderEpoch, BucketRef{Table: ref.Table, Bucket: 2}, 6, ErrUnknownTableOrBucket},
+		{"a bucket above the count", now.Leader, now.LeaderEpoch, BucketRef{
+			Table: ref.Table, Bucket: 2,
+		}, 6, ErrUnknownTableOrBucket},
 		{"an old id", now.Leader, now.LeaderEpoch, ref, 4, ErrInvalidUpdateVersion},
 		{"a duplicate", now.Leader, now.LeaderEpoch, ref, 5, Done},
 		{"the new leader", now.Leader, now.LeaderEpoch, ref, 6, Done},
@@ -117,8 +124,11 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 	h.mustReject(ErrFenced, CommitSnapshots{Server: now.Leader, Incarnation: 1 << 40, Snapshots: one})
 	h.mustReject(ErrSessionExpired, CommitSnapshots{Server: 9, Snapshots: one})
 	h.mustReject(ErrInvalidArgument, CommitSnapshots{Server: now.Leader}, "0 snapshots", "1..256")
-	h.mustReject(ErrInvalidArgument, CommitSnapshots{Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Offset: -1}}}}, "-1")
-	r := h.mustReject(ErrTooLarge, CommitSnapshots{Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Location: strings.Repeat("x", 513)}}}}, "513", "512")
+	h.mustReject(ErrInvalidArgument, CommitSnapshots{Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Offset: -1}}}},
+		"-1")
+	r := h.mustReject(ErrTooLarge, CommitSnapshots{
+		Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Location: strings.Repeat("x", 513)}}},
+	}, "513", "512")
 	if r.Limit != 512 || r.Size != 513 {
 		t.Errorf("limit %d, size %d", r.Limit, r.Size)
 	}
@@ -151,8 +161,10 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 	if d := cmp.Diff([][]LogOffset{{10, 11}, {5, 0, 0, 7}}, [][]LogOffset{lake(p1), lake(p2)}); d != "" {
 		t.Errorf("-want +got\n%s", d)
 	}
-	h.mustReject(ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20, 2, 20), offsets(p2, 1, 20)), "bucket 2 of partition 0", "2")
-	h.mustReject(ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20), offsets(p2, 4, 20)), "bucket 4 of partition 1", "4")
+	h.mustReject(ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20, 2, 20), offsets(p2, 1, 20)),
+		"bucket 2 of partition 0", "2")
+	h.mustReject(ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20), offsets(p2, 4, 20)),
+		"bucket 4 of partition 1", "4")
 	h.mustReject(ErrUnknownTableOrBucket, commit(5, offsets(p1, -1, 20)))
 	h.mustReject(ErrPartitionNotExists, commit(5, offsets(p1, 0, 20), offsets(&Partition{ID: 77}, 0, 1)), "77")
 	h.mustReject(ErrInvalidArgument, commit(5, offsets(p1, 0, 20), offsets(p1, 1, 1)), "ascending")
@@ -162,7 +174,9 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 	h.mustReject(ErrInvalidArgument, commit(0))
 	h.mustReject(ErrTableNotExist, CommitLakeSnapshot{Table: "shop.orders", TableID: Some[TableID](9), ID: 5})
 	for _, c := range []CommitLakeSnapshot{
-		commit(4), commit(3), {Table: "shop.orders", ID: 5, Expected: Some[SnapshotID](3)}, {Table: "shop.orders", ID: 5, Expected: Some[SnapshotID](0)},
+		commit(4), commit(3), {Table: "shop.orders", ID: 5, Expected: Some[SnapshotID](3)}, {
+			Table: "shop.orders", ID: 5, Expected: Some[SnapshotID](0),
+		},
 	} {
 		if r := h.mustReject(ErrVersionConflict, c); r.Current != 4 {
 			t.Errorf("%+v: current %d, want 4", c, r.Current)

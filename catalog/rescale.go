@@ -25,7 +25,8 @@ func EffectiveCount(t *Table, p *Partition) (int32, error) {
 	case p.Legacy && t.Epoch == 0:
 		return t.Buckets, nil
 	default:
-		return 0, reject(ErrStaleMetadata, "partition '%s' of table %s has no bucket count and the table's layout epoch is %d",
+		return 0, reject(ErrStaleMetadata,
+			"partition '%s' of table %s has no bucket count and the table's layout epoch is %d",
 			p.Name, t.Path, t.Epoch)
 	}
 }
@@ -49,13 +50,16 @@ func (tx *Txn) rescaleTable(c RescaleTable) (Result, *Error) {
 		return Result{}, err
 	}
 	if c.ExpectedEpoch.Set && c.ExpectedEpoch.V != t.Epoch {
-		return Result{}, conflict(uint64(t.Epoch), "table %s is at layout epoch %d, expected %d", t.Path, t.Epoch, c.ExpectedEpoch.V)
+		return Result{}, conflict(uint64(t.Epoch),
+			"table %s is at layout epoch %d, expected %d", t.Path, t.Epoch, c.ExpectedEpoch.V)
 	}
 	if err := t.checkRescale(c.Buckets, tx.s.Limits(t.Database())); err != nil {
 		return Result{}, err
 	}
 	if t.PropagatesRescale() && !c.Propagated && c.Buckets != t.Buckets {
-		return Result{}, reject(ErrInvalidAlterTable, "table %s is tiered to paimon: rescale the lake table first, then retry with propagated set", t.Path).because(ReasonLakeNotRescaled)
+		return Result{}, reject(ErrInvalidAlterTable,
+			"table %s is tiered to paimon: rescale the lake table first, then retry with propagated set",
+			t.Path).because(ReasonLakeNotRescaled)
 	}
 	r := Result{IDs: []IDRange{{uint64(t.ID), 1}}, Count: c.Buckets, Epoch: uint64(t.Epoch)}
 	if c.Buckets == t.Buckets {
@@ -67,7 +71,9 @@ func (tx *Txn) rescaleTable(c RescaleTable) (Result, *Error) {
 	}
 	n.Epoch++
 	n.Buckets, n.Revision, n.UpdateTime = c.Buckets, tx.rev, tx.s.cluster.Wall
-	n.History = tx.appendHistory(t, LayoutEntry{Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, UpdateTime: n.UpdateTime})
+	n.History = tx.appendHistory(t, LayoutEntry{
+		Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, UpdateTime: n.UpdateTime,
+	})
 	tx.putTable(t, &n)
 	r.Epoch, r.Changed = uint64(n.Epoch), true
 	return r, nil
@@ -97,7 +103,8 @@ func (t *Table) checkRescale(buckets int32, limits Limits) *Error {
 		return tooManyBuckets(buckets, limits)
 	}
 	if t.lakeFixesCount() {
-		return reject(ErrInvalidAlterTable, "table %s is tiered to %s, which requires a fixed bucket count", t.Path, t.LakeFormat())
+		return reject(ErrInvalidAlterTable,
+			"table %s is tiered to %s, which requires a fixed bucket count", t.Path, t.LakeFormat())
 	}
 	for _, key := range []string{propPaimonBucket, propPaimonBucketBare} {
 		if v, ok := PropertyValue(t.CustomProperties, key); ok {

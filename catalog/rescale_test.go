@@ -80,7 +80,8 @@ func TestRescale_Rejections(t *testing.T) {
 	id := h.table("shop.orders").ID
 	h.mustReject(ErrInvalidAlterTable, RescaleTable{Table: "shop.plain", Buckets: 8}, "shop.plain", "not partitioned")
 	for _, n := range []int32{0, -1, -1 << 31} {
-		h.mustReject(ErrInvalidAlterTable, RescaleTable{Table: "shop.orders", Buckets: n}, "bucket count "+itoa(int64(n))+" must be at least 1")
+		h.mustReject(ErrInvalidAlterTable, RescaleTable{Table: "shop.orders", Buckets: n},
+			"bucket count "+itoa(int64(n))+" must be at least 1")
 	}
 	h.mustReject(ErrBucketMaxNum, RescaleTable{Table: "shop.orders", Buckets: 4097}, "4097", "4096")
 	h.mustReject(ErrTableNotExist, RescaleTable{Table: "shop.none", Buckets: 8})
@@ -123,8 +124,9 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	h.must(CreateTable{
-		Table: "d.log", Columns: []NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
-		Buckets: Some[int32](2), Properties: []Property{{PropLakeFormat, "paimon"}, {PropLakeEnabled, "true"}},
+		Table: "d.log", Columns: []NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PartitionKeys: []string{"dt"},
+		Buckets:       Some[int32](2), Properties: []Property{{PropLakeFormat, "paimon"}, {PropLakeEnabled, "true"}},
 	})
 	if got := h.table("d.log"); got.PropagatesRescale() {
 		t.Errorf("table %+v requires propagation to its lake table", got)
@@ -148,14 +150,18 @@ func TestRescale_Aggregation(t *testing.T) {
 func TestAlter_BucketNum(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
-	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{{"bucket.num", "8"}}}, "bucket.num", "rescale the table")
-	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Reset: []string{"bucket.num"}}, "bucket.num", "rescale the table")
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{{"bucket.num", "8"}}},
+		"bucket.num", "rescale the table")
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Reset: []string{"bucket.num"}}, "bucket.num",
+		"rescale the table")
 }
 
 // A table that has a Paimon bucket property cannot be rescaled.
 func TestRescale_PaimonBucketProperty(t *testing.T) {
 	for _, key := range []string{"paimon.bucket", "bucket"} {
-		tab := &Table{Path: "shop.orders", Buckets: 2, PartitionKeys: []string{"dt"}, CustomProperties: []Property{{key, "4"}}}
+		tab := &Table{
+			Path: "shop.orders", Buckets: 2, PartitionKeys: []string{"dt"}, CustomProperties: []Property{{key, "4"}},
+		}
 		if err := tab.CheckRescale(4, 4096); !errors.Is(err, ErrInvalidConfig) {
 			t.Errorf("%s: %v", key, err)
 		}

@@ -96,7 +96,8 @@ type BeginRestore struct {
 
 func (tx *Txn) beginRestore(c BeginRestore) (Result, *Error) {
 	if c.Parts == 0 || c.Parts > maxRestoreParts {
-		return Result{}, rejectLimit(ErrTooLarge, maxRestoreParts, uint64(c.Parts), "restore has %d parts, want 1 to %d", c.Parts, maxRestoreParts)
+		return Result{}, rejectLimit(ErrTooLarge, maxRestoreParts, uint64(c.Parts), "restore has %d parts, want 1 to %d",
+			c.Parts, maxRestoreParts)
 	}
 	tx.s.restore = &Restore{ID: tx.rev, Revision: c.Revision, Hash: c.Hash, Parts: c.Parts, State: NewState()}
 	return Result{Changed: true}, nil
@@ -140,14 +141,16 @@ func (tx *Txn) restorePart(c RestorePart) (Result, *Error) {
 				return Result{}, reject(ErrCorruptMessage, "restore part %d: cannot decode row %d", c.Number, next.Rows)
 			}
 			if (next.Rows == 0) != (row.Object() == ObjectCluster) {
-				return Result{}, reject(ErrCorruptMessage, "restore part %d: the cluster row must come first, and only once", c.Number)
+				return Result{}, reject(ErrCorruptMessage,
+					"restore part %d: the cluster row must come first, and only once", c.Number)
 			}
 			l.Add(row)
 		}
 		next.Pieces = nil
 	}
 	if size, quota := l.tx.s.usage.Data, tx.s.Quota(); quota > 0 && size > quota {
-		return Result{}, rejectLimit(ErrNoSpace, uint64(quota), uint64(size), "the snapshot needs at least %d bytes, but the cluster's quota is %d; raise the quota first", size, quota)
+		return Result{}, rejectLimit(ErrNoSpace, uint64(quota), uint64(size),
+			"the snapshot needs at least %d bytes, but the cluster's quota is %d; raise the quota first", size, quota)
 	}
 	next.State = l.tx.Publish()
 	tx.s.restore = &next
@@ -190,9 +193,11 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	case c.Incarnation.Number <= number:
 		return Result{}, conflict(number, "incarnation number %d must be higher than %d", c.Incarnation.Number, number)
 	case c.Grace.V < 0 || c.Grace.V > ClientTTL:
-		return Result{}, reject(ErrInvalidArgument, "grace period %s is not between 0 and %s", duration(c.Grace.V), duration(ClientTTL))
+		return Result{}, reject(ErrInvalidArgument,
+			"grace period %s is not between 0 and %s", duration(c.Grace.V), duration(ClientTTL))
 	case from.Level > now.Level:
-		return Result{}, reject(ErrUnsupportedCommandVersion, "the snapshot has feature level %d, the cluster is at %d", from.Level, now.Level)
+		return Result{}, reject(ErrUnsupportedCommandVersion,
+			"the snapshot has feature level %d, the cluster is at %d", from.Level, now.Level)
 	case r.State.Hash() != r.Hash:
 		return Result{}, reject(ErrCorruptMessage, "the restored rows have hash %016x, want %016x", r.State.Hash(), r.Hash)
 	}

@@ -32,7 +32,10 @@ type restoreBump struct {
 
 func bumpBetween(from, to Incarnation) restoreBump {
 	age := min(to.Number-from.Number, maxRestoreAge)
-	return restoreBump{ids: RestoreGap + age*idsPerMilli, counters: counterGap + age*counterPerMilli, epochs: epochGap + int64(age/millisPerEpoch)}
+	return restoreBump{
+		ids: RestoreGap + age*idsPerMilli, counters: counterGap + age*counterPerMilli,
+		epochs: epochGap + int64(age/millisPerEpoch),
+	}
 }
 
 // bumpCounters raises the restored ID counters by b, and at least to those of the replaced state.

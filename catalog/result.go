@@ -44,7 +44,9 @@ func (r *Result) Err() error {
 	if r.Code == Done {
 		return nil
 	}
-	return &Error{Code: r.Code, Message: r.Message, Current: r.Current, Limit: r.Limit, Size: r.Size, Reason: r.Reason, Row: r.Row}
+	return &Error{
+		Code: r.Code, Message: r.Message, Current: r.Current, Limit: r.Limit, Size: r.Size, Reason: r.Reason, Row: r.Row,
+	}
 }
 
 // FirstID returns the first ID, or false if the command returned none.
@@ -92,5 +94,7 @@ func truncate(s string, n int) string {
 
 // Result converts the error to a command result. It is the inverse of [Result.Err].
 func (e *Error) Result() Result {
-	return Result{Code: e.Code, Message: e.Message, Current: e.Current, Limit: e.Limit, Size: e.Size, Reason: e.Reason, Row: e.Row}
+	return Result{
+		Code: e.Code, Message: e.Message, Current: e.Current, Limit: e.Limit, Size: e.Size, Reason: e.Reason, Row: e.Row,
+	}
 }

@@ -101,12 +101,15 @@ func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
 	other := old != nil && old.DirectoryID != c.DirectoryID
 	if other {
 		if n := tx.s.soleCopies(c.ID); n > 0 {
-			return Result{}, rejectLimit(ErrServerIDInUse, 0, uint64(n), "directory %s of tablet server %d has the only copy of %d buckets: "+
-				"start the server with that directory, or unregister it and abandon the data", old.DirectoryID, c.ID, n).because(ReasonAbandonRequired)
+			return Result{}, rejectLimit(ErrServerIDInUse, 0, uint64(n),
+				"directory %s of tablet server %d has the only copy of %d buckets: "+
+					"start the server with that directory, or unregister it and abandon the data", old.DirectoryID, c.ID,
+				n).because(ReasonAbandonRequired)
 		}
 	}
 	v := &Server{
-		ID: c.ID, Incarnation: cl.Incarnation.serverAt(tx.rev), DirectoryID: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack, TTL: c.TTL,
+		ID: c.ID, Incarnation: cl.Incarnation.serverAt(tx.rev), DirectoryID: c.DirectoryID, Listeners: c.Listeners,
+		Rack: c.Rack, TTL: c.TTL,
 		RenewTime: cl.Lease, RenewRevision: tx.rev, Live: true, RegisterTime: cl.Wall, Owner: tx.actor, Revision: tx.rev,
 	}
 	growth := sizeOf(v)
@@ -172,7 +175,8 @@ func checkServer(c RegisterServer) *Error {
 	case c.DirectoryID == "":
 		return reject(ErrInvalidArgument, "directory ID of tablet server %d is empty", c.ID)
 	case len(c.Listeners) < 1 || len(c.Listeners) > maxListeners:
-		return reject(ErrInvalidArgument, "tablet server %d has %d listeners, want 1..%d", c.ID, len(c.Listeners), maxListeners)
+		return reject(ErrInvalidArgument,
+			"tablet server %d has %d listeners, want 1..%d", c.ID, len(c.Listeners), maxListeners)
 	}
 	for _, l := range c.Listeners {
 		if err := checkListener(l); err != nil {
@@ -225,7 +229,8 @@ func (tx *Txn) unregisterServer(c UnregisterServer) (Result, *Error) {
 	}
 	n := tx.s.replicasOn(c.ID)
 	if n > 0 && (v.Live || !c.Abandon) {
-		err := rejectLimit(ErrInvalidArgument, 0, uint64(n), "tablet server %d still hosts %d bucket replicas; %s", c.ID, n, tx.s.removalAdvice(v))
+		err := rejectLimit(ErrInvalidArgument, 0, uint64(n),
+			"tablet server %d still hosts %d bucket replicas; %s", c.ID, n, tx.s.removalAdvice(v))
 		if !v.Live {
 			err.Reason = ReasonAbandonRequired
 		}
@@ -251,7 +256,8 @@ func (s *State) removalAdvice(v *Server) string {
 	if last == 0 {
 		return rebalance + ", or abandon its replicas, because other servers have all of their data"
 	}
-	return "no live server has the data of " + itoa(int64(last)) + " of them: restart it, or abandon its replicas and lose that data"
+	return "no live server has the data of " + itoa(int64(last)) +
+		" of them: restart it, or abandon its replicas and lose that data"
 }
 
 // abandonReplicas restarts the buckets whose ISR has only unregistered servers, and returns their
@@ -308,7 +314,8 @@ type TagServer struct {
 // tagServer sets or clears a tag on servers, all or none.
 func (tx *Txn) tagServer(c TagServer) (Result, *Error) {
 	if c.Tag != PermanentOffline && c.Tag != TemporaryOffline {
-		return Result{}, reject(ErrInvalidArgument, "unknown server tag %d, want permanent-offline (1) or temporary-offline (2)", c.Tag)
+		return Result{}, reject(ErrInvalidArgument,
+			"unknown server tag %d, want permanent-offline (1) or temporary-offline (2)", c.Tag)
 	}
 	if len(c.IDs) == 0 || len(c.IDs) > maxTxn*8 {
 		return Result{}, reject(ErrInvalidArgument, "request tags %d servers, want 1..%d", len(c.IDs), maxTxn*8)

@@ -9,7 +9,9 @@ import (
 func TestRegisterServer(t *testing.T) {
 	h := newHistory(t)
 	reg := func(dir string) RegisterServer {
-		return RegisterServer{ID: 3, DirectoryID: dir, Listeners: []string{"CLIENT://h:9123", "[::1]:1"}, Rack: "r", TTL: 10_000}
+		return RegisterServer{
+			ID: 3, DirectoryID: dir, Listeners: []string{"CLIENT://h:9123", "[::1]:1"}, Rack: "r", TTL: 10_000,
+		}
 	}
 	incarnation := func(r Result) {
 		t.Helper()

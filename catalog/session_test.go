@@ -30,7 +30,9 @@ func TestSession_CloseDeletesKeys(t *testing.T) {
 			other := h.client()
 			id := ClientID(h.firstID(RegisterClient{TTL: MinClientTTL}))
 			h.must(PutKV{Key: "b", Session: id})
-			h.must(TxnKV{Ops: []OpKV{{Key: "a", Session: id}, {Key: "c", Session: id}, {Key: "others", Session: other}, {Key: "nobody's"}}})
+			h.must(TxnKV{
+				Ops: []OpKV{{Key: "a", Session: id}, {Key: "c", Session: id}, {Key: "others", Session: other}, {Key: "nobody's"}},
+			})
 			reload(t, h.last)
 			res, event := h.try(end(h, id))
 			if !res.Changed || event == nil || len(event.Changes) != 3 {

@@ -73,7 +73,8 @@ func (s *placementSum) size() int64 {
 
 // tableSize excludes the placement.
 func tableSize(t *Table) int64 {
-	n := 512 + len(t.Path) + len(t.Comment) + 32*len(t.History) + propertiesSize(t.Properties) + propertiesSize(t.CustomProperties) +
+	n := 512 + len(t.Path) + len(t.Comment) + 32*len(t.History) + propertiesSize(t.Properties) +
+		propertiesSize(t.CustomProperties) +
 		stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) + stringsSize(t.BucketKeys)
 	if t.Partitioned() {
 		n += 256 // its partitionSet

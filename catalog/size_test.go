@@ -20,7 +20,9 @@ func BenchmarkSize(b *testing.B) {
 	const rows = 4000
 	name := func(i int) string { return fmt.Sprintf("name-%08d", i*7919%rows) }
 	table := func(i int) *Table {
-		t := &Table{ID: TableID(i), Path: "db." + name(i), History: make([]LayoutEntry, 1), Schemas: []Schema{{Columns: make([]Column, 8)}}}
+		t := &Table{ID: TableID(i), Path: "db." + name(i), History: make([]LayoutEntry, 1), Schemas: []Schema{
+			{Columns: make([]Column, 8)},
+		}}
 		for k := range t.Schemas[0].Columns {
 			t.Schemas[0].Columns[k] = Column{Name: name(k), Type: DataType(strings.Clone("STRING"))}
 		}
@@ -29,7 +31,9 @@ func BenchmarkSize(b *testing.B) {
 	partition := func(buckets int32) func(int) Object {
 		return func(i int) Object {
 			replicas := assign([]candidate{{ID: 1}, {ID: 2}, {ID: 3}}, 0, buckets, 3, 0, 0)
-			return &Partition{ID: PartitionID(i), Name: name(i), Placement: new(Txn).newPlacement(new(Placement), new(Table), replicas, replicas)}
+			return &Partition{
+				ID: PartitionID(i), Name: name(i), Placement: new(Txn).newPlacement(new(Placement), new(Table), replicas, replicas),
+			}
 		}
 	}
 	kinds := map[string]func(*Loader, int){
@@ -69,7 +73,9 @@ func BenchmarkSize(b *testing.B) {
 			return &RemoteStorage{Table: TableID(i), Snapshots: [][]BucketSnapshot{{{Location: name(1)}, {Location: name(2)}}}}
 		},
 		"principal": func(i int) Object {
-			return &Principal{Name: name(i), Permissions: []Permission{{Reader, name(i)}}, Tokens: []Token{{Hash: make([]byte, 32)}}}
+			return &Principal{
+				Name: name(i), Permissions: []Permission{{Reader, name(i)}}, Tokens: []Token{{Hash: make([]byte, 32)}},
+			}
 		},
 	} {
 		kinds[kind] = func(l *Loader, i int) { l.Add(row(i)) }

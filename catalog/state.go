@@ -221,7 +221,8 @@ func (s *State) Rebalance() *Rebalance { return s.rebal }
 func (s *State) Counts() Counts {
 	return Counts{
 		Databases: s.databases.len(), Tables: s.tables.len(), Partitions: s.partIDs.len(), Servers: s.servers.len(),
-		Clients: s.clients.len(), Keys: s.kv.len(), RemoteStorage: s.stored.len(), Principals: s.principals.len(), Unassigned: s.unplacedTables.len() + s.unplacedParts,
+		Clients: s.clients.len(), Keys: s.kv.len(), RemoteStorage: s.stored.len(), Principals: s.principals.len(),
+		Unassigned: s.unplacedTables.len() + s.unplacedParts,
 	}
 }
 

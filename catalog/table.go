@@ -89,7 +89,8 @@ func (tx *Txn) findTable(path string, id Opt[TableID]) (*Table, *Error) {
 
 func mutable(t *Table) *Error {
 	if t.Importing() {
-		return reject(ErrTableImporting, "table %s is being imported; if the import was interrupted, run it again or drop the table", t.Path)
+		return reject(ErrTableImporting,
+			"table %s is being imported; if the import was interrupted, run it again or drop the table", t.Path)
 	}
 	return nil
 }

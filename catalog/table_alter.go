@@ -29,13 +29,18 @@ func (tx *Txn) alterTable(c AlterTable) (Result, *Error) {
 		return Result{}, err
 	}
 	if c.ExpectedRevision.Set && c.ExpectedRevision.V != t.Revision {
-		return Result{}, conflict(uint64(t.Revision), "table %s is at revision %d, expected %d", c.Table, t.Revision, c.ExpectedRevision.V)
+		return Result{}, conflict(uint64(t.Revision),
+			"table %s is at revision %d, expected %d", c.Table, t.Revision, c.ExpectedRevision.V)
 	}
 	if len(c.AddColumns) > 0 && len(c.Set)+len(c.Reset) > 0 {
-		return Result{}, reject(ErrInvalidAlterTable, "table %s: columns and properties cannot be altered in one request", c.Table)
+		return Result{}, reject(ErrInvalidAlterTable,
+			"table %s: columns and properties cannot be altered in one request", c.Table)
 	}
-	if slices.ContainsFunc(c.Set, func(p Property) bool { return p.Key == propBucketNum }) || slices.Contains(c.Reset, propBucketNum) {
-		return Result{}, reject(ErrInvalidAlterTable, "'%s' of table %s is not a property; rescale the table to change its bucket count", propBucketNum, t.Path)
+	if slices.ContainsFunc(c.Set, func(p Property) bool {
+		return p.Key == propBucketNum
+	}) || slices.Contains(c.Reset, propBucketNum) {
+		return Result{}, reject(ErrInvalidAlterTable,
+			"'%s' of table %s is not a property; rescale the table to change its bucket count", propBucketNum, t.Path)
 	}
 	n := *t
 	if err := n.addColumns(c.AddColumns); err != nil {
@@ -45,7 +50,8 @@ func (tx *Txn) alterTable(c AlterTable) (Result, *Error) {
 		return Result{}, err
 	}
 	if n.Epoch > 0 && n.lakeFixesCount() && !t.lakeFixesCount() {
-		return Result{}, reject(ErrInvalidAlterTable, "table %s was rescaled (layout epoch %d) and cannot be tiered to %s, which requires a fixed bucket count",
+		return Result{}, reject(ErrInvalidAlterTable,
+			"table %s was rescaled (layout epoch %d) and cannot be tiered to %s, which requires a fixed bucket count",
 			t.Path, t.Epoch, t.LakeFormat())
 	}
 	n.Comment = c.Comment.Or(t.Comment)
@@ -102,7 +108,8 @@ func (t *Table) addColumns(add []NewColumn) *Error {
 // alterProperties routes each key to the table's or the custom properties.
 func (t *Table) alterProperties(set []Property, reset []string) *Error {
 	if n := max(len(set), len(reset)); n > 2*maxProperties { // each of the two lists has its own limit
-		return rejectLimit(ErrTooLarge, 2*maxProperties, uint64(n), "%d properties to set or reset exceed the limit of %d", n, 2*maxProperties)
+		return rejectLimit(ErrTooLarge, 2*maxProperties, uint64(n),
+			"%d properties to set or reset exceed the limit of %d", n, 2*maxProperties)
 	}
 	var own, custom []Property
 	var ownReset, customReset []string

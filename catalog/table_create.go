@@ -81,7 +81,9 @@ func (tx *Txn) createTable(c CreateTable) (Result, *Error) {
 // maxColumns is the maximum number of columns in a table.
 const maxColumns = 2048
 
-var reservedColumns = []string{"__offset", "__timestamp", "__bucket", "_change_type", "_log_offset", "_commit_timestamp"}
+var reservedColumns = []string{
+	"__offset", "__timestamp", "__bucket", "_change_type", "_log_offset", "_commit_timestamp",
+}
 
 // newTable builds the row of a new table and runs all checks that do not depend on other rows. The
 // caller sets the ID, times and placement.
@@ -96,7 +98,8 @@ func newTable(c CreateTable, limits Limits) (*Table, *Error) {
 	}
 	t.Schemas = []Schema{{ID: 1, Columns: columns}}
 	t.NextColumn = ColumnID(len(columns))
-	t.PrimaryKey, t.PartitionKeys, t.BucketKeys = slices.Clone(c.PrimaryKey), slices.Clone(c.PartitionKeys), slices.Clone(c.BucketKeys)
+	t.PrimaryKey, t.PartitionKeys, t.BucketKeys = slices.Clone(c.PrimaryKey), slices.Clone(c.PartitionKeys),
+		slices.Clone(c.BucketKeys)
 	if err := resolveKeys(t); err != nil {
 		return nil, err
 	}
@@ -120,7 +123,8 @@ func (t *Table) setReplication(factor int32) *Error {
 	}
 	if v, ok := PropertyValue(t.Properties, PropReplication); ok {
 		if n, err := strconv.Atoi(v); err != nil || n != int(factor) {
-			return reject(ErrInvalidConfig, "replication factor %d conflicts with property '%s' = '%s'; set only one of them", factor, PropReplication, v)
+			return reject(ErrInvalidConfig,
+				"replication factor %d conflicts with property '%s' = '%s'; set only one of them", factor, PropReplication, v)
 		}
 	}
 	t.Properties = setProperty(t.Properties, Property{PropReplication, itoa(int64(factor))})
@@ -148,7 +152,8 @@ func newColumns(have []Column, next ColumnID, add []NewColumn) ([]Column, *Error
 			return nil, err
 		}
 		if slices.Contains(reservedColumns, c.Name) {
-			return nil, reject(ErrInvalidTable, "column name %s is reserved; the reserved names are %s", c.Name, strings.Join(reservedColumns, ", "))
+			return nil, reject(ErrInvalidTable,
+				"column name %s is reserved; the reserved names are %s", c.Name, strings.Join(reservedColumns, ", "))
 		}
 		typ, err := ParseDataType(string(c.Type))
 		if err != nil {
@@ -209,12 +214,14 @@ func resolveKeys(t *Table) *Error {
 	}
 	for _, k := range t.PartitionKeys {
 		if !slices.Contains(t.PrimaryKey, k) {
-			return reject(ErrInvalidTable, "partition key '%s' is not in the primary key [%s]", k, strings.Join(t.PrimaryKey, ", "))
+			return reject(ErrInvalidTable,
+				"partition key '%s' is not in the primary key [%s]", k, strings.Join(t.PrimaryKey, ", "))
 		}
 	}
 	physical := t.physicalPrimaryKey()
 	if len(physical) == 0 {
-		return reject(ErrInvalidTable, "primary key [%s] must have a column that is not a partition key", strings.Join(t.PrimaryKey, ", "))
+		return reject(ErrInvalidTable,
+			"primary key [%s] must have a column that is not a partition key", strings.Join(t.PrimaryKey, ", "))
 	}
 	if len(t.BucketKeys) == 0 {
 		t.BucketKeys = physical
@@ -274,13 +281,18 @@ func validateTable(t *Table, limits Limits) *Error {
 	}
 	replication, err := strconv.ParseInt(t.property(PropReplication), 10, 32)
 	if err != nil || replication < 1 {
-		return reject(ErrInvalidConfig, "'%s' must be greater than 0, but is %s", PropReplication, t.property(PropReplication))
+		return reject(ErrInvalidConfig, "'%s' must be greater than 0, but is %s", PropReplication,
+			t.property(PropReplication))
 	}
 	if replication > maxReplication {
-		return rejectLimit(ErrInvalidConfig, maxReplication, uint64(replication), "'%s' %d exceeds the limit of %d", PropReplication, replication, maxReplication)
+		return rejectLimit(ErrInvalidConfig, maxReplication, uint64(replication), "'%s' %d exceeds the limit of %d",
+			PropReplication, replication, maxReplication)
 	}
 	t.Replication = int32(replication)
-	for _, check := range []func(*Table) *Error{validateKeyTypes, validateFormats, validateMerge, validateTTL, validateStatistics, validateAutoPartition, validateLake, validateLakeKey} {
+	for _, check := range []func(*Table) *Error{
+		validateKeyTypes, validateFormats, validateMerge, validateTTL, validateStatistics, validateAutoPartition,
+		validateLake, validateLakeKey,
+	} {
 		if err := check(t); err != nil {
 			return err
 		}
@@ -303,14 +315,17 @@ func checkCustomProperties(props []Property) *Error {
 		case p.Key == propPaimonBucket || p.Key == propPaimonBucketBare:
 			return reject(ErrInvalidConfig, "property '%s' is derived from the bucket count and cannot be set", p.Key)
 		case p.Key == propBucketNum:
-			return reject(ErrInvalidConfig, "'%s' is not a property: set the bucket count when creating the table, and rescale the table to change it", propBucketNum)
+			return reject(ErrInvalidConfig,
+				"'%s' is not a property: set the bucket count when creating the table, and rescale the table to change it",
+				propBucketNum)
 		}
 	}
 	return nil
 }
 
 var partitionKeyRoots = []TypeRoot{
-	CharType, StringType, BooleanType, BinaryType, BytesType, TinyIntType, SmallIntType, IntType, DateType, TimeType, BigIntType,
+	CharType, StringType, BooleanType, BinaryType, BytesType, TinyIntType, SmallIntType, IntType, DateType,
+	TimeType, BigIntType,
 	FloatType, DoubleType, TimestampType, TimestampLTZType,
 }
 
@@ -320,7 +335,8 @@ func validateKeyTypes(t *Table) *Error {
 	for _, k := range slices.Concat(t.BucketKeys, t.PrimaryKey) {
 		typ := columns[columnIndex(columns, k)].Type
 		if slices.Contains(nested, typ.Root()) {
-			return reject(ErrInvalidTable, "bucket or primary key column '%s' has type %s; ARRAY, MAP and ROW are not supported", k, typ)
+			return reject(ErrInvalidTable,
+				"bucket or primary key column '%s' has type %s; ARRAY, MAP and ROW are not supported", k, typ)
 		}
 	}
 	for _, k := range t.PartitionKeys {
@@ -356,18 +372,22 @@ func validateAutoPartition(t *Table) *Error {
 	key := t.property(PropAutoKey)
 	if len(t.PartitionKeys) > 1 {
 		if key == "" {
-			return reject(ErrInvalidTable, "'%s' must be set for a table with %d partition keys", PropAutoKey, len(t.PartitionKeys))
+			return reject(ErrInvalidTable,
+				"'%s' must be set for a table with %d partition keys", PropAutoKey, len(t.PartitionKeys))
 		}
 		if n := t.propertyInt(PropAutoPrecreate, 0); n != 0 {
-			return reject(ErrInvalidTable, "'%s' %d must be 0 for a table with %d partition keys", PropAutoPrecreate, n, len(t.PartitionKeys))
+			return reject(ErrInvalidTable,
+				"'%s' %d must be 0 for a table with %d partition keys", PropAutoPrecreate, n, len(t.PartitionKeys))
 		}
 	}
 	if key != "" && !slices.Contains(t.PartitionKeys, key) {
-		return reject(ErrInvalidTable, "'%s' is '%s', which is not in the partition keys [%s]", PropAutoKey, key, strings.Join(t.PartitionKeys, ", "))
+		return reject(ErrInvalidTable,
+			"'%s' is '%s', which is not in the partition keys [%s]", PropAutoKey, key, strings.Join(t.PartitionKeys, ", "))
 	}
 	columns := t.Schema().Columns
 	if columns[columnIndex(columns, t.AutoKey())].Type.Root() == DateType && (unit != UnitDay || format != "yyyy-MM-dd") {
-		return reject(ErrInvalidTable, "auto partition key '%s' is a DATE: the unit must be DAY and the format yyyy-MM-dd", t.AutoKey())
+		return reject(ErrInvalidTable,
+			"auto partition key '%s' is a DATE: the unit must be DAY and the format yyyy-MM-dd", t.AutoKey())
 	}
 	return nil
 }

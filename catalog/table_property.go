@@ -214,7 +214,9 @@ func (t *Table) AutoRetention() int { return t.propertyInt(PropAutoRetention, 7)
 func validateFormats(t *Table) *Error {
 	log, kv := strings.ToLower(t.property(propLogFormat)), strings.ToLower(t.property(propKVFormat))
 	if len(t.PrimaryKey) > 0 && log == "indexed" && kv != "indexed" {
-		return reject(ErrInvalidConfig, "'%s' must be arrow or compacted for a primary key table whose '%s' is compacted, the default, but is indexed", propLogFormat, propKVFormat)
+		return reject(ErrInvalidConfig,
+			"'%s' must be arrow or compacted for a primary key table whose '%s' is compacted, the default, but is indexed",
+			propLogFormat, propKVFormat)
 	}
 	return nil
 }
@@ -233,9 +235,11 @@ func validateMerge(t *Table) *Error {
 	allow := strings.EqualFold(t.property(propDeleteBehavior), "allow")
 	switch {
 	case allow && (engine == "first_row" || engine == "versioned"):
-		return reject(ErrInvalidConfig, "'%s' must be ignore or disable with merge engine %s, which cannot delete, but is allow", propDeleteBehavior, engine)
+		return reject(ErrInvalidConfig,
+			"'%s' must be ignore or disable with merge engine %s, which cannot delete, but is allow", propDeleteBehavior, engine)
 	case engine == "aggregation" && strings.EqualFold(t.property(propChangelogImage), "wal"):
-		return reject(ErrInvalidConfig, "'%s' must be full with the aggregation merge engine, which needs it to undo writes, but is wal", propChangelogImage)
+		return reject(ErrInvalidConfig,
+			"'%s' must be full with the aggregation merge engine, which needs it to undo writes, but is wal", propChangelogImage)
 	case engine != "versioned":
 		return nil
 	}
@@ -249,7 +253,8 @@ func validateMerge(t *Table) *Error {
 		return reject(ErrInvalidConfig, "version column '%s' does not exist", name)
 	}
 	if typ := columns[i].Type; !slices.Contains(versionRoots, typ.Root()) {
-		return reject(ErrInvalidConfig, "version column '%s' has type %s, want INT, BIGINT, TIMESTAMP or TIMESTAMP_LTZ", name, typ)
+		return reject(ErrInvalidConfig,
+			"version column '%s' has type %s, want INT, BIGINT, TIMESTAMP or TIMESTAMP_LTZ", name, typ)
 	}
 	return nil
 }
@@ -269,13 +274,15 @@ func validateTTL(t *Table) *Error {
 		text = v
 	}
 	if ttl > 0 && local > ttl {
-		return reject(ErrInvalidConfig, "'%s' %s must be at most '%s', which is %s", propLogLocalTTL, t.property(propLogLocalTTL), propLogTTL, text)
+		return reject(ErrInvalidConfig,
+			"'%s' %s must be at most '%s', which is %s", propLogLocalTTL, t.property(propLogLocalTTL), propLogTTL, text)
 	}
 	return nil
 }
 
 var statisticsRoots = []TypeRoot{
-	BooleanType, TinyIntType, SmallIntType, IntType, BigIntType, FloatType, DoubleType, StringType, CharType, DecimalType, DateType, TimeType,
+	BooleanType, TinyIntType, SmallIntType, IntType, BigIntType, FloatType, DoubleType, StringType, CharType,
+	DecimalType, DateType, TimeType,
 	TimestampType, TimestampLTZType,
 }
 
@@ -293,7 +300,8 @@ func validateStatistics(t *Table) *Error {
 			return reject(ErrInvalidConfig, "'%s': column '%s' does not exist; want column names or *", propStatistics, name)
 		}
 		if typ := columns[i].Type; !slices.Contains(statisticsRoots, typ.Root()) {
-			return reject(ErrInvalidConfig, "'%s': column '%s' has type %s, which does not support statistics", propStatistics, name, typ)
+			return reject(ErrInvalidConfig,
+				"'%s': column '%s' has type %s, which does not support statistics", propStatistics, name, typ)
 		}
 	}
 	return nil
@@ -304,7 +312,9 @@ func validateStatistics(t *Table) *Error {
 // requirements.
 func validateLake(t *Table) *Error {
 	if t.lakeEnabled() && t.LakeFormat() == "" && len(t.BucketKeys) > 0 {
-		return reject(ErrInvalidConfig, "'%s' requires '%s' to be set when the table is created, because the lake format determines how keys are hashed to buckets", PropLakeEnabled, PropLakeFormat)
+		return reject(ErrInvalidConfig,
+			"'%s' requires '%s' to be set when the table is created, "+
+				"because the lake format determines how keys are hashed to buckets", PropLakeEnabled, PropLakeFormat)
 	}
 	if !t.propertyOn(PropHistorical) {
 		return nil
@@ -344,12 +354,14 @@ func validateLakeKey(t *Table) *Error {
 		keys = t.physicalPrimaryKey() // it is stored in the format of the bucket key
 	}
 	if format == "iceberg" && len(keys) > 1 {
-		return reject(ErrInvalidConfig, "'%s' iceberg requires a bucket key with one column, got [%s]", PropLakeFormat, strings.Join(keys, ", "))
+		return reject(ErrInvalidConfig,
+			"'%s' iceberg requires a bucket key with one column, got [%s]", PropLakeFormat, strings.Join(keys, ", "))
 	}
 	columns := t.Schema().Columns
 	for _, k := range keys {
 		if typ := columns[columnIndex(columns, k)].Type; slices.Contains(lakeKeyless[format], typ.Root()) {
-			return reject(ErrInvalidConfig, "'%s' %s does not support bucket key column '%s' of type %s", PropLakeFormat, format, k, typ)
+			return reject(ErrInvalidConfig,
+				"'%s' %s does not support bucket key column '%s' of type %s", PropLakeFormat, format, k, typ)
 		}
 	}
 	return nil

@@ -18,15 +18,21 @@ func TestTableProperties_Conflicts(t *testing.T) {
 		props []Property
 		want  string // substring of the rejection message; empty if accepted
 	}{
-		"first_row allow":            {two, []Property{{propMergeEngine, "first_row"}, {propDeleteBehavior, "ALLOW"}}, "must be ignore or disable"},
-		"versioned allow":            {two, []Property{{propMergeEngine, "versioned"}, {propVersionColumn, "a"}, {propDeleteBehavior, "allow"}}, "must be ignore or disable"},
-		"aggregation allow":          {two, []Property{{propMergeEngine, "aggregation"}, {propDeleteBehavior, "allow"}}, ""},
-		"allow":                      {two, []Property{{propDeleteBehavior, "allow"}}, ""},
-		"first_row disable":          {two, []Property{{propMergeEngine, "first_row"}, {propDeleteBehavior, "disable"}}, ""},
-		"aggregation wal":            {two, []Property{{propMergeEngine, "aggregation"}, {image, "WAL"}}, "must be full"},
-		"wal":                        {two, []Property{{image, "wal"}}, ""},
-		"indexed log":                {two, []Property{{logFormat, "INDEXED"}}, "must be arrow or compacted"},
-		"indexed log, compacted":     {two, []Property{{logFormat, "indexed"}, {kvFormat, "compacted"}}, "must be arrow or compacted"},
+		"first_row allow": {
+			two, []Property{{propMergeEngine, "first_row"}, {propDeleteBehavior, "ALLOW"}}, "must be ignore or disable",
+		},
+		"versioned allow": {two, []Property{
+			{propMergeEngine, "versioned"}, {propVersionColumn, "a"}, {propDeleteBehavior, "allow"},
+		}, "must be ignore or disable"},
+		"aggregation allow": {two, []Property{{propMergeEngine, "aggregation"}, {propDeleteBehavior, "allow"}}, ""},
+		"allow":             {two, []Property{{propDeleteBehavior, "allow"}}, ""},
+		"first_row disable": {two, []Property{{propMergeEngine, "first_row"}, {propDeleteBehavior, "disable"}}, ""},
+		"aggregation wal":   {two, []Property{{propMergeEngine, "aggregation"}, {image, "WAL"}}, "must be full"},
+		"wal":               {two, []Property{{image, "wal"}}, ""},
+		"indexed log":       {two, []Property{{logFormat, "INDEXED"}}, "must be arrow or compacted"},
+		"indexed log, compacted": {
+			two, []Property{{logFormat, "indexed"}, {kvFormat, "compacted"}}, "must be arrow or compacted",
+		},
 		"both indexed":               {two, []Property{{logFormat, "indexed"}, {kvFormat, "indexed"}}, ""},
 		"indexed log, no key":        {log, []Property{{logFormat, "indexed"}}, ""},
 		"zstd level":                 {log, []Property{{"table.log.arrow.compression.zstd.level", "23"}}, "1..22"},
@@ -41,9 +47,15 @@ func TestTableProperties_Conflicts(t *testing.T) {
 		"statistics of an array":     {two, []Property{{statistics, "list"}}, "has type ARRAY<INT>"},
 		"lake without format":        {keyed, []Property{{PropLakeEnabled, "true"}}, PropLakeFormat},
 		"lake without format or key": {log, []Property{{PropLakeEnabled, "true"}}, ""},
-		"historical alone":           {ordersTable("d.t", 2), []Property{{PropHistorical, "true"}}, "'table.auto-partition.enabled' true, 'table.datalake.enabled' true, 'table.datalake.format' paimon"},
+		"historical alone": {
+			ordersTable("d.t", 2),
+			[]Property{{PropHistorical, "true"}},
+			"'table.auto-partition.enabled' true, 'table.datalake.enabled' true, 'table.datalake.format' paimon",
+		},
 		"historical, two keys": {two, []Property{
-			{PropHistorical, "true"}, {PropAutoEnabled, "true"}, {PropAutoKey, "dt"}, {PropLakeEnabled, "true"}, {PropLakeFormat, "paimon"},
+			{PropHistorical, "true"}, {PropAutoEnabled, "true"}, {PropAutoKey, "dt"}, {PropLakeEnabled, "true"}, {
+				PropLakeFormat, "paimon",
+			},
 		}, "exactly one partition key, not 2"},
 		"historical, iceberg": {ordersTable("d.t", 2), []Property{
 			{PropHistorical, "true"}, {PropAutoEnabled, "true"}, {PropLakeEnabled, "true"}, {PropLakeFormat, "iceberg"},

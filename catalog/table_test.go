@@ -118,8 +118,10 @@ func TestCreateTable_TooManyReplicas(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
 	h.servers(0, 1, 2)
-	h.mustReject(ErrInvalidConfig, plainTable("d.t", 1, replication(0)), "'table.replication.factor' must be greater than 0")
-	h.mustReject(ErrInvalidReplicationFactor, plainTable("d.t", 1, replication(5)), "Replication factor: 5 larger than available tablet servers: 3")
+	h.mustReject(ErrInvalidConfig, plainTable("d.t", 1, replication(0)),
+		"'table.replication.factor' must be greater than 0")
+	h.mustReject(ErrInvalidReplicationFactor, plainTable("d.t", 1, replication(5)),
+		"Replication factor: 5 larger than available tablet servers: 3")
 	h.mustReject(ErrInvalidConfig, plainTable("d.t", 1, Property{PropReplication, "x"}), PropReplication, "x")
 	if c := h.last.Cluster(); c.NextTable != 0 || h.last.Counts().Tables != 0 {
 		t.Errorf("left over: next table %d, %+v", c.NextTable, h.last.Counts())
@@ -128,12 +130,15 @@ func TestCreateTable_TooManyReplicas(t *testing.T) {
 	c := ordersTable("d.p", 2)
 	c.Properties = []Property{replication(5)}
 	h.must(c)
-	h.mustReject(ErrInvalidReplicationFactor, CreatePartitions{Table: "d.p", Specs: dt("1")}, "5 larger than available tablet servers: 3")
+	h.mustReject(ErrInvalidReplicationFactor, CreatePartitions{Table: "d.p", Specs: dt("1")},
+		"5 larger than available tablet servers: 3")
 	h.servers(3, 4)
 	h.create("d.p", "1")
 	h.must(SetLimits{Limits: Limits{Replicas: 100}})
 	h.mustReject(ErrTooLarge, plainTable("d.big", 21, replication(5)), "105 bucket replicas, limit 100")
-	h.mustReject(ErrTooLarge, CreatePartitions{Table: "d.p", Specs: dt("2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12")}, "limit 100")
+	h.mustReject(ErrTooLarge, CreatePartitions{
+		Table: "d.p", Specs: dt("2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12"),
+	}, "limit 100")
 }
 
 // The rejection of a duplicate creation contains the ID of the existing table.
@@ -191,10 +196,16 @@ func TestCreateTable_InvalidKeys(t *testing.T) {
 		edit(&c)
 		return c
 	}
-	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) { c.BucketKeys = []string{"b"} }), "bucket key 'b' is not in the primary key")
-	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) { c.BucketKeys = []string{"dt"} }), "bucket key 'dt' is a partition key")
+	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) {
+		c.BucketKeys = []string{"b"}
+	}), "bucket key 'b' is not in the primary key")
+	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) {
+		c.BucketKeys = []string{"dt"}
+	}), "bucket key 'dt' is a partition key")
 	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) { c.PrimaryKey = []string{"dt"} }), "[dt]")
-	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) { c.Columns[2].Type = "DECIMAL(10,2)" }), "dt", "DECIMAL(10,2)")
+	h.mustReject(ErrInvalidTable, with(func(c *CreateTable) {
+		c.Columns[2].Type = "DECIMAL(10,2)"
+	}), "dt", "DECIMAL(10,2)")
 	h.must(with(func(c *CreateTable) { c.Columns[2].Type = "bigint" }))
 	if d := cmp.Diff([]string{"a"}, h.table("d.t").BucketKeys); d != "" {
 		t.Error(d)
@@ -209,7 +220,8 @@ func TestAlterTable_Properties(t *testing.T) {
 	h.env.Wall += 10
 	h.must(AlterTable{Table: "shop.orders", Set: []Property{{"k", "v"}, {"a", "b"}, {PropAutoRetention, "3"}}})
 	got := h.table("shop.orders")
-	if v, _ := PropertyValue(got.CustomProperties, "k"); v != "v" || got.UpdateTime != before.UpdateTime+10 || got.Revision <= before.Revision {
+	if v, _ := PropertyValue(got.CustomProperties, "k"); v != "v" || got.UpdateTime != before.UpdateTime+10 ||
+		got.Revision <= before.Revision {
 		t.Errorf("after set: %+v", got)
 	}
 	h.must(AlterTable{Table: "shop.orders", Reset: []string{"k"}})
@@ -220,11 +232,15 @@ func TestAlterTable_Properties(t *testing.T) {
 	h.unchanged(AlterTable{Table: "shop.orders", Set: []Property{{"n", "1"}}, Reset: []string{"n"}})
 	h.mustReject(ErrTableNotExist, AlterTable{Table: "shop.no", Set: []Property{{"k", "v"}}})
 	h.unchanged(AlterTable{Table: "shop.no", Set: []Property{{"k", "v"}}, IfExists: true})
-	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "x", Type: "INT"}}, Set: []Property{{"k", "v"}}})
+	h.mustReject(ErrInvalidAlterTable, AlterTable{
+		Table: "shop.orders", AddColumns: []NewColumn{{Name: "x", Type: "INT"}}, Set: []Property{{"k", "v"}},
+	})
 	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{replication(3)}}, PropReplication)
-	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{{PropAutoFormat, "yyyy"}}}, PropAutoFormat)
+	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Set: []Property{{PropAutoFormat, "yyyy"}}},
+		PropAutoFormat)
 	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", Reset: []string{PropReplication}}, PropReplication)
-	h.mustReject(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{"table.nonsense", "3"}}}, "table.nonsense")
+	h.mustReject(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{"table.nonsense", "3"}}},
+		"table.nonsense")
 	h.mustReject(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{"k", "1"}, {"k", "2"}}}, "duplicate")
 	many := make([]Property, maxProperties+1)
 	for i := range many {
@@ -241,7 +257,9 @@ func TestAlterTable_SameValueIsNoOp(t *testing.T) {
 	h.must(AlterTable{Table: "shop.orders", Set: []Property{{"k", "v"}}, Comment: Some("c")})
 	before := h.table("shop.orders")
 	h.env.Wall += 10
-	h.unchanged(AlterTable{Table: "shop.orders", Set: []Property{{"k", "v"}, {PropReplication, "1"}}, Reset: []string{"absent"}, Comment: Some("c")})
+	h.unchanged(AlterTable{Table: "shop.orders", Set: []Property{
+		{"k", "v"}, {PropReplication, "1"},
+	}, Reset: []string{"absent"}, Comment: Some("c")})
 	if h.table("shop.orders") != before {
 		t.Error("the row was written")
 	}
@@ -264,7 +282,9 @@ func TestAlterTable_NoLostUpdate(t *testing.T) {
 	}
 	at := h.table("shop.orders").Revision
 	h.must(AlterTable{Table: "shop.orders", Set: []Property{{"x", "mine"}}, ExpectedRevision: Some(at)})
-	res := h.mustReject(ErrVersionConflict, AlterTable{Table: "shop.orders", Set: []Property{{"x", "other"}}, ExpectedRevision: Some(at)})
+	res := h.mustReject(ErrVersionConflict, AlterTable{
+		Table: "shop.orders", Set: []Property{{"x", "other"}}, ExpectedRevision: Some(at),
+	})
 	if want := uint64(h.table("shop.orders").Revision); res.Current != want {
 		t.Errorf("conflict carries %d, want %d", res.Current, want)
 	}
@@ -277,7 +297,9 @@ func TestAlterTable_AddColumn(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	old := h.table("shop.orders")
-	h.must(AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "x", Type: "decimal(5, 2)"}, {Name: "y", Type: "STRING NULL"}}})
+	h.must(AlterTable{
+		Table: "shop.orders", AddColumns: []NewColumn{{Name: "x", Type: "decimal(5, 2)"}, {Name: "y", Type: "STRING NULL"}},
+	})
 	got := h.table("shop.orders")
 	want := Schema{ID: 2, Columns: []Column{
 		{ID: 0, Name: "a", Type: "INT NOT NULL"},
@@ -291,10 +313,17 @@ func TestAlterTable_AddColumn(t *testing.T) {
 	if d := cmp.Diff(old.Schemas[0], got.Schemas[0]); d != "" || len(old.Schemas) != 1 || got.NextColumn != 4 {
 		t.Errorf("schema 1 changed: %s", d)
 	}
-	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "x", Type: "INT"}}}, "column x already exists")
-	h.mustReject(ErrInvalidAlterTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "z", Type: "INT NOT NULL"}}}, "z", "nullable")
-	h.mustReject(ErrInvalidTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "z", Type: "NUMBER"}}}, "z", "NUMBER")
-	h.mustReject(ErrInvalidTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "__offset", Type: "INT"}}}, "__offset")
+	h.mustReject(ErrInvalidAlterTable, AlterTable{
+		Table: "shop.orders", AddColumns: []NewColumn{{Name: "x", Type: "INT"}},
+	}, "column x already exists")
+	h.mustReject(ErrInvalidAlterTable, AlterTable{
+		Table: "shop.orders", AddColumns: []NewColumn{{Name: "z", Type: "INT NOT NULL"}},
+	}, "z", "nullable")
+	h.mustReject(ErrInvalidTable, AlterTable{Table: "shop.orders", AddColumns: []NewColumn{{Name: "z", Type: "NUMBER"}}},
+		"z", "NUMBER")
+	h.mustReject(ErrInvalidTable, AlterTable{
+		Table: "shop.orders", AddColumns: []NewColumn{{Name: "__offset", Type: "INT"}},
+	}, "__offset")
 }
 
 func TestCreateTable_ReplicationFactorField(t *testing.T) {
@@ -305,13 +334,16 @@ func TestCreateTable_ReplicationFactorField(t *testing.T) {
 		c.ReplicationFactor = factor
 		return c
 	}
-	for _, c := range []CreateTable{create("d.field", 3), create("d.property", 0, replication(3)), create("d.both", 3, Property{PropReplication, "03"})} {
+	for _, c := range []CreateTable{
+		create("d.field", 3), create("d.property", 0, replication(3)), create("d.both", 3, Property{PropReplication, "03"}),
+	} {
 		h.must(c)
 		if got := h.table(c.Table); got.Replication != 3 || got.propertyInt(PropReplication, 0) != 3 {
 			t.Errorf("%s has replication factor %d and properties %v, want 3", c.Table, got.Replication, got.Properties)
 		}
 	}
-	h.mustReject(ErrInvalidConfig, create("d.t", 3, replication(2)), "replication factor 3 conflicts", "'table.replication.factor' = '2'")
+	h.mustReject(ErrInvalidConfig, create("d.t", 3, replication(2)), "replication factor 3 conflicts",
+		"'table.replication.factor' = '2'")
 	h.mustReject(ErrInvalidConfig, create("d.t", -1), "greater than 0")
 	h.mustReject(ErrInvalidConfig, create("d.t", 129), "limit of 128")
 }

@@ -260,7 +260,8 @@ func (p TimePattern) Parse(value string) (TimeValue, error) {
 	var v TimeValue
 	for _, f := range unitFields[p.unit] {
 		if first := [...]int{minTimeYear, 1, 1, 1, 0}[f]; n[f] < first || n[f] > last[f] {
-			return TimeValue{}, fmt.Errorf("value '%s': %s %d is out of range %d..%d", value, fieldNames[f], n[f], first, last[f])
+			return TimeValue{}, fmt.Errorf("value '%s': %s %d is out of range %d..%d", value, fieldNames[f],
+				n[f], first, last[f])
 		}
 		*v.field(f) = n[f]
 	}

@@ -99,8 +99,10 @@ func (tx *Txn) fenced(env Envelope) *Error {
 	}
 	return &Error{
 		Code: ErrFenced, Current: uint64(max(c.Coordinator, 0)),
-		Message: "the command was proposed under a different leadership: incarnation " + utoa(f.Incarnation) + ", coordinator epoch " +
-			itoa(int64(f.Coordinator)) + "; the current values are " + utoa(c.Incarnation.Number) + " and " + itoa(int64(c.Coordinator)),
+		Message: "the command was proposed under a different leadership: incarnation " + utoa(f.Incarnation) +
+			", coordinator epoch " +
+			itoa(int64(f.Coordinator)) + "; the current values are " + utoa(c.Incarnation.Number) + " and " +
+			itoa(int64(c.Coordinator)),
 	}
 }
 

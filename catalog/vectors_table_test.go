@@ -141,19 +141,33 @@ func TestCreateTable_Stricter(t *testing.T) {
 		code Code
 		text string
 	}{
-		"bucket_count_zero_partitioned": {func(c *CreateTable) { c.Buckets = Some[int32](0) }, ErrInvalidTable, "bucket count 0 must be at least 1"},
-		"bucket_count_negative":         {func(c *CreateTable) { c.Buckets = Some[int32](-3) }, ErrInvalidTable, "bucket count -3 must be at least 1"},
-		"dup_partition_key":             {func(c *CreateTable) { c.PartitionKeys = []string{"c", "c"} }, ErrInvalidTable, "duplicate partition key 'c'"},
-		"dup_bucket_key":                {func(c *CreateTable) { c.BucketKeys = []string{"a", "a"} }, ErrInvalidTable, "duplicate bucket key 'a'"},
+		"bucket_count_zero_partitioned": {
+			func(c *CreateTable) { c.Buckets = Some[int32](0) }, ErrInvalidTable, "bucket count 0 must be at least 1",
+		},
+		"bucket_count_negative": {
+			func(c *CreateTable) { c.Buckets = Some[int32](-3) }, ErrInvalidTable, "bucket count -3 must be at least 1",
+		},
+		"dup_partition_key": {
+			func(c *CreateTable) { c.PartitionKeys = []string{"c", "c"} }, ErrInvalidTable, "duplicate partition key 'c'",
+		},
+		"dup_bucket_key": {func(c *CreateTable) {
+			c.BucketKeys = []string{"a", "a"}
+		}, ErrInvalidTable, "duplicate bucket key 'a'"},
 		"precreate_negative": {func(c *CreateTable) {
 			c.Properties = []Property{{PropAutoEnabled, "true"}, {PropAutoPrecreate, "-1"}}
 		}, ErrInvalidConfig, "-1 must not be negative"},
 		"property_twice": {func(c *CreateTable) {
 			c.CustomProperties = []Property{{"k", "1"}, {"k", "2"}}
 		}, ErrInvalidConfig, `duplicate key "k"`},
-		"bucket_num_property":   {func(c *CreateTable) { c.CustomProperties = []Property{{"bucket.num", "4"}} }, ErrInvalidConfig, "rescale"},
-		"paimon_bucket_option":  {func(c *CreateTable) { c.CustomProperties = []Property{{"paimon.bucket", "4"}} }, ErrInvalidConfig, "paimon.bucket"},
-		"type_with_junk_behind": {func(c *CreateTable) { c.Columns[0].Type = "INT\x00x" }, ErrInvalidTable, "end of the type"},
+		"bucket_num_property": {func(c *CreateTable) {
+			c.CustomProperties = []Property{{"bucket.num", "4"}}
+		}, ErrInvalidConfig, "rescale"},
+		"paimon_bucket_option": {func(c *CreateTable) {
+			c.CustomProperties = []Property{{"paimon.bucket", "4"}}
+		}, ErrInvalidConfig, "paimon.bucket"},
+		"type_with_junk_behind": {func(c *CreateTable) {
+			c.Columns[0].Type = "INT\x00x"
+		}, ErrInvalidTable, "end of the type"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHistory(t)

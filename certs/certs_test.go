@@ -119,7 +119,10 @@ func TestCredentials_Peers(t *testing.T) {
 		}{
 			{"client", client(t, ours, "alice"), "not a node certificate", "rejected the certificate of \"alice\""},
 			{"other CA", node(t, theirs, "n1"), "rejected the certificate of \"n1\"", "is not signed by a CA in"},
-			{"ended", old, "valid from 1999-12-31 23:00 UTC to 2000-01-01 01:00 UTC, but the local time is 2000-01-01 02:00 UTC", "expired on"},
+			{
+				"ended", old,
+				"valid from 1999-12-31 23:00 UTC to 2000-01-01 01:00 UTC, but the local time is 2000-01-01 02:00 UTC", "expired on",
+			},
 		} {
 			_, _, derr, aerr := handshake(t, tt.peer, n1)
 			if aerr == nil || !strings.Contains(aerr.Error(), tt.rejected) {
@@ -260,7 +263,9 @@ func TestOpen_InvalidFiles(t *testing.T) {
 		{"missing", func(f *certs.Files) { f.Cert = "nowhere/tls.crt" }, "nowhere/tls.crt: no such file"},
 		{"no CA", func(f *certs.Files) { f.CA = junk }, "contains no PEM certificate"},
 		{"no certificate", func(f *certs.Files) { f.Cert = junk }, "junk with"},
-		{"key of another", func(f *certs.Files) { f.Key = filepath.Join(ours.Dir, "n2", certs.KeyFile) }, "private key does not match"},
+		{"key of another", func(f *certs.Files) {
+			f.Key = filepath.Join(ours.Dir, "n2", certs.KeyFile)
+		}, "private key does not match"},
 		{"other CA", func(f *certs.Files) { f.CA = filepath.Join(theirs.Dir, certs.CAFile) }, "cannot be verified"},
 		{"CA as a client", func(f *certs.Files) {
 			f.Cert, f.Key = filepath.Join(theirs.Dir, certs.CAFile), filepath.Join(theirs.Dir, certs.CAKeyFile)
@@ -316,7 +321,8 @@ func TestCredentials_Server(t *testing.T) {
 func TestLoopback(t *testing.T) {
 	for addr, want := range map[string]bool{
 		"127.0.0.1:7601": true, "127.1.2.3:1": true, "[::1]:1": true, "localhost:1": true,
-		":7601": false, "0.0.0.0:7601": false, "[::]:1": false, "10.0.0.1:1": false, "localhost.example:1": false, "127.0.0.1": false,
+		":7601": false, "0.0.0.0:7601": false, "[::]:1": false, "10.0.0.1:1": false,
+		"localhost.example:1": false, "127.0.0.1": false,
 	} {
 		if got := certs.Loopback(addr); got != want {
 			t.Errorf("%s: %v", addr, got)

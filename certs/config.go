@@ -61,7 +61,8 @@ func CallerNodes(s tls.ConnectionState) []string {
 }
 
 // errNotNodeCert is returned when a Raft peer presents a certificate without a node URI.
-var errNotNodeCert = errors.New("the certificate is not a node certificate: it has no URI " + uriScheme + "://" + uriHost + "/ID")
+var errNotNodeCert = errors.New("the certificate is not a node certificate: it has no URI " + uriScheme +
+	"://" + uriHost + "/ID")
 
 // AcceptPeer performs the server side of the TLS handshake between two nodes. It returns the node
 // IDs in the peer's certificate.
@@ -119,7 +120,11 @@ func (c *Credentials) handshake(ctx context.Context, conn *tls.Conn) (*tls.Conn,
 func (c *Credentials) Verify(s tls.ConnectionState) tls.ConnectionState {
 	s.VerifiedChains = nil
 	if len(s.PeerCertificates) > 0 {
-		o := x509.VerifyOptions{Roots: c.loaded.Load().roots, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+		o := x509.VerifyOptions{
+			Roots: c.loaded.Load().roots, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{
+				x509.ExtKeyUsageClientAuth,
+			},
+		}
 		for _, cert := range s.PeerCertificates[1:] {
 			o.Intermediates.AddCert(cert)
 		}

@@ -120,15 +120,21 @@ func (c *Credentials) Problem(addresses ...string) string {
 	var out []string
 	switch {
 	case now.After(m.to):
-		out = append(out, fmt.Sprintf("certificate %s expired on %s and is no longer accepted; replace the file", c.files.Cert, date(m.to)))
+		out = append(out, fmt.Sprintf("certificate %s expired on %s and is no longer accepted; replace the file",
+			c.files.Cert, date(m.to)))
 	case now.Before(m.from):
-		out = append(out, fmt.Sprintf("certificate %s is not valid until %s, but the local time is %s; check the system clock", c.files.Cert, date(m.from), date(now)))
+		out = append(out,
+			fmt.Sprintf("certificate %s is not valid until %s, but the local time is %s; check the system clock", c.files.Cert,
+				date(m.from), date(now)))
 	case m.to.Sub(now) < expiryWarning:
-		out = append(out, fmt.Sprintf("certificate %s expires on %s; replace the file, which is reloaded without a restart", c.files.Cert, date(m.to)))
+		out = append(out, fmt.Sprintf("certificate %s expires on %s; replace the file, which is reloaded without a restart",
+			c.files.Cert, date(m.to)))
 	}
 	for _, a := range addresses {
 		if host, _, err := net.SplitHostPort(a); err == nil && m.cert.Leaf.VerifyHostname(host) != nil {
-			out = append(out, fmt.Sprintf("certificate %s is not valid for %s, so clients reject it at that address; issue a certificate that includes the address", c.files.Cert, a))
+			out = append(out,
+				fmt.Sprintf("certificate %s is not valid for %s, so clients reject it at that address; "+
+					"issue a certificate that includes the address", c.files.Cert, a))
 		}
 	}
 	if err := c.refreshErr.Load(); err != nil {
@@ -200,7 +206,9 @@ func (m *material) limitValidity(c *x509.Certificate) {
 }
 
 // verify checks a certificate against the trusted CAs.
-func (m *material) verify(leaf *x509.Certificate, intermediates [][]byte, usage x509.ExtKeyUsage) ([][]*x509.Certificate, error) {
+func (m *material) verify(
+	leaf *x509.Certificate, intermediates [][]byte, usage x509.ExtKeyUsage,
+) ([][]*x509.Certificate, error) {
 	o := x509.VerifyOptions{Roots: m.roots, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage}}
 	for _, der := range intermediates {
 		c, err := x509.ParseCertificate(der)

@@ -49,14 +49,18 @@ func (c *Credentials) Explain(err error) error {
 	case errors.As(err, &unknownCA):
 		return fmt.Errorf("the peer's certificate for %q is not signed by a CA in %s: %w", nameOf(err), c.files.CA, err)
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return fmt.Errorf("the peer's certificate is valid from %s to %s, but the local time is %s; replace the certificate or correct the clock: %w",
+		return fmt.Errorf("the peer's certificate is valid from %s to %s, but the local time is %s; "+
+			"replace the certificate or correct the clock: %w",
 			date(invalid.Cert.NotBefore), date(invalid.Cert.NotAfter), date(time.Now()), err)
 	case errors.As(err, &host):
-		return fmt.Errorf("the certificate of %q is not valid for the dialed address; use an address that it includes, or issue a new certificate: %w",
+		return fmt.Errorf("the certificate of %q is not valid for the dialed address; "+
+			"use an address that it includes, or issue a new certificate: %w",
 			host.Certificate.Subject.CommonName, err)
-	case errors.As(err, &remote) && remote.Op == "remote error" && strings.Contains(remote.Err.Error(), "application protocol"):
+	case errors.As(err, &remote) && remote.Op == "remote error" &&
+		strings.Contains(remote.Err.Error(), "application protocol"):
 		return fmt.Errorf("the port uses a different protocol; is it the HTTP port instead of the API port? %w", err)
-	case strings.Contains(err.Error(), "missing selected ALPN property"): // gRPC's error if the peer selected no ALPN protocol
+	// gRPC's error if the peer selected no ALPN protocol
+	case strings.Contains(err.Error(), "missing selected ALPN property"):
 		return errors.New("the port uses a different protocol; is it the Raft port instead of the API port?")
 	case errors.As(err, &remote) && remote.Op == "remote error" && strings.Contains(remote.Err.Error(), "certificate"):
 		why := fmt.Errorf("the peer rejected the certificate of %q in %s: %w", c.Name(), c.files.Cert, remote.Err)

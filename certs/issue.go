@@ -130,8 +130,11 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 		return "", err
 	}
 	dir = filepath.Join(i.Dir, name)
-	if old, err := tls.LoadX509KeyPair(filepath.Join(dir, CertFile), filepath.Join(dir, KeyFile)); err == nil && i.Overwrite && (len(old.Leaf.URIs) > 0) != (len(t.URIs) > 0) {
-		return "", fmt.Errorf("%s already contains the certificate of %s; choose another name", dir, map[bool]string{true: "a node", false: "a client"}[len(old.Leaf.URIs) > 0])
+	if old, err := tls.LoadX509KeyPair(filepath.Join(dir, CertFile), filepath.Join(dir, KeyFile)); err == nil &&
+		i.Overwrite && (len(old.Leaf.URIs) > 0) != (len(t.URIs) > 0) {
+		return "", fmt.Errorf("%s already contains the certificate of %s; choose another name", dir, map[bool]string{
+			true: "a node", false: "a client",
+		}[len(old.Leaf.URIs) > 0])
 	}
 	if err := i.write(dir, KeyFile, CertFile, key, certPEM(der)); err != nil {
 		return "", err
@@ -164,7 +167,8 @@ func (i Issue) write(dir, keyFile, certFile string, key *ecdsa.PrivateKey, cert 
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	if err := replace(filepath.Join(dir, keyFile), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600); err != nil {
+	if err := replace(filepath.Join(dir, keyFile), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}),
+		0o600); err != nil {
 		return err
 	}
 	return replace(filepath.Join(dir, certFile), cert, 0o644)

@@ -229,7 +229,9 @@ func (s *pipeline[Q, A]) take() (batch []Q, finished bool) {
 var errStreamClosed = &api.RPCError{Status: codes.Unavailable, Message: "the node closed the stream"}
 
 // errResponseOrder means that a node sent a response that matches no request.
-var errResponseOrder = &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the node's responses do not match the requests"}
+var errResponseOrder = &catalog.Error{
+	Code: catalog.ErrOutcomeUnknown, Message: "the node's responses do not match the requests",
+}
 
 // receive delivers responses until the stream closes, and returns the reason.
 func (s *pipeline[Q, A]) receive() error {
@@ -352,14 +354,20 @@ func (s readStream) receive() (*pb.ResponseHeader, []*pb.ReadOutcome, error) {
 // addBatchers creates the batchers of a link.
 func (p *pool) addBatchers(l *link) {
 	node := pb.NewClusterClient(l.conn)
-	l.commands = &commandBatcher{p: p, load: &p.commands, open: func(ctx context.Context, reg *registration) (batchStream[*pb.SequencedCommand, *pb.CommandOutcome], error) {
-		s, err := node.Commands(ctx)
-		return commandStream{s, reg}, err
-	}}
-	l.reads = &readBatcher{p: p, load: &p.reads, open: func(ctx context.Context, _ *registration) (batchStream[*pb.Read, *pb.ReadOutcome], error) {
-		s, err := node.Reads(ctx)
-		return readStream{s}, err
-	}}
+	l.commands = &commandBatcher{
+		p: p, load: &p.commands,
+		open: func(ctx context.Context, reg *registration) (batchStream[*pb.SequencedCommand, *pb.CommandOutcome], error) {
+			s, err := node.Commands(ctx)
+			return commandStream{s, reg}, err
+		},
+	}
+	l.reads = &readBatcher{
+		p: p, load: &p.reads,
+		open: func(ctx context.Context, _ *registration) (batchStream[*pb.Read, *pb.ReadOutcome], error) {
+			s, err := node.Reads(ctx)
+			return readStream{s}, err
+		},
+	}
 }
 
 // batchedRead converts req to a message for the read stream. It returns nil if req cannot be
@@ -403,7 +411,9 @@ func (c *Client) batchedReadAttempt(m *pb.Read, size int, reply proto.Message) f
 }
 
 // errWrongResponse means that a response has the wrong type for its request.
-var errWrongResponse = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the response type does not match the read request"}
+var errWrongResponse = &catalog.Error{
+	Code: catalog.ErrUnavailable, Message: "the response type does not match the read request",
+}
 
 // fill copies an outcome into reply. It sets the fields explicitly, because reflection would
 // account for 20% of this package's time per read.
@@ -432,7 +442,8 @@ func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
 		}
 	case *pb.GetLayoutResponse:
 		if from := o.GetLayout(); from != nil {
-			to.Header, to.Table, to.Partitions, to.Servers, to.PastPartitions = h, from.GetTable(), from.GetPartitions(), from.GetServers(), from.GetPastPartitions()
+			to.Header, to.Table, to.Partitions, to.Servers, to.PastPartitions = h, from.GetTable(), from.GetPartitions(),
+				from.GetServers(), from.GetPastPartitions()
 			return nil
 		}
 	}

@@ -18,9 +18,12 @@ func TestBatcher_OpenFailsImmediately(t *testing.T) {
 		var callers sync.WaitGroup
 		for range 8 {
 			callers.Go(func() {
-				n := &batcher[int, int]{p: p, load: &p.reads, open: func(context.Context, *registration) (batchStream[int, int], error) {
-					return nil, errors.New("failed to connect")
-				}}
+				n := &batcher[int, int]{
+					p: p, load: &p.reads,
+					open: func(context.Context, *registration) (batchStream[int, int], error) {
+						return nil, errors.New("failed to connect")
+					},
+				}
 				for i := range 10_000 {
 					if _, _, err := n.do(ctx, nil, 0, 0); err == nil || ctx.Err() != nil {
 						t.Errorf("call %d: %v, want the error of the stream", i, err)

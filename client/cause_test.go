@@ -18,9 +18,11 @@ import (
 // outcome, and the registration that other callers depend on must survive.
 func TestWrite_CauseOfContext(t *testing.T) {
 	for name, cause := range map[string]error{
-		"none":                     nil,
-		"a lease was lost":         &catalog.Error{Code: catalog.ErrSessionExpired, Message: "the lease is lost"},
-		"another write timed out":  &CallError{Method: "PutKV", Code: catalog.ErrOutcomeUnknown, Cause: context.DeadlineExceeded},
+		"none":             nil,
+		"a lease was lost": &catalog.Error{Code: catalog.ErrSessionExpired, Message: "the lease is lost"},
+		"another write timed out": &CallError{
+			Method: "PutKV", Code: catalog.ErrOutcomeUnknown, Cause: context.DeadlineExceeded,
+		},
 		"the cluster was restored": &catalog.Error{Code: catalog.ErrRestored, Message: "restored"},
 	} {
 		inBubble(t, func(t *testing.T) {

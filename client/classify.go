@@ -59,7 +59,8 @@ func classify(own context.Context, err error) step {
 		return stepLost
 	case catalog.ErrRestored, catalog.ErrAlreadyAcknowledged:
 		return stepRestored
-	case catalog.ErrTableImporting, catalog.ErrGracePeriod: // the cluster stores this as the result for the sequence number
+	// the cluster stores this as the result for the sequence number
+	case catalog.ErrTableImporting, catalog.ErrGracePeriod:
 		return stepDone
 	case catalog.ErrUnknownServerError: // an error without a specific code
 		return stepAmbiguous
@@ -80,7 +81,8 @@ func classifyRPC(own context.Context, c codes.Code) step {
 	switch c {
 	case codes.OK:
 		return stepDone
-	case codes.Unimplemented, codes.InvalidArgument, codes.ResourceExhausted, codes.Unauthenticated, codes.PermissionDenied:
+	case codes.Unimplemented, codes.InvalidArgument, codes.ResourceExhausted, codes.Unauthenticated,
+		codes.PermissionDenied:
 		return stepDone // rejected before any handler ran
 	case codes.Canceled, codes.DeadlineExceeded:
 		if own.Err() != nil {
@@ -112,7 +114,8 @@ func kindOf(req any) callKind {
 	switch req.(type) {
 	case wire.Request:
 		return kindWrite
-	case reader, *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.UnregisterClientRequest, *pb.KeepAliveRequest, *pb.DiagnosticsRequest, *pb.WatchRequest, *pb.FeedRequest:
+	case reader, *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.UnregisterClientRequest, *pb.KeepAliveRequest,
+		*pb.DiagnosticsRequest, *pb.WatchRequest, *pb.FeedRequest:
 		return kindIdempotent
 	}
 	return kindOnce

@@ -83,7 +83,9 @@ func (c *Client) unregister() {
 	}
 	ctx, cancel := context.WithTimeout(c.pool.ctx, unregisterBudget)
 	defer cancel()
-	if _, err := pb.NewClusterClient(c).UnregisterClient(ctx, &pb.UnregisterClientRequest{ClientId: uint64(id)}); err != nil {
+	if _, err := pb.NewClusterClient(c).UnregisterClient(ctx, &pb.UnregisterClientRequest{
+		ClientId: uint64(id),
+	}); err != nil {
 		c.cfg.logger.Debug("failed to unregister the client, the registration will expire", "client", id, "error", err)
 	}
 }

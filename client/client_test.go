@@ -35,11 +35,15 @@ func TestMain(m *testing.M) {
 // New reports every invalid endpoint and option, and does not connect.
 func TestNew_InvalidOptions(t *testing.T) {
 	_, err := New([]string{"nohost", "a:0", "http://a:1", ":7401", "ok:7401"},
-		WithTimeout(0), WithName(""), WithDialer(nil), WithLogger(nil), WithRegisterer(nil), WithResolver(nil), WithToken("x"), nil)
+		WithTimeout(0), WithName(""), WithDialer(nil), WithLogger(nil), WithRegisterer(nil), WithResolver(nil),
+		WithToken("x"), nil)
 	if err == nil {
 		t.Fatal("no error")
 	}
-	for _, want := range []string{`"nohost"`, `"a:0"`, `"http://a:1"`, `":7401"`, "timeout", "name", "dialer", "logger", "registerer", "resolver", "malformed token", "token requires TLS", "option is nil"} {
+	for _, want := range []string{
+		`"nohost"`, `"a:0"`, `"http://a:1"`, `":7401"`, "timeout", "name", "dialer", "logger", "registerer", "resolver",
+		"malformed token", "token requires TLS", "option is nil",
+	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("error does not mention %s: %v", want, err)
 		}
@@ -129,7 +133,8 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 	f.mu.Unlock()
 	wantErr, wantTries := row.Code, 1
 	switch {
-	case row.Code == catalog.ErrTableImporting, row.Code == catalog.ErrGracePeriod: // a result that is kept for the sequence
+	// a result that is kept for the sequence
+	case row.Code == catalog.ErrTableImporting, row.Code == catalog.ErrGracePeriod:
 	case row.Code == catalog.ErrRestored, row.Code == catalog.ErrAlreadyAcknowledged:
 		wantErr = catalog.ErrOutcomeUnknown
 	case row.Code == catalog.ErrUnknownServerError, row.Code == catalog.ErrSessionExpired:
@@ -314,7 +319,8 @@ func TestSession_LostWhileSent(t *testing.T) {
 					})
 					_, err := d.do(t.Context(), c)
 					var call *CallError
-					if !errors.As(err, &call) || !errors.Is(err, catalog.ErrOutcomeUnknown) || errors.Is(err, catalog.ErrSessionExpired) {
+					if !errors.As(err, &call) || !errors.Is(err, catalog.ErrOutcomeUnknown) ||
+						errors.Is(err, catalog.ErrSessionExpired) {
 						t.Fatalf("got %v", err)
 					}
 					want := map[bool]uint64{false: 1}[restored] // a restore undoes the write

@@ -204,8 +204,11 @@ func TestCluster_Reads(t *testing.T) {
 		for _, cmd := range []catalog.Command{
 			catalog.CreateDatabase{Name: "shop"},
 			catalog.CreateTable{
-				Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT NOT NULL"}, {Name: "dt", Type: "STRING NOT NULL"}},
-				PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4),
+				Table: "shop.orders", Columns: []catalog.NewColumn{
+					{Name: "a", Type: "INT NOT NULL"}, {Name: "dt", Type: "STRING NOT NULL"},
+				},
+				PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+				Buckets: catalog.Some[int32](4),
 			},
 			catalog.CreatePartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "2026"}}}},
 			catalog.RescaleTable{Table: "shop.orders", Buckets: 8},
@@ -220,7 +223,8 @@ func TestCluster_Reads(t *testing.T) {
 			t.Fatalf("partitions: %+v, %v", all, err)
 		}
 		for i, want := range []int32{4, 8} {
-			row, m, err := cl.Partition(ctx, "shop.orders", all.Partitions[i].Name, client.AtLeast(meta.Revision), client.In(meta.Incarnation))
+			row, m, err := cl.Partition(ctx, "shop.orders", all.Partitions[i].Name, client.AtLeast(meta.Revision),
+				client.In(meta.Incarnation))
 			if n, cerr := row.Buckets(); err != nil || cerr != nil || n != want || m.Revision < meta.Revision {
 				t.Errorf("partition %d has %d buckets, want %d: %v, %v", i, n, want, err, cerr)
 			}
@@ -240,14 +244,19 @@ func TestCluster_Reads(t *testing.T) {
 		if _, _, err := cl.Table(ctx, "shop.none"); !errors.Is(err, catalog.ErrTableNotExist) {
 			t.Errorf("table: %v", err)
 		}
-		if _, err := cl.Do(ctx, catalog.RescaleTable{Table: "shop.orders", Buckets: 2, ExpectedEpoch: catalog.Some[catalog.Epoch](9)}); !errors.Is(err, catalog.ErrVersionConflict) {
+		if _, err := cl.Do(ctx, catalog.RescaleTable{
+			Table: "shop.orders", Buckets: 2, ExpectedEpoch: catalog.Some[catalog.Epoch](9),
+		}); !errors.Is(err, catalog.ErrVersionConflict) {
 			t.Errorf("rescale: %v", err)
 		}
-		if _, _, err := cl.Table(ctx, "shop.orders", client.In(catalog.Incarnation{Number: 1, Random: 1})); !errors.Is(err, catalog.ErrRestored) {
+		if _, _, err := cl.Table(ctx, "shop.orders", client.In(catalog.Incarnation{Number: 1, Random: 1})); !errors.Is(err,
+			catalog.ErrRestored) {
 			t.Errorf("another incarnation: %v", err)
 		}
 		w, err := cl.Watch(ctx, client.WatchOptions{
-			From: catalog.Some[catalog.Revision](0), Until: catalog.Some(meta.Revision), Filter: client.WatchFilter{Table: "shop.orders"},
+			From: catalog.Some[catalog.Revision](0), Until: catalog.Some(meta.Revision), Filter: client.WatchFilter{
+				Table: "shop.orders",
+			},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -310,7 +319,9 @@ func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 				}
 			}
 			for _, who := range []string{"alice", "ops"} {
-				do(catalog.Grant{Principal: who, Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}})
+				do(catalog.Grant{
+					Principal: who, Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
+				})
 			}
 			var snapshot bytes.Buffer
 			if _, err := c.node("n1").Snapshot(t.Context(), raftnode.Linearizable, &snapshot); err != nil {
@@ -352,7 +363,8 @@ func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			st := c.node("n1").State()
 			_, written := st.KeyValue("k")
-			if changed := written || st.Incarnation() != before; changed && err != nil && !errors.Is(err, catalog.ErrOutcomeUnknown) {
+			if changed := written ||
+				st.Incarnation() != before; changed && err != nil && !errors.Is(err, catalog.ErrOutcomeUnknown) {
 				t.Errorf("restore %v: it was executed, and returned %v", restore, err)
 			}
 		})

@@ -70,7 +70,9 @@ func (g *coalescer[K, A]) do(key K) (A, error) {
 // bisects the keys and retries, so that one invalid key does not fail the others.
 func (g *coalescer[K, A]) execute(keys []K, out []callResult[A]) {
 	a, err := g.call(keys)
-	divide := slices.ContainsFunc([]error{catalog.ErrTooLarge, catalog.ErrInvalidArgument, catalog.ErrPartitionSpecInvalid, catalog.ErrPartitionMaxNum},
+	divide := slices.ContainsFunc([]error{
+		catalog.ErrTooLarge, catalog.ErrInvalidArgument, catalog.ErrPartitionSpecInvalid, catalog.ErrPartitionMaxNum,
+	},
 		func(code error) bool { return errors.Is(err, code) })
 	if half := len(keys) / 2; divide && half > 0 {
 		g.execute(keys[:half], out[:half])

@@ -112,7 +112,8 @@ func (p *pool) finishDiscovery(since time.Time) {
 		}
 	}
 	if p.mu.cluster = selectCluster(list, len(p.mu.peers)); p.mu.cluster == "" {
-		err := fmt.Errorf("endpoints belong to different clusters: %s; specify the endpoints of one cluster", strings.Join(found, ", "))
+		err := fmt.Errorf("endpoints belong to different clusters: %s; specify the endpoints of one cluster",
+			strings.Join(found, ", "))
 		for _, c := range list {
 			c.err = err
 		}
@@ -169,8 +170,12 @@ func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
 		return // the selected cluster may have been lost and recovered: checkReplaced decides
 	}
 	if q.blocksWrites || p.mu.provisional && len(st.GetMembers()) > 1 && st.GetHeader().GetLeader().GetNodeId() != "" {
-		p.stop(&api.RestoredError{Incarnation: api.IncarnationFromProto(st.GetHeader().GetIncarnation()), Message: fmt.Sprintf(
-			"this client used the one-node cluster %s, but endpoint %s is in cluster %s with %d members: check the endpoints and reconnect",
-			p.mu.cluster, q.addr, st.GetCluster().GetClusterId(), len(st.GetMembers()))})
+		p.stop(&api.RestoredError{
+			Incarnation: api.IncarnationFromProto(st.GetHeader().GetIncarnation()),
+			Message: fmt.Sprintf(
+				"this client used the one-node cluster %s, but endpoint %s is in cluster %s with %d members: "+
+					"check the endpoints and reconnect",
+				p.mu.cluster, q.addr, st.GetCluster().GetClusterId(), len(st.GetMembers())),
+		})
 	}
 }

@@ -55,9 +55,11 @@ func TestDiscover_IgnoresAccidentalCluster(t *testing.T) {
 					return []string{"n1", "n2", "n3"}, nil
 				})
 				for _, endpoints := range []string{
-					"n1:7401 n2:7401 n3:7401", "n3:7401 n2:7401 n1:7401", "n1:7401 n2:7401", "dns:///stave:7401", "n1:7401 dns:///stave:7401",
+					"n1:7401 n2:7401 n3:7401", "n3:7401 n2:7401 n1:7401", "n1:7401 n2:7401", "dns:///stave:7401",
+					"n1:7401 dns:///stave:7401",
 				} {
-					if _, err := connect(endpoints, resolver).Do(t.Context(), countWrite); err != nil || accidental.counter("writes") != 0 {
+					if _, err := connect(endpoints, resolver).Do(t.Context(), countWrite); err != nil ||
+						accidental.counter("writes") != 0 {
 						t.Fatalf("%s: error %v, %d writes in the accidental cluster", endpoints, err, accidental.counter("writes"))
 					}
 				}
@@ -71,7 +73,8 @@ func TestDiscover_AmbiguousEndpoints(t *testing.T) {
 		f := newFake(t, 2)
 		f.nodes[1].cluster = "c2"
 		_, err := f.client().Do(t.Context(), countWrite)
-		if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "n1:7401 is in cluster c1, n2:7401 is in cluster c2") || f.counter("writes") != 0 {
+		if !errors.Is(err, catalog.ErrUnavailable) ||
+			!strings.Contains(err.Error(), "n1:7401 is in cluster c1, n2:7401 is in cluster c2") || f.counter("writes") != 0 {
 			t.Errorf("error %v, %d writes", err, f.counter("writes"))
 		}
 	})
@@ -82,7 +85,8 @@ func TestDiscover_DeadEndpoint(t *testing.T) {
 		original, _, connect := wipedFirstNode(t)
 		original.net.CutBoth("client", "n3")
 		for endpoints, limit := range map[string]time.Duration{
-			"n9:7401 n2:7401": 0, "n9:7401 n1:7401": 0, "n3:7401 n2:7401": 100 * time.Millisecond, "n3:7401 n1:7401": dialTimeout,
+			"n9:7401 n2:7401": 0, "n9:7401 n1:7401": 0, "n3:7401 n2:7401": 100 * time.Millisecond,
+			"n3:7401 n1:7401": dialTimeout,
 		} {
 			start := time.Now()
 			_, err := connect(endpoints, WithConnectTimeout(time.Second)).Do(t.Context(), countWrite)
@@ -151,7 +155,8 @@ func TestDiscover_WriteAfterEarlyRead(t *testing.T) {
 		withKey(accidental)
 		c := connect("n1:7401 n2:7401")
 		mustRead(t, c)
-		if _, err := c.Do(t.Context(), countWrite); !errors.Is(err, catalog.ErrRestored) || accidental.counter("writes") != 0 {
+		if _, err := c.Do(t.Context(), countWrite); !errors.Is(err, catalog.ErrRestored) ||
+			accidental.counter("writes") != 0 {
 			t.Errorf("error %v, %d writes in the accidental cluster", err, accidental.counter("writes"))
 		}
 	})
@@ -163,9 +168,10 @@ func TestPool_FollowsFromOneNodeToLargerCluster(t *testing.T) {
 		lost.nodes[0].cluster = "c0"
 		var current atomic.Pointer[fake]
 		current.Store(lost)
-		c, err := New(lost.endpoints(), WithFollowRestore(), WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-			return current.Load().net.Host("client").Dial(ctx, addr)
-		}))
+		c, err := New(lost.endpoints(), WithFollowRestore(),
+			WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+				return current.Load().net.Host("client").Dial(ctx, addr)
+			}))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -79,7 +79,9 @@ const (
 // resolve re-resolves the DNS endpoints in the background, at most once per second. It is called
 // when no connection is usable. Must hold mu.
 func (p *pool) resolve(now time.Time) {
-	if p.mu.resolving || now.Before(p.mu.resolveAfter) || !slices.ContainsFunc(p.endpoints, func(e endpoint) bool { return e.dns }) {
+	if p.mu.resolving || now.Before(p.mu.resolveAfter) || !slices.ContainsFunc(p.endpoints, func(e endpoint) bool {
+		return e.dns
+	}) {
 		return
 	}
 	p.mu.resolving = p.goLocked(func() {

@@ -30,7 +30,8 @@ func ExampleRouter_Do() {
 	defer router.Close()
 
 	put := func(ctx context.Context, r routing.Route) error {
-		req, err := http.NewRequestWithContext(ctx, http.MethodPut, "http://"+r.Addr()+"/orders/1", strings.NewReader("value"))
+		req, err := http.NewRequestWithContext(ctx, http.MethodPut, "http://"+r.Addr()+"/orders/1",
+			strings.NewReader("value"))
 		if err != nil {
 			return err
 		}

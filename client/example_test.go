@@ -16,7 +16,8 @@ import (
 // This example connects to a cluster through a DNS name that resolves to its nodes, and prints the
 // leader.
 func ExampleNew() {
-	c, err := client.New([]string{"dns:///stave.internal:7401"}, client.WithName("lake-writer"), client.WithTimeout(5*time.Second))
+	c, err := client.New([]string{"dns:///stave.internal:7401"}, client.WithName("lake-writer"),
+		client.WithTimeout(5*time.Second))
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -40,8 +41,11 @@ func ExampleClient_Do() {
 	for _, cmd := range []catalog.Command{
 		catalog.CreateDatabase{Name: "shop", IfNotExists: true},
 		catalog.CreateTable{
-			Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT NOT NULL"}, {Name: "dt", Type: "STRING NOT NULL"}},
-			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4),
+			Table: "shop.orders", Columns: []catalog.NewColumn{
+				{Name: "a", Type: "INT NOT NULL"}, {Name: "dt", Type: "STRING NOT NULL"},
+			},
+			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+			Buckets: catalog.Some[int32](4),
 		},
 		catalog.CreatePartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "2026-11-30"}}}},
 	} {

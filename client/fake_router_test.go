@@ -67,7 +67,8 @@ func (f *fake) must(cmds ...catalog.Command) {
 func createOrders(buckets int32) catalog.CreateTable {
 	return catalog.CreateTable{
 		Table: orders, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some(buckets),
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+		Buckets: catalog.Some(buckets),
 	}
 }
 

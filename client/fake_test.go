@@ -124,7 +124,8 @@ func (f *fake) expire() {
 		ids = append(ids, catalog.ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
 	}
 	tx := f.state.Begin()
-	tx.Apply(f.state.Revision()+1, catalog.Envelope{Lease: f.state.Cluster().Lease + catalog.ClientTTL*2}, catalog.ExpireClients{Clients: ids})
+	tx.Apply(f.state.Revision()+1, catalog.Envelope{Lease: f.state.Cluster().Lease + catalog.ClientTTL*2},
+		catalog.ExpireClients{Clients: ids})
 	f.state = tx.Publish()
 }
 
@@ -209,7 +210,9 @@ func (f *fake) header() *pb.ResponseHeader {
 // apply executes one command. Must hold mu.
 func (f *fake) apply(ref wire.Ref, cmd catalog.Command) catalog.Result {
 	tx := f.state.Begin()
-	res, ev := tx.Apply(f.state.Revision()+1, catalog.Envelope{Client: ref.Client, Sequence: ref.Sequence, Ack: ref.Ack}, cmd)
+	res, ev := tx.Apply(f.state.Revision()+1, catalog.Envelope{
+		Client: ref.Client, Sequence: ref.Sequence, Ack: ref.Ack,
+	}, cmd)
 	f.state = tx.Publish()
 	if ev != nil {
 		f.events = append(f.events, ev)
@@ -310,7 +313,8 @@ func (n *fakeNode) layout(r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error)
 		if p, ok := f.state.Partition(t.ID, name); ok {
 			out.Partitions = append(out.Partitions, wire.PartitionToProto(t, p))
 		} else if n, ok := f.state.PastCount(t.ID, name); ok {
-			out.PastPartitions = append(out.PastPartitions, wire.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
+			out.PastPartitions = append(out.PastPartitions,
+				wire.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
 		}
 	}
 	for s := range f.state.Servers() { // also servers that lead nothing, which is harmless
@@ -354,7 +358,9 @@ func (n *fakeCluster) Status(context.Context, *pb.StatusRequest) (*pb.StatusResp
 	return out, nil
 }
 
-func (n *fakeCluster) RegisterClient(_ context.Context, r *pb.RegisterClientRequest) (*pb.RegisterClientResponse, error) {
+func (n *fakeCluster) RegisterClient(
+	_ context.Context, r *pb.RegisterClientRequest,
+) (*pb.RegisterClientResponse, error) {
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -368,7 +374,9 @@ func (n *fakeCluster) RegisterClient(_ context.Context, r *pb.RegisterClientRequ
 	return &pb.RegisterClientResponse{Header: f.header(), ClientId: id}, nil
 }
 
-func (n *fakeCluster) UnregisterClient(_ context.Context, r *pb.UnregisterClientRequest) (*pb.UnregisterClientResponse, error) {
+func (n *fakeCluster) UnregisterClient(
+	_ context.Context, r *pb.UnregisterClientRequest,
+) (*pb.UnregisterClientResponse, error) {
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()

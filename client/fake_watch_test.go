@@ -127,7 +127,9 @@ func (w *fakeWatching) follow(r *pb.WatchRequest, from catalog.Revision, inc cat
 			from = e.Revision
 		}
 		if r.UntilRevision != nil && uint64(cur.Revision()) >= r.GetUntilRevision() {
-			if err := w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Bookmark{Bookmark: &pb.WatchBookmark{Revision: r.GetUntilRevision()}}}); err != nil {
+			if err := w.send(&pb.WatchResponse{
+				Message: &pb.WatchResponse_Bookmark{Bookmark: &pb.WatchBookmark{Revision: r.GetUntilRevision()}},
+			}); err != nil {
 				return err
 			}
 			return w.flush()

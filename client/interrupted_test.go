@@ -28,7 +28,9 @@ func TestClient_LostResponseIsUnknown(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			sendErr := s.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.PutRequest{Key: "k"})}}})
+			sendErr := s.Send(&pb.CommandsRequest{
+				Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.PutRequest{Key: "k"})}},
+			})
 			_, err = s.Recv()
 			return errors.Join(sendErr, err)
 		},

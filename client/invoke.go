@@ -56,7 +56,9 @@ func (c *Client) traced(ctx context.Context) bool {
 	return c.cfg.tracer != nil && oteltrace.SpanContextFromContext(ctx).IsSampled()
 }
 
-func (c *Client) invoke(ctx context.Context, method string, req proto.Message, size int, reply proto.Message, opts []grpc.CallOption) error {
+func (c *Client) invoke(
+	ctx context.Context, method string, req proto.Message, size int, reply proto.Message, opts []grpc.CallOption,
+) error {
 	kind := kindOf(req)
 	a := c.newCall(method, kind, kind != kindIdempotent || prefersLeader(req))
 	a.readOnly = !wire.Mutates(req)
@@ -71,7 +73,9 @@ func (c *Client) invoke(ctx context.Context, method string, req proto.Message, s
 }
 
 // write performs a unary write.
-func (c *Client) write(ctx context.Context, a *call, req wire.Request, reply proto.Message, opts []grpc.CallOption) error {
+func (c *Client) write(
+	ctx context.Context, a *call, req wire.Request, reply proto.Message, opts []grpc.CallOption,
+) error {
 	ref := req.GetClient()
 	a.fixed = ref.GetClientId() != 0
 	if !a.fixed && !c.cfg.sessions {

@@ -11,7 +11,9 @@ import (
 // keepAlive calls renew three times per ttl until it fails permanently, or returns nil when ctx is
 // done. It continues while the cluster has no leader, because sessions do not expire then. attempt
 // receives the send time and the result of each renewal.
-func keepAlive(ctx context.Context, ttl time.Duration, renew func(context.Context) error, attempt func(sent time.Time, err error)) error {
+func keepAlive(
+	ctx context.Context, ttl time.Duration, renew func(context.Context) error, attempt func(sent time.Time, err error),
+) error {
 	renewed := time.Now()
 	for {
 		select {

@@ -26,7 +26,8 @@ func TestCompleteLayout_ListsAllBuckets(t *testing.T) {
 			catalog.RegisterServer{ID: 3, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 600_000},
 			catalog.CreateDatabase{Name: "shop"},
 			catalog.CreateTable{
-				Table: "shop.orders", Columns: columns, PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](2),
+				Table: "shop.orders", Columns: columns, PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"},
+				Buckets: catalog.Some[int32](2),
 			},
 			dt("p1"),
 			catalog.RescaleTable{Table: "shop.orders", Buckets: 4},

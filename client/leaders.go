@@ -44,7 +44,9 @@ func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQue
 		if left == nil {
 			id = l.Table().ID
 		} else if id != l.Table().ID {
-			return &catalog.Error{Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with ID %d was replaced", table, id)}
+			return &catalog.Error{
+				Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with ID %d was replaced", table, id),
+			}
 		}
 		list, err := l.Enumerate()
 		if err != nil {
@@ -87,7 +89,9 @@ type leaderGroup struct {
 
 // queryGroups calls query for all servers concurrently. It returns either the buckets to retry and
 // one of their errors, or a permanent error.
-func queryGroups(ctx context.Context, groups map[catalog.ServerID]*leaderGroup, query LeaderQuery) (left map[routing.TableBucket]bool, cause, err error) {
+func queryGroups(
+	ctx context.Context, groups map[catalog.ServerID]*leaderGroup, query LeaderQuery,
+) (left map[routing.TableBucket]bool, cause, err error) {
 	var wg sync.WaitGroup
 	for server, g := range groups {
 		if server != catalog.NoServer {

@@ -43,7 +43,8 @@ func asOrders(t *testing.T, cl *client.Client) {
 		catalog.RegisterServer{ID: 4, DirectoryID: "d", Listeners: []string{"h:2"}, TTL: 600_000},
 		catalog.CreateDatabase{Name: "shop"},
 		catalog.CreateTable{
-			Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PrimaryKey: []string{"a", "dt"},
+			Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PrimaryKey:    []string{"a", "dt"},
 			PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](2),
 		},
 		dt("p1"),
@@ -64,22 +65,25 @@ func TestQueryLeaders_OncePerBucket(t *testing.T) {
 		cl := newCluster(t).client(client.WithTimeout(time.Minute))
 		asOrders(t, cl)
 		var got queryCounts
-		rejections := []catalog.Code{catalog.ErrNotLeaderOrFollower, catalog.ErrNetwork, catalog.ErrLeaderNotAvailable, catalog.ErrUnknownTableOrBucket}
-		err := cl.QueryLeaders(t.Context(), "shop.orders", func(_ context.Context, l routing.Leader, buckets []routing.Request) []error {
-			errs := make([]error, len(buckets))
-			for i, b := range buckets {
-				got.mu.Lock()
-				refuse := l.Server == 3 && i == 0 && len(rejections) > 0
-				if refuse {
-					errs[i], rejections = rejections[0], rejections[1:]
+		rejections := []catalog.Code{
+			catalog.ErrNotLeaderOrFollower, catalog.ErrNetwork, catalog.ErrLeaderNotAvailable, catalog.ErrUnknownTableOrBucket,
+		}
+		err := cl.QueryLeaders(t.Context(),
+			"shop.orders", func(_ context.Context, l routing.Leader, buckets []routing.Request) []error {
+				errs := make([]error, len(buckets))
+				for i, b := range buckets {
+					got.mu.Lock()
+					refuse := l.Server == 3 && i == 0 && len(rejections) > 0
+					if refuse {
+						errs[i], rejections = rejections[0], rejections[1:]
+					}
+					got.mu.Unlock()
+					if !refuse {
+						got.record(b)
+					}
 				}
-				got.mu.Unlock()
-				if !refuse {
-					got.record(b)
-				}
-			}
-			return errs
-		})
+				return errs
+			})
 		if err != nil || len(got.done) != 6 || len(rejections) != 0 {
 			t.Fatalf("%d buckets, %d rejections left, %v", len(got.done), len(rejections), err)
 		}
@@ -103,22 +107,24 @@ func TestQueryLeaders_PermanentError(t *testing.T) {
 			catalog.ErrTableNotExist:       catalog.ErrTableNotExist,
 			catalog.ErrNotLeaderOrFollower: context.DeadlineExceeded,
 		} {
-			err := cl.QueryLeaders(t.Context(), "shop.orders", func(_ context.Context, _ routing.Leader, buckets []routing.Request) []error {
-				return slices.Repeat([]error{code}, len(buckets))
-			})
+			err := cl.QueryLeaders(t.Context(),
+				"shop.orders", func(_ context.Context, _ routing.Leader, buckets []routing.Request) []error {
+					return slices.Repeat([]error{code}, len(buckets))
+				})
 			if !errors.Is(err, want) || want != nil && !errors.Is(err, code) {
 				t.Errorf("%s: got %v, want %v", code, err, want)
 			}
 		}
 		var drop sync.Once
-		err := cl.QueryLeaders(t.Context(), "shop.orders", func(ctx context.Context, _ routing.Leader, buckets []routing.Request) []error {
-			drop.Do(func() {
-				if _, err := cl.Do(ctx, catalog.DropTable{Table: "shop.orders"}); err != nil {
-					t.Error(err)
-				}
+		err := cl.QueryLeaders(t.Context(),
+			"shop.orders", func(ctx context.Context, _ routing.Leader, buckets []routing.Request) []error {
+				drop.Do(func() {
+					if _, err := cl.Do(ctx, catalog.DropTable{Table: "shop.orders"}); err != nil {
+						t.Error(err)
+					}
+				})
+				return slices.Repeat([]error{catalog.ErrUnknownTableOrBucket}, len(buckets))
 			})
-			return slices.Repeat([]error{catalog.ErrUnknownTableOrBucket}, len(buckets))
-		})
 		if !errors.Is(err, catalog.ErrTableNotExist) {
 			t.Errorf("dropped meanwhile: %v", err)
 		}
@@ -136,14 +142,17 @@ func TestLakeSnapshot_Parts(t *testing.T) {
 		cl := newCluster(t).client(client.WithTimeout(time.Minute))
 		asOrders(t, cl)
 		if _, err := cl.Do(t.Context(), catalog.CreateTable{
-			Table: "shop.wide", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PrimaryKey: []string{"a", "dt"},
+			Table: "shop.wide", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PrimaryKey:    []string{"a", "dt"},
 			PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](4096),
 		}); err != nil {
 			t.Fatal(err)
 		}
 		commit := catalog.CommitLakeSnapshot{Table: "shop.wide", ID: 1}
 		for i := range 25 {
-			r, err := cl.Do(t.Context(), catalog.CreatePartitions{Table: "shop.wide", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: fmt.Sprint(i)}}}})
+			r, err := cl.Do(t.Context(), catalog.CreatePartitions{
+				Table: "shop.wide", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: fmt.Sprint(i)}}},
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -156,7 +165,8 @@ func TestLakeSnapshot_Parts(t *testing.T) {
 		}
 		_, err := cl.Do(t.Context(), commit)
 		var rejection *catalog.Error
-		if !errors.As(err, &rejection) || rejection.Code != catalog.ErrTooLarge || rejection.Limit != 1<<20 || rejection.Size <= 1<<20 {
+		if !errors.As(err, &rejection) || rejection.Code != catalog.ErrTooLarge || rejection.Limit != 1<<20 ||
+			rejection.Size <= 1<<20 {
 			t.Fatalf("%d buckets in one commit: %+v, %v", 25*4096, rejection, err)
 		}
 		want := commit.Offsets

@@ -28,7 +28,8 @@ func TestCluster_TabletServerWithoutLease(t *testing.T) {
 			begin := time.Now()
 			_, err := cl.Do(ctx, catalog.AckDeletion{Server: 7, Incarnation: 3, Objects: []catalog.DeletionAck{{Table: 1}}})
 			if !errors.Is(err, catalog.ErrSessionExpired) || time.Since(begin) > 5*time.Second {
-				t.Errorf("batching %t: %v after %s, want %v immediately", batching, err, time.Since(begin), catalog.ErrSessionExpired)
+				t.Errorf("batching %t: %v after %s, want %v immediately", batching, err, time.Since(begin),
+					catalog.ErrSessionExpired)
 			}
 		}
 	})
@@ -45,7 +46,8 @@ func TestCluster_ConnectTimeout(t *testing.T) {
 			c.net.CutBoth("client", id)
 		}
 		begin := time.Now()
-		if _, _, err := cl.Databases(t.Context()); !errors.Is(err, client.ErrNoNode) || time.Since(begin) > 2500*time.Millisecond {
+		if _, _, err := cl.Databases(t.Context()); !errors.Is(err, client.ErrNoNode) ||
+			time.Since(begin) > 2500*time.Millisecond {
 			t.Errorf("without a node: %v after %s", err, time.Since(begin))
 		}
 		c.net.HealAll()
@@ -75,13 +77,14 @@ func TestCluster_LeaderOutOfReach(t *testing.T) {
 		if leader == follower {
 			follower = "n2"
 		}
-		cl, err := client.New([]string{follower + ":7401"}, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-			if addr == leader+":7401" {
-				<-ctx.Done()
-				return nil, ctx.Err()
-			}
-			return c.net.Host("client").Dial(ctx, addr)
-		}))
+		cl, err := client.New([]string{follower + ":7401"},
+			client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+				if addr == leader+":7401" {
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+				return c.net.Host("client").Dial(ctx, addr)
+			}))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -207,7 +207,9 @@ func (l *link) status(ctx context.Context) (*pb.StatusResponse, error) {
 }
 
 // request opens a server-streaming call and sends its request.
-func (l *link) request(ctx context.Context, method string, req any, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (l *link) request(
+	ctx context.Context, method string, req any, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	s, err := l.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method, opts...)
 	if err == nil {
 		err = s.SendMsg(req)

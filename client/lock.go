@@ -80,7 +80,10 @@ func (l Lock) Unlock(ctx context.Context) error { return l.release(ctx) }
 func queuePrefix(kind, name string) (string, error) {
 	const maxLen = catalog.MaxKeyBytes - len("election//") - 2*20 - 1
 	if name == "" || len(name) > maxLen {
-		return "", &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("%s name has %d bytes, want 1 to %d", kind, len(name), maxLen)}
+		return "", &catalog.Error{
+			Code:    catalog.ErrInvalidArgument,
+			Message: fmt.Sprintf("%s name has %d bytes, want 1 to %d", kind, len(name), maxLen),
+		}
 	}
 	return kind + "/" + name + "/", nil
 }
@@ -109,7 +112,10 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte) (*
 // enqueue makes a single attempt for claim. The key contains the session ID, which binds the guard
 // to this incarnation of the cluster.
 func (s *Session) enqueue(ctx context.Context, queue string, value []byte) (_ *Claim, err error) {
-	c := &Claim{s: s, key: fmt.Sprintf("%s%d.%d", queue, s.id, s.claims.Add(1)), leave: make(chan struct{}), gone: make(chan struct{})}
+	c := &Claim{
+		s: s, key: fmt.Sprintf("%s%d.%d", queue, s.id, s.claims.Add(1)), leave: make(chan struct{}),
+		gone: make(chan struct{}),
+	}
 	queued := make(chan error, 1)
 	if !s.c.spawn(func(context.Context) { c.holdKey(value, queued) }) {
 		return nil, s.c.closed()
@@ -136,7 +142,9 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	defer close(c.gone)
 	ctx, cancel := context.WithTimeout(c.s.life, noTimeout)
 	defer cancel()
-	res, err := c.s.c.Do(ctx, catalog.PutKV{Key: c.key, Value: value, ExpectedVersion: catalog.Some[uint64](0), Session: c.s.id})
+	res, err := c.s.c.Do(ctx, catalog.PutKV{
+		Key: c.key, Value: value, ExpectedVersion: catalog.Some[uint64](0), Session: c.s.id,
+	})
 	c.token = res.Revision
 	queued <- err
 	var call *CallError

@@ -127,7 +127,9 @@ func (r *lockRound) write(cl *client.Client, l client.Lock) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), 300*time.Millisecond)
 	defer cancel()
 	_, err := cl.Do(ctx, catalog.TxnKV{
-		Compares: []catalog.CompareKV{l.Guard()}, Ops: []catalog.OpKV{{Key: "resource", Value: []byte(strconv.FormatUint(uint64(l.Token()), 10))}},
+		Compares: []catalog.CompareKV{l.Guard()}, Ops: []catalog.OpKV{
+			{Key: "resource", Value: []byte(strconv.FormatUint(uint64(l.Token()), 10))},
+		},
 	})
 	if err == nil {
 		r.mu.Lock()
@@ -145,7 +147,9 @@ func (c *cluster) history(prefix string) iter.Seq[client.Batch] {
 			c.t.Fatal(err)
 		}
 		w, err := cl.Watch(c.t.Context(), client.WatchOptions{
-			From: catalog.Some[catalog.Revision](0), Until: catalog.Some(now.Revision), Filter: client.WatchFilter{KeyPrefix: prefix},
+			From: catalog.Some[catalog.Revision](0), Until: catalog.Some(now.Revision), Filter: client.WatchFilter{
+				KeyPrefix: prefix,
+			},
 		})
 		if err != nil {
 			c.t.Fatal(err)
@@ -198,7 +202,8 @@ func TestLock_Contenders(t *testing.T) {
 			}
 			last, events = token, events+1
 		}
-		t.Logf("the lock was acquired %d times, %d writes were accepted, %d of them acknowledged", len(r.tokens), events, r.written)
+		t.Logf("the lock was acquired %d times, %d writes were accepted, %d of them acknowledged",
+			len(r.tokens), events, r.written)
 		if len(r.tokens) < 13*kills || events < r.written || r.written < 33*kills {
 			t.Error("the test produced too little contention")
 		}
@@ -258,7 +263,8 @@ func TestSession_Outage(t *testing.T) {
 func TestLock_GivesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		holder, waiter, next := openSession(t, c.client(), time.Hour), openSession(t, c.on("waiter"), time.Hour), openSession(t, c.client(), time.Hour)
+		holder, waiter, next := openSession(t, c.client(), time.Hour), openSession(t, c.on("waiter"), time.Hour),
+			openSession(t, c.client(), time.Hour)
 		held := lock(t, holder, "a")
 		for _, cut := range []bool{false, true} {
 			c.partitionHost("waiter", cut)
@@ -285,7 +291,9 @@ func TestLock_GivesUp(t *testing.T) {
 		if _, err := c.client().Do(t.Context(), catalog.DeleteKV{Key: second.Guard().Key}); err != nil {
 			t.Error(err)
 		}
-		if _, err := c.client().Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{second.Guard()}}); !errors.Is(err, catalog.ErrVersionConflict) {
+		if _, err := c.client().Do(t.Context(), catalog.TxnKV{
+			Compares: []catalog.CompareKV{second.Guard()},
+		}); !errors.Is(err, catalog.ErrVersionConflict) {
 			t.Errorf("the guard of a broken lock still passes: %v", err)
 		}
 	})
@@ -330,7 +338,8 @@ func TestElection(t *testing.T) {
 			won <- l
 		}()
 		time.Sleep(time.Minute)
-		if l, err := e.Leader(t.Context()); err != nil || string(l.Value) != "a" || l.Token != first.Token() || l.Session != a.ID() {
+		if l, err := e.Leader(t.Context()); err != nil || string(l.Value) != "a" || l.Token != first.Token() ||
+			l.Session != a.ID() {
 			t.Errorf("leader %+v, %v", l, err)
 		}
 		if err := first.Resign(t.Context()); err != nil {

@@ -93,7 +93,9 @@ func WithConnectTimeout(d time.Duration) Option {
 // flight for that whole time fails, with catalog.ErrOutcomeUnknown.
 func WithRecordTTL(d time.Duration) Option {
 	const low, high = time.Duration(catalog.MinClientTTL) * time.Millisecond, time.Duration(catalog.ClientTTL) * time.Millisecond
-	return option(d >= low && d <= high, fmt.Sprintf("record TTL is %s, want %s to %s", d, low, high), func(c *config) { c.recordTTL = d })
+	return option(d >= low && d <= high, fmt.Sprintf("record TTL is %s, want %s to %s", d, low, high), func(c *config) {
+		c.recordTTL = d
+	})
 }
 
 // WithName sets the name that appears in the cluster's list of clients. It must be 1 to 256 bytes

@@ -58,19 +58,25 @@ func TestWatch_NodePartitioned(t *testing.T) {
 				time.Sleep(5 * time.Second) // all members have announced themselves
 				writer := newClient(t, c, leader)
 				follower := newClient(t, c, node)
-				w, err := follower.Watch(ctx, client.WatchOptions{From: catalog.Some(catalog.Revision(0)), Filter: client.WatchFilter{KeyPrefix: "k"}})
+				w, err := follower.Watch(ctx, client.WatchOptions{
+					From: catalog.Some(catalog.Revision(0)), Filter: client.WatchFilter{KeyPrefix: "k"},
+				})
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer w.Close() //nolint:errcheck // it only waits
 				put(ctx, t, writer, 0)
 				next(ctx, t, w, 0)
-				reg, err := pb.NewPlacementClient(writer).RegisterServer(ctx, &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000})
+				reg, err := pb.NewPlacementClient(writer).RegisterServer(ctx, &pb.RegisterServerRequest{
+					ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
+				})
 				if err != nil {
 					t.Fatal(err)
 				}
 				feed := func() pb.Placement_FeedClient {
-					f, err := pb.NewPlacementClient(follower).Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: reg.GetServer().GetIncarnation()})
+					f, err := pb.NewPlacementClient(follower).Feed(ctx, &pb.FeedRequest{
+						ServerId: 1, Incarnation: reg.GetServer().GetIncarnation(),
+					})
 					if err == nil {
 						_, err = f.Recv()
 					}

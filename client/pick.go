@@ -35,7 +35,9 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 		waited := time.Since(start)
 		l, wait := p.choose(waited, leader, readOnly, avoid)
 		changed, failFast := p.mu.changed, p.cfg.connect > 0 && p.mu.cluster == ""
-		failFast = failFast && !slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.candidate != nil && q.candidate.err == nil })
+		failFast = failFast && !slices.ContainsFunc(p.mu.peers, func(q *peer) bool {
+			return q.candidate != nil && q.candidate.err == nil
+		})
 		p.mu.Unlock()
 		if l != nil {
 			return l, nil
@@ -111,7 +113,8 @@ func (p *pool) noNodeLocked() error {
 		case q.err != nil:
 			errs = append(errs, q.err)
 		case q.candidate != nil:
-			errs = append(errs, fmt.Errorf("%s is in cluster %s; waiting for the cluster IDs of the other endpoints", q.addr, q.candidate.cluster))
+			errs = append(errs, fmt.Errorf("%s is in cluster %s; waiting for the cluster IDs of the other endpoints", q.addr,
+				q.candidate.cluster))
 		case q.connecting:
 			errs = append(errs, &dialError{fmt.Errorf("dial %s: no response yet", q.addr)})
 		}
@@ -173,7 +176,8 @@ func (p *pool) choose(waited time.Duration, leader, readOnly bool, avoid map[str
 	case len(untried) > 0 && waited >= stagger*time.Duration(connecting):
 		p.connect(untried[rand.IntN(len(untried))])
 		return nil, stagger
-	case waited < stagger*time.Duration(connecting): // wait no longer, because attempts to unresponsive hosts can overlap indefinitely
+	// wait no longer, because attempts to unresponsive hosts can overlap indefinitely
+	case waited < stagger*time.Duration(connecting):
 		return nil, stagger
 	}
 	if l := p.ready(func(*link) bool { return true }); l != nil { // a node that failed before is better than none

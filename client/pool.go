@@ -204,7 +204,8 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 		q.other = &otherCluster{l.id.cluster, api.IncarnationFromProto(st.GetHeader().GetIncarnation())}
 		if !reported {
 			p.forgetFailures()
-			mismatch = fmt.Errorf("ignoring endpoint %s: node %s belongs to cluster %s, but this client uses cluster %s", q.addr, l.id.node, l.id.cluster, p.mu.cluster)
+			mismatch = fmt.Errorf("ignoring endpoint %s: node %s belongs to cluster %s, but this client uses cluster %s",
+				q.addr, l.id.node, l.id.cluster, p.mu.cluster)
 		}
 		p.checkProvisional(q, st)
 	}
@@ -269,7 +270,8 @@ func (p *pool) monitor(l *link) {
 		st, err := p.probe(l)
 		t.Reset(probeEvery - l.raw.silence()%probeEvery)
 		if err != nil {
-			p.cfg.logger.Warn("node is not responding", slog.String("addr", l.addr), slog.String("node", l.id.node), slog.Any("cause", err))
+			p.cfg.logger.Warn("node is not responding", slog.String("addr", l.addr), slog.String("node", l.id.node),
+				slog.Any("cause", err))
 			p.forget(l, err)
 			return
 		}

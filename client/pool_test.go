@@ -401,7 +401,8 @@ func TestCallError_ReportsEachNode(t *testing.T) {
 		}
 		for name, c := range map[string]*Client{"batched write": batched, "write": plain} {
 			_, err := allocate(t.Context(), c)
-			if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "not registered yet") || !strings.Contains(err.Error(), "hangs") {
+			if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "not registered yet") ||
+				!strings.Contains(err.Error(), "hangs") {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
@@ -420,7 +421,8 @@ func TestCallError_ReportsAttempts(t *testing.T) {
 		f.hook(func(*fakeNode, any) error { return &catalog.Error{Code: catalog.ErrBusy, Message: "full"} }, nil)
 		_, _, err := c.KeyValue(t.Context(), "k")
 		var call *CallError
-		if !errors.As(err, &call) || call.Attempts < 3 || len(call.Addresses) == 0 || !errors.Is(err, catalog.ErrBusy) || !errors.Is(err, context.DeadlineExceeded) {
+		if !errors.As(err, &call) || call.Attempts < 3 || len(call.Addresses) == 0 || !errors.Is(err, catalog.ErrBusy) ||
+			!errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("got %v", err)
 		}
 		families, err := reg.Gather()
@@ -433,7 +435,8 @@ func TestCallError_ReportsAttempts(t *testing.T) {
 				counted[m.GetName()] += s.GetCounter().GetValue()
 			}
 		}
-		if n := counted["stave_client_attempts_total"]; int(n) != call.Attempts || counted["stave_client_retries_total"] == 0 {
+		if n := counted["stave_client_attempts_total"]; int(n) != call.Attempts ||
+			counted["stave_client_retries_total"] == 0 {
 			t.Errorf("the metric counted %v attempts, the error reports %d", counted, call.Attempts)
 		}
 		for _, n := range f.nodes {
@@ -486,7 +489,8 @@ func TestCallError_LeadersReason(t *testing.T) {
 		}, nil)
 		for range 5 { // whichever node is called last
 			_, _, err := c.KeyValue(t.Context(), "k")
-			if api.CodeOf(err) != catalog.ErrUnavailable || !strings.Contains(err.Error(), "last: UNAVAILABLE: node n9 does not answer") {
+			if api.CodeOf(err) != catalog.ErrUnavailable ||
+				!strings.Contains(err.Error(), "last: UNAVAILABLE: node n9 does not answer") {
 				t.Errorf("got %v", err)
 			}
 		}

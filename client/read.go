@@ -65,7 +65,9 @@ func consistency(opts []ReadOption) *pb.Consistency {
 }
 
 func metaOf(h *pb.ResponseHeader) Meta {
-	m := Meta{Incarnation: api.IncarnationFromProto(h.GetIncarnation()), Revision: catalog.Revision(h.GetRevision()), Age: -1}
+	m := Meta{
+		Incarnation: api.IncarnationFromProto(h.GetIncarnation()), Revision: catalog.Revision(h.GetRevision()), Age: -1,
+	}
 	if h != nil && h.AgeMs != nil {
 		m.Age = time.Duration(h.GetAgeMs()) * time.Millisecond
 	}
@@ -83,7 +85,9 @@ func (c *Client) Database(ctx context.Context, name string, opts ...ReadOption) 
 
 // Databases returns a consistent list of all databases, ordered by name.
 func (c *Client) Databases(ctx context.Context, opts ...ReadOption) ([]*catalog.Database, Meta, error) {
-	return listRows(ctx, c, pb.Catalog_ListDatabases_FullMethodName, &pb.ListDatabasesRequest{Consistency: consistency(opts)},
+	return listRows(ctx, c, pb.Catalog_ListDatabases_FullMethodName, &pb.ListDatabasesRequest{
+		Consistency: consistency(opts),
+	},
 		(*pb.ListDatabasesResponse).GetDatabases, infallible(wire.DatabaseFromProto))
 }
 
@@ -101,7 +105,9 @@ func (c *Client) Table(ctx context.Context, path string, opts ...ReadOption) (*c
 // Tables returns a consistent list of the tables in a database, ordered by path. If database is
 // empty, it returns the tables of all databases.
 func (c *Client) Tables(ctx context.Context, database string, opts ...ReadOption) ([]*catalog.Table, Meta, error) {
-	return listRows(ctx, c, pb.Catalog_ListTables_FullMethodName, &pb.ListTablesRequest{Consistency: consistency(opts), Database: database},
+	return listRows(ctx, c, pb.Catalog_ListTables_FullMethodName, &pb.ListTablesRequest{
+		Consistency: consistency(opts), Database: database,
+	},
 		(*pb.ListTablesResponse).GetTables, wire.TableFromProto)
 }
 
@@ -118,7 +124,9 @@ func (r PartitionRow) Buckets() (int32, error) { return catalog.EffectiveCount(r
 // values in partition key order, joined by "$". It returns catalog.ErrTableNotExist or
 // catalog.ErrPartitionNotExists if the table or partition does not exist.
 func (c *Client) Partition(ctx context.Context, table, name string, opts ...ReadOption) (PartitionRow, Meta, error) {
-	res, err := pb.NewCatalogClient(c).GetPartition(ctx, &pb.GetPartitionRequest{Consistency: consistency(opts), Table: table, Name: name})
+	res, err := pb.NewCatalogClient(c).GetPartition(ctx, &pb.GetPartitionRequest{
+		Consistency: consistency(opts), Table: table, Name: name,
+	})
 	if err != nil {
 		return PartitionRow{}, Meta{}, err
 	}
@@ -177,7 +185,9 @@ func (c *Client) KeyValues(ctx context.Context, prefix string, opts ...ReadOptio
 // Servers returns a consistent list of all tablet servers, ordered by ID. Live is false for a
 // server whose lease has expired.
 func (c *Client) Servers(ctx context.Context, opts ...ReadOption) ([]*catalog.Server, Meta, error) {
-	return listRows(ctx, c, pb.Placement_ListServers_FullMethodName, &pb.ListServersRequest{Consistency: consistency(opts)},
+	return listRows(ctx, c, pb.Placement_ListServers_FullMethodName, &pb.ListServersRequest{
+		Consistency: consistency(opts),
+	},
 		(*pb.ListServersResponse).GetServers, wire.ServerFromProto)
 }
 
@@ -195,8 +205,12 @@ type TableLayout struct {
 // Layout returns a consistent view of a table, the named partitions and the servers that lead their
 // buckets. Partitions that do not exist are omitted. It returns catalog.ErrTableNotExist if the
 // table does not exist.
-func (c *Client) Layout(ctx context.Context, table string, names []string, opts ...ReadOption) (TableLayout, Meta, error) {
-	res, err := pb.NewCatalogClient(c).GetLayout(ctx, &pb.GetLayoutRequest{Consistency: consistency(opts), Table: table, Names: names})
+func (c *Client) Layout(
+	ctx context.Context, table string, names []string, opts ...ReadOption,
+) (TableLayout, Meta, error) {
+	res, err := pb.NewCatalogClient(c).GetLayout(ctx, &pb.GetLayoutRequest{
+		Consistency: consistency(opts), Table: table, Names: names,
+	})
 	if err != nil {
 		return TableLayout{}, Meta{}, err
 	}
@@ -256,7 +270,9 @@ func Collect[M any, P message[M]](ctx context.Context, c *Client, method string,
 	return pages, err
 }
 
-func list[M any, P message[M]](ctx context.Context, c *Client, method string, req proto.Message) (pages []P, meta Meta, err error) {
+func list[M any, P message[M]](
+	ctx context.Context, c *Client, method string, req proto.Message,
+) (pages []P, meta Meta, err error) {
 	if _, err := checkSendable(req); err != nil {
 		return nil, Meta{}, err
 	}
@@ -270,9 +286,13 @@ func list[M any, P message[M]](ctx context.Context, c *Client, method string, re
 }
 
 // errMixedList means that the messages of a list came from different states. It is retryable.
-var errMixedList = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the chunks of a list were read at different revisions"}
+var errMixedList = &catalog.Error{
+	Code: catalog.ErrUnavailable, Message: "the chunks of a list were read at different revisions",
+}
 
-func listOnce[M any, P message[M]](ctx context.Context, c *Client, l *link, method string, req any) (pages []P, meta Meta, err error) {
+func listOnce[M any, P message[M]](
+	ctx context.Context, c *Client, l *link, method string, req any,
+) (pages []P, meta Meta, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s, err := l.request(ctx, method, req)

@@ -109,7 +109,9 @@ func TestReads_ReplyUsedAgain(t *testing.T) {
 	c, reply := f.client(), &pb.GetLayoutResponse{}
 	for _, want := range []int{1, 0} {
 		names := []string{"a", "b"}[1-want:][:1]
-		if err := c.Invoke(t.Context(), pb.Catalog_GetLayout_FullMethodName, &pb.GetLayoutRequest{Table: orders, Names: names}, reply); err != nil {
+		if err := c.Invoke(t.Context(), pb.Catalog_GetLayout_FullMethodName, &pb.GetLayoutRequest{
+			Table: orders, Names: names,
+		}, reply); err != nil {
 			t.Fatal(err)
 		}
 		if got := len(reply.GetPartitions()); got != want {
@@ -125,7 +127,8 @@ func TestReads_Kinds(t *testing.T) {
 	for i := range reads.Descriptor().Fields().Len() {
 		fd := reads.Descriptor().Fields().Get(i)
 		req := reads.NewField(fd).Message()
-		if m := c.batchedRead(t.Context(), req.Interface(), 1, nil); m == nil || m.ProtoReflect().WhichOneof(fd.ContainingOneof()) != fd {
+		if m := c.batchedRead(t.Context(), req.Interface(), 1, nil); m == nil ||
+			m.ProtoReflect().WhichOneof(fd.ContainingOneof()) != fd {
 			t.Errorf("a read of kind %s becomes %v", fd.Name(), m)
 		}
 		o := (&pb.ReadOutcome{}).ProtoReflect()

@@ -243,7 +243,8 @@ func (s *registrar) unregistered(p *pendingRegistration) error {
 	case errors.Is(last, ErrNoNode):
 		return fmt.Errorf("%w: %w", errRegistration, last)
 	}
-	return fmt.Errorf("%w: %v", errRegistration, last) //nolint:errorlint // the cause is that of the registration, not of the write
+	//nolint:errorlint // the cause is that of the registration, not of the write
+	return fmt.Errorf("%w: %v", errRegistration, last)
 }
 
 // registerBudget is the timeout for one registration. Callers that are still waiting then start

@@ -25,11 +25,14 @@ func (p *pool) checkReplaced() {
 	if other == nil {
 		return
 	}
-	attrs := []any{slog.String("own", own), slog.String("other", other.id), slog.String("incarnation", other.incarnation.String())}
+	attrs := []any{
+		slog.String("own", own), slog.String("other", other.id), slog.String("incarnation", other.incarnation.String()),
+	}
 	if !p.cfg.follow {
 		p.cfg.logger.Warn("cluster was replaced by another cluster, closing the client", attrs...)
 		p.end(&api.RestoredError{Incarnation: other.incarnation, Message: fmt.Sprintf(
-			"cluster %s (incarnation %s) has replaced cluster %s; reconnect if this is expected", other.id, other.incarnation, own)})
+			"cluster %s (incarnation %s) has replaced cluster %s; reconnect if this is expected", other.id,
+			other.incarnation, own)})
 		return
 	}
 	p.cfg.logger.Warn("cluster was replaced by another cluster, switching to it", attrs...)

@@ -61,7 +61,8 @@ func (c *Client) Rescale(ctx context.Context, r Rescale) (catalog.Result, error)
 		}
 		if first.Set && first.V != t.ID {
 			return catalog.Result{}, &catalog.Error{
-				Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with ID %d was dropped and recreated with ID %d", r.Table, first.V, t.ID),
+				Code:    catalog.ErrTableNotExist,
+				Message: fmt.Sprintf("table %s with ID %d was dropped and recreated with ID %d", r.Table, first.V, t.ID),
 			}
 		}
 		first = catalog.Some(t.ID)
@@ -98,7 +99,8 @@ func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (
 		}
 	}
 	return c.Do(ctx, catalog.RescaleTable{
-		Table: t.Path, TableID: catalog.Some(t.ID), Buckets: r.Buckets, ExpectedEpoch: catalog.Some(t.Epoch), Propagated: propagate,
+		Table: t.Path, TableID: catalog.Some(t.ID), Buckets: r.Buckets, ExpectedEpoch: catalog.Some(t.Epoch),
+		Propagated: propagate,
 	})
 }
 

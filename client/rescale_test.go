@@ -13,7 +13,9 @@ import (
 func (f *fake) tiered(buckets int32) *fake {
 	f.t.Helper()
 	c := createOrders(buckets)
-	c.Properties = []catalog.Property{{Key: catalog.PropLakeFormat, Value: "paimon"}, {Key: catalog.PropLakeEnabled, Value: "true"}}
+	c.Properties = []catalog.Property{
+		{Key: catalog.PropLakeFormat, Value: "paimon"}, {Key: catalog.PropLakeEnabled, Value: "true"},
+	}
 	f.must(catalog.CreateDatabase{Name: "shop", IfNotExists: true}, c)
 	return f
 }
@@ -39,13 +41,14 @@ func (f *fake) rescale(t *testing.T, n int32, meanwhile func(call int)) (propaga
 		return nil
 	}, nil)
 	c := f.client()
-	_, err = c.Rescale(t.Context(), Rescale{Table: orders, Buckets: n, Propagate: func(_ context.Context, tab *catalog.Table) error {
-		propagated = append(propagated, tab.Epoch)
-		if meanwhile != nil {
-			meanwhile(len(propagated))
-		}
-		return nil
-	}})
+	_, err = c.Rescale(t.Context(),
+		Rescale{Table: orders, Buckets: n, Propagate: func(_ context.Context, tab *catalog.Table) error {
+			propagated = append(propagated, tab.Epoch)
+			if meanwhile != nil {
+				meanwhile(len(propagated))
+			}
+			return nil
+		}})
 	return propagated, err
 }
 
@@ -60,7 +63,8 @@ func TestRescale_RetriesConflicts(t *testing.T) {
 			}
 		})
 		if tab := f.table(); err != nil || len(propagated) != 2 || propagated[1] != 1 || tab.Buckets != 6 || tab.Epoch != 2 {
-			t.Errorf("one conflict: propagated at epochs %v, %d buckets at epoch %d: %v", propagated, tab.Buckets, tab.Epoch, err)
+			t.Errorf("one conflict: propagated at epochs %v, %d buckets at epoch %d: %v", propagated,
+				tab.Buckets, tab.Epoch, err)
 		}
 		propagated, err = f.rescale(t, 100, func(call int) {
 			f.must(catalog.RescaleTable{Table: orders, Buckets: int32(10 + call), Propagated: true})
@@ -120,10 +124,14 @@ func (f *fake) hookless() { f.before = nil }
 func TestRescale_Errors(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).tiered(2)
-		f.must(catalog.CreateTable{Table: "shop.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2)})
+		f.must(catalog.CreateTable{
+			Table: "shop.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2),
+		})
 		ice := createOrders(2)
 		ice.Table = "shop.ice"
-		ice.Properties = []catalog.Property{{Key: catalog.PropLakeFormat, Value: "iceberg"}, {Key: catalog.PropLakeEnabled, Value: "true"}}
+		ice.Properties = []catalog.Property{
+			{Key: catalog.PropLakeFormat, Value: "iceberg"}, {Key: catalog.PropLakeEnabled, Value: "true"},
+		}
 		f.must(ice)
 		c := f.client()
 		down := errors.New("the lake is down")
@@ -140,10 +148,14 @@ func TestRescale_Errors(t *testing.T) {
 			{"not partitioned", Rescale{Table: "shop.plain", Buckets: 4, Propagate: ok}, catalog.ErrInvalidAlterTable, 0},
 			{"iceberg", Rescale{Table: "shop.ice", Buckets: 4, Propagate: ok}, catalog.ErrInvalidAlterTable, 0},
 			{"missing", Rescale{Table: "shop.none", Buckets: 4, Propagate: ok}, catalog.ErrTableNotExist, 0},
-			{"expected epoch", Rescale{Table: orders, Buckets: 4, ExpectedEpoch: catalog.Some[catalog.Epoch](7), Propagate: ok}, catalog.ErrVersionConflict, 0},
+			{"expected epoch", Rescale{
+				Table: orders, Buckets: 4, ExpectedEpoch: catalog.Some[catalog.Epoch](7), Propagate: ok,
+			}, catalog.ErrVersionConflict, 0},
 			{"no Propagate function", Rescale{Table: orders, Buckets: 4}, catalog.ErrInvalidAlterTable, 0},
 			{"attempts", Rescale{Table: orders, Buckets: 4, Attempts: 101}, catalog.ErrInvalidArgument, 0},
-			{"lake down", Rescale{Table: orders, Buckets: 4, Propagate: func(context.Context, *catalog.Table) error { return down }}, down, 0},
+			{"lake down", Rescale{Table: orders, Buckets: 4, Propagate: func(context.Context, *catalog.Table) error {
+				return down
+			}}, down, 0},
 		} {
 			calls = 0
 			_, err := c.Rescale(t.Context(), tc.r)
@@ -178,15 +190,17 @@ func TestRescale_LimitBeforePropagation(t *testing.T) {
 				f.must(tc.limits...)
 				c, propagated := f.client(), 0
 				rescale := func(n int32) error {
-					_, err := c.Rescale(t.Context(), Rescale{Table: orders, Buckets: n, Propagate: func(context.Context, *catalog.Table) error {
-						propagated++
-						return nil
-					}})
+					_, err := c.Rescale(t.Context(),
+						Rescale{Table: orders, Buckets: n, Propagate: func(context.Context, *catalog.Table) error {
+							propagated++
+							return nil
+						}})
 					return err
 				}
 				err := rescale(tc.limit + 1)
 				var rejection *catalog.Error
-				if !errors.As(err, &rejection) || rejection.Code != catalog.ErrBucketMaxNum || rejection.Limit != uint64(tc.limit) || rejection.Size != uint64(tc.limit)+1 {
+				if !errors.As(err, &rejection) || rejection.Code != catalog.ErrBucketMaxNum ||
+					rejection.Limit != uint64(tc.limit) || rejection.Size != uint64(tc.limit)+1 {
 					t.Errorf("one above: %v", err)
 				}
 				if propagated != 0 || f.table().Epoch != 0 {
@@ -206,15 +220,19 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
 		f.must(catalog.CreateDatabase{Name: "shop"}, catalog.CreateTable{
-			Table: orders, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
-			Buckets:    catalog.Some[int32](2),
-			Properties: []catalog.Property{{Key: catalog.PropLakeFormat, Value: "paimon"}, {Key: catalog.PropLakeEnabled, Value: "true"}},
+			Table: orders, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PartitionKeys: []string{"dt"},
+			Buckets:       catalog.Some[int32](2),
+			Properties: []catalog.Property{
+				{Key: catalog.PropLakeFormat, Value: "paimon"}, {Key: catalog.PropLakeEnabled, Value: "true"},
+			},
 		})
 		propagated := 0
-		_, err := f.client().Rescale(t.Context(), Rescale{Table: orders, Buckets: 4, Propagate: func(context.Context, *catalog.Table) error {
-			propagated++
-			return nil
-		}})
+		_, err := f.client().Rescale(t.Context(),
+			Rescale{Table: orders, Buckets: 4, Propagate: func(context.Context, *catalog.Table) error {
+				propagated++
+				return nil
+			}})
 		if err != nil || propagated != 0 {
 			t.Errorf("%v, propagated %d times", err, propagated)
 		}

@@ -87,7 +87,8 @@ func TestRestore_WaitsForHolders(t *testing.T) {
 				s := openSession(t, cl, time.Minute)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
-				if _, err := cl.Election("e").Campaign(ctx, s, nil); !errors.Is(err, catalog.ErrGracePeriod) || !errors.Is(err, context.DeadlineExceeded) {
+				if _, err := cl.Election("e").Campaign(ctx, s, nil); !errors.Is(err, catalog.ErrGracePeriod) ||
+					!errors.Is(err, context.DeadlineExceeded) {
 					t.Errorf("campaign with a deadline: %v, want the deadline and the grace period", err)
 				}
 				lease := registerTablet(t, cl)
@@ -122,7 +123,8 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 		cl := c.client()
 		_, newLock, _ := acquire(cl)
 
-		if _, err := old.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{oldLock.Guard()}}); !errors.Is(err, catalog.ErrVersionConflict) {
+		if _, err := old.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{oldLock.Guard()}}); !errors.Is(err,
+			catalog.ErrVersionConflict) {
 			t.Errorf("old guard: %v", err)
 		}
 		if err := c.node("n1").RenewClient(t.Context(), oldSession.ID()); !errors.Is(err, catalog.ErrSessionExpired) {

@@ -61,7 +61,8 @@ func (o RouterOptions) validate() error {
 	check("pending", o.Pending, maxRouterPartitions)
 	check("attempts", o.Attempts, maxRouterAttempts)
 	if o.Assign > routing.RoundRobin {
-		errs = append(errs, fmt.Errorf("assign is %d, want %d (sticky) or %d (round robin)", o.Assign, routing.Sticky, routing.RoundRobin))
+		errs = append(errs, fmt.Errorf("assign is %d, want %d (sticky) or %d (round robin)", o.Assign, routing.Sticky,
+			routing.RoundRobin))
 	}
 	return errors.Join(errs...)
 }
@@ -185,7 +186,9 @@ func (r *Router) Route(ctx context.Context, row []routing.Value, opts ...RouteOp
 }
 
 // routeIn routes a row using layout l, and falls back to a lookup if l lacks the partition.
-func (r *Router) routeIn(ctx context.Context, l *routing.Layout, row []routing.Value, opts []RouteOption) (routing.Route, error) {
+func (r *Router) routeIn(
+	ctx context.Context, l *routing.Layout, row []routing.Value, opts []RouteOption,
+) (routing.Route, error) {
 	s := r.scratch.Get().(*routing.Scratch)
 	out, err := l.RouteAny(row, s, r.layout.assign)
 	r.scratch.Put(s)
@@ -219,15 +222,18 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 			return routing.Route{}, nerr
 		}
 		table := l.Table()
-		if l, nerr = r.find.get(ctx, lookupKey{name, mergeRouteOptions(opts).create, catalog.Some(table.ID)}, false); nerr != nil {
+		if l, nerr = r.find.get(ctx, lookupKey{name, mergeRouteOptions(opts).create, catalog.Some(table.ID)},
+			false); nerr != nil {
 			return routing.Route{}, nerr
 		}
-		if errors.Is(err, catalog.ErrStaleMetadata) && l.Table().ID == table.ID { // the partition was just refreshed, so this result is final
+		// the partition was just refreshed, so this result is final
+		if errors.Is(err, catalog.ErrStaleMetadata) && l.Table().ID == table.ID {
 			return l.RouteAny(row, &s, r.layout.assign)
 		}
 	}
 	return routing.Route{}, &catalog.Error{
-		Code: catalog.ErrUnavailable, Message: fmt.Sprintf("the layout of table %s changed %d times while a row was routed", r.path, r.o.Attempts),
+		Code:    catalog.ErrUnavailable,
+		Message: fmt.Sprintf("the layout of table %s changed %d times while a row was routed", r.path, r.o.Attempts),
 	}
 }
 
@@ -245,7 +251,9 @@ func partitionOf(l *routing.Layout, row []routing.Value) (string, error) {
 // if CreatePartition is set. All rows of a partition are routed with the same layout. errs is nil
 // if every row was routed. Otherwise it has one entry per row, which is nil for rows that were
 // routed.
-func (r *Router) RouteAll(ctx context.Context, rows [][]routing.Value, opts ...RouteOption) (routes []routing.Route, errs []error) {
+func (r *Router) RouteAll(
+	ctx context.Context, rows [][]routing.Value, opts ...RouteOption,
+) (routes []routing.Route, errs []error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
 	routes, errs = make([]routing.Route, len(rows)), make([]error, len(rows))
@@ -371,7 +379,9 @@ func (r *Router) pastCount(ctx context.Context, partition string) (int32, error)
 	case err != nil:
 		return 0, err
 	case len(got.Partitions) > 0:
-		return 0, &catalog.Error{Code: catalog.ErrPartitionAlreadyExists, Message: "partition '" + partition + "' of table " + r.path + " exists"}
+		return 0, &catalog.Error{
+			Code: catalog.ErrPartitionAlreadyExists, Message: "partition '" + partition + "' of table " + r.path + " exists",
+		}
 	case len(got.Past) > 0:
 		return routing.PastCount(got.Table, partition, got.Past[0].Buckets)
 	}

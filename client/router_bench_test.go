@@ -38,7 +38,9 @@ func benchRouter(b *testing.B, columns []catalog.NewColumn, keys []string, row [
 }
 
 func BenchmarkRouter_Int(b *testing.B) {
-	benchRouter(b, []catalog.NewColumn{{Name: "a", Type: "INT"}}, []string{"a"}, []routing.Value{routing.Int(123_456)}, "2026-11-30")
+	benchRouter(b, []catalog.NewColumn{{Name: "a", Type: "INT"}}, []string{"a"}, []routing.Value{
+		routing.Int(123_456),
+	}, "2026-11-30")
 }
 
 func BenchmarkRouter_ThousandPartitions(b *testing.B) {
@@ -46,12 +48,17 @@ func BenchmarkRouter_ThousandPartitions(b *testing.B) {
 	for i := range 1000 {
 		names = append(names, fmt.Sprintf("2026-11-30-%04d", i))
 	}
-	benchRouter(b, []catalog.NewColumn{{Name: "a", Type: "INT"}}, []string{"a"}, []routing.Value{routing.Int(123_456)}, names...)
+	benchRouter(b, []catalog.NewColumn{{Name: "a", Type: "INT"}}, []string{"a"}, []routing.Value{
+		routing.Int(123_456),
+	}, names...)
 }
 
 func BenchmarkRouter_ThreeColumns(b *testing.B) {
-	benchRouter(b, []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "b", Type: "STRING"}, {Name: "c", Type: "BIGINT"}}, []string{"a", "b", "c"},
-		[]routing.Value{routing.Int(123_456), routing.String("customer-0042"), routing.BigInt(1_698_235_273_182)}, "2026-11-30")
+	benchRouter(b, []catalog.NewColumn{
+		{Name: "a", Type: "INT"}, {Name: "b", Type: "STRING"}, {Name: "c", Type: "BIGINT"},
+	}, []string{"a", "b", "c"},
+		[]routing.Value{routing.Int(123_456), routing.String("customer-0042"), routing.BigInt(1_698_235_273_182)},
+		"2026-11-30")
 }
 
 // BenchmarkRouter_Cold resolves 10,000 existing partitions over gRPC.

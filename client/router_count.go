@@ -51,7 +51,9 @@ func (s countSource) Create(ctx context.Context, partition string) (routing.Part
 	}
 	p, ok := l.Partition(partition)
 	if !ok {
-		return routing.PartitionBuckets{}, &catalog.Error{Code: catalog.ErrPartitionNotExists, Message: "partition '" + partition + "' does not exist"}
+		return routing.PartitionBuckets{}, &catalog.Error{
+			Code: catalog.ErrPartitionNotExists, Message: "partition '" + partition + "' does not exist",
+		}
 	}
 	return bucketsOf(p), p.Err
 }
@@ -67,7 +69,8 @@ func (s countSource) read(ctx context.Context, partition string, create bool) (*
 	}
 	if err == nil && s.table.Set && s.table.V != l.Table().ID {
 		err = &catalog.Error{
-			Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with ID %d was dropped and recreated with ID %d", s.r.path, s.table.V, l.Table().ID),
+			Code:    catalog.ErrTableNotExist,
+			Message: fmt.Sprintf("table %s with ID %d was dropped and recreated with ID %d", s.r.path, s.table.V, l.Table().ID),
 		}
 	}
 	return l, err

@@ -15,7 +15,9 @@ func channelsOf(t *testing.T, r *Router, n int32, strict bool) *routing.Channels
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := routing.NewChannels(routing.ChannelConfig{Keys: l.Keys(), Channels: n, Source: r.CountSource(), Strict: strict})
+	c, err := routing.NewChannels(routing.ChannelConfig{
+		Keys: l.Keys(), Channels: n, Source: r.CountSource(), Strict: strict,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +125,8 @@ func TestRouter_ChannelsMetadataUnavailable(t *testing.T) {
 		r := openRouter(t, f.client(WithTimeout(time.Second)), RouterOptions{})
 		c := channelsOf(t, r, 4, false)
 		f.hook(func(*fakeNode, any) error { return errDown }, nil)
-		if _, err := c.Channel(t.Context(), rowOf(1, "p1")); !errors.Is(err, routing.ErrCountUnknown) || !errors.Is(err, catalog.ErrUnavailable) {
+		if _, err := c.Channel(t.Context(), rowOf(1, "p1")); !errors.Is(err, routing.ErrCountUnknown) ||
+			!errors.Is(err, catalog.ErrUnavailable) {
 			t.Errorf("%v", err)
 		}
 		f.hook(nil, nil)

@@ -59,7 +59,9 @@ var errLeaderChanged = errors.New("the server no longer leads the bucket")
 // Do returns the errors of Route and Retry, the context's error, and routing.ErrAttempts after
 // RouterOptions.Attempts attempts. The client's timeout limits each metadata lookup, but not send or
 // the whole call. The error also wraps catalog.ErrOutcomeUnknown if any attempt had an unknown outcome.
-func (r *Router) Do(ctx context.Context, row []routing.Value, send func(ctx context.Context, r routing.Route) error, opts ...RouteOption) error {
+func (r *Router) Do(
+	ctx context.Context, row []routing.Value, send func(ctx context.Context, r routing.Route) error, opts ...RouteOption,
+) error {
 	key, err := r.orderKey(ctx, row)
 	if err != nil {
 		return err
@@ -141,14 +143,17 @@ func (r *Router) deliver(
 }
 
 // nextRoute returns the route for the attempt after a failed one.
-func (r *Router) nextRoute(ctx context.Context, row []routing.Value, sent routing.Route, attempt int, cause error, o RouteOption) (routing.Route, error) {
+func (r *Router) nextRoute(
+	ctx context.Context, row []routing.Value, sent routing.Route, attempt int, cause error, o RouteOption,
+) (routing.Route, error) {
 	next, err := r.Retry(ctx, sent, attempt, cause)
 	code := api.CodeOf(err)
 	if what := routing.React(code); !what.DropPartition && !what.DropTable {
 		return next, err
 	}
 	if attempt >= r.o.Attempts {
-		return routing.Route{}, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts, sent.TableBucket(), attempt, err)
+		return routing.Route{}, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts,
+			sent.TableBucket(), attempt, err)
 	}
 	next, routeErr := r.Route(ctx, row, o)
 	if routeErr != nil {
@@ -184,7 +189,8 @@ func classifySendError(err error) (maybeExecuted bool, cause error) {
 	switch code {
 	case catalog.ErrRequestTimeOut, catalog.ErrOutcomeUnknown:
 		return true, fmt.Errorf("%w: %w", catalog.ErrNetwork, err) // makes Retry look for another leader
-	case catalog.ErrNetwork, catalog.ErrNotEnoughReplicasAfterAppend, catalog.ErrStorage, catalog.ErrLogStorage, catalog.ErrKVStorage:
+	case catalog.ErrNetwork, catalog.ErrNotEnoughReplicasAfterAppend, catalog.ErrStorage, catalog.ErrLogStorage,
+		catalog.ErrKVStorage:
 		return true, err
 	default:
 		return false, err
@@ -193,7 +199,9 @@ func classifySendError(err error) (maybeExecuted bool, cause error) {
 
 // sendOnce calls send if the route has a leader. A server behind a network partition never responds, and a fixed
 // timeout would fail slow requests to a healthy one, so send is canceled only when the leader changes.
-func (r *Router) sendOnce(ctx context.Context, route routing.Route, send func(context.Context, routing.Route) error) error {
+func (r *Router) sendOnce(
+	ctx context.Context, route routing.Route, send func(context.Context, routing.Route) error,
+) error {
 	leader, ok := route.Leader()
 	if !ok {
 		return &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: route.TableBucket().String() + " has no leader"}

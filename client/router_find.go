@@ -76,7 +76,8 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 		case <-ctx.Done():
 			t := newTrace(f.what(key))
 			if failed := f.failed.Load(); failed != nil {
-				t.Attempts, t.Addresses, t.AddressErrors, t.Last = failed.Attempts, failed.Addresses, failed.AddressErrors, failed.Last
+				t.Attempts, t.Addresses, t.AddressErrors, t.Last = failed.Attempts, failed.Addresses,
+					failed.AddressErrors, failed.Last
 			} else {
 				t.Last = f.r.c.pool.unreachable()
 			}
@@ -181,7 +182,8 @@ func (f *finder) find(key lookupKey) (*routing.Layout, error) {
 		}
 		if !key.create || !a.layout.Table().Partitioned() {
 			return nil, &catalog.Error{
-				Code: catalog.ErrPartitionNotExists, Message: fmt.Sprintf("partition '%s' of table %s does not exist", key.name, f.r.path),
+				Code:    catalog.ErrPartitionNotExists,
+				Message: fmt.Sprintf("partition '%s' of table %s does not exist", key.name, f.r.path),
 			}
 		}
 		if _, err := f.creates.do(missing{a.layout.Table(), key.name}); err != nil {
@@ -189,7 +191,8 @@ func (f *finder) find(key lookupKey) (*routing.Layout, error) {
 		}
 	}
 	return nil, &catalog.Error{
-		Code: catalog.ErrUnavailable, Message: fmt.Sprintf("%s was dropped or replaced %d times while it was looked up", f.what(key), f.r.o.Attempts),
+		Code:    catalog.ErrUnavailable,
+		Message: fmt.Sprintf("%s was dropped or replaced %d times while it was looked up", f.what(key), f.r.o.Attempts),
 	}
 }
 
@@ -260,7 +263,9 @@ func (f *finder) create(list []missing) (struct{}, error) {
 			specs = append(specs, t.Spec(&catalog.Partition{Name: m.name}))
 		}
 	}
-	_, err := f.r.c.Do(ctx, catalog.CreatePartitions{Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true, Specs: specs})
+	_, err := f.r.c.Do(ctx, catalog.CreatePartitions{
+		Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true, Specs: specs,
+	})
 	f.recordError(err)
 	if errors.Is(err, catalog.ErrTableNotExist) || errors.Is(err, catalog.ErrOutcomeUnknown) {
 		err = nil

@@ -186,7 +186,8 @@ func TestRouter_ShareTooLarge(t *testing.T) {
 		var wg sync.WaitGroup
 		for _, name := range names {
 			wg.Go(func() {
-				if c, err := r.CountSource().Lookup(t.Context(), name); (err == nil) != utf8.ValidString(name) || c.Exists != (err == nil) {
+				if c, err := r.CountSource().Lookup(t.Context(), name); (err == nil) != utf8.ValidString(name) ||
+					c.Exists != (err == nil) {
 					t.Errorf("%q: %+v, %v", name, c, err)
 				}
 			})
@@ -244,7 +245,8 @@ func TestRouter_Closed(t *testing.T) {
 		if _, err := r.Route(t.Context(), rowOf(3, "p1")); !errors.Is(err, ErrClosed) {
 			t.Errorf("a known partition: %v", err)
 		}
-		if _, errs := r.RouteAll(t.Context(), [][]routing.Value{rowOf(3, "p1")}); errs == nil || !errors.Is(errs[0], ErrClosed) {
+		if _, errs := r.RouteAll(t.Context(), [][]routing.Value{rowOf(3, "p1")}); errs == nil ||
+			!errors.Is(errs[0], ErrClosed) {
 			t.Errorf("RouteAll: %v", errs)
 		}
 	})

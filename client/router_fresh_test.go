@@ -85,11 +85,15 @@ func TestRouter_DroppedPartitionStaysEvicted(t *testing.T) {
 func TestRouter_OtherPartitionKeys(t *testing.T) {
 	table := func(keys ...string) catalog.CreateTable {
 		return catalog.CreateTable{
-			Table: orders, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}, {Name: "region", Type: "STRING"}},
+			Table: orders, Columns: []catalog.NewColumn{
+				{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}, {Name: "region", Type: "STRING"},
+			},
 			PartitionKeys: keys, Buckets: catalog.Some[int32](2),
 		}
 	}
-	for want, keys := range map[string][]string{"eu$1224": {"region", "dt"}, "eu": {"region"}, "1224$eu$7": {"dt", "region", "a"}} {
+	for want, keys := range map[string][]string{
+		"eu$1224": {"region", "dt"}, "eu": {"region"}, "1224$eu$7": {"dt", "region", "a"},
+	} {
 		for _, many := range []bool{false, true} {
 			inBubble(t, func(t *testing.T) {
 				f := newFake(t, 1)

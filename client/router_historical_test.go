@@ -18,7 +18,11 @@ func (f *fake) historical() *fake {
 		Databases: []catalog.Database{{Name: "shop"}},
 		Tables: []catalog.ImportTable{{Table: catalog.Table{
 			ID: 5, Path: orders, NextColumn: 2, Buckets: 2, CreateTime: 5, UpdateTime: 6,
-			Schemas:    []catalog.Schema{{ID: 1, Columns: []catalog.Column{{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"}}}},
+			Schemas: []catalog.Schema{
+				{ID: 1, Columns: []catalog.Column{
+					{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"},
+				}},
+			},
 			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 			History: []catalog.LayoutEntry{{Buckets: 2, Revision: 3, UpdateTime: 5}},
 		}}},

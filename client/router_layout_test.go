@@ -14,7 +14,9 @@ func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
 		t.Helper()
 		row := &catalog.Table{
 			ID: table, Path: orders, Buckets: 2, PartitionKeys: []string{"dt"},
-			Schemas: []catalog.Schema{{ID: 1, Columns: []catalog.Column{{ID: 1, Name: "a", Type: "INT"}, {ID: 2, Name: "dt", Type: "STRING"}}}},
+			Schemas: []catalog.Schema{
+				{ID: 1, Columns: []catalog.Column{{ID: 1, Name: "a", Type: "INT"}, {ID: 2, Name: "dt", Type: "STRING"}}},
+			},
 			History: []catalog.LayoutEntry{{Buckets: 2}},
 		}
 		var list []*catalog.Partition

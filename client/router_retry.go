@@ -37,7 +37,10 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 		return sent, nil
 	}
 	if code := catalog.Done; !errors.As(cause, &code) {
-		return routing.Route{}, fmt.Errorf("not retrying an error without a catalog.Code (wrap catalog.ErrNetwork if the server did not respond): %w", cause)
+		return routing.Route{}, fmt.Errorf(
+			"not retrying an error without a catalog.Code (wrap catalog.ErrNetwork if the server did not respond): %w",
+			cause,
+		)
 	}
 	code := api.CodeOf(cause)
 	what := routing.React(code)
@@ -62,7 +65,9 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 	if what.Refresh {
 		// Requests in flight to a dropped partition share one refresh.
 		if l := r.layout.of(sent); l != nil && l.Dropped(sent.Name(), sent.Partition) {
-			return routing.Route{}, &catalog.Error{Code: catalog.ErrPartitionNotExists, Message: sent.TableBucket().String() + " was dropped with its partition"}
+			return routing.Route{}, &catalog.Error{
+				Code: catalog.ErrPartitionNotExists, Message: sent.TableBucket().String() + " was dropped with its partition",
+			}
 		}
 		l, err := r.find.get(ctx, lookupKey{name: sent.Name()}, true)
 		if err == nil {

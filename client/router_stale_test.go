@@ -132,7 +132,9 @@ func TestRouter_ManyStale(t *testing.T) {
 // The router detects a recreated partition through PARTITION_NOT_EXISTS, through the refresh after
 // UNKNOWN_TABLE_OR_BUCKET, or through any other refresh.
 func TestRouter_PartitionRecreated(t *testing.T) {
-	for _, code := range []catalog.Code{catalog.ErrPartitionNotExists, catalog.ErrUnknownTableOrBucket, catalog.ErrNotLeaderOrFollower} {
+	for _, code := range []catalog.Code{
+		catalog.ErrPartitionNotExists, catalog.ErrUnknownTableOrBucket, catalog.ErrNotLeaderOrFollower,
+	} {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 1).keyed(2)
 			f.must(createDTs("p1"))
@@ -275,7 +277,8 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 			case 3, 4:
 				f.must(rescaleTo(int32(1 + rnd.IntN(7))))
 			case 5, 6:
-				f.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(server)}, registered(server))
+				f.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(server)},
+					registered(server))
 			case 7:
 				if rnd.IntN(10) == 0 {
 					f.must(catalog.DropTable{Table: orders}, ordersOn(3, int32(1+rnd.IntN(7))))
@@ -305,7 +308,9 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 }
 
 // serve routes a row and sends it until the leader of its bucket accepts it, as a client does.
-func serve(t *testing.T, f *fake, r *Router, row []routing.Value, rejected map[catalog.Code]int, opts ...RouteOption) (routing.Route, error) {
+func serve(
+	t *testing.T, f *fake, r *Router, row []routing.Value, rejected map[catalog.Code]int, opts ...RouteOption,
+) (routing.Route, error) {
 	t.Helper()
 	var err error
 	for range 4 {
@@ -341,7 +346,9 @@ func guardOfState(t *testing.T, f *fake) *routing.Guard {
 		t.Fatal(err)
 	}
 	u := routing.GuardUpdate{
-		Incarnation: st.Incarnation(), Revision: st.Revision(), Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{l.Table().ID: l.Table().Epoch},
+		Incarnation: st.Incarnation(), Revision: st.Revision(), Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{
+			l.Table().ID: l.Table().Epoch,
+		},
 	}
 	for _, p := range l.Known() {
 		for b := range p.Count {

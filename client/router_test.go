@@ -268,7 +268,8 @@ func TestRouter_BadRows(t *testing.T) {
 			if _, err := r.Route(t.Context(), tc.row, CreatePartition()); !errors.Is(err, tc.want) {
 				t.Errorf("%v: %v, want %v", tc.row, err, tc.want)
 			}
-			if _, errs := r.RouteAll(t.Context(), [][]routing.Value{tc.row}, CreatePartition()); errs == nil || !errors.Is(errs[0], tc.want) {
+			if _, errs := r.RouteAll(t.Context(), [][]routing.Value{tc.row}, CreatePartition()); errs == nil ||
+				!errors.Is(errs[0], tc.want) {
 				t.Errorf("RouteAll with %v: %v, want %v", tc.row, errs, tc.want)
 			}
 		}
@@ -283,7 +284,9 @@ func TestOpenRouter_Errors(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		c := f.client()
-		_, err := c.OpenRouterWith(t.Context(), orders, RouterOptions{Partitions: -1, Pending: maxRouterPartitions + 1, Attempts: -5, Assign: 9})
+		_, err := c.OpenRouterWith(t.Context(), orders, RouterOptions{
+			Partitions: -1, Pending: maxRouterPartitions + 1, Attempts: -5, Assign: 9,
+		})
 		want := "router of shop.orders: partitions is -1, want 1 to 16777216\npending is 16777217, want 1 to 16777216\n" +
 			"attempts is -5, want 1 to 1000\nassign is 9, want 0 (sticky) or 1 (round robin)"
 		if err == nil || err.Error() != want {

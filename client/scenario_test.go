@@ -180,11 +180,14 @@ func TestRouter_TabletServersMoved(t *testing.T) {
 		r := openRouter(t, f.client(), RouterOptions{})
 		sent := mustRoute(t, r, rowOf(3, "p1"))
 		for id := range catalog.ServerID(2) {
-			f.must(catalog.RegisterServer{ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{fmt.Sprint("moved", id, ":1")}, TTL: 10_000})
+			f.must(catalog.RegisterServer{
+				ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{fmt.Sprint("moved", id, ":1")}, TTL: 10_000,
+			})
 		}
 		n := f.traffic()
 		next, err := r.Retry(t.Context(), sent, 1, catalog.ErrNetwork)
-		if l, ok := next.Leader(); err != nil || !ok || !strings.HasPrefix(l.Listeners[0], "moved") || next.BatchKey() != sent.BatchKey() {
+		if l, ok := next.Leader(); err != nil || !ok || !strings.HasPrefix(l.Listeners[0], "moved") ||
+			next.BatchKey() != sent.BatchKey() {
 			t.Errorf("%+v, %+v, %v", next, l, err)
 		}
 		if n.layouts.Load() != 1 {
@@ -206,13 +209,17 @@ func (f *fake) served(n int, buckets int32) *fake {
 }
 
 func registered(id catalog.ServerID) catalog.RegisterServer {
-	return catalog.RegisterServer{ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{fmt.Sprint("s", id, ":1")}, TTL: 10_000}
+	return catalog.RegisterServer{
+		ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{fmt.Sprint("s", id, ":1")}, TTL: 10_000,
+	}
 }
 
 // ordersOn creates the keyed table with n replicas of each bucket.
 func ordersOn(n int, buckets int32) catalog.CreateTable {
 	c := createOrders(buckets)
-	c.Properties = []catalog.Property{{Key: catalog.PropReplication, Value: fmt.Sprint(n)}, {Key: catalog.PropStandby, Value: "false"}}
+	c.Properties = []catalog.Property{
+		{Key: catalog.PropReplication, Value: fmt.Sprint(n)}, {Key: catalog.PropStandby, Value: "false"},
+	}
 	return c
 }
 
@@ -319,11 +326,15 @@ func TestRouter_BucketLeaderChange(t *testing.T) {
 func TestRescale_InvalidChangesNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).tiered(2)
-		f.must(catalog.CreateTable{Table: "shop.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2)})
+		f.must(catalog.CreateTable{
+			Table: "shop.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2),
+		})
 		for _, format := range []string{"iceberg", "hudi", "lance"} {
 			c := createOrders(2)
 			c.Table = "shop." + format
-			c.Properties = []catalog.Property{{Key: catalog.PropLakeFormat, Value: format}, {Key: catalog.PropLakeEnabled, Value: "true"}}
+			c.Properties = []catalog.Property{
+				{Key: catalog.PropLakeFormat, Value: format}, {Key: catalog.PropLakeEnabled, Value: "true"},
+			}
 			f.must(c)
 		}
 		c := f.client()
@@ -341,7 +352,12 @@ func TestRescale_InvalidChangesNothing(t *testing.T) {
 			{"shop.lance", 4, catalog.ErrInvalidAlterTable},
 		} {
 			propagated := 0
-			_, err := c.Rescale(t.Context(), Rescale{Table: tc.table, Buckets: tc.buckets, Propagate: func(context.Context, *catalog.Table) error { propagated++; return nil }})
+			_, err := c.Rescale(t.Context(), Rescale{
+				Table: tc.table, Buckets: tc.buckets, Propagate: func(context.Context, *catalog.Table) error {
+					propagated++
+					return nil
+				},
+			})
 			wantCode(t, fmt.Sprint("rescale of ", tc.table, " to ", tc.buckets), err, tc.want)
 			if propagated != 0 {
 				t.Errorf("%s to %d: the count was propagated", tc.table, tc.buckets)

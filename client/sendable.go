@@ -41,7 +41,8 @@ var scratch = sync.Pool{New: func() any { return new([]byte) }}
 // UTF-8.
 func describeEncodingError(m proto.Message, err error) string {
 	why := "the message cannot be encoded: " + err.Error()
-	_ = protorange.Range(m.ProtoReflect(), func(p protopath.Values) error { //nolint:errcheck // it returns what the function does
+	//nolint:errcheck // it returns what the function does
+	_ = protorange.Range(m.ProtoReflect(), func(p protopath.Values) error {
 		last := p.Index(-1)
 		if s, ok := last.Value.Interface().(string); ok && !utf8.ValidString(s) {
 			why = fmt.Sprintf("%s is %.64q, want UTF-8", p.Path[1:], s)

@@ -26,13 +26,28 @@ func TestClient_UnsendableMessageIsIsolated(t *testing.T) {
 				code catalog.Code
 				do   func() error
 			}{
-				"command":      {catalog.ErrInvalidArgument, func() error { _, err := c.Do(ctx, catalog.PutKV{Key: "a\xff"}); return err }},
+				"command": {catalog.ErrInvalidArgument, func() error {
+					_, err := c.Do(ctx, catalog.PutKV{Key: "a\xff"})
+					return err
+				}},
 				"long command": {catalog.ErrTooLarge, func() error { _, err := c.Do(ctx, catalog.PutKV{Key: long}); return err }},
-				"write":        {catalog.ErrInvalidArgument, func() error { _, err := kv.Put(ctx, &pb.PutRequest{Key: "a\xff"}); return err }},
-				"read":         {catalog.ErrInvalidArgument, func() error { _, err := kv.Get(ctx, &pb.GetRequest{Key: "a\xff"}); return err }},
-				"long read":    {catalog.ErrTooLarge, func() error { _, err := kv.Get(ctx, &pb.GetRequest{Key: long}); return err }},
-				"list":         {catalog.ErrInvalidArgument, func() error { _, _, err := c.Tables(ctx, "a\xff"); return err }},
-				"stream":       {catalog.ErrInvalidArgument, func() error { _, err := kv.List(ctx, &pb.ListRequest{Prefix: "a\xff"}); return err }},
+				"write": {catalog.ErrInvalidArgument, func() error {
+					_, err := kv.Put(ctx, &pb.PutRequest{Key: "a\xff"})
+					return err
+				}},
+				"read": {catalog.ErrInvalidArgument, func() error {
+					_, err := kv.Get(ctx, &pb.GetRequest{Key: "a\xff"})
+					return err
+				}},
+				"long read": {catalog.ErrTooLarge, func() error {
+					_, err := kv.Get(ctx, &pb.GetRequest{Key: long})
+					return err
+				}},
+				"list": {catalog.ErrInvalidArgument, func() error { _, _, err := c.Tables(ctx, "a\xff"); return err }},
+				"stream": {catalog.ErrInvalidArgument, func() error {
+					_, err := kv.List(ctx, &pb.ListRequest{Prefix: "a\xff"})
+					return err
+				}},
 				"watch": {catalog.ErrInvalidArgument, func() error {
 					_, err := c.Watch(ctx, WatchOptions{Filter: WatchFilter{KeyPrefix: "a\xff"}})
 					return err

@@ -31,7 +31,9 @@ type Session struct {
 func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, error) {
 	const low, high = time.Duration(catalog.MinClientTTL) * time.Millisecond, time.Duration(catalog.ClientTTL) * time.Millisecond
 	if ttl < low || ttl > high {
-		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("session TTL is %s, want %s to %s", ttl, low, high)}
+		return nil, &catalog.Error{
+			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("session TTL is %s, want %s to %s", ttl, low, high),
+		}
 	}
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
@@ -85,7 +87,8 @@ func (s *Session) SafeUntil() time.Time { return s.sent.Load().Add(s.ttl) }
 // returns an error, the session expires after its TTL instead.
 func (s *Session) Close() error {
 	s.end(ErrClosed)
-	ctx, cancel := context.WithTimeout(context.Background(), min(s.c.cfg.timeout, max(unregisterBudget, time.Until(s.SafeUntil()))))
+	ctx, cancel := context.WithTimeout(context.Background(),
+		min(s.c.cfg.timeout, max(unregisterBudget, time.Until(s.SafeUntil()))))
 	defer cancel()
 	_, err := pb.NewClusterClient(s.c).UnregisterClient(ctx, &pb.UnregisterClientRequest{ClientId: uint64(s.id)})
 	return err

@@ -21,7 +21,9 @@ type shop struct {
 func ordersSpec(partitioned bool) client.TableSpec {
 	spec := client.TableSpec{
 		Columns:    []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "dt"}, Buckets: 4, ReplicationFactor: 2, Properties: map[string]string{"table.log.ttl": "1d"},
+		PrimaryKey: []string{"a", "dt"}, Buckets: 4, ReplicationFactor: 2, Properties: map[string]string{
+			"table.log.ttl": "1d",
+		},
 	}
 	if partitioned {
 		spec.PartitionKeys = []string{"dt"}

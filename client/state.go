@@ -88,7 +88,8 @@ func (s State) String() string {
 			b.WriteString("not connected\n")
 		}
 	}
-	fmt.Fprintf(&b, "client %d (registration %d): %d open above %d, %d queued, %d sent, %d pending, reads: %d queued, %d sent\n",
+	fmt.Fprintf(&b,
+		"client %d (registration %d): %d open above %d, %d queued, %d sent, %d pending, reads: %d queued, %d sent\n",
 		s.Client, s.Registrations, s.Open, s.Watermark, s.Queued, s.Sent, s.Pending,
 		s.ReadsQueued, s.ReadsSent)
 	return b.String()
@@ -117,14 +118,16 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 			Name: "stave_client_batches_total", Help: "Total number of batches of commands and reads sent.",
 		}, []string{"kind"}),
 		lookups: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "stave_client_layout_lookups_total", Help: "Total number of layout cache misses and of the reads that they caused.",
+			Name: "stave_client_layout_lookups_total",
+			Help: "Total number of layout cache misses and of the reads that they caused.",
 		}, []string{"result"}),
 	}
 	if reg == nil {
 		return m, nil
 	}
 	return m, errors.Join(
-		share(reg, &m.attempts), share(reg, &m.retries), share(reg, &m.batched), share(reg, &m.batches), share(reg, &m.lookups))
+		share(reg, &m.attempts), share(reg, &m.retries), share(reg, &m.batched), share(reg, &m.batches),
+		share(reg, &m.lookups))
 }
 
 // share registers a collector, or uses the one that another client registered.
@@ -141,7 +144,8 @@ func share[C prometheus.Collector](reg prometheus.Registerer, c *C) error {
 }
 
 var stepNames = [...]string{
-	stepRetry: "busy", stepElsewhere: "elsewhere", stepAmbiguous: "unclear", stepBroken: "broken", stepLost: "session", stepRestored: "restored",
+	stepRetry: "busy", stepElsewhere: "elsewhere", stepAmbiguous: "unclear", stepBroken: "broken", stepLost: "session",
+	stepRestored: "restored",
 }
 
 func (m *metrics) retried(s step) { m.retries.WithLabelValues(stepNames[s]).Inc() }

@@ -52,13 +52,17 @@ type PartitionSnapshots struct {
 // partition is not empty, the list is limited to that partition. It returns
 // catalog.ErrTableNotExist or catalog.ErrPartitionNotExists if the table or partition does not
 // exist.
-func (c *Client) Snapshots(ctx context.Context, table, partition string, opts ...ReadOption) ([]PartitionSnapshots, Meta, error) {
+func (c *Client) Snapshots(
+	ctx context.Context, table, partition string, opts ...ReadOption,
+) ([]PartitionSnapshots, Meta, error) {
 	pages, meta, err := list[pb.ListSnapshotsResponse](ctx, c, pb.Storage_ListSnapshots_FullMethodName,
 		&pb.ListSnapshotsRequest{Consistency: consistency(opts), Table: table, Partition: partition})
 	var out []PartitionSnapshots
 	for _, m := range pages {
 		for _, p := range m.GetPartitions() {
-			row := PartitionSnapshots{Table: catalog.TableID(m.GetTableId()), Name: p.GetPartition(), Buckets: wire.SnapshotsFromProto(p)}
+			row := PartitionSnapshots{
+				Table: catalog.TableID(m.GetTableId()), Name: p.GetPartition(), Buckets: wire.SnapshotsFromProto(p),
+			}
 			if p.PartitionId != nil {
 				row.ID = catalog.Some(catalog.PartitionID(p.GetPartitionId()))
 			}

@@ -22,7 +22,9 @@ import (
 // A server-streaming call, such as a list, is retried on other nodes until its first message
 // arrives or the call times out. After that, the stream lives as long as ctx. As with any gRPC
 // stream, the caller must cancel ctx or read the stream to its end to release it.
-func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c *Client) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	s := &stream{c: c, ctx: ctx, cancel: cancel, desc: desc, method: method, opts: opts}
 	if !desc.ClientStreams {

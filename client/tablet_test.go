@@ -21,7 +21,9 @@ func TestCluster_Examples(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		const ttl = 3 * time.Second
-		s, err := tablet.Start(t.Context(), c.client(), tablet.Config{ID: 1, Addr: "h:1", Store: tablet.SharedStore{}, TTL: ttl})
+		s, err := tablet.Start(t.Context(), c.client(), tablet.Config{
+			ID: 1, Addr: "h:1", Store: tablet.SharedStore{}, TTL: ttl,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -37,7 +39,8 @@ func TestCluster_Examples(t *testing.T) {
 		do(catalog.CreateDatabase{Name: "shop"})
 		do(catalog.CreateTable{
 			Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4),
+			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+			Buckets: catalog.Some[int32](4),
 		})
 		router, err := cl.OpenRouter(t.Context(), "shop.orders")
 		if err != nil {
@@ -45,10 +48,11 @@ func TestCluster_Examples(t *testing.T) {
 		}
 		defer router.Close()
 		put := func(dt string) (last routing.Route, err error) {
-			err = router.Do(t.Context(), []routing.Value{routing.Int(1), routing.String(dt)}, func(_ context.Context, r routing.Route) error {
-				last = r
-				return s.Check(r.Request())
-			}, client.CreatePartition())
+			err = router.Do(t.Context(),
+				[]routing.Value{routing.Int(1), routing.String(dt)}, func(_ context.Context, r routing.Route) error {
+					last = r
+					return s.Check(r.Request())
+				}, client.CreatePartition())
 			return last, err
 		}
 		wantCount := func(dt string, count int32) routing.Route {

@@ -76,7 +76,9 @@ func newLinkCredentials(c *certs.Credentials) *linkCredentials {
 }
 
 // ClientHandshake implements credentials.TransportCredentials.
-func (l *linkCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (l *linkCredentials) ClientHandshake(
+	ctx context.Context, authority string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	c, info, err := l.TransportCredentials.ClientHandshake(ctx, authority, raw)
 	if l.tls == nil {
 		return c, info, err

@@ -112,10 +112,15 @@ func TestCluster_TokenReplaced(t *testing.T) {
 			}
 			return hash
 		}
-		do(catalog.Grant{Principal: "alice", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}})
-		do(catalog.Grant{Principal: "etl", Permission: catalog.Permission{Role: catalog.Admin, Database: catalog.AllDatabases}})
+		do(catalog.Grant{
+			Principal: "alice", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
+		})
+		do(catalog.Grant{
+			Principal: "etl", Permission: catalog.Permission{Role: catalog.Admin, Database: catalog.AllDatabases},
+		})
 		exchange()
-		stop := c.load(c.client(client.WithCertFiles(certs.Files{CA: filepath.Join(c.ca.Dir, certs.CAFile)}), client.WithTokenFile(file)))
+		stop := c.load(c.client(client.WithCertFiles(certs.Files{CA: filepath.Join(c.ca.Dir, certs.CAFile)}),
+			client.WithTokenFile(file)))
 		time.Sleep(45 * time.Second)
 		exchange()
 		time.Sleep(time.Minute - time.Second)

@@ -44,7 +44,8 @@ func TestTracing_OneTrace(t *testing.T) {
 		tp := sdktrace.NewTracerProvider(sdktrace.WithSyncer(seen))
 		c := newCluster(t, func(c *stave.Config) { c.TracerProvider = tp })
 		whole := []string{
-			"internal propose PutKV", "server stave.v1.KV/Put", "client stave.v1.KV/Put", "internal call stave.v1.KV/Put", "internal job",
+			"internal propose PutKV", "server stave.v1.KV/Put", "client stave.v1.KV/Put",
+			"internal call stave.v1.KV/Put", "internal job",
 		}
 		for _, tc := range []struct {
 			name string

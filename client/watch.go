@@ -79,9 +79,14 @@ type Watcher struct {
 // are invalid.
 func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	if !o.Incarnation.IsZero() && !o.From.Set {
-		return nil, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "WatchOptions.Incarnation requires WatchOptions.From"}
+		return nil, &catalog.Error{
+			Code: catalog.ErrInvalidArgument, Message: "WatchOptions.Incarnation requires WatchOptions.From",
+		}
 	}
-	f := &watchCursor{c: c, o: o, call: c.newCall(pb.Watch_Watch_FullMethodName, kindIdempotent, false), inc: o.Incarnation, begun: make(chan struct{})}
+	f := &watchCursor{
+		c: c, o: o, call: c.newCall(pb.Watch_Watch_FullMethodName, kindIdempotent, false), inc: o.Incarnation,
+		begun: make(chan struct{}),
+	}
 	f.call.classify = f.classify
 	f.last, f.resume = o.From.V, o.From.Set
 	req := f.request(false)

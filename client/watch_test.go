@@ -138,7 +138,8 @@ func TestWatch_Compacted(t *testing.T) {
 				}
 				got, err = collect(t.Context(), w)
 				_ = w.Close()
-				if !errors.Is(err, io.EOF) || len(got) != 1 || !got[0].Snapshot || len(got[0].Rows) == 0 || got[0].Revision != o.Until.V {
+				if !errors.Is(err, io.EOF) || len(got) != 1 || !got[0].Snapshot || len(got[0].Rows) == 0 ||
+					got[0].Revision != o.Until.V {
 					t.Errorf("with a snapshot: %d batches, %v", len(got), err)
 				}
 				continue

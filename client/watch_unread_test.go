@@ -17,14 +17,18 @@ func TestCluster_WatchUnread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		cl := c.client()
-		w, err := cl.Watch(t.Context(), client.WatchOptions{From: catalog.Some(catalog.Revision(0)), Filter: client.WatchFilter{KeyPrefix: "k"}})
+		w, err := cl.Watch(t.Context(), client.WatchOptions{
+			From: catalog.Some(catalog.Revision(0)), Filter: client.WatchFilter{KeyPrefix: "k"},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer w.Close() //nolint:errcheck // it only waits
 		const keys = 60
 		for i := range keys {
-			if _, err := cl.Do(t.Context(), catalog.PutKV{Key: fmt.Sprintf("k%02d", i), Value: make([]byte, 100_000)}); err != nil {
+			if _, err := cl.Do(t.Context(), catalog.PutKV{
+				Key: fmt.Sprintf("k%02d", i), Value: make([]byte, 100_000),
+			}); err != nil {
 				t.Fatal(err)
 			}
 		}

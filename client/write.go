@@ -100,7 +100,9 @@ func (c *Client) DropPartition(ctx context.Context, table, name string) error {
 }
 
 // partitionSpecs converts a partition name to the argument of a command, for the table with the returned ID.
-func (c *Client) partitionSpecs(ctx context.Context, table, name string) (catalog.TableID, []catalog.PartitionSpec, error) {
+func (c *Client) partitionSpecs(
+	ctx context.Context, table, name string,
+) (catalog.TableID, []catalog.PartitionSpec, error) {
 	t, _, err := c.Table(ctx, table)
 	if err != nil {
 		return 0, nil, err
@@ -108,8 +110,9 @@ func (c *Client) partitionSpecs(ctx context.Context, table, name string) (catalo
 	// Table.Spec ignores extra values, which would select another partition.
 	if n := strings.Count(name, "$") + 1; t.Partitioned() && n != len(t.PartitionKeys) {
 		return 0, nil, &catalog.Error{
-			Code:    catalog.ErrPartitionSpecInvalid,
-			Message: fmt.Sprintf("partition name %q has %d values, but table %s has %d partition keys", name, n, table, len(t.PartitionKeys)),
+			Code: catalog.ErrPartitionSpecInvalid,
+			Message: fmt.Sprintf("partition name %q has %d values, but table %s has %d partition keys", name, n, table,
+				len(t.PartitionKeys)),
 		}
 	}
 	return t.ID, []catalog.PartitionSpec{t.Spec(&catalog.Partition{Name: name})}, nil

@@ -30,7 +30,8 @@ func (fd *feed) log(env catalog.Envelope, cmd catalog.Command) *raft.Log {
 
 func (fd *feed) do(cmd catalog.Command) *catalog.Result {
 	fd.t.Helper()
-	list, _ := fd.f.Apply(fd.log(catalog.Envelope{Wall: 1_700_000_000_000, Lease: catalog.Millis(fd.index)}, cmd)).([]catalog.Result)
+	list, _ := fd.f.Apply(fd.log(catalog.Envelope{Wall: 1_700_000_000_000, Lease: catalog.Millis(fd.index)},
+		cmd)).([]catalog.Result)
 	if len(list) != 1 {
 		fd.t.Fatalf("%s has %d results", cmd.Kind(), len(list))
 	}
@@ -54,7 +55,9 @@ func newShop(t testing.TB, cfg Config, servers int) *feed {
 	fd.do(catalog.NewTerm{Term: 1, Leader: "n1"})
 	fd.do(catalog.SetLimits{Limits: catalog.Limits{Partitions: 10_000_000}})
 	for i := range servers {
-		fd.do(catalog.RegisterServer{ID: catalog.ServerID(i), DirectoryID: fmt.Sprint(i), Listeners: []string{fmt.Sprintf("h%d:1", i)}, TTL: 10_000})
+		fd.do(catalog.RegisterServer{
+			ID: catalog.ServerID(i), DirectoryID: fmt.Sprint(i), Listeners: []string{fmt.Sprintf("h%d:1", i)}, TTL: 10_000,
+		})
 	}
 	fd.do(catalog.RegisterClient{Name: "bench"})
 	fd.do(catalog.CreateDatabase{Name: "shop"})
@@ -64,7 +67,8 @@ func newShop(t testing.TB, cfg Config, servers int) *feed {
 	}
 	fd.do(catalog.CreateTable{
 		Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](4), Properties: []catalog.Property{replication},
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](4),
+		Properties: []catalog.Property{replication},
 	})
 	return fd
 }
@@ -83,8 +87,12 @@ func BenchmarkApply(b *testing.B) {
 			logs := make([]*raft.Log, benchBatch)
 			for j := range logs {
 				seq := uint64(i + j + 1)
-				env := catalog.Envelope{Client: 1, Sequence: seq, Ack: max(seq, 32) - 32, Lease: 1000, Wall: 1_700_000_000_000, Actor: "bench"}
-				logs[j] = fd.log(env, catalog.CreatePartitions{Table: "shop.orders", TableID: catalog.Some[catalog.TableID](0), Specs: spec(fmt.Sprintf("p%09d", i+j))})
+				env := catalog.Envelope{
+					Client: 1, Sequence: seq, Ack: max(seq, 32) - 32, Lease: 1000, Wall: 1_700_000_000_000, Actor: "bench",
+				}
+				logs[j] = fd.log(env, catalog.CreatePartitions{
+					Table: "shop.orders", TableID: catalog.Some[catalog.TableID](0), Specs: spec(fmt.Sprintf("p%09d", i+j)),
+				})
 			}
 			batches = append(batches, logs)
 		}
@@ -203,7 +211,9 @@ func BenchmarkRescale(b *testing.B) {
 		l.Add(row)
 	}
 	for i := range million {
-		p := &catalog.Partition{ID: catalog.PartitionID(i), Table: t.ID, Name: fmt.Sprintf("p%09d", i), Legacy: true, Imported: true}
+		p := &catalog.Partition{
+			ID: catalog.PartitionID(i), Table: t.ID, Name: fmt.Sprintf("p%09d", i), Legacy: true, Imported: true,
+		}
 		l.Add(p)
 	}
 	legacy, err := l.Finish(s.Revision())
@@ -211,10 +221,14 @@ func BenchmarkRescale(b *testing.B) {
 		b.Fatal(err)
 	}
 	fd.f.state.Store(legacy)
-	data := mustEntry(b, catalog.Envelope{}, catalog.RescaleTable{Table: "shop.orders", TableID: catalog.Some(t.ID), Buckets: 1})
+	data := mustEntry(b, catalog.Envelope{}, catalog.RescaleTable{
+		Table: "shop.orders", TableID: catalog.Some(t.ID), Buckets: 1,
+	})
 	entries := make([]*raft.Log, b.N)
 	for i := range entries {
-		entries[i] = fd.log(catalog.Envelope{}, catalog.RescaleTable{Table: "shop.orders", TableID: catalog.Some(t.ID), Buckets: int32(5 + i%2)})
+		entries[i] = fd.log(catalog.Envelope{}, catalog.RescaleTable{
+			Table: "shop.orders", TableID: catalog.Some(t.ID), Buckets: int32(5 + i%2),
+		})
 	}
 	b.ResetTimer()
 	for i, e := range entries {

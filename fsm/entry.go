@@ -103,7 +103,9 @@ func AppendCommand(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byt
 		data, err = codec.Append(data, cmd)
 	}
 	if err != nil {
-		return buf, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("invalid command %s: %v", cmd.Kind(), err)}
+		return buf, &catalog.Error{
+			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("invalid command %s: %v", cmd.Kind(), err),
+		}
 	}
 	if size := len(data) - len(buf) + frameBytes; size > MaxEntryBytes {
 		return buf, &catalog.Error{
@@ -195,7 +197,8 @@ func decodeCommand(data []byte, maxLevel catalog.FeatureLevel, s *Submission) (r
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", kind, err)
 	}
-	if level, _ := catalog.RequiredLevel(s.Command); level != version { //nolint:errcheck // NewCommand returns a valid type
+	//nolint:errcheck // NewCommand returns a valid type
+	if level, _ := catalog.RequiredLevel(s.Command); level != version {
 		return nil, fmt.Errorf("%s has version %d, but its fields need version %d", kind, version, level)
 	}
 	return rest, nil

@@ -63,7 +63,9 @@ func TestEntry_Limits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	whole, err := AppendCommand(nil, catalog.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, MaxEntryBytes-frameBytes-len(empty)+1<<16)})
+	whole, err := AppendCommand(nil, catalog.Envelope{}, catalog.PutKV{
+		Key: "k", Value: make([]byte, MaxEntryBytes-frameBytes-len(empty)+1<<16),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

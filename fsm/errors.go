@@ -48,7 +48,8 @@ type LevelError struct{ Have, Need catalog.FeatureLevel }
 
 // Error implements the error interface.
 func (e *LevelError) Error() string {
-	return fmt.Sprintf("the cluster is at feature level %d, but this build supports level %d; use a build that supports level %d or higher", e.Need, e.Have, e.Need)
+	return fmt.Sprintf("the cluster is at feature level %d, but this build supports level %d; "+
+		"use a build that supports level %d or higher", e.Need, e.Have, e.Need)
 }
 
 // StopError describes the entry at which the FSM stopped. It wraps ErrStopped and the cause.

@@ -82,7 +82,9 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 		case 6:
 			cmd = catalog.Checksum{}
 		case 7:
-			cmd = catalog.RegisterServer{ID: catalog.ServerID(x % 4), DirectoryID: fmt.Sprint(x % 4), Listeners: []string{"h:1"}, TTL: 1000}
+			cmd = catalog.RegisterServer{
+				ID: catalog.ServerID(x % 4), DirectoryID: fmt.Sprint(x % 4), Listeners: []string{"h:1"}, TTL: 1000,
+			}
 		default:
 			fd.index++
 			logs = append(logs, &raft.Log{Index: fd.index, Type: raft.LogConfiguration, Data: []byte("not a command")})
@@ -197,7 +199,9 @@ func TestFSM_PublishesOncePerBatch(t *testing.T) {
 	fd := newShop(t, Config{Publisher: &rec}, 0)
 	rec.revs = nil
 	config := &raft.Log{Index: fd.index + 3, Type: raft.LogConfiguration}
-	batch := []*raft.Log{fd.log(catalog.Envelope{}, catalog.PutKV{Key: "a"}), fd.log(catalog.Envelope{}, catalog.PutKV{Key: "b"}), config}
+	batch := []*raft.Log{
+		fd.log(catalog.Envelope{}, catalog.PutKV{Key: "a"}), fd.log(catalog.Envelope{}, catalog.PutKV{Key: "b"}), config,
+	}
 	fd.index++
 	hash, before := fd.f.State().Hash(), fd.f.State().Revision()
 	out := fd.f.ApplyBatch(batch)
@@ -208,7 +212,8 @@ func TestFSM_PublishesOncePerBatch(t *testing.T) {
 		t.Errorf("configuration entry: response %v, index %d, revision %d", out[2], fd.f.Index(), fd.f.State().Revision())
 	}
 	hash2 := fd.f.State().Hash()
-	if fd.f.Apply(&raft.Log{Index: config.Index + 1, Type: raft.LogConfiguration}); fd.f.State().Hash() != hash2 || hash == hash2 {
+	if fd.f.Apply(&raft.Log{Index: config.Index + 1, Type: raft.LogConfiguration}); fd.f.State().Hash() != hash2 ||
+		hash == hash2 {
 		t.Error("a configuration entry changed the state")
 	}
 }
@@ -231,7 +236,9 @@ var stopCases = map[string]struct {
 }
 
 // validCommand puts the key "half".
-var validCommand = []byte{byte(catalog.KindPutKV), 1, 0x97, 0, 0, 0, 0xc0, 0, 0, 0xa0, 0x94, 0xa4, 'h', 'a', 'l', 'f', 0xc0, 0xc0, 0}
+var validCommand = []byte{
+	byte(catalog.KindPutKV), 1, 0x97, 0, 0, 0, 0xc0, 0, 0, 0xa0, 0x94, 0xa4, 'h', 'a', 'l', 'f', 0xc0, 0xc0, 0,
+}
 
 // A bad entry stops the FSM. Earlier entries are applied, the bad entry is never skipped, OnStop is
 // called once, and waiters return. The same happens after a restart.
@@ -287,7 +294,10 @@ func TestFSM_StopsAtPanic(t *testing.T) {
 	fd.index = logs[len(logs)-1].Index
 	fd.index++
 	panics := catalog.AlterTable{Table: "broken.schema", AddColumns: []catalog.NewColumn{{Name: "a", Type: "INT"}}}
-	bad := &raft.Log{Index: fd.index, Type: raft.LogCommand, Data: packed(t, catalog.PutKV{Key: "half"}, panics, catalog.PutKV{Key: "half"})}
+	bad := &raft.Log{
+		Index: fd.index, Type: raft.LogCommand,
+		Data: packed(t, catalog.PutKV{Key: "half"}, panics, catalog.PutKV{Key: "half"}),
+	}
 	broken := catalog.NewLoader() // Built does not check the state
 	broken.Add(&catalog.Table{ID: 1 << 40, Path: panics.Table})
 	ref := New(Config{})

@@ -124,7 +124,8 @@ func fill(b *testing.B, s *catalog.State, next func(i int) []catalog.Command) *c
 
 func cluster(b *testing.B) *catalog.State {
 	b.Helper()
-	return mustApply(b, catalog.NewState(), catalog.SetLimits{Limits: catalog.Limits{Bytes: benchQuota}}, catalog.CreateDatabase{Name: "db"},
+	return mustApply(b, catalog.NewState(), catalog.SetLimits{Limits: catalog.Limits{Bytes: benchQuota}},
+		catalog.CreateDatabase{Name: "db"},
 		testinflate.Server(1), testinflate.Server(2), testinflate.Server(3))
 }
 
@@ -149,15 +150,21 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 	lake := catalog.CommitLakeSnapshot{Table: t.Path, ID: 1}
 	var moves []catalog.Move
 	for p := range s.PartitionsByID(0) {
-		lake.Offsets = append(lake.Offsets, catalog.LakeOffsets{Partition: catalog.Some(p.ID), Buckets: []catalog.BucketOffset{{Offset: 1}}})
+		lake.Offsets = append(lake.Offsets, catalog.LakeOffsets{
+			Partition: catalog.Some(p.ID), Buckets: []catalog.BucketOffset{{Offset: 1}},
+		})
 		for i, state := range p.Placement.Buckets[:min(buckets, 14)] {
 			ref := catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(i)}
 			if len(moves) < catalog.MaxMoves {
 				moves = append(moves, catalog.Move{Bucket: ref, From: p.Placement.Replicas[i], To: []catalog.ServerID{4}})
 			}
 			if state.Leader == 1 && i < 3 && len(isr.Changes) < catalog.MaxBucketChanges {
-				isr.Changes = append(isr.Changes, catalog.ISRChange{Bucket: ref, Coordinator: state.CoordinatorEpoch, ISR: []catalog.ServerID{1}})
-				snapshots.Snapshots = append(snapshots.Snapshots, catalog.SnapshotCommit{Bucket: ref, Snapshot: catalog.BucketSnapshot{ID: 1}})
+				isr.Changes = append(isr.Changes, catalog.ISRChange{
+					Bucket: ref, Coordinator: state.CoordinatorEpoch, ISR: []catalog.ServerID{1},
+				})
+				snapshots.Snapshots = append(snapshots.Snapshots, catalog.SnapshotCommit{
+					Bucket: ref, Snapshot: catalog.BucketSnapshot{ID: 1},
+				})
 			}
 		}
 		if len(lake.Offsets) >= 32_768 {
@@ -176,7 +183,9 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 	chain(b, s, catalog.DropDatabase{Name: "db", Cascade: true}, catalog.PurgeDropped{Max: 4096})
 
 	bench(b, "", s, testinflate.Server(1))
-	bench(b, "-shutdown", s, catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)})
+	bench(b, "-shutdown", s, catalog.ElectLeaders{
+		Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1),
+	})
 	bench(b, "-all", s, expiry(s, 1, 2, 3))
 	bench(b, "", s, expiry(s, 1))
 	expired := mustApply(b, s, expiry(s, 1))
@@ -246,7 +255,9 @@ func benchSessions(b *testing.B) {
 		id, _ := res.FirstID()
 		var txn catalog.TxnKV
 		for k := range 128 {
-			txn.Ops = append(txn.Ops, catalog.OpKV{Key: fmt.Sprint(strings.Repeat("k", 200), k, "/", id), Session: catalog.ClientID(id)})
+			txn.Ops = append(txn.Ops, catalog.OpKV{
+				Key: fmt.Sprint(strings.Repeat("k", 200), k, "/", id), Session: catalog.ClientID(id),
+			})
 		}
 		s = mustApply(b, s, txn)
 	}

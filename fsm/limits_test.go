@@ -131,7 +131,9 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 		begin, part,
 		catalog.CommitRestore{Restore: restore, Incarnation: catalog.Incarnation{Number: 1}},
 		catalog.AbortRestore{Restore: restore},
-		catalog.RenewLeases{Leases: []catalog.Lease{{ID: 1, Incarnation: server.Incarnation}}, Clients: []catalog.ClientID{client.ID}},
+		catalog.RenewLeases{
+			Leases: []catalog.Lease{{ID: 1, Incarnation: server.Incarnation}}, Clients: []catalog.ClientID{client.ID},
+		},
 		expiry(s, 1),
 		catalog.StepRebalance{ID: "plan"},
 		catalog.PurgeDropped{Max: 4096},
@@ -215,7 +217,9 @@ func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string
 	req, err := wire.RequestFromCommand(base)
 	if err != nil { // only nodes propose it
 		for i := range reflect.TypeOf(base).NumField() {
-			try(reflect.TypeOf(base).Field(i).Name, func(limit int) (catalog.Command, error) { return inflateField(base, i, limit), nil })
+			try(reflect.TypeOf(base).Field(i).Name, func(limit int) (catalog.Command, error) {
+				return inflateField(base, i, limit), nil
+			})
 		}
 		return
 	}
@@ -323,7 +327,8 @@ func TestApply_RejectsBatchCheaplyAtQuota(t *testing.T) {
 			var last catalog.Result
 			bytes := allocated(func() { after, last = apply(before, batch...) })
 			if last.Code != catalog.ErrNoSpace || after.Usage().Data > before.Quota() {
-				t.Errorf("%s with room for %d bytes: usage %d of %d, last result %v", name, room, after.Usage().Data, before.Quota(), last.Err())
+				t.Errorf("%s with room for %d bytes: usage %d of %d, last result %v", name, room, after.Usage().Data,
+					before.Quota(), last.Err())
 			}
 			if limit := 2*(after.Usage().Data-before.Usage().Data) + commands*8<<10; bytes > limit {
 				t.Errorf("%s with room for %d bytes: allocates %d bytes, limit %d", name, room, bytes, limit)

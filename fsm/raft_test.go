@@ -62,7 +62,9 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 		n := &node{logs: raft.NewInmemStore(), snaps: snaps, addr: "n1"}
 		f := New(Config{})
 		r := n.start(t, f)
-		if err := r.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}).Error(); err != nil {
+		if err := r.BootstrapCluster(raft.Configuration{
+			Servers: []raft.Server{{ID: "n1", Address: "n1"}},
+		}).Error(); err != nil {
 			t.Fatal(err)
 		}
 		awaitLeader(t, r)
@@ -125,7 +127,9 @@ func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 			f := New(Config{})
 			r := n.start(t, f)
 			if run == 0 {
-				if err := r.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}).Error(); err != nil {
+				if err := r.BootstrapCluster(raft.Configuration{
+					Servers: []raft.Server{{ID: "n1", Address: "n1"}},
+				}).Error(); err != nil {
 					t.Fatal(err)
 				}
 				awaitLeader(t, r)

@@ -69,7 +69,8 @@ func TestRestoreCommands(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := st.Cluster()
-	if c.ID != "own" || c.Incarnation != inc || c.Term != 9 || c.Leader != "m1" || c.MemberSettings.Voters != 3 || c.Coordinator <= was.Coordinator || c.Lease < was.Lease {
+	if c.ID != "own" || c.Incarnation != inc || c.Term != 9 || c.Leader != "m1" || c.MemberSettings.Voters != 3 ||
+		c.Coordinator <= was.Coordinator || c.Lease < was.Lease {
 		t.Errorf("cluster %+v, was %+v", c, was)
 	}
 	if c.Held() != catalog.AgeHold {
@@ -149,7 +150,8 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 	b, _, _ := fd.f.State().Bucket(ref)
 	leader, _ := fd.f.State().Server(b.Leader)
 	res := fd.do(catalog.AdjustISR{Server: leader.ID, Incarnation: leader.Incarnation, Changes: []catalog.ISRChange{{
-		Bucket: ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, Coordinator: b.CoordinatorEpoch, ISR: []catalog.ServerID{b.Leader},
+		Bucket: ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, Coordinator: b.CoordinatorEpoch,
+		ISR: []catalog.ServerID{b.Leader},
 	}}})
 	if res.Buckets[0] != catalog.Done {
 		t.Errorf("the new ISR was rejected with %s", res.Buckets[0])
@@ -193,8 +195,12 @@ func TestRestoreCommands_Rejections(t *testing.T) {
 		change func([]catalog.Command) []catalog.Command
 		want   catalog.Code
 	}{
-		{"a part is missing", func(c []catalog.Command) []catalog.Command { return append(c[:3:3], c[4:]...) }, catalog.ErrVersionConflict},
-		{"the last part is missing", func(c []catalog.Command) []catalog.Command { return append(c[:len(c)-2:len(c)-2], c[len(c)-1]) }, catalog.ErrVersionConflict},
+		{"a part is missing", func(c []catalog.Command) []catalog.Command {
+			return append(c[:3:3], c[4:]...)
+		}, catalog.ErrVersionConflict},
+		{"the last part is missing", func(c []catalog.Command) []catalog.Command {
+			return append(c[:len(c)-2:len(c)-2], c[len(c)-1])
+		}, catalog.ErrVersionConflict},
 		{"a row is missing", func(c []catalog.Command) []catalog.Command {
 			last, _ := c[len(c)-2].(catalog.RestorePart)
 			last.Data = nil
@@ -205,7 +211,8 @@ func TestRestoreCommands_Rejections(t *testing.T) {
 			return append(c[:len(c)-1:len(c)-1], catalog.NewTerm{Term: 10, Leader: "m2"}, c[len(c)-1])
 		}, catalog.ErrVersionConflict},
 		{"aborted", func(c []catalog.Command) []catalog.Command {
-			id := c[len(c)-1].(catalog.CommitRestore).Restore //nolint:errcheck,forcetypeassert // the last command is a CommitRestore
+			//nolint:errcheck,forcetypeassert // the last command is a CommitRestore
+			id := c[len(c)-1].(catalog.CommitRestore).Restore
 			return append(c[:len(c)-1:len(c)-1], catalog.AbortRestore{Restore: id}, c[len(c)-1])
 		}, catalog.ErrVersionConflict},
 		{"incarnation", func(c []catalog.Command) []catalog.Command {

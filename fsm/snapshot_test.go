@@ -99,7 +99,8 @@ func TestPersist_FileStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	f := New(Config{})
-	if err := f.Restore(rc); err != nil || f.State().Hash() != saved.Hash() || f.State().Revision() != saved.Revision() || f.Index() != index {
+	if err := f.Restore(rc); err != nil || f.State().Hash() != saved.Hash() || f.State().Revision() != saved.Revision() ||
+		f.Index() != index {
 		t.Errorf("restore: %v, hash %016x at %d, want %016x at %d", err, f.State().Hash(), f.Index(), saved.Hash(), index)
 	}
 }

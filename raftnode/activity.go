@@ -107,7 +107,8 @@ func (a *activity) add(end catalog.Millis, i Interval) {
 	if len(kept) == activityKept {
 		kept = kept[1:]
 	}
-	a.now.Intervals = append(kept[:len(kept):len(kept)], i) // copy, because callers of Activity may still use the old slice
+	// copy, because callers of Activity may still use the old slice
+	a.now.Intervals = append(kept[:len(kept):len(kept)], i)
 }
 
 func (n *Node) measureDisk() {

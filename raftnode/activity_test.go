@@ -29,7 +29,8 @@ func TestNode_QueryActivity(t *testing.T) {
 			if id == l.cfg.ID {
 				wantReads = 15
 			}
-			if len(a.Intervals) < 3 || writes < 7 || reads != wantReads || elections != 0 || a.End%catalog.Millis(ActivityInterval.Milliseconds()) != 0 || a.DiskSize == 0 || len(a.Health) != 0 {
+			if len(a.Intervals) < 3 || writes < 7 || reads != wantReads || elections != 0 ||
+				a.End%catalog.Millis(ActivityInterval.Milliseconds()) != 0 || a.DiskSize == 0 || len(a.Health) != 0 {
 				t.Errorf("%s: %d writes, %d reads, %d elections, %+v", id, writes, reads, elections, a)
 			}
 		}
@@ -75,7 +76,9 @@ func TestTotals_Since(t *testing.T) {
 }
 
 func TestUntilNext(t *testing.T) {
-	for after, want := range map[time.Duration]time.Duration{0: 10 * time.Second, 4 * time.Second: 6 * time.Second, 9 * time.Second: 11 * time.Second} {
+	for after, want := range map[time.Duration]time.Duration{
+		0: 10 * time.Second, 4 * time.Second: 6 * time.Second, 9 * time.Second: 11 * time.Second,
+	} {
 		if got := untilNext(time.Unix(1_000_000, 0).Add(after)); got != want {
 			t.Errorf("%s past an interval boundary: got %s, want %s", after, got, want)
 		}

@@ -88,7 +88,9 @@ func (a *autoPartitions) due(st *catalog.State, clocks catalog.Clocks, all bool)
 		list = append(list, commandsOf(t, steps)...)
 		switch {
 		case steps.Held:
-			a.recordFailure(t, &catalog.Error{Code: catalog.ErrPartitionMaxNum, Message: "the partitions that are due would exceed the table's partition limit"})
+			a.recordFailure(t, &catalog.Error{
+				Code: catalog.ErrPartitionMaxNum, Message: "the partitions that are due would exceed the table's partition limit",
+			})
 		case steps.Empty():
 			delete(a.failures, t.ID)
 		}

@@ -26,7 +26,8 @@ func useClock(c Clock) func(cfg *Config)      { return func(cfg *Config) { cfg.C
 
 func timeTable(path, unit string, precreate, retention int) catalog.CreateTable {
 	return catalog.CreateTable{
-		Table: path, Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
+		Table: path, Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PartitionKeys: []string{"dt"},
 		Properties: []catalog.Property{
 			{Key: catalog.PropAutoEnabled, Value: "true"},
 			{Key: catalog.PropAutoUnit, Value: unit},
@@ -125,7 +126,8 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 		if d := cmp.Diff(onceEach(namesBetween(start, end.Add(time.Hour), time.Hour, "2006010215")), times); d != "" {
 			t.Errorf("hours created: -want +got\n%s", d)
 		}
-		if d := cmp.Diff(namesBetween(latest(start, end.Add(-3*time.Hour)), end.Add(time.Hour), time.Hour, "2006010215"), live); d != "" {
+		if d := cmp.Diff(namesBetween(latest(start, end.Add(-3*time.Hour)), end.Add(time.Hour), time.Hour, "2006010215"),
+			live); d != "" {
 			t.Errorf("existing hours: -want +got\n%s", d)
 		}
 		days, _ := st.Table("d.days")
@@ -138,7 +140,8 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 		if d := cmp.Diff(onceEach(namesBetween(start, late.Add(24*time.Hour), 24*time.Hour, "20060102")), times); d != "" {
 			t.Errorf("days created, delay %s: -want +got\n%s", s.Delay, d)
 		}
-		if d := cmp.Diff(namesBetween(latest(start, end.Add(-24*time.Hour)), late.Add(24*time.Hour), 24*time.Hour, "20060102"), live); d != "" {
+		if d := cmp.Diff(namesBetween(latest(start, end.Add(-24*time.Hour)), late.Add(24*time.Hour), 24*time.Hour,
+			"20060102"), live); d != "" {
 			t.Errorf("existing days: -want +got\n%s", d)
 		}
 	})
@@ -265,15 +268,18 @@ func TestNode_AutoPartition_Limits(t *testing.T) {
 			return names
 		}
 		time.Sleep(3 * time.Second)
-		if got, want := live("d.wide"), namesBetween(start, start.Add(time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
+		if got, want := live("d.wide"),
+			namesBetween(start, start.Add(time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
 			t.Errorf("wide: %v, want %v", got, want)
 		}
-		if got, want := live("d.many"), namesBetween(start, start.Add(2*time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
+		if got, want := live("d.many"),
+			namesBetween(start, start.Add(2*time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
 			t.Errorf("many: %v, want %v", got, want)
 		}
 		later := start.Truncate(time.Hour).Add(90 * time.Minute)
 		clock.sleepUntil(later)
-		if got, want := live("d.many"), namesBetween(later, later.Add(2*time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
+		if got, want := live("d.many"),
+			namesBetween(later, later.Add(2*time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
 			t.Errorf("many an hour later: %v, want %v", got, want)
 		}
 		if h := n.Status().Health; len(h) != 1 || h[0].Code != "TASK_FAILED" || !strings.Contains(h[0].Message, "d.many") {
@@ -284,7 +290,8 @@ func TestNode_AutoPartition_Limits(t *testing.T) {
 		if h := n.Status().Health; len(h) != 0 {
 			t.Errorf("health is %v", h)
 		}
-		if got, want := live("d.many"), namesBetween(later, later.Add(4*time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
+		if got, want := live("d.many"),
+			namesBetween(later, later.Add(4*time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
 			t.Errorf("many with room: %v, want %v", got, want)
 		}
 	})

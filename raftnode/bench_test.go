@@ -113,7 +113,8 @@ func benchNodes(b *testing.B) (leader, follower *Node) {
 	}
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		for i, n := range all {
-			if _, err := n.Submit(b.Context(), catalog.Envelope{}, catalog.PutKV{Key: "first"}); err == nil && n.Status().Role == "leader" {
+			if _, err := n.Submit(b.Context(), catalog.Envelope{}, catalog.PutKV{Key: "first"}); err == nil &&
+				n.Status().Role == "leader" {
 				return n, all[(i+1)%len(all)]
 			} else if err != nil && !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrUnavailable) {
 				b.Logf("first put at %s: %v", n.cfg.ID, err)

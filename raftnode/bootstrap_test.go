@@ -26,7 +26,11 @@ func emptyCluster(t *testing.T) *cluster {
 // The initial members bootstrap a single cluster regardless of the order and timing of their
 // starts, and only once all of them are running.
 func TestOpen_AllOrders(t *testing.T) {
-	for _, order := range [][]string{{"n1", "n2", "n3"}, {"n1", "n3", "n2"}, {"n2", "n1", "n3"}, {"n2", "n3", "n1"}, {"n3", "n1", "n2"}, {"n3", "n2", "n1"}} {
+	for _, order := range [][]string{
+		{"n1", "n2", "n3"}, {"n1", "n3", "n2"}, {"n2", "n1", "n3"}, {"n2", "n3", "n1"}, {"n3", "n1", "n2"}, {
+			"n3", "n2", "n1",
+		},
+	} {
 		t.Run(strings.Join(order, ","), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := emptyCluster(t)
@@ -68,7 +72,8 @@ func TestOpen_WipedVoter(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := Open(c.timeout(30*time.Second), c.config(id))
-		if !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "cluster remove "+id) || !strings.Contains(err.Error(), "cluster add "+id) {
+		if !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "cluster remove "+id) ||
+			!strings.Contains(err.Error(), "cluster add "+id) {
 			t.Fatalf("open with a wiped directory: %v", err)
 		}
 		l := c.leader()

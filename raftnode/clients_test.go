@@ -19,7 +19,8 @@ func TestNode_ClientsExpire(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		register := func(ttl catalog.Millis) {
 			t.Helper()
-			if _, err := c.leader().Submit(c.timeout(5*time.Second), catalog.Envelope{}, catalog.RegisterClient{TTL: ttl}); err != nil {
+			if _, err := c.leader().Submit(c.timeout(5*time.Second), catalog.Envelope{},
+				catalog.RegisterClient{TTL: ttl}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -60,7 +61,9 @@ func TestNode_Propose_CauseOfContext(t *testing.T) {
 			}
 		}
 		ctx, cancel := context.WithCancelCause(t.Context())
-		time.AfterFunc(20*time.Millisecond, func() { cancel(&catalog.Error{Code: catalog.ErrSessionExpired, Message: "the lease is lost"}) })
+		time.AfterFunc(20*time.Millisecond, func() {
+			cancel(&catalog.Error{Code: catalog.ErrSessionExpired, Message: "the lease is lost"})
+		})
 		if _, err := l.Propose(ctx, catalog.PutKV{Key: "b"}); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Errorf("got %v", err)
 		}

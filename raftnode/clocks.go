@@ -37,7 +37,10 @@ type termClock struct {
 }
 
 func newTermClock(c Clock, state catalog.Clocks) *termClock {
-	t := &termClock{clock: c, seen: c.Monotonic(), lease: time.Duration(state.Lease) * time.Millisecond, wall: time.Duration(state.Wall) * time.Millisecond}
+	t := &termClock{
+		clock: c, seen: c.Monotonic(), lease: time.Duration(state.Lease) * time.Millisecond,
+		wall: time.Duration(state.Wall) * time.Millisecond,
+	}
 	if state.Wall == 0 { // a new cluster has not recorded a time yet
 		t.wall = time.Duration(c.Wall().UnixNano())
 	}
@@ -83,7 +86,8 @@ func (t *termClock) offsetWarning() string {
 	if off < 0 {
 		direction = "behind"
 	}
-	return fmt.Sprintf("the leader's wall clock is %s %s the cluster time (the median of the voters' clocks); correct the clock on this node",
+	return fmt.Sprintf("the leader's wall clock is %s %s the cluster time (the median of the voters' clocks); "+
+		"correct the clock on this node",
 		off.Abs().Round(time.Second), direction)
 }
 

@@ -190,7 +190,8 @@ func TestNode_DropsDelayedAfterOutage(t *testing.T) {
 		if n := count(); n != 2 {
 			t.Errorf("%d partitions after an outage, want the old one and the current one", n)
 		}
-		if h := c.leader().Status().Health; len(h) != 1 || h[0].Code != "CLOCK_JUMP" || !strings.Contains(h[0].Message, "age-based deletion is suspended") {
+		if h := c.leader().Status().Health; len(h) != 1 || h[0].Code != "CLOCK_JUMP" ||
+			!strings.Contains(h[0].Message, "age-based deletion is suspended") {
 			t.Errorf("health is %v", h)
 		}
 

@@ -35,7 +35,10 @@ func (n *Node) AddMember(ctx context.Context, id, raftAddr string) error {
 		return err
 	}
 	if !validID.MatchString(id) {
-		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("invalid node ID %q: must be 1 to 64 letters, digits, '.', '_' or '-'", id)}
+		return &catalog.Error{
+			Code:    catalog.ErrInvalidArgument,
+			Message: fmt.Sprintf("invalid node ID %q: must be 1 to 64 letters, digits, '.', '_' or '-'", id),
+		}
 	}
 	if err := checkAdvertised("raft address", raftAddr); err != nil {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
@@ -100,7 +103,8 @@ func (n *Node) caughtUp(ctx context.Context, id string) error {
 		}
 		return &catalog.Error{
 			Code: catalog.ErrBusy, Limit: want, Size: last.Index,
-			Message: fmt.Sprintf("node %s has applied the log up to index %d of %d and is still catching up", id, last.Index, want),
+			Message: fmt.Sprintf("node %s has applied the log up to index %d of %d and is still catching up",
+				id, last.Index, want),
 		}
 	}
 }
@@ -119,7 +123,9 @@ func (n *Node) RemoveMember(ctx context.Context, id string) error {
 	case known && len(members) == 1:
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "node " + id + " is the only member"}
 	case known && id == n.cfg.ID && len(consensus.Voters(members)) == 1:
-		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "node " + id + " is the only voter; promote another member first"}
+		return &catalog.Error{
+			Code: catalog.ErrInvalidArgument, Message: "node " + id + " is the only voter; promote another member first",
+		}
 	case known && id == n.cfg.ID:
 		if err := n.TransferLeadership(ctx, ""); err != nil && n.leading() == l {
 			return unavailable("cannot remove node %s: it is the leader and the leadership transfer failed: %s", id, err)
@@ -159,8 +165,14 @@ func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 // includes the tail. All other errors come from Read or w.
 func (n *Node) Snapshot(ctx context.Context, consistency Consistency, w io.Writer) (*catalog.State, error) {
 	if from, to := n.replica.Unapplied(); to > 0 && consistency.kind != kindLinearizable {
-		return nil, unavailable("node %s cannot apply log entries %d to %d, which may be acknowledged writes, until a leader is elected; "+
-			"if the quorum is permanently lost, stop the node and run 'stave snapshot save FILE --data-dir %s' to include them", n.cfg.ID, from, to, n.cfg.Dir)
+		return nil, unavailable(
+			"node %s cannot apply log entries %d to %d, which may be acknowledged writes, until a leader is elected; "+
+				"if the quorum is permanently lost, stop the node and run 'stave snapshot save FILE --data-dir %s' to include them",
+			n.cfg.ID,
+			from,
+			to,
+			n.cfg.Dir,
+		)
 	}
 	st, err := n.Read(ctx, consistency)
 	if err != nil {

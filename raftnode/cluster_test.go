@@ -27,7 +27,9 @@ type cluster struct {
 
 func newCluster(t *testing.T, size int, tune func(*Config)) *cluster {
 	t.Helper()
-	c := &cluster{t: t, dir: t.TempDir(), net: memnet.New(), peers: map[string]string{}, nodes: map[string]*Node{}, tune: tune}
+	c := &cluster{
+		t: t, dir: t.TempDir(), net: memnet.New(), peers: map[string]string{}, nodes: map[string]*Node{}, tune: tune,
+	}
 	for i := range size {
 		id := fmt.Sprintf("n%d", i+1)
 		c.peers[id] = id + ":7001"
@@ -175,7 +177,8 @@ func (c *cluster) difference() string {
 		if first == nil {
 			first = st
 		} else if st.Revision() != first.Revision() || st.Hash() != first.Hash() {
-			return fmt.Sprintf("%s is at revision %d with hash %x, another at %d with %x", id, st.Revision(), st.Hash(), first.Revision(), first.Hash())
+			return fmt.Sprintf("%s is at revision %d with hash %x, another at %d with %x", id, st.Revision(), st.Hash(),
+				first.Revision(), first.Hash())
 		}
 	}
 	return ""

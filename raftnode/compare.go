@@ -28,7 +28,8 @@ func (d *divergence) err() error {
 
 // String reports the revision and both hashes.
 func (d *divergence) String() string {
-	return fmt.Sprintf("state hash at revision %d is %016x on this node but %016x on a majority of the voters", d.revision, d.own, d.agreed)
+	return fmt.Sprintf("state hash at revision %d is %016x on this node but %016x on a majority of the voters",
+		d.revision, d.own, d.agreed)
 }
 
 // marker is the last checksum marker that this node applied.
@@ -44,7 +45,8 @@ func (n *Node) writeMarker(st *catalog.State, _ catalog.Clocks) (catalog.Command
 		last = *m
 	}
 	now := st.Revision()
-	if now < last.revision+checksumEvery && (now <= last.revision+1 || n.cfg.Clock.Monotonic()-last.at < checksumInterval) {
+	if now < last.revision+checksumEvery &&
+		(now <= last.revision+1 || n.cfg.Clock.Monotonic()-last.at < checksumInterval) {
 		return nil, false
 	}
 	return catalog.Checksum{}, false
@@ -111,7 +113,8 @@ func countHashes(reports []memberReport) (votes map[uint64]int, agreed uint64, o
 // remains fenced until it is reopened, which rebuilds its state from a snapshot and the log.
 func (n *Node) fence(d *divergence) {
 	if n.diverged.CompareAndSwap(nil, d) {
-		n.log.Error("state diverged from the majority; node is fenced", "revision", d.revision, "hash", d.own, "majority_hash", d.agreed)
+		n.log.Error("state diverged from the majority; node is fenced", "revision", d.revision, "hash", d.own,
+			"majority_hash", d.agreed)
 		n.replica.ForbidLeading()
 	}
 }

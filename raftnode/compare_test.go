@@ -101,7 +101,8 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 func (c *cluster) writeRaw(n *Node, count int) {
 	c.t.Helper()
 	for range count {
-		if _, err := n.Submit(c.timeout(10*time.Second), catalog.Envelope{}, catalog.PutKV{Key: "raw", Value: []byte("y")}); err != nil && !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := n.Submit(c.timeout(10*time.Second), catalog.Envelope{},
+			catalog.PutKV{Key: "raw", Value: []byte("y")}); err != nil && !errors.Is(err, ErrOutcomeUnknown) {
 			c.t.Fatal(err)
 		}
 	}
@@ -122,7 +123,9 @@ func TestCountHashes(t *testing.T) {
 		{"one against one", []memberReport{a(1, true, true), a(2, true, true), a(0, true, false)}, 0, false},
 		{"one of three", []memberReport{a(1, true, true), a(0, true, false), a(0, true, false)}, 0, false},
 		{"two of four", []memberReport{a(1, true, true), a(1, true, true), a(2, true, true), a(2, true, true)}, 0, false},
-		{"non-voters do not count", []memberReport{a(1, true, true), a(0, true, false), a(0, true, false), a(1, false, true), a(1, false, true)}, 0, false},
+		{"non-voters do not count", []memberReport{
+			a(1, true, true), a(0, true, false), a(0, true, false), a(1, false, true), a(1, false, true),
+		}, 0, false},
 		{"single voter", []memberReport{a(7, true, true)}, 7, true},
 	}
 	for _, tt := range tests {

@@ -177,7 +177,8 @@ func (c Config) Validate() error {
 		fail("%s is not set", field("RaftAddr"))
 	}
 	if c.TLS != nil && len(c.TLS.Nodes()) == 0 {
-		fail("%s is a client certificate; node %q requires a node certificate from 'stave cert node' or certs.Issue.Node", c.TLS, c.ID)
+		fail("%s is a client certificate; node %q requires a node certificate from 'stave cert node' or certs.Issue.Node",
+			c.TLS, c.ID)
 	} else if c.TLS != nil && !slices.Contains(c.TLS.Nodes(), c.ID) {
 		fail("%s is valid for nodes %q, not for node %q", c.TLS, c.TLS.Nodes(), c.ID)
 	}

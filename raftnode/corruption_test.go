@@ -157,7 +157,9 @@ func TestOpen_CorruptSnapshotRejected(t *testing.T) {
 			do         func(t *testing.T, cfg Config, dirs []string)
 		}{
 			{"both", "is also corrupt", func(t *testing.T, _ Config, dirs []string) { corruptions[0].do(t, dirs[1]) }},
-			{"no older", "there is no older snapshot", func(t *testing.T, _ Config, dirs []string) { mustDo(t, os.RemoveAll(dirs[1])) }},
+			{"no older", "there is no older snapshot", func(t *testing.T, _ Config, dirs []string) {
+				mustDo(t, os.RemoveAll(dirs[1]))
+			}},
 			{"short log", "the log contains only", func(t *testing.T, cfg Config, _ []string) {
 				s, err := raftlog.Open(raftlog.Config{Dir: filepath.Join(cfg.Dir, "raft"), Verify: fsm.VerifyEntry})
 				mustDo(t, err)
@@ -180,7 +182,8 @@ func TestOpen_CorruptSnapshotRejected(t *testing.T) {
 			if err == nil {
 				err = errors.Join(errors.New("opened"), n.Close())
 			}
-			if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), tt.want) || !strings.Contains(err.Error(), filepath.Base(dirs[0])) {
+			if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), tt.want) ||
+				!strings.Contains(err.Error(), filepath.Base(dirs[0])) {
 				t.Errorf("%s: %v", tt.name, err)
 			}
 		}
@@ -279,7 +282,8 @@ func TestNode_SnapshotCorruptedWhileRunning(t *testing.T) {
 		flip(t, filepath.Join(newest, "state.bin"))
 		c.start(late)
 		deadline := time.Now().Add(20 * time.Second)
-		for !strings.Contains(logged.String(), "snapshot is corrupt") || !strings.Contains(logged.String(), filepath.Base(newest)) {
+		for !strings.Contains(logged.String(), "snapshot is corrupt") ||
+			!strings.Contains(logged.String(), filepath.Base(newest)) {
 			if time.Now().After(deadline) {
 				t.Fatal("the corruption was not reported")
 			}

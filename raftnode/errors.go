@@ -116,7 +116,9 @@ func (n *Node) callError(err error) error {
 	for _, m := range []struct {
 		is error
 		as catalog.Code
-	}{{consensus.ErrInvalid, catalog.ErrInvalidArgument}, {consensus.ErrUnavailable, catalog.ErrUnavailable}, {consensus.ErrBusy, catalog.ErrBusy}} {
+	}{{consensus.ErrInvalid, catalog.ErrInvalidArgument}, {consensus.ErrUnavailable, catalog.ErrUnavailable}, {
+		consensus.ErrBusy, catalog.ErrBusy,
+	}} {
 		if errors.Is(err, m.is) {
 			return &catalog.Error{Code: m.as, Message: err.Error()}
 		}

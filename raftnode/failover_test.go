@@ -48,7 +48,8 @@ func TestNode_LostLeaderReplacedInTime(t *testing.T) {
 						t.Errorf("round %d: %s became leader only %s after %s was partitioned", round, next.cfg.ID, took, l.cfg.ID)
 					}
 					if took > 2*l.cfg.HeartbeatTimeout {
-						late = append(late, fmt.Sprintf("round %d: %s became leader %s after %s was partitioned", round, next.cfg.ID, took, l.cfg.ID))
+						late = append(late, fmt.Sprintf("round %d: %s became leader %s after %s was partitioned", round,
+							next.cfg.ID, took, l.cfg.ID))
 					}
 					c.net.HealAll()
 					c.until("the old leader steps down", func() bool { return l.leading() == nil })

@@ -40,7 +40,8 @@ func TestNode_SubmitAll_Large(t *testing.T) {
 			last := catalog.Revision(0)
 			for i, o := range f.SubmitAll(c.timeout(20*time.Second), list) {
 				if o.Err != nil || o.Result.Revision <= last {
-					t.Fatalf("%d commands of %d bytes: number %d has revision %d after %d, %v", tt.commands, tt.bytes, i, o.Result.Revision, last, o.Err)
+					t.Fatalf("%d commands of %d bytes: number %d has revision %d after %d, %v", tt.commands, tt.bytes, i,
+						o.Result.Revision, last, o.Err)
 				}
 				last = o.Result.Revision
 			}
@@ -56,8 +57,11 @@ func TestForward_AutomaticPartitionIsValidated(t *testing.T) {
 		f, table := c.followers()[0], timeTable("d.hours", "HOUR", 2, 3)
 		c.propose(f, catalog.CreateDatabase{Name: "d"})
 		c.propose(f, table)
-		cmd := catalog.CreatePartitions{Table: "d.hours", Automatic: true, Specs: []catalog.PartitionSpec{{{Key: table.PartitionKeys[0], Value: "garbage"}}}}
-		if _, err := f.Submit(c.timeout(time.Second), catalog.Envelope{}, cmd); !isCode(err, catalog.ErrPartitionSpecInvalid) {
+		cmd := catalog.CreatePartitions{
+			Table: "d.hours", Automatic: true, Specs: []catalog.PartitionSpec{{{Key: table.PartitionKeys[0], Value: "garbage"}}},
+		}
+		if _, err := f.Submit(c.timeout(time.Second), catalog.Envelope{}, cmd); !isCode(err,
+			catalog.ErrPartitionSpecInvalid) {
 			t.Errorf("got %v, want PARTITION_SPEC_INVALID", err)
 		}
 	})

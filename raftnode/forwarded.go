@@ -48,7 +48,10 @@ type forwardTracker struct {
 
 // track registers a request to the leader of the given term. The caller must call forget.
 func (t *forwardTracker) track(term uint64, commands int) *forwardedRequest {
-	r := &forwardedRequest{id: rand.Uint64() | 1, term: term, results: make([]catalog.Result, commands), missing: commands, done: make(chan struct{})}
+	r := &forwardedRequest{
+		id: rand.Uint64() | 1, term: term, results: make([]catalog.Result, commands), missing: commands,
+		done: make(chan struct{}),
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.requests == nil {
@@ -138,7 +141,9 @@ func notExecuted(err error) bool {
 
 // attemptUnsequenced submits commands once, then waits until the deadline for the log to resolve
 // any unknown outcomes.
-func (n *Node) attemptUnsequenced(ctx context.Context, list []Submission, encoded [][]byte, deadline func() time.Time) []Outcome {
+func (n *Node) attemptUnsequenced(
+	ctx context.Context, list []Submission, encoded [][]byte, deadline func() time.Time,
+) []Outcome {
 	if l := n.leading(); l != nil {
 		return n.submitLocal(ctx, l, list)
 	}

@@ -31,8 +31,10 @@ func clockJumpWarning(c catalog.Clocks) string {
 	if held == 0 {
 		return ""
 	}
-	return fmt.Sprintf("the cluster time (now %s) jumped by more than %s, or a snapshot was restored; age-based deletion is suspended for another %s; "+
-		"if the time is wrong, correct the voters' clocks before then", time.UnixMilli(int64(c.Wall)).UTC().Format(time.RFC3339),
+	return fmt.Sprintf("the cluster time (now %s) jumped by more than %s, or a snapshot was restored; "+
+		"age-based deletion is suspended for another %s; "+
+		"if the time is wrong, correct the voters' clocks before then",
+		time.UnixMilli(int64(c.Wall)).UTC().Format(time.RFC3339),
 		time.Duration(catalog.MaxClockStep)*time.Millisecond, held.Round(time.Second))
 }
 
@@ -47,8 +49,11 @@ func clientLimitWarning(st *catalog.State) string {
 	for c := range st.Clients() {
 		names[c.Name]++
 	}
-	most := slices.MaxFunc(slices.Sorted(maps.Keys(names)), func(a, b string) int { return cmp.Compare(names[a], names[b]) })
-	return fmt.Sprintf("%d of %d client records are in use, %d of them by clients named %q; at the limit, new clients evict those that have been idle longest; "+
+	most := slices.MaxFunc(slices.Sorted(maps.Keys(names)), func(a, b string) int {
+		return cmp.Compare(names[a], names[b])
+	})
+	return fmt.Sprintf("%d of %d client records are in use, %d of them by clients named %q; "+
+		"at the limit, new clients evict those that have been idle longest; "+
 		"close unused clients or register them with a shorter TTL", n, catalog.MaxClients, names[most], most)
 }
 
@@ -72,6 +77,7 @@ func unfinishedImports(st *catalog.State) string {
 	if count > named {
 		paths = append(paths, fmt.Sprintf("%d more", count-named))
 	}
-	return fmt.Sprintf("%s: import is in progress or was interrupted, so these tables have no routes; import the same file again to resume, or drop the tables",
+	return fmt.Sprintf("%s: import is in progress or was interrupted, so these tables have no routes; "+
+		"import the same file again to resume, or drop the tables",
 		strings.Join(paths, ", "))
 }

@@ -47,7 +47,9 @@ func TestStateHealth(t *testing.T) {
 
 	apply(catalog.CreateDatabase{Name: "d"})
 	row := catalog.Table{
-		ID: 9, Path: "d.t", NextColumn: 2, Buckets: 1, Schemas: []catalog.Schema{{ID: 1, Columns: []catalog.Column{{ID: 1, Name: "a", Type: "INT"}}}},
+		ID: 9, Path: "d.t", NextColumn: 2, Buckets: 1, Schemas: []catalog.Schema{
+			{ID: 1, Columns: []catalog.Column{{ID: 1, Name: "a", Type: "INT"}}},
+		},
 		History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 	}
 	apply(catalog.ImportBatch{Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: row}}})

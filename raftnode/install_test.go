@@ -176,7 +176,8 @@ func TestNode_StateIsMonotonic(t *testing.T) {
 						return
 					}
 					if st.Revision() < last.Revision() || st.Counts().Keys < last.Counts().Keys {
-						t.Errorf("%s went from revision %d with %d keys to %d with %d", id, last.Revision(), last.Counts().Keys, st.Revision(), st.Counts().Keys)
+						t.Errorf("%s went from revision %d with %d keys to %d with %d", id, last.Revision(), last.Counts().Keys,
+							st.Revision(), st.Counts().Keys)
 						return
 					}
 					last = st

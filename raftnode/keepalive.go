@@ -198,7 +198,8 @@ func (k *keepalives) send(r *renewal) {
 }
 
 func (h holder) compare(o holder) int {
-	return cmp.Or(cmp.Compare(h.client, o.client), cmp.Compare(h.lease.ID, o.lease.ID), cmp.Compare(h.lease.Incarnation, o.lease.Incarnation))
+	return cmp.Or(cmp.Compare(h.client, o.client), cmp.Compare(h.lease.ID, o.lease.ID),
+		cmp.Compare(h.lease.Incarnation, o.lease.Incarnation))
 }
 
 // expire returns the command that removes expired leases and clients.

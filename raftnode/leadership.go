@@ -57,7 +57,8 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 	}
 	defer context.AfterFunc(ctx, l.packer.close)()
 	n.current.Store(l)
-	n.log.Debug("serving as leader", "term", l.term, "coordinator_epoch", l.fence.Coordinator, "incarnation", l.fence.Incarnation)
+	n.log.Debug("serving as leader", "term", l.term, "coordinator_epoch", l.fence.Coordinator, "incarnation",
+		l.fence.Incarnation)
 	for l != nil {
 		l = n.runTasks(ctx, l)
 	}

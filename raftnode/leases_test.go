@@ -73,7 +73,9 @@ func newLeaseRound(t *testing.T) *leaseRound {
 	clock := &pausedClock{origin: time.Now()}
 	r := &leaseRound{cluster: newCluster(t, 3, useClock(clock)), clock: clock, random: rand.New(rand.NewPCG(seed, 0))}
 	for _, id := range []catalog.ServerID{liveServer, silentServer} {
-		r.propose(r.leader(), catalog.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: catalog.Millis(leaseTTL.Milliseconds())})
+		r.propose(r.leader(), catalog.RegisterServer{
+			ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: catalog.Millis(leaseTTL.Milliseconds()),
+		})
 	}
 	r.last = time.Now()
 	r.note()
@@ -153,7 +155,8 @@ func (r *leaseRound) finish() {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.t.Logf("the silent server expired after %s, including %s without a leader; %d renewals", r.mu.ended, r.mu.leaderless, r.renewed.Load())
+	r.t.Logf("the silent server expired after %s, including %s without a leader; %d renewals", r.mu.ended,
+		r.mu.leaderless, r.renewed.Load())
 	if most := leaseTTL*3/2 + r.mu.leaderless; r.mu.ended < leaseTTL || r.mu.ended > most {
 		r.t.Errorf("the silent server expired %s after its last contact, want %s to %s", r.mu.ended, leaseTTL, most)
 	}
@@ -168,8 +171,11 @@ func (r *leaseRound) finish() {
 func (r *leaseRound) late() {
 	r.t.Helper()
 	old := r.lease(silentServer)
-	lost, err := r.followers()[0].KeepAlive(r.timeout(5*time.Second), []catalog.Lease{old, r.lease(liveServer), {ID: 9, Incarnation: 1}})
-	if err != nil || len(lost) != 2 || lost[0].Lease != old || !isCode(lost[0].Err, catalog.ErrSessionExpired) || lost[1].Lease.ID != 9 {
+	lost, err := r.followers()[0].KeepAlive(r.timeout(5*time.Second), []catalog.Lease{
+		old, r.lease(liveServer), {ID: 9, Incarnation: 1},
+	})
+	if err != nil || len(lost) != 2 || lost[0].Lease != old || !isCode(lost[0].Err, catalog.ErrSessionExpired) ||
+		lost[1].Lease.ID != 9 {
 		r.t.Errorf("a late keepalive through a follower: %v, %v", lost, err)
 	}
 	_, err = r.leader().Propose(r.timeout(5*time.Second), catalog.AckDeletion{

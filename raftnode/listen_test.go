@@ -9,7 +9,9 @@ import (
 
 func TestOpen_PortZero(t *testing.T) {
 	t.Parallel()
-	cfg := Config{ID: "n1", Dir: t.TempDir(), RaftAddr: "localhost:0", InitialCluster: map[string]string{"n1": "localhost:0"}}
+	cfg := Config{
+		ID: "n1", Dir: t.TempDir(), RaftAddr: "localhost:0", InitialCluster: map[string]string{"n1": "localhost:0"},
+	}
 	for range 2 {
 		n, err := Open(t.Context(), cfg)
 		mustDo(t, err)

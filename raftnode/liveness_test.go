@@ -128,7 +128,9 @@ func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newCluster(t, 3, func(cfg *Config) { cfg.SnapshotThreshold, cfg.SnapshotInterval = tt.threshold, 100*time.Millisecond })
+				c := newCluster(t, 3, func(cfg *Config) {
+					cfg.SnapshotThreshold, cfg.SnapshotInterval = tt.threshold, 100*time.Millisecond
+				})
 				l, f := c.leader(), c.followers()
 				c.stop(f[0].cfg.ID)
 				for i := range tt.values {
@@ -194,7 +196,8 @@ func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 		late := c.start(id)
 		write(100)
 		if s := late.Status(); s.SnapshotsInstalled != 1 || s.LastIndex+10 < l.Status().LastIndex {
-			t.Errorf("follower installed %d snapshots and has %d of %d entries", s.SnapshotsInstalled, s.LastIndex, l.Status().LastIndex)
+			t.Errorf("follower installed %d snapshots and has %d of %d entries", s.SnapshotsInstalled, s.LastIndex,
+				l.Status().LastIndex)
 		}
 	})
 }
@@ -202,7 +205,9 @@ func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 // The partition occurs before the requests reach the leader, during replication, or before the
 // responses arrive. Each write is executed once, with or without a sequence number.
 func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
-	for _, cutAfter := range []time.Duration{0, 1500 * time.Microsecond, 2500 * time.Microsecond, 3500 * time.Microsecond} {
+	for _, cutAfter := range []time.Duration{
+		0, 1500 * time.Microsecond, 2500 * time.Microsecond, 3500 * time.Microsecond,
+	} {
 		t.Run(cutAfter.String(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, nil)
@@ -287,7 +292,9 @@ func TestLiveness_FiveVotersOnSlowDisks(t *testing.T) {
 }
 
 func TestLiveness_RestartedFollowerWithAnyTimeout(t *testing.T) {
-	for timeout, rtt := range map[time.Duration]time.Duration{100 * time.Millisecond: 300 * time.Millisecond, 5 * time.Second: 110 * time.Millisecond} {
+	for timeout, rtt := range map[time.Duration]time.Duration{
+		100 * time.Millisecond: 300 * time.Millisecond, 5 * time.Second: 110 * time.Millisecond,
+	} {
 		t.Run(timeout.String(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, func(cfg *Config) { cfg.HeartbeatTimeout = timeout })

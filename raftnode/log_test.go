@@ -82,12 +82,14 @@ func TestNode_Log(t *testing.T) {
 			t.Errorf("the other follower logs %q", got)
 		}
 		log.mu.Unlock()
-		if got := log.take(f); strings.Count(got, "ERROR leader lost") != 1 || strings.Count(got, "WARN peer unreachable") != 2 || strings.Count(got, ";") != 2 {
+		if got := log.take(f); strings.Count(got, "ERROR leader lost") != 1 ||
+			strings.Count(got, "WARN peer unreachable") != 2 || strings.Count(got, ";") != 2 {
 			t.Errorf("the partitioned node logs %q", got)
 		}
 		c.net.HealAll()
 		time.Sleep(time.Minute)
-		if got := log.take(f); strings.Count(got, "INFO leader found") != 1 || strings.Count(got, "INFO peer reachable again") != 2 || strings.Count(got, ";") != 2 {
+		if got := log.take(f); strings.Count(got, "INFO leader found") != 1 ||
+			strings.Count(got, "INFO peer reachable again") != 2 || strings.Count(got, ";") != 2 {
 			t.Errorf("the reconnected node logs %q", got)
 		}
 
@@ -96,7 +98,8 @@ func TestNode_Log(t *testing.T) {
 		time.Sleep(time.Minute)
 		next := c.leader().cfg.ID
 		log.mu.Lock()
-		if got := strings.Join(log.lines[l], "; "); !strings.HasSuffix(got, "INFO node stopped") || strings.Contains(got, "WARN") || strings.Contains(got, "ERROR") {
+		if got := strings.Join(log.lines[l], "; "); !strings.HasSuffix(got, "INFO node stopped") ||
+			strings.Contains(got, "WARN") || strings.Contains(got, "ERROR") {
 			t.Errorf("a leader that is stopped logs %q", got)
 		}
 		log.mu.Unlock()

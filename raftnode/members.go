@@ -23,8 +23,9 @@ func (n *Node) HasMember(id string) bool {
 // the state.
 func (n *Node) announcement() catalog.AnnounceMember {
 	a := catalog.AnnounceMember{
-		NodeID: n.cfg.ID, DirectoryID: n.replica.DirectoryID(), RaftAddr: n.cfg.AdvertiseRaft, APIAddr: n.cfg.APIAddr, HTTPAddr: n.cfg.HTTPAddr,
-		Level: n.cfg.featureLevel, Build: ReadBuild().Version,
+		NodeID: n.cfg.ID, DirectoryID: n.replica.DirectoryID(), RaftAddr: n.cfg.AdvertiseRaft, APIAddr: n.cfg.APIAddr,
+		HTTPAddr: n.cfg.HTTPAddr,
+		Level:    n.cfg.featureLevel, Build: ReadBuild().Version,
 	}
 	if m, _ := n.replica.Member(n.cfg.ID); m.Voter {
 		a.Quota = uint64(n.cfg.QuotaBytes)
@@ -35,7 +36,8 @@ func (n *Node) announcement() catalog.AnnounceMember {
 // announced reports whether the state already reflects a.
 func (n *Node) announced(a catalog.AnnounceMember) bool {
 	m, ok := n.fsm.State().Member(a.NodeID)
-	return ok && m.DirectoryID == a.DirectoryID && m.RaftAddr == a.RaftAddr && m.APIAddr == a.APIAddr && m.HTTPAddr == a.HTTPAddr &&
+	return ok && m.DirectoryID == a.DirectoryID && m.RaftAddr == a.RaftAddr && m.APIAddr == a.APIAddr &&
+		m.HTTPAddr == a.HTTPAddr &&
 		m.Level == a.Level && m.Build == a.Build && m.Quota == a.Quota
 }
 
@@ -48,7 +50,8 @@ func (n *Node) keepAnnounced() {
 		a := n.announcement()
 		if quota := cmp.Or(n.fsm.State().Quota(), n.cfg.QuotaBytes); quota != warned && n.tooSmallFor(quota) {
 			warned = quota
-			n.log.Warn("not enough memory for the quota", "memory_bytes", n.cfg.MemoryBytes, "quota_bytes", quota, "supported_quota_bytes", QuotaFor(n.cfg.MemoryBytes))
+			n.log.Warn("not enough memory for the quota", "memory_bytes", n.cfg.MemoryBytes, "quota_bytes", quota,
+				"supported_quota_bytes", QuotaFor(n.cfg.MemoryBytes))
 		}
 		if err := n.replica.RequireBuild(uint32(n.fsm.State().Cluster().Level)); err != nil {
 			n.log.Warn("failed to record feature level; retrying", "error", err)

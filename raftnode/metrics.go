@@ -69,18 +69,55 @@ func (c collector) values() []metricValue {
 		{"stave_raft_last_index", "Highest Raft index in the log.", float64(s.LastIndex)},
 		{"stave_raft_applied_index", "Highest Raft index applied to the state.", float64(s.AppliedIndex)},
 		{"stave_raft_leading", "1 if this node is serving as leader, 0 otherwise.", flag(s.Role == "leader")},
-		{"stave_raft_gated", "1 if this node cannot be leader because its disk is not accepting writes, 0 otherwise.", flag(n.replica.Status().DiskBlocked)},
-		{"stave_raft_diverged", "1 if this node is fenced because its state diverged from the majority, 0 otherwise.", flag(n.diverged.Load() != nil)},
-		{"stave_raft_isolated", "1 if this node is not receiving new writes because it was removed, is fenced, or has had no leader for several election timeouts, 0 otherwise.", flag(n.Isolated() != nil)},
-		{"stave_raft_stalled_followers", "Number of followers that are behind this leader and not making progress.", conditions[consensus.FollowerStalled]},
-		{"stave_raft_commit_stalled", "1 if this node is the leader but cannot commit entries, 0 otherwise.", conditions[consensus.CommitStalled]},
-		{"stave_raft_clock_offset_seconds", "Offset of this node's wall clock from the median of the voters; positive if ahead. Exported only by the leader.", offset},
-		{"stave_raft_proposals_in_flight_bytes", "Total size of the commands that were accepted and have not completed.", float64(n.inFlight.Used())},
-		{installedMetric, "Total number of snapshots installed from a leader since the node started.", float64(s.SnapshotsInstalled)},
-		{"stave_raft_quota_bytes", "Cluster quota. Commands that would exceed it fail with NO_SPACE.", float64(n.fsm.State().Quota())},
-		{"stave_raft_quota_used_bytes", "Size of the state that counts toward the quota.", float64(n.fsm.State().Usage().Data)},
-		{"stave_catalog_client_bytes", "Size of client records and their stored results.", float64(n.fsm.State().Usage().Clients)},
-		{"stave_tls_certificate_end_timestamp_seconds", "Expiration time of this node's certificate or its CA, whichever is earlier.", ends},
+		{
+			"stave_raft_gated", "1 if this node cannot be leader because its disk is not accepting writes, 0 otherwise.",
+			flag(n.replica.Status().DiskBlocked),
+		},
+		{
+			"stave_raft_diverged", "1 if this node is fenced because its state diverged from the majority, 0 otherwise.",
+			flag(n.diverged.Load() != nil),
+		},
+		{
+			"stave_raft_isolated", "1 if this node is not receiving new writes because it was removed, is fenced, " +
+				"or has had no leader for several election timeouts, 0 otherwise.", flag(n.Isolated() != nil),
+		},
+		{
+			"stave_raft_stalled_followers", "Number of followers that are behind this leader and not making progress.",
+			conditions[consensus.FollowerStalled],
+		},
+		{
+			"stave_raft_commit_stalled", "1 if this node is the leader but cannot commit entries, 0 otherwise.",
+			conditions[consensus.CommitStalled],
+		},
+		{
+			"stave_raft_clock_offset_seconds",
+			"Offset of this node's wall clock from the median of the voters; positive if ahead. Exported only by the leader.",
+			offset,
+		},
+		{
+			"stave_raft_proposals_in_flight_bytes", "Total size of the commands that were accepted and have not completed.",
+			float64(n.inFlight.Used()),
+		},
+		{
+			installedMetric, "Total number of snapshots installed from a leader since the node started.",
+			float64(s.SnapshotsInstalled),
+		},
+		{
+			"stave_raft_quota_bytes", "Cluster quota. Commands that would exceed it fail with NO_SPACE.",
+			float64(n.fsm.State().Quota()),
+		},
+		{
+			"stave_raft_quota_used_bytes", "Size of the state that counts toward the quota.",
+			float64(n.fsm.State().Usage().Data),
+		},
+		{
+			"stave_catalog_client_bytes", "Size of client records and their stored results.",
+			float64(n.fsm.State().Usage().Clients),
+		},
+		{
+			"stave_tls_certificate_end_timestamp_seconds",
+			"Expiration time of this node's certificate or its CA, whichever is earlier.", ends,
+		},
 		{"stave_catalog_revision", "Current revision of the state.", float64(s.Revision)},
 		{"stave_catalog_tables", "Number of tables.", float64(counts.Tables)},
 		{"stave_catalog_partitions", "Number of partitions.", float64(counts.Partitions)},
@@ -112,15 +149,19 @@ func (c collector) desc(f metricValue) *prometheus.Desc {
 }
 
 func (c collector) databaseDesc() *prometheus.Desc {
-	return prometheus.NewDesc("stave_catalog_database_bytes", "Size of each of the 100 largest databases.", []string{"database"}, prometheus.Labels{"node": c.n.cfg.ID})
+	return prometheus.NewDesc("stave_catalog_database_bytes",
+		"Size of each of the 100 largest databases.", []string{"database"}, prometheus.Labels{"node": c.n.cfg.ID})
 }
 
 // build returns the stave_build_info metric. Its value is always 1, and its labels describe the
 // binary.
 func (c collector) build() prometheus.Metric {
 	b := ReadBuild()
-	return prometheus.MustNewConstMetric(prometheus.NewDesc("stave_build_info", "Always 1. The labels give the version, commit, commit time and Go version of the binary.", nil,
-		prometheus.Labels{"node": c.n.cfg.ID, "version": b.Version, "commit": b.Commit, "date": b.Date, "go": runtime.Version()}), prometheus.GaugeValue, 1)
+	return prometheus.MustNewConstMetric(prometheus.NewDesc("stave_build_info",
+		"Always 1. The labels give the version, commit, commit time and Go version of the binary.", nil,
+		prometheus.Labels{
+			"node": c.n.cfg.ID, "version": b.Version, "commit": b.Commit, "date": b.Date, "go": runtime.Version(),
+		}), prometheus.GaugeValue, 1)
 }
 
 // Describe implements prometheus.Collector.

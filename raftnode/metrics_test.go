@@ -41,7 +41,10 @@ func TestNode_Metrics(t *testing.T) {
 				}
 			}
 		}
-		for _, name := range []string{"stave_raft_append_entries", "stave_raft_append_duration_seconds", "stave_raft_term", "stave_catalog_keys", "stave_build_info"} {
+		for _, name := range []string{
+			"stave_raft_append_entries", "stave_raft_append_duration_seconds", "stave_raft_term",
+			"stave_catalog_keys", "stave_build_info",
+		} {
 			if !found[name] {
 				t.Errorf("no metric %s", name)
 			}

@@ -74,12 +74,15 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 		return nil, err
 	}
 	n.started.Store(true)
-	n.log.Info("node started", "cluster", n.replica.ClusterID(), "build", ReadBuild().Version, "raft", cfg.RaftAddr, "api", cfg.APIAddr, "http", cfg.HTTPAddr)
+	n.log.Info("node started", "cluster", n.replica.ClusterID(), "build", ReadBuild().Version, "raft", cfg.RaftAddr,
+		"api", cfg.APIAddr, "http", cfg.HTTPAddr)
 	return n, nil
 }
 
 func newNode(cfg Config) *Node {
-	n := &Node{cfg: cfg, log: cfg.Logger, appends: newAppends(cfg.ID), restoring: make(chan struct{}, 1), isolation: newIsolation()}
+	n := &Node{
+		cfg: cfg, log: cfg.Logger, appends: newAppends(cfg.ID), restoring: make(chan struct{}, 1), isolation: newIsolation(),
+	}
 	n.inFlight = admission.NewBudget(cfg.MaxInFlight)
 	n.readRounds.n = n
 	n.session.n, n.session.registering = n, make(chan struct{}, 1)
@@ -99,11 +102,15 @@ func newNode(cfg Config) *Node {
 	n.replica = consensus.New(consensus.Config{
 		ID: cfg.ID, Dir: cfg.Dir, Listen: cfg.RaftAddr, Advertise: cfg.AdvertiseRaft, NewAddress: cfg.newAddress,
 		InitialCluster: cfg.InitialCluster, Build: uint32(cfg.featureLevel),
-		Machine: &fsmAdapter{FSM: n.fsm, n: n}, Lead: n.lead, Handlers: n.handlers(), OnWait: cfg.OnWait, OnNewDirectory: cfg.OnNewDirectory,
-		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() }, // a leader's state is complete only once it is serving
+		Machine: &fsmAdapter{FSM: n.fsm, n: n}, Lead: n.lead, Handlers: n.handlers(), OnWait: cfg.OnWait,
+		OnNewDirectory: cfg.OnNewDirectory,
+		// a leader's state is complete only once it is serving
+		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() },
 		Timeout:        cfg.HeartbeatTimeout,
-		Snapshots:      consensus.SnapshotPolicy{Threshold: cfg.SnapshotThreshold, Interval: cfg.SnapshotInterval, Weigh: fsm.CountCommands},
-		Verify:         fsm.VerifyEntry, OnAppend: n.appends.observe, Faults: cfg.Faults,
+		Snapshots: consensus.SnapshotPolicy{
+			Threshold: cfg.SnapshotThreshold, Interval: cfg.SnapshotInterval, Weigh: fsm.CountCommands,
+		},
+		Verify: fsm.VerifyEntry, OnAppend: n.appends.observe, Faults: cfg.Faults,
 		Network: cfg.Network, TLS: cfg.TLS, Logger: cfg.Logger,
 	})
 	return n

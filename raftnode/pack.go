@@ -76,7 +76,8 @@ func (p *packer) add(command []byte, tag forwardTag, owner admission.Principal) 
 	if e, full := errors.AsType[*admission.Error](err); full {
 		return commandRef{}, &catalog.Error{
 			Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(e.Used + e.Need),
-			Message: fmt.Sprintf("this principal has %d bytes of commands waiting to be replicated, which exceeds its current share of %d; retry later", e.Used+e.Need, e.Limit),
+			Message: fmt.Sprintf("this principal has %d bytes of commands waiting to be replicated, "+
+				"which exceeds its current share of %d; retry later", e.Used+e.Need, e.Limit),
 		}
 	}
 	if len(p.waiting) == 0 || !p.waiting[len(p.waiting)-1].entry.Add(command) {
@@ -99,7 +100,9 @@ func (p *packer) add(command []byte, tag forwardTag, owner admission.Principal) 
 // lease renewals, and commands from operators and tablet servers, may use the reserved capacity.
 func (n *Node) ownerOf(env catalog.Envelope, cmd catalog.Command) admission.Principal {
 	p, _ := n.fsm.State().Principal(env.Actor)
-	return admission.Principal{Name: env.Actor, Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases) || checkPublic(env, cmd) != nil}
+	return admission.Principal{
+		Name: env.Actor, Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases) || checkPublic(env, cmd) != nil,
+	}
 }
 
 // propose passes waiting entries to the replica as long as fewer than maxEntriesInFlight are in

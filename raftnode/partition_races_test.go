@@ -28,7 +28,9 @@ func follow(t *testing.T, n *Node) *parents {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &parents{t: t, sub: sub, tables: map[catalog.TableID]*catalog.Table{}, of: map[catalog.PartitionID]catalog.TableID{}}
+	p := &parents{
+		t: t, sub: sub, tables: map[catalog.TableID]*catalog.Table{}, of: map[catalog.PartitionID]catalog.TableID{},
+	}
 	for v := range st.TablesByID() {
 		p.tables[v.ID] = v
 	}
@@ -62,7 +64,8 @@ func (p *parents) take(e *catalog.Event) {
 			p.of[v.ID] = v.Table
 			parent := p.tables[v.Table]
 			if parent == nil || parent.Dropped || v.Buckets != parent.Buckets || v.Epoch != parent.Epoch {
-				p.t.Errorf("revision %d: partition %d of table %d with %d buckets at epoch %d; the table is %+v", e.Revision, v.ID, v.Table, v.Buckets, v.Epoch, parent)
+				p.t.Errorf("revision %d: partition %d of table %d with %d buckets at epoch %d; the table is %+v", e.Revision, v.ID,
+					v.Table, v.Buckets, v.Epoch, parent)
 			}
 		}
 	}

@@ -25,7 +25,8 @@ const (
 
 func (n *Node) handlers() map[uint8]consensus.Handler {
 	return map[uint8]consensus.Handler{
-		methodReadIndex: n.serveReadIndex, methodForward: n.serveForward, methodReport: n.serveReport, methodActivity: n.serveActivity, methodNextChanges: n.serveNextChanges,
+		methodReadIndex: n.serveReadIndex, methodForward: n.serveForward, methodReport: n.serveReport,
+		methodActivity: n.serveActivity, methodNextChanges: n.serveNextChanges,
 	}
 }
 
@@ -96,13 +97,17 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 			err = fmt.Errorf("%d commands in one entry", len(one))
 		}
 		if err != nil {
-			return failAll(len(commands), &catalog.Error{Code: catalog.ErrUnknownCommand, Message: "forwarded command: " + err.Error()})
+			return failAll(len(commands), &catalog.Error{
+				Code: catalog.ErrUnknownCommand, Message: "forwarded command: " + err.Error(),
+			})
 		}
 		list = append(list, one...)
 	}
 	out := n.submitTagged(ctx, l, list, m.Request)
 	for i, o := range out {
-		if m.Request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced && n.currentFence() != l.fence { // rejected by the fence that enqueue added
+		// rejected by the fence that enqueue added
+		if m.Request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced &&
+			n.currentFence() != l.fence {
 			out[i] = Outcome{Err: n.notLeader()}
 		}
 	}
@@ -180,7 +185,8 @@ func (n *Node) executeAtLeader(ctx context.Context, list []Submission, encoded [
 		return failAll(len(list), n.notLeader())
 	}
 	if slices.ContainsFunc(list, func(s Submission) bool { return s.Envelope.Client != 0 }) {
-		return n.sendForward(ctx, leader, forwardMessage{Term: leader.Term, Commands: encoded}) // the client can safely retry on any node
+		// the client can safely retry on any node
+		return n.sendForward(ctx, leader, forwardMessage{Term: leader.Term, Commands: encoded})
 	}
 	return n.forwardUnsequenced(ctx, list, encoded)
 }

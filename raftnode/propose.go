@@ -87,7 +87,9 @@ func (n *Node) submitTagged(ctx context.Context, l *leadership, list []Submissio
 	waiting := make([]commandRef, len(list))
 	for i := range list {
 		var err error
-		if waiting[i], err = n.enqueue(l, list[i].Envelope, list[i].Command, forwardTag{Request: request, InRequest: uint32(i)}); err != nil {
+		if waiting[i], err = n.enqueue(l, list[i].Envelope, list[i].Command, forwardTag{
+			Request: request, InRequest: uint32(i),
+		}); err != nil {
 			out[i].Err = err
 			if EndsBatch(err) {
 				copy(out[i:], failAll(len(list)-i, err))
@@ -115,7 +117,8 @@ func failAll(n int, err error) []Outcome {
 // EndsBatch reports whether a command that fails with err also prevents the commands after it from
 // being proposed; see SubmitAll.
 func EndsBatch(err error) bool {
-	return errors.Is(err, ErrNotLeader) || errors.Is(err, ErrBusy) || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrUnavailable)
+	return errors.Is(err, ErrNotLeader) || errors.Is(err, ErrBusy) || errors.Is(err, ErrOutcomeUnknown) ||
+		errors.Is(err, ErrUnavailable)
 }
 
 // enqueue adds a command to the next log entry. The caller must call l.packer.propose after its

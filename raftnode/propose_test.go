@@ -122,13 +122,16 @@ func TestNode_UnknownOutcome(t *testing.T) {
 			return packer.inFlight == 0
 		})
 		c.isolate(l.cfg.ID)
-		if _, err := l.Submit(c.timeout(10*time.Millisecond), catalog.Envelope{}, catalog.CreateDatabase{Name: "a"}); !errors.Is(err, ErrOutcomeUnknown) {
+		if _, err := l.Submit(c.timeout(10*time.Millisecond), catalog.Envelope{},
+			catalog.CreateDatabase{Name: "a"}); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Errorf("context canceled: %v", err)
 		}
-		if _, err := l.Submit(c.timeout(time.Minute), catalog.Envelope{}, catalog.CreateDatabase{Name: "b"}); !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrNotLeader) {
+		if _, err := l.Submit(c.timeout(time.Minute), catalog.Envelope{}, catalog.CreateDatabase{Name: "b"}); !errors.Is(err,
+			ErrOutcomeUnknown) || errors.Is(err, ErrNotLeader) {
 			t.Errorf("leadership lost: %v", err)
 		}
-		if _, err := l.Submit(c.timeout(time.Second), catalog.Envelope{}, catalog.CreateDatabase{Name: "c"}); !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrUnavailable) {
+		if _, err := l.Submit(c.timeout(time.Second), catalog.Envelope{}, catalog.CreateDatabase{Name: "c"}); !errors.Is(err,
+			ErrNotLeader) && !errors.Is(err, ErrUnavailable) {
 			t.Errorf("never proposed: %v", err)
 		}
 		c.leaderExcept(l.cfg.ID)
@@ -148,7 +151,9 @@ func TestNode_Busy(t *testing.T) {
 		var busy error
 		taken := 0
 		for i := range 10 {
-			_, err := l.enqueue(lead, catalog.Envelope{}, catalog.PutKV{Key: fmt.Sprint(i), Value: bytes.Repeat([]byte("x"), 500_000)}, forwardTag{})
+			_, err := l.enqueue(lead, catalog.Envelope{}, catalog.PutKV{
+				Key: fmt.Sprint(i), Value: bytes.Repeat([]byte("x"), 500_000),
+			}, forwardTag{})
 			if err != nil {
 				busy = err
 				break
@@ -164,7 +169,8 @@ func TestNode_Busy(t *testing.T) {
 			}
 		}
 		c.net.HealAll()
-		if _, err := c.leader().Submit(c.timeout(10*time.Second), catalog.Envelope{}, catalog.CreateDatabase{Name: "b"}); err != nil {
+		if _, err := c.leader().Submit(c.timeout(10*time.Second), catalog.Envelope{},
+			catalog.CreateDatabase{Name: "b"}); err != nil {
 			t.Errorf("after it was replicated: %v", err)
 		}
 	})
@@ -259,7 +265,8 @@ func TestNode_CanceledContext(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		for range 100 {
-			if _, err := n.Propose(ctx, catalog.PutKV{Key: "a"}); !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnavailable) {
+			if _, err := n.Propose(ctx, catalog.PutKV{Key: "a"}); !errors.Is(err, context.Canceled) ||
+				!errors.Is(err, ErrUnavailable) {
 				t.Fatalf("propose with a canceled context: %v", err)
 			}
 			if _, err := n.Read(ctx, Linearizable); !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnavailable) {

@@ -26,7 +26,8 @@ func checkPublic(env catalog.Envelope, cmd catalog.Command) error {
 		if catalog.IsPublic(cmd) {
 			return nil
 		}
-		message = fmt.Sprintf("unsupported command type %T: must be a public command from package catalog, passed by value", cmd)
+		message = fmt.Sprintf("unsupported command type %T: must be a public command from package catalog, passed by value",
+			cmd)
 	}
 	return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: message}
 }

@@ -42,7 +42,8 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 				rejected := func(res catalog.Result, err error) {
 					t.Helper()
 					if !isCode(err, catalog.ErrInvalidArgument) || res.Revision != 0 {
-						t.Fatalf("%T at %s: revision %d, error %v; want INVALID_ARGUMENT without a log entry", cmd, n.cfg.ID, res.Revision, err)
+						t.Fatalf("%T at %s: revision %d, error %v; want INVALID_ARGUMENT without a log entry", cmd,
+							n.cfg.ID, res.Revision, err)
 					}
 				}
 				ctx, put := c.timeout(5*time.Second), catalog.PutKV{Key: "k"}
@@ -57,7 +58,8 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 		}
 		l := c.leader()
 		task := l.leading().fenced(catalog.CreatePartitions{Table: "shop.orders", Automatic: true})
-		if res, err := l.Submit(c.timeout(time.Second), task.Envelope, task.Command); !isCode(err, catalog.ErrInvalidArgument) || res.Revision != 0 {
+		if res, err := l.Submit(c.timeout(time.Second), task.Envelope, task.Command); !isCode(err,
+			catalog.ErrInvalidArgument) || res.Revision != 0 {
 			t.Errorf("command of the partition task: revision %d, error %v", res.Revision, err)
 		}
 	})

@@ -56,11 +56,13 @@ func nearlyFull(used, quota int64) bool { return quota > 0 && used >= quota-quot
 func (n *Node) quotaHealth(st *catalog.State) (out []HealthIssue) {
 	if used, quota := st.Usage().Data, st.Quota(); nearlyFull(used, quota) {
 		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
-			"the cluster is using %d of its %d quota bytes; writes that would exceed the quota fail with NO_SPACE", used, quota)})
+			"the cluster is using %d of its %d quota bytes; writes that would exceed the quota fail with NO_SPACE", used,
+			quota)})
 	}
 	if n.tooSmallFor(st.Quota()) {
 		out = append(out, HealthIssue{Code: "MEMORY_TOO_SMALL", Message: fmt.Sprintf(
-			"node %s has %d MiB of memory, which supports a quota of %d MiB, but the quota is %d MiB; add memory or lower the quota",
+			"node %s has %d MiB of memory, which supports a quota of %d MiB, but the quota is %d MiB; "+
+				"add memory or lower the quota",
 			n.cfg.ID, n.cfg.MemoryBytes>>20, QuotaFor(n.cfg.MemoryBytes)>>20, st.Quota()>>20)})
 	}
 	return out

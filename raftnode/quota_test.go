@@ -44,7 +44,8 @@ func TestNode_Quota(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.until("the new voter lowers the quota", func() bool { return l.State().Quota() == quotas["n4"] })
-		if _, err := l.Restore(c.timeout(time.Minute), &snapshot); !isCode(err, catalog.ErrNoSpace) || l.State().Restore() != nil {
+		if _, err := l.Restore(c.timeout(time.Minute), &snapshot); !isCode(err, catalog.ErrNoSpace) ||
+			l.State().Restore() != nil {
 			t.Errorf("restore above the quota: %v", err)
 		}
 	})
@@ -85,7 +86,9 @@ func TestNode_Quota_AfterInterruptedRemoval(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		l := c.leader()
-		if _, err := l.submitInternal(c.timeout(time.Minute), catalog.AnnounceMember{NodeID: "removed", Level: catalog.CurrentLevel, Quota: 1}); err != nil {
+		if _, err := l.submitInternal(c.timeout(time.Minute), catalog.AnnounceMember{
+			NodeID: "removed", Level: catalog.CurrentLevel, Quota: 1,
+		}); err != nil {
 			t.Fatal(err)
 		}
 		c.until("the removed node no longer limits the quota", func() bool { return l.State().Quota() == defaultQuota })
@@ -124,7 +127,8 @@ func TestNode_RejectionIsFinal(t *testing.T) {
 		reg := c.propose(l, catalog.RegisterClient{Name: "c"})
 		id, _ := reg.FirstID()
 		put := func() error {
-			_, err := l.Submit(c.timeout(20*time.Second), catalog.Envelope{Client: catalog.ClientID(id), Sequence: 1}, catalog.PutKV{Key: "k"})
+			_, err := l.Submit(c.timeout(20*time.Second), catalog.Envelope{Client: catalog.ClientID(id), Sequence: 1},
+				catalog.PutKV{Key: "k"})
 			return err
 		}
 		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1}})

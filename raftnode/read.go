@@ -69,7 +69,8 @@ func (n *Node) Read(ctx context.Context, consistency Consistency) (*catalog.Stat
 		st = n.fsm.State()
 	case kindAtLeast:
 		if st, err = n.fsm.WaitRevision(ctx, consistency.revision); err != nil {
-			err = n.notAppliedError(fmt.Sprintf("revision %d has not been applied yet (this node is at revision %d)", consistency.revision, n.fsm.State().Revision()), err)
+			err = n.notAppliedError(fmt.Sprintf("revision %d has not been applied yet (this node is at revision %d)",
+				consistency.revision, n.fsm.State().Revision()), err)
 		}
 	default:
 		st, err = n.linearizable(ctx)
@@ -118,7 +119,8 @@ func (n *Node) leaderIndex() (uint64, error) {
 func (n *Node) await(ctx context.Context, index uint64) (*catalog.State, error) {
 	st, err := n.fsm.Wait(ctx, index)
 	if err != nil {
-		return nil, n.notAppliedError(fmt.Sprintf("log index %d has not been applied yet (this node is at index %d)", index, n.fsm.Index()), err)
+		return nil, n.notAppliedError(fmt.Sprintf("log index %d has not been applied yet (this node is at index %d)", index,
+			n.fsm.Index()), err)
 	}
 	return st, nil
 }

@@ -15,7 +15,9 @@ func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		for id := range catalog.ServerID(5) {
-			c.propose(c.leader(), catalog.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: catalog.MaxServerTTL})
+			c.propose(c.leader(), catalog.RegisterServer{
+				ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: catalog.MaxServerTTL,
+			})
 		}
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "d"})
 		c.propose(c.leader(), catalog.CreateTable{
@@ -75,9 +77,12 @@ func syncOne(t *testing.T, c *cluster, st *catalog.State, inFlight int) bool {
 		return false
 	}
 	s, replicas, _ := st.Bucket(copying[0].Bucket)
-	c.propose(c.leader(), catalog.AdjustISR{Server: s.Leader, Incarnation: c.lease(s.Leader).Incarnation, Changes: []catalog.ISRChange{
-		{Bucket: copying[0].Bucket, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: replicas},
-	}})
+	c.propose(c.leader(), catalog.AdjustISR{
+		Server: s.Leader, Incarnation: c.lease(s.Leader).Incarnation,
+		Changes: []catalog.ISRChange{
+			{Bucket: copying[0].Bucket, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: replicas},
+		},
+	})
 	return true
 }
 

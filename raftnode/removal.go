@@ -45,11 +45,15 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 		what := ""
 		switch {
 		case !m.Voter:
-			what = fmt.Sprintf("will not be removed automatically because it is a non-voter; run 'stave cluster remove %s' if it is permanently lost", m.ID)
+			what = fmt.Sprintf("will not be removed automatically because it is a non-voter; "+
+				"run 'stave cluster remove %s' if it is permanently lost", m.ID)
 		case s.Voters == 0:
-			what = fmt.Sprintf("will not be removed automatically; run 'stave cluster remove %s' if it is permanently lost, or 'stave cluster settings --voters N' to enable automatic removal", m.ID)
+			what = fmt.Sprintf("will not be removed automatically; "+
+				"run 'stave cluster remove %s' if it is permanently lost, "+
+				"or 'stave cluster settings --voters N' to enable automatic removal", m.ID)
 		case reachable < wanted:
-			what = fmt.Sprintf("will not be removed until %d other voters are reachable (currently %d); %s", wanted, reachable, joins)
+			what = fmt.Sprintf("will not be removed until %d other voters are reachable (currently %d); %s",
+				wanted, reachable, joins)
 		case m.unreachableFor < after:
 			what = fmt.Sprintf("will be removed in %s", (after - m.unreachableFor).Round(time.Second))
 		case remove != "":
@@ -57,7 +61,8 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 		default:
 			remove, what = m.ID, "is being removed"
 		}
-		next = append(next, fmt.Sprintf("%s has been unreachable for %s and %s", m.ID, m.unreachableFor.Round(time.Second), what))
+		next = append(next, fmt.Sprintf("%s has been unreachable for %s and %s", m.ID,
+			m.unreachableFor.Round(time.Second), what))
 	}
 	return remove, next
 }
@@ -80,7 +85,8 @@ func nextFeatureLevel(members []memberView) string {
 	if low.level == 0 {
 		return fmt.Sprintf("the feature level cannot be raised until %s announces the level it supports", low.ID)
 	}
-	return fmt.Sprintf("the feature level cannot be raised above %d until %s is upgraded (%s supports level %d)", low.level, low.ID, high.ID, high.level)
+	return fmt.Sprintf("the feature level cannot be raised above %d until %s is upgraded (%s supports level %d)",
+		low.level, low.ID, high.ID, high.level)
 }
 
 // memberWatch is the leader task that polls the members.

@@ -27,9 +27,15 @@ func TestNextRemoval(t *testing.T) {
 		next     []string // a substring of each message
 	}{
 		{"all reachable", catalog.MemberSettings{Voters: 1}, []memberView{voter("n1", 0), voter("n2", 0)}, "", nil},
-		{"removal disabled", catalog.MemberSettings{}, four, "", []string{"n3 has been unreachable for 11m0s and will not be removed automatically; run 'stave cluster remove n3'"}},
-		{"no replacement", catalog.MemberSettings{Voters: 3}, three, "", []string{"n3 has been unreachable for 11m0s and will not be removed until 3 other voters are reachable (currently 2)"}},
-		{"replaced", catalog.MemberSettings{Voters: 3}, four, "n3", []string{"n3 has been unreachable for 11m0s and is being removed"}},
+		{"removal disabled", catalog.MemberSettings{}, four, "", []string{
+			"n3 has been unreachable for 11m0s and will not be removed automatically; run 'stave cluster remove n3'",
+		}},
+		{"no replacement", catalog.MemberSettings{Voters: 3}, three, "", []string{
+			"n3 has been unreachable for 11m0s and will not be removed until 3 other voters are reachable (currently 2)",
+		}},
+		{"replaced", catalog.MemberSettings{Voters: 3}, four, "n3", []string{
+			"n3 has been unreachable for 11m0s and is being removed",
+		}},
 		{"fewer voters required", catalog.MemberSettings{Voters: 2}, three, "n3", []string{"is being removed"}},
 		{
 			"replaced by a non-voter",
@@ -56,21 +62,29 @@ func TestNextRemoval(t *testing.T) {
 			catalog.MemberSettings{Voters: 3},
 			[]memberView{voter("n1", long), voter("n2", long), voter("n3", 0), voter("n4", 0), voter("n5", 0)},
 			"n1",
-			[]string{"n1 has been unreachable for 11m0s and is being removed", "n2 has been unreachable for 11m0s and will be removed after n1"},
+			[]string{
+				"n1 has been unreachable for 11m0s and is being removed",
+				"n2 has been unreachable for 11m0s and will be removed after n1",
+			},
 		},
 		{
 			"no quorum without it",
 			catalog.MemberSettings{Voters: 1},
 			[]memberView{voter("n1", 0), voter("n2", long), voter("n3", long)},
 			"",
-			[]string{"n2 has been unreachable for 11m0s and will not be removed until 2 other voters are reachable (currently 1)", "n3 "},
+			[]string{
+				"n2 has been unreachable for 11m0s and will not be removed until 2 other voters are reachable (currently 1)", "n3 ",
+			},
 		},
 		{
 			"non-voter",
 			catalog.MemberSettings{Voters: 1},
 			[]memberView{voter("n1", 0), {Member: consensus.Member{ID: "n2"}, unreachableFor: long}},
 			"",
-			[]string{"n2 has been unreachable for 11m0s and will not be removed automatically because it is a non-voter; run 'stave cluster remove n2'"},
+			[]string{
+				"n2 has been unreachable for 11m0s and will not be removed automatically because it is a non-voter; " +
+					"run 'stave cluster remove n2'",
+			},
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -97,8 +111,14 @@ func TestNextFeatureLevel(t *testing.T) {
 		want    string
 	}{
 		{[]memberView{at("n1", 1), at("n2", 1)}, ""},
-		{[]memberView{at("n1", 2), at("n2", 1), at("n3", 2)}, "the feature level cannot be raised above 1 until n2 is upgraded (n1 supports level 2)"},
-		{[]memberView{at("n1", 2), at("n2", 0)}, "the feature level cannot be raised until n2 announces the level it supports"},
+		{
+			[]memberView{at("n1", 2), at("n2", 1), at("n3", 2)},
+			"the feature level cannot be raised above 1 until n2 is upgraded (n1 supports level 2)",
+		},
+		{
+			[]memberView{at("n1", 2), at("n2", 0)},
+			"the feature level cannot be raised until n2 announces the level it supports",
+		},
 	} {
 		if got := nextFeatureLevel(c.members); got != c.want {
 			t.Errorf("%v: %q, want %q", c.members, got, c.want)
@@ -111,7 +131,9 @@ func TestNextFeatureLevel(t *testing.T) {
 func TestNode_LostVoterRemoved(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		c.propose(c.leader(), catalog.SetMemberSettings{Voters: catalog.Some[uint32](3), RemoveAfter: catalog.Some(catalog.MinRemoveAfter)})
+		c.propose(c.leader(), catalog.SetMemberSettings{
+			Voters: catalog.Some[uint32](3), RemoveAfter: catalog.Some(catalog.MinRemoveAfter),
+		})
 		nothing := func() bool { // the leader has polled the members and no change is pending
 			l := c.leader()
 			next := l.nextChanges.Load()
@@ -122,7 +144,8 @@ func TestNode_LostVoterRemoved(t *testing.T) {
 		c.stop(lost)
 		time.Sleep(20 * time.Second)
 		for id, n := range c.nodes {
-			if next := n.NextChanges(t.Context()); len(next) != 1 || !strings.HasPrefix(next[0], lost+" has been unreachable for") || !strings.Contains(next[0], "(currently 2)") {
+			if next := n.NextChanges(t.Context()); len(next) != 1 ||
+				!strings.HasPrefix(next[0], lost+" has been unreachable for") || !strings.Contains(next[0], "(currently 2)") {
 				t.Errorf("%s reports %q", id, next)
 			}
 		}
@@ -140,7 +163,9 @@ func TestNode_RemovalAfterSuspension(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		clock := &pausedClock{origin: time.Now()}
 		c := newCluster(t, 3, useClock(clock))
-		c.propose(c.leader(), catalog.SetMemberSettings{Voters: catalog.Some[uint32](2), RemoveAfter: catalog.Some(catalog.MinRemoveAfter)})
+		c.propose(c.leader(), catalog.SetMemberSettings{
+			Voters: catalog.Some[uint32](2), RemoveAfter: catalog.Some(catalog.MinRemoveAfter),
+		})
 		lost := c.followers()[0].cfg.ID
 		member := func() bool { _, known := c.leader().replica.Member(lost); return known }
 		c.stop(lost)

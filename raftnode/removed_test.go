@@ -116,11 +116,13 @@ func TestNode_Status_CommittedWithoutLeader(t *testing.T) {
 func TestCheckAdvertised(t *testing.T) {
 	for addr, want := range map[string]string{
 		"h:1": "", "h:65535": "", "[::1]:7001": "", "h:http": "",
-		"h": "missing port", ":7001": "must include a host and a port", "h:0": "must include a host and a port", "h:00": "between 1 and 65535", "h:65536": "between 1 and 65535",
+		"h": "missing port", ":7001": "must include a host and a port", "h:0": "must include a host and a port",
+		"h:00": "between 1 and 65535", "h:65536": "between 1 and 65535",
 		"h:99999999999999999999": "between 1 and 65535", "0.0.0.0:1": "wildcard", "[::]:1": "wildcard",
 	} {
 		err := checkAdvertised("raft address", addr)
-		if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), addr)) {
+		if (err == nil) != (want == "") ||
+			err != nil && (!strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), addr)) {
 			t.Errorf("%s: %v, want %q", addr, err, want)
 		}
 	}

@@ -86,7 +86,9 @@ func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memb
 
 func (n *Node) report(marker catalog.Revision) report {
 	r := report{Wall: catalog.Millis(n.cfg.Clock.Wall().UnixMilli())}
-	r.MemberProgress = MemberProgress{Reachable: true, Index: n.fsm.Index(), Revision: n.fsm.State().Revision(), LastContact: -1}
+	r.MemberProgress = MemberProgress{
+		Reachable: true, Index: n.fsm.Index(), Revision: n.fsm.State().Revision(), LastContact: -1,
+	}
 	if s := n.replica.Status(); n.leading() != nil {
 		r.LastContact = 0
 	} else if !s.LastContact.IsZero() {

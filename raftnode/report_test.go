@@ -23,7 +23,8 @@ func TestNode_QueryMembers(t *testing.T) {
 			}
 			for member, a := range got {
 				leads := member == l.cfg.ID
-				if !a.Reachable || a.Revision < rev || a.Index < index || a.LastContact < 0 || leads && a.LastContact != 0 || a.LastContact > l.cfg.HeartbeatTimeout {
+				if !a.Reachable || a.Revision < rev || a.Index < index || a.LastContact < 0 || leads && a.LastContact != 0 ||
+					a.LastContact > l.cfg.HeartbeatTimeout {
 					t.Errorf("%s reports for %s (leader %s): %+v", id, member, l.cfg.ID, a)
 				}
 			}
@@ -96,7 +97,8 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 		startedAt := time.Now()
 		err := l.PromoteMember(c.timeout(10*time.Second), "n4")
 		var e *catalog.Error
-		if !errors.As(err, &e) || e.Code != catalog.ErrBusy || e.Size != n.fsm.Index() || e.Limit < e.Size+5 || time.Since(startedAt) > 2*catchUpTimeout {
+		if !errors.As(err, &e) || e.Code != catalog.ErrBusy || e.Size != n.fsm.Index() || e.Limit < e.Size+5 ||
+			time.Since(startedAt) > 2*catchUpTimeout {
 			t.Errorf("after %s: %v", time.Since(startedAt), err)
 		}
 		for _, m := range l.Status().Members {

@@ -74,7 +74,9 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	if err != nil {
 		return catalog.Incarnation{}, err
 	}
-	res, err := n.proposeFenced(ctx, l, catalog.BeginRestore{Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts))})
+	res, err := n.proposeFenced(ctx, l, catalog.BeginRestore{
+		Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts)),
+	})
 	if err != nil {
 		return catalog.Incarnation{}, notRestored(err)
 	}
@@ -98,14 +100,17 @@ func (n *Node) awaitFeatureLevel(ctx context.Context, level catalog.FeatureLevel
 		}
 		if n.pause(ctx) != nil {
 			return &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: fmt.Sprintf(
-				"the snapshot requires feature level %d, but the cluster is at level %d; upgrade every member to a build that supports it", level, now)}
+				"the snapshot requires feature level %d, but the cluster is at level %d; "+
+					"upgrade every member to a build that supports it", level, now)}
 		}
 	}
 }
 
 // proposeParts proposes all parts. It returns when they are applied, or the error of the
 // first that was not.
-func (n *Node) proposeParts(ctx context.Context, l *leadership, id catalog.Revision, parts []catalog.RestorePart) error {
+func (n *Node) proposeParts(
+	ctx context.Context, l *leadership, id catalog.Revision, parts []catalog.RestorePart,
+) error {
 	for done := 0; done < len(parts); {
 		var next []Submission
 		for i := done; i < min(len(parts), done+partsInFlight); i++ {
@@ -148,7 +153,9 @@ func (n *Node) abortRestore(l *leadership, id catalog.Revision) {
 // commitRestore activates the restored state and continues leadership in the new incarnation. It
 // waits for the outcome, which takes at most a few seconds, even if the caller's context is
 // canceled.
-func (n *Node) commitRestore(l *leadership, id catalog.Revision, from catalog.Incarnation, opts []RestoreOption) (catalog.Incarnation, error) {
+func (n *Node) commitRestore(
+	l *leadership, id catalog.Revision, from catalog.Incarnation, opts []RestoreOption,
+) (catalog.Incarnation, error) {
 	now := n.fsm.State().Incarnation()
 	if now.Number > from.Number {
 		from = now

@@ -48,8 +48,10 @@ func TestNode_Restore(t *testing.T) {
 			if err != nil {
 				t.Fatalf("read at %s: %v", id, err)
 			}
-			if st.Incarnation() != inc || st.Revision() <= old.Revision() || st.Counts().Databases != 2 || st.Counts().Keys != 0 {
-				t.Errorf("%s: incarnation %v, revision %d, %d databases, %d keys", id, st.Incarnation(), st.Revision(), st.Counts().Databases, st.Counts().Keys)
+			if st.Incarnation() != inc || st.Revision() <= old.Revision() || st.Counts().Databases != 2 ||
+				st.Counts().Keys != 0 {
+				t.Errorf("%s: incarnation %v, revision %d, %d databases, %d keys", id, st.Incarnation(), st.Revision(),
+					st.Counts().Databases, st.Counts().Keys)
 			}
 			if _, err := n.Read(c.timeout(time.Second), AtLeast(1).In(old.Incarnation())); !errors.Is(err, catalog.ErrRestored) {
 				t.Errorf("read in the old incarnation at %s: %v", id, err)
@@ -345,11 +347,15 @@ func TestNode_Restore_LargeRows(t *testing.T) {
 		for _, path := range []string{"d.t", "d.u"} {
 			var columns []catalog.NewColumn
 			for i := range 100 {
-				columns = append(columns, catalog.NewColumn{Name: fmt.Sprint("c", i), Type: "INT", Comment: strings.Repeat("x", 800)})
+				columns = append(columns, catalog.NewColumn{
+					Name: fmt.Sprint("c", i), Type: "INT", Comment: strings.Repeat("x", 800),
+				})
 			}
 			c.propose(l, catalog.CreateTable{Table: path, Columns: columns})
 			for i := range versions - 1 {
-				c.propose(l, catalog.AlterTable{Table: path, AddColumns: []catalog.NewColumn{{Name: fmt.Sprint("d", i), Type: "INT"}}})
+				c.propose(l, catalog.AlterTable{
+					Table: path, AddColumns: []catalog.NewColumn{{Name: fmt.Sprint("d", i), Type: "INT"}},
+				})
 			}
 		}
 		file := c.snapshotOf(l)

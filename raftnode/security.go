@@ -16,7 +16,8 @@ func (c Config) checkSecure(addr string) error {
 	if c.TLS != nil || c.Insecure || certs.Loopback(addr) {
 		return nil
 	}
-	return fmt.Errorf("%s is reachable from other machines, but no certificates are configured, so anyone who connects could destroy the cluster; "+
+	return fmt.Errorf("%s is reachable from other machines, but no certificates are configured, "+
+		"so anyone who connects could destroy the cluster; "+
 		"set TLS, or set Insecure on a trusted network", addr)
 }
 

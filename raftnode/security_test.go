@@ -59,11 +59,18 @@ func TestConfig_Insecure(t *testing.T) {
 		want       string // empty if the configuration is valid
 	}{
 		{name: "loopback", addr: "127.0.0.1:7601"},
-		{name: "other machines", addr: "10.0.0.1:7601", want: "10.0.0.1:7601 is reachable from other machines, but no certificates are configured"},
+		{
+			name: "other machines", addr: "10.0.0.1:7601",
+			want: "10.0.0.1:7601 is reachable from other machines, but no certificates are configured",
+		},
 		{name: "all addresses", addr: ":7601", want: "is reachable from other machines"},
 		{name: "insecure", addr: "10.0.0.1:7601", change: func(c *Config) { c.Insecure = true }},
 		{name: "certificate", addr: "10.0.0.1:7601", change: using(t, i)},
-		{name: "another node's certificate", addr: "127.0.0.1:7601", change: func(c *Config) { c.ID = "n2"; using(t, i)(c); c.ID = "n1" }, want: `is valid for nodes ["n2"], not for node "n1"`},
+		{name: "another node's certificate", addr: "127.0.0.1:7601", change: func(c *Config) {
+			c.ID = "n2"
+			using(t, i)(c)
+			c.ID = "n1"
+		}, want: `is valid for nodes ["n2"], not for node "n1"`},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c := Config{ID: "n1", Dir: "d", RaftAddr: tt.addr, AdvertiseRaft: "10.0.0.1:7601"}

@@ -82,7 +82,8 @@ func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result
 
 // clientGone reports whether err means that the registration can no longer be used.
 func clientGone(err error) bool {
-	return !errors.Is(err, ErrOutcomeUnknown) && (catalog.ClientGone(err) || errors.Is(err, catalog.ErrAlreadyAcknowledged))
+	return !errors.Is(err, ErrOutcomeUnknown) &&
+		(catalog.ClientGone(err) || errors.Is(err, catalog.ErrAlreadyAcknowledged))
 }
 
 // isFinal reports whether err is the definitive result for a sequence number.
@@ -92,7 +93,8 @@ func isFinal(err error) bool {
 		return false
 	}
 	switch e.Code {
-	case catalog.ErrNotLeader, catalog.ErrOutcomeUnknown, catalog.ErrUnavailable, catalog.ErrBusy, catalog.ErrAlreadyAcknowledged:
+	case catalog.ErrNotLeader, catalog.ErrOutcomeUnknown, catalog.ErrUnavailable, catalog.ErrBusy,
+		catalog.ErrAlreadyAcknowledged:
 		return false
 	}
 	return !catalog.ClientGone(err)
@@ -100,7 +102,9 @@ func isFinal(err error) bool {
 
 // submitWithRetry submits a command until it gets a definitive result or ctx is done. sent reports
 // whether any attempt may have entered the log.
-func (n *Node) submitWithRetry(ctx context.Context, r *registration, seq uint64, cmd catalog.Command) (res catalog.Result, sent bool, err error) {
+func (n *Node) submitWithRetry(
+	ctx context.Context, r *registration, seq uint64, cmd catalog.Command,
+) (res catalog.Result, sent bool, err error) {
 	for {
 		env := catalog.Envelope{Client: r.id, Sequence: seq, Ack: r.ack()}
 		res, err = n.Submit(ctx, env, cmd)
@@ -135,7 +139,9 @@ func (s *clientSession) begin(ctx context.Context) (r *registration, seq uint64,
 			return r, seq, nil
 		}
 		if s.n.pause(ctx) != nil {
-			return nil, 0, &catalog.Error{Code: catalog.ErrBusy, Message: "too many commands are outstanding in the node's client session"}
+			return nil, 0, &catalog.Error{
+				Code: catalog.ErrBusy, Message: "too many commands are outstanding in the node's client session",
+			}
 		}
 	}
 }

@@ -26,7 +26,8 @@ func TestNode_SnapshotOfSurvivor(t *testing.T) {
 		if _, err := left.Snapshot(lost.timeout(3*time.Second), Linearizable, &file); err == nil || file.Len() > 0 {
 			t.Errorf("linearizable snapshot without a quorum: %d bytes, %v", file.Len(), err)
 		}
-		if _, err := left.Snapshot(lost.timeout(3*time.Second), AtLeast(last.Revision+1000), &file); err == nil || file.Len() > 0 {
+		if _, err := left.Snapshot(lost.timeout(3*time.Second), AtLeast(last.Revision+1000), &file); err == nil ||
+			file.Len() > 0 {
 			t.Errorf("snapshot at a future revision: %d bytes, %v", file.Len(), err)
 		}
 		st, err := left.Snapshot(lost.timeout(3*time.Second), AtLeast(last.Revision), &file)

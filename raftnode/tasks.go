@@ -89,7 +89,9 @@ func (e *taskErrors) all() (out []string) {
 // whenDue builds a task from due. Given the state and the clocks that the next command will have,
 // due returns the command to propose, or nil. If it also returns true, it is called again
 // immediately.
-func (n *Node) whenDue(due func(*catalog.State, catalog.Clocks) (cmd catalog.Command, again bool)) func(context.Context, *leadership) error {
+func (n *Node) whenDue(
+	due func(*catalog.State, catalog.Clocks) (cmd catalog.Command, again bool),
+) func(context.Context, *leadership) error {
 	return func(ctx context.Context, l *leadership) error {
 		for {
 			st := n.fsm.State()

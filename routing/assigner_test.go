@@ -35,7 +35,8 @@ func TestAssigners_RoundRobinUsesBucketsWithLeaders(t *testing.T) {
 	for range 6 {
 		got = append(got, mustAssign(t, a, p))
 	}
-	if !slices.Equal(got[:3], got[3:]) || slices.Contains(got, 1) || len(slices.Compact(slices.Sorted(slices.Values(got)))) != 3 {
+	if !slices.Equal(got[:3], got[3:]) || slices.Contains(got, 1) ||
+		len(slices.Compact(slices.Sorted(slices.Values(got)))) != 3 {
 		t.Errorf("buckets %v", got)
 	}
 }

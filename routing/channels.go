@@ -142,7 +142,8 @@ func (c *Channels) find(ctx context.Context, name string) (knownChannel, error) 
 		}
 		return k, nil
 	}
-	return knownChannel{}, fmt.Errorf("partition '%s': %w after %d attempts: %w", name, ErrCountUnknown, c.cfg.Attempts, last)
+	return knownChannel{}, fmt.Errorf("partition '%s': %w after %d attempts: %w", name, ErrCountUnknown,
+		c.cfg.Attempts, last)
 }
 
 func (c *Channels) lookup(ctx context.Context, name string) (PartitionBuckets, bool, error) {

@@ -141,7 +141,8 @@ func TestChannels_RetriesFailedLookup(t *testing.T) {
 		t.Errorf("%d calls, %v", src.calls, err)
 	}
 	src.failures, src.calls = 3, 0
-	if _, err := c.Channel(t.Context(), row(1, "q")); !errors.Is(err, ErrCountUnknown) || !errors.Is(err, errDown) || src.calls != 3 {
+	if _, err := c.Channel(t.Context(), row(1, "q")); !errors.Is(err, ErrCountUnknown) ||
+		!errors.Is(err, errDown) || src.calls != 3 {
 		t.Errorf("%d calls, %v", src.calls, err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -246,7 +247,8 @@ func TestChannels_Follow(t *testing.T) {
 		t.Errorf("a cached partition was looked up again")
 	}
 	w.drop("q")
-	c.Follow(w.event(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "q"}}}})) // the drop was missed
+	// the drop was missed
+	c.Follow(w.event(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "q"}}}}))
 	if got := channelsOf(t, c, "q"); got != owners(t, w, 4, "q") || src.calls != 4 {
 		t.Errorf("created again: %v, %d lookups", got, src.calls)
 	}

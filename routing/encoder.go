@@ -109,7 +109,8 @@ func (f Format) supports(k catalog.TypeRoot) bool {
 	}
 	switch f {
 	case FormatIceberg:
-		return k != catalog.BooleanType && k != catalog.TinyIntType && k != catalog.SmallIntType && k != catalog.TimestampLTZType
+		return k != catalog.BooleanType && k != catalog.TinyIntType && k != catalog.SmallIntType &&
+			k != catalog.TimestampLTZType
 	case FormatHudi:
 		return k != catalog.BinaryType && k != catalog.BytesType && k != catalog.FloatType && k != catalog.DoubleType
 	default:

@@ -159,7 +159,8 @@ func checkRejection(t *testing.T, f Format, err error, exception string) {
 		want = ErrNullKey
 	case strings.Contains(exception, "Unsupported"):
 		want = ErrUnsupportedType
-	case strings.Contains(exception, "',', which is Hudi's"), strings.Contains(exception, "reserved record-key placeholder"):
+	case strings.Contains(exception, "',', which is Hudi's"),
+		strings.Contains(exception, "reserved record-key placeholder"):
 		want = ErrReservedValue
 	default:
 		t.Errorf("unrecognized Fluss exception %q", exception)
@@ -171,7 +172,8 @@ func checkRejection(t *testing.T, f Format, err error, exception string) {
 		return
 	}
 	_, named, ok := strings.Cut(exception, "field '")
-	float := column.Type.Root() == catalog.FloatType || column.Type.Root() == catalog.DoubleType // Stave rejects this column before reaching the one that Fluss rejects
+	// Stave rejects this column before reaching the one that Fluss rejects
+	float := column.Type.Root() == catalog.FloatType || column.Type.Root() == catalog.DoubleType
 	if ok && !float && !strings.HasPrefix(named, column.Column+"'") {
 		t.Errorf("error reports column %q, but the exception is %q", column.Column, exception)
 	}
@@ -208,13 +210,23 @@ func TestNewKeyEncoder_Errors(t *testing.T) {
 		text   string
 	}{
 		{"no column", FormatFluss, nil, ErrKeyColumns, "at least one column"},
-		{"iceberg two columns", FormatIceberg, []catalog.Column{col("INT"), col("INT")}, ErrKeyColumns, "exactly one column, got 2: k, k"},
+		{
+			"iceberg two columns", FormatIceberg,
+			[]catalog.Column{col("INT"), col("INT")},
+			ErrKeyColumns,
+			"exactly one column, got 2: k, k",
+		},
 		{"array", FormatFluss, []catalog.Column{col("ARRAY<INT>")}, ErrUnsupportedType, "nested"},
 		{"map", FormatPaimon, []catalog.Column{col("MAP<INT, INT>")}, ErrUnsupportedType, "nested"},
 		{"row", FormatLance, []catalog.Column{col("ROW<a INT>")}, ErrUnsupportedType, "nested"},
 		{"no type", FormatFluss, []catalog.Column{{Name: "k"}}, ErrUnsupportedType, "no type"},
 		{"bad kind", FormatFluss, []catalog.Column{{Name: "k", Type: "nonsense"}}, ErrUnsupportedType, "no type"},
-		{"iceberg boolean", FormatIceberg, []catalog.Column{col("BOOLEAN")}, ErrUnsupportedType, `"k" in position 0 with type BOOLEAN`},
+		{
+			"iceberg boolean", FormatIceberg,
+			[]catalog.Column{col("BOOLEAN")},
+			ErrUnsupportedType,
+			`"k" in position 0 with type BOOLEAN`,
+		},
 		{"hudi float", FormatHudi, []catalog.Column{col("FLOAT")}, ErrUnsupportedType, "JVM"},
 		{"hudi double", FormatHudi, []catalog.Column{col("INT"), col("DOUBLE")}, ErrUnsupportedType, "position 1"},
 		{"unknown format", Format(77), []catalog.Column{col("INT")}, ErrFormat, "format(77)"},

@@ -89,7 +89,8 @@ func (l *Layout) CheckLakeCount(partition string, count int32) error {
 		}
 	}
 	if count != own {
-		return fmt.Errorf("%w: table %s partition '%s' has %d buckets in the lake and %d in the catalog", ErrLakeCount, l.table.Path, partition, count, own)
+		return fmt.Errorf("%w: table %s partition '%s' has %d buckets in the lake and %d in the catalog", ErrLakeCount,
+			l.table.Path, partition, count, own)
 	}
 	return nil
 }

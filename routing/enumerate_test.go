@@ -69,7 +69,9 @@ func TestLayout_CheckLakeBucket(t *testing.T) {
 	tab, _ := st.Table("d.t")
 	own := *tab
 	own.LegacyCount = catalog.Opt[int32]{}
-	broken, err := NewCompleteLayout(st.Incarnation(), st.Revision(), &own, []*catalog.Partition{{ID: 9, Table: tab.ID, Name: "p1", Legacy: true}}, nil)
+	broken, err := NewCompleteLayout(st.Incarnation(), st.Revision(), &own, []*catalog.Partition{
+		{ID: 9, Table: tab.ID, Name: "p1", Legacy: true},
+	}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,7 +111,8 @@ func TestLayout_CheckLakeCount(t *testing.T) {
 		t.Errorf("unknown partition: %v", err)
 	}
 	w.must(catalog.CreateTable{
-		Table: "d.t2", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
+		Table: "d.t2", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PartitionKeys: []string{"dt"},
 	})
 	keyless, err := LayoutOf(w.b.Publish(), "d.t2")
 	if err != nil {

@@ -32,7 +32,8 @@ func AppendFragment(dst []byte, f *Fragment) ([]byte, error) {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(f.Offsets)))
 	for _, o := range f.Offsets {
 		if o.Bucket.Table != f.TableID {
-			return dst[:start], fmt.Errorf("%w: %s does not belong to the fragment's table %d", ErrRestoreState, o.Bucket, f.TableID)
+			return dst[:start], fmt.Errorf("%w: %s does not belong to the fragment's table %d", ErrRestoreState,
+				o.Bucket, f.TableID)
 		}
 		switch id := o.Bucket.Partition; {
 		case id == NoPartition:

@@ -37,9 +37,11 @@ func TestFragment_Bytes(t *testing.T) {
 // AppendFragment rejects fragments that DecodeFragment could not read.
 func TestAppendFragment_Errors(t *testing.T) {
 	for name, f := range map[string]*Fragment{
-		"version":   {Version: FragmentV1, TableID: 7},
-		"table":     {Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{TableBucket{Table: 8}, 1}}},
-		"partition": {Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{TableBucket{Table: 7, Partition: 1 << 63}, 1}}},
+		"version": {Version: FragmentV1, TableID: 7},
+		"table":   {Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{TableBucket{Table: 8}, 1}}},
+		"partition": {
+			Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{TableBucket{Table: 7, Partition: 1 << 63}, 1}},
+		},
 	} {
 		got, err := AppendFragment([]byte("x"), f)
 		if !wantError(t, err, ErrRestoreState) || string(got) != "x" {

@@ -22,7 +22,10 @@ func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 	t.Helper()
 	for len(data) >= 19 && len(cols) < 80 {
 		typ := mustType(t, fuzzTypes[int(data[0])%len(fuzzTypes)])
-		v := Value{kind: valueKind(typ.Root()), i: int64(binary.LittleEndian.Uint64(data[3:])), x: int64(binary.LittleEndian.Uint64(data[11:]))}
+		v := Value{
+			kind: valueKind(typ.Root()), i: int64(binary.LittleEndian.Uint64(data[3:])),
+			x: int64(binary.LittleEndian.Uint64(data[11:])),
+		}
 		switch data[1] % 8 {
 		case 0:
 			v = Null()
@@ -106,7 +109,8 @@ func fuzzEncode(t *testing.T, e *KeyEncoder, row []Value, count int32) {
 	// The unused capacity has old content, as in a reused buffer.
 	dirty := bytes.Repeat([]byte{0xaa}, 512)
 	behind, errBehind := e.Append(append(dirty[:0], prefix...), row)
-	if (err == nil) != (errBehind == nil) || !bytes.HasPrefix(behind, prefix) || !bytes.Equal(behind[len(prefix):], plain) {
+	if (err == nil) != (errBehind == nil) || !bytes.HasPrefix(behind, prefix) ||
+		!bytes.Equal(behind[len(prefix):], plain) {
 		t.Errorf("%s %#v: %x, %v alone and %x, %v behind a prefix", e.Format(), row, plain, err, behind, errBehind)
 	}
 	bucket, _, err := e.Bucket(nil, row, count)

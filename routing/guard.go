@@ -61,7 +61,8 @@ type CountError struct {
 
 // Error implements the error interface.
 func (e *CountError) Error() string {
-	return fmt.Sprintf("%v: activation of %s specifies %d buckets, but the known count is %d", ErrBucketCount, e.Bucket, e.Given, e.Known)
+	return fmt.Sprintf("%v: activation of %s specifies %d buckets, but the known count is %d", ErrBucketCount,
+		e.Bucket, e.Given, e.Known)
 }
 
 // Unwrap returns ErrBucketCount.

@@ -104,7 +104,9 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 		return nil
 	}
 	p.path, p.name = cmp.Or(a.Table, p.path), cmp.Or(a.Partition, p.name)
-	*b = guardBucket{here: true, leading: a.Leading, activated: true, leaderEpoch: a.LeaderEpoch, bucketEpoch: a.BucketEpoch, isr: a.ISR}
+	*b = guardBucket{
+		here: true, leading: a.Leading, activated: true, leaderEpoch: a.LeaderEpoch, bucketEpoch: a.BucketEpoch, isr: a.ISR,
+	}
 	return nil
 }
 

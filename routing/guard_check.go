@@ -143,9 +143,11 @@ type StaleError struct {
 // Error implements the error interface.
 func (e *StaleError) Error() string {
 	if e.Sent == 0 {
-		return fmt.Sprintf("STALE_METADATA: %s was routed without a bucket count, but the count is %d (layout epoch %d)", e.Bucket, e.Count, e.Epoch)
+		return fmt.Sprintf("STALE_METADATA: %s was routed without a bucket count, but the count is %d (layout epoch %d)",
+			e.Bucket, e.Count, e.Epoch)
 	}
-	return fmt.Sprintf("STALE_METADATA: %s was routed with %d buckets, but the count is %d (layout epoch %d)", e.Bucket, e.Sent, e.Count, e.Epoch)
+	return fmt.Sprintf("STALE_METADATA: %s was routed with %d buckets, but the count is %d (layout epoch %d)", e.Bucket,
+		e.Sent, e.Count, e.Epoch)
 }
 
 // Unwrap returns catalog.ErrStaleMetadata.
@@ -157,7 +159,9 @@ func (s *guardState) rejection(r *Request, c catalog.Code) error {
 	case catalog.Done:
 		return nil
 	case catalog.ErrStaleMetadata:
-		e := &StaleError{Incarnation: s.incarnation, Revision: s.revision, Bucket: r.Bucket, Sent: r.Count, Epoch: s.tables[id].epoch}
+		e := &StaleError{
+			Incarnation: s.incarnation, Revision: s.revision, Bucket: r.Bucket, Sent: r.Count, Epoch: s.tables[id].epoch,
+		}
 		if p := s.partitions[guardKey{id, r.Bucket.Partition}]; p != nil {
 			e.Count, e.Table, e.Partition = p.count, p.path, p.name
 		}

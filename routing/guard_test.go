@@ -115,9 +115,12 @@ func TestGuard_ImpossibleCount(t *testing.T) {
 	for _, reset := range []bool{false, true} {
 		g := newTestGuard(t)
 		g.Apply(GuardUpdate{Activations: active(bucketOf(7, 0), 2, 1, 0)})
-		u := GuardUpdate{Reset: reset, Activations: slices.Concat(active(bucketOf(7, 1), 4, 9, 0), active(bucketOf(8, 0), 4, 0, 0))}
+		u := GuardUpdate{
+			Reset: reset, Activations: slices.Concat(active(bucketOf(7, 1), 4, 9, 0), active(bucketOf(8, 0), 4, 0, 0)),
+		}
 		var wrong *CountError
-		if err := g.Guard.Apply(u); !errors.As(err, &wrong) || wrong.Given != 4 || wrong.Known != 2 || wrong.Bucket != bucketOf(7, 1) {
+		if err := g.Guard.Apply(u); !errors.As(err, &wrong) || wrong.Given != 4 || wrong.Known != 2 ||
+			wrong.Bucket != bucketOf(7, 1) {
 			t.Errorf("reset %v: %v", reset, err)
 		}
 		want := catalog.Done
@@ -170,7 +173,9 @@ func TestGuard_StepOrder(t *testing.T) {
 	one, two := catalog.Incarnation{Number: 1}, catalog.Incarnation{Number: 2}
 	b := bucketOf(7, 0)
 	g.Apply(GuardUpdate{Incarnation: one, Revision: 9, Reset: true, Activations: active(b, 2, 0, 0)})
-	g.Apply(GuardUpdate{Incarnation: one, Revision: 9, DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {7}}})
+	g.Apply(GuardUpdate{
+		Incarnation: one, Revision: 9, DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {7}},
+	})
 	for _, u := range []GuardUpdate{
 		{Incarnation: one, Revision: 8}, {Incarnation: one, Revision: 8, Reset: true}, {Incarnation: two, Revision: 10},
 	} {
@@ -191,10 +196,14 @@ func TestGuard_RejectionsAreConsistent(t *testing.T) {
 	a := active(bucketOf(7, 0), 2, 0, 0)
 	a[0].Table, a[0].Partition = "d.t", "p"
 	inc := catalog.Incarnation{Number: 4}
-	g.Apply(GuardUpdate{Incarnation: inc, Revision: 12, Reset: true, Activations: a, Epochs: map[catalog.TableID]catalog.Epoch{1: 3}})
+	g.Apply(GuardUpdate{
+		Incarnation: inc, Revision: 12, Reset: true, Activations: a, Epochs: map[catalog.TableID]catalog.Epoch{1: 3},
+	})
 	r := g.CheckEach([]Request{{bucketOf(7, 0), 3}, {bucketOf(7, 0), 2}})
 	g.Apply(GuardUpdate{Revision: 13, DroppedTables: []catalog.TableID{1}})
-	want := StaleError{Incarnation: inc, Revision: 12, Bucket: bucketOf(7, 0), Table: "d.t", Partition: "p", Sent: 3, Count: 2, Epoch: 3}
+	want := StaleError{
+		Incarnation: inc, Revision: 12, Bucket: bucketOf(7, 0), Table: "d.t", Partition: "p", Sent: 3, Count: 2, Epoch: 3,
+	}
 	var stale *StaleError
 	if r == nil || !errors.As(r.Err(0), &stale) || *stale != want || r.Err(1) != nil {
 		t.Errorf("rejections %+v: %+v", r, stale)
@@ -209,7 +218,9 @@ func TestGuard_RequestWithoutCount(t *testing.T) {
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 1}})
 	g.check("after", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
 	g.check("with a count", bucketOf(7, 0), 2, catalog.Done)
-	g.Apply(GuardUpdate{Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{1: 0}, Activations: active(bucketOf(7, 0), 2, 0, 0)})
+	g.Apply(GuardUpdate{
+		Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{1: 0}, Activations: active(bucketOf(7, 0), 2, 0, 0),
+	})
 	g.check("a snapshot does not lower the epoch", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
 }
 
@@ -236,7 +247,9 @@ func TestGuard_CheckEach_TablesWithoutPartitions(t *testing.T) {
 		t.Errorf("valid requests: %v", r.Codes)
 	}
 	r := g.CheckEach([]Request{{one, 2}, {two, 2}, {one, 3}})
-	if r == nil || !slices.Equal(r.Codes, []catalog.Code{catalog.Done, catalog.ErrStaleMetadata, catalog.ErrStaleMetadata}) {
+	if r == nil || !slices.Equal(r.Codes, []catalog.Code{
+		catalog.Done, catalog.ErrStaleMetadata, catalog.ErrStaleMetadata,
+	}) {
 		t.Errorf("with the other's count: %+v", r)
 	}
 }
@@ -301,7 +314,9 @@ func TestGuard_WithoutBucketKey(t *testing.T) {
 	g := newTestGuard(t)
 	here := slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(7, 1), 2, 0, 0))
 	here[1].Leading = false
-	g.Apply(GuardUpdate{Activations: here, Epochs: map[catalog.TableID]catalog.Epoch{1: 0}, Keyless: map[catalog.TableID]bool{1: true}})
+	g.Apply(GuardUpdate{
+		Activations: here, Epochs: map[catalog.TableID]catalog.Epoch{1: 0}, Keyless: map[catalog.TableID]bool{1: true},
+	})
 	for _, epoch := range []catalog.Epoch{1, 2} {
 		for _, count := range []int32{0, 2, 4} {
 			g.check("led here", bucketOf(7, 0), count, catalog.Done)
@@ -309,7 +324,8 @@ func TestGuard_WithoutBucketKey(t *testing.T) {
 			g.check("no such bucket", bucketOf(7, 2), count, catalog.ErrUnknownTableOrBucket)
 		}
 		g.Apply(GuardUpdate{
-			Reset: epoch == 2, Activations: here, Epochs: map[catalog.TableID]catalog.Epoch{1: epoch}, Keyless: map[catalog.TableID]bool{1: true},
+			Reset: epoch == 2, Activations: here, Epochs: map[catalog.TableID]catalog.Epoch{1: epoch},
+			Keyless: map[catalog.TableID]bool{1: true},
 		})
 	}
 }

@@ -9,7 +9,9 @@ import (
 
 // historicalNeeds are the properties that a table needs for a historical partition.
 var historicalNeeds = []catalog.Property{
-	{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropLakeEnabled, Value: "true"}, {Key: catalog.PropLakeFormat, Value: "paimon"},
+	{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropLakeEnabled, Value: "true"}, {
+		Key: catalog.PropLakeFormat, Value: "paimon",
+	},
 }
 
 // A lookup in a dropped partition is routed to the historical partition using the dropped
@@ -86,7 +88,9 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 		want  catalog.Code
 	}{
 		{"valid", 2, r.Past, catalog.Done},
-		{"the count of the partition that had the name before", 2, PastBucket{"again", r.Past.Bucket, 4}, catalog.ErrStaleMetadata},
+		{"the count of the partition that had the name before", 2, PastBucket{
+			"again", r.Past.Bucket, 4,
+		}, catalog.ErrStaleMetadata},
 		{"no count", 2, PastBucket{Partition: "again"}, catalog.ErrStaleMetadata},
 		{"another past bucket", 2, PastBucket{"again", r.Past.Bucket + 1, 3}, catalog.ErrStaleMetadata},
 		{"no such past bucket", 2, PastBucket{"again", r.Past.Bucket + 4, 3}, catalog.ErrStaleMetadata},
@@ -123,7 +127,8 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 		t.Errorf("no historical partition: %v", err)
 	}
 	w.must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}})
-	if _, err := w.layout().Historical(row(1, catalog.HistoricalPartition), 2, &Scratch{}); !errors.Is(err, catalog.ErrPartitionNotExists) {
+	if _, err := w.layout().Historical(row(1, catalog.HistoricalPartition), 2, &Scratch{}); !errors.Is(err,
+		catalog.ErrPartitionNotExists) {
 		t.Errorf("the historical partition itself: %v", err)
 	}
 	var count *BucketCountError

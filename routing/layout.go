@@ -80,9 +80,14 @@ func (l Leader) Addr() string {
 //
 // NewLayout returns catalog.ErrTableImporting if the table is being imported, or an error from
 // NewTableKeys.
-func NewLayout(inc catalog.Incarnation, rev catalog.Revision, t *catalog.Table, partitions []*catalog.Partition, servers []*catalog.Server) (*Layout, error) {
+func NewLayout(
+	inc catalog.Incarnation, rev catalog.Revision, t *catalog.Table, partitions []*catalog.Partition,
+	servers []*catalog.Server,
+) (*Layout, error) {
 	if t.Importing() {
-		return nil, &catalog.Error{Code: catalog.ErrTableImporting, Message: "table " + t.Path + " is being imported and has no routes yet"}
+		return nil, &catalog.Error{
+			Code: catalog.ErrTableImporting, Message: "table " + t.Path + " is being imported and has no routes yet",
+		}
 	}
 	l := &Layout{incarnation: inc, revision: rev, table: t, parts: &partitionSet{}}
 	var err error
@@ -94,7 +99,9 @@ func NewLayout(inc catalog.Incarnation, rev catalog.Revision, t *catalog.Table, 
 		listeners[s.ID] = s.Listeners
 	}
 	if !t.Partitioned() {
-		l.whole = &LayoutPartition{ID: NoPartition, Count: t.Buckets, Epoch: t.Epoch, Revision: rev, leaders: leadersOf(t.Placement, listeners)}
+		l.whole = &LayoutPartition{
+			ID: NoPartition, Count: t.Buckets, Epoch: t.Epoch, Revision: rev, leaders: leadersOf(t.Placement, listeners),
+		}
 		l.complete, l.floor = true, rev
 		return l, nil
 	}
@@ -112,7 +119,10 @@ func NewLayout(inc catalog.Incarnation, rev catalog.Revision, t *catalog.Table, 
 
 // NewCompleteLayout is like NewLayout, but partitions must contain all partitions of the table at
 // revision rev.
-func NewCompleteLayout(inc catalog.Incarnation, rev catalog.Revision, t *catalog.Table, partitions []*catalog.Partition, servers []*catalog.Server) (*Layout, error) {
+func NewCompleteLayout(
+	inc catalog.Incarnation, rev catalog.Revision, t *catalog.Table, partitions []*catalog.Partition,
+	servers []*catalog.Server,
+) (*Layout, error) {
 	l, err := NewLayout(inc, rev, t, partitions, servers)
 	if err != nil {
 		return nil, err

@@ -66,7 +66,8 @@ func TestLayout_With_AnyOrder(t *testing.T) {
 		for _, l := range order[1:] {
 			held = held.With(l)
 		}
-		if got := names(held); got != "b/2 c/2 a/5 " || held.Table().Buckets != 7 || held.Revision() != w.rev || held.Complete() {
+		if got := names(held); got != "b/2 c/2 a/5 " || held.Table().Buckets != 7 ||
+			held.Revision() != w.rev || held.Complete() {
 			t.Errorf("%q at %d, %d by default", got, held.Revision(), held.Table().Buckets)
 		}
 	})
@@ -216,8 +217,9 @@ func TestLayout_With_OlderReading(t *testing.T) {
 		w.must(catalog.RegisterServer{ID: id, Listeners: []string{"h:1"}, TTL: 10_000, DirectoryID: "x"})
 	}
 	w.must(catalog.CreateTable{
-		Table: "d.led", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
-		Buckets: catalog.Some[int32](2), Properties: []catalog.Property{{Key: catalog.PropReplication, Value: "2"}},
+		Table: "d.led", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PartitionKeys: []string{"dt"},
+		Buckets:       catalog.Some[int32](2), Properties: []catalog.Property{{Key: catalog.PropReplication, Value: "2"}},
 	})
 	w.must(catalog.CreatePartitions{Table: "d.led", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "a"}}}})
 	read := func() *Layout { // of one partition, not complete
@@ -258,7 +260,8 @@ func TestLayout_With_KeepsFloors(t *testing.T) {
 	w.create("b")
 	plain := w.partial("b")
 	for what, reduced := range map[string]*Layout{
-		"in doubt": plain.With(old).Without(p.ID), "dropped": plain.WithoutDropped("a", p.ID), "all": plain.With(old).WithoutAll().With(plain),
+		"in doubt": plain.With(old).Without(p.ID), "dropped": plain.WithoutDropped("a", p.ID),
+		"all": plain.With(old).WithoutAll().With(plain),
 	} {
 		for _, joined := range []*Layout{reduced.With(plain), plain.With(reduced)} {
 			if got := names(joined.With(old)); got != "b/2 " {

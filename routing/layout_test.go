@@ -23,7 +23,8 @@ func newTestCatalog(t testing.TB, properties ...catalog.Property) *testCatalog {
 	w.do(catalog.CreateDatabase{Name: "d"})
 	w.do(catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](2),
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+		Buckets:    catalog.Some[int32](2),
 		Properties: properties,
 	})
 	return w
@@ -110,7 +111,9 @@ func TestRoute_AfterScaleDown(t *testing.T) {
 		rejected     map[int32]catalog.Code // by bucket, with the other count
 	}{
 		{"old", 4, 2, []int32{0, 2, 3, 0, 2, 1, 2, 0, 3, 2, 0, 1}, nil},
-		{"new", 2, 4, []int32{0, 0, 1, 0, 0, 1, 0, 0, 1, 0, 0, 1}, map[int32]catalog.Code{2: catalog.ErrUnknownTableOrBucket, 3: catalog.ErrUnknownTableOrBucket}},
+		{"new", 2, 4, []int32{0, 0, 1, 0, 0, 1, 0, 0, 1, 0, 0, 1}, map[int32]catalog.Code{
+			2: catalog.ErrUnknownTableOrBucket, 3: catalog.ErrUnknownTableOrBucket,
+		}},
 	} {
 		for i, want := range tc.want {
 			r, err := l.Route(row(int32(i+1), tc.partition), &s)
@@ -144,7 +147,9 @@ func TestRoute_UnknownCount(t *testing.T) {
 	tab, _ := st.Table("d.t")
 	broken := *tab
 	broken.LegacyCount = catalog.Opt[int32]{}
-	l, err := NewLayout(st.Incarnation(), st.Revision(), &broken, []*catalog.Partition{{ID: 9, Table: tab.ID, Name: "p1", Legacy: true}}, nil)
+	l, err := NewLayout(st.Incarnation(), st.Revision(), &broken, []*catalog.Partition{
+		{ID: 9, Table: tab.ID, Name: "p1", Legacy: true},
+	}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -159,7 +164,9 @@ func activations(l *Layout) []Activation {
 	var out []Activation
 	for _, p := range l.Known() {
 		for b := range p.Count {
-			out = append(out, Activation{Bucket: TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: p.Count, Leading: true})
+			out = append(out, Activation{
+				Bucket: TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: p.Count, Leading: true,
+			})
 		}
 	}
 	return out
@@ -167,7 +174,9 @@ func activations(l *Layout) []Activation {
 
 func guardOf(l *Layout) *Guard {
 	g := NewGuard()
-	if err := g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{l.Table().ID: l.Table().Epoch}, Activations: activations(l)}); err != nil {
+	if err := g.Apply(GuardUpdate{
+		Epochs: map[catalog.TableID]catalog.Epoch{l.Table().ID: l.Table().Epoch}, Activations: activations(l),
+	}); err != nil {
 		panic(err)
 	}
 	return g
@@ -236,7 +245,9 @@ func TestGuard_Order(t *testing.T) {
 		}
 	}
 	check("nothing known", Request{b(0), 2}, catalog.ErrUnknownTableOrBucket)
-	g.Apply(GuardUpdate{Activations: []Activation{{Bucket: b(0), Count: 2, Leading: true, LeaderEpoch: 3}, {Bucket: b(1), Count: 2}}})
+	g.Apply(GuardUpdate{
+		Activations: []Activation{{Bucket: b(0), Count: 2, Leading: true, LeaderEpoch: 3}, {Bucket: b(1), Count: 2}},
+	})
 	check("unknown epoch, no count", Request{b(0), 0}, catalog.ErrStaleMetadata)
 	check("unknown epoch, count", Request{b(0), 2}, catalog.Done)
 	check("bucket out of range because the count is too large", Request{b(2), 4}, catalog.ErrUnknownTableOrBucket)
@@ -251,11 +262,14 @@ func TestGuard_Order(t *testing.T) {
 	g.Apply(GuardUpdate{Activations: []Activation{{Bucket: b(0), Count: 2, LeaderEpoch: 2}}})
 	check("an older leader epoch changes nothing", Request{b(0), 2}, catalog.Done)
 	r := g.CheckEach([]Request{{b(0), 2}, {b(0), 4}, {b(1), 2}})
-	if r == nil || !slices.Equal(r.Codes, []catalog.Code{catalog.Done, catalog.ErrStaleMetadata, catalog.ErrNotLeaderOrFollower}) {
+	if r == nil || !slices.Equal(r.Codes, []catalog.Code{
+		catalog.Done, catalog.ErrStaleMetadata, catalog.ErrNotLeaderOrFollower,
+	}) {
 		t.Errorf("each on its own: %+v", r)
 	}
 	var stale *StaleError
-	if err := g.CheckWhole([]Request{{b(0), 2}, {b(0), 4}}); !errors.As(err, &stale) || stale.Count != 2 || stale.Sent != 4 || stale.Epoch != 1 {
+	if err := g.CheckWhole([]Request{{b(0), 2}, {b(0), 4}}); !errors.As(err, &stale) || stale.Count != 2 ||
+		stale.Sent != 4 || stale.Epoch != 1 {
 		t.Errorf("as a whole: %v", err)
 	}
 	g.Apply(GuardUpdate{DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {7}}})
@@ -368,7 +382,9 @@ func benchLayout(t testing.TB, partition string) *Layout {
 	w := newTestCatalog(t)
 	w.must(catalog.CreateTable{
 		Table: "d.u", Columns: []catalog.NewColumn{
-			{Name: "a", Type: "INT"}, {Name: "b", Type: "STRING"}, {Name: "c", Type: "BIGINT"}, {Name: "dt", Type: catalog.DataType(partition)},
+			{Name: "a", Type: "INT"}, {Name: "b", Type: "STRING"}, {Name: "c", Type: "BIGINT"}, {
+				Name: "dt", Type: catalog.DataType(partition),
+			},
 		},
 		PrimaryKey: []string{"a", "b", "c", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](16),
 	})

@@ -50,7 +50,8 @@ func React(c catalog.Code) Reaction {
 		return Reaction{Fail: true, DropPartition: true}
 	case catalog.ErrTableNotExist:
 		return Reaction{Fail: true, DropTable: true}
-	case catalog.ErrNetwork, catalog.ErrNotLeaderOrFollower, catalog.ErrUnknownTableOrBucket, catalog.ErrLeaderNotAvailable:
+	case catalog.ErrNetwork, catalog.ErrNotLeaderOrFollower, catalog.ErrUnknownTableOrBucket,
+		catalog.ErrLeaderNotAvailable:
 		return Reaction{Refresh: true, Retry: true}
 	case catalog.ErrCorruptMessage, catalog.ErrSchemaNotExist, catalog.ErrLogStorage, catalog.ErrKVStorage,
 		catalog.ErrCorruptRecord, catalog.ErrRequestTimeOut, catalog.ErrStorage,
@@ -78,12 +79,16 @@ func React(c catalog.Code) Reaction {
 func AfterRefresh(pinned Route, fresh *Layout, attempt, limit int) error {
 	b := pinned.TableBucket()
 	if fresh.incarnation != pinned.Incarnation || fresh.table.ID != pinned.Table {
-		return &catalog.Error{Code: catalog.ErrTableNotExist, Message: b.String() + " no longer belongs to table " + fresh.table.Path}
+		return &catalog.Error{
+			Code: catalog.ErrTableNotExist, Message: b.String() + " no longer belongs to table " + fresh.table.Path,
+		}
 	}
 	p, ok := fresh.PartitionByID(pinned.Partition)
 	switch {
 	case !ok:
-		return &catalog.Error{Code: catalog.ErrPartitionNotExists, Message: b.String() + " no longer belongs to table " + fresh.table.Path}
+		return &catalog.Error{
+			Code: catalog.ErrPartitionNotExists, Message: b.String() + " no longer belongs to table " + fresh.table.Path,
+		}
 	case p.Err != nil:
 		return p.Err
 	case p.Count != pinned.Count:
@@ -100,7 +105,8 @@ func AfterRefresh(pinned Route, fresh *Layout, attempt, limit int) error {
 // CheckReroute returns ErrSameRoute if next has the same partition and bucket count as the stale
 // route. Such a route yields the same bucket and would be rejected again.
 func CheckReroute(stale, next Route) error {
-	if stale.Incarnation == next.Incarnation && stale.Table == next.Table && stale.Partition == next.Partition && stale.Count == next.Count {
+	if stale.Incarnation == next.Incarnation && stale.Table == next.Table && stale.Partition == next.Partition &&
+		stale.Count == next.Count {
 		return fmt.Errorf("%w: %s with %d buckets", ErrSameRoute, next.TableBucket(), next.Count)
 	}
 	return nil

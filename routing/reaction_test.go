@@ -61,7 +61,8 @@ func TestAfterRefresh_CountTooLarge(t *testing.T) {
 		t.Fatalf("%v: %+v", code, React(code))
 	}
 	var stale *StaleError
-	if err := AfterRefresh(pinned, w.layout(), 1, 10); !errors.As(err, &stale) || stale.Sent != 4 || stale.Count != 2 || stale.Partition != "p1" || stale.Table != "d.t" {
+	if err := AfterRefresh(pinned, w.layout(), 1, 10); !errors.As(err, &stale) || stale.Sent != 4 || stale.Count != 2 ||
+		stale.Partition != "p1" || stale.Table != "d.t" {
 		t.Errorf("after the refresh: %v", err)
 	}
 	if err := CheckReroute(pinned, w.route(2, "p1")); err != nil {
@@ -107,7 +108,9 @@ func TestAfterRefresh(t *testing.T) {
 	}
 	unknown := *w.layout().table
 	unknown.Epoch, unknown.LegacyCount = 1, catalog.Opt[int32]{}
-	l, err := NewLayout(pinned.Incarnation, w.rev, &unknown, []*catalog.Partition{{ID: pinned.Partition, Table: pinned.Table, Name: "p2", Legacy: true}}, nil)
+	l, err := NewLayout(pinned.Incarnation, w.rev, &unknown, []*catalog.Partition{
+		{ID: pinned.Partition, Table: pinned.Table, Name: "p2", Legacy: true},
+	}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

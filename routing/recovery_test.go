@@ -39,10 +39,18 @@ func TestMergeFragments(t *testing.T) {
 		legacy    bool
 		err       error
 	}{
-		{"conflict", []*Fragment{fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b0, 20})}, nil, false, ErrConflictingOffsets},
-		{"conflict within one", []*Fragment{fragmentV2(BucketOffset{b0, 10}, BucketOffset{b0, 11})}, nil, false, ErrConflictingOffsets},
-		{"equal", []*Fragment{fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b0, 10})}, map[TableBucket]int64{b0: 10}, false, nil},
-		{"disjoint", []*Fragment{fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b1, 5})}, map[TableBucket]int64{b0: 10, b1: 5}, false, nil},
+		{"conflict", []*Fragment{
+			fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b0, 20}),
+		}, nil, false, ErrConflictingOffsets},
+		{"conflict within one", []*Fragment{
+			fragmentV2(BucketOffset{b0, 10}, BucketOffset{b0, 11}),
+		}, nil, false, ErrConflictingOffsets},
+		{"equal", []*Fragment{
+			fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b0, 10}),
+		}, map[TableBucket]int64{b0: 10}, false, nil},
+		{"disjoint", []*Fragment{fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b1, 5})}, map[TableBucket]int64{
+			b0: 10, b1: 5,
+		}, false, nil},
 		{"empty fragment", []*Fragment{fragmentV2()}, map[TableBucket]int64{}, false, nil},
 		{"no fragments", []*Fragment{}, nil, false, ErrRestoreState},
 		{"nil list", nil, nil, false, ErrRestoreState},
@@ -54,8 +62,15 @@ func TestMergeFragments(t *testing.T) {
 		{"other table", []*Fragment{{Version: FragmentV2, TableID: 8}}, nil, false, ErrRestoreState},
 		{"bucket of other table", []*Fragment{fragmentV2(BucketOffset{other, 1})}, nil, false, ErrRestoreState},
 		{"negative offset", []*Fragment{fragmentV2(BucketOffset{b0, -1})}, nil, false, ErrRestoreState},
-		{"partition gone", []*Fragment{fragmentV2(BucketOffset{gone, 1}), fragmentV2(BucketOffset{gone, 2})}, map[TableBucket]int64{}, false, nil},
-		{"bucket beyond the count", []*Fragment{fragmentV2(BucketOffset{recoveryBucket(0, 2), 1})}, nil, false, ErrBucketRange},
+		{"partition gone", []*Fragment{
+			fragmentV2(BucketOffset{gone, 1}), fragmentV2(BucketOffset{gone, 2}),
+		}, map[TableBucket]int64{}, false, nil},
+		{
+			"bucket beyond the count",
+			[]*Fragment{fragmentV2(BucketOffset{recoveryBucket(0, 2), 1})},
+			nil,
+			false, ErrBucketRange,
+		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -81,8 +96,12 @@ func TestPlanRecovery(t *testing.T) {
 		want      RecoveryPlan
 		err       error
 	}{
-		{"undo", map[TableBucket]int64{b: 5}, map[TableBucket]int64{b: 9}, RecoveryPlan{Undo: []UndoRange{{b, 5, 9}}, Baselines: []BucketOffset{{b, 5}}}, nil},
-		{"unchanged is kept", map[TableBucket]int64{b: 5}, map[TableBucket]int64{b: 5}, RecoveryPlan{Baselines: []BucketOffset{{b, 5}}}, nil},
+		{"undo", map[TableBucket]int64{b: 5}, map[TableBucket]int64{b: 9}, RecoveryPlan{
+			Undo: []UndoRange{{b, 5, 9}}, Baselines: []BucketOffset{{b, 5}},
+		}, nil},
+		{"unchanged is kept", map[TableBucket]int64{b: 5}, map[TableBucket]int64{b: 5}, RecoveryPlan{
+			Baselines: []BucketOffset{{b, 5}},
+		}, nil},
 		{"absent is 0", nil, map[TableBucket]int64{b: 3}, RecoveryPlan{Undo: []UndoRange{{b, 0, 3}}}, nil},
 		{"nothing written", nil, map[TableBucket]int64{b: 0}, RecoveryPlan{}, nil},
 		{"inconsistent", map[TableBucket]int64{b: 12}, map[TableBucket]int64{b: 10}, RecoveryPlan{}, ErrDataInconsistency},
@@ -97,7 +116,8 @@ func TestPlanRecovery(t *testing.T) {
 			}
 		})
 	}
-	_, err := PlanRecovery([]TableBucket{b}, Restored{Baselines: map[TableBucket]int64{b: 12}}, map[TableBucket]int64{b: 10})
+	_, err := PlanRecovery([]TableBucket{b}, Restored{Baselines: map[TableBucket]int64{b: 12}},
+		map[TableBucket]int64{b: 10})
 	const want = "Data inconsistency for table 7 partition 0 bucket 0: checkpoint offset 12 is beyond current offset 10."
 	if err == nil || err.Error() != want {
 		t.Errorf("error %v, want %s", err, want)

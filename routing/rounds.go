@@ -43,9 +43,11 @@ type Round struct {
 func (l *Layout) NextRound(last Round) (next Round, ended []BucketOffset, err error) {
 	switch {
 	case !last.Incarnation.IsZero() && last.Incarnation != l.incarnation:
-		return Round{}, nil, fmt.Errorf("%w: the last round is from incarnation %s, but the layout is from %s", catalog.ErrRestored, last.Incarnation, l.incarnation)
+		return Round{}, nil, fmt.Errorf("%w: the last round is from incarnation %s, but the layout is from %s",
+			catalog.ErrRestored, last.Incarnation, l.incarnation)
 	case last.Revision > l.revision:
-		return Round{}, nil, fmt.Errorf("%w: the last round is at revision %d, but the layout is at %d", ErrOldLayout, last.Revision, l.revision)
+		return Round{}, nil, fmt.Errorf("%w: the last round is at revision %d, but the layout is at %d", ErrOldLayout,
+			last.Revision, l.revision)
 	}
 	partitions, err := l.Enumerate()
 	if err != nil {
@@ -54,7 +56,8 @@ func (l *Layout) NextRound(last Round) (next Round, ended []BucketOffset, err er
 	reached := make(map[TableBucket]int64, len(last.Offsets))
 	for _, o := range last.Offsets {
 		if _, twice := reached[o.Bucket]; twice || o.Offset < 0 {
-			return Round{}, nil, fmt.Errorf("%w: offset %d of %s is negative or a duplicate", ErrRestoreState, o.Offset, o.Bucket)
+			return Round{}, nil, fmt.Errorf("%w: offset %d of %s is negative or a duplicate",
+				ErrRestoreState, o.Offset, o.Bucket)
 		}
 		reached[o.Bucket] = o.Offset
 	}

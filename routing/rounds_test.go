@@ -58,7 +58,11 @@ func TestNextRound_Errors(t *testing.T) {
 	}{
 		{"partial layout", w.partial("p1", "p2"), last, ErrPartialLayout},
 		{"older layout", old, last, ErrOldLayout},
-		{"restored cluster", l, Round{Incarnation: catalog.Incarnation{Number: 9}, Offsets: last.Offsets}, catalog.ErrRestored},
+		{
+			"restored cluster", l,
+			Round{Incarnation: catalog.Incarnation{Number: 9}, Offsets: last.Offsets},
+			catalog.ErrRestored,
+		},
 		{"negative offset", l, with(BucketOffset{b, -1}), ErrRestoreState},
 		{"a bucket twice", l, with(BucketOffset{b, 1}, BucketOffset{b, 2}), ErrRestoreState},
 		{"a bucket of another count", l, with(BucketOffset{beyond, 1}), ErrBucketRange},
@@ -95,7 +99,8 @@ func (m *readers) do(t *rapid.T, c catalog.Command) {
 func createTable(buckets int32, properties ...catalog.Property) catalog.CreateTable {
 	return catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some(buckets),
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+		Buckets:    catalog.Some(buckets),
 		Properties: properties,
 	}
 }

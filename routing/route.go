@@ -187,7 +187,8 @@ func (l *Layout) find(row []Value, s *Scratch) (*LayoutPartition, error) {
 	n := l.keys.partition
 	// With a single string column, the value is the partition name. A known name needs no
 	// validation; other names are validated below.
-	if c := &n.cols[0]; len(n.cols) == 1 && c.value == catalog.StringType && n.width.fits(row) && row[c.src].kind == catalog.StringType {
+	if c := &n.cols[0]; len(n.cols) == 1 && c.value == catalog.StringType && n.width.fits(row) &&
+		row[c.src].kind == catalog.StringType {
 		if p := l.parts.byName(row[c.src].s); p != nil {
 			return p, p.Err
 		}
@@ -226,7 +227,9 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 		return Explanation{}, err
 	}
 	e, p := l.keys.bucket, r.In
-	out := Explanation{Route: r, PartitionName: p.Name, Format: e.format.String(), Key: hex.EncodeToString(s.key), Legacy: p.Legacy}
+	out := Explanation{
+		Route: r, PartitionName: p.Name, Format: e.format.String(), Key: hex.EncodeToString(s.key), Legacy: p.Legacy,
+	}
 	out.Function, out.Hash = e.format.function(s.key)
 	for _, c := range e.Columns() {
 		out.KeyColumns = append(out.KeyColumns, c.Name)
@@ -235,9 +238,11 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 	case l.whole != nil:
 		out.Why = fmt.Sprintf("the table is not partitioned and has %d buckets", r.Count)
 	case p.Legacy:
-		out.Why = fmt.Sprintf("partition '%s' was imported without a bucket count and uses the %d buckets that the table had before its first rescale", p.Name, r.Count)
+		out.Why = fmt.Sprintf("partition '%s' was imported without a bucket count and uses the %d buckets that the table "+
+			"had before its first rescale", p.Name, r.Count)
 	case p.Epoch < l.table.Epoch:
-		out.Why = fmt.Sprintf("partition '%s' was created at layout epoch %d with %d buckets and keeps them; the table is at epoch %d with %d",
+		out.Why = fmt.Sprintf("partition '%s' was created at layout epoch %d with %d buckets and keeps them; "+
+			"the table is at epoch %d with %d",
 			p.Name, p.Epoch, r.Count, l.table.Epoch, l.table.Buckets)
 	default:
 		out.Why = fmt.Sprintf("partition '%s' has the table's %d buckets of layout epoch %d", p.Name, r.Count, l.table.Epoch)

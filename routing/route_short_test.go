@@ -13,7 +13,9 @@ import (
 // keyedLayout returns the layout of a table whose bucket key are its first columns, with partitions of 1 to 7 buckets.
 func keyedLayout(t *testing.T, types []string, partitions []string) *Layout {
 	t.Helper()
-	tab := &catalog.Table{ID: 1, Path: "d.t", PartitionKeys: []string{"dt"}, Buckets: 4, History: []catalog.LayoutEntry{{Buckets: 4}}}
+	tab := &catalog.Table{
+		ID: 1, Path: "d.t", PartitionKeys: []string{"dt"}, Buckets: 4, History: []catalog.LayoutEntry{{Buckets: 4}},
+	}
 	var columns []catalog.Column
 	for i, typ := range types {
 		name := fmt.Sprint("k", i)
@@ -24,7 +26,9 @@ func keyedLayout(t *testing.T, types []string, partitions []string) *Layout {
 	tab.Schemas = []catalog.Schema{{ID: 1, Columns: columns}}
 	var parts []*catalog.Partition
 	for i, name := range partitions {
-		parts = append(parts, &catalog.Partition{ID: catalog.PartitionID(i + 1), Table: 1, Name: name, Buckets: int32(i%7 + 1)})
+		parts = append(parts, &catalog.Partition{
+			ID: catalog.PartitionID(i + 1), Table: 1, Name: name, Buckets: int32(i%7 + 1),
+		})
 	}
 	l, err := NewLayout(catalog.Incarnation{Number: 1}, 9, tab, parts, nil)
 	if err != nil {
@@ -38,12 +42,20 @@ func keyedLayout(t *testing.T, types []string, partitions []string) *Layout {
 // length.
 func TestRouteShort_MatchesRoute(t *testing.T) {
 	ends := map[string][]Value{
-		"BOOLEAN": {Boolean(true), Boolean(false)}, "TINYINT": {TinyInt(-128), TinyInt(127)}, "SMALLINT": {SmallInt(-1 << 15), SmallInt(1)},
+		"BOOLEAN": {Boolean(true), Boolean(false)}, "TINYINT": {TinyInt(-128), TinyInt(127)}, "SMALLINT": {
+			SmallInt(-1 << 15), SmallInt(1),
+		},
 		"INT": {Int(-1 << 31), Int(-1), Int(0), Int(1<<31 - 1)}, "BIGINT": {BigInt(-1 << 63), BigInt(-1), BigInt(1<<63 - 1)},
-		"FLOAT": {Float(-1.5)}, "DOUBLE": {Double(1e300)}, "DATE": {Date(-1), Date(20_000)}, "TIME(3)": {TimeOfDay(0), TimeOfDay(86_399_999)},
+		"FLOAT": {Float(-1.5)}, "DOUBLE": {Double(1e300)}, "DATE": {Date(-1), Date(20_000)}, "TIME(3)": {
+			TimeOfDay(0), TimeOfDay(86_399_999),
+		},
 		"TIMESTAMP(9)": {Timestamp(-1, 999_999), Timestamp(1<<62, 0)}, "TIMESTAMP_LTZ(3)": {TimestampLTZ(-1, 0)},
-		"DECIMAL(18, 2)": {Decimal(-999_999_999_999_999_999)}, "DECIMAL(38, 0)": {mustDecimal(t, "-99999999999999999999999999999999999999")},
-		"STRING": {String(""), String("customer-0042"), String(strings.Repeat("x", 49))}, "BYTES": {Bytes([]byte("\xff\x00"))},
+		"DECIMAL(18, 2)": {Decimal(-999_999_999_999_999_999)}, "DECIMAL(38, 0)": {
+			mustDecimal(t, "-99999999999999999999999999999999999999"),
+		},
+		"STRING": {String(""), String("customer-0042"), String(strings.Repeat("x", 49))}, "BYTES": {
+			Bytes([]byte("\xff\x00")),
+		},
 	}
 	var partitions []string
 	for i := range 2000 {
@@ -74,7 +86,9 @@ func TestRouteShort_MatchesRoute(t *testing.T) {
 func TestRouteShort_UnsupportedRows(t *testing.T) {
 	l := keyedLayout(t, []string{"INT NOT NULL"}, []string{"p1"})
 	text := keyedLayout(t, []string{"STRING NOT NULL"}, []string{"p1"})
-	long := keyedLayout(t, []string{"TIMESTAMP(9) NOT NULL", "TIMESTAMP(9) NOT NULL", "TIMESTAMP(9) NOT NULL", "INT NOT NULL"}, []string{"p1"})
+	long := keyedLayout(t, []string{
+		"TIMESTAMP(9) NOT NULL", "TIMESTAMP(9) NOT NULL", "TIMESTAMP(9) NOT NULL", "INT NOT NULL",
+	}, []string{"p1"})
 	unknown := *l.parts.byName("p1")
 	unknown.ID, unknown.Name, unknown.Count, unknown.Err = 2, "broken", 0, catalog.ErrStaleMetadata
 	e := l.parts.edit()
@@ -119,7 +133,8 @@ func TestRouteShort_CacheEviction(t *testing.T) {
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 3})
 	w.create("p1")
 	var again Route
-	if next := first.With(w.layout()); !next.RouteShort(&again, r) || again.Partition == out.Partition || again.Count != 3 {
+	if next := first.With(w.layout()); !next.RouteShort(&again, r) ||
+		again.Partition == out.Partition || again.Count != 3 {
 		t.Errorf("%+v became %+v", out, again)
 	}
 }
@@ -151,8 +166,11 @@ func TestRoute_PrefixLookup(t *testing.T) {
 	w := newTestCatalog(t)
 	w.must(catalog.DropTable{Table: "d.t"})
 	w.must(catalog.CreateTable{
-		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "b", Type: "STRING"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "b", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4),
+		Table: "d.t", Columns: []catalog.NewColumn{
+			{Name: "a", Type: "INT"}, {Name: "b", Type: "STRING"}, {Name: "dt", Type: "STRING"},
+		},
+		PrimaryKey: []string{"a", "b", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+		Buckets: catalog.Some[int32](4),
 	})
 	w.create("p1")
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 6})

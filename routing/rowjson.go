@@ -192,7 +192,9 @@ func (j jsonCell) value(c *keyColumn) (Value, string, error) {
 }
 
 func (j jsonCell) whole(k catalog.TypeRoot) (Value, string, error) {
-	bits := map[catalog.TypeRoot]int{catalog.TinyIntType: 8, catalog.SmallIntType: 16, catalog.IntType: 32, catalog.BigIntType: 64}[k]
+	bits := map[catalog.TypeRoot]int{
+		catalog.TinyIntType: 8, catalog.SmallIntType: 16, catalog.IntType: 32, catalog.BigIntType: 64,
+	}[k]
 	n, err := strconv.ParseInt(j.text, 10, bits)
 	switch {
 	case j.quoted && k != catalog.BigIntType, err != nil && !errors.Is(err, strconv.ErrRange):

@@ -73,14 +73,16 @@ func TestRowFromJSON_Objects(t *testing.T) {
 		t.Errorf("%#v, %v", row, err)
 	}
 	for _, text := range []string{
-		``, `1`, `[]`, `null`, `{`, `{"a"`, `{"a":`, `{"a":1`, `{"a":1}x`, `{"a":1}{}`, `{"a":1,"a":1}`, `{"b":1}`, `{"A":1}`, "{\"dt\":\"\xff\"}", `{"a":1,}`,
+		``, `1`, `[]`, `null`, `{`, `{"a"`, `{"a":`, `{"a":1`, `{"a":1}x`, `{"a":1}{}`, `{"a":1,"a":1}`, `{"b":1}`,
+		`{"A":1}`, "{\"dt\":\"\xff\"}", `{"a":1,}`,
 	} {
 		if row, err := RowFromJSON(cols, []byte(text)); !errors.Is(err, ErrRow) {
 			t.Errorf("%s: %#v, %v", text, row, err)
 		}
 	}
 	_, err = RowFromJSON(cols, []byte(`{"a":"x"}`))
-	if want := `routing: value does not match the column type: column "a" of type INT is "x": expected an integer without a fraction or exponent`; err == nil || err.Error() != want {
+	if want := `routing: value does not match the column type: column "a" of type INT is "x": expected an integer without a fraction or exponent`; err == nil ||
+		err.Error() != want {
 		t.Errorf("%v", err)
 	}
 }

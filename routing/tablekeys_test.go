@@ -43,7 +43,8 @@ func TestPrimaryKeyFormat(t *testing.T) {
 // Names of lake formats are accepted in any case. Without the property the format is Fluss's own.
 func TestParseFormat(t *testing.T) {
 	for text, want := range map[string]Format{
-		"": FormatFluss, "fluss": FormatFluss, "PAIMON": FormatPaimon, "Iceberg": FormatIceberg, "hudi": FormatHudi, "lance": FormatLance,
+		"": FormatFluss, "fluss": FormatFluss, "PAIMON": FormatPaimon, "Iceberg": FormatIceberg, "hudi": FormatHudi,
+		"lance": FormatLance,
 	} {
 		if got, err := parseFormat(text); err != nil || got != want {
 			t.Errorf("%q: %s, %v", text, got, err)
@@ -56,7 +57,9 @@ func TestParseFormat(t *testing.T) {
 func ordersTable() *catalog.Table {
 	return &catalog.Table{
 		Schemas: []catalog.Schema{{Columns: []catalog.Column{
-			{Name: "note", Type: "STRING"}, {Name: "dt", Type: "STRING NOT NULL"}, {Name: "a", Type: "INT NOT NULL"}, {Name: "b", Type: "BIGINT NOT NULL"},
+			{Name: "note", Type: "STRING"}, {Name: "dt", Type: "STRING NOT NULL"}, {Name: "a", Type: "INT NOT NULL"}, {
+				Name: "b", Type: "BIGINT NOT NULL",
+			},
 		}}},
 		PrimaryKey: []string{"a", "dt", "b"}, PartitionKeys: []string{"dt"}, Properties: properties(FormatFluss, "2"),
 	}
@@ -84,10 +87,14 @@ func TestTableKeys_FullRows(t *testing.T) {
 		{"defaults", func(*catalog.Table) {}, "0102", "0102", "2024-01-05"},
 		{"own bucket key", func(s *catalog.Table) { s.BucketKeys = []string{"b"} }, "02", "0102", "2024-01-05"},
 		{"bucket key order", func(s *catalog.Table) { s.BucketKeys = []string{"b", "a"} }, "0201", "0102", "2024-01-05"},
-		{"paimon, own bucket key", func(s *catalog.Table) { s.BucketKeys, s.Properties = []string{"a"}, properties(FormatPaimon, "2") }, "00000000000000000100000000000000", "0102", "2024-01-05"},
+		{"paimon, own bucket key", func(s *catalog.Table) {
+			s.BucketKeys, s.Properties = []string{"a"}, properties(FormatPaimon, "2")
+		}, "00000000000000000100000000000000", "0102", "2024-01-05"},
 		{"hudi", func(s *catalog.Table) { s.Properties = properties(FormatHudi, "2") }, "000009e2", "0102", "2024-01-05"},
 		{"log table", func(s *catalog.Table) { s.PrimaryKey, s.PartitionKeys = nil, nil }, "", "", ""},
-		{"log table with bucket key", func(s *catalog.Table) { s.PrimaryKey, s.BucketKeys = nil, []string{"a"} }, "01", "", "2024-01-05"},
+		{"log table with bucket key", func(s *catalog.Table) {
+			s.PrimaryKey, s.BucketKeys = nil, []string{"a"}
+		}, "01", "", "2024-01-05"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -134,11 +141,21 @@ func TestNewTableKeys_Errors(t *testing.T) {
 		want   error
 		says   string
 	}{
-		{"unknown column", func(s *catalog.Table) { s.BucketKeys = []string{"x"} }, ErrKeyColumns, `the bucket key has an unknown column: "x"`},
-		{"column twice", func(s *catalog.Table) { s.BucketKeys = []string{"a", "a"} }, ErrKeyColumns, `duplicate column: "a"`},
-		{"unknown partition column", func(s *catalog.Table) { s.PartitionKeys = []string{"y"} }, ErrKeyColumns, `partition key has an unknown column: "y"`},
-		{"only partition keys", func(s *catalog.Table) { s.PrimaryKey, s.BucketKeys = []string{"dt"}, []string{"a"} }, ErrKeyColumns, "only partition keys"},
-		{"iceberg with two", func(s *catalog.Table) { s.Properties = properties(FormatIceberg, "2") }, ErrKeyColumns, "bucket key: "},
+		{"unknown column", func(s *catalog.Table) {
+			s.BucketKeys = []string{"x"}
+		}, ErrKeyColumns, `the bucket key has an unknown column: "x"`},
+		{"column twice", func(s *catalog.Table) {
+			s.BucketKeys = []string{"a", "a"}
+		}, ErrKeyColumns, `duplicate column: "a"`},
+		{"unknown partition column", func(s *catalog.Table) {
+			s.PartitionKeys = []string{"y"}
+		}, ErrKeyColumns, `partition key has an unknown column: "y"`},
+		{"only partition keys", func(s *catalog.Table) {
+			s.PrimaryKey, s.BucketKeys = []string{"dt"}, []string{"a"}
+		}, ErrKeyColumns, "only partition keys"},
+		{"iceberg with two", func(s *catalog.Table) {
+			s.Properties = properties(FormatIceberg, "2")
+		}, ErrKeyColumns, "bucket key: "},
 		{"version", func(s *catalog.Table) { s.Properties = properties(FormatFluss, "9") }, ErrFormat, "version 9"},
 		{"nested", func(s *catalog.Table) { s.Schema().Columns[2].Type = "ARRAY<INT>" }, ErrUnsupportedType, "ARRAY"},
 	}
@@ -193,7 +210,8 @@ func TestTableKeys_BucketsByPartitionCount(t *testing.T) {
 // The catalog accepts a table with a lake format if and only if its rows have routes.
 func TestTableKeys_AcceptedTables(t *testing.T) {
 	types := []catalog.DataType{
-		"BOOLEAN", "TINYINT", "SMALLINT", "INT", "BIGINT", "FLOAT", "DOUBLE", "DECIMAL(10, 2)", "CHAR(3)", "STRING", "BINARY(3)", "BYTES",
+		"BOOLEAN", "TINYINT", "SMALLINT", "INT", "BIGINT", "FLOAT", "DOUBLE", "DECIMAL(10, 2)", "CHAR(3)", "STRING",
+		"BINARY(3)", "BYTES",
 		"DATE", "TIME(0)", "TIMESTAMP(6)", "TIMESTAMP_LTZ(6)",
 	}
 	keys := []struct{ primary, bucket []string }{
@@ -210,7 +228,8 @@ func TestTableKeys_AcceptedTables(t *testing.T) {
 			for _, version := range []string{"1", "2"} {
 				for _, k := range keys {
 					c := catalog.CreateTable{
-						Table: "d.t", Columns: []catalog.NewColumn{{Name: "k", Type: typ}, {Name: "n", Type: "INT"}}, PrimaryKey: k.primary, BucketKeys: k.bucket,
+						Table: "d.t", Columns: []catalog.NewColumn{{Name: "k", Type: typ}, {Name: "n", Type: "INT"}},
+						PrimaryKey: k.primary, BucketKeys: k.bucket,
 						Properties: []catalog.Property{{Key: catalog.PropKVFormatVersion, Value: version}},
 					}
 					tx := catalog.NewState().Begin()
@@ -224,7 +243,8 @@ func TestTableKeys_AcceptedTables(t *testing.T) {
 					_, err := NewTableKeys(&tiered)
 					c.Table, c.Properties = "d.u", append(c.Properties, catalog.Property{Key: catalog.PropLakeFormat, Value: lake})
 					if r, _ := tx.Apply(3, catalog.Envelope{Wall: 1}, c); (r.Err() == nil) != (err == nil) {
-						t.Errorf("%s, %s, kv format version %s, keys %v: created with %v, routed with %v", lake, typ, version, k, r.Err(), err)
+						t.Errorf("%s, %s, kv format version %s, keys %v: created with %v, routed with %v", lake, typ,
+							version, k, r.Err(), err)
 					}
 				}
 			}

@@ -36,7 +36,8 @@ func ParseRequest(text string) (Request, error) {
 		}
 	}
 	return Request{}, &catalog.Error{
-		Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("routing request is %.80q, want table.partition.bucket.count", text),
+		Code:    catalog.ErrInvalidArgument,
+		Message: fmt.Sprintf("routing request is %.80q, want table.partition.bucket.count", text),
 	}
 }
 

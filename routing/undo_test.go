@@ -42,7 +42,9 @@ func newSumJob(t testing.TB, buckets int32) *sumJob {
 	w := newTestCatalog(t)
 	w.must(catalog.DropTable{Table: "d.t"})
 	w.must(createTable(buckets, catalog.Property{Key: "table.merge-engine", Value: "aggregation"}))
-	return &sumJob{w: w, counts: &catalogSource{w: w}, logs: map[TableBucket][]sumChange{}, sums: map[TableBucket]map[int32]int{}}
+	return &sumJob{
+		w: w, counts: &catalogSource{w: w}, logs: map[TableBucket][]sumChange{}, sums: map[TableBucket]map[int32]int{},
+	}
 }
 
 // set writes a row to the log of its bucket.

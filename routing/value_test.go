@@ -31,7 +31,8 @@ func TestDecimal_AgainstBig(t *testing.T) {
 		if raw[0] >= 0x80 {
 			back.Sub(back, new(big.Int).Lsh(big.NewInt(1), uint(8*len(raw))))
 		}
-		shortest := len(raw) == 1 || raw[0] != 0 && raw[0] != 0xff || raw[0] == 0 && raw[1] >= 0x80 || raw[0] == 0xff && raw[1] < 0x80
+		shortest := len(raw) == 1 || raw[0] != 0 && raw[0] != 0xff || raw[0] == 0 && raw[1] >= 0x80 ||
+			raw[0] == 0xff && raw[1] < 0x80
 		if back.Cmp(n) != 0 || !shortest {
 			t.Fatalf("%s has bytes %x", n, raw)
 		}
@@ -55,7 +56,9 @@ func TestDecimal_AgainstBig(t *testing.T) {
 // BigDecimal rejects decimals that no column can hold.
 func TestBigDecimal_Errors(t *testing.T) {
 	limit := new(big.Int).Exp(big.NewInt(10), big.NewInt(38), nil)
-	for _, n := range []*big.Int{limit, new(big.Int).Neg(limit), new(big.Int).Lsh(big.NewInt(1), 127), new(big.Int).Lsh(big.NewInt(-1), 4000)} {
+	for _, n := range []*big.Int{
+		limit, new(big.Int).Neg(limit), new(big.Int).Lsh(big.NewInt(1), 127), new(big.Int).Lsh(big.NewInt(-1), 4000),
+	} {
 		_, err := BigDecimal(n)
 		wantError(t, err, ErrValueRange)
 	}
@@ -85,7 +88,8 @@ func TestAppendISODateTime_Forms(t *testing.T) {
 		{-62167219200000, 0, false, "0000-01-01T00:00"},
 	}
 	for _, tt := range tests {
-		if got := string(appendISODateTime(nil, time.UnixMilli(tt.millis).Add(time.Duration(tt.nanos)).UTC(), tt.seconds)); got != tt.want {
+		if got := string(appendISODateTime(nil, time.UnixMilli(tt.millis).Add(time.Duration(tt.nanos)).UTC(),
+			tt.seconds)); got != tt.want {
 			t.Errorf("%d.%d: %s, want %s", tt.millis, tt.nanos, got, tt.want)
 		}
 	}

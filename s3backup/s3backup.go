@@ -45,7 +45,9 @@ func Open(text string) (*Store, error) {
 		endpoint = q.Get("endpoint")
 	}
 	c, err := minio.New(endpoint, &minio.Options{
-		Creds:  credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}, &credentials.IAM{}}),
+		Creds: credentials.NewChainCredentials([]credentials.Provider{
+			&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}, &credentials.IAM{},
+		}),
 		Secure: q.Get("insecure") != "true", Region: q.Get("region"),
 	})
 	if err != nil {
@@ -77,7 +79,9 @@ func (s *Store) List(ctx context.Context) (map[string]int64, error) {
 
 // Put implements stave.BackupStore.
 func (s *Store) Put(ctx context.Context, name string, from io.Reader, size int64) error {
-	_, err := s.client.PutObject(ctx, s.bucket, s.key(name), from, size, minio.PutObjectOptions{ContentType: "application/octet-stream"})
+	_, err := s.client.PutObject(ctx, s.bucket, s.key(name), from, size, minio.PutObjectOptions{
+		ContentType: "application/octet-stream",
+	})
 	return err
 }
 

@@ -74,7 +74,8 @@ type eventRecord struct {
 type changeRecord struct{ Before, After objectRecord }
 
 func (c changeRecord) validate() error {
-	if before, after := c.Before.Kind, c.After.Kind; before == 0 && after == 0 || before != 0 && after != 0 && before != after {
+	if before, after := c.Before.Kind, c.After.Kind; before == 0 && after == 0 ||
+		before != 0 && after != 0 && before != after {
 		return errors.New("a change must have one row, or two rows of the same kind")
 	}
 	return nil

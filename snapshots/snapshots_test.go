@@ -61,8 +61,12 @@ func TestHistory_EveryKind(t *testing.T) {
 			t.Errorf("the test history has no change of %s", k)
 		}
 	}
-	for name, c := range map[string]catalog.Change{"no row": {}, "two kinds": {Before: &catalog.Database{}, After: &catalog.Counter{}}} {
-		if err := Write(io.Discard, Content{State: catalog.NewState(), History: []*catalog.Event{{Changes: []catalog.Change{c}}}}); err == nil {
+	for name, c := range map[string]catalog.Change{
+		"no row": {}, "two kinds": {Before: &catalog.Database{}, After: &catalog.Counter{}},
+	} {
+		if err := Write(io.Discard, Content{
+			State: catalog.NewState(), History: []*catalog.Event{{Changes: []catalog.Change{c}}},
+		}); err == nil {
 			t.Errorf("a change with %s was written", name)
 		}
 	}
@@ -83,7 +87,8 @@ func TestRead_RoundTrip(t *testing.T) {
 				t.Fatalf("%s: %v", name, err)
 			}
 			if got.State.Hash() != s.Hash() || got.State.Revision() != s.Revision() {
-				t.Errorf("%s: hash %016x at %d, want %016x at %d", name, got.State.Hash(), got.State.Revision(), s.Hash(), s.Revision())
+				t.Errorf("%s: hash %016x at %d, want %016x at %d", name, got.State.Hash(), got.State.Revision(),
+					s.Hash(), s.Revision())
 			}
 			ignoreHash := cmp.FilterPath(func(p cmp.Path) bool { return p.Last().String() == ".hash" }, cmp.Ignore())
 			if diff := cmp.Diff(history, got.History, exact, ignoreHash); diff != "" {
@@ -106,7 +111,8 @@ func TestRead_DetectsCorruption(t *testing.T) {
 	for i := range data {
 		bad := bytes.Clone(data)
 		bad[i] ^= byte(1 << (i % 8))
-		if _, err := Read(bytes.NewReader(bad), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrTruncated) {
+		if _, err := Read(bytes.NewReader(bad), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) &&
+			!errors.Is(err, ErrTruncated) {
 			t.Fatalf("byte %d of %d changed: %v", i, len(data), err)
 		}
 		if _, err := Read(bytes.NewReader(data[:i]), catalog.CurrentLevel); !errors.Is(err, ErrTruncated) {
@@ -128,7 +134,8 @@ func TestRead_NewerLevel(t *testing.T) {
 		t.Errorf("level below the snapshot's: %v", err)
 	}
 	newer := withVersion(data, Version+1)
-	if _, err := Read(bytes.NewReader(newer), catalog.CurrentLevel); !errors.As(err, &level) || level.Version != Version+1 {
+	if _, err := Read(bytes.NewReader(newer), catalog.CurrentLevel); !errors.As(err, &level) ||
+		level.Version != Version+1 {
 		t.Errorf("newer version: %v", err)
 	}
 }
@@ -203,7 +210,8 @@ func TestRead_Blocks(t *testing.T) {
 		without := append(append([][]byte(nil), parts[:i]...), parts[i+1:]...)
 		twice := append(append([][]byte(nil), parts[:i+1]...), parts[i:]...)
 		for name, p := range map[string][][]byte{"swapped": swapped, "left out": without, "repeated": twice} {
-			if _, err := Read(bytes.NewReader(bytes.Join(p, nil)), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrTruncated) {
+			if _, err := Read(bytes.NewReader(bytes.Join(p, nil)), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) &&
+				!errors.Is(err, ErrTruncated) {
 				t.Errorf("part %d %s: %v", i, name, err)
 			}
 		}

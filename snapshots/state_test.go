@@ -13,16 +13,23 @@ import (
 // richRows returns rows of every kind that together satisfy every invariant.
 func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 	cl = *testfill.New[catalog.Cluster](1, false)
-	cl.Level, cl.Coordinator, cl.Clocks = catalog.CurrentLevel, 4, catalog.Clocks{Lease: 10_000, Wall: 1_700_000_000_000, HeldUntil: 20_000}
+	cl.Level, cl.Coordinator, cl.Clocks = catalog.CurrentLevel, 4, catalog.Clocks{
+		Lease: 10_000, Wall: 1_700_000_000_000, HeldUntil: 20_000,
+	}
 	cl.NextTable, cl.NextPartition, cl.NextClient = 100, 1000, 50
 	cl.CounterFloor, cl.EpochFloor = 2, 1
-	cl.SessionGrace, cl.ServerGrace = catalog.Grace{Until: 15_000, LongestTTL: 30_000}, catalog.Grace{Until: 12_000, LongestTTL: 10_000}
-	orders, pages, gone := testfill.New[catalog.Table](2, false), testfill.New[catalog.Table](3, false), testfill.New[catalog.Table](4, false)
+	cl.SessionGrace, cl.ServerGrace = catalog.Grace{Until: 15_000, LongestTTL: 30_000}, catalog.Grace{
+		Until: 12_000, LongestTTL: 10_000,
+	}
+	orders, pages, gone := testfill.New[catalog.Table](2, false), testfill.New[catalog.Table](3, false),
+		testfill.New[catalog.Table](4, false)
 	for i, t := range []*catalog.Table{orders, pages, gone} {
 		t.ID = catalog.TableID(3 * i)
 		t.Import = catalog.ImportID{}
 		t.Buckets, t.Epoch, t.Dropped, t.Placement = 3, 2, false, nil
-		t.History = []catalog.LayoutEntry{{Epoch: 0, Buckets: 5, Revision: 10, UpdateTime: 99}, {Epoch: 2, Buckets: 3, Revision: 20, UpdateTime: 100}}
+		t.History = []catalog.LayoutEntry{
+			{Epoch: 0, Buckets: 5, Revision: 10, UpdateTime: 99}, {Epoch: 2, Buckets: 3, Revision: 20, UpdateTime: 100},
+		}
 		t.LegacyCount = catalog.Some[int32](5)
 	}
 	orders.Path, pages.Path, gone.Path = "shop.orders", "shop.pages", "shop.gone"
@@ -49,7 +56,8 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 	}
 	key := testfill.New[catalog.KeyValue](14, false)
 	key.Session = 7 // of the client in richState
-	rows = append(rows, testfill.New[catalog.Server](11, false), testfill.New[catalog.Server](12, false), testfill.New[catalog.Member](13, false),
+	rows = append(rows, testfill.New[catalog.Server](11, false), testfill.New[catalog.Server](12, false),
+		testfill.New[catalog.Member](13, false),
 		key, testfill.New[catalog.Counter](15, false), coming)
 	table, part := testfill.New[catalog.DroppedObject](17, false), testfill.New[catalog.DroppedObject](18, false)
 	table.Partition, table.Table, table.Path = catalog.Opt[catalog.PartitionID]{}, gone.ID, gone.Path
@@ -67,7 +75,9 @@ func placed(buckets int) *catalog.Placement {
 	for i := range buckets {
 		list := []catalog.ServerID{catalog.ServerID(i), catalog.ServerID(i + 1), catalog.ServerID(i + 2)}
 		p.Replicas = append(p.Replicas, list)
-		p.Buckets = append(p.Buckets, catalog.BucketState{Leader: list[0], LeaderEpoch: 1, BucketEpoch: 2, CoordinatorEpoch: 3, Ready: true, ISR: list})
+		p.Buckets = append(p.Buckets, catalog.BucketState{
+			Leader: list[0], LeaderEpoch: 1, BucketEpoch: 2, CoordinatorEpoch: 3, Ready: true, ISR: list,
+		})
 	}
 	p.Buckets[1].ISR = p.Replicas[1][:2:2]
 	p.Buckets[1].Standby = []catalog.ServerID{3}
@@ -81,7 +91,9 @@ func richState(t testing.TB) *catalog.State {
 	cl, rows := richRows()
 	c := testfill.New[catalog.Client](20, false)
 	c.ID, c.Watermark = 7, 3
-	rows = slices.Concat([]catalog.Object{&cl}, rows, silentRows(), []catalog.Object{&catalog.PastPartition{Name: "2020", Buckets: 5}, &catalog.PastPartition{Name: "unknown"}, c})
+	rows = slices.Concat([]catalog.Object{&cl}, rows, silentRows(), []catalog.Object{
+		&catalog.PastPartition{Name: "2020", Buckets: 5}, &catalog.PastPartition{Name: "unknown"}, c,
+	})
 	for _, r := range rows {
 		l.Add(r)
 	}
@@ -103,7 +115,9 @@ func silentRows() []catalog.Object {
 	hash := bytes.Repeat([]byte{7}, catalog.TokenHashBytes)
 	return []catalog.Object{
 		&catalog.Principal{
-			Name: "ann", Permissions: []catalog.Permission{{Role: catalog.Operator, Database: catalog.AllDatabases}, {Role: catalog.Reader, Database: "shop"}},
+			Name: "ann", Permissions: []catalog.Permission{
+				{Role: catalog.Operator, Database: catalog.AllDatabases}, {Role: catalog.Reader, Database: "shop"},
+			},
 			Tokens: []catalog.Token{{Hash: hash, CreateTime: 5, ExpireTime: 6}}, Revision: 4000,
 		},
 		&catalog.RemoteStorage{Table: 0, Lake: catalog.LakeSnapshot{ID: 7, CommitTime: 99, Revision: 4000}},
@@ -117,7 +131,11 @@ func silentRows() []catalog.Object {
 // richHistory returns one change for every kind of row that can appear in an event.
 func richHistory() []*catalog.Event {
 	cl, rows := richRows()
-	first := &catalog.Event{Revision: 4998, Kind: catalog.KindNewTerm, CommitTime: 5, Actor: "ann", Changes: []catalog.Change{{Before: &cl, After: &cl}}}
+	first := &catalog.Event{
+		Revision: 4998, Kind: catalog.KindNewTerm, CommitTime: 5, Actor: "ann", Changes: []catalog.Change{
+			{Before: &cl, After: &cl},
+		},
+	}
 	second := &catalog.Event{Revision: 5000, Kind: catalog.KindCreateTable}
 	for i, r := range rows {
 		switch i % 3 {

@@ -50,7 +50,10 @@ func NewCluster(t testing.TB, size int, configure ...func(*stave.Config)) *Clust
 	if size < 1 {
 		t.Fatalf("stavetest: cluster size is %d, want 1 or more", size)
 	}
-	c := &Cluster{t: t, net: memnet.New(), configs: map[string]stave.Config{}, servers: map[string]*stave.Server{}, clients: map[*client.Client]string{}}
+	c := &Cluster{
+		t: t, net: memnet.New(), configs: map[string]stave.Config{}, servers: map[string]*stave.Server{},
+		clients: map[*client.Client]string{},
+	}
 	dir, peers := t.TempDir(), map[string]string{}
 	t.Cleanup(c.close)
 	for i := range size {
@@ -156,7 +159,9 @@ func (c *Cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
 func (c *Cluster) reachable() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.DeleteFunc(c.IDs(), func(id string) bool { return c.servers[id] == nil || slices.Contains(c.isolated, id) })
+	return slices.DeleteFunc(c.IDs(), func(id string) bool {
+		return c.servers[id] == nil || slices.Contains(c.isolated, id)
+	})
 }
 
 // WaitReady waits until every node that is running and not isolated has caught up with a leader.

@@ -9,17 +9,25 @@ import (
 
 // ErrLeaseExpired is returned while the server has no valid lease, so that other servers may lead
 // its buckets. It wraps catalog.ErrNotLeaderOrFollower, which makes a router look for the new leader.
-var ErrLeaseExpired error = &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server has no valid lease"}
+var ErrLeaseExpired error = &catalog.Error{
+	Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server has no valid lease",
+}
 
 // These errors are shared so that rejecting a request does not allocate.
 var (
 	errClosing  error = &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server is shutting down"}
 	errNotReady error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the bucket is being opened"}
 	guardErrors       = map[catalog.Code]error{
-		catalog.ErrTableNotExist:        &catalog.Error{Code: catalog.ErrTableNotExist, Message: "the table was dropped"},
-		catalog.ErrPartitionNotExists:   &catalog.Error{Code: catalog.ErrPartitionNotExists, Message: "the partition was dropped"},
-		catalog.ErrUnknownTableOrBucket: &catalog.Error{Code: catalog.ErrUnknownTableOrBucket, Message: "the bucket is not on this server"},
-		catalog.ErrNotLeaderOrFollower:  &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "this server does not lead the bucket"},
+		catalog.ErrTableNotExist: &catalog.Error{Code: catalog.ErrTableNotExist, Message: "the table was dropped"},
+		catalog.ErrPartitionNotExists: &catalog.Error{
+			Code: catalog.ErrPartitionNotExists, Message: "the partition was dropped",
+		},
+		catalog.ErrUnknownTableOrBucket: &catalog.Error{
+			Code: catalog.ErrUnknownTableOrBucket, Message: "the bucket is not on this server",
+		},
+		catalog.ErrNotLeaderOrFollower: &catalog.Error{
+			Code: catalog.ErrNotLeaderOrFollower, Message: "this server does not lead the bucket",
+		},
 	}
 )
 

@@ -33,7 +33,9 @@ func TestCheck_Errors(t *testing.T) {
 			t.Errorf("unknown bucket: %v", err)
 		}
 		f.do(catalog.DropTable{Table: table})
-		f.await(time.Second, "the drop is reported", func() bool { return errors.Is(leader.Check(req), catalog.ErrTableNotExist) })
+		f.await(time.Second, "the drop is reported", func() bool {
+			return errors.Is(leader.Check(req), catalog.ErrTableNotExist)
+		})
 	})
 }
 
@@ -161,6 +163,8 @@ func TestLease_EnforcedWhileStoreIsBlocked(t *testing.T) {
 		time.Sleep(2 * ttl)
 		f.awaitServed(0)
 		f.Heal()
-		f.await(3*ttl, "the server registers again", func() bool { return !errors.Is(old.Check(f.requests[0]), tablet.ErrLeaseExpired) })
+		f.await(3*ttl, "the server registers again", func() bool {
+			return !errors.Is(old.Check(f.requests[0]), tablet.ErrLeaseExpired)
+		})
 	})
 }

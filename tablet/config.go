@@ -57,7 +57,8 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("tablet: Config.Addr is empty, want the host:port that clients connect to"))
 	}
 	if c.Store == nil {
-		errs = append(errs, errors.New("tablet: Config.Store is nil; use SharedStore{} if there is nothing to open or replicate"))
+		errs = append(errs,
+			errors.New("tablet: Config.Store is nil; use SharedStore{} if there is nothing to open or replicate"))
 	}
 	if c.TTL != 0 && (c.TTL < minTTL || c.TTL > maxTTL) {
 		errs = append(errs, fmt.Errorf("tablet: Config.TTL is %s, want %s to %s", c.TTL, minTTL, maxTTL))

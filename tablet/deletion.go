@@ -134,7 +134,9 @@ func (s *Server) acknowledge(ctx context.Context, reg *registration) {
 			}
 			continue
 		}
-		_, err := s.client.Do(ctx, catalog.AckDeletion{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Objects: acks})
+		_, err := s.client.Do(ctx, catalog.AckDeletion{
+			Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Objects: acks,
+		})
 		if err != nil {
 			if sleep(ctx, backoff(failures)) {
 				s.cfg.Logger.Warn("acknowledging deletions failed, retrying", "error", err)

@@ -17,7 +17,9 @@ func ExampleStart() {
 		return
 	}
 	defer c.Close()
-	ts, err := tablet.Start(context.Background(), c, tablet.Config{ID: 1, Addr: "10.0.0.1:9000", Store: tablet.SharedStore{}})
+	ts, err := tablet.Start(context.Background(), c, tablet.Config{
+		ID: 1, Addr: "10.0.0.1:9000", Store: tablet.SharedStore{},
+	})
 	if err != nil {
 		log.Print(err)
 		return

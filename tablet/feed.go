@@ -51,7 +51,9 @@ func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time
 			}
 		}
 	})
-	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, &pb.FeedRequest{ServerId: int32(reg.lease.ID), Incarnation: uint64(reg.lease.Incarnation)})
+	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, &pb.FeedRequest{
+		ServerId: int32(reg.lease.ID), Incarnation: uint64(reg.lease.Incarnation),
+	})
 	for err == nil {
 		var step feed.Step
 		step, err = receiveStep(stream, func() {
@@ -98,7 +100,8 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 			return feed.Step{}, err
 		}
 		received()
-		step.Incarnation, step.Revision = api.IncarnationFromProto(m.GetHeader().GetIncarnation()), catalog.Revision(m.GetRevision())
+		step.Incarnation, step.Revision = api.IncarnationFromProto(m.GetHeader().GetIncarnation()),
+			catalog.Revision(m.GetRevision())
 		step.Snapshot = step.Snapshot || m.GetSnapshot()
 		for _, e := range m.GetEpochs() {
 			step.Epochs = append(step.Epochs, feed.TableEpoch{
@@ -125,9 +128,11 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 
 func activationFrom(a *pb.Activation) feed.Activation {
 	return feed.Activation{
-		Bucket: wire.BucketRefFromProto(a.GetBucket()), Table: a.GetTable(), Partition: a.GetPartition(), Count: a.GetBucketCount(),
+		Bucket: wire.BucketRefFromProto(a.GetBucket()), Table: a.GetTable(), Partition: a.GetPartition(),
+		Count: a.GetBucketCount(),
 		State: catalog.BucketState{
-			Leader: catalog.ServerID(a.GetLeader()), LeaderEpoch: catalog.LeaderEpoch(a.GetLeaderEpoch()), BucketEpoch: catalog.BucketEpoch(a.GetBucketEpoch()),
+			Leader: catalog.ServerID(a.GetLeader()), LeaderEpoch: catalog.LeaderEpoch(a.GetLeaderEpoch()),
+			BucketEpoch:      catalog.BucketEpoch(a.GetBucketEpoch()),
 			CoordinatorEpoch: catalog.CoordinatorEpoch(a.GetCoordinatorEpoch()), Ready: len(a.GetIsr()) > 0,
 			ISR: serverIDs(a.GetIsr()), Standby: serverIDs(a.GetStandby()),
 		},

@@ -17,7 +17,9 @@ import (
 )
 
 func openFeed(t *testing.T, c *client.Client, l catalog.Lease) (pb.Placement_FeedClient, error) {
-	return pb.NewPlacementClient(c).Feed(t.Context(), &pb.FeedRequest{ServerId: int32(l.ID), Incarnation: uint64(l.Incarnation)})
+	return pb.NewPlacementClient(c).Feed(t.Context(), &pb.FeedRequest{
+		ServerId: int32(l.ID), Incarnation: uint64(l.Incarnation),
+	})
 }
 
 // A tablet server receives exactly the changes that package feed computes, even if they span
@@ -42,12 +44,15 @@ func TestFeed_DecodesSteps(t *testing.T) {
 			leases[id] = catalog.Lease{ID: id, Incarnation: catalog.ServerIncarnation(incarnation)}
 		}
 		do(catalog.CreateDatabase{Name: "shop"})
-		do(catalog.CreateTable{Table: "shop.wide", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2000)})
+		do(catalog.CreateTable{
+			Table: "shop.wide", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2000),
+		})
 		// Both servers hold the historical partition of a table, and so learn which partitions were
 		// dropped.
 		do(catalog.CreateTable{
-			Table: "shop.days", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
-			PrimaryKey: []string{"a", "dt"}, BucketKeys: []string{"a"}, Properties: []catalog.Property{
+			Table: "shop.days", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PartitionKeys: []string{"dt"},
+			PrimaryKey:    []string{"a", "dt"}, BucketKeys: []string{"a"}, Properties: []catalog.Property{
 				{Key: catalog.PropReplication, Value: "2"},
 				{Key: catalog.PropHistorical, Value: "true"},
 				{Key: catalog.PropLakeEnabled, Value: "true"},
@@ -109,7 +114,8 @@ func TestFeed_DecodesSteps(t *testing.T) {
 			if a.Bucket == moved {
 				step = next()
 				do(catalog.AdjustISR{Server: 0, Incarnation: leases[0].Incarnation, Changes: []catalog.ISRChange{{
-					Bucket: moved, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch, Coordinator: a.State.CoordinatorEpoch, ISR: a.Replicas,
+					Bucket: moved, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch,
+					Coordinator: a.State.CoordinatorEpoch, ISR: a.Replicas,
 				}}})
 			}
 		}
@@ -120,7 +126,9 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		}
 		served := 0
 		for b := range int32(2000) {
-			if guard.Check(routing.Request{Bucket: routing.TableBucket{Table: moved.Table, Partition: routing.NoPartition, Bucket: b}, Count: 2000}) == catalog.Done {
+			if guard.Check(routing.Request{
+				Bucket: routing.TableBucket{Table: moved.Table, Partition: routing.NoPartition, Bucket: b}, Count: 2000,
+			}) == catalog.Done {
 				served++
 			}
 		}

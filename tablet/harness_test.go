@@ -94,12 +94,15 @@ func (f *fixture) createTable(buckets int32, replicas int) {
 	f.t.Helper()
 	f.do(catalog.CreateDatabase{Name: "db"})
 	f.do(catalog.CreateTable{
-		Table: table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}}, PrimaryKey: []string{"k"}, Buckets: catalog.Some(buckets),
+		Table: table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}}, PrimaryKey: []string{"k"},
+		Buckets:    catalog.Some(buckets),
 		Properties: []catalog.Property{{Key: catalog.PropReplication, Value: fmt.Sprint(replicas)}},
 	})
 	id := f.table().ID
 	for b := range buckets {
-		f.requests = append(f.requests, routing.Request{Bucket: routing.TableBucket{Table: id, Partition: routing.NoPartition, Bucket: b}, Count: buckets})
+		f.requests = append(f.requests, routing.Request{
+			Bucket: routing.TableBucket{Table: id, Partition: routing.NoPartition, Bucket: b}, Count: buckets,
+		})
 	}
 }
 
@@ -177,7 +180,8 @@ func (f *fixture) requireExclusive() {
 			for _, req := range f.requests {
 				// Leadership may move between two checks, so the first server is checked again.
 				if list := f.accepting(req); len(list) > 1 && list[0].Check(req) == nil {
-					f.t.Errorf("after %s, servers %d and %d both accept requests for %s", time.Since(start), list[0].id, list[1].id, req.Bucket)
+					f.t.Errorf("after %s, servers %d and %d both accept requests for %s", time.Since(start), list[0].id,
+						list[1].id, req.Bucket)
 					return
 				}
 			}
@@ -194,7 +198,9 @@ type conn struct {
 	feedDelay atomic.Int64
 }
 
-func (c *conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c *conn) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	s, err := c.Client.NewStream(ctx, desc, method, opts...)
 	return feedStream{s, c, ctx.Done()}, err
 }

@@ -28,7 +28,9 @@ const (
 //
 // It returns catalog.ErrFencedLeaderEpoch if this server does not lead the bucket in that epoch, and
 // the errors of client.Client.Do. Do not call it from Store.CaughtUp.
-func (s *Server) ShrinkISR(ctx context.Context, id routing.TableBucket, epoch catalog.LeaderEpoch, follower catalog.ServerID) error {
+func (s *Server) ShrinkISR(
+	ctx context.Context, id routing.TableBucket, epoch catalog.LeaderEpoch, follower catalog.ServerID,
+) error {
 	for attempt := 0; ; attempt++ {
 		err := s.shrinkISR(ctx, id, epoch, follower)
 		if errors.Is(err, catalog.ErrInvalidUpdateVersion) { // the feed is about to deliver a newer ISR
@@ -46,7 +48,9 @@ func (s *Server) ShrinkISR(ctx context.Context, id routing.TableBucket, epoch ca
 
 // shrinkISR sends a change even if the ISR stays the same: the new bucket epoch fences an expansion
 // that is in flight.
-func (s *Server) shrinkISR(ctx context.Context, id routing.TableBucket, epoch catalog.LeaderEpoch, follower catalog.ServerID) error {
+func (s *Server) shrinkISR(
+	ctx context.Context, id routing.TableBucket, epoch catalog.LeaderEpoch, follower catalog.ServerID,
+) error {
 	s.mu.RLock()
 	reg, b := s.mu.reg, s.mu.buckets[id]
 	if b == nil || !b.assigned || b.latest.State.Leader != s.cfg.ID || b.latest.State.LeaderEpoch != epoch {
@@ -57,7 +61,9 @@ func (s *Server) shrinkISR(ctx context.Context, id routing.TableBucket, epoch ca
 	s.mu.RUnlock()
 	isFollower := func(id catalog.ServerID) bool { return id == follower }
 	change.ISR, change.Standby = slices.DeleteFunc(change.ISR, isFollower), slices.DeleteFunc(change.Standby, isFollower)
-	r, err := s.client.Do(ctx, catalog.AdjustISR{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Changes: []catalog.ISRChange{change}})
+	r, err := s.client.Do(ctx, catalog.AdjustISR{
+		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Changes: []catalog.ISRChange{change},
+	})
 	if err == nil && r.Buckets[0] != catalog.Done {
 		return r.Buckets[0]
 	}
@@ -67,8 +73,9 @@ func (s *Server) shrinkISR(ctx context.Context, id routing.TableBucket, epoch ca
 // isrChange returns a change that keeps the state of a. The caller may modify its slices.
 func isrChange(a feed.Activation) catalog.ISRChange {
 	return catalog.ISRChange{
-		Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch, Coordinator: a.State.CoordinatorEpoch,
-		ISR: slices.Clone(a.State.ISR), Standby: slices.Clone(a.State.Standby),
+		Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch,
+		Coordinator: a.State.CoordinatorEpoch,
+		ISR:         slices.Clone(a.State.ISR), Standby: slices.Clone(a.State.Standby),
 	}
 }
 

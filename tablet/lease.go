@@ -138,7 +138,9 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	}
 	incarnation, ok := r.FirstID()
 	if !ok {
-		return catalog.Lease{}, renewal{}, &catalog.Error{Code: catalog.ErrUnknownServerError, Message: "the registration returned no incarnation"}
+		return catalog.Lease{}, renewal{}, &catalog.Error{
+			Code: catalog.ErrUnknownServerError, Message: "the registration returned no incarnation",
+		}
 	}
 	return catalog.Lease{ID: s.cfg.ID, Incarnation: catalog.ServerIncarnation(incarnation)}, renewal{sent, r.Revision}, nil
 }
@@ -160,7 +162,8 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 		switch {
 		case err != nil:
 			return fmt.Errorf("read the previous registration: %w", err)
-		case !old.Live || old.ShuttingDown && old.DirectoryID == s.cfg.DirectoryID: // another directory must wait for the lease
+		// another directory must wait for the lease
+		case !old.Live || old.ShuttingDown && old.DirectoryID == s.cfg.DirectoryID:
 			return nil
 		case first == nil || first.Incarnation != old.Incarnation:
 			first = old
@@ -169,7 +172,8 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 		case old.RenewTime-first.RenewTime > old.TTL: // more than a final in-flight renewal can explain
 			*lastErr = nil
 			return &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
-				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID", old.Listeners, s.cfg.ID)}
+				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID",
+				old.Listeners, s.cfg.ID)}
 		}
 		if !sleep(ctx, predecessorPoll) {
 			return ctx.Err()
@@ -270,14 +274,18 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 func (s *Server) renew(ctx context.Context, lease catalog.Lease, timeout time.Duration) (catalog.Revision, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	r, err := pb.NewPlacementClient(s.client).KeepAlive(ctx, &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})})
+	r, err := pb.NewPlacementClient(s.client).KeepAlive(ctx, &pb.KeepAliveRequest{
+		Leases: wire.LeasesToProto([]catalog.Lease{lease}),
+	})
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return 0, catalog.ErrUnavailable
 	case err != nil:
 		return 0, err
 	case len(r.GetLost()) > 0:
-		return 0, &catalog.Error{Code: catalog.ErrSessionExpired, Message: "the lease expired, or the ID was registered again"}
+		return 0, &catalog.Error{
+			Code: catalog.ErrSessionExpired, Message: "the lease expired, or the ID was registered again",
+		}
 	}
 	return catalog.Revision(r.GetHeader().GetRevision()), nil
 }

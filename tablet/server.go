@@ -192,7 +192,9 @@ func (s *Server) drain() error {
 	if !valid { // the command has no incarnation, so it could drain a successor with the same ID
 		return ErrLeaseExpired
 	}
-	_, err := s.client.Do(ctx, catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(s.cfg.ID)})
+	_, err := s.client.Do(ctx, catalog.ElectLeaders{
+		Reason: catalog.ElectControlledShutdown, Server: catalog.Some(s.cfg.ID),
+	})
 	return err
 }
 

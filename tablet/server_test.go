@@ -245,7 +245,8 @@ func TestISR_ShrinkAndExpand(t *testing.T) {
 		}
 		p.store.lagging.Store(true)
 		p.conn.feedDelay.Store(int64(100 * time.Millisecond)) // the second call starts with an old ISR
-		if err := errors.Join(p.ShrinkISR(t.Context(), bucket, epoch, a), p.ShrinkISR(t.Context(), bucket, epoch, b)); err != nil {
+		if err := errors.Join(p.ShrinkISR(t.Context(), bucket, epoch, a),
+			p.ShrinkISR(t.Context(), bucket, epoch, b)); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(ttl)
@@ -284,7 +285,8 @@ func TestStore_ErrorsAreRetried(t *testing.T) {
 		f.awaitServed(ttl)
 		f.do(catalog.DropTable{Table: table})
 		time.Sleep(ttl)
-		if calls := p.store.history(); len(calls) != 24 || !slices.Equal(slices.Compact(calls), []string{"lead", "stop", "delete"}) {
+		if calls := p.store.history(); len(calls) != 24 ||
+			!slices.Equal(slices.Compact(calls), []string{"lead", "stop", "delete"}) {
 			t.Errorf("store calls %v", p.store.history())
 		}
 		if err := p.Close(); err != nil {

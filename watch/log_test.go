@@ -90,7 +90,9 @@ func (s *source) command(t *rapid.T) catalog.Command {
 		}
 		return catalog.CreatePartitions{Table: path, Specs: specs, IfNotExists: true}
 	case 5:
-		return catalog.DropPartitions{Table: path, Specs: []catalog.PartitionSpec{spec(part.Draw(t, "partition"))}, IfExists: true}
+		return catalog.DropPartitions{
+			Table: path, Specs: []catalog.PartitionSpec{spec(part.Draw(t, "partition"))}, IfExists: true,
+		}
 	case 6:
 		return catalog.DropTable{Table: path, IfExists: true}
 	case 7:

@@ -178,7 +178,9 @@ func (m *model) subscribe(t *rapid.T) {
 	}
 	o.Filter.Databases = rapid.SliceOfN(rapid.SampledFrom(testDatabases), 0, 2).Draw(t, "databases")
 	o.Filter.Tables = rapid.SliceOfN(rapid.SampledFrom([]string{"shop.a", "ads.b"}), 0, 1).Draw(t, "tables")
-	o.Filter.TableIDs = rapid.SliceOfN(rapid.Map(rapid.IntRange(0, 5), func(i int) catalog.TableID { return catalog.TableID(i) }), 0, 1).Draw(t, "ids")
+	o.Filter.TableIDs = rapid.SliceOfN(rapid.Map(rapid.IntRange(0, 5), func(i int) catalog.TableID {
+		return catalog.TableID(i)
+	}), 0, 1).Draw(t, "ids")
 	o.Filter.Kinds = rapid.SliceOfN(rapid.SampledFrom([]catalog.ObjectKind{
 		catalog.ObjectDatabase, catalog.ObjectTable, catalog.ObjectPartition, catalog.ObjectDropped, catalog.ObjectKeyValue,
 	}), 0, 2).Draw(t, "kinds")

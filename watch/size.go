@@ -46,7 +46,8 @@ func rowSize(o catalog.Object, schemas bool) int {
 	case *catalog.Server:
 		return rowBytes + len(r.DirectoryID) + len(r.Rack) + stringsSize(r.Listeners)
 	case *catalog.Member:
-		return rowBytes + len(r.NodeID) + len(r.DirectoryID) + len(r.RaftAddr) + len(r.APIAddr) + len(r.HTTPAddr) + len(r.Build)
+		return rowBytes + len(r.NodeID) + len(r.DirectoryID) + len(r.RaftAddr) + len(r.APIAddr) +
+			len(r.HTTPAddr) + len(r.Build)
 	case *catalog.KeyValue:
 		return rowBytes + len(r.Key) + len(r.Value)
 	case *catalog.Counter:
@@ -65,8 +66,10 @@ func rowSize(o catalog.Object, schemas bool) int {
 }
 
 func tableSize(t *catalog.Table, schemas bool) int {
-	n := tableBytes + len(t.Path) + len(t.Comment) + stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) + stringsSize(t.BucketKeys) +
-		len(t.History)*entryBytes + propertiesSize(t.Properties) + propertiesSize(t.CustomProperties) + placementSize(t.Placement)
+	n := tableBytes + len(t.Path) + len(t.Comment) + stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) +
+		stringsSize(t.BucketKeys) +
+		len(t.History)*entryBytes + propertiesSize(t.Properties) + propertiesSize(t.CustomProperties) +
+		placementSize(t.Placement)
 	if !schemas {
 		return n
 	}

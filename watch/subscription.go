@@ -87,7 +87,9 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 	v := h.view.Load()
 	s := &Subscription{
 		h: h, filter: f, before: o.Before, every: o.BookmarkEvery, want: o.Incarnation.V, replaced: v.replaced,
-		marked: o.From, done: make(chan struct{}), hello: Hello{Incarnation: v.incarnation, Oldest: v.floor + 1, Current: v.current},
+		marked: o.From, done: make(chan struct{}), hello: Hello{
+			Incarnation: v.incarnation, Oldest: v.floor + 1, Current: v.current,
+		},
 	}
 	s.last.Store(uint64(o.From))
 	s.allow.Store(v.lag(v.after(o.From)) + h.cfg.MaxPending)

@@ -117,7 +117,8 @@ func TestSubscribe_UnknownIncarnation(t *testing.T) {
 	if _, _, err := try(other); !errors.As(err, &restored) || restored.Incarnation != incarnation(1) {
 		t.Errorf("the other incarnation: %v, want RestoredError", err)
 	}
-	if _, err := h.Subscribe(watch.Options{Filter: watch.Filter{Kinds: []catalog.ObjectKind{99}}}); !errors.Is(err, catalog.ErrInvalidArgument) {
+	if _, err := h.Subscribe(watch.Options{Filter: watch.Filter{Kinds: []catalog.ObjectKind{99}}}); !errors.Is(err,
+		catalog.ErrInvalidArgument) {
 		t.Errorf("unknown kind: %v, want INVALID_ARGUMENT", err)
 	}
 }
@@ -157,7 +158,9 @@ func TestFilter_PartitionOfDroppedTable(t *testing.T) {
 func TestSubscription_Before(t *testing.T) {
 	kv := func(v uint64) *catalog.KeyValue { return &catalog.KeyValue{Key: "k", Version: v} }
 	table, counter := &catalog.Table{Path: "shop.a"}, &catalog.Counter{Name: "c"}
-	updated, added, deleted := catalog.Change{Before: kv(1), After: kv(2)}, catalog.Change{After: counter}, catalog.Change{Before: table}
+	updated, added, deleted := catalog.Change{Before: kv(1), After: kv(2)}, catalog.Change{After: counter}, catalog.Change{
+		Before: table,
+	}
 	ev := &catalog.Event{Revision: 1, Changes: []catalog.Change{updated, added, deleted}}
 	plain := catalog.Change{After: updated.After}
 	h := watch.New(watch.Config{})
@@ -319,7 +322,9 @@ func TestEntry_Encoded(t *testing.T) {
 		calls++
 		return make([]byte, 1000)
 	}
-	opts := []watch.Options{{}, {Before: true}, {Filter: watch.Filter{Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}}}}
+	opts := []watch.Options{
+		{}, {Before: true}, {Filter: watch.Filter{Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}}},
+	}
 	for _, o := range opts {
 		b, ok, err := try(subscribe(t, h, o))
 		if err != nil || !ok || b.Entry == nil {

@@ -91,7 +91,8 @@ func (c *Cluster) addReaders(ctx context.Context) error {
 		if !n.reader {
 			continue
 		}
-		add := exec.CommandContext(ctx, s.program, "cluster", "add", n.name+"="+loopback(n.ports[1]), "--endpoints", c.Endpoints()[0])
+		add := exec.CommandContext(ctx, s.program, "cluster", "add", n.name+"="+loopback(n.ports[1]),
+			"--endpoints", c.Endpoints()[0])
 		if out, err := add.CombinedOutput(); err != nil {
 			return fmt.Errorf("add %s: %w: %s", n.name, err, out)
 		}

@@ -117,7 +117,8 @@ func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 	n := nodes[i]
 	data := filepath.Join(n.dir, "data")
 	fmt.Fprintf(&b, "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir=%s\nclientPort=%d\n", data, n.ports[0])
-	fmt.Fprintln(&b, "clientPortAddress=127.0.0.1\nadmin.enableServer=false\n4lw.commands.whitelist=srvr\nmaxClientCnxns=0")
+	fmt.Fprintln(&b,
+		"clientPortAddress=127.0.0.1\nadmin.enableServer=false\n4lw.commands.whitelist=srvr\nmaxClientCnxns=0")
 	for j, m := range nodes {
 		fmt.Fprintf(&b, "server.%d=127.0.0.1:%d:%d\n", j+1, m.ports[1], m.ports[2])
 	}

@@ -38,7 +38,9 @@ func openNodes(b *testing.B) []*raftnode.Node {
 	var group sync.WaitGroup
 	for id, l := range listeners {
 		group.Go(func() {
-			n, err := raftnode.Open(ctx, raftnode.Config{ID: id, Dir: filepath.Join(dir, id), RaftListener: l, InitialCluster: members})
+			n, err := raftnode.Open(ctx, raftnode.Config{
+				ID: id, Dir: filepath.Join(dir, id), RaftListener: l, InitialCluster: members,
+			})
 			if err != nil {
 				b.Error(err)
 				return

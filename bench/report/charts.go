@@ -53,7 +53,9 @@ func (r *Run) throughput(rows []Row) Chart {
 }
 
 func (r *Run) rescale(rows []Row) Chart {
-	c := Chart{Title: "Rescale with legacy partitions (x: rejected)", XTitle: "partitions", YTitle: "ms", LogX: true, LogY: true}
+	c := Chart{
+		Title: "Rescale with legacy partitions (x: rejected)", XTitle: "partitions", YTitle: "ms", LogX: true, LogY: true,
+	}
 	for _, s := range r.Systems {
 		c.add(s, series(rows, Rescale, Millis, s))
 	}

@@ -46,18 +46,29 @@ var Goals = []Goal{
 	same("linearizable get, 256 clients: >= 2.2 x etcd", "etcd", metricKey{Get, at(256), Rate}, 2.2),
 	same("linearizable get, 256 clients: >= 1.8 x ZooKeeper", "zookeeper", metricKey{Get, at(256), Rate}, 1.8),
 	same("create a partition under rescale: >= 4 x etcd", "etcd", metricKey{CreateUnderRescale, at(256), Rate}, 4),
-	{Text: "create a partition under rescale: no conflict retries at the client", ours: metricKey{CreateUnderRescale, at(256), Retries}, less: true},
-	{Text: "rescale with 1,000,000 legacy partitions: < 5 ms", ours: metricKey{Rescale, "1,000,000 partitions", Millis}, threshold: 5, less: true},
+	{Text: "create a partition under rescale: no conflict retries at the client", ours: metricKey{
+		CreateUnderRescale, at(256), Retries,
+	}, less: true},
+	{Text: "rescale with 1,000,000 legacy partitions: < 5 ms", ours: metricKey{
+		Rescale, "1,000,000 partitions", Millis,
+	}, threshold: 5, less: true},
 	{
 		Text: "consistent list of 100,000: >= 3 x etcd",
-		ours: metricKey{List, "100,000 partitions", Millis}, peer: "etcd", theirs: metricKey{List, "100,000 partitions", Millis}, threshold: 1.0 / 3, less: true,
+		ours: metricKey{List, "100,000 partitions", Millis}, peer: "etcd", theirs: metricKey{
+			List, "100,000 partitions", Millis,
+		}, threshold: 1.0 / 3, less: true,
 	},
 	{
 		Text: "write downtime after kill -9 of the leader: <= 0.8 x etcd's",
-		ours: metricKey{Failover, "kill -9", Millis}, peer: "etcd", theirs: metricKey{Failover, "kill -9", Millis}, threshold: 0.8, less: true,
+		ours: metricKey{Failover, "kill -9", Millis}, peer: "etcd", theirs: metricKey{Failover, "kill -9", Millis},
+		threshold: 0.8, less: true,
 	},
-	{Text: "startup with 1,000,000 partitions: <= 6 s", ours: metricKey{StartUp, "1,000,000 objects", Millis}, threshold: 6000, less: true},
-	{Text: "durable write of a partition, 256 clients: >= 20,000/s", ours: metricKey{Create, at(256), Rate}, threshold: 20_000},
+	{Text: "startup with 1,000,000 partitions: <= 6 s", ours: metricKey{
+		StartUp, "1,000,000 objects", Millis,
+	}, threshold: 6000, less: true},
+	{Text: "durable write of a partition, 256 clients: >= 20,000/s", ours: metricKey{
+		Create, at(256), Rate,
+	}, threshold: 20_000},
 	{Text: "durable write, 1 client: p50 <= 700 us", ours: metricKey{Write, at(1), P50}, threshold: 700, less: true},
 	{Text: "linearizable get, 256 clients: >= 40,000/s", ours: metricKey{Get, at(256), Rate}, threshold: 40_000},
 	{Text: "linearizable get, 1 client: p50 <= 250 us", ours: metricKey{Get, at(1), P50}, threshold: 250, less: true},

@@ -23,7 +23,10 @@ type Machine struct {
 // Describe inspects this machine and the file system of dir. Fields that cannot be determined are
 // "unknown".
 func Describe(dir string) Machine {
-	m := Machine{Cores: runtime.NumCPU(), Go: runtime.Version(), CPU: "unknown", Memory: "unknown", Kernel: "unknown", FileSystem: "unknown"}
+	m := Machine{
+		Cores: runtime.NumCPU(), Go: runtime.Version(), CPU: "unknown", Memory: "unknown", Kernel: "unknown",
+		FileSystem: "unknown",
+	}
 	if v, ok := field("/proc/cpuinfo", "model name"); ok {
 		m.CPU = v
 	}

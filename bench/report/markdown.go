@@ -51,7 +51,8 @@ func rejections(rows []Row) []string {
 	for _, row := range rows {
 		for _, s := range append([]string{ours}, peers...) {
 			if c := row.Cells[s]; c.Refused != "" {
-				out = append(out, labels.Replace(fmt.Sprintf("- %s, %s, %s: %s", s, row.Work, row.Point, strings.ReplaceAll(c.Refused, "\n", " "))))
+				out = append(out,
+					labels.Replace(fmt.Sprintf("- %s, %s, %s: %s", s, row.Work, row.Point, strings.ReplaceAll(c.Refused, "\n", " "))))
 			}
 		}
 	}

@@ -130,7 +130,9 @@ func (r *Run) Rows() []Row {
 		if _, ok := index[k]; !ok {
 			index[k] = len(rows)
 			values[k] = map[string][]Sample{}
-			rows = append(rows, Row{Workload: s.Workload, Work: s.Work, Point: s.Point, Metric: s.Metric, X: s.X, Cells: map[string]Cell{}})
+			rows = append(rows, Row{
+				Workload: s.Workload, Work: s.Work, Point: s.Point, Metric: s.Metric, X: s.X, Cells: map[string]Cell{},
+			})
 		}
 		values[k][s.System] = append(values[k][s.System], s)
 	}
@@ -154,7 +156,9 @@ func summarize(samples []Sample) Cell {
 	}
 	mid := samples[(len(samples)-1)/2]
 	median := (mid.Value + samples[len(samples)/2].Value) / 2
-	return Cell{Median: median, Min: samples[0].Value, Max: samples[len(samples)-1].Value, N: len(samples), Quantiles: mid.Quantiles}
+	return Cell{
+		Median: median, Min: samples[0].Value, Max: samples[len(samples)-1].Value, N: len(samples), Quantiles: mid.Quantiles,
+	}
 }
 
 // Find returns a system's cell of a row.

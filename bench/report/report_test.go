@@ -18,9 +18,17 @@ func sampleRun() *Run {
 	for rep, v := range []float64{30_000, 10_000, 20_000} {
 		r.Samples = append(r.Samples,
 			Sample{Workload: "a", Work: Write, Point: "256 callers", X: 256, Metric: Rate, System: "stave", Rep: rep, Value: v},
-			Sample{Workload: "a", Work: Write, Point: "256 callers", X: 256, Metric: Rate, System: "etcd", Rep: rep, Value: v / 2.5},
-			Sample{Workload: "d", Work: Rescale, Point: "1,000 partitions", X: 1000, Metric: Millis, System: "stave", Rep: rep, Value: 1},
-			Sample{Workload: "d", Work: Rescale, Point: "1,000 partitions", X: 1000, Metric: Millis, System: "etcd", Rep: rep, Refused: "too many"},
+			Sample{
+				Workload: "a", Work: Write, Point: "256 callers", X: 256, Metric: Rate, System: "etcd", Rep: rep, Value: v / 2.5,
+			},
+			Sample{
+				Workload: "d", Work: Rescale, Point: "1,000 partitions", X: 1000, Metric: Millis,
+				System: "stave", Rep: rep, Value: 1,
+			},
+			Sample{
+				Workload: "d", Work: Rescale, Point: "1,000 partitions", X: 1000, Metric: Millis, System: "etcd", Rep: rep,
+				Refused: "too many",
+			},
 			Sample{Workload: "h", Work: Failover, Point: "kill -9", Metric: Millis, System: "etcd", Rep: rep, Value: v / 10},
 		)
 	}
@@ -103,7 +111,8 @@ func TestChart_WriteSVG(t *testing.T) {
 			if strings.Contains(b.String(), "NaN") || strings.Contains(b.String(), "Inf") {
 				t.Errorf("%s has a coordinate that is not a number", c.File)
 			}
-			if refused := len(r.Samples) > 0 && c.File == "rescale.svg"; refused != strings.Contains(b.String(), "etcd rejected") {
+			if refused := len(r.Samples) > 0 &&
+				c.File == "rescale.svg"; refused != strings.Contains(b.String(), "etcd rejected") {
 				t.Errorf("%s marks a rejection: %t, want %t", c.File, !refused, refused)
 			}
 			for d := xml.NewDecoder(&b); ; {

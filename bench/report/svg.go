@@ -125,8 +125,14 @@ func short(v float64) string {
 // WriteSVG draws the chart. A chart without points is labeled "not measured".
 func (c Chart) WriteSVG(w io.Writer) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %d %d" font-family="sans-serif" font-size="12">`+"\n",
-		chartWidth, chartHeight, chartWidth, chartHeight)
+	fmt.Fprintf(
+		&b,
+		`<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %d %d" font-family="sans-serif" font-size="12">`+"\n",
+		chartWidth,
+		chartHeight,
+		chartWidth,
+		chartHeight,
+	)
 	fmt.Fprintf(&b, `<rect width="%d" height="%d" fill="#ffffff"/>`+"\n", chartWidth, chartHeight)
 	text(&b, chartWidth/2, 24, "middle", c.Title, ` font-size="15" font-weight="bold"`)
 	var xs, ys []float64
@@ -149,18 +155,21 @@ func (c Chart) WriteSVG(w io.Writer) error {
 }
 
 func (c Chart) draw(b *strings.Builder, xs, ys []float64) {
-	left, right, top, bottom := float64(marginLeft), float64(chartWidth-marginRight), float64(marginTop), float64(chartHeight-margin)
+	left, right, top, bottom := float64(marginLeft), float64(chartWidth-marginRight), float64(marginTop),
+		float64(chartHeight-margin)
 	x, y := newAxis(xs, c.LogX, left, right), newAxis(ys, c.LogY, bottom, top)
 	xt := c.XTicks
 	if len(xt) == 0 {
 		xt = x.ticks()
 	}
 	for _, t := range y.ticks() {
-		fmt.Fprintf(b, `<line x1="%.1f" y1="%.1f" x2="%.1f" y2="%.1f" stroke="#dddddd"/>`+"\n", left, y.at(t.At), right, y.at(t.At))
+		fmt.Fprintf(b, `<line x1="%.1f" y1="%.1f" x2="%.1f" y2="%.1f" stroke="#dddddd"/>`+"\n", left,
+			y.at(t.At), right, y.at(t.At))
 		text(b, left-8, y.at(t.At)+4, "end", t.Label, "")
 	}
 	for _, t := range xt {
-		fmt.Fprintf(b, `<line x1="%.1f" y1="%.1f" x2="%.1f" y2="%.1f" stroke="#999999"/>`+"\n", x.at(t.At), bottom, x.at(t.At), bottom+5)
+		fmt.Fprintf(b, `<line x1="%.1f" y1="%.1f" x2="%.1f" y2="%.1f" stroke="#999999"/>`+"\n", x.at(t.At), bottom,
+			x.at(t.At), bottom+5)
 		text(b, x.at(t.At), bottom+20, "middle", t.Label, "")
 	}
 	fmt.Fprintf(b, `<path d="M%.1f %.1f V%.1f H%.1f" fill="none" stroke="#333333"/>`+"\n", left, top, bottom, right)
@@ -188,7 +197,8 @@ func drawLine(b *strings.Builder, l Line, x, y axis) {
 	last := y.from
 	for _, p := range l.Points {
 		if p.Failed {
-			fmt.Fprintf(b, `<path d="M%.1f %.1f l10 10 m0 -10 l-10 10" stroke="%s" stroke-width="3"><title>%s rejected</title></path>`+"\n",
+			fmt.Fprintf(b,
+				`<path d="M%.1f %.1f l10 10 m0 -10 l-10 10" stroke="%s" stroke-width="3"><title>%s rejected</title></path>`+"\n",
 				x.at(p.X)-5, last-5, color(l.Name), html.EscapeString(l.Name))
 			continue
 		}
@@ -201,7 +211,8 @@ func drawLine(b *strings.Builder, l Line, x, y axis) {
 		fmt.Fprintf(b, `<circle cx="%.1f" cy="%.1f" r="3.5" fill="%s"/>`+"\n", x.at(p.X), last, color(l.Name))
 	}
 	if path.Len() > 0 {
-		fmt.Fprintf(b, `<path d="%s" fill="none" stroke="%s" stroke-width="2"%s/>`+"\n", strings.TrimSpace(path.String()), color(l.Name), dash(l.Name))
+		fmt.Fprintf(b, `<path d="%s" fill="none" stroke="%s" stroke-width="2"%s/>`+"\n", strings.TrimSpace(path.String()),
+			color(l.Name), dash(l.Name))
 	}
 }
 

@@ -80,7 +80,9 @@ func (o Options) GrowPartitions(ctx context.Context) (Table, error) {
 func (b *testbed) get(which func(i int) (table, n int)) load.Op {
 	return func(ctx context.Context, c, i int) error {
 		table, n := which(c*7919 + i*104729)
-		_, err := pb.NewCatalogClient(b.c).GetPartition(ctx, &pb.GetPartitionRequest{Table: path(table), Name: spec(n)[0].Value})
+		_, err := pb.NewCatalogClient(b.c).GetPartition(ctx, &pb.GetPartitionRequest{
+			Table: path(table), Name: spec(n)[0].Value,
+		})
 		return err
 	}
 }
@@ -151,7 +153,9 @@ func (b *testbed) nodes(ctx context.Context, s cluster.Shape, t *Table) error {
 	if err := b.costs(ctx, t, s, name, "durable write", put); err != nil {
 		return err
 	}
-	for _, level := range []pb.ConsistencyLevel{pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE, pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE} {
+	for _, level := range []pb.ConsistencyLevel{
+		pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE, pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE,
+	} {
 		// Use the last node, which is a reader if there are any.
 		last := s.Voters + s.Readers - 1
 		// Use a plain connection, because the client would redirect to the leader.

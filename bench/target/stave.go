@@ -130,7 +130,9 @@ func (s *staveSession) Import(ctx context.Context, table string, n int) error {
 	send := func(ctx context.Context, i int) error {
 		b := catalog.ImportBatch{Import: id, Skip: uint64(1 + i*staveImport)}
 		for j := i * staveImport; j < min((i+1)*staveImport, n); j++ {
-			b.Partitions = append(b.Partitions, catalog.ImportPartition{Table: row.ID, ID: first + catalog.PartitionID(j), Name: PartitionName(j), Legacy: true})
+			b.Partitions = append(b.Partitions, catalog.ImportPartition{
+				Table: row.ID, ID: first + catalog.PartitionID(j), Name: PartitionName(j), Legacy: true,
+			})
 		}
 		_, err := s.batching.Do(ctx, b)
 		return err
@@ -154,7 +156,8 @@ func importedTable(table string, id catalog.TableID) (catalog.Table, error) {
 		columns = append(columns, catalog.Column{ID: catalog.ColumnID(i), Name: c[0], Type: t})
 	}
 	return catalog.Table{
-		ID: id, Path: stavePath(table), Schemas: []catalog.Schema{{ID: 1, Columns: columns}}, NextColumn: catalog.ColumnID(len(columns)),
+		ID: id, Path: stavePath(table), Schemas: []catalog.Schema{{ID: 1, Columns: columns}},
+		NextColumn:    catalog.ColumnID(len(columns)),
 		PartitionKeys: []string{partitionKey}, BucketKeys: []string{"id"}, Buckets: LegacyBuckets, Replication: 1,
 		History: []catalog.LayoutEntry{{Buckets: LegacyBuckets}},
 	}, nil
@@ -162,12 +165,16 @@ func importedTable(table string, id catalog.TableID) (catalog.Table, error) {
 
 func (s *staveSession) CreatePartition(ctx context.Context, table, name string) (int, error) {
 	p := wire.SpecToProto(catalog.PartitionSpec{{Key: partitionKey, Value: name}})
-	_, err := s.catalog.CreatePartitions(ctx, &pb.CreatePartitionsRequest{Table: stavePath(table), Partitions: []*structpb.Struct{p}})
+	_, err := s.catalog.CreatePartitions(ctx, &pb.CreatePartitionsRequest{
+		Table: stavePath(table), Partitions: []*structpb.Struct{p},
+	})
 	return 0, err
 }
 
 func (s *staveSession) CreatePartitionBatched(ctx context.Context, table, name string) error {
-	_, err := s.batching.Do(ctx, catalog.CreatePartitions{Table: stavePath(table), Specs: []catalog.PartitionSpec{staveSpec(name)}})
+	_, err := s.batching.Do(ctx, catalog.CreatePartitions{
+		Table: stavePath(table), Specs: []catalog.PartitionSpec{staveSpec(name)},
+	})
 	return err
 }
 

@@ -109,11 +109,14 @@ func (s zkSession) Prepare(ctx context.Context, keys []string, value []byte) err
 }
 
 func (s zkSession) CreateTable(_ context.Context, table string, buckets int32) error {
-	return errors.Join(s.ensure("/tables", nil), s.ensure(zkTable(table), record{Buckets: buckets}.encode()), s.ensure(zkPartitions(table), nil))
+	return errors.Join(s.ensure("/tables", nil), s.ensure(zkTable(table), record{Buckets: buckets}.encode()),
+		s.ensure(zkPartitions(table), nil))
 }
 
 func (s zkSession) Fill(ctx context.Context, table string, from, n int) error {
-	return s.createAll(ctx, n, func(i int) string { return zkPartition(table, PartitionName(from+i)) }, record{Buckets: LegacyBuckets}.encode())
+	return s.createAll(ctx, n, func(i int) string {
+		return zkPartition(table, PartitionName(from+i))
+	}, record{Buckets: LegacyBuckets}.encode())
 }
 
 func (s zkSession) Import(ctx context.Context, table string, n int) error {
@@ -143,7 +146,9 @@ func (s zkSession) CreatePartition(_ context.Context, table, name string) (int, 
 		}
 		_, err = s.Multi(
 			&zk.CheckVersionRequest{Path: zkTable(table), Version: version},
-			&zk.CreateRequest{Path: zkPartition(table, name), Data: record{Buckets: t.Buckets, Epoch: t.Epoch}.encode(), Acl: zkOpen},
+			&zk.CreateRequest{
+				Path: zkPartition(table, name), Data: record{Buckets: t.Buckets, Epoch: t.Epoch}.encode(), Acl: zkOpen,
+			},
 		)
 		if !errors.Is(err, zk.ErrBadVersion) {
 			return retries, err
@@ -188,7 +193,9 @@ func (s zkSession) RescaleImported(_ context.Context, table string, buckets int3
 		return err
 	}
 	own := record{Buckets: t.Buckets}.encode()
-	ops := []any{&zk.SetDataRequest{Path: zkTable(table), Data: record{Buckets: buckets, Epoch: t.Epoch + 1}.encode(), Version: version}}
+	ops := []any{&zk.SetDataRequest{
+		Path: zkTable(table), Data: record{Buckets: buckets, Epoch: t.Epoch + 1}.encode(), Version: version,
+	}}
 	size := 0
 	for _, name := range names {
 		path := zkPartition(table, name)

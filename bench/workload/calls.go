@@ -50,7 +50,9 @@ func writes(ctx context.Context, r *Run) error {
 		if err != nil {
 			return err
 		}
-		err = r.measure(ctx, report.Write, callers, func(ctx context.Context, c, n int) error { return of(c).Put(ctx, pick(ks, c, n), v) })
+		err = r.measure(ctx, report.Write, callers, func(ctx context.Context, c, n int) error {
+			return of(c).Put(ctx, pick(ks, c, n), v)
+		})
 		if err != nil {
 			return err
 		}
@@ -244,6 +246,9 @@ func list(ctx context.Context, r *Run) error {
 		took = append(took, time.Since(start))
 	}
 	slices.Sort(took)
-	r.add(report.Sample{Work: report.List, Point: report.Number(n) + " partitions", X: float64(n), Metric: report.Millis, Value: report.Micros(load.Quantile(took, 0.5)) / 1000})
+	r.add(report.Sample{
+		Work: report.List, Point: report.Number(n) + " partitions", X: float64(n), Metric: report.Millis,
+		Value: report.Micros(load.Quantile(took, 0.5)) / 1000,
+	})
 	return nil
 }

@@ -94,7 +94,9 @@ func (r *Run) watched(ctx context.Context, writer target.Session, n int) (err er
 	if err := await(life, all); err != nil {
 		return err
 	}
-	res := load.Run(life, load.Options{Callers: 1, Warmup: r.Scale.Warmup, Duration: r.Scale.Duration}, func(ctx context.Context, _, _ int) error {
+	res := load.Run(life, load.Options{
+		Callers: 1, Warmup: r.Scale.Warmup, Duration: r.Scale.Duration,
+	}, func(ctx context.Context, _, _ int) error {
 		all := c.expect(n)
 		if err := writer.Put(ctx, watchKey, value()); err != nil {
 			return err
@@ -105,8 +107,12 @@ func (r *Run) watched(ctx context.Context, writer target.Session, n int) (err er
 		return fmt.Errorf("no change reached all watchers: %w", errors.Join(res.First, context.Cause(life)))
 	}
 	point := report.Number(n) + " watchers"
-	r.add(report.Sample{Work: report.FanOut, Point: point, X: float64(n), Metric: report.Deliveries, Value: res.PerSecond() * float64(n)})
-	r.add(report.Sample{Work: report.FanOut, Point: point, X: float64(n), Metric: report.P50, Value: report.Micros(res.Quantile(0.5))})
+	r.add(report.Sample{
+		Work: report.FanOut, Point: point, X: float64(n), Metric: report.Deliveries, Value: res.PerSecond() * float64(n),
+	})
+	r.add(report.Sample{
+		Work: report.FanOut, Point: point, X: float64(n), Metric: report.P50, Value: report.Micros(res.Quantile(0.5)),
+	})
 	return context.Cause(life)
 }
 

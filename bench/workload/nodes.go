@@ -54,7 +54,9 @@ func startUp(ctx context.Context, r *Run) error {
 		return err
 	}
 	point := report.Number(n) + " objects"
-	r.add(report.Sample{Work: report.StartUp, Point: point, X: float64(n), Metric: report.Millis, Value: report.Micros(took) / 1000})
+	r.add(report.Sample{
+		Work: report.StartUp, Point: point, X: float64(n), Metric: report.Millis, Value: report.Micros(took) / 1000,
+	})
 	r.add(report.Sample{Work: report.MemoryEmpty, Point: "no objects", Metric: report.Megabytes, Value: empty})
 	r.add(report.Sample{Work: report.MemoryFilled, Point: point, X: float64(n), Metric: report.Megabytes, Value: filled})
 	r.add(report.Sample{Work: report.MemoryStarted, Point: point, X: float64(n), Metric: report.Megabytes, Value: started})

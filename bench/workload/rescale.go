@@ -23,7 +23,9 @@ func rescale(ctx context.Context, r *Run) error {
 	s := ss[0]
 	var rejection error
 	for _, n := range r.Scale.RescaleSizes {
-		sample := report.Sample{Work: report.Rescale, Point: report.Number(n) + " partitions", X: float64(n), Metric: report.Millis}
+		sample := report.Sample{
+			Work: report.Rescale, Point: report.Number(n) + " partitions", X: float64(n), Metric: report.Millis,
+		}
 		if rejection != nil {
 			sample.Refused = "already rejected at a smaller size"
 			r.add(sample)

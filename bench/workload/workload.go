@@ -71,7 +71,10 @@ type Workload struct {
 var All = []Workload{
 	{"a", "durable write of 200 bytes", writes},
 	{"b", "linearizable get", reads},
-	{"c", "create a partition with the table's current count, while another client rescales 10 times a second", createUnderRescale},
+	{
+		"c", "create a partition with the table's current count, while another client rescales 10 times a second",
+		createUnderRescale,
+	},
 	{"d", "rescale a table none of whose partitions has a count, all or nothing", rescale},
 	{"e", "list all partitions from one state", list},
 	{"f", "watch fan-out", fanOut},
@@ -128,7 +131,9 @@ func (r *Run) warmUp(ctx context.Context) error {
 	if err := s.CreateTable(ctx, warmupTable, target.LegacyBuckets); err != nil {
 		return err
 	}
-	res := load.Run(ctx, load.Options{Callers: warmupCallers, Duration: r.Scale.ClusterWarmup, Timeout: callTimeout}, func(ctx context.Context, c, n int) error {
+	res := load.Run(ctx, load.Options{
+		Callers: warmupCallers, Duration: r.Scale.ClusterWarmup, Timeout: callTimeout,
+	}, func(ctx context.Context, c, n int) error {
 		switch n % 4 {
 		case 0:
 			_, err := s.Get(ctx, pick(ks, c, n))
@@ -183,7 +188,9 @@ var quantiles = report.Quantiles
 
 // measure runs op and records its throughput and latencies.
 func (r *Run) measure(ctx context.Context, work string, callers int, op load.Op) error {
-	res := load.Run(ctx, load.Options{Callers: callers, Warmup: r.Scale.Warmup, Duration: r.Scale.Duration, Timeout: callTimeout}, op)
+	res := load.Run(ctx, load.Options{
+		Callers: callers, Warmup: r.Scale.Warmup, Duration: r.Scale.Duration, Timeout: callTimeout,
+	}, op)
 	if len(res.Latencies) == 0 {
 		return fmt.Errorf("%s, %d callers: no call succeeded: %w", work, callers, errors.Join(res.First, context.Cause(ctx)))
 	}
@@ -192,11 +199,19 @@ func (r *Run) measure(ctx context.Context, work string, callers int, op load.Op)
 	for _, share := range quantiles {
 		q = append(q, report.Micros(res.Quantile(share)))
 	}
-	r.add(report.Sample{Work: work, Point: point, X: float64(callers), Metric: report.Rate, Value: res.PerSecond(), Quantiles: q})
-	r.add(report.Sample{Work: work, Point: point, X: float64(callers), Metric: report.P50, Value: report.Micros(res.Quantile(0.5))})
-	r.add(report.Sample{Work: work, Point: point, X: float64(callers), Metric: report.P99, Value: report.Micros(res.Quantile(0.99))})
+	r.add(report.Sample{
+		Work: work, Point: point, X: float64(callers), Metric: report.Rate, Value: res.PerSecond(), Quantiles: q,
+	})
+	r.add(report.Sample{
+		Work: work, Point: point, X: float64(callers), Metric: report.P50, Value: report.Micros(res.Quantile(0.5)),
+	})
+	r.add(report.Sample{
+		Work: work, Point: point, X: float64(callers), Metric: report.P99, Value: report.Micros(res.Quantile(0.99)),
+	})
 	if res.Errors > 0 {
-		r.add(report.Sample{Work: work, Point: point, X: float64(callers), Metric: report.Failures, Value: float64(res.Errors)})
+		r.add(report.Sample{
+			Work: work, Point: point, X: float64(callers), Metric: report.Failures, Value: float64(res.Errors),
+		})
 	}
 	return ctx.Err()
 }

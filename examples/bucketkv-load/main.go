@@ -24,9 +24,12 @@ import (
 
 func main() {
 	endpoints := flag.String("endpoints", "127.0.0.1:7401", "comma-separated list of cluster endpoints")
-	table := flag.String("table", "shop.orders", "table to write to; must have the primary key (a INT, dt STRING) and be partitioned by dt")
-	partitions := flag.Int("partitions", 4, "number of partitions to write to; they are created one by one as the load progresses")
-	dir := flag.String("dir", "", "bucket directory; if set, verify that no bucket had two writers and no key is in two buckets")
+	table := flag.String("table", "shop.orders",
+		"table to write to; must have the primary key (a INT, dt STRING) and be partitioned by dt")
+	partitions := flag.Int("partitions", 4,
+		"number of partitions to write to; they are created one by one as the load progresses")
+	dir := flag.String("dir", "",
+		"bucket directory; if set, verify that no bucket had two writers and no key is in two buckets")
 	rows := flag.Int("rows", 1000, "number of rows to write")
 	rate := flag.Int("rate", 200, "maximum rows per second")
 	writers := flag.Int("writers", 8, "number of concurrent writers")
@@ -102,7 +105,8 @@ func (l *load) run(endpoints, path string, partitions, rows, rate, writers int) 
 // check checks the files of all buckets.
 func check(dir string) error {
 	found, err := kv.CheckDir(dir)
-	fmt.Printf("on disk: %d rows in %d buckets of %d partitions, %d records by servers %v\n", found.Rows, found.Buckets, found.Partitions, found.Records, found.Writers)
+	fmt.Printf("on disk: %d rows in %d buckets of %d partitions, %d records by servers %v\n", found.Rows, found.Buckets,
+		found.Partitions, found.Records, found.Writers)
 	return err
 }
 
@@ -127,13 +131,15 @@ func (l *load) row(ctx context.Context, t *kv.Table, i int, partition string) {
 	defer l.mu.Unlock()
 	l.checkBucket(i, put)
 	if err != nil {
-		l.failures = append(l.failures, fmt.Sprintf("row %d of %s was acknowledged but cannot be read: %s", i, partition, err))
+		l.failures = append(l.failures,
+			fmt.Sprintf("row %d of %s was acknowledged but cannot be read: %s", i, partition, err))
 		return
 	}
 	l.written++
 	l.checkBucket(i, route)
 	if route.Table == put.Table && route.Partition == put.Partition && string(got.GetValue()) != value {
-		l.failures = append(l.failures, fmt.Sprintf("row %d of %s was acknowledged but has the value %q", i, partition, got.GetValue()))
+		l.failures = append(l.failures,
+			fmt.Sprintf("row %d of %s was acknowledged but has the value %q", i, partition, got.GetValue()))
 	}
 }
 

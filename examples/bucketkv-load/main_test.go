@@ -63,7 +63,8 @@ func (p *process) until(prefix string) string {
 
 func build(t *testing.T, dir string, packages ...string) {
 	t.Helper()
-	out, err := exec.Command("go", append([]string{"build", "-o", dir + string(filepath.Separator)}, packages...)...).CombinedOutput()
+	out, err := exec.Command("go",
+		append([]string{"build", "-o", dir + string(filepath.Separator)}, packages...)...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("build: %v\n%s", err, out)
 	}
@@ -72,7 +73,8 @@ func build(t *testing.T, dir string, packages ...string) {
 // startCluster starts a single-process cluster and returns its endpoints.
 func startCluster(t *testing.T, program, dir string) string {
 	t.Helper()
-	endpoints := start(t, program, "dev", "--nodes", "1", "--data-dir", dir, "--base-port", "0").until("ready: export STAVE_ENDPOINTS=")
+	endpoints := start(t, program, "dev", "--nodes", "1", "--data-dir", dir, "--base-port",
+		"0").until("ready: export STAVE_ENDPOINTS=")
 	if endpoints == "" {
 		t.Fatal("stave dev exited before it was ready")
 	}
@@ -111,7 +113,8 @@ func TestLoad_ServersKilled(t *testing.T) {
 	build(t, bin, "../../cmd/stave", "../bucketkv")
 	endpoints := startCluster(t, filepath.Join(bin, "stave"), t.TempDir())
 	server := func(id int) *process {
-		p := start(t, filepath.Join(bin, "bucketkv"), "--endpoints", endpoints, "--id", strconv.Itoa(id), "--dir", dir, "--ttl", "2s")
+		p := start(t, filepath.Join(bin, "bucketkv"), "--endpoints", endpoints, "--id", strconv.Itoa(id),
+			"--dir", dir, "--ttl", "2s")
 		if p.until("serving on ") == "" {
 			t.Fatalf("server %d did not start serving", id)
 		}
@@ -133,7 +136,8 @@ func TestLoad_ServersKilled(t *testing.T) {
 	do(catalog.CreateDatabase{Name: "shop"})
 	do(catalog.CreateTable{
 		Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4),
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+		Buckets:    catalog.Some[int32](4),
 		Properties: []catalog.Property{{Key: "table.replication.factor", Value: "2"}},
 	})
 	// The first row of a partition waits until the table has the bucket count intended for that

@@ -32,7 +32,8 @@ func main() {
 	listen := flag.String("listen", "127.0.0.1:0", "address to listen on")
 	flag.StringVar(&cfg.Address, "advertise", "", "address to advertise to clients (default: the listen address)")
 	flag.DurationVar(&cfg.TTL, "ttl", 10*time.Second, "TTL of the server's lease")
-	flag.DurationVar(&cfg.Snapshots, "snapshots", 0, "interval between snapshots of buckets with new rows (0 disables snapshots)")
+	flag.DurationVar(&cfg.Snapshots, "snapshots", 0,
+		"interval between snapshots of buckets with new rows (0 disables snapshots)")
 	stats := flag.String("stats", "", "print the bucket sizes of this table and exit")
 	flag.Parse()
 	var err error

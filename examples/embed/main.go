@@ -74,7 +74,9 @@ func openNodes(ctx context.Context, dir string) ([]*raftnode.Node, error) {
 	var wg sync.WaitGroup
 	for id, l := range listeners {
 		wg.Go(func() {
-			n, err := raftnode.Open(ctx, raftnode.Config{ID: id, Dir: filepath.Join(dir, id), RaftListener: l, InitialCluster: peers})
+			n, err := raftnode.Open(ctx, raftnode.Config{
+				ID: id, Dir: filepath.Join(dir, id), RaftListener: l, InitialCluster: peers,
+			})
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
@@ -133,7 +135,9 @@ func use(ctx context.Context, nodes []*raftnode.Node, printf printer) error {
 	}
 
 	// A rejected command changes nothing and returns a *catalog.Error with a code.
-	_, err = writer.Propose(ctx, catalog.RescaleTable{Table: "shop.orders", Buckets: 8, ExpectedEpoch: catalog.Some(table.Epoch + 1)})
+	_, err = writer.Propose(ctx, catalog.RescaleTable{
+		Table: "shop.orders", Buckets: 8, ExpectedEpoch: catalog.Some(table.Epoch + 1),
+	})
 	if !errors.Is(err, catalog.ErrVersionConflict) {
 		return fmt.Errorf("rescale with the wrong epoch: want a version conflict, got %w", err)
 	}
@@ -151,7 +155,9 @@ func follow(ctx context.Context, n *raftnode.Node, from catalog.Revision, writer
 	defer sub.Close()
 	// The watch misses no events, whether or not the transfer succeeds.
 	_ = writer.TransferLeadership(ctx, "")
-	if _, err := writer.Propose(ctx, catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}}}); err != nil {
+	if _, err := writer.Propose(ctx, catalog.DropPartitions{
+		Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}},
+	}); err != nil {
 		return err
 	}
 	for {

@@ -29,7 +29,8 @@ import (
 
 func main() {
 	id := flag.Int("id", 0, "index of this process in -peers")
-	raft := flag.String("peers", "127.0.0.1:7700,127.0.0.1:7701,127.0.0.1:7702", "comma-separated Raft addresses of all processes")
+	raft := flag.String("peers", "127.0.0.1:7700,127.0.0.1:7701,127.0.0.1:7702",
+		"comma-separated Raft addresses of all processes")
 	addr := flag.String("addr", "127.0.0.1:8000", "HTTP address of this process")
 	dir := flag.String("dir", "sharded-data", "data directory, shared by all processes")
 	flag.Parse()
@@ -41,7 +42,9 @@ func main() {
 		peers[fmt.Sprint(i)] = a
 	}
 	listener := must(net.Listen("tcp", *addr))
-	node := must(stave.Start(ctx, stave.Config{ID: fmt.Sprint(*id), Dir: filepath.Join(*dir, fmt.Sprint("node", *id)), Peers: peers}))
+	node := must(stave.Start(ctx, stave.Config{
+		ID: fmt.Sprint(*id), Dir: filepath.Join(*dir, fmt.Sprint("node", *id)), Peers: peers,
+	}))
 	defer node.Close()
 	s := must(newShard(ctx, node.Client(), *id, *addr, *dir))
 	defer s.Close()
@@ -75,7 +78,9 @@ type shard struct {
 }
 
 func newShard(ctx context.Context, c *client.Client, id int, addr, dir string) (*shard, error) {
-	ts, err := tablet.Start(ctx, c, tablet.Config{ID: catalog.ServerID(id), Addr: addr, Store: tablet.SharedStore{}, TTL: 2 * time.Second})
+	ts, err := tablet.Start(ctx, c, tablet.Config{
+		ID: catalog.ServerID(id), Addr: addr, Store: tablet.SharedStore{}, TTL: 2 * time.Second,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +103,8 @@ func (s *shard) forward(w http.ResponseWriter, r *http.Request) {
 	status, body := 0, []byte(nil)
 	if err == nil {
 		err = s.router.Do(r.Context(), row, func(ctx context.Context, route routing.Route) error {
-			req := must(http.NewRequestWithContext(ctx, r.Method, "http://"+route.Addr()+"/bucket"+r.URL.EscapedPath(), bytes.NewReader(value)))
+			req := must(http.NewRequestWithContext(ctx, r.Method, "http://"+route.Addr()+"/bucket"+r.URL.EscapedPath(),
+				bytes.NewReader(value)))
 			req.Header.Set("Bucket", route.Request().String())
 			res, err := http.DefaultClient.Do(req)
 			if err != nil {

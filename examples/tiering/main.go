@@ -30,7 +30,8 @@ func run(args []string, step func(name string)) error {
 	endpoints := flags.String("endpoints", "127.0.0.1:7401", "comma-separated list of cluster endpoints")
 	table := flags.String("table", "shop.orders", "table to copy; must have a primary key")
 	dir := flags.String("lake", "", "output directory for the Parquet files")
-	every := flags.Duration("every", 10*time.Second, "interval between rounds (0 exits when there is nothing left to copy)")
+	every := flags.Duration("every", 10*time.Second,
+		"interval between rounds (0 exits when there is nothing left to copy)")
 	_ = flags.Parse(args)
 	if *dir == "" || *every < 0 {
 		return errors.New("--lake is required, and --every must not be negative")

@@ -142,7 +142,8 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 	}
 	do(catalog.CreateDatabase{Name: "shop"}, catalog.CreateTable{
 		Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](2),
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+		Buckets: catalog.Some[int32](2),
 	})
 	open := func() *kv.Table {
 		t.Helper()

@@ -139,7 +139,9 @@ func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot
 			c.Offsets = append(c.Offsets, catalog.LakeOffsets{Partition: id})
 		}
 		at := &c.Offsets[len(c.Offsets)-1]
-		at.Buckets = append(at.Buckets, catalog.BucketOffset{Bucket: catalog.BucketID(o.Bucket.Bucket), Offset: catalog.LogOffset(o.Offset)})
+		at.Buckets = append(at.Buckets, catalog.BucketOffset{
+			Bucket: catalog.BucketID(o.Bucket.Bucket), Offset: catalog.LogOffset(o.Offset),
+		})
 	}
 	_, err := s.client.Do(ctx, c)
 	var rejected *catalog.Error

@@ -141,7 +141,8 @@ func TestBudget_Accounting(t *testing.T) {
 		t.Repeat(map[string]func(*rapid.T){
 			"reserve": func(t *rapid.T) {
 				n := size.Draw(t, "n")
-				if r, err := b.Reserve(rapid.SampledFrom([]Principal{ann, bob, operator}).Draw(t, "p"), n, priority.Draw(t, "priority"), func() {}); err == nil {
+				if r, err := b.Reserve(rapid.SampledFrom([]Principal{ann, bob, operator}).Draw(t, "p"), n,
+					priority.Draw(t, "priority"), func() {}); err == nil {
 					sizes[r], all = n, append(all, r)
 				}
 			},
@@ -209,7 +210,8 @@ func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 		start := time.Now()
 		for i, client := range []net.Conn{rejected, oldest} {
 			connect()
-			if _, err := client.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || replaced != i+1 || time.Since(start) != time.Duration(i)*minPending {
+			if _, err := client.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || replaced != i+1 ||
+				time.Since(start) != time.Duration(i)*minPending {
 				t.Errorf("%d replaced after %s: %v", replaced, time.Since(start), err)
 			}
 		}

@@ -22,7 +22,9 @@ func BenchmarkCheckCommand(b *testing.B) {
 // BenchmarkPlan plans for a table with 10,000 partitions and nothing due.
 func BenchmarkPlan(b *testing.B) {
 	w := newTestCatalog(b, "2024-09-10T00:00:00Z")
-	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "HOUR", catalog.PropAutoRetention: "10000", catalog.PropAutoPrecreate: "2"})
+	w.table([]string{"dt"}, map[string]string{
+		catalog.PropAutoUnit: "HOUR", catalog.PropAutoRetention: "10000", catalog.PropAutoPrecreate: "2",
+	})
 	s := w.strategy()
 	c := catalog.CreatePartitions{Table: "d.t"}
 	for k := range 10_000 {

@@ -45,14 +45,16 @@ func (s *Strategy) checkSpec(t *catalog.Table, spec catalog.PartitionSpec, wall 
 		}
 	}
 	if _, err := s.Pattern.Parse(value); err != nil {
-		return invalidSpec("partition value '%s' of auto partition key '%s' of table %s is not a valid time for unit %s and format %s: %s",
+		return invalidSpec("partition value '%s' of auto partition key '%s' of table %s is not a valid time for unit %s "+
+			"and format %s: %s",
 			value, s.Key, t.Path, s.Pattern.Unit(), s.Pattern, err)
 	}
 	if !s.Enabled {
 		return nil
 	}
 	if earliest, bounded := s.Earliest(wall); bounded && value < earliest {
-		return invalidSpec("partition value '%s' of auto partition key '%s' of table %s is out-of-date: the earliest retained partition is '%s' ('%s' is %d)",
+		return invalidSpec("partition value '%s' of auto partition key '%s' of table %s is out-of-date: "+
+			"the earliest retained partition is '%s' ('%s' is %d)",
 			value, s.Key, t.Path, earliest, catalog.PropAutoRetention, s.Retention)
 	}
 	return nil

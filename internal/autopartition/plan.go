@@ -83,7 +83,9 @@ func (s *Strategy) creationTime(t *catalog.Table, wall catalog.Millis) catalog.M
 
 // planCreates checks the values in order. Each value either exists, consumes quota or terminates
 // the loop, so the cost is limited by the partition limit even if num-precreate is huge.
-func (s *Strategy) planCreates(st *catalog.State, t *catalog.Table, at catalog.Millis, earliest string, room int, out *Steps) {
+func (s *Strategy) planCreates(
+	st *catalog.State, t *catalog.Table, at catalog.Millis, earliest string, room int, out *Steps,
+) {
 	previous := ""
 	for k := range s.Precreate {
 		value, ok := s.Value(at, k)

@@ -74,7 +74,9 @@ func TestCheckCreate_FormatOnly(t *testing.T) {
 		t.Errorf("auto partitioning is disabled, but got steps %v", ops)
 	}
 	plain := newTestCatalog(t, "2024-03-25T10:00:00Z")
-	plain.table([]string{"dt"}, map[string]string{catalog.PropAutoEnabled: "false", catalog.PropAutoPrecreate: "3", catalog.PropAutoRetention: "0"})
+	plain.table([]string{"dt"}, map[string]string{
+		catalog.PropAutoEnabled: "false", catalog.PropAutoPrecreate: "3", catalog.PropAutoRetention: "0",
+	})
 	plain.wantOK("anything")
 	plain.create("20000101")
 	if ops := plain.run(); len(ops) > 0 {
@@ -109,7 +111,9 @@ func TestPlan_QuarterDefaultFormat(t *testing.T) {
 // dropped partition that is still due is recreated.
 func TestPlan_Daily(t *testing.T) {
 	w := newTestCatalog(t, "2024-09-10T00:00:00Z")
-	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "DAY", catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2"})
+	w.table([]string{"dt"}, map[string]string{
+		catalog.PropAutoUnit: "DAY", catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2",
+	})
 	w.run()
 	w.wantNames("20240910", "20240911", "20240912", "20240913")
 	w.create("20240915")
@@ -130,7 +134,9 @@ func TestPlan_Daily(t *testing.T) {
 
 func TestPlan_Hourly(t *testing.T) {
 	w := newTestCatalog(t, "2024-09-10T01:00:00Z")
-	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "HOUR", catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2"})
+	w.table([]string{"dt"}, map[string]string{
+		catalog.PropAutoUnit: "HOUR", catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2",
+	})
 	w.run()
 	w.wantNames("2024091001", "2024091002", "2024091003", "2024091004")
 	w.create("2024091006")
@@ -162,7 +168,9 @@ func TestPlan_MonthsQuartersYears(t *testing.T) {
 	} {
 		t.Run(c.unit, func(t *testing.T) {
 			w := newTestCatalog(t, "2024-09-10T00:00:00Z")
-			w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: c.unit, catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2"})
+			w.table([]string{"dt"}, map[string]string{
+				catalog.PropAutoUnit: c.unit, catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2",
+			})
 			w.run()
 			w.wantNames(c.first...)
 			w.create(c.hand)
@@ -182,7 +190,8 @@ func TestPlan_MultiplePartitionKeys(t *testing.T) {
 	props := map[string]string{catalog.PropAutoKey: "dt", catalog.PropAutoRetention: "2"}
 	w := newTestCatalog(t, "2024-09-10T00:00:00Z")
 	w.table([]string{"dt", "region"}, props)
-	w.create("20240910$A", "20240910$B", "20240910$C", "20240911$A", "20240911$B", "20240912$A", "20240913$A", "20240914$A")
+	w.create("20240910$A", "20240910$B", "20240910$C", "20240911$A", "20240911$B", "20240912$A",
+		"20240913$A", "20240914$A")
 	if ops := w.run(); len(ops) > 0 {
 		t.Errorf("nothing is due, but: %v", ops)
 	}
@@ -208,12 +217,16 @@ func TestPlan_TimeZones(t *testing.T) {
 		want                 []string
 	}{
 		{"Asia/Shanghai", "2024-09-10T01:00:00Z", "2", []string{"2024091009", "2024091010"}},
-		{"America/Los_Angeles", "2024-03-10T09:30:00Z", "4", []string{"2024031001", "2024031003", "2024031004", "2024031005"}},
+		{
+			"America/Los_Angeles", "2024-03-10T09:30:00Z", "4", []string{"2024031001", "2024031003", "2024031004", "2024031005"},
+		},
 		{"America/Los_Angeles", "2024-11-03T08:30:00Z", "4", []string{"2024110301", "2024110302", "2024110303"}},
 		{"GMT-8", "2024-11-03T08:30:00Z", "2", []string{"2024110300", "2024110301"}},
 	} {
 		w := newTestCatalog(t, c.now)
-		w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "HOUR", catalog.PropAutoZone: c.zone, catalog.PropAutoPrecreate: c.precreate})
+		w.table([]string{"dt"}, map[string]string{
+			catalog.PropAutoUnit: "HOUR", catalog.PropAutoZone: c.zone, catalog.PropAutoPrecreate: c.precreate,
+		})
 		w.run()
 		w.wantNames(c.want...)
 	}
@@ -248,14 +261,18 @@ func TestPlan_PartitionLimit(t *testing.T) {
 // that Java supports is accepted.
 func TestCheckCommand_UnknownZone(t *testing.T) {
 	create := func(zone string) error {
-		return CheckCommand(catalog.NewState(), catalog.CreateTable{Table: "d.t", Properties: properties(map[string]string{catalog.PropAutoZone: zone})}, 0)
+		return CheckCommand(catalog.NewState(), catalog.CreateTable{
+			Table: "d.t", Properties: properties(map[string]string{catalog.PropAutoZone: zone}),
+		}, 0)
 	}
 	for _, zone := range []string{
-		"Mars/Base", "UTC-8", "GMT+24", "GMT-8:60", "GMT+", "GMT+8:0", "GMT+123456", "Local", "localtime", "right/Europe/Berlin", "Europe", "europe/berlin",
+		"Mars/Base", "UTC-8", "GMT+24", "GMT-8:60", "GMT+", "GMT+8:0", "GMT+123456", "Local", "localtime",
+		"right/Europe/Berlin", "Europe", "europe/berlin",
 		"../etc/passwd", "/etc/localtime", "Z", "+08:00", "gmt-8", "GMT+8 ",
 	} {
 		var e *catalog.Error
-		if err := create(zone); !errors.As(err, &e) || e.Code != catalog.ErrInvalidConfig || !strings.Contains(e.Message, "'"+zone+"'") {
+		if err := create(zone); !errors.As(err, &e) || e.Code != catalog.ErrInvalidConfig ||
+			!strings.Contains(e.Message, "'"+zone+"'") {
 			t.Errorf("zone %s: %v, want %v", zone, err, catalog.ErrInvalidConfig)
 		}
 	}
@@ -268,9 +285,12 @@ func TestCheckCommand_UnknownZone(t *testing.T) {
 	}
 	winter := time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 	for zone, want := range map[string]time.Duration{
-		"UTC": 0, "GMT": 0, "Etc/GMT+8": -8 * time.Hour, "GMT-8": -8 * time.Hour, "GMT+8": 8 * time.Hour, "GMT+08": 8 * time.Hour, "GMT+08:00": 8 * time.Hour,
-		"GMT+0530": 330 * time.Minute, "GMT-5:30": -330 * time.Minute, "GMT+530": 330 * time.Minute, "GMT+23:59": 1439 * time.Minute, "GMT0": 0, "GMT-0": 0,
-		"Europe/Berlin": time.Hour, "CTT": 8 * time.Hour, "PST": -8 * time.Hour, "EST": -5 * time.Hour, "Asia/Kolkata": 330 * time.Minute,
+		"UTC": 0, "GMT": 0, "Etc/GMT+8": -8 * time.Hour, "GMT-8": -8 * time.Hour, "GMT+8": 8 * time.Hour,
+		"GMT+08": 8 * time.Hour, "GMT+08:00": 8 * time.Hour,
+		"GMT+0530": 330 * time.Minute, "GMT-5:30": -330 * time.Minute, "GMT+530": 330 * time.Minute,
+		"GMT+23:59": 1439 * time.Minute, "GMT0": 0, "GMT-0": 0,
+		"Europe/Berlin": time.Hour, "CTT": 8 * time.Hour, "PST": -8 * time.Hour, "EST": -5 * time.Hour,
+		"Asia/Kolkata": 330 * time.Minute,
 	} {
 		if err := create(zone); err != nil {
 			t.Errorf("zone %s: %v", zone, err)
@@ -361,7 +381,9 @@ func TestPlan_SinglePartitionHasNoDelay(t *testing.T) {
 // A plan has at most maxSteps steps, and the next plan continues after them.
 func TestPlan_Bounded(t *testing.T) {
 	w := newTestCatalog(t, "2024-09-10T06:00:00Z")
-	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "HOUR", catalog.PropAutoPrecreate: "2147483647", catalog.PropAutoRetention: "2147483647"})
+	w.table([]string{"dt"}, map[string]string{
+		catalog.PropAutoUnit: "HOUR", catalog.PropAutoPrecreate: "2147483647", catalog.PropAutoRetention: "2147483647",
+	})
 	w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: maxSteps + 10}})
 	s := w.strategy()
 	steps := s.Plan(w.st, w.row(), w.wall)
@@ -381,7 +403,9 @@ func TestPlan_Bounded(t *testing.T) {
 		t.Fatalf("%d creations, more: %v, held: %v", len(steps.Create), steps.More, steps.Held)
 	}
 	create(steps.Create)
-	w.must(catalog.AlterTable{Table: "d.t", Set: properties(map[string]string{catalog.PropAutoRetention: "0", catalog.PropAutoPrecreate: "0"})})
+	w.must(catalog.AlterTable{
+		Table: "d.t", Set: properties(map[string]string{catalog.PropAutoRetention: "0", catalog.PropAutoPrecreate: "0"}),
+	})
 	w.now("2030-01-01T00:00:00Z")
 	s = w.strategy()
 	if steps = s.Plan(w.st, w.row(), w.wall); len(steps.Drop) != maxSteps || !steps.More {
@@ -396,14 +420,16 @@ func TestStrategy_ClocksSetBackTwoHours(t *testing.T) {
 		for minutes := 0; minutes < 12*60; minutes += 30 {
 			w := newTestCatalog(t, "2024-10-26T20:00:00Z")
 			w.table([]string{"dt"}, map[string]string{
-				catalog.PropAutoUnit: "HOUR", catalog.PropAutoZone: "Antarctica/Troll", catalog.PropAutoRetention: itoa(retention), catalog.PropAutoPrecreate: "0",
+				catalog.PropAutoUnit: "HOUR", catalog.PropAutoZone: "Antarctica/Troll", catalog.PropAutoRetention: itoa(retention),
+				catalog.PropAutoPrecreate: "0",
 			})
 			w.wall += catalog.Millis(minutes * 60_000)
 			s := w.strategy()
 			for k := range retention + 1 {
 				v, _ := s.Value(w.wall, -k)
 				if earliest, _ := s.Earliest(w.wall); v < earliest {
-					t.Errorf("retention %d: at %s the earliest is %s, but %s is %d hours old", retention, time.UnixMilli(int64(w.wall)).UTC(), earliest, v, k)
+					t.Errorf("retention %d: at %s the earliest is %s, but %s is %d hours old", retention,
+						time.UnixMilli(int64(w.wall)).UTC(), earliest, v, k)
 				}
 			}
 		}

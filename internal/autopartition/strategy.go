@@ -34,7 +34,9 @@ type Strategy struct {
 // partitions in UTC.
 func NewStrategy(t *catalog.Table) (Strategy, error) {
 	if !t.Partitioned() {
-		return Strategy{}, &catalog.Error{Code: catalog.ErrTableNotPartitioned, Message: "table " + t.Path + " is not partitioned"}
+		return Strategy{}, &catalog.Error{
+			Code: catalog.ErrTableNotPartitioned, Message: "table " + t.Path + " is not partitioned",
+		}
 	}
 	format, _ := catalog.PropertyValue(t.Properties, catalog.PropAutoFormat)
 	pattern, err := catalog.NewTimePattern(t.AutoUnit(), format)
@@ -70,7 +72,8 @@ func delayOf(id catalog.TableID) time.Duration {
 
 // maxOffset contains, for each unit, an offset that exceeds the representable range of years.
 var maxOffset = map[catalog.TimeUnit]int{
-	catalog.UnitYear: 20_000, catalog.UnitQuarter: 80_000, catalog.UnitMonth: 240_000, catalog.UnitDay: 7_400_000, catalog.UnitHour: 178_000_000,
+	catalog.UnitYear: 20_000, catalog.UnitQuarter: 80_000, catalog.UnitMonth: 240_000, catalog.UnitDay: 7_400_000,
+	catalog.UnitHour: 178_000_000,
 }
 
 // Value returns the partition value for the period that is offset periods after the one containing
@@ -96,7 +99,9 @@ func (s *Strategy) Value(wall catalog.Millis, offset int) (string, bool) {
 	case catalog.UnitHour:
 		// Computed in seconds, because a Duration holds at most 292 years.
 		hour := time.Unix(at.Unix()+int64(offset)*3600, 0).In(s.Zone)
-		return s.Pattern.Format(catalog.TimeValue{Year: hour.Year(), Month: int(hour.Month()), Day: hour.Day(), Hour: hour.Hour()})
+		return s.Pattern.Format(catalog.TimeValue{
+			Year: hour.Year(), Month: int(hour.Month()), Day: hour.Day(), Hour: hour.Hour(),
+		})
 	}
 	return "", false
 }

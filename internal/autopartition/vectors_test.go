@@ -49,7 +49,10 @@ func at(t testing.TB, text string) catalog.Millis {
 func strategyOf(t testing.TB, unit, format, zone string) Strategy {
 	t.Helper()
 	table := &catalog.Table{Path: "d.t", PartitionKeys: []string{"dt"}}
-	table.Properties = properties(map[string]string{catalog.PropAutoEnabled: "true", catalog.PropAutoUnit: unit, catalog.PropAutoFormat: format, catalog.PropAutoZone: zone})
+	table.Properties = properties(map[string]string{
+		catalog.PropAutoEnabled: "true", catalog.PropAutoUnit: unit, catalog.PropAutoFormat: format,
+		catalog.PropAutoZone: zone,
+	})
 	s, err := NewStrategy(table)
 	if err != nil {
 		t.Fatal(err)
@@ -177,7 +180,8 @@ func TestVectors_Values(t *testing.T) {
 	}
 	t.Logf("rows where Stave differs on purpose: %d", len(met))
 	for _, key := range []string{
-		"MONTH||202400", "DAY||20230229", "DAY||20240431", "HOUR||2024010124", "DAY|yyyy-MM-dd|2024-02-30", "QUARTER|yyyy-'Q'Q|2024-Q5",
+		"MONTH||202400", "DAY||20230229", "DAY||20240431", "HOUR||2024010124", "DAY|yyyy-MM-dd|2024-02-30",
+		"QUARTER|yyyy-'Q'Q|2024-Q5",
 		"QUARTER||20244", "QUARTER||02024", "QUARTER||12024",
 	} {
 		if !met[key] {
@@ -215,7 +219,8 @@ func TestVectors_Runs(t *testing.T) {
 		w := newTestCatalog(t, r.Steps[0].Now)
 		w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: r.Max}})
 		w.table(r.Keys, map[string]string{
-			catalog.PropAutoUnit: r.Unit, catalog.PropAutoZone: r.TZ, catalog.PropAutoFormat: r.Fmt, catalog.PropAutoKey: r.AutoKey,
+			catalog.PropAutoUnit: r.Unit, catalog.PropAutoZone: r.TZ, catalog.PropAutoFormat: r.Fmt,
+			catalog.PropAutoKey:       r.AutoKey,
 			catalog.PropAutoPrecreate: itoa(r.Precreate), catalog.PropAutoRetention: itoa(r.Retention),
 		})
 		w.create(r.Initial...)

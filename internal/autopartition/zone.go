@@ -12,9 +12,11 @@ import (
 // shortZones contains the legacy three-letter zone IDs that Java still accepts.
 var shortZones = map[string]string{
 	"ACT": "Australia/Darwin", "AET": "Australia/Sydney", "AGT": "America/Argentina/Buenos_Aires", "ART": "Africa/Cairo",
-	"AST": "America/Anchorage", "BET": "America/Sao_Paulo", "BST": "Asia/Dhaka", "CAT": "Africa/Harare", "CNT": "America/St_Johns",
+	"AST": "America/Anchorage", "BET": "America/Sao_Paulo", "BST": "Asia/Dhaka", "CAT": "Africa/Harare",
+	"CNT": "America/St_Johns",
 	"CST": "America/Chicago", "CTT": "Asia/Shanghai", "EAT": "Africa/Addis_Ababa", "ECT": "Europe/Paris",
-	"IET": "America/Indiana/Indianapolis", "IST": "Asia/Kolkata", "JST": "Asia/Tokyo", "MIT": "Pacific/Apia", "NET": "Asia/Yerevan",
+	"IET": "America/Indiana/Indianapolis", "IST": "Asia/Kolkata", "JST": "Asia/Tokyo", "MIT": "Pacific/Apia",
+	"NET": "Asia/Yerevan",
 	"NST": "Pacific/Auckland", "PLT": "Asia/Karachi", "PNT": "America/Phoenix", "PRT": "America/Puerto_Rico",
 	"PST": "America/Los_Angeles", "SST": "Pacific/Guadalcanal", "VST": "Asia/Ho_Chi_Minh",
 }
@@ -30,7 +32,8 @@ func CheckZone(name string) error {
 	if _, ok := loadZone(name); !ok {
 		return &catalog.Error{
 			Code: catalog.ErrInvalidConfig,
-			Message: fmt.Sprintf("'%s' is '%s', which is not a known time zone; want a region such as Europe/Berlin, or UTC, or an offset such as GMT-8",
+			Message: fmt.Sprintf("'%s' is '%s', which is not a known time zone; "+
+				"want a region such as Europe/Berlin, or UTC, or an offset such as GMT-8",
 				catalog.PropAutoZone, name),
 		}
 	}

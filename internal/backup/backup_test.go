@@ -59,7 +59,9 @@ func TestRepository_SaveListFetch(t *testing.T) {
 func TestRepository_FailedSaveLeavesNoFiles(t *testing.T) {
 	dir := t.TempDir()
 	broken := errors.New("broken")
-	if _, err := New(Directory(dir)).Save(t.Context(), "c", dir, func(io.Writer) (uint64, error) { return 0, broken }); !errors.Is(err, broken) {
+	if _, err := New(Directory(dir)).Save(t.Context(), "c", dir, func(io.Writer) (uint64, error) {
+		return 0, broken
+	}); !errors.Is(err, broken) {
 		t.Errorf("got %v", err)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
@@ -71,7 +73,8 @@ func TestRepository_FailedSaveLeavesNoFiles(t *testing.T) {
 type corruptingStore struct{ Directory }
 
 func (d corruptingStore) Put(ctx context.Context, name string, from io.Reader, size int64) error {
-	return errors.Join(d.Directory.Put(ctx, name, from, size), os.WriteFile(filepath.Join(string(d.Directory), name), []byte("twp"), 0o600))
+	return errors.Join(d.Directory.Put(ctx, name, from, size),
+		os.WriteFile(filepath.Join(string(d.Directory), name), []byte("twp"), 0o600))
 }
 
 // A backup that fails verification is removed.
@@ -99,8 +102,9 @@ func TestScheduler_Unreadable(t *testing.T) {
 	dir := Directory(t.TempDir())
 	synctest.Test(t, func(t *testing.T) {
 		k := &Scheduler{
-			Repository: &Repository{writeOnly{dir}}, Interval: time.Hour, Cluster: "c", TempDir: string(dir), Logger: slog.New(slog.DiscardHandler),
-			Rank: func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 1, nil },
+			Repository: &Repository{writeOnly{dir}}, Interval: time.Hour, Cluster: "c", TempDir: string(dir),
+			Logger: slog.New(slog.DiscardHandler),
+			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 1, nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -130,8 +134,9 @@ func TestScheduler_FailoverAndRetention(t *testing.T) {
 		var stops []context.CancelFunc
 		for i := range counts {
 			k := &Scheduler{
-				Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir, Logger: slog.New(slog.DiscardHandler),
-				Rank: func() int { return i },
+				Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir,
+				Logger: slog.New(slog.DiscardHandler),
+				Rank:   func() int { return i },
 				Write: func(_ context.Context, w io.Writer) (uint64, error) {
 					if time.Since(firstDue) < 30*time.Minute {
 						return 0, ErrEmptyState
@@ -185,8 +190,9 @@ func TestScheduler_WrongClock(t *testing.T) {
 			}
 		}
 		k := &Scheduler{
-			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir, Logger: slog.New(slog.DiscardHandler),
-			Rank: func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 2, nil },
+			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir,
+			Logger: slog.New(slog.DiscardHandler),
+			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 2, nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -213,8 +219,9 @@ func TestScheduler_ClockCorrected(t *testing.T) {
 			}
 		}
 		k := &Scheduler{
-			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir, Logger: slog.New(slog.DiscardHandler),
-			Rank: func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return next(), nil },
+			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir,
+			Logger: slog.New(slog.DiscardHandler),
+			Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return next(), nil },
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -129,7 +129,8 @@ func (s *Scheduler) Late() string {
 	if age < 2*s.Interval {
 		return ""
 	}
-	msg := fmt.Sprintf("no backup has been written to %s for %s (the interval is %s)", s.Repository, age.Round(time.Second), s.Interval)
+	msg := fmt.Sprintf("no backup has been written to %s for %s (the interval is %s)", s.Repository,
+		age.Round(time.Second), s.Interval)
 	if s.err != nil {
 		msg += ": " + s.err.Error()
 	}

@@ -15,7 +15,8 @@ import (
 const day = 24 * time.Hour
 
 func (a *app) accessCommand() *cobra.Command {
-	c := commandGroup("access", "Manage permissions and tokens", a.accessGrant(), a.accessRevoke(), a.accessList(), a.accessToken())
+	c := commandGroup("access", "Manage permissions and tokens", a.accessGrant(), a.accessRevoke(),
+		a.accessList(), a.accessToken())
 	c.Long = `Manage permissions and tokens. A principal is the common name of a certificate, or a name
 for which tokens were issued. Until the first grant, every certificate signed by the
 cluster's CA has full access. After that, a principal is limited to its roles:
@@ -45,7 +46,8 @@ func (a *app) showPrincipals(v any, list ...*pb.Principal) error {
 			permissions = append(permissions, text)
 		}
 		for _, t := range p.GetTokens() {
-			tokens = append(tokens, t.GetTokenId()+" until "+time.UnixMilli(t.GetExpireTimeMs()).UTC().Format("2006-01-02 15:04"))
+			tokens = append(tokens,
+				t.GetTokenId()+" until "+time.UnixMilli(t.GetExpireTimeMs()).UTC().Format("2006-01-02 15:04"))
 		}
 		g.add(p.GetName(), strings.Join(permissions, ", "), strings.Join(tokens, ", "), p.GetModRevision())
 	}
@@ -100,7 +102,8 @@ least one operator.`,
 			return err
 		}
 		if name := permission.GetDatabase(); name != catalog.AllDatabases && !a.json() {
-			if _, err := s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Name: name}); isCode(err, catalog.ErrDatabaseNotExist) {
+			if _, err := s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Name: name}); isCode(err,
+				catalog.ErrDatabaseNotExist) {
 				a.notice("database %s does not exist yet", name)
 			}
 		}
@@ -125,7 +128,8 @@ revoked.`,
 		req := &pb.RevokeRequest{Principal: args[0]}
 		switch {
 		case token != nil && *token == "":
-			return usagef("--token must not be empty: specify a token ID from 'stave access list'") // an empty ID would revoke everything
+			// an empty ID would revoke everything
+			return usagef("--token must not be empty: specify a token ID from 'stave access list'")
 		case token != nil && len(args) > 1:
 			return usagef("--token cannot be combined with a role")
 		case token != nil:
@@ -160,7 +164,8 @@ func (a *app) accessList() *cobra.Command {
 			return err
 		}
 		if len(list.GetPrincipals()) == 0 && !a.json() {
-			a.notice("no permissions found: either you have none, or none have been granted yet and every certificate has full access")
+			a.notice("no permissions found: either you have none, " +
+				"or none have been granted yet and every certificate has full access")
 		}
 		return a.showPrincipals(list, list.GetPrincipals()...)
 	})

@@ -27,19 +27,23 @@ func TestAccess(t *testing.T) {
 	for _, name := range []string{"alice", "bob"} {
 		runner{}.must(t, "cert", "client", name, "--dir", ca)
 	}
-	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(ca, "n1"), "--audit-log", log)
+	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir",
+		filepath.Join(ca, "n1"), "--audit-log", log)
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	alice, bob := r.withCerts(filepath.Join(ca, "alice")), r.withCerts(filepath.Join(ca, "bob"))
 	await(t, "the server", func() (bool, string) {
-		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists", "--timeout", "1s") // an earlier attempt may have timed out but still been applied
+		// an earlier attempt may have timed out but still been applied
+		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists", "--timeout", "1s")
 		return o.code == exitOK, o.errs + b.errs.String()
 	})
 
 	bob.fails(t, exitFailure, []string{"make bob an operator first"}, "access", "grant", "bob", "reader", "shop")
 	alice.must(t, "access", "grant", "alice", "operator")
-	bob.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION: permission denied: bob has no permissions"}, "database", "list")
-	if o := alice.run(t.Context(), "access", "grant", "bob", "reader", "shpo"); o.code != exitOK || !strings.Contains(o.errs, "database shpo does not exist yet") {
+	bob.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION: permission denied: bob has no permissions"}, "database",
+		"list")
+	if o := alice.run(t.Context(), "access", "grant", "bob", "reader", "shpo"); o.code != exitOK ||
+		!strings.Contains(o.errs, "database shpo does not exist yet") {
 		t.Errorf("grant on a nonexistent database: exit code %d, %q", o.code, o.errs)
 	}
 	alice.must(t, "access", "revoke", "bob", "reader", "shpo")
@@ -58,8 +62,12 @@ func TestAccess(t *testing.T) {
 	if out := program.must(t, "access", "list"); !strings.Contains(out, created.ID) || strings.Contains(out, "alice") {
 		t.Errorf("principals visible to bob:\n%s", out)
 	}
-	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": created.Token}}.fails(t, exitUsage, []string{"only sent over TLS"}, "database", "list")
-	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": "x"}}.fails(t, exitUsage, []string{"STAVE_TOKEN: malformed token"}, "database", "list")
+	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": created.Token}}.fails(t, exitUsage, []string{
+		"only sent over TLS",
+	}, "database", "list")
+	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": "x"}}.fails(t, exitUsage, []string{
+		"STAVE_TOKEN: malformed token",
+	}, "database", "list")
 
 	web := func(method, path, token string) int {
 		t.Helper()
@@ -69,7 +77,8 @@ func TestAccess(t *testing.T) {
 		}
 		tr := &http.Transport{TLSClientConfig: c.Client()}
 		defer tr.CloseIdleConnections()
-		req, err := http.NewRequestWithContext(t.Context(), method, "https://"+flagOf(args, "--http-addr")+path, strings.NewReader("{}"))
+		req, err := http.NewRequestWithContext(t.Context(), method, "https://"+flagOf(args, "--http-addr")+path,
+			strings.NewReader("{}"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -91,7 +100,8 @@ func TestAccess(t *testing.T) {
 	if code := web("GET", "/v1/databases/shop", created.Token); code != http.StatusUnauthorized {
 		t.Errorf("HTTP request with a revoked token: status %d", code)
 	}
-	program.fails(t, exitFailure, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"}, "database", "list", "--timeout", "1s")
+	program.fails(t, exitFailure, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"}, "database",
+		"list", "--timeout", "1s")
 
 	left := message[pb.ListPrincipalsResponse](t, alice.must(t, "access", "list", "-o", "json")).GetPrincipals()
 	want := []*pb.Principal{
@@ -115,16 +125,22 @@ func TestAccess(t *testing.T) {
 		if err := json.Unmarshal([]byte(line), &l); err != nil {
 			t.Fatalf("%q: %v", line, err)
 		}
-		words := []string{l["principal"], l["method"][strings.LastIndexByte(l["method"], '/')+1:], l["subject"], l["permission"], l["database"], l["code"]}
-		if s := strings.Join(strings.Fields(strings.Join(words, " ")), " "); len(got) == 0 || got[len(got)-1] != s { // clients may repeat a call
+		words := []string{
+			l["principal"], l["method"][strings.LastIndexByte(l["method"], '/')+1:], l["subject"], l["permission"],
+			l["database"], l["code"],
+		}
+		// clients may repeat a call
+		if s := strings.Join(strings.Fields(strings.Join(words, " ")), " "); len(got) == 0 || got[len(got)-1] != s {
 			got = append(got, s)
 		}
 	}
 	if d := cmp.Diff([]string{
-		"bob Grant bob reader shop INVALID_ARGUMENT", "alice Grant alice operator OK", "bob ListDatabases AUTHORIZATION_EXCEPTION",
+		"bob Grant bob reader shop INVALID_ARGUMENT", "alice Grant alice operator OK",
+		"bob ListDatabases AUTHORIZATION_EXCEPTION",
 		"alice Grant bob reader shpo OK", "alice Revoke bob reader shpo OK",
 		"alice Grant bob reader shop OK", "bob DropDatabase shop AUTHORIZATION_EXCEPTION", "alice AddToken bob OK",
-		"bob DropDatabase shop AUTHORIZATION_EXCEPTION", "alice Revoke bob OK", "bob shop AUTHENTICATE_EXCEPTION", "bob Status AUTHENTICATE_EXCEPTION",
+		"bob DropDatabase shop AUTHORIZATION_EXCEPTION", "alice Revoke bob OK", "bob shop AUTHENTICATE_EXCEPTION",
+		"bob Status AUTHENTICATE_EXCEPTION",
 	}, got); d != "" {
 		t.Errorf("audit log (-want +got):\n%s", d)
 	}

@@ -74,7 +74,8 @@ func (a *app) withEndpointHint(err error) error {
 		return plain
 	}
 	return advise(plain,
-		"tried %s (%s): specify the cluster's nodes with --endpoints HOST:PORT,... or STAVE_ENDPOINTS, or start a cluster with 'stave dev'", strings.Join(endpoints, ","), from)
+		"tried %s (%s): specify the cluster's nodes with --endpoints HOST:PORT,... or STAVE_ENDPOINTS, "+
+			"or start a cluster with 'stave dev'", strings.Join(endpoints, ","), from)
 }
 
 // recoverAdvice is the hint for errors caused by a missing leader.
@@ -128,6 +129,7 @@ func (s *connection) withQuorumHint(ctx context.Context, err error, file string)
 	if 2*reachable > voters {
 		return err
 	}
-	return advise(err, "%d of %d voters are reachable: if the others are permanently lost, stop the remaining nodes and run 'stave snapshot save %s --data-dir DIR' to save the state from a data directory",
+	return advise(err, "%d of %d voters are reachable: if the others are permanently lost, "+
+		"stop the remaining nodes and run 'stave snapshot save %s --data-dir DIR' to save the state from a data directory",
 		reachable, voters, file)
 }

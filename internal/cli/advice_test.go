@@ -59,9 +59,11 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	}
 	await(t, "NO_LEADER", func() (bool, string) {
 		text := last.must(t, "cluster", "status")
-		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") && strings.Contains(text, "are not applied because no leader has confirmed them"), text
+		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") &&
+			strings.Contains(text, "are not applied because no leader has confirmed them"), text
 	})
-	last.fails(t, exitUnavailable, []string{"cannot apply log entries", "--data-dir " + alone.Dir}, "snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
+	last.fails(t, exitUnavailable, []string{"cannot apply log entries", "--data-dir " + alone.Dir}, "snapshot", "save",
+		file, "--consistency", "at-least:0", "--timeout", "1s")
 	last.fails(t, exitUnavailable, []string{"has no state yet"}, "kv", "list", "--consistency", "stale", "--timeout", "1s")
 	if err := d.nodes[2].Close(); err != nil {
 		t.Fatal(err)
@@ -82,8 +84,12 @@ func TestAdvice_NoNode(t *testing.T) {
 		args []string
 		want []string
 	}{
-		{runner{endpoints: []string{"127.0.0.1:1", "127.0.0.1:2"}}, nil, []string{"dial tcp 127.0.0.1:1", "dial tcp 127.0.0.1:2", "(STAVE_ENDPOINTS)"}},
-		{runner{}, []string{"--endpoints", "127.0.0.1:1"}, []string{"dial tcp 127.0.0.1:1", "(--endpoints)", "STAVE_ENDPOINTS"}},
+		{runner{endpoints: []string{"127.0.0.1:1", "127.0.0.1:2"}}, nil, []string{
+			"dial tcp 127.0.0.1:1", "dial tcp 127.0.0.1:2", "(STAVE_ENDPOINTS)",
+		}},
+		{runner{}, []string{"--endpoints", "127.0.0.1:1"}, []string{
+			"dial tcp 127.0.0.1:1", "(--endpoints)", "STAVE_ENDPOINTS",
+		}},
 	} {
 		tt.r.fails(t, exitUnavailable, tt.want, append([]string{"table", "list", "--timeout", "1s"}, tt.args...)...)
 	}

@@ -154,25 +154,33 @@ when the partition is created, and a table's default bucket count can be changed
 	a.output = outputTable
 	f := root.PersistentFlags()
 	f.VarP(&a.output, "output", "o", "output format: table or json")
-	f.StringSliceVar(&a.endpoints, "endpoints", nil, "comma-separated gRPC endpoints, as HOST:PORT (env STAVE_ENDPOINTS, default "+defaultEndpoint+")")
+	f.StringSliceVar(&a.endpoints, "endpoints", nil,
+		"comma-separated gRPC endpoints, as HOST:PORT (env STAVE_ENDPOINTS, default "+defaultEndpoint+")")
 	a.certs.define(f)
-	f.StringVar(&a.tokenFile, "token-file", "", "authenticate with the token in this file instead of a certificate; requires ca.crt (env STAVE_TOKEN holds the token itself)")
-	f.DurationVar(&a.timeout, "timeout", defaultTimeout, "timeout for a request, including retries (0 disables it); unless this flag is set, fail after 3s if no node is reachable")
+	f.StringVar(&a.tokenFile, "token-file", "",
+		"authenticate with the token in this file instead of a certificate; "+
+			"requires ca.crt (env STAVE_TOKEN holds the token itself)")
+	f.DurationVar(&a.timeout, "timeout", defaultTimeout,
+		"timeout for a request, including retries (0 disables it); "+
+			"unless this flag is set, fail after 3s if no node is reachable")
 	f.Var(&a.consistency, "consistency", "read consistency: linearizable, stale or at-least:REV[@INCARNATION]")
 	f.DurationVar(&a.maxAge, "max-age", 0, "maximum staleness allowed for stale reads (implies --consistency stale)")
 	addSection(root, "Run a cluster", a.devCommand(), a.serverCommand())
-	addSection(root, "Tables and routing", a.databaseCommand(), a.tableCommand(), a.partitionCommand(), a.layoutCommand(), a.routeCommand(), a.lakeCommand(), a.watchCommand())
+	addSection(root, "Tables and routing", a.databaseCommand(), a.tableCommand(), a.partitionCommand(), a.layoutCommand(),
+		a.routeCommand(), a.lakeCommand(), a.watchCommand())
 	addSection(root, "Keys and locks", a.kvCommand(), a.lockCommand())
 	addSection(root, "Tablet servers", a.tabletCommand(), a.rebalanceCommand())
 	addSection(root, "Security", a.certCommand(), a.accessCommand())
-	addSection(root, "Operations", a.clusterCommand(), a.snapshotCommand(), a.recoverCommand(), a.exportCommand(), a.importCommand(), a.debugCommand(), a.benchCommand())
+	addSection(root, "Operations", a.clusterCommand(), a.snapshotCommand(), a.recoverCommand(), a.exportCommand(),
+		a.importCommand(), a.debugCommand(), a.benchCommand())
 	addSection(root, "Other", a.versionCommand(), a.completionCommand())
 	root.SetHelpCommandGroupID("Other")
 	a.finish(root)
 	root.InitDefaultHelpCmd()
 	help, _, _ := root.Find([]string{"help"}) //nolint:errcheck // the command exists
 	help.Args = func(_ *cobra.Command, args []string) error {
-		if c, rest, _ := root.Find(args); len(rest) > 0 && c.HasSubCommands() { //nolint:errcheck // requireSubcommand returns the error
+		//nolint:errcheck // requireSubcommand returns the error
+		if c, rest, _ := root.Find(args); len(rest) > 0 && c.HasSubCommands() {
 			return requireSubcommand(c, rest)
 		}
 		return nil

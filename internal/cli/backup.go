@@ -24,9 +24,11 @@ type backupFlags struct {
 }
 
 func (f *backupFlags) define(s *pflag.FlagSet) {
-	s.StringVar(&f.to, "backup-to", "", "directory or s3://BUCKET/PREFIX for periodic backups, which one node writes; must be the same on all nodes")
+	s.StringVar(&f.to, "backup-to", "",
+		"directory or s3://BUCKET/PREFIX for periodic backups, which one node writes; must be the same on all nodes")
 	s.DurationVar(&f.every, "backup-every", time.Hour, "interval between backups")
-	s.DurationVar(&f.keep, "backup-keep", 30*24*time.Hour, "retention period; keeps as many backups as are taken in this period (0 keeps all)")
+	s.DurationVar(&f.keep, "backup-keep", 30*24*time.Hour,
+		"retention period; keeps as many backups as are taken in this period (0 keeps all)")
 }
 
 // config converts the flags to a stave.BackupConfig.
@@ -35,7 +37,11 @@ func (f *backupFlags) config() (stave.BackupConfig, error) {
 		return stave.BackupConfig{}, nil
 	}
 	if f.every <= 0 || f.keep < 0 {
-		return stave.BackupConfig{}, fmt.Errorf("--backup-every (%s) must be positive and --backup-keep (%s) must not be negative", f.every, f.keep)
+		return stave.BackupConfig{}, fmt.Errorf(
+			"--backup-every (%s) must be positive and --backup-keep (%s) must not be negative",
+			f.every,
+			f.keep,
+		)
 	}
 	store, err := openBackupStore(f.to)
 	if err != nil {

@@ -39,13 +39,15 @@ func TestServer_BackupFlags(t *testing.T) {
 
 func TestOpenBackups_InvalidURL(t *testing.T) {
 	for url, want := range map[string]string{
-		"ftp://x": "must be a directory", "s3://": "BUCKET", "s3://b?colour=red": `unknown parameter "colour"`, "s3://b?endpoint=a b": "s3://b",
+		"ftp://x": "must be a directory", "s3://": "BUCKET", "s3://b?colour=red": `unknown parameter "colour"`,
+		"s3://b?endpoint=a b": "s3://b",
 	} {
 		if _, err := openBackupStore(url); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", url, err)
 		}
 	}
-	if p, name, remote, err := openBackupFile("s3://b/some/where/c-1.stave?region=r"); err != nil || !remote || name != "c-1.stave" || p.String() != "s3://b/some/where?region=r" {
+	if p, name, remote, err := openBackupFile("s3://b/some/where/c-1.stave?region=r"); err != nil || !remote ||
+		name != "c-1.stave" || p.String() != "s3://b/some/where?region=r" {
 		t.Errorf("%v %q %t %v", p, name, remote, err)
 	}
 	if _, _, remote, err := openBackupFile("s3://b/some/where"); !remote || err == nil {

@@ -124,7 +124,8 @@ func benchGrid(results []benchResult) *grid {
 	g := newGrid("KIND", "CLIENTS", "OPERATIONS", "ERRORS", "OPS/SEC", "P50", "P90", "P99", "MAX")
 	us := func(n int64) time.Duration { return time.Duration(n) * time.Microsecond }
 	for _, r := range results {
-		g.add(r.Kind, r.Clients, r.Operations, r.Errors, fmt.Sprintf("%.0f", r.PerSecond), us(r.P50US), us(r.P90US), us(r.P99US), us(r.MaxUS))
+		g.add(r.Kind, r.Clients, r.Operations, r.Errors, fmt.Sprintf("%.0f", r.PerSecond), us(r.P50US), us(r.P90US),
+			us(r.P99US), us(r.MaxUS))
 	}
 	return g
 }
@@ -175,7 +176,9 @@ func (b *bencher) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.cluster.SetLimits(ctx, &pb.SetLimitsRequest{Database: b.database, Limits: &pb.Limits{Partitions: catalog.MaxLimits.Partitions}})
+	_, err = s.cluster.SetLimits(ctx, &pb.SetLimitsRequest{
+		Database: b.database, Limits: &pb.Limits{Partitions: catalog.MaxLimits.Partitions},
+	})
 	if err != nil {
 		return err
 	}

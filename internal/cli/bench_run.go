@@ -70,7 +70,8 @@ func sum(kind string, took time.Duration, tallies []tally) (benchResult, error) 
 	r.Operations = len(all)
 	r.PerSecond = float64(len(all)) / took.Seconds()
 	slices.Sort(all)
-	r.P50US, r.P90US, r.P99US, r.MaxUS = percentile(all, 50), percentile(all, 90), percentile(all, 99), percentile(all, 100)
+	r.P50US, r.P90US, r.P99US, r.MaxUS = percentile(all, 50), percentile(all, 90), percentile(all, 99),
+		percentile(all, 100)
 	return r, first
 }
 

@@ -26,10 +26,14 @@ type certFlags struct {
 }
 
 func (f *certFlags) define(s *pflag.FlagSet) {
-	s.StringVar(&f.dir, "certs-dir", "", "directory containing ca.crt, tls.crt and tls.key, as created by 'stave cert' (env STAVE_CERTS_DIR)")
-	s.StringVar(&f.files.CA, "tls-ca", "", "path to the trusted CA bundle; defaults to ca.crt in --certs-dir (env STAVE_TLS_CA)")
-	s.StringVar(&f.files.Cert, "tls-cert", "", "path to the TLS certificate; defaults to tls.crt in --certs-dir (env STAVE_TLS_CERT)")
-	s.StringVar(&f.files.Key, "tls-key", "", "path to the TLS private key; defaults to tls.key in --certs-dir (env STAVE_TLS_KEY)")
+	s.StringVar(&f.dir, "certs-dir", "",
+		"directory containing ca.crt, tls.crt and tls.key, as created by 'stave cert' (env STAVE_CERTS_DIR)")
+	s.StringVar(&f.files.CA, "tls-ca", "",
+		"path to the trusted CA bundle; defaults to ca.crt in --certs-dir (env STAVE_TLS_CA)")
+	s.StringVar(&f.files.Cert, "tls-cert", "",
+		"path to the TLS certificate; defaults to tls.crt in --certs-dir (env STAVE_TLS_CERT)")
+	s.StringVar(&f.files.Key, "tls-key", "",
+		"path to the TLS private key; defaults to tls.key in --certs-dir (env STAVE_TLS_KEY)")
 }
 
 // locate returns the files that the flags specify, or false if no flag is set.
@@ -41,7 +45,9 @@ func (f *certFlags) locate() (certs.Files, bool, error) {
 	for _, file := range []struct {
 		flag        string
 		given, name *string
-	}{{"--tls-ca", &f.files.CA, &out.CA}, {"--tls-cert", &f.files.Cert, &out.Cert}, {"--tls-key", &f.files.Key, &out.Key}} {
+	}{
+		{"--tls-ca", &f.files.CA, &out.CA}, {"--tls-cert", &f.files.Cert, &out.Cert}, {"--tls-key", &f.files.Key, &out.Key},
+	} {
 		if *file.given != "" {
 			*file.name = *file.given
 		} else if f.dir == "" {

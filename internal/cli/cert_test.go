@@ -33,8 +33,10 @@ func TestServer_Certificates(t *testing.T) {
 		runner{}.must(t, "cert", "client", "alice", "--dir", ca)
 	}
 	runner{}.must(t, "cert", "node", "n1", "--dir", ours)
-	runner{}.fails(t, exitFailure, []string{"no such file", "'stave cert ca'"}, "cert", "client", "alice", "--dir", filepath.Join(dir, "none"))
-	runner{}.fails(t, exitFailure, []string{"tls.key", "replace it with --overwrite"}, "cert", "client", "alice", "--dir", ours)
+	runner{}.fails(t, exitFailure, []string{"no such file", "'stave cert ca'"}, "cert", "client", "alice", "--dir",
+		filepath.Join(dir, "none"))
+	runner{}.fails(t, exitFailure, []string{"tls.key", "replace it with --overwrite"}, "cert", "client",
+		"alice", "--dir", ours)
 	ended := certs.Issue{Dir: ours, ValidFor: -time.Minute}
 	if _, err := ended.Client("bob"); err != nil {
 		t.Fatal(err)
@@ -56,16 +58,26 @@ func TestServer_Certificates(t *testing.T) {
 		want string
 	}{
 		{"no certificate", r, "the node requires TLS, but this client has no certificate; set --certs-dir"},
-		{"other CA", r.withCerts(filepath.Join(theirs, "alice")), "is not signed by a CA in " + filepath.Join(theirs, "alice", "ca.crt")},
+		{
+			"other CA", r.withCerts(filepath.Join(theirs, "alice")),
+			"is not signed by a CA in " + filepath.Join(theirs, "alice", "ca.crt"),
+		},
 		{"ended", r.withCerts(filepath.Join(ours, "bob")), "expired on"},
-		{"HTTP port", runner{endpoints: []string{flagOf(args, "--http-addr")}}.withCerts(filepath.Join(ours, "alice")), "is it the HTTP port"},
-		{"raft port", runner{endpoints: []string{flagOf(args, "--raft-addr")}}.withCerts(filepath.Join(ours, "alice")), "is it the Raft port"},
+		{
+			"HTTP port", runner{endpoints: []string{flagOf(args, "--http-addr")}}.withCerts(filepath.Join(ours, "alice")),
+			"is it the HTTP port",
+		},
+		{
+			"raft port", runner{endpoints: []string{flagOf(args, "--raft-addr")}}.withCerts(filepath.Join(ours, "alice")),
+			"is it the Raft port",
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			c.r.fails(t, exitUnavailable, []string{c.want}, "database", "list", "--timeout", "1s")
 		})
 	}
-	alice.fails(t, exitUsage, []string{"USAGE: certificates: open", "no such file"}, "database", "list", "--certs-dir", dir)
+	alice.fails(t, exitUsage, []string{"USAGE: certificates: open", "no such file"}, "database",
+		"list", "--certs-dir", dir)
 
 	web := "https://" + flagOf(args, "--http-addr")
 	get := func(cert, method, path, body string) (int, string) {
@@ -113,12 +125,14 @@ func TestServer_Certificates(t *testing.T) {
 			t.Errorf("%s %s as %q: %d %s, want %d", c.method, c.path, c.cert, code, text, c.code)
 		}
 	}
-	if _, text := get("alice", "GET", "/metrics", ""); !strings.Contains(text, "stave_tls_certificate_end_timestamp_seconds") {
+	if _, text := get("alice", "GET", "/metrics", ""); !strings.Contains(text,
+		"stave_tls_certificate_end_timestamp_seconds") {
 		t.Error("the certificate expiry metric is missing")
 	}
 	last := message[pb.DatabaseResponse](t, alice.must(t, "database", "create", "last", "-o", "json")).GetResult()
 	actors := map[string]string{}
-	for line := range strings.Lines(alice.must(t, "watch", "--from", "1", "--until", fmt.Sprint(last.Revision), "-o", "json")) {
+	for line := range strings.Lines(alice.must(t, "watch", "--from", "1", "--until",
+		fmt.Sprint(last.Revision), "-o", "json")) {
 		for _, db := range []string{"shop", "by-node", "web", "last"} {
 			if strings.Contains(line, `"name":"`+db+`"`) {
 				_, rest, _ := strings.Cut(line, `"actor":"`)
@@ -126,7 +140,8 @@ func TestServer_Certificates(t *testing.T) {
 			}
 		}
 	}
-	if d := cmp.Diff(map[string]string{"shop": "alice", "by-node": "n1", "web": "alice", "last": "alice"}, actors); d != "" {
+	if d := cmp.Diff(map[string]string{"shop": "alice", "by-node": "n1", "web": "alice", "last": "alice"},
+		actors); d != "" {
 		t.Errorf("principals that created the databases: %s", d)
 	}
 	if code := b.end(t); code != exitOK {

@@ -18,7 +18,8 @@ import (
 
 func (a *app) clusterCommand() *cobra.Command {
 	return commandGroup("cluster", "Manage cluster membership, limits and settings",
-		a.clusterStatus(), a.clusterAdd(), a.clusterPromote(), a.clusterRemove(), a.clusterTransfer(), a.clusterLimits(), a.clusterSettings())
+		a.clusterStatus(), a.clusterAdd(), a.clusterPromote(), a.clusterRemove(), a.clusterTransfer(), a.clusterLimits(),
+		a.clusterSettings())
 }
 
 func (a *app) clusterStatus() *cobra.Command {
@@ -62,11 +63,13 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 	facts.add("term", c.GetTerm())
 	facts.add("coordinator epoch", c.GetCoordinatorEpoch())
 	facts.add("feature level", c.GetFeatureLevel())
-	facts.add("served by", fmt.Sprintf("%s (log applied up to index %d of %d)", r.GetNodeId(), r.GetAppliedIndex(), r.GetCommitIndex()))
+	facts.add("served by", fmt.Sprintf("%s (log applied up to index %d of %d)", r.GetNodeId(), r.GetAppliedIndex(),
+		r.GetCommitIndex()))
 	facts.add("limits", limitsText(c.GetLimits()))
 	facts.add("settings", settingsText(c.GetMemberSettings()))
-	facts.add("counts", fmt.Sprintf("%d databases, %d tables, %d partitions, %d keys, %d tablet servers, %d clients, %d unassigned",
-		n.GetDatabases(), n.GetTables(), n.GetPartitions(), n.GetKeys(), n.GetServers(), n.GetClients(), n.GetUnassigned()))
+	facts.add("counts",
+		fmt.Sprintf("%d databases, %d tables, %d partitions, %d keys, %d tablet servers, %d clients, %d unassigned",
+			n.GetDatabases(), n.GetTables(), n.GetPartitions(), n.GetKeys(), n.GetServers(), n.GetClients(), n.GetUnassigned()))
 	facts.add("usage", usageText(r.GetUsage()))
 	for _, u := range r.GetDatabaseUsage()[:min(len(r.GetDatabaseUsage()), 10)] {
 		facts.add("usage", u.GetDatabase()+": "+usageText(u))
@@ -166,7 +169,8 @@ until it is promoted.`,
 		if r.GetChanged() && !a.json() {
 			a.notice("node %s was added as a non-voting member: run 'stave cluster promote %s' once it has caught up", id, id)
 		}
-		return a.showChange(fmt.Sprintf("%s is already a member at %s; if its data directory was wiped, run 'stave cluster remove %[1]s' first", id, addr), r, err)
+		return a.showChange(fmt.Sprintf("%s is already a member at %s; "+
+			"if its data directory was wiped, run 'stave cluster remove %[1]s' first", id, addr), r, err)
 	})
 }
 
@@ -213,7 +217,8 @@ func (a *app) clusterLimits() *cobra.Command {
 	r := pb.SetLimitsRequest{Limits: &pb.Limits{}}
 	c := a.subcommand(&cobra.Command{
 		Use: "limits", Short: "Set limits for the cluster or a database",
-		Long:    "Set limits for the cluster or for one database. Database limits override cluster limits.\nLimits that are not specified are left unchanged.",
+		Long: "Set limits for the cluster or for one database. Database limits override cluster limits.\nLimits that " +
+			"are not specified are left unchanged.",
 		Example: "  stave cluster limits --partitions 1000000 --database shop",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		if r.Limits.Buckets == 0 && r.Limits.Partitions == 0 && r.Limits.Replicas == 0 && r.Limits.Bytes == 0 {
@@ -224,7 +229,8 @@ func (a *app) clusterLimits() *cobra.Command {
 	c.Flags().Uint32Var(&r.Limits.Buckets, "buckets", 0, "maximum number of buckets per partition or unpartitioned table")
 	c.Flags().Uint32Var(&r.Limits.Partitions, "partitions", 0, "maximum number of partitions per table")
 	c.Flags().Uint32Var(&r.Limits.Replicas, "replicas", 0, "maximum number of replicas that one command can create")
-	c.Flags().Uint64Var(&r.Limits.Bytes, "quota-bytes", 0, "maximum size in bytes of the cluster state, or of the database")
+	c.Flags().Uint64Var(&r.Limits.Bytes, "quota-bytes", 0,
+		"maximum size in bytes of the cluster state, or of the database")
 	c.Flags().StringVar(&r.Database, "database", "", "apply the limits to this database only")
 	return c
 }
@@ -238,7 +244,8 @@ func settingsText(s *pb.MemberSettings) string {
 	if s.GetVoters() == 0 {
 		return "unreachable voters are not removed (default)"
 	}
-	return fmt.Sprintf("a voter is removed after being unreachable for %s if %d other voters are reachable", removeAfter(s), s.GetVoters())
+	return fmt.Sprintf("a voter is removed after being unreachable for %s if %d other voters are reachable",
+		removeAfter(s), s.GetVoters())
 }
 
 func (a *app) clusterSettings() *cobra.Command {
@@ -261,7 +268,9 @@ removed even without a replacement. Settings that are not specified are left unc
 		return a.showResult(s.cluster.SetMemberSettings(ctx, &r))
 	})
 	f := c.Flags()
-	optional(f, f.Uint32Var, &r.Voters, "voters", 0, "number of other voters that must be reachable, usually the cluster size (0 disables removal)")
-	optional(f, f.DurationVar, &after, "remove-after", 10*time.Minute, "time a voter must be unreachable before it is removed, from 10s to 720h")
+	optional(f, f.Uint32Var, &r.Voters, "voters", 0,
+		"number of other voters that must be reachable, usually the cluster size (0 disables removal)")
+	optional(f, f.DurationVar, &after, "remove-after", 10*time.Minute,
+		"time a voter must be unreachable before it is removed, from 10s to 720h")
 	return c
 }

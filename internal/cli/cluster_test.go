@@ -17,7 +17,11 @@ func TestCluster_NoOpMembershipChange(t *testing.T) {
 	}
 	m := st.GetMembers()[0].GetMember()
 	for _, tt := range []struct{ subcommand, arg, want string }{
-		{"add", m.GetNodeId() + "=" + m.GetRaftAddress(), "notice: nothing changed: node " + m.GetNodeId() + " is already a member at " + m.GetRaftAddress() + "; if its data directory was wiped, run 'stave cluster remove " + m.GetNodeId() + "' first\n"},
+		{
+			"add", m.GetNodeId() + "=" + m.GetRaftAddress(),
+			"notice: nothing changed: node " + m.GetNodeId() + " is already a member at " + m.GetRaftAddress() +
+				"; if its data directory was wiped, run 'stave cluster remove " + m.GetNodeId() + "' first\n",
+		},
 		{"promote", m.GetNodeId(), "notice: nothing changed: node " + m.GetNodeId() + " is already a voter\n"},
 	} {
 		o := r.run(t.Context(), "cluster", tt.subcommand, tt.arg)
@@ -32,5 +36,6 @@ func TestCluster_NoOpMembershipChange(t *testing.T) {
 			t.Errorf("%s as JSON: %+v", tt.subcommand, got)
 		}
 	}
-	r.fails(t, exitFailure, []string{"INVALID_ARGUMENT", m.GetRaftAddress(), "127.0.0.1:9"}, "cluster", "add", m.GetNodeId()+"=127.0.0.1:9")
+	r.fails(t, exitFailure, []string{"INVALID_ARGUMENT", m.GetRaftAddress(), "127.0.0.1:9"}, "cluster", "add",
+		m.GetNodeId()+"=127.0.0.1:9")
 }

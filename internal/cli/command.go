@@ -39,7 +39,8 @@ func (a *app) finish(c *cobra.Command) {
 	}
 	for flag, words := range flagWords {
 		complete := cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)
-		_ = c.RegisterFlagCompletionFunc(flag, complete) //nolint:errcheck // c has no such flag, or a subcommand registered it
+		//nolint:errcheck // c has no such flag, or a subcommand registered it
+		_ = c.RegisterFlagCompletionFunc(flag, complete)
 	}
 	switch {
 	case !c.Runnable():
@@ -100,7 +101,8 @@ func checkArgs(c *cobra.Command, args []string) error {
 	if minimum <= len(args) && len(args) <= maximum {
 		return nil
 	}
-	return usagef("'%s' takes %s, got %d; usage: '%s'", c.CommandPath(), want, len(args), strings.TrimSuffix(c.UseLine(), " [flags]"))
+	return usagef("'%s' takes %s, got %d; usage: '%s'", c.CommandPath(), want, len(args),
+		strings.TrimSuffix(c.UseLine(), " [flags]"))
 }
 
 func arguments(n int) string {

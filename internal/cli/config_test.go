@@ -67,7 +67,10 @@ heartbeat-timeout = "700ms"
 // Every server flag can be set with an environment variable.
 func TestFillFlags_EveryVariable(t *testing.T) {
 	s, _ := configFlags()
-	values := map[string]string{"string": "v", "bool": "true", "duration": "3s", "uint64": "9", "int64": "9", "float64": "9", "int": "9", "stringSlice": "a=b:1,c=d:1"}
+	values := map[string]string{
+		"string": "v", "bool": "true", "duration": "3s", "uint64": "9", "int64": "9", "float64": "9", "int": "9",
+		"stringSlice": "a=b:1,c=d:1",
+	}
 	env := map[string]string{}
 	want := map[string]string{}
 	s.VisitAll(func(f *pflag.Flag) {
@@ -102,7 +105,10 @@ func TestFillFlags_Errors(t *testing.T) {
 		{"unknown key, quoted", "\"idd\" = \"n1\"\n", nil, `:1: unknown key "idd"`},
 		{"table", "id = \"n1\"\n[raft]\naddr = \"x\"\n", nil, ":2: raft: tables are not supported"},
 		{"dotted key", "raft.addr = \"x\"\n", nil, ":1: raft: tables are not supported"},
-		{"duplicate key with different spelling", "raft-addr = \"a:1\"\nraft_addr = \"a:1\"\n", nil, ":2: \"raft_addr\" is already set on line 1"},
+		{
+			"duplicate key with different spelling", "raft-addr = \"a:1\"\nraft_addr = \"a:1\"\n", nil,
+			":2: \"raft_addr\" is already set on line 1",
+		},
 		{"syntax", "id = n1\n", nil, ":1: "},
 		{"not a number", "id = \"a\"\nsnapshot-threshold = \"many\"\n", nil, ":2: invalid argument \"many\""},
 		{"float", "max-in-flight = 1.5\n", nil, ":1: max-in-flight: value must be a string, an integer"},
@@ -131,7 +137,8 @@ func TestFillFlags_Errors(t *testing.T) {
 // The server reports all invalid flags and exits with 2.
 func TestServer_Usage(t *testing.T) {
 	good := []string{
-		"server", "--id", "n1", "--data-dir", t.TempDir(), "--raft-addr", "127.0.0.1:1", "--api-addr", "127.0.0.1:2", "--http-addr", "127.0.0.1:3",
+		"server", "--id", "n1", "--data-dir", t.TempDir(), "--raft-addr", "127.0.0.1:1", "--api-addr", "127.0.0.1:2",
+		"--http-addr", "127.0.0.1:3",
 		"--initial-cluster", "n1=127.0.0.1:1",
 	}
 	with := func(more ...string) []string { return append(append([]string{}, good...), more...) }
@@ -140,7 +147,9 @@ func TestServer_Usage(t *testing.T) {
 		args []string
 		want []string
 	}{
-		{"nothing", []string{"server"}, []string{"--id is required", "--data-dir is required", "--raft-addr", "--api-addr", "--http-addr"}},
+		{"nothing", []string{"server"}, []string{
+			"--id is required", "--data-dir is required", "--raft-addr", "--api-addr", "--http-addr",
+		}},
 		{"id", with("--id", "a b"), []string{`--id "a b" is invalid`}},
 		{"cluster", with("--initial-cluster", "nonsense"), []string{`"nonsense": expected ID=HOST:PORT`}},
 		{"duplicate member", with("--initial-cluster", "n2=h:1,n2=h:2"), []string{"more than once"}},
@@ -161,7 +170,8 @@ func TestServer_Usage(t *testing.T) {
 // cluster.
 func TestRecordTTL(t *testing.T) {
 	for timeout, want := range map[time.Duration]time.Duration{
-		0: time.Hour, time.Second: time.Minute, 10 * time.Second: time.Minute, 5 * time.Minute: 10 * time.Minute, 31 * time.Minute: time.Hour,
+		0: time.Hour, time.Second: time.Minute, 10 * time.Second: time.Minute, 5 * time.Minute: 10 * time.Minute,
+		31 * time.Minute: time.Hour,
 	} {
 		if got := (&app{timeout: timeout}).recordTTL(); got != want {
 			t.Errorf("with --timeout %s: %s, want %s", timeout, got, want)

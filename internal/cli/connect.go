@@ -127,7 +127,9 @@ func (a *app) token() (string, error) {
 // is true, only the CA is required.
 func (a *app) certificate(token bool) (files certs.Files, given bool, err error) {
 	f := a.certs
-	for name, v := range map[string]*string{"certs-dir": &f.dir, "tls-ca": &f.files.CA, "tls-cert": &f.files.Cert, "tls-key": &f.files.Key} {
+	for name, v := range map[string]*string{
+		"certs-dir": &f.dir, "tls-ca": &f.files.CA, "tls-cert": &f.files.Cert, "tls-key": &f.files.Key,
+	} {
 		if *v == "" {
 			*v, _ = a.env(envVar(name))
 		}
@@ -136,7 +138,9 @@ func (a *app) certificate(token bool) (files certs.Files, given bool, err error)
 		return f.locate()
 	}
 	if f.files.CA == "" && f.dir == "" {
-		return files, false, usagef("a token is only sent over TLS: specify the cluster's ca.crt with --certs-dir or --tls-ca")
+		return files, false, usagef(
+			"a token is only sent over TLS: specify the cluster's ca.crt with --certs-dir or --tls-ca",
+		)
 	}
 	return certs.Files{CA: cmp.Or(f.files.CA, certs.InDir(f.dir).CA)}, true, nil
 }

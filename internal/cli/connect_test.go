@@ -13,7 +13,8 @@ func TestConnect_EndpointsOfTwoClusters(t *testing.T) {
 	accidental, _ := newDev(t, 1)
 	want := []string{"warning: ", accidental.endpoints[0]}
 	for _, r := range []runner{original, accidental} {
-		want = append(want, message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetCluster().GetClusterId())
+		want = append(want,
+			message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetCluster().GetClusterId())
 	}
 	both := runner{endpoints: []string{accidental.endpoints[0], original.endpoints[0]}}
 	for range 10 {

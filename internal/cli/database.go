@@ -64,7 +64,9 @@ func (a *app) databaseGet() *cobra.Command {
 		Use: "get NAME", Short: "Show a database",
 		Example: "  stave database get shop",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		return a.showDatabase(s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Consistency: a.readConsistency(), Name: args[0]}))
+		return a.showDatabase(s.catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{
+			Consistency: a.readConsistency(), Name: args[0],
+		}))
 	})
 }
 

@@ -187,7 +187,9 @@ func (x debugIndex) write(w io.Writer, dir string) error {
 			names[i] = path.Clean("/" + name)
 		}
 		name := path.Join(append([]string{dir}, names...)...)
-		if err := files.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(len(text)), ModTime: x.Time}); err != nil {
+		if err := files.WriteHeader(&tar.Header{
+			Name: name, Mode: 0o644, Size: int64(len(text)), ModTime: x.Time,
+		}); err != nil {
 			return err
 		}
 		_, err := io.WriteString(files, text)

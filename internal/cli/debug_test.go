@@ -43,8 +43,9 @@ func readArchive(t *testing.T, r io.Reader) map[string]string {
 
 // debugFiles maps each file of a node to a string that it must contain.
 var debugFiles = map[string]string{
-	"status.json": `"node_id":"`, "activity.json": `"interval_ms":10000`, "metrics.txt": "stave_build_info{", "goroutines.txt": "goroutine profile: total ",
-	"build.txt": "github.com/stavedb/stave", "log.txt": `msg="node started"`,
+	"status.json": `"node_id":"`, "activity.json": `"interval_ms":10000`, "metrics.txt": "stave_build_info{",
+	"goroutines.txt": "goroutine profile: total ",
+	"build.txt":      "github.com/stavedb/stave", "log.txt": `msg="node started"`,
 }
 
 // An archive contains the files of every reachable node, even if only one endpoint is given. For
@@ -76,20 +77,25 @@ func TestDebug_Collect(t *testing.T) {
 	got := map[string]int{}
 	for _, n := range index.Nodes {
 		got[n.Node+" "+n.Address] = len(n.Files)
-		if lacks := len(n.Missing) > 0; lacks != (n.Node == "n3") || lacks && !strings.Contains(n.Missing[0], "connection refused") {
+		if lacks := len(n.Missing) > 0; lacks != (n.Node == "n3") ||
+			lacks && !strings.Contains(n.Missing[0], "connection refused") {
 			t.Errorf("%s is missing %q", n.Node, n.Missing)
 		}
 		for _, name := range n.Files {
 			text := files[path.Join(n.Node, name)]
-			if !strings.Contains(text, debugFiles[name]) || name == "status.json" && !strings.Contains(text, `"node_id":"`+n.Node+`"`) {
+			if !strings.Contains(text, debugFiles[name]) ||
+				name == "status.json" && !strings.Contains(text, `"node_id":"`+n.Node+`"`) {
 				t.Errorf("%s of %s: %.300q", name, n.Node, text)
 			}
-			if name == "log.txt" && strings.Contains(text, " node=n") && strings.Count(text, " node="+n.Node) != strings.Count(text, " node=n") {
+			if name == "log.txt" && strings.Contains(text, " node=n") &&
+				strings.Count(text, " node="+n.Node) != strings.Count(text, " node=n") {
 				t.Errorf("the log of %s contains lines from other nodes:\n%s", n.Node, text)
 			}
 		}
 	}
-	want := map[string]int{"n1 " + d.endpoints[0]: len(debugFiles), "n2 " + d.endpoints[1]: len(debugFiles), "n3 " + d.endpoints[2]: 0}
+	want := map[string]int{
+		"n1 " + d.endpoints[0]: len(debugFiles), "n2 " + d.endpoints[1]: len(debugFiles), "n3 " + d.endpoints[2]: 0,
+	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("files by node (-want +got):\n%s", diff)
 	}
@@ -100,7 +106,8 @@ func TestDebug_Collect(t *testing.T) {
 	if n := strings.Count(again["index.json"], `"address"`); n != 3 || len(again) != len(files) {
 		t.Errorf("%d nodes and %d files from all endpoints, %d files from one", n, len(again), len(files))
 	}
-	runner{endpoints: []string{"127.0.0.1:1"}}.fails(t, exitUnavailable, []string{"connection refused"}, "debug", "collect", file)
+	runner{endpoints: []string{"127.0.0.1:1"}}.fails(t, exitUnavailable, []string{"connection refused"},
+		"debug", "collect", file)
 }
 
 // Only operators can collect diagnostics, and the archive contains no user data or secrets.
@@ -110,7 +117,8 @@ func TestDebug_Secrets(t *testing.T) {
 	for _, args := range []string{"ca", "node n1", "client alice", "client bob"} {
 		runner{}.must(t, append([]string{"cert"}, append(strings.Fields(args), "--dir", dir)...)...)
 	}
-	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(dir, "n1"), "--log-level", "debug")
+	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(dir, "n1"),
+		"--log-level", "debug")
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	alice, bob := r.withCerts(filepath.Join(dir, "alice")), r.withCerts(filepath.Join(dir, "bob"))
@@ -124,11 +132,13 @@ func TestDebug_Secrets(t *testing.T) {
 	token := strings.TrimSpace(alice.must(t, "access", "token", "robot"))
 	alice.must(t, "kv", "put", "planted-key", "planted-value")
 	alice.must(t, "database", "create", "shop")
-	alice.must(t, "table", "create", "shop.t", "--column", "id INT -- planted-comment", "--column", "day STRING", "--partition-key", "day", "--property", "owner=planted-owner")
+	alice.must(t, "table", "create", "shop.t", "--column", "id INT -- planted-comment", "--column", "day STRING",
+		"--partition-key", "day", "--property", "owner=planted-owner")
 	alice.must(t, "partition", "create", "shop.t", "day=planted-day")
 	alice.fails(t, exitFailure, []string{"planted-day"}, "partition", "create", "shop.t", "day=planted-day")
 
-	bob.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION", "operator"}, "debug", "collect", filepath.Join(dir, "none"))
+	bob.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION", "operator"}, "debug", "collect",
+		filepath.Join(dir, "none"))
 	if _, err := os.Stat(filepath.Join(dir, "none")); err == nil {
 		t.Error("an archive was written for bob, who is not an operator")
 	}

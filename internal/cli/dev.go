@@ -51,7 +51,8 @@ when interrupted. Without --data-dir, all data is deleted on exit.`,
 		},
 	}
 	c.Flags().IntVar(&f.nodes, "nodes", 3, "number of nodes")
-	c.Flags().StringVar(&f.dir, "data-dir", "", "path to the data directory (default: a temporary directory that is deleted on exit)")
+	c.Flags().StringVar(&f.dir, "data-dir", "",
+		"path to the data directory (default: a temporary directory that is deleted on exit)")
 	c.Flags().IntVar(&f.basePort, "base-port", 7400, "base port number (0 lets the system choose free ports)")
 	c.Flags().StringVar(&f.logLevel, "log-level", "warn", "log level: debug, info, warn or error")
 	return c
@@ -98,7 +99,9 @@ type devCluster struct {
 }
 
 // devFlagNames maps the fields of stave.Config to the flags of stave dev.
-var devFlagNames = map[configerr.Field]string{"Dir": "--data-dir", "RaftAddr": "--base-port", "APIAddr": "--base-port", "HTTPAddr": "--base-port"}
+var devFlagNames = map[configerr.Field]string{
+	"Dir": "--data-dir", "RaftAddr": "--base-port", "APIAddr": "--base-port", "HTTPAddr": "--base-port",
+}
 
 // openDev starts all nodes.
 func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, error) {
@@ -125,7 +128,8 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 		if err != nil {
 			return nil, errors.Join(&localError{configerr.Rename(err, devFlagNames)}, d.close())
 		}
-		d.nodes, d.endpoints, d.httpAddrs = append(d.nodes, s), append(d.endpoints, s.APIAddr()), append(d.httpAddrs, s.HTTPAddr())
+		d.nodes, d.endpoints, d.httpAddrs = append(d.nodes, s), append(d.endpoints, s.APIAddr()),
+			append(d.httpAddrs, s.HTTPAddr())
 	}
 	return d, nil
 }
@@ -189,11 +193,13 @@ func (f devFlags) checkDir() error {
 		return nil
 	}
 	if len(missing) > 0 {
-		return local("%s contains data for %s, but the data for %s is missing: restore %s, or delete %s to start a new cluster",
+		return local("%s contains data for %s, but the data for %s is missing: "+
+			"restore %s, or delete %s to start a new cluster",
 			f.dir, strings.Join(started, ", "), strings.Join(missing, ", "), filepath.Join(f.dir, missing[0]), f.dir)
 	}
 	if _, err := os.Stat(filepath.Join(f.dir, devID(f.nodes))); err == nil {
-		return local("%s contains data for more than %d nodes: use the --nodes value that it was created with", f.dir, f.nodes)
+		return local("%s contains data for more than %d nodes: use the --nodes value that it was created with", f.dir,
+			f.nodes)
 	}
 	return nil
 }

@@ -107,7 +107,9 @@ func TestDev_DataDir(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(dir, "n2")); err != nil {
 		t.Fatal(err)
 	}
-	runner{}.fails(t, exitFailure, []string{"n1, n3", "the data for n2 is missing", "restore " + filepath.Join(dir, "n2"), "delete " + dir}, append([]string{"dev"}, args...)...)
+	runner{}.fails(t, exitFailure, []string{
+		"n1, n3", "the data for n2 is missing", "restore " + filepath.Join(dir, "n2"), "delete " + dir,
+	}, append([]string{"dev"}, args...)...)
 	if _, err := os.Stat(filepath.Join(dir, "n2")); err == nil {
 		t.Error("the rejected start created the directory of n2")
 	}
@@ -142,9 +144,11 @@ func TestWatch_LeaderStops(t *testing.T) {
 	r, d := newDev(t, 3)
 	w := r.background(t, "watch", "shop", "--from", "0", "-o", "json")
 	r.must(t, "database", "create", "shop")
-	r.must(t, "table", "create", "shop.t", "--column", "id INT", "--column", "p STRING", "--partition-key", "p", "--bucket-key", "id")
+	r.must(t, "table", "create", "shop.t", "--column", "id INT", "--column", "p STRING", "--partition-key", "p",
+		"--bucket-key", "id")
 	w.awaitText(t, `"command":"CreateTable"`)
-	leader := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetHeader().GetLeader().GetNodeId()
+	leader := message[pb.StatusResponse](t,
+		r.must(t, "cluster", "status", "-o", "json")).GetHeader().GetLeader().GetNodeId()
 	for i, n := range d.nodes {
 		if n != nil && devID(i) == leader {
 			if err := n.Close(); err != nil {
@@ -178,7 +182,8 @@ func TestWatch_LeaderStops(t *testing.T) {
 func TestServer_Waiting(t *testing.T) {
 	addrs := testport.Addrs(t, 3)
 	args := []string{
-		"server", "--id", "n1", "--data-dir", t.TempDir(), "--raft-addr", addrs[2], "--api-addr", addrs[0], "--http-addr", addrs[1],
+		"server", "--id", "n1", "--data-dir", t.TempDir(), "--raft-addr", addrs[2], "--api-addr", addrs[0],
+		"--http-addr", addrs[1],
 		"--initial-cluster", "n1=" + addrs[2] + ",n2=127.0.0.1:1", "--log-format", "json",
 	}
 	b := runner{}.background(t, args...)
@@ -197,9 +202,11 @@ func TestServer_Waiting(t *testing.T) {
 	})
 	await(t, "/readyz", func() (bool, string) {
 		code, body, err := get("/readyz")
-		return code == http.StatusServiceUnavailable && strings.Contains(body, "it is waiting for the initial members n2"), fmt.Sprint(code, body, err)
+		return code == http.StatusServiceUnavailable &&
+			strings.Contains(body, "it is waiting for the initial members n2"), fmt.Sprint(code, body, err)
 	})
-	runner{endpoints: []string{addrs[0]}}.fails(t, exitUnavailable, []string{"UNAVAILABLE"}, "kv", "get", "a", "--timeout", "300ms")
+	runner{endpoints: []string{addrs[0]}}.fails(t, exitUnavailable, []string{"UNAVAILABLE"}, "kv", "get", "a",
+		"--timeout", "300ms")
 	if code := b.end(t); code != exitOK {
 		t.Errorf("an interrupted server exited with %d: %s", code, b.errs.String())
 	}
@@ -243,7 +250,8 @@ func TestBench(t *testing.T) {
 			t.Errorf("%+v", b)
 		}
 	}
-	if out := r.must(t, "database", "list", "-o", "json") + r.must(t, "kv", "list", "-o", "json"); !strings.Contains(out, `"databases":[]`) || !strings.Contains(out, `"key_values":[]`) {
+	if out := r.must(t, "database", "list", "-o", "json") + r.must(t, "kv", "list", "-o", "json"); !strings.Contains(out,
+		`"databases":[]`) || !strings.Contains(out, `"key_values":[]`) {
 		t.Errorf("bench left behind: %s", out)
 	}
 }

@@ -36,12 +36,15 @@ with the row count. Use 'stave import' to load the file into another cluster.`,
 			})
 		},
 	}
-	c.Flags().StringVar(&file, "file", "", "write atomically to this file instead of standard output (- for standard output)")
+	c.Flags().StringVar(&file, "file", "",
+		"write atomically to this file instead of standard output (- for standard output)")
 	return c
 }
 
 // export writes all rows at one revision to w, and returns the last message of the stream.
-func (s *connection) export(ctx context.Context, read *pb.Consistency, w io.Writer) (last *pb.ExportResponse, err error) {
+func (s *connection) export(
+	ctx context.Context, read *pb.Consistency, w io.Writer,
+) (last *pb.ExportResponse, err error) {
 	out := bufio.NewWriterSize(w, 64<<10)
 	stream, err := s.catalog.Export(ctx, &pb.ExportRequest{Consistency: read})
 	err = receive(stream, err, func(r *pb.ExportResponse) error {

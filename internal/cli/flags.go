@@ -91,7 +91,10 @@ func parsePosition(s string) (catalog.Revision, catalog.Incarnation, error) {
 	}
 	inc, err := parseIncarnation(history)
 	if err != nil || named && inc.IsZero() {
-		return 0, catalog.Incarnation{}, fmt.Errorf("invalid incarnation %q: expected NUMBER-RANDOM, as shown by 'stave cluster status'", history)
+		return 0, catalog.Incarnation{}, fmt.Errorf(
+			"invalid incarnation %q: expected NUMBER-RANDOM, as shown by 'stave cluster status'",
+			history,
+		)
 	}
 	return catalog.Revision(rev), inc, nil
 }
@@ -149,7 +152,9 @@ func columnFlag(f *pflag.FlagSet, to *[]*pb.NewColumn, name, usage string) {
 }
 
 // optional defines a flag whose variable stays nil unless the flag is set.
-func optional[T comparable](f *pflag.FlagSet, define func(to *T, name string, value T, usage string), to **T, name string, value T, usage string) {
+func optional[T comparable](
+	f *pflag.FlagSet, define func(to *T, name string, value T, usage string), to **T, name string, value T, usage string,
+) {
 	v := new(T)
 	define(v, name, value, usage)
 	flag := f.Lookup(name)
@@ -186,7 +191,8 @@ func (e expectedError) Error() string { return "expected " + string(e) }
 func flagError(err error) string {
 	var unknown *pflag.NotExistError
 	if errors.As(err, &unknown) && unknown.GetSpecifiedShortnames() != "" {
-		return fmt.Sprintf("unknown flag -%s; put -- before arguments that start with a dash, as in 'stave kv put -- KEY -5'", unknown.GetSpecifiedShortnames())
+		return fmt.Sprintf("unknown flag -%s; put -- before arguments that start with a dash, "+
+			"as in 'stave kv put -- KEY -5'", unknown.GetSpecifiedShortnames())
 	}
 	var invalid *pflag.InvalidValueError
 	if !errors.As(err, &invalid) {
@@ -225,7 +231,10 @@ func parseIncarnation(s string) (catalog.Incarnation, error) {
 	r, err2 := strconv.ParseUint(random, 16, 64)
 	i := catalog.Incarnation{Number: n, Random: r}
 	if !ok || err1 != nil || err2 != nil || i.String() != s {
-		return catalog.Incarnation{}, fmt.Errorf("invalid incarnation %q: expected NUMBER-RANDOM, where RANDOM is 16 lowercase hex digits", s)
+		return catalog.Incarnation{}, fmt.Errorf(
+			"invalid incarnation %q: expected NUMBER-RANDOM, where RANDOM is 16 lowercase hex digits",
+			s,
+		)
 	}
 	return i, nil
 }

@@ -10,13 +10,16 @@ import (
 
 // offlineCommands do not use the global connection flags. The server has its own certificate flags.
 var offlineCommands = []string{
-	"cert ca", "cert client", "cert node", "completion", "dev", "server", "snapshot inspect", "snapshot list", "snapshot verify", "version",
+	"cert ca", "cert client", "cert node", "completion", "dev", "server", "snapshot inspect", "snapshot list",
+	"snapshot verify", "version",
 }
 
 // readCommands use --consistency and --max-age.
 var readCommands = []string{
-	"access list", "bench", "cluster status", "database get", "database list", "export", "kv get", "kv list", "lake get", "layout",
-	"partition get", "partition list", "rebalance plan", "rebalance status", "route", "snapshot save", "table get", "table list",
+	"access list", "bench", "cluster status", "database get", "database list", "export", "kv get", "kv list",
+	"lake get", "layout",
+	"partition get", "partition list", "rebalance plan", "rebalance status", "route", "snapshot save",
+	"table get", "table list",
 	"tablet list", "tablet snapshots",
 }
 

@@ -39,7 +39,9 @@ func TestParseIncarnation(t *testing.T) {
 			t.Errorf("got %v, %v, want %v", got, err, i)
 		}
 	}
-	for _, s := range []string{"1", "1-", "-1", "1-2", "01-0000000000000002", "1-000000000000000A", "1-0000000000000002 "} {
+	for _, s := range []string{
+		"1", "1-", "-1", "1-2", "01-0000000000000002", "1-000000000000000A", "1-0000000000000002 ",
+	} {
 		if got, err := parseIncarnation(s); err == nil {
 			t.Errorf("%q was parsed as %v", s, got)
 		}

@@ -58,14 +58,17 @@ func TestFollowRestore(t *testing.T) {
 		}
 	}()
 	for i, p := range all[:2] {
-		await(t, "the exit of "+strings.Join(commands[i], " "), func() (bool, string) { return len(p.code) > 0, p.errs.String() })
+		await(t, "the exit of "+strings.Join(commands[i], " "), func() (bool, string) {
+			return len(p.code) > 0, p.errs.String()
+		})
 		if code, text := <-p.code, p.errs.String(); code != exitFailure || !strings.Contains(text, "error: RESTORED: ") {
 			t.Errorf("%v: exit code %d: %s", commands[i], code, text)
 		}
 	}
 	await(t, "the registration in the new cluster", func() (bool, string) {
 		text := r.must(t, "tablet", "list", "-o", "json")
-		return strings.Contains(text, `"server_id":2`) && !strings.Contains(text, `"server_id":1`), text + all[3].errs.String()
+		return strings.Contains(text, `"server_id":2`) && !strings.Contains(text, `"server_id":1`), text +
+			all[3].errs.String()
 	})
 	r.must(t, "database", "create", "after")
 	await(t, "the watch in the new cluster", func() (bool, string) {

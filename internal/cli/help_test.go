@@ -65,7 +65,8 @@ func TestCompletion(t *testing.T) {
 	r.must(t, "database", "create", "shop")
 	r.must(t, "table", "create", "shop.t", "--column", "id INT")
 	r.must(t, "tablet", "register", "7", "--listener", "h:1")
-	r.must(t, "table", "create", "shop.p", "--column", "day STRING", "--column", "hour STRING", "--partition-key", "day,hour")
+	r.must(t, "table", "create", "shop.p", "--column", "day STRING", "--column", "hour STRING",
+		"--partition-key", "day,hour")
 	r.must(t, "partition", "create", "shop.p", "day=1", "hour=1", "--and", "day=1,hour=2", "--and", "day=2,hour=3")
 	r.must(t, "table", "create", "shop.x", "--column", "a$(reboot) STRING", "--partition-key", "a$(reboot)")
 	r.must(t, "partition", "create", "shop.x", "a$(reboot)=1", "--and", "a$(reboot)=2")
@@ -103,12 +104,15 @@ func TestCompletion(t *testing.T) {
 			t.Errorf("completion of %q: %q, want %q", c.line, got, c.want)
 		}
 	}
-	for line, want := range map[string]string{ // files are completed only for file arguments, and existing names only if the command does not create them
-		"table create": ":4\n", "database create": ":4\n", "partition create shop.p": ":4\n", "partition create shop.p day=1": ":4\n",
-		"access grant bob": ":4\n", "access revoke bob": ":4\n", "lake commit shop.t": ":4\n",
+	// files are completed only for file arguments, and existing names only if the command does not create them
+	for line, want := range map[string]string{
+		"table create": ":4\n", "database create": ":4\n", "partition create shop.p": ":4\n",
+		"partition create shop.p day=1": ":4\n",
+		"access grant bob":              ":4\n", "access revoke bob": ":4\n", "lake commit shop.t": ":4\n",
 		"import": ":0\n", "snapshot list": ":0\n", "debug collect": ":0\n",
 	} {
-		if got := r.run(t.Context(), append(append([]string{"__complete"}, strings.Fields(line)...), "")...).out; got != want {
+		if got := r.run(t.Context(),
+			append(append([]string{"__complete"}, strings.Fields(line)...), "")...).out; got != want {
 			t.Errorf("completion of %q: %q, want %q", line, got, want)
 		}
 	}
@@ -122,7 +126,8 @@ func TestCompletion(t *testing.T) {
 // The version lists every format.
 func TestVersion(t *testing.T) {
 	v := decode[buildVersion](t, runner{}.must(t, "version", "-o", "json"))
-	if v.Version == "" || v.Commit == "" || v.Date == "" || v.Go == "" || v.Platform == "" || v.FeatureLevel == 0 || v.SnapshotFormat == 0 || v.ExportFormat == 0 {
+	if v.Version == "" || v.Commit == "" || v.Date == "" || v.Go == "" || v.Platform == "" || v.FeatureLevel == 0 ||
+		v.SnapshotFormat == 0 || v.ExportFormat == 0 {
 		t.Errorf("%+v", v)
 	}
 	if out := (runner{}).must(t, "--version"); out != "stave version "+v.Version+"\n" {

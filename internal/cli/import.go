@@ -94,6 +94,7 @@ func (a *app) progress(total int, what string) *progressbar.ProgressBar {
 	return progressbar.NewOptions(total,
 		progressbar.OptionSetWriter(w), progressbar.OptionSetDescription(what), progressbar.OptionShowCount(),
 		progressbar.OptionThrottle(100*time.Millisecond), progressbar.OptionSetWidth(30),
-		progressbar.OptionOnCompletion(func() { _, _ = io.WriteString(w, "\n") }), //nolint:errcheck // the progress bar is cosmetic
+		//nolint:errcheck // the progress bar is cosmetic
+		progressbar.OptionOnCompletion(func() { _, _ = io.WriteString(w, "\n") }),
 	)
 }

@@ -26,13 +26,19 @@ func twoBatches(t *testing.T) string {
 			`"history":[{"bucket_count":4}],"properties":{"table.replication.factor":"1"}}}}`,
 	}
 	partition := func(i int) string {
-		return fmt.Sprintf(`{"partition":{"table_id":3,"partition_id":%d,"name":"d%03[1]d","legacy":%t,"bucket_count":%d,"layout_epoch":0}}`, i, i%2 == 0, i%2*4)
+		return fmt.Sprintf(
+			`{"partition":{"table_id":3,"partition_id":%d,"name":"d%03[1]d","legacy":%t,"bucket_count":%d,"layout_epoch":0}}`,
+			i,
+			i%2 == 0,
+			i%2*4,
+		)
 	}
 	for i := range 60 {
 		rows = append(rows, partition(i))
 	}
 	for i := range 15 { // more than fits into one batch
-		rows = append(rows, fmt.Sprintf(`{"key_value":{"key":"k/%03d","text":%q,"version":2}}`, i, strings.Repeat("v", 10<<10)))
+		rows = append(rows, fmt.Sprintf(`{"key_value":{"key":"k/%03d","text":%q,"version":2}}`, i,
+			strings.Repeat("v", 10<<10)))
 	}
 	for i := range 60 {
 		rows = append(rows, partition(60+i))
@@ -66,7 +72,8 @@ func sendFirst(t *testing.T, r runner, path string, n int) {
 
 func counts(t *testing.T, r runner) *pb.StateCounts {
 	t.Helper()
-	return message[pb.StatusResponse](t, r.must(t, "cluster", "status", "--consistency", "linearizable", "-o", "json")).Counts
+	return message[pb.StatusResponse](t,
+		r.must(t, "cluster", "status", "--consistency", "linearizable", "-o", "json")).Counts
 }
 
 // After an incomplete import, the imported tables are read-only and their IDs are reserved. Running
@@ -94,7 +101,8 @@ func TestImport_Resume(t *testing.T) {
 	r.must(t, "database", "create", "own")
 	own := message[pb.TableResponse](t, r.must(t, "table", "create", "own.t", "--column", "id INT", "-o", "json"))
 	if own.GetTable().GetTableId() < 30 {
-		t.Errorf("a table created during the import has ID %d, want at least 30: the first batch sets the counters", own.GetTable().GetTableId())
+		t.Errorf("a table created during the import has ID %d, want at least 30: the first batch sets the counters",
+			own.GetTable().GetTableId())
 	}
 	r.must(t, "database", "drop", "own", "--cascade")
 
@@ -118,7 +126,9 @@ func TestImport_FailingBatch(t *testing.T) {
 	r.must(t, "kv", "put", "k/014", "mine")
 	sendFirst(t, r, path, 1)
 	before := r.must(t, "export")
-	r.fails(t, exitFailure, []string{path + ":78: ", "VERSION_CONFLICT", `key "k/014" already exists and differs from the import`}, "import", path)
+	r.fails(t, exitFailure, []string{
+		path + ":78: ", "VERSION_CONFLICT", `key "k/014" already exists and differs from the import`,
+	}, "import", path)
 	if d := cmp.Diff(withoutCluster(t, before), withoutCluster(t, r.must(t, "export"))); d != "" {
 		t.Errorf("the rejected batch changed the state (-before +after):\n%s", d)
 	}

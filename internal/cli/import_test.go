@@ -41,7 +41,8 @@ func TestImport_RoundTrip(t *testing.T) {
 	if sum.Rows != 5008 || sum.Batches < 2 || sum.ChangedBatches != sum.Batches {
 		t.Errorf("import of the sample: %+v", sum)
 	}
-	if again := decode[importSummary](t, first.must(t, "import", sample, "-o", "json")); again.ChangedBatches != 0 || again.Rows != 5008 {
+	if again := decode[importSummary](t, first.must(t, "import", sample, "-o", "json")); again.ChangedBatches != 0 ||
+		again.Rows != 5008 {
 		t.Errorf("import of the sample again: %+v", again)
 	}
 	lines, err := os.ReadFile(sample)
@@ -54,7 +55,10 @@ func TestImport_RoundTrip(t *testing.T) {
 	first.must(t, "table", "rescale", "shop.orders", "--buckets", "8")
 	first.must(t, "partition", "create", "shop.orders", "dt=2026-12-01")
 	first.must(t, "partition", "drop", "ads.spend", "dt=2026-11-30")
-	historical := []string{"table", "create", "shop.days", "--column", "a INT", "--column", "dt STRING", "--primary-key", "a,dt", "--partition-key", "dt", "--buckets", "4"}
+	historical := []string{
+		"table", "create", "shop.days", "--column", "a INT", "--column", "dt STRING", "--primary-key", "a,dt",
+		"--partition-key", "dt", "--buckets", "4",
+	}
 	for _, p := range []string{
 		"datalake.historical-partition.enabled=true", "datalake.enabled=true", "datalake.format=paimon",
 		"auto-partition.enabled=true", "auto-partition.num-precreate=0", "auto-partition.num-retention=-1",
@@ -68,7 +72,8 @@ func TestImport_RoundTrip(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "catalog.jsonl")
 	first.must(t, "export", "--file", path)
 	exported := first.must(t, "export")
-	if !strings.Contains(exported, `"name":"20260605","bucket_count":4,"legacy":false,"layout_epoch":"0","create_time_ms":"0","past":true`) {
+	if !strings.Contains(exported,
+		`"name":"20260605","bucket_count":4,"legacy":false,"layout_epoch":"0","create_time_ms":"0","past":true`) {
 		t.Error("the export has no count of the dropped partition")
 	}
 
@@ -78,11 +83,13 @@ func TestImport_RoundTrip(t *testing.T) {
 		t.Errorf("export of the second cluster (-first +second):\n%s", d)
 	}
 	second.must(t, "partition", "create", "shop.orders", "dt=2026-12-02")
-	p := message[pb.PartitionResponse](t, second.must(t, "partition", "get", "shop.orders", "dt=2026-12-02", "-o", "json")).GetPartition()
+	p := message[pb.PartitionResponse](t,
+		second.must(t, "partition", "get", "shop.orders", "dt=2026-12-02", "-o", "json")).GetPartition()
 	if p.GetPartitionId() != 4971 || *p.BucketCount != 8 || p.Legacy || p.GetLayoutEpoch() != 1 {
 		t.Errorf("the next partition: %+v", p)
 	}
-	old := message[pb.PartitionResponse](t, second.must(t, "partition", "get", "shop.orders", "dt=2026-06-04", "-o", "json")).GetPartition()
+	old := message[pb.PartitionResponse](t,
+		second.must(t, "partition", "get", "shop.orders", "dt=2026-06-04", "-o", "json")).GetPartition()
 	if *old.BucketCount != 4 || !old.Legacy {
 		t.Errorf("a legacy partition: %+v", old)
 	}
@@ -108,14 +115,23 @@ func TestImport_InvalidFile(t *testing.T) {
 		{"no cluster", database, []string{":1: ", "cluster row must be in the first line"}},
 		{"format", strings.Replace(exportFile(database), `"format":1`, `"format":7`, 1), []string{":1: ", "format is 7"}},
 		{"unknown field", exportFile(`{"database":{"name":"x","color":"red"}}`), []string{":2: ", "color"}},
-		{"missing field", exportFile(key("new", "1"), `{"counter":{"name":"c"}}`), []string{":3: ", "counter.next is missing"}},
+		{
+			"missing field", exportFile(key("new", "1"), `{"counter":{"name":"c"}}`), []string{
+				":3: ", "counter.next is missing",
+			},
+		},
 		{"truncated within a line", clusterRow + database[:20], []string{":2: "}},
 		{"truncated after a line", clusterRow + key("new", "1") + "\n", []string{":3: ", "the file is truncated"}},
 		{"bad name", exportFile(`{"database":{"name":"__x"}}`), []string{":2: ", "__x"}},
-		{"no such table", exportFile(database, `{"partition":{"table_id":3,"partition_id":1,"name":"a","legacy":true}}`), []string{":3: ", "table ID 3"}},
+		{
+			"no such table", exportFile(database, `{"partition":{"table_id":3,"partition_id":1,"name":"a","legacy":true}}`),
+			[]string{":3: ", "table ID 3"},
+		},
 		{"key twice", exportFile(key("a", "1"), key("a", "2")), []string{":3: ", `"a"`}},
 		{"conflicting database", exportFile(key("new", "1"), database), []string{":3: ", "DATABASE_ALREADY_EXIST"}},
-		{"conflicting key", exportFile(key("new", "1"), key("taken", "1"), `{"database":{"name":"other"}}`), []string{":3: ", "VERSION_CONFLICT"}},
+		{"conflicting key", exportFile(key("new", "1"), key("taken", "1"), `{"database":{"name":"other"}}`), []string{
+			":3: ", "VERSION_CONFLICT",
+		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "in.jsonl")

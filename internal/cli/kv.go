@@ -62,7 +62,8 @@ func (a *app) kvPut() *cobra.Command {
 			})
 		},
 	}
-	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0, "fail unless the key has this version (0 means that it must not exist)")
+	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0,
+		"fail unless the key has this version (0 means that it must not exist)")
 	return c
 }
 
@@ -97,7 +98,8 @@ func (a *app) kvDelete() *cobra.Command {
 		r.Key = args[0]
 		return a.showResult(s.kv.Delete(ctx, &r))
 	})
-	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0, "fail unless the key has this version")
+	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0,
+		"fail unless the key has this version")
 	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the key does not exist")
 	return c
 }

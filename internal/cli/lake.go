@@ -70,11 +70,15 @@ Tiering services do this through the API. Use this command for repairs and testi
 			}
 			r.Offsets = append(r.Offsets, o)
 		}
-		slices.SortFunc(r.Offsets, func(a, b *pb.LakeOffsets) int { return cmp.Compare(a.GetPartitionId(), b.GetPartitionId()) })
+		slices.SortFunc(r.Offsets, func(a, b *pb.LakeOffsets) int {
+			return cmp.Compare(a.GetPartitionId(), b.GetPartitionId())
+		})
 		return a.showResult(s.storage.CommitLakeSnapshot(ctx, &r))
 	})
-	c.Flags().StringArrayVar(&offsets, "offset", nil, "log end offset (exclusive) of a bucket in the lake, as `[PARTITION:]BUCKET=OFFSET` (can be repeated)")
-	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedId, "expect-snapshot", 0, "fail unless this is the latest snapshot (0 means that there must be none)")
+	c.Flags().StringArrayVar(&offsets, "offset", nil,
+		"log end offset (exclusive) of a bucket in the lake, as `[PARTITION:]BUCKET=OFFSET` (can be repeated)")
+	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedId, "expect-snapshot", 0,
+		"fail unless this is the latest snapshot (0 means that there must be none)")
 	return c
 }
 

@@ -37,7 +37,8 @@ func (a *app) layoutCommand() *cobra.Command {
 
 func (a *app) drawLayout(v *pb.ListPartitionsResponse) error {
 	t := v.GetTable()
-	head := fmt.Sprintf("%s  table %d, %d buckets at layout epoch %d", t.GetPath(), t.GetTableId(), t.GetBucketCount(), t.GetLayoutEpoch())
+	head := fmt.Sprintf("%s  table %d, %d buckets at layout epoch %d", t.GetPath(), t.GetTableId(),
+		t.GetBucketCount(), t.GetLayoutEpoch())
 	if t.LegacyCount != nil {
 		head += fmt.Sprintf(", legacy count %d", *t.LegacyCount)
 	}

@@ -22,7 +22,9 @@ func inherit(cfg *stave.Config) error {
 	for _, p := range []struct {
 		flag, addr string
 		listener   *net.Listener
-	}{{"--api-addr", cfg.APIAddr, &cfg.APIListener}, {"--http-addr", cfg.HTTPAddr, &cfg.HTTPListener}, {"--raft-addr", cfg.RaftAddr, &cfg.RaftListener}} {
+	}{{"--api-addr", cfg.APIAddr, &cfg.APIListener}, {"--http-addr", cfg.HTTPAddr, &cfg.HTTPListener}, {
+		"--raft-addr", cfg.RaftAddr, &cfg.RaftListener,
+	}} {
 		number, ok := strings.CutPrefix(p.addr, "fd://")
 		if !ok {
 			continue

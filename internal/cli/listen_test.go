@@ -38,9 +38,13 @@ func TestServer_PortZero(t *testing.T) {
 	const zero = "127.0.0.1:0"
 	logged := regexp.MustCompile(`node started.* api=(\S+)`)
 	start := func(args ...string) string {
-		b := runner{}.background(t, append([]string{"server", "--data-dir", t.TempDir(), "--raft-addr", zero, "--api-addr", zero, "--http-addr", zero}, args...)...)
+		b := runner{}.background(t, append([]string{
+			"server", "--data-dir", t.TempDir(), "--raft-addr", zero, "--api-addr", zero, "--http-addr", zero,
+		}, args...)...)
 		t.Cleanup(func() { b.end(t) })
-		await(t, "the start", func() (bool, string) { return len(b.code) > 0 || logged.MatchString(b.errs.String()), b.errs.String() })
+		await(t, "the start", func() (bool, string) {
+			return len(b.code) > 0 || logged.MatchString(b.errs.String()), b.errs.String()
+		})
 		if len(b.code) > 0 {
 			t.Fatal(b.errs.String())
 		}

@@ -40,7 +40,8 @@ docs/guides/locks.md.`,
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			run := exec.Command(args[1], args[2:]...) //nolint:gosec,noctx // the user chose the command, and supervise terminates it
+			//nolint:gosec,noctx // the user chose the command, and supervise terminates it
+			run := exec.Command(args[1], args[2:]...)
 			if run.Err != nil {
 				return usagef("%s", run.Err)
 			}
@@ -56,7 +57,8 @@ docs/guides/locks.md.`,
 		},
 	}
 	c.Flags().DurationVar(&ttl, "ttl", 30*time.Second, "time after which the lock is released if this client fails")
-	optional(c.Flags(), c.Flags().DurationVar, &wait, "wait", 0, "maximum time to wait for the lock (default: wait indefinitely)")
+	optional(c.Flags(), c.Flags().DurationVar, &wait, "wait", 0,
+		"maximum time to wait for the lock (default: wait indefinitely)")
 	return c
 }
 
@@ -72,7 +74,9 @@ type heldLock struct {
 	ttl     time.Duration
 }
 
-func (a *app) lock(ctx context.Context, s *connection, name string, ttl time.Duration, wait *time.Duration) (*heldLock, error) {
+func (a *app) lock(
+	ctx context.Context, s *connection, name string, ttl time.Duration, wait *time.Duration,
+) (*heldLock, error) {
 	opening, cancel := a.withTimeout(ctx)
 	defer cancel()
 	if wait != nil {
@@ -100,7 +104,8 @@ func (a *app) lock(ctx context.Context, s *connection, name string, ttl time.Dur
 // run runs c and then releases the lock. It terminates c early if the lock may be lost or ctx is
 // done. If group is set, c runs in its own process group, and signals go to the whole group.
 func (l *heldLock) run(ctx context.Context, c *exec.Cmd, group bool) error {
-	c.Env = append(c.Environ(), "STAVE_LOCK_TOKEN="+strconv.FormatUint(uint64(l.Token()), 10), "STAVE_LOCK_KEY="+l.Guard().Key)
+	c.Env = append(c.Environ(), "STAVE_LOCK_TOKEN="+strconv.FormatUint(uint64(l.Token()), 10),
+		"STAVE_LOCK_KEY="+l.Guard().Key)
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: group}
 	if err := c.Start(); err != nil {
 		return errors.Join(local("start command: %w", err), l.session.Close())
@@ -114,7 +119,8 @@ func (l *heldLock) run(ctx context.Context, c *exec.Cmd, group bool) error {
 		defer close(exited)
 		_ = c.Wait() //nolint:errcheck // the process state has the result
 	}()
-	lost := l.supervise(ctx, exited, func(s syscall.Signal) { _ = syscall.Kill(pid, s) }) //nolint:errcheck // the process may have exited
+	//nolint:errcheck // the process may have exited
+	lost := l.supervise(ctx, exited, func(s syscall.Signal) { _ = syscall.Kill(pid, s) })
 	closed := l.session.Close()
 	if lost != nil {
 		return lost
@@ -153,7 +159,10 @@ func (l *heldLock) supervise(ctx context.Context, exited <-chan struct{}, signal
 	}
 	signal(syscall.SIGKILL) // this also kills the rest of its process group
 	<-exited
-	return &catalog.Error{Code: catalog.ErrSessionExpired, Message: "the command was terminated because lock " + l.name + " may have been lost: " + lost.Error()}
+	return &catalog.Error{
+		Code:    catalog.ErrSessionExpired,
+		Message: "the command was terminated because lock " + l.name + " may have been lost: " + lost.Error(),
+	}
 }
 
 // awaitLoss waits until the session is closed or has not been renewed for two thirds of its TTL,

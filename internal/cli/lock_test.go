@@ -98,7 +98,9 @@ func TestLock_PausedHolder(t *testing.T) {
 	}
 	defer c.Close()
 	write := func(token uint64, guard catalog.CompareKV) error {
-		_, err := c.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{guard}, Ops: []catalog.OpKV{{Key: "resource", Value: strconv.AppendUint(nil, token, 10)}}})
+		_, err := c.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{guard}, Ops: []catalog.OpKV{
+			{Key: "resource", Value: strconv.AppendUint(nil, token, 10)},
+		}})
 		return err
 	}
 	first := startLocked(t, r, "5s")
@@ -225,7 +227,8 @@ func TestLock_Busy(t *testing.T) {
 	if _, err := s.Lock(t.Context(), "job"); err != nil {
 		t.Fatal(err)
 	}
-	r.fails(t, exitFailure, []string{"LOCAL", "lock not acquired within 1s: lock job: held by stave-client on "}, "lock", "job", "--wait", "1s", "--", "true")
+	r.fails(t, exitFailure, []string{"LOCAL", "lock not acquired within 1s: lock job: held by stave-client on "}, "lock",
+		"job", "--wait", "1s", "--", "true")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var out, errs syncBuffer

@@ -31,7 +31,8 @@ func (a *app) tuneMemory() int64 {
 		debug.SetGCPercent(nodeGCPercent)
 		a.ballast = make([]byte, ballastBytes)
 	}
-	limit, err := memlimit.Set(memlimit.WithRatio(memoryShare), memlimit.WithProvider(memlimit.ApplyFallback(memlimit.FromCgroup, memlimit.FromSystem)))
+	limit, err := memlimit.Set(memlimit.WithRatio(memoryShare),
+		memlimit.WithProvider(memlimit.ApplyFallback(memlimit.FromCgroup, memlimit.FromSystem)))
 	if err != nil || limit == math.MaxInt64 {
 		return 0
 	}

@@ -6,11 +6,12 @@ import (
 	"strings"
 	"text/tabwriter"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/wire"
-	"google.golang.org/protobuf/proto"
 )
 
 // grid is a text table.
@@ -66,7 +67,8 @@ func (a *app) print(text string) error {
 
 // warn writes a line to standard error.
 func (a *app) warn(format string, args ...any) {
-	_, _ = fmt.Fprintln(a.errs, oneLine(fmt.Sprintf(format, args...))) //nolint:errcheck // there is nowhere else to report the error
+	//nolint:errcheck // there is nowhere else to report the error
+	_, _ = fmt.Fprintln(a.errs, oneLine(fmt.Sprintf(format, args...)))
 }
 
 // show prints v as JSON, or the grid. If a command corresponds to an API call, v is the response

@@ -27,7 +27,9 @@ func specText(t *pb.Table, p *pb.Partition) string {
 		return p.GetName()
 	}
 	keys := t.GetPartitionKeys()
-	slices.SortStableFunc(spec, func(a, b catalog.Property) int { return slices.Index(keys, a.Key) - slices.Index(keys, b.Key) })
+	slices.SortStableFunc(spec, func(a, b catalog.Property) int {
+		return slices.Index(keys, a.Key) - slices.Index(keys, b.Key)
+	})
 	return strings.ReplaceAll(pairs(spec), ",", "/")
 }
 
@@ -38,7 +40,8 @@ func (a *app) showPartitions(v any, t *pb.Table, list ...*pb.Partition) error {
 		if p.GetLegacy() { // the epoch of a legacy partition was never recorded
 			epoch = ""
 		}
-		g.add(specText(t, p), p.GetPartitionId(), orDash(p.BucketCount), epoch, p.GetLegacy(), len(p.GetAssignment().GetBuckets()) > 0, p.GetModRevision())
+		g.add(specText(t, p), p.GetPartitionId(), orDash(p.BucketCount), epoch, p.GetLegacy(),
+			len(p.GetAssignment().GetBuckets()) > 0, p.GetModRevision())
 	}
 	return a.show(v, g)
 }
@@ -63,7 +66,8 @@ never changes. Use --and to create several partitions atomically.`,
 		}
 		return a.showPartitions(created, created.GetTable(), created.GetPartitions()...)
 	})
-	c.Flags().StringArrayVar(&more, "and", nil, "additional partition to create atomically, as `KEY=VALUE,...` (can be repeated)")
+	c.Flags().StringArrayVar(&more, "and", nil,
+		"additional partition to create atomically, as `KEY=VALUE,...` (can be repeated)")
 	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the partition already exists")
 	return c
 }
@@ -107,7 +111,9 @@ func (a *app) partitionList() *cobra.Command {
 }
 
 // partitions returns all partitions that match req in a single response.
-func (s *connection) partitions(ctx context.Context, req *pb.ListPartitionsRequest) (*pb.ListPartitionsResponse, error) {
+func (s *connection) partitions(
+	ctx context.Context, req *pb.ListPartitionsRequest,
+) (*pb.ListPartitionsResponse, error) {
 	return collect[pb.ListPartitionsResponse](ctx, s, pb.Catalog_ListPartitions_FullMethodName, req)
 }
 
@@ -120,7 +126,9 @@ func (a *app) partitionGet() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		r, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{Consistency: a.readConsistency(), Table: args[0], Spec: spec})
+		r, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{
+			Consistency: a.readConsistency(), Table: args[0], Spec: spec,
+		})
 		if err != nil {
 			return err
 		}
@@ -141,7 +149,8 @@ func (a *app) partitionDrop() *cobra.Command {
 		r.Table = args[0]
 		return a.showResult(s.catalog.DropPartitions(ctx, &r))
 	})
-	c.Flags().StringArrayVar(&more, "and", nil, "additional partition to drop atomically, as `KEY=VALUE,...` (can be repeated)")
+	c.Flags().StringArrayVar(&more, "and", nil,
+		"additional partition to drop atomically, as `KEY=VALUE,...` (can be repeated)")
 	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the partition does not exist")
 	return c
 }

@@ -40,7 +40,8 @@ are down are not moved.`,
 }
 
 func planFlags(c *cobra.Command, limit *int32, moves *bool) {
-	c.Flags().Int32Var(limit, "max-moves", 0, fmt.Sprintf("maximum number of buckets to move (0 defaults to %d)", catalog.MaxMoves))
+	c.Flags().Int32Var(limit, "max-moves", 0,
+		fmt.Sprintf("maximum number of buckets to move (0 defaults to %d)", catalog.MaxMoves))
 	c.Flags().BoolVar(moves, "moves", false, "list the individual moves")
 }
 
@@ -110,19 +111,24 @@ command again.`,
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		started, more, err := s.applyPlan(ctx, limit, &r)
 		if more && err == nil {
-			a.notice("the plan was truncated to %d moves: run this command again after it completes", len(started.GetRebalance().GetMoves()))
+			a.notice("the plan was truncated to %d moves: run this command again after it completes",
+				len(started.GetRebalance().GetMoves()))
 		}
 		return a.showRebalance(started, err, moves, "nothing to do")
 	})
 	planFlags(c, &limit, &moves)
-	c.Flags().Uint32Var(&r.InFlight, "in-flight", 0, fmt.Sprintf("maximum number of moves that copy data concurrently, up to %d (0 defaults to %d)", catalog.MaxInFlight, catalog.DefaultInFlight))
+	c.Flags().Uint32Var(&r.InFlight, "in-flight", 0,
+		fmt.Sprintf("maximum number of moves that copy data concurrently, up to %d (0 defaults to %d)", catalog.MaxInFlight,
+			catalog.DefaultInFlight))
 	c.Flags().StringVar(&r.Id, "id", "", "ID of the plan (default: generated from the current time)")
 	return c
 }
 
 // applyPlan computes a plan and starts it. If there is nothing to do, the response contains no
 // plan. more reports whether the plan was truncated to the limit.
-func (s *connection) applyPlan(ctx context.Context, limit int32, req *pb.StartRebalanceRequest) (r *pb.RebalanceResponse, more bool, err error) {
+func (s *connection) applyPlan(
+	ctx context.Context, limit int32, req *pb.StartRebalanceRequest,
+) (r *pb.RebalanceResponse, more bool, err error) {
 	if req.Id == "" {
 		req.Id = "rebalance-" + time.Now().UTC().Format("20060102-150405.000")
 	}
@@ -162,7 +168,8 @@ func (a *app) showRebalance(r *pb.RebalanceResponse, err error, moves bool, none
 		n[phase]++
 	}
 	g := newGrid("REBALANCE", "STATUS", "MOVES", "WAITING", "COPYING", "DONE", "NOT DONE", "IN FLIGHT", "REVISION")
-	g.add(plan.GetId(), rebalanceStatusText(plan), len(phases), n["waiting"], n["copying"], n["done"]+n["dropped"], n["not_done"], plan.GetInFlight(), plan.GetModRevision())
+	g.add(plan.GetId(), rebalanceStatusText(plan), len(phases), n["waiting"], n["copying"], n["done"]+n["dropped"],
+		n["not_done"], plan.GetInFlight(), plan.GetModRevision())
 	return a.show(r, g)
 }
 

@@ -41,7 +41,8 @@ contacts one node, which queries the others, so set --endpoints to a surviving n
 			return err
 		}
 		if hasCondition(r, "REMOVED") {
-			return local("node %s was removed from the cluster and does not know its current state: specify another node with --endpoints", r.GetNodeId())
+			return local("node %s was removed from the cluster and does not know its current state: "+
+				"specify another node with --endpoints", r.GetNodeId())
 		}
 		p := planRecovery(r)
 		g := newGrid("NODE", "ROLE", "REACHABLE", "LOG TERM", "LOG INDEX", "LAST LEADER CONTACT")
@@ -50,7 +51,8 @@ contacts one node, which queries the others, so set --endpoints to a surviving n
 			if m.LastContactMs != nil {
 				lastContact = millis(int64(m.GetLastContactMs())).Round(time.Second).String() + " ago"
 			}
-			g.add(m.GetMember().GetNodeId(), enumText(m.GetRole(), "unknown"), m.GetReachable(), orDash(m.LogTerm), orDash(m.LogIndex), lastContact)
+			g.add(m.GetMember().GetNodeId(), enumText(m.GetRole(), "unknown"), m.GetReachable(), orDash(m.LogTerm),
+				orDash(m.LogIndex), lastContact)
 		}
 		if err := a.show(p, g); err != nil || a.json() {
 			return err
@@ -82,18 +84,23 @@ func planRecovery(st *pb.StatusResponse) recovery {
 	case p.Lost:
 		p.Steps = []string{
 			fmt.Sprintf("%s, but a quorum requires %d. The cluster cannot accept writes.", counted, p.Voters/2+1),
-			fmt.Sprintf("If enough of %s can be restarted with their data directories, restart them. No data is lost, and no other steps are needed.", strings.Join(unreachable, ", ")),
+			fmt.Sprintf("If enough of %s can be restarted with their data directories, restart them. No data is lost, "+
+				"and no other steps are needed.", strings.Join(unreachable, ", ")),
 		}
 	case st.GetHeader().GetLeader().GetNodeId() == "":
 		p.Steps = []string{
-			counted + ", which is a quorum, but there is no leader. If this lasts longer than a minute, run 'stave cluster status' to see what prevents an election.",
-			"If it shows no cause, restart the unreachable members with their data directories: a member removal may have been interrupted.",
+			counted + ", which is a quorum, but there is no leader. If this lasts longer than a minute, " +
+				"run 'stave cluster status' to see what prevents an election.",
+			"If it shows no cause, restart the unreachable members with their data directories: " +
+				"a member removal may have been interrupted.",
 		}
 	case len(unreachable) == 0:
 		p.Steps = []string{counted + ". There is nothing to recover."}
 		return p
 	default:
-		p.Steps = []string{counted + ", which is a quorum, so no data is lost. If a member is permanently lost, remove it and add a new node:"}
+		p.Steps = []string{
+			counted + ", which is a quorum, so no data is lost. If a member is permanently lost, remove it and add a new node:",
+		}
 		for _, id := range unreachable {
 			p.Steps = append(p.Steps, "  stave cluster remove "+id)
 		}
@@ -108,13 +115,16 @@ func planRecovery(st *pb.StatusResponse) recovery {
 	p.Best = best.GetMember().GetNodeId()
 	p.Missing = "writes that other members acknowledged but had not replicated to " + p.Best
 	p.Steps = append(p.Steps,
-		fmt.Sprintf("If that does not help, or they are permanently lost, recover from %s, which has the most up-to-date log. It may be missing %s.", p.Best, p.Missing),
+		fmt.Sprintf("If that does not help, or they are permanently lost, recover from %s, "+
+			"which has the most up-to-date log. It may be missing %s.", p.Best, p.Missing),
 		"  1. Stop all surviving members, so that none keeps running alongside the new cluster.",
-		fmt.Sprintf("  2. On the host of %s, where DIR is its data directory, run: stave snapshot save left.stave --data-dir DIR", p.Best),
+		fmt.Sprintf("  2. On the host of %s, where DIR is its data directory, run: "+
+			"stave snapshot save left.stave --data-dir DIR", p.Best),
 		"  3. Start a new cluster with empty data directories and --await-restore, which keeps clients from writing to it.",
 		"  4. With --certs-dir set to a node certificate of the new cluster, run: stave snapshot restore left.stave --yes")
 	if s := st.GetCluster().GetMemberSettings(); s.GetVoters() > 0 {
-		p.Steps = append(p.Steps, fmt.Sprintf("  5. Run: stave cluster settings --voters %d --remove-after %s", s.GetVoters(), removeAfter(s)))
+		p.Steps = append(p.Steps,
+			fmt.Sprintf("  5. Run: stave cluster settings --voters %d --remove-after %s", s.GetVoters(), removeAfter(s)))
 	}
 	return p
 }

@@ -27,21 +27,44 @@ func TestPlanRecovery(t *testing.T) {
 		lost    bool
 		want    string
 	}{
-		{"all healthy", "a", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 9)}, "", false, "nothing to recover"},
-		{"one of three", "a", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 9), member("c", voter)}, "", false, "stave cluster remove c"},
-		{"two of three", "", []*pb.MemberStatus{member("a", voter), member("b", voter, 2, 9), member("c", voter)}, "b", true, "If enough of a, c can be restarted"},
-		{"half of four", "", []*pb.MemberStatus{member("a", voter), member("b", voter, 3, 5), member("c", voter, 2, 9), member("d", voter)}, "b", true, "a quorum requires 3"},
-		{"the same term", "", []*pb.MemberStatus{member("a", voter, 3, 5), member("b", voter, 3, 6), member("c", voter), member("d", voter), member("e", voter)}, "b", true, "On the host of b"},
-		{"non-voter has the longest log", "", []*pb.MemberStatus{member("a", voter, 3, 5), member("b", nonVoter, 3, 6), member("c", voter), member("d", voter)}, "b", true, "On the host of b"},
-		{"no leader", "", []*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 8), member("c", voter)}, "a", false, "a quorum, but there is no leader"},
-		{"nobody", "", []*pb.MemberStatus{member("a", voter), member("b", voter), member("c", voter)}, "", true, "0 of 3 voters are reachable"},
+		{"all healthy", "a", []*pb.MemberStatus{
+			member("a", voter, 2, 9), member("b", voter, 2, 9),
+		}, "", false, "nothing to recover"},
+		{"one of three", "a", []*pb.MemberStatus{
+			member("a", voter, 2, 9), member("b", voter, 2, 9), member("c", voter),
+		}, "", false, "stave cluster remove c"},
+		{
+			"two of three", "",
+			[]*pb.MemberStatus{member("a", voter), member("b", voter, 2, 9), member("c", voter)},
+			"b", true,
+			"If enough of a, c can be restarted",
+		},
+		{"half of four", "", []*pb.MemberStatus{
+			member("a", voter), member("b", voter, 3, 5), member("c", voter, 2, 9), member("d", voter),
+		}, "b", true, "a quorum requires 3"},
+		{"the same term", "", []*pb.MemberStatus{
+			member("a", voter, 3, 5), member("b", voter, 3, 6), member("c", voter), member("d", voter), member("e", voter),
+		}, "b", true, "On the host of b"},
+		{"non-voter has the longest log", "", []*pb.MemberStatus{
+			member("a", voter, 3, 5), member("b", nonVoter, 3, 6), member("c", voter), member("d", voter),
+		}, "b", true, "On the host of b"},
+		{
+			"no leader", "",
+			[]*pb.MemberStatus{member("a", voter, 2, 9), member("b", voter, 2, 8), member("c", voter)},
+			"a",
+			false, "a quorum, but there is no leader",
+		},
+		{"nobody", "", []*pb.MemberStatus{
+			member("a", voter), member("b", voter), member("c", voter),
+		}, "", true, "0 of 3 voters are reachable"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			p := planRecovery(&pb.StatusResponse{
 				Header: &pb.ResponseHeader{Leader: &pb.LeaderHint{NodeId: tt.leader}}, Members: tt.members,
 				Cluster: &pb.ClusterState{MemberSettings: &pb.MemberSettings{Voters: 3, RemoveAfterMs: 60_000}},
 			})
-			if text := strings.Join(p.Steps, "\n"); p.Best != tt.best || p.Lost != tt.lost || !strings.Contains(text, tt.want) || strings.Contains(text, "--voters 3 --remove-after 1m0s") != (p.Best != "") {
+			if text := strings.Join(p.Steps, "\n"); p.Best != tt.best || p.Lost != tt.lost ||
+				!strings.Contains(text, tt.want) || strings.Contains(text, "--voters 3 --remove-after 1m0s") != (p.Best != "") {
 				t.Errorf("best %q, lost %t:\n%s", p.Best, p.Lost, text)
 			}
 		})

@@ -23,7 +23,8 @@ partition if it does not exist.`,
 		Example: `  stave route shop.orders --row '{"a":1,"dt":"2026-11-30"}' --explain`,
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if len(r.Rows) != 1 {
-			return usagef("--row must be specified exactly once, got %d; to route several rows, use POST /v1/tables/%s:route", len(r.Rows), args[0])
+			return usagef("--row must be specified exactly once, got %d; to route several rows, use POST /v1/tables/%s:route",
+				len(r.Rows), args[0])
 		}
 		r.Consistency, r.Table = a.readConsistency(), args[0]
 		v, err := s.route(ctx, &r)
@@ -39,9 +40,11 @@ partition if it does not exist.`,
 			x.GetKey(), oneLine(strings.Join(x.GetKeyColumns(), ", ")), x.GetFormat(), x.GetFunction(), x.GetHash(),
 			magnitude(x.GetHash()), route.GetBucketCount(), route.GetBucket(), x.GetBucketCountSource()))
 	})
-	c.Flags().StringArrayVar(&r.Rows, "row", nil, `row as a JSON object, such as '{"a":1,"dt":"2026-11-30"}'; non-key columns can be omitted`)
+	c.Flags().StringArrayVar(&r.Rows, "row", nil,
+		`row as a JSON object, such as '{"a":1,"dt":"2026-11-30"}'; non-key columns can be omitted`)
 	c.Flags().BoolVar(&r.CreatePartitions, "create", false, "create the partition if it does not exist")
-	c.Flags().BoolVar(&r.Explain, "explain", false, "show the encoded key, the hash function and the source of the bucket count")
+	c.Flags().BoolVar(&r.Explain, "explain", false,
+		"show the encoded key, the hash function and the source of the bucket count")
 	return c
 }
 
@@ -69,7 +72,9 @@ func (s *connection) route(ctx context.Context, req *pb.RouteRequest) (*pb.Route
 		case isCode(err, catalog.ErrInvalidArgument):
 			return nil, usagef("--row: %s", e.GetMessage())
 		case isCode(err, catalog.ErrPartitionNotExists) && !req.GetCreatePartitions():
-			return nil, &catalog.Error{Code: catalog.ErrPartitionNotExists, Message: e.GetMessage() + "; use --create to create it"}
+			return nil, &catalog.Error{
+				Code: catalog.ErrPartitionNotExists, Message: e.GetMessage() + "; use --create to create it",
+			}
 		}
 		return nil, err
 	}

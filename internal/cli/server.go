@@ -137,27 +137,44 @@ func (f *serverFlags) define(s *pflag.FlagSet) {
 	s.StringVar(&r.Dir, "data-dir", "", "path to the data directory")
 	s.StringVar(&r.RaftAddr, "raft-addr", "", "HOST:PORT to listen on for peer traffic")
 	s.StringVar(&r.APIAddr, "api-addr", "", "HOST:PORT to listen on for gRPC client traffic")
-	s.StringVar(&r.HTTPAddr, "http-addr", "", "HOST:PORT to listen on for HTTP traffic: JSON API, health probes and metrics")
-	s.StringVar(&r.AdvertiseRaft, "advertise-raft", "", "HOST:PORT to advertise to the rest of the cluster (default: --raft-addr)")
+	s.StringVar(&r.HTTPAddr, "http-addr", "",
+		"HOST:PORT to listen on for HTTP traffic: JSON API, health probes and metrics")
+	s.StringVar(&r.AdvertiseRaft, "advertise-raft", "",
+		"HOST:PORT to advertise to the rest of the cluster (default: --raft-addr)")
 	s.StringVar(&r.AdvertiseAPI, "advertise-api", "", "HOST:PORT to advertise to gRPC clients (default: --api-addr)")
 	s.StringVar(&r.AdvertiseHTTP, "advertise-http", "", "HOST:PORT to advertise to HTTP clients (default: --http-addr)")
 	f.certs.define(s)
 	f.backup.define(s)
-	s.BoolVar(&r.Insecure, "insecure", false, "accept remote connections without TLS; anyone who can connect can read, change and delete all data")
-	s.StringSliceVar(&f.cluster, "initial-cluster", nil, "initial cluster members and their Raft addresses for bootstrapping, as ID=HOST:PORT,...")
-	s.StringSliceVar(&r.Join, "join", nil, "API addresses (HOST:PORT,...) of an existing cluster to join, instead of --initial-cluster; a new node adds itself and becomes a voter after it has been ready for 10s")
-	s.BoolVar(&r.NonVoter, "non-voter", false, "with --join, remain a non-voting member that serves reads and does not participate in elections")
-	s.DurationVar(&r.HeartbeatTimeout, "heartbeat-timeout", 0, "time to wait for the leader or for votes, and before a leader without a quorum steps down (0 defaults to 500ms)")
-	s.Uint64Var(&r.SnapshotThreshold, "snapshot-threshold", 0, "number of commands that trigger a snapshot (0 defaults to 65536)")
-	s.DurationVar(&r.SnapshotInterval, "snapshot-interval", 0, "interval between checks of --snapshot-threshold (0 defaults to 10s)")
-	s.Int64Var(&r.MaxInFlight, "max-in-flight", 0, "maximum bytes of unreplicated commands that a leader accepts (0 defaults to 32 MiB)")
-	s.Int64Var(&r.QuotaBytes, "quota-bytes", 0, "maximum state size in bytes that this node can hold; the smallest value among voters is the default quota (0 derives it from the node's memory)")
-	s.BoolVar(&r.AwaitRestore, "await-restore", false, "in a new cluster, serve only clients with a node certificate until a snapshot is restored")
-	s.IntVar(&r.MaxRequests, "max-requests", 0, "maximum requests per second to this node per principal, or per address when TLS is off (0 is unlimited)")
+	s.BoolVar(&r.Insecure, "insecure", false,
+		"accept remote connections without TLS; anyone who can connect can read, change and delete all data")
+	s.StringSliceVar(&f.cluster, "initial-cluster", nil,
+		"initial cluster members and their Raft addresses for bootstrapping, as ID=HOST:PORT,...")
+	s.StringSliceVar(&r.Join, "join", nil,
+		"API addresses (HOST:PORT,...) of an existing cluster to join, instead of --initial-cluster; "+
+			"a new node adds itself and becomes a voter after it has been ready for 10s")
+	s.BoolVar(&r.NonVoter, "non-voter", false,
+		"with --join, remain a non-voting member that serves reads and does not participate in elections")
+	s.DurationVar(&r.HeartbeatTimeout, "heartbeat-timeout", 0,
+		"time to wait for the leader or for votes, and before a leader without a quorum steps down (0 defaults to 500ms)")
+	s.Uint64Var(&r.SnapshotThreshold, "snapshot-threshold", 0,
+		"number of commands that trigger a snapshot (0 defaults to 65536)")
+	s.DurationVar(&r.SnapshotInterval, "snapshot-interval", 0,
+		"interval between checks of --snapshot-threshold (0 defaults to 10s)")
+	s.Int64Var(&r.MaxInFlight, "max-in-flight", 0,
+		"maximum bytes of unreplicated commands that a leader accepts (0 defaults to 32 MiB)")
+	s.Int64Var(&r.QuotaBytes, "quota-bytes", 0,
+		"maximum state size in bytes that this node can hold; "+
+			"the smallest value among voters is the default quota (0 derives it from the node's memory)")
+	s.BoolVar(&r.AwaitRestore, "await-restore", false,
+		"in a new cluster, serve only clients with a node certificate until a snapshot is restored")
+	s.IntVar(&r.MaxRequests, "max-requests", 0,
+		"maximum requests per second to this node per principal, or per address when TLS is off (0 is unlimited)")
 	s.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
 	s.StringVar(&f.logFormat, "log-format", "text", "log format: text or json")
-	s.StringVar(&f.auditLog, "audit-log", "", "path to the audit log, which has one JSON line per denied call and per operator call (- for standard output)")
-	s.StringSliceVar(&r.HTTPHosts, "http-hosts", nil, "additional host names accepted in the Host header when TLS is off; IP addresses are always accepted")
+	s.StringVar(&f.auditLog, "audit-log", "",
+		"path to the audit log, which has one JSON line per denied call and per operator call (- for standard output)")
+	s.StringSliceVar(&r.HTTPHosts, "http-hosts", nil,
+		"additional host names accepted in the Host header when TLS is off; IP addresses are always accepted")
 	s.BoolVar(&f.pprof, "pprof", false, "enable runtime profiling data at /debug/pprof on the HTTP port")
 }
 
@@ -169,7 +186,9 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 	cfg := f.node
 	cfg.RequireExisting = true
 	for _, r := range []struct{ flag, value string }{
-		{"--id", cfg.ID}, {"--data-dir", cfg.Dir}, {"--raft-addr", cfg.RaftAddr}, {"--api-addr", cfg.APIAddr}, {"--http-addr", cfg.HTTPAddr},
+		{"--id", cfg.ID}, {"--data-dir", cfg.Dir}, {"--raft-addr", cfg.RaftAddr}, {"--api-addr", cfg.APIAddr}, {
+			"--http-addr", cfg.HTTPAddr,
+		},
 	} {
 		if r.value == "" {
 			fail(fmt.Errorf("%s is required", r.flag))

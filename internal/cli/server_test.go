@@ -115,7 +115,8 @@ func TestServer_FatalErrorAsJSON(t *testing.T) {
 	for _, args := range [][]string{oneNode(t, "n1", dir), {"server", "--id", "n1"}} {
 		o := runner{}.run(t.Context(), append(args, "--log-format", "json")...)
 		var line struct{ Level, Msg, Code string }
-		if err := json.Unmarshal([]byte(o.errs), &line); err != nil || line.Level != "ERROR" || line.Msg == "" || line.Code == "" || o.code == exitOK {
+		if err := json.Unmarshal([]byte(o.errs), &line); err != nil || line.Level != "ERROR" || line.Msg == "" ||
+			line.Code == "" || o.code == exitOK {
 			t.Errorf("exit code %d, want one line of JSON: %v: %s", o.code, err, o.errs)
 		}
 	}

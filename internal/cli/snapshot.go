@@ -24,9 +24,10 @@ func (a *app) snapshotCommand() *cobra.Command {
 	return commandGroup("snapshot", "Save, verify and restore cluster snapshots",
 		a.snapshotSave(),
 		a.snapshotCheck("inspect FILE", "Show the header of a snapshot file (offline)", snapshots.Inspect),
-		a.snapshotCheck("verify FILE", "Verify the integrity and invariants of a snapshot file (offline)", func(r io.Reader) (snapshots.Header, error) {
-			return snapshots.Verify(r, catalog.CurrentLevel)
-		}),
+		a.snapshotCheck("verify FILE",
+			"Verify the integrity and invariants of a snapshot file (offline)", func(r io.Reader) (snapshots.Header, error) {
+				return snapshots.Verify(r, catalog.CurrentLevel)
+			}),
 		a.snapshotRestore(),
 		a.snapshotList())
 }
@@ -50,7 +51,8 @@ at-least:REV to save the state that it has applied.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if c.Flags().Changed("data-dir") {
 				if args[0] == "-" {
-					return usagef("--data-dir cannot be used with standard output, because it creates a temporary copy next to the snapshot: specify a file")
+					return usagef("--data-dir cannot be used with standard output, " +
+						"because it creates a temporary copy next to the snapshot: specify a file")
 				}
 				return a.saveDirectory(c.Context(), args[0], dir)
 			}
@@ -78,7 +80,8 @@ at-least:REV to save the state that it has applied.`,
 			return a.showSaved(first, err)
 		},
 	}
-	c.Flags().StringVar(&dir, "data-dir", "", "read from the data directory of a stopped node instead of a running cluster")
+	c.Flags().StringVar(&dir, "data-dir", "",
+		"read from the data directory of a stopped node instead of a running cluster")
 	return c
 }
 
@@ -113,7 +116,8 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string) error {
 		return err
 	}
 	if log.Last > log.Snapshot {
-		a.notice("entries %d to %d were replayed from the log: the last ones may be unacknowledged writes, which a new leader would also keep", log.Snapshot+1, log.Last)
+		a.notice("entries %d to %d were replayed from the log: "+
+			"the last ones may be unacknowledged writes, which a new leader would also keep", log.Snapshot+1, log.Last)
 	}
 	v := savedDirectory{incarnation(st.Incarnation()), uint64(st.Revision()), log.Term, log.Last, log.Snapshot}
 	g := newGrid("INCARNATION", "REVISION", "LOG TERM", "LOG INDEX", "COMMITTED")
@@ -186,8 +190,10 @@ func (a *app) snapshotCheck(use, short string, check func(io.Reader) (snapshots.
 		}
 		r := h.Rows
 		v := snapshotHeader{
-			File: args[0], Version: h.Version, FeatureLevel: uint32(h.Level), ClusterID: h.ClusterID, Incarnation: incarnation(h.Incarnation),
-			Revision: uint64(h.Revision), WallClockMs: int64(h.Wall), Hash: fmt.Sprintf("%016x", h.Hash), Rows: snapshotRows(r),
+			File: args[0], Version: h.Version, FeatureLevel: uint32(h.Level), ClusterID: h.ClusterID,
+			Incarnation: incarnation(h.Incarnation),
+			Revision:    uint64(h.Revision), WallClockMs: int64(h.Wall), Hash: fmt.Sprintf("%016x", h.Hash),
+			Rows: snapshotRows(r),
 		}
 		g := newGrid()
 		g.add("file", v.File)

@@ -59,7 +59,8 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 			}
 			if threshold != "0" {
 				await(t, "a snapshot", func() (bool, string) {
-					found, _ := filepath.Glob(filepath.Join(dir, "snapshots", "snapshots", "*-*", "state.bin")) //nolint:errcheck // the pattern is valid
+					//nolint:errcheck // the pattern is valid
+					found, _ := filepath.Glob(filepath.Join(dir, "snapshots", "snapshots", "*-*", "state.bin"))
 					return len(found) > 0, "none"
 				})
 				r.must(t, "kv", "put", "last", "v")
@@ -98,7 +99,8 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 			}
 		})
 	}
-	runner{}.fails(t, exitFailure, []string{"is not a node's data directory"}, "snapshot", "save", filepath.Join(t.TempDir(), "f"), "--data-dir", t.TempDir())
+	runner{}.fails(t, exitFailure, []string{"is not a node's data directory"}, "snapshot", "save",
+		filepath.Join(t.TempDir(), "f"), "--data-dir", t.TempDir())
 }
 
 // rowsOf returns an export without its first line, which has the cluster's history.

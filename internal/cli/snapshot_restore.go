@@ -49,12 +49,14 @@ func unexpiredTokens(st *catalog.State) (out []restoredToken) {
 
 // hasAccessList reports whether the cluster is known to have principals, which a restore keeps.
 func (s *connection) hasAccessList(ctx context.Context) bool {
-	list, err := collect[pb.ListPrincipalsResponse](ctx, s, pb.Access_ListPrincipals_FullMethodName, &pb.ListPrincipalsRequest{})
+	list, err := collect[pb.ListPrincipalsResponse](ctx, s, pb.Access_ListPrincipals_FullMethodName,
+		&pb.ListPrincipalsRequest{})
 	return err == nil && len(list.GetPrincipals()) > 0
 }
 
 func (a *app) warnRestoredAccess(tokens []restoredToken) {
-	a.notice("permissions and tokens were restored from the snapshot, including any that were revoked after it was taken: review them with 'stave access list'")
+	a.notice("permissions and tokens were restored from the snapshot, " +
+		"including any that were revoked after it was taken: review them with 'stave access list'")
 	for _, t := range tokens {
 		a.notice("restored token: to revoke it, run 'stave access revoke %s --token %s'", t.Principal, t.ID)
 	}
@@ -86,11 +88,14 @@ requires --yes if standard input is not a terminal.`,
 				ms := uint32(grace.Milliseconds())
 				graceMs = &ms
 			}
-			return withSnapshot(c.Context(), args[0], func(path string) error { return a.restoreFile(c.Context(), args[0], path, yes, graceMs) })
+			return withSnapshot(c.Context(), args[0], func(path string) error {
+				return a.restoreFile(c.Context(), args[0], path, yes, graceMs)
+			})
 		},
 	}
 	c.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
-	optional(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0, "time during which no locks or leases are granted (default: computed from their TTLs)")
+	optional(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0,
+		"time during which no locks or leases are granted (default: computed from their TTLs)")
 	return c
 }
 
@@ -110,7 +115,8 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 	if err != nil {
 		return err
 	}
-	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: %d databases, %d tables, %d keys)?",
+	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: "+
+		"%d databases, %d tables, %d keys)?",
 		name, source.Incarnation, source.Revision, source.Rows.Databases, source.Rows.Tables, source.Rows.Keys)
 	if err := a.confirm(yes, question); err != nil {
 		return err
@@ -174,7 +180,9 @@ func (a *app) interactive() bool {
 // restoreSnapshot sends a snapshot file to the leader. NOT_LEADER guarantees that nothing was
 // restored, so it retries that error until retryCtx is done. It does not retry other errors,
 // because the cluster cannot detect a duplicate restore.
-func (s *connection) restoreSnapshot(ctx, retryCtx context.Context, path string, graceMs *uint32) (*pb.SnapshotRestoreResponse, error) {
+func (s *connection) restoreSnapshot(
+	ctx, retryCtx context.Context, path string, graceMs *uint32,
+) (*pb.SnapshotRestoreResponse, error) {
 	for {
 		r, err := sendSnapshot(ctx, s.cluster, path, graceMs)
 		if err = apiError(err); !errors.Is(err, catalog.ErrNotLeader) {
@@ -203,10 +211,15 @@ func restoreOutcome(err error, whole bool) error {
 	case !errors.As(err, &rpc):
 		return err
 	}
-	return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the connection was lost while sending the snapshot; nothing was changed: " + rpc.Message}
+	return &catalog.Error{
+		Code:    catalog.ErrUnavailable,
+		Message: "the connection was lost while sending the snapshot; nothing was changed: " + rpc.Message,
+	}
 }
 
-func sendSnapshot(ctx context.Context, c pb.ClusterClient, path string, graceMs *uint32) (*pb.SnapshotRestoreResponse, error) {
+func sendSnapshot(
+	ctx context.Context, c pb.ClusterClient, path string, graceMs *uint32,
+) (*pb.SnapshotRestoreResponse, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, local("open snapshot: %w", err)

@@ -12,7 +12,8 @@ func TestSnapshotRestore_GracePeriod(t *testing.T) {
 	register := []string{"tablet", "register", "1", "--listener", "h:1", "--ttl", "10m"}
 	r.must(t, "snapshot", "save", file)
 	r.must(t, register...)
-	if got := decode[restored](t, r.must(t, "snapshot", "restore", file, "--yes", "-o", "json")); got.ServerGraceMs == 0 || got.SessionGraceMs != 0 {
+	if got := decode[restored](t,
+		r.must(t, "snapshot", "restore", file, "--yes", "-o", "json")); got.ServerGraceMs == 0 || got.SessionGraceMs != 0 {
 		t.Errorf("%+v, want a grace period for tablet servers only", got)
 	}
 	r.fails(t, exitFailure, []string{"GRACE_PERIOD", "retry in"}, register...)

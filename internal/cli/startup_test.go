@@ -92,7 +92,8 @@ func TestServer_Notifies(t *testing.T) {
 func TestServer_StartedOneByOne(t *testing.T) {
 	t.Parallel()
 	const size = 3
-	apiAddrs, httpAddrs, raftAddrs, dir := testport.Addrs(t, size), testport.Addrs(t, size), testport.Addrs(t, size), t.TempDir()
+	apiAddrs, httpAddrs, raftAddrs, dir := testport.Addrs(t, size), testport.Addrs(t, size),
+		testport.Addrs(t, size), t.TempDir()
 	cluster := ""
 	for i := range size {
 		cluster += fmt.Sprintf(",%s=%s", devID(i), raftAddrs[i])
@@ -101,7 +102,8 @@ func TestServer_StartedOneByOne(t *testing.T) {
 		var nodes []*running
 		for i := range size {
 			manager, l := serviceManager(t) // systemctl start waits for this
-			nodes = append(nodes, manager.background(t, "server", "--id", devID(i), "--data-dir", filepath.Join(dir, devID(i)), "--raft-addr", raftAddrs[i],
+			nodes = append(nodes, manager.background(t, "server", "--id", devID(i), "--data-dir", filepath.Join(dir, devID(i)),
+				"--raft-addr", raftAddrs[i],
 				"--api-addr", apiAddrs[i], "--http-addr", httpAddrs[i], "--initial-cluster", cluster[1:], "--log-level", "error"))
 			if got := notified(t, l, time.Minute); got != "READY=1" {
 				t.Errorf("%s notified %q: %s", devID(i), got, nodes[i].errs.String())

@@ -17,7 +17,8 @@ func (a *app) tableCommand() *cobra.Command {
 }
 
 func (a *app) showTables(v any, list ...*pb.Table) error {
-	g := newGrid("TABLE", "ID", "BUCKETS", "EPOCH", "LEGACY COUNT", "PARTITION KEYS", "BUCKET KEYS", "REPLICATION", "REVISION")
+	g := newGrid("TABLE", "ID", "BUCKETS", "EPOCH", "LEGACY COUNT", "PARTITION KEYS", "BUCKET KEYS",
+		"REPLICATION", "REVISION")
 	for _, t := range list {
 		name := t.GetPath()
 		if t.GetImport() != nil {
@@ -60,7 +61,8 @@ func (a *app) describeTable(r *pb.TableResponse, err error) error {
 	for _, h := range t.GetHistory() {
 		g.add("history", historyText(h))
 	}
-	for _, p := range append(wire.PropertiesFromProto(t.GetProperties()), wire.PropertiesFromProto(t.GetCustomProperties())...) {
+	for _, p := range append(wire.PropertiesFromProto(t.GetProperties()),
+		wire.PropertiesFromProto(t.GetCustomProperties())...) {
 		g.add("property "+p.Key, p.Value)
 	}
 	for i, b := range t.GetAssignment().GetBuckets() {
@@ -104,10 +106,12 @@ Stave. All others are stored as custom properties.`,
 		return a.showTable(s.catalog.CreateTable(ctx, &r))
 	})
 	f := c.Flags()
-	columnFlag(f, &r.Columns, "column", "column definition, as '`NAME TYPE` [NOT NULL] [-- COMMENT]' (repeat for each column, in order)")
+	columnFlag(f, &r.Columns, "column",
+		"column definition, as '`NAME TYPE` [NOT NULL] [-- COMMENT]' (repeat for each column, in order)")
 	f.StringSliceVar(&r.PrimaryKey, "primary-key", nil, "comma-separated primary key columns")
 	f.StringSliceVar(&r.PartitionKeys, "partition-key", nil, "comma-separated partition key columns")
-	f.StringSliceVar(&r.BucketKeys, "bucket-key", nil, "comma-separated bucket key columns (default: the primary key without the partition keys)")
+	f.StringSliceVar(&r.BucketKeys, "bucket-key", nil,
+		"comma-separated bucket key columns (default: the primary key without the partition keys)")
 	optional(f, f.Int32Var, &r.Buckets, "buckets", 1, "number of buckets in the table, or in each new partition")
 	optional(f, f.Int32Var, &replication, "replication-factor", 1, "number of replicas per bucket")
 	propertyFlag(f, &r.CustomProperties, "set a property, as `KEY=VALUE` (can be repeated)")

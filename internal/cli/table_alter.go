@@ -28,7 +28,8 @@ func (a *app) tableAlter() *cobra.Command {
 	var r pb.AlterTableRequest
 	c := a.subcommand(&cobra.Command{
 		Use: "alter DB.T", Short: "Add columns to a table, or change its properties and comment",
-		Long: "Append columns to the schema of a table, or change its properties and comment. The two kinds\nof change cannot be combined in one command.",
+		Long: "Append columns to the schema of a table, " +
+			"or change its properties and comment. The two kinds\nof change cannot be combined in one command.",
 		Example: `  stave table alter shop.orders --add-column 'note STRING'
   stave table alter shop.orders --property owner=web --reset tier`,
 	}, func(ctx context.Context, s *connection, args []string) error {
@@ -71,7 +72,8 @@ Iceberg, Hudi or Lance cannot be rescaled.`,
 	f := c.Flags()
 	optional(f, f.Int32Var, &buckets, "buckets", 0, "new bucket count")
 	optional(f, f.Uint64Var, &r.ExpectedEpoch, "expect-epoch", 0, "fail unless the table is at this layout epoch")
-	f.BoolVar(&r.Propagated, "no-propagate", false, "confirm that the lake table is already rescaled or does not need to be")
+	f.BoolVar(&r.Propagated, "no-propagate", false,
+		"confirm that the lake table is already rescaled or does not need to be")
 	return c
 }
 

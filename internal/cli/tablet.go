@@ -77,12 +77,14 @@ With --follow-restore, it registers again instead of failing with RESTORED.`,
 			})
 		},
 	}
-	c.Flags().StringSliceVar(&listeners, "listener", nil, "address of the server, as HOST:PORT or NAME://HOST:PORT (can be repeated)")
+	c.Flags().StringSliceVar(&listeners, "listener", nil,
+		"address of the server, as HOST:PORT or NAME://HOST:PORT (can be repeated)")
 	c.Flags().StringVar(&rack, "rack", "", "rack of the server")
 	c.Flags().DurationVar(&ttl, "ttl", 10*time.Second, "time after which the lease expires unless it is renewed")
 	c.Flags().BoolVar(&keep, "keep", false, "renew the lease three times per --ttl until interrupted")
 	c.Flags().BoolVar(&follow, "follow-restore", false, followUsage)
-	c.Flags().StringVar(&directory, "directory-id", "", "ID of the server's data directory (default: derived from the server ID and listeners)")
+	c.Flags().StringVar(&directory, "directory-id", "",
+		"ID of the server's data directory (default: derived from the server ID and listeners)")
 	return c
 }
 
@@ -105,9 +107,14 @@ func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServe
 	}
 	ids := r.GetResult().GetIds()
 	if len(ids) != 1 {
-		return heldLease{}, &catalog.Error{Code: catalog.ErrUnknownServerError, Message: "the registration response contains no incarnation"}
+		return heldLease{}, &catalog.Error{
+			Code: catalog.ErrUnknownServerError, Message: "the registration response contains no incarnation",
+		}
 	}
-	h := heldLease{catalog.Lease{ID: catalog.ServerID(req.GetServerId()), Incarnation: catalog.ServerIncarnation(ids[0].GetFirst())}, api.IncarnationFromProto(r.GetHeader().GetIncarnation())}
+	h := heldLease{
+		catalog.Lease{ID: catalog.ServerID(req.GetServerId()), Incarnation: catalog.ServerIncarnation(ids[0].GetFirst())},
+		api.IncarnationFromProto(r.GetHeader().GetIncarnation()),
+	}
 	if r.GetServer() == nil {
 		return h, a.showResult(r, nil)
 	}
@@ -152,9 +159,13 @@ func (a *app) keepLease(ctx context.Context, s *connection, h heldLease, ttl tim
 	ctx, cancel := context.WithTimeout(ctx, ttl)
 	defer cancel()
 	// Linearizable, because the node that responds may not have applied the restore yet.
-	st, serr := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}})
+	st, serr := s.cluster.Status(ctx, &pb.StatusRequest{
+		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
+	})
 	if now := api.IncarnationFromProto(st.GetHeader().GetIncarnation()); serr == nil && now != h.incarnation {
-		return &api.RestoredError{Incarnation: now, Message: fmt.Sprintf("the lease of tablet server %d was revoked by a restore", h.lease.ID)}
+		return &api.RestoredError{
+			Incarnation: now, Message: fmt.Sprintf("the lease of tablet server %d was revoked by a restore", h.lease.ID),
+		}
 	}
 	return err
 }
@@ -177,7 +188,8 @@ func (a *app) renewLease(ctx context.Context, s *connection, lease catalog.Lease
 			return nil //nolint:nilerr // an interrupt is the normal way to stop
 		case len(r.GetLost()) > 0:
 			return &catalog.Error{Code: catalog.ErrSessionExpired, Message: fmt.Sprintf(
-				"the lease of tablet server %d, incarnation %d, was lost: it expired, or the server registered again", lease.ID, lease.Incarnation)}
+				"the lease of tablet server %d, incarnation %d, was lost: it expired, or the server registered again",
+				lease.ID, lease.Incarnation)}
 		case err != nil && exitCode(err) == exitFailure:
 			return err
 		case err != nil && !failing && !a.json():
@@ -220,12 +232,15 @@ remaining replicas, or empty. The next 'stave rebalance apply' assigns replaceme
 			a.notice("abandoned the data of %d buckets; run 'stave rebalance apply' to assign them to other servers", n)
 		}
 		if err == nil && was.GetServer().GetLive() && !a.json() {
-			a.notice("tablet server %d was still live: it had no replicas, and will not be assigned any until it registers again", r.ServerId)
+			a.notice("tablet server %d was still live: "+
+				"it had no replicas, and will not be assigned any until it registers again", r.ServerId)
 		}
 		return a.showResult(w, err)
 	})
-	optional(c.Flags(), c.Flags().Uint64Var, &r.Incarnation, "incarnation", 0, "fail unless the server's current registration has this incarnation")
-	c.Flags().BoolVar(&r.Abandon, "abandon", false, "abandon the replicas of a server that is down, even if they are the last copy")
+	optional(c.Flags(), c.Flags().Uint64Var, &r.Incarnation, "incarnation", 0,
+		"fail unless the server's current registration has this incarnation")
+	c.Flags().BoolVar(&r.Abandon, "abandon", false,
+		"abandon the replicas of a server that is down, even if they are the last copy")
 	return c
 }
 

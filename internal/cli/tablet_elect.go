@@ -57,7 +57,9 @@ and shows only the buckets that were not led by their preferred leader.`,
 			return err
 		}
 		if everywhere {
-			list = slices.DeleteFunc(list, func(b assignedBucket) bool { return b.Leader != nil && b.GetLeader() == b.GetReplicas()[0] })
+			list = slices.DeleteFunc(list, func(b assignedBucket) bool {
+				return b.Leader != nil && b.GetLeader() == b.GetReplicas()[0]
+			})
 		}
 		if len(only) > 0 {
 			list = nil
@@ -132,7 +134,8 @@ func (a *app) showElected(list []assignedBucket, codes []int32, now []assignedBu
 			continue // the bucket was dropped in the meantime
 		}
 		v := elected{
-			Bucket: b.ref.GetBucket(), Code: catalog.Code(codes[i]).String(), Leader: b.Leader, LeaderEpoch: b.GetLeaderEpoch(), Preferred: b.GetReplicas()[0],
+			Bucket: b.ref.GetBucket(), Code: catalog.Code(codes[i]).String(), Leader: b.Leader, LeaderEpoch: b.GetLeaderEpoch(),
+			Preferred: b.GetReplicas()[0],
 		}
 		if everywhere {
 			v.Partition = b.partition

@@ -11,12 +11,14 @@ import (
 )
 
 func serverGrid() *grid {
-	return newGrid("SERVER", "STATE", "LEADERS", "REPLICAS", "LEASE AGE", "TTL", "TAG", "LISTENERS", "RACK", "INCARNATION", "DIRECTORY", "REVISION")
+	return newGrid("SERVER", "STATE", "LEADERS", "REPLICAS", "LEASE AGE", "TTL", "TAG", "LISTENERS", "RACK",
+		"INCARNATION", "DIRECTORY", "REVISION")
 }
 
 // addServer adds a row to a serverGrid.
 func addServer(g *grid, s *pb.Server, leaders, replicas, leaseAge any) {
-	g.add(s.GetServerId(), serverState(s), leaders, replicas, leaseAge, millis(s.GetTtlMs()), strings.ReplaceAll(enumText(s.GetTag(), "none"), "_", "-"),
+	g.add(s.GetServerId(), serverState(s), leaders, replicas, leaseAge, millis(s.GetTtlMs()),
+		strings.ReplaceAll(enumText(s.GetTag(), "none"), "_", "-"),
 		join(s.GetListeners()), s.GetRack(), s.GetIncarnation(), s.GetDirectoryId(), s.GetModRevision())
 }
 

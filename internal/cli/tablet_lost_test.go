@@ -26,7 +26,8 @@ func TestTablet_PermanentlyLost(t *testing.T) {
 			r.must(t, "tablet", "tag", "permanent-offline", "1")
 			o := r.run(t.Context(), "rebalance", "apply", "-o", "json")
 			plan := message[pb.RebalanceResponse](t, o.out)
-			if o.code != exitOK || plan.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_FAILED || len(plan.GetProblems()) != 2 || !strings.Contains(plan.GetProblems()[1], "bucket 1 of shop.old: no copy is left") {
+			if o.code != exitOK || plan.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_FAILED ||
+				len(plan.GetProblems()) != 2 || !strings.Contains(plan.GetProblems()[1], "bucket 1 of shop.old: no copy is left") {
 				t.Errorf("a plan without a copy to move: %+v", plan)
 			}
 		} else {

@@ -54,7 +54,10 @@ func (s *connection) bucket(ctx context.Context, args []string, n int32) (assign
 	case err != nil:
 		return assignedBucket{}, err
 	case len(all) == 0:
-		return assignedBucket{}, &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the buckets have no replicas yet; replicas are assigned once enough tablet servers are registered"}
+		return assignedBucket{}, &catalog.Error{
+			Code:    catalog.ErrLeaderNotAvailable,
+			Message: "the buckets have no replicas yet; replicas are assigned once enough tablet servers are registered",
+		}
 	case n < 0 || int(n) >= len(all):
 		return assignedBucket{}, usagef("invalid --bucket %d: must be between 0 and %d", n, len(all)-1)
 	}
@@ -110,7 +113,8 @@ or cancel it.`,
 		return a.showRebalance(r, err, false, "nothing to do")
 	})
 	bucketFlag(c, &bucket)
-	c.Flags().Int32SliceVar(&replicas, "replicas", nil, "comma-separated tablet server IDs, with the preferred leader first")
+	c.Flags().Int32SliceVar(&replicas, "replicas", nil,
+		"comma-separated tablet server IDs, with the preferred leader first")
 	return c
 }
 
@@ -143,7 +147,8 @@ is lost.`,
 				CoordinatorEpoch: b.GetCoordinatorEpoch(), Isr: isr, Standby: b.GetStandby(),
 			}},
 		})
-		if err := bucketError(r, err, "cannot set ISR %v for bucket %d, which has replicas %v and leader %d", isr, *bucket, b.GetReplicas(), b.GetLeader()); err != nil {
+		if err := bucketError(r, err, "cannot set ISR %v for bucket %d, which has replicas %v and leader %d", isr, *bucket,
+			b.GetReplicas(), b.GetLeader()); err != nil {
 			return err
 		}
 		if b, err = s.bucket(ctx, args, *bucket); err != nil {
@@ -154,6 +159,7 @@ is lost.`,
 		return a.show(b.BucketState, g)
 	})
 	bucketFlag(c, &bucket)
-	c.Flags().Int32SliceVar(&isr, "in-sync", nil, "comma-separated IDs of the in-sync tablet servers, including the leader")
+	c.Flags().Int32SliceVar(&isr, "in-sync", nil,
+		"comma-separated IDs of the in-sync tablet servers, including the leader")
 	return c
 }

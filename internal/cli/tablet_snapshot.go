@@ -21,7 +21,9 @@ Each partition is listed with the bucket count that it was created with.`,
 		}
 		req := &pb.ListSnapshotsRequest{Consistency: a.readConsistency(), Table: args[0]}
 		if len(spec) > 0 {
-			r, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{Consistency: a.readConsistency(), Table: args[0], Spec: spec})
+			r, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{
+				Consistency: a.readConsistency(), Table: args[0], Spec: spec,
+			})
 			if err != nil {
 				return err
 			}
@@ -56,7 +58,8 @@ func (a *app) tabletSnapshot() *cobra.Command {
 the API. Use this command for testing, or for servers that cannot use the API.
 
 Warning: a replica that recovers from a missing or incomplete snapshot loses data.`,
-		Example: "  stave tablet snapshot shop.orders dt=2026-11-30 --bucket 0 --id 7 --log-offset 1200 --place s3://backup/orders/7",
+		Example: "  stave tablet snapshot shop.orders dt=2026-11-30 --bucket 0 --id 7 --log-offset 1200 --place " +
+			"s3://backup/orders/7",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if bucket == nil || id == nil {
 			return usagef("--bucket and --id are required")
@@ -70,7 +73,9 @@ Warning: a replica that recovers from a missing or incomplete snapshot loses dat
 			ServerId: leader.GetServerId(), Incarnation: leader.GetIncarnation(),
 			Snapshots: []*pb.SnapshotCommit{{Bucket: b.ref, LeaderEpoch: b.GetLeaderEpoch(), Snapshot: &x}},
 		})
-		return a.showResult(r, bucketError(r, err, "cannot commit snapshot %d for bucket %d, which has leader %d at leader epoch %d", *id, *bucket, b.GetLeader(), b.GetLeaderEpoch()))
+		return a.showResult(r, bucketError(r, err,
+			"cannot commit snapshot %d for bucket %d, which has leader %d at leader epoch %d", *id, *bucket, b.GetLeader(),
+			b.GetLeaderEpoch()))
 	})
 	bucketFlag(c, &bucket)
 	optional(c.Flags(), c.Flags().Uint64Var, &id, "id", 0, "snapshot ID; must be greater than the existing IDs")

@@ -74,7 +74,9 @@ replicas are not moved.`,
 		if err != nil {
 			return err
 		}
-		r, err := s.placement.ElectLeaders(ctx, &pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN, ServerId: &id})
+		r, err := s.placement.ElectLeaders(ctx, &pb.ElectLeadersRequest{
+			Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN, ServerId: &id,
+		})
 		if err != nil {
 			return err
 		}

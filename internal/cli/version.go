@@ -27,7 +27,8 @@ type buildVersion struct {
 func readVersion() buildVersion {
 	b := raftnode.ReadBuild()
 	return buildVersion{
-		Version: b.Version, Commit: b.Commit, Date: b.Date, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH,
+		Version: b.Version, Commit: b.Commit, Date: b.Date, Go: runtime.Version(),
+		Platform:     runtime.GOOS + "/" + runtime.GOARCH,
 		FeatureLevel: uint32(catalog.CurrentLevel), SnapshotFormat: snapshots.Version, ExportFormat: wire.ExportFormat,
 	}
 }

@@ -57,10 +57,12 @@ another cluster. With --follow-restore, it continues from a snapshot of the new 
 		},
 	}
 	c.Flags().StringVar(&o.Filter.KeyPrefix, "key-prefix", "", "only watch keys with this prefix")
-	c.Flags().StringVar(&from, "from", "", "start after this revision, as `REV[@INCARNATION]` (default: the current revision)")
+	c.Flags().StringVar(&from, "from", "",
+		"start after this revision, as `REV[@INCARNATION]` (default: the current revision)")
 	c.Flags().StringVar(&until, "until", "", "exit after reaching revision `REV`")
 	c.Flags().BoolVar(&follow, "follow-restore", false, followUsage)
-	c.Flags().BoolVar(&o.Snapshot, "snapshot", false, "print a consistent snapshot first; with --from, only if that revision has been compacted")
+	c.Flags().BoolVar(&o.Snapshot, "snapshot", false,
+		"print a consistent snapshot first; with --from, only if that revision has been compacted")
 	c.Flags().BoolVar(&o.Before, "before", false, "include the previous version of updated rows in JSON output")
 	return c
 }
@@ -69,7 +71,8 @@ func watchOptions(o *client.WatchOptions, args []string, from, until string) err
 	if len(args) == 1 {
 		switch {
 		case o.Filter.KeyPrefix != "":
-			return usagef("--key-prefix %q cannot be combined with %s: keys do not belong to a database", o.Filter.KeyPrefix, args[0])
+			return usagef("--key-prefix %q cannot be combined with %s: keys do not belong to a database",
+				o.Filter.KeyPrefix, args[0])
 		case args[0] == "":
 			return usagef("the name must not be empty: expected DB or DB.T")
 		case strings.Contains(args[0], "."):
@@ -143,7 +146,9 @@ func ignoreInterrupt(ctx context.Context, err error) error {
 func (a *app) reachable(ctx context.Context, s *connection) error {
 	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
-	_, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: wire.ConsistencyToProto(wire.Consistency{Level: wire.Stale})})
+	_, err := s.cluster.Status(ctx, &pb.StatusRequest{
+		Consistency: wire.ConsistencyToProto(wire.Consistency{Level: wire.Stale}),
+	})
 	return err
 }
 
@@ -231,7 +236,8 @@ func placementText(c *pb.Change) string {
 		if b.Leader != nil {
 			leader = "leader " + number(b.GetLeader())
 		}
-		fmt.Fprintf(&out, ", bucket %d: %s (epoch %d), ISR %v of %v", i, leader, b.GetLeaderEpoch(), b.GetIsr(), b.GetReplicas())
+		fmt.Fprintf(&out, ", bucket %d: %s (epoch %d), ISR %v of %v", i, leader, b.GetLeaderEpoch(),
+			b.GetIsr(), b.GetReplicas())
 	}
 	if n > shownBuckets {
 		fmt.Fprintf(&out, ", and %d more buckets", n-shownBuckets)
@@ -276,10 +282,12 @@ func rowText(o *pb.Object) string {
 		return "database " + r.Database.GetName()
 	case *pb.Object_Table:
 		t := r.Table
-		return fmt.Sprintf("table %s (id %d, %d buckets, epoch %d)", t.GetPath(), t.GetTableId(), t.GetBucketCount(), t.GetLayoutEpoch())
+		return fmt.Sprintf("table %s (id %d, %d buckets, epoch %d)", t.GetPath(), t.GetTableId(),
+			t.GetBucketCount(), t.GetLayoutEpoch())
 	case *pb.Object_Partition:
 		p := r.Partition
-		return fmt.Sprintf("partition %s of table %d (id %d, %v buckets)", specText(nil, p), p.GetTableId(), p.GetPartitionId(), orDash(p.BucketCount))
+		return fmt.Sprintf("partition %s of table %d (id %d, %v buckets)", specText(nil, p), p.GetTableId(),
+			p.GetPartitionId(), orDash(p.BucketCount))
 	case *pb.Object_Server:
 		return fmt.Sprintf("tablet server %d (live: %t)%s", r.Server.GetServerId(), r.Server.GetLive(), serverText(r.Server))
 	case *pb.Object_Member:
@@ -291,7 +299,8 @@ func rowText(o *pb.Object) string {
 	case *pb.Object_Dropped:
 		d := r.Dropped
 		if d.Bucket != nil {
-			return strings.TrimSpace(fmt.Sprintf("replicas moved away from bucket %d of %s %s", d.GetBucket(), d.GetPath(), d.GetName())) + ", to be deleted by " + serversText(d)
+			return strings.TrimSpace(fmt.Sprintf("replicas moved away from bucket %d of %s %s", d.GetBucket(), d.GetPath(),
+				d.GetName())) + ", to be deleted by " + serversText(d)
 		}
 		return fmt.Sprintf("dropped %s %s", d.GetPath(), d.GetName())
 	case *pb.Object_Rebalance:

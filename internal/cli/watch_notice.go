@@ -16,7 +16,9 @@ import (
 //
 // If notices returns a revision, a watch from that revision includes the creation of any object
 // that was reported as missing.
-func (a *app) notices(ctx context.Context, s *connection, o client.WatchOptions) (checked catalog.Opt[catalog.Revision]) {
+func (a *app) notices(
+	ctx context.Context, s *connection, o client.WatchOptions,
+) (checked catalog.Opt[catalog.Revision]) {
 	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	if o.Filter.Table != "" || o.Filter.Database != "" {

@@ -23,8 +23,10 @@ func fill(t *testing.T, r runner) (before, after uint64) {
 	t.Helper()
 	before = revisionOf(t, r.must(t, "kv", "put", "first", "1", "-o", "json"))
 	r.must(t, "database", "create", "shop")
-	r.must(t, "table", "create", "shop.orders", "--column", "id INT", "--column", "dt STRING", "--partition-key", "dt", "--buckets", "4")
-	r.must(t, "partition", "create", "shop.orders", "dt=1", "--and", "dt=2", "--and", "dt=3", "--and", "dt=4", "--and", "dt=5")
+	r.must(t, "table", "create", "shop.orders", "--column", "id INT", "--column", "dt STRING", "--partition-key",
+		"dt", "--buckets", "4")
+	r.must(t, "partition", "create", "shop.orders", "dt=1", "--and", "dt=2", "--and", "dt=3", "--and",
+		"dt=4", "--and", "dt=5")
 	r.must(t, "table", "rescale", "shop.orders", "--buckets", "8")
 	after = revisionOf(t, r.must(t, "kv", "put", "last", "1", "-o", "json"))
 	return before, after
@@ -101,7 +103,8 @@ func TestWatch_Until(t *testing.T) {
 	})
 	t.Run("snapshot", func(t *testing.T) {
 		got := watchLines(r.must(t, "watch", "shop.orders", "--snapshot", "--until", fmt.Sprint(before)))
-		if len(got) != 1 || !strings.HasPrefix(got[0], "Snapshot: + table shop.orders (id 0, 8 buckets, epoch 1); + partition dt=1") {
+		if len(got) != 1 || !strings.HasPrefix(got[0],
+			"Snapshot: + table shop.orders (id 0, 8 buckets, epoch 1); + partition dt=1") {
 			t.Errorf("watch with a snapshot: %q", got)
 		}
 	})
@@ -123,7 +126,8 @@ func TestTablet_Keep(t *testing.T) {
 	kept, lost := keep("1"), keep("2")
 	r.must(t, "tablet", "register", "3", "--listener", "h:3", "--ttl", "3s")
 	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
-	if code := lost.wait(t); code != exitFailure || !strings.Contains(lost.errs.String(), "error: SESSION_EXPIRED: the lease of tablet server 2") {
+	if code := lost.wait(t); code != exitFailure ||
+		!strings.Contains(lost.errs.String(), "error: SESSION_EXPIRED: the lease of tablet server 2") {
 		t.Errorf("replaced registration: exit code %d: %s", code, lost.errs.String())
 	}
 	live := func() map[int32]bool {
@@ -137,7 +141,8 @@ func TestTablet_Keep(t *testing.T) {
 	if !live()[1] {
 		t.Error("server 1 expired despite --keep")
 	}
-	if code := kept.end(t); code != exitOK || strings.Contains(kept.errs.String(), "error:") { // on a busy machine, a late renewal causes a warning
+	// on a busy machine, a late renewal causes a warning
+	if code := kept.end(t); code != exitOK || strings.Contains(kept.errs.String(), "error:") {
 		t.Errorf("interrupted registration: exit code %d: %s", code, kept.errs.String())
 	}
 }
@@ -165,34 +170,44 @@ func TestSnapshot(t *testing.T) {
 	r.fails(t, exitUsage, []string{"backup.stave", "--yes"}, "snapshot", "restore", "backup.stave")
 	for _, answer := range []string{"", "no\n", "y\n"} {
 		var errs syncBuffer
-		a := &app{in: strings.NewReader(answer), atTerminal: true, out: io.Discard, errs: &errs, env: func(k string) (string, bool) {
-			return strings.Join(r.endpoints, ","), k == "STAVE_ENDPOINTS"
-		}}
-		if code := a.run(t.Context(), []string{"snapshot", "restore", "backup.stave"}); code != exitFailure || !strings.Contains(errs.String(), "Type yes") {
+		a := &app{
+			in: strings.NewReader(answer), atTerminal: true, out: io.Discard, errs: &errs,
+			env: func(k string) (string, bool) {
+				return strings.Join(r.endpoints, ","), k == "STAVE_ENDPOINTS"
+			},
+		}
+		if code := a.run(t.Context(), []string{"snapshot", "restore", "backup.stave"}); code != exitFailure ||
+			!strings.Contains(errs.String(), "Type yes") {
 			t.Errorf("input %q: exit code %d: %s", answer, code, errs.String())
 		}
 	}
-	if got := message[pb.ListDatabasesResponse](t, r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 2 {
+	if got := message[pb.ListDatabasesResponse](t,
+		r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 2 {
 		t.Errorf("databases after restores that were not confirmed: %+v", got)
 	}
 	back := decode[restored](t, r.must(t, "snapshot", "restore", "backup.stave", "--yes", "-o", "json"))
-	if back.SourceRevision != saved.Revision || back.SourceIncarnation != saved.Incarnation || back.Incarnation == saved.Incarnation || back.Revision <= saved.Revision {
+	if back.SourceRevision != saved.Revision || back.SourceIncarnation != saved.Incarnation ||
+		back.Incarnation == saved.Incarnation || back.Revision <= saved.Revision {
 		t.Errorf("restored %+v from %+v", back, saved)
 	}
-	if got := message[pb.ListDatabasesResponse](t, r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 || got[0].Name != "shop" {
+	if got := message[pb.ListDatabasesResponse](t,
+		r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 || got[0].Name != "shop" {
 		t.Errorf("databases after the restore: %+v", got)
 	}
 	whole, err := os.ReadFile("backup.stave")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, data := range map[string][]byte{"cut": whole[:len(whole)-1], "flipped": append([]byte{whole[0] ^ 1}, whole[1:]...), "empty": nil} {
+	for name, data := range map[string][]byte{
+		"cut": whole[:len(whole)-1], "flipped": append([]byte{whole[0] ^ 1}, whole[1:]...), "empty": nil,
+	} {
 		if err := os.WriteFile("broken.stave", data, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		r.fails(t, exitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "restore", "broken.stave")
 		runner{}.fails(t, exitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "verify", "broken.stave")
-		if got := message[pb.ListDatabasesResponse](t, r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 {
+		if got := message[pb.ListDatabasesResponse](t,
+			r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 {
 			t.Errorf("databases after the rejected restore of a %s file: %+v", name, got)
 		}
 	}
@@ -210,8 +225,16 @@ func TestWatch_Notices(t *testing.T) {
 		notice string
 	}{
 		{"database", []string{"shop"}, "notice: database shop does not exist: waiting for it to be created\n"},
-		{"database of a table", []string{"shop.orders"}, "notice: database shop does not exist: waiting for it to be created\n"},
-		{"from", []string{"--from", fmt.Sprint(at + 1000)}, fmt.Sprintf("notice: --from %d is ahead of the cluster, which is at revision ", at+1000)},
+		{
+			"database of a table",
+			[]string{"shop.orders"},
+			"notice: database shop does not exist: waiting for it to be created\n",
+		},
+		{
+			"from",
+			[]string{"--from", fmt.Sprint(at + 1000)},
+			fmt.Sprintf("notice: --from %d is ahead of the cluster, which is at revision ", at+1000),
+		},
 	} {
 		b := r.background(t, append([]string{"watch"}, c.args...)...)
 		await(t, "the notice", func() (bool, string) {

@@ -103,12 +103,24 @@ func TestEquivalentValuesHaveOneEncoding(t *testing.T) {
 func TestHash_DistinguishesValues(t *testing.T) {
 	seen := map[uint64]int{Hash(sample{}, 1, 2): -1, Hash(sample{}, 2, 1): -2}
 	for i, v := range []sample{
-		{}, {Signed: 1}, {Unsigned: 1}, {Flag: true}, {Item: Item{Count: 1}},
-		{Signed: 1, Unsigned: 2}, {Signed: 2, Unsigned: 1},
-		{Item: Item{Name: "a"}}, {Data: []byte("a")}, {Data: []byte{0}},
-		{Items: []Item{{}}}, {Items: []Item{{}, {}}},
-		{Nested: [][]int32{{1}, {2}}}, {Nested: [][]int32{{2}, {1}}}, {Nested: [][]int32{{1, 2}}},
-		{Pair: [2]uint16{1, 0}}, {Pair: [2]uint16{0, 1}}, {Option: option{Set: true}},
+		{},
+		{Signed: 1},
+		{Unsigned: 1},
+		{Flag: true},
+		{Item: Item{Count: 1}},
+		{Signed: 1, Unsigned: 2},
+		{Signed: 2, Unsigned: 1},
+		{Item: Item{Name: "a"}},
+		{Data: []byte("a")},
+		{Data: []byte{0}},
+		{Items: []Item{{}}},
+		{Items: []Item{{}, {}}},
+		{Nested: [][]int32{{1}, {2}}},
+		{Nested: [][]int32{{2}, {1}}},
+		{Nested: [][]int32{{1, 2}}},
+		{Pair: [2]uint16{1, 0}},
+		{Pair: [2]uint16{0, 1}},
+		{Option: option{Set: true}},
 	} {
 		if other, ok := seen[Hash(v)]; ok {
 			t.Errorf("values %d and %d have the same hash", other, i)
@@ -173,7 +185,8 @@ func TestUnmarshal_HostileInputAllocatesLittle(t *testing.T) {
 func TestMarshal_ErrorNamesField(t *testing.T) {
 	bad := sample{Items: []Item{{}, {Name: "\xff"}}}
 	buf, err := Append([]byte("x"), bad)
-	if want := "Items: element 1: Name: string is not valid UTF-8"; err == nil || err.Error() != want || string(buf) != "x" {
+	if want := "Items: element 1: Name: string is not valid UTF-8"; err == nil || err.Error() != want ||
+		string(buf) != "x" {
 		t.Errorf("Append = %q, %v, want error %q", buf, err, want)
 	}
 	if Hash(bad) == Hash(sample{Items: []Item{{}, {Name: "\xfe"}}}) {

@@ -71,7 +71,10 @@ func decodeAddressBook(data []byte) ([]contact, error) {
 // openAddressBook reads the address book from the data directory. If the file is corrupt, it starts
 // with an empty address book, which is repopulated as peers connect.
 func openAddressBook(cfg *Config) *addressBook {
-	b := &addressBook{path: filepath.Join(cfg.Dir, addressBookFile), log: cfg.Logger, initial: cfg.InitialCluster, known: map[string]*contact{}, changed: make(chan struct{}, 1)}
+	b := &addressBook{
+		path: filepath.Join(cfg.Dir, addressBookFile), log: cfg.Logger, initial: cfg.InitialCluster,
+		known: map[string]*contact{}, changed: make(chan struct{}, 1),
+	}
 	data, err := os.ReadFile(b.path)
 	var list []contact
 	if err == nil {

@@ -35,7 +35,8 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 	if r.cfg.OnNewDirectory != nil {
 		r.cfg.OnNewDirectory()
 	}
-	r.log.Info("data directory is new; contacting the initial members", "members", slices.Sorted(maps.Keys(r.cfg.InitialCluster)))
+	r.log.Info("data directory is new; contacting the initial members", "members",
+		slices.Sorted(maps.Keys(r.cfg.InitialCluster)))
 	last, peers := "", reachability{}
 	for {
 		responses, missing, err := r.queryInitialMembers(ctx, peers)
@@ -46,7 +47,8 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 			return err
 		}
 		if ctx.Err() != nil && last != "" {
-			return fmt.Errorf("waiting for %s: %w", last, context.Cause(ctx)) // the last round was canceled, so its results are meaningless
+			// the last round was canceled, so its results are meaningless
+			return fmt.Errorf("waiting for %s: %w", last, context.Cause(ctx))
 		}
 		cluster, initial, wait, err := r.decide(responses, missing)
 		if err != nil {
@@ -80,7 +82,9 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 // that has connected to this one, because the members of the cluster that added this directory may
 // have new addresses. missing lists the initial members that did not respond. The error is
 // ErrOldBuild if a member rejected this build.
-func (r *Replica) queryInitialMembers(ctx context.Context, peers reachability) (responses map[string]introduction, missing []string, err error) {
+func (r *Replica) queryInitialMembers(
+	ctx context.Context, peers reachability,
+) (responses map[string]introduction, missing []string, err error) {
 	type endpoint struct{ id, addr string }
 	type reply struct {
 		endpoint
@@ -149,7 +153,9 @@ func (r *Replica) queryInitialMembers(ctx context.Context, peers reachability) (
 // decide evaluates the responses and returns one of the following: the cluster to participate in,
 // with its initial directories if they are known; a description of what to wait for; or an error if
 // this directory must not participate.
-func (r *Replica) decide(responses map[string]introduction, missing []string) (cluster string, initial map[string]string, wait string, err error) {
+func (r *Replica) decide(
+	responses map[string]introduction, missing []string,
+) (cluster string, initial map[string]string, wait string, err error) {
 	own := r.dir.identity().Directory
 	_, isInitial := r.cfg.InitialCluster[r.cfg.ID]
 	newest := uint64(0) // a lagging member may not know yet that this node was removed
@@ -164,21 +170,30 @@ func (r *Replica) decide(responses map[string]introduction, missing []string) (c
 		i := slices.IndexFunc(a.Members, func(p raftnet.Peer) bool { return p.Node == r.cfg.ID })
 		switch {
 		case i >= 0 && a.Members[i].Directory != own:
-			return "", nil, "", fmt.Errorf("%w: node %s is a member with directory %q, but this directory is %q; a voter that has lost acknowledged "+
-				"state can cause data loss. Either start it with its original data directory, or %s", ErrForgotten, r.cfg.ID, a.Members[i].Directory, own, r.replaceCommands())
+			return "", nil, "", fmt.Errorf(
+				"%w: node %s is a member with directory %q, but this directory is %q; a voter that has lost acknowledged "+
+					"state can cause data loss. Either start it with its original data directory, or %s",
+				ErrForgotten,
+				r.cfg.ID,
+				a.Members[i].Directory,
+				own,
+				r.replaceCommands(),
+			)
 		case i >= 0:
 			return a.Cluster, a.Initial, "", nil
 		case len(a.Members) == 0:
 			wait = "node " + peer + " to start"
 		case wait == "" && (len(missing) == 0 || !isInitial):
-			wait = fmt.Sprintf("'stave cluster add %s=%s' (cluster %s does not know this node)", r.cfg.ID, r.cfg.Advertise, a.Cluster)
+			wait = fmt.Sprintf("'stave cluster add %s=%s' (cluster %s does not know this node)", r.cfg.ID,
+				r.cfg.Advertise, a.Cluster)
 		}
 	}
 	switch {
 	case wait != "":
 		return "", nil, wait, nil
 	case !isInitial:
-		return "", nil, "a member of the cluster among " + strings.Join(slices.Sorted(maps.Keys(r.cfg.InitialCluster)), ", "), nil
+		return "", nil, "a member of the cluster among " +
+			strings.Join(slices.Sorted(maps.Keys(r.cfg.InitialCluster)), ", "), nil
 	case len(missing) > 0:
 		return "", nil, waitFor(missing), nil
 	}
@@ -197,9 +212,11 @@ func waitFor(missing []string) string { return "the initial members " + strings.
 // replaceCommands returns instructions for giving this node a new data directory.
 func (r *Replica) replaceCommands() string {
 	if r.startsAlone() {
-		return fmt.Sprintf("run 'stave cluster remove %s', and start it with an empty directory so that it joins the cluster instead of starting one", r.cfg.ID)
+		return fmt.Sprintf("run 'stave cluster remove %s', and start it with an empty directory so that it joins the "+
+			"cluster instead of starting one", r.cfg.ID)
 	}
-	return fmt.Sprintf("run 'stave cluster remove %s', start it with an empty directory, and then run 'stave cluster add %s=%s' and 'stave cluster promote %s'",
+	return fmt.Sprintf("run 'stave cluster remove %s', start it with an empty directory, "+
+		"and then run 'stave cluster add %s=%s' and 'stave cluster promote %s'",
 		r.cfg.ID, r.cfg.ID, r.cfg.Advertise, r.cfg.ID)
 }
 
@@ -256,7 +273,8 @@ type introduction struct {
 
 func (r *Replica) introduce() ([]byte, error) {
 	id := r.dir.identity()
-	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.bound()} // assume that there is a log until it has been opened
+	// assume that there is a log until it has been opened
+	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.bound()}
 	if i := r.current.Load(); i != nil {
 		out.HasLog, out.HasLeader, out.Commit = r.lastIndex() > 0, r.Leader() != "", i.raft.CommitIndex()
 		for _, m := range i.members() {

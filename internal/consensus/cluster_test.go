@@ -116,7 +116,10 @@ func inBubble(t *testing.T, f func(t *testing.T)) {
 
 func newCluster(t *testing.T, size int, tune func(*Config)) *cluster {
 	t.Helper()
-	c := &cluster{t: t, dir: t.TempDir(), net: memnet.New(), initial: map[string]string{}, replicas: map[string]*Replica{}, journals: map[string]*journal{}}
+	c := &cluster{
+		t: t, dir: t.TempDir(), net: memnet.New(), initial: map[string]string{}, replicas: map[string]*Replica{},
+		journals: map[string]*journal{},
+	}
 	c.tune = func(cfg *Config) {
 		if tune != nil {
 			tune(cfg)
@@ -166,7 +169,9 @@ func (c *cluster) start(id, host string) (wait func()) {
 func (c *cluster) config(id, host string) Config {
 	cfg := Config{
 		ID: id, Dir: filepath.Join(c.dir, host), Listen: host + ":7001", Advertise: host + ":7001", InitialCluster: c.initial,
-		Machine: &journal{}, Lead: func(ctx context.Context, _ uint64) { <-ctx.Done() }, Network: c.net.Host(host), Logger: slog.New(slog.DiscardHandler),
+		Machine: &journal{}, Lead: func(ctx context.Context, _ uint64) {
+			<-ctx.Done()
+		}, Network: c.net.Host(host), Logger: slog.New(slog.DiscardHandler),
 		Timeout:   500 * time.Millisecond,
 		Snapshots: SnapshotPolicy{Threshold: 10_000, Interval: time.Second},
 	}

@@ -61,7 +61,8 @@ func (r *Replica) watchLeader() {
 		began, _ := missing.update(s.Leader != "", r.isolationTimeout())
 		switch {
 		case began && r.removed.Load() == nil:
-			r.log.Error("leader lost", "leader", known, "term", s.Term, "missing_ms", time.Since(missing.since).Milliseconds(), "unreachable", r.unreachableNames())
+			r.log.Error("leader lost", "leader", known, "term", s.Term, "missing_ms", time.Since(missing.since).Milliseconds(),
+				"unreachable", r.unreachableNames())
 			known = ""
 		case s.Leader != "" && s.Leader != known:
 			if known != "" {
@@ -89,16 +90,21 @@ func (r *Replica) Isolated() Condition {
 	since := r.silentSince.Load()
 	if since == nil || time.Since(*since) < r.isolationTimeout() || r.hasLeaderContact(r.Status()) {
 		if r.deposed() {
-			return Condition{"NO_LEADER", fmt.Sprintf("node %s stepped down as leader because it cannot reach a quorum", r.cfg.ID)}
+			return Condition{
+				"NO_LEADER", fmt.Sprintf("node %s stepped down as leader because it cannot reach a quorum", r.cfg.ID),
+			}
 		}
 		return Condition{}
 	}
-	message := fmt.Sprintf("node %s has had no contact with a leader for %d s", r.cfg.ID, int(time.Since(*since).Seconds()))
+	message := fmt.Sprintf("node %s has had no contact with a leader for %d s", r.cfg.ID,
+		int(time.Since(*since).Seconds()))
 	if names := r.unreachableNames(); len(names) > 0 {
-		message += fmt.Sprintf(" and cannot reach %s (the cluster has %d members)", strings.Join(names, ", "), len(r.Members()))
+		message += fmt.Sprintf(" and cannot reach %s (the cluster has %d members)",
+			strings.Join(names, ", "), len(r.Members()))
 	}
 	if from, to := r.Unapplied(); to > 0 {
-		message += fmt.Sprintf("; log entries %d to %d are not applied because no leader has confirmed them as committed since the node started", from, to)
+		message += fmt.Sprintf("; log entries %d to %d are not applied because no leader has confirmed them as committed "+
+			"since the node started", from, to)
 	}
 	return Condition{"NO_LEADER", message}
 }
@@ -188,7 +194,9 @@ func (p reachability) missing(node string) bool { return p[node] != nil && !p[no
 // each other, and only a handshake can reveal that a directory was rolled back.
 func (p reachability) toGreet(r *Replica, members []Member) []Member {
 	leader := r.Leader()
-	if leader == "" || leader == r.cfg.ID || slices.ContainsFunc(members, func(m Member) bool { return r.Address(m) == "" }) {
+	if leader == "" || leader == r.cfg.ID || slices.ContainsFunc(members, func(m Member) bool {
+		return r.Address(m) == ""
+	}) {
 		return members
 	}
 	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return p[m.ID] != nil && !p.missing(m.ID) })

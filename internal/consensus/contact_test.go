@@ -21,7 +21,9 @@ type unresolvedNetwork struct {
 
 func (n unresolvedNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if addr == n.addr && !n.known.Load() {
-		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: &net.DNSError{Err: "no such host", Name: "n2", IsNotFound: true}}
+		return nil, &net.OpError{
+			Op: "dial", Net: "tcp", Err: &net.DNSError{Err: "no such host", Name: "n2", IsNotFound: true},
+		}
 	}
 	return n.Network.Dial(ctx, addr)
 }
@@ -110,7 +112,9 @@ func TestReplica_Decide_MemberBehind(t *testing.T) {
 	r := New(Config{ID: "n2", Advertise: "n2:7001", InitialCluster: map[string]string{"n1": "", "n2": "", "n3": ""}})
 	r.dir = &directory{}
 	r.dir.id.Store(&identity{Directory: "new"})
-	n1, n2, n3 := raftnet.Peer{Node: "n1", Directory: "d1"}, raftnet.Peer{Node: "n2", Directory: "old"}, raftnet.Peer{Node: "n3", Directory: "d3"}
+	n1, n2, n3 := raftnet.Peer{Node: "n1", Directory: "d1"}, raftnet.Peer{Node: "n2", Directory: "old"}, raftnet.Peer{
+		Node: "n3", Directory: "d3",
+	}
 	behind := introduction{HasLog: true, Commit: 1, Members: []raftnet.Peer{n1, n2, n3}}
 	current := introduction{HasLog: true, Commit: 9, Members: []raftnet.Peer{n1, n3}}
 	_, _, wait, err := r.decide(map[string]introduction{"n1": behind, "n3": current}, nil)

@@ -88,7 +88,8 @@ func decodeIdentity(data []byte) (identity, error) {
 		return identity{}, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	if i.Format != identityFormat {
-		return identity{}, fmt.Errorf("%w: unsupported format %d (this build supports format %d)", ErrCorrupt, i.Format, identityFormat)
+		return identity{}, fmt.Errorf("%w: unsupported format %d (this build supports format %d)", ErrCorrupt,
+			i.Format, identityFormat)
 	}
 	want, err := i.encode()
 	switch {
@@ -143,7 +144,8 @@ func openDirectory(cfg *Config) (_ *directory, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := removeUnfinished(filepath.Join(cfg.Dir, snapshotDir), cfg.Logger); err != nil { // before any write, because they may have filled the disk
+	// before any write, because they may have filled the disk
+	if err := removeUnfinished(filepath.Join(cfg.Dir, snapshotDir), cfg.Logger); err != nil {
 		return nil, err
 	}
 	id.Runs = id.Runs.extend()
@@ -174,7 +176,8 @@ func loadIdentity(cfg *Config) (identity, error) {
 	case id.Refused != "":
 		return identity{}, fmt.Errorf("%w: %s", ErrForgotten, id.Refused)
 	case id.Build > cfg.Build:
-		return identity{}, fmt.Errorf("%w: %s belongs to a cluster at feature level %d, but this build supports level %d; use a build that supports level %d or higher",
+		return identity{}, fmt.Errorf("%w: %s belongs to a cluster at feature level %d, but this build supports level %d; "+
+			"use a build that supports level %d or higher",
 			ErrOldBuild, cfg.Dir, id.Build, cfg.Build, id.Build)
 	}
 	return id, nil
@@ -221,11 +224,14 @@ func (d *directory) missing() error {
 	if err != nil {
 		return nil //nolint:nilerr // already closed
 	}
-	for _, name := range []string{lockFile, identityFile, filepath.Join(logDir, raftlog.StableFiles[0]), filepath.Join(snapshotDir, raftSnapshots)} {
+	for _, name := range []string{
+		lockFile, identityFile, filepath.Join(logDir, raftlog.StableFiles[0]), filepath.Join(snapshotDir, raftSnapshots),
+	} {
 		path := filepath.Join(d.path, name)
 		found, err := os.Stat(path)
 		if errors.Is(err, fs.ErrNotExist) || err == nil && name == lockFile && !os.SameFile(own, found) {
-			return fmt.Errorf("%w: %s was removed or replaced while the node was running, so acknowledged writes would be lost", ErrDirGone, path)
+			return fmt.Errorf("%w: %s was removed or replaced while the node was running, so acknowledged writes would be lost",
+				ErrDirGone, path)
 		}
 	}
 	return nil

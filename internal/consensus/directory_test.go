@@ -15,7 +15,9 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 func sampleIdentity() identity {
 	return identity{
 		Format: identityFormat, Node: "n1", Directory: "0123456789abcdef", Cluster: "fedcba9876543210",
-		Initial: map[string]string{"n1": "0123456789abcdef", "n2": "1123456789abcdef"}, Runs: runHistory{1, 2, 3, 4, 5, 6, 7, 8}, Started: true, Build: 1,
+		Initial: map[string]string{"n1": "0123456789abcdef", "n2": "1123456789abcdef"}, Runs: runHistory{
+			1, 2, 3, 4, 5, 6, 7, 8,
+		}, Started: true, Build: 1,
 	}
 }
 

@@ -96,7 +96,8 @@ func (r *Replica) checkStarted() error {
 		return err
 	}
 	if current < term {
-		return r.forgottenError(fmt.Sprintf("the stable store has term %d, but the log or snapshot has term %d", current, term))
+		return r.forgottenError(fmt.Sprintf("the stable store has term %d, but the log or snapshot has term %d", current,
+			term))
 	}
 	return nil
 }
@@ -114,7 +115,8 @@ func (r *Replica) storedTerm() (uint64, error) {
 
 // forgottenError returns the error for a directory that has lost acknowledged data.
 func (r *Replica) forgottenError(what string) error {
-	return fmt.Errorf("%w: %s: %s, but node %s has already participated with this directory; a voter that has lost acknowledged state can cause data loss",
+	return fmt.Errorf("%w: %s: %s, but node %s has already participated with this directory; "+
+		"a voter that has lost acknowledged state can cause data loss",
 		ErrCorrupt, r.cfg.Dir, what, r.cfg.ID)
 }
 

@@ -191,7 +191,9 @@ func TestReplica_OpenOnFailingDisk(t *testing.T) {
 				hangs := time.AfterFunc(time.Minute, func() { panic("Open did not return") }) // otherwise a failing test would hang
 				err := New(cfg).Open(ctx)
 				hangs.Stop()
-				if want := map[string]error{"broken": syscall.EIO, "hanging": context.DeadlineExceeded}[name]; !errors.Is(err, want) {
+				if want := map[string]error{
+					"broken": syscall.EIO, "hanging": context.DeadlineExceeded,
+				}[name]; !errors.Is(err, want) {
 					t.Errorf("got %v, want %v", err, want)
 				}
 			})

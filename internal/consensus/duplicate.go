@@ -83,18 +83,21 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 		r.retire(r.duplicateReason(other))
 	default: // only the operator knows which one to keep
 		r.rival.Store(&rival{until: time.Now().Add(5 * bootstrapWait), condition: Condition{"DUPLICATE_CLUSTER", fmt.Sprintf(
-			"node %s is in cluster %s, but cluster %s (node %s at %s) also lists it and has a leader; stop one of the two clusters",
+			"node %s is in cluster %s, but cluster %s (node %s at %s) also lists it and has a leader; "+
+				"stop one of the two clusters",
 			r.cfg.ID, r.ClusterID(), other.Cluster, other.Node, other.Addr)}})
 	}
 }
 
 func (r *Replica) duplicateReason(other introduction) string {
 	reason := fmt.Sprintf("node %s is a member of cluster %s (reported by %s at %s) and must not form a second cluster. "+
-		"Run 'stave cluster remove %s' on that cluster, delete %s, and configure the node to join the cluster instead of starting one. "+
+		"Run 'stave cluster remove %s' on that cluster, delete %s, "+
+		"and configure the node to join the cluster instead of starting one. "+
 		"To replace that cluster instead, stop all of its nodes and delete the directory",
 		r.cfg.ID, other.Cluster, other.Node, other.Addr, r.cfg.ID, r.cfg.Dir)
 	if r.dir.identity().bound() {
-		reason += fmt.Sprintf(". Writes accepted here exist only in this directory; save them first with 'stave snapshot save FILE --data-dir %s'", r.cfg.Dir)
+		reason += fmt.Sprintf(". Writes accepted here exist only in this directory; "+
+			"save them first with 'stave snapshot save FILE --data-dir %s'", r.cfg.Dir)
 	}
 	return reason
 }

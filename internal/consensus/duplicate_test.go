@@ -107,7 +107,9 @@ func TestReplica_SuccessorReportsOldCluster(t *testing.T) {
 		c.start("n1", "n1")()
 		successor := c.leader("n1")
 		c.net.HealAll()
-		c.until("DUPLICATE_CLUSTER", func() bool { return strings.Contains(fmt.Sprint(successor.Conditions()), "DUPLICATE_CLUSTER") })
+		c.until("DUPLICATE_CLUSTER", func() bool {
+			return strings.Contains(fmt.Sprint(successor.Conditions()), "DUPLICATE_CLUSTER")
+		})
 		c.write(successor, "a", 1)
 		c.stop("n2")
 		c.stop("n3")

@@ -174,7 +174,8 @@ func TestReplica_OlderCopyRejected(t *testing.T) {
 		c.start(old, old)()
 		r := c.replicas[old]
 		c.until("the replica stops", func() bool { return r.Err() != nil })
-		if err := r.Err(); !strings.Contains(err.Error(), "older copy") || !strings.Contains(err.Error(), "stave cluster remove") {
+		if err := r.Err(); !strings.Contains(err.Error(), "older copy") ||
+			!strings.Contains(err.Error(), "stave cluster remove") {
 			t.Errorf("stopped with %v", err)
 		}
 		// The copy is still rejected after it has been opened many times.
@@ -216,7 +217,9 @@ func TestReplica_AppliedEntryReplaced(t *testing.T) {
 		c.write(c.leader(), "instead", 3)
 		c.converged()
 		c.start("n2", "n2")()
-		c.until("the replica that applied the entries stops", func() bool { return errors.Is(c.replicas["n1"].Err(), ErrForked) })
+		c.until("the replica that applied the entries stops", func() bool {
+			return errors.Is(c.replicas["n1"].Err(), ErrForked)
+		})
 	})
 }
 

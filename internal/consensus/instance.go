@@ -87,10 +87,12 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 		return nil, err
 	}
 	i := &instance{
-		r: r, notify: make(chan bool, 64), recheck: make(chan struct{}, 1), proposals: make(chan proposal, 1024), gone: make(chan struct{}),
+		r: r, notify: make(chan bool, 64), recheck: make(chan struct{}, 1), proposals: make(chan proposal, 1024),
+		gone: make(chan struct{}),
 	}
 	i.trans = raftnet.NewTransport(raftnet.TransportConfig{
-		Mux: r.mux, Owner: i, Trusts: r.trusts, PreVoteDelay: r.cfg.Timeout * 3 / 4, Lease: r.cfg.Timeout, VoteLatency: r.voteLatency,
+		Mux: r.mux, Owner: i, Trusts: r.trusts, PreVoteDelay: r.cfg.Timeout * 3 / 4, Lease: r.cfg.Timeout,
+		VoteLatency: r.voteLatency,
 	})
 	opened := false
 	defer func() { // also runs if a hung disk exits this goroutine; see raftlog.Stores.Log

@@ -34,7 +34,8 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 				c.converged()
 				time.Sleep(10 * time.Second)
 				newest, _ := late.snaps.newest()
-				if got := instance.raft.Stats()["last_snapshot_index"]; got != fmt.Sprint(newest) || late.Status().SnapshotsInstalled == 0 {
+				if got := instance.raft.Stats()["last_snapshot_index"]; got != fmt.Sprint(newest) ||
+					late.Status().SnapshotsInstalled == 0 {
 					t.Errorf("the last Raft snapshot ends at %s, but the newest snapshot ends at %d; %+v", got, newest, late.Status())
 				}
 			})

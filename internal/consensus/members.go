@@ -78,16 +78,19 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 		case known && r.Address(m) == addr:
 			return nil
 		case queryErr != nil && known:
-			return invalid("node %s is already a member at %s and is not responding at %s; start it there with its data directory, or run 'stave cluster remove %s' first",
+			return invalid("node %s is already a member at %s and is not responding at %s; "+
+				"start it there with its data directory, or run 'stave cluster remove %s' first",
 				id, r.Address(m), addr, id)
 		case queryErr != nil:
-			return unavailable("node %s is not responding at %s: %s; start the node first, and it will wait to be added", id, addr, queryErr)
+			return unavailable("node %s is not responding at %s: %s; start the node first, and it will wait to be added", id,
+				addr, queryErr)
 		case a.Node != id:
 			return invalid("found node %s at %s, expected node %s", a.Node, addr, id)
 		case a.Cluster != "" && a.Cluster != r.ClusterID():
 			return invalid("node %s at %s belongs to cluster %s, not to this cluster (%s)", id, addr, a.Cluster, r.ClusterID())
 		case known && m.Directory != a.Directory:
-			return invalid("node %s is already a member with directory %s at %s, but the node at %s has directory %s; run 'stave cluster remove %s' first",
+			return invalid("node %s is already a member with directory %s at %s, but the node at %s has directory %s; "+
+				"run 'stave cluster remove %s' first",
 				id, m.Directory, r.Address(m), addr, a.Directory, id)
 		}
 		// Save the address first. If all other members change their addresses now, it is their only
@@ -99,7 +102,8 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 		if known {
 			return nil
 		}
-		return configChangeError(i.finish(i.raft.AddNonvoter(raft.ServerID(a.Directory), raft.ServerAddress(id), 0, enqueueTimeout)), "add "+id)
+		return configChangeError(i.finish(i.raft.AddNonvoter(raft.ServerID(a.Directory), raft.ServerAddress(id), 0,
+			enqueueTimeout)), "add "+id)
 	})
 }
 
@@ -160,7 +164,8 @@ func (r *Replica) PromoteMember(id string) error {
 		if err := r.checkQuorum(append(Voters(i.members()), m), "promote "+id); err != nil {
 			return err
 		}
-		return configChangeError(i.finish(i.raft.AddVoter(raft.ServerID(m.Directory), raft.ServerAddress(id), 0, enqueueTimeout)), "promote "+id)
+		return configChangeError(i.finish(i.raft.AddVoter(raft.ServerID(m.Directory), raft.ServerAddress(id), 0,
+			enqueueTimeout)), "promote "+id)
 	})
 }
 
@@ -214,7 +219,8 @@ func (r *Replica) checkQuorum(voters []Member, change string) error {
 	for i, m := range unhealthy {
 		names[i] = m.ID
 	}
-	return invalid("cannot %s: the cluster would have %d voters and would permanently lose its quorum because of unreachable or unwritable nodes (%s); repair or remove them first",
+	return invalid("cannot %s: the cluster would have %d voters and would permanently lose its quorum because of "+
+		"unreachable or unwritable nodes (%s); repair or remove them first",
 		change, len(voters), strings.Join(names, ", "))
 }
 

@@ -50,7 +50,8 @@ func TestReplica_LeaderLostWhileRemoving(t *testing.T) {
 		f := c.followers(l)
 		c.net.CutBoth(l.cfg.ID, f[1])
 		removed, _ := l.Member(f[0])
-		go func() { _ = l.remove(l.current.Load(), removed) }() // called directly, as if f[1] had been lost just after checkQuorum
+		// called directly, as if f[1] had been lost just after checkQuorum
+		go func() { _ = l.remove(l.current.Load(), removed) }()
 		time.Sleep(60 * time.Millisecond)
 		c.partition([]string{l.cfg.ID}, f)
 		if next := c.leader(f...); propose(next, "b", time.Second) != nil {
@@ -69,7 +70,8 @@ func TestReplica_RemoveWrongMember(t *testing.T) {
 		l := c.leader()
 		f := c.followers(l)
 		c.stop(f[1])
-		if err := l.RemoveMember(f[0]); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "would have 2 voters and would permanently lose its quorum because of unreachable or unwritable nodes ("+f[1]+")") {
+		if err := l.RemoveMember(f[0]); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(),
+			"would have 2 voters and would permanently lose its quorum because of unreachable or unwritable nodes ("+f[1]+")") {
 			t.Errorf("%s removed while %s is lost: %v", f[0], f[1], err)
 		}
 		if err := propose(l, "still writable", time.Second); err != nil {
@@ -98,7 +100,8 @@ func TestReplica_RemoveNotCommitted(t *testing.T) {
 		f := c.followers(l)
 		c.partition([]string{l.cfg.ID}, f)
 		removed, _ := l.Member(f[0])
-		go func() { _ = l.remove(l.current.Load(), removed) }() // called directly, as if both had been lost just after checkQuorum
+		// called directly, as if both had been lost just after checkQuorum
+		go func() { _ = l.remove(l.current.Load(), removed) }()
 		synctest.Wait()
 		if _, known := l.Member(f[0]); known {
 			t.Fatal("the removal has not started")

@@ -61,7 +61,8 @@ func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 			}
 		}
 		if have < need && leading.Err() == nil {
-			return 0, unavailable("the leader cannot reach a quorum: %d of %d voters confirmed term %d: %v", have, len(voters), term, last)
+			return 0, unavailable("the leader cannot reach a quorum: %d of %d voters confirmed term %d: %v", have,
+				len(voters), term, last)
 		}
 	}
 	if leading.Err() != nil || i.leaderTerm() != term {

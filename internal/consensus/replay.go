@@ -31,7 +31,9 @@ const replayBatch = 256
 // Replay does not modify dir. It copies dir under scratch, and opens and repairs the copy as it
 // would at startup. It returns early if ctx is done, and always removes the copy. If the state
 // machine cannot apply an entry, it exits the goroutine that called Replay.
-func Replay(ctx context.Context, dir, scratch string, verify func([]byte) error, machine raft.BatchingFSM) (out Replayed, err error) {
+func Replay(
+	ctx context.Context, dir, scratch string, verify func([]byte) error, machine raft.BatchingFSM,
+) (out Replayed, err error) {
 	if _, err := os.Stat(filepath.Join(dir, logDir)); errors.Is(err, fs.ErrNotExist) {
 		return out, fmt.Errorf("%s is not a node's data directory: %w", dir, err)
 	}
@@ -78,7 +80,8 @@ func Replay(ctx context.Context, dir, scratch string, verify func([]byte) error,
 	}
 	err = r.scan(func(l *raft.Log) error {
 		out.Last, out.Term = l.Index, l.Term
-		if l.Type == raft.LogCommand || l.Type == raft.LogConfiguration { // the types that hashicorp/raft passes to the state machine
+		// the types that hashicorp/raft passes to the state machine
+		if l.Type == raft.LogCommand || l.Type == raft.LogConfiguration {
 			entry := *l
 			batch = append(batch, &entry)
 		}

@@ -82,7 +82,8 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	r.addrs = openAddressBook(&r.cfg)
 	r.checkingCaller <- struct{}{} // misdirected needs r.mux
 	r.mux, err = raftnet.Listen(raftnet.MuxConfig{
-		Network: r.cfg.Network, TLS: r.cfg.TLS, Listen: r.cfg.Listen, Build: r.cfg.Build, Resolver: (*resolver)(r), Logger: r.log,
+		Network: r.cfg.Network, TLS: r.cfg.TLS, Listen: r.cfg.Listen, Build: r.cfg.Build,
+		Resolver: (*resolver)(r), Logger: r.log,
 		Self: r.self(),
 		Runs: (*runChecker)(r), OnMisdirected: r.misdirected,
 		Admit: r.introduced, MinBuild: func() uint32 { return r.dir.identity().Build },
@@ -125,7 +126,9 @@ func (r *Replica) open(ctx context.Context) (err error) {
 
 // self returns the identity that this replica presents to peers.
 func (r *Replica) self() raftnet.Peer {
-	return raftnet.Peer{Node: r.cfg.ID, Directory: r.dir.identity().Directory, Addr: r.cfg.Advertise, Run: r.dir.identity().Runs.latest()}
+	return raftnet.Peer{
+		Node: r.cfg.ID, Directory: r.dir.identity().Directory, Addr: r.cfg.Advertise, Run: r.dir.identity().Runs.latest(),
+	}
 }
 
 // ClusterID returns the cluster ID.
@@ -287,11 +290,15 @@ func (r *Replica) greet(peers reachability, members []Member) (removed *string) 
 		if a.Err != nil || json.Unmarshal(a.Data, &g) != nil {
 			continue
 		}
-		if g.HasLeader && !slices.ContainsFunc(g.Members, func(p raftnet.Peer) bool { return p.Directory == self.Directory }) {
-			message := fmt.Sprintf("node %s is no longer a member of the cluster (reported by %s) and receives no updates; stop it, or add it back with 'stave cluster add %s=%s'",
+		if g.HasLeader && !slices.ContainsFunc(g.Members, func(p raftnet.Peer) bool {
+			return p.Directory == self.Directory
+		}) {
+			message := fmt.Sprintf("node %s is no longer a member of the cluster (reported by %s) and receives no updates; "+
+				"stop it, or add it back with 'stave cluster add %s=%s'",
 				self.Node, a.Member.ID, self.Node, self.Addr)
 			if slices.ContainsFunc(g.Members, func(p raftnet.Peer) bool { return p.Node == self.Node }) {
-				message = fmt.Sprintf("node %s now uses a different data directory (reported by %s); stop this process and delete %s", self.Node, a.Member.ID, r.cfg.Dir)
+				message = fmt.Sprintf("node %s now uses a different data directory (reported by %s); "+
+					"stop this process and delete %s", self.Node, a.Member.ID, r.cfg.Dir)
 			}
 			removed = &message
 		}

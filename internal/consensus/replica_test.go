@@ -214,7 +214,9 @@ func TestReplica_AllMoveAfterAdd(t *testing.T) {
 			defer c.start(id, id)()
 		}
 		wait()
-		c.until("n4 has a leader again", func() bool { return c.replicas["n4"].Leader() != "" && c.replicas["n4"].Status().Role == "follower" })
+		c.until("n4 has a leader again", func() bool {
+			return c.replicas["n4"].Leader() != "" && c.replicas["n4"].Status().Role == "follower"
+		})
 	})
 }
 

@@ -14,9 +14,10 @@ const stallTimeouts = 10
 // replication tracks a leader's replication progress. Only watchTerms uses it.
 type replication struct {
 	commit    uint64
-	committed time.Time            // when the commit index last advanced or was at the end of the log
-	advanced  time.Time            // like committed, but also updated when a voter needed for the next commit makes progress
-	behind    map[string]time.Time // by directory ID: when each follower fell behind
+	committed time.Time // when the commit index last advanced or was at the end of the log
+	// like committed, but also updated when a voter needed for the next commit makes progress
+	advanced time.Time
+	behind   map[string]time.Time // by directory ID: when each follower fell behind
 }
 
 // update measures replication progress in term, which is 0 if this replica is not the leader. It
@@ -34,7 +35,8 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 	limit := stallTimeouts*i.r.cfg.Timeout + i.r.ElectionTimeout()
 	if idle := now.Sub(p.committed); idle >= limit {
 		conditions = append(conditions, Condition{CommitStalled, fmt.Sprintf(
-			"leader %s has not committed anything for %s: entries %d to %d have not reached a quorum; check the followers' disks and network",
+			"leader %s has not committed anything for %s: entries %d to %d have not reached a quorum; "+
+				"check the followers' disks and network",
 			i.r.cfg.ID, idle.Truncate(time.Second), commit+1, last)})
 	}
 	behind := map[string]time.Time{}
@@ -49,7 +51,8 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 		}
 		if idle := min(now.Sub(behind[m.Directory]), now.Sub(f.Progress)); idle >= limit {
 			conditions = append(conditions, Condition{FollowerStalled, fmt.Sprintf(
-				"follower %s is behind and has made no progress for %s; check its process, disk and network", m.ID, idle.Truncate(time.Second))})
+				"follower %s is behind and has made no progress for %s; check its process, disk and network", m.ID,
+				idle.Truncate(time.Second))})
 		}
 	}
 	p.behind = behind
@@ -71,7 +74,8 @@ const (
 // transfer, the follower would need another snapshot and might never catch up.
 func (r *Replica) compactionLimit() uint64 {
 	limit, i := uint64(math.MaxUint64), r.current.Load()
-	if i == nil || i.leaderTerm() == 0 || r.stores.Size() > retainFactor*max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes), r.snaps.size()) {
+	if i == nil || i.leaderTerm() == 0 ||
+		r.stores.Size() > retainFactor*max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes), r.snaps.size()) {
 		return limit
 	}
 	for _, m := range i.members() {

@@ -60,7 +60,8 @@ func (c *runChecker) Check(by raftnet.Peer, known raftnet.KnownRuns) error {
 	r := (*Replica)(c)
 	for _, run := range known {
 		if run.Token != 0 && r.dir.identity().Runs.run(run.Number) != run {
-			err := fmt.Errorf("the data directory of node %s was rolled back to an older copy: it has no record of a start that node %s has seen", r.cfg.ID, by.Node)
+			err := fmt.Errorf("the data directory of node %s was rolled back to an older copy: "+
+				"it has no record of a start that node %s has seen", r.cfg.ID, by.Node)
 			if r.trusts(by) {
 				r.retire(fmt.Sprintf("%s, and may be missing acknowledged writes; %s", err, r.replaceCommands()))
 			}

@@ -108,7 +108,9 @@ func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
 		c.partition([]string{id}, []string{l.cfg.ID})
 		c.start(id, id)()
 		later := c.replicas[id].self()
-		c.until("the witness sees the start", func() bool { return c.replicas[witness].addrs.runs(later.Directory)[0] == later.Run })
+		c.until("the witness sees the start", func() bool {
+			return c.replicas[witness].addrs.runs(later.Directory)[0] == later.Run
+		})
 		c.stop(id)
 
 		copyOf(t, dir+".old", dir)

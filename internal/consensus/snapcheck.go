@@ -72,7 +72,8 @@ func (s *snapshotStore) find() ([]foundSnapshot, error) {
 	var out []foundSnapshot
 	for _, e := range entries {
 		f := foundSnapshot{id: e.Name()}
-		if _, err := fmt.Sscanf(f.id, "%d-%d-%d", &f.term, &f.index, &f.ms); !e.IsDir() || strings.HasSuffix(f.id, unfinished) {
+		if _, err := fmt.Sscanf(f.id, "%d-%d-%d", &f.term, &f.index, &f.ms); !e.IsDir() ||
+			strings.HasSuffix(f.id, unfinished) {
 			continue
 		} else if err != nil || f.id != fmt.Sprintf("%d-%d-%d", f.term, f.index, f.ms) {
 			if _, err := os.Stat(filepath.Join(s.pathOf(f.id), metaFile)); err == nil {
@@ -96,7 +97,8 @@ func (s *snapshotStore) check(f foundSnapshot) error {
 		return fmt.Errorf("%s: %w", metaFile, err)
 	}
 	if m.ID != f.id || m.Term != f.term || m.Index != f.index {
-		return fmt.Errorf("%s does not match the directory name: it has ID %s, term %d, index %d", metaFile, m.ID, m.Term, m.Index)
+		return fmt.Errorf("%s does not match the directory name: it has ID %s, term %d, index %d", metaFile,
+			m.ID, m.Term, m.Index)
 	}
 	sum, err := os.ReadFile(filepath.Join(dir, metaSum))
 	if err != nil {
@@ -143,7 +145,8 @@ func checkFallback(stores *raftlog.Stores, found []foundSnapshot) error {
 		return fmt.Errorf("read last log index: %w", err)
 	}
 	if first == 0 || first > old.index+1 || last < newest.index {
-		return fmt.Errorf("the older snapshot ends at index %d, but the log contains only entries %d to %d", old.index, first, last)
+		return fmt.Errorf("the older snapshot ends at index %d, but the log contains only entries %d to %d",
+			old.index, first, last)
 	}
 	for _, f := range []foundSnapshot{old, newest} {
 		switch l, err := stores.Get(f.index); {

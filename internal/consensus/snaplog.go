@@ -78,7 +78,8 @@ func (l snapshotLog) checkNotApplied(lo, hi uint64) error {
 		return nil
 	}
 	err := fmt.Errorf("%w: the leader is overwriting entries %d to %d, but this node has already applied up to index %d, "+
-		"so another voter has lost acknowledged entries. Find the node whose data directory was rolled back; then %s", ErrForked, lo, hi, i.raft.AppliedIndex(), l.r.replaceCommands())
+		"so another voter has lost acknowledged entries. Find the node whose data directory was rolled back; then %s",
+		ErrForked, lo, hi, i.raft.AppliedIndex(), l.r.replaceCommands())
 	l.r.Fail(err)
 	return err
 }

@@ -113,7 +113,9 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 // but does not verify the meta file itself, so a corrupt index could make an old snapshot appear to
 // be the newest and cause the log after it to be deleted. Create adds a checksum before the
 // snapshot gets its final name, so a snapshot without one is corrupt.
-func (s *snapshotStore) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, t raft.Transport) (raft.SnapshotSink, error) {
+func (s *snapshotStore) Create(
+	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, t raft.Transport,
+) (raft.SnapshotSink, error) {
 	sink, err := s.FileSnapshotStore.Create(v, index, term, c, ci, t)
 	if err != nil {
 		return nil, s.recordWriteError(err)

@@ -95,13 +95,16 @@ func (r *Replica) Conditions() []Condition {
 		out = append(out, other.condition)
 	}
 	for _, path := range r.snaps.quarantined() {
-		add("SNAPSHOT_DAMAGED", "%s is a corrupt snapshot and was quarantined; the node recovered from an older snapshot and its log. Check the disk, then delete that directory", path)
+		add("SNAPSHOT_DAMAGED",
+			"%s is a corrupt snapshot and was quarantined; "+
+				"the node recovered from an older snapshot and its log. Check the disk, then delete that directory", path)
 	}
 	if what := r.snaps.broken.Load(); what != nil {
 		add("SNAPSHOT_DAMAGED", "%s", *what)
 	}
 	if err := r.snaps.unwritten.Load(); err != nil {
-		add("SNAPSHOT_FAILED", "failed to write the last snapshot (%s); the log will keep growing until a snapshot succeeds", *err)
+		add("SNAPSHOT_FAILED", "failed to write the last snapshot (%s); the log will keep growing until a snapshot succeeds",
+			*err)
 	}
 	return out
 }

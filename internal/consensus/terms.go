@@ -184,7 +184,8 @@ func (i *instance) watchTerms() {
 		i.stalled.Store(&conditions)
 		threshold := 3 * i.r.ElectionTimeout()
 		stalled := stuck >= threshold
-		if term == 0 || i.r.terms.has(blockerDisk) || !stalled && !i.r.terms.has(blockerFenced) || time.Since(tried) < threshold {
+		if term == 0 || i.r.terms.has(blockerDisk) || !stalled && !i.r.terms.has(blockerFenced) ||
+			time.Since(tried) < threshold {
 			continue
 		}
 		tried = time.Now()
@@ -203,7 +204,8 @@ func (i *instance) resign(term, commit uint64) {
 	r := i.r
 	fenced := r.terms.has(blockerFenced)
 	err := r.transfer(r.ctx, "", func() bool {
-		return fenced || r.Sleep(r.cfg.Timeout/10+r.Slack()) && i.raft.CommitIndex() == commit // its acknowledgment may be in flight
+		// its acknowledgment may be in flight
+		return fenced || r.Sleep(r.cfg.Timeout/10+r.Slack()) && i.raft.CommitIndex() == commit
 	})
 	if fenced || i.raft.CommitIndex() == commit || err == nil {
 		r.log.Warn("leader cannot continue; transferring leadership", "term", term, "stalled", !fenced, "error", err)

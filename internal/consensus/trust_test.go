@@ -51,7 +51,9 @@ func (forgedRuns) Check(raftnet.Peer, raftnet.KnownRuns) error { return nil }
 func (forgedRuns) Record(raftnet.Peer)                         {}
 
 func TestTrust_RemovedMember(t *testing.T) {
-	for _, attack := range []string{"own directory", "new directory", "member's directory", "forged rollback", "forged duplicate"} {
+	for _, attack := range []string{
+		"own directory", "new directory", "member's directory", "forged rollback", "forged duplicate",
+	} {
 		t.Run(attack, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newTLSCluster(t)
@@ -61,7 +63,10 @@ func TestTrust_RemovedMember(t *testing.T) {
 					t.Fatal(err)
 				}
 				c.stop(removed.cfg.ID)
-				cfg := raftnet.MuxConfig{Network: removed.cfg.Network, TLS: removed.cfg.TLS, Listen: removed.cfg.Listen, Self: removed.self(), Resolver: (*resolver)(removed)}
+				cfg := raftnet.MuxConfig{
+					Network: removed.cfg.Network, TLS: removed.cfg.TLS, Listen: removed.cfg.Listen, Self: removed.self(),
+					Resolver: (*resolver)(removed),
+				}
 				switch attack {
 				case "new directory":
 					cfg.Self.Directory = "new"
@@ -70,7 +75,9 @@ func TestTrust_RemovedMember(t *testing.T) {
 				case "forged rollback":
 					cfg.Runs = forgedRuns{{Number: 9, Token: 9}}
 				case "forged duplicate":
-					leader.checkDuplicate(introduction{Peer: cfg.Self, Cluster: "other", HasLeader: true, Members: []raftnet.Peer{leader.self(), follower.self()}}, "")
+					leader.checkDuplicate(introduction{
+						Peer: cfg.Self, Cluster: "other", HasLeader: true, Members: []raftnet.Peer{leader.self(), follower.self()},
+					}, "")
 				}
 				mux, err := raftnet.Listen(cfg)
 				if err != nil {
@@ -81,7 +88,9 @@ func TestTrust_RemovedMember(t *testing.T) {
 				trans := raftnet.NewTransport(raftnet.TransportConfig{Mux: mux})
 				defer trans.Close()
 				id := []byte(cfg.Self.Directory)
-				req := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: id, Addr: id}, Term: 1000}
+				req := &raft.AppendEntriesRequest{
+					RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: id, Addr: id}, Term: 1000,
+				}
 				for _, r := range []*Replica{leader, follower} {
 					err := trans.AppendEntries(raft.ServerID(r.DirectoryID()), "", req, new(raft.AppendEntriesResponse))
 					if err == nil || r.Status().Term >= req.Term || r.Err() != nil {

@@ -35,8 +35,10 @@ const (
 // Names returns the names of all failpoints.
 func Names() []string {
 	return []string{
-		IdentityWritten, IdentityDone, BootstrapBegin, BootstrapDone, StableBegin, StableWritten, StableDone, SegmentWritten, MetaBegin, MetaDone,
-		AppendBegin, AppendDone, DeleteBegin, DeleteDone, EmptyBegin, EmptyDone, SnapshotCreated, SnapshotSum, SnapshotWritten, SnapshotDone,
+		IdentityWritten, IdentityDone, BootstrapBegin, BootstrapDone, StableBegin, StableWritten, StableDone, SegmentWritten,
+		MetaBegin, MetaDone,
+		AppendBegin, AppendDone, DeleteBegin, DeleteDone, EmptyBegin, EmptyDone, SnapshotCreated, SnapshotSum,
+		SnapshotWritten, SnapshotDone,
 		SnapshotReap, SnapshotAside, RestoreBegin, RestoreDone,
 	}
 }

@@ -115,7 +115,9 @@ func (f *Feed) Snapshot(st *catalog.State) iter.Seq2[Step, bool] {
 				return
 			}
 		}
-		for _, dropped := range []iter.Seq[*catalog.DroppedObject]{st.DroppedTables(), st.DroppedPartitions(0), st.DroppedBuckets()} {
+		for _, dropped := range []iter.Seq[*catalog.DroppedObject]{
+			st.DroppedTables(), st.DroppedPartitions(0), st.DroppedBuckets(),
+		} {
 			for d := range dropped {
 				if f.addDeletion(&step, d); !flush() {
 					return
@@ -211,7 +213,9 @@ func addEpoch(step *Step, t *catalog.Table) {
 }
 
 func (f *Feed) hosts(p *catalog.Placement) bool {
-	return p != nil && slices.ContainsFunc(p.Replicas, func(r []catalog.ServerID) bool { return slices.Contains(r, f.server) })
+	return p != nil && slices.ContainsFunc(p.Replicas, func(r []catalog.ServerID) bool {
+		return slices.Contains(r, f.server)
+	})
 }
 
 func (f *Feed) hostsHistorical(st *catalog.State, id catalog.TableID) bool {
@@ -278,6 +282,7 @@ func (f *Feed) at(p *catalog.Placement, b int) *bucketView {
 }
 
 func changed(a, b *bucketView) bool {
-	return a.state.LeaderEpoch != b.state.LeaderEpoch || a.state.BucketEpoch != b.state.BucketEpoch || a.state.Ready != b.state.Ready ||
+	return a.state.LeaderEpoch != b.state.LeaderEpoch || a.state.BucketEpoch != b.state.BucketEpoch ||
+		a.state.Ready != b.state.Ready ||
 		!slices.Equal(a.replicas, b.replicas)
 }

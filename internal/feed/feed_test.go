@@ -22,7 +22,11 @@ type serverState struct {
 
 func newServerState() *serverState {
 	return &serverState{
-		map[catalog.TableID]catalog.Epoch{}, map[string]Activation{}, map[string]bool{}, map[catalog.TableID]bool{}, map[catalog.TableID]map[string]int32{},
+		map[catalog.TableID]catalog.Epoch{},
+		map[string]Activation{},
+		map[string]bool{},
+		map[catalog.TableID]bool{},
+		map[catalog.TableID]map[string]int32{},
 	}
 }
 
@@ -43,7 +47,8 @@ func (k *serverState) take(t *testing.T, s Step) {
 	for _, d := range s.Deletions {
 		k.Deletions[fmt.Sprint(d)] = true
 		for key, a := range k.Buckets {
-			if a.Bucket.Table == d.Table && (!d.Partition.Set || a.Bucket.Partition == d.Partition) && (!d.Bucket.Set || a.Bucket.Bucket == d.Bucket.V) {
+			if a.Bucket.Table == d.Table && (!d.Partition.Set || a.Bucket.Partition == d.Partition) &&
+				(!d.Bucket.Set || a.Bucket.Bucket == d.Bucket.V) {
 				delete(k.Buckets, key)
 			}
 		}
@@ -138,18 +143,25 @@ func randomCommand(r *rand.Rand, st *catalog.State) catalog.Command {
 	switch r.IntN(13) {
 	case 0:
 		c := catalog.CreateTable{
-			Table: table, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
-			Buckets: catalog.Some(int32(1 + r.IntN(3))), BucketKeys: [][]string{nil, {"a"}}[r.IntN(2)],
+			Table: table, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PartitionKeys: []string{"dt"},
+			Buckets:       catalog.Some(int32(1 + r.IntN(3))), BucketKeys: [][]string{nil, {"a"}}[r.IntN(2)],
 			Properties: []catalog.Property{{Key: catalog.PropReplication, Value: "2"}},
 		}
 		if r.IntN(2) == 0 {
 			c.PrimaryKey = []string{"a", "dt"}
-			c.Properties = append(c.Properties, catalog.Property{Key: catalog.PropHistorical, Value: "true"}, catalog.Property{Key: catalog.PropAutoEnabled, Value: "true"},
-				catalog.Property{Key: catalog.PropLakeEnabled, Value: "true"}, catalog.Property{Key: catalog.PropLakeFormat, Value: "paimon"})
+			c.Properties = append(c.Properties, catalog.Property{Key: catalog.PropHistorical, Value: "true"}, catalog.Property{
+				Key: catalog.PropAutoEnabled, Value: "true",
+			},
+				catalog.Property{Key: catalog.PropLakeEnabled, Value: "true"}, catalog.Property{
+					Key: catalog.PropLakeFormat, Value: "paimon",
+				})
 		}
 		return c
 	case 1:
-		return catalog.CreateTable{Table: "d.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](3)}
+		return catalog.CreateTable{
+			Table: "d.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](3),
+		}
 	case 2:
 		return catalog.RescaleTable{Table: table, Buckets: int32(1 + r.IntN(4)), Propagated: true}
 	case 3, 4:
@@ -186,7 +198,9 @@ func randomCommand(r *rand.Rand, st *catalog.State) catalog.Command {
 		return catalog.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000}
 	default:
 		v, _ := st.Server(id)
-		return catalog.ExpireServers{Servers: []catalog.Expiry{{ID: id, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision}}}
+		return catalog.ExpireServers{
+			Servers: []catalog.Expiry{{ID: id, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision}},
+		}
 	}
 }
 

@@ -27,7 +27,8 @@ func (s *Step) GuardUpdate(server catalog.ServerID) routing.GuardUpdate {
 	for _, a := range s.Activations {
 		u.Activations = append(u.Activations, routing.Activation{
 			Bucket: TableBucket(a.Bucket), Table: a.Table, Partition: a.Partition, Count: a.Count,
-			Leading: a.State.Leader == server, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch, ISR: a.State.ISR,
+			Leading: a.State.Leader == server, LeaderEpoch: a.State.LeaderEpoch,
+			BucketEpoch: a.State.BucketEpoch, ISR: a.State.ISR,
 		})
 	}
 	for _, r := range s.Removed {

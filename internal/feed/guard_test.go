@@ -15,7 +15,10 @@ import (
 // moved away or back.
 func TestStep_GuardUpdate_MatchesCatalog(t *testing.T) {
 	seen := map[catalog.Code]int{}
-	codes := []catalog.Code{catalog.Done, catalog.ErrNotLeaderOrFollower, catalog.ErrUnknownTableOrBucket, catalog.ErrPartitionNotExists, catalog.ErrTableNotExist}
+	codes := []catalog.Code{
+		catalog.Done, catalog.ErrNotLeaderOrFollower, catalog.ErrUnknownTableOrBucket, catalog.ErrPartitionNotExists,
+		catalog.ErrTableNotExist,
+	}
 	rare := func(c catalog.Code) bool { return seen[c] < 20 }
 	for i := 0; i < 20 || slices.ContainsFunc(codes, rare); i++ {
 		if i == 500 {
@@ -84,7 +87,8 @@ func isCorrectCode(st *catalog.State, ref catalog.BucketRef, server catalog.Serv
 	state, replicas, ok := st.Bucket(ref)
 	switch {
 	case !ok: // a server without a replica is not notified of the drop
-		return got == catalog.ErrUnknownTableOrBucket || got == catalog.ErrTableNotExist || got == catalog.ErrPartitionNotExists && ref.Partition.Set
+		return got == catalog.ErrUnknownTableOrBucket || got == catalog.ErrTableNotExist ||
+			got == catalog.ErrPartitionNotExists && ref.Partition.Set
 	case !slices.Contains(replicas, server):
 		return got == catalog.ErrUnknownTableOrBucket
 	case state.Leader != server:

@@ -34,10 +34,13 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 		register(id)
 	}
 	env.Lease = 5000
-	do(catalog.ExpireServers{Servers: []catalog.Expiry{{ID: offline, Incarnation: server(offline).Incarnation, RenewRevision: server(offline).RenewRevision}}})
+	do(catalog.ExpireServers{Servers: []catalog.Expiry{
+		{ID: offline, Incarnation: server(offline).Incarnation, RenewRevision: server(offline).RenewRevision},
+	}})
 	do(catalog.CreateDatabase{Name: "d"})
 	do(catalog.CreateTable{
-		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
+		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PartitionKeys:     []string{"dt"},
 		ReplicationFactor: 3,
 	})
 	specs := []catalog.PartitionSpec{{{Key: "dt", Value: "kept"}}, {{Key: "dt", Value: "dropped"}}}
@@ -53,15 +56,23 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	if slices.Contains(a.State.ISR, offline) {
 		t.Fatalf("server %d is in ISR %v before it caught up", offline, a.State.ISR)
 	}
-	do(catalog.AdjustISR{Server: a.State.Leader, Incarnation: server(a.State.Leader).Incarnation, Changes: []catalog.ISRChange{
-		{Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch, Coordinator: a.State.CoordinatorEpoch, ISR: a.Replicas},
-	}})
+	do(catalog.AdjustISR{
+		Server: a.State.Leader, Incarnation: server(a.State.Leader).Incarnation,
+		Changes: []catalog.ISRChange{
+			{
+				Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch,
+				Coordinator: a.State.CoordinatorEpoch, ISR: a.Replicas,
+			},
+		},
+	})
 	for _, a := range resumed.Buckets {
 		if !slices.Contains(a.State.ISR, offline) {
 			t.Errorf("server %d is not in ISR %v", offline, a.State.ISR)
 		}
 	}
-	do(catalog.AckDeletion{Server: offline, Incarnation: server(offline).Incarnation, Objects: []catalog.DeletionAck{{Table: d.Table, Partition: d.Partition}}})
+	do(catalog.AckDeletion{Server: offline, Incarnation: server(offline).Incarnation, Objects: []catalog.DeletionAck{
+		{Table: d.Table, Partition: d.Partition},
+	}})
 	if left := firstPart(f, tx.Publish()).Deletions; len(left) != 0 {
 		t.Errorf("deletions after the acknowledgment: %v", left)
 	}

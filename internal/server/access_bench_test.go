@@ -54,7 +54,9 @@ func BenchmarkCommands_AccessControl(b *testing.B) {
 		}
 	}
 	for i := range 1000 {
-		if _, err := access.Grant(b.Context(), &pb.GrantRequest{Principal: fmt.Sprintf("p%d", i), Permission: &pb.Permission{Role: pb.Role_ROLE_READER, Database: "shop"}}); err != nil {
+		if _, err := access.Grant(b.Context(), &pb.GrantRequest{
+			Principal: fmt.Sprintf("p%d", i), Permission: &pb.Permission{Role: pb.Role_ROLE_READER, Database: "shop"},
+		}); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -66,8 +68,12 @@ func BenchmarkAuthorize(b *testing.B) {
 	node, _ := loopbackNodeWith(b, nil)
 	s := node.srv
 	st := catalog.NewState().Begin()
-	st.Apply(1, catalog.Envelope{}, catalog.Grant{Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}})
-	st.Apply(2, catalog.Envelope{}, catalog.Grant{Principal: "bob", Permission: catalog.Permission{Role: catalog.Writer, Database: "shop"}})
+	st.Apply(1, catalog.Envelope{}, catalog.Grant{
+		Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
+	})
+	st.Apply(2, catalog.Envelope{}, catalog.Grant{
+		Principal: "bob", Permission: catalog.Permission{Role: catalog.Writer, Database: "shop"},
+	})
 	closed := st.Publish()
 	s.floor.record(closed)
 	req := &pb.CreatePartitionsRequest{Table: "shop.orders"}

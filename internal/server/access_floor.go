@@ -49,7 +49,8 @@ func (s *Server) findAccessFloor() {
 }
 
 var errUndetermined = reject(catalog.ErrUnavailable,
-	"this node cannot check permissions because it has not caught up with a leader since it started: use another node, or this node's certificate")
+	"this node cannot check permissions because it has not caught up with a leader since it started: "+
+		"use another node, or this node's certificate")
 
 // allowedUndetermined reports whether req may be served while the state is below the access floor.
 func allowedUndetermined(req any) bool {

@@ -16,7 +16,9 @@ import (
 
 // A node that restarts without a quorum must not rely on the permissions in its snapshot.
 func TestAccess_OutdatedSnapshot(t *testing.T) {
-	for name, grants := range map[string][]string{"before the first grant": nil, "before a revocation": {"ann operator", "bob operator"}} {
+	for name, grants := range map[string][]string{
+		"before the first grant": nil, "before a revocation": {"ann operator", "bob operator"},
+	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				s := newTLSCluster(t, 3)
@@ -44,7 +46,9 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 
 				alone := s.serve(Config{Node: n})
 				bob := s.at(alone, "bob")
-				get := &pb.GetRequest{Key: "secret", Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}}
+				get := &pb.GetRequest{
+					Key: "secret", Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
+				}
 				must(s.at(alone, id).kv.Get(s.ctx(), get))(t)
 				must(bob.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t)
 				_, err := bob.kv.Get(s.ctx(), get)

@@ -17,7 +17,8 @@ func TestAccess_Watch(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 1)
 		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
-		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob reader lake"), ann.createDatabase("secret"), ann.createDatabase("shop"))
+		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob reader lake"),
+			ann.createDatabase("secret"), ann.createDatabase("shop"))
 		for _, busy := range []bool{false, true} {
 			w := must(bob.watch.Watch(s.ctx(), &pb.WatchRequest{Snapshot: true}))(t)
 			seen := func(want string) {
@@ -53,7 +54,8 @@ func TestAccess_Watch(t *testing.T) {
 				_, err := ann.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "shop.t"})
 				return err
 			}())
-			for m := must(only.Recv())(t); !strings.Contains(m.String(), "DropTable"); m = must(only.Recv())(t) { //nolint:revive // waits
+			//nolint:revive // waits
+			for m := must(only.Recv())(t); !strings.Contains(m.String(), "DropTable"); m = must(only.Recv())(t) {
 			}
 			s.ok(ann.revoke("bob reader shop"))
 			if _, err = only.Recv(); err == nil {
@@ -85,7 +87,8 @@ func TestAccess_WatchBehindRevocation(t *testing.T) {
 		s := newTLSCluster(t, 3)
 		nodes := s.sorted()
 		ann, bob := s.at(nodes[0], "ann"), s.at(nodes[1], "bob")
-		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob reader secret"), ann.createDatabase("shop"), ann.createDatabase("secret"))
+		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob reader secret"),
+			ann.createDatabase("shop"), ann.createDatabase("secret"))
 		bob.databases()
 		s.net.Delay(nodes[0].srv.id, nodes[1].srv.id, 100*time.Millisecond)
 		s.ok(ann.revoke("bob reader secret"))
@@ -128,18 +131,23 @@ func TestAccess_Streams(t *testing.T) {
 			}
 			return out
 		}
-		if got := codes(client(bob), create(1, "secret"), create(2, "shop"), create(3, "x")); !slices.Equal(got, []catalog.Code{catalog.ErrAuthorization, 0, catalog.ErrAuthorization}) {
+		if got := codes(client(bob), create(1, "secret"), create(2, "shop"), create(3, "x")); !slices.Equal(got,
+			[]catalog.Code{catalog.ErrAuthorization, 0, catalog.ErrAuthorization}) {
 			t.Errorf("outcomes %v", got)
 		}
 		theirs := client(ann)
 		if got := codes(theirs, create(1, "shop")); !slices.Equal(got, []catalog.Code{catalog.ErrSessionExpired}) {
 			t.Errorf("with ann's client record: %v", got)
 		}
-		_, err := bob.catalog.DropDatabase(s.ctx(), &pb.DropDatabaseRequest{Name: "shop", Client: &pb.ClientRef{ClientId: theirs, Sequence: 1}})
+		_, err := bob.catalog.DropDatabase(s.ctx(), &pb.DropDatabaseRequest{
+			Name: "shop", Client: &pb.ClientRef{ClientId: theirs, Sequence: 1},
+		})
 		wantCode(t, err, catalog.ErrSessionExpired)
 		r := must(bob.cluster.Reads(s.ctx()))(t)
 		s.ok(r.Send(&pb.ReadsRequest{Reads: []*pb.Read{
-			{Read: &pb.Read_Database{Database: &pb.GetDatabaseRequest{Name: "shop"}}}, {Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}},
+			{Read: &pb.Read_Database{Database: &pb.GetDatabaseRequest{Name: "shop"}}}, {
+				Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}},
+			},
 		}}))
 		out := must(r.Recv())(t).GetOutcomes()
 		if out[0].GetDatabase() == nil || catalog.Code(out[1].GetError().GetDetail().GetCode()) != catalog.ErrAuthorization {
@@ -158,9 +166,13 @@ func TestAccess_QueuedCommands(t *testing.T) {
 		c := must(bob.cluster.Commands(s.ctx()))(t)
 		m := &pb.CommandsRequest{}
 		for range messageCommands - 1 { // their responses fill the stream's flow control window
-			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: wire.WrapRequest(&pb.DropTableRequest{Table: "shop." + strings.Repeat("t", 150)})})
+			m.Commands = append(m.Commands, &pb.SequencedCommand{
+				Command: wire.WrapRequest(&pb.DropTableRequest{Table: "shop." + strings.Repeat("t", 150)}),
+			})
 		}
-		m.Commands = append(m.Commands, &pb.SequencedCommand{Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"})})
+		m.Commands = append(m.Commands, &pb.SequencedCommand{
+			Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"}),
+		})
 		s.ok(c.Send(m))
 		time.Sleep(time.Second)
 		s.ok(ann.revoke("bob admin shop"))

@@ -45,7 +45,8 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 	for name := range srv.grpc.GetServiceInfo() {
 		methods := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name)))(t).(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
-			if m := methods.Get(i); name != "grpc.health.v1.Health" || m.Name() == "Check" { // the other methods take the same message
+			// the other methods take the same message
+			if m := methods.Get(i); name != "grpc.health.v1.Health" || m.Name() == "Check" {
 				want(m.Input(), string(m.FullName()))
 			}
 		}
@@ -71,7 +72,8 @@ func TestAccess(t *testing.T) {
 		n := s.nodes[0]
 		ann, bob := s.at(n, "ann"), s.at(n, "bob")
 		s.ok(bob.createDatabase("shop"), bob.createDatabase("secret"), bob.createTable("shop.t"), bob.createTable("secret.t"))
-		if err := wantCode(t, ann.grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(), "make ann an operator") {
+		if err := wantCode(t, ann.grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(),
+			"make ann an operator") {
 			t.Errorf("the first grant: %v", err)
 		}
 		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob writer lake"))
@@ -103,7 +105,8 @@ func TestAccess(t *testing.T) {
 			}
 		}
 		if hidden := slices.ContainsFunc(s.log.lines(t), func(l map[string]string) bool {
-			return l["principal"] == "bob" && strings.HasSuffix(l["method"], "GetTable") && l["table"] == "" && l["code"] == "AUTHORIZATION_EXCEPTION"
+			return l["principal"] == "bob" && strings.HasSuffix(l["method"], "GetTable") && l["table"] == "" &&
+				l["code"] == "AUTHORIZATION_EXCEPTION"
 		}); !hidden {
 			t.Error("the audit log does not record bob's lookup of a hidden table by ID")
 		}
@@ -118,7 +121,10 @@ func TestAccess(t *testing.T) {
 			_, err = l.Recv()
 			return err
 		}(), catalog.ErrAuthorization)
-		wantCode(t, func() error { _, err := bob.kv.Get(s.ctx(), &pb.GetRequest{Key: "k"}); return err }(), catalog.ErrAuthorization)
+		wantCode(t, func() error {
+			_, err := bob.kv.Get(s.ctx(), &pb.GetRequest{Key: "k"})
+			return err
+		}(), catalog.ErrAuthorization)
 		s.ok(s.at(n, "n1").createDatabase("by-node"), ann.createDatabase("lake"))
 		rows := all(t, must(bob.access.ListPrincipals(s.ctx(), &pb.ListPrincipalsRequest{}))(t), nil)[0].GetPrincipals()
 		if len(rows) != 1 || rows[0].GetName() != "bob" || len(rows[0].GetPermissions()) != 2 {
@@ -134,7 +140,9 @@ func TestAccess_Import(t *testing.T) {
 		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
 		s.ok(ann.grant("ann operator"), ann.grant("bob admin"))
 		load := func(p *principal, name string, l *pb.Limits) error {
-			_, err := p.catalog.Import(s.ctx(), &pb.ImportRequest{Import: &pb.ImportID{Revision: 1}, Databases: []*pb.Database{{Name: name, Limits: l}}})
+			_, err := p.catalog.Import(s.ctx(), &pb.ImportRequest{
+				Import: &pb.ImportID{Revision: 1}, Databases: []*pb.Database{{Name: name, Limits: l}},
+			})
 			return err
 		}
 		limits := &pb.Limits{Buckets: catalog.MaxLimits.Buckets}
@@ -169,7 +177,10 @@ func TestAccess_Tokens(t *testing.T) {
 			s.ok(status(nobody, "Bearer "+text))
 			_, err := nobody.cluster.Status(s.ctx(), &pb.StatusRequest{})
 			wantCode(t, err, catalog.ErrAuthenticate)
-			for _, wrong := range []string{text, "Basic " + text, "Bearer " + text[:len(text)-1], "Bearer x", func() string { o, _ := api.NewToken("bob"); return "Bearer " + o }()} {
+			for _, wrong := range []string{text, "Basic " + text, "Bearer " + text[:len(text)-1], "Bearer x", func() string {
+				o, _ := api.NewToken("bob")
+				return "Bearer " + o
+			}()} {
 				wantCode(t, status(nobody, wrong), catalog.ErrAuthenticate)
 				wantCode(t, status(s.at(n, "ann"), wrong), catalog.ErrAuthenticate) // the certificate does not help
 			}
@@ -196,7 +207,8 @@ func TestAccess_Tokens(t *testing.T) {
 		wantCode(t, err, catalog.ErrAuthenticate)
 		_, hash = api.NewToken("bob")
 		add()
-		p := all(t, must(ann.access.ListPrincipals(s.ctx(), &pb.ListPrincipalsRequest{From: "bob"}))(t), nil)[0].GetPrincipals()[0]
+		p := all(t, must(ann.access.ListPrincipals(s.ctx(), &pb.ListPrincipalsRequest{From: "bob"}))(t),
+			nil)[0].GetPrincipals()[0]
 		if len(p.GetTokens()) != 1 || strings.Contains(p.String(), string(hash)) {
 			t.Errorf("tokens of bob: %v", p)
 		}
@@ -245,10 +257,12 @@ func TestAccess_GrantUnknown(t *testing.T) {
 		must(ann.access.AddToken(s.ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 600_000}))(t)
 		for range 5 {
 			_, err := bob.catalog.GetDatabase(s.ctx(), &pb.GetDatabaseRequest{Name: "shop"})
-			if err := wantCode(t, err, catalog.ErrUnavailable); !strings.Contains(err.Error(), "bob needs the permission 'reader shop'") {
+			if err := wantCode(t, err, catalog.ErrUnavailable); !strings.Contains(err.Error(),
+				"bob needs the permission 'reader shop'") {
 				t.Error(err)
 			}
-			_, err = nobody.cluster.Status(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+text), &pb.StatusRequest{})
+			_, err = nobody.cluster.Status(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+text),
+				&pb.StatusRequest{})
 			wantCode(t, err, catalog.ErrUnavailable)
 			time.Sleep(time.Second)
 		}
@@ -293,7 +307,9 @@ func TestAccess_Restarted(t *testing.T) {
 			go func() { ended <- bob.grant("bob operator") }()
 			go func() {
 				c := must(bob.cluster.Commands(s.ctx()))(t)
-				_ = c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"})}}})
+				_ = c.Send(&pb.CommandsRequest{
+					Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"})}},
+				})
 				m, err := c.Recv()
 				if err == nil {
 					err = api.ErrorFromProto(m.GetOutcomes()[0].GetError())
@@ -326,10 +342,14 @@ func TestAccess_RestartedConditions(t *testing.T) {
 		ann := s.at(nodes[0], "ann")
 		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"))
 		table := catalog.Table{
-			Path: "shop.secret", NextColumn: 1, Buckets: 1, Schemas: []catalog.Schema{{ID: 1, Columns: []catalog.Column{{Name: "a", Type: "INT"}}}},
+			Path: "shop.secret", NextColumn: 1, Buckets: 1, Schemas: []catalog.Schema{
+				{ID: 1, Columns: []catalog.Column{{Name: "a", Type: "INT"}}},
+			},
 			History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 		}
-		must(nodes[0].node.Propose(s.ctx(), catalog.ImportBatch{Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: table}}}))(t)
+		must(nodes[0].node.Propose(s.ctx(), catalog.ImportBatch{
+			Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: table}},
+		}))(t)
 		id := nodes[2].srv.id
 		s.ok(nodes[2].node.Close())
 		s.net.CutBoth(id, nodes[0].srv.id)
@@ -355,11 +375,14 @@ func TestAccess_Tablets(t *testing.T) {
 		ann, one, two := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "one"), s.at(s.nodes[0], "two")
 		incarnation := uint64(0)
 		register := func(p *principal, id int32) error {
-			r, err := p.servers.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000})
+			r, err := p.servers.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+				ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
+			})
 			incarnation = r.GetServer().GetIncarnation()
 			return err
 		}
-		s.ok(ann.grant("ann operator"), ann.grant("one tablet"), ann.grant("two tablet"), register(one, 1), register(two, 2), register(one, 1))
+		s.ok(ann.grant("ann operator"), ann.grant("one tablet"), ann.grant("two tablet"), register(one, 1),
+			register(two, 2), register(one, 1))
 		lease := &pb.Lease{ServerId: 1, Incarnation: incarnation}
 		for name, call := range map[string]func(*principal) error{
 			"register": func(p *principal) error { return register(p, 1) },
@@ -373,7 +396,9 @@ func TestAccess_Tablets(t *testing.T) {
 				return err
 			},
 			"shutdown": func(p *principal) error {
-				_, err := p.servers.ElectLeaders(s.ctx(), &pb.ElectLeadersRequest{ServerId: proto.Int32(1), Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN})
+				_, err := p.servers.ElectLeaders(s.ctx(), &pb.ElectLeadersRequest{
+					ServerId: proto.Int32(1), Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN,
+				})
 				return err
 			},
 		} {
@@ -382,9 +407,12 @@ func TestAccess_Tablets(t *testing.T) {
 				s.ok(call(one), call(ann))
 			}
 		}
-		_, err := one.servers.ElectLeaders(s.ctx(), &pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED})
+		_, err := one.servers.ElectLeaders(s.ctx(), &pb.ElectLeadersRequest{
+			Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED,
+		})
 		wantCode(t, err, catalog.ErrAuthorization)
-		if l := all(t, must(two.servers.ListServers(s.ctx(), &pb.ListServersRequest{}))(t), nil); len(l[0].GetServers()) != 2 || l[0].GetServers()[0].GetOwner() != "one" {
+		if l := all(t, must(two.servers.ListServers(s.ctx(), &pb.ListServersRequest{}))(t),
+			nil); len(l[0].GetServers()) != 2 || l[0].GetServers()[0].GetOwner() != "one" {
 			t.Errorf("servers %v", l)
 		}
 	})
@@ -399,10 +427,14 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 		_, err := access.Grant(n.ctx(), grant)
 		wantCode(t, err, catalog.ErrSecurityDisabled)
 		c := must(n.cluster.Commands(n.ctx()))(t)
-		if err := c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(grant)}}}); err != nil {
+		if err := c.Send(&pb.CommandsRequest{
+			Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(grant)}},
+		}); err != nil {
 			t.Fatal(err)
 		}
-		if o := must(c.Recv())(t).GetOutcomes()[0]; catalog.Code(o.GetError().GetDetail().GetCode()) != catalog.ErrSecurityDisabled {
+		if o := must(c.Recv())(t).GetOutcomes()[0]; catalog.Code(
+			o.GetError().GetDetail().GetCode(),
+		) != catalog.ErrSecurityDisabled {
 			t.Errorf("as a command of a stream: %v", o)
 		}
 		if n.node.State().AuthorizationEnabled() {

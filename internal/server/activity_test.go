@@ -34,7 +34,8 @@ func TestCluster_Activity(t *testing.T) {
 				return n
 			}
 			reads := map[bool]uint32{true: 5}[m.GetNodeId() == f.id]
-			if !m.GetReachable() || sum(m.GetWrites()) != 3 || sum(m.GetReads()) != reads || sum(m.GetElections()) != 0 || m.GetDiskSize() < m.GetDiskFree() {
+			if !m.GetReachable() || sum(m.GetWrites()) != 3 || sum(m.GetReads()) != reads || sum(m.GetElections()) != 0 ||
+				m.GetDiskSize() < m.GetDiskFree() {
 				t.Errorf("want 3 writes and %d reads: %v", reads, m)
 			}
 		}

@@ -87,7 +87,9 @@ func maxPending() int { return int(max(1, min(256, fileLimit()/16))) }
 // admit charges a new call to its principal. For the first call on a connection, it also charges
 // the connection. Health checks and unauthenticated calls use the anonymous budget instead. Both
 // conn and anonymous may be nil.
-func (s *Server) admit(c *call, conn *admission.Conn, anonymous *admission.Budget, size int64, priority admission.Priority) (err error) {
+func (s *Server) admit(
+	c *call, conn *admission.Conn, anonymous *admission.Budget, size int64, priority admission.Priority,
+) (err error) {
 	c.server = s
 	p, known := s.principal(&c.caller)
 	if anonymous != nil && (!known || c.method == healthpb.Health_Check_FullMethodName) {
@@ -115,7 +117,8 @@ func (c *call) overloaded(err error) error {
 		return c.server.overloaded(err)
 	}
 	c.server.metrics.rejected("unauthenticated")()
-	return busy(anonymousBytes, "unauthenticated calls on this connection exceed their memory limit of %d bytes: retry later", anonymousBytes)
+	return busy(anonymousBytes,
+		"unauthenticated calls on this connection exceed their memory limit of %d bytes: retry later", anonymousBytes)
 }
 
 // principal returns the principal that is charged for a caller, or false if the caller is not authenticated.
@@ -147,7 +150,9 @@ func (s *Server) admitConnection(conn *admission.Conn, p admission.Principal) er
 		return s.overloaded(err)
 	}
 	s.recordRejection("connections", e.Principal)
-	return busy(int(e.Limit), "%s has %d connections to node %s, and its current limit is %d: share connections, or retry later", e.Principal, e.Used, s.id, e.Limit)
+	return busy(int(e.Limit),
+		"%s has %d connections to node %s, and its current limit is %d: share connections, or retry later", e.Principal,
+		e.Used, s.id, e.Limit)
 }
 
 // overloaded converts a memory budget error to BUSY, or to TOO_LARGE if retrying cannot help.
@@ -162,11 +167,14 @@ func (s *Server) overloaded(err error) error {
 	size := e.Used + e.Need
 	if e.Permanent {
 		s.metrics.rejected("request_size")()
-		return tooLarge(int(e.Limit), int(size), "the call needs about %d bytes of memory on node %s, above the limit of %d: send or request less at a time", size, s.id, e.Limit)
+		return tooLarge(int(e.Limit), int(size),
+			"the call needs about %d bytes of memory on node %s, above the limit of %d: send or request less at a time",
+			size, s.id, e.Limit)
 	}
 	s.recordRejection("memory", e.Principal)
 	return &catalog.Error{Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(size), Message: fmt.Sprintf(
-		"calls of %s need %d bytes of memory on node %s, above its current share of %d: retry later", e.Principal, size, s.id, e.Limit)}
+		"calls of %s need %d bytes of memory on node %s, above its current share of %d: retry later", e.Principal,
+		size, s.id, e.Limit)}
 }
 
 func (s *Server) recordRejection(resource, principal string) {
@@ -181,8 +189,11 @@ func (s *Server) overloadCondition() *pb.Condition {
 	if r == nil || time.Since(r.at) > time.Minute {
 		return nil
 	}
-	return &pb.Condition{Code: "OVERLOADED", Message: fmt.Sprintf("%s exceeded its share of memory or connections; calls use %d of %d MiB",
-		r.principal, s.budgets.memory.Used()>>20, s.budgets.memory.Capacity()>>20)}
+	return &pb.Condition{
+		Code: "OVERLOADED",
+		Message: fmt.Sprintf("%s exceeded its share of memory or connections; calls use %d of %d MiB",
+			r.principal, s.budgets.memory.Used()>>20, s.budgets.memory.Capacity()>>20),
+	}
 }
 
 // charge adds n bytes to the call's reservation, or returns BUSY or TOO_LARGE.

@@ -74,7 +74,9 @@ func (h *hostile) check(err error) {
 func (h *hostile) call(method string, size int, data []byte) {
 	var block bytes.Buffer
 	e := hpack.NewEncoder(&block)
-	for _, f := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":authority", "n1"}, {":path", method}, {"content-type", "application/grpc"}} {
+	for _, f := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":authority", "n1"}, {":path", method}, {
+		"content-type", "application/grpc",
+	}} {
 		h.check(e.WriteField(hpack.HeaderField{Name: f[0], Value: f[1]}))
 	}
 	id := h.next
@@ -111,7 +113,9 @@ func (h *hostile) request(method string, m proto.Message) {
 func TestAdmission_LimitsMemory(t *testing.T) {
 	filler := make([]byte, 500_000)
 	unknownField := append([]byte{0xfa, 0x07, 0xa0, 0xc2, 0x1e}, filler...) // field 127
-	forever := must(proto.Marshal(&pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60}}))(t)
+	forever := must(proto.Marshal(&pb.StatusRequest{
+		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60},
+	}))(t)
 	for name, tt := range map[string]struct {
 		calls  int
 		attack func(*hostile)
@@ -167,7 +171,9 @@ func checkOthersAreServed(t *testing.T, s *tlsCluster, n *tlsNode) {
 	t.Helper()
 	must(s.at(n, "bob").kv.Put(s.ctx(), &pb.PutRequest{Key: "k", Value: make([]byte, 100_000)}))(t)
 	tablets := s.at(n, "tablets")
-	row := must(tablets.servers.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 10_000}))(t).GetServer()
+	row := must(tablets.servers.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+		ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 10_000,
+	}))(t).GetServer()
 	must(must(tablets.servers.Feed(s.ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: row.GetIncarnation()}))(t).Recv())(t)
 	must(healthpb.NewHealthClient(s.conn(n, "")).Check(s.ctx(), &healthpb.HealthCheckRequest{}))(t)
 	must(s.at(n, "op").cluster.Status(s.ctx(), &pb.StatusRequest{}))(t)
@@ -324,7 +330,8 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 		if err := reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{get("k00"), get("a")}}); err != nil {
 			t.Fatal(err)
 		}
-		if o := must(reads.Recv())(t).GetOutcomes(); o[0].GetError() == nil || !errors.Is(api.ErrorFromProto(o[0].GetError()), catalog.ErrBusy) || o[1].GetGet() == nil {
+		if o := must(reads.Recv())(t).GetOutcomes(); o[0].GetError() == nil ||
+			!errors.Is(api.ErrorFromProto(o[0].GetError()), catalog.ErrBusy) || o[1].GetGet() == nil {
 			t.Errorf("reads: %.200v", o)
 		}
 
@@ -337,11 +344,17 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 func TestAdmission_LargeResponseOfWrite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, smallBudget)
-		c := &call{server: s.srv, memory: must(s.srv.budgets.memory.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0, admission.High, nil))(t)}
+		c := &call{
+			server: s.srv,
+			memory: must(s.srv.budgets.memory.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0,
+				admission.High, nil))(t),
+		}
 		defer c.memory.Release()
 		s.hog(0)
 		response := &pb.DatabaseResponse{Database: &pb.Database{Comment: strings.Repeat("x", smallResponse)}}
-		for req, want := range map[proto.Message]catalog.Code{&pb.AlterDatabaseRequest{}: catalog.ErrOutcomeUnknown, &pb.GetDatabaseRequest{}: catalog.ErrBusy} {
+		for req, want := range map[proto.Message]catalog.Code{
+			&pb.AlterDatabaseRequest{}: catalog.ErrOutcomeUnknown, &pb.GetDatabaseRequest{}: catalog.ErrBusy,
+		} {
 			if _, err := c.respond(req, response); api.CodeOf(err) != want {
 				t.Errorf("%T: got %v, want %s", req, err, want)
 			}
@@ -367,9 +380,11 @@ func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 		for size := range 20 {
 			get := &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}}
 			for _, err := range []error{
-				commands.Send(&pb.CommandsRequest{}), commands.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{sizedPut("k", size*size*size*50)}}),
+				commands.Send(&pb.CommandsRequest{}),
+				commands.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{sizedPut("k", size*size*size*50)}}),
 				commands.RecvMsg(&pb.CommandsResponse{}),
-				reads.Send(&pb.ReadsRequest{}), reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{get}}), reads.RecvMsg(&pb.ReadsResponse{}),
+				reads.Send(&pb.ReadsRequest{}), reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{get}}),
+				reads.RecvMsg(&pb.ReadsResponse{}),
 			} {
 				if err != nil {
 					t.Fatal(err)
@@ -401,7 +416,8 @@ func TestAdmission_LimitsPinnedStates(t *testing.T) {
 			for err == nil {
 				_, err = lists[i].Recv()
 			}
-			if complete := err == io.EOF; complete != want || !complete && codeOf(err) != catalog.ErrBusy { //nolint:errorlint // gRPC returns io.EOF itself
+			//nolint:errorlint // gRPC returns io.EOF itself
+			if complete := err == io.EOF; complete != want || !complete && codeOf(err) != catalog.ErrBusy {
 				t.Errorf("list %d: %v", i, err)
 			}
 		}
@@ -415,8 +431,9 @@ func TestAdmission_HTTP(t *testing.T) {
 		l := bufconn.Listen(64 << 10)
 		go func() { _ = s.srv.front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		for name, request := range map[string]string{
-			"incomplete bodies": "POST /v1/kv:txn HTTP/1.1\r\nHost: n1\r\nContent-Length: 4000000\r\n\r\n" + strings.Repeat(" ", 1_000_000),
-			"unread pages":      "GET /v1/kv HTTP/1.1\r\nHost: n1\r\n\r\n",
+			"incomplete bodies": "POST /v1/kv:txn HTTP/1.1\r\nHost: n1\r\nContent-Length: 4000000\r\n\r\n" +
+				strings.Repeat(" ", 1_000_000),
+			"unread pages": "GET /v1/kv HTTP/1.1\r\nHost: n1\r\n\r\n",
 		} {
 			var conns []net.Conn
 			var writers sync.WaitGroup

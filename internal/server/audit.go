@@ -38,7 +38,8 @@ func (s *Server) audit(c *call, req any, err error) {
 		return
 	}
 	r := slog.NewRecord(time.Now(), slog.LevelInfo, "", 0)
-	r.AddAttrs(slog.String("node", s.id), slog.String("principal", c.name), slog.String("remote", c.remote), slog.String("method", c.method[:min(len(c.method), maxSubject)]))
+	r.AddAttrs(slog.String("node", s.id), slog.String("principal", c.name), slog.String("remote", c.remote),
+		slog.String("method", c.method[:min(len(c.method), maxSubject)]))
 	r.AddAttrs(subjects(req)...)
 	r.AddAttrs(slog.String("code", code.String()))
 	ferr := s.cfg.AuditLog.Handle(context.Background(), r)
@@ -79,7 +80,9 @@ func subjects(req any) (out []slog.Attr) {
 		add("subject", r.GetPrincipal())
 	}
 	if r, ok := req.(interface{ GetPermission() *pb.Permission }); ok && r.GetPermission() != nil {
-		add("permission", catalog.Permission{Role: catalog.Role(r.GetPermission().GetRole()), Database: r.GetPermission().GetDatabase()}.String())
+		add("permission", catalog.Permission{
+			Role: catalog.Role(r.GetPermission().GetRole()), Database: r.GetPermission().GetDatabase(),
+		}.String())
 	}
 	if r, ok := req.(interface{ GetTokenId() string }); ok {
 		add("token_id", r.GetTokenId())

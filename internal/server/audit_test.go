@@ -26,7 +26,9 @@ func TestAudit(t *testing.T) {
 		_ = bob.createTable("shop.t")
 		_, _ = s.at(s.nodes[0], "").cluster.Status(s.ctx(), &pb.StatusRequest{})
 		c := must(bob.cluster.Commands(s.ctx()))(t)
-		s.ok(c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.DropDatabaseRequest{Name: "shop"})}}}))
+		s.ok(c.Send(&pb.CommandsRequest{
+			Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.DropDatabaseRequest{Name: "shop"})}},
+		}))
 		must(c.Recv())(t)
 		save := must(ann.cluster.SnapshotSave(s.ctx(), &pb.SnapshotSaveRequest{}))(t)
 		all(t, save, nil)
@@ -36,13 +38,17 @@ func TestAudit(t *testing.T) {
 				t.Errorf("line %v", l)
 			}
 			method := l["method"][strings.LastIndexByte(l["method"], '/')+1:]
-			got = append(got, strings.Join(strings.Fields(strings.Join([]string{l["principal"], method, l["database"], l["table"], l["subject"], l["code"]}, " ")), " "))
+			got = append(got,
+				strings.Join(strings.Fields(strings.Join([]string{
+					l["principal"], method, l["database"], l["table"], l["subject"], l["code"],
+				}, " ")), " "))
 			if len(l) > 10 {
 				t.Errorf("record %v has unexpected fields", l)
 			}
 		}
 		want := []string{
-			"ann Grant ann OK", "bob Put AUTHORIZATION_EXCEPTION", "bob CreateTable shop.t AUTHORIZATION_EXCEPTION", "Status AUTHENTICATE_EXCEPTION",
+			"ann Grant ann OK", "bob Put AUTHORIZATION_EXCEPTION", "bob CreateTable shop.t AUTHORIZATION_EXCEPTION",
+			"Status AUTHENTICATE_EXCEPTION",
 			"bob Commands shop AUTHORIZATION_EXCEPTION", "ann SnapshotSave OK",
 		}
 		if !slices.Equal(got, want) {
@@ -53,7 +59,8 @@ func TestAudit(t *testing.T) {
 			for range 100 {
 				_, _ = denied.kv.Get(s.ctx(), &pb.GetRequest{Key: "password"})
 			}
-			if n := len(s.log.lines(t)); n < maxAuditedRejections || n > 2*maxAuditedRejections { // the test takes longer than a second
+			// the test takes longer than a second
+			if n := len(s.log.lines(t)); n < maxAuditedRejections || n > 2*maxAuditedRejections {
 				t.Errorf("%d records for 100 rejections", n)
 			}
 		}
@@ -73,7 +80,8 @@ func TestAudit(t *testing.T) {
 		profile := httptest.NewRequest(http.MethodGet, "/debug/pprof/heap", nil)
 		profile.Header.Set("Authorization", "Bearer "+text)
 		srv.authenticated(srv.requireOperator(http.NotFoundHandler())).ServeHTTP(httptest.NewRecorder(), profile)
-		if l := s.log.lines(t); len(l) != 1 || l[0]["principal"] != "ann" || l[0]["method"] != "GET /debug/pprof/heap" || l[0]["code"] != "OK" {
+		if l := s.log.lines(t); len(l) != 1 || l[0]["principal"] != "ann" || l[0]["method"] != "GET /debug/pprof/heap" ||
+			l[0]["code"] != "OK" {
 			t.Errorf("records for a profile request: %v", l)
 		}
 		conditions := func(p *principal) string {
@@ -81,14 +89,18 @@ func TestAudit(t *testing.T) {
 		}
 		s.log.fail = errors.New("disk full")
 		s.ok(ann.grant("bob reader shop"))
-		if got := conditions(ann); !strings.Contains(got, "AUDIT_LOG: cannot write the audit log") || !strings.Contains(got, "disk full") {
+		if got := conditions(ann); !strings.Contains(got, "AUDIT_LOG: cannot write the audit log") ||
+			!strings.Contains(got, "disk full") {
 			t.Errorf("conditions %q", got)
 		}
-		if got := conditions(bob); got != "AUDIT_LOG: details require the reader role on all databases" { // the messages could mention tables
+		// the messages could mention tables
+		if got := conditions(bob); got != "AUDIT_LOG: details require the reader role on all databases" {
 			t.Errorf("conditions that bob sees: %q", got)
 		}
 		table := catalog.Table{
-			ID: 9, Path: "shop.secret", NextColumn: 2, Buckets: 1, Schemas: []catalog.Schema{{ID: 1, Columns: []catalog.Column{{ID: 1, Name: "a", Type: "INT"}}}},
+			ID: 9, Path: "shop.secret", NextColumn: 2, Buckets: 1, Schemas: []catalog.Schema{
+				{ID: 1, Columns: []catalog.Column{{ID: 1, Name: "a", Type: "INT"}}},
+			},
 			History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 		}
 		must(s.nodes[0].node.Propose(s.ctx(), catalog.ImportBatch{
@@ -96,7 +108,8 @@ func TestAudit(t *testing.T) {
 		}))(t)
 		for _, p := range []*principal{ann, bob} {
 			members := must(p.cluster.Activity(s.ctx(), &pb.ActivityRequest{}))(t).GetMembers()
-			if got := members[0].GetConditions(); len(got) != 1 || strings.Contains(got[0].GetMessage(), "secret") != (p == ann) {
+			if got := members[0].GetConditions(); len(got) != 1 ||
+				strings.Contains(got[0].GetMessage(), "secret") != (p == ann) {
 				t.Errorf("conditions of a member: %q", got)
 			}
 		}

@@ -26,8 +26,10 @@ type authorization struct {
 
 // Sentinel principals with all permissions and with none.
 var (
-	allowAll = &catalog.Principal{Permissions: []catalog.Permission{{Role: catalog.Operator, Database: catalog.AllDatabases}}}
-	denyAll  = &catalog.Principal{}
+	allowAll = &catalog.Principal{
+		Permissions: []catalog.Permission{{Role: catalog.Operator, Database: catalog.AllDatabases}},
+	}
+	denyAll = &catalog.Principal{}
 	// undetermined represents a client's permissions in a state that may be missing grants and
 	// revocations from before this node started. It allows nothing. See accessFloor.
 	undetermined = &catalog.Principal{}
@@ -41,9 +43,11 @@ func (s *Server) permissions(st *catalog.State, c *caller) (*catalog.Principal, 
 	case s.node.TLS() == nil:
 		return allowAll, nil
 	case c.token != nil && (!ok || !hasToken(p, c.token)):
-		return nil, reject(catalog.ErrAuthenticate, "token is unknown, revoked or expired: an operator can create a new one with 'stave access token'")
+		return nil, reject(catalog.ErrAuthenticate,
+			"token is unknown, revoked or expired: an operator can create a new one with 'stave access token'")
 	case c.name == "":
-		return nil, reject(catalog.ErrAuthenticate, "authentication required: present a token or a client certificate with a common name")
+		return nil, reject(catalog.ErrAuthenticate,
+			"authentication required: present a token or a client certificate with a common name")
 	case s.isMember(c):
 		return allowAll, nil
 	case !s.floor.reached(st):
@@ -128,9 +132,11 @@ func (s *Server) checkAwaitRestore(st *catalog.State, c *caller, req any) error 
 		if s.node.TLS() == nil {
 			return nil
 		}
-		return withReason(catalog.ReasonNodeCertRequired, reject(catalog.ErrAuthorization, "this cluster is new and only accepts a snapshot from a caller with a node certificate"))
+		return withReason(catalog.ReasonNodeCertRequired, reject(catalog.ErrAuthorization,
+			"this cluster is new and only accepts a snapshot from a caller with a node certificate"))
 	}
-	return reject(catalog.ErrUnavailable, "this cluster is new and is waiting for a snapshot to be restored: see 'stave snapshot restore'")
+	return reject(catalog.ErrUnavailable,
+		"this cluster is new and is waiting for a snapshot to be restored: see 'stave snapshot restore'")
 }
 
 // hiddenError is a permission denial that is reported to the client as a not-found error.
@@ -141,17 +147,24 @@ func (e *hiddenError) Unwrap() error { return e.error }
 
 func (n requirement) denied(c *caller, database string) error {
 	if len(c.nodes) > 0 {
-		return reject(catalog.ErrAuthorization, "node %s is not a member of the cluster: an operator can add it with 'stave cluster add %[1]s=HOST:PORT'", c.nodes[0])
+		return reject(catalog.ErrAuthorization,
+			"node %s is not a member of the cluster: an operator can add it with 'stave cluster add %[1]s=HOST:PORT'",
+			c.nodes[0])
 	}
 	if database == "" {
-		return reject(catalog.ErrAuthorization, "permission denied: %s has no permissions; an operator can grant one with 'stave access grant %s ROLE DATABASE'", c.name, c.name)
+		return reject(catalog.ErrAuthorization,
+			"permission denied: %s has no permissions; an operator can grant one with 'stave access grant %s ROLE DATABASE'",
+			c.name, c.name)
 	}
 	r := catalog.Permission{Role: n.role, Database: database}
 	if database == catalog.AllDatabases && !r.Role.ClusterWide() {
-		return reject(catalog.ErrAuthorization, "permission denied: %s needs the %s role on all databases; an operator can grant it with 'stave access grant %s %s'",
+		return reject(catalog.ErrAuthorization,
+			"permission denied: %s needs the %s role on all databases; an operator can grant it with 'stave access grant %s %s'",
 			c.name, r.Role, c.name, shellQuoted(r))
 	}
-	return reject(catalog.ErrAuthorization, "permission denied: %s needs the permission '%s'; an operator can grant it with 'stave access grant %s %s'", c.name, r, c.name, r)
+	return reject(catalog.ErrAuthorization,
+		"permission denied: %s needs the permission '%s'; an operator can grant it with 'stave access grant %s %s'",
+		c.name, r, c.name, r)
 }
 
 // shellQuoted formats a permission for use as shell arguments.
@@ -167,7 +180,8 @@ func (s *Server) checkSecurityEnabled(req any) error {
 	}
 	switch req.(type) {
 	case *pb.GrantRequest, *pb.RevokeRequest, *pb.AddTokenRequest, *pb.ListPrincipalsRequest:
-		return reject(catalog.ErrSecurityDisabled, "this cluster has no certificates, so callers are not authenticated and have all permissions")
+		return reject(catalog.ErrSecurityDisabled,
+			"this cluster has no certificates, so callers are not authenticated and have all permissions")
 	}
 	return nil
 }
@@ -189,7 +203,8 @@ func (s *Server) authorize(ctx context.Context, c *call, req any) error {
 		case nerr != nil && err == nil:
 			err = nerr
 		case nerr != nil && !errors.Is(err, catalog.ErrUnavailable):
-			err = reject(catalog.ErrUnavailable, "%s; this node cannot reach the leader to check whether that has changed", s.clientError(err))
+			err = reject(catalog.ErrUnavailable,
+				"%s; this node cannot reach the leader to check whether that has changed", s.clientError(err))
 		}
 	}
 	if err == nil {
@@ -250,14 +265,19 @@ func (s *Server) checkStillAuthorized(c *call) error {
 	if err != nil || now == was.principal {
 		return err
 	}
-	if r, ok := was.req.(*pb.WatchRequest); ok && r.GetFilter().GetDatabase() == "" && r.GetFilter().GetTable() == "" && !now.Includes(was.principal) {
-		return reject(catalog.ErrAuthorization, "watch canceled: a permission of %s was revoked; start a new watch to continue with the remaining permissions", c.name)
+	if r, ok := was.req.(*pb.WatchRequest); ok && r.GetFilter().GetDatabase() == "" && r.GetFilter().GetTable() == "" &&
+		!now.Includes(was.principal) {
+		return reject(catalog.ErrAuthorization,
+			"watch canceled: a permission of %s was revoked; start a new watch to continue with the remaining permissions",
+			c.name)
 	}
 	return nil
 }
 
 // ListPrincipals implements pb.AccessServer.
-func (s *service) ListPrincipals(r *pb.ListPrincipalsRequest, out grpc.ServerStreamingServer[pb.ListPrincipalsResponse]) error {
+func (s *service) ListPrincipals(
+	r *pb.ListPrincipalsRequest, out grpc.ServerStreamingServer[pb.ListPrincipalsResponse],
+) error {
 	v, err := s.readForStream(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err

@@ -151,7 +151,9 @@ func (l *calls) all() []*call {
 // not block.
 func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
 	method, own := s.methods[info.FullMethodName]
-	c := &call{method: info.FullMethodName, info: method, aborted: make(chan error, 1), in: inbound{complete: make(chan struct{})}}
+	c := &call{
+		method: info.FullMethodName, info: method, aborted: make(chan error, 1), in: inbound{complete: make(chan struct{})},
+	}
 	c.caller, c.conn = s.callerOf(ctx, info.Header)
 	if s.hosted[c.method] {
 		return s.tapHosted(ctx, c)
@@ -265,8 +267,12 @@ func (c *call) checkStalled(waited time.Duration) error {
 	case waited < stallTimeout:
 		return nil
 	case sub != nil:
-		return reject(catalog.ErrBusy, "stream closed because the client stopped reading for %.0f s: resume from the last revision received", stallTimeout.Seconds())
+		return reject(catalog.ErrBusy,
+			"stream closed because the client stopped reading for %.0f s: resume from the last revision received",
+			stallTimeout.Seconds())
 	default:
-		return reject(catalog.ErrRequestTimeOut, "stream closed because the client stopped reading for %.0f s: retry, and read the response without pausing", stallTimeout.Seconds())
+		return reject(catalog.ErrRequestTimeOut,
+			"stream closed because the client stopped reading for %.0f s: retry, and read the response without pausing",
+			stallTimeout.Seconds())
 	}
 }

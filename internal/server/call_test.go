@@ -25,8 +25,11 @@ import (
 // everything that is sent.
 func (s *testNode) dialFixed() *grpc.ClientConn {
 	s.t.Helper()
-	conn := must(grpc.NewClient("passthrough:///memory", grpc.WithStaticStreamWindowSize(1<<16), grpc.WithStaticConnWindowSize(1<<20),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return s.srv.memory.DialContext(ctx) }),
+	conn := must(grpc.NewClient("passthrough:///memory", grpc.WithStaticStreamWindowSize(1<<16),
+		grpc.WithStaticConnWindowSize(1<<20),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return s.srv.memory.DialContext(ctx)
+		}),
 		grpc.WithTransportCredentials(insecure.NewCredentials())))(s.t)
 	s.t.Cleanup(func() { _ = conn.Close() })
 	return conn
@@ -64,18 +67,22 @@ func unreadStreams(t *testing.T, conn *grpc.ClientConn, from uint64) map[string]
 	t.Helper()
 	ctx := t.Context()
 	return map[string]func() (int, error){
-		"list": keysOf(must(pb.NewKVClient(conn).List(ctx, &pb.ListRequest{}))(t), func(m *pb.ListResponse) int { return len(m.GetKeyValues()) }),
-		"export": keysOf(must(pb.NewCatalogClient(conn).Export(ctx, &pb.ExportRequest{}))(t), func(m *pb.ExportResponse) (n int) {
-			for _, r := range m.GetRows() {
-				if r.GetKeyValue() != nil {
-					n++
+		"list": keysOf(must(pb.NewKVClient(conn).List(ctx, &pb.ListRequest{}))(t), func(m *pb.ListResponse) int {
+			return len(m.GetKeyValues())
+		}),
+		"export": keysOf(must(pb.NewCatalogClient(conn).Export(ctx, &pb.ExportRequest{}))(t),
+			func(m *pb.ExportResponse) (n int) {
+				for _, r := range m.GetRows() {
+					if r.GetKeyValue() != nil {
+						n++
+					}
 				}
-			}
-			return n
-		}),
-		"watch": keysOf(must(pb.NewWatchClient(conn).Watch(ctx, &pb.WatchRequest{FromRevision: &from}))(t), func(m *pb.WatchResponse) int {
-			return len(m.GetBatch().GetChanges())
-		}),
+				return n
+			}),
+		"watch": keysOf(must(pb.NewWatchClient(conn).Watch(ctx, &pb.WatchRequest{FromRevision: &from}))(t),
+			func(m *pb.WatchResponse) int {
+				return len(m.GetBatch().GetChanges())
+			}),
 	}
 }
 

@@ -176,14 +176,17 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 // It also rejects requests that exceed the memory budget.
 func (s *Server) authenticated(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c := &call{caller: newCaller(r.TLS, r.Header.Get(tokenHeader), r.RemoteAddr), request: r, method: r.Method + " " + r.URL.Path}
+		c := &call{
+			caller: newCaller(r.TLS, r.Header.Get(tokenHeader), r.RemoteAddr), request: r, method: r.Method + " " + r.URL.Path,
+		}
 		if err := s.authorize(r.Context(), c, nil); err != nil {
 			s.audit(c, nil, err)
 			w.Header().Set("WWW-Authenticate", "Bearer")
 			httpError(r.Context(), nil, nil, w, r, s.status(err))
 			return
 		}
-		if err := s.admit(c, socketOf(r.Context()), nil, streamBytes+int64(len(r.RequestURI))+headerSize(r.Header), admission.Normal); err != nil {
+		if err := s.admit(c, socketOf(r.Context()), nil, streamBytes+int64(len(r.RequestURI))+headerSize(r.Header),
+			admission.Normal); err != nil {
 			w.Header().Set("Connection", "close")
 			httpError(r.Context(), nil, nil, w, r, s.status(err))
 			return

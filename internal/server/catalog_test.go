@@ -43,7 +43,8 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
 		db := must(s.catalog.CreateDatabase(s.ctx(), &pb.CreateDatabaseRequest{Name: "shop", Comment: "c"}))(t)
-		if db.GetDatabase().GetComment() != "c" || !db.GetResult().GetChanged() || db.GetHeader().GetRevision() < db.GetResult().GetRevision() {
+		if db.GetDatabase().GetComment() != "c" || !db.GetResult().GetChanged() ||
+			db.GetHeader().GetRevision() < db.GetResult().GetRevision() {
 			t.Errorf("create database: %v", db)
 		}
 		comment := "d"
@@ -55,12 +56,16 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 		if table.GetPath() != "shop.orders" || table.GetBucketCount() != 4 {
 			t.Errorf("create table: %v", table)
 		}
-		before := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("a", "b")}))(t)
+		before := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("a", "b"),
+		}))(t)
 		res := must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 8}))(t)
 		if res.GetTable().GetBucketCount() != 8 || res.GetTable().GetLayoutEpoch() != 1 {
 			t.Errorf("rescale: %v", res)
 		}
-		after := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("c")}))(t)
+		after := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("c"),
+		}))(t)
 		var got []string
 		for _, p := range append(before.GetPartitions(), after.GetPartitions()...) {
 			got = append(got, fmt.Sprintf("%s=%d@%d", p.GetName(), p.GetBucketCount(), p.GetLayoutEpoch()))

@@ -20,7 +20,10 @@ import (
 func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusResponse, error) {
 	want := r.GetConsistency()
 	if want.GetLevel() == pb.ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED {
-		want = &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE, MinRevision: want.GetMinRevision(), Incarnation: want.GetIncarnation(), MaxAgeMs: want.GetMaxAgeMs()}
+		want = &pb.Consistency{
+			Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE, MinRevision: want.GetMinRevision(),
+			Incarnation: want.GetIncarnation(), MaxAgeMs: want.GetMaxAgeMs(),
+		}
 	}
 	v, err := s.statusView(ctx, want)
 	if err != nil {
@@ -107,10 +110,12 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 	cl, n := v.Cluster(), v.Counts()
 	cl.ID = cmp.Or(cl.ID, st.ClusterID) // the state may be empty if the node started without a quorum
 	out := &pb.StatusResponse{
-		Header: v.header, NodeId: st.ID, Cluster: wire.ClusterToProto(&cl), CommitIndex: st.CommitIndex, AppliedIndex: st.AppliedIndex,
-		Usage: &pb.Usage{UsedBytes: uint64(v.Usage().Data), QuotaBytes: uint64(v.Quota())},
+		Header: v.header, NodeId: st.ID, Cluster: wire.ClusterToProto(&cl), CommitIndex: st.CommitIndex,
+		AppliedIndex: st.AppliedIndex,
+		Usage:        &pb.Usage{UsedBytes: uint64(v.Usage().Data), QuotaBytes: uint64(v.Quota())},
 		Counts: &pb.StateCounts{
-			Databases: uint64(n.Databases), Tables: uint64(n.Tables), Partitions: uint64(n.Partitions), Servers: uint64(n.Servers),
+			Databases: uint64(n.Databases), Tables: uint64(n.Tables), Partitions: uint64(n.Partitions),
+			Servers: uint64(n.Servers),
 			Clients: uint64(n.Clients), Keys: uint64(n.Keys), Unassigned: uint64(n.Unassigned),
 		},
 	}
@@ -119,7 +124,9 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 		out.Conditions = append(out.Conditions, overloaded)
 	}
 	if err := s.auditErr.Load(); err != nil {
-		out.Conditions = append(out.Conditions, &pb.Condition{Code: "AUDIT_LOG", Message: "cannot write the audit log, records are being lost: " + (*err).Error()})
+		out.Conditions = append(out.Conditions, &pb.Condition{
+			Code: "AUDIT_LOG", Message: "cannot write the audit log, records are being lost: " + (*err).Error(),
+		})
 	}
 	if s.cfg.Conditions != nil {
 		out.Conditions = append(out.Conditions, conditionsToProto(s.cfg.Conditions())...)
@@ -132,7 +139,10 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 
 // memberStatus returns what this node knows about a member without querying it.
 func memberStatus(v view, st raftnode.Status, m raftnode.MemberStatus) *pb.MemberStatus {
-	out := &pb.MemberStatus{Member: &pb.Member{NodeId: m.ID, RaftAddress: m.RaftAddr}, Leader: m.Leader, Role: pb.MemberRole_MEMBER_ROLE_NON_VOTER}
+	out := &pb.MemberStatus{
+		Member: &pb.Member{NodeId: m.ID, RaftAddress: m.RaftAddr}, Leader: m.Leader,
+		Role: pb.MemberRole_MEMBER_ROLE_NON_VOTER,
+	}
 	if row, ok := v.Member(m.ID); ok {
 		out.Member = wire.MemberToProto(row)
 	}
@@ -147,7 +157,9 @@ func memberStatus(v view, st raftnode.Status, m raftnode.MemberStatus) *pb.Membe
 
 // RegisterClient implements pb.ClusterServer.
 func (s *service) RegisterClient(ctx context.Context, r *pb.RegisterClientRequest) (*pb.RegisterClientResponse, error) {
-	w, err := s.submit(ctx, catalog.Envelope{Actor: callOf(ctx).name}, catalog.RegisterClient{Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs())})
+	w, err := s.submit(ctx, catalog.Envelope{Actor: callOf(ctx).name}, catalog.RegisterClient{
+		Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs()),
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -166,8 +178,12 @@ func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*p
 }
 
 // UnregisterClient implements pb.ClusterServer.
-func (s *service) UnregisterClient(ctx context.Context, r *pb.UnregisterClientRequest) (*pb.UnregisterClientResponse, error) {
-	w, err := s.submit(ctx, catalog.Envelope{Actor: callOf(ctx).name}, catalog.UnregisterClient{ID: catalog.ClientID(r.GetClientId())})
+func (s *service) UnregisterClient(
+	ctx context.Context, r *pb.UnregisterClientRequest,
+) (*pb.UnregisterClientResponse, error) {
+	w, err := s.submit(ctx, catalog.Envelope{Actor: callOf(ctx).name}, catalog.UnregisterClient{
+		ID: catalog.ClientID(r.GetClientId()),
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -239,7 +255,8 @@ func (s *service) Activity(ctx context.Context, _ *pb.ActivityRequest) (*pb.Acti
 func fillActivity(row *pb.MemberActivity, a raftnode.Activity) {
 	row.Reachable, row.EndTimeMs, row.DiskFree, row.DiskSize = true, int64(a.End), a.DiskFree, a.DiskSize
 	for _, i := range a.Intervals {
-		row.Writes, row.Reads, row.Elections = append(row.Writes, i.Writes), append(row.Reads, i.Reads), append(row.Elections, i.Elections)
+		row.Writes, row.Reads, row.Elections = append(row.Writes, i.Writes), append(row.Reads, i.Reads),
+			append(row.Elections, i.Elections)
 	}
 	row.Conditions = conditionsToProto(a.Health)
 }

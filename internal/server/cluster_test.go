@@ -23,12 +23,16 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 			if r.GetDatabase().GetName() != "db_"+f.id {
 				t.Errorf("%s responded without the database: %v", f.id, r)
 			}
-			if got, want := r.GetHeader().GetLeader(), leader.id+":7401"; got.GetAddress() != want || got.GetNodeId() != leader.id {
+			if got, want := r.GetHeader().GetLeader(), leader.id+":7401"; got.GetAddress() != want ||
+				got.GetNodeId() != leader.id {
 				t.Errorf("%s: leader hint is %v, want %s", f.id, got, want)
 			}
 			for _, level := range []*pb.Consistency{
 				nil,
-				{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: r.GetHeader().GetRevision(), Incarnation: r.GetHeader().GetIncarnation()},
+				{
+					Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: r.GetHeader().GetRevision(),
+					Incarnation: r.GetHeader().GetIncarnation(),
+				},
 			} {
 				must(leader.catalog.GetDatabase(leader.ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.id, Consistency: level}))(t)
 			}
@@ -46,7 +50,9 @@ func TestCluster_Status(t *testing.T) {
 		leader, followers := leaderOf(t, newCluster(t, 3, nil))
 		f := followers[0]
 		f.await(5*time.Second, "status", func() error {
-			_, err := f.cluster.Status(f.ctx(), &pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}})
+			_, err := f.cluster.Status(f.ctx(), &pb.StatusRequest{
+				Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
+			})
 			return err
 		})
 		st := must(f.cluster.Status(f.ctx(), &pb.StatusRequest{}))(t)
@@ -199,7 +205,8 @@ func TestRead_ValidatesBeforeWaiting(t *testing.T) {
 		} {
 			started := time.Now()
 			err := call()
-			if code := api.CodeOf(api.ErrorFromStatus(status.Convert(err))); code == catalog.Done || code == catalog.ErrUnavailable || time.Since(started) > 0 {
+			if code := api.CodeOf(api.ErrorFromStatus(status.Convert(err))); code == catalog.Done ||
+				code == catalog.ErrUnavailable || time.Since(started) > 0 {
 				t.Errorf("%s: %v after %s", name, err, time.Since(started))
 			}
 		}
@@ -211,7 +218,8 @@ func TestHealth(t *testing.T) {
 		s := newTestNode(t, nil)
 		h := healthpb.NewHealthClient(s.conn)
 		for _, name := range []string{"", "stave.v1.Catalog"} {
-			if r := must(h.Check(s.ctx(), &healthpb.HealthCheckRequest{Service: name}))(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
+			if r := must(h.Check(s.ctx(),
+				&healthpb.HealthCheckRequest{Service: name}))(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
 				t.Errorf("%q: %v", name, r)
 			}
 		}

@@ -167,7 +167,8 @@ func newShape(m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]*
 func emptyBytes(m protoreflect.MessageDescriptor) int64 {
 	fields := m.Fields().Len()
 	for i := range m.Fields().Len() {
-		if f := m.Fields().Get(i); f.Message() != nil && f.Cardinality() != protoreflect.Repeated && f.ContainingOneof() == nil {
+		if f := m.Fields().Get(i); f.Message() != nil && f.Cardinality() != protoreflect.Repeated &&
+			f.ContainingOneof() == nil {
 			fields += f.Message().Fields().Len()
 		}
 	}
@@ -201,7 +202,8 @@ func (f footprint) check() error {
 	case f.depth > messageDepth:
 		return tooLarge(messageDepth, f.depth, "the request has more than %d levels of nesting", messageDepth)
 	case f.values > messageValues:
-		return tooLarge(messageValues, f.values, "the request has %d nested messages, above the limit of %d", f.values, messageValues)
+		return tooLarge(messageValues, f.values,
+			"the request has %d nested messages, above the limit of %d", f.values, messageValues)
 	}
 	return nil
 }
@@ -251,7 +253,8 @@ func (c *call) decodeBatch(ctx context.Context, b []byte, into *batch) error {
 	for rest := b; len(rest) > 0; {
 		number, _, whole, _ := firstField(rest)
 		if whole == nil {
-			return reject(catalog.ErrInvalidArgument, "invalid %s: malformed field at byte %d", m.Descriptor().Name(), len(b)-len(rest))
+			return reject(catalog.ErrInvalidArgument, "invalid %s: malformed field at byte %d",
+				m.Descriptor().Name(), len(b)-len(rest))
 		}
 		if rest = rest[len(whole):]; number == field.Number() {
 			n++

@@ -47,7 +47,8 @@ func FuzzMeasure(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var m pb.TxnRequest
 		got := measure(m.ProtoReflect().Descriptor(), data)
-		if len(data) > uncountedBytes && got.check() == nil && unmarshal(data, &m) == nil && len(m.GetOps())+len(m.GetCompares()) > got.values {
+		if len(data) > uncountedBytes && got.check() == nil && unmarshal(data, &m) == nil && len(m.GetOps())+
+			len(m.GetCompares()) > got.values {
 			t.Errorf("measured %d messages in %v", got.values, &m)
 		}
 	})

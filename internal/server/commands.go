@@ -91,11 +91,14 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 		return nil, 0, err
 	}
 	if b.client.Set && m.GetClientId() != b.client.V {
-		return nil, 0, reject(catalog.ErrInvalidArgument, "client_id is %d, but must be %d in every message of this stream", m.GetClientId(), b.client.V)
+		return nil, 0, reject(catalog.ErrInvalidArgument,
+			"client_id is %d, but must be %d in every message of this stream", m.GetClientId(), b.client.V)
 	}
 	b.client = catalog.Some(m.GetClientId())
 	for i, c := range m.GetCommands() {
-		item := queuedCommand{sequence: c.GetSequence(), size: max(proto.Size(c), minCommandBytes), req: wire.RequestOf(c.GetCommand())}
+		item := queuedCommand{
+			sequence: c.GetSequence(), size: max(proto.Size(c), minCommandBytes), req: wire.RequestOf(c.GetCommand()),
+		}
 		var ref wire.Ref
 		if item.err = in.failed[i]; item.err == nil {
 			ref, item.err = wire.StreamRef(m, c)
@@ -158,7 +161,9 @@ func (b *commandStream) run(ctx context.Context, list []queuedCommand) error {
 
 // buildResponse returns the response to a batch, with outcomes in command order. end is the first
 // error after which no more commands may be proposed.
-func (b *commandStream) buildResponse(list []queuedCommand, outcomes []raftnode.Outcome) (msg *pb.CommandsResponse, end error) {
+func (b *commandStream) buildResponse(
+	list []queuedCommand, outcomes []raftnode.Outcome,
+) (msg *pb.CommandsResponse, end error) {
 	msg = &pb.CommandsResponse{Outcomes: make([]*pb.CommandOutcome, len(list))}
 	var highest catalog.Revision
 	for i, c := range list {

@@ -19,7 +19,9 @@ import (
 )
 
 func putCommand(seq uint64, key string) *pb.SequencedCommand {
-	return &pb.SequencedCommand{Sequence: seq, Command: &pb.Command{Command: &pb.Command_Put{Put: &pb.PutRequest{Key: key, Value: []byte(key)}}}}
+	return &pb.SequencedCommand{
+		Sequence: seq, Command: &pb.Command{Command: &pb.Command_Put{Put: &pb.PutRequest{Key: key, Value: []byte(key)}}},
+	}
 }
 
 // outcomes receives n outcomes, in the order of the commands.
@@ -44,8 +46,12 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 		for i, s := range nodes {
 			id := must(s.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 			list := []*pb.SequencedCommand{
-				{Sequence: 1, Command: &pb.Command{Command: &pb.Command_CreateDatabase{CreateDatabase: &pb.CreateDatabaseRequest{Name: fmt.Sprintf("db%d", i)}}}},
-				{Sequence: 2, Command: &pb.Command{Command: &pb.Command_CreateDatabase{CreateDatabase: &pb.CreateDatabaseRequest{Name: fmt.Sprintf("db%d", i)}}}},
+				{Sequence: 1, Command: &pb.Command{
+					Command: &pb.Command_CreateDatabase{CreateDatabase: &pb.CreateDatabaseRequest{Name: fmt.Sprintf("db%d", i)}},
+				}},
+				{Sequence: 2, Command: &pb.Command{
+					Command: &pb.Command_CreateDatabase{CreateDatabase: &pb.CreateDatabaseRequest{Name: fmt.Sprintf("db%d", i)}},
+				}},
 				{Sequence: 3, Command: &pb.Command{}},
 			}
 			for seq := uint64(4); seq < 3000; seq++ {
@@ -55,7 +61,9 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 			for try := range 2 {
 				stream := must(s.cluster.Commands(s.ctx()))(t)
 				for from := 0; from < len(list); from += 100 {
-					if err := stream.Send(&pb.CommandsRequest{ClientId: id, Commands: list[from:min(from+100, len(list))]}); err != nil {
+					if err := stream.Send(&pb.CommandsRequest{
+						ClientId: id, Commands: list[from:min(from+100, len(list))],
+					}); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -111,7 +119,9 @@ func TestCommands_NoLeader(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := stream.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{putCommand(8, "b"), putCommand(9, "c")}}); err != nil {
+		if err := stream.Send(&pb.CommandsRequest{
+			Commands: []*pb.SequencedCommand{putCommand(8, "b"), putCommand(9, "c")},
+		}); err != nil {
 			t.Fatal(err)
 		}
 		for _, o := range outcomes(t, stream, 2) {
@@ -145,7 +155,9 @@ func TestCommands_InvalidMessages(t *testing.T) {
 			wantCode(t, err, catalog.ErrInvalidArgument)
 		}
 		stream := must(s.cluster.Commands(s.ctx()))(t)
-		if err := stream.Send(&pb.CommandsRequest{ClientId: 999, Commands: []*pb.SequencedCommand{putCommand(0, "a"), putCommand(1, "a")}}); err != nil {
+		if err := stream.Send(&pb.CommandsRequest{
+			ClientId: 999, Commands: []*pb.SequencedCommand{putCommand(0, "a"), putCommand(1, "a")},
+		}); err != nil {
 			t.Fatal(err)
 		}
 		got := outcomes(t, stream, 2)

@@ -309,7 +309,8 @@ func (c *call) admitMessage(size int64) error {
 	}
 	// Other calls share this stream, so pause the connection instead of failing. Small messages
 	// need not wait behind the principal's large ones.
-	if size <= maxFrameBytes && c.memory.Grow(size, admission.High) == nil || c.memory.Grow(size, admission.Normal) == nil {
+	if size <= maxFrameBytes && c.memory.Grow(size, admission.High) == nil ||
+		c.memory.Grow(size, admission.Normal) == nil {
 		return nil
 	}
 	if c.conn.receiving() { // pausing would keep the incomplete message from releasing its memory

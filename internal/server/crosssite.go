@@ -30,7 +30,8 @@ func (s *Server) rejectCrossSite(h http.Handler) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if name := hostOf(r.Host); !s.isAllowedHost(name) {
-			rejectWith("%.256q is not a known host name of this cluster: use an IP address, or add the name to the HTTP hosts of the node", name).ServeHTTP(w, r)
+			rejectWith("%.256q is not a known host name of this cluster: "+
+				"use an IP address, or add the name to the HTTP hosts of the node", name).ServeHTTP(w, r)
 			return
 		}
 		h.ServeHTTP(w, r)
@@ -44,7 +45,9 @@ func (s *Server) isAllowedHost(name string) bool {
 		return true
 	}
 	own, _ := os.Hostname() //nolint:errcheck // without a host name, it is not compared
-	if strings.EqualFold(name, own) || slices.ContainsFunc(s.cfg.HTTPHosts, func(h string) bool { return strings.EqualFold(h, name) }) {
+	if strings.EqualFold(name, own) || slices.ContainsFunc(s.cfg.HTTPHosts, func(h string) bool {
+		return strings.EqualFold(h, name)
+	}) {
 		return true
 	}
 	known := false

@@ -34,7 +34,9 @@ func findDatabase(st *catalog.State, name string) (*catalog.Database, error) {
 }
 
 // ListDatabases implements pb.CatalogServer.
-func (s *service) ListDatabases(r *pb.ListDatabasesRequest, out grpc.ServerStreamingServer[pb.ListDatabasesResponse]) error {
+func (s *service) ListDatabases(
+	r *pb.ListDatabasesRequest, out grpc.ServerStreamingServer[pb.ListDatabasesResponse],
+) error {
 	v, err := s.readForStream(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err

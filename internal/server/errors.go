@@ -20,12 +20,16 @@ func reject(code catalog.Code, format string, args ...any) error {
 
 // tooLarge returns a TOO_LARGE error for a request whose size exceeds limit.
 func tooLarge(limit, size int, format string, args ...any) error {
-	return &catalog.Error{Code: catalog.ErrTooLarge, Limit: uint64(limit), Size: uint64(size), Message: fmt.Sprintf(format, args...)}
+	return &catalog.Error{
+		Code: catalog.ErrTooLarge, Limit: uint64(limit), Size: uint64(size), Message: fmt.Sprintf(format, args...),
+	}
 }
 
 // busy returns a BUSY error for a request that would exceed limit by one.
 func busy(limit int, format string, args ...any) error {
-	return &catalog.Error{Code: catalog.ErrBusy, Limit: uint64(limit), Size: uint64(limit) + 1, Message: fmt.Sprintf(format, args...)}
+	return &catalog.Error{
+		Code: catalog.ErrBusy, Limit: uint64(limit), Size: uint64(limit) + 1, Message: fmt.Sprintf(format, args...),
+	}
 }
 
 // closingError returns the error that terminates streams when the server shuts down.
@@ -59,7 +63,8 @@ func (s *Server) clientError(err error) error {
 	case errors.As(err, &slow):
 		// Do not report slow.Last. Revisions up to it were read from the history, but may never
 		// have been sent.
-		return reject(catalog.ErrBusy, "stream closed because the client is reading too slowly: resume from the last revision received")
+		return reject(catalog.ErrBusy,
+			"stream closed because the client is reading too slowly: resume from the last revision received")
 	case errors.As(err, &compacted):
 		return &api.CompactedError{Oldest: lowestStart(compacted.Oldest)}
 	case errors.As(err, &code), isStatusOrContextError(err):

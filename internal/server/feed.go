@@ -31,7 +31,9 @@ const progressPerTTL = 10
 func (s *service) Feed(r *pb.FeedRequest, out grpc.ServerStreamingServer[pb.FeedResponse]) error {
 	f := &feeder{
 		s: s.Server, feed: feed.New(catalog.ServerID(r.GetServerId())),
-		lease: catalog.Lease{ID: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation())},
+		lease: catalog.Lease{
+			ID: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+		},
 	}
 	return s.follow(out, &f.sender, func() error { return f.start(out.Context(), r) }, f.run)
 }
@@ -77,7 +79,9 @@ func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
 }
 
 func (f *feeder) subscribe(o watch.Options) error {
-	o.Filter.Kinds = []catalog.ObjectKind{catalog.ObjectTable, catalog.ObjectPartition, catalog.ObjectDropped, catalog.ObjectServer}
+	o.Filter.Kinds = []catalog.ObjectKind{
+		catalog.ObjectTable, catalog.ObjectPartition, catalog.ObjectDropped, catalog.ObjectServer,
+	}
 	o.Before, o.BookmarkEvery = true, watch.DefaultBookmarkEvery
 	sub, err := f.s.node.Watch(o)
 	f.sub = sub
@@ -199,7 +203,9 @@ func (f *feeder) sendPart(st *catalog.State, step feed.Step, more bool) error {
 	f.sent = step.Revision
 	msg := &pb.FeedResponse{Header: f.s.header(st), Snapshot: step.Snapshot, Revision: uint64(step.Revision)}
 	for _, e := range step.Epochs {
-		msg.Epochs = append(msg.Epochs, &pb.TableEpoch{TableId: uint64(e.Table), LayoutEpoch: uint64(e.Epoch), Keyless: e.Keyless})
+		msg.Epochs = append(msg.Epochs, &pb.TableEpoch{
+			TableId: uint64(e.Table), LayoutEpoch: uint64(e.Epoch), Keyless: e.Keyless,
+		})
 	}
 	for _, d := range step.Deletions {
 		msg.Deletions = append(msg.Deletions, wire.DeletionToProto(d.Table, d.Partition, d.Bucket))

@@ -37,7 +37,9 @@ func TestFeed(t *testing.T) {
 		ctx := timeout(t, time.Minute)
 		register := func() uint64 {
 			t.Helper()
-			r, err := s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000})
+			r, err := s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{
+				ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -53,7 +55,8 @@ func TestFeed(t *testing.T) {
 		must(s.catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))
 		two := int32(2)
 		must(s.catalog.CreateTable(ctx, &pb.CreateTableRequest{
-			Table: "d.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"}, Buckets: &two,
+			Table: "d.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PartitionKeys: []string{"dt"}, Buckets: &two,
 		}))
 		spec := dts("p1")
 		must(s.catalog.CreatePartitions(ctx, &pb.CreatePartitionsRequest{Table: "d.t", Partitions: spec}))
@@ -63,12 +66,14 @@ func TestFeed(t *testing.T) {
 			t.Fatal(err)
 		}
 		m := nextStep(t, stream)
-		if !m.GetSnapshot() || len(m.GetEpochs()) != 1 || len(m.GetActivations()) != 2 || m.GetActivations()[0].GetBucketCount() != 2 ||
+		if !m.GetSnapshot() || len(m.GetEpochs()) != 1 || len(m.GetActivations()) != 2 ||
+			m.GetActivations()[0].GetBucketCount() != 2 ||
 			m.GetActivations()[0].GetLeader() != 1 {
 			t.Fatalf("snapshot: %v", m)
 		}
 		must(s.catalog.RescaleTable(ctx, &pb.RescaleTableRequest{Table: "d.t", Buckets: 3}))
-		if m = nextStep(t, stream); len(m.GetEpochs()) != 1 || m.GetEpochs()[0].GetLayoutEpoch() != 1 || len(m.GetActivations()) != 0 {
+		if m = nextStep(t, stream); len(m.GetEpochs()) != 1 || m.GetEpochs()[0].GetLayoutEpoch() != 1 ||
+			len(m.GetActivations()) != 0 {
 			t.Fatalf("rescale: %v", m)
 		}
 		resume := m.GetRevision()
@@ -76,14 +81,18 @@ func TestFeed(t *testing.T) {
 		if m = nextStep(t, stream); len(m.GetDeletions()) != 1 || m.GetDeletions()[0].PartitionId == nil {
 			t.Fatalf("drop: %v", m)
 		}
-		again, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc, FromRevision: &resume, ClusterIncarnation: m.GetHeader().GetIncarnation()})
+		again, err := s.placement.Feed(ctx, &pb.FeedRequest{
+			ServerId: 1, Incarnation: inc, FromRevision: &resume, ClusterIncarnation: m.GetHeader().GetIncarnation(),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		if m = nextStep(t, again); m.GetSnapshot() || len(m.GetDeletions()) != 1 {
 			t.Fatalf("resumed: %v", m)
 		}
-		ack := &pb.AckDeletionsRequest{ServerId: 1, Incarnation: inc, Objects: []*pb.DeletionAck{{TableId: m.GetDeletions()[0].GetTableId(), PartitionId: m.GetDeletions()[0].PartitionId}}}
+		ack := &pb.AckDeletionsRequest{ServerId: 1, Incarnation: inc, Objects: []*pb.DeletionAck{
+			{TableId: m.GetDeletions()[0].GetTableId(), PartitionId: m.GetDeletions()[0].PartitionId},
+		}}
 		must(s.placement.AckDeletions(ctx, ack))
 
 		register()
@@ -100,7 +109,8 @@ func TestFeed(t *testing.T) {
 		if api.CodeOf(api.ErrorFromStatus(status.Convert(err))) != catalog.ErrFenced {
 			t.Errorf("a replaced incarnation opened a feed: %v", err)
 		}
-		if _, err := s.placement.AckDeletions(ctx, ack); api.CodeOf(api.ErrorFromStatus(status.Convert(err))) != catalog.ErrFenced {
+		if _, err := s.placement.AckDeletions(ctx,
+			ack); api.CodeOf(api.ErrorFromStatus(status.Convert(err))) != catalog.ErrFenced {
 			t.Errorf("a replaced incarnation acknowledged: %v", err)
 		}
 	})
@@ -126,8 +136,10 @@ func TestFeed_PastPartitions(t *testing.T) {
 		do(catalog.CreateDatabase{Name: "d"})
 		do(catalog.SetLimits{Limits: catalog.Limits{Partitions: 100_000}})
 		do(catalog.CreateTable{
-			Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
-			PrimaryKey: []string{"a", "dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](1), Properties: []catalog.Property{
+			Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PartitionKeys: []string{"dt"},
+			PrimaryKey:    []string{"a", "dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](1),
+			Properties: []catalog.Property{
 				{Key: catalog.PropHistorical, Value: "true"},
 				{Key: catalog.PropLakeEnabled, Value: "true"},
 				{Key: catalog.PropLakeFormat, Value: "paimon"},
@@ -175,8 +187,11 @@ func TestFeed_PastPartitions(t *testing.T) {
 		if counts[day(0)] != 1 || counts[last] != 3 {
 			t.Errorf("the first has %d buckets and %s %d, want 1 and 3", counts[day(0)], last, counts[last])
 		}
-		l, err := s.catalog.GetLayout(ctx, &pb.GetLayoutRequest{Table: "d.t", Names: []string{last, "never", catalog.HistoricalPartition}})
-		if err != nil || len(l.GetPastPartitions()) != 1 || l.GetPastPartitions()[0].GetName() != last || l.GetPastPartitions()[0].GetBucketCount() != 3 || len(l.GetPartitions()) != 1 {
+		l, err := s.catalog.GetLayout(ctx, &pb.GetLayoutRequest{
+			Table: "d.t", Names: []string{last, "never", catalog.HistoricalPartition},
+		})
+		if err != nil || len(l.GetPastPartitions()) != 1 || l.GetPastPartitions()[0].GetName() != last ||
+			l.GetPastPartitions()[0].GetBucketCount() != 3 || len(l.GetPartitions()) != 1 {
 			t.Errorf("layout with past partitions %v, %v", l.GetPastPartitions(), err)
 		}
 	})
@@ -187,13 +202,17 @@ func TestFeed_SlowReader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
 		ctx := timeout(t, time.Minute)
-		inc := must(s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000}))(t).GetServer().GetIncarnation()
+		inc := must(s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{
+			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
+		}))(t).GetServer().GetIncarnation()
 		stream := must(s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc}))(t)
 		nextStep(t, stream)
 		must(s.catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))(t)
 		many := int32(4096) // more activations than a stream accepts before its peer reads
 		for i := range 40 {
-			must(s.catalog.CreateTable(ctx, &pb.CreateTableRequest{Table: fmt.Sprintf("d.t%d", i), Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: &many}))(t)
+			must(s.catalog.CreateTable(ctx, &pb.CreateTableRequest{
+				Table: fmt.Sprintf("d.t%d", i), Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: &many,
+			}))(t)
 		}
 		value := make([]byte, 100<<10)
 		for i := range 150 {

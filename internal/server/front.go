@@ -108,7 +108,8 @@ func (f *Front) Mounted(insecure bool) http.Handler {
 		local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 		if f.tls == nil && !insecure && local != nil && !local.IP.IsLoopback() {
 			writeError(w, http.StatusForbidden, reject(catalog.ErrAuthorization,
-				"this node has no certificates and only serves loopback addresses: set Config.TLS, or Config.Insecure on a trusted network"))
+				"this node has no certificates and only serves loopback addresses: "+
+					"set Config.TLS, or Config.Insecure on a trusted network"))
 			return
 		}
 		r = r.Clone(r.Context())
@@ -132,7 +133,9 @@ func (f *Front) Serve(l net.Listener) error {
 	if f.http.TLSConfig != nil {
 		serve = func(l net.Listener) error { return f.http.ServeTLS(l, "", "") }
 	}
-	if err := serve(listen(idleTimeoutListener{l}, func() { (*f.rejected.Load())() })); !errors.Is(err, http.ErrServerClosed) {
+	if err := serve(listen(idleTimeoutListener{l}, func() {
+		(*f.rejected.Load())()
+	})); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil
@@ -167,7 +170,8 @@ func startupHandler(reason func() Waiting) http.Handler {
 			return err.Peers, errors.New("node is not open yet: " + err.Reason)
 		}),
 	}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		writeError(w, http.StatusServiceUnavailable, reject(catalog.ErrUnavailable, "node is not open yet: %s", reason().Reason))
+		writeError(w, http.StatusServiceUnavailable,
+			reject(catalog.ErrUnavailable, "node is not open yet: %s", reason().Reason))
 	}))
 }
 
@@ -217,7 +221,8 @@ func readOnly(own map[string]http.Handler, rest http.Handler) http.Handler {
 
 // notServed returns the error for an unknown path or method.
 func notServed(r *http.Request, status int) error {
-	return reject(catalog.ErrUnknownCommand, "%s %s is not part of the API: %s; see /openapi.json", r.Method, r.URL.Path, http.StatusText(status))
+	return reject(catalog.ErrUnknownCommand,
+		"%s %s is not part of the API: %s; see /openapi.json", r.Method, r.URL.Path, http.StatusText(status))
 }
 
 // writeText responds with one line of plain text.

@@ -62,7 +62,8 @@ func loopbackNode(tb testing.TB) (*raftnode.Node, *grpc.ClientConn) {
 func loopbackNodeWith(tb testing.TB, own *certs.Credentials) (loopback, *grpc.ClientConn) {
 	tb.Helper()
 	n, err := raftnode.Open(timeout(tb, time.Minute), raftnode.Config{
-		ID: "n1", Dir: tb.TempDir(), RaftAddr: "n1:0", InitialCluster: map[string]string{"n1": "n1:0"}, Network: memnet.New().Host("n1"), TLS: own,
+		ID: "n1", Dir: tb.TempDir(), RaftAddr: "n1:0", InitialCluster: map[string]string{"n1": "n1:0"},
+		Network: memnet.New().Host("n1"), TLS: own,
 	})
 	if err != nil {
 		tb.Fatal(err)
@@ -112,13 +113,16 @@ func FuzzHandlers(f *testing.F) {
 	f.Fuzz(func(t *testing.T, method uint8, seed uint64, data []byte) {
 		m := list[int(method)%len(list)]
 		req := randomMessage(t, m.Input(), rand.New(rand.NewPCG(seed, 1)), 4)
-		_ = proto.UnmarshalOptions{Merge: true}.Unmarshal(data, req) //nolint:errcheck // the fields that were decoded are used
+		//nolint:errcheck // the fields that were decoded are used
+		_ = proto.UnmarshalOptions{Merge: true}.Unmarshal(data, req)
 		err := invoke(t, conn, m, req)
 		st := status.Convert(err)
-		if st.Code() == codes.Internal || st.Code() == codes.Unimplemented && !strings.Contains(string(m.FullName()), "Import") {
+		if st.Code() == codes.Internal ||
+			st.Code() == codes.Unimplemented && !strings.Contains(string(m.FullName()), "Import") {
 			t.Fatalf("%s of %v: %v", m.FullName(), req, err)
 		}
-		if api.CodeOf(api.ErrorFromStatus(st)) == catalog.ErrUnknownServerError || strings.Contains(st.Message(), "internal error in") {
+		if api.CodeOf(api.ErrorFromStatus(st)) == catalog.ErrUnknownServerError ||
+			strings.Contains(st.Message(), "internal error in") {
 			t.Fatalf("%s of %v: an error without a code: %v", m.FullName(), req, err)
 		}
 		if err := n.Err(); err != nil {
@@ -151,7 +155,9 @@ func invoke(t *testing.T, conn *grpc.ClientConn, m protoreflect.MethodDescriptor
 	if !m.IsStreamingClient() && !m.IsStreamingServer() {
 		return conn.Invoke(ctx, name, req, res)
 	}
-	s, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: m.IsStreamingClient(), ServerStreams: m.IsStreamingServer()}, name)
+	s, err := conn.NewStream(ctx, &grpc.StreamDesc{
+		ClientStreams: m.IsStreamingClient(), ServerStreams: m.IsStreamingServer(),
+	}, name)
 	if err != nil {
 		return err
 	}
@@ -186,8 +192,10 @@ func newMessage(t *testing.T, d protoreflect.MessageDescriptor) proto.Message {
 
 // words contains a few names, so that commands refer to the same objects. Some of them are invalid.
 var words = []string{
-	"shop", "shop.orders", "orders", "dt", "a", "b", "INT", "STRING", "table.replication.factor", "1", "x", "", "k/1", "n1", "n2:1", "h:9123",
-	"__x", "a.b.c", "$", "a$b", "\x00", "é", strings.Repeat("y", 300), "DECIMAL(99,99)", "table.auto-partition.enabled", "true",
+	"shop", "shop.orders", "orders", "dt", "a", "b", "INT", "STRING", "table.replication.factor", "1", "x", "", "k/1",
+	"n1", "n2:1", "h:9123",
+	"__x", "a.b.c", "$", "a$b", "\x00", "é", strings.Repeat("y", 300), "DECIMAL(99,99)",
+	"table.auto-partition.enabled", "true",
 }
 
 func randomMessage(t *testing.T, d protoreflect.MessageDescriptor, r *rand.Rand, depth int) proto.Message {
@@ -223,7 +231,9 @@ func randomMessage(t *testing.T, d protoreflect.MessageDescriptor, r *rand.Rand,
 
 func randomValue(t *testing.T, fd protoreflect.FieldDescriptor, r *rand.Rand, depth int) protoreflect.Value {
 	t.Helper()
-	n := []uint64{0, 1, 2, 3, 4, 8, 1000, 100_000, math.MaxInt32, math.MaxUint32, math.MaxInt64, math.MaxUint64, r.Uint64()}[r.IntN(13)]
+	n := []uint64{
+		0, 1, 2, 3, 4, 8, 1000, 100_000, math.MaxInt32, math.MaxUint32, math.MaxInt64, math.MaxUint64, r.Uint64(),
+	}[r.IntN(13)]
 	switch fd.Kind() {
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(n%2 == 0)

@@ -77,8 +77,9 @@ func newClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config
 	for id := range peers {
 		go func() {
 			cfg := raftnode.Config{
-				ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: net.Host(id), APIAddr: id + ":7401",
-				Logger: testLog(),
+				ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: net.Host(id),
+				APIAddr: id + ":7401",
+				Logger:  testLog(),
 			}
 			n, err := raftnode.Open(timeout(t, time.Minute), cfg)
 			ch <- opened{cfg, n, err}
@@ -142,7 +143,8 @@ func serveNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *t
 	go func() { s.ended <- srv.Serve(l, nil) }()
 	s.conn, err = grpc.NewClient("passthrough:///"+id,
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }),
-		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
 	if err != nil {
 		t.Fatalf("client: %v", err)
 	}

@@ -76,7 +76,8 @@ func (a *auditLines) lines(t *testing.T) (out []map[string]string) {
 func newTLSCluster(t *testing.T, size int, tune ...func(*Config)) *tlsCluster {
 	t.Helper()
 	s := &tlsCluster{
-		t: t, ca: certs.Issue{Dir: t.TempDir(), ValidFor: 10_000 * time.Hour}, log: &auditLines{}, net: memnet.New(), cfgs: map[string]raftnode.Config{},
+		t: t, ca: certs.Issue{Dir: t.TempDir(), ValidFor: 10_000 * time.Hour}, log: &auditLines{}, net: memnet.New(),
+		cfgs: map[string]raftnode.Config{},
 	}
 	if err := s.ca.CA(); err != nil {
 		t.Fatal(err)
@@ -92,7 +93,8 @@ func newTLSCluster(t *testing.T, size int, tune ...func(*Config)) *tlsCluster {
 	for _, id := range ids {
 		own := must(certs.Open(certs.InDir(filepath.Join(s.ca.Dir, id))))(t)
 		cfg := raftnode.Config{
-			ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: s.net.Host(id), APIAddr: id + ":7401", TLS: own, Logger: testLog(),
+			ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: s.net.Host(id),
+			APIAddr: id + ":7401", TLS: own, Logger: testLog(),
 		}
 		s.cfgs[id] = cfg
 		go func() {
@@ -171,7 +173,8 @@ func (s *tlsCluster) at(n *tlsNode, name string, opts ...grpc.DialOption) *princ
 	s.t.Helper()
 	conn := s.conn(n, name, opts...)
 	return &principal{
-		s, pb.NewCatalogClient(conn), pb.NewKVClient(conn), pb.NewPlacementClient(conn), pb.NewWatchClient(conn), pb.NewClusterClient(conn), pb.NewAccessClient(conn),
+		s, pb.NewCatalogClient(conn), pb.NewKVClient(conn), pb.NewPlacementClient(conn), pb.NewWatchClient(conn),
+		pb.NewClusterClient(conn), pb.NewAccessClient(conn),
 	}
 }
 
@@ -184,8 +187,11 @@ func (s *tlsCluster) conn(n *tlsNode, name string, opts ...grpc.DialOption) *grp
 		must(s.ca.Client(name))(s.t)
 	}
 	creds := must(certs.Open(files))(s.t)
-	conn := must(grpc.NewClient("passthrough:///localhost", append(opts, grpc.WithTransportCredentials(credentials.NewTLS(creds.Client())),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return n.l.DialContext(ctx) }))...))(s.t)
+	conn := must(grpc.NewClient("passthrough:///localhost",
+		append(opts, grpc.WithTransportCredentials(credentials.NewTLS(creds.Client())),
+			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+				return n.l.DialContext(ctx)
+			}))...))(s.t)
 	s.t.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
 	return conn
 }
@@ -223,7 +229,9 @@ func (p *principal) createDatabase(name string) error {
 }
 
 func (p *principal) createTable(path string) error {
-	_, err := p.catalog.CreateTable(p.ctx(), &pb.CreateTableRequest{Table: path, Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}})
+	_, err := p.catalog.CreateTable(p.ctx(), &pb.CreateTableRequest{
+		Table: path, Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}},
+	})
 	return err
 }
 

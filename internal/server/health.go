@@ -66,7 +66,9 @@ type healthService struct {
 }
 
 func known(service string) bool {
-	return service == "" || slices.ContainsFunc(services, func(d *grpc.ServiceDesc) bool { return d.ServiceName == service })
+	return service == "" || slices.ContainsFunc(services, func(d *grpc.ServiceDesc) bool {
+		return d.ServiceName == service
+	})
 }
 
 func (h *healthService) now(ctx context.Context) healthpb.HealthCheckResponse_ServingStatus {
@@ -77,7 +79,9 @@ func (h *healthService) now(ctx context.Context) healthpb.HealthCheckResponse_Se
 }
 
 // Check implements healthpb.HealthServer.
-func (h *healthService) Check(ctx context.Context, r *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
+func (h *healthService) Check(
+	ctx context.Context, r *healthpb.HealthCheckRequest,
+) (*healthpb.HealthCheckResponse, error) {
 	if !known(r.GetService()) {
 		return nil, status.Errorf(codes.NotFound, "unknown service %q", r.GetService())
 	}
@@ -88,7 +92,9 @@ func (h *healthService) Check(ctx context.Context, r *healthpb.HealthCheckReques
 const healthInterval = 500 * time.Millisecond
 
 // Watch implements healthpb.HealthServer. It sends the status whenever it changes.
-func (h *healthService) Watch(r *healthpb.HealthCheckRequest, out grpc.ServerStreamingServer[healthpb.HealthCheckResponse]) error {
+func (h *healthService) Watch(
+	r *healthpb.HealthCheckRequest, out grpc.ServerStreamingServer[healthpb.HealthCheckResponse],
+) error {
 	t := time.NewTicker(healthInterval)
 	defer t.Stop()
 	last := healthpb.HealthCheckResponse_UNKNOWN

@@ -60,7 +60,8 @@ func (s *Server) openGateway() error {
 		runtime.WithDisablePathLengthFallback(), // the fallback would treat a POST from curl -d as a GET on GET-only paths
 	)
 	for _, register := range []func(context.Context, *runtime.ServeMux, *grpc.ClientConn) error{
-		pb.RegisterCatalogHandler, pb.RegisterPlacementHandler, pb.RegisterStorageHandler, pb.RegisterKVHandler, pb.RegisterWatchHandler,
+		pb.RegisterCatalogHandler, pb.RegisterPlacementHandler, pb.RegisterStorageHandler, pb.RegisterKVHandler,
+		pb.RegisterWatchHandler,
 		pb.RegisterClusterHandler, pb.RegisterAccessHandler,
 	} {
 		if err := register(context.Background(), mux, conn); err != nil {
@@ -115,39 +116,42 @@ func (s *Server) routes(gateway http.Handler) http.Handler {
 	if s.cfg.Gatherer != nil {
 		own["/metrics"] = http.HandlerFunc(s.serveMetrics)
 	}
-	return readOnly(public, s.rejectCrossSite(s.authenticated(readOnly(own, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if s.cfg.PProf != nil && strings.HasPrefix(r.URL.Path+"/", "/debug/pprof/") {
-			s.requireOperator(s.cfg.PProf).ServeHTTP(w, r) // profiles expose process memory
-			return
-		}
-		body, err := readBody(w, r)
-		if errors.Is(err, catalog.ErrTooLarge) {
-			writeError(w, http.StatusRequestEntityTooLarge, err)
-			return
-		} else if err != nil {
-			httpError(r.Context(), nil, nil, w, r, s.status(err))
-			return
-		}
-		query, _ := url.QueryUnescape(r.URL.RawQuery) //nolint:errcheck // the gateway rejects a malformed query
-		if !utf8.ValidString(r.URL.Path) || !utf8.ValidString(query) {
-			writeError(w, http.StatusBadRequest, reject(catalog.ErrInvalidArgument, "%.256s is not valid UTF-8", r.URL.RequestURI()))
-			return
-		}
-		// The gateway would ignore the body and perform the delete without the condition that it
-		// contains.
-		if r.Method == http.MethodDelete && !slices.Contains([]string{"", "{}", "null"}, strings.TrimSpace(string(body))) {
-			writeError(w, http.StatusBadRequest, reject(catalog.ErrInvalidArgument, "DELETE does not accept a request body: use query parameters"))
-			return
-		}
-		setReadTimeout(w, 0)
-		r.Body = io.NopCloser(bytes.NewReader(body))
-		r.Header = r.Header.Clone()
-		r.Header.Del("Accept") // the gateway selects the marshaler from this header
-		if callOf(r.Context()).acceptsNDJSON() {
-			r.Header.Set("Accept", ndjsonType)
-		}
-		gateway.ServeHTTP(w, r)
-	})))))
+	return readOnly(public,
+		s.rejectCrossSite(s.authenticated(readOnly(own, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if s.cfg.PProf != nil && strings.HasPrefix(r.URL.Path+"/", "/debug/pprof/") {
+				s.requireOperator(s.cfg.PProf).ServeHTTP(w, r) // profiles expose process memory
+				return
+			}
+			body, err := readBody(w, r)
+			if errors.Is(err, catalog.ErrTooLarge) {
+				writeError(w, http.StatusRequestEntityTooLarge, err)
+				return
+			} else if err != nil {
+				httpError(r.Context(), nil, nil, w, r, s.status(err))
+				return
+			}
+			query, _ := url.QueryUnescape(r.URL.RawQuery) //nolint:errcheck // the gateway rejects a malformed query
+			if !utf8.ValidString(r.URL.Path) || !utf8.ValidString(query) {
+				writeError(w, http.StatusBadRequest,
+					reject(catalog.ErrInvalidArgument, "%.256s is not valid UTF-8", r.URL.RequestURI()))
+				return
+			}
+			// The gateway would ignore the body and perform the delete without the condition that it
+			// contains.
+			if r.Method == http.MethodDelete && !slices.Contains([]string{"", "{}", "null"}, strings.TrimSpace(string(body))) {
+				writeError(w, http.StatusBadRequest,
+					reject(catalog.ErrInvalidArgument, "DELETE does not accept a request body: use query parameters"))
+				return
+			}
+			setReadTimeout(w, 0)
+			r.Body = io.NopCloser(bytes.NewReader(body))
+			r.Header = r.Header.Clone()
+			r.Header.Del("Accept") // the gateway selects the marshaler from this header
+			if callOf(r.Context()).acceptsNDJSON() {
+				r.Header.Set("Accept", ndjsonType)
+			}
+			gateway.ServeHTTP(w, r)
+		})))))
 }
 
 // drainBytes is how much of a rejected body is read and discarded. A client that is disconnected
@@ -161,18 +165,23 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	body, err := io.ReadAll(&chargedReader{io.LimitReader(r.Body, bodyBytes+1), c})
 	switch {
 	case err == nil && len(body) > bodyBytes:
-		err = &catalog.Error{Code: catalog.ErrTooLarge, Limit: bodyBytes, Message: fmt.Sprintf("request body exceeds the limit of %d bytes", bodyBytes)}
+		err = &catalog.Error{
+			Code: catalog.ErrTooLarge, Limit: bodyBytes,
+			Message: fmt.Sprintf("request body exceeds the limit of %d bytes", bodyBytes),
+		}
 		fallthrough
 	case errors.Is(err, catalog.ErrBusy), errors.Is(err, catalog.ErrTooLarge):
 		c.memory.Shrink(2 * int64(len(body)))
-		_, _ = io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, drainBytes)) //nolint:errcheck // best effort for a client that still writes
+		//nolint:errcheck // best effort for a client that still writes
+		_, _ = io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, drainBytes))
 		return nil, err
 	case err != nil:
 		return nil, reject(catalog.ErrInvalidArgument, "request body was truncated after %d bytes: %s", len(body), err)
 	}
 	n, depth := measureJSON(body)
 	if depth > bodyDepth {
-		return nil, tooLarge(bodyDepth, depth, "request body has %d levels of nesting, above the limit of %d", depth, bodyDepth)
+		return nil, tooLarge(bodyDepth, depth,
+			"request body has %d levels of nesting, above the limit of %d", depth, bodyDepth)
 	}
 	if n > bodyValues {
 		return nil, tooLarge(bodyValues, n, "request body has %d values, above the limit of %d", n, bodyValues)
@@ -341,7 +350,9 @@ func errorFromStatus(st *status.Status) error {
 	return err
 }
 
-func httpError(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, _ *http.Request, err error) {
+func httpError(
+	_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, _ *http.Request, err error,
+) {
 	st := status.Convert(err)
 	w.Header().Del("Trailer")
 	w.Header().Del("Transfer-Encoding")
@@ -349,6 +360,8 @@ func httpError(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w ht
 }
 
 // routingError responds to a request with an unknown path or method.
-func routingError(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int) {
+func routingError(
+	_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int,
+) {
 	writeError(w, code, notServed(r, code))
 }

@@ -46,10 +46,12 @@ func checkQuery(r *http.Request, method string) error {
 	input := d.(protoreflect.MethodDescriptor).Input()
 	for key := range r.URL.Query() {
 		if r.Method != http.MethodGet && r.Method != http.MethodDelete { // the gateway would ignore the parameter
-			return api.StatusFromError(reject(catalog.ErrInvalidArgument, "query parameter %.64q: %s takes its fields in the body", key, r.Method)).Err()
+			return api.StatusFromError(reject(catalog.ErrInvalidArgument,
+				"query parameter %.64q: %s takes its fields in the body", key, r.Method)).Err()
 		}
 		if !hasField(input, key) {
-			return api.StatusFromError(reject(catalog.ErrInvalidArgument, "unknown query parameter %.64q: want one of %s", key, strings.Join(parameters(input, ""), ", "))).Err()
+			return api.StatusFromError(reject(catalog.ErrInvalidArgument,
+				"unknown query parameter %.64q: want one of %s", key, strings.Join(parameters(input, ""), ", "))).Err()
 		}
 	}
 	return nil
@@ -111,7 +113,10 @@ func gatewayContext(ctx context.Context, method string) (context.Context, error)
 	return metadata.NewOutgoingContext(ctx, md), nil
 }
 
-func gatewayUnary(ctx context.Context, method string, req, reply any, c *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func gatewayUnary(
+	ctx context.Context, method string, req, reply any, c *grpc.ClientConn, invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
 	ctx, err := gatewayContext(ctx, method)
 	if err != nil {
 		return err
@@ -169,7 +174,10 @@ func (s *chargedStream) RecvMsg(into any) error {
 	return s.c.server.status(s.c.decodeResponse(raw, into))
 }
 
-func gatewayStream(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func gatewayStream(
+	ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer,
+	opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	ctx, err := gatewayContext(ctx, method)
 	if err != nil {
 		return nil, err
@@ -220,7 +228,8 @@ func (p *listPage) RecvMsg(into any) error {
 	m := page.ProtoReflect()
 	for size := proto.Size(page); m.Get(next).String() != "" && size < pageBytes; {
 		chunk := m.New()
-		if err := p.chargedStream.RecvMsg(chunk.Interface()); err == io.EOF { //nolint:errorlint // gRPC returns io.EOF unwrapped
+		//nolint:errorlint // gRPC returns io.EOF unwrapped
+		if err := p.chargedStream.RecvMsg(chunk.Interface()); err == io.EOF {
 			return nil // the row limit was reached; next is the first row beyond it
 		} else if err != nil {
 			return err

@@ -60,7 +60,10 @@ func newWeb(t *testing.T) (web, *testNode) {
 	w := web{t, "http://" + l.Addr().String()}
 	front := NewFront(func() Waiting { return Waiting{Reason: "waits for n2", Peers: true} }, nil)
 	go func() { _ = front.Serve(l) }() //nolint:errcheck // returns when the server closes
-	for path, want := range map[string]string{"/livez": "200 ok", "/readyz": "503 node is not open yet: waits for n2", "/readyz?exclude=peers": "200 ok, waiting for peers", "/v1/databases": `503 {"error":`} {
+	for path, want := range map[string]string{
+		"/livez": "200 ok", "/readyz": "503 node is not open yet: waits for n2",
+		"/readyz?exclude=peers": "200 ok, waiting for peers", "/v1/databases": `503 {"error":`,
+	} {
 		code, text, _ := w.do("GET", path, "")
 		if got := fmt.Sprintf("%d %s", code, text); !strings.HasPrefix(got, want) {
 			t.Errorf("%s before the node is open: %s, want %s", path, got, want)
@@ -68,7 +71,8 @@ func newWeb(t *testing.T) (web, *testNode) {
 	}
 	network := memnet.New()
 	n := must(raftnode.Open(timeout(t, time.Minute), raftnode.Config{
-		ID: "n1", Dir: t.TempDir(), RaftAddr: "n1:0", InitialCluster: map[string]string{"n1": "n1:0"}, Network: network.Host("n1"), APIAddr: "n1:7401",
+		ID: "n1", Dir: t.TempDir(), RaftAddr: "n1:0", InitialCluster: map[string]string{"n1": "n1:0"},
+		Network: network.Host("n1"), APIAddr: "n1:7401",
 	}))(t)
 	reg := prometheus.NewRegistry()
 	s := serveNode(t, "n1", n, func(c *Config) {
@@ -89,16 +93,25 @@ func TestHTTP(t *testing.T) {
 		{"GET", "/readyz", "", 200, "ok"},
 		{"GET", "/openapi.json", "", 200, `{"components":`},
 		{"POST", "/v1/databases", `{"name":"shop"}`, 200, `"database":{"name":"shop"`},
-		{"POST", "/v1/databases", `{"name":"shop"}`, 409, `{"error":{"code":"DATABASE_ALREADY_EXIST","message":"database shop already exists`},
+		{
+			"POST", "/v1/databases", `{"name":"shop"}`, 409,
+			`{"error":{"code":"DATABASE_ALREADY_EXIST","message":"database shop already exists`,
+		},
 		{"POST", "/v1/databases", `{"nam":"shop"}`, 400, `want JSON with the fields client, name,`},
 		{"POST", "/v1/databases", `shop`, 400, `want JSON with the fields client, name,`},
 		{"PUT", "/v1/kv/greeting", `{"value":"hello"}`, 400, `value (base64)`},
 		{"POST", "/v1/kv/greeting", `{}`, 405, `see /openapi.json`},
 		{"POST", "/v1/databases", `{`, 400, `{"error":{"code":"INVALID_ARGUMENT"`},
-		{"POST", "/v1/tables", `{"table":"shop.t","columns":[{"name":"a","type":"INT"},{"name":"dt","type":"STRING"}],"partition_keys":["dt"],"buckets":4}`, 200, `"bucket_count":4`},
+		{
+			"POST", "/v1/tables",
+			`{"table":"shop.t","columns":[{"name":"a","type":"INT"},{"name":"dt","type":"STRING"}],"partition_keys":["dt"],"buckets":4}`, 200, `"bucket_count":4`,
+		},
 		{"POST", "/v1/tables/shop.t:rescale", `{"buckets":8}`, 200, `"layout_epoch":"1"`},
 		{"POST", "/v1/tables/shop.t/partitions", `{"partitions":[{"dt":"x"}]}`, 200, `"bucket_count":8`},
-		{"POST", "/v1/tables/shop.t/partitions", `{"partitions":[{"dt":20261130},{"dt":true}]}`, 200, `"spec":{"dt":"20261130"}`},
+		{
+			"POST", "/v1/tables/shop.t/partitions", `{"partitions":[{"dt":20261130},{"dt":true}]}`, 200,
+			`"spec":{"dt":"20261130"}`,
+		},
 		{"POST", "/v1/tables/shop.t/partitions", `{"partitions":[{"dt":"y"},{"dt":1.5}]}`, 400, `partitions[1].dt is`},
 		{"GET", "/v1/tables/shop.t/partitions/x", "", 200, `"name":"x"`},
 		{"GET", "/v1/tables/shop.t/partitions/dt=x", "", 200, `"name":"x"`},
@@ -108,7 +121,9 @@ func TestHTTP(t *testing.T) {
 		{"PUT", "/v1/kv/greeting", `{"text":"hello"}`, 200, `"version":"1"`},
 		{"GET", "/v1/kv/greeting", "", 200, `"value":"aGVsbG8="`},
 		{"GET", "/v1/kv/greeting?text=true", "", 200, `"text":"hello"`},
-		{"PUT", "/v1/kv/greeting", `{"text":"hello","value":"eA=="}`, 400, `text is there as well as value, want one of them`},
+		{
+			"PUT", "/v1/kv/greeting", `{"text":"hello","value":"eA=="}`, 400, `text is there as well as value, want one of them`,
+		},
 		{"PUT", "/v1/kv/half", `{"value":"djE=","key":"\ud800x"}`, 400, `INVALID_ARGUMENT`},
 		{"GET", "/v1/tables/shop.t/layout?names=x", "", 200, `"servers":[]`},
 		{"DELETE", "/v1/databases/shop?cascad=true", "", 400, `unknown query parameter \"cascad\"`},
@@ -123,7 +138,10 @@ func TestHTTP(t *testing.T) {
 		{"PUT", "/v1/kv/greeting", `{"text":"a"}{"text":"b"}`, 400, `more than one JSON document`},
 		{"DELETE", "/v1/kv/greeting", `{"expected_version":"7"}`, 400, `does not accept a request body`},
 		{"GET", "/v1/databases/shop?consistency.level=CONSISTENCY_LEVEL_STALE", "", 200, `"name":"shop"`},
-		{"GET", "/v1/databases/shop?consistency.minRevision=1&consistency.level=CONSISTENCY_LEVEL_AT_LEAST", "", 200, `"name":"shop"`},
+		{
+			"GET", "/v1/databases/shop?consistency.minRevision=1&consistency.level=CONSISTENCY_LEVEL_AT_LEAST", "",
+			200, `"name":"shop"`,
+		},
 		{"GET", "/v1/tables/shop.x", "", 404, `{"error":{"code":"TABLE_NOT_EXIST"`},
 		{"PUT", "/v1/kv/a%2Fb/c", `{"value":"djE="}`, 200, `"version":"1"`},
 		{"GET", "/v1/kv/a/b/c", "", 200, `"value":"djE="`},
@@ -168,9 +186,12 @@ func TestHTTP(t *testing.T) {
 func TestHTTP_LongBodies(t *testing.T) {
 	w, _ := newWeb(t)
 	text := `{"value":"` + strings.Repeat("A", 8*bodyBytes) + `"}`
-	for name, body := range map[string]io.Reader{"with length": strings.NewReader(text), "chunked": io.MultiReader(strings.NewReader(text))} {
+	for name, body := range map[string]io.Reader{
+		"with length": strings.NewReader(text), "chunked": io.MultiReader(strings.NewReader(text)),
+	} {
 		code, response, header := w.send("PUT", "/v1/kv/long", body)
-		if code != http.StatusRequestEntityTooLarge || !strings.Contains(response, `"TOO_LARGE"`) || !strings.Contains(response, "4194304") {
+		if code != http.StatusRequestEntityTooLarge || !strings.Contains(response, `"TOO_LARGE"`) ||
+			!strings.Contains(response, "4194304") {
 			t.Errorf("%s: %d %s", name, code, response)
 		}
 		if got := header.Get("Content-Type"); got != "application/json" {
@@ -193,7 +214,8 @@ func (w web) listed(path, rows, field string) (values []string, next string) {
 	w.t.Helper()
 	code, text, header := w.do("GET", path, "")
 	page := map[string]any{}
-	if err := json.Unmarshal([]byte(text), &page); err != nil || code != 200 || header.Get("Content-Type") != "application/json" {
+	if err := json.Unmarshal([]byte(text), &page); err != nil || code != 200 ||
+		header.Get("Content-Type") != "application/json" {
 		w.t.Fatalf("GET %s: %d %s, %.200q: %v", path, code, header.Get("Content-Type"), text, err)
 	}
 	for _, row := range page[rows].([]any) {
@@ -218,7 +240,8 @@ func TestHTTP_Lists(t *testing.T) {
 	for i, name := range []string{"a", "b", "c"} {
 		post("/v1/databases", `{"name":"`+name+`"}`)
 		post("/v1/tables", `{"table":"a.`+name+`","columns":[{"name":"dt","type":"STRING"}],"partition_keys":["dt"]}`)
-		if code, text, _ := w.do("PUT", fmt.Sprintf("/v1/servers/%d", 9+i), `{"directory_id":"`+name+`","listeners":["h:1"],"ttl_ms":"60000"}`); code != 200 {
+		if code, text, _ := w.do("PUT", fmt.Sprintf("/v1/servers/%d", 9+i),
+			`{"directory_id":"`+name+`","listeners":["h:1"],"ttl_ms":"60000"}`); code != 200 {
 			t.Fatalf("register: %d %s", code, text)
 		}
 		if code, text, _ := w.do("PUT", "/v1/kv/"+name, `{"value":"`+strings.Repeat("A", 690_000)+`"}`); code != 200 {
@@ -257,7 +280,8 @@ func TestHTTP_Lists(t *testing.T) {
 	_, next := w.listed("/v1/tables/a.a/partitions?limit=100", "partitions", "name")
 	post("/v1/tables/a.a/partitions:drop", `{"partitions":[`+specs[5]+`,`+specs[100]+`]}`)
 	post("/v1/tables/a.a/partitions", `{"partitions":[{"dt":"0000"}]}`)
-	if got, _ := w.listed("/v1/tables/a.a/partitions?limit=2&from="+next, "partitions", "name"); !slices.Equal(got, names[101:103]) {
+	if got, _ := w.listed("/v1/tables/a.a/partitions?limit=2&from="+next, "partitions",
+		"name"); !slices.Equal(got, names[101:103]) {
 		t.Errorf("after creating and dropping partitions: %v, want %v", got, names[101:103])
 	}
 	if code, text, _ := w.do("GET", "/v1/servers?from=x", ""); code != 400 || !strings.Contains(text, `from is \"x\"`) {
@@ -267,7 +291,8 @@ func TestHTTP_Lists(t *testing.T) {
 	req.Header.Set("Accept", "text/plain, application/x-ndjson; q=0.9")
 	res := must(http.DefaultClient.Do(req))(t)
 	defer res.Body.Close() //nolint:errcheck // read to its end
-	if text := must(io.ReadAll(res.Body))(t); strings.Count(string(text), "\n") < 2 || res.Header.Get("Content-Type") != ndjsonType {
+	if text := must(io.ReadAll(res.Body))(t); strings.Count(string(text), "\n") < 2 ||
+		res.Header.Get("Content-Type") != ndjsonType {
 		t.Errorf("as lines: %s with %d lines", res.Header.Get("Content-Type"), strings.Count(string(text), "\n"))
 	}
 }
@@ -283,8 +308,10 @@ func TestHTTP_Streams(t *testing.T) {
 	if err := json.Unmarshal([]byte(cluster), &status); err != nil {
 		t.Fatal(err)
 	}
-	code, text, header := w.do("GET", "/v1/watch?snapshot=true&filter.kinds=OBJECT_KIND_DATABASE&until_revision="+status.Header.Revision, "")
-	if lines := strings.Split(strings.TrimSpace(text), "\n"); code != 200 || header.Get("Content-Type") != ndjsonType || len(lines) != 3 || !strings.Contains(lines[0], "hello") || !strings.Contains(lines[2], "bookmark") {
+	code, text, header := w.do("GET",
+		"/v1/watch?snapshot=true&filter.kinds=OBJECT_KIND_DATABASE&until_revision="+status.Header.Revision, "")
+	if lines := strings.Split(strings.TrimSpace(text), "\n"); code != 200 || header.Get("Content-Type") != ndjsonType ||
+		len(lines) != 3 || !strings.Contains(lines[0], "hello") || !strings.Contains(lines[2], "bookmark") {
 		t.Errorf("watch: %d %s", code, text)
 	}
 	code, text, _ = w.do("GET", "/v1/tables/a.b/partitions", "")

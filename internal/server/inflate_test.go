@@ -35,12 +35,17 @@ func allRPCs(t *testing.T, st *catalog.State) (out []rpc) {
 	for _, r := range testinflate.Requests(st) {
 		writes[reflect.TypeOf(r)] = r
 	}
-	names := map[protoreflect.Name]string{"table": testinflate.WideTable, "database": testinflate.Database, "key": testinflate.Key, "name": "a"}
+	names := map[protoreflect.Name]string{
+		"table": testinflate.WideTable, "database": testinflate.Database, "key": testinflate.Key, "name": "a",
+	}
 	for _, s := range services {
 		methods := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(s.ServiceName)))(t).(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
 			m := methods.Get(i)
-			r := rpc{"/" + s.ServiceName + "/" + string(m.Name()), must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()))(t).New().Interface()}
+			r := rpc{
+				"/" + s.ServiceName + "/" + string(m.Name()),
+				must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()))(t).New().Interface(),
+			}
 			if w, ok := writes[reflect.TypeOf(r.base)]; ok {
 				out = append(out, rpc{r.method, w})
 				continue
@@ -118,7 +123,8 @@ func decodeToCommand(data []byte, like proto.Message) {
 func (s *testNode) callOnce(method string, data []byte) error {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 10*time.Millisecond)
 	defer cancel()
-	stream, err := s.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method, grpc.ForceCodecV2(rawCodec{}))
+	stream, err := s.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method,
+		grpc.ForceCodecV2(rawCodec{}))
 	if err != nil {
 		return err
 	}

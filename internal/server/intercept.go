@@ -23,7 +23,8 @@ import (
 // authenticate rejects a call without a certificate or a valid token before its message is decoded.
 // Server.tap cannot do that: it must not block, and checking a new token may require the leader.
 func (s *Server) authenticate(ctx context.Context, c *call) error {
-	if _, err := s.permissions(s.node.State(), &c.caller); err == nil || c.method == healthpb.Health_Watch_FullMethodName || c.method == healthpb.Health_Check_FullMethodName {
+	if _, err := s.permissions(s.node.State(), &c.caller); err == nil ||
+		c.method == healthpb.Health_Watch_FullMethodName || c.method == healthpb.Health_Check_FullMethodName {
 		return nil
 	}
 	return s.authorize(ctx, c, nil)
@@ -97,7 +98,9 @@ func responseError(req any, err error) error {
 
 // unary is the interceptor for unary calls. It authorizes the call, applies the timeout, converts
 // the error to a status and records metrics. It executes writes itself, so they have no handlers.
-func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (res any, err error) {
+func (s *Server) unary(
+	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+) (res any, err error) {
 	start := time.Now()
 	c := callOf(ctx)
 	defer func() {

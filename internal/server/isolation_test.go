@@ -21,11 +21,15 @@ import (
 )
 
 // openStreams opens a watch and a tablet server feed on a node.
-func (s *testNode) openStreams(lease *pb.Lease) (grpc.ServerStreamingClient[pb.WatchResponse], grpc.ServerStreamingClient[pb.FeedResponse]) {
+func (s *testNode) openStreams(
+	lease *pb.Lease,
+) (grpc.ServerStreamingClient[pb.WatchResponse], grpc.ServerStreamingClient[pb.FeedResponse]) {
 	s.t.Helper()
 	w := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{}))(s.t)
 	must(w.Recv())(s.t)
-	f := must(s.placement.Feed(s.ctx(), &pb.FeedRequest{ServerId: lease.GetServerId(), Incarnation: lease.GetIncarnation()}))(s.t)
+	f := must(s.placement.Feed(s.ctx(), &pb.FeedRequest{
+		ServerId: lease.GetServerId(), Incarnation: lease.GetIncarnation(),
+	}))(s.t)
 	must(f.Recv())(s.t)
 	return w, f
 }
@@ -49,7 +53,9 @@ func (s *testNode) diverge(key string) *testNode {
 	stores := must(raftlog.Open(raftlog.Config{Dir: filepath.Join(s.cfg.Dir, "raft"), Verify: fsm.VerifyEntry}))(s.t)
 	var logs []*raft.Log // the replaced entry and all later ones
 	err := stores.Scan(0, func(l *raft.Log) error {
-		l = &raft.Log{Index: l.Index, Term: l.Term, Type: l.Type, Data: l.Data, Extensions: l.Extensions, AppendedAt: l.AppendedAt}
+		l = &raft.Log{
+			Index: l.Index, Term: l.Term, Type: l.Type, Data: l.Data, Extensions: l.Extensions, AppendedAt: l.AppendedAt,
+		}
 		if len(logs) == 0 && bytes.Contains(l.Data, []byte(key)) {
 			l.Data = must(fsm.AppendEntry(nil, catalog.Envelope{}, catalog.PutKV{Key: "other"}))(s.t)
 			logs = append(logs, l)
@@ -62,7 +68,8 @@ func (s *testNode) diverge(key string) *testNode {
 		s.t.Fatalf("%s is not in the log of %s: %v", key, s.id, err)
 	}
 	log := stores
-	if err := errors.Join(log.DeleteRange(logs[0].Index, logs[len(logs)-1].Index), log.StoreLogs(logs), stores.Close()); err != nil {
+	if err := errors.Join(log.DeleteRange(logs[0].Index, logs[len(logs)-1].Index), log.StoreLogs(logs),
+		stores.Close()); err != nil {
 		s.t.Fatal(err)
 	}
 	return serveNode(s.t, s.id, must(raftnode.Open(s.ctx(), s.cfg))(s.t), nil)
@@ -107,7 +114,9 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 					node = node.diverge("differs")
 					node.await(30*time.Second, "ready", func() error { return node.srv.ready(t.Context()) })
 				}
-				r := must(leader.placement.RegisterServer(leader.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000}))(t)
+				r := must(leader.placement.RegisterServer(leader.ctx(), &pb.RegisterServerRequest{
+					ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
+				}))(t)
 				lease := &pb.Lease{ServerId: 1, Incarnation: r.GetServer().GetIncarnation()}
 				watch, feed := node.openStreams(lease)
 				c.cut(t, net, leader, node)

@@ -60,7 +60,8 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 			continue
 		}
 		if n, kept := v.PastCount(t.ID, name); kept {
-			out.PastPartitions = append(out.PastPartitions, wire.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
+			out.PastPartitions = append(out.PastPartitions,
+				wire.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(leaders)) {
@@ -78,7 +79,9 @@ func checkBuckets(t *catalog.Table, list []*catalog.Partition) error {
 		all += uint64(n)
 	}
 	if len(list) > 1 && all > maxLayoutBuckets {
-		return tooLarge(maxLayoutBuckets, int(all), "the %d partitions have %d buckets in total, above the limit of %d: request fewer partitions", len(list), all, maxLayoutBuckets)
+		return tooLarge(maxLayoutBuckets, int(all),
+			"the %d partitions have %d buckets in total, above the limit of %d: request fewer partitions", len(list),
+			all, maxLayoutBuckets)
 	}
 	return nil
 }

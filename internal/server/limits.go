@@ -56,7 +56,8 @@ func (s *Server) checkRate(st *catalog.State, c *caller, req any) error {
 		return nil
 	}
 	s.metrics.rejected("principal_requests")()
-	return withReason(catalog.ReasonRateLimit, busy(s.cfg.MaxRequests, "%s exceeded the limit of %d requests per second on this node: retry later", name, s.cfg.MaxRequests))
+	return withReason(catalog.ReasonRateLimit, busy(s.cfg.MaxRequests,
+		"%s exceeded the limit of %d requests per second on this node: retry later", name, s.cfg.MaxRequests))
 }
 
 // rateLimiter limits the number of events per second separately for each caller.

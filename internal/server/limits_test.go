@@ -63,7 +63,8 @@ func TestLimits_DecodedSize(t *testing.T) {
 				err = s.conn.Invoke(s.ctx(), tt.method, message, &pb.WriteResponse{}, grpc.ForceCodecV2(rawCodec{}))
 				return
 			}
-			stream := must(s.conn.NewStream(s.ctx(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, tt.method, grpc.ForceCodecV2(rawCodec{})))(t)
+			stream := must(s.conn.NewStream(s.ctx(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, tt.method,
+				grpc.ForceCodecV2(rawCodec{})))(t)
 			if err = stream.SendMsg(message); err == nil {
 				err = stream.RecvMsg(&pb.CommandsResponse{})
 			}
@@ -98,7 +99,8 @@ func TestLimits_DecodedJSON(t *testing.T) {
 		}
 	}
 	offsets := strings.Repeat(`{"bucket":1,"log_offset":"5"},`, 130_000)
-	if code, text, _ := w.do("POST", "/v1/tables/a.b/lake-snapshot", `{"snapshot_id":"1","offsets":[{"buckets":[`+offsets+`{}]}]}`); code != 404 {
+	if code, text, _ := w.do("POST", "/v1/tables/a.b/lake-snapshot",
+		`{"snapshot_id":"1","offsets":[{"buckets":[`+offsets+`{}]}]}`); code != 404 {
 		t.Errorf("a large message: %d %s", code, text)
 	}
 	if code, text, _ := w.do("PUT", "/v1/kv/k", `{"text":"\"`+strings.Repeat("{", 300_000)+`"}`); code != 200 {
@@ -110,7 +112,8 @@ func TestLimits_DecodedJSON(t *testing.T) {
 func TestLimits_Headers(t *testing.T) {
 	s := newTestNode(t, nil)
 	ctx := metadata.AppendToOutgoingContext(s.ctx(), "x-long", strings.Repeat("a", headerBytes))
-	if _, err := s.cluster.Status(ctx, &pb.StatusRequest{}); err == nil || !strings.Contains(err.Error(), "header list size") {
+	if _, err := s.cluster.Status(ctx, &pb.StatusRequest{}); err == nil ||
+		!strings.Contains(err.Error(), "header list size") {
 		t.Errorf("headers above the limit: %v", err)
 	}
 }
@@ -165,7 +168,8 @@ func TestLimits_RequestRate(t *testing.T) {
 		}
 		forged, _ := api.NewToken("bob")
 		for range 20 {
-			_, err := nobody.kv.Get(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+forged), &pb.GetRequest{Key: "k"})
+			_, err := nobody.kv.Get(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+forged),
+				&pb.GetRequest{Key: "k"})
 			wantCode(t, err, catalog.ErrAuthenticate)
 		}
 		s.ok(get(bob))
@@ -220,7 +224,8 @@ func TestLimits_UnauthenticatedHTTP(t *testing.T) {
 			"token":       {"GET /v1/databases HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer " + text + "\r\n\r\n", false},
 		} {
 			c := dial()
-			s.ok(func() error { _, err := c.Write([]byte(tt.request)); return err }(), c.SetReadDeadline(time.Now().Add(2*headerTimeout)))
+			s.ok(func() error { _, err := c.Write([]byte(tt.request)); return err }(),
+				c.SetReadDeadline(time.Now().Add(2*headerTimeout)))
 			text, err := io.ReadAll(c)
 			if closed := !errors.Is(err, os.ErrDeadlineExceeded); closed != tt.closed {
 				t.Errorf("%s: closed %v, want %v: %v after %q", name, closed, tt.closed, err, text)
@@ -244,7 +249,9 @@ func TestReads_Backpressure(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	large := &pb.ReadsRequest{Reads: []*pb.Read{{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: strings.Repeat("k", 4<<20-100)}}}}}
+	large := &pb.ReadsRequest{
+		Reads: []*pb.Read{{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: strings.Repeat("k", 4<<20-100)}}}},
+	}
 	const most = 20
 	sent := make(chan error, most)
 	go func() {

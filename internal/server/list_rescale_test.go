@@ -16,13 +16,19 @@ import (
 func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
-		legacy := []*pb.ImportPartition{{TableId: 5, PartitionId: 20, Name: "l1", Legacy: true}, {TableId: 5, PartitionId: 21, Name: "l2", Legacy: true}}
+		legacy := []*pb.ImportPartition{
+			{TableId: 5, PartitionId: 20, Name: "l1", Legacy: true}, {TableId: 5, PartitionId: 21, Name: "l2", Legacy: true},
+		}
 		must(s.catalog.Import(s.ctx(), &pb.ImportRequest{
 			Import: &pb.ImportID{Incarnation: &pb.Incarnation{Number: 7, Random: 9}, Revision: 42}, Last: true,
 			Databases: []*pb.Database{{Name: "shop"}}, Partitions: legacy,
 			Tables: []*pb.ImportTable{{Table: wire.TableToProto(&catalog.Table{
 				ID: 5, Path: "shop.orders", NextColumn: 2, Buckets: 5, CreateTime: 5, UpdateTime: 6,
-				Schemas:    []catalog.Schema{{ID: 1, Columns: []catalog.Column{{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"}}}},
+				Schemas: []catalog.Schema{
+					{ID: 1, Columns: []catalog.Column{
+						{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"},
+					}},
+				},
 				PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 				History: []catalog.LayoutEntry{{Buckets: 5, Revision: 3, UpdateTime: 5}},
 			})}},
@@ -35,7 +41,9 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 				for i := range rounds {
 					n := int32(6 + w*rounds + i) // all counts differ
 					must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: n}))(t)
-					must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts(fmt.Sprintf("p%d", n))}))(t)
+					must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+						Table: "shop.orders", Partitions: dts(fmt.Sprintf("p%d", n)),
+					}))(t)
 				}
 			})
 		}
@@ -82,7 +90,8 @@ func (s *testNode) listOnce(t *testing.T) uint64 {
 		}
 		for _, p := range m.GetPartitions() {
 			if want := counts[p.GetLayoutEpoch()]; p.BucketCount == nil || p.GetBucketCount() != want {
-				t.Errorf("partition %s of epoch %d, listed at epoch %d: %v, want %d buckets", p.GetName(), p.GetLayoutEpoch(), table.GetLayoutEpoch(), p.BucketCount, want)
+				t.Errorf("partition %s of epoch %d, listed at epoch %d: %v, want %d buckets", p.GetName(), p.GetLayoutEpoch(),
+					table.GetLayoutEpoch(), p.BucketCount, want)
 			}
 			if p.GetLegacy() {
 				legacy++
@@ -90,7 +99,8 @@ func (s *testNode) listOnce(t *testing.T) uint64 {
 		}
 	}
 	if legacy != 2 || counts[table.GetLayoutEpoch()] != table.GetBucketCount() {
-		t.Errorf("%d legacy partitions; at epoch %d: %d buckets, history %v", legacy, table.GetLayoutEpoch(), table.GetBucketCount(), counts)
+		t.Errorf("%d legacy partitions; at epoch %d: %d buckets, history %v", legacy, table.GetLayoutEpoch(),
+			table.GetBucketCount(), counts)
 	}
 	return table.GetLayoutEpoch()
 }

@@ -27,13 +27,17 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 			for j := range 900 {
 				batch = append(batch, fmt.Sprintf("p%d%03d-%s", i, j, strings.Repeat("x", 60)))
 			}
-			must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts(batch...)}))(t)
+			must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+				Table: "shop.orders", Partitions: dts(batch...),
+			}))(t)
 			names = append(names, batch...)
 		}
 		stream := must(s.catalog.ListPartitions(s.ctx(), &pb.ListPartitionsRequest{Table: "shop.orders"}))(t)
 		first := must(stream.Recv())(t)
 		for i := range 5 {
-			must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts(fmt.Sprintf("zz%d", i))}))(t)
+			must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+				Table: "shop.orders", Partitions: dts(fmt.Sprintf("zz%d", i)),
+			}))(t)
 		}
 		must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 128}))(t)
 		chunks := append([]*pb.ListPartitionsResponse{first}, all(t, stream, nil)...)
@@ -69,7 +73,9 @@ func TestCatalog_Lists(t *testing.T) {
 			t.Errorf("an empty list: %v, want one message with a header", empty)
 		}
 		s.ordersTable(4)
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("a", "b", "c", "d")}))(t)
+		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("a", "b", "c", "d"),
+		}))(t)
 		tables := all(t, must(s.catalog.ListTables(s.ctx(), &pb.ListTablesRequest{Database: "shop"}))(t), nil)
 		if n := len(tables[0].GetTables()); n != 1 {
 			t.Errorf("%d tables, want 1", n)
@@ -125,9 +131,13 @@ func TestCatalog_GetLayout(t *testing.T) {
 			t.Fatalf("register: %v", reg)
 		}
 		s.ordersTable(2)
-		made := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("a", "b")}))(t)
+		made := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("a", "b"),
+		}))(t)
 		l := must(s.catalog.GetLayout(s.ctx(), &pb.GetLayoutRequest{
-			Table: "shop.orders", Names: []string{"a", "nothing"}, PartitionIds: []uint64{made.GetPartitions()[1].GetPartitionId(), 999},
+			Table: "shop.orders", Names: []string{"a", "nothing"}, PartitionIds: []uint64{
+				made.GetPartitions()[1].GetPartitionId(), 999,
+			},
 		}))(t)
 		if len(l.GetPartitions()) != 2 || l.GetPartitions()[0].GetBucketCount() != 2 {
 			t.Errorf("partitions: %v", l.GetPartitions())
@@ -139,7 +149,9 @@ func TestCatalog_GetLayout(t *testing.T) {
 		for _, tt := range []struct {
 			lease *pb.Lease
 			lost  bool
-		}{{&pb.Lease{ServerId: 7, Incarnation: inc}, false}, {&pb.Lease{ServerId: 7, Incarnation: inc + 1}, true}, {&pb.Lease{ServerId: 8, Incarnation: inc}, true}} {
+		}{{&pb.Lease{ServerId: 7, Incarnation: inc}, false}, {&pb.Lease{ServerId: 7, Incarnation: inc + 1}, true}, {
+			&pb.Lease{ServerId: 8, Incarnation: inc}, true,
+		}} {
 			ka := must(s.placement.KeepAlive(s.ctx(), &pb.KeepAliveRequest{Leases: []*pb.Lease{tt.lease}}))(t)
 			if (len(ka.GetLost()) == 1) != tt.lost {
 				t.Errorf("keepalive of %v: lost %v, want %v", tt.lease, ka.GetLost(), tt.lost)
@@ -160,7 +172,9 @@ func TestCatalog_ExportImport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		a := newTestNode(t, nil)
 		a.ordersTable(4)
-		must(a.catalog.CreatePartitions(a.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("a", "b")}))(t)
+		must(a.catalog.CreatePartitions(a.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("a", "b"),
+		}))(t)
 		must(a.kv.Put(a.ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
 		must(a.kv.AllocateIDs(a.ctx(), &pb.AllocateIDsRequest{Counter: "n", Count: 5}))(t)
 		rows := exported(t, a)
@@ -169,7 +183,9 @@ func TestCatalog_ExportImport(t *testing.T) {
 		for _, r := range rows {
 			wire.AddToImport(batch, r)
 		}
-		must(b.catalog.Import(b.ctx(), &pb.ImportRequest{Import: batch.Import, Counters: batch.Counters, Databases: batch.Databases, Tables: batch.Tables}))(t)
+		must(b.catalog.Import(b.ctx(), &pb.ImportRequest{
+			Import: batch.Import, Counters: batch.Counters, Databases: batch.Databases, Tables: batch.Tables,
+		}))(t)
 		_, err := b.catalog.GetLayout(b.ctx(), &pb.GetLayoutRequest{Table: "shop.orders"})
 		wantCode(t, err, catalog.ErrTableImporting)
 		batch.Skip, batch.Last = uint64(len(batch.Databases)+len(batch.Tables)), true
@@ -209,7 +225,9 @@ func texts(t *testing.T, rows []*pb.ExportRow) []string {
 func TestCreatePartitions_LargeResponse(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
-		must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}))(t)
+		must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
+		}))(t)
 		s.ordersTable(4096)
 		r := &pb.CreatePartitionsRequest{Table: "shop.orders", IfNotExists: true}
 		for i := range 100 {

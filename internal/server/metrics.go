@@ -59,7 +59,8 @@ func newMetrics(reg prometheus.Registerer, cluster, node string, memory *admissi
 			Name: "stave_server_watch_events_total", Help: "Events sent to watches.",
 		}),
 		abortedStreams: with.NewCounter(prometheus.CounterOpts{
-			Name: "stave_server_streams_cut_total", Help: "Streams, including watches, closed because the client stopped reading.",
+			Name: "stave_server_streams_cut_total",
+			Help: "Streams, including watches, closed because the client stopped reading.",
 		}),
 		rejections: with.NewCounterVec(prometheus.CounterOpts{
 			Name: "stave_server_refused_total", Help: "Connections and messages rejected for exceeding a limit, by limit name.",

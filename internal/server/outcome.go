@@ -14,7 +14,8 @@ import (
 // outcomeUnknown returns the error of a write that may have entered the log. It does not wrap the
 // cause, whose code could promise that nothing was changed.
 func outcomeUnknown(cause error) error {
-	return reject(catalog.ErrOutcomeUnknown, "the write may or may not have been applied: %s", status.Convert(cause).Message())
+	return reject(catalog.ErrOutcomeUnknown,
+		"the write may or may not have been applied: %s", status.Convert(cause).Message())
 }
 
 // writeStatus returns OUTCOME_UNKNOWN for a write that was interrupted by a deadline, a

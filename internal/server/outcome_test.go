@@ -30,7 +30,8 @@ func TestHTTP_InterruptedWriteIsUnknown(t *testing.T) {
 		leader, follower := slowCluster(t)
 		check := func(ctx context.Context, s *testNode, method, path, body, limit string) {
 			t.Helper()
-			r, w := httptest.NewRequestWithContext(ctx, method, "http://127.0.0.1"+path, strings.NewReader(body)), httptest.NewRecorder()
+			r, w := httptest.NewRequestWithContext(ctx, method, "http://127.0.0.1"+path, strings.NewReader(body)),
+				httptest.NewRecorder()
 			r.Header.Set("Grpc-Timeout", limit)
 			s.srv.front.http.Handler.ServeHTTP(w, r)
 			if unknown := strings.Contains(w.Body.String(), `"code":"OUTCOME_UNKNOWN"`); unknown != (method != "GET") {
@@ -43,7 +44,8 @@ func TestHTTP_InterruptedWriteIsUnknown(t *testing.T) {
 			check(t.Context(), s, "POST", "/v1/clients", "{}", "100m")
 			check(t.Context(), s, "GET", "/v1/kv/k", "", "100m")
 		}
-		check(t.Context(), leader, "POST", "/v1/tables/shop.orders:route", `{"rows":[{"a":1,"dt":"x"}],"create_partitions":true,"consistency":{"level":"CONSISTENCY_LEVEL_STALE"}}`, "100m")
+		check(t.Context(), leader, "POST", "/v1/tables/shop.orders:route",
+			`{"rows":[{"a":1,"dt":"x"}],"create_partitions":true,"consistency":{"level":"CONSISTENCY_LEVEL_STALE"}}`, "100m")
 		check(t.Context(), leader, "DELETE", "/v1/cluster/members/"+follower.id, "", "100m")
 
 		ctx, cancel := context.WithCancel(t.Context())
@@ -62,7 +64,9 @@ func TestGRPC_InterruptedWriteIsUnknown(t *testing.T) {
 		put := &pb.PutRequest{Key: "k"}
 		send := func(ctx context.Context, s *testNode) (*pb.CommandsResponse, error) {
 			stream := must(s.cluster.Commands(ctx))(t)
-			if err := stream.Send(&pb.CommandsRequest{ClientId: client, Commands: []*pb.SequencedCommand{{Sequence: 1, Command: wire.WrapRequest(put)}}}); err != nil {
+			if err := stream.Send(&pb.CommandsRequest{
+				ClientId: client, Commands: []*pb.SequencedCommand{{Sequence: 1, Command: wire.WrapRequest(put)}},
+			}); err != nil {
 				t.Fatal(err)
 			}
 			return stream.Recv()

@@ -130,7 +130,9 @@ func partitionNamed(st *catalog.State, t *catalog.Table, name string) (*catalog.
 }
 
 // ListPartitions implements pb.CatalogServer.
-func (s *service) ListPartitions(r *pb.ListPartitionsRequest, out grpc.ServerStreamingServer[pb.ListPartitionsResponse]) error {
+func (s *service) ListPartitions(
+	r *pb.ListPartitionsRequest, out grpc.ServerStreamingServer[pb.ListPartitionsResponse],
+) error {
 	if err := checkTable(r.GetTable(), r.TableId); err != nil {
 		return err
 	}

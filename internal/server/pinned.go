@@ -54,7 +54,10 @@ func (s *Server) limitPinned(calls []*call) {
 		victim := slices.MaxFunc(holders, func(a, b holder) int { return cmp.Compare(kept[a.account()], kept[b.account()]) })
 		holders = slices.DeleteFunc(holders, func(h holder) bool {
 			oldest := h.account() == victim.account() && h.replaced == victim.replaced
-			if oldest && h.abort(busy(int(limit), "slow streams are keeping %d bytes of old rows in memory, above the limit of %d: retry, and read faster or use pagination", total, limit)) {
+			if oldest &&
+				h.abort(busy(int(limit),
+					"slow streams are keeping %d bytes of old rows in memory, above the limit of %d: "+
+						"retry, and read faster or use pagination", total, limit)) {
 				s.metrics.abortedStreams.Inc()
 			}
 			return oldest

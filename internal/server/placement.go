@@ -97,7 +97,9 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 		countsOf = countBuckets(v.State)
 	}
 	list := chunker[*pb.Server]{limit: r.GetLimit(), send: func(rows []*pb.Server, next string) error {
-		return out.Send(&pb.ListServersResponse{Header: v.header, Servers: rows, Next: next, BucketCounts: countsOf(rows), LeaseClockMs: int64(v.Cluster().Lease)})
+		return out.Send(&pb.ListServersResponse{
+			Header: v.header, Servers: rows, Next: next, BucketCounts: countsOf(rows), LeaseClockMs: int64(v.Cluster().Lease),
+		})
 	}}
 	for row := range v.Servers() {
 		if int64(row.ID) >= from && !list.add(strconv.Itoa(int(row.ID)), wire.ServerToProto(row)) {
@@ -115,7 +117,9 @@ func countBuckets(st *catalog.State) func([]*pb.Server) []*pb.BucketCounts {
 		var out []*pb.BucketCounts
 		for _, row := range rows {
 			n := counts[catalog.ServerID(row.GetServerId())]
-			out = append(out, &pb.BucketCounts{ServerId: row.GetServerId(), Leaders: uint32(n.Leaders), Replicas: uint32(n.Replicas)})
+			out = append(out, &pb.BucketCounts{
+				ServerId: row.GetServerId(), Leaders: uint32(n.Leaders), Replicas: uint32(n.Replicas),
+			})
 		}
 		return out
 	}

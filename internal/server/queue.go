@@ -19,7 +19,9 @@ type requestQueue[T any] struct {
 // receive starts a goroutine that fills a requestQueue by calling next, which returns items and
 // their total size. While the queued size exceeds limit, the goroutine stops receiving, which
 // applies backpressure to the client.
-func receive[T any](ctx context.Context, s *Server, limit int, next func() (items []T, size int, err error)) *requestQueue[T] {
+func receive[T any](
+	ctx context.Context, s *Server, limit int, next func() (items []T, size int, err error),
+) *requestQueue[T] {
 	q := &requestQueue[T]{waiting: make(chan []T, 1)}
 	s.group.Go(func() {
 		defer close(q.waiting)

@@ -35,7 +35,8 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 		return view{}, err
 	}
 	if st.Incarnation().IsZero() {
-		return view{}, reject(catalog.ErrUnavailable, "node %s has no state yet: it has not been in contact with a leader since it started", s.id)
+		return view{}, reject(catalog.ErrUnavailable,
+			"node %s has no state yet: it has not been in contact with a leader since it started", s.id)
 	}
 	s.node.CountReads(1)
 	v := view{State: st, header: s.header(st), call: callOf(ctx)}
@@ -55,9 +56,12 @@ func (s *Server) checkAge(v view, maxAge time.Duration) error {
 	case maxAge == 0 || age != nil && *age <= uint64(maxAge.Milliseconds()):
 		return nil
 	case age == nil:
-		return reject(catalog.ErrUnavailable, "node %s has had no contact with a leader yet, and consistency.max_age_ms is %d", s.id, maxAge.Milliseconds())
+		return reject(catalog.ErrUnavailable,
+			"node %s has had no contact with a leader yet, and consistency.max_age_ms is %d", s.id, maxAge.Milliseconds())
 	default:
-		return reject(catalog.ErrUnavailable, "node %s last had contact with the leader %d ms ago, and consistency.max_age_ms is %d", s.id, *age, maxAge.Milliseconds())
+		return reject(catalog.ErrUnavailable,
+			"node %s last had contact with the leader %d ms ago, and consistency.max_age_ms is %d", s.id, *age,
+			maxAge.Milliseconds())
 	}
 }
 
@@ -66,7 +70,9 @@ type readRequest interface{ GetConsistency() *pb.Consistency }
 
 // serveRead serves a unary read from a state with the requested consistency. It validates the
 // request before waiting for that state.
-func serveRead[R readRequest, A any](ctx context.Context, s *Server, r R, check func(R) error, from func(view, R) (A, error)) (A, error) {
+func serveRead[R readRequest, A any](
+	ctx context.Context, s *Server, r R, check func(R) error, from func(view, R) (A, error),
+) (A, error) {
 	var none A
 	if err := check(r); err != nil {
 		return none, err
@@ -182,7 +188,8 @@ func findTable(st *catalog.State, path string, id *uint64) (*catalog.Table, erro
 	case !ok:
 		return nil, reject(catalog.ErrTableNotExist, "table %s does not exist", path)
 	case id != nil && uint64(t.ID) != *id:
-		return nil, reject(catalog.ErrTableNotExist, "table %s with ID %d does not exist; its current ID is %d", path, *id, t.ID)
+		return nil, reject(catalog.ErrTableNotExist,
+			"table %s with ID %d does not exist; its current ID is %d", path, *id, t.ID)
 	}
 	return t, nil
 }

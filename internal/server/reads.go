@@ -169,7 +169,9 @@ func (s *Server) outcome(c *call, v view, r *pb.Read) *pb.ReadOutcome {
 }
 
 // readFrom authorizes, validates and serves a read from the given view.
-func readFrom[R readRequest, A any](s *Server, c *call, v view, r R, check func(R) error, from func(view, R) (A, error)) (A, error) {
+func readFrom[R readRequest, A any](
+	s *Server, c *call, v view, r R, check func(R) error, from func(view, R) (A, error),
+) (A, error) {
 	var none A
 	if err := s.checkRate(v.State, &c.caller, r); err != nil {
 		return none, err
@@ -184,7 +186,8 @@ func readFrom[R readRequest, A any](s *Server, c *call, v view, r R, check func(
 		case err != nil:
 			return none, err
 		case c.Level != wire.Linearizable:
-			return none, reject(catalog.ErrInvalidArgument, "consistency.level is %s, but a read stream supports only linearizable reads", want.GetLevel())
+			return none, reject(catalog.ErrInvalidArgument,
+				"consistency.level is %s, but a read stream supports only linearizable reads", want.GetLevel())
 		case !c.Incarnation.IsZero() && c.Incarnation != v.Incarnation():
 			return none, &api.RestoredError{Incarnation: v.Incarnation()}
 		}

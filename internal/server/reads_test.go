@@ -54,8 +54,12 @@ func TestReads_Outcomes(t *testing.T) {
 			getRead("none"),
 			getRead(""),
 			{},
-			{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}}}},
-			{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Incarnation: &pb.Incarnation{Number: 1, Random: 1}}}}},
+			{Read: &pb.Read_Get{
+				Get: &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}},
+			}},
+			{Read: &pb.Read_Get{
+				Get: &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Incarnation: &pb.Incarnation{Number: 1, Random: 1}}},
+			}},
 		}
 		for i, s := range nodes {
 			stream := must(s.cluster.Reads(s.ctx()))(t)
@@ -69,20 +73,26 @@ func TestReads_Outcomes(t *testing.T) {
 				if v := string(got[0].GetGet().GetKeyValue().GetValue()); v != value {
 					t.Errorf("node %d read %q after %q was written", i, v, value)
 				}
-				if d, p := got[1].GetDatabase().GetDatabase().GetName(), got[3].GetPartition().GetPartition().GetName(); d != "shop" || p != "a" {
+				if d, p := got[1].GetDatabase().GetDatabase().GetName(),
+					got[3].GetPartition().GetPartition().GetName(); d != "shop" || p != "a" {
 					t.Errorf("database %q, partition %q", d, p)
 				}
-				if tb, l := got[2].GetTable().GetTable(), got[4].GetLayout(); tb.GetBucketCount() != 4 || l.GetTable().GetTableId() != tb.GetTableId() || len(l.GetPartitions()) != 1 {
+				if tb, l := got[2].GetTable().GetTable(), got[4].GetLayout(); tb.GetBucketCount() != 4 ||
+					l.GetTable().GetTableId() != tb.GetTableId() || len(l.GetPartitions()) != 1 {
 					t.Errorf("table %v, layout %v", tb, l)
 				}
-				for j, want := range []catalog.Code{catalog.ErrKeyNotExist, catalog.ErrInvalidArgument, catalog.ErrInvalidArgument, catalog.ErrInvalidArgument, catalog.ErrRestored} {
+				for j, want := range []catalog.Code{
+					catalog.ErrKeyNotExist, catalog.ErrInvalidArgument, catalog.ErrInvalidArgument, catalog.ErrInvalidArgument,
+					catalog.ErrRestored,
+				} {
 					if c := catalog.Code(got[5+j].GetError().GetDetail().GetCode()); c != want {
 						t.Errorf("read %d: %v, want %s", 5+j, got[5+j], want)
 					}
 				}
 				for _, h := range headers {
 					if h.GetRevision() != headers[0].GetRevision() || h.GetRevision() < put.GetResult().GetRevision() {
-						t.Errorf("revision %d, the first outcome's %d, written at %d", h.GetRevision(), headers[0].GetRevision(), put.GetResult().GetRevision())
+						t.Errorf("revision %d, the first outcome's %d, written at %d", h.GetRevision(), headers[0].GetRevision(),
+							put.GetResult().GetRevision())
 					}
 				}
 			}
@@ -115,7 +125,8 @@ func TestReads_LargeResponses(t *testing.T) {
 		got, headers := readOutcomes(t, stream, n)
 		for i, o := range got {
 			row := o.GetGet().GetKeyValue()
-			if row.GetKey() != fmt.Sprintf("k%02d", i) || len(row.GetValue()) != size || headers[i].GetRevision() != headers[0].GetRevision() {
+			if row.GetKey() != fmt.Sprintf("k%02d", i) || len(row.GetValue()) != size ||
+				headers[i].GetRevision() != headers[0].GetRevision() {
 				t.Errorf("outcome %d: key %s with %d bytes at %d", i, row.GetKey(), len(row.GetValue()), headers[i].GetRevision())
 			}
 		}

@@ -24,13 +24,17 @@ func TestRebalance(t *testing.T) {
 		}
 		var incs [3]uint64 // by server
 		for id := int32(1); id <= 2; id++ {
-			reg, err := s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000})
+			reg, err := s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{
+				ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
+			})
 			must(reg, err)
 			incs[id] = reg.GetServer().GetIncarnation()
 			if id == 1 { // all buckets are placed on the first server
 				must(s.catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))
 				two := int32(2)
-				must(s.catalog.CreateTable(ctx, &pb.CreateTableRequest{Table: "d.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: &two}))
+				must(s.catalog.CreateTable(ctx, &pb.CreateTableRequest{
+					Table: "d.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: &two,
+				}))
 			}
 		}
 		_, err := s.placement.CancelRebalance(ctx, &pb.CancelRebalanceRequest{})
@@ -40,7 +44,9 @@ func TestRebalance(t *testing.T) {
 		if r, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{}); err != nil || r.GetRebalance() != nil {
 			t.Fatalf("before the first plan: %v, %v", r, err)
 		}
-		must(s.placement.TagServers(ctx, &pb.TagServersRequest{ServerIds: []int32{1}, Tag: pb.ServerTag_SERVER_TAG_PERMANENT_OFFLINE}))
+		must(s.placement.TagServers(ctx, &pb.TagServersRequest{
+			ServerIds: []int32{1}, Tag: pb.ServerTag_SERVER_TAG_PERMANENT_OFFLINE,
+		}))
 		old, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: incs[1]})
 		must(old, err)
 		fresh, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 2, Incarnation: incs[2]})
@@ -53,7 +59,9 @@ func TestRebalance(t *testing.T) {
 			t.Fatalf("plan: %v, %v", plan, err)
 		}
 		r, err := s.placement.StartRebalance(ctx, &pb.StartRebalanceRequest{Id: "r", Moves: plan.GetMoves(), InFlight: 1})
-		if err != nil || !slices.Equal(r.GetPhases(), []pb.MovePhase{pb.MovePhase_MOVE_PHASE_COPYING, pb.MovePhase_MOVE_PHASE_WAITING}) {
+		if err != nil || !slices.Equal(r.GetPhases(), []pb.MovePhase{
+			pb.MovePhase_MOVE_PHASE_COPYING, pb.MovePhase_MOVE_PHASE_WAITING,
+		}) {
 			t.Fatalf("started: %v, %v", r, err)
 		}
 		_, err = s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{})
@@ -65,9 +73,10 @@ func TestRebalance(t *testing.T) {
 				if a.GetLeader() != 1 || !slices.Equal(a.GetReplicas(), []int32{2, 1}) || synced[a.GetBucket().GetBucket()] {
 					continue
 				}
-				r, err := s.placement.AdjustISR(ctx, &pb.AdjustISRRequest{ServerId: 1, Incarnation: incs[1], Changes: []*pb.ISRChange{{
-					Bucket: a.GetBucket(), LeaderEpoch: a.GetLeaderEpoch(), BucketEpoch: a.GetBucketEpoch(), Isr: []int32{1, 2},
-				}}})
+				r, err := s.placement.AdjustISR(ctx,
+					&pb.AdjustISRRequest{ServerId: 1, Incarnation: incs[1], Changes: []*pb.ISRChange{{
+						Bucket: a.GetBucket(), LeaderEpoch: a.GetLeaderEpoch(), BucketEpoch: a.GetBucketEpoch(), Isr: []int32{1, 2},
+					}}})
 				if err != nil || r.GetResult().GetBucketCodes()[0] != 0 {
 					t.Fatalf("%v in sync: %v, %v", a, r, err)
 				}
@@ -98,7 +107,8 @@ func TestRebalance(t *testing.T) {
 			t.Errorf("acknowledged deletions were sent again: %v", got)
 		}
 		end, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{})
-		if err != nil || end.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_COMPLETED || len(end.GetPhases()) != 0 {
+		if err != nil || end.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_COMPLETED ||
+			len(end.GetPhases()) != 0 {
 			t.Errorf("at the end: %v, %v", end, err)
 		}
 		must(s.placement.UnregisterServer(ctx, &pb.UnregisterServerRequest{ServerId: 1}))

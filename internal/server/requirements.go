@@ -42,9 +42,10 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.GetPartitionRequest]():     {catalog.Reader, tableScope},
 	typeOf[pb.ListPartitionsRequest]():   {catalog.Reader, tableScope},
 	typeOf[pb.GetLayoutRequest]():        {catalog.Reader, tableScope},
-	typeOf[pb.RouteRequest]():            {catalog.Reader, tableScope}, // create_partitions also requires the permission for CreatePartitionsRequest
-	typeOf[pb.ExportRequest]():           {catalog.Reader, allDatabases},
-	typeOf[pb.ImportRequest]():           {catalog.Admin, importScope},
+	// create_partitions also requires the permission for CreatePartitionsRequest
+	typeOf[pb.RouteRequest]():  {catalog.Reader, tableScope},
+	typeOf[pb.ExportRequest](): {catalog.Reader, allDatabases},
+	typeOf[pb.ImportRequest](): {catalog.Admin, importScope},
 
 	typeOf[pb.CommitLakeSnapshotRequest](): {catalog.Writer, tableScope},
 	typeOf[pb.GetLakeSnapshotRequest]():    {catalog.Reader, tableScope},
@@ -77,10 +78,11 @@ var requirements = map[reflect.Type]requirement{
 
 	typeOf[pb.WatchRequest](): {catalog.Reader, filterScope},
 
-	typeOf[pb.StatusRequest]():             {},
-	typeOf[pb.ActivityRequest]():           {},
-	typeOf[pb.DiagnosticsRequest]():        {catalog.Operator, allDatabases}, // exposes process memory
-	typeOf[pb.RegisterClientRequest]():     {catalog.Reader, anyDatabase},    // a client record takes space and may evict another
+	typeOf[pb.StatusRequest]():      {},
+	typeOf[pb.ActivityRequest]():    {},
+	typeOf[pb.DiagnosticsRequest](): {catalog.Operator, allDatabases}, // exposes process memory
+	// a client record takes space and may evict another
+	typeOf[pb.RegisterClientRequest]():     {catalog.Reader, anyDatabase},
 	typeOf[pb.RenewClientRequest]():        {catalog.Reader, clientScope},
 	typeOf[pb.UnregisterClientRequest]():   {catalog.Reader, anyDatabase},
 	typeOf[pb.CancelWriteRequest]():        {catalog.Reader, anyDatabase}, // the caller must own the client
@@ -211,7 +213,8 @@ func serverScope(st *catalog.State, c *caller, req any) scope {
 			ids = append(ids, l.GetServerId())
 		}
 	case *pb.ElectLeadersRequest: // a server may hand over its own bucket leaderships when it shuts down
-		if r.ServerId == nil || len(r.GetBuckets()) > 0 || r.GetReason() != pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN {
+		if r.ServerId == nil || len(r.GetBuckets()) > 0 ||
+			r.GetReason() != pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN {
 			return scope{denied: requirement{role: catalog.Operator}.denied(c, catalog.AllDatabases)}
 		}
 		ids = append(ids, r.GetServerId())
@@ -220,7 +223,11 @@ func serverScope(st *catalog.State, c *caller, req any) scope {
 	}
 	for _, id := range ids {
 		if row, ok := st.Server(catalog.ServerID(id)); ok && row.Owner != "" && row.Owner != c.name {
-			return scope{denied: reject(catalog.ErrAuthorization, "permission denied: tablet server %d was not registered by %s; only its owner or an operator can change it", id, c.name)}
+			return scope{
+				denied: reject(catalog.ErrAuthorization,
+					"permission denied: tablet server %d was not registered by %s; only its owner or an operator can change it", id,
+					c.name),
+			}
 		}
 	}
 	return scope{database: catalog.AllDatabases}

@@ -17,10 +17,12 @@ func TestRequirements_EveryWriteRequiresPermission(t *testing.T) {
 		s.ok(s.at(n, "ann").grant("ann operator"))
 		for typ := range requirements {
 			req := reflect.New(typ.Elem()).Interface()
-			if _, write := req.(wire.Request); !write && typ != typeOf[pb.UnregisterClientRequest]() && typ != typeOf[pb.RenewClientRequest]() {
+			if _, write := req.(wire.Request); !write && typ != typeOf[pb.UnregisterClientRequest]() &&
+				typ != typeOf[pb.RenewClientRequest]() {
 				continue
 			}
-			if _, err := n.srv.authorizeAt(n.node.State(), &caller{name: "bob"}, req); !errors.Is(err, catalog.ErrAuthorization) {
+			if _, err := n.srv.authorizeAt(n.node.State(), &caller{name: "bob"}, req); !errors.Is(err,
+				catalog.ErrAuthorization) {
 				t.Errorf("%s without permissions: %v", typ, err)
 			}
 		}

@@ -26,7 +26,9 @@ const (
 // Route implements pb.CatalogServer.
 func (s *service) Route(ctx context.Context, r *pb.RouteRequest) (*pb.RouteResponse, error) {
 	if r.GetCreatePartitions() {
-		if err := s.authorize(ctx, callOf(ctx), &pb.CreatePartitionsRequest{Table: r.GetTable(), TableId: r.TableId}); err != nil {
+		if err := s.authorize(ctx, callOf(ctx), &pb.CreatePartitionsRequest{
+			Table: r.GetTable(), TableId: r.TableId,
+		}); err != nil {
 			return nil, err
 		}
 	}
@@ -61,7 +63,8 @@ func (s *service) Route(ctx context.Context, r *pb.RouteRequest) (*pb.RouteRespo
 func checkRoute(r *pb.RouteRequest) error {
 	switch n := len(r.GetRows()); {
 	case n == 0:
-		return reject(catalog.ErrInvalidArgument, `rows is empty, must have 1 to %d JSON objects of column values, such as {"a":1}`, maxRouteRows)
+		return reject(catalog.ErrInvalidArgument,
+			`rows is empty, must have 1 to %d JSON objects of column values, such as {"a":1}`, maxRouteRows)
 	case n > maxRouteRows:
 		return tooLarge(maxRouteRows, n, "rows has %d entries, must have 1 to %d", n, maxRouteRows)
 	}
@@ -124,7 +127,9 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 			"create the table with a bucket key or a primary key to route its rows", t.Path)
 	}
 	out := routedRows{
-		response: &pb.RouteResponse{Header: v.header, TableId: uint64(t.ID), Outcomes: make([]*pb.RouteOutcome, len(r.GetRows()))},
+		response: &pb.RouteResponse{
+			Header: v.header, TableId: uint64(t.ID), Outcomes: make([]*pb.RouteOutcome, len(r.GetRows())),
+		},
 		revision: v.Revision(), table: t, missing: map[int]string{},
 	}
 	for i, text := range r.GetRows() {
@@ -204,7 +209,9 @@ func (r *rowRouter) explain(p *catalog.Partition, row []routing.Value) (*pb.Rout
 		return nil, err
 	}
 	e, err := l.Explain(row)
-	return &pb.RouteExplanation{KeyColumns: e.KeyColumns, Key: e.Key, Format: e.Format, Function: e.Function, Hash: e.Hash, BucketCountSource: e.Why}, err
+	return &pb.RouteExplanation{
+		KeyColumns: e.KeyColumns, Key: e.Key, Format: e.Format, Function: e.Function, Hash: e.Hash, BucketCountSource: e.Why,
+	}, err
 }
 
 // checkCreatable returns an error if a partition with this name cannot be created. Such a partition

@@ -31,24 +31,34 @@ func (s *testNode) routes(r *pb.RouteRequest) []string {
 func TestCatalog_Route(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
-		must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d1", Listeners: []string{"t1:9123"}, TtlMs: 600_000}))(t)
+		must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+			ServerId: 1, DirectoryId: "d1", Listeners: []string{"t1:9123"}, TtlMs: 600_000,
+		}))(t)
 		s.ordersTable(4)
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("old")}))(t)
+		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("old"),
+		}))(t)
 		must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("new")}))(t)
+		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("new"),
+		}))(t)
 		r := &pb.RouteRequest{Table: "shop.orders", Explain: true, Rows: []string{
-			`{"a":7,"dt":"old"}`, `{"dt":"new","a":7}`, `{"a":7,"dt":"none"}`, `{"a":"x","dt":"old"}`, `{"dt":"old"}`, `{`, ``, `{"a":7,"dt":"a b"}`, `{"a":8,"dt":"old"}`,
+			`{"a":7,"dt":"old"}`, `{"dt":"new","a":7}`, `{"a":7,"dt":"none"}`, `{"a":"x","dt":"old"}`, `{"dt":"old"}`, `{`, ``,
+			`{"a":7,"dt":"a b"}`, `{"a":8,"dt":"old"}`,
 		}}
 		want := []string{
-			"old 2/4", "new 1/7", "PARTITION_NOT_EXISTS", "INVALID_ARGUMENT", "INVALID_ARGUMENT", "INVALID_ARGUMENT", "INVALID_ARGUMENT", "INVALID_ARGUMENT", "old 0/4",
+			"old 2/4", "new 1/7", "PARTITION_NOT_EXISTS", "INVALID_ARGUMENT", "INVALID_ARGUMENT", "INVALID_ARGUMENT",
+			"INVALID_ARGUMENT", "INVALID_ARGUMENT", "old 0/4",
 		}
 		if d := cmp.Diff(want, s.routes(r)); d != "" {
 			t.Errorf("routes (-want +got):\n%s", d)
 		}
 		for _, o := range must(s.catalog.Route(s.ctx(), r))(t).GetOutcomes() {
 			v, e := o.GetRoute(), o.GetRoute().GetExplanation()
-			if v != nil && (v.GetLeader().GetServerId() != 1 || v.GetLeader().GetListeners()[0] != "t1:9123" || v.GetLayoutEpoch() != 1 || v.PartitionId == nil ||
-				v.GetBucket() != max(e.GetHash(), -e.GetHash())%v.GetBucketCount() || !strings.Contains(e.GetBucketCountSource(), v.GetPartition())) {
+			if v != nil && (v.GetLeader().GetServerId() != 1 || v.GetLeader().GetListeners()[0] != "t1:9123" ||
+				v.GetLayoutEpoch() != 1 || v.PartitionId == nil ||
+				v.GetBucket() != max(e.GetHash(), -e.GetHash())%v.GetBucketCount() ||
+				!strings.Contains(e.GetBucketCountSource(), v.GetPartition())) {
 				t.Errorf("%v", v)
 			}
 		}
@@ -58,7 +68,10 @@ func TestCatalog_Route(t *testing.T) {
 			want string
 		}{
 			{&pb.RouteRequest{Table: "shop.orders"}, catalog.ErrInvalidArgument, "rows is empty, must have 1 to 1024"},
-			{&pb.RouteRequest{Table: "shop.orders", Rows: make([]string, 1025)}, catalog.ErrTooLarge, "rows has 1025 entries, must have 1 to 1024"},
+			{
+				&pb.RouteRequest{Table: "shop.orders", Rows: make([]string, 1025)}, catalog.ErrTooLarge,
+				"rows has 1025 entries, must have 1 to 1024",
+			},
 			{&pb.RouteRequest{Table: "shop.none", Rows: r.GetRows()}, catalog.ErrTableNotExist, "shop.none"},
 		} {
 			_, err := s.catalog.Route(s.ctx(), tt.r)
@@ -75,11 +88,14 @@ func TestCatalog_Route_CreatePartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
 		s.ordersTable(4)
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("old")}))(t)
+		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("old"),
+		}))(t)
 		must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
 		before := s.node.State().Revision()
 		r := &pb.RouteRequest{Table: "shop.orders", CreatePartitions: true, Rows: []string{
-			`{"a":7,"dt":"new"}`, `{"a":7,"dt":"old"}`, `{"a":7,"dt":"__x"}`, `{"a":7,"dt":"other"}`, `{"a":8,"dt":"new"}`, `{"dt":"unused"}`,
+			`{"a":7,"dt":"new"}`, `{"a":7,"dt":"old"}`, `{"a":7,"dt":"__x"}`, `{"a":7,"dt":"other"}`,
+			`{"a":8,"dt":"new"}`, `{"dt":"unused"}`,
 		}}
 		want := []string{"new 1/7", "old 2/4", "PARTITION_SPEC_INVALID_EXCEPTION", "other 1/7", "new 5/7", "INVALID_ARGUMENT"}
 		for range 2 {
@@ -105,7 +121,8 @@ func TestCatalog_Route_Permissions(t *testing.T) {
 		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
 		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"), ann.grant("bob reader shop"))
 		must(ann.catalog.CreateTable(s.ctx(), &pb.CreateTableRequest{
-			Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+			Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 		}))(t)
 		r := &pb.RouteRequest{Table: "shop.orders", Rows: []string{`{"a":7,"dt":"x"}`}}
 		must(bob.catalog.Route(s.ctx(), r))(t)
@@ -123,13 +140,20 @@ func TestCatalog_Route_Permissions(t *testing.T) {
 func TestHTTP_Route(t *testing.T) {
 	w, _ := newWeb(t)
 	w.do("POST", "/v1/databases", `{"name":"shop"}`)
-	w.do("POST", "/v1/tables", `{"table":"shop.t","columns":[{"name":"id","type":"BIGINT"},{"name":"x","type":"STRING"}],"primary_key":["id"],"buckets":1000}`)
+	w.do(
+		"POST",
+		"/v1/tables",
+		`{"table":"shop.t","columns":[{"name":"id","type":"BIGINT"},{"name":"x","type":"STRING"}],"primary_key":["id"],"buckets":1000}`,
+	)
 	for _, tt := range []struct{ body, want string }{
 		{`{"rows":[{"id":9007199254740993}],"explain":true}`, `"key":"8180808080808010"`},
 		{`{"rows":[{"id":9007199254740992}],"explain":true}`, `"key":"8080808080808010"`},
 		{`{"rows":[ { "id" : 1, "x" : "a\u00e9" } ]}`, `"outcomes":[{"route":{"partition":"","bucket":`},
 		{`{"rows":[{"id":1,"x":"\ud800"},{"id":1}]}`, `an unpaired surrogate"}},{"route":`},
-		{`{"rows":["{\"id\":1}",null,7]}`, `"outcomes":[{"error":{"code":"INVALID_ARGUMENT","message":"invalid row: expected a JSON object"}},`},
+		{
+			`{"rows":["{\"id\":1}",null,7]}`,
+			`"outcomes":[{"error":{"code":"INVALID_ARGUMENT","message":"invalid row: expected a JSON object"}},`,
+		},
 		{`{"rows":[{"id":1}],"row":1}`, `unknown field`},
 		{`{"rows":{"id":1}}`, `rows is {\"id\":1}, must be a list of JSON objects`},
 		{"{\"rows\":[{\"id\":1,\"x\":\"\xff\"}]}", `not valid UTF-8`},
@@ -148,14 +172,21 @@ func TestLists_AssignmentAndCountOptions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
 		for id := range int32(2) {
-			must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: id + 1, DirectoryId: "d" + string('1'+id), Listeners: []string{"t:9123"}, TtlMs: 600_000}))(t)
+			must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+				ServerId: id + 1, DirectoryId: "d" + string('1'+id), Listeners: []string{"t:9123"}, TtlMs: 600_000,
+			}))(t)
 		}
 		s.ordersTable(4)
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("a", "b")}))(t)
+		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("a", "b"),
+		}))(t)
 		for _, omit := range []bool{false, true} {
-			stream, err := s.catalog.ListPartitions(s.ctx(), &pb.ListPartitionsRequest{Table: "shop.orders", OmitAssignment: omit})
+			stream, err := s.catalog.ListPartitions(s.ctx(), &pb.ListPartitionsRequest{
+				Table: "shop.orders", OmitAssignment: omit,
+			})
 			for _, p := range all(t, stream, err)[0].GetPartitions() {
-				if p.GetBucketCount() != 4 || p.GetLayoutEpoch() != 0 || (p.GetAssignment() == nil) != omit || len(p.GetSpec()) != 1 {
+				if p.GetBucketCount() != 4 || p.GetLayoutEpoch() != 0 || (p.GetAssignment() == nil) != omit ||
+					len(p.GetSpec()) != 1 {
 					t.Errorf("with omit_assignment %t: %v", omit, p)
 				}
 			}

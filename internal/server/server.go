@@ -57,7 +57,8 @@ type Server struct {
 
 // services lists the gRPC services of the API.
 var services = []*grpc.ServiceDesc{
-	&pb.Catalog_ServiceDesc, &pb.Placement_ServiceDesc, &pb.Storage_ServiceDesc, &pb.KV_ServiceDesc, &pb.Watch_ServiceDesc, &pb.Cluster_ServiceDesc,
+	&pb.Catalog_ServiceDesc, &pb.Placement_ServiceDesc, &pb.Storage_ServiceDesc, &pb.KV_ServiceDesc,
+	&pb.Watch_ServiceDesc, &pb.Cluster_ServiceDesc,
 	&pb.Access_ServiceDesc,
 }
 
@@ -80,7 +81,9 @@ func New(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("config: %w", err)
 	}
-	s := &Server{cfg: cfg.withDefaults(), node: cfg.Node, planning: make(chan struct{}, 1), spools: make(chan struct{}, maxSpools)}
+	s := &Server{
+		cfg: cfg.withDefaults(), node: cfg.Node, planning: make(chan struct{}, 1), spools: make(chan struct{}, maxSpools),
+	}
 	s.requests, s.rejections = newRateLimiter(s.cfg.MaxRequests), newRateLimiter(maxAuditedRejections)
 	s.budgets = newBudgets(s.cfg.RequestBytes)
 	s.closing, s.close = context.WithCancel(context.Background())
@@ -133,7 +136,8 @@ type registrar struct {
 // RegisterService implements grpc.ServiceRegistrar.
 func (r *registrar) RegisterService(d *grpc.ServiceDesc, impl any) {
 	if _, exists := r.server.GetServiceInfo()[d.ServiceName]; exists {
-		r.err = fmt.Errorf("service %s of Config.RegisterServices is already registered; the node itself serves health and reflection", d.ServiceName)
+		r.err = fmt.Errorf("service %s of Config.RegisterServices is already registered; "+
+			"the node itself serves health and reflection", d.ServiceName)
 		return
 	}
 	r.server.RegisterService(d, impl)

@@ -34,14 +34,17 @@ func TestAccess_Sessions(t *testing.T) {
 			},
 			"stream": func(p *principal) error {
 				c := must(p.cluster.Commands(s.ctx()))(t)
-				s.ok(c.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.PutRequest{Key: "k", Session: id})}}}))
+				s.ok(c.Send(&pb.CommandsRequest{
+					Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.PutRequest{Key: "k", Session: id})}},
+				}))
 				res := wire.ResultFromProto(must(c.Recv())(t).GetOutcomes()[0].GetResult())
 				return res.Err()
 			},
 		}
 		for name, f := range use {
 			s.ok(f(bob), f(ann))
-			if err := f(cid); err == nil || !strings.Contains(err.Error(), "session "+strconv.FormatUint(id, 10)+" has expired") {
+			if err := f(cid); err == nil ||
+				!strings.Contains(err.Error(), "session "+strconv.FormatUint(id, 10)+" has expired") {
 				t.Errorf("%s in another principal's session: %v", name, err)
 			}
 		}

@@ -31,7 +31,8 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 	case s.spools <- struct{}{}:
 	default:
 		s.metrics.rejected("snapshots")()
-		return nil, nil, busy(maxSpools, "this node has reached its limit of %d concurrent snapshot transfers: retry later, or use another node", maxSpools)
+		return nil, nil, busy(maxSpools,
+			"this node has reached its limit of %d concurrent snapshot transfers: retry later, or use another node", maxSpools)
 	}
 	f, err = os.CreateTemp(s.cfg.SpoolDir, "stave-snapshot-*.tmp")
 	if err == nil {
@@ -62,7 +63,8 @@ func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreami
 		return err
 	}
 	if want.Level == wire.Stale {
-		return reject(catalog.ErrInvalidArgument, "consistency.level is STALE, must be LINEARIZABLE, or AT_LEAST with the oldest acceptable revision")
+		return reject(catalog.ErrInvalidArgument,
+			"consistency.level is STALE, must be LINEARIZABLE, or AT_LEAST with the oldest acceptable revision")
 	}
 	f, free, err := s.spool()
 	if err != nil {
@@ -108,7 +110,9 @@ func (s *service) sendFile(f *os.File, h *pb.ResponseHeader, out grpc.ServerStre
 
 // SnapshotRestore implements pb.ClusterServer. It passes the snapshot to the node only after the
 // last chunk has arrived, and the node verifies all of it before changing anything.
-func (s *service) SnapshotRestore(in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse]) error {
+func (s *service) SnapshotRestore(
+	in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse],
+) error {
 	if s.node.Leader() != s.id {
 		return &raftnode.NotLeaderError{}
 	}
@@ -142,17 +146,21 @@ func (s *service) SnapshotRestore(in grpc.ClientStreamingServer[pb.SnapshotResto
 	}
 	cl := st.Cluster()
 	return in.SendAndClose(&pb.SnapshotRestoreResponse{
-		Header: s.header(st), SessionGraceMs: int64(cl.SessionGrace.Remaining(cl.Lease)), ServerGraceMs: int64(cl.ServerGrace.Remaining(cl.Lease)),
+		Header: s.header(st), SessionGraceMs: int64(cl.SessionGrace.Remaining(cl.Lease)),
+		ServerGraceMs: int64(cl.ServerGrace.Remaining(cl.Lease)),
 	})
 }
 
 // receive writes the client's chunks to f and returns the last chunk.
-func (s *service) receive(in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse], f *os.File) (*pb.SnapshotRestoreRequest, error) {
+func (s *service) receive(
+	in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse], f *os.File,
+) (*pb.SnapshotRestoreRequest, error) {
 	size := int64(0)
 	for {
 		m, err := in.Recv()
 		if errors.Is(err, io.EOF) {
-			return nil, reject(catalog.ErrInvalidArgument, "snapshot upload was closed after %d bytes without a chunk marked last", size)
+			return nil, reject(catalog.ErrInvalidArgument,
+				"snapshot upload was closed after %d bytes without a chunk marked last", size)
 		}
 		if err != nil {
 			return nil, err

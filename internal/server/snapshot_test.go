@@ -61,7 +61,8 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 			watches = append(watches, w)
 		}
 		r := must(leader.restore(data, true))(t)
-		if r.GetHeader().GetIncarnation().GetNumber() <= old.GetIncarnation().GetNumber() || r.GetHeader().GetRevision() <= old.GetRevision() {
+		if r.GetHeader().GetIncarnation().GetNumber() <= old.GetIncarnation().GetNumber() ||
+			r.GetHeader().GetRevision() <= old.GetRevision() {
 			t.Errorf("restored as %v, before %v", r.GetHeader(), old)
 		}
 		for i, n := range nodes {
@@ -81,7 +82,9 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 func compactedAndSnapshot(t *testing.T, n *testNode, old *pb.ResponseHeader) {
 	t.Helper()
 	from := old.GetRevision()
-	_, err := must(n.watch.Watch(n.ctx(), &pb.WatchRequest{FromRevision: &from, Incarnation: old.GetIncarnation(), Snapshot: true}))(t).Recv()
+	_, err := must(n.watch.Watch(n.ctx(), &pb.WatchRequest{
+		FromRevision: &from, Incarnation: old.GetIncarnation(), Snapshot: true,
+	}))(t).Recv()
 	wantCode(t, err, catalog.ErrRestored)
 	_, err = must(n.watch.Watch(n.ctx(), &pb.WatchRequest{FromRevision: &from}))(t).Recv()
 	c, ok := wantCode(t, err, catalog.ErrCompacted).(*api.CompactedError)

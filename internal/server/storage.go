@@ -25,14 +25,19 @@ func (s *service) table(ctx context.Context, c *pb.Consistency, path string, id 
 }
 
 // ListSnapshots implements pb.StorageServer.
-func (s *service) ListSnapshots(r *pb.ListSnapshotsRequest, out grpc.ServerStreamingServer[pb.ListSnapshotsResponse]) error {
+func (s *service) ListSnapshots(
+	r *pb.ListSnapshotsRequest, out grpc.ServerStreamingServer[pb.ListSnapshotsResponse],
+) error {
 	v, t, err := s.table(out.Context(), r.GetConsistency(), r.GetTable(), r.TableId)
 	if err != nil {
 		return err
 	}
-	list := chunker[*pb.PartitionSnapshots]{limit: r.GetLimit(), send: func(rows []*pb.PartitionSnapshots, next string) error {
-		return out.Send(&pb.ListSnapshotsResponse{Header: v.header, TableId: uint64(t.ID), Partitions: rows, Next: next})
-	}}
+	list := chunker[*pb.PartitionSnapshots]{
+		limit: r.GetLimit(),
+		send: func(rows []*pb.PartitionSnapshots, next string) error {
+			return out.Send(&pb.ListSnapshotsResponse{Header: v.header, TableId: uint64(t.ID), Partitions: rows, Next: next})
+		},
+	}
 	add := func(p *catalog.Partition) bool {
 		// A partition with an unknown bucket count has no snapshots.
 		count, _ := catalog.EffectiveCount(t, p) //nolint:errcheck // see above
@@ -60,7 +65,9 @@ func (s *service) ListSnapshots(r *pb.ListSnapshotsRequest, out grpc.ServerStrea
 }
 
 // GetLakeSnapshot implements pb.StorageServer.
-func (s *service) GetLakeSnapshot(r *pb.GetLakeSnapshotRequest, out grpc.ServerStreamingServer[pb.GetLakeSnapshotResponse]) error {
+func (s *service) GetLakeSnapshot(
+	r *pb.GetLakeSnapshotRequest, out grpc.ServerStreamingServer[pb.GetLakeSnapshotResponse],
+) error {
 	from, err := firstID(r.GetFrom(), 64)
 	if err != nil {
 		return err
@@ -75,12 +82,14 @@ func (s *service) GetLakeSnapshot(r *pb.GetLakeSnapshotRequest, out grpc.ServerS
 	}
 	list := chunker[*pb.LakeOffsets]{limit: r.GetLimit(), send: func(rows []*pb.LakeOffsets, next string) error {
 		return out.Send(&pb.GetLakeSnapshotResponse{
-			Header: v.header, TableId: uint64(t.ID), SnapshotId: uint64(newest.ID), CommitTimeMs: int64(newest.CommitTime), Offsets: rows, Next: next,
+			Header: v.header, TableId: uint64(t.ID), SnapshotId: uint64(newest.ID), CommitTimeMs: int64(newest.CommitTime),
+			Offsets: rows, Next: next,
 		})
 	}}
 	for row := range v.RemoteStorageOf(t.ID) {
 		id := uint64(row.Partition.V)
-		if len(row.Offsets) != 0 && id >= uint64(from) && !list.add(strconv.FormatUint(id, 10), wire.StoredOffsetsToProto(row)) {
+		if len(row.Offsets) != 0 && id >= uint64(from) &&
+			!list.add(strconv.FormatUint(id, 10), wire.StoredOffsetsToProto(row)) {
 			break
 		}
 	}

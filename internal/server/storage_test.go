@@ -13,11 +13,17 @@ func TestStorage_OwnCounts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
 		storage := pb.NewStorageClient(s.conn)
-		server := must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}))(t)
+		server := must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
+		}))(t)
 		s.ordersTable(2)
-		p1 := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("p1")}))(t).GetPartitions()[0]
+		p1 := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("p1"),
+		}))(t).GetPartitions()[0]
 		must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 4}))(t)
-		p2 := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("p2")}))(t).GetPartitions()[0]
+		p2 := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("p2"),
+		}))(t).GetPartitions()[0]
 
 		commit := &pb.CommitSnapshotsRequest{ServerId: 1, Incarnation: server.GetServer().GetIncarnation()}
 		for _, bucket := range []int32{3, 4} {
@@ -32,10 +38,12 @@ func TestStorage_OwnCounts(t *testing.T) {
 		}
 		stream, err := storage.ListSnapshots(s.ctx(), &pb.ListSnapshotsRequest{Table: "shop.orders"})
 		list := all(t, stream, err)[0].GetPartitions()
-		if len(list) != 2 || len(list[0].GetBuckets()) != 2 || len(list[1].GetBuckets()) != 4 || list[1].GetPartition() != "p2" {
+		if len(list) != 2 || len(list[0].GetBuckets()) != 2 || len(list[1].GetBuckets()) != 4 ||
+			list[1].GetPartition() != "p2" {
 			t.Fatalf("snapshots: %v", list)
 		}
-		if x := list[1].GetBuckets()[3].GetSnapshots(); len(x) != 1 || x[0].GetLocation() != "seven" || x[0].GetLogOffset() != 70 {
+		if x := list[1].GetBuckets()[3].GetSnapshots(); len(x) != 1 || x[0].GetLocation() != "seven" ||
+			x[0].GetLogOffset() != 70 {
 			t.Errorf("bucket 3 of p2: %v", x)
 		}
 
@@ -54,7 +62,8 @@ func TestStorage_OwnCounts(t *testing.T) {
 		must(storage.CommitLakeSnapshot(s.ctx(), lake))(t)
 		got, err = storage.GetLakeSnapshot(s.ctx(), &pb.GetLakeSnapshotRequest{Table: "shop.orders"})
 		response := all(t, got, err)[0]
-		if o := response.GetOffsets(); response.GetSnapshotId() != 1 || len(o) != 2 || len(o[0].GetBuckets()) != 2 || o[1].GetBuckets()[3].GetLogOffset() != 10 {
+		if o := response.GetOffsets(); response.GetSnapshotId() != 1 || len(o) != 2 || len(o[0].GetBuckets()) != 2 ||
+			o[1].GetBuckets()[3].GetLogOffset() != 10 {
 			t.Errorf("lake snapshot: %v", response)
 		}
 	})

@@ -34,7 +34,9 @@ func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
 		families, err := s.cfg.Gatherer.Gather()
 		for _, f := range families {
 			if strings.HasPrefix(f.GetName(), "stave_") { // the registry may belong to the embedding application
-				f.Metric = slices.DeleteFunc(f.Metric, func(m *dto.Metric) bool { return slices.ContainsFunc(m.GetLabel(), hidden) })
+				f.Metric = slices.DeleteFunc(f.Metric, func(m *dto.Metric) bool {
+					return slices.ContainsFunc(m.GetLabel(), hidden)
+				})
 			}
 		}
 		return slices.DeleteFunc(families, func(f *dto.MetricFamily) bool { return len(f.GetMetric()) == 0 }), err

@@ -16,14 +16,18 @@ func TestUsage_OnlyOfReadableDatabases(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 1)
 		ann := s.at(s.nodes[0], "ann")
-		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"), ann.createDatabase("secret"), ann.grant("bob reader shop"))
-		registry, sizes := prometheus.NewRegistry(), prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "stave_size"}, []string{"database"})
+		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"), ann.createDatabase("secret"),
+			ann.grant("bob reader shop"))
+		registry, sizes := prometheus.NewRegistry(),
+			prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "stave_size"}, []string{"database"})
 		registry.MustRegister(sizes)
 		sizes.WithLabelValues("shop")
 		sizes.WithLabelValues("secret")
 		srv := s.serve(Config{Node: s.nodes[0].node, Gatherer: registry}).srv
 		for name, want := range map[string]int{"ann": 2, "bob": 1, "eve": 0} {
-			status := must(pb.NewClusterClient(s.conn(s.nodes[0], name)).Status(s.ctx(), &pb.StatusRequest{QueryMembers: true}))(t)
+			status := must(pb.NewClusterClient(s.conn(s.nodes[0], name)).Status(s.ctx(), &pb.StatusRequest{
+				QueryMembers: true,
+			}))(t)
 			if len(status.GetDatabaseUsage()) != want || status.GetUsage().GetUsedBytes() == 0 {
 				t.Errorf("%s sees %v of %v", name, status.GetDatabaseUsage(), status.GetUsage())
 			}

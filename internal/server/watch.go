@@ -20,7 +20,9 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 	if err != nil {
 		return err
 	}
-	w := &watcher{s: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped()}
+	w := &watcher{
+		s: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped(),
+	}
 	return s.follow(out, &w.sender, func() error { return w.start(out.Context(), r) }, w.run)
 }
 
@@ -52,7 +54,9 @@ type watcher struct {
 func (w *watcher) start(ctx context.Context, r *pb.WatchRequest) error {
 	if r.FromRevision != nil {
 		// A node that has just started may have no state yet, and so may not know its incarnation.
-		if _, err := w.s.readForStream(ctx, &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1}); err != nil {
+		if _, err := w.s.readForStream(ctx, &pb.Consistency{
+			Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1,
+		}); err != nil {
 			return err
 		}
 		o := watch.Options{From: catalog.Revision(r.GetFromRevision())}
@@ -144,7 +148,8 @@ func (w *watcher) sendHello() error {
 		inc = w.s.node.State().Incarnation()
 	}
 	return w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Hello{Hello: &pb.WatchHello{
-		Incarnation: api.IncarnationToProto(inc), OldestRevision: uint64(lowestStart(h.Oldest)), CurrentRevision: uint64(h.Current),
+		Incarnation: api.IncarnationToProto(inc), OldestRevision: uint64(lowestStart(h.Oldest)),
+		CurrentRevision: uint64(h.Current),
 	}}})
 }
 
@@ -190,7 +195,8 @@ func (w *watcher) sendEvent(b watch.Batch) (bool, error) {
 
 func (w *watcher) addBlock(ev *catalog.Event, block []byte, private bool) error {
 	if len(block) == 0 {
-		return reject(catalog.ErrUnknownServerError, "cannot encode the event at revision %d; see the node's log for details", ev.Revision)
+		return reject(catalog.ErrUnknownServerError,
+			"cannot encode the event at revision %d; see the node's log for details", ev.Revision)
 	}
 	for e, err := range elements(block) {
 		if err != nil {
@@ -240,7 +246,9 @@ func (w *watcher) sendBookmark(rev catalog.Revision) error {
 		return err
 	}
 	w.reported = max(w.reported, rev)
-	return w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Bookmark{Bookmark: &pb.WatchBookmark{Revision: uint64(rev)}}})
+	return w.send(&pb.WatchResponse{
+		Message: &pb.WatchResponse_Bookmark{Bookmark: &pb.WatchBookmark{Revision: uint64(rev)}},
+	})
 }
 
 // sendSnapshot sends the rows of the watch's initial state, if the client requested them.

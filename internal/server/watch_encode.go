@@ -52,7 +52,9 @@ func (s *Server) fragments(ev *catalog.Event, before bool) iter.Seq[[]byte] {
 }
 
 // encodeFragment encodes the leading changes that fit in one message, and returns their number.
-func encodeFragment(ev *catalog.Event, changes []catalog.Change, before bool, tables func(catalog.TableID) *catalog.Table) (message []byte, n int, err error) {
+func encodeFragment(
+	ev *catalog.Event, changes []catalog.Change, before bool, tables func(catalog.TableID) *catalog.Table,
+) (message []byte, n int, err error) {
 	var batch *pb.EventBatch
 	part := *ev
 	for size := 0; n < len(changes) && size < fragmentBytes; n++ {

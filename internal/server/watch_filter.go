@@ -42,7 +42,8 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 		return f, nil
 	}
 	if f.scoped() || len(f.history.Kinds) > 0 && !slices.Contains(f.history.Kinds, catalog.ObjectKeyValue) {
-		return watchFilter{}, reject(catalog.ErrInvalidArgument, "filter.key_prefix is %q, but the other filter fields exclude all keys", f.prefix)
+		return watchFilter{}, reject(catalog.ErrInvalidArgument,
+			"filter.key_prefix is %q, but the other filter fields exclude all keys", f.prefix)
 	}
 	f.history.Kinds = []catalog.ObjectKind{catalog.ObjectKeyValue}
 	return f, nil

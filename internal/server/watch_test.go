@@ -108,7 +108,9 @@ func TestWatch_Starts(t *testing.T) {
 		s := newTestNode(t, nil)
 		first := s.put("before")
 		until := first + 3
-		now, _ := s.open(&pb.WatchRequest{UntilRevision: &until, Filter: &pb.WatchFilter{Kinds: []pb.ObjectKind{pb.ObjectKind_OBJECT_KIND_KEY_VALUE}}})
+		now, _ := s.open(&pb.WatchRequest{
+			UntilRevision: &until, Filter: &pb.WatchFilter{Kinds: []pb.ObjectKind{pb.ObjectKind_OBJECT_KIND_KEY_VALUE}},
+		})
 		future := first + 2
 		later, _ := s.open(&pb.WatchRequest{FromRevision: &future, UntilRevision: &until})
 		whole, _ := s.open(&pb.WatchRequest{Snapshot: true, UntilRevision: &until})
@@ -139,7 +141,9 @@ func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 		s.put("a/1")
 		s.put("b/1")
 		must(s.kv.Delete(s.ctx(), &pb.DeleteRequest{Key: "a/1"}))(t)
-		until := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts("x")}))(t).GetResult().GetRevision()
+		until := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts("x"),
+		}))(t).GetResult().GetRevision()
 		for _, tt := range []struct {
 			name   string
 			filter *pb.WatchFilter
@@ -148,10 +152,17 @@ func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 		}{
 			{"keys", &pb.WatchFilter{KeyPrefix: "a/"}, false, "UPDATED kv=a/1 before=false; DELETED kv=a/1 before=true"},
 			{"before", &pb.WatchFilter{KeyPrefix: "a/"}, true, "UPDATED kv=a/1 before=true; DELETED kv=a/1 before=true"},
-			{"table", &pb.WatchFilter{Table: "shop.orders"}, false, "CREATED table before=false; CREATED partition=x/4 before=false"},
-			{"database", &pb.WatchFilter{Database: "shop", Kinds: []pb.ObjectKind{pb.ObjectKind_OBJECT_KIND_DATABASE}}, false, "CREATED database before=false"},
+			{
+				"table", &pb.WatchFilter{Table: "shop.orders"}, false,
+				"CREATED table before=false; CREATED partition=x/4 before=false",
+			},
+			{"database", &pb.WatchFilter{
+				Database: "shop", Kinds: []pb.ObjectKind{pb.ObjectKind_OBJECT_KIND_DATABASE},
+			}, false, "CREATED database before=false"},
 		} {
-			w, _ := s.open(&pb.WatchRequest{FromRevision: &from, UntilRevision: &until, Filter: tt.filter, BeforeValues: tt.before})
+			w, _ := s.open(&pb.WatchRequest{
+				FromRevision: &from, UntilRevision: &until, Filter: tt.filter, BeforeValues: tt.before,
+			})
 			var got []string
 			for _, m := range all(t, w, nil) {
 				for _, c := range m.GetBatch().GetChanges() {
@@ -162,7 +173,9 @@ func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 				t.Errorf("%s: %s", tt.name, d)
 			}
 		}
-		_, err := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "a", KeyPrefix: "b"}}))(t).Recv()
+		_, err := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{
+			Filter: &pb.WatchFilter{Database: "a", KeyPrefix: "b"},
+		}))(t).Recv()
 		wantCode(t, err, catalog.ErrInvalidArgument)
 	})
 }
@@ -183,7 +196,8 @@ func describe(c *pb.Change) string {
 	case o.GetPartition() != nil:
 		what = fmt.Sprintf("partition=%s/%d", o.GetPartition().GetName(), o.GetPartition().GetBucketCount())
 	}
-	return fmt.Sprintf("%s %s before=%v", strings.TrimPrefix(c.GetType().String(), "CHANGE_TYPE_"), what, c.GetBefore() != nil)
+	return fmt.Sprintf("%s %s before=%v", strings.TrimPrefix(c.GetType().String(), "CHANGE_TYPE_"), what,
+		c.GetBefore() != nil)
 }
 
 // A large event arrives in fragments that can be reassembled into the whole event.
@@ -196,7 +210,9 @@ func TestWatch_Fragments(t *testing.T) {
 		for i := range 4000 {
 			names = append(names, fmt.Sprintf("p%04d-%s", i, strings.Repeat("x", 60)))
 		}
-		until := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts(names...)}))(t).GetResult().GetRevision()
+		until := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: dts(names...),
+		}))(t).GetResult().GetRevision()
 		w, _ := s.open(&pb.WatchRequest{FromRevision: &from, UntilRevision: &until})
 		var whole *pb.EventBatch
 		parts := 0
@@ -230,7 +246,9 @@ func TestWatch_SlowReader(t *testing.T) {
 		value := make([]byte, 100<<10)
 		var until uint64
 		for i := range 150 {
-			until = must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: fmt.Sprintf("k%d", i), Value: value}))(t).GetResult().GetRevision()
+			until = must(s.kv.Put(s.ctx(), &pb.PutRequest{
+				Key: fmt.Sprintf("k%d", i), Value: value,
+			}))(t).GetResult().GetRevision()
 		}
 		time.Sleep(5 * time.Second)
 		last := from

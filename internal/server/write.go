@@ -49,7 +49,8 @@ func (s *Server) submit(ctx context.Context, env catalog.Envelope, cmd catalog.C
 	}
 	v, err := s.readAtLeast(ctx, res.Revision)
 	if err != nil {
-		return writeResult{}, fmt.Errorf("%s took effect at revision %d, which this node has not applied yet: %w: %w", cmd.Kind(), res.Revision, catalog.ErrOutcomeUnknown, err)
+		return writeResult{}, fmt.Errorf("%s took effect at revision %d, which this node has not applied yet: %w: %w",
+			cmd.Kind(), res.Revision, catalog.ErrOutcomeUnknown, err)
 	}
 	return writeResult{view: v, result: wire.ResultToProto(&res), ids: res.IDs}, nil
 }
@@ -60,7 +61,8 @@ func (s *Server) propose(ctx context.Context, env catalog.Envelope, cmd catalog.
 	if s.cfg.TracerProvider == nil {
 		return s.node.Submit(ctx, env, cmd)
 	}
-	ctx, span := s.cfg.TracerProvider.Tracer("github.com/stavedb/stave/internal/server").Start(ctx, "propose "+cmd.Kind().String())
+	ctx, span := s.cfg.TracerProvider.Tracer("github.com/stavedb/stave/internal/server").Start(ctx,
+		"propose "+cmd.Kind().String())
 	defer span.End()
 	res, err := s.node.Submit(ctx, env, cmd)
 	span.SetAttributes(attribute.Int64("stave.revision", int64(res.Revision)))
@@ -104,7 +106,8 @@ func (s *Server) withLayout(ctx context.Context, cmd catalog.Command, res catalo
 // tableLayout returns the layout of a table, without partitions.
 func tableLayout(st *catalog.State, t *catalog.Table) api.Layout {
 	return api.Layout{
-		Incarnation: st.Incarnation(), Revision: st.Revision(), TableID: t.ID, Table: t.Path, Buckets: t.Buckets, Epoch: t.Epoch,
+		Incarnation: st.Incarnation(), Revision: st.Revision(), TableID: t.ID, Table: t.Path,
+		Buckets: t.Buckets, Epoch: t.Epoch,
 	}
 }
 

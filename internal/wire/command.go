@@ -55,7 +55,8 @@ func checkSize(req Request) error {
 }
 
 func importRows(r *pb.ImportRequest) int {
-	return len(r.GetDatabases()) + len(r.GetTables()) + len(r.GetPartitions()) + len(r.GetKeyValues()) + len(r.GetIdCounters())
+	return len(r.GetDatabases()) + len(r.GetTables()) + len(r.GetPartitions()) + len(r.GetKeyValues()) +
+		len(r.GetIdCounters())
 }
 
 // commandOneof is the oneof of pb.Command, and commandMembers indexes its fields by message type.

@@ -23,7 +23,9 @@ func commandFrom(req Request) (catalog.Command, error) {
 		}
 		return catalog.SetLimits{Database: r.GetDatabase(), Limits: limitsFromProto(r.GetLimits())}, nil
 	case *pb.SetMemberSettingsRequest:
-		return catalog.SetMemberSettings{Voters: optFrom[uint32](r.Voters), RemoveAfter: optFrom[catalog.Millis](r.RemoveAfterMs)}, nil
+		return catalog.SetMemberSettings{
+			Voters: optFrom[uint32](r.Voters), RemoveAfter: optFrom[catalog.Millis](r.RemoveAfterMs),
+		}, nil
 	case *pb.CancelWriteRequest:
 		return catalog.CancelWrite{}, nil
 	case *pb.PutRequest:
@@ -34,16 +36,22 @@ func commandFrom(req Request) (catalog.Command, error) {
 			}
 			value = []byte(r.GetText())
 		}
-		return catalog.PutKV{Key: r.GetKey(), Value: value, ExpectedVersion: optFrom[uint64](r.ExpectedVersion), Session: catalog.ClientID(r.GetSession())}, nil
+		return catalog.PutKV{
+			Key: r.GetKey(), Value: value, ExpectedVersion: optFrom[uint64](r.ExpectedVersion),
+			Session: catalog.ClientID(r.GetSession()),
+		}, nil
 	case *pb.DeleteRequest:
-		return catalog.DeleteKV{Key: r.GetKey(), ExpectedVersion: optFrom[uint64](r.ExpectedVersion), IfExists: r.GetIfExists()}, nil
+		return catalog.DeleteKV{
+			Key: r.GetKey(), ExpectedVersion: optFrom[uint64](r.ExpectedVersion), IfExists: r.GetIfExists(),
+		}, nil
 	case *pb.TxnRequest:
 		return catalog.TxnKV{Compares: each(r.GetCompares(), compareFrom), Ops: each(r.GetOps(), opFrom)}, nil
 	case *pb.AllocateIDsRequest:
 		return catalog.AllocateIDs{Counter: r.GetCounter(), Count: r.GetCount()}, nil
 	case *pb.CreateDatabaseRequest:
 		return catalog.CreateDatabase{
-			Name: r.GetName(), Comment: r.GetComment(), Properties: PropertiesFromProto(r.GetProperties()), IfNotExists: r.GetIfNotExists(),
+			Name: r.GetName(), Comment: r.GetComment(), Properties: PropertiesFromProto(r.GetProperties()),
+			IfNotExists: r.GetIfNotExists(),
 		}, nil
 	case *pb.AlterDatabaseRequest:
 		return catalog.AlterDatabase{
@@ -56,8 +64,9 @@ func commandFrom(req Request) (catalog.Command, error) {
 		return createTableFrom(r), nil
 	case *pb.AlterTableRequest:
 		return catalog.AlterTable{
-			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), AddColumns: each(r.GetAddColumns(), newColumnFrom),
-			Set: PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(), Comment: optStringFrom(r.Comment),
+			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId),
+			AddColumns: each(r.GetAddColumns(), newColumnFrom),
+			Set:        PropertiesFromProto(r.GetSet()), Reset: r.GetReset_(), Comment: optStringFrom(r.Comment),
 			IfExists: r.GetIfExists(), ExpectedRevision: optFrom[catalog.Revision](r.ExpectedRevision),
 		}, nil
 	case *pb.RescaleTableRequest:
@@ -66,7 +75,9 @@ func commandFrom(req Request) (catalog.Command, error) {
 			ExpectedEpoch: optFrom[catalog.Epoch](r.ExpectedEpoch), Propagated: r.GetPropagated(),
 		}, nil
 	case *pb.DropTableRequest:
-		return catalog.DropTable{Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), IfExists: r.GetIfExists()}, nil
+		return catalog.DropTable{
+			Table: r.GetTable(), TableID: optFrom[catalog.TableID](r.TableId), IfExists: r.GetIfExists(),
+		}, nil
 	case *pb.CreatePartitionsRequest:
 		specs, err := specsFrom(r.GetPartitions())
 		return catalog.CreatePartitions{
@@ -88,7 +99,8 @@ func commandFrom(req Request) (catalog.Command, error) {
 		}, nil
 	case *pb.UnregisterServerRequest:
 		return catalog.UnregisterServer{
-			ID: catalog.ServerID(r.GetServerId()), Incarnation: optFrom[catalog.ServerIncarnation](r.Incarnation), Abandon: r.GetAbandon(),
+			ID: catalog.ServerID(r.GetServerId()), Incarnation: optFrom[catalog.ServerIncarnation](r.Incarnation),
+			Abandon: r.GetAbandon(),
 		}, nil
 	case *pb.AssignPendingRequest:
 		return catalog.AssignPending{MaxReplicas: r.GetMaxReplicas()}, nil
@@ -96,7 +108,9 @@ func commandFrom(req Request) (catalog.Command, error) {
 		if r.GetTag() < 0 || r.GetTag() > pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE {
 			return nil, invalid("tag", r.GetTag().String(), "a known tag")
 		}
-		return catalog.TagServer{IDs: numbers[catalog.ServerID](r.GetServerIds()), Tag: catalog.ServerTag(r.GetTag()), Remove: r.GetRemove()}, nil
+		return catalog.TagServer{
+			IDs: numbers[catalog.ServerID](r.GetServerIds()), Tag: catalog.ServerTag(r.GetTag()), Remove: r.GetRemove(),
+		}, nil
 	case *pb.AdjustISRRequest:
 		return catalog.AdjustISR{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
@@ -107,7 +121,8 @@ func commandFrom(req Request) (catalog.Command, error) {
 			return nil, invalid("reason", r.GetReason().String(), "a known reason")
 		}
 		return catalog.ElectLeaders{
-			Reason: catalog.ElectionReason(r.GetReason()), Buckets: each(r.GetBuckets(), BucketRefFromProto), Server: optFrom[catalog.ServerID](r.ServerId),
+			Reason: catalog.ElectionReason(r.GetReason()), Buckets: each(r.GetBuckets(), BucketRefFromProto),
+			Server: optFrom[catalog.ServerID](r.ServerId),
 		}, nil
 	case *pb.ReassignRequest:
 		return catalog.Reassign{Moves: each(r.GetMoves(), moveFrom)}, nil
@@ -159,14 +174,19 @@ func RequestFromCommand(cmd catalog.Command) (Request, error) {
 func requestFrom(cmd catalog.Command) Request {
 	switch c := cmd.(type) {
 	case catalog.SetLimits:
-		l := &pb.Limits{Buckets: c.Limits.Buckets, Partitions: c.Limits.Partitions, Replicas: c.Limits.Replicas, Bytes: c.Limits.Bytes}
+		l := &pb.Limits{
+			Buckets: c.Limits.Buckets, Partitions: c.Limits.Partitions, Replicas: c.Limits.Replicas, Bytes: c.Limits.Bytes,
+		}
 		return &pb.SetLimitsRequest{Database: c.Database, Limits: l}
 	case catalog.SetMemberSettings:
 		return &pb.SetMemberSettingsRequest{Voters: optTo[uint32](c.Voters), RemoveAfterMs: optTo[int64](c.RemoveAfter)}
 	case catalog.CancelWrite:
 		return &pb.CancelWriteRequest{}
 	case catalog.PutKV:
-		return &pb.PutRequest{Key: c.Key, Value: slices.Clone(c.Value), ExpectedVersion: optTo[uint64](c.ExpectedVersion), Session: uint64(c.Session)}
+		return &pb.PutRequest{
+			Key: c.Key, Value: slices.Clone(c.Value), ExpectedVersion: optTo[uint64](c.ExpectedVersion),
+			Session: uint64(c.Session),
+		}
 	case catalog.DeleteKV:
 		return &pb.DeleteRequest{Key: c.Key, ExpectedVersion: optTo[uint64](c.ExpectedVersion), IfExists: c.IfExists}
 	case catalog.TxnKV:
@@ -187,9 +207,11 @@ func requestFrom(cmd catalog.Command) Request {
 	case catalog.CreateTable:
 		return &pb.CreateTableRequest{
 			Table: c.Table, Comment: c.Comment, Columns: each(c.Columns, newColumnTo),
-			PrimaryKey: slices.Clone(c.PrimaryKey), PartitionKeys: slices.Clone(c.PartitionKeys), BucketKeys: slices.Clone(c.BucketKeys),
-			Buckets: optTo[int32](c.Buckets), Properties: propertiesToProto(c.Properties),
-			CustomProperties: propertiesToProto(c.CustomProperties), IfNotExists: c.IfNotExists, ReplicationFactor: c.ReplicationFactor,
+			PrimaryKey: slices.Clone(c.PrimaryKey), PartitionKeys: slices.Clone(c.PartitionKeys),
+			BucketKeys: slices.Clone(c.BucketKeys),
+			Buckets:    optTo[int32](c.Buckets), Properties: propertiesToProto(c.Properties),
+			CustomProperties: propertiesToProto(c.CustomProperties), IfNotExists: c.IfNotExists,
+			ReplicationFactor: c.ReplicationFactor,
 		}
 	case catalog.AlterTable:
 		return &pb.AlterTableRequest{
@@ -206,8 +228,9 @@ func requestFrom(cmd catalog.Command) Request {
 		return &pb.DropTableRequest{Table: c.Table, TableId: optTo[uint64](c.TableID), IfExists: c.IfExists}
 	case catalog.CreatePartitions:
 		return &pb.CreatePartitionsRequest{
-			Table: c.Table, TableId: optTo[uint64](c.TableID), Partitions: each(c.Specs, SpecToProto), IfNotExists: c.IfNotExists,
-			Assignment: each(c.Assignment, replicasTo), Automatic: c.Automatic,
+			Table: c.Table, TableId: optTo[uint64](c.TableID), Partitions: each(c.Specs, SpecToProto),
+			IfNotExists: c.IfNotExists,
+			Assignment:  each(c.Assignment, replicasTo), Automatic: c.Automatic,
 		}
 	case catalog.DropPartitions:
 		return &pb.DropPartitionsRequest{
@@ -218,10 +241,13 @@ func requestFrom(cmd catalog.Command) Request {
 		return importTo(c)
 	case catalog.RegisterServer:
 		return &pb.RegisterServerRequest{
-			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: slices.Clone(c.Listeners), Rack: c.Rack, TtlMs: int64(c.TTL),
+			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: slices.Clone(c.Listeners), Rack: c.Rack,
+			TtlMs: int64(c.TTL),
 		}
 	case catalog.UnregisterServer:
-		return &pb.UnregisterServerRequest{ServerId: int32(c.ID), Incarnation: optTo[uint64](c.Incarnation), Abandon: c.Abandon}
+		return &pb.UnregisterServerRequest{
+			ServerId: int32(c.ID), Incarnation: optTo[uint64](c.Incarnation), Abandon: c.Abandon,
+		}
 	case catalog.AssignPending:
 		return &pb.AssignPendingRequest{MaxReplicas: c.MaxReplicas}
 	case catalog.TagServer:

@@ -98,7 +98,9 @@ func compareTo(c catalog.CompareKV) *pb.TxnCompare {
 }
 
 func opFrom(o *pb.TxnOp) catalog.OpKV {
-	return catalog.OpKV{Key: o.GetKey(), Value: o.GetValue(), Delete: o.GetDelete(), Session: catalog.ClientID(o.GetSession())}
+	return catalog.OpKV{
+		Key: o.GetKey(), Value: o.GetValue(), Delete: o.GetDelete(), Session: catalog.ClientID(o.GetSession()),
+	}
 }
 
 func opTo(o catalog.OpKV) *pb.TxnOp {

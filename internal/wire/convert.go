@@ -135,7 +135,9 @@ func limitsToProto(l catalog.Limits) *pb.Limits {
 }
 
 func limitsFromProto(p *pb.Limits) catalog.Limits {
-	return catalog.Limits{Buckets: p.GetBuckets(), Partitions: p.GetPartitions(), Replicas: p.GetReplicas(), Bytes: p.GetBytes()}
+	return catalog.Limits{
+		Buckets: p.GetBuckets(), Partitions: p.GetPartitions(), Replicas: p.GetReplicas(), Bytes: p.GetBytes(),
+	}
 }
 
 // byteField converts v to a byte, or returns an error if it is out of range.

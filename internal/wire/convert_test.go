@@ -137,8 +137,11 @@ func TestCommand_EveryMember(t *testing.T) {
 
 // A client cannot send commands that only a leader proposes.
 func TestCommand_NotPartOfTheAPI(t *testing.T) {
-	for _, c := range []catalog.Command{nil, catalog.NewTerm{}, catalog.Checksum{}, catalog.ExpireClients{}, &catalog.PutKV{}} {
-		if _, err := commandTo(c); !errors.Is(err, catalog.ErrUnknownCommand) || !strings.Contains(err.Error(), fmt.Sprintf("%T", c)) {
+	for _, c := range []catalog.Command{
+		nil, catalog.NewTerm{}, catalog.Checksum{}, catalog.ExpireClients{}, &catalog.PutKV{},
+	} {
+		if _, err := commandTo(c); !errors.Is(err, catalog.ErrUnknownCommand) ||
+			!strings.Contains(err.Error(), fmt.Sprintf("%T", c)) {
 			t.Errorf("%T: got %v, want UNKNOWN_COMMAND", c, err)
 		}
 	}
@@ -192,7 +195,9 @@ func TestObject_RoundTrip(t *testing.T) {
 
 // A bucket without a leader has no leader after a round trip.
 func TestPlacement_NoLeader(t *testing.T) {
-	p := &catalog.Placement{Replicas: [][]catalog.ServerID{{0}}, Buckets: []catalog.BucketState{{Leader: catalog.NoServer}}}
+	p := &catalog.Placement{
+		Replicas: [][]catalog.ServerID{{0}}, Buckets: []catalog.BucketState{{Leader: catalog.NoServer}},
+	}
 	got := placementFrom(overTheWire(t, placementTo(p)))
 	if diff := cmp.Diff(p, got, same); diff != "" {
 		t.Fatal(diff)
@@ -230,7 +235,10 @@ func TestEvent_RoundTrip(t *testing.T) {
 			t.Fatal(err)
 		}
 		cut := rapid.IntRange(0, len(m.Changes)).Draw(t, "cut")
-		first := &pb.EventBatch{Revision: m.Revision, Command: m.Command, CommandKind: m.CommandKind, CommitTimeMs: m.CommitTimeMs, Actor: m.Actor, Changes: m.Changes[:cut:cut], More: true}
+		first := &pb.EventBatch{
+			Revision: m.Revision, Command: m.Command, CommandKind: m.CommandKind, CommitTimeMs: m.CommitTimeMs, Actor: m.Actor,
+			Changes: m.Changes[:cut:cut], More: true,
+		}
 		done, err := JoinFragments(first, overTheWire(t, &pb.EventBatch{Revision: m.Revision, Changes: m.Changes[cut:]}))
 		if err != nil || !done {
 			t.Fatalf("join: whole %v, %v", done, err)
@@ -273,21 +281,37 @@ func TestConvert_RejectsInvalidValues(t *testing.T) {
 		{"nil command", command(nil), catalog.ErrInvalidArgument, "command"},
 		{"no limits", command(&pb.Command{Command: &pb.Command_SetLimits{}}), catalog.ErrInvalidArgument, "limits"},
 		{"unknown level", consistency(&pb.Consistency{Level: 9}), catalog.ErrInvalidArgument, "consistency.level is 9"},
-		{"revision without level", consistency(&pb.Consistency{MinRevision: 3}), catalog.ErrInvalidArgument, "consistency.min_revision is 3"},
+		{
+			"revision without level", consistency(&pb.Consistency{MinRevision: 3}), catalog.ErrInvalidArgument,
+			"consistency.min_revision is 3",
+		},
 		{"sequence without client", ref(&pb.ClientRef{Sequence: 4}), catalog.ErrInvalidArgument, "client.sequence is 4"},
 		{"ack without client", ref(&pb.ClientRef{Ack: 4}), catalog.ErrInvalidArgument, "client.ack is 4"},
 		{"client without sequence", ref(&pb.ClientRef{ClientId: 4}), catalog.ErrInvalidArgument, "client.sequence is 0"},
 		{"row not set", object(&pb.Object{}), catalog.ErrInvalidArgument, "object.row"},
 		{"table without schema", object(&pb.Object{Row: &pb.Object_Table{}}), catalog.ErrInvalidArgument, "table.schemas"},
-		{"unknown tag", object(&pb.Object{Row: &pb.Object_Server{Server: &pb.Server{Tag: 7}}}), catalog.ErrInvalidArgument, "server.tag is 7"},
-		{"negative tag", object(&pb.Object{Row: &pb.Object_Server{Server: &pb.Server{Tag: -1}}}), catalog.ErrInvalidArgument, "server.tag is -1"},
-		{"unknown status", object(&pb.Object{Row: &pb.Object_Rebalance{Rebalance: &pb.Rebalance{Status: 6}}}), catalog.ErrInvalidArgument, "rebalance.status is 6"},
 		{
-			"attempts above a byte", object(&pb.Object{Row: &pb.Object_Dropped{Dropped: &pb.DroppedObject{Pending: []*pb.PendingDeletion{{Attempts: 256}}}}}),
+			"unknown tag", object(&pb.Object{Row: &pb.Object_Server{Server: &pb.Server{Tag: 7}}}),
+			catalog.ErrInvalidArgument, "server.tag is 7",
+		},
+		{
+			"negative tag", object(&pb.Object{Row: &pb.Object_Server{Server: &pb.Server{Tag: -1}}}),
+			catalog.ErrInvalidArgument, "server.tag is -1",
+		},
+		{
+			"unknown status", object(&pb.Object{Row: &pb.Object_Rebalance{Rebalance: &pb.Rebalance{Status: 6}}}),
+			catalog.ErrInvalidArgument, "rebalance.status is 6",
+		},
+		{
+			"attempts above a byte", object(&pb.Object{
+				Row: &pb.Object_Dropped{Dropped: &pb.DroppedObject{Pending: []*pb.PendingDeletion{{Attempts: 256}}}},
+			}),
 			catalog.ErrInvalidArgument, "attempts is 256",
 		},
 		{
-			"oversize", command(&pb.Command{Command: &pb.Command_Put{Put: &pb.PutRequest{Value: make([]byte, api.MaxCommandBytes)}}}),
+			"oversize", command(&pb.Command{
+				Command: &pb.Command_Put{Put: &pb.PutRequest{Value: make([]byte, api.MaxCommandBytes)}},
+			}),
 			catalog.ErrTooLarge, "limit of 1048576",
 		},
 		{
@@ -296,7 +320,8 @@ func TestConvert_RejectsInvalidValues(t *testing.T) {
 			}}}), catalog.ErrTooLarge, "limit of 131072",
 		},
 		{
-			"watch of a database and a table", ValidateWatchRequest(&pb.WatchRequest{Filter: &pb.WatchFilter{Database: "a", Table: "a.b"}}),
+			"watch of a database and a table",
+			ValidateWatchRequest(&pb.WatchRequest{Filter: &pb.WatchFilter{Database: "a", Table: "a.b"}}),
 			catalog.ErrInvalidArgument, "filter.table",
 		},
 		{
@@ -320,7 +345,9 @@ func TestConvert_RejectsInvalidValues(t *testing.T) {
 // Invalid bucket counts are passed to the catalog unchanged, because it has its
 // own code for them.
 func TestCommand_PassesInvalidCountsThrough(t *testing.T) {
-	cmd, ref, err := CommandFromRequest(&pb.RescaleTableRequest{Client: &pb.ClientRef{ClientId: 1, Sequence: 2, Ack: 1}, Table: "a.b", Buckets: -4})
+	cmd, ref, err := CommandFromRequest(&pb.RescaleTableRequest{
+		Client: &pb.ClientRef{ClientId: 1, Sequence: 2, Ack: 1}, Table: "a.b", Buckets: -4,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

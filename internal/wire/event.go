@@ -10,7 +10,8 @@ func ResultToProto(r *catalog.Result) *pb.Result {
 	return &pb.Result{
 		Code: int32(r.Code), Message: r.Message, Revision: uint64(r.Revision), Changed: r.Changed,
 		Ids:         each(r.IDs, func(i catalog.IDRange) *pb.IDRange { return &pb.IDRange{First: i.First, Count: i.Count} }),
-		BucketCount: r.Count, Epoch: r.Epoch, Version: r.Version, Current: r.Current, Limit: r.Limit, Size: r.Size, More: r.More,
+		BucketCount: r.Count, Epoch: r.Epoch, Version: r.Version, Current: r.Current, Limit: r.Limit,
+		Size: r.Size, More: r.More,
 		BucketCodes: numbers[int32](r.Buckets), Reason: string(r.Reason), Row: r.Row,
 	}
 }
@@ -18,12 +19,15 @@ func ResultToProto(r *catalog.Result) *pb.Result {
 // ResultFromProto converts a message to a result. Nil becomes the zero result.
 func ResultFromProto(p *pb.Result) catalog.Result {
 	return catalog.Result{
-		Code: catalog.Code(p.GetCode()), Message: p.GetMessage(), Revision: catalog.Revision(p.GetRevision()), Changed: p.GetChanged(),
+		Code: catalog.Code(p.GetCode()), Message: p.GetMessage(), Revision: catalog.Revision(p.GetRevision()),
+		Changed: p.GetChanged(),
 		IDs: each(p.GetIds(), func(i *pb.IDRange) catalog.IDRange {
 			return catalog.IDRange{First: i.GetFirst(), Count: i.GetCount()}
 		}),
-		Count: p.GetBucketCount(), Epoch: p.GetEpoch(), Version: p.GetVersion(), Current: p.GetCurrent(), Limit: p.GetLimit(), Size: p.GetSize(),
-		More: p.GetMore(), Buckets: numbers[catalog.Code](p.GetBucketCodes()), Reason: catalog.Reason(p.GetReason()), Row: p.GetRow(),
+		Count: p.GetBucketCount(), Epoch: p.GetEpoch(), Version: p.GetVersion(), Current: p.GetCurrent(),
+		Limit: p.GetLimit(), Size: p.GetSize(),
+		More: p.GetMore(), Buckets: numbers[catalog.Code](p.GetBucketCodes()),
+		Reason: catalog.Reason(p.GetReason()), Row: p.GetRow(),
 	}
 }
 
@@ -31,9 +35,12 @@ func ResultFromProto(p *pb.Result) catalog.Result {
 // versions of updated rows. See ObjectToProto for tables.
 func EventToProto(e *catalog.Event, before bool, tables func(catalog.TableID) *catalog.Table) (*pb.EventBatch, error) {
 	out := &pb.EventBatch{
-		Revision: uint64(e.Revision), Command: e.Kind.String(), CommandKind: uint32(e.Kind), CommitTimeMs: int64(e.CommitTime), Actor: e.Actor,
+		Revision: uint64(e.Revision), Command: e.Kind.String(), CommandKind: uint32(e.Kind),
+		CommitTimeMs: int64(e.CommitTime), Actor: e.Actor,
 	}
-	changes, err := eachErr(e.Changes, "changes", func(c catalog.Change) (*pb.Change, error) { return changeTo(c, before, tables) })
+	changes, err := eachErr(e.Changes, "changes", func(c catalog.Change) (*pb.Change, error) {
+		return changeTo(c, before, tables)
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +83,8 @@ func EventFromProto(p *pb.EventBatch) (*catalog.Event, error) {
 		return nil, err
 	}
 	return &catalog.Event{
-		Revision: catalog.Revision(p.GetRevision()), Kind: catalog.Kind(kind), CommitTime: catalog.Millis(p.GetCommitTimeMs()), Actor: p.GetActor(), Changes: changes,
+		Revision: catalog.Revision(p.GetRevision()), Kind: catalog.Kind(kind),
+		CommitTime: catalog.Millis(p.GetCommitTimeMs()), Actor: p.GetActor(), Changes: changes,
 	}, nil
 }
 

@@ -48,13 +48,17 @@ func dataRows(st *catalog.State) iter.Seq[*pb.ExportRow] {
 		}
 		for t := range st.Tables("") {
 			for p := range st.Partitions(t.ID, "") {
-				row := catalog.ImportPartition{Table: p.Table, ID: p.ID, Name: p.Name, Buckets: p.Buckets, Legacy: p.Legacy, Epoch: p.Epoch, CreateTime: p.CreateTime}
+				row := catalog.ImportPartition{
+					Table: p.Table, ID: p.ID, Name: p.Name, Buckets: p.Buckets, Legacy: p.Legacy, Epoch: p.Epoch,
+					CreateTime: p.CreateTime,
+				}
 				if !yield(partitionRow(row)) {
 					return
 				}
 			}
 			for p := range st.PastPartitions(t.ID) {
-				if p.Buckets != 0 && !yield(partitionRow(catalog.ImportPartition{Table: t.ID, Name: p.Name, Buckets: p.Buckets, Past: true})) {
+				if p.Buckets != 0 &&
+					!yield(partitionRow(catalog.ImportPartition{Table: t.ID, Name: p.Name, Buckets: p.Buckets, Past: true})) {
 					return
 				}
 			}
@@ -117,5 +121,7 @@ func AddToImport(req *pb.ImportRequest, row *pb.ExportRow) {
 // ImportOrder returns the rank of a data row's kind in the order in which the catalog applies
 // the rows of a batch. catalog.Error.Row counts rows in this order.
 func ImportOrder(r *pb.ExportRow) int {
-	return slices.Index([]bool{r.GetDatabase() != nil, r.GetTable() != nil, r.GetPartition() != nil, r.GetKeyValue() != nil, r.GetCounter() != nil}, true)
+	return slices.Index([]bool{
+		r.GetDatabase() != nil, r.GetTable() != nil, r.GetPartition() != nil, r.GetKeyValue() != nil, r.GetCounter() != nil,
+	}, true)
 }

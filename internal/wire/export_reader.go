@@ -59,14 +59,18 @@ func ReadExport(name string, r io.Reader) (rows []*pb.ExportRow, err error) {
 		case row.GetEnd() == nil:
 			rows = append(rows, row)
 		case row.GetEnd().GetRows() != uint64(len(rows)-1):
-			return fail(invalidf("end.rows is %d, but the file contains %d rows; if you added or removed rows, update end.rows", row.GetEnd().GetRows(), len(rows)-1))
+			return fail(invalidf("end.rows is %d, but the file contains %d rows; if you added or removed rows, update end.rows",
+				row.GetEnd().GetRows(), len(rows)-1))
 		default:
 			ended = true
 		}
 	}
 	switch err := in.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
-		return fail(&catalog.Error{Code: catalog.ErrTooLarge, Limit: MaxLineBytes, Message: fmt.Sprintf("the line is longer than %d bytes", MaxLineBytes)})
+		return fail(&catalog.Error{
+			Code: catalog.ErrTooLarge, Limit: MaxLineBytes,
+			Message: fmt.Sprintf("the line is longer than %d bytes", MaxLineBytes),
+		})
 	case err != nil:
 		return nil, err
 	case line == 1:
@@ -107,7 +111,10 @@ func parseExportLine(text []byte) (*pb.ExportRow, error) {
 		}
 	}
 	if c := row.GetCluster(); c != nil && c.GetFormat() != ExportFormat {
-		return nil, &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: fmt.Sprintf("cluster.format is %d, want %d", c.GetFormat(), ExportFormat)}
+		return nil, &catalog.Error{
+			Code:    catalog.ErrUnsupportedVersion,
+			Message: fmt.Sprintf("cluster.format is %d, want %d", c.GetFormat(), ExportFormat),
+		}
 	}
 	return row, nil
 }
@@ -117,11 +124,15 @@ func parseExportLine(text []byte) (*pb.ExportRow, error) {
 func requiredFields(row *pb.ExportRow) (prefix string, names []string) {
 	switch r := row.GetRow().(type) {
 	case *pb.ExportRow_Cluster:
-		return "cluster", []string{"format", "incarnation", "revision", "counters.next_table_id", "counters.next_partition_id"}
+		return "cluster", []string{
+			"format", "incarnation", "revision", "counters.next_table_id", "counters.next_partition_id",
+		}
 	case *pb.ExportRow_Database:
 		return "database", []string{"name"}
 	case *pb.ExportRow_Table:
-		return "table.table", []string{"path", "table_id", "bucket_count", "layout_epoch", "history", "schemas", "next_column_id"}
+		return "table.table", []string{
+			"path", "table_id", "bucket_count", "layout_epoch", "history", "schemas", "next_column_id",
+		}
 	case *pb.ExportRow_Partition:
 		names = []string{"table_id", "partition_id", "name", "legacy"}
 		if !r.Partition.GetLegacy() {

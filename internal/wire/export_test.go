@@ -23,7 +23,9 @@ func dataRowsOfEachKind(t *rapid.T) []*pb.ExportRow {
 	return []*pb.ExportRow{
 		databaseRow(&database), tableRow(&table, true), partitionRow(filled[catalog.ImportPartition](t)),
 		{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(filled[catalog.ImportKeyValue](t))}},
-		{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(catalog.ImportKeyValue{Key: "binary", Value: []byte{0xff, 0}, Version: 1<<64 - 1})}},
+		{Row: &pb.ExportRow_KeyValue{
+			KeyValue: importKeyValueToProto(catalog.ImportKeyValue{Key: "binary", Value: []byte{0xff, 0}, Version: 1<<64 - 1}),
+		}},
 		{Row: &pb.ExportRow_Counter{Counter: importCounterToProto(filled[catalog.ImportCounter](t))}},
 	}
 }
@@ -100,7 +102,8 @@ func TestReadExport_ReturnsReadError(t *testing.T) {
 }
 
 func TestReadExport_RejectsDataAfterEnd(t *testing.T) {
-	if _, err := ReadExport("f", strings.NewReader(completeFile+"\n"+counterLine)); err == nil || !strings.HasPrefix(err.Error(), "f:5: ") {
+	if _, err := ReadExport("f", strings.NewReader(completeFile+"\n"+counterLine)); err == nil ||
+		!strings.HasPrefix(err.Error(), "f:5: ") {
 		t.Errorf("got %v, want an error at f:5", err)
 	}
 }

@@ -87,7 +87,8 @@ func TestGateway(t *testing.T) {
 		wantBody           string
 	}{
 		{
-			"GET", "/v1/tables/shop.orders?table_id=0&consistency.level=CONSISTENCY_LEVEL_AT_LEAST&consistency.min_revision=9", "",
+			"GET", "/v1/tables/shop.orders?table_id=0&consistency.level=CONSISTENCY_LEVEL_AT_LEAST&consistency.min_revision=9",
+			"",
 			&pb.GetTableRequest{
 				Table: "shop.orders", TableId: &id,
 				Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 9},
@@ -105,10 +106,14 @@ func TestGateway(t *testing.T) {
 			"POST", "/v1/tables/shop.orders/partitions:drop", `{"partition_ids":["0"]}`,
 			&pb.DropPartitionsRequest{Table: "shop.orders", PartitionIds: []uint64{0}}, 200, "",
 		},
-		{"POST", "/v1/servers:keepalive", `{"leases":[{"server_id":1}]}`, &pb.KeepAliveRequest{Leases: []*pb.Lease{{ServerId: 1}}}, 200, ""},
+		{"POST", "/v1/servers:keepalive", `{"leases":[{"server_id":1}]}`, &pb.KeepAliveRequest{
+			Leases: []*pb.Lease{{ServerId: 1}},
+		}, 200, ""},
 		{"GET", "/v1/servers/7", "", &pb.GetServerRequest{ServerId: 7}, 200, ""},
 		{"PUT", "/v1/kv/a/b%2Fc", `{"value":"AQ=="}`, &pb.PutRequest{Key: "a/b/c", Value: []byte{1}}, 200, ""},
-		{"POST", "/v1/kv:txn", `{"ops":[{"key":"a","delete":true}]}`, &pb.TxnRequest{Ops: []*pb.TxnOp{{Key: "a", Delete: true}}}, 200, ""},
+		{"POST", "/v1/kv:txn", `{"ops":[{"key":"a","delete":true}]}`, &pb.TxnRequest{
+			Ops: []*pb.TxnOp{{Key: "a", Delete: true}},
+		}, 200, ""},
 		{"POST", "/v1/kv:txn", `{"opps":[]}`, nil, 400, "opps"},
 	}
 	for _, tt := range tests {
@@ -136,7 +141,9 @@ func sampleTable() *catalog.Table {
 	return &catalog.Table{
 		ID: 1<<53 + 1, Path: "shop.orders", Comment: "a < b & \"c\"", NextColumn: 3,
 		Schemas: []catalog.Schema{
-			{ID: 1, Columns: []catalog.Column{{ID: 0, Name: "id", Type: "BIGINT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"}}},
+			{ID: 1, Columns: []catalog.Column{
+				{ID: 0, Name: "id", Type: "BIGINT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"},
+			}},
 			{ID: 2, Columns: []catalog.Column{
 				{ID: 0, Name: "id", Type: "BIGINT NOT NULL"},
 				{ID: 1, Name: "dt", Type: "STRING NOT NULL"},
@@ -145,7 +152,9 @@ func sampleTable() *catalog.Table {
 		},
 		PrimaryKey: []string{"id", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"id"},
 		Buckets: 8, Epoch: 1, LegacyCount: catalog.Some[int32](4),
-		History:     []catalog.LayoutEntry{{Epoch: 0, Buckets: 4, Revision: 10, UpdateTime: 1000}, {Epoch: 1, Buckets: 8, Revision: 12, UpdateTime: 2000}},
+		History: []catalog.LayoutEntry{
+			{Epoch: 0, Buckets: 4, Revision: 10, UpdateTime: 1000}, {Epoch: 1, Buckets: 8, Revision: 12, UpdateTime: 2000},
+		},
 		Replication: 3,
 		Properties:  []catalog.Property{{Key: "table.log.ttl", Value: "7 d"}, {Key: "table.replication.factor", Value: "3"}},
 		CreateTime:  1000, UpdateTime: 2000, CreateRevision: 10, Revision: 12,

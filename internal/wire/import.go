@@ -38,7 +38,9 @@ func importTo(c catalog.ImportBatch) *pb.ImportRequest {
 }
 
 func importCountersFrom(p *pb.ImportCounters) catalog.ImportCounters {
-	return catalog.ImportCounters{NextTable: catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId())}
+	return catalog.ImportCounters{
+		NextTable: catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId()),
+	}
 }
 
 func importCountersTo(c catalog.ImportCounters) *pb.ImportCounters {
@@ -64,8 +66,10 @@ func importPartitionToProto(r catalog.ImportPartition) *pb.ImportPartition {
 
 func importPartitionFromProto(p *pb.ImportPartition) catalog.ImportPartition {
 	return catalog.ImportPartition{
-		Table: catalog.TableID(p.GetTableId()), ID: catalog.PartitionID(p.GetPartitionId()), Name: p.GetName(), Buckets: p.GetBucketCount(),
-		Legacy: p.GetLegacy(), Epoch: catalog.Epoch(p.GetLayoutEpoch()), CreateTime: catalog.Millis(p.GetCreateTimeMs()), Past: p.GetPast(),
+		Table: catalog.TableID(p.GetTableId()), ID: catalog.PartitionID(p.GetPartitionId()), Name: p.GetName(),
+		Buckets: p.GetBucketCount(),
+		Legacy:  p.GetLegacy(), Epoch: catalog.Epoch(p.GetLayoutEpoch()),
+		CreateTime: catalog.Millis(p.GetCreateTimeMs()), Past: p.GetPast(),
 	}
 }
 

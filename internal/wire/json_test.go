@@ -16,11 +16,16 @@ func TestWriteJSON(t *testing.T) {
 		value any
 		want  string
 	}{
-		{&pb.Counter{Name: "<a> \x1b\u009b", Next: 1<<64 - 1}, `{"name":"<a> \u001b\u009b","next":"18446744073709551615","mod_revision":"0"}`},
+		{
+			&pb.Counter{Name: "<a> \x1b\u009b", Next: 1<<64 - 1},
+			`{"name":"<a> \u001b\u009b","next":"18446744073709551615","mod_revision":"0"}`,
+		},
 		{[]JSONMessage{{&pb.Lease{ServerId: 1}}}, `[{"server_id":1,"incarnation":"0"}]`},
 		{ErrorJSON(fmt.Errorf("create: %w", catalog.ErrBusy)), `{"error":{"code":"BUSY","message":"create: BUSY"}}`},
 		{
-			ErrorJSON(&catalog.Error{Code: catalog.ErrTooLarge, Message: "m", Reason: catalog.ReasonTokenLimit, Current: 1, Limit: 2, Size: 3, Row: 4}),
+			ErrorJSON(&catalog.Error{
+				Code: catalog.ErrTooLarge, Message: "m", Reason: catalog.ReasonTokenLimit, Current: 1, Limit: 2, Size: 3, Row: 4,
+			}),
 			`{"error":{"code":"TOO_LARGE","message":"m","reason":"TOKEN_LIMIT","current":"1","limit":"2","size":"3","row":"4"}}`,
 		},
 		{ErrorJSON(&api.CompactedError{Message: "m"}), `{"error":{"code":"COMPACTED","message":"m","oldest_revision":"0"}}`},
@@ -56,7 +61,8 @@ func TestWriteJSON_Controls(t *testing.T) {
 		t.Fatal(err)
 	}
 	var back string
-	if err := json.Unmarshal(b.Bytes(), &back); err != nil || back != in || b.String() != `"\u001b[2J\u009b2J £ é\u0085"`+"\n" {
+	if err := json.Unmarshal(b.Bytes(), &back); err != nil || back != in ||
+		b.String() != `"\u001b[2J\u009b2J £ é\u0085"`+"\n" {
 		t.Errorf("%q, which reads as %q: %v", b.String(), back, err)
 	}
 }

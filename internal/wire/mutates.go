@@ -10,7 +10,8 @@ func Mutates(req any) bool {
 		return r.GetCreatePartitions()
 	case *pb.SnapshotRestoreRequest:
 		return r.GetLast()
-	case interface{ GetConsistency() *pb.Consistency }, *pb.ReadsRequest, *pb.ActivityRequest, *pb.DiagnosticsRequest, *pb.WatchRequest, *pb.FeedRequest:
+	case interface{ GetConsistency() *pb.Consistency }, *pb.ReadsRequest, *pb.ActivityRequest, *pb.DiagnosticsRequest,
+		*pb.WatchRequest, *pb.FeedRequest:
 		return false
 	}
 	return true

@@ -46,7 +46,8 @@ func TestStreamRef(t *testing.T) {
 	if ref, err := StreamRef(&pb.CommandsRequest{}, c); err != nil || ref != (Ref{}) {
 		t.Errorf("no client: %+v, %v", ref, err)
 	}
-	if ref, err := StreamRef(&pb.CommandsRequest{ClientId: 2, Ack: 6}, c); err != nil || ref != (Ref{Client: 2, Sequence: 7, Ack: 6}) {
+	if ref, err := StreamRef(&pb.CommandsRequest{ClientId: 2, Ack: 6}, c); err != nil ||
+		ref != (Ref{Client: 2, Sequence: 7, Ack: 6}) {
 		t.Errorf("client: %+v, %v", ref, err)
 	}
 	for _, m := range []*pb.CommandsRequest{{Ack: 1}, {ClientId: 1}} {
@@ -66,5 +67,7 @@ func outcomeFrom(p *pb.CommandOutcome) (catalog.Result, error) {
 	case *pb.CommandOutcome_Error:
 		return catalog.Result{}, api.ErrorFromProto(o.Error)
 	}
-	return catalog.Result{}, &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the response contains neither a result nor an error"}
+	return catalog.Result{}, &catalog.Error{
+		Code: catalog.ErrOutcomeUnknown, Message: "the response contains neither a result nor an error",
+	}
 }

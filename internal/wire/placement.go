@@ -7,7 +7,8 @@ import (
 
 func isrChangeFrom(c *pb.ISRChange) catalog.ISRChange {
 	return catalog.ISRChange{
-		Bucket: BucketRefFromProto(c.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(c.GetLeaderEpoch()), BucketEpoch: catalog.BucketEpoch(c.GetBucketEpoch()),
+		Bucket: BucketRefFromProto(c.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(c.GetLeaderEpoch()),
+		BucketEpoch: catalog.BucketEpoch(c.GetBucketEpoch()),
 		Coordinator: catalog.CoordinatorEpoch(c.GetCoordinatorEpoch()), ISR: numbers[catalog.ServerID](c.GetIsr()),
 		Standby: numbers[catalog.ServerID](c.GetStandby()),
 	}
@@ -28,12 +29,16 @@ func deletionAckFrom(d *pb.DeletionAck) catalog.DeletionAck {
 }
 
 func deletionAckTo(d catalog.DeletionAck) *pb.DeletionAck {
-	return &pb.DeletionAck{TableId: uint64(d.Table), PartitionId: optTo[uint64](d.Partition), Bucket: optTo[int32](d.Bucket), Failed: d.Failed}
+	return &pb.DeletionAck{
+		TableId: uint64(d.Table), PartitionId: optTo[uint64](d.Partition), Bucket: optTo[int32](d.Bucket), Failed: d.Failed,
+	}
 }
 
 // DeletionToProto returns the message that tells a server to delete its replicas of a table, a
 // partition or a single bucket.
-func DeletionToProto(table catalog.TableID, partition catalog.Opt[catalog.PartitionID], bucket catalog.Opt[catalog.BucketID]) *pb.Deletion {
+func DeletionToProto(
+	table catalog.TableID, partition catalog.Opt[catalog.PartitionID], bucket catalog.Opt[catalog.BucketID],
+) *pb.Deletion {
 	return &pb.Deletion{TableId: uint64(table), PartitionId: optTo[uint64](partition), Bucket: optTo[int32](bucket)}
 }
 
@@ -59,7 +64,9 @@ func RebalanceToProto(out *pb.RebalanceResponse, s *catalog.State) *pb.Rebalance
 	}
 	out.Rebalance, out.Problems = rebalanceTo(r), each(r.Moves, s.MoveProblem)
 	if r.Status == catalog.RebalanceRunning {
-		out.Phases = each(r.Moves, func(m catalog.Move) pb.MovePhase { return pb.MovePhase(s.Phase(m)) + pb.MovePhase_MOVE_PHASE_WAITING })
+		out.Phases = each(r.Moves, func(m catalog.Move) pb.MovePhase {
+			return pb.MovePhase(s.Phase(m)) + pb.MovePhase_MOVE_PHASE_WAITING
+		})
 	}
 	return out
 }
@@ -74,6 +81,8 @@ func LeasesToProto(in []catalog.Lease) []*pb.Lease {
 // LeasesFromProto converts the leases of KeepAlive.
 func LeasesFromProto(in []*pb.Lease) []catalog.Lease {
 	return each(in, func(l *pb.Lease) catalog.Lease {
-		return catalog.Lease{ID: catalog.ServerID(l.GetServerId()), Incarnation: catalog.ServerIncarnation(l.GetIncarnation())}
+		return catalog.Lease{
+			ID: catalog.ServerID(l.GetServerId()), Incarnation: catalog.ServerIncarnation(l.GetIncarnation()),
+		}
 	})
 }

@@ -55,7 +55,10 @@ func ConsistencyToProto(c Consistency) *pb.Consistency {
 		AtLeast:      pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST,
 		Stale:        pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE,
 	}
-	out := &pb.Consistency{MinRevision: uint64(c.Revision), Incarnation: api.IncarnationToProto(c.Incarnation), MaxAgeMs: uint64(c.MaxAge.Milliseconds())}
+	out := &pb.Consistency{
+		MinRevision: uint64(c.Revision), Incarnation: api.IncarnationToProto(c.Incarnation),
+		MaxAgeMs: uint64(c.MaxAge.Milliseconds()),
+	}
 	if int(c.Level) < len(levels) {
 		out.Level = levels[c.Level]
 	}
@@ -72,7 +75,10 @@ func ConsistencyFromProto(p *pb.Consistency) (Consistency, error) {
 	if p.GetMaxAgeMs() != 0 && p.GetLevel() != pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE {
 		return Consistency{}, invalid("consistency.max_age_ms", p.GetMaxAgeMs(), "0 unless the level is STALE")
 	}
-	c := Consistency{MaxAge: time.Duration(p.GetMaxAgeMs()) * time.Millisecond, Revision: catalog.Revision(p.GetMinRevision()), Incarnation: api.IncarnationFromProto(p.GetIncarnation())}
+	c := Consistency{
+		MaxAge: time.Duration(p.GetMaxAgeMs()) * time.Millisecond, Revision: catalog.Revision(p.GetMinRevision()),
+		Incarnation: api.IncarnationFromProto(p.GetIncarnation()),
+	}
 	switch p.GetLevel() {
 	case pb.ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED, pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE:
 		c.Level = Linearizable

@@ -10,7 +10,8 @@ import (
 // DatabaseToProto converts a database to its message.
 func DatabaseToProto(d *catalog.Database) *pb.Database {
 	return &pb.Database{
-		Name: d.Name, Comment: d.Comment, Properties: propertiesToProto(d.Properties), CreateTimeMs: int64(d.CreateTime), UpdateTimeMs: int64(d.UpdateTime),
+		Name: d.Name, Comment: d.Comment, Properties: propertiesToProto(d.Properties), CreateTimeMs: int64(d.CreateTime),
+		UpdateTimeMs:   int64(d.UpdateTime),
 		CreateRevision: uint64(d.CreateRevision), ModRevision: uint64(d.Revision), Limits: limitsToProto(d.Limits),
 	}
 }
@@ -20,18 +21,23 @@ func DatabaseFromProto(p *pb.Database) *catalog.Database {
 	return &catalog.Database{
 		Name: p.GetName(), Comment: p.GetComment(), Properties: PropertiesFromProto(p.GetProperties()),
 		CreateTime: catalog.Millis(p.GetCreateTimeMs()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
-		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Limits: limitsFromProto(p.GetLimits()),
+		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
+		Limits: limitsFromProto(p.GetLimits()),
 	}
 }
 
 // TableToProto converts a table to its message.
 func TableToProto(t *catalog.Table) *pb.Table {
 	return &pb.Table{
-		TableId: uint64(t.ID), Path: t.Path, Comment: t.Comment, Schemas: each(t.Schemas, schemaTo), NextColumnId: uint32(t.NextColumn),
-		PrimaryKey: t.PrimaryKey, PartitionKeys: t.PartitionKeys, BucketKeys: t.BucketKeys,
-		BucketCount: t.Buckets, LayoutEpoch: uint64(t.Epoch), LegacyCount: optTo[int32](t.LegacyCount), History: each(t.History, layoutEntryTo),
-		ReplicationFactor: t.Replication, Properties: propertiesToProto(t.Properties), CustomProperties: propertiesToProto(t.CustomProperties),
-		Import: importIDToProto(t.Import), Dropped: t.Dropped, CreateTimeMs: int64(t.CreateTime), UpdateTimeMs: int64(t.UpdateTime),
+		TableId: uint64(t.ID), Path: t.Path, Comment: t.Comment, Schemas: each(t.Schemas, schemaTo),
+		NextColumnId: uint32(t.NextColumn),
+		PrimaryKey:   t.PrimaryKey, PartitionKeys: t.PartitionKeys, BucketKeys: t.BucketKeys,
+		BucketCount: t.Buckets, LayoutEpoch: uint64(t.Epoch), LegacyCount: optTo[int32](t.LegacyCount),
+		History:           each(t.History, layoutEntryTo),
+		ReplicationFactor: t.Replication, Properties: propertiesToProto(t.Properties),
+		CustomProperties: propertiesToProto(t.CustomProperties),
+		Import:           importIDToProto(t.Import), Dropped: t.Dropped, CreateTimeMs: int64(t.CreateTime),
+		UpdateTimeMs:   int64(t.UpdateTime),
 		CreateRevision: uint64(t.CreateRevision), ModRevision: uint64(t.Revision), Assignment: placementTo(t.Placement),
 	}
 }
@@ -47,14 +53,17 @@ func TableFromProto(p *pb.Table) (*catalog.Table, error) {
 
 func tableFrom(p *pb.Table) *catalog.Table {
 	t := &catalog.Table{
-		ID: catalog.TableID(p.GetTableId()), Path: p.GetPath(), Comment: p.GetComment(), Schemas: each(p.GetSchemas(), schemaFrom),
+		ID: catalog.TableID(p.GetTableId()), Path: p.GetPath(), Comment: p.GetComment(),
+		Schemas:    each(p.GetSchemas(), schemaFrom),
 		NextColumn: catalog.ColumnID(p.GetNextColumnId()), PrimaryKey: p.GetPrimaryKey(),
 		PartitionKeys: p.GetPartitionKeys(), BucketKeys: p.GetBucketKeys(), Buckets: p.GetBucketCount(),
-		Epoch: catalog.Epoch(p.GetLayoutEpoch()), History: each(p.GetHistory(), layoutEntryFrom), Replication: p.GetReplicationFactor(),
-		Properties: PropertiesFromProto(p.GetProperties()), CustomProperties: PropertiesFromProto(p.GetCustomProperties()),
+		Epoch: catalog.Epoch(p.GetLayoutEpoch()), History: each(p.GetHistory(), layoutEntryFrom),
+		Replication: p.GetReplicationFactor(),
+		Properties:  PropertiesFromProto(p.GetProperties()), CustomProperties: PropertiesFromProto(p.GetCustomProperties()),
 		Import: importIDFromProto(p.GetImport()), Dropped: p.GetDropped(),
 		CreateTime: catalog.Millis(p.GetCreateTimeMs()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
-		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Placement: placementFrom(p.GetAssignment()),
+		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
+		Placement: placementFrom(p.GetAssignment()),
 	}
 	if p != nil {
 		t.LegacyCount = optFrom[int32](p.LegacyCount)
@@ -69,18 +78,26 @@ func schemaTo(s catalog.Schema) *pb.Schema {
 }
 
 func schemaFrom(p *pb.Schema) catalog.Schema {
-	return catalog.Schema{ID: catalog.SchemaID(p.GetId()), Columns: each(p.GetColumns(), func(c *pb.Column) catalog.Column {
-		return catalog.Column{ID: catalog.ColumnID(c.GetId()), Name: c.GetName(), Type: catalog.DataType(c.GetType()), Comment: c.GetComment()}
-	})}
+	return catalog.Schema{
+		ID: catalog.SchemaID(p.GetId()),
+		Columns: each(p.GetColumns(), func(c *pb.Column) catalog.Column {
+			return catalog.Column{
+				ID: catalog.ColumnID(c.GetId()), Name: c.GetName(), Type: catalog.DataType(c.GetType()), Comment: c.GetComment(),
+			}
+		}),
+	}
 }
 
 func layoutEntryTo(e catalog.LayoutEntry) *pb.LayoutEntry {
-	return &pb.LayoutEntry{Epoch: uint64(e.Epoch), BucketCount: e.Buckets, Revision: uint64(e.Revision), UpdateTimeMs: int64(e.UpdateTime)}
+	return &pb.LayoutEntry{
+		Epoch: uint64(e.Epoch), BucketCount: e.Buckets, Revision: uint64(e.Revision), UpdateTimeMs: int64(e.UpdateTime),
+	}
 }
 
 func layoutEntryFrom(p *pb.LayoutEntry) catalog.LayoutEntry {
 	return catalog.LayoutEntry{
-		Epoch: catalog.Epoch(p.GetEpoch()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
+		Epoch: catalog.Epoch(p.GetEpoch()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()),
+		UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
 	}
 }
 
@@ -116,7 +133,8 @@ func placementFrom(p *pb.Assignment) *catalog.Placement {
 		out.Replicas[i] = numbers[catalog.ServerID](b.GetReplicas())
 		s := &out.Buckets[i]
 		*s = catalog.BucketState{
-			Leader: catalog.NoServer, LeaderEpoch: catalog.LeaderEpoch(b.GetLeaderEpoch()), BucketEpoch: catalog.BucketEpoch(b.GetBucketEpoch()),
+			Leader: catalog.NoServer, LeaderEpoch: catalog.LeaderEpoch(b.GetLeaderEpoch()),
+			BucketEpoch:      catalog.BucketEpoch(b.GetBucketEpoch()),
 			CoordinatorEpoch: catalog.CoordinatorEpoch(b.GetCoordinatorEpoch()), Ready: b.GetReady(),
 			ISR: numbers[catalog.ServerID](b.GetIsr()), Standby: numbers[catalog.ServerID](b.GetStandby()),
 		}
@@ -131,9 +149,11 @@ func placementFrom(p *pb.Assignment) *catalog.Placement {
 // includes the spec and, if known, the effective bucket count.
 func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 	out := &pb.Partition{
-		PartitionId: uint64(r.ID), TableId: uint64(r.Table), Name: r.Name, OwnBucketCount: r.Buckets, Legacy: r.Legacy, Imported: r.Imported,
-		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.CreateTime), CreateRevision: uint64(r.CreateRevision), ModRevision: uint64(r.Revision),
-		Assignment: placementTo(r.Placement),
+		PartitionId: uint64(r.ID), TableId: uint64(r.Table), Name: r.Name, OwnBucketCount: r.Buckets, Legacy: r.Legacy,
+		Imported:    r.Imported,
+		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.CreateTime), CreateRevision: uint64(r.CreateRevision),
+		ModRevision: uint64(r.Revision),
+		Assignment:  placementTo(r.Placement),
 	}
 	if t == nil {
 		if r.Buckets > 0 {
@@ -152,9 +172,12 @@ func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 // the table.
 func PartitionFromProto(p *pb.Partition) *catalog.Partition {
 	return &catalog.Partition{
-		ID: catalog.PartitionID(p.GetPartitionId()), Table: catalog.TableID(p.GetTableId()), Name: p.GetName(), Buckets: p.GetOwnBucketCount(),
-		Legacy: p.GetLegacy(), Imported: p.GetImported(), Epoch: catalog.Epoch(p.GetLayoutEpoch()), CreateTime: catalog.Millis(p.GetCreateTimeMs()),
-		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()), Placement: placementFrom(p.GetAssignment()),
+		ID: catalog.PartitionID(p.GetPartitionId()), Table: catalog.TableID(p.GetTableId()), Name: p.GetName(),
+		Buckets: p.GetOwnBucketCount(),
+		Legacy:  p.GetLegacy(), Imported: p.GetImported(), Epoch: catalog.Epoch(p.GetLayoutEpoch()),
+		CreateTime:     catalog.Millis(p.GetCreateTimeMs()),
+		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
+		Placement: placementFrom(p.GetAssignment()),
 	}
 }
 
@@ -171,9 +194,12 @@ func PastPartitionFromProto(p *pb.PastPartition) catalog.PastPartition {
 // ServerToProto converts a tablet server record to its message.
 func ServerToProto(v *catalog.Server) *pb.Server {
 	return &pb.Server{
-		ServerId: int32(v.ID), Incarnation: uint64(v.Incarnation), DirectoryId: v.DirectoryID, Listeners: v.Listeners, Rack: v.Rack,
-		TtlMs: int64(v.TTL), RenewTimeMs: int64(v.RenewTime), RenewRevision: uint64(v.RenewRevision), Live: v.Live, ShuttingDown: v.ShuttingDown,
-		Tag: pb.ServerTag(v.Tag), RegisterTimeMs: int64(v.RegisterTime), Owner: v.Owner, ModRevision: uint64(v.Revision),
+		ServerId: int32(v.ID), Incarnation: uint64(v.Incarnation), DirectoryId: v.DirectoryID,
+		Listeners: v.Listeners, Rack: v.Rack,
+		TtlMs: int64(v.TTL), RenewTimeMs: int64(v.RenewTime), RenewRevision: uint64(v.RenewRevision), Live: v.Live,
+		ShuttingDown: v.ShuttingDown,
+		Tag:          pb.ServerTag(v.Tag), RegisterTimeMs: int64(v.RegisterTime), Owner: v.Owner,
+		ModRevision: uint64(v.Revision),
 	}
 }
 
@@ -183,17 +209,22 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 		return nil, invalid("server.tag", int32(t), "a known tag (0..2)")
 	}
 	return &catalog.Server{
-		ID: catalog.ServerID(p.GetServerId()), Incarnation: catalog.ServerIncarnation(p.GetIncarnation()), DirectoryID: p.GetDirectoryId(),
-		Listeners: p.GetListeners(), Rack: p.GetRack(), TTL: catalog.Millis(p.GetTtlMs()), RenewTime: catalog.Millis(p.GetRenewTimeMs()),
-		RenewRevision: catalog.Revision(p.GetRenewRevision()), Live: p.GetLive(), ShuttingDown: p.GetShuttingDown(), Tag: catalog.ServerTag(p.GetTag()),
-		RegisterTime: catalog.Millis(p.GetRegisterTimeMs()), Owner: p.GetOwner(), Revision: catalog.Revision(p.GetModRevision()),
+		ID: catalog.ServerID(p.GetServerId()), Incarnation: catalog.ServerIncarnation(p.GetIncarnation()),
+		DirectoryID: p.GetDirectoryId(),
+		Listeners:   p.GetListeners(), Rack: p.GetRack(), TTL: catalog.Millis(p.GetTtlMs()),
+		RenewTime:     catalog.Millis(p.GetRenewTimeMs()),
+		RenewRevision: catalog.Revision(p.GetRenewRevision()), Live: p.GetLive(), ShuttingDown: p.GetShuttingDown(),
+		Tag:          catalog.ServerTag(p.GetTag()),
+		RegisterTime: catalog.Millis(p.GetRegisterTimeMs()), Owner: p.GetOwner(),
+		Revision: catalog.Revision(p.GetModRevision()),
 	}, nil
 }
 
 // KeyValueToProto converts a key-value pair to its message.
 func KeyValueToProto(v *catalog.KeyValue) *pb.KeyValue {
 	return &pb.KeyValue{
-		Key: v.Key, Value: v.Value, Version: v.Version, CreateRevision: uint64(v.CreateRevision), ModRevision: uint64(v.Revision), UpdateTimeMs: int64(v.UpdateTime),
+		Key: v.Key, Value: v.Value, Version: v.Version, CreateRevision: uint64(v.CreateRevision),
+		ModRevision: uint64(v.Revision), UpdateTimeMs: int64(v.UpdateTime),
 		Session: uint64(v.Session),
 	}
 }
@@ -201,8 +232,10 @@ func KeyValueToProto(v *catalog.KeyValue) *pb.KeyValue {
 // KeyValueFromProto converts a message to a key-value pair.
 func KeyValueFromProto(p *pb.KeyValue) *catalog.KeyValue {
 	return &catalog.KeyValue{
-		Key: p.GetKey(), Value: p.GetValue(), Version: p.GetVersion(), CreateRevision: catalog.Revision(p.GetCreateRevision()),
-		Revision: catalog.Revision(p.GetModRevision()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()), Session: catalog.ClientID(p.GetSession()),
+		Key: p.GetKey(), Value: p.GetValue(), Version: p.GetVersion(),
+		CreateRevision: catalog.Revision(p.GetCreateRevision()),
+		Revision:       catalog.Revision(p.GetModRevision()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
+		Session: catalog.ClientID(p.GetSession()),
 	}
 }
 
@@ -229,7 +262,9 @@ func ObjectToProto(o catalog.Object, tables func(catalog.TableID) *catalog.Table
 	case *catalog.KeyValue:
 		return &pb.Object{Row: &pb.Object_KeyValue{KeyValue: KeyValueToProto(r)}}, nil
 	case *catalog.Counter:
-		return &pb.Object{Row: &pb.Object_Counter{Counter: &pb.Counter{Name: r.Name, Next: r.Next, ModRevision: uint64(r.Revision)}}}, nil
+		return &pb.Object{
+			Row: &pb.Object_Counter{Counter: &pb.Counter{Name: r.Name, Next: r.Next, ModRevision: uint64(r.Revision)}},
+		}, nil
 	case *catalog.DroppedObject:
 		return &pb.Object{Row: &pb.Object_Dropped{Dropped: droppedTo(r)}}, nil
 	case *catalog.Rebalance:

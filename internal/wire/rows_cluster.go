@@ -9,22 +9,33 @@ import (
 // ClusterToProto converts the cluster-wide row.
 func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 	return &pb.ClusterState{
-		ClusterId: c.ID, Incarnation: api.IncarnationToProto(c.Incarnation), Term: c.Term, CoordinatorEpoch: int64(c.Coordinator), Leader: c.Leader,
-		FeatureLevel: uint32(c.Level), Limits: limitsToProto(c.Limits), LeaseClockMs: int64(c.Lease), WallClockMs: int64(c.Wall), RetentionHoldUntilMs: int64(c.HeldUntil),
+		ClusterId: c.ID, Incarnation: api.IncarnationToProto(c.Incarnation), Term: c.Term,
+		CoordinatorEpoch: int64(c.Coordinator), Leader: c.Leader,
+		FeatureLevel: uint32(c.Level), Limits: limitsToProto(c.Limits), LeaseClockMs: int64(c.Lease),
+		WallClockMs: int64(c.Wall), RetentionHoldUntilMs: int64(c.HeldUntil),
 		NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition), NextClientId: uint64(c.NextClient),
-		CounterFloor: c.CounterFloor, EpochFloor: c.EpochFloor, SessionGrace: graceToProto(c.SessionGrace), ServerGrace: graceToProto(c.ServerGrace),
-		MemberSettings: &pb.MemberSettings{Voters: c.MemberSettings.Voters, RemoveAfterMs: int64(c.MemberSettings.RemoveAfter)},
+		CounterFloor: c.CounterFloor, EpochFloor: c.EpochFloor, SessionGrace: graceToProto(c.SessionGrace),
+		ServerGrace: graceToProto(c.ServerGrace),
+		MemberSettings: &pb.MemberSettings{
+			Voters: c.MemberSettings.Voters, RemoveAfterMs: int64(c.MemberSettings.RemoveAfter),
+		},
 	}
 }
 
 func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 	return &catalog.Cluster{
 		ID: p.GetClusterId(), Incarnation: api.IncarnationFromProto(p.GetIncarnation()), Term: p.GetTerm(),
-		Coordinator: catalog.CoordinatorEpoch(p.GetCoordinatorEpoch()), Leader: p.GetLeader(), Level: catalog.FeatureLevel(p.GetFeatureLevel()),
-		Limits:         limitsFromProto(p.GetLimits()),
-		MemberSettings: catalog.MemberSettings{Voters: p.GetMemberSettings().GetVoters(), RemoveAfter: catalog.Millis(p.GetMemberSettings().GetRemoveAfterMs())},
-		Clocks:         catalog.Clocks{Lease: catalog.Millis(p.GetLeaseClockMs()), Wall: catalog.Millis(p.GetWallClockMs()), HeldUntil: catalog.Millis(p.GetRetentionHoldUntilMs())},
-		NextTable:      catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId()),
+		Coordinator: catalog.CoordinatorEpoch(p.GetCoordinatorEpoch()), Leader: p.GetLeader(),
+		Level:  catalog.FeatureLevel(p.GetFeatureLevel()),
+		Limits: limitsFromProto(p.GetLimits()),
+		MemberSettings: catalog.MemberSettings{
+			Voters: p.GetMemberSettings().GetVoters(), RemoveAfter: catalog.Millis(p.GetMemberSettings().GetRemoveAfterMs()),
+		},
+		Clocks: catalog.Clocks{
+			Lease: catalog.Millis(p.GetLeaseClockMs()), Wall: catalog.Millis(p.GetWallClockMs()),
+			HeldUntil: catalog.Millis(p.GetRetentionHoldUntilMs()),
+		},
+		NextTable: catalog.TableID(p.GetNextTableId()), NextPartition: catalog.PartitionID(p.GetNextPartitionId()),
 		NextClient: catalog.ClientID(p.GetNextClientId()), CounterFloor: p.GetCounterFloor(), EpochFloor: p.GetEpochFloor(),
 		SessionGrace: graceFromProto(p.GetSessionGrace()), ServerGrace: graceFromProto(p.GetServerGrace()),
 	}
@@ -48,15 +59,18 @@ func MemberToProto(m *catalog.Member) *pb.Member {
 
 func memberFromProto(p *pb.Member) *catalog.Member {
 	return &catalog.Member{
-		NodeID: p.GetNodeId(), DirectoryID: p.GetDirectoryId(), RaftAddr: p.GetRaftAddress(), APIAddr: p.GetApiAddress(), HTTPAddr: p.GetHttpAddress(),
-		Level: catalog.FeatureLevel(p.GetFeatureLevel()), Build: p.GetBuild(), Quota: p.GetQuotaBytes(), Revision: catalog.Revision(p.GetModRevision()),
+		NodeID: p.GetNodeId(), DirectoryID: p.GetDirectoryId(), RaftAddr: p.GetRaftAddress(), APIAddr: p.GetApiAddress(),
+		HTTPAddr: p.GetHttpAddress(),
+		Level:    catalog.FeatureLevel(p.GetFeatureLevel()), Build: p.GetBuild(), Quota: p.GetQuotaBytes(),
+		Revision: catalog.Revision(p.GetModRevision()),
 	}
 }
 
 func droppedTo(d *catalog.DroppedObject) *pb.DroppedObject {
 	return &pb.DroppedObject{
 		TableId: uint64(d.Table), PartitionId: optTo[uint64](d.Partition), Path: d.Path, Name: d.Name, BucketCount: d.Buckets,
-		LayoutEpoch: uint64(d.Epoch), DropTimeMs: int64(d.DropTime), DropRevision: uint64(d.Revision), Bucket: optTo[int32](d.Bucket),
+		LayoutEpoch: uint64(d.Epoch), DropTimeMs: int64(d.DropTime), DropRevision: uint64(d.Revision),
+		Bucket: optTo[int32](d.Bucket),
 		Pending: each(d.Pending, func(p catalog.PendingDeletion) *pb.PendingDeletion {
 			return &pb.PendingDeletion{ServerId: int32(p.Server), Attempts: uint32(p.Attempts)}
 		}),
@@ -64,17 +78,19 @@ func droppedTo(d *catalog.DroppedObject) *pb.DroppedObject {
 }
 
 func droppedFrom(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
-	pending, err := eachErr(p.GetPending(), "dropped.pending", func(d *pb.PendingDeletion) (catalog.PendingDeletion, error) {
-		tries, err := byteField("attempts", d.GetAttempts())
-		return catalog.PendingDeletion{Server: catalog.ServerID(d.GetServerId()), Attempts: tries}, err
-	})
+	pending, err := eachErr(p.GetPending(),
+		"dropped.pending", func(d *pb.PendingDeletion) (catalog.PendingDeletion, error) {
+			tries, err := byteField("attempts", d.GetAttempts())
+			return catalog.PendingDeletion{Server: catalog.ServerID(d.GetServerId()), Attempts: tries}, err
+		})
 	if err != nil {
 		return nil, err
 	}
 	out := &catalog.DroppedObject{
 		Table: catalog.TableID(p.GetTableId()), Path: p.GetPath(), Name: p.GetName(), Buckets: p.GetBucketCount(),
-		Epoch: catalog.Epoch(p.GetLayoutEpoch()), DropTime: catalog.Millis(p.GetDropTimeMs()), Revision: catalog.Revision(p.GetDropRevision()),
-		Pending: pending,
+		Epoch: catalog.Epoch(p.GetLayoutEpoch()), DropTime: catalog.Millis(p.GetDropTimeMs()),
+		Revision: catalog.Revision(p.GetDropRevision()),
+		Pending:  pending,
 	}
 	if p != nil {
 		out.Partition = optFrom[catalog.PartitionID](p.PartitionId)
@@ -91,12 +107,15 @@ func rebalanceTo(r *catalog.Rebalance) *pb.Rebalance {
 }
 
 func moveTo(m catalog.Move) *pb.Move {
-	return &pb.Move{Bucket: BucketRefToProto(m.Bucket), From: numbers[int32](m.From), To: numbers[int32](m.To), Done: m.Done}
+	return &pb.Move{
+		Bucket: BucketRefToProto(m.Bucket), From: numbers[int32](m.From), To: numbers[int32](m.To), Done: m.Done,
+	}
 }
 
 func moveFrom(m *pb.Move) catalog.Move {
 	return catalog.Move{
-		Bucket: BucketRefFromProto(m.GetBucket()), From: numbers[catalog.ServerID](m.GetFrom()), To: numbers[catalog.ServerID](m.GetTo()), Done: m.GetDone(),
+		Bucket: BucketRefFromProto(m.GetBucket()), From: numbers[catalog.ServerID](m.GetFrom()),
+		To: numbers[catalog.ServerID](m.GetTo()), Done: m.GetDone(),
 	}
 }
 
@@ -105,8 +124,9 @@ func rebalanceFrom(p *pb.Rebalance) (*catalog.Rebalance, error) {
 		return nil, invalid("rebalance.status", int32(s), "a known status (0..5)")
 	}
 	return &catalog.Rebalance{
-		ID: p.GetId(), Status: catalog.RebalanceStatus(p.GetStatus()), StartTime: catalog.Millis(p.GetStartTimeMs()), Revision: catalog.Revision(p.GetModRevision()),
-		Moves: each(p.GetMoves(), moveFrom), InFlight: p.GetInFlight(),
+		ID: p.GetId(), Status: catalog.RebalanceStatus(p.GetStatus()), StartTime: catalog.Millis(p.GetStartTimeMs()),
+		Revision: catalog.Revision(p.GetModRevision()),
+		Moves:    each(p.GetMoves(), moveFrom), InFlight: p.GetInFlight(),
 	}, nil
 }
 
@@ -134,21 +154,25 @@ func importRowTo(i *catalog.Import) *pb.Import {
 func importRowFrom(p *pb.Import) *catalog.Import {
 	return &catalog.Import{
 		ID: importIDFromProto(p.GetId()), Rows: p.GetRows(), BaseTable: catalog.TableID(p.GetBaseTableId()),
-		BasePartition: catalog.PartitionID(p.GetBasePartitionId()), Tables: numbers[catalog.TableID](p.GetTableIds()), Revision: catalog.Revision(p.GetModRevision()),
+		BasePartition: catalog.PartitionID(p.GetBasePartitionId()), Tables: numbers[catalog.TableID](p.GetTableIds()),
+		Revision: catalog.Revision(p.GetModRevision()),
 	}
 }
 
 func clientTo(c *catalog.Client) *pb.RegisteredClient {
 	return &pb.RegisteredClient{
-		ClientId: uint64(c.ID), Watermark: c.Watermark, LastActiveTimeMs: int64(c.ActiveTime), LastActiveRevision: uint64(c.ActiveRevision), Name: c.Name, TtlMs: int64(c.TTL),
+		ClientId: uint64(c.ID), Watermark: c.Watermark, LastActiveTimeMs: int64(c.ActiveTime),
+		LastActiveRevision: uint64(c.ActiveRevision), Name: c.Name, TtlMs: int64(c.TTL),
 		Owner: c.Owner,
 	}
 }
 
 func clientFrom(p *pb.RegisteredClient) *catalog.Client {
 	return &catalog.Client{
-		ID: catalog.ClientID(p.GetClientId()), Watermark: p.GetWatermark(), ActiveTime: catalog.Millis(p.GetLastActiveTimeMs()),
-		ActiveRevision: catalog.Revision(p.GetLastActiveRevision()), Name: p.GetName(), TTL: catalog.Millis(p.GetTtlMs()), Owner: p.GetOwner(),
+		ID: catalog.ClientID(p.GetClientId()), Watermark: p.GetWatermark(),
+		ActiveTime:     catalog.Millis(p.GetLastActiveTimeMs()),
+		ActiveRevision: catalog.Revision(p.GetLastActiveRevision()), Name: p.GetName(), TTL: catalog.Millis(p.GetTtlMs()),
+		Owner: p.GetOwner(),
 	}
 }
 

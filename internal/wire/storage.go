@@ -7,16 +7,21 @@ import (
 
 func snapshotCommitFrom(p *pb.SnapshotCommit) catalog.SnapshotCommit {
 	return catalog.SnapshotCommit{
-		Bucket: BucketRefFromProto(p.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(p.GetLeaderEpoch()), Snapshot: bucketSnapshotFrom(p.GetSnapshot()),
+		Bucket: BucketRefFromProto(p.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(p.GetLeaderEpoch()),
+		Snapshot: bucketSnapshotFrom(p.GetSnapshot()),
 	}
 }
 
 func snapshotCommitTo(c catalog.SnapshotCommit) *pb.SnapshotCommit {
-	return &pb.SnapshotCommit{Bucket: BucketRefToProto(c.Bucket), LeaderEpoch: int32(c.LeaderEpoch), Snapshot: bucketSnapshotTo(c.Snapshot)}
+	return &pb.SnapshotCommit{
+		Bucket: BucketRefToProto(c.Bucket), LeaderEpoch: int32(c.LeaderEpoch), Snapshot: bucketSnapshotTo(c.Snapshot),
+	}
 }
 
 func bucketSnapshotFrom(p *pb.BucketSnapshot) catalog.BucketSnapshot {
-	return catalog.BucketSnapshot{ID: catalog.SnapshotID(p.GetSnapshotId()), Offset: catalog.LogOffset(p.GetLogOffset()), Location: p.GetLocation()}
+	return catalog.BucketSnapshot{
+		ID: catalog.SnapshotID(p.GetSnapshotId()), Offset: catalog.LogOffset(p.GetLogOffset()), Location: p.GetLocation(),
+	}
 }
 
 func bucketSnapshotTo(s catalog.BucketSnapshot) *pb.BucketSnapshot {
@@ -35,9 +40,12 @@ func LakeOffsetsFromProto(p *pb.LakeOffsets) catalog.LakeOffsets {
 }
 
 func lakeOffsetsTo(o catalog.LakeOffsets) *pb.LakeOffsets {
-	return &pb.LakeOffsets{PartitionId: optTo[uint64](o.Partition), Buckets: each(o.Buckets, func(b catalog.BucketOffset) *pb.BucketOffset {
-		return &pb.BucketOffset{Bucket: int32(b.Bucket), LogOffset: int64(b.Offset)}
-	})}
+	return &pb.LakeOffsets{
+		PartitionId: optTo[uint64](o.Partition),
+		Buckets: each(o.Buckets, func(b catalog.BucketOffset) *pb.BucketOffset {
+			return &pb.BucketOffset{Bucket: int32(b.Bucket), LogOffset: int64(b.Offset)}
+		}),
+	}
 }
 
 // StoredOffsetsToProto converts the lake offsets of the buckets of a table or partition.

@@ -20,11 +20,14 @@ var small = testcluster.Config{SnapshotThreshold: 40, SnapshotInterval: 20 * tim
 var (
 	firstStart = []string{
 		failpoint.IdentityWritten, failpoint.IdentityDone, failpoint.BootstrapBegin, failpoint.BootstrapDone,
-		failpoint.StableBegin, failpoint.StableWritten, failpoint.StableDone, failpoint.SegmentWritten, failpoint.MetaBegin, failpoint.MetaDone,
+		failpoint.StableBegin, failpoint.StableWritten, failpoint.StableDone, failpoint.SegmentWritten,
+		failpoint.MetaBegin, failpoint.MetaDone,
 	}
 	underLoad = []string{
-		failpoint.AppendBegin, failpoint.AppendDone, failpoint.DeleteBegin, failpoint.DeleteDone, failpoint.MetaBegin, failpoint.MetaDone,
-		failpoint.SegmentWritten, failpoint.SnapshotCreated, failpoint.SnapshotSum, failpoint.SnapshotWritten, failpoint.SnapshotDone,
+		failpoint.AppendBegin, failpoint.AppendDone, failpoint.DeleteBegin, failpoint.DeleteDone,
+		failpoint.MetaBegin, failpoint.MetaDone,
+		failpoint.SegmentWritten, failpoint.SnapshotCreated, failpoint.SnapshotSum, failpoint.SnapshotWritten,
+		failpoint.SnapshotDone,
 		failpoint.SnapshotReap, failpoint.StableBegin, failpoint.StableWritten, failpoint.StableDone,
 	}
 	openAgain = []string{failpoint.RestoreBegin, failpoint.RestoreDone, failpoint.SnapshotAside}
@@ -107,7 +110,9 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 		run(name, "reopen", func(c *processes, l *load) {
 			written(c, l)
 			if name == failpoint.SnapshotAside { // the newest snapshot must be unreadable
-				c.must(os.Truncate(slices.MaxFunc(c.stateFiles("n1"), func(a, b string) int { return indexOf(a) - indexOf(b) }), 10))
+				c.must(os.Truncate(slices.MaxFunc(c.stateFiles("n1"), func(a, b string) int {
+					return indexOf(a) - indexOf(b)
+				}), 10))
 			}
 		}, 1)
 	}

@@ -52,7 +52,8 @@ func runWithSeams(seams testcluster.Seams, args []string) error {
 	defer stop()
 	var started atomic.Pointer[stave.Server]
 	go func() {
-		_ = seams.ServeControl(os.Stdin, os.Stdout, func() *raftnode.Node { //nolint:errcheck // no more commands arrive after the parent has exited
+		//nolint:errcheck // no more commands arrive after the parent has exited
+		_ = seams.ServeControl(os.Stdin, os.Stdout, func() *raftnode.Node {
 			if s := started.Load(); s != nil {
 				return s.Node()
 			}
@@ -66,7 +67,8 @@ func runWithSeams(seams testcluster.Seams, args []string) error {
 		started.Store(s)
 		return s, err
 	}
-	if code := cli.Run(ctx, cli.Process{Stdout: os.Stderr, Stderr: os.Stderr, LookupEnv: os.LookupEnv, Start: start}, args); code != 0 {
+	if code := cli.Run(ctx, cli.Process{Stdout: os.Stderr, Stderr: os.Stderr, LookupEnv: os.LookupEnv, Start: start},
+		args); code != 0 {
 		return fmt.Errorf("exit code %d", code)
 	}
 	return nil
@@ -82,11 +84,17 @@ func nodeProcess(_ string, args ...string) *exec.Cmd {
 }
 
 // inProcess runs a stave command line from a script in this process.
-func inProcess(ctx context.Context, in io.Reader, out, errs io.Writer, env map[string]string, dial func(context.Context, string) (net.Conn, error), args []string) int {
-	return cli.Run(ctx, cli.Process{Stdin: in, Stdout: out, Stderr: errs, Dial: dial, LookupEnv: func(k string) (string, bool) {
-		v, ok := env[k]
-		return v, ok || k == "GOGC" // the test sets its own GC options
-	}}, args)
+func inProcess(
+	ctx context.Context, in io.Reader, out, errs io.Writer, env map[string]string,
+	dial func(context.Context, string) (net.Conn, error), args []string,
+) int {
+	return cli.Run(ctx, cli.Process{
+		Stdin: in, Stdout: out, Stderr: errs, Dial: dial,
+		LookupEnv: func(k string) (string, bool) {
+			v, ok := env[k]
+			return v, ok || k == "GOGC" // the test sets its own GC options
+		},
+	}, args)
 }
 
 // await waits until f returns true. After a minute, it fails the test with the last state that f

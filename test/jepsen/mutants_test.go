@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-var runMutants = flag.Bool("mutants", false, "apply each mutant in testdata/mutants and check that the suite detects it")
+var runMutants = flag.Bool("mutants", false,
+	"apply each mutant in testdata/mutants and check that the suite detects it")
 
 // mutant is a deliberate bug in one source file. If a second line of defense masks the bug in the
 // full system, unit specifies the package whose tests must detect it. For a consensus bug, simulate
@@ -31,7 +32,10 @@ func readMutant(file string) (mutant, error) {
 	m.old, m.new, _ = strings.Cut(rest, "\n--- new\n")
 	m.new = strings.TrimSuffix(m.new, "\n")
 	if !ok || m.old == "" {
-		return m, fmt.Errorf("%s: want '# why', 'file: NAME', optionally 'unit: PACKAGE' or 'simulate: FAULTS', '--- old' and '--- new'", file)
+		return m, fmt.Errorf(
+			"%s: want '# why', 'file: NAME', optionally 'unit: PACKAGE' or 'simulate: FAULTS', '--- old' and '--- new'",
+			file,
+		)
 	}
 	for line := range strings.Lines(head) {
 		if f, ok := strings.CutPrefix(line, "file: "); ok {
@@ -133,11 +137,13 @@ func TestMutants(t *testing.T) {
 				if err == nil || !failedLine.Match(out) {
 					t.Fatalf("%s\nnot found by the tests of %s: %v\n%s", m.why, m.unit, err, out)
 				}
-				t.Logf("%s\nfound in %s by the tests of %s: %s", m.why, time.Since(started).Round(time.Second), m.unit, firstProblem(string(out)))
+				t.Logf("%s\nfound in %s by the tests of %s: %s", m.why, time.Since(started).Round(time.Second), m.unit,
+					firstProblem(string(out)))
 				return
 			}
 			if m.simulate != "" {
-				out, err := exec.Command("go", "test", "-overlay", overlay, "-timeout", "0", "../../test/simulation", "-run", "TestSimulate$",
+				out, err := exec.Command("go", "test", "-overlay", overlay, "-timeout", "0", "../../test/simulation",
+					"-run", "TestSimulate$",
 					"-first", "-seeds", "1000", "-only", m.simulate, "-keep", dir).CombinedOutput()
 				found := seedLine.FindString(string(out))
 				if err == nil || found == "" {
@@ -153,7 +159,10 @@ func TestMutants(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), mutantBudget)
 			defer cancel()
 			for round := range 6 {
-				args := []string{"-test.run", "TestTorture_Sim|TestScripts", "-test.v", "-test.failfast", fmt.Sprintf("-seed=%d", 1+round/2), "-keep", dir}
+				args := []string{
+					"-test.run", "TestTorture_Sim|TestScripts", "-test.v", "-test.failfast",
+					fmt.Sprintf("-seed=%d", 1+round/2), "-keep", dir,
+				}
 				if round%2 == 1 {
 					args = append(args, "-runner", "sim") // all scripts
 				}
@@ -162,7 +171,8 @@ func TestMutants(t *testing.T) {
 					break
 				}
 				if err != nil {
-					t.Logf("%s\nfound in %s in round %d: %s", m.why, time.Since(started).Round(time.Second), round+1, firstProblem(string(out)))
+					t.Logf("%s\nfound in %s in round %d: %s", m.why, time.Since(started).Round(time.Second), round+1,
+						firstProblem(string(out)))
 					return
 				}
 			}

@@ -16,7 +16,8 @@ import (
 )
 
 var (
-	runners  = flag.String("runner", "", "run all scripts on this backend: sim, proc or both (default: a few scripts on sim)")
+	runners = flag.String("runner", "",
+		"run all scripts on this backend: sim, proc or both (default: a few scripts on sim)")
 	seedFlag = flag.Uint64("seed", 1, "random seed for workloads and faults")
 	keepDir  = flag.String("keep", "", "directory for the histories of failed runs (default: a temporary directory)")
 )
@@ -82,17 +83,21 @@ func encrypted(name string) bool {
 }
 
 func runScript(t *testing.T, kind, file, dir, keep string) {
-	r := &testscript.Runner{Kind: kind, CLI: inProcess, Dir: dir, Seed: *seedFlag, TLS: encrypted(t.Name()), Keep: keep, Open: func(cfg testcluster.Config) (*testcluster.Cluster, error) {
-		if kind == "sim" {
-			return testcluster.NewSim(cfg), nil
-		}
-		cfg.Command = nodeProcess
-		return testcluster.NewProc(cfg)
-	}}
+	r := &testscript.Runner{
+		Kind: kind, CLI: inProcess, Dir: dir, Seed: *seedFlag, TLS: encrypted(t.Name()), Keep: keep,
+		Open: func(cfg testcluster.Config) (*testcluster.Cluster, error) {
+			if kind == "sim" {
+				return testcluster.NewSim(cfg), nil
+			}
+			cfg.Command = nodeProcess
+			return testcluster.NewProc(cfg)
+		},
+	}
 	var log bytes.Buffer
 	err := r.Run(t.Context(), file, &log)
 	if err != nil {
-		t.Errorf("%v\n%s\nto reproduce: go test ./test/jepsen -run '%s' -runner %s -seed %d", err, log.String(), t.Name(), kind, *seedFlag)
+		t.Errorf("%v\n%s\nto reproduce: go test ./test/jepsen -run '%s' -runner %s -seed %d", err, log.String(),
+			t.Name(), kind, *seedFlag)
 	} else if testing.Verbose() {
 		t.Log(log.String())
 	}

@@ -30,7 +30,8 @@ type sharded struct {
 }
 
 func (s *sharded) start(i int) {
-	c := exec.Command(s.binary, "-id", fmt.Sprint(i), "-peers", strings.Join(s.raft, ","), "-addr", s.http[i], "-dir", s.dir)
+	c := exec.Command(s.binary, "-id", fmt.Sprint(i), "-peers", strings.Join(s.raft, ","), "-addr",
+		s.http[i], "-dir", s.dir)
 	c.Stderr = s.t.Output()
 	if err := c.Start(); err != nil {
 		s.t.Fatal(err)
@@ -73,7 +74,9 @@ func (s *sharded) awaitSync() []*pb.Partition {
 		_, text := s.call(0, "GET", "/stave/v1/tables/kv.items/partitions", "")
 		ok := protojson.Unmarshal([]byte(text), &list) == nil
 		for _, p := range list.GetPartitions() {
-			ok = ok && !slices.ContainsFunc(p.GetAssignment().GetBuckets(), func(b *pb.BucketState) bool { return len(b.GetIsr()) < 3 })
+			ok = ok && !slices.ContainsFunc(p.GetAssignment().GetBuckets(), func(b *pb.BucketState) bool {
+				return len(b.GetIsr()) < 3
+			})
 		}
 		return ok, text
 	})
@@ -105,7 +108,10 @@ func TestShardedExample(t *testing.T) {
 		t.Skip("builds a binary")
 	}
 	t.Parallel()
-	s := &sharded{t: t, binary: filepath.Join(t.TempDir(), "sharded"), dir: t.TempDir(), raft: testport.Addrs(t, 3), http: testport.Addrs(t, 3), written: map[string]string{}}
+	s := &sharded{
+		t: t, binary: filepath.Join(t.TempDir(), "sharded"), dir: t.TempDir(), raft: testport.Addrs(t, 3),
+		http: testport.Addrs(t, 3), written: map[string]string{},
+	}
 	if out, err := exec.Command("go", "build", "-o", s.binary, "../../examples/sharded").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -144,9 +150,12 @@ func TestShardedExample(t *testing.T) {
 	monday := s.awaitSync()[0]
 	leader = int(monday.GetAssignment().GetBuckets()[0].GetLeader())
 	_ = s.running[leader].Process.Signal(syscall.SIGSTOP)
-	req := routing.Request{Bucket: routing.TableBucket{Table: catalog.TableID(monday.GetTableId()), Partition: catalog.PartitionID(monday.GetPartitionId())}, Count: 4}
+	req := routing.Request{Bucket: routing.TableBucket{
+		Table: catalog.TableID(monday.GetTableId()), Partition: catalog.PartitionID(monday.GetPartitionId()),
+	}, Count: 4}
 	await(t, "the pause", func() (bool, string) {
-		_, err := (&http.Client{Timeout: 200 * time.Millisecond}).Get("http://" + s.http[leader] + "/stave/livez") //nolint:noctx,bodyclose // it times out
+		//nolint:noctx,bodyclose // it times out
+		_, err := (&http.Client{Timeout: 200 * time.Millisecond}).Get("http://" + s.http[leader] + "/stave/livez")
 		return err != nil, "still responding"
 	})
 	late := make(chan int)

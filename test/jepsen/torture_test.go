@@ -16,7 +16,8 @@ import (
 var (
 	tortureTime   = flag.Duration("torture", 0, "how long TestTorture injects faults (default: skip the test)")
 	torturedNodes = flag.Int("nodes", 3, "number of nodes in TestTorture")
-	noPowerLoss   = flag.Bool("no-power-loss", false, "do not inject power losses in TestTorture, even if the machine supports them")
+	noPowerLoss   = flag.Bool("no-power-loss", false,
+		"do not inject power losses in TestTorture, even if the machine supports them")
 )
 
 // requiredEffects lists the faults and effects that must occur in a run of two minutes or more;
@@ -24,7 +25,8 @@ var (
 // requiredEffectsLong.
 var (
 	requiredEffects     = strings.Fields("kill pause isolate leader-change installed duplicate events rejected")
-	requiredEffectsLong = strings.Fields("partition cut drop reset disk-full disk-read-only disk-stall disk-frozen enospc stalled compacted join leave transfer")
+	requiredEffectsLong = strings.Fields("partition cut drop reset disk-full disk-read-only disk-stall disk-frozen " +
+		"enospc stalled compacted join leave transfer")
 )
 
 // A multi-process cluster keeps its guarantees under random faults, injected two kinds at a time.
@@ -51,8 +53,9 @@ func TestTorture(t *testing.T) {
 		t.Fatal(err)
 	}
 	torture(t, c, testtorture.Config{
-		Duration: *tortureTime, Seed: *seedFlag, Callers: testtorture.Many(), Every: 2 * time.Second, PowerLoss: cfg.OwnDisks > 0,
-		Pause: time.Millisecond, Log: t.Logf,
+		Duration: *tortureTime, Seed: *seedFlag, Callers: testtorture.Many(), Every: 2 * time.Second,
+		PowerLoss: cfg.OwnDisks > 0,
+		Pause:     time.Millisecond, Log: t.Logf,
 	}, artifactDir(t))
 }
 
@@ -60,8 +63,11 @@ func TestTorture(t *testing.T) {
 func TestTorture_Sim(t *testing.T) {
 	dir, keep := t.TempDir(), artifactDir(t)
 	synctest.Test(t, func(t *testing.T) {
-		torture(t, testcluster.NewSim(testcluster.Config{Dir: dir, Spares: 1, SnapshotThreshold: 50, TLS: encrypted(t.Name())}), testtorture.Config{
-			Duration: 15 * time.Second, Seed: *seedFlag, Callers: testtorture.Few(), Every: 3 * time.Second, Pause: 100 * time.Millisecond,
+		torture(t, testcluster.NewSim(testcluster.Config{
+			Dir: dir, Spares: 1, SnapshotThreshold: 50, TLS: encrypted(t.Name()),
+		}), testtorture.Config{
+			Duration: 15 * time.Second, Seed: *seedFlag, Callers: testtorture.Few(), Every: 3 * time.Second,
+			Pause: 100 * time.Millisecond,
 		}, keep)
 	})
 }
@@ -94,6 +100,7 @@ func torture(t *testing.T, c *testcluster.Cluster, cfg testtorture.Config, keep 
 	}
 	if len(r.Problems) > 0 {
 		file, err := testhistory.Save(keep, c, h, r)
-		t.Errorf("%d problems; history saved in %s %v; to reproduce: -run '%s' -torture %s -seed %d", len(r.Problems), file, err, t.Name(), cfg.Duration, cfg.Seed)
+		t.Errorf("%d problems; history saved in %s %v; to reproduce: -run '%s' -torture %s -seed %d", len(r.Problems), file,
+			err, t.Name(), cfg.Duration, cfg.Seed)
 	}
 }

@@ -65,7 +65,8 @@ func (r installRules) system(b bounds) system[install] {
 				}
 			}
 			if f := s.follower; f.last > max(f.stored(), f.snapshot) && f.lastTerm >= s.leader.log[s.leader.commit] {
-				return claimsDeleted // it could be elected without the committed entries, or deny its vote to a candidate that has them
+				// it could be elected without the committed entries, or deny its vote to a candidate that has them
+				return claimsDeleted
 			}
 			return intact
 		},
@@ -97,10 +98,11 @@ func (r installRules) next(s install, b bounds, do func(step, func(*install))) {
 	}
 	do(fault("the follower restarts"), func(s *install) { r.open(s) })
 	if m.isSnapshot && f.snapshot < m.last {
-		do(fault("the follower crashes after storing the snapshot up to %d, before clearing its log", m.last), func(s *install) {
-			s.follower.snapshot, s.follower.of = m.last, m.log[m.last]
-			r.open(s)
-		})
+		do(fault("the follower crashes after storing the snapshot up to %d, before clearing its log", m.last),
+			func(s *install) {
+				s.follower.snapshot, s.follower.of = m.last, m.log[m.last]
+				r.open(s)
+			})
 	}
 	if f.applied > f.snapshot {
 		do(fault("the follower takes a snapshot up to %d and compacts its log", f.applied), func(s *install) {
@@ -126,7 +128,9 @@ func (l sender) proceed(b bounds, do func(step, func(*install))) {
 		})
 	}
 	if l.snapshot < l.commit {
-		do(fault("the leader takes a snapshot up to %d and compacts its log", l.commit), func(s *install) { s.leader.snapshot = l.commit })
+		do(fault("the leader takes a snapshot up to %d and compacts its log", l.commit), func(s *install) {
+			s.leader.snapshot = l.commit
+		})
 	}
 	if l.term < b.terms && l.commit < b.entries {
 		do(fault("a new leader overwrites the uncommitted entries, starting at %d", l.commit+1), func(s *install) {

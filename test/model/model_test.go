@@ -19,7 +19,9 @@ var (
 
 // Directories are replaced, come back, and are contacted by nodes that restarted with an old state.
 func TestVoters(t *testing.T) {
-	check(t, voterRules.system, []bounds{{terms: 2, entries: 4}, {terms: 2, entries: 5, delays: 1}, {terms: 3, entries: 5}}, map[string]property{
+	check(t, voterRules.system, []bounds{
+		{terms: 2, entries: 4}, {terms: 2, entries: 5, delays: 1}, {terms: 3, entries: 5},
+	}, map[string]property{
 		"RequiresDirectory":   splitBrain,
 		"CountsDirectories":   lostWrite,
 		"ChangesOneVoter":     splitBrain,
@@ -32,7 +34,9 @@ func TestVoters(t *testing.T) {
 
 // A leader sends entries while it is still syncing them, and crashes.
 func TestDisk(t *testing.T) {
-	check(t, diskRules.system, []bounds{{terms: 2, entries: 3, crashes: 1}, {terms: 2, entries: 4, crashes: 2}, {terms: 3, entries: 4, crashes: 1}}, map[string]property{
+	check(t, diskRules.system, []bounds{
+		{terms: 2, entries: 3, crashes: 1}, {terms: 2, entries: 4, crashes: 2}, {terms: 3, entries: 4, crashes: 1},
+	}, map[string]property{
 		"AppliesSynced":   lostApplied,
 		"AnnouncesSynced": lostApplied,
 		"AppliesCompared": lostApplied,
@@ -42,12 +46,13 @@ func TestDisk(t *testing.T) {
 
 // Linearizable reads are confirmed by the terms of the voters.
 func TestReads(t *testing.T) {
-	check(t, readRules.system, []bounds{{terms: 2, entries: 2}, {terms: 2, entries: 4}, {terms: 3, entries: 3}}, map[string]property{
-		"WaitsForOpening":    staleRead,
-		"ConfirmsAfterIndex": staleRead,
-		"RequiresExactTerm":  staleRead,
-		"ChecksItself":       staleRead,
-	})
+	check(t, readRules.system, []bounds{{terms: 2, entries: 2}, {terms: 2, entries: 4}, {terms: 3, entries: 3}},
+		map[string]property{
+			"WaitsForOpening":    staleRead,
+			"ConfirmsAfterIndex": staleRead,
+			"RequiresExactTerm":  staleRead,
+			"ChecksItself":       staleRead,
+		})
 }
 
 // A follower receives snapshots and delayed or repeated messages, and must recover.
@@ -74,7 +79,9 @@ func TestRestore(t *testing.T) {
 // check explores a model with all guards on, where every property must hold, and then with each
 // guard off, where the given property must be violated. The guards are the fields of R. Without
 // -full, only the first bounds are used. The counterexamples are compared with golden files.
-func check[R any, S comparable](t *testing.T, build func(R, bounds) system[S], within []bounds, want map[string]property) {
+func check[R any, S comparable](
+	t *testing.T, build func(R, bounds) system[S], within []bounds, want map[string]property,
+) {
 	var all R
 	guards := reflect.ValueOf(&all).Elem()
 	for i := range guards.NumField() {

@@ -239,7 +239,9 @@ func elections[S any](t trio, of func(*S) *trio, b bounds, do func(step, func(*S
 		}
 		for to := range t {
 			if m.role == candidate && m.votes>>to&1 == 0 {
-				do(action("%s requests the vote of %s", uint8(d), uint8(to)), func(s *S) { requestVote(&of(s)[d], &of(s)[to], d, to) })
+				do(action("%s requests the vote of %s", uint8(d), uint8(to)), func(s *S) {
+					requestVote(&of(s)[d], &of(s)[to], d, to)
+				})
 			}
 		}
 	}

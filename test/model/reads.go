@@ -109,7 +109,9 @@ func (r readRules) read(s reads, do func(step, func(*reads))) {
 		})
 	case joined:
 		if !r.WaitsForOpening || m.log.term(index) >= q.term {
-			do(action("%s takes its commit index, %d, as the read index", q.leader, index), func(s *reads) { s.round.phase, s.round.index = indexed, index })
+			do(action("%s takes its commit index, %d, as the read index", q.leader, index), func(s *reads) {
+				s.round.phase, s.round.index = indexed, index
+			})
 		}
 	case indexed:
 		if bits.OnesCount8(q.confirmed) > 1 && (!r.ChecksItself || m.role == leader && m.term == q.term) {
@@ -130,7 +132,9 @@ func (r readRules) queryVoters(s reads, do func(step, func(*reads))) {
 	q := s.round
 	for d, m := range s.trio {
 		if q.confirmed>>d&1 == 0 && (m.term == q.term || !r.RequiresExactTerm) {
-			do(action("%s responds to %s with term %d", uint8(d), q.leader, m.term), func(s *reads) { s.round.confirmed |= 1 << d })
+			do(action("%s responds to %s with term %d", uint8(d), q.leader, m.term), func(s *reads) {
+				s.round.confirmed |= 1 << d
+			})
 		}
 	}
 }

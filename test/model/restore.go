@@ -73,17 +73,20 @@ func (r restoreRules) next(s restore, b bounds, do func(step, func(*restore))) {
 		if s.n < b.entries && number < parts+2 {
 			c := command{uint8(i) + 1, number}
 			text := [...]string{"the begin entry", "part 1", "part 2", "the commit"}[number]
-			do(action("%s stores "+text+" of restore %d as entry %d", s.leader, c.restore, s.n+1), func(s *restore) { r.store(s, c) })
+			do(action("%s stores "+text+" of restore %d as entry %d", s.leader, c.restore, s.n+1), func(s *restore) {
+				r.store(s, c)
+			})
 		}
 	}
 	if s.committed < s.n {
 		do(action("entry %d is committed", s.committed+1), func(s *restore) { s.committed++ })
 		for end := s.committed; end <= s.n; end++ {
-			do(fault("%s is partitioned, and the other node becomes leader with the log up to entry %d", s.leader, end), func(s *restore) {
-				clear(s.log[end:])
-				s.n, s.leader = end, 1-s.leader
-				r.check(s)
-			})
+			do(fault("%s is partitioned, and the other node becomes leader with the log up to entry %d", s.leader, end),
+				func(s *restore) {
+					clear(s.log[end:])
+					s.n, s.leader = end, 1-s.leader
+					r.check(s)
+				})
 		}
 	}
 	for d, m := range s.node {

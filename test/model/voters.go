@@ -85,7 +85,9 @@ func (r voterRules) system(b bounds) system[voters] {
 		next:   func(s voters, emit func(step, voters)) { r.next(s, b, change(s, emit)) },
 		broken: voters.check,
 		recovered: func(s voters) bool {
-			return slices.ContainsFunc(s.dir[:], func(m member) bool { return m.role == leader && m.log.term(m.commit) == m.term })
+			return slices.ContainsFunc(s.dir[:], func(m member) bool {
+				return m.role == leader && m.log.term(m.commit) == m.term
+			})
 		},
 		mustRecover: func(s voters) bool { return s.canElect(b) },
 		stuck:       neverElected,
@@ -104,7 +106,8 @@ func (s voters) canElect(b bounds) bool {
 	enough := func(set uint8) bool { return 2*bits.OnesCount8(set&running) > bits.OnesCount8(set) }
 	for d, m := range s.dir {
 		later := m.log.n > s.committed.n
-		if m.term == b.terms || m.log.n == b.entries || !m.excluded && later && voting(m.log)>>d&1 == 1 && !enough(voting(m.log)) {
+		if m.term == b.terms || m.log.n == b.entries ||
+			!m.excluded && later && voting(m.log)>>d&1 == 1 && !enough(voting(m.log)) {
 			return false
 		}
 	}
@@ -184,7 +187,9 @@ func (r voterRules) elect(s voters, d int, do func(step, func(*voters))) {
 	r.call(d, members, func(to, id int) {
 		known := r.VotesForAnyone || s.dir[to].log.n == 0 || r.ids(voting(s.dir[to].log))>>r.id(d)&1 == 1
 		if m.votes>>id&1 == 0 && known {
-			do(action("%s requests the vote of %s", uint8(d), uint8(to)), func(s *voters) { requestVote(&s.dir[d], &s.dir[to], d, id) })
+			do(action("%s requests the vote of %s", uint8(d), uint8(to)), func(s *voters) {
+				requestVote(&s.dir[d], &s.dir[to], d, id)
+			})
 		}
 	})
 }

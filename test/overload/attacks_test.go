@@ -58,8 +58,11 @@ const (
 func attacks() []attack {
 	var none catalog.Permission
 	reader, writer, tablet := everywhere(catalog.Reader), everywhere(catalog.Writer), everywhere(catalog.Tablet)
-	waiting := &pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60}}
-	waiting.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 1000, protowire.BytesType), make([]byte, large)))
+	waiting := &pb.StatusRequest{
+		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60},
+	}
+	waiting.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 1000, protowire.BytesType),
+		make([]byte, large)))
 	message := append(binary.BigEndian.AppendUint32([]byte{0}, large), make([]byte, large)...)
 	body := []byte(`{"rows":["` + strings.Repeat("x", large) + `"]}`)
 	const s, m = time.Second, time.Minute
@@ -70,14 +73,20 @@ func attacks() []attack {
 		{"results", reader, 0.5, 2, m, cancelWrites},
 		{"waiting", none, 15, 270, m, call(pb.Cluster_Status_FullMethodName, waiting)},
 		{"isr", tablet, 1, 4, m, adjustISR},
-		{"watches", reader, 400, 21_000, 5 * m, unread(pb.Watch_Watch_FullMethodName, &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "data"}})},
+		{
+			"watches", reader, 400, 21_000, 5 * m,
+			unread(pb.Watch_Watch_FullMethodName, &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "data"}}),
+		},
 		{"connections", reader, 100, 7000, 5 * m, holdConnection("h2")},
 		{"http-connections", reader, 100, 7000, 5 * m, holdConnection("http/1.1")},
 		{"overwrite", writer, 50, 4, 10 * s, overwrite},
 		{"incomplete", reader, 10, 1000, m, incompleteMessage(message[:large])},
 		{"incomplete-many", reader, 150, 4000, m, incompleteMessage(message[:64<<10])},
 		{"unread-list", reader, 20, 1000, m, unread(pb.KV_List_FullMethodName, &pb.ListRequest{Prefix: "blob/"})},
-		{"unread-layout", reader, 5, 500, 2 * m, unread(pb.Catalog_GetLayout_FullMethodName, &pb.GetLayoutRequest{Table: "data.t", Names: partitionNames()})},
+		{
+			"unread-layout", reader, 5, 500, 2 * m,
+			unread(pb.Catalog_GetLayout_FullMethodName, &pb.GetLayoutRequest{Table: "data.t", Names: partitionNames()}),
+		},
 		{"unread-watch", reader, 20, 1000, m, unread(pb.Watch_Watch_FullMethodName, &pb.WatchRequest{BeforeValues: true})},
 		{"unread-snapshot", reader, 5, 500, 2 * m, unread(pb.Watch_Watch_FullMethodName, &pb.WatchRequest{Snapshot: true})},
 		{"unread-export", reader, 5, 500, 2 * m, unread(pb.Catalog_Export_FullMethodName, &pb.ExportRequest{})},
@@ -165,7 +174,9 @@ func cancelWrites(ctx context.Context, a *attacker, i int) error {
 	if err != nil {
 		return err
 	}
-	return a.commands(ctx, res.GetClientId(), catalog.ClientWindow, func(int) *pb.Command { return wire.WrapRequest(&pb.CancelWriteRequest{}) })
+	return a.commands(ctx, res.GetClientId(), catalog.ClientWindow, func(int) *pb.Command {
+		return wire.WrapRequest(&pb.CancelWriteRequest{})
+	})
 }
 
 func adjustISR(ctx context.Context, a *attacker, i int) error {
@@ -173,7 +184,9 @@ func adjustISR(ctx context.Context, a *attacker, i int) error {
 	for id := range int32(230_000) {
 		change.Isr = append(change.Isr, id)
 	}
-	req := &pb.AdjustISRRequest{ServerId: int32(a.lease.ID), Incarnation: uint64(a.lease.Incarnation), Changes: []*pb.ISRChange{change}}
+	req := &pb.AdjustISRRequest{
+		ServerId: int32(a.lease.ID), Incarnation: uint64(a.lease.Incarnation), Changes: []*pb.ISRChange{change},
+	}
 	res, err := pb.NewPlacementClient(a.conn(i)).AdjustISR(ctx, req)
 	if codes := res.GetResult().GetBucketCodes(); len(codes) > 0 && codes[0] != 0 {
 		return catalog.Code(codes[0])
@@ -195,7 +208,9 @@ func overwrite(ctx context.Context, a *attacker, i int) (err error) {
 func pinStates(ctx context.Context, a *attacker, i int) error {
 	kv := pb.NewKVClient(a.conn(i))
 	if i%41 != 0 {
-		_, err := kv.Put(ctx, &pb.PutRequest{Key: fmt.Sprint("blob/", i%blobs), Value: bytes.Repeat([]byte{byte(i / blobs)}, blobBytes)})
+		_, err := kv.Put(ctx, &pb.PutRequest{
+			Key: fmt.Sprint("blob/", i%blobs), Value: bytes.Repeat([]byte{byte(i / blobs)}, blobBytes),
+		})
 		return err
 	}
 	stream, err := kv.List(ctx, &pb.ListRequest{Prefix: "blob/"})
@@ -224,7 +239,9 @@ func unread(method string, req proto.Message) attempt {
 }
 
 func unreadFeed(ctx context.Context, a *attacker, i int) error {
-	return unread(pb.Placement_Feed_FullMethodName, &pb.FeedRequest{ServerId: int32(a.lease.ID), Incarnation: uint64(a.lease.Incarnation)})(ctx, a, i)
+	return unread(pb.Placement_Feed_FullMethodName, &pb.FeedRequest{
+		ServerId: int32(a.lease.ID), Incarnation: uint64(a.lease.Incarnation),
+	})(ctx, a, i)
 }
 
 // holdConnection keeps an idle connection to the API port (h2) or the HTTP port open.
@@ -232,7 +249,8 @@ func holdConnection(protocol string) attempt {
 	return func(ctx context.Context, a *attacker, _ int) error {
 		addr, hello, ping := a.target.http, "", "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 		if protocol == "h2" { // the preface with empty SETTINGS, and a WINDOW_UPDATE as a keepalive
-			addr, hello, ping = a.target.api, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00", "\x00\x00\x04\x08\x00\x00\x00\x00\x00\x00\x00\x00\x01"
+			addr, hello, ping = a.target.api, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00",
+				"\x00\x00\x04\x08\x00\x00\x00\x00\x00\x00\x00\x00\x01"
 		}
 		cfg := a.tls.Clone()
 		cfg.NextProtos, cfg.CurvePreferences = []string{protocol}, []tls.CurveID{tls.X25519} // the cheapest handshake

@@ -55,7 +55,9 @@ func must[T any](v T, err error) func(*testing.T) T {
 
 func startCluster(t *testing.T) *cluster {
 	dir := t.TempDir()
-	c := &cluster{t: t, out: t.ArtifactDir(), issue: certs.Issue{Dir: filepath.Join(dir, "certs"), ValidFor: 365 * 24 * time.Hour}}
+	c := &cluster{
+		t: t, out: t.ArtifactDir(), issue: certs.Issue{Dir: filepath.Join(dir, "certs"), ValidFor: 365 * 24 * time.Hour},
+	}
 	binary := filepath.Join(dir, "stave")
 	if out, err := exec.Command("go", "build", "-o", binary, "../../cmd/stave").CombinedOutput(); err != nil {
 		t.Fatalf("build stave: %v\n%s", err, out)

@@ -78,7 +78,8 @@ func TestOverload(t *testing.T) {
 	}
 	wg.Wait()
 
-	t.Logf("attacked %s for %v; attackers and victims used %v of CPU time", r.target.id, time.Since(start).Round(time.Second), cpuTime(os.Getpid()))
+	t.Logf("attacked %s for %v; attackers and victims used %v of CPU time", r.target.id,
+		time.Since(start).Round(time.Second), cpuTime(os.Getpid()))
 	for i, a := range selected {
 		t.Logf("attack %-16s %v", a.name, &attackers[i].tally)
 	}
@@ -139,7 +140,9 @@ func (r *run) prepare(selected []attack) (attackers []*attacker) {
 			a.conns[j] = a.dial(r.target)
 			t.Cleanup(func() { a.conns[j].Close() })
 		}
-		a.http1, a.http2 = &http.Transport{TLSClientConfig: a.tls}, &http.Transport{TLSClientConfig: a.tls.Clone(), ForceAttemptHTTP2: true}
+		a.http1, a.http2 = &http.Transport{TLSClientConfig: a.tls}, &http.Transport{
+			TLSClientConfig: a.tls.Clone(), ForceAttemptHTTP2: true,
+		}
 		attackers, r.loops = append(attackers, a), append(r.loops, func(ctx context.Context) { at.run(ctx, a) })
 	}
 	for _, db := range []string{"data", "wide"} {
@@ -156,13 +159,20 @@ func (r *run) prepare(selected []attack) (attackers []*attacker) {
 		r.do(catalog.PutKV{Key: fmt.Sprint("blob/", i), Value: make([]byte, blobBytes)})
 	}
 	// The victim gets no buckets of the attackers, because reading them would dominate this process's CPU time.
-	must(pb.NewPlacementClient(r.admin).TagServers(ctx, &pb.TagServersRequest{ServerIds: []int32{int32(own.ID)}, Tag: pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE}))(t)
+	must(pb.NewPlacementClient(r.admin).TagServers(ctx, &pb.TagServersRequest{
+		ServerIds: []int32{int32(own.ID)}, Tag: pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE,
+	}))(t)
 	for _, a := range attackers {
 		if a.lease.ID != 0 {
 			feedCtx, cancel := context.WithCancel(ctx)
-			b := must(must(pb.NewPlacementClient(r.admin).Feed(feedCtx, &pb.FeedRequest{ServerId: int32(a.lease.ID), Incarnation: uint64(a.lease.Incarnation)}))(t).Recv())(t).GetActivations()[0]
+			b := must(must(pb.NewPlacementClient(r.admin).Feed(feedCtx, &pb.FeedRequest{
+				ServerId: int32(a.lease.ID), Incarnation: uint64(a.lease.Incarnation),
+			}))(t).Recv())(t).GetActivations()[0]
 			cancel()
-			a.led = &pb.ISRChange{Bucket: b.GetBucket(), LeaderEpoch: b.GetLeaderEpoch(), BucketEpoch: b.GetBucketEpoch(), CoordinatorEpoch: b.GetCoordinatorEpoch()}
+			a.led = &pb.ISRChange{
+				Bucket: b.GetBucket(), LeaderEpoch: b.GetLeaderEpoch(), BucketEpoch: b.GetBucketEpoch(),
+				CoordinatorEpoch: b.GetCoordinatorEpoch(),
+			}
 		}
 	}
 	return attackers
@@ -191,7 +201,8 @@ func (at attack) run(ctx context.Context, a *attacker) {
 func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) catalog.Lease {
 	c := pb.NewPlacementClient(r.client(p))
 	server := must(c.RegisterServer(r.t.Context(), &pb.RegisterServerRequest{
-		ServerId: int32(id), DirectoryId: fmt.Sprint("dir", id), Listeners: []string{"CLIENT://127.0.0.1:1"}, TtlMs: leaseTTL.Milliseconds(),
+		ServerId: int32(id), DirectoryId: fmt.Sprint("dir", id), Listeners: []string{"CLIENT://127.0.0.1:1"},
+		TtlMs: leaseTTL.Milliseconds(),
 	}))(r.t).GetServer()
 	lease := catalog.Lease{ID: id, Incarnation: catalog.ServerIncarnation(server.GetIncarnation())}
 	var wg sync.WaitGroup
@@ -233,7 +244,10 @@ func (r *run) addVictims() catalog.Lease {
 	put := catalog.PutKV{Key: "app", Value: make([]byte, 100)} // an overwrite adds no bytes, so it works at the quota
 	must(app.Do(r.t.Context(), put))(r.t)
 	r.addVictim("put", 25*time.Millisecond, func(ctx context.Context) error { _, err := app.Do(ctx, put); return err })
-	r.addVictim("get", 25*time.Millisecond, func(ctx context.Context) error { _, _, err := app.KeyValue(ctx, put.Key); return err })
+	r.addVictim("get", 25*time.Millisecond, func(ctx context.Context) error {
+		_, _, err := app.KeyValue(ctx, put.Key)
+		return err
+	})
 
 	tablet := r.principal("tablet", everywhere(catalog.Tablet))
 	r.victims["keepalive"] = &tally{}
@@ -241,7 +255,9 @@ func (r *run) addVictims() catalog.Lease {
 	r.addVictim("feed", 3*time.Second, func(ctx context.Context) error {
 		conn := tablet.dial(r.target)
 		defer conn.Close()
-		stream, err := pb.NewPlacementClient(conn).Feed(ctx, &pb.FeedRequest{ServerId: int32(lease.ID), Incarnation: uint64(lease.Incarnation)})
+		stream, err := pb.NewPlacementClient(conn).Feed(ctx, &pb.FeedRequest{
+			ServerId: int32(lease.ID), Incarnation: uint64(lease.Incarnation),
+		})
 		for res := (&pb.FeedResponse{More: true}); err == nil && res.GetMore(); {
 			res, err = stream.Recv()
 		}
@@ -253,7 +269,9 @@ func (r *run) addVictims() catalog.Lease {
 		_, err := pb.NewClusterClient(conn).Status(ctx, &pb.StatusRequest{})
 		return err
 	})
-	r.addVictim("readyz", time.Second, func(ctx context.Context) error { return probe.get(ctx, r.target, "/readyz", io.Discard) })
+	r.addVictim("readyz", time.Second, func(ctx context.Context) error {
+		return probe.get(ctx, r.target, "/readyz", io.Discard)
+	})
 	r.addVictim("health", time.Second, func(ctx context.Context) error {
 		conn := probe.dial(r.target)
 		defer conn.Close()

@@ -19,7 +19,8 @@ import (
 	"time"
 )
 
-var runExamples = flag.Bool("examples", false, "run the shell examples of README.md and docs; needs curl, python3 and node")
+var runExamples = flag.Bool("examples", false,
+	"run the shell examples of README.md and docs; needs curl, python3 and node")
 
 // example is a fenced code block in a Markdown page.
 type example struct {
@@ -133,7 +134,8 @@ func TestExamples(t *testing.T) {
 	}
 	dir := t.TempDir()
 	hosts := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(255))
-	local := strings.NewReplacer("10.0.0.", hosts, "'http://127.0.0.1:7501", "http://${DEV_HTTP}'", "127.0.0.1:7501", "${DEV_HTTP}", "/var/lib/stave", "data")
+	local := strings.NewReplacer("10.0.0.", hosts, "'http://127.0.0.1:7501", "http://${DEV_HTTP}'", "127.0.0.1:7501",
+		"${DEV_HTTP}", "/var/lib/stave", "data")
 	script := local.Replace(examplesShell)
 	prints := map[int]string{} // by the index of the example
 	last, ran := -1, 0
@@ -171,7 +173,8 @@ func TestExamples(t *testing.T) {
 	if !*runExamples {
 		t.Skip("takes 30 s and needs curl, python3 and node; run it with 'make examples'")
 	}
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", filepath.Join(dir, "bin", "stave"), "./cmd/stave").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", filepath.Join(dir, "bin", "stave"),
+		"./cmd/stave").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	runScript(t, dir, script)
@@ -205,7 +208,8 @@ func runScript(t *testing.T, dir, script string) {
 	err = c.Run()
 	_ = syscall.Kill(-c.Process.Pid, syscall.SIGKILL) //nolint:errcheck // the nodes in the background, if there are any
 	if err != nil {
-		out, _ := exec.Command("sh", "-c", "cd "+dir+"; cat last; cat $(cut -d ' ' -f 1 last); tail -n 3 *.log").Output() //nolint:errcheck // best-effort diagnostics
+		//nolint:errcheck // best-effort diagnostics
+		out, _ := exec.Command("sh", "-c", "cd "+dir+"; cat last; cat $(cut -d ' ' -f 1 last); tail -n 3 *.log").Output()
 		t.Fatalf("%v; last example and its output:\n%s", err, out)
 	}
 }

@@ -24,30 +24,46 @@ const module = "github.com/stavedb/stave"
 // allowedImports lists the packages of this module that each package may import, not counting test
 // files. A new package needs a row here. ARCHITECTURE.md explains the table.
 var allowedImports = map[string][]string{
-	".":                          {"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet", "internal/server", "internal/configerr"},
-	"stavetest":                  {".", "client", "internal/memnet"},
-	"s3backup":                   {},
-	"catalog":                    {"internal/codec"},
-	"certs":                      {},
-	"internal/autopartition":     {"catalog"},
-	"snapshots":                  {"catalog", "internal/codec"},
-	"watch":                      {"catalog"},
-	"internal/feed":              {"catalog", "routing"},
-	"fsm":                        {"catalog", "snapshots", "watch", "internal/codec"},
-	"raftnode":                   {"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission", "internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet", "internal/configerr"},
-	"routing":                    {"catalog"},
-	"api":                        {"catalog", "routing", "api/stave/v1"},
-	"api/stave/v1":               {},
-	"internal/server":            {"api", "api/stave/v1", "internal/wire", "internal/autopartition", "catalog", "certs", "internal/feed", "raftnode", "watch", "routing", "internal/server/console", "internal/admission"},
-	"internal/wire":              {"api", "api/stave/v1", "catalog"},
-	"internal/configerr":         {},
-	"internal/admission":         {},
-	"internal/server/console":    {},
-	"client":                     {"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "internal/autopartition"},
-	"tablet":                     {"api", "api/stave/v1", "internal/wire", "catalog", "client", "internal/feed", "routing"},
-	"internal/backup":            {},
-	"internal/codec":             {},
-	"internal/consensus":         {"certs", "internal/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet"},
+	".": {
+		"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet",
+		"internal/server", "internal/configerr",
+	},
+	"stavetest":              {".", "client", "internal/memnet"},
+	"s3backup":               {},
+	"catalog":                {"internal/codec"},
+	"certs":                  {},
+	"internal/autopartition": {"catalog"},
+	"snapshots":              {"catalog", "internal/codec"},
+	"watch":                  {"catalog"},
+	"internal/feed":          {"catalog", "routing"},
+	"fsm":                    {"catalog", "snapshots", "watch", "internal/codec"},
+	"raftnode": {
+		"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission",
+		"internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet",
+		"internal/configerr",
+	},
+	"routing":      {"catalog"},
+	"api":          {"catalog", "routing", "api/stave/v1"},
+	"api/stave/v1": {},
+	"internal/server": {
+		"api", "api/stave/v1", "internal/wire", "internal/autopartition", "catalog", "certs", "internal/feed", "raftnode",
+		"watch", "routing", "internal/server/console", "internal/admission",
+	},
+	"internal/wire":           {"api", "api/stave/v1", "catalog"},
+	"internal/configerr":      {},
+	"internal/admission":      {},
+	"internal/server/console": {},
+	"client": {
+		"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "internal/autopartition",
+	},
+	"tablet": {
+		"api", "api/stave/v1", "internal/wire", "catalog", "client", "internal/feed", "routing",
+	},
+	"internal/backup": {},
+	"internal/codec":  {},
+	"internal/consensus": {
+		"certs", "internal/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet",
+	},
 	"internal/failpoint":         {},
 	"internal/consensus/raftlog": {"internal/failpoint", "internal/latency"},
 	"internal/latency":           {},
@@ -101,7 +117,9 @@ func TestImports_Documented(t *testing.T) {
 	want := map[string][]string{}
 	for pkg, list := range allowedImports {
 		if pkg != "api/stave/v1" {
-			want[pkg] = slices.Sorted(slices.Values(slices.DeleteFunc(slices.Clone(list), func(p string) bool { return p == "api/stave/v1" })))
+			want[pkg] = slices.Sorted(slices.Values(slices.DeleteFunc(slices.Clone(list), func(p string) bool {
+				return p == "api/stave/v1"
+			})))
 		}
 	}
 	if diff := cmp.Diff(want, shown, cmpopts.EquateEmpty()); diff != "" {

@@ -23,7 +23,8 @@ func TestSystems_HaveTests(t *testing.T) {
 		}
 		rows++
 		cells := strings.Split(strings.Trim(strings.TrimSpace(line), "|"), "|")
-		if len(cells) != 3 || strings.TrimSpace(cells[0]) == "" || strings.TrimSpace(cells[1]) == "" || !named.MatchString(cells[2]) {
+		if len(cells) != 3 || strings.TrimSpace(cells[0]) == "" || strings.TrimSpace(cells[1]) == "" ||
+			!named.MatchString(cells[2]) {
 			t.Errorf("a cell is missing or empty: %s", line)
 		}
 	}

@@ -63,7 +63,8 @@ func (c *calls) state(by string, st *catalog.State) {
 	}
 	c.mu.Unlock()
 	if known && was.hash != st.Hash() {
-		c.Violation("at revision %d of incarnation %s, %s has state hash %016x but %s has %016x", at.revision, at.incarnation, was.by, was.hash, by, st.Hash())
+		c.Violation("at revision %d of incarnation %s, %s has state hash %016x but %s has %016x", at.revision,
+			at.incarnation, was.by, was.hash, by, st.Hash())
 	}
 }
 
@@ -238,7 +239,9 @@ func (k *caller) write(key string, cmd catalog.Command) {
 	}
 	k.seq++
 	env := catalog.Envelope{Client: k.client, Sequence: k.seq, Ack: k.acked}
-	op := testhistory.Op{Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.c.w.now(), Outcome: testhistory.Failed}
+	op := testhistory.Op{
+		Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.c.w.now(), Outcome: testhistory.Failed,
+	}
 	if key != "" {
 		op.Object = "kv " + key
 	}
@@ -281,7 +284,9 @@ func (k *caller) register(ctx context.Context) bool {
 
 // send makes one attempt. If twice is true, it sends to two nodes concurrently and checks that
 // their responses are equal.
-func (k *caller) send(ctx context.Context, env catalog.Envelope, cmd catalog.Command, twice bool) (catalog.Result, error) {
+func (k *caller) send(
+	ctx context.Context, env catalog.Envelope, cmd catalog.Command, twice bool,
+) (catalog.Result, error) {
 	if !twice {
 		return k.sendTo(ctx, k.reach(), env, cmd)
 	}
@@ -297,8 +302,10 @@ func (k *caller) send(ctx context.Context, env catalog.Envelope, cmd catalog.Com
 		if err[i] != nil && !isRejection(err[i]) {
 			continue
 		}
-		if o := 1 - i; (err[o] == nil || isRejection(err[o])) && (res[0].Revision != res[1].Revision || res[0].Code != res[1].Code) {
-			k.c.Violation("client %d, sequence %d got two different responses: %+v and %+v", env.Client, env.Sequence, res[0], res[1])
+		if o := 1 - i; (err[o] == nil || isRejection(err[o])) &&
+			(res[0].Revision != res[1].Revision || res[0].Code != res[1].Code) {
+			k.c.Violation("client %d, sequence %d got two different responses: %+v and %+v", env.Client,
+				env.Sequence, res[0], res[1])
 		}
 		return res[i], err[i]
 	}
@@ -309,7 +316,9 @@ func (k *caller) send(ctx context.Context, env catalog.Envelope, cmd catalog.Com
 }
 
 // sendTo makes one attempt on the given node.
-func (k *caller) sendTo(ctx context.Context, p *process, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
+func (k *caller) sendTo(
+	ctx context.Context, p *process, env catalog.Envelope, cmd catalog.Command,
+) (catalog.Result, error) {
 	if p == nil {
 		return catalog.Result{}, raftnode.ErrUnavailable
 	}

@@ -130,7 +130,9 @@ func slow(_ context.Context, s *simulation) error {
 
 // faultyDisks makes the disks of some members stall or fail.
 func faultyDisks(_ context.Context, s *simulation) error {
-	modes := []testcluster.DiskMode{testcluster.DiskStall, testcluster.DiskStall, testcluster.DiskFull, testcluster.DiskReadOnly, testcluster.DiskBroken}
+	modes := []testcluster.DiskMode{
+		testcluster.DiskStall, testcluster.DiskStall, testcluster.DiskFull, testcluster.DiskReadOnly, testcluster.DiskBroken,
+	}
 	mode := pick(s.w.r, modes)
 	for _, m := range s.some(s.w.members()) {
 		if m.process() != nil {
@@ -206,7 +208,9 @@ func renew(ctx context.Context, s *simulation) error {
 		return err
 	}
 	for _, m := range s.w.members() {
-		if !within(ctx, membershipTimeout, func() bool { return s.op.submit(job{old: m, sameID: s.sameIDs, before: !s.sameIDs}) }) {
+		if !within(ctx, membershipTimeout, func() bool {
+			return s.op.submit(job{old: m, sameID: s.sameIDs, before: !s.sameIDs})
+		}) {
 			return nil
 		}
 	}
@@ -366,7 +370,9 @@ func (s *simulation) restoreSaved(ctx context.Context, at *machine, within time.
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	st := s.saved.state
-	r := testhistory.Restored{Call: s.w.now(), See: func(object string) testhistory.Seen { return lookup(st, object[len("kv "):]) }}
+	r := testhistory.Restored{Call: s.w.now(), See: func(object string) testhistory.Seen {
+		return lookup(st, object[len("kv "):])
+	}}
 	_, err := at.process().node.Restore(ctx, bytes.NewReader(s.saved.bytes))
 	r.Outcome, r.Return = s.w.calls.outcome(ctx, at.process(), err), s.w.now()
 	s.w.calls.AddRestore(r)
@@ -437,7 +443,8 @@ func stuckLeader(ctx context.Context, s *simulation) error {
 	}
 	s.w.cut(l, others[2], true)
 	s.w.cut(others[2], l, true)
-	s.w.record("stuck-leader", "disks of %s and %s stall, %s cannot reach %s", others[0].name, others[1].name, l.name, others[2].name)
+	s.w.record("stuck-leader",
+		"disks of %s and %s stall, %s cannot reach %s", others[0].name, others[1].name, l.name, others[2].name)
 	return s.write("the leader lost its quorum, with three of five nodes healthy")
 }
 

@@ -141,7 +141,8 @@ func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command
 			return nil
 		}
 	}
-	return fmt.Errorf("%s made no progress for %s although a majority is up: %w; %s", m.name, degradedTimeout, err, s.w.state())
+	return fmt.Errorf("%s made no progress for %s although a majority is up: %w; %s", m.name,
+		degradedTimeout, err, s.w.state())
 }
 
 // form bootstraps the cluster, either with all nodes together or with n1 alone and the others

@@ -40,7 +40,9 @@ func (c *calls) contendForLock(ctx context.Context) {
 // try makes one attempt to acquire the lock.
 func (l *lockChecker) try(ctx context.Context, k *caller) {
 	if k.client == 0 {
-		res, err := k.sendTo(ctx, k.reach(), catalog.Envelope{}, catalog.RegisterClient{TTL: catalog.Millis(lockTTL.Milliseconds())})
+		res, err := k.sendTo(ctx, k.reach(), catalog.Envelope{}, catalog.RegisterClient{
+			TTL: catalog.Millis(lockTTL.Milliseconds()),
+		})
 		if err != nil {
 			return
 		}

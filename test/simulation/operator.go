@@ -90,7 +90,9 @@ func (o *operator) replace(ctx context.Context, j job) {
 		id = fmt.Sprintf("n%d", o.next)
 		o.next++
 	}
-	o.w.record("replace", "replace %s with a new machine as %s, %s", j.old.name, id, map[bool]string{true: "adding first", false: "removing first"}[j.before || j.lost])
+	o.w.record("replace", "replace %s with a new machine as %s, %s", j.old.name, id, map[bool]string{
+		true: "adding first", false: "removing first",
+	}[j.before || j.lost])
 	switch {
 	case j.lost:
 		o.settings(ctx, uint32(o.w.nodes))
@@ -115,7 +117,9 @@ func (o *operator) replace(ctx context.Context, j job) {
 // automatically.
 func (o *operator) settings(ctx context.Context, voters uint32) {
 	o.until(ctx, fmt.Sprintf("settings: %d voters", voters), func(ctx context.Context, n *raftnode.Node) error {
-		_, err := n.Propose(ctx, catalog.SetMemberSettings{Voters: catalog.Some(voters), RemoveAfter: catalog.Some(catalog.MinRemoveAfter)})
+		_, err := n.Propose(ctx, catalog.SetMemberSettings{
+			Voters: catalog.Some(voters), RemoveAfter: catalog.Some(catalog.MinRemoveAfter),
+		})
 		return err
 	})
 }

@@ -43,7 +43,8 @@ type History struct {
 func Run(ctx context.Context, cfg Config) *History {
 	w := newWorld(cfg)
 	s := &simulation{w: w, op: newOperator(w), sameIDs: w.r.IntN(2) == 0}
-	w.record("begin", "%d nodes, snapshot threshold %d, link latency %s, write latency %s, same IDs %t", w.nodes, w.threshold, w.latency, w.writeLatency, s.sameIDs)
+	w.record("begin", "%d nodes, snapshot threshold %d, link latency %s, write latency %s, same IDs %t", w.nodes,
+		w.threshold, w.latency, w.writeLatency, s.sameIDs)
 	s.form(ctx)
 	load, stopLoad := context.WithCancel(ctx)
 	rest, endRest := context.WithCancel(ctx)
@@ -268,8 +269,10 @@ func (w *world) state() string {
 			for _, v := range st.Members {
 				members = append(members, v.ID+"@"+v.RaftAddr+" "+v.Suffrage)
 			}
-			lines = append(lines, fmt.Sprintf("%s (%s) at %s: %s in term %d, leader %q, log to %d, committed %d, applied %d, %v, members %v, %v",
-				m.name, map[bool]string{true: "replaced", false: "member"}[m.retired], m.addr, st.Role, st.Term, st.Leader, st.LastIndex, st.CommitIndex, st.AppliedIndex, n.Err(), members, st.Health))
+			lines = append(lines,
+				fmt.Sprintf("%s (%s) at %s: %s in term %d, leader %q, log to %d, committed %d, applied %d, %v, members %v, %v",
+					m.name, map[bool]string{true: "replaced", false: "member"}[m.retired], m.addr, st.Role, st.Term, st.Leader,
+					st.LastIndex, st.CommitIndex, st.AppliedIndex, n.Err(), members, st.Health))
 		}
 	}
 	return strings.Join(lines, "; ")

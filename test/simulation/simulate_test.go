@@ -70,7 +70,8 @@ func TestSimulate(t *testing.T) {
 				var out []byte
 				var err error
 				for try := 0; try == 0 || try < 5 && strings.Contains(string(out), clockStopped); try++ {
-					c := exec.CommandContext(t.Context(), self, "-test.run", "^TestSimulate$", "-test.v", "-seeds", "1", "-seed", fmt.Sprint(s),
+					c := exec.CommandContext(t.Context(), self, "-test.run", "^TestSimulate$", "-test.v", "-seeds", "1",
+						"-seed", fmt.Sprint(s),
 						"-off", *off, "-only", *only, "-keep", artifactDir(), fmt.Sprintf("-debug=%t", *debug))
 					c.Env = append(os.Environ(), "GOMAXPROCS=1") // parallelism comes from running several seeds instead
 					out, err = c.CombinedOutput()
@@ -87,7 +88,8 @@ func TestSimulate(t *testing.T) {
 		})
 	}
 	workers.Wait()
-	t.Logf("%d of %d seeds failed: %d calls, %d acknowledged, %d unknown, %d failed; %v", failed, made, total.Calls, total.Acked, total.Unknown, total.Failed, total.Counts)
+	t.Logf("%d of %d seeds failed: %d calls, %d acknowledged, %d unknown, %d failed; %v", failed, made, total.Calls,
+		total.Acked, total.Unknown, total.Failed, total.Counts)
 }
 
 // add adds the report in one seed's output to total.
@@ -159,10 +161,12 @@ func simulate(t *testing.T) {
 		t.Fatal(err)
 	}
 	fmt.Println(reportLine + string(line))
-	t.Logf("simulated in %s, checked in %s", made.Round(time.Millisecond), (time.Since(started) - made).Round(time.Millisecond))
+	t.Logf("simulated in %s, checked in %s", made.Round(time.Millisecond),
+		(time.Since(started) - made).Round(time.Millisecond))
 	if len(r.Problems) > 0 {
 		file, err := testhistory.Save(keep, h, h.Calls(), r)
-		t.Errorf("seed %d: %d problems\n  %s\nhistory saved in %s %v; %s", *seed, len(r.Problems), strings.Join(r.Problems, "\n  "), file, err, again)
+		t.Errorf("seed %d: %d problems\n  %s\nhistory saved in %s %v; %s", *seed, len(r.Problems),
+			strings.Join(r.Problems, "\n  "), file, err, again)
 	}
 }
 

@@ -65,8 +65,9 @@ func newWorld(cfg Config) *world {
 	r := rand.New(rand.NewPCG(cfg.Seed, 3))
 	w := &world{
 		cfg: cfg, r: r, net: memnet.New(), started: time.Now(), nodes: 3, threshold: 1 << 16, first: map[string]string{},
-		latency: time.Duration(200+r.IntN(2000)) * time.Microsecond, writeLatency: time.Duration(100+r.IntN(8000)) * time.Microsecond,
-		cuts: map[[2]string]bool{}, frozen: map[string]bool{}, counts: map[string]int{},
+		latency:      time.Duration(200+r.IntN(2000)) * time.Microsecond,
+		writeLatency: time.Duration(100+r.IntN(8000)) * time.Microsecond,
+		cuts:         map[[2]string]bool{}, frozen: map[string]bool{}, counts: map[string]int{},
 	}
 	if r.IntN(3) == 0 {
 		w.nodes = 5

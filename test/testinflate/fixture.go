@@ -41,7 +41,9 @@ func Setup() []catalog.Command {
 
 // Server returns a command that registers a tablet server.
 func Server(id catalog.ServerID) catalog.RegisterServer {
-	return catalog.RegisterServer{ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{"a:1", "b:1"}, TTL: catalog.MaxServerTTL}
+	return catalog.RegisterServer{
+		ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{"a:1", "b:1"}, TTL: catalog.MaxServerTTL,
+	}
 }
 
 // Table returns a command that creates a table with the columns "id" and "p".
@@ -100,14 +102,19 @@ func Commands(s *catalog.State) []catalog.Command {
 	leader, _ := s.Server(bucket.Leader)
 	isr := func(b catalog.BucketID) catalog.ISRChange {
 		return catalog.ISRChange{
-			Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, BucketEpoch: bucket.BucketEpoch, Coordinator: bucket.CoordinatorEpoch, ISR: ids{leader.ID},
+			Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, BucketEpoch: bucket.BucketEpoch,
+			Coordinator: bucket.CoordinatorEpoch, ISR: ids{leader.ID},
 		}
 	}
 	snapshot := func(b catalog.BucketID) catalog.SnapshotCommit {
-		return catalog.SnapshotCommit{Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, Snapshot: catalog.BucketSnapshot{ID: 1, Location: "s3://b"}}
+		return catalog.SnapshotCommit{
+			Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, Snapshot: catalog.BucketSnapshot{ID: 1, Location: "s3://b"},
+		}
 	}
 	move := func(b catalog.BucketID) catalog.Move {
-		return catalog.Move{Bucket: catalog.BucketRef{Table: flat.ID, Bucket: b}, From: flat.Placement.Replicas[b], To: ids{Servers + 1}}
+		return catalog.Move{
+			Bucket: catalog.BucketRef{Table: flat.ID, Bucket: b}, From: flat.Placement.Replicas[b], To: ids{Servers + 1},
+		}
 	}
 	offsets := func(id catalog.PartitionID) catalog.LakeOffsets {
 		return catalog.LakeOffsets{Partition: catalog.Some(id), Buckets: []catalog.BucketOffset{{Offset: 1}}}
@@ -118,7 +125,9 @@ func Commands(s *catalog.State) []catalog.Command {
 		return catalog.ImportTable{Table: t}
 	}
 	partition := func(i uint64) catalog.ImportPartition {
-		return catalog.ImportPartition{Table: 1 << 20, ID: catalog.PartitionID(1<<20 + i), Name: fmt.Sprint("p", i), Buckets: 1}
+		return catalog.ImportPartition{
+			Table: 1 << 20, ID: catalog.PartitionID(1<<20 + i), Name: fmt.Sprint("p", i), Buckets: 1,
+		}
 	}
 	right := catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}
 	return []catalog.Command{
@@ -128,7 +137,9 @@ func Commands(s *catalog.State) []catalog.Command {
 		catalog.AlterDatabase{Name: Database, Comment: catalog.Some("c")},
 		catalog.DropDatabase{Name: Database, Cascade: true},
 		Table("db.new", 4, 3),
-		catalog.AlterTable{Table: WideTable, AddColumns: []catalog.NewColumn{{Name: "x", Type: "INT"}, {Name: "y", Type: "INT"}}},
+		catalog.AlterTable{
+			Table: WideTable, AddColumns: []catalog.NewColumn{{Name: "x", Type: "INT"}, {Name: "y", Type: "INT"}},
+		},
 		catalog.AlterTable{Table: WideTable, Comment: catalog.Some("c")},
 		catalog.RescaleTable{Table: LongTable, Buckets: 2},
 		catalog.DropTable{Table: LongTable},
@@ -147,10 +158,14 @@ func Commands(s *catalog.State) []catalog.Command {
 		catalog.UnregisterServer{ID: Servers + 1},
 		catalog.TagServer{IDs: ids{1, 2}, Tag: catalog.TemporaryOffline},
 		catalog.AssignPending{},
-		catalog.AdjustISR{Server: leader.ID, Incarnation: leader.Incarnation, Changes: []catalog.ISRChange{isr(0), isr(Servers)}},
+		catalog.AdjustISR{
+			Server: leader.ID, Incarnation: leader.Incarnation, Changes: []catalog.ISRChange{isr(0), isr(Servers)},
+		},
 		catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref(0), ref(Servers)}},
 		catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(leader.ID)},
-		catalog.Reassign{Moves: []catalog.Move{{Bucket: ref(0), To: ids{Servers + 1}}, {Bucket: ref(1), To: ids{Servers + 1}}}},
+		catalog.Reassign{
+			Moves: []catalog.Move{{Bucket: ref(0), To: ids{Servers + 1}}, {Bucket: ref(1), To: ids{Servers + 1}}},
+		},
 		catalog.StartRebalance{ID: "plan", Moves: []catalog.Move{move(0), move(Servers)}},
 		catalog.CancelRebalance{ID: "plan"},
 		catalog.AckDeletion{Server: leader.ID, Incarnation: leader.Incarnation, Objects: []catalog.DeletionAck{
@@ -161,8 +176,12 @@ func Commands(s *catalog.State) []catalog.Command {
 		catalog.DeleteKV{Key: Key},
 		catalog.TxnKV{Compares: []catalog.CompareKV{{Key: "x"}, {Key: "y"}}, Ops: []catalog.OpKV{{Key: "x"}, {Key: "y"}}},
 		catalog.AllocateIDs{Counter: "counter", Count: 1},
-		catalog.CommitSnapshots{Server: leader.ID, Incarnation: leader.Incarnation, Snapshots: []catalog.SnapshotCommit{snapshot(0), snapshot(Servers)}},
-		catalog.CommitLakeSnapshot{Table: LongTable, ID: 1, Offsets: []catalog.LakeOffsets{offsets(p0.ID), offsets(p0.ID + 1)}},
+		catalog.CommitSnapshots{Server: leader.ID, Incarnation: leader.Incarnation, Snapshots: []catalog.SnapshotCommit{
+			snapshot(0), snapshot(Servers),
+		}},
+		catalog.CommitLakeSnapshot{
+			Table: LongTable, ID: 1, Offsets: []catalog.LakeOffsets{offsets(p0.ID), offsets(p0.ID + 1)},
+		},
 		catalog.Grant{Principal: Principal, Permission: right},
 		catalog.Revoke{Principal: Principal, Token: "0123456789ab"},
 		catalog.AddToken{Principal: Principal, Hash: make([]byte, catalog.TokenHashBytes), TTL: 1000},

@@ -102,15 +102,20 @@ type method struct {
 
 // sized returns a method that fills the room, and one for each fixed size. grow returns the size
 // that it reached.
-func sized(name string, sizes []int, grow func(m protoreflect.Message, f protoreflect.FieldDescriptor, size, room int) int) []method {
+func sized(
+	name string, sizes []int, grow func(m protoreflect.Message, f protoreflect.FieldDescriptor, size, room int) int,
+) []method {
 	out := []method{{name, func(m protoreflect.Message, f protoreflect.FieldDescriptor, room int) bool {
 		grow(m, f, math.MaxInt, room)
 		return true
 	}}}
 	for _, n := range sizes {
-		out = append(out, method{fmt.Sprintf("%s=%d", name, n), func(m protoreflect.Message, f protoreflect.FieldDescriptor, room int) bool {
-			return n <= room && grow(m, f, n, room) >= n
-		}})
+		out = append(out, method{
+			fmt.Sprintf("%s=%d", name, n),
+			func(m protoreflect.Message, f protoreflect.FieldDescriptor, room int) bool {
+				return n <= room && grow(m, f, n, room) >= n
+			},
+		})
 	}
 	return out
 }
@@ -124,7 +129,8 @@ func methods(f protoreflect.FieldDescriptor) (out []method) {
 		}
 		return out
 	case f.IsList():
-		out = slices.Concat(sized("empty", nil, repeatEmpty), sized("same", nil, repeatFirst), sized("distinct", counts, growList))
+		out = slices.Concat(sized("empty", nil, repeatEmpty), sized("same", nil, repeatFirst),
+			sized("distinct", counts, growList))
 	}
 	set := func(name string, v protoreflect.Value) method {
 		return method{name, func(m protoreflect.Message, f protoreflect.FieldDescriptor, _ int) bool {
@@ -140,7 +146,8 @@ func methods(f protoreflect.FieldDescriptor) (out []method) {
 	case protoreflect.BoolKind:
 		return append(out, set("true", protoreflect.ValueOfBool(true)))
 	default:
-		return append(out, set("max", number(f, math.MaxInt64)), set("min", number(f, math.MinInt64)), set("large", number(f, 4096)))
+		return append(out, set("max", number(f, math.MaxInt64)), set("min", number(f, math.MinInt64)),
+			set("large", number(f, 4096)))
 	}
 }
 

@@ -21,7 +21,10 @@ func TestVariants_FillTheLimit(t *testing.T) {
 			t.Errorf("%s has %d bytes, limit %d", name, n, limit)
 		}
 	}
-	for _, name := range []string{"put.value/long", "adjust_isr.changes.isr/distinct", "create_partitions.partitions.fields/deep", "create_table.buckets/max"} {
+	for _, name := range []string{
+		"put.value/long", "adjust_isr.changes.isr/distinct", "create_partitions.partitions.fields/deep",
+		"create_table.buckets/max",
+	} {
 		if !seen["commands.command."+name] {
 			t.Errorf("no variant %s", name)
 		}

@@ -41,7 +41,8 @@ func run(from, to string) error {
 	doc.OpenAPI = "3.1.0" // the first version that supports mutualTLS
 	doc.Info = &openapi3.Info{
 		Title: "Stave", Version: "v1", License: &openapi3.License{Name: "Apache-2.0"},
-		Description: "The HTTP API of a Stave node. 64-bit integers are strings, as in the protobuf JSON mapping. Every node serves every path. " +
+		Description: "The HTTP API of a Stave node. 64-bit integers are strings, " +
+			"as in the protobuf JSON mapping. Every node serves every path. " +
 			"Clients authenticate with a certificate or a token, unless the cluster runs without TLS.",
 	}
 	doc.Servers = openapi3.Servers{{URL: "/"}}
@@ -53,7 +54,8 @@ func run(from, to string) error {
 	errorBody := errorSchema()
 	doc.Components.Schemas["Error"] = openapi3.NewSchemaRef("", errorBody)
 	// Rows are JSON objects over HTTP. Only gRPC encodes them as strings.
-	doc.Components.Schemas["RouteBody"].Value.Properties["rows"].Value.Items = openapi3.NewSchemaRef("", openapi3.NewObjectSchema())
+	doc.Components.Schemas["RouteBody"].Value.Properties["rows"].Value.Items = openapi3.NewSchemaRef("",
+		openapi3.NewObjectSchema())
 	for _, item := range doc.Paths.Map() {
 		for _, op := range item.Operations() {
 			describe(op, errorBody)
@@ -94,7 +96,8 @@ func describe(op *openapi3.Operation, errorBody *openapi3.Schema) {
 	for _, p := range op.Parameters {
 		if name, isMap := strings.CutSuffix(p.Value.Name, "[string]"); isMap { // name[KEY]=VALUE
 			p.Value.Name, p.Value.Style, p.Value.Explode = name, "deepObject", openapi3.Ptr(true)
-			p.Value.Schema = openapi3.NewSchemaRef("", openapi3.NewObjectSchema().WithAdditionalProperties(openapi3.NewStringSchema()))
+			p.Value.Schema = openapi3.NewSchemaRef("",
+				openapi3.NewObjectSchema().WithAdditionalProperties(openapi3.NewStringSchema()))
 		}
 	}
 	text := strings.ReplaceAll(op.Summary, "\n", " ")

@@ -138,7 +138,8 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 		return err
 	}
 	took := after.at.Sub(before.at).Seconds()
-	fmt.Printf("%d tablet servers with a TTL of %s, %d connections, measured for %.1f s\n", f.servers, f.ttl, len(f.conns), took)
+	fmt.Printf("%d tablet servers with a TTL of %s, %d connections, measured for %.1f s\n", f.servers,
+		f.ttl, len(f.conns), took)
 	fmt.Printf("%.0f renewals/s (%.0f expected), %d failed, %d leases lost\n",
 		float64(after.renewed-before.renewed)/took, 3*float64(f.servers)/f.ttl.Seconds(), f.failed.Load(), f.lost.Load())
 	if err := f.first.Load(); err != nil {
@@ -217,7 +218,8 @@ func (f *fleet) serve(ctx context.Context, i int) {
 func (f *fleet) register(ctx context.Context, id catalog.ServerID) *pb.Lease {
 	for {
 		r, err := f.registrar.Do(ctx, catalog.RegisterServer{
-			ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("10.0.0.1:%d", 1+id)}, TTL: catalog.Millis(f.ttl.Milliseconds()),
+			ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("10.0.0.1:%d", 1+id)},
+			TTL: catalog.Millis(f.ttl.Milliseconds()),
 		})
 		if incarnation, ok := r.FirstID(); err == nil && ok {
 			return &pb.Lease{ServerId: int32(id), Incarnation: incarnation}

@@ -56,19 +56,22 @@ func parse(args []string) (options, error) {
 		kinds = append(kinds, string(k))
 	}
 	f := flag.NewFlagSet("peers", flag.ContinueOnError)
-	systems := f.String("systems", strings.Join(kinds, ","), "comma-separated systems to measure: "+strings.Join(kinds, ", "))
+	systems := f.String("systems", strings.Join(kinds, ","),
+		"comma-separated systems to measure: "+strings.Join(kinds, ", "))
 	works := f.String("workloads", strings.Join(all, ","), "comma-separated IDs of the workloads to run")
 	f.IntVar(&o.reps, "reps", 3, "repetitions of each workload on each system")
 	f.DurationVar(&o.duration, "duration", 5*time.Second, "duration of each throughput measurement")
 	f.IntVar(&o.kills, "kills", 20, "number of leader kills per repetition")
 	f.StringVar(&o.out, "out", ".", "directory for RESULTS.md, results.json and charts")
 	f.StringVar(&o.dir, "dir", os.TempDir(), "data directory for the servers; use a real disk, or fsync is free")
-	f.StringVar(&o.render, "render", "", "skip measuring and render the reports from these comma-separated results.json files")
+	f.StringVar(&o.render, "render", "",
+		"skip measuring and render the reports from these comma-separated results.json files")
 	f.BoolVar(&o.smoke, "smoke", false, "run a small smoke test without writing any files")
 	f.StringVar(&o.programs.Stave, "stave", "bin/stave", "path of the stave binary")
 	f.StringVar(&o.programs.Etcd, "etcd", "bin/etcd", "path of the etcd binary")
 	f.StringVar(&o.programs.Java, "java", "java", "path of the java binary")
-	f.StringVar(&o.programs.ZooKeeperClasses, "zookeeper-classes", "/usr/share/java/zookeeper.jar", "class path of ZooKeeper")
+	f.StringVar(&o.programs.ZooKeeperClasses, "zookeeper-classes", "/usr/share/java/zookeeper.jar",
+		"class path of ZooKeeper")
 	if err := f.Parse(args); err != nil {
 		return options{}, err
 	}
@@ -185,7 +188,9 @@ func verdict(err error) string {
 	return "ok"
 }
 
-func once(ctx context.Context, o options, w workload.Workload, scale workload.Scale, k cluster.Kind, rep int) (_ []report.Sample, err error) {
+func once(
+	ctx context.Context, o options, w workload.Workload, scale workload.Scale, k cluster.Kind, rep int,
+) (_ []report.Sample, err error) {
 	c, err := cluster.Start(ctx, k, o.programs, o.dir, cluster.Three)
 	if err != nil {
 		return nil, err

@@ -32,7 +32,8 @@ func main() {
 
 func run(ctx context.Context) error {
 	program := flag.String("stave", "bin/stave", "path of the stave binary")
-	out := flag.String("out", "docs/guides/scaling.md", "document whose measured section is updated (empty to only print the results)")
+	out := flag.String("out", "docs/guides/scaling.md",
+		"document whose measured section is updated (empty to only print the results)")
 	dir := flag.String("dir", os.TempDir(), "data directory for the servers; use a real disk, or fsync is free")
 	duration := flag.Duration("duration", 3*time.Second, "duration of each throughput measurement")
 	smoke := flag.Bool("smoke", false, "run a small smoke test")
@@ -73,7 +74,8 @@ func run(ctx context.Context) error {
 	if *out == "" {
 		return nil
 	}
-	measured := fmt.Sprintf("Measured %s in %s, %s per throughput measurement, with 64 callers.\n\n", begin.UTC().Format("2006-01-02 15:04 MST"),
+	measured := fmt.Sprintf("Measured %s in %s, %s per throughput measurement, with 64 callers.\n\n",
+		begin.UTC().Format("2006-01-02 15:04 MST"),
 		time.Since(begin).Round(time.Second), o.Duration)
 	var m strings.Builder
 	report.MarkdownTable(&m, report.Describe(*dir).Lines())

@@ -46,7 +46,9 @@ func (b *bench) openWatchers(ctx context.Context, n int, prefix func(int) string
 		c.clients = append(c.clients, cl)
 	}
 	err := load.Each(ctx, 32, n, func(ctx context.Context, i int) error {
-		w, err := c.clients[i/watchersPerClient].Watch(life, client.WatchOptions{Snapshot: true, Filter: client.WatchFilter{KeyPrefix: prefix(i)}})
+		w, err := c.clients[i/watchersPerClient].Watch(life, client.WatchOptions{
+			Snapshot: true, Filter: client.WatchFilter{KeyPrefix: prefix(i)},
+		})
 		if err != nil {
 			return err
 		}

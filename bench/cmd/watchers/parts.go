@@ -54,7 +54,8 @@ func one(ctx context.Context, b *bench) (err error) {
 		if addr == c.State().LeaderAddr {
 			role = "the leader"
 		}
-		b.report("delivery after commit, one watcher: p50 < 2 ms", "on %s p50 %s, p99 %s after the write's response, %d writes",
+		b.report("delivery after commit, one watcher: p50 < 2 ms",
+			"on %s p50 %s, p99 %s after the write's response, %d writes",
 			role, round(load.Quantile(after, 0.5)), round(load.Quantile(after, 0.99)), len(after))
 	}
 	return nil
@@ -106,8 +107,11 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 
 // all measures many watchers that each receive all of 100 writes per second.
 func all(ctx context.Context, b *bench) error {
-	goal := fmt.Sprintf("%d watchers of 100 revisions/s: all delivered, p99 < 500 ms, a server grows by < 256 MB", b.watchers)
-	return b.fanOut(ctx, goal, 100, b.watchers, func(int) string { return prefix }, func(int) string { return prefix + "k" })
+	goal := fmt.Sprintf("%d watchers of 100 revisions/s: all delivered, p99 < 500 ms, a server grows by < 256 MB",
+		b.watchers)
+	return b.fanOut(ctx, goal, 100, b.watchers, func(int) string { return prefix }, func(int) string {
+		return prefix + "k"
+	})
 }
 
 // filtered measures many watchers of one key each, at 1,000 writes per second.
@@ -118,7 +122,9 @@ func filtered(ctx context.Context, b *bench) error {
 }
 
 // fanOut writes keys and waits until each write has reached the expected number of watchers.
-func (b *bench) fanOut(ctx context.Context, goal string, perSecond, reach int, watched, key func(int) string) (err error) {
+func (b *bench) fanOut(
+	ctx context.Context, goal string, perSecond, reach int, watched, key func(int) string,
+) (err error) {
 	writer, err := client.New(b.c.Endpoints())
 	if err != nil {
 		return err
@@ -145,7 +151,8 @@ func (b *bench) fanOut(ctx context.Context, goal string, perSecond, reach int, w
 	}
 	each, _ := grown(before, after)
 	b.report(goal, "%d of %d events, p50 %s, p99 %s, max %s after the write started; servers grew by %v MiB",
-		len(c.delays), n*reach, round(load.Quantile(c.delays, 0.5)), round(load.Quantile(c.delays, 0.99)), round(load.Quantile(c.delays, 1)), each)
+		len(c.delays), n*reach, round(load.Quantile(c.delays, 0.5)), round(load.Quantile(c.delays, 0.99)),
+		round(load.Quantile(c.delays, 1)), each)
 	return nil
 }
 
@@ -205,14 +212,17 @@ func stopped(ctx context.Context, b *bench) (err error) {
 		slices.Sort(p99[i])
 	}
 	reads, stops := load.Quantile(p99[0], 0.5), load.Quantile(p99[1], 0.5)
-	b.report("one stopped watcher with 10 MB pending moves the p99 of writes by < 10 %", "%+.0f %%: median p99 %s with a reading watcher, %s with a stopped one, %d rounds of each: %v and %v",
+	b.report("one stopped watcher with 10 MB pending moves the p99 of writes by < 10 %",
+		"%+.0f %%: median p99 %s with a reading watcher, %s with a stopped one, %d rounds of each: %v and %v",
 		100*(float64(stops)/float64(reads)-1), round(reads), round(stops), b.rounds, p99[0], p99[1])
 	return nil
 }
 
 // withWatcher returns the p99 write latency while a watcher is reading or, if stop is true, stopped
 // in mid-stream.
-func (b *bench) withWatcher(ctx context.Context, c *client.Client, w *exec.Cmd, out io.Reader, stop bool) (time.Duration, error) {
+func (b *bench) withWatcher(
+	ctx context.Context, c *client.Client, w *exec.Cmd, out io.Reader, stop bool,
+) (time.Duration, error) {
 	var read atomic.Int64
 	go func() {
 		buf := make([]byte, 64<<10)
@@ -243,7 +253,9 @@ func (b *bench) withWatcher(ctx context.Context, c *client.Client, w *exec.Cmd, 
 			return 0, err
 		}
 	}
-	res := load.Run(ctx, load.Options{Callers: 16, Warmup: time.Second, Duration: b.duration / 2, Timeout: deliveryTimeout}, func(ctx context.Context, caller, _ int) error {
+	res := load.Run(ctx, load.Options{
+		Callers: 16, Warmup: time.Second, Duration: b.duration / 2, Timeout: deliveryTimeout,
+	}, func(ctx context.Context, caller, _ int) error {
 		_, err := c.Do(ctx, catalog.PutKV{Key: fmt.Sprint(prefix, caller), Value: value[:200]})
 		return err
 	})

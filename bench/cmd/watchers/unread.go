@@ -31,7 +31,8 @@ func unread(ctx context.Context, b *bench) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, writer.Close()) }()
-	if _, err := flood(ctx, writer, b.duration); err != nil { // reach the baseline memory usage first, including a full history
+	// reach the baseline memory usage first, including a full history
+	if _, err := flood(ctx, writer, b.duration); err != nil {
 		return err
 	}
 	before, err := b.c.Resident()
@@ -71,7 +72,8 @@ func unread(ctx context.Context, b *bench) (err error) {
 			return err
 		}
 		_, sum := grown(before, after)
-		b.report(fmt.Sprintf("%d watches that are never read", b.idle), "the server grew by %d MiB after %s more, %.1f MB/s of events", sum, d, rate)
+		b.report(fmt.Sprintf("%d watches that are never read", b.idle),
+			"the server grew by %d MiB after %s more, %.1f MB/s of events", sum, d, rate)
 	}
 	return nil
 }
@@ -82,11 +84,12 @@ const unreadAfter = 70 * time.Second
 // flood writes for the duration d and returns the throughput in MB/s.
 func flood(ctx context.Context, c *client.Client, d time.Duration) (float64, error) {
 	value := make([]byte, floodBytes)
-	res := load.Run(ctx, load.Options{Callers: floodCallers, Duration: d, Timeout: deliveryTimeout}, func(ctx context.Context, caller, _ int) error {
-		due := time.After(floodPause)
-		_, err := c.Do(ctx, catalog.PutKV{Key: fmt.Sprint(prefix, caller), Value: value})
-		<-due
-		return err
-	})
+	res := load.Run(ctx, load.Options{Callers: floodCallers, Duration: d, Timeout: deliveryTimeout},
+		func(ctx context.Context, caller, _ int) error {
+			due := time.After(floodPause)
+			_, err := c.Do(ctx, catalog.PutKV{Key: fmt.Sprint(prefix, caller), Value: value})
+			<-due
+			return err
+		})
 	return res.PerSecond() * floodBytes / 1e6, errors.Join(res.First, context.Cause(ctx))
 }

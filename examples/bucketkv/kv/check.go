@@ -64,10 +64,12 @@ func CheckDir(dir string) (Found, error) {
 			found.Records++
 			writers[r.server] = true
 			if r.epoch < last.epoch {
-				errs = append(errs, fmt.Errorf("%s: leader epoch %d of server %d follows epoch %d of server %d", path, r.epoch, r.server, last.epoch, last.server))
+				errs = append(errs, fmt.Errorf("%s: leader epoch %d of server %d follows epoch %d of server %d", path, r.epoch,
+					r.server, last.epoch, last.server))
 			}
 			if last.value != nil && r.epoch == last.epoch && r.server != last.server {
-				errs = append(errs, fmt.Errorf("%s: servers %d and %d both wrote in leader epoch %d", path, last.server, r.server, r.epoch))
+				errs = append(errs, fmt.Errorf("%s: servers %d and %d both wrote in leader epoch %d", path,
+					last.server, r.server, r.epoch))
 			}
 			last = r
 			if other, ok := home[key]; ok && other != bucket {

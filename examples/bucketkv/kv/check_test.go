@@ -23,7 +23,11 @@ func TestCheckDir(t *testing.T) {
 		want string
 	}{
 		{"good", nil, ""},
-		{"an older leader wrote after a newer one", []record{{"0", "a", 1, 0}}, "leader epoch 0 of server 1 follows epoch 1 of server 2"},
+		{
+			"an older leader wrote after a newer one",
+			[]record{{"0", "a", 1, 0}},
+			"leader epoch 0 of server 1 follows epoch 1 of server 2",
+		},
 		{"two leaders of one epoch", []record{{"0", "d", 1, 1}}, "servers 2 and 1 both wrote in leader epoch 1"},
 		{"a key in two buckets", []record{{"1", "a", 2, 3}}, "is in bucket 0 and in bucket 1"},
 		{"a foreign file", []record{{"x", "a", 2, 3}}, "is not a bucket file"},
@@ -47,7 +51,8 @@ func TestCheckDir(t *testing.T) {
 			}
 			got, err := CheckDir(dir)
 			if tt.want == "" {
-				if err != nil || got.Partitions != 1 || got.Buckets != 2 || got.Rows != 3 || got.Records != 5 || len(got.Writers) != 2 {
+				if err != nil || got.Partitions != 1 || got.Buckets != 2 || got.Rows != 3 || got.Records != 5 ||
+					len(got.Writers) != 2 {
 					t.Errorf("%+v, %v", got, err)
 				}
 				return

@@ -82,7 +82,8 @@ func openOrders(ctx context.Context, t *testing.T, c *client.Client, properties 
 	t.Helper()
 	mustDo(t, c, catalog.CreateDatabase{Name: "shop"}, catalog.CreateTable{
 		Table: orders, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4),
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+		Buckets:    catalog.Some[int32](4),
 		Properties: properties,
 	})
 	table, err := kv.OpenTable(ctx, c, orders)

@@ -69,7 +69,9 @@ func (t *Table) Stats(ctx context.Context) ([]BucketStats, error) {
 				errs[i] = &catalog.Error{Code: catalog.Code(code), Message: b.GetOutcome().GetMessage()}
 				continue
 			}
-			out = append(out, BucketStats{Bucket: buckets[i].Bucket, Rows: b.GetRows(), Bytes: b.GetBytes(), LogEnd: b.GetLogEnd()})
+			out = append(out, BucketStats{
+				Bucket: buckets[i].Bucket, Rows: b.GetRows(), Bytes: b.GetBytes(), LogEnd: b.GetLogEnd(),
+			})
 		}
 		return errs
 	})
@@ -105,19 +107,24 @@ func (t *Table) Sample(ctx context.Context, limit int) ([]*pb.Row, error) {
 }
 
 // queryLeaders calls f once for each leader, with a connection to it and the buckets that it leads.
-func (t *Table) queryLeaders(ctx context.Context, f func(context.Context, *grpc.ClientConn, []routing.Request) []error) error {
-	return t.client.QueryLeaders(ctx, t.path, func(ctx context.Context, l routing.Leader, buckets []routing.Request) []error {
-		conn, err := t.conn(l.Addr())
-		if err != nil {
-			return slices.Repeat([]error{err}, len(buckets))
-		}
-		return f(ctx, conn, buckets)
-	})
+func (t *Table) queryLeaders(
+	ctx context.Context, f func(context.Context, *grpc.ClientConn, []routing.Request) []error,
+) error {
+	return t.client.QueryLeaders(ctx,
+		t.path, func(ctx context.Context, l routing.Leader, buckets []routing.Request) []error {
+			conn, err := t.conn(l.Addr())
+			if err != nil {
+				return slices.Repeat([]error{err}, len(buckets))
+			}
+			return f(ctx, conn, buckets)
+		})
 }
 
 // bucketFor converts a request to a pb.Bucket that includes the partition's bucket count.
 func bucketFor(r routing.Request) *pb.Bucket {
-	return bucketOf(&routing.Route{Table: r.Bucket.Table, Partition: r.Bucket.Partition, Bucket: r.Bucket.Bucket, Count: r.Count})
+	return bucketOf(&routing.Route{
+		Table: r.Bucket.Table, Partition: r.Bucket.Partition, Bucket: r.Bucket.Bucket, Count: r.Count,
+	})
 }
 
 // Lookup returns up to 1,000 rows whose keys start with the bucket key of row, in key order. It
@@ -131,9 +138,13 @@ func (t *Table) Lookup(ctx context.Context, row []routing.Value) ([]*pb.Row, rou
 	}
 	table := l.Table()
 	primary := routing.PhysicalPrimaryKey(table.PrimaryKey, table.PartitionKeys)
-	if n := len(table.BucketKeys); n > len(primary) || !slices.Equal(table.BucketKeys, primary[:n]) || table.LakeFormat() != "" {
-		return nil, routing.Route{}, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("table %s does not support prefix lookups: bucket key %v, primary key %v, lake format %q",
-			table.Path, table.BucketKeys, primary, table.LakeFormat())}
+	if n := len(table.BucketKeys); n > len(primary) || !slices.Equal(table.BucketKeys, primary[:n]) ||
+		table.LakeFormat() != "" {
+		return nil, routing.Route{}, &catalog.Error{
+			Code: catalog.ErrInvalidArgument,
+			Message: fmt.Sprintf("table %s does not support prefix lookups: bucket key %v, primary key %v, lake format %q",
+				table.Path, table.BucketKeys, primary, table.LakeFormat()),
+		}
 	}
 	prefix, err := t.keys.BucketKey().Append(nil, row)
 	if err != nil {

@@ -24,8 +24,11 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 	}
 	awaitServers(t, c, 2)
 	mustDo(t, c, catalog.CreateDatabase{Name: "shop"}, catalog.CreateTable{
-		Table: orders, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "b", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "b", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](2),
+		Table: orders, Columns: []catalog.NewColumn{
+			{Name: "a", Type: "INT"}, {Name: "b", Type: "INT"}, {Name: "dt", Type: "STRING"},
+		},
+		PrimaryKey: []string{"a", "b", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+		Buckets:    catalog.Some[int32](2),
 		Properties: []catalog.Property{{Key: "table.replication.factor", Value: "2"}},
 	}, catalog.CreatePartitions{Table: orders, Specs: specs("p1")}, catalog.RescaleTable{Table: orders, Buckets: 4})
 	ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)

@@ -41,7 +41,9 @@ func (b *bucketFile) log(from int64) ([]*pb.Row, int64, error) {
 	case b.err != nil:
 		return nil, 0, b.err
 	case from < 0 || from > end:
-		return nil, 0, &catalog.Error{Code: catalog.ErrLogOffsetOutOfRange, Message: fmt.Sprintf("log offset %d is not in 0..%d", from, end)}
+		return nil, 0, &catalog.Error{
+			Code: catalog.ErrLogOffsetOutOfRange, Message: fmt.Sprintf("log offset %d is not in 0..%d", from, end),
+		}
 	case from == end:
 		return nil, end, nil
 	}
@@ -78,14 +80,18 @@ func (b *bucketFile) position(offset int64) int64 {
 // bucket's partition in a layout of the table. ReadLog calls the bucket's leader without retries.
 // After an error, all rows before the returned offset have been delivered, and the caller can
 // resume there with a new layout.
-func (t *Table) ReadLog(ctx context.Context, table catalog.TableID, p *routing.LayoutPartition, bucket int32, from int64, f func(offset int64, r *pb.Row) error) (int64, error) {
+func (t *Table) ReadLog(
+	ctx context.Context, table catalog.TableID, p *routing.LayoutPartition, bucket int32, from int64,
+	f func(offset int64, r *pb.Row) error,
+) (int64, error) {
 	route := routing.Route{Table: table, Partition: p.ID, Bucket: bucket, Count: p.Count, In: p}
 	conn, err := t.conn(route.Addr())
 	if err != nil {
 		return from, err
 	}
 	for end := int64(-1); ; {
-		got, err := pb.NewBucketLogClient(conn).ReadLog(ctx, &pb.ReadLogRequest{Bucket: bucketOf(&route), Offset: from}, grpc.MaxCallRecvMsgSize(2*maxRow))
+		got, err := pb.NewBucketLogClient(conn).ReadLog(ctx, &pb.ReadLogRequest{Bucket: bucketOf(&route), Offset: from},
+			grpc.MaxCallRecvMsgSize(2*maxRow))
 		if err != nil {
 			return from, errorOf(err)
 		}

@@ -32,7 +32,8 @@ func TestStore_Log(t *testing.T) {
 				t.Fatalf("at %d: %d rows, end %d, %v", at, len(rows), got, err)
 			}
 			for _, r := range rows {
-				if want := fmt.Sprintf("%d %d ", at/10, at%10/2); string(r.GetValue()[:len(want)]) != want || int64(r.GetKey()[0]) != at%2+1 {
+				if want := fmt.Sprintf("%d %d ", at/10, at%10/2); string(r.GetValue()[:len(want)]) != want ||
+					int64(r.GetKey()[0]) != at%2+1 {
 					t.Errorf("at %d: key %v, value %q, want %q", at, r.GetKey(), r.GetValue()[:len(want)], want)
 				}
 				at++

@@ -34,7 +34,8 @@ func TestBucketKV_ReplicaMoved(t *testing.T) {
 	}
 	from := row.Partition.Placement.Replicas[0]
 	mustDo(t, c, catalog.Reassign{Moves: []catalog.Move{{
-		Bucket: catalog.BucketRef{Table: row.Table.ID, Partition: catalog.Some(row.Partition.ID)}, From: from, To: []catalog.ServerID{1 - from[0]},
+		Bucket: catalog.BucketRef{Table: row.Table.ID, Partition: catalog.Some(row.Partition.ID)}, From: from,
+		To: []catalog.ServerID{1 - from[0]},
 	}}})
 	awaitDeleted(ctx, t, w)
 	h.check(ctx, t, table)
@@ -55,7 +56,9 @@ func watchDeletions(ctx context.Context, t *testing.T, c *client.Client) *client
 		t.Fatal(err)
 	}
 	w, err := c.Watch(ctx, client.WatchOptions{
-		From: catalog.Some(now.Revision), Incarnation: now.Incarnation, Filter: client.WatchFilter{Kinds: []catalog.ObjectKind{catalog.ObjectDropped}},
+		From: catalog.Some(now.Revision), Incarnation: now.Incarnation, Filter: client.WatchFilter{
+			Kinds: []catalog.ObjectKind{catalog.ObjectDropped},
+		},
 	})
 	if err != nil {
 		t.Fatal(err)

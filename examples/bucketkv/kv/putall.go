@@ -66,7 +66,9 @@ func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]b
 
 // putBatches sends the batches for one server. If a batch is rejected or gets no response, its rows
 // are sent one by one with putNow, which retries with new routes.
-func (t *Table) putBatches(ctx context.Context, addr string, list []*batch, rows [][]routing.Value, values [][]byte, errs []error) {
+func (t *Table) putBatches(
+	ctx context.Context, addr string, list []*batch, rows [][]routing.Value, values [][]byte, errs []error,
+) {
 	done := t.putMany(ctx, addr, list, rows, values)
 	for i, b := range list {
 		if done != nil && done[i].GetCode() == 0 {
@@ -79,7 +81,9 @@ func (t *Table) putBatches(ctx context.Context, addr string, list []*batch, rows
 }
 
 // putMany sends one request and returns the outcome of each batch, or nil if there is no response.
-func (t *Table) putMany(ctx context.Context, addr string, list []*batch, rows [][]routing.Value, values [][]byte) []*pb.Outcome {
+func (t *Table) putMany(
+	ctx context.Context, addr string, list []*batch, rows [][]routing.Value, values [][]byte,
+) []*pb.Outcome {
 	req := &pb.PutManyRequest{}
 	for _, b := range list {
 		put := &pb.PutRequest{Bucket: bucketOf(&b.route)}

@@ -43,7 +43,9 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 	good, stale, dropped := route("p2"), route("p2"), route("p1")
 	stale.Count = 6
 	h.drop(ctx, t, c, "p1")
-	mustDo(t, c, catalog.RescaleTable{Table: orders, Buckets: 6}, catalog.CreatePartitions{Table: orders, Specs: specs("p1")})
+	mustDo(t, c, catalog.RescaleTable{Table: orders, Buckets: 6}, catalog.CreatePartitions{
+		Table: orders, Specs: specs("p1"),
+	})
 	h.putAll(ctx, t, table, "second", "p1", "p2")
 	h.check(ctx, t, table)
 	if len(h.counts) != 2 || !h.counts[4] || !h.counts[6] {
@@ -71,7 +73,9 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 	for _, o := range res.GetOutcomes() {
 		codes = append(codes, catalog.Code(o.GetCode()))
 	}
-	if want := []catalog.Code{catalog.Done, catalog.ErrStaleMetadata, catalog.ErrPartitionNotExists}; !slices.Equal(codes, want) {
+	if want := []catalog.Code{
+		catalog.Done, catalog.ErrStaleMetadata, catalog.ErrPartitionNotExists,
+	}; !slices.Equal(codes, want) {
 		t.Errorf("outcomes %v, want %v", codes, want)
 	}
 }

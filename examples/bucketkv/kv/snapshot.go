@@ -55,7 +55,9 @@ func (s *Server) snapshot(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		commit.Snapshots = append(commit.Snapshots, catalog.SnapshotCommit{Bucket: refOf(l.Bucket), LeaderEpoch: l.LeaderEpoch, Snapshot: copied})
+		commit.Snapshots = append(commit.Snapshots, catalog.SnapshotCommit{
+			Bucket: refOf(l.Bucket), LeaderEpoch: l.LeaderEpoch, Snapshot: copied,
+		})
 	}
 	r, err := s.cfg.Client.Do(ctx, commit)
 	if err != nil {
@@ -90,12 +92,14 @@ func (s *Server) prune(ctx context.Context, table string) error {
 				continue
 			}
 			prefix := snapshotPrefix(p.Table, p.ID) + fmt.Sprint(bucket, "-")
-			files, _ := filepath.Glob(filepath.Join(s.cfg.Dir, snapshotsDir, prefix+"*")) //nolint:errcheck // only an invalid pattern fails
+			//nolint:errcheck // only an invalid pattern fails
+			files, _ := filepath.Glob(filepath.Join(s.cfg.Dir, snapshotsDir, prefix+"*"))
 			for _, f := range files {
 				end, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(f), prefix), "-")
 				id, err := strconv.ParseUint(end, 10, 64)
 				location := filepath.Join(snapshotsDir, filepath.Base(f))
-				if err != nil || id >= uint64(kept[len(kept)-1].ID) || slices.ContainsFunc(kept, func(k catalog.BucketSnapshot) bool { return k.Location == location }) {
+				if err != nil || id >= uint64(kept[len(kept)-1].ID) ||
+					slices.ContainsFunc(kept, func(k catalog.BucketSnapshot) bool { return k.Location == location }) {
 					continue
 				}
 				if err := os.Remove(f); err != nil {
@@ -151,7 +155,8 @@ func (b *bucketFile) copyTo(dir string, ref catalog.BucketRef) (catalog.BucketSn
 	b.mu.RLock()
 	size, end := b.size, len(b.starts)
 	b.mu.RUnlock()
-	location := filepath.Join(snapshotsDir, fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(ref.Table, ref.Partition), ref.Bucket, end, b.epoch))
+	location := filepath.Join(snapshotsDir,
+		fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(ref.Table, ref.Partition), ref.Bucket, end, b.epoch))
 	err := os.MkdirAll(filepath.Join(dir, snapshotsDir), 0o755)
 	if err == nil {
 		err = writeAtomic(filepath.Join(dir, location), io.NewSectionReader(b.f, 0, size))

@@ -27,7 +27,9 @@ func TestBucketKV_Snapshots(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		done := make(chan error, 1)
 		log := slog.New(slog.NewTextHandler(t.Output(), nil)).With("server", id)
-		s := kv.New(kv.Config{ID: id, Dir: dir, TTL: 4 * time.Second, Snapshots: 50 * time.Millisecond, Client: newClient(t, addr), Logger: log})
+		s := kv.New(kv.Config{
+			ID: id, Dir: dir, TTL: 4 * time.Second, Snapshots: 50 * time.Millisecond, Client: newClient(t, addr), Logger: log,
+		})
 		go func() { done <- s.Run(ctx, l) }()
 		return func() { cancel(); <-done }
 	}

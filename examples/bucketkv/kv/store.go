@@ -147,7 +147,8 @@ func decodeRecord(b []byte) (int, string, row) {
 	}
 	at := recordHeader + width
 	return n, string(b[at : at+int(k)]), row{
-		value: b[at+int(k) : n : n], server: catalog.ServerID(binary.LittleEndian.Uint32(b[8:])), epoch: catalog.LeaderEpoch(binary.LittleEndian.Uint32(b[12:])),
+		value: b[at+int(k) : n : n], server: catalog.ServerID(binary.LittleEndian.Uint32(b[8:])),
+		epoch: catalog.LeaderEpoch(binary.LittleEndian.Uint32(b[12:])),
 	}
 }
 

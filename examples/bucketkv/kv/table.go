@@ -136,7 +136,8 @@ func (t *Table) key(row []routing.Value) ([]byte, error) { return t.keys.Primary
 // call calls the leader of a row's bucket, and returns the route of the last attempt. Puts and gets
 // are idempotent, so the router also retries after a lost response.
 func (t *Table) call(
-	ctx context.Context, row []routing.Value, f func(context.Context, pb.BucketKVClient, *pb.Bucket) error, opts ...client.RouteOption,
+	ctx context.Context, row []routing.Value, f func(context.Context, pb.BucketKVClient, *pb.Bucket) error,
+	opts ...client.RouteOption,
 ) (route routing.Route, err error) {
 	err = t.router.Do(ctx, row, func(ctx context.Context, r routing.Route) error {
 		route = r

@@ -88,7 +88,8 @@ func TestStable_VoteIsOneWrite(t *testing.T) {
 	f := &faults{}
 	c := Config{Dir: t.TempDir(), Faults: f}
 	s := mustOpen(t, c)
-	if err := errors.Join(s.Stable().SetUint64([]byte(voteTerm), 7), s.Stable().Set([]byte(voteCandidate), []byte("n2"))); err != nil {
+	if err := errors.Join(s.Stable().SetUint64([]byte(voteTerm), 7),
+		s.Stable().Set([]byte(voteCandidate), []byte("n2"))); err != nil {
 		t.Fatal(err)
 	}
 	s = mustOpen(t, Config{Dir: copyDir(t, c.Dir)})

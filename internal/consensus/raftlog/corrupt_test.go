@@ -181,7 +181,8 @@ func TestCorrupt_SumCoversEntry(t *testing.T) {
 		}
 	}
 	var got raft.Log
-	if err := readEntry(oneEntry{l: sealEntry(&base)}, 5, &got); err != nil || string(got.Data) != "data" || string(base.Data) != "data" {
+	if err := readEntry(oneEntry{l: sealEntry(&base)}, 5, &got); err != nil || string(got.Data) != "data" ||
+		string(base.Data) != "data" {
 		t.Errorf("valid entry: %v, %q, %q", err, got.Data, base.Data)
 	}
 }

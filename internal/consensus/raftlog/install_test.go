@@ -32,7 +32,9 @@ type follower struct {
 var testHeader = raft.RPCHeader{ProtocolVersion: 3, ID: []byte("lead"), Addr: []byte("lead")}
 
 func testVoters() raft.Configuration {
-	return raft.Configuration{Servers: []raft.Server{{ID: "f", Address: "f"}, {ID: "lead", Address: "lead"}, {ID: "g", Address: "g"}}}
+	return raft.Configuration{
+		Servers: []raft.Server{{ID: "f", Address: "f"}, {ID: "lead", Address: "lead"}, {ID: "g", Address: "g"}},
+	}
 }
 
 func (f *follower) open() {

@@ -76,7 +76,9 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustClose(t, s)
-	for _, files := range [][]string{stableFiles(c.Dir), stableFiles(c.Dir)[:1], stableFiles(c.Dir)[1:], {newestSegment(t, c.Dir)}} {
+	for _, files := range [][]string{
+		stableFiles(c.Dir), stableFiles(c.Dir)[:1], stableFiles(c.Dir)[1:], {newestSegment(t, c.Dir)},
+	} {
 		whole, err := os.ReadFile(files[0])
 		if err != nil {
 			t.Fatal(err)
@@ -85,7 +87,9 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 		if filepath.Ext(files[0]) == ".db" {
 			used = 2 * os.Getpagesize() // later pages may be free
 		}
-		corruptions := map[string][]byte{"gone": nil, "zeros": make([]byte, len(whole)), "header": append(make([]byte, 64), whole[64:]...)}
+		corruptions := map[string][]byte{
+			"gone": nil, "zeros": make([]byte, len(whole)), "header": append(make([]byte, 64), whole[64:]...),
+		}
 		for _, n := range []int{0, 1, 31, 32, 100, used / 2, used - 1} {
 			corruptions[fmt.Sprint("truncated to ", n)] = whole[:n]
 		}
@@ -163,7 +167,8 @@ func TestOpen_SegmentHalfCreated(t *testing.T) {
 	torn := func(n int) []byte { return append(bytes.Clone(written[:n]), make([]byte, len(written)-n)...) }
 	for name, content := range map[string][]byte{
 		"not created": nil, "not allocated": {}, "partially allocated": make([]byte, 100), "not written": make([]byte, 4<<10),
-		"header written": torn(walHeader), "torn write": torn(first / 2), "torn write in a short file": written[:first/2], "not recorded": written,
+		"header written": torn(walHeader), "torn write": torn(first / 2), "torn write in a short file": written[:first/2],
+		"not recorded": written,
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := copyDir(t, c.Dir)

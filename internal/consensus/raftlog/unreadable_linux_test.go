@@ -24,7 +24,8 @@ func TestStable_CopyUnreadable(t *testing.T) {
 				t.Fatal(err)
 			}
 			if os.Geteuid() == 0 { // root can read every file
-				if err := errors.Join(os.Chown(".", nobody, -1), os.Chown(StableFiles[0], nobody, -1), os.Chown(StableFiles[1], nobody, -1)); err != nil {
+				if err := errors.Join(os.Chown(".", nobody, -1), os.Chown(StableFiles[0], nobody, -1),
+					os.Chown(StableFiles[1], nobody, -1)); err != nil {
 					t.Fatal(err)
 				}
 			}

@@ -31,7 +31,9 @@ func (f *follower) requestVote(candidate string, term, last uint64) bool {
 	f.t.Helper()
 	var resp raft.RequestVoteResponse
 	h := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(candidate), Addr: []byte(candidate)}
-	if err := f.lead.RequestVote("f", "f", &raft.RequestVoteRequest{RPCHeader: h, Term: term, LastLogIndex: last, LastLogTerm: 1}, &resp); err != nil {
+	if err := f.lead.RequestVote("f", "f", &raft.RequestVoteRequest{
+		RPCHeader: h, Term: term, LastLogIndex: last, LastLogTerm: 1,
+	}, &resp); err != nil {
 		f.t.Fatal(err)
 	}
 	return resp.Granted

@@ -33,9 +33,12 @@ func openWAL(c *Config, stable *stableFile) (logFile, error) {
 	}
 	dir := filepath.Join(c.Dir, walName)
 	list := &segmentList{stable: stable, faults: c.Faults, log: c.Logger}
-	w, err := wal.Open(dir, wal.WithMetaStore(list), wal.WithSegmentFiler(&filer{segment.NewFiler(dir, walfs.New()), list}),
-		wal.WithSegmentSize(c.segmentBytes), wal.WithLogger(hclog.New(&hclog.LoggerOptions{ // raft-wal reports some errors only in its log
-			Name: "raft-wal", Level: hclog.Warn, DisableTime: true, Output: slog.NewLogLogger(c.Logger.Handler(), slog.LevelWarn).Writer(),
+	w, err := wal.Open(dir, wal.WithMetaStore(list),
+		wal.WithSegmentFiler(&filer{segment.NewFiler(dir, walfs.New()), list}),
+		// raft-wal reports some errors only in its log
+		wal.WithSegmentSize(c.segmentBytes), wal.WithLogger(hclog.New(&hclog.LoggerOptions{
+			Name: "raft-wal", Level: hclog.Warn, DisableTime: true,
+			Output: slog.NewLogLogger(c.Logger.Handler(), slog.LevelWarn).Writer(),
 		})))
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -133,9 +136,11 @@ func (m *segmentList) repairTail(dir string) error {
 	size := max(len(b), int(info.SizeLimit))
 	switch {
 	case t.corrupt:
-		return fmt.Errorf("%w: %s has invalid data at offset %d, which affects entries that may have been acknowledged", ErrCorrupt, file, t.end)
+		return fmt.Errorf("%w: %s has invalid data at offset %d, which affects entries that may have been acknowledged",
+			ErrCorrupt, file, t.end)
 	case written && (t.entries < want.Entries || len(b) < size):
-		return fmt.Errorf("%w: %s has %d of %d bytes and %d entries, expected at least %d entries", ErrLost, file, len(b), size, t.entries, want.Entries)
+		return fmt.Errorf("%w: %s has %d of %d bytes and %d entries, expected at least %d entries", ErrLost, file, len(b),
+			size, t.entries, want.Entries)
 	case t.dirty > t.end:
 		m.log.Warn("discarding an interrupted write", "file", file, "offset", t.end, "bytes", t.dirty-t.end)
 		if _, err := f.WriteAt(make([]byte, t.dirty-t.end), int64(t.end)); err != nil {

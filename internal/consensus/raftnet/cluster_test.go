@@ -117,7 +117,9 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 		servers.Servers = append(servers.Servers, s)
 	}
 	for _, id := range nodeNames(k) {
-		n := &node{id: id, mux: newMux(t, c.net, id, o.mux), log: &slowStore{InmemStore: raft.NewInmemStore()}, fsm: &commands{}}
+		n := &node{
+			id: id, mux: newMux(t, c.net, id, o.mux), log: &slowStore{InmemStore: raft.NewInmemStore()}, fsm: &commands{},
+		}
 		c.nodes = append(c.nodes, n)
 		for _, other := range nodeNames(k) {
 			c.net.Delay(id, other, 100*time.Microsecond)
@@ -132,7 +134,8 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 		}
 		conf := raft.DefaultConfig()
 		conf.LocalID, conf.Logger = idOf(id), hclog.NewNullLogger()
-		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 500*time.Millisecond, 500*time.Millisecond, 250*time.Millisecond
+		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 500*time.Millisecond, 500*time.Millisecond,
+			250*time.Millisecond
 		conf.CommitTimeout = 5 * time.Millisecond
 		if o.raft != nil {
 			o.raft(conf)
@@ -224,7 +227,9 @@ func (c *raftCluster) sender(id string) messenger {
 // sender sends appends without modifying them.
 type sender struct{ *Transport }
 
-func (s sender) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (s sender) AppendEntries(
+	id raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	kind := connAppends
 	if isHeartbeat(args) {
 		kind = connRaft
@@ -240,7 +245,8 @@ func libraryTransport(t testing.TB, n *memnet.Network, node string) *raft.Networ
 		t.Fatal(err)
 	}
 	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: libraryStream{l, n, node}, MaxPool: 3, Timeout: 2 * time.Second, Logger: hclog.NewNullLogger(), ServerAddressProvider: byDirectory{},
+		Stream: libraryStream{l, n, node}, MaxPool: 3, Timeout: 2 * time.Second, Logger: hclog.NewNullLogger(),
+		ServerAddressProvider: byDirectory{},
 	})
 }
 

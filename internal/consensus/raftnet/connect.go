@@ -77,7 +77,8 @@ func (m *Mux) validateHello(c *conn, h Hello) *RejectedError {
 		if m.cfg.OnMisdirected != nil {
 			m.cfg.OnMisdirected(h)
 		}
-		return reject(RejectedDirectory, "this is node %q with directory %q, not directory %q", me.Peer.Node, me.Peer.Directory, h.To)
+		return reject(RejectedDirectory,
+			"this is node %q with directory %q, not directory %q", me.Peer.Node, me.Peer.Directory, h.To)
 	case me.Cluster != "" && h.Cluster != me.Cluster:
 		return reject(RejectedCluster, "cluster ID mismatch: local %q, remote %q", me.Cluster, h.Cluster)
 	}
@@ -125,7 +126,10 @@ func (m *Mux) dial(c *conn) error {
 	if !ok {
 		return errors.New("raftnet: unknown node")
 	}
-	h := Hello{Cluster: me.Cluster, From: me.Peer, To: c.peer.Directory, Build: m.cfg.Build, Known: m.cfg.Runs.Known(c.peer.Directory)}
+	h := Hello{
+		Cluster: me.Cluster, From: me.Peer, To: c.peer.Directory, Build: m.cfg.Build,
+		Known: m.cfg.Runs.Known(c.peer.Directory),
+	}
 	w, err := m.greet(c, addr, h)
 	r := (*RejectedError)(nil)
 	if errors.As(err, &r) && m.cfg.OnRejected != nil {
@@ -134,7 +138,8 @@ func (m *Mux) dial(c *conn) error {
 	switch {
 	case err != nil:
 	case w.Peer.Directory != h.To:
-		r = rejected(w.Peer.Node, RejectedDirectory, "node %q with directory %q responded instead", w.Peer.Node, w.Peer.Directory)
+		r = rejected(w.Peer.Node, RejectedDirectory,
+			"node %q with directory %q responded instead", w.Peer.Node, w.Peer.Directory)
 	case w.Cluster != h.Cluster:
 		r = rejected(w.Peer.Node, RejectedCluster, "cluster ID mismatch: local %q, remote %q", h.Cluster, w.Cluster)
 	default:

@@ -16,7 +16,9 @@ import (
 // transport.
 func headerOf(node string, t *Transport) raft.RPCHeader {
 	id := raft.ServerID(t.LocalAddr())
-	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: t.EncodePeer(id, raft.ServerAddress(node))}
+	return raft.RPCHeader{
+		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: t.EncodePeer(id, raft.ServerAddress(node)),
+	}
 }
 
 // replaced returns the transports of a replaced node's old machine, which has come back, and of its
@@ -48,17 +50,21 @@ func TestTransport_Replaced_Connections(t *testing.T) {
 		for range rounds { // later rounds reuse existing connections
 			for i, tr := range []*Transport{old, current} {
 				var resp raft.AppendEntriesResponse
-				err := l.AppendEntries(raft.ServerID(tr.LocalAddr()), "n2", &raft.AppendEntriesRequest{RPCHeader: headerOf("n1", l), Term: 7}, &resp)
+				err := l.AppendEntries(raft.ServerID(tr.LocalAddr()), "n2", &raft.AppendEntriesRequest{
+					RPCHeader: headerOf("n1", l), Term: 7,
+				}, &resp)
 				if err != nil || resp.Term != uint64(i) {
 					t.Errorf("to %s: response from %d, %v", tr.LocalAddr(), resp.Term, err)
 				}
 			}
 		}
 		net.CutBoth("n1", "old")
-		if err := l.AppendEntries(raft.ServerID(old.LocalAddr()), "n2", &raft.AppendEntriesRequest{Term: 7}, &raft.AppendEntriesResponse{}); err == nil {
+		if err := l.AppendEntries(raft.ServerID(old.LocalAddr()), "n2", &raft.AppendEntriesRequest{Term: 7},
+			&raft.AppendEntriesResponse{}); err == nil {
 			t.Error("a partitioned node responded")
 		}
-		if !l.reachability.isLost(raft.ServerID(old.LocalAddr()), 7) || l.reachability.isLost(raft.ServerID(current.LocalAddr()), 7) {
+		if !l.reachability.isLost(raft.ServerID(old.LocalAddr()), 7) ||
+			l.reachability.isLost(raft.ServerID(current.LocalAddr()), 7) {
 			t.Error("want only the old directory to be marked as unreachable")
 		}
 		for _, tr := range []*Transport{l, old, current} {
@@ -135,7 +141,8 @@ func TestTransport_StartElection(t *testing.T) {
 			}
 			await(t, "target is the leader", func() bool { return target.raft.State() == raft.Leader })
 			if took := time.Since(start); took > 50*time.Millisecond || target.raft.CurrentTerm() != term+1 {
-				t.Errorf("%s became leader after %v in term %d, want immediately in term %d", target.id, took, target.raft.CurrentTerm(), term+1)
+				t.Errorf("%s became leader after %v in term %d, want immediately in term %d", target.id, took,
+					target.raft.CurrentTerm(), term+1)
 			}
 			l = target
 		}
@@ -143,7 +150,9 @@ func TestTransport_StartElection(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, n := range c.nodes {
-			await(t, n.id+" has all writes", func() bool { return len(n.fsm.list()) == len(l.fsm.list()) && len(n.fsm.list()) > 100 })
+			await(t, n.id+" has all writes", func() bool {
+				return len(n.fsm.list()) == len(l.fsm.list()) && len(n.fsm.list()) > 100
+			})
 		}
 		l.trans.BlockOutbound(true)
 		if err := l.trans.StartElection(dirOf("n1")); !errors.Is(err, errBlocked) {

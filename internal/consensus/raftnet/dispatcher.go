@@ -114,7 +114,8 @@ func (d *dispatcher) receive(m *message) {
 		})
 	}
 	leader := d.t.status().leader
-	if _, ok := m.rpc.Command.(*raft.RequestPreVoteRequest); ok && d.t.cfg.PreVoteDelay > 0 && leader != "" && leader != m.from {
+	if _, ok := m.rpc.Command.(*raft.RequestPreVoteRequest); ok && d.t.cfg.PreVoteDelay > 0 &&
+		leader != "" && leader != m.from {
 		m.until = time.Now().Add(d.t.cfg.PreVoteDelay)
 		d.delayed = append(d.delayed, m)
 	} else {
@@ -202,7 +203,8 @@ func (d *dispatcher) respondToHeartbeats() {
 	s := d.t.status()
 	d.waiting = slices.DeleteFunc(d.waiting, func(m *message) bool {
 		h := m.heartbeat()
-		response := h != nil && s.follower && m.from == s.leader && h.Term == s.term && h.ProtocolVersion == raft.ProtocolVersionMax
+		response := h != nil && s.follower && m.from == s.leader && h.Term == s.term &&
+			h.ProtocolVersion == raft.ProtocolVersionMax
 		if response {
 			m.rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: d.t.header(), Term: s.term, Success: true}, nil)
 		}

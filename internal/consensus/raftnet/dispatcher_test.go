@@ -44,10 +44,12 @@ func TestTransport_VoteAfterRestart(t *testing.T) {
 				}
 			}()
 			var resp raft.RequestVoteResponse
-			if err := candidate.RequestVote(idOf("n2"), "", &raft.RequestVoteRequest{RPCHeader: from("n1")}, &resp); err != nil || !resp.Granted {
+			if err := candidate.RequestVote(idOf("n2"), "", &raft.RequestVoteRequest{RPCHeader: from("n1")},
+				&resp); err != nil || !resp.Granted {
 				t.Fatalf("not delivered: %v", err)
 			}
-			if err := candidate.AppendEntries(idOf("n2"), "", &raft.AppendEntriesRequest{RPCHeader: from("n1"), Term: 1}, &raft.AppendEntriesResponse{}); err != nil {
+			if err := candidate.AppendEntries(idOf("n2"), "", &raft.AppendEntriesRequest{RPCHeader: from("n1"), Term: 1},
+				&raft.AppendEntriesResponse{}); err != nil {
 				t.Fatal(err)
 			}
 			net.Crash("n2")
@@ -68,10 +70,13 @@ func TestTransport_Superseded(t *testing.T) {
 				return l.AppendEntries(idOf("n1"), "", req, &raft.AppendEntriesResponse{})
 			},
 			"heartbeat": func() error {
-				return l.AppendEntries(idOf("n1"), "", &raft.AppendEntriesRequest{RPCHeader: from("l"), Term: 1}, &raft.AppendEntriesResponse{})
+				return l.AppendEntries(idOf("n1"), "", &raft.AppendEntriesRequest{RPCHeader: from("l"), Term: 1},
+					&raft.AppendEntriesResponse{})
 			},
 			"snapshot": func() error {
-				req := &raft.InstallSnapshotRequest{RPCHeader: from("l"), Size: 1 << 20, Configuration: raft.EncodeConfiguration(raft.Configuration{})}
+				req := &raft.InstallSnapshotRequest{
+					RPCHeader: from("l"), Size: 1 << 20, Configuration: raft.EncodeConfiguration(raft.Configuration{}),
+				}
 				return l.InstallSnapshot(idOf("n1"), "", req, &raft.InstallSnapshotResponse{}, io.LimitReader(zeros{}, 1<<20))
 			},
 			"vote": func() error {
@@ -184,7 +189,8 @@ func TestTransport_ReceivedBeforeRaft(t *testing.T) {
 		opening := NewTransport(TransportConfig{Mux: newMux(t, net, "n2", nil), Owner: testOwner{}})
 		done := make(chan error, 1)
 		go func() {
-			done <- leader.AppendEntries(idOf("n2"), "", &raft.AppendEntriesRequest{RPCHeader: from("n1"), Term: 2}, &raft.AppendEntriesResponse{})
+			done <- leader.AppendEntries(idOf("n2"), "", &raft.AppendEntriesRequest{RPCHeader: from("n1"), Term: 2},
+				&raft.AppendEntriesResponse{})
 		}()
 		synctest.Wait() // the message has arrived, but Raft has not started yet
 		opening.SetRaft(fakeRaft{})
@@ -210,19 +216,24 @@ func TestTransport_ReceivedBeforeRaft(t *testing.T) {
 // follows it. This applies both to a follower and to a candidate in the snapshot's term.
 func TestTransport_CoveredSnapshot(t *testing.T) {
 	for name, past := range map[string]fakeRaft{
-		"follows": {role: raft.Follower, term: 7, leader: "n1"}, "stands": {role: raft.Candidate, term: 7}, "earlier term": {term: 6},
+		"follows": {role: raft.Follower, term: 7, leader: "n1"}, "stands": {role: raft.Candidate, term: 7},
+		"earlier term": {term: 6},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				net := memnet.New()
 				leader := newTransport(newMux(t, net, "n1", nil), testOwner{})
-				follower := newTransport(newMux(t, net, "n2", nil), testOwner{covers: func(index, term uint64) bool { return index == 5 && term == 6 }})
+				follower := newTransport(newMux(t, net, "n2", nil), testOwner{covers: func(index, term uint64) bool {
+					return index == 5 && term == 6
+				}})
 				follower.SetRaft(past)
 				var resp raft.InstallSnapshotResponse
 				req := &raft.InstallSnapshotRequest{
-					RPCHeader: from("n1"), SnapshotVersion: 1, Term: 7, LastLogIndex: 5, LastLogTerm: 6, Size: 4, Configuration: raft.EncodeConfiguration(raft.Configuration{}),
+					RPCHeader: from("n1"), SnapshotVersion: 1, Term: 7, LastLogIndex: 5, LastLogTerm: 6, Size: 4,
+					Configuration: raft.EncodeConfiguration(raft.Configuration{}),
 				}
-				if err := leader.InstallSnapshot(idOf("n2"), "", req, &resp, strings.NewReader("data")); err != nil || !resp.Success || resp.Term != past.term {
+				if err := leader.InstallSnapshot(idOf("n2"), "", req, &resp, strings.NewReader("data")); err != nil ||
+					!resp.Success || resp.Term != past.term {
 					t.Errorf("response %+v, %v", resp, err)
 				}
 				for _, tr := range []*Transport{leader, follower} {
@@ -285,7 +296,8 @@ func TestTransport_TimeoutNow_NotTheLeader(t *testing.T) {
 		l := c.leader()
 		other, term := c.others(l)[0], l.raft.CurrentTerm()
 		probe := c.sender("probe")
-		err := probe.TimeoutNow(idOf(other.id), "", &raft.TimeoutNowRequest{RPCHeader: from("probe")}, &raft.TimeoutNowResponse{})
+		err := probe.TimeoutNow(idOf(other.id), "", &raft.TimeoutNowRequest{RPCHeader: from("probe")},
+			&raft.TimeoutNowResponse{})
 		other.trans.Campaign(dirOf(l.id), term-1)
 		other.trans.Campaign(dirOf(c.others(l)[1].id), term)
 		time.Sleep(time.Second)

@@ -94,16 +94,21 @@ func readFrame(r io.Reader, limit int) (f frame, err error) {
 	case string(head[:3]) != frameMagic:
 		return f, rejected("", RejectedMalformed, "unknown magic %x", head[:3])
 	case head[3] != ProtocolVersion:
-		return f, rejected("", RejectedVersion, "unsupported protocol version %d (this node uses version %d)", head[3], ProtocolVersion)
+		return f, rejected("", RejectedVersion,
+			"unsupported protocol version %d (this node uses version %d)", head[3], ProtocolVersion)
 	}
 	if _, err := io.ReadFull(r, head[4:]); err != nil {
 		return f, err
 	}
 	size, budget := int(binary.BigEndian.Uint32(head[4:])), binary.BigEndian.Uint64(head[22:])
 	if size > limit || budget > uint64(maxBudget/time.Microsecond) {
-		return f, rejected("", RejectedMalformed, "frame exceeds a limit: %d bytes (limit %d), budget %d us", size, limit, budget)
+		return f, rejected("", RejectedMalformed,
+			"frame exceeds a limit: %d bytes (limit %d), budget %d us", size, limit, budget)
 	}
-	f = frame{typ: frameType(head[12]), method: head[13], id: binary.BigEndian.Uint64(head[14:]), budget: time.Duration(budget) * time.Microsecond}
+	f = frame{
+		typ: frameType(head[12]), method: head[13], id: binary.BigEndian.Uint64(head[14:]),
+		budget: time.Duration(budget) * time.Microsecond,
+	}
 	for at := 0; at < size; at = len(f.payload) {
 		f.payload = append(f.payload, make([]byte, min(size-at, max(at, payloadStep)))...)
 		if _, err := io.ReadFull(r, f.payload[at:]); err != nil {

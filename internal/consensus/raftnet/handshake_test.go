@@ -42,20 +42,30 @@ func TestMux_Handshake(t *testing.T) {
 	}{
 		{name: "good"},
 		{name: "known directory", mux: rejectDir},
-		{name: "cluster", change: func(h *Hello) { h.Cluster = "other" }, code: RejectedCluster, reason: `local "cluster-1", remote "other"`},
+		{name: "cluster", change: func(h *Hello) {
+			h.Cluster = "other"
+		}, code: RejectedCluster, reason: `local "cluster-1", remote "other"`},
 		{name: "empty cluster", change: func(h *Hello) { h.Cluster = "" }, code: RejectedCluster, reason: `""`},
-		{name: "wanted another directory", change: func(h *Hello) { h.To = dirOf("n3") }, code: RejectedDirectory, reason: `"dir-of-n1", not directory "dir-of-n3"`},
+		{name: "wanted another directory", change: func(h *Hello) {
+			h.To = dirOf("n3")
+		}, code: RejectedDirectory, reason: `"dir-of-n1", not directory "dir-of-n3"`},
 		{name: "no target", change: func(h *Hello) { h.To = "" }, code: RejectedNotReady, reason: "identity"},
-		{name: "target is a node ID", change: func(h *Hello) { h.To = "n1" }, code: RejectedDirectory, reason: `not directory "n1"`},
+		{name: "target is a node ID", change: func(h *Hello) {
+			h.To = "n1"
+		}, code: RejectedDirectory, reason: `not directory "n1"`},
 		{name: "own ID", change: func(h *Hello) { h.From.Node = "n1" }, code: RejectedNode, reason: "own"},
 		{name: "no ID", change: func(h *Hello) { h.From.Node = "" }, code: RejectedMalformed, reason: "empty"},
 		{name: "no directory", change: func(h *Hello) { h.From.Directory = "" }, code: RejectedMalformed, reason: "empty"},
-		{name: "directory", mux: rejectDir, change: func(h *Hello) { h.From.Directory = "wiped" }, code: RejectedDirectory, reason: "known as dir-of-n2"},
+		{name: "directory", mux: rejectDir, change: func(h *Hello) {
+			h.From.Directory = "wiped"
+		}, code: RejectedDirectory, reason: "known as dir-of-n2"},
 		{
 			name: "build", mux: func(c *MuxConfig) { c.MinBuild = func() uint32 { return testBuild + 1 } },
 			code: RejectedBuild, reason: "feature level 7",
 		},
-		{name: "no cluster here", setup: func(m *Mux) { m.SetCluster("") }, code: RejectedNotReady, reason: "does not belong to a cluster"},
+		{name: "no cluster here", setup: func(m *Mux) {
+			m.SetCluster("")
+		}, code: RejectedNotReady, reason: "does not belong to a cluster"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -124,7 +134,10 @@ func TestMux_Handshake_Garbage(t *testing.T) {
 		{name: "other version", send: edit(func(b []byte) { b[3] = 2 }), code: RejectedVersion},
 		{name: "flipped bit", send: edit(func(b []byte) { b[40] ^= 4 }), code: RejectedMalformed},
 		{name: "longest length", send: edit(func(b []byte) { b[4] = 255 }), code: RejectedMalformed},
-		{name: "trailing byte in body", send: framed(frameHello, append(bytes.Clone(good[frameHead:]), 0)), code: RejectedMalformed},
+		{
+			name: "trailing byte in body", send: framed(frameHello, append(bytes.Clone(good[frameHead:]), 0)),
+			code: RejectedMalformed,
+		},
 		{name: "a request", send: framed(frameRequest, good[frameHead:]), code: RejectedMalformed},
 		{name: "string beyond body", send: framed(frameHello, []byte{0x94, 0xd9, 200}), code: RejectedMalformed},
 	}
@@ -184,7 +197,9 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 		{name: "another cluster", setup: func(m *Mux) { m.SetCluster("other") }, code: RejectedCluster},
 		{name: "not admitted here", here: func(c *MuxConfig) { c.Admit = rejectAll }, code: RejectedDirectory},
 		{name: "not admitted there", there: func(c *MuxConfig) { c.Admit = rejectAll }, code: RejectedDirectory},
-		{name: "old build", here: func(c *MuxConfig) { c.MinBuild = func() uint32 { return testBuild + 1 } }, code: RejectedBuild},
+		{name: "old build", here: func(c *MuxConfig) {
+			c.MinBuild = func() uint32 { return testBuild + 1 }
+		}, code: RejectedBuild},
 		{name: "nobody", setup: func(m *Mux) { _ = m.Close() }},
 	}
 	for _, tt := range tests {
@@ -203,7 +218,8 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 				}
 				_, err := here.connect(t.Context(), dirOf("n2"), connCalls)
 				var rejected *RejectedError
-				if errors.As(err, &rejected) != (tt.code != Accepted) || (rejected != nil && rejected.Code != tt.code) || err == nil {
+				if errors.As(err, &rejected) != (tt.code != Accepted) ||
+					(rejected != nil && rejected.Code != tt.code) || err == nil {
 					t.Errorf("error %v, want code %v", err, tt.code)
 				}
 				if d := cmp.Diff([]string{dirOf("n2") + " at " + addrOf("n2")}, resolver.unreachable); d != "" {
@@ -241,7 +257,8 @@ func TestMux_Dial_LyingWelcome(t *testing.T) {
 		}()
 		_, err = here.connect(t.Context(), dirOf("n2"), connCalls)
 		var rejected *RejectedError
-		if !errors.As(err, &rejected) || rejected.Code != RejectedDirectory || !strings.Contains(rejected.Reason, `"new" responded`) {
+		if !errors.As(err, &rejected) || rejected.Code != RejectedDirectory ||
+			!strings.Contains(rejected.Reason, `"new" responded`) {
 			t.Errorf("error %v", err)
 		}
 		if k := n.Open(); k > 1 { // the listener's endpoint

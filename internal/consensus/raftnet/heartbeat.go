@@ -23,10 +23,13 @@ func (t *Transport) heartbeatWait() time.Duration {
 // is queued behind entries, would depose every leader. heartbeat therefore returns early, and
 // reports no error if there has been any recent contact with the follower. The library uses the
 // result only to extend its leader lease, which reads do not rely on.
-func (t *Transport) heartbeat(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *Transport) heartbeat(
+	id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	mux := t.cfg.Mux
 	recent := time.Now().Add(-mux.Slack(string(id)))
-	expiry, cancel := context.WithTimeout(t.ctx, raftStallAfter+t.heartbeatWait()) // a blocked follower discards the heartbeat at this deadline
+	// a blocked follower discards the heartbeat at this deadline
+	expiry, cancel := context.WithTimeout(t.ctx, raftStallAfter+t.heartbeatWait())
 	defer cancel()
 	wait, cancel := context.WithTimeoutCause(expiry, t.heartbeatWait(), errNoResponse)
 	defer cancel()

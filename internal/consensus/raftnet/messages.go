@@ -46,7 +46,9 @@ func (k call) read(ctx context.Context, resp any) error {
 // roundTrip sends a message and waits for the response for as long as the connection makes
 // progress. It also waits out a slow disk on the peer, because resending the message would not
 // help.
-func (t *Transport) roundTrip(ctx context.Context, id raft.ServerID, kind connKind, method uint8, args, resp any) error {
+func (t *Transport) roundTrip(
+	ctx context.Context, id raft.ServerID, kind connKind, method uint8, args, resp any,
+) error {
 	c, err := t.connect(ctx, id, kind)
 	if err != nil {
 		return err
@@ -177,7 +179,9 @@ func (s *snapshotBody) Read(p []byte) (int, error) {
 
 // sendSnapshot sends a snapshot over a dedicated connection. It stops as soon as the response
 // arrives, which may be before the whole snapshot has been sent.
-func (t *Transport) sendSnapshot(id raft.ServerID, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *Transport) sendSnapshot(
+	id raft.ServerID, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	c, err := t.connect(t.ctx, id, connSnapshot)
 	if err != nil {
 		return err

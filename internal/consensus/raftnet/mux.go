@@ -97,7 +97,8 @@ func Listen(cfg MuxConfig) (*Mux, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	if len(cfg.Self.Node) == 0 || len(cfg.Self.Directory) == 0 {
-		return nil, fmt.Errorf("raft port: node ID %q and directory ID %q must both be set", cfg.Self.Node, cfg.Self.Directory)
+		return nil, fmt.Errorf("raft port: node ID %q and directory ID %q must both be set",
+			cfg.Self.Node, cfg.Self.Directory)
 	}
 	if _, err := encodeHandshake(frameWelcome, &Welcome{Peer: cfg.Self}); err != nil {
 		return nil, fmt.Errorf("raft port: %w", err)
@@ -144,7 +145,8 @@ func (m *Mux) Exited(ctx context.Context, directory string) bool {
 	if err == nil {
 		_ = c.Close()
 	}
-	return ctx.Err() == nil && errors.Is(err, syscall.ECONNREFUSED) // with several addresses, one of them may have timed out
+	// with several addresses, one of them may have timed out
+	return ctx.Err() == nil && errors.Is(err, syscall.ECONNREFUSED)
 }
 
 // Close stops listening, fails all calls, cancels the contexts of all handlers, and waits for the
@@ -291,5 +293,6 @@ func (m *Mux) checkBuild(node string, build uint32) *RejectedError {
 	if m.cfg.MinBuild == nil || build >= m.cfg.MinBuild() {
 		return nil
 	}
-	return rejected(node, RejectedBuild, "feature level %d of node %q is below the cluster's level %d", build, node, m.cfg.MinBuild())
+	return rejected(node, RejectedBuild,
+		"feature level %d of node %q is below the cluster's level %d", build, node, m.cfg.MinBuild())
 }

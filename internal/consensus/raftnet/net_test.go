@@ -35,7 +35,9 @@ func (anyNode) Unreachable(string, string) {}
 // newMux returns a node's Raft port. If change is not nil, it can modify the configuration.
 func newMux(t testing.TB, n *memnet.Network, node string, change func(*MuxConfig)) *Mux {
 	t.Helper()
-	cfg := MuxConfig{Network: n.Host(node), Listen: addrOf(node), Self: peerOf(node), Build: testBuild, Resolver: anyNode{}}
+	cfg := MuxConfig{
+		Network: n.Host(node), Listen: addrOf(node), Self: peerOf(node), Build: testBuild, Resolver: anyNode{},
+	}
 	if change != nil {
 		change(&cfg)
 	}

@@ -60,8 +60,11 @@ func TestPeers_Call(t *testing.T) {
 			t.Errorf("too large: %v", err)
 		}
 		for method, want := range map[uint8]remoteError{
-			methodFail:    {directory: dirOf("b"), message: "went wrong"},
-			methodHuge:    {directory: dirOf("b"), message: "response of 2097153 bytes exceeds the limit of 2097152: raftnet: message too large"},
+			methodFail: {directory: dirOf("b"), message: "went wrong"},
+			methodHuge: {
+				directory: dirOf("b"),
+				message:   "response of 2097153 bytes exceeds the limit of 2097152: raftnet: message too large",
+			},
 			methodUnknown: {directory: dirOf("b"), message: errNoMethod.Error()},
 		} {
 			_, err := a.Call(t.Context(), dirOf("b"), method, nil)
@@ -392,7 +395,8 @@ func TestPeers_Busy(t *testing.T) {
 		}
 		synctest.Wait()
 		var r *remoteError
-		if _, err := a.Call(t.Context(), dirOf("b"), methodWait, make([]byte, MaxPayload)); !errors.As(err, &r) || r.message != errBusy.Error() {
+		if _, err := a.Call(t.Context(), dirOf("b"), methodWait, make([]byte, MaxPayload)); !errors.As(err, &r) ||
+			r.message != errBusy.Error() {
 			t.Errorf("got %v, want busy", err)
 		}
 		cancel()
@@ -407,7 +411,10 @@ func TestPeers_UnreadResponses(t *testing.T) {
 		b := serving(t, newMux(t, n, "n1", nil))
 		defer b.Close()
 		asked := make(chan struct{}) // closed once all requests have arrived, or later ones would be rejected
-		b.Handle(methodEcho, func(context.Context, Peer, []byte) ([]byte, error) { <-asked; return make([]byte, MaxPayload), nil })
+		b.Handle(methodEcho, func(context.Context, Peer, []byte) ([]byte, error) {
+			<-asked
+			return make([]byte, MaxPayload), nil
+		})
 		c, err := n.Host("n2").Dial(t.Context(), addrOf("n1"))
 		if err != nil {
 			t.Fatal(err)

@@ -45,7 +45,9 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 }
 
 // AppendEntries sends one append; see Transport.prepare. It blocks while two appends are in flight.
-func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+func (p *pipeline) AppendEntries(
+	args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) (raft.AppendFuture, error) {
 	if err := p.t.prepare(p.id, args); err != nil {
 		return nil, err
 	}

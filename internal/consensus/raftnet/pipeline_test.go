@@ -23,7 +23,8 @@ func TestPipeline_StopsAtFirstFailure(t *testing.T) {
 		start := time.Now()
 		for i := range uint64(20) {
 			// The append is from an earlier term, so the follower rejects it.
-			_, err = p.AppendEntries(&raft.AppendEntriesRequest{RPCHeader: from(l.id), PrevLogEntry: i + 1, PrevLogTerm: 1}, &raft.AppendEntriesResponse{})
+			_, err = p.AppendEntries(&raft.AppendEntriesRequest{RPCHeader: from(l.id), PrevLogEntry: i + 1, PrevLogTerm: 1},
+				&raft.AppendEntriesResponse{})
 		}
 		if err == nil || time.Since(start) > time.Second {
 			t.Errorf("the last append returned %v after %v", err, time.Since(start))
@@ -48,7 +49,8 @@ func TestPipeline_CloseStopsReader(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := p.AppendEntries(&raft.AppendEntriesRequest{RPCHeader: from(l.id), Term: l.raft.CurrentTerm()}, &raft.AppendEntriesResponse{}); err != nil {
+		if _, err := p.AppendEntries(&raft.AppendEntriesRequest{RPCHeader: from(l.id), Term: l.raft.CurrentTerm()},
+			&raft.AppendEntriesResponse{}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second) // let the response arrive

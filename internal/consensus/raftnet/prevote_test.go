@@ -17,7 +17,8 @@ func delaying(t *testing.T) (c *raftCluster, leader, voter, candidate *node) {
 	leader = c.leader()
 	voter, candidate = c.others(leader)[0], c.others(leader)[1]
 	await(t, "both have the log", func() bool {
-		return voter.raft.AppliedIndex() == leader.raft.LastIndex() && candidate.raft.AppliedIndex() == leader.raft.LastIndex()
+		return voter.raft.AppliedIndex() == leader.raft.LastIndex() &&
+			candidate.raft.AppliedIndex() == leader.raft.LastIndex()
 	})
 	voter.trans.SetCandidacy(false)
 	return c, leader, voter, candidate
@@ -29,10 +30,11 @@ func (c *raftCluster) preVote(voter, candidate *node) (*raft.RequestPreVoteRespo
 	c.t.Helper()
 	begin := time.Now()
 	var resp raft.RequestPreVoteResponse
-	err := candidate.trans.roundTrip(candidate.trans.ctx, idOf(voter.id), connRaft, methodPreVote, &raft.RequestPreVoteRequest{
-		RPCHeader: from(candidate.id), Term: candidate.raft.CurrentTerm() + 1,
-		LastLogIndex: candidate.raft.LastIndex(), LastLogTerm: candidate.raft.CurrentTerm(),
-	}, &resp)
+	err := candidate.trans.roundTrip(candidate.trans.ctx, idOf(voter.id), connRaft, methodPreVote,
+		&raft.RequestPreVoteRequest{
+			RPCHeader: from(candidate.id), Term: candidate.raft.CurrentTerm() + 1,
+			LastLogIndex: candidate.raft.LastIndex(), LastLogTerm: candidate.raft.CurrentTerm(),
+		}, &resp)
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -86,7 +86,8 @@ func (m *Mux) link(directory string) *link {
 // trips, which is enough to connect with TLS and complete a request. It is 0 for a node that has
 // been silent for ten seconds.
 func (m *Mux) Slack(directory string) time.Duration {
-	const maxMargin = 1500 * time.Millisecond // a longer round trip is mostly queueing, and must not delay a failover further
+	// a longer round trip is mostly queueing, and must not delay a failover further
+	const maxMargin = 1500 * time.Millisecond
 	rtt := m.link(directory).rtt()
 	return rtt + min(3*rtt, maxMargin)
 }

@@ -51,7 +51,9 @@ func TestTransport_AwaitReachable(t *testing.T) {
 		{"removed", func(_ *Transport, s *fakeRaft) { s.members = nil }, false, true},
 		{"outbound blocked", func(tr *Transport, _ *fakeRaft) { tr.BlockOutbound(true) }, false, true},
 		{"transport closed", func(tr *Transport, _ *fakeRaft) { tr.stop() }, false, true},
-		{"lost in another term only", func(tr *Transport, _ *fakeRaft) { tr.reachability.set(idOf("n2"), term-1, true) }, false, false},
+		{"lost in another term only", func(tr *Transport, _ *fakeRaft) {
+			tr.reachability.set(idOf("n2"), term-1, true)
+		}, false, false},
 		{"other node lost", func(tr *Transport, _ *fakeRaft) {
 			tr.reachability.set(idOf("n3"), term, true)
 			tr.reachability.set(idOf("n2"), term, false)

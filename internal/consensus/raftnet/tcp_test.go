@@ -49,7 +49,8 @@ func TestTransport_Reopen(t *testing.T) {
 	ta := newTransport(a, testOwner{})
 	defer ta.Close()
 	send := func() error {
-		return ta.AppendEntries(idOf("b"), "", &raft.AppendEntriesRequest{RPCHeader: from("a"), Term: 1}, &raft.AppendEntriesResponse{})
+		return ta.AppendEntries(idOf("b"), "", &raft.AppendEntriesRequest{RPCHeader: from("a"), Term: 1},
+			&raft.AppendEntriesResponse{})
 	}
 	for range 3 {
 		var r *remoteError

@@ -149,7 +149,8 @@ func TestTLS_OneSideOnly(t *testing.T) {
 			{plain, "n1", "the peer requires TLS, but this node has no certificates"},
 			{secure, "n2", "the peer does not use TLS"},
 		} {
-			if _, err := tt.from.connect(t.Context(), dirOf(tt.to), connCalls); err == nil || !strings.Contains(err.Error(), tt.want) {
+			if _, err := tt.from.connect(t.Context(), dirOf(tt.to), connCalls); err == nil ||
+				!strings.Contains(err.Error(), tt.want) {
 				t.Errorf("to %s: %v, want %q", tt.to, err, tt.want)
 			}
 		}

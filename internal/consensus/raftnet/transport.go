@@ -198,7 +198,8 @@ func (t *Transport) Campaign(leader string, term uint64) {
 // election immediately, without a pre-vote (Raft dissertation, section 3.10). It returns once the
 // election has started.
 func (t *Transport) StartElection(directory string) error {
-	return t.TimeoutNow(raft.ServerID(directory), "", &raft.TimeoutNowRequest{RPCHeader: t.header()}, new(raft.TimeoutNowResponse))
+	return t.TimeoutNow(raft.ServerID(directory), "", &raft.TimeoutNowRequest{RPCHeader: t.header()},
+		new(raft.TimeoutNowResponse))
 }
 
 // Close fails all in-flight messages and stops the transport's goroutines.
@@ -266,7 +267,9 @@ func checkRemoval(id raft.ServerID, args *raft.AppendEntriesRequest) error {
 }
 
 // AppendEntries sends one append; see prepare and reachability.
-func (t *Transport) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *Transport) AppendEntries(
+	id raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if isHeartbeat(args) {
 		if t.status().leader == t.cfg.Mux.cfg.Self.Directory {
 			return t.heartbeat(id, args, resp)
@@ -292,7 +295,9 @@ func (t *Transport) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *
 }
 
 // RequestVote sends a vote request.
-func (t *Transport) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t *Transport) RequestVote(
+	id raft.ServerID, _ raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	if t.noCandidate.Load() {
 		return errNoCandidate
 	}
@@ -321,7 +326,9 @@ func (t *Transport) sleep(d time.Duration) {
 // RequestPreVote sends a pre-vote request (Raft dissertation, section 9.6). If this node has
 // recently granted a pre-vote, it first waits for that candidate's vote request. On slow disks, the
 // candidate is silent for so long that most elections would otherwise end in a split vote.
-func (t *Transport) RequestPreVote(id raft.ServerID, _ raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t *Transport) RequestPreVote(
+	id raft.ServerID, _ raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
 	if t.cfg.VoteLatency != nil {
 		t.sleep(time.Until(t.preVoteGranted.get().Add(t.cfg.VoteLatency())))
 	}
@@ -332,7 +339,9 @@ func (t *Transport) RequestPreVote(id raft.ServerID, _ raft.ServerAddress, args 
 }
 
 // TimeoutNow requests that a node start an election.
-func (t *Transport) TimeoutNow(id raft.ServerID, _ raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+func (t *Transport) TimeoutNow(
+	id raft.ServerID, _ raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
+) error {
 	// Set a deadline, so that a node with a hung disk does not start the election much later.
 	ctx, cancel := context.WithTimeoutCause(t.ctx, raftStallAfter+t.cfg.Mux.Slack(string(id)), errNoResponse)
 	defer cancel()
@@ -340,7 +349,10 @@ func (t *Transport) TimeoutNow(id raft.ServerID, _ raft.ServerAddress, args *raf
 }
 
 // InstallSnapshot sends a snapshot; see reachability and sendSnapshot.
-func (t *Transport) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *Transport) InstallSnapshot(
+	id raft.ServerID, _ raft.ServerAddress, args *raft.InstallSnapshotRequest,
+	resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	if err := t.awaitReachable(id, args.Term); err != nil {
 		return err
 	}

@@ -201,7 +201,8 @@ func TestTransport_RejectsHostileAppends(t *testing.T) {
 			RPCHeader: from("l"), SnapshotVersion: 1, Term: 99, LastLogIndex: 9, LastLogTerm: 9,
 			Configuration: []byte("\xc1nonsense"), Size: 1,
 		}
-		if err := l.InstallSnapshot(idOf("n1"), "", is, &raft.InstallSnapshotResponse{}, bytes.NewReader([]byte{1})); err == nil {
+		if err := l.InstallSnapshot(idOf("n1"), "", is, &raft.InstallSnapshotResponse{},
+			bytes.NewReader([]byte{1})); err == nil {
 			t.Error("snapshot with a bad configuration: accepted")
 		}
 		if got := c.leader().raft.CurrentTerm(); got >= 99 {
@@ -378,7 +379,8 @@ func TestTransport_BlockOutbound_CallInFlight(t *testing.T) {
 		l := c.leader()
 		o := c.others(l)[0]
 		send := func() error {
-			return l.trans.RequestVote(idOf(o.id), "", &raft.RequestVoteRequest{RPCHeader: from(l.id)}, &raft.RequestVoteResponse{})
+			return l.trans.RequestVote(idOf(o.id), "", &raft.RequestVoteRequest{RPCHeader: from(l.id)},
+				&raft.RequestVoteResponse{})
 		}
 		if err := send(); err != nil { // leaves an open connection
 			t.Fatal(err)
@@ -456,7 +458,8 @@ func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 		}})
 		l := c.leader()
 		await(t, "all nodes have the entry", func() bool {
-			return c.others(l)[0].raft.AppliedIndex() == l.raft.LastIndex() && c.others(l)[1].raft.AppliedIndex() == l.raft.LastIndex()
+			return c.others(l)[0].raft.AppliedIndex() == l.raft.LastIndex() &&
+				c.others(l)[1].raft.AppliedIndex() == l.raft.LastIndex()
 		})
 		synced := l.raft.LastIndex()
 		limit.Store(synced)
@@ -466,7 +469,8 @@ func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 		time.Sleep(time.Second)
 		for _, f := range c.others(l) {
 			if f.raft.LastIndex() != synced+1 || f.raft.CommitIndex() != synced {
-				t.Errorf("%s has %d and commits %d, want %d and %d", f.id, f.raft.LastIndex(), f.raft.CommitIndex(), synced+1, synced)
+				t.Errorf("%s has %d and commits %d, want %d and %d", f.id, f.raft.LastIndex(),
+					f.raft.CommitIndex(), synced+1, synced)
 			}
 		}
 		limit.Store(math.MaxUint64)

@@ -23,7 +23,8 @@ const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src
 // types maps file extensions to content types. Package mime is not used because its table depends
 // on the system.
 var types = map[string]string{
-	".css": "text/css; charset=utf-8", ".html": "text/html; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
+	".css": "text/css; charset=utf-8", ".html": "text/html; charset=utf-8", ".js": "text/javascript; charset=utf-8",
+	".svg": "image/svg+xml",
 }
 
 // Files returns a handler for each file, keyed by URL path. The files contain no cluster data and

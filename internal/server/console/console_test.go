@@ -35,7 +35,9 @@ func TestFiles(t *testing.T) {
 // data.
 func TestFiles_Content(t *testing.T) {
 	size := 0
-	forbidden := regexp.MustCompile(`innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|https?://|style="|<script>| on\w+="`)
+	forbidden := regexp.MustCompile(
+		`innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|https?://|style="|<script>| on\w+="`,
+	)
 	err := fs.WalkDir(static, ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err

@@ -77,9 +77,12 @@ func healthy(s series, now time.Duration) (float64, bool) {
 // all returns every series that the alerts query.
 func all() (out []series) {
 	variants := map[string][]string{
-		"up": {""}, "stave_raft_leading": {""}, "stave_raft_term": {""}, "stave_raft_commit_index": {""}, "stave_raft_applied_index": {""},
-		"stave_raft_gated": {""}, "stave_raft_isolated": {""}, "stave_catalog_unassigned": {""}, "stave_tls_certificate_end_timestamp_seconds": {""},
-		"stave_backup_newest_timestamp_seconds": {""}, "stave_backup_interval_seconds": {""}, "stave_raft_stalled_followers": {""}, "stave_raft_commit_stalled": {""},
+		"up": {""}, "stave_raft_leading": {""}, "stave_raft_term": {""}, "stave_raft_commit_index": {""},
+		"stave_raft_applied_index": {""},
+		"stave_raft_gated":         {""}, "stave_raft_isolated": {""}, "stave_catalog_unassigned": {""},
+		"stave_tls_certificate_end_timestamp_seconds": {""},
+		"stave_backup_newest_timestamp_seconds":       {""}, "stave_backup_interval_seconds": {""},
+		"stave_raft_stalled_followers": {""}, "stave_raft_commit_stalled": {""},
 		"stave_raft_quota_bytes": {""}, "stave_raft_quota_used_bytes": {""},
 		"stave_raft_append_duration_seconds_bucket": {"0.1", "1", "+Inf"}, "stave_server_requests_total": {"OK", "BUSY"},
 	}
@@ -188,7 +191,8 @@ func fired(t *testing.T, engine *promql.Engine, rules []rulefmt.Rule, q storage.
 // Each alert fires for its own condition and only for the affected cluster.
 func TestAlerts(t *testing.T) {
 	p := parser.NewParser(parser.Options{})
-	groups, errs := rulefmt.ParseFile("../../../docs/alerts/stave.yml", false, model.UTF8Validation, p, slog.New(slog.DiscardHandler))
+	groups, errs := rulefmt.ParseFile("../../../docs/alerts/stave.yml", false, model.UTF8Validation, p,
+		slog.New(slog.DiscardHandler))
 	if len(errs) > 0 {
 		t.Fatal(errs)
 	}
@@ -240,25 +244,53 @@ func TestAlerts(t *testing.T) {
 		{"a disk rejects writes", only("stave_raft_gated", func(s series, _ time.Duration, _ float64) float64 {
 			return map[bool]float64{true: 1}[s.node == "n3"]
 		}), "StaveNodeCannotServe c1"},
-		{"one election per minute", only("stave_raft_term", func(_ series, since time.Duration, was float64) float64 { return was + math.Floor(since.Minutes()) }), "StaveFrequentElections c1"},
+		{"one election per minute", only("stave_raft_term", func(_ series, since time.Duration, was float64) float64 {
+			return was + math.Floor(since.Minutes())
+		}), "StaveFrequentElections c1"},
 		{"a node applies nothing", only("stave_raft_applied_index", func(s series, since time.Duration, was float64) float64 {
 			if s.node == "n3" {
 				return was - 1000*since.Seconds()
 			}
 			return was
 		}), "StaveNodeLagging c1"},
-		{"half of the syncs are slow", only("stave_raft_append_duration_seconds_bucket", func(s series, since time.Duration, was float64) float64 {
-			if s.label == "0.1" {
-				return was - 50*since.Seconds()
-			}
-			return was
-		}), "StaveSlowDisk c1"},
-		{"a certificate expires tomorrow", only("stave_tls_certificate_end_timestamp_seconds", func(series, time.Duration, float64) float64 { return 86400 }), "StaveCertificateExpiring c1"},
-		{"backups are overdue", only("stave_backup_newest_timestamp_seconds", func(_ series, _ time.Duration, was float64) float64 { return was - 8000 }), "StaveBackupOverdue c1"},
-		{"a follower makes no progress", only("stave_raft_stalled_followers", func(series, time.Duration, float64) float64 { return 1 }), "StaveFollowerStalled c1"},
-		{"the leader cannot commit", only("stave_raft_commit_stalled", func(series, time.Duration, float64) float64 { return 1 }), "StaveCommitStalled c1"},
-		{"the quota is nearly used up", only("stave_raft_quota_used_bytes", func(series, time.Duration, float64) float64 { return 85 }), "StaveQuotaLow c1"},
-		{"tables without replicas", only("stave_catalog_unassigned", func(series, time.Duration, float64) float64 { return 3 }), "StavePlacementPending c1"},
+		{
+			"half of the syncs are slow",
+			only("stave_raft_append_duration_seconds_bucket", func(s series, since time.Duration, was float64) float64 {
+				if s.label == "0.1" {
+					return was - 50*since.Seconds()
+				}
+				return was
+			}), "StaveSlowDisk c1",
+		},
+		{
+			"a certificate expires tomorrow",
+			only("stave_tls_certificate_end_timestamp_seconds", func(series, time.Duration, float64) float64 {
+				return 86400
+			}), "StaveCertificateExpiring c1",
+		},
+		{
+			"backups are overdue", only("stave_backup_newest_timestamp_seconds",
+				func(_ series, _ time.Duration, was float64) float64 { return was - 8000 }), "StaveBackupOverdue c1",
+		},
+		{
+			"a follower makes no progress",
+			only("stave_raft_stalled_followers", func(series, time.Duration, float64) float64 { return 1 }),
+			"StaveFollowerStalled c1",
+		},
+		{
+			"the leader cannot commit",
+			only("stave_raft_commit_stalled", func(series, time.Duration, float64) float64 { return 1 }),
+			"StaveCommitStalled c1",
+		},
+		{
+			"the quota is nearly used up",
+			only("stave_raft_quota_used_bytes", func(series, time.Duration, float64) float64 { return 85 }), "StaveQuotaLow c1",
+		},
+		{
+			"tables without replicas",
+			only("stave_catalog_unassigned", func(series, time.Duration, float64) float64 { return 3 }),
+			"StavePlacementPending c1",
+		},
 		{"writes are rejected", only("stave_server_requests_total", func(s series, since time.Duration, was float64) float64 {
 			if s.label == "BUSY" {
 				return since.Seconds()

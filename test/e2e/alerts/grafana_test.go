@@ -36,7 +36,8 @@ func TestDashboard(t *testing.T) {
 				continue
 			}
 			parser.Inspect(e, func(n parser.Node, _ []parser.Node) error {
-				if v, ok := n.(*parser.VectorSelector); ok && !strings.Contains(string(docs), "`"+strings.TrimSuffix(v.Name, "_bucket")+"`") {
+				if v, ok := n.(*parser.VectorSelector); ok &&
+					!strings.Contains(string(docs), "`"+strings.TrimSuffix(v.Name, "_bucket")+"`") {
 					t.Errorf("%s: docs/guides/operations.md does not document %s", p.Title, v.Name)
 				}
 				return nil

@@ -47,8 +47,10 @@ func newCluster(t *testing.T, size int, certs string) *cluster {
 	for i := range size {
 		id := fmt.Sprintf("n%d", i+1)
 		c.urls[id], c.api[id] = scheme+free[3*i+2], free[3*i+1]
-		cmd := exec.Command(*program, "server", "--id", id, "--data-dir", filepath.Join(dir, id), "--initial-cluster", strings.Join(initial, ","),
-			"--raft-addr", free[3*i], "--api-addr", free[3*i+1], "--http-addr", free[3*i+2], "--log-level", "error", "--certs-dir", certs)
+		cmd := exec.Command(*program, "server", "--id", id, "--data-dir", filepath.Join(dir, id), "--initial-cluster",
+			strings.Join(initial, ","),
+			"--raft-addr", free[3*i], "--api-addr", free[3*i+1], "--http-addr", free[3*i+2], "--log-level", "error",
+			"--certs-dir", certs)
 		var log bytes.Buffer
 		cmd.Stderr = &log
 		if err := cmd.Start(); err != nil {
@@ -86,7 +88,8 @@ func kill(cmd *exec.Cmd) {
 	}
 }
 
-var client = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}} // used only for /readyz when TLS is on
+// used only for /readyz when TLS is on
+var client = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 
 // try sends a request to a node and decodes the response.
 func (c *cluster) try(method, id, path string, body, response any) error {
@@ -183,17 +186,24 @@ func (c *cluster) fill() {
 	c.t.Helper()
 	for id := range 6 {
 		c.do("PUT", fmt.Sprintf("/v1/servers/%d", id+1), object{
-			"directory_id": fmt.Sprint("disk-", id+1), "listeners": []string{fmt.Sprintf("10.0.%d.%d:9123", id%3, 10+id)}, "rack": fmt.Sprint("r", id%3+1), "ttl_ms": 600_000,
+			"directory_id": fmt.Sprint("disk-", id+1), "listeners": []string{fmt.Sprintf("10.0.%d.%d:9123", id%3, 10+id)},
+			"rack": fmt.Sprint("r", id%3+1), "ttl_ms": 600_000,
 		}, nil)
 	}
 	c.do("POST", "/v1/databases", object{"name": "shop"}, nil)
-	columns := []object{{"name": "order_id", "type": "BIGINT"}, {"name": "amount", "type": "DECIMAL(10,2)"}, {"name": "dt", "type": "STRING"}, {"name": "hour", "type": "STRING"}}
+	columns := []object{{"name": "order_id", "type": "BIGINT"}, {"name": "amount", "type": "DECIMAL(10,2)"}, {
+		"name": "dt", "type": "STRING",
+	}, {"name": "hour", "type": "STRING"}}
 	replicas := object{"table.replication.factor": "3"}
 	c.do("POST", "/v1/tables", object{
-		"table": "shop.orders", "columns": columns, "primary_key": []string{"order_id", "dt", "hour"}, "partition_keys": []string{"dt", "hour"},
-		"bucket_keys": []string{"order_id"}, "buckets": 4, "properties": replicas,
+		"table": "shop.orders", "columns": columns, "primary_key": []string{"order_id", "dt", "hour"},
+		"partition_keys": []string{"dt", "hour"},
+		"bucket_keys":    []string{"order_id"}, "buckets": 4, "properties": replicas,
 	}, nil)
-	c.do("POST", "/v1/tables", object{"table": "shop.customers", "columns": columns[:1], "primary_key": []string{"order_id"}, "buckets": 8, "properties": replicas}, nil)
+	c.do("POST", "/v1/tables", object{
+		"table": "shop.customers", "columns": columns[:1], "primary_key": []string{"order_id"}, "buckets": 8,
+		"properties": replicas,
+	}, nil)
 	made := 0
 	for _, layout := range []struct{ buckets, until int }{{4, 2600}, {6, 5200}, {8, 9000}, {12, 9940}, {16, partitions}} {
 		if made > 0 {

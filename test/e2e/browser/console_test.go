@@ -116,7 +116,9 @@ func (p *page) phone(name string) {
 func testServers(t *testing.T, c *cluster, p *page) {
 	p.open("#/servers")
 	p.awaitText("main", "6 of 6", "Rack r1", "10.0.2.15:9123", "No rebalance has run yet")
-	c.do("PUT", "/v1/servers/7", object{"directory_id": "disk-7", "listeners": []string{"10.0.0.16:9123"}, "rack": "r1", "ttl_ms": 600_000}, nil)
+	c.do("PUT", "/v1/servers/7", object{
+		"directory_id": "disk-7", "listeners": []string{"10.0.0.16:9123"}, "rack": "r1", "ttl_ms": 600_000,
+	}, nil)
 	var plan struct{ Moves []any }
 	c.do("GET", "/v1/rebalance/plan?max_moves=400", nil, &plan)
 	c.do("POST", "/v1/rebalance", object{"id": "grow", "moves": plan.Moves}, nil)

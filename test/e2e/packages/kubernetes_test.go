@@ -32,7 +32,9 @@ func readManifests(t *testing.T) (m manifests) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	objects := map[string]any{"v1 Service": &m.service, "policy/v1 PodDisruptionBudget": &m.budget, "apps/v1 StatefulSet": &m.set}
+	objects := map[string]any{
+		"v1 Service": &m.service, "policy/v1 PodDisruptionBudget": &m.budget, "apps/v1 StatefulSet": &m.set,
+	}
 	for _, doc := range bytes.Split(text, []byte("\n---\n")) {
 		var head struct{ APIVersion, Kind string }
 		if err := yaml.Unmarshal(doc, &head); err != nil {
@@ -59,14 +61,16 @@ func TestManifests(t *testing.T) {
 	m := readManifests(t)
 	pod := m.set.Spec.Template
 	for what, selector := range map[string]map[string]string{
-		"service": m.service.Spec.Selector, "budget": m.budget.Spec.Selector.MatchLabels, "set": m.set.Spec.Selector.MatchLabels,
+		"service": m.service.Spec.Selector, "budget": m.budget.Spec.Selector.MatchLabels,
+		"set":    m.set.Spec.Selector.MatchLabels,
 		"spread": pod.Spec.TopologySpreadConstraints[0].LabelSelector.MatchLabels,
 	} {
 		if !maps.Equal(selector, pod.Labels) {
 			t.Errorf("the %s selects %v, pods have %v", what, selector, pod.Labels)
 		}
 	}
-	if m.set.Spec.ServiceName != m.service.Name || m.service.Spec.ClusterIP != corev1.ClusterIPNone || !m.service.Spec.PublishNotReadyAddresses {
+	if m.set.Spec.ServiceName != m.service.Name || m.service.Spec.ClusterIP != corev1.ClusterIPNone ||
+		!m.service.Spec.PublishNotReadyAddresses {
 		t.Errorf("pods have no DNS names of their own while they start: %+v", m.service.Spec)
 	}
 	c := pod.Spec.Containers[0]
@@ -182,7 +186,9 @@ func (c *cluster) probe(pod string, p *corev1.Probe) error {
 func (c *cluster) awaitReady(pods ...string) {
 	c.t.Helper()
 	for _, pod := range pods {
-		await(c.t, pod+" to be ready", func() error { return c.probe(pod, c.m.set.Spec.Template.Spec.Containers[0].ReadinessProbe) })
+		await(c.t, pod+" to be ready", func() error {
+			return c.probe(pod, c.m.set.Spec.Template.Spec.Containers[0].ReadinessProbe)
+		})
 	}
 }
 
@@ -215,9 +221,11 @@ func TestKubernetes(t *testing.T) {
 	for i, pod := range c.names() {
 		run(t, program, "cert", "node", pod, pod+"."+service, service, "--dir", "/ca")
 		for _, kind := range []string{"crt", "key"} {
-			run(t, "install", "-m", "0440", "-g", fmt.Sprint(*m.set.Spec.Template.Spec.SecurityContext.FSGroup), "/ca/"+pod+"/tls."+kind, certs+"/"+pod+"."+kind)
+			run(t, "install", "-m", "0440", "-g", fmt.Sprint(*m.set.Spec.Template.Spec.SecurityContext.FSGroup),
+				"/ca/"+pod+"/tls."+kind, certs+"/"+pod+"."+kind)
 		}
-		run(t, "install", "-d", "-m", "0770", "-g", fmt.Sprint(*m.set.Spec.Template.Spec.SecurityContext.FSGroup), "/pods/"+pod)
+		run(t, "install", "-d", "-m", "0770", "-g", fmt.Sprint(*m.set.Spec.Template.Spec.SecurityContext.FSGroup),
+			"/pods/"+pod)
 		run(t, "ip", "netns", "add", pod)
 		run(t, "ip", "link", "add", fmt.Sprint("pod", i), "type", "veth", "peer", "name", "eth0", "netns", pod)
 		run(t, "ip", "link", "set", fmt.Sprint("pod", i), "master", "br0", "up")
@@ -227,7 +235,9 @@ func TestKubernetes(t *testing.T) {
 	pods := c.names()
 	for i, pod := range pods {
 		c.start(pod, fmt.Sprintf("10.0.0.%d", 10+i))
-		await(t, pod+" to be live", func() error { return c.probe(pod, m.set.Spec.Template.Spec.Containers[0].LivenessProbe) })
+		await(t, pod+" to be live", func() error {
+			return c.probe(pod, m.set.Spec.Template.Spec.Containers[0].LivenessProbe)
+		})
 	}
 	c.awaitReady(pods...)
 	c.exec(pods[0], "database", "create", "shop")

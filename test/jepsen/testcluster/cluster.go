@@ -371,7 +371,8 @@ func (c *Cluster) Conn(id string) (*grpc.ClientConn, error) {
 		}
 		own = credentials.NewTLS(cert.Client())
 	}
-	return grpc.NewClient("passthrough:///"+c.b.apiAddr(id), grpc.WithTransportCredentials(own), grpc.WithContextDialer(c.b.dial))
+	return grpc.NewClient("passthrough:///"+c.b.apiAddr(id), grpc.WithTransportCredentials(own),
+		grpc.WithContextDialer(c.b.dial))
 }
 
 // LogDir returns the directory of a node's Raft log.

@@ -122,7 +122,8 @@ func (i *Image) Thaw() error { return i.ioctl(fiThaw, 0) }
 // Keep unmounts the file system and replaces it with a plain copy of its files.
 func (i *Image) Keep() error {
 	kept := i.Dir + ".kept"
-	if err := errors.Join(os.Mkdir(kept, 0o755), run("cp", "-a", "--sparse=always", i.Dir+"/.", kept), i.Unmount()); err != nil {
+	if err := errors.Join(os.Mkdir(kept, 0o755), run("cp", "-a", "--sparse=always", i.Dir+"/.", kept),
+		i.Unmount()); err != nil {
 		return err
 	}
 	return errors.Join(os.Remove(i.file), os.Remove(i.Dir), os.Rename(kept, i.Dir))

@@ -68,7 +68,9 @@ func (c *Cluster) Join(ctx context.Context, id string) error {
 // after an error.
 func (c *Cluster) Leave(ctx context.Context, id string) error {
 	err := c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
-		st, err := cl.Status(ctx, &pb.StatusRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}})
+		st, err := cl.Status(ctx, &pb.StatusRequest{
+			Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
+		})
 		if err != nil {
 			return err
 		}

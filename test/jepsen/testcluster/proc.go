@@ -55,8 +55,10 @@ type process struct {
 
 func newProc(cfg Config, ids, spares []string) (*proc, error) {
 	p := &proc{
-		cfg: cfg, raft: map[string]string{}, api: map[string]string{}, http: map[string]string{}, gates: map[[2]string]*gate{},
-		proxies: map[[2]string]*proxy{}, images: map[string]*Image{}, procs: map[string]*process{}, modes: map[string]DiskMode{},
+		cfg: cfg, raft: map[string]string{}, api: map[string]string{}, http: map[string]string{},
+		gates:   map[[2]string]*gate{},
+		proxies: map[[2]string]*proxy{}, images: map[string]*Image{}, procs: map[string]*process{},
+		modes: map[string]DiskMode{},
 	}
 	p.hosts = append(append(append([]string{}, ids...), spares...), ArchiveHost)
 	var err error
@@ -92,7 +94,8 @@ func newProc(cfg Config, ids, spares []string) (*proc, error) {
 			if from == ClientHost {
 				target = p.api[to]
 			}
-			x, err := newProxy("127.0.0.1:0", target, from != ClientHost, p.gates[[2]string{from, to}], p.gates[[2]string{to, from}])
+			x, err := newProxy("127.0.0.1:0", target, from != ClientHost, p.gates[[2]string{from, to}],
+				p.gates[[2]string{to, from}])
 			if err != nil {
 				return nil, errors.Join(err, p.close())
 			}
@@ -146,7 +149,8 @@ func (p *proc) start(id string) error {
 		return err
 	}
 	args := []string{
-		"server", "--id", id, "--data-dir", p.dir(id), "--raft-addr", p.raft[id], "--api-addr", p.api[id], "--http-addr", p.http[id],
+		"server", "--id", id, "--data-dir", p.dir(id), "--raft-addr", p.raft[id], "--api-addr", p.api[id],
+		"--http-addr", p.http[id],
 		"--initial-cluster", strings.Join(p.initial, ","),
 		"--snapshot-threshold", fmt.Sprint(p.cfg.SnapshotThreshold), "--snapshot-interval", p.cfg.SnapshotInterval.String(),
 		"--certs-dir", p.cfg.certsDir(id),

@@ -21,7 +21,8 @@ const (
 	DiskReadOnly DiskMode = "read-only" // every write fails with EROFS
 	DiskBroken   DiskMode = "broken"    // every write fails with EIO, which soon makes the node exit
 	DiskStall    DiskMode = "stall"     // appends block until the mode changes
-	DiskFrozen   DiskMode = "frozen"    // the file system is frozen; like DiskStall if the node has no file system of its own
+	// the file system is frozen; like DiskStall if the node has no file system of its own
+	DiskFrozen DiskMode = "frozen"
 )
 
 // Disk injects disk faults. It implements raftnode.Faults.
@@ -37,7 +38,9 @@ func NewDisk() *Disk { return &Disk{mode: DiskHealthy, changed: make(chan struct
 
 // Set changes the mode and wakes up any blocked writes.
 func (d *Disk) Set(m DiskMode) error {
-	if all := []DiskMode{DiskHealthy, DiskFull, DiskReadOnly, DiskBroken, DiskStall, DiskFrozen}; !slices.Contains(all, m) {
+	if all := []DiskMode{
+		DiskHealthy, DiskFull, DiskReadOnly, DiskBroken, DiskStall, DiskFrozen,
+	}; !slices.Contains(all, m) {
 		return fmt.Errorf("disk mode %q: want one of %v", m, all)
 	}
 	d.mu.Lock()

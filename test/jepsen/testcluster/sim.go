@@ -258,7 +258,8 @@ func (s *sim) status(ctx context.Context, id string) (Status, error) {
 func statusOf(ctx context.Context, n *raftnode.Node, d *Disk) (Status, error) {
 	st := n.Status()
 	out := Status{
-		ID: st.ID, Role: st.Role, Leader: st.Leader, Term: st.Term, Installed: st.SnapshotsInstalled, Full: d.full.Load(), Stalled: d.stalled.Load(),
+		ID: st.ID, Role: st.Role, Leader: st.Leader, Term: st.Term, Installed: st.SnapshotsInstalled, Full: d.full.Load(),
+		Stalled: d.stalled.Load(),
 	}
 	for _, h := range st.Health {
 		out.Health = append(out.Health, h.Code+": "+h.Message)

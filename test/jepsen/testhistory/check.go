@@ -83,7 +83,9 @@ func Check(c *testcluster.Cluster, h *History) (*Report, error) {
 		}
 	}
 	j.PausedReading = h.readingAt(c.Events(), testcluster.PauseLeader)
-	for _, check := range []func(){j.calls, j.outcomes, j.realTime, j.ids, j.terms, j.hashes, j.nodeLogs, j.snapshots, j.watches, j.objects} {
+	for _, check := range []func(){
+		j.calls, j.outcomes, j.realTime, j.ids, j.terms, j.hashes, j.nodeLogs, j.snapshots, j.watches, j.objects,
+	} {
 		check()
 	}
 	return j.Report, nil
@@ -110,7 +112,8 @@ func (j *checker) readChecks() []stateCheck {
 		j.Reads++
 		out = append(out, stateCheck{op.Revision, func(s *catalog.State) {
 			if want := expectedRead(s, op); want != *op.Read {
-				j.problem("caller %d read %q at revision %d: got %+v, want %+v from the log", op.Caller, op.Object+" "+op.Read.Value, op.Revision, *op.Read, want)
+				j.problem("caller %d read %q at revision %d: got %+v, want %+v from the log", op.Caller,
+					op.Object+" "+op.Read.Value, op.Revision, *op.Read, want)
 			}
 		}})
 	}
@@ -161,7 +164,8 @@ func (j *checker) calls() {
 			continue
 		}
 		if uint64(op.Result.Revision) >= uint64(len(j.r.Entries)) {
-			j.problem("acknowledged command lost: caller %d got a response to %s at revision %d, but the log ends at %d", op.Caller, op.Command.Kind(), op.Result.Revision, len(j.r.Entries)-1)
+			j.problem("acknowledged command lost: caller %d got a response to %s at revision %d, but the log ends at %d",
+				op.Caller, op.Command.Kind(), op.Result.Revision, len(j.r.Entries)-1)
 			continue
 		}
 		e := &j.r.Entries[op.Result.Revision]
@@ -169,9 +173,11 @@ func (j *checker) calls() {
 			continue // the leader rejected it
 		}
 		if !sameCommand(e.Command, op.Command) {
-			j.problem("caller %d was told that %+v committed at revision %d, but the log has %+v there", op.Caller, op.Command, op.Result.Revision, e.Command)
+			j.problem("caller %d was told that %+v committed at revision %d, but the log has %+v there", op.Caller, op.Command,
+				op.Result.Revision, e.Command)
 		} else if !sameResult(e.Result, op.Result) {
-			j.problem("caller %d got %+v for %s at revision %d, want %+v from the log", op.Caller, op.Result, op.Command.Kind(), e.Revision, e.Result)
+			j.problem("caller %d got %+v for %s at revision %d, want %+v from the log", op.Caller, op.Result, op.Command.Kind(),
+				e.Revision, e.Result)
 		}
 	}
 }
@@ -195,7 +201,8 @@ func (j *checker) outcomes() {
 		}
 		op := byValue[c.Key+" "+string(c.Value)]
 		if op != nil && (op.Outcome == Failed || op.Client != e.Client || op.Sequence != e.Sequence) {
-			j.problem("revision %d (term %d) has a write by client %d, sequence %d, but the call of caller %d from %s to %s (client %d, sequence %d) returned: %v",
+			j.problem("revision %d (term %d) has a write by client %d, sequence %d, "+
+				"but the call of caller %d from %s to %s (client %d, sequence %d) returned: %v",
 				e.Revision, e.Term, e.Client, e.Sequence, op.Caller, op.Call, op.Return, op.Client, op.Sequence, op.Err)
 		}
 	}
@@ -312,7 +319,8 @@ func (j *checker) ids() {
 func (j *checker) terms() {
 	for i := 2; i < len(j.r.Entries); i++ {
 		if j.r.Entries[i].Term < j.r.Entries[i-1].Term {
-			j.problem("revision %d has term %d, but the previous revision has term %d", i, j.r.Entries[i].Term, j.r.Entries[i-1].Term)
+			j.problem("revision %d has term %d, but the previous revision has term %d", i, j.r.Entries[i].Term,
+				j.r.Entries[i-1].Term)
 		}
 	}
 }
@@ -384,7 +392,8 @@ func (j *checker) snapshots() {
 			}
 			j.Snapshots++
 			if rev := uint64(h.Revision); rev < uint64(len(j.r.Entries)) && j.r.Entries[rev].Hash != h.Hash {
-				j.problem("snapshot %s has hash %016x at revision %d, want %016x from the log", name, h.Hash, rev, j.r.Entries[rev].Hash)
+				j.problem("snapshot %s has hash %016x at revision %d, want %016x from the log", name, h.Hash, rev,
+					j.r.Entries[rev].Hash)
 			}
 		}
 	}

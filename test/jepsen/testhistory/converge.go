@@ -44,7 +44,8 @@ func Recover(ctx context.Context, c *testcluster.Cluster, h *History) error {
 	write, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	if err := Touch(write, cl); err != nil && !h.WroteSince(started, writeTimeout) {
-		return fmt.Errorf("no write succeeded within %s of healing: %w; %v", time.Since(started).Round(time.Millisecond), err, c.Statuses(ctx))
+		return fmt.Errorf("no write succeeded within %s of healing: %w; %v", time.Since(started).Round(time.Millisecond),
+			err, c.Statuses(ctx))
 	}
 	return nil
 }

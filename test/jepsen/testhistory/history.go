@@ -192,7 +192,9 @@ func (h *History) Report(faults map[string]int) *Report {
 func (h *History) readingAt(events []testcluster.Event, kind string) int {
 	n := 0
 	for _, e := range events {
-		if e.Kind == kind && slices.ContainsFunc(h.Ops, func(op Op) bool { return op.Command == nil && op.Call < e.At && e.At < op.Return }) {
+		if e.Kind == kind && slices.ContainsFunc(h.Ops, func(op Op) bool {
+			return op.Command == nil && op.Call < e.At && e.At < op.Return
+		}) {
 			n++
 		}
 	}

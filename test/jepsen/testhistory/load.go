@@ -37,7 +37,10 @@ type Load struct {
 
 // NewLoad returns a load without callers.
 func NewLoad(c *testcluster.Cluster, h *History, seed uint64) *Load {
-	return &Load{C: c, H: h, Seed: seed, Timeout: 2 * time.Second, setup: map[string]bool{}, setupTurn: make(chan struct{}, 1), locks: newLockLedger(h)}
+	return &Load{
+		C: c, H: h, Seed: seed, Timeout: 2 * time.Second, setup: map[string]bool{}, setupTurn: make(chan struct{}, 1),
+		locks: newLockLedger(h),
+	}
 }
 
 // caller is one goroutine that makes calls.

@@ -123,7 +123,9 @@ func (j *checker) objects() {
 		if in.read != nil && op.Object[0] == 'l' && in.read.Version == 0 && in.read.Value == "1" {
 			in.read = &Seen{} // the state of a new table
 		}
-		byObject[op.Object] = append(byObject[op.Object], porcupine.Operation{ClientId: op.Caller, Input: in, Call: call, Output: o, Return: back})
+		byObject[op.Object] = append(byObject[op.Object], porcupine.Operation{
+			ClientId: op.Caller, Input: in, Call: call, Output: o, Return: back,
+		})
 	}
 	j.Objects = len(byObject)
 	for _, problem := range linearizable(j.c.Dir(), byObject) {
@@ -149,9 +151,13 @@ func (h *History) CheckCalls(dir string) []string {
 		if op.Object == "" || op.Outcome == Failed || op.Read == nil && op.Command == nil {
 			continue
 		}
-		in, out := step{read: op.Read, cmd: op.Command}, output{code: op.Result.Code, version: op.Result.Version, count: op.Result.Count}
+		in, out := step{read: op.Read, cmd: op.Command}, output{
+			code: op.Result.Code, version: op.Result.Version, count: op.Result.Count,
+		}
 		out.unknown = op.Outcome == Unknown
-		byObject[op.Object] = append(byObject[op.Object], porcupine.Operation{ClientId: op.Caller, Input: in, Call: int64(op.Call), Output: out, Return: latest(op.Outcome, op.Return)})
+		byObject[op.Object] = append(byObject[op.Object], porcupine.Operation{
+			ClientId: op.Caller, Input: in, Call: int64(op.Call), Output: out, Return: latest(op.Outcome, op.Return),
+		})
 	}
 	for name := range byObject {
 		for _, r := range h.Restores {
@@ -160,7 +166,10 @@ func (h *History) CheckCalls(dir string) []string {
 			}
 			seen := r.See(name)
 			byObject[name] = append(byObject[name],
-				porcupine.Operation{ClientId: restorer, Input: step{restored: &seen}, Call: int64(r.Call), Output: output{}, Return: latest(r.Outcome, r.Return)})
+				porcupine.Operation{
+					ClientId: restorer, Input: step{restored: &seen}, Call: int64(r.Call), Output: output{},
+					Return: latest(r.Outcome, r.Return),
+				})
 		}
 	}
 	return linearizable(dir, byObject)
@@ -190,7 +199,8 @@ func linearizable(dir string, byObject map[string][]porcupine.Operation) (proble
 			problems = append(problems, fmt.Sprintf("checking the calls on %s timed out", name))
 		case porcupine.Illegal:
 			_, info := porcupine.CheckOperationsVerbose(objectModel, byObject[name], checkTimeout)
-			problems = append(problems, fmt.Sprintf("the calls on %s are not linearizable: %s", name, saveVisualization(dir, name, info)))
+			problems = append(problems,
+				fmt.Sprintf("the calls on %s are not linearizable: %s", name, saveVisualization(dir, name, info)))
 		}
 	}
 	return problems

@@ -69,7 +69,9 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 				readChecks = readChecks[1:]
 			}
 			env, cmd := s.Envelope, s.Command
-			e := Entry{Revision: tx.View().Revision() + 1, Term: l.Term, Client: env.Client, Sequence: env.Sequence, Command: cmd}
+			e := Entry{
+				Revision: tx.View().Revision() + 1, Term: l.Term, Client: env.Client, Sequence: env.Sequence, Command: cmd,
+			}
 			key := [2]uint64{uint64(env.Client), env.Sequence}
 			if e.Repeat = env.Client != 0 && executed[key]; e.Repeat {
 				r.Repeats++
@@ -189,6 +191,7 @@ func staleChanges(s *catalog.State, cmd catalog.Command) []int {
 
 // sameResult compares the result fields that callers can rely on.
 func sameResult(a, b catalog.Result) bool {
-	return a.Code == b.Code && a.Count == b.Count && a.Epoch == b.Epoch && a.Version == b.Version && slices.Equal(a.IDs, b.IDs) &&
+	return a.Code == b.Code && a.Count == b.Count && a.Epoch == b.Epoch && a.Version == b.Version &&
+		slices.Equal(a.IDs, b.IDs) &&
 		slices.Equal(a.Buckets, b.Buckets) && a.Current == b.Current
 }

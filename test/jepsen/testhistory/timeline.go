@@ -102,18 +102,22 @@ func timeline(c Source, h *History, r *Report) string {
 		}
 	}
 	base := (len(lanes)+2)*rowHeight + barsHeight
-	fmt.Fprintf(&b, "<!doctype html><meta charset=utf-8><title>timeline</title><style>body{font:12px sans-serif}</style>\n")
-	fmt.Fprintf(&b, "<p>%d calls, at most %d per second. Green: acknowledged; orange: outcome unknown; red: failed.</p>\n", len(h.Ops), most)
+	fmt.Fprintf(&b,
+		"<!doctype html><meta charset=utf-8><title>timeline</title><style>body{font:12px sans-serif}</style>\n")
+	fmt.Fprintf(&b, "<p>%d calls, at most %d per second. Green: acknowledged; orange: outcome unknown; "+
+		"red: failed.</p>\n", len(h.Ops), most)
 	for _, p := range r.Problems {
 		fmt.Fprintf(&b, "<p><b>%s</b></p>\n", html.EscapeString(p))
 	}
-	fmt.Fprintf(&b, "<svg xmlns='http://www.w3.org/2000/svg' width='%d' height='%d' font-size='10'>\n", 120+pixels*(len(bars)+2), base+20)
+	fmt.Fprintf(&b, "<svg xmlns='http://www.w3.org/2000/svg' width='%d' height='%d' font-size='10'>\n",
+		120+pixels*(len(bars)+2), base+20)
 	for kind, lane := range lanes {
 		fmt.Fprintf(&b, "<text x='2' y='%d'>%s</text>\n", (lane+1)*rowHeight, html.EscapeString(kind))
 	}
 	for _, e := range events {
 		x := 110 + int(e.At*pixels/time.Second)
-		fmt.Fprintf(&b, "<rect x='%d' y='%d' width='5' height='9'><title>%s %s</title></rect>\n", x, lanes[e.Kind]*rowHeight+6, e.At.Round(time.Millisecond), html.EscapeString(e.Text))
+		fmt.Fprintf(&b, "<rect x='%d' y='%d' width='5' height='9'><title>%s %s</title></rect>\n", x,
+			lanes[e.Kind]*rowHeight+6, e.At.Round(time.Millisecond), html.EscapeString(e.Text))
 	}
 	for i, s := range bars {
 		x, y := 110+i*pixels, base
@@ -123,7 +127,8 @@ func timeline(c Source, h *History, r *Report) string {
 		}{{s.acked, "#4a4"}, {s.unknown, "#fa3"}, {s.failed, "#d33"}} {
 			height := part.n * barsHeight / (2 * most)
 			y -= height
-			fmt.Fprintf(&b, "<rect x='%d' y='%d' width='%d' height='%d' fill='%s'><title>%d s: %d acknowledged, %d unknown, %d failed</title></rect>\n",
+			fmt.Fprintf(&b, "<rect x='%d' y='%d' width='%d' height='%d' fill='%s'><title>%d s: "+
+				"%d acknowledged, %d unknown, %d failed</title></rect>\n",
 				x, y, pixels-2, height, part.color, i, s.acked, s.unknown, s.failed)
 		}
 		if i%10 == 0 {
@@ -137,12 +142,16 @@ func timeline(c Source, h *History, r *Report) string {
 // String returns a multi-line summary of the report.
 func (r *Report) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "calls %d: %d acknowledged (%d rejected), %d unknown, %d failed, %d reads\n", r.Calls, r.Acked, r.Rejected, r.Unknown, r.Failed, r.Reads)
+	fmt.Fprintf(&b, "calls %d: %d acknowledged (%d rejected), %d unknown, %d failed, %d reads\n", r.Calls, r.Acked,
+		r.Rejected, r.Unknown, r.Failed, r.Reads)
 	fmt.Fprintf(&b, "log: %d entries, %d duplicates, %d requests deliberately resent\n", r.Entries, r.Repeats, r.Resent)
-	fmt.Fprintf(&b, "watches %d (%d compacted), %d events received, %d produced\n", r.Watches, r.Compacted, r.WatchSteps, r.Events)
-	fmt.Fprintf(&b, "compared: %d state hashes, %d node log entries, %d snapshot files; Porcupine: %d objects\n", r.Hashes, r.LogEntries, r.Snapshots, r.Objects)
+	fmt.Fprintf(&b, "watches %d (%d compacted), %d events received, %d produced\n", r.Watches, r.Compacted,
+		r.WatchSteps, r.Events)
+	fmt.Fprintf(&b, "compared: %d state hashes, %d node log entries, %d snapshot files; Porcupine: %d objects\n",
+		r.Hashes, r.LogEntries, r.Snapshots, r.Objects)
 	fmt.Fprintf(&b, "%d leader pauses with reads in flight\n", r.PausedReading)
-	fmt.Fprintf(&b, "faults %v; snapshots installed %d, ENOSPC %d, stalled writes %d; at most %d goroutines and %d files in a process\n",
+	fmt.Fprintf(&b,
+		"faults %v; snapshots installed %d, ENOSPC %d, stalled writes %d; at most %d goroutines and %d files in a process\n",
 		r.Counts, r.Meters.Installed, r.Meters.Full, r.Meters.Stalled, r.Meters.Goroutines, r.Meters.Files)
 	fmt.Fprintf(&b, "problems: %d", len(r.Problems))
 	for _, p := range r.Problems {

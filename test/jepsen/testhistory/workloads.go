@@ -33,7 +33,9 @@ func (c *caller) kv(ctx context.Context) {
 		case n < 4:
 			c.write("kv "+key, catalog.PutKV{Key: key, Value: []byte(fmt.Sprintf("%d.%d", c.id, c.seq))})
 		case n < 5:
-			c.write("kv "+key, catalog.PutKV{Key: key, Value: []byte(fmt.Sprintf("%d.%d", c.id, c.seq)), ExpectedVersion: catalog.Some(version)})
+			c.write("kv "+key, catalog.PutKV{
+				Key: key, Value: []byte(fmt.Sprintf("%d.%d", c.id, c.seq)), ExpectedVersion: catalog.Some(version),
+			})
 		case n < 6 && c.seq%7 == 0:
 			c.write("kv "+key, catalog.DeleteKV{Key: key, IfExists: c.seq%2 == 0})
 		default:
@@ -66,7 +68,8 @@ func (c *caller) readKey(key string) (Seen, bool) {
 func newTable(path string, buckets int32) catalog.CreateTable {
 	return catalog.CreateTable{
 		Table: path, Columns: []catalog.NewColumn{{Name: "a", Type: "INT NOT NULL"}, {Name: "dt", Type: "STRING NOT NULL"}},
-		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some(buckets),
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+		Buckets: catalog.Some(buckets),
 	}
 }
 
@@ -85,7 +88,9 @@ func (c *caller) layout(ctx context.Context) {
 		case n < 4:
 			c.write(object, catalog.RescaleTable{Table: path, Buckets: 1 + c.r.Int32N(64)})
 		case n < 6:
-			c.write(object, catalog.RescaleTable{Table: path, Buckets: 1 + c.r.Int32N(64), ExpectedEpoch: catalog.Some(catalog.Epoch(epoch))})
+			c.write(object, catalog.RescaleTable{
+				Table: path, Buckets: 1 + c.r.Int32N(64), ExpectedEpoch: catalog.Some(catalog.Epoch(epoch)),
+			})
 		default:
 			seen, ok := c.read(object, func(ctx context.Context) (Seen, client.Meta, error) {
 				t, meta, err := c.c.Table(ctx, path)
@@ -115,7 +120,8 @@ func dt(i int) catalog.PartitionSpec {
 // partitions creates and drops partitions while their tables are concurrently rescaled, dropped and
 // recreated.
 func (c *caller) partitions(ctx context.Context) {
-	if !c.once(ctx, "life", catalog.CreateDatabase{Name: "life", IfNotExists: true}, newTable("life.p0", 2), newTable("life.p1", 3)) {
+	if !c.once(ctx, "life", catalog.CreateDatabase{Name: "life", IfNotExists: true}, newTable("life.p0", 2),
+		newTable("life.p1", 3)) {
 		return
 	}
 	for c.next(ctx) {
@@ -128,7 +134,9 @@ func (c *caller) partitions(ctx context.Context) {
 			}
 			c.write("", cmd)
 		case n < 70:
-			c.write("", catalog.DropPartitions{Table: path, Specs: []catalog.PartitionSpec{dt(c.r.IntN(30))}, IfExists: c.seq%2 == 0})
+			c.write("", catalog.DropPartitions{
+				Table: path, Specs: []catalog.PartitionSpec{dt(c.r.IntN(30))}, IfExists: c.seq%2 == 0,
+			})
 		case n < 80:
 			c.write("", catalog.RescaleTable{Table: path, Buckets: 1 + c.r.Int32N(64)})
 		case n < 82:
@@ -208,7 +216,9 @@ func (c *caller) bank(ctx context.Context) {
 		testcluster.Sleep(ctx, time.Duration(c.r.IntN(40))*time.Millisecond) // let other callers write in between
 		c.write("", catalog.TxnKV{
 			Compares: []catalog.CompareKV{{Key: from.Key, Version: from.Version}, {Key: to.Key, Version: to.Version}},
-			Ops:      []catalog.OpKV{{Key: from.Key, Value: []byte(strconv.Itoa(have - n))}, {Key: to.Key, Value: []byte(strconv.Itoa(other + n))}},
+			Ops: []catalog.OpKV{
+				{Key: from.Key, Value: []byte(strconv.Itoa(have - n))}, {Key: to.Key, Value: []byte(strconv.Itoa(other + n))},
+			},
 		})
 	}
 }
@@ -224,7 +234,8 @@ func (c *caller) big(ctx context.Context) {
 		all.Specs = append(all.Specs, dt(i))
 	}
 	wide := catalog.CreateTable{
-		Table: fmt.Sprintf("big.wide%d", c.id), Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](4096),
+		Table: fmt.Sprintf("big.wide%d", c.id), Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}},
+		Buckets: catalog.Some[int32](4096),
 	}
 	for c.next(ctx) {
 		c.write("", newTable(all.Table, 1))

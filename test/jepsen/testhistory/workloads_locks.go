@@ -31,7 +31,9 @@ func (c *caller) locks(ctx context.Context) {
 			c.l.locks.acquired(name, c.id, s, l.Token())
 			for range 1 + c.r.IntN(4) {
 				op := c.write("", catalog.TxnKV{
-					Compares: []catalog.CompareKV{l.Guard()}, Ops: []catalog.OpKV{{Key: "locked/" + name, Value: strconv.AppendUint(nil, uint64(l.Token()), 10)}},
+					Compares: []catalog.CompareKV{l.Guard()}, Ops: []catalog.OpKV{
+						{Key: "locked/" + name, Value: strconv.AppendUint(nil, uint64(l.Token()), 10)},
+					},
 				})
 				if op.Outcome == Acked && op.Result.Code == catalog.Done {
 					c.l.locks.accepted(name, op.Result.Revision, l.Token())
@@ -57,7 +59,10 @@ type lockLedger struct {
 type lockedWrite struct{ revision, token catalog.Revision }
 
 func newLockLedger(h *History) *lockLedger {
-	return &lockLedger{h: h, holders: map[string]map[int]*client.Session{}, tokens: map[string]catalog.Revision{}, writes: map[string][]lockedWrite{}}
+	return &lockLedger{
+		h: h, holders: map[string]map[int]*client.Session{}, tokens: map[string]catalog.Revision{},
+		writes: map[string][]lockedWrite{},
+	}
 }
 
 // acquired records a new holder, unless the caller was suspended for so long that it may already
@@ -70,7 +75,8 @@ func (l *lockLedger) acquired(name string, caller int, s *client.Session, token 
 	}
 	for other, o := range l.holders[name] {
 		if left := time.Until(o.SafeUntil()); o.Err() == nil && left > 0 {
-			l.h.Violation("caller %d acquired lock %s while caller %d could safely hold it for another %s", caller, name, other, left)
+			l.h.Violation("caller %d acquired lock %s while caller %d could safely hold it for another %s",
+				caller, name, other, left)
 		}
 	}
 	if last := l.tokens[name]; token <= last {
@@ -94,7 +100,8 @@ func (l *lockLedger) accepted(name string, at, token catalog.Revision) {
 	defer l.mu.Unlock()
 	for _, w := range l.writes[name] {
 		if w.revision < at && w.token > token || w.revision > at && w.token < token {
-			l.h.Violation("lock %s: revision %d accepted token %d, and revision %d token %d", name, at, token, w.revision, w.token)
+			l.h.Violation("lock %s: revision %d accepted token %d, and revision %d token %d", name, at, token,
+				w.revision, w.token)
 		}
 	}
 	l.writes[name] = append(l.writes[name], lockedWrite{at, token})

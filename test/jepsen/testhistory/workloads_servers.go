@@ -20,10 +20,13 @@ const serverTTL = 4 * time.Second
 
 // register registers a tablet server, retrying until it succeeds, and returns the server's
 // incarnation.
-func (c *caller) register(ctx context.Context, id catalog.ServerID, ttl time.Duration) (catalog.ServerIncarnation, bool) {
+func (c *caller) register(
+	ctx context.Context, id catalog.ServerID, ttl time.Duration,
+) (catalog.ServerIncarnation, bool) {
 	for ctx.Err() == nil {
 		op := c.write("", catalog.RegisterServer{
-			ID: id, DirectoryID: fmt.Sprintf("d%d", id), Listeners: []string{fmt.Sprintf("INTERNAL://server-%d:1", id)}, TTL: catalog.Millis(ttl.Milliseconds()),
+			ID: id, DirectoryID: fmt.Sprintf("d%d", id), Listeners: []string{fmt.Sprintf("INTERNAL://server-%d:1", id)},
+			TTL: catalog.Millis(ttl.Milliseconds()),
 		})
 		if inc, ok := op.Result.FirstID(); ok && op.Outcome == Acked {
 			return catalog.ServerIncarnation(inc), true
@@ -53,7 +56,9 @@ func (c *caller) servers(ctx context.Context) {
 			testcluster.Sleep(ctx, serverTTL/8)
 			started := time.Now()
 			callCtx, cancel := context.WithTimeout(context.Background(), serverTTL/2)
-			r, err := stub.KeepAlive(callCtx, &pb.KeepAliveRequest{Leases: []*pb.Lease{{ServerId: int32(id), Incarnation: uint64(inc)}}})
+			r, err := stub.KeepAlive(callCtx, &pb.KeepAliveRequest{
+				Leases: []*pb.Lease{{ServerId: int32(id), Incarnation: uint64(inc)}},
+			})
 			cancel()
 			if err != nil {
 				continue
@@ -79,7 +84,9 @@ func (c *caller) isr(ctx context.Context) {
 	}
 	inc, ok := c.register(ctx, id, 10*time.Minute)
 	path := fmt.Sprintf("isr.t%d", c.id)
-	if !ok || !c.once(ctx, path, newTable(path, 4), catalog.CreatePartitions{Table: path, Specs: []catalog.PartitionSpec{dt(0)}}) {
+	if !ok || !c.once(ctx, path, newTable(path, 4), catalog.CreatePartitions{
+		Table: path, Specs: []catalog.PartitionSpec{dt(0)},
+	}) {
 		return
 	}
 	for c.next(ctx) {
@@ -91,8 +98,11 @@ func (c *caller) isr(ctx context.Context) {
 		cmd := catalog.AdjustISR{Server: id, Incarnation: inc}
 		for b, s := range row.Partition.Placement.Buckets {
 			cmd.Changes = append(cmd.Changes, catalog.ISRChange{
-				Bucket:      catalog.BucketRef{Table: row.Table.ID, Partition: catalog.Some(row.Partition.ID), Bucket: catalog.BucketID(b)},
-				LeaderEpoch: s.LeaderEpoch + catalog.LeaderEpoch(c.r.IntN(3)-1), BucketEpoch: s.BucketEpoch + catalog.BucketEpoch(c.r.IntN(3)-1),
+				Bucket: catalog.BucketRef{
+					Table: row.Table.ID, Partition: catalog.Some(row.Partition.ID), Bucket: catalog.BucketID(b),
+				},
+				LeaderEpoch: s.LeaderEpoch + catalog.LeaderEpoch(c.r.IntN(3)-1),
+				BucketEpoch: s.BucketEpoch + catalog.BucketEpoch(c.r.IntN(3)-1),
 				Coordinator: s.CoordinatorEpoch, ISR: []catalog.ServerID{s.Leader},
 			})
 		}
@@ -127,7 +137,9 @@ func (c *caller) echo(ctx context.Context) {
 	}
 	for seq := uint64(1); c.next(ctx); seq++ {
 		cmd := catalog.AllocateIDs{Counter: "echo", Count: 1}
-		req := &pb.AllocateIDsRequest{Client: &pb.ClientRef{ClientId: me, Sequence: seq, Ack: max(seq, 17) - 17}, Counter: cmd.Counter, Count: cmd.Count}
+		req := &pb.AllocateIDsRequest{
+			Client: &pb.ClientRef{ClientId: me, Sequence: seq, Ack: max(seq, 17) - 17}, Counter: cmd.Counter, Count: cmd.Count,
+		}
 		op := Op{Caller: c.id, Command: cmd, Client: catalog.ClientID(me), Sequence: seq, Call: c.l.H.now(), Outcome: Unknown}
 		sent := 0
 		for try := 0; try < 20 && (op.Outcome != Acked || sent < 3); try++ {
@@ -206,7 +218,9 @@ func (c *caller) watch(ctx context.Context) {
 	}
 }
 
-func (c *caller) watchOnce(ctx context.Context, cl *client.Client, from catalog.Revision) (last catalog.Revision, compacted bool) {
+func (c *caller) watchOnce(
+	ctx context.Context, cl *client.Client, from catalog.Revision,
+) (last catalog.Revision, compacted bool) {
 	w := Watch{Watcher: c.id, From: from, Prefix: c.id%2 == 1}
 	o := client.WatchOptions{From: catalog.Some(from)}
 	if w.Prefix {

@@ -31,10 +31,12 @@ func (x *run) actions() map[string]script.Cmd {
 		return func(ids ...string) error { return x.c.Disk(mode, ids...) }
 	}
 	return map[string]script.Cmd{
-		"start":      x.each("start nodes without waiting for them", func(ids ...string) error { return x.c.Start(ids...) }),
-		"stop":       x.each("stop nodes gracefully", func(ids ...string) error { return x.c.Stop(x.ctx, ids...) }),
-		"kill":       x.each("kill nodes", func(ids ...string) error { return x.c.Kill(ids...) }),
-		"power-loss": x.each("kill nodes and discard their unsynced writes", func(ids ...string) error { return x.c.PowerLoss(ids...) }),
+		"start": x.each("start nodes without waiting for them", func(ids ...string) error { return x.c.Start(ids...) }),
+		"stop":  x.each("stop nodes gracefully", func(ids ...string) error { return x.c.Stop(x.ctx, ids...) }),
+		"kill":  x.each("kill nodes", func(ids ...string) error { return x.c.Kill(ids...) }),
+		"power-loss": x.each("kill nodes and discard their unsynced writes", func(ids ...string) error {
+			return x.c.PowerLoss(ids...)
+		}),
 		"pause":      x.each("pause nodes", func(ids ...string) error { return x.c.Pause(ids...) }),
 		"resume":     x.each("resume paused nodes", func(ids ...string) error { return x.c.Resume(ids...) }),
 		"disk-full":  x.each("make writes fail with ENOSPC", disk(testcluster.DiskFull)),
@@ -47,17 +49,21 @@ func (x *run) actions() map[string]script.Cmd {
 			}
 			return nil
 		}),
-		"bridge": x.action("NODE", "partition the other nodes into two halves that can both reach NODE", func(args []string) error {
-			ids, err := x.nodes(args)
-			if err == nil {
-				x.c.Bridge(ids[0])
-			}
-			return err
+		"bridge": x.action("NODE",
+			"partition the other nodes into two halves that can both reach NODE", func(args []string) error {
+				ids, err := x.nodes(args)
+				if err == nil {
+					x.c.Bridge(ids[0])
+				}
+				return err
+			}),
+		"heal": x.action("", "clear all faults without restarting stopped nodes", func([]string) error {
+			return x.c.Heal()
 		}),
-		"heal":       x.action("", "clear all faults without restarting stopped nodes", func([]string) error { return x.c.Heal() }),
-		"partition":  x.action("NODES | NODES [| NODES]", "partition the nodes into groups", x.partition),
-		"cut":        x.action("FROM TO", "block traffic in one direction; client and archive are also valid hosts", x.cut),
-		"isolate":    x.action("[-clients] NODES", "partition nodes from all other nodes, and with -clients also from the clients", x.isolate),
+		"partition": x.action("NODES | NODES [| NODES]", "partition the nodes into groups", x.partition),
+		"cut":       x.action("FROM TO", "block traffic in one direction; client and archive are also valid hosts", x.cut),
+		"isolate": x.action("[-clients] NODES",
+			"partition nodes from all other nodes, and with -clients also from the clients", x.isolate),
 		"one-way":    x.action("inbound|outbound NODE", "block a node's inbound or outbound traffic", x.oneWay),
 		"slow":       x.action("NODES DURATION", "delay all traffic to and from the nodes", x.slow),
 		"drop":       x.action("PERCENT%", "simulate packet loss on all links", x.drop),

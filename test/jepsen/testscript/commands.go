@@ -22,19 +22,25 @@ func (x *run) clusterCommands() map[string]script.Cmd {
 		"cluster": script.Command(script.CmdUsage{
 			Summary: "create a cluster and wait for a leader", Args: "NODES [spares=N] [snapshot=ENTRIES] [tls|plain] [power]",
 		}, x.cluster),
-		"stave":   x.command("stave", "SUBCOMMAND ARGS...", "run a stave command", func(args []string) (string, []string, error) { return "", args, nil }),
-		"via":     x.command("via", "NODE SUBCOMMAND ARGS...", "run a stave command against one node", x.viaArgs),
-		"as":      x.command("as", "NAME SUBCOMMAND ARGS...", "run a stave command with the client certificate of NAME", x.asArgs),
-		"code":    x.action("N", "check the exit code of the last stave command", x.wantCode),
-		"writers": script.Command(script.CmdUsage{Summary: "run workloads", Args: "N for DURATION [WORKLOAD...]", Async: true}, x.writers),
-		"await":   x.action("CONDITION [N] [within DURATION]", "wait for leader, new-leader, ready, equal, installed, calls or stalled", x.await),
+		"stave": x.command("stave", "SUBCOMMAND ARGS...",
+			"run a stave command", func(args []string) (string, []string, error) { return "", args, nil }),
+		"via": x.command("via", "NODE SUBCOMMAND ARGS...", "run a stave command against one node", x.viaArgs),
+		"as": x.command("as", "NAME SUBCOMMAND ARGS...",
+			"run a stave command with the client certificate of NAME", x.asArgs),
+		"code": x.action("N", "check the exit code of the last stave command", x.wantCode),
+		"writers": script.Command(script.CmdUsage{
+			Summary: "run workloads", Args: "N for DURATION [WORKLOAD...]", Async: true,
+		}, x.writers),
+		"await": x.action("CONDITION [N] [within DURATION]",
+			"wait for leader, new-leader, ready, equal, installed, calls or stalled", x.await),
 		"effective": x.action("FAULT...", "after check, verify that the faults took effect", func(args []string) error {
 			if x.report == nil {
 				return errors.New("'effective' must come after 'check'")
 			}
 			return x.report.RequireEffects(args...)
 		}),
-		"check": x.action("[WORDS...] [effective FAULT...]", "heal the cluster, wait for it to converge, stop it and check the history", x.check),
+		"check": x.action("[WORDS...] [effective FAULT...]",
+			"heal the cluster, wait for it to converge, stop it and check the history", x.check),
 	}
 }
 
@@ -97,7 +103,9 @@ func (x *run) staveBoth(endpoint string, args []string) (string, string, int) {
 		endpoint = strings.Join(x.c.Endpoints(), ",")
 	}
 	var out, errs bytes.Buffer
-	code := x.CLI(x.ctx, strings.NewReader(""), &out, &errs, map[string]string{"STAVE_ENDPOINTS": endpoint, "STAVE_CERTS_DIR": x.c.CertsDir(testcluster.ClientHost)}, x.c.Dial, args)
+	code := x.CLI(x.ctx, strings.NewReader(""), &out, &errs, map[string]string{
+		"STAVE_ENDPOINTS": endpoint, "STAVE_CERTS_DIR": x.c.CertsDir(testcluster.ClientHost),
+	}, x.c.Dial, args)
 	return out.String(), errs.String(), code
 }
 
@@ -122,23 +130,24 @@ func (x *run) asArgs(args []string) (string, []string, error) {
 
 // command creates a script command that runs the stave CLI.
 func (x *run) command(name, usage, summary string, parse func([]string) (string, []string, error)) script.Cmd {
-	return script.Command(script.CmdUsage{Summary: summary, Args: usage}, func(_ *script.State, args ...string) (script.WaitFunc, error) {
-		if x.c == nil {
-			return nil, errNoCluster
-		}
-		endpoint, args, err := parse(args)
-		if err != nil {
-			return nil, err
-		}
-		out, errs, code := x.staveBoth(endpoint, args)
-		x.code = code
-		return func(*script.State) (string, string, error) {
-			if code != 0 {
-				return out, errs, fmt.Errorf("%s: exit code %d: %s", name, code, strings.TrimSpace(errs))
+	return script.Command(script.CmdUsage{Summary: summary, Args: usage},
+		func(_ *script.State, args ...string) (script.WaitFunc, error) {
+			if x.c == nil {
+				return nil, errNoCluster
 			}
-			return out, errs, nil
-		}, nil
-	})
+			endpoint, args, err := parse(args)
+			if err != nil {
+				return nil, err
+			}
+			out, errs, code := x.staveBoth(endpoint, args)
+			x.code = code
+			return func(*script.State) (string, string, error) {
+				if code != 0 {
+					return out, errs, fmt.Errorf("%s: exit code %d: %s", name, code, strings.TrimSpace(errs))
+				}
+				return out, errs, nil
+			}, nil
+		})
 }
 
 func (x *run) wantCode(args []string) error {

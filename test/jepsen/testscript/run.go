@@ -133,7 +133,9 @@ func (x *run) stopBackground() {
 func (x *run) engine() *script.Engine {
 	std := script.DefaultCmds()
 	cmds := map[string]script.Cmd{}
-	for _, name := range []string{"cat", "cmp", "echo", "env", "exists", "grep", "help", "mkdir", "sleep", "stderr", "stdout", "wait"} {
+	for _, name := range []string{
+		"cat", "cmp", "echo", "env", "exists", "grep", "help", "mkdir", "sleep", "stderr", "stdout", "wait",
+	} {
 		cmds[name] = std[name]
 	}
 	maps.Copy(cmds, x.actions())
@@ -150,12 +152,13 @@ func (x *run) engine() *script.Engine {
 
 // action creates a script command for an action that needs a cluster.
 func (x *run) action(args, summary string, do func(args []string) error) script.Cmd {
-	return script.Command(script.CmdUsage{Summary: summary, Args: args}, func(_ *script.State, args ...string) (script.WaitFunc, error) {
-		if x.c == nil {
-			return nil, errNoCluster
-		}
-		return nil, do(args)
-	})
+	return script.Command(script.CmdUsage{Summary: summary, Args: args},
+		func(_ *script.State, args ...string) (script.WaitFunc, error) {
+			if x.c == nil {
+				return nil, errNoCluster
+			}
+			return nil, do(args)
+		})
 }
 
 var errNoCluster = errors.New("no cluster; run 'cluster' first")

@@ -39,7 +39,9 @@ func (x *run) tabletActions() map[string]script.Cmd {
 			}
 			return each(x.tablets.Kill)(args)
 		}),
-		"rows": script.Command(script.CmdUsage{Summary: "write rows to tablet servers, then read them back and verify them", Args: "N for DURATION", Async: true}, x.rows),
+		"rows": script.Command(script.CmdUsage{
+			Summary: "write rows to tablet servers, then read them back and verify them", Args: "N for DURATION", Async: true,
+		}, x.rows),
 	}
 }
 

@@ -103,7 +103,8 @@ func create(ctx context.Context, c *client.Client) error {
 		catalog.CreateDatabase{Name: "rows", IfNotExists: true},
 		catalog.CreateTable{
 			Table: table, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](3),
+			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+			Buckets:           catalog.Some[int32](3),
 			ReplicationFactor: 2, IfNotExists: true,
 		},
 	} {
@@ -166,7 +167,8 @@ func (w *writer) readAll(sum *Written) error {
 			return fmt.Errorf("key %d of %s, %d acknowledged: %w", k.a, k.partition, f.acked, err)
 		}
 		if got, err := strconv.Atoi(string(row.GetValue())); err != nil || got < f.acked || got > f.tried {
-			return fmt.Errorf("key %d of %s is %q, want between %d (acknowledged) and %d (attempted)", k.a, k.partition, row.GetValue(), f.acked, f.tried)
+			return fmt.Errorf("key %d of %s is %q, want between %d (acknowledged) and %d (attempted)", k.a, k.partition,
+				row.GetValue(), f.acked, f.tried)
 		}
 		if err := f.at(k, route); err != nil {
 			return err

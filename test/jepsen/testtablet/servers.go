@@ -127,6 +127,8 @@ func Serve(dial func(context.Context, string) (net.Conn, error), args []string) 
 		defer cancel()
 		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // stdin is closed when the parent exits
 	}()
-	s := kv.New(kv.Config{ID: catalog.ServerID(id), Dir: args[1], TTL: ttl, Client: c, Logger: slog.New(slog.DiscardHandler)})
+	s := kv.New(kv.Config{
+		ID: catalog.ServerID(id), Dir: args[1], TTL: ttl, Client: c, Logger: slog.New(slog.DiscardHandler),
+	})
 	return s.Run(ctx, l)
 }

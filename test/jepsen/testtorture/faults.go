@@ -34,25 +34,48 @@ type fault struct {
 
 // faults lists all faults.
 var faults = []fault{
-	{name: "kill", class: process, share: 3, do: func(_ context.Context, t *torturer) error { return t.terminate(t.c.Kill, t.victim) }},
+	{name: "kill", class: process, share: 3, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.c.Kill, t.victim)
+	}},
 	{name: "stop", class: process, share: 1, do: func(ctx context.Context, t *torturer) error {
 		return t.terminate(func(ids ...string) error { return t.c.Stop(ctx, ids...) }, t.victim)
 	}},
 	{name: "restart twice", class: process, share: 1, do: restartTwice},
 	{name: "pause", class: process, share: 3, do: func(_ context.Context, t *torturer) error { return t.pause(t.victim) }},
 	{name: "pause successive leaders", class: process, share: 12, do: pauseLeaders},
-	{name: "power loss", class: process, share: 12, power: true, do: func(_ context.Context, t *torturer) error { return t.losePower(t.victim) }},
-	{name: "kill majority", class: process, share: 2, wide: true, do: func(_ context.Context, t *torturer) error { return t.terminate(t.c.Kill, t.majority()...) }},
-	{name: "kill all", class: process, share: 1, wide: true, do: func(_ context.Context, t *torturer) error { return t.terminate(t.c.Kill, t.c.Running()...) }},
-	{name: "power loss on all nodes", class: process, share: 4, wide: true, power: true, do: func(_ context.Context, t *torturer) error {
-		return t.losePower(t.c.Running()...)
+	{name: "power loss", class: process, share: 12, power: true, do: func(_ context.Context, t *torturer) error {
+		return t.losePower(t.victim)
 	}},
+	{name: "kill majority", class: process, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.c.Kill, t.majority()...)
+	}},
+	{name: "kill all", class: process, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.c.Kill, t.c.Running()...)
+	}},
+	{
+		name: "power loss on all nodes", class: process, share: 4, wide: true, power: true,
+		do: func(_ context.Context, t *torturer) error {
+			return t.losePower(t.c.Running()...)
+		},
+	},
 	{name: "pause in turn", class: process, share: 1, wide: true, do: pauseInTurn},
 
-	{name: "isolate", class: network, share: 3, do: func(_ context.Context, t *torturer) error { t.c.Isolate(t.victim, false); return nil }},
-	{name: "isolate from nodes and clients", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.Isolate(t.victim, true); return nil }},
-	{name: "block incoming traffic", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.OneWay(t.victim, true); return nil }},
-	{name: "block outgoing traffic", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.OneWay(t.victim, false); return nil }},
+	{name: "isolate", class: network, share: 3, do: func(_ context.Context, t *torturer) error {
+		t.c.Isolate(t.victim, false)
+		return nil
+	}},
+	{name: "isolate from nodes and clients", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		t.c.Isolate(t.victim, true)
+		return nil
+	}},
+	{name: "block incoming traffic", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		t.c.OneWay(t.victim, true)
+		return nil
+	}},
+	{name: "block outgoing traffic", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		t.c.OneWay(t.victim, false)
+		return nil
+	}},
 	{name: "block client responses", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
 		t.c.Cut(t.victim, testcluster.ClientHost)
 		return nil
@@ -61,7 +84,10 @@ var faults = []fault{
 		t.c.Cut(testcluster.ClientHost, t.victim)
 		return nil
 	}},
-	{name: "slow", class: network, share: 1, do: func(_ context.Context, t *torturer) error { t.c.Slow(t.victim, 60*time.Millisecond); return nil }},
+	{name: "slow", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		t.c.Slow(t.victim, 60*time.Millisecond)
+		return nil
+	}},
 	{name: "resets", class: network, share: 1, do: func(ctx context.Context, t *torturer) error {
 		for range 5 {
 			t.c.Reset(t.victim)
@@ -75,19 +101,33 @@ var faults = []fault{
 		t.c.Partition(ids[:len(ids)/2], ids[len(ids)/2:])
 		return nil
 	}},
-	{name: "bridge", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error { t.c.Bridge(t.victim); return nil }},
+	{name: "bridge", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		t.c.Bridge(t.victim)
+		return nil
+	}},
 	{name: "slow links", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
 		for _, id := range t.c.Nodes() {
 			t.c.Slow(id, time.Duration(5+t.r.IntN(40))*time.Millisecond)
 		}
 		return nil
 	}},
-	{name: "drop", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error { t.c.Drop(0.2, t.r.Uint64()); return nil }},
+	{name: "drop", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		t.c.Drop(0.2, t.r.Uint64())
+		return nil
+	}},
 
-	{name: "disk full", class: disk, share: 2, do: func(_ context.Context, t *torturer) error { return t.disk(testcluster.DiskFull, t.victim) }},
-	{name: "disk read-only", class: disk, share: 1, do: func(_ context.Context, t *torturer) error { return t.disk(testcluster.DiskReadOnly, t.victim) }},
-	{name: "disk stalls", class: disk, share: 1, do: func(_ context.Context, t *torturer) error { return t.disk(testcluster.DiskStall, t.victim) }},
-	{name: "disk freezes", class: disk, share: 1, do: func(_ context.Context, t *torturer) error { return t.disk(testcluster.DiskFrozen, t.victim) }},
+	{name: "disk full", class: disk, share: 2, do: func(_ context.Context, t *torturer) error {
+		return t.disk(testcluster.DiskFull, t.victim)
+	}},
+	{name: "disk read-only", class: disk, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.disk(testcluster.DiskReadOnly, t.victim)
+	}},
+	{name: "disk stalls", class: disk, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.disk(testcluster.DiskStall, t.victim)
+	}},
+	{name: "disk freezes", class: disk, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.disk(testcluster.DiskFrozen, t.victim)
+	}},
 	{name: "disk breaks", class: disk, share: 1, do: func(ctx context.Context, t *torturer) error {
 		err := t.disk(testcluster.DiskBroken, t.victim)
 		testcluster.Sleep(ctx, time.Second) // the node may exit on its own

@@ -37,14 +37,18 @@ type Config struct {
 // Few returns a small number of callers for each workload. It suits virtual time, where the real
 // duration of a run depends only on the number of calls.
 func Few() map[string]int {
-	return map[string]int{"kv": 4, "layout": 4, "ids": 4, "echo": 4, "bank": 2, "partitions": 2, "big": 1, "servers": 2, "isr": 1, "watch": 2, "locks": 3}
+	return map[string]int{
+		"kv": 4, "layout": 4, "ids": 4, "echo": 4, "bank": 2, "partitions": 2, "big": 1, "servers": 2, "isr": 1,
+		"watch": 2, "locks": 3,
+	}
 }
 
 // Many returns enough callers to keep real processes busy, so that commands are batched into shared
 // messages and syncs.
 func Many() map[string]int {
 	return map[string]int{
-		"kv": 256, "layout": 128, "ids": 64, "echo": 8, "bank": 8, "partitions": 16, "big": 1, "servers": 4, "isr": 4, "watch": 4, "locks": 8,
+		"kv": 256, "layout": 128, "ids": 64, "echo": 8, "bank": 8, "partitions": 16, "big": 1, "servers": 4, "isr": 4,
+		"watch": 4, "locks": 8,
 	}
 }
 
