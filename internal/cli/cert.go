@@ -108,7 +108,7 @@ a restart. To use certificates from another CA, see docs/guides/security.md.`
 // issuedCert is the JSON output of the cert subcommands.
 type issuedCert struct {
 	Directory string `json:"directory"`
-	Ends      string `json:"ends"`
+	Expires   string `json:"expires"`
 }
 
 // showCert prints the directory and expiry date of a new certificate, and the next steps.

@@ -19,7 +19,7 @@ type recovery struct {
 	// Voters is the number of voters, and Reachable is the number that responded. Lost reports
 	// whether the cluster has lost its quorum.
 	Voters    int  `json:"voters"`
-	Reachable int  `json:"answer"`
+	Reachable int  `json:"reachable"`
 	Lost      bool `json:"majority_lost"`
 	// Best is the member with the most complete log. Missing describes the writes that it may lack.
 	Best    string             `json:"best,omitempty"`

@@ -58,7 +58,7 @@ func (a *app) tabletSnapshot() *cobra.Command {
 the API. Use this command for testing, or for servers that cannot use the API.
 
 Warning: a replica that recovers from a missing or incomplete snapshot loses data.`,
-		Example: "  stave tablet snapshot shop.orders dt=2026-11-30 --bucket 0 --id 7 --log-offset 1200 --place " +
+		Example: "  stave tablet snapshot shop.orders dt=2026-11-30 --bucket 0 --id 7 --log-offset 1200 --location " +
 			"s3://backup/orders/7",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		if bucket == nil || id == nil {
@@ -80,6 +80,6 @@ Warning: a replica that recovers from a missing or incomplete snapshot loses dat
 	bucketFlag(c, &bucket)
 	optional(c.Flags(), c.Flags().Uint64Var, &id, "id", 0, "snapshot ID; must be greater than the existing IDs")
 	c.Flags().Int64Var(&x.LogOffset, "log-offset", 0, "log end offset (exclusive) that the snapshot covers")
-	c.Flags().StringVar(&x.Location, "place", "", "storage location of the snapshot")
+	c.Flags().StringVar(&x.Location, "location", "", "storage location of the snapshot")
 	return c
 }
