@@ -124,7 +124,7 @@ func (c *checker) table(id TableID, t *Table) {
 		c.failf("I10: dropped table %s is not listed", t.Path)
 	}
 	if d, ok := s.droppedTables.get(id); ok != t.Dropped || ok && d.Path != t.Path {
-		c.failf("I6: id %d of table %s (dropped: %v) has a drop record: %v", id, t.Path, t.Dropped, ok)
+		c.failf("I6: ID %d of table %s (dropped: %v) has a drop record: %v", id, t.Path, t.Dropped, ok)
 	}
 	if t.Importing() {
 		if i, ok := s.imports.get(t.Import.String()); !ok || !slices.Contains(i.Tables, id) {

@@ -50,7 +50,7 @@ const (
 )
 
 // snapshotsKept returns how many snapshots of each bucket are kept. The snapshots
-// with the highest ids are kept.
+// with the highest IDs are kept.
 func (t *Table) snapshotsKept() int { return t.propertyInt(propSnapshots, defaultSnapshots) }
 
 // RemoteStorage returns the remote storage row of a table or of one of its partitions.

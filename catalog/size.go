@@ -1,9 +1,9 @@
 package catalog
 
-// The size of a row estimates the heap that it keeps alive, index entries included. It depends
-// only on the row's content, so that all nodes agree on it. The constants were measured on a
-// 64-bit platform, see BenchmarkSize. They decide which commands are rejected. Frozen:
-// feature level 1.
+// The size of a row estimates the heap that it keeps alive, index entries included. It depends only
+// on the row's content, so that all nodes agree on it. The constants were measured on a 64-bit
+// platform; see BenchmarkSize. They determine which commands are rejected, so they are part of
+// feature level 1 and must not change.
 const (
 	stringBytes = 16
 	sliceBytes  = 24

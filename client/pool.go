@@ -21,7 +21,7 @@ type peer struct {
 	addr       string
 	link       *link // may be shared by two addresses of the same node
 	connecting bool
-	since      time.Time // when connecting began
+	since      time.Time // when the connection attempt started
 	failures   int
 	notBefore  time.Time
 	err        error

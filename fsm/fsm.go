@@ -166,7 +166,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	if stop != nil {
 		f.stop(stop)
 	}
-	return run.answers
+	return run.responses
 }
 
 // maxReplaced limits the bytes of old rows that the events of a batch keep in memory. Above it the
@@ -176,19 +176,19 @@ const maxReplaced = 32 << 20
 
 // batchRun is the outcome of applying a batch up to done entries.
 type batchRun struct {
-	tx      *catalog.Txn
-	answers []any
-	events  []*catalog.Event
-	markers []marker
-	partial bool // a state within the batch was published
-	done    int
-	cause   error        // why the entry at done failed, or nil
-	kind    catalog.Kind // of the command being applied
+	tx        *catalog.Txn
+	responses []any
+	events    []*catalog.Event
+	markers   []marker
+	partial   bool // a state within the batch was published
+	done      int
+	cause     error        // why the entry at done failed, or nil
+	kind      catalog.Kind // of the command being applied
 }
 
 // run applies entries to a transaction on top of the published state.
 func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
-	r = &batchRun{tx: f.State().Begin(), answers: make([]any, len(logs))}
+	r = &batchRun{tx: f.State().Begin(), responses: make([]any, len(logs))}
 	defer func() {
 		if v := recover(); v != nil {
 			r.cause = &PanicError{Kind: r.kind, Value: v, Stack: debug.Stack()}
@@ -209,7 +209,7 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 					r.partial = true
 				}
 			}
-			r.answers[i] = results
+			r.responses[i] = results
 		}
 		r.done++
 	}
