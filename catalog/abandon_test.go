@@ -44,7 +44,7 @@ func TestRebalance_NoCopyLeft(t *testing.T) {
 	}
 	r := h.last.Rebalance()
 	if r.Status != RebalanceFailed || r.Moves[0].Done || r.Moves[1].Done || !r.Moves[2].Done || !r.Moves[3].Done {
-		t.Fatalf("plan %+v, want it failed with the buckets of q moved", r)
+		t.Fatalf("plan %+v, want a failed plan with the buckets of q moved", r)
 	}
 	for i := range 2 {
 		if got := h.problem(i); !strings.Contains(got, "no copy is left") || !strings.Contains(got, "[0]") {
@@ -80,7 +80,7 @@ func TestRebalance_LostWhileCopying(t *testing.T) {
 					t.Fatal("a step is due before the grace period has elapsed")
 				}
 				if got := h.problem(0); !strings.Contains(got, "is down") {
-					t.Errorf("problem %q, want that the server is down", got)
+					t.Errorf("problem = %q, want it to report that the server is down", got)
 				}
 				if tagged {
 					h.must(TagServer{IDs: ids(tt.dies), Tag: PermanentOffline})

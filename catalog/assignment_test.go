@@ -132,7 +132,7 @@ func TestAssignPending(t *testing.T) {
 	if !placed("a") || !placed("b") || placed("c") {
 		t.Error("want a and b placed by the second command")
 	}
-	// An object that exceeds the limit is assigned by a command of its own.
+	// An object that exceeds the limit is assigned by a separate command.
 	h.must(AssignPending{MaxReplicas: 1})
 	if !placed("c") {
 		t.Error("c is not placed")

@@ -110,7 +110,8 @@ func (c *stepChecker) partition(p, q *Partition) {
 	}
 	if q.Table != p.Table || q.Name != p.Name || q.Epoch != p.Epoch || q.Legacy != p.Legacy ||
 		q.CreateRevision != p.CreateRevision {
-		c.failf("I6: id %d went from partition '%s' of table %d to '%s' of table %d", p.ID, p.Name, p.Table, q.Name, q.Table)
+		c.failf("I6: ID %d went from partition '%s' of table %d to '%s' of table %d",
+			p.ID, p.Name, p.Table, q.Name, q.Table)
 	}
 }
 

@@ -92,7 +92,7 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		"I6 table counter":     {"I6", func(tx *Txn) { tx.s.cluster.NextTable = 5 }},
 		"I6 partition counter": {"I6", func(tx *Txn) { tx.s.cluster.NextPartition = 20 }},
 		"I6 client counter":    {"I6", func(tx *Txn) { tx.s.cluster.NextClient = 1 }},
-		"I6 id of a dropped partition": {"I6", func(tx *Txn) {
+		"I6 ID of a dropped partition": {"I6", func(tx *Txn) {
 			editPartition(tx, "shop.orders", "p1", func(p *Partition) { p.ID = 2 })
 		}},
 		"I7 table gone": {"I7", func(tx *Txn) {
@@ -217,10 +217,10 @@ func TestCheckStep_ReportsViolatedInvariant(t *testing.T) {
 			c, _ := tx.s.Counter("n")
 			tx.putCounter(c, &Counter{Name: "n", Next: 2})
 		}},
-		"I6 partition id again": {"I6", func(tx *Txn) {
+		"I6 partition ID again": {"I6", func(tx *Txn) {
 			tx.putPartition(nil, &Partition{ID: 2, Table: 0, Name: "again", Buckets: 4, Epoch: 1})
 		}},
-		"I6 table id again": {"I6", func(tx *Txn) {
+		"I6 table ID again": {"I6", func(tx *Txn) {
 			tx.putTable(nil, &Table{ID: 2, Path: "shop.x", Buckets: 1, Schemas: []Schema{{}}})
 		}},
 		"I9 epoch without a term":  {"I9", func(tx *Txn) { tx.s.cluster.Coordinator++ }},

@@ -30,7 +30,7 @@ func TestDrop_LargeTable(t *testing.T) {
 		t.Fatal("the dropped table is still found by name")
 	}
 	if old, ok := h.last.TableByID(was.ID); !ok || !old.Dropped {
-		t.Fatalf("by id: %+v, %v", old, ok)
+		t.Fatalf("by ID: %+v, %v", old, ok)
 	}
 	var record *DroppedObject
 	for d := range h.last.DroppedTables() {

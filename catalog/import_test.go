@@ -172,7 +172,7 @@ func TestImport_Conflicts(t *testing.T) {
 		"database limits": {func(b *ImportBatch) {
 			b.Databases[0].Limits.Buckets = 9
 		}, ErrDatabaseAlreadyExist, "database shop"},
-		"table id":      {func(b *ImportBatch) { b.Tables[0].Table.ID = 6 }, ErrTableAlreadyExist, "its id"},
+		"table ID":      {func(b *ImportBatch) { b.Tables[0].Table.ID = 6 }, ErrTableAlreadyExist, "its id"},
 		"table comment": {func(b *ImportBatch) { b.Tables[0].Table.Comment = "x" }, ErrTableAlreadyExist, "its comment"},
 		"table property": {func(b *ImportBatch) {
 			b.Tables[0].Table.CustomProperties = []Property{{"k", "v"}}
@@ -186,7 +186,7 @@ func TestImport_Conflicts(t *testing.T) {
 		"other path": {
 			func(b *ImportBatch) { b.Tables[0].Table.Path = "shop.other" }, ErrTableAlreadyExist, "belongs to table shop.orders",
 		},
-		"partition id": {
+		"partition ID": {
 			func(b *ImportBatch) { b.Partitions[0].ID = 21 }, ErrPartitionAlreadyExists, "already exists with ID 20",
 		},
 		"partition count": {func(b *ImportBatch) {
@@ -216,7 +216,7 @@ func TestImport_BadRows(t *testing.T) {
 		code Code
 		text string
 	}{
-		"no import id":     {func(b *ImportBatch) { b.Import = ImportID{} }, ErrInvalidArgument, "import ID"},
+		"no import ID":     {func(b *ImportBatch) { b.Import = ImportID{} }, ErrInvalidArgument, "import ID"},
 		"database name":    {func(b *ImportBatch) { b.Databases[0].Name = "__x" }, ErrInvalidDatabase, "__x"},
 		"database limits":  {func(b *ImportBatch) { b.Databases[0].Limits.Buckets = 1 << 20 }, ErrTooLarge, "buckets limit"},
 		"missing database": {func(b *ImportBatch) { b.Databases = nil }, ErrDatabaseNotExist, "shop"},
@@ -228,7 +228,7 @@ func TestImport_BadRows(t *testing.T) {
 		"column counter": {func(b *ImportBatch) {
 			b.Tables[0].Table.NextColumn = 1<<32 - 1
 		}, ErrInvalidTable, "column counter"},
-		"column id":   {func(b *ImportBatch) { b.Tables[0].Table.NextColumn = 1 }, ErrInvalidTable, "column dt"},
+		"column ID":   {func(b *ImportBatch) { b.Tables[0].Table.NextColumn = 1 }, ErrInvalidTable, "column dt"},
 		"no history":  {func(b *ImportBatch) { b.Tables[0].Table.History = nil }, ErrInvalidTable, "history"},
 		"history end": {func(b *ImportBatch) { b.Tables[0].Table.Buckets = 5 }, ErrInvalidTable, "history ends"},
 		"legacy count at epoch 0": {func(b *ImportBatch) {
@@ -248,10 +248,10 @@ func TestImport_BadRows(t *testing.T) {
 			t.Epoch = 1<<64 - 1
 			t.History[0].Epoch = t.Epoch
 		}, ErrInvalidTable, "layout epoch"},
-		"table id that would overflow": {func(b *ImportBatch) {
+		"table ID that would overflow": {func(b *ImportBatch) {
 			b.Tables[0].Table.ID = 1<<64 - 1
 		}, ErrTooLarge, "ID 18446744073709551615"},
-		"partition id that would overflow": {func(b *ImportBatch) {
+		"partition ID that would overflow": {func(b *ImportBatch) {
 			b.Partitions[0].ID = 1<<64 - 1
 		}, ErrTooLarge, "ID 18446744073709551615"},
 		"counters that would overflow": {func(b *ImportBatch) {

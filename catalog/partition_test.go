@@ -45,7 +45,7 @@ func TestPartitions_CreateListDrop(t *testing.T) {
 		"Partition 'age=13' does not exist for table d.t")
 	again := h.unchanged(CreatePartitions{Table: "d.t", Specs: age("11"), IfNotExists: true})
 	if !cmp.Equal(again.IDs, eleven.IDs) || again.Count != 3 {
-		t.Errorf("again: %+v, want ids %v and 3 buckets", again, eleven.IDs)
+		t.Errorf("again: %+v, want IDs %v and 3 buckets", again, eleven.IDs)
 	}
 	h.unchanged(DropPartitions{Table: "d.t", Specs: age("13"), IfExists: true})
 	if d := cmp.Diff([]string{"11"}, names(h.last, id, "")); d != "" {
@@ -72,7 +72,7 @@ func TestCreatePartitions_Atomic(t *testing.T) {
 	}
 	res := h.must(CreatePartitions{Table: "shop.orders", Specs: dt("a", "b", "c"), IfNotExists: true})
 	if d := cmp.Diff([]IDRange{{1, 1}, {0, 1}, {2, 1}}, res.IDs); d != "" {
-		t.Errorf("ids in the order of the specs: -want +got\n%s", d)
+		t.Errorf("IDs in the order of the specs: -want +got\n%s", d)
 	}
 }
 

@@ -112,7 +112,7 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 		{"a bucket above the count", now.Leader, now.LeaderEpoch, BucketRef{
 			Table: ref.Table, Bucket: 2,
 		}, 6, ErrUnknownTableOrBucket},
-		{"an old id", now.Leader, now.LeaderEpoch, ref, 4, ErrInvalidUpdateVersion},
+		{"an old ID", now.Leader, now.LeaderEpoch, ref, 4, ErrInvalidUpdateVersion},
 		{"a duplicate", now.Leader, now.LeaderEpoch, ref, 5, Done},
 		{"the new leader", now.Leader, now.LeaderEpoch, ref, 6, Done},
 	} {

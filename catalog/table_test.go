@@ -165,21 +165,21 @@ func TestCreateTable_IDsNeverReused(t *testing.T) {
 	h.must(CreateDatabase{Name: "d"})
 	for i := range 10 {
 		if id := h.firstID(ordersTable("d.t"+itoa(int64(i)), 2)); id != uint64(i) {
-			t.Fatalf("table %d got id %d", i, id)
+			t.Fatalf("table %d got ID %d", i, id)
 		}
 	}
 	h.create("d.t9", "p")
 	h.must(RescaleTable{Table: "d.t9", Buckets: 7})
 	h.must(DropTable{Table: "d.t9"})
 	if id := h.firstID(ordersTable("d.t9", 2)); id != 10 {
-		t.Errorf("re-created table got id %d, want 10", id)
+		t.Errorf("re-created table got ID %d, want 10", id)
 	}
 	got := h.table("d.t9")
 	if got.Epoch != 0 || got.Schema().ID != 1 || h.last.PartitionCount(got.ID) != 0 || got.LegacyCount.Set {
 		t.Errorf("re-created table is %+v", got)
 	}
 	if id := h.firstID(CreatePartitions{Table: "d.t9", Specs: dt("p")}); id != 1 {
-		t.Errorf("its partition got id %d, want 1", id)
+		t.Errorf("its partition got ID %d, want 1", id)
 	}
 }
 

@@ -138,7 +138,7 @@ func TestCredentials_Peers(t *testing.T) {
 	})
 }
 
-// If only one side uses TLS, both sides get an error that says so.
+// If only one side uses TLS, both sides get an error that reports the mismatch.
 func TestCredentials_Plain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n1 := node(t, newCA(t), "n1")
@@ -162,7 +162,7 @@ func TestCredentials_Plain(t *testing.T) {
 }
 
 // Changed files are used after the next Refresh. If they do not match, the old ones stay in use,
-// and Problem says why.
+// and Problem reports the reason.
 func TestCredentials_Refresh(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newCA(t)
@@ -245,7 +245,7 @@ func TestIssue_Files(t *testing.T) {
 	}
 }
 
-// Open rejects files that cannot be used, and says why.
+// Open rejects unusable files and reports the reason.
 func TestOpen_InvalidFiles(t *testing.T) {
 	ours, theirs := newCA(t), newCA(t)
 	node(t, ours, "n1")

@@ -168,7 +168,7 @@ func TestDo_NeverSent(t *testing.T) {
 }
 
 // An unsent command does not inherit the unknown outcome of an earlier command. It is never
-// executed after its caller was told that nothing changed.
+// executed after its caller received an error that guarantees that nothing changed.
 func TestDo_NeverSentBehindUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2)
@@ -180,7 +180,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		f.hook(func(n *fakeNode, _ any) error {
 			if n.id == "n1" {
 				<-hold
-				return api.StatusFromError(catalog.ErrOutcomeUnknown).Err() // ends the stream
+				return api.StatusFromError(catalog.ErrOutcomeUnknown).Err() // closes the stream
 			}
 			return &api.NotLeaderError{}
 		}, nil)

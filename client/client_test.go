@@ -265,15 +265,15 @@ func TestSession_ExpiresIdle(t *testing.T) {
 // Close unregisters the client, so that short-lived processes leave no registrations behind. It
 // does not wait for an unresponsive cluster, and later calls fail.
 func TestClose_Unregisters(t *testing.T) {
-	for _, answers := range []bool{true, false} {
-		t.Run(fmt.Sprintf("answers=%v", answers), func(t *testing.T) {
+	for _, responds := range []bool{true, false} {
+		t.Run(fmt.Sprintf("responds=%v", responds), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				f := newFake(t, 1)
 				c := f.client()
 				if _, err := c.Do(t.Context(), catalog.PutKV{Key: "k"}); err != nil {
 					t.Fatal(err)
 				}
-				if !answers {
+				if !responds {
 					f.net.Cut("n1", "client")
 				}
 				begin := time.Now()
@@ -284,7 +284,7 @@ func TestClose_Unregisters(t *testing.T) {
 					t.Errorf("close took %s", took)
 				}
 				f.locked(func() {
-					if n := f.state.Counts().Clients; answers && n != 0 {
+					if n := f.state.Counts().Clients; responds && n != 0 {
 						t.Errorf("%d records are left", n)
 					}
 				})

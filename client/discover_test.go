@@ -113,7 +113,7 @@ func TestDiscover_OriginalClusterReturns(t *testing.T) {
 	})
 }
 
-// An old failure of a member is no evidence that the client's cluster was replaced.
+// An earlier failure of a member does not imply that the client's cluster was replaced.
 func TestPool_DoesNotFollowAccidentalCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2)

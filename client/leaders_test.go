@@ -73,12 +73,12 @@ func TestQueryLeaders_OncePerBucket(t *testing.T) {
 				errs := make([]error, len(buckets))
 				for i, b := range buckets {
 					got.mu.Lock()
-					refuse := l.Server == 3 && i == 0 && len(rejections) > 0
-					if refuse {
+					rejected := l.Server == 3 && i == 0 && len(rejections) > 0
+					if rejected {
 						errs[i], rejections = rejections[0], rejections[1:]
 					}
 					got.mu.Unlock()
-					if !refuse {
+					if !rejected {
 						got.record(b)
 					}
 				}

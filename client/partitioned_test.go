@@ -109,7 +109,7 @@ func TestWatch_NodePartitioned(t *testing.T) {
 						t.Fatal(err)
 					}
 					if b, err := w.Next(ctx); err != nil || len(b.Rows) != i {
-						t.Fatalf("a new watch begins with %d rows, want %d: %v", len(b.Rows), i, err)
+						t.Fatalf("a new watch starts with %d rows, want %d: %v", len(b.Rows), i, err)
 					}
 					put(ctx, t, writer, i)
 					next(within, t, w, i)

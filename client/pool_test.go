@@ -162,7 +162,7 @@ func TestPool_SwappedAddresses(t *testing.T) {
 
 // replace starts nodes of another cluster at some addresses of the fake.
 func (f *fake) replace(nodes ...int) {
-	synctest.Wait() // watches have begun
+	synctest.Wait() // watches have started
 	for _, n := range f.nodes {
 		n.stop()
 	}
@@ -449,7 +449,7 @@ func TestCallError_ReportsAttempts(t *testing.T) {
 	})
 }
 
-// If an endpoint is the HTTP address of a node, the error says so.
+// If an endpoint is the HTTP address of a node, the error points that out.
 func TestPool_HTTPAddress(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -483,14 +483,14 @@ func TestCallError_LeadersReason(t *testing.T) {
 				return nil
 			}
 			if n.id == "n1" {
-				return &catalog.Error{Code: catalog.ErrUnavailable, Message: "node n9 does not answer"}
+				return &catalog.Error{Code: catalog.ErrUnavailable, Message: "node n9 does not respond"}
 			}
 			return &api.NotLeaderError{Leader: "n1"}
 		}, nil)
 		for range 5 { // whichever node is called last
 			_, _, err := c.KeyValue(t.Context(), "k")
 			if api.CodeOf(err) != catalog.ErrUnavailable ||
-				!strings.Contains(err.Error(), "last: UNAVAILABLE: node n9 does not answer") {
+				!strings.Contains(err.Error(), "last: UNAVAILABLE: node n9 does not respond") {
 				t.Errorf("got %v", err)
 			}
 		}

@@ -191,7 +191,7 @@ func TestRegistration_LongOutage(t *testing.T) {
 		"registered":          {true, 0, 2 * time.Minute},
 		"first":               {false, 0, 2 * time.Minute},
 		"joins at the end":    {false, registerBudget - time.Second, 2 * outage},
-		"begins near its end": {false, outage - time.Second, 2 * time.Second},
+		"starts near its end": {false, outage - time.Second, 2 * time.Second},
 	} {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 1)

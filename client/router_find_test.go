@@ -143,7 +143,7 @@ func TestRouter_ShareCalls(t *testing.T) {
 		const partitions, bad = 1000, 77
 		f := newFake(t, 1).keyed(2)
 		r := openRouter(t, f.client(), RouterOptions{})
-		for _, prefix := range []string{"new", "with one that is bad"} {
+		for _, prefix := range []string{"new", "with an invalid name"} {
 			n := f.traffic()
 			rows := make([][]routing.Value, partitions)
 			for i := range rows {

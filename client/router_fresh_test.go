@@ -76,7 +76,7 @@ func TestRouter_DroppedPartitionStaysEvicted(t *testing.T) {
 		wantCode(t, "dropped", err, catalog.ErrPartitionNotExists)
 		r.layout.add(late, []string{"p1"})
 		_, err = r.Route(t.Context(), rowOf(3, "p1"))
-		wantCode(t, "after the late answer", err, catalog.ErrPartitionNotExists)
+		wantCode(t, "after the late response", err, catalog.ErrPartitionNotExists)
 	})
 }
 

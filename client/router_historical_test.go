@@ -90,8 +90,8 @@ func TestRouter_HistoricalLookup(t *testing.T) {
 			t.Errorf("with the previous count: %v", code)
 		}
 		_, err = reader.Retry(t.Context(), old.Route, 1, code)
-		wantCode(t, "refused", err, catalog.ErrStaleMetadata)
-		lookup("after the refusal", now)
+		wantCode(t, "rejected", err, catalog.ErrStaleMetadata)
+		lookup("after the rejection", now)
 	})
 	inBubble(t, func(t *testing.T) {
 		r := openRouter(t, newFake(t, 1).keyed(2).client(), RouterOptions{})

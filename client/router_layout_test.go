@@ -10,7 +10,9 @@ import (
 // A response about a dropped table or partition, or from an older incarnation, changes nothing. A
 // newer incarnation replaces everything.
 func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
-	answer := func(incarnation uint64, table catalog.TableID, revision catalog.Revision, names ...string) *routing.Layout {
+	reply := func(
+		incarnation uint64, table catalog.TableID, revision catalog.Revision, names ...string,
+	) *routing.Layout {
 		t.Helper()
 		row := &catalog.Table{
 			ID: table, Path: orders, Buckets: 2, PartitionKeys: []string{"dt"},
@@ -44,23 +46,23 @@ func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
 		}
 	}
 	add := func(l *routing.Layout, name string) bool { _, ok := r.add(l, []string{name}); return ok }
-	early := answer(1, 3, 5, "a", "b")
-	if !add(early, "a") || !add(answer(1, 3, 6), "a") || !add(answer(1, 3, 6, "c"), "c") {
+	early := reply(1, 3, 5, "a", "b")
+	if !add(early, "a") || !add(reply(1, 3, 6), "a") || !add(reply(1, 3, 6, "c"), "c") {
 		t.Error("a response for the current table was treated as stale")
 	}
 	known("partition a was dropped", "bc")
 	add(early, "a")
-	known("a late answer has partition a", "bc")
-	add(answer(1, 3, 7, "d"), "d")
+	known("a late response has partition a", "bc")
+	add(reply(1, 3, 7, "d"), "d")
 	known("three partitions", "bcd")
-	add(answer(1, 3, 8, "e"), "e")
+	add(reply(1, 3, 8, "e"), "e")
 	known("more than three partitions", "e")
 	r.dropTable(3)
 	if add(early, "a") {
 		t.Error("a response for a dropped table was accepted")
 	}
 	known("the table was dropped", "nothing")
-	if !add(answer(2, 1, 1, "a"), "a") || add(answer(1, 4, 9, "b"), "b") {
+	if !add(reply(2, 1, 1, "a"), "a") || add(reply(1, 4, 9, "b"), "b") {
 		t.Error("the older incarnation wins")
 	}
 	known("another incarnation", "a")

@@ -210,7 +210,7 @@ func TestRouter_RejectedAfterRestore(t *testing.T) {
 			r := openRouter(t, f.client(), RouterOptions{})
 			restored := mustRoute(t, r, rowOf(3, "p1"), CreatePartition())
 			_, err := r.Retry(t.Context(), restored, 1, code)
-			wantCode(t, "refused", err, code)
+			wantCode(t, "rejected", err, code)
 			if again := mustRoute(t, r, rowOf(3, "p1"), CreatePartition()); again.BatchKey() != restored.BatchKey() {
 				t.Errorf("%v: %+v, then %+v", code, restored, again)
 			}
@@ -332,7 +332,7 @@ func serve(
 			}
 		}
 	}
-	return routing.Route{}, fmt.Errorf("no route was accepted after 4 that were refused: %w", err)
+	return routing.Route{}, fmt.Errorf("no route was accepted after 4 rejections: %w", err)
 }
 
 // guardOfState returns the guard of a server that leads all buckets of the current state.
@@ -367,7 +367,7 @@ func guardOfState(t *testing.T, f *fake) *routing.Guard {
 	return g
 }
 
-// Retry does not repeat a request whose error has no code. Its own error says what is missing.
+// Retry does not repeat a request whose error has no code. Its own error describes what is missing.
 func TestRouter_Retry_NoCode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)

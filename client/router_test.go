@@ -297,7 +297,8 @@ func TestOpenRouter_Errors(t *testing.T) {
 	})
 }
 
-// If a router cannot be opened, the error says why, however short the caller's timeout.
+// If a router cannot be opened, the error includes the cause, even if the caller's timeout is
+// short.
 func TestOpenRouter_NoNode(t *testing.T) {
 	c, err := New([]string{"127.0.0.1:1"})
 	if err != nil {
@@ -312,7 +313,7 @@ func TestOpenRouter_NoNode(t *testing.T) {
 	defer cancel()
 	_, err = c.OpenRouter(ctx, "shop.orders")
 	if err == nil || !strings.Contains(err.Error(), "connection refused") {
-		t.Errorf("OpenRouter: %v, want that the connection was refused", err)
+		t.Errorf("OpenRouter: %v, want a connection refused error", err)
 	}
 }
 

@@ -22,9 +22,9 @@ func TestClient_WaitsForBootstrap(t *testing.T) {
 	for _, bad := range []int{2, 1 << 30} {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 1).keyed(2)
-			answers := 0
+			responses := 0
 			f.hook(func(*fakeNode, any) error {
-				if answers++; answers <= bad {
+				if responses++; responses <= bad {
 					return starting
 				}
 				return nil
@@ -33,8 +33,8 @@ func TestClient_WaitsForBootstrap(t *testing.T) {
 			r, err := c.OpenRouter(t.Context(), orders)
 			took := time.Since(start)
 			if bad == 2 {
-				if err != nil || answers != 3 || took == 0 || took > 300*time.Millisecond {
-					t.Errorf("after two errors: %d responses in %s, %v", answers, took, err)
+				if err != nil || responses != 3 || took == 0 || took > 300*time.Millisecond {
+					t.Errorf("after two errors: %d responses in %s, %v", responses, took, err)
 				} else if err := r.Close(); err != nil {
 					t.Error(err)
 				}
@@ -44,8 +44,8 @@ func TestClient_WaitsForBootstrap(t *testing.T) {
 			if !errors.As(err, &call) || !strings.Contains(err.Error(), "no leader yet") || took > 5*time.Second {
 				t.Errorf("with only errors: %v after %s", err, took)
 			}
-			if answers < 4 || answers > 50 {
-				t.Errorf("%d attempts in 5 s, want a capped exponential backoff", answers)
+			if responses < 4 || responses > 50 {
+				t.Errorf("%d attempts in 5 s, want a capped exponential backoff", responses)
 			}
 		})
 	}

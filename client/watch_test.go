@@ -152,8 +152,8 @@ func TestWatch_Compacted(t *testing.T) {
 	})
 }
 
-// A restore ends a watch with RESTORED. With the snapshot option, a snapshot of the new incarnation
-// replaces the old state instead.
+// A restore terminates a watch with RESTORED. With the snapshot option, a snapshot of the new
+// incarnation replaces the old state instead.
 func TestWatch_Restored(t *testing.T) {
 	for _, snapshot := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {

@@ -223,7 +223,7 @@ var stopCases = map[string]struct {
 	data  func() []byte
 	cause error
 }{
-	"checksum":     {func() []byte { return []byte("garbage that is no entry") }, ErrCorruptEntry},
+	"checksum":     {func() []byte { return []byte("garbage, not a log entry") }, ErrCorruptEntry},
 	"unknown kind": {func() []byte { return seal([]byte{formatV1, 0, 1, 0x7e, 1, 0x90, 0x90}) }, ErrUnknownKind},
 	"empty":        {func() []byte { return nil }, ErrCorruptEntry},
 	"unknown kind after a valid command": {func() []byte {

@@ -78,7 +78,7 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 			}
 			res, _ := future.Response().([]catalog.Result)
 			if id, ok := res[0].FirstID(); !ok || id != uint64(i) {
-				t.Fatalf("command %d got id %d", i, id)
+				t.Fatalf("command %d got ID %d", i, id)
 			}
 		}
 		config := r.AddNonvoter("x", "x", 0, 0)

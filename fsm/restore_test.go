@@ -87,7 +87,7 @@ func TestRestoreCommands(t *testing.T) {
 	}
 	from := src.Cluster()
 	if c.NextTable < from.NextTable+catalog.RestoreGap || c.NextPartition < from.NextPartition+catalog.RestoreGap {
-		t.Errorf("next ids %d and %d after %d and %d", c.NextTable, c.NextPartition, from.NextTable, from.NextPartition)
+		t.Errorf("next IDs %d and %d after %d and %d", c.NextTable, c.NextPartition, from.NextTable, from.NextPartition)
 	}
 	for name, want := range map[string]uint64{"both": 3 * catalog.RestoreGap, "own": 2} {
 		if n, ok := st.Counter(name); !ok || n.Next < want {

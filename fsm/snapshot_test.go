@@ -131,7 +131,7 @@ func TestRestore(t *testing.T) {
 		want error
 	}{
 		{"whole", file, nil},
-		{"damaged", append(bytes.Clone(file[:len(file)-1]), file[len(file)-1]^1), snapshots.ErrCorrupt},
+		{"corrupt", append(bytes.Clone(file[:len(file)-1]), file[len(file)-1]^1), snapshots.ErrCorrupt},
 		{"cut", file[:len(file)/2], snapshots.ErrTruncated},
 	}
 	for _, tt := range tests {

@@ -95,7 +95,7 @@ func TestNode_ClockJump(t *testing.T) {
 		clocks[f.cfg.ID].ahead.Store(0)
 
 		clocks[l.cfg.ID].ahead.Store(int64(month))
-		c.propose(l, catalog.PutKV{Key: "at once"})
+		c.propose(l, catalog.PutKV{Key: "immediate"})
 		check("the leader's clock jumped", true)
 		clocks[l.cfg.ID].ahead.Store(-int64(month))
 		check("it jumped back by two months", true)

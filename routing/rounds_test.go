@@ -80,8 +80,8 @@ func TestNextRound_Errors(t *testing.T) {
 // tableLog has the rows of each bucket of one partition, as the number of times each row was read.
 type tableLog [][]int
 
-// readers is a table that is read in rounds, with its model: the log of each partition by name. Every creation of a
-// partition begins a new log.
+// readers is a table that is read in rounds, with its model: the log of each partition by name.
+// Every creation of a partition starts a new log.
 type readers struct {
 	w       *testCatalog
 	buckets int32
@@ -205,7 +205,8 @@ func TestNextRound_Histories(t *testing.T) {
 	})
 }
 
-// For a table without partitions a round continues at the last offsets, and begins at 0 if the table was created again.
+// For an unpartitioned table, a round continues at the last offsets, or starts at 0 if the table
+// was recreated.
 func TestNextRound_NoPartitions(t *testing.T) {
 	w := newTestCatalog(t)
 	flat := createTable(3)

@@ -235,9 +235,10 @@ func (s frozenCount) Lookup(ctx context.Context, name string) (PartitionCount, e
 	return a, err
 }
 
-// A job writes to a rescaled table with merge engine aggregation and is restarted. With each partition's own count, each
-// bucket has one writer and the sums are right. With a count frozen at the job's creation, two writers have different
-// offsets for one bucket, and it is not possible to determine which rows to undo.
+// A job writes to a rescaled table with merge engine aggregation and is restarted. With each
+// partition's own count, each bucket has one writer and the sums are correct. With a count frozen
+// at the job's creation, two writers have different offsets for one bucket, and it is not possible
+// to determine which rows to undo.
 func TestAggregation_RestartAfterRescale(t *testing.T) {
 	for _, tt := range []struct{ from, to, writers int32 }{{4, 6, 4}, {3, 4, 2}} {
 		for _, frozen := range []bool{false, true} {

@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// A server whose data is in a database that all servers share needs no Store of its own.
+// A server that keeps its data in a shared database does not need its own Store.
 func ExampleStart() {
 	c, err := client.New([]string{"127.0.0.1:7401"})
 	if err != nil {
@@ -36,5 +36,5 @@ func ExampleStart() {
 	})
 }
 
-// serve stands for the application's RPC server.
+// serve is a placeholder for the application's RPC server.
 func serve(func(routing.Request) error) {}

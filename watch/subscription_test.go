@@ -217,15 +217,15 @@ func TestSubscription_Next_Waits(t *testing.T) {
 		h := watch.New(watch.Config{})
 		ctx, cancel := context.WithCancel(t.Context())
 		subs := make([]*watch.Subscription, 5)
-		answers := make([]chan error, len(subs))
+		results := make([]chan error, len(subs))
 		wait := func(i int, ctx context.Context) { //nolint:revive // the index names the subscription
 			go func() {
 				_, err := subs[i].Next(ctx)
-				answers[i] <- err
+				results[i] <- err
 			}()
 		}
 		for i := range subs {
-			subs[i], answers[i] = subscribe(t, h, watch.Options{}), make(chan error, 1)
+			subs[i], results[i] = subscribe(t, h, watch.Options{}), make(chan error, 1)
 		}
 		wait(0, ctx)
 		for i := 1; i < len(subs); i++ {
@@ -234,10 +234,10 @@ func TestSubscription_Next_Waits(t *testing.T) {
 		expect := func(when string, want map[int]error) {
 			t.Helper()
 			synctest.Wait()
-			for i := range answers {
+			for i := range results {
 				err, waits := want[i]
 				select {
-				case got := <-answers[i]:
+				case got := <-results[i]:
 					if !waits || !errors.Is(got, err) {
 						t.Errorf("%s: subscription %d returned %v", when, i, got)
 					}

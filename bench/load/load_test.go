@@ -35,7 +35,7 @@ func TestRun_Window(t *testing.T) {
 		r := Run(t.Context(), o, func(_ context.Context, caller, n int) error {
 			time.Sleep(300 * time.Millisecond)
 			if caller == 1 {
-				return errors.New("refused")
+				return errors.New("rejected")
 			}
 			return nil
 		})
@@ -64,12 +64,12 @@ func TestRun_Prolonged(t *testing.T) {
 		if len(r.Latencies) == 0 || r.Elapsed != 6*time.Second {
 			t.Errorf("%d calls in %s, want one or two in 6 s", len(r.Latencies), r.Elapsed)
 		}
-		begin, refused := time.Now(), errors.New("refused")
+		begin, rejected := time.Now(), errors.New("rejected")
 		r = Run(t.Context(), o, func(context.Context, int, int) error {
 			time.Sleep(time.Second)
-			return refused
+			return rejected
 		})
-		if len(r.Latencies) != 0 || !errors.Is(r.First, refused) || time.Since(begin) != 13*time.Second {
+		if len(r.Latencies) != 0 || !errors.Is(r.First, rejected) || time.Since(begin) != 13*time.Second {
 			t.Errorf("%d calls, first error %v, after %s", len(r.Latencies), r.First, time.Since(begin))
 		}
 	})

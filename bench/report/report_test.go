@@ -111,9 +111,9 @@ func TestChart_WriteSVG(t *testing.T) {
 			if strings.Contains(b.String(), "NaN") || strings.Contains(b.String(), "Inf") {
 				t.Errorf("%s has a coordinate that is not a number", c.File)
 			}
-			if refused := len(r.Samples) > 0 &&
-				c.File == "rescale.svg"; refused != strings.Contains(b.String(), "etcd rejected") {
-				t.Errorf("%s marks a rejection: %t, want %t", c.File, !refused, refused)
+			if rejected := len(r.Samples) > 0 &&
+				c.File == "rescale.svg"; rejected != strings.Contains(b.String(), "etcd rejected") {
+				t.Errorf("%s marks a rejection: %t, want %t", c.File, !rejected, rejected)
 			}
 			for d := xml.NewDecoder(&b); ; {
 				if _, err := d.Token(); errors.Is(err, io.EOF) {

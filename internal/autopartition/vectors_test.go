@@ -31,7 +31,7 @@ func vectors[T any](t *testing.T, name string) (rows []T) {
 		t.Fatal(err)
 	}
 	if len(rows) == 0 || len(rows) != file.Count {
-		t.Fatalf("%s: %d rows, the file says %d", name, len(rows), file.Count)
+		t.Fatalf("%s: %d rows, but the file declares %d", name, len(rows), file.Count)
 	}
 	return rows
 }

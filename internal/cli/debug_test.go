@@ -130,12 +130,12 @@ func TestDebug_Secrets(t *testing.T) {
 	alice.must(t, "access", "grant", "bob", "admin", "*")
 	alice.must(t, "access", "grant", "robot", "reader", "shop")
 	token := strings.TrimSpace(alice.must(t, "access", "token", "robot"))
-	alice.must(t, "kv", "put", "planted-key", "planted-value")
+	alice.must(t, "kv", "put", "canary-key", "canary-value")
 	alice.must(t, "database", "create", "shop")
-	alice.must(t, "table", "create", "shop.t", "--column", "id INT -- planted-comment", "--column", "day STRING",
-		"--partition-key", "day", "--property", "owner=planted-owner")
-	alice.must(t, "partition", "create", "shop.t", "day=planted-day")
-	alice.fails(t, exitFailure, []string{"planted-day"}, "partition", "create", "shop.t", "day=planted-day")
+	alice.must(t, "table", "create", "shop.t", "--column", "id INT -- canary-comment", "--column", "day STRING",
+		"--partition-key", "day", "--property", "owner=canary-owner")
+	alice.must(t, "partition", "create", "shop.t", "day=canary-day")
+	alice.fails(t, exitFailure, []string{"canary-day"}, "partition", "create", "shop.t", "day=canary-day")
 
 	bob.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION", "operator"}, "debug", "collect",
 		filepath.Join(dir, "none"))
@@ -146,7 +146,7 @@ func TestDebug_Secrets(t *testing.T) {
 	if len(files) != len(debugFiles)+1 {
 		t.Errorf("%d files", len(files))
 	}
-	secrets := []string{"planted-", "PRIVATE KEY", token}
+	secrets := []string{"canary-", "PRIVATE KEY", token}
 	for _, file := range []string{"ca.key", "n1/tls.key", "alice/tls.key"} {
 		key, err := os.ReadFile(filepath.Join(dir, file))
 		if err != nil {

@@ -79,7 +79,7 @@ func TestCompletion(t *testing.T) {
 		}
 		return out
 	}
-	nobody := runner{endpoints: []string{"127.0.0.1:1"}}
+	offline := runner{endpoints: []string{"127.0.0.1:1"}}
 	for _, c := range []struct {
 		r    runner
 		line string
@@ -95,10 +95,10 @@ func TestCompletion(t *testing.T) {
 		{r, "partition get shop.x", nil}, // a shell would execute the command embedded in the key name
 		{r, "tablet drain", []string{"7"}},
 		{r, "cluster remove", []string{"n1"}},
-		{nobody, "table get", nil},
-		{nobody, "tablet tag", []string{tagPermanent, tagTemporary}},
-		{nobody, "completion", []string{"bash", "zsh", "fish", "powershell"}},
-		{nobody, "table list -o", []string{"table", "json"}},
+		{offline, "table get", nil},
+		{offline, "tablet tag", []string{tagPermanent, tagTemporary}},
+		{offline, "completion", []string{"bash", "zsh", "fish", "powershell"}},
+		{offline, "table list -o", []string{"table", "json"}},
 	} {
 		if got := words(c.r, append(strings.Fields(c.line), "")...); !slices.Equal(got, c.want) {
 			t.Errorf("completion of %q: %q, want %q", c.line, got, c.want)

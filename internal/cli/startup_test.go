@@ -87,8 +87,8 @@ func TestServer_Notifies(t *testing.T) {
 }
 
 // An orchestrator may start each node only when the previous one is ready, as a Kubernetes
-// StatefulSet does. With exclude=peers, it can start a new cluster, and one that was stopped
-// completely. The plain probe fails until there is a leader.
+// StatefulSet does. With exclude=peers, it can start both a new cluster and a fully stopped
+// cluster. The plain probe fails until there is a leader.
 func TestServer_StartedOneByOne(t *testing.T) {
 	t.Parallel()
 	const size = 3

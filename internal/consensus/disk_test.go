@@ -203,7 +203,7 @@ func TestReplica_OpenOnFailingDisk(t *testing.T) {
 
 // For every kind of directory corruption, the error explains how to give the node a new directory.
 func TestReplica_CorruptDirectoryErrorExplainsRecovery(t *testing.T) {
-	for name, damage := range map[string]func(dir string) error{
+	for name, corrupt := range map[string]func(dir string) error{
 		"identity empty":   func(dir string) error { return os.WriteFile(filepath.Join(dir, identityFile), nil, 0o600) },
 		"identity missing": func(dir string) error { return os.Remove(filepath.Join(dir, identityFile)) },
 		"log missing":      func(dir string) error { return os.RemoveAll(filepath.Join(dir, logDir)) },
@@ -213,7 +213,7 @@ func TestReplica_CorruptDirectoryErrorExplainsRecovery(t *testing.T) {
 				c := newCluster(t, 3, nil)
 				c.stop("n1") // stop immediately; it may already have voted
 				cfg := c.config("n1", "n1")
-				if err := damage(cfg.Dir); err != nil {
+				if err := corrupt(cfg.Dir); err != nil {
 					t.Fatal(err)
 				}
 				err := New(cfg).Open(t.Context())

@@ -82,8 +82,9 @@ func TestReplica_CorruptAddressBookRejectsNoDirectory(t *testing.T) {
 		c.stop(id)
 		path := filepath.Join(c.dir, id, addressBookFile)
 		data, err := os.ReadFile(path)
-		damaged := strings.ReplaceAll(string(data), fmt.Sprint(token), fmt.Sprint(token^1))
-		if err := errors.Join(err, os.WriteFile(path, []byte(damaged), 0o600)); err != nil || damaged == string(data) {
+		corrupted := strings.ReplaceAll(string(data), fmt.Sprint(token), fmt.Sprint(token^1))
+		err = errors.Join(err, os.WriteFile(path, []byte(corrupted), 0o600))
+		if err != nil || corrupted == string(data) {
 			t.Fatalf("corrupt %s: %v", data, err)
 		}
 		c.start(id, id)()

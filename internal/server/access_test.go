@@ -173,22 +173,24 @@ func TestAccess_Tokens(t *testing.T) {
 			return err
 		}
 		for _, n := range nodes { // every node accepts the token immediately
-			nobody := s.at(n, "")
-			s.ok(status(nobody, "Bearer "+text))
-			_, err := nobody.cluster.Status(s.ctx(), &pb.StatusRequest{})
+			anonymous := s.at(n, "")
+			s.ok(status(anonymous, "Bearer "+text))
+			_, err := anonymous.cluster.Status(s.ctx(), &pb.StatusRequest{})
 			wantCode(t, err, catalog.ErrAuthenticate)
 			for _, wrong := range []string{text, "Basic " + text, "Bearer " + text[:len(text)-1], "Bearer x", func() string {
 				o, _ := api.NewToken("bob")
 				return "Bearer " + o
 			}()} {
-				wantCode(t, status(nobody, wrong), catalog.ErrAuthenticate)
+				wantCode(t, status(anonymous, wrong), catalog.ErrAuthenticate)
 				wantCode(t, status(s.at(n, "ann"), wrong), catalog.ErrAuthenticate) // the certificate does not help
 			}
 		}
-		nobody := s.at(nodes[0], "")
-		r, err := nobody.catalog.CreateDatabase(with(s.ctx(), "Bearer "+text), &pb.CreateDatabaseRequest{Name: "shop"})
+		anonymous := s.at(nodes[0], "")
+		r, err := anonymous.catalog.CreateDatabase(with(s.ctx(), "Bearer "+text),
+			&pb.CreateDatabaseRequest{Name: "shop"})
 		s.ok(err)
-		_, err = nobody.catalog.CreateDatabase(with(s.ctx(), "Bearer "+text), &pb.CreateDatabaseRequest{Name: "other"})
+		_, err = anonymous.catalog.CreateDatabase(with(s.ctx(), "Bearer "+text),
+			&pb.CreateDatabaseRequest{Name: "other"})
 		wantCode(t, err, catalog.ErrAuthorization)
 		w := must(ann.watch.Watch(s.ctx(), &pb.WatchRequest{FromRevision: proto.Uint64(r.GetResult().GetRevision() - 1)}))(t)
 		for {
@@ -199,10 +201,10 @@ func TestAccess_Tokens(t *testing.T) {
 				break
 			}
 		}
-		idle := must(nobody.cluster.Commands(with(t.Context(), "Bearer "+text)))(t)
+		idle := must(anonymous.cluster.Commands(with(t.Context(), "Bearer "+text)))(t)
 		s.ok(idle.Send(&pb.CommandsRequest{}))
 		time.Sleep(time.Minute)
-		wantCode(t, status(nobody, "Bearer "+text), catalog.ErrAuthenticate)
+		wantCode(t, status(anonymous, "Bearer "+text), catalog.ErrAuthenticate)
 		_, err = idle.Recv()
 		wantCode(t, err, catalog.ErrAuthenticate)
 		_, hash = api.NewToken("bob")
@@ -248,7 +250,7 @@ func TestAccess_GrantUnknown(t *testing.T) {
 		nodes := s.sorted()
 		ann, away := s.at(nodes[0], "ann"), nodes[1]
 		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"))
-		bob, nobody := s.at(away, "bob"), s.at(away, "")
+		bob, anonymous := s.at(away, "bob"), s.at(away, "")
 		wantCode(t, bob.createDatabase("shop"), catalog.ErrAuthorization)
 		s.net.CutBoth(away.srv.id, nodes[0].srv.id)
 		s.net.CutBoth(away.srv.id, nodes[2].srv.id)
@@ -261,7 +263,7 @@ func TestAccess_GrantUnknown(t *testing.T) {
 				"bob needs the permission 'reader shop'") {
 				t.Error(err)
 			}
-			_, err = nobody.cluster.Status(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+text),
+			_, err = anonymous.cluster.Status(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+text),
 				&pb.StatusRequest{})
 			wantCode(t, err, catalog.ErrUnavailable)
 			time.Sleep(time.Second)

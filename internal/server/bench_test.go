@@ -90,9 +90,9 @@ func benchCommands(b *testing.B, conn *grpc.ClientConn) {
 	}
 	const window = 1024
 	value := make([]byte, 100)
-	sent, answered := uint64(0), uint64(0)
+	sent, completed := uint64(0), uint64(0)
 	send := func(n int) {
-		m := &pb.CommandsRequest{ClientId: reg.GetClientId(), Ack: answered}
+		m := &pb.CommandsRequest{ClientId: reg.GetClientId(), Ack: completed}
 		for range n {
 			sent++
 			m.Commands = append(m.Commands, &pb.SequencedCommand{Sequence: sent, Command: &pb.Command{Command: &pb.Command_Put{
@@ -105,7 +105,7 @@ func benchCommands(b *testing.B, conn *grpc.ClientConn) {
 	}
 	b.ResetTimer()
 	send(window)
-	for answered < uint64(b.N) {
+	for completed < uint64(b.N) {
 		m, err := stream.Recv()
 		if err != nil {
 			b.Fatal(err)
@@ -115,10 +115,10 @@ func benchCommands(b *testing.B, conn *grpc.ClientConn) {
 				b.Fatalf("outcome %v", o)
 			}
 		}
-		answered += uint64(len(m.GetOutcomes()))
+		completed += uint64(len(m.GetOutcomes()))
 		send(len(m.GetOutcomes()))
 	}
-	b.ReportMetric(float64(answered)/b.Elapsed().Seconds(), "puts/s")
+	b.ReportMetric(float64(completed)/b.Elapsed().Seconds(), "puts/s")
 }
 
 // BenchmarkList reads 100,000 partitions from one state, and decodes the messages.

@@ -125,7 +125,7 @@ func TestLimits_RequestRate(t *testing.T) {
 		s := newTLSCluster(t, 1)
 		srv := s.nodes[0].srv
 		srv.cfg.MaxRequests, srv.requests = 10, newRateLimiter(10)
-		ann, bob, nobody := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob"), s.at(s.nodes[0], "")
+		ann, bob, anonymous := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob"), s.at(s.nodes[0], "")
 		list := func(p *principal) error {
 			l, err := p.catalog.ListDatabases(s.ctx(), &pb.ListDatabasesRequest{})
 			if err == nil {
@@ -168,7 +168,7 @@ func TestLimits_RequestRate(t *testing.T) {
 		}
 		forged, _ := api.NewToken("bob")
 		for range 20 {
-			_, err := nobody.kv.Get(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+forged),
+			_, err := anonymous.kv.Get(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+forged),
 				&pb.GetRequest{Key: "k"})
 			wantCode(t, err, catalog.ErrAuthenticate)
 		}

@@ -123,8 +123,8 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 		s := newTestNode(t, func(c *Config) { c.SpoolDir, c.MaxSnapshot = dir, 1<<20 })
 		s.put("k")
 		data := s.save()
-		damaged := bytes.Clone(data)
-		damaged[len(damaged)/2] ^= 1
+		corrupted := bytes.Clone(data)
+		corrupted[len(corrupted)/2] ^= 1
 		before := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
 		for _, tt := range []struct {
 			name string
@@ -132,7 +132,7 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 			last bool
 			code catalog.Code
 		}{
-			{"damaged", damaged, true, catalog.ErrCorruptMessage},
+			{"corrupt", corrupted, true, catalog.ErrCorruptMessage},
 			{"cut", data[:len(data)-9], true, catalog.ErrCorruptMessage},
 			{"nothing", []byte("x"), true, catalog.ErrCorruptMessage},
 			{"no end", data, false, catalog.ErrInvalidArgument},

@@ -14,7 +14,7 @@ import (
 // The outcome of a command is the same in a batch stream as in a unary call.
 func TestOutcome_RoundTrip(t *testing.T) {
 	done := catalog.Result{Revision: 4, Changed: true, Count: 8, Epoch: 1}
-	refused := catalog.Result{Revision: 5, Code: catalog.ErrVersionConflict, Message: "m", Current: 3}
+	rejected := catalog.Result{Revision: 5, Code: catalog.ErrVersionConflict, Message: "m", Current: 3}
 	tests := []struct {
 		name string
 		give *pb.CommandOutcome
@@ -22,7 +22,7 @@ func TestOutcome_RoundTrip(t *testing.T) {
 		err  error
 	}{
 		{"done", OutcomeToProto(1, &done, nil), done, nil},
-		{"refused", OutcomeToProto(2, &refused, nil), refused, catalog.ErrVersionConflict},
+		{"rejected", OutcomeToProto(2, &rejected, nil), rejected, catalog.ErrVersionConflict},
 		{"not leader", OutcomeToProto(3, nil, &api.NotLeaderError{Leader: "n2"}), catalog.Result{}, catalog.ErrNotLeader},
 		{"unknown", OutcomeToProto(4, nil, catalog.ErrOutcomeUnknown), catalog.Result{}, catalog.ErrOutcomeUnknown},
 		{"nothing set", &pb.CommandOutcome{}, catalog.Result{}, catalog.ErrOutcomeUnknown},

@@ -28,12 +28,12 @@ import (
 // attack starts rate attempts per second while fewer than parallel are in flight, and cancels each
 // after hold. The rates are low, so that the attackers leave most of the CPU to the nodes.
 type attack struct {
-	name     string
-	right    catalog.Permission
-	rate     float64
-	parallel int
-	hold     time.Duration
-	attempt  attempt
+	name       string
+	permission catalog.Permission
+	rate       float64
+	parallel   int
+	hold       time.Duration
+	attempt    attempt
 }
 
 // attempt makes the i-th request of an attack.

@@ -109,11 +109,11 @@ type principal struct {
 	tls *tls.Config
 }
 
-// principal issues a certificate and, unless right is zero, grants that permission.
-func (c *cluster) principal(name string, right catalog.Permission) *principal {
+// principal issues a certificate and grants permission, unless it is the zero value.
+func (c *cluster) principal(name string, permission catalog.Permission) *principal {
 	dir := must(c.issue.Client(name))(c.t)
-	if right != (catalog.Permission{}) {
-		c.do(catalog.Grant{Principal: name, Permission: right})
+	if permission != (catalog.Permission{}) {
+		c.do(catalog.Grant{Principal: name, Permission: permission})
 	}
 	return &principal{dir, must(certs.Open(certs.InDir(dir)))(c.t).Client()}
 }

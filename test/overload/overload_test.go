@@ -129,11 +129,11 @@ func (r *run) prepare(selected []attack) (attackers []*attacker) {
 	own := r.addVictims()
 	r.addTablet(r.principal("spare", everywhere(catalog.Tablet)), 2, &tally{})
 	for i, at := range selected {
-		a := &attacker{principal: r.principal(at.name, at.right), target: r.target}
+		a := &attacker{principal: r.principal(at.name, at.permission), target: r.target}
 		if at.name == "anonymous" {
 			a.principal = r.anonymous()
 		}
-		if at.right.Role == catalog.Tablet {
+		if at.permission.Role == catalog.Tablet {
 			a.lease = r.addTablet(a.principal, catalog.ServerID(10+i), &tally{})
 		}
 		for j := range a.conns {

@@ -129,7 +129,7 @@ func Commands(s *catalog.State) []catalog.Command {
 			Table: 1 << 20, ID: catalog.PartitionID(1<<20 + i), Name: fmt.Sprint("p", i), Buckets: 1,
 		}
 	}
-	right := catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}
+	permission := catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}
 	return []catalog.Command{
 		catalog.SetLimits{Database: Database, Limits: catalog.Limits{Partitions: 100_000}},
 		catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)},
@@ -182,7 +182,7 @@ func Commands(s *catalog.State) []catalog.Command {
 		catalog.CommitLakeSnapshot{
 			Table: LongTable, ID: 1, Offsets: []catalog.LakeOffsets{offsets(p0.ID), offsets(p0.ID + 1)},
 		},
-		catalog.Grant{Principal: Principal, Permission: right},
+		catalog.Grant{Principal: Principal, Permission: permission},
 		catalog.Revoke{Principal: Principal, Token: "0123456789ab"},
 		catalog.AddToken{Principal: Principal, Hash: make([]byte, catalog.TokenHashBytes), TTL: 1000},
 	}

@@ -96,7 +96,7 @@ func mustContain(t testing.TB, s *Stores, want []*raft.Log) {
 	f, err1 := s.FirstIndex()
 	l, err2 := s.LastIndex()
 	if err1 != nil || err2 != nil || f != first || l != last {
-		t.Fatalf("bounds %d..%d (%v, %v), want %d..%d", f, l, err1, err2, first, last)
+		t.Fatalf("index range %d..%d (%v, %v), want %d..%d", f, l, err1, err2, first, last)
 	}
 }
 

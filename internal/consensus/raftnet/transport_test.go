@@ -218,7 +218,7 @@ func TestTransport_RejectsHostileAppends(t *testing.T) {
 // is lost without those responses.
 func TestTransport_BusyFollower(t *testing.T) {
 	for _, on := range []bool{true, false} {
-		t.Run(fmt.Sprintf("answers=%v", on), func(t *testing.T) {
+		t.Run(fmt.Sprintf("responds=%v", on), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 3, clusterOptions{})
 				l := c.leader()
