@@ -110,8 +110,8 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer) (uint64, error) {
 	return uint64(st.Revision()), nil
 }
 
-// backupRank returns the number of members that take precedence over this one in writing a backup.
-// The leader comes last, and the others are ordered by ID.
+// backupRank returns the number of members that have priority over this node for writing a backup.
+// Followers are ordered by ID, and the leader comes last.
 func backupRank(s raftnode.Status) int {
 	rank := 0
 	for _, m := range s.Members {

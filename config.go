@@ -40,22 +40,23 @@ type Config struct {
 	// cluster, and becomes a voter after it has been ready for 10 s. If the cluster has access control,
 	// an operator must add the node first.
 	Join []string
-	// NonVoter keeps a node that uses Join from becoming a voter.
+	// NonVoter prevents a node that joins a cluster through Join from becoming a voter.
 	NonVoter bool
 	// RequireExisting makes Start fail if Dir is new and neither Peers nor Join is set. It prevents a
 	// node that has lost its directory from starting an empty cluster.
 	RequireExisting bool
 
-	// RaftAddr, APIAddr and HTTPAddr are the host:port to listen on for other nodes, for gRPC clients,
-	// and for HTTP: the JSON API, console, probes and metrics. With port 0 the system chooses a port.
-	// An empty address opens no port, except that RaftAddr defaults to the node's entry in Peers.
+	// RaftAddr, APIAddr and HTTPAddr are the host:port addresses to listen on. RaftAddr serves
+	// other nodes, APIAddr serves gRPC clients, and HTTPAddr serves the JSON API, console, probes
+	// and metrics. With port 0, the system chooses a port. An empty address disables the listener,
+	// except that RaftAddr defaults to the node's entry in Peers.
 	RaftAddr, APIAddr, HTTPAddr string
 	// RaftListener, APIListener and HTTPListener are used instead of the addresses above. The node
 	// closes them, even if Start fails.
 	RaftListener, APIListener, HTTPListener net.Listener
-	// AdvertiseRaft, AdvertiseAPI and AdvertiseHTTP are the host:port at which others reach the
-	// listeners. They default to the listeners' addresses, and AdvertiseRaft first to the node's entry
-	// in Peers.
+	// AdvertiseRaft, AdvertiseAPI and AdvertiseHTTP are the host:port addresses at which other
+	// nodes and clients reach the listeners. They default to the listeners' addresses. If the node
+	// has an entry in Peers, AdvertiseRaft defaults to that entry instead.
 	AdvertiseRaft, AdvertiseAPI, AdvertiseHTTP string
 
 	// TLS is the node's certificate, from certs.Open. It enables TLS and authentication on all ports, and
@@ -77,27 +78,28 @@ type Config struct {
 	// Members are exempt, and so is Server.Client.
 	AwaitRestore bool
 
-	// RegisterServices is called once to register the program's own gRPC services on the API port. With
-	// TLS, their callers need a certificate or token of the cluster, but no permission; use Principal to
-	// authorize them. Their messages do not count toward the node's memory budget.
-	// The node itself serves gRPC health and reflection.
+	// RegisterServices is called once to register the program's own gRPC services on the API port.
+	// With TLS, callers of these services must authenticate with a certificate or token, but the
+	// node checks no permissions; use Principal to authorize them. Messages to these services do
+	// not count toward the node's memory budget. The node itself serves gRPC health and reflection.
 	RegisterServices func(grpc.ServiceRegistrar)
 	// Backup configures periodic backups. By default they are disabled.
 	Backup BackupConfig
 
 	// Logger receives lifecycle events, warnings and errors. By default nothing is logged.
 	Logger *slog.Logger
-	// Registerer also receives the node's metrics, which /metrics serves in any case. Several nodes can
-	// share it.
+	// Registerer is an additional registry for the node's metrics, which are always served at
+	// /metrics. Several nodes can share one Registerer.
 	Registerer prometheus.Registerer
 	// TracerProvider records a span for each call. By default tracing is off.
 	TracerProvider trace.TracerProvider
-	// PProf serves the paths under /debug/pprof/ to operators, for example http.DefaultServeMux in a
-	// program that imports net/http/pprof.
+	// PProf is the handler for the paths under /debug/pprof/, which only operators may access. For
+	// example, a program that imports net/http/pprof can use http.DefaultServeMux.
 	PProf http.Handler
 
-	// MemoryBytes is the memory that the node may use. It determines the default of QuotaBytes and the
-	// memory budget for requests, which are otherwise 2 GiB and 1 GiB.
+	// MemoryBytes is the amount of memory that the node may use. The default QuotaBytes and the
+	// memory budget for requests are derived from it. If it is not set, they are 2 GiB and 1 GiB,
+	// respectively.
 	MemoryBytes int64
 	// QuotaBytes is the size of the state that this node can hold. The smallest value among the voters is
 	// the cluster's default quota.
@@ -105,21 +107,22 @@ type Config struct {
 	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. The node
 	// extends it for slow disks and links. The default is 500 ms.
 	HeartbeatTimeout time.Duration
-	// SnapshotThreshold is the number of commands between Raft snapshots; default 65,536.
-	// SnapshotInterval is how often the node checks it; default 10 s.
+	// SnapshotThreshold is the number of commands between Raft snapshots. The default is 65,536.
+	// SnapshotInterval is how often the node checks the threshold. The default is 10 s.
 	SnapshotThreshold uint64
 	SnapshotInterval  time.Duration
 	// MaxInFlight limits the bytes of commands that a leader has not replicated yet. The default is 32 MiB.
 	MaxInFlight int64
 
-	// Network replaces TCP for all listeners and connections. It requires neither TLS nor Insecure.
-	// Clock and Faults replace the clock and inject disk faults in tests.
+	// Network replaces TCP for all listeners and connections. A node with a Network needs neither
+	// TLS nor Insecure. Clock and Faults are for tests: Clock replaces the system clock, and Faults
+	// injects disk faults.
 	Network raftnode.Network
 	Clock   raftnode.Clock
 	Faults  raftnode.Faults
 }
 
-// port refers to the fields of one port of a Config.
+// port holds pointers to the Config fields for one listener.
 type port struct {
 	name             string // Raft, API or HTTP
 	addr, advertised *string
@@ -134,7 +137,8 @@ func (c *Config) ports() []port {
 	}
 }
 
-// withDefaults also sets the addresses of open listeners.
+// withDefaults returns c with its defaults applied, and with the address of each open listener
+// filled in.
 func (c Config) withDefaults() Config {
 	if c.ID == "" && len(c.Peers)+len(c.Join) == 0 {
 		c.ID = "n1"
@@ -235,7 +239,8 @@ func (p port) exposed() bool {
 	return err == nil && !certs.Loopback(*p.addr)
 }
 
-// node returns the configuration of the Raft node. c must have its defaults.
+// node returns the configuration of the Raft node. The defaults must already have been applied to
+// c.
 func (c Config) node() raftnode.Config {
 	n := raftnode.Config{
 		ID: c.ID, Dir: c.Dir, RaftAddr: c.RaftAddr, AdvertiseRaft: c.AdvertiseRaft, APIAddr: c.AdvertiseAPI,

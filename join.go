@@ -61,8 +61,8 @@ func (j *joiner) members(ctx context.Context) (cluster string, addrs map[string]
 	return r.GetCluster().GetClusterId(), addrs, nil
 }
 
-// enter adds the node to the cluster. Only a node with a new directory may call it: a node that was
-// removed must not rejoin automatically.
+// enter adds the node to the cluster. It must only be called for a node with a new data directory,
+// so that a removed node does not rejoin automatically.
 func (j *joiner) enter(ctx context.Context, raftAddr string) {
 	j.until(ctx, "join the cluster", "joined the cluster", func() (bool, error) {
 		_, err := j.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: j.id, RaftAddress: raftAddr})
@@ -70,7 +70,7 @@ func (j *joiner) enter(ctx context.Context, raftAddr string) {
 	})
 }
 
-// vote makes the node a voter once it has been ready for joinSteady.
+// vote promotes the node to a voter once the node has been ready for the joinSteady period.
 func (j *joiner) vote(ctx context.Context, ready func(context.Context) error) {
 	since := time.Now()
 	j.until(ctx, "become a voter", "is a voter", func() (bool, error) {
@@ -85,7 +85,7 @@ func (j *joiner) vote(ctx context.Context, ready func(context.Context) error) {
 	})
 }
 
-// until retries step until it is done, and logs the outcome.
+// until calls the step function until it reports completion, and logs the outcome.
 func (j *joiner) until(ctx context.Context, do, did string, step func() (done bool, err error)) {
 	for {
 		done, err := step()

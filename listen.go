@@ -69,7 +69,7 @@ func (l tcpListener) Close() error {
 		return err
 	}
 	if raw, err := f.SyscallConn(); err == nil {
-		//nolint:errcheck // only Linux supports it for listeners
+		//nolint:errcheck // only Linux supports shutdown on a listening socket
 		_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) })
 	}
 	return errors.Join(err, f.Close())
@@ -100,11 +100,12 @@ type noListener struct{ net.Listener }
 // Addr implements net.Listener.
 func (noListener) Addr() net.Addr { return &net.UnixAddr{Name: inProcessAddr, Net: "memory"} }
 
-// earlyListener closes connections while the node opens, so that their clients try another node
-// immediately. Accept must be called by one goroutine at a time.
+// earlyListener closes incoming connections while the node is still opening, so that clients try
+// another node immediately. Accept must be called by one goroutine at a time.
 type earlyListener struct {
 	net.Listener
-	// first receives the first result of the inner Accept that is not discarded.
+	// first receives the first result of the wrapped listener's Accept that is passed on instead of
+	// being discarded.
 	first chan accepted
 }
 

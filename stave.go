@@ -39,15 +39,15 @@ const (
 
 // Server is a running node. All methods are safe for concurrent use.
 type Server struct {
-	cfg     Config // with defaults and open listeners
+	cfg     Config // has the defaults applied and the listeners opened
 	front   *server.Front
 	client  *client.Client
 	metrics *prometheus.Registry
 	recent  recentLog
 
-	// waiting reports why the node is not open yet.
+	// waiting contains the reason why the node is not open yet.
 	waiting atomic.Pointer[server.Waiting]
-	// opened is closed when node and api are set.
+	// opened is closed once the node and api fields are set.
 	opened chan struct{}
 	node   *raftnode.Node
 	api    *server.Server
@@ -60,14 +60,16 @@ type Server struct {
 	closeErr error
 }
 
-// Start starts a node. ctx limits only the call; the node runs until Close.
+// Start starts a node. The context only applies to the startup; the node runs until Close is
+// called.
 //
-// A cluster of one node is ready when Start returns. A member of a larger cluster does not wait for the
-// others, so one goroutine can start several nodes in a row. Calls on its Client wait for a leader
-// within their own timeout; use Ready to wait explicitly.
+// A one-node cluster is ready when Start returns. A member of a larger cluster does not wait for
+// the other members, so one goroutine can start several nodes in a row. Calls on the node's Client
+// wait for a leader within their own timeout; use Ready to wait explicitly.
 //
-// A node that starts a cluster alone on a fixed Raft port first waits 2 s, and fails if an existing
-// cluster dials it as a member. That detects a lost data directory.
+// Before a node bootstraps a one-node cluster on a fixed Raft port, it waits 2 s. If an existing
+// cluster contacts it as a member during that time, Start fails, because the node has probably lost
+// its data directory.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	cfg = cfg.withDefaults()
 	newPort := cfg.RaftListener == nil && raftnet.HasZeroPort(cfg.AdvertiseRaft)
@@ -84,7 +86,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		return nil, err
 	}
 	node, started := s.cfg.node(), make(chan struct{})
-	if newPort { // indicates that no existing cluster can know the node's address
+	if newPort { // the port was just assigned, so no existing cluster can know the node's address
 		node.RaftAddr, node.AdvertiseRaft = cfg.RaftAddr, cfg.AdvertiseRaft
 	}
 	_, founder := cfg.Peers[cfg.ID]
@@ -126,7 +128,8 @@ func newServer(cfg Config) (_ *Server, err error) {
 	return s, err
 }
 
-// run opens the node, and releases everything when the node or a listener fails, or Close is called.
+// run opens the node. It releases all resources when Close is called, or when the node or a
+// listener fails.
 func (s *Server) run(cfg raftnode.Config) {
 	defer close(s.done)
 	if l := s.cfg.HTTPListener; l != nil { // probes work while the node opens
@@ -156,7 +159,7 @@ func (s *Server) serve(port string, serve func() error) {
 func (s *Server) open(cfg raftnode.Config) (err error) {
 	cfg.Registerer = s.metrics
 	var join *joiner
-	var joined string // the ID of the cluster of Config.Join, if it has responded
+	var joined string // the ID of the cluster at Config.Join, if that cluster has responded
 	if len(s.cfg.Join) > 0 {
 		if join, err = s.newJoiner(); err != nil {
 			return err
@@ -184,7 +187,8 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 		return configerr.Errorf("data directory %s belongs to a cluster of %d nodes, but the node has no raft port: set %s",
 			s.cfg.Dir, len(st.Members), field("RaftAddr"))
 	}
-	process := prometheus.NewRegistry() // separate, because Config.Registerer usually has these already
+	// a separate registry, because Config.Registerer usually has these collectors already
+	process := prometheus.NewRegistry()
 	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	s.api, err = server.New(server.Config{
 		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Front: s.front, Registerer: s.metrics,
@@ -212,13 +216,14 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	return nil
 }
 
-// findCluster contacts the cluster of Config.Join. A member starts without it, because the whole cluster may
-// be restarting; it only uses the addresses in case they have changed.
+// findCluster contacts the cluster at Config.Join. A node that is already a member starts even if
+// the cluster does not respond, because the whole cluster may be restarting. Such a node only uses
+// the response to update its peers' addresses.
 func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]string, err error) {
 	if !consensus.IsNew(s.cfg.Dir) {
 		ctx, cancel := context.WithTimeout(s.ctx, time.Second)
 		defer cancel()
-		cluster, addrs, _ = join.members(ctx) //nolint:errcheck // see above
+		cluster, addrs, _ = join.members(ctx) //nolint:errcheck // a member starts even if the cluster does not respond
 		return cluster, addrs, nil
 	}
 	s.waiting.Store(&server.Waiting{
@@ -231,7 +236,7 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 	return cluster, addrs, nil
 }
 
-// explain adds the next step to an error of raftnode.Open.
+// explain adds troubleshooting advice to an error from raftnode.Open.
 func explain(dir string, err error) error {
 	switch {
 	case errors.Is(err, consensus.ErrNoInitialCluster):
@@ -254,9 +259,9 @@ func (s *Server) release() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	if s.api != nil {
-		s.api.DrainHosted(ctx) // these calls may use the client
+		s.api.DrainHosted(ctx) // drain the program's own services first, because they may use the client
 	}
-	errs := []error{s.client.Close()} // before the API, so that it can unregister
+	errs := []error{s.client.Close()} // close the client before the API, so that it can unregister
 	if r := s.cfg.Registerer; r != nil && isClosed(s.opened) {
 		r.Unregister(s.metrics)
 	}
@@ -298,8 +303,9 @@ func (s *Server) Err() error { return context.Cause(s.ctx) }
 // If ctx is done first, the error includes the reason. If the node stops, Ready returns Err.
 func (s *Server) Ready(ctx context.Context) error { return s.await(ctx, false) }
 
-// ReadyExceptPeers is like Ready, but also returns once the node is waiting only for other members that
-// are down. Use it to notify a service manager that starts each node after the previous one.
+// ReadyExceptPeers is like Ready, but also returns once the node is only waiting for other members
+// to come up. Use it to report readiness to a service manager that starts the nodes one after
+// another.
 func (s *Server) ReadyExceptPeers(ctx context.Context) error { return s.await(ctx, true) }
 
 func (s *Server) await(ctx context.Context, exceptPeers bool) error {
@@ -329,11 +335,12 @@ func (s *Server) ready(ctx context.Context, exceptPeers bool) error {
 	return err
 }
 
-// Client returns the node's client. It connects in process and has the operator role. If other members
-// have an API port, it also uses those, with the node's certificate. Without them, calls that only the
-// leader executes, such as member changes and restores, fail on a follower with catalog.ErrNotLeader.
+// Client returns the node's client, which connects in process and has the operator role. If other
+// members have an API port, the client also connects to them, using the node's certificate. If they
+// do not, calls that only the leader executes, such as member changes and restores, fail on a
+// follower with catalog.ErrNotLeader.
 //
-// Every call returns the same client. Close closes it.
+// Every call returns the same client. Server.Close closes it.
 func (s *Server) Client() *client.Client { return s.client }
 
 func (s *Server) localAddr() string { return cmp.Or(s.cfg.AdvertiseAPI, inProcessAddr) }
@@ -355,7 +362,7 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 		return c, err
 	}
 	conf := s.cfg.TLS.Client()
-	conf.ServerName, _, _ = net.SplitHostPort(addr) //nolint:errcheck // it was dialed
+	conf.ServerName, _, _ = net.SplitHostPort(addr) //nolint:errcheck // addr is valid, because dialing it succeeded
 	conf.NextProtos = []string{"h2"}
 	return tls.Client(c, conf), nil
 }

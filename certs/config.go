@@ -9,7 +9,7 @@ import (
 	"net"
 )
 
-// base returns the part that all configurations share.
+// base returns the TLS settings that all configurations share.
 func (m *material) base() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -56,7 +56,7 @@ func CallerNodes(s tls.ConnectionState) []string {
 	if len(s.VerifiedChains) == 0 {
 		return nil
 	}
-	nodes, _ := nodesOf(s.VerifiedChains[0][0]) //nolint:errcheck // a malformed certificate names no node
+	nodes, _ := nodesOf(s.VerifiedChains[0][0]) //nolint:errcheck // a malformed certificate has no node IDs
 	return nodes
 }
 
@@ -115,8 +115,8 @@ func (c *Credentials) handshake(ctx context.Context, conn *tls.Conn) (*tls.Conn,
 }
 
 // Verify returns a copy of s whose VerifiedChains link the peer's certificate to the CAs of c.
-// There are no chains if those CAs do not trust the certificate for client authentication. Use it
-// for connections that were accepted with another TLS configuration.
+// VerifiedChains is empty if those CAs do not trust the certificate for client authentication. Use
+// Verify for connections that were accepted with another TLS configuration.
 func (c *Credentials) Verify(s tls.ConnectionState) tls.ConnectionState {
 	s.VerifiedChains = nil
 	if len(s.PeerCertificates) > 0 {
@@ -128,7 +128,7 @@ func (c *Credentials) Verify(s tls.ConnectionState) tls.ConnectionState {
 		for _, cert := range s.PeerCertificates[1:] {
 			o.Intermediates.AddCert(cert)
 		}
-		s.VerifiedChains, _ = s.PeerCertificates[0].Verify(o) //nolint:errcheck // there are no chains then
+		s.VerifiedChains, _ = s.PeerCertificates[0].Verify(o) //nolint:errcheck // on error, there are no verified chains
 	}
 	return s
 }

@@ -44,7 +44,7 @@ type Credentials struct {
 	refreshErr atomic.Pointer[error] // error from the last Refresh, or nil
 }
 
-// material is one immutable load of the files.
+// material is an immutable copy of the credentials, as loaded from the files.
 type material struct {
 	pem   [3][]byte // CA bundle, certificate and key
 	cert  tls.Certificate
@@ -112,9 +112,9 @@ func (c *Credentials) String() string {
 	return fmt.Sprintf("certificate %s of %q", c.files.Cert, c.Name())
 }
 
-// Problem describes anything about the certificate files that needs an operator's attention, or
-// returns "". addresses lists the host:port addresses at which clients reach the node, which the
-// certificate must be valid for.
+// Problem describes any issue with the certificate files that needs an operator's attention, or
+// returns "" if there is none. The certificate must be valid for every entry in addresses, which
+// lists the host:port addresses at which clients reach the node.
 func (c *Credentials) Problem(addresses ...string) string {
 	m, now := c.loaded.Load(), time.Now()
 	var out []string
@@ -183,7 +183,7 @@ func read(f Files) (*material, error) {
 		chains, err := m.verify(leaf, m.cert.Certificate[1:], usage)
 		if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.Expired {
 			m.limitValidity(invalid.Cert)
-			continue // Problem reports it
+			continue // Problem reports an invalid validity period
 		}
 		if err != nil {
 			return nil, fmt.Errorf("certificates: %s cannot be verified with the CA bundle %s: %w", f.Cert, f.CA, err)

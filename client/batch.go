@@ -29,8 +29,9 @@ const (
 )
 
 // batcher multiplexes requests of type Q onto a stream to one node, and returns the responses of
-// type A. Requests that are issued while others are in flight are sent in one message. It does not
-// retry. If the stream fails, all of its calls get the error, and the next call opens a new stream.
+// type A. Requests that are issued while others are in flight are sent in one message. A batcher
+// does not retry. If the stream fails, all calls on the stream fail with its error, and the next
+// call opens a new stream.
 type batcher[Q, A any] struct {
 	p    *pool
 	open func(ctx context.Context, reg *registration) (batchStream[Q, A], error)
@@ -57,7 +58,7 @@ type batchStream[Q, A any] interface {
 type batchedCall[Q, A any] struct {
 	msg  Q
 	size int
-	last bool // the last call of its message
+	last bool // set if this is the last call in its batch
 	// done is closed once header, response and err are set.
 	done     chan struct{}
 	header   *pb.ResponseHeader
@@ -113,7 +114,7 @@ func (n *batcher[Q, A]) push(k *batchedCall[Q, A], reg *registration) (*pipeline
 		s.retire()
 	}
 	s = &pipeline[Q, A]{n: n, reg: reg, wake: make(chan struct{}, 1)}
-	s.add(k) // before the stream runs, because it may fail immediately
+	s.add(k) // queue the call before starting the stream, which may fail immediately
 	if !n.p.goFunc(s.run) {
 		s.withdraw(k)
 		return nil, &streamError{err: context.Cause(n.p.ctx)}
@@ -190,13 +191,13 @@ func (s *pipeline[Q, A]) send() {
 		default:
 			s.n.load.batches.Inc()
 			s.n.load.calls.Add(float64(len(batch)))
-			_ = s.str.send(batch) // receive reports the error
+			_ = s.str.send(batch) // the receiving goroutine reports the error
 		}
 	}
 }
 
-// take moves the next batch from the queue to the in-flight calls. finished reports that there will
-// be no more batches.
+// take moves the next batch from the queue to the in-flight calls. The finished result is true if
+// there will be no more batches.
 func (s *pipeline[Q, A]) take() (batch []Q, finished bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -257,7 +258,7 @@ func (s *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 	if len(responses) > len(s.open) {
 		return false
 	}
-	s.n.load.sent.Add(-int64(len(responses))) // before waking callers, which may read State
+	s.n.load.sent.Add(-int64(len(responses))) // update the counts before waking the callers, which may call State
 	for i, a := range responses {
 		k := s.open[i]
 		if k.last {
@@ -306,7 +307,8 @@ func (e *streamError) Error() string {
 
 func (e *streamError) Unwrap() error { return e.err }
 
-// step adjusts s, the step for the stream's error, depending on whether this call was sent.
+// step returns the next step for this call. It adjusts s, the step that the stream's error calls
+// for, depending on whether the call was sent.
 func (e *streamError) step(s step) step {
 	switch {
 	case !e.sent && s == stepAmbiguous:
@@ -415,8 +417,8 @@ var errWrongResponse = &catalog.Error{
 	Code: catalog.ErrUnavailable, Message: "the response type does not match the read request",
 }
 
-// fill copies an outcome into reply. It sets the fields explicitly, because reflection would
-// account for 20% of this package's time per read.
+// fill copies the result of a batched read into reply. It sets the fields explicitly, because
+// reflection would account for 20% of this package's time per read.
 func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
 	proto.Reset(reply)
 	switch to := reply.(type) {

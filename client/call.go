@@ -21,8 +21,8 @@ type call struct {
 	tr   trace
 	// classify maps the error of an attempt to the next step.
 	classify func(context.Context, *link, error) step
-	// ticket contains the sequence number of a write. run allocates it, unless fixed is set, in
-	// which case the caller manages sequence numbers.
+	// ticket contains the sequence number of a write. The run method allocates the ticket. If the
+	// fixed field is set, the caller manages sequence numbers instead.
 	ticket ticket
 	fixed  bool
 	// readOnly marks a call that does not have to wait for discovery to finish.
@@ -161,7 +161,7 @@ func (a *call) handleFailure(s step, err error) (stop bool, final error) {
 		case a.ticket.reg == nil:
 			return true, err
 		}
-		a.ticket = ticket{} // never executed under the old registration
+		a.ticket = ticket{} // the write was never executed under the old registration
 		return false, nil
 	}
 	if s != stepAmbiguous && s != stepBroken {
@@ -180,8 +180,8 @@ func (a *call) handleFailure(s step, err error) (stop bool, final error) {
 	return false, nil
 }
 
-// end returns the error for a call that timed out or found no node. noNode, if not nil, is the
-// reason why no node was usable.
+// end returns the error for a call that timed out or found no usable node. If noNode is not nil, it
+// is the reason why no node was usable.
 func (a *call) end(ctx context.Context, noNode error) error {
 	switch {
 	case noNode == nil:
@@ -232,8 +232,9 @@ func (c *Client) unary(method string, req, reply any, opts []grpc.CallOption) fu
 	}
 }
 
-// backOff waits before the next attempt, and returns false if ctx is done. If step s calls for
-// another node, it marks l as avoided, and the first such retry is immediate.
+// backOff waits before the next attempt, and returns false if ctx is done. If step s requires
+// another node, backOff adds link l to the nodes to avoid. The first retry on another node is not
+// delayed.
 func (a *call) backOff(ctx context.Context, l *link, s step) bool {
 	a.c.metrics.retried(s)
 	if a.failures == 0 {
@@ -254,8 +255,8 @@ func (a *call) backOff(ctx context.Context, l *link, s step) bool {
 	if pauses == 0 {
 		return ctx.Err() == nil
 	}
-	// With pure exponential backoff, a call could wait for as long again as the cluster had no
-	// leader. This cap limits the extra delay to 1/15 of the outage.
+	// With uncapped exponential backoff, a call could stay asleep after an outage for as long as
+	// the outage lasted. This cap limits the extra delay to 1/15 of the outage.
 	return pause(ctx, backoff(pauses, min(max(time.Since(a.since)/15, electionPause), maxBackoff)))
 }
 

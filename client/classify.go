@@ -37,8 +37,9 @@ const (
 	stepRestored
 )
 
-// classify maps the error of one attempt to the next step. own is the attempt's context. If it is
-// done, a cancellation is attributed to the caller instead of the network.
+// classify maps the error of one attempt to the next step. The own parameter is the attempt's
+// context. If that context is done, a cancellation is attributed to the caller instead of the
+// network.
 func classify(own context.Context, err error) step {
 	var stream *streamError
 	if errors.As(err, &stream) {
@@ -100,11 +101,11 @@ func classifyRPC(own context.Context, c codes.Code) step {
 type callKind uint8
 
 const (
-	// kindOnce may only be retried if it was not executed.
+	// kindOnce marks a call that may only be retried if it was not executed.
 	kindOnce callKind = iota
-	// kindIdempotent may always be retried.
+	// kindIdempotent marks a call that may always be retried.
 	kindIdempotent
-	// kindWrite may be retried with the same sequence number.
+	// kindWrite marks a call that may be retried with the same sequence number.
 	kindWrite
 )
 
@@ -121,8 +122,9 @@ func kindOf(req any) callKind {
 	return kindOnce
 }
 
-// expiresUnused reports whether a request only creates or extends a lease. A caller that gets no
-// response must treat it as failed, and its effect expires.
+// expiresUnused reports whether a request only creates or extends a lease. If such a request gets
+// no response, the caller must assume that it failed. Any lease that it created or extended expires
+// on its own.
 func expiresUnused(req any) bool {
 	switch req.(type) {
 	case *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.KeepAliveRequest:
@@ -136,7 +138,7 @@ func expiresUnused(req any) bool {
 func prefersLeader(req any) bool {
 	switch r := req.(type) {
 	case *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.UnregisterClientRequest:
-		return true // they change the state
+		return true // these requests change the state
 	case *pb.StatusRequest:
 		return false // each node reports its own status
 	case reader:
@@ -154,7 +156,7 @@ func linearizable(r reader) bool {
 	}
 }
 
-// errorOf converts the error of a generated stub.
+// errorOf converts an error returned by a generated gRPC stub to a Stave error.
 func errorOf(err error) error {
 	if err == nil {
 		return nil
@@ -166,7 +168,7 @@ func errorOf(err error) error {
 	return api.ErrorFromStatus(st)
 }
 
-// withRef returns a copy of a write that carries ref. The other fields are shared.
+// withRef returns a shallow copy of a write request with its client reference set to ref.
 func withRef(req wire.Request, ref *pb.ClientRef) proto.Message {
 	to := req.ProtoReflect().New()
 	setFields(to, req.ProtoReflect())
@@ -179,7 +181,8 @@ func withRef(req wire.Request, ref *pb.ClientRef) proto.Message {
 	return to.Interface()
 }
 
-// setFields shallow-copies the populated fields of from into to.
+// setFields makes a shallow copy of the populated fields of the source message in the destination
+// message.
 func setFields(to, from protoreflect.Message) {
 	from.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		to.Set(fd, v)

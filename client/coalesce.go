@@ -36,7 +36,8 @@ type callResult[A any] struct {
 	err   error
 }
 
-// do returns the result of a call that includes key and that started after do was called.
+// do returns the result for key. The result always comes from a call that started after this method
+// was invoked.
 func (g *coalescer[K, A]) do(key K) (A, error) {
 	g.mu.Lock()
 	s := g.next

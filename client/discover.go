@@ -12,9 +12,9 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// A node that bootstrapped a one-node cluster bootstraps a new one if it restarts with an empty
-// data directory. A new client therefore cannot trust the first endpoint that responds. It queries
-// all endpoints in parallel and selects a cluster before it sends any call.
+// If the only node of a cluster restarts with an empty data directory, it bootstraps a new cluster.
+// A new client therefore cannot trust the first endpoint that responds. The client queries all
+// endpoints in parallel and selects a cluster before it sends any call.
 
 const (
 	// discoveryGrace is how long discovery waits for other endpoints after a cluster with several
@@ -36,7 +36,8 @@ type candidate struct {
 	err     error // why the connection is not used; guarded by pool.mu
 }
 
-// discover connects to all endpoints and returns when to call it again. Must hold mu.
+// discover connects to all endpoints and returns how long to wait before the next call to discover.
+// The caller must hold mu.
 func (p *pool) discover(now time.Time, readOnly bool) time.Duration {
 	p.resolve(now)
 	next := stagger
@@ -87,7 +88,7 @@ func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
 func (q *peer) pending(since time.Time) bool { return q.candidate == nil && q.failedAt.Before(since) }
 
 // queriedAll reports whether every endpoint has responded, or has failed since the given time. It
-// retries endpoints whose failure is older. Must hold mu.
+// retries endpoints whose failure is older. The caller must hold mu.
 func (p *pool) queriedAll(since time.Time) bool {
 	all := !p.mu.resolving
 	for _, q := range p.mu.peers {
@@ -100,8 +101,8 @@ func (p *pool) queriedAll(since time.Time) bool {
 	return all
 }
 
-// finishDiscovery selects a cluster, or rejects all candidates if the choice is ambiguous. Must
-// hold mu.
+// finishDiscovery selects a cluster, or rejects all candidates if the choice is ambiguous. The
+// caller must hold mu.
 func (p *pool) finishDiscovery(since time.Time) {
 	defer p.signal()
 	var list []*candidate
@@ -132,8 +133,9 @@ func (p *pool) finishDiscovery(since time.Time) {
 	}
 }
 
-// selectCluster returns the only cluster, or the one that has a majority of the endpoints, or "".
-// One-node clusters count only if there is no larger one.
+// selectCluster returns the ID of the only cluster, or of the cluster that has a majority of the
+// endpoints. It returns "" if there is no such cluster. One-node clusters are considered only if
+// there is no larger cluster.
 func selectCluster(list []*candidate, endpoints int) string {
 	larger := slices.ContainsFunc(list, func(c *candidate) bool { return !c.alone })
 	votes := map[string]int{}
@@ -150,8 +152,8 @@ func selectCluster(list []*candidate, endpoints int) string {
 	return ""
 }
 
-// retryUnreached continues to query the unreachable endpoints of a client that selected a one-node
-// cluster without their responses.
+// retryUnreached keeps querying unreachable endpoints if the client selected a one-node cluster
+// without a response from them.
 func (p *pool) retryUnreached() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -162,12 +164,13 @@ func (p *pool) retryUnreached() {
 	}
 }
 
-// checkProvisional closes a client that selected a one-node cluster if st, the status of another
-// cluster at q, shows that the selection was wrong. After discovery, a node without a leader does
-// not: it may be left over from a cluster that was recovered into the selected one. Must hold mu.
+// checkProvisional closes the client if it selected the wrong one-node cluster. The evidence is st,
+// the status reported by peer q, which belongs to another cluster. After discovery, a status
+// without a leader is ignored, because that node may be left over from the cluster that the
+// selected one was recovered from. The caller must hold mu.
 func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
 	if p.cfg.follow && !q.blocksWrites && !slices.ContainsFunc(p.mu.peers, (*peer).connected) {
-		return // the selected cluster may have been lost and recovered: checkReplaced decides
+		return // the selected cluster may have been lost and recovered; checkReplaced handles that case
 	}
 	if q.blocksWrites || p.mu.provisional && len(st.GetMembers()) > 1 && st.GetHeader().GetLeader().GetNodeId() != "" {
 		p.stop(&api.RestoredError{

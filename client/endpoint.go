@@ -77,7 +77,7 @@ const (
 )
 
 // resolve re-resolves the DNS endpoints in the background, at most once per second. It is called
-// when no connection is usable. Must hold mu.
+// when no connection is usable. The caller must hold mu.
 func (p *pool) resolve(now time.Time) {
 	if p.mu.resolving || now.Before(p.mu.resolveAfter) || !slices.ContainsFunc(p.endpoints, func(e endpoint) bool {
 		return e.dns

@@ -83,8 +83,9 @@ func (e *CallError) Unwrap() []error {
 	if e.Cause != nil && (e.Code == catalog.ErrOutcomeUnknown || !errors.Is(e.Cause, catalog.ErrOutcomeUnknown)) {
 		out = append(out, e.Cause)
 	}
-	// If the outcome is unknown, Last must not add a second code. If nothing changed, Last must not
-	// add ErrOutcomeUnknown, which may refer to another call on the same stream.
+	// Do not wrap Last if its code would mislead the caller. If the outcome is unknown, the error
+	// must not match a second code. If nothing changed, the error must not match ErrOutcomeUnknown,
+	// which Last may contain because of another call on the same stream.
 	if e.Last != nil && e.Code != catalog.ErrOutcomeUnknown && !errors.Is(e.Last, catalog.ErrOutcomeUnknown) {
 		out = append(out, e.Last)
 	}
@@ -148,8 +149,8 @@ func (t *trace) fail(cause error) error {
 	return &t.CallError
 }
 
-// bestError returns the last error. If that is only a leader redirect, it prefers a more
-// informative error from another node.
+// bestError returns the last error. If the last error is only a leader redirect, bestError prefers
+// a more informative error from another node.
 func (t *trace) bestError() error {
 	if !errors.Is(t.Last, catalog.ErrNotLeader) {
 		return t.Last

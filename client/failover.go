@@ -12,9 +12,9 @@ import (
 // successorPoll is how often another node is queried while the leader does not respond to a probe.
 const successorPoll = 100 * time.Millisecond
 
-// probe checks a link that has pending or abandoned calls and has received nothing for probeEvery.
-// It gives up on an unresponsive leader as soon as another node reports a successor, which is
-// usually well before probeTimeout.
+// probe checks a link that has pending or abandoned calls and has received nothing for the
+// probeEvery interval. If the link's node is an unresponsive leader, probe fails as soon as another
+// node reports a new leader, which is usually well before probeTimeout.
 func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
 	if l.raw.silence() < probeEvery || !l.abandoned.Swap(false) && l.calls.Load() == 0 {
 		return nil, nil
@@ -44,7 +44,7 @@ func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
 
 // awaitSuccessor returns a leader other than l's node, or nil when ctx is done.
 func (p *pool) awaitSuccessor(ctx context.Context, l *link) *pb.LeaderHint {
-	// A former leader that is healthy gets a head start.
+	// Wait first, so that a healthy former leader has time to respond to the probe.
 	for wait := 2 * successorPoll; pause(ctx, wait); wait = successorPoll {
 		other, err := p.acquire(ctx, false, true, map[string]bool{l.addr: true})
 		if err != nil || other == l {

@@ -117,7 +117,7 @@ func (f *fake) restore(number uint64) {
 	f.wake()
 }
 
-// expire deletes every client record. Must hold mu.
+// expire deletes every client record. The caller must hold mu.
 func (f *fake) expire() {
 	var ids []catalog.ClientActivity
 	for c := range f.state.Clients() {
@@ -207,7 +207,7 @@ func (f *fake) header() *pb.ResponseHeader {
 	return h
 }
 
-// apply executes one command. Must hold mu.
+// apply executes one command. The caller must hold mu.
 func (f *fake) apply(ref wire.Ref, cmd catalog.Command) catalog.Result {
 	tx := f.state.Begin()
 	res, ev := tx.Apply(f.state.Revision()+1, catalog.Envelope{

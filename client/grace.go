@@ -8,12 +8,13 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// maxGracePause limits the pause between two attempts during a grace period, which another
-// restore may shorten.
+// maxGracePause limits the pause between two attempts during a grace period, because another
+// restore may shorten the grace period.
 const maxGracePause = 5 * time.Second
 
-// afterGrace repeats attempt while it fails with catalog.ErrGracePeriod. If ctx is done during
-// a pause, the error wraps both the last rejection and the cause of ctx.
+// afterGrace calls the attempt function repeatedly until it returns something other than
+// catalog.ErrGracePeriod. If ctx is done during a pause, the error wraps both the last rejection
+// and the cause of ctx.
 func afterGrace[T any](ctx context.Context, c *Client, attempt func() (T, error)) (T, error) {
 	for {
 		v, err := attempt()

@@ -8,9 +8,10 @@ import (
 	"github.com/stavedb/stave/api"
 )
 
-// keepAlive calls renew three times per ttl until it fails permanently, or returns nil when ctx is
-// done. It continues while the cluster has no leader, because sessions do not expire then. attempt
-// receives the send time and the result of each renewal.
+// keepAlive calls renew every ttl/3. It returns the error if renew fails permanently, or nil when
+// ctx is done. It keeps trying while the cluster has no leader, because sessions do not expire
+// during that time. After each renewal, it calls the attempt callback with the send time and the
+// result.
 func keepAlive(
 	ctx context.Context, ttl time.Duration, renew func(context.Context) error, attempt func(sent time.Time, err error),
 ) error {

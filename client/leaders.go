@@ -14,8 +14,8 @@ import (
 // LeaderQuery sends a request for the given buckets to the tablet server that leads them. Each
 // bucket includes its partition's bucket count, which the server validates.
 //
-// It returns nil if the request succeeded for all buckets. Otherwise it returns one error per
-// bucket, with nil for those that succeeded. Each error must wrap a catalog.Code; use
+// The function returns nil if the request succeeded for all buckets. Otherwise it returns one error
+// per bucket, with nil for those that succeeded. Each error must wrap a catalog.Code; use
 // catalog.ErrNetwork if the server did not respond.
 type LeaderQuery func(ctx context.Context, leader routing.Leader, buckets []routing.Request) []error
 
@@ -110,7 +110,7 @@ func queryGroups(
 				e = g.errs[i]
 			}
 			switch {
-			case e == nil || errors.Is(e, catalog.ErrPartitionNotExists): // dropped since the layout was read
+			case e == nil || errors.Is(e, catalog.ErrPartitionNotExists): // the partition was dropped after the layout was read
 			case routing.React(api.CodeOf(e)).Retry:
 				left[b.Bucket], cause = true, e
 			default:

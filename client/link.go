@@ -63,8 +63,9 @@ type trackedConn struct {
 	once     sync.Once
 	closed   chan struct{}
 	plain    bool // the connection does not use TLS
-	// other is set if the first bytes received are not gRPC, which starts with an HTTP/2 SETTINGS
-	// frame. started is set once data has arrived. Only one goroutine calls Read.
+	// The other field is set if the peer does not use gRPC, that is, if its first bytes are not an
+	// HTTP/2 SETTINGS frame. The started field is set once data has arrived. Only one goroutine
+	// calls Read.
 	other   atomic.Pointer[error]
 	started bool
 }

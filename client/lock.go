@@ -109,8 +109,8 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte) (*
 	return nil, fmt.Errorf("%s %s: %w", kind, name, err)
 }
 
-// enqueue makes a single attempt for claim. The key contains the session ID, which binds the guard
-// to this incarnation of the cluster.
+// enqueue makes a single attempt to join the queue. The key contains the session ID, so the claim's
+// guard is only valid in the current incarnation of the cluster.
 func (s *Session) enqueue(ctx context.Context, queue string, value []byte) (_ *Claim, err error) {
 	c := &Claim{
 		s: s, key: fmt.Sprintf("%s%d.%d", queue, s.id, s.claims.Add(1)), leave: make(chan struct{}),
@@ -152,7 +152,7 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	case err == nil:
 	case !errors.Is(err, catalog.ErrOutcomeUnknown) || !errors.As(err, &call):
 		return
-	default: // resolve the put first, or it could take effect after the delete
+	default: // wait for the outcome of the put first, or it could take effect after the delete
 		if _, state := c.s.c.Outcome(ctx, call.Client, call.Sequence); state == OutcomeNever {
 			return
 		}
@@ -215,8 +215,8 @@ func readQueue(ctx context.Context, c *Client, queue string) (rows []*catalog.Ke
 	return rows, meta, err
 }
 
-// awaitChange waits until a key with the prefix changes after the given state. It may return
-// spuriously.
+// awaitChange waits until a key with the given prefix changes after the given catalog state was
+// read. It may return spuriously.
 func awaitChange(ctx context.Context, c *Client, prefix string, after Meta) error {
 	w, err := c.Watch(ctx, WatchOptions{
 		From: catalog.Some(after.Revision), Incarnation: after.Incarnation,
@@ -225,7 +225,7 @@ func awaitChange(ctx context.Context, c *Client, prefix string, after Meta) erro
 	if err != nil {
 		return err
 	}
-	defer w.Close() //nolint:errcheck // it only waits
+	defer w.Close() //nolint:errcheck // Close never fails
 	for {
 		b, err := w.Next(ctx)
 		switch {

@@ -34,7 +34,8 @@ const (
 // Option configures a Client. New reports all invalid options together.
 type Option func(*config) error
 
-// option returns an Option that calls set if valid is true, and otherwise fails with problem.
+// option returns an Option that calls the set function if valid is true. Otherwise the Option fails
+// with the given problem.
 func option(valid bool, problem string, set func(*config)) Option {
 	return func(c *config) error {
 		if !valid {
@@ -48,8 +49,7 @@ func option(valid bool, problem string, set func(*config)) Option {
 type config struct {
 	onMismatch func(error)
 	timeout    time.Duration
-	// connect limits the wait for the first connection. If it is 0, only the call's timeout
-	// applies.
+	// connect is the timeout for the first connection. If it is 0, only the call's timeout applies.
 	connect time.Duration
 	name    string
 	// recordTTL is the TTL of the client's registration, or 0 for the cluster's default.

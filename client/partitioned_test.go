@@ -27,7 +27,7 @@ func TestWatch_NodePartitioned(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			defer cl.Close() //nolint:errcheck // it never fails
+			defer cl.Close() //nolint:errcheck // Close never fails
 			_, err = pb.NewClusterClient(cl).RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
 			return err
 		},
@@ -64,7 +64,7 @@ func TestWatch_NodePartitioned(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				defer w.Close() //nolint:errcheck // it only waits
+				defer w.Close() //nolint:errcheck // Close never fails
 				put(ctx, t, writer, 0)
 				next(ctx, t, w, 0)
 				reg, err := pb.NewPlacementClient(writer).RegisterServer(ctx, &pb.RegisterServerRequest{

@@ -22,8 +22,8 @@ const (
 	maxBackoff = 2 * time.Second
 )
 
-// acquire returns a link to a node that is not in avoid, connecting if necessary. It falls back to
-// an avoided node if there is no other. If leader is set, it prefers the leader.
+// acquire returns a link to a node, connecting if necessary. It uses a node from the avoid set only
+// if there is no other node. If the leader parameter is true, it prefers the leader.
 func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[string]bool) (*link, error) {
 	start := time.Now()
 	for {
@@ -104,7 +104,7 @@ func (p *pool) noNode() error {
 	return p.noNodeLocked()
 }
 
-// noNodeLocked returns an error that describes the state of each address. Must hold mu.
+// noNodeLocked returns an error that describes the state of each address. The caller must hold mu.
 func (p *pool) noNodeLocked() error {
 	var errs errorList
 	for _, q := range p.mu.peers {
@@ -122,8 +122,8 @@ func (p *pool) noNodeLocked() error {
 	return &NoNodeError{errs}
 }
 
-// ready returns a usable link that satisfies wanted, preferring the most recently used one. Must
-// hold mu.
+// ready returns a usable link for which the wanted function returns true, preferring the most
+// recently used link. The caller must hold mu.
 func (p *pool) ready(wanted func(*link) bool) *link {
 	if l := p.mu.current; l != nil && l.ready() && wanted(l) {
 		return l
@@ -137,7 +137,7 @@ func (p *pool) ready(wanted func(*link) bool) *link {
 }
 
 // choose either returns a link, or starts connecting and returns how long to wait before trying
-// again. Must hold mu.
+// again. The caller must hold mu.
 func (p *pool) choose(waited time.Duration, leader, readOnly bool, avoid map[string]bool) (*link, time.Duration) {
 	now := time.Now()
 	if p.mu.cluster == "" {
@@ -176,7 +176,7 @@ func (p *pool) choose(waited time.Duration, leader, readOnly bool, avoid map[str
 	case len(untried) > 0 && waited >= stagger*time.Duration(connecting):
 		p.connect(untried[rand.IntN(len(untried))])
 		return nil, stagger
-	// wait no longer, because attempts to unresponsive hosts can overlap indefinitely
+	// stop waiting, because connection attempts to unresponsive hosts can overlap indefinitely
 	case waited < stagger*time.Duration(connecting):
 		return nil, stagger
 	}
@@ -213,7 +213,7 @@ func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait t
 	return nil, 0
 }
 
-// untried reports whether there may be a node whose ID is not in done.
+// untried reports whether the cluster may have a node whose ID is not in the done set.
 func (p *pool) untried(done map[string]bool) bool {
 	now := time.Now()
 	p.mu.Lock()

@@ -29,8 +29,9 @@ type peer struct {
 	other *otherCluster
 	// candidate is set while a new connection waits in awaitCluster.
 	candidate *candidate
-	failedAt  time.Time // when the last attempt without a response finished
-	// blocksWrites is set while an attempt that may disprove the selected cluster is in flight.
+	failedAt  time.Time // time of the last connection attempt that got no response
+	// blocksWrites is set during a connection attempt that may show that the client selected the
+	// wrong cluster.
 	blocksWrites bool
 }
 
@@ -38,22 +39,23 @@ type peer struct {
 type pool struct {
 	cfg       *config
 	endpoints []endpoint
-	ctx       context.Context //nolint:containedctx // the life of the pool's goroutines
+	ctx       context.Context //nolint:containedctx // controls the lifetime of the pool's goroutines
 	stop      context.CancelCauseFunc
 	wg        sync.WaitGroup
 	// commands and reads count the batched calls.
 	commands, reads batchLoad
-	// onNewCluster is called before the client follows another cluster. Must not hold mu.
+	// onNewCluster is called before the client follows another cluster. It is called without holding mu.
 	onNewCluster func()
 
 	mu struct {
 		sync.Mutex
 		peers   []*peer
 		cluster string // empty during discovery
-		// provisional is set while the cluster is known only as a one-node cluster.
+		// provisional is set while the selected cluster is only known to have one node.
 		provisional bool
-		// resolved maps the addresses of DNS endpoints to their host names, which are used to
-		// verify certificates. members contains the addresses from the member list as of membersAt.
+		// The resolved map contains the host name for each address of a DNS endpoint. The host
+		// names are used to verify certificates. The members field contains the addresses from the
+		// cluster's member list at position membersAt.
 		resolved     map[string]string
 		members      []string
 		membersAt    position
@@ -120,14 +122,14 @@ func (p *pool) end(cause error) {
 	p.signal()
 }
 
-// signal wakes all callers that wait in acquire. Must hold mu.
+// signal wakes all callers that wait in acquire. The caller must hold mu.
 func (p *pool) signal() {
 	close(p.mu.changed)
 	p.mu.changed = make(chan struct{})
 }
 
 // rebuild recomputes the list of peers from all address sources. Existing peers keep their state.
-// Must hold mu.
+// The caller must hold mu.
 func (p *pool) rebuild() {
 	var addrs []string
 	for _, e := range p.endpoints {
@@ -159,7 +161,7 @@ func (p *pool) rebuild() {
 	p.mu.peers = peers
 }
 
-// connect opens a link in the background. Must hold mu.
+// connect opens a link in the background. The caller must hold mu.
 func (p *pool) connect(q *peer) {
 	name := cmp.Or(p.mu.resolved[q.addr], q.addr)
 	q.since = time.Now()
@@ -181,7 +183,7 @@ func (p *pool) connect(q *peer) {
 // link was kept.
 func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) bool {
 	var mismatch error
-	defer func() { // after mu is released
+	defer func() { // runs after mu is released
 		if mismatch != nil {
 			p.cfg.logger.Warn("endpoint belongs to another cluster", slog.Any("error", mismatch))
 			p.cfg.onMismatch(mismatch)
@@ -301,13 +303,13 @@ func (p *pool) forget(l *link, cause error) {
 		p.mu.current = nil
 	}
 	if p.mu.leader.node == l.id.node {
-		p.mu.leader = hint{} // other nodes will report it again if it is still the leader
+		p.mu.leader = hint{} // if the node is still the leader, other nodes will report that again
 	}
 	p.rebuild()
 	p.signal()
 }
 
-// observeStatus updates members and leader from the status of a node. Must hold mu.
+// observeStatus updates members and leader from the status of a node. The caller must hold mu.
 func (p *pool) observeStatus(st *pb.StatusResponse) {
 	h := st.GetHeader()
 	at := position{api.IncarnationFromProto(h.GetIncarnation()), catalog.Revision(h.GetRevision())}
@@ -325,7 +327,7 @@ func (p *pool) observeStatus(st *pb.StatusResponse) {
 	p.observeLeader(h.GetLeader())
 }
 
-// observeLeader records the leader. Must hold mu.
+// observeLeader records the leader. The caller must hold mu.
 func (p *pool) observeLeader(l *pb.LeaderHint) {
 	h := hint{l.GetNodeId(), l.GetAddress()}
 	if h == (hint{}) || h == p.mu.leader {

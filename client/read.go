@@ -47,8 +47,8 @@ func MaxAge(d time.Duration) ReadOption {
 	return func(c *readOptions) { c.Level, c.Revision, c.MaxAge = wire.Stale, 0, d }
 }
 
-// In requires the read to be served from incarnation i. Otherwise it fails with an
-// *api.RestoredError.
+// In returns an option that requires the read to be served from incarnation i. In any other
+// incarnation, the read fails with an *api.RestoredError.
 func In(i catalog.Incarnation) ReadOption {
 	return func(c *readOptions) { c.Incarnation = i }
 }

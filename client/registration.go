@@ -70,8 +70,8 @@ func (t ticket) lost() bool {
 	}
 }
 
-// awaitTurn waits until all earlier sequence numbers are complete. It returns false if it is
-// interrupted.
+// awaitTurn waits until all writes with earlier sequence numbers have completed. It returns false
+// if the wait is interrupted.
 func (t ticket) awaitTurn(ctx context.Context, closed <-chan struct{}) bool {
 	if t.reg == nil {
 		return false
@@ -121,7 +121,7 @@ func (r *registration) complete(seq uint64) {
 	}
 }
 
-// end marks the registration as lost. It returns false if it already was.
+// end marks the registration as lost. It returns false if the registration was already lost.
 func (r *registration) end() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -228,8 +228,8 @@ func (s *registrar) registration(ctx context.Context) (*registration, error) {
 // errRegistration is reported for a write that timed out waiting for the client to register.
 var errRegistration = errors.New("the client is not registered yet")
 
-// unregistered returns the error for a caller that gave up on p. It includes the last registration
-// or connection error, if any.
+// unregistered returns the error for a caller that stopped waiting for the pending registration p.
+// The error includes the last registration or connection error, if any.
 func (s *registrar) unregistered(p *pendingRegistration) error {
 	s.mu.Lock()
 	last := p.lastErr
@@ -243,7 +243,7 @@ func (s *registrar) unregistered(p *pendingRegistration) error {
 	case errors.Is(last, ErrNoNode):
 		return fmt.Errorf("%w: %w", errRegistration, last)
 	}
-	//nolint:errorlint // the cause is that of the registration, not of the write
+	//nolint:errorlint // not wrapped, so that callers do not mistake it for the write's own error
 	return fmt.Errorf("%w: %v", errRegistration, last)
 }
 

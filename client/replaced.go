@@ -50,8 +50,9 @@ func (p *pool) checkReplaced() {
 	p.signal()
 }
 
-// forgetFailures makes replacement wait for a new attempt at each unreachable address: a node that
-// failed before another cluster appeared may have returned since. Must hold mu.
+// forgetFailures discards the recorded connection failures, so that each unreachable address is
+// tried again before the cluster is considered replaced. A node that failed before the other
+// cluster appeared may have recovered since. The caller must hold mu.
 func (p *pool) forgetFailures() {
 	for _, q := range p.mu.peers {
 		if q.other == nil {
@@ -62,7 +63,7 @@ func (p *pool) forgetFailures() {
 
 // replacement returns the cluster that has replaced the selected one, or nil. A cluster counts as
 // replaced if none of its known addresses is reachable, and a majority of the endpoints belong to
-// one other cluster. Must hold mu.
+// one other cluster. The caller must hold mu.
 func (p *pool) replacement() *otherCluster {
 	if p.ctx.Err() != nil || p.mu.cluster == "" {
 		return nil

@@ -11,10 +11,10 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Rescale is a request to change the default bucket count of a partitioned table. Some lakes must
-// be updated before the change is committed, such as Paimon for a table with a bucket key; see
-// catalog.Table.PropagatesRescale. For other tables, the request is equivalent to
-// catalog.RescaleTable with retries.
+// Rescale is a request to change the default bucket count of a partitioned table. For some lake
+// formats, the lake table must be updated before the change is committed. An example is a Paimon
+// table with a bucket key; see catalog.Table.PropagatesRescale. For other tables, the request is
+// equivalent to catalog.RescaleTable with retries.
 type Rescale struct {
 	// Table is the table path, "database.table".
 	Table   string
@@ -86,7 +86,7 @@ func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (
 	}
 	propagate := r.Propagate != nil && t.PropagatesRescale()
 	if propagate {
-		// The lake must not get a count that the cluster would reject.
+		// Do not propagate a bucket count that the cluster would reject.
 		limit, err := c.bucketLimit(ctx, t)
 		if err == nil {
 			err = t.CheckRescale(r.Buckets, limit)

@@ -115,7 +115,7 @@ func TestRescale_TableDroppedConcurrently(t *testing.T) {
 	})
 }
 
-// hookless removes the hook that calls it. Must hold mu.
+// hookless removes the hook that calls it. The caller must hold mu.
 func (f *fake) hookless() { f.before = nil }
 
 // A count that can never be committed is not propagated. The current count is propagated again,

@@ -106,10 +106,10 @@ type Router struct {
 	c       *Client
 	path    string
 	o       RouterOptions
-	scratch sync.Pool // of *routing.Scratch
+	scratch sync.Pool // contains *routing.Scratch values
 	layout  routerLayout
 	find    *finder
-	order   routing.KeyOrder // orders the calls to Do
+	order   routing.KeyOrder // orders concurrent Do calls for the same key
 }
 
 // OpenRouter reads a table's metadata and returns a router for it. It returns
@@ -185,7 +185,8 @@ func (r *Router) Route(ctx context.Context, row []routing.Value, opts ...RouteOp
 	return r.routeIn(ctx, l, row, opts)
 }
 
-// routeIn routes a row using layout l, and falls back to a lookup if l lacks the partition.
+// routeIn routes a row using layout l. It falls back to a lookup if the layout does not contain the
+// row's partition.
 func (r *Router) routeIn(
 	ctx context.Context, l *routing.Layout, row []routing.Value, opts []RouteOption,
 ) (routing.Route, error) {
@@ -304,8 +305,9 @@ func (r *Router) RouteAll(
 	return routes, errs
 }
 
-// NewBatch signals that the batch for a route is full, in a table without a bucket key. In sticky
-// mode, the router then switches to another bucket of that partition, if there is one.
+// NewBatch tells the router that the caller's batch for a route is full. It only applies to tables
+// without a bucket key. In sticky mode, the router then switches to another bucket of that
+// partition, if there is one.
 func (r *Router) NewBatch(full routing.Route) {
 	if full.In != nil {
 		r.layout.assign.NewBatch(full.In, full.Bucket)

@@ -58,8 +58,8 @@ func (s countSource) Create(ctx context.Context, partition string) (routing.Part
 	return bucketsOf(p), p.Err
 }
 
-// read bypasses the router's cache. Channels may have learned from a watch that the partition was
-// recreated before the router has.
+// read bypasses the router's cache, which may be stale. A routing.Channels can learn from a watch
+// that the partition was recreated before the router finds out.
 func (s countSource) read(ctx context.Context, partition string, create bool) (*routing.Layout, error) {
 	ctx, cancel := s.r.c.withDefaultTimeout(ctx)
 	defer cancel()

@@ -15,50 +15,57 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// leaderCheckInterval is how often Do checks the leader of a bucket while send is blocked.
+// leaderCheckInterval is how often Do checks the leader of a bucket while the send callback is
+// blocked.
 const leaderCheckInterval = time.Second
 
-// errLeaderChanged is the cause with which Do cancels the context of send.
+// errLeaderChanged is the cause with which Do cancels the context of the send callback.
 var errLeaderChanged = errors.New("the server no longer leads the bucket")
 
-// Do routes a row and calls send until the leader of the row's bucket accepts the request. send
-// passes r.Request() to the server at r.Addr(), and returns nil or the server's error with its
-// catalog.Code; see routing.ParseError. It runs on the caller's goroutine, and only with a route that
-// has a leader.
+// Do routes a row and calls the send callback until the leader of the row's bucket accepts the
+// request. The callback must pass r.Request() to the server at r.Addr(), and return nil or the
+// server's error with its catalog.Code; see routing.ParseError. The callback runs on the caller's
+// goroutine, and is only called with a route that has a leader.
 //
-// Do waits while the bucket has no leader, follows leader changes, and routes the row again after a
-// stale bucket count or a dropped partition or table. If send is blocked on a server that has lost
-// leadership, Do cancels its context within about a second. The context is also canceled when
-// send returns, so read the whole response in send.
+// Do waits while the bucket has no leader, and follows leader changes. It routes the row again if
+// the bucket count is stale, or if the partition or table was dropped. If the callback is blocked
+// on a server that has lost leadership, Do cancels the callback's context within about a second.
+// The context is also canceled when the callback returns, so the callback must read the whole
+// response.
 //
-// # Errors returned by send
+// # Errors returned by the callback
 //
 // By default, Do never repeats a request that may have been executed:
 //
-//   - If the server rejected the request with a transient code (see routing.React), or the connection
-//     could not be established (a *net.OpError from dialing), Do retries. If send otherwise knows
-//     that nothing was sent, it can return catalog.ErrLeaderNotAvailable.
+//   - If the server rejected the request with a transient code (see routing.React), or the
+//     connection could not be established (a *net.OpError from dialing), Do retries. If the
+//     callback knows for another reason that nothing was sent, it can return
+//     catalog.ErrLeaderNotAvailable.
 //   - Any other error without a code is a transport error, after which the outcome is unknown. The
-//     same holds for catalog.ErrNetwork, ErrRequestTimeOut, ErrNotEnoughReplicasAfterAppend, the storage
-//     errors, and the gRPC statuses Unavailable, DeadlineExceeded and Canceled. Do retries these only
-//     with the Idempotent option. Use it for all reads, and for writes that may be repeated.
-//   - Do returns all other errors with a code.
+//     same holds for catalog.ErrNetwork, ErrRequestTimeOut, ErrNotEnoughReplicasAfterAppend, the
+//     storage errors, and the gRPC statuses Unavailable, DeadlineExceeded and Canceled. Do retries
+//     these only with the Idempotent option. Use that option for all reads, and for writes that may
+//     be repeated.
+//   - Do returns all other errors that have a code.
 //
-// Report a result such as "not found" in a variable, and return nil.
+// To report a result such as "not found", the callback should store it in a variable and return
+// nil.
 //
 // # Ordering
 //
 // Concurrent calls for the same key run one at a time, in the order in which they entered Do, so a
-// retry never overwrites the row of a later call. The key is the partition with the primary key, or
-// with the bucket key if the table has no primary key. Rows without a complete key, as in a prefix
-// lookup, are not ordered. send must not call Do for the same key. A request with an unknown outcome
-// may still reach its server after a later one; only the server can reject it then.
+// retry never overwrites the row of a later call. The key consists of the partition and the primary
+// key, or of the partition and the bucket key if the table has no primary key. Rows without a
+// complete key, as in a prefix lookup, are not ordered. The callback must not call Do for the same
+// key. A request with an unknown outcome may still reach its server after a later request. In that
+// case, only the server can reject it.
 //
 // # Errors
 //
 // Do returns the errors of Route and Retry, the context's error, and routing.ErrAttempts after
-// RouterOptions.Attempts attempts. The client's timeout limits each metadata lookup, but not send or
-// the whole call. The error also wraps catalog.ErrOutcomeUnknown if any attempt had an unknown outcome.
+// RouterOptions.Attempts attempts. The client's timeout applies to each metadata lookup, but not to
+// the callback or to the whole call. The error also wraps catalog.ErrOutcomeUnknown if any attempt
+// had an unknown outcome.
 func (r *Router) Do(
 	ctx context.Context, row []routing.Value, send func(ctx context.Context, r routing.Route) error, opts ...RouteOption,
 ) error {
@@ -80,20 +87,21 @@ func (r *Router) Do(
 	return err
 }
 
-// orderKey returns the key by which Do orders a row, or "" if the row has none. It uses the last known keys
-// even if no layout is cached, because calls that waited for a lookup would continue in any order.
+// orderKey returns the key by which Do orders a row, or "" if the row has no such key. If no layout
+// is cached, orderKey uses the table's last known key columns instead of waiting for a lookup,
+// because calls that wait for a lookup resume in arbitrary order.
 func (r *Router) orderKey(ctx context.Context, row []routing.Value) (string, error) {
 	if key, err := encodeOrderKey(r.layout.keys.Load(), row); err == nil {
 		return key, nil
 	}
-	l, err := r.Layout(ctx) // the table may have been replaced by one with other keys
+	l, err := r.Layout(ctx) // the table may have been replaced by a table with different key columns
 	if err != nil {
 		return "", err
 	}
 	if key, err := encodeOrderKey(l.Keys(), row); err == nil {
 		return key, nil
 	}
-	return "", nil // a prefix lookup has only the bucket key; Route rejects a row that lacks even that
+	return "", nil // a prefix lookup has only the bucket key; Route rejects rows without a bucket key
 }
 
 func encodeOrderKey(keys *routing.TableKeys, row []routing.Value) (string, error) {
@@ -115,7 +123,8 @@ func encodeOrderKey(keys *routing.TableKeys, row []routing.Value) (string, error
 	return string(key), err
 }
 
-// deliver is the retry loop of Do. unknown reports whether a failed attempt may have been executed.
+// deliver is the retry loop of Do. The unknown result is true if a failed attempt may have been
+// executed.
 func (r *Router) deliver(
 	ctx context.Context, row []routing.Value, send func(context.Context, routing.Route) error, o RouteOption,
 ) (unknown bool, err error) {
@@ -163,7 +172,8 @@ func (r *Router) nextRoute(
 		if code == catalog.ErrStaleMetadata { // a partition's bucket count never changes, so waiting does not help
 			return routing.Route{}, fmt.Errorf("%w: %w", same, err)
 		}
-		// The server reports a drop that a restore has undone.
+		// The server reported that the table or partition was dropped, but a restore has brought it
+		// back.
 		if !pause(ctx, backoff(attempt, maxRetryPause)) {
 			return routing.Route{}, fmt.Errorf("%w: %w", r.c.cause(ctx), err)
 		}
@@ -171,8 +181,8 @@ func (r *Router) nextRoute(
 	return next, nil
 }
 
-// classifySendError reports whether a request that failed with err may have been executed, and
-// returns err with the code that Retry needs.
+// classifySendError reports whether a request that failed with err may have been executed. It also
+// returns err, wrapped with the error code that Retry needs.
 func classifySendError(err error) (maybeExecuted bool, cause error) {
 	code, ok := errors.AsType[catalog.Code](err)
 	if !ok {
@@ -197,8 +207,9 @@ func classifySendError(err error) (maybeExecuted bool, cause error) {
 	}
 }
 
-// sendOnce calls send if the route has a leader. A server behind a network partition never responds, and a fixed
-// timeout would fail slow requests to a healthy one, so send is canceled only when the leader changes.
+// sendOnce calls the send callback if the route has a leader. It cancels the callback only when the
+// leader changes. Cancellation is needed because a partitioned server never responds, but a fixed
+// timeout would also fail slow requests to a healthy server.
 func (r *Router) sendOnce(
 	ctx context.Context, route routing.Route, send func(context.Context, routing.Route) error,
 ) error {
@@ -227,8 +238,8 @@ func (r *Router) sendOnce(
 	return send(ctx, route)
 }
 
-// mayLead returns false if the cluster reports that a server no longer leads the bucket of a route at the same
-// address.
+// mayLead reports whether the server in a route may still lead the route's bucket. It returns false
+// only if the cluster reports a different leader or a different address.
 func (r *Router) mayLead(ctx context.Context, route routing.Route, was routing.Leader) bool {
 	l, err := r.find.get(ctx, lookupKey{name: route.Name()}, true)
 	if err != nil {

@@ -13,13 +13,15 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// lookupKey identifies a lookup of a partition, or of the table record if name is empty. Lookups
-// with and without create are kept separate, so that plain lookups never wait for a creation.
+// lookupKey identifies a lookup of a partition, or of the table record if the name is empty.
+// Lookups that create the partition have a different key from plain lookups, so that a plain lookup
+// never waits for a creation.
 type lookupKey struct {
 	name   string
 	create bool
-	// table, if set, is the table whose partition keys produced name. If that table was replaced,
-	// the lookup returns the new table's layout and creates nothing.
+	// table, if set, is the ID of the table whose partition keys were used to compute the partition
+	// name. If that table was replaced, the lookup returns the new table's layout and creates
+	// nothing.
 	table catalog.Opt[catalog.TableID]
 }
 
@@ -30,7 +32,7 @@ type lookup struct {
 	done   chan struct{}
 	layout *routing.Layout
 	err    error
-	next   *lookup // starts when this one finishes; guarded by finder.mu
+	next   *lookup // the lookup to start when this one finishes; guarded by finder.mu
 }
 
 // finder looks up and creates partitions for a router. There is at most one lookup in flight per
@@ -63,8 +65,8 @@ func (f *finder) close() {
 	f.jobs.Wait()
 }
 
-// get returns a layout that resolves key. If fresh is set, the layout is guaranteed to be read
-// after get was called.
+// get returns a layout that resolves key. If the fresh parameter is true, the layout is guaranteed
+// to have been read after this call started.
 func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.Layout, error) {
 	for {
 		q, err := f.startOrJoin(key, fresh)
@@ -92,8 +94,9 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 	}
 }
 
-// startOrJoin starts a lookup or joins the one in flight. An in-flight lookup may return an older
-// state than a fresh caller has already seen, so fresh callers share the next lookup instead.
+// startOrJoin starts a lookup or joins the one in flight. Callers that need a fresh layout share
+// the next lookup instead, because the one in flight may return an older state than they have
+// already seen.
 func (f *finder) startOrJoin(key lookupKey, fresh bool) (*lookup, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -196,8 +199,8 @@ func (f *finder) find(key lookupKey) (*routing.Layout, error) {
 	}
 }
 
-// budget returns the context for one RPC. Its timeout is slightly shorter than the callers'
-// default, so that they get the RPC's error instead of a bare timeout.
+// budget returns the context for one RPC. Its timeout is slightly shorter than the client's default
+// timeout, so that waiting callers get the RPC's error instead of a bare timeout.
 func (f *finder) budget() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(f.ctx, f.r.c.cfg.timeout-f.r.c.cfg.timeout/8)
 }
@@ -208,7 +211,8 @@ func (f *finder) recordError(err error) {
 	f.failed.Store(failed)
 }
 
-// found is the cached layout after a read. current is false if the response was stale.
+// found contains the cached layout after a read. Its current field is false if the response was
+// stale.
 type found struct {
 	layout  *routing.Layout
 	current bool
@@ -250,8 +254,8 @@ type missing struct {
 	name  string
 }
 
-// create creates partitions. It ignores a dropped table and an unknown outcome, because the next
-// read reveals what happened and creation is idempotent.
+// create creates partitions. It ignores errors that report a dropped table or an unknown outcome,
+// because the next read reveals what happened and creation is idempotent.
 func (f *finder) create(list []missing) (struct{}, error) {
 	ctx, cancel := f.budget()
 	defer cancel()
@@ -278,10 +282,10 @@ func (f *finder) create(list []missing) (struct{}, error) {
 type routerLayout struct {
 	current atomic.Pointer[routing.Layout]    // nil if nothing is cached; read without mu
 	keys    atomic.Pointer[routing.TableKeys] // keys of the most recent layout; never reset
-	assign  *routing.Assigners                // evicts partitions together with current
+	assign  *routing.Assigners                // its partitions are evicted along with those of the current layout
 	limit   int                               // maximum number of cached partitions
 
-	mu          sync.Mutex          // guards the fields below, and writes to current
+	mu          sync.Mutex          // guards the fields below, and serializes updates of the current field
 	incarnation catalog.Incarnation // the newest incarnation seen
 	floor       catalog.TableID     // tables with a lower ID were dropped
 }
@@ -324,8 +328,8 @@ func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.
 	return fetched, true
 }
 
-// of returns the cached layout if it has the same table and incarnation as the route, and nil
-// otherwise.
+// of returns the cached layout if that layout has the same table and incarnation as the route.
+// Otherwise it returns nil.
 func (r *routerLayout) of(sent routing.Route) *routing.Layout {
 	if l := r.current.Load(); l != nil && l.Incarnation() == sent.Incarnation && l.Table().ID == sent.Table {
 		return l
@@ -343,7 +347,8 @@ func (r *routerLayout) dropPartition(sent routing.Route) {
 	}
 }
 
-// invalidate evicts the partition of a rejected route, unless a different count is already cached.
+// invalidate evicts the partition of a rejected route, unless the cache already has a different
+// bucket count for it.
 func (r *routerLayout) invalidate(sent routing.Route) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -355,7 +360,8 @@ func (r *routerLayout) invalidate(sent routing.Route) {
 	}
 }
 
-// forgetLeader forces the next route to the same partition to reload its leaders.
+// forgetLeader forces the router to reload the partition's leaders the next time it routes a row to
+// that partition.
 func (r *routerLayout) forgetLeader(sent routing.Route) {
 	if sent.Partition == routing.NoPartition {
 		r.forget(sent.Incarnation, sent.Table)

@@ -22,7 +22,7 @@ func checkSendable(m proto.Message) (size int, err error) {
 			Message: fmt.Sprintf("message of %d bytes exceeds the limit of %d", size, maxMessageBytes),
 		}
 	}
-	buf := scratch.Get().(*[]byte) //nolint:errcheck,forcetypeassert // the pool holds nothing else
+	buf := scratch.Get().(*[]byte) //nolint:errcheck,forcetypeassert // the pool only contains *[]byte
 	out, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend((*buf)[:0], m)
 	if err != nil {
 		return 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: describeEncodingError(m, err)}
@@ -34,14 +34,14 @@ func checkSendable(m proto.Message) (size int, err error) {
 	return size, nil
 }
 
-// scratch holds buffers for the trial encoding in sendable.
+// scratch holds buffers for the trial encoding in checkSendable.
 var scratch = sync.Pool{New: func() any { return new([]byte) }}
 
 // describeEncodingError explains why m cannot be encoded, and identifies any field with invalid
 // UTF-8.
 func describeEncodingError(m proto.Message, err error) string {
 	why := "the message cannot be encoded: " + err.Error()
-	//nolint:errcheck // it returns what the function does
+	//nolint:errcheck // Range only returns the callback's error
 	_ = protorange.Range(m.ProtoReflect(), func(p protopath.Values) error {
 		last := p.Index(-1)
 		if s, ok := last.Value.Interface().(string); ok && !utf8.ValidString(s) {

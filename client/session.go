@@ -11,9 +11,9 @@ import (
 )
 
 // Session is a lease that owns locks, election claims and keys. The client renews it three times
-// per TTL. A session lasts until it is closed, or until it goes unrenewed for its TTL while the
-// cluster has a leader, so a cluster outage does not expire it. Everything that the session owns is
-// deleted atomically with it.
+// per TTL. A session lasts until it is closed or expires. It expires if it is not renewed for one
+// TTL while the cluster has a leader, so a cluster outage does not cause it to expire. Everything
+// that the session owns is deleted atomically with it.
 //
 // A process only needs one session for any number of locks. Session is safe for concurrent use.
 type Session struct {

@@ -37,7 +37,7 @@ type State struct {
 	// Queued is the number of batched commands that are waiting to be sent. Sent is the number that
 	// are waiting for a response.
 	Queued, Sent int64
-	// ReadsQueued and ReadsSent are the same for linearizable reads of one object.
+	// ReadsQueued and ReadsSent are the equivalents of Queued and Sent for batched reads.
 	ReadsQueued, ReadsSent int64
 	// Pending is the number of writes whose unknown outcome the client is still resolving.
 	Pending int

@@ -52,7 +52,7 @@ type stream struct {
 	req    any // the request of a server-streaming call
 
 	cur grpc.ClientStream // nil until the stream is opened
-	// wrote is set once a message that may change the cluster was sent.
+	// wrote is set once the stream has sent a message that may change the cluster's state.
 	wrote atomic.Bool
 }
 
@@ -131,7 +131,7 @@ func (s *stream) SendMsg(m any) error {
 		}
 	}
 	if !s.desc.ClientStreams {
-		s.req = m // RecvMsg sends it
+		s.req = m // RecvMsg sends the request when it opens the stream
 		return nil
 	}
 	if wire.Mutates(m) {

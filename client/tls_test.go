@@ -57,7 +57,7 @@ func (c *cluster) load(cl *client.Client) (stop func()) {
 	}
 	return func() {
 		done.Store(true)
-		_ = w.Close() //nolint:errcheck // it may have ended
+		_ = w.Close() //nolint:errcheck // the watch may have stopped already
 		wg.Wait()
 	}
 }

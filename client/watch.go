@@ -138,7 +138,7 @@ func (w *Watcher) Next(ctx context.Context) (Batch, error) {
 // Close stops the watch and waits for its goroutines to exit. Unread batches are discarded.
 func (w *Watcher) Close() error {
 	w.cancel(ErrClosed)
-	for range w.out { //nolint:revive // until it is closed
+	for range w.out { //nolint:revive // drain the channel until it is closed
 	}
 	return nil
 }
@@ -148,15 +148,16 @@ type watchCursor struct {
 	c    *Client
 	o    WatchOptions
 	call *call // retries the stream on other nodes
-	// If resume is set, inc and last are the position to resume from. No revision at or below last
-	// is delivered in incarnation inc.
+	// If the resume field is set, the watch resumes in incarnation inc, after the revision in the
+	// last field. That revision and earlier ones are not delivered again in the same incarnation.
 	inc    catalog.Incarnation
 	last   catalog.Revision
 	resume bool
 	begun  chan struct{} // closed once the start revision is known, for a watch that starts at the current revision
-	// compacted contains the nodes that have compacted the history after last.
+	// compacted is the set of nodes that cannot resume the watch because they have compacted
+	// revision last+1.
 	compacted map[string]bool
-	// needSnapshot is set if no node has the history after last.
+	// needSnapshot is set if every node has compacted revision last+1.
 	needSnapshot bool
 }
 
@@ -198,7 +199,8 @@ func (f *watchCursor) classify(ctx context.Context, l *link, err error) step {
 	return stepElsewhere // a watch retries indefinitely
 }
 
-// afterCompacted tries every other node first, because nodes keep histories of different lengths.
+// afterCompacted handles a node that has compacted the next revision. It tries every other node
+// before it gives up on resuming, because nodes keep histories of different lengths.
 func (f *watchCursor) afterCompacted(l *link) step {
 	if f.compacted == nil {
 		f.compacted = map[string]bool{}

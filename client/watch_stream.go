@@ -45,7 +45,8 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 	}
 }
 
-// deliver sends a batch to the caller if the message completes one.
+// deliver processes one message. If the message completes a batch, deliver sends the batch to the
+// caller.
 func (f *watchCursor) deliver(ctx context.Context, a *assembly, m *pb.WatchResponse, out chan<- Batch) error {
 	b, err := a.add(m)
 	if b == nil || err != nil {

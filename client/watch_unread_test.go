@@ -23,7 +23,7 @@ func TestCluster_WatchUnread(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer w.Close() //nolint:errcheck // it only waits
+		defer w.Close() //nolint:errcheck // Close never fails
 		const keys = 60
 		for i := range keys {
 			if _, err := cl.Do(t.Context(), catalog.PutKV{

@@ -99,7 +99,8 @@ func (c *Client) DropPartition(ctx context.Context, table, name string) error {
 	return err
 }
 
-// partitionSpecs converts a partition name to the argument of a command, for the table with the returned ID.
+// partitionSpecs converts a partition name to the partition specs that a command takes. It also
+// returns the ID of the table whose partition keys it used.
 func (c *Client) partitionSpecs(
 	ctx context.Context, table, name string,
 ) (catalog.TableID, []catalog.PartitionSpec, error) {

@@ -132,8 +132,8 @@ func (s *assigner) pick(r *rand.Rand) int32 {
 	}
 }
 
-// RouteAny is like Route, but also supports tables without a bucket key, for which a chooses the
-// bucket.
+// RouteAny is like Route, but also supports tables without a bucket key. For those tables, the
+// given Assigners chooses the bucket.
 func (l *Layout) RouteAny(row []Value, s *Scratch, a *Assigners) (Route, error) {
 	if l.keys.bucket != nil {
 		return l.Route(row, s)

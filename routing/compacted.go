@@ -63,7 +63,7 @@ func appendCompactedValidated(dst []byte, c *keyColumn, v *Value) []byte {
 			dst = binary.AppendUvarint(dst, uint64(v.x))
 		}
 		return dst
-	default: // TIME
+	default: // TIME columns
 		return binary.AppendUvarint(dst, uint64(v.i))
 	}
 }
@@ -77,7 +77,7 @@ func compactedMaxLen(cols []keyColumn) (n int, text []int) {
 			n += binary.MaxVarintLen32
 			text = append(text, c.src)
 		case catalog.DecimalType:
-			n += 1 + 16 // a length and an int128, or a varint
+			n += 1 + 16 // room for a length byte and an int128, which is also enough for a varint
 		case catalog.TimestampType, catalog.TimestampLTZType:
 			n += 2 * binary.MaxVarintLen64
 		default:

@@ -13,8 +13,8 @@ type KeyEncoder struct {
 	format Format
 	cols   []keyColumn
 	width  rowWidth
-	fixed  int   // Paimon: size of null bits and slots
-	maxLen int   // Fluss: maximum key length excluding string and binary data; 0 if above shortKey
+	fixed  int   // Paimon only: size of the null bits and the fixed-length slots
+	maxLen int   // Fluss only: maximum key length excluding string and binary data; 0 if it exceeds shortKey
 	text   []int // row indexes of the string and binary columns
 }
 
@@ -30,7 +30,7 @@ const shortKey = 64
 type keyColumn struct {
 	kind  catalog.TypeRoot // column type
 	value catalog.TypeRoot // expected Value kind
-	wide  bool             // DECIMAL above 18 digits, TIMESTAMP above milliseconds
+	wide  bool             // set for a DECIMAL with more than 18 digits, or a TIMESTAMP with sub-millisecond precision
 	src   int              // index of the value in the row
 
 	notNull          bool

@@ -99,13 +99,14 @@ func bucketKeyFormat(lake Format) Format {
 	return lake
 }
 
-// primaryKeyFormat returns the format in which a table stores its primary keys, given its lake format, its
-// key-value format version (property table.kv.format-version; "" means "1") and whether its bucket key is the
-// default one.
+// primaryKeyFormat returns the format in which a table stores its primary keys. The format depends
+// on the table's lake format, on its key-value format version (property table.kv.format-version; ""
+// means "1"), and on whether it uses the default bucket key.
 //
-// Hudi's format is a hash and loses information, so it is never used for primary keys. Version 1 uses the lake's
-// format. Version 2 uses the lake's format only with the default bucket key, and Fluss's compacted format otherwise,
-// so that the bytes of a bucket key are a prefix of the bytes of the primary key. Other versions: ErrFormat.
+// Hudi's format is a hash and loses information, so it is never used for primary keys. Version 1
+// uses the lake's format. Version 2 uses the lake's format only with the default bucket key, and
+// Fluss's compacted format otherwise, so that the bytes of a bucket key are a prefix of the bytes
+// of the primary key. For any other version, primaryKeyFormat returns ErrFormat.
 func primaryKeyFormat(lake Format, version string, defaultBucketKey bool) (Format, error) {
 	if version != "" && version != "1" && version != "2" {
 		return 0, fmt.Errorf("%w: key-value format version %s is not supported; use 1 or 2", ErrFormat, version)

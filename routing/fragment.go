@@ -11,7 +11,7 @@ import (
 const (
 	fragmentHeader   = 4 + 8 + 4            // version, table ID, number of entries
 	fragmentMinEntry = 1 + 4 + 8            // flag, bucket, offset
-	fragmentMaxEntry = 8 + fragmentMinEntry // with a partition ID
+	fragmentMaxEntry = 8 + fragmentMinEntry // size of an entry that has a partition ID
 )
 
 // AppendFragment appends the encoding of a version 2 fragment to dst. All integers are big-endian:

@@ -92,8 +92,8 @@ type guardState struct {
 // droppedLimit is the minimum number of dropped IDs that the guard remembers.
 const droppedLimit = 1 << 16
 
-// droppedIDs is a size-limited set of dropped IDs. It has two generations: when the young
-// generation is full, it replaces the old one.
+// droppedIDs is a size-limited set of dropped IDs, kept in two generations. When the young
+// generation is full, it replaces the old generation.
 type droppedIDs[T comparable] struct{ young, old map[T]bool }
 
 func (g *droppedIDs[T]) has(id T) bool { return g.young[id] || g.old[id] }
@@ -133,7 +133,8 @@ type guardPartition struct {
 
 type guardBucket struct {
 	here, leading bool
-	// activated is set by the first activation; removed is the revision of the last removal.
+	// The activated field is set by the first activation. The removed field is the revision of the
+	// last removal.
 	activated   bool
 	leaderEpoch catalog.LeaderEpoch
 	bucketEpoch catalog.BucketEpoch

@@ -70,7 +70,8 @@ func (g *Guard) Apply(u GuardUpdate) error {
 	return errors.Join(errs...)
 }
 
-// activate applies an activation. before contains the partitions that were known before the update.
+// activate applies an activation. The before parameter contains the partitions that were known
+// before the update.
 func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[guardKey]*guardPartition) error {
 	k := guardKey{a.Bucket.Table, a.Bucket.Partition}
 	if s.droppedTables.has(k.table) || k.partition != NoPartition && s.droppedPartitions.has(k.partition) {
@@ -98,7 +99,7 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	c := cmp.Or(cmp.Compare(a.LeaderEpoch, b.leaderEpoch), cmp.Compare(a.BucketEpoch, b.bucketEpoch))
 	late := b.activated && c < 0
 	if b.activated && !b.here && c == 0 {
-		late = rev <= b.removed // unchanged epochs are only valid at a revision after the removal
+		late = rev <= b.removed // with unchanged epochs, only an activation after the removal is valid
 	}
 	if late {
 		return nil

@@ -36,8 +36,8 @@ func (g *Guard) Check(r Request) catalog.Code {
 type guardCursor struct {
 	key         guardKey
 	found       *guardPartition
-	uncounted   bool // requests without a count pass: the table's layout epoch is 0
-	keyless     bool // requests with any count pass: the table has no bucket key
+	uncounted   bool // set if the table's layout epoch is 0, so that requests need no bucket count
+	keyless     bool // set if the table has no bucket key, so that any bucket count is accepted
 	initialized bool
 }
 
@@ -134,8 +134,8 @@ type StaleError struct {
 	Bucket      TableBucket
 	// Table is the table path and Partition is the partition name. They are empty if unknown.
 	Table, Partition string
-	// Sent is the bucket count in the request, Count is the partition's actual count, and Epoch is
-	// the table's layout epoch.
+	// Sent is the bucket count that the request contained. Count is the partition's actual count,
+	// and Epoch is the table's layout epoch.
 	Sent, Count int32
 	Epoch       catalog.Epoch
 }

@@ -27,8 +27,9 @@ func murmurFinal(h uint32) uint32 {
 	return h
 }
 
-// murmur42 is Murmur3 with seed 42 except for the tail: each of the 0..3 bytes after the last full word is sign
-// extended and mixed in as a word of its own. Fluss and Paimon both use it.
+// murmur42 computes Murmur3 with seed 42, but handles the tail differently. Each of the 0 to 3
+// bytes after the last full word is sign-extended and mixed in as a separate word. Fluss and Paimon
+// both use this variant.
 func murmur42(b []byte) int32 {
 	h := uint32(murmurSeed)
 	n := len(b)

@@ -29,10 +29,10 @@ type HistoricalRoute struct {
 	Past PastBucket
 }
 
-// PastCount returns the bucket count of a dropped partition. kept is the count recorded in the
-// catalog (see catalog.State.PastCount), or 0 if there is none. Without a recorded count, PastCount
-// returns the table's count if the table has never been rescaled (layout epoch 0), and ErrPastCount
-// otherwise.
+// PastCount returns the bucket count of a dropped partition. The kept parameter is the count
+// recorded in the catalog (see catalog.State.PastCount), or 0 if there is none. Without a recorded
+// count, PastCount returns the table's count if the table has never been rescaled (layout epoch 0),
+// and ErrPastCount otherwise.
 func PastCount(t *catalog.Table, partition string, kept int32) (int32, error) {
 	switch {
 	case kept > 0:

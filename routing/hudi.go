@@ -48,8 +48,8 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 	return binary.BigEndian.AppendUint32(dst, h), nil
 }
 
-// nullObject reports whether Fluss computes a bucket for a null in this column even if the column
-// is NOT NULL.
+// nullObject reports whether Fluss accepts a null in this column, and computes a bucket for it,
+// even if the column is NOT NULL.
 func (c *keyColumn) nullObject() bool {
 	return c.kind == catalog.DecimalType || c.kind == catalog.TimestampType || c.kind == catalog.TimestampLTZType
 }

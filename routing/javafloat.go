@@ -71,8 +71,8 @@ func javaDigits(mantissa uint64, exp int) (digits []byte, point int) {
 	return javaFreeDigits(mantissa, exp)
 }
 
-// javaWholeDigits formats integers below 2^63. spare is the number of bits below the last
-// significant bit, minus two. Decimal digits that fit entirely in those bits are rounded off.
+// javaWholeDigits formats integers below 2^63. The spare parameter is the number of bits below the
+// last significant bit, minus two. Decimal digits that fit entirely in those bits are rounded off.
 func javaWholeDigits(mantissa uint64, exp, spare int) (digits []byte, point int) {
 	v := mantissa
 	if exp >= 0 {
@@ -99,9 +99,9 @@ func javaWholeDigits(mantissa uint64, exp, spare int) (digits []byte, point int)
 	return digits, point
 }
 
-// fraction represents a number as rest/scale * 10^point. A decimal within half of the number
-// identifies it uniquely. The magnitudes must match those in the JVM, in order to reproduce its
-// integer overflows.
+// fraction represents a number as rest/scale * 10^point. The half field is the rounding margin: any
+// decimal within that distance of the number identifies it uniquely. The magnitudes of the fields
+// must match those in the JVM, in order to reproduce its integer overflows.
 type fraction struct {
 	rest, scale, half *big.Int
 	point             int
@@ -166,9 +166,10 @@ func fiveBits(n int) int {
 	}
 }
 
-// estimateExponent estimates the decimal exponent of mantissa from the tangent of the logarithm at 1.5, which is never
-// too low and at most one too high. top is the binary exponent. The conversions keep the compiler from fusing the
-// operations, which would round differently on some processors.
+// estimateExponent estimates the decimal exponent of a number with the given mantissa and the
+// binary exponent top. It approximates the logarithm by its tangent at 1.5, so the estimate is
+// never too low and at most one too high. The explicit conversions keep the compiler from fusing
+// the operations, which would round differently on some processors.
 func estimateExponent(mantissa uint64, top int) int {
 	significand := math.Ldexp(float64(mantissa), 1-bits.Len64(mantissa)) // 1 <= significand < 2
 	slope := float64((significand - 1.5) * 0.289529654)
@@ -176,7 +177,8 @@ func estimateExponent(mantissa uint64, top int) int {
 	return int(math.Floor(float64(slope+0.176091259) + whole))
 }
 
-// next returns the next digit, and whether the number rounded down (low) or up (high) at this digit identifies it.
+// next returns the next digit. The low result reports whether the digits so far identify the number
+// when they are rounded down. The high result reports the same for rounding up.
 func (f *fraction) next() (digit byte, low, high bool) {
 	ten := big.NewInt(10)
 	var q, sum, tens big.Int
@@ -219,7 +221,7 @@ func javaFreeDigits(mantissa uint64, exp int) (digits []byte, point int) {
 		digits = append(digits, digit)
 	}
 	if f.point < -3 || f.point >= 8 {
-		low, high = false, false // with an exponent there is at least one more digit
+		low, high = false, false // scientific notation needs at least one more digit
 	}
 	for !low && !high {
 		digit, low, high = f.next()
@@ -234,7 +236,7 @@ func javaFreeDigits(mantissa uint64, exp int) (digits []byte, point int) {
 // roundsUp reports whether the upper of the two candidates is closer. Ties round to even.
 func (f *fraction) roundsUp(digits []byte) bool {
 	var half big.Int
-	half.Mul(f.scale, big.NewInt(5)) // rest is ten times the remainder
+	half.Mul(f.scale, big.NewInt(5)) // f.rest holds ten times the remainder
 	switch f.rest.Cmp(&half) {
 	case 1:
 		return true

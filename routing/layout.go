@@ -24,11 +24,11 @@ type Layout struct {
 	keys        *TableKeys
 	parts       *partitionSet
 	whole       *LayoutPartition // set only for an unpartitioned table
-	// complete reports whether parts contains every partition that existed at revision.
+	// complete is set if the layout contains every partition that existed at the layout's revision.
 	complete bool
-	// floor is the revision of the latest complete layout merged into this one. A partition that
-	// was read before floor and is missing from parts has been dropped. Invariant: floor <=
-	// revision.
+	// floor is the revision of the latest complete layout that was merged into this one. If a
+	// partition was read before that revision and is not in this layout, it has been dropped.
+	// Invariant: floor <= revision.
 	floor catalog.Revision
 }
 

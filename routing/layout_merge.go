@@ -6,11 +6,12 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// floorLimit is the maximum number of per-name floors in a layout.
+// floorLimit is the maximum number of partitionFloor entries in a layout.
 const floorLimit = 4096
 
-// partitionSet indexes partitions by name and by ID. It also stores floors, which prevent stale
-// responses from re-adding dropped partitions.
+// partitionSet indexes partitions by name and by ID. It also stores a floor (a minimum ID and
+// revision) for each removed name, which prevents stale responses from re-adding dropped
+// partitions.
 type partitionSet struct {
 	names  shardMap[string, *LayoutPartition]
 	ids    shardMap[catalog.PartitionID, *LayoutPartition]
@@ -18,8 +19,8 @@ type partitionSet struct {
 	// floor replaces the per-name floors when there are too many. A new partition is only added if
 	// it was read at or after this revision.
 	floor catalog.Revision
-	// first caches the first partition that was looked up in each slot, so that most routes avoid a
-	// map lookup. Invariant: every cached partition is in names.
+	// first is a direct-mapped cache that lets most routes avoid a map lookup. Each slot keeps the
+	// first partition that was stored in it. Invariant: every cached partition is in the names map.
 	first [recentSlots]atomic.Pointer[LayoutPartition]
 }
 
@@ -86,7 +87,7 @@ func (e *partitionEdit) done() *partitionSet {
 
 // put adds a partition unless the set has newer information. IDs increase and are never reused, so
 // if two partitions have the same name, the one with the higher ID is newer regardless of when each
-// was read. complete is the revision of the latest complete layout.
+// was read. The complete parameter is the revision of the latest complete layout.
 func (e *partitionEdit) put(p *LayoutPartition, complete catalog.Revision) {
 	h := nameShard(p.Name)
 	switch existing := e.names.to.m[h][p.Name]; {

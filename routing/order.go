@@ -8,8 +8,8 @@ import (
 
 // KeyOrder preserves the order of rows with the same key across retries. A rejected row is rerouted
 // and resent, and would overwrite any newer row for its key that was stored in the meantime. To
-// prevent this, a writer takes a turn before routing each row, in the order in which the rows must
-// be stored, and leaves the turn once the row is stored or abandoned:
+// prevent this, a writer calls Enter before routing each row, in the order in which the rows must
+// be stored. It calls Leave on the returned Turn once the row is stored or abandoned:
 //
 //	turn := order.Enter(key)
 //	defer turn.Leave()
@@ -18,8 +18,8 @@ import (
 //	}
 //	// Route and send the row. If it is rejected, reroute and resend it.
 //
-// A request that is abandoned before its response arrives may still be executed after the turn is
-// left. Only the server can order such a request.
+// A request that is abandoned before its response arrives may still be executed after Leave is
+// called. Only the server can order such a request.
 //
 // A key should be an unambiguous encoding of the partition name and the row's primary key. Turns
 // for different keys do not block each other. The zero value is ready to use, and KeyOrder is safe
@@ -36,7 +36,7 @@ type Turn struct {
 	keys  []string
 	// behind is the number of keys that have an older active turn. Guarded by order.mu.
 	behind int
-	first  chan struct{} // closed when behind is 0
+	first  chan struct{} // closed when the behind counter reaches 0
 }
 
 // Enter appends a new turn to the queue of each key. It does not block.
@@ -64,8 +64,8 @@ func (o *KeyOrder) Enter(keys ...string) *Turn {
 	return t
 }
 
-// Wait blocks until all older turns for the same keys have been left. If ctx is done first, it
-// returns context.Cause(ctx). The caller must call Leave in either case.
+// Wait blocks until Leave has been called on all older turns for the same keys. If ctx is done
+// first, Wait returns context.Cause(ctx). The caller must call Leave in either case.
 func (t *Turn) Wait(ctx context.Context) error {
 	select {
 	case <-t.first:

@@ -51,7 +51,8 @@ func setPaimonNull(dst []byte, start, column int) {
 	dst[start+bit/8] |= 1 << (bit % 8)
 }
 
-// appendPaimonReserved points the slot of a null at reserved zero bytes.
+// appendPaimonReserved appends zero bytes to reserve space for a null value, and points the value's
+// slot at them.
 func appendPaimonReserved(dst []byte, start, slot int, c *keyColumn) []byte {
 	putPaimonSlot(dst[slot:], len(dst)-start, 0)
 	if c.kind == catalog.DecimalType {
@@ -66,7 +67,7 @@ func putPaimonSlot(slot []byte, offset int, n uint32) {
 	binary.LittleEndian.PutUint64(slot, uint64(offset)<<32|uint64(n))
 }
 
-// appendPaimonValue fills the slot of a value and appends what does not fit into it.
+// appendPaimonValue writes a value to its slot, and appends any data that does not fit in the slot.
 func appendPaimonValue(dst []byte, start, slot int, c *keyColumn, v *Value) []byte {
 	s := dst[slot : slot+paimonSlot]
 	switch c.kind {

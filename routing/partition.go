@@ -166,7 +166,7 @@ func appendPartitionDate(dst []byte, year int, at time.Time) []byte {
 func appendPartitionTimestamp(dst []byte, at time.Time) []byte {
 	year := at.Year()
 	if year < 1 {
-		year = 1 - year // the year of its era: 1 BC is year 0
+		year = 1 - year // convert to the year of the era: year 0 is 1 BC
 	}
 	if year > 9999 {
 		dst = append(dst, '+')

@@ -63,9 +63,10 @@ func React(c catalog.Code) Reaction {
 	}
 }
 
-// AfterRefresh returns nil if a request may be retried on its pinned route now that its layout has
-// been refreshed. attempt is the number of attempts so far, starting at 1, and limit is the
-// maximum, which must be at least 1.
+// AfterRefresh decides whether a request may be retried on its original route after the layout has
+// been refreshed, and returns nil if it may. The attempt parameter is the number of attempts so
+// far, starting at 1. The limit parameter is the maximum number of attempts, and must be at least
+// 1.
 //
 // A route computed with too large a count can refer to a nonexistent bucket. Servers cannot
 // distinguish this from a bucket that has not been created yet, so the client must compare counts
@@ -74,7 +75,7 @@ func React(c catalog.Code) Reaction {
 //   - catalog.ErrTableNotExist if the table was replaced.
 //   - catalog.ErrPartitionNotExists if the partition was dropped.
 //   - catalog.ErrStaleMetadata if the partition's bucket count is unknown.
-//   - A *StaleError if the partition's count differs from the pinned count.
+//   - A *StaleError if the partition's count differs from the route's count.
 //   - ErrAttempts if the attempt limit was reached.
 func AfterRefresh(pinned Route, fresh *Layout, attempt, limit int) error {
 	b := pinned.TableBucket()

@@ -149,8 +149,8 @@ type UndoRange struct {
 // RecoveryPlan is the work of one subtask after a restore. Its slices are in the order of OwnedBuckets.
 type RecoveryPlan struct {
 	Undo []UndoRange
-	// Baselines contains the nonzero baselines of the owned buckets. The next checkpoint must
-	// include them, even if nothing is written to these buckets in the meantime.
+	// Baselines contains the nonzero checkpointed offsets of the subtask's buckets. The next
+	// checkpoint must include them, even if nothing is written to these buckets in the meantime.
 	Baselines []BucketOffset
 }
 
@@ -177,9 +177,9 @@ func OwnedBuckets(s Shuffle, subtask int32, tableID catalog.TableID, live []Part
 	return owned, nil
 }
 
-// PlanRecovery compares the baselines with the current end offsets of the owned buckets. The error is
-// ErrMissingOffset for a bucket without a current offset, and an *InconsistencyError for a bucket that ends before
-// its baseline.
+// PlanRecovery compares the checkpointed offsets of a subtask's buckets with their current end
+// offsets. It returns ErrMissingOffset if a bucket has no current offset, and an
+// *InconsistencyError if a bucket's log ends before its checkpointed offset.
 func PlanRecovery(owned []TableBucket, r Restored, current map[TableBucket]int64) (RecoveryPlan, error) {
 	var plan RecoveryPlan
 	for _, b := range owned {

@@ -25,21 +25,21 @@ type Round struct {
 
 // NextRound returns the offsets at which to resume reading. The result lists every bucket of every
 // partition once, in the order of TableBuckets. The reader advances the offsets as it reads, and
-// passes the result as last in the next call. This guarantees that no row is skipped or read twice,
+// passes the updated Round to the next call. This guarantees that no row is skipped or read twice,
 // even if partitions are created, rescaled, dropped or recreated between calls.
 //
 //   - An existing partition resumes at its last offsets and keeps its bucket count.
 //   - A new partition starts at offset 0, as does a recreated partition or table.
-//   - The buckets of dropped partitions are returned in ended, with their final offsets and in the
-//     same order as in last.
+//   - The buckets of dropped partitions are returned separately in the ended result, with their
+//     final offsets and in the same order as in the previous round.
 //
 // In addition to the errors of Enumerate, NextRound returns:
 //
-//   - ErrOldLayout if l is older than last.
-//   - catalog.ErrRestored if last is from another incarnation, in which its IDs may refer to other
-//     partitions.
-//   - ErrRestoreState if last has a negative offset, a duplicate bucket or an out-of-range bucket.
-//     In the last case, the error also wraps ErrBucketRange.
+//   - ErrOldLayout if the layout is older than the previous round.
+//   - catalog.ErrRestored if the previous round is from another incarnation, in which its IDs may
+//     refer to other partitions.
+//   - ErrRestoreState if the previous round has a negative offset, a duplicate bucket or an
+//     out-of-range bucket. For an out-of-range bucket, the error also wraps ErrBucketRange.
 func (l *Layout) NextRound(last Round) (next Round, ended []BucketOffset, err error) {
 	switch {
 	case !last.Incarnation.IsZero() && last.Incarnation != l.incarnation:

@@ -131,8 +131,8 @@ func escaped(data []byte) rune {
 	return rune(n)
 }
 
-// jsonCell is one JSON value. text is the decoded string if quoted is set, and the raw JSON
-// otherwise.
+// jsonCell is one JSON value. Its text field contains the decoded string if the value was quoted,
+// and the raw JSON otherwise.
 type jsonCell struct {
 	text   string
 	quoted bool

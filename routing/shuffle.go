@@ -32,8 +32,9 @@ func NewShuffle(channels int32) (Shuffle, error) {
 // Channels returns the number of channels.
 func (s Shuffle) Channels() int32 { return s.channels }
 
-// Combines reports whether the channel also depends on the partition's name. That is the case if count, the
-// partition's own bucket count, is not a multiple of the number of channels.
+// Combines reports whether the choice of channel depends on the partition's name as well as on the
+// bucket ID. That is the case if count, the partition's own bucket count, is not a multiple of the
+// number of channels.
 func (s Shuffle) Combines(p PartitionRef, count int32) bool {
 	return p.named && s.channels > 0 && count%s.channels != 0
 }

@@ -41,8 +41,9 @@ func ParseRequest(text string) (Request, error) {
 	}
 }
 
-// FormatError returns an error as "CODE: message", for a response to a client that calls ParseError. The code is the
-// catalog.Code that err wraps, or UNKNOWN_SERVER_ERROR if there is none. err must not be nil.
+// FormatError formats an error as "CODE: message", so that a client can decode it with ParseError.
+// The code is the catalog.Code that err wraps, or UNKNOWN_SERVER_ERROR if there is none. err must
+// not be nil.
 func FormatError(err error) string {
 	code, ok := errors.AsType[catalog.Code](err)
 	if !ok {
@@ -55,9 +56,10 @@ func FormatError(err error) string {
 	return code.String() + ": " + text
 }
 
-// ParseError returns a *catalog.Error with the code and message of a result of FormatError. It ignores surrounding
-// white space, such as the newline that http.Error adds. For any other text, such as the error page of a proxy, it
-// returns an error without a code. It never returns nil.
+// ParseError parses a string produced by FormatError, and returns a *catalog.Error with the same
+// code and message. It ignores surrounding white space, such as the newline that http.Error adds.
+// For any other text, such as the error page of a proxy, it returns an error without a code. It
+// never returns nil.
 func ParseError(text string) error {
 	text = strings.TrimSpace(text)
 	name, message, _ := strings.Cut(text, ": ")

@@ -16,9 +16,9 @@ import (
 // values. The zero value is null. A Value created from a byte slice aliases that slice, which must
 // not be modified while the Value is in use.
 type Value struct {
-	kind catalog.TypeRoot // see Kind
-	i    int64            // numbers, dates, times, millis; raw IEEE bits; low half of a decimal
-	x    int64            // nanos within the millisecond; high half of a decimal
+	kind catalog.TypeRoot // the value's type; see Value.Kind
+	i    int64            // an integer, date, time or milliseconds; the IEEE bits of a float; or the low half of a decimal
+	x    int64            // nanoseconds within the millisecond, or the high half of a decimal
 	s    string
 	b    []byte
 }
@@ -148,7 +148,7 @@ func (v Value) GoString() string {
 // int128 returns a decimal's unscaled value.
 func (v *Value) int128() int128 { return int128{hi: v.x, lo: uint64(v.i)} }
 
-// instant returns a timestamp, or a time of day on 1970-01-01.
+// instant converts a timestamp value to a time.Time. A time of day is placed on 1970-01-01.
 func (v *Value) instant() time.Time { return time.UnixMilli(v.i).Add(time.Duration(v.x)).UTC() }
 
 const (
@@ -157,7 +157,7 @@ const (
 	nanosPerMilli = 1_000_000
 )
 
-// valueKind returns the kind of the Values in a column with a type root.
+// valueKind returns the Kind that values must have in a column with the given type root.
 func valueKind(root catalog.TypeRoot) catalog.TypeRoot {
 	switch root {
 	case catalog.CharType:

@@ -1,5 +1,5 @@
-// Package s3backup stores backups in Amazon S3 or a compatible object store. It is separate from package
-// stave so that programs without it do not link an S3 client.
+// Package s3backup stores backups in Amazon S3 or a compatible object store. It is separate from
+// package stave so that programs that do not use S3 do not link an S3 client.
 //
 //	store, err := s3backup.Open("s3://backups/stave")
 //	srv, err := stave.Start(ctx, stave.Config{Dir: dir, Backup: stave.BackupConfig{Store: store}})

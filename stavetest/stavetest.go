@@ -39,7 +39,8 @@ type Cluster struct {
 
 	mu      sync.Mutex // guards the fields below
 	clients map[*client.Client]string
-	// hosts lists the nodes and clients; isolated lists those that are disconnected from the network.
+	// The hosts field lists all nodes and clients. The isolated field lists those that are
+	// disconnected from the network.
 	hosts, isolated []string
 }
 
@@ -63,7 +64,7 @@ func NewCluster(t testing.TB, size int, configure ...func(*stave.Config)) *Clust
 	c.hosts = slices.Clone(c.ids)
 	for _, id := range c.ids {
 		cfg := stave.Config{ID: id, Dir: filepath.Join(dir, id), Peers: peers, APIAddr: id + ":7401", Network: c.net.Host(id)}
-		if size == 1 { // on a fixed port, it would first check for an existing cluster
+		if size == 1 { // use port 0, because a node on a fixed port would first wait to detect an existing cluster
 			cfg.Peers, cfg.RaftAddr = nil, id+":0"
 		}
 		for _, f := range configure {
@@ -116,7 +117,8 @@ func (c *Cluster) check(id string) {
 // IDs returns the IDs of all nodes, running or not.
 func (c *Cluster) IDs() []string { return slices.Clone(c.ids) }
 
-// Server returns a node, or nil if it is stopped. Its Client is isolated together with it.
+// Server returns the node with the given ID, or nil if it is stopped. Isolating the node also
+// isolates its in-process client.
 func (c *Cluster) Server(id string) *stave.Server {
 	c.t.Helper()
 	c.check(id)
@@ -260,7 +262,7 @@ func (c *Cluster) Crash(id string) {
 	if s := c.Server(id); s != nil {
 		delete(c.servers, id)
 		c.net.Crash(id)
-		_ = s.Close() //nolint:errcheck // its listeners have failed
+		_ = s.Close() //nolint:errcheck // Close reports the simulated listener failure
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// role is what the store does with a bucket.
+// role is the store's role for a bucket, such as leader or follower.
 type role struct {
 	kind  roleKind
 	epoch catalog.LeaderEpoch // zero unless following or leading
@@ -28,17 +28,18 @@ const (
 // all fields.
 type bucket struct {
 	id routing.TableBucket
-	// latest is the last state from the feed. It is current only while assigned is set.
+	// latest is the last state received from the feed. It is only up to date while the assigned
+	// field is set.
 	latest   feed.Activation
 	assigned bool
-	// want is the role that the store should have; have is its current role.
+	// The want field is the store's desired role, and the have field is its current role.
 	want, have role
 	// needsFollow is set from a successful Lead until the next successful Follow.
 	needsFollow bool
-	// idle is non-nil while a goroutine has exclusive access to the store for this bucket.
-	// That goroutine closes it once have equals want, or the server has stopped.
+	// idle is non-nil while a goroutine has exclusive access to the store for this bucket. That
+	// goroutine closes the channel once the bucket has its desired role, or the server has stopped.
 	idle chan struct{}
-	// cancel, if not nil, interrupts that goroutine's current call or backoff.
+	// cancel, if not nil, interrupts the current Store call or backoff for this bucket.
 	cancel context.CancelFunc
 }
 
@@ -52,7 +53,7 @@ func (b *bucket) replica() Replica {
 	}
 }
 
-// assign applies a step to the buckets and deletions. It requires s.mu.
+// assign applies a step to the buckets and deletions. The caller must hold s.mu.
 func (s *Server) assign(step *feed.Step) {
 	if step.Snapshot {
 		for _, b := range s.mu.buckets {
@@ -94,7 +95,7 @@ func (s *Server) assign(step *feed.Step) {
 	s.startDeletions(step.Deletions)
 }
 
-// forgetAssignments stops all buckets and deletions until the next snapshot. It requires s.mu.
+// forgetAssignments stops all buckets and deletions until the next snapshot. The caller must hold s.mu.
 func (s *Server) forgetAssignments() {
 	s.withdrawDeletions(nil)
 	for _, b := range s.mu.buckets {
@@ -103,7 +104,7 @@ func (s *Server) forgetAssignments() {
 	}
 }
 
-// reconcileAll requires s.mu.
+// reconcileAll reconciles every bucket. The caller must hold s.mu.
 func (s *Server) reconcileAll() {
 	for _, b := range s.mu.buckets {
 		s.reconcile(b)
@@ -111,7 +112,7 @@ func (s *Server) reconcileAll() {
 }
 
 // reconcile computes the role that a bucket should have, and starts the Store calls that lead to
-// it. A role change makes Check fail immediately. It requires s.mu.
+// it. A role change makes Check fail immediately. The caller must hold s.mu.
 func (s *Server) reconcile(b *bucket) {
 	var want role
 	switch state := &b.latest.State; {
@@ -174,7 +175,7 @@ func (s *Server) converge(b *bucket) {
 	s.release(b)
 }
 
-// release gives up exclusive access to the store for a bucket. It requires s.mu.
+// release gives up exclusive access to the store for a bucket. The caller must hold s.mu.
 func (s *Server) release(b *bucket) {
 	close(b.idle)
 	b.idle, b.cancel = nil, nil

@@ -73,7 +73,7 @@ func (s *Server) CheckHistorical(req routing.Request, past routing.PastBucket) e
 	return nil
 }
 
-// check requires s.mu.
+// check implements the checks that Check and its variants share. The caller must hold s.mu.
 func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
 	if s.mu.closing {
 		return 0, errClosing
@@ -95,7 +95,7 @@ func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
 	return b.have.epoch, nil
 }
 
-// leaseValid requires s.mu.
+// leaseValid reports whether the server has an unexpired lease. The caller must hold s.mu.
 func (s *Server) leaseValid() bool {
 	return s.mu.reg != nil && time.Until(s.mu.reg.deadline) > 0
 }

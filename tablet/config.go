@@ -27,11 +27,11 @@ type Config struct {
 	// Store holds the data of the server's buckets.
 	Store Store
 
-	// DirectoryID identifies the server's data. The default depends only on ID, and so declares
-	// that the data survives every restart, as it does on shared storage.
+	// DirectoryID identifies the server's data. The default is derived from ID alone, which tells
+	// the cluster that the data survives every restart, as it does on shared storage.
 	//
 	// A store on a local disk should generate a random value, keep it with its data, and pass it
-	// here. If the disk is replaced and held the only in-sync replica of a bucket, Start then fails
+	// here. If a disk that held the only in-sync replica of a bucket is replaced, Start then fails
 	// instead of serving an empty bucket.
 	DirectoryID string
 	// Rack is the server's failure domain. If every server has one, the replicas of a bucket are
@@ -43,7 +43,7 @@ type Config struct {
 	TTL time.Duration
 	// DrainTimeout limits how long Close tries to transfer leadership. The default is 5 s.
 	DrainTimeout time.Duration
-	// Logger receives lease losses and errors that are retried. The default is slog.Default().
+	// Logger logs lost leases and errors that are retried. The default is slog.Default().
 	Logger *slog.Logger
 }
 

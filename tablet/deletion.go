@@ -17,7 +17,8 @@ type deletion struct {
 	// wanted is cleared if the data is needed again: the bucket was moved back, or a restore may
 	// have undone the drop.
 	wanted bool
-	// blocking is set if a covered bucket was assigned again, and waits for the call to return.
+	// blocking is set if a bucket that the deletion covers was assigned to this server again and is
+	// waiting for Store.Delete to return.
 	blocking bool
 	// cancel, if not nil, interrupts the current call or backoff.
 	cancel context.CancelFunc
@@ -30,7 +31,7 @@ func (d *deletion) withdraw() {
 	}
 }
 
-// withdrawDeletions cancels all deletions except those in keep. It requires s.mu.
+// withdrawDeletions cancels all deletions except those in keep. The caller must hold s.mu.
 func (s *Server) withdrawDeletions(keep []feed.Deletion) {
 	kept := make(map[Deletion]bool, len(keep))
 	for _, d := range keep {
@@ -43,7 +44,7 @@ func (s *Server) withdrawDeletions(keep []feed.Deletion) {
 	}
 }
 
-// deleting reports whether a deletion covers the bucket. It requires s.mu.
+// deleting reports whether a deletion covers the bucket. The caller must hold s.mu.
 func (s *Server) deleting(id routing.TableBucket) bool {
 	for _, d := range deletionsOf(id) {
 		if s.mu.deletions[d] != nil {
@@ -86,7 +87,8 @@ func (s *Server) startDeletions(list []feed.Deletion) {
 }
 
 // runDeletion waits for the covered buckets to stop, and then calls Store.Delete until it succeeds.
-// Failures are not reported: after five, the cluster would forget the deletion and leak the data.
+// It does not report failures to the cluster, because the cluster gives up on a deletion after five
+// failures, which would leak the data.
 func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 	for _, c := range idle {
 		<-c
@@ -107,7 +109,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 
 		s.mu.Lock()
 		if err == nil && d.wanted {
-			reg := s.mu.reg // not nil, because losing it withdraws all deletions
+			reg := s.mu.reg // not nil, because losing the registration withdraws all deletions
 			reg.deleted = append(reg.deleted, catalog.DeletionAck{Table: id.Table, Partition: id.Partition, Bucket: id.Bucket})
 			wake(reg.wakeAck)
 			break
@@ -119,8 +121,8 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 	}
 }
 
-// acknowledge reports completed deletions until ctx is done. The next registration's snapshot repeats
-// those that remain.
+// acknowledge reports completed deletions to the cluster until ctx is done. Deletions that remain
+// unacknowledged are sent again in the feed snapshot of the next registration.
 func (s *Server) acknowledge(ctx context.Context, reg *registration) {
 	for failures := 0; ctx.Err() == nil; {
 		s.mu.RLock()

@@ -91,7 +91,8 @@ func (s *Server) apply(reg *registration, step *feed.Step) error {
 	return nil
 }
 
-// receiveStep joins the messages of the next step, and calls received after each one.
+// receiveStep assembles the next step from the messages of a stream. It calls the received callback
+// after each message.
 func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received func()) (feed.Step, error) {
 	var step feed.Step
 	for {

@@ -13,9 +13,10 @@ import (
 )
 
 const (
-	// isrPollsPerTTL is how often per TTL followers outside the ISR are checked.
+	// isrPollsPerTTL is the number of times per lease TTL that the server checks whether followers
+	// outside the ISR have caught up.
 	isrPollsPerTTL = 10
-	// minISRPoll is the shortest interval between those checks.
+	// minISRPoll is the minimum interval between two checks of the followers.
 	minISRPoll = 20 * time.Millisecond
 )
 
@@ -70,7 +71,8 @@ func (s *Server) shrinkISR(
 	return err
 }
 
-// isrChange returns a change that keeps the state of a. The caller may modify its slices.
+// isrChange returns an ISR change that is initialized with the activation's current state. The
+// caller may modify the slices in the result.
 func isrChange(a feed.Activation) catalog.ISRChange {
 	return catalog.ISRChange{
 		Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch,
@@ -94,8 +96,9 @@ func (s *Server) maintainISR(ctx context.Context, reg *registration) {
 	}
 }
 
-// awaitSuccessors spends up to half of the drain timeout on buckets that only this server could lead,
-// even though they have a live follower. In a rolling restart, that follower has just restarted.
+// awaitSuccessors waits for a follower to join the ISR of each bucket that has a live follower but
+// only this server in its ISR. It waits for at most half of the drain timeout. This matters in a
+// rolling restart, where the follower has just restarted.
 func (s *Server) awaitSuccessors(ctx context.Context) {
 	s.mu.RLock()
 	reg := s.mu.reg
@@ -153,7 +156,8 @@ func (s *Server) expandISRs(ctx context.Context, reg *registration) (alone bool,
 		if len(adjust.Changes) == 0 {
 			continue
 		}
-		// A change is rejected if the bucket has changed since. The next attempt has the new state.
+		// The cluster rejects a change if the bucket has changed in the meantime. The next attempt
+		// uses the new state.
 		if _, err := s.client.Do(ctx, adjust); err != nil {
 			return alone, err
 		}
@@ -161,7 +165,8 @@ func (s *Server) expandISRs(ctx context.Context, reg *registration) (alone bool,
 	return alone, nil
 }
 
-// underReplicated returns the buckets that the server serves with replicas outside the ISR.
+// underReplicated returns the buckets that this server serves and that have replicas outside the
+// ISR.
 func (s *Server) underReplicated(reg *registration) (short []feed.Activation) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -176,8 +181,8 @@ func (s *Server) underReplicated(reg *registration) (short []feed.Activation) {
 	return short
 }
 
-// caughtUp calls Store.CaughtUp if the bucket is still served in the epoch of a, and no other call
-// for it is running.
+// caughtUp calls Store.CaughtUp, provided that the bucket is still served in the activation's
+// leader epoch and no other Store call for the bucket is running.
 func (s *Server) caughtUp(ctx context.Context, a feed.Activation, follower catalog.ServerID) bool {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.TTL)
 	defer cancel()

@@ -32,15 +32,16 @@ type registration struct {
 	deadline time.Time
 	// revision is the position of the feed.
 	revision catalog.Revision
-	// unconfirmed are the renewals whose revision the feed has not reached, oldest first. They do
-	// not extend the deadline: leadership may have moved in a change that has not arrived.
+	// unconfirmed lists the renewals whose revision the feed has not reached yet, oldest first.
+	// They do not extend the deadline, because a change that the feed has not delivered may have
+	// moved leadership.
 	unconfirmed []renewal
-	// lastFeed is when the feed last delivered a message, or had nothing to catch up with.
+	// lastFeed is the last time that the feed delivered a message or was known to be up to date.
 	lastFeed time.Time
 	// deleted are the completed deletions that have not been acknowledged.
 	deleted []catalog.DeletionAck
 
-	// These have a capacity of one, and wake the goroutine that they are named after.
+	// These channels have a capacity of one. Each wakes the goroutine that it is named after.
 	wakeExpiry, wakeISR, wakeAck chan struct{}
 }
 
@@ -58,8 +59,8 @@ func wake(c chan struct{}) {
 	}
 }
 
-// run keeps the server registered until it stops, and returns the error that stopped it. It stores
-// errors that it retries in lastErr.
+// run keeps the server registered until the server stops, and returns the error that stopped it.
+// Errors that cause a retry are stored in lastErr.
 func (s *Server) run(lastErr *error) error {
 	for failures := 0; ; failures++ {
 		lease, first, err := s.register(s.ctx, lastErr)
@@ -96,8 +97,8 @@ func (s *Server) permanent(err error) bool {
 	}
 }
 
-// clientClosed reports whether the client is unusable. Only streams, and reads of a specific
-// incarnation, return ErrRestored for any other reason.
+// clientClosed reports whether err means that the client is unusable. ErrRestored has this meaning
+// except for streams and for reads of a specific incarnation.
 func clientClosed(err error) bool {
 	return errors.Is(err, client.ErrClosed) || errors.Is(err, catalog.ErrRestored)
 }
@@ -145,9 +146,10 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	return catalog.Lease{ID: s.cfg.ID, Incarnation: catalog.ServerIncarnation(incarnation)}, renewal{sent, r.Revision}, nil
 }
 
-// awaitPredecessor waits until no other process can be serving under this ID. The cluster would
-// replace its registration and move its leadership immediately, although it may only be partitioned
-// or paused. A drained server needs no wait, because Close stops serving before it drains.
+// awaitPredecessor waits until no other process can be serving under this server ID. Without the
+// wait, the cluster would immediately replace the other process's registration and move its
+// buckets, although that process may only be partitioned or paused. There is no need to wait for a
+// drained server, because Close stops serving before it drains.
 func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 	var first *catalog.Server
 	for {
@@ -162,14 +164,14 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 		switch {
 		case err != nil:
 			return fmt.Errorf("read the previous registration: %w", err)
-		// another directory must wait for the lease
+		// A process with a different directory ID must wait for the lease to expire.
 		case !old.Live || old.ShuttingDown && old.DirectoryID == s.cfg.DirectoryID:
 			return nil
 		case first == nil || first.Incarnation != old.Incarnation:
 			first = old
 			*lastErr = errors.New("the lease of the previous registration has not expired")
 			s.cfg.Logger.Info("waiting for the previous lease to expire", "ttl", time.Duration(old.TTL)*time.Millisecond)
-		case old.RenewTime-first.RenewTime > old.TTL: // more than a final in-flight renewal can explain
+		case old.RenewTime-first.RenewTime > old.TTL: // renewed for longer than one final in-flight renewal can explain
 			*lastErr = nil
 			return &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
 				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID",
@@ -197,7 +199,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	wg.Go(func() { cancel(s.keepAlive(ctx, reg, first.sent)) })
 	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
 	wg.Go(func() { s.acknowledge(ctx, reg) })
-	s.wg.Go(func() { s.maintainISR(ctx, reg) }) // it calls the store, which must not delay the next registration
+	s.wg.Go(func() { s.maintainISR(ctx, reg) }) // use s.wg, so that a slow Store call cannot delay the next registration
 	s.enforceExpiry(ctx, reg)
 
 	s.mu.Lock()
@@ -232,7 +234,7 @@ func (s *Server) enforceExpiry(ctx context.Context, reg *registration) {
 	}
 }
 
-// updateActive starts or stops all buckets if the validity of the lease has changed. It requires s.mu.
+// updateActive starts or stops all buckets if the validity of the lease has changed. The caller must hold s.mu.
 func (s *Server) updateActive() {
 	if active := s.leaseValid() && !s.mu.closing; active != s.mu.active {
 		s.mu.active = active
@@ -243,8 +245,8 @@ func (s *Server) updateActive() {
 	}
 }
 
-// keepAlive renews the lease three times per TTL until it is lost. It continues past the deadline,
-// because leases do not expire while the cluster has no leader.
+// keepAlive renews the lease every TTL/3 until the lease is lost. It keeps trying after the
+// deadline, because leases do not expire while the cluster has no leader.
 func (s *Server) keepAlive(ctx context.Context, reg *registration, registered time.Time) error {
 	interval := s.cfg.TTL / 3
 	next, timeout := registered.Add(interval), interval
@@ -254,7 +256,8 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 		if s.feedStall(reg) > s.cfg.TTL {
 			continue // the server cannot serve, so let the lease expire and others take over
 		}
-		// The minimum covers the time for which a node batches keepalives.
+		// The timeout is at least minTTL, to allow for the time that a node spends batching
+		// keepalives.
 		revision, err := s.renew(ctx, reg.lease, max(timeout, minTTL))
 		switch {
 		case err == nil:
@@ -300,7 +303,8 @@ func (s *Server) renewed(reg *registration, r renewal) {
 	s.confirm(reg)
 }
 
-// confirm extends the deadline by the renewals that the feed has reached. It requires s.mu.
+// confirm extends the lease deadline using the renewals whose revision the feed has reached. It
+// requires s.mu.
 func (s *Server) confirm(reg *registration) {
 	for len(reg.unconfirmed) > 0 && reg.unconfirmed[0].revision <= reg.revision {
 		reg.deadline = reg.unconfirmed[0].sent.Add(s.cfg.TTL - s.cfg.TTL/driftShare)
@@ -309,7 +313,8 @@ func (s *Server) confirm(reg *registration) {
 	}
 }
 
-// feedStall returns how long the feed has been silent while it was behind a renewal.
+// feedStall returns how long the feed has been silent while a renewal was waiting for the feed to
+// reach its revision.
 func (s *Server) feedStall(reg *registration) time.Duration {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

@@ -48,10 +48,11 @@ type Server struct {
 		sync.RWMutex
 		// reg is nil between registrations.
 		reg *registration
-		// active is set while the store may lead and follow. It lags behind the lease deadline by a
-		// timer, so Check compares the deadline itself.
+		// active is set while the store may lead and follow. A timer clears it shortly after the
+		// lease deadline, so Check must also compare the deadline itself.
 		active bool
-		// closing is set once the drain has stopped serving. It keeps active false.
+		// closing is set once the drain has stopped the server from serving. It prevents the active
+		// field from being set again.
 		closing   bool
 		buckets   map[routing.TableBucket]*bucket
 		deletions map[Deletion]*deletion
@@ -100,13 +101,14 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 	return nil, fmt.Errorf("start tablet server %d: %w", cfg.ID, s.cause)
 }
 
-// Close performs a controlled shutdown. It lets live followers join the ISR where no other replica
-// is in sync, stops serving, calls Store.Follow for every bucket, and then has the cluster elect
-// other leaders. Buckets without another in-sync replica are unavailable until the server restarts.
+// Close performs a controlled shutdown. For buckets with no other in-sync replica, it first lets
+// live followers join the ISR. It then stops serving, calls Store.Follow for every bucket, and has
+// the cluster elect other leaders. Buckets that still have no other in-sync replica are unavailable
+// until the server restarts.
 //
-// If that does not finish within Config.DrainTimeout, Close returns an error and leadership moves
-// when the lease expires. In either case Close cancels the remaining Store calls and waits for them;
-// no call is made after it returns. Later calls to Close return the same result.
+// If the shutdown does not finish within Config.DrainTimeout, Close returns an error and leadership
+// moves when the lease expires. In either case, Close cancels the remaining Store calls and waits
+// for them. No Store call is made after Close returns. Later calls to Close return the same result.
 func (s *Server) Close() error {
 	s.stopWith(ErrClosed)
 	<-s.done
@@ -189,7 +191,7 @@ func (s *Server) drain() error {
 	if reg == nil {
 		return nil
 	}
-	if !valid { // the command has no incarnation, so it could drain a successor with the same ID
+	if !valid { // the drain command has no incarnation, so it could affect a newer process with the same ID
 		return ErrLeaseExpired
 	}
 	_, err := s.client.Do(ctx, catalog.ElectLeaders{
@@ -213,7 +215,7 @@ func (s *Server) stopServing() (idle []chan struct{}) {
 	return idle
 }
 
-// sleep returns false if ctx is done before d has passed.
+// sleep waits for d. It returns false if ctx is done first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -37,12 +37,13 @@ type Store interface {
 	// there is no such data.
 	Delete(ctx context.Context, d Deletion) error
 
-	// CaughtUp reports whether follower has every acknowledged write of a bucket that this server
-	// leads. It is polled ten times per TTL for each live replica outside the ISR, and should
-	// return promptly.
+	// CaughtUp reports whether the given follower has every acknowledged write of a bucket that
+	// this server leads. It is polled ten times per TTL for each live replica outside the ISR, and
+	// should return promptly.
 	//
-	// After it returns true, follower may join the ISR and be elected at any moment. From then
-	// on, acknowledge a write only once follower has it, or once Server.ShrinkISR has removed it.
+	// After CaughtUp returns true, the follower may join the ISR and be elected at any moment. From
+	// then on, acknowledge a write only after the follower has received it, unless Server.ShrinkISR
+	// has removed the follower.
 	CaughtUp(ctx context.Context, r Replica, follower catalog.ServerID) bool
 }
 
@@ -94,8 +95,8 @@ type Deletion struct {
 	Bucket catalog.Opt[catalog.BucketID]
 }
 
-// Moved reports whether d is a bucket that other servers still serve. Its data must be kept if they
-// share it with this server.
+// Moved reports whether d refers to a bucket that was moved to other servers. If those servers
+// share storage with this one, the bucket's data must be kept.
 func (d Deletion) Moved() bool { return d.Bucket.Set }
 
 // Covers reports whether d includes the bucket b.
@@ -104,8 +105,8 @@ func (d Deletion) Covers(b routing.TableBucket) bool {
 	return d == all[0] || d == all[1] || d == all[2]
 }
 
-// deletionsOf returns the deletions that would cover b. The first two are equal if the table has no
-// partitions.
+// deletionsOf returns the deletions that would cover bucket b. The first two are equal if the table
+// is not partitioned.
 func deletionsOf(b routing.TableBucket) [3]Deletion {
 	var partition catalog.Opt[catalog.PartitionID]
 	if b.Partition != routing.NoPartition {

@@ -31,9 +31,9 @@ func (e *CompactedError) Unwrap() error { return catalog.ErrCompacted }
 // SlowError is returned when a reader falls so far behind that its next event is no longer
 // retained. Subscription.Err also returns it when the reader's lag exceeds Config.MaxPending.
 //
-// No event after Last was delivered or skipped. If Last >= Oldest-1, a new subscription from Last
-// resumes without a gap. Otherwise, the caller must read the current state. SlowError wraps
-// catalog.ErrCompacted.
+// The subscription has neither delivered nor skipped any event after revision Last. If Last >=
+// Oldest-1, a new subscription from Last resumes without a gap. Otherwise, the caller must read the
+// current state. SlowError wraps catalog.ErrCompacted.
 type SlowError struct {
 	// Last is the revision up to which everything was delivered.
 	Last catalog.Revision

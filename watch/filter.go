@@ -33,7 +33,7 @@ type Filter struct {
 type filter struct {
 	databases, tables []string // sorted
 	ids               []catalog.TableID
-	kinds             uint32 // bit per kind; 0: all
+	kinds             uint32 // one bit per kind; 0 selects all kinds
 	scoped            bool
 }
 
@@ -70,7 +70,8 @@ func invalid(format string, args ...any) error {
 // all reports whether the filter selects every change.
 func (f *filter) all() bool { return !f.scoped && f.kinds == 0 }
 
-// match reports whether the filter selects a change of r's event.
+// match reports whether the filter selects the given change, which belongs to the event of record
+// r.
 func (f *filter) match(r *record, c catalog.Change) bool {
 	if f.kinds != 0 && f.kinds&(1<<c.Kind()) == 0 {
 		return false

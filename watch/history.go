@@ -122,13 +122,13 @@ func (h *History) advance(v view, rev catalog.Revision, changed bool) {
 	v.trim(h.cfg.MaxEvents, h.cfg.MaxBytes, h.encoded.Load())
 	h.view.Store(&v)
 	if changed || uint64(v.current) >= h.wakeAt.Load() {
-		h.wakeAt.Store(math.MaxUint64) // subscribers that wake up set it again
+		h.wakeAt.Store(math.MaxUint64) // subscribers set wakeAt again after they wake up
 		h.wake()
 	}
 }
 
-// wantBookmark requests that waiting subscriptions are woken at a revision, even if it
-// has no event.
+// wantBookmark arranges for waiting subscriptions to be woken at the given revision, even if that
+// revision has no event.
 func (h *History) wantBookmark(at catalog.Revision) {
 	for was := h.wakeAt.Load(); uint64(at) < was && !h.wakeAt.CompareAndSwap(was, uint64(at)); {
 		was = h.wakeAt.Load()

@@ -186,7 +186,8 @@ func (p *nonblockingContext) Err() error {
 func try(s *watch.Subscription) (watch.Batch, bool, error) {
 	p := &nonblockingContext{Context: context.Background()}
 	b, err := s.Next(p)
-	if err != nil && p.waited && err == context.Canceled { //nolint:errorlint // the very error of patience
+	//nolint:errorlint // must be the unwrapped error of nonblockingContext
+	if err != nil && p.waited && err == context.Canceled {
 		return b, false, nil
 	}
 	return b, err == nil, err

@@ -38,8 +38,8 @@ type record struct {
 	start int64 // total size of all earlier events
 	h     *History
 	full  Entry
-	// plain is a copy of full without the previous values of updated rows. It is created on first
-	// use.
+	// plain is a copy of the full entry without the previous values of updated rows. It is created
+	// on first use.
 	plain     *Entry
 	plainOnce sync.Once
 	// paths contains the table paths of the partitions in the event.

@@ -57,15 +57,15 @@ type Subscription struct {
 	hello    Hello
 	filter   filter
 	want     catalog.Incarnation // requested incarnation, or zero; checked once the history has one
-	replaced uint64              // view.replaced when the subscription started
+	replaced uint64              // the value of view.replaced when the subscription started
 	before   bool
-	synced   bool // has caught up once
+	synced   bool // set once the subscription has caught up for the first time
 	every    catalog.Revision
-	// marked is the last revision reported to the reader: From, or that of an
-	// event or a bookmark.
+	// marked is the last revision that was reported to the reader in an event or a bookmark. It is
+	// initially Options.From.
 	marked catalog.Revision
-	// last is the revision up to which everything was delivered. allow is the permitted lag in
-	// bytes. Only the reader writes them.
+	// The last field is the revision up to which everything was delivered. The allow field is the
+	// permitted lag in bytes. Only the reader writes these fields.
 	last    atomic.Uint64
 	allow   atomic.Int64
 	failure error // terminal error; only accessed by the reader
@@ -153,7 +153,7 @@ func (s *Subscription) TryNext() (b Batch, ok bool, err error) {
 	return b, ok, nil
 }
 
-// bookmark returns a bookmark at current if one is due. Everything up to current
+// bookmark returns a bookmark at the current revision if one is due. All events up to that revision
 // must have been delivered.
 func (s *Subscription) bookmark(current catalog.Revision) (Batch, bool) {
 	if current < s.Last() {

@@ -13,19 +13,20 @@ import (
 // Invariant: records is sorted by revision and contains every event of the incarnation in (floor,
 // current].
 type view struct {
-	incarnation catalog.Incarnation // zero until the first one is known
+	incarnation catalog.Incarnation // zero until the first incarnation is known
 	// replaced is the number of times the incarnation has changed.
 	replaced       uint64
 	floor, current catalog.Revision
-	// installed is the floor set by the last snapshot that left a gap.
+	// installed is the floor that was set by the last snapshot install that left a gap in the
+	// history.
 	installed catalog.Revision
 	records   []*record
 	total     int64 // bytes of all events ever published
 	trimmed   int64 // bytes of trimmed events that the backing array still references
 }
 
-// adopt reports whether the view has the incarnation inc. A view without an
-// incarnation adopts inc.
+// adopt reports whether the view belongs to incarnation inc. If the view has no incarnation yet,
+// adopt first sets it to inc.
 func (v *view) adopt(inc catalog.Incarnation) bool {
 	if v.incarnation.IsZero() {
 		v.incarnation = inc
@@ -39,7 +40,7 @@ func (v *view) append(r *record) {
 	v.records = append(v.records, r)
 }
 
-// clear drops all records and restarts the history after floor.
+// clear drops all records, so that the history starts after the given floor revision.
 func (v *view) clear(floor catalog.Revision) {
 	for _, r := range v.records {
 		r.release()
@@ -60,8 +61,8 @@ func (v *view) lag(records []*record) int64 {
 	return v.total - records[0].start
 }
 
-// trim drops the oldest records until the view is within the limits. encoded is the total size of
-// the cached encodings.
+// trim drops the oldest records until the view is within the limits. The encoded parameter is the
+// total size of the cached encodings.
 func (v *view) trim(maxEvents int, maxBytes, encoded int64) {
 	bytes := v.lag(v.records) + encoded
 	for len(v.records) > maxEvents || len(v.records) > 1 && bytes > maxBytes {

@@ -117,7 +117,7 @@ func (l *load) row(ctx context.Context, t *kv.Table, i int, partition string) {
 	value := fmt.Sprint("value of ", i)
 	older := t.PutLater(ctx, row, []byte("older "+value))
 	newer := t.PutLater(ctx, row, []byte(value))
-	_, _ = older() // its outcome does not matter
+	_, _ = older() // the outcome of the older put does not matter
 	put, err := newer()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "not acknowledged:", err)

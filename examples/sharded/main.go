@@ -1,5 +1,6 @@
-// Command sharded is a key-value server of three processes. Each embeds a Stave node, serves the buckets
-// that it leads, and forwards other requests. The values are files in a directory that all three share.
+// Command sharded is a key-value server that runs as three processes. Each process embeds a Stave
+// node, serves the buckets that it leads, and forwards other requests. Values are stored as files
+// in a directory that all three share.
 package main
 
 import (
@@ -130,7 +131,7 @@ func (s *shard) forward(w http.ResponseWriter, r *http.Request) {
 
 // serve executes a request if this process leads its bucket.
 func (s *shard) serve(w http.ResponseWriter, r *http.Request) {
-	value, readErr := io.ReadAll(r.Body) // read before the check, because reading can be slow
+	value, readErr := io.ReadAll(r.Body) // read the request body before the leadership check, because reading can be slow
 	req, err := routing.ParseRequest(r.Header.Get("Bucket"))
 	if err = errors.Join(readErr, err); err == nil {
 		err = s.Check(req)

@@ -24,7 +24,8 @@ func main() {
 	}
 }
 
-// run copies the table in rounds. It calls step with the name of each completed step.
+// run copies the table in rounds. After each step of a round, it calls the step callback with the
+// name of that step.
 func run(args []string, step func(name string)) error {
 	flags := flag.NewFlagSet("tiering", flag.ExitOnError)
 	endpoints := flags.String("endpoints", "127.0.0.1:7401", "comma-separated list of cluster endpoints")

@@ -98,8 +98,8 @@ func (s *service) copy(ctx context.Context, l *routing.Layout, next *routing.Rou
 	return done, nil
 }
 
-// newest returns the newest snapshot in the lake. If the lake is empty, copying starts over, with
-// snapshot IDs above the last one that an earlier lake announced in Stave.
+// newest returns the newest snapshot in the lake. If the lake is empty, copying starts from the
+// beginning, and snapshot IDs continue after the last ID that was announced in Stave.
 func (s *service) newest(ctx context.Context, t catalog.TableID) (snapshot, error) {
 	last, err := s.lake.newest(t)
 	if err != nil || last.ID > 0 {

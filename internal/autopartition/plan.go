@@ -46,8 +46,9 @@ func (s *Strategy) Plan(st *catalog.State, t *catalog.Table, wall catalog.Millis
 	return out
 }
 
-// planDrops collects the partitions that are older than earliest. Partitions are sorted by name,
-// and names start with the first key, so the scan can stop early if that is the auto partition key.
+// planDrops collects the partitions that are older than the earliest retained value. Partitions are
+// sorted by name, and a name starts with the value of the first partition key. If that key is the
+// auto partition key, the scan can therefore stop early.
 func (s *Strategy) planDrops(st *catalog.State, t *catalog.Table, earliest string, out *Steps) {
 	for p := range st.Partitions(t.ID, "") {
 		if s.KeyIndex == 0 && p.Name >= earliest {
@@ -74,15 +75,16 @@ func (s *Strategy) valueOf(p *catalog.Partition) string {
 	return value
 }
 
-// creationTime returns the time for which partitions must exist. This is the wall-clock time minus
-// the delay, but no earlier than the table's last modification, which makes partitions due
-// immediately.
+// creationTime returns the time that determines which partitions must exist. This is the wall-clock
+// time minus the delay. It is never earlier than the table's last modification, so partitions are
+// due immediately after a table is created or altered.
 func (s *Strategy) creationTime(t *catalog.Table, wall catalog.Millis) catalog.Millis {
 	return max(wall-catalog.Millis(s.Delay/time.Millisecond), min(t.UpdateTime, wall))
 }
 
-// planCreates checks the values in order. Each value either exists, consumes quota or terminates
-// the loop, so the cost is limited by the partition limit even if num-precreate is huge.
+// planCreates collects the partitions to create, in chronological order. Each iteration finds an
+// existing partition, uses up quota or stops the loop, so the cost is bounded by the partition
+// limit even if num-precreate is huge.
 func (s *Strategy) planCreates(
 	st *catalog.State, t *catalog.Table, at catalog.Millis, earliest string, room int, out *Steps,
 ) {

@@ -70,14 +70,15 @@ func delayOf(id catalog.TableID) time.Duration {
 	return time.Duration(mixed>>32*delayMinutes>>32) * time.Minute
 }
 
-// maxOffset contains, for each unit, an offset that exceeds the representable range of years.
+// maxOffset contains, for each time unit, an offset that is large enough to exceed the
+// representable range of years.
 var maxOffset = map[catalog.TimeUnit]int{
 	catalog.UnitYear: 20_000, catalog.UnitQuarter: 80_000, catalog.UnitMonth: 240_000, catalog.UnitDay: 7_400_000,
 	catalog.UnitHour: 178_000_000,
 }
 
-// Value returns the partition value for the period that is offset periods after the one containing
-// wall. It returns false if the year is not in 1..9999.
+// Value returns the partition value for the period that contains the time wall, shifted by the
+// given number of periods. It returns false if the year is not in 1..9999.
 func (s *Strategy) Value(wall catalog.Millis, offset int) (string, bool) {
 	unit := s.Pattern.Unit()
 	bound := maxOffset[unit]
@@ -132,14 +133,14 @@ func (s *Strategy) Earliest(wall catalog.Millis) (string, bool) {
 	return earliest, ok
 }
 
-// IsPast reports whether value belongs to an earlier period than wall. It returns false if value
-// does not parse.
+// IsPast reports whether value belongs to an earlier period than the given wall-clock time. It
+// returns false if value does not parse.
 func (s *Strategy) IsPast(value string, wall catalog.Millis) bool {
 	current, ok := s.Value(wall, 0)
 	return ok && s.before(value, current)
 }
 
-// before reports whether value matches the pattern and sorts before bound.
+// before reports whether value matches the time format and sorts before the given bound.
 func (s *Strategy) before(value, bound string) bool {
 	if value >= bound {
 		return false

@@ -58,7 +58,7 @@ func loadZone(name string) (*time.Location, bool) {
 		return nil, false
 	}
 	if loc, ok := regions.Load(name); ok {
-		return loc.(*time.Location), true //nolint:forcetypeassert // nothing else is stored
+		return loc.(*time.Location), true //nolint:forcetypeassert // the cache only contains locations
 	}
 	loc, err := time.LoadLocation(name)
 	if err == nil {
@@ -104,8 +104,8 @@ func offsetZone(name string) (*time.Location, bool) {
 	return time.FixedZone(name, sign*(h*3600+m*60)), true
 }
 
-// number parses a decimal number that has between least and most ASCII digits and does not exceed
-// top.
+// number parses a decimal number. The least and most parameters limit the number of ASCII digits,
+// and top is the maximum value.
 func number(s string, least, most, top int) (int, bool) {
 	if len(s) < least || len(s) > most {
 		return 0, false

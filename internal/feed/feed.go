@@ -27,8 +27,8 @@ import (
 // Activation is the state of a bucket that has a replica on the server.
 type Activation struct {
 	Bucket    catalog.BucketRef
-	Table     string // path
-	Partition string // name; empty for a table that is not partitioned
+	Table     string // the table's path
+	Partition string // the partition's name; empty for a table that is not partitioned
 	// Count is the effective bucket count. It lets a leader validate requests as soon as it is
 	// activated.
 	Count    int32
@@ -86,7 +86,7 @@ func New(server catalog.ServerID) *Feed { return &Feed{server} }
 const partRows = 512
 
 // Snapshot yields the server's full state at st, in parts. Only the first part has Step.Snapshot
-// set, and more is false for the last part.
+// set. The second value reports whether more parts follow.
 func (f *Feed) Snapshot(st *catalog.State) iter.Seq2[Step, bool] {
 	return func(yield func(part Step, more bool) bool) {
 		step := Step{Snapshot: true, Incarnation: st.Incarnation(), Revision: st.Revision()}
@@ -128,8 +128,8 @@ func (f *Feed) Snapshot(st *catalog.State) iter.Seq2[Step, bool] {
 	}
 }
 
-// Event returns what one event changed for the server, or false if it changed
-// nothing. st is a state at or after the event, in which Event looks up tables.
+// Event returns the changes that one event made for the server, or false if there are none. It
+// looks up tables in st, which must be a state at or after the event.
 func (f *Feed) Event(e *catalog.Event, st *catalog.State) (Step, bool) {
 	step := Step{Incarnation: st.Incarnation(), Revision: e.Revision}
 	tables := map[catalog.TableID]*catalog.Table{}
@@ -223,8 +223,8 @@ func (f *Feed) hostsHistorical(st *catalog.State, id catalog.TableID) bool {
 	return ok && f.hosts(p.Placement)
 }
 
-// addObject adds the server's buckets of a table or partition whose state differs between the two
-// placements.
+// addObject compares two placements of a table or partition, and adds each of the server's buckets
+// whose state differs between them.
 func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, before, after *catalog.Placement) {
 	count, name, ref := t.Buckets, "", catalog.BucketRef{Table: t.ID}
 	if p != nil {
@@ -255,7 +255,7 @@ func (f *Feed) addDeletion(step *Step, d *catalog.DroppedObject) {
 	}
 }
 
-// deletes reports whether the server has replicas of the object to delete.
+// deletes reports whether the server must delete replicas of the dropped object.
 func (f *Feed) deletes(d *catalog.DroppedObject) bool {
 	return d != nil && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == f.server })
 }

@@ -35,7 +35,7 @@ func CheckDir(dir string) (Found, error) {
 	}
 	var found Found
 	var errs []error
-	homes := map[string]map[string]string{} // by the partition's directory: key to bucket
+	homes := map[string]map[string]string{} // maps partition directory and key to the bucket
 	writers := map[catalog.ServerID]bool{}
 	for _, path := range files {
 		raw, err := os.ReadFile(path)

@@ -37,7 +37,7 @@ func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]b
 		errs = make([]error, len(rows))
 	}
 	batches := map[routing.BatchKey]*batch{}
-	servers := map[string][]*batch{} // by address; empty for batches without a leader
+	servers := map[string][]*batch{} // keyed by leader address, which is empty for batches without a leader
 	for i := range rows {
 		if errs[i] != nil {
 			continue

@@ -133,7 +133,8 @@ func (fs *files) Lead(_ context.Context, r tablet.Replica) error {
 	return nil
 }
 
-// Follow closes the file of a bucket. That waits for a running put, and makes later ones fail.
+// Follow closes the file of a bucket. Closing waits for a running put, and causes later puts to
+// fail.
 func (fs *files) Follow(_ context.Context, r tablet.Replica) error {
 	fs.mu.Lock()
 	f := fs.open[r.Bucket]
@@ -169,7 +170,7 @@ func (fs *files) get(b routing.TableBucket, epoch catalog.LeaderEpoch) (*bucketF
 	if !f.broken() {
 		return f, nil
 	}
-	_ = f.close() // it is already closed if an earlier attempt to reopen it failed
+	_ = f.close() // the file is already closed if an earlier attempt to reopen it failed
 	f, err := openBucket(bucketPath(fs.dir, b))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", catalog.ErrStorage, err)

@@ -22,7 +22,8 @@ import (
 // epoch, so that a deposed leader cannot overwrite a file of its successor.
 const snapshotsDir = "snapshots"
 
-// snapshots takes a snapshot of each led bucket with new rows, every Config.Snapshots.
+// snapshots periodically takes a snapshot of each bucket that this server leads and that has new
+// rows. The interval is Config.Snapshots.
 func (s *Server) snapshots(ctx context.Context) {
 	if s.cfg.Snapshots <= 0 {
 		return
@@ -124,8 +125,8 @@ func refOf(b routing.TableBucket) catalog.BucketRef {
 	return ref
 }
 
-// grown returns the buckets that have rows newer than their last snapshot, up to the limit of one
-// command. The next call returns the rest.
+// grown returns the buckets that have received rows since their last snapshot. It returns only as
+// many as fit in one command, and the next call returns the rest.
 func (s *Server) grown() (out []ledBucket) {
 	s.files.mu.Lock()
 	defer s.files.mu.Unlock()

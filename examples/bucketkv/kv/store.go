@@ -51,7 +51,7 @@ type bucketFile struct {
 	size int64 // size of the complete records
 	// starts maps each log offset to the file position of its record.
 	starts []int64
-	// copied is the log offset of the last known snapshot.
+	// copied is the log offset of the last known snapshot of the bucket.
 	copied catalog.LogOffset
 	rows   btree.Map[string, row]
 	err    error // if set, the file serves no more requests
