@@ -108,7 +108,8 @@ func ErrorToProto(err error) *pb.Error {
 		d.Limit, d.Size, d.Current = rejection.Limit, rejection.Size, rejection.Current
 		d.Reason, d.Row = string(rejection.Reason), rejection.Row
 	}
-	if len(message) > maxErrorBytes { // cut the quoted request in the middle; the limit and the hint are at the end
+	// truncate the middle, which quotes the request, and keep the limit and the hint at the end
+	if len(message) > maxErrorBytes {
 		message = strings.ToValidUTF8(message[:maxErrorBytes/2]+"..."+message[len(message)-maxErrorBytes/2:], "")
 	}
 	return &pb.Error{Name: code.String(), Message: message, Detail: d}
@@ -130,8 +131,9 @@ func freshLayout(e *routing.StaleError) Layout {
 	return l
 }
 
-// messageOf returns message if err is inner itself, so that the code does not appear twice. If
-// inner is wrapped, it returns the message of the whole chain.
+// messageOf returns the description to send for err, where inner is the typed error in its chain.
+// If err is inner, it returns the message argument, so that the code does not appear twice.
+// Otherwise, it returns the message of the whole chain.
 func messageOf(err, inner error, message string) string {
 	if err == inner { //nolint:errorlint // this compares identity on purpose
 		return message

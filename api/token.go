@@ -18,8 +18,8 @@ const (
 // ErrToken is returned for a malformed token. The error never includes the token.
 var ErrToken = errors.New("malformed token")
 
-// NewToken creates a token for a principal. Clients authenticate with text, and the cluster stores
-// only hash. See catalog.AddToken.
+// NewToken creates a token for a principal. It returns the token's text, with which clients
+// authenticate, and its hash, which is all that the cluster stores. See catalog.AddToken.
 func NewToken(principal string) (text string, hash []byte) {
 	secret := make([]byte, secretBytes)
 	_, _ = rand.Read(secret) // rand.Read never returns an error

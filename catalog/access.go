@@ -131,7 +131,7 @@ func (s *State) Principals() iter.Seq[*Principal] {
 // Limits of the access control list.
 const (
 	maxPrincipals = 10_000
-	// maxPermissions and maxTokens are per principal.
+	// maxPermissions and maxTokens limit the permissions and tokens of one principal.
 	maxPermissions = 1_000
 	maxTokens      = 100
 	// TokenHashBytes is the size of a token's hash.
@@ -180,7 +180,8 @@ func (tx *Txn) grant(c Grant) (Result, *Error) {
 	return Result{Changed: true}, nil
 }
 
-// actorOr returns the principal that sent the command, or other if it is unknown.
+// actorOr returns the principal that sent the command. If the sender is unknown, it returns the
+// argument instead.
 func (tx *Txn) actorOr(other string) string {
 	if tx.actor == "" {
 		return other

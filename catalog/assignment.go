@@ -94,7 +94,7 @@ func appendRackFollowers(flat []ServerID, from int, order []candidate, racks, fi
 type placer struct {
 	tx       *Txn
 	limits   Limits
-	replicas uint64 // created by the command so far
+	replicas uint64 // number of replicas that the command has created so far
 }
 
 func (tx *Txn) placer(limits Limits) placer { return placer{tx: tx, limits: limits} }
@@ -125,12 +125,12 @@ func (p *placer) reserve(t *Table, buckets int32) (int64, *Error) {
 	if pool := p.tx.serverPool(); !pool.covers(t.Replication) {
 		return 0, pool.shortage(t.Replication, p.tx.s.servers.len())
 	}
-	// Count last, so that an object that cannot be placed does not consume the command's replica
-	// limit.
+	// Count the replicas last, so that an object that cannot be placed does not consume the
+	// command's replica limit.
 	return placementSize(int(buckets), replicas), p.count(replicas)
 }
 
-// build returns the placement that reserve accepted.
+// build returns the placement that an earlier call to reserve validated.
 func (p *placer) build(into *Placement, id uint64, t *Table, buckets int32) *Placement {
 	if p.tx.s.servers.len() == 0 {
 		return nil
@@ -194,7 +194,7 @@ func (p *placer) reserveSupplied(t *Table, replicas [][]ServerID) (int64, *Error
 	return placementSize(len(replicas), uint64(total)), p.count(uint64(total))
 }
 
-// buildSupplied returns the placement that reserveSupplied accepted.
+// buildSupplied returns the placement that an earlier call to reserveSupplied validated.
 func (p *placer) buildSupplied(into *Placement, t *Table, replicas [][]ServerID) *Placement {
 	isr := make([][]ServerID, len(replicas))
 	for i, list := range replicas {

@@ -8,12 +8,12 @@ func minISR(replicas int) int { return replicas/2 + 1 }
 // serverPool holds the tablet servers that may get replicas of new buckets. Servers tagged
 // PermanentOffline are in neither list.
 type serverPool struct {
-	// live are the assignable servers, in the order that assign expects.
+	// live lists the assignable servers, in the order that the assign function expects.
 	live []candidate
-	// racks is the number of racks in live, or 0 if one of the servers has no rack.
+	// racks is the number of racks that the live servers span, or 0 if one of them has no rack.
 	racks int
-	// offline are the expired, draining and TemporaryOffline servers, in ID order. They get
-	// only the replicas that live cannot cover.
+	// offline lists the expired, draining and TemporaryOffline servers, in ID order. They are
+	// assigned replicas only if there are not enough live servers.
 	offline []candidate
 }
 
@@ -33,12 +33,13 @@ func (s *State) serverPool() serverPool {
 	return p
 }
 
-// covers reports whether buckets with the given replication factor can be placed.
+// covers reports whether the pool has enough servers to place buckets with the given replication
+// factor.
 func (p *serverPool) covers(replication int32) bool {
 	return int(replication) <= len(p.live)+len(p.offline) && len(p.live) >= minISR(int(replication))
 }
 
-// shortage returns the error for a replication factor that the pool does not cover.
+// shortage returns the error to report when the pool has too few servers for a replication factor.
 func (p *serverPool) shortage(replication int32, registered int) *Error {
 	live, available := len(p.live), len(p.live)+len(p.offline)
 	if int(replication) > available {
@@ -58,8 +59,9 @@ func (p *serverPool) shortage(replication int32, registered int) *Error {
 		replication, need, live, registered, need-live, idList(offline))
 }
 
-// addOffline extends the replica lists, each of which holds all live servers, to the replication
-// factor. It returns the new lists and their live prefixes. id is the table or partition ID.
+// addOffline appends offline servers to each replica list until its length is the replication
+// factor. Each list must already contain all live servers. addOffline returns the extended lists
+// and, for each one, the prefix that consists of live servers. id is the table or partition ID.
 func (tx *Txn) addOffline(lists [][]ServerID, replication int, id uint64) (replicas, isr [][]ServerID) {
 	pool := tx.serverPool()
 	// A server that has been down for a long time is the last resort, regardless of its rack.
@@ -88,8 +90,9 @@ func (tx *Txn) addOffline(lists [][]ServerID, replication int, id uint64) (repli
 	return replicas, isr
 }
 
-// chooseOffline appends servers to chosen until it has n or none is left. It scans them round-robin
-// from start, first for servers on a rack that chosen does not have, then for any.
+// chooseOffline appends servers to the chosen list until the list has n elements or no server is
+// left. It scans the servers round-robin from index start, in two passes. The first pass takes only
+// servers on racks that are not in the list yet, and the second takes any server.
 func chooseOffline(chosen, servers []candidate, n int, start uint64) []candidate {
 	for _, newRack := range []bool{true, false} {
 		for i := 0; i < len(servers) && len(chosen) < n; i++ {

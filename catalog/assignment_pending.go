@@ -56,9 +56,9 @@ type assigner struct {
 	full  bool
 }
 
-// next returns the placement of an object, or nil if this command skips it. An object that exceeds
-// the command's limit on its own, but not its database's limit, gets a command to itself; otherwise
-// it would never be placed.
+// next returns the placement of an object, or nil if this command skips the object. If a single
+// object exceeds the command's replica limit but not its database's limit, it is placed by a
+// command that places nothing else. Otherwise it would never be placed.
 func (a *assigner) next(id uint64, t *Table, buckets int32) *Placement {
 	need := uint64(buckets) * uint64(t.Replication)
 	if a.full || need > uint64(a.tx.s.Limits(t.Database()).Replicas) || !a.tx.s.fits(t, buckets) {
@@ -98,8 +98,9 @@ func (tx *Txn) pendingTables(limit uint32) []*Table {
 	return out
 }
 
-// placeable reports whether a table is neither dropped nor importing, the pool covers its
-// replication factor, and its next placement fits into the quota.
+// placeable reports whether replicas can be assigned for a table. The table must not be dropped or
+// being imported, the pool must have enough servers for its replication factor, and its next
+// placement must fit in the quota.
 func (s *State) placeable(t *Table, pool *serverPool) bool {
 	buckets := t.Buckets
 	if set, ok := s.parts.get(t.ID); ok {
@@ -115,8 +116,8 @@ func (s *State) fits(t *Table, buckets int32) bool {
 	return s.checkQuota(t.Database(), placementSize(int(buckets), uint64(buckets)*uint64(t.Replication))) == nil
 }
 
-// pendingPartitions skips tables that cannot be placed without a scan of their partitions,
-// which could otherwise use up the limit forever.
+// pendingPartitions returns up to limit unassigned partitions. It skips the tables that cannot be
+// placed, because their partitions could otherwise fill the result on every call.
 func (tx *Txn) pendingPartitions(limit int) []*Partition {
 	var out []*Partition
 	pool := tx.serverPool()

@@ -37,7 +37,7 @@ func (c *checker) placement(kind ObjectKind, id uint64, p *Placement, count int)
 	}
 }
 
-// rows scans the rows that no other check covers, for their hashes and keys.
+// rows checks the hashes and keys of the rows that no other check covers.
 func (c *checker) rows() {
 	s := c.s
 	for n, d := range s.databases.all {
@@ -158,7 +158,7 @@ func (c *checker) movedAway() {
 	}
 }
 
-// sessions checks the index of session keys against held, the result of a full
+// sessions compares the index of session keys with the held argument, which is the result of a full
 // scan.
 func (c *checker) sessions(held map[ClientID][]string) {
 	s := c.s

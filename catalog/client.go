@@ -41,8 +41,8 @@ type Client struct {
 	Owner string
 	// results are the stored results above the watermark.
 	results tree[uint64, *storedResult]
-	gen     uint64 // of the transaction that owns the record and may change it in place
-	hashed         // without the results, which are hashed one by one
+	gen     uint64 // generation of the transaction that owns the record and may change it in place
+	hashed         // the hash excludes the results, which are hashed individually
 }
 
 // storedResult is an immutable result with its cached hash.
@@ -59,8 +59,9 @@ func (c *Client) Results() iter.Seq2[uint64, Result] {
 	}
 }
 
-// admit deduplicates a command (Raft dissertation, section 6.3). It returns the client record in
-// which to store the result, or the stored result of a retry, or an error that is not stored.
+// admit deduplicates a command (Raft dissertation, section 6.3). For a new command, it returns the
+// client record in which to store the result. For a retry, it returns the stored result. If it
+// returns an error, that error is not stored as a result.
 func (tx *Txn) admit(env Envelope) (client *Client, known *Result, err *Error) {
 	if env.Client == 0 {
 		if env.Sequence != 0 || env.Ack != 0 {
@@ -156,8 +157,9 @@ func (tx *Txn) record(c *Client, seq uint64, r Result) {
 
 // RegisterClient creates a client record and returns its ID in Result.IDs.
 //
-// If there are already MaxClients records, 1% of them are evicted first: the least recently active
-// clients of the principal that has the most. Clients that own session keys are never evicted.
+// If there are already MaxClients records, 1% of them are evicted first, starting with the least
+// recently active clients of the principal that has the most clients. Clients that own session keys
+// are never evicted.
 type RegisterClient struct {
 	Name string
 	// TTL is the time, on the lease clock, after which an inactive client expires. It is between
@@ -261,9 +263,9 @@ func (tx *Txn) deleteClient(c *Client) {
 	tx.s.clients.delete(tx.s.gen, c.ID)
 }
 
-// CancelWrite replaces the command that its client sent with the same sequence number. If that
-// command was already executed, its result is returned, as for any retry. Otherwise the result is
-// ErrCanceled, and the command will never be executed.
+// CancelWrite cancels an earlier command from the same client by reusing its sequence number. If
+// that command was already executed, its result is returned, as for any retry. Otherwise the result
+// is ErrCanceled, and the command will never be executed.
 type CancelWrite struct {
 	// Rejection, if its code is not 0, is returned instead of ErrCanceled. The leader uses it to
 	// reject a command through the log, because an earlier copy of the command may still be in
@@ -279,7 +281,7 @@ func (tx *Txn) cancelWrite(c CancelWrite) (Result, *Error) {
 }
 
 // ExpiredClients returns up to limit clients that have been inactive for their TTL. It stops early
-// once they own as many keys as one session can.
+// once the returned clients together own as many keys as the limit for one session.
 func (s *State) ExpiredClients(now Millis, limit int) (due []ClientActivity) {
 	held := 0
 	for c := range s.Clients() {

@@ -19,20 +19,22 @@ type Cluster struct {
 	NextTable     TableID
 	NextPartition PartitionID
 	NextClient    ClientID
-	// CounterFloor is the first ID of a new named counter, and EpochFloor the first leader and
-	// bucket epoch of a newly placed bucket. Both are 0 until a restore raises them: the counter
-	// or placement may have been created, and lost, after the snapshot.
+	// CounterFloor is the first ID of a new named counter. EpochFloor is the initial leader epoch
+	// and bucket epoch of a newly placed bucket. Both are 0 until a restore raises them. This
+	// prevents the reuse of values that were issued after the snapshot was taken, by a counter or
+	// bucket that the snapshot does not contain.
 	CounterFloor uint64
 	EpochFloor   int32
-	// SessionGrace delays session keys after a restore; ServerGrace delays tablet server registrations.
+	// SessionGrace and ServerGrace are the grace periods after a restore, during which session keys
+	// and tablet server registrations, respectively, are rejected.
 	SessionGrace, ServerGrace Grace
 }
 
 // Restored reports whether a snapshot was ever restored into this cluster.
 func (c *Cluster) Restored() bool { return c.CounterFloor > 0 }
 
-// NewTerm starts a leader's term. The leader serves no requests until it is applied. It is
-// idempotent per term. Result.Epoch is the coordinator epoch.
+// NewTerm starts a leader's term. The leader serves no requests until this command is applied.
+// Repeating the command in the same term has no effect. Result.Epoch is the coordinator epoch.
 type NewTerm struct {
 	Term   uint64
 	Leader string
@@ -49,7 +51,7 @@ func (tx *Txn) newTerm(c NewTerm) (Result, *Error) {
 	before := tx.clusterRow()
 	cl.Term, cl.Leader = c.Term, c.Leader
 	cl.Coordinator++
-	tx.s.restore = nil // its leader is gone
+	tx.s.restore = nil // the leader that started the restore is no longer the leader
 	tx.change(before, tx.clusterRow())
 	return Result{Changed: true, Epoch: uint64(cl.Coordinator)}, nil
 }

@@ -124,7 +124,8 @@ type Fence struct {
 type commandFlags uint8
 
 const (
-	// public commands may be submitted by clients and embedders. Only a node proposes the others.
+	// Commands with the public flag may be submitted by clients and embedding applications. Only a
+	// node can propose the other commands.
 	public commandFlags = 1 << iota
 	// quotaPrechecked commands call State.checkQuota before they write. This is faster than a
 	// rollback, and rejects a large command before it allocates much memory.
@@ -310,9 +311,9 @@ func NewCommand(kind Kind, fill func(ptr any) error) (Command, error) {
 	return commands[kind].create(fill)
 }
 
-// RequiredLevel returns the feature level that a cluster needs to apply cmd: the level that
-// introduced its kind or, if higher, the newest of its nonzero fields. A field that is added to a
-// command after the first release must be tagged with its level, as in `since:"2"`.
+// RequiredLevel returns the feature level that a cluster needs to apply cmd. This is the highest of
+// the levels that introduced the command's kind and each of its nonzero fields. A field that is
+// added to a command after the first release must be tagged with its level, as in `since:"2"`.
 //
 // The error has code ErrUnknownCommand if cmd is not a command of this package, passed by value.
 func RequiredLevel(cmd Command) (FeatureLevel, *Error) {

@@ -9,7 +9,7 @@ type Database struct {
 	Properties             []Property
 	CreateTime, UpdateTime Millis // Unix times
 	CreateRevision         Revision
-	Revision               Revision // of the last change
+	Revision               Revision // revision of the last change
 	Limits                 Limits   // zero fields are inherited from the cluster
 	hashed
 }

@@ -78,7 +78,7 @@ func (t DataType) Root() TypeRoot {
 // Nullable reports whether a column of the type may hold null.
 func (t DataType) Nullable() bool { return !strings.HasSuffix(string(t), notNull) }
 
-// notNull returns the type that does not allow null.
+// notNull returns the NOT NULL variant of the type.
 func (t DataType) notNull() DataType {
 	if !t.Nullable() {
 		return t
@@ -261,8 +261,8 @@ func (p *typeParser) decimal() (string, error) {
 	return fmt.Sprintf("(%d,%d)", precision, scale), nil
 }
 
-// nested parses "<T, ...>" with want types or, if want is negative, with any number of "name T"
-// fields.
+// nested parses a list in angle brackets. If want is not negative, the list must have that many
+// types, as in "<T, ...>". Otherwise, it may have any number of "name T" fields.
 func (p *typeParser) nested(want int, named bool, depth int) (string, error) {
 	if !p.accept('<') {
 		return "", p.errorf("'<'")

@@ -62,8 +62,8 @@ func (s *State) droppedRecord(o DeletionAck) (*DroppedObject, bool) {
 	return s.droppedTables.get(o.Table)
 }
 
-// putPending writes a record after its list of servers changed. The record of a bucket
-// is deleted once no server has a replica of it to delete.
+// putPending writes a drop record after its list of pending servers has changed. The record of a
+// single bucket is deleted once that list is empty.
 func (tx *Txn) putPending(old, d *DroppedObject) {
 	if len(d.Pending) > 0 {
 		tx.putDropped(old, d)
@@ -119,13 +119,13 @@ func (tx *Txn) movedRecord(ref BucketRef) DroppedObject {
 	if ref.Partition.Set {
 		p, _ := tx.s.partIDs.get(ref.Partition.V)
 		d.Name, d.Epoch = p.Name, p.Epoch
-		d.Buckets, _ = EffectiveCount(t, p) //nolint:errcheck // the partition is placed, so that it has a count
+		d.Buckets, _ = EffectiveCount(t, p) //nolint:errcheck // a placed partition always has a count
 	}
 	return d
 }
 
-// regained removes servers from the list of replica deletions of a bucket, because they
-// get a replica of it again.
+// regained cancels the pending deletions of a bucket's replicas on the given servers, because the
+// bucket has been assigned to those servers again.
 func (tx *Txn) regained(ref BucketRef, ids []ServerID) {
 	old, ok := tx.s.droppedBuckets.get(ref.key())
 	if !ok {
@@ -134,7 +134,7 @@ func (tx *Txn) regained(ref BucketRef, ids []ServerID) {
 	tx.dropPending(old, func(id ServerID) bool { return slices.Contains(ids, id) })
 }
 
-// dropPending removes servers from a record's list.
+// dropPending removes the selected servers from a drop record's list of pending deletions.
 func (tx *Txn) dropPending(old *DroppedObject, gone func(ServerID) bool) {
 	n := *old
 	n.Pending = slices.DeleteFunc(slices.Clone(old.Pending), func(p PendingDeletion) bool { return gone(p.Server) })
@@ -158,8 +158,8 @@ func (s *State) movedRecords(prefix string) (out []*DroppedObject) {
 	return out
 }
 
-// absorb merges the records of single buckets into holders when the whole object is
-// dropped, and deletes the records.
+// absorb is called when a whole table or partition is dropped. It deletes the drop records of the
+// object's individual buckets, and adds their pending servers to the holders set.
 func (tx *Txn) absorb(holders map[ServerID]bool, prefix string) {
 	for _, d := range tx.s.movedRecords(prefix) {
 		for _, p := range d.Pending {
@@ -169,8 +169,8 @@ func (tx *Txn) absorb(holders map[ServerID]bool, prefix string) {
 	}
 }
 
-// serverForgotten removes an unregistered server from the records of moved replicas, because it
-// will never delete them.
+// serverForgotten removes an unregistered server from the records of moved replicas, because that
+// server will never delete its replicas.
 func (tx *Txn) serverForgotten(id ServerID) {
 	for _, d := range tx.s.movedRecords("") {
 		tx.dropPending(d, func(s ServerID) bool { return s == id })

@@ -31,8 +31,8 @@ type PendingDeletion struct {
 // Limits on what one command removes. A larger table is marked as dropped and then purged in steps
 // of this size, which keeps events small.
 const (
-	maxInlineDrop     = 4096   // partitions
-	maxInlineReplicas = 65_536 // replicas of their buckets
+	maxInlineDrop     = 4096   // number of partitions
+	maxInlineReplicas = 65_536 // number of bucket replicas in those partitions
 )
 
 // dropBudget is how many partitions and replicas a command may still remove.
@@ -57,7 +57,7 @@ func (tx *Txn) dropTable(c DropTable) (Result, *Error) {
 	return Result{Changed: true, IDs: []IDRange{{uint64(t.ID), 1}}}, nil
 }
 
-// removeTable removes a table whose partitions are within the budget, or marks it
+// removeTable removes a table if its partitions fit in the budget. Otherwise, it marks the table as
 // dropped.
 func (tx *Txn) removeTable(t *Table, budget *dropBudget) {
 	count := tx.s.PartitionCount(t.ID)
@@ -77,8 +77,8 @@ func (tx *Txn) removeTable(t *Table, budget *dropBudget) {
 	tx.deleteTable(t)
 }
 
-// take returns how many of a table's first partitions fit in the budget, and subtracts them from
-// it. A single partition always fits in an unused budget.
+// take returns how many partitions of a table, counted from the first, fit in the budget, and
+// deducts them from the budget. A single partition always fits in an unused budget.
 func (tx *Txn) take(id TableID, budget *dropBudget) int {
 	n, fresh := 0, budget.replicas == maxInlineReplicas
 	for p := range tx.s.Partitions(id, "") {
@@ -98,7 +98,7 @@ func (tx *Txn) take(id TableID, budget *dropBudget) int {
 	return n
 }
 
-// removePartitions removes the first n partitions of a table by name.
+// removePartitions removes the first n partitions of a table, in name order.
 func (tx *Txn) removePartitions(id TableID, n int) {
 	victims := make([]*Partition, 0, n)
 	for p := range tx.s.Partitions(id, "") {
@@ -133,8 +133,8 @@ func (tx *Txn) recordDrop(t *Table) {
 	tx.putDropped(nil, d)
 }
 
-// addHolders adds the registered servers that hold a replica: only they can delete
-// it.
+// addHolders adds the servers that host a replica to the set. It skips unregistered servers, which
+// cannot delete their replicas.
 func (tx *Txn) addHolders(holders map[ServerID]bool, p *Placement) {
 	if p == nil {
 		return
@@ -298,8 +298,8 @@ func (tx *Txn) purgeDropped(c PurgeDropped) (Result, *Error) {
 	return r, nil
 }
 
-// expiredRecords returns up to limit drop records that are no longer needed. If before is 0, it
-// returns none.
+// expiredRecords returns up to limit drop records that are no longer needed. It returns none if the
+// cutoff time is 0.
 func (s *State) expiredRecords(before Millis, limit int) []*DroppedObject {
 	if before <= 0 {
 		return nil

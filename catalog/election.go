@@ -47,7 +47,8 @@ func electLeader(
 	return leader, nil, true
 }
 
-// elected returns the state after a default election, or false if no replica can lead.
+// elected returns the bucket state after a default election, or false if no replica can become the
+// leader.
 func elected(s BucketState, replicas []ServerID, standby bool, alive aliveFunc) (BucketState, bool) {
 	leader, next, ok := electLeader(replicas, s.ISR, s.Standby, standby, alive)
 	if !ok {

@@ -13,10 +13,11 @@ const MinRecoveryGrace Millis = 60_000
 // servers. A restore revokes all leases, but a holder may rely on its lease for one more TTL,
 // so no new one is granted in that time.
 type Grace struct {
-	// Until is the lease clock at which the grace period expires.
+	// Until is the lease clock time at which the grace period expires.
 	Until Millis
-	// LongestTTL is the longest TTL ever granted. A cluster that restores a snapshot of this one
-	// cannot know the last holders, and waits at least this long.
+	// LongestTTL is the longest TTL ever granted. Another cluster that restores a snapshot of this
+	// cluster cannot know which leases were granted after the snapshot, so it waits at least this
+	// long.
 	LongestTTL Millis
 }
 
@@ -46,8 +47,8 @@ func GraceRemaining(err error) (time.Duration, bool) {
 	return duration(Millis(e.Current)), true
 }
 
-// graceAfterRestore returns the grace periods that start when a snapshot replaces s. The from
-// argument is the snapshot's cluster row.
+// graceAfterRestore returns the grace periods that start when the state is replaced by a snapshot.
+// The from argument is the snapshot's cluster row.
 func (s *State) graceAfterRestore(from *Cluster, override Opt[Millis]) (sessions, servers Grace) {
 	var sessionTTL, serverTTL Millis
 	for id := range s.sessions.all {
@@ -62,7 +63,7 @@ func (s *State) graceAfterRestore(from *Cluster, override Opt[Millis]) (sessions
 	now := &s.cluster
 	start := func(current, restored Grace, heldTTL Millis) Grace {
 		wait := max(heldTTL, current.Remaining(now.Lease))
-		if from.ID != now.ID { // s does not know the holders of that cluster
+		if from.ID != now.ID { // the snapshot is from another cluster, whose current leases are unknown
 			wait = max(wait, MinRecoveryGrace, restored.LongestTTL, restored.Remaining(from.Lease))
 		}
 		return Grace{Until: now.Lease + override.Or(wait), LongestTTL: max(current.LongestTTL, restored.LongestTTL)}

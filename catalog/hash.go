@@ -46,7 +46,7 @@ func (*hasher) row(o Object) uint64 {
 type placementSum struct {
 	of       *Placement
 	hash     uint64
-	replicas int // of all buckets, for the size of the row
+	replicas int // total number of replicas, used to compute the row's size
 }
 
 // sumOf computes the sum from all buckets.
@@ -63,7 +63,8 @@ func (h *hasher) sumOf(p *Placement) placementSum {
 	return s
 }
 
-// known returns s if it belongs to p, and computes the sum of p otherwise.
+// known returns the cached sum s if it was computed for placement p. Otherwise, it computes the sum
+// of p.
 func (h *hasher) known(s placementSum, p *Placement) placementSum {
 	if s.of == p {
 		return s
@@ -71,7 +72,7 @@ func (h *hasher) known(s placementSum, p *Placement) placementSum {
 	return h.sumOf(p)
 }
 
-// sumAfter returns the sum of q, which differs from p in some buckets.
+// sumAfter returns the sum of placement q, which differs from placement p only in some buckets.
 func (h *hasher) sumAfter(s placementSum, p, q *Placement, buckets []int) placementSum {
 	s = h.known(s, p)
 	s.of = q

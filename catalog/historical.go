@@ -37,8 +37,8 @@ func (s *State) PastPartitions(table TableID) iter.Seq[PastPartition] {
 	}
 }
 
-// historicalRow returns the row of the historical partition if the table needs one
-// and does not have it yet, else nil. It changes nothing.
+// historicalRow returns the row for a new historical partition, or nil if the table does not need
+// one or already has one. It does not modify the state.
 func (tx *Txn) historicalRow(t *Table) (*Partition, *Error) {
 	if !t.propertyOn(PropHistorical) {
 		return nil, nil
@@ -61,7 +61,7 @@ func (tx *Txn) historicalRow(t *Table) (*Partition, *Error) {
 	return tx.newPartition(t, HistoricalPartition, nil), nil
 }
 
-// createHistorical writes what historicalRow returned.
+// createHistorical writes the row that historicalRow returned.
 func (tx *Txn) createHistorical(p *Partition) {
 	if p != nil {
 		tx.s.cluster.NextPartition++

@@ -23,8 +23,9 @@ type (
 	ServerID int32
 	// BucketID is the index of a bucket in its table or partition, starting at 0.
 	BucketID int32
-	// ClientID identifies a registered client or session; 0 means not deduplicated. Each
-	// cluster counts from a random start, so an ID is unknown to every other cluster.
+	// ClientID identifies a registered client or session. Commands with client ID 0 are not
+	// deduplicated. Each cluster allocates IDs from a random starting point, so an ID from one
+	// cluster is unknown to every other cluster.
 	ClientID uint64
 	// Epoch is a table's layout epoch. It starts at 0, and each rescale that changes the bucket
 	// count increments it. Fluss 1.0 calls it bucket_count_epoch.
@@ -32,9 +33,9 @@ type (
 	// CoordinatorEpoch counts the Raft terms that had a leader, starting at 0. It skips ahead in a
 	// restore.
 	CoordinatorEpoch int64
-	// LeaderEpoch counts the leader changes of one bucket, from Cluster.EpochFloor.
+	// LeaderEpoch counts the leader changes of one bucket, starting at Cluster.EpochFloor.
 	LeaderEpoch int32
-	// BucketEpoch counts the changes of one bucket's state, from Cluster.EpochFloor.
+	// BucketEpoch counts the changes to one bucket's state, starting at Cluster.EpochFloor.
 	BucketEpoch int32
 	// SnapshotID identifies a snapshot of a bucket, or a lake snapshot of a table. Later snapshots
 	// have higher IDs.
@@ -54,7 +55,7 @@ type (
 // NoCoordinator is the coordinator epoch before the first leader is elected.
 const NoCoordinator CoordinatorEpoch = -1
 
-// NoServer is the leader of a bucket that has none.
+// NoServer is the value of the Leader field of a bucket that has no leader.
 const NoServer ServerID = -1
 
 // Incarnation identifies one continuous history of the cluster. Bootstrap, restore and recovery
@@ -71,8 +72,9 @@ type Incarnation struct {
 // 52 random bits, so that IDs stay exact in JavaScript.
 func (i Incarnation) firstClient() ClientID { return ClientID(1 + i.Random>>12) }
 
-// serverAt returns the incarnation of a tablet server that registers at a revision. The revision
-// alone would repeat in a new cluster, which would then renew the leases of its predecessor.
+// serverAt returns the incarnation of a tablet server that registers at the given revision. The
+// revision alone is not enough, because revisions repeat in a new cluster, which would then renew
+// leases that the old cluster granted.
 func (i Incarnation) serverAt(rev Revision) ServerIncarnation {
 	return ServerIncarnation(i.Number*idsPerMilli + uint64(rev))
 }

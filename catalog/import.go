@@ -54,7 +54,8 @@ type ImportCounters struct {
 	NextPartition PartitionID
 }
 
-// ImportTable is a table from an export. Finished means that none of its partitions follow.
+// ImportTable is a table from an export. Finished is set if no partitions of the table follow in
+// the export.
 type ImportTable struct {
 	Table    Table
 	Finished bool
@@ -88,8 +89,9 @@ type ImportCounter struct {
 	Next uint64
 }
 
-// importBatch adds the rows of one batch, all or none. Later rows are checked against
-// earlier ones, so it writes as it validates, and relies on applyMeasured to undo a failure.
+// importBatch atomically adds the rows of one batch. It writes each row as soon as the row is
+// validated, because later rows are checked against earlier ones. If a row is rejected,
+// applyMeasured rolls back the earlier writes.
 func (tx *Txn) importBatch(c ImportBatch) (Result, *Error) {
 	rows := len(c.Databases) + len(c.Tables) + len(c.Partitions) + len(c.KeyValues) + len(c.IDCounters)
 	if rows > MaxImportRows {
@@ -289,7 +291,7 @@ func (im *importer) finish() *Error {
 		return rejectLimit(ErrTooLarge, maxImportedID, im.c.Skip, "%d rows to skip exceed the limit of %d", im.c.Skip,
 			uint64(maxImportedID))
 	}
-	if len(im.tx.changes) == 0 { // all rows existed already
+	if len(im.tx.changes) == 0 { // every row in the batch already existed
 		return nil
 	}
 	im.row.Rows = max(im.row.Rows, im.c.Skip+uint64(n))
@@ -298,9 +300,9 @@ func (im *importer) finish() *Error {
 	return nil
 }
 
-// leaveImport removes a dropped table from its import record. If no tables remain, the import was
-// abandoned and its record is deleted. Otherwise it would keep all later drop records alive
-// forever.
+// leaveImport removes a dropped table from its import record. If no tables remain, the import is
+// considered abandoned and its record is deleted, because the record would prevent all later drop
+// records from being purged.
 func (tx *Txn) leaveImport(t *Table) {
 	old, ok := tx.s.imports.get(t.Import.String())
 	if !ok {

@@ -142,11 +142,11 @@ type PutKV struct {
 	// ExpectedVersion, if set, must equal the current version. Zero means that the key must not
 	// exist.
 	ExpectedVersion Opt[uint64]
-	// Session, if not 0, attaches the key to a client, so that it is deleted when the client
+	// Session, if not 0, attaches the key to a client, so that the key is deleted when the client
 	// expires or is closed. The command fails with ErrSessionExpired if the client does not exist,
 	// and with ErrTooLarge if more than MaxSessions sessions would own keys, or the session would
-	// own more than 128. After a restore, it fails with ErrGracePeriod until all earlier sessions
-	// must have expired.
+	// own more than 128 keys. After a restore, it fails with ErrGracePeriod until all earlier
+	// sessions are certain to have expired.
 	Session ClientID
 }
 

@@ -15,8 +15,8 @@ type RenewLeases struct {
 	Clients []ClientID
 }
 
-// renewLeases skips servers that have expired or registered again. RenewalError reports that to the
-// lease holder.
+// renewLeases skips servers that have expired or registered again. The lease holder learns about a
+// skipped renewal through RenewalError.
 func (tx *Txn) renewLeases(c RenewLeases) (Result, *Error) {
 	var r Result
 	for _, l := range c.Leases {
@@ -115,7 +115,8 @@ func (s *State) alive(id ServerID) bool {
 
 func (tx *Txn) alive(id ServerID) bool { return tx.s.alive(id) }
 
-// aliveSet returns alive precomputed for all servers, for passes over every bucket.
+// aliveSet returns an aliveFunc with precomputed results for all servers, which is faster when
+// every bucket is visited.
 func (tx *Txn) aliveSet() aliveFunc {
 	set := make(map[ServerID]bool, tx.s.servers.len())
 	for id, v := range tx.s.servers.all {
@@ -165,8 +166,8 @@ func (tx *Txn) serverReturned(id ServerID) {
 // bucketChange returns the new state of a bucket, or false if the state stays the same.
 type bucketChange func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool)
 
-// eachPlaced calls f for every bucket with a replica on a server selected by on, and writes the
-// rows that f changed. It visits tables first, then partitions, in ID order.
+// eachPlaced calls f for every bucket that has a replica on one of the selected servers, and writes
+// the rows that f changed. It visits tables first, then partitions, in ID order.
 func (tx *Txn) eachPlaced(on aliveFunc, f bucketChange) {
 	var tables []*Table
 	for _, t := range tx.s.tableIDs.all {
@@ -203,8 +204,8 @@ func (tx *Txn) eachPlaced(on aliveFunc, f bucketChange) {
 	}
 }
 
-// changedPlacement returns a copy of the placement with the buckets that f changed, and
-// its sum, or false if f changed none.
+// changedPlacement applies f to the buckets of a placement, and returns the modified copy with its
+// hash sum. It returns false if f changed no bucket.
 func (tx *Txn) changedPlacement(
 	standby bool, p *Placement, sum placementSum, on aliveFunc, f bucketChange,
 ) (*Placement, placementSum, bool) {

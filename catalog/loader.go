@@ -30,7 +30,7 @@ func (s *State) Rows() iter.Seq[Object] {
 	}
 }
 
-// tableRows yields each table with its partitions. It returns false if yield did.
+// tableRows yields each table with its partitions. It returns false if yield returned false.
 func (s *State) tableRows(yield func(Object) bool) bool {
 	for _, t := range s.tableIDs.all {
 		if !yield(t) {
@@ -48,7 +48,7 @@ func (s *State) tableRows(yield func(Object) bool) bool {
 	return true
 }
 
-// rowsOf yields the rows of a tree. It returns false if yield did.
+// rowsOf yields the rows of a tree. It returns false if yield returned false.
 func rowsOf[K cmp.Ordered, O Object](t *tree[K, O], yield func(Object) bool) bool {
 	for _, o := range t.all {
 		if !yield(o) {
@@ -65,7 +65,7 @@ type Loader struct{ tx *Txn }
 // NewLoader returns an empty loader.
 func NewLoader() *Loader { return loaderOn(NewState()) }
 
-// loaderOn returns a loader that adds to a state.
+// loaderOn returns a loader that adds rows to an existing state.
 func loaderOn(s *State) *Loader { return &Loader{tx: s.Begin()} }
 
 // Restore sets the restore in progress.

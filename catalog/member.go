@@ -21,7 +21,8 @@ type Member struct {
 
 // MemberSettings control when the leader removes an unreachable voter.
 type MemberSettings struct {
-	// Voters is the number of other voters that must be reachable. Zero disables automatic removal.
+	// Voters is the number of other voters that must be reachable before a voter is removed. Zero
+	// disables automatic removal.
 	Voters uint32
 	// RemoveAfter is how long the voter must have been unreachable. Zero means DefaultRemoveAfter.
 	RemoveAfter Millis

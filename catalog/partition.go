@@ -24,7 +24,7 @@ type Partition struct {
 	Epoch          Epoch
 	CreateTime     Millis
 	CreateRevision Revision
-	Revision       Revision // of the last change of this row
+	Revision       Revision // revision of the last change to this row
 	// Placement is nil while unassigned.
 	Placement *Placement `hash:"-"`
 	hashed
@@ -176,14 +176,15 @@ func (tx *Txn) createPartitions(c CreatePartitions) (Result, *Error) {
 // keptPlan is the maximum capacity of the scratch slice that a transaction reuses.
 const keptPlan = 1024
 
-// planned is one spec of a creation: an existing partition or the name of a new one.
+// planned describes one spec of a CreatePartitions command. It holds either the existing partition
+// or the name of the partition to create.
 type planned struct {
 	existing *Partition
 	name     string
 }
 
-// planPartitions does every check. It changes nothing and builds no placement, so that a
-// rejection is cheap.
+// planPartitions validates a CreatePartitions command. It does not modify the state or build
+// placements, so a rejection is cheap.
 func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) {
 	limits := tx.s.Limits(t.Database())
 	plan := tx.plan[:0]
@@ -252,7 +253,7 @@ func checkPartitionLimits(t *Table, n int, limits Limits) *Error {
 
 // newPartition returns the row of the next partition. assignment may be empty.
 func (tx *Txn) newPartition(t *Table, name string, assignment [][]ServerID) *Partition {
-	made := &struct { // one allocation, because most partitions are placed immediately
+	made := &struct { // allocate the row and its placement together, because most partitions are placed immediately
 		row       Partition
 		placement Placement
 	}{row: Partition{
@@ -275,8 +276,8 @@ func (tx *Txn) createPlanned(t *Table, plan []planned, assignment [][]ServerID) 
 	for _, p := range plan {
 		if p.existing != nil {
 			r.addID(uint64(p.existing.ID))
-			// A count that is not known is reported as 0.
-			r.Count, _ = EffectiveCount(t, p.existing) //nolint:errcheck // see above
+			// An unknown bucket count is reported as 0.
+			r.Count, _ = EffectiveCount(t, p.existing) //nolint:errcheck // the count is 0 on error
 			r.Epoch = uint64(p.existing.Epoch)
 			continue
 		}

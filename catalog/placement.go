@@ -56,7 +56,7 @@ func (r BucketRef) Compare(o BucketRef) int {
 	return cmp.Compare(r.Bucket, o.Bucket)
 }
 
-// sameObject reports whether both are buckets of one table or partition.
+// sameObject reports whether the two buckets belong to the same table or partition.
 func (r BucketRef) sameObject(o BucketRef) bool {
 	return r.Table == o.Table && r.Partition == o.Partition
 }
@@ -146,8 +146,7 @@ func (tx *Txn) setBuckets(edits bucketEdits) []BucketRef {
 	return refs
 }
 
-// setPlacement writes the placement of a bucket's table or partition, in which
-// some buckets are changed.
+// setPlacement writes a modified placement to the table or partition that a bucket belongs to.
 func (tx *Txn) setPlacement(ref BucketRef, q *Placement, buckets []int) {
 	if ref.Partition.Set {
 		old, _ := tx.s.partIDs.get(ref.Partition.V)

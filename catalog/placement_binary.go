@@ -87,7 +87,7 @@ func (p *Placement) UnmarshalBinary(data []byte) error {
 // placementReader reads varints. An invalid value sets failed and reads as 0.
 type placementReader struct {
 	data   []byte
-	free   []ServerID // allocated for the following lists
+	free   []ServerID // preallocated space for the lists that follow
 	failed bool
 }
 
@@ -103,7 +103,8 @@ func (r *placementReader) number(low, high int64) int64 {
 
 func (r *placementReader) int32() int32 { return int32(r.number(math.MinInt32, math.MaxInt32)) }
 
-// servers reads a list. When it needs memory, it allocates enough for that many lists of this size.
+// servers reads a list of server IDs. If the preallocated space is used up, it allocates enough for
+// the given number of lists of the same length.
 func (r *placementReader) servers(lists int) []ServerID {
 	n := int(r.number(0, int64(len(r.data))))
 	if n == 0 {

@@ -14,20 +14,22 @@ import (
 // Usage is the size of a state in bytes. It estimates the heap that the rows keep alive, and is
 // the same on every node.
 type Usage struct {
-	// Data is what the quota limits: all rows except those of clients and members.
+	// Data is the size of all rows except those of clients and members. The quota applies to this
+	// value.
 	Data int64
 	// Dropped is the part of Data that records dropped tables, partitions and replicas.
 	Dropped int64
-	// Clients counts client records and their stored results. They have a separate budget, so
-	// that they cannot use up the quota, and clients can still delete when it is used up.
+	// Clients is the size of the client records and their stored results. They have a separate
+	// budget, so that they cannot exhaust the quota, and so that clients can still delete data when
+	// the quota is exhausted.
 	Clients int64
 }
 
 // usage is derived from the rows, and maintained together with the state hash.
 type usage struct {
 	Usage
-	databases tree[string, int64] // Data by database; no entry is 0
-	owners    tree[string, int64] // Clients by principal; no entry is 0
+	databases tree[string, int64] // Usage.Data for each database; zero values are omitted
+	owners    tree[string, int64] // Usage.Clients for each principal; zero values are omitted
 }
 
 // Usage returns the size of the state.
@@ -51,8 +53,8 @@ func (s *State) DatabaseUsages() iter.Seq[DatabaseUsage] {
 	}
 }
 
-// LargestDatabases returns the usage of up to 100 databases, largest first, among those that
-// include accepts; nil accepts all.
+// LargestDatabases returns the usage of up to 100 databases, largest first. If the include function
+// is not nil, only the databases that it accepts are considered.
 func (s *State) LargestDatabases(include func(name string) bool) (out []DatabaseUsage) {
 	const limit = 100
 	for u := range s.DatabaseUsages() {
@@ -78,7 +80,8 @@ func (s *State) Quota() int64 {
 	return int64(min(quota, math.MaxInt64))
 }
 
-// add counts bytes, which may be negative, for a row of s.
+// add adds the given number of bytes, which may be negative, to the usage that a row of s counts
+// toward.
 func (u *usage) add(s *State, o Object, bytes int64) {
 	if bytes == 0 {
 		return
@@ -111,7 +114,7 @@ func (s *State) databaseOf(o Object) string {
 	switch r := o.(type) {
 	case *Database:
 		return r.Name
-	case *DroppedObject: // it can outlive its table by a long time
+	case *DroppedObject: // a drop record can outlive its table by a long time
 		database, _, _ := strings.Cut(r.Path, ".")
 		return database
 	case *Table:
@@ -129,7 +132,8 @@ func (s *State) databaseOf(o Object) string {
 	return t.Database()
 }
 
-// charge counts bytes for a row. The row's table, if it has one, must be in the state.
+// charge adds the given number of bytes to the usage for a row. If the row belongs to a table, that
+// table must be in the state.
 func (tx *Txn) charge(o Object, bytes int64) {
 	tx.s.usage.add(&tx.s, o, bytes)
 	if tx.grown != nil && bytes > 0 {
@@ -161,8 +165,8 @@ func noSpace(scope string, quota, used, bytes int64) *Error {
 		scope, used, quota, bytes)
 }
 
-// applyMeasured applies a command to a new generation of the state, which it discards if the
-// command fails or exceeds a quota.
+// applyMeasured applies a command to a new generation of the state, and discards that generation if
+// the command fails or exceeds a quota.
 func (tx *Txn) applyMeasured(cmd Command) (Result, *Error) {
 	before, grown := tx.s, map[string]bool{}
 	tx.s.gen++
@@ -182,14 +186,15 @@ func (tx *Txn) applyMeasured(cmd Command) (Result, *Error) {
 	return res, nil
 }
 
-// minClientBudget is the budget of Usage.Clients under a small quota. Otherwise the budget is a
-// quarter of the quota.
+// minClientBudget is the minimum budget for Usage.Clients. The budget is a quarter of the quota if
+// that is larger.
 const minClientBudget = 16 << 20
 
-// checkResultBudget returns ErrBusy if a client must acknowledge results before another is stored. A
-// principal may use as much of the budget as is still free, so that some always remains for others
-// (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
-// A client's oldest open sequence is always admitted, so every client makes progress.
+// checkResultBudget returns ErrBusy if a client must acknowledge its results before another result
+// can be stored. Each principal's usage is limited to the amount of the budget that is still free,
+// so some space always remains for other principals (Choudhury and Hahne, "Dynamic queue length
+// thresholds for shared-memory packet switches", 1998). A client's oldest outstanding sequence
+// number is always admitted, so every client makes progress.
 func (s *State) checkResultBudget(c *Client, sequence uint64) *Error {
 	if sequence == c.Watermark+1 || s.usage.Clients < minClientBudget/2 || s.Quota() == 0 {
 		return nil
@@ -205,8 +210,9 @@ func (s *State) checkResultBudget(c *Client, sequence uint64) *Error {
 	return nil
 }
 
-// AwaitsAck reports whether err is the ErrBusy of a client with too many unacknowledged results.
-// The command is accepted once all earlier sequences are acknowledged; Error.Current is the oldest.
+// AwaitsAck reports whether err is the ErrBusy that is returned to a client with too many
+// unacknowledged results. The command is accepted once all earlier sequence numbers are
+// acknowledged. Error.Current is the oldest unacknowledged sequence number.
 func AwaitsAck(err error) bool {
 	var e *Error
 	return errors.As(err, &e) && e.Code == ErrBusy && e.Current != 0

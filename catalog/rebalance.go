@@ -6,8 +6,9 @@ import "slices"
 // its buckets; see [State.Phase]. The row is only written when the rebalance starts and finishes,
 // so that thousands of moves do not flood the watch history.
 //
-// Moves is sorted by bucket and has no duplicates. While the rebalance runs, a bucket's replicas
-// are its move's From, its To, or To followed by the rest of From.
+// Moves is sorted by bucket and has no duplicates. While the rebalance runs, the replica list of
+// each moved bucket is one of Move.From, Move.To, or Move.To followed by the remaining servers of
+// Move.From.
 type Rebalance struct {
 	ID     string
 	Status RebalanceStatus
@@ -119,9 +120,8 @@ func (tx *Txn) checkPlan(c StartRebalance) *Error {
 	return nil
 }
 
-// checkMoves validates moves and returns them sorted, with the current replicas of
-// each bucket as From. With lax it leaves out moves that change nothing, and accepts
-// an empty From.
+// checkMoves validates moves and returns them sorted, with Move.From set to the current replicas of
+// each bucket. If lax is true, it omits moves that change nothing, and accepts an empty Move.From.
 func (tx *Txn) checkMoves(in []Move, lax bool) ([]Move, *Error) {
 	if n := len(in); n < 1 || n > MaxMoves {
 		return nil, rejectLimit(ErrInvalidArgument, MaxMoves, uint64(n), "request has %d moves, want 1..%d", n, MaxMoves)
@@ -345,7 +345,8 @@ func (tx *Txn) moveObject(moves []Move, f func(*Move, BucketState, bool, aliveFu
 	for _, m := range moves {
 		old, now := p.Replicas[m.Bucket.Bucket], q.Replicas[m.Bucket.Bucket]
 		tx.regained(m.Bucket, now)
-		if s := p.Buckets[m.Bucket.Bucket]; s.Ready || s.LeaderEpoch > 0 { // else the bucket had no replica yet
+		// a bucket that never had a leader has no data to delete
+		if s := p.Buckets[m.Bucket.Bucket]; s.Ready || s.LeaderEpoch > 0 {
 			tx.movedAway(m.Bucket, filter(old, func(id ServerID) bool { return !slices.Contains(now, id) }))
 		}
 	}
@@ -356,7 +357,7 @@ func (tx *Txn) moveObject(moves []Move, f func(*Move, BucketState, bool, aliveFu
 func (tx *Txn) stepPlan(r *Rebalance) bool {
 	next := tx.s.planStep(r, tx.s.cluster.Lease)
 	tx.moveBuckets(next.due, afterStart)
-	if next.left == 0 && len(next.due) > 0 { // moves without data to copy are done now
+	if next.left == 0 && len(next.due) > 0 { // moves that copy no data have already completed
 		next = tx.s.planStep(r, tx.s.cluster.Lease)
 	}
 	if next.left+len(next.due) > 0 {
@@ -395,7 +396,7 @@ type planStep struct {
 	// due lists the moves to start, and those that can complete without an AdjustISR from their
 	// leader.
 	due []Move
-	// left is the number of moves that copy data or wait, without the due ones;
+	// left is the number of moves that are copying data or waiting, excluding those that are due.
 	// impossible is the number of moves that cannot complete.
 	left, impossible int
 }

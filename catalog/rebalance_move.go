@@ -41,7 +41,7 @@ func (s *State) Phase(m Move) MovePhase {
 	return MoveCopying
 }
 
-// grows reports whether replicas are added and none is removed.
+// grows reports whether the move adds replicas without removing any.
 func (m *Move) grows() bool { return len(m.added()) > 0 && len(m.removed()) == 0 }
 
 func allIn(ids, list []ServerID) bool {
@@ -198,7 +198,7 @@ func (s *State) obstacle(m Move, now Millis) obstacle {
 	synced := func(id ServerID) bool { return slices.Contains(state.ISR, id) }
 	needed := m.added()
 	if len(needed) == 0 && state.Ready && !slices.ContainsFunc(m.To, synced) {
-		needed = m.To // only the replicas being removed have all data
+		needed = m.To // only the replicas that are being removed have a complete copy
 	}
 	if len(needed) > 0 && state.Ready {
 		if o := s.sourceObstacle(state.ISR, now); o.why != "" {

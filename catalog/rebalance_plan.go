@@ -71,7 +71,7 @@ func (s *State) PlanRebalance(limit int) (*RebalancePlan, error) {
 type planBucket struct {
 	ref      BucketRef
 	from, to []ServerID
-	lost     bool // no server has its data
+	lost     bool // no server has the bucket's data
 }
 
 func (b *planBucket) replicas() []ServerID {
@@ -85,8 +85,8 @@ type planner struct {
 	buckets []planBucket
 	servers map[ServerID]*serverLoad
 	all     []*serverLoad // sorted by ID
-	free    []*serverLoad // eligible for new replicas, sorted by ID
-	racks   int           // 0 if some server has no rack
+	free    []*serverLoad // servers that are eligible for new replicas, sorted by ID
+	racks   int           // number of racks, or 0 if some server has no rack
 	changed int
 	limit   int
 	more    bool
@@ -139,8 +139,8 @@ func newPlanner(s *State, limit int) *planner {
 	return p
 }
 
-// scattered calls f for each bucket until f returns false. It visits adjacent buckets far apart in
-// time.
+// scattered calls f for each bucket until f returns false. It uses a large stride, so that adjacent
+// buckets are not visited consecutively.
 func (p *planner) scattered(f func(*planBucket) bool) {
 	n := len(p.buckets)
 	step := max(1, n*618/1000)
@@ -161,7 +161,8 @@ func gcd(a, b int) int {
 	return a
 }
 
-// open makes a bucket's list writable, or returns false if the plan is full.
+// open makes a bucket's replica list writable. It returns false if the plan has reached its move
+// limit.
 func (p *planner) open(b *planBucket) bool {
 	if b.to != nil {
 		return true
@@ -208,8 +209,9 @@ func (p *planner) rackConflicts(b *planBucket, slot int, l *serverLoad) int {
 	return n
 }
 
-// best returns the least loaded server that can take over a slot: it has no replica of the bucket,
-// and its rack has the fewest.
+// best returns the least loaded server that can take over a slot in a bucket's replica list. The
+// server must not already host the bucket, and must be on a rack with the fewest replicas of the
+// bucket.
 func (p *planner) best(b *planBucket, slot int, ok func(*serverLoad) bool) *serverLoad {
 	var out *serverLoad
 	least := 0
@@ -296,13 +298,13 @@ func (p *planner) share(count func(*serverLoad) int) share {
 	}
 }
 
-// outside reports whether a server is outside of the band.
+// outside reports whether the load of any eligible server is outside the accepted range.
 func (p *planner) outside(band share, count func(*serverLoad) int) bool {
 	return slices.ContainsFunc(p.free, func(l *serverLoad) bool { return count(l) < band.low || count(l) > band.high })
 }
 
-// improves reports whether moving one replica between servers with the loads from and to
-// brings one of them closer to the band, and neither out of it.
+// improves reports whether moving one replica between two servers with the given loads brings one
+// of them closer to the accepted range without pushing either out of it.
 func (b share) improves(from, to int) bool {
 	return from-to >= 2 && (from > b.high && to < b.high || to < b.low && from > b.even)
 }

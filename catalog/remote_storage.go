@@ -170,8 +170,8 @@ func (tx *Txn) commitSnapshots(c CommitSnapshots) (Result, *Error) {
 // slice of all its buckets, so each row is written only once.
 type snapshotEdits map[BucketRef][]BucketSnapshot
 
-// putSnapshots writes the edits. It stops early at the quota, and relies on applyMeasured to undo
-// the rows before.
+// putSnapshots writes the edits. If the quota is exceeded, it stops early and relies on
+// applyMeasured to roll back the rows that it has already written.
 func (tx *Txn) putSnapshots(edits snapshotEdits) *Error {
 	refs := slices.SortedFunc(maps.Keys(edits), BucketRef.Compare)
 	for i := 0; i < len(refs); {
@@ -314,8 +314,9 @@ func (s *State) checkLakeOffsets(t *Table, offsets []LakeOffsets) ([]int32, *Err
 	return counts, nil
 }
 
-// checkOffsetQuota checks the new offset lists against the quota before they are allocated. The first
-// offset of a partition creates those of all its buckets, so a small command can need gigabytes.
+// checkOffsetQuota checks the new offset lists against the quota before they are allocated.
+// Committing the first offset of a partition allocates offsets for all of its buckets, so a small
+// command can need gigabytes.
 func (s *State) checkOffsetQuota(t *Table, offsets []LakeOffsets, counts []int32) *Error {
 	var bytes int64
 	for i, o := range offsets {

@@ -114,8 +114,8 @@ func (t *Table) checkRescale(buckets int32, limits Limits) *Error {
 	return nil
 }
 
-// lakeFixesCount reports whether the table is tiered to a lake that cannot follow
-// a rescale.
+// lakeFixesCount reports whether the table is tiered to a lake format that does not support
+// changing the bucket count.
 func (t *Table) lakeFixesCount() bool {
 	format := t.LakeFormat()
 	return t.lakeEnabled() && (format == "iceberg" || format == "hudi" || format == "lance")

@@ -7,10 +7,10 @@ import (
 	"github.com/stavedb/stave/internal/codec"
 )
 
-// Restore is a restore in progress: a state that is built next to the current one until
-// CommitRestore swaps them. It is immutable.
+// Restore is a restore in progress. It holds a state that is built alongside the current state and
+// replaces it at CommitRestore. A Restore is immutable.
 type Restore struct {
-	// ID is the revision of its BeginRestore.
+	// ID is the revision of the BeginRestore command that started the restore.
 	ID Revision
 	// Revision, Hash and Parts are the fields of BeginRestore.
 	Revision Revision
@@ -222,8 +222,8 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	cl.NextClient = now.NextClient
 	cl.SessionGrace, cl.ServerGrace = tx.s.graceAfterRestore(from, c.Grace)
 	cl.Clocks = now.Clocks
-	cl.Limits.Bytes = now.Limits.Bytes // it depends on the memory of these nodes
-	cl.HeldUntil = now.Lease + AgeHold // the restored rows may be old
+	cl.Limits.Bytes = now.Limits.Bytes // keep the quota, which depends on the memory of this cluster's nodes
+	cl.HeldUntil = now.Lease + AgeHold // suspend age-based deletion, because the restored rows may be old
 	before := tx.clusterRow()
 	tx.s, tx.rev, tx.poolKnown = n.s, n.rev, false
 	tx.change(before, tx.clusterRow())

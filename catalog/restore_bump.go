@@ -2,11 +2,13 @@ package catalog
 
 import "math"
 
-// A restore skips the numbers that may have been issued since the snapshot: a fixed gap, plus an
-// allowance for the time since the snapshot's incarnation started. The gap needs no clock. The
-// allowance orders the clusters that restore the same snapshot, which share nothing but time.
-// Over successive restores the allowances add up to the age of the first cluster, so the rates
-// keep 64-bit numbers exact in JavaScript for 28 years, and epochs within 32 bits for longer.
+// A restore skips the IDs, revisions and epochs that may have been issued since the snapshot was
+// taken. It adds a fixed gap, which does not depend on a clock, and an allowance that grows with
+// the time since the snapshot's incarnation started. If several clusters restore the same snapshot,
+// the allowance gives the later ones higher numbers without any coordination. Over successive
+// restores, the allowances add up to the age of the first cluster. The rates are chosen so that
+// 64-bit numbers stay exact in JavaScript for 28 years, and epochs fit in 32 bits for longer than
+// that.
 const (
 	// RestoreGap is the minimum that a restore adds to the revision of a snapshot, and to its next
 	// table and partition IDs.
@@ -25,9 +27,9 @@ const (
 
 // restoreBump is what a restore adds to the numbers of a snapshot.
 type restoreBump struct {
-	ids      uint64 // revisions, table IDs and partition IDs
+	ids      uint64 // added to revisions, table IDs and partition IDs
 	counters uint64
-	epochs   int64 // coordinator, leader and bucket epochs
+	epochs   int64 // added to coordinator, leader and bucket epochs
 }
 
 func bumpBetween(from, to Incarnation) restoreBump {
@@ -38,7 +40,8 @@ func bumpBetween(from, to Incarnation) restoreBump {
 	}
 }
 
-// bumpCounters raises the restored ID counters by b, and at least to those of the replaced state.
+// bumpCounters raises the restored ID counters by the amounts in b. No counter ends up lower than
+// it was in the replaced state.
 func (tx *Txn) bumpCounters(replaced *State, b restoreBump) {
 	to, was := &tx.s.cluster, &replaced.cluster
 	to.NextTable = max(to.NextTable+TableID(b.ids), was.NextTable)
@@ -70,7 +73,7 @@ func (tx *Txn) fenceServers(replaced *State, b restoreBump) {
 	cl := &tx.s.cluster
 	cl.Coordinator = max(cl.Coordinator+CoordinatorEpoch(b.epochs), replaced.cluster.Coordinator+1)
 	room := math.MaxInt32 - tx.s.highestEpoch()
-	by := min(b.epochs, room/2) // a wrong clock must not use up the range
+	by := min(b.epochs, room/2) // a wrong clock must not exhaust the 32-bit epoch range
 	by = min(max(by, replaced.highestEpoch()+1-int64(cl.EpochFloor)), room)
 	cl.EpochFloor += int32(by)
 	tx.eachPlaced(func(ServerID) bool { return true }, func(_ bool, s BucketState, _ []ServerID) (BucketState, bool) {
@@ -81,7 +84,8 @@ func (tx *Txn) fenceServers(replaced *State, b restoreBump) {
 	})
 }
 
-// highestEpoch returns the highest leader or bucket epoch, at least Cluster.EpochFloor.
+// highestEpoch returns the highest leader epoch or bucket epoch, or Cluster.EpochFloor if that is
+// higher.
 func (s *State) highestEpoch() int64 {
 	highest := s.cluster.EpochFloor
 	s.eachBucket(func(_ BucketRef, b BucketState, _ []ServerID) {

@@ -19,7 +19,8 @@ type Result struct {
 	Changed bool
 	// IDs holds the IDs that the command allocated or found, as ranges.
 	IDs []IDRange
-	// Count is a bucket count and Epoch a layout or coordinator epoch.
+	// Count is a bucket count. Epoch is a layout epoch or a coordinator epoch, depending on the
+	// command.
 	Count int32
 	Epoch uint64
 	// Version is the version of the key after the command.
@@ -74,7 +75,7 @@ const (
 // trim truncates the IDs and the message, so that a stored result does not exceed 1 KiB.
 func (r *Result) trim() {
 	if len(r.IDs) > maxRanges {
-		r.IDs, r.More = slices.Clone(r.IDs[:maxRanges]), true // a subslice would keep all of them in memory
+		r.IDs, r.More = slices.Clone(r.IDs[:maxRanges]), true // a subslice would keep the whole array in memory
 	}
 	// The message may quote a rejected name that is not valid UTF-8, which could not be encoded.
 	r.Message = strings.ToValidUTF8(r.Message, "\uFFFD")

@@ -28,7 +28,7 @@ func (tx *Txn) change(before, after Object) {
 	tx.changes = append(tx.changes, Change{before, after})
 }
 
-// clusterRow returns a copy of the cluster row for a change's before value.
+// clusterRow returns a copy of the cluster row for use in a Change.
 func (tx *Txn) clusterRow() *Cluster {
 	c := tx.s.cluster
 	return &c
@@ -41,7 +41,8 @@ type row[T any] interface {
 	share() *uint64
 }
 
-// account updates the state hash and the usage when v replaces old. Either may be nil.
+// account updates the state hash and the usage when row v replaces the old row. Either row may be
+// nil.
 func account[T any, P row[T]](tx *Txn, old, v P) {
 	var bytes int64
 	if v != nil {
@@ -59,7 +60,7 @@ func account[T any, P row[T]](tx *Txn, old, v P) {
 	tx.charge(cmp.Or(v, old), bytes)
 }
 
-// replace calls account and records a change that watchers receive.
+// replace updates the state hash and the usage, and records a change for watchers.
 func replace[T any, P row[T]](tx *Txn, old, v P) {
 	account(tx, old, v)
 	switch {
@@ -72,7 +73,7 @@ func replace[T any, P row[T]](tx *Txn, old, v P) {
 	}
 }
 
-// put writes a row of a tree without indexes.
+// put writes a row to a tree that has no secondary indexes.
 func put[K cmp.Ordered, T any, P row[T]](tx *Txn, t *tree[K, P], k K, old, v P) {
 	replace(tx, old, v)
 	t.set(tx.s.gen, k, v)

@@ -66,8 +66,8 @@ const (
 	minServerTTL Millis = 1_000
 	MaxServerTTL Millis = 600_000
 	maxListeners        = 16
-	// ordinaryServerBytes is the size up to which a known server can register again at the quota,
-	// even if its new address is longer.
+	// ordinaryServerBytes is the record size up to which a known server can register again when the
+	// quota is exhausted, even if its record grows.
 	ordinaryServerBytes = 1024
 )
 

@@ -7,15 +7,16 @@ package catalog
 const (
 	stringBytes = 16
 	sliceBytes  = 24
-	// replicaBytes covers a server ID in the replica list and, on average, half of one in the
-	// ISR, which shares the memory of that list until it first changes.
+	// replicaBytes is the size of one replica: a server ID in the replica list, plus half a server
+	// ID for the ISR. The ISR counts half on average because it shares memory with the replica list
+	// until it first changes.
 	replicaBytes = 6
 	bucketBytes  = 100
 	offsetBytes  = 8
 )
 
-// sizeOf returns the size of a row. A table or partition must have the sum of its placement. The
-// rows of the cluster and its members are not counted.
+// sizeOf returns the size of a row. For a table or partition, the cached placement sum must be up
+// to date. The cluster row and member rows are not counted.
 func sizeOf(o Object) int64 {
 	n := 0
 	switch r := o.(type) {
@@ -39,7 +40,7 @@ func sizeOf(o Object) int64 {
 		n = 176 + len(r.Path) + len(r.Name) + 8*len(r.Pending)
 	case *Client:
 		n = 160 + len(r.Name) + len(r.Owner)
-	case *RemoteStorage: // without its snapshots, see snapshotsSize
+	case *RemoteStorage: // snapshots are counted separately by snapshotsSize
 		n = 176 + offsetBytes*len(r.Offsets) + sliceBytes*len(r.Snapshots)
 	case *Principal:
 		n = 144 + len(r.Name) + 80*len(r.Tokens)
@@ -57,7 +58,7 @@ func sizeOf(o Object) int64 {
 
 func keyValueSize(key string, value []byte) int64 { return int64(152 + len(key) + len(value)) }
 
-// partitionSize excludes the placement.
+// partitionSize returns the size of a partition row, excluding its placement.
 func partitionSize(name string) int64 { return int64(232 + len(name)) }
 
 func placementSize(buckets int, replicas uint64) int64 {
@@ -71,13 +72,13 @@ func (s *placementSum) size() int64 {
 	return placementSize(len(s.of.Buckets), uint64(s.replicas))
 }
 
-// tableSize excludes the placement.
+// tableSize returns the size of a table row, excluding its placement.
 func tableSize(t *Table) int64 {
 	n := 512 + len(t.Path) + len(t.Comment) + 32*len(t.History) + propertiesSize(t.Properties) +
 		propertiesSize(t.CustomProperties) +
 		stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) + stringsSize(t.BucketKeys)
 	if t.Partitioned() {
-		n += 256 // its partitionSet
+		n += 256 // size of the table's partitionSet
 	}
 	for _, s := range t.Schemas {
 		n += 32
@@ -107,7 +108,8 @@ func storedSize(r *RemoteStorage) int64 {
 	return n
 }
 
-// resultSize counts a fixed amount for a message, because builds may phrase it differently.
+// resultSize returns the size of a stored result. The message counts as a fixed amount, because
+// different builds may word it differently.
 func resultSize(r *Result) int64 {
 	n := 192 + 16*len(r.IDs) + 4*len(r.Buckets)
 	if r.Code != Done {

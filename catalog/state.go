@@ -13,11 +13,11 @@ type State struct {
 	cluster  Cluster
 	rebal    *Rebalance
 	restore  *Restore // not part of the hash
-	hash     uint64   // sum over all rows but the cluster's
+	hash     uint64   // sum of the hashes of all rows except the cluster row
 	usage    usage
 
 	databases tree[string, *Database]
-	tables    tree[string, *Table] // by path, dropped ones excluded
+	tables    tree[string, *Table] // keyed by path; excludes dropped tables
 	tableIDs  tree[TableID, *Table]
 	parts     tree[TableID, *partitionSet]
 	partIDs   tree[PartitionID, *Partition]
@@ -51,12 +51,12 @@ type State struct {
 type partitionSet struct {
 	gen    uint64
 	byName tree[string, *Partition]
-	// legacy counts partitions without a bucket count of their own, perEpoch the
+	// legacy is the number of partitions without their own bucket count. perEpoch is the number of
 	// partitions created at each layout epoch.
 	legacy   int
 	perEpoch tree[Epoch, int]
 	unplaced tree[PartitionID, struct{}]
-	// past are the bucket counts of dropped partitions by name, see PastPartition;
+	// past holds the bucket counts of dropped partitions, keyed by name; see PastPartition.
 	// pastHash is the sum of their hashes, and pastSize is the sum of their sizes.
 	past     tree[string, int32]
 	pastHash uint64

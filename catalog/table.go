@@ -55,7 +55,7 @@ type Table struct {
 	Dropped                bool
 	CreateTime, UpdateTime Millis
 	CreateRevision         Revision
-	Revision               Revision // of the last change of this row
+	Revision               Revision // revision of the last change to this row
 	// Placement is nil if the table is partitioned or has not been assigned replicas yet.
 	Placement *Placement `hash:"-"`
 	hashed

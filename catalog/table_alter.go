@@ -105,9 +105,11 @@ func (t *Table) addColumns(add []NewColumn) *Error {
 	return nil
 }
 
-// alterProperties routes each key to the table's or the custom properties.
+// alterProperties applies each change to either the table properties or the custom properties,
+// depending on its key.
 func (t *Table) alterProperties(set []Property, reset []string) *Error {
-	if n := max(len(set), len(reset)); n > 2*maxProperties { // each of the two lists has its own limit
+	// table properties and custom properties each have their own limit
+	if n := max(len(set), len(reset)); n > 2*maxProperties {
 		return rejectLimit(ErrTooLarge, 2*maxProperties, uint64(n),
 			"%d properties to set or reset exceed the limit of %d", n, 2*maxProperties)
 	}

@@ -266,11 +266,11 @@ const defaultLogTTL = 7 * 24 * time.Hour
 func validateTTL(t *Table) *Error {
 	local, err := propertyDuration(t.property(propLogLocalTTL))
 	if err != nil || local == 0 {
-		return nil //nolint:nilerr // unset
+		return nil //nolint:nilerr // the property is not set
 	}
 	ttl, text := defaultLogTTL, "7d, the default"
 	if v := t.property(propLogTTL); v != "" {
-		ttl, _ = propertyDuration(v) //nolint:errcheck // values are checked before
+		ttl, _ = propertyDuration(v) //nolint:errcheck // the value has already been validated
 		text = v
 	}
 	if ttl > 0 && local > ttl {
@@ -307,9 +307,9 @@ func validateStatistics(t *Table) *Error {
 	return nil
 }
 
-// validateLake requires a tiered table to have a lake format from its creation, because the format
-// determines the bucket of a key. For a table with a historical partition, it lists all unmet
-// requirements.
+// validateLake checks that a tiered table was created with a lake format, because the format
+// determines how keys map to buckets. For a table with a historical partition, the error lists all
+// unmet requirements.
 func validateLake(t *Table) *Error {
 	if t.lakeEnabled() && t.LakeFormat() == "" && len(t.BucketKeys) > 0 {
 		return reject(ErrInvalidConfig,
@@ -351,7 +351,7 @@ var lakeKeyless = map[string][]TypeRoot{
 func validateLakeKey(t *Table) *Error {
 	format, keys := t.LakeFormat(), t.BucketKeys
 	if format == "iceberg" && len(t.PrimaryKey) > 0 && t.property(PropKVFormatVersion) != "2" {
-		keys = t.physicalPrimaryKey() // it is stored in the format of the bucket key
+		keys = t.physicalPrimaryKey() // the primary key is encoded in the same format as the bucket key
 	}
 	if format == "iceberg" && len(keys) > 1 {
 		return reject(ErrInvalidConfig,

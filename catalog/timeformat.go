@@ -64,7 +64,8 @@ var fieldLetters = map[byte]timeField{
 	'd': fieldDay, 'H': fieldHour,
 }
 
-// timeToken is a field, or a literal if text is set.
+// timeToken is one element of a time format: a literal if the text field is set, and a time field
+// otherwise.
 type timeToken struct {
 	field timeField
 	width int
@@ -173,7 +174,7 @@ func fieldList(f []timeField) string {
 	return strings.Join(names, ", ")
 }
 
-// formatTokens writes the numbers, indexed by field.
+// formatTokens formats a time from its numbers, which are indexed by timeField.
 func formatTokens(tokens []timeToken, v [5]int) string {
 	var b strings.Builder
 	for _, t := range tokens {

@@ -53,7 +53,8 @@ func (t *tree[K, V]) delete(gen uint64, k K) {
 	}
 }
 
-// ascend calls f in key order from the first key >= from until f returns false.
+// ascend calls f for each entry in key order, starting at the first key >= from, until f returns
+// false.
 func (t *tree[K, V]) ascend(from K, f func(K, V) bool) {
 	if t.m != nil {
 		t.m.Ascend(from, f)

@@ -7,19 +7,22 @@ package catalog
 // A rejected command has no partial effect.
 type Txn struct {
 	s   State
-	rev Revision // of the command being applied
+	rev Revision // revision of the command being applied
 	// actor is the principal that sent the command.
 	actor string
-	// changes of the command being applied; the first change is stored in event.
+	// changes lists the changes made by the command being applied. The first change is stored
+	// inline in the event field.
 	changes []Change
 	event   *smallEvent
 	hash    hasher
-	touched []int     // scratch for the buckets that a command changed in a row
-	plan    []planned // scratch for createPartitions
-	// grown holds the databases that a measured command has added bytes to; nil outside of one.
+	touched []int     // scratch space for the buckets that a command changed in one row
+	plan    []planned // scratch space for createPartitions
+	// grown is the set of databases whose usage the current command has increased. It is nil
+	// outside of applyMeasured.
 	grown    map[string]bool
 	replaced int64 // see Replaced
-	// pool caches the servers that may get replicas until a server is written.
+	// pool caches the servers that can be assigned replicas. It is invalidated when a server record
+	// is written.
 	pool      serverPool
 	poolKnown bool
 }

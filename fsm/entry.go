@@ -21,7 +21,7 @@ const (
 
 const (
 	formatV1   = 1
-	headBytes  = 3 // format and number of commands
+	headBytes  = 3 // size of the format byte and the command count
 	crcBytes   = 4
 	frameBytes = headBytes + crcBytes
 	// minCommand is the size of a command whose envelope and body are one byte each.
@@ -42,7 +42,7 @@ type Submission struct {
 // zero Entry is empty.
 type Entry struct {
 	commands [][]byte
-	size     int // of all commands
+	size     int // total size of the commands in bytes
 }
 
 // Add appends a command encoded by AppendCommand, or returns false if it does not fit. Any command
@@ -72,8 +72,8 @@ func (e *Entry) Seal() []byte {
 	return binary.BigEndian.AppendUint32(buf, crc32.Checksum(buf, castagnoli))
 }
 
-// AppendEntry appends the log entry of a single command to buf, with the errors of
-// AppendCommand.
+// AppendEntry appends a log entry that contains a single command to buf. It returns the same errors
+// as AppendCommand.
 func AppendEntry(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byte, error) {
 	c, err := AppendCommand(nil, env, cmd)
 	if err != nil {

@@ -22,8 +22,8 @@ var (
 	ErrClosed = errors.New("state machine is closed")
 	// ErrStopped is wrapped by every *StopError.
 	ErrStopped = errors.New("state machine stopped")
-	// ErrRepeated means that the state already includes a snapshot or entry. Restore returns it,
-	// and it stops the FSM in ApplyBatch.
+	// ErrRepeated means that the state already includes a snapshot or entry. Restore returns this
+	// error for such a snapshot, and ApplyBatch stops the FSM with it for such an entry.
 	ErrRepeated = errors.New("already applied")
 )
 

@@ -22,8 +22,8 @@ type Publisher interface {
 	// Reset reports that a snapshot replaced the state, which is now at revision rev of incarnation
 	// inc. events is the history stored in the snapshot.
 	Reset(inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event)
-	// Tail returns the last events, oldest first, at most maxEvents and about maxBytes. The
-	// caller does not change the slice.
+	// Tail returns the most recent events, oldest first. It returns at most maxEvents events, with
+	// a total size of about maxBytes. The caller must not modify the slice.
 	Tail(maxEvents, maxBytes int) []*catalog.Event
 }
 
@@ -54,11 +54,11 @@ type Config struct {
 type FSM struct {
 	cfg   Config
 	state atomic.Pointer[catalog.State]
-	// index is the raft index of the last entry received. The state is stored first, so
-	// it is never older than index.
+	// index is the Raft index of the last entry received. It is updated after the state, so the
+	// state always includes the entry at this index.
 	index    atomic.Uint64
 	replaced atomic.Int64                  // see Replaced
-	changed  atomic.Pointer[chan struct{}] // closed and replaced when state and index are stored
+	changed  atomic.Pointer[chan struct{}] // closed and replaced whenever the state and index are updated
 	ended    atomic.Pointer[error]         // why the FSM no longer applies entries, or nil
 	decoder  Decoder                       // used only by the applying goroutine
 
@@ -152,8 +152,8 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 		stop = &StopError{Index: l.Index, Cause: run.cause}
 		var p *PanicError
 		if errors.As(run.cause, &p) {
-			// The panic may have left a partial change in the transaction: apply the
-			// entries before it again, to a new transaction.
+			// The panic may have left a partial change in the transaction, so reapply the preceding
+			// entries to a new transaction.
 			if !run.partial {
 				run = f.run(logs[:run.done])
 			}
@@ -169,21 +169,23 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	return run.responses
 }
 
-// maxReplaced limits the bytes of old rows that the events of a batch keep in memory. Above it the
-// batch is published in parts, so that the watch history can trim them. Otherwise one entry that
-// creates and drops large partitions could exhaust every node without exceeding the quota.
+// maxReplaced limits the total size of the replaced rows that the events of a batch keep in memory.
+// A batch that exceeds the limit is published in parts, so that the watch history can trim the
+// earlier events. Otherwise one entry that creates and drops large partitions could exhaust the
+// memory of every node without exceeding the quota.
 const maxReplaced = 32 << 20
 
-// batchRun is the outcome of applying a batch up to done entries.
+// batchRun is the outcome of applying a batch. The done field is the number of entries that were
+// applied.
 type batchRun struct {
 	tx        *catalog.Txn
 	responses []any
 	events    []*catalog.Event
 	markers   []marker
-	partial   bool // a state within the batch was published
+	partial   bool // an intermediate state of the batch was published
 	done      int
-	cause     error        // why the entry at done failed, or nil
-	kind      catalog.Kind // of the command being applied
+	cause     error        // error from the first entry that was not applied, or nil
+	kind      catalog.Kind // kind of the command being applied
 }
 
 // run applies entries to a transaction on top of the published state.

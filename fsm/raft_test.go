@@ -138,7 +138,7 @@ func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 				r.Apply(mustEntry(t, catalog.Envelope{}, catalog.PutKV{Key: "behind"}), 0)
 			}
 			_, err := f.Wait(t.Context(), 1_000_000)
-			stop, ok := f.Err().(*StopError) //nolint:errorlint // Err promises the type
+			stop, ok := f.Err().(*StopError) //nolint:errorlint // Err is documented to return this type
 			if err == nil || !ok {
 				t.Fatalf("run %d: %v", run, err)
 			}

@@ -20,7 +20,7 @@ func (f *FSM) WaitRevision(ctx context.Context, rev catalog.Revision) (*catalog.
 // await returns the state once the condition holds. It evaluates the condition after each change.
 func (f *FSM) await(ctx context.Context, there func() bool) (*catalog.State, error) {
 	for {
-		changed := *f.changed.Load() // loaded before the check, so that a change in between closes it
+		changed := *f.changed.Load() // load the channel before the check, so that no change is missed
 		if there() {
 			return f.State(), nil
 		}

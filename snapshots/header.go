@@ -17,13 +17,13 @@ const (
 
 // Header describes the content of a snapshot.
 type Header struct {
-	// Version of the format.
+	// Version is the format version.
 	Version uint8 `codec:"-"`
-	// Level is the feature level of the cluster that wrote it.
+	// Level is the feature level of the cluster that wrote the snapshot.
 	Level catalog.FeatureLevel
-	// Index is Content.Index.
+	// Index is the Raft index that was passed to Write in Content.Index.
 	Index uint64
-	// Revision and Incarnation of the state.
+	// Revision and Incarnation identify the state.
 	Revision    catalog.Revision
 	Incarnation catalog.Incarnation
 	ClusterID   string

@@ -61,7 +61,7 @@ func (in *input) start() {
 	in.buf = in.buf[:0]
 }
 
-// checked reads a CRC and compares it with everything since start.
+// checked reads a CRC and verifies it against all bytes read since the last call to start.
 func (in *input) checked() error {
 	n := len(in.buf)
 	if err := in.read(crcBytes); err != nil {
@@ -95,7 +95,7 @@ func (in *input) head() (h Header, err error) {
 		return h, err
 	}
 	if h.Version != Version {
-		return h, nil // this build cannot read its header
+		return h, nil // this build cannot read the header of a newer version
 	}
 	if err := codec.Unmarshal(in.buf[headFixed:len(in.buf)-crcBytes], &h); err != nil {
 		return h, in.corrupt("invalid header", err)
@@ -127,8 +127,8 @@ func (in *input) block() (kind byte, body []byte, err error) {
 	return kind, in.buf[frameBytes : frameBytes+int(n)], nil
 }
 
-// end verifies the trailer, the checksum of the whole file and that nothing
-// follows.
+// end verifies the trailer and the checksum of the whole file, and checks that no data follows
+// them.
 func (in *input) end(body []byte, rows uint64, h *Header) error {
 	var t trailer
 	if err := codec.Unmarshal(body, &t); err != nil {

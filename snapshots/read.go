@@ -78,13 +78,14 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	return &Snapshot{Header: h, Content: c}, nil
 }
 
-// loading puts rows into a loader.
+// loading holds the state of Read while it adds rows to a catalog.Loader.
 type loading struct {
 	loader  *catalog.Loader
 	counts  [tags]*uint64
 	rows    uint64
 	history []*catalog.Event
-	// restore is the restore that was in progress, if any, and restored builds its state.
+	// The restore field is the restore that was in progress when the snapshot was taken, if any.
+	// The restored field is the loader for that restore's state.
 	restore  *catalog.Restore
 	restored *catalog.Loader
 }

@@ -30,8 +30,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Content is the data from which a snapshot is written. Only State is required.
 type Content struct {
-	// Index is the raft index of the last log entry in the state; 0 in a snapshot
-	// that does not replace a log.
+	// Index is the Raft index of the last log entry in the state. It is 0 in a snapshot that does
+	// not replace a log.
 	Index uint64
 	State *catalog.State
 	// History holds the most recent events up to the state's revision, oldest first.

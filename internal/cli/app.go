@@ -42,7 +42,7 @@ type app struct {
 	certs       certFlags
 	tokenFile   string
 	timeout     time.Duration
-	waits       bool // --timeout was set, so also wait for a cluster that is starting
+	waits       bool // set if --timeout was given; the command then waits for a cluster that is starting
 	consistency consistencyFlag
 	maxAge      time.Duration
 

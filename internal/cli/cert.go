@@ -22,7 +22,7 @@ const (
 // certFlags specify the TLS files of a client or server.
 type certFlags struct {
 	dir   string
-	files certs.Files // each overrides the corresponding file in dir
+	files certs.Files // a path that is set here overrides the default file in dir
 }
 
 func (f *certFlags) define(s *pflag.FlagSet) {

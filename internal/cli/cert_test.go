@@ -102,7 +102,7 @@ func TestServer_Certificates(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer res.Body.Close() //nolint:errcheck // read to its end
+		defer res.Body.Close() //nolint:errcheck // the body is fully read
 		text, err := io.ReadAll(res.Body)
 		if err != nil {
 			t.Fatal(err)

@@ -106,8 +106,8 @@ func usageText(u *pb.Usage) string {
 	return fmt.Sprintf("%s of %s (%d%%)", humanize.IBytes(used), humanize.IBytes(quota), 100*used/quota)
 }
 
-// conditionsOf returns the conditions of all members, each once and prefixed with the names of the
-// nodes that have it.
+// conditionsOf returns the distinct conditions of all members. Each condition is prefixed with the
+// names of the nodes that report it.
 func conditionsOf(v *pb.StatusResponse) []string {
 	var order []string
 	nodes := map[string][]string{}

@@ -16,8 +16,9 @@ import (
 // prints the response. The connection sends nothing before the first call.
 type action func(ctx context.Context, s *connection, args []string) error
 
-// subcommand sets up c to run do with a connection, within --timeout. The usage line of c
-// determines the number of arguments (see checkArgs) and their completions (see completeArgs).
+// subcommand configures command c to call the given action with a connection, subject to --timeout.
+// The usage line of c determines the number of arguments (see checkArgs) and their completions (see
+// completeArgs).
 func (a *app) subcommand(c *cobra.Command, do action) *cobra.Command {
 	c.RunE = func(c *cobra.Command, args []string) error {
 		return a.call(c.Context(), func(ctx context.Context, s *connection) error { return do(ctx, s, args) })

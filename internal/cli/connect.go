@@ -36,7 +36,7 @@ func (a *app) connect(opts ...client.Option) (*connection, error) {
 	endpoints, from := a.addresses()
 	opts = append([]client.Option{client.WithBatching(false), client.WithRecordTTL(a.recordTTL())}, opts...)
 	opts = append(opts, client.WithClusterMismatchHandler(func(err error) { a.warn("warning: %s", err) }))
-	if a.timeout > 0 { // this also limits how long a stream may take to start
+	if a.timeout > 0 { // the client timeout also limits how long a stream may take to start
 		opts = append(opts, client.WithTimeout(min(max(a.timeout, time.Millisecond), 24*time.Hour)))
 	}
 	if !a.waits {
@@ -123,8 +123,8 @@ func (a *app) token() (string, error) {
 	return text, nil
 }
 
-// certificate returns the TLS files specified by the flags or their environment variables. If token
-// is true, only the CA is required.
+// certificate returns the TLS files specified by the flags or their environment variables. If the
+// client authenticates with a token, only the CA is required.
 func (a *app) certificate(token bool) (files certs.Files, given bool, err error) {
 	f := a.certs
 	for name, v := range map[string]*string{

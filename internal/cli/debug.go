@@ -84,7 +84,7 @@ type debugNode struct {
 	// Missing lists the files that could not be collected, each with the reason.
 	Missing []string `json:"missing"`
 
-	texts []string // the contents of Files
+	texts []string // contents of the files listed in Files
 }
 
 // collect queries each endpoint and each cluster member in turn. It fails only if none of them

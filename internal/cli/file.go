@@ -10,8 +10,9 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
-// writeFile atomically and durably replaces path with the output of f, using a temporary file in
-// the same directory. It follows symbolic links, and writes directly to pipes and devices.
+// writeFile atomically and durably replaces the file at path with the output of f, using a
+// temporary file in the same directory. It follows symbolic links, and writes directly to pipes and
+// devices.
 func writeFile(path string, f func(io.Writer) error) (err error) {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target

@@ -27,9 +27,9 @@ var readCommands = []string{
 func usesGlobalFlag(c *cobra.Command, flag string) bool {
 	name := strings.TrimPrefix(c.CommandPath(), "stave ")
 	switch {
-	case c.HasSubCommands(), name == "help": // they only print usage
+	case c.HasSubCommands(), name == "help": // these commands only print usage
 		return true
-	case flag == "output": // it also formats errors
+	case flag == "output": // --output also controls the format of errors
 		return true
 	case flag == "timeout" && name == "snapshot list":
 		return true

@@ -41,7 +41,8 @@ func openAudit(path string, out io.Writer) (slog.Handler, io.Closer, error) {
 	return auditHandler(f), f, nil
 }
 
-// auditHandler returns a JSON handler without level and message, which are the same in all lines.
+// auditHandler returns a JSON handler that omits the level and the message, which are the same in
+// all audit records.
 func auditHandler(w io.Writer) slog.Handler {
 	return slog.NewJSONHandler(w, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		if a.Key == slog.LevelKey || a.Key == slog.MessageKey {

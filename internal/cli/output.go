@@ -99,8 +99,8 @@ type savedState struct {
 	Revision    uint64      `json:"revision,string"`
 }
 
-// showSaved prints the incarnation and revision of the state that was streamed to a file. last is
-// the last message of the stream.
+// showSaved prints the incarnation and revision of the state that was streamed to a file. It takes
+// them from the last message of the stream.
 func (a *app) showSaved(last response, err error) error {
 	if err != nil {
 		return err
@@ -136,7 +136,7 @@ func (i incarnation) String() string {
 }
 
 // enumText formats an enum value in lower case, without its prefix. For the zero value, it returns
-// unspecified.
+// the string passed as unspecified.
 func enumText[E interface {
 	~int32
 	fmt.Stringer

@@ -125,7 +125,7 @@ command again.`,
 }
 
 // applyPlan computes a plan and starts it. If there is nothing to do, the response contains no
-// plan. more reports whether the plan was truncated to the limit.
+// plan. The more result reports whether the plan was truncated to the limit.
 func (s *connection) applyPlan(
 	ctx context.Context, limit int32, req *pb.StartRebalanceRequest,
 ) (r *pb.RebalanceResponse, more bool, err error) {
@@ -148,7 +148,7 @@ func (s *connection) applyPlan(
 	}
 }
 
-// showRebalance prints a plan, or the string none if there is no plan.
+// showRebalance prints a plan. If there is no plan, it prints the given message instead.
 func (a *app) showRebalance(r *pb.RebalanceResponse, err error, moves bool, none string) error {
 	if err != nil {
 		return err

@@ -99,7 +99,7 @@ func waitFor(ctx context.Context, s *stave.Server) error {
 		return nil
 	case <-s.Done():
 	}
-	if n := s.Node(); n != nil && errors.Is(s.Err(), n.Err()) { // the node has logged it
+	if n := s.Node(); n != nil && errors.Is(s.Err(), n.Err()) { // the node has already logged the error
 		return &reportedError{fmt.Errorf("node stopped: %w", s.Err()), exitFailure}
 	}
 	return &localError{configerr.Rename(s.Err(), serverFlagNames)}
@@ -215,7 +215,7 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 	}
 	if err != nil {
 		fail(err)
-		cfg.Insecure = true // do not also report that there are no certificates
+		cfg.Insecure = true // avoid a second error about missing certificates
 	}
 	if f.pprof {
 		cfg.PProf = profiles()
@@ -226,7 +226,7 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 
 func profiles() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /debug/pprof/", pprof.Index) // it also serves every profile by its name
+	mux.HandleFunc("GET /debug/pprof/", pprof.Index) // Index also serves each named profile
 	mux.HandleFunc("GET /debug/pprof/cmdline", pprof.Cmdline)
 	mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)

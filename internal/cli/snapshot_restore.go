@@ -238,7 +238,7 @@ func sendSnapshot(
 		}
 		err = stream.Send(&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last, GracePeriodMs: graceMs})
 		if errors.Is(err, io.EOF) || last && err == nil {
-			r, err := stream.CloseAndRecv() // also returns the error that ended the stream
+			r, err := stream.CloseAndRecv() // CloseAndRecv also returns the error that closed the stream
 			return r, restoreOutcome(err, last)
 		}
 		if err != nil {

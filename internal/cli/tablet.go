@@ -126,7 +126,8 @@ func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServe
 // retryPause is the delay between registration attempts.
 const retryPause = 100 * time.Millisecond
 
-// maxGracePause limits the delay during a grace period, which another restore may shorten.
+// maxGracePause limits the delay between attempts during a grace period, because another restore
+// may shorten that period.
 const maxGracePause = 10 * time.Second
 
 // registerAgain retries a registration until it succeeds or is rejected. A cluster that was just
@@ -158,7 +159,7 @@ func (a *app) keepLease(ctx context.Context, s *connection, h heldLease, ttl tim
 	}
 	ctx, cancel := context.WithTimeout(ctx, ttl)
 	defer cancel()
-	// Linearizable, because the node that responds may not have applied the restore yet.
+	// Use a linearizable read, because the node that responds may not have applied the restore yet.
 	st, serr := s.cluster.Status(ctx, &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
 	})

@@ -78,7 +78,7 @@ func (s *connection) bucketWithLeader(ctx context.Context, args []string, n int3
 }
 
 // bucketError returns the per-bucket error in the response to a command that changes one bucket. If
-// there is none, it returns err.
+// the response has no such error, it returns err.
 func bucketError(r *pb.WriteResponse, err error, format string, args ...any) error {
 	for _, code := range r.GetResult().GetBucketCodes() {
 		if c := catalog.Code(code); c != catalog.Done {

@@ -10,8 +10,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// notices prints to standard error why a watch may produce no output: the watched object does not
-// exist, or the cluster has not reached the start revision. The watch waits in both cases. Errors
+// notices prints a notice to standard error if the watch will have to wait, either because the
+// watched object does not exist or because the cluster has not reached the start revision. Errors
 // from these checks are ignored.
 //
 // If notices returns a revision, a watch from that revision includes the creation of any object

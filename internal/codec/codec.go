@@ -71,7 +71,7 @@ var coders = sync.Pool{New: func() any {
 	return c
 }}
 
-func acquire() *coder { return coders.Get().(*coder) } //nolint:errcheck // the pool has one type
+func acquire() *coder { return coders.Get().(*coder) } //nolint:errcheck // the pool holds only this type
 
 func (c *coder) release() {
 	if max(cap(c.raw), cap(c.out)) <= maxPooledBytes {

@@ -70,7 +70,7 @@ func (s *schema) field(v reflect.Value, i int) reflect.Value {
 	return v.Index(i)
 }
 
-// mix is output number n of the SplitMix64 generator with state x (Steele, Lea and Flood, "Fast
+// mix returns the nth output of the SplitMix64 generator with state x (Steele, Lea and Flood, "Fast
 // splittable pseudorandom number generators", 2014).
 func mix(x, n uint64) uint64 {
 	x += (n + 1) * 0x9e3779b97f4a7c15

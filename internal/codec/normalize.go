@@ -185,7 +185,7 @@ func (n *normalizer) record(s *schema, count int) (zero bool, err error) {
 	start, version := len(n.out), n.version
 	n.out = appendArrayHeader(n.out, count)
 	body := len(n.out)
-	kept, end := 0, body // the fields up to the last one that cannot be omitted
+	kept, end := 0, body // count and end offset of the fields up to the last required or nonzero one
 	zero = true
 	for i := range count {
 		f := &s.fields[i]

@@ -26,15 +26,15 @@ const (
 // schema describes the encoding of a Go type, or of a struct field with its tags.
 type schema struct {
 	shape shape
-	name  string // of the field, for errors
-	index []int  // of the field, for reflect.Value.FieldByIndex
+	name  string // field name, used in errors
+	index []int  // field index, for reflect.Value.FieldByIndex
 	limit int    // 0 means no limit
 	since uint32 // 0 if the field exists in all versions
 	// unhashed reports that the field has the tag hash:"-".
 	unhashed bool
 
-	elem   *schema  // of a list
-	fields []schema // of a record
+	elem   *schema  // element schema of a list
+	fields []schema // field schemas of a record
 	// required is the number of fields that exist in all versions.
 	required int
 	// optional reports that the record's last field has the "presence" tag.

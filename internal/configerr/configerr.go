@@ -75,7 +75,8 @@ func message(err error, rename func(any) any) string {
 	case interface{ Unwrap() []error }:
 		wrapped = e.Unwrap()
 	}
-	// Other wrappers cannot be formatted again, but their messages contain the wrapped ones.
+	// Other wrapping errors cannot be reformatted, but their messages contain the messages of the
+	// errors that they wrap.
 	text := err.Error()
 	for _, inner := range wrapped {
 		if inner != nil {

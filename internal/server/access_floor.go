@@ -8,9 +8,10 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// accessFloor is the lowest revision known to have been the cluster's latest at some point since
-// this server started. Older states must not be used to authorize clients, because a node restarts
-// from its snapshot, which may predate a revocation or the first grant.
+// accessFloor is the lowest revision that this server may use to authorize clients. It is the
+// oldest revision that the server has confirmed as the cluster's latest since it started. Older
+// states are unsafe because a node restarts from its snapshot, which may predate a revocation or
+// the first grant.
 type accessFloor struct {
 	revision atomic.Pointer[catalog.Revision] // nil until the node has caught up
 }

@@ -54,7 +54,7 @@ func TestAccess_Watch(t *testing.T) {
 				_, err := ann.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "shop.t"})
 				return err
 			}())
-			//nolint:revive // waits
+			//nolint:revive // the loop only waits
 			for m := must(only.Recv())(t); !strings.Contains(m.String(), "DropTable"); m = must(only.Recv())(t) {
 			}
 			s.ok(ann.revoke("bob reader shop"))

@@ -37,7 +37,8 @@ const (
 	itemBytes = 1 << 10
 	// queuedBytes is the overhead of a message that gRPC has not written yet.
 	queuedBytes = 256
-	// smallResponse is the size up to which callBytes and streamBytes cover a response.
+	// smallResponse is the size of the largest response that needs no charge beyond callBytes or
+	// streamBytes.
 	smallResponse = 2 << 10
 	// objectFactor is the memory used by a response's Go objects per encoded byte. Buckets are the
 	// worst case.
@@ -110,8 +111,8 @@ func (s *Server) admit(
 	return s.overloaded(err)
 }
 
-// overloaded is like Server.overloaded, except that an anonymous call always gets BUSY. Its token
-// may be so new that the node will accept it on a retry.
+// overloaded is like Server.overloaded, except that an anonymous call always gets BUSY. The call
+// may have a token that this node has not applied yet, so a retry can succeed.
 func (c *call) overloaded(err error) error {
 	if err == nil || !c.anonymous {
 		return c.server.overloaded(err)
@@ -130,13 +131,13 @@ func (s *Server) principal(c *caller) (admission.Principal, bool) {
 	return admission.Principal{Name: c.account(), Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases)}, true
 }
 
-// admitCertificate charges a connection as soon as its certificate is known, so that it does not
-// displace a connection that is still authenticating. If admission fails, the connection's first
-// call reports the error.
+// admitCertificate charges a connection to its principal as soon as its certificate is known. The
+// connection then no longer counts as unauthenticated, and cannot displace one that is still
+// authenticating. If admission fails, the connection's first call reports the error.
 func (s *Server) admitCertificate(conn *admission.Conn, t *tls.ConnectionState) {
 	c := newCaller(t, "", "")
 	if p, ok := s.principal(&c); ok && c.name != "" {
-		_ = s.admitConnection(conn, p) //nolint:errcheck // see above
+		_ = s.admitConnection(conn, p) //nolint:errcheck // the connection's first call reports the error
 	}
 }
 

@@ -33,11 +33,11 @@ type call struct {
 	writing atomic.Bool
 
 	server *Server
-	// memory is the call's reservation in the budget. building is the part of it that
-	// chargeResponse has charged.
+	// memory is the call's reservation in the memory budget. The building field is the part of that
+	// reservation that chargeResponse has charged.
 	memory   *admission.Reservation
 	building int64
-	// anonymous is set if memory belongs to the budget of the connection instead of a principal.
+	// anonymous is set if the call is charged to its connection's budget instead of a principal's.
 	anonymous bool
 	// started is set when the call has had an effect or has sent a message.
 	started bool
@@ -45,14 +45,14 @@ type call struct {
 	// The fields below are for gRPC calls.
 	info grpc.MethodInfo
 	conn *meteredConn
-	// holders counts the references from the open stream and the running handler. Dropping the last
-	// one releases memory.
+	// holders is a reference count. The open stream and the running handler each hold one
+	// reference, and dropping the last one releases the call's memory.
 	holders atomic.Int32
 	in      inbound
 	out     outbound
 	aborted chan error // holds at most one reason for aborting the call; see abort
-	// receives tracks how long the call has been waiting for the peer to send a message, and sends
-	// how long it has been waiting for the peer to read one.
+	// The receives field tracks how long the call has been waiting for the peer to send a message.
+	// The sends field tracks how long it has been waiting for the peer to read one.
 	receives, sends waitTracker
 	// pinned is set while the stream is sending data from a single state.
 	pinned atomic.Pointer[pin]
@@ -70,7 +70,8 @@ func callOf(ctx context.Context) *call {
 
 func (c *call) unary() bool { return !c.info.IsClientStream && !c.info.IsServerStream }
 
-// hold keeps the call's memory charged until release. It returns false if the stream is already closed.
+// hold keeps the call's memory charged until release is called. It returns false if the stream is
+// already closed.
 func (c *call) hold() bool {
 	for n := c.holders.Load(); n > 0; n = c.holders.Load() {
 		if c.holders.CompareAndSwap(n, n+1) {

@@ -163,7 +163,7 @@ func TestOutgoing_HTTP(t *testing.T) {
 			if err != nil {
 				return 0, err
 			}
-			defer res.Body.Close() //nolint:errcheck // of an in-memory connection
+			defer res.Body.Close() //nolint:errcheck // the connection is in memory
 			for n := 0; ; time.Sleep(pause) {
 				k, err := io.CopyN(io.Discard, res.Body, 200_000)
 				if n += int(k); errors.Is(err, io.EOF) { // any other error means that the response was truncated

@@ -62,7 +62,7 @@ func (s *Server) callerOf(ctx context.Context, headers metadata.MD) (caller, *me
 		return c, info.conn
 	case info.local:
 		c := caller{nodes: []string{s.id}, remote: "in-process"}
-		if s.node.TLS() != nil { // match the name that other nodes see in the certificate
+		if s.node.TLS() != nil { // use the name in the certificate, which is what other nodes see
 			c.name = s.node.TLS().Name()
 		}
 		return c, info.conn
@@ -159,7 +159,7 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	socket, _ := raw.(*admission.Conn)
 	if p.tls != nil && !inMemory {
 		c := tls.Server(raw, p.tls)
-		if err := c.Handshake(); err != nil { // limited by gRPC's ConnectionTimeout
+		if err := c.Handshake(); err != nil { // gRPC's ConnectionTimeout limits the handshake
 			certs.RejectPlaintext(err)
 			_ = raw.Close()
 			return nil, nil, err

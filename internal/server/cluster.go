@@ -81,7 +81,7 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	for _, m := range out.GetMembers() {
 		id := m.GetMember().GetNodeId()
 		if m.Conditions = conditionsToProto(activity[id].Health); id == out.GetNodeId() {
-			m.Conditions = out.GetConditions() // includes the conditions that only this server knows
+			m.Conditions = out.GetConditions() // this node's own list also includes conditions that the server reports
 		}
 		a, requested := responses[id]
 		if !requested {
@@ -223,8 +223,9 @@ func (s *service) TransferLeadership(ctx context.Context, r *pb.TransferLeadersh
 	return s.membershipResponse(ctx, r.GetNodeId() != s.id, s.node.TransferLeadership(ctx, r.GetNodeId()))
 }
 
-// membershipResponse returns the cluster status after a membership change. changed reports whether
-// the change had an effect. It reads the local state, because this node may have lost leadership.
+// membershipResponse returns the cluster status after a membership change. The changed argument
+// specifies whether the change had an effect. The status is read from the local state, because this
+// node may have lost leadership.
 func (s *service) membershipResponse(ctx context.Context, changed bool, err error) (*pb.StatusResponse, error) {
 	if err != nil {
 		return nil, err

@@ -67,8 +67,8 @@ const (
 	// fieldBytes is the memory per field of its type. By comparison, an empty message takes two
 	// bytes on the wire.
 	valueBytes, fieldBytes = 256, 48
-	// copies is the memory used per encoded byte, covering the decoded message, the command and its
-	// log entry.
+	// copies is the number of bytes of memory used per encoded byte. It accounts for the decoded
+	// message, the command and its log entry.
 	copies = 4
 	// numberBytes is the additional memory per byte of a packed list of numbers.
 	numberBytes = 16
@@ -128,7 +128,7 @@ type fieldShape struct {
 	message             *shape
 }
 
-// shapes caches shapeOf.
+// shapes caches the results of shapeOf by message type.
 var shapes sync.Map
 
 func shapeOf(m protoreflect.MessageDescriptor) *shape {
@@ -163,7 +163,8 @@ func newShape(m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]*
 	return s
 }
 
-// emptyBytes returns the memory of an empty message. Its domain object may embed those of its fields.
+// emptyBytes returns the memory used by an empty message. The message's domain object may embed the
+// domain objects of its fields.
 func emptyBytes(m protoreflect.MessageDescriptor) int64 {
 	fields := m.Fields().Len()
 	for i := range m.Fields().Len() {
@@ -175,8 +176,9 @@ func emptyBytes(m protoreflect.MessageDescriptor) int64 {
 	return int64(max(valueBytes, fieldBytes*fields))
 }
 
-// firstField parses the first field of an encoded message. whole is the entire field, or nil if b
-// is malformed. value is the payload of a length-delimited field.
+// firstField parses the first field of an encoded message. It returns the entire field as whole,
+// which is nil if b is malformed. For a length-delimited field, it also returns the payload as
+// value.
 func firstField(b []byte) (number protowire.Number, kind protowire.Type, whole, value []byte) {
 	number, kind, tag := protowire.ConsumeTag(b)
 	var n int
@@ -241,7 +243,8 @@ type batch struct {
 	// failed holds the errors of the items that were not decoded, by index. Only the numeric fields of
 	// those items are set.
 	failed map[int]error
-	// charged must be released when the items have their responses.
+	// charged is the memory charged for the items. It must be released once they have been
+	// responded to.
 	charged int64
 }
 
@@ -268,7 +271,8 @@ func (c *call) decodeBatch(ctx context.Context, b []byte, into *batch) error {
 	}
 	into.charged = int64(n) * itemBytes
 	if c.memory.Grow(into.charged, admission.High) != nil {
-		ctx, cancel := context.WithTimeout(ctx, sharedWait) // the principal's streams may be waiting for each other
+		// limit the wait, because the principal's streams may be waiting for each other
+		ctx, cancel := context.WithTimeout(ctx, sharedWait)
 		defer cancel()
 		if err := c.await(ctx, into.charged, admission.High); err != nil {
 			return err
@@ -314,8 +318,8 @@ func numericFields(b []byte) (out []byte) {
 	return out
 }
 
-// receive reads the next request of a call with recv, and decodes it into m, which is a proto.Message
-// or a *batch. It returns the charge for a proto.Message.
+// receive calls recv to read the next request of a call, and decodes it into m, which is a
+// proto.Message or a *batch. For a proto.Message, it returns the number of bytes charged.
 func (c *call) receive(ctx context.Context, recv func(any) error, m any) (int64, error) {
 	var raw undecoded
 	if err := recv(&raw); err != nil {

@@ -44,7 +44,7 @@ type commandStream struct {
 	grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]
 	s    *Server
 	call *call
-	// client is the client ID of the first message. Only receive uses it.
+	// client is the client ID in the first message. Only the receive method uses it.
 	client catalog.Opt[uint64]
 }
 
@@ -65,7 +65,7 @@ func (s *service) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, p
 			if err := b.run(ctx, list[:n]); err != nil {
 				return err
 			}
-			clear(list[:n]) // their memory is no longer charged
+			clear(list[:n]) // drop the references, because these commands are no longer charged
 			list = list[n:]
 		}
 	}
@@ -116,7 +116,8 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 	return out, size, nil
 }
 
-// authorize checks the caller's rate limit, and its permission in st to send req.
+// authorize checks the caller's rate limit, and checks that the caller is allowed to send req in
+// state st.
 func (b *commandStream) authorize(st *catalog.State, req wire.Request) error {
 	if err := b.s.checkRate(st, &b.call.caller, req); err != nil {
 		return err
@@ -129,7 +130,7 @@ func (b *commandStream) authorize(st *catalog.State, req wire.Request) error {
 // stream. Permissions are checked here rather than on receipt, because a client that does not read
 // its responses can keep commands queued for minutes.
 func (b *commandStream) run(ctx context.Context, list []queuedCommand) error {
-	b.call.writing.Store(true) // set first: a permission may be revoked between the check and the submission
+	b.call.writing.Store(true) // set before the check, because a permission may be revoked before the submission
 	subs := make([]raftnode.Submission, 0, len(list))
 	st, unknown := b.s.latestAccessState(ctx)
 	for i := range list {
@@ -159,8 +160,8 @@ func (b *commandStream) run(ctx context.Context, list []queuedCommand) error {
 	return end
 }
 
-// buildResponse returns the response to a batch, with outcomes in command order. end is the first
-// error after which no more commands may be proposed.
+// buildResponse returns the response to a batch, with outcomes in command order. It also returns
+// the first error, if any, that prevents further commands from being proposed on the stream.
 func (b *commandStream) buildResponse(
 	list []queuedCommand, outcomes []raftnode.Outcome,
 ) (msg *pb.CommandsResponse, end error) {
@@ -179,7 +180,8 @@ func (b *commandStream) buildResponse(
 			}
 		}
 		err = b.s.clientError(err)
-		if end == nil && raftnode.EndsBatch(err) && !errors.Is(err, catalog.ErrBusy) { // other callers share the stream
+		// BUSY must not close a stream that other callers share
+		if end == nil && raftnode.EndsBatch(err) && !errors.Is(err, catalog.ErrBusy) {
 			end = err
 		}
 		if c.req != nil {

@@ -37,17 +37,17 @@ type meteredConn struct {
 	socket    *admission.Conn // nil for the gateway
 
 	// Only gRPC's reading goroutine uses these fields. Read never returns bytes from two frames, so
-	// when gRPC calls the tap handler, headers is the frame that opens the call.
+	// when gRPC calls the tap handler, the headers field describes the frame that opens the call.
 	in      *bufio.Reader
-	unread  int // bytes of the current frame
+	unread  int // bytes of the current frame that gRPC has not read yet
 	headers frameHeader
 	// ended is set if the current frame is the last frame of a call.
 	ended *inbound
 
 	// Only one goroutine writes at a time.
 	writing   [frameHeaderBytes]byte
-	have      int // bytes in writing
-	unwritten int // bytes of the current frame's payload
+	have      int // number of header bytes collected so far
+	unwritten int // payload bytes of the current frame that have not been written yet
 
 	mu    sync.Mutex
 	calls map[uint32]*call // open streams by ID; guarded by mu; nil after Close
@@ -78,7 +78,8 @@ func parseFrameHeader(b []byte) frameHeader {
 // endsStream reports whether a DATA or HEADERS frame is the last one in its direction.
 func (h frameHeader) endsStream() bool { return h.flags.Has(http2.FlagDataEndStream) }
 
-// open registers the call that the last HEADERS frame started, and holds it until its stream is closed.
+// open registers the call that the last HEADERS frame started, and holds a reference to the call
+// until its stream is closed.
 func (m *meteredConn) open(c *call) {
 	if m.headers.endsStream() {
 		c.in.finish()
@@ -125,7 +126,7 @@ func (m *meteredConn) Read(p []byte) (int, error) {
 
 // inspect examines the next frame before gRPC reads it.
 func (m *meteredConn) inspect() error {
-	if m.ended != nil { // deferred until now so that the handler does not wake up only to wait for gRPC
+	if m.ended != nil { // signal the handler only now, so that it does not wake up before gRPC has the frame
 		m.ended.finish()
 		m.ended = nil
 	}
@@ -206,8 +207,8 @@ type inbound struct {
 	// Only the connection's reading goroutine uses these fields.
 	finished, rejected bool
 	prefix             [prefixBytes]byte
-	have               int   // bytes in prefix
-	missing            int64 // bytes of the current message
+	have               int   // number of prefix bytes received so far
+	missing            int64 // bytes of the current message that have not arrived yet
 }
 
 func (in *inbound) finish() {
@@ -217,10 +218,10 @@ func (in *inbound) finish() {
 	}
 }
 
-// delivered returns the charge to release for a message that gRPC has delivered. A compressed message was
-// charged less than its size.
+// delivered returns the number of charged bytes to release for a message that gRPC has delivered.
+// The result can be less than size, because a compressed message is charged at its compressed size.
 func (in *inbound) delivered(size int) int64 {
-	n := min(int64(size)+prefixBytes, in.charged.Load()) // only this goroutine decreases it
+	n := min(int64(size)+prefixBytes, in.charged.Load()) // only this goroutine decreases in.charged
 	in.charged.Add(-n)
 	return n + in.slack.Swap(0)
 }
@@ -230,7 +231,7 @@ func (c *call) accept(h frameHeader, data []byte) bool {
 	in := &c.in
 	if h.flags.Has(http2.FlagDataPadded) {
 		if len(data) == 0 || int(data[0]) >= len(data) {
-			return true // gRPC closes the connection
+			return true // the padding is invalid, so gRPC will close the connection
 		}
 		data = data[1 : len(data)-int(data[0])]
 	}
@@ -266,7 +267,8 @@ func bufferBytes(length int) int64 {
 // chargeSlack charges unused buffer space. Otherwise a message sent in tiny or padded frames could
 // use many times its size.
 func (c *call) chargeSlack(n int64) error {
-	if c.info.IsClientStream && c.in.slack.Load() < 4*maxFrameBytes { // flow control splits a few frames of any client
+	// allow some slack, because flow control splits frames of any client
+	if c.info.IsClientStream && c.in.slack.Load() < 4*maxFrameBytes {
 		c.memory.Force(n)
 	} else if err := c.charge(n, admission.High); err != nil {
 		return err
@@ -297,8 +299,8 @@ func (c *call) admitMessages(data []byte) error {
 	return nil
 }
 
-// admitMessage charges a message before it arrives. It charges the full size: if bytes were charged as
-// they arrive, incomplete messages could fill the budget and wait for each other.
+// admitMessage charges the full size of a message before it arrives. If bytes were charged as they
+// arrived, incomplete messages could fill the budget and deadlock.
 func (c *call) admitMessage(size int64) error {
 	if size > messageBytes {
 		return tooLarge(messageBytes, int(size), "message of %d bytes exceeds the limit of %d", size, messageBytes)
@@ -307,13 +309,13 @@ func (c *call) admitMessage(size int64) error {
 	if !c.info.IsClientStream {
 		return c.charge(size, admission.Normal)
 	}
-	// Other calls share this stream, so pause the connection instead of failing. Small messages
-	// need not wait behind the principal's large ones.
+	// Other callers share this stream, so pause the connection instead of failing. Small messages
+	// get a higher priority, so that they do not wait behind the principal's large messages.
 	if size <= maxFrameBytes && c.memory.Grow(size, admission.High) == nil ||
 		c.memory.Grow(size, admission.Normal) == nil {
 		return nil
 	}
-	if c.conn.receiving() { // pausing would keep the incomplete message from releasing its memory
+	if c.conn.receiving() { // pausing would prevent an incomplete message from arriving and releasing its memory
 		return c.charge(size, admission.High)
 	}
 	ctx, cancel := context.WithTimeout(c.server.closing, sharedWait)
@@ -350,7 +352,7 @@ func (o *outbound) add(size int) {
 	o.charged += queuedCost(size)
 }
 
-// written records n written bytes, and returns their part of the charge.
+// written records that n bytes were written, and returns the amount to release for them.
 func (o *outbound) written(n int64) int64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()

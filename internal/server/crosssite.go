@@ -44,7 +44,7 @@ func (s *Server) isAllowedHost(name string) bool {
 	if !strings.Contains(name, ".") || net.ParseIP(name) != nil || strings.HasSuffix(name, ".localhost") {
 		return true
 	}
-	own, _ := os.Hostname() //nolint:errcheck // without a host name, it is not compared
+	own, _ := os.Hostname() //nolint:errcheck // an unknown host name is skipped
 	if strings.EqualFold(name, own) || slices.ContainsFunc(s.cfg.HTTPHosts, func(h string) bool {
 		return strings.EqualFold(h, name)
 	}) {

@@ -18,8 +18,8 @@ import (
 
 // Maximum number of elements per feed message.
 const (
-	feedChunk = 512    // activations
-	pastChunk = 16_384 // past partitions
+	feedChunk = 512    // activations per message
+	pastChunk = 16_384 // past partitions per message
 )
 
 // progressPerTTL is how many times per lease TTL a feed reports its position, if that has advanced.
@@ -44,11 +44,11 @@ type feeder struct {
 	s     *Server
 	feed  *feed.Feed
 	lease catalog.Lease
-	// snap, if set, is sent before the events that follow it.
+	// snap, if set, is the state to send as an initial snapshot, before any events.
 	snap *catalog.State
 	// progressInterval is the time between position reports.
 	progressInterval time.Duration
-	// sent is the revision of the last step.
+	// sent is the revision of the last step that was sent.
 	sent catalog.Revision
 }
 
@@ -92,7 +92,7 @@ func (f *feeder) subscribe(o watch.Options) error {
 // canceled.
 func (f *feeder) run(ctx context.Context) error {
 	if f.snap != nil {
-		if err := f.snap.RenewalError(f.lease, 0); err != nil { // start checked an earlier state
+		if err := f.snap.RenewalError(f.lease, 0); err != nil { // the start method checked the lease against an earlier state
 			return err
 		}
 		if err := f.sendSnapshot(ctx); err != nil {
@@ -111,7 +111,7 @@ func (f *feeder) run(ctx context.Context) error {
 	}
 }
 
-// forward sends changes for one progressInterval.
+// forward sends changes to the tablet server until progressInterval has elapsed.
 func (f *feeder) forward(ctx context.Context) error {
 	interval, cancel := context.WithTimeout(ctx, f.progressInterval)
 	defer cancel()

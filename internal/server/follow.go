@@ -18,8 +18,9 @@ type sender struct {
 
 func (w *sender) send(m any) error { return w.out.SendMsg(m) }
 
-// follow serves a watch or feed stream. It calls start to subscribe to the history, and then run,
-// which sends events until the stream or the server is closed.
+// follow serves a watch or feed stream. It first calls the start function to subscribe to the
+// history. It then calls the run function, which sends events until the stream or the server is
+// closed.
 func (s *Server) follow(out grpc.ServerStream, w *sender, start func() error, run func(context.Context) error) error {
 	w.out = out
 	if err := start(); err != nil {

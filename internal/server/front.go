@@ -201,9 +201,10 @@ func readyHandler(ready func(context.Context) (peers bool, err error)) http.Hand
 	})
 }
 
-// readOnly serves GET and HEAD requests for the paths in own, rejects other methods on those paths,
-// and passes all other paths to rest unchanged. http.ServeMux cannot be used because it redirects
-// to a cleaned path, and a key may contain consecutive slashes.
+// readOnly returns a handler that serves GET and HEAD requests for the paths in the own map,
+// rejects other methods on those paths, and passes all other paths unchanged to the rest handler.
+// http.ServeMux cannot be used because it redirects to a cleaned path, and a key may contain
+// consecutive slashes.
 func readOnly(own map[string]http.Handler, rest http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h, ok := own[r.URL.Path]

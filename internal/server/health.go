@@ -22,8 +22,8 @@ const readyWait = time.Second
 // notReady lists the conditions that explain why a node is not ready.
 var notReady = []string{"DISK_STALLED", "NO_SPACE", "REMOVED", "NO_LEADER", catalog.ErrDiverged.String()}
 
-// Ready runs the same check as /readyz. It returns nil if the node can serve requests, and the
-// reason otherwise. peers reports that the node is only waiting for unreachable peers.
+// Ready runs the same check as /readyz. It returns a nil error if the node can serve requests, and
+// the reason otherwise. The peers result is true if the node is only waiting for unreachable peers.
 func (s *Server) Ready(ctx context.Context) (peers bool, err error) {
 	err = s.ready(ctx)
 	return s.node.LacksMajority() && !s.certificateInvalid(), err

@@ -186,11 +186,12 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	if n > bodyValues {
 		return nil, tooLarge(bodyValues, n, "request body has %d values, above the limit of %d", n, bodyValues)
 	}
-	// Unlike in a protobuf message, fields count as values.
+	// In JSON, unlike in a protobuf message, fields also count as values.
 	return body, c.charge(copies*int64(len(body))+valueBytes/2*int64(n), admission.Normal)
 }
 
-// chargedReader charges a call twice for what is read, because io.ReadAll grows its buffer.
+// chargedReader charges a call for twice the number of bytes read, because io.ReadAll grows its
+// buffer.
 type chargedReader struct {
 	io.Reader
 	c *call

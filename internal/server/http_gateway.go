@@ -105,7 +105,7 @@ func gatewayContext(ctx context.Context, method string) (context.Context, error)
 		return nil, err
 	}
 	md, _ := metadata.FromOutgoingContext(ctx)
-	md = metadata.Join(md) // md may be nil
+	md = metadata.Join(md) // Join returns a usable map even if md is nil
 	md.Set(tokenHeader, c.request.Header.Get(tokenHeader))
 	md.Set(callerHeader, c.name)
 	md.Set(nodeHeader, strings.Join(c.nodes, " "))
@@ -230,12 +230,12 @@ func (p *listPage) RecvMsg(into any) error {
 		chunk := m.New()
 		//nolint:errorlint // gRPC returns io.EOF unwrapped
 		if err := p.chargedStream.RecvMsg(chunk.Interface()); err == io.EOF {
-			return nil // the row limit was reached; next is the first row beyond it
+			return nil // the row limit was reached; the next field identifies the first row beyond it
 		} else if err != nil {
 			return err
 		}
 		size += proto.Size(chunk.Interface())
-		m.Clear(next) // Merge would not overwrite it with an empty value
+		m.Clear(next) // Merge would not overwrite this field with an empty value
 		proto.Merge(page, chunk.Interface())
 	}
 	return nil

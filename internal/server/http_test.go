@@ -45,7 +45,7 @@ func (w web) send(method, path string, body io.Reader) (int, string, http.Header
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	defer res.Body.Close() //nolint:errcheck // read to its end
+	defer res.Body.Close() //nolint:errcheck // the body is fully read
 	text, err := io.ReadAll(res.Body)
 	if err != nil {
 		w.t.Fatal(err)
@@ -290,7 +290,7 @@ func TestHTTP_Lists(t *testing.T) {
 	req := must(http.NewRequestWithContext(t.Context(), "GET", w.base+"/v1/tables/a.a/partitions", nil))(t)
 	req.Header.Set("Accept", "text/plain, application/x-ndjson; q=0.9")
 	res := must(http.DefaultClient.Do(req))(t)
-	defer res.Body.Close() //nolint:errcheck // read to its end
+	defer res.Body.Close() //nolint:errcheck // the body is fully read
 	if text := must(io.ReadAll(res.Body))(t); strings.Count(string(text), "\n") < 2 ||
 		res.Header.Get("Content-Type") != ndjsonType {
 		t.Errorf("as lines: %s with %d lines", res.Header.Get("Content-Type"), strings.Count(string(text), "\n"))
@@ -332,7 +332,7 @@ func TestHTTP_WatchStaysOpen(t *testing.T) {
 		r := bufio.NewReader(c)
 		until := func(text string) {
 			t.Helper()
-			for !strings.Contains(must(r.ReadString('\n'))(t), text) { //nolint:revive // waits
+			for !strings.Contains(must(r.ReadString('\n'))(t), text) { //nolint:revive // the loop only waits
 			}
 		}
 		until("hello")

@@ -60,7 +60,7 @@ func (s *Server) receiveUnary(ctx context.Context, c *call, recv func(any) error
 	if err := s.authenticate(ctx, c); err != nil {
 		return err
 	}
-	select { // recv cannot be interrupted with a status of our choice
+	select { // wait here, because a blocked recv cannot be interrupted with a custom status
 	case <-c.in.complete:
 	case err := <-c.aborted:
 		return err
@@ -87,8 +87,8 @@ func (c *call) respond(req, res any) (any, error) {
 	return f, nil
 }
 
-// responseError returns the error for a response that does not fit into the budget. BUSY would promise
-// that a write had no effect.
+// responseError returns the error for a response that does not fit in the budget. For a write, the
+// error must not be BUSY, because that code guarantees that the write had no effect.
 func responseError(req any, err error) error {
 	if wire.Mutates(req) {
 		return outcomeUnknown(err)
@@ -185,8 +185,8 @@ type authorizedStream struct {
 	many bool // the client sends multiple requests
 	// first is the request that the audit log records.
 	first atomic.Value
-	// decoded is the charge for the last request, and objects is the charge for the Go objects of
-	// the largest response.
+	// The decoded field is the memory charged for the last request. The objects field is the memory
+	// charged for the Go objects of the largest response.
 	decoded, objects int64
 }
 
@@ -246,8 +246,9 @@ func (p *authorizedStream) SendMsg(m any) error {
 // sharedFrame is a frame whose memory belongs to the watch history.
 type sharedFrame frame
 
-// charge encodes a response and charges it. A stream that waits for memory must not hold more than
-// it has been charged for, so a large unshared response fails instead of waiting.
+// charge encodes a response and charges the call for it. If memory is unavailable, a large response
+// that is not shared fails instead of waiting, because a waiting stream would hold memory that it
+// has not been charged for.
 func (p *authorizedStream) charge(m any) (frame, error) {
 	if f, ok := m.(sharedFrame); ok {
 		return frame(f), p.c.await(p.Context(), queuedCost(frame(f).size()), admission.High)
@@ -265,8 +266,9 @@ func (p *authorizedStream) charge(m any) (frame, error) {
 	case encoded:
 		err = p.c.charge(queuedCost(size), admission.High)
 	default:
-		// The handler holds the objects while the send blocks. A list keeps that charge, so that it
-		// usually fails at its first message or not at all.
+		// The handler keeps the response objects in memory while the send blocks. A list stream
+		// keeps this charge between messages, so if it runs out of memory, it usually does so at
+		// the first message.
 		more := max(0, objectFactor*int64(size)-p.objects)
 		if more > 0 {
 			err = p.c.charge(more, p.c.responsePriority())

@@ -17,7 +17,7 @@ import (
 
 // metrics contains the server's Prometheus collectors.
 type metrics struct {
-	reg            prometheus.Registerer // receives all metrics as one collector, and may discard them
+	reg            prometheus.Registerer // registers all metrics as one collector, and may be a no-op
 	all            *prometheus.Registry
 	requests       *prometheus.CounterVec
 	duration       *prometheus.HistogramVec

@@ -26,7 +26,8 @@ func writeStatus(req any, err error) error {
 		return err
 	}
 	switch rpc.Status {
-	case codes.InvalidArgument, codes.NotFound, codes.ResourceExhausted, codes.Unimplemented: // rejected, not interrupted
+	// the write was rejected rather than interrupted
+	case codes.InvalidArgument, codes.NotFound, codes.ResourceExhausted, codes.Unimplemented:
 		return err
 	default:
 		return api.StatusFromError(outcomeUnknown(err)).Err()

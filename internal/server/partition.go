@@ -51,7 +51,8 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 	return out
 }
 
-// partitionBytes estimates the memory of a partition's message, as objects and encoded.
+// partitionBytes estimates the memory that a partition's message uses, both as Go objects and in
+// encoded form.
 func partitionBytes(p *catalog.Partition) int64 {
 	n := int64(2*valueBytes + copies*len(p.Name))
 	if p.Placement != nil {

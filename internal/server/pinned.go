@@ -23,9 +23,9 @@ func (s *Server) pin(ctx context.Context, st *catalog.State) {
 
 func unpin(ctx context.Context) { callOf(ctx).pinned.Store(nil) }
 
-// limitPinned closes streams until the old rows that they retain fit within the quota, an amount of
-// memory that a node keeps in reserve. It closes the oldest streams of the principal that retains
-// the most. A stream is never closed if it is the only one.
+// limitPinned closes streams until the replaced rows that they keep in memory fit within the quota.
+// A node keeps that much memory in reserve. The oldest streams of the principal that retains the
+// most memory are closed first. If there is only one stream, it is never closed.
 func (s *Server) limitPinned(calls []*call) {
 	type holder struct {
 		*call

@@ -16,9 +16,9 @@ type requestQueue[T any] struct {
 	end error
 }
 
-// receive starts a goroutine that fills a requestQueue by calling next, which returns items and
-// their total size. While the queued size exceeds limit, the goroutine stops receiving, which
-// applies backpressure to the client.
+// receive starts a goroutine that fills a requestQueue by calling the next function, which returns
+// items and their total size. While the queued size exceeds limit, the goroutine stops receiving,
+// which applies backpressure to the client.
 func receive[T any](
 	ctx context.Context, s *Server, limit int, next func() (items []T, size int, err error),
 ) *requestQueue[T] {
@@ -32,7 +32,7 @@ func receive[T any](
 
 // fill receives items until the stream terminates. It returns nil if the client closed the stream.
 func (q *requestQueue[T]) fill(ctx context.Context, limit int, next func() ([]T, int, error)) error {
-	last := 0 // size of the list limit recently put in q.waiting
+	last := 0 // size of the list most recently put in q.waiting
 	for {
 		items, size, err := next()
 		if errors.Is(err, io.EOF) {

@@ -16,7 +16,7 @@ import (
 type view struct {
 	*catalog.State
 	header *pb.ResponseHeader
-	// call is charged for a response that can be large.
+	// call is the call to charge if the response can be large.
 	call *call
 }
 

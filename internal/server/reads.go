@@ -38,7 +38,7 @@ type queuedRead struct {
 // Reads implements pb.ClusterServer.
 func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]) error {
 	r := &readStream{stream, s.Server, callOf(stream.Context())}
-	r.call.started = true // the stream is shared
+	r.call.started = true // other callers share the stream, so its responses get a higher priority
 	in := receive(stream.Context(), s.Server, queueBytes, r.receive)
 	for {
 		batch, err := in.take(s.closing.Done())
@@ -95,8 +95,8 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	return nil
 }
 
-// execute returns the outcome of a read and its size. It charges for an outcome that itemBytes does
-// not cover.
+// execute returns the outcome of a read and the size of that outcome. If the outcome is too large
+// for itemBytes, it charges the call for the outcome.
 func (r *readStream) execute(v view, read queuedRead) (*pb.ReadOutcome, int) {
 	err := read.err
 	if err == nil {

@@ -80,14 +80,14 @@ var requirements = map[reflect.Type]requirement{
 
 	typeOf[pb.StatusRequest]():      {},
 	typeOf[pb.ActivityRequest]():    {},
-	typeOf[pb.DiagnosticsRequest](): {catalog.Operator, allDatabases}, // exposes process memory
+	typeOf[pb.DiagnosticsRequest](): {catalog.Operator, allDatabases}, // diagnostics expose process memory
 	// a client record takes space and may evict another
 	typeOf[pb.RegisterClientRequest]():     {catalog.Reader, anyDatabase},
 	typeOf[pb.RenewClientRequest]():        {catalog.Reader, clientScope},
 	typeOf[pb.UnregisterClientRequest]():   {catalog.Reader, anyDatabase},
 	typeOf[pb.CancelWriteRequest]():        {catalog.Reader, anyDatabase}, // the caller must own the client
-	typeOf[pb.CommandsRequest]():           {},                            // each command is checked
-	typeOf[pb.ReadsRequest]():              {},                            // each read is checked
+	typeOf[pb.CommandsRequest]():           {},                            // each command is authorized individually
+	typeOf[pb.ReadsRequest]():              {},                            // each read is authorized individually
 	typeOf[pb.AddMemberRequest]():          {catalog.Operator, allDatabases},
 	typeOf[pb.PromoteMemberRequest]():      {catalog.Operator, allDatabases},
 	typeOf[pb.RemoveMemberRequest]():       {catalog.Operator, allDatabases},
@@ -125,7 +125,8 @@ func allDatabases(*catalog.State, *caller, any) scope { return scope{database: c
 
 func anyDatabase(*catalog.State, *caller, any) scope { return scope{} }
 
-// importScope is all databases, except that only operators may import database limits.
+// importScope returns the scope of an import, which is all databases. Only operators may import
+// database limits.
 func importScope(_ *catalog.State, c *caller, req any) scope {
 	for _, d := range req.(*pb.ImportRequest).GetDatabases() {
 		if proto.Size(d.GetLimits()) > 0 {
@@ -193,8 +194,8 @@ func filterScope(_ *catalog.State, _ *caller, req any) scope {
 }
 
 // clientScope rejects the renewal of another principal's client with the same error as for a
-// missing client. The catalog checks the owner for all other commands, but it cannot for renewals,
-// which are batched into one command without an actor.
+// missing client. For all other commands, the catalog checks the owner. It cannot do so for
+// renewals, because they are batched into one command without an actor.
 func clientScope(st *catalog.State, c *caller, req any) scope {
 	id := catalog.ClientID(req.(*pb.RenewClientRequest).GetClientId())
 	if row, ok := st.Client(id); ok && row.Owner != "" && row.Owner != c.name {

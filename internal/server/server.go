@@ -36,11 +36,11 @@ type Server struct {
 	calls   calls
 	floor   accessFloor
 	budgets *budgets
-	methods map[string]grpc.MethodInfo // by full name
-	hosted  map[string]bool            // the methods of Config.RegisterServices
+	methods map[string]grpc.MethodInfo // keyed by full method name
+	hosted  map[string]bool            // the methods registered by Config.RegisterServices
 	spools  chan struct{}              // semaphore for snapshot transfers
 
-	hostedCalls       atomic.Int64 // in flight
+	hostedCalls       atomic.Int64 // number of calls in flight to those methods
 	serving, draining atomic.Bool
 	closing           context.Context //nolint:containedctx // canceled when Close starts, which terminates streams
 	close             context.CancelFunc
@@ -48,8 +48,8 @@ type Server struct {
 	planning chan struct{}
 	// auditErr is the error from the last write to the audit log, or nil if it succeeded.
 	auditErr atomic.Pointer[error]
-	// requests limits the request rate of each principal. rejections limits the rate of audit
-	// records for rejected requests.
+	// The requests limiter applies to the requests of each principal. The rejections limiter
+	// applies to the audit records for rejected requests.
 	requests, rejections *rateLimiter
 	once                 sync.Once
 	group                sync.WaitGroup

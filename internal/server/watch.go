@@ -30,22 +30,22 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 type watcher struct {
 	sender
 	s *Server
-	// requested is the filter in the request. filter is that filter restricted to what the caller
-	// may see.
+	// The requested field is the filter from the request. The filter field is the same filter,
+	// restricted to what the caller may see.
 	requested, filter watchFilter
 	before            bool
 	until             *uint64
-	// grouped is set if the client accepts several messages combined into one. group is the
-	// combined message being built, and groupSize is its size in bytes.
+	// grouped is set if the client accepts several messages combined into one. The group field is
+	// the combined message being built, and groupSize is its size in bytes.
 	grouped   bool
 	group     frame
 	groupSize int
 	// private is set if group contains bytes that were encoded for this watch alone.
 	private bool
-	// snap, if set, is sent before the events that follow it.
+	// snap, if set, is the state to send as an initial snapshot, before any events.
 	snap *catalog.State
-	// from is the revision at which the watch starts, and reported is the last revision sent to the
-	// client.
+	// The from field is the revision at which the watch starts. The reported field is the last
+	// revision sent to the client.
 	from, reported catalog.Revision
 	synced         bool
 }

@@ -15,8 +15,8 @@ import (
 // fragmentBytes is the approximate size of one message of an event. A single change is never split.
 const fragmentBytes = 128 << 10
 
-// encodeEvent encodes the messages of an event, without before-values, as one block of elements. It
-// returns nil if a row cannot be encoded, which indicates a bug.
+// encodeEvent encodes the messages of an event as one block of elements, omitting the previous
+// values of updated rows. It returns nil if a row cannot be encoded, which indicates a bug.
 func (s *Server) encodeEvent(ev *catalog.Event) (all []byte) {
 	for block := range s.fragments(ev, false) {
 		if block == nil {
@@ -101,11 +101,11 @@ func (s *Server) tablesOf(ev *catalog.Event) func(catalog.TableID) *catalog.Tabl
 // moreField is the field number of WatchResponse.more.
 const moreField = 5
 
-// element is a WatchResponse encoded as an entry of the more field of another WatchResponse. It can
-// be sent on its own or appended to other messages without copying.
+// element is a WatchResponse that is encoded as an entry in the "more" field of an enclosing
+// WatchResponse. It can be sent on its own or appended to other messages without copying.
 type element struct {
 	field []byte
-	head  int // offset of the message in field
+	head  int // offset at which the message starts within the encoded field
 }
 
 func (e element) message() []byte { return e.field[e.head:] }

@@ -40,7 +40,7 @@ func specsFrom(in []*structpb.Struct) ([]catalog.PartitionSpec, error) {
 		for _, key := range slices.Sorted(maps.Keys(p.GetFields())) {
 			text, err := partitionValue(p.GetFields()[key])
 			if err != nil {
-				value := "a list or an object" // formatting it could take seconds
+				value := "a list or an object" // do not format the value, which could take seconds
 				if v := p.GetFields()[key]; v.GetListValue() == nil && v.GetStructValue() == nil {
 					value = v.String()
 				}

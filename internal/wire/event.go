@@ -31,8 +31,8 @@ func ResultFromProto(p *pb.Result) catalog.Result {
 	}
 }
 
-// EventToProto converts an event to a single batch. Unless before is set, it omits the previous
-// versions of updated rows. See ObjectToProto for tables.
+// EventToProto converts an event to a single batch. It includes the previous versions of updated
+// rows only if the before argument is true. See ObjectToProto for the tables argument.
 func EventToProto(e *catalog.Event, before bool, tables func(catalog.TableID) *catalog.Table) (*pb.EventBatch, error) {
 	out := &pb.EventBatch{
 		Revision: uint64(e.Revision), Command: e.Kind.String(), CommandKind: uint32(e.Kind),
@@ -70,9 +70,9 @@ func changeTo(c catalog.Change, before bool, tables func(catalog.TableID) *catal
 	return out, nil
 }
 
-// EventFromProto validates and converts a complete batch. The caller must join fragments first. An
-// update without its previous row has a nil Before, like a creation, so only the message can
-// distinguish the two.
+// EventFromProto validates and converts a complete batch. The caller must join fragments first. If
+// an update was sent without its previous row, Change.Before is nil, as it is for a creation. Only
+// the protobuf message then distinguishes the two.
 func EventFromProto(p *pb.EventBatch) (*catalog.Event, error) {
 	kind, err := byteField("command_kind", p.GetCommandKind())
 	if err != nil {
@@ -118,8 +118,8 @@ func changeFrom(p *pb.Change) (c catalog.Change, err error) {
 	return c, nil
 }
 
-// JoinFragments appends the changes of next to batch, which must have the same revision, and
-// reports whether the batch is complete. Afterward, batch shares memory with next.
+// JoinFragments appends the changes in the next fragment to batch, and reports whether the batch is
+// complete. Both must have the same revision. Afterward, they share memory.
 func JoinFragments(batch, next *pb.EventBatch) (whole bool, err error) {
 	if batch.GetRevision() != next.GetRevision() {
 		return false, invalid("batch.revision", next.GetRevision(), "the revision of the previous fragment")

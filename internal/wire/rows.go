@@ -239,8 +239,9 @@ func KeyValueFromProto(p *pb.KeyValue) *catalog.KeyValue {
 	}
 }
 
-// ObjectToProto converts a row of any kind. tables looks up the table of a partition, so that the
-// message can include the effective bucket count. It may be nil or return nil.
+// ObjectToProto converts a row of any kind. The tables function looks up the table of a partition,
+// so that the message can include the effective bucket count. The function may be nil, and may
+// return nil.
 func ObjectToProto(o catalog.Object, tables func(catalog.TableID) *catalog.Table) (*pb.Object, error) {
 	switch r := o.(type) {
 	case *catalog.Cluster:

@@ -59,8 +59,8 @@ func StoredOffsetsToProto(r *catalog.RemoteStorage) *pb.LakeOffsets {
 	return out
 }
 
-// SnapshotsToProto converts the snapshots of a partition with count buckets, or of an unpartitioned
-// table if p is nil. stored is nil if there are no snapshots.
+// SnapshotsToProto converts the snapshots of partition p, or of an unpartitioned table if p is nil.
+// count is the number of buckets. The stored row is nil if there are no snapshots.
 func SnapshotsToProto(p *catalog.Partition, count int32, stored *catalog.RemoteStorage) *pb.PartitionSnapshots {
 	out := &pb.PartitionSnapshots{Buckets: make([]*pb.BucketSnapshots, count)}
 	if p != nil {

@@ -142,9 +142,9 @@ export function pause(ms, signal) {
   });
 }
 
-// repeat calls f every ms until signal is aborted, except while the page is hidden. f returns its
-// error or null. repeat stops if permission is denied, because each denied call is written to the
-// audit log.
+// repeat calls f every ms milliseconds until signal is aborted, except while the page is hidden. f
+// must return an error or null. The loop stops if permission is denied, because each denied call is
+// written to the audit log.
 export async function repeat(ms, signal, f) {
   do {
     if (!document.hidden && [401, 403].includes((await f())?.status)) return;

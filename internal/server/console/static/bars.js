@@ -4,7 +4,7 @@
 import { h } from './element.js';
 import { plural } from './format.js';
 
-const height = 232; // of the tallest bar
+const height = 232; // height of the tallest bar
 const above = 22; // space for epoch labels
 const below = 22; // space for partition names
 const gap = 2;
@@ -16,7 +16,7 @@ export const epochColor = (epoch) => `var(--epoch-${Number(epoch) % colors})`;
 // event) when the pointer moves; bucket is -1 if the pointer is above the bar.
 export function openBars({ signal, select, hover }) {
   const all = h('canvas');
-  const part = h('div.part'); // marks the bars that are visible below
+  const part = h('div.part'); // marks the range that is visible in the main chart
   const overview = h('div.overview', { 'aria-hidden': 'true' }, all, part);
   const canvas = h('canvas', { tabindex: '0', role: 'img' });
   const extent = h('div.extent');
@@ -218,7 +218,7 @@ export function openBars({ signal, select, hover }) {
     root,
     // show replaces the rows. If the chart was scrolled to the end, it stays there.
     show(next) {
-      if (!rows.length && next.length) step = Math.max(step, Math.min(92, Math.floor(scroller.clientWidth / next.length))); // few rows get wide bars
+      if (!rows.length && next.length) step = Math.max(step, Math.min(92, Math.floor(scroller.clientWidth / next.length))); // use wide bars if there are few rows
       const atEnd = scroller.scrollLeft + scroller.clientWidth >= rows.length * step - step;
       rows = next;
       extent.style.width = `${rows.length * step}px`;

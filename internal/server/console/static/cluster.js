@@ -15,7 +15,7 @@ export function openCluster({ root, signal, cluster }) {
       render();
       return null;
     } catch (e) {
-      return e; // main.js shows it
+      return e; // main.js displays the error
     }
   });
 }
@@ -38,7 +38,7 @@ function lastHour(activity, name, add) {
   for (const m of members) {
     const late = Math.round((end - Number(m.end_time_ms)) / activity.interval_ms);
     m[name].forEach((v, i) => {
-      const at = late + m[name].length - 1 - i; // how many intervals before end
+      const at = late + m[name].length - 1 - i; // number of intervals before the end time
       if (at < slots) values[at] = add ? (values[at] ?? 0) + v : Math.max(values[at] ?? 0, v);
     });
   }

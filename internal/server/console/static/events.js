@@ -4,8 +4,8 @@ import { follow, pause, watch } from './api.js';
 import { h, problem, show, table } from './element.js';
 import { count, moment, plural } from './format.js';
 
-const kept = 1000; // events in memory
-const shown = 300; // rows of the list
+const kept = 1000; // maximum number of events kept in memory
+const shown = 300; // maximum number of rows in the list
 const before = 200; // number of past revisions to show initially
 
 const kinds = {
@@ -76,7 +76,7 @@ export function openEvents({ root, signal }) {
           show(message);
           if (m.hello) {
             oldest = Number(m.hello.oldest_revision);
-            for (const list of [events, waiting]) if (list[0]?.more) list.shift(); // the node sends this incomplete event again
+            for (const list of [events, waiting]) if (list[0]?.more) list.shift(); // the node will resend this incomplete event
           }
           if (m.batch) add(m.batch);
           later();

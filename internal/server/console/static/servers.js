@@ -17,7 +17,7 @@ export function openServers({ root, signal, cluster }) {
   const list = h('div');
   root.append(h('div.toolbar', null, h('h1', null, 'Tablet servers'), search), overview, list);
 
-  repeat(5000, signal, async () => { // the node scans all buckets each time
+  repeat(5000, signal, async () => { // the node scans all buckets for each request
     try {
       const next = [];
       for await (const page of pages('/v1/servers', { ...stale, bucket_counts: true }, signal)) {
@@ -37,7 +37,7 @@ export function openServers({ root, signal, cluster }) {
       await loadNames(names, inFlight(next), signal);
       rebalance = next;
     } catch (e) {
-      if (e.status === 403) rebalance = { denied: e.message }; // this needs a different permission than listing servers
+      if (e.status === 403) rebalance = { denied: e.message }; // this request needs a different permission than listing servers
       return e;
     } finally {
       render();

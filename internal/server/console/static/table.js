@@ -11,7 +11,7 @@ export function openTable({ root, signal, argument: path }) {
   const url = `/v1/tables/${encodeURIComponent(path)}`;
   let table = null;
   let all = [];
-  let rows = []; // the filtered part of all, in the chosen order
+  let rows = []; // the rows that match the filter, in the chosen order
 
   const buckets = openBuckets(url, signal);
   const bars = openBars({ signal, select: buckets.choose, hover: buckets.hover });
@@ -25,7 +25,7 @@ export function openTable({ root, signal, argument: path }) {
   const zoom = (sign, label, factor) => h('button', { type: 'button', 'aria-label': label, title: label, onclick: () => bars.zoom(factor) }, sign);
   const toolbar = h('form.toolbar', { onsubmit: goTo }, filter, jump, order, zoom('−', 'Narrower bars', 0.7), zoom('+', 'Wider bars', 1.4));
   const columns = h('div.columns', null, buckets.root, route.root);
-  toolbar.hidden = columns.hidden = bars.root.hidden = true; // until the first page is read
+  toolbar.hidden = columns.hidden = bars.root.hidden = true; // hidden until the first page is read
   root.append(about, message, toolbar, legend, bars.root, buckets.tip, columns);
 
   keepPartitions(path, signal, (next, list, whole, changed) => {

@@ -20,7 +20,7 @@ export function openTables({ root, signal }) {
     const prefix = search.value.trim();
     try {
       const page = await get('/v1/tables', { ...stale, from: from || prefix, limit: pageSize }, signal);
-      if (mine !== requestCount) return; // the search text has changed since
+      if (mine !== requestCount) return; // the search text changed while the request was in flight
       const found = page.tables.filter((t) => t.path.startsWith(prefix) && !t.dropped);
       tables = from ? tables.concat(found) : found;
       next = page.next.startsWith(prefix) ? page.next : '';
