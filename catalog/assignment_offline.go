@@ -44,7 +44,7 @@ func (p *serverPool) shortage(replication int32, registered int) *Error {
 	live, available := len(p.live), len(p.live)+len(p.offline)
 	if int(replication) > available {
 		return rejectLimit(ErrInvalidReplicationFactor, uint64(available), uint64(replication),
-			"Replication factor: %d larger than available tablet servers: %d (%d registered, %d tagged permanent-offline); "+
+			"replication factor %d exceeds the %d available tablet servers (%d registered, %d tagged permanent-offline); "+
 				"register %d more, or use a lower replication factor", replication, available, registered, registered-available,
 			int(replication)-available)
 	}

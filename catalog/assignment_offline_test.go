@@ -90,7 +90,7 @@ func TestOfflineReplicas_Rejected(t *testing.T) {
 	h = placed(t, 3, "3", 2)
 	h.must(TagServer{IDs: ids(1), Tag: PermanentOffline})
 	h.mustReject(ErrInvalidReplicationFactor, create,
-		"3 larger than available tablet servers: 2", "1 tagged permanent-offline", "register 1 more")
+		"3 exceeds the 2 available tablet servers", "1 tagged permanent-offline", "register 1 more")
 
 	h = placed(t, 2, "2", 2)
 	h.expire(1)

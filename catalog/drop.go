@@ -245,7 +245,7 @@ func (tx *Txn) findPartition(t *Table, c DropPartitions, i int) (*Partition, *Er
 		}
 	}
 	if p == nil && !c.IfExists {
-		return nil, reject(ErrPartitionNotExists, "Partition '%s' does not exist for table %s", what, t.Path)
+		return nil, reject(ErrPartitionNotExists, "partition '%s' does not exist for table %s", what, t.Path)
 	}
 	return p, nil
 }

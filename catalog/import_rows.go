@@ -33,7 +33,7 @@ func (im *importer) partition(r *ImportPartition) *Error {
 	}
 	if t.Import != im.c.Import {
 		return reject(ErrInvalidTable,
-			"partition '%s' is imported into table %s, which this import did not create", r.Name, t.Path)
+			"cannot import partition '%s' into table %s, which this import did not create", r.Name, t.Path)
 	}
 	if err := im.checkPartition(t, r); err != nil {
 		return err
@@ -55,11 +55,11 @@ func (im *importer) past(t *Table, r *ImportPartition) *Error {
 	}
 	if t.Import != im.c.Import {
 		return reject(ErrInvalidTable,
-			"past partition '%s' is imported into table %s, which this import did not create", r.Name, t.Path)
+			"cannot import past partition '%s' into table %s, which this import did not create", r.Name, t.Path)
 	}
 	if _, ok := im.tx.s.Partition(t.ID, HistoricalPartition); !ok {
 		return reject(ErrPartitionNotExists,
-			"past partition '%s' is imported into table %s, which has no historical partition", r.Name, t.Path)
+			"cannot import past partition '%s' into table %s, which has no historical partition", r.Name, t.Path)
 	}
 	if name, err := partitionName(t, t.Spec(&Partition{Name: r.Name}), false); err != nil || name != r.Name ||
 		name == HistoricalPartition {
@@ -79,7 +79,7 @@ func (im *importer) past(t *Table, r *ImportPartition) *Error {
 func (im *importer) checkPartition(t *Table, r *ImportPartition) *Error {
 	if !t.Partitioned() {
 		return reject(ErrTableNotPartitioned,
-			"partition '%s' is imported into table %s, which is not partitioned", r.Name, t.Path)
+			"cannot import partition '%s' into table %s, which is not partitioned", r.Name, t.Path)
 	}
 	spec := t.Spec(&Partition{Name: r.Name})
 	if name, err := partitionName(t, spec, false); err != nil || name != r.Name {
@@ -105,7 +105,7 @@ func (im *importer) checkPartition(t *Table, r *ImportPartition) *Error {
 	limits := im.tx.s.Limits(t.Database())
 	if n := im.tx.s.PartitionCount(t.ID) + 1; uint64(n) > uint64(limits.Partitions) {
 		return rejectLimit(ErrPartitionMaxNum, uint64(limits.Partitions), uint64(n),
-			"Exceed the maximum number of partitions for table %s, only allow %d partitions.", t.Path, limits.Partitions)
+			"table %s would exceed its limit of %d partitions", t.Path, limits.Partitions)
 	}
 	switch {
 	case r.Epoch > t.Epoch:

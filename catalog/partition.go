@@ -201,7 +201,7 @@ func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) 
 		}
 		if p, ok := tx.s.Partition(t.ID, name); ok {
 			if !c.IfNotExists {
-				return nil, exists(ErrPartitionAlreadyExists, uint64(p.ID), "Partition '%s' already exists for table %s with ID %d",
+				return nil, exists(ErrPartitionAlreadyExists, uint64(p.ID), "partition '%s' already exists for table %s with ID %d",
 					qualifiedName(t.PartitionKeys, name), t.Path, p.ID)
 			}
 			plan = append(plan, planned{existing: p})
@@ -243,7 +243,7 @@ func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) 
 func checkPartitionLimits(t *Table, n int, limits Limits) *Error {
 	if uint64(n) > uint64(limits.Partitions) {
 		return rejectLimit(ErrPartitionMaxNum, uint64(limits.Partitions), uint64(n),
-			"Exceed the maximum number of partitions for table %s, only allow %d partitions.", t.Path, limits.Partitions)
+			"table %s would exceed its limit of %d partitions", t.Path, limits.Partitions)
 	}
 	if uint32(t.Buckets) > limits.Buckets {
 		return tooManyBuckets(t.Buckets, limits)

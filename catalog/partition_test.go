@@ -37,12 +37,12 @@ func TestPartitions_CreateListDrop(t *testing.T) {
 	}
 	h.must(DropPartitions{Table: "d.t", Specs: age("10")})
 	res := h.mustReject(ErrPartitionAlreadyExists, CreatePartitions{Table: "d.t", Specs: age("11")},
-		"Partition 'age=11' already exists for table d.t")
+		"partition 'age=11' already exists for table d.t")
 	if first, _ := eleven.FirstID(); res.Current != first {
 		t.Errorf("duplicate creation reports ID %d, want %d", res.Current, first)
 	}
 	h.mustReject(ErrPartitionNotExists, DropPartitions{Table: "d.t", Specs: age("13")},
-		"Partition 'age=13' does not exist for table d.t")
+		"partition 'age=13' does not exist for table d.t")
 	again := h.unchanged(CreatePartitions{Table: "d.t", Specs: age("11"), IfNotExists: true})
 	if !cmp.Equal(again.IDs, eleven.IDs) || again.Count != 3 {
 		t.Errorf("again: %+v, want IDs %v and 3 buckets", again, eleven.IDs)
@@ -108,7 +108,7 @@ func TestCreatePartitions_PartitionLimit(t *testing.T) {
 	if ok != 10 {
 		t.Errorf("%d of 20 creators succeeded, want 10", ok)
 	}
-	h.mustReject(ErrPartitionMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("11")}, "only allow 10 partitions.")
+	h.mustReject(ErrPartitionMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("11")}, "limit of 10 partitions")
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("0")})
 	h.mustReject(ErrPartitionMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("11", "12")})
 	h.create("shop.orders", "11")

@@ -304,7 +304,7 @@ const maxReplication = 128
 
 func tooManyBuckets(count int32, limits Limits) *Error {
 	return rejectLimit(ErrBucketMaxNum, uint64(limits.Buckets), uint64(count),
-		"Bucket count %d exceeds the maximum limit %d for a non-partitioned table or partition.", count, limits.Buckets)
+		"bucket count %d exceeds the limit of %d", count, limits.Buckets)
 }
 
 func checkCustomProperties(props []Property) *Error {

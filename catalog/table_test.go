@@ -86,7 +86,7 @@ func TestCreateTable_BucketLimit(t *testing.T) {
 	h.must(SetLimits{Limits: Limits{Buckets: 30}})
 	h.must(plainTable("d.t30", 30))
 	res := h.mustReject(ErrBucketMaxNum, plainTable("d.t31", 31),
-		"Bucket count 31 exceeds the maximum limit 30 for a non-partitioned table or partition.")
+		"bucket count 31 exceeds the limit of 30")
 	if res.Limit != 30 || res.Size != 31 {
 		t.Errorf("limit %d, size %d", res.Limit, res.Size)
 	}
@@ -108,9 +108,9 @@ func TestBucketLimit_AppliesPerPartition(t *testing.T) {
 	h.must(SetLimits{Limits: Limits{Buckets: 30}})
 	h.orders(10)
 	h.create("shop.orders", "1", "2", "3", "4")
-	h.mustReject(ErrBucketMaxNum, ordersTable("shop.t40", 40), "Bucket count 40 exceeds the maximum limit 30")
+	h.mustReject(ErrBucketMaxNum, ordersTable("shop.t40", 40), "bucket count 40 exceeds the limit of 30")
 	h.must(SetLimits{Limits: Limits{Buckets: 9}})
-	h.mustReject(ErrBucketMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("5")}, "Bucket count 10")
+	h.mustReject(ErrBucketMaxNum, CreatePartitions{Table: "shop.orders", Specs: dt("5")}, "bucket count 10")
 }
 
 // A creation with too many replicas is rejected and creates nothing.
@@ -121,7 +121,7 @@ func TestCreateTable_TooManyReplicas(t *testing.T) {
 	h.mustReject(ErrInvalidConfig, plainTable("d.t", 1, replication(0)),
 		"'table.replication.factor' must be greater than 0")
 	h.mustReject(ErrInvalidReplicationFactor, plainTable("d.t", 1, replication(5)),
-		"Replication factor: 5 larger than available tablet servers: 3")
+		"replication factor 5 exceeds the 3 available tablet servers")
 	h.mustReject(ErrInvalidConfig, plainTable("d.t", 1, Property{PropReplication, "x"}), PropReplication, "x")
 	if c := h.last.Cluster(); c.NextTable != 0 || h.last.Counts().Tables != 0 {
 		t.Errorf("left over: next table %d, %+v", c.NextTable, h.last.Counts())
@@ -131,7 +131,7 @@ func TestCreateTable_TooManyReplicas(t *testing.T) {
 	c.Properties = []Property{replication(5)}
 	h.must(c)
 	h.mustReject(ErrInvalidReplicationFactor, CreatePartitions{Table: "d.p", Specs: dt("1")},
-		"5 larger than available tablet servers: 3")
+		"5 exceeds the 3 available tablet servers")
 	h.servers(3, 4)
 	h.create("d.p", "1")
 	h.must(SetLimits{Limits: Limits{Replicas: 100}})

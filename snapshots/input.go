@@ -81,7 +81,7 @@ func (in *input) head() (h Header, err error) {
 		return h, err
 	}
 	if string(in.buf[:len(magic)]) != magic {
-		return h, in.corrupt(fmt.Sprintf("magic is %q", in.buf[:len(magic)]), nil)
+		return h, in.corrupt(fmt.Sprintf("not a snapshot file: it starts with %q", in.buf[:len(magic)]), nil)
 	}
 	h.Version = in.buf[len(magic)]
 	n := binary.BigEndian.Uint32(in.buf[len(magic)+1:])
