@@ -2,6 +2,7 @@ package client
 
 import (
 	"fmt"
+	"strings"
 	"sync"
 	"unicode/utf8"
 
@@ -45,7 +46,7 @@ func describeEncodingError(m proto.Message, err error) string {
 	_ = protorange.Range(m.ProtoReflect(), func(p protopath.Values) error {
 		last := p.Index(-1)
 		if s, ok := last.Value.Interface().(string); ok && !utf8.ValidString(s) {
-			why = fmt.Sprintf("%s is %.64q, want UTF-8", p.Path[1:], s)
+			why = fmt.Sprintf("%s is %.64q, want UTF-8", strings.TrimPrefix(p.Path[1:].String(), "."), s)
 			return protorange.Terminate
 		}
 		return nil

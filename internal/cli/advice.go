@@ -45,6 +45,8 @@ func withHint(err error) error {
 	switch {
 	case errors.Is(err, catalog.ErrSecurityDisabled):
 		return advise(err, "create certificates with 'stave cert ca', and start all nodes with --certs-dir")
+	case errors.Is(err, catalog.ErrBucketMaxNum), errors.Is(err, catalog.ErrPartitionMaxNum):
+		return advise(err, "use 'stave cluster limits' to raise the limit")
 	case errors.As(err, &rejected) && reasonHints[rejected.Reason] != "":
 		return advise(err, "%s", reasonHints[rejected.Reason])
 	}

@@ -130,7 +130,7 @@ func collect[M any, P interface {
 	m := list.ProtoReflect()
 	for _, chunk := range chunks {
 		m.Clear(m.Descriptor().Fields().ByName("next")) // Merge would ignore an empty value in the chunk
-		proto.Merge(list, P(chunk))
+		proto.Merge(list, chunk)
 	}
 	return list, nil
 }

@@ -58,13 +58,13 @@ func fillFlag(f *pflag.FlagSet, flag *pflag.Flag, env func(string) (string, bool
 	}
 	if v, ok := env(envVar(flag.Name)); ok {
 		if err := f.Set(flag.Name, v); err != nil {
-			return fmt.Errorf("environment variable %s: %w", envVar(flag.Name), err)
+			return fmt.Errorf("environment variable %s: %s", envVar(flag.Name), flagError(err))
 		}
 		return nil
 	}
 	if e, ok := file.entries[flag.Name]; ok {
 		if err := f.Set(flag.Name, e.value); err != nil {
-			return fmt.Errorf("%s: %w", file.at(flag.Name), err)
+			return fmt.Errorf("%s: %s", file.at(flag.Name), flagError(err))
 		}
 	}
 	return nil

@@ -110,7 +110,10 @@ func TestFillFlags_Errors(t *testing.T) {
 			":2: \"raft_addr\" is already set on line 1",
 		},
 		{"syntax", "id = n1\n", nil, ":1: "},
-		{"not a number", "id = \"a\"\nsnapshot-threshold = \"many\"\n", nil, ":2: invalid argument \"many\""},
+		{
+			"not a number", "id = \"a\"\nsnapshot-threshold = \"many\"\n", nil,
+			`:2: invalid --snapshot-threshold "many": expected an integer`,
+		},
 		{"float", "max-in-flight = 1.5\n", nil, ":1: max-in-flight: value must be a string, an integer"},
 		{"list of numbers", "initial-cluster = [1]\n", nil, ":1: initial-cluster: list elements must be strings"},
 		{"config in config", "config = \"other.toml\"\n", nil, `:1: unknown key "config"`},

@@ -55,7 +55,7 @@ func (a *app) openImport(path string) (*importFile, error) {
 	}
 	in, err := os.Open(path)
 	if err != nil {
-		return nil, local("open import: %w", err)
+		return nil, local("read the export file: %w", err)
 	}
 	defer in.Close() //nolint:errcheck // the file is read-only
 	return readImport(path, in)

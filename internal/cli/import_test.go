@@ -112,7 +112,7 @@ func TestImport_InvalidFile(t *testing.T) {
 		want       []string
 	}{
 		{"empty", "", []string{":1: ", "INVALID_ARGUMENT"}},
-		{"no cluster", database, []string{":1: ", "cluster row must be in the first line"}},
+		{"no cluster", database, []string{":1: ", "cluster row must be on the first line"}},
 		{"format", strings.Replace(exportFile(database), `"format":1`, `"format":7`, 1), []string{":1: ", "format is 7"}},
 		{"unknown field", exportFile(`{"database":{"name":"x","color":"red"}}`), []string{":2: ", "color"}},
 		{

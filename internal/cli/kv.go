@@ -3,13 +3,14 @@ package cli
 import (
 	"context"
 	"encoding/base64"
+	"fmt"
 	"io"
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 )
 
 func (a *app) kvCommand() *cobra.Command {
@@ -44,8 +45,14 @@ func (a *app) kvPut() *cobra.Command {
 			r.Key, r.Value = args[0], []byte(args[1])
 			if args[1] == "-" { // reading the input does not count toward --timeout
 				var err error
-				if r.Value, err = io.ReadAll(io.LimitReader(a.in, api.MaxCommandBytes+1)); err != nil {
+				if r.Value, err = io.ReadAll(io.LimitReader(a.in, catalog.MaxValueBytes+1)); err != nil {
 					return local("read value: %w", err)
+				}
+				if len(r.Value) > catalog.MaxValueBytes {
+					return &catalog.Error{
+						Code: catalog.ErrTooLarge, Limit: catalog.MaxValueBytes,
+						Message: fmt.Sprintf("the value on standard input exceeds the limit of %d bytes", catalog.MaxValueBytes),
+					}
 				}
 			}
 			if !utf8.ValidString(r.Key) {
@@ -76,7 +83,7 @@ func (a *app) kvGet() *cobra.Command {
 		if raw && a.json() {
 			return usagef("--raw cannot be combined with -o json")
 		}
-		r, err := s.kv.Get(ctx, &pb.GetRequest{Consistency: a.readConsistency(), Key: args[0], Text: !raw})
+		r, err := s.kv.Get(ctx, &pb.GetRequest{Consistency: a.readConsistency(), Key: args[0], Text: !raw && !a.json()})
 		if err != nil {
 			return err
 		}
@@ -110,7 +117,7 @@ func (a *app) kvList() *cobra.Command {
 		Use: "list [PREFIX]", Short: "List keys in byte order at a single revision",
 		Example: "  stave kv list config/ --limit 10",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		r.Consistency, r.Prefix, r.Text = a.readConsistency(), optionalArg(args), !r.KeysOnly
+		r.Consistency, r.Prefix, r.Text = a.readConsistency(), optionalArg(args), !r.KeysOnly && !a.json()
 		list, err := collect[pb.ListResponse](ctx, s, pb.KV_List_FullMethodName, &r)
 		if err != nil {
 			return err

@@ -23,7 +23,8 @@ const snapshotChunk = 256 << 10
 func (a *app) snapshotCommand() *cobra.Command {
 	return commandGroup("snapshot", "Save, verify and restore cluster snapshots",
 		a.snapshotSave(),
-		a.snapshotCheck("inspect FILE", "Show the header of a snapshot file (offline)", snapshots.Inspect),
+		a.snapshotCheck("inspect FILE",
+			"Show the header of a snapshot file without verifying its rows (offline)", snapshots.Inspect),
 		a.snapshotCheck("verify FILE",
 			"Verify the integrity and invariants of a snapshot file (offline)", func(r io.Reader) (snapshots.Header, error) {
 				return snapshots.Verify(r, catalog.CurrentLevel)

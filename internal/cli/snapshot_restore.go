@@ -141,7 +141,7 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 			}
 		}
 		if v.SessionGraceMs+v.ServerGraceMs > 0 && !a.json() {
-			a.notice("grace period: locks are granted again in %s, tablet server leases in %s",
+			a.notice("grace period: new locks are delayed by %s, and tablet server leases by %s",
 				time.Duration(v.SessionGraceMs)*time.Millisecond, time.Duration(v.ServerGraceMs)*time.Millisecond)
 		}
 		g := newGrid("INCARNATION", "REVISION", "SOURCE INCARNATION", "SOURCE REVISION")

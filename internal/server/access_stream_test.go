@@ -26,7 +26,7 @@ func TestAccess_Watch(t *testing.T) {
 				for {
 					m := must(w.Recv())(t)
 					text := m.String()
-					if strings.Contains(text, "secret") || strings.Contains(text, "ann\" rights") {
+					if strings.Contains(text, "secret") || strings.Contains(text, "permissions:") {
 						t.Fatalf("bob received %s", text)
 					}
 					if strings.Contains(text, want) {

@@ -122,7 +122,7 @@ func TestHTTP(t *testing.T) {
 		{"GET", "/v1/kv/greeting", "", 200, `"value":"aGVsbG8="`},
 		{"GET", "/v1/kv/greeting?text=true", "", 200, `"text":"hello"`},
 		{
-			"PUT", "/v1/kv/greeting", `{"text":"hello","value":"eA=="}`, 400, `text is there as well as value, want one of them`,
+			"PUT", "/v1/kv/greeting", `{"text":"hello","value":"eA=="}`, 400, `text is set together with value`,
 		},
 		{"PUT", "/v1/kv/half", `{"value":"djE=","key":"\ud800x"}`, 400, `INVALID_ARGUMENT`},
 		{"GET", "/v1/tables/shop.t/layout?names=x", "", 200, `"servers":[]`},

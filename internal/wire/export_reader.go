@@ -52,10 +52,12 @@ func ReadExport(name string, r io.Reader) (rows []*pb.ExportRow, err error) {
 		}
 		row, err := parseExportLine(in.Bytes())
 		switch {
+		case err != nil && !json.Valid(in.Bytes()) && !in.Scan():
+			return fail(fmt.Errorf("%w; the file may be truncated", err))
 		case err != nil:
 			return fail(err)
 		case (row.GetCluster() != nil) != (line == 1):
-			return fail(invalidf("the cluster row must be in the first line, and only there"))
+			return fail(invalidf("the cluster row must be on the first line, and only once"))
 		case row.GetEnd() == nil:
 			rows = append(rows, row)
 		case row.GetEnd().GetRows() != uint64(len(rows)-1):
@@ -107,6 +109,9 @@ func parseExportLine(text []byte) (*pb.ExportRow, error) {
 	prefix, names := requiredFields(row)
 	for _, name := range names {
 		if path := prefix + "." + name; !hasField(object, row.ProtoReflect().Descriptor(), path) {
+			if path == "key_value.text" {
+				path = "key_value.value or key_value.text"
+			}
 			return nil, invalidf("required field %s is missing", path)
 		}
 	}

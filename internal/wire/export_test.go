@@ -140,7 +140,7 @@ func TestReadExport_InvalidLines(t *testing.T) {
 		{"duplicate property", `{"database":{"name":"a","properties":{"k":"1","k":"2"}}}`, invalid, "duplicate map key"},
 		{"invalid UTF-8", "{\"counter\":{\"name\":\"\xff\",\"next\":1}}", invalid, "UTF-8"},
 		{"unpaired surrogate", `{"counter":{"name":"a\ud800 and more","next":1}}`, invalid, "invalid escape"},
-		{"second cluster row", clusterLine, invalid, "only there"},
+		{"second cluster row", clusterLine, invalid, "only once"},
 		{"wrong row count", `{"end":{"rows":1}}`, invalid, "end.rows is 1, but the file contains 0 rows"},
 		{"format", strings.Replace(clusterLine, `"format":1`, `"format":2`, 1), catalog.ErrUnsupportedVersion, "format is 2"},
 		{"too long", strings.Repeat("x", MaxLineBytes+1), catalog.ErrTooLarge, "longer than"},
