@@ -53,16 +53,17 @@ func TestErrorTable_EveryCode(t *testing.T) {
 			want := &catalog.Error{Code: r.Code, Message: "some message", Limit: 1, Size: 2, Current: 3}
 			st := StatusFromError(want)
 			if st.Code() != r.Status || r.Status == codes.OK {
-				t.Errorf("status %v, want %v", st.Code(), r.Status)
+				t.Errorf("gRPC status = %v, want %v", st.Code(), r.Status)
 			}
 			info, ok := st.Details()[0].(*errdetails.ErrorInfo)
 			if !ok || info.GetDomain() != "stave" || info.GetReason() != r.Code.String() ||
 				info.GetMetadata()["code"] != strconv.Itoa(int(r.Code)) {
-				t.Errorf("info %v", info)
+				t.Errorf("ErrorInfo = %v, want the Stave domain and the name and number of the code", info)
 			}
 			got := wire(t, want)
 			if !errors.Is(got, r.Code) || CodeOf(got) != r.Code || RetryOf(got) != r.Retry {
-				t.Errorf("got %v with code %d and retry %v", got, CodeOf(got), RetryOf(got))
+				t.Errorf("decoded error %v has code %d and retry class %v, want those in the error table", got,
+					CodeOf(got), RetryOf(got))
 			}
 			var rejection *catalog.Error
 			if errors.As(got, &rejection) {
@@ -70,10 +71,10 @@ func TestErrorTable_EveryCode(t *testing.T) {
 					t.Error(diff)
 				}
 			} else if r.Code != catalog.ErrNotLeader {
-				t.Errorf("got a %T", got)
+				t.Errorf("decoded error has unexpected type %T", got)
 			}
 			if again := ErrorFromProto(ErrorToProto(want)); !errors.Is(again, r.Code) {
-				t.Errorf("in a stream: %v", again)
+				t.Errorf("error after a stream round trip = %v, want the original code", again)
 			}
 		})
 	}
@@ -94,12 +95,12 @@ func TestErrorTable_Vectors(t *testing.T) {
 		}
 	}
 	if err := json.Unmarshal(text, &vectors); err != nil || len(vectors.Rows) == 0 {
-		t.Fatalf("%d rows, %v", len(vectors.Rows), err)
+		t.Fatalf("cannot load the test vectors: got %d rows, error %v", len(vectors.Rows), err)
 	}
 	for _, v := range vectors.Rows {
 		r := LookupError(v.Code)
 		if v.Code != catalog.Done && r.Code.String() != v.Name {
-			t.Errorf("code %d is %s, want %s", v.Code, r.Code, v.Name)
+			t.Errorf("name of code %d = %s, want %s", v.Code, r.Code, v.Name)
 		}
 		want := RetryNone
 		switch {
@@ -109,7 +110,7 @@ func TestErrorTable_Vectors(t *testing.T) {
 			want = RetryBackoff
 		}
 		if r.Retry != want {
-			t.Errorf("%s has retry %v, want %v", v.Name, r.Retry, want)
+			t.Errorf("retry class of %s = %v, want %v", v.Name, r.Retry, want)
 		}
 	}
 }
@@ -119,10 +120,10 @@ func TestErrorTable_Vectors(t *testing.T) {
 func TestErrorTable_OutcomeUnknown(t *testing.T) {
 	st := StatusFromError(fmt.Errorf("propose RescaleTable: %w: %w", catalog.ErrOutcomeUnknown, context.DeadlineExceeded))
 	if st.Code() != codes.Unknown {
-		t.Errorf("status %v, want Unknown", st.Code())
+		t.Errorf("gRPC status = %v, want Unknown", st.Code())
 	}
 	if err := ErrorFromStatus(st); !errors.Is(err, catalog.ErrOutcomeUnknown) {
-		t.Errorf("got %v", err)
+		t.Errorf("ErrorFromStatus() = %v, want ErrOutcomeUnknown", err)
 	}
 }
 
@@ -153,11 +154,11 @@ func TestErrors_Typed(t *testing.T) {
 				t.Error(diff)
 			}
 			if !errors.Is(got, tt.code) {
-				t.Errorf("%v is not %v", got, tt.code)
+				t.Errorf("decoded error %v does not wrap %v", got, tt.code)
 			}
 			wrapped := wire(t, fmt.Errorf("step: %w", tt.err))
 			if !errors.Is(wrapped, tt.code) || CodeOf(wrapped) != tt.code {
-				t.Errorf("wrapped: %v", wrapped)
+				t.Errorf("wrapped error %v lost its code", wrapped)
 			}
 		})
 	}
@@ -193,7 +194,8 @@ func TestErrors_Foreign(t *testing.T) {
 	unavailable := ErrorFromStatus(status.New(codes.Unavailable, "connection refused"))
 	if errors.Is(unavailable, catalog.ErrUnavailable) || !errors.Is(unavailable, catalog.ErrNetwork) ||
 		RetryOf(unavailable) != RetryElsewhere {
-		t.Errorf("transport: %v, retry %v", unavailable, RetryOf(unavailable))
+		t.Errorf("transport error = %v with retry class %v, want ErrNetwork and RetryElsewhere", unavailable,
+			RetryOf(unavailable))
 	}
 	foreign, err := status.New(codes.NotFound, "x").WithDetails(&errdetails.ErrorInfo{
 		Domain: "other", Reason: "TABLE_NOT_EXIST",
@@ -202,7 +204,7 @@ func TestErrors_Foreign(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := ErrorFromStatus(foreign); errors.Is(got, catalog.ErrTableNotExist) {
-		t.Errorf("another domain: %v", got)
+		t.Errorf("error from another domain was decoded as a Stave error: %v", got)
 	}
 	for _, want := range []error{context.Canceled, context.DeadlineExceeded} {
 		if got := wire(t, fmt.Errorf("read: %w", want)); !errors.Is(got, want) {
@@ -210,7 +212,7 @@ func TestErrors_Foreign(t *testing.T) {
 		}
 	}
 	if got := StatusFromError(errors.New("surprise")); got.Code() != codes.Unknown {
-		t.Errorf("an error without a code: %v", got)
+		t.Errorf("status of an error without a code = %v, want Unknown", got)
 	}
 	if StatusFromError(nil).Code() != codes.OK || ErrorFromStatus(nil) != nil {
 		t.Error("nil is not OK")

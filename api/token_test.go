@@ -13,7 +13,8 @@ func TestToken(t *testing.T) {
 		again, other := NewToken(name)
 		decodedName, got, err := ParseToken(text)
 		if err != nil || decodedName != name || !bytes.Equal(got, hash) || again == text || bytes.Equal(other, hash) {
-			t.Errorf("%q: %q, %v, same hash %v", name, decodedName, err, bytes.Equal(got, hash))
+			t.Errorf("token for %q parsed as principal %q, error %v, matching hash %v; want a unique token that round-trips",
+				name, decodedName, err, bytes.Equal(got, hash))
 		}
 	}
 }
@@ -37,7 +38,7 @@ func FuzzParseToken(f *testing.F) {
 		}
 		_, secret, _ := strings.Cut(text, ".")
 		if name, _, _ := strings.Cut(encodeToken(decodedName, nil), "."); name+"."+secret != text || len(hash) != 32 {
-			t.Errorf("%q was parsed as a token for %q", text, decodedName)
+			t.Errorf("non-canonical token %q was accepted for principal %q", text, decodedName)
 		}
 	})
 }

@@ -92,10 +92,10 @@ func TestRebalance_LostWhileCopying(t *testing.T) {
 				}
 				h.must(StepRebalance{ID: "r"})
 				if r := h.last.Rebalance(); r.Status != RebalanceFailed {
-					t.Errorf("plan %+v, want failed", r)
+					t.Errorf("plan = %+v, want a failed plan", r)
 				}
 				if got := h.problem(0); !strings.Contains(got, tt.want) {
-					t.Errorf("problem %q, want %q", got, tt.want)
+					t.Errorf("problem = %q, want it to contain %q", got, tt.want)
 				}
 				if _, replicas := h.bucket(ref); !slices.Equal(replicas, ids(0)) {
 					t.Errorf("replicas = %v after the plan failed, want the original replicas", replicas)
@@ -121,7 +121,7 @@ func TestRebalance_OtherReplicaDown(t *testing.T) {
 		}
 		h.wantBucket(ref, 2, 1, ids(2), ids(2, 1))
 		if r := h.last.Rebalance(); r.Status != RebalanceCompleted {
-			t.Errorf("plan %+v, want completed", r)
+			t.Errorf("plan = %+v, want a completed plan", r)
 		}
 	}
 }

@@ -89,11 +89,11 @@ func TestAccess_Tokens(t *testing.T) {
 	h.unchanged(AddToken{"bob", tokenHash(1), 5000})
 	h.env.Wall += 1000
 	if got := ids(); !slices.Equal(got, []string{"01", "02"}) {
-		t.Errorf("tokens %v", got)
+		t.Errorf("token IDs = %v, want [01 02]", got)
 	}
 	h.must(AddToken{"bob", tokenHash(3), 5000})
 	if got := ids(); !slices.Equal(got, []string{"01", "03"}) {
-		t.Errorf("tokens after one expired: %v", got)
+		t.Errorf("token IDs after one token expired = %v, want [01 03]", got)
 	}
 	h.must(Revoke{Principal: "bob", Token: Token{Hash: tokenHash(1)}.ID()})
 	if got := ids(); !slices.Equal(got, []string{"03"}) {
@@ -127,7 +127,7 @@ func TestPrincipal_Allows(t *testing.T) {
 		for db, want := range map[string][]Role{"a": c.own, "b": c.other, AllDatabases: c.all} {
 			for _, role := range roles {
 				if got := p.Allows(role, db); got != slices.Contains(want, role) {
-					t.Errorf("%s allows %s in %s: %v", c.have, role, db, got)
+					t.Errorf("with permission %s, Allows(%s, %s) = %v, want the opposite", c.have, role, db, got)
 				}
 			}
 		}
@@ -183,7 +183,7 @@ func TestOwner(t *testing.T) {
 	s, _ := h.last.Server(1)
 	c, _ := h.last.Client(ClientID(id))
 	if s.Owner != "ann" || c.Owner != "ann" {
-		t.Errorf("owners %q and %q", s.Owner, c.Owner)
+		t.Errorf("server owner = %q, client owner = %q, want ann for both", s.Owner, c.Owner)
 	}
 }
 
@@ -212,7 +212,8 @@ func FuzzAccess(f *testing.F) {
 			closed := tx.View().AuthorizationEnabled()
 			res, ev := tx.Apply(rev, Envelope{Wall: Millis(rev) * 10, Actor: name}, cmd)
 			if err := tx.View().Check(); err != nil || ev != nil || closed && !tx.View().AuthorizationEnabled() {
-				t.Fatalf("after %+v: %v, event %v, access control enforced %v", cmd, err, ev, tx.View().AuthorizationEnabled())
+				t.Fatalf("after %+v: Check() = %v, event = %v, authorization enabled = %v; want a valid state and no event", cmd,
+					err, ev, tx.View().AuthorizationEnabled())
 			}
 			if g, ok := cmd.(Grant); ok && res.Code == Done {
 				if p, _ := tx.View().Principal(who); !p.Allows(g.Permission.Role, g.Permission.Database) {

@@ -19,7 +19,7 @@ func TestApply_RescaleThenCreate(t *testing.T) {
 			t.Fatalf("%s: %v", c.Kind(), err)
 		}
 		if err := tx.Publish().Check(); err != nil {
-			t.Fatalf("after %s: %v", c.Kind(), err)
+			t.Fatalf("Check failed after %s: %v", c.Kind(), err)
 		}
 		return r
 	}

@@ -115,7 +115,7 @@ func TestOfflineReplicas_Choice(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		racks []string
-		setup func(*history) // servers 2 and 3 are expired
+		setup func(*history) // servers 2 and 3 have expired
 		want  []ServerID     // the third replica of each bucket
 	}{
 		{"round robin", []string{"", "", "", ""}, func(*history) {}, ids(2, 3, 2, 3)},
@@ -167,7 +167,7 @@ func TestOfflineReplicas_LeadOnlyAfterJoiningISR(t *testing.T) {
 	h.expire(0, 1)
 	h.must(RegisterServer{ID: 2, DirectoryID: dirOf(2), Listeners: []string{"h:1"}, TTL: 10_000})
 	if s, _ := h.bucket(ref); s.Leader != NoServer {
-		t.Fatalf("server %d leads with ISR %v", s.Leader, s.ISR)
+		t.Fatalf("server %d is the leader with ISR %v, want no leader", s.Leader, s.ISR)
 	}
 	h.must(RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.inSync(ref, 1, 2)

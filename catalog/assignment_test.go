@@ -76,7 +76,7 @@ func TestPlacement_StartAndShift(t *testing.T) {
 		}
 		for i, b := range got.Buckets {
 			if b.Leader != want[i][0] || !b.Ready || !cmp.Equal(b.ISR, want[i]) || !cmp.Equal(b.Standby, want[i][1:2]) {
-				t.Errorf("bucket %d: %+v", i, b)
+				t.Errorf("bucket %d has an unexpected leader or ISR: %+v", i, b)
 			}
 		}
 	}
@@ -100,7 +100,7 @@ func TestAssignment_SkipsUnavailableServers(t *testing.T) {
 				h.must(plainTable("d.t"+itoa(int64(i)), 5, replication(2)))
 			}
 			if n := h.last.replicasOn(1); n != 0 {
-				t.Errorf("server 1 got %d replicas", n)
+				t.Errorf("server 1 was assigned %d replicas, want 0", n)
 			}
 		})
 	}

@@ -175,25 +175,25 @@ func (c *checker) partitionSets() {
 			sets++
 		}
 		if n := set.unplaced.len(); n != unplaced || s.unplacedSets.has(id) != (unplaced > 0) {
-			c.failf("I10: table %d lists %d unassigned partitions and has %d", id, n, unplaced)
+			c.failf("I10: table %d has %d entries in its index of unassigned partitions, but a scan found %d", id, n, unplaced)
 		}
 		if legacy != set.legacy {
-			c.failf("I10: table %d counts %d legacy partitions and has %d", id, set.legacy, legacy)
+			c.failf("I10: table %d has a cached count of %d legacy partitions, but a scan found %d", id, set.legacy, legacy)
 		}
 		n := 0
 		for e, k := range set.perEpoch.all {
 			n++
 			if epochs[e] != k {
-				c.failf("I10: table %d counts %d partitions of epoch %d and has %d", id, k, e, epochs[e])
+				c.failf("I10: table %d has a cached count of %d partitions at epoch %d, but a scan found %d", id, k, e, epochs[e])
 			}
 		}
 		c.past(id, set)
 		if n != len(epochs) {
-			c.failf("I10: table %d counts %d epochs with partitions and has %d", id, n, len(epochs))
+			c.failf("I10: table %d has a cached count of %d epochs with partitions, but a scan found %d", id, n, len(epochs))
 		}
 	}
 	if s.unplacedParts != pending || s.unplacedSets.len() != sets {
-		c.failf("I10: %d unassigned partitions of %d tables are counted, there are %d of %d", s.unplacedParts,
+		c.failf("I10: the index has %d unassigned partitions in %d tables, but a scan found %d in %d tables", s.unplacedParts,
 			s.unplacedSets.len(), pending, sets)
 	}
 	if n := s.partIDs.len(); n != named {
@@ -214,7 +214,7 @@ func (c *checker) past(id TableID, set *partitionSet) {
 	}
 	t, ok := c.s.tableIDs.get(id)
 	if ok && !t.Dropped && set.past.len() > 0 && !set.byName.has(HistoricalPartition) {
-		c.failf("I15: table %d keeps %d past partitions and has no historical one", id, set.past.len())
+		c.failf("I15: table %d keeps %d past partitions, but has no historical partition", id, set.past.len())
 	}
 }
 

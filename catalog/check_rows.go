@@ -213,10 +213,10 @@ func (c *checker) stored() {
 				continue
 			}
 		} else if r.Partition.Set {
-			c.failf("I14: snapshots of partition %d of table %s, which has none", r.Partition.V, t.Path)
+			c.failf("I14: partition %d has snapshots, but table %s is not partitioned", r.Partition.V, t.Path)
 		}
 		if r.Partition.Set && r.Lake != (LakeSnapshot{}) {
-			c.failf("I14: partition %d has lake snapshot %d of its own", r.Partition.V, r.Lake.ID)
+			c.failf("I14: partition %d has lake snapshot %d, which only a table may have", r.Partition.V, r.Lake.ID)
 		}
 		for _, n := range []int{len(r.Offsets), len(r.Snapshots)} {
 			if n != 0 && n != int(count) {
@@ -226,7 +226,8 @@ func (c *checker) stored() {
 		for i, list := range r.Snapshots {
 			for j := range list {
 				if j > 0 && list[j].ID <= list[j-1].ID || j == maxSnapshots {
-					c.failf("I14: snapshot %d of bucket %d of %s is number %d and follows %d", list[j].ID, i, t.Path, j,
+					c.failf("I14: snapshot %d of bucket %d of %s is out of order or exceeds the limit (position %d, previous ID %d)",
+						list[j].ID, i, t.Path, j,
 						list[max(0, j-1)].ID)
 				}
 			}

@@ -101,7 +101,7 @@ func (c *stepChecker) partition(p, q *Partition) {
 	t, _ := c.before.tableIDs.get(p.Table)
 	u, ok := c.after.tableIDs.get(q.Table)
 	if !ok || t == nil {
-		return // Check verifies I7
+		return // Check already verifies I7
 	}
 	was, err1 := EffectiveCount(t, p)
 	is, err2 := EffectiveCount(u, q)

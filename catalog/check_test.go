@@ -170,7 +170,7 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			healthy, b := corruptibleState(t)
 			if err := healthy.Check(); err != nil {
-				t.Fatalf("before: %v", err)
+				t.Fatalf("the check failed before the state was corrupted: %v", err)
 			}
 			c.spoil(b)
 			expectOnly(t, c.want, b.Publish().Check())
@@ -187,7 +187,7 @@ func expectOnly(t *testing.T, want string, err error) {
 	}
 	for _, line := range strings.Split(err.Error(), "\n") {
 		if !strings.HasPrefix(line, want+":") {
-			t.Errorf("want only %s, got %q", want, line)
+			t.Errorf("want only violations of %s, got %q", want, line)
 		}
 	}
 }
@@ -234,7 +234,7 @@ func TestCheckStep_ReportsViolatedInvariant(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			healthy, b := corruptibleState(t)
 			if err := checkStep(healthy, healthy); err != nil {
-				t.Fatalf("before: %v", err)
+				t.Fatalf("the check failed before the state was corrupted: %v", err)
 			}
 			c.spoil(b)
 			expectOnly(t, c.want, checkStep(healthy, b.Publish()))
@@ -260,7 +260,7 @@ func TestEffectiveCount_NeverGuesses(t *testing.T) {
 	} {
 		got, err := EffectiveCount(&c.t, &c.p)
 		if got != c.want || (err != nil) != (c.want == 0) {
-			t.Errorf("%s: %d, %v, want %d", c.name, got, err, c.want)
+			t.Errorf("%s: EffectiveCount() = %d, %v, want %d", c.name, got, err, c.want)
 		}
 		if err != nil && !strings.HasPrefix(err.Error(), "STALE_METADATA") {
 			t.Errorf("%s: %v", c.name, err)

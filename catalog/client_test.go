@@ -34,14 +34,14 @@ func TestClient_DenseIDs(t *testing.T) {
 	h := newHistory(t)
 	for want := ClientID(1); want <= 3; want++ {
 		if got := h.client(); got != want {
-			t.Errorf("client %d, want %d", got, want)
+			t.Errorf("client ID = %d, want %d", got, want)
 		}
 	}
 	c, _ := h.last.Client(3)
 	h.env.Lease += ClientTTL
 	h.must(ExpireClients{Clients: []ClientActivity{{3, c.ActiveRevision}}})
 	if got := h.client(); got != 4 {
-		t.Errorf("client %d after an expiry, want 4", got)
+		t.Errorf("client ID after a client expired = %d, want 4", got)
 	}
 }
 
@@ -59,10 +59,10 @@ func TestClient_DuplicateGetsFirstResult(t *testing.T) {
 	hash := h.last.hash
 	got, ev := h.as(id, 1, 0).try(CreatePartitions{Table: "shop.orders", Specs: dt("a")})
 	if d := cmp.Diff(first, got); d != "" || ev != nil {
-		t.Errorf("retry of 1: event %v, %s", ev, d)
+		t.Errorf("retry of sequence 1 emitted event %v, want none; result diff: %s", ev, d)
 	}
 	if got, _ := h.as(id, 2, 0).try(PutKV{Key: "other"}); !cmp.Equal(rejected, got) {
-		t.Errorf("retry of 2: %+v, want %+v", got, rejected)
+		t.Errorf("result of retrying sequence 2 = %+v, want %+v", got, rejected)
 	}
 	if _, ok := h.last.KeyValue("other"); ok || h.last.hash == hash {
 		t.Error("a retry was executed, or its activity was not recorded")
@@ -89,17 +89,17 @@ func TestClient_Acknowledged(t *testing.T) {
 	for _, seq := range []uint64{1, 4} {
 		res := h.as(id, seq, 0).mustReject(ErrAlreadyAcknowledged, put)
 		if res.Current != 4 {
-			t.Errorf("watermark %d, want 4", res.Current)
+			t.Errorf("watermark = %d, want 4", res.Current)
 		}
 	}
 	// A command that acknowledges itself is not executed either.
 	h.as(id, 9, 9).mustReject(ErrAlreadyAcknowledged, put)
 	if v, _ := h.last.KeyValue("k"); v.Version != 6 || len(h.stored(id)) != 0 {
-		t.Errorf("version %d, stored %v, want 6 and none", v.Version, h.stored(id))
+		t.Errorf("key version = %d, stored results = %v, want version 6 and no results", v.Version, h.stored(id))
 	}
 	h.as(id, 10, 2).must(put) // an older watermark is ignored
 	if c, _ := h.last.Client(id); c.Watermark != 9 {
-		t.Errorf("watermark %d, want 9", c.Watermark)
+		t.Errorf("watermark = %d, want 9", c.Watermark)
 	}
 }
 
@@ -111,7 +111,8 @@ func TestClient_Window(t *testing.T) {
 	put := PutKV{Key: "k"}
 	res := h.as(id, ClientWindow+1, 0).mustReject(ErrBusy, put)
 	if res.Limit != ClientWindow || res.Size != ClientWindow+1 {
-		t.Errorf("limit %d, size %d", res.Limit, res.Size)
+		t.Errorf("the rejection reports limit %d and size %d, want the exceeded limit and a size one above it",
+			res.Limit, res.Size)
 	}
 	h.as(id, ClientWindow, 0).must(put)
 	h.as(id, ClientWindow+1, 0).mustReject(ErrBusy, put)
@@ -166,11 +167,11 @@ func TestClient_Expired(t *testing.T) {
 	seen := ClientActivity{id, c.ActiveRevision}
 	h.as(0, 0, 0)
 	h.env.Lease += ClientTTL - 1
-	h.unchanged(ExpireClients{Clients: []ClientActivity{seen}}) // not old enough
+	h.unchanged(ExpireClients{Clients: []ClientActivity{seen}}) // the client has not been idle long enough
 	h.as(id, 2, 0).must(put)
 	h.as(0, 0, 0)
 	h.env.Lease += ClientTTL
-	h.unchanged(ExpireClients{Clients: []ClientActivity{seen}}) // the client has been active since
+	h.unchanged(ExpireClients{Clients: []ClientActivity{seen}}) // the client has been active since that revision
 	c, _ = h.last.Client(id)
 	res := h.must(ExpireClients{Clients: []ClientActivity{{id, c.ActiveRevision}, {id, c.ActiveRevision}, {77, 1}}})
 	if !res.Changed {
@@ -180,7 +181,7 @@ func TestClient_Expired(t *testing.T) {
 		h.as(id, seq, 0).mustReject(ErrSessionExpired, put)
 	}
 	if v, _ := h.last.KeyValue("k"); v.Version != 2 {
-		t.Errorf("version %d, want 2", v.Version)
+		t.Errorf("key version = %d, want 2", v.Version)
 	}
 }
 
@@ -191,7 +192,7 @@ func TestClient_Zero(t *testing.T) {
 		h.must(PutKV{Key: "k"})
 	}
 	if v, _ := h.last.KeyValue("k"); v.Version != 3 {
-		t.Errorf("version %d, want 3", v.Version)
+		t.Errorf("key version = %d, want 3", v.Version)
 	}
 	h.as(0, 1, 0).mustReject(ErrInvalidArgument, PutKV{Key: "k"})
 	h.as(0, 0, 1).mustReject(ErrInvalidArgument, PutKV{Key: "k"})
@@ -217,18 +218,18 @@ func TestClient_EvictionAtLimit(t *testing.T) {
 	apply(Envelope{Client: 1, Sequence: 1}, PutKV{Key: "k"})
 	r := apply(Envelope{}, RegisterClient{})
 	if id, ok := r.FirstID(); !ok || id != MaxClients+1 {
-		t.Fatalf("registration beyond the limit: %+v", r)
+		t.Fatalf("registration beyond the limit returned %+v, want the next client ID", r)
 	}
 	if n := tx.View().Counts().Clients; n <= MaxClients-MaxClients/100 || n > MaxClients {
-		t.Errorf("%d clients", n)
+		t.Errorf("unexpected number of clients: %d", n)
 	}
 	for client, want := range map[ClientID]Code{1: Done, 2: ErrSessionExpired, MaxClients: Done, MaxClients + 1: Done} {
 		if r := apply(Envelope{Client: client, Sequence: 2}, PutKV{Key: "k"}); r.Code != want {
-			t.Errorf("client %d: %v, want %v", client, r.Err(), want)
+			t.Errorf("write by client %d returned %v, want %v", client, r.Err(), want)
 		}
 	}
 	if v, _ := tx.View().KeyValue("k"); v.Version != 4 {
-		t.Errorf("version %d, want 4", v.Version)
+		t.Errorf("key version = %d, want 4", v.Version)
 	}
 	if err := tx.Publish().Check(); err != nil {
 		t.Error(err)
@@ -250,7 +251,7 @@ func TestClient_EvictionPerOwner(t *testing.T) {
 	}
 	for client, want := range map[ClientID]Code{1: Done, 2: ErrSessionExpired} {
 		if r := apply(Envelope{Client: client, Sequence: 1}, PutKV{Key: "k"}); r.Code != want {
-			t.Errorf("client %d: %v, want %v", client, r.Err(), want)
+			t.Errorf("write by client %d returned %v, want %v", client, r.Err(), want)
 		}
 	}
 }
@@ -288,7 +289,7 @@ func TestUnregisterClient(t *testing.T) {
 	own := h.client()
 	h.as(own, 1, 0).must(UnregisterClient{ID: own})
 	if n := h.last.Counts().Clients; n != 0 {
-		t.Errorf("%d clients", n)
+		t.Errorf("unexpected number of clients: %d", n)
 	}
 }
 
@@ -308,12 +309,12 @@ func TestResult_SizeLimit(t *testing.T) {
 	}
 	res := h.must(CreatePartitions{Table: "shop.orders", Specs: specs, IfNotExists: true})
 	if len(res.IDs) != maxRanges || !res.More {
-		t.Errorf("%d ranges, more %v", len(res.IDs), res.More)
+		t.Errorf("result has %d ID ranges and More = %v, want maxRanges and true", len(res.IDs), res.More)
 	}
 	res = h.mustReject(ErrInvalidDatabase, CreateDatabase{Name: strings.Repeat("é", 5000)})
 	if len(res.Message) > maxMessage || !strings.HasSuffix(res.Message, "...") ||
 		strings.ContainsRune(res.Message, '\uFFFD') {
-		t.Errorf("message of %d bytes: %q", len(res.Message), res.Message)
+		t.Errorf("message has %d bytes, want it truncated at a character boundary: %q", len(res.Message), res.Message)
 	}
 }
 
@@ -327,7 +328,7 @@ func TestFence(t *testing.T) {
 		h.env.Fence = Some(f)
 		res := h.mustReject(ErrFenced, PutKV{Key: "k"}, "incarnation "+utoa(f.Incarnation))
 		if res.Current != 1 {
-			t.Errorf("current epoch %d, want 1", res.Current)
+			t.Errorf("current epoch in the rejection = %d, want 1", res.Current)
 		}
 	}
 	h.env.Fence = Some(Fence{100, 1})
@@ -339,21 +340,21 @@ func TestFence(t *testing.T) {
 func TestNewTerm_Idempotent(t *testing.T) {
 	h := newHistory(t)
 	if got := h.last.Cluster().Coordinator; got != NoCoordinator {
-		t.Errorf("epoch before any term %d", got)
+		t.Errorf("coordinator epoch before the first term = %d, want NoCoordinator", got)
 	}
 	for i, term := range []uint64{2, 3, 9, 10} {
 		res := h.must(NewTerm{Term: term, Leader: "n" + utoa(term)})
 		if res.Epoch != uint64(i) || !res.Changed {
-			t.Errorf("term %d: %+v, want epoch %d", term, res, i)
+			t.Errorf("NewTerm(%d) = %+v, want epoch %d", term, res, i)
 		}
 		for _, again := range []uint64{term, term - 1, 0} {
 			if res := h.unchanged(NewTerm{Term: again, Leader: "x"}); res.Epoch != uint64(i) {
-				t.Errorf("term %d again: epoch %d, want %d", again, res.Epoch, i)
+				t.Errorf("repeated NewTerm(%d) returned epoch %d, want %d", again, res.Epoch, i)
 			}
 		}
 	}
 	if c := h.last.Cluster(); c.Leader != "n10" || c.Term != 10 {
-		t.Errorf("cluster %+v", c)
+		t.Errorf("unexpected cluster row: %+v", c)
 	}
 }
 
@@ -378,7 +379,8 @@ func TestClientGone(t *testing.T) {
 	}
 }
 
-// A sequence number is either executed or canceled, depending on which command is applied first.
+// A command is either executed or canceled, depending on whether the command or its CancelWrite is
+// applied first.
 func TestCancelWrite(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()

@@ -22,18 +22,18 @@ func TestClocks_After(t *testing.T) {
 	} {
 		got := Clocks{Lease: hour, Wall: day}.After(Envelope{Lease: c.lease, Wall: c.wall})
 		if got != c.want {
-			t.Errorf("%s: %+v, want %+v", c.name, got, c.want)
+			t.Errorf("%s: clocks = %+v, want %+v", c.name, got, c.want)
 		}
 	}
 	if got := (Clocks{}).After(Envelope{Wall: 9 * day}); got != (Clocks{Wall: 9 * day}) {
-		t.Errorf("a new cluster: %+v", got)
+		t.Errorf("clocks of a new cluster = %+v, want only the wall clock set", got)
 	}
 	held := Clocks{Lease: hour, Wall: day}.After(Envelope{Lease: hour, Wall: 9 * day})
 	if h := held.Held(); h != AgeHold {
-		t.Errorf("held for %d, want %d", h, AgeHold)
+		t.Errorf("Held() = %d, want %d", h, AgeHold)
 	}
 	if later := held.After(Envelope{Lease: hour + AgeHold, Wall: 9*day + AgeHold}); later.Held() != 0 {
-		t.Errorf("still held for %d", later.Held())
+		t.Errorf("Held() = %d after AgeHold elapsed, want 0", later.Held())
 	}
 }
 

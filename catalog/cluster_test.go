@@ -13,7 +13,7 @@ func TestActivateIncarnation(t *testing.T) {
 	h.mustReject(ErrInvalidArgument, ActivateIncarnation{ClusterID: "x", Incarnation: Incarnation{11, 2}}, "cluster ID")
 	h.must(ActivateIncarnation{Incarnation: Incarnation{11, 2}})
 	if c := h.last.Cluster(); c.ID != "c" || c.Level != 1 {
-		t.Errorf("cluster %+v", c)
+		t.Errorf("unexpected cluster row: %+v", c)
 	}
 }
 

@@ -50,7 +50,7 @@ func TestCommandVersions_Coexist(t *testing.T) {
 		t.Errorf("an old binary decodes version 2 with error %v, want ErrUnknownKind", err)
 	}
 	if code := apply(upgraded, v2); code != catalog.ErrUnsupportedCommandVersion {
-		t.Errorf("version 2 at feature level 1: %v", code)
+		t.Errorf("applying version 2 at feature level 1 returned %v, want ErrUnsupportedCommandVersion", code)
 	}
 
 	mixed := replay(2, append(log, encode(catalog.SetFeatureLevel{Level: 2}), v2, log[1])).State()

@@ -45,7 +45,7 @@ func TestDrop_Wide(t *testing.T) {
 	was := h.table("shop.orders")
 	res, ev := h.try(DropTable{Table: "shop.orders"})
 	if res.Code != Done || len(ev.Changes) != 2 {
-		t.Fatalf("drop: %v, %d changes", res.Err(), len(ev.Changes))
+		t.Fatalf("drop returned %v with %d changes, want success with 2 changes", res.Err(), len(ev.Changes))
 	}
 	if _, ok := h.last.Table("shop.orders"); ok {
 		t.Fatal("the table still exists")
@@ -60,7 +60,8 @@ func TestDrop_Wide(t *testing.T) {
 		_, ev := h.try(PurgeDropped{Max: 4096})
 		steps++
 		if n := before - h.last.PartitionCount(was.ID); n < 1 || n*64*3 > maxInlineReplicas || len(ev.Changes) > n+1 {
-			t.Fatalf("step %d purged %d partitions with %d changes", steps, n, len(ev.Changes))
+			t.Fatalf("step %d purged %d partitions with %d changes, want a nonempty step within the limits",
+				steps, n, len(ev.Changes))
 		}
 	}
 	if steps != 3 {
@@ -82,7 +83,7 @@ func TestDrop_Wide(t *testing.T) {
 		}
 		for i := range tries {
 			if !slices.Contains(pending(), id) {
-				t.Fatalf("gave up on server %d after %d attempts", id, i)
+				t.Fatalf("the pending deletion on server %d was abandoned after only %d attempts", id, i)
 			}
 			h.must(AckDeletion{
 				Server: id, Incarnation: h.incarnation(id), Objects: []DeletionAck{{Table: was.ID, Failed: failed}},
@@ -123,7 +124,7 @@ func TestDropDatabase_Wide(t *testing.T) {
 	}
 	h.must(PurgeDropped{Max: 4096})
 	if n := h.last.Counts().Partitions; n != 0 {
-		t.Errorf("%d partitions are left", n)
+		t.Errorf("%d partitions remain, want 0", n)
 	}
 }
 
@@ -151,7 +152,7 @@ func TestDrop_DuringOutage(t *testing.T) {
 	ack.Incarnation = h.incarnation(s.Leader)
 	for i := range maxDeletionTries {
 		if !waits(s.Leader) {
-			t.Fatalf("gave up on server %d after %d attempts", s.Leader, i)
+			t.Fatalf("the pending deletion on server %d was abandoned after only %d attempts", s.Leader, i)
 		}
 		h.must(ack)
 	}

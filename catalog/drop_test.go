@@ -30,7 +30,7 @@ func TestDrop_LargeTable(t *testing.T) {
 		t.Fatal("the dropped table is still found by name")
 	}
 	if old, ok := h.last.TableByID(was.ID); !ok || !old.Dropped {
-		t.Fatalf("by ID: %+v, %v", old, ok)
+		t.Fatalf("TableByID() = %+v, %v, want the table marked as dropped", old, ok)
 	}
 	var record *DroppedObject
 	for d := range h.last.DroppedTables() {
@@ -38,7 +38,7 @@ func TestDrop_LargeTable(t *testing.T) {
 	}
 	if d := cmp.Diff([]PendingDeletion{{Server: 1}, {Server: 2}}, record.Pending); d != "" || record.Buckets != 2 ||
 		record.Path != "shop.orders" {
-		t.Errorf("record %+v", record)
+		t.Errorf("drop record = %+v, want shop.orders with 2 buckets, pending on servers 1 and 2", record)
 	}
 	now := h.orders(3)
 	h.create("shop.orders", "1000000")
@@ -48,7 +48,7 @@ func TestDrop_LargeTable(t *testing.T) {
 		h.must(PurgeDropped{Max: 1_500})
 		n := h.last.PartitionCount(was.ID)
 		if n != max(0, left-1_500) {
-			t.Fatalf("purge of 1500 went from %d to %d", left, n)
+			t.Fatalf("purging 1500 partitions changed the count from %d to %d", left, n)
 		}
 		left = n
 	}
@@ -62,7 +62,7 @@ func TestDrop_LargeTable(t *testing.T) {
 	h.env.Wall += 500
 	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall})
 	if h.last.Counts().Tables != 1 {
-		t.Errorf("counts %+v", h.last.Counts())
+		t.Errorf("unexpected row counts: %+v", h.last.Counts())
 	}
 }
 
@@ -74,7 +74,7 @@ func TestDrop_SmallTable(t *testing.T) {
 	fill(h, "shop.orders", maxInlineDrop)
 	h.must(DropTable{Table: "shop.orders"})
 	if c := h.last.Counts(); c.Tables+c.Partitions+c.Unassigned != 0 {
-		t.Errorf("left over: %+v", c)
+		t.Errorf("rows remain that should have been removed: %+v", c)
 	}
 	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall})
 	h.env.Wall++
@@ -94,13 +94,13 @@ func TestDropDatabase_Large(t *testing.T) {
 	}
 	h.must(DropDatabase{Name: "shop", Cascade: true})
 	if c := h.last.Counts(); c.Tables != 0 || c.Databases != 0 || c.Partitions != 2_000 {
-		t.Errorf("counts %+v", c)
+		t.Errorf("unexpected row counts: %+v", c)
 	}
 	h.must(CreateDatabase{Name: "shop"})
 	h.must(ordersTable("shop.c", 1))
 	h.must(PurgeDropped{Max: 5_000})
 	if c := h.last.Counts(); c.Partitions != 0 || c.Tables != 1 {
-		t.Errorf("counts %+v", c)
+		t.Errorf("unexpected row counts: %+v", c)
 	}
 }
 

@@ -67,10 +67,10 @@ func TestElection_Vectors(t *testing.T) {
 		case "reassignment":
 			got, ok = reassigned(r.Current.bucket(), r.NewReplicas, r.Standby, alive)
 		default:
-			t.Fatalf("row %d: strategy %q", i, r.Strategy)
+			t.Fatalf("row %d has unknown strategy %q", i, r.Strategy)
 		}
 		if ok != (r.Result != nil) {
-			t.Errorf("row %d: elected %v, want %v", i, ok, r.Result != nil)
+			t.Errorf("row %d: leader elected = %v, want %v", i, ok, r.Result != nil)
 			continue
 		}
 		if !ok {
@@ -106,7 +106,7 @@ func TestElection_NewBucket(t *testing.T) {
 		if ok != c.ok || got.Ready != c.want.Ready || got.Leader != c.want.Leader || got.LeaderEpoch != 0 ||
 			got.BucketEpoch != 0 ||
 			!slices.Equal(got.ISR, c.want.ISR) || !slices.Equal(got.Standby, c.want.Standby) {
-			t.Errorf("%s: %+v, %v; want %+v, %v", c.name, got, ok, c.want, c.ok)
+			t.Errorf("%s: got state %+v and ok = %v, want %+v and %v", c.name, got, ok, c.want, c.ok)
 		}
 	}
 	// Repeat the check through commands, and again after a server returns.
@@ -148,7 +148,8 @@ func TestElection_PrefersStandby(t *testing.T) {
 			t.Errorf("%s: %+v, %v", c.name, got, ok)
 		}
 		if raised := got.LeaderEpoch == 8 && got.BucketEpoch == 10; raised != c.ok {
-			t.Errorf("%s: epochs %d and %d", c.name, got.LeaderEpoch, got.BucketEpoch)
+			t.Errorf("%s: leader epoch = %d, bucket epoch = %d, want both incremented only if a leader is elected", c.name,
+				got.LeaderEpoch, got.BucketEpoch)
 		}
 	}
 }
@@ -186,7 +187,7 @@ func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 	}
 	res := h.must(AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []ISRChange{change}})
 	if res.Buckets[0] != ErrInvalidCoordinator {
-		t.Errorf("coordinator epoch 3: %v, want %v", res.Buckets[0], ErrInvalidCoordinator)
+		t.Errorf("ISR change with coordinator epoch 3 returned %v, want %v", res.Buckets[0], ErrInvalidCoordinator)
 	}
 	h.inSync(ref, s.Leader)
 	if got, _ := h.bucket(ref); got.CoordinatorEpoch != 2 {

@@ -26,10 +26,11 @@ func FuzzParseDataType(f *testing.F) {
 			}
 		}
 		if typ.Root() == InvalidType || typ.notNull().Nullable() {
-			t.Errorf("%q: root %v, nullable %v", typ, typ.Root(), typ.notNull().Nullable())
+			t.Errorf("type %q has root %v and its NOT NULL variant has Nullable() = %v, want a valid root and false", typ,
+				typ.Root(), typ.notNull().Nullable())
 		}
 		if a, b := typ.Params(); a < 0 || b < 0 {
-			t.Errorf("%q: params %d, %d", typ, a, b)
+			t.Errorf("type %q has parameters %d and %d, want non-negative values", typ, a, b)
 		}
 	})
 }
@@ -44,14 +45,14 @@ func FuzzSplitPath(f *testing.F) {
 		d, n, err := splitPath(in)
 		if err != nil {
 			if err.Code != ErrInvalidDatabase && err.Code != ErrInvalidTable {
-				t.Errorf("%q: code %v", in, err.Code)
+				t.Errorf("path %q was rejected with unexpected code %v", in, err.Code)
 			}
 			return
 		}
 		table := &Table{Path: in}
 		if d+"."+n != in || table.Database() != d || table.Name() != n || CheckDatabaseName(d) != nil ||
 			!utf8.ValidString(in) {
-			t.Errorf("%q: %q and %q", in, d, n)
+			t.Errorf("path %q was split incorrectly into %q and %q", in, d, n)
 		}
 	})
 }
@@ -68,11 +69,11 @@ func FuzzTimeFormat(f *testing.F) {
 		tokens, err := scanTimeFormat(format)
 		if u := TimeUnit(unit % uint8(len(unitNames))); validateTimeFormat(u, format) == nil {
 			if err != nil {
-				t.Fatalf("%q is valid and does not scan: %v", format, err)
+				t.Fatalf("format %q passed validation but cannot be scanned: %v", format, err)
 			}
 			a, b := formatTokens(tokens, [5]int{2023, 1, 2, 3, 4}), formatTokens(tokens, [5]int{2024, 1, 2, 3, 4})
 			if invalidIdentifier(a) != "" || len(a) != len(b) || a >= b {
-				t.Errorf("format %q gives %q and %q", format, a, b)
+				t.Errorf("format %q produced %q and %q, want valid values of equal length in ascending order", format, a, b)
 			}
 		}
 	})
@@ -92,14 +93,14 @@ func FuzzPartitionName(f *testing.F) {
 		name, err := partitionName(table, spec, create)
 		if err != nil {
 			if err.Code != ErrPartitionSpecInvalid {
-				t.Errorf("%q, %q: code %v", a, b, err.Code)
+				t.Errorf("values %q and %q were rejected with code %v, want ErrPartitionSpecInvalid", a, b, err.Code)
 			}
 			return
 		}
 		back := table.Spec(&Partition{Name: name})
 		again, err := partitionName(table, back, create)
 		if err != nil || again != name || back[0].Value != a || back[1].Value != b || strings.Count(name, "$") != 1 {
-			t.Errorf("%q, %q give %q, which is %v, %v", a, b, name, back, err)
+			t.Errorf("values %q and %q produced name %q, which does not round-trip: spec %v, error %v", a, b, name, back, err)
 		}
 	})
 }

@@ -45,7 +45,7 @@ func (h *history) try(cmd Command) (Result, *Event) {
 	res, ev := h.tx.Apply(h.rev, h.env, cmd)
 	now := h.tx.Publish()
 	if err := errors.Join(now.Check(), checkStep(h.last, now)); err != nil {
-		h.t.Fatalf("after %s at revision %d: %v", cmd.Kind(), h.rev, err)
+		h.t.Fatalf("invariant violated after %s at revision %d: %v", cmd.Kind(), h.rev, err)
 	}
 	if res.Code != Done && (ev != nil || res.Changed) {
 		h.t.Fatalf("%s was rejected with %v but changed the state", cmd.Kind(), res.Err())

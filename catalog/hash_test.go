@@ -22,7 +22,7 @@ func TestHash_EveryField(t *testing.T) {
 		fillValue(reflect.ValueOf(row).Elem(), new(int))
 		want := hash()
 		if got := hash(); got != want {
-			t.Errorf("%s: hash %x, then %x", name, want, got)
+			t.Errorf("%s: hash changed from %x to %x for an equal row", name, want, got)
 		}
 		n := 0
 		eachLeaf(reflect.ValueOf(row).Elem(), name, func(path string, leaf reflect.Value) {
@@ -34,7 +34,7 @@ func TestHash_EveryField(t *testing.T) {
 			undo()
 		})
 		if hash() != want || n < 3 {
-			t.Errorf("%s: %d fields visited, hash not restored", name, n)
+			t.Errorf("%s: visited %d fields, want at least 3 and the original hash afterward", name, n)
 		}
 	}
 	for k := ObjectCluster; int(k) < len(objects); k++ {

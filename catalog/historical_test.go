@@ -20,7 +20,7 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 	}
 	h.must(historical("true"))
 	if p, ok := h.last.Partition(id, HistoricalPartition); !ok || p.Buckets != 2 || p.ID != 1 {
-		t.Fatalf("historical partition %+v", p)
+		t.Fatalf("the historical partition is missing or has unexpected fields: %+v", p)
 	}
 	h.create("shop.orders", "p1")
 	h.must(RescaleTable{Table: "shop.orders", Buckets: 4, Propagated: true})
@@ -33,7 +33,7 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 		out := map[string]int32{}
 		for p := range s.PastPartitions(id) {
 			if n, ok := s.PastCount(id, p.Name); !ok || n != p.Buckets || p.Table != id {
-				t.Errorf("%+v is found as %d, %v", p, n, ok)
+				t.Errorf("PastCount of %+v = %d, %v, want the partition's bucket count", p, n, ok)
 			}
 			out[p.Name] = p.Buckets
 		}
@@ -60,7 +60,7 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 	h.drop("p4")
 	h.must(DropTable{Table: "shop.orders"})
 	if n := h.last.pastCounts(id); n != 0 {
-		t.Errorf("a dropped table keeps %d counts", n)
+		t.Errorf("a dropped table still has %d past partitions, want 0", n)
 	}
 }
 
@@ -71,7 +71,7 @@ func TestHistorical_AtCreation(t *testing.T) {
 	h.must(CreateDatabase{Name: "d"})
 	h.must(historicalTable("d.t", 5, "true"))
 	if p, ok := h.last.Partition(h.table("d.t").ID, HistoricalPartition); !ok || p.Buckets != 5 {
-		t.Errorf("historical partition %+v", p)
+		t.Errorf("the historical partition is missing or has unexpected fields: %+v", p)
 	}
 }
 
@@ -96,7 +96,8 @@ func TestHistorical_Import(t *testing.T) {
 	h.must(batch(false, past("2020", 2), past("2021", 3)))
 	h.must(batch(true, past("2020", 2)))
 	if a, _ := h.last.PastCount(5, "2020"); a != 2 || h.last.pastCounts(5) != 2 {
-		t.Errorf("2020 has %d of %d counts", a, h.last.pastCounts(5))
+		t.Errorf("past partition 2020 has %d buckets and the table has %d past partitions, want 2 and 2", a,
+			h.last.pastCounts(5))
 	}
 	h.mustReject(ErrInvalidTable, batch(false, past("2022", 2)), "did not create")
 }

@@ -84,7 +84,7 @@ func TestImport_Batches(t *testing.T) {
 	// Rerunning the import from the start resumes it, because existing rows are skipped.
 	for _, again := range []ImportBatch{first, second} {
 		if res := h.must(again); len(res.IDs) != 0 {
-			t.Errorf("rerun returned IDs %v", res.IDs)
+			t.Errorf("rerunning the import returned IDs %v, want none", res.IDs)
 		}
 	}
 	h.must(third)
@@ -93,14 +93,14 @@ func TestImport_Batches(t *testing.T) {
 		t.Errorf("counters %d and %d, want 11 and 100", c.NextTable, c.NextPartition)
 	}
 	if v, _ := h.last.KeyValue("k"); v.Version != 9 || v.Revision != h.rev {
-		t.Errorf("key %+v", v)
+		t.Errorf("imported key = %+v, want version 9 at the current revision", v)
 	}
 	if n, _ := h.last.Counter("n"); n.Next != 50 {
-		t.Errorf("counter %+v", n)
+		t.Errorf("imported counter = %+v, want Next = 50", n)
 	}
 	if got := h.table("shop.orders"); got.Importing() || got.History[0].Revision >= h.rev || got.CreateTime != 5 ||
 		got.UpdateTime != 6 {
-		t.Errorf("table %+v", got)
+		t.Errorf("table has unexpected fields: %+v", got)
 	}
 	h.must(RescaleTable{Table: "shop.orders", Buckets: 6})
 	h.create("shop.orders", "n1")
@@ -287,7 +287,7 @@ func TestImport_BadRows(t *testing.T) {
 			c.edit(&b)
 			h.mustReject(c.code, b, c.text)
 			if n := h.last.Counts(); n != (Counts{}) {
-				t.Errorf("left over: %+v", n)
+				t.Errorf("rows remain that should have been removed: %+v", n)
 			}
 		})
 	}

@@ -14,7 +14,7 @@ func TestKV_Versions(t *testing.T) {
 	put := func(want uint64, expect Opt[uint64], v string) {
 		t.Helper()
 		if res := h.must(PutKV{Key: "k", Value: []byte(v), ExpectedVersion: expect}); res.Version != want {
-			t.Errorf("version %d, want %d", res.Version, want)
+			t.Errorf("key version = %d, want %d", res.Version, want)
 		}
 	}
 	h.mustReject(ErrVersionConflict, PutKV{Key: "k", ExpectedVersion: Some[uint64](1)},
@@ -22,13 +22,13 @@ func TestKV_Versions(t *testing.T) {
 	put(1, Some[uint64](0), "a")
 	res := h.mustReject(ErrVersionConflict, PutKV{Key: "k", ExpectedVersion: Some[uint64](0)})
 	if res.Current != 1 {
-		t.Errorf("current %d, want 1", res.Current)
+		t.Errorf("current version in the rejection = %d, want 1", res.Current)
 	}
 	put(2, Opt[uint64]{}, "a") // writing the same value increments the version
 	put(3, Some[uint64](2), "b")
 	v, _ := h.last.KeyValue("k")
 	if string(v.Value) != "b" || v.CreateRevision >= v.Revision || v.Revision != h.rev {
-		t.Errorf("row %+v", v)
+		t.Errorf("key = %+v, want value b, updated at the current revision", v)
 	}
 	h.mustReject(ErrVersionConflict, DeleteKV{Key: "k", ExpectedVersion: Some[uint64](2)})
 	h.must(DeleteKV{Key: "k", ExpectedVersion: Some[uint64](3)})
@@ -44,7 +44,8 @@ func TestKV_Limits(t *testing.T) {
 	h.must(PutKV{Key: strings.Repeat("k", MaxKeyBytes), Value: make([]byte, MaxValueBytes)})
 	res := h.mustReject(ErrTooLarge, PutKV{Key: "k", Value: make([]byte, MaxValueBytes+1)}, "524289", "524288")
 	if res.Limit != MaxValueBytes || res.Size != MaxValueBytes+1 {
-		t.Errorf("limit %d, size %d", res.Limit, res.Size)
+		t.Errorf("the rejection reports limit %d and size %d, want the exceeded limit and a size one above it",
+			res.Limit, res.Size)
 	}
 	h.mustReject(ErrTooLarge, PutKV{Key: strings.Repeat("k", MaxKeyBytes+1)}, "1025", "1024")
 	h.mustReject(ErrTooLarge, TxnKV{Ops: make([]OpKV, maxTxn+1)}, "129 operations")

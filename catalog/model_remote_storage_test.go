@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// modelStored models the Stored row of a table or partition. Each list is either nil or has one
-// element per bucket.
+// modelStored models the RemoteStorage row of a table or partition. Each list is either nil or has
+// one element per bucket.
 type modelStored struct {
 	offsets []int64
 	ids     [][]uint64 // snapshot IDs

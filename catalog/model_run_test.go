@@ -103,10 +103,11 @@ func (r *modelRun) apply(cmd Command) {
 		}
 	}
 	if d := cmp.Diff(want, got); d != "" {
-		t.Fatalf("%s %+v from %+v: %v\n-model +catalog\n%s", cmd.Kind(), cmd, r.env, res.Err(), d)
+		t.Fatalf("result of %s %+v with envelope %+v differs from the model (error %v)\n-model +catalog\n%s", cmd.Kind(),
+			cmd, r.env, res.Err(), d)
 	}
 	if ev != nil && (len(ev.Changes) == 0 || !res.Changed || uint64(ev.Revision) != r.rev) {
-		t.Fatalf("%s: event %+v for result %+v", cmd.Kind(), ev, res)
+		t.Fatalf("%s emitted event %+v, which is inconsistent with result %+v", cmd.Kind(), ev, res)
 	}
 	now := r.tx.View()
 	if cmd.Kind() == KindRegisterServer || cmd.Kind() == KindExpireServers {
@@ -117,7 +118,7 @@ func (r *modelRun) apply(cmd Command) {
 		err = errors.Join(err, checkStep(r.last, now))
 	}
 	if err != nil {
-		t.Fatalf("after %s %+v: %v", cmd.Kind(), cmd, err)
+		t.Fatalf("invariant violated after %s %+v: %v", cmd.Kind(), cmd, err)
 	}
 	if d := cmp.Diff(r.m.dump(), dump(now)); d != "" {
 		t.Fatalf("state after %s %+v: -model +catalog\n%s", cmd.Kind(), cmd, d)

@@ -45,7 +45,7 @@ func TestPartitions_CreateListDrop(t *testing.T) {
 		"partition 'age=13' does not exist for table d.t")
 	again := h.unchanged(CreatePartitions{Table: "d.t", Specs: age("11"), IfNotExists: true})
 	if !cmp.Equal(again.IDs, eleven.IDs) || again.Count != 3 {
-		t.Errorf("again: %+v, want IDs %v and 3 buckets", again, eleven.IDs)
+		t.Errorf("repeated creation returned %+v, want IDs %v and 3 buckets", again, eleven.IDs)
 	}
 	h.unchanged(DropPartitions{Table: "d.t", Specs: age("13"), IfExists: true})
 	if d := cmp.Diff([]string{"11"}, names(h.last, id, "")); d != "" {
@@ -53,7 +53,7 @@ func TestPartitions_CreateListDrop(t *testing.T) {
 	}
 	d, ok := h.last.droppedParts.get(0)
 	if !ok || d.Name != "10" || d.Buckets != 3 || d.DropTime != h.env.Wall || len(d.Pending) != 0 {
-		t.Errorf("drop record: %+v, %v", d, ok)
+		t.Errorf("drop record = %+v (found: %v), want partition 10 with 3 buckets and no pending deletions", d, ok)
 	}
 }
 
@@ -130,14 +130,14 @@ func TestPartitionName_MultipleKeys(t *testing.T) {
 	}
 	p := h.partition("d.t", "2025$11")
 	if got := qualifiedName(h.table("d.t").PartitionKeys, p.Name); got != "pt=2025/hour=11" {
-		t.Errorf("display name %q", got)
+		t.Errorf("qualifiedName() = %q, want pt=2025/hour=11", got)
 	}
 	if d := cmp.Diff(PartitionSpec{{"pt", "2025"}, {"hour", "11"}}, h.table("d.t").Spec(p)); d != "" {
 		t.Error(d)
 	}
 	got := names(h.last, h.table("d.t").ID, "2025$")
 	if i := slices.Index(got, "2026$11"); i != 2 {
-		t.Errorf("from 2025$ on: %v", got)
+		t.Errorf("partitions starting at 2025$ = %v, want 2026$11 at index 2", got)
 	}
 }
 

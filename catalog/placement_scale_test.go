@@ -51,7 +51,7 @@ func BenchmarkLoseServer(b *testing.B) {
 			Servers: []Expiry{{42, v.Incarnation, v.RenewRevision}},
 		})
 		if len(ev.Changes) < 1000 {
-			b.Fatalf("%d changes", len(ev.Changes))
+			b.Fatalf("event has %d changes, want at least 1000", len(ev.Changes))
 		}
 	}
 }

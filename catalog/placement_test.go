@@ -69,11 +69,12 @@ func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 	for i := range 6 {
 		s, r, _ := h.last.Bucket(partitionRef(h, "p", i))
 		if s.Leader == dead || s.Leader == NoServer || slices.Contains(s.ISR, dead) || len(s.ISR) != 2 {
-			t.Errorf("bucket %d after the loss of %d: %+v", i, dead, s)
+			t.Errorf("bucket %d after losing server %d has state %+v, want a live leader and 2 live ISR members", i, dead, s)
 		}
 		if i == 0 && (!slices.Equal(r, replicas) || s.LeaderEpoch != before.LeaderEpoch+1 ||
 			s.BucketEpoch != before.BucketEpoch+1) {
-			t.Errorf("bucket 0: replicas %v, state %+v, before %v %+v", r, s, replicas, before)
+			t.Errorf("bucket 0 has replicas %v and state %+v, was %v and %+v; "+
+				"want the same replicas and both epochs incremented", r, s, replicas, before)
 		}
 	}
 	if err := h.last.RenewalError(Lease{dead, 1}, h.rev); err == nil {
@@ -93,11 +94,11 @@ func TestServers_AllLost(t *testing.T) {
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 0), lease(h, 1), lease(h, 2)}})
 	s, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
 	if s.Leader != NoServer || len(s.ISR) != 3 {
-		t.Fatalf("after all servers were lost: %+v", s)
+		t.Fatalf("bucket state after all servers were lost = %+v, want no leader and 3 ISR members", s)
 	}
 	h.must(RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
 	if s, _, _ = h.last.Bucket(partitionRef(h, "p", 0)); s.Leader != 1 {
-		t.Errorf("after 1 returned: %+v", s)
+		t.Errorf("bucket state after server 1 returned = %+v, want leader 1", s)
 	}
 }
 
@@ -166,7 +167,7 @@ func TestAdjustISR_CheckOrder(t *testing.T) {
 	} {
 		r := h.must(AdjustISR{Server: tc.server, Incarnation: h.incarnation(tc.server), Changes: []ISRChange{tc.change}})
 		if r.Buckets[0] != tc.want || r.Changed {
-			t.Errorf("%s: %v, want %v", tc.name, r.Buckets[0], tc.want)
+			t.Errorf("%s: bucket code = %v, want %v", tc.name, r.Buckets[0], tc.want)
 		}
 	}
 	r := h.must(AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []ISRChange{
@@ -175,7 +176,7 @@ func TestAdjustISR_CheckOrder(t *testing.T) {
 	after, _, _ := h.last.Bucket(ref)
 	if r.Buckets[0] != Done || r.Buckets[1] != ErrUnknownTableOrBucket || after.BucketEpoch != s.BucketEpoch+1 ||
 		!slices.Equal(after.ISR, shrunk) {
-		t.Errorf("adjusted: %v, %+v", r.Buckets, after)
+		t.Errorf("AdjustISR returned codes %v and left state %+v, want only the first change applied", r.Buckets, after)
 	}
 }
 
@@ -206,7 +207,7 @@ func TestDrain_ControlledShutdown(t *testing.T) {
 	}
 	for i := range 2 {
 		if s, _, _ := h.last.Bucket(partitionRef(h, "p", i)); s.Leader != 1 || !slices.Equal(s.ISR, []ServerID{1}) {
-			t.Errorf("bucket %d: %+v", i, s)
+			t.Errorf("bucket %d has an unexpected leader or ISR: %+v", i, s)
 		}
 	}
 	if r := h.must(ElectLeaders{Reason: ElectControlledShutdown, Server: Some[ServerID](1)}); r.Count != 2 {

@@ -72,7 +72,8 @@ func TestQuota_UndoWithinBatch(t *testing.T) {
 	}
 	got, want := run(CreateDatabase{Name: "b", Comment: strings.Repeat("x", 900)}), run(Checksum{})
 	if err := got.Check(); err != nil || got.Hash() != want.Hash() || got.Counts().Databases != 2 {
-		t.Errorf("%d databases, %v", got.Counts().Databases, err)
+		t.Errorf("got %d databases and Check() = %v, want a valid state with 2 databases and the expected hash",
+			got.Counts().Databases, err)
 	}
 }
 
@@ -83,7 +84,7 @@ func TestQuota_OverwritesDoNotAccumulate(t *testing.T) {
 		h.must(PutKV{Key: "k", Value: make([]byte, 50_000)})
 	}
 	if h.must(DeleteKV{Key: "k"}); h.last.Usage() != (Usage{}) {
-		t.Errorf("an empty state uses %+v", h.last.Usage())
+		t.Errorf("usage of an empty state = %+v, want zero", h.last.Usage())
 	}
 }
 
@@ -102,7 +103,8 @@ func TestQuota_PerDatabase(t *testing.T) {
 	h.servers(1)
 	h.must(AssignPending{MaxReplicas: 4})
 	if h.partition("other.orders", "a").Placement == nil || h.last.Counts().Unassigned != 4 || h.last.Assignable() {
-		t.Errorf("%d partitions are unassigned, assignable: %t", h.last.Counts().Unassigned, h.last.Assignable())
+		t.Errorf("got %d unassigned partitions and Assignable() = %t, want 4 and false, with the other database placed",
+			h.last.Counts().Unassigned, h.last.Assignable())
 	}
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
 	// drop records also count toward the quota
@@ -131,12 +133,12 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 		}
 	}
 	if used := tx.View().Usage().Clients; last.Code != ErrBusy || used > minClientBudget*6/10 {
-		t.Errorf("%d bytes of results, last outcome %v", used, last.Err())
+		t.Errorf("results use %d bytes and the last write returned %v, want ErrBusy within the budget", used, last.Err())
 	}
 	for env := register("other"); env.Sequence < ClientWindow; {
 		env.Sequence++
 		if res := apply(env, PutKV{Key: fmt.Sprint(env.Sequence)}); res.Code != Done {
-			t.Fatalf("write %d of another principal: %v", env.Sequence, res.Err())
+			t.Fatalf("write %d by another principal failed: %v", env.Sequence, res.Err())
 		}
 	}
 }
@@ -164,7 +166,7 @@ func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 	res := apply(commit)
 	runtime.ReadMemStats(&after)
 	if allocated := after.TotalAlloc - before.TotalAlloc; res.Code != ErrNoSpace || allocated > 8<<20 {
-		t.Errorf("allocated %d bytes, result %v", allocated, res.Err())
+		t.Errorf("the command allocated %d bytes and returned %v, want ErrNoSpace and at most 8 MiB", allocated, res.Err())
 	}
 
 	commit.Offsets = commit.Offsets[:2]
@@ -172,6 +174,6 @@ func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 	apply(SetLimits{Limits: Limits{Bytes: 1}})
 	commit.ID++
 	if res := apply(commit); res.Code != Done {
-		t.Errorf("update of existing offsets at the limit: %v", res.Err())
+		t.Errorf("updating existing offsets at the quota failed: %v", res.Err())
 	}
 }

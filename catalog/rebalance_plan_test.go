@@ -109,14 +109,15 @@ func TestPlan_Table(t *testing.T) {
 			}
 			t.Logf("%d moves, %d copies, replicas %v, leaders %v", len(p.Moves), p.Copies, replicas, leaders)
 			if p.Copies != c.copies || len(p.Moves) > c.moves || p.More {
-				t.Errorf("%d moves with %d copies, want %d with %d", len(p.Moves), p.Copies, c.moves, c.copies)
+				t.Errorf("plan has %d moves and %d copies, want at most %d moves and exactly %d copies", len(p.Moves),
+					p.Copies, c.moves, c.copies)
 			}
 			if slices.Max(replicas) != slices.Max(c.after) || !slices.Equal(zeros(replicas), zeros(c.after)) {
-				t.Errorf("replicas afterwards: %v, want %v", replicas, c.after)
+				t.Errorf("replicas per server after the plan = %v, want %v", replicas, c.after)
 			}
 			if c.leaders != nil && (slices.Max(leaders) != slices.Max(c.leaders) ||
 				!slices.Equal(zeros(leaders), zeros(c.leaders))) {
-				t.Errorf("leaders afterwards: %v, want %v", leaders, c.leaders)
+				t.Errorf("leaders per server after the plan = %v, want %v", leaders, c.leaders)
 			}
 		})
 	}
@@ -166,7 +167,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 	}
 	p := mustPlan(t, h.last, 0)
 	if again := mustPlan(t, h.last, 0); fmt.Sprint(again) != fmt.Sprint(p) {
-		t.Fatalf("planned again: %v, first %v", again, p)
+		t.Fatalf("planning is not deterministic: second plan = %v, first plan = %v", again, p)
 	}
 	rackCount := func(replicas []ServerID) int {
 		seen := map[int]bool{}
@@ -180,7 +181,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 			t.Errorf("%s goes from %d racks to %d: %+v", m.Bucket, rackCount(m.From), rackCount(m.To), m)
 		}
 		if slices.Contains(m.To, tagged) {
-			t.Errorf("%s stays on server %d: %+v", m.Bucket, tagged, m)
+			t.Errorf("%s stays on tagged server %d in move %+v", m.Bucket, tagged, m)
 		}
 	}
 	if len(p.Moves) > 0 {
@@ -189,7 +190,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 	replicas, leaders := map[ServerID]int{}, map[ServerID]int{}
 	h.last.eachBucket(func(ref BucketRef, _ BucketState, list []ServerID) {
 		if s, _, _ := h.last.Bucket(ref); s.Leader != list[0] {
-			t.Errorf("%s is led by %d of %v", ref, s.Leader, list)
+			t.Errorf("%s is led by server %d, want the first of replicas %v", ref, s.Leader, list)
 		}
 		leaders[list[0]]++
 		for _, id := range list {
@@ -242,7 +243,8 @@ func TestPlan_MoveLimit(t *testing.T) {
 	for left := 30; left > 0; left -= 8 {
 		p := mustPlan(t, h.last, 8)
 		if len(p.Moves) != 8 || left > 8 && !p.More {
-			t.Fatalf("%d moves, more: %v, with %d left", len(p.Moves), p.More, left)
+			t.Fatalf("plan has %d moves and More = %v with %d replicas left to move, want 8 moves and More until the last plan",
+				len(p.Moves), p.More, left)
 		}
 		h.executePlan(p)
 		if n := h.last.replicasOn(0); n != max(0, left-8) {
@@ -252,7 +254,7 @@ func TestPlan_MoveLimit(t *testing.T) {
 	h.must(TagServer{IDs: ids(1), Tag: PermanentOffline})
 	p := mustPlan(t, h.last, 0) // server 1 can lose only its leadership
 	if p.Copies != 0 || !p.More {
-		t.Errorf("%d copies, more: %v, although no server can take them", p.Copies, p.More)
+		t.Errorf("plan has %d copies and More = %v, although no server can take the replicas", p.Copies, p.More)
 	}
 	h.executePlan(p)
 	h.mustRejectPlan(ErrInvalidReplicationFactor, "off server 1", "there are 2")
@@ -263,7 +265,7 @@ func TestPlan_MoveLimit(t *testing.T) {
 	h.must(StartRebalance{ID: "r", Moves: []Move{{Bucket: ref, From: replicas, To: replicas[1:]}}})
 	h.mustRejectPlan(ErrRebalanceFailure, "rebalance r is running")
 	if _, err := NewState().PlanRebalance(0); err != nil {
-		t.Errorf("plan for an empty state: %v", err)
+		t.Errorf("PlanRebalance on an empty state failed: %v", err)
 	}
 }
 
@@ -271,11 +273,11 @@ func (h *history) mustRejectPlan(code Code, texts ...string) {
 	h.t.Helper()
 	_, err := h.last.PlanRebalance(0)
 	if !errors.Is(err, code) {
-		h.t.Fatalf("plan: got %v, want %v", err, code)
+		h.t.Fatalf("PlanRebalance() = %v, want %v", err, code)
 	}
 	for _, text := range texts {
 		if !strings.Contains(err.Error(), text) {
-			h.t.Errorf("plan: %v does not contain %q", err, text)
+			h.t.Errorf("PlanRebalance error %v does not contain %q", err, text)
 		}
 	}
 }
@@ -291,6 +293,7 @@ func TestPlan_UnregisteredStays(t *testing.T) {
 	a, replicas := h.bucket(partitionRef(h, "p", 0))
 	b, _ := h.bucket(partitionRef(h, "p", 1))
 	if a.Leader == b.Leader || !slices.Contains(replicas, 2) {
-		t.Errorf("leaders %d and %d, replicas %v", a.Leader, b.Leader, replicas)
+		t.Errorf("leaders = %d and %d, replicas = %v, want different leaders and server 2 among the replicas",
+			a.Leader, b.Leader, replicas)
 	}
 }

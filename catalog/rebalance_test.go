@@ -36,7 +36,7 @@ func (h *history) inSync(ref BucketRef, isr ...ServerID) Result {
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr},
 	}})
 	if res.Buckets[0] != Done {
-		h.t.Fatalf("ISR %v of %s: %v", isr, ref, res.Buckets[0])
+		h.t.Fatalf("setting ISR %v for %s failed: %v", isr, ref, res.Buckets[0])
 	}
 	return res
 }
@@ -69,7 +69,7 @@ func TestReassign_Steps(t *testing.T) {
 	h, ref := oneBucket(t, 5, 0, 1, 2)
 	res, ev := h.try(Reassign{Moves: []Move{{Bucket: ref, To: ids(3, 4, 1)}}})
 	if res.Code != Done || res.Count != 1 || ev == nil || len(ev.Changes) != 2 {
-		t.Fatalf("reassign: %+v, event %+v", res, ev)
+		t.Fatalf("Reassign returned %+v and event %+v, want 1 move and 2 changes", res, ev)
 	}
 	h.wantBucket(ref, 0, 0, ids(0, 1, 2), ids(3, 4, 1, 0, 2))
 	h.inSync(ref, 0, 1, 2, 3)
@@ -78,10 +78,10 @@ func TestReassign_Steps(t *testing.T) {
 	h.inSync(ref, 0, 1, 2, 3, 4)
 	h.wantBucket(ref, 3, 1, ids(1, 3, 4), ids(3, 4, 1))
 	if s, _ := h.bucket(ref); s.BucketEpoch != before.BucketEpoch+2 {
-		t.Errorf("bucket epoch went from %d to %d", before.BucketEpoch, s.BucketEpoch)
+		t.Errorf("bucket epoch changed from %d to %d, want an increase of 2", before.BucketEpoch, s.BucketEpoch)
 	}
 	if got := h.toDelete(ref); !slices.Equal(got, ids(0, 2)) {
-		t.Fatalf("%v have replicas to delete, want 0 and 2", got)
+		t.Fatalf("servers with pending deletions = %v, want 0 and 2", got)
 	}
 	if n := h.last.replicasOn(0); n != 0 {
 		t.Errorf("server 0 still has %d replicas", n)
@@ -94,15 +94,15 @@ func TestReassign_Steps(t *testing.T) {
 	ack(0, false)
 	for range maxDeletionTries {
 		if got := h.toDelete(ref); !slices.Equal(got, ids(2)) {
-			t.Fatalf("%v have replicas to delete, want 2", got)
+			t.Fatalf("servers with pending deletions = %v, want 2", got)
 		}
 		ack(2, true)
 	}
 	if got := h.toDelete(ref); got != nil {
-		t.Errorf("%v have replicas to delete after %d tries", got, maxDeletionTries)
+		t.Errorf("servers %v still have pending deletions after %d attempts", got, maxDeletionTries)
 	}
 	if r := h.last.Rebalance(); r.Status != RebalanceCompleted || !r.Moves[0].Done {
-		t.Errorf("plan at the end: %+v", r)
+		t.Errorf("final plan = %+v, want a completed plan", r)
 	}
 	h.must(UnregisterServer{ID: 0})
 }
@@ -147,7 +147,7 @@ func TestReassign_Kinds(t *testing.T) {
 			h.must(Reassign{Moves: []Move{{Bucket: ref, To: c.to}}})
 			h.wantBucket(ref, c.leader, c.epoch, c.isr, c.replicas)
 			if done := h.last.Rebalance().Status == RebalanceCompleted; done != c.done {
-				t.Fatalf("plan after the command: %+v", h.last.Rebalance())
+				t.Fatalf("plan has an unexpected status after the command: %+v", h.last.Rebalance())
 			}
 			if c.done {
 				return
@@ -156,7 +156,7 @@ func TestReassign_Kinds(t *testing.T) {
 			h.inSync(ref, c.isrAfter...)
 			h.wantBucket(ref, c.leader2, c.epoch2, c.isr2, c.replicas2)
 			if h.last.Rebalance().Status != RebalanceCompleted {
-				t.Errorf("plan at the end: %+v", h.last.Rebalance())
+				t.Errorf("final plan = %+v, want a completed plan", h.last.Rebalance())
 			}
 		})
 	}
@@ -312,7 +312,7 @@ func TestRebalance_TargetGone(t *testing.T) {
 	h.must(StepRebalance{ID: "r"})
 	r := h.last.Rebalance()
 	if r.Status != RebalanceFailed || !r.Moves[0].Done || r.Moves[1].Done || r.Moves[2].Done {
-		t.Errorf("plan: %+v", r)
+		t.Errorf("plan has an unexpected status or moves: %+v", r)
 	}
 }
 
@@ -340,11 +340,11 @@ func TestRebalance_Cancel(t *testing.T) {
 	h.wantBucket(ref(1), NoServer, 1, ids(0), ids(0))
 	h.wantBucket(ref(2), 2, 1, ids(2), ids(0, 1, 2))
 	if got := h.toDelete(ref(1)); !slices.Equal(got, ids(1)) {
-		t.Errorf("%v have to delete a replica of bucket 1, want 1", got)
+		t.Errorf("servers with a pending deletion of bucket 1 = %v, want 1", got)
 	}
 	r := h.last.Rebalance()
 	if r.Status != RebalanceCanceled || !r.Moves[0].Done || r.Moves[1].Done || r.Moves[2].Done {
-		t.Errorf("plan: %+v", r)
+		t.Errorf("plan has an unexpected status or moves: %+v", r)
 	}
 	// Server 1 is assigned the replica again before it has deleted the old one, which cancels the
 	// deletion.
@@ -387,7 +387,7 @@ func TestReassign_Joins(t *testing.T) {
 	h.must(Reassign{Moves: []Move{{Bucket: ref(1), To: ids(3)}}})
 	r := h.last.Rebalance()
 	if r.ID != "r" || len(r.Moves) != 4 {
-		t.Errorf("plan: %+v", r)
+		t.Errorf("plan has an unexpected status or moves: %+v", r)
 	}
 	for _, i := range []int{0, 1, 3} {
 		s, replicas := h.bucket(ref(i))
@@ -395,7 +395,7 @@ func TestReassign_Joins(t *testing.T) {
 	}
 	h.inSync(ref(2), 0, 1)
 	if r := h.last.Rebalance(); r.Status != RebalanceCompleted {
-		t.Errorf("plan: %+v", r)
+		t.Errorf("plan has an unexpected status or moves: %+v", r)
 	}
 }
 
@@ -410,7 +410,7 @@ func TestReassign_Dropped(t *testing.T) {
 		want := []PendingDeletion{{Server: 0}, {Server: 1}}
 		check := func(d *DroppedObject) {
 			if !slices.Equal(d.Pending, want) {
-				t.Errorf("after %s: %+v", drop.Kind(), d)
+				t.Errorf("drop record after %s has the wrong pending deletions: %+v", drop.Kind(), d)
 			}
 		}
 		for d := range h.last.DroppedPartitions(0) {

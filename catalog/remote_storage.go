@@ -345,7 +345,8 @@ func (s *State) countOf(t *Table, id Opt[PartitionID]) (int32, *Error) {
 	n, err := EffectiveCount(t, p)
 	if err != nil {
 		return 0, reject(ErrStaleMetadata,
-			"lake offsets of partition '%s' of table %s: its bucket count is not known", p.Name, t.Path)
+			"cannot commit lake offsets for partition '%s' of table %s: the partition's bucket count is not known", p.Name,
+			t.Path)
 	}
 	return n, nil
 }

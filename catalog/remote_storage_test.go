@@ -48,7 +48,7 @@ func TestSnapshots_NewestKept(t *testing.T) {
 		if r := h.must(h.commit(p1, 1, BucketSnapshot{
 			id, LogOffset(id) * 10, "s" + utoa(uint64(id)),
 		})); r.Buckets[0] != Done || !r.Changed {
-			t.Fatalf("snapshot %d: %+v", id, r)
+			t.Fatalf("committing snapshot %d returned %+v, want it accepted", id, r)
 		}
 	}
 	want := [][]BucketSnapshot{nil, {{2, 20, "s2"}, {3, 30, "s3"}}}
@@ -59,12 +59,12 @@ func TestSnapshots_NewestKept(t *testing.T) {
 	h.must(h.commit(p1, 1, BucketSnapshot{ID: 9}))
 	h.must(h.commit(p1, 1, BucketSnapshot{ID: 11}))
 	if got := h.snapshots(p1)[1]; len(got) != 3 || got[0].ID != 3 || got[2].ID != 11 {
-		t.Errorf("with 3 kept: %v", got)
+		t.Errorf("snapshots with a retention of 3 = %v, want three with IDs from 3 to 11", got)
 	}
 	h.must(AlterTable{Table: "shop.orders", Set: []Property{{propSnapshots, "1"}}})
 	h.must(h.commit(p1, 1, BucketSnapshot{ID: 12}))
 	if got := h.snapshots(p1)[1]; len(got) != 1 || got[0].ID != 12 {
-		t.Errorf("with 1 kept: %v", got)
+		t.Errorf("snapshots with a retention of 1 = %v, want only ID 12", got)
 	}
 	for _, v := range []string{"0", "17", "x"} {
 		h.mustReject(ErrInvalidConfig, AlterTable{Table: "shop.orders", Set: []Property{{propSnapshots, v}}},
@@ -90,7 +90,7 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 		return r.Buckets[0]
 	}
 	if code := try(old.Leader, old.LeaderEpoch, ref, 5); code != Done {
-		t.Fatalf("leader: %v", code)
+		t.Fatalf("commit by the leader returned %v, want success", code)
 	}
 	h.must(ElectLeaders{Reason: ElectControlledShutdown, Server: Some(old.Leader)})
 	now, _, _ := h.last.Bucket(ref)
@@ -117,7 +117,7 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 		{"the new leader", now.Leader, now.LeaderEpoch, ref, 6, Done},
 	} {
 		if got := try(c.server, c.epoch, c.ref, c.id); got != c.want {
-			t.Errorf("%s: %v, want %v", c.name, got, c.want)
+			t.Errorf("%s: bucket code = %v, want %v", c.name, got, c.want)
 		}
 	}
 	one := []SnapshotCommit{{Bucket: ref}}
@@ -130,7 +130,8 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 		Snapshots: []SnapshotCommit{{Snapshot: BucketSnapshot{Location: strings.Repeat("x", 513)}}},
 	}, "513", "512")
 	if r.Limit != 512 || r.Size != 513 {
-		t.Errorf("limit %d, size %d", r.Limit, r.Size)
+		t.Errorf("the rejection reports limit %d and size %d, want the exceeded limit and a size one above it", r.Limit,
+			r.Size)
 	}
 }
 
@@ -179,17 +180,17 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 		},
 	} {
 		if r := h.mustReject(ErrVersionConflict, c); r.Current != 4 {
-			t.Errorf("%+v: current %d, want 4", c, r.Current)
+			t.Errorf("rejection of %+v has Current = %d, want 4", c, r.Current)
 		}
 	}
 	h.must(CommitLakeSnapshot{Table: "shop.orders", ID: 5, Expected: Some[SnapshotID](4)})
 	if got := h.last.LakeSnapshot(p1.Table); got.ID != 5 || got.Revision != h.rev {
-		t.Errorf("newest is %+v", got)
+		t.Errorf("latest lake snapshot = %+v, want ID 5 at the current revision", got)
 	}
 }
 
-// Stored rows are deleted with their partition or table, even if the table is purged in steps. A
-// new table with the same name does not inherit them.
+// RemoteStorage rows are deleted with their partition or table, even if the table is purged in
+// steps. A new table with the same name does not inherit them.
 func TestStored_Dropped(t *testing.T) {
 	h, p1, p2 := historyWithLeaders(t)
 	h.must(h.commit(p1, 0, BucketSnapshot{ID: 1}))
@@ -197,18 +198,18 @@ func TestStored_Dropped(t *testing.T) {
 	h.must(CommitLakeSnapshot{Table: "shop.orders", ID: 1, Offsets: []LakeOffsets{offsets(p1, 0, 1), offsets(p2, 3, 1)}})
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("p1")})
 	if n := h.last.Counts().RemoteStorage; n != 2 || h.snapshots(p1) != nil {
-		t.Errorf("%d rows left, p1 has %v", n, h.snapshots(p1))
+		t.Errorf("%d remote storage rows remain and p1 has snapshots %v, want 2 rows and no snapshots", n, h.snapshots(p1))
 	}
 	h.must(DropTable{Table: "shop.orders"})
 	if n := h.last.Counts().RemoteStorage; n != 0 {
-		t.Errorf("%d rows left", n)
+		t.Errorf("%d remote storage rows remain, want 0", n)
 	}
 	if again := h.orders(2); h.last.LakeSnapshot(again.ID).ID != 0 {
 		t.Error("the new table has the lake snapshot of the old one")
 	}
 }
 
-// Stored rows survive reloading a state from its rows.
+// RemoteStorage rows survive reloading a state from its rows.
 func TestStored_Reload(t *testing.T) {
 	h, p1, p2 := historyWithLeaders(t)
 	h.must(h.commit(p1, 0, BucketSnapshot{1, 2, "x"}))

@@ -25,7 +25,7 @@ func TestRescale_BeforeAndAfter(t *testing.T) {
 		history = append(history, [2]int{int(e.Epoch), int(e.Buckets)})
 	}
 	if d := cmp.Diff([][2]int{{0, 2}, {1, 4}, {2, 3}}, history); d != "" || got.Epoch != 2 {
-		t.Errorf("epoch %d, history %s", got.Epoch, d)
+		t.Errorf("layout epoch = %d, want 2; history diff: %s", got.Epoch, d)
 	}
 }
 
@@ -36,7 +36,7 @@ func TestRescale_BeforeAnyPartition(t *testing.T) {
 	h.must(RescaleTable{Table: "shop.orders", Buckets: 6})
 	h.must(RescaleTable{Table: "shop.orders", Buckets: 8})
 	if got := h.table("shop.orders"); got.LegacyCount != Some[int32](4) || got.Epoch != 2 || got.Buckets != 8 {
-		t.Errorf("legacy count %v, epoch %d, %d buckets", got.LegacyCount, got.Epoch, got.Buckets)
+		t.Errorf("legacy count = %v, epoch = %d, buckets = %d, want 4, 2 and 8", got.LegacyCount, got.Epoch, got.Buckets)
 	}
 }
 
@@ -55,7 +55,7 @@ func TestRescale_LegacyPartitions(t *testing.T) {
 		}
 	}
 	if got := h.table("shop.orders"); got.LegacyCount != Some[int32](4) {
-		t.Errorf("legacy count %v", got.LegacyCount)
+		t.Errorf("legacy count = %v, want 4", got.LegacyCount)
 	}
 }
 
@@ -65,10 +65,10 @@ func TestRescale_SameCountIsNoOp(t *testing.T) {
 	h.orders(4)
 	res := h.unchanged(RescaleTable{Table: "shop.orders", Buckets: 4})
 	if res.Count != 4 || res.Epoch != 0 {
-		t.Errorf("result %+v", res)
+		t.Errorf("result = %+v, want 4 buckets at epoch 0", res)
 	}
 	if got := h.table("shop.orders"); got.LegacyCount.Set || got.Epoch != 0 {
-		t.Errorf("table %+v", got)
+		t.Errorf("table has unexpected fields: %+v", got)
 	}
 }
 
@@ -88,12 +88,12 @@ func TestRescale_Rejections(t *testing.T) {
 	h.mustReject(ErrTableNotExist, RescaleTable{Table: "shop.orders", TableID: Some(id + 1), Buckets: 8})
 	res := h.mustReject(ErrVersionConflict, RescaleTable{Table: "shop.orders", Buckets: -5, ExpectedEpoch: Some[Epoch](3)})
 	if res.Current != 0 {
-		t.Errorf("current epoch %d, want 0", res.Current)
+		t.Errorf("current epoch in the rejection = %d, want 0", res.Current)
 	}
 	h.must(RescaleTable{Table: "shop.orders", TableID: Some(id), Buckets: 8, ExpectedEpoch: Some[Epoch](0)})
 	res = h.mustReject(ErrVersionConflict, RescaleTable{Table: "shop.orders", Buckets: 8, ExpectedEpoch: Some[Epoch](0)})
 	if res.Current != 1 {
-		t.Errorf("current epoch %d, want 1", res.Current)
+		t.Errorf("current epoch in the rejection = %d, want 1", res.Current)
 	}
 }
 
@@ -213,14 +213,14 @@ func TestRescale_Retries(t *testing.T) {
 	first := h.must(RescaleTable{Table: "shop.orders", Buckets: 4})
 	for range 9 {
 		if d := cmp.Diff(first, h.must(RescaleTable{Table: "shop.orders", Buckets: 4})); d != "" {
-			t.Fatalf("retry: %s", d)
+			t.Fatalf("the retry returned a different result: %s", d)
 		}
 	}
 	if got := h.table("shop.orders"); got.Epoch != 1 || len(got.History) != 2 {
-		t.Errorf("epoch %d, history %v", got.Epoch, got.History)
+		t.Errorf("epoch = %d, history = %v, want epoch 1 and 2 entries", got.Epoch, got.History)
 	}
 	if first.Revision == h.rev || !first.Changed {
-		t.Errorf("result %+v at revision %d", first, h.rev)
+		t.Errorf("result = %+v at current revision %d, want a change at an earlier revision", first, h.rev)
 	}
 }
 
@@ -250,7 +250,8 @@ func TestRescale_HistoryLimit(t *testing.T) {
 	}
 	table, _ := s.Table("shop.orders")
 	if n := len(table.History); n > maxHistory || table.Epoch != maxHistory+200 {
-		t.Errorf("%d entries at epoch %d", n, table.Epoch)
+		t.Errorf("history has %d entries at epoch %d, want at most maxHistory entries at epoch maxHistory+200", n,
+			table.Epoch)
 	}
 	for i, want := range []Epoch{7, 407, 807} {
 		if got := table.History[i].Epoch; got != want {

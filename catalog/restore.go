@@ -128,7 +128,8 @@ func (tx *Txn) restorePart(c RestorePart) (Result, *Error) {
 		return Result{}, e
 	}
 	if c.Number != r.Received+1 || c.Number > r.Parts {
-		return Result{}, conflict(uint64(r.Received), "part %d of %d comes after part %d", c.Number, r.Parts, r.Received)
+		return Result{}, conflict(uint64(r.Received),
+			"restore part %d of %d is out of order: the last part received was %d", c.Number, r.Parts, r.Received)
 	}
 	next := *r
 	next.Received, next.Pieces = c.Number, append(slices.Clip(r.Pieces), c.Data)

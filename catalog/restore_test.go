@@ -66,7 +66,7 @@ func TestRestore_NumbersIncrease(t *testing.T) {
 		issued := func(name string, first, count uint64) {
 			t.Helper()
 			if was, ok := highest[name]; ok && first <= was || first >= 1<<53 {
-				t.Errorf("%s: %s is %d after %d", when, name, first, was)
+				t.Errorf("%s: %s = %d, want a value above %d and below 2^53", when, name, first, was)
 			}
 			highest[name] = first + count - 1
 		}
@@ -118,7 +118,7 @@ func TestRestore_WrongClockDoesNotOverflow(t *testing.T) {
 		before := h.table("shop.placed").Placement.Buckets[0].LeaderEpoch
 		h.restoreAt((i+1)<<50, h.last)
 		if after := h.table("shop.placed").Placement.Buckets[0].LeaderEpoch; after <= before {
-			t.Errorf("leader epoch %d after %d", after, before)
+			t.Errorf("leader epoch after the restore = %d, want more than %d", after, before)
 		}
 	}
 	h.must(AllocateIDs{Counter: "new", Count: 1})

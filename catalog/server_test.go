@@ -16,7 +16,7 @@ func TestRegisterServer(t *testing.T) {
 	incarnation := func(r Result) {
 		t.Helper()
 		if got, _ := r.FirstID(); got != uint64(r.Revision) {
-			t.Errorf("incarnation %d at revision %d", got, r.Revision)
+			t.Errorf("server incarnation = %d, want the revision %d", got, r.Revision)
 		}
 	}
 	h.env.Lease = 100
@@ -75,7 +75,7 @@ func TestUnregisterServer_FencesOldIncarnations(t *testing.T) {
 	h.must(UnregisterServer{ID: 1})
 	h.must(reg)
 	if now := h.incarnation(1); now <= v.Incarnation {
-		t.Errorf("incarnation %d after %d", now, v.Incarnation)
+		t.Errorf("new incarnation = %d, want more than %d", now, v.Incarnation)
 	}
 	h.env.Lease += 60_000
 	for age := range v.Incarnation + 1 {

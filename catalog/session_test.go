@@ -36,7 +36,7 @@ func TestSession_CloseDeletesKeys(t *testing.T) {
 			reload(t, h.last)
 			res, event := h.try(end(h, id))
 			if !res.Changed || event == nil || len(event.Changes) != 3 {
-				t.Fatalf("%+v, event %+v, want one with 3 changes", res, event)
+				t.Fatalf("got result %+v and event %+v, want an event with 3 changes", res, event)
 			}
 			for i, key := range []string{"a", "b", "c"} {
 				if v, ok := event.Changes[i].Before.(*KeyValue); !ok || v.Key != key || event.Changes[i].After != nil {
@@ -58,7 +58,7 @@ func TestSession_LastWriteDecides(t *testing.T) {
 	for _, session := range []ClientID{a, a, b, 0, b} {
 		h.must(PutKV{Key: "k", Session: session})
 		if v, _ := h.last.KeyValue("k"); v.Session != session {
-			t.Fatalf("session %d, want %d", v.Session, session)
+			t.Fatalf("session of the key = %d, want %d", v.Session, session)
 		}
 	}
 	h.must(PutKV{Key: "k"})
@@ -135,7 +135,7 @@ func TestSession_MaxSessions(t *testing.T) {
 	}
 	newest := tx.View().cluster.NextClient - 1
 	if r := apply(PutKV{Key: "one more", Session: newest}); r.Code != ErrTooLarge || r.Limit != MaxSessions {
-		t.Errorf("session beyond the limit: %+v", r)
+		t.Errorf("write beyond the session limit returned %+v, want ErrTooLarge", r)
 	}
 	s := tx.Publish()
 	if n := s.Counts(); n.Keys != MaxSessions || n.Clients > MaxClients {

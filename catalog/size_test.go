@@ -92,7 +92,7 @@ func BenchmarkSize(b *testing.B) {
 				heap, usage := liveHeap()-before, l.Built().Usage()
 				ratio := float64(heap) / float64(usage.Data+usage.Clients)
 				if b.ReportMetric(ratio, "heap/byte"); ratio > 1.5 || ratio < 1/1.5 {
-					b.Fatalf("%d bytes of heap for %+v", heap, usage)
+					b.Fatalf("heap size of %d bytes is not within a factor of 1.5 of usage %+v", heap, usage)
 				}
 			}
 		})

@@ -15,7 +15,7 @@ func TestCreateDatabase_Duplicate(t *testing.T) {
 	h.unchanged(CreateDatabase{Name: "d", Comment: "second", IfNotExists: true})
 	d, _ := h.last.Database("d")
 	if d.Comment != "first" || !cmp.Equal(d.Properties, []Property{{"k", "1"}}) {
-		t.Errorf("database is %+v", d)
+		t.Errorf("database = %+v, want its original comment and properties", d)
 	}
 }
 
@@ -28,7 +28,7 @@ func TestDropDatabase_NotEmpty(t *testing.T) {
 	h.table("shop.orders")
 	h.must(DropDatabase{Name: "shop", Cascade: true})
 	if c := h.last.Counts(); c.Databases+c.Tables+c.Partitions != 0 {
-		t.Errorf("left over: %+v", c)
+		t.Errorf("rows remain that should have been removed: %+v", c)
 	}
 }
 
@@ -69,7 +69,8 @@ func TestCreateTable_Defaults(t *testing.T) {
 	res := h.must(CreateTable{Table: "d.t", Columns: []NewColumn{{Name: "a", Type: "INT"}}, PrimaryKey: []string{"a"}})
 	got := h.table("d.t")
 	if got.Buckets != 1 || got.Replication != 1 || res.Count != 1 {
-		t.Errorf("buckets %d, replication %d, count %d, want 1", got.Buckets, got.Replication, res.Count)
+		t.Errorf("buckets = %d, replication factor = %d, result count = %d, want 1 for each", got.Buckets,
+			got.Replication, res.Count)
 	}
 	want := []Property{{PropKVFormatVersion, "2"}, {PropStandby, "true"}, {PropReplication, "1"}}
 	if d := cmp.Diff(want, got.Properties); d != "" {
@@ -88,7 +89,8 @@ func TestCreateTable_BucketLimit(t *testing.T) {
 	res := h.mustReject(ErrBucketMaxNum, plainTable("d.t31", 31),
 		"bucket count 31 exceeds the limit of 30")
 	if res.Limit != 30 || res.Size != 31 {
-		t.Errorf("limit %d, size %d", res.Limit, res.Size)
+		t.Errorf("the rejection reports limit %d and size %d, want the exceeded limit and a size one above it",
+			res.Limit, res.Size)
 	}
 	// Lowering the limit later does not block other changes to the table.
 	h.must(AlterTable{Table: "d.big", Comment: Some("x")})
@@ -124,7 +126,7 @@ func TestCreateTable_TooManyReplicas(t *testing.T) {
 		"replication factor 5 exceeds the 3 available tablet servers")
 	h.mustReject(ErrInvalidConfig, plainTable("d.t", 1, Property{PropReplication, "x"}), PropReplication, "x")
 	if c := h.last.Cluster(); c.NextTable != 0 || h.last.Counts().Tables != 0 {
-		t.Errorf("left over: next table %d, %+v", c.NextTable, h.last.Counts())
+		t.Errorf("rejected creations changed the state: next table ID = %d, counts = %+v", c.NextTable, h.last.Counts())
 	}
 	// For a partitioned table, the check happens when a partition is created.
 	c := ordersTable("d.p", 2)
@@ -155,7 +157,7 @@ func TestCreateTable_Duplicate(t *testing.T) {
 	again.IfNotExists = true
 	got := h.unchanged(again)
 	if !cmp.Equal(got.IDs, first.IDs) || got.Count != 3 {
-		t.Errorf("second creation gave %v with %d buckets, want %v with 3", got.IDs, got.Count, first.IDs)
+		t.Errorf("second creation returned ID %v with %d buckets, want ID %v with 3 buckets", got.IDs, got.Count, first.IDs)
 	}
 }
 
@@ -165,7 +167,7 @@ func TestCreateTable_IDsNeverReused(t *testing.T) {
 	h.must(CreateDatabase{Name: "d"})
 	for i := range 10 {
 		if id := h.firstID(ordersTable("d.t"+itoa(int64(i)), 2)); id != uint64(i) {
-			t.Fatalf("table %d got ID %d", i, id)
+			t.Fatalf("table #%d was assigned ID %d, want sequential IDs", i, id)
 		}
 	}
 	h.create("d.t9", "p")
@@ -176,7 +178,7 @@ func TestCreateTable_IDsNeverReused(t *testing.T) {
 	}
 	got := h.table("d.t9")
 	if got.Epoch != 0 || got.Schema().ID != 1 || h.last.PartitionCount(got.ID) != 0 || got.LegacyCount.Set {
-		t.Errorf("re-created table is %+v", got)
+		t.Errorf("re-created table = %+v, want it to inherit nothing from the dropped table", got)
 	}
 	if id := h.firstID(CreatePartitions{Table: "d.t9", Specs: dt("p")}); id != 1 {
 		t.Errorf("its partition got ID %d, want 1", id)
@@ -222,7 +224,7 @@ func TestAlterTable_Properties(t *testing.T) {
 	got := h.table("shop.orders")
 	if v, _ := PropertyValue(got.CustomProperties, "k"); v != "v" || got.UpdateTime != before.UpdateTime+10 ||
 		got.Revision <= before.Revision {
-		t.Errorf("after set: %+v", got)
+		t.Errorf("table after setting k = %+v, want the new value, update time and revision", got)
 	}
 	h.must(AlterTable{Table: "shop.orders", Reset: []string{"k"}})
 	if _, ok := PropertyValue(h.table("shop.orders").CustomProperties, "k"); ok {
@@ -286,7 +288,7 @@ func TestAlterTable_NoLostUpdate(t *testing.T) {
 		Table: "shop.orders", Set: []Property{{"x", "other"}}, ExpectedRevision: Some(at),
 	})
 	if want := uint64(h.table("shop.orders").Revision); res.Current != want {
-		t.Errorf("conflict carries %d, want %d", res.Current, want)
+		t.Errorf("current revision in the rejection = %d, want %d", res.Current, want)
 	}
 	d, _ := h.last.Database("shop")
 	h.mustReject(ErrVersionConflict, AlterDatabase{Name: "shop", ExpectedRevision: Some(d.Revision + 1)})

@@ -40,7 +40,7 @@ func TestParseTimeValue(t *testing.T) {
 	} {
 		got, err := parseTimeValue(c.unit, c.format, c.value)
 		if (err == nil) != (c.text == "") || err != nil && !strings.Contains(err.Error(), c.text) {
-			t.Errorf("%s '%s' %s: %v, want %q", c.unit, c.format, c.value, err, c.text)
+			t.Errorf("unit %s, format '%s', value %s: error = %v, want %q", c.unit, c.format, c.value, err, c.text)
 		}
 		if d := cmp.Diff(c.want, got); d != "" {
 			t.Errorf("%s '%s' %s: -want +got\n%s", c.unit, c.format, c.value, d)
@@ -80,14 +80,14 @@ func TestTimePattern_SortsChronologically(t *testing.T) {
 			s, ok := p.Format(v)
 			back, err := p.Parse(s)
 			if !ok || err != nil || back != v {
-				t.Fatalf("%+v is written as %q (%v) and read as %+v, %v", v, s, ok, back, err)
+				t.Fatalf("%+v was formatted as %q (ok = %v) and parsed back as %+v, error %v", v, s, ok, back, err)
 			}
 			return v, (((v.Year*5+v.Quarter)*13+v.Month)*32+v.Day)*24 + v.Hour, s
 		}
 		a, ta, sa := draw("a")
 		b, tb, sb := draw("b")
 		if (ta < tb) != (sa < sb) || len(sa) != len(sb) {
-			t.Fatalf("%+v %q and %+v %q sort differently", a, sa, b, sb)
+			t.Fatalf("times and their values sort differently: %+v as %q, %+v as %q", a, sa, b, sb)
 		}
 	})
 }

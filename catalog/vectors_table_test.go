@@ -87,7 +87,7 @@ func TestVectors_TableValidation(t *testing.T) {
 				class, _, _ := strings.Cut(r.Result, ":")
 				var known bool
 				if want, known = exceptionCodes[class]; !known {
-					t.Fatalf("class %s", class)
+					t.Fatalf("unknown exception class %s", class)
 				}
 			}
 			if code, ok := stricter[r.ID]; ok {
@@ -111,14 +111,15 @@ func TestVectors_TableValidation(t *testing.T) {
 			}
 			for _, c := range got.Schema().Columns {
 				if c.Type.Nullable() == slices.Contains(r.PrimaryKey, c.Name) {
-					t.Errorf("column %s is %s with primary key %v", c.Name, c.Type, r.PrimaryKey)
+					t.Errorf("column %s has type %s with primary key %v, want only primary key columns to be NOT NULL", c.Name,
+						c.Type, r.PrimaryKey)
 				}
 			}
 		})
 	}
 	for id := range notApplicable {
 		if !seen[id] {
-			t.Errorf("there is no row %s", id)
+			t.Errorf("the vector file has no row %s", id)
 		}
 	}
 	for id := range stricter {

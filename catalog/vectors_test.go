@@ -79,10 +79,10 @@ func TestVectors_Identifiers(t *testing.T) {
 			want = *r.Detect
 		}
 		if got := invalidIdentifier(name); got != want {
-			t.Errorf("identifier %q: %q, want %q", name, got, want)
+			t.Errorf("invalidIdentifier(%q) = %q, want %q", name, got, want)
 		}
 		if got := strings.HasPrefix(name, reservedPrefix); got != r.Reserved {
-			t.Errorf("identifier %q reserved: %v, want %v", name, got, r.Reserved)
+			t.Errorf("identifier %q: reserved = %v, want %v", name, got, r.Reserved)
 		}
 	}
 }
@@ -104,20 +104,20 @@ func TestVectors_PartitionSpecs(t *testing.T) {
 		got, err := PartitionName(table, spec, r.Create)
 		if strings.HasPrefix(r.Name, "ERR") {
 			if e, ok := err.(*Error); !ok || e.Code != ErrPartitionSpecInvalid { //nolint:errorlint // the documented type
-				t.Errorf("%v create %v: %q, %v, want code 43", r.Spec, r.Create, got, err)
+				t.Errorf("PartitionName(%v, create=%v) = %q, %v, want ErrPartitionSpecInvalid", r.Spec, r.Create, got, err)
 			}
 			continue
 		}
 		if err != nil || got != r.Name {
-			t.Errorf("%v create %v: %q, %v, want %q", r.Spec, r.Create, got, err, r.Name)
+			t.Errorf("PartitionName(%v, create=%v) = %q, %v, want %q", r.Spec, r.Create, got, err, r.Name)
 			continue
 		}
 		p := &Partition{Name: got}
 		if q := qualifiedName(table.PartitionKeys, p.Name); q != *r.Qualified {
-			t.Errorf("%v: display name %q, want %q", r.Spec, q, *r.Qualified)
+			t.Errorf("qualified name of %v = %q, want %q", r.Spec, q, *r.Qualified)
 		}
 		if back, err := PartitionName(table, table.Spec(p), false); err != nil || back != got {
-			t.Errorf("spec of %q gives %q, %v", got, back, err)
+			t.Errorf("partition name %q does not round-trip through its spec: got %q, %v", got, back, err)
 		}
 	}
 }
@@ -159,12 +159,12 @@ func TestVectors_Assignments(t *testing.T) {
 				code = ErrInvalidTable
 			}
 			if e, ok := err.(*Error); !ok || e.Code != code || e.Message != sentence { //nolint:errorlint // the documented type
-				t.Errorf("row %d: %v, want %v: %q", i, err, code, sentence)
+				t.Errorf("row %d: error = %v, want code %v with message %q", i, err, code, sentence)
 			}
 			continue
 		}
 		if err != nil {
-			t.Errorf("row %d: %v", i, err)
+			t.Errorf("row %d: unexpected error: %v", i, err)
 			continue
 		}
 		if jerr := json.Unmarshal(r.Result, &want); jerr != nil {
@@ -187,7 +187,7 @@ func TestVectors_RackAlternation(t *testing.T) {
 	}
 	readVectors(t, "assignments", &file)
 	if len(file.Rows) != 7 {
-		t.Fatalf("%d rows, want 7", len(file.Rows))
+		t.Fatalf("got %d rows, want 7", len(file.Rows))
 	}
 	for _, r := range file.Rows {
 		order, racks := alternateRacks(r.candidates())
@@ -198,7 +198,7 @@ func TestVectors_RackAlternation(t *testing.T) {
 		names := slices.Clone(r.Racks)
 		slices.Sort(names)
 		if want := len(slices.Compact(names)); racks != want {
-			t.Errorf("%v: %d racks, want %d", r.Racks, racks, want)
+			t.Errorf("racks %v: rack count = %d, want %d", r.Racks, racks, want)
 		}
 		if d := cmp.Diff(r.Order, got); d != "" {
 			t.Errorf("%v %v: -want +got\n%s", r.Servers, r.Racks, d)
@@ -212,16 +212,16 @@ func TestVectors_TimeFormats(t *testing.T) {
 	for _, r := range vectors[struct{ Unit, Fmt, Result string }](t, "auto_partition_formats") {
 		unit, ok := parseTimeUnit(strings.ToLower(r.Unit))
 		if !ok {
-			t.Fatalf("unit %s", r.Unit)
+			t.Fatalf("unknown time unit %s", r.Unit)
 		}
 		err := validateTimeFormat(unit, r.Fmt)
 		if (err == nil) != (r.Result == "ok") {
-			t.Errorf("%s %q: %v, want %s", r.Unit, r.Fmt, err, r.Result)
+			t.Errorf("unit %s, format %q: error = %v, want result %s", r.Unit, r.Fmt, err, r.Result)
 			continue
 		}
 		for _, reason := range []string{"must contain fields", "fixed width"} {
 			if err != nil && strings.Contains(r.Result, reason) != strings.Contains(err.Error(), reason) {
-				t.Errorf("%s %q: %v, want %s", r.Unit, r.Fmt, err, r.Result)
+				t.Errorf("unit %s, format %q: error = %v, want result %s", r.Unit, r.Fmt, err, r.Result)
 			}
 		}
 	}

@@ -33,7 +33,7 @@ func (fd *feed) do(cmd catalog.Command) *catalog.Result {
 	list, _ := fd.f.Apply(fd.log(catalog.Envelope{Wall: 1_700_000_000_000, Lease: catalog.Millis(fd.index)},
 		cmd)).([]catalog.Result)
 	if len(list) != 1 {
-		fd.t.Fatalf("%s has %d results", cmd.Kind(), len(list))
+		fd.t.Fatalf("%s returned %d results, want 1", cmd.Kind(), len(list))
 	}
 	res := &list[0]
 	if err := res.Err(); err != nil {

@@ -82,7 +82,8 @@ func TestEntry_Limits(t *testing.T) {
 		data := e.Seal()
 		var d Decoder
 		if list, err := d.Decode(data); n != tt.want || err != nil || len(list) != n || len(data) > MaxEntryBytes {
-			t.Errorf("%s: %d commands, want %d, in %d bytes; decoded %d, %v", tt.name, n, tt.want, len(data), len(list), err)
+			t.Errorf("%s: entry accepted %d commands, want %d; it has %d bytes and decodes to %d commands, error %v", tt.name,
+				n, tt.want, len(data), len(list), err)
 		}
 	}
 }
@@ -134,7 +135,7 @@ func TestEntry_EmptyIsNil(t *testing.T) {
 		Table: "a.b", Specs: []catalog.PartitionSpec{nil}, Assignment: [][]catalog.ServerID{},
 	})
 	if !bytes.Equal(a, b) {
-		t.Errorf("%x differs from %x", a, b)
+		t.Errorf("encodings differ: %x and %x", a, b)
 	}
 }
 
@@ -148,10 +149,10 @@ func TestEntry_DetectsCorruption(t *testing.T) {
 			bad[i] ^= 1 << (i % 8)
 			var d Decoder
 			if _, err := d.Decode(bad); !errors.Is(err, ErrCorruptEntry) || !errors.Is(VerifyEntry(bad), ErrCorruptEntry) {
-				t.Fatalf("%s: byte %d changed: %v", kind, i, err)
+				t.Fatalf("%s with byte %d corrupted: error = %v, want ErrCorruptEntry", kind, i, err)
 			}
 			if err := VerifyEntry(data[:i]); !errors.Is(err, ErrCorruptEntry) {
-				t.Fatalf("%s: truncated at %d: %v", kind, i, err)
+				t.Fatalf("%s truncated to %d bytes: error = %v, want ErrCorruptEntry", kind, i, err)
 			}
 		}
 	}
@@ -236,7 +237,7 @@ func TestAppendEntry_InvalidCommands(t *testing.T) {
 				t.Fatalf("AppendEntry = %q, %v, want %v", buf, err, tt.code)
 			}
 			if tt.code == catalog.ErrTooLarge && (e.Limit != MaxEntryBytes || e.Size <= MaxEntryBytes) {
-				t.Errorf("limit %d, size %d", e.Limit, e.Size)
+				t.Errorf("error has limit %d and size %d, want MaxEntryBytes and a larger size", e.Limit, e.Size)
 			}
 		})
 	}
@@ -251,7 +252,7 @@ func TestVerifyEntry_NoAllocation(t *testing.T) {
 		}
 	})
 	if n != 0 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("VerifyEntry made %v allocations, want 0", n)
 	}
 }
 
@@ -318,7 +319,7 @@ func FuzzDecode(f *testing.F) {
 		list, err := d.Decode(data)
 		if err != nil {
 			if !errors.Is(err, ErrCorruptEntry) && !errors.Is(err, ErrUnknownKind) {
-				t.Fatalf("untyped error %v", err)
+				t.Fatalf("Decode() = %v, want ErrCorruptEntry or ErrUnknownKind", err)
 			}
 			return
 		}
@@ -330,7 +331,7 @@ func FuzzDecode(f *testing.F) {
 			}
 		}
 		if out := again.Seal(); !bytes.Equal(out, data) {
-			t.Fatalf("%x decodes and encodes as %x", data, out)
+			t.Fatalf("input %x was re-encoded as %x", data, out)
 		}
 	})
 }

@@ -148,7 +148,8 @@ func TestFSM_Deterministic(t *testing.T) {
 		want := persisted(t, a)
 		for name, f := range map[string]*FSM{"batches": b, "snapshot and tail": c} {
 			if f.State().Hash() != a.State().Hash() || f.Index() != a.Index() {
-				rt.Fatalf("%s: hash %016x at %d, want %016x at %d", name, f.State().Hash(), f.Index(), a.State().Hash(), a.Index())
+				rt.Fatalf("%s: hash = %016x at index %d, want %016x at index %d", name, f.State().Hash(), f.Index(),
+					a.State().Hash(), a.Index())
 			}
 			if err := f.State().Check(); err != nil {
 				rt.Fatalf("%s: %v", name, err)
@@ -160,7 +161,7 @@ func TestFSM_Deterministic(t *testing.T) {
 		for rev := range a.State().Revision() + 1 {
 			h, ok := a.HashAt(rev)
 			if g, found := b.HashAt(rev); ok != found || g != h {
-				rt.Fatalf("hash at %d: %016x %v, want %016x %v", rev, g, found, h, ok)
+				rt.Fatalf("HashAt(%d) = %016x, %v, want %016x, %v", rev, g, found, h, ok)
 			}
 		}
 	})
@@ -177,7 +178,7 @@ func TestFSM_HashAt(t *testing.T) {
 	before := fd.f.State().Hash()
 	fd.f.ApplyBatch(batch)
 	if h, ok := fd.f.HashAt(marker); !ok || h != before || h == fd.f.State().Hash() {
-		t.Errorf("hash at the marker is %016x, %v, want %016x", h, ok, before)
+		t.Errorf("HashAt(marker) = %016x, %v, want %016x, true", h, ok, before)
 	}
 	for range keptMarkers {
 		fd.do(catalog.Checksum{})
@@ -189,7 +190,7 @@ func TestFSM_HashAt(t *testing.T) {
 		t.Error("revision 0 has a hash")
 	}
 	if len(got) != keptMarkers+1 {
-		t.Errorf("hook was called %d times", len(got))
+		t.Errorf("OnChecksum was called %d times, want once per marker", len(got))
 	}
 }
 
@@ -206,10 +207,11 @@ func TestFSM_PublishesOncePerBatch(t *testing.T) {
 	hash, before := fd.f.State().Hash(), fd.f.State().Revision()
 	out := fd.f.ApplyBatch(batch)
 	if want := []catalog.Revision{before + 2}; !cmp.Equal(rec.revs, want) {
-		t.Errorf("published %v, want %v", rec.revs, want)
+		t.Errorf("published revisions = %v, want %v", rec.revs, want)
 	}
 	if out[2] != nil || fd.f.Index() != config.Index || fd.f.State().Revision() != before+2 {
-		t.Errorf("configuration entry: response %v, index %d, revision %d", out[2], fd.f.Index(), fd.f.State().Revision())
+		t.Errorf("after a configuration entry: response = %v, index = %d, revision = %d; want only the index to advance",
+			out[2], fd.f.Index(), fd.f.State().Revision())
 	}
 	hash2 := fd.f.State().Hash()
 	if fd.f.Apply(&raft.Log{Index: config.Index + 1, Type: raft.LogConfiguration}); fd.f.State().Hash() != hash2 ||
@@ -265,16 +267,18 @@ func TestFSM_StopsAtBadEntry(t *testing.T) {
 					}
 					synctest.Wait()
 					if returned.Load() || len(stops) != 1 || stops[0].Index != logs[30].Index || !errors.Is(f.Err(), tt.cause) {
-						t.Errorf("run %d: returned %v, stops %v, Err %v", restart, returned.Load(), stops, f.Err())
+						t.Errorf("run %d: ApplyBatch returned = %v, stops = %v, Err() = %v; "+
+							"want it blocked after one stop at the bad entry", restart, returned.Load(), stops, f.Err())
 					}
 					if f.Index() != logs[29].Index || f.State().Hash() != ref.State().Hash() {
-						t.Errorf("index %d, hash %016x, want %d, %016x", f.Index(), f.State().Hash(), logs[29].Index, ref.State().Hash())
+						t.Errorf("index = %d, hash = %016x, want %d and %016x", f.Index(), f.State().Hash(),
+							logs[29].Index, ref.State().Hash())
 					}
 					if s, err := f.Wait(t.Context(), logs[29].Index); err != nil || s == nil {
-						t.Errorf("wait for an index before the stop: %v", err)
+						t.Errorf("Wait for an index before the stop failed: %v", err)
 					}
 					if _, err := f.Snapshot(); !errors.Is(err, ErrStopped) {
-						t.Errorf("Snapshot of a stopped FSM = %v", err)
+						t.Errorf("Snapshot of a stopped FSM = %v, want ErrStopped", err)
 					}
 					f.Close()
 					synctest.Wait()
@@ -314,7 +318,7 @@ func TestFSM_StopsAtPanic(t *testing.T) {
 			t.Fatalf("Wait = %v, want a panic", err)
 		}
 		if f.Index() != bad.Index-1 || f.State().Hash() != ref.State().Hash() {
-			t.Errorf("index %d, hash %016x, want %d, %016x", f.Index(), f.State().Hash(), bad.Index-1, ref.State().Hash())
+			t.Errorf("index = %d, hash = %016x, want %d and %016x", f.Index(), f.State().Hash(), bad.Index-1, ref.State().Hash())
 		}
 	})
 }
@@ -330,7 +334,7 @@ func TestFSM_Wait(t *testing.T) {
 			index := logs[i%len(logs)].Index
 			wg.Go(func() {
 				if _, err := f.Wait(t.Context(), index); err != nil || f.Index() < index {
-					t.Errorf("Wait(%d) = %v", index, err)
+					t.Errorf("Wait(%d) = %v, want nil once the index is applied", index, err)
 				}
 				woken.Add(1)
 			})
@@ -338,28 +342,28 @@ func TestFSM_Wait(t *testing.T) {
 		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, errWaitCanceled)
 		defer cancel()
 		if _, err := f.Wait(ctx, 1_000_000); !errors.Is(err, errWaitCanceled) {
-			t.Errorf("Wait with a canceled context = %v", err)
+			t.Errorf("Wait with a canceled context = %v, want the context's cause", err)
 		}
 		if woken.Load() != 0 {
-			t.Errorf("%d woke before anything was applied", woken.Load())
+			t.Errorf("%d waiters returned before anything was applied", woken.Load())
 		}
 		f.ApplyBatch(logs[:25])
 		synctest.Wait()
 		if woken.Load() != 500 {
-			t.Errorf("%d woke after half of the log, want 500", woken.Load())
+			t.Errorf("%d waiters returned after half of the log was applied, want 500", woken.Load())
 		}
 		f.ApplyBatch(logs[25:])
 		wg.Wait()
 		wg.Go(func() {
 			if _, err := f.Wait(t.Context(), 1_000_000); !errors.Is(err, ErrClosed) {
-				t.Errorf("Wait interrupted by Close = %v", err)
+				t.Errorf("Wait interrupted by Close = %v, want ErrClosed", err)
 			}
 		})
 		synctest.Wait()
 		f.Close()
 		wg.Wait()
 		if _, err := f.Wait(t.Context(), 1_000_000); !errors.Is(err, ErrClosed) {
-			t.Errorf("Wait after Close = %v", err)
+			t.Errorf("Wait after Close = %v, want ErrClosed", err)
 		}
 	})
 }
@@ -417,6 +421,7 @@ func TestFSM_PublishesLargeBatchInParts(t *testing.T) {
 	}
 	fd.f.ApplyBatch(batch)
 	if len(rec.revs) != 2 || len(rec.events) != len(batch) || fd.f.Index() != fd.index {
-		t.Errorf("%d events in %d parts, index %d of %d", len(rec.events), len(rec.revs), fd.f.Index(), fd.index)
+		t.Errorf("got %d events in %d parts and index %d, want all events in 2 parts and index %d", len(rec.events),
+			len(rec.revs), fd.f.Index(), fd.index)
 	}
 }

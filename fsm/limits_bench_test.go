@@ -101,7 +101,7 @@ func bench(b *testing.B, variant string, s *catalog.State, cmd catalog.Command) 
 	})
 }
 
-// chain measures each command on the state that the previous one left.
+// chain measures each command on the state that the previous command produced.
 func chain(b *testing.B, s *catalog.State, cmds ...catalog.Command) {
 	b.Helper()
 	for _, cmd := range cmds {
@@ -110,7 +110,7 @@ func chain(b *testing.B, s *catalog.State, cmds ...catalog.Command) {
 	}
 }
 
-// fill applies the commands of next until s is within 16 MiB of benchQuota.
+// fill applies the commands returned by the next function until s is within 16 MiB of benchQuota.
 func fill(b *testing.B, s *catalog.State, next func(i int) []catalog.Command) *catalog.State {
 	b.Helper()
 	for i := 0; s.Usage().Data < benchQuota-16<<20; i++ {
@@ -129,8 +129,8 @@ func cluster(b *testing.B) *catalog.State {
 		testinflate.Server(1), testinflate.Server(2), testinflate.Server(3))
 }
 
-// benchPlaced fills the quota with partitions that have a replica of every bucket on each of three
-// servers, step partitions at a time.
+// benchPlaced fills the quota with partitions whose buckets each have a replica on all three
+// servers. The step argument is the number of partitions per command.
 func benchPlaced(b *testing.B, buckets int32, step int) {
 	b.Helper()
 	steps := int(catalog.DefaultLimits.Partitions) / step // per table
@@ -199,7 +199,7 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 	bench(b, "", restoring, catalog.CommitRestore{Restore: id, Incarnation: catalog.Incarnation{Number: 1}})
 }
 
-// benchTables fills the quota with small tables that wait for tablet servers.
+// benchTables fills the quota with small tables that have not been assigned tablet servers.
 func benchTables(b *testing.B) {
 	s := mustApply(b, catalog.NewState(), catalog.CreateDatabase{Name: "db"})
 	s = fill(b, s, func(i int) (out []catalog.Command) {
@@ -233,7 +233,8 @@ func benchPartitionKeys(b *testing.B) {
 	chain(b, cluster(b), table, create, catalog.DropPartitions{Table: table.Table, Specs: create.Specs})
 }
 
-// benchRacks places buckets on 1,000 servers, with a rack each and with all but one in the same rack.
+// benchRacks places buckets on 1,000 servers in two layouts: one rack per server, and all servers
+// but one in the same rack.
 func benchRacks(b *testing.B) {
 	for _, racks := range []catalog.ServerID{1000, 2} {
 		s := mustApply(b, catalog.NewState(), catalog.CreateDatabase{Name: "db"}, testinflate.Table("db.t", 4096, 2, "p"))
@@ -246,7 +247,8 @@ func benchRacks(b *testing.B) {
 	}
 }
 
-// benchSessions expires full sessions, as many as the leader does in one command.
+// benchSessions expires as many sessions as the leader would in one command, each with the maximum
+// number of keys.
 func benchSessions(b *testing.B) {
 	s := catalog.NewState()
 	for range 10 {

@@ -17,12 +17,14 @@ import (
 	"github.com/stavedb/stave/test/testinflate"
 )
 
-// maxApplyBytes limits what one command allocates in apply, on the state of testinflate.Setup.
+// maxApplyBytes limits the memory that applying one command may allocate, starting from the state
+// created by testinflate.Setup.
 const maxApplyBytes = 16 << 20
 
-// growthAtQuota lists the kinds that may add bytes to a full catalog, and how many per command.
+// growthAtQuota lists the command kinds that may grow a catalog that has reached its quota, with
+// the maximum number of bytes per command.
 var growthAtQuota = map[catalog.Kind]int64{
-	catalog.KindRegisterServer:  1024, // for a known server
+	catalog.KindRegisterServer:  1024, // when a known server registers again
 	catalog.KindGrant:           1024,
 	catalog.KindAddToken:        1024,
 	catalog.KindReassign:        2 << 20, // the plan, and a record for each replica to delete
@@ -68,7 +70,7 @@ func mustApply(tb testing.TB, s *catalog.State, cmds ...catalog.Command) *catalo
 	return s
 }
 
-// withRoom sets the quota to the usage plus room.
+// withRoom sets the quota to the current usage plus the given number of bytes.
 func withRoom(tb testing.TB, s *catalog.State, room int64) *catalog.State {
 	tb.Helper()
 	return mustApply(tb, s, catalog.SetLimits{Limits: catalog.Limits{Bytes: uint64(s.Usage().Data + room)}})
@@ -184,7 +186,8 @@ func dropPartitions(s *catalog.State, t *catalog.Table, limit int) catalog.DropP
 	return c
 }
 
-// scaled reports whether a variant fills the message with elements.
+// scaled reports whether a variant fills the message with list elements, so that its size can be
+// scaled down.
 func scaled(name string) bool {
 	_, how, _ := strings.Cut(name, "/")
 	return slices.Contains([]string{"empty", "same", "distinct", "deep"}, how)
@@ -194,7 +197,8 @@ func scaled(name string) bool {
 // is divided by scale for scaled variants.
 func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string, cmd catalog.Command)) {
 	tb.Helper()
-	// try builds a variant at the message limit, and again smaller if the log entry is too large.
+	// try builds a variant at the message limit. If the log entry is too large, it retries with a
+	// smaller size.
 	try := func(name string, build func(limit int) (catalog.Command, error)) {
 		for limit := api.MaxCommandBytes; ; {
 			cmd, err := build(limit)
@@ -264,9 +268,9 @@ func inflateField(base catalog.Command, field, limit int) catalog.Command {
 	return v.Interface().(catalog.Command)
 }
 
-// Building and encoding lists of a million elements takes most of a minute in total. So this test
-// scales them down, together with what their rejection may allocate. BenchmarkWorstApply checks the
-// full size.
+// Building and encoding lists of a million elements would take most of a minute, so this test
+// scales down both the lists and the allocation limit for rejecting them. BenchmarkWorstApply
+// checks the full size.
 func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 	const scale = 16
 	s := populated(t)

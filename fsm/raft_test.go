@@ -78,7 +78,7 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 			}
 			res, _ := future.Response().([]catalog.Result)
 			if id, ok := res[0].FirstID(); !ok || id != uint64(i) {
-				t.Fatalf("command %d got ID %d", i, id)
+				t.Fatalf("command #%d returned ID %d, want sequential IDs", i, id)
 			}
 		}
 		config := r.AddNonvoter("x", "x", 0, 0)
@@ -86,7 +86,7 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := f.Wait(t.Context(), config.Index()); err != nil {
-			t.Errorf("wait for a configuration entry: %v", err)
+			t.Errorf("Wait for a configuration entry failed: %v", err)
 		}
 		if err := r.Snapshot().Error(); err != nil {
 			t.Fatal(err)
@@ -100,7 +100,7 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 
 		list, err := snaps.List()
 		if err != nil || len(list) != 1 {
-			t.Fatalf("%d snapshots: %v", len(list), err)
+			t.Fatalf("found %d snapshots with error %v, want 1 snapshot", len(list), err)
 		}
 		again := New(Config{})
 		r = n.start(t, again)
@@ -140,10 +140,10 @@ func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 			_, err := f.Wait(t.Context(), 1_000_000)
 			stop, ok := f.Err().(*StopError) //nolint:errorlint // Err is documented to return this type
 			if err == nil || !ok {
-				t.Fatalf("run %d: %v", run, err)
+				t.Fatalf("run %d: error = %v, want the FSM to stop", run, err)
 			}
 			if run == 1 && stop.Index != index {
-				t.Errorf("stopped at %d, then at %d", index, stop.Index)
+				t.Errorf("the FSM stopped at index %d in the first run, but at %d after the restart", index, stop.Index)
 			}
 			index = stop.Index
 			if _, ok := f.State().KeyValue("before"); !ok {

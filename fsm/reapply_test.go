@@ -16,7 +16,7 @@ func TestFSM_NeverReapplies(t *testing.T) {
 	applyIn(f, logs[60:80], func() int { return 16 })
 	state := f.State()
 	if err := f.Restore(readCloser(file)); !errors.Is(err, ErrRepeated) {
-		t.Errorf("restore of an older snapshot: %v", err)
+		t.Errorf("restoring an older snapshot returned %v, want it rejected", err)
 	}
 	ended := make(chan struct{})
 	go func() {
@@ -24,7 +24,7 @@ func TestFSM_NeverReapplies(t *testing.T) {
 		f.ApplyBatch(logs[79:])
 	}()
 	if e := <-stopped; e.Index != logs[79].Index || !errors.Is(e, ErrRepeated) {
-		t.Errorf("stopped with %v, want %v at %d", e, ErrRepeated, logs[79].Index)
+		t.Errorf("the FSM stopped with %v, want %v at index %d", e, ErrRepeated, logs[79].Index)
 	}
 	if f.State() != state {
 		t.Error("the state changed")

@@ -71,40 +71,43 @@ func TestRestoreCommands(t *testing.T) {
 	c := st.Cluster()
 	if c.ID != "own" || c.Incarnation != inc || c.Term != 9 || c.Leader != "m1" || c.MemberSettings.Voters != 3 ||
 		c.Coordinator <= was.Coordinator || c.Lease < was.Lease {
-		t.Errorf("cluster %+v, was %+v", c, was)
+		t.Errorf("cluster after the restore = %+v, was %+v; want a new incarnation with the same ID, leader and settings", c,
+			was)
 	}
 	if c.Held() != catalog.AgeHold {
 		t.Errorf("restored rows are protected from age-based deletion for %d ms, want %d", c.Held(), catalog.AgeHold)
 	}
 	if st.Revision() <= max(before, src.Revision()) || st.Restore() != nil {
-		t.Errorf("revision %d after %d and %d; restore in progress: %v", st.Revision(), before, src.Revision(), st.Restore())
+		t.Errorf("revision = %d, want more than both %d and %d; restore in progress = %v, want nil", st.Revision(), before,
+			src.Revision(), st.Restore())
 	}
 	if _, there := st.KeyValue("before"); there || st.Counts().Partitions != 30 || st.Counts().Clients != 0 {
-		t.Errorf("rows %+v", st.Counts())
+		t.Errorf("row counts after the restore = %+v, want 30 partitions, no clients and no old keys", st.Counts())
 	}
 	if _, ok := st.Member("m1"); !ok {
 		t.Error("the member is gone")
 	}
 	from := src.Cluster()
 	if c.NextTable < from.NextTable+catalog.RestoreGap || c.NextPartition < from.NextPartition+catalog.RestoreGap {
-		t.Errorf("next IDs %d and %d after %d and %d", c.NextTable, c.NextPartition, from.NextTable, from.NextPartition)
+		t.Errorf("next table ID = %d, next partition ID = %d, want at least RestoreGap above %d and %d", c.NextTable,
+			c.NextPartition, from.NextTable, from.NextPartition)
 	}
 	for name, want := range map[string]uint64{"both": 3 * catalog.RestoreGap, "own": 2} {
 		if n, ok := st.Counter(name); !ok || n.Next < want {
-			t.Errorf("counter %s: %+v, %d IDs were allocated", name, n, want)
+			t.Errorf("counter %s = %+v, want Next to be at least %d", name, n, want)
 		}
 	}
 	for v := range st.Servers() {
 		if v.RenewTime != c.Lease {
-			t.Errorf("server %d was renewed at %d of %d", v.ID, v.RenewTime, c.Lease)
+			t.Errorf("server %d has renewal time %d, want the lease clock time %d", v.ID, v.RenewTime, c.Lease)
 		}
 	}
 	if last := rec.events[len(rec.events)-1]; last.Kind != catalog.KindCommitRestore || last.Revision != st.Revision() {
-		t.Errorf("last event %+v", last)
+		t.Errorf("last event = %+v, want CommitRestore at the current revision", last)
 	}
 	fd.do(catalog.PutKV{Key: "after"})
 	if fd.f.State().Revision() != st.Revision()+1 {
-		t.Errorf("revision %d follows %d", fd.f.State().Revision(), st.Revision())
+		t.Errorf("next revision = %d, want one more than %d", fd.f.State().Revision(), st.Revision())
 	}
 }
 
@@ -174,7 +177,7 @@ func TestRestoreCommands_Snapshot(t *testing.T) {
 	for i, file := range files {
 		f := New(Config{})
 		if err := f.Restore(readCloser(file)); err != nil {
-			t.Fatalf("after %d entries: %v", i, err)
+			t.Fatalf("restoring the snapshot taken after %d entries failed: %v", i, err)
 		}
 		if string(persisted(t, f)) != string(file) {
 			t.Errorf("after %d entries: the snapshot of the restored FSM differs", i)
@@ -230,7 +233,7 @@ func TestRestoreCommands_Rejections(t *testing.T) {
 			}
 			_, there := fd.f.State().KeyValue("before")
 			if last.Code != tt.want || !there || fd.f.State().Incarnation().Number != 7 {
-				t.Errorf("commit: %v, want %v; old rows exist: %v", last.Err(), tt.want, there)
+				t.Errorf("CommitRestore returned %v, want %v; old rows exist = %v, want true", last.Err(), tt.want, there)
 			}
 		})
 	}

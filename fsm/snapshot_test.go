@@ -46,16 +46,17 @@ func TestPersist_Sink(t *testing.T) {
 	for _, limit := range []int{1, full / 2, full - 1} {
 		sink := memSink{limit: limit}
 		if err := snap.Persist(&sink); !errors.Is(err, errDisk) || sink.canceled != 1 || sink.closed != 0 {
-			t.Errorf("write error after %d bytes: %v, %d cancels, %d closes", limit, err, sink.canceled, sink.closed)
+			t.Errorf("with a write error after %d bytes, Persist() = %v with %d cancels and %d closes, "+
+				"want the error and only 1 cancel", limit, err, sink.canceled, sink.closed)
 		}
 	}
 	var good memSink
 	if err := snap.Persist(&good); err != nil || good.canceled != 0 || good.closed != 1 {
-		t.Errorf("success: %v, %d cancels, %d closes", err, good.canceled, good.closed)
+		t.Errorf("Persist() = %v with %d cancels and %d closes, want nil and only 1 close", err, good.canceled, good.closed)
 	}
 	bad := memSink{closeErr: errDisk}
 	if err := snap.Persist(&bad); !errors.Is(err, errDisk) || bad.canceled != 0 {
-		t.Errorf("error of Close: %v, %d cancels", err, bad.canceled)
+		t.Errorf("with a failing Close, Persist() = %v with %d cancels, want the error and no cancel", err, bad.canceled)
 	}
 }
 
@@ -88,7 +89,7 @@ func TestPersist_FileStore(t *testing.T) {
 	saved, index := fd.f.State(), fd.f.Index()
 	fd.do(catalog.PutKV{Key: "later"})
 	if err := save(true); !errors.Is(err, errDisk) {
-		t.Fatalf("broken sink: %v", err)
+		t.Fatalf("saving to a failing sink returned %v, want the disk error", err)
 	}
 	list, err := store.List()
 	if err != nil || len(list) != 1 {
@@ -101,7 +102,8 @@ func TestPersist_FileStore(t *testing.T) {
 	f := New(Config{})
 	if err := f.Restore(rc); err != nil || f.State().Hash() != saved.Hash() || f.State().Revision() != saved.Revision() ||
 		f.Index() != index {
-		t.Errorf("restore: %v, hash %016x at %d, want %016x at %d", err, f.State().Hash(), f.Index(), saved.Hash(), index)
+		t.Errorf("Restore() = %v with hash %016x at index %d, want hash %016x at index %d", err, f.State().Hash(), f.Index(),
+			saved.Hash(), index)
 	}
 }
 
@@ -152,17 +154,17 @@ func TestRestore(t *testing.T) {
 			}
 			want := src.f.State()
 			if f.Index() != src.f.Index() || f.State().Revision() != want.Revision() || f.State().Hash() != want.Hash() {
-				t.Errorf("index %d, revision %d, want %d, %d; hash %016x, want %016x",
+				t.Errorf("index = %d, revision = %d, want %d and %d; hash = %016x, want %016x",
 					f.Index(), f.State().Revision(), src.f.Index(), want.Revision(), f.State().Hash(), want.Hash())
 			}
 			if len(rec.resets) != 1 || rec.resets[0] != want.Revision() {
-				t.Errorf("resets %v", rec.resets)
+				t.Errorf("Reset was called with revisions %v, want one call with the snapshot's revision", rec.resets)
 			}
 			if s, err := f.Wait(t.Context(), src.f.Index()); err != nil || s != f.State() {
-				t.Errorf("Wait after restore: %v", err)
+				t.Errorf("Wait after Restore did not return the restored state: error %v", err)
 			}
 			if s, err := f.WaitRevision(t.Context(), want.Revision()); err != nil || s != f.State() {
-				t.Errorf("WaitRevision after restore: %v", err)
+				t.Errorf("WaitRevision after Restore did not return the restored state: error %v", err)
 			}
 		})
 	}
@@ -175,6 +177,6 @@ func TestRescale_EntrySize(t *testing.T) {
 		Buckets: 4096, ExpectedEpoch: catalog.Some[catalog.Epoch](1 << 40),
 	})
 	if len(data) >= 200 {
-		t.Errorf("%d bytes", len(data))
+		t.Errorf("the log entry has %d bytes, want fewer than 200", len(data))
 	}
 }

@@ -67,7 +67,7 @@ func TestHistory_EveryKind(t *testing.T) {
 		if err := Write(io.Discard, Content{
 			State: catalog.NewState(), History: []*catalog.Event{{Changes: []catalog.Change{c}}},
 		}); err == nil {
-			t.Errorf("a change with %s was written", name)
+			t.Errorf("Write accepted an invalid change (%s)", name)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestRead_RoundTrip(t *testing.T) {
 				t.Fatalf("%s: %v", name, err)
 			}
 			if got.State.Hash() != s.Hash() || got.State.Revision() != s.Revision() {
-				t.Errorf("%s: hash %016x at %d, want %016x at %d", name, got.State.Hash(), got.State.Revision(),
+				t.Errorf("%s: hash = %016x at revision %d, want %016x at revision %d", name, got.State.Hash(), got.State.Revision(),
 					s.Hash(), s.Revision())
 			}
 			ignoreHash := cmp.FilterPath(func(p cmp.Path) bool { return p.Last().String() == ".hash" }, cmp.Ignore())
@@ -113,14 +113,14 @@ func TestRead_DetectsCorruption(t *testing.T) {
 		bad[i] ^= byte(1 << (i % 8))
 		if _, err := Read(bytes.NewReader(bad), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) &&
 			!errors.Is(err, ErrTruncated) {
-			t.Fatalf("byte %d of %d changed: %v", i, len(data), err)
+			t.Fatalf("with byte %d of %d corrupted, Read() = %v, want ErrCorrupt or ErrTruncated", i, len(data), err)
 		}
 		if _, err := Read(bytes.NewReader(data[:i]), catalog.CurrentLevel); !errors.Is(err, ErrTruncated) {
-			t.Fatalf("truncated at %d of %d: %v", i, len(data), err)
+			t.Fatalf("with only %d of %d bytes, Read() = %v, want ErrTruncated", i, len(data), err)
 		}
 	}
 	if _, err := Read(bytes.NewReader(append(data, 0)), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("a byte after the trailer: %v", err)
+		t.Errorf("with a byte after the trailer, Read() = %v, want ErrCorrupt", err)
 	}
 }
 
@@ -131,12 +131,12 @@ func TestRead_NewerLevel(t *testing.T) {
 	_, err := Read(bytes.NewReader(data), catalog.CurrentLevel-1)
 	var level *LevelError
 	if !errors.As(err, &level) || level.Have != 0 || level.Need != catalog.CurrentLevel || !errors.Is(err, ErrLevel) {
-		t.Errorf("level below the snapshot's: %v", err)
+		t.Errorf("Read at a lower feature level than the snapshot's = %v, want a LevelError", err)
 	}
 	newer := withVersion(data, Version+1)
 	if _, err := Read(bytes.NewReader(newer), catalog.CurrentLevel); !errors.As(err, &level) ||
 		level.Version != Version+1 {
-		t.Errorf("newer version: %v", err)
+		t.Errorf("Read of a newer format version = %v, want a LevelError", err)
 	}
 }
 
@@ -163,7 +163,7 @@ func TestWrite_Error(t *testing.T) {
 			continue
 		}
 		if err := Write(&limitedWriter{limit, broken}, Content{State: s}); !errors.Is(err, broken) {
-			t.Fatalf("error after %d of %d bytes: %v", limit, full, err)
+			t.Fatalf("with a writer that fails after %d of %d bytes, Write() = %v, want the writer's error", limit, full, err)
 		}
 	}
 }
@@ -198,11 +198,11 @@ func TestRead_Blocks(t *testing.T) {
 	}
 	data := mustWrite(t, s, nil)
 	if got, err := Read(bytes.NewReader(data), catalog.CurrentLevel); err != nil || got.State.Hash() != s.Hash() {
-		t.Fatalf("intact snapshot: %v", err)
+		t.Fatalf("cannot read back the intact snapshot: %v", err)
 	}
 	parts := split(data)
 	if len(parts) < 6 {
-		t.Fatalf("%d parts", len(parts))
+		t.Fatalf("the snapshot has %d parts, want at least 6", len(parts))
 	}
 	for i := 1; i < len(parts)-1; i++ {
 		swapped := append([][]byte(nil), parts...)
@@ -212,7 +212,7 @@ func TestRead_Blocks(t *testing.T) {
 		for name, p := range map[string][][]byte{"swapped": swapped, "left out": without, "repeated": twice} {
 			if _, err := Read(bytes.NewReader(bytes.Join(p, nil)), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) &&
 				!errors.Is(err, ErrTruncated) {
-				t.Errorf("part %d %s: %v", i, name, err)
+				t.Errorf("with part %d %s, Read() = %v, want ErrCorrupt or ErrTruncated", i, name, err)
 			}
 		}
 	}
@@ -263,10 +263,10 @@ func TestGolden(t *testing.T) {
 	}
 	got, err := Read(bytes.NewReader(old), catalog.CurrentLevel)
 	if err != nil {
-		t.Fatalf("golden file: %v", err)
+		t.Fatalf("read golden file: %v", err)
 	}
 	if h := fmt.Sprintf("state hash %016x", got.State.Hash()); h != head {
-		t.Errorf("golden file has %s, its state %s", head, h)
+		t.Errorf("the golden file declares %s, but its contents have %s", head, h)
 	}
 }
 
@@ -288,10 +288,10 @@ func FuzzRead(f *testing.F) {
 			}
 			again, err := Read(&b, catalog.CurrentLevel)
 			if err != nil || again.Header != s.Header {
-				t.Fatalf("written again: %v", err)
+				t.Fatalf("the rewritten snapshot is unreadable or has a different header: %v", err)
 			}
 		case !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrTruncated) && !errors.Is(err, ErrLevel):
-			t.Fatalf("untyped error %v", err)
+			t.Fatalf("Read() = %v, want ErrCorrupt, ErrTruncated or ErrLevel", err)
 		}
 	})
 }

@@ -55,7 +55,7 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 		}
 	}
 	key := testfill.New[catalog.KeyValue](14, false)
-	key.Session = 7 // of the client in richState
+	key.Session = 7 // ID of the client in richState
 	rows = append(rows, testfill.New[catalog.Server](11, false), testfill.New[catalog.Server](12, false),
 		testfill.New[catalog.Member](13, false),
 		key, testfill.New[catalog.Counter](15, false), coming)
@@ -109,8 +109,8 @@ func richState(t testing.TB) *catalog.State {
 	return s
 }
 
-// silentRows returns a principal, and Stored rows for the table and one partition of richRows.
-// These kinds of row never appear in events.
+// silentRows returns a principal, and RemoteStorage rows for the table and one partition of
+// richRows. These kinds of row never appear in events.
 func silentRows() []catalog.Object {
 	hash := bytes.Repeat([]byte{7}, catalog.TokenHashBytes)
 	return []catalog.Object{

@@ -44,7 +44,8 @@ func TestAccess(t *testing.T) {
 		"list")
 	if o := alice.run(t.Context(), "access", "grant", "bob", "reader", "shpo"); o.code != exitOK ||
 		!strings.Contains(o.errs, "database shpo does not exist yet") {
-		t.Errorf("grant on a nonexistent database: exit code %d, %q", o.code, o.errs)
+		t.Errorf("grant on a nonexistent database exited with code %d and stderr %q, want success with a notice", o.code,
+			o.errs)
 	}
 	alice.must(t, "access", "revoke", "bob", "reader", "shpo")
 	alice.must(t, "access", "grant", "bob", "reader", "shop")
@@ -60,7 +61,7 @@ func TestAccess(t *testing.T) {
 	program := runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": created.Token, "STAVE_CERTS_DIR": ca}}
 	program.must(t, "database", "get", "shop")
 	if out := program.must(t, "access", "list"); !strings.Contains(out, created.ID) || strings.Contains(out, "alice") {
-		t.Errorf("principals visible to bob:\n%s", out)
+		t.Errorf("bob should see his own token and no other principal, but sees:\n%s", out)
 	}
 	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": created.Token}}.fails(t, exitUsage, []string{
 		"only sent over TLS",
@@ -112,7 +113,7 @@ func TestAccess(t *testing.T) {
 		t.Errorf("principals (-want +got):\n%s", d)
 	}
 	if code := b.end(t); code != exitOK {
-		t.Errorf("exit code %d: %s", code, b.errs.String())
+		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 
 	text, err := os.ReadFile(log)

@@ -40,7 +40,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	o := r.run(t.Context(), "snapshot", "save", file, "--timeout", "3s")
 	advised := regexp.MustCompile(`'stave (snapshot save .* --data-dir) DIR'`).FindStringSubmatch(o.errs)
 	if o.code != exitUnavailable || advised == nil {
-		t.Fatalf("exit code %d: %s", o.code, o.errs)
+		t.Fatalf("unexpected exit code %d; stderr: %s", o.code, o.errs)
 	}
 	last.must(t, "snapshot", "save", file, "--consistency", "at-least:1")
 	if p := decode[struct {

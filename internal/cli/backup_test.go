@@ -22,7 +22,7 @@ func TestServer_Backup(t *testing.T) {
 	r.must(t, "database", "create", "later")
 	r.must(t, "snapshot", "restore", filepath.Join(place, list[0].Name), "--yes")
 	if got := r.must(t, "database", "list"); strings.Contains(got, "later") {
-		t.Errorf("databases after the restore: %s", got)
+		t.Errorf("a database created after the backup survived the restore: %s", got)
 	}
 }
 
@@ -54,6 +54,6 @@ func TestOpenBackups_InvalidURL(t *testing.T) {
 		t.Errorf("a backup location was accepted as a backup file: %v", err)
 	}
 	if _, _, remote, err := openBackupFile("backup.stave"); remote || err != nil {
-		t.Errorf("local file: remote = %t, err = %v", remote, err)
+		t.Errorf("for a local file, remote = %t and err = %v, want false and nil", remote, err)
 	}
 }

@@ -122,7 +122,7 @@ func TestServer_Certificates(t *testing.T) {
 		{"alice", "POST", "/v1/databases", `{"name":"web"}`, 200},
 	} {
 		if code, text := get(c.cert, c.method, c.path, c.body); code != c.code {
-			t.Errorf("%s %s as %q: %d %s, want %d", c.method, c.path, c.cert, code, text, c.code)
+			t.Errorf("%s %s with certificate %q returned %d %s, want status %d", c.method, c.path, c.cert, code, text, c.code)
 		}
 	}
 	if _, text := get("alice", "GET", "/metrics", ""); !strings.Contains(text,
@@ -145,6 +145,6 @@ func TestServer_Certificates(t *testing.T) {
 		t.Errorf("principals that created the databases: %s", d)
 	}
 	if code := b.end(t); code != exitOK {
-		t.Errorf("exit code %d: %s", code, b.errs.String())
+		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 }

@@ -13,7 +13,7 @@ func TestCluster_NoOpMembershipChange(t *testing.T) {
 	r, _ := newDev(t, 3)
 	st := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json"))
 	if len(st.Members) != 3 || st.Changed != nil {
-		t.Fatalf("status: %+v", st)
+		t.Fatalf("status = %+v, want 3 members and no changed field", st)
 	}
 	m := st.GetMembers()[0].GetMember()
 	for _, tt := range []struct{ subcommand, arg, want string }{
@@ -26,14 +26,15 @@ func TestCluster_NoOpMembershipChange(t *testing.T) {
 	} {
 		o := r.run(t.Context(), "cluster", tt.subcommand, tt.arg)
 		if o.code != exitOK || o.errs != tt.want || !strings.Contains(o.out, m.GetRaftAddress()) {
-			t.Errorf("%s: exit code %d, %q, %s", tt.subcommand, o.code, o.errs, o.out)
+			t.Errorf("%s: exit code = %d, stderr = %q, stdout = %s; want success with a notice and the status", tt.subcommand,
+				o.code, o.errs, o.out)
 		}
 		o = r.run(t.Context(), "cluster", tt.subcommand, tt.arg, "-o", "json")
 		if o.code != exitOK || o.errs != "" {
-			t.Fatalf("%s as JSON: exit code %d, %q", tt.subcommand, o.code, o.errs)
+			t.Fatalf("%s -o json: exit code = %d, stderr = %q, want success and no stderr output", tt.subcommand, o.code, o.errs)
 		}
 		if got := message[pb.StatusResponse](t, o.out); got.Changed == nil || *got.Changed || len(got.Members) != 3 {
-			t.Errorf("%s as JSON: %+v", tt.subcommand, got)
+			t.Errorf("%s -o json printed %+v, want 3 members and changed = false", tt.subcommand, got)
 		}
 	}
 	r.fails(t, exitFailure, []string{"INVALID_ARGUMENT", m.GetRaftAddress(), "127.0.0.1:9"}, "cluster", "add",

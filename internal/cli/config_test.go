@@ -169,15 +169,14 @@ func TestServer_Usage(t *testing.T) {
 	}
 }
 
-// The client record of a command line is kept for twice its timeout, within the limits of the
-// cluster.
+// The client record of a CLI invocation is kept for twice the timeout, within the cluster's limits.
 func TestRecordTTL(t *testing.T) {
 	for timeout, want := range map[time.Duration]time.Duration{
 		0: time.Hour, time.Second: time.Minute, 10 * time.Second: time.Minute, 5 * time.Minute: 10 * time.Minute,
 		31 * time.Minute: time.Hour,
 	} {
 		if got := (&app{timeout: timeout}).recordTTL(); got != want {
-			t.Errorf("with --timeout %s: %s, want %s", timeout, got, want)
+			t.Errorf("with --timeout %s, recordTTL() = %s, want %s", timeout, got, want)
 		}
 	}
 }
@@ -192,7 +191,7 @@ func TestDeploy_Flags(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := f.nodeConfig(&app{errs: io.Discard}); err != nil {
-		t.Errorf("stave.toml: %v", err)
+		t.Errorf("stave.toml was rejected: %v", err)
 	}
 	manifest, err := os.ReadFile("../../deploy/kubernetes/stave.yaml")
 	if err != nil {
@@ -205,10 +204,10 @@ func TestDeploy_Flags(t *testing.T) {
 		}
 	}
 	if s, f = configFlags(); s.Parse(args) != nil || len(f.cluster) != 3 {
-		t.Errorf("flags of the manifest: %q", args)
+		t.Errorf("the manifest's flags %q are invalid or do not list 3 members", args)
 	}
 	f.node.Insecure = true // the test has no certificates
 	if _, err := f.nodeConfig(&app{errs: io.Discard}); err != nil {
-		t.Errorf("the manifest: %v", err)
+		t.Errorf("the manifest's configuration was rejected: %v", err)
 	}
 }

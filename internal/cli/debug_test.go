@@ -79,13 +79,13 @@ func TestDebug_Collect(t *testing.T) {
 		got[n.Node+" "+n.Address] = len(n.Files)
 		if lacks := len(n.Missing) > 0; lacks != (n.Node == "n3") ||
 			lacks && !strings.Contains(n.Missing[0], "connection refused") {
-			t.Errorf("%s is missing %q", n.Node, n.Missing)
+			t.Errorf("node %s has missing files %q, want only n3 to have any, due to a refused connection", n.Node, n.Missing)
 		}
 		for _, name := range n.Files {
 			text := files[path.Join(n.Node, name)]
 			if !strings.Contains(text, debugFiles[name]) ||
 				name == "status.json" && !strings.Contains(text, `"node_id":"`+n.Node+`"`) {
-				t.Errorf("%s of %s: %.300q", name, n.Node, text)
+				t.Errorf("file %s of node %s lacks the expected content: %.300q", name, n.Node, text)
 			}
 			if name == "log.txt" && strings.Contains(text, " node=n") &&
 				strings.Count(text, " node="+n.Node) != strings.Count(text, " node=n") {
@@ -144,7 +144,7 @@ func TestDebug_Secrets(t *testing.T) {
 	}
 	files := readArchive(t, strings.NewReader(alice.must(t, "debug", "collect", "-")))
 	if len(files) != len(debugFiles)+1 {
-		t.Errorf("%d files", len(files))
+		t.Errorf("the archive has %d files, want one node's files and the index", len(files))
 	}
 	secrets := []string{"canary-", "PRIVATE KEY", token}
 	for _, file := range []string{"ca.key", "n1/tls.key", "alice/tls.key"} {
@@ -157,11 +157,11 @@ func TestDebug_Secrets(t *testing.T) {
 	for name, text := range files {
 		for _, s := range secrets {
 			if strings.Contains(text, s) {
-				t.Errorf("%s contains %.20q", name, s)
+				t.Errorf("file %s leaks %.20q", name, s)
 			}
 		}
 	}
 	if code := b.end(t); code != exitOK {
-		t.Errorf("exit code %d: %s", code, b.errs.String())
+		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 }

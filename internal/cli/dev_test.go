@@ -69,7 +69,7 @@ func devUp(t *testing.T, args ...string) (*running, runner) {
 	b.awaitText(t, "ready: ")
 	_, endpoints, ok := strings.Cut(strings.TrimSpace(b.out.String()), "ready: export STAVE_ENDPOINTS=")
 	if !ok {
-		t.Fatalf("dev printed %q", b.out.String())
+		t.Fatalf("stave dev printed %q, want a ready line with the endpoints", b.out.String())
 	}
 	return b, runner{endpoints: strings.Split(endpoints, ",")}
 }
@@ -92,7 +92,7 @@ func TestDev_DataDir(t *testing.T) {
 
 	b, r = devUp(t, args...)
 	if got := r.must(t, "kv", "get", "a", "--raw"); got != "kept" {
-		t.Errorf("value after a restart is %q", got)
+		t.Errorf("value after a restart = %q, want kept", got)
 	}
 	if again := current(r); again != first {
 		t.Errorf("incarnation %s after a restart, was %s", again, first)
@@ -168,13 +168,13 @@ func TestWatch_LeaderStops(t *testing.T) {
 	for line := range strings.Lines(w.out.String()) {
 		e := message[pb.EventBatch](t, line)
 		if e.Revision <= last {
-			t.Errorf("revision %d after %d", e.Revision, last)
+			t.Errorf("revision %d follows revision %d, want increasing revisions", e.Revision, last)
 		}
 		last = e.Revision
 		names += e.Command + " "
 	}
 	if want := "CreateDatabase CreateTable " + strings.Repeat("CreatePartitions ", 5); names != want {
-		t.Errorf("events: %s, want %s", names, want)
+		t.Errorf("events = %s, want %s", names, want)
 	}
 }
 
@@ -243,7 +243,7 @@ func TestBench(t *testing.T) {
 	r, _ := newDev(t, 1)
 	results := decode[[]benchResult](t, r.must(t, "bench", "--duration", "200ms", "--clients", "4", "-o", "json"))
 	if len(results) != len(benchKinds) {
-		t.Fatalf("%d kinds, want %d", len(results), len(benchKinds))
+		t.Fatalf("got results for %d workloads, want %d", len(results), len(benchKinds))
 	}
 	for _, b := range results {
 		if b.Operations == 0 || b.Errors > 0 || b.P50US > b.P99US || b.P99US > b.MaxUS {
@@ -252,6 +252,6 @@ func TestBench(t *testing.T) {
 	}
 	if out := r.must(t, "database", "list", "-o", "json") + r.must(t, "kv", "list", "-o", "json"); !strings.Contains(out,
 		`"databases":[]`) || !strings.Contains(out, `"key_values":[]`) {
-		t.Errorf("bench left behind: %s", out)
+		t.Errorf("stave bench did not delete its data: %s", out)
 	}
 }

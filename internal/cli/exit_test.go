@@ -19,7 +19,7 @@ func TestOneLine(t *testing.T) {
 		"it's \\ as it is\u202egnp.": `it's \ as it is\u202egnp.`,
 	} {
 		if got := oneLine(in); got != want {
-			t.Errorf("%q became %q, want %q", in, got, want)
+			t.Errorf("oneLine(%q) = %q, want %q", in, got, want)
 		}
 	}
 }

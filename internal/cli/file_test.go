@@ -33,11 +33,11 @@ func TestWriteFile_NonRegularFile(t *testing.T) {
 		t.Error(err)
 	}
 	if at, err := os.Stat(pipe); err != nil || at.Mode()&os.ModeNamedPipe == 0 {
-		t.Fatalf("the pipe became %v: %v", at.Mode(), err)
+		t.Fatalf("the pipe was replaced: mode = %v, error = %v", at.Mode(), err)
 	}
 	got := make([]byte, 5)
 	if _, err := io.ReadFull(r, got); err != nil || string(got) != "hello" {
-		t.Errorf("read %q: %v", got, err)
+		t.Errorf("read unexpected content %q with error %v", got, err)
 	}
 
 	if err := os.WriteFile(file, []byte("old"), 0o600); err != nil {
@@ -50,13 +50,13 @@ func TestWriteFile_NonRegularFile(t *testing.T) {
 		t.Error(err)
 	}
 	if got, err := os.ReadFile(file); err != nil || string(got) != "hello" {
-		t.Errorf("the link target contains %q: %v", got, err)
+		t.Errorf("the link target contains %q with error %v, want hello", got, err)
 	}
 	if err := writeFile(dir, hello); err == nil {
 		t.Error("writing to a directory succeeded")
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 3 {
-		t.Errorf("leftover files: %v, %v", left, err)
+		t.Errorf("directory contains %v with error %v, want 3 entries and no temporary files", left, err)
 	}
 }
 
@@ -82,7 +82,7 @@ func TestWriteOut_SlowReader(t *testing.T) {
 	<-taken // the output was not read yet
 	got, err := io.ReadAll(r)
 	if err != nil || string(got) != strings.Repeat(part, 100) {
-		t.Errorf("%d bytes arrived, %v", len(got), err)
+		t.Errorf("received %d bytes with error %v, want all data", len(got), err)
 	}
 	if err := <-ended; err != nil {
 		t.Error(err)
@@ -114,6 +114,6 @@ func TestWriteFile_PowerLoss(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := os.ReadFile(path); err != nil || string(got) != "state" {
-		t.Errorf("read %q: %v", got, err)
+		t.Errorf("read unexpected content %q with error %v", got, err)
 	}
 }

@@ -62,7 +62,7 @@ func TestFollowRestore(t *testing.T) {
 			return len(p.code) > 0, p.errs.String()
 		})
 		if code, text := <-p.code, p.errs.String(); code != exitFailure || !strings.Contains(text, "error: RESTORED: ") {
-			t.Errorf("%v: exit code %d: %s", commands[i], code, text)
+			t.Errorf("%v exited with code %d, want a RESTORED error: %s", commands[i], code, text)
 		}
 	}
 	await(t, "the registration in the new cluster", func() (bool, string) {

@@ -120,7 +120,7 @@ func words(t *testing.T, line string) []string {
 	for i, part := range strings.Split(strings.TrimSpace(line), "'") {
 		if i%2 == 1 {
 			if prev := strings.Split(strings.TrimSpace(line), "'")[i-1]; prev != "" && !strings.HasSuffix(prev, " ") {
-				t.Fatalf("a quote inside of a word: %s", line)
+				t.Fatalf("quotes inside a word are not supported: %s", line)
 			}
 			out = append(out, part)
 			continue

@@ -141,7 +141,7 @@ func message[M any, P interface {
 	t.Helper()
 	m := P(new(M))
 	if err := protojson.Unmarshal([]byte(text), m); err != nil {
-		t.Fatalf("%v in %q", err, text)
+		t.Fatalf("cannot parse JSON: %v in %q", err, text)
 	}
 	return m
 }
@@ -151,7 +151,7 @@ func decode[T any](t testing.TB, text string) T {
 	t.Helper()
 	var v T
 	if err := json.Unmarshal([]byte(text), &v); err != nil {
-		t.Fatalf("%v in %q", err, text)
+		t.Fatalf("cannot parse JSON: %v in %q", err, text)
 	}
 	return v
 }

@@ -27,7 +27,8 @@ func TestHelp(t *testing.T) {
 		subcommands++
 		path := c.CommandPath()
 		if c.Short == "" || !strings.Contains(c.Example, "stave "+strings.TrimPrefix(path, "stave ")) {
-			t.Errorf("%s: short description %q, example %q", path, c.Short, c.Example)
+			t.Errorf("%s has short description %q and example %q, want a description and an example of this command",
+				path, c.Short, c.Example)
 		}
 		if usage := c.LocalFlags().FlagUsages(); strings.Contains(usage, "   \n") {
 			t.Errorf("%s: a flag has no description:\n%s", path, usage)
@@ -52,7 +53,7 @@ func TestHelp_WriteError(t *testing.T) {
 		var errs syncBuffer
 		code := runner{}.start(t.Context(), full, &errs, strings.Fields(line)...)
 		if _ = full.Close(); code != exitFailure || !strings.Contains(errs.String(), "LOCAL: write output") {
-			t.Errorf("%s: exit code %d, %s", line, code, errs.String())
+			t.Errorf("%s: exit code = %d, stderr = %s, want a LOCAL write error", line, code, errs.String())
 		}
 	}
 }
@@ -101,7 +102,7 @@ func TestCompletion(t *testing.T) {
 		{offline, "table list -o", []string{"table", "json"}},
 	} {
 		if got := words(c.r, append(strings.Fields(c.line), "")...); !slices.Equal(got, c.want) {
-			t.Errorf("completion of %q: %q, want %q", c.line, got, c.want)
+			t.Errorf("completions of %q = %q, want %q", c.line, got, c.want)
 		}
 	}
 	// files are completed only for file arguments, and existing names only if the command does not create them
@@ -113,12 +114,12 @@ func TestCompletion(t *testing.T) {
 	} {
 		if got := r.run(t.Context(),
 			append(append([]string{"__complete"}, strings.Fields(line)...), "")...).out; got != want {
-			t.Errorf("completion of %q: %q, want %q", line, got, want)
+			t.Errorf("completions of %q = %q, want %q", line, got, want)
 		}
 	}
 	for _, shell := range []string{"bash", "zsh", "fish", "powershell"} {
 		if out := (runner{}).must(t, "completion", shell); !strings.Contains(out, "stave") {
-			t.Errorf("completion script of %s: %q", shell, out)
+			t.Errorf("the %s completion script does not mention stave: %q", shell, out)
 		}
 	}
 }
@@ -131,6 +132,6 @@ func TestVersion(t *testing.T) {
 		t.Errorf("%+v", v)
 	}
 	if out := (runner{}).must(t, "--version"); out != "stave version "+v.Version+"\n" {
-		t.Errorf("--version prints %q", out)
+		t.Errorf("--version printed %q, want the version line", out)
 	}
 }

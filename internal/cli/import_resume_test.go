@@ -85,7 +85,7 @@ func TestImport_Resume(t *testing.T) {
 	sendFirst(t, r, path, 1)
 	some := counts(t, r)
 	if some.Tables != 1 || some.Partitions != 60 || some.Keys >= 15 {
-		t.Fatalf("after the first batch: %+v", some)
+		t.Fatalf("counts after the first batch = %+v, want 1 table, 60 partitions and fewer than 15 keys", some)
 	}
 	table := message[pb.TableResponse](t, r.must(t, "table", "get", "shop.orders", "-o", "json"))
 	if table.GetTable().GetImport() == nil {
@@ -108,7 +108,7 @@ func TestImport_Resume(t *testing.T) {
 
 	sum := decode[importSummary](t, r.must(t, "import", path, "-o", "json"))
 	if sum.Rows != 137 || sum.Batches != 2 {
-		t.Errorf("resumed import: %+v", sum)
+		t.Errorf("summary of the resumed import = %+v, want 137 rows in 2 batches", sum)
 	}
 	whole, _ := newDev(t, 1)
 	whole.must(t, "import", path)
@@ -135,7 +135,7 @@ func TestImport_FailingBatch(t *testing.T) {
 	r.must(t, "kv", "delete", "k/014")
 	r.must(t, "import", path)
 	if n := counts(t, r); n.Partitions != 120 || n.Keys != 15 {
-		t.Errorf("after the import: %+v", n)
+		t.Errorf("counts after the import = %+v, want 120 partitions and 15 keys", n)
 	}
 }
 

@@ -27,7 +27,7 @@ func withoutCluster(t *testing.T, export string) string {
 	t.Helper()
 	first, rest, ok := strings.Cut(export, "\n")
 	if !ok || !strings.Contains(first, `{"cluster":`) {
-		t.Fatalf("the export starts with %q", first)
+		t.Fatalf("the export starts with %q, want the cluster row", first)
 	}
 	return rest
 }
@@ -39,11 +39,11 @@ func TestImport_RoundTrip(t *testing.T) {
 	first, _ := newDev(t, 1)
 	sum := decode[importSummary](t, first.must(t, "import", sample, "-o", "json"))
 	if sum.Rows != 5008 || sum.Batches < 2 || sum.ChangedBatches != sum.Batches {
-		t.Errorf("import of the sample: %+v", sum)
+		t.Errorf("import summary = %+v, want 5008 rows in several batches that all had an effect", sum)
 	}
 	if again := decode[importSummary](t, first.must(t, "import", sample, "-o", "json")); again.ChangedBatches != 0 ||
 		again.Rows != 5008 {
-		t.Errorf("import of the sample again: %+v", again)
+		t.Errorf("repeated import has summary %+v, want no changes", again)
 	}
 	lines, err := os.ReadFile(sample)
 	if err != nil {
@@ -86,12 +86,12 @@ func TestImport_RoundTrip(t *testing.T) {
 	p := message[pb.PartitionResponse](t,
 		second.must(t, "partition", "get", "shop.orders", "dt=2026-12-02", "-o", "json")).GetPartition()
 	if p.GetPartitionId() != 4971 || *p.BucketCount != 8 || p.Legacy || p.GetLayoutEpoch() != 1 {
-		t.Errorf("the next partition: %+v", p)
+		t.Errorf("new partition = %+v, want ID 4971 with 8 buckets at epoch 1", p)
 	}
 	old := message[pb.PartitionResponse](t,
 		second.must(t, "partition", "get", "shop.orders", "dt=2026-06-04", "-o", "json")).GetPartition()
 	if *old.BucketCount != 4 || !old.Legacy {
-		t.Errorf("a legacy partition: %+v", old)
+		t.Errorf("imported partition = %+v, want a legacy partition with 4 buckets", old)
 	}
 }
 
@@ -158,7 +158,7 @@ func TestImport_Stdin(t *testing.T) {
 	r.must(t, "import", "-")
 	tables := message[pb.ListTablesResponse](t, r.must(t, "table", "list", "-o", "json")).GetTables()
 	if len(tables) != 30 {
-		t.Fatalf("%d tables, want 30", len(tables))
+		t.Fatalf("got %d tables, want 30", len(tables))
 	}
 	for _, table := range tables {
 		if table.GetImport() != nil {
@@ -182,14 +182,15 @@ func TestImportFile_Batches(t *testing.T) {
 	all := f.batches()
 	for i, b := range all {
 		if b.req.Skip != skip || b.req.Last != (i == len(all)-1) || (b.req.GetCounters() != nil) != (i == 0) {
-			t.Errorf("batch %d: skip %d, last %t, counters %t", i, b.req.Skip, b.req.Last, (b.req.GetCounters() != nil))
+			t.Errorf("batch %d has unexpected fields: Skip = %d, Last = %t, has counters = %t", i, b.req.Skip, b.req.Last,
+				(b.req.GetCounters() != nil))
 		}
 		if _, _, err := wire.CommandFromRequest(b.req); err != nil {
-			t.Errorf("batch %d: %v", i, err)
+			t.Errorf("batch %d is not a valid request: %v", i, err)
 		}
 		for _, l := range b.lines {
 			if l.number != next {
-				t.Fatalf("batch %d: line %d, want %d", i, l.number, next)
+				t.Fatalf("batch %d: line number = %d, want %d", i, l.number, next)
 			}
 			next++
 		}

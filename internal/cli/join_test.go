@@ -28,7 +28,7 @@ func TestServer_Join(t *testing.T) {
 	b := runner{}.background(t, second...)
 	role("non_voter")
 	if code := b.end(t); code != exitOK {
-		t.Fatalf("exit code %d: %s", code, b.errs.String())
+		t.Fatalf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 	r.must(t, "cluster", "remove", "n2")
 	b = runner{}.background(t, second...)
@@ -39,6 +39,6 @@ func TestServer_Join(t *testing.T) {
 	})
 	role("")
 	if code := b.end(t); code != exitOK {
-		t.Errorf("exit code %d: %s", code, b.errs.String())
+		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 }

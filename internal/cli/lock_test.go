@@ -106,27 +106,27 @@ func TestLock_PausedHolder(t *testing.T) {
 	first := startLocked(t, r, "5s")
 	token, guard, pid := first.awaitHeld()
 	if err := write(token, guard); err != nil {
-		t.Errorf("the holder's write: %v", err)
+		t.Errorf("the lock holder's write failed: %v", err)
 	}
 	second := startLocked(t, r, "1m")
 	first.signal(syscall.SIGSTOP)
 	later, laterGuard, _ := second.awaitHeld()
 	if later <= token {
-		t.Errorf("token %d after %d", later, token)
+		t.Errorf("new fencing token = %d, want more than %d", later, token)
 	}
 	if err := syscall.Kill(pid, 0); err != nil {
 		t.Errorf("the paused holder's command exited early, so the test is inconclusive: %v", err)
 	}
 	if err := write(later, laterGuard); err != nil {
-		t.Errorf("the new holder's write: %v", err)
+		t.Errorf("the new lock holder's write failed: %v", err)
 	}
 	if err := write(token, guard); !errors.Is(err, catalog.ErrVersionConflict) {
-		t.Errorf("the replaced holder's write: %v", err)
+		t.Errorf("the replaced holder's write returned %v, want ErrVersionConflict", err)
 	}
 	first.signal(syscall.SIGCONT)
 	first.awaitExit(exitFailure)
 	if !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
-		t.Errorf("the replaced holder printed %q", first.errs.String())
+		t.Errorf("the replaced holder printed %q, want SESSION_EXPIRED", first.errs.String())
 	}
 	await(t, "the command to exit", func() (bool, string) { return syscall.Kill(pid, 0) != nil, "still running" })
 	if err := os.WriteFile(filepath.Join(second.dir, "end"), nil, 0o600); err != nil {
@@ -168,7 +168,7 @@ func TestLock_PartitionedHolder(t *testing.T) {
 		t.Errorf("command %d still runs, and the next holder has token %d after %d", pid, next.Token(), token)
 	}
 	if code := <-ended; code != exitFailure || !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
-		t.Errorf("exit code %d: %s", code, first.errs.String())
+		t.Errorf("unexpected exit code %d; stderr: %s", code, first.errs.String())
 	}
 }
 

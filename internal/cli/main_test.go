@@ -18,7 +18,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// programEnv makes a process of this test binary run as "stave".
+// programEnv is the environment variable that makes this test binary run as "stave".
 const programEnv = "STAVE_TEST_PROGRAM"
 
 // nodeProcess returns a command that runs this test binary as a node.

@@ -23,7 +23,7 @@ func TestOperations_Metrics(t *testing.T) {
 	defer resp.Body.Close() //nolint:errcheck // the file is read-only
 	text, err := io.ReadAll(resp.Body)
 	if err != nil || resp.StatusCode != http.StatusOK {
-		t.Fatalf("metrics: %s, %v", resp.Status, err)
+		t.Fatalf("fetching metrics failed: status %s, error %v", resp.Status, err)
 	}
 	n := 0
 	for line := range strings.Lines(string(text)) {
@@ -38,6 +38,6 @@ func TestOperations_Metrics(t *testing.T) {
 		}
 	}
 	if n < 20 {
-		t.Errorf("%d metrics", n)
+		t.Errorf("found %d metrics, want at least 20", n)
 	}
 }

@@ -65,7 +65,7 @@ func TestPlanRecovery(t *testing.T) {
 			})
 			if text := strings.Join(p.Steps, "\n"); p.Best != tt.best || p.Lost != tt.lost ||
 				!strings.Contains(text, tt.want) || strings.Contains(text, "--voters 3 --remove-after 1m0s") != (p.Best != "") {
-				t.Errorf("best %q, lost %t:\n%s", p.Best, p.Lost, text)
+				t.Errorf("unexpected recovery plan with Best = %q and Lost = %t:\n%s", p.Best, p.Lost, text)
 			}
 		})
 	}

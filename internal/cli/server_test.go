@@ -43,7 +43,7 @@ func serve(t *testing.T, args []string) (r runner, stop func()) {
 	})
 	return r, func() {
 		if code := b.end(t); code != exitOK {
-			t.Errorf("interrupted server: exit code %d: %s", code, b.errs.String())
+			t.Errorf("the interrupted server exited with code %d, want 0: %s", code, b.errs.String())
 		}
 	}
 }
@@ -63,7 +63,7 @@ func TestServer_Directory(t *testing.T) {
 
 	r, stop = serve(t, args)
 	if got := r.must(t, "database", "list"); !strings.Contains(got, "shop") {
-		t.Errorf("databases after a restart: %s", got)
+		t.Errorf("database shop is missing after a restart: %s", got)
 	}
 	stop()
 

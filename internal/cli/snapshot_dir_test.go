@@ -75,20 +75,20 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 				t.Errorf("the directory was changed:\n%s\nwas\n%s", after, before)
 			}
 			if left, err := os.ReadDir(filepath.Dir(file)); err != nil || len(left) != 1 {
-				t.Errorf("leftover files next to the snapshot: %v, %v", left, err)
+				t.Errorf("the snapshot's directory contains %v with error %v, want only the snapshot", left, err)
 			}
 			if (saved.CommittedIndex > 0) != (threshold != "0") || saved.LogIndex < saved.CommittedIndex || saved.LogTerm == 0 {
-				t.Errorf("saved %+v", saved)
+				t.Errorf("saved snapshot has an inconsistent log position: %+v", saved)
 			}
 			runner{}.must(t, "snapshot", "verify", file)
 			ended, end := context.WithCancel(t.Context())
 			end()
 			scratch := t.TempDir()
 			if _, _, err := raftnode.ReplayDir(ended, dir, scratch); !errors.Is(err, context.Canceled) {
-				t.Errorf("canceled by the caller: %v", err)
+				t.Errorf("ReplayDir with a canceled context = %v, want context.Canceled", err)
 			}
 			if left, err := os.ReadDir(scratch); err != nil || len(left) > 0 {
-				t.Errorf("left behind: %v, %v", left, err)
+				t.Errorf("the scratch directory contains %v with error %v, want it empty", left, err)
 			}
 
 			fresh, stop := serve(t, oneNode(t, "n1", filepath.Join(t.TempDir(), "new")))

@@ -71,14 +71,14 @@ func TestServer_Notifies(t *testing.T) {
 		return strings.Contains(text, "stave cluster add"), text
 	})
 	if got := notified(t, l, time.Millisecond); got != "" {
-		t.Errorf("%q before the node is a member", got)
+		t.Errorf("the node sent notification %q before it was a member", got)
 	}
 	r.must(t, "cluster", "add", "n2="+flagOf(second, "--raft-addr"))
 	if got := notified(t, l, time.Minute); got != "READY=1" {
-		t.Errorf("%q after it was added: %s", got, b.errs.String())
+		t.Errorf("notification after the node was added = %q, want READY=1: %s", got, b.errs.String())
 	}
 	if code := b.end(t); code != exitOK {
-		t.Errorf("exit code %d: %s", code, b.errs.String())
+		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
 	if got := notified(t, l, time.Millisecond); got != "" {
 		t.Errorf("unexpected second notification %q", got)
@@ -106,7 +106,7 @@ func TestServer_StartedOneByOne(t *testing.T) {
 				"--raft-addr", raftAddrs[i],
 				"--api-addr", apiAddrs[i], "--http-addr", httpAddrs[i], "--initial-cluster", cluster[1:], "--log-level", "error"))
 			if got := notified(t, l, time.Minute); got != "READY=1" {
-				t.Errorf("%s notified %q: %s", devID(i), got, nodes[i].errs.String())
+				t.Errorf("node %s sent notification %q, want READY=1: %s", devID(i), got, nodes[i].errs.String())
 			}
 			for k := range i + 1 { // all earlier nodes are ready
 				await(t, fmt.Sprintf("%s, a %s cluster, with %d nodes", devID(k), when, i+1), func() (bool, string) {
@@ -115,7 +115,7 @@ func TestServer_StartedOneByOne(t *testing.T) {
 				})
 			}
 			if code, text := probe(httpAddrs[0], "/readyz"); i == 0 && code != http.StatusServiceUnavailable {
-				t.Errorf("alone in a %s cluster: %d %s", when, code, text)
+				t.Errorf("/readyz of the only running node in a %s cluster returned %d %s, want 503", when, code, text)
 			}
 		}
 		for i := range size {
@@ -125,11 +125,11 @@ func TestServer_StartedOneByOne(t *testing.T) {
 			})
 		}
 		if code, text := probe(httpAddrs[0], "/readyz?exclude=disk"); code != http.StatusBadRequest {
-			t.Errorf("an unknown exclusion: %d %s", code, text)
+			t.Errorf("/readyz with an unknown exclude value returned %d %s, want 400", code, text)
 		}
 		for _, b := range nodes {
 			if code := b.end(t); code != exitOK {
-				t.Errorf("exit code %d: %s", code, b.errs.String())
+				t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 			}
 		}
 	}

@@ -38,7 +38,7 @@ func TestUsage_InvalidInput(t *testing.T) {
 		r.fails(t, exitUsage, append(tt.texts, "USAGE"), strings.Fields(tt.line)...)
 		json := r.run(t.Context(), append(strings.Fields(tt.line), "-o", "json")...)
 		if !strings.Contains(tt.line, "-o ") && !strings.HasPrefix(json.errs, `{"error":{"code":"USAGE"`) {
-			t.Errorf("%s -o json: %s", tt.line, json.errs)
+			t.Errorf("%s -o json printed %s, want a JSON USAGE error", tt.line, json.errs)
 		}
 	}
 }

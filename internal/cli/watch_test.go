@@ -92,7 +92,7 @@ func TestWatch_Until(t *testing.T) {
 		for line := range strings.Lines(r.must(t, append([]string{"watch", "shop.orders", "-o", "json"}, span...)...)) {
 			e := message[pb.EventBatch](t, line)
 			if e.Revision <= last || e.Revision > after || len(e.Changes) == 0 {
-				t.Errorf("event after revision %d, until %d: %s", last, after, line)
+				t.Errorf("want a nonempty event with a revision in (%d, %d], got %s", last, after, line)
 			}
 			last = e.Revision
 			names = append(names, e.Command)
@@ -105,7 +105,7 @@ func TestWatch_Until(t *testing.T) {
 		got := watchLines(r.must(t, "watch", "shop.orders", "--snapshot", "--until", fmt.Sprint(before)))
 		if len(got) != 1 || !strings.HasPrefix(got[0],
 			"Snapshot: + table shop.orders (id 0, 8 buckets, epoch 1); + partition dt=1") {
-			t.Errorf("watch with a snapshot: %q", got)
+			t.Errorf("watch with --snapshot printed %q, want one snapshot line", got)
 		}
 	})
 	t.Run("different incarnation", func(t *testing.T) {
@@ -128,7 +128,7 @@ func TestTablet_Keep(t *testing.T) {
 	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
 	if code := lost.wait(t); code != exitFailure ||
 		!strings.Contains(lost.errs.String(), "error: SESSION_EXPIRED: the lease of tablet server 2") {
-		t.Errorf("replaced registration: exit code %d: %s", code, lost.errs.String())
+		t.Errorf("the replaced registration exited with code %d, want a SESSION_EXPIRED error: %s", code, lost.errs.String())
 	}
 	live := func() map[int32]bool {
 		out := map[int32]bool{}
@@ -143,7 +143,7 @@ func TestTablet_Keep(t *testing.T) {
 	}
 	// on a busy machine, a late renewal causes a warning
 	if code := kept.end(t); code != exitOK || strings.Contains(kept.errs.String(), "error:") {
-		t.Errorf("interrupted registration: exit code %d: %s", code, kept.errs.String())
+		t.Errorf("the interrupted registration exited with code %d, want 0 and no error: %s", code, kept.errs.String())
 	}
 }
 
@@ -156,7 +156,7 @@ func TestSnapshot(t *testing.T) {
 	for _, subcommand := range []string{"inspect", "verify"} {
 		h := decode[snapshotHeader](t, runner{}.must(t, "snapshot", subcommand, "backup.stave", "-o", "json"))
 		if h.Revision != saved.Revision || h.Incarnation != saved.Incarnation || h.Rows.Databases != 1 {
-			t.Errorf("%s: %+v, saved as %+v", subcommand, h, saved)
+			t.Errorf("%s reported %+v, which does not match the saved snapshot %+v", subcommand, h, saved)
 		}
 	}
 	if err := os.WriteFile("piped.stave", []byte(r.must(t, "snapshot", "save", "-")), 0o600); err != nil {
@@ -178,7 +178,7 @@ func TestSnapshot(t *testing.T) {
 		}
 		if code := a.run(t.Context(), []string{"snapshot", "restore", "backup.stave"}); code != exitFailure ||
 			!strings.Contains(errs.String(), "Type yes") {
-			t.Errorf("input %q: exit code %d: %s", answer, code, errs.String())
+			t.Errorf("with input %q, restore exited with code %d, want a prompt and a failure: %s", answer, code, errs.String())
 		}
 	}
 	if got := message[pb.ListDatabasesResponse](t,
@@ -188,11 +188,11 @@ func TestSnapshot(t *testing.T) {
 	back := decode[restored](t, r.must(t, "snapshot", "restore", "backup.stave", "--yes", "-o", "json"))
 	if back.SourceRevision != saved.Revision || back.SourceIncarnation != saved.Incarnation ||
 		back.Incarnation == saved.Incarnation || back.Revision <= saved.Revision {
-		t.Errorf("restored %+v from %+v", back, saved)
+		t.Errorf("restore reported %+v for snapshot %+v, want a new incarnation at a higher revision", back, saved)
 	}
 	if got := message[pb.ListDatabasesResponse](t,
 		r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 || got[0].Name != "shop" {
-		t.Errorf("databases after the restore: %+v", got)
+		t.Errorf("databases after the restore = %+v, want only shop", got)
 	}
 	whole, err := os.ReadFile("backup.stave")
 	if err != nil {
@@ -241,7 +241,7 @@ func TestWatch_Notices(t *testing.T) {
 			return strings.HasPrefix(b.errs.String(), c.notice), c.name + ": " + b.errs.String()
 		})
 		if code := b.end(t); code != exitOK {
-			t.Errorf("%s: exit code %d: %s", c.name, code, b.errs.String())
+			t.Errorf("%s: exit code = %d, want 0: %s", c.name, code, b.errs.String())
 		}
 	}
 	b := r.background(t, "watch", "shop")

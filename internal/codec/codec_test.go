@@ -55,7 +55,7 @@ func TestRoundTrip(t *testing.T) {
 			rt.Fatal(err)
 		}
 		if again := mustMarshal(t, got); !bytes.Equal(again, data) || Hash(&got) != Hash(&want) {
-			rt.Fatalf("encoded as %x, then as %x", data, again)
+			rt.Fatalf("the value changed in a round trip: encoded as %x, then as %x", data, again)
 		}
 		clear(data) // the value must not share memory with its encoding
 		if !want.Option.Set {
@@ -72,7 +72,7 @@ func TestRoundTrip_LengthBoundaries(t *testing.T) {
 		want := sample{Item: Item{Name: strings.Repeat("x", n)}, Data: make([]byte, n), Items: make([]Item, n)}
 		var got sample
 		if err := Unmarshal(mustMarshal(t, &want), &got); err != nil || !reflect.DeepEqual(want, got) {
-			t.Errorf("length %d: value changed, error %v", n, err)
+			t.Errorf("a value of length %d did not round-trip: error %v", n, err)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func TestRoundTrip_IntegerBoundaries(t *testing.T) {
 			want := sample{Signed: n, Unsigned: uint64(n)}
 			var got sample
 			if err := Unmarshal(mustMarshal(t, &want), &got); err != nil || !reflect.DeepEqual(want, got) {
-				t.Errorf("%d decoded as %d and %d, error %v", n, got.Signed, got.Unsigned, err)
+				t.Errorf("%d was decoded as signed %d and unsigned %d, error %v", n, got.Signed, got.Unsigned, err)
 			}
 		}
 	}
@@ -93,7 +93,7 @@ func TestEquivalentValuesHaveOneEncoding(t *testing.T) {
 	a := sample{Nested: [][]int32{nil}}
 	b := sample{Data: []byte{}, Items: []Item{}, Nested: [][]int32{{}}, Option: option{V: 7}}
 	if x, y := mustMarshal(t, a), mustMarshal(t, b); !bytes.Equal(x, y) || Hash(a) != Hash(b) {
-		t.Errorf("%x differs from %x", x, y)
+		t.Errorf("equivalent values have different encodings or hashes: %x and %x", x, y)
 	}
 	if b.Data == nil || b.Option.V != 7 {
 		t.Error("encoding modified its argument")
@@ -164,7 +164,7 @@ func TestUnmarshal_RejectsInvalidInput(t *testing.T) {
 			t.Fatal(err)
 		}
 		if Unmarshal(data, tt.v) == nil {
-			t.Errorf("%s: accepted as %+v", name, tt.v)
+			t.Errorf("%s: invalid input was decoded as %+v", name, tt.v)
 		}
 	}
 }
@@ -178,7 +178,7 @@ func TestUnmarshal_HostileInputAllocatesLittle(t *testing.T) {
 	err := Unmarshal(data, new([]sample))
 	runtime.ReadMemStats(&after)
 	if n := after.TotalAlloc - before.TotalAlloc; err == nil || n > count {
-		t.Errorf("allocated %d bytes, error %v", n, err)
+		t.Errorf("Unmarshal allocated %d bytes and returned %v, want an error without a large allocation", n, err)
 	}
 }
 
@@ -234,7 +234,7 @@ func TestSinceTag(t *testing.T) {
 			t.Errorf("version %d is encoded as %x, the old type as %x", tt.version, data, old)
 		}
 		if err := Unmarshal(data, new([]Item)); (err == nil) != first {
-			t.Errorf("decoding version %d as the old type: %v", tt.version, err)
+			t.Errorf("decoding version %d as the old type returned %v, want only the first version to succeed", tt.version, err)
 		}
 	}
 	type misplaced struct {
@@ -259,7 +259,7 @@ func FuzzUnmarshal(f *testing.F) {
 			return
 		}
 		if again := mustMarshal(t, &v); !bytes.Equal(again, data) {
-			t.Errorf("%x is encoded again as %x", data, again)
+			t.Errorf("input %x was re-encoded as %x", data, again)
 		}
 	})
 }

@@ -25,6 +25,6 @@ func TestRename(t *testing.T) {
 		t.Errorf("%v does not wrap %v", err, fs.ErrNotExist)
 	}
 	if err := Rename(nil, map[Field]string{}); err != nil {
-		t.Errorf("Rename(nil) = %v", err)
+		t.Errorf("Rename(nil) = %v, want nil", err)
 	}
 }

@@ -59,7 +59,7 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 				r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{Subject: pkix.Name{CommonName: "bob"}}}}}
 				alone.srv.authenticated(alone.srv.requireOperator(http.NotFoundHandler())).ServeHTTP(w, r)
 				if w.Code != http.StatusServiceUnavailable {
-					t.Errorf("pprof: status %d", w.Code)
+					t.Errorf("pprof returned status %d, want 503", w.Code)
 				}
 
 				// Once the node has caught up, even without any request, it serves stale reads

@@ -24,7 +24,7 @@ func TestAccess_AwaitRestore(t *testing.T) {
 	wantCode(t, err, catalog.ErrAuthorization)
 	must(mallory.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t)
 	if n := s.nodes[0].node.State().Counts(); n.Databases+n.Principals > 0 {
-		t.Fatalf("%+v before the restore", n)
+		t.Fatalf("counts before the restore = %+v, want no databases or principals", n)
 	}
 	_, err = (&testNode{t: t, cluster: node.cluster}).restore(backup, true)
 	s.ok(err)

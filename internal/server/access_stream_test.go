@@ -27,7 +27,7 @@ func TestAccess_Watch(t *testing.T) {
 					m := must(w.Recv())(t)
 					text := m.String()
 					if strings.Contains(text, "secret") || strings.Contains(text, "permissions:") {
-						t.Fatalf("bob received %s", text)
+						t.Fatalf("bob received data that he may not read: %s", text)
 					}
 					if strings.Contains(text, want) {
 						return
@@ -101,7 +101,7 @@ func TestAccess_WatchBehindRevocation(t *testing.T) {
 				wantCode(t, err, 0)
 			}
 			if strings.Contains(m.String(), "secret") {
-				t.Fatalf("bob received %s", m)
+				t.Fatalf("bob received data that he may not read: %s", m)
 			}
 			if strings.Contains(m.String(), "shop.t") {
 				return
@@ -133,11 +133,11 @@ func TestAccess_Streams(t *testing.T) {
 		}
 		if got := codes(client(bob), create(1, "secret"), create(2, "shop"), create(3, "x")); !slices.Equal(got,
 			[]catalog.Code{catalog.ErrAuthorization, 0, catalog.ErrAuthorization}) {
-			t.Errorf("outcomes %v", got)
+			t.Errorf("outcomes = %v, want only the second command to be allowed", got)
 		}
 		theirs := client(ann)
 		if got := codes(theirs, create(1, "shop")); !slices.Equal(got, []catalog.Code{catalog.ErrSessionExpired}) {
-			t.Errorf("with ann's client record: %v", got)
+			t.Errorf("outcomes with ann's client record = %v, want ErrSessionExpired", got)
 		}
 		_, err := bob.catalog.DropDatabase(s.ctx(), &pb.DropDatabaseRequest{
 			Name: "shop", Client: &pb.ClientRef{ClientId: theirs, Sequence: 1},
@@ -151,7 +151,7 @@ func TestAccess_Streams(t *testing.T) {
 		}}))
 		out := must(r.Recv())(t).GetOutcomes()
 		if out[0].GetDatabase() == nil || catalog.Code(out[1].GetError().GetDetail().GetCode()) != catalog.ErrAuthorization {
-			t.Errorf("reads: %v", out)
+			t.Errorf("read outcomes = %v, want the first allowed and the second denied", out)
 		}
 	})
 }
@@ -183,7 +183,7 @@ func TestAccess_QueuedCommands(t *testing.T) {
 			last = out[len(out)-1]
 		}
 		if code := catalog.Code(last.GetError().GetDetail().GetCode()); code != catalog.ErrAuthorization {
-			t.Errorf("the last command: %v", last)
+			t.Errorf("outcome of the last command = %v, want ErrAuthorization", last)
 		}
 	})
 }

@@ -74,11 +74,11 @@ func TestAccess(t *testing.T) {
 		s.ok(bob.createDatabase("shop"), bob.createDatabase("secret"), bob.createTable("shop.t"), bob.createTable("secret.t"))
 		if err := wantCode(t, ann.grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(),
 			"make ann an operator") {
-			t.Errorf("the first grant: %v", err)
+			t.Errorf("the first grant returned %v, want advice to make ann an operator", err)
 		}
 		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob writer lake"))
 		if got := bob.databases(); !slices.Equal(got, []string{"shop", "shop.t"}) {
-			t.Errorf("bob sees %v", got)
+			t.Errorf("objects visible to bob = %v, want [shop shop.t]", got)
 		}
 		id := func(table string) *uint64 {
 			return &must(ann.catalog.GetTable(s.ctx(), &pb.GetTableRequest{Table: table}))(t).GetTable().TableId
@@ -100,7 +100,7 @@ func TestAccess(t *testing.T) {
 				a, b := read(p, pair[0]), read(p, pair[1])
 				same := strings.NewReplacer("secret.t", "X", "secret.x", "X", "ID 1", "ID X", "ID 77", "ID X")
 				if a == nil || b == nil || same.Replace(a.Error()) != same.Replace(b.Error()) {
-					t.Errorf("hidden table: %v; missing table: %v", a, b)
+					t.Errorf("a hidden table returned %v and a missing table returned %v, want the same error", a, b)
 				}
 			}
 		}
@@ -113,7 +113,7 @@ func TestAccess(t *testing.T) {
 		_, err := cid.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{})
 		wantCode(t, err, catalog.ErrAuthorization)
 		if _, err := cid.cluster.Status(s.ctx(), &pb.StatusRequest{}); err != nil {
-			t.Errorf("status without permissions: %v", err)
+			t.Errorf("Status failed for a caller without permissions: %v", err)
 		}
 		wantCode(t, func() error {
 			l, err := cid.catalog.ListDatabases(s.ctx(), &pb.ListDatabasesRequest{})
@@ -128,7 +128,7 @@ func TestAccess(t *testing.T) {
 		s.ok(s.at(n, "n1").createDatabase("by-node"), ann.createDatabase("lake"))
 		rows := all(t, must(bob.access.ListPrincipals(s.ctx(), &pb.ListPrincipalsRequest{}))(t), nil)[0].GetPrincipals()
 		if len(rows) != 1 || rows[0].GetName() != "bob" || len(rows[0].GetPermissions()) != 2 {
-			t.Errorf("bob sees the principals %v", rows)
+			t.Errorf("principals visible to bob = %v, want only bob with 2 permissions", rows)
 		}
 	})
 }
@@ -196,7 +196,7 @@ func TestAccess_Tokens(t *testing.T) {
 		for {
 			if b := must(w.Recv())(t).GetBatch(); b != nil {
 				if b.GetActor() != "bob" {
-					t.Errorf("actor %q", b.GetActor())
+					t.Errorf("actor = %q, want bob", b.GetActor())
 				}
 				break
 			}
@@ -212,7 +212,7 @@ func TestAccess_Tokens(t *testing.T) {
 		p := all(t, must(ann.access.ListPrincipals(s.ctx(), &pb.ListPrincipalsRequest{From: "bob"}))(t),
 			nil)[0].GetPrincipals()[0]
 		if len(p.GetTokens()) != 1 || strings.Contains(p.String(), string(hash)) {
-			t.Errorf("tokens of bob: %v", p)
+			t.Errorf("principal bob = %v, want one token without its hash", p)
 		}
 	})
 }
@@ -364,7 +364,7 @@ func TestAccess_RestartedConditions(t *testing.T) {
 			status := must(p.cluster.Status(s.ctx(), &pb.StatusRequest{QueryMembers: true}))(t).String()
 			activity := must(p.cluster.Activity(s.ctx(), &pb.ActivityRequest{}))(t).String()
 			if strings.Contains(status, "shop.secret") != may || strings.Contains(activity, "shop.secret") != may {
-				t.Errorf("%s sees %s and %s", name, status, activity)
+				t.Errorf("the table name is redacted incorrectly for %s: status = %s, activity = %s", name, status, activity)
 			}
 		}
 	})
@@ -415,7 +415,7 @@ func TestAccess_Tablets(t *testing.T) {
 		wantCode(t, err, catalog.ErrAuthorization)
 		if l := all(t, must(two.servers.ListServers(s.ctx(), &pb.ListServersRequest{}))(t),
 			nil); len(l[0].GetServers()) != 2 || l[0].GetServers()[0].GetOwner() != "one" {
-			t.Errorf("servers %v", l)
+			t.Errorf("servers = %v, want 2 servers with the first owned by principal one", l)
 		}
 	})
 }
@@ -437,7 +437,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 		if o := must(c.Recv())(t).GetOutcomes()[0]; catalog.Code(
 			o.GetError().GetDetail().GetCode(),
 		) != catalog.ErrSecurityDisabled {
-			t.Errorf("as a command of a stream: %v", o)
+			t.Errorf("outcome on a command stream = %v, want ErrSecurityDisabled", o)
 		}
 		if n.node.State().AuthorizationEnabled() {
 			t.Error("access control is enforced")

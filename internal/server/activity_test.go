@@ -24,7 +24,7 @@ func TestCluster_Activity(t *testing.T) {
 		time.Sleep(2 * raftnode.ActivityInterval)
 		r := must(leader.cluster.Activity(leader.ctx(), &pb.ActivityRequest{}))(t)
 		if r.GetIntervalMs() != 10_000 || len(r.GetMembers()) != 3 {
-			t.Errorf("activity: %v", r)
+			t.Errorf("activity = %v, want 3 members and an interval of 10 s", r)
 		}
 		for _, m := range r.GetMembers() {
 			sum := func(list []uint32) (n uint32) {

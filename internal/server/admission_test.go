@@ -39,7 +39,7 @@ func codeOf(err error) catalog.Code { return api.CodeOf(api.ErrorFromStatus(stat
 // liveMemory returns the heap and stacks that the process uses.
 func liveMemory() int64 {
 	runtime.GC()
-	runtime.GC() // empties the buffer pools
+	runtime.GC() // a second collection empties the buffer pools
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc + m.StackInuse)
@@ -108,8 +108,8 @@ func (h *hostile) request(method string, m proto.Message) {
 	h.call(method, len(data), data)
 }
 
-// Without the budget, each of these attacks keeps several times its size in memory. The test measures the
-// process, so it does not run in parallel with others.
+// Without the memory budget, each of these attacks would make the server retain several times the
+// budget. The test measures the whole process, so it does not run in parallel with other tests.
 func TestAdmission_LimitsMemory(t *testing.T) {
 	filler := make([]byte, 500_000)
 	unknownField := append([]byte{0xfa, 0x07, 0xa0, 0xc2, 0x1e}, filler...) // field 127
@@ -166,7 +166,8 @@ func newBudgetedCluster(t *testing.T) (*tlsCluster, *tlsNode) {
 	return s, s.nodes[0]
 }
 
-// checkOthersAreServed makes calls of every kind of principal over new connections.
+// checkOthersAreServed checks that every kind of principal can still make calls over a new
+// connection.
 func checkOthersAreServed(t *testing.T, s *tlsCluster, n *tlsNode) {
 	t.Helper()
 	must(s.at(n, "bob").kv.Put(s.ctx(), &pb.PutRequest{Key: "k", Value: make([]byte, 100_000)}))(t)
@@ -209,14 +210,14 @@ func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
 			return conditionsText(must(s.at(n, "op").cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetConditions())
 		}
 		if c := conditions(); !strings.Contains(c, "OVERLOADED: ann") {
-			t.Errorf("conditions %s", c)
+			t.Errorf("unexpected conditions: %s", c)
 		}
 		cancel()
 		time.Sleep(time.Minute + time.Second)
 		ctx = s.ctx()
 		s.ok(watch())
 		if c := conditions(); strings.Contains(c, "OVERLOADED") {
-			t.Errorf("conditions %s", c)
+			t.Errorf("unexpected conditions: %s", c)
 		}
 	})
 }
@@ -234,7 +235,7 @@ func TestAdmission_ConnectionsDoNotLockOthersOut(t *testing.T) {
 					return err
 				})
 				if !strings.Contains(err.Error(), want) {
-					t.Errorf("got %v, want %q", err, want)
+					t.Errorf("error = %v, want it to contain %q", err, want)
 				}
 				for range maxPending() + 10 { // connections that never start a handshake
 					c := must(n.l.Dial())(t)
@@ -263,7 +264,7 @@ func TestAdmission_UnauthenticatedCallsDoNotLockOthersOut(t *testing.T) {
 	})
 }
 
-// Pausing the connection would keep the admitted messages from arriving.
+// The server must not pause the connection, because the admitted messages could then never arrive.
 func TestAdmission_InterleavedLargeMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, smallBudget)
@@ -332,7 +333,7 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 		}
 		if o := must(reads.Recv())(t).GetOutcomes(); o[0].GetError() == nil ||
 			!errors.Is(api.ErrorFromProto(o[0].GetError()), catalog.ErrBusy) || o[1].GetGet() == nil {
-			t.Errorf("reads: %.200v", o)
+			t.Errorf("read outcomes = %.200v, want BUSY for the first and success for the second", o)
 		}
 
 		time.AfterFunc(sharedWait/2, hog.Release) // a large message waits for memory
@@ -340,7 +341,8 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 	})
 }
 
-// BUSY would promise that the write had no effect.
+// A write must not fail with BUSY after it was applied, because BUSY guarantees that it had no
+// effect.
 func TestAdmission_LargeResponseOfWrite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, smallBudget)
@@ -356,13 +358,13 @@ func TestAdmission_LargeResponseOfWrite(t *testing.T) {
 			&pb.AlterDatabaseRequest{}: catalog.ErrOutcomeUnknown, &pb.GetDatabaseRequest{}: catalog.ErrBusy,
 		} {
 			if _, err := c.respond(req, response); api.CodeOf(err) != want {
-				t.Errorf("%T: got %v, want %s", req, err, want)
+				t.Errorf("responding to %T returned %v, want %s", req, err, want)
 			}
 		}
 	})
 }
 
-// Streams that stay open must not accumulate charges.
+// A long-lived stream must release the memory that it reserves for each message.
 func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -394,12 +396,12 @@ func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if used := s.srv.budgets.memory.Used(); used != idle {
-			t.Errorf("%d bytes are charged, %d before", used, idle)
+			t.Errorf("%d bytes are charged, want the idle amount of %d", used, idle)
 		}
 	})
 }
 
-// Each unread list keeps its own version of all keys in memory.
+// Each list stream that is not being read keeps its own version of all keys in memory.
 func TestAdmission_LimitsPinnedStates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -418,7 +420,7 @@ func TestAdmission_LimitsPinnedStates(t *testing.T) {
 			}
 			//nolint:errorlint // gRPC returns io.EOF itself
 			if complete := err == io.EOF; complete != want || !complete && codeOf(err) != catalog.ErrBusy {
-				t.Errorf("list %d: %v", i, err)
+				t.Errorf("list %d finished with unexpected result %v", i, err)
 			}
 		}
 	})
@@ -444,7 +446,7 @@ func TestAdmission_HTTP(t *testing.T) {
 				time.Sleep(10 * time.Millisecond)
 			}
 			if used := s.srv.budgets.memory.Used(); used < testBudget/3 || used > testBudget*4/5 {
-				t.Errorf("%s: %d bytes are charged", name, used)
+				t.Errorf("%s: %d bytes are charged, want between 1/3 and 4/5 of the budget", name, used)
 			}
 			for _, c := range conns {
 				_ = c.Close()

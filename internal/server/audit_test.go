@@ -35,7 +35,7 @@ func TestAudit(t *testing.T) {
 		var got []string
 		for _, l := range s.log.lines(t) {
 			if l["node"] != "n1" || l["remote"] == "" || l["time"] == "" {
-				t.Errorf("line %v", l)
+				t.Errorf("audit record %v lacks the node, remote address or time", l)
 			}
 			method := l["method"][strings.LastIndexByte(l["method"], '/')+1:]
 			got = append(got,
@@ -61,7 +61,7 @@ func TestAudit(t *testing.T) {
 			}
 			// the test takes longer than a second
 			if n := len(s.log.lines(t)); n < maxAuditedRejections || n > 2*maxAuditedRejections {
-				t.Errorf("%d records for 100 rejections", n)
+				t.Errorf("got %d audit records for 100 rejections, want them rate-limited", n)
 			}
 		}
 		time.Sleep(time.Second)
@@ -82,7 +82,7 @@ func TestAudit(t *testing.T) {
 		srv.authenticated(srv.requireOperator(http.NotFoundHandler())).ServeHTTP(httptest.NewRecorder(), profile)
 		if l := s.log.lines(t); len(l) != 1 || l[0]["principal"] != "ann" || l[0]["method"] != "GET /debug/pprof/heap" ||
 			l[0]["code"] != "OK" {
-			t.Errorf("records for a profile request: %v", l)
+			t.Errorf("audit records for a profile request = %v, want one successful call by ann", l)
 		}
 		conditions := func(p *principal) string {
 			return conditionsText(must(p.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetConditions())
@@ -91,11 +91,11 @@ func TestAudit(t *testing.T) {
 		s.ok(ann.grant("bob reader shop"))
 		if got := conditions(ann); !strings.Contains(got, "AUDIT_LOG: cannot write the audit log") ||
 			!strings.Contains(got, "disk full") {
-			t.Errorf("conditions %q", got)
+			t.Errorf("unexpected conditions: %q", got)
 		}
 		// the messages could mention tables
 		if got := conditions(bob); got != "AUDIT_LOG: details require the reader role on all databases" {
-			t.Errorf("conditions that bob sees: %q", got)
+			t.Errorf("conditions visible to bob = %q, want AUDIT_LOG without details", got)
 		}
 		table := catalog.Table{
 			ID: 9, Path: "shop.secret", NextColumn: 2, Buckets: 1, Schemas: []catalog.Schema{
@@ -110,13 +110,13 @@ func TestAudit(t *testing.T) {
 			members := must(p.cluster.Activity(s.ctx(), &pb.ActivityRequest{}))(t).GetMembers()
 			if got := members[0].GetConditions(); len(got) != 1 ||
 				strings.Contains(got[0].GetMessage(), "secret") != (p == ann) {
-				t.Errorf("conditions of a member: %q", got)
+				t.Errorf("member conditions = %q, want one whose details only ann can see", got)
 			}
 		}
 		s.log.fail = nil
 		s.ok(ann.revoke("bob reader shop"))
 		if got := conditions(ann); strings.Contains(got, "AUDIT_LOG") {
-			t.Errorf("conditions %q", got)
+			t.Errorf("unexpected conditions: %q", got)
 		}
 	})
 }

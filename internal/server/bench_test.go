@@ -112,7 +112,7 @@ func benchCommands(b *testing.B, conn *grpc.ClientConn) {
 		}
 		for _, o := range m.GetOutcomes() {
 			if o.GetResult().GetVersion() == 0 {
-				b.Fatalf("outcome %v", o)
+				b.Fatalf("outcome = %v, want a successful put", o)
 			}
 		}
 		completed += uint64(len(m.GetOutcomes()))
@@ -156,7 +156,7 @@ func BenchmarkList(b *testing.B) {
 					n += len(m.GetPartitions())
 				}
 				if !errors.Is(err, io.EOF) || n != rows {
-					b.Fatalf("%d rows: %v", n, err)
+					b.Fatalf("the list stopped after %d rows with error %v, want all rows and EOF", n, err)
 				}
 			}
 		})

@@ -133,7 +133,7 @@ func TestOutgoing_SlowReader(t *testing.T) {
 			for name, next := range streams {
 				n, err := next()
 				if got[name] += n; err != nil {
-					t.Fatalf("%s after %d keys: %v", name, got[name], err)
+					t.Fatalf("stream %s failed after %d keys: %v", name, got[name], err)
 				}
 				if got[name] >= 20 {
 					delete(streams, name)
@@ -185,7 +185,7 @@ func TestOutgoing_HTTP(t *testing.T) {
 		_ = c.Close()
 		c, r = get()
 		if n, err := read(r, stallTimeout*2/3); err != nil {
-			t.Errorf("a slow reader got %d bytes: %v", n, err)
+			t.Errorf("a slow reader failed after %d bytes: %v", n, err)
 		}
 		_ = c.Close()
 	})

@@ -45,23 +45,23 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 		db := must(s.catalog.CreateDatabase(s.ctx(), &pb.CreateDatabaseRequest{Name: "shop", Comment: "c"}))(t)
 		if db.GetDatabase().GetComment() != "c" || !db.GetResult().GetChanged() ||
 			db.GetHeader().GetRevision() < db.GetResult().GetRevision() {
-			t.Errorf("create database: %v", db)
+			t.Errorf("CreateDatabase() = %v, want the new database as of the write's revision", db)
 		}
 		comment := "d"
 		alt := must(s.catalog.AlterDatabase(s.ctx(), &pb.AlterDatabaseRequest{Name: "shop", Comment: &comment}))(t)
 		if alt.GetDatabase().GetComment() != "d" {
-			t.Errorf("alter database: %v", alt)
+			t.Errorf("AlterDatabase() = %v, want the new comment", alt)
 		}
 		table := s.ordersTable(4)
 		if table.GetPath() != "shop.orders" || table.GetBucketCount() != 4 {
-			t.Errorf("create table: %v", table)
+			t.Errorf("created table = %v, want shop.orders with 4 buckets", table)
 		}
 		before := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: dts("a", "b"),
 		}))(t)
 		res := must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 8}))(t)
 		if res.GetTable().GetBucketCount() != 8 || res.GetTable().GetLayoutEpoch() != 1 {
-			t.Errorf("rescale: %v", res)
+			t.Errorf("unexpected message after the rescale: %v", res)
 		}
 		after := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: dts("c"),
@@ -97,10 +97,10 @@ func TestCatalog_RetriedSequence(t *testing.T) {
 				first = r
 			}
 			if d := cmp.Diff(first.GetResult(), r.GetResult(), protocmp.Transform()); d != "" {
-				t.Fatalf("try %d: %s", i, d)
+				t.Fatalf("attempt %d returned a different result: %s", i, d)
 			}
 			if r.GetTable().GetLayoutEpoch() != 1 {
-				t.Fatalf("try %d: epoch %d, want 1", i, r.GetTable().GetLayoutEpoch())
+				t.Fatalf("attempt %d: layout epoch = %d, want 1", i, r.GetTable().GetLayoutEpoch())
 			}
 		}
 	})

@@ -39,7 +39,7 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 			_, err := f.cluster.RemoveMember(f.ctx(), &pb.RemoveMemberRequest{NodeId: leader.id})
 			hint, ok := wantCode(t, err, catalog.ErrNotLeader).(*api.NotLeaderError)
 			if !ok || hint.Leader != leader.id || hint.Addr != leader.id+":7401" {
-				t.Errorf("%s: leader hint is %+v", f.id, hint)
+				t.Errorf("%s: leader hint = %+v, want the leader's ID and address", f.id, hint)
 			}
 		}
 	})
@@ -57,11 +57,11 @@ func TestCluster_Status(t *testing.T) {
 		})
 		st := must(f.cluster.Status(f.ctx(), &pb.StatusRequest{}))(t)
 		if len(st.GetMembers()) != 3 || st.GetNodeId() != f.id || st.GetHeader().AgeMs == nil {
-			t.Errorf("status: %v", st)
+			t.Errorf("unexpected status: %v", st)
 		}
 		for _, m := range st.GetMembers() {
 			if m.GetLeader() != (m.GetMember().GetNodeId() == leader.id) || m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
-				t.Errorf("member: %v", m)
+				t.Errorf("member = %v, want a voter with the correct leader flag", m)
 			}
 		}
 		must(leader.cluster.TransferLeadership(f.ctx(), &pb.TransferLeadershipRequest{NodeId: f.id}))(t)
@@ -145,7 +145,7 @@ func TestCluster_InvalidRequests(t *testing.T) {
 			before := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetCounts()
 			wantCode(t, tt.call(), tt.code)
 			if after := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetCounts(); after.String() != before.String() {
-				t.Errorf("%s changed %v to %v", tt.name, before, after)
+				t.Errorf("rejected request %s changed the counts from %v to %v", tt.name, before, after)
 			}
 		}
 	})
@@ -207,7 +207,7 @@ func TestRead_ValidatesBeforeWaiting(t *testing.T) {
 			err := call()
 			if code := api.CodeOf(api.ErrorFromStatus(status.Convert(err))); code == catalog.Done ||
 				code == catalog.ErrUnavailable || time.Since(started) > 0 {
-				t.Errorf("%s: %v after %s", name, err, time.Since(started))
+				t.Errorf("%s returned %v after %s, want an immediate rejection", name, err, time.Since(started))
 			}
 		}
 	})

@@ -20,10 +20,10 @@ func TestCodec_NestingDepth(t *testing.T) {
 		}
 		data := must(proto.Marshal(v))(t)
 		if err := unmarshal(data, new(structpb.Value)); (err == nil) != valid {
-			t.Errorf("decode %d lists: %v", lists, err)
+			t.Errorf("decoding %d nested lists returned unexpected result %v", lists, err)
 		}
 		if err := measure(v.ProtoReflect().Descriptor(), data).check(); (err == nil) != valid {
-			t.Errorf("check %d lists: %v", lists, err)
+			t.Errorf("checking %d nested lists returned unexpected result %v", lists, err)
 		}
 	}
 }
@@ -33,7 +33,7 @@ func TestHTTP_NestingDepth(t *testing.T) {
 	for objects, want := range map[int]int{30: http.StatusBadRequest, 31: http.StatusRequestEntityTooLarge} {
 		body := `{"partitions":[` + strings.Repeat(`{"a":`, objects) + "0" + strings.Repeat("}", objects) + "]}"
 		if code, text, _ := w.do("POST", "/v1/tables/a.b/partitions", body); code != want {
-			t.Errorf("%d objects: %d %s, want %d", objects, code, text, want)
+			t.Errorf("a request with %d objects returned %d %s, want status %d", objects, code, text, want)
 		}
 	}
 }
@@ -49,7 +49,7 @@ func FuzzMeasure(f *testing.F) {
 		got := measure(m.ProtoReflect().Descriptor(), data)
 		if len(data) > uncountedBytes && got.check() == nil && unmarshal(data, &m) == nil && len(m.GetOps())+
 			len(m.GetCompares()) > got.values {
-			t.Errorf("measured %d messages in %v", got.values, &m)
+			t.Errorf("measure counted only %d nested messages in %v", got.values, &m)
 		}
 	})
 }

@@ -31,7 +31,7 @@ func outcomes(t *testing.T, s pb.Cluster_CommandsClient, n int) []*pb.CommandOut
 	for len(out) < n {
 		m, err := s.Recv()
 		if err != nil {
-			t.Fatalf("after %d of %d outcomes: %v", len(out), n, err)
+			t.Fatalf("the stream failed after %d of %d outcomes: %v", len(out), n, err)
 		}
 		out = append(out, m.GetOutcomes()...)
 	}
@@ -77,25 +77,25 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 				var last uint64
 				for j, o := range got {
 					if o.GetSequence() != uint64(j+1) {
-						t.Fatalf("outcome %d has sequence %d", j, o.GetSequence())
+						t.Fatalf("outcome at index %d has sequence %d, want outcomes in order", j, o.GetSequence())
 					}
 					if r := o.GetResult(); r != nil {
 						if r.GetRevision() <= last {
-							t.Fatalf("sequence %d at revision %d after %d", j+1, r.GetRevision(), last)
+							t.Fatalf("sequence %d has revision %d, want more than %d", j+1, r.GetRevision(), last)
 						}
 						last = r.GetRevision()
 					}
 				}
 				if c := catalog.Code(got[1].GetResult().GetCode()); c != catalog.ErrDatabaseAlreadyExist {
-					t.Errorf("second creation: %v", got[1])
+					t.Errorf("outcome of the second creation = %v, want ErrDatabaseAlreadyExist", got[1])
 				}
 				if c := catalog.Code(got[2].GetError().GetDetail().GetCode()); c != catalog.ErrInvalidArgument {
-					t.Errorf("unset command: %v", got[2])
+					t.Errorf("outcome of an unset command = %v, want ErrInvalidArgument", got[2])
 				}
 				if try == 0 {
 					first = got
 				} else if d := cmp.Diff(first, got, protocmp.Transform()); d != "" {
-					t.Errorf("the retry differs: %s", d)
+					t.Errorf("the retry returned different outcomes: %s", d)
 				}
 			}
 		}
@@ -112,7 +112,7 @@ func TestCommands_NoLeader(t *testing.T) {
 			t.Fatal(err)
 		}
 		if o := outcomes(t, stream, 1)[0]; o.GetSequence() != 7 || o.GetResult().GetVersion() != 1 {
-			t.Errorf("put: %v", o)
+			t.Errorf("outcome of the put = %v, want sequence 7 and version 1", o)
 		}
 		for _, f := range followers {
 			if err := f.node.Close(); err != nil {
@@ -163,7 +163,7 @@ func TestCommands_InvalidMessages(t *testing.T) {
 		got := outcomes(t, stream, 2)
 		for i, want := range []catalog.Code{catalog.ErrInvalidArgument, catalog.ErrSessionExpired} {
 			if c := catalog.Code(got[i].GetError().GetDetail().GetCode()); c != want {
-				t.Errorf("outcome %d: %v, want %s", i, got[i], want)
+				t.Errorf("outcome %d = %v, want %s", i, got[i], want)
 			}
 		}
 	})
@@ -210,7 +210,7 @@ func TestRequestQueue(t *testing.T) {
 		for _, most := range []int{4, 5, 5} { // three items exceed 10, and one more is received
 			synctest.Wait()
 			if received > next+most-1 {
-				t.Errorf("%d were received before %d was taken", received, next)
+				t.Errorf("the queue received %d items before item %d was taken, which exceeds its limit", received, next)
 			}
 			for _, n := range must(in.take(nil))(t) {
 				if n != next {
@@ -225,7 +225,7 @@ func TestRequestQueue(t *testing.T) {
 			_, err = in.take(nil)
 		}
 		if !errors.Is(in.end, context.Canceled) {
-			t.Errorf("ended with %v", in.end)
+			t.Errorf("the queue was closed with %v, want context.Canceled", in.end)
 		}
 	})
 }
@@ -236,7 +236,7 @@ func TestReceive_Panic(t *testing.T) {
 		ctx := context.WithValue(t.Context(), callKey{}, &call{method: "m"})
 		in := receive(ctx, newTestNode(t, nil).srv, 1, func() ([]int, int, error) { panic("fault") })
 		if list, err := in.take(nil); len(list) != 0 || err == nil {
-			t.Errorf("got %v, %v", list, err)
+			t.Errorf("take() = %v, %v, want no items and an error", list, err)
 		}
 	})
 }

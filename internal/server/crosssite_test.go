@@ -44,7 +44,7 @@ func TestHTTP_RejectsCrossSite(t *testing.T) {
 		}
 		_ = res.Body.Close()
 		if res.StatusCode != tt.code {
-			t.Errorf("%s: %d, want %d", tt.name, res.StatusCode, tt.code)
+			t.Errorf("%s: status = %d, want %d", tt.name, res.StatusCode, tt.code)
 		}
 	}
 }

@@ -21,7 +21,7 @@ func nextStep(t *testing.T, stream grpc.ServerStreamingClient[pb.FeedResponse]) 
 	for {
 		m, err := stream.Recv()
 		if err != nil {
-			t.Fatalf("feed: %v", err)
+			t.Fatalf("reading the feed failed: %v", err)
 		}
 		if m.GetSnapshot() || len(m.GetEpochs())+len(m.GetActivations())+len(m.GetDeletions())+len(m.GetRemoved()) > 0 {
 			return m
@@ -69,17 +69,17 @@ func TestFeed(t *testing.T) {
 		if !m.GetSnapshot() || len(m.GetEpochs()) != 1 || len(m.GetActivations()) != 2 ||
 			m.GetActivations()[0].GetBucketCount() != 2 ||
 			m.GetActivations()[0].GetLeader() != 1 {
-			t.Fatalf("snapshot: %v", m)
+			t.Fatalf("first message = %v, want a snapshot with 1 epoch and 2 activations", m)
 		}
 		must(s.catalog.RescaleTable(ctx, &pb.RescaleTableRequest{Table: "d.t", Buckets: 3}))
 		if m = nextStep(t, stream); len(m.GetEpochs()) != 1 || m.GetEpochs()[0].GetLayoutEpoch() != 1 ||
 			len(m.GetActivations()) != 0 {
-			t.Fatalf("rescale: %v", m)
+			t.Fatalf("unexpected message after the rescale: %v", m)
 		}
 		resume := m.GetRevision()
 		must(s.catalog.DropPartitions(ctx, &pb.DropPartitionsRequest{Table: "d.t", Partitions: spec}))
 		if m = nextStep(t, stream); len(m.GetDeletions()) != 1 || m.GetDeletions()[0].PartitionId == nil {
-			t.Fatalf("drop: %v", m)
+			t.Fatalf("message after the drop = %v, want one partition deletion", m)
 		}
 		again, err := s.placement.Feed(ctx, &pb.FeedRequest{
 			ServerId: 1, Incarnation: inc, FromRevision: &resume, ClusterIncarnation: m.GetHeader().GetIncarnation(),
@@ -88,7 +88,7 @@ func TestFeed(t *testing.T) {
 			t.Fatal(err)
 		}
 		if m = nextStep(t, again); m.GetSnapshot() || len(m.GetDeletions()) != 1 {
-			t.Fatalf("resumed: %v", m)
+			t.Fatalf("message after resuming = %v, want one deletion and no snapshot", m)
 		}
 		ack := &pb.AckDeletionsRequest{ServerId: 1, Incarnation: inc, Objects: []*pb.DeletionAck{
 			{TableId: m.GetDeletions()[0].GetTableId(), PartitionId: m.GetDeletions()[0].PartitionId},
@@ -107,11 +107,11 @@ func TestFeed(t *testing.T) {
 			_, err = old.Recv()
 		}
 		if api.CodeOf(api.ErrorFromStatus(status.Convert(err))) != catalog.ErrFenced {
-			t.Errorf("a replaced incarnation opened a feed: %v", err)
+			t.Errorf("opening a feed with a replaced incarnation returned %v, want ErrFenced", err)
 		}
 		if _, err := s.placement.AckDeletions(ctx,
 			ack); api.CodeOf(api.ErrorFromStatus(status.Convert(err))) != catalog.ErrFenced {
-			t.Errorf("a replaced incarnation acknowledged: %v", err)
+			t.Errorf("AckDeletions with a replaced incarnation returned %v, want ErrFenced", err)
 		}
 	})
 }
@@ -172,7 +172,8 @@ func TestFeed_PastPartitions(t *testing.T) {
 			for len(counts) < n {
 				m, err := stream.Recv()
 				if err != nil || len(m.GetPastPartitions()) > pastChunk {
-					t.Fatalf("%d past partitions in a message, %v", len(m.GetPastPartitions()), err)
+					t.Fatalf("got a message with %d past partitions and error %v, want at most pastChunk",
+						len(m.GetPastPartitions()), err)
 				}
 				for _, p := range m.GetPastPartitions() {
 					counts[p.GetName()] = p.GetBucketCount()
@@ -192,7 +193,8 @@ func TestFeed_PastPartitions(t *testing.T) {
 		})
 		if err != nil || len(l.GetPastPartitions()) != 1 || l.GetPastPartitions()[0].GetName() != last ||
 			l.GetPastPartitions()[0].GetBucketCount() != 3 || len(l.GetPartitions()) != 1 {
-			t.Errorf("layout with past partitions %v, %v", l.GetPastPartitions(), err)
+			t.Errorf("layout has past partitions %v with error %v, want the requested one with 3 buckets",
+				l.GetPastPartitions(), err)
 		}
 	})
 }

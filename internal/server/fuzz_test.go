@@ -119,14 +119,14 @@ func FuzzHandlers(f *testing.F) {
 		st := status.Convert(err)
 		if st.Code() == codes.Internal ||
 			st.Code() == codes.Unimplemented && !strings.Contains(string(m.FullName()), "Import") {
-			t.Fatalf("%s of %v: %v", m.FullName(), req, err)
+			t.Fatalf("%s(%v) returned an unexpected status: %v", m.FullName(), req, err)
 		}
 		if api.CodeOf(api.ErrorFromStatus(st)) == catalog.ErrUnknownServerError ||
 			strings.Contains(st.Message(), "internal error in") {
-			t.Fatalf("%s of %v: an error without a code: %v", m.FullName(), req, err)
+			t.Fatalf("%s(%v) returned an error without a code: %v", m.FullName(), req, err)
 		}
 		if err := n.Err(); err != nil {
-			t.Fatalf("%s of %v stopped the node: %v", m.FullName(), req, err)
+			t.Fatalf("%s(%v) stopped the node: %v", m.FullName(), req, err)
 		}
 		if seed%64 != 0 {
 			return
@@ -136,7 +136,7 @@ func FuzzHandlers(f *testing.F) {
 			err = st2.Check()
 		}
 		if err != nil {
-			t.Fatalf("after %s of %v: %v", m.FullName(), req, err)
+			t.Fatalf("the node no longer works after %s(%v): %v", m.FullName(), req, err)
 		}
 	})
 }
@@ -256,7 +256,7 @@ func randomValue(t *testing.T, fd protoreflect.FieldDescriptor, r *rand.Rand, de
 	case protoreflect.MessageKind:
 		return protoreflect.ValueOfMessage(randomMessage(t, fd.Message(), r, depth-1).ProtoReflect())
 	default:
-		t.Fatalf("field %s has kind %s", fd.FullName(), fd.Kind())
+		t.Fatalf("field %s has unsupported kind %s", fd.FullName(), fd.Kind())
 		return protoreflect.Value{}
 	}
 }

@@ -146,7 +146,7 @@ func serveNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *t
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
 	if err != nil {
-		t.Fatalf("client: %v", err)
+		t.Fatalf("create client: %v", err)
 	}
 	s.catalog, s.placement, s.kv = pb.NewCatalogClient(s.conn), pb.NewPlacementClient(s.conn), pb.NewKVClient(s.conn)
 	s.watch, s.cluster = pb.NewWatchClient(s.conn), pb.NewClusterClient(s.conn)
@@ -169,7 +169,7 @@ func (s *testNode) closeAll() {
 		s.t.Errorf("serve %s: %v", s.id, err)
 	}
 	if used := s.srv.budgets.memory.Used() + s.srv.budgets.connections.Used(); used != 0 {
-		s.t.Errorf("%s: %d are still charged after Close", s.id, used)
+		s.t.Errorf("%s: budget usage after Close = %d, want 0", s.id, used)
 	}
 	if err := s.node.Close(); err != nil {
 		s.t.Errorf("close node %s: %v", s.id, err)
@@ -201,7 +201,7 @@ func (s *testNode) await(d time.Duration, what string, f func() error) {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	s.t.Fatalf("%s of %s: %v; %+v", what, s.id, err, s.node.Status())
+	s.t.Fatalf("timed out waiting for %s on node %s: %v; status: %+v", what, s.id, err, s.node.Status())
 }
 
 // leaderOf returns the leader of a cluster and its followers.
@@ -224,7 +224,7 @@ func leaderOf(t *testing.T, nodes []*testNode) (leader *testNode, followers []*t
 	return leader, followers
 }
 
-// must returns a function that returns v, or fails the test if err is set.
+// must returns a function that fails the test if err is not nil, and returns v otherwise.
 func must[T any](v T, err error) func(t *testing.T) T {
 	return func(t *testing.T) T {
 		t.Helper()

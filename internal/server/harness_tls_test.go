@@ -122,7 +122,7 @@ func newTLSCluster(t *testing.T, size int, tune ...func(*Config)) *tlsCluster {
 	for _, n := range s.nodes {
 		for n.srv.ready(t.Context()) != nil {
 			if time.Now().After(deadline) {
-				t.Fatalf("not ready: %+v", n.node.Status())
+				t.Fatalf("the node did not become ready; status: %+v", n.node.Status())
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
@@ -168,7 +168,7 @@ type principal struct {
 	access  pb.AccessClient
 }
 
-// at connects to a node with the named client or node certificate, or without a certificate.
+// at connects to a node, presenting the named client or node certificate if a name is given.
 func (s *tlsCluster) at(n *tlsNode, name string, opts ...grpc.DialOption) *principal {
 	s.t.Helper()
 	conn := s.conn(n, name, opts...)

@@ -21,7 +21,7 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// web is a server on a TCP socket.
+// web is a test server that serves HTTP on a TCP socket.
 type web struct {
 	t    *testing.T
 	base string
@@ -66,7 +66,7 @@ func newWeb(t *testing.T) (web, *testNode) {
 	} {
 		code, text, _ := w.do("GET", path, "")
 		if got := fmt.Sprintf("%d %s", code, text); !strings.HasPrefix(got, want) {
-			t.Errorf("%s before the node is open: %s, want %s", path, got, want)
+			t.Errorf("%s before the node is open returned %s, want %s", path, got, want)
 		}
 	}
 	network := memnet.New()
@@ -166,18 +166,19 @@ func TestHTTP(t *testing.T) {
 	} {
 		code, text, _ := w.do(tt.method, tt.path, tt.body)
 		if code != tt.code || !strings.Contains(squeeze(text), tt.want) {
-			t.Errorf("%s %s: %d %s, want %d with %s", tt.method, tt.path, code, text, tt.code, tt.want)
+			t.Errorf("%s %s returned %d %s, want status %d and a body containing %s", tt.method, tt.path, code,
+				text, tt.code, tt.want)
 		}
 		if strings.HasPrefix(text, "{") && !strings.HasSuffix(text, "}\n") {
 			t.Errorf("%s %s: no trailing newline: %q", tt.method, tt.path, text)
 		}
 	}
 	if _, _, header := w.do("DELETE", "/livez", ""); header.Get("Allow") != "GET, HEAD" {
-		t.Errorf("DELETE /livez allows %q", header.Get("Allow"))
+		t.Errorf("DELETE /livez returned Allow header %q, want GET and HEAD", header.Get("Allow"))
 	}
 	code, text, _ := w.do("POST", "/v1/databases", strings.Repeat(" ", bodyBytes+1))
 	if code != http.StatusRequestEntityTooLarge || !strings.Contains(text, "TOO_LARGE") {
-		t.Errorf("a body above the limit: %d %s", code, text)
+		t.Errorf("a body above the limit returned %d %s, want 413 TOO_LARGE", code, text)
 	}
 }
 
@@ -195,11 +196,11 @@ func TestHTTP_LongBodies(t *testing.T) {
 			t.Errorf("%s: %d %s", name, code, response)
 		}
 		if got := header.Get("Content-Type"); got != "application/json" {
-			t.Errorf("%s: content type %q", name, got)
+			t.Errorf("%s: content type = %q, want application/json", name, got)
 		}
 	}
 	if code, response, _ := w.do("GET", "/v1/kv/long", ""); code != 404 {
-		t.Errorf("after the rejections: %d %s", code, response)
+		t.Errorf("reading the key after the rejected writes returned %d %s, want 404", code, response)
 	}
 }
 
@@ -216,7 +217,8 @@ func (w web) listed(path, rows, field string) (values []string, next string) {
 	page := map[string]any{}
 	if err := json.Unmarshal([]byte(text), &page); err != nil || code != 200 ||
 		header.Get("Content-Type") != "application/json" {
-		w.t.Fatalf("GET %s: %d %s, %.200q: %v", path, code, header.Get("Content-Type"), text, err)
+		w.t.Fatalf("GET %s returned status %d, content type %s and body %.200q (parse error %v), want one JSON document",
+			path, code, header.Get("Content-Type"), text, err)
 	}
 	for _, row := range page[rows].([]any) {
 		values = append(values, fmt.Sprint(row.(map[string]any)[field]))
@@ -234,7 +236,7 @@ func TestHTTP_Lists(t *testing.T) {
 	post := func(path, body string) {
 		t.Helper()
 		if code, text, _ := w.do("POST", path, body); code != 200 {
-			t.Fatalf("POST %s: %d %s", path, code, text)
+			t.Fatalf("POST %s returned %d %s, want 200", path, code, text)
 		}
 	}
 	for i, name := range []string{"a", "b", "c"} {
@@ -242,10 +244,10 @@ func TestHTTP_Lists(t *testing.T) {
 		post("/v1/tables", `{"table":"a.`+name+`","columns":[{"name":"dt","type":"STRING"}],"partition_keys":["dt"]}`)
 		if code, text, _ := w.do("PUT", fmt.Sprintf("/v1/servers/%d", 9+i),
 			`{"directory_id":"`+name+`","listeners":["h:1"],"ttl_ms":"60000"}`); code != 200 {
-			t.Fatalf("register: %d %s", code, text)
+			t.Fatalf("registering a server returned %d %s, want 200", code, text)
 		}
 		if code, text, _ := w.do("PUT", "/v1/kv/"+name, `{"value":"`+strings.Repeat("A", 690_000)+`"}`); code != 200 {
-			t.Fatalf("put: %d %s", code, text)
+			t.Fatalf("writing a key returned %d %s, want 200", code, text)
 		}
 	}
 	w.do("PUT", "/v1/kv/d", `{"value":"djE="}`)
@@ -274,7 +276,7 @@ func TestHTTP_Lists(t *testing.T) {
 		first, next := page(tt.from)
 		second, end := page(next)
 		if got := fmt.Sprint(first, second); got != tt.want || end != "" {
-			t.Errorf("%s: %s and then %q, want %s", tt.path, got, end, tt.want)
+			t.Errorf("%s: pages = %s with final next field %q, want %s and an empty next field", tt.path, got, end, tt.want)
 		}
 	}
 	_, next := w.listed("/v1/tables/a.a/partitions?limit=100", "partitions", "name")
@@ -285,7 +287,7 @@ func TestHTTP_Lists(t *testing.T) {
 		t.Errorf("after creating and dropping partitions: %v, want %v", got, names[101:103])
 	}
 	if code, text, _ := w.do("GET", "/v1/servers?from=x", ""); code != 400 || !strings.Contains(text, `from is \"x\"`) {
-		t.Errorf("invalid from: %d %s", code, text)
+		t.Errorf("an invalid from parameter returned %d %s, want 400", code, text)
 	}
 	req := must(http.NewRequestWithContext(t.Context(), "GET", w.base+"/v1/tables/a.a/partitions", nil))(t)
 	req.Header.Set("Accept", "text/plain, application/x-ndjson; q=0.9")
@@ -293,7 +295,8 @@ func TestHTTP_Lists(t *testing.T) {
 	defer res.Body.Close() //nolint:errcheck // the body is fully read
 	if text := must(io.ReadAll(res.Body))(t); strings.Count(string(text), "\n") < 2 ||
 		res.Header.Get("Content-Type") != ndjsonType {
-		t.Errorf("as lines: %s with %d lines", res.Header.Get("Content-Type"), strings.Count(string(text), "\n"))
+		t.Errorf("NDJSON list has content type %s and %d lines, want NDJSON with at least 2 lines",
+			res.Header.Get("Content-Type"), strings.Count(string(text), "\n"))
 	}
 }
 
@@ -312,11 +315,11 @@ func TestHTTP_Streams(t *testing.T) {
 		"/v1/watch?snapshot=true&filter.kinds=OBJECT_KIND_DATABASE&until_revision="+status.Header.Revision, "")
 	if lines := strings.Split(strings.TrimSpace(text), "\n"); code != 200 || header.Get("Content-Type") != ndjsonType ||
 		len(lines) != 3 || !strings.Contains(lines[0], "hello") || !strings.Contains(lines[2], "bookmark") {
-		t.Errorf("watch: %d %s", code, text)
+		t.Errorf("watch returned %d %s, want 3 NDJSON lines from a hello to a bookmark", code, text)
 	}
 	code, text, _ = w.do("GET", "/v1/tables/a.b/partitions", "")
 	if code != 404 || !strings.HasPrefix(text, `{"error":{"code":"TABLE_NOT_EXIST"`) {
-		t.Errorf("rejected list: %d %s", code, text)
+		t.Errorf("listing a missing table returned %d %s, want 404 TABLE_NOT_EXIST", code, text)
 	}
 }
 

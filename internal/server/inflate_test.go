@@ -93,7 +93,7 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 				}
 				var err error
 				if n := allocated(func() { err = s.callOnce(r.method, data) }); n > budget+4*uint64(min(f.bytes, budget)) {
-					t.Errorf("%s %s: a call of %d bytes allocates %d", r.method, name, len(data), n)
+					t.Errorf("%s %s: a request of %d bytes allocated %d bytes, which exceeds the budget", r.method, name, len(data), n)
 				}
 				if st := status.Convert(err); st.Code() == codes.Internal || len(st.Message()) > 4<<10 {
 					t.Errorf("%s %s: %.300v", r.method, name, err)
@@ -103,12 +103,12 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 				if used := s.srv.budgets.memory.Used(); used > connectionBytes || st.Usage().Data > quota {
 					t.Fatalf("%s %s: %d bytes remain charged, and the state has %d bytes", r.method, name, used, st.Usage().Data)
 				}
-				if st.Quota() != quota { // the request has changed it
+				if st.Quota() != quota { // the request has changed the state
 					must(s.node.Propose(s.ctx(), limits))(t)
 				}
 			}
 		}
-		t.Logf("%d variants", variants)
+		t.Logf("tested %d variants", variants)
 	})
 }
 

@@ -11,7 +11,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The message is malformed, so decoding it first would return another error.
+// The message is malformed, so the server would return a different error if it decoded the message
+// before authenticating the caller.
 func TestAuthenticate_BeforeDecoding(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 1)
@@ -26,7 +27,7 @@ func TestAuthenticate_BeforeDecoding(t *testing.T) {
 				err := conn.Invoke(s.ctx(), method, raw("\xff"), &pb.WriteResponse{}, grpc.ForceCodecV2(rawCodec{}))
 				wantCode(t, err, catalog.ErrAuthenticate)
 				if l := s.log.lines(t); len(l) != 1 || l[0]["method"] != method {
-					t.Errorf("%s: audit records %v", method, l)
+					t.Errorf("%s: audit records = %v, want one for this method", method, l)
 				}
 			}
 		}

@@ -124,7 +124,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 				wantStreamError(t, watch, c.code)
 				wantStreamError(t, feed, c.code)
 				if took := time.Since(started); took > 5*time.Second {
-					t.Errorf("streams were closed after %s", took)
+					t.Errorf("streams were closed after %s, want at most 5s", took)
 				}
 				again := must(node.watch.Watch(node.ctx(), &pb.WatchRequest{FromRevision: new(uint64)}))(t)
 				wantStreamError(t, again, c.code)

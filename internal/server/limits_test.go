@@ -73,7 +73,7 @@ func TestLimits_DecodedSize(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if took > 64<<20 {
-			t.Errorf("%s: 4 MB took %d MB", name, took>>20)
+			t.Errorf("%s: decoding 4 MB allocated %d MB, want at most 64", name, took>>20)
 		}
 	}
 }
@@ -95,16 +95,16 @@ func TestLimits_DecodedJSON(t *testing.T) {
 			t.Errorf("%s: %d %s", path, code, text)
 		}
 		if took > 64<<20 {
-			t.Errorf("%s: 4 MB took %d MB", path, took>>20)
+			t.Errorf("%s: decoding 4 MB allocated %d MB, want at most 64", path, took>>20)
 		}
 	}
 	offsets := strings.Repeat(`{"bucket":1,"log_offset":"5"},`, 130_000)
 	if code, text, _ := w.do("POST", "/v1/tables/a.b/lake-snapshot",
 		`{"snapshot_id":"1","offsets":[{"buckets":[`+offsets+`{}]}]}`); code != 404 {
-		t.Errorf("a large message: %d %s", code, text)
+		t.Errorf("a large valid message returned %d %s, want 404", code, text)
 	}
 	if code, text, _ := w.do("PUT", "/v1/kv/k", `{"text":"\"`+strings.Repeat("{", 300_000)+`"}`); code != 200 {
-		t.Errorf("brackets in a string: %d %s", code, text)
+		t.Errorf("a string that contains brackets returned %d %s, want 200", code, text)
 	}
 }
 
@@ -114,7 +114,7 @@ func TestLimits_Headers(t *testing.T) {
 	ctx := metadata.AppendToOutgoingContext(s.ctx(), "x-long", strings.Repeat("a", headerBytes))
 	if _, err := s.cluster.Status(ctx, &pb.StatusRequest{}); err == nil ||
 		!strings.Contains(err.Error(), "header list size") {
-		t.Errorf("headers above the limit: %v", err)
+		t.Errorf("a call with oversized headers returned %v, want a header size error", err)
 	}
 }
 
@@ -185,10 +185,10 @@ func TestRateLimiter(t *testing.T) {
 		}
 	}
 	if r.allow("more", now) || len(r.of) != maxRates {
-		t.Errorf("%d callers", len(r.of))
+		t.Errorf("the full limiter tracks %d callers, want maxRates and further callers rejected", len(r.of))
 	}
 	if now = now.Add(time.Second); !r.allow("more", now) || len(r.of) != 1 {
-		t.Errorf("%d callers after a second", len(r.of))
+		t.Errorf("the limiter tracks %d callers after a second, want only the new one", len(r.of))
 	}
 }
 
@@ -228,7 +228,7 @@ func TestLimits_UnauthenticatedHTTP(t *testing.T) {
 				c.SetReadDeadline(time.Now().Add(2*headerTimeout)))
 			text, err := io.ReadAll(c)
 			if closed := !errors.Is(err, os.ErrDeadlineExceeded); closed != tt.closed {
-				t.Errorf("%s: closed %v, want %v: %v after %q", name, closed, tt.closed, err, text)
+				t.Errorf("%s: connection closed = %v, want %v (error %v after reading %q)", name, closed, tt.closed, err, text)
 			}
 			_ = c.Close()
 		}

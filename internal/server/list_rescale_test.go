@@ -99,7 +99,8 @@ func (s *testNode) listOnce(t *testing.T) uint64 {
 		}
 	}
 	if legacy != 2 || counts[table.GetLayoutEpoch()] != table.GetBucketCount() {
-		t.Errorf("%d legacy partitions; at epoch %d: %d buckets, history %v", legacy, table.GetLayoutEpoch(),
+		t.Errorf("got %d legacy partitions, want 2; at epoch %d the table has %d buckets, which must match history %v",
+			legacy, table.GetLayoutEpoch(),
 			table.GetBucketCount(), counts)
 	}
 	return table.GetLayoutEpoch()

@@ -42,15 +42,15 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 		must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 128}))(t)
 		chunks := append([]*pb.ListPartitionsResponse{first}, all(t, stream, nil)...)
 		if len(chunks) < 4 {
-			t.Errorf("%d chunks, want several", len(chunks))
+			t.Errorf("got %d chunks, want at least 4", len(chunks))
 		}
 		var got []string
 		for i, c := range chunks {
 			if d := cmp.Diff(first.GetHeader(), c.GetHeader(), protocmp.Transform()); d != "" {
-				t.Fatalf("chunk %d has another header: %s", i, d)
+				t.Fatalf("chunk %d has a different header: %s", i, d)
 			}
 			if (c.GetTable() != nil) != (i == 0) {
-				t.Errorf("chunk %d: table %v", i, c.GetTable())
+				t.Errorf("chunk %d has table %v, want the table only in the first chunk", i, c.GetTable())
 			}
 			for _, p := range c.GetPartitions() {
 				got = append(got, p.GetName())
@@ -60,7 +60,7 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 			t.Errorf("table of the list has %d buckets, want 64", first.GetTable().GetBucketCount())
 		}
 		if d := cmp.Diff(names, got); d != "" {
-			t.Errorf("partitions: %s", d)
+			t.Errorf("listed partitions differ: %s", d)
 		}
 	})
 }
@@ -78,7 +78,7 @@ func TestCatalog_Lists(t *testing.T) {
 		}))(t)
 		tables := all(t, must(s.catalog.ListTables(s.ctx(), &pb.ListTablesRequest{Database: "shop"}))(t), nil)
 		if n := len(tables[0].GetTables()); n != 1 {
-			t.Errorf("%d tables, want 1", n)
+			t.Errorf("got %d tables, want 1", n)
 		}
 		for _, tt := range []struct {
 			name string
@@ -99,14 +99,14 @@ func TestCatalog_Lists(t *testing.T) {
 				}
 			}
 			if got != tt.want {
-				t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
+				t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
 			}
 		}
 		for _, compact := range []bool{false, true} {
 			req := &pb.ListPartitionsRequest{Table: "shop.orders", Compact: compact}
 			for _, p := range all(t, must(s.catalog.ListPartitions(s.ctx(), req))(t), nil)[0].GetPartitions() {
 				if (len(p.GetSpec()) == 0) != compact || (p.BucketCount == nil) != compact || p.GetOwnBucketCount() != 4 {
-					t.Errorf("compact %t: %v", compact, p)
+					t.Errorf("with compact = %t, the partition has unexpected fields: %v", compact, p)
 				}
 			}
 		}
@@ -115,7 +115,7 @@ func TestCatalog_Lists(t *testing.T) {
 		}
 		rows := all(t, must(s.kv.List(s.ctx(), &pb.ListRequest{Prefix: "a/", KeysOnly: true}))(t), nil)[0].GetKeyValues()
 		if len(rows) != 2 || rows[0].GetKey() != "a/1" || len(rows[0].GetValue()) != 0 {
-			t.Errorf("keys: %v", rows)
+			t.Errorf("keys = %v, want 2 keys without values, starting at a/1", rows)
 		}
 	})
 }
@@ -128,7 +128,7 @@ func TestCatalog_GetLayout(t *testing.T) {
 			ServerId: 7, DirectoryId: "d7", Listeners: []string{"h7:9123"}, TtlMs: 60_000,
 		}))(t)
 		if !reg.GetServer().GetLive() {
-			t.Fatalf("register: %v", reg)
+			t.Fatalf("registration returned %v, want a live server", reg)
 		}
 		s.ordersTable(2)
 		made := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
@@ -140,7 +140,7 @@ func TestCatalog_GetLayout(t *testing.T) {
 			},
 		}))(t)
 		if len(l.GetPartitions()) != 2 || l.GetPartitions()[0].GetBucketCount() != 2 {
-			t.Errorf("partitions: %v", l.GetPartitions())
+			t.Errorf("partitions = %v, want 2 partitions, the first with 2 buckets", l.GetPartitions())
 		}
 		if len(l.GetServers()) != 1 || l.GetServers()[0].GetServerId() != 7 {
 			t.Errorf("servers: %v, want the leader 7", l.GetServers())
@@ -154,7 +154,7 @@ func TestCatalog_GetLayout(t *testing.T) {
 		}} {
 			ka := must(s.placement.KeepAlive(s.ctx(), &pb.KeepAliveRequest{Leases: []*pb.Lease{tt.lease}}))(t)
 			if (len(ka.GetLost()) == 1) != tt.lost {
-				t.Errorf("keepalive of %v: lost %v, want %v", tt.lease, ka.GetLost(), tt.lost)
+				t.Errorf("KeepAlive(%v) reported lost leases %v, want lost = %v", tt.lease, ka.GetLost(), tt.lost)
 			}
 		}
 		_, err := s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
@@ -162,7 +162,7 @@ func TestCatalog_GetLayout(t *testing.T) {
 		})
 		stale, ok := wantCode(t, err, catalog.ErrStaleMetadata).(*api.StaleMetadataError)
 		if !ok || stale.Layout.Buckets != 2 || stale.Layout.Table != "shop.orders" {
-			t.Errorf("stale metadata carries %+v", stale)
+			t.Errorf("stale metadata error = %+v, want the layout of shop.orders with 2 buckets", stale)
 		}
 	})
 }
@@ -238,7 +238,8 @@ func TestCreatePartitions_LargeResponse(t *testing.T) {
 		r.Partitions = append(r.Partitions, dts("new")...)
 		got := must(s.catalog.CreatePartitions(s.ctx(), r, grpc.MaxCallRecvMsgSize(4<<20)))(t)
 		if !got.GetResult().GetChanged() || len(got.GetPartitions()) == 0 {
-			t.Errorf("result %v with %d partitions", got.GetResult(), len(got.GetPartitions()))
+			t.Errorf("response has result %v and %d partitions, want a change and at least one partition", got.GetResult(),
+				len(got.GetPartitions()))
 		}
 	})
 }

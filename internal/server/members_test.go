@@ -40,16 +40,16 @@ func TestMembers_NoOpChange(t *testing.T) {
 			wantCode(t, err, catalog.ErrInvalidArgument)
 			for _, text := range []string{f.id + " is already a member at " + f.id + ":7001", "not responding at " + addr} {
 				if !strings.Contains(err.Error(), text) {
-					t.Errorf("at %s: %v does not contain %q", addr, err, text)
+					t.Errorf("with address %s, error %v does not contain %q", addr, err, text)
 				}
 			}
 		}
 		if r := must(leader.cluster.Status(f.ctx(), &pb.StatusRequest{}))(t); r.Changed != nil || len(r.GetMembers()) != 3 {
-			t.Errorf("status: %v", r)
+			t.Errorf("unexpected status: %v", r)
 		}
 		r := must(leader.cluster.TransferLeadership(f.ctx(), &pb.TransferLeadershipRequest{NodeId: f.id}))(t)
 		if r.Changed == nil || !r.GetChanged() {
-			t.Errorf("a transfer: %v", r)
+			t.Errorf("leadership transfer returned %v, want changed = true", r)
 		}
 	})
 }
@@ -67,7 +67,7 @@ func TestMembers_RemoveLeader(t *testing.T) {
 			r, err := requested.cluster.RemoveMember(leader.ctx(), &pb.RemoveMemberRequest{NodeId: leader.id})
 			if err == nil {
 				if r.Changed == nil || !r.GetChanged() || len(r.GetMembers()) != 2 {
-					t.Errorf("removed: %v", r)
+					t.Errorf("removal returned %v, want changed = true and 2 members", r)
 				}
 				return nil
 			}

@@ -33,7 +33,7 @@ func TestOpenAPI_EveryPath(t *testing.T) {
 			verb := rule.WhichOneof(rule.Descriptor().Oneofs().ByName("pattern"))
 			path := strings.ReplaceAll(rule.Get(verb).String(), "=**", "")
 			if got, want := doc.Paths[path][string(verb.Name())].OperationID, string(service.Name()+"_"+m.Name()); got != want {
-				t.Errorf("%s %s is %q, want %s; run make generate", verb.Name(), path, got, want)
+				t.Errorf("operation ID of %s %s = %q, want %s; run make generate", verb.Name(), path, got, want)
 			}
 		}
 	}

@@ -35,7 +35,8 @@ func TestHTTP_InterruptedWriteIsUnknown(t *testing.T) {
 			r.Header.Set("Grpc-Timeout", limit)
 			s.srv.front.http.Handler.ServeHTTP(w, r)
 			if unknown := strings.Contains(w.Body.String(), `"code":"OUTCOME_UNKNOWN"`); unknown != (method != "GET") {
-				t.Errorf("%s %s at %s: %d %s", method, path, s.id, w.Code, w.Body)
+				t.Errorf("%s %s on node %s returned %d %s, want OUTCOME_UNKNOWN for writes only", method, path,
+					s.id, w.Code, w.Body)
 			}
 		}
 		for _, s := range []*testNode{leader, follower} {
@@ -76,7 +77,7 @@ func TestGRPC_InterruptedWriteIsUnknown(t *testing.T) {
 			_ = wantCode(t, err, catalog.ErrOutcomeUnknown)
 			res := must(send(timeout(t, 100*time.Millisecond), s))(t)
 			if got := res.GetOutcomes()[0]; got.GetError().GetName() != "OUTCOME_UNKNOWN" {
-				t.Errorf("stream at %s: %v", s.id, got)
+				t.Errorf("stream outcome on node %s = %v, want OUTCOME_UNKNOWN", s.id, got)
 			}
 		}
 		time.AfterFunc(50*time.Millisecond, func() {

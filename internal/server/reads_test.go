@@ -22,7 +22,7 @@ func readOutcomes(t *testing.T, s pb.Cluster_ReadsClient, n int) (out []*pb.Read
 	for len(out) < n {
 		m, err := s.Recv()
 		if err != nil {
-			t.Fatalf("after %d of %d outcomes: %v", len(out), n, err)
+			t.Fatalf("the stream failed after %d of %d outcomes: %v", len(out), n, err)
 		}
 		for _, o := range m.GetOutcomes() {
 			out, headers = append(out, o), append(headers, m.GetHeader())
@@ -75,23 +75,24 @@ func TestReads_Outcomes(t *testing.T) {
 				}
 				if d, p := got[1].GetDatabase().GetDatabase().GetName(),
 					got[3].GetPartition().GetPartition().GetName(); d != "shop" || p != "a" {
-					t.Errorf("database %q, partition %q", d, p)
+					t.Errorf("database = %q, partition = %q, want shop and a", d, p)
 				}
 				if tb, l := got[2].GetTable().GetTable(), got[4].GetLayout(); tb.GetBucketCount() != 4 ||
 					l.GetTable().GetTableId() != tb.GetTableId() || len(l.GetPartitions()) != 1 {
-					t.Errorf("table %v, layout %v", tb, l)
+					t.Errorf("table = %v, layout = %v, want the same table with 4 buckets and 1 partition", tb, l)
 				}
 				for j, want := range []catalog.Code{
 					catalog.ErrKeyNotExist, catalog.ErrInvalidArgument, catalog.ErrInvalidArgument, catalog.ErrInvalidArgument,
 					catalog.ErrRestored,
 				} {
 					if c := catalog.Code(got[5+j].GetError().GetDetail().GetCode()); c != want {
-						t.Errorf("read %d: %v, want %s", 5+j, got[5+j], want)
+						t.Errorf("outcome of read %d = %v, want %s", 5+j, got[5+j], want)
 					}
 				}
 				for _, h := range headers {
 					if h.GetRevision() != headers[0].GetRevision() || h.GetRevision() < put.GetResult().GetRevision() {
-						t.Errorf("revision %d, the first outcome's %d, written at %d", h.GetRevision(), headers[0].GetRevision(),
+						t.Errorf("outcome has revision %d, want the first outcome's revision %d and at least the write's revision %d",
+							h.GetRevision(), headers[0].GetRevision(),
 							put.GetResult().GetRevision())
 					}
 				}
@@ -127,7 +128,8 @@ func TestReads_LargeResponses(t *testing.T) {
 			row := o.GetGet().GetKeyValue()
 			if row.GetKey() != fmt.Sprintf("k%02d", i) || len(row.GetValue()) != size ||
 				headers[i].GetRevision() != headers[0].GetRevision() {
-				t.Errorf("outcome %d: key %s with %d bytes at %d", i, row.GetKey(), len(row.GetValue()), headers[i].GetRevision())
+				t.Errorf("outcome %d has key %s with %d bytes at revision %d, want full values in order at one revision", i,
+					row.GetKey(), len(row.GetValue()), headers[i].GetRevision())
 			}
 		}
 		if err := stream.Send(&pb.ReadsRequest{Reads: make([]*pb.Read, maxReadsPerMessage+1)}); err != nil {
@@ -156,13 +158,13 @@ func TestReads_NoLeader(t *testing.T) {
 		got, _ := readOutcomes(t, stream, 2)
 		for _, o := range got {
 			if c := catalog.Code(o.GetError().GetDetail().GetCode()); c != catalog.ErrUnavailable {
-				t.Errorf("outcome: %v", o)
+				t.Errorf("outcome = %v, want ErrUnavailable", o)
 			}
 		}
 		_, err := stream.Recv()
 		wantCode(t, err, catalog.ErrUnavailable)
 		if d := time.Since(start); d > 2*time.Second {
-			t.Errorf("took %s", d)
+			t.Errorf("the reads failed after %s, want at most 2s", d)
 		}
 	})
 }

@@ -42,7 +42,7 @@ func TestRebalance(t *testing.T) {
 		_, err = s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{MaxMoves: -1})
 		wantCode(t, err, catalog.ErrInvalidArgument)
 		if r, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{}); err != nil || r.GetRebalance() != nil {
-			t.Fatalf("before the first plan: %v, %v", r, err)
+			t.Fatalf("GetRebalance before the first plan = %v, %v, want no rebalance", r, err)
 		}
 		must(s.placement.TagServers(ctx, &pb.TagServersRequest{
 			ServerIds: []int32{1}, Tag: pb.ServerTag_SERVER_TAG_PERMANENT_OFFLINE,
@@ -56,13 +56,13 @@ func TestRebalance(t *testing.T) {
 
 		plan, err := s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{})
 		if err != nil || len(plan.GetMoves()) != 2 || plan.GetCopies() != 2 {
-			t.Fatalf("plan: %v, %v", plan, err)
+			t.Fatalf("PlanRebalance() = %v, %v, want 2 moves and 2 copies", plan, err)
 		}
 		r, err := s.placement.StartRebalance(ctx, &pb.StartRebalanceRequest{Id: "r", Moves: plan.GetMoves(), InFlight: 1})
 		if err != nil || !slices.Equal(r.GetPhases(), []pb.MovePhase{
 			pb.MovePhase_MOVE_PHASE_COPYING, pb.MovePhase_MOVE_PHASE_WAITING,
 		}) {
-			t.Fatalf("started: %v, %v", r, err)
+			t.Fatalf("started rebalance = %v, error %v, want one move copying and one waiting", r, err)
 		}
 		_, err = s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{})
 		wantCode(t, err, catalog.ErrRebalanceFailure)
@@ -78,7 +78,7 @@ func TestRebalance(t *testing.T) {
 						Bucket: a.GetBucket(), LeaderEpoch: a.GetLeaderEpoch(), BucketEpoch: a.GetBucketEpoch(), Isr: []int32{1, 2},
 					}}})
 				if err != nil || r.GetResult().GetBucketCodes()[0] != 0 {
-					t.Fatalf("%v in sync: %v, %v", a, r, err)
+					t.Fatalf("reporting %v as in sync returned %v, %v, want success", a, r, err)
 				}
 				synced[a.GetBucket().GetBucket()] = true
 			}
@@ -88,7 +88,7 @@ func TestRebalance(t *testing.T) {
 		for len(ack.GetObjects()) < 2 {
 			for _, d := range nextStep(t, old).GetDeletions() {
 				if d.Bucket == nil || d.GetBucket() != int32(len(ack.GetObjects())) {
-					t.Fatalf("deletion %v after %v", d, ack.GetObjects())
+					t.Fatalf("got deletion %v after deletions %v, want each bucket once and in order", d, ack.GetObjects())
 				}
 				ack.Objects = append(ack.Objects, &pb.DeletionAck{TableId: d.GetTableId(), Bucket: d.Bucket})
 			}
@@ -109,7 +109,7 @@ func TestRebalance(t *testing.T) {
 		end, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{})
 		if err != nil || end.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_COMPLETED ||
 			len(end.GetPhases()) != 0 {
-			t.Errorf("at the end: %v, %v", end, err)
+			t.Errorf("final rebalance = %v, error %v, want it completed with no phases", end, err)
 		}
 		must(s.placement.UnregisterServer(ctx, &pb.UnregisterServerRequest{ServerId: 1}))
 	})

@@ -23,7 +23,7 @@ func TestRequirements_EveryWriteRequiresPermission(t *testing.T) {
 			}
 			if _, err := n.srv.authorizeAt(n.node.State(), &caller{name: "bob"}, req); !errors.Is(err,
 				catalog.ErrAuthorization) {
-				t.Errorf("%s without permissions: %v", typ, err)
+				t.Errorf("%s without permissions returned %v, want ErrAuthorization", typ, err)
 			}
 		}
 	})

@@ -76,7 +76,7 @@ func TestCatalog_Route(t *testing.T) {
 		} {
 			_, err := s.catalog.Route(s.ctx(), tt.r)
 			if err := wantCode(t, err, tt.code); !strings.Contains(err.Error(), tt.want) {
-				t.Errorf("%v, want %q", err, tt.want)
+				t.Errorf("error = %v, want it to contain %q", err, tt.want)
 			}
 		}
 	})
@@ -103,7 +103,7 @@ func TestCatalog_Route_CreatePartitions(t *testing.T) {
 				t.Errorf("routes (-want +got):\n%s", d)
 			}
 			if n := s.node.State().Revision() - before; n != 1 {
-				t.Errorf("%d commands, want one", n)
+				t.Errorf("routing used %d commands, want 1", n)
 			}
 		}
 		must(s.cluster.SetLimits(s.ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Partitions: 3}}))(t)
@@ -131,7 +131,7 @@ func TestCatalog_Route_Permissions(t *testing.T) {
 		wantCode(t, err, catalog.ErrAuthorization)
 		s.ok(ann.grant("bob writer shop"))
 		if o := must(bob.catalog.Route(s.ctx(), r))(t).GetOutcomes()[0]; o.GetRoute().GetPartition() != "x" {
-			t.Errorf("a writer gets %v", o)
+			t.Errorf("outcome for a writer = %v, want a route to partition x", o)
 		}
 	})
 }
@@ -162,7 +162,7 @@ func TestHTTP_Route(t *testing.T) {
 	} {
 		_, text, _ := w.do("POST", "/v1/tables/shop.t:route", tt.body)
 		if text = strings.ReplaceAll(squeeze(text), "}, {", "},{"); !strings.Contains(text, tt.want) {
-			t.Errorf("%s: %s, want %s", tt.body, text, tt.want)
+			t.Errorf("request %s returned %s, want it to contain %s", tt.body, text, tt.want)
 		}
 	}
 }
@@ -187,7 +187,7 @@ func TestLists_AssignmentAndCountOptions(t *testing.T) {
 			for _, p := range all(t, stream, err)[0].GetPartitions() {
 				if p.GetBucketCount() != 4 || p.GetLayoutEpoch() != 0 || (p.GetAssignment() == nil) != omit ||
 					len(p.GetSpec()) != 1 {
-					t.Errorf("with omit_assignment %t: %v", omit, p)
+					t.Errorf("with omit_assignment = %t, the partition has unexpected fields: %v", omit, p)
 				}
 			}
 		}
@@ -196,7 +196,7 @@ func TestLists_AssignmentAndCountOptions(t *testing.T) {
 			sum := uint32(0)
 			for _, l := range all(t, stream, err)[0].GetBucketCounts() {
 				if l.GetLeaders() != l.GetReplicas() {
-					t.Errorf("with one replica: %v", l)
+					t.Errorf("server counts = %v, want as many leaders as replicas at replication factor 1", l)
 				}
 				sum += l.GetLeaders()
 			}

@@ -45,7 +45,7 @@ func TestAccess_Sessions(t *testing.T) {
 			s.ok(f(bob), f(ann))
 			if err := f(cid); err == nil ||
 				!strings.Contains(err.Error(), "session "+strconv.FormatUint(id, 10)+" has expired") {
-				t.Errorf("%s in another principal's session: %v", name, err)
+				t.Errorf("%s in another principal's session returned %v, want an expired session error", name, err)
 			}
 		}
 		_, err := cid.cluster.UnregisterClient(s.ctx(), &pb.UnregisterClientRequest{ClientId: id})

@@ -19,11 +19,12 @@ func (s *testNode) save() []byte {
 	for i, c := range chunks {
 		out.Write(c.GetData())
 		if c.GetLast() != (i == len(chunks)-1) || c.GetHeader().GetRevision() == 0 {
-			s.t.Errorf("chunk %d of %d: last %v, header %v", i, len(chunks), c.GetLast(), c.GetHeader())
+			s.t.Errorf("chunk %d of %d has Last = %v and header %v, want a revision in each and Last only in the final chunk",
+				i, len(chunks), c.GetLast(), c.GetHeader())
 		}
 	}
 	if n := chunks[0].GetSize(); n != uint64(out.Len()) {
-		s.t.Errorf("%d bytes, %d were announced", out.Len(), n)
+		s.t.Errorf("received %d bytes, want the announced size of %d", out.Len(), n)
 	}
 	return out.Bytes()
 }
@@ -63,7 +64,7 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 		r := must(leader.restore(data, true))(t)
 		if r.GetHeader().GetIncarnation().GetNumber() <= old.GetIncarnation().GetNumber() ||
 			r.GetHeader().GetRevision() <= old.GetRevision() {
-			t.Errorf("restored as %v, before %v", r.GetHeader(), old)
+			t.Errorf("header after the restore = %v, want a higher incarnation and revision than %v", r.GetHeader(), old)
 		}
 		for i, n := range nodes {
 			for err = nil; err == nil; {
@@ -89,7 +90,7 @@ func compactedAndSnapshot(t *testing.T, n *testNode, old *pb.ResponseHeader) {
 	_, err = must(n.watch.Watch(n.ctx(), &pb.WatchRequest{FromRevision: &from}))(t).Recv()
 	c, ok := wantCode(t, err, catalog.ErrCompacted).(*api.CompactedError)
 	if !ok || uint64(c.Oldest) <= from {
-		t.Fatalf("compacted: %+v", c)
+		t.Fatalf("error = %+v, want a CompactedError with a later oldest revision", c)
 	}
 	oldest := uint64(c.Oldest)
 	_, hello := n.open(&pb.WatchRequest{FromRevision: &oldest})
@@ -112,7 +113,7 @@ func compactedAndSnapshot(t *testing.T, n *testNode, old *pb.ResponseHeader) {
 		}
 	}
 	if rows < 8 {
-		t.Errorf("the state has %d rows", rows)
+		t.Errorf("the state has %d rows, want at least 8", rows)
 	}
 }
 
@@ -144,10 +145,10 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 		}
 		after := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
 		if before.String() != after.String() {
-			t.Errorf("incarnation %v, was %v", after, before)
+			t.Errorf("incarnation changed to %v, was %v", after, before)
 		}
 		if left := must(os.ReadDir(dir))(t); len(left) != 0 {
-			t.Errorf("files are left: %v", left)
+			t.Errorf("temporary files were not removed: %v", left)
 		}
 		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 		_, err := must(s.cluster.SnapshotSave(s.ctx(), &pb.SnapshotSaveRequest{Consistency: level}))(t).Recv()

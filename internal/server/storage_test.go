@@ -34,17 +34,17 @@ func TestStorage_OwnCounts(t *testing.T) {
 		}
 		codes := must(storage.CommitSnapshots(s.ctx(), commit))(t).GetResult().GetBucketCodes()
 		if len(codes) != 2 || codes[0] != 0 || catalog.Code(codes[1]) != catalog.ErrUnknownTableOrBucket {
-			t.Errorf("codes %v", codes)
+			t.Errorf("bucket codes = %v, want success and ErrUnknownTableOrBucket", codes)
 		}
 		stream, err := storage.ListSnapshots(s.ctx(), &pb.ListSnapshotsRequest{Table: "shop.orders"})
 		list := all(t, stream, err)[0].GetPartitions()
 		if len(list) != 2 || len(list[0].GetBuckets()) != 2 || len(list[1].GetBuckets()) != 4 ||
 			list[1].GetPartition() != "p2" {
-			t.Fatalf("snapshots: %v", list)
+			t.Fatalf("snapshots = %v, want 2 partitions with 2 and 4 buckets", list)
 		}
 		if x := list[1].GetBuckets()[3].GetSnapshots(); len(x) != 1 || x[0].GetLocation() != "seven" ||
 			x[0].GetLogOffset() != 70 {
-			t.Errorf("bucket 3 of p2: %v", x)
+			t.Errorf("snapshots of bucket 3 of p2 = %v, want one at location seven with offset 70", x)
 		}
 
 		lake := &pb.CommitLakeSnapshotRequest{Table: "shop.orders", SnapshotId: 1, Offsets: []*pb.LakeOffsets{
@@ -64,7 +64,7 @@ func TestStorage_OwnCounts(t *testing.T) {
 		response := all(t, got, err)[0]
 		if o := response.GetOffsets(); response.GetSnapshotId() != 1 || len(o) != 2 || len(o[0].GetBuckets()) != 2 ||
 			o[1].GetBuckets()[3].GetLogOffset() != 10 {
-			t.Errorf("lake snapshot: %v", response)
+			t.Errorf("lake snapshot = %v, want ID 1 with the committed offsets of 2 partitions", response)
 		}
 	})
 }

@@ -29,14 +29,15 @@ func TestUsage_OnlyOfReadableDatabases(t *testing.T) {
 				QueryMembers: true,
 			}))(t)
 			if len(status.GetDatabaseUsage()) != want || status.GetUsage().GetUsedBytes() == 0 {
-				t.Errorf("%s sees %v of %v", name, status.GetDatabaseUsage(), status.GetUsage())
+				t.Errorf("%s sees the wrong usage: databases = %v, cluster = %v", name,
+					status.GetDatabaseUsage(), status.GetUsage())
 			}
 			c, page := &call{caller: caller{name: name}}, httptest.NewRecorder()
 			ctx := context.WithValue(s.ctx(), callKey{}, c)
 			s.ok(srv.authorize(ctx, c, &pb.StatusRequest{}))
 			srv.serveMetrics(page, httptest.NewRequestWithContext(ctx, http.MethodGet, "/metrics", nil))
 			if strings.Count(page.Body.String(), "database=") != want {
-				t.Errorf("%s scrapes %s", name, page.Body)
+				t.Errorf("metrics scraped by %s have the wrong number of database series: %s", name, page.Body)
 			}
 		}
 	})

@@ -52,7 +52,7 @@ func keys(t *testing.T, w watchStream) (keys []string, last uint64) {
 		switch {
 		case m.GetBatch() != nil:
 			if m.GetBatch().GetRevision() <= last {
-				t.Errorf("revision %d after %d", m.GetBatch().GetRevision(), last)
+				t.Errorf("revision %d follows revision %d, want increasing revisions", m.GetBatch().GetRevision(), last)
 			}
 			last = m.GetBatch().GetRevision()
 			for _, c := range m.GetBatch().GetChanges() {
@@ -90,12 +90,13 @@ func TestWatch_Resume(t *testing.T) {
 					want = append(want, fmt.Sprintf("k%d", i))
 				}
 				if d := cmp.Diff(want, got); d != "" || last != revs[5] {
-					t.Errorf("%s from %d: %s; ended at %d, want %d", n.id, revs[from], d, last, revs[5])
+					t.Errorf("watch on %s from revision %d: diff = %s; last revision = %d, want %d", n.id,
+						revs[from], d, last, revs[5])
 				}
 			}
 			w, _ := n.open(&pb.WatchRequest{FromRevision: &revs[5], UntilRevision: &revs[5]})
 			if got, last := keys(t, w); len(got) != 0 || last != revs[5] {
-				t.Errorf("%s: want no events, got %v up to %d", n.id, got, last)
+				t.Errorf("%s: got events %v up to revision %d, want none", n.id, got, last)
 			}
 		}
 	})
@@ -116,7 +117,7 @@ func TestWatch_Starts(t *testing.T) {
 		whole, _ := s.open(&pb.WatchRequest{Snapshot: true, UntilRevision: &until})
 		for i := range 3 {
 			if got := s.put(fmt.Sprintf("k%d", i)); got != first+uint64(i)+1 {
-				t.Fatalf("put %d at %d, want %d", i, got, first+uint64(i)+1)
+				t.Fatalf("put #%d: revision = %d, want %d", i, got, first+uint64(i)+1)
 			}
 		}
 		for _, tt := range []struct {
@@ -126,7 +127,7 @@ func TestWatch_Starts(t *testing.T) {
 		}{{"now", now, "k0 k1 k2"}, {"future", later, "k2"}, {"snapshot", whole, "state:before k0 k1 k2"}} {
 			got, last := keys(t, tt.w)
 			if strings.Join(got, " ") != tt.want || last != until {
-				t.Errorf("%s: %v up to %d, want %s up to %d", tt.name, got, last, tt.want, until)
+				t.Errorf("%s: got %v up to revision %d, want %s up to revision %d", tt.name, got, last, tt.want, until)
 			}
 		}
 	})
@@ -227,11 +228,12 @@ func TestWatch_Fragments(t *testing.T) {
 				t.Fatal(err)
 			}
 			if n := proto.Size(m); n > 2*fragmentBytes {
-				t.Errorf("a fragment of %d bytes", n)
+				t.Errorf("fragment has %d bytes, want at most twice fragmentBytes", n)
 			}
 		}
 		if parts < 3 || len(whole.GetChanges()) < 4000 || whole.GetMore() {
-			t.Errorf("%d fragments with %d changes, more %v", parts, len(whole.GetChanges()), whole.GetMore())
+			t.Errorf("got %d fragments with %d changes and More = %v, "+
+				"want a complete event of 4000 changes in at least 3 fragments", parts, len(whole.GetChanges()), whole.GetMore())
 		}
 	})
 }
@@ -265,7 +267,8 @@ func TestWatch_SlowReader(t *testing.T) {
 		again, _ := s.open(&pb.WatchRequest{FromRevision: &last, UntilRevision: &until})
 		got, end := keys(t, again)
 		if end != until || uint64(len(got)) != until-last {
-			t.Errorf("resumed from %d: %d keys up to %d, want %d up to %d", last, len(got), end, until-last, until)
+			t.Errorf("watch resumed from revision %d returned %d keys up to revision %d, want %d keys up to revision %d", last,
+				len(got), end, until-last, until)
 		}
 	})
 }
@@ -317,7 +320,7 @@ func TestWatch_Grouped(t *testing.T) {
 			t.Errorf("the grouped watch differs: %s", d)
 		}
 		if messages[0] != 1001 || messages[1] > 20 {
-			t.Errorf("%d messages, and %d with groups", messages[0], messages[1])
+			t.Errorf("got %d messages without grouping and %d with grouping, want 1001 and at most 20", messages[0], messages[1])
 		}
 	})
 }

@@ -25,7 +25,7 @@ func overTheWire[M proto.Message](t rapid.TB, m M) M {
 	}
 	out, ok := m.ProtoReflect().New().Interface().(M)
 	if !ok {
-		t.Fatalf("no new %T", m)
+		t.Fatalf("cannot create a new %T", m)
 	}
 	if err := proto.Unmarshal(b, out); err != nil {
 		t.Fatalf("unmarshal %T: %v", m, err)
@@ -82,14 +82,14 @@ func TestCommand_RoundTrip(t *testing.T) {
 				c := f.command(typ)
 				m, err := commandTo(c)
 				if err != nil {
-					t.Fatalf("to proto: %v", err)
+					t.Fatalf("convert to proto: %v", err)
 				}
 				if member := m.ProtoReflect().WhichOneof(commandOneof); catalog.Kind(member.Number()) != c.Kind() {
 					t.Fatalf("field number %d of %s is not its kind %d", member.Number(), member.Name(), c.Kind())
 				}
 				got, err := CommandFromProto(overTheWire(t, m))
 				if err != nil {
-					t.Fatalf("from proto: %v", err)
+					t.Fatalf("convert from proto: %v", err)
 				}
 				if diff := cmp.Diff(c, got, same); diff != "" {
 					t.Fatalf("command changed in the round trip (-sent +got):\n%s", diff)
@@ -117,20 +117,20 @@ func TestCommand_EveryMember(t *testing.T) {
 			continue
 		}
 		if !proto.Equal(WrapRequest(req), c) {
-			t.Errorf("%s is not wrapped again", fields.Get(i).Name())
+			t.Errorf("WrapRequest did not reproduce the command for %s", fields.Get(i).Name())
 		}
 		cmd, err := CommandFromProto(c)
 		if errors.Is(err, catalog.ErrUnknownCommand) {
-			t.Errorf("%s is not converted: %v", fields.Get(i).Name(), err)
+			t.Errorf("cannot convert %s to a command: %v", fields.Get(i).Name(), err)
 		}
 		if err != nil { // an empty message is rejected
 			continue
 		}
 		if cmd.Kind() != catalog.Kind(fields.Get(i).Number()) {
-			t.Errorf("%s becomes a %s", fields.Get(i).Name(), cmd.Kind())
+			t.Errorf("%s was converted to the wrong kind %s", fields.Get(i).Name(), cmd.Kind())
 		}
 		if _, err := commandTo(cmd); err != nil {
-			t.Errorf("%s is not converted back: %v", fields.Get(i).Name(), err)
+			t.Errorf("cannot convert %s back to a request: %v", fields.Get(i).Name(), err)
 		}
 	}
 }
@@ -159,7 +159,7 @@ func rowRoundTrip[R any, P interface {
 			}
 			m, err := ObjectToProto(P(&row), nil)
 			if err != nil {
-				t.Fatalf("to proto: %v", err)
+				t.Fatalf("convert to proto: %v", err)
 			}
 			m = overTheWire(t, m)
 			member := m.ProtoReflect().WhichOneof(m.ProtoReflect().Descriptor().Oneofs().ByName("row"))
@@ -168,7 +168,7 @@ func rowRoundTrip[R any, P interface {
 			}
 			got, err := ObjectFromProto(m)
 			if err != nil {
-				t.Fatalf("from proto: %v", err)
+				t.Fatalf("convert from proto: %v", err)
 			}
 			if diff := cmp.Diff(catalog.Object(P(&row)), got, same); diff != "" {
 				t.Fatalf("row changed in the round trip (-sent +got):\n%s", diff)
@@ -241,7 +241,7 @@ func TestEvent_RoundTrip(t *testing.T) {
 		}
 		done, err := JoinFragments(first, overTheWire(t, &pb.EventBatch{Revision: m.Revision, Changes: m.Changes[cut:]}))
 		if err != nil || !done {
-			t.Fatalf("join: whole %v, %v", done, err)
+			t.Fatalf("JoinFragments() = %v, %v, want a complete batch", done, err)
 		}
 		got, err := EventFromProto(first)
 		if err != nil {

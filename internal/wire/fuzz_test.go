@@ -40,7 +40,7 @@ func FuzzCommandFromProto(f *testing.F) {
 		cmd, err := CommandFromProto(&m)
 		if err != nil {
 			if api.CodeOf(err) != catalog.ErrInvalidArgument && api.CodeOf(err) != catalog.ErrTooLarge {
-				t.Fatalf("rejected with %v", err)
+				t.Fatalf("the input was rejected with an unexpected error: %v", err)
 			}
 			return
 		}
@@ -84,7 +84,7 @@ func FuzzEventFromProto(f *testing.F) {
 		e, err := EventFromProto(&m)
 		if err != nil {
 			if api.CodeOf(err) != catalog.ErrInvalidArgument {
-				t.Fatalf("rejected with %v", err)
+				t.Fatalf("the input was rejected with an unexpected error: %v", err)
 			}
 			return
 		}
@@ -115,14 +115,14 @@ func FuzzErrorFromStatus(f *testing.F) {
 		}
 		err := api.ErrorFromStatus(status.FromProto(&m))
 		if (err == nil) != (m.GetCode() == 0) {
-			t.Fatalf("status %d became %v", m.GetCode(), err)
+			t.Fatalf("status code %d was converted to error %v, want nil only for OK", m.GetCode(), err)
 		}
 		if err == nil {
 			return
 		}
 		again := api.ErrorFromStatus(api.StatusFromError(err))
 		if api.CodeOf(again) != api.CodeOf(err) || api.RetryOf(again) != api.RetryOf(err) {
-			t.Fatalf("%v became %v", err, again)
+			t.Fatalf("error %v changed its code or retry class in a round trip: %v", err, again)
 		}
 		if err := WriteJSON(io.Discard, ErrorJSON(err)); err != nil {
 			t.Fatal(err)
@@ -145,7 +145,7 @@ func FuzzParseExportLine(f *testing.F) {
 		if err == nil {
 			checkLine(t, row)
 		} else if c := api.CodeOf(err); c != catalog.ErrInvalidArgument && c != catalog.ErrUnsupportedVersion {
-			t.Fatalf("rejected with %v", err)
+			t.Fatalf("the input was rejected with an unexpected error: %v", err)
 		}
 	})
 }

@@ -123,7 +123,7 @@ func TestGateway(t *testing.T) {
 			mux.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), tt.method, tt.path, strings.NewReader(tt.body)))
 			body := strings.ReplaceAll(w.Body.String(), " ", "")
 			if w.Code != tt.status || !strings.Contains(body, tt.wantBody) {
-				t.Errorf("got %d %s, want %d with %s", w.Code, body, tt.status, tt.wantBody)
+				t.Errorf("response = %d %s, want status %d and a body containing %s", w.Code, body, tt.status, tt.wantBody)
 			}
 			if diff := cmp.Diff(tt.want, r.got, protocmp.Transform()); diff != "" {
 				t.Errorf("request differs (-want +got):\n%s", diff)

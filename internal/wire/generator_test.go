@@ -129,7 +129,7 @@ func (f *filler) placement(p *catalog.Placement) {
 	}
 }
 
-// filled returns a value of type T; a nil t sets every field.
+// filled returns a random value of type T. If t is nil, every field is nonzero instead.
 func filled[T any](t *rapid.T) T {
 	var v T
 	f := filler{t: t}
@@ -137,7 +137,7 @@ func filled[T any](t *rapid.T) T {
 	return v
 }
 
-// checkFilled runs a property on a value with every field set, then on random ones.
+// checkFilled checks a property on a value with every field set, and then on random values.
 func checkFilled[T any](t *testing.T, check func(t rapid.TB, v T)) {
 	t.Helper()
 	full := filled[T](nil)

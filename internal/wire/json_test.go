@@ -63,6 +63,7 @@ func TestWriteJSON_Controls(t *testing.T) {
 	var back string
 	if err := json.Unmarshal(b.Bytes(), &back); err != nil || back != in ||
 		b.String() != `"\u001b[2J\u009b2J £ é\u0085"`+"\n" {
-		t.Errorf("%q, which reads as %q: %v", b.String(), back, err)
+		t.Errorf("WriteJSON wrote %q, which decodes to %q with error %v; want an escaped string that round-trips",
+			b.String(), back, err)
 	}
 }

@@ -40,19 +40,19 @@ func TestOutcome_RoundTrip(t *testing.T) {
 	}
 }
 
-// Only a registered client's sequences reach the log.
+// Sequence numbers are written to the log only for registered clients.
 func TestStreamRef(t *testing.T) {
 	c := &pb.SequencedCommand{Sequence: 7}
 	if ref, err := StreamRef(&pb.CommandsRequest{}, c); err != nil || ref != (Ref{}) {
-		t.Errorf("no client: %+v, %v", ref, err)
+		t.Errorf("StreamRef without a client = %+v, %v, want the zero Ref", ref, err)
 	}
 	if ref, err := StreamRef(&pb.CommandsRequest{ClientId: 2, Ack: 6}, c); err != nil ||
 		ref != (Ref{Client: 2, Sequence: 7, Ack: 6}) {
-		t.Errorf("client: %+v, %v", ref, err)
+		t.Errorf("StreamRef with a client = %+v, %v, want client 2, sequence 7 and ack 6", ref, err)
 	}
 	for _, m := range []*pb.CommandsRequest{{Ack: 1}, {ClientId: 1}} {
 		if _, err := StreamRef(m, &pb.SequencedCommand{}); !errors.Is(err, catalog.ErrInvalidArgument) {
-			t.Errorf("%v: got %v", m, err)
+			t.Errorf("StreamRef(%v) = %v, want ErrInvalidArgument", m, err)
 		}
 	}
 }

@@ -17,7 +17,8 @@ func TestFiles(t *testing.T) {
 		h.ServeHTTP(w, httptest.NewRequest("GET", path, nil))
 		header := w.Result().Header
 		if w.Code != http.StatusOK || header.Get("Content-Type") == "" || header.Get("Content-Security-Policy") != policy {
-			t.Errorf("%s: status %d, header %v", path, w.Code, header)
+			t.Errorf("GET %s returned status %d and header %v, want 200 with a content type and the policy",
+				path, w.Code, header)
 		}
 		again := httptest.NewRequest("GET", path, nil)
 		again.Header.Set("If-None-Match", header.Get("ETag"))
@@ -46,7 +47,7 @@ func TestFiles_Content(t *testing.T) {
 		size += len(data)
 		text := strings.ReplaceAll(string(data), "http://www.w3.org/2000/svg", "") // an XML namespace
 		if found := forbidden.FindString(text); found != "" {
-			t.Errorf("%s has %q", name, found)
+			t.Errorf("%s contains forbidden text %q", name, found)
 		}
 		return err
 	})
