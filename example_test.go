@@ -31,7 +31,7 @@ func tempDir() (dir string, remove func()) {
 	return dir, func() { _ = os.RemoveAll(dir) }
 }
 
-// One node without ports, with its client and its HTTP handler.
+// This example starts one node without ports, and uses its client and its HTTP handler.
 func Example() {
 	ctx, mux := context.Background(), http.NewServeMux()
 	dir, remove := tempDir()
@@ -55,7 +55,8 @@ func Example() {
 	// Output: hello <nil> 200
 }
 
-// Three nodes. Usually each runs in its own process, and has a fixed address in Peers.
+// This example starts three nodes. Usually each runs in its own process, and has a fixed address in
+// Peers.
 func ExampleStart_cluster() {
 	ctx := context.Background()
 	dir, remove := tempDir()
@@ -88,7 +89,8 @@ func ExampleStart_cluster() {
 	// Output: written on one node <nil>
 }
 
-// A tablet server and a router. A rescale changes the bucket count of new partitions only.
+// This example runs a tablet server and a router. A rescale changes the bucket count of new
+// partitions only.
 func Example_shardedServer() {
 	ctx := context.Background()
 	dir, remove := tempDir()

@@ -36,7 +36,8 @@ func (p *promotions) PromoteMember(
 	return &pb.StatusResponse{}, nil
 }
 
-// A node requests promotion after it was ready for 10 s without interruption, until it is a voter.
+// A node requests promotion once it has been ready for 10 s without interruption, and repeats the
+// request until it is a voter.
 func TestJoiner_Vote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &promotions{began: time.Now()}
@@ -53,7 +54,7 @@ func TestJoiner_Vote(t *testing.T) {
 	})
 }
 
-// Each member has a different turn, and the leader has the last one.
+// Each member has a different backup rank, and the leader ranks last.
 func TestBackupRank(t *testing.T) {
 	for leader, want := range map[string][]int{"n1": {2, 0, 1}, "n2": {0, 2, 1}, "n3": {0, 1, 2}, "": {0, 1, 2}} {
 		members := []raftnode.MemberStatus{{ID: "n3"}, {ID: "n1"}, {ID: "n2"}}
@@ -65,7 +66,7 @@ func TestBackupRank(t *testing.T) {
 			got = append(got, backupRank(raftnode.Status{ID: id, Leader: leader, Members: members}))
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("leader %q: turns %v, want %v", leader, got, want)
+			t.Errorf("with leader %q: backup ranks = %v, want %v", leader, got, want)
 		}
 	}
 }
@@ -79,7 +80,7 @@ func TestRecentLog(t *testing.T) {
 	text := r.String()
 	if len(text) < recentBytes-100 || len(text) > 2*recentBytes || !strings.HasPrefix(text, "line ") ||
 		!strings.HasSuffix(text, "\nline 99999\n") {
-		t.Errorf("%d bytes, from %.20q", len(text), text)
+		t.Errorf("log tail has %d bytes and starts with %.20q, want a bounded number of whole lines", len(text), text)
 	}
 }
 

@@ -81,12 +81,12 @@ func wantError(t *testing.T, err error, parts ...string) {
 	t.Helper()
 	for _, p := range parts {
 		if err == nil || !strings.Contains(err.Error(), p) || strings.Contains(err.Error(), " --") {
-			t.Errorf("got %v, want an error with %q and without flags", err, p)
+			t.Errorf("error = %v, want one that contains %q and mentions no command-line flags", err, p)
 		}
 	}
 }
 
-// A socket would stop the clock of the bubble.
+// A real socket would prevent the synctest clock from advancing.
 func TestStart_OneNodeWithoutPorts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := stave.Config{Dir: filepath.Join(t.TempDir(), "new")}
@@ -96,20 +96,20 @@ func TestStart_OneNodeWithoutPorts(t *testing.T) {
 		time.Sleep(time.Minute)
 		must(s.Client().Put(t.Context(), "k", []byte("v")))(t)
 		if addrs := s.RaftAddr() + s.APIAddr() + s.HTTPAddr(); addrs != "" || s.Err() != nil {
-			t.Errorf("addresses %q, error %v", addrs, s.Err())
+			t.Errorf("addresses = %q and Err() = %v, want no addresses and nil", addrs, s.Err())
 		}
 		_, err := stave.Start(t.Context(), cfg)
 		if wantError(t, err, "Config.Dir"); !errors.Is(err, raftnode.ErrDirInUse) {
-			t.Errorf("second node in one directory: %v", err)
+			t.Errorf("starting a second node in the same directory: error = %v, want ErrDirInUse", err)
 		}
 		if err := errors.Join(s.Close(), s.Close()); err != nil || !errors.Is(s.Ready(t.Context()), stave.ErrClosed) {
-			t.Errorf("Close: %v, then Ready: %v", err, s.Ready(t.Context()))
+			t.Errorf("Close() = %v and then Ready() = %v, want nil and ErrClosed", err, s.Ready(t.Context()))
 		}
 		if code, _ := serve(s.Handler(), httptest.NewRequest("GET", "/v1/kv/k", nil)); code != http.StatusServiceUnavailable {
-			t.Errorf("status %d after Close", code)
+			t.Errorf("HTTP status after Close = %d, want 503", code)
 		}
 		if row, _, err := start(t, cfg).Client().KeyValue(t.Context(), "k"); err != nil || string(row.Value) != "v" {
-			t.Errorf("after a restart: %v, %v", row, err)
+			t.Errorf("KeyValue() after a restart = %v, %v; want the stored value", row, err)
 		}
 	})
 }
@@ -178,14 +178,14 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		}))(t)
 		must(b.Client().Put(t.Context(), "k", nil))(t)
 		time.Sleep(15 * time.Second)
-		// only the leader executes it
+		// only the leader executes this call
 		must(pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}))(t)
 		if time.Sleep(time.Second); !b.Node().Leads() {
 			t.Errorf("b did not become a voter and the leader: %+v", b.Node().Status())
 		}
 		time.Sleep(10 * time.Minute)
 		if files := must(os.ReadDir(backups))(t); len(files) != 1 {
-			t.Errorf("backups: %v", files)
+			t.Errorf("backup files = %v, want 1", files)
 		}
 
 		if err := errors.Join(b.Close(), a.Close()); err != nil {
@@ -271,18 +271,18 @@ func TestServer_HandlerBelowPrefix(t *testing.T) {
 		} {
 			if code, text := serve(h, httptest.NewRequest("GET", "http://localhost/x/stave/"+path,
 				nil)); code != http.StatusOK || !strings.Contains(text, want) {
-				t.Errorf("%s below %s: %d %.100s", path, prefix, code, text)
+				t.Errorf("GET %s under prefix %s: unexpected status %d or body %.100s", path, prefix, code, text)
 			}
 		}
 	}
 	public := context.WithValue(t.Context(), http.LocalAddrContextKey, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1)})
 	if code, text := serve(s.Handler(),
 		httptest.NewRequestWithContext(public, "GET", "http://10.0.0.1/v1/kv", nil)); code != http.StatusForbidden {
-		t.Errorf("a public address without TLS: %d %s", code, text)
+		t.Errorf("request to a public address without TLS: status = %d (%s), want 403", code, text)
 	}
 }
 
-// The host's server trusts another CA, which can issue a certificate with any name.
+// The host program's server trusts another CA, which can issue a certificate with any name.
 func TestServer_HandlerAuthenticates(t *testing.T) {
 	node, user := newCA(t)
 	foreignNode, foreignUser := newCA(t)
@@ -324,7 +324,7 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 		}
 		res := must((&http.Transport{TLSClientConfig: conf, DisableKeepAlives: true}).RoundTrip(r))(t)
 		if text := must(io.ReadAll(res.Body))(t); res.StatusCode != tt.want {
-			t.Errorf("%s: %d %s, want %d", name, res.StatusCode, text, tt.want)
+			t.Errorf("%s: status = %d (%s), want %d", name, res.StatusCode, text, tt.want)
 		}
 		_ = res.Body.Close()
 	}
@@ -359,16 +359,16 @@ func TestConfig_RegisterServices(t *testing.T) {
 	conf := user("ann").Client()
 	ann := dial(conf)
 	if res := must(ann.UnaryCall(t.Context(), &testpb.SimpleRequest{}))(t); res.GetUsername() != "ann" {
-		t.Errorf("principal %q", res.GetUsername())
+		t.Errorf("principal = %q, want ann", res.GetUsername())
 	}
 	stream := must(ann.FullDuplexCall(t.Context()))(t)
 	_ = stream.Send(&testpb.StreamingOutputCallRequest{Payload: &testpb.Payload{Body: make([]byte, 100_000)}})
 	if _, err := stream.Recv(); status.Code(err) != codes.Aborted || status.Convert(err).Message() != "ann100000" {
-		t.Errorf("stream: %v", err)
+		t.Errorf("stream error = %v, want Aborted with the message ann100000", err)
 	}
 	if _, err := dial(&tls.Config{RootCAs: conf.RootCAs}).UnaryCall(t.Context(),
 		&testpb.SimpleRequest{}); status.Code(err) != codes.Unauthenticated {
-		t.Errorf("without a certificate: %v", err)
+		t.Errorf("call without a certificate: error = %v, want Unauthenticated", err)
 	}
 }
 

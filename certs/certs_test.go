@@ -105,7 +105,8 @@ func TestCredentials_Peers(t *testing.T) {
 		n1, n2 := node(t, ours, "n1"), node(t, ours, "n2", "10.0.0.2")
 		dialed, accepted, derr, aerr := handshake(t, n1, n2)
 		if derr != nil || aerr != nil || !slices.Equal(dialed, []string{"n2"}) || !slices.Equal(accepted, []string{"n1"}) {
-			t.Fatalf("n1 to n2: %v %v, %v %v", dialed, derr, accepted, aerr)
+			t.Fatalf("n1 dials n2: dialer got IDs %v and error %v, acceptor got IDs %v and error %v; want n2 and n1", dialed,
+				derr, accepted, aerr)
 		}
 		short := ours
 		short.ValidFor = time.Hour
@@ -126,10 +127,10 @@ func TestCredentials_Peers(t *testing.T) {
 		} {
 			_, _, derr, aerr := handshake(t, tt.peer, n1)
 			if aerr == nil || !strings.Contains(aerr.Error(), tt.rejected) {
-				t.Errorf("%s dials: n1 got %v, want %q", tt.name, aerr, tt.rejected)
+				t.Errorf("when %s dials: error on n1 = %v, want %q", tt.name, aerr, tt.rejected)
 			}
 			if derr == nil || !strings.Contains(derr.Error(), tt.peerErr) {
-				t.Errorf("%s dials: the dialer got %v, want %q", tt.name, derr, tt.peerErr)
+				t.Errorf("when %s dials: error on the dialer = %v, want %q", tt.name, derr, tt.peerErr)
 			}
 			if _, _, derr, _ = handshake(t, n1, tt.peer); derr == nil {
 				t.Errorf("%s: n1 dialed successfully, want an error", tt.name)
@@ -150,12 +151,12 @@ func TestCredentials_Plain(t *testing.T) {
 			}
 			_, _ = b.Write([]byte("STVh and more than a header"))
 			if _, _, err := shake(t.Context(), a); !errors.Is(err, certs.ErrNotTLS) {
-				t.Errorf("accept %v: %v, want ErrNotTLS", accept, err)
+				t.Errorf("handshake (accept=%v) error = %v, want ErrNotTLS", accept, err)
 			}
 			_ = a.Close()
 			got := make([]byte, 2)
 			if _, err := b.Read(got); accept && (err != nil || !certs.IsAlert(got)) {
-				t.Errorf("the other side gets %v, %v, want an alert", got, err)
+				t.Errorf("the plaintext peer read %v with error %v, want a TLS alert", got, err)
 			}
 		}
 	})
@@ -168,15 +169,16 @@ func TestCredentials_Refresh(t *testing.T) {
 		ca := newCA(t)
 		n1, n2 := node(t, ca, "n1"), node(t, ca, "n2")
 		if changed, err := n1.Refresh(); changed || err != nil || n1.Problem() != "" {
-			t.Errorf("unchanged: %v, %v, %q", changed, err, n1.Problem())
+			t.Errorf("with unchanged files: Refresh() = %v, %v and Problem() = %q; want no change and no problem",
+				changed, err, n1.Problem())
 		}
 		time.Sleep(year - 13*24*time.Hour)
 		if p := n1.Problem(); !strings.Contains(p, "expires on 2000-12-31 00:00 UTC") {
-			t.Errorf("13 days before expiry: %q", p)
+			t.Errorf("13 days before expiry: Problem() = %q, want an expiry warning", p)
 		}
 		time.Sleep(14 * 24 * time.Hour)
 		if p := n1.Problem(); !strings.Contains(p, "expired on") {
-			t.Errorf("after expiry: %q", p)
+			t.Errorf("after expiry: Problem() = %q, want a report of the expiry", p)
 		}
 		key := filepath.Join(ca.Dir, "n1", certs.KeyFile)
 		old, err := os.ReadFile(key)
@@ -198,7 +200,8 @@ func TestCredentials_Refresh(t *testing.T) {
 				t.Fatal(err)
 			}
 			if changed, err := n1.Refresh(); changed || err == nil || !strings.Contains(n1.Problem(), key) {
-				t.Errorf("half replaced: %v, %v, %q", changed, err, n1.Problem())
+				t.Errorf("with mismatched files: Refresh() = %v, %v and Problem() = %q; want an error about the key",
+					changed, err, n1.Problem())
 			}
 		}
 		if err := os.WriteFile(key, fresh, 0o600); err != nil {
@@ -206,11 +209,12 @@ func TestCredentials_Refresh(t *testing.T) {
 		}
 		for _, c := range []*certs.Credentials{n1, n2} {
 			if changed, err := c.Refresh(); !changed || err != nil || c.Problem() != "" {
-				t.Errorf("replaced: %v, %v, %q", changed, err, c.Problem())
+				t.Errorf("with replaced files: Refresh() = %v, %v and Problem() = %q; want a change and no problem",
+					changed, err, c.Problem())
 			}
 		}
 		if _, _, derr, aerr := handshake(t, n1, n2); derr != nil || aerr != nil {
-			t.Errorf("after both were replaced: %v, %v", derr, aerr)
+			t.Errorf("handshake with the new certificates failed: dial error %v, accept error %v", derr, aerr)
 		}
 	})
 }
@@ -228,10 +232,10 @@ func TestIssue_Files(t *testing.T) {
 		t.Errorf("the CA key was copied to n1: %v", err)
 	}
 	if _, err := ca.Client("n1"); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("second certificate of n1: %v", err)
+		t.Errorf("issuing a second certificate for n1: error = %v, want fs.ErrExist", err)
 	}
 	if err := ca.CA(); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("second CA: %v", err)
+		t.Errorf("creating a second CA: error = %v, want fs.ErrExist", err)
 	}
 	for _, id := range []string{"", "..", "a/b", "a b", strings.Repeat("x", 65)} {
 		if _, err := ca.Node(id, nil); err == nil {
@@ -275,7 +279,7 @@ func TestOpen_InvalidFiles(t *testing.T) {
 			f := good
 			tt.change(&f)
 			if _, err := certs.Open(f); err == nil || !strings.Contains(err.Error(), tt.want) {
-				t.Errorf("%v, want %q", err, tt.want)
+				t.Errorf("Open() error = %v, want %q", err, tt.want)
 			}
 		})
 	}
@@ -303,15 +307,15 @@ func TestCredentials_Server(t *testing.T) {
 	}
 	for _, host := range []string{"stave-1.internal", "10.0.0.1", "localhost", "127.0.0.1"} {
 		if caller, err := call(alice, host, tls.RequireAndVerifyClientCert); caller != "alice" || err != nil {
-			t.Errorf("%s: caller %q, %v", host, caller, err)
+			t.Errorf("call to %s: caller = %q, error = %v; want alice", host, caller, err)
 		}
 	}
 	if caller, err := call(server, "localhost", tls.RequireAndVerifyClientCert); caller != "n1" || err != nil {
-		t.Errorf("a node calls: %q, %v", caller, err)
+		t.Errorf("call from a node: caller = %q, error = %v; want n1", caller, err)
 	}
 	_, err := call(alice, "10.0.0.2", tls.RequireAndVerifyClientCert)
 	if err = alice.Explain(err); err == nil || !strings.Contains(err.Error(), "is not valid for the dialed address") {
-		t.Errorf("other address: %v", err)
+		t.Errorf("call to an address that is not in the certificate: error = %v, want an address mismatch", err)
 	}
 	if _, err := call(client(t, newCA(t), "alice"), "localhost", tls.VerifyClientCertIfGiven); err == nil {
 		t.Error("a client with another CA was served")
@@ -338,7 +342,7 @@ func TestIssue_RequiresValidFor(t *testing.T) {
 	_, clientErr := made.Client("alice")
 	for _, err := range []error{certs.Issue{Dir: t.TempDir()}.CA(), nodeErr, clientErr} {
 		if err == nil || !strings.Contains(err.Error(), "ValidFor") {
-			t.Errorf("%v, want an error about ValidFor", err)
+			t.Errorf("error = %v, want an error about ValidFor", err)
 		}
 	}
 }

@@ -51,14 +51,14 @@ func TestDo_BatchesConcurrentCommands(t *testing.T) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if len(f.batches) > 2+maxBatches {
-			t.Errorf("%d messages for 101 commands", len(f.batches))
+			t.Errorf("101 commands were sent in %d messages, want fewer", len(f.batches))
 		}
 		var seqs []uint64
 		for _, b := range f.batches {
 			seqs = append(seqs, b...)
 		}
 		if !slices.IsSorted(seqs) || len(seqs) != 101 {
-			t.Errorf("sequences were sent as %v", seqs)
+			t.Errorf("sequence numbers were sent as %v, want 101 in ascending order", seqs)
 		}
 	})
 }
@@ -110,7 +110,7 @@ func TestDo_UnexpectedFailure(t *testing.T) {
 		start := time.Now()
 		_, err := c.Do(t.Context(), catalog.PutKV{Key: "bad"})
 		if errCode(err) != catalog.ErrOutcomeUnknown || time.Since(start) > 2*time.Second {
-			t.Errorf("after %s: %v", time.Since(start), err)
+			t.Errorf("call returned too late or with the wrong error: took %s, error = %v", time.Since(start), err)
 		}
 		if _, err := c.Do(t.Context(), catalog.PutKV{Key: "good"}); err != nil {
 			t.Error(err)
@@ -140,7 +140,7 @@ func TestDo_RejectedByAllNodes(t *testing.T) {
 		}, nil)
 		_, err := allocate(t.Context(), c)
 		if err == nil || asked > 100 {
-			t.Errorf("%d attempts in 5 s: %v", asked, err)
+			t.Errorf("call made %d attempts in 5s and returned %v, want an error after at most 100", asked, err)
 		}
 	})
 }
@@ -159,7 +159,7 @@ func TestDo_NeverSent(t *testing.T) {
 		defer cancel()
 		_, err := allocate(ctx, c)
 		if errCode(err) != catalog.ErrUnavailable {
-			t.Errorf("got %v", err)
+			t.Errorf("error = %v, want UNAVAILABLE", err)
 		}
 		if s := c.State(); s.Open != 0 || s.Queued != 0 {
 			t.Errorf("client is not idle: %s", s)
@@ -191,7 +191,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 			wg.Go(func() {
 				_, err := c.Do(ctx, catalog.PutKV{Key: fmt.Sprint(i)})
 				if sent := i < maxBatches; err == nil || errors.Is(err, catalog.ErrOutcomeUnknown) != sent {
-					t.Errorf("put %d, sent %t: %v", i, sent, err)
+					t.Errorf("put #%d (sent=%t): error = %v, want OUTCOME_UNKNOWN only if it was sent", i, sent, err)
 				}
 			})
 			synctest.Wait()
@@ -205,7 +205,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if _, ok := f.state.KeyValue(fmt.Sprint(maxBatches)); ok {
-			t.Error("it was executed later")
+			t.Error("the unsent command was executed later")
 		}
 	})
 }
@@ -226,7 +226,7 @@ func TestDo_BacksOffWhileRejected(t *testing.T) {
 			return &catalog.Error{Code: catalog.ErrUnavailable, Message: "no leader"}
 		}, nil)
 		if _, err := allocate(t.Context(), c); err == nil || n > 200 {
-			t.Errorf("%d attempts in 10 s: %v", n, err)
+			t.Errorf("call made %d attempts in 10s and returned %v, want an error after at most 200", n, err)
 		}
 	})
 }

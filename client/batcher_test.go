@@ -26,7 +26,7 @@ func TestBatcher_OpenFailsImmediately(t *testing.T) {
 				}
 				for i := range 10_000 {
 					if _, _, err := n.do(ctx, nil, 0, 0); err == nil || ctx.Err() != nil {
-						t.Errorf("call %d: %v, want the error of the stream", i, err)
+						t.Errorf("call #%d: error = %v, want the stream's error", i, err)
 						return
 					}
 				}

@@ -63,7 +63,7 @@ func TestWrite_CauseOfContext(t *testing.T) {
 				t.Error(err)
 			}
 			if after := c.State(); after.Client != before.Client || after.Pending != 0 {
-				t.Errorf("%s: the client is %+v, was %+v", name, after, before)
+				t.Errorf("%s: client state = %+v, want the same registration as in %+v and no pending writes", name, after, before)
 			}
 		})
 	}

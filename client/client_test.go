@@ -62,10 +62,10 @@ func TestNew_InvalidOptions(t *testing.T) {
 		t.Error(err)
 	}
 	if _, _, err := c.KeyValue(t.Context(), "k"); !errors.Is(err, ErrClosed) || !errors.Is(err, catalog.ErrUnavailable) {
-		t.Errorf("read after close: %v", err)
+		t.Errorf("read after Close: error = %v, want ErrClosed and UNAVAILABLE", err)
 	}
 	if _, err := c.Do(t.Context(), catalog.AllocateIDs{Counter: "c", Count: 1}); !errors.Is(err, ErrClosed) {
-		t.Errorf("write after close: %v", err)
+		t.Errorf("write after Close: error = %v, want ErrClosed", err)
 	}
 }
 
@@ -133,7 +133,7 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 	f.mu.Unlock()
 	wantErr, wantTries := row.Code, 1
 	switch {
-	// a result that is kept for the sequence
+	// the cluster stores this as the result for the sequence number
 	case row.Code == catalog.ErrTableImporting, row.Code == catalog.ErrGracePeriod:
 	case row.Code == catalog.ErrRestored, row.Code == catalog.ErrAlreadyAcknowledged:
 		wantErr = catalog.ErrOutcomeUnknown
@@ -143,13 +143,13 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 		wantErr, wantTries = catalog.Done, 2
 	}
 	if code := api.CodeOf(err); code != wantErr || got != wantTries {
-		t.Errorf("code %v after %d tries, want %v after %d: %v", code, got, wantErr, wantTries, err)
+		t.Errorf("got code %v after %d attempts, want %v after %d attempts; error: %v", code, got, wantErr, wantTries, err)
 	}
 	if n, ran := f.counter("c"), wantErr == catalog.Done; n != map[bool]uint64{true: 1}[ran] {
-		t.Errorf("executed %d times, response %v", n, err)
+		t.Errorf("command was executed %d times, which does not match the error %v", n, err)
 	}
 	if s := c.State(); wantErr != catalog.ErrOutcomeUnknown && s.Open != 0 {
-		t.Errorf("%d sequences stay open: %s", s.Open, s)
+		t.Errorf("%d sequence numbers are still open, want 0; client state: %s", s.Open, s)
 	}
 }
 
@@ -181,13 +181,13 @@ func TestRead_EveryCode(t *testing.T) {
 					again = row.Code != catalog.ErrTableImporting && row.Code != catalog.ErrGracePeriod
 				}
 				if again && (err != nil || len(nodes) != 2) {
-					t.Errorf("queried %v: %v", nodes, err)
+					t.Errorf("read queried nodes %v and returned %v, want success after two attempts", nodes, err)
 				}
 				if again && row.Retry == api.RetryElsewhere && nodes[0] == nodes[1] {
-					t.Errorf("queried %v, want two nodes", nodes)
+					t.Errorf("read queried nodes %v, want two different nodes", nodes)
 				}
 				if !again && (!errors.Is(err, row.Code) || len(nodes) != 1) {
-					t.Errorf("queried %v: %v", nodes, err)
+					t.Errorf("read queried nodes %v and returned %v, want the error after one attempt", nodes, err)
 				}
 			})
 		})
@@ -231,7 +231,8 @@ func TestWrite_LostResponses(t *testing.T) {
 				}
 				wg.Wait()
 				if n := f.counter("c"); n != callers*each || len(ids) != callers*each {
-					t.Errorf("%d commands ran %d times and gave %d IDs", callers*each, n, len(ids))
+					t.Errorf("%d commands were executed %d times and returned %d distinct IDs, want all three to be equal",
+						callers*each, n, len(ids))
 				}
 				if s := c.State(); s.Open != 0 || s.Queued != 0 || s.Sent != 0 || s.Registrations != 1 {
 					t.Errorf("client is not idle: %s", s)
@@ -255,7 +256,7 @@ func TestSession_ExpiresIdle(t *testing.T) {
 					f.locked(f.expire)
 				}
 				if s := c.State(); s.Registrations != 3 || f.counter("c") != 3 {
-					t.Errorf("counter %d, %s", f.counter("c"), s)
+					t.Errorf("unexpected counter value %d or client state %s", f.counter("c"), s)
 				}
 			})
 		})
@@ -281,15 +282,15 @@ func TestClose_Unregisters(t *testing.T) {
 					t.Error(err)
 				}
 				if took := time.Since(begin); took > time.Second {
-					t.Errorf("close took %s", took)
+					t.Errorf("Close took %s, want at most 1s", took)
 				}
 				f.locked(func() {
 					if n := f.state.Counts().Clients; responds && n != 0 {
-						t.Errorf("%d records are left", n)
+						t.Errorf("%d client registrations remain after Close, want 0", n)
 					}
 				})
 				if _, err := c.Do(t.Context(), catalog.PutKV{Key: "k"}); !errors.Is(err, ErrClosed) {
-					t.Errorf("a write after close: %v", err)
+					t.Errorf("write after Close: error = %v, want ErrClosed", err)
 				}
 			})
 		})
@@ -321,14 +322,14 @@ func TestSession_LostWhileSent(t *testing.T) {
 					var call *CallError
 					if !errors.As(err, &call) || !errors.Is(err, catalog.ErrOutcomeUnknown) ||
 						errors.Is(err, catalog.ErrSessionExpired) {
-						t.Fatalf("got %v", err)
+						t.Fatalf("error = %v, want OUTCOME_UNKNOWN without SESSION_EXPIRED", err)
 					}
 					want := map[bool]uint64{false: 1}[restored] // a restore undoes the write
 					if n := f.counter("c"); n != want {
-						t.Errorf("executed %d times, want %d", n, want)
+						t.Errorf("command was executed %d times, want %d", n, want)
 					}
 					if _, err := d.do(t.Context(), c); err != nil {
-						t.Errorf("the next write: %v", err)
+						t.Errorf("the next write failed: %v", err)
 					}
 				})
 			})
@@ -348,10 +349,10 @@ func TestWithoutRegistration_OneAttempt(t *testing.T) {
 		_, err := allocate(t.Context(), c)
 		var call *CallError
 		if !errors.As(err, &call) || call.Code != catalog.ErrOutcomeUnknown || call.Attempts != 1 || call.Client != 0 {
-			t.Errorf("got %v", err)
+			t.Errorf("error = %v, want OUTCOME_UNKNOWN after one attempt, without a client ID", err)
 		}
 		if n := f.counter("c"); n != 2 {
-			t.Errorf("executed %d times", n)
+			t.Errorf("counter = %d, want 2", n)
 		}
 	})
 }
@@ -382,7 +383,7 @@ func TestKeyValues_BreaksInTheMiddle(t *testing.T) {
 			got = append(got, r.Key)
 		}
 		if d := cmp.Diff(want, got); d != "" || meta.Revision != f.state.Revision() {
-			t.Errorf("at %+v: %s", meta, d)
+			t.Errorf("list read at %+v (-want +got): %s", meta, d)
 		}
 	})
 }
@@ -406,7 +407,7 @@ func TestRead_TimeoutKeepsLastError(t *testing.T) {
 		}
 		f.mu.Unlock()
 		if _, _, err := c.KeyValues(ctx, ""); err == nil || !strings.Contains(err.Error(), "the reason") {
-			t.Errorf("after %d tries: %v", tries.Load(), err)
+			t.Errorf("after %d attempts: error = %v, want it to include the previous response", tries.Load(), err)
 		}
 	})
 }

@@ -32,7 +32,7 @@ type cluster struct {
 	net     *memnet.Network
 	metrics *prometheus.Registry
 	dirs    []string
-	ca      *certs.Issue // nil: without certificates
+	ca      *certs.Issue // nil if TLS is off
 }
 
 func newCluster(t *testing.T, configure ...func(*stave.Config)) *cluster {
@@ -141,7 +141,7 @@ func TestCluster_LeadersKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(rows) != callers*each || len(ids) != callers*each {
-			t.Errorf("%d rows and %d IDs for %d jobs", len(rows), len(ids), callers*each)
+			t.Errorf("got %d rows and %d IDs, want %d of each", len(rows), len(ids), callers*each)
 		}
 		for _, r := range rows {
 			if r.Version != 1 {
@@ -166,10 +166,10 @@ func checkSeen(t *testing.T, w *client.Watcher, rows []*catalog.KeyValue, until 
 	for last := catalog.Revision(0); last < until; {
 		b, err := w.Next(ctx)
 		if err != nil {
-			t.Fatalf("watch at %d of %d: %v", last, until, err)
+			t.Fatalf("watch failed at revision %d, before reaching %d: %v", last, until, err)
 		}
 		if b.Revision < last {
-			t.Errorf("revision %d after %d", b.Revision, last)
+			t.Errorf("watch delivered revision %d after revision %d", b.Revision, last)
 		}
 		last = b.Revision
 		if b.Snapshot {
@@ -220,38 +220,38 @@ func TestCluster_Reads(t *testing.T) {
 		}
 		all, meta, err := cl.Partitions(ctx, "shop.orders")
 		if err != nil || len(all.Partitions) != 2 || all.Table.Buckets != 8 {
-			t.Fatalf("partitions: %+v, %v", all, err)
+			t.Fatalf("Partitions() = %+v, %v; want 2 partitions of a table with 8 buckets", all, err)
 		}
 		for i, want := range []int32{4, 8} {
 			row, m, err := cl.Partition(ctx, "shop.orders", all.Partitions[i].Name, client.AtLeast(meta.Revision),
 				client.In(meta.Incarnation))
 			if n, cerr := row.Buckets(); err != nil || cerr != nil || n != want || m.Revision < meta.Revision {
-				t.Errorf("partition %d has %d buckets, want %d: %v, %v", i, n, want, err, cerr)
+				t.Errorf("partition %d has %d buckets, want %d (read error %v, count error %v)", i, n, want, err, cerr)
 			}
 		}
 		tables, _, err := cl.Tables(ctx, "shop")
 		if err != nil || len(tables) != 1 {
-			t.Errorf("tables: %v, %v", tables, err)
+			t.Errorf("Tables() = %v, %v; want 1 table", tables, err)
 		}
 		dbs, m, err := cl.Databases(ctx, client.Stale())
 		if err != nil || m.Age < 0 || len(dbs) > 1 {
-			t.Errorf("databases: %v, %+v, %v", dbs, m, err)
+			t.Errorf("Databases() = %v, %+v, %v; want a stale read of at most 1 database", dbs, m, err)
 		}
 		lay, _, err := cl.Layout(ctx, "shop.orders", []string{"2027", "none"})
 		if err != nil || len(lay.Partitions) != 1 {
-			t.Errorf("layout: %+v, %v", lay, err)
+			t.Errorf("Layout() = %+v, %v; want 1 partition", lay, err)
 		}
 		if _, _, err := cl.Table(ctx, "shop.none"); !errors.Is(err, catalog.ErrTableNotExist) {
-			t.Errorf("table: %v", err)
+			t.Errorf("Table() of a missing table: error = %v, want TABLE_NOT_EXIST", err)
 		}
 		if _, err := cl.Do(ctx, catalog.RescaleTable{
 			Table: "shop.orders", Buckets: 2, ExpectedEpoch: catalog.Some[catalog.Epoch](9),
 		}); !errors.Is(err, catalog.ErrVersionConflict) {
-			t.Errorf("rescale: %v", err)
+			t.Errorf("rescale error = %v, want VERSION_CONFLICT", err)
 		}
 		if _, _, err := cl.Table(ctx, "shop.orders", client.In(catalog.Incarnation{Number: 1, Random: 1})); !errors.Is(err,
 			catalog.ErrRestored) {
-			t.Errorf("another incarnation: %v", err)
+			t.Errorf("read in another incarnation: error = %v, want RESTORED", err)
 		}
 		w, err := cl.Watch(ctx, client.WatchOptions{
 			From: catalog.Some[catalog.Revision](0), Until: catalog.Some(meta.Revision), Filter: client.WatchFilter{
@@ -275,7 +275,7 @@ func TestCluster_Reads(t *testing.T) {
 			}
 		}
 		if events != 4 {
-			t.Errorf("%d events of the table, want 4", events)
+			t.Errorf("got %d events for the table, want 4", events)
 		}
 	})
 }
@@ -299,7 +299,7 @@ func TestCluster_TooManyRequests(t *testing.T) {
 			start := time.Now()
 			wg.Wait()
 			if took := time.Since(start); took < 2*time.Second {
-				t.Errorf("200 writes took %s", took)
+				t.Errorf("200 rate-limited writes took %s, want at least 2s", took)
 			}
 		})
 	}
@@ -365,7 +365,7 @@ func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 			_, written := st.KeyValue("k")
 			if changed := written ||
 				st.Incarnation() != before; changed && err != nil && !errors.Is(err, catalog.ErrOutcomeUnknown) {
-				t.Errorf("restore %v: it was executed, and returned %v", restore, err)
+				t.Errorf("restore=%v: the call was executed, but returned %v", restore, err)
 			}
 		})
 	}

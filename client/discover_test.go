@@ -12,8 +12,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// wipedFirstNode returns cluster c1 with three members, the one-node cluster c2 that runs at the
-// address of its first member, and a function that creates clients for both.
+// wipedFirstNode simulates a member that lost its data. It returns the three-member cluster c1, a
+// one-node cluster c2 that runs at the address of c1's first member, and a function that creates
+// clients.
 func wipedFirstNode(t *testing.T) (original, accidental *fake, connect func(endpoints string, opts ...Option) *Client) {
 	t.Helper()
 	original, accidental = newFake(t, 3), newFake(t, 1)
@@ -60,7 +61,8 @@ func TestDiscover_IgnoresAccidentalCluster(t *testing.T) {
 				} {
 					if _, err := connect(endpoints, resolver).Do(t.Context(), countWrite); err != nil ||
 						accidental.counter("writes") != 0 {
-						t.Fatalf("%s: error %v, %d writes in the accidental cluster", endpoints, err, accidental.counter("writes"))
+						t.Fatalf("endpoints %s: error = %v, and the wrong cluster received %d writes", endpoints, err,
+							accidental.counter("writes"))
 					}
 				}
 			})
@@ -75,7 +77,7 @@ func TestDiscover_AmbiguousEndpoints(t *testing.T) {
 		_, err := f.client().Do(t.Context(), countWrite)
 		if !errors.Is(err, catalog.ErrUnavailable) ||
 			!strings.Contains(err.Error(), "n1:7401 is in cluster c1, n2:7401 is in cluster c2") || f.counter("writes") != 0 {
-			t.Errorf("error %v, %d writes", err, f.counter("writes"))
+			t.Errorf("error = %v after %d writes, want a cluster mismatch and no writes", err, f.counter("writes"))
 		}
 	})
 }
@@ -91,7 +93,7 @@ func TestDiscover_DeadEndpoint(t *testing.T) {
 			start := time.Now()
 			_, err := connect(endpoints, WithConnectTimeout(time.Second)).Do(t.Context(), countWrite)
 			if took := time.Since(start); err != nil || took > limit {
-				t.Errorf("%s: %v after %s, want success within %s", endpoints, err, took, limit)
+				t.Errorf("endpoints %s: call returned %v after %s, want success within %s", endpoints, err, took, limit)
 			}
 		}
 	})
@@ -135,7 +137,7 @@ func TestPool_DoesNotFollowAccidentalCluster(t *testing.T) {
 		f.net.Delay("n2", "client", 300*time.Millisecond)
 		f.hook(func(n *fakeNode, req any) error {
 			if n.cluster == "c2" {
-				t.Errorf("the accidental cluster received %T", req)
+				t.Errorf("the wrong cluster received a %T", req)
 			}
 			return nil
 		}, nil)
@@ -157,7 +159,7 @@ func TestDiscover_WriteAfterEarlyRead(t *testing.T) {
 		mustRead(t, c)
 		if _, err := c.Do(t.Context(), countWrite); !errors.Is(err, catalog.ErrRestored) ||
 			accidental.counter("writes") != 0 {
-			t.Errorf("error %v, %d writes in the accidental cluster", err, accidental.counter("writes"))
+			t.Errorf("error = %v, and the wrong cluster received %d writes", err, accidental.counter("writes"))
 		}
 	})
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// The leader's packets are dropped silently: those to other nodes, or also those to the client.
+// The network silently drops the leader's packets to the other nodes. In one variant, it also drops
+// the leader's packets to the client.
 func TestFailover_CallsFollowNewLeader(t *testing.T) {
 	for _, wholeHost := range []bool{false, true} {
 		t.Run(fmt.Sprint("whole host=", wholeHost), func(t *testing.T) {
@@ -51,7 +52,7 @@ func TestFailover_CallsFollowNewLeader(t *testing.T) {
 				serving := time.Now()
 				calls.Wait()
 				if took := time.Since(serving); took > 300*time.Millisecond {
-					t.Errorf("calls completed %s after the new leader served", took)
+					t.Errorf("calls completed %s after the new leader started serving, want at most 300ms", took)
 				}
 			})
 		})

@@ -47,7 +47,7 @@ func (n *fakeNode) GetDatabase(_ context.Context, r *pb.GetDatabaseRequest) (*pb
 	return &pb.DatabaseResponse{Header: f.header(), Database: wire.DatabaseToProto(d)}, nil
 }
 
-// do applies a command, and returns its rejection.
+// do applies a command, and returns an error if the command is rejected.
 func (f *fake) do(cmd catalog.Command) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -72,7 +72,7 @@ func createOrders(buckets int32) catalog.CreateTable {
 	}
 }
 
-// keyed creates the table whose rows are assigned to buckets by key.
+// keyed creates a table with a bucket key.
 func (f *fake) keyed(buckets int32) *fake {
 	f.t.Helper()
 	f.must(catalog.CreateDatabase{Name: "shop", IfNotExists: true}, createOrders(buckets))
@@ -100,7 +100,7 @@ func rowOf(a int32, dt string) []routing.Value {
 	return []routing.Value{routing.Int(a), routing.String(dt)}
 }
 
-// traffic counts reads of layouts and creations of partitions.
+// traffic counts layout reads and partition creations.
 type traffic struct{ layouts, creations atomic.Int64 }
 
 func (f *fake) traffic() *traffic {
@@ -139,6 +139,6 @@ func mustRoute(t testing.TB, r *Router, row []routing.Value, opts ...RouteOption
 func wantCode(t testing.TB, what string, err error, want catalog.Code) {
 	t.Helper()
 	if !errors.Is(err, want) {
-		t.Errorf("%s: %v, want %v", what, err, want)
+		t.Errorf("%s: error = %v, want %v", what, err, want)
 	}
 }

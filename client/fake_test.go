@@ -32,19 +32,20 @@ type fake struct {
 	nodes  []*fakeNode
 	state  *catalog.State
 	events []*catalog.Event
-	oldest catalog.Revision // of the history of node 0; the other nodes keep everything
+	oldest catalog.Revision // compaction point of node 0's history; the other nodes keep all events
 	leader string
-	// before can intercept a request and respond to it. lose decides whether a response is dropped.
+	// The before hook can intercept a request and respond to it. The lose hook decides whether a
+	// response is dropped.
 	before func(n *fakeNode, req any) error
 	lose   func(n *fakeNode, req any) bool
-	// batches are the sequences of each message on command streams.
+	// batches records the sequence numbers in each message on the command streams.
 	batches [][]uint64
 	// readBatches are the sizes of the messages on read streams.
 	readBatches []int
 	changed     chan struct{}
-	// cutAfter ends a watch stream after that many messages; 0: never.
+	// cutAfter is the number of messages after which a watch stream is closed, or 0 for no limit.
 	cutAfter func() int
-	// late is how long the response to a read of a layout is delayed.
+	// late is the delay before the response to a layout read.
 	late func() time.Duration
 }
 
@@ -179,7 +180,7 @@ func (f *fake) counter(name string) uint64 {
 	return c.Next
 }
 
-// locked runs do with mu held.
+// locked calls the given function with mu held.
 func (f *fake) locked(do func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -317,7 +318,7 @@ func (n *fakeNode) layout(r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error)
 				wire.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
 		}
 	}
-	for s := range f.state.Servers() { // also servers that lead nothing, which is harmless
+	for s := range f.state.Servers() { // includes servers that lead no bucket, which is harmless
 		out.Servers = append(out.Servers, wire.ServerToProto(s))
 	}
 	return out, nil

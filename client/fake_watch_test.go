@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Watch serves the events of the fake in fragments of one change each.
+// Watch streams the fake's events, with one change per message.
 func (n *fakeWatch) Watch(r *pb.WatchRequest, s grpc.ServerStreamingServer[pb.WatchResponse]) error {
 	w := fakeWatching{n: n.fakeNode, s: s, left: -1, grouped: r.GetGrouped()}
 	f := n.f
@@ -52,7 +52,7 @@ type fakeWatching struct {
 	n    *fakeNode
 	s    grpc.ServerStreamingServer[pb.WatchResponse]
 	left int
-	// held are messages that are sent together.
+	// held buffers the messages that are sent together.
 	grouped bool
 	held    *pb.WatchResponse
 }

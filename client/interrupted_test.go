@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Writes that do not use the client's sequences also report a lost response as OUTCOME_UNKNOWN.
+// Writes without a client sequence number also report a lost response as OUTCOME_UNKNOWN.
 func TestClient_LostResponseIsUnknown(t *testing.T) {
 	for name, write := range map[string]func(context.Context, *Client) error{
 		"route": func(ctx context.Context, c *Client) error {

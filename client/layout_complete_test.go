@@ -65,7 +65,7 @@ func TestCompleteLayout_ListsAllBuckets(t *testing.T) {
 		}
 		_, err := cl.CompleteLayout(t.Context(), "shop.none")
 		if !errors.Is(err, catalog.ErrTableNotExist) {
-			t.Errorf("a missing table: %v", err)
+			t.Errorf("CompleteLayout() of a missing table: error = %v, want TABLE_NOT_EXIST", err)
 		}
 	})
 }

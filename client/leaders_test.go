@@ -85,7 +85,8 @@ func TestQueryLeaders_OncePerBucket(t *testing.T) {
 				return errs
 			})
 		if err != nil || len(got.done) != 6 || len(rejections) != 0 {
-			t.Fatalf("%d buckets, %d rejections left, %v", len(got.done), len(rejections), err)
+			t.Fatalf("queried %d buckets with %d rejections unused and error %v; want 6, 0 and nil", len(got.done),
+				len(rejections), err)
 		}
 		for b, count := range got.done {
 			if want := int32(2 + 2*b.Partition); count != want {
@@ -126,7 +127,7 @@ func TestQueryLeaders_PermanentError(t *testing.T) {
 				return slices.Repeat([]error{catalog.ErrUnknownTableOrBucket}, len(buckets))
 			})
 		if !errors.Is(err, catalog.ErrTableNotExist) {
-			t.Errorf("dropped meanwhile: %v", err)
+			t.Errorf("table dropped during the query: error = %v, want TABLE_NOT_EXIST", err)
 		}
 	})
 }
@@ -167,7 +168,7 @@ func TestLakeSnapshot_Parts(t *testing.T) {
 		var rejection *catalog.Error
 		if !errors.As(err, &rejection) || rejection.Code != catalog.ErrTooLarge || rejection.Limit != 1<<20 ||
 			rejection.Size <= 1<<20 {
-			t.Fatalf("%d buckets in one commit: %+v, %v", 25*4096, rejection, err)
+			t.Fatalf("commit of %d buckets: rejection = %+v, error = %v; want a size limit error", 25*4096, rejection, err)
 		}
 		want := commit.Offsets
 		for part := range slices.Chunk(want, 13) {

@@ -28,7 +28,7 @@ func TestCluster_TabletServerWithoutLease(t *testing.T) {
 			begin := time.Now()
 			_, err := cl.Do(ctx, catalog.AckDeletion{Server: 7, Incarnation: 3, Objects: []catalog.DeletionAck{{Table: 1}}})
 			if !errors.Is(err, catalog.ErrSessionExpired) || time.Since(begin) > 5*time.Second {
-				t.Errorf("batching %t: %v after %s, want %v immediately", batching, err, time.Since(begin),
+				t.Errorf("batching=%t: call returned %v after %s, want %v immediately", batching, err, time.Since(begin),
 					catalog.ErrSessionExpired)
 			}
 		}
@@ -48,7 +48,8 @@ func TestCluster_ConnectTimeout(t *testing.T) {
 		begin := time.Now()
 		if _, _, err := cl.Databases(t.Context()); !errors.Is(err, client.ErrNoNode) ||
 			time.Since(begin) > 2500*time.Millisecond {
-			t.Errorf("without a node: %v after %s", err, time.Since(begin))
+			t.Errorf("with no reachable node: call returned %v after %s, want an error at the connect timeout",
+				err, time.Since(begin))
 		}
 		c.net.HealAll()
 		if _, _, err := cl.Databases(t.Context()); err != nil {
@@ -59,7 +60,7 @@ func TestCluster_ConnectTimeout(t *testing.T) {
 		}
 		time.AfterFunc(8*time.Second, c.net.HealAll)
 		if _, _, err := cl.Databases(t.Context()); err != nil {
-			t.Errorf("an outage of 8 s: %v", err)
+			t.Errorf("call during an 8s outage failed: %v", err)
 		}
 	})
 }
@@ -91,7 +92,7 @@ func TestCluster_LeaderOutOfReach(t *testing.T) {
 		defer cl.Close()
 		begin := time.Now()
 		if _, err := cl.Do(t.Context(), catalog.PutKV{Key: "k"}); err != nil || time.Since(begin) > 200*time.Millisecond {
-			t.Errorf("registration and write: %v after %s", err, time.Since(begin))
+			t.Errorf("first write returned %v after %s, want success within 200ms", err, time.Since(begin))
 		}
 	})
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// on returns a client on its own host, which can be partitioned.
+// on returns a client that runs on its own host, so that it can be partitioned separately.
 func (c *cluster) on(host string) *client.Client {
 	c.t.Helper()
 	return c.client(client.WithDialer(c.net.Host(host).Dial))
@@ -62,18 +62,19 @@ type lockRound struct {
 	written int
 }
 
-// got records a holder. It fails if another session may still rely on the lock.
+// got records that a session acquired the lock. It fails the test if another session may still rely
+// on the lock.
 func (r *lockRound) got(host string, s *client.Session, token catalog.Revision) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
 	for other, o := range r.holding {
 		if o.Err() == nil && now.Before(o.SafeUntil()) {
-			r.t.Errorf("%s holds the lock while %s is safe for another %s", host, other, o.SafeUntil().Sub(now))
+			r.t.Errorf("%s acquired the lock while %s may still rely on it for %s", host, other, o.SafeUntil().Sub(now))
 		}
 	}
 	if n := len(r.tokens); n > 0 && token <= r.tokens[n-1] {
-		r.t.Errorf("%s has token %d after %d", host, token, r.tokens[n-1])
+		r.t.Errorf("%s got token %d, want more than the previous token %d", host, token, r.tokens[n-1])
 	}
 	r.tokens = append(r.tokens, token)
 	r.holding[host] = s
@@ -138,7 +139,7 @@ func (r *lockRound) write(cl *client.Client, l client.Lock) {
 	}
 }
 
-// history yields every event so far of the keys with a prefix.
+// history yields all past events for the keys with the given prefix.
 func (c *cluster) history(prefix string) iter.Seq[client.Batch] {
 	return func(yield func(client.Batch) bool) {
 		cl := c.client()
@@ -198,7 +199,7 @@ func TestLock_Contenders(t *testing.T) {
 		for b := range r.history("resource") {
 			token, err := strconv.ParseUint(string(b.Event.Changes[0].After.(*catalog.KeyValue).Value), 10, 64)
 			if err != nil || token < last {
-				t.Errorf("at %d token %d was accepted after %d: %v", b.Revision, token, last, err)
+				t.Errorf("revision %d: a write with token %d was accepted after token %d (error %v)", b.Revision, token, last, err)
 			}
 			last, events = token, events+1
 		}
@@ -226,19 +227,19 @@ func TestSession_Outage(t *testing.T) {
 		}
 		time.Sleep(5 * time.Minute)
 		if s.Err() != nil || time.Now().Before(s.SafeUntil()) {
-			t.Errorf("after an outage: %v, safe until %s", s.Err(), s.SafeUntil())
+			t.Errorf("after an outage: Err() = %v, SafeUntil() = %s; want nil and a time in the past", s.Err(), s.SafeUntil())
 		}
 		c.net.HealAll()
 		time.Sleep(30 * time.Second)
 		if s.Err() != nil || !time.Now().Before(s.SafeUntil()) {
-			t.Errorf("30 s after an outage: %v, safe until %s", s.Err(), s.SafeUntil())
+			t.Errorf("30s after an outage: Err() = %v, SafeUntil() = %s; want a renewed session", s.Err(), s.SafeUntil())
 		}
 		next := openSession(t, c.client(), 3*time.Second)
 		c.partitionHost("holder", true)
 		start := time.Now()
 		taken := lock(t, next, "a")
 		if took := time.Since(start); took < 2*time.Second || took > 5*time.Second || taken.Token() <= l.Token() {
-			t.Errorf("the lock was free after %s, with token %d after %d", took, taken.Token(), l.Token())
+			t.Errorf("lock was acquired after %s with token %d; the previous token was %d", took, taken.Token(), l.Token())
 		}
 		for b := range c.history("lock/") {
 			if b.Event.Changes[0].After == nil && len(b.Event.Changes) != 2 {
@@ -251,10 +252,10 @@ func TestSession_Outage(t *testing.T) {
 		c.partitionHost("holder", false)
 		<-s.Done()
 		if !errors.Is(s.Err(), catalog.ErrSessionExpired) {
-			t.Errorf("the session ended with %v", s.Err())
+			t.Errorf("session error = %v, want SESSION_EXPIRED", s.Err())
 		}
 		if _, err := s.Lock(t.Context(), "a"); !errors.Is(err, catalog.ErrSessionExpired) {
-			t.Errorf("Lock on an expired session: %v", err)
+			t.Errorf("Lock on an expired session: error = %v, want SESSION_EXPIRED", err)
 		}
 	})
 }
@@ -270,7 +271,7 @@ func TestLock_GivesUp(t *testing.T) {
 			c.partitionHost("waiter", cut)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			if _, err := waiter.Lock(ctx, "a"); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("Lock while another session holds it: %v", err)
+				t.Errorf("Lock on a held lock: error = %v, want DeadlineExceeded", err)
 			}
 			cancel()
 		}
@@ -281,11 +282,11 @@ func TestLock_GivesUp(t *testing.T) {
 		start := time.Now()
 		second := lock(t, next, "a")
 		if took := time.Since(start); took > 10*time.Second {
-			t.Errorf("the lock was free after %s", took)
+			t.Errorf("acquiring the lock took %s, want at most 10s", took)
 		}
 		other := lock(t, holder, "a/b") // a different lock, although the first name is a prefix of it
 		if other.Token() <= second.Token() {
-			t.Errorf("token %d after %d", other.Token(), second.Token())
+			t.Errorf("token = %d, want more than the previous token %d", other.Token(), second.Token())
 		}
 		// Deleting the key breaks the lock, so the holder's writes are rejected.
 		if _, err := c.client().Do(t.Context(), catalog.DeleteKV{Key: second.Guard().Key}); err != nil {
@@ -319,7 +320,7 @@ func TestElection(t *testing.T) {
 		want := func(name string) {
 			t.Helper()
 			if got := <-seen; got != name {
-				t.Errorf("%q leads, want %q", got, name)
+				t.Errorf("leader = %q, want %q", got, name)
 			}
 		}
 		want("")
@@ -340,7 +341,7 @@ func TestElection(t *testing.T) {
 		time.Sleep(time.Minute)
 		if l, err := e.Leader(t.Context()); err != nil || string(l.Value) != "a" || l.Token != first.Token() ||
 			l.Session != a.ID() {
-			t.Errorf("leader %+v, %v", l, err)
+			t.Errorf("Leader() = %+v, %v; want the first session", l, err)
 		}
 		if err := first.Resign(t.Context()); err != nil {
 			t.Error(err)
@@ -348,7 +349,7 @@ func TestElection(t *testing.T) {
 		second := <-won
 		want("b")
 		if second.Token() <= first.Token() {
-			t.Errorf("token %d after %d", second.Token(), first.Token())
+			t.Errorf("token = %d, want more than the previous token %d", second.Token(), first.Token())
 		}
 		if err := b.Close(); err != nil {
 			t.Error(err)

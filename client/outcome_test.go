@@ -38,16 +38,16 @@ func TestOutcome_Never(t *testing.T) {
 		_, err := c.Do(t.Context(), catalog.PutKV{Key: "k"})
 		var call *CallError
 		if !errors.As(err, &call) || call.Code != catalog.ErrOutcomeUnknown {
-			t.Fatalf("got %v", err)
+			t.Fatalf("error = %v, want a CallError with OUTCOME_UNKNOWN", err)
 		}
 		if _, s := c.Outcome(t.Context(), call.Client, call.Sequence); s != OutcomeNever {
-			t.Errorf("outcome is %s", s)
+			t.Errorf("Outcome() = %s, want never", s)
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		late := f.apply(wire.Ref{Client: call.Client, Sequence: call.Sequence}, catalog.PutKV{Key: "k"})
 		if _, there := f.state.KeyValue("k"); there || late.Code == catalog.Done {
-			t.Errorf("it was executed later: %+v", late)
+			t.Errorf("the canceled write was executed later: %+v", late)
 		}
 	})
 }
@@ -71,15 +71,15 @@ func TestWrite_PermissionRevokedBetweenAttempts(t *testing.T) {
 					return nil
 				}, func(*fakeNode, any) bool { lost = true; return true })
 				if _, err := d.do(t.Context(), c); !errors.Is(err, catalog.ErrOutcomeUnknown) {
-					t.Errorf("got %v", err)
+					t.Errorf("error = %v, want OUTCOME_UNKNOWN", err)
 				}
 			})
 		})
 	}
 }
 
-// A write that times out is canceled in the background. Its outcome can be read later, and only
-// then the watermark passes its sequence.
+// A write that times out is canceled in the background, and its outcome can be read later. The
+// watermark advances past its sequence number only once the outcome is known.
 func TestOutcome_AfterTimeout(t *testing.T) {
 	for _, d := range doers {
 		t.Run(d.name, func(t *testing.T) {
@@ -92,23 +92,23 @@ func TestOutcome_AfterTimeout(t *testing.T) {
 				var call *CallError
 				if !errors.As(err, &call) || call.Code != catalog.ErrOutcomeUnknown || call.Sequence != 1 || call.Attempts < 2 ||
 					len(call.Addresses) == 0 || !errors.Is(err, context.DeadlineExceeded) {
-					t.Fatalf("got %v", err)
+					t.Fatalf("error = %v, want a CallError with addresses that wraps DeadlineExceeded", err)
 				}
 				if _, s := c.Outcome(ended, call.Client, call.Sequence); s != OutcomePending {
-					t.Errorf("outcome is %s", s)
+					t.Errorf("Outcome() = %s, want pending", s)
 				}
 				if s := c.State(); s.Open != 1 || s.Watermark != 0 || s.Pending != 1 {
-					t.Errorf("state %s", s)
+					t.Errorf("unexpected client state: %s", s)
 				}
 				res, s := c.Outcome(t.Context(), call.Client, call.Sequence)
 				if id, _ := res.FirstID(); s != OutcomeKnown || id != 0 || res.Code != catalog.Done {
-					t.Errorf("outcome is %s: %+v", s, res)
+					t.Errorf("Outcome() = %s with result %+v, want known and successful", s, res)
 				}
 				if s := c.State(); s.Open != 0 || s.Watermark != 1 || f.counter("c") != 1 {
-					t.Errorf("counter %d, %s", f.counter("c"), s)
+					t.Errorf("unexpected counter value %d or client state %s", f.counter("c"), s)
 				}
 				if _, s := c.Outcome(ended, call.Client, 99); s != OutcomeNone {
-					t.Errorf("an unknown sequence is %s", s)
+					t.Errorf("Outcome() of an unknown sequence number = %s, want none", s)
 				}
 			})
 		})
@@ -127,7 +127,7 @@ func TestWrite_ClosedBeforeSent(t *testing.T) {
 			return err
 		})
 		if !errors.Is(err, ErrClosed) || errors.Is(err, catalog.ErrOutcomeUnknown) {
-			t.Errorf("got %v", err)
+			t.Errorf("error = %v, want ErrClosed without OUTCOME_UNKNOWN", err)
 		}
 	})
 }

@@ -109,7 +109,7 @@ func TestWatch_NodePartitioned(t *testing.T) {
 						t.Fatal(err)
 					}
 					if b, err := w.Next(ctx); err != nil || len(b.Rows) != i {
-						t.Fatalf("a new watch starts with %d rows, want %d: %v", len(b.Rows), i, err)
+						t.Fatalf("snapshot of a new watch has %d rows, want %d (error %v)", len(b.Rows), i, err)
 					}
 					put(ctx, t, writer, i)
 					next(within, t, w, i)
@@ -139,7 +139,7 @@ func put(ctx context.Context, t *testing.T, c *client.Client, i int) {
 	}
 }
 
-// next checks that the next event is that of one key.
+// next checks that the next event is for the expected key.
 func next(ctx context.Context, t *testing.T, w *client.Watcher, i int) {
 	t.Helper()
 	for {

@@ -53,12 +53,12 @@ func TestPool_FollowsLeader(t *testing.T) {
 			}
 		}
 		if s := c.State(); s.Leader != "n1" || s.LeaderAddr != "n1:7401" || len(s.Nodes) != 3 || s.ClusterID != "c1" {
-			t.Errorf("state %s", s)
+			t.Errorf("unexpected client state: %s", s)
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if slices.Contains(at, "n3") || at[len(at)-1] != "n1" {
-			t.Errorf("writes went to %v", at)
+			t.Errorf("writes were sent to %v, want the last one at n1 and none at n3", at)
 		}
 	})
 }
@@ -75,13 +75,13 @@ func TestPool_BlackHole(t *testing.T) {
 		start := time.Now()
 		mustRead(t, c)
 		if d := time.Since(start); d >= 5*time.Second || d == 0 {
-			t.Errorf("took %s", d)
+			t.Errorf("failover took %s, want more than 0 and less than 5s", d)
 		}
 		f.net.HealAll()
 	})
 }
 
-// A hanging node is also detected by a batch and by a watch that waits.
+// A hung node is also detected while a batch or an idle watch is waiting on it.
 func TestPool_BlackHole_Streams(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
@@ -110,7 +110,7 @@ func TestPool_BlackHole_Streams(t *testing.T) {
 			t.Fatalf("watch: %v", err)
 		}
 		if d := time.Since(start); d >= 5*time.Second {
-			t.Errorf("took %s", d)
+			t.Errorf("failover took %s, want less than 5s", d)
 		}
 		f.net.HealAll()
 	})
@@ -148,13 +148,13 @@ func TestPool_SwappedAddresses(t *testing.T) {
 			time.Sleep(time.Second / 4)
 		}
 		if d := time.Since(start); d > 10*time.Second {
-			t.Errorf("took %s", d)
+			t.Errorf("reconnecting took %s, want at most 10s", d)
 		}
 		s := c.State()
 		for _, n := range s.Nodes {
 			want := map[string]string{"n2:7401": "n1", "n3:7401": "n2"}[n.Addr]
 			if n.Connected && n.Node != want {
-				t.Errorf("%s is %q, want %q", n.Addr, n.Node, want)
+				t.Errorf("node at %s = %q, want %q", n.Addr, n.Node, want)
 			}
 		}
 	})
@@ -204,10 +204,10 @@ func TestPool_ClusterReplaced(t *testing.T) {
 				start := time.Now()
 				var restored *api.RestoredError
 				if err := call(); !errors.As(err, &restored) || restored.Incarnation.Number != 9 {
-					t.Errorf("%s: %v, want RESTORED with the new incarnation", what, err)
+					t.Errorf("%s: error = %v, want RESTORED with the new incarnation", what, err)
 				}
 				if d := time.Since(start); d > 5*time.Second {
-					t.Errorf("%s took %s", what, d)
+					t.Errorf("%s took %s, want at most 5s", what, d)
 				}
 			}
 		})
@@ -227,7 +227,7 @@ func TestPool_ClusterReplacedBehindName(t *testing.T) {
 		mustRead(t, c)
 		f.replace(0, 1)
 		if _, _, err := c.KeyValue(t.Context(), "k"); !errors.Is(err, catalog.ErrRestored) {
-			t.Errorf("%v, want RESTORED", err)
+			t.Errorf("KeyValue() error = %v, want RESTORED", err)
 		}
 	})
 }
@@ -246,8 +246,8 @@ func TestFill_BrokenPeer(t *testing.T) {
 	}
 }
 
-// A client with WithFollowRestore continues with the new cluster as after a restore: under a new
-// registration, and with a snapshot for watches that accept one.
+// A client with WithFollowRestore switches to the new cluster as it would after a restore. It
+// registers again, and watches that accept a snapshot receive one.
 func TestPool_FollowRestore(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
@@ -289,7 +289,7 @@ func TestPool_FollowRestore(t *testing.T) {
 			_, err = plain.Next(t.Context())
 		}
 		if !errors.Is(err, catalog.ErrRestored) {
-			t.Errorf("a watch without a snapshot: %v", err)
+			t.Errorf("watch without the Snapshot option: error = %v, want RESTORED", err)
 		}
 	})
 }
@@ -311,7 +311,7 @@ func TestPool_OtherCluster(t *testing.T) {
 		f.nodes[2].stop()
 		_, _, err := c.KeyValue(t.Context(), "k")
 		if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "belongs to cluster other") {
-			t.Errorf("got %v", err)
+			t.Errorf("error = %v, want UNAVAILABLE that mentions the other cluster", err)
 		}
 		f.locked(func() { f.nodes[1] = f.start("n2", "n2:7401") })
 		mustRead(t, c)
@@ -341,7 +341,7 @@ func TestPool_AllAddressesChange(t *testing.T) {
 		start := time.Now()
 		mustRead(t, c)
 		if d := time.Since(start); d >= 10*time.Second {
-			t.Errorf("took %s", d)
+			t.Errorf("reconnecting took %s, want less than 10s", d)
 		}
 	})
 }
@@ -374,7 +374,7 @@ func TestPool_OneNodeByTwoNames(t *testing.T) {
 			}
 		}
 		if len(links) != 1 {
-			t.Errorf("%d connections to one node", len(links))
+			t.Errorf("client has %d connections to one node, want 1", len(links))
 		}
 	})
 }
@@ -395,7 +395,7 @@ func TestCallError_ReportsEachNode(t *testing.T) {
 			err := call()
 			for _, n := range f.nodes {
 				if err == nil || !strings.Contains(err.Error(), "the disk of "+n.id+" hangs") {
-					t.Errorf("%s: %v, want the error from %s", name, err, n.id)
+					t.Errorf("%s: error = %v, want it to include the error from %s", name, err, n.id)
 				}
 			}
 		}
@@ -416,14 +416,14 @@ func TestCallError_ReportsAttempts(t *testing.T) {
 		reg := prometheus.NewRegistry()
 		c := f.client(WithTimeout(time.Second), WithRegisterer(reg))
 		if _, err := New([]string{"x:1"}, WithRegisterer(reg)); err != nil {
-			t.Errorf("a second client on one registerer: %v", err)
+			t.Errorf("New() with a shared registerer failed: %v", err)
 		}
 		f.hook(func(*fakeNode, any) error { return &catalog.Error{Code: catalog.ErrBusy, Message: "full"} }, nil)
 		_, _, err := c.KeyValue(t.Context(), "k")
 		var call *CallError
 		if !errors.As(err, &call) || call.Attempts < 3 || len(call.Addresses) == 0 || !errors.Is(err, catalog.ErrBusy) ||
 			!errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("got %v", err)
+			t.Fatalf("error = %v, want a CallError that wraps DeadlineExceeded", err)
 		}
 		families, err := reg.Gather()
 		if err != nil {
@@ -444,7 +444,7 @@ func TestCallError_ReportsAttempts(t *testing.T) {
 		}
 		_, _, err = c.KeyValue(t.Context(), "k")
 		if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "n1:7401") {
-			t.Errorf("without any node: %v", err)
+			t.Errorf("with no reachable node: error = %v, want UNAVAILABLE with the node's address", err)
 		}
 	})
 }
@@ -464,7 +464,7 @@ func TestPool_HTTPAddress(t *testing.T) {
 	}
 	_, _, err = c.KeyValue(t.Context(), "k")
 	if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "not its HTTP or Raft address") {
-		t.Errorf("got %v", err)
+		t.Errorf("error = %v, want UNAVAILABLE that mentions the HTTP address", err)
 	}
 	if err := errors.Join(c.Close(), srv.Close()); err != nil {
 		t.Error(err)
@@ -491,7 +491,7 @@ func TestCallError_LeadersReason(t *testing.T) {
 			_, _, err := c.KeyValue(t.Context(), "k")
 			if api.CodeOf(err) != catalog.ErrUnavailable ||
 				!strings.Contains(err.Error(), "last: UNAVAILABLE: node n9 does not respond") {
-				t.Errorf("got %v", err)
+				t.Errorf("error = %v, want the leader's error", err)
 			}
 		}
 	})
@@ -515,7 +515,7 @@ func TestPool_TwoSilentHosts(t *testing.T) {
 		}, nil)
 		mustRead(t, c)
 		if d := time.Since(elected); d > time.Second {
-			t.Errorf("completed %s after the election", d)
+			t.Errorf("call completed %s after the election, want at most 1s", d)
 		}
 	})
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Other clients of the same principal have used up its share of stored results.
+// The test covers a principal whose quota of stored results was used up by its other clients.
 func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

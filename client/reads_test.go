@@ -38,7 +38,7 @@ func readKey(ctx context.Context, t *testing.T, c *Client, i int) {
 	if err != nil {
 		t.Errorf("read of %s: %v", key, err)
 	} else if string(kv.Value) != key || kv.Key != key || meta.Revision == 0 {
-		t.Errorf("read of %s got %q of %s at %d", key, kv.Value, kv.Key, meta.Revision)
+		t.Errorf("read of key %s returned value %q for key %s at revision %d", key, kv.Value, kv.Key, meta.Revision)
 	}
 }
 
@@ -76,7 +76,7 @@ func TestReads_BatchesConcurrentReads(t *testing.T) {
 			n += size
 		}
 		if n != 101 || len(f.readBatches) > 2+2*maxBatches {
-			t.Errorf("%d reads in messages of %v", n, f.readBatches)
+			t.Errorf("%d reads were sent in batches of sizes %v, want 101 reads in fewer batches", n, f.readBatches)
 		}
 		if s := c.State(); s.ReadsQueued != 0 || s.ReadsSent != 0 {
 			t.Errorf("client is not idle: %s", s)
@@ -94,7 +94,7 @@ func TestReads_RejectionIsIsolated(t *testing.T) {
 				if i%2 == 0 {
 					readKey(t.Context(), t, c, i)
 				} else if _, _, err := c.KeyValue(t.Context(), "none"); errCode(err) != catalog.ErrKeyNotExist {
-					t.Errorf("got %v", err)
+					t.Errorf("error = %v, want KEY_NOT_EXIST", err)
 				}
 			})
 		}
@@ -129,13 +129,13 @@ func TestReads_Kinds(t *testing.T) {
 		req := reads.NewField(fd).Message()
 		if m := c.batchedRead(t.Context(), req.Interface(), 1, nil); m == nil ||
 			m.ProtoReflect().WhichOneof(fd.ContainingOneof()) != fd {
-			t.Errorf("a read of kind %s becomes %v", fd.Name(), m)
+			t.Errorf("read of kind %s was converted to %v", fd.Name(), m)
 		}
 		o := (&pb.ReadOutcome{}).ProtoReflect()
 		from := o.Mutable(o.Descriptor().Fields().ByName(fd.Name())).Message()
 		for k := range from.Descriptor().Fields().Len() {
 			switch f := from.Descriptor().Fields().Get(k); {
-			case f.Name() == "header", f.Name() == "result": // header is that of the message, result that of a write
+			case f.Name() == "header", f.Name() == "result": // header is per batch; result is only for writes
 			case f.IsList():
 				from.Mutable(f).List().AppendMutable()
 			default:
@@ -144,10 +144,10 @@ func TestReads_Kinds(t *testing.T) {
 		}
 		reply := from.New().Interface()
 		if err := fill(reply, nil, o.Interface().(*pb.ReadOutcome)); err != nil || !proto.Equal(reply, from.Interface()) {
-			t.Errorf("the response %v of kind %s became %v, %v", from, fd.Name(), reply, err)
+			t.Errorf("response %v of kind %s was copied as %v (error %v)", from, fd.Name(), reply, err)
 		}
 		if err := fill(&pb.StatusResponse{}, nil, o.Interface().(*pb.ReadOutcome)); !errors.Is(err, errWrongResponse) {
-			t.Errorf("the response to another call: %v", err)
+			t.Errorf("fill() with the wrong response type = %v, want errWrongResponse", err)
 		}
 	}
 }
@@ -178,7 +178,7 @@ func TestReads_Survive(t *testing.T) {
 		}
 		wg.Wait()
 		if n < 170 {
-			t.Errorf("only %d attempts", n)
+			t.Errorf("got %d attempts, want at least 170", n)
 		}
 	})
 }
@@ -194,7 +194,7 @@ func TestReads_Deadline(t *testing.T) {
 		defer cancel()
 		_, _, err := c.KeyValue(ctx, "k1")
 		if errCode(err) != catalog.ErrUnavailable || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("got %v", err)
+			t.Errorf("error = %v, want UNAVAILABLE that wraps DeadlineExceeded", err)
 		}
 		if s := c.State(); s.ReadsQueued != 0 || s.ReadsSent != 0 {
 			t.Errorf("client is not idle: %s", s)
@@ -211,7 +211,7 @@ func TestReads_Close(t *testing.T) {
 		for range 10 {
 			wg.Go(func() {
 				if _, _, err := c.KeyValue(t.Context(), "k1"); !errors.Is(err, ErrClosed) {
-					t.Errorf("got %v", err)
+					t.Errorf("error = %v, want ErrClosed", err)
 				}
 			})
 		}
@@ -221,7 +221,7 @@ func TestReads_Close(t *testing.T) {
 		}
 		wg.Wait()
 		if _, _, err := c.KeyValue(t.Context(), "k1"); !errors.Is(err, ErrClosed) {
-			t.Errorf("got %v", err)
+			t.Errorf("error = %v, want ErrClosed", err)
 		}
 	})
 }

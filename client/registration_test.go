@@ -27,10 +27,11 @@ func TestRegistration_Watermark(t *testing.T) {
 				lowest = min(lowest, s)
 			}
 			if r.watermark() != lowest-1 {
-				t.Fatalf("watermark %d, lowest open sequence %d of %d", r.watermark(), lowest, highest)
+				t.Fatalf("watermark = %d, want one less than the lowest open sequence number %d (highest %d)",
+					r.watermark(), lowest, highest)
 			}
 			if n, _ := r.open(); n > catalog.ClientWindow {
-				t.Fatalf("%d sequences above the watermark", n)
+				t.Fatalf("%d sequence numbers are open, want at most ClientWindow", n)
 			}
 		}
 		t.Repeat(map[string]func(*rapid.T){
@@ -44,7 +45,7 @@ func TestRegistration_Watermark(t *testing.T) {
 						return
 					}
 					if k.seq != highest+1 {
-						t.Fatalf("sequence %d after %d", k.seq, highest)
+						t.Fatalf("allocated sequence number %d after %d, want consecutive numbers", k.seq, highest)
 					}
 					highest, open[k.seq] = k.seq, true
 				}
@@ -111,7 +112,7 @@ func TestWindow_BlocksWhenFull(t *testing.T) {
 		first.complete()
 		wg.Wait()
 		if s := c.State(); s.Open != 0 || s.Watermark != n+1 || s.Queued != 0 {
-			t.Errorf("not released: %s", s)
+			t.Errorf("the window was not released: %s", s)
 		}
 	})
 }
@@ -122,7 +123,7 @@ func TestDo_BackPressure(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
 		c := f.client()
-		if _, err := allocate(t.Context(), c); err != nil { // the client is registered then
+		if _, err := allocate(t.Context(), c); err != nil { // the first write registers the client
 			t.Fatal(err)
 		}
 		hold := make(chan struct{})
@@ -144,11 +145,12 @@ func TestDo_BackPressure(t *testing.T) {
 		if s := c.State(); s.Queued+s.Sent != catalog.ClientWindow {
 			t.Errorf("%d queued, %d sent, want %d in all", s.Queued, s.Sent, catalog.ClientWindow)
 		}
-		short, stop := context.WithTimeout(t.Context(), probeEvery/2) // the fake responds to no probe while it holds a call
+		// the fake does not respond to probes while it blocks a call
+		short, stop := context.WithTimeout(t.Context(), probeEvery/2)
 		defer stop()
 		_, err := allocate(short, c)
 		if code := errCode(err); code != catalog.ErrBusy {
-			t.Errorf("one more caller got %v", err)
+			t.Errorf("write with a full window: error = %v, want BUSY", err)
 		}
 		close(hold)
 		wg.Wait()
@@ -175,7 +177,7 @@ func TestWindow_Close(t *testing.T) {
 			t.Error(err)
 		}
 		if err := <-ended; !errors.Is(err, ErrClosed) || time.Since(start) > time.Second {
-			t.Errorf("after %s: %v", time.Since(start), err)
+			t.Errorf("call returned too late or with the wrong error: took %s, error = %v", time.Since(start), err)
 		}
 	})
 }
@@ -215,7 +217,7 @@ func TestRegistration_LongOutage(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), tt.timeout)
 			defer cancel()
 			if _, err := allocate(ctx, c); err != nil {
-				t.Errorf("%s: failed after %s of %s: %v", what, time.Since(start)-tt.starts, tt.timeout, err)
+				t.Errorf("%s: write failed after %s of its %s timeout: %v", what, time.Since(start)-tt.starts, tt.timeout, err)
 			}
 		})
 	}

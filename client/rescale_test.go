@@ -27,15 +27,15 @@ func (f *fake) table() *catalog.Table {
 	return t
 }
 
-// rescale calls meanwhile between each propagation and its commit, and returns the epochs that were
-// propagated.
+// rescale runs a rescale, and calls the meanwhile callback between each propagation and its commit.
+// It returns the epochs that were propagated.
 func (f *fake) rescale(t *testing.T, n int32, meanwhile func(call int)) (propagated []catalog.Epoch, err error) {
 	t.Helper()
 	commits := 0
 	f.hook(func(_ *fakeNode, req any) error {
 		if _, ok := req.(*pb.RescaleTableRequest); ok {
 			if commits++; commits != len(propagated) {
-				t.Errorf("commit %d after %d propagations", commits, len(propagated))
+				t.Errorf("commit #%d followed %d propagations, want one propagation per commit", commits, len(propagated))
 			}
 		}
 		return nil
@@ -63,7 +63,7 @@ func TestRescale_RetriesConflicts(t *testing.T) {
 			}
 		})
 		if tab := f.table(); err != nil || len(propagated) != 2 || propagated[1] != 1 || tab.Buckets != 6 || tab.Epoch != 2 {
-			t.Errorf("one conflict: propagated at epochs %v, %d buckets at epoch %d: %v", propagated,
+			t.Errorf("with one conflict: propagated at epochs %v, table has %d buckets at epoch %d, error = %v", propagated,
 				tab.Buckets, tab.Epoch, err)
 		}
 		propagated, err = f.rescale(t, 100, func(call int) {
@@ -71,7 +71,8 @@ func TestRescale_RetriesConflicts(t *testing.T) {
 		})
 		wantCode(t, "conflicts", err, catalog.ErrVersionConflict)
 		if tab := f.table(); len(propagated) != 3 || tab.Buckets != 10+3 {
-			t.Errorf("propagated at epochs %v, %d buckets", propagated, tab.Buckets)
+			t.Errorf("propagated at epochs %v and table has %d buckets, want 3 propagations and 13 buckets",
+				propagated, tab.Buckets)
 		}
 	})
 }
@@ -90,7 +91,7 @@ func TestRescale_TableDroppedConcurrently(t *testing.T) {
 			})
 			wantCode(t, "rescale", err, catalog.ErrTableNotExist)
 			if len(propagated) != 1 || again && (f.table().Epoch != 0 || f.table().Buckets != 2) {
-				t.Errorf("propagated at epochs %v, table %+v", propagated, f.table())
+				t.Errorf("propagated at epochs %v and table is %+v, want one propagation and no rescale", propagated, f.table())
 			}
 		})
 	}
@@ -110,12 +111,12 @@ func TestRescale_TableDroppedConcurrently(t *testing.T) {
 		})
 		wantCode(t, "rescale", err, catalog.ErrTableNotExist)
 		if len(propagated) != 1 || f.table().Epoch != 0 {
-			t.Errorf("propagated at epochs %v, table %+v", propagated, f.table())
+			t.Errorf("propagated at epochs %v and table is %+v, want one propagation and no rescale", propagated, f.table())
 		}
 	})
 }
 
-// hookless removes the hook that calls it. The caller must hold mu.
+// hookless removes the fake's hook from within that hook. The caller must hold mu.
 func (f *fake) hookless() { f.before = nil }
 
 // A count that can never be committed is not propagated. The current count is propagated again,
@@ -160,10 +161,10 @@ func TestRescale_Errors(t *testing.T) {
 			calls = 0
 			_, err := c.Rescale(t.Context(), tc.r)
 			if !errors.Is(err, tc.want) || calls != tc.calls {
-				t.Errorf("%s: %v after %d calls, want %v after %d", tc.name, err, calls, tc.want, tc.calls)
+				t.Errorf("%s: Rescale() = %v after %d Propagate calls, want %v after %d", tc.name, err, calls, tc.want, tc.calls)
 			}
 			if tab := f.table(); tab.Buckets != 2 || tab.Epoch != 0 {
-				t.Errorf("%s: %d buckets at epoch %d", tc.name, tab.Buckets, tab.Epoch)
+				t.Errorf("%s: table has %d buckets at epoch %d, want 2 at epoch 0", tc.name, tab.Buckets, tab.Epoch)
 			}
 		}
 	})
@@ -201,13 +202,15 @@ func TestRescale_LimitBeforePropagation(t *testing.T) {
 				var rejection *catalog.Error
 				if !errors.As(err, &rejection) || rejection.Code != catalog.ErrBucketMaxNum ||
 					rejection.Limit != uint64(tc.limit) || rejection.Size != uint64(tc.limit)+1 {
-					t.Errorf("one above: %v", err)
+					t.Errorf("rescale to one above the limit: error = %v, want the limit and the requested count", err)
 				}
 				if propagated != 0 || f.table().Epoch != 0 {
-					t.Errorf("one above: propagated %d times, table at epoch %d", propagated, f.table().Epoch)
+					t.Errorf("rescale to one above the limit: propagated %d times and table is at epoch %d, want no change",
+						propagated, f.table().Epoch)
 				}
 				if err := rescale(tc.limit); err != nil || propagated != 1 || f.table().Buckets != tc.limit {
-					t.Errorf("at the limit: %v, propagated %d times, %d buckets", err, propagated, f.table().Buckets)
+					t.Errorf("rescale to the limit: error = %v, propagated %d times, table has %d buckets", err,
+						propagated, f.table().Buckets)
 				}
 			})
 		})
@@ -234,7 +237,7 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 				return nil
 			}})
 		if err != nil || propagated != 0 {
-			t.Errorf("%v, propagated %d times", err, propagated)
+			t.Errorf("Rescale() = %v after %d Propagate calls, want nil after 0", err, propagated)
 		}
 		f.wantLayout(orders, 4, 1)
 	})

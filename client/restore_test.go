@@ -32,7 +32,8 @@ func (c *cluster) restoreBackup(backup []byte) {
 	}
 }
 
-// restartAll crashes and restarts all nodes. Without their data, they form a new cluster at the same addresses.
+// restartAll crashes and restarts all nodes. If they restart without their data, they form a new
+// cluster at the same addresses.
 func (c *cluster) restartAll(keepData bool) {
 	for i, id := range c.IDs() {
 		if c.Crash(id); !keepData {
@@ -63,7 +64,8 @@ func registerTablet(t *testing.T, c *client.Client) catalog.Lease {
 	}
 }
 
-// Holders that are not in the snapshot, and do not learn of the restore, stay exclusive.
+// A lock or lease stays exclusive across a restore, even if its holder is not in the snapshot and
+// does not learn of the restore.
 func TestRestore_WaitsForHolders(t *testing.T) {
 	t.Parallel()
 	for name, restore := range map[string]func(*cluster, []byte){
@@ -93,11 +95,11 @@ func TestRestore_WaitsForHolders(t *testing.T) {
 				}
 				lease := registerTablet(t, cl)
 				if left := time.Until(leaseExpiry); left > 0 || lease.Incarnation <= oldLease.Incarnation {
-					t.Errorf("lease %v granted while %v is valid for %s", lease, oldLease, left)
+					t.Errorf("lease %v was granted while lease %v is still valid for %s", lease, oldLease, left)
 				}
 				second := lock(t, s, "job")
 				if left := time.Until(holder.SafeUntil()); left > 0 || second.Token() <= first.Token() {
-					t.Errorf("token %d granted while %d is valid for %s", second.Token(), first.Token(), left)
+					t.Errorf("token %d was granted while token %d is still valid for %s", second.Token(), first.Token(), left)
 				}
 				if l, err := cl.Election("e").Leader(t.Context()); err != nil || l.Token != 0 {
 					t.Errorf("the canceled campaign left leader %+v, error %v", l, err)
@@ -107,7 +109,8 @@ func TestRestore_WaitsForHolders(t *testing.T) {
 	}
 }
 
-// A new cluster that runs the same commands as its predecessor accepts none of its handles.
+// A new cluster rejects the guards, sessions and leases of the cluster that it replaced, even if
+// both ran the same commands.
 func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -125,19 +128,19 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 
 		if _, err := old.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{oldLock.Guard()}}); !errors.Is(err,
 			catalog.ErrVersionConflict) {
-			t.Errorf("old guard: %v", err)
+			t.Errorf("write with the old guard: error = %v, want VERSION_CONFLICT", err)
 		}
 		if err := c.node("n1").RenewClient(t.Context(), oldSession.ID()); !errors.Is(err, catalog.ErrSessionExpired) {
-			t.Errorf("renew the old session: %v", err)
+			t.Errorf("renewing the old session: error = %v, want SESSION_EXPIRED", err)
 		}
 		if lost, err := c.node("n1").KeepAlive(t.Context(), []catalog.Lease{oldLease}); err != nil || len(lost) != 1 {
-			t.Errorf("renew the old lease: lost %v, error %v", lost, err)
+			t.Errorf("renewing the old lease: lost = %v, error = %v; want the lease to be lost", lost, err)
 		}
 		if err := errors.Join(oldLock.Unlock(t.Context()), oldSession.Close()); err != nil {
 			t.Error(err)
 		}
 		if _, err := cl.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{newLock.Guard()}}); err != nil {
-			t.Errorf("new guard after the old session was closed: %v", err)
+			t.Errorf("write with the new guard failed after the old session was closed: %v", err)
 		}
 	})
 }

@@ -4,7 +4,7 @@ package client
 
 import "testing"
 
-// A route of a cached partition does not allocate.
+// Routing a row to a cached partition does not allocate.
 func TestRouter_NoAllocation(t *testing.T) {
 	f := newFake(t, 1).keyed(4)
 	f.must(createDTs("p1"))
@@ -13,6 +13,6 @@ func TestRouter_NoAllocation(t *testing.T) {
 	ctx := t.Context()
 	mustRoute(t, r, row)
 	if n := testing.AllocsPerRun(1000, func() { _, _ = r.Route(ctx, row) }); n != 0 {
-		t.Errorf("%v allocations per route", n)
+		t.Errorf("got %v allocations per route, want 0", n)
 	}
 }

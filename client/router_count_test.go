@@ -52,7 +52,8 @@ func TestRouter_ChannelsMissingPartition(t *testing.T) {
 			}
 			second := all()
 			if made := n.creations.Load(); (made == 1) != strict || (first == second) != strict {
-				t.Errorf("strict %v: %d creations, channels the same: %v", strict, made, first == second)
+				t.Errorf("strict=%v: created %d partitions and same channels = %v, "+
+					"want a creation and equal channels only if strict", strict, made, first == second)
 			}
 			asked := n.layouts.Load()
 			all()
@@ -61,7 +62,7 @@ func TestRouter_ChannelsMissingPartition(t *testing.T) {
 			}
 			want := mustRoute(t, r, rowOf(1, "p1")).Count
 			if got := map[bool]int32{false: 7, true: 6}[strict]; want != got {
-				t.Errorf("strict %v: %d buckets, want %d", strict, want, got)
+				t.Errorf("strict=%v: bucket count = %d, want %d", strict, want, got)
 			}
 		})
 	}
@@ -90,7 +91,7 @@ func TestRouter_ChannelsFollow(t *testing.T) {
 		c.Follow(&catalog.Event{Changes: []catalog.Change{{Before: &catalog.Partition{ID: old.Partition, Name: "p1"}}}})
 		got := all(c)
 		if want := all(channelsOf(t, openRouter(t, f.client(), RouterOptions{}), 4, false)); got != want {
-			t.Errorf("channels %v, those of a new job are %v", got, want)
+			t.Errorf("channels = %v, want %v as in a new job", got, want)
 		}
 	})
 }
@@ -112,7 +113,7 @@ func TestRouter_ChannelsOfReplacedTable(t *testing.T) {
 			wantCode(t, "replaced", err, catalog.ErrTableNotExist)
 		}
 		if made := n.creations.Load(); made != 0 {
-			t.Errorf("%d creations", made)
+			t.Errorf("created %d partitions, want 0", made)
 		}
 	})
 }

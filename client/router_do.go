@@ -239,7 +239,8 @@ func (r *Router) sendOnce(
 }
 
 // mayLead reports whether the server in a route may still lead the route's bucket. It returns false
-// only if the cluster reports a different leader or a different address.
+// if the cluster reports that the bucket was dropped, has no leader, or has a different leader or
+// address.
 func (r *Router) mayLead(ctx context.Context, route routing.Route, was routing.Leader) bool {
 	l, err := r.find.get(ctx, lookupKey{name: route.Name()}, true)
 	if err != nil {

@@ -88,7 +88,7 @@ func TestRouterDo_UnknownOutcomeIsNotRepeated(t *testing.T) {
 				checkErr(t, err, failure)
 				time.Sleep(20 * time.Second) // the lease expires
 				if err := s.router.Do(t.Context(), row, send); err != nil || calls != 1 {
-					t.Errorf("after the failover: %v, with %d calls to the failed server", err, calls)
+					t.Errorf("after the failover: Do() = %v with %d calls to the failed server", err, calls)
 				}
 			})
 		}
@@ -115,7 +115,7 @@ func TestRouterDo_WaitsForLeader(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		_, err = s.c.Do(ctx, catalog.RegisterServer{ID: 0, DirectoryID: "d0", Listeners: []string{"new:1"}, TTL: 10_000})
 		if err = errors.Join(err, <-done); err != nil || !slices.Equal(addrs, []string{"new:1"}) {
-			t.Errorf("sent to %q: %v", addrs, err)
+			t.Errorf("Do sent to %q and returned %v, want one successful send to new:1", addrs, err)
 		}
 	})
 }
@@ -151,7 +151,7 @@ func TestRouterDo_Stops(t *testing.T) {
 	for _, tc := range []struct {
 		failure, want error
 		timeout       time.Duration
-		calls         int // 0: any number
+		calls         int // 0 allows any number of calls
 	}{
 		{catalog.ErrInvalidArgument, catalog.ErrInvalidArgument, time.Hour, 1},
 		{catalog.ErrStaleMetadata, routing.ErrSameRoute, time.Hour, 1},
@@ -171,7 +171,7 @@ func TestRouterDo_Stops(t *testing.T) {
 			}, client.Idempotent())
 			checkErr(t, err, tc.want)
 			if errors.Is(err, catalog.ErrOutcomeUnknown) != errors.Is(tc.failure, io.EOF) || tc.calls != 0 && calls != tc.calls {
-				t.Errorf("after %v: %v with %d calls, want %d", tc.failure, err, calls, tc.calls)
+				t.Errorf("send failed with %v: Do returned %v after %d calls, want %d calls", tc.failure, err, calls, tc.calls)
 			}
 		})
 	}

@@ -12,9 +12,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// Each dropped partition costs the cluster one refresh per reader. Some routers (STAVE_ROUNDS sets
-// how many) have a hundred partitions cached, and every request is rejected, several for each
-// partition. Each router reads each partition once and then knows that it is gone.
+// Each router refreshes a dropped partition at most once. Several routers (STAVE_ROUNDS sets how
+// many) have a hundred partitions cached, and send several requests to each partition, all of which
+// are rejected. After one read of a partition, a router knows that it was dropped.
 func TestRouter_DroppedPartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		readers, partitions := 20, 100
@@ -54,7 +54,7 @@ func TestRouter_DroppedPartitions(t *testing.T) {
 		}
 		all.Wait()
 		if got := n.layouts.Load(); got < int64(partitions) || got > int64(readers*partitions) {
-			t.Errorf("%d refreshes, want %d at most", got, readers*partitions)
+			t.Errorf("got %d refreshes, want at most %d", got, readers*partitions)
 		}
 	})
 }

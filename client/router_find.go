@@ -282,7 +282,7 @@ func (f *finder) create(list []missing) (struct{}, error) {
 type routerLayout struct {
 	current atomic.Pointer[routing.Layout]    // nil if nothing is cached; read without mu
 	keys    atomic.Pointer[routing.TableKeys] // keys of the most recent layout; never reset
-	assign  *routing.Assigners                // its partitions are evicted along with those of the current layout
+	assign  *routing.Assigners                // evicts the same partitions as the cached layout
 	limit   int                               // maximum number of cached partitions
 
 	mu          sync.Mutex          // guards the fields below, and serializes updates of the current field

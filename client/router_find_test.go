@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// onLayouts calls do before each read of a layout, with the lock of the fake held.
+// onLayouts installs a callback that runs before each layout read, with the fake's lock held.
 func (f *fake) onLayouts(do func(read int)) {
 	n := 0
 	f.hook(func(_ *fakeNode, req any) error {
@@ -49,10 +49,11 @@ func TestRouter_StaleResponse(t *testing.T) {
 			})
 			out, err := r.Route(t.Context(), rowOf(3, "p1"))
 			if again && (err != nil || out.Count != 5 || reads != 2) {
-				t.Errorf("%+v after %d reads, %v", out, reads, err)
+				t.Errorf("route = %+v after %d reads (error %v), want 5 buckets after 2 reads", out, reads, err)
 			}
 			if !again && (!errors.Is(err, catalog.ErrUnavailable) || reads != 5) {
-				t.Errorf("response that stays stale: %+v after %d reads, %v", out, reads, err)
+				t.Errorf("with only stale responses: route = %+v after %d reads (error %v), want UNAVAILABLE after 5 reads", out,
+					reads, err)
 			}
 		})
 	}
@@ -162,7 +163,7 @@ func TestRouter_ShareCalls(t *testing.T) {
 				}
 			}
 			if calls := n.layouts.Load() + n.creations.Load(); calls > partitions/5 {
-				t.Errorf("%s: %d partitions took %d calls", prefix, partitions, calls)
+				t.Errorf("%s: looking up %d partitions took %d RPCs, want fewer", prefix, partitions, calls)
 			}
 		}
 	})
@@ -224,7 +225,7 @@ func TestRouter_UsesCallerDeadline(t *testing.T) {
 						t.Error(err)
 					}
 				} else if _, err := r.Route(ctx, rowOf(3, name)); err != nil {
-					t.Errorf("caller %d: after %s: %v", i, time.Since(start), err)
+					t.Errorf("caller %d: unexpected result after %s: %v", i, time.Since(start), err)
 				}
 			})
 		}
@@ -243,11 +244,11 @@ func TestRouter_Closed(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := r.Route(t.Context(), rowOf(3, "p1")); !errors.Is(err, ErrClosed) {
-			t.Errorf("a known partition: %v", err)
+			t.Errorf("Route() to a cached partition after Close: error = %v, want ErrClosed", err)
 		}
 		if _, errs := r.RouteAll(t.Context(), [][]routing.Value{rowOf(3, "p1")}); errs == nil ||
 			!errors.Is(errs[0], ErrClosed) {
-			t.Errorf("RouteAll: %v", errs)
+			t.Errorf("RouteAll() after Close: errors = %v, want ErrClosed", errs)
 		}
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// held blocks reads of layouts until release is called, and counts them.
+// held blocks layout reads until the returned release function is called, and counts the reads.
 func (f *fake) held() (reads func() int, release func()) {
 	hold, n := make(chan struct{}), 0
 	f.hook(func(_ *fakeNode, req any) error {
@@ -48,13 +48,13 @@ func TestRouter_RejectionForcesFreshRead(t *testing.T) {
 		release()
 		wg.Wait()
 		if n := reads(); n != 2 {
-			t.Errorf("%d reads, want one for the first and one for the others", n)
+			t.Errorf("got %d reads, want one for the first request and one shared by the others", n)
 		}
 	})
 }
 
-// A partition that a server reported as dropped does not come back with a response that was read
-// before the drop and arrives after the rejection.
+// After a server reports a partition as dropped, a delayed response that was read before the drop
+// does not bring the partition back.
 func TestRouter_DroppedPartitionStaysEvicted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)

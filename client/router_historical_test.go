@@ -39,7 +39,7 @@ func TestRouter_IsPast(t *testing.T) {
 		now := time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC)
 		for day, want := range map[string]bool{"20260301": true, "20260302": false, "1999-x": false} {
 			if got, err := r.IsPast(t.Context(), rowOf(1, day), now); got != want || err != nil {
-				t.Errorf("%s: %t, %v, want %t", day, got, err, want)
+				t.Errorf("IsPast(%s) = %t, %v; want %t", day, got, err, want)
 			}
 		}
 	})
@@ -63,10 +63,10 @@ func TestRouter_HistoricalLookup(t *testing.T) {
 			out, err := reader.Historical(t.Context(), row)
 			want := routing.PastBucket{Partition: "2020", Bucket: was.Bucket, Count: was.Count}
 			if err != nil || out.Partition != 21 || out.Count != 3 || out.Bucket != was.Bucket%3 || out.Past != want {
-				t.Fatalf("%s: %+v, %v, want partition 21 and past bucket %+v", what, out, err, want)
+				t.Fatalf("%s: Historical() = %+v, %v; want partition 21 and past bucket %+v", what, out, err, want)
 			}
 			if code := guardOfState(t, f).CheckHistorical(out.Request(), out.Past); code != catalog.Done {
-				t.Errorf("%s: the server returned %v", what, code)
+				t.Errorf("%s: CheckHistorical() = %v, want Done", what, code)
 			}
 			return out
 		}
@@ -75,7 +75,7 @@ func TestRouter_HistoricalLookup(t *testing.T) {
 		old := lookup("after a rescale", was)
 		_, err = reader.Historical(t.Context(), rowOf(9, "2021"))
 		if !errors.Is(err, routing.ErrPastCount) {
-			t.Errorf("partition without a recorded count: %v", err)
+			t.Errorf("partition without a recorded count: error = %v, want ErrPastCount", err)
 		}
 		_, err = reader.Historical(t.Context(), rowOf(9, catalog.HistoricalPartition))
 		wantCode(t, "the historical partition itself", err, catalog.ErrPartitionNotExists)
@@ -87,7 +87,7 @@ func TestRouter_HistoricalLookup(t *testing.T) {
 		f.must(dropDTs("2020"))
 		code := guardOfState(t, f).CheckHistorical(old.Request(), old.Past)
 		if code != catalog.ErrStaleMetadata {
-			t.Errorf("with the previous count: %v", code)
+			t.Errorf("CheckHistorical() with the previous count = %v, want STALE_METADATA", code)
 		}
 		_, err = reader.Retry(t.Context(), old.Route, 1, code)
 		wantCode(t, "rejected", err, catalog.ErrStaleMetadata)

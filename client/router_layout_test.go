@@ -42,7 +42,7 @@ func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
 			}
 		}
 		if got != want {
-			t.Errorf("%s: knows %q, want %q", what, got, want)
+			t.Errorf("%s: cached partitions = %q, want %q", what, got, want)
 		}
 	}
 	add := func(l *routing.Layout, name string) bool { _, ok := r.add(l, []string{name}); return ok }

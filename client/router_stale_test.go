@@ -57,7 +57,7 @@ func TestRouter_StaleCountTooLarge(t *testing.T) {
 			t.Fatalf("%v", err)
 		}
 		if out := mustRoute(t, r, rowOf(2, "p1")); out.Bucket != 0 || out.Count != 2 {
-			t.Errorf("after: %+v", out)
+			t.Errorf("route after the refresh = %+v, want the actual bucket count 2", out)
 		}
 	})
 }
@@ -76,17 +76,17 @@ func TestRouter_FailFastAndRetry(t *testing.T) {
 		_, err := r.Retry(t.Context(), sent, 1, &api.StaleMetadataError{})
 		wantCode(t, "stale", err, catalog.ErrStaleMetadata)
 		if time.Since(start) != 0 {
-			t.Errorf("failing took %s", time.Since(start))
+			t.Errorf("Retry took %s to fail, want no delay", time.Since(start))
 		}
 		out := mustRoute(t, r, row)
 		if out.Count != 2 || routing.CheckReroute(sent, out) != nil {
-			t.Errorf("after: %+v", out)
+			t.Errorf("route after the refresh = %+v, want the actual bucket count 2", out)
 		}
 		n := f.traffic()
 		for attempt := 1; attempt < 4; attempt++ {
 			next, err := r.Retry(t.Context(), out, attempt, catalog.ErrNotLeaderOrFollower)
 			if err != nil || next.BatchKey() != out.BatchKey() {
-				t.Fatalf("attempt %d: %+v, %v", attempt, next, err)
+				t.Fatalf("attempt %d: Retry() = %+v, %v; want the same bucket and count", attempt, next, err)
 			}
 		}
 		if n.layouts.Load() != 3 {
@@ -94,17 +94,17 @@ func TestRouter_FailFastAndRetry(t *testing.T) {
 		}
 		_, err = r.Retry(t.Context(), out, 4, catalog.ErrNotLeaderOrFollower)
 		if !errors.Is(err, routing.ErrAttempts) || !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
-			t.Errorf("the last: %v", err)
+			t.Errorf("last attempt: error = %v, want ErrAttempts and NOT_LEADER_OR_FOLLOWER", err)
 		}
 		_, err = r.Retry(t.Context(), out, 1, catalog.ErrInvalidArgument)
 		wantCode(t, "final", err, catalog.ErrInvalidArgument)
 		if next, err := r.Retry(t.Context(), out, 1, nil); err != nil || next != out {
-			t.Errorf("no error: %+v, %v", next, err)
+			t.Errorf("Retry() with a nil cause = %+v, %v; want the same route", next, err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, err = r.Retry(ctx, out, 1, catalog.ErrStorage); !errors.Is(err, context.Canceled) {
-			t.Errorf("canceled: %v", err)
+			t.Errorf("with a canceled context: error = %v, want context.Canceled", err)
 		}
 	})
 }
@@ -191,7 +191,7 @@ func TestRouter_Restored(t *testing.T) {
 			t.Errorf("%+v", out)
 		}
 		n := f.traffic()
-		old.Count = 3 // the same as the new partition, which has the same IDs
+		old.Count = 3 // equal to the route for the new partition, which has the same IDs
 		_, err = r.Retry(t.Context(), old, 1, catalog.ErrStaleMetadata)
 		wantCode(t, "a request of the old history", err, catalog.ErrStaleMetadata)
 		if mustRoute(t, r, rowOf(3, "p1")); n.layouts.Load() != 0 {
@@ -212,14 +212,15 @@ func TestRouter_RejectedAfterRestore(t *testing.T) {
 			_, err := r.Retry(t.Context(), restored, 1, code)
 			wantCode(t, "rejected", err, code)
 			if again := mustRoute(t, r, rowOf(3, "p1"), CreatePartition()); again.BatchKey() != restored.BatchKey() {
-				t.Errorf("%v: %+v, then %+v", code, restored, again)
+				t.Errorf("after rejection %v: route changed from %+v to %+v", code, restored, again)
 			}
 		})
 	}
 }
 
-// A table that was dropped before a restore may have had a higher ID than the restored table of that
-// name. The late rejection of a request to it leaves the restored table routable.
+// A table that was dropped before a restore may have a higher ID than the restored table with the
+// same name. A late rejection of a request for the dropped table must not prevent routing to the
+// restored table.
 func TestRouter_RestoredLowerID(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -233,7 +234,7 @@ func TestRouter_RestoredLowerID(t *testing.T) {
 			wantCode(t, code.String(), err, catalog.ErrTableNotExist)
 		}
 		if out := mustRoute(t, r, rowOf(3, "p2")); out.Table >= old.Table || out.Count != 3 {
-			t.Errorf("%+v after %+v", out, old)
+			t.Errorf("route = %+v, want 3 buckets and a lower table ID than in %+v", out, old)
 		}
 	})
 }
@@ -257,7 +258,7 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 		place := func(r routing.Route, key int32) {
 			k := fmt.Sprint(r.Table, "/", r.Partition, "/", key)
 			if b, ok := home[k]; ok && b != r.Bucket {
-				t.Fatalf("%s was in bucket %d and is accepted in %d", k, b, r.Bucket)
+				t.Fatalf("key %s was first accepted in bucket %d, and now in bucket %d", k, b, r.Bucket)
 			}
 			home[k] = r.Bucket
 		}
@@ -375,7 +376,7 @@ func TestRouter_Retry_NoCode(t *testing.T) {
 		r := openRouter(t, f.client(), RouterOptions{})
 		_, err := r.Retry(t.Context(), mustRoute(t, r, rowOf(2, "p1")), 1, io.ErrUnexpectedEOF)
 		if !errors.Is(err, io.ErrUnexpectedEOF) || !strings.Contains(err.Error(), "catalog.ErrNetwork") {
-			t.Errorf("%v, want the cause and what to wrap", err)
+			t.Errorf("Retry() error = %v, want the cause and a hint about which code to wrap", err)
 		}
 	})
 }

@@ -43,7 +43,7 @@ func TestRouter_WithoutCreatePartition(t *testing.T) {
 		_, err := r.Route(t.Context(), rowOf(1, "notExistPartition"))
 		wantCode(t, "route", err, catalog.ErrPartitionNotExists)
 		if n.creations.Load() != 0 {
-			t.Error("something was created")
+			t.Error("a partition was created")
 		}
 	})
 }
@@ -65,7 +65,7 @@ func TestRouter_CreatePartition(t *testing.T) {
 		}
 		for i, out := range routes {
 			if out.Name() != fmt.Sprint(i) || out.Count != 4 {
-				t.Errorf("row %d: %+v", i, out)
+				t.Errorf("row %d: route = %+v, want its own partition with 4 buckets", i, out)
 			}
 		}
 		// Partitions 5 to 9 fit. In the same batch, ten more exceed the limit without failing the
@@ -83,11 +83,11 @@ func TestRouter_CreatePartition(t *testing.T) {
 			case errors.Is(errs[i], catalog.ErrPartitionMaxNum):
 				full++
 			default:
-				t.Errorf("row %d: %+v, %v", i, routes[i], errs[i])
+				t.Errorf("row %d: unexpected route %+v or error %v", i, routes[i], errs[i])
 			}
 		}
 		if made != 10 || full != 10 {
-			t.Errorf("%d rows have a route and %d are too many", made, full)
+			t.Errorf("%d rows were routed and %d exceeded the partition limit", made, full)
 		}
 		_, err := r.Route(t.Context(), rowOf(1, "eleventh"), CreatePartition())
 		wantCode(t, "the eleventh", err, catalog.ErrPartitionMaxNum)
@@ -131,7 +131,8 @@ func TestRouter_ThousandCallers(t *testing.T) {
 		}
 		wg.Wait()
 		if len(seen) != 1 || n.creations.Load() != 1 || n.layouts.Load() > 3 {
-			t.Errorf("%v by %d creations and %d reads", seen, n.creations.Load(), n.layouts.Load())
+			t.Errorf("got routes %v after %d creations and %d reads, want 1 route, 1 creation and at most 3 reads", seen,
+				n.creations.Load(), n.layouts.Load())
 		}
 	})
 }
@@ -165,7 +166,7 @@ func TestRouter_Blocked(t *testing.T) {
 		}
 		r.find.mu.Lock()
 		if r.find.count != 500 || len(r.find.pending) != 500 {
-			t.Errorf("%d lookups, %d pending", r.find.count, len(r.find.pending))
+			t.Errorf("got %d unfinished and %d pending lookups, want 500 of each", r.find.count, len(r.find.pending))
 		}
 		r.find.mu.Unlock()
 		_, err := r.Route(ctx, rowOf(1, "more"), CreatePartition())
@@ -174,7 +175,7 @@ func TestRouter_Blocked(t *testing.T) {
 		stop()
 		_, err = r.Route(short, rowOf(1, "p7"), CreatePartition())
 		if !errors.Is(err, context.Canceled) {
-			t.Errorf("canceled: %v", err)
+			t.Errorf("with a canceled context: error = %v, want context.Canceled", err)
 		}
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
@@ -182,12 +183,12 @@ func TestRouter_Blocked(t *testing.T) {
 		wg.Wait()
 		for range 1000 {
 			if err := <-errs; !errors.Is(err, ErrClosed) {
-				t.Fatalf("after close: %v", err)
+				t.Fatalf("after Close: error = %v, want ErrClosed", err)
 			}
 		}
 		_, err = r.Route(ctx, rowOf(1, "p7"), CreatePartition())
 		if !errors.Is(err, ErrClosed) {
-			t.Errorf("a closed router: %v", err)
+			t.Errorf("call on a closed router: error = %v, want ErrClosed", err)
 		}
 	})
 }
@@ -202,18 +203,18 @@ func TestRouter_OneLayout(t *testing.T) {
 		f.hook(func(_ *fakeNode, req any) error {
 			if _, ok := req.(*pb.CreatePartitionsRequest); ok && !rescaled {
 				rescaled = true
-				f.apply(noRef, rescaleTo(4)) // the lookup saw 2
+				f.apply(noRef, rescaleTo(4)) // the lookup saw a bucket count of 2
 			}
 			return nil
 		}, nil)
 		row := rowOf(2, "p1")
 		out := mustRoute(t, r, row, CreatePartition())
 		if out.Count != 4 || out.Bucket != 2 {
-			t.Errorf("%+v, want bucket 2 of 4", out)
+			t.Errorf("route = %+v, want bucket 2 of 4", out)
 		}
 		f.must(rescaleTo(3))
 		if again := mustRoute(t, r, row, CreatePartition()); again != out {
-			t.Errorf("%+v became %+v", out, again)
+			t.Errorf("route changed from %+v to %+v", out, again)
 		}
 	})
 }
@@ -230,7 +231,7 @@ func TestRouter_BoundedPartitions(t *testing.T) {
 				}
 			}
 			if l, _ := r.Layout(t.Context()); l.Len() > 8 {
-				t.Fatalf("%d partitions are remembered", l.Len())
+				t.Fatalf("%d partitions are cached, want at most 8", l.Len())
 			}
 		}
 	})
@@ -266,15 +267,15 @@ func TestRouter_BadRows(t *testing.T) {
 			{rowOf(1, "a b"), routing.ErrPartitionValue},
 		} {
 			if _, err := r.Route(t.Context(), tc.row, CreatePartition()); !errors.Is(err, tc.want) {
-				t.Errorf("%v: %v, want %v", tc.row, err, tc.want)
+				t.Errorf("Route(%v) error = %v, want %v", tc.row, err, tc.want)
 			}
 			if _, errs := r.RouteAll(t.Context(), [][]routing.Value{tc.row}, CreatePartition()); errs == nil ||
 				!errors.Is(errs[0], tc.want) {
-				t.Errorf("RouteAll with %v: %v, want %v", tc.row, errs, tc.want)
+				t.Errorf("RouteAll(%v) errors = %v, want %v", tc.row, errs, tc.want)
 			}
 		}
 		if n.layouts.Load()+n.creations.Load() != 0 {
-			t.Errorf("%d reads, %d creations", n.layouts.Load(), n.creations.Load())
+			t.Errorf("invalid rows caused %d reads and %d creations, want none", n.layouts.Load(), n.creations.Load())
 		}
 	})
 }
@@ -290,7 +291,7 @@ func TestOpenRouter_Errors(t *testing.T) {
 		want := "router of shop.orders: partitions is -1, want 1 to 16777216\npending is 16777217, want 1 to 16777216\n" +
 			"attempts is -5, want 1 to 1000\nassign is 9, want 0 (sticky) or 1 (round robin)"
 		if err == nil || err.Error() != want {
-			t.Errorf("options: %v", err)
+			t.Errorf("error = %v, want it to list every invalid option", err)
 		}
 		_, err = c.OpenRouter(t.Context(), "shop.none")
 		wantCode(t, "table", err, catalog.ErrTableNotExist)
@@ -331,7 +332,7 @@ func TestRouter_AddedColumn(t *testing.T) {
 				short := rowOf(3, name)
 				long := append(rowOf(3, name), routing.Int(1))
 				if a, b := mustRoute(t, r, long, CreatePartition()), mustRoute(t, r, short, CreatePartition()); a != b {
-					t.Errorf("%s: %+v with the column, %+v without it", name, a, b)
+					t.Errorf("%s: route is %+v with the new column, but %+v without it", name, a, b)
 				}
 				f.must(catalog.AlterTable{Table: orders, AddColumns: []catalog.NewColumn{{Name: "new" + name, Type: "INT"}}})
 			}

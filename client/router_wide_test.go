@@ -10,8 +10,8 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// If partitions have more buckets together than one response may contain, a router finds all of them,
-// even if they are looked up at the same time.
+// A router finds all partitions even if they are looked up concurrently and their buckets do not
+// fit in one response.
 func TestCluster_WidePartitionsTogether(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -46,7 +46,7 @@ func TestCluster_WidePartitionsTogether(t *testing.T) {
 		for i, name := range partitions(all) {
 			wg.Go(func() {
 				if _, err := router.Route(t.Context(), []routing.Value{routing.Int(int32(i)), routing.String(name)}); err != nil {
-					t.Errorf("router, %s: %v", name, err)
+					t.Errorf("Route() to partition %s failed: %v", name, err)
 				}
 			})
 		}

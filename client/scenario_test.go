@@ -34,7 +34,8 @@ func TestClient_WaitsForBootstrap(t *testing.T) {
 			took := time.Since(start)
 			if bad == 2 {
 				if err != nil || responses != 3 || took == 0 || took > 300*time.Millisecond {
-					t.Errorf("after two errors: %d responses in %s, %v", responses, took, err)
+					t.Errorf("with two errors first: got %d responses in %s and error %v, want success on the third within 300ms",
+						responses, took, err)
 				} else if err := r.Close(); err != nil {
 					t.Error(err)
 				}
@@ -42,7 +43,7 @@ func TestClient_WaitsForBootstrap(t *testing.T) {
 			}
 			var call *CallError
 			if !errors.As(err, &call) || !strings.Contains(err.Error(), "no leader yet") || took > 5*time.Second {
-				t.Errorf("with only errors: %v after %s", err, took)
+				t.Errorf("with only errors: call returned %v after %s, want the last error within 5s", err, took)
 			}
 			if responses < 4 || responses > 50 {
 				t.Errorf("%d attempts in 5 s, want a capped exponential backoff", responses)
@@ -75,7 +76,7 @@ func TestClient_SkipsDeadEndpoint(t *testing.T) {
 				start := time.Now()
 				mustRead(t, c)
 				if d := time.Since(start); d > limit {
-					t.Errorf("silent %v: took %s, want at most %s", silent, d, limit)
+					t.Errorf("silent=%v: call took %s, want at most %s", silent, d, limit)
 				}
 				if err := c.Close(); err != nil {
 					t.Fatal(err)
@@ -107,10 +108,10 @@ func TestRouter_NoBucketLeader(t *testing.T) {
 			out, err = r.Retry(t.Context(), out, attempt, catalog.ErrLeaderNotAvailable)
 		}
 		if attempt-1 != 4 || !errors.Is(err, routing.ErrAttempts) || !errors.Is(err, catalog.ErrLeaderNotAvailable) {
-			t.Errorf("%v after %d attempts", err, attempt-1)
+			t.Errorf("Retry() = %v after %d attempts, want ErrAttempts and LEADER_NOT_AVAILABLE after 4", err, attempt-1)
 		}
 		if d := time.Since(start); d == 0 || d > time.Second {
-			t.Errorf("took %s", d)
+			t.Errorf("the retries took %s, want more than 0 and at most 1s", d)
 		}
 	})
 }
@@ -160,7 +161,7 @@ func TestClient_AllAddressesChanged(t *testing.T) {
 			t.Fatal(err)
 		}
 		if d := time.Since(start); d > time.Second {
-			t.Errorf("took %s", d)
+			t.Errorf("reconnecting took %s, want at most 1s", d)
 		}
 		mu.Lock()
 		defer mu.Unlock()
@@ -191,7 +192,7 @@ func TestRouter_TabletServersMoved(t *testing.T) {
 			t.Errorf("%+v, %+v, %v", next, l, err)
 		}
 		if n.layouts.Load() != 1 {
-			t.Errorf("%d reads", n.layouts.Load())
+			t.Errorf("got %d layout reads, want 1", n.layouts.Load())
 		}
 	})
 }
@@ -223,10 +224,11 @@ func ordersOn(n int, buckets int32) catalog.CreateTable {
 	return c
 }
 
-// bucketLog has the rows of each bucket, whichever server leads it: the rows' sequences, each once.
+// bucketLog stores the sequence numbers of the rows in each bucket, without duplicates. It is
+// shared by all servers.
 type bucketLog map[routing.TableBucket][]int
 
-// write handles a row of one writer as the leader of its bucket does.
+// write stores a row from a single writer, as the bucket's leader would.
 func (l bucketLog) write(f *fake, at catalog.ServerID, req routing.Request, sequence int) error {
 	if code := f.guardOf(at).Check(req); code != catalog.Done {
 		return code
@@ -289,7 +291,7 @@ func TestRouter_BucketLeaderChange(t *testing.T) {
 				}
 				err := log.write(f, l.Server, out.Request(), sequence)
 				if err == nil && sequence == 22 && attempt == 1 {
-					err = catalog.ErrNetwork // stored, and the response is lost
+					err = catalog.ErrNetwork // the row is stored, but the response is lost
 				}
 				if err == nil {
 					servers[l.Server] = true
@@ -300,7 +302,7 @@ func TestRouter_BucketLeaderChange(t *testing.T) {
 				}
 				next, err := r.Retry(t.Context(), out, attempt, err)
 				if err != nil || next.BatchKey() != out.BatchKey() {
-					t.Fatalf("row %d: %+v, %v", sequence, next, err)
+					t.Fatalf("row %d: unexpected route %+v or error %v", sequence, next, err)
 				}
 				out = next
 			}
@@ -310,13 +312,14 @@ func TestRouter_BucketLeaderChange(t *testing.T) {
 			want = append(want, i)
 		}
 		if got := log[first.TableBucket()]; len(log) != 1 || !slices.Equal(got, want) {
-			t.Errorf("stored: %v", log)
+			t.Errorf("stored rows = %v, want each row once and in order", log)
 		}
 		if len(servers) < 2 || rejected < 2 || int64(rejected)+1 != n.layouts.Load() {
-			t.Errorf("servers %v, %d rejections, %d reads", servers, rejected, n.layouts.Load())
+			t.Errorf("got servers %v, %d rejections and %d reads; want several servers and one more read than rejections",
+				servers, rejected, n.layouts.Load())
 		}
 		if d := time.Since(start); d > minBackoff { // the pause after the lost response
-			t.Errorf("took %s: a leader that moved needs no pause", d)
+			t.Errorf("writes took %s, want no backoff after a leader change", d)
 		}
 	})
 }
@@ -389,8 +392,8 @@ func (f *fake) wantLayout(table string, buckets int32, epoch catalog.Epoch) {
 	}
 }
 
-// A rescale to the current count succeeds and changes nothing: neither epoch nor history, at
-// epoch 0 and above, with and without an expected epoch.
+// A rescale to the current count succeeds without changing the epoch or producing an event. This
+// holds at any epoch, with or without an expected epoch.
 func TestRescale_SameCountIsNoOp(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -406,7 +409,7 @@ func TestRescale_SameCountIsNoOp(t *testing.T) {
 			} {
 				res, err := c.Rescale(t.Context(), r)
 				if err != nil || res.Changed || res.Count != n || res.Epoch != uint64(epoch) {
-					t.Errorf("to %d: %+v, %v", n, res, err)
+					t.Errorf("rescale to the current count %d = %+v, %v; want no change", n, res, err)
 				}
 				f.wantLayout(orders, n, catalog.Epoch(epoch))
 			}

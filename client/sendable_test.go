@@ -57,17 +57,18 @@ func TestClient_UnsendableMessageIsIsolated(t *testing.T) {
 					start := time.Now()
 					err := call.do()
 					if errCode(err) != call.code || time.Since(start) > 0 {
-						t.Errorf("%s, batching %t: after %s: %v", what, batching, time.Since(start), err)
+						t.Errorf("%s, batching=%t: call returned after %s with %v, want an immediate rejection", what, batching,
+							time.Since(start), err)
 					}
 				})
 			}
 			for range 3 {
 				wg.Go(func() {
 					if _, err := c.Do(ctx, catalog.PutKV{Key: "good"}); err != nil {
-						t.Errorf("command alongside them, batching %t: %v", batching, err)
+						t.Errorf("batching=%t: a concurrent valid command failed: %v", batching, err)
 					}
 					if _, err := kv.Get(ctx, &pb.GetRequest{Key: "good"}); err != nil {
-						t.Errorf("read alongside them, batching %t: %v", batching, err)
+						t.Errorf("batching=%t: a concurrent valid read failed: %v", batching, err)
 					}
 				})
 			}
@@ -82,7 +83,7 @@ func TestClient_UnsendableMessageIsIsolated(t *testing.T) {
 // A message that is too large for a node does not break the command or read stream.
 func TestClient_TooLargeForNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1) // takes 4 MiB, as gRPC does
+		f := newFake(t, 1) // accepts at most 4 MiB, which is the gRPC default
 		c := f.client()
 		if _, err := c.Do(context.Background(), catalog.PutKV{Key: "a", Value: bytes.Repeat([]byte{1}, 5<<20)}); err == nil {
 			t.Error("a command of 5 MiB was accepted")

@@ -68,7 +68,7 @@ func TestCluster_Examples(t *testing.T) {
 		wantCount("tuesday", 7)
 		wantCount("monday", 4)
 		do(catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}}})
-		time.Sleep(time.Second) // the server learns it from the feed
+		time.Sleep(time.Second) // the server learns of the change from its feed
 		if err := s.Check(old.Request()); !errors.Is(err, catalog.ErrPartitionNotExists) {
 			t.Errorf("a route to a dropped partition: %v, want %v", err, catalog.ErrPartitionNotExists)
 		}

@@ -34,7 +34,7 @@ func (c *cluster) load(cl *client.Client) (stop func()) {
 				return
 			}
 			if b.Revision < last {
-				c.t.Errorf("revision %d after %d", b.Revision, last)
+				c.t.Errorf("watch delivered revision %d after revision %d", b.Revision, last)
 			}
 			last = b.Revision
 		}
@@ -72,7 +72,7 @@ func TestCluster_CertificatesReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newSecuredCluster(t)
 		stop := c.load(c.client(client.WithCertsDir(filepath.Join(c.ca.Dir, "alice"))))
-		for range 2 { // longer than the first certificates are valid
+		for range 2 { // longer than the lifetime of the first certificates
 			time.Sleep(40 * time.Second)
 			c.certify()
 			time.Sleep(10 * time.Second) // nodes check every five seconds

@@ -35,8 +35,8 @@ func above(spans tracetest.SpanStubs, name string) (names []string) {
 	return names
 }
 
-// One trace contains a write from its caller's span to its proposal. A client without a tracer adds
-// nothing to a call.
+// A single trace covers a write from the caller's span to the Raft proposal. A client without a
+// tracer adds no trace context to its calls.
 func TestTracing_OneTrace(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -78,7 +78,7 @@ func TestTracing_OneTrace(t *testing.T) {
 			synctest.Wait()
 			spans := seen.GetSpans()
 			if d := cmp.Diff(tc.want, above(spans, "propose PutKV")); d != "" {
-				t.Errorf("%s: the proposal is within (-want +got): %s", tc.name, d)
+				t.Errorf("%s: ancestors of the proposal span (-want +got): %s", tc.name, d)
 			}
 			if traced := len(tc.opts) > 0; traced {
 				for _, s := range spans {

@@ -41,7 +41,7 @@ func checkLog(t interface{ Errorf(string, ...any) }, got []Batch, log []*catalog
 	last := from
 	for _, b := range got {
 		if b.Revision <= last {
-			t.Errorf("revision %d after %d", b.Revision, last)
+			t.Errorf("watch delivered revision %d after revision %d", b.Revision, last)
 		}
 		last = b.Revision
 		if b.Event != nil {
@@ -94,7 +94,7 @@ func TestWatch_ResumesAfterAnyBreak(t *testing.T) {
 			got, err := collect(t.Context(), w)
 			filling.Wait() // the watch ends before the writes do
 			if !errors.Is(err, io.EOF) {
-				t.Errorf("ended with %v", err)
+				t.Errorf("watch error = %v, want io.EOF", err)
 			}
 			var log []*catalog.Event
 			for _, e := range f.events {
@@ -130,7 +130,7 @@ func TestWatch_Compacted(t *testing.T) {
 			var compacted *api.CompactedError
 			if nodes == 1 {
 				if !errors.As(err, &compacted) || compacted.Oldest != 8 || len(got) != 0 {
-					t.Errorf("one node: %v", err)
+					t.Errorf("watch on one node: error = %v, want a CompactedError with oldest revision 8", err)
 				}
 				o.Snapshot = true
 				if w, err = c.Watch(t.Context(), o); err != nil {
@@ -140,12 +140,12 @@ func TestWatch_Compacted(t *testing.T) {
 				_ = w.Close()
 				if !errors.Is(err, io.EOF) || len(got) != 1 || !got[0].Snapshot || len(got[0].Rows) == 0 ||
 					got[0].Revision != o.Until.V {
-					t.Errorf("with a snapshot: %d batches, %v", len(got), err)
+					t.Errorf("watch with the Snapshot option returned %d batches and error %v, want a snapshot", len(got), err)
 				}
 				continue
 			}
 			if !errors.Is(err, io.EOF) {
-				t.Errorf("three nodes: %v", err)
+				t.Errorf("watch on three nodes: error = %v, want io.EOF", err)
 			}
 			checkLog(t, got, f.events, 3)
 		}
@@ -176,10 +176,10 @@ func TestWatch_Restored(t *testing.T) {
 			b, err := w.Next(t.Context())
 			var restored *api.RestoredError
 			if !snapshot && (!errors.As(err, &restored) || restored.Incarnation.Number != 9) {
-				t.Errorf("got %+v, %v", b, err)
+				t.Errorf("Next() = %+v, %v; want a RestoredError with incarnation 9", b, err)
 			}
 			if snapshot && (err != nil || !b.Snapshot || b.Incarnation.Number != 9 || len(b.Rows) != 0) {
-				t.Errorf("got %+v, %v", b, err)
+				t.Errorf("Next() = %+v, %v; want an empty snapshot of incarnation 9", b, err)
 			}
 		})
 	}
@@ -196,7 +196,7 @@ func TestWatch_NowDoesNotMove(t *testing.T) {
 		f.locked(func() {
 			f.cutAfter = func() int {
 				if streams++; streams == 1 {
-					return 1 // the hello and nothing else
+					return 1 // only the initial hello message gets through
 				}
 				return -1
 			}
@@ -212,12 +212,12 @@ func TestWatch_NowDoesNotMove(t *testing.T) {
 		defer cancel()
 		got, err := collect(ctx, w)
 		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("ended with %v", err)
+			t.Errorf("watch error = %v, want DeadlineExceeded", err)
 		}
 		checkLog(t, got, f.events, start)
 		_ = w.Close()
 		if _, err := w.Next(t.Context()); !errors.Is(err, ErrClosed) {
-			t.Errorf("after close: %v", err)
+			t.Errorf("after Close: error = %v, want ErrClosed", err)
 		}
 	})
 }
@@ -275,7 +275,7 @@ func TestWatch_KeepsCopy(t *testing.T) {
 	})
 }
 
-// keepCopy updates the versions by key until ctx is done.
+// keepCopy maintains a map from key to version, using a watch, until ctx is done.
 func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uint64) {
 	var last position
 	for {
@@ -289,7 +289,7 @@ func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uin
 		}
 		at := position{b.Incarnation, b.Revision}
 		if d := at.compare(last); d < 0 || d == 0 && !b.Snapshot {
-			t.Errorf("received %+v after %+v", at, last)
+			t.Errorf("received position %+v after position %+v", at, last)
 		}
 		last = at
 		if b.Snapshot {
@@ -329,7 +329,7 @@ func TestWatch_Compacted_SilentHosts(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
 		defer cancel()
 		if _, err := w.Next(ctx); !errors.Is(err, catalog.ErrCompacted) {
-			t.Errorf("got %v", err)
+			t.Errorf("error = %v, want COMPACTED", err)
 		}
 	})
 }

@@ -52,14 +52,14 @@ func TestCluster_WatchUnread(t *testing.T) {
 		for got := 0; got < keys; {
 			b, err := w.Next(t.Context())
 			if err != nil {
-				t.Fatalf("after %d keys: %v", got, err)
+				t.Fatalf("watch failed after %d keys: %v", got, err)
 			}
 			if b.Bookmark() {
 				continue
 			}
 			for _, change := range b.Event.Changes {
 				if kv := change.After.(*catalog.KeyValue); kv.Key != fmt.Sprintf("k%02d", got) {
-					t.Fatalf("got %s after %d keys", kv.Key, got)
+					t.Fatalf("got key %s, want key number %d", kv.Key, got)
 				}
 				got++
 			}

@@ -31,7 +31,7 @@ func TestKeyEncoder_Bucket_NoAllocations(t *testing.T) {
 				}
 			})
 			if allocs != 0 {
-				t.Errorf("%s %s: %v allocations", f, r.types, allocs)
+				t.Errorf("format %s, types %s: got %v allocations, want 0", f, r.types, allocs)
 			}
 		}
 	}

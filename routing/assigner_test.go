@@ -24,7 +24,7 @@ func mustAssign(t *testing.T, a *Assigners, p *LayoutPartition) int32 {
 	t.Helper()
 	b, err := a.Bucket(p)
 	if err != nil || b < 0 || b >= p.Count {
-		t.Fatalf("bucket %d, %v", b, err)
+		t.Fatalf("Bucket() = %d, %v; want a bucket in range", b, err)
 	}
 	return b
 }
@@ -37,7 +37,7 @@ func TestAssigners_RoundRobinUsesBucketsWithLeaders(t *testing.T) {
 	}
 	if !slices.Equal(got[:3], got[3:]) || slices.Contains(got, 1) ||
 		len(slices.Compact(slices.Sorted(slices.Values(got)))) != 3 {
-		t.Errorf("buckets %v", got)
+		t.Errorf("assigned buckets = %v, want 3 distinct buckets", got)
 	}
 }
 
@@ -48,14 +48,14 @@ func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
 		first := mustAssign(t, a, p)
 		for range 5 {
 			if b := mustAssign(t, a, p); b != first || b == 1 {
-				t.Fatalf("bucket %d within a batch of %d", b, first)
+				t.Fatalf("got bucket %d while the batch for bucket %d is open, want the same bucket with a leader", b, first)
 			}
 		}
 		a.NewBatch(p, first)
 		second := mustAssign(t, a, p)
 		a.NewBatch(p, first)
 		if b := mustAssign(t, a, p); second == first || b != second {
-			t.Fatalf("after a batch for %d: %d, then %d", first, second, b)
+			t.Fatalf("after the batch for bucket %d was full: got bucket %d and then %d", first, second, b)
 		}
 	}
 	one := ledBy(6, 4, 2)
@@ -70,25 +70,25 @@ func TestAssigners_ResetOnRefresh(t *testing.T) {
 	a := NewAssigners(Sticky, 3)
 	old := ledBy(5, 4, 3)
 	if b := mustAssign(t, a, old); b != 3 {
-		t.Errorf("bucket %d", b)
+		t.Errorf("bucket = %d, want 3", b)
 	}
 	again := ledBy(5, 4, 1)
 	if b := mustAssign(t, a, again); b != 1 {
 		t.Errorf("got bucket %d from the stale metadata", b)
 	}
 	if b := mustAssign(t, a, ledBy(6, 2, 0)); b != 0 {
-		t.Errorf("bucket %d of another partition", b)
+		t.Errorf("bucket for another partition = %d, want 0", b)
 	}
 	if n := len(a.mu.byID); n != 2 {
-		t.Errorf("%d assigners", n)
+		t.Errorf("got %d assigners, want 2", n)
 	}
 	a.Forget(5)
 	if n := len(a.mu.byID); n != 1 {
-		t.Errorf("%d assigners", n)
+		t.Errorf("got %d assigners, want 1", n)
 	}
 	mustAssign(t, a, ledBy(7, 3)) // no bucket has a leader
 	if _, err := a.Bucket(&LayoutPartition{Err: catalog.ErrStaleMetadata}); !errors.Is(err, catalog.ErrStaleMetadata) {
-		t.Errorf("no count: %v", err)
+		t.Errorf("without a valid bucket count: unexpected error %v", err)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestAssigners_Bounded(t *testing.T) {
 		mustAssign(t, a, &LayoutPartition{ID: id, Count: 1})
 	}
 	if n := len(a.mu.byID); n > assignerLimit {
-		t.Errorf("%d assigners", n)
+		t.Errorf("got %d assigners, want at most assignerLimit", n)
 	}
 }
 
@@ -131,6 +131,6 @@ func TestLayout_RouteAny(t *testing.T) {
 		seen[r.Bucket] = true
 	}
 	if len(seen) != 3 {
-		t.Errorf("buckets %v", seen)
+		t.Errorf("assigned buckets = %v, want 3 distinct buckets", seen)
 	}
 }

@@ -87,7 +87,7 @@ func TestChannels_OwnCount(t *testing.T) {
 		w.create("20260902")
 		for _, dt := range []string{"20260901", "20260902"} {
 			if got, want := channelsOf(t, c, dt), owners(t, w, tt.channels, dt); got != want {
-				t.Errorf("%+v %s:\n%v, want\n%v", tt, dt, got, want)
+				t.Errorf("%+v: channels for partition %s:\n%v, want\n%v", tt, dt, got, want)
 			}
 		}
 	}
@@ -102,7 +102,7 @@ func TestChannels_MissingPartitionIsNotCached(t *testing.T) {
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
 	early := channelsOf(t, c, "p")
 	if src.creates != 0 || len(c.known) != 0 {
-		t.Errorf("%d created, %d remembered", src.creates, len(c.known))
+		t.Errorf("%d partitions were created and %d cached, want none", src.creates, len(c.known))
 	}
 	w.create("p")
 	if got := channelsOf(t, c, "p"); got != early || got != owners(t, w, 4, "p") {
@@ -112,7 +112,7 @@ func TestChannels_MissingPartitionIsNotCached(t *testing.T) {
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 7})
 	w.create("q")
 	if got := channelsOf(t, c, "q"); got != owners(t, w, 4, "q") {
-		t.Errorf("a rescale before the creation: %v", got)
+		t.Errorf("with a rescale before the creation: channels = %v, want the bucket owners", got)
 	}
 }
 
@@ -126,7 +126,8 @@ func TestChannels_StrictCreatesPartition(t *testing.T) {
 	early := channelsOf(t, c, "p")
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 7})
 	if got := channelsOf(t, c, "p"); got != early || got != owners(t, w, 4, "p") || src.creates != 1 {
-		t.Errorf("%v, then %v, %d created", early, got, src.creates)
+		t.Errorf("channels were %v and then %v after %d creations, want the same channels and 1 creation",
+			early, got, src.creates)
 	}
 }
 
@@ -138,17 +139,17 @@ func TestChannels_RetriesFailedLookup(t *testing.T) {
 	src := &catalogSource{w: w, failures: 2}
 	c := newChannels(t, src, 4, false)
 	if _, err := c.Channel(t.Context(), row(1, "p")); err != nil || src.calls != 3 {
-		t.Errorf("%d calls, %v", src.calls, err)
+		t.Errorf("Channel made %d lookups (want 3) and returned %v", src.calls, err)
 	}
 	src.failures, src.calls = 3, 0
 	if _, err := c.Channel(t.Context(), row(1, "q")); !errors.Is(err, ErrCountUnknown) ||
 		!errors.Is(err, errDown) || src.calls != 3 {
-		t.Errorf("%d calls, %v", src.calls, err)
+		t.Errorf("Channel made %d lookups (want 3) and returned %v", src.calls, err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := c.Channel(ctx, row(1, "q")); !errors.Is(err, ErrCountUnknown) || !errors.Is(err, context.Canceled) {
-		t.Errorf("canceled: %v", err)
+		t.Errorf("with a canceled context: error = %v, want ErrCountUnknown and context.Canceled", err)
 	}
 }
 
@@ -189,7 +190,7 @@ func TestChannels_CachesLookup(t *testing.T) {
 	}
 	ctx := t.Context()
 	if n := testing.AllocsPerRun(100, func() { _, _ = c.Channel(ctx, values) }); src.calls != 1 || n != 0 {
-		t.Errorf("%d lookups, %v allocations", src.calls, n)
+		t.Errorf("got %d lookups and %v allocations, want 1 and 0", src.calls, n)
 	}
 }
 
@@ -207,14 +208,14 @@ func TestChannels_Bounded(t *testing.T) {
 		w.create(dt)
 		channelsOf(t, c, dt)
 		if len(c.known) > 3 {
-			t.Fatalf("%d partitions are remembered", len(c.known))
+			t.Fatalf("%d partitions are cached, want at most 3", len(c.known))
 		}
 	}
 	if src.calls != 10 {
-		t.Errorf("%d lookups of 10 partitions", src.calls)
+		t.Errorf("got %d lookups for 10 partitions, want 10", src.calls)
 	}
 	if got := channelsOf(t, c, "p0"); got != owners(t, w, 4, "p0") || src.calls != 11 {
-		t.Errorf("the first again: %v after %d lookups", got, src.calls)
+		t.Errorf("evicted partition: channels = %v after %d lookups, want the bucket owners after 11", got, src.calls)
 	}
 }
 
@@ -238,7 +239,7 @@ func TestChannels_Follow(t *testing.T) {
 	}
 	c.Follow(dropped)
 	if got := channelsOf(t, c, "p"); got != owners(t, w, 4, "p") || src.calls != 3 {
-		t.Errorf("after the drop: %v, %d lookups", got, src.calls)
+		t.Errorf("after the drop: channels = %v after %d lookups, want the bucket owners after 3", got, src.calls)
 	}
 	c.Follow(dropped)
 	c.Follow(again)
@@ -250,17 +251,17 @@ func TestChannels_Follow(t *testing.T) {
 	// the drop was missed
 	c.Follow(w.event(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "q"}}}}))
 	if got := channelsOf(t, c, "q"); got != owners(t, w, 4, "q") || src.calls != 4 {
-		t.Errorf("created again: %v, %d lookups", got, src.calls)
+		t.Errorf("recreated partition: channels = %v after %d lookups, want the bucket owners after 4", got, src.calls)
 	}
 	c.Follow(w.event(catalog.RescaleTable{Table: "d.t", Buckets: 3}))
 	if len(c.known) != 2 {
-		t.Errorf("%d partitions are known after a rescale", len(c.known))
+		t.Errorf("%d partitions are cached after a rescale, want 2", len(c.known))
 	}
 	w.drop("p")
 	w.create("p")
 	c.Follow(nil) // both events were missed
 	if got := channelsOf(t, c, "p"); got != owners(t, w, 4, "p") || src.calls != 5 {
-		t.Errorf("after missed events: %v, %d lookups", got, src.calls)
+		t.Errorf("after missed events: channels = %v after %d lookups, want the bucket owners after 5", got, src.calls)
 	}
 	c.Follow(w.event(catalog.DropTable{Table: "d.t"}))
 	if len(c.known) != 0 {
@@ -282,6 +283,6 @@ func (w *testCatalog) event(c catalog.Command) *catalog.Event {
 // NewChannels rejects a configuration without channels, and a table without a bucket key.
 func TestNewChannels_InvalidConfig(t *testing.T) {
 	if _, err := NewChannels(ChannelConfig{Keys: newTestCatalog(t).layout().Keys()}); !errors.Is(err, ErrParallelism) {
-		t.Errorf("no channels: %v", err)
+		t.Errorf("NewChannels() without channels: error = %v, want ErrParallelism", err)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// encoded is one format's column of a row in key_encoders.json.
+// encoded is the expected result for one format in a row of key_encoders.json.
 type encoded struct {
 	Key *string         `json:"key"`
 	B   json.RawMessage `json:"b"`
@@ -129,7 +129,7 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 		return
 	}
 	if err != nil || hex.EncodeToString(key) != *want.Key {
-		t.Errorf("%s %v %#v: key %x, %v, want %s", f, cols, row, key, err, *want.Key)
+		t.Errorf("format %s, columns %v, row %#v: key = %x, error = %v; want key %s", f, cols, row, key, err, *want.Key)
 		return
 	}
 	var buckets []int32
@@ -141,7 +141,7 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 	got := make([]int32, len(counts))
 	for i, n := range counts {
 		if got[i], _, err = e.Bucket(nil, row, n); err != nil {
-			t.Errorf("%s %x of %d: %v", f, key, n, err)
+			t.Errorf("format %s, key %x, count %d: Bucket() failed: %v", f, key, n, err)
 		}
 	}
 	if diff := cmp.Diff(buckets, got); diff != "" {
@@ -183,7 +183,8 @@ func checkRejection(t *testing.T, f Format, err error, exception string) {
 	}
 }
 
-// A null in a NOT NULL key column is rejected in every format, except where upstream computes a bucket for such rows.
+// A null in a NOT NULL key column is rejected in every format, except where Fluss computes a bucket
+// for such rows.
 func TestKeyEncoder_NullInNotNull(t *testing.T) {
 	for _, f := range []Format{FormatFluss, FormatPaimon, FormatIceberg, FormatHudi, FormatLance} {
 		for _, typ := range []string{"INT", "BIGINT", "STRING", "DATE"} {
@@ -193,7 +194,7 @@ func TestKeyEncoder_NullInNotNull(t *testing.T) {
 				t.Fatal(err)
 			}
 			if b, _, err := e.Bucket(nil, []Value{Null()}, 4); !errors.Is(err, ErrNullKey) {
-				t.Errorf("%s %s: bucket %d, %v, want %v", f, typ, b, err, ErrNullKey)
+				t.Errorf("format %s, type %s: Bucket() = %d, %v; want %v", f, typ, b, err, ErrNullKey)
 			}
 		}
 	}
@@ -274,7 +275,7 @@ func TestKeyEncoder_Append_BadValues(t *testing.T) {
 					t.Errorf("%s: error %v has no reason", f, err)
 				}
 				if string(got) != "kept" {
-					t.Errorf("%s: buffer %q", f, got)
+					t.Errorf("%s: buffer = %q after an error, want its original contents", f, got)
 				}
 			}
 		})
@@ -285,7 +286,7 @@ func mustDecimal(t testing.TB, s string) Value {
 	t.Helper()
 	n, ok := new(big.Int).SetString(s, 10)
 	if !ok {
-		t.Fatalf("decimal %q", s)
+		t.Fatalf("invalid decimal %q", s)
 	}
 	v, err := BigDecimal(n)
 	if err != nil {

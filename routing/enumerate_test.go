@@ -31,15 +31,16 @@ func TestLayout_Enumerate(t *testing.T) {
 	l := w.layout()
 	for name, want := range map[string]int{"p1": 2, "p2": 4} {
 		if p, _ := l.Partition(name); per[p.ID] != want {
-			t.Errorf("%s has %d buckets", name, per[p.ID])
+			t.Errorf("partition %s has the wrong number of buckets: %d", name, per[p.ID])
 		}
 	}
 	if _, err := w.partial("p1", "p2").TableBuckets(); !errors.Is(err, ErrPartialLayout) {
-		t.Errorf("a partial layout: %v", err)
+		t.Errorf("TableBuckets() on a partial layout: error = %v, want ErrPartialLayout", err)
 	}
 }
 
-// A writer gets the count of its partition. An unknown partition and an impossible lake bucket are errors.
+// BucketCount returns the partition's own count. An unknown partition and an out-of-range lake
+// bucket cause errors.
 func TestLayout_CheckLakeBucket(t *testing.T) {
 	w := twoAndFour(t)
 	l := w.layout()
@@ -55,10 +56,10 @@ func TestLayout_CheckLakeBucket(t *testing.T) {
 		}
 	}
 	if err := l.CheckLakeBucket("p1", 3); !errors.Is(err, ErrBucketRange) {
-		t.Errorf("bucket 3 of p1: %v", err)
+		t.Errorf("CheckLakeBucket(p1, 3) = %v, want ErrBucketRange", err)
 	}
 	if err := l.CheckLakeBucket("p1", -1); !errors.Is(err, ErrBucketRange) {
-		t.Errorf("bucket -1 of p1: %v", err)
+		t.Errorf("CheckLakeBucket(p1, -1) = %v, want ErrBucketRange", err)
 	}
 	for _, name := range []string{"p3", ""} {
 		if _, err := l.BucketCount(name); !errors.Is(err, catalog.ErrPartitionNotExists) {
@@ -76,10 +77,10 @@ func TestLayout_CheckLakeBucket(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := broken.BucketCount("p1"); !errors.Is(err, catalog.ErrStaleMetadata) {
-		t.Errorf("unknown count: %v", err)
+		t.Errorf("BucketCount() with an unknown count: error = %v, want STALE_METADATA", err)
 	}
 	if _, err := broken.Enumerate(); !errors.Is(err, catalog.ErrStaleMetadata) {
-		t.Errorf("unknown count enumerated: %v", err)
+		t.Errorf("Enumerate() with an unknown count: error = %v, want STALE_METADATA", err)
 	}
 	whole := *tab
 	whole.PartitionKeys, whole.Buckets = nil, 7
@@ -88,7 +89,7 @@ func TestLayout_CheckLakeBucket(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n, err := flat.BucketCount(""); err != nil || n != 7 {
-		t.Errorf("without partitions: %d, %v", n, err)
+		t.Errorf("BucketCount() of an unpartitioned table = %d, %v; want 7", n, err)
 	}
 }
 
@@ -103,12 +104,12 @@ func TestLayout_CheckLakeCount(t *testing.T) {
 		}
 		for _, other := range []int32{own - 1, own + 1, -1} {
 			if err := l.CheckLakeCount(name, other); !errors.Is(err, ErrLakeCount) {
-				t.Errorf("%q with %d instead of %d: %v", name, other, own, err)
+				t.Errorf("CheckLakeCount(%q, %d) with actual count %d = %v, want ErrLakeCount", name, other, own, err)
 			}
 		}
 	}
 	if err := l.CheckLakeCount("p3", 3); !errors.Is(err, catalog.ErrPartitionNotExists) {
-		t.Errorf("unknown partition: %v", err)
+		t.Errorf("unknown partition: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
 	w.must(catalog.CreateTable{
 		Table: "d.t2", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
@@ -119,6 +120,6 @@ func TestLayout_CheckLakeCount(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := keyless.CheckLakeCount("", -1); err != nil {
-		t.Errorf("without a bucket key: %v", err)
+		t.Errorf("CheckLakeCount() without a bucket key = %v, want nil", err)
 	}
 }

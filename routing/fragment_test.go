@@ -19,7 +19,7 @@ func TestFragment_Bytes(t *testing.T) {
 		"01"+"0000000000000102"+"00000001"+"7fffffffffffffff")
 	got, err := AppendFragment([]byte("x"), f)
 	if err != nil || !bytes.Equal(got[1:], want) || got[0] != 'x' {
-		t.Fatalf("bytes %x, %v, want %x", got, err, want)
+		t.Fatalf("AppendFragment() = %x, %v; want the prefix followed by %x", got, err, want)
 	}
 	back, err := DecodeFragment(want)
 	if diff := cmp.Diff(f, back); err != nil || diff != "" {
@@ -27,7 +27,7 @@ func TestFragment_Bytes(t *testing.T) {
 	}
 	for n := range want {
 		if _, err := DecodeFragment(want[:n]); err == nil {
-			t.Errorf("%d of %d bytes are accepted", n, len(want))
+			t.Errorf("DecodeFragment accepted the first %d of %d bytes", n, len(want))
 		}
 	}
 	_, err = DecodeFragment(append(bytes.Clone(want), 0))
@@ -45,7 +45,7 @@ func TestAppendFragment_Errors(t *testing.T) {
 	} {
 		got, err := AppendFragment([]byte("x"), f)
 		if !wantError(t, err, ErrRestoreState) || string(got) != "x" {
-			t.Errorf("%s: buffer %q", name, got)
+			t.Errorf("%s: buffer = %q after an error, want its original contents", name, got)
 		}
 	}
 }
@@ -68,7 +68,7 @@ func FuzzDecodeFragment(f *testing.F) {
 		}
 		again, err := AppendFragment(nil, fragment)
 		if err != nil || !bytes.Equal(again, original) {
-			t.Errorf("%x encodes to %x, %v", original, again, err)
+			t.Errorf("input %x was re-encoded as %x (error %v)", original, again, err)
 		}
 	})
 }

@@ -32,10 +32,10 @@ func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 		case 1:
 			v.kind = catalog.TypeRoot(data[2]) % (catalog.RowType + 1)
 		case 2, 3:
-			v.i, v.x = int64(int16(v.i)), 0 // within the bounds of most types
+			v.i, v.x = int64(int16(v.i)), 0 // a value that is in range for most types
 		default:
 			if v.kind == catalog.DecimalType {
-				v.x >>= 8 // about the size of 38 digits and below
+				v.x >>= 8 // a value of up to about 38 digits
 			} else {
 				v.x &= 0xfffff
 			}
@@ -111,10 +111,11 @@ func fuzzEncode(t *testing.T, e *KeyEncoder, row []Value, count int32) {
 	behind, errBehind := e.Append(append(dirty[:0], prefix...), row)
 	if (err == nil) != (errBehind == nil) || !bytes.HasPrefix(behind, prefix) ||
 		!bytes.Equal(behind[len(prefix):], plain) {
-		t.Errorf("%s %#v: %x, %v alone and %x, %v behind a prefix", e.Format(), row, plain, err, behind, errBehind)
+		t.Errorf("format %s, row %#v: got %x, %v with an empty buffer, but %x, %v after a prefix", e.Format(), row, plain,
+			err, behind, errBehind)
 	}
 	bucket, _, err := e.Bucket(nil, row, count)
 	if err == nil && (bucket < 0 || bucket >= count) {
-		t.Errorf("%s %#v of %d: bucket %d", e.Format(), row, count, bucket)
+		t.Errorf("format %s, row %#v, count %d: bucket %d is out of range", e.Format(), row, count, bucket)
 	}
 }

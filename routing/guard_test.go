@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// testGuard fails the test on an error of Apply.
+// testGuard wraps a Guard, and fails the test if Apply returns an error.
 type testGuard struct {
 	*Guard
 	t testing.TB
@@ -35,7 +35,7 @@ func active(b TableBucket, count int32, le catalog.LeaderEpoch, be catalog.Bucke
 func (g testGuard) check(what string, b TableBucket, count int32, want catalog.Code) {
 	g.t.Helper()
 	if got := g.Check(Request{b, count}); got != want {
-		g.t.Errorf("%s: %v, want %v", what, got, want)
+		g.t.Errorf("%s: code = %v, want %v", what, got, want)
 	}
 }
 
@@ -99,10 +99,10 @@ func TestGuard_DroppedIDsAreLimited(t *testing.T) {
 		g.Apply(u)
 	}
 	if n := len(g.droppedPartitions.young) + len(g.droppedPartitions.old); n > 2*droppedLimit {
-		t.Errorf("%d partitions remembered", n)
+		t.Errorf("guard remembers %d dropped partitions, want at most 2*droppedLimit", n)
 	}
 	if n := len(g.droppedTables.young) + len(g.droppedTables.old); n > 2*droppedLimit {
-		t.Errorf("%d tables remembered", n)
+		t.Errorf("guard remembers %d dropped tables, want at most 2*droppedLimit", n)
 	}
 	g.check("the last", bucketOf(4*droppedLimit-1, 0), 1, catalog.ErrPartitionNotExists)
 	g.check("65,535 before the last", bucketOf(3*droppedLimit, 0), 1, catalog.ErrPartitionNotExists)
@@ -121,7 +121,7 @@ func TestGuard_ImpossibleCount(t *testing.T) {
 		var wrong *CountError
 		if err := g.Guard.Apply(u); !errors.As(err, &wrong) || wrong.Given != 4 || wrong.Known != 2 ||
 			wrong.Bucket != bucketOf(7, 1) {
-			t.Errorf("reset %v: %v", reset, err)
+			t.Errorf("reset=%v: Apply() = %v, want a CountError for the bucket", reset, err)
 		}
 		want := catalog.Done
 		if reset {
@@ -135,14 +135,14 @@ func TestGuard_ImpossibleCount(t *testing.T) {
 		var wrong *CountError
 		err := g.Guard.Apply(GuardUpdate{Activations: active(bucketOf(7, 0), n, 0, 0)})
 		if !errors.As(err, &wrong) || !errors.Is(err, ErrBucketCount) || wrong.Given != n || wrong.Known != 0 {
-			t.Errorf("count %d: %v", n, err)
+			t.Errorf("Apply() with count %d = %v, want a CountError", n, err)
 		}
 		if _, known := g.Count(1, 7); known {
-			t.Errorf("count %d: the partition is known", n)
+			t.Errorf("the guard recorded a partition with invalid count %d", n)
 		}
 	}
 	if err := g.Guard.Apply(GuardUpdate{Activations: active(bucketOf(7, 2), 2, 0, 0)}); !errors.Is(err, ErrBucketRange) {
-		t.Errorf("bucket outside: %v", err)
+		t.Errorf("Apply() with an out-of-range bucket = %v, want ErrBucketRange", err)
 	}
 	g.check("activation without a count is ignored", bucketOf(7, 0), 0, catalog.ErrUnknownTableOrBucket)
 }
@@ -159,7 +159,7 @@ func TestGuard_BucketEpoch(t *testing.T) {
 	g.Apply(GuardUpdate{Activations: old})
 	g.check("lower bucket epoch", b, 2, catalog.Done)
 	if r, ok := g.Replica(b); !ok || r.BucketEpoch != 4 || len(r.ISR) != 2 || r.LeaderEpoch != 3 {
-		t.Errorf("replica %+v, %v", r, ok)
+		t.Errorf("Replica() = %+v, %v; want leader epoch 3, bucket epoch 4 and 2 ISR members", r, ok)
 	}
 	next := active(b, 2, 4, 0)
 	next[0].Leading = false
@@ -186,11 +186,12 @@ func TestGuard_StepOrder(t *testing.T) {
 	g.Apply(GuardUpdate{Incarnation: two, Revision: 3, Reset: true, Activations: active(b, 5, 0, 0)})
 	g.check("another history", b, 5, catalog.Done)
 	if err := g.Guard.Apply(GuardUpdate{Incarnation: one, Revision: 99, Reset: true}); !errors.Is(err, ErrGuardOrder) {
-		t.Errorf("the old history: %v", err)
+		t.Errorf("Apply() from an old incarnation = %v, want ErrGuardOrder", err)
 	}
 }
 
-// Codes and errors of a request come from one state, and a StaleError has all fields of the current layout.
+// The codes and errors for a request come from the same guard state, and a StaleError describes the
+// current layout.
 func TestGuard_RejectionsAreConsistent(t *testing.T) {
 	g := newTestGuard(t)
 	a := active(bucketOf(7, 0), 2, 0, 0)
@@ -206,7 +207,7 @@ func TestGuard_RejectionsAreConsistent(t *testing.T) {
 	}
 	var stale *StaleError
 	if r == nil || !errors.As(r.Err(0), &stale) || *stale != want || r.Err(1) != nil {
-		t.Errorf("rejections %+v: %+v", r, stale)
+		t.Errorf("CheckEach() = %+v with stale error %+v, want only the first bucket to be stale", r, stale)
 	}
 }
 
@@ -224,7 +225,7 @@ func TestGuard_RequestWithoutCount(t *testing.T) {
 	g.check("a snapshot does not lower the epoch", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
 }
 
-// Each table of a request is checked by its own epoch.
+// Each table in a request is checked against its own epoch.
 func TestGuard_EpochPerTable(t *testing.T) {
 	g := newTestGuard(t)
 	other := TableBucket{Table: 2, Partition: 8}
@@ -238,19 +239,20 @@ func TestGuard_EpochPerTable(t *testing.T) {
 	}
 }
 
-// Tables without partitions share a partition ID; each bucket of a request is checked by its own table's count.
+// All unpartitioned tables have the same partition ID, but each bucket in a request is checked
+// against its own table's count.
 func TestGuard_CheckEach_TablesWithoutPartitions(t *testing.T) {
 	g := newTestGuard(t)
 	one, two := TableBucket{Table: 1, Partition: NoPartition}, TableBucket{Table: 2, Partition: NoPartition, Bucket: 2}
 	g.Apply(GuardUpdate{Activations: slices.Concat(active(one, 2, 0, 0), active(two, 3, 0, 0))})
 	if r := g.CheckEach([]Request{{one, 2}, {two, 3}, {one, 2}}); r != nil {
-		t.Errorf("valid requests: %v", r.Codes)
+		t.Errorf("CheckEach() rejected valid requests: %v", r.Codes)
 	}
 	r := g.CheckEach([]Request{{one, 2}, {two, 2}, {one, 3}})
 	if r == nil || !slices.Equal(r.Codes, []catalog.Code{
 		catalog.Done, catalog.ErrStaleMetadata, catalog.ErrStaleMetadata,
 	}) {
-		t.Errorf("with the other's count: %+v", r)
+		t.Errorf("CheckEach() with the other table's count = %+v, want a rejection", r)
 	}
 }
 
@@ -260,21 +262,21 @@ func TestGuard_CheckWhole(t *testing.T) {
 	g.Apply(GuardUpdate{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(7, 1), 2, 0, 0))})
 	good, stale, absent := Request{bucketOf(7, 0), 2}, Request{bucketOf(7, 1), 3}, Request{bucketOf(9, 0), 2}
 	if err := g.CheckWhole([]Request{good, good, good}); err != nil {
-		t.Errorf("all good: %v", err)
+		t.Errorf("CheckWhole() of valid requests = %v, want nil", err)
 	}
 	if err := g.CheckWhole(nil); err != nil {
-		t.Errorf("nothing: %v", err)
+		t.Errorf("CheckWhole(nil) = %v, want nil", err)
 	}
 	for i := range 3 {
 		list := []Request{good, good, good}
 		list[i] = stale
 		var e *StaleError
 		if err := g.CheckWhole(list); !errors.As(err, &e) || e.Bucket != stale.Bucket || e.Sent != 3 || e.Count != 2 {
-			t.Errorf("stale at %d: %v", i, err)
+			t.Errorf("CheckWhole() with a stale request at index %d = %v, want a StaleError", i, err)
 		}
 	}
 	if err := g.CheckWhole([]Request{good, absent, stale}); !errors.Is(err, catalog.ErrUnknownTableOrBucket) {
-		t.Errorf("two rejections: %v", err)
+		t.Errorf("CheckWhole() with two invalid requests = %v, want the first rejection", err)
 	}
 }
 
@@ -289,7 +291,7 @@ func TestGuard_EpochOfDroppedTable(t *testing.T) {
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 1}})
 	g.Apply(GuardUpdate{Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 1}})
 	if two, known := g.tables[2]; len(g.tables) != 1 || !known || two.epoch != 1 {
-		t.Errorf("%d epochs are kept, that of table 2 is %d", len(g.tables), two.epoch)
+		t.Errorf("guard keeps %d epochs, and the epoch of table 2 is %d", len(g.tables), two.epoch)
 	}
 }
 
@@ -299,12 +301,12 @@ func TestGuard_UnknownEpoch(t *testing.T) {
 	g.Apply(GuardUpdate{Activations: active(bucketOf(7, 0), 2, 0, 0)})
 	g.check("epoch unknown", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
 	if got := g.CheckHistorical(Request{bucketOf(7, 0), 2}, PastBucket{}); got != catalog.ErrStaleMetadata {
-		t.Errorf("historical, epoch unknown: %v", got)
+		t.Errorf("CheckHistorical() with an unknown epoch = %v, want STALE_METADATA", got)
 	}
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})
 	g.check("told", bucketOf(7, 0), 0, catalog.Done)
 	if got := g.CheckHistorical(Request{bucketOf(7, 0), 2}, PastBucket{}); got != catalog.Done {
-		t.Errorf("historical, epoch known: %v", got)
+		t.Errorf("CheckHistorical() with a known epoch = %v, want Done", got)
 	}
 }
 
@@ -345,7 +347,7 @@ func TestGuard_ManyActivations(t *testing.T) {
 	for _, g := range []testGuard{one, each} {
 		g.check("last", bucketOf(2999, 0), 1, catalog.Done)
 		if n := len(g.partitions); n != 3000 {
-			t.Errorf("%d partitions", n)
+			t.Errorf("guard has %d partitions, want 3000", n)
 		}
 	}
 }
@@ -356,7 +358,7 @@ func TestGuard_CheckEach_NoAllocations(t *testing.T) {
 	g.Apply(GuardUpdate{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(8, 0), 2, 0, 0))})
 	list := []Request{{bucketOf(7, 0), 2}, {bucketOf(8, 0), 2}}
 	if n := testing.AllocsPerRun(100, func() { g.CheckEach(list); g.Check(list[0]) }); n != 0 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("got %v allocations, want 0", n)
 	}
 }
 

@@ -65,7 +65,7 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 		for i, n := range file.NumBuckets {
 			got, err := f.Bucket(mustHex(t, r.Key), n)
 			if err != nil || got != r.Buckets[i] {
-				t.Errorf("%s %s of %d: bucket %d, %v, want %d", r.Fn, r.Key, n, got, err, r.Buckets[i])
+				t.Errorf("format %s, key %s, count %d: Bucket() = %d, %v; want %d", r.Fn, r.Key, n, got, err, r.Buckets[i])
 			}
 		}
 	}
@@ -89,9 +89,9 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 		}
 		got, err := f.Bucket(mustHex(t, e.Key), e.N)
 		var text string
-		if json.Unmarshal(e.Result, &text) != nil { // a number
+		if json.Unmarshal(e.Result, &text) != nil { // the expected result is a bucket number
 			if want := mustInt(t, string(e.Result)); err != nil || int64(got) != want {
-				t.Errorf("%s %s of %d: bucket %d, %v, want %d", e.Fn, e.Key, e.N, got, err, want)
+				t.Errorf("format %s, key %s, count %d: Bucket() = %d, %v; want %d", e.Fn, e.Key, e.N, got, err, want)
 			}
 			continue
 		}
@@ -116,7 +116,7 @@ func TestFormat_Bucket_Count(t *testing.T) {
 			_, err := f.Bucket([]byte{1, 2, 3, 4}, n)
 			var count *BucketCountError
 			if !errors.As(err, &count) || count.Count != n {
-				t.Errorf("%s of %d: error %v, want a BucketCountError with the count", f, n, err)
+				t.Errorf("format %s, count %d: error = %v, want a BucketCountError with the count", f, n, err)
 			}
 		}
 	}
@@ -142,7 +142,7 @@ func TestFormat_Bucket_Literals(t *testing.T) {
 		} {
 			got, err := f.Bucket([]byte(tt.key), tt.n)
 			if err != nil || got != want {
-				t.Errorf("%s %q of %d: bucket %d, %v, want %d", f, tt.key, tt.n, got, err, want)
+				t.Errorf("format %s, key %q, count %d: Bucket() = %d, %v; want %d", f, tt.key, tt.n, got, err, want)
 			}
 		}
 	}

@@ -69,10 +69,10 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 			r, err := l.Historical(row(int32(a), name), count, &Scratch{})
 			want := PastBucket{name, was.Bucket, was.Count}
 			if err != nil || r.Past != want || r.Partition != hist.ID || r.Count != 2 || r.Bucket != was.Bucket%2 {
-				t.Fatalf("%+v, %v, want past bucket %+v", r, err, want)
+				t.Fatalf("Historical() = %+v, %v; want past bucket %+v", r, err, want)
 			}
 			if got := guard.CheckHistorical(r.Request(), r.Past); got != catalog.ErrUnknownTableOrBucket {
-				t.Errorf("before the feed reported %s: %v", name, got)
+				t.Errorf("before the feed reported partition %s: code = %v, want UNKNOWN_TABLE_OR_BUCKET", name, got)
 			}
 		}
 	}
@@ -83,7 +83,7 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		name  string
-		count int32 // of the request's bucket
+		count int32 // the bucket count sent for the historical partition
 		past  PastBucket
 		want  catalog.Code
 	}{
@@ -97,12 +97,12 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 		{"stale in the historical partition itself", 3, r.Past, catalog.ErrStaleMetadata},
 	} {
 		if got := guard.CheckHistorical(Request{r.TableBucket(), tt.count}, tt.past); got != tt.want {
-			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
+			t.Errorf("%s: code = %v, want %v", tt.name, got, tt.want)
 		}
 	}
 	guard.Apply(GuardUpdate{DroppedTables: []catalog.TableID{tab.ID}})
 	if n := len(guard.past); n != 0 {
-		t.Errorf("%d past partitions of a dropped table", n)
+		t.Errorf("guard keeps %d past partitions of a dropped table, want 0", n)
 	}
 }
 
@@ -112,28 +112,28 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 func TestHistorical_CountNotRecorded(t *testing.T) {
 	tab := &catalog.Table{Path: "d.t", Buckets: 2}
 	if n, err := PastCount(tab, "2020", 0); n != 2 || err != nil {
-		t.Errorf("at epoch 0: %d, %v", n, err)
+		t.Errorf("PastCount() at epoch 0 = %d, %v; want 2", n, err)
 	}
 	tab.Epoch, tab.Buckets = 1, 4
 	if _, err := PastCount(tab, "2020", 0); !errors.Is(err, ErrPastCount) {
-		t.Errorf("rescaled: %v", err)
+		t.Errorf("PastCount() after a rescale: error = %v, want ErrPastCount", err)
 	}
 	if n, err := PastCount(tab, "2020", 2); n != 2 || err != nil {
-		t.Errorf("rescaled, kept: %d, %v", n, err)
+		t.Errorf("PastCount() with a recorded count = %d, %v; want 2", n, err)
 	}
 
 	w := newTestCatalog(t, historicalNeeds...)
 	if _, err := w.layout().Historical(row(1, "2020"), 2, &Scratch{}); !errors.Is(err, catalog.ErrPartitionNotExists) {
-		t.Errorf("no historical partition: %v", err)
+		t.Errorf("Historical() without a historical partition: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
 	w.must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}})
 	if _, err := w.layout().Historical(row(1, catalog.HistoricalPartition), 2, &Scratch{}); !errors.Is(err,
 		catalog.ErrPartitionNotExists) {
-		t.Errorf("the historical partition itself: %v", err)
+		t.Errorf("Historical() for the historical partition itself: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
 	var count *BucketCountError
 	if _, err := w.layout().Historical(row(1, "2020"), 0, &Scratch{}); !errors.As(err, &count) {
-		t.Errorf("no count: %v", err)
+		t.Errorf("without a valid bucket count: unexpected error %v", err)
 	}
 
 	g := newTestGuard(t)
@@ -141,14 +141,14 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 	req := Request{bucketOf(4, 0), 3}
 	for what, past := range map[string]PastBucket{"an old client": {}, "a new one": {"2020", 0, 2}} {
 		if got := g.CheckHistorical(req, past); got != catalog.Done {
-			t.Errorf("%s at epoch 0: %v", what, got)
+			t.Errorf("%s at epoch 0: code = %v, want Done", what, got)
 		}
 	}
 	if got := g.CheckHistorical(Request{bucketOf(9, 0), 3}, PastBucket{}); got != catalog.ErrUnknownTableOrBucket {
-		t.Errorf("server without it: %v", got)
+		t.Errorf("server without the historical partition: code = %v, want UNKNOWN_TABLE_OR_BUCKET", got)
 	}
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 1}})
 	if got := g.CheckHistorical(req, PastBucket{}); got != catalog.ErrStaleMetadata {
-		t.Errorf("an old client at epoch 1: %v", got)
+		t.Errorf("request without a count at epoch 1: code = %v, want STALE_METADATA", got)
 	}
 }

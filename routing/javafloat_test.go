@@ -8,7 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// FLOAT and DOUBLE are printed as by JDK 17, also in the corner cases where that is not the shortest form.
+// FLOAT and DOUBLE values are formatted as JDK 17 formats them, including the corner cases where
+// that is not the shortest form.
 func TestJavaFloat_Vectors(t *testing.T) {
 	type row struct {
 		F32  string `json:"f32"`
@@ -23,7 +24,7 @@ func TestJavaFloat_Vectors(t *testing.T) {
 			got = appendJavaDouble(nil, math.Float64frombits(mustBits(t, r.F64)))
 		}
 		if string(got) != r.Java {
-			t.Errorf("%s%s: %s, want %s", r.F32, r.F64, got, r.Java)
+			t.Errorf("value %s%s was formatted as %s, want %s", r.F32, r.F64, got, r.Java)
 		}
 	}
 }

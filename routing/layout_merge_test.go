@@ -68,7 +68,8 @@ func TestLayout_With_AnyOrder(t *testing.T) {
 		}
 		if got := names(held); got != "b/2 c/2 a/5 " || held.Table().Buckets != 7 ||
 			held.Revision() != w.rev || held.Complete() {
-			t.Errorf("%q at %d, %d by default", got, held.Revision(), held.Table().Buckets)
+			t.Errorf("merged layout has partitions %q at revision %d, with default bucket count %d", got, held.Revision(),
+				held.Table().Buckets)
 		}
 	})
 }
@@ -90,7 +91,7 @@ func TestLayout_With_Complete(t *testing.T) {
 			held = held.With(l)
 		}
 		if got := names(held); got != "b/2 c/2 " {
-			t.Errorf("known %q", got)
+			t.Errorf("partitions = %q, want b and c", got)
 		}
 		if _, err := held.Partitions(); !errors.Is(err, ErrPartialLayout) {
 			t.Errorf("Partitions after merging a newer partial layout: %v", err)
@@ -98,10 +99,10 @@ func TestLayout_With_Complete(t *testing.T) {
 	})
 	full := newest.With(early).With(w.layout())
 	if list, err := full.Partitions(); err != nil || len(list) != 2 {
-		t.Errorf("complete: %v, %v", list, err)
+		t.Errorf("Partitions() on a complete layout = %v, %v; want 2 partitions", list, err)
 	}
 	if _, err := early.Partitions(); !errors.Is(err, ErrPartialLayout) {
-		t.Errorf("partial: %v", err)
+		t.Errorf("Partitions() on a partial layout: error = %v, want ErrPartialLayout", err)
 	}
 }
 
@@ -140,7 +141,7 @@ func TestLayout_Without_LateResponse(t *testing.T) {
 		t.Errorf("a late response brought back %q", names(doubt.With(old)))
 	}
 	if got := names(doubt.With(w.partial("a"))); got != "a/2 b/2 " {
-		t.Errorf("a fresh response at the same revision: %q", got)
+		t.Errorf("after a fresh response at the same revision: unexpected partitions %q", got)
 	}
 	dropped := held.WithoutDropped("a", p.ID)
 	if got := names(dropped.With(w.layout())); got != "b/2 " {
@@ -149,18 +150,19 @@ func TestLayout_Without_LateResponse(t *testing.T) {
 	if got := names(doubt.WithoutDropped("a", p.ID).With(w.layout())); got != "b/2 " {
 		t.Errorf("a dropped ID that was not known came back: %q", got)
 	}
-	parts := old.With(w.partial("b")).Without(p.ID) // was never complete
+	parts := old.With(w.partial("b")).Without(p.ID) // this layout was never complete
 	if got := names(parts.With(old)); got != "b/2 " {
 		t.Errorf("a late response brought back %q of a partial layout", got)
 	}
 	w.drop("a")
 	w.create("a")
 	if got := names(dropped.With(w.partial("a"))); got != "b/2 a/2 " {
-		t.Errorf("a new partition of the name: %q", got)
+		t.Errorf("after recreating partition a: partitions = %q, want a and b", got)
 	}
 }
 
-// If there are too many floors, one floor replaces them. Partitions that were read before it still do not come back.
+// If there are too many per-name floors, a single floor replaces them. Partitions that were read
+// before that floor are still not re-added.
 func TestLayout_Without_Bounded(t *testing.T) {
 	w := newTestCatalog(t)
 	w.create("a")
@@ -173,7 +175,7 @@ func TestLayout_Without_Bounded(t *testing.T) {
 		held = held.WithoutDropped(fmt.Sprint("x", i), catalog.PartitionID(1000+i))
 	}
 	if n := held.parts.floors.n; n > floorLimit {
-		t.Errorf("%d floors", n)
+		t.Errorf("layout has %d floors, want at most floorLimit", n)
 	}
 	if got := names(held.With(old)); got != "b/2 " {
 		t.Errorf("a late response brought back %q", got)
@@ -189,7 +191,7 @@ func TestLayout_Leaders(t *testing.T) {
 	first := w.partial("a")
 	p, _ := first.Partition("a")
 	if lead, ok := p.Leader(0); !ok || lead.Server != 1 || len(lead.Listeners) != 1 {
-		t.Fatalf("leader %+v, %v", lead, ok)
+		t.Fatalf("Leader(0) = %+v, %v; want server 1 with its listener", lead, ok)
 	}
 	st := w.b.Publish()
 	tab, _ := st.Table("d.t")
@@ -202,7 +204,7 @@ func TestLayout_Leaders(t *testing.T) {
 		t.Fatal(err)
 	}
 	if lead, ok := r.Leader(); !ok || lead.Server != 1 || len(lead.Listeners) != 1 || r.Name() != "a" {
-		t.Errorf("route %+v led by %+v, %v", r, lead, ok)
+		t.Errorf("route %+v: Leader() = %+v, %v; want server 1 with its listener", r, lead, ok)
 	}
 	if _, ok := p.Leader(2); ok {
 		t.Error("a bucket that does not exist has a leader")
@@ -222,7 +224,7 @@ func TestLayout_With_OlderReading(t *testing.T) {
 		Buckets:       catalog.Some[int32](2), Properties: []catalog.Property{{Key: catalog.PropReplication, Value: "2"}},
 	})
 	w.must(catalog.CreatePartitions{Table: "d.led", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "a"}}}})
-	read := func() *Layout { // of one partition, not complete
+	read := func() *Layout { // a partial layout with one partition
 		st := w.b.Publish()
 		tab, _ := st.Table("d.led")
 		p, _ := st.Partition(tab.ID, "a")
@@ -250,8 +252,8 @@ func TestLayout_With_OlderReading(t *testing.T) {
 	})
 }
 
-// If a partition was removed from one of two layouts, an older response does not add it to their combination, in either
-// order. The same holds after WithoutAll.
+// If a partition was removed from either of two layouts, an older response does not add it back to
+// their merged layout, regardless of the merge order. The same holds after WithoutAll.
 func TestLayout_With_KeepsFloors(t *testing.T) {
 	w := newTestCatalog(t)
 	w.create("a")
@@ -293,11 +295,12 @@ func TestLayout_With_ManySmall(t *testing.T) {
 		held = held.With(l)
 	}
 	runtime.ReadMemStats(&after)
-	if each := (after.TotalAlloc - before.TotalAlloc) / n; each > 8*n { // less than a copy of all partitions needs
-		t.Errorf("%d bytes allocated per step", each)
+	// less memory than copying all partitions would need
+	if each := (after.TotalAlloc - before.TotalAlloc) / n; each > 8*n {
+		t.Errorf("adding one partition allocated %d bytes, want less than a full copy", each)
 	}
 	if held.Len() != n || len(held.Known()) != n {
-		t.Errorf("knows %d", held.Len())
+		t.Errorf("layout has the wrong number of partitions: %d", held.Len())
 	}
 	for _, i := range []int{0, 1, 4999, n - 1} {
 		if p, ok := held.Partition(fmt.Sprint("p", i)); !ok || p.ID != catalog.PartitionID(i) {

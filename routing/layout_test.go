@@ -81,16 +81,16 @@ func TestRoute_AfterScaleUp(t *testing.T) {
 		for i, want := range tc.want {
 			r, err := l.Route(row(int32(i+1), tc.partition), &s)
 			if err != nil || r.Bucket != want || r.Count != tc.count || r.Epoch != 2 {
-				t.Errorf("%s key %d: %+v, %v, want bucket %d of %d", tc.partition, i+1, r, err, want, tc.count)
+				t.Errorf("partition %s, key %d: Route() = %+v, %v; want bucket %d of %d", tc.partition, i+1, r, err, want, tc.count)
 			}
 		}
 	}
 	if _, err := l.Route(row(1, "p4"), &s); !errors.Is(err, catalog.ErrPartitionNotExists) {
-		t.Errorf("unknown partition: %v", err)
+		t.Errorf("unknown partition: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
 	e, err := l.Explain(row(3, "p1"))
 	if err != nil || e.Route.Bucket != 1 || e.Key != "03" || e.Why == "" {
-		t.Errorf("explain: %+v, %v", e, err)
+		t.Errorf("Explain() = %+v, %v; want bucket 1, key 03 and a reason", e, err)
 	}
 }
 
@@ -108,7 +108,7 @@ func TestRoute_AfterScaleDown(t *testing.T) {
 		partition    string
 		count, other int32
 		want         []int32
-		rejected     map[int32]catalog.Code // by bucket, with the other count
+		rejected     map[int32]catalog.Code // the expected code for each bucket when the other count is sent
 	}{
 		{"old", 4, 2, []int32{0, 2, 3, 0, 2, 1, 2, 0, 3, 2, 0, 1}, nil},
 		{"new", 2, 4, []int32{0, 0, 1, 0, 0, 1, 0, 0, 1, 0, 0, 1}, map[int32]catalog.Code{
@@ -118,7 +118,7 @@ func TestRoute_AfterScaleDown(t *testing.T) {
 		for i, want := range tc.want {
 			r, err := l.Route(row(int32(i+1), tc.partition), &s)
 			if err != nil || r.Bucket != want || r.Count != tc.count || g.Check(r.Request()) != catalog.Done {
-				t.Errorf("%s key %d: %+v, %v, want bucket %d of %d", tc.partition, i+1, r, err, want, tc.count)
+				t.Errorf("partition %s, key %d: Route() = %+v, %v; want bucket %d of %d", tc.partition, i+1, r, err, want, tc.count)
 			}
 		}
 		p, _ := l.Partition(tc.partition)
@@ -129,12 +129,12 @@ func TestRoute_AfterScaleDown(t *testing.T) {
 			}
 			req := Request{Bucket: TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: tc.other}
 			if got := g.Check(req); got != want {
-				t.Errorf("%s bucket %d with %d: %v, want %v", tc.partition, b, tc.other, got, want)
+				t.Errorf("partition %s, bucket %d, count %d: Check() = %v, want %v", tc.partition, b, tc.other, got, want)
 			}
 		}
 	}
 	if all, err := l.TableBuckets(); err != nil || len(all) != 6 {
-		t.Errorf("%d buckets, %v, want 4 and 2", len(all), err)
+		t.Errorf("TableBuckets() returned %d buckets and error %v, want 6 buckets", len(all), err)
 	}
 }
 
@@ -155,7 +155,7 @@ func TestRoute_UnknownCount(t *testing.T) {
 	}
 	var s Scratch
 	if _, err := l.Route(row(1, "p1"), &s); !errors.Is(err, catalog.ErrStaleMetadata) {
-		t.Errorf("routed without a count: %v", err)
+		t.Errorf("Route() with an unknown count: error = %v, want STALE_METADATA", err)
 	}
 }
 
@@ -241,7 +241,7 @@ func TestGuard_Order(t *testing.T) {
 	check := func(what string, r Request, want catalog.Code) {
 		t.Helper()
 		if got := g.Check(r); got != want {
-			t.Errorf("%s: %v, want %v", what, got, want)
+			t.Errorf("%s: code = %v, want %v", what, got, want)
 		}
 	}
 	check("nothing known", Request{b(0), 2}, catalog.ErrUnknownTableOrBucket)
@@ -265,12 +265,12 @@ func TestGuard_Order(t *testing.T) {
 	if r == nil || !slices.Equal(r.Codes, []catalog.Code{
 		catalog.Done, catalog.ErrStaleMetadata, catalog.ErrNotLeaderOrFollower,
 	}) {
-		t.Errorf("each on its own: %+v", r)
+		t.Errorf("CheckEach() = %+v, want a separate code for each bucket", r)
 	}
 	var stale *StaleError
 	if err := g.CheckWhole([]Request{{b(0), 2}, {b(0), 4}}); !errors.As(err, &stale) || stale.Count != 2 ||
 		stale.Sent != 4 || stale.Epoch != 1 {
-		t.Errorf("as a whole: %v", err)
+		t.Errorf("CheckWhole() = %v, want a StaleError for count 4 at epoch 1", err)
 	}
 	g.Apply(GuardUpdate{DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {7}}})
 	check("dropped", Request{b(0), 2}, catalog.ErrPartitionNotExists)
@@ -290,7 +290,7 @@ func TestLayout_Order(t *testing.T) {
 			held = held.With(l)
 		}
 		if held.Table().Epoch != 4 || held.Revision() != w.rev {
-			t.Errorf("ended at epoch %d", held.Table().Epoch)
+			t.Errorf("merged layout is at epoch %d, want 4", held.Table().Epoch)
 		}
 	})
 }
@@ -321,7 +321,7 @@ func TestGuard_Recreated(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := guardOf(w.layout()).Check(request(r)); got != catalog.ErrUnknownTableOrBucket {
-		t.Errorf("a route to a dropped partition: %v", got)
+		t.Errorf("Check() of a route to a dropped partition = %v, want UNKNOWN_TABLE_OR_BUCKET", got)
 	}
 	if l := old.With(w.layout()); l.parts.byName("p").Count != 3 || l.Len() != 1 {
 		t.Errorf("joined layouts keep the old partition: %+v", l.Known())
@@ -371,7 +371,7 @@ func TestRoute_NoAllocations(t *testing.T) {
 				t.Fatal(err)
 			}
 		}); n != 0 {
-			t.Errorf("%s: %v allocations", name, n)
+			t.Errorf("%s: got %v allocations, want 0", name, n)
 		}
 	}
 }

@@ -35,10 +35,10 @@ func TestKeyOrder_RejectedRow(t *testing.T) {
 		t.Error("a row of another key waits")
 	}
 	if !put(older, "k", "old") || !put(newer, "k", "new") || stored["k"] != "new" {
-		t.Errorf("stored: %v", stored)
+		t.Errorf("stored rows = %v, want the newer value", stored)
 	}
 	if n := len(order.queues); n != 0 {
-		t.Errorf("%d queues are left", n)
+		t.Errorf("%d queues remain, want 0", n)
 	}
 }
 
@@ -50,16 +50,16 @@ func TestKeyOrder_AbandonedTurn(t *testing.T) {
 	cancel(cause)
 	first, second, third := order.Enter("a", "b", "a"), order.Enter("b", "c"), order.Enter("c", "b")
 	if err := second.Wait(ctx); !errors.Is(err, cause) {
-		t.Errorf("second: %v", err)
+		t.Errorf("second turn: Wait() = %v, want the context's cause", err)
 	}
 	second.Leave()
 	second.Leave()
 	if err := third.Wait(ctx); !errors.Is(err, cause) {
-		t.Errorf("third, behind first: %v", err)
+		t.Errorf("third turn while the first is active: Wait() = %v, want the context's cause", err)
 	}
 	first.Leave()
 	if err := third.Wait(ctx); err != nil {
-		t.Errorf("third: %v", err)
+		t.Errorf("third turn: Wait() = %v, want nil", err)
 	}
 	third.Leave()
 }
@@ -96,6 +96,6 @@ func TestKeyOrder_Concurrent(t *testing.T) {
 		}
 	}
 	if n := len(order.queues); n != 0 {
-		t.Errorf("%d queues are left", n)
+		t.Errorf("%d queues remain, want 0", n)
 	}
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The partition value of every vector, and whether it may be used in a name.
+// Partition values match the test vectors, which also specify whether each value is allowed in a
+// partition name.
 func TestPartitionValue_Vectors(t *testing.T) {
 	type row struct {
 		Type     string          `json:"type"`
@@ -23,7 +24,7 @@ func TestPartitionValue_Vectors(t *testing.T) {
 		v := vectorValue(t, c.Type, r.Value)
 		text, err := partitionValue(c, v)
 		if err != nil || text != r.Text {
-			t.Errorf("%s %#v: %q, %v, want %q", r.Type, v, text, err, r.Text)
+			t.Errorf("type %s, value %#v: got %q, %v; want %q", r.Type, v, text, err, r.Text)
 		}
 		err = catalog.CheckPartitionValue(text, false)
 		if r.Invalid == nil {
@@ -32,7 +33,7 @@ func TestPartitionValue_Vectors(t *testing.T) {
 			t.Errorf("error %q does not contain %q", err, *r.Invalid)
 		}
 		if rejected := catalog.CheckPartitionValue(text, true) != nil; rejected != (r.Invalid != nil || r.Reserved) {
-			t.Errorf("create %q: rejected %v", text, rejected)
+			t.Errorf("creating partition %q: rejected = %v, want the opposite", text, rejected)
 		}
 		n, err := NewPartitionNamer([]catalog.Column{c})
 		if err != nil {
@@ -40,12 +41,13 @@ func TestPartitionValue_Vectors(t *testing.T) {
 		}
 		name, err := n.Name([]Value{v})
 		if r.Invalid == nil && (err != nil || name != text) || r.Invalid != nil && err == nil {
-			t.Errorf("name %q, %v of %q", name, err, text)
+			t.Errorf("Name() = %q, %v, which is wrong for partition value %q", name, err, text)
 		}
 	}
 }
 
-// The literal examples, and an empty BYTES value that no name can hold.
+// The test checks handwritten examples, including an empty BYTES value, which is not allowed in a
+// partition name.
 func TestPartitionValue_Literals(t *testing.T) {
 	tests := []struct {
 		name  string
@@ -67,7 +69,7 @@ func TestPartitionValue_Literals(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			got, err := partitionValue(catalog.Column{Name: "k", Type: mustType(t, tt.typ)}, tt.value)
 			if err != nil || got != tt.want {
-				t.Errorf("%q, %v, want %q", got, err, tt.want)
+				t.Errorf("got %q, %v; want %q", got, err, tt.want)
 			}
 		})
 	}

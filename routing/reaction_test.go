@@ -16,7 +16,7 @@ func (w *testCatalog) route(a int32, dt string) Route {
 	return r
 }
 
-// Every code that another client would retry is retried here, except a stale route.
+// React retries every retriable code, except for those that indicate a stale route.
 func TestReact_Vectors(t *testing.T) {
 	type row struct {
 		Code      catalog.Code `json:"code"`
@@ -43,7 +43,7 @@ func TestReact_StaleRouteAndLeaderChange(t *testing.T) {
 		catalog.Code(31_000):           {Fail: true},
 	} {
 		if got := React(code); got != want {
-			t.Errorf("%v: %+v, want %+v", code, got, want)
+			t.Errorf("React(%v) = %+v, want %+v", code, got, want)
 		}
 	}
 }
@@ -63,13 +63,13 @@ func TestAfterRefresh_CountTooLarge(t *testing.T) {
 	var stale *StaleError
 	if err := AfterRefresh(pinned, w.layout(), 1, 10); !errors.As(err, &stale) || stale.Sent != 4 || stale.Count != 2 ||
 		stale.Partition != "p1" || stale.Table != "d.t" {
-		t.Errorf("after the refresh: %v", err)
+		t.Errorf("AfterRefresh() = %v, want a StaleError for partition p1", err)
 	}
 	if err := CheckReroute(pinned, w.route(2, "p1")); err != nil {
-		t.Errorf("correct route: %v", err)
+		t.Errorf("CheckReroute() with the corrected route = %v, want nil", err)
 	}
 	if err := CheckReroute(pinned, pinned); !errors.Is(err, ErrSameRoute) {
-		t.Errorf("the same route: %v", err)
+		t.Errorf("CheckReroute() with the same route = %v, want ErrSameRoute", err)
 	}
 }
 
@@ -83,12 +83,12 @@ func TestAfterRefresh(t *testing.T) {
 		t.Error(err)
 	}
 	if err := AfterRefresh(pinned, w.layout(), 3, 3); !errors.Is(err, ErrAttempts) {
-		t.Errorf("attempts: %v", err)
+		t.Errorf("AfterRefresh() at the attempt limit = %v, want ErrAttempts", err)
 	}
 	w.drop("p1")
 	w.create("p1")
 	if err := AfterRefresh(pinned, w.layout(), 1, 3); !errors.Is(err, catalog.ErrPartitionNotExists) {
-		t.Errorf("created again: %v", err)
+		t.Errorf("AfterRefresh() for a recreated partition = %v, want PARTITION_NOT_EXISTS", err)
 	}
 	w.create("p2")
 	pinned = w.route(2, "p2")
@@ -97,7 +97,7 @@ func TestAfterRefresh(t *testing.T) {
 	history.Incarnation.Number++
 	for what, other := range map[string]Route{"table": table, "history": history} {
 		if err := AfterRefresh(other, w.layout(), 1, 3); !errors.Is(err, catalog.ErrTableNotExist) {
-			t.Errorf("another %s: %v", what, err)
+			t.Errorf("AfterRefresh() with a different %s = %v, want TABLE_NOT_EXIST", what, err)
 		}
 		if err := CheckReroute(pinned, other); err != nil {
 			t.Errorf("route with the same IDs but a different %s: %v", what, err)
@@ -116,7 +116,7 @@ func TestAfterRefresh(t *testing.T) {
 	}
 	var stale *StaleError
 	if err := AfterRefresh(pinned, l, 1, 3); !errors.Is(err, catalog.ErrStaleMetadata) || errors.As(err, &stale) {
-		t.Errorf("a count that is not known: %v", err)
+		t.Errorf("AfterRefresh() with an unknown count = %v, want STALE_METADATA without a StaleError", err)
 	}
 }
 
@@ -129,7 +129,7 @@ func TestRoute_PinsCount(t *testing.T) {
 	other.Count = 4
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
 	if r := first.Request(); r.Count != 2 || r.Bucket.Bucket != first.Bucket {
-		t.Errorf("request %+v", r)
+		t.Errorf("Request() = %+v, want the route's bucket and count 2", r)
 	}
 	if again := w.route(3, "p1"); first.BatchKey() != again.BatchKey() {
 		t.Error("routes of one count do not share a batch")

@@ -124,8 +124,9 @@ func TestPlanRecovery(t *testing.T) {
 	}
 }
 
-// A checkpoint written by disagreeing writers, here with the counts 4 and 6 on 4 channels, still fails after the
-// writers were fixed, with the bucket and both offsets in the message.
+// Writers that disagree on the bucket count (here 4 and 6, with 4 channels) produce a conflicting
+// checkpoint. Restoring it fails even after the writers are fixed, and the error includes the
+// bucket and both offsets.
 func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 	s := mustShuffle(t, 4)
 	ref := NamedPartition("20260901")
@@ -177,8 +178,8 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 	}
 }
 
-// The subtasks together own every bucket of every partition exactly once, by the partition's own count, and the
-// owner of a bucket is the channel of its rows.
+// Every bucket of every partition is owned by exactly one subtask, which is the channel that
+// receives the bucket's rows. Ownership uses the partition's own count.
 func TestOwnedBuckets_Partition(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := Shuffle{channels: rapid.Int32Range(1, 12).Draw(t, "channels")}
@@ -197,7 +198,7 @@ func TestOwnedBuckets_Partition(t *testing.T) {
 			}
 			for _, b := range owned {
 				if other, ok := owner[b]; ok {
-					t.Fatalf("%s is owned by %d and %d", b, other, subtask)
+					t.Fatalf("%s is owned by both subtask %d and subtask %d", b, other, subtask)
 				}
 				owner[b] = subtask
 			}
@@ -211,12 +212,12 @@ func TestOwnedBuckets_Partition(t *testing.T) {
 			}
 		}
 		if total != len(owner) {
-			t.Fatalf("%d buckets, %d owned", total, len(owner))
+			t.Fatalf("table has %d buckets, but %d have an owner", total, len(owner))
 		}
 	})
 }
 
-// The partitions of a rescaled table, with 2 and 4 buckets, have 6 buckets together, neither 4 nor 8.
+// A rescaled table with one partition of 2 buckets and one of 4 has 6 buckets in total.
 func TestBuckets_OwnCount(t *testing.T) {
 	var got []TableBucket
 	for _, b := range Buckets(recoveryTable, recoveryLive()) {
@@ -269,7 +270,7 @@ func TestSplitOwner(t *testing.T) {
 	wantError(t, err, ErrBucketRange)
 }
 
-// Buckets sort by table, partition and number and String describes them.
+// Buckets sort by table ID, partition ID and bucket ID. The test also checks their String form.
 func TestTableBucket_CompareAndString(t *testing.T) {
 	sorted := []TableBucket{
 		{Table: 1, Partition: NoPartition, Bucket: 5},
@@ -281,7 +282,7 @@ func TestTableBucket_CompareAndString(t *testing.T) {
 	for i, a := range sorted {
 		for j, b := range sorted {
 			if got := a.Compare(b); got != stdcmp.Compare(i, j) {
-				t.Errorf("%s and %s compare %d", a, b, got)
+				t.Errorf("Compare(%s, %s) = %d, which is the wrong order", a, b, got)
 			}
 		}
 	}

@@ -18,7 +18,7 @@ func TestNextRound_OwnCountInEveryRound(t *testing.T) {
 	for round, want := range []int{2, 6, 6} {
 		next, ended, err := w.layout().NextRound(last)
 		if err != nil || len(next.Offsets) != want || ended != nil {
-			t.Fatalf("round %d: %+v, ended %v, %v, want %d buckets", round, next, ended, err, want)
+			t.Fatalf("round %d: NextRound() = %+v, %v, %v; want %d buckets", round, next, ended, err, want)
 		}
 		for i := range next.Offsets {
 			if got, want := next.Offsets[i].Offset, int64(round*10); i < 2 && got != want {
@@ -71,17 +71,17 @@ func TestNextRound_Errors(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			next, ended, err := tt.layout.NextRound(tt.last)
 			if wantError(t, err, tt.want); next.Offsets != nil || ended != nil {
-				t.Errorf("next %v, ended %v", next, ended)
+				t.Errorf("NextRound() returned next = %v and ended = %v with an error, want neither", next, ended)
 			}
 		})
 	}
 }
 
-// tableLog has the rows of each bucket of one partition, as the number of times each row was read.
+// tableLog records, for each bucket of one partition, how many times each row was read.
 type tableLog [][]int
 
-// readers is a table that is read in rounds, with its model: the log of each partition by name.
-// Every creation of a partition starts a new log.
+// readers models a table that is read in rounds. It keeps a log for each partition name, and starts
+// a new log whenever the partition is created.
 type readers struct {
 	w       *testCatalog
 	buckets int32
@@ -95,7 +95,7 @@ func (m *readers) do(t *rapid.T, c catalog.Command) {
 	}
 }
 
-// createTable returns the command that creates the table of a world.
+// createTable returns the command that creates the test table.
 func createTable(buckets int32, properties ...catalog.Property) catalog.CreateTable {
 	return catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
@@ -166,7 +166,7 @@ func (m *readers) read(t *rapid.T, all bool) {
 		p, _ := l.PartitionByID(o.Bucket.Partition)
 		log := m.live[p.Name][o.Bucket.Bucket]
 		if o.Offset > int64(len(log)) {
-			t.Fatalf("%s of %s resumes at %d of %d rows", o.Bucket, p.Name, o.Offset, len(log))
+			t.Fatalf("%s (partition %s) resumes at offset %d, but has only %d rows", o.Bucket, p.Name, o.Offset, len(log))
 		}
 		end := int64(len(log))
 		if !all {
@@ -219,7 +219,7 @@ func TestNextRound_NoPartitions(t *testing.T) {
 		}
 		next, ended, err := l.NextRound(last)
 		if err != nil || len(next.Offsets) != 3 {
-			t.Fatalf("%+v, %v, want 3 buckets", next, err)
+			t.Fatalf("NextRound() = %+v, %v; want 3 buckets", next, err)
 		}
 		return next, ended
 	}
@@ -227,7 +227,7 @@ func TestNextRound_NoPartitions(t *testing.T) {
 	last, _ := read(Round{})
 	last.Offsets[1].Offset = 5
 	if next, ended := read(last); next.Offsets[1] != last.Offsets[1] || ended != nil {
-		t.Errorf("next = %+v, ended = %v", next, ended)
+		t.Errorf("next = %+v, ended = %v; want the previous offsets and no ended buckets", next, ended)
 	}
 	w.must(catalog.DropTable{Table: flat.Table})
 	w.must(flat)

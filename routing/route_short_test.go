@@ -10,7 +10,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// keyedLayout returns the layout of a table whose bucket key are its first columns, with partitions of 1 to 7 buckets.
+// keyedLayout returns the layout of a table whose bucket key consists of its first columns. The
+// partitions have 1 to 7 buckets.
 func keyedLayout(t *testing.T, types []string, partitions []string) *Layout {
 	t.Helper()
 	tab := &catalog.Table{
@@ -70,12 +71,12 @@ func TestRouteShort_MatchesRoute(t *testing.T) {
 				if e := l.keys.bucket; e.maxLen == 0 {
 					t.Fatalf("%s has no fast path", typ)
 				} else if key, err := e.Append(nil, row); err != nil || len(key) > e.maxLen+len(row[0].s)+len(row[0].b) {
-					t.Fatalf("%s: key of %d bytes, %v, at most %d are expected", typ, len(key), err, e.maxLen)
+					t.Fatalf("type %s: key has %d bytes (error %v), want at most %d", typ, len(key), err, e.maxLen)
 				}
 				var short Route
 				want, err := l.Route(row, &Scratch{})
 				if err != nil || !l.RouteShort(&short, row) || short != want {
-					t.Fatalf("%s in %s: %+v, want %+v, %v", typ, name, short, want, err)
+					t.Fatalf("type %s, partition %s: RouteShort() = %+v, want %+v (Route error %v)", typ, name, short, want, err)
 				}
 			}
 		}
@@ -135,7 +136,7 @@ func TestRouteShort_CacheEviction(t *testing.T) {
 	var again Route
 	if next := first.With(w.layout()); !next.RouteShort(&again, r) ||
 		again.Partition == out.Partition || again.Count != 3 {
-		t.Errorf("%+v became %+v", out, again)
+		t.Errorf("route changed from %+v to %+v, want a new partition with 3 buckets", out, again)
 	}
 }
 
@@ -160,8 +161,8 @@ func TestRouteShort_Concurrent(t *testing.T) {
 	wg.Wait()
 }
 
-// A prefix lookup has only the partition and bucket key columns. With the partition's own count it gets the bucket
-// of the whole rows, whatever the other columns of their primary key are.
+// A prefix lookup has only the partition key and bucket key columns. It is routed to the same
+// bucket as the full rows, regardless of their other primary key columns.
 func TestRoute_PrefixLookup(t *testing.T) {
 	w := newTestCatalog(t)
 	w.must(catalog.DropTable{Table: "d.t"})
@@ -180,11 +181,12 @@ func TestRoute_PrefixLookup(t *testing.T) {
 		for a := range int32(20) {
 			prefix, err := l.Route([]Value{Int(a), {}, String(name)}, &s)
 			if err != nil || prefix.Count != count {
-				t.Fatalf("prefix %d of %s: %+v, %v", a, name, prefix, err)
+				t.Fatalf("prefix %d in partition %s: Route() = %+v, %v; want the partition's own count", a, name, prefix, err)
 			}
 			for _, b := range []string{"", "x", "another"} {
 				if r, err := l.Route([]Value{Int(a), String(b), String(name)}, &s); err != nil || r.Request() != prefix.Request() {
-					t.Errorf("row %d %q of %s: %+v, %v, want %+v", a, b, name, r.Request(), err, prefix.Request())
+					t.Errorf("row (%d, %q) in partition %s: request = %+v, error = %v; want %+v", a, b, name, r.Request(),
+						err, prefix.Request())
 				}
 			}
 		}

@@ -57,7 +57,7 @@ func TestRowFromJSON_Values(t *testing.T) {
 		cols := []catalog.Column{{Name: "c", Type: mustType(t, tt.kind)}}
 		row, err := RowFromJSON(cols, []byte(`{"c": `+tt.text+`}`))
 		if !errors.Is(err, tt.err) || err == nil && !row[0].Equal(tt.want) {
-			t.Errorf("%s %s: %#v, %v, want %#v, %v", tt.kind, tt.text, row, err, tt.want, tt.err)
+			t.Errorf("type %s, JSON %s: got %#v, %v; want %#v, %v", tt.kind, tt.text, row, err, tt.want, tt.err)
 		}
 	}
 }
@@ -97,11 +97,11 @@ func FuzzRowFromJSON(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		row, err := RowFromJSON(cols, data)
 		if err == nil && len(row) != len(cols) {
-			t.Fatalf("%d values", len(row))
+			t.Fatalf("row has %d values, want one per column", len(row))
 		}
 		for i := range row {
 			if c := compileColumn(cols[i], 0); !row[i].IsNull() && (row[i].kind != c.value || row[i].violation(&c) != "") {
-				t.Fatalf("column %d: %#v", i, row[i])
+				t.Fatalf("column %d has invalid value %#v", i, row[i])
 			}
 		}
 	})
@@ -122,7 +122,7 @@ func TestRowFromJSON_Surrogates(t *testing.T) {
 	} {
 		row, err := RowFromJSON(cols, []byte(`{"c":"`+tt.text+`"}`))
 		if tt.want == "" && !errors.Is(err, ErrRow) || tt.want != "" && (err != nil || !row[0].Equal(String(tt.want))) {
-			t.Errorf("%s: %#v, %v, want %q", tt.text, row, err, tt.want)
+			t.Errorf("RowFromJSON(%s) = %#v, %v; want %q", tt.text, row, err, tt.want)
 		}
 	}
 }

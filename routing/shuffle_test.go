@@ -50,7 +50,7 @@ func TestShuffle_Channel_Vectors(t *testing.T) {
 		}
 		s := mustShuffle(t, r.Channels)
 		if got := s.Combines(ref, r.Buckets); got != r.Combine {
-			t.Errorf("%+v: combines %v", r, got)
+			t.Errorf("vector %+v: Combines() = %v, want the opposite", r, got)
 		}
 		got := make([]int32, r.Buckets)
 		for b := range got {
@@ -60,7 +60,7 @@ func TestShuffle_Channel_Vectors(t *testing.T) {
 			}
 		}
 		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("%v of %d on %d (-want +got):\n%s", ref, r.Buckets, r.Channels, diff)
+			t.Errorf("partition %v, %d buckets, %d channels (-want +got):\n%s", ref, r.Buckets, r.Channels, diff)
 		}
 	}
 	if smallest == 0 {
@@ -86,7 +86,7 @@ func TestShuffle_Channel_Formula(t *testing.T) {
 				t.Fatal(err)
 			}
 			if (one == two) != tt.same {
-				t.Errorf("bucket %d on %d channels: %d and %d", b, tt.channels, one, two)
+				t.Errorf("bucket %d with %d channels: the two partitions got channels %d and %d", b, tt.channels, one, two)
 			}
 		}
 	}
@@ -96,7 +96,7 @@ func TestShuffle_Channel_Formula(t *testing.T) {
 func TestShuffle_Channel_NeverNegative(t *testing.T) {
 	for _, name := range []string{"GydZG_", "polygenelubricants", "DESIGNING WORKHOUSES"} {
 		if h := JavaStringHash(name); h != math.MinInt32 {
-			t.Fatalf("hash of %q is %d", name, h)
+			t.Fatalf("JavaStringHash(%q) = %d, want math.MinInt32", name, h)
 		}
 	}
 	rapid.Check(t, func(t *rapid.T) {
@@ -106,25 +106,27 @@ func TestShuffle_Channel_NeverNegative(t *testing.T) {
 		channels := rapid.Int32Range(1, math.MaxInt32).Draw(t, "channels")
 		got, err := Shuffle{channels: channels}.Channel(ref, bucket, count)
 		if err != nil || got < 0 || got >= channels {
-			t.Fatalf("channel %d of %d, %v", got, channels, err)
+			t.Fatalf("Channel() = %d, want less than %d and not negative (error %v)", got, channels, err)
 		}
 	})
 }
 
-// rescaleRow has, for keys of one INT column, the channels computed with a count that is not the partition's
-// own.
+// rescaleRow is a test vector for keys with one INT column. It lists the channels that result from
+// using a bucket count other than the partition's own.
 type rescaleRow struct {
-	Captured    int32              `json:"captured_table_count"`
-	Actual      int32              `json:"actual_partition_count"`
-	Parallelism int32              `json:"parallelism"`
-	Partition   string             `json:"partition"`
-	Keys        [][4]int32         `json:"keys"` // ID, actual bucket, channel with the captured and the actual count
-	Fragmented  map[string][]int32 `json:"writers_per_bucket_captured"`
-	Writers     map[string][]int32 `json:"writers_per_bucket_actual"`
+	Captured    int32  `json:"captured_table_count"`
+	Actual      int32  `json:"actual_partition_count"`
+	Parallelism int32  `json:"parallelism"`
+	Partition   string `json:"partition"`
+	// each entry has the ID, the actual bucket, the channel under the stale count and the channel under the actual count
+	Keys       [][4]int32         `json:"keys"`
+	Fragmented map[string][]int32 `json:"writers_per_bucket_captured"`
+	Writers    map[string][]int32 `json:"writers_per_bucket_actual"`
 }
 
-// With the partition's own count every bucket has one writer, which is also its recovery owner. With the count
-// captured before a rescale, the test reproduces the wrong channels of the original for each key.
+// With the partition's own count, every bucket has one writer, which also recovers that bucket.
+// With a count that was captured before a rescale, each key gets the same wrong channel as in
+// Fluss.
 func TestShuffle_RescaleVectors(t *testing.T) {
 	e, err := NewKeyEncoder(FormatFluss, []catalog.Column{{Name: "id", Type: "INT"}})
 	if err != nil {
@@ -149,7 +151,8 @@ func TestShuffle_RescaleVectors(t *testing.T) {
 			bucket, channel := place(key[0], r.Actual)
 			_, wrong := place(key[0], r.Captured)
 			if diff := cmp.Diff(key, [4]int32{key[0], bucket, wrong, channel}); diff != "" {
-				t.Errorf("%d to %d on %d (-want +got):\n%s", r.Captured, r.Actual, r.Parallelism, diff)
+				t.Errorf("rescale from %d to %d buckets with %d channels (-want +got):\n%s", r.Captured, r.Actual,
+					r.Parallelism, diff)
 			}
 			owns, err := s.Owns(channel, ref, bucket, r.Actual)
 			if err != nil || !owns {
@@ -199,6 +202,6 @@ func TestShuffle_Errors(t *testing.T) {
 		wantError(t, err, ErrParallelism)
 	}
 	if s.Combines(PartitionRef{}, 3) || (Shuffle{}).Combines(NamedPartition("a"), 3) {
-		t.Error("combines without a partition or without channels")
+		t.Error("Combines() = true without a partition or without channels, want false")
 	}
 }

@@ -34,7 +34,7 @@ func TestPrimaryKeyFormat(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			got, err := primaryKeyFormat(tt.lake, tt.version, tt.def)
 			if !wantError(t, err, tt.err) || got != tt.want {
-				t.Errorf("%s, want %s", got, tt.want)
+				t.Errorf("format = %s, want %s", got, tt.want)
 			}
 		})
 	}
@@ -111,7 +111,7 @@ func TestTableKeys_FullRows(t *testing.T) {
 			}{{"bucket", k.BucketKey(), tt.bucket}, {"primary", k.PrimaryKey(), tt.primary}} {
 				if e.want == "" {
 					if e.enc != nil {
-						t.Errorf("there is a %s key", e.name)
+						t.Errorf("table has an unexpected %s key encoder", e.name)
 					}
 					continue
 				}
@@ -122,12 +122,12 @@ func TestTableKeys_FullRows(t *testing.T) {
 			}
 			if tt.part == "" {
 				if k.Partition() != nil {
-					t.Error("there is a namer")
+					t.Error("table has an unexpected partition namer")
 				}
 				return
 			}
 			if name, err := k.Partition().Name(row); err != nil || name != tt.part {
-				t.Errorf("partition %q, %v", name, err)
+				t.Errorf("unexpected partition name %q or error %v", name, err)
 			}
 		})
 	}
@@ -243,7 +243,7 @@ func TestTableKeys_AcceptedTables(t *testing.T) {
 					_, err := NewTableKeys(&tiered)
 					c.Table, c.Properties = "d.u", append(c.Properties, catalog.Property{Key: catalog.PropLakeFormat, Value: lake})
 					if r, _ := tx.Apply(3, catalog.Envelope{Wall: 1}, c); (r.Err() == nil) != (err == nil) {
-						t.Errorf("%s, %s, kv format version %s, keys %v: created with %v, routed with %v", lake, typ,
+						t.Errorf("%s, %s, kv format version %s, keys %v: the catalog returned %v, but routing returned %v", lake, typ,
 							version, k, r.Err(), err)
 					}
 				}

@@ -18,7 +18,7 @@ import (
 // several writers. After a failure it undoes the rows written since its last checkpoint and continues from there.
 type sumJob struct {
 	w      *testCatalog
-	counts CountSource // the source of bucket counts for its writers
+	counts CountSource // provides the bucket counts to the job's writers
 	logs   map[TableBucket][]sumChange
 	sums   map[TableBucket]map[int32]int
 
@@ -67,8 +67,8 @@ func (j *sumJob) ends() (map[TableBucket]int64, []PartitionBuckets, error) {
 	return ends, live, err
 }
 
-// start starts the job with the given number of writers. It crashes if recovery needs to undo more
-// than undo rows.
+// start starts the job with the given number of writers. The undo parameter is the number of rows
+// that recovery may undo before the job crashes.
 func (j *sumJob) start(writers int32, undo int) error {
 	ends, live, err := j.ends()
 	if err != nil {
@@ -135,9 +135,9 @@ func (j *sumJob) beginning(table catalog.TableID, ends map[TableBucket]int64) (*
 	return DecodeFragment(kept.Value)
 }
 
-// undo restores the value that every key of a range had before the range. The first row of the key in the range has
-// that value, even if an earlier undo wrote some of the range. It returns how many more rows may be undone, or -1 if
-// left was not enough.
+// undo restores every key in an offset range to the value that it had before the range. The key's
+// first row in the range records that value, even if an earlier undo wrote part of the range. It
+// returns how many more rows may be undone, or -1 if the budget ran out.
 func (j *sumJob) undo(r UndoRange, left int) int {
 	seen := map[int32]bool{}
 	for _, c := range slices.Clone(j.logs[r.Bucket][r.From:r.To]) {
@@ -196,7 +196,8 @@ func (j *sumJob) save() error {
 	return nil
 }
 
-// diff compares the table with the sums from before the job plus every input row once.
+// diff compares the table with the expected sums, which are the sums from before the job plus each
+// input row counted once.
 func (j *sumJob) diff(before map[string]int) string {
 	want, got := map[string]int{}, map[string]int{}
 	maps.Copy(want, before)
@@ -297,7 +298,7 @@ func TestUndo_SecondFailure(t *testing.T) {
 		err := j.start(2, undone)
 		if err == nil {
 			if undone < 10 {
-				t.Fatalf("only %d rows to undo", undone)
+				t.Fatalf("recovery undid only %d rows, want at least 10", undone)
 			}
 			return
 		}

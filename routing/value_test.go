@@ -12,7 +12,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The shortest bytes, plain text and number of digits of decimals agree with math/big.
+// A decimal's minimal encoding, plain string form and number of digits match those computed by
+// math/big.
 func TestDecimal_AgainstBig(t *testing.T) {
 	limit := new(big.Int).Exp(big.NewInt(10), big.NewInt(38), nil)
 	rapid.Check(t, func(t *rapid.T) {
@@ -34,15 +35,15 @@ func TestDecimal_AgainstBig(t *testing.T) {
 		shortest := len(raw) == 1 || raw[0] != 0 && raw[0] != 0xff || raw[0] == 0 && raw[1] >= 0x80 ||
 			raw[0] == 0xff && raw[1] < 0x80
 		if back.Cmp(n) != 0 || !shortest {
-			t.Fatalf("%s has bytes %x", n, raw)
+			t.Fatalf("decimal %s was encoded as %x, want its shortest two's complement form", n, raw)
 		}
 		if got := string(v.int128().appendPlain(nil, 0)); got != n.String() {
-			t.Fatalf("%s prints as %s", n, got)
+			t.Fatalf("decimal %s was formatted as %s", n, got)
 		}
 		digits := len(new(big.Int).Abs(n).String())
 		for precision := 1; precision <= maxDecimalPrecision; precision++ {
 			if got := v.int128().fits(precision); got != (precision >= digits) {
-				t.Fatalf("%s in %d digits: %v", n, precision, got)
+				t.Fatalf("decimal %s: fits(%d) = %v, want the opposite", n, precision, got)
 			}
 		}
 		scale := rapid.IntRange(0, 38).Draw(t, "scale")
@@ -90,7 +91,7 @@ func TestAppendISODateTime_Forms(t *testing.T) {
 	for _, tt := range tests {
 		if got := string(appendISODateTime(nil, time.UnixMilli(tt.millis).Add(time.Duration(tt.nanos)).UTC(),
 			tt.seconds)); got != tt.want {
-			t.Errorf("%d.%d: %s, want %s", tt.millis, tt.nanos, got, tt.want)
+			t.Errorf("timestamp with %d ms and %d ns was formatted as %s, want %s", tt.millis, tt.nanos, got, tt.want)
 		}
 	}
 }
@@ -109,8 +110,8 @@ func TestJavaStringHash_AgainstUTF16(t *testing.T) {
 	})
 }
 
-// NaN has one key, whether a Go program, a JSON row or a Java program writes it. Java's Double.NaN has the bits
-// 7ff8000000000000, and math.NaN has others.
+// NaN has the same key whether it comes from a Go program, a JSON row or a Java program. Java's
+// Double.NaN has the bits 7ff8000000000000, which differ from those of math.NaN.
 func TestValue_NaN(t *testing.T) {
 	for typ, want := range map[catalog.DataType]Value{
 		"FLOAT": Float(math.Float32frombits(0x7fc00000)), "DOUBLE": Double(math.Float64frombits(0x7ff8000000000000)),
@@ -118,11 +119,11 @@ func TestValue_NaN(t *testing.T) {
 		columns := []catalog.Column{{Name: "k", Type: typ}}
 		row, err := RowFromJSON(columns, []byte(`{"k":"NaN"}`))
 		if err != nil || !row[0].Equal(want) {
-			t.Errorf("%s in JSON: %x, %v, want %x", typ, row[0].i, err, want.i)
+			t.Errorf("%s NaN from JSON has bits %x (error %v), want %x", typ, row[0].i, err, want.i)
 		}
 	}
 	if got := Double(math.NaN()); got.i != 0x7ff8000000000000 {
-		t.Errorf("math.NaN: %x", got.i)
+		t.Errorf("Double(math.NaN()) has bits %x, want those of Java's NaN", got.i)
 	}
 }
 
@@ -137,6 +138,6 @@ func TestValue_Equal(t *testing.T) {
 		t.Error("doubles are not compared by their bits")
 	}
 	if Int(1).Equal(BigInt(1)) || String("a").Equal(Bytes([]byte("a"))) || !Bytes([]byte("a")).Equal(Bytes([]byte("a"))) {
-		t.Error("kinds are mixed up")
+		t.Error("values of different kinds compare equal")
 	}
 }

@@ -86,7 +86,7 @@ func mustBits(t testing.TB, s string) uint64 {
 	return n
 }
 
-// vectorValue converts a value of the vectors to the kind its column holds.
+// vectorValue converts a test vector value to a Value of its column's kind.
 func vectorValue(t testing.TB, typ catalog.DataType, raw json.RawMessage) Value {
 	t.Helper()
 	if bytes.Equal(raw, []byte("null")) {
@@ -133,7 +133,7 @@ func vectorValue(t testing.TB, typ catalog.DataType, raw json.RawMessage) Value 
 	case catalog.DecimalType:
 		n, ok := new(big.Int).SetString(*obj.Unscaled, 10)
 		if !ok {
-			t.Fatalf("decimal %s", *obj.Unscaled)
+			t.Fatalf("invalid decimal %s", *obj.Unscaled)
 		}
 		v, err := BigDecimal(n)
 		if err != nil {
@@ -150,7 +150,7 @@ func vectorValue(t testing.TB, typ catalog.DataType, raw json.RawMessage) Value 
 	}
 }
 
-// wantError fails the test unless err is want, which may be nil.
+// wantError fails the test unless err matches the expected error, which may be nil.
 func wantError(t *testing.T, err, want error) bool {
 	t.Helper()
 	if !errors.Is(err, want) {

@@ -25,7 +25,8 @@ func TestCluster_Isolate(t *testing.T) {
 		c, old := cl.Client(), cl.Leader()
 		cl.Isolate(old)
 		if leader := cl.Leader(); leader == old || len(cl.Followers()) != 1 {
-			t.Errorf("leader %s, followers %v after %s was isolated", leader, cl.Followers(), old)
+			t.Errorf("leader is %s and followers are %v after %s was isolated, want a new leader and 1 follower", leader,
+				cl.Followers(), old)
 		}
 		if err := errors.Join(put(t, c, "a"), put(t, cl.Client(), "b")); err != nil {
 			t.Errorf("write to the majority: %v", err)
@@ -57,13 +58,13 @@ func TestCluster_RestartKeepsData(t *testing.T) {
 				cl.Stop(id)
 			}
 			if err := put(t, c, "lost"); !errors.Is(err, catalog.ErrUnavailable) || cl.Server("n1") != nil {
-				t.Errorf("write to a stopped cluster: %v", err)
+				t.Errorf("write to a stopped cluster: error = %v, want UNAVAILABLE", err)
 			}
 			for _, id := range cl.IDs() {
 				cl.Restart(id)
 			}
 			if _, _, err := c.KeyValue(t.Context(), "k"); err != nil {
-				t.Errorf("%d nodes: %v", size, err)
+				t.Errorf("read from a cluster of %d nodes failed: %v", size, err)
 			}
 		})
 	}
@@ -74,7 +75,7 @@ func TestCluster_SingleNodeWaitsForNoTimer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		if err := put(t, stavetest.NewCluster(t, 1).Client(), "k"); err != nil || time.Since(start) > 30*time.Millisecond {
-			t.Errorf("first write after %s: %v", time.Since(start), err)
+			t.Errorf("first write took %s and returned %v, want success within 30ms", time.Since(start), err)
 		}
 	})
 }

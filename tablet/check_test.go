@@ -21,16 +21,16 @@ func TestCheck_Errors(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if err := servers[1-leader.id].Check(req); !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
-			t.Errorf("follower: %v", err)
+			t.Errorf("Check() on a follower = %v, want NOT_LEADER_OR_FOLLOWER", err)
 		}
 		var stale *routing.StaleError
 		if err := leader.Check(routing.Request{Bucket: req.Bucket, Count: 2}); !errors.As(err, &stale) || stale.Count != 1 {
-			t.Errorf("wrong count: %v", err)
+			t.Errorf("Check() with the wrong count = %v, want a StaleError with count 1", err)
 		}
 		other := req
 		other.Bucket.Bucket = 1
 		if err := leader.Check(other); !errors.Is(err, catalog.ErrUnknownTableOrBucket) {
-			t.Errorf("unknown bucket: %v", err)
+			t.Errorf("Check() of an unknown bucket = %v, want UNKNOWN_TABLE_OR_BUCKET", err)
 		}
 		f.do(catalog.DropTable{Table: table})
 		f.await(time.Second, "the drop is reported", func() bool {
@@ -65,7 +65,7 @@ func TestCheck_PartitionedLeader(t *testing.T) {
 		}
 		f.awaitServed(ttl)
 		if now, err := f.leader().CheckEpoch(f.requests[0]); err != nil || now <= epoch {
-			t.Errorf("the new leader has epoch %d, %v, want more than %d", now, err, epoch)
+			t.Errorf("new leader: CheckEpoch() = %d, %v; want an epoch above %d", now, err, epoch)
 		}
 		f.Heal()
 		f.await(3*ttl, "the server is back in the ISR", func() bool { return len(f.state().ISR) == 3 })
@@ -77,12 +77,12 @@ func TestCheck_PausedProcess(t *testing.T) {
 		p := f.setUp(1, 1, 1)[0]
 		p.Age(ttl)
 		if err := p.Check(f.requests[0]); !errors.Is(err, tablet.ErrLeaseExpired) {
-			t.Errorf("Check after a pause = %v", err)
+			t.Errorf("Check() after a pause = %v, want ErrLeaseExpired", err)
 		}
 	})
 }
 
-// Renewals succeed, but the server does not receive the change of the leader.
+// Lease renewals succeed, but the server is not notified that leadership has moved.
 func TestCheck_StalledFeed(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 1, 2)
@@ -120,7 +120,7 @@ func TestLease_NeverLapsesWhenHealthy(t *testing.T) {
 				f.createTable(1, 1)
 				time.Sleep(10 * ttl)
 				if calls := p.store.history(); len(calls) != 1 || f.leader() != p {
-					t.Errorf("store calls %v, want one lead", calls)
+					t.Errorf("store calls = %v, want a single Lead call", calls)
 				}
 			})
 		})
@@ -133,7 +133,7 @@ func TestLease_SurvivesLossOfRaftLeader(t *testing.T) {
 		f.Isolate(f.Leader())
 		time.Sleep(3 * ttl)
 		if calls := p.store.history(); len(calls) != 1 || f.leader() != p {
-			t.Errorf("store calls %v, want one lead", calls)
+			t.Errorf("store calls = %v, want a single Lead call", calls)
 		}
 	})
 }
@@ -145,7 +145,7 @@ func TestLease_ResumesAfterOutage(t *testing.T) {
 		f.Stop("n1")
 		time.Sleep(3 * ttl)
 		if err := p.Check(f.requests[0]); !errors.Is(err, tablet.ErrLeaseExpired) {
-			t.Errorf("Check during the outage = %v", err)
+			t.Errorf("Check() during the outage = %v, want ErrLeaseExpired", err)
 		}
 		f.Restart("n1")
 		f.awaitServed(3 * ttl)

@@ -7,7 +7,7 @@ var (
 	ReceiveStep = receiveStep
 )
 
-// Age makes the lease older without running any goroutine, as a pause of the process does.
+// Age simulates a process pause by making the lease older without running any goroutine.
 func (s *Server) Age(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -97,7 +97,8 @@ func TestFeed_DecodesSteps(t *testing.T) {
 			t.Errorf("past partitions (-want +got):\n%s", d)
 		}
 		if len(step.Activations) != 1001 || !step.Snapshot || step.Incarnation != l.Incarnation() {
-			t.Errorf("%d activations, snapshot %v of %s", len(step.Activations), step.Snapshot, step.Incarnation)
+			t.Errorf("step has %d activations, Snapshot = %v and incarnation %s; want a snapshot with 1001 activations",
+				len(step.Activations), step.Snapshot, step.Incarnation)
 		}
 		moved := step.Activations[0].Bucket
 		do(catalog.Reassign{Moves: []catalog.Move{{Bucket: moved, To: []catalog.ServerID{1}}}})

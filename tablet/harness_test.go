@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	ttl   = 10 * time.Second // the default
+	ttl   = 10 * time.Second // the default lease TTL
 	table = "db.t"
 )
 
@@ -189,7 +189,7 @@ func (f *fixture) requireExclusive() {
 	})
 }
 
-// conn is a real client with faults that a network partition cannot produce.
+// conn wraps a real client, and injects faults that a network partition cannot produce.
 type conn struct {
 	*client.Client
 	// feedStalled blocks all feeds while the other calls succeed.
@@ -235,7 +235,7 @@ type store struct {
 	running, led map[routing.TableBucket]bool
 }
 
-// intercept sets a function whose result becomes that of each Lead, Follow and Delete call.
+// intercept installs a function that determines the result of each Lead, Follow and Delete call.
 func (s *store) intercept(hook func(ctx context.Context, call string) error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -36,7 +36,7 @@ func TestStart_WaitsForPreviousLease(t *testing.T) {
 		f.Heal()
 		f.await(6*ttl, "the old process stops", func() bool { return old.Err() != nil })
 		if !errors.Is(old.Err(), catalog.ErrServerIDInUse) || f.leader() != p {
-			t.Errorf("the old process stopped with %v", old.Err())
+			t.Errorf("the old process stopped with %v, want SERVER_ID_IN_USE", old.Err())
 		}
 	})
 }
@@ -45,7 +45,7 @@ func TestStart_IDInUse(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		p := f.setUp(1, 1, 1)[0]
 		if err := f.launch(f.newProcess(0), tablet.Config{}); !errors.Is(err, catalog.ErrServerIDInUse) {
-			t.Errorf("Start = %v", err)
+			t.Errorf("Start() = %v, want SERVER_ID_IN_USE", err)
 		}
 		if calls := p.store.history(); len(calls) != 1 {
 			t.Errorf("the running server was disturbed: %v", calls)
@@ -59,7 +59,7 @@ func TestStart_ReplacedDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := f.launch(f.newProcess(0), tablet.Config{DirectoryID: "new"}); !errors.Is(err, catalog.ErrServerIDInUse) {
-			t.Errorf("Start = %v", err)
+			t.Errorf("Start() = %v, want SERVER_ID_IN_USE", err)
 		}
 	})
 }
@@ -92,7 +92,7 @@ func TestStart_ContextLimitsOnlyStartup(t *testing.T) {
 		}
 		cfg.ID++
 		if _, err := tablet.Start(ctx, c, cfg); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("Start with an expired context = %v", err)
+			t.Errorf("Start() with an expired context = %v, want DeadlineExceeded", err)
 		}
 		_ = c.Close()
 		<-ts.Done()
@@ -126,7 +126,8 @@ func (c *lateRegistration) Outcome(context.Context, catalog.ClientID, uint64) (c
 	return c.result, client.OutcomeKnown
 }
 
-// A registration that timed out must not take effect after the next one, which it would replace.
+// A registration that timed out must not take effect after the next registration, because it would
+// replace that newer one.
 func TestStart_WaitsForUndecidedRegistration(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		c := &lateRegistration{Client: f.Client(), decided: make(chan struct{})}
@@ -162,12 +163,13 @@ func TestServer_RegistersAgainAfterRestore(t *testing.T) {
 		})
 		f.awaitServed(ttl)
 		if epoch, _ := f.leader().CheckEpoch(f.requests[0]); epoch <= before {
-			t.Errorf("epoch %d after the restore, %d before", epoch, before)
+			t.Errorf("leader epoch after the restore = %d, want more than %d", epoch, before)
 		}
 	})
 }
 
-// With a slow feed, a server that waited to be notified of the election would serve for too long.
+// The feed is slow in this test, so a server that kept serving until it was notified of the
+// election would overlap with the new leader.
 func TestClose_StopsServingBeforeHandover(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 1, 2)
@@ -241,7 +243,7 @@ func TestISR_ShrinkAndExpand(t *testing.T) {
 		p, bucket, epoch := f.leader(), f.requests[0].Bucket, f.state().LeaderEpoch
 		a, b := (p.id+1)%3, (p.id+2)%3
 		if err := servers[a].ShrinkISR(t.Context(), bucket, epoch, b); !errors.Is(err, catalog.ErrFencedLeaderEpoch) {
-			t.Errorf("ShrinkISR on a follower = %v", err)
+			t.Errorf("ShrinkISR() on a follower = %v, want FENCED_LEADER_EPOCH", err)
 		}
 		p.store.lagging.Store(true)
 		p.conn.feedDelay.Store(int64(100 * time.Millisecond)) // the second call starts with an old ISR
@@ -251,12 +253,12 @@ func TestISR_ShrinkAndExpand(t *testing.T) {
 		}
 		time.Sleep(ttl)
 		if r, _ := p.Replica(bucket); !slices.Equal(r.ISR, []catalog.ServerID{p.id}) {
-			t.Errorf("ISR %v while the followers lag", r.ISR)
+			t.Errorf("ISR = %v while the followers lag, want only the leader", r.ISR)
 		}
 		p.store.lagging.Store(false)
 		f.await(ttl/5, "the ISR is complete", func() bool { return len(f.state().ISR) == 3 })
 		if calls := p.store.history(); len(calls) != 1 {
-			t.Errorf("store calls %v, want one lead", calls)
+			t.Errorf("store calls = %v, want a single Lead call", calls)
 		}
 	})
 }
@@ -276,18 +278,18 @@ func failFirst(s *store, n int) {
 func TestStore_ErrorsAreRetried(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		p := f.start(0)
-		failFirst(p.store, 7) // more than the cluster would tolerate for a deletion
+		failFirst(p.store, 7) // more failures than the cluster tolerates for a deletion
 		f.createTable(1, 1)
 		f.await(time.Second, "Lead fails", func() bool { return p.store.last() == "lead" })
 		if err := p.Check(f.requests[0]); !errors.Is(err, catalog.ErrLeaderNotAvailable) {
-			t.Errorf("Check while Lead fails = %v", err)
+			t.Errorf("Check() while Lead fails = %v, want LEADER_NOT_AVAILABLE", err)
 		}
 		f.awaitServed(ttl)
 		f.do(catalog.DropTable{Table: table})
 		time.Sleep(ttl)
 		if calls := p.store.history(); len(calls) != 24 ||
 			!slices.Equal(slices.Compact(calls), []string{"lead", "stop", "delete"}) {
-			t.Errorf("store calls %v", p.store.history())
+			t.Errorf("store calls = %v, want lead, stop and delete", p.store.history())
 		}
 		if err := p.Close(); err != nil {
 			t.Fatal(err)
@@ -300,7 +302,8 @@ func TestStore_ErrorsAreRetried(t *testing.T) {
 	})
 }
 
-// A bucket that is moved back cancels its deletion, and is not opened until Delete has returned.
+// If a bucket is moved back to a server, its deletion is canceled, and the bucket is not opened
+// until Delete has returned.
 func TestStore_BucketMovedBackDuringDelete(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 1, 1)

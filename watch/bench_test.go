@@ -52,8 +52,8 @@ func BenchmarkPublish(b *testing.B) {
 	}
 }
 
-// BenchmarkPublish_Waiting is the time inside Publish at 1,000 batches a second
-// while all subscriptions wait and are woken each time.
+// BenchmarkPublish_Waiting measures the time spent in Publish at 1,000 batches per second, when
+// every batch wakes all subscriptions.
 func BenchmarkPublish_Waiting(b *testing.B) {
 	for _, n := range []int{1, 1000, 10_000} {
 		b.Run(fmt.Sprintf("waiting=%d", n), func(b *testing.B) {
@@ -78,7 +78,7 @@ func BenchmarkPublish_Waiting(b *testing.B) {
 	}
 }
 
-// BenchmarkNext is one event delivered to a subscription that does not wait.
+// BenchmarkNext measures the delivery of one event to a subscription that does not have to wait.
 func BenchmarkNext(b *testing.B) {
 	h := watch.New(watch.Config{})
 	put(h, 0, 10_000)

@@ -32,10 +32,10 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 			switch {
 			case errors.As(err, &compacted):
 				if last+1 >= compacted.Oldest {
-					t.Fatalf("compacted at %d: %v", last, err)
+					t.Fatalf("subscription at revision %d failed although its next event is retained: %v", last, err)
 				}
 				resumed++
-				last = compacted.Oldest - 1 // the revision of a state read there
+				last = compacted.Oldest - 1 // resume from the revision of a state read on that node
 				sub = subscribe(t, node, watch.Options{From: last, BookmarkEvery: 1})
 				continue
 			case err != nil:
@@ -44,7 +44,7 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 				return
 			}
 			if b.Revision <= last {
-				t.Fatalf("received %d after %d", b.Revision, last)
+				t.Fatalf("received revision %d after revision %d", b.Revision, last)
 			}
 			last = b.Revision
 			if !b.Bookmark() {
@@ -64,13 +64,13 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 		put(leader, rev, rev+missed)
 		rev += missed
 		node.Reset(incarnation(1), rev, leader.Tail(threshold, 1<<20))
-		for _, ev := range leader.Tail(3, 1<<20) { // entries above the snapshot, applied before
+		for _, ev := range leader.Tail(3, 1<<20) { // replay entries after the snapshot that were already applied
 			node.Publish(ev.Revision, []*catalog.Event{ev})
 		}
 		read()
 	}
 	if last != rev || resumed == 0 || len(delivered) < 300 {
-		t.Errorf("received %d events up to %d of %d, resumed %d times", len(delivered), last, rev, resumed)
+		t.Errorf("received %d events up to revision %d of %d, and resumed %d times", len(delivered), last, rev, resumed)
 	}
 }
 
@@ -93,7 +93,7 @@ func stalledReaderFails(t *testing.T) {
 			for want := catalog.Revision(1); want <= events; want++ {
 				b, err := sub.Next(t.Context())
 				if err != nil || b.Revision != want {
-					t.Errorf("got %d, %v, want %d", b.Revision, err, want)
+					t.Errorf("Next() returned revision %d and error %v, want revision %d", b.Revision, err, want)
 					return
 				}
 			}
@@ -138,12 +138,12 @@ func TestSubscription_FallsOutOfHistory(t *testing.T) {
 		}
 	}
 	if sub.Last() != 1 {
-		t.Errorf("last is %d", sub.Last())
+		t.Errorf("Last() = %d, want 1", sub.Last())
 	}
 }
 
-// Under concurrent publishing, trimming, installs, subscribing and closing no
-// reader receives a gap, a duplicate or a revision that goes back.
+// Readers never see a gap, a duplicate or a decreasing revision, even with concurrent publishing,
+// trimming, snapshot installs, subscribing and closing.
 func TestHistory_Concurrent(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -188,15 +188,15 @@ func TestHistory_Concurrent(t *testing.T) {
 		t.Errorf("%d events delivered and %d readers terminated; the test needs both", delivered.Load(), cuts.Load())
 	}
 	if s := h.Stats(); s.Subscriptions != 0 || s.Events > 701 {
-		t.Errorf("in the end: %+v", s)
+		t.Errorf("final stats = %+v, want no subscriptions and at most 701 events", s)
 	}
 }
 
 // quiet reports whether a revision has no event.
 func quiet(rev catalog.Revision) bool { return rev%5 == 0 }
 
-// follow reads from a random position until the subscription ends. No reader
-// may continue across the gap of an install.
+// follow reads from a random position until the subscription terminates. A reader must not continue
+// across a gap left by a snapshot install.
 func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand) (delivered, cut int64) {
 	s := h.Stats()
 	from := s.Oldest - 1 + catalog.Revision(rnd.IntN(int(s.Current-s.Oldest)+20))
@@ -222,7 +222,7 @@ func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand)
 		}
 		if b.Bookmark() {
 			if b.Revision != last+1 || !quiet(b.Revision) {
-				t.Errorf("bookmark %d after %d", b.Revision, last)
+				t.Errorf("unexpected bookmark at revision %d after revision %d", b.Revision, last)
 				return delivered, 0
 			}
 			last = b.Revision
@@ -233,7 +233,7 @@ func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand)
 			last++
 		}
 		if b.Revision != last+1 {
-			t.Errorf("event %d after %d (from %d)", b.Revision, last, from)
+			t.Errorf("received event %d after revision %d (subscribed from %d), want no gap", b.Revision, last, from)
 			return delivered, 0
 		}
 		last = b.Revision
@@ -307,7 +307,7 @@ func TestSubscription_BookmarkAtTheHead(t *testing.T) {
 		case err != nil:
 			t.Fatal(err)
 		case ok && (b.Bookmark() || b.Revision != last+1):
-			t.Fatalf("received %d (bookmark %v) after %d", b.Revision, b.Bookmark(), last)
+			t.Fatalf("received revision %d (bookmark=%v) after revision %d, want the next event", b.Revision, b.Bookmark(), last)
 		case ok:
 			last = b.Revision
 		}

@@ -17,7 +17,7 @@ import (
 type source struct {
 	state  *catalog.State
 	events []*catalog.Event
-	// paths of all tables ever, found from their rows.
+	// paths contains the path of every table that ever existed, taken from the table rows.
 	paths map[catalog.TableID]string
 	names int
 }
@@ -72,7 +72,7 @@ func (s *source) after(rev catalog.Revision) []*catalog.Event {
 
 var testDatabases = []string{"shop", "ads", "shopping"}
 
-// command draws a random command. Most of them change something.
+// command generates a random command. Most of the commands change the state.
 func (s *source) command(t *rapid.T) catalog.Command {
 	s.names++
 	db := rapid.SampledFrom(testDatabases).Draw(t, "database")

@@ -15,7 +15,7 @@ import (
 )
 
 var sameRows = cmp.Options{
-	cmp.Comparer(func(a, b catalog.Object) bool { return a == b }), // rows are immutable: the same pointer
+	cmp.Comparer(func(a, b catalog.Object) bool { return a == b }), // rows are immutable, so compare the pointers
 	cmpopts.EquateEmpty(),
 }
 
@@ -23,7 +23,7 @@ var sameRows = cmp.Options{
 type follower struct {
 	sub  *watch.Subscription
 	opts watch.Options
-	inc  uint64 // the incarnation it follows; 0: none known yet
+	inc  uint64 // the incarnation that the subscription follows, or 0 if it is not known yet
 	last catalog.Revision
 }
 
@@ -89,7 +89,7 @@ func (m *model) check(t *rapid.T) {
 	}
 	s := m.h.Stats()
 	if s.Events != len(tail) || s.Current != m.published || s.Oldest > s.Current+1 || s.Incarnation != m.incarnation() {
-		t.Fatalf("stats %+v with %d events and %d published in %s", s, len(tail), m.published, m.incarnation())
+		t.Fatalf("Stats() = %+v, want %d events, revision %d and incarnation %s", s, len(tail), m.published, m.incarnation())
 	}
 }
 
@@ -194,15 +194,17 @@ func (m *model) begin(t *rapid.T, o watch.Options) {
 	switch {
 	case o.Incarnation.Set && m.inc != 0 && o.Incarnation.V != incarnation(m.inc):
 		if !errors.As(err, &restored) || restored.Incarnation != incarnation(m.inc) || !errors.Is(err, catalog.ErrRestored) {
-			t.Fatalf("subscribe to %s in %s: %v, want RestoredError", o.Incarnation.V, incarnation(m.inc), err)
+			t.Fatalf("subscribing to incarnation %s while in %s: error = %v, want RestoredError", o.Incarnation.V,
+				incarnation(m.inc), err)
 		}
 	case o.From+1 < oldest:
 		var compacted *watch.CompactedError
 		if !errors.As(err, &compacted) || compacted.Oldest != oldest || !errors.Is(err, catalog.ErrCompacted) {
-			t.Fatalf("subscribe from %d with oldest %d: %v, want CompactedError", o.From, oldest, err)
+			t.Fatalf("subscribing from revision %d with oldest revision %d: error = %v, want CompactedError",
+				o.From, oldest, err)
 		}
 	case err != nil:
-		t.Fatalf("subscribe from %d with oldest %d: %v", o.From, oldest, err)
+		t.Fatalf("subscribing from revision %d with oldest revision %d failed: %v", o.From, oldest, err)
 	default:
 		want := watch.Hello{Incarnation: m.incarnation(), Oldest: oldest, Current: m.published}
 		if diff := cmp.Diff(want, sub.Hello()); diff != "" {
@@ -223,7 +225,7 @@ func (m *model) close(t *rapid.T) {
 	f := m.pick(t)
 	f.sub.Close()
 	if _, _, err := try(f.sub); !errors.Is(err, watch.ErrClosed) {
-		t.Fatalf("closed subscription returned %v", err)
+		t.Fatalf("closed subscription returned %v, want ErrClosed", err)
 	}
 	m.followers = slices.DeleteFunc(m.followers, func(g *follower) bool { return f == g })
 }
@@ -261,7 +263,8 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 	if ok {
 		upTo = b.Revision
 		if b.Revision <= f.last || b.Revision > m.published {
-			t.Fatalf("received %d after %d with %d published", b.Revision, f.last, m.published)
+			t.Fatalf("received revision %d, want more than %d and at most the published revision %d", b.Revision,
+				f.last, m.published)
 		}
 	}
 	if f.inc != m.inc {
@@ -275,7 +278,7 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 		if b.Event != nil && ev.Revision == b.Revision {
 			m.compare(t, f, ev, b, want)
 		} else if len(want) > 0 {
-			t.Fatalf("event %d was skipped: received %d, then %d (ok %v)", ev.Revision, f.last, b.Revision, ok)
+			t.Fatalf("event %d was skipped: received revision %d and then %d (ok=%v)", ev.Revision, f.last, b.Revision, ok)
 		}
 	}
 	if ok {
@@ -291,7 +294,8 @@ func (m *model) compare(t *rapid.T, f *follower, ev *catalog.Event, b watch.Batc
 		t.Fatalf("event %d under %+v (-want +got):\n%s", ev.Revision, f.opts, diff)
 	}
 	if (b.Entry != nil) != (len(want) == len(ev.Changes)) || b.Entry != nil && b.Entry.Event() != b.Event {
-		t.Fatalf("event %d has %d of %d changes and entry %v", ev.Revision, len(want), len(ev.Changes), b.Entry)
+		t.Fatalf("event %d matches %d of %d changes, but has Entry %v; want an Entry only if all changes match", ev.Revision,
+			len(want), len(ev.Changes), b.Entry)
 	}
 }
 
@@ -311,12 +315,12 @@ func (m *model) failed(t *rapid.T, f *follower, err error) {
 	case errors.As(err, &restored):
 		other := f.inc != m.inc
 		if !other && (!f.opts.Incarnation.Set || f.opts.Incarnation.V == incarnation(m.inc)) {
-			t.Fatalf("restored without a restore: %v", err)
+			t.Fatalf("subscription reported a restore that did not happen: %v", err)
 		}
 		next.Incarnation = catalog.Opt[catalog.Incarnation]{}
 	case errors.As(err, &compacted):
 		if f.last+1 >= compacted.Oldest {
-			t.Fatalf("compacted at %d: %v", f.last, err)
+			t.Fatalf("subscription at revision %d failed although its next event is retained: %v", f.last, err)
 		}
 	case errors.As(err, &slow):
 		m.cut(t, f, slow)
@@ -344,6 +348,7 @@ func (m *model) behind(t *rapid.T, err *watch.SlowError) {
 		bytes += watch.EventSize(ev) + 1000
 	}
 	if bytes <= m.cfg.MaxPending {
-		t.Fatalf("at most %d bytes behind, %d are allowed: %v", bytes, m.cfg.MaxPending, err)
+		t.Fatalf("subscription lags by at most %d bytes, within the limit of %d, but failed: %v", bytes,
+			m.cfg.MaxPending, err)
 	}
 }

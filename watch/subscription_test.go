@@ -45,7 +45,7 @@ func revisions(t testing.TB, s *watch.Subscription) []catalog.Revision {
 	for {
 		b, ok, err := try(s)
 		if err != nil {
-			t.Fatalf("after %d: %v", out, err)
+			t.Fatalf("Next failed after revisions %d: %v", out, err)
 		}
 		if !ok {
 			return out
@@ -61,7 +61,7 @@ func TestHistory_Quiet(t *testing.T) {
 	put(h, 0, 2)
 	h.Publish(1_000_000, nil)
 	if got := revisions(t, subscribe(t, h, watch.Options{})); len(got) != 2 {
-		t.Errorf("%d events of 2", len(got))
+		t.Errorf("received %d events, want 2", len(got))
 	}
 }
 
@@ -72,9 +72,9 @@ func TestSubscribe_From(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		from   catalog.Revision
-		later  catalog.Revision // published after
+		later  catalog.Revision // revisions published after subscribing
 		want   []catalog.Revision
-		oldest catalog.Revision // of a CompactedError
+		oldest catalog.Revision // the expected CompactedError.Oldest
 	}{
 		{name: "oldest", from: 7, later: 10, want: []catalog.Revision{8, 9, 10}},
 		{name: "too old", from: 6, oldest: 8},
@@ -87,7 +87,7 @@ func TestSubscribe_From(t *testing.T) {
 		if tc.oldest != 0 {
 			var compacted *watch.CompactedError
 			if !errors.As(err, &compacted) || compacted.Oldest != tc.oldest || !errors.Is(err, catalog.ErrCompacted) {
-				t.Errorf("%s: %v, want CompactedError with oldest %d", tc.name, err, tc.oldest)
+				t.Errorf("%s: error = %v, want CompactedError with oldest revision %d", tc.name, err, tc.oldest)
 			}
 			continue
 		}
@@ -266,7 +266,7 @@ func TestSubscription_Next_Waits(t *testing.T) {
 		h.Close()
 		expect("after the end", map[int]error{2: watch.ErrClosed, 3: watch.ErrClosed, 4: watch.ErrClosed})
 		if _, err := h.Subscribe(watch.Options{}); !errors.Is(err, watch.ErrClosed) {
-			t.Errorf("subscribe after the end: %v", err)
+			t.Errorf("Subscribe() after Close: error = %v, want ErrClosed", err)
 		}
 	})
 }
@@ -305,14 +305,14 @@ func TestSubscription_Bookmarks(t *testing.T) {
 			last = r
 		}
 		if last < 80 {
-			t.Errorf("last of %d bookmarks is %d of 100", n, last)
+			t.Errorf("the last of %d bookmarks is at revision %d, want at least 80", n, last)
 		}
 	})
 }
 
-// An event is encoded once per form. All subscribers that receive the whole event in
-// that form share the encoding, and it counts in the history's bytes only while the
-// event is kept.
+// An event is encoded once with previous values and once without. Subscribers that receive the
+// whole event in the same form share the encoding. The encoding counts toward the history's size
+// only while the event is retained.
 func TestEntry_Encoded(t *testing.T) {
 	h := watch.New(watch.Config{MaxBytes: 1 << 20})
 	put(h, 0, 1)
@@ -341,13 +341,13 @@ func TestEntry_Encoded(t *testing.T) {
 	old, _, _ := try(subscribe(t, h, watch.Options{}))
 	h.Publish(2, []*catalog.Event{keyEvent(2, 1<<20)})
 	if s := h.Stats(); s.Events != 1 || s.Bytes > 1<<20+2000 {
-		t.Errorf("after reaching the limit: %+v", s)
+		t.Errorf("Stats() after reaching the limit = %+v, want 1 event", s)
 	}
 	bytes := h.Stats().Bytes
 	h.Publish(3, []*catalog.Event{keyEvent(3, 10)})
 	old.Entry.Encoded(encode)
 	if s := h.Stats(); s.Events != 1 || s.Bytes >= bytes {
-		t.Errorf("after the large event was trimmed: %+v", s)
+		t.Errorf("Stats() after the large event was trimmed = %+v, want 1 event and fewer bytes", s)
 	}
 }
 
@@ -369,7 +369,8 @@ func TestHistory_Tail(t *testing.T) {
 	} {
 		tail := h.Tail(tc.events, tc.bytes)
 		if len(tail) != tc.wantCount || int(tail[0].Revision) != tc.wantFirst {
-			t.Errorf("%s: %d events from %d, want %d from %d", tc.name, len(tail), tail[0].Revision, tc.wantCount, tc.wantFirst)
+			t.Errorf("%s: tail has %d events starting at revision %d, want %d starting at %d", tc.name, len(tail),
+				tail[0].Revision, tc.wantCount, tc.wantFirst)
 		}
 		next := watch.New(watch.Config{})
 		next.Reset(incarnation(1), 60, tail)
@@ -379,11 +380,11 @@ func TestHistory_Tail(t *testing.T) {
 		}
 	}
 	if tail := watch.New(watch.Config{}).Tail(10, 10); len(tail) != 0 {
-		t.Errorf("tail of an empty history: %d events", len(tail))
+		t.Errorf("tail of an empty history has %d events, want 0", len(tail))
 	}
 }
 
-// A subscription is small.
+// A Subscription struct stays within a size limit.
 func TestSubscription_Size(t *testing.T) {
 	const limit = 1024 - 112 - 64 // without its channel and its compiled filter
 	if n := unsafe.Sizeof(watch.Subscription{}); n > limit {
@@ -391,7 +392,7 @@ func TestSubscription_Size(t *testing.T) {
 	}
 }
 
-// within fails the test if f does not return within d.
+// within fails the test if the function f does not return within the duration d.
 func within(t testing.TB, d time.Duration, what string, f func()) {
 	t.Helper()
 	done := make(chan struct{})

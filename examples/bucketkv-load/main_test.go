@@ -173,7 +173,8 @@ func TestLoad_ServersKilled(t *testing.T) {
 	<-ended
 	want := map[string]int32{"p0": 4, "p1": 6, "p2": 5}
 	if !maps.Equal(l.counts, want) || l.written < rows*2/3 {
-		t.Errorf("%d rows in partitions with counts %v, want %d and %v", l.written, l.counts, rows, want)
+		t.Errorf("got %d rows in partitions with bucket counts %v, want %d rows and counts %v", l.written,
+			l.counts, rows, want)
 	}
 	for _, p := range servers {
 		if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
@@ -188,6 +189,6 @@ func TestLoad_ServersKilled(t *testing.T) {
 		t.Error(err)
 	}
 	if found.Rows < l.written || found.Partitions != 3 || len(found.Writers) != 3 {
-		t.Errorf("on disk %+v, acknowledged %d", found, l.written)
+		t.Errorf("CheckDir found %+v, want at least the %d acknowledged rows, 3 partitions and 3 writers", found, l.written)
 	}
 }

@@ -12,7 +12,7 @@ func TestRun(t *testing.T) {
 	printf := func(format string, args ...any) { out.WriteString(fmt.Sprintf(format, args...) + "\n") }
 	err := run(t.Context(), t.TempDir(), printf)
 	if err != nil {
-		t.Fatalf("%v after\n%s", err, out.String())
+		t.Fatalf("example failed: %v\noutput:\n%s", err, out.String())
 	}
 	const want = `CreateDatabase took effect: true
 CreateTable took effect: true

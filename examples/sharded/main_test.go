@@ -11,7 +11,8 @@ import (
 	"github.com/stavedb/stave/stavetest"
 )
 
-// Each process is isolated in turn. A bucket never has two writers, and has one again after the failover.
+// Each process is isolated in turn. A bucket never has two writers, and it has exactly one writer
+// after the failover.
 func TestOneWriterPerBucket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl, shards := stavetest.NewCluster(t, 3), []*shard{}
@@ -28,7 +29,7 @@ func TestOneWriterPerBucket(t *testing.T) {
 				time.Sleep(10 * time.Millisecond)
 				synctest.Wait()
 				if writers := len(slices.DeleteFunc(slices.Clone(shards), rejects)); writers > 1 || writers == 0 && i == 999 {
-					t.Fatalf("%d writers %d ms after %s was isolated", writers, 10*i, id)
+					t.Fatalf("bucket has %d writers at %d ms after %s was isolated", writers, 10*i, id)
 				}
 			}
 			cl.Heal()

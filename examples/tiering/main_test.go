@@ -26,7 +26,8 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// killStep makes the test binary a tiering process that is killed after its nth step.
+// killStep is the environment variable that makes the test binary run as a tiering process, which
+// is killed after the given number of steps.
 const killStep = "TIERING_KILL_STEP"
 
 func TestMain(m *testing.M) {
@@ -178,7 +179,7 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 		case 5:
 			tier(0) // rows that are dropped before they are copied are lost
 			do(catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p1"}}}})
-			w.table = open() // the old one may still write to the dropped partition
+			w.table = open() // the old Table may still write to the dropped partition
 		}
 		w.put(partitions...)
 		name := tier(step)
@@ -201,7 +202,7 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 	}
 	for name, count := range map[string]int32{"p1": 3, "p2": 3} {
 		if got, err := l.BucketCount(name); err != nil || got != count {
-			t.Errorf("%s has %d buckets, %v, want %d", name, got, err, count)
+			t.Errorf("BucketCount(%s) = %d, %v; want %d", name, got, err, count)
 		}
 	}
 	known, _, err := c.LakeSnapshot(t.Context(), "shop.orders")
@@ -215,7 +216,8 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 			rows += int(b.Offset)
 			end, err := w.table.ReadLog(t.Context(), known.Table, at, int32(b.Bucket), int64(b.Offset), nil)
 			if err != nil || end != int64(b.Offset) || end == 0 {
-				t.Errorf("%s bucket %d is announced up to %d, its log ends at %d: %v", at.Name, b.Bucket, b.Offset, end, err)
+				t.Errorf("%s bucket %d: announced offset is %d, but the log ends at %d (error %v)", at.Name,
+					b.Bucket, b.Offset, end, err)
 			}
 		}
 	}
@@ -228,6 +230,7 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 	tier(0)
 	again, _, err := c.LakeSnapshot(t.Context(), "shop.orders")
 	if got := lakeValues(t, lake); err != nil || again.ID != known.ID+1 || len(got) != rows {
-		t.Errorf("snapshot %d with %d rows, %v, want %d with %d", again.ID, len(got), err, known.ID+1, rows)
+		t.Errorf("got snapshot %d with %d rows (error %v), want snapshot %d with %d rows", again.ID, len(got),
+			err, known.ID+1, rows)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// BenchmarkCheckCommand is the leader's check of a user's creation on a table
+// BenchmarkCheckCommand measures the leader's validation of a user-created partition in a table
 // with a time zone.
 func BenchmarkCheckCommand(b *testing.B) {
 	w := newTestCatalog(b, "2024-09-10T00:00:00Z")
@@ -19,7 +19,7 @@ func BenchmarkCheckCommand(b *testing.B) {
 	}
 }
 
-// BenchmarkPlan plans for a table with 10,000 partitions and nothing due.
+// BenchmarkPlan measures Plan for a table that has 10,000 partitions and no steps due.
 func BenchmarkPlan(b *testing.B) {
 	w := newTestCatalog(b, "2024-09-10T00:00:00Z")
 	w.table([]string{"dt"}, map[string]string{

@@ -124,7 +124,7 @@ func (w *testCatalog) run() (ops []string) {
 		ops = append(ops, "create "+v)
 	}
 	if again := w.strategy().Plan(w.st, w.row(), w.wall); !again.Empty() && !steps.More {
-		w.t.Errorf("planned again after %v: %+v", ops, again)
+		w.t.Errorf("plan is not empty after applying %v: %+v", ops, again)
 	}
 	return ops
 }

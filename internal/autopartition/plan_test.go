@@ -59,7 +59,7 @@ func TestCheckCreate_FormatAndRetention(t *testing.T) {
 	w.wantInvalid("__historical__")
 	spec := catalog.PartitionSpec{{Key: "region", Value: "20240325"}}
 	if err := CheckCreate(w.row(), spec, w.wall); !errors.Is(err, catalog.ErrPartitionSpecInvalid) {
-		t.Errorf("another key: %v", err)
+		t.Errorf("CheckCreate() with the wrong key = %v, want PARTITION_SPEC_INVALID", err)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestPlan_RetentionDisabled(t *testing.T) {
 	w.create("20240910", "20040910")
 	w.now("2034-09-10T12:00:00Z")
 	if ops := w.run(); len(ops) > 0 {
-		t.Errorf("after ten years: %v", ops)
+		t.Errorf("steps after ten years = %v, want none", ops)
 	}
 	w.wantNames("20040910", "20240910")
 }
@@ -153,7 +153,7 @@ func TestPlan_MonthsQuartersYears(t *testing.T) {
 	for _, c := range []struct {
 		unit, hand, dropped string
 		first               []string
-		steps               [][]string // now, then the partitions
+		steps               [][]string // the current time, followed by the expected partitions
 	}{
 		{"MONTH", "202502", "202409", []string{"202409", "202410", "202411", "202412"}, [][]string{
 			{"2024-12-10T00:00:00Z", "202410", "202411", "202412", "202501", "202502", "202503"},
@@ -193,7 +193,7 @@ func TestPlan_MultiplePartitionKeys(t *testing.T) {
 	w.create("20240910$A", "20240910$B", "20240910$C", "20240911$A", "20240911$B", "20240912$A",
 		"20240913$A", "20240914$A")
 	if ops := w.run(); len(ops) > 0 {
-		t.Errorf("nothing is due, but: %v", ops)
+		t.Errorf("steps = %v, want none", ops)
 	}
 	w.drop("20240911$A")
 	w.later(3*24 + 23)
@@ -250,7 +250,7 @@ func TestPlan_PartitionLimit(t *testing.T) {
 	w.wantNames("20240910", "20240911", "20240912")
 	w.now("2024-09-14T00:00:00Z")
 	w.force()
-	w.run() // the drops of 10 and 11 make room
+	w.run() // dropping partitions 10 and 11 frees up quota
 	w.wantNames("20240912", "20240914", "20240915")
 	w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: 100}})
 	w.run()
@@ -277,11 +277,11 @@ func TestCheckCommand_UnknownZone(t *testing.T) {
 		}
 	}
 	if err := CheckZone(""); !errors.Is(err, catalog.ErrInvalidConfig) {
-		t.Errorf("empty zone: %v", err)
+		t.Errorf("CheckZone() of an empty name = %v, want INVALID_CONFIG", err)
 	}
 	alter := catalog.AlterTable{Table: "d.t", Set: properties(map[string]string{catalog.PropAutoZone: "Mars/Base"})}
 	if err := CheckCommand(catalog.NewState(), alter, 0); !errors.Is(err, catalog.ErrInvalidConfig) {
-		t.Errorf("alter: %v", err)
+		t.Errorf("altering a table to an unknown zone: error = %v, want INVALID_CONFIG", err)
 	}
 	winter := time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 	for zone, want := range map[string]time.Duration{
@@ -318,19 +318,19 @@ func TestPlan_KeepsWhatDoesNotParse(t *testing.T) {
 	w.wantNames("0", "00000101", "2024", "2024-01-01", "20240230", "202409", "20240909", "zzz")
 }
 
-// A DAY table creates partitions after a delay that depends on its ID, but immediately after it is
-// created, enabled or altered. Drops are never delayed.
+// For a DAY table, partition creation is delayed by an amount derived from the table ID. The delay
+// is skipped when the table has just been created, enabled or altered. Drops are never delayed.
 func TestPlan_Delay(t *testing.T) {
 	seen := map[time.Duration]bool{}
 	for id := range catalog.TableID(2000) {
 		d := delayOf(id)
 		if d < 0 || d >= 23*time.Hour || d%time.Minute != 0 {
-			t.Fatalf("table %d has the delay %s", id, d)
+			t.Fatalf("delay of table %d = %s, want whole minutes below 23h", id, d)
 		}
 		seen[d] = true
 	}
 	if len(seen) < 1000 {
-		t.Errorf("2000 tables share %d delays", len(seen))
+		t.Errorf("2000 tables have %d distinct delays, want at least 1000", len(seen))
 	}
 
 	w := newTestCatalog(t, "2024-09-10T06:00:00Z")
@@ -339,7 +339,7 @@ func TestPlan_Delay(t *testing.T) {
 	w.wantNames("20240910", "20240911")
 	delay := w.strategy().Delay
 	if delay <= 0 {
-		t.Fatalf("delay %s", delay)
+		t.Fatalf("delay = %s, want more than 0", delay)
 	}
 	w.now("2024-09-11T00:00:00Z")
 	if d := cmp.Diff([]string{"drop 20240910"}, w.run()); d != "" {
@@ -347,7 +347,7 @@ func TestPlan_Delay(t *testing.T) {
 	}
 	w.wall += catalog.Millis(delay/time.Millisecond) - 1
 	if ops := w.run(); len(ops) > 0 {
-		t.Errorf("too early: %v", ops)
+		t.Errorf("steps before the delay has passed = %v, want none", ops)
 	}
 	w.wall++
 	if d := cmp.Diff([]string{"create 20240912"}, w.run()); d != "" {
@@ -368,7 +368,7 @@ func TestPlan_Delay(t *testing.T) {
 	w.wantNames("20241001", "20241002")
 }
 
-// A table that keeps only one partition ready has no delay.
+// A table that precreates only one partition has no delay.
 func TestPlan_SinglePartitionHasNoDelay(t *testing.T) {
 	w := newTestCatalog(t, "2024-09-10T06:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoPrecreate: "1"})
@@ -388,7 +388,7 @@ func TestPlan_Bounded(t *testing.T) {
 	s := w.strategy()
 	steps := s.Plan(w.st, w.row(), w.wall)
 	if len(steps.Create) != maxSteps || !steps.More {
-		t.Fatalf("%d creations, more: %v", len(steps.Create), steps.More)
+		t.Fatalf("plan has %d creations and More = %v, want maxSteps and true", len(steps.Create), steps.More)
 	}
 	create := func(values []string) {
 		c := catalog.CreatePartitions{Table: "d.t"}
@@ -400,7 +400,8 @@ func TestPlan_Bounded(t *testing.T) {
 	create(steps.Create)
 	steps = s.Plan(w.st, w.row(), w.wall)
 	if len(steps.Create) != 10 || steps.More || !steps.Held {
-		t.Fatalf("%d creations, more: %v, held: %v", len(steps.Create), steps.More, steps.Held)
+		t.Fatalf("plan has %d creations, More = %v and Held = %v; want 10, false and true", len(steps.Create),
+			steps.More, steps.Held)
 	}
 	create(steps.Create)
 	w.must(catalog.AlterTable{
@@ -409,12 +410,13 @@ func TestPlan_Bounded(t *testing.T) {
 	w.now("2030-01-01T00:00:00Z")
 	s = w.strategy()
 	if steps = s.Plan(w.st, w.row(), w.wall); len(steps.Drop) != maxSteps || !steps.More {
-		t.Fatalf("%d drops, more: %v", len(steps.Drop), steps.More)
+		t.Fatalf("plan has %d drops and More = %v, want maxSteps and true", len(steps.Drop), steps.More)
 	}
 }
 
-// Where clocks are set back by two hours, as at Troll station, the hours of the second pass have lower
-// values than the last hour of the first pass. None of the retained hours is dropped, nor the current one.
+// Some zones, such as Troll station, set their clocks back by two hours. A later hour can then have
+// a lower partition value than an earlier one. Neither the current hour nor any retained hour may
+// be dropped.
 func TestStrategy_ClocksSetBackTwoHours(t *testing.T) {
 	for retention := range 5 {
 		for minutes := 0; minutes < 12*60; minutes += 30 {
@@ -428,7 +430,7 @@ func TestStrategy_ClocksSetBackTwoHours(t *testing.T) {
 			for k := range retention + 1 {
 				v, _ := s.Value(w.wall, -k)
 				if earliest, _ := s.Earliest(w.wall); v < earliest {
-					t.Errorf("retention %d: at %s the earliest is %s, but %s is %d hours old", retention,
+					t.Errorf("retention %d: at %s the earliest retained value is %s, but %s is only %d hours old", retention,
 						time.UnixMilli(int64(w.wall)).UTC(), earliest, v, k)
 				}
 			}
@@ -443,12 +445,12 @@ func TestStrategy_FarOffsets(t *testing.T) {
 		s := strategyOf(t, unit, "", "Europe/Berlin")
 		for _, k := range []int{1 << 31, -1 << 31, 1 << 62, -1 << 62} {
 			if v, ok := s.Value(now, k); ok {
-				t.Errorf("%s at offset %d is %s", unit, k, v)
+				t.Errorf("unit %s: Value() at offset %d = %s, want no value", unit, k, v)
 			}
 		}
 		s.Retention = 1<<31 - 1
 		if v, bounded := s.Earliest(now); bounded {
-			t.Errorf("%s: earliest is %s", unit, v)
+			t.Errorf("unit %s: Earliest() = %s, want no value", unit, v)
 		}
 	}
 }

@@ -45,7 +45,7 @@ func at(t testing.TB, text string) catalog.Millis {
 	return catalog.Millis(v.UnixMilli())
 }
 
-// strategyOf returns the strategy of a table that is in no catalog.
+// strategyOf returns the strategy for a table record that is not part of any catalog.
 func strategyOf(t testing.TB, unit, format, zone string) Strategy {
 	t.Helper()
 	table := &catalog.Table{Path: "d.t", PartitionKeys: []string{"dt"}}
@@ -60,7 +60,7 @@ func strategyOf(t testing.TB, unit, format, zone string) Strategy {
 	return s
 }
 
-// properties returns the properties with a value, sorted.
+// properties returns the nonempty properties in sorted order.
 func properties(m map[string]string) (out []catalog.Property) {
 	for k, v := range m {
 		if v != "" {
@@ -71,9 +71,8 @@ func properties(m map[string]string) (out []catalog.Property) {
 	return out
 }
 
-// silentlyGMT are zones of the vectors that upstream treats as GMT without an
-// error. Stave rejects them for new tables; an imported table keeps its partition
-// names.
+// silentlyGMT lists the zones in the test vectors that Fluss silently treats as GMT. Stave rejects
+// them for new tables, but an imported table keeps its partition names.
 var silentlyGMT = map[string]bool{"UTC-8": true, "Not/AZone": true}
 
 // Partition values match Fluss at six offsets for every unit, zone, instant and format.
@@ -101,7 +100,7 @@ func TestVectors_Names(t *testing.T) {
 				t.Errorf("row %d: no value at offset %d", i, k)
 			}
 			if _, err := s.Pattern.Parse(v); err != nil {
-				t.Errorf("row %d: own value does not parse: %v", i, err)
+				t.Errorf("row %d: the generated value does not parse: %v", i, err)
 			}
 			got = append(got, v)
 		}
@@ -139,12 +138,12 @@ var stricter = map[string]string{
 	"HOUR|yyyy-MM-dd-HH|2024-1-": "too short",
 }
 
-// fixed contains quarter values in the default format, which Fluss cannot parse, and whether each
-// is in the past.
+// fixed lists quarter values in the default format that Stave can parse and Fluss cannot. It
+// records whether each one is in the past.
 var fixed = map[string]bool{
 	"QUARTER||20244": false,
 	"QUARTER||02024": true, // the fourth quarter of the year 202
-	"QUARTER||12024": true, // of the year 1202
+	"QUARTER||12024": true, // a quarter of the year 1202
 }
 
 // Stave accepts the same values as Fluss, apart from the listed exceptions, and IsPast is correct
@@ -166,16 +165,16 @@ func TestVectors_Values(t *testing.T) {
 		if isPast, ok := fixed[key]; ok {
 			met[key] = true
 			if r.OK {
-				t.Errorf("row %d: upstream reads %s too", i, key)
+				t.Errorf("row %d: %s is listed as an exception, but Fluss parses it too", i, key)
 			}
 			want, past = true, isPast
 		}
 		s := strategyOf(t, r.Unit, r.Fmt, "UTC")
 		if _, err := s.Pattern.Parse(r.Value); (err == nil) != want {
-			t.Errorf("row %d, %s: parsed: %v, want %v", i, key, err, want)
+			t.Errorf("row %d, %s: Parse() error = %v, want success = %v", i, key, err, want)
 		}
 		if got := s.IsPast(r.Value, now); got != past {
-			t.Errorf("row %d, %s: past is %v, want %v", i, key, got, past)
+			t.Errorf("row %d, %s: IsPast() = %v, want %v", i, key, got, past)
 		}
 	}
 	t.Logf("rows where Stave differs on purpose: %d", len(met))
@@ -185,7 +184,7 @@ func TestVectors_Values(t *testing.T) {
 		"QUARTER||20244", "QUARTER||02024", "QUARTER||12024",
 	} {
 		if !met[key] {
-			t.Errorf("row %s is not in the file or upstream agrees", key)
+			t.Errorf("exception %s is not in the test vectors, or Fluss gives the same result", key)
 		}
 	}
 }
@@ -195,7 +194,7 @@ func TestPattern_RejectsInvalidTimes(t *testing.T) {
 		part := strings.SplitN(key, "|", 3)
 		s := strategyOf(t, part[0], part[1], "")
 		if v, err := s.Pattern.Parse(part[2]); err == nil {
-			t.Errorf("%s is read as %+v: %s", key, v, why)
+			t.Errorf("%s was parsed as %+v, want an error because: %s", key, v, why)
 		}
 	}
 }

@@ -61,7 +61,7 @@ func (k *serverState) take(t *testing.T, s Step) {
 			t.Fatalf("activation of %v before the epoch of its table", a.Bucket)
 		}
 		if a.Count < 1 {
-			t.Fatalf("activation of %v has count %d", a.Bucket, a.Count)
+			t.Fatalf("activation of %v has bucket count %d, want at least 1", a.Bucket, a.Count)
 		}
 		k.Buckets[fmt.Sprint(a.Bucket)] = a
 	}

@@ -41,7 +41,7 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 			had[a.Bucket] = a.Count
 		}
 		if err := g.Apply(s.GuardUpdate(server)); err != nil {
-			t.Fatalf("at %d: %v", rev, err)
+			t.Fatalf("Apply() at revision %d failed: %v", rev, err)
 		}
 	}
 	do := func(c catalog.Command) {
@@ -81,8 +81,8 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 	}
 }
 
-// isCorrectCode reports whether got is a correct response from the server to a request for the
-// bucket that has the correct count.
+// isCorrectCode reports whether the given code is a valid response to a request that has the
+// correct bucket count.
 func isCorrectCode(st *catalog.State, ref catalog.BucketRef, server catalog.ServerID, got catalog.Code) bool {
 	state, replicas, ok := st.Bucket(ref)
 	switch {

@@ -74,7 +74,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 		{Table: d.Table, Partition: d.Partition},
 	}})
 	if left := firstPart(f, tx.Publish()).Deletions; len(left) != 0 {
-		t.Errorf("deletions after the acknowledgment: %v", left)
+		t.Errorf("deletions after the acknowledgment = %v, want none", left)
 	}
 }
 

@@ -58,7 +58,7 @@ func TestCheckDir(t *testing.T) {
 				return
 			}
 			if err == nil || !strings.Contains(err.Error(), tt.want) {
-				t.Errorf("%v, want %q", err, tt.want)
+				t.Errorf("CheckDir() error = %v, want %q", err, tt.want)
 			}
 		})
 	}

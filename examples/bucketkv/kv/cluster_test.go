@@ -126,7 +126,7 @@ func TestBucketKV_NothingLost(t *testing.T) {
 	h.drop(ctx, t, c, "p1")
 	mustDo(t, c, catalog.CreatePartitions{Table: orders, Specs: specs("p1")})
 	phase("recreated", "p1", "p2")
-	stop[1]() // it hands its buckets over
+	stop[1]() // the server hands its buckets over when it stops
 	phase("a server lost", "p1", "p2", "p3")
 	stop[1] = startKV(t, addr, 1, dir)
 	phase("back", "p1", "p2", "p3")
@@ -192,7 +192,7 @@ func rowOf(a int32, dt string) []routing.Value {
 func (h *history) checkBucket(t *testing.T, key int32, r routing.Route) {
 	k := fmt.Sprint(r.Table, "/", r.Partition, "/", key)
 	if b, ok := h.home[k]; ok && b != r.Bucket {
-		t.Errorf("%s is in bucket %d and %d", k, b, r.Bucket)
+		t.Errorf("key %s is in both bucket %d and bucket %d", k, b, r.Bucket)
 	}
 	h.home[k] = r.Bucket
 	if h.counts == nil {
@@ -232,7 +232,7 @@ func (h *history) check(ctx context.Context, t *testing.T, table *kv.Table) {
 	for k, a := range h.rows {
 		got, r, err := table.Get(ctx, rowOf(a.key, a.partition))
 		if err != nil || string(got.GetValue()) != a.value {
-			t.Errorf("%s: %q, %v, want %q", k, got.GetValue(), err, a.value)
+			t.Errorf("Get(%s) = %q, %v; want %q", k, got.GetValue(), err, a.value)
 			continue
 		}
 		h.checkBucket(t, a.key, r)

@@ -57,7 +57,7 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 		buckets, rows, end := map[catalog.PartitionID]int32{}, int64(0), int64(0)
 		for _, b := range stats {
 			if b.Bucket.Bucket != buckets[b.Bucket.Partition] {
-				t.Errorf("%s comes after %d buckets", b.Bucket, buckets[b.Bucket.Partition])
+				t.Errorf("%s is out of order: want bucket %d", b.Bucket, buckets[b.Bucket.Partition])
 			}
 			buckets[b.Bucket.Partition]++
 			rows, end = rows+b.Rows, end+b.LogEnd
@@ -67,7 +67,7 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 		}
 		for limit, want := range map[int]int{7: 7, 1000: 60} {
 			if got, err := table.Sample(ctx, limit); err != nil || len(got) != want {
-				t.Errorf("a sample of %d has %d rows, %v", limit, len(got), err)
+				t.Errorf("Sample(%d) returned the wrong number of rows (%d) or an error: %v", limit, len(got), err)
 			}
 		}
 	}
@@ -75,7 +75,7 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 	// The row has only the columns of the partition key and the bucket key.
 	got, r, err := table.Lookup(ctx, []routing.Value{routing.Int(4), {}, routing.String("p1")})
 	if err != nil || len(got) != 6 || r.Count != 2 {
-		t.Errorf("rows with a = 4 in p1: %d from a route with count %d, %v", len(got), r.Count, err)
+		t.Errorf("lookup of a = 4 in p1 returned %d rows using bucket count %d, error %v", len(got), r.Count, err)
 	}
 	stop[0]()
 	check()

@@ -29,12 +29,12 @@ func TestStore_Log(t *testing.T) {
 		for at := int64(0); at < end; reads++ {
 			rows, got, err := b.log(at)
 			if err != nil || got != end || len(rows) == 0 {
-				t.Fatalf("at %d: %d rows, end %d, %v", at, len(rows), got, err)
+				t.Fatalf("log(%d) returned %d rows, end offset %d and error %v", at, len(rows), got, err)
 			}
 			for _, r := range rows {
 				if want := fmt.Sprintf("%d %d ", at/10, at%10/2); string(r.GetValue()[:len(want)]) != want ||
 					int64(r.GetKey()[0]) != at%2+1 {
-					t.Errorf("at %d: key %v, value %q, want %q", at, r.GetKey(), r.GetValue()[:len(want)], want)
+					t.Errorf("offset %d: got key %v with value %q, want value %q", at, r.GetKey(), r.GetValue()[:len(want)], want)
 				}
 				at++
 			}
@@ -43,11 +43,11 @@ func TestStore_Log(t *testing.T) {
 			t.Errorf("read the whole log in only %d reads", reads)
 		}
 		if rows, got, err := b.log(end); rows != nil || got != end || err != nil {
-			t.Errorf("at the end: %d rows, end %d, %v", len(rows), got, err)
+			t.Errorf("log() at the end returned %d rows, end offset %d and error %v; want no rows", len(rows), got, err)
 		}
 		for _, at := range []int64{-1, end + 1} {
 			if _, _, err := b.log(at); catalog.ErrLogOffsetOutOfRange != err.(*catalog.Error).Code {
-				t.Errorf("at %d: %v", at, err)
+				t.Errorf("log(%d) error = %v, want an out-of-range error", at, err)
 			}
 		}
 		if err := b.close(); err != nil {

@@ -44,7 +44,7 @@ func TestBucketKV_ReplicaMoved(t *testing.T) {
 	}
 	h.check(ctx, t, table)
 	if found, err := kv.CheckDir(dir); err != nil || found.Buckets != 4 || found.Rows != 40 {
-		t.Errorf("on disk %+v, %v", found, err)
+		t.Errorf("CheckDir() = %+v, %v; want 4 buckets and 40 rows", found, err)
 	}
 }
 

@@ -82,7 +82,7 @@ func TestBucketKV_Snapshots(t *testing.T) {
 	delete(stop, leader.Server)
 	kept := put(2, 6)
 	if len(kept) != 2 || kept[0].Offset < 4 {
-		t.Errorf("kept after the leader was lost: %+v", kept)
+		t.Errorf("snapshots after the leader failed = %+v, want 2 with offsets of at least 4", kept)
 	}
 	if _, err := os.Stat(filepath.Join(dir, kept[1].Location)); err != nil {
 		t.Error(err)
@@ -92,6 +92,6 @@ func TestBucketKV_Snapshots(t *testing.T) {
 	mustDo(t, c, catalog.DropPartitions{Table: orders, Specs: specs("p1")})
 	awaitDeleted(ctx, t, w)
 	if left, err := filepath.Glob(filepath.Join(dir, "snapshots", "*")); err != nil || len(left) > 0 {
-		t.Errorf("snapshots of a dropped partition: %v, %v", left, err)
+		t.Errorf("snapshot files after the partition was dropped = %v (error %v), want none", left, err)
 	}
 }

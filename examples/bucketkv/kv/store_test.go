@@ -24,14 +24,14 @@ func TestStore_TornTail(t *testing.T) {
 	put(b, "a", "1")
 	whole := b.size
 	if _, err := openBucket(path); !errors.Is(err, ErrLocked) {
-		t.Errorf("opened twice: %v", err)
+		t.Errorf("second openBucket() error = %v, want ErrLocked", err)
 	}
 	put(b, "b", "22")
 	if err := b.close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.put([][]byte{nil}, [][]byte{nil}, 1, 2); !errors.Is(err, errClosed) {
-		t.Errorf("put after close: %v", err)
+		t.Errorf("put() after close = %v, want errClosed", err)
 	}
 	raw, err := os.ReadFile(path)
 	if err != nil {
@@ -51,7 +51,8 @@ func TestStore_TornTail(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, there, _ := b.get([]byte("b")); there || b.rows.Len() != 1 || b.size != whole {
-				t.Errorf("cut at %d: %d rows, %d bytes", cut, b.rows.Len(), b.size)
+				t.Errorf("file truncated at byte %d: recovered %d rows and %d bytes, want only the first record", cut,
+					b.rows.Len(), b.size)
 			}
 			put(b, "c", "3")
 			if err := b.close(); err != nil {
@@ -61,7 +62,7 @@ func TestStore_TornTail(t *testing.T) {
 				t.Fatal(err)
 			}
 			if r, _, _ := b.get([]byte("c")); string(r.value) != "3" || r.server != 1 || r.epoch != 2 {
-				t.Errorf("cut at %d: %+v", cut, r)
+				t.Errorf("file truncated at byte %d: new row = %+v, want value 3 from server 1 in epoch 2", cut, r)
 			}
 			_ = b.close()
 		}
