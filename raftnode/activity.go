@@ -33,7 +33,7 @@ type Interval struct {
 type Activity struct {
 	// End is the end time of the last interval, or 0 if no interval has completed yet.
 	End catalog.Millis
-	// Intervals are in chronological order. There are none from before the node started.
+	// Intervals are in chronological order. They cover only the time since the node started.
 	Intervals []Interval
 	// DiskFree and DiskSize describe the file system that contains the data directory, in bytes.
 	// They are 0 if unknown.

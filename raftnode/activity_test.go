@@ -31,7 +31,7 @@ func TestNode_QueryActivity(t *testing.T) {
 			}
 			if len(a.Intervals) < 3 || writes < 7 || reads != wantReads || elections != 0 ||
 				a.End%catalog.Millis(ActivityInterval.Milliseconds()) != 0 || a.DiskSize == 0 || len(a.Health) != 0 {
-				t.Errorf("%s: %d writes, %d reads, %d elections, %+v", id, writes, reads, elections, a)
+				t.Errorf("%s has unexpected activity: %d writes, %d reads, %d elections in %+v", id, writes, reads, elections, a)
 			}
 		}
 		if len(got) != 3 {
@@ -55,7 +55,8 @@ func TestActivity_Add(t *testing.T) {
 		a.add(catalog.Millis(i), Interval{Writes: 2})
 	}
 	if len(a.now.Intervals) != activityKept || a.now.Intervals[0].Writes != 2 || before[0].Writes != 1 {
-		t.Errorf("%d intervals, the first is %+v; before %+v", len(a.now.Intervals), a.now.Intervals[0], before)
+		t.Errorf("got %d intervals starting with %+v, and the earlier slice is %+v; want the oldest dropped from a copy",
+			len(a.now.Intervals), a.now.Intervals[0], before)
 	}
 }
 

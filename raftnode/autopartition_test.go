@@ -124,11 +124,11 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 		hours, _ := st.Table("d.hours")
 		times, live := createdPartitions(st, hours)
 		if d := cmp.Diff(onceEach(namesBetween(start, end.Add(time.Hour), time.Hour, "2006010215")), times); d != "" {
-			t.Errorf("hours created: -want +got\n%s", d)
+			t.Errorf("created hourly partitions differ (-want +got):\n%s", d)
 		}
 		if d := cmp.Diff(namesBetween(latest(start, end.Add(-3*time.Hour)), end.Add(time.Hour), time.Hour, "2006010215"),
 			live); d != "" {
-			t.Errorf("existing hours: -want +got\n%s", d)
+			t.Errorf("existing hourly partitions differ (-want +got):\n%s", d)
 		}
 		days, _ := st.Table("d.days")
 		times, live = createdPartitions(st, days)
@@ -138,11 +138,11 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 		}
 		late := latest(start, end.Add(-s.Delay)) // the first two are created immediately
 		if d := cmp.Diff(onceEach(namesBetween(start, late.Add(24*time.Hour), 24*time.Hour, "20060102")), times); d != "" {
-			t.Errorf("days created, delay %s: -want +got\n%s", s.Delay, d)
+			t.Errorf("created daily partitions differ with delay %s (-want +got):\n%s", s.Delay, d)
 		}
 		if d := cmp.Diff(namesBetween(latest(start, end.Add(-24*time.Hour)), late.Add(24*time.Hour), 24*time.Hour,
 			"20060102"), live); d != "" {
-			t.Errorf("existing days: -want +got\n%s", d)
+			t.Errorf("existing daily partitions differ (-want +got):\n%s", d)
 		}
 	})
 }
@@ -164,7 +164,7 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 		a := newAutoPartitions(n)
 		commands, _ := a.due(n.fsm.State(), catalog.Clocks{Wall: late}, true)
 		if len(commands) != 5 {
-			t.Fatalf("%d commands, want four creations and a drop", len(commands))
+			t.Fatalf("got %d commands, want four creations and a drop", len(commands))
 		}
 		c.propose(n, catalog.DropTable{Table: "d.create"})
 		plain := timeTable("d.create", "HOUR", 4, 1)
@@ -187,7 +187,7 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 		deposed := *l
 		deposed.fence.Coordinator++
 		if err := a.proposeAll(c.timeout(5*time.Second), &deposed, commands); !isCode(err, catalog.ErrFenced) {
-			t.Errorf("in another term: %v, want %v", err, catalog.ErrFenced)
+			t.Errorf("proposeAll in another term = %v, want %v", err, catalog.ErrFenced)
 		}
 	})
 }
@@ -270,29 +270,29 @@ func TestNode_AutoPartition_Limits(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		if got, want := live("d.wide"),
 			namesBetween(start, start.Add(time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
-			t.Errorf("wide: %v, want %v", got, want)
+			t.Errorf("partitions of d.wide = %v, want %v", got, want)
 		}
 		if got, want := live("d.many"),
 			namesBetween(start, start.Add(2*time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
-			t.Errorf("many: %v, want %v", got, want)
+			t.Errorf("partitions of d.many = %v, want %v", got, want)
 		}
 		later := start.Truncate(time.Hour).Add(90 * time.Minute)
 		clock.sleepUntil(later)
 		if got, want := live("d.many"),
 			namesBetween(later, later.Add(2*time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
-			t.Errorf("many an hour later: %v, want %v", got, want)
+			t.Errorf("partitions of d.many an hour later = %v, want %v", got, want)
 		}
 		if h := n.Status().Health; len(h) != 1 || h[0].Code != "TASK_FAILED" || !strings.Contains(h[0].Message, "d.many") {
-			t.Errorf("health is %v", h)
+			t.Errorf("unexpected health issues: %v", h)
 		}
 		c.propose(n, catalog.SetLimits{Limits: catalog.Limits{Partitions: 100}})
 		time.Sleep(22 * time.Second)
 		if h := n.Status().Health; len(h) != 0 {
-			t.Errorf("health is %v", h)
+			t.Errorf("unexpected health issues: %v", h)
 		}
 		if got, want := live("d.many"),
 			namesBetween(later, later.Add(4*time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
-			t.Errorf("many with room: %v, want %v", got, want)
+			t.Errorf("partitions of d.many once there is room = %v, want %v", got, want)
 		}
 	})
 }

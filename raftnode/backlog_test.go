@@ -29,7 +29,7 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 		first := l.cfg.ID
 		old.Store(&first)
 		delay.Store(int64(100 * time.Millisecond))
-		c.writeKeys(l, "backlog", 50) // more than 128 would also block Raft on the followers
+		c.writeKeys(l, "backlog", 50) // more than 128 entries would also block Raft on the followers
 		last := l.Status().LastIndex
 		c.isolate(first)
 		var next *Node
@@ -45,7 +45,7 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 		next.marker.Store(&marker{at: -checksumInterval}) // so that a task has a command to propose
 		for next.leading() == nil {
 			if at := next.Status().LastIndex; next.fsm.Index() <= last && at > last+2 { // the Raft no-op entry and NewTerm
-				t.Fatalf("the log grew to %d with only %d of %d entries applied", at, next.fsm.Index(), last)
+				t.Fatalf("the log grew to index %d while only %d of %d entries were applied", at, next.fsm.Index(), last)
 			}
 			if st, err := next.Read(c.timeout(time.Millisecond), Linearizable); err == nil && next.fsm.Index() < last {
 				t.Fatalf("served a read at revision %d", st.Revision())

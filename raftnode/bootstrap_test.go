@@ -74,7 +74,7 @@ func TestOpen_WipedVoter(t *testing.T) {
 		_, err := Open(c.timeout(30*time.Second), c.config(id))
 		if !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "cluster remove "+id) ||
 			!strings.Contains(err.Error(), "cluster add "+id) {
-			t.Fatalf("open with a wiped directory: %v", err)
+			t.Fatalf("Open with a wiped directory = %v, want ErrForgotten with the commands to replace the node", err)
 		}
 		l := c.leader()
 		if err := l.RemoveMember(c.timeout(10*time.Second), id); err != nil {
@@ -111,7 +111,7 @@ func TestOpen_ForeignDirectory(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.leader()
 		if _, err := Open(c.timeout(time.Second), c.config("n1")); !errors.Is(err, ErrDirInUse) {
-			t.Errorf("directory in use: %v", err)
+			t.Errorf("Open of a directory in use = %v, want ErrDirInUse", err)
 		}
 		c.stop("n1")
 		tests := []struct {
@@ -140,7 +140,7 @@ func TestOpen_JoinWaitsForAdd(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		if _, err := Open(ctx, c.config("n9")); err == nil || !strings.Contains(err.Error(), "cluster add n9") {
-			t.Errorf("open before it was added: %v", err)
+			t.Errorf("Open before the node was added = %v, want an error that mentions 'cluster add n9'", err)
 		}
 		n := c.join("n9")
 		c.propose(n, catalog.CreateDatabase{Name: "shop"})

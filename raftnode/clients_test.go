@@ -36,11 +36,11 @@ func TestNode_ClientsExpire(t *testing.T) {
 		time.Sleep(time.Minute)
 		c.net.HealAll()
 		if n := c.leader().fsm.State().Counts().Clients; n < short+1 {
-			t.Errorf("%d clients after a minute without a leader, want %d", n, short+1)
+			t.Errorf("%d clients remain after a minute without a leader, want %d", n, short+1)
 		}
 		time.Sleep(30 * time.Second)
 		if n := c.leader().fsm.State().Counts().Clients; n == 0 || n > 5 { // the long-TTL client and the nodes' own clients
-			t.Errorf("%d clients are left", n)
+			t.Errorf("%d clients remain, want 1 to 5", n)
 		}
 	})
 }
@@ -65,7 +65,7 @@ func TestNode_Propose_CauseOfContext(t *testing.T) {
 			cancel(&catalog.Error{Code: catalog.ErrSessionExpired, Message: "the lease is lost"})
 		})
 		if _, err := l.Propose(ctx, catalog.PutKV{Key: "b"}); !errors.Is(err, ErrOutcomeUnknown) {
-			t.Errorf("got %v", err)
+			t.Errorf("call returned an unexpected result: %v", err)
 		}
 		c.until("the command has taken effect", func() bool { _, there := l.State().KeyValue("b"); return there })
 	})

@@ -68,7 +68,7 @@ func (t *termClock) setOffset(offset time.Duration) {
 	t.wall, t.offset = time.Duration(t.clock.Wall().UnixNano())-offset, offset
 }
 
-// ahead returns how far the wall clock was ahead of the median at the last comparison.
+// ahead returns how far this node's wall clock was ahead of the median at the last comparison.
 func (t *termClock) ahead() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -120,8 +120,8 @@ func (n *Node) compareClocks(l *leadership, members []memberReport) {
 	}
 }
 
-// medianOffset returns the median of offsets. If there are two middle values, it returns the one
-// closer to expected, because two clocks alone cannot show which one is wrong.
+// medianOffset returns the median of the offsets. If there are two middle values, it returns the
+// one closer to the expected offset, because two clocks alone cannot show which one is wrong.
 func medianOffset(offsets []time.Duration, expected time.Duration) time.Duration {
 	slices.Sort(offsets)
 	low, high := offsets[(len(offsets)-1)/2], offsets[len(offsets)/2]

@@ -38,7 +38,7 @@ func TestMedianOffset(t *testing.T) {
 		{[]time.Duration{-2 * h, 0, 0, 0, 2 * h}, 0},
 	} {
 		if got := medianOffset(slices.Clone(c.in), 0); got != c.want {
-			t.Errorf("median of %v is %s, want %s", c.in, got, c.want)
+			t.Errorf("median of %v = %s, want %s", c.in, got, c.want)
 		}
 	}
 }
@@ -76,16 +76,16 @@ func TestNode_ClockJump(t *testing.T) {
 				t.Errorf("%s: the cluster time is off by %s", when, off)
 			}
 			if got := partitions(); !slices.Equal(got, want) {
-				t.Errorf("%s: partitions %v, want %v", when, got, want)
+				t.Errorf("%s: partitions = %v, want %v", when, got, want)
 			}
 			returned := slices.ContainsFunc(l.Status().Health, func(h HealthIssue) bool {
 				return h.Code == "CLOCK_JUMP" && strings.Contains(h.Message, "720h0m0s")
 			})
 			if returned != jumped {
-				t.Errorf("%s: health %v", when, l.Status().Health)
+				t.Errorf("%s: unexpected health issues: %v", when, l.Status().Health)
 			}
 			if l.leading().clock.ahead().Abs() > maxClockOffset != jumped {
-				t.Errorf("%s: offset %s", when, l.leading().clock.ahead())
+				t.Errorf("%s: unexpected clock offset %s", when, l.leading().clock.ahead())
 			}
 		}
 		const month = 30 * 24 * time.Hour
@@ -192,7 +192,7 @@ func TestNode_DropsDelayedAfterOutage(t *testing.T) {
 		}
 		if h := c.leader().Status().Health; len(h) != 1 || h[0].Code != "CLOCK_JUMP" ||
 			!strings.Contains(h[0].Message, "age-based deletion is suspended") {
-			t.Errorf("health is %v", h)
+			t.Errorf("unexpected health issues: %v", h)
 		}
 
 		l := c.leader().leading()

@@ -177,7 +177,8 @@ func (c *cluster) difference() string {
 		if first == nil {
 			first = st
 		} else if st.Revision() != first.Revision() || st.Hash() != first.Hash() {
-			return fmt.Sprintf("%s is at revision %d with hash %x, another at %d with %x", id, st.Revision(), st.Hash(),
+			return fmt.Sprintf("%s is at revision %d with hash %x, but another node is at revision %d with hash %x", id,
+				st.Revision(), st.Hash(),
 				first.Revision(), first.Hash())
 		}
 	}

@@ -35,7 +35,7 @@ func (d *divergence) String() string {
 // marker is the last checksum marker that this node applied.
 type marker struct {
 	revision catalog.Revision
-	at       time.Duration // monotonic
+	at       time.Duration // monotonic time at which it was applied
 }
 
 // writeMarker is the leader task that writes checksum markers.
@@ -69,7 +69,7 @@ func (n *Node) compareStates() {
 }
 
 // compareAt fences this node if a majority of the voters had the same state at a marker and this
-// node's state was different. It reports whether such a majority exists. A voter that does not
+// node's state was different. It reports whether any state had a majority. A voter that does not
 // respond is not counted toward any hash.
 func (n *Node) compareAt(rev catalog.Revision) bool {
 	votes, agreed, ok := countHashes(n.queryReports(n.replica.Context(), rev))

@@ -58,7 +58,7 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				}
 				time.Sleep(10 * time.Second)
 				if !hasHealth(bad, catalog.ErrDiverged.String()) {
-					t.Fatalf("health %v", bad.Status().Health)
+					t.Fatalf("unexpected health issues: %v", bad.Status().Health)
 				}
 				for _, consistency := range []Consistency{Linearizable, Stale, AtLeast(1)} {
 					if _, err := bad.Read(c.timeout(time.Second), consistency); !errors.Is(err, catalog.ErrDiverged) {
@@ -130,7 +130,7 @@ func TestCountHashes(t *testing.T) {
 	}
 	for _, tt := range tests {
 		if _, got, ok := countHashes(tt.reports); got != tt.want || ok != tt.ok {
-			t.Errorf("%s: %d %t, want %d %t", tt.name, got, ok, tt.want, tt.ok)
+			t.Errorf("%s: countHashes() = %d, %t; want %d, %t", tt.name, got, ok, tt.want, tt.ok)
 		}
 	}
 }

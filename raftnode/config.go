@@ -104,10 +104,10 @@ type Config struct {
 	// catalog.ErrNoSpace; see catalog.Usage.
 	QuotaBytes int64
 
-	// OnWait reports what Open is waiting for when the directory is new, such as "the initial
-	// members n2, n3". It is called whenever that description changes. peers is true if Open is
-	// only waiting for those nodes to respond. Open blocks until OnWait returns. If OnWait is nil,
-	// the wait is only logged.
+	// OnWait receives a description of what Open is waiting for when the directory is new, such as
+	// "the initial members n2, n3". It is called whenever that description changes. The peers
+	// argument is true if Open is only waiting for those nodes to respond. Open blocks until OnWait
+	// returns. If OnWait is nil, the wait is only logged.
 	OnWait func(what string, peers bool)
 	// OnNewDirectory is called once if Dir is new, after Open has locked it and before Open
 	// contacts the initial members.
@@ -128,8 +128,8 @@ type Config struct {
 	newAddress bool
 	// featureLevel is the feature level of this build. Tests set it to simulate a different build.
 	featureLevel catalog.FeatureLevel
-	// apply, if set, wraps the state machine's ApplyBatch, which is passed as machine. Tests use it
-	// to slow down or corrupt the apply step.
+	// apply, if set, wraps the state machine's ApplyBatch method, which it receives as the machine
+	// argument. Tests use it to slow down or corrupt the apply step.
 	apply func(machine func([]*raft.Log) []any, logs []*raft.Log) []any
 }
 

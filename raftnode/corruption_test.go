@@ -54,7 +54,7 @@ func withSnapshots(t *testing.T, c *cluster) *catalog.State {
 	st := n.fsm.State()
 	c.stop("n1")
 	if got := len(snapshotDirs(t, c.config("n1"))); got != 2 {
-		t.Fatalf("%d snapshots, want 2", got)
+		t.Fatalf("found %d snapshots, want 2", got)
 	}
 	return st
 }
@@ -125,11 +125,11 @@ func TestOpen_CorruptSnapshotQuarantined(t *testing.T) {
 			}
 			st, err := n.Read(c.timeout(time.Minute), Linearizable)
 			if err != nil || st.Counts().Keys != want.Counts().Keys {
-				t.Errorf("%s: %d keys, want %d: %v", d.name, st.Counts().Keys, want.Counts().Keys, err)
+				t.Errorf("%s: got %d keys, want %d (error: %v)", d.name, st.Counts().Keys, want.Counts().Keys, err)
 			}
 			health := fmt.Sprint(n.Status().Health)
 			if !strings.Contains(health, "SNAPSHOT_DAMAGED") || !strings.Contains(health, filepath.Base(newest)) {
-				t.Errorf("%s: health %s", d.name, health)
+				t.Errorf("%s: health issues = %s, want SNAPSHOT_DAMAGED for the newest snapshot", d.name, health)
 			}
 			mustDo(t, os.RemoveAll(filepath.Join(cfg.Dir, "snapshots", "damaged")))
 			time.Sleep(2 * time.Second)
@@ -203,7 +203,7 @@ func TestOpen_LogDeletedBehindSnapshot(t *testing.T) {
 			copyDir(t, whole, cfg.Dir)
 			files, err := filepath.Glob(filepath.Join(cfg.Dir, "raft", g))
 			if err != nil || len(files) == 0 {
-				t.Fatalf("%s: %d files, %v", g, len(files), err)
+				t.Fatalf("Glob(%s) matched %d files with error %v, want at least one file", g, len(files), err)
 			}
 			for _, f := range files {
 				mustDo(t, os.RemoveAll(f))
@@ -213,7 +213,7 @@ func TestOpen_LogDeletedBehindSnapshot(t *testing.T) {
 				err = errors.Join(errors.New("opened"), n.Close())
 			}
 			if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "stave cluster remove n1") {
-				t.Errorf("without %s: %v", g, err)
+				t.Errorf("Open without %s = %v, want ErrCorrupt with the command to replace the node", g, err)
 			}
 		}
 	})
@@ -233,7 +233,7 @@ func TestNode_DirectoryRemoved(t *testing.T) {
 			t.Fatal("the node kept running without its directory")
 		}
 		if err := n.Err(); !errors.Is(err, ErrDirGone) || !strings.Contains(err.Error(), n.cfg.Dir) {
-			t.Errorf("Err = %v", err)
+			t.Errorf("node stopped with an unexpected error: %v", err)
 		}
 		c.propose(c.leaderExcept(n.cfg.ID), catalog.CreateDatabase{Name: "after"})
 		mustDo(t, n.Close())
@@ -293,7 +293,7 @@ func TestNode_SnapshotCorruptedWhileRunning(t *testing.T) {
 		c.caughtUp(c.nodes[late], n)
 		c.converge()
 		if h := n.Status().Health; len(h) > 0 {
-			t.Errorf("health %v", h)
+			t.Errorf("unexpected health issues: %v", h)
 		}
 	})
 }

@@ -119,7 +119,7 @@ func flipped(t *testing.T, c *cluster, path string, keys int, dir string, rnd *r
 	st, err := n.Read(c.timeout(5*time.Second), Linearizable)
 	if err == nil {
 		if got := st.Counts().Keys; got < keys-1 {
-			t.Errorf("%s, byte %d: %d of %d keys", rel, at, got, keys)
+			t.Errorf("%s, byte %d flipped: only %d of %d keys remain", rel, at, got, keys)
 		}
 		for kv := range st.KeyValues("") {
 			if want := "value " + kv.Key; string(kv.Value) != want {

@@ -122,7 +122,7 @@ func TestNode_LeaderDiskFailure(t *testing.T) {
 					t.Errorf("the unhealthy node went from term %d to %d", term, got)
 				}
 				if !hasHealth(old, tt.code.String()) {
-					t.Errorf("health %v, want %s", old.Status().Health, tt.code)
+					t.Errorf("health issues = %v, want %s", old.Status().Health, tt.code)
 				}
 				if st, err := old.Read(c.timeout(time.Second), Stale); err != nil || st.Counts().Databases == 0 {
 					t.Errorf("stale read on the unhealthy node: %v", err)
@@ -180,7 +180,7 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 					if errors.Is(err, ErrOutcomeUnknown) {
 						unknown++
 					} else if leads && !errors.Is(err, ErrNotLeader) { // the command never entered the log
-						t.Errorf("command at the leader: %v", err)
+						t.Errorf("command on the leader returned %v, want ErrOutcomeUnknown or ErrNotLeader", err)
 					}
 				}
 				if leads && unknown == 0 {
@@ -226,7 +226,7 @@ func TestNode_SecondIOError(t *testing.T) {
 			t.Fatal("the node is still running")
 		}
 		if err := n.Err(); !errors.Is(err, syscall.EIO) {
-			t.Errorf("Err = %v", err)
+			t.Errorf("node stopped with an unexpected error: %v", err)
 		}
 		c.propose(c.leaderExcept(n.cfg.ID), catalog.CreateDatabase{Name: "after"})
 	})

@@ -29,7 +29,7 @@ func TestOpen_ForgottenTerm(t *testing.T) {
 				cfg := c.config("n1")
 				files, err := filepath.Glob(filepath.Join(cfg.Dir, "raft", lost))
 				if err != nil || len(files) == 0 {
-					t.Fatalf("%s: %d files, %v", lost, len(files), err)
+					t.Fatalf("Glob(%s) matched %d files with error %v, want at least one file", lost, len(files), err)
 				}
 				for _, f := range files {
 					if err := os.RemoveAll(f); err != nil {
@@ -43,7 +43,7 @@ func TestOpen_ForgottenTerm(t *testing.T) {
 					err = errors.Join(errors.New("opened"), again.Close())
 				}
 				if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "stave cluster remove n1") {
-					t.Errorf("without %s: %v", lost, err)
+					t.Errorf("Open without %s = %v, want ErrCorrupt with the command to replace the node", lost, err)
 				}
 			})
 		})

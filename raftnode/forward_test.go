@@ -40,7 +40,8 @@ func TestNode_SubmitAll_Large(t *testing.T) {
 			last := catalog.Revision(0)
 			for i, o := range f.SubmitAll(c.timeout(20*time.Second), list) {
 				if o.Err != nil || o.Result.Revision <= last {
-					t.Fatalf("%d commands of %d bytes: number %d has revision %d after %d, %v", tt.commands, tt.bytes, i,
+					t.Fatalf("batch of %d commands of %d bytes: command #%d has revision %d (previous: %d) and error %v",
+						tt.commands, tt.bytes, i,
 						o.Result.Revision, last, o.Err)
 				}
 				last = o.Result.Revision

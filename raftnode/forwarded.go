@@ -34,8 +34,8 @@ type forwardedRequest struct {
 	id, term uint64
 	results  []catalog.Result // zero for a command that was not applied
 	missing  int              // number of results that are still zero
-	// done is closed once the other fields are final. known is false if a snapshot replaced entries
-	// that may have contained the commands.
+	// done is closed once the other fields are final. The known field is false if a snapshot
+	// replaced entries that may have contained the commands.
 	done  chan struct{}
 	known bool
 }
@@ -46,7 +46,8 @@ type forwardTracker struct {
 	requests map[uint64]*forwardedRequest
 }
 
-// track registers a request to the leader of the given term. The caller must call forget.
+// track starts tracking a request to the leader of the given term. The caller must call the forget
+// method afterward.
 func (t *forwardTracker) track(term uint64, commands int) *forwardedRequest {
 	r := &forwardedRequest{
 		id: rand.Uint64() | 1, term: term, results: make([]catalog.Result, commands), missing: commands,
@@ -67,8 +68,8 @@ func (t *forwardTracker) forget(r *forwardedRequest) {
 	delete(t.requests, r.id)
 }
 
-// applied records the results of applied entries. term is the latest term whose start has been
-// applied.
+// applied records the results of applied entries. The term argument is the latest term whose start
+// has been applied.
 func (t *forwardTracker) applied(logs []*raft.Log, responses []any, term uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

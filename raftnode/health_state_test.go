@@ -28,7 +28,7 @@ func TestStateHealth(t *testing.T) {
 			return
 		}
 		if len(got) != 1 || got[0].Code != code {
-			t.Fatalf("health %v, want %s", got, code)
+			t.Fatalf("health issues = %v, want %s", got, code)
 		}
 		for _, text := range texts {
 			if !strings.Contains(got[0].Message, text) {

@@ -54,15 +54,16 @@ func TestNode_FailingTask(t *testing.T) {
 		}()
 		time.Sleep(100 * time.Second)
 		if got := tries.Load(); got < 5 || got > 8 {
-			t.Errorf("%d attempts in 100s", got)
+			t.Errorf("task ran %d times in 100s, want 5 to 8", got)
 		}
 		if !hasHealth(n, "TASK_FAILED") || n.leading() == nil {
-			t.Errorf("health %v, leads %t", n.Status().Health, n.leading() != nil)
+			t.Errorf("health issues = %v, leading = %t; want TASK_FAILED on a node that is still leading",
+				n.Status().Health, n.leading() != nil)
 		}
 		good.Store(true)
 		time.Sleep(maxBackoff + time.Second)
 		if hasHealth(n, "TASK_FAILED") {
-			t.Errorf("health %v after a success", n.Status().Health)
+			t.Errorf("health issues = %v after the task succeeded, want no TASK_FAILED", n.Status().Health)
 		}
 		cancel()
 		<-ended

@@ -69,7 +69,7 @@ func (c *cluster) logsAgree() {
 		err := scanCopy(c.t, n.cfg, func(l *raft.Log) error {
 			if o, ok := seen[l.Index]; ok {
 				if o.log.Term != l.Term || o.log.Type != l.Type || !bytes.Equal(o.log.Data, l.Data) {
-					return fmt.Errorf("entry %d of term %d differs from that of %s, term %d", l.Index, l.Term, o.node, o.log.Term)
+					return fmt.Errorf("entry %d (term %d) differs from the entry on %s (term %d)", l.Index, l.Term, o.node, o.log.Term)
 				}
 				return nil
 			}
@@ -118,7 +118,7 @@ func TestNode_UncommittedTailThenInstall(t *testing.T) {
 				// The state is installed before hashicorp/raft records the installation.
 				c.until("snapshot installed", func() bool { return old.Status().SnapshotsInstalled > before })
 				if got := old.Status().SnapshotsInstalled - before; got > 2 { // the leader may take another snapshot meanwhile
-					t.Errorf("%d snapshots installed, want 1 or 2", got)
+					t.Errorf("node installed %d snapshots, want 1 or 2", got)
 				}
 				c.writeKeys(c.leader(), "later", 50)
 				c.converge()
@@ -151,7 +151,7 @@ func (c *cluster) checkWatch(sub *watch.Subscription) {
 			c.t.Errorf("watch: %v", err)
 			return
 		case ev.Revision <= last:
-			c.t.Errorf("watch: revision %d after %d", ev.Revision, last)
+			c.t.Errorf("watch delivered revision %d after revision %d", ev.Revision, last)
 		}
 		last = ev.Revision
 	}
@@ -176,7 +176,8 @@ func TestNode_StateIsMonotonic(t *testing.T) {
 						return
 					}
 					if st.Revision() < last.Revision() || st.Counts().Keys < last.Counts().Keys {
-						t.Errorf("%s went from revision %d with %d keys to %d with %d", id, last.Revision(), last.Counts().Keys,
+						t.Errorf("%s went backward from revision %d with %d keys to revision %d with %d keys", id,
+							last.Revision(), last.Counts().Keys,
 							st.Revision(), st.Counts().Keys)
 						return
 					}

@@ -43,13 +43,13 @@ func TestNode_Watch_Isolated(t *testing.T) {
 		select {
 		case err := <-read:
 			if !errors.Is(err, catalog.ErrUnavailable) {
-				t.Errorf("pending read: %v", err)
+				t.Errorf("pending read returned %v, want ErrUnavailable", err)
 			}
 		default:
 			t.Error("a read is still pending")
 		}
 		if _, err := f.Watch(watch.Options{From: from}); !errors.Is(err, catalog.ErrUnavailable) {
-			t.Errorf("a new subscription: %v", err)
+			t.Errorf("Watch on an isolated node = %v, want ErrUnavailable", err)
 		}
 
 		c.net.HealAll()

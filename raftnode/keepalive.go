@@ -20,8 +20,9 @@ const (
 	renewTimeout = 10 * time.Second
 	// expireInterval is how often the leader checks for expired leases.
 	expireInterval = 500 * time.Millisecond
-	// The lease clock recorded in the log may lag behind the leader's by up to 1/clockShare of the
-	// shortest lease, plus one expireInterval.
+	// clockShare limits how far the lease clock recorded in the log may lag behind the leader's
+	// clock. The maximum lag is the shortest lease TTL divided by clockShare, plus one
+	// expireInterval.
 	clockShare = 25
 	// clockLag is the maximum lag of any clock recorded in the log.
 	clockLag = catalog.Millis(60_000)
@@ -113,13 +114,13 @@ type keepalives struct {
 // renewal is a batch of keepalives that are sent as one command.
 type renewal struct {
 	holders map[holder]bool
-	done    chan struct{} // closed once lost or err is set
+	done    chan struct{} // closed once the lost or err field is set
 	lost    map[holder]error
 	err     error
 }
 
-// renew adds holders to the next renewal and waits for it to complete. lost contains the error for
-// each holder that could not be renewed.
+// renew adds holders to the next renewal and waits for it to complete. The lost result contains an
+// error for each holder that could not be renewed.
 func (k *keepalives) renew(ctx context.Context, holders []holder) (lost map[holder]error, err error) {
 	r, err := k.join(holders)
 	if err != nil {

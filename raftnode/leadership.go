@@ -10,7 +10,8 @@ import (
 )
 
 // leadership represents one term in which this node serves as leader, starting when its NewTerm
-// command is applied. After a restore, a copy continues in the new incarnation.
+// command is applied. After a restore, the term continues in the new incarnation with a copy of the
+// leadership.
 type leadership struct {
 	term  uint64
 	fence catalog.Fence
@@ -19,7 +20,7 @@ type leadership struct {
 	// packer batches the commands of this term. Each term has its own packer, so that commands from
 	// different terms never share an entry.
 	packer *packer
-	next   chan *leadership // capacity 1; receives the successor after a restore
+	next   chan *leadership // capacity 1; receives the new leadership after a restore
 }
 
 // leading returns this node's current leadership, or nil if it is not serving as leader.
@@ -69,8 +70,8 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 }
 
 // runTasks runs the leader tasks until the term ends or a restore starts a new incarnation. After a
-// restore, it returns the leadership for the new incarnation, in which decisions made by the old
-// tasks must not take effect.
+// restore, it returns the leadership for the new incarnation. Decisions made by the old tasks must
+// not take effect in that incarnation.
 func (n *Node) runTasks(ctx context.Context, l *leadership) (next *leadership) {
 	own, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
@@ -126,7 +127,7 @@ func (n *Node) openTerm(ctx context.Context, term uint64) (*leadership, error) {
 	// Clients that discover this leader must also be able to find its addresses.
 	if a := n.announcement(); !n.announced(a) {
 		if _, err := n.proposeUnfenced(ctx, a); err != nil {
-			n.log.Debug("failed to announce member; retrying", "error", err) // keepAnnounced retries
+			n.log.Debug("failed to announce member; retrying", "error", err) // retried by keepAnnounced
 		}
 	}
 	if n.fsm.State().Cluster().Term != term || ctx.Err() != nil {
@@ -153,7 +154,7 @@ func (n *Node) proposeUnfenced(ctx context.Context, cmd catalog.Command) (catalo
 	return o.Result, o.Err
 }
 
-// proposeFenced proposes a command that can take effect only in the term of l.
+// proposeFenced proposes a command that can take effect only in the term of the given leadership.
 func (n *Node) proposeFenced(ctx context.Context, l *leadership, cmd catalog.Command) (catalog.Result, error) {
 	o := n.submitLocal(ctx, l, []Submission{l.fenced(cmd)})[0]
 	return o.Result, o.Err

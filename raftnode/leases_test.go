@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// roundsOf returns the number of repetitions for a test with random timing: STAVE_ROUNDS if it is
-// set, and few otherwise.
+// roundsOf returns the number of repetitions for a test with random timing. It returns STAVE_ROUNDS
+// if that variable is set, and the given default otherwise.
 func roundsOf(t *testing.T, few int) int {
 	t.Helper()
 	s := os.Getenv("STAVE_ROUNDS")
@@ -48,7 +48,7 @@ type leaseRound struct {
 	clock   *pausedClock
 	random  *rand.Rand
 	running atomic.Pointer[[]*Node]
-	cut     atomic.Pointer[Node] // partitioned; has no followers even if it believes it is the leader
+	cut     atomic.Pointer[Node] // the partitioned node, which may still believe that it is the leader
 	stop    context.CancelFunc
 	done    sync.WaitGroup
 	renewed atomic.Int64
@@ -56,7 +56,7 @@ type leaseRound struct {
 	last time.Time // when the silent server registered
 	mu   struct {
 		sync.Mutex
-		ended      time.Duration // time from last until the silent server expired
+		ended      time.Duration // time from the silent server's registration until it expired
 		leaderless time.Duration // how much of that time had no leader
 	}
 }
@@ -166,8 +166,8 @@ func (r *leaseRound) finish() {
 	r.late()
 }
 
-// late brings the silent server back with its old lease. Every call must report that the lease has
-// expired, and the server's record must not change.
+// late simulates the silent server returning with its old lease. Every call must report that the
+// lease has expired, and the server's record must not change.
 func (r *leaseRound) late() {
 	r.t.Helper()
 	old := r.lease(silentServer)
@@ -176,7 +176,7 @@ func (r *leaseRound) late() {
 	})
 	if err != nil || len(lost) != 2 || lost[0].Lease != old || !isCode(lost[0].Err, catalog.ErrSessionExpired) ||
 		lost[1].Lease.ID != 9 {
-		r.t.Errorf("a late keepalive through a follower: %v, %v", lost, err)
+		r.t.Errorf("late KeepAlive through a follower = %v, %v; want two lost leases", lost, err)
 	}
 	_, err = r.leader().Propose(r.timeout(5*time.Second), catalog.AckDeletion{
 		Server: old.ID, Incarnation: old.Incarnation, Objects: []catalog.DeletionAck{{Table: 1}},

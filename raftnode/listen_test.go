@@ -19,7 +19,8 @@ func TestOpen_PortZero(t *testing.T) {
 		mustDo(t, errors.Join(err, n.Close()))
 		mustDo(t, c.Close())
 		if !strings.HasPrefix(n.RaftAddr(), "localhost:") || cfg.InitialCluster["n1"] != "localhost:0" {
-			t.Errorf("advertised %s; the caller's map is %v", n.RaftAddr(), cfg.InitialCluster)
+			t.Errorf("RaftAddr() = %s, InitialCluster = %v; want a localhost address and an unmodified map",
+				n.RaftAddr(), cfg.InitialCluster)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func (c *cluster) putWithin(limit time.Duration, n *Node, key string, size int) 
 	c.t.Helper()
 	start := time.Now()
 	if _, err := n.Propose(c.timeout(limit), catalog.PutKV{Key: key, Value: make([]byte, size)}); err != nil {
-		c.t.Fatalf("put %s within %s: %v; %+v", key, limit, err, n.Status())
+		c.t.Fatalf("put %s did not succeed within %s: %v; status: %+v", key, limit, err, n.Status())
 	}
 	c.t.Logf("put %s took %s, term %d", key, time.Since(start), n.Status().Term)
 }
@@ -106,7 +106,7 @@ func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
 		slow.fsync.Store(0)
 		time.Sleep(10 * time.Second)
 		if now := l.Status().Term; now != term {
-			t.Errorf("term %d, want %d", now, term)
+			t.Errorf("term = %d, want %d", now, term)
 		}
 	})
 }
@@ -149,7 +149,7 @@ func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 					t.Errorf("read at the follower: %v", err)
 				}
 				if got := late.Status().SnapshotsInstalled; (got > 0) != (tt.threshold > 0) {
-					t.Errorf("%d snapshots installed", got)
+					t.Errorf("unexpected number of installed snapshots: %d", got)
 				}
 			})
 		})
@@ -248,7 +248,7 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 					t.Errorf("calls completed %s after the new leader served", took)
 				}
 				if keys := next.State().Counts().Keys; keys != 5 {
-					t.Errorf("%d keys, want 5", keys)
+					t.Errorf("got %d keys, want 5", keys)
 				}
 			})
 		})

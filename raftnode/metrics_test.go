@@ -26,13 +26,13 @@ func TestNode_Metrics(t *testing.T) {
 		for _, f := range families {
 			found[f.GetName()] = true
 			if !strings.HasPrefix(f.GetName(), "stave_") || f.GetHelp() == "" {
-				t.Errorf("metric %q, help %q", f.GetName(), f.GetHelp())
+				t.Errorf("metric %q has help %q, want the stave_ prefix and a help text", f.GetName(), f.GetHelp())
 			}
 			for _, m := range f.GetMetric() {
 				switch h := m.GetHistogram(); f.GetName() {
 				case "stave_raft_append_entries":
 					if h.GetSampleSum() != float64(last) || h.GetSampleCount() == 0 {
-						t.Errorf("%v entries in %d appends, the log ends at %d", h.GetSampleSum(), h.GetSampleCount(), last)
+						t.Errorf("histogram counts %v entries in %d appends, want %d entries", h.GetSampleSum(), h.GetSampleCount(), last)
 					}
 				case "stave_raft_append_duration_seconds":
 					if h.GetSampleCount() == 0 {

@@ -23,7 +23,7 @@ type Node struct {
 	fsm     *fsm.FSM
 	replica *consensus.Replica
 
-	current     atomic.Pointer[leadership] // see leading
+	current     atomic.Pointer[leadership] // see the leading method
 	diverged    atomic.Pointer[divergence] // non-nil if this node is fenced
 	readRounds  readRounds
 	forwarded   forwardTracker
@@ -104,7 +104,8 @@ func newNode(cfg Config) *Node {
 		InitialCluster: cfg.InitialCluster, Build: uint32(cfg.featureLevel),
 		Machine: &fsmAdapter{FSM: n.fsm, n: n}, Lead: n.lead, Handlers: n.handlers(), OnWait: cfg.OnWait,
 		OnNewDirectory: cfg.OnNewDirectory,
-		// a leader's state is complete only once it is serving
+		// A leader cannot tell whether its cluster was restored until it is serving and has the
+		// full state.
 		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() },
 		Timeout:        cfg.HeartbeatTimeout,
 		Snapshots: consensus.SnapshotPolicy{
@@ -142,7 +143,8 @@ func (n *Node) Close() error {
 	if n.unregister != nil {
 		n.unregister()
 	}
-	if n.started.Swap(false) && errors.Is(n.Err(), ErrClosed) { // otherwise the replica has already logged the reason
+	// for any other error, the replica has already logged the reason
+	if n.started.Swap(false) && errors.Is(n.Err(), ErrClosed) {
 		n.log.Info("node stopped")
 	}
 	return err

@@ -20,8 +20,8 @@ import (
 const maxEntriesInFlight = 2
 
 // packer batches the concurrently pending commands of one term into log entries. A caller adds all
-// of its commands and then calls propose. When an entry completes, the packer proposes the next
-// one.
+// of its commands and then calls the propose method. When an entry completes, the packer proposes
+// the next one.
 type packer struct {
 	n  *Node
 	mu sync.Mutex // guards the fields below
@@ -60,8 +60,8 @@ func (p *packer) add(command []byte, tag forwardTag, owner admission.Principal) 
 	if p.closed {
 		return commandRef{}, consensus.ErrNotLeader
 	}
-	// Charge the command to the last entry even if it does not fit there. This avoids one
-	// reservation per command.
+	// Charge the command to the last entry's reservation, even if the command does not fit in that
+	// entry. This avoids creating one reservation per command.
 	var reserved *admission.Reservation
 	if len(p.waiting) > 0 {
 		reserved = p.waiting[len(p.waiting)-1].reserved[owner]

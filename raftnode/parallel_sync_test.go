@@ -48,7 +48,7 @@ func TestNode_LeaderSyncsAlongsideFollowers(t *testing.T) {
 			t.Error("the leader stepped down")
 		}
 		if got := l.fsm.State().Revision(); got != before+1 {
-			t.Errorf("revision %d, want %d", got, before+1)
+			t.Errorf("revision = %d, want %d", got, before+1)
 		}
 		c.converge()
 	})

@@ -11,13 +11,13 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// parents watches a node's events and checks that every partition is created in an existing table,
-// with that table's bucket count and epoch.
+// parents is a checker that watches a node's events. It verifies that every partition is created in
+// an existing table, with that table's bucket count and epoch.
 type parents struct {
 	t      *testing.T
 	sub    *watch.Subscription
 	tables map[catalog.TableID]*catalog.Table
-	// of maps each partition to the table in which it was created.
+	// The of field maps each partition to the table in which it was created.
 	of map[catalog.PartitionID]catalog.TableID
 }
 

@@ -49,7 +49,7 @@ const maxForwarded = 4096
 type forwardMessage struct {
 	Request  uint64   // see forwardTag; 0 if the follower does not track the commands
 	Term     uint64   // the only term in which the commands may be proposed
-	Commands [][]byte `limit:"4096"` // maxForwarded
+	Commands [][]byte `limit:"4096"` // the limit must equal maxForwarded
 }
 
 // serveForward executes commands forwarded by another node. It never forwards them again.
@@ -105,7 +105,7 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 	}
 	out := n.submitTagged(ctx, l, list, m.Request)
 	for i, o := range out {
-		// rejected by the fence that enqueue added
+		// Check whether the command was rejected by the fence that this leader added to it.
 		if m.Request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced &&
 			n.currentFence() != l.fence {
 			out[i] = Outcome{Err: n.notLeader()}
@@ -137,7 +137,7 @@ func codeOf(err error) catalog.Code {
 func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 	out := make([]Outcome, len(list))
 	var commands [][]byte
-	var valid []Submission // parallel to commands
+	var valid []Submission // one element per command
 	var sent []*Outcome
 	for i, s := range list {
 		entry, err := fsm.AppendEntry(nil, s.Envelope, s.Command)

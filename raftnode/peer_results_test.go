@@ -20,11 +20,11 @@ func TestEncodeResults_TooLarge(t *testing.T) {
 	}
 	data, err := encodeResults(results)
 	if err != nil || len(data) > raftnet.MaxPayload {
-		t.Fatalf("%d bytes, %v", len(data), err)
+		t.Fatalf("encodeResults returned %d bytes and error %v, want at most MaxPayload bytes", len(data), err)
 	}
 	var got []catalog.Result
 	if err := codec.Unmarshal(data, &got); err != nil || len(got) != maxForwarded {
-		t.Fatalf("%d results, %v", len(got), err)
+		t.Fatalf("decoded %d results with error %v, want maxForwarded results", len(got), err)
 	}
 	returned := 0
 	for returned < len(got) && got[returned].Code == catalog.Done && len(got[returned].IDs) == 40 {

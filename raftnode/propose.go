@@ -16,12 +16,12 @@ import (
 //
 // If the command is rejected, Submit returns the result and a *catalog.Error. ErrNotLeader, ErrBusy
 // and ErrUnavailable mean that the command never entered the log. ErrOutcomeUnknown, which is also
-// returned if ctx is done first, means that it may have. A registered client can then safely
-// resubmit it with the same sequence number.
+// returned if ctx is done first, means that the command may have entered the log. A registered
+// client can then safely resubmit it with the same sequence number.
 //
-// If a follower loses its leader while a command without a client is in flight, it waits for the
-// next leader and determines the outcome from the log. Such a command is still executed at most
-// once.
+// If a follower loses its leader while a command without a client is in flight, the follower waits
+// for the next leader and determines the outcome from the log. Such a command is still executed at
+// most once.
 //
 // Internal commands, such as catalog.NewTerm, are rejected with catalog.ErrInvalidArgument.
 func (n *Node) Submit(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
@@ -80,8 +80,8 @@ func (n *Node) submitLocal(ctx context.Context, l *leadership, list []Submission
 	return n.submitTagged(ctx, l, list, 0)
 }
 
-// submitTagged is like submitLocal, but for a forwarded request. If request is not 0, it tags the
-// commands in the log.
+// submitTagged is like submitLocal, but for a forwarded request. If the request ID is not 0, it
+// tags the commands in the log.
 func (n *Node) submitTagged(ctx context.Context, l *leadership, list []Submission, request uint64) []Outcome {
 	out := make([]Outcome, len(list))
 	waiting := make([]commandRef, len(list))

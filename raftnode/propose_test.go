@@ -63,7 +63,7 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 		}
 		tab, _ := c.leader().fsm.State().Table("shop.orders")
 		if tab.Epoch != 1 || tab.Buckets != 8 {
-			t.Errorf("epoch %d, %d buckets", tab.Epoch, tab.Buckets)
+			t.Errorf("table has epoch %d and %d buckets, want epoch 1 and 8 buckets", tab.Epoch, tab.Buckets)
 		}
 	})
 }
@@ -124,15 +124,15 @@ func TestNode_UnknownOutcome(t *testing.T) {
 		c.isolate(l.cfg.ID)
 		if _, err := l.Submit(c.timeout(10*time.Millisecond), catalog.Envelope{},
 			catalog.CreateDatabase{Name: "a"}); !errors.Is(err, ErrOutcomeUnknown) {
-			t.Errorf("context canceled: %v", err)
+			t.Errorf("Submit that timed out in flight = %v, want ErrOutcomeUnknown", err)
 		}
 		if _, err := l.Submit(c.timeout(time.Minute), catalog.Envelope{}, catalog.CreateDatabase{Name: "b"}); !errors.Is(err,
 			ErrOutcomeUnknown) || errors.Is(err, ErrNotLeader) {
-			t.Errorf("leadership lost: %v", err)
+			t.Errorf("Submit that lost its leader = %v, want only ErrOutcomeUnknown", err)
 		}
 		if _, err := l.Submit(c.timeout(time.Second), catalog.Envelope{}, catalog.CreateDatabase{Name: "c"}); !errors.Is(err,
 			ErrNotLeader) && !errors.Is(err, ErrUnavailable) {
-			t.Errorf("never proposed: %v", err)
+			t.Errorf("Submit that was never proposed = %v, want ErrNotLeader or ErrUnavailable", err)
 		}
 		c.leaderExcept(l.cfg.ID)
 		c.net.HealAll()
@@ -161,17 +161,17 @@ func TestNode_Busy(t *testing.T) {
 			taken++
 		}
 		if !errors.Is(busy, ErrBusy) || taken != 2 {
-			t.Errorf("after %d commands of 500,000 bytes: %v", taken, busy)
+			t.Errorf("leader accepted %d commands of 500,000 bytes and then returned %v, want 2 and ErrBusy", taken, busy)
 		}
 		for actor, cmd := range map[string]catalog.Command{"other": catalog.PutKV{Key: "k"}, "": catalog.RenewLeases{}} {
 			if _, err := l.enqueue(lead, catalog.Envelope{Actor: actor}, cmd, forwardTag{}); err != nil {
-				t.Errorf("%T of %q: %v", cmd, actor, err)
+				t.Errorf("enqueue of %T from %q failed: %v", cmd, actor, err)
 			}
 		}
 		c.net.HealAll()
 		if _, err := c.leader().Submit(c.timeout(10*time.Second), catalog.Envelope{},
 			catalog.CreateDatabase{Name: "b"}); err != nil {
-			t.Errorf("after it was replicated: %v", err)
+			t.Errorf("Submit failed after the earlier commands completed: %v", err)
 		}
 	})
 }
@@ -206,7 +206,7 @@ func TestNode_UnknownKindStops(t *testing.T) {
 }
 
 // stopped waits until a majority of the nodes have stopped, and checks that no node has applied
-// entries beyond index.
+// entries beyond the given index.
 func (c *cluster) stopped(index uint64) {
 	c.t.Helper()
 	ended := 0
@@ -221,7 +221,7 @@ func (c *cluster) stopped(index uint64) {
 		}
 	}
 	if ended < 2 {
-		c.t.Errorf("%d nodes stopped", ended)
+		c.t.Errorf("%d nodes stopped, want at least 2", ended)
 	}
 	for id, n := range c.nodes {
 		if n.fsm.Index() > index {
@@ -251,7 +251,7 @@ func TestNode_FirstProposals(t *testing.T) {
 		}
 		wg.Wait()
 		if more := n.State().Counts().Clients - before; more > 1 {
-			t.Errorf("%d more clients", more)
+			t.Errorf("node registered %d clients, want at most 1", more)
 		}
 	})
 }
@@ -274,7 +274,7 @@ func TestNode_CanceledContext(t *testing.T) {
 			}
 		}
 		if now := n.State().Revision(); now != before {
-			t.Errorf("revision %d, was %d: something was written", now, before)
+			t.Errorf("revision = %d, want %d: a canceled call wrote something", now, before)
 		}
 	})
 }

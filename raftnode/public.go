@@ -13,7 +13,7 @@ func checkPublic(env catalog.Envelope, cmd catalog.Command) error {
 	message := ""
 	switch c := cmd.(type) {
 	case catalog.CreatePartitions:
-		if !c.Automatic || !env.Fence.Set { // admitCommand trusts this combination
+		if !c.Automatic || !env.Fence.Set { // admitCommand exempts fenced automatic commands from its time check
 			return nil
 		}
 		message = "CreatePartitions.Automatic with a fence is reserved for the leader"

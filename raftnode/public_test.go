@@ -52,7 +52,7 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 				out := n.SubmitAll(ctx, []Submission{{Command: put}, {Command: cmd}, {Command: put}})
 				rejected(out[1].Result, out[1].Err)
 				if out[0].Err != nil || out[2].Err != nil || out[2].Result.Revision <= out[0].Result.Revision {
-					t.Fatalf("commands around %T: %+v", cmd, out)
+					t.Fatalf("the commands before and after %T did not succeed in order: %+v", cmd, out)
 				}
 			}
 		}

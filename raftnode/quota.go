@@ -45,8 +45,8 @@ func requestBytesFor(memory int64) int64 {
 func (n *Node) RequestBytes() int64 { return requestBytesFor(n.cfg.MemoryBytes) }
 
 // ReplacedBytes returns the total size of all rows that have been replaced or deleted since the
-// node was opened. A caller that retains an old state pins at most as much extra memory as this
-// value has grown since the state was read.
+// node was opened. Use it to estimate the cost of retaining an old state: the extra memory is at
+// most the increase in this value since the state was read.
 func (n *Node) ReplacedBytes() int64 { return n.fsm.Replaced() }
 
 // nearlyFull reports whether commands of ordinary size are about to be rejected.

@@ -30,7 +30,7 @@ func TestNode_Quota(t *testing.T) {
 			}
 		}
 		if !hasCondition(l, "QUOTA_LOW") {
-			t.Errorf("health is %v", l.Status().Health)
+			t.Errorf("unexpected health issues: %v", l.Status().Health)
 		}
 		c.stop("n4")
 		c.start("n4")
@@ -46,7 +46,7 @@ func TestNode_Quota(t *testing.T) {
 		c.until("the new voter lowers the quota", func() bool { return l.State().Quota() == quotas["n4"] })
 		if _, err := l.Restore(c.timeout(time.Minute), &snapshot); !isCode(err, catalog.ErrNoSpace) ||
 			l.State().Restore() != nil {
-			t.Errorf("restore above the quota: %v", err)
+			t.Errorf("Restore above the quota = %v, want NO_SPACE and no restore in progress", err)
 		}
 	})
 }
@@ -58,7 +58,8 @@ func TestNode_Quota_MemoryTooSmall(t *testing.T) {
 		before := hasCondition(l, "MEMORY_TOO_SMALL")
 		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 29}})
 		if before || !hasCondition(l, "MEMORY_TOO_SMALL") {
-			t.Errorf("reported at the default quota: %t; health is now %v", before, l.Status().Health)
+			t.Errorf("MEMORY_TOO_SMALL at the default quota = %t, want it only at the higher quota; health issues = %v",
+				before, l.Status().Health)
 		}
 	})
 }
@@ -113,7 +114,7 @@ func TestNode_Quota_AutoPartition(t *testing.T) {
 			t.Errorf("%d partitions, want the 2 from before the quota was used up", n)
 		}
 		if h := fmt.Sprint(l.Status().Health); !strings.Contains(h, "d.hours: NO_SPACE") {
-			t.Errorf("health is %s", h)
+			t.Errorf("health issues = %s, want NO_SPACE for d.hours", h)
 		}
 	})
 }
@@ -135,7 +136,7 @@ func TestNode_RejectionIsFinal(t *testing.T) {
 		first := put()
 		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}})
 		if again := put(); !errors.Is(first, catalog.ErrNoSpace) || again == nil || again.Error() != first.Error() {
-			t.Errorf("first %v, then %v", first, again)
+			t.Errorf("first attempt = %v, second attempt = %v; want the same NO_SPACE error", first, again)
 		}
 	})
 }
@@ -151,7 +152,7 @@ func TestNode_Quota_AutoPartitionBacksOff(t *testing.T) {
 		before := l.State().Revision()
 		time.Sleep(5 * taskInterval)
 		if n := l.State().Revision() - before; n > 10 {
-			t.Errorf("%d commands in an idle cluster", n)
+			t.Errorf("idle cluster applied %d commands, want at most 10", n)
 		}
 	})
 }

@@ -28,7 +28,7 @@ func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
 		c.converge()
 		plan, err := c.leader().fsm.State().PlanRebalance(0)
 		if err != nil || plan.Copies < 16 {
-			t.Fatalf("plan %+v, %v", plan, err)
+			t.Fatalf("PlanRebalance() = %+v, %v; want at least 16 copies", plan, err)
 		}
 		const inFlight = 2
 		c.propose(c.leader(), catalog.StartRebalance{ID: "r", Moves: plan.Moves, InFlight: inFlight})
@@ -50,7 +50,7 @@ func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
 		c.converge()
 		st := c.leader().fsm.State()
 		if r := st.Rebalance(); r.Status != catalog.RebalanceCompleted {
-			t.Errorf("final plan: %+v", r)
+			t.Errorf("final plan = %+v, want a completed plan", r)
 		}
 		for _, m := range plan.Moves {
 			if _, replicas, _ := st.Bucket(m.Bucket); !slices.Equal(replicas, m.To) {

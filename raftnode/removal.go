@@ -21,9 +21,9 @@ type memberView struct {
 // nextRemoval returns the ID of the voter to remove now, if any. For each unreachable member, it
 // also returns a message that explains what will happen to the member and why.
 //
-// A voter is removed once it has been unreachable for RemoveAfter, provided that the reachable
-// voters number at least s.Voters and form a quorum of the remaining voters. In practice, another
-// voter must have replaced it first.
+// A voter is removed once it has been unreachable for RemoveAfter, provided that at least s.Voters
+// voters are reachable and that they form a quorum of the remaining voters. In practice, this means
+// that a replacement voter must join first.
 func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string, next []string) {
 	after := time.Duration(cmp.Or(s.RemoveAfter, catalog.DefaultRemoveAfter)) * time.Millisecond
 	voters, reachable, joins := 0, 0, "run 'stave server --join' on a new machine to add one"
@@ -37,7 +37,7 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 			joins = m.ID + " is reachable but is not a voter yet"
 		}
 	}
-	wanted := max(int(s.Voters), (voters-1)/2+1) // at least a quorum of the remaining voters
+	wanted := max(int(s.Voters), (voters-1)/2+1) // never fewer than a quorum of the remaining voters
 	for _, m := range members {
 		if m.unreachableFor == 0 {
 			continue
@@ -67,8 +67,8 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 	return remove, next
 }
 
-// nextFeatureLevel returns a message that identifies the member that keeps the cluster's feature
-// level below what other members support. It returns an empty string if there is no such member.
+// nextFeatureLevel returns a message that identifies the member that prevents the cluster's feature
+// level from being raised. It returns an empty string if there is no such member.
 func nextFeatureLevel(members []memberView) string {
 	var low, high memberView
 	for i, m := range members {
@@ -92,7 +92,7 @@ func nextFeatureLevel(members []memberView) string {
 // memberWatch is the leader task that polls the members.
 type memberWatch struct {
 	n    *Node
-	lost map[string]catalog.Millis // by directory ID: the lease clock at the first missed poll
+	lost map[string]catalog.Millis // maps a directory ID to the lease clock at its first missed poll
 }
 
 func (w *memberWatch) run(ctx context.Context, l *leadership) error {
@@ -106,7 +106,7 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 	var members []memberView
 	for _, r := range reports {
 		if _, known := w.n.replica.Member(r.ID); !known {
-			continue // it was removed during the poll
+			continue // the member was removed during the poll
 		}
 		m := memberView{Member: r.Member}
 		if row, ok := st.Member(r.ID); ok {

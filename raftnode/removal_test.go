@@ -121,7 +121,7 @@ func TestNextFeatureLevel(t *testing.T) {
 		},
 	} {
 		if got := nextFeatureLevel(c.members); got != c.want {
-			t.Errorf("%v: %q, want %q", c.members, got, c.want)
+			t.Errorf("nextFeatureLevel(%v) = %q, want %q", c.members, got, c.want)
 		}
 	}
 }
@@ -146,7 +146,7 @@ func TestNode_LostVoterRemoved(t *testing.T) {
 		for id, n := range c.nodes {
 			if next := n.NextChanges(t.Context()); len(next) != 1 ||
 				!strings.HasPrefix(next[0], lost+" has been unreachable for") || !strings.Contains(next[0], "(currently 2)") {
-				t.Errorf("%s reports %q", id, next)
+				t.Errorf("NextChanges on %s = %q, want one message about the lost voter", id, next)
 			}
 		}
 		c.join("n4")

@@ -17,7 +17,7 @@ func TestNode_ReportsRemoval(t *testing.T) {
 		n := c.followers()[0]
 		c.until("the node has participated", n.startedOnce)
 		if hasHealth(n, "REMOVED") || !n.isReady() {
-			t.Fatalf("before removal: %v, ready %t", n.Status().Health, n.isReady())
+			t.Fatalf("before removal: health issues = %v, ready = %t; want a ready member", n.Status().Health, n.isReady())
 		}
 		if err := c.leader().RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
 			t.Fatal(err)
@@ -48,7 +48,7 @@ func TestNode_RemovedWhilePartitioned(t *testing.T) {
 		c.isolate(n.cfg.ID)
 		time.Sleep(20 * time.Second)
 		if hasHealth(n, "REMOVED") {
-			t.Errorf("while partitioned: %v", n.Status().Health)
+			t.Errorf("node reports its removal while it is partitioned: %v", n.Status().Health)
 		}
 		if err := c.leader().RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
 			t.Fatal(err)
@@ -106,7 +106,7 @@ func TestNode_Status_CommittedWithoutLeader(t *testing.T) {
 		c.isolate(id)
 		st := c.start(id).Status()
 		if st.AppliedIndex == 0 || st.CommitIndex < st.AppliedIndex {
-			t.Errorf("applied %d of %d", st.AppliedIndex, st.CommitIndex)
+			t.Errorf("applied index = %d, commit index = %d; want 0 < applied <= commit", st.AppliedIndex, st.CommitIndex)
 		}
 		c.net.HealAll()
 	})

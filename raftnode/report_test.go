@@ -39,7 +39,7 @@ func TestNode_QueryMembers(t *testing.T) {
 		}
 		for member, a := range got {
 			if want := member != away.cfg.ID; a.Reachable != want {
-				t.Errorf("with %s partitioned: %s %+v", away.cfg.ID, member, a)
+				t.Errorf("with %s partitioned, the report for %s has the wrong reachability: %+v", away.cfg.ID, member, a)
 			}
 		}
 		// The partitioned node cannot reach any other node, but knows when it last had contact with
@@ -47,7 +47,7 @@ func TestNode_QueryMembers(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		own := away.QueryMembers(t.Context())[away.cfg.ID]
 		if !own.Reachable || own.Revision >= l.fsm.State().Revision() || own.LastContact < 5*time.Second {
-			t.Errorf("own report: %+v", own)
+			t.Errorf("partitioned node's own report = %+v, want an old revision and no recent leader contact", own)
 		}
 		if a := away.QueryMembers(t.Context())[l.cfg.ID]; a.Reachable {
 			t.Errorf("report for the unreachable leader: %+v", a)
@@ -99,11 +99,12 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 		var e *catalog.Error
 		if !errors.As(err, &e) || e.Code != catalog.ErrBusy || e.Size != n.fsm.Index() || e.Limit < e.Size+5 ||
 			time.Since(startedAt) > 2*catchUpTimeout {
-			t.Errorf("after %s: %v", time.Since(startedAt), err)
+			t.Errorf("PromoteMember returned after %s with %v, want a timely ErrBusy that reports the progress",
+				time.Since(startedAt), err)
 		}
 		for _, m := range l.Status().Members {
 			if m.ID == "n4" && m.Suffrage != "non-voter" {
-				t.Errorf("suffrage is %s", m.Suffrage)
+				t.Errorf("suffrage of n4 = %s, want non-voter", m.Suffrage)
 			}
 		}
 		repair()

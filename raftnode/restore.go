@@ -49,7 +49,7 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	if _, err := n.requireLeader(); err != nil {
 		return catalog.Incarnation{}, err
 	}
-	select { // acquire before reading: each restore keeps an entire state in memory
+	select { // acquire before reading the snapshot, because each restore keeps a full state in memory
 	case n.restoring <- struct{}{}:
 		defer func() { <-n.restoring }()
 	case <-ctx.Done():
@@ -87,9 +87,9 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	return n.commitRestore(l, res.Revision, st.Incarnation(), opts)
 }
 
-// awaitFeatureLevel waits until the cluster has reached a snapshot's feature level, because the
-// snapshot would stop any member that does not support it. A new cluster raises its feature level
-// about a second after it starts.
+// awaitFeatureLevel waits until the cluster has reached a snapshot's feature level, because
+// restoring the snapshot would stop any member that does not support that level. A new cluster
+// raises its feature level about a second after it starts.
 func (n *Node) awaitFeatureLevel(ctx context.Context, level catalog.FeatureLevel) error {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
@@ -106,8 +106,8 @@ func (n *Node) awaitFeatureLevel(ctx context.Context, level catalog.FeatureLevel
 	}
 }
 
-// proposeParts proposes all parts. It returns when they are applied, or the error of the
-// first that was not.
+// proposeParts proposes all parts of a restore and waits until they are applied. It returns the
+// error of the first part that fails.
 func (n *Node) proposeParts(
 	ctx context.Context, l *leadership, id catalog.Revision, parts []catalog.RestorePart,
 ) error {
@@ -160,7 +160,7 @@ func (n *Node) commitRestore(
 	if now.Number > from.Number {
 		from = now
 	}
-	_, wall := l.clock.now() // the median of the voters' clocks: it determines how far IDs skip ahead
+	_, wall := l.clock.now() // the voters' median time, which determines how far IDs skip ahead
 	inc := nextIncarnation(from, wall)
 	commit := catalog.CommitRestore{Restore: id, Incarnation: inc}
 	for _, o := range opts {

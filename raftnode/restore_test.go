@@ -38,7 +38,7 @@ func TestNode_Restore(t *testing.T) {
 			t.Fatal(err)
 		}
 		if inc.Number <= old.Incarnation().Number {
-			t.Errorf("incarnation %v after %v", inc, old.Incarnation())
+			t.Errorf("incarnation after the restore = %v, want later than %v", inc, old.Incarnation())
 		}
 		c.net.HealAll()
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "after"})
@@ -101,7 +101,7 @@ func TestNode_RestoreWithOpenSequences(t *testing.T) {
 		c.net.HealAll()
 		for range cap(open) {
 			if err := <-open; !errors.Is(err, ErrOutcomeUnknown) {
-				t.Errorf("outstanding command: %v", err)
+				t.Errorf("outstanding command returned %v, want ErrOutcomeUnknown", err)
 			}
 		}
 		c.propose(f, catalog.CreateDatabase{Name: "after"})
@@ -222,11 +222,12 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 				// possibly including all parts.
 				r := l.fsm.State().Restore()
 				if err == nil || errors.Is(err, ErrOutcomeUnknown) && (r == nil || r.Received < r.Parts) {
-					t.Errorf("restore: %v with %+v", err, r)
+					t.Errorf("Restore() = %v with progress %+v, want a failure that is uncertain only after the last part", err, r)
 				}
 				next := c.leaderExcept(l.cfg.ID)
 				if _, kept := next.fsm.State().KeyValue("kept"); !kept || next.fsm.State().Restore() != nil {
-					t.Errorf("the next leader has the old rows: %v; restore in progress: %v", kept, next.fsm.State().Restore() != nil)
+					t.Errorf("on the next leader: old rows kept = %v, restore in progress = %v; want true, false", kept,
+						next.fsm.State().Restore() != nil)
 				}
 				c.net.HealAll()
 				c.converge()
@@ -391,7 +392,7 @@ func TestNode_Restore_OneInMemory(t *testing.T) {
 			return 0, io.EOF
 		}))
 		if !errors.Is(err, catalog.ErrUnavailable) {
-			t.Errorf("got %v", err)
+			t.Errorf("call returned an unexpected result: %v", err)
 		}
 		<-n.restoring
 	})

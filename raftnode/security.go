@@ -32,7 +32,7 @@ const (
 func (n *Node) refreshCertificates() {
 	var logged time.Time
 	for ok := true; ok; ok = n.replica.Sleep(certificateInterval) {
-		if changed, _ := n.cfg.TLS.Refresh(); changed { // Problem reports any error
+		if changed, _ := n.cfg.TLS.Refresh(); changed { // any error is reported by TLS.Problem
 			n.log.Info("certificates reloaded", "name", n.cfg.TLS.Name(), "end", n.cfg.TLS.Expiry())
 			logged = time.Time{}
 		}

@@ -34,7 +34,7 @@ func issueAll(t *testing.T, i certs.Issue, size int) {
 	}
 }
 
-// using configures each node with its certificate from i.
+// using configures each node with its certificate from the given issuer.
 func using(t *testing.T, i certs.Issue) func(*Config) {
 	return func(c *Config) {
 		var err error
@@ -79,7 +79,7 @@ func TestConfig_Insecure(t *testing.T) {
 			}
 			err := c.Validate()
 			if tt.want == "" && err != nil || tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want)) {
-				t.Errorf("%v, want %q", err, tt.want)
+				t.Errorf("Validate() = %v, want %q", err, tt.want)
 			}
 		})
 	}
@@ -125,7 +125,7 @@ func TestNode_CertificatesReplaced(t *testing.T) {
 		stop()
 		<-ended
 		if writes < 100 {
-			t.Errorf("%d writes", writes)
+			t.Errorf("only %d writes completed, want at least 100", writes)
 		}
 		for id := range c.peers {
 			c.stop(id)

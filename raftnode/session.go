@@ -76,7 +76,7 @@ func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result
 		n.session.current.CompareAndSwap(r, nil)
 		if sent {
 			return catalog.Result{}, outcomeUnknown("propose "+cmd.Kind().String(), err)
-		} // otherwise it never ran under the old registration, so retry
+		} // the command never ran under the old registration, so retry it
 	}
 }
 
@@ -100,8 +100,8 @@ func isFinal(err error) bool {
 	return !catalog.ClientGone(err)
 }
 
-// submitWithRetry submits a command until it gets a definitive result or ctx is done. sent reports
-// whether any attempt may have entered the log.
+// submitWithRetry submits a command until it gets a definitive result or ctx is done. The sent
+// result reports whether any attempt may have entered the log.
 func (n *Node) submitWithRetry(
 	ctx context.Context, r *registration, seq uint64, cmd catalog.Command,
 ) (res catalog.Result, sent bool, err error) {

@@ -20,7 +20,7 @@ func TestNode_DeadLeaderReplacedImmediately(t *testing.T) {
 				c := newCluster(t, size, certified(t, size, 100*time.Hour))
 				for round := range 12 {
 					l := c.leader()
-					if round%3 != 0 { // otherwise the previously killed node has only just restarted
+					if round%3 != 0 { // in every third round, the previously killed node has only just restarted
 						c.converge()
 					}
 					ahead := c.followers()[round%(size-1)]

@@ -24,16 +24,17 @@ func TestNode_SnapshotOfSurvivor(t *testing.T) {
 		}
 		var file bytes.Buffer
 		if _, err := left.Snapshot(lost.timeout(3*time.Second), Linearizable, &file); err == nil || file.Len() > 0 {
-			t.Errorf("linearizable snapshot without a quorum: %d bytes, %v", file.Len(), err)
+			t.Errorf("linearizable Snapshot without a quorum wrote %d bytes and returned %v, want only an error", file.Len(),
+				err)
 		}
 		if _, err := left.Snapshot(lost.timeout(3*time.Second), AtLeast(last.Revision+1000), &file); err == nil ||
 			file.Len() > 0 {
-			t.Errorf("snapshot at a future revision: %d bytes, %v", file.Len(), err)
+			t.Errorf("Snapshot at a future revision wrote %d bytes and returned %v, want only an error", file.Len(), err)
 		}
 		st, err := left.Snapshot(lost.timeout(3*time.Second), AtLeast(last.Revision), &file)
 		mustDo(t, err)
 		if st.Revision() < last.Revision {
-			t.Errorf("revision %d in the snapshot, %d was acknowledged", st.Revision(), last.Revision)
+			t.Errorf("snapshot has revision %d, but revision %d was acknowledged", st.Revision(), last.Revision)
 		}
 
 		found := newCluster(t, 1, nil)
@@ -41,12 +42,12 @@ func TestNode_SnapshotOfSurvivor(t *testing.T) {
 		inc, err := n.Restore(found.timeout(30*time.Second), &file)
 		mustDo(t, err)
 		if inc.Compare(st.Incarnation()) <= 0 {
-			t.Errorf("incarnation %v after %v", inc, st.Incarnation())
+			t.Errorf("incarnation after the restore = %v, want later than %v", inc, st.Incarnation())
 		}
 		now, err := n.Read(found.timeout(5*time.Second), Linearizable)
 		mustDo(t, err)
 		if v, ok := now.KeyValue("k"); !ok || string(v.Value) != "kept" {
-			t.Errorf("the key after the restore: %v", v)
+			t.Errorf("key after the restore = %v, want the value \"kept\"", v)
 		}
 	})
 }

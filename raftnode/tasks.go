@@ -86,9 +86,9 @@ func (e *taskErrors) all() (out []string) {
 	return out
 }
 
-// whenDue builds a task from due. Given the state and the clocks that the next command will have,
-// due returns the command to propose, or nil. If it also returns true, it is called again
-// immediately.
+// whenDue builds a leader task from a callback. The callback receives the current state and the
+// clocks that the next command will have, and returns the command to propose, or nil. If the
+// callback also returns true, it is called again immediately.
 func (n *Node) whenDue(
 	due func(*catalog.State, catalog.Clocks) (cmd catalog.Command, again bool),
 ) func(context.Context, *leadership) error {
@@ -100,7 +100,7 @@ func (n *Node) whenDue(
 				return nil
 			}
 			_, err := n.proposeFenced(ctx, l, cmd)
-			if errors.Is(err, catalog.ErrNoRebalanceInProgress) { // canceled in the meantime
+			if errors.Is(err, catalog.ErrNoRebalanceInProgress) { // the rebalance was canceled in the meantime
 				return nil
 			}
 			if err != nil || !again {

@@ -24,7 +24,7 @@ func TestNode_RollingUpgrade(t *testing.T) {
 			c.propose(c.leader(), catalog.PutKV{Key: id})
 			time.Sleep(5 * time.Second)
 			if got := c.leader().fsm.State().Cluster().Level; got != 1 {
-				t.Fatalf("level %d with %d of 3 members upgraded", got, i)
+				t.Fatalf("feature level = %d with %d of 3 members upgraded, want 1", got, i)
 			}
 			c.stop(id)
 			level[id] = 2
@@ -32,7 +32,7 @@ func TestNode_RollingUpgrade(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		if got := c.leader().fsm.State().Cluster().Level; got != 2 {
-			t.Fatalf("level %d after all members were upgraded", got)
+			t.Fatalf("feature level = %d after all members were upgraded, want 2", got)
 		}
 		c.converge()
 		id := c.followers()[0].cfg.ID
@@ -116,7 +116,7 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 			}
 			var stop *fsm.StopError
 			if !errors.As(n.Err(), &stop) || !errors.Is(n.Err(), fsm.ErrUnknownKind) || round > 0 && stop.Index != at {
-				t.Fatalf("round %d: %v, previously stopped at %d", round, n.Err(), at)
+				t.Fatalf("round %d: Err() = %v, want ErrUnknownKind at the same index as before (%d)", round, n.Err(), at)
 			}
 			at = stop.Index
 			if st := n.fsm.State(); st.Counts().Databases != 1 || uint64(st.Revision()) >= at {

@@ -26,8 +26,8 @@ type Shape struct {
 // Three is the cluster shape used to compare systems.
 var Three = Shape{Voters: 3}
 
-// readyTimeout is how long nodes can take to become ready, and pollEvery is how often they are
-// polled.
+// readyTimeout is how long to wait for the nodes to become ready. pollEvery is the interval between
+// readiness checks.
 const (
 	readyTimeout = 3 * time.Minute
 	pollEvery    = 10 * time.Millisecond
@@ -36,7 +36,7 @@ const (
 // Cluster is a running cluster of one system, with its own directory. It is not safe for concurrent
 // use.
 type Cluster struct {
-	// Kind is the system.
+	// Kind identifies the system that the cluster runs.
 	Kind  Kind
 	sys   system
 	dir   string

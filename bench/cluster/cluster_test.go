@@ -22,7 +22,7 @@ func TestProcess(t *testing.T) {
 		t.Error("the process exited on its own")
 	}
 	if cpu, err := p.cpuTime(); err != nil || cpu > time.Minute {
-		t.Errorf("a sleeping process used %s of CPU time, %v", cpu, err)
+		t.Errorf("cpuTime() of a sleeping process = %s, %v; want at most a minute", cpu, err)
 	}
 	p.stop()
 	if p.running() {

@@ -28,7 +28,7 @@ type Result struct {
 	// Latencies contains the sorted latencies of the successful calls.
 	Latencies []time.Duration
 	Errors    int
-	// First is the first error of one of the callers.
+	// First is the first error that one of the callers received, or nil if no call failed.
 	First error
 }
 
@@ -43,7 +43,8 @@ func (r *Result) PerSecond() float64 {
 // Quantile returns the q-quantile of the latencies, or 0 if there are none.
 func (r *Result) Quantile(q float64) time.Duration { return Quantile(r.Latencies, q) }
 
-// Quantile returns the q-quantile of sorted by the nearest-rank method, or 0 if sorted is empty.
+// Quantile returns the q-quantile of a sorted slice by the nearest-rank method, or 0 if the slice
+// is empty.
 func Quantile(sorted []time.Duration, q float64) time.Duration {
 	if len(sorted) == 0 {
 		return 0

@@ -23,7 +23,7 @@ func TestQuantile(t *testing.T) {
 		{nil, 0.5, 0}, {ten[:1], 0.99, 1}, {ten, 0, 1}, {ten, 0.5, 5}, {ten, 0.51, 6}, {ten, 0.99, 10}, {ten, 1, 10},
 	} {
 		if got := Quantile(c.in, c.q); got != c.want {
-			t.Errorf("quantile %g of %v is %d, want %d", c.q, c.in, got, c.want)
+			t.Errorf("quantile %g of %v = %d, want %d", c.q, c.in, got, c.want)
 		}
 	}
 }
@@ -41,7 +41,7 @@ func TestRun_Window(t *testing.T) {
 		})
 		// Calls start every 300 ms. Those that start from 1.2 s to 2.7 s are counted.
 		if len(r.Latencies) != 6 || r.Errors != 6 || r.First == nil {
-			t.Errorf("%d calls and %d errors, want 6 and 6", len(r.Latencies), r.Errors)
+			t.Errorf("Run counted %d calls and %d errors, want 6 of each", len(r.Latencies), r.Errors)
 		}
 		if got := r.PerSecond(); got != 3 {
 			t.Errorf("rate is %g, want 3", got)
@@ -49,20 +49,20 @@ func TestRun_Window(t *testing.T) {
 	})
 }
 
-// A run without a success is extended until there is one, but not forever.
+// A run in which no call has succeeded is extended until one does, up to the timeout.
 func TestRun_Prolonged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := Options{Callers: 2, Warmup: time.Second, Duration: 2 * time.Second, Timeout: 10 * time.Second}
 		r := Run(t.Context(), o, func(_ context.Context, _, n int) error {
 			if n == 0 {
-				time.Sleep(5 * time.Second) // from the warm-up until after the end
+				time.Sleep(5 * time.Second) // lasts from the warm-up until after the run should have ended
 				return nil
 			}
 			time.Sleep(2 * time.Second)
 			return nil
 		})
 		if len(r.Latencies) == 0 || r.Elapsed != 6*time.Second {
-			t.Errorf("%d calls in %s, want one or two in 6 s", len(r.Latencies), r.Elapsed)
+			t.Errorf("Run counted %d calls in %s, want one or two calls in 6s", len(r.Latencies), r.Elapsed)
 		}
 		begin, rejected := time.Now(), errors.New("rejected")
 		r = Run(t.Context(), o, func(context.Context, int, int) error {
@@ -70,7 +70,8 @@ func TestRun_Prolonged(t *testing.T) {
 			return rejected
 		})
 		if len(r.Latencies) != 0 || !errors.Is(r.First, rejected) || time.Since(begin) != 13*time.Second {
-			t.Errorf("%d calls, first error %v, after %s", len(r.Latencies), r.First, time.Since(begin))
+			t.Errorf("Run counted %d calls with first error %v and took %s; want 0 calls, the rejection, and 13s",
+				len(r.Latencies), r.First, time.Since(begin))
 		}
 	})
 }
@@ -84,7 +85,7 @@ func TestEach_Error(t *testing.T) {
 		return stop
 	})
 	if !errors.Is(err, stop) || calls.Load() > 4 {
-		t.Errorf("%d calls, error %v; want at most 4 and %v", calls.Load(), err, stop)
+		t.Errorf("Each made %d calls and returned %v, want at most 4 calls and %v", calls.Load(), err, stop)
 	}
 	if err := Each(t.Context(), 3, 10, func(context.Context, int) error { return nil }); err != nil {
 		t.Errorf("got error %v although no call failed", err)

@@ -9,8 +9,8 @@ type metricKey struct{ work, point, metric string }
 type Goal struct {
 	Text string
 	ours metricKey
-	// peer and theirs identify the measurement to compare with. Without a peer, Stave's own value
-	// is compared with the threshold.
+	// The peer and theirs fields identify the measurement to compare with. If there is no peer,
+	// Stave's own value is compared with the threshold.
 	peer      string
 	theirs    metricKey
 	threshold float64

@@ -41,7 +41,7 @@ func TestRun_Rows(t *testing.T) {
 	rows := sampleRun().Rows()
 	got, ok := Find(rows, Write, "256 callers", Rate, "stave")
 	if want := (Cell{Median: 20_000, Min: 10_000, Max: 30_000, N: 3}); !ok || !cmp.Equal(got, want) {
-		t.Errorf("cell: %s", cmp.Diff(want, got))
+		t.Errorf("cell differs (-want +got):\n%s", cmp.Diff(want, got))
 	}
 	if got, _ := Find(rows, Rescale, "1,000 partitions", Millis, "etcd"); got.Refused != "too many" {
 		t.Errorf("cell of a rejection is %+v", got)
@@ -96,7 +96,7 @@ func TestRun_JSON(t *testing.T) {
 	}
 	got, err := ReadJSON(&b)
 	if err != nil || !cmp.Equal(want, got) {
-		t.Errorf("error %v, difference %s", err, cmp.Diff(want, got))
+		t.Errorf("ReadJSON() error = %v; run differs (-want +got):\n%s", err, cmp.Diff(want, got))
 	}
 }
 
@@ -139,7 +139,7 @@ func TestInsert(t *testing.T) {
 func TestNumber(t *testing.T) {
 	for n, want := range map[int]string{0: "0", 999: "999", 1000: "1,000", 1234567: "1,234,567"} {
 		if got := Number(n); got != want {
-			t.Errorf("%d is %s, want %s", n, got, want)
+			t.Errorf("Number(%d) = %s, want %s", n, got, want)
 		}
 	}
 }

@@ -8,8 +8,7 @@ import (
 	"text/tabwriter"
 )
 
-// ours is the system in the numerator of the ratios, and peers are the systems that it is compared
-// with.
+// Each ratio divides the result of the system in ours by the result of one of the systems in peers.
 const ours = "stave"
 
 var peers = []string{"etcd", "zookeeper"}

@@ -117,7 +117,7 @@ func (s *staveSession) Import(ctx context.Context, table string, n int) error {
 		return err
 	}
 	id := catalog.ImportID{Incarnation: meta.Incarnation, Revision: meta.Revision}
-	first := catalog.PartitionID(uint64(meta.Revision) << 24) // above all IDs in use
+	first := catalog.PartitionID(uint64(meta.Revision) << 24) // higher than every ID in use
 	row, err := importedTable(table, catalog.TableID(meta.Revision)<<8)
 	if err != nil {
 		return err

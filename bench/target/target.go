@@ -97,7 +97,7 @@ type record struct {
 func (r record) encode() []byte {
 	b, err := json.Marshal(r)
 	if err != nil {
-		panic(err) // cannot fail: numbers and a string
+		panic(err) // cannot fail, because the fields are numbers and a string
 	}
 	if space := RecordBytes - len(b) - len(`,"padding":""`); space > 0 {
 		r.Padding = strings.Repeat("x", space)

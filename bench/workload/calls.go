@@ -34,7 +34,7 @@ func keys() []string {
 
 func value() []byte { return bytes.Repeat([]byte("v"), target.RecordBytes) }
 
-// pick spreads the nth call of a caller over the keys.
+// pick returns the key for the nth call of a caller, so that calls are spread over all keys.
 func pick(ks []string, caller, n int) string { return ks[(caller*61+n)%len(ks)] }
 
 // writes measures durable writes and partition creation with one request per call, and again with a

@@ -78,8 +78,8 @@ func (r *Run) memory(ctx context.Context) (float64, error) {
 	return float64(b[len(b)/2]) / 1e6, nil
 }
 
-// Timing of the failover workload. Writes start at a fixed rate regardless of earlier ones (open
-// loop), so that hanging calls do not hide the recovery.
+// These constants set the timing of the failover workload. Writes start at a fixed rate without
+// waiting for earlier writes (open loop), so that hanging calls do not hide the recovery.
 const (
 	writeEvery   = 5 * time.Millisecond
 	writeTimeout = 2 * time.Second
@@ -113,7 +113,8 @@ func (a *acks) after(t time.Time) (n int) {
 	return n
 }
 
-// gap returns the longest interval between acknowledgments that ends after t.
+// gap returns the longest interval between two consecutive acknowledgments, considering only
+// intervals that end after t.
 func (a *acks) gap(t time.Time) time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -1,11 +1,13 @@
 // Package admission shares a limited resource, such as memory or connections, among principals.
 //
-// A principal may use up to a multiple of the capacity that is still free. No principal can
-// therefore take the whole budget, and competing principals converge on equal shares without
-// coordination (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet
-// Switches", 1998). The rule assumes that reservations are eventually released. If they are not,
-// and a principal cannot get an equal share, the budget evicts reservations of the principal that
-// uses the most.
+// Each principal's usage is limited to a fixed multiple of the remaining free capacity. As a
+// result, no principal can take the whole budget, and competing principals converge on equal shares
+// without coordination (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory
+// Packet Switches", 1998).
+//
+// This rule assumes that reservations are eventually released. If unreleased reservations keep a
+// principal from getting an equal share, the budget evicts reservations from the principal with the
+// highest usage.
 package admission
 
 import (
@@ -17,8 +19,9 @@ import (
 	"sync"
 )
 
-// Priority is the multiple of the free capacity that a principal may use. Each priority leaves room
-// for the next, so that work in progress can finish while new work is rejected.
+// Priority limits a principal's usage to a multiple of the remaining free capacity. Each priority
+// leaves room for the next higher one, so that work in progress can finish while new work is
+// rejected.
 type Priority int64
 
 // At these priorities, a single principal can use one half, two thirds and four fifths of the
@@ -35,8 +38,8 @@ const reserveFraction = 8
 // Principal is the owner of reservations.
 type Principal struct {
 	Name string
-	// Privileged principals can use the last eighth of the capacity, and are only evicted in favor of
-	// each other.
+	// Privileged principals can use the last eighth of the capacity. Their reservations are evicted
+	// only to make room for other privileged principals.
 	Privileged bool
 }
 
@@ -63,7 +66,7 @@ type Budget struct {
 	mu       sync.Mutex // guards the fields below, and those of all accounts and reservations
 	used     int64
 	accounts map[Principal]*account
-	queues   map[queueKey]*list.List // of *waiter, oldest first; never empty
+	queues   map[queueKey]*list.List // each list is non-empty and contains *waiter values, oldest first
 }
 
 type account struct {
@@ -109,8 +112,9 @@ type Reservation struct {
 	evicted, released bool
 }
 
-// Reserve returns a reservation of size n, or an *Error. The caller must release it. If evict is not
-// nil, the budget may call it once, from any goroutine. It must not block, and must cause the release.
+// Reserve returns a reservation of size n, or an *Error. The caller must release the reservation.
+// If evict is not nil, the budget may call it once, from any goroutine. The evict function must not
+// block, and must cause the reservation to be released.
 func (b *Budget) Reserve(p Principal, n int64, priority Priority, evict func()) (*Reservation, error) {
 	b.mu.Lock()
 	a := b.accounts[p]
@@ -184,8 +188,8 @@ func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) erro
 	return err
 }
 
-// Force adds n regardless of the limits. It is for memory that is already in use and is limited by
-// other means.
+// Force adds n to the reservation regardless of the limits. Use it to account for memory that is
+// already allocated and is limited by other means.
 func (r *Reservation) Force(n int64) {
 	r.b.mu.Lock()
 	defer r.b.mu.Unlock()
@@ -234,8 +238,8 @@ func (r *Reservation) addLocked(n int64) {
 	}
 }
 
-// growLocked adds n if it fits. Otherwise it returns the reservations that the caller must evict after
-// unlocking.
+// growLocked adds n to the reservation if the amount fits. Otherwise, it returns the reservations
+// that the caller must evict after unlocking.
 func (r *Reservation) growLocked(n int64, priority Priority) ([]*Reservation, *Error) {
 	b, a := r.b, r.account
 	limit := b.limit(a, b.used-a.used, priority)
@@ -284,9 +288,9 @@ func (b *Budget) wakeLocked() {
 	}
 }
 
-// victimsLocked selects reservations to evict when an account is denied even half of an equal
-// share. It picks the largest reservations of the largest account until that account is down to an
-// equal share.
+// victimsLocked selects reservations to evict when an account cannot get even half of an equal
+// share. It picks the largest reservations from the account with the highest usage, until that
+// account's usage is down to an equal share.
 func (b *Budget) victimsLocked(starved *account, n int64) []*Reservation {
 	share := (b.capacity - b.capacity/reserveFraction) / int64(len(b.accounts))
 	if starved.used+n > share/2 {

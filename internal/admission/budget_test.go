@@ -20,7 +20,8 @@ var (
 	operator = Principal{Name: "operator", Privileged: true}
 )
 
-// fill reserves single units until it fails. An eviction releases the unit.
+// fill reserves one unit at a time until a reservation fails. Each unit is released if it is
+// evicted.
 func fill(b *Budget, p Principal, priority Priority) (out []*Reservation) {
 	for {
 		i := len(out)
@@ -50,20 +51,21 @@ func TestBudget_KeepsReserveForPrivileged(t *testing.T) {
 		fill(b, Principal{Name: fmt.Sprint(i)}, High)
 	}
 	if used := b.Used(); used > 7000 {
-		t.Errorf("unprivileged principals use %d", used)
+		t.Errorf("unprivileged principals use %d units, want at most 7000", used)
 	}
 	if got := len(fill(b, operator, Low)); got < 500 {
-		t.Errorf("the operator got %d", got)
+		t.Errorf("the operator reserved %d units, want at least 500", got)
 	}
 }
 
-// Without eviction, each principal that never releases anything leaves a fifth for the next.
+// Without eviction, each principal that never releases its reservations would leave only a fifth of
+// the free capacity for the next principal.
 func TestBudget_EvictsForStarvedPrincipal(t *testing.T) {
 	b := NewBudget(100_000)
 	const n = 12
 	for i := range n {
 		got := 0
-		for range n { // an eviction helps the next attempt
+		for range n { // retry, because an eviction frees capacity only for the next attempt
 			got += len(fill(b, Principal{Name: fmt.Sprint(i)}, High))
 		}
 		if want := 87_500 / (i + 1) / 4; got < want {
@@ -87,10 +89,10 @@ func TestBudget_PermanentError(t *testing.T) {
 	r, _ := b.Reserve(ann, 500, Normal, nil)
 	var e *Error
 	if _, err := b.Reserve(ann, 100, Normal, nil); !errors.As(err, &e) || e.Permanent {
-		t.Errorf("a reservation that fits later: %#v", err)
+		t.Errorf("Reserve of an amount that could fit later = %#v, want a non-permanent *Error", err)
 	}
 	if err := r.Wait(t.Context(), 100, Normal); !errors.As(err, &e) || !e.Permanent || e.Limit != 560 {
-		t.Errorf("a reservation that never fits: %#v", err)
+		t.Errorf("Wait for an amount that can never fit = %#v, want a permanent *Error with limit 560", err)
 	}
 }
 
@@ -121,7 +123,7 @@ func TestReservation_WaitsInOrder(t *testing.T) {
 		}
 		cancel()
 		if n := <-granted; n != 50 {
-			t.Errorf("granted %d", n)
+			t.Errorf("granted amount = %d, want 50", n)
 		}
 	})
 }
@@ -167,7 +169,7 @@ func TestBudget_Accounting(t *testing.T) {
 					sum += n
 				}
 				if b.Used() != sum || sum > b.Capacity() {
-					t.Fatalf("used %d, reserved %d", b.Used(), sum)
+					t.Fatalf("Used() = %d, want the sum of all reservations (%d), within the capacity", b.Used(), sum)
 				}
 			},
 		})
@@ -212,14 +214,15 @@ func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 			connect()
 			if _, err := client.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || replaced != i+1 ||
 				time.Since(start) != time.Duration(i)*minPending {
-				t.Errorf("%d replaced after %s: %v", replaced, time.Since(start), err)
+				t.Errorf("%d connections were replaced after %s, and Read returned %v; want one more replacement and EOF",
+					replaced, time.Since(start), err)
 			}
 		}
 		if _, err := admitted.Write([]byte{1}); err != nil {
-			t.Errorf("the admitted connection: %v", err)
+			t.Errorf("write on the admitted connection failed: %v", err)
 		}
 		if err := admitted.Close(); err != nil || b.Used() != 0 {
-			t.Errorf("%d used after Close: %v", b.Used(), err)
+			t.Errorf("Used() after Close = %d, Close error = %v; want 0 and nil", b.Used(), err)
 		}
 	})
 }

@@ -19,8 +19,8 @@ type Listener struct {
 	replaced func()
 
 	mu      sync.Mutex
-	pending list.List     // of *Conn, oldest first; guarded by mu
-	room    chan struct{} // signaled when a connection leaves pending
+	pending list.List     // contains *Conn values, oldest first; guarded by mu
+	room    chan struct{} // signaled when a connection is removed from the pending list
 }
 
 // NewListener returns a listener whose connections are of type *Conn. It calls replaced for each
@@ -52,7 +52,8 @@ func (l *Listener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// oldestIfFull returns the connection to replace, and how long it is still protected.
+// oldestIfFull returns the connection to replace if the pending list is full, and how long to wait
+// before that connection may be replaced.
 func (l *Listener) oldestIfFull() (*Conn, time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -140,7 +141,7 @@ func (c *Conn) releaseLocked() {
 // Abort makes all reads and writes fail, so that the owner closes the connection. It takes no lock,
 // and can serve as the evict function of a reservation.
 func (c *Conn) Abort() {
-	_ = c.Conn.Close() //nolint:errcheck // the owner sees the failure
+	_ = c.Conn.Close() //nolint:errcheck // the owner's next read or write reports any failure
 }
 
 // Close implements net.Conn.

@@ -47,11 +47,11 @@ func TestRepository_SaveListFetch(t *testing.T) {
 	}
 	all, err := p.List(t.Context())
 	if err != nil || len(all) != 2 || all[0] != first || all[1].Name != older || all[1].Revision != 3 || all[1].Size != 4 {
-		t.Fatalf("got %+v, %v", all, err)
+		t.Fatalf("List() = %+v, %v; want both backups, newest first", all, err)
 	}
 	var b bytes.Buffer
 	if err := p.Fetch(t.Context(), first.Name, &b); err != nil || b.String() != "one" {
-		t.Errorf("got %q, %v", &b, err)
+		t.Errorf("Fetch() = %q, %v; want \"one\"", &b, err)
 	}
 }
 
@@ -62,10 +62,10 @@ func TestRepository_FailedSaveLeavesNoFiles(t *testing.T) {
 	if _, err := New(Directory(dir)).Save(t.Context(), "c", dir, func(io.Writer) (uint64, error) {
 		return 0, broken
 	}); !errors.Is(err, broken) {
-		t.Errorf("got %v", err)
+		t.Errorf("Save returned an unexpected result: %v", err)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
-		t.Errorf("left %v, %v", left, err)
+		t.Errorf("remaining files = %v, %v; want none", left, err)
 	}
 }
 
@@ -85,10 +85,10 @@ func TestRepository_VerifiesBackup(t *testing.T) {
 		return 1, err
 	})
 	if err == nil || !strings.Contains(err.Error(), "checksum mismatch") {
-		t.Errorf("got %v", err)
+		t.Errorf("Save returned an unexpected result: %v", err)
 	}
 	if all, err := p.List(t.Context()); err != nil || len(all) != 0 {
-		t.Errorf("left %v, %v", all, err)
+		t.Errorf("remaining files = %v, %v; want none", all, err)
 	}
 }
 
@@ -111,10 +111,10 @@ func TestScheduler_Unreadable(t *testing.T) {
 		go k.Run(ctx)
 		time.Sleep(3 * time.Hour)
 		if late := k.Late(); !strings.Contains(late, os.ErrPermission.Error()) {
-			t.Errorf("after 3 h without a readable backup: %q", late)
+			t.Errorf("Late() after 3 h without a readable backup = %q, want a permission error", late)
 		}
 		if all, err := k.Repository.List(ctx); err != nil || len(all) != 0 {
-			t.Errorf("left %v, %v", all, err)
+			t.Errorf("remaining files = %v, %v; want none", all, err)
 		}
 	})
 }
@@ -200,13 +200,14 @@ func TestScheduler_WrongClock(t *testing.T) {
 		time.Sleep(3*time.Hour + time.Minute)
 		all, err := k.Repository.List(ctx)
 		if err != nil || len(all) != 3+4 {
-			t.Errorf("%d backups, %v, want the existing ones plus one per hour: %+v", len(all), err, all)
+			t.Errorf("List returned %d backups and error %v, want the existing backups plus one per hour: %+v", len(all), err,
+				all)
 		}
 	})
 }
 
-// If the cluster's clocks were a year ahead for a whole retention period and are then corrected,
-// the backups created after the correction are kept.
+// The cluster's clocks are a year ahead for a whole retention period and are then corrected.
+// Backups that are created after the correction must be kept.
 func TestScheduler_ClockCorrected(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {

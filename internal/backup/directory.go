@@ -30,7 +30,8 @@ func (d Directory) List(context.Context) (map[string]int64, error) {
 	}
 	out := map[string]int64{}
 	for _, e := range entries {
-		if info, err := e.Info(); err == nil && info.Mode().IsRegular() { // on error, the file was deleted concurrently
+		// an error means that the file was deleted concurrently
+		if info, err := e.Info(); err == nil && info.Mode().IsRegular() {
 			out[e.Name()] = info.Size()
 		}
 	}
@@ -46,7 +47,7 @@ func (d Directory) Put(_ context.Context, name string, from io.Reader, _ int64) 
 	if err != nil {
 		return err
 	}
-	for _, f := range left { // temporary files left by killed processes
+	for _, f := range left { // remove temporary files left by killed processes
 		if at, err := os.Stat(f); err == nil && time.Since(at.ModTime()) > tempMaxAge {
 			_ = os.Remove(f) //nolint:errcheck // the next call tries again
 		}

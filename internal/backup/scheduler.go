@@ -95,7 +95,7 @@ func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
 	}
 	f, err := s.Repository.Save(ctx, s.Cluster, s.TempDir, func(w io.Writer) (uint64, error) { return s.Write(ctx, w) })
 	if errors.Is(err, ErrEmptyState) {
-		s.firstDue = time.Now().Add(slot) // the next check
+		s.firstDue = time.Now().Add(slot) // the first backup is due at the next check
 		s.setNewest(time.Now())
 		return slot, nil
 	}

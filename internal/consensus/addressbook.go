@@ -20,16 +20,17 @@ const addressBookFile = "addresses.json"
 // attempt, because a connection that reaches the wrong directory is rejected. The address book can
 // therefore be updated without a leader.
 //
-// A directory advertises its address in the handshake, and other members relay it. The address from
-// the most recent run takes precedence. If that address does not reach the directory, the replica
-// alternates between it and the node's address in Config.InitialCluster.
+// Each node advertises the address of its directory in the handshake, and other members relay that
+// address. The address from the most recent run (see runHistory) takes precedence. If that address
+// does not reach the directory, the replica alternates between it and the node's address in
+// Config.InitialCluster.
 type addressBook struct {
 	path    string
 	log     *slog.Logger
 	initial map[string]string // by node ID
 
 	changed chan struct{} // capacity 1
-	writing sync.Mutex    // held by save
+	writing sync.Mutex    // held while the file is being saved
 
 	mu    sync.Mutex          // guards the fields below
 	known map[string]*contact // by directory ID
@@ -39,14 +40,15 @@ type addressBook struct {
 // contact is the address book entry for one directory.
 type contact struct {
 	raftnet.Peer
-	// Connected is the latest run that this replica has been connected to directly. In contrast,
-	// Peer.Run may come from a member that mistook an older copy for the directory.
+	// Connected is the latest run of the directory that this replica has seen over a direct
+	// connection. In contrast, Peer.Run may have been relayed by a member that mistook an older
+	// copy of the directory for the original.
 	Connected  raftnet.Run
 	useInitial bool // the address in Peer did not reach the directory
 }
 
 // addressBookContent is the content of addressBookFile. It needs a checksum because a corrupt run
-// would cause another node's directory to be rejected.
+// token would cause another node's directory to be rejected as rolled back.
 type addressBookContent struct {
 	Contacts []contact `json:"contacts"`
 	Sum      string    `json:"crc32c"`
@@ -100,7 +102,8 @@ func (b *addressBook) recordPeer(p raftnet.Peer) {
 	}
 }
 
-// runs returns the runs that a directory's history must contain.
+// runs returns the runs that this replica remembers for a directory. The directory's run history
+// must contain them.
 func (b *addressBook) runs(directory string) raftnet.KnownRuns {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -142,9 +145,9 @@ func (b *addressBook) learnLocked(p raftnet.Peer) {
 	b.markChangedLocked()
 }
 
-// resolve returns the next address to try for a member. m may have a directory ID but no node ID,
-// because a replica with an empty log knows no members but must still reach the nodes that admitted
-// it.
+// resolve returns the next address to try for a member. m may have a directory ID but no node ID.
+// This happens on a replica with an empty log, which knows no members but must still reach the
+// nodes that admitted it.
 func (b *addressBook) resolve(m Member) (addr string, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

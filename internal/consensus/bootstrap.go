@@ -60,7 +60,7 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 					return err
 				}
 			}
-			if err := r.addrs.save(nil); err != nil { // until the log lists the members, only the address book does
+			if err := r.addrs.save(nil); err != nil { // only the address book lists the members until the log arrives
 				return err
 			}
 			return r.dir.change(func(id *identity) { id.Cluster, id.Initial = cluster, initial })
@@ -150,9 +150,10 @@ func (r *Replica) queryInitialMembers(
 	return responses, missing, err
 }
 
-// decide evaluates the responses and returns one of the following: the cluster to participate in,
-// with its initial directories if they are known; a description of what to wait for; or an error if
-// this directory must not participate.
+// decide evaluates the responses of the initial members. It returns one of the following:
+//   - The cluster to participate in, with its initial directories if they are known.
+//   - A description of what to wait for.
+//   - An error, if this directory must not participate.
 func (r *Replica) decide(
 	responses map[string]introduction, missing []string,
 ) (cluster string, initial map[string]string, wait string, err error) {
@@ -206,7 +207,7 @@ func (r *Replica) decide(
 	return clusterID(initial), initial, "", nil
 }
 
-// waitFor describes waiting for the initial members that have not responded.
+// waitFor returns a message that lists the initial members that have not responded yet.
 func waitFor(missing []string) string { return "the initial members " + strings.Join(missing, ", ") }
 
 // replaceCommands returns instructions for giving this node a new data directory.
@@ -259,12 +260,12 @@ func (r *Replica) bootstrap() error {
 // introduction describes a replica and its cluster. It is sent to nodes with a new directory that
 // does not belong to a cluster yet, and to current and former members; see greet.
 type introduction struct {
-	raftnet.Peer `json:"-"` // from the handshake
+	raftnet.Peer `json:"-"` // filled in from the handshake
 
-	Cluster   string            `json:"cluster"` // empty if it does not belong to a cluster yet
+	Cluster   string            `json:"cluster"` // empty if the replica does not belong to a cluster yet
 	Initial   map[string]string `json:"initial"` // the initial directories by node ID, if known
-	HasLog    bool              `json:"has_log"` // it has log entries or a snapshot
-	HasLeader bool              `json:"led"`     // it knows a leader
+	HasLog    bool              `json:"has_log"` // whether the replica has log entries or a snapshot
+	HasLeader bool              `json:"led"`     // whether the replica knows a leader
 	// Members is the latest configuration that the replica knows, including addresses. Commit is
 	// its commit index. A replica with a higher commit index may know of later changes.
 	Members []raftnet.Peer `json:"members"`
@@ -273,7 +274,7 @@ type introduction struct {
 
 func (r *Replica) introduce() ([]byte, error) {
 	id := r.dir.identity()
-	// assume that there is a log until it has been opened
+	// Until the log has been opened, assume that a directory that belongs to a cluster has one.
 	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.bound()}
 	if i := r.current.Load(); i != nil {
 		out.HasLog, out.HasLeader, out.Commit = r.lastIndex() > 0, r.Leader() != "", i.raft.CommitIndex()

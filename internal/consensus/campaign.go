@@ -41,8 +41,8 @@ func (r *Replica) lostConnection(directory string) {
 }
 
 // campaign starts an election immediately, skipping the pre-vote (Raft dissertation, section 9.6).
-// It does so only if the leader's process has exited, a quorum of the voters confirms this, and
-// none of them has a more up-to-date log.
+// It does so only if a quorum of the voters confirms that the leader's process has exited, and none
+// of those voters has a more up-to-date log.
 func (r *Replica) campaign(i *instance) {
 	p := i.position()
 	voters := Voters(i.members())

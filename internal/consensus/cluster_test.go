@@ -162,7 +162,8 @@ func (c *cluster) start(id, host string) (wait func()) {
 		if err := <-opened; err != nil {
 			c.t.Fatalf("open %s on %s: %v", id, host, err)
 		}
-		c.replicas[host], c.journals[host] = r, cfg.Machine.(*journal) //nolint:errcheck // config sets a journal
+		//nolint:errcheck // the state machine is always a journal
+		c.replicas[host], c.journals[host] = r, cfg.Machine.(*journal)
 	}
 }
 

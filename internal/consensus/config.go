@@ -19,8 +19,8 @@ type Config struct {
 	// Listen is the address to listen on for peer traffic. Advertise is the address that other
 	// nodes use to reach it.
 	Listen, Advertise string
-	// NewAddress, if set, indicates that the system has just chosen the port, so no existing
-	// cluster can be dialing it.
+	// NewAddress is true if the operating system has just chosen the port, so no existing cluster
+	// can be dialing this address.
 	NewAddress bool
 	// InitialCluster maps the IDs of the nodes that bootstrap the cluster to their Raft addresses.
 	InitialCluster map[string]string
@@ -35,11 +35,11 @@ type Config struct {
 	// Handlers serve requests from other members, by method; see Replica.Broadcast. Methods 0xF0
 	// and above are reserved for this package.
 	Handlers map[uint8]Handler
-	// MayBeSuccessor, if set, reports whether this cluster may have been created to replace
-	// another one. It is then never stopped as a duplicate.
+	// MayBeSuccessor, if set, reports whether this cluster may have been created to replace another
+	// one. If it returns true, the replica is never stopped for belonging to a duplicate cluster.
 	MayBeSuccessor func() bool
-	// OnWait, if set, reports what Open is waiting for when the directory is new. peers is true if
-	// Open is only waiting for other nodes to respond.
+	// OnWait, if set, is called with a description of what Open is waiting for when the directory
+	// is new. The peers argument is true if Open is only waiting for other nodes to respond.
 	OnWait func(what string, peers bool)
 	// OnNewDirectory, if set, is called before a replica with a new directory contacts the initial
 	// members.
@@ -68,9 +68,9 @@ type SnapshotPolicy struct {
 	// Threshold triggers a snapshot when the total weight of the entries applied since the last
 	// snapshot reaches it. It is checked every Interval.
 	Threshold uint64
-	// Bytes also triggers a snapshot when the total size of those entries reaches both Bytes and
-	// the size of the last snapshot. This limits the disk space that the log uses. The default is
-	// 64 MiB.
+	// Bytes is a second trigger. A snapshot is taken when the total size of the entries applied
+	// since the last snapshot reaches both Bytes and the size of that snapshot. This limits the
+	// disk space that the log uses. The default is 64 MiB.
 	Bytes    uint64
 	Interval time.Duration
 	// Weigh returns the weight of an entry. If it is nil, every entry has weight 1.

@@ -9,17 +9,18 @@ import (
 
 // outage tracks how long a node or the leader has been unavailable.
 type outage struct {
-	since    time.Time // zero while it is available
+	since    time.Time // zero while the node or leader is available
 	reported bool
-	seen     bool // it has been available at least once
+	seen     bool // whether it has ever been available
 }
 
 // startFactor multiplies the reporting threshold for a node or leader that has not been seen since
 // this replica was opened, because the nodes of a cluster do not all start at the same time.
 const startFactor = 5
 
-// update records whether the node or leader is available. began is true once per outage, when the
-// outage has lasted for threshold. ended is true once, at the end of a reported outage.
+// update records whether the node or leader is available. The began result is true once per outage,
+// when the outage has lasted as long as the threshold. The ended result is true once, when a
+// reported outage ends.
 func (o *outage) update(available bool, threshold time.Duration) (began, ended bool) {
 	if available {
 		ended = o.reported
@@ -129,9 +130,9 @@ func (r *Replica) deposed() bool {
 	return reachable <= len(voters)/2
 }
 
-// Unapplied returns the range of entries that were in the log when this replica started, but that
-// it has not applied because no leader has confirmed them as committed since then. Any of them may
-// have been acknowledged. It returns 0, 0 if there are none.
+// Unapplied returns the range of entries that were in the log when this replica started and are
+// still not applied, because no leader has confirmed that they are committed. Any of these entries
+// may be an acknowledged write. Unapplied returns 0, 0 if there are none.
 func (r *Replica) Unapplied() (from, to uint64) {
 	s := r.Status()
 	if s.Commit > 0 || s.Last <= s.Applied {
@@ -188,10 +189,11 @@ func (p reachability) update(r *Replica, node, addr string, err error) {
 
 func (p reachability) missing(node string) bool { return p[node] != nil && !p[node].since.IsZero() }
 
-// toGreet returns the members to greet now. If this replica is the leader, knows no leader, or is
-// missing a member's address, it returns all members. Otherwise, it returns the members that did
-// not respond last time or have never been greeted. Followers have no other reason to connect to
-// each other, and only a handshake can reveal that a directory was rolled back.
+// toGreet returns the members to greet now. It returns all members if this replica is the leader,
+// knows no leader, or is missing a member's address. Otherwise, it returns the members that did not
+// respond last time or have never been greeted. Greeting them is necessary because only a handshake
+// can reveal that a directory was rolled back, and followers have no other reason to connect to
+// each other.
 func (p reachability) toGreet(r *Replica, members []Member) []Member {
 	leader := r.Leader()
 	if leader == "" || leader == r.cfg.ID || slices.ContainsFunc(members, func(m Member) bool {

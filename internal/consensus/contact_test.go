@@ -46,7 +46,7 @@ func TestOpen_NameDoesNotResolve(t *testing.T) {
 			}
 		})
 		if first := <-waits; first != "the initial members n2 (n2 does not resolve)" {
-			t.Errorf("waiting for %q", first)
+			t.Errorf("OnWait received %q, want a report that n2 does not resolve", first)
 		}
 	})
 }
@@ -83,7 +83,7 @@ func TestOutage(t *testing.T) {
 			{false, time.Minute, 1, 0},
 		} {
 			if began, ended := events(step.available, step.d); began != step.began || ended != step.ended {
-				t.Errorf("step %d: %d starts and %d ends, want %d and %d", i, began, ended, step.began, step.ended)
+				t.Errorf("step %d: reported %d outage starts and %d ends, want %d and %d", i, began, ended, step.began, step.ended)
 			}
 		}
 	})
@@ -119,9 +119,9 @@ func TestReplica_Decide_MemberBehind(t *testing.T) {
 	current := introduction{HasLog: true, Commit: 9, Members: []raftnet.Peer{n1, n3}}
 	_, _, wait, err := r.decide(map[string]introduction{"n1": behind, "n3": current}, nil)
 	if err != nil || !strings.Contains(wait, "stave cluster add n2") {
-		t.Errorf("waiting for %q, %v", wait, err)
+		t.Errorf("decide() = %q, %v; want to wait for 'stave cluster add n2'", wait, err)
 	}
 	if _, _, _, err = r.decide(map[string]introduction{"n1": behind, "n3": behind}, nil); !errors.Is(err, ErrForgotten) {
-		t.Errorf("as a member with another directory: %v", err)
+		t.Errorf("decide() for a member with another directory = %v, want ErrForgotten", err)
 	}
 }

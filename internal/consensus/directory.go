@@ -144,7 +144,7 @@ func openDirectory(cfg *Config) (_ *directory, err error) {
 	if err != nil {
 		return nil, err
 	}
-	// before any write, because they may have filled the disk
+	// Remove unfinished snapshots before writing anything, because they may have filled the disk.
 	if err := removeUnfinished(filepath.Join(cfg.Dir, snapshotDir), cfg.Logger); err != nil {
 		return nil, err
 	}
@@ -251,7 +251,7 @@ func (i identity) save(dir string) error {
 }
 
 // writeDurable writes data to a temporary file, syncs it, renames it to path, and syncs the
-// directory. step is the failpoint to hit before the rename, if any.
+// directory. The step argument, if not empty, is the failpoint to hit before the rename.
 func writeDurable(path string, data []byte, step string) (err error) {
 	tmp := path + ".tmp"
 	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)

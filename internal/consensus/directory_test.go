@@ -42,7 +42,7 @@ func TestIdentity_Golden(t *testing.T) {
 	}
 	back, err := decodeIdentity(want)
 	if err != nil || back.Directory != sampleIdentity().Directory || back.Initial["n2"] != "1123456789abcdef" {
-		t.Errorf("decoded %+v, %v", back, err)
+		t.Errorf("decodeIdentity() = %+v, %v; want the sample identity", back, err)
 	}
 }
 
@@ -69,11 +69,11 @@ func TestDirectory_CorruptIdentity(t *testing.T) {
 			bad := bytes.Clone(good)
 			bad[i] ^= 1 << bit
 			if _, err := decodeIdentity(bad); !errors.Is(err, ErrCorrupt) {
-				t.Errorf("byte %d, bit %d: %v", i, bit, err)
+				t.Errorf("byte %d, bit %d flipped: decodeIdentity() = %v, want ErrCorrupt", i, bit, err)
 			}
 		}
 		if _, err := decodeIdentity(good[:i]); !errors.Is(err, ErrCorrupt) {
-			t.Errorf("truncated at %d: %v", i, err)
+			t.Errorf("truncated at byte %d: decodeIdentity() = %v, want ErrCorrupt", i, err)
 		}
 	}
 	rejected("flipped", bytes.Replace(good, []byte("1123"), []byte("1133"), 1))

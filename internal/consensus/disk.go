@@ -64,7 +64,8 @@ func (r *Replica) raftLeads() bool {
 	return i != nil && i.raft.State() == raft.Leader
 }
 
-// markStarted records in the identity that the directory contains a log, unless last is 0.
+// markStarted records in the identity file that the directory contains a log. It does nothing if
+// the last index is 0.
 func (r *Replica) markStarted(last uint64) error {
 	return r.dir.change(func(id *identity) { id.Started = id.Started || last > 0 })
 }
@@ -107,7 +108,7 @@ const termKey = "CurrentTerm" // the key that hashicorp/raft uses
 // storedTerm returns the term in the stable store, or 0 if there is none.
 func (r *Replica) storedTerm() (uint64, error) {
 	term, err := r.stores.Stable().GetUint64([]byte(termKey))
-	if err != nil && err.Error() != "not found" { // hashicorp/raft also compares the message
+	if err != nil && err.Error() != "not found" { // hashicorp/raft also matches this error by its message
 		return 0, fmt.Errorf("read current term: %w", err)
 	}
 	return term, nil

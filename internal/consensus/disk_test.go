@@ -88,10 +88,10 @@ func TestReplica_CloseWhileOpeningOnHangingDisk(t *testing.T) {
 		began := time.Now()
 		time.AfterFunc(15*time.Second, repair) // let the bubble exit
 		if err := New(cfg).Open(ctx); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("open: %v", err)
+			t.Errorf("Open() = %v, want context.DeadlineExceeded", err)
 		}
 		if took := time.Since(began); took > 10*time.Second {
-			t.Errorf("closed after %s", took)
+			t.Errorf("closing took %s, want at most 10s", took)
 		}
 		repair()
 		synctest.Wait() // the replica is still writing to the directory
@@ -211,7 +211,7 @@ func TestReplica_CorruptDirectoryErrorExplainsRecovery(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, nil)
-				c.stop("n1") // stop immediately; it may already have voted
+				c.stop("n1") // stop immediately; the node may already have voted
 				cfg := c.config("n1", "n1")
 				if err := corrupt(cfg.Dir); err != nil {
 					t.Fatal(err)

@@ -14,8 +14,9 @@ import (
 // duplicate at the same addresses. The only evidence is that the original cluster keeps dialing
 // them.
 
-// bootstrapWait is how long a sole initial member waits to be dialed before it bootstraps. Members
-// dial an unreachable peer every maintainInterval, and TCP retransmits a lost SYN after one second.
+// bootstrapWait is how long the only initial member of a cluster waits for an incoming connection
+// before it bootstraps. It must cover two delays: members dial an unreachable peer every
+// maintainInterval, and TCP retransmits a lost SYN after one second.
 const bootstrapWait = 2 * time.Second
 
 func (r *Replica) startsAlone() bool {
@@ -25,11 +26,11 @@ func (r *Replica) startsAlone() bool {
 // rival is another cluster that has a leader and lists this node as a member.
 type rival struct {
 	condition Condition
-	until     time.Time // when to stop reporting it, unless it dials again
+	until     time.Time // when to stop reporting the rival, unless it dials again
 }
 
-// awaitExistingCluster gives an existing cluster time to contact this node before it bootstraps
-// alone. It returns ErrForgotten if one does.
+// awaitExistingCluster gives an existing cluster time to contact this node before the node
+// bootstraps alone. It returns ErrForgotten if a cluster makes contact.
 func (r *Replica) awaitExistingCluster(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -74,14 +75,14 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 	switch {
 	case other.Cluster == r.ClusterID() || !lists(Member{ID: r.cfg.ID}):
 	case !r.dir.identity().bound():
-		if r.startsAlone() { // otherwise decide queries the other initial members
+		if r.startsAlone() { // with several initial members, the check is done in decide
 			r.retire(r.duplicateReason(other))
 		}
-	case !other.HasLeader: // it may be a remnant of a cluster that this one replaced
+	case !other.HasLeader: // the other cluster may be a remnant of one that this cluster replaced
 	case r.terms.leads() && !r.mayBeFormerMember(other.Node) &&
 		(r.cfg.MayBeSuccessor == nil || !r.cfg.MayBeSuccessor()) && len(slices.DeleteFunc(Voters(r.Members()), lists)) == 0:
 		r.retire(r.duplicateReason(other))
-	default: // only the operator knows which one to keep
+	default: // only the operator knows which cluster to keep
 		r.rival.Store(&rival{until: time.Now().Add(5 * bootstrapWait), condition: Condition{"DUPLICATE_CLUSTER", fmt.Sprintf(
 			"node %s is in cluster %s, but cluster %s (node %s at %s) also lists it and has a leader; "+
 				"stop one of the two clusters",

@@ -47,8 +47,8 @@ var (
 	ErrInvalid = errors.New("invalid")
 )
 
-// invalid and unavailable return errors with a message for operators. They match ErrInvalid and
-// ErrUnavailable with errors.Is, but do not include the sentinel's message.
+// The invalid and unavailable functions return errors with a message for operators. The errors
+// match ErrInvalid and ErrUnavailable with errors.Is, but do not include the sentinel's message.
 func invalid(format string, args ...any) error {
 	return &callError{ErrInvalid, fmt.Sprintf(format, args...)}
 }

@@ -96,7 +96,7 @@ func TestReplica_ResponseLostAfterInstall(t *testing.T) {
 		c.partition([]string{f[0]}, []string{l.cfg.ID, f[1]})
 		c.write(l, "b", 150)
 		time.Sleep(time.Second)
-		c.write(l, "c", 5) // after the snapshot
+		c.write(l, "c", 5) // these entries follow the snapshot
 		c.net.HealAll()
 		c.until("a snapshot is installed", func() bool { return late.Status().SnapshotsInstalled > 0 })
 		for range 20 { // not every round hits the race
@@ -176,13 +176,13 @@ func TestReplica_OlderCopyRejected(t *testing.T) {
 		c.until("the replica stops", func() bool { return r.Err() != nil })
 		if err := r.Err(); !strings.Contains(err.Error(), "older copy") ||
 			!strings.Contains(err.Error(), "stave cluster remove") {
-			t.Errorf("stopped with %v", err)
+			t.Errorf("Err() = %v, want an error that mentions the older copy and 'stave cluster remove'", err)
 		}
 		// The copy is still rejected after it has been opened many times.
 		c.stop(old)
 		for range 3 {
 			if err := New(c.config(old, old)).Open(t.Context()); !errors.Is(err, ErrForgotten) {
-				t.Errorf("opened again: %v", err)
+				t.Errorf("second Open() = %v, want ErrForgotten", err)
 			}
 		}
 	})
@@ -235,12 +235,12 @@ func TestReplica_TransferToFrozen(t *testing.T) {
 		for {
 			began := time.Now()
 			if err := propose(l, "beside", time.Second); err != nil || time.Since(began) > 50*time.Millisecond {
-				t.Fatalf("a write took %s: %v", time.Since(began), err)
+				t.Fatalf("write took %s and returned %v, want success within 50ms", time.Since(began), err)
 			}
 			select {
 			case err := <-ended:
 				if !errors.Is(err, ErrUnavailable) {
-					t.Errorf("transfer returned %v", err)
+					t.Errorf("TransferLeadership() = %v, want ErrUnavailable", err)
 				}
 				return
 			case <-time.After(time.Millisecond):
@@ -249,8 +249,8 @@ func TestReplica_TransferToFrozen(t *testing.T) {
 	})
 }
 
-// A read that was delayed from an earlier term of this leader does not get an index from the
-// current term, in which the leader may not know yet which entries are committed.
+// A read that was delayed from an earlier term of this leader must not get an index from the
+// current term, because the leader may not know yet which entries are committed in that term.
 func TestReplica_ReadIndexOfEarlierTerm(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -258,7 +258,7 @@ func TestReplica_ReadIndexOfEarlierTerm(t *testing.T) {
 		c.write(l, "a", 1)
 		term := l.terms.term()
 		if _, err := l.ReadIndex(t.Context(), term); err != nil {
-			t.Errorf("index in term %d: %v", term, err)
+			t.Errorf("ReadIndex in term %d failed: %v", term, err)
 		}
 		other := c.followers(l)[0]
 		if err := l.TransferLeadership(t.Context(), other); err != nil {
@@ -269,7 +269,8 @@ func TestReplica_ReadIndexOfEarlierTerm(t *testing.T) {
 		}
 		c.leader(l.cfg.ID)
 		if index, err := l.ReadIndex(t.Context(), term); !errors.Is(err, ErrNotLeader) {
-			t.Errorf("index %d of term %d in term %d: %v", index, term, l.terms.term(), err)
+			t.Errorf("ReadIndex returned index %d for term %d during term %d, error %v; want ErrNotLeader", index, term,
+				l.terms.term(), err)
 		}
 	})
 }
@@ -287,7 +288,7 @@ func TestReplica_ReadIndexVotersInLaterTerm(t *testing.T) {
 				return binary.BigEndian.AppendUint64(nil, term+1), nil
 			})
 			if _, err := l.ReadIndex(t.Context(), term); !errors.Is(err, want) {
-				t.Errorf("%d of 3 voters in a later term: %v, want %v", i+1, err, want)
+				t.Errorf("with %d of 3 voters in a later term, ReadIndex() = %v, want %v", i+1, err, want)
 			}
 		}
 	})
@@ -343,7 +344,7 @@ func TestReplica_TransferUnderWrites(t *testing.T) {
 			}
 		}
 		if got := len(c.converged()); got < want {
-			t.Errorf("%d entries, %d were acknowledged", got, want)
+			t.Errorf("replicas have %d entries, want at least the %d that were acknowledged", got, want)
 		}
 	})
 }

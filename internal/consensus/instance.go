@@ -18,7 +18,7 @@ import (
 
 const (
 	// outcomeTimeout is how long a stopping replica waits for the outcomes of its proposals.
-	// shutdownTimeout is how long Close waits for that to finish.
+	// shutdownTimeout is how long Close waits for the replica to stop.
 	outcomeTimeout  = time.Second
 	shutdownTimeout = 2 * time.Second
 	// logBytes is the default for SnapshotPolicy.Bytes.
@@ -39,15 +39,15 @@ type instance struct {
 	stalled  atomic.Pointer[[]Condition] // see replication
 	pending  atomic.Int64                // number of proposals without an outcome
 
-	mu                    sync.RWMutex  // guards closing and transferring
+	mu                    sync.RWMutex  // guards the two fields below
 	closing, transferring bool          // no entry is submitted while either is true
 	gone                  chan struct{} // closed once no more proposals will complete
 }
 
-// runRaft starts Raft, sends the result to opened, and delivers proposal outcomes until the replica
-// stops. It then shuts down Raft and closes the transport together, because the shutdown waits for
-// in-flight messages. It returns once all hashicorp/raft goroutines have exited, which a hung disk
-// may delay.
+// runRaft starts Raft, sends the result on the opened channel, and delivers proposal outcomes until
+// the replica stops. It then shuts down Raft and closes the transport concurrently, because Raft's
+// shutdown waits for in-flight messages. It returns once all hashicorp/raft goroutines have exited,
+// which a hung disk may delay.
 func (r *Replica) runRaft(opened chan<- error) {
 	i, err := r.openRaft()
 	opened <- err
@@ -83,7 +83,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	}
 	if last, err := r.stores.LastIndex(); err != nil {
 		return nil, fmt.Errorf("read last log index: %w", err)
-	} else if err := r.markStarted(last); err != nil { // before Raft can vote
+	} else if err := r.markStarted(last); err != nil { // must be recorded before Raft can vote
 		return nil, err
 	}
 	i := &instance{
@@ -100,7 +100,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 			err = errors.Join(err, i.trans.Close())
 		}
 	}()
-	r.terms.control(i.trans) // before Raft starts
+	r.terms.control(i.trans) // must be called before Raft starts
 	m := &machine{StateMachine: r.cfg.Machine, r: r, persisting: make(chan struct{}, 1)}
 	i.raft, err = raft.NewRaft(i.raftConfig(), m, snapshotLog{r.stores, r}, r.stores.Stable(), r.snaps, i.trans)
 	if err != nil {
@@ -171,7 +171,7 @@ func (i *instance) members() []Member {
 	return out
 }
 
-// view returns the current Raft role, term and leader. leader is a directory ID.
+// view returns the current Raft role, the term, and the leader's directory ID.
 func (i *instance) view() (follower bool, term uint64, leader string) {
 	state := i.raft.State()
 	term = i.raft.CurrentTerm()

@@ -20,9 +20,10 @@ type machine struct {
 	applied    atomic.Uint64 // total weight of the entries since the last Restore
 	bytes      atomic.Uint64 // total size of those entries
 
-	// persisting is a semaphore (capacity 1) held by a snapshot from Persist to Release; see ownSnapshot.
+	// persisting is a semaphore with capacity 1. A snapshot holds it from Persist until Release;
+	// see ownSnapshot.
 	persisting chan struct{}
-	restores   atomic.Uint64 // incremented while persisting is held
+	restores   atomic.Uint64 // incremented with the persisting semaphore held
 }
 
 var errSnapshotOutdated = errors.New("a newer snapshot was installed")
@@ -37,7 +38,7 @@ type ownSnapshot struct {
 	raft.FSMSnapshot
 	m        *machine
 	restores uint64 // value of m.restores when the state was captured
-	holding  bool   // whether it holds m.persisting
+	holding  bool   // whether this snapshot holds m.persisting
 }
 
 // Snapshot implements raft.FSM.
@@ -50,7 +51,8 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 }
 
 // Persist implements raft.FSMSnapshot. The semaphore cannot be acquired earlier, because until this
-// point the snapshot depends on the hashicorp/raft main goroutine, which an installation blocks.
+// point the snapshot needs the hashicorp/raft main goroutine, and that goroutine is blocked while a
+// snapshot is being installed.
 func (s *ownSnapshot) Persist(sink raft.SnapshotSink) error {
 	s.m.persisting <- struct{}{}
 	s.holding = true
@@ -107,8 +109,8 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 
 // takeSnapshots takes a snapshot when one is due or when the newest one is corrupt. It replaces the
 // hashicorp/raft policy, which counts entries and ignores their size. The first check happens
-// early, in case the node never runs for long. The interval has up to 50% jitter, so that members
-// do not all write snapshots at the same time.
+// early, so that a node that restarts frequently still takes snapshots. The interval has up to 50%
+// jitter, so that members do not all write snapshots at the same time.
 func (i *instance) takeSnapshots(m *machine) {
 	policy := i.r.cfg.Snapshots
 	limit := cmp.Or(policy.Bytes, logBytes)

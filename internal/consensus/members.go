@@ -93,8 +93,8 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 				"run 'stave cluster remove %s' first",
 				id, m.Directory, r.Address(m), addr, a.Directory, id)
 		}
-		// Save the address first. If all other members change their addresses now, it is their only
-		// way to find the new member.
+		// Save the address first. If all other members move to new addresses now, the saved address
+		// is their only way to find the new member.
 		r.addrs.learn(a.Peer)
 		if err := r.addrs.save(append(i.members(), Member{ID: id, Directory: a.Directory})); err != nil {
 			return unavailable("add %s: %s", id, err)
@@ -107,10 +107,12 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 	})
 }
 
-// changeMember serializes membership changes on the leader. It calls change with the member, if it
-// is known. hashicorp/raft also serializes changes, but it accepts a change that was decided before
-// the previous one completed. For example, it would re-add a node that was removed while its
-// promotion was waiting.
+// changeMember serializes membership changes on the leader. It passes the member, if known, to the
+// change callback.
+//
+// The serialization in hashicorp/raft is not enough, because the library accepts a change that was
+// decided before the previous change completed. For example, it would re-add a node that was
+// removed while the node's promotion was waiting.
 func (r *Replica) changeMember(id string, change func(i *instance, m Member, known bool) error) error {
 	select {
 	case r.changing <- struct{}{}:
@@ -197,9 +199,9 @@ func (r *Replica) remove(i *instance, m Member) error {
 	return err
 }
 
-// checkQuorum returns nil if a quorum of voters, the voter set after a change, is reachable and can
-// write. Otherwise, the change would never commit, this replica would lose leadership, and no other
-// replica could repair the cluster.
+// checkQuorum takes the set of voters that would result from a membership change, and returns nil
+// if a quorum of them is reachable and can write. Without such a quorum, the change would never
+// commit, this replica would lose leadership, and no other replica could repair the cluster.
 func (r *Replica) checkQuorum(voters []Member, change string) error {
 	ctx, cancel := context.WithTimeout(r.Context(), queryTimeout+r.Slack())
 	defer cancel()
@@ -235,7 +237,7 @@ func configChangeError(err error, what string) error {
 		return ErrNotLeader
 	case errors.Is(err, raft.ErrEnqueueTimeout):
 		return fmt.Errorf("%s: %w", what, ErrBusy)
-	default: // includes log store errors, after which the entry may have been written
+	default: // includes log store errors, in which case the entry may have been written
 		return fmt.Errorf("%s: %w: %w", what, ErrOutcomeUnknown, err)
 	}
 }

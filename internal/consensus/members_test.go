@@ -19,7 +19,7 @@ func TestReplica_AddKnownIDWithAnotherDirectory(t *testing.T) {
 		id := c.followers(l)[0]
 		c.partition([]string{id}, []string{l.cfg.ID, c.followers(l)[1], "new"})
 		cfg := c.config(id, "new")
-		cfg.InitialCluster = map[string]string{"n0": "nowhere:7001"} // so that it knows no node that would reject it
+		cfg.InitialCluster = map[string]string{"n0": "nowhere:7001"} // so that it cannot reach a node that would reject it
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error)
 		go func() { ended <- New(cfg).Open(ctx) }()
@@ -50,7 +50,7 @@ func TestReplica_LeaderLostWhileRemoving(t *testing.T) {
 		f := c.followers(l)
 		c.net.CutBoth(l.cfg.ID, f[1])
 		removed, _ := l.Member(f[0])
-		// called directly, as if f[1] had been lost just after checkQuorum
+		// bypass checkQuorum, as if f[1] had been lost just after the check
 		go func() { _ = l.remove(l.current.Load(), removed) }()
 		time.Sleep(60 * time.Millisecond)
 		c.partition([]string{l.cfg.ID}, f)
@@ -72,7 +72,7 @@ func TestReplica_RemoveWrongMember(t *testing.T) {
 		c.stop(f[1])
 		if err := l.RemoveMember(f[0]); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(),
 			"would have 2 voters and would permanently lose its quorum because of unreachable or unwritable nodes ("+f[1]+")") {
-			t.Errorf("%s removed while %s is lost: %v", f[0], f[1], err)
+			t.Errorf("RemoveMember(%s) while %s is lost = %v, want ErrInvalid for the lost quorum", f[0], f[1], err)
 		}
 		if err := propose(l, "still writable", time.Second); err != nil {
 			t.Error(err)
@@ -100,7 +100,7 @@ func TestReplica_RemoveNotCommitted(t *testing.T) {
 		f := c.followers(l)
 		c.partition([]string{l.cfg.ID}, f)
 		removed, _ := l.Member(f[0])
-		// called directly, as if both had been lost just after checkQuorum
+		// bypass checkQuorum, as if both followers had been lost just after the check
 		go func() { _ = l.remove(l.current.Load(), removed) }()
 		synctest.Wait()
 		if _, known := l.Member(f[0]); known {
@@ -133,7 +133,7 @@ func TestReplica_RemoveWhileDiskHangs(t *testing.T) {
 		c.write(l, "seen by the disk", 1)
 		time.Sleep(5 * time.Second)
 		if err := l.RemoveMember(f[0]); !errors.Is(err, ErrInvalid) {
-			t.Errorf("%s removed while the disk of %s hangs: %v", f[0], f[1], err)
+			t.Errorf("RemoveMember(%s) while the disk of %s hangs = %v, want ErrInvalid", f[0], f[1], err)
 		}
 		if err := propose(l, "still writable", time.Second); err != nil {
 			t.Error(err)

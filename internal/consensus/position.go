@@ -8,11 +8,11 @@ import (
 // position describes the end of a replica's log and the leader that it follows. The field names are
 // JSON keys in the peer protocol.
 type position struct {
-	Follows        bool   // it is a follower, with or without a leader, and is eligible to lead
-	Held           bool   // its disk is not accepting writes
+	Follows        bool   // whether the replica is a follower (with or without a leader) that is eligible to lead
+	Held           bool   // whether the replica's disk is not accepting writes
 	Leader         string // directory ID, or empty if unknown
 	Term           uint64
-	Last, LastTerm uint64 // of the last entry; LastTerm is 0 if it was deleted (see snapshotLog.GetLog)
+	Last, LastTerm uint64 // the last entry's index and term; LastTerm is 0 if it was deleted (see snapshotLog.GetLog)
 }
 
 // position returns this replica's current position.
@@ -51,8 +51,8 @@ func (p position) longer(q position) bool {
 	return p.LastTerm > q.LastTerm || p.LastTerm == q.LastTerm && p.Last > q.Last
 }
 
-// before reports whether the replica at p is a better candidate than the replica at q. If their
-// logs are equal, it returns tie.
+// before reports whether the replica at position p is a better candidate than the replica at
+// position q. If their logs are equal, it returns the tie argument.
 func (p position) before(q position, tie bool) bool {
 	return p.longer(q) || !q.longer(p) && tie
 }

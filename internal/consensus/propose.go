@@ -21,12 +21,12 @@ type proposal struct {
 // Propose appends an entry to the leader's log. It returns ErrNotLeader if the entry did not enter
 // the log.
 //
-// Otherwise, outcome is called exactly once with the state machine's response or an error.
-// ErrNotLeader and ErrBusy mean that the entry did not enter the log after all, and
-// ErrOutcomeUnknown means that it may have. The call can be delayed while the leader's disk is
-// hung, but happens shortly after Close at the latest.
+// Otherwise, the outcome callback is called exactly once with the state machine's response or an
+// error. ErrNotLeader and ErrBusy mean that the entry did not enter the log after all, and
+// ErrOutcomeUnknown means that it may have. The callback can be delayed while the leader's disk is
+// hung, but it runs shortly after Close at the latest.
 //
-// Outcomes are delivered one at a time, in log order. outcome must not block, but it may call
+// Outcomes are delivered one at a time, in log order. The callback must not block, but it may call
 // Propose.
 func (r *Replica) Propose(entry []byte, outcome func(response any, err error)) error {
 	return r.ProposeLog(raft.Log{Data: entry}, outcome)
@@ -51,7 +51,7 @@ func (r *Replica) ProposeLog(entry raft.Log, outcome func(response any, err erro
 }
 
 // drain waits for the futures in proposal order, which is the order in which hashicorp/raft
-// completes them. Only drain may read these futures.
+// completes them. No other function may read these futures.
 func (i *instance) drain() {
 	for p := range i.proposals {
 		err := p.future.Error()
@@ -79,19 +79,20 @@ func (i *instance) pause(transferring bool) bool {
 	return was != transferring
 }
 
-// finish waits until a future that is not a proposal completes or the instance stops.
+// finish waits until a future completes or the instance stops. It must not be used for the futures
+// of proposals.
 func (i *instance) finish(f raft.Future) error {
 	i.cancelOnShutdown(f)
 	return f.Error()
 }
 
-// cancelOnShutdown makes a future fail with raft.ErrRaftShutdown when gone is closed. It must be
-// called before any goroutine waits for the future.
+// cancelOnShutdown makes a future fail with raft.ErrRaftShutdown when the gone channel is closed.
+// It must be called before any goroutine waits for the future.
 //
 // hashicorp/raft never completes a future that its main goroutine had not received before shutdown,
 // so the caller would wait forever. Futures have a ShutdownCh field for this purpose, but the
-// library leaves it nil in the futures that it returns. A future that is returned already completed
-// has no such field. See https://github.com/hashicorp/raft/issues/498.
+// library leaves it nil in the futures that it returns. A future that is already complete when it
+// is returned has no such field. See https://github.com/hashicorp/raft/issues/498.
 func (i *instance) cancelOnShutdown(future any) {
 	v := reflect.ValueOf(future)
 	if v.Kind() != reflect.Pointer || v.Elem().Kind() != reflect.Struct {

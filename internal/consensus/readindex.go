@@ -11,8 +11,8 @@ import (
 // does not count toward the quorum.
 const probeTimeout = time.Second
 
-// serveTerm responds to a term probe. A voter that responds with term T had not reached a later
-// term when the probe arrived, so it had not voted for a candidate in a later term.
+// serveTerm responds to a term probe. A response of term T proves that the voter had not reached a
+// later term when the probe arrived, and therefore had not voted in a later term.
 func (r *Replica) serveTerm(context.Context, Member, []byte) ([]byte, error) {
 	i := r.current.Load()
 	if i == nil {
@@ -45,7 +45,7 @@ func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 	if have < need {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout+r.Slack())
 		defer cancel()
-		defer context.AfterFunc(leading, cancel)() // a leader without a quorum steps down
+		defer context.AfterFunc(leading, cancel)() // stop waiting if the leader steps down for lack of a quorum
 		var last error
 		for a := range r.Broadcast(ctx, voters, methodTerm, nil) {
 			switch {

@@ -94,7 +94,7 @@ func Replay(
 	return out, err
 }
 
-// untilDone is a file system that stops opening files once its context is done.
+// untilDone is a file system that fails to open files once its context is done.
 type untilDone struct {
 	ctx context.Context //nolint:containedctx // fs.FS methods take no context
 	fs.FS

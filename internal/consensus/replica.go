@@ -26,7 +26,7 @@ type Replica struct {
 	dir   *directory
 	addrs *addressBook
 	mux   *raftnet.Mux
-	// stores and snaps are opened before Raft starts and closed after it stops.
+	// The stores and snaps fields are opened before Raft starts and closed after it stops.
 	stores *raftlog.Stores
 	snaps  *snapshotStore
 
@@ -36,17 +36,18 @@ type Replica struct {
 	// installs counts the snapshots received from a leader.
 	installs atomic.Int64
 	removed  atomic.Pointer[string] // why this replica is no longer a member, or nil if it is one
-	// silentSince is when contact with the leader was lost, or nil while there is contact.
-	// unreachable contains the IDs of the members that are not responding.
+	// silentSince is when contact with the leader was lost, or nil while there is contact. The
+	// unreachable field contains the IDs of the members that are not responding.
 	silentSince atomic.Pointer[time.Time]
 	unreachable atomic.Pointer[[]string]
 	tasks
 	failOnce sync.Once
-	// shutdown runs close at most once.
+	// shutdown calls the close method at most once.
 	shutdown func() error
 	// changing is a semaphore (capacity 1) held during a membership change.
 	changing chan struct{}
-	// checkingCaller is a semaphore (capacity 1) held while misdirected queries another cluster.
+	// checkingCaller is a semaphore with capacity 1. The misdirected method holds it while querying
+	// another cluster.
 	checkingCaller chan struct{}
 	rival          atomic.Pointer[rival] // nil if none has been seen
 }
@@ -80,7 +81,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 		return err
 	}
 	r.addrs = openAddressBook(&r.cfg)
-	r.checkingCaller <- struct{}{} // misdirected needs r.mux
+	r.checkingCaller <- struct{}{} // hold off the misdirected callback until r.mux is set
 	r.mux, err = raftnet.Listen(raftnet.MuxConfig{
 		Network: r.cfg.Network, TLS: r.cfg.TLS, Listen: r.cfg.Listen, Build: r.cfg.Build,
 		Resolver: (*resolver)(r), Logger: r.log,
@@ -170,7 +171,7 @@ func (r *Replica) rejected(why *raftnet.RejectedError) {
 // retire stops this replica with ErrForgotten and marks its directory so that it can never be
 // opened again. It does not block.
 func (r *Replica) retire(reason string) {
-	r.Go(func() { // before Fail, so that Close waits for it
+	r.Go(func() { // start this task before calling Fail, so that Close waits for it
 		if err := r.dir.change(func(id *identity) { id.Refused = cmp.Or(id.Refused, reason) }); err != nil {
 			r.log.Error("failed to mark the data directory as rejected", "error", err)
 		}
@@ -187,8 +188,8 @@ func (r *Replica) introduced(p raftnet.Peer) error {
 	return r.checkDirectory(p)
 }
 
-// saveAddressBook writes the address book as soon as it changes, because a run that is lost in a
-// crash cannot reveal a rollback. It retries after an error.
+// saveAddressBook writes the address book as soon as it changes, because a rollback cannot be
+// detected if the record of a peer's run is lost in a crash. It retries after an error.
 func (r *Replica) saveAddressBook(i *instance) {
 	for r.Err() == nil {
 		select {

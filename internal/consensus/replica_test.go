@@ -18,7 +18,7 @@ func TestReplica_AgreesOnALog(t *testing.T) {
 				}
 			}
 			if got := c.converged(); len(got) != 10*(round+1) {
-				t.Fatalf("%d entries after %d rounds", len(got), round+1)
+				t.Fatalf("replicas have %d entries after %d rounds, want 10 per round", len(got), round+1)
 			}
 			var waits []func()
 			for id := range c.initial {
@@ -208,7 +208,7 @@ func TestReplica_AllMoveAfterAdd(t *testing.T) {
 		}
 		c.tune = func(cfg *Config) {
 			cfg.Listen, cfg.Advertise, cfg.Network = moved[cfg.ID], moved[cfg.ID], c.net.Host("new-"+cfg.ID)
-			cfg.InitialCluster = moved // their settings have the new addresses, but n4's do not
+			cfg.InitialCluster = moved // these nodes are configured with the new addresses, but n4 is not
 		}
 		for id := range c.initial {
 			defer c.start(id, id)()
@@ -229,7 +229,7 @@ func TestReplica_AllMoveBeforeFirstEntry(t *testing.T) {
 		c.write(l, "a", 3)
 		wait := c.start("n4", "n4")
 		time.Sleep(time.Second)
-		c.net.Delay(l.cfg.ID, "n4", 300*time.Millisecond) // it learns that it was added before it receives an entry
+		c.net.Delay(l.cfg.ID, "n4", 300*time.Millisecond) // n4 learns that it was added before it receives an entry
 		if err := l.AddMember(t.Context(), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}
@@ -266,7 +266,7 @@ func TestReplica_NewAddressBeforeFirstEntry(t *testing.T) {
 		c.write(l, "a", 3)
 		wait := c.start("n4", "n4")
 		time.Sleep(time.Second)
-		c.net.Delay(l.cfg.ID, "n4", 300*time.Millisecond) // it learns that it was added before it receives an entry
+		c.net.Delay(l.cfg.ID, "n4", 300*time.Millisecond) // n4 learns that it was added before it receives an entry
 		if err := l.AddMember(t.Context(), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}

@@ -14,15 +14,16 @@ const stallTimeouts = 10
 // replication tracks a leader's replication progress. Only watchTerms uses it.
 type replication struct {
 	commit    uint64
-	committed time.Time // when the commit index last advanced or was at the end of the log
-	// like committed, but also updated when a voter needed for the next commit makes progress
+	committed time.Time // when the commit index last advanced or equaled the last index
+	// advanced is like the committed field, but is also updated when a voter that is needed for the
+	// next commit makes progress.
 	advanced time.Time
 	behind   map[string]time.Time // by directory ID: when each follower fell behind
 }
 
-// update measures replication progress in term, which is 0 if this replica is not the leader. It
-// returns the health conditions, and how long uncommitted entries have made no progress toward a
-// quorum.
+// update measures replication progress in the given term, which is 0 if this replica is not the
+// leader. It returns the health conditions, and how long uncommitted entries have gone without
+// progress toward a quorum.
 func (p *replication) update(i *instance, term uint64) (conditions []Condition, stuck time.Duration) {
 	now, commit, last := time.Now(), i.raft.CommitIndex(), i.raft.LastIndex()
 	if term == 0 || p.committed.IsZero() || commit != p.commit || commit >= last {
@@ -59,8 +60,8 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 	return conditions, now.Sub(p.advanced)
 }
 
-// These limits on compactionLimit prevent a follower that never catches up from filling the
-// leader's disk.
+// These constants limit how long compactionLimit retains entries, so that a follower that never
+// catches up cannot fill the leader's disk.
 const (
 	// retainIdle is how long a follower may go without progress, for example while it loads the
 	// snapshot.
@@ -80,7 +81,7 @@ func (r *Replica) compactionLimit() uint64 {
 	}
 	for _, m := range i.members() {
 		if f := i.trans.Follower(m.Directory, i.leaderTerm()); f.Snapshot > 0 && time.Since(f.Progress) < retainIdle {
-			limit = min(limit, max(f.Snapshot, f.Match)-1) // an append reads the preceding entry
+			limit = min(limit, max(f.Snapshot, f.Match)-1) // keep one more entry, which the next append reads
 		}
 	}
 	return limit

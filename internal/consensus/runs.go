@@ -8,13 +8,13 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// runHistory contains a random token for each run, meaning each time the directory was opened,
-// oldest first.
+// runHistory contains a random token for each run, oldest first. A run starts each time the
+// directory is opened.
 //
-// It detects a directory that was rolled back to an older copy and has therefore lost acknowledged
-// entries and votes. Members remember each other's latest run and include it in every handshake. A
-// copy made before that run does not contain its token, no matter how often the copy has been
-// opened since.
+// The history is used to detect a directory that was rolled back to an older copy and has therefore
+// lost acknowledged entries and votes. Members remember each other's latest run and include it in
+// every handshake. A copy made before that run does not contain the run's token, no matter how
+// often the copy has been opened since.
 type runHistory []byte
 
 const tokenBytes = 4
@@ -23,7 +23,7 @@ const tokenBytes = 4
 func (h runHistory) extend() runHistory {
 	var token [tokenBytes]byte
 	rand.Read(token[:]) //nolint:errcheck // crypto/rand never fails
-	token[0] |= 1       // never 0
+	token[0] |= 1       // a token is never 0
 	return append(h, token[:]...)
 }
 
@@ -37,9 +37,10 @@ func (h runHistory) run(number uint32) raftnet.Run {
 
 func (h runHistory) latest() raftnet.Run { return h.run(uint32(len(h) / tokenBytes)) }
 
-// unchecked returns p without its run token, so that the run orders its addresses but is not used
-// for rollback detection. The peer may be an older copy, and the original would then be rejected
-// for not having that run.
+// unchecked returns p without its run token. The run number still orders the peer's addresses, but
+// the run is not used for rollback detection. This matters because the peer may be an older copy of
+// a directory. If its run were recorded, the original directory would be rejected for not having
+// that run.
 func unchecked(p raftnet.Peer) raftnet.Peer {
 	p.Run.Token = 0
 	return p

@@ -8,9 +8,9 @@ import (
 )
 
 // snapshotLog is the log store passed to hashicorp/raft. It retains the log back to the older of
-// the two snapshots, both for lagging followers and to recover from a corrupt newest snapshot. On
-// its own, the library would retain a fixed number of entries regardless of what the snapshots
-// cover.
+// the two snapshots, so that lagging followers can catch up and a corrupt newest snapshot can be
+// rebuilt. On its own, the library would retain a fixed number of entries regardless of what the
+// snapshots cover.
 type snapshotLog struct {
 	raft.LogStore
 	r *Replica

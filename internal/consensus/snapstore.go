@@ -27,7 +27,7 @@ const (
 	raftSnapshots = "snapshots"
 	unfinished    = ".tmp"
 	// retainSnapshots is the number of snapshots to keep. An older snapshot is useful only while
-	// the log reaches back to it; see snapshotLog.
+	// the log contains all entries after it; see snapshotLog.
 	retainSnapshots = 2
 )
 
@@ -40,7 +40,7 @@ type snapshotStore struct {
 	// onBroken is called when a required snapshot cannot be read.
 	onBroken func(id string, err error)
 	broken   atomic.Pointer[string] // why the newest snapshot is unreadable, or nil
-	// unwritten is the error from writing the last snapshot, or nil if it succeeded.
+	// unwritten is the error from writing the last snapshot, or nil if the write succeeded.
 	unwritten atomic.Pointer[error]
 }
 
@@ -74,9 +74,10 @@ func openSnapshots(dir string, log *slog.Logger) (*snapshotStore, error) {
 // pathOf returns the directory of a snapshot.
 func (s *snapshotStore) pathOf(id string) string { return filepath.Join(s.dir, raftSnapshots, id) }
 
-// List returns only the newest snapshot, which choose has already validated. If it failed to load,
-// hashicorp/raft would otherwise fall back to the next one, even if the log does not reach back to
-// it. See https://github.com/hashicorp/raft/issues/85.
+// List returns only the newest snapshot, which the choose method has already validated. If List
+// returned older snapshots and the newest failed to load, hashicorp/raft would fall back to an
+// older one, even if the log lacks the entries after it. See
+// https://github.com/hashicorp/raft/issues/85.
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	list, err := s.FileSnapshotStore.List()
 	return list[:min(len(list), 1)], err
@@ -110,9 +111,9 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 }
 
 // Create implements raft.SnapshotStore. hashicorp/raft verifies the content against the meta file
-// but does not verify the meta file itself, so a corrupt index could make an old snapshot appear to
-// be the newest and cause the log after it to be deleted. Create adds a checksum before the
-// snapshot gets its final name, so a snapshot without one is corrupt.
+// but does not verify the meta file itself. A corrupt index could therefore make an old snapshot
+// appear to be the newest, and cause the log after it to be deleted. Create adds a checksum of the
+// meta file before the snapshot gets its final name, so a snapshot without a checksum is corrupt.
 func (s *snapshotStore) Create(
 	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, t raft.Transport,
 ) (raft.SnapshotSink, error) {
@@ -157,7 +158,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 // Cancel deletes an unfinished snapshot. After a failed write, the hashicorp/raft sink leaves its
 // files behind and keeps the content file open.
 func (s *snapshotSink) Cancel() error {
-	_ = s.SnapshotSink.Cancel() //nolint:errcheck // only repeats the write error
+	_ = s.SnapshotSink.Cancel() //nolint:errcheck // would only repeat the write error
 	dir := s.s.pathOf(s.ID()) + unfinished
 	_ = os.Truncate(filepath.Join(dir, contentFile), 0) //nolint:errcheck // frees the space of an open file
 	return os.RemoveAll(dir)
@@ -228,7 +229,7 @@ func (m *snapshotMeta) sum() []byte {
 	}
 	text, err := json.Marshal([]any{m.Version, m.ID, m.Index, m.Term, m.ConfigurationIndex, servers})
 	if err != nil {
-		return nil // numbers and strings always encode
+		return nil // cannot fail, because the fields are numbers and strings
 	}
 	return checksum(text)
 }

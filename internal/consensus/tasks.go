@@ -9,9 +9,9 @@ import (
 // tasks runs the goroutines of a replica and its owner. They share a context that is canceled when
 // the replica stops, and Close waits for them.
 type tasks struct {
-	ctx    context.Context //nolint:containedctx // the lifetime of the replica
+	ctx    context.Context //nolint:containedctx // canceled when the replica stops
 	cancel context.CancelCauseFunc
-	mu     sync.Mutex // guards closed, and orders wg.Go before wg.Wait
+	mu     sync.Mutex // guards the closed field, and orders wg.Go before wg.Wait
 	closed bool
 	wg     sync.WaitGroup
 }

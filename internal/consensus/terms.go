@@ -24,7 +24,7 @@ type terms struct {
 	r     *Replica
 	mu    sync.Mutex // guards the fields below
 	trans *raftnet.Transport
-	// Invariant: if blockers is not 0, current is nil.
+	// Invariant: the current field is nil whenever any blocker is set.
 	blockers blocker
 	current  *leading
 	last     *leading // the most recently started term, whose Lead may still be running
@@ -38,9 +38,9 @@ type leading struct {
 	done   chan struct{} // closed when Lead has returned
 }
 
-// forbid adds a blocker. It ends the current term and prevents new terms until allow is called.
-// When forbid returns, this replica no longer serves as leader and, for blockerDisk, no longer
-// sends Raft messages.
+// forbid adds a blocker. It ends the current term and prevents new terms until the blocker is
+// removed. When forbid returns, this replica no longer serves as leader. With blockerDisk, it also
+// no longer sends Raft messages.
 //
 // Blocking outbound messages lets the cluster replace a leader whose disk is hung or failing, which
 // hashicorp/raft does not do on its own. See https://github.com/hashicorp/raft/issues/503 and
@@ -98,8 +98,8 @@ func (t *terms) term() uint64 {
 	return t.current.term
 }
 
-// context returns a context that is canceled when term ends. It returns false if this replica is
-// not the leader of term.
+// context returns a context that is canceled when the given term ends. It returns false if this
+// replica is not the leader of that term.
 func (t *terms) context(term uint64) (context.Context, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -156,12 +156,12 @@ func (t *terms) update(term uint64) {
 	}
 }
 
-// watchTerms tracks the leadership of a Raft instance. It must keep receiving from notify, or
-// hashicorp/raft blocks.
+// watchTerms tracks the leadership of a Raft instance. It must keep receiving from the notify
+// channel, or hashicorp/raft blocks.
 //
 // A leader transfers leadership if it is fenced, or if its uncommitted entries make no progress for
-// three election timeouts. Otherwise no other node would be elected, because followers with hung
-// disks still respond to heartbeats.
+// three election timeouts. Without the transfer, no other node would be elected, because followers
+// with hung disks still respond to heartbeats.
 func (i *instance) watchTerms() {
 	ticker := time.NewTicker(i.r.cfg.Timeout / 4)
 	defer ticker.Stop()
@@ -195,16 +195,16 @@ func (i *instance) watchTerms() {
 }
 
 // resign transfers leadership away from a replica that is fenced or whose commit index is stuck at
-// commit.
+// the given value.
 //
 // The first voter to catch up may be the slow voter that the commit was waiting for. Transferring
-// to it would end a term that has just started to make progress, and the next leader would do the
-// same. resign therefore aborts if the commit index has advanced.
+// leadership to that voter would end a term that has just started to make progress, and the next
+// leader would do the same. The transfer is therefore aborted if the commit index has advanced.
 func (i *instance) resign(term, commit uint64) {
 	r := i.r
 	fenced := r.terms.has(blockerFenced)
 	err := r.transfer(r.ctx, "", func() bool {
-		// its acknowledgment may be in flight
+		// Wait briefly, because the target's acknowledgment may still be in flight.
 		return fenced || r.Sleep(r.cfg.Timeout/10+r.Slack()) && i.raft.CommitIndex() == commit
 	})
 	if fenced || i.raft.CommitIndex() == commit || err == nil {

@@ -13,8 +13,8 @@ const (
 	// electionSyncs is the number of serial fsyncs in an election: the candidate and then a voter
 	// each store the term and the vote, with two fsyncs per write.
 	electionSyncs = 8
-	// maxSync caps the measured fsync latency, which is outdated if the disk recovered while idle.
-	// The backoff handles slower disks.
+	// maxSync caps the measured fsync latency, because the measurement is outdated if the disk
+	// recovered while it was idle. The election backoff handles disks that are slower than the cap.
 	maxSync = 500 * time.Millisecond
 	// maxBackoff is how many times the election timeout may double.
 	maxBackoff = 7
@@ -38,8 +38,8 @@ func (r *Replica) ElectionTimeout() time.Duration {
 	return r.cfg.Timeout + r.Slack() + electionSyncs*min(r.stores.SyncLatency().Get(), maxSync)
 }
 
-// voteLatency returns the candidate's half of the delay that disks and links add to an election,
-// plus a margin.
+// voteLatency returns the part of an election's disk and network delay that falls on the candidate,
+// which is half of it, plus a margin.
 func (r *Replica) voteLatency() time.Duration { return (r.ElectionTimeout() - r.cfg.Timeout) * 5 / 8 }
 
 // timers manages the hashicorp/raft timeouts. Only the goroutine that calls run uses it.
@@ -53,7 +53,7 @@ type timers struct {
 
 // run adjusts the timeouts and makes hashicorp/raft detect a silent leader sooner. A follower
 // normally checks for leader contact at random intervals of 1 to 2 heartbeat timeouts, so detection
-// can take three timeouts. run forces a check after 1.5 to 1.75 timeouts. The jitter keeps
+// can take three timeouts. This method forces a check after 1.5 to 1.75 timeouts. The jitter keeps
 // followers from becoming candidates at the same time.
 func (t *timers) run() {
 	r, interval := t.i.r, t.i.r.cfg.Timeout/4
@@ -96,11 +96,12 @@ func (t *timers) adjust() time.Duration {
 		t.commit, t.commitTerm = commit, term
 	}
 	heartbeat, election := base, max(r.ElectionTimeout(), base<<min(term-t.commitTerm, maxBackoff))
-	if term > t.commitTerm { // storing the term may have been the first write to a disk that became slow
+	// The disk may have just become slow. Storing the term would then be the only slow sample so far.
+	if term > t.commitTerm {
 		election = max(election, base+min(electionSyncs*r.stores.SyncLatency().Last(), 4*base))
 	}
 	switch {
-	case !follower: // a leader derives its heartbeat interval from the timeout
+	case !follower: // do not extend it on a leader, which derives its heartbeat interval from it
 	case leader != "":
 		heartbeat += r.mux.Slack(leader).Truncate(base / 4) // rounded, because each decrease wakes hashicorp/raft
 	case term > t.commitTerm: // an election is in progress, which another candidate would disrupt
@@ -110,8 +111,8 @@ func (t *timers) adjust() time.Duration {
 	return heartbeat
 }
 
-// recheckLeader makes hashicorp/raft check its last leader contact immediately, which it does
-// whenever its heartbeat timeout decreases.
+// recheckLeader makes hashicorp/raft check its last leader contact immediately. It relies on the
+// library running that check whenever the heartbeat timeout decreases.
 func (t *timers) recheckLeader() {
 	c := t.i.raft.ReloadableConfig()
 	t.set(c.HeartbeatTimeout+1, c.ElectionTimeout+1)

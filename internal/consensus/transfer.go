@@ -25,8 +25,8 @@ func (r *Replica) TransferLeadership(ctx context.Context, id string) error {
 
 var errTransferUnneeded = errors.New("the transfer is no longer needed")
 
-// transfer implements TransferLeadership. Once the target has every entry, it calls needed and
-// aborts if the result is false.
+// transfer implements TransferLeadership. Once the target has every entry, it calls the needed
+// callback and aborts the transfer if the callback returns false.
 func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) error {
 	i := r.current.Load()
 	if i == nil || i.leaderTerm() == 0 {
@@ -55,7 +55,7 @@ func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) e
 	ctx, cancel := context.WithTimeout(ctx, 2*r.ElectionTimeout())
 	defer cancel()
 	for start := time.Now(); ; {
-		if time.Since(start) >= r.transferStep() { // the election is stuck, but may still succeed
+		if time.Since(start) >= r.transferStep() { // accept proposals again; the stalled election may still succeed
 			resume()
 		}
 		switch _, _, leader := i.view(); {

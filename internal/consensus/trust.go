@@ -36,21 +36,22 @@ func (r *Replica) trusts(p raftnet.Peer) bool {
 	}
 	i := r.current.Load()
 	if i == nil {
-		return false // the peer retries
+		return false // the peer will retry
 	}
 	members := i.members()
 	if m, ok := find(members, func(m Member) bool { return m.Directory == p.Directory }); ok {
 		return m.ID == p.Node
 	}
 	if _, _, leader := i.view(); len(members) == 0 || leader == p.Directory {
-		return true // the log has not reached the entry that adds the leader
+		return true // the log may not yet contain the entry that adds the leader
 	}
 	since := r.silentSince.Load()
 	return since != nil && time.Since(*since) >= r.isolationTimeout()
 }
 
-// mayBeFormerMember reports whether a node may have belonged to this cluster. Only an initial member
-// can rule that out.
+// mayBeFormerMember reports whether a node may have belonged to this cluster in the past. Only an
+// initial member knows enough of the cluster's history to rule that out. Without TLS, it always
+// returns false.
 func (r *Replica) mayBeFormerMember(node string) bool {
 	if r.cfg.TLS == nil {
 		return false

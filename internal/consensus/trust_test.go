@@ -43,7 +43,7 @@ func (c *cluster) roles() (leader *Replica, followers []*Replica) {
 	return leader, followers
 }
 
-// forgedRuns claims to have seen these runs of every directory.
+// forgedRuns is a RunChecker that claims to have seen a fixed set of runs for every directory.
 type forgedRuns raftnet.KnownRuns
 
 func (f forgedRuns) Known(string) raftnet.KnownRuns            { return raftnet.KnownRuns(f) }
@@ -94,7 +94,8 @@ func TestTrust_RemovedMember(t *testing.T) {
 				for _, r := range []*Replica{leader, follower} {
 					err := trans.AppendEntries(raft.ServerID(r.DirectoryID()), "", req, new(raft.AppendEntriesResponse))
 					if err == nil || r.Status().Term >= req.Term || r.Err() != nil {
-						t.Errorf("%s: append returned %v; term %d, replica error %v", r.cfg.ID, err, r.Status().Term, r.Err())
+						t.Errorf("%s: append returned %v, term = %d, Err() = %v; want a rejection that has no effect", r.cfg.ID, err,
+							r.Status().Term, r.Err())
 					}
 				}
 				if got := leader.addrs.peer(Member{Directory: follower.DirectoryID()}); got != follower.self() {
@@ -105,7 +106,8 @@ func TestTrust_RemovedMember(t *testing.T) {
 	}
 }
 
-// A follower misses the replacement of a member, and then only the replacement is left.
+// A follower misses the replacement of a member, and afterward the new member is the only other
+// node that it can reach.
 func TestTrust_LaggingFollowerElectsUnknownMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTLSCluster(t)

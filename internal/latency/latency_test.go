@@ -11,7 +11,7 @@ func TestEstimate_IgnoresOutlierAndFollowsChange(t *testing.T) {
 		{5, 0}, {5, 5}, {time.Hour, 5}, {5, 5}, {5, 5}, {90, 5}, {80, 80}, {5, 5},
 	} {
 		if e.Add(step.sample); e.Get() != step.want {
-			t.Errorf("after sample %d: %s, want %s", i, e.Get(), step.want)
+			t.Errorf("Get() after sample #%d = %s, want %s", i, e.Get(), step.want)
 		}
 	}
 }

@@ -19,7 +19,7 @@ type queue struct {
 	size  int // total length of segs; at most queueSize
 
 	finished  bool      // the writer has closed; the reader gets EOF after the queued bytes
-	finishAt  time.Time // when the close arrives
+	finishAt  time.Time // when the reader sees the close
 	abandoned bool      // the reader has closed; writes fail
 	broken    bool      // the connection was reset; both sides fail immediately
 }
@@ -43,8 +43,8 @@ func (q *queue) arrival(bytes int) time.Time {
 	return at
 }
 
-// wait blocks until the queue changes or the earliest non-zero time is reached. The caller must
-// hold Network.mu, which is released while waiting.
+// wait blocks until the queue changes or the earliest of the given times is reached. Zero times are
+// ignored. The caller must hold Network.mu, which is released while waiting.
 func (q *queue) wait(times ...time.Time) {
 	var first time.Time
 	for _, t := range times {
@@ -225,5 +225,5 @@ func (c *conn) fail(op string, err error) error {
 	return &net.OpError{Op: op, Net: "mem", Source: c.localAddr, Addr: c.remoteAddr, Err: err}
 }
 
-// passed reports whether t is set and has been reached.
+// passed reports whether t is non-zero and is not in the future.
 func passed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }

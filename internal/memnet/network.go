@@ -24,7 +24,7 @@ type Network struct {
 	changed   *sync.Cond // signaled when blocked dials must recheck their conditions
 	links     map[[2]string]*link
 	listeners map[string]*listener
-	hosts     map[string]string // host by address, including closed listeners
+	hosts     map[string]string // maps each address to its host, even after the listener is closed
 	crashed   map[string]bool   // hosts that have crashed and are not listening again yet
 	conns     map[*conn]struct{}
 	nextPort  int

@@ -57,7 +57,7 @@ func TestNetwork_Delay(t *testing.T) {
 			t.Errorf("read %q: bytes were reordered", got)
 		}
 		if d := time.Since(start); d != 300*time.Millisecond {
-			t.Errorf("arrived after %v", d)
+			t.Errorf("bytes arrived after %v, want 300ms", d)
 		}
 		closeAll(t, n, c, s)
 	})
@@ -82,7 +82,7 @@ func TestNetwork_Cut(t *testing.T) {
 		_ = s.SetReadDeadline(time.Time{})
 		time.AfterFunc(time.Second, func() { n.Heal("a", "b") })
 		if got := mustRead(t, s, 4); got != "held" {
-			t.Errorf("after heal %q", got)
+			t.Errorf("read %q after healing, want \"held\"", got)
 		}
 		closeAll(t, n, c, s)
 	})
@@ -98,7 +98,7 @@ func TestNetwork_CutFillsBuffer(t *testing.T) {
 		_ = c.SetWriteDeadline(time.Now().Add(time.Second))
 		k, err := c.Write(make([]byte, 2*queueSize))
 		if k != queueSize || !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("wrote %d: %v", k, err)
+			t.Errorf("Write() = %d, %v; want queueSize bytes and a timeout", k, err)
 		}
 		_ = c.Close()
 		_ = s.SetReadDeadline(time.Now().Add(time.Minute))
@@ -109,7 +109,7 @@ func TestNetwork_CutFillsBuffer(t *testing.T) {
 		_ = s.SetReadDeadline(time.Time{})
 		all, err := io.ReadAll(s)
 		if len(all) != queueSize || err != nil {
-			t.Errorf("after heal %d bytes, %v", len(all), err)
+			t.Errorf("read %d bytes with error %v after healing, want queueSize bytes", len(all), err)
 		}
 		closeAll(t, n, s)
 	})
@@ -124,11 +124,11 @@ func TestNetwork_DropAfter(t *testing.T) {
 		mustWrite(t, c, "abc")
 		mustWrite(t, c, "defgh")
 		if got := mustRead(t, s, 5); got != "abcde" {
-			t.Errorf("read %q", got)
+			t.Errorf("read %q, want \"abcde\"", got)
 		}
 		_ = s.SetReadDeadline(time.Now().Add(time.Hour))
 		if k, err := s.Read(make([]byte, 9)); k != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("byte 6 arrived: %d %v", k, err)
+			t.Errorf("Read past the byte limit = %d, %v; want 0 and a timeout", k, err)
 		}
 		closeAll(t, n, c, s)
 	})
@@ -157,20 +157,20 @@ func TestHost_Dial(t *testing.T) {
 		n := New()
 		a, b := n.Host("a"), n.Host("b")
 		if _, err := a.Dial(t.Context(), "b:1"); !errors.Is(err, syscall.ECONNREFUSED) {
-			t.Errorf("no listener: %v", err)
+			t.Errorf("Dial without a listener = %v, want ECONNREFUSED", err)
 		}
 		l, err := b.Listen("b:1")
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := b.Listen("b:1"); !errors.Is(err, syscall.EADDRINUSE) {
-			t.Errorf("second listener: %v", err)
+			t.Errorf("second Listen = %v, want EADDRINUSE", err)
 		}
 		n.Cut("b", "a")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := a.Dial(ctx, "b:1"); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("return path cut: %v", err)
+			t.Errorf("Dial with the return path cut = %v, want a timeout", err)
 		}
 		time.AfterFunc(time.Minute, n.HealAll)
 		c, err := a.Dial(t.Context(), "b:1")
@@ -179,7 +179,7 @@ func TestHost_Dial(t *testing.T) {
 		}
 		_ = l.Close()
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("never accepted: %v", err)
+			t.Errorf("Read on a connection that was never accepted = %v, want ECONNRESET", err)
 		}
 		if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("accept after close: %v", err)

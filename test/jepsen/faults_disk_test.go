@@ -38,7 +38,7 @@ func TestFaults_PowerLoss(t *testing.T) {
 			l := &load{size: 300}
 			l.run(cl, 8)
 			defer l.stop()
-			for range rounds(t, 10) { // and the same number with the other store
+			for range rounds(t, 10) {
 				c.open()
 				l.await(t, 20)
 				time.Sleep(time.Duration(rnd.IntN(700)) * time.Millisecond)
@@ -103,7 +103,8 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			await(t, "faulty node to catch up", func() (bool, string) {
 				st := follower()
 				now, err := c.Status(t.Context(), other)
-				return err == nil && st.Ready && st.Revision+500 >= now.Revision, fmt.Sprintf("%+v of %+v, %v", st, now, err)
+				return err == nil && st.Ready && st.Revision+500 >= now.Revision,
+					fmt.Sprintf("faulty node: %+v; other node: %+v; error: %v", st, now, err)
 			})
 			back := time.Since(cured)
 			if back > 10*time.Second {

@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// small makes nodes take snapshots, remove snapshots and compact their logs frequently.
+// small configures nodes to take snapshots, remove snapshots and compact their logs frequently.
 var small = testcluster.Config{SnapshotThreshold: 40, SnapshotInterval: 20 * time.Millisecond}
 
 // Each failpoint is reached in one of four situations: on the first start of a data directory,
@@ -109,7 +109,7 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 	for _, name := range openAgain {
 		run(name, "reopen", func(c *processes, l *load) {
 			written(c, l)
-			if name == failpoint.SnapshotAside { // the newest snapshot must be unreadable
+			if name == failpoint.SnapshotAside { // this failpoint is reached only if the newest snapshot is unreadable
 				c.must(os.Truncate(slices.MaxFunc(c.stateFiles("n1"), func(a, b string) int {
 					return indexOf(a) - indexOf(b)
 				}), 10))

@@ -27,7 +27,7 @@ import (
 func TestMain(m *testing.M) {
 	seams, isNode, err := testcluster.NodeSeams()
 	if !isNode {
-		if err := flag.Set("test.parallel", "8"); err != nil { // the tests mostly wait
+		if err := flag.Set("test.parallel", "8"); err != nil { // the tests spend most of their time waiting
 			panic(err)
 		}
 		os.Exit(m.Run())

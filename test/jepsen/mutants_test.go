@@ -18,8 +18,8 @@ var runMutants = flag.Bool("mutants", false,
 	"apply each mutant in testdata/mutants and check that the suite detects it")
 
 // mutant is a deliberate bug in one source file. If a second line of defense masks the bug in the
-// full system, unit specifies the package whose tests must detect it. For a consensus bug, simulate
-// specifies the faults under which the simulation must detect it.
+// full system, the unit field specifies the package whose tests must detect it. For a consensus
+// bug, the simulate field specifies the faults under which the simulation must detect it.
 type mutant struct{ name, why, file, unit, simulate, old, new string }
 
 func readMutant(file string) (mutant, error) {
@@ -80,7 +80,7 @@ func mutants(t *testing.T) []mutant {
 	t.Helper()
 	files, err := filepath.Glob("../../testdata/mutants/*.txt")
 	if err != nil || len(files) < 24 {
-		t.Fatalf("%d mutants, %v", len(files), err)
+		t.Fatalf("found %d mutants (error: %v), want at least 24", len(files), err)
 	}
 	var out []mutant
 	for _, f := range files {

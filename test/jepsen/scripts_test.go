@@ -43,7 +43,7 @@ func artifactDir(t *testing.T) string {
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("../../testdata/scripts/*/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("scripts: %v, %v", files, err)
+		t.Fatalf("found scripts %v (error: %v), want at least one", files, err)
 	}
 	for _, kind := range []string{"sim", "proc"} {
 		few := *runners == "" && kind == "sim"

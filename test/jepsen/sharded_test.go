@@ -124,7 +124,7 @@ func TestShardedExample(t *testing.T) {
 	}
 	s.check(0, "monday", "at the start")
 	if code, _ := s.call(1, "GET", "/kv/mistyped/k", ""); code != http.StatusNotFound {
-		t.Errorf("GET of an unknown day: %d", code)
+		t.Errorf("GET of an unknown day returned status %d, want 404", code)
 	}
 	if code, text := s.call(1, "POST", "/stave/v1/tables/kv.items:rescale", `{"buckets":6}`); code != http.StatusOK {
 		t.Fatalf("rescale: %d %s", code, text)
@@ -139,7 +139,7 @@ func TestShardedExample(t *testing.T) {
 		s.awaitReady(i)
 		s.check(i, "monday", "after a restart")
 	}
-	leader := int(s.awaitSync()[0].GetAssignment().GetBuckets()[0].GetLeader()) // of monday's first bucket
+	leader := int(s.awaitSync()[0].GetAssignment().GetBuckets()[0].GetLeader()) // the leader of monday's first bucket
 	s.stop(leader, syscall.SIGKILL)
 	s.check((leader+1)%3, "monday", "after kill -9")
 	s.start(leader)
@@ -154,7 +154,7 @@ func TestShardedExample(t *testing.T) {
 		Table: catalog.TableID(monday.GetTableId()), Partition: catalog.PartitionID(monday.GetPartitionId()),
 	}, Count: 4}
 	await(t, "the pause", func() (bool, string) {
-		//nolint:noctx,bodyclose // it times out
+		//nolint:noctx,bodyclose // the request times out
 		_, err := (&http.Client{Timeout: 200 * time.Millisecond}).Get("http://" + s.http[leader] + "/stave/livez")
 		return err != nil, "still responding"
 	})

@@ -40,8 +40,8 @@ func TestTorture(t *testing.T) {
 	}
 	cfg := testcluster.Config{
 		Dir: t.TempDir(), Nodes: *torturedNodes, Spares: 1, Command: nodeProcess,
-		// A node that is down for more than a second needs a snapshot. The archive must never
-		// receive one, so it can lag by at most that long.
+		// With these settings, a node that is down for more than a second needs a snapshot. The
+		// archive must never receive a snapshot, so it must not lag by more than a second.
 		SnapshotThreshold: 500, SnapshotInterval: 300 * time.Millisecond,
 		TLS: encrypted(t.Name()),
 	}

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// step describes one transition. In text, "%s" stands for a node and "%d" for a number. Only the
-// few steps that are printed get formatted.
+// step describes one transition. In its text field, "%s" stands for a node and "%d" for a number.
+// The text is formatted only for the few steps that are printed.
 type step struct {
 	text string
 	args [3]uint8
@@ -52,16 +52,16 @@ type system[S comparable] struct {
 	start S
 	// next calls emit for every possible step in a state, in a fixed order.
 	next func(s S, emit func(step, S))
-	// broken returns the property that a state violates, or intact.
+	// broken returns the property that a state violates, or the constant intact if there is none.
 	broken func(S) property
 	// recovered, if set, defines a liveness property: from every state for which mustRecover is
-	// true, a recovered state must be reachable without a fault. Otherwise, stuck is reported as
-	// violated.
+	// true, a recovered state must be reachable without a fault. Otherwise, the property in the
+	// stuck field is reported as violated.
 	recovered, mustRecover func(S) bool
 	stuck                  property
 }
 
-// change wraps emit in a function that emits a modified copy of s.
+// change returns a function that passes a modified copy of s to the emit callback.
 func change[S any](s S, emit func(step, S)) func(step, func(*S)) {
 	return func(st step, edit func(*S)) {
 		to := s
@@ -74,7 +74,7 @@ func change[S any](s S, emit func(step, S)) func(step, func(*S)) {
 type outcome struct {
 	states int
 	depth  int      // steps to the farthest state
-	broken property // the first violated property, or intact
+	broken property // the first violated property; intact if there is none
 	trace  []string
 }
 
@@ -87,7 +87,7 @@ type search[S comparable] struct {
 	hashes []uint64
 	parent []uint32
 	queue  []S         // discovered states that have not been expanded yet
-	edges  [][2]uint32 // every non-fault transition, if recovered is set
+	edges  [][2]uint32 // every non-fault transition; recorded only for a liveness check
 	good   []uint32    // the recovered states
 	must   []uint32    // the states that must recover
 	bad    property

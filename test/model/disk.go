@@ -1,9 +1,10 @@
 package model
 
-// diskRules are the guards for entries that a leader sends, and that Raft counts as stored, before
-// they are on the leader's disk.
+// diskRules are the guards that cover entries that are not yet on the leader's disk. The leader
+// sends such entries to followers, and Raft already counts them as stored.
 type diskRules struct {
-	// A leader applies, and therefore responds to, only entries that are on its own disk.
+	// A leader applies an entry, and responds to its client, only after the entry is on the
+	// leader's own disk.
 	AppliesSynced bool
 	// A leader announces a commit index no higher than the last entry on its own disk.
 	AnnouncesSynced bool
@@ -57,7 +58,7 @@ func (r diskRules) next(s disk, b bounds, do func(step, func(*disk))) {
 }
 
 // replicate lets a leader send a new entry, or entries that the follower already has. The follower
-// acknowledges the latter even if it is a former leader that has not synced them.
+// acknowledges entries that it already has even if it is a former leader that has not synced them.
 func (r diskRules) replicate(s disk, l int, do func(step, func(*disk))) {
 	for f := range s.trio {
 		if f == l {

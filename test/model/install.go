@@ -9,8 +9,8 @@ type installRules struct {
 	SkipsPresent bool
 	// An append that starts before the end of the follower's snapshot is trimmed to start there.
 	CutsAtSnapshot bool
-	// An entry that an install deleted, but that Raft still has cached, is treated as a conflict in
-	// an append, not as an error.
+	// If a snapshot installation deleted an entry that Raft still has cached, an append treats that
+	// entry as a conflict rather than as an error.
 	ReplacesDeleted bool
 	// On startup, a log that does not match the snapshot is cleared.
 	ClearsMismatchedLog bool
@@ -30,7 +30,7 @@ type terms [maxEntries + 1]uint8
 
 type sender struct {
 	term, last, commit uint8
-	log                terms // the whole log, although only entries after snapshot can be sent
+	log                terms // the whole log, although only entries after the snapshot can be sent
 	snapshot           uint8
 	next, match        uint8 // nextIndex and matchIndex of the follower
 }
@@ -43,8 +43,8 @@ type receiver struct {
 	applied        uint8
 }
 
-// message carries the entries (prev, last], or a snapshot up to last. A zero term means that there
-// is no message.
+// message carries either the entries with indexes in (prev, last], or a snapshot that ends at index
+// last. A zero term means that there is no message.
 type message struct {
 	term       uint8
 	isSnapshot bool
@@ -65,7 +65,8 @@ func (r installRules) system(b bounds) system[install] {
 				}
 			}
 			if f := s.follower; f.last > max(f.stored(), f.snapshot) && f.lastTerm >= s.leader.log[s.leader.commit] {
-				// it could be elected without the committed entries, or deny its vote to a candidate that has them
+				// The follower could be elected without the committed entries, or deny its vote to
+				// a candidate that has them.
 				return claimsDeleted
 			}
 			return intact
@@ -141,8 +142,8 @@ func (l sender) proceed(b bounds, do func(step, func(*install))) {
 	}
 }
 
-// message returns what Raft sends next: the entries starting at next, or the snapshot if those
-// entries or their predecessor have been compacted.
+// message returns what Raft sends next: the entries starting at the follower's nextIndex, or the
+// snapshot if those entries or their predecessor have been compacted.
 func (l sender) message() message {
 	m := message{term: l.term, prev: l.next - 1, last: l.last, commit: l.commit, log: l.log}
 	if m.prev < l.snapshot {

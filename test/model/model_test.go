@@ -17,7 +17,8 @@ var (
 	update = flag.Bool("update", false, "update the golden files")
 )
 
-// Directories are replaced, come back, and are contacted by nodes that restarted with an old state.
+// In this model, directories are replaced, come back, and are contacted by nodes that restarted
+// with an old state.
 func TestVoters(t *testing.T) {
 	check(t, voterRules.system, []bounds{
 		{terms: 2, entries: 4}, {terms: 2, entries: 5, delays: 1}, {terms: 3, entries: 5},

@@ -48,7 +48,7 @@ func (p property) String() string {
 type bounds struct{ terms, entries, crashes, delays uint8 }
 
 const (
-	directories = 4 // the most that any model uses
+	directories = 4 // the maximum number that any model uses
 	maxEntries  = 5
 )
 
@@ -63,9 +63,9 @@ const (
 type entry uint8
 
 const (
-	opening       entry = 0 << 2 // the first entry of a term | leader
-	write         entry = 1 << 2 // | leader
-	configuration entry = 1 << 4 // | the set of voting directories
+	opening       entry = 0 << 2 // the first entry of a term; the low bits identify the leader
+	write         entry = 1 << 2 // a client write; the low bits identify the leader
+	configuration entry = 1 << 4 // a configuration; the low bits are the set of voting directories
 )
 
 func in(term uint8, content entry) entry { return entry(term)<<5 | content }
@@ -120,9 +120,9 @@ func (l entries) upToDate(o entries) bool {
 
 // member is the Raft state of one directory.
 type member struct {
-	term, vote uint8 // vote: the directory voted for in this term + 1, or 0
+	term, vote uint8 // vote is 1 + the directory voted for in this term, or 0 if none
 	role       uint8
-	votes      uint8 // candidate only: bit set of the nodes that voted for it
+	votes      uint8 // candidate only: bit set of the nodes that granted their vote
 	excluded   bool  // the directory no longer participates
 	log        entries
 	commit     uint8              // leader only

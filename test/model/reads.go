@@ -6,8 +6,8 @@ import "math/bits"
 type readRules struct {
 	// A leader does not take a read index until an entry of its term is committed.
 	WaitsForOpening bool
-	// The leader queries the voters after it takes the read index, which it does after the last
-	// reader has joined the round.
+	// The leader takes the read index after the last reader has joined the round, and queries the
+	// voters only after that.
 	ConfirmsAfterIndex bool
 	// Only responses with exactly the leader's term confirm its leadership.
 	RequiresExactTerm bool
@@ -18,11 +18,11 @@ type readRules struct {
 // reads models three voters and one ReadIndex round (Raft dissertation, section 6.4).
 type reads struct {
 	trio trio
-	// leads is the term in which the layer above Raft believes each node to be the leader, or 0.
-	// That layer learns of changes with a delay.
+	// leads contains, for each node, the term in which the layer above Raft believes the node to be
+	// the leader, or 0. That layer learns of leadership changes with a delay.
 	leads     [3]uint8
 	commit    [3]uint8 // the commit index that each node knows
-	committed entries  // the entries that any leader has committed: all acknowledged writes
+	committed entries  // the entries that any leader has committed, which include all acknowledged writes
 	round     round
 	broken    property
 }

@@ -29,8 +29,8 @@ type restore struct {
 
 const parts = 2
 
-// command is one entry of restore 1 or 2. Number 0 begins the restore, parts+1 commits it, and the
-// numbers in between are its parts.
+// command is one log entry of restore 1 or restore 2. Command number 0 begins the restore, number
+// parts+1 commits it, and the numbers in between are its parts.
 type command struct{ restore, number uint8 }
 
 // content records which restore each part of a state came from.
@@ -57,7 +57,7 @@ func (r restoreRules) apply(m *machine, c command) {
 	case c.number == 0:
 		m.staging, m.staged = c.restore, content{}
 	case m.staging == 0 || r.IdentifiesRestore && m.staging != c.restore:
-		// rejected: another restore has started, or this one has finished
+		// The command is rejected because another restore has started or this one has finished.
 	case c.number <= parts:
 		m.staged[c.number-1] = c.restore
 	default:

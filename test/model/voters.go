@@ -39,7 +39,8 @@ type voters struct {
 	broken    property
 }
 
-// response is an acknowledgment in flight to a leader. from is the ID that it counts for.
+// response is an acknowledgment in flight to a leader. The from field is the server ID that the
+// acknowledgment counts for.
 type response struct{ leader, term, from, index uint8 }
 
 // nodeOf maps a directory to its node.
@@ -160,8 +161,8 @@ func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
 	}
 }
 
-// call runs f for every directory that can respond when directory d calls one of members, and
-// passes the ID of that member.
+// call runs f for every directory that can respond when directory d calls one of the given members.
+// It passes the ID of the called member to f.
 func (r voterRules) call(d int, members uint8, f func(to, id int)) {
 	for m := range directories {
 		if members>>m&1 == 0 || r.id(m) == r.id(d) {
@@ -194,12 +195,12 @@ func (r voterRules) elect(s voters, d int, do func(step, func(*voters))) {
 	})
 }
 
-// replicate sends entries to the members and, for a while, to removed members. It withholds only an
-// uncommitted removal from the leader's own term, because a member that was added back must receive
-// its earlier removal.
+// replicate sends entries to the members and, for a while, to removed members. The only entry that
+// it withholds from a member is that member's uncommitted removal in the leader's own term. Earlier
+// removals are sent, because a member that was added back must receive them.
 func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 	m := s.dir[d]
-	members := uint8(0) // all members since d became the leader
+	members := uint8(0) // every node that has been a member since d became the leader
 	for i, e := range m.log.at[:m.log.n] {
 		if e&configuration == 0 {
 			continue
@@ -295,7 +296,7 @@ func (r voterRules) commit(s *voters, d, from int, index uint8) {
 	}
 }
 
-// acknowledge responds to clients for the entries that are committed and on the leader's disk.
+// acknowledge responds to the clients whose entries are committed and on the leader's disk.
 func (s *voters) acknowledge(d int) {
 	m := &s.dir[d]
 	log := m.log.upTo(min(m.commit, m.log.n-s.unsynced>>d&1))
@@ -312,9 +313,10 @@ func (s *voters) acknowledge(d int) {
 	}
 }
 
-// check returns the violated property, including the one that reads rely on: a leader that a
-// majority of its voters confirms has committed every write that was acknowledged before they were
-// queried. A voter that will respond with the leader's term cannot be in a higher term now.
+// check returns the property that the state violates. It also checks the property that reads rely
+// on: if a majority of the voters confirms a leader, then that leader has committed every write
+// that was acknowledged before the voters were queried. A voter that will respond with the leader's
+// term cannot currently be in a higher term.
 func (s voters) check() property {
 	for _, m := range s.dir {
 		if m.role != leader || m.commit == 0 || m.log.term(m.commit) != m.term {

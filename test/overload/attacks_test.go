@@ -25,8 +25,9 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// attack starts rate attempts per second while fewer than parallel are in flight, and cancels each
-// after hold. The rates are low, so that the attackers leave most of the CPU to the nodes.
+// attack describes one kind of abusive load. It starts attempts at the given rate per second, up to
+// a limit on parallel attempts, and cancels each attempt after the hold time. The rates are low, so
+// that the attackers leave most of the CPU to the nodes.
 type attack struct {
 	name       string
 	permission catalog.Permission
@@ -46,7 +47,7 @@ type attacker struct {
 	target       *node
 	conns        [4]*grpc.ClientConn
 	http1, http2 *http.Transport
-	lease        catalog.Lease // only with the tablet role
+	lease        catalog.Lease // set only if the attacker has the tablet role
 	led          *pb.ISRChange // a bucket that the tablet server leads
 }
 
@@ -137,7 +138,7 @@ func (a *attacker) commands(ctx context.Context, client uint64, n int, command f
 	if err != nil {
 		return err
 	}
-	stream.Send(req) // Recv returns the error
+	stream.Send(req) // the next Recv reports the error
 	for {
 		res, err := stream.Recv()
 		if err != nil {
@@ -204,7 +205,8 @@ func overwrite(ctx context.Context, a *attacker, i int) (err error) {
 	return err
 }
 
-// pinStates overwrites the blobs, and lists them so slowly that each list retains another state.
+// pinStates overwrites the blobs and lists them slowly, so that each list call keeps a different
+// state in memory.
 func pinStates(ctx context.Context, a *attacker, i int) error {
 	kv := pb.NewKVClient(a.conn(i))
 	if i%41 != 0 {
@@ -229,7 +231,7 @@ func unread(method string, req proto.Message) attempt {
 		if err != nil {
 			return err
 		}
-		stream.SendMsg(req) // RecvMsg returns the error
+		stream.SendMsg(req) // the next RecvMsg reports the error
 		if header, _ := stream.Header(); header == nil {
 			return stream.RecvMsg(&emptypb.Empty{})
 		}
@@ -253,7 +255,8 @@ func holdConnection(protocol string) attempt {
 				"\x00\x00\x04\x08\x00\x00\x00\x00\x00\x00\x00\x00\x01"
 		}
 		cfg := a.tls.Clone()
-		cfg.NextProtos, cfg.CurvePreferences = []string{protocol}, []tls.CurveID{tls.X25519} // the cheapest handshake
+		// X25519 makes the cheapest handshake
+		cfg.NextProtos, cfg.CurvePreferences = []string{protocol}, []tls.CurveID{tls.X25519}
 		conn, err := (&tls.Dialer{Config: cfg}).DialContext(ctx, "tcp", addr)
 		if err != nil {
 			return err
@@ -266,7 +269,8 @@ func holdConnection(protocol string) attempt {
 	}
 }
 
-// post announces size bytes and sends data. If data is shorter, it waits for the node to give up.
+// post sends a POST request that declares the given size, followed by the data. If the data is
+// shorter than the declared size, it waits for the node to time out.
 func post(ctx context.Context, t *http.Transport, url, contentType string, data []byte, size int) error {
 	rest, w := io.Pipe()
 	context.AfterFunc(ctx, func() { w.Close() })

@@ -33,7 +33,7 @@ type node struct {
 	pid           int
 }
 
-// cluster is three processes of the stave binary. Its methods stop the test if they fail.
+// cluster is a cluster of three stave processes. Its methods fail the test on error.
 type cluster struct {
 	t        *testing.T
 	issue    certs.Issue
@@ -72,7 +72,7 @@ func startCluster(t *testing.T) *cluster {
 			"--raft-addr", addrs[i], "--api-addr", n.api, "--http-addr", n.http,
 			"--certs-dir", must(c.issue.Node(n.id, []string{"127.0.0.1"}))(t),
 			"--initial-cluster", fmt.Sprintf("n1=%s,n2=%s,n3=%s", addrs[0], addrs[1], addrs[2]))
-		cmd.Env = []string{fmt.Sprint("GOMEMLIMIT=", nodeBytes*8/10)} // what the binary derives from a cgroup
+		cmd.Env = []string{fmt.Sprint("GOMEMLIMIT=", nodeBytes*8/10)} // the limit that the binary would derive from a cgroup
 		log := must(os.Create(filepath.Join(c.out, n.id+".log")))(t)
 		cmd.Stderr = log
 		if err := cmd.Start(); err != nil {
@@ -109,7 +109,8 @@ type principal struct {
 	tls *tls.Config
 }
 
-// principal issues a certificate and grants permission, unless it is the zero value.
+// principal issues a certificate for a caller and grants it the given permission, unless the
+// permission is the zero value.
 func (c *cluster) principal(name string, permission catalog.Permission) *principal {
 	dir := must(c.issue.Client(name))(c.t)
 	if permission != (catalog.Permission{}) {
@@ -130,13 +131,13 @@ func (c *cluster) client(p *principal) *client.Client {
 	return cl
 }
 
-// dial returns a connection without retries or failover. Its window is fixed, so a response that
-// is not read stays in the node.
+// dial returns a connection without retries or failover. Its flow control window is fixed, so an
+// unread response stays in the node's memory.
 func (p *principal) dial(n *node) *grpc.ClientConn {
 	conn, err := grpc.NewClient(n.api, grpc.WithTransportCredentials(credentials.NewTLS(p.tls)), grpc.WithNoProxy(),
 		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(16<<20))
 	if err != nil {
-		panic(err) // the options are constant
+		panic(err) // unreachable, because the options are constant
 	}
 	return conn
 }
@@ -156,8 +157,8 @@ func (p *principal) get(ctx context.Context, n *node, path string, w io.Writer) 
 	return err
 }
 
-// watchMemory saves a heap profile whenever the peak of n has grown by 256 MiB, until ctx is done.
-// It calls abort before the node can exhaust the host.
+// watchMemory saves a heap profile whenever the node's peak memory usage has grown by 256 MiB,
+// until ctx is done. It calls the abort callback before the node can exhaust the host's memory.
 func (c *cluster) watchMemory(ctx context.Context, n *node, abort func()) {
 	for next := 512 << 20; sleep(ctx, 250*time.Millisecond); {
 		if peak := peakBytes(n.pid); peak > 3*nodeBytes {
@@ -170,7 +171,8 @@ func (c *cluster) watchMemory(ctx context.Context, n *node, abort func()) {
 	}
 }
 
-// saveProfile leaves an empty file if the node does not respond in time.
+// saveProfile saves a profile of a node. It leaves an empty file if the node does not respond in
+// time.
 func (c *cluster) saveProfile(n *node, profile, name string, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
 	defer cancel()

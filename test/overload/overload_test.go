@@ -63,7 +63,7 @@ func TestOverload(t *testing.T) {
 	attackers := r.prepare(selected)
 
 	ctx, stop := context.WithCancel(t.Context())
-	defer time.AfterFunc(*duration, stop).Stop() // a deadline would be sent to the nodes
+	defer time.AfterFunc(*duration, stop).Stop() // not a context deadline, which would be sent to the nodes
 	start := time.Now()
 	var wg sync.WaitGroup
 	for _, n := range r.nodes {
@@ -123,7 +123,8 @@ func selectAttacks(t *testing.T) (selected []attack) {
 
 func partitionNames() []string { return strings.Split("abcdefghijklmnop", "") }
 
-// prepare creates the principals, their loops and the data. It sets no quota, so an attack may fill the state.
+// prepare creates the principals, their request loops and the test data. It sets no quota, so an
+// attack may fill the state.
 func (r *run) prepare(selected []attack) (attackers []*attacker) {
 	t, ctx := r.t, r.t.Context()
 	own := r.addVictims()
@@ -158,7 +159,8 @@ func (r *run) prepare(selected []attack) (attackers []*attacker) {
 	for i := range blobs {
 		r.do(catalog.PutKV{Key: fmt.Sprint("blob/", i), Value: make([]byte, blobBytes)})
 	}
-	// The victim gets no buckets of the attackers, because reading them would dominate this process's CPU time.
+	// The victim hosts none of the attackers' buckets, because reading them would dominate this
+	// process's CPU time.
 	must(pb.NewPlacementClient(r.admin).TagServers(ctx, &pb.TagServersRequest{
 		ServerIds: []int32{int32(own.ID)}, Tag: pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE,
 	}))(t)
@@ -207,7 +209,7 @@ func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) cata
 	lease := catalog.Lease{ID: id, Incarnation: catalog.ServerIncarnation(server.GetIncarnation())}
 	var wg sync.WaitGroup
 	r.t.Cleanup(wg.Wait)
-	wg.Go(func() { // starts now, because the lease could expire during the setup
+	wg.Go(func() { // start renewing now, because the lease could expire during the setup
 		for ctx := r.t.Context(); sleep(ctx, leaseTTL/3); {
 			sent := time.Now()
 			res, err := c.KeepAlive(ctx, &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})})
@@ -220,7 +222,8 @@ func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) cata
 	return lease
 }
 
-// addVictim calls f at a fixed rate, also while earlier calls are in flight, so that a stall counts in proportion to its length.
+// addVictim calls f at a fixed rate, even while earlier calls are in flight, so that a longer stall
+// affects proportionally more calls.
 func (r *run) addVictim(name string, every time.Duration, f func(context.Context) error) {
 	v := &tally{}
 	r.victims[name], r.loops = v, append(r.loops, func(ctx context.Context) {
@@ -237,8 +240,9 @@ func (r *run) addVictim(name string, every time.Duration, f func(context.Context
 	})
 }
 
-// addVictims returns the lease of the well-behaved tablet server. Feeds, Status and probes use a
-// new connection to the target each time, so that failover cannot hide a lockout.
+// addVictims adds the well-behaved callers and returns the lease of their tablet server. Feeds,
+// Status calls and probes open a new connection to the target each time, so that failover cannot
+// hide a lockout.
 func (r *run) addVictims() catalog.Lease {
 	app, probe := r.client(r.principal("app", everywhere(catalog.Writer))), r.anonymous()
 	put := catalog.PutKV{Key: "app", Value: make([]byte, 100)} // an overwrite adds no bytes, so it works at the quota
@@ -284,7 +288,7 @@ func (r *run) addVictims() catalog.Lease {
 	return lease
 }
 
-// sleep reports whether ctx is still active after d.
+// sleep waits for d and reports whether ctx is still active.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -293,7 +297,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// outcome is an error that is counted under its own text.
+// outcome is an error that is tallied under its own message.
 type outcome string
 
 func (o outcome) Error() string { return string(o) }

@@ -71,11 +71,12 @@ var allowedImports = map[string][]string{
 	"internal/memnet":            {"internal/consensus/raftnet"},
 }
 
-// free lists the trees that may import anything: the binary, the examples and test-only code.
+// free lists the directory trees that may import any package: the binary, the examples and
+// test-only code.
 var free = []string{"cmd/", "examples/", "internal/cli/", "test/"}
 
-// banned lists the packages, including their subpackages, that a package must not import because it
-// has to be deterministic.
+// banned lists the forbidden imports of each package that has to be deterministic. A ban also
+// covers the subpackages of an import.
 var banned = map[string][]string{
 	"catalog": {
 		"crypto/rand", "github.com/hashicorp", "google.golang.org", "log", "math/rand",

@@ -177,7 +177,7 @@ func lostMachine(_ context.Context, s *simulation) error {
 	s.w.mu.Unlock()
 	s.w.record("lost", "the machine of %s is lost", m.name)
 	err := s.w.kill(m)
-	s.op.jobs <- job{old: m, lost: true} // finishing the job resumes the operator
+	s.op.jobs <- job{old: m, lost: true} // the operator resumes when it finishes this job
 	return err
 }
 
@@ -223,11 +223,12 @@ func renew(ctx context.Context, s *simulation) error {
 }
 
 // setBack starts a member from an older copy of its directory, which must be rejected. The operator
-// then replaces the node. The original directory cannot be reinstated: a member that missed its
-// last start may have accepted the copy, in which case the two directories have diverged.
+// then replaces the node. The original directory cannot be reinstated, because a member that did
+// not see the node's last start may have accepted the copy, in which case the two directories have
+// diverged.
 //
-// Replaced machines are stopped first. They missed the last start too, and together with the copy
-// they could form a majority of an old configuration.
+// Replaced machines are stopped first. They did not see the last start either, and together with
+// the copy they could form a majority of an old configuration.
 func setBack(ctx context.Context, s *simulation) error {
 	if err := s.w.heal(); err != nil {
 		return err
@@ -245,7 +246,7 @@ func setBack(ctx context.Context, s *simulation) error {
 		s.op.resume()
 		return err
 	}
-	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 { // the copy reaches the other followers first
+	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 { // let the copy reach the other followers before the leader
 		s.w.cut(l, m, true)
 		s.w.start(m)
 		testcluster.Sleep(ctx, time.Second)
@@ -256,14 +257,14 @@ func setBack(ctx context.Context, s *simulation) error {
 	if !within(ctx, 5*time.Second, func() bool { return m.process().exitErr() != nil }) {
 		s.w.calls.Violation("%s is running on an older copy of its directory", m.name)
 	}
-	s.op.jobs <- job{old: m, sameID: s.sameIDs} // finishing the job resumes the operator
+	s.op.jobs <- job{old: m, sameID: s.sameIDs} // the operator resumes when it finishes this job
 	within(ctx, membershipTimeout, func() bool { return s.w.isRetired(m) })
 	return nil
 }
 
-// rollBack stops a member and switches it to a copy of its directory that predates a start the
-// leader has seen. If the member finds no leader, rollBack returns false and leaves the directory
-// unchanged.
+// rollBack stops a member and switches it to an older copy of its directory. The leader has seen a
+// start of the member that happened after the copy was taken. If the member finds no leader,
+// rollBack returns false and leaves the directory unchanged.
 func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 	if !within(ctx, convergeTimeout, func() bool { return follows(m) }) {
 		return false, nil
@@ -300,11 +301,11 @@ func follows(m *machine) bool {
 	return n != nil && n.Status().Leader != ""
 }
 
-// newAddress restarts some members at new addresses with their existing directories. The
-// configuration has the new addresses, but other nodes read it only when they restart. It lists the
-// initial nodes. If none of those is a running member with an unchanged address, a moved node is
-// configured with the current members instead, because otherwise the nodes might not find each
-// other.
+// newAddress restarts some members at new addresses with their existing directories. Their startup
+// configuration contains the new addresses, but other nodes read that configuration only when they
+// restart. The configuration normally lists the initial nodes. If none of those is a running member
+// with an unchanged address, a moved node is configured with the current members instead, because
+// otherwise the nodes might not find each other.
 func newAddress(_ context.Context, s *simulation) error {
 	moved := s.some(s.w.members())
 	if len(moved) == 0 {
@@ -344,7 +345,7 @@ func restoreWhileIsolated(ctx context.Context, s *simulation) error {
 		return nil
 	}
 	s.w.isolate(l)
-	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0) // with writes, the next leader soon has a longer log
+	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0) // if writes continue, the next leader soon has a longer log
 	s.restoreSaved(ctx, l, 300*time.Millisecond)
 	return nil
 }
@@ -402,7 +403,7 @@ func lostAckAfterInstall(ctx context.Context, s *simulation) error {
 	s.w.net.Delay(m.name, l.name, 60*time.Millisecond)
 	defer s.w.net.Delay(m.name, l.name, s.w.latency)
 	if !within(ctx, 2*time.Second, func() bool { return n.Status().SnapshotsInstalled > before }) {
-		return nil // it did not need a snapshot
+		return nil // the member did not need a snapshot
 	}
 	s.w.record("install", "%s installed a snapshot", m.name)
 	at := n.Status().LastIndex
@@ -483,7 +484,7 @@ func blankLog(ctx context.Context, s *simulation) error {
 	return os.WriteFile(name, content, 0o600)
 }
 
-// within waits up to d for holds to return true, and reports whether it did.
+// within waits up to d for a condition to become true, and reports whether it did.
 func within(ctx context.Context, d time.Duration, holds func() bool) bool {
 	for end := time.Now().Add(d); !holds(); testcluster.Sleep(ctx, 5*time.Millisecond) {
 		if time.Now().After(end) {

@@ -13,7 +13,8 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// The worst conditions under which a quorum must make progress, and the time limit for each step.
+// These constants define the worst conditions under which a quorum must make progress, and the time
+// limit for each step.
 const (
 	maxFsync        = 300 * time.Millisecond
 	maxRTT          = 300 * time.Millisecond

@@ -18,7 +18,7 @@ const lockTTL = 4 * time.Second
 // holder that is partitioned from the cluster.
 type lockChecker struct {
 	mu        sync.Mutex
-	token     catalog.Revision // of the latest holder
+	token     catalog.Revision // the latest holder's fencing token
 	safeUntil time.Duration    // when that holder stops relying on the lock
 }
 
@@ -50,14 +50,14 @@ func (l *lockChecker) try(ctx context.Context, k *caller) {
 		k.client, k.seq = catalog.ClientID(id), 0
 	}
 	k.seq++
-	sent := k.c.w.now() // a command with a sequence also renews its session
+	sent := k.c.w.now() // a command with a sequence number also renews its session
 	res, err := k.sendTo(ctx, k.reach(), catalog.Envelope{Client: k.client, Sequence: k.seq, Ack: k.seq - 1},
 		catalog.PutKV{Key: "lock", ExpectedVersion: catalog.Some[uint64](0), Session: k.client})
 	if err == nil {
 		l.granted(k.c, res.Revision, sent+lockTTL)
 	}
 	if !errors.Is(err, catalog.ErrVersionConflict) {
-		k.client = 0 // the session may hold the lock: let it expire
+		k.client = 0 // the session may hold the lock, so let it expire
 	}
 }
 
@@ -65,14 +65,14 @@ func (l *lockChecker) try(ctx context.Context, k *caller) {
 func (l *lockChecker) granted(c *calls, token catalog.Revision, safeUntil time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	safeUntil -= time.Millisecond // the resolution of the lease clock
+	safeUntil -= time.Millisecond // allow for the resolution of the lease clock
 	switch now := c.w.now(); {
 	case now >= safeUntil:
 		return // the response arrived too late to be used
 	case now < l.safeUntil:
 		c.Violation("lock granted with token %d at %s, while token %d is valid until %s", token, now, l.token, l.safeUntil)
 	case token <= l.token:
-		c.Violation("lock token %d follows token %d", token, l.token)
+		c.Violation("lock tokens did not increase: token %d was granted after token %d", token, l.token)
 	}
 	l.token, l.safeUntil = token, safeUntil
 }

@@ -37,7 +37,7 @@ type machine struct {
 	clock   *testcluster.Clock
 	log     *recorder
 	fsync   atomic.Int64            // additional nanoseconds per fsync; see slowDisks
-	retired bool                    // replaced: removed or about to be removed
+	retired bool                    // the machine was replaced, and its node is or will be removed
 	lost    bool                    // the machine never starts again
 	current atomic.Pointer[process] // nil while stopped
 }
@@ -48,7 +48,7 @@ type process struct {
 	disk   *disk
 	port   *port
 	cancel context.CancelFunc
-	opened chan struct{} // closed when node or err is set
+	opened chan struct{} // closed once the node or err field is set
 	node   *raftnode.Node
 	err    error
 }
@@ -251,7 +251,7 @@ func (w *world) kill(m *machine) error {
 	w.background.Go(func() {
 		_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is valid
 		p.close()
-		_ = os.RemoveAll(was) //nolint:errcheck // otherwise it is removed at the end
+		_ = os.RemoveAll(was) //nolint:errcheck // any leftovers are removed when the test ends
 	})
 	return nil
 }

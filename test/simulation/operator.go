@@ -82,7 +82,7 @@ func (o *operator) run(ctx context.Context) {
 }
 
 func (o *operator) replace(ctx context.Context, j job) {
-	if !j.lost && o.w.isRetired(j.old) { // the previous job replaced it, and a new machine may have its ID now
+	if !j.lost && o.w.isRetired(j.old) { // the previous job replaced the machine, and its ID may be reused
 		return
 	}
 	id := j.old.id
@@ -129,7 +129,7 @@ func (o *operator) remove(ctx context.Context, m *machine) {
 	o.until(ctx, "remove "+m.id, func(ctx context.Context, n *raftnode.Node) error {
 		err := n.RemoveMember(ctx, m.id)
 		if err != nil && strings.Contains(err.Error(), "node "+m.id+" is not a member") {
-			return nil // an earlier attempt removed it
+			return nil // an earlier attempt removed the node
 		}
 		return err
 	})

@@ -17,7 +17,7 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testhistory"
 )
 
-// Deadlines for a cluster to recover after its faults are cleared.
+// These are the time limits for a cluster to recover after its faults are cleared.
 const (
 	writeTimeout      = 10 * time.Second
 	membershipTimeout = 60 * time.Second
@@ -76,7 +76,7 @@ func (w *world) keepStacks(err error) {
 	}
 }
 
-// end closes all processes.
+// end shuts down all processes.
 func (w *world) end() {
 	w.connect()
 	for _, m := range w.all() {
@@ -127,9 +127,9 @@ func (s *simulation) injectFaults(ctx context.Context) error {
 func (s *simulation) readEverywhere(ctx context.Context) error {
 	for _, m := range s.w.members() {
 		if m.process().ready() == nil {
-			continue // it is waiting to be added
+			continue // the node is waiting to be added
 		}
-		for end := s.w.now() + convergeTimeout; !s.w.isRetired(m); { // the operator may replace it meanwhile
+		for end := s.w.now() + convergeTimeout; !s.w.isRetired(m); { // the operator may replace the machine meanwhile
 			call := s.w.now()
 			try, cancel := context.WithTimeout(ctx, 2*time.Second)
 			st, err := m.process().node.Read(try, raftnode.Linearizable)
@@ -184,14 +184,14 @@ func (s *simulation) recover(ctx context.Context, stopLoad func()) error {
 	return nil
 }
 
-// write returns an error unless some node accepts a write within 10 s. since describes the
-// preceding event for the error message.
+// write returns an error unless some node accepts a write within 10 s. The since argument describes
+// the preceding event for the error message.
 func (s *simulation) write(since string) error {
 	started := time.Now()
 	k := s.w.calls.caller(8)
 	for time.Since(started) < writeTimeout {
 		k.write("alive", catalog.PutKV{Key: "alive"})
-		if s.w.calls.WroteSince(started, 2*writeTimeout) { // the last write may be late
+		if s.w.calls.WroteSince(started, 2*writeTimeout) { // the last attempt may finish after the deadline
 			return nil
 		}
 	}
@@ -244,7 +244,8 @@ func (s *simulation) readAll(ctx context.Context) {
 	}
 }
 
-// saw records a linearizable read of st as one read for each key of the last calls.
+// saw records a linearizable read that returned st. It adds one read to the history for each key
+// that the most recent calls used; the last argument is the number of calls to consider.
 func (c *calls) saw(by string, call time.Duration, st *catalog.State, last int) {
 	c.state(by, st)
 	now := c.w.now()

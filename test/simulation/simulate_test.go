@@ -30,8 +30,9 @@ var (
 	debug   = flag.Bool("debug", false, "record node logs at debug level")
 )
 
-// hangs is how much real time one seed can take before the test fails with a goroutine dump. A
-// simulation hangs if a goroutine waits for a lock that is held during disk or network I/O.
+// hangs is the limit on the real time for one seed. When it is exceeded, the test fails with a
+// goroutine dump. A simulation hangs if a goroutine waits for a lock that is held during disk or
+// network I/O.
 const hangs = 2 * time.Minute
 
 // clockStopped is printed by a seed's process if every goroutine is waiting for virtual time but
@@ -92,7 +93,7 @@ func TestSimulate(t *testing.T) {
 		total.Acked, total.Unknown, total.Failed, total.Counts)
 }
 
-// add adds the report in one seed's output to total.
+// add adds the report from one seed's output to the running total.
 func add(total *testhistory.Report, out string) {
 	_, line, _ := strings.Cut(out, reportLine)
 	line, _, _ = strings.Cut(line, "\n")
@@ -145,7 +146,7 @@ func simulate(t *testing.T) {
 			case !working.MatchString(text):
 				fmt.Println(clockStopped)
 				os.Exit(1)
-			} // otherwise the machine is just slow
+			} // otherwise the run is not stuck; the machine is just slow
 		}
 	}()
 	started := time.Now()
@@ -170,15 +171,15 @@ func simulate(t *testing.T) {
 	}
 }
 
-// These patterns match the stack header of a bubble goroutine that is waiting for a lock, and of
-// one that is not waiting for the clock.
+// The first pattern matches the stack header of a bubble goroutine that is waiting for a lock. The
+// second matches one that is not waiting for the clock.
 var (
 	locked  = regexp.MustCompile(`\[(sync\.|semacquire)[^(\]]*minutes, synctest`)
 	working = regexp.MustCompile(`\[[^(\]]*, synctest`)
 )
 
-// history runs a simulation in a bubble. left contains the stacks of goroutines that outlived their
-// nodes.
+// history runs a simulation in a bubble. The left result contains the stacks of goroutines that
+// outlived their nodes.
 func history(t *testing.T, cfg simulation.Config) (h *simulation.History, left string) {
 	defer func() {
 		if p := recover(); p != nil && h != nil {

@@ -46,7 +46,7 @@ type world struct {
 	nodes            int
 	threshold        uint64
 	snapshotInterval time.Duration
-	latency          time.Duration // of every link
+	latency          time.Duration // latency of every link
 	writeLatency     time.Duration // duration of a disk write
 
 	background sync.WaitGroup // goroutines that open or close processes
@@ -72,7 +72,7 @@ func newWorld(cfg Config) *world {
 	if r.IntN(3) == 0 {
 		w.nodes = 5
 	}
-	if r.IntN(4) > 0 { // otherwise no log is ever compacted
+	if r.IntN(4) > 0 { // in the remaining runs, no log is ever compacted
 		w.threshold = uint64(8 + r.IntN(40))
 	}
 	w.snapshotInterval = time.Duration(50+r.IntN(600)) * time.Millisecond
@@ -176,8 +176,7 @@ func (w *world) applyLinks(a, b string) {
 	}
 }
 
-// cut blocks the link from one machine to another if on is true, and opens it
-// otherwise.
+// cut blocks or unblocks the link from one machine to another.
 func (w *world) cut(from, to *machine, on bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -285,8 +284,8 @@ func (w *world) Events() []testcluster.Event {
 	return slices.Clone(w.events)
 }
 
-// atLeader calls do on each member that claims to be the leader, until one returns something other
-// than ErrNotLeader.
+// atLeader runs the callback on each member that claims to be the leader, until it returns
+// something other than ErrNotLeader.
 func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode.Node) error) error {
 	err := error(raftnode.ErrUnavailable)
 	for _, m := range w.members() {
@@ -302,8 +301,8 @@ func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode
 }
 
 // known returns the initial cluster to configure on a new machine. This is normally the original
-// list of nodes, as on all other machines. It is the current members if none of the original nodes
-// is left or the cluster grew from a single node.
+// list of nodes, as on all other machines. If none of the original nodes is left, or if the cluster
+// grew from a single node, it returns the current members instead.
 func (w *world) known() map[string]string {
 	for _, m := range w.members() {
 		if len(w.first) > 1 && w.first[m.id] == m.addr {

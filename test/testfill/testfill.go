@@ -12,14 +12,14 @@ import (
 // filler assigns pseudorandom values to fields.
 type filler struct {
 	n uint64
-	// sparse leaves about every third field zero.
+	// sparse, if true, leaves about one in three fields zero.
 	sparse bool
 }
 
 func (f *filler) next() uint64 {
 	f.n = f.n*6364136223846793005 + 1442695040888963407
 	x := f.n ^ f.n>>29
-	return x>>uint(x%48) | 1 // numbers of all widths, never 0
+	return x>>uint(x%48) | 1 // vary the bit width, and never return 0
 }
 
 func (f *filler) fill(v reflect.Value) {
@@ -86,12 +86,12 @@ func New[T any](seed uint64, sparse bool) *T {
 	return v
 }
 
-// Fill is like New for the zero value that ptr points to.
+// Fill is like New, but fills the zero value that ptr points to.
 func Fill(ptr any, seed uint64, sparse bool) {
 	(&filler{n: seed, sparse: sparse}).fill(reflect.ValueOf(ptr).Elem())
 }
 
-// Command is like New for the command type of a kind. It panics if the kind is unknown.
+// Command is like New, but returns a command of the given kind. It panics if the kind is unknown.
 func Command(kind catalog.Kind, seed uint64, sparse bool) catalog.Command {
 	cmd, err := catalog.NewCommand(kind, func(ptr any) error {
 		Fill(ptr, seed, sparse)

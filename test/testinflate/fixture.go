@@ -10,22 +10,23 @@ import (
 // Names of the objects that Setup creates.
 const (
 	Database = "db"
-	// WideTable has the partitions "a" and "b" of key "p", with 4,096 buckets and three replicas.
+	// WideTable is partitioned by column "p". It has the partitions "a" and "b", with 4,096 buckets
+	// and three replicas.
 	WideTable = "db.wide"
 	// FlatTable is not partitioned, and has 4,096 buckets with one replica.
 	FlatTable = "db.flat"
-	// LongTable has 4,096 partitions of key "p" with one bucket.
+	// LongTable is partitioned by column "p". It has 4,096 partitions with one bucket each.
 	LongTable = "db.long"
 	Key       = "key"
 	// Principal is the subject of Grant, Revoke and AddToken. Setup grants nothing.
 	Principal = "operator"
-	// Servers is the number of tablet servers that hold replicas; their IDs start at 1. One more is
-	// registered and holds none.
+	// Servers is the number of tablet servers that host replicas. Their IDs start at 1. One
+	// additional server is registered but hosts no replicas.
 	Servers = 3
 )
 
-// Setup returns the public commands that populate an empty catalog for Commands and Requests. The
-// result uses about 3 MB of the quota.
+// Setup returns the public commands that populate an empty catalog with the objects that Commands
+// and Requests refer to. The resulting state uses about 3 MB of the quota.
 func Setup() []catalog.Command {
 	out := []catalog.Command{catalog.CreateDatabase{Name: Database}, catalog.PutKV{Key: Key, Value: []byte("v")}}
 	for id := range catalog.ServerID(Servers) {
@@ -55,7 +56,8 @@ func Table(path string, buckets int32, replication int, partitionKeys ...string)
 	}
 }
 
-// Partitions returns a command that creates count partitions of key "p", numbered from first.
+// Partitions returns a command that creates the given number of partitions on column "p". The
+// partitions are numbered consecutively, starting at the first argument.
 func Partitions(table string, first, count int) catalog.CreatePartitions {
 	c := catalog.CreatePartitions{Table: table}
 	for i := range count {
@@ -71,7 +73,7 @@ func specs(values ...string) (out []catalog.PartitionSpec) {
 	return out
 }
 
-// Requests returns Commands as requests, without client references.
+// Requests returns the result of Commands converted to requests, without client references.
 func Requests(s *catalog.State) (out []wire.Request) {
 	for _, cmd := range Commands(s) {
 		req, err := wire.RequestFromCommand(cmd)
@@ -83,9 +85,10 @@ func Requests(s *catalog.State) (out []wire.Request) {
 	return out
 }
 
-// Commands returns at least one command for every member of the Command message. Each is valid on its
-// own in s, a state after Setup, except that CancelWrite always fails, CancelRebalance needs the
-// StartRebalance, and AddToken needs the Grant. Lists have two elements that Variants can continue.
+// Commands returns at least one command for every command type in the Command message. s must be a
+// state to which Setup has been applied. Each command is valid on its own in that state, with three
+// exceptions: CancelWrite always fails, CancelRebalance must follow StartRebalance, and AddToken
+// must follow Grant. Every list has two elements, which Variants can extend into a series.
 func Commands(s *catalog.State) []catalog.Command {
 	type ids = []catalog.ServerID
 	wide, _ := s.Table(WideTable)

@@ -16,19 +16,21 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 )
 
-// A field at the message limit is usually rejected by its first check. The most expensive
-// requests are just within the limits of validation, so these sizes are tried as well.
+// A field that fills the whole message is usually rejected by the first check. The most expensive
+// requests are those that just pass validation, so these fixed sizes are also tried.
 var (
 	counts  = []int{16, 128, 256, 2048, 4096, 16_384}
 	lengths = []int{200, 4096, 512 << 10}
 	depths  = []int{8, 30, 3000}
 )
 
-// Variants yields copies of base in which one field is inflated, for every field path of its type,
-// set in base or not. Each is built on demand and encodes to at most limit bytes, which must leave
-// some room above the size of base. Variants share memory internally and must not be modified.
+// Variants yields copies of the base message, each with one inflated field. It covers every field
+// path of the message type, whether or not the field is set in the base message. Each variant is
+// built on demand, and its encoded size does not exceed the limit, which must be somewhat larger
+// than the base message. Variants share memory internally and must not be modified.
 //
-// A name is the path and the method, such as "changes.isr/distinct=256". The methods are:
+// The name of a variant consists of the field path and the inflation method, such as
+// "changes.isr/distinct=256". The methods are:
 //
 //	empty, same       a list filled with zero elements, or with copies of its first element
 //	distinct[=COUNT]  a list or map filled with different elements
@@ -37,9 +39,10 @@ var (
 //	max, min, large   a number or enum; large is 4,096
 //	true              a boolean
 //
-// Distinct elements continue the first two elements of the list in base: a number keeps its step, a
-// string that differs gets a suffix, and equal fields stay equal. With fewer than two elements, all
-// strings and numbers vary. A path through a list follows its first element.
+// The distinct method extends the series formed by the first two elements of the list in the base
+// message. A number keeps increasing by the same step, a string that differs gets a suffix, and
+// equal fields stay equal. If the list has fewer than two elements, all strings and numbers vary. A
+// path that passes through a list follows its first element.
 func Variants(base proto.Message, limit int) iter.Seq2[string, proto.Message] {
 	return func(yield func(string, proto.Message) bool) {
 		for name, build := range Builders(base) {
@@ -77,7 +80,8 @@ func (p path) String() string {
 	return strings.Join(names, ".")
 }
 
-// paths returns the fields below a message. It does not follow a recursive field twice.
+// paths returns the paths of all fields in a message, including nested ones. It follows a recursive
+// field only once.
 func paths(d protoreflect.MessageDescriptor, parent path) (out []path) {
 	for i := range d.Fields().Len() {
 		f := d.Fields().Get(i)
@@ -93,15 +97,15 @@ func paths(d protoreflect.MessageDescriptor, parent path) (out []path) {
 	return out
 }
 
-// A method inflates field f of m by about room bytes at most. It reports false if a fixed size does
-// not fit.
+// A method inflates field f of m. The room argument is the approximate maximum number of bytes to
+// add. A method returns false if it has a fixed size that does not fit.
 type method struct {
 	name  string
 	apply func(m protoreflect.Message, f protoreflect.FieldDescriptor, room int) bool
 }
 
-// sized returns a method that fills the room, and one for each fixed size. grow returns the size
-// that it reached.
+// sized returns one method that uses all the available room, and one method for each fixed size.
+// The grow callback returns the size that it reached.
 func sized(
 	name string, sizes []int, grow func(m protoreflect.Message, f protoreflect.FieldDescriptor, size, room int) int,
 ) []method {
@@ -169,7 +173,8 @@ func build(base proto.Message, p path, how method, limit int) proto.Message {
 	return out
 }
 
-// first returns a singular field, or the first element of a list, which it adds if necessary.
+// first returns the value of a singular field, or the first element of a list. If the list is
+// empty, it adds an element.
 func first(m protoreflect.Message, f protoreflect.FieldDescriptor) protoreflect.Value {
 	if !f.IsList() {
 		return m.Get(f)
@@ -222,7 +227,8 @@ func pad(m protoreflect.Message, f protoreflect.FieldDescriptor, length, room in
 	return length
 }
 
-// mapValue returns a value for a map, with text where the type can hold it.
+// mapValue returns a value for a map entry. The value contains the given text if its type can store
+// text.
 func mapValue(m protoreflect.Map, text string) protoreflect.Value {
 	v := m.NewValue()
 	switch x := v.Interface().(type) {
@@ -245,7 +251,7 @@ func mapKey(f protoreflect.FieldDescriptor, i int) protoreflect.MapKey {
 	return number(f.MapKey(), int64(i)).MapKey()
 }
 
-// padMap pads the value of the smallest key, which may be the only key that is valid.
+// padMap pads the value of the map's smallest key, because that may be the only valid key.
 func padMap(m protoreflect.Message, f protoreflect.FieldDescriptor, length, room int) int {
 	entries, key, found := m.Mutable(f).Map(), mapKey(f, 0), false
 	for k := range entries.Range {
@@ -261,7 +267,7 @@ func padMap(m protoreflect.Message, f protoreflect.FieldDescriptor, length, room
 func growMap(m protoreflect.Message, f protoreflect.FieldDescriptor, count, room int) int {
 	entries, probe := m.Mutable(f).Map(), m.New()
 	value := mapValue(entries, "v")
-	probe.Mutable(f).Map().Set(mapKey(f, room), value) // no key is longer
+	probe.Mutable(f).Map().Set(mapKey(f, room), value) // measure with the longest possible key
 	for i := range room / proto.Size(probe.Interface()) {
 		if entries.Len() >= count {
 			break

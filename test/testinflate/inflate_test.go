@@ -38,6 +38,6 @@ func TestVariants_ContinueTheFirstTwoElements(t *testing.T) {
 	base := &pb.AdjustISRRequest{Changes: []*pb.ISRChange{change(0), change(3)}}
 	got := maps.Collect(Variants(base, 4000))["changes/distinct=16"].(*pb.AdjustISRRequest).GetChanges()
 	if len(got) != 16 || !proto.Equal(got[15], change(45)) || len(base.GetChanges()) != 2 {
-		t.Errorf("changes = %v, base = %v", got, base)
+		t.Errorf("variant changes = %v, base = %v; want a series of 16 changes and an unmodified base", got, base)
 	}
 }

@@ -88,10 +88,11 @@ func (r *Reservation) addBound() error {
 	return syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
 }
 
-// addConnected holds a port with an accepted connection whose listener is closed. On macOS a
-// socket that is only bound would block the server's bind, and drop connection attempts instead of
-// refusing them. This reservation is weaker: a BSD kernel may assign the port to a listener on
-// port 0 after it has cycled through its ephemeral range.
+// addConnected reserves a port by keeping an accepted connection open after its listener is closed.
+// This is needed on macOS, where a socket that is only bound would block the server's bind, and
+// would drop connection attempts instead of refusing them. This kind of reservation is weaker,
+// because a BSD kernel may assign the port to a listener on port 0 after it has cycled through its
+// ephemeral range.
 func (r *Reservation) addConnected() (err error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -22,7 +22,8 @@ const watchersPerClient = 100
 // deliveryTimeout is how long writes can take to reach all watchers.
 const deliveryTimeout = 30 * time.Second
 
-// watcherGroup is a set of watchers of keys whose values contain their write time.
+// watcherGroup is a set of watchers that measure delivery latency. Each watched value contains the
+// time at which it was written.
 type watcherGroup struct {
 	clients []*client.Client
 	group   sync.WaitGroup
@@ -52,7 +53,7 @@ func (b *bench) openWatchers(ctx context.Context, n int, prefix func(int) string
 		if err != nil {
 			return err
 		}
-		if _, err := w.Next(ctx); err != nil { // the snapshot; every later change is delivered as an event
+		if _, err := w.Next(ctx); err != nil { // receive the initial snapshot; every later change is an event
 			return err
 		}
 		c.group.Go(func() { c.follow(life, w) })
@@ -65,7 +66,7 @@ func (b *bench) openWatchers(ctx context.Context, n int, prefix func(int) string
 }
 
 func (c *watcherGroup) follow(ctx context.Context, w *client.Watcher) {
-	defer w.Close() //nolint:errcheck // it only waits
+	defer w.Close() //nolint:errcheck // the call only waits for completion
 	var delays []time.Duration
 	defer func() {
 		c.mu.Lock()

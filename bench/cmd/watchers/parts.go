@@ -35,7 +35,8 @@ func grown(before, after []int64) (each []int64, sum int64) {
 	return each, sum
 }
 
-// one measures the time from a write's response to its event, on the leader and on each follower.
+// one runs the single-watcher scenario. It measures the time between the response to a write and
+// the delivery of its event, on the leader and on each follower.
 func one(ctx context.Context, b *bench) (err error) {
 	c, err := client.New(b.c.Endpoints())
 	if err != nil {
@@ -61,7 +62,8 @@ func one(ctx context.Context, b *bench) (err error) {
 	return nil
 }
 
-// alone writes keys one at a time and waits for each event on one node.
+// alone writes keys one at a time. After each write, it waits for a watcher on one node to receive
+// the event.
 func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (after []time.Duration, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -74,7 +76,7 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 	if err != nil {
 		return nil, err
 	}
-	if _, err := w.Recv(); err != nil { // the hello message; every later change is delivered
+	if _, err := w.Recv(); err != nil { // receive the hello message; every later change is delivered
 		return nil, err
 	}
 	arrived := make(chan time.Time, 1)
@@ -105,7 +107,8 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 	return after, nil
 }
 
-// all measures many watchers that each receive all of 100 writes per second.
+// all runs the scenario with many unfiltered watchers, each of which receives 100 events per
+// second.
 func all(ctx context.Context, b *bench) error {
 	goal := fmt.Sprintf("%d watchers of 100 revisions/s: all delivered, p99 < 500 ms, a server grows by < 256 MB",
 		b.watchers)
@@ -114,7 +117,8 @@ func all(ctx context.Context, b *bench) error {
 	})
 }
 
-// filtered measures many watchers of one key each, at 1,000 writes per second.
+// filtered runs the scenario with many watchers that each watch a single key, at 1,000 writes per
+// second.
 func filtered(ctx context.Context, b *bench) error {
 	goal := fmt.Sprintf("%d filtered watchers at 1,000 revisions/s: all delivered", b.watchers)
 	return b.fanOut(ctx, goal, 1000, 1, func(i int) string { return fmt.Sprintf("%s%d/", prefix, i) },
@@ -181,8 +185,8 @@ func idle(ctx context.Context, b *bench) error {
 // pendingBytes is the backlog of a stopped watcher before writes are measured.
 const pendingBytes = 10 * mib
 
-// stopped alternately measures write latency with a reading watcher and with a watcher whose
-// process is stopped.
+// stopped runs the stopped-watcher scenario. It measures write latency in alternating rounds, with
+// a watcher that is reading and with a watcher whose process is stopped.
 func stopped(ctx context.Context, b *bench) (err error) {
 	c, err := client.New(b.c.Endpoints())
 	if err != nil {
@@ -191,7 +195,7 @@ func stopped(ctx context.Context, b *bench) (err error) {
 	defer func() { err = errors.Join(err, c.Close()) }()
 	var p99 [2][]time.Duration
 	for round := range 2 * b.rounds {
-		stop := (round + round/2) % 2 // the order 0 1 1 0 cancels out drift
+		stop := (round + round/2) % 2 // alternating as 0, 1, 1, 0 cancels out performance drift
 		w := exec.CommandContext(ctx, b.stave, "watch", "-o", "json", "--endpoints", strings.Join(b.c.Endpoints(), ","))
 		out, err := w.StdoutPipe()
 		if err != nil {
@@ -235,7 +239,7 @@ func (b *bench) withWatcher(
 		}
 	}()
 	value := make([]byte, 100<<10)
-	for begin := time.Now(); read.Load() == 0; { // until the watch is established
+	for begin := time.Now(); read.Load() == 0; { // wait until the watch is established
 		if _, err := c.Do(ctx, catalog.PutKV{Key: prefix, Value: value[:1]}); err != nil {
 			return 0, err
 		}

@@ -23,7 +23,8 @@ const (
 	windowBytes  = 64 << 10
 )
 
-// unread measures the memory of one node with watches that are never read.
+// unread runs the scenario in which watches are never read, and measures the memory usage of one
+// node.
 func unread(ctx context.Context, b *bench) (err error) {
 	addr := b.c.Endpoints()[0]
 	writer, err := client.New([]string{addr})

@@ -15,8 +15,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// The location of the value in a boltFile. These names are part of log format 1 and must not
-// change.
+// These are the bucket and key under which a boltFile stores its value. They are part of log format
+// 1 and must not change.
 const (
 	boltBucket = "conf" // raft-boltdb's bucket for the stable store
 	boltKey    = "state"
@@ -33,7 +33,7 @@ type boltFile struct {
 }
 
 // read returns the value without modifying the file. If the file is corrupt, it returns an error
-// rather than an earlier value. It must be called before the first write.
+// rather than an earlier value. This method must be called before the first write.
 func (b *boltFile) read() (value []byte, err error) {
 	raw, err := os.ReadFile(b.path)
 	if err != nil {

@@ -48,7 +48,7 @@ func TestBoltFile_FlippedBitNeverYieldsAnotherValue(t *testing.T) {
 				if got, err := b.read(); errors.Is(err, ErrLost) && bit < 8 {
 					detected++
 				} else if string(got) != "term 1007" {
-					t.Fatalf("byte %d, bit %d: read %q, %v", at, bit, got, err)
+					t.Fatalf("byte %d, bit %d flipped: read() = %q, %v; want an error or the original value", at, bit, got, err)
 				}
 			}
 		}
@@ -75,7 +75,7 @@ func TestStable_CrashBetweenCopies(t *testing.T) {
 			for range 2 {
 				s = mustOpen(t, c)
 				if term, err := s.Stable().GetUint64(key); term != 2 {
-					t.Errorf("term %d, %v", term, err)
+					t.Errorf("unexpected stored term: GetUint64() = %d, %v", term, err)
 				}
 				mustClose(t, s)
 				mustWriteFile(t, files[1-behind], nil)

@@ -19,8 +19,8 @@ type Config struct {
 
 	// AllowPending is called on the goroutine that appends commands. If it returns true, the append
 	// may return before it is synced, and the owner must delay every step that depends on the sync;
-	// see Stores.Synced. It must return true only for entries that this node created as leader. If
-	// it is nil, appends are never pending.
+	// see Stores.Synced. AllowPending must return true only for entries that this node created as
+	// leader. If the field is nil, every append is synced before it returns.
 	AllowPending func() bool
 
 	// OnAppend, if set, is called after each append is synced, with the number of entries and the

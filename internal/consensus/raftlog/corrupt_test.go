@@ -44,7 +44,7 @@ func TestCorrupt_WALTailBits(t *testing.T) {
 	}
 	used := scanTail(b)
 	if used.entries != 40 || used.dirty != used.end {
-		t.Fatalf("intact tail: %+v", used)
+		t.Fatalf("scanTail of an intact segment = %+v, want 40 entries and no dirty bytes", used)
 	}
 	// The scan is cheap, so it is tested with every bit, while Open is tested with a sample. Only
 	// the unused reserved bytes of a commit frame are not covered by a checksum.

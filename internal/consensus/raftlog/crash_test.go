@@ -30,19 +30,19 @@ func TestCrash_TornWrite(t *testing.T) {
 	}
 	start, end := scanTail(before).end, scanTail(whole).end
 	if start == 0 || end <= start {
-		t.Fatalf("batch from %d to %d", start, end)
+		t.Fatalf("batch spans offsets %d to %d, want a non-empty range", start, end)
 	}
 	for cut := start + 1; cut < end-walFrame; cut += 3 {
 		b := append(bytes.Clone(whole[:cut]), make([]byte, end-cut)...)
 		if got := scanTail(b); got.corrupt || got.end != start || got.entries != 8 {
-			t.Fatalf("truncated at %d: %+v", cut, got)
+			t.Fatalf("truncated at byte %d: scanTail() = %+v, want an interrupted write after 8 entries", cut, got)
 		}
 	}
 	for lo := start &^ (sectorSize - 1); lo < end; lo += sectorSize { // simulate a sector lost to power failure
 		b := bytes.Clone(whole[:end])
 		clear(b[max(lo, start):min(lo+sectorSize, end)])
 		if got := scanTail(b); got.corrupt || got.end != start {
-			t.Fatalf("sector at %d missing: %+v", lo, got)
+			t.Fatalf("sector at offset %d missing: scanTail() = %+v, want an interrupted write", lo, got)
 		}
 	}
 	for _, cut := range []int{start + 1, start + walFrame, (start + end) / 2, end - walFrame} {
@@ -81,7 +81,7 @@ func TestCrash_StaleIndexFrame(t *testing.T) {
 	sealed, _ := os.ReadFile(filepath.Join(dir, walName, filepath.Base(file)))
 	t1, t2 := scanTail(before), scanTail(sealed)
 	if t2.indexStart == 0 {
-		t.Fatalf("not sealed: %+v", t2)
+		t.Fatalf("scanTail() = %+v, want a sealed segment", t2)
 	}
 	// Lose one sector of entries and the commit frame, but keep the index.
 	lo := (t1.end/sectorSize + 1) * sectorSize
@@ -111,7 +111,7 @@ func TestCrash_EveryOperation(t *testing.T) {
 	type moment struct {
 		op       Op
 		dir      string
-		from, to uint64 // acknowledged and not being deleted
+		from, to uint64 // range of the entries that were acknowledged and are not being deleted
 	}
 	var moments []moment
 	var from, to uint64
@@ -121,7 +121,8 @@ func TestCrash_EveryOperation(t *testing.T) {
 		}
 		return nil
 	}
-	// The copies made at the surrounding appends cover the steps of the background rotation.
+	// The directory copies made at the surrounding appends also cover the steps of the background
+	// rotation.
 	f.set(func(op Op) error {
 		if op == OpMeta {
 			return nil
@@ -159,7 +160,7 @@ func TestCrash_EveryOperation(t *testing.T) {
 		var seen, prev uint64
 		err := re.Scan(0, func(l *raft.Log) error {
 			if prev != 0 && l.Index != prev+1 {
-				t.Errorf("crash point %d (%s): %d follows %d", i, m.op, l.Index, prev)
+				t.Errorf("crash point %d (%s): log has a gap: entry %d follows entry %d", i, m.op, l.Index, prev)
 			}
 			prev = l.Index
 			if m.to != 0 && l.Index >= m.from && l.Index <= m.to {
@@ -171,7 +172,7 @@ func TestCrash_EveryOperation(t *testing.T) {
 			t.Errorf("crash point %d (%s): %v", i, m.op, err)
 		}
 		if m.to != 0 && seen != m.to-m.from+1 {
-			t.Errorf("crash point %d (%s): %d of %d acknowledged entries", i, m.op, seen, m.to-m.from+1)
+			t.Errorf("crash point %d (%s): only %d of %d acknowledged entries survived", i, m.op, seen, m.to-m.from+1)
 		}
 		mustStore(t, re, entries(prev+1, prev+3, 9))
 		mustClose(t, re)
@@ -217,7 +218,7 @@ func TestCrash_SealedAtRunTime(t *testing.T) {
 	mustStore(t, s, entries(201, 210, 1))
 	mustContain(t, s, entries(1, 210, 1))
 	if n := f.count(OpOpen); n != 2 {
-		t.Errorf("%d opens, want 2", n)
+		t.Errorf("the log was opened %d times, want 2", n)
 	}
 }
 
@@ -237,7 +238,7 @@ func FuzzScanTail(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte, cut int) {
 		got := scanTail(b)
 		if got.end < 0 || got.end > got.dirty || got.dirty > len(b) || got.corrupt && got.dirty == got.end {
-			t.Fatalf("%d bytes: %+v", len(b), got)
+			t.Fatalf("scanTail of %d bytes returned inconsistent offsets: %+v", len(b), got)
 		}
 		again := scanTail(b[:got.end])
 		if again.end != got.end || again.entries != got.entries || again.corrupt {

@@ -26,7 +26,7 @@ type disk struct {
 	lock   LockedFile // directory lock; released after the log is closed
 	stable *stableFile
 	log    logFile
-	closed bool // whether log is closed; used only by the writer goroutine
+	closed bool // whether the log is closed; used only by the writer goroutine
 	// readers is a semaphore with one token per active reader. The writer goroutine acquires all
 	// tokens before it closes the log, because raft-wal panics if it is read while it is being
 	// closed.
@@ -40,7 +40,7 @@ type disk struct {
 type job struct {
 	op        Op
 	write     func(logFile) error // retried until it succeeds; the log is reopened before each retry
-	onSuccess func()              // called on the writer goroutine after write succeeds
+	onSuccess func()              // called on the writer goroutine after the write succeeds
 	done      chan struct{}       // closed after onSuccess returns
 }
 

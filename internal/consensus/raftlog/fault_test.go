@@ -98,17 +98,17 @@ func blockedThenRecovered(t *testing.T, op Op, fault func(Op) error, after bool)
 	}
 	synctest.Wait()
 	if len(r.faults) != 1 || r.faults[0].Err == nil || r.faults[0].Op != op || r.recovered != 1 {
-		t.Errorf("reported %v, recovered %d; want one of %s", r.faults, r.recovered, op)
+		t.Errorf("faults = %v, recoveries = %d; want one %s fault and one recovery", r.faults, r.recovered, op)
 	}
 	if s.Fault() != nil || r.fatal != nil {
-		t.Errorf("fault %v, fatal %v", s.Fault(), r.fatal)
+		t.Errorf("Fault() = %v, fatal errors = %v; want neither", s.Fault(), r.fatal)
 	}
 	mustContain(t, s, model)
 	mustClose(t, s)
 	s = mustOpen(t, Config{Dir: c.Dir})
 	mustContain(t, s, model)
 	if n, err := s.Stable().GetUint64([]byte("CurrentTerm")); op == OpSet && (n != 7 || err != nil) {
-		t.Errorf("term %d (%v), want 7", n, err)
+		t.Errorf("stored term = %d (error: %v), want 7", n, err)
 	}
 	mustClose(t, s)
 }
@@ -149,7 +149,7 @@ func TestFault_Stall(t *testing.T) {
 				synctest.Wait()
 				h := s.Fault()
 				if len(r.faults) != 1 || h == nil || *h != (Fault{Op: op}) {
-					t.Fatalf("reported %v, fault %v", r.faults, h)
+					t.Fatalf("reported faults = %v, Fault() = %v; want one stall", r.faults, h)
 				}
 				if l, err := s.Get(5); err != nil || l.Index != 5 {
 					t.Errorf("read during a hanging write: %v", err)
@@ -160,7 +160,7 @@ func TestFault_Stall(t *testing.T) {
 				}
 				synctest.Wait()
 				if r.recovered != 1 || s.Fault() != nil || len(r.faults) != 1 {
-					t.Errorf("recovered %d, fault %v", r.recovered, s.Fault())
+					t.Errorf("recoveries = %d, Fault() = %v; want 1 and nil", r.recovered, s.Fault())
 				}
 				mustClose(t, s)
 			})
@@ -194,7 +194,7 @@ func TestFault_CloseUnderHang(t *testing.T) {
 		synctest.Wait()
 		start := time.Now()
 		if err := s.Close(); !errors.Is(err, errStillWriting) || time.Since(start) > 5*time.Second {
-			t.Errorf("close: %v after %v", err, time.Since(start))
+			t.Errorf("Close() = %v after %v, want errStillWriting within 5s", err, time.Since(start))
 		}
 		for i, e := range ends {
 			<-e
@@ -227,7 +227,8 @@ func TestFault_SecondIOErrorIsFatal(t *testing.T) {
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		if len(r.fatal) != 1 || !errors.Is(r.fatal[0], syscall.EIO) || len(r.faults) != 1 || r.recovered != 0 {
-			t.Errorf("fatal %v, faults %v, recovered %d", r.fatal, r.faults, r.recovered)
+			t.Errorf("fatal errors = %v, faults = %v, recoveries = %d; want one EIO, one fault and no recovery", r.fatal,
+				r.faults, r.recovered)
 		}
 		if len(returned) != 0 {
 			t.Error("the blocked call returned")
@@ -256,7 +257,7 @@ func TestFault_LostTail(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if len(r.fatal) != 1 || !errors.Is(r.fatal[0], ErrCorrupt) || len(returned) != 0 {
-			t.Errorf("fatal %v", r.fatal)
+			t.Errorf("fatal errors = %v, want one ErrCorrupt while the call stays blocked", r.fatal)
 		}
 		mustClose(t, s)
 		<-ended

@@ -47,7 +47,7 @@ func TestStores_ReadsDoNotWaitForTheDisk(t *testing.T) {
 				first, err1 := s.FirstIndex()
 				last, err2 := s.LastIndex()
 				if first == 0 || last < 8 || err1 != nil || err2 != nil {
-					t.Errorf("index range %d to %d, %v, %v", first, last, err1, err2)
+					t.Errorf("index range = %d to %d (errors: %v, %v), want a log that ends at 8 or later", first, last, err1, err2)
 				}
 				if l, err := s.Get(last); err != nil || l.Index != last {
 					t.Errorf("entry %d: %v", last, err)

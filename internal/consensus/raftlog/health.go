@@ -11,13 +11,14 @@ import (
 	"github.com/stavedb/stave/internal/latency"
 )
 
-// writeLimit is how long a write may take on a fast disk before it is reported as stalled. A much
-// higher limit would leave the cluster with a leader that cannot write.
+// writeLimit is how long a write may take on a fast disk before it is reported as stalled. With a
+// much higher limit, a leader that cannot write would stay in place for too long.
 const writeLimit = 2 * time.Second
 
-// maxSyncsPerWrite is the maximum number of serial fsyncs in one write, which occurs when an append
-// waits for a segment rotation. A consistently slow disk is allowed enough time for that many.
-// Otherwise, it would be reported as stalled in every election even though it can commit entries.
+// maxSyncsPerWrite is the maximum number of serial fsyncs in one write. The maximum is reached when
+// an append waits for a segment rotation. The stall timer allows for this many fsyncs at the
+// measured latency. Otherwise, a consistently slow disk would be reported as stalled in every
+// election, even though it can commit entries.
 const maxSyncsPerWrite = 8
 
 // Fault describes a disk fault that prevents the stores from writing.
@@ -49,7 +50,7 @@ type health struct {
 	}
 }
 
-// notify invokes the callbacks until closing is closed.
+// notify invokes the callbacks until the closing channel is closed.
 func (h *health) notify(closing <-chan struct{}) {
 	var faulty, fatal bool
 	for {
@@ -72,7 +73,7 @@ func (h *health) notify(closing <-chan struct{}) {
 	}
 }
 
-// update changes the state and wakes notify.
+// update changes the state and wakes the goroutine that invokes the callbacks.
 func (h *health) update(change func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -83,12 +84,13 @@ func (h *health) update(change func()) {
 	}
 }
 
-// watch times a write, and reports it as stalled unless stop is called in time.
+// watch times a write, and reports it as stalled unless the returned stop function is called in
+// time.
 func (h *health) watch(op Op) (stop func()) {
 	finished, start := false, time.Now()
 	t := time.AfterFunc(max(writeLimit, maxSyncsPerWrite*h.syncs.Get()), func() {
 		h.update(func() {
-			if !finished { // otherwise the write completed just as the timer fired
+			if !finished { // the write may have completed just as the timer fired
 				h.mu.fault = &Fault{Op: op}
 			}
 		})
@@ -98,8 +100,8 @@ func (h *health) watch(op Op) (stop func()) {
 		case OpAppend:
 			h.syncs.Add(time.Since(start))
 		case OpSet:
-			h.syncs.Add(time.Since(start) / 2) // two serial fsyncs; see stableFile
-		default: // the number of fsyncs varies
+			h.syncs.Add(time.Since(start) / 2) // this operation performs two serial fsyncs; see stableFile
+		default: // other operations perform a varying number of fsyncs
 		}
 		if !t.Stop() {
 			h.update(func() { finished = true })

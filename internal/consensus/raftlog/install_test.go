@@ -134,7 +134,7 @@ func TestInstall_OverOwnTail(t *testing.T) {
 					t.Fatal("append rejected after reopening")
 				}
 				if l, err := s.Get(tt.snap + 1); err != nil || string(l.Data) != "good" || l.Term != 2 {
-					t.Errorf("stored %+v, %v", l, err)
+					t.Errorf("entry after the snapshot = %+v, %v; want the leader's entry from term 2", l, err)
 				}
 			})
 		}

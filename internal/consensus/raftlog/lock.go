@@ -10,9 +10,9 @@ import (
 // LockedFile is a file or directory that this process has locked.
 type LockedFile struct{ *os.File }
 
-// Close unlocks and closes the file. The explicit unlock is necessary because a child process that
-// the host application is starting shares the descriptor, and therefore the lock, until it calls
-// exec.
+// Close unlocks and closes the file. The explicit unlock is necessary because the host application
+// may be starting a child process. Until the child calls exec, it shares the descriptor and
+// therefore the lock.
 func (f LockedFile) Close() error {
 	return errors.Join(syscall.Flock(int(f.Fd()), syscall.LOCK_UN), f.File.Close())
 }
@@ -30,7 +30,7 @@ func Lock(path string, flag int) (LockedFile, error) {
 	return LockedFile{f}, nil
 }
 
-// SyncDir makes the entries of a directory durable.
+// SyncDir calls fsync on a directory, which makes its entries durable.
 func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

@@ -127,7 +127,7 @@ func (s *Stores) Get(index uint64) (l raft.Log, err error) {
 func (s *Stores) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
 // StoreLogs implements raft.LogStore. The only errors that it returns are errGap and errTooLarge.
-// After a crash, only a prefix of logs may be stored.
+// If the process crashes during the call, only a prefix of the entries may have been stored.
 func (s *Stores) StoreLogs(logs []*raft.Log) error {
 	_, last := s.bounds()
 	for _, l := range logs {
@@ -155,8 +155,8 @@ func (s *Stores) StoreLogs(logs []*raft.Log) error {
 
 func entryBytes(l *raft.Log) int { return len(l.Data) + len(l.Extensions) }
 
-// append stores entries with one sync, and waits for the sync unless the append may be
-// pending.
+// append stores entries with one sync. It waits for the sync unless the append is allowed to return
+// early; see pendingAppend.
 func (s *Stores) append(logs []*raft.Log) error {
 	sealed := make([]*raft.Log, len(logs))
 	for i, l := range logs {
@@ -227,9 +227,9 @@ func (s *Stores) add(logs []*raft.Log, pending *pendingAppend) {
 	s.mu.pending = pending
 }
 
-// WaitSynced blocks until all stored entries up to index are on disk. index may be beyond the end
-// of the log. It is intended for hashicorp/raft goroutines: like every other blocked call, it
-// terminates the calling goroutine on Close.
+// WaitSynced blocks until all stored entries up to the given index are on disk. The index may be
+// beyond the end of the log. WaitSynced is intended for hashicorp/raft goroutines: like every other
+// blocked call, it terminates the calling goroutine on Close.
 func (s *Stores) WaitSynced(index uint64) {
 	for {
 		s.mu.RLock()
@@ -277,7 +277,7 @@ func (s *Stores) deleteRange(lo, hi uint64) error {
 
 // delete deletes the entries that exist in the range [lo, hi].
 func (s *Stores) delete(f logFile, lo, hi uint64) error {
-	if hi >= s.synced { // a suffix
+	if hi >= s.synced { // a suffix of the log is being deleted
 		s.synced = min(s.synced, max(lo, 1)-1)
 	}
 	if last, err := f.LastIndex(); err != nil || last == 0 {

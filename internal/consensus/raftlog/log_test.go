@@ -18,7 +18,7 @@ func TestLog_RecentEntries(t *testing.T) {
 		for _, l := range logs {
 			l.Data = make([]byte, bytes)
 		}
-		s.add(logs, nil) // cache only, because some entries are large
+		s.add(logs, nil) // add to the cache without writing, because some entries are large
 	}
 	want := func(first, last uint64) {
 		t.Helper()
@@ -27,11 +27,12 @@ func TestLog_RecentEntries(t *testing.T) {
 		for i, l := range recent {
 			bytes += len(l.Data)
 			if l.Index != first+uint64(i) {
-				t.Fatalf("entry %d at position %d, want %d to %d", l.Index, i, first, last)
+				t.Fatalf("cache has entry %d at position %d, want entries %d to %d in order", l.Index, i, first, last)
 			}
 		}
 		if uint64(len(recent)) != last+1-first || bytes != s.mu.bytes {
-			t.Errorf("%d entries of %d bytes, want %d to %d, of %d bytes", len(recent), s.mu.bytes, first, last, bytes)
+			t.Errorf("cache has %d entries and counts %d bytes, want entries %d to %d and %d bytes", len(recent),
+				s.mu.bytes, first, last, bytes)
 		}
 	}
 	store(1, 50, 1)
@@ -39,12 +40,12 @@ func TestLog_RecentEntries(t *testing.T) {
 	store(51, 300, 1) // more than fit in the cache
 	want(237, 300)
 	store(301, 302, maxCacheBytes/2-20)
-	want(261, 302) // with 40 small entries
+	want(261, 302) // the cache also keeps 40 small entries
 	store(303, 303, maxEntryBytes)
 	want(303, 303)
 	store(304, 310, 1)
 	want(304, 310)
-	if err := s.DeleteRange(1, 303); err != nil { // compacted
+	if err := s.DeleteRange(1, 303); err != nil { // simulate a compaction
 		t.Fatal(err)
 	}
 	want(304, 310)
@@ -74,7 +75,7 @@ func TestStores_DeletedPrefixIsGone(t *testing.T) {
 	for i := uint64(1); i <= 100; i++ {
 		var l raft.Log
 		if err := s.GetLog(i, &l); (err == nil) != (i > 60) || err != nil && !errors.Is(err, raft.ErrLogNotFound) {
-			t.Errorf("entry %d after deleting up to 60: %v", i, err)
+			t.Errorf("GetLog(%d) after deleting entries up to 60 returned an unexpected result: %v", i, err)
 		}
 	}
 }

@@ -120,7 +120,7 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 					}
 					term, err := s.Stable().GetUint64([]byte("CurrentTerm"))
 					if err != nil || term != 7 {
-						t.Errorf("term %d, %v", term, err)
+						t.Errorf("unexpected stored term: GetUint64() = %d, %v", term, err)
 					}
 					mustContain(t, s, entries(1, 201, 1))
 					mustClose(t, s)
@@ -132,7 +132,7 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 					t.Fatalf("Open succeeded, and the log ends at %d", last)
 				}
 				if !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrLost) {
-					t.Errorf("rejected with %v", err)
+					t.Errorf("Open() = %v, want ErrCorrupt or ErrLost", err)
 				}
 				for _, file := range corrupt {
 					if after, _ := os.ReadFile(file); name != "gone" && !bytes.Equal(after, corruption) {

@@ -71,7 +71,7 @@ func TestPending_ReturnsBeforeSync(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := awaitSynced(ctx, s, 11); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("await 11 while the append hangs: %v", err)
+			t.Errorf("waiting for entry 11 during the hung append returned %v, want a timeout", err)
 		}
 		next, _ := goWrite(func() error { return s.StoreLogs(entries(13, 13, 2)) })
 		synctest.Wait()
@@ -83,7 +83,7 @@ func TestPending_ReturnsBeforeSync(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := s.Synced(math.MaxUint64); got != math.MaxUint64 {
-			t.Errorf("final synced index: %d", got)
+			t.Errorf("Synced(MaxUint64) = %d, want MaxUint64 once nothing is pending", got)
 		}
 		mustClose(t, s)
 		s = mustOpen(t, c)
@@ -170,7 +170,8 @@ func TestPending_FailsAndRecovers(t *testing.T) {
 		}
 		synctest.Wait()
 		if len(r.faults) != 1 || r.recovered != 1 || f.count(OpAppend) < 4 {
-			t.Errorf("fault %v, recovered %d, appends %d", r.faults, r.recovered, f.count(OpAppend))
+			t.Errorf("faults = %v, recoveries = %d, appends = %d; want one fault, one recovery and at least 4 appends",
+				r.faults, r.recovered, f.count(OpAppend))
 		}
 		mustContain(t, s, entries(1, 11, 1))
 		mustClose(t, s)

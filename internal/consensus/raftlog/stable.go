@@ -37,7 +37,7 @@ type stableFile struct {
 
 	mu     sync.Mutex // guards the fields below; never held during I/O
 	state  stableState
-	synced syncedEntries // the current value; state has the value as of the last write
+	synced syncedEntries // the current value; the copy in the state field is as of the last write
 }
 
 // stableState is the value of each copy, encoded as JSON. It is part of log format 1 and must not
@@ -66,8 +66,8 @@ type syncedEntries struct {
 }
 
 // openStable reads the newest intact copy and rewrites both copies from it, because values that
-// Raft reads now must not be lost later. If neither copy exists, the directory is either new or has
-// segments that no list refers to; see segmentList.Load.
+// Raft reads now must not be lost later. If neither copy exists, either the directory is new or its
+// segment list has been lost; see segmentList.Load.
 func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 	s := &stableFile{}
 	var corruption error
@@ -124,8 +124,9 @@ func (s *stableFile) close() error {
 	return errors.Join(s.copies[0].close(), s.copies[1].close())
 }
 
-// sync sets the synced entries to record with the next change. It reports whether that change must
-// be made immediately because these are the first entries of their segment.
+// sync sets the count of synced entries, which is written with the next change to the file. It
+// reports whether the count must be written immediately, which is the case for the first entries of
+// a segment.
 func (s *stableFile) sync(now syncedEntries) (first bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -133,8 +134,8 @@ func (s *stableFile) sync(now syncedEntries) (first bool) {
 	return now.Segment != s.state.Segments.Synced.Segment
 }
 
-// flush stores the synced entries if they have changed since the last write. It is called on a
-// clean shutdown.
+// flush writes the count of synced entries if it has changed since the last write. It is called on
+// a clean shutdown.
 func (s *stableFile) flush() error {
 	s.mu.Lock()
 	stored := s.synced == s.state.Segments.Synced
@@ -172,10 +173,11 @@ func (s *stableFile) change(f func(*stableState)) error {
 	return nil
 }
 
-// hashicorp/raft stores a vote under these two keys, term first, and acts on it only after both
-// calls. This package combines them into one write. That saves fsyncs in every election. It also
-// prevents a crash from pairing the new term with an older candidate, for which the library would
-// vote again without checking the candidate's log.
+// hashicorp/raft stores a vote under these two keys, term first, and acts on the vote only after
+// both calls. This package combines the two calls into one write, which saves fsyncs in every
+// election. It also prevents a crash from leaving the new term paired with the candidate of an
+// older term. In that case, the library would vote for that candidate again without checking its
+// log.
 const (
 	voteTerm      = "LastVoteTerm"
 	voteCandidate = "LastVoteCand"

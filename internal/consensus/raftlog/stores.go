@@ -35,9 +35,10 @@ type Stores struct {
 	mu struct {
 		sync.RWMutex
 		first, last uint64 // log range, including any pending append; 0, 0 if empty
-		// recent caches the newest entries. Invariant: its final entry has index last.
+		// recent caches the newest entries. Invariant: its final entry is the last entry of the
+		// log.
 		recent  []*raft.Log
-		bytes   int // total size of recent
+		bytes   int // total size of the cached entries
 		pending *pendingAppend
 	}
 
@@ -119,9 +120,9 @@ func (s *Stores) Fault() *Fault {
 	return h.mu.fault
 }
 
-// Scan calls fn for each entry, starting at index from (or at the first entry, if that is later)
-// and ending at the entry that was last when Scan was called. It stops at the first error from fn
-// or Get and returns that error.
+// Scan calls fn for each entry, starting at the given index or at the first entry of the log,
+// whichever is later. It does not visit entries that are appended after the call starts. It stops
+// at the first error from fn or Get and returns that error.
 func (s *Stores) Scan(from uint64, fn func(*raft.Log) error) error {
 	first, last := s.bounds()
 	for i := max(first, from, 1); i <= last; i++ {
@@ -136,8 +137,8 @@ func (s *Stores) Scan(from uint64, fn func(*raft.Log) error) error {
 	return nil
 }
 
-// Synced returns the highest index, no greater than index, up to which all stored entries are on
-// disk. The owner must delay every step that depends on later entries: applying them, sending a
+// Synced returns the highest index up to which all stored entries are on disk, capped at the given
+// index. The owner must delay every step that depends on later entries: applying them, sending a
 // commit index that covers them, and acknowledging the log to another leader. Synced does not
 // block.
 func (s *Stores) Synced(index uint64) uint64 {

@@ -152,12 +152,12 @@ func TestStores_RejectsInvalidWrites(t *testing.T) {
 		}
 	}
 	if err := s.DeleteRange(9, 12); !errors.Is(err, errMiddle) {
-		t.Errorf("middle: %v, want errMiddle", err)
+		t.Errorf("DeleteRange from the middle = %v, want errMiddle", err)
 	}
 	mustContain(t, s, entries(7, 20, 1))
 	big := &raft.Log{Index: 21, Term: 1, Data: make([]byte, maxEntryBytes+1)}
 	if err := s.StoreLogs([]*raft.Log{big}); !errors.Is(err, errTooLarge) {
-		t.Errorf("big: %v, want errTooLarge", err)
+		t.Errorf("StoreLogs of an oversized entry = %v, want errTooLarge", err)
 	}
 	if s.Fault() != nil {
 		t.Errorf("rejections were reported as a fault: %v", s.Fault())
@@ -175,7 +175,7 @@ func TestStores_BigBatch(t *testing.T) {
 	}
 	mustStore(t, s, logs)
 	if n := f.count(OpAppend); n != 5 {
-		t.Errorf("20 MiB in %d writes, want 5", n)
+		t.Errorf("storing 20 MiB took %d writes, want 5", n)
 	}
 	mustContain(t, s, logs)
 }
@@ -276,7 +276,7 @@ func TestStores_DeleteRange(t *testing.T) {
 					var want uint64
 					if err := re.Scan(0, func(l *raft.Log) error {
 						if want != 0 && l.Index != want {
-							t.Errorf("after a kill %d follows %d", l.Index, want-1)
+							t.Errorf("log has a gap after a kill: entry %d follows entry %d", l.Index, want-1)
 						}
 						want = l.Index + 1
 						return nil
@@ -291,7 +291,7 @@ func TestStores_DeleteRange(t *testing.T) {
 				t.Fatal(err)
 			}
 			if n := f.count(OpDelete); n != tt.writes {
-				t.Errorf("%d writes, want %d", n, tt.writes)
+				t.Errorf("got %d writes, want %d", n, tt.writes)
 			}
 			var want []*raft.Log
 			if tt.to > 0 {
@@ -321,7 +321,7 @@ func TestStores_Stable(t *testing.T) {
 	n, err1 := s.Stable().GetUint64([]byte("CurrentTerm"))
 	b, err2 := s.Stable().Get([]byte("LastVoteCand"))
 	if n != 9 || string(b) != "n1" || err1 != nil || err2 != nil {
-		t.Errorf("got %d %q (%v, %v)", n, b, err1, err2)
+		t.Errorf("stored values = %d, %q (errors: %v, %v), want 9 and \"n1\"", n, b, err1, err2)
 	}
 }
 
@@ -345,7 +345,7 @@ func TestStores_Locked(t *testing.T) {
 		t.Errorf("other process: %v\n%s", err, out)
 	}
 	mustStore(t, s, entries(1, 3, 1))                    // the failed attempt had no effect
-	inherited, err := syscall.Dup(int(s.disk.lock.Fd())) // as in a child process before its exec
+	inherited, err := syscall.Dup(int(s.disk.lock.Fd())) // duplicate the descriptor, as a child process does before exec
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -62,7 +62,7 @@ func TestStable_KillWithinVote(t *testing.T) {
 	}
 	f.close()
 	if len(stable.was) != 3 {
-		t.Fatalf("%d writes, want one each for the term, the vote's term and the vote's candidate", len(stable.was))
+		t.Fatalf("got %d writes, want one each for the term, the vote's term and the vote's candidate", len(stable.was))
 	}
 	for i, dir := range stable.was {
 		s := mustOpen(t, Config{Dir: dir, segmentBytes: c.segmentBytes})

@@ -33,7 +33,7 @@ const (
 
 // tail describes the content of an unsealed segment.
 type tail struct {
-	// end is the offset just past the run of intact batches at the start of the segment.
+	// end is the offset just past the consecutive intact batches at the start of the segment.
 	end int
 	// last is the offset at which the last of those batches starts.
 	last int
@@ -41,10 +41,11 @@ type tail struct {
 	entries uint64
 	// indexStart is the offset of the index if those batches seal the segment, and 0 otherwise.
 	indexStart uint64
-	// dirty is the offset just past the last non-zero byte, or end if only zeros follow end.
+	// dirty is the offset just past the last non-zero byte. It equals the end offset if only zeros
+	// follow the intact batches.
 	dirty int
-	// corrupt is true if the bytes after end were once completely written, and so may have been
-	// acknowledged. Otherwise, they are an interrupted write.
+	// corrupt is true if the bytes that follow the intact batches were once completely written, and
+	// so may have been acknowledged. Otherwise, those bytes come from an interrupted write.
 	corrupt bool
 }
 
@@ -81,14 +82,14 @@ type batch struct {
 	crc        bool // the checksum in the commit frame matches
 }
 
-// scanBatch reads the batch that starts at start. It reports whether the batch is
-// complete and its checksum matches.
+// scanBatch reads the batch at the given offset. It reports whether the batch is complete and its
+// checksum matches.
 func scanBatch(b []byte, start int) (batch, bool) {
 	out, ok := walkBatch(b, start)
 	return out, ok && out.crc
 }
 
-// walkBatch follows the frames from start to their commit frame.
+// walkBatch follows the frames of the batch at the given offset up to its commit frame.
 func walkBatch(b []byte, start int) (batch, bool) {
 	var out batch
 	pos := start
@@ -104,7 +105,7 @@ func walkBatch(b []byte, start int) (batch, bool) {
 			out.indexStart = uint64(pos) + walFrame
 		case frameCommit:
 			if out.entries == 0 && out.indexStart == 0 {
-				return out, false // the checksum of an empty batch is 0, which any payload may contain
+				return out, false // an empty batch has checksum 0, so any payload could look like one
 			}
 			out.end = pos + walFrame
 			out.crc = crc32.Checksum(b[start:pos], castagnoli) == uint32(n)
@@ -117,8 +118,9 @@ func walkBatch(b []byte, start int) (batch, bool) {
 	return out, false
 }
 
-// validBatchAfter reports whether an intact batch follows the invalid data at end. A batch is
-// written only after the previous one is durable, so no batch can follow an interrupted write.
+// validBatchAfter reports whether an intact batch follows the invalid data at the given offset. A
+// batch is written only after the previous one is durable, so no batch can follow an interrupted
+// write.
 func validBatchAfter(b []byte, end int) bool {
 	for p := max(end, walHeader-walFrame) + walFrame; p+2*walFrame <= len(b); p += walFrame {
 		if b[p] != frameEntry && b[p] != frameIndex || b[p+1]|b[p+2]|b[p+3] != 0 {

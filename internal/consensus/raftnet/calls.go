@@ -10,8 +10,8 @@ import (
 const MaxPayload = 2 << 20
 
 // These constants limit the memory that one connection may use for in-flight requests and unread
-// responses. Above maxHeld, requests are rejected. Above twice that, a caller that is not reading
-// its responses is disconnected.
+// responses. When usage exceeds maxHeld, requests are rejected. When it exceeds twice that amount,
+// the caller is not reading its responses and is disconnected.
 const (
 	maxHeld     = 64 << 20
 	requestCost = 16 << 10 // overhead charged to each request in addition to its size

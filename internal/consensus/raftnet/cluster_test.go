@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/internal/memnet"
 )
 
-// commands is a state machine that keeps the commands it has applied.
+// commands is a state machine that records the commands that it has applied.
 type commands struct {
 	mu  sync.Mutex
 	got []string

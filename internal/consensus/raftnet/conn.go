@@ -40,8 +40,8 @@ type conn struct {
 	ready  chan struct{} // closed after the handshake
 	raw    atomic.Pointer[net.Conn]
 	wire   wire
-	stream net.Conn      // TLS on top of wire, or wire itself
-	r      *bufio.Reader // reads from stream
+	stream net.Conn      // the TLS connection, or the wire field if TLS is disabled
+	r      *bufio.Reader // reads from the stream field
 	nodes  []string      // node IDs in the peer's certificate; nil without TLS
 
 	started  time.Time
@@ -55,7 +55,7 @@ type conn struct {
 	wake chan struct{} // wakes the writer when the queue has frames
 	mu   struct {
 		sync.Mutex
-		queue   []frame               // unsent frames; frames that the writer has taken may have been sent
+		queue   []frame               // unsent frames; a frame that the writer has dequeued may have been sent
 		waiting map[uint64]chan frame // by request ID
 		last    uint64                // the last request ID that was assigned
 	}
@@ -66,7 +66,7 @@ type conn struct {
 func (c *conn) close(why error) {
 	c.cancel(why)
 	if raw := c.raw.Load(); raw != nil {
-		_ = (*raw).Close() // not the TLS connection, which would first send a close_notify alert
+		_ = (*raw).Close() // close the raw connection; TLS would first send a close_notify alert
 	}
 }
 
@@ -74,7 +74,7 @@ func (c *conn) close(why error) {
 // handshake. No frame is sent before that.
 func (c *conn) secure(raw net.Conn) (err error) {
 	c.raw.Store(&raw)
-	if c.ctx.Err() != nil { // close ran before raw was stored
+	if c.ctx.Err() != nil { // the connection was closed before c.raw was set
 		_ = raw.Close()
 	}
 	c.wire.Conn, c.stream = raw, &c.wire
@@ -118,7 +118,7 @@ func (c *conn) run() error {
 		if first && c.accepted { // the peer has now checked the runs in the Welcome
 			c.m.cfg.Runs.Record(c.peer)
 		}
-		if f.typ != framePing { // pings arrive even if the link is down in the other direction
+		if f.typ != framePing { // a ping is not progress: it arrives even if the link is down in the other direction
 			c.progress.touch()
 		}
 		switch {
@@ -138,7 +138,7 @@ func (c *conn) run() error {
 			response := c.mu.waiting[f.id]
 			delete(c.mu.waiting, f.id)
 			c.mu.Unlock()
-			if response != nil { // otherwise the caller is no longer waiting
+			if response != nil { // the channel is nil if the caller is no longer waiting
 				response <- f
 			}
 		default:
@@ -196,8 +196,8 @@ func (c *conn) write() error {
 	}
 }
 
-// queue adds a frame to the writer's queue. If response is not nil, the frame is a request: it is
-// assigned an ID, and its response is delivered to that channel.
+// queue adds a frame to the writer's queue. If the response channel is not nil, the frame is a
+// request: it is assigned an ID, and its response is delivered to that channel.
 func (c *conn) queue(f frame, response chan frame) (id uint64) {
 	c.mu.Lock()
 	if response != nil {

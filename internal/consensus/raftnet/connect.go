@@ -99,7 +99,7 @@ func (m *Mux) connect(ctx context.Context, directory string, kind connKind) (*co
 		return c.kind == kind && !c.accepted && c.peer.Directory == directory && c.ctx.Err() == nil
 	})
 	var c *conn
-	if i >= 0 && kind != connSnapshot { // a transfer from an earlier term may still be in flight
+	if i >= 0 && kind != connSnapshot { // never share a connection with a snapshot from an earlier term
 		c = m.mu.conns[i]
 	} else {
 		c = m.start(&conn{kind: kind, peer: Peer{Directory: directory}}, m.dial)
@@ -204,7 +204,7 @@ func (c *conn) exchange(h Hello) (w Welcome, err error) {
 	if err := readHandshake(c.r, frameWelcome, maxWelcome, &w); err != nil {
 		return w, err
 	}
-	if r := c.validateNode(w.Peer); r != nil { // even if the Welcome is a rejection
+	if r := c.validateNode(w.Peer); r != nil { // validate the peer even if the Welcome is a rejection
 		return w, r
 	}
 	if w.Code != Accepted {

@@ -21,8 +21,9 @@ func headerOf(node string, t *Transport) raft.RPCHeader {
 	}
 }
 
-// replaced returns the transports of a replaced node's old machine, which has come back, and of its
-// replacement. They have the same node ID but different directories, and both are reachable.
+// replaced returns two transports for a node that was replaced: one for its old machine, which has
+// come back, and one for its new machine. They have the same node ID but different directories, and
+// both are reachable.
 func replaced(t *testing.T, net *memnet.Network, node string) (old, current *Transport) {
 	t.Helper()
 	open := func(directory string) *Transport {
@@ -54,7 +55,7 @@ func TestTransport_Replaced_Connections(t *testing.T) {
 					RPCHeader: headerOf("n1", l), Term: 7,
 				}, &resp)
 				if err != nil || resp.Term != uint64(i) {
-					t.Errorf("to %s: response from %d, %v", tr.LocalAddr(), resp.Term, err)
+					t.Errorf("message to %s got an unexpected response: term %d, error %v", tr.LocalAddr(), resp.Term, err)
 				}
 			}
 		}
@@ -87,7 +88,8 @@ func TestTransport_Replaced_Vote(t *testing.T) {
 			req := &raft.RequestVoteRequest{RPCHeader: headerOf("n2", tt.from), Term: 9, LastLogIndex: 100, LastLogTerm: 8}
 			var resp raft.RequestVoteResponse
 			if err := tt.from.RequestVote(idOf("n1"), "n1", req, &resp); err != nil || resp.Granted != tt.want {
-				t.Errorf("vote for directory %s: %t, %v, want %t", tt.from.LocalAddr(), resp.Granted, err, tt.want)
+				t.Errorf("RequestVote from directory %s: granted = %t, error = %v; want granted = %t", tt.from.LocalAddr(),
+					resp.Granted, err, tt.want)
 			}
 		}
 		_, _ = old.Close(), current.Close()
@@ -156,7 +158,7 @@ func TestTransport_StartElection(t *testing.T) {
 		}
 		l.trans.BlockOutbound(true)
 		if err := l.trans.StartElection(dirOf("n1")); !errors.Is(err, errBlocked) {
-			t.Errorf("with outbound messages blocked: %v", err)
+			t.Errorf("StartElection with outbound messages blocked = %v, want errBlocked", err)
 		}
 		l.trans.BlockOutbound(false)
 		c.close()

@@ -23,15 +23,15 @@ type dispatcher struct {
 	waiting []*message
 	current *message // the message that Raft is processing, or nil
 	since   time.Time
-	done    chan raft.RPCResponse // receives Raft's response to current
+	done    chan raft.RPCResponse // receives Raft's response to the current message
 	timer   *time.Timer
-	armed   bool // whether timer is running
+	armed   bool // whether the timer is running
 
 	// delayed contains pre-vote requests (Raft dissertation, section 9.6) that are held back
-	// because this node still follows a leader that the candidate has lost. hashicorp/raft would
-	// reject them immediately, and the candidate would then wait for an election timeout. If this
-	// node lost the leader a moment later and had the shorter log, the cluster would have no leader
-	// during that time.
+	// because this node still follows a leader with which the candidate has lost contact.
+	// hashicorp/raft would reject them immediately, and the candidate would then wait for an
+	// election timeout. If this node also lost the leader a moment later but had the shorter log,
+	// neither node could be elected until that timeout elapsed.
 	delayed    []*message
 	leaderless time.Time // when the node lost its leader; zero while it has one
 }
@@ -41,7 +41,7 @@ type message struct {
 	rpc     raft.RPC        // its response channel delivers to the sender
 	from    string          // directory ID
 	gone    <-chan struct{} // closed when the sender stops waiting; may be nil
-	offered bool            // whether offer has already rewritten it
+	offered bool            // whether the offer method has already rewritten the message
 	term    uint64          // for TimeoutNow, the required term, or 0 for any term
 	until   time.Time       // when a delayed request is released
 }
@@ -139,9 +139,10 @@ func (d *dispatcher) next() *message {
 			if m.offered || req.Term >= s.term && !d.t.cfg.Owner.Covers(req.LastLogIndex, req.LastLogTerm) {
 				return m
 			}
-			// The snapshot is stale. If its term is outdated, hashicorp/raft would receive all of
-			// it before rejecting it. Otherwise, the library would install it in any role and
-			// delete the log that follows it.
+			// The snapshot is stale, so do not pass it to Raft. If its term is outdated,
+			// hashicorp/raft would receive the whole snapshot before rejecting it. If its term is
+			// not outdated, the library would install it regardless of this node's role and delete
+			// the log that follows it.
 			m.rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: d.t.header(), Term: s.term, Success: req.Term >= s.term}, nil)
 		default:
 			return m
@@ -193,9 +194,9 @@ func (d *dispatcher) arm() {
 }
 
 // respondToHeartbeats responds to heartbeats that are waiting while Raft is busy, provided that
-// they come from the current leader in the current term. The response only confirms that fact and
-// does not change Raft's state. Raft cannot start an election while it is busy, and it updates its
-// last contact time when its work succeeds.
+// they come from the current leader in the current term. The response only confirms that the sender
+// is still this node's leader, and does not change Raft's state. Raft cannot start an election
+// while it is busy, and it updates its last contact time when its work succeeds.
 func (d *dispatcher) respondToHeartbeats() {
 	if d.current == nil || time.Since(d.since) < busyAfter {
 		return
@@ -214,8 +215,8 @@ func (d *dispatcher) respondToHeartbeats() {
 
 // releasePreVotes queues the delayed requests whose delay has elapsed. It queues all of them once
 // this node has had no leader for an eighth of PreVoteDelay. The extra wait avoids a split vote,
-// because this node has just become a candidate too. If its log is up to date, it wins the election
-// within that time. Otherwise, the delayed candidate must win.
+// because this node has just become a candidate too. If this node's log is up to date, it wins the
+// election within that time. Otherwise, the other candidate must be allowed to win.
 func (d *dispatcher) releasePreVotes() {
 	now := time.Now()
 	switch {

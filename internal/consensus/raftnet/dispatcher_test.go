@@ -103,7 +103,7 @@ func TestTransport_Superseded(t *testing.T) {
 			l.BlockOutbound(true)
 			for range calls {
 				if err := <-results; !errors.Is(err, errBlocked) {
-					t.Errorf("abandoned request: %v", err)
+					t.Errorf("abandoned request returned %v, want errBlocked", err)
 				}
 			}
 			l.BlockOutbound(false)
@@ -118,7 +118,7 @@ func TestTransport_Superseded(t *testing.T) {
 			}
 			rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 			if err := <-results; err != nil {
-				t.Errorf("last: %v", err)
+				t.Errorf("the last request failed: %v", err)
 			}
 		}
 		synctest.Wait()
@@ -212,8 +212,9 @@ func TestTransport_ReceivedBeforeRaft(t *testing.T) {
 	})
 }
 
-// A snapshot whose entries the node already has never reaches Raft, which would delete the log that
-// follows it. This applies both to a follower and to a candidate in the snapshot's term.
+// A snapshot is not passed to Raft if the node already has its entries, because Raft would delete
+// the log that follows it. This applies both to a follower and to a candidate in the snapshot's
+// term.
 func TestTransport_CoveredSnapshot(t *testing.T) {
 	for name, past := range map[string]fakeRaft{
 		"follows": {role: raft.Follower, term: 7, leader: "n1"}, "stands": {role: raft.Candidate, term: 7},
@@ -234,7 +235,7 @@ func TestTransport_CoveredSnapshot(t *testing.T) {
 				}
 				if err := leader.InstallSnapshot(idOf("n2"), "", req, &resp, strings.NewReader("data")); err != nil ||
 					!resp.Success || resp.Term != past.term {
-					t.Errorf("response %+v, %v", resp, err)
+					t.Errorf("InstallSnapshot() = %+v, %v; want success in the node's term", resp, err)
 				}
 				for _, tr := range []*Transport{leader, follower} {
 					if err := tr.Close(); err != nil {
@@ -302,7 +303,8 @@ func TestTransport_TimeoutNow_NotTheLeader(t *testing.T) {
 		other.trans.Campaign(dirOf(c.others(l)[1].id), term)
 		time.Sleep(time.Second)
 		if err == nil || l.raft.State() != raft.Leader || l.raft.CurrentTerm() != term {
-			t.Errorf("%v, then term %d, want %d", err, l.raft.CurrentTerm(), term)
+			t.Errorf("request returned %v and the term is %d, want an error and the same leader in term %d", err,
+				l.raft.CurrentTerm(), term)
 		}
 		other.trans.Campaign(dirOf(l.id), term)
 		await(t, "the node is the leader", func() bool { return other.raft.State() == raft.Leader })

@@ -16,15 +16,15 @@ type Follower struct {
 	// there is none.
 	Snapshot uint64
 	// Progress is when Match last increased or a transfer last advanced, or zero if neither has
-	// happened. Transfers that are repeated without effect do not count.
+	// happened. Repeated transfers that do not increase Match do not count; see maxRetries.
 	Progress time.Time
 
 	term    uint64
 	retries int // appends and snapshots transferred since Match last increased
 }
 
-// maxRetries is the number of ineffective transfers that still count as progress. The first append
-// after an outage is usually rejected.
+// maxRetries is the number of transfers that count as progress even though they do not increase
+// Match. Some are allowed because the first append after an outage is usually rejected.
 const maxRetries = 3
 
 type followers struct {
@@ -32,7 +32,8 @@ type followers struct {
 	byID map[raft.ServerID]*Follower
 }
 
-// update applies change to a follower's state unless term is outdated, and returns the state.
+// update applies the change function to a follower's state, unless the given term is outdated. It
+// returns the resulting state.
 func (fs *followers) update(id raft.ServerID, term uint64, change func(*Follower)) Follower {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()

@@ -42,10 +42,10 @@ const (
 	frameRequest  frameType = 1
 	frameResponse frameType = 2
 	frameError    frameType = 3 // a response whose payload is an error message
-	framePing     frameType = 4 // its ID is the connection's age at the sender, in nanoseconds
+	framePing     frameType = 4 // the ID field carries the sender's connection age in nanoseconds
 	frameHello    frameType = 5 // first frame from the dialing side
 	frameWelcome  frameType = 6
-	framePong     frameType = 7 // carries the ID of its ping
+	framePong     frameType = 7 // carries the ID of the ping that it responds to
 	frameProgress frameType = 8 // part of a frame has arrived
 )
 

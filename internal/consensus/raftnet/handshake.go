@@ -37,7 +37,7 @@ type Peer struct {
 	Node      string `limit:"255"` // node ID
 	Directory string `limit:"255"` // data directory ID, under which the node votes
 	Addr      string `limit:"255"` // advertised address of the node's Raft port
-	Run       Run    // orders a directory's addresses; the later run wins
+	Run       Run    // orders the addresses of a directory; the later run takes precedence
 }
 
 // Run identifies one start of a node with a given directory. The zero value means no run.
@@ -46,12 +46,13 @@ type Run struct {
 	Token  uint32 // random; 0 if the run has not been checked
 }
 
-// KnownRuns are the runs of a directory that another node remembers: the latest run that it was
-// connected to, and the latest run that any member has reported.
+// KnownRuns contains the runs that one node remembers for another node's directory: the latest run
+// that it was connected to, and the latest run that any member has reported.
 type KnownRuns [2]Run
 
-// RunChecker detects directory rollbacks. It lets each side of a handshake verify that its own
-// directory has all the runs that the other side remembers. Its methods are called concurrently.
+// RunChecker detects directory rollbacks. During a handshake, each side uses it to verify that its
+// own run history contains every run that the other side remembers. Its methods are called
+// concurrently.
 type RunChecker interface {
 	// Known returns the remembered runs of another directory.
 	Known(directory string) KnownRuns

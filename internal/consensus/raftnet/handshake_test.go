@@ -123,7 +123,7 @@ func TestMux_Handshake_Garbage(t *testing.T) {
 	tests := []struct {
 		name string
 		send []byte
-		code Code // Accepted if no response is expected
+		code Code // the value Accepted means that no response is expected
 	}{
 		{name: "nothing"},
 		{name: "partial header", send: good[:5]},
@@ -159,7 +159,7 @@ func TestMux_Handshake_Garbage(t *testing.T) {
 				err = readHandshake(c, frameWelcome, maxWelcome, &w)
 				if tt.code == Accepted {
 					if !errors.Is(err, io.EOF) || time.Since(start) != stallAfter {
-						t.Errorf("got %+v, %v after %v", w, err, time.Since(start))
+						t.Errorf("handshake returned %+v, %v after %v; want EOF after the stall timeout", w, err, time.Since(start))
 					}
 				} else if err != nil || w.Code != tt.code || time.Since(start) > time.Second {
 					t.Errorf("got %+v, %v, want code %v", w, err, tt.code)
@@ -190,7 +190,7 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 		there func(*MuxConfig) // configures the node that listens at n2's address
 		here  func(*MuxConfig)
 		setup func(*Mux)
-		code  Code // Accepted if no node responds
+		code  Code // the value Accepted means that no node responds
 	}{
 		{name: "another node", there: other("n3", dirOf("n3")), code: RejectedDirectory},
 		{name: "another directory of the node", there: other("n2", "new"), code: RejectedDirectory},
@@ -259,9 +259,9 @@ func TestMux_Dial_LyingWelcome(t *testing.T) {
 		var rejected *RejectedError
 		if !errors.As(err, &rejected) || rejected.Code != RejectedDirectory ||
 			!strings.Contains(rejected.Reason, `"new" responded`) {
-			t.Errorf("error %v", err)
+			t.Errorf("error = %v, want RejectedDirectory for the unexpected directory", err)
 		}
-		if k := n.Open(); k > 1 { // the listener's endpoint
+		if k := n.Open(); k > 1 { // the listener's endpoint may still be open
 			t.Errorf("%d endpoints are open", k)
 		}
 	})
@@ -280,7 +280,7 @@ func TestMux_QueryIdentity(t *testing.T) {
 		query := func(ctx context.Context, addr string) error {
 			p, got, err := asks.QueryIdentity(ctx, addr)
 			if err == nil && (p != peerOf("n1") || string(got) != want) {
-				t.Errorf("%+v returned %.40q", p, got)
+				t.Errorf("QueryIdentity returned peer %+v and data %.40q, want n1 and its identity", p, got)
 			}
 			return err
 		}
@@ -290,7 +290,7 @@ func TestMux_QueryIdentity(t *testing.T) {
 		start := time.Now()
 		n.Cut("n1", "n2")
 		if err := query(t.Context(), addrOf("n1")); err == nil || time.Since(start) != stallAfter {
-			t.Errorf("unreachable: %v after %v", err, time.Since(start))
+			t.Errorf("query of an unreachable node = %v after %v, want an error after the stall timeout", err, time.Since(start))
 		}
 		n.HealAll()
 		mute, err := n.Host("n9").Listen("n9:1")
@@ -301,7 +301,7 @@ func TestMux_QueryIdentity(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := query(ctx, "n9:1"); !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("silent node: %v", err)
+			t.Errorf("query of a silent node = %v, want a timeout", err)
 		}
 	})
 }
@@ -354,7 +354,7 @@ func TestMux_Handshake_LogIsRateLimited(t *testing.T) {
 		}
 		_ = m.Close()
 		if k := strings.Count(log.String(), "handshake rejected"); k != 2 {
-			t.Errorf("%d lines in two minutes:\n%s", k, log.String())
+			t.Errorf("logged %d rejections in two minutes, want 2:\n%s", k, log.String())
 		}
 	})
 }

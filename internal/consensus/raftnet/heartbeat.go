@@ -10,8 +10,9 @@ import (
 )
 
 // heartbeatWait returns how long a leader waits for a heartbeat response before it lets Raft send
-// the next heartbeat. It equals the longest heartbeat interval of hashicorp/raft, so whenever a
-// round trip takes longer than that, Mux.Slack is large enough to cover the previous response.
+// the next heartbeat. The value equals the longest heartbeat interval of hashicorp/raft. Whenever a
+// round trip takes longer than that, Mux.Slack is large enough for the previous response to count
+// as recent contact.
 func (t *Transport) heartbeatWait() time.Duration {
 	return cmp.Or(t.cfg.Lease, 500*time.Millisecond) / 5
 }

@@ -15,7 +15,7 @@ import (
 // responses are the hashicorp/raft structs encoded with msgpack, except that methodSnapshotPart has
 // a raw request and an empty response.
 const (
-	methodAppend          uint8 = 0xF8 + iota // must be first
+	methodAppend          uint8 = 0xF8 + iota // must be the lowest Raft method number
 	methodVote                                // vote request
 	methodPreVote                             // pre-vote request
 	methodTimeoutNow                          // request to start an election
@@ -44,8 +44,8 @@ func (k call) read(ctx context.Context, resp any) error {
 }
 
 // roundTrip sends a message and waits for the response for as long as the connection makes
-// progress. It also waits out a slow disk on the peer, because resending the message would not
-// help.
+// progress. It also keeps waiting if the peer's disk is slow, because resending the message would
+// not help.
 func (t *Transport) roundTrip(
 	ctx context.Context, id raft.ServerID, kind connKind, method uint8, args, resp any,
 ) error {
@@ -65,7 +65,7 @@ func (t *Transport) connect(ctx context.Context, id raft.ServerID, kind connKind
 	if !t.blocked.Load() {
 		c, err = t.cfg.Mux.connect(ctx, string(id), kind)
 	}
-	if t.blocked.Load() { // BlockOutbound may have run too early to close this connection
+	if t.blocked.Load() { // BlockOutbound may have run before this connection existed
 		return nil, errBlocked
 	}
 	return c, err
@@ -143,7 +143,7 @@ type snapshotBody struct {
 	gone  <-chan struct{} // closed when the sender stops waiting
 }
 
-// take returns a function that passes a part to Raft.
+// take returns a function that passes one part of the snapshot to Raft.
 func (s *snapshotBody) take(ctx context.Context, part []byte) func() ([]byte, error) {
 	return func() ([]byte, error) {
 		if s == nil {

@@ -129,10 +129,10 @@ func (m *Mux) Disconnect(directory string) {
 	m.closeConns(errClosed, func(c *conn) bool { return c.peer.Directory == directory })
 }
 
-// Exited reports whether the process that has a directory has exited, meaning that no connection
-// that it dialed is open and its host refuses new connections to its address. A running leader
-// always has an open connection, so a port that merely refuses new connections is not enough.
-// Exited returns false if ctx is done before it can tell.
+// Exited reports whether the process that owns a directory has exited. The process is considered to
+// have exited if none of the connections that it dialed is still open and its host refuses new
+// connections to its address. A refused connection alone is not enough, because a running leader
+// always has an open connection. Exited returns false if ctx is done before the result is known.
 func (m *Mux) Exited(ctx context.Context, directory string) bool {
 	if len(m.connsOf(func(c *conn) bool { return c.accepted && c.peer.Directory == directory })) > 0 {
 		return false
@@ -145,7 +145,8 @@ func (m *Mux) Exited(ctx context.Context, directory string) bool {
 	if err == nil {
 		_ = c.Close()
 	}
-	// with several addresses, one of them may have timed out
+	// Also check ctx: if the host name has several addresses, the dial to one of them may have
+	// timed out.
 	return ctx.Err() == nil && errors.Is(err, syscall.ECONNREFUSED)
 }
 
@@ -260,8 +261,9 @@ func (m *Mux) warn(what, text string, args ...any) {
 	}
 }
 
-// logRejection logs a failed handshake. It skips port checks that close without sending anything,
-// and rejections because this node is not ready, which occur at every startup.
+// logRejection logs a failed handshake. It ignores port probes that close without sending anything.
+// It also ignores rejections that occur because this node is not ready yet, which happen at every
+// startup.
 func (m *Mux) logRejection(c net.Conn, err error) {
 	r := new(RejectedError)
 	if errors.As(err, &r); r.Code != RejectedNotReady && !errors.Is(err, io.EOF) && !errors.Is(err, errQueryDone) {

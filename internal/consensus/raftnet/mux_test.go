@@ -24,7 +24,7 @@ func TestMux_IdleConnectionsDoNotBlockPeers(t *testing.T) {
 			synctest.Wait()
 		}
 		if _, err := newMux(t, n, "n2", withTLS(t, ca, "n2")).connect(t.Context(), dirOf("n1"), connCalls); err != nil {
-			t.Fatalf("another node: %v", err)
+			t.Fatalf("a legitimate node failed to connect: %v", err)
 		}
 	})
 }

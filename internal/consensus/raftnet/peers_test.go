@@ -20,7 +20,7 @@ import (
 const (
 	methodEcho uint8 = iota + 1
 	methodFail
-	methodWait // waits until its context is done, then sends to ended
+	methodWait // waits until its context is done, then signals the ended channel
 	methodHuge
 	methodUnknown
 )
@@ -50,14 +50,14 @@ func TestPeers_Call(t *testing.T) {
 		defer a.Close()
 		got, err := a.Call(t.Context(), dirOf("b"), methodEcho, []byte("hi"))
 		if string(got) != "a:hi" || err != nil {
-			t.Errorf("echo: %q, %v", got, err)
+			t.Errorf("echo call = %q, %v; want \"a:hi\"", got, err)
 		}
 		got, err = b.Call(t.Context(), dirOf("a"), methodEcho, make([]byte, MaxPayload-2))
 		if len(got) != MaxPayload || err != nil {
-			t.Errorf("largest: %d bytes, %v", len(got), err)
+			t.Errorf("largest allowed call returned %d bytes and error %v, want MaxPayload bytes", len(got), err)
 		}
 		if _, err = a.Call(t.Context(), dirOf("b"), methodEcho, make([]byte, MaxPayload+1)); !errors.Is(err, errTooLarge) {
-			t.Errorf("too large: %v", err)
+			t.Errorf("oversized call = %v, want errTooLarge", err)
 		}
 		for method, want := range map[uint8]remoteError{
 			methodFail: {directory: dirOf("b"), message: "went wrong"},
@@ -140,11 +140,11 @@ func TestPeers_SilentNetwork(t *testing.T) {
 			return []byte("late"), nil
 		})
 		if got, err := a.Call(t.Context(), dirOf("b"), methodWait, nil); string(got) != "late" || err != nil {
-			t.Errorf("long request: %q, %v", got, err)
+			t.Errorf("slow call = %q, %v; want \"late\"", got, err)
 		}
 		time.Sleep(time.Hour)
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
-			t.Errorf("after an idle hour: %v", err)
+			t.Errorf("call failed after an idle hour: %v", err)
 		}
 		n.CutBoth("a", "b")
 		start := time.Now()
@@ -155,7 +155,7 @@ func TestPeers_SilentNetwork(t *testing.T) {
 		}
 		n.HealAll()
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
-			t.Errorf("after healing: %v", err)
+			t.Errorf("call failed after the network healed: %v", err)
 		}
 		time.Sleep(time.Minute)
 	})
@@ -219,7 +219,7 @@ func TestPeers_Restart(t *testing.T) {
 			wantPeerError(t, <-errs, true, nil)
 		}
 		if time.Since(start) != 0 {
-			t.Errorf("took %v", time.Since(start))
+			t.Errorf("calls took %v, want them to return immediately", time.Since(start))
 		}
 		_, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil)
 		wantPeerError(t, err, false, nil)
@@ -227,7 +227,7 @@ func TestPeers_Restart(t *testing.T) {
 		b = serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
-			t.Errorf("after the restart: %v", err)
+			t.Errorf("call failed after the restart: %v", err)
 		}
 	})
 }
@@ -410,7 +410,7 @@ func TestPeers_UnreadResponses(t *testing.T) {
 		n := memnet.New()
 		b := serving(t, newMux(t, n, "n1", nil))
 		defer b.Close()
-		asked := make(chan struct{}) // closed once all requests have arrived, or later ones would be rejected
+		asked := make(chan struct{}) // holds the responses until all requests have arrived, so that none is rejected
 		b.Handle(methodEcho, func(context.Context, Peer, []byte) ([]byte, error) {
 			<-asked
 			return make([]byte, MaxPayload), nil
@@ -461,7 +461,7 @@ func TestPeers_TCP(t *testing.T) {
 	for i := range 100 {
 		got, err := a.Call(t.Context(), dirOf("b"), methodEcho, fmt.Append(nil, i))
 		if want := fmt.Sprint("a:", i); string(got) != want || err != nil {
-			t.Fatalf("%q, %v, want %q", got, err, want)
+			t.Fatalf("Call() = %q, %v; want %q", got, err, want)
 		}
 	}
 }

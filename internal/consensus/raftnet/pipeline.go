@@ -13,8 +13,8 @@ import (
 type pipeline struct {
 	t    *Transport
 	id   raft.ServerID
-	c    *conn            // closed with the pipeline
-	sent chan *appendCall // unbuffered: one append waits in receive, and the next one waits here
+	c    *conn            // closed when the pipeline is closed
+	sent chan *appendCall // unbuffered, so that at most two appends are in flight
 	out  chan raft.AppendFuture
 }
 
@@ -74,14 +74,15 @@ func (p *pipeline) Close() error {
 }
 
 // receive passes the responses to Raft in order. The last response is always a failure, which stops
-// the library's response reader. The library's sender normally stops the reader, but it cannot if
-// it was itself terminated by a closed log store, and Raft would then never shut down.
+// the library's response reader. Normally the library's sending goroutine stops the reader, but a
+// closed log store may have terminated that goroutine. Without the final failure, Raft would then
+// never shut down.
 func (p *pipeline) receive() {
 	last := &appendCall{args: new(raft.AppendEntriesRequest), resp: new(raft.AppendEntriesResponse)}
 	defer func() {
 		p.c.close(errClosed)
 		select {
-		case <-p.out: // make room for last; only this goroutine sends
+		case <-p.out: // make room for the final response; only this goroutine sends
 		default:
 		}
 		p.out <- last
@@ -122,7 +123,8 @@ func (p *pipeline) receive() {
 // doubles after each check.
 const notifyAfter = time.Millisecond
 
-// emptyAppendAfter returns an empty append that follows a and has the same LeaderCommitIndex.
+// emptyAppendAfter returns an empty append that follows the given append and has the same
+// LeaderCommitIndex.
 func emptyAppendAfter(a *raft.AppendEntriesRequest) raft.AppendEntriesRequest {
 	e := *a
 	if n := len(a.Entries); n > 0 {

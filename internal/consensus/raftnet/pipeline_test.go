@@ -39,8 +39,8 @@ func TestPipeline_StopsAtFirstFailure(t *testing.T) {
 	})
 }
 
-// Closing a pipeline stops the library's response reader, which the library's sender does not do if
-// it was itself terminated.
+// Closing a pipeline stops the library's response reader. The library's sending goroutine normally
+// stops the reader, but cannot do so if it has been terminated.
 func TestPipeline_CloseStopsReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
@@ -89,7 +89,7 @@ func TestPipeline_NotifiesOfCommits(t *testing.T) {
 				time.Sleep(3*time.Millisecond + 2*late)
 				for _, f := range others {
 					if got := f.fsm.list(); got[len(got)-1] != fmt.Sprint(i) {
-						t.Errorf("with slow disks taking %s: %s has %s, want %d", late, f.id, got[len(got)-1], i)
+						t.Errorf("with a disk delay of %s, the last command on %s is %s, want %d", late, f.id, got[len(got)-1], i)
 					}
 				}
 			}
@@ -106,13 +106,13 @@ func TestTransport_CommittedInTerm(t *testing.T) {
 		l := c.leader()
 		term := l.raft.CurrentTerm()
 		if got := l.trans.committed(term); got == 0 || got != l.raft.CommitIndex() {
-			t.Errorf("the leader reports %d", got)
+			t.Errorf("committed() on the leader = %d, want its commit index", got)
 		}
 		if got := l.trans.committed(term - 1); got != 0 {
-			t.Errorf("for an earlier term, the leader reports %d", got)
+			t.Errorf("committed() for an earlier term = %d, want 0", got)
 		}
 		if got := c.others(l)[0].trans.committed(term); got != 0 {
-			t.Errorf("a follower reports %d", got)
+			t.Errorf("committed() on a follower = %d, want 0", got)
 		}
 		c.close()
 	})

@@ -47,7 +47,7 @@ func TestTransport_PreVoteDelayed(t *testing.T) {
 		c, leader, voter, candidate := delaying(t)
 		resp, took := c.preVote(voter, candidate)
 		if resp.Granted || took < testDelay || took > testDelay+testDelay/8 {
-			t.Errorf("with a leader: granted %t after %s, want false after %s", resp.Granted, took, testDelay)
+			t.Errorf("with a leader: granted = %t after %s, want false after %s", resp.Granted, took, testDelay)
 		}
 		candidate.trans.SetCandidacy(false)
 		c.isolate(leader)
@@ -61,11 +61,11 @@ func TestTransport_PreVoteDelayed(t *testing.T) {
 		resp, _ = c.preVote(voter, candidate)
 		behind := time.Since(<-lost)
 		if !resp.Granted || behind < testDelay/8-testDelay/64 || behind > testDelay/4 {
-			t.Errorf("leader lost: granted %t %s later, want true %s later", resp.Granted, behind, testDelay/8)
+			t.Errorf("granted = %t at %s after the leader was lost, want true at %s", resp.Granted, behind, testDelay/8)
 		}
 		// Requests are not delayed when the voter has no leader.
 		if resp, took = c.preVote(voter, candidate); !resp.Granted || took > testDelay/64 {
-			t.Errorf("without a leader: granted %t after %s, want true immediately", resp.Granted, took)
+			t.Errorf("without a leader: granted = %t after %s, want true immediately", resp.Granted, took)
 		}
 		c.net.HealAll()
 		c.close()

@@ -12,7 +12,7 @@ import (
 // miss its deadline on every attempt. Instead, a connection is closed when it makes no progress.
 const (
 	// stallAfter is how long a connection may go without progress, and how long a handshake may
-	// take, in addition to stallRoundTrips round trips.
+	// take. The time for stallRoundTrips round trips is added to it.
 	stallAfter = 5 * time.Second
 	// raftStallAfter replaces stallAfter for votes, heartbeats and appends on an idle link. After a
 	// network fault, TCP retransmissions are seconds apart, so a new connection recovers sooner.
@@ -30,7 +30,7 @@ type timestamp struct{ at atomic.Pointer[time.Time] }
 
 func (t *timestamp) touch() { t.at.Store(new(time.Now())) }
 
-// within reports whether touch was called less than d ago.
+// within reports whether the timestamp was updated less than d ago.
 func (t *timestamp) within(d time.Duration) bool { return time.Since(t.get()) < d }
 
 func (t *timestamp) get() time.Time {
@@ -45,7 +45,7 @@ type link struct {
 	roundTrip latency.Estimate // includes queueing delay
 	measured  timestamp        // when roundTrip was last sampled
 	transfer  timestamp        // when an incomplete frame last made progress, in either direction
-	contact   timestamp        // the later of transfer and the last response to a Raft message
+	contact   timestamp        // the last transfer progress or response to a Raft message
 }
 
 // sampleLifetime is how long the round-trip time to a silent node remains valid.
@@ -117,7 +117,7 @@ func (c *conn) watch() {
 	}
 }
 
-// transferring records that part of a frame has arrived on either side.
+// transferring records that either side of the connection has received part of a frame.
 func (c *conn) transferring() {
 	l := c.link.Load()
 	c.progress.touch()

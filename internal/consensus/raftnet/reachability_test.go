@@ -42,7 +42,7 @@ func TestTransport_AwaitReachable(t *testing.T) {
 	tests := []struct {
 		name  string
 		then  func(*Transport, *fakeRaft) // changes the state, if set
-		waits bool                        // whether it blocks until the node responds
+		waits bool                        // whether the call blocks until the node responds
 		fails bool
 	}{
 		{"nothing", func(*Transport, *fakeRaft) {}, true, false},
@@ -77,7 +77,7 @@ func TestTransport_AwaitReachable(t *testing.T) {
 				select {
 				case err := <-done:
 					if tt.waits || tt.fails != (err != nil) {
-						t.Errorf("returned %v", err)
+						t.Errorf("awaitReachable returned unexpectedly with %v", err)
 					}
 				default:
 					if !tt.waits {

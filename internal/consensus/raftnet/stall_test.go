@@ -37,8 +37,8 @@ func pair(t *testing.T, change func(node string) func(*MuxConfig)) (n *memnet.Ne
 	return n, b.connsOf(all)[0], a.connsOf(all)[0]
 }
 
-// A connection can be idle indefinitely. Five seconds without any data close it on both sides,
-// regardless of what is in flight.
+// A connection can be idle indefinitely. If no data at all arrives for five seconds, both sides
+// close it, regardless of what is in flight.
 func TestConn_Silence(t *testing.T) {
 	for _, secure := range []bool{false, true} {
 		for name, through := range map[string]int64{"between frames": 0, "inside a frame": 10} {
@@ -64,7 +64,7 @@ func TestConn_Silence(t *testing.T) {
 					for _, c := range []*conn{d, s} {
 						<-c.ctx.Done()
 						if err := context.Cause(c.ctx); !errors.Is(err, errStalled) || time.Since(start) > stallAfter+pingInterval {
-							t.Errorf("%v after %v", err, time.Since(start))
+							t.Errorf("unexpected error or timing: got %v after %v", err, time.Since(start))
 						}
 					}
 				})
@@ -83,7 +83,7 @@ func TestConn_SlowTransferIsNotAStall(t *testing.T) {
 		start := time.Now()
 		if _, err := dialed.m.Call(t.Context(), dirOf("a"), methodEcho, make([]byte, 500_000)); err != nil ||
 			time.Since(start) < 400*time.Second {
-			t.Errorf("%v after %s", err, time.Since(start))
+			t.Errorf("Call() = %v after %s, want success after at least 400s", err, time.Since(start))
 		}
 	})
 }
@@ -112,7 +112,7 @@ func TestTransport_Snapshot_Stall(t *testing.T) {
 				})
 				err := l.InstallSnapshot(idOf("n1"), "", req, &raft.InstallSnapshotResponse{}, io.LimitReader(zeros{}, size))
 				if err == nil || time.Since(start) > stallAfter+2*pingInterval {
-					t.Errorf("sender: %v after %v", err, time.Since(start))
+					t.Errorf("InstallSnapshot() = %v after %v, want an error within the stall timeout", err, time.Since(start))
 				}
 				if d := (<-free).Sub(start); d > stallAfter+time.Second {
 					t.Errorf("receiver was unblocked after %v", d)
@@ -154,7 +154,7 @@ func TestPeers_Stall(t *testing.T) {
 				_, err := a.Call(t.Context(), dirOf("b"), methodEcho, make([]byte, 1000))
 				wantPeerError(t, err, true, nil)
 				if d := time.Since(start); d < stallAfter || d > stallAfter+2*pingInterval {
-					t.Errorf("%v after %v", err, d)
+					t.Errorf("unexpected error or timing: got %v after %v", err, d)
 				}
 				time.Sleep(2 * stallAfter)
 				if open := len(b.connsOf(func(c *conn) bool { return c.accepted })); open != 0 {
@@ -170,6 +170,6 @@ func TestPeers_Stall(t *testing.T) {
 func TestConn_LimitsMessageSize(t *testing.T) {
 	f := frame{typ: frameRequest, payload: make([]byte, maxMessage+1)}
 	if _, err := readFrame(bytes.NewReader(appendFrameHead(nil, &f)), maxMessage); !errors.As(err, new(*RejectedError)) {
-		t.Errorf("got %v", err)
+		t.Errorf("readFrame() = %v, want a *RejectedError", err)
 	}
 }

@@ -27,7 +27,7 @@ func TestTCP_NoGoroutineLeak(t *testing.T) {
 		var resp raft.AppendEntriesResponse
 		err := ta.AppendEntries(idOf("b"), "", &raft.AppendEntriesRequest{RPCHeader: from("a"), Term: term + 1}, &resp)
 		if err != nil || resp.Term != term+1 {
-			t.Errorf("term %d: %+v, %v", term, resp, err)
+			t.Errorf("append after term %d returned %+v, %v; want a response with the next term", term, resp, err)
 		}
 	}
 	<-served
@@ -55,7 +55,7 @@ func TestTransport_Reopen(t *testing.T) {
 	for range 3 {
 		var r *remoteError
 		if err := send(); !errors.As(err, &r) || r.message != errNoMethod.Error() {
-			t.Fatalf("raft closed: %v", err)
+			t.Fatalf("Raft message to a closed transport = %v, want errNoMethod", err)
 		}
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
 			t.Errorf("call: %v", err)
@@ -63,7 +63,7 @@ func TestTransport_Reopen(t *testing.T) {
 		tb := newTransport(b, testOwner{})
 		go func() { rpc := <-tb.Consumer(); rpc.Respond(&raft.AppendEntriesResponse{}, nil) }()
 		if err := send(); err != nil {
-			t.Errorf("raft open: %v", err)
+			t.Errorf("Raft message to an open transport failed: %v", err)
 		}
 		_ = tb.Close()
 	}

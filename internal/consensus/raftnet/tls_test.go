@@ -124,10 +124,10 @@ func TestTLS_Impersonation(t *testing.T) {
 		})
 		_, err := here.connect(t.Context(), dirOf("n2"), connCalls)
 		if r := (*RejectedError)(nil); !errors.As(err, &r) || r.Code != RejectedCertificate || received > 0 {
-			t.Errorf("%v, and OnRejected was called %d times", err, received)
+			t.Errorf("error = %v and OnRejected was called %d times, want RejectedCertificate and no calls", err, received)
 		}
 		if _, _, err := here.QueryIdentity(t.Context(), addrOf("n2")); !errors.As(err, new(*RejectedError)) {
-			t.Errorf("identity: %v", err)
+			t.Errorf("QueryIdentity() = %v, want a *RejectedError", err)
 		}
 	})
 }
@@ -151,7 +151,7 @@ func TestTLS_OneSideOnly(t *testing.T) {
 		} {
 			if _, err := tt.from.connect(t.Context(), dirOf(tt.to), connCalls); err == nil ||
 				!strings.Contains(err.Error(), tt.want) {
-				t.Errorf("to %s: %v, want %q", tt.to, err, tt.want)
+				t.Errorf("connect to %s = %v, want an error containing %q", tt.to, err, tt.want)
 			}
 		}
 		synctest.Wait() // wait until both sides have logged
@@ -180,7 +180,7 @@ func TestTLS_Cluster(t *testing.T) {
 		l := c.leader()
 		time.Sleep(6 * time.Second)
 		if err := l.raft.Apply([]byte("x"), time.Second).Error(); err != nil {
-			t.Errorf("over connections established before the certificates expired: %v", err)
+			t.Errorf("write over existing connections failed after the certificates expired: %v", err)
 		}
 		lost := c.others(l)[0]
 		c.isolate(lost)

@@ -25,8 +25,8 @@ type Raft interface {
 // snapshots. Every method except Synced is called on the dispatcher goroutine, so it must return
 // quickly and must not close the transport or shut down Raft.
 type Owner interface {
-	// Synced returns the highest index, no greater than index, up to which the log is on disk.
-	// Appends never carry a higher commit index. It is called concurrently.
+	// Synced returns the highest index up to which the log is on disk, capped at the given index.
+	// Appends never carry a higher commit index. Synced may be called concurrently.
 	Synced(index uint64) uint64
 	// Covers reports whether Raft has applied or logged every entry of the snapshot that ends at
 	// index and term. Such a snapshot is acknowledged without being installed.
@@ -44,9 +44,10 @@ type TransportConfig struct {
 	// because membership can change while connections stay open, and it must not block. If it is
 	// nil, all peers are trusted.
 	Trusts func(Peer) bool
-	// PreVoteDelay is how long a node that still follows another leader holds back a pre-vote
-	// request. If the node loses its leader in the meantime, Raft receives the request an eighth of
-	// the delay later. Otherwise, Raft receives and rejects it after the full delay.
+	// PreVoteDelay is how long a node holds back a pre-vote request while it still follows another
+	// leader. If the node loses its leader during the delay, Raft receives the request
+	// PreVoteDelay/8 after the loss. Otherwise, Raft receives the request after the full delay and
+	// rejects it.
 	//
 	// The delay should be shorter than the minimum election timeout, because a rejected candidate
 	// also waits for an election timeout. If it is 0, requests are not delayed.
@@ -121,7 +122,7 @@ type status struct {
 func (t *Transport) status() (s status) {
 	if r := t.raft.Load(); r != nil {
 		s.follower = (*r).State() == raft.Follower
-		s.term = (*r).CurrentTerm() // read after the role and before the leader, which a new term resets
+		s.term = (*r).CurrentTerm() // read the term before the leader, because a new term resets the leader
 		_, leader := (*r).LeaderWithID()
 		s.leader = string(leader)
 	}
@@ -144,8 +145,8 @@ func (t *Transport) anyVoter() []byte {
 }
 
 // committed returns the index up to which a follower may commit, or 0 if this node is not the
-// leader of term. It reads the commit index before the term, because a later term may have
-// committed different entries than the followers received in this one.
+// leader of the given term. It reads the commit index before it checks the term, because a later
+// term may have committed entries that differ from those that the followers received in this term.
 func (t *Transport) committed(term uint64) uint64 {
 	r := t.raft.Load()
 	if r == nil {
@@ -250,10 +251,10 @@ func (t *Transport) prepare(id raft.ServerID, args *raft.AppendEntriesRequest) e
 
 var errRemoved = errors.New("raftnet: the member is being removed")
 
-// checkRemoval rejects an append that contains the recipient's own uncommitted removal from the
-// current term. hashicorp/raft would send that entry immediately. If the leader were then lost
-// before any other member had the entry, the removed member would have the longest log. It could
-// not campaign and would deny its vote to all others, so no leader could be elected.
+// checkRemoval rejects an append that contains an uncommitted entry from the current term that
+// removes the recipient. hashicorp/raft would send that entry immediately. If the leader were then
+// lost before any other member had the entry, the removed member would have the longest log. That
+// member could not campaign and would deny its vote to all others, so no leader could be elected.
 func checkRemoval(id raft.ServerID, args *raft.AppendEntriesRequest) error {
 	for _, e := range args.Entries {
 		if e.Type != raft.LogConfiguration || e.Term != args.Term || e.Index <= args.LeaderCommitIndex {
@@ -274,7 +275,7 @@ func (t *Transport) AppendEntries(
 		if t.status().leader == t.cfg.Mux.cfg.Self.Directory {
 			return t.heartbeat(id, args, resp)
 		}
-		err := t.roundTrip(t.ctx, id, connRaft, methodAppend, args, resp) // there is no lease to extend
+		err := t.roundTrip(t.ctx, id, connRaft, methodAppend, args, resp) // no leader lease needs to be extended
 		t.reachability.set(id, args.Term, err != nil)
 		return err
 	}
@@ -304,10 +305,10 @@ func (t *Transport) RequestVote(
 	return t.roundTrip(t.ctx, id, connRaft, methodVote, args, resp)
 }
 
-// grantingPreVote is called before a granted pre-vote is sent. hashicorp/raft also grants a
-// pre-vote for its current term, in which it may have just become a candidate itself. In that case,
-// the response is delayed so that this node's vote request arrives first. Otherwise, the recipient
-// would become a second candidate.
+// grantingPreVote is called before this node sends a response that grants a pre-vote.
+// hashicorp/raft also grants a pre-vote for its current term, even if this node has just become a
+// candidate in that term. In that case, the response is delayed so that this node's own vote
+// request arrives first. Otherwise, the recipient would become a second candidate.
 func (t *Transport) grantingPreVote(term uint64) {
 	if term > t.status().term {
 		t.preVoteGranted.touch()
@@ -325,7 +326,8 @@ func (t *Transport) sleep(d time.Duration) {
 
 // RequestPreVote sends a pre-vote request (Raft dissertation, section 9.6). If this node has
 // recently granted a pre-vote, it first waits for that candidate's vote request. On slow disks, the
-// candidate is silent for so long that most elections would otherwise end in a split vote.
+// candidate takes so long to send that request that most elections would otherwise end in a split
+// vote.
 func (t *Transport) RequestPreVote(
 	id raft.ServerID, _ raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
@@ -359,7 +361,7 @@ func (t *Transport) InstallSnapshot(
 	start := time.Now()
 	t.followers.update(id, args.Term, func(f *Follower) {
 		if f.Snapshot == 0 {
-			f.Progress = start // retain the log even before the first byte arrives
+			f.Progress = start // retain the log even before the first byte is sent
 		}
 		f.Snapshot = args.LastLogIndex
 	})

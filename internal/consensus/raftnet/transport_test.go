@@ -100,7 +100,7 @@ func TestTransport_HeartbeatOfHigherTerm(t *testing.T) {
 		v, n := raceHeartbeatWithWrite(t, 100, false)
 		t.Logf("wrapped: %d violations in %d attempts", v, n)
 		if v > 0 || n != 100 {
-			t.Errorf("%d violations in %d attempts, want 0 in 100", v, n)
+			t.Errorf("got %d violations in %d attempts, want 0 violations in 100 attempts", v, n)
 		}
 	})
 }
@@ -237,7 +237,7 @@ func TestTransport_BusyFollower(t *testing.T) {
 				}
 				busy.log.setHold(0)
 				if lost == on {
-					t.Errorf("leader lost: %v, dispatcher responds to heartbeats: %v", lost, on)
+					t.Errorf("leader lost = %v with dispatcher heartbeat responses = %v, want the opposite", lost, on)
 				}
 				if on {
 					if err := f.Error(); err != nil {
@@ -286,10 +286,10 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 		before := f.raft.LastContact()
 		d, resp, err := heartbeat(5, "l")
 		if err != nil || !resp.Success || resp.Term != 5 || d < 15*time.Millisecond || d > 30*time.Millisecond {
-			t.Errorf("own leader: %+v, %v after %v", resp, err, d)
+			t.Errorf("heartbeat from the current leader = %+v, %v after %v; want success after 15 to 30ms", resp, err, d)
 		}
 		if d, resp, err = heartbeat(5, "l"); err != nil || !resp.Success || d > time.Millisecond {
-			t.Errorf("own leader, after a long time busy: %+v, %v after %v", resp, err, d)
+			t.Errorf("heartbeat after Raft was busy for a long time = %+v, %v after %v; want immediate success", resp, err, d)
 		}
 		if f.raft.LastContact() != before || f.raft.CurrentTerm() != 5 {
 			t.Error("a response from the dispatcher changed Raft's state")
@@ -304,7 +304,7 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 		go func() {
 			d, resp, err := heartbeat(6, "l2")
 			if err == nil && (!resp.Success || d < time.Second) {
-				err = fmt.Errorf("newer term: %+v after %v", resp, d)
+				err = fmt.Errorf("heartbeat from a newer term = %+v after %v, want success only once Raft is free", resp, d)
 			}
 			done <- err
 		}()
@@ -318,7 +318,7 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 			}
 		}
 		if !slow.Success || f.raft.CurrentTerm() != 6 {
-			t.Errorf("append %+v, then term %d", slow, f.raft.CurrentTerm())
+			t.Errorf("append response = %+v and term = %d, want success and term 6", slow, f.raft.CurrentTerm())
 		}
 		_ = l.Close()
 		c.close()
@@ -360,7 +360,7 @@ func TestTransport_BlockOutbound(t *testing.T) {
 		_ = p.Close()
 		next := c.leader(c.others(l)...)
 		if d := time.Since(start); d > 5*time.Second {
-			t.Errorf("another leader after %v", d)
+			t.Errorf("electing another leader took %v, want at most 5s", d)
 		}
 		time.Sleep(10 * time.Second)
 		if next.raft.State() != raft.Leader {
@@ -390,7 +390,7 @@ func TestTransport_BlockOutbound_CallInFlight(t *testing.T) {
 		start := time.Now()
 		err := send()
 		if !errors.Is(err, errBlocked) || time.Since(start) != 100*time.Millisecond {
-			t.Errorf("%v after %v", err, time.Since(start))
+			t.Errorf("unexpected error or timing: got %v after %v", err, time.Since(start))
 		}
 		c.net.HealAll()
 		l.trans.BlockOutbound(false)
@@ -437,7 +437,7 @@ func TestTransport_SnapshotAndTrim(t *testing.T) {
 		c.net.HealAll()
 		await(t, "catch up", func() bool { return behind.raft.AppliedIndex() == l.raft.AppliedIndex() })
 		if got := behind.raft.Stats()["last_snapshot_index"]; got != fmt.Sprint(meta.Index) {
-			t.Errorf("snapshot up to %s, want %d", got, meta.Index)
+			t.Errorf("last snapshot index = %s, want %d", got, meta.Index)
 		}
 		tail := l.fsm.list()
 		if got := behind.fsm.list(); len(got) < 64 || !slices.Equal(got[len(got)-64:], tail[len(tail)-64:]) {
@@ -447,8 +447,8 @@ func TestTransport_SnapshotAndTrim(t *testing.T) {
 	})
 }
 
-// A leader never sends a commit index beyond what is on its own disk, because until then it must
-// not count toward the quorum for those entries.
+// A leader never sends a commit index beyond what is on its own disk, because it must not count
+// toward the quorum for entries that it has not synced.
 func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var limit atomic.Uint64 // the last synced index
@@ -469,7 +469,7 @@ func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 		time.Sleep(time.Second)
 		for _, f := range c.others(l) {
 			if f.raft.LastIndex() != synced+1 || f.raft.CommitIndex() != synced {
-				t.Errorf("%s has %d and commits %d, want %d and %d", f.id, f.raft.LastIndex(),
+				t.Errorf("%s has last index %d and commit index %d, want %d and %d", f.id, f.raft.LastIndex(),
 					f.raft.CommitIndex(), synced+1, synced)
 			}
 		}

@@ -20,11 +20,12 @@ func validate(command any) error {
 
 // validateAppend rejects an append that would make hashicorp/raft panic, either immediately or at
 // its next start. It also rejects entries that are not consecutive or have term 0, because a
-// follower's log may return term 0 for entries that it has deleted.
+// follower's log may return term 0 for deleted entries.
 //
-// It also limits the commit index to the entries that the append itself has verified. The library
-// commits up to min(leader's commit index, own last index), so a follower whose log diverges after
-// a matching prefix would otherwise commit its own unverified entries.
+// In addition, it limits the commit index to the entries that the append itself has verified. The
+// library commits up to the smaller of the leader's commit index and its own last index. Without
+// the limit, a follower whose log diverges after a matching prefix would commit its own unverified
+// entries.
 func validateAppend(a *raft.AppendEntriesRequest) error {
 	if a.PrevLogEntry > 0 && a.PrevLogTerm == 0 {
 		return fmt.Errorf("append follows entry %d, which has no term: %w", a.PrevLogEntry, errMalformed)

@@ -22,7 +22,8 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// scrape is the scrape interval, length is the simulated time, and fault is when the faults start.
+// The scrape constant is the scrape interval, length is the total simulated time, and fault is the
+// time at which the faults start.
 const (
 	scrape = 15 * time.Second
 	fault  = 15 * time.Minute
@@ -109,8 +110,8 @@ func (s series) labels() labels.Labels {
 	return labels.FromMap(m)
 }
 
-// scraped returns the data that Prometheus would have for all clusters if change affected c1 from
-// the time of the fault.
+// scraped returns the data that Prometheus would have collected for all clusters. The change
+// function is applied to cluster c1 from the time of the fault onward.
 func scraped(change func(s series, since time.Duration, was float64) (float64, bool)) storage.Queryable {
 	var list []storage.Series
 	for _, s := range all() {

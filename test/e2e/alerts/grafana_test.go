@@ -22,7 +22,7 @@ func TestDashboard(t *testing.T) {
 		err = json.Unmarshal(text, &board)
 	}
 	if err != nil || len(board.Panels) == 0 {
-		t.Fatalf("%d panels, %v", len(board.Panels), err)
+		t.Fatalf("dashboard has %d panels (error: %v), want at least one", len(board.Panels), err)
 	}
 	docs, err := os.ReadFile("../../../docs/guides/operations.md")
 	if err != nil {

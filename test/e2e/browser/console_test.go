@@ -34,7 +34,7 @@ func TestConsole(t *testing.T) {
 	t.Run("leader killed", func(t *testing.T) { testLeaderKilled(t, c, p.of(t), browser) })
 }
 
-// of returns the page for a subtest.
+// The of function returns the page for a subtest.
 func (p *page) of(t *testing.T) *page { return &page{t, p.ctx} }
 
 func testTable(t *testing.T, c *cluster, p *page) {
@@ -235,7 +235,8 @@ func TestConsole_Token(t *testing.T) {
 	p.open("#/table/wages.rows")
 	p.awaitText("main", "reader wages")
 	p.open("#/events")
-	p.awaitText(".events tbody tr:last-child", "n1", "CreateDatabase", "shop") // n1 is the actor: its certificate was used
+	// the actor is n1, whose certificate was used
+	p.awaitText(".events tbody tr:last-child", "n1", "CreateDatabase", "shop")
 	if strings.Contains(p.text("main"), "wages") {
 		t.Error("a change is shown although the token has no permission to read it")
 	}

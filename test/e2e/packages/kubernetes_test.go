@@ -66,7 +66,7 @@ func TestManifests(t *testing.T) {
 		"spread": pod.Spec.TopologySpreadConstraints[0].LabelSelector.MatchLabels,
 	} {
 		if !maps.Equal(selector, pod.Labels) {
-			t.Errorf("the %s selects %v, pods have %v", what, selector, pod.Labels)
+			t.Errorf("the %s selects labels %v, but the pods have %v", what, selector, pod.Labels)
 		}
 	}
 	if m.set.Spec.ServiceName != m.service.Name || m.service.Spec.ClusterIP != corev1.ClusterIPNone ||
@@ -80,7 +80,7 @@ func TestManifests(t *testing.T) {
 	}
 	for _, p := range m.service.Spec.Ports {
 		if ports[p.Name] != p.Port {
-			t.Errorf("port %s is %d in the service, %d in pods", p.Name, p.Port, ports[p.Name])
+			t.Errorf("port %s is %d in the service but %d in the pods", p.Name, p.Port, ports[p.Name])
 		}
 	}
 	for _, p := range []*corev1.Probe{c.LivenessProbe, c.ReadinessProbe} {
@@ -261,7 +261,7 @@ func TestKubernetes(t *testing.T) {
 			t.Errorf("status in %s:\n%s", pod, out)
 		}
 	}
-	if out := c.exec(pods[0], "debug", "collect", "-"); !strings.HasPrefix(out, "\x1f\x8b") { // gzip
+	if out := c.exec(pods[0], "debug", "collect", "-"); !strings.HasPrefix(out, "\x1f\x8b") { // the gzip magic number
 		t.Errorf("stdout is not a gzip archive: %.300q", out)
 	}
 	for _, pod := range pods {

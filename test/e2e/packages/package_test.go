@@ -64,14 +64,14 @@ func TestPackage(t *testing.T) {
 	}
 	text := make([]byte, 100)
 	if n, err := socket.Read(text); string(text[:n]) != "READY=1" {
-		t.Fatalf("notified %q, %v", text[:n], err)
+		t.Fatalf("systemd notification = %q, %v; want READY=1", text[:n], err)
 	}
 	run(t, "stave", "database", "create", "shop")
 	if err := node.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
 	if err := node.Wait(); err != nil {
-		t.Errorf("stopped: %v", err)
+		t.Errorf("node exited with an error: %v", err)
 	}
 
 	there := func(when string, files map[string]bool) {

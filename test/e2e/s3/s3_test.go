@@ -19,7 +19,7 @@ import (
 	"github.com/stavedb/stave/s3backup"
 )
 
-// start runs a server with one bucket. While cut is true, uploads fail halfway through.
+// start runs an S3 server with one bucket. While the cut flag is set, uploads fail halfway through.
 func start(t *testing.T, cut *atomic.Bool) (url string) {
 	t.Setenv("AWS_ACCESS_KEY_ID", "key")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
@@ -88,7 +88,7 @@ func TestS3_Missing(t *testing.T) {
 	}
 	p := backup.New(store)
 	if _, err := p.List(t.Context()); err == nil || !strings.Contains(err.Error(), "bucket") {
-		t.Errorf("list: %v", err)
+		t.Errorf("List() = %v, want an error that mentions the bucket", err)
 	}
 	if err := p.Fetch(t.Context(), "c-1.stave", io.Discard); err == nil {
 		t.Error("reading a missing file succeeded")

@@ -151,7 +151,8 @@ func (c *Cluster) PowerLoss(ids ...string) error {
 	return errors.Join(errs...)
 }
 
-// PauseLeader is the kind of the extra event that is recorded when the last known leader is paused.
+// PauseLeader is an event kind. An event of this kind is recorded, in addition to the pause event,
+// when the paused node is the last known leader.
 const PauseLeader = "pause-leader"
 
 // Pause suspends nodes until Resume.

@@ -37,7 +37,7 @@ type Cluster struct {
 	joined  []string // spares that are members or are being added
 	running map[string]bool
 	paused  map[string]bool
-	links   map[[2]string]link // by (from, to), without the effects of Drop
+	links   map[[2]string]link // keyed by (from, to); excludes the effects of Drop
 	drops   context.CancelFunc // stops the Drop loop; nil if it is not running
 	dropped chan struct{}      // closed when the Drop loop has exited
 	last    []string           // the result of the last Select
@@ -267,7 +267,7 @@ func leading(all map[string]Status) string {
 // Leader returns the leader with the highest term, or "" if there is no leader.
 func (c *Cluster) Leader(ctx context.Context) string { return leading(c.Statuses(ctx)) }
 
-// AwaitLeader waits until a node other than except is the leader.
+// AwaitLeader waits until there is a leader whose ID differs from the except argument.
 func (c *Cluster) AwaitLeader(ctx context.Context, except string) (leader string, err error) {
 	err = Until(ctx, time.Minute, func(ctx context.Context) string {
 		all := c.Statuses(ctx)
@@ -342,8 +342,9 @@ func (c *Cluster) AwaitApplied(ctx context.Context, within time.Duration) error 
 	return nil
 }
 
-// Until polls missing until it returns "". If that takes longer than within, Until returns an error
-// that contains the last result.
+// Until polls a condition until it is met. The missing callback describes what is still missing, or
+// returns "" once the condition is met. If the timeout elapses first, Until returns an error that
+// contains the last description.
 func Until(ctx context.Context, within time.Duration, missing func(context.Context) string) error {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
@@ -353,7 +354,7 @@ func Until(ctx context.Context, within time.Duration, missing func(context.Conte
 		if now == "" {
 			return nil
 		}
-		if ctx.Err() != nil { // the latest result may only report the timeout itself
+		if ctx.Err() != nil { // prefer the previous result, because this one may only report the timeout
 			return fmt.Errorf("%s: %s", within, cmp.Or(last, now))
 		}
 		last = now

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// callCluster calls do with a short-lived client for the Cluster service.
+// callCluster creates a short-lived client for the Cluster service and passes it to the callback.
 func (c *Cluster) callCluster(ctx context.Context, do func(context.Context, pb.ClusterClient) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

@@ -74,8 +74,8 @@ func (r proxiedNetwork) Dial(ctx context.Context, addr string) (net.Conn, error)
 	return c, nil
 }
 
-// ServeControl reads control commands from in, one per line, and writes a one-line response for
-// each to out. It returns at EOF, which means that the parent process has exited.
+// ServeControl reads control commands from the reader, one per line, and writes a one-line response
+// for each to the writer. It returns at EOF, which means that the parent process has exited.
 func (s Seams) ServeControl(in io.Reader, out io.Writer, node func() *raftnode.Node) error {
 	lines := bufio.NewScanner(in)
 	for lines.Scan() {

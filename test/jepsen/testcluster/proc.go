@@ -30,7 +30,7 @@ type proc struct {
 	api     map[string]string
 	http    map[string]string
 	gates   map[[2]string]*gate
-	proxies map[[2]string]*proxy // by (from, to); the target is the API port if from is ClientHost, else the Raft port
+	proxies map[[2]string]*proxy // keyed by (from, to); targets the API port for ClientHost, else the Raft port
 	images  map[string]*Image
 	ports   *testport.Reservation
 
@@ -172,7 +172,7 @@ func (p *proc) start(id string) error {
 	if err := x.cmd.Start(); err != nil {
 		return errors.Join(err, log.Close())
 	}
-	_ = log.Close() // the process has its own descriptor
+	_ = log.Close() // the child process has its own descriptor
 	go func() {
 		st, err := x.cmd.Process.Wait()
 		if err == nil && !st.Success() {
@@ -255,7 +255,7 @@ func (p *proc) kill(id string) error {
 	default:
 	}
 	_ = x.cmd.Process.Kill()
-	if mode == DiskFrozen && img != nil { // a process that is blocked in the kernel exits only after the thaw
+	if mode == DiskFrozen && img != nil { // a process that is blocked in the kernel cannot exit until its disk is thawed
 		if err := img.Thaw(); err != nil {
 			return err
 		}
@@ -319,7 +319,8 @@ func (p *proc) signal(id string, sig syscall.Signal) error {
 	if err != nil {
 		return err
 	}
-	if err := x.cmd.Process.Signal(sig); !errors.Is(err, os.ErrProcessDone) { // a disk fault may have made it exit
+	// a disk fault may have made the process exit
+	if err := x.cmd.Process.Signal(sig); !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
 	return nil

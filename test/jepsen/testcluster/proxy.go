@@ -27,7 +27,7 @@ type proxy struct {
 type gate struct {
 	mu      sync.Mutex
 	link    link
-	changed chan struct{} // closed by the next change
+	changed chan struct{} // closed when the gate next changes
 }
 
 func newGate() *gate { return &gate{changed: make(chan struct{})} }

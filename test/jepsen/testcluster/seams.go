@@ -21,7 +21,7 @@ const (
 	DiskReadOnly DiskMode = "read-only" // every write fails with EROFS
 	DiskBroken   DiskMode = "broken"    // every write fails with EIO, which soon makes the node exit
 	DiskStall    DiskMode = "stall"     // appends block until the mode changes
-	// the file system is frozen; like DiskStall if the node has no file system of its own
+	// freezes the node's file system; acts as DiskStall if it has none
 	DiskFrozen DiskMode = "frozen"
 )
 
@@ -29,7 +29,7 @@ const (
 type Disk struct {
 	mu            sync.Mutex
 	mode          DiskMode
-	changed       chan struct{} // closed by the next Set
+	changed       chan struct{} // closed by the next call to Set
 	full, stalled atomic.Int64
 }
 

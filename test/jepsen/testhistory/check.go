@@ -50,7 +50,7 @@ type checker struct {
 	h    *History
 	logs []*raft.Log
 	r    *Replay
-	seqs map[[2]uint64]uint64 // first revision by (client, sequence)
+	seqs map[[2]uint64]uint64 // maps (client, sequence) to the first revision that contains it
 }
 
 // Check shuts down the cluster and runs all checkers on a history. The load must have stopped.
@@ -170,7 +170,7 @@ func (j *checker) calls() {
 		}
 		e := &j.r.Entries[op.Result.Revision]
 		if c, ok := e.Command.(catalog.CancelWrite); ok && c.Rejection.Code == op.Result.Code {
-			continue // the leader rejected it
+			continue // the leader rejected the command
 		}
 		if !sameCommand(e.Command, op.Command) {
 			j.problem("caller %d was told that %+v committed at revision %d, but the log has %+v there", op.Caller, op.Command,
@@ -183,8 +183,8 @@ func (j *checker) calls() {
 }
 
 // outcomes compares every entry that wrote a unique value with the outcome reported to its caller.
-// A failed write must not be in the log, and a write with an unknown outcome can only be there
-// under its own sequence number.
+// A failed write must not be in the log. A write with an unknown outcome may be in the log, but
+// only under its own sequence number.
 func (j *checker) outcomes() {
 	byValue := map[string]*Op{}
 	for i := range j.h.Ops {
@@ -253,7 +253,7 @@ func (j *checker) realTime() {
 		}
 		if a.end == b.end {
 			return 0
-		} else if b.end { // on a tie, starts sort first, so the calls count as concurrent
+		} else if b.end { // on a tie, sort a start before a return, so that the calls count as concurrent
 			return -1
 		}
 		return 1
@@ -357,7 +357,7 @@ func (j *checker) nodeLogs() {
 		}
 		for i, l := range logs {
 			if i > 0 && l.Index != logs[i-1].Index+1 {
-				j.problem("log of %s: entry %d follows %d", id, l.Index, logs[i-1].Index)
+				j.problem("log of %s has a gap: entry %d follows entry %d", id, l.Index, logs[i-1].Index)
 			}
 			if l.Index > uint64(len(j.logs)) {
 				break

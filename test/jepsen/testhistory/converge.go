@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// Deadlines for a cluster to recover after its faults are cleared.
+// These are the time limits for a cluster to recover after its faults are cleared.
 const (
 	writeTimeout    = 10 * time.Second
 	convergeTimeout = 30 * time.Second
@@ -23,7 +23,8 @@ func Touch(ctx context.Context, cl *client.Client) error {
 }
 
 // Recover clears all faults and restarts the stopped nodes. It returns an error unless a write
-// succeeds within 10 s, either its own or one of the load recorded in h.
+// succeeds within 10 s. The write can be one that Recover makes, or one that the load has recorded
+// in h.
 func Recover(ctx context.Context, c *testcluster.Cluster, h *History) error {
 	if err := c.Heal(); err != nil {
 		return fmt.Errorf("heal: %w", err)

@@ -23,7 +23,7 @@ const (
 // Op is one recorded call.
 type Op struct {
 	Caller       int
-	Object       string // Porcupine checks each object separately and skips calls without one
+	Object       string // Porcupine checks each object separately and skips calls that have no object
 	Call, Return time.Duration
 	Outcome      Outcome
 
@@ -59,7 +59,7 @@ type Watched struct {
 // Watch is the record of one watch stream.
 type Watch struct {
 	Watcher int
-	From    catalog.Revision // exclusive
+	From    catalog.Revision // the watch starts after this revision
 	Prefix  bool             // only keys under watchPrefix
 	Steps   []Watched
 	// Compacted is true if the history after From had been compacted.
@@ -144,7 +144,8 @@ func (h *History) Len() int {
 	return len(h.Ops)
 }
 
-// WroteSince reports whether any write started after at and was acknowledged within d of at.
+// WroteSince reports whether any write started after the given time and was acknowledged no later
+// than d after that time.
 func (h *History) WroteSince(at time.Time, d time.Duration) bool {
 	from := at.Sub(h.started)
 	h.mu.Lock()

@@ -119,8 +119,8 @@ func (l *Load) Observe(ctx context.Context, every time.Duration) {
 	}
 }
 
-// once runs a workload's setup commands once on behalf of all callers, retrying each until it is
-// acknowledged.
+// once runs a workload's setup commands a single time on behalf of all callers. It retries each
+// command until it is acknowledged.
 func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command) bool {
 	select {
 	case c.l.setupTurn <- struct{}{}:
@@ -190,8 +190,8 @@ func (c *caller) write(object string, cmd catalog.Command) Op {
 	return op
 }
 
-// read performs and records a linearizable read. see must return the zero value if the object does
-// not exist.
+// read performs and records a linearizable read. The see callback must return the zero value if the
+// object does not exist.
 func (c *caller) read(object string, see func(context.Context) (Seen, client.Meta, error)) (Seen, bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
 	defer cancel()

@@ -23,7 +23,7 @@ type step struct {
 // output is the Porcupine output of a step.
 type output struct {
 	code    catalog.Code
-	version uint64 // or epoch
+	version uint64 // a key's version, or a table's layout epoch
 	count   int32
 	unknown bool // any outcome is possible
 }
@@ -74,8 +74,9 @@ func write(s Seen, cmd catalog.Command, o output) (bool, Seen) {
 	return false, s
 }
 
-// bounds returns the time window in which each revision was committed: after the start of every
-// call with an earlier revision, and before the first response with that or a later revision.
+// bounds returns the time window in which each revision was committed. The window opens once every
+// call with an earlier revision has started, and closes with the first response that has the same
+// or a later revision.
 func (j *checker) bounds() (after, before []int64) {
 	n := len(j.r.Entries)
 	after, before = make([]int64, n+1), make([]int64, n+1)
@@ -110,7 +111,7 @@ func (j *checker) objects() {
 		if op.Outcome == Unknown {
 			at := j.executed(op)
 			if at == 0 || j.r.Entries[at].Result.Code != catalog.Done {
-				continue // it had no effect, and its caller got no result
+				continue // the call had no effect, and its caller got no result
 			}
 			res, call = j.r.Entries[at].Result, max(call, after[at])
 			back = max(call, before[at])
@@ -133,7 +134,7 @@ func (j *checker) objects() {
 	}
 }
 
-// Restored is a cluster restore as recorded by its caller.
+// Restored describes a cluster restore, as recorded by the caller that performed it.
 type Restored struct {
 	Call, Return time.Duration
 	Outcome      Outcome

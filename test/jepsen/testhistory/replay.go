@@ -27,7 +27,7 @@ type Entry struct {
 
 // Replay is the result of executing the whole log.
 type Replay struct {
-	Entries  []Entry // by revision, from 1
+	Entries  []Entry // indexed by revision, starting at 1
 	Final    *catalog.State
 	Repeats  int
 	Events   int
@@ -54,7 +54,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 	tx := state.Begin()
 	for i, l := range logs {
 		if l.Index != uint64(i)+1 {
-			return nil, fmt.Errorf("entry %d follows %d", l.Index, i)
+			return nil, fmt.Errorf("log has a gap: entry %d follows entry %d", l.Index, i)
 		}
 		if l.Type != raft.LogCommand {
 			continue

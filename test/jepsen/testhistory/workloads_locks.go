@@ -100,7 +100,8 @@ func (l *lockLedger) accepted(name string, at, token catalog.Revision) {
 	defer l.mu.Unlock()
 	for _, w := range l.writes[name] {
 		if w.revision < at && w.token > token || w.revision > at && w.token < token {
-			l.h.Violation("lock %s: revision %d accepted token %d, and revision %d token %d", name, at, token,
+			l.h.Violation("lock %s: tokens out of order: revision %d accepted token %d, but revision %d accepted token %d",
+				name, at, token,
 				w.revision, w.token)
 		}
 	}

@@ -31,7 +31,7 @@ func (c *caller) register(
 		if inc, ok := op.Result.FirstID(); ok && op.Outcome == Acked {
 			return catalog.ServerIncarnation(inc), true
 		}
-		if op.Outcome == Unknown { // if it took effect later, it would revoke the lease of the next registration
+		if op.Outcome == Unknown { // resolve it now; a late registration would revoke the lease of the next one
 			_, _ = c.c.Outcome(ctx, op.Client, op.Sequence)
 		}
 	}

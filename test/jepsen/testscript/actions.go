@@ -129,7 +129,7 @@ func (x *run) oneWay(args []string) error {
 	return err
 }
 
-// nodesAndDuration parses NODES DURATION.
+// nodesAndDuration parses the arguments "NODES DURATION".
 func (x *run) nodesAndDuration(args []string) ([]string, time.Duration, error) {
 	if len(args) < 2 {
 		return nil, 0, script.ErrUsage
@@ -183,8 +183,8 @@ func (x *run) add(args []string) error {
 	return nil
 }
 
-// known lists the property names that check accepts. They only document the purpose of a script;
-// all checkers always run.
+// known lists the property names that the check command accepts. The names only document the
+// purpose of a script, because all checkers always run.
 var known = []string{"linearizable", "invariants", "converged", "exactly-once", "watches", "leases", "logs", "hashes"}
 
 func knownWord(w string) bool { return slices.Contains(known, w) }

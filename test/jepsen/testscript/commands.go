@@ -77,7 +77,7 @@ func (x *run) cluster(_ *script.State, args ...string) (script.WaitFunc, error) 
 	x.h = testhistory.New(x.c.StartTime())
 	x.load = testhistory.NewLoad(x.c, x.h, x.Seed)
 	x.load.Pause = 20 * time.Millisecond
-	if x.Kind == "sim" { // pause longer, because only the calls take real time
+	if x.Kind == "sim" { // pause longer, because in virtual time only the calls cost real time
 		x.load.Pause = 100 * time.Millisecond
 	}
 	if err := x.c.Open(x.ctx); err != nil {
@@ -160,7 +160,7 @@ func (x *run) wantCode(args []string) error {
 	return nil
 }
 
-// callers parses N for DURATION.
+// callers parses the arguments "N for DURATION".
 func callers(args []string) (int, time.Duration, error) {
 	if len(args) < 3 || args[1] != "for" {
 		return 0, 0, script.ErrUsage
@@ -251,8 +251,8 @@ func (x *run) await(args []string) error {
 	return nil
 }
 
-// leaderless returns "" if a node other than last is the leader. Otherwise, it describes the
-// current leader.
+// leaderless returns "" if there is a leader other than the given previous leader. Otherwise, it
+// describes the current leader.
 func (x *run) leaderless(ctx context.Context, last string) string {
 	if l := x.c.Leader(ctx); l == "" || l == last {
 		return "leader " + l

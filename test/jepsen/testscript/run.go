@@ -73,7 +73,7 @@ func OnlyIn(text []byte) (kind, reason string) {
 	return "", ""
 }
 
-// Run runs a script and writes its log to log.
+// Run runs a script and writes the script's log to the given writer.
 func (r *Runner) Run(ctx context.Context, file string, log io.Writer) (err error) {
 	text, err := os.ReadFile(file)
 	if err != nil {

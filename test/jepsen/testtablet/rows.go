@@ -71,7 +71,7 @@ func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written,
 		return sum, err
 	}
 	defer func() { _ = t.Close() }()
-	var newest atomic.Int64 // partition
+	var newest atomic.Int64 // number of the newest partition
 	var all sync.WaitGroup
 	errs := make([]error, writers)
 	sums := make([]Written, writers)
@@ -143,8 +143,8 @@ func (w *writer) put(newest int, sum *Written) error {
 	return f.at(k, route)
 }
 
-// at records the bucket in which a key was found, and returns an error if it has
-// changed.
+// at records the bucket in which a key was found. It returns an error if the key was previously in
+// a different bucket.
 func (f *keyState) at(k key, r routing.Route) error {
 	got := fmt.Sprintf("bucket %d of partition %d of table %d", r.Bucket, r.Partition, r.Table)
 	if f.home != "" && f.home != got {

@@ -10,7 +10,8 @@ import (
 )
 
 // class is the kind of component that a fault affects. Each round combines faults of two classes.
-// Process faults are injected last, so that the other fault still finds a running process.
+// Process faults are injected last, so that the process is still running when the other fault is
+// injected.
 type class uint8
 
 const (
@@ -20,9 +21,9 @@ const (
 	process
 )
 
-// fault is a fault that a round can inject. It affects the round's victim or, if wide is set, any
-// number of nodes. share is its weight among the faults of its class. A fault does nothing if there
-// is no suitable node.
+// fault is a fault that a round can inject. It affects the round's victim or, if the wide field is
+// set, any number of nodes. The share field is its weight among the faults of its class. A fault
+// does nothing if there is no suitable node.
 type fault struct {
 	name  string
 	class class
@@ -149,7 +150,7 @@ var faults = []fault{
 	{name: "change members", class: cluster, share: 2, do: func(ctx context.Context, t *torturer) error {
 		t.wantSpares, t.changing = !t.wantSpares, true
 		if err := t.members(ctx); err != nil {
-			t.Log("         membership change: %v", err) // heal completes the change
+			t.Log("         membership change: %v", err) // the change is completed during healing
 		}
 		return nil
 	}},
@@ -207,12 +208,12 @@ func (t *torturer) majority() []string {
 	return ids[:len(ids)/2+1]
 }
 
-// terminate calls end with those of the given nodes that are running.
+// terminate passes the running nodes among ids to the end callback.
 func (t *torturer) terminate(end func(ids ...string) error, ids ...string) error {
 	running, paused := t.c.Running(), t.c.Paused()
 	ids = slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !slices.Contains(running, id) })
 	for _, id := range ids {
-		if slices.Contains(paused, id) { // end requires a process that is not paused
+		if slices.Contains(paused, id) { // a paused process must be resumed before it is terminated
 			if err := t.c.Resume(id); err != nil {
 				return err
 			}

@@ -60,8 +60,8 @@ type torturer struct {
 	r *rand.Rand
 	// victim is the node that the faults of this round affect.
 	victim string
-	// wantSpares is true if the spares should be members. changing is true while that membership
-	// change is incomplete.
+	// wantSpares is true if the spares should be members. The changing field is true while that
+	// membership change is incomplete.
 	wantSpares, changing bool
 }
 
@@ -91,7 +91,7 @@ func Run(ctx context.Context, c *testcluster.Cluster, cfg Config) (*testhistory.
 	err := t.injectFaults(ctx)
 	stopLoad()
 	wg.Wait()
-	err = errors.Join(err, testhistory.Converge(ctx, c, h)) // otherwise the archive could lack the last entries
+	err = errors.Join(err, testhistory.Converge(ctx, c, h)) // ensures that the archive has the last entries
 	endObserving()
 	seen.Wait()
 	report, checkErr := testhistory.Check(c, h)
@@ -141,7 +141,8 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 	return nil
 }
 
-// pick chooses faults of two classes. If wide is true, one of them is wide.
+// pick chooses faults of two classes. If the wide argument is true, one of the faults can affect
+// any number of nodes.
 func (t *torturer) pick(wide bool) []fault {
 	first := process
 	if t.r.IntN(4) == 0 {
@@ -163,8 +164,8 @@ func (t *torturer) choose(of class, wide bool) fault {
 	return all[t.r.IntN(len(all))]
 }
 
-// heal clears the faults of one round. It returns an error unless writes succeed again, any pending
-// membership change completes and, if all is true, all nodes catch up.
+// heal clears the faults of one round. It returns an error unless writes succeed again and any
+// pending membership change completes. If the all argument is true, every node must also catch up.
 func (t *torturer) heal(ctx context.Context, all bool) error {
 	if err := testhistory.Recover(ctx, t.c, t.h); err != nil {
 		return err
@@ -204,7 +205,7 @@ func (t *torturer) members(ctx context.Context) error {
 	return nil
 }
 
-// any returns a random running node, or "" if there is none.
+// any returns a random running node, or "" if no node is running.
 func (t *torturer) any() string {
 	if ids := t.c.Running(); len(ids) > 0 {
 		return ids[t.r.IntN(len(ids))]
