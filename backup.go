@@ -17,9 +17,9 @@ import (
 // BackupConfig configures periodic backups. Use the same destination on all nodes. Each backup is
 // written by only one node, preferably a follower.
 type BackupConfig struct {
-	// Dir is the destination, for example on a network file system.
+	// Dir is the directory in which backups are stored. It can be on a network file system.
 	Dir string
-	// Store is an alternative destination to Dir, for example from package s3backup.
+	// Store is a destination to use instead of Dir. Package s3backup provides one implementation.
 	Store BackupStore
 	// Interval is the time between backups. It must be at least one minute. The default is one
 	// hour.
@@ -39,7 +39,7 @@ type BackupStore interface {
 	Get(ctx context.Context, name string) (io.ReadCloser, error)
 	// Remove deletes a file.
 	Remove(ctx context.Context, name string) error
-	// String describes the destination in messages.
+	// String returns a description of the destination, for use in log and error messages.
 	String() string
 }
 

@@ -30,17 +30,18 @@ type Config struct {
 	// with Peers or Join. The default is "n1".
 	ID string
 
-	// Peers maps the IDs of the nodes that start a cluster together to their Raft addresses. All of them
-	// need the same map, and all must be running for the cluster to form. Without Peers and Join,
-	// a new directory starts a cluster of one node.
+	// Peers lists the initial members of a new cluster, as a map from node ID to Raft address. All
+	// initial members need the same map, and all must be running for the cluster to form. If
+	// neither Peers nor Join is set, a node with a new data directory starts a one-node cluster.
 	//
-	// Peers only affects a new directory. To add nodes to an existing cluster, give them Join.
+	// Peers is only used when the data directory is new. To add a node to an existing cluster, set
+	// Join on that node.
 	Peers map[string]string
-	// Join lists API addresses of a running cluster. A node with a new directory adds itself to that
-	// cluster, and becomes a voter after it has been ready for 10 s. If the cluster has access control,
-	// an operator must add the node first.
+	// Join lists API addresses of a running cluster. A node with a new data directory adds itself
+	// to that cluster, and becomes a voter after it has been ready for 10 s. If the cluster has
+	// access control, an operator must add the node first.
 	Join []string
-	// NonVoter prevents a node that joins a cluster through Join from becoming a voter.
+	// NonVoter keeps the node from becoming a voter after it joins a cluster through Join.
 	NonVoter bool
 	// RequireExisting makes Start fail if Dir is new and neither Peers nor Join is set. It prevents a
 	// node that has lost its directory from starting an empty cluster.
@@ -59,8 +60,9 @@ type Config struct {
 	// has an entry in Peers, AdvertiseRaft defaults to that entry instead.
 	AdvertiseRaft, AdvertiseAPI, AdvertiseHTTP string
 
-	// TLS is the node's certificate, from certs.Open. It enables TLS and authentication on all ports, and
-	// authentication in Server.Handler. The node reloads the files when they change.
+	// TLS contains the node's credentials, as returned by certs.Open. Setting it enables TLS and
+	// authentication on all ports. It also enables authentication in Server.Handler. The node
+	// reloads the certificate files when they change.
 	TLS *certs.Credentials
 	// Insecure allows a node without TLS to serve other machines. Anyone who can connect can then read,
 	// change and delete everything.
@@ -69,13 +71,13 @@ type Config struct {
 	// protection against DNS rebinding. IP addresses, names without a dot and advertised names are always
 	// accepted.
 	HTTPHosts []string
-	// AuditLog receives a record of each call that is denied permission, and of each call that requires
-	// the operator role.
+	// AuditLog receives a record for each call that fails a permission check, and for each call
+	// that requires the operator role.
 	AuditLog slog.Handler
 	// MaxRequests limits the requests per second of one principal. By default there is no limit.
 	MaxRequests int
-	// AwaitRestore keeps a new cluster closed to clients until a snapshot is restored into it.
-	// Members are exempt, and so is Server.Client.
+	// AwaitRestore makes a new cluster reject clients until a snapshot is restored into it. Calls
+	// from cluster members and from Server.Client are still accepted.
 	AwaitRestore bool
 
 	// RegisterServices is called once to register the program's own gRPC services on the API port.
@@ -88,8 +90,8 @@ type Config struct {
 
 	// Logger receives lifecycle events, warnings and errors. By default nothing is logged.
 	Logger *slog.Logger
-	// Registerer is an additional registry for the node's metrics, which are always served at
-	// /metrics. Several nodes can share one Registerer.
+	// Registerer is an additional registry for the node's metrics. The metrics are served at
+	// /metrics whether or not it is set. Several nodes can share one Registerer.
 	Registerer prometheus.Registerer
 	// TracerProvider records a span for each call. By default tracing is off.
 	TracerProvider trace.TracerProvider
@@ -97,21 +99,22 @@ type Config struct {
 	// example, a program that imports net/http/pprof can use http.DefaultServeMux.
 	PProf http.Handler
 
-	// MemoryBytes is the amount of memory that the node may use. The default QuotaBytes and the
-	// memory budget for requests are derived from it. If it is not set, they are 2 GiB and 1 GiB,
-	// respectively.
+	// MemoryBytes is the amount of memory that the node may use. It determines the default
+	// QuotaBytes and the memory budget for requests. If MemoryBytes is not set, QuotaBytes defaults
+	// to 2 GiB and the request budget is 1 GiB.
 	MemoryBytes int64
-	// QuotaBytes is the size of the state that this node can hold. The smallest value among the voters is
-	// the cluster's default quota.
+	// QuotaBytes is the maximum size of the state that this node can store. The cluster's default
+	// quota is the smallest QuotaBytes among the voters.
 	QuotaBytes int64
-	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. The node
-	// extends it for slow disks and links. The default is 500 ms.
+	// HeartbeatTimeout is how long a follower waits for the leader before starting an election. The
+	// node extends the timeout if disks or network links are slow. The default is 500 ms.
 	HeartbeatTimeout time.Duration
 	// SnapshotThreshold is the number of commands between Raft snapshots. The default is 65,536.
 	// SnapshotInterval is how often the node checks the threshold. The default is 10 s.
 	SnapshotThreshold uint64
 	SnapshotInterval  time.Duration
-	// MaxInFlight limits the bytes of commands that a leader has not replicated yet. The default is 32 MiB.
+	// MaxInFlight limits the total size, in bytes, of the commands that a leader has accepted but
+	// not yet replicated. The default is 32 MiB.
 	MaxInFlight int64
 
 	// Network replaces TCP for all listeners and connections. A node with a Network needs neither
@@ -137,8 +140,8 @@ func (c *Config) ports() []port {
 	}
 }
 
-// withDefaults returns c with its defaults applied, and with the address of each open listener
-// filled in.
+// withDefaults returns a copy of c with defaults applied. It also fills in the address of each
+// listener that is already open.
 func (c Config) withDefaults() Config {
 	if c.ID == "" && len(c.Peers)+len(c.Join) == 0 {
 		c.ID = "n1"
@@ -161,7 +164,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// field is the name of a Config field in an error message.
+// field is the name of a Config field, as it appears in error messages.
 type field = configerr.Field
 
 // Validate reports all invalid fields. Start calls it.

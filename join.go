@@ -21,8 +21,8 @@ type joiner struct {
 // Delays used while joining a cluster.
 const (
 	joinPause = time.Second
-	// joinSteady is how long the node must have been ready before it becomes a voter: an unstable
-	// voter is worse than none.
+	// joinSteady is how long the node must have been ready before it becomes a voter. The delay
+	// keeps unstable nodes from becoming voters, which would harm the cluster.
 	joinSteady = 10 * time.Second
 )
 
@@ -46,7 +46,8 @@ func (j *joiner) closeAfter(ctx context.Context) {
 	_ = j.close() //nolint:errcheck // the client is not registered
 }
 
-// members returns the ID of the cluster, and the Raft addresses of its other members by node ID.
+// members returns the cluster ID and a map from node ID to Raft address. The map excludes this
+// node.
 func (j *joiner) members(ctx context.Context) (cluster string, addrs map[string]string, err error) {
 	r, err := j.cluster.Status(ctx, &pb.StatusRequest{})
 	if err != nil {
@@ -85,7 +86,8 @@ func (j *joiner) vote(ctx context.Context, ready func(context.Context) error) {
 	})
 }
 
-// until calls the step function until it reports completion, and logs the outcome.
+// The until method calls the step function repeatedly until the step reports completion. It logs
+// the outcome.
 func (j *joiner) until(ctx context.Context, do, did string, step func() (done bool, err error)) {
 	for {
 		done, err := step()

@@ -41,7 +41,7 @@ func (c *Config) listen() error {
 func (c *Config) closeListeners() {
 	for _, p := range c.ports() {
 		if *p.listener != nil {
-			_ = (*p.listener).Close() //nolint:errcheck // its server may have closed it
+			_ = (*p.listener).Close() //nolint:errcheck // the listener may already be closed
 		}
 	}
 }
@@ -60,8 +60,9 @@ func (n tcp) Listen(addr string) (net.Listener, error) {
 
 type tcpListener struct{ *net.TCPListener }
 
-// Close also shuts the socket down. A child process has a copy of every descriptor between fork and
-// exec, which would otherwise keep the port in use after Close has returned.
+// Close shuts the socket down in addition to closing it. Between fork and exec, a child process has
+// a copy of every descriptor. Without the shutdown, that copy would keep the port in use after
+// Close has returned.
 func (l tcpListener) Close() error {
 	f, dupErr := l.File()
 	err := l.TCPListener.Close()
@@ -104,8 +105,7 @@ func (noListener) Addr() net.Addr { return &net.UnixAddr{Name: inProcessAddr, Ne
 // another node immediately. Accept must be called by one goroutine at a time.
 type earlyListener struct {
 	net.Listener
-	// first receives the first result of the wrapped listener's Accept that is passed on instead of
-	// being discarded.
+	// The first channel receives the first Accept result that is not discarded.
 	first chan accepted
 }
 

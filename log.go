@@ -5,7 +5,8 @@ import (
 	"sync"
 )
 
-// recentBytes is the minimum amount of log output kept in memory; the maximum is twice that.
+// recentBytes is the minimum amount of log output that is kept in memory. At most twice this amount
+// is kept.
 const recentBytes = 256 << 10
 
 // recentLog keeps the last lines of a log.

@@ -39,15 +39,15 @@ const (
 
 // Server is a running node. All methods are safe for concurrent use.
 type Server struct {
-	cfg     Config // has the defaults applied and the listeners opened
+	cfg     Config // the configuration after applying defaults and opening listeners
 	front   *server.Front
 	client  *client.Client
 	metrics *prometheus.Registry
 	recent  recentLog
 
-	// waiting contains the reason why the node is not open yet.
+	// The waiting field contains the reason why the node is not open yet.
 	waiting atomic.Pointer[server.Waiting]
-	// opened is closed once the node and api fields are set.
+	// The opened channel is closed once the node and api fields are set.
 	opened chan struct{}
 	node   *raftnode.Node
 	api    *server.Server
@@ -55,7 +55,7 @@ type Server struct {
 	ctx   context.Context //nolint:containedctx // canceled with the reason why the server stops
 	stop  context.CancelCauseFunc
 	tasks sync.WaitGroup
-	// done is closed when everything is released and closeErr is set.
+	// The done channel is closed when all resources are released and closeErr is set.
 	done     chan struct{}
 	closeErr error
 }
@@ -132,7 +132,7 @@ func newServer(cfg Config) (_ *Server, err error) {
 // listener fails.
 func (s *Server) run(cfg raftnode.Config) {
 	defer close(s.done)
-	if l := s.cfg.HTTPListener; l != nil { // probes work while the node opens
+	if l := s.cfg.HTTPListener; l != nil { // health probes must work while the node is opening
 		s.serve("HTTP", func() error { return s.front.Serve(l) })
 	}
 	if err := s.open(cfg); err != nil {
@@ -292,15 +292,16 @@ func (s *Server) Close() error {
 	return s.closeErr
 }
 
-// Done returns a channel that is closed when the node has stopped, because of Close or a failure such
-// as a corrupt log. The node never exits the process.
+// Done returns a channel that is closed when the node has stopped. The node stops after Close, or
+// after a failure such as a corrupt log. The node never terminates the process.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
 // Err returns nil while the node is running, ErrClosed after Close, or the failure that stopped it.
 func (s *Server) Err() error { return context.Cause(s.ctx) }
 
-// Ready waits until the node knows a leader and has applied everything that was committed, like /readyz.
-// If ctx is done first, the error includes the reason. If the node stops, Ready returns Err.
+// Ready waits until the node knows a leader and has applied all committed entries. This is the same
+// condition that /readyz checks. If ctx is done first, the error includes the reason why the node
+// is not ready. If the node stops, Ready returns the result of Err.
 func (s *Server) Ready(ctx context.Context) error { return s.await(ctx, false) }
 
 // ReadyExceptPeers is like Ready, but also returns once the node is only waiting for other members
@@ -336,11 +337,11 @@ func (s *Server) ready(ctx context.Context, exceptPeers bool) error {
 }
 
 // Client returns the node's client, which connects in process and has the operator role. If other
-// members have an API port, the client also connects to them, using the node's certificate. If they
-// do not, calls that only the leader executes, such as member changes and restores, fail on a
-// follower with catalog.ErrNotLeader.
+// members have an API port, the client also connects to them, using the node's certificate. Some
+// calls, such as member changes and restores, can only be executed by the leader. If the other
+// members have no API port, these calls fail on a follower with catalog.ErrNotLeader.
 //
-// Every call returns the same client. Server.Close closes it.
+// Client always returns the same client. Server.Close closes it.
 func (s *Server) Client() *client.Client { return s.client }
 
 func (s *Server) localAddr() string { return cmp.Or(s.cfg.AdvertiseAPI, inProcessAddr) }
@@ -392,8 +393,8 @@ func (s *Server) APIAddr() string { return s.cfg.AdvertiseAPI }
 // HTTPAddr returns the advertised address of the HTTP port, or "" if there is none.
 func (s *Server) HTTPAddr() string { return s.cfg.AdvertiseHTTP }
 
-// Node returns the low-level node, or nil while a new node is waiting to form or join its cluster. Do not
-// close it.
+// Node returns the low-level node, or nil while a new node is waiting to form or join its cluster.
+// The caller must not close the returned node.
 func (s *Server) Node() *raftnode.Node {
 	if !isClosed(s.opened) {
 		return nil
@@ -401,6 +402,7 @@ func (s *Server) Node() *raftnode.Node {
 	return s.node
 }
 
-// Principal returns the authenticated caller of a service from Config.RegisterServices: the common name of
-// its certificate, or the principal of its token. It returns "" without TLS.
+// Principal returns the authenticated caller of a service that was registered with
+// Config.RegisterServices. The result is the common name in the caller's certificate, or the
+// principal of the caller's token. If TLS is off, Principal returns "".
 func Principal(ctx context.Context) string { return server.Principal(ctx) }

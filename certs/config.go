@@ -50,8 +50,8 @@ func Caller(s tls.ConnectionState) string {
 	return s.VerifiedChains[0][0].Subject.CommonName
 }
 
-// CallerNodes returns the node IDs in a connection's verified certificate, or nil for a client. The
-// nodes are not necessarily members of the cluster.
+// CallerNodes returns the node IDs in a connection's verified certificate, or nil if it is a client
+// certificate. The nodes are not necessarily members of the cluster.
 func CallerNodes(s tls.ConnectionState) []string {
 	if len(s.VerifiedChains) == 0 {
 		return nil

@@ -23,7 +23,8 @@ const (
 	KeyFile  = "tls.key"
 )
 
-// expiryWarning is how long before a certificate expires that Problem starts to report it.
+// expiryWarning is the remaining certificate lifetime at which Problem starts to report the
+// upcoming expiration.
 const expiryWarning = 14 * 24 * time.Hour
 
 // Files contains the paths of a CA bundle, a certificate and its private key. A client that
@@ -183,7 +184,7 @@ func read(f Files) (*material, error) {
 		chains, err := m.verify(leaf, m.cert.Certificate[1:], usage)
 		if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.Expired {
 			m.limitValidity(invalid.Cert)
-			continue // Problem reports an invalid validity period
+			continue // an invalid validity period is not an error here, because Problem reports it
 		}
 		if err != nil {
 			return nil, fmt.Errorf("certificates: %s cannot be verified with the CA bundle %s: %w", f.Cert, f.CA, err)
@@ -195,7 +196,8 @@ func read(f Files) (*material, error) {
 	return m, nil
 }
 
-// limitValidity narrows the validity period to that of a certificate in the chain.
+// limitValidity narrows the validity period so that it lies within the validity period of the given
+// certificate.
 func (m *material) limitValidity(c *x509.Certificate) {
 	if c.NotBefore.After(m.from) {
 		m.from = c.NotBefore

@@ -13,12 +13,12 @@ import (
 // ErrNotTLS is returned when the peer does not use TLS.
 var ErrNotTLS = errors.New("the peer does not use TLS; configure certificates on both sides or on neither")
 
-// alertRecord is the record type of a plaintext TLS alert, and therefore its first byte. None of
-// Stave's other protocols starts with this byte.
+// alertRecord is the record type of a plaintext TLS alert, which is also the first byte of the
+// alert. None of Stave's other protocols starts with this byte.
 const alertRecord = 21
 
-// IsAlert reports whether the first bytes received on a plaintext connection are a TLS alert, which
-// means that the port requires TLS.
+// IsAlert reports whether the first bytes received on a plaintext connection are a TLS alert. Such
+// an alert means that the port requires TLS.
 func IsAlert(b []byte) bool { return len(b) > 1 && b[0] == alertRecord && b[1] == 3 }
 
 // RejectPlaintext sends a TLS alert to the peer if err is a handshake error caused by the peer not
@@ -26,13 +26,13 @@ func IsAlert(b []byte) bool { return len(b) > 1 && b[0] == alertRecord && b[1] =
 func RejectPlaintext(err error) {
 	if h := (tls.RecordHeaderError{}); errors.As(err, &h) && h.Conn != nil {
 		const fatal, protocolVersion = 2, 70
-		_ = h.Conn.SetWriteDeadline(time.Now().Add(time.Second)) //nolint:errcheck // if this fails, so does the write
+		_ = h.Conn.SetWriteDeadline(time.Now().Add(time.Second)) //nolint:errcheck // if this fails, the write fails too
 		_, _ = h.Conn.Write([]byte{alertRecord, 3, 3, 0, 2, fatal, protocolVersion})
 	}
 }
 
 // Explain adds troubleshooting advice to a TLS error. Pass it the error from the handshake or from
-// the first read, which is when a TLS 1.3 client learns that its certificate was rejected.
+// the first read. A TLS 1.3 client only learns on the first read that its certificate was rejected.
 func (c *Credentials) Explain(err error) error {
 	var (
 		plain     tls.RecordHeaderError
@@ -59,7 +59,7 @@ func (c *Credentials) Explain(err error) error {
 	case errors.As(err, &remote) && remote.Op == "remote error" &&
 		strings.Contains(remote.Err.Error(), "application protocol"):
 		return fmt.Errorf("the port uses a different protocol; is it the HTTP port instead of the API port? %w", err)
-	// gRPC's error if the peer selected no ALPN protocol
+	// gRPC returns this error if the peer selected no ALPN protocol
 	case strings.Contains(err.Error(), "missing selected ALPN property"):
 		return errors.New("the port uses a different protocol; is it the Raft port instead of the API port?")
 	case errors.As(err, &remote) && remote.Op == "remote error" && strings.Contains(remote.Err.Error(), "certificate"):

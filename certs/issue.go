@@ -33,8 +33,8 @@ var errNoValidity = errors.New("ValidFor is not set, so the certificate would ex
 
 // Issue configures how certificates are issued.
 type Issue struct {
-	// Dir is the CA directory. Each node or client certificate is written to a subdirectory with
-	// that name, which can be copied to the target machine.
+	// Dir is the CA directory. Each certificate is written to a subdirectory that is named after
+	// its node or client. The subdirectory can be copied to the target machine.
 	Dir string
 	// ValidFor is the certificate's lifetime, starting now. It is required. A certificate never
 	// outlives its CA.
@@ -84,7 +84,8 @@ func (i Issue) Node(id string, addresses []string) (dir string, err error) {
 
 var validHost = regexp.MustCompile(`^(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_.-]{0,251}[A-Za-z0-9_])?$`)
 
-// numericEnd matches names that cannot be host names: 10.0.0.300 is a mistyped IP address.
+// numericEnd matches names that end in a number, which cannot be host names. For example,
+// 10.0.0.300 is a mistyped IP address.
 var numericEnd = regexp.MustCompile(`(^|\.)[0-9]+$`)
 
 // Client issues a client certificate with the given common name. It returns the directory to copy
@@ -103,7 +104,8 @@ func (i Issue) template(name string) *x509.Certificate {
 	}
 }
 
-// sign generates a key and a certificate from template t, and writes them to the subdirectory name.
+// sign generates a key and a certificate from template t, and writes them to the subdirectory with
+// the given name.
 func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 	if i.ValidFor == 0 {
 		return "", errNoValidity
@@ -176,7 +178,7 @@ func (i Issue) write(dir, keyFile, certFile string, key *ecdsa.PrivateKey, cert 
 
 // replace replaces a file atomically.
 func replace(path string, data []byte, mode fs.FileMode) error {
-	f, err := os.CreateTemp(filepath.Dir(path), ".new-*") // with mode 0600
+	f, err := os.CreateTemp(filepath.Dir(path), ".new-*") // the file is created with mode 0600
 	if err != nil {
 		return err
 	}

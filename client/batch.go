@@ -30,8 +30,8 @@ const (
 
 // batcher multiplexes requests of type Q onto a stream to one node, and returns the responses of
 // type A. Requests that are issued while others are in flight are sent in one message. A batcher
-// does not retry. If the stream fails, all calls on the stream fail with its error, and the next
-// call opens a new stream.
+// does not retry. If the stream fails, all calls on the stream fail with the stream's error, and
+// the next call opens a new stream.
 type batcher[Q, A any] struct {
 	p    *pool
 	open func(ctx context.Context, reg *registration) (batchStream[Q, A], error)
@@ -70,7 +70,7 @@ type batchedCall[Q, A any] struct {
 // one receiving goroutine.
 type pipeline[Q, A any] struct {
 	n    *batcher[Q, A]
-	reg  *registration // the registration of all commands on the stream; nil for reads
+	reg  *registration // shared by all commands on the stream, or nil on a read stream
 	str  batchStream[Q, A]
 	wake chan struct{} // signals the sender that something changed
 
@@ -78,8 +78,8 @@ type pipeline[Q, A any] struct {
 	queue   []*batchedCall[Q, A] // not yet sent
 	open    []*batchedCall[Q, A] // sent and awaiting a response, in order
 	batches int                  // messages in flight
-	served  bool                 // a response arrived, so the node accepted the stream
-	retired bool                 // the stream accepts no more calls
+	served  bool                 // set by the first response, which shows that the node accepted the stream
+	retired bool                 // set once the stream accepts no more calls
 	ended   bool
 }
 
@@ -96,9 +96,9 @@ func (n *batcher[Q, A]) do(ctx context.Context, reg *registration, msg Q, size i
 	case <-k.done:
 		return k.header, k.response, k.err
 	case <-ctx.Done():
-		// Do not use context.Cause, which may be another call's error and would be mistaken for a
-		// response.
-		return nil, none, &streamError{err: ctx.Err(), sent: !s.withdraw(k)} // k may complete concurrently
+		// Do not use context.Cause. The cause may be another call's error, which would be mistaken
+		// for the response to this call.
+		return nil, none, &streamError{err: ctx.Err(), sent: !s.withdraw(k)} // call k may complete concurrently
 	}
 }
 
@@ -178,7 +178,8 @@ func (s *pipeline[Q, A]) run() {
 	s.end(s.receive())
 }
 
-// send sends queued calls until the stream has failed, or is retired and drained.
+// send sends queued calls to the node. It returns when the stream fails, or when the stream is
+// retired and no calls remain.
 func (s *pipeline[Q, A]) send() {
 	for {
 		batch, finished := s.take()
@@ -234,7 +235,7 @@ var errResponseOrder = &catalog.Error{
 	Code: catalog.ErrOutcomeUnknown, Message: "the node's responses do not match the requests",
 }
 
-// receive delivers responses until the stream closes, and returns the reason.
+// receive delivers responses until the stream closes. It returns the reason why the stream closed.
 func (s *pipeline[Q, A]) receive() error {
 	for {
 		h, responses, err := s.str.receive()
@@ -307,8 +308,8 @@ func (e *streamError) Error() string {
 
 func (e *streamError) Unwrap() error { return e.err }
 
-// step returns the next step for this call. It adjusts s, the step that the stream's error calls
-// for, depending on whether the call was sent.
+// step returns the next step for this call. The parameter s is the step for the stream's error, and
+// is adjusted depending on whether this call was sent.
 func (e *streamError) step(s step) step {
 	switch {
 	case !e.sent && s == stepAmbiguous:
@@ -318,7 +319,7 @@ func (e *streamError) step(s step) step {
 	case e.sent && s == stepElsewhere:
 		return stepBroken
 	case e.sent && (s == stepRetry || s == stepLost || s == stepDone):
-		// The stream's error refers to another call, so this one may have been executed.
+		// The stream's error refers to another call, so this call may have been executed.
 		return stepAmbiguous
 	}
 	return s
@@ -379,14 +380,14 @@ func (c *Client) batchedRead(ctx context.Context, req proto.Message, size int, o
 		return nil
 	}
 	for _, o := range opts {
-		if _, ok := o.(grpc.StaticMethodCallOption); !ok { // generated stubs add this to every call
+		if _, ok := o.(grpc.StaticMethodCallOption); !ok { // generated stubs add this option to every call
 			return nil
 		}
 	}
 	if _, more := metadata.FromOutgoingContext(ctx); more {
 		return nil
 	}
-	switch r := req.(type) { // clone req, because the caller may modify it once ctx is done, even during a send
+	switch r := req.(type) { // clone req, because the caller may modify it once ctx is done, even while it is being sent
 	case *pb.GetRequest:
 		return &pb.Read{Read: &pb.Read_Get{Get: proto.CloneOf(r)}}
 	case *pb.GetDatabaseRequest:
@@ -418,7 +419,7 @@ var errWrongResponse = &catalog.Error{
 }
 
 // fill copies the result of a batched read into reply. It sets the fields explicitly, because
-// reflection would account for 20% of this package's time per read.
+// reflection would take 20% of the time that this package spends on each read.
 func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
 	proto.Reset(reply)
 	switch to := reply.(type) {

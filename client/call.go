@@ -21,13 +21,14 @@ type call struct {
 	tr   trace
 	// classify maps the error of an attempt to the next step.
 	classify func(context.Context, *link, error) step
-	// ticket contains the sequence number of a write. The run method allocates the ticket. If the
-	// fixed field is set, the caller manages sequence numbers instead.
+	// ticket contains the sequence number of a write, and is normally allocated by the run method.
+	// If the fixed field is set, the caller manages sequence numbers instead.
 	ticket ticket
 	fixed  bool
 	// readOnly marks a call that does not have to wait for discovery to finish.
 	readOnly bool
-	// reportsUnknown marks an idempotent call whose outcome is unknown if its response is lost.
+	// reportsUnknown marks an idempotent call that must report an unknown outcome if the response
+	// is lost.
 	reportsUnknown bool
 	// sent is set if an earlier attempt of a write may have been executed, or may still be
 	// executed.
@@ -37,7 +38,7 @@ type call struct {
 	leader   bool            // prefer the leader
 	avoid    map[string]bool // addresses that failed in this round
 	failures int             // consecutive failed attempts
-	since    time.Time       // time of the first of those failures
+	since    time.Time       // time of the first consecutive failure
 }
 
 func (c *Client) newCall(method string, kind callKind, leader bool) *call {
@@ -60,10 +61,10 @@ func neverRan(err error) bool {
 	return errors.As(err, &rpc) || errors.Is(err, catalog.ErrAuthorization) || errors.Is(err, catalog.ErrAuthenticate)
 }
 
-// run makes attempts until it gets a final response or ctx is done. It retries reads on other
-// nodes, and writes with the same sequence number. Other calls are only retried if the response
-// guarantees that nothing changed. If the client's registration has expired, a write gets a new
-// sequence number, but only if no earlier attempt can have been executed.
+// run makes attempts until it gets a final response or ctx is done. Reads are retried on other
+// nodes. Writes are retried with the same sequence number. Other calls are only retried if the
+// response guarantees that nothing changed. If the client's registration has expired, a write gets
+// a new sequence number, but only if no earlier attempt can have been executed.
 func (a *call) run(ctx context.Context, attempt func(context.Context, *link) error) error {
 	for {
 		if err := a.takeSequence(ctx); err != nil {
@@ -92,7 +93,7 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 			return err
 		}
 		interrupted := expired(ctx) && (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
-		if !interrupted || a.tr.Last == nil { // prefer the previous response to an attempt that ctx interrupted
+		if !interrupted || a.tr.Last == nil { // ctx interrupted this attempt, so report the previous response instead
 			a.tr.record(err)
 		}
 		if stop, err := a.handleFailure(s, err); stop {
@@ -147,7 +148,7 @@ func (a *call) takeSequence(ctx context.Context) (err error) {
 }
 
 // handleFailure updates the call after a response that is not final. It reports whether the call
-// must stop, and with which error.
+// must stop and, if so, the error to return.
 func (a *call) handleFailure(s step, err error) (stop bool, final error) {
 	if s == stepLost || s == stepRestored {
 		if a.kind != kindWrite {
@@ -255,11 +256,11 @@ func (a *call) backOff(ctx context.Context, l *link, s step) bool {
 	if pauses == 0 {
 		return ctx.Err() == nil
 	}
-	// With uncapped exponential backoff, a call could stay asleep after an outage for as long as
-	// the outage lasted. This cap limits the extra delay to 1/15 of the outage.
+	// With uncapped exponential backoff, a call could keep sleeping long after an outage has ended.
+	// This cap limits the extra delay to 1/15 of the outage's duration.
 	return pause(ctx, backoff(pauses, min(max(time.Since(a.since)/15, electionPause), maxBackoff)))
 }
 
-// electionPause is the maximum backoff during the first seconds of failures, when an election is
-// the likely cause.
+// electionPause is the maximum backoff during the first few seconds of consecutive failures. During
+// that time, the likely cause is a leader election.
 const electionPause = 200 * time.Millisecond

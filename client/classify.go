@@ -60,7 +60,7 @@ func classify(own context.Context, err error) step {
 		return stepLost
 	case catalog.ErrRestored, catalog.ErrAlreadyAcknowledged:
 		return stepRestored
-	// the cluster stores this as the result for the sequence number
+	// the cluster stores this error as the result for the sequence number
 	case catalog.ErrTableImporting, catalog.ErrGracePeriod:
 		return stepDone
 	case catalog.ErrUnknownServerError: // an error without a specific code
@@ -181,8 +181,8 @@ func withRef(req wire.Request, ref *pb.ClientRef) proto.Message {
 	return to.Interface()
 }
 
-// setFields makes a shallow copy of the populated fields of the source message in the destination
-// message.
+// setFields copies the populated fields from the source message to the destination message. The
+// copy is shallow.
 func setFields(to, from protoreflect.Message) {
 	from.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		to.Set(fd, v)

@@ -15,7 +15,7 @@ import (
 )
 
 // Client is a client for one Stave cluster. It is safe for concurrent use. A process should share
-// one Client, because each has its own connections, registration and watermark.
+// one Client, because each Client has its own connections, registration and watermark.
 type Client struct {
 	cfg     config
 	pool    *pool
@@ -67,13 +67,14 @@ func (c *Client) Close() error {
 // closed returns the reason why the client was closed: ErrClosed or an *api.RestoredError.
 func (c *Client) closed() error { return cmp.Or(context.Cause(c.pool.ctx), ErrClosed) }
 
-// cause returns the reason why the client was closed or ctx is done, or nil if neither is the case.
+// cause returns the reason why the client was closed or why ctx is done. It returns nil if the
+// client is open and ctx is not done.
 func (c *Client) cause(ctx context.Context) error {
 	return cmp.Or(context.Cause(c.pool.ctx), context.Cause(ctx))
 }
 
-// unregisterBudget is how long Close waits to unregister. If that fails, the registration
-// eventually expires.
+// unregisterBudget is how long Close waits for the client to unregister. If unregistering fails,
+// the registration eventually expires.
 const unregisterBudget = 500 * time.Millisecond
 
 func (c *Client) unregister() {
@@ -90,8 +91,8 @@ func (c *Client) unregister() {
 	}
 }
 
-// spawn runs f in a goroutine that Close waits for. Its context is canceled when the client closes.
-// spawn returns false if the client is already closed.
+// spawn runs f in a goroutine that Close waits for. The context passed to f is canceled when the
+// client closes. spawn returns false if the client is already closed.
 func (c *Client) spawn(f func(ctx context.Context)) bool {
 	return c.pool.goFunc(func() { f(c.pool.ctx) })
 }

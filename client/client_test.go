@@ -133,7 +133,7 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 	f.mu.Unlock()
 	wantErr, wantTries := row.Code, 1
 	switch {
-	// the cluster stores this as the result for the sequence number
+	// the cluster stores this error as the result for the sequence number
 	case row.Code == catalog.ErrTableImporting, row.Code == catalog.ErrGracePeriod:
 	case row.Code == catalog.ErrRestored, row.Code == catalog.ErrAlreadyAcknowledged:
 		wantErr = catalog.ErrOutcomeUnknown

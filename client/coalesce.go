@@ -13,18 +13,18 @@ import (
 type coalescer[K, A any] struct {
 	maxKeys int // maximum number of keys per call
 	call    func(keys []K) (A, error)
-	turn    chan struct{} // semaphore held during a call; synctest does not treat a goroutine blocked on a mutex as idle
+	turn    chan struct{} // held during a call; not a mutex, because synctest does not treat waiting for a mutex as idle
 
 	mu   sync.Mutex
-	next *sharedCall[K, A] // the call that accepts more keys; guarded by mu
+	next *sharedCall[K, A] // the next call, which still accepts keys (guarded by mu)
 }
 
 func newCoalescer[K, A any](maxKeys int, call func(keys []K) (A, error)) *coalescer[K, A] {
 	return &coalescer[K, A]{maxKeys: maxKeys, call: call, turn: make(chan struct{}, 1)}
 }
 
-// sharedCall is one call for several keys. results has the same order as keys, and is valid once
-// done is closed.
+// sharedCall is one call for several keys. The results field has the same order as the keys field,
+// and is valid once the done channel is closed.
 type sharedCall[K, A any] struct {
 	keys    []K
 	done    chan struct{}
@@ -67,8 +67,8 @@ func (g *coalescer[K, A]) do(key K) (A, error) {
 	return s.results[at].value, s.results[at].err
 }
 
-// execute makes the call. If it is rejected because of an invalid key or too many keys, execute
-// bisects the keys and retries, so that one invalid key does not fail the others.
+// execute makes the call. If the call is rejected because of an invalid key or too many keys,
+// execute bisects the keys and retries, so that one invalid key does not fail the others.
 func (g *coalescer[K, A]) execute(keys []K, out []callResult[A]) {
 	a, err := g.call(keys)
 	divide := slices.ContainsFunc([]error{

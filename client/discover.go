@@ -25,7 +25,7 @@ const (
 	readGrace = 350 * time.Millisecond
 )
 
-// errSurplus marks a healthy connection that was only needed for discovery.
+// errSurplus is the reason for closing a healthy connection that was only needed for discovery.
 var errSurplus = errors.New("connection is not needed")
 
 // candidate is the response of an endpoint during discovery.
@@ -36,8 +36,8 @@ type candidate struct {
 	err     error // why the connection is not used; guarded by pool.mu
 }
 
-// discover connects to all endpoints and returns how long to wait before the next call to discover.
-// The caller must hold mu.
+// discover connects to all endpoints and returns how long the caller should wait before calling it
+// again. The caller must hold mu.
 func (p *pool) discover(now time.Time, readOnly bool) time.Duration {
 	p.resolve(now)
 	next := stagger
@@ -88,7 +88,7 @@ func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
 func (q *peer) pending(since time.Time) bool { return q.candidate == nil && q.failedAt.Before(since) }
 
 // queriedAll reports whether every endpoint has responded, or has failed since the given time. It
-// retries endpoints whose failure is older. The caller must hold mu.
+// retries endpoints that last failed before that time. The caller must hold mu.
 func (p *pool) queriedAll(since time.Time) bool {
 	all := !p.mu.resolving
 	for _, q := range p.mu.peers {
@@ -133,9 +133,9 @@ func (p *pool) finishDiscovery(since time.Time) {
 	}
 }
 
-// selectCluster returns the ID of the only cluster, or of the cluster that has a majority of the
-// endpoints. It returns "" if there is no such cluster. One-node clusters are considered only if
-// there is no larger cluster.
+// selectCluster returns the ID of the cluster to use. If the endpoints belong to several clusters,
+// it selects the cluster that has a majority of the endpoints, or returns "" if there is none.
+// One-node clusters are considered only if there is no larger cluster.
 func selectCluster(list []*candidate, endpoints int) string {
 	larger := slices.ContainsFunc(list, func(c *candidate) bool { return !c.alone })
 	votes := map[string]int{}
@@ -152,8 +152,8 @@ func selectCluster(list []*candidate, endpoints int) string {
 	return ""
 }
 
-// retryUnreached keeps querying unreachable endpoints if the client selected a one-node cluster
-// without a response from them.
+// retryUnreached keeps querying the endpoints that had not responded when the client selected a
+// one-node cluster.
 func (p *pool) retryUnreached() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -164,10 +164,10 @@ func (p *pool) retryUnreached() {
 	}
 }
 
-// checkProvisional closes the client if it selected the wrong one-node cluster. The evidence is st,
-// the status reported by peer q, which belongs to another cluster. After discovery, a status
-// without a leader is ignored, because that node may be left over from the cluster that the
-// selected one was recovered from. The caller must hold mu.
+// checkProvisional closes the client if it selected the wrong one-node cluster. It bases the
+// decision on the status st of peer q, which belongs to another cluster. After discovery, a status
+// that reports no leader is ignored, because the peer may be left over from an old cluster that was
+// recovered into the selected one. The caller must hold mu.
 func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
 	if p.cfg.follow && !q.blocksWrites && !slices.ContainsFunc(p.mu.peers, (*peer).connected) {
 		return // the selected cluster may have been lost and recovered; checkReplaced handles that case

@@ -17,15 +17,15 @@ type Election struct {
 // Election returns a handle for the named election. It does not contact the cluster.
 func (c *Client) Election(name string) Election { return Election{c, name} }
 
-// Leader describes the leader of an election: the value that it passed to Campaign, its session and
-// its fencing token. Token is 0 if there is no leader.
+// Leader describes the leader of an election. It contains the value that the leader passed to
+// Campaign, the leader's session and its fencing token. Token is 0 if there is no leader.
 type Leader struct {
 	Value   []byte
 	Session catalog.ClientID
 	Token   catalog.Revision
 }
 
-// Leadership is the claim of a session that has won an election.
+// Leadership represents the claim that a session holds after it wins an election.
 type Leadership struct{ *Claim }
 
 // Campaign blocks until the session becomes the leader, ctx is done or the session expires.

@@ -14,7 +14,7 @@ import (
 
 const dnsScheme = "dns:///"
 
-// endpoint is one address of the cluster, or a name that resolves to the addresses of several
+// endpoint is either the address of one node, or a name that resolves to the addresses of several
 // nodes.
 type endpoint struct {
 	host, port string
@@ -100,8 +100,8 @@ func (p *pool) resolve(now time.Time) {
 	})
 }
 
-// lookup resolves all DNS endpoints. It maps each address to the host:port that it was resolved
-// from.
+// lookup resolves all DNS endpoints. The result maps each resolved address to the host:port of its
+// endpoint.
 func (p *pool) lookup() (addrs map[string]string, err error) {
 	addrs = map[string]string{}
 	ctx, cancel := context.WithTimeout(p.ctx, resolveTimeout)

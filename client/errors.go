@@ -16,8 +16,8 @@ import (
 // otherwise.
 var ErrClosed = errors.New("the client is closed")
 
-// CallError is returned for a call that got no final response. It wraps Code and Cause, and also
-// Last unless the outcome is unknown.
+// CallError is returned for a call that got no final response. It wraps Code and Cause. It also
+// wraps Last, unless the outcome is unknown.
 type CallError struct {
 	// Method is the full gRPC method, or the name of a command.
 	Method string
@@ -78,14 +78,14 @@ func (e *CallError) Error() string {
 // Unwrap returns the wrapped errors, starting with Code.
 func (e *CallError) Unwrap() []error {
 	out := []error{e.Code}
-	// Cause may be the error of another call that canceled the context. It must not make this
-	// call's outcome appear unknown.
+	// Cause may be the error with which another call canceled the context. That error must not make
+	// this call's outcome appear unknown.
 	if e.Cause != nil && (e.Code == catalog.ErrOutcomeUnknown || !errors.Is(e.Cause, catalog.ErrOutcomeUnknown)) {
 		out = append(out, e.Cause)
 	}
 	// Do not wrap Last if its code would mislead the caller. If the outcome is unknown, the error
-	// must not match a second code. If nothing changed, the error must not match ErrOutcomeUnknown,
-	// which Last may contain because of another call on the same stream.
+	// must not match a second code. If nothing changed, the error must not match ErrOutcomeUnknown.
+	// Last may contain that code because of another call on the same stream.
 	if e.Last != nil && e.Code != catalog.ErrOutcomeUnknown && !errors.Is(e.Last, catalog.ErrOutcomeUnknown) {
 		out = append(out, e.Last)
 	}
@@ -135,7 +135,7 @@ func (t *trace) attempt(addr string) {
 
 // fail returns the final error of a call that changed nothing.
 func (t *trace) fail(cause error) error {
-	if errors.Is(cause, catalog.ErrRestored) { // the client was closed, which takes precedence over any response
+	if errors.Is(cause, catalog.ErrRestored) { // report that the client was closed instead of any response
 		return cause
 	}
 	t.Last = t.bestError()

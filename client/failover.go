@@ -12,9 +12,10 @@ import (
 // successorPoll is how often another node is queried while the leader does not respond to a probe.
 const successorPoll = 100 * time.Millisecond
 
-// probe checks a link that has pending or abandoned calls and has received nothing for the
-// probeEvery interval. If the link's node is an unresponsive leader, probe fails as soon as another
-// node reports a new leader, which is usually well before probeTimeout.
+// probe checks the health of a link. It is called when the link has pending or abandoned calls and
+// has received nothing for the probeEvery interval. If the link's node is an unresponsive leader,
+// probe fails as soon as another node reports a new leader. This usually happens well before
+// probeTimeout.
 func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
 	if l.raw.silence() < probeEvery || !l.abandoned.Swap(false) && l.calls.Load() == 0 {
 		return nil, nil
@@ -42,7 +43,8 @@ func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
 	return st, err
 }
 
-// awaitSuccessor returns a leader other than l's node, or nil when ctx is done.
+// awaitSuccessor waits until a node other than the one behind link l is the leader, and returns the
+// new leader. It returns nil when ctx is done.
 func (p *pool) awaitSuccessor(ctx context.Context, l *link) *pb.LeaderHint {
 	// Wait first, so that a healthy former leader has time to respond to the probe.
 	for wait := 2 * successorPoll; pause(ctx, wait); wait = successorPoll {

@@ -14,7 +14,7 @@ const maxGracePause = 5 * time.Second
 
 // afterGrace calls the attempt function repeatedly until it returns something other than
 // catalog.ErrGracePeriod. If ctx is done during a pause, the error wraps both the last rejection
-// and the cause of ctx.
+// and the context's cause.
 func afterGrace[T any](ctx context.Context, c *Client, attempt func() (T, error)) (T, error) {
 	for {
 		v, err := attempt()

@@ -144,8 +144,8 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	// Send large commands separately. If a node rejected the message, it would close the stream and
-	// fail all other commands on it.
+	// Send large commands separately. If a node rejected the message, the node would close the
+	// stream, and all other commands on the stream would fail.
 	if !c.cfg.batching || !c.cfg.sessions || size > maxBatchBytes || c.traced(ctx) {
 		method, reply, err := unaryOf(req)
 		if err != nil {
@@ -194,7 +194,8 @@ func resultOf(reply proto.Message, err error) catalog.Result {
 	return catalog.Result{Code: api.CodeOf(err)}
 }
 
-// unaryOf returns the unary method that accepts req, and an empty response message for it.
+// unaryOf returns the unary method that accepts req, and an empty message of that method's response
+// type.
 func unaryOf(req wire.Request) (method string, reply proto.Message, err error) {
 	name := req.ProtoReflect().Descriptor().FullName()
 	var files []protoreflect.FileDescriptor

@@ -34,7 +34,7 @@ type LeaderQuery func(ctx context.Context, leader routing.Leader, buckets []rout
 func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQuery) error {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
-	var left map[routing.TableBucket]bool // buckets that still need a response; nil means all
+	var left map[routing.TableBucket]bool // buckets that still need a response, or nil for all buckets
 	var id catalog.TableID
 	for attempt := 1; ; attempt++ {
 		l, err := c.CompleteLayout(ctx, table)
@@ -87,8 +87,9 @@ type leaderGroup struct {
 	errs    []error
 }
 
-// queryGroups calls query for all servers concurrently. It returns either the buckets to retry and
-// one of their errors, or a permanent error.
+// queryGroups calls the query function for all servers concurrently. If any call fails permanently,
+// it returns that error. Otherwise it returns the buckets to retry, together with one of their
+// errors.
 func queryGroups(
 	ctx context.Context, groups map[catalog.ServerID]*leaderGroup, query LeaderQuery,
 ) (left map[routing.TableBucket]bool, cause, err error) {

@@ -46,11 +46,12 @@ type link struct {
 	raw  *trackedConn
 	// token is sent with every call, unless it is empty.
 	token string
-	// calls is the number of calls in flight. abandoned is set if a call timed out or was canceled
-	// since the last probe. A link with neither is not probed.
+	// The calls field is the number of calls in flight. The abandoned field is set if a call timed
+	// out or was canceled since the last probe. A link is only probed if it has in-flight or
+	// abandoned calls.
 	calls     atomic.Int64
 	abandoned atomic.Bool
-	// commands and reads carry batched calls.
+	// commands and reads are the batchers for commands and for reads, respectively.
 	commands *commandBatcher
 	reads    *readBatcher
 }
@@ -58,7 +59,7 @@ type link struct {
 // trackedConn records when data last arrived and when the connection was closed.
 type trackedConn struct {
 	net.Conn
-	lastRead atomic.Int64 // nanoseconds since start
+	lastRead atomic.Int64 // nanoseconds since the time in the start field
 	start    time.Time
 	once     sync.Once
 	closed   chan struct{}
@@ -110,8 +111,8 @@ func (c *trackedConn) silence() time.Duration {
 // errNotGRPC means that an endpoint is not an API address.
 var errNotGRPC = errors.New("not a gRPC endpoint; use the node's API address, not its HTTP or Raft address")
 
-// ErrTLSRequired is wrapped by the error of a call if a node rejects plaintext connections. Use
-// WithCertsDir or another TLS option.
+// ErrTLSRequired means that a node rejects plaintext connections. Calls return an error that wraps
+// it. Use WithCertsDir or another TLS option.
 var ErrTLSRequired = errors.New("the node requires TLS, but this client has no certificate")
 
 // errRedial prevents gRPC from reconnecting automatically.
@@ -136,8 +137,8 @@ type unauthenticatedError struct{ error }
 
 func (*unauthenticatedError) Unwrap() error { return catalog.ErrAuthenticate }
 
-// openLink connects to addr and queries the node's identity. name is the "host:port" against which
-// the node's certificate is verified.
+// openLink connects to addr and queries the node's identity. The node's certificate is verified
+// against the "host:port" in the name parameter.
 func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.StatusResponse, error) {
 	dctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	c, err := cfg.dial(dctx, addr)
@@ -193,8 +194,8 @@ func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.S
 		l.close()
 		return nil, nil, &identifyError{addr, err}
 	}
-	// gRPC may complete a call before it reports the connection as ready, and the pool drops links
-	// that are not ready.
+	// Wait until gRPC reports the connection as ready, which may happen after a call has completed.
+	// The pool drops links that are not ready.
 	for l.conn.GetState() == connectivity.Connecting && l.conn.WaitForStateChange(hctx, connectivity.Connecting) {
 	}
 	l.id = identity{st.GetCluster().GetClusterId(), st.GetNodeId()}
@@ -221,7 +222,8 @@ func (l *link) request(
 	return s, errorOf(err)
 }
 
-// close closes the transport first, so that calls in flight fail with a broken connection.
+// close closes the link. It closes the transport first, so that calls in flight fail with a broken
+// connection.
 func (l *link) close() {
 	_ = l.raw.Close()
 	_ = l.conn.Close()

@@ -13,13 +13,13 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// noTimeout is an effectively infinite timeout. A context without any deadline would get the
-// client's default timeout.
+// noTimeout is an effectively infinite timeout. It is needed because a context without a deadline
+// would get the client's default timeout.
 const noTimeout = math.MaxInt64 * time.Nanosecond
 
-// Claim represents a lock that a session holds, or an election that it has won. It is valid until
-// it is released or the session expires. A paused or partitioned holder may not notice that its
-// claim has expired, so its writes must be fenced with Token or Guard.
+// Claim represents a lock that a session holds, or an election that a session has won. A claim is
+// valid until it is released or the session expires. A paused or partitioned holder may not notice
+// that its claim has expired, so its writes must be fenced with Token or Guard.
 type Claim struct {
 	s     *Session
 	key   string
@@ -88,7 +88,7 @@ func queuePrefix(kind, name string) (string, error) {
 	return kind + "/" + name + "/", nil
 }
 
-// claim adds a key to the named queue and waits until it is at the front.
+// claim adds a key to the named queue and waits until the key is at the front.
 func (s *Session) claim(ctx context.Context, kind, name string, value []byte) (*Claim, error) {
 	queue, err := queuePrefix(kind, name)
 	if err != nil {
@@ -152,7 +152,7 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	case err == nil:
 	case !errors.Is(err, catalog.ErrOutcomeUnknown) || !errors.As(err, &call):
 		return
-	default: // wait for the outcome of the put first, or it could take effect after the delete
+	default: // wait for the outcome of the put first, so that the put cannot take effect after the delete
 		if _, state := c.s.c.Outcome(ctx, call.Client, call.Sequence); state == OutcomeNever {
 			return
 		}
@@ -169,9 +169,9 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	}
 }
 
-// await waits until the queue has no older claim. It only watches its immediate predecessor, so
-// that a release wakes just one waiter. This is the ZooKeeper lock recipe that avoids the herd
-// effect.
+// await waits until the queue has no older claim. Each claim only watches its immediate
+// predecessor, so that a release wakes just one waiter. This is the ZooKeeper lock recipe that
+// avoids the herd effect.
 func (c *Claim) await(ctx context.Context, queue string) error {
 	for {
 		rows, meta, err := readQueue(ctx, c.s.c, queue)
@@ -204,7 +204,8 @@ func (c *Claim) await(ctx context.Context, queue string) error {
 	}
 }
 
-// readQueue returns the entries of a queue, unordered. It skips the keys of nested names.
+// readQueue returns the entries of a queue in no particular order. It skips keys that belong to
+// queues with nested names.
 func readQueue(ctx context.Context, c *Client, queue string) (rows []*catalog.KeyValue, meta Meta, err error) {
 	all, meta, err := c.KeyValues(ctx, queue)
 	for _, r := range all {
@@ -215,8 +216,8 @@ func readQueue(ctx context.Context, c *Client, queue string) (rows []*catalog.Ke
 	return rows, meta, err
 }
 
-// awaitChange waits until a key with the given prefix changes after the given catalog state was
-// read. It may return spuriously.
+// awaitChange waits for a change to a key with the given prefix. Only changes that are newer than
+// the given catalog state count. It may return spuriously.
 func awaitChange(ctx context.Context, c *Client, prefix string, after Meta) error {
 	w, err := c.Watch(ctx, WatchOptions{
 		From: catalog.Some(after.Revision), Incarnation: after.Incarnation,

@@ -34,8 +34,8 @@ const (
 // Option configures a Client. New reports all invalid options together.
 type Option func(*config) error
 
-// option returns an Option that calls the set function if valid is true. Otherwise the Option fails
-// with the given problem.
+// option returns an Option that calls the set function if the valid parameter is true. Otherwise
+// the Option returns an error with the given message.
 func option(valid bool, problem string, set func(*config)) Option {
 	return func(c *config) error {
 		if !valid {
@@ -84,13 +84,14 @@ func WithConnectTimeout(d time.Duration) Option {
 	return option(d >= minTimeout && d <= maxTimeout, problem, func(c *config) { c.connect = d })
 }
 
-// WithRecordTTL sets how long the cluster keeps the registration of an idle client. It must be
-// between 1 s and the default of 1 h.
+// WithRecordTTL sets how long the cluster keeps the registration of an idle client. The TTL must be
+// between 1 s and 1 h. The default is 1 h.
 //
-// Use a shorter TTL for processes that make a few writes and exit without calling Close, because
-// the cluster keeps at most catalog.MaxClients registrations and then evicts the longest-idle ones.
-// A client whose registration has expired registers again automatically. Only a write that was in
-// flight for that whole time fails, with catalog.ErrOutcomeUnknown.
+// Use a shorter TTL for processes that make a few writes and exit without calling Close. The
+// cluster keeps at most catalog.MaxClients registrations, and evicts the longest-idle ones when it
+// reaches that limit. A client whose registration has expired registers again automatically.
+// Expiration only affects a write that was in flight for the whole TTL. Such a write fails with
+// catalog.ErrOutcomeUnknown.
 func WithRecordTTL(d time.Duration) Option {
 	const low, high = time.Duration(catalog.MinClientTTL) * time.Millisecond, time.Duration(catalog.ClientTTL) * time.Millisecond
 	return option(d >= low && d <= high, fmt.Sprintf("record TTL is %s, want %s to %s", d, low, high), func(c *config) {
@@ -145,7 +146,7 @@ func WithToken(text string) Option {
 }
 
 // WithTokenFile is like WithToken, but reads the token from a file. The client polls the file, and
-// reconnects with the new token within a second after it changes. Replace the token before it
+// reconnects with the new token within a second after the file changes. Replace the token before it
 // expires.
 func WithTokenFile(path string) Option {
 	return func(c *config) error {
@@ -194,9 +195,9 @@ func WithBatching(on bool) Option {
 	return option(true, "", func(c *config) { c.batching = on })
 }
 
-// WithoutRegistration disables client registration, and with it the deduplication of writes. A
-// write that may have been executed is then never retried: if no response arrives, it fails with
-// catalog.ErrOutcomeUnknown.
+// WithoutRegistration disables client registration, which also disables the deduplication of
+// writes. The client then never retries a write that may have been executed. If no response
+// arrives, the write fails with catalog.ErrOutcomeUnknown.
 func WithoutRegistration() Option {
 	return option(true, "", func(c *config) { c.sessions = false })
 }
@@ -208,15 +209,15 @@ func WithoutRegistration() Option {
 // A switch has the same effects as a restore within a cluster. In-flight writes fail with
 // catalog.ErrOutcomeUnknown, watches without WatchOptions.Snapshot fail with an *api.RestoredError,
 // and tablet servers must register again. The new cluster rejects the sessions, guards and leases
-// of the old one.
+// of the old cluster.
 func WithFollowRestore() Option {
 	return option(true, "", func(c *config) { c.follow = true })
 }
 
 // WithClusterMismatchHandler sets a function to call when the client starts ignoring an endpoint
-// because it belongs to another cluster. The error includes the endpoint and both cluster IDs, and
-// is also logged as a warning. f may be called concurrently, and must not block or close the
-// client.
+// that belongs to another cluster. The error passed to f includes the endpoint and both cluster
+// IDs, and is also logged as a warning. f may be called concurrently. It must not block, and must
+// not close the client.
 func WithClusterMismatchHandler(f func(error)) Option {
 	return option(f != nil, "cluster mismatch handler is nil", func(c *config) { c.onMismatch = f })
 }

@@ -40,12 +40,13 @@ func (s OutcomeState) String() string {
 	return fmt.Sprintf("state %d", uint8(s))
 }
 
-// Outcome resolves a write that failed with catalog.ErrOutcomeUnknown. ID and seq are the Client
-// and Sequence fields of its CallError. The client retains the last 4,096 outcomes.
+// Outcome returns the outcome of a write that failed with catalog.ErrOutcomeUnknown. The id and seq
+// parameters are the Client and Sequence fields of the write's CallError. The client retains the
+// last 4,096 outcomes.
 //
-// Outcome blocks until the outcome is known, which requires a leader, or until ctx is done. Until
-// the outcome is known, the write may still take effect, even after later writes. An executed write
-// may have been rejected, so check Result.Code.
+// Outcome blocks until the outcome is known or ctx is done. Determining the outcome requires a
+// leader. Until the outcome is known, the write may still take effect, even after later writes. An
+// executed write may have been rejected, so check Result.Code.
 func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (catalog.Result, OutcomeState) {
 	o := c.results.get(writeID{id, seq})
 	if o == nil {
@@ -61,7 +62,8 @@ func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (
 	return o.result, o.state
 }
 
-// outcome tracks one ambiguous write. state and result are valid once decided is closed.
+// outcome tracks one ambiguous write. The state and result fields are valid once the decided
+// channel is closed.
 type outcome struct {
 	decided chan struct{}
 	state   OutcomeState

@@ -14,8 +14,8 @@ import (
 const (
 	// stagger is how long the client waits for one address before it also tries the next.
 	stagger = 200 * time.Millisecond
-	// leaderGrace is how long calls wait for a new connection to the leader before they use another
-	// node, which would forward them.
+	// leaderGrace is how long calls wait for a new connection to the leader. After that, they use
+	// another node, which forwards them to the leader.
 	leaderGrace = 100 * time.Millisecond
 
 	minBackoff = 20 * time.Millisecond
@@ -54,8 +54,8 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 	}
 }
 
-// ErrNoNode is wrapped by the error of a call that was not sent because the client is not connected
-// to any node.
+// ErrNoNode means that a call was not sent because the client is not connected to any node. The
+// call returns an error that wraps ErrNoNode.
 var ErrNoNode = errors.New("no node is connected")
 
 // NoNodeError matches ErrNoNode and describes why each address is not connected.
@@ -69,7 +69,7 @@ func (e *NoNodeError) Error() string {
 	return ErrNoNode.Error() + ": " + e.known.Error()
 }
 
-// Is matches ErrNoNode, and ErrTLSRequired if a node rejected a plaintext connection.
+// Is matches ErrNoNode. It also matches ErrTLSRequired if a node rejected a plaintext connection.
 func (e *NoNodeError) Is(target error) bool {
 	return target == ErrNoNode || target == ErrTLSRequired && errors.Is(e.known, ErrTLSRequired)
 }
@@ -88,7 +88,7 @@ func (e *NoNodeError) Unwrap() error {
 	return nil
 }
 
-// unreachable returns the reason why no node is usable, or nil if one is.
+// unreachable returns the reason why no node is usable, or nil if there is a usable node.
 func (p *pool) unreachable() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -180,7 +180,7 @@ func (p *pool) choose(waited time.Duration, leader, readOnly bool, avoid map[str
 	case waited < stagger*time.Duration(connecting):
 		return nil, stagger
 	}
-	if l := p.ready(func(*link) bool { return true }); l != nil { // a node that failed before is better than none
+	if l := p.ready(func(*link) bool { return true }); l != nil { // as a last resort, use a node that failed before
 		return l, 0
 	}
 	if tried != nil {
@@ -189,8 +189,9 @@ func (p *pool) choose(waited time.Duration, leader, readOnly bool, avoid map[str
 	return nil, next
 }
 
-// leaderLink returns the link to the leader, or starts connecting and returns how long calls should
-// wait for it. An unreachable leader only delays calls during leaderGrace.
+// leaderLink returns the link to the leader. If there is none, it starts connecting and returns how
+// long calls should wait for the connection. An unreachable leader delays calls for at most
+// leaderGrace.
 func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait time.Duration) {
 	h := p.mu.leader
 	if h == (hint{}) {

@@ -25,13 +25,13 @@ type peer struct {
 	failures   int
 	notBefore  time.Time
 	err        error
-	// other is set if the last attempt reached a node of another cluster.
+	// The other field is set if the last connection attempt reached a node of another cluster.
 	other *otherCluster
 	// candidate is set while a new connection waits in awaitCluster.
 	candidate *candidate
 	failedAt  time.Time // time of the last connection attempt that got no response
-	// blocksWrites is set during a connection attempt that may show that the client selected the
-	// wrong cluster.
+	// blocksWrites is set while writes must wait for a connection attempt, because the attempt
+	// could reveal that the client selected the wrong cluster.
 	blocksWrites bool
 }
 
@@ -42,16 +42,17 @@ type pool struct {
 	ctx       context.Context //nolint:containedctx // controls the lifetime of the pool's goroutines
 	stop      context.CancelCauseFunc
 	wg        sync.WaitGroup
-	// commands and reads count the batched calls.
+	// commands and reads count the batched commands and the batched reads, respectively.
 	commands, reads batchLoad
-	// onNewCluster is called before the client follows another cluster. It is called without holding mu.
+	// onNewCluster is called before the client switches to another cluster. The pool does not hold
+	// mu during the call.
 	onNewCluster func()
 
 	mu struct {
 		sync.Mutex
 		peers   []*peer
 		cluster string // empty during discovery
-		// provisional is set while the selected cluster is only known to have one node.
+		// provisional is set as long as the client knows of only one node in the selected cluster.
 		provisional bool
 		// The resolved map contains the host name for each address of a DNS endpoint. The host
 		// names are used to verify certificates. The members field contains the addresses from the
@@ -94,7 +95,8 @@ func newPool(cfg *config, endpoints []endpoint, m *metrics) *pool {
 	return p
 }
 
-// goFunc starts a goroutine that close waits for. It returns false if the pool is closed.
+// goFunc starts a goroutine that the close method waits for. It returns false if the pool is
+// closed.
 func (p *pool) goFunc(f func()) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -114,7 +116,8 @@ func (p *pool) close() {
 	p.wg.Wait()
 }
 
-// end fails all calls with cause and closes all connections. Only the first cause is kept.
+// end fails all calls with the given cause and closes all connections. If it is called more than
+// once, only the first cause is kept.
 func (p *pool) end(cause error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -237,11 +240,11 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 }
 
 // replacedGrace is how long in-flight calls may keep using a replaced token. The connection is then
-// closed, so that watches resume and writes are retried on a new one.
+// closed, so that watches and writes move to a new connection.
 const replacedGrace = DefaultTimeout
 
-// monitor supervises a link until it closes. It removes the link from the pool when the node shuts
-// down or the token changes, and closes it if the node stops responding.
+// monitor supervises a link until the link closes. It removes the link from the pool when the node
+// shuts down or the token changes. It closes the link if the node stops responding.
 func (p *pool) monitor(l *link) {
 	defer l.close()
 	t := time.NewTicker(probeEvery)
@@ -285,7 +288,8 @@ func (p *pool) monitor(l *link) {
 	}
 }
 
-// forget removes a link from the pool. If cause is set, reconnecting is delayed by a backoff.
+// forget removes a link from the pool. If the cause is not nil, the pool waits for a backoff before
+// it reconnects.
 func (p *pool) forget(l *link, cause error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -309,7 +313,8 @@ func (p *pool) forget(l *link, cause error) {
 	p.signal()
 }
 
-// observeStatus updates members and leader from the status of a node. The caller must hold mu.
+// observeStatus updates the known members and the known leader from the status of a node. The
+// caller must hold mu.
 func (p *pool) observeStatus(st *pb.StatusResponse) {
 	h := st.GetHeader()
 	at := position{api.IncarnationFromProto(h.GetIncarnation()), catalog.Revision(h.GetRevision())}

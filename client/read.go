@@ -20,8 +20,8 @@ import (
 type Meta struct {
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
-	// Age is set for stale reads to the time since the node's last contact with the leader. It is
-	// -1 for other reads.
+	// Age is the time since the node's last contact with the leader. It is only set for stale
+	// reads, and is -1 for other reads.
 	Age time.Duration
 }
 
@@ -120,9 +120,10 @@ type PartitionRow struct {
 // Buckets returns the partition's effective bucket count. See catalog.EffectiveCount.
 func (r PartitionRow) Buckets() (int32, error) { return catalog.EffectiveCount(r.Table, r.Partition) }
 
-// Partition returns one partition of the table at the given path. name consists of the partition
-// values in partition key order, joined by "$". It returns catalog.ErrTableNotExist or
-// catalog.ErrPartitionNotExists if the table or partition does not exist.
+// Partition returns one partition of the table at the given path. The partition name consists of
+// the partition values in partition key order, joined by "$". Partition returns
+// catalog.ErrTableNotExist or catalog.ErrPartitionNotExists if the table or partition does not
+// exist.
 func (c *Client) Partition(ctx context.Context, table, name string, opts ...ReadOption) (PartitionRow, Meta, error) {
 	res, err := pb.NewCatalogClient(c).GetPartition(ctx, &pb.GetPartitionRequest{
 		Consistency: consistency(opts), Table: table, Name: name,

@@ -13,8 +13,8 @@ import (
 )
 
 // registration is a client ID issued by the cluster, together with the sequence numbers allocated
-// under it. If the cluster no longer recognizes the ID, the client registers again, and the writes
-// in flight under the old ID have an unknown outcome.
+// for that ID. If the cluster no longer recognizes the ID, the client registers again, and the
+// writes in flight under the old ID have an unknown outcome.
 type registration struct {
 	id catalog.ClientID
 
@@ -100,8 +100,8 @@ func (r *registration) watermark() uint64 {
 	return r.sequences.Ack()
 }
 
-// take allocates the next sequence number. If the window is full, it returns a channel that is
-// closed when the watermark advances.
+// take allocates the next sequence number. If too many writes are in flight, it instead returns a
+// channel that is closed when the watermark advances.
 func (r *registration) take() (t ticket, wait <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -160,8 +160,8 @@ type pendingRegistration struct {
 	lastErr error
 }
 
-// begin allocates a sequence number. It registers the client if necessary, and blocks while the
-// window is full. If it returns an error, the write was not sent.
+// begin allocates a sequence number for a write. It registers the client if necessary, and blocks
+// while too many writes are in flight. If it returns an error, the write was not sent.
 func (s *registrar) begin(ctx context.Context) (ticket, error) {
 	for {
 		r, err := s.registration(ctx)
@@ -183,7 +183,8 @@ func (s *registrar) begin(ctx context.Context) (ticket, error) {
 	}
 }
 
-// errWindow is reported for a write that timed out waiting for space in the window.
+// errWindow is reported for a write that timed out before it was sent, because too many other
+// writes were in flight.
 var errWindow = &catalog.Error{
 	Code: catalog.ErrBusy, Limit: catalog.ClientWindow,
 	Message: "the client has too many writes in flight",
@@ -191,7 +192,7 @@ var errWindow = &catalog.Error{
 
 // registration returns the current registration, registering first if there is none.
 func (s *registrar) registration(ctx context.Context) (*registration, error) {
-	var last error // last error of a registration that timed out while this caller waited
+	var last error // last error from an earlier registration attempt that timed out
 	for {
 		s.mu.Lock()
 		if s.closed {
@@ -247,8 +248,8 @@ func (s *registrar) unregistered(p *pendingRegistration) error {
 	return fmt.Errorf("%w: %v", errRegistration, last)
 }
 
-// registerBudget is the timeout for one registration. Callers that are still waiting then start
-// another.
+// registerBudget is the timeout for one registration. After it expires, callers that are still
+// waiting start a new registration.
 const registerBudget = 30 * time.Second
 
 func (s *registrar) run(ctx context.Context, p *pendingRegistration) {
@@ -289,7 +290,8 @@ func (s *registrar) close() catalog.ClientID {
 }
 
 // drop discards a registration because the cluster no longer recognizes it, or because the client
-// is switching clusters. Its sequence numbers must never be sent to a different cluster.
+// is switching clusters. The registration's sequence numbers must never be sent to a different
+// cluster.
 func (s *registrar) drop(r *registration) {
 	if r == nil {
 		return

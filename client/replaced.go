@@ -15,9 +15,9 @@ type otherCluster struct {
 	incarnation catalog.Incarnation
 }
 
-// checkReplaced detects that another cluster has taken over the client's endpoints, in which case
-// retries would never succeed. It then closes the client, or switches clusters if WithFollowRestore
-// is set.
+// checkReplaced checks whether another cluster has taken over the client's endpoints. If so,
+// retries would never succeed, so it closes the client. With WithFollowRestore, it switches to the
+// other cluster instead.
 func (p *pool) checkReplaced() {
 	p.mu.Lock()
 	other, own := p.replacement(), p.mu.cluster
@@ -52,7 +52,7 @@ func (p *pool) checkReplaced() {
 
 // forgetFailures discards the recorded connection failures, so that each unreachable address is
 // tried again before the cluster is considered replaced. A node that failed before the other
-// cluster appeared may have recovered since. The caller must hold mu.
+// cluster appeared may be reachable again. The caller must hold mu.
 func (p *pool) forgetFailures() {
 	for _, q := range p.mu.peers {
 		if q.other == nil {

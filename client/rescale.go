@@ -19,8 +19,8 @@ type Rescale struct {
 	// Table is the table path, "database.table".
 	Table   string
 	Buckets int32
-	// ExpectedEpoch, if set, must equal the table's layout epoch. A conflict is then returned to
-	// the caller instead of being retried.
+	// ExpectedEpoch, if set, must equal the table's layout epoch. When it is set, a conflict is
+	// returned to the caller instead of being retried.
 	ExpectedEpoch catalog.Opt[catalog.Epoch]
 	// Propagate sets the new bucket count in the lake table. It is called before each commit
 	// attempt with the latest table state, which it must not modify. It must be idempotent, because
@@ -76,7 +76,8 @@ func (c *Client) Rescale(ctx context.Context, r Rescale) (catalog.Result, error)
 	}
 }
 
-// rescaleOnce makes one attempt to propagate and commit, based on table state t.
+// rescaleOnce makes one attempt to propagate the bucket count to the lake and commit the rescale. t
+// is the table state on which the attempt is based.
 func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (catalog.Result, error) {
 	if r.ExpectedEpoch.Set && r.ExpectedEpoch.V != t.Epoch {
 		return catalog.Result{}, &catalog.Error{
@@ -104,8 +105,8 @@ func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (
 	})
 }
 
-// bucketLimit returns the bucket limit of the table's database, or of the cluster if the database
-// has none.
+// bucketLimit returns the bucket limit of the table's database. If the database has no limit, it
+// returns the cluster's limit.
 func (c *Client) bucketLimit(ctx context.Context, t *catalog.Table) (uint32, error) {
 	db, m, err := c.Database(ctx, t.Database())
 	if err != nil {

@@ -31,7 +31,7 @@ type RouterOptions struct {
 	// cache is cleared. The default is 100,000 and the maximum is 16,777,216.
 	Partitions int
 	// Pending is the maximum number of partitions that are being looked up or created at one time.
-	// At the limit, rows of other uncached partitions are rejected with catalog.ErrBusy. The
+	// At the limit, a row that would need another lookup is rejected with catalog.ErrBusy. The
 	// default is 16,384.
 	Pending int
 	// Attempts is the maximum number of attempts per request in Do and Retry, including attempts
@@ -70,15 +70,15 @@ func (o RouterOptions) validate() error {
 // RouteOption configures one call to Router.Do, Router.Route or Router.RouteAll.
 type RouteOption struct{ create, idempotent bool }
 
-// CreatePartition creates the partition of a row if it does not exist. Without this option, the call
-// fails with catalog.ErrPartitionNotExists. Use it for writes only, so that a read of a mistyped
-// partition creates nothing.
+// CreatePartition creates a row's partition if the partition does not exist. Without this option,
+// the call fails with catalog.ErrPartitionNotExists. Use it for writes only, so that a read with a
+// mistyped partition value does not create a partition.
 func CreatePartition() RouteOption { return RouteOption{create: true} }
 
 // Idempotent declares that a request may safely be executed more than once, so that Router.Do also
-// retries it after a transport error. Reads are idempotent. So is an upsert, if it is acceptable
-// for a retry to overwrite a concurrent write by another process. Appends and increments are not,
-// unless the server detects duplicates. Route and RouteAll ignore this option.
+// retries it after a transport error. Reads are idempotent. An upsert is idempotent if it is
+// acceptable for a retry to overwrite a concurrent write by another process. Appends and increments
+// are not idempotent, unless the server detects duplicates. Route and RouteAll ignore this option.
 func Idempotent() RouteOption { return RouteOption{idempotent: true} }
 
 func mergeRouteOptions(opts []RouteOption) (all RouteOption) {
@@ -250,8 +250,8 @@ func partitionOf(l *routing.Layout, row []routing.Value) (string, error) {
 
 // RouteAll routes a batch of rows. It looks up uncached partitions concurrently, and creates them
 // if CreatePartition is set. All rows of a partition are routed with the same layout. errs is nil
-// if every row was routed. Otherwise it has one entry per row, which is nil for rows that were
-// routed.
+// if every row was routed. Otherwise errs has one entry per row, and the entries of the routed rows
+// are nil.
 func (r *Router) RouteAll(
 	ctx context.Context, rows [][]routing.Value, opts ...RouteOption,
 ) (routes []routing.Route, errs []error) {
@@ -279,7 +279,7 @@ func (r *Router) RouteAll(
 			routes[i], errs[i] = r.Route(ctx, row, opts...)
 		}
 	}
-	for chunk := range slices.Chunk(names, max(r.o.Pending/2, 1)) { // leave room for other callers
+	for chunk := range slices.Chunk(names, max(r.o.Pending/2, 1)) { // leave some of the pending lookups to other callers
 		var wg sync.WaitGroup
 		for _, name := range chunk {
 			wg.Go(func() {
@@ -314,10 +314,10 @@ func (r *Router) NewBatch(full routing.Route) {
 	}
 }
 
-// IsPast reports whether a row's partition belongs to an earlier period than now, according to the
-// table's auto partitioning time unit, format and zone. It returns false if the partition value is
-// not a valid time. It returns catalog.ErrTableNotPartitioned for an unpartitioned table, and can
-// also return the errors of Route.
+// IsPast reports whether a row's partition belongs to an earlier period than the given time.
+// Periods are defined by the table's auto partitioning time unit, format and zone. IsPast returns
+// false if the partition value is not a valid time. It returns catalog.ErrTableNotPartitioned for
+// an unpartitioned table, and can also return the errors of Route.
 func (r *Router) IsPast(ctx context.Context, row []routing.Value, now time.Time) (bool, error) {
 	l, err := r.Layout(ctx)
 	if err != nil {

@@ -29,8 +29,8 @@ type countSource struct {
 	table catalog.Opt[catalog.TableID]
 }
 
-// Lookup implements routing.CountSource. It does not create the partition, or wait for its
-// creation.
+// Lookup implements routing.CountSource. It neither creates the partition nor waits for it to be
+// created.
 func (s countSource) Lookup(ctx context.Context, partition string) (routing.PartitionCount, error) {
 	l, err := s.read(ctx, partition, false)
 	if err != nil {
@@ -58,8 +58,9 @@ func (s countSource) Create(ctx context.Context, partition string) (routing.Part
 	return bucketsOf(p), p.Err
 }
 
-// read bypasses the router's cache, which may be stale. A routing.Channels can learn from a watch
-// that the partition was recreated before the router finds out.
+// read queries the cluster directly, because the router's cache may be stale. A routing.Channels
+// can learn from a watch that a partition was recreated while the router still has the old
+// partition cached.
 func (s countSource) read(ctx context.Context, partition string, create bool) (*routing.Layout, error) {
 	ctx, cancel := s.r.c.withDefaultTimeout(ctx)
 	defer cancel()

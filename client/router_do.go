@@ -88,7 +88,7 @@ func (r *Router) Do(
 }
 
 // orderKey returns the key by which Do orders a row, or "" if the row has no such key. If no layout
-// is cached, orderKey uses the table's last known key columns instead of waiting for a lookup,
+// is cached, orderKey uses the table's last known key columns. It does not wait for a lookup,
 // because calls that wait for a lookup resume in arbitrary order.
 func (r *Router) orderKey(ctx context.Context, row []routing.Value) (string, error) {
 	if key, err := encodeOrderKey(r.layout.keys.Load(), row); err == nil {
@@ -151,7 +151,7 @@ func (r *Router) deliver(
 	return unknown, err
 }
 
-// nextRoute returns the route for the attempt after a failed one.
+// nextRoute returns the route to use for the next attempt after an attempt has failed.
 func (r *Router) nextRoute(
 	ctx context.Context, row []routing.Value, sent routing.Route, attempt int, cause error, o RouteOption,
 ) (routing.Route, error) {
@@ -238,9 +238,9 @@ func (r *Router) sendOnce(
 	return send(ctx, route)
 }
 
-// mayLead reports whether the server in a route may still lead the route's bucket. It returns false
-// if the cluster reports that the bucket was dropped, has no leader, or has a different leader or
-// address.
+// mayLead reports whether the route's server may still lead the route's bucket. It returns false if
+// the cluster reports that the bucket was dropped, has no leader, or has a different leader or
+// leader address.
 func (r *Router) mayLead(ctx context.Context, route routing.Route, was routing.Leader) bool {
 	l, err := r.find.get(ctx, lookupKey{name: route.Name()}, true)
 	if err != nil {

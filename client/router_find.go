@@ -13,20 +13,20 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// lookupKey identifies a lookup of a partition, or of the table record if the name is empty.
-// Lookups that create the partition have a different key from plain lookups, so that a plain lookup
-// never waits for a creation.
+// lookupKey identifies a partition lookup. If the name is empty, it identifies a lookup of the
+// table record. Lookups that create the partition have a different key from plain lookups, so that
+// a plain lookup never waits for a creation.
 type lookupKey struct {
 	name   string
 	create bool
-	// table, if set, is the ID of the table whose partition keys were used to compute the partition
-	// name. If that table was replaced, the lookup returns the new table's layout and creates
-	// nothing.
+	// The table field, if set, is the ID of the table whose partition keys were used to compute the
+	// partition name. If that table was replaced, the lookup returns the new table's layout and
+	// creates nothing.
 	table catalog.Opt[catalog.TableID]
 }
 
-// lookup is one lookup, shared by all callers with the same key. layout and err are valid once done
-// is closed.
+// lookup is the state of one lookup, shared by all callers with the same key. The layout and err
+// fields are valid once the done channel is closed.
 type lookup struct {
 	key    lookupKey
 	done   chan struct{}
@@ -44,7 +44,7 @@ type finder struct {
 	jobs    sync.WaitGroup
 	reads   *coalescer[string, found]
 	creates *coalescer[missing, struct{}]
-	failed  atomic.Pointer[CallError] // error of the last RPC if it got no response, otherwise nil
+	failed  atomic.Pointer[CallError] // error of the last RPC, or nil if that RPC got a response
 
 	mu      sync.Mutex
 	pending map[lookupKey]*lookup // lookups in flight
@@ -65,8 +65,8 @@ func (f *finder) close() {
 	f.jobs.Wait()
 }
 
-// get returns a layout that resolves key. If the fresh parameter is true, the layout is guaranteed
-// to have been read after this call started.
+// get returns a layout that answers the lookup for the given key. If the fresh parameter is true,
+// the layout is guaranteed to have been read after this call started.
 func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.Layout, error) {
 	for {
 		q, err := f.startOrJoin(key, fresh)
@@ -94,9 +94,9 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 	}
 }
 
-// startOrJoin starts a lookup or joins the one in flight. Callers that need a fresh layout share
-// the next lookup instead, because the one in flight may return an older state than they have
-// already seen.
+// startOrJoin starts a lookup, or joins the lookup that is in flight. Callers that need a fresh
+// layout share the next lookup instead, because the in-flight lookup may return an older state than
+// they have already seen.
 func (f *finder) startOrJoin(key lookupKey, fresh bool) (*lookup, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -205,14 +205,15 @@ func (f *finder) budget() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(f.ctx, f.r.c.cfg.timeout-f.r.c.cfg.timeout/8)
 }
 
-// recordError saves an RPC's error for callers that time out before their own lookup finishes.
+// recordError saves an RPC's error, so that it can be reported to callers that time out before
+// their own lookup finishes.
 func (f *finder) recordError(err error) {
 	failed, _ := errors.AsType[*CallError](err)
 	f.failed.Store(failed)
 }
 
-// found contains the cached layout after a read. Its current field is false if the response was
-// stale.
+// found is the result of a read, and contains the updated layout from the cache. The current field
+// is false if the response was stale.
 type found struct {
 	layout  *routing.Layout
 	current bool
@@ -254,12 +255,12 @@ type missing struct {
 	name  string
 }
 
-// create creates partitions. It ignores errors that report a dropped table or an unknown outcome,
-// because the next read reveals what happened and creation is idempotent.
+// create creates partitions. It ignores errors that report a dropped table or an unknown outcome.
+// This is safe because creation is idempotent and the next read reveals what happened.
 func (f *finder) create(list []missing) (struct{}, error) {
 	ctx, cancel := f.budget()
 	defer cancel()
-	// If the table was replaced between two reads, only the newer one exists.
+	// If the table was replaced between two reads, only the newer table exists.
 	t := slices.MaxFunc(list, func(a, b missing) int { return cmp.Compare(a.table.ID, b.table.ID) }).table
 	var specs []catalog.PartitionSpec
 	for _, m := range list {
@@ -281,7 +282,7 @@ func (f *finder) create(list []missing) (struct{}, error) {
 // never resurrects a dropped partition.
 type routerLayout struct {
 	current atomic.Pointer[routing.Layout]    // nil if nothing is cached; read without mu
-	keys    atomic.Pointer[routing.TableKeys] // keys of the most recent layout; never reset
+	keys    atomic.Pointer[routing.TableKeys] // table keys from the most recent layout, kept even after eviction
 	assign  *routing.Assigners                // evicts the same partitions as the cached layout
 	limit   int                               // maximum number of cached partitions
 
@@ -328,8 +329,8 @@ func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.
 	return fetched, true
 }
 
-// of returns the cached layout if that layout has the same table and incarnation as the route.
-// Otherwise it returns nil.
+// The of method returns the cached layout if that layout has the same table and incarnation as the
+// route. Otherwise it returns nil.
 func (r *routerLayout) of(sent routing.Route) *routing.Layout {
 	if l := r.current.Load(); l != nil && l.Incarnation() == sent.Incarnation && l.Table().ID == sent.Table {
 		return l
@@ -337,7 +338,8 @@ func (r *routerLayout) of(sent routing.Route) *routing.Layout {
 	return nil
 }
 
-// dropPartition removes the partition of a route that is known to be dropped.
+// dropPartition evicts the route's partition from the cache. The caller must know that the
+// partition was dropped.
 func (r *routerLayout) dropPartition(sent routing.Route) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -347,8 +349,8 @@ func (r *routerLayout) dropPartition(sent routing.Route) {
 	}
 }
 
-// invalidate evicts the partition of a rejected route, unless the cache already has a different
-// bucket count for it.
+// invalidate evicts the route's partition after a server rejected the route. It keeps the partition
+// if the cached bucket count already differs from the route's bucket count.
 func (r *routerLayout) invalidate(sent routing.Route) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -370,8 +372,8 @@ func (r *routerLayout) forgetLeader(sent routing.Route) {
 	}
 }
 
-// forget evicts a table that may have been dropped. Only a read can confirm the drop, because a
-// restore can bring the table back before tablet servers know about it.
+// forget evicts a table that may have been dropped. Only a read from the cluster can confirm the
+// drop, because tablet servers may be unaware of a restore that brought the table back.
 func (r *routerLayout) forget(in catalog.Incarnation, id catalog.TableID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -380,7 +382,7 @@ func (r *routerLayout) forget(in catalog.Incarnation, id catalog.TableID) {
 	}
 }
 
-// dropTable removes a table that was dropped.
+// dropTable evicts a table from the cache. The caller must know that the table was dropped.
 func (r *routerLayout) dropTable(id catalog.TableID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -63,7 +63,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 	defer cancel()
 	next, moved := sent, false
 	if what.Refresh {
-		// Requests in flight to a dropped partition share one refresh.
+		// If a partition is dropped, all in-flight requests to it share one refresh.
 		if l := r.layout.of(sent); l != nil && l.Dropped(sent.Name(), sent.Partition) {
 			return routing.Route{}, &catalog.Error{
 				Code: catalog.ErrPartitionNotExists, Message: sent.TableBucket().String() + " was dropped with its partition",

@@ -14,8 +14,8 @@ import (
 )
 
 // checkSendable returns the encoded size of m, or an error if m exceeds maxMessageBytes or contains
-// invalid UTF-8. Such a message must not join a batch. It would fail the whole batch, which would
-// look like a broken stream and be retried forever.
+// invalid UTF-8. Such a message must not join a batch, because it would make the whole batch fail.
+// The failure would look like a broken stream, so the batch would be retried forever.
 func checkSendable(m proto.Message) (size int, err error) {
 	if size = proto.Size(m); size > maxMessageBytes {
 		return 0, &catalog.Error{

@@ -78,13 +78,13 @@ func (s *Session) Done() <-chan struct{} { return s.life.Done() }
 func (s *Session) Err() error { return context.Cause(s.life) }
 
 // SafeUntil returns the earliest time at which another session could acquire this session's locks.
-// This is one TTL after the last successful renewal was sent, so every renewal extends it. A holder
-// that does not fence its writes with a token must stop by that time.
+// This time is one TTL after the last successful renewal was sent, so every renewal extends it. A
+// lock holder that does not fence its writes with a token must stop writing by that time.
 func (s *Session) SafeUntil() time.Time { return s.sent.Load().Add(s.ttl) }
 
-// Close deletes the session and everything that it owns. It waits for the cluster's confirmation
-// until the session would have expired anyway, but no longer than the client's timeout. If Close
-// returns an error, the session expires after its TTL instead.
+// Close deletes the session and everything that the session owns. It waits for the cluster to
+// confirm the deletion. The wait is limited by the session's remaining TTL and by the client's
+// timeout. If Close returns an error, the session expires after its TTL instead.
 func (s *Session) Close() error {
 	s.end(ErrClosed)
 	ctx, cancel := context.WithTimeout(context.Background(),

@@ -95,7 +95,8 @@ func (s State) String() string {
 	return b.String()
 }
 
-// metrics contains the client's counters. They exist even without a registerer.
+// metrics contains the client's counters. The counters are maintained even if no registerer is
+// configured.
 type metrics struct {
 	attempts         prometheus.Counter
 	retries          *prometheus.CounterVec
@@ -130,7 +131,8 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 		share(reg, &m.lookups))
 }
 
-// share registers a collector, or uses the one that another client registered.
+// share registers a collector. If another client has already registered the same collector, share
+// uses the existing one.
 func share[C prometheus.Collector](reg prometheus.Registerer, c *C) error {
 	err := reg.Register(*c)
 	var there prometheus.AlreadyRegisteredError

@@ -14,15 +14,15 @@ type LakeSnapshot struct {
 	Table     catalog.TableID
 	ID        catalog.SnapshotID
 	Committed catalog.Millis // wall time
-	// Offsets contains the offset of every bucket in the partitions that have data in the lake,
-	// ordered by partition ID. Readers resume at these offsets, and read unlisted partitions from
-	// the beginning.
+	// Offsets contains the log offset of every bucket, ordered by partition ID. It only covers
+	// partitions that have data in the lake. Readers resume at these offsets, and read unlisted
+	// partitions from the beginning.
 	Offsets []catalog.LakeOffsets
 }
 
-// LakeSnapshot returns the latest lake snapshot of a table with a consistent list of its offsets.
-// It returns catalog.ErrTableNotExist or catalog.ErrLakeSnapshotNotExist if the table or snapshot
-// does not exist.
+// LakeSnapshot returns a table's latest lake snapshot, including a consistent list of the
+// snapshot's offsets. It returns catalog.ErrTableNotExist or catalog.ErrLakeSnapshotNotExist if the
+// table or snapshot does not exist.
 func (c *Client) LakeSnapshot(ctx context.Context, table string, opts ...ReadOption) (LakeSnapshot, Meta, error) {
 	pages, meta, err := list[pb.GetLakeSnapshotResponse](ctx, c, pb.Storage_GetLakeSnapshot_FullMethodName,
 		&pb.GetLakeSnapshotRequest{Consistency: consistency(opts), Table: table})

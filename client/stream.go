@@ -58,7 +58,7 @@ type stream struct {
 
 var _ grpc.ClientStream = (*stream)(nil)
 
-// start opens the stream, retrying until the call's timeout.
+// start opens the stream. It retries until the call times out.
 func (s *stream) start(kind callKind, attempt func(context.Context, *link) error) error {
 	limit := s.c.cfg.timeout
 	if d, ok := s.ctx.Deadline(); ok {

@@ -20,8 +20,8 @@ type token struct {
 	text atomic.Pointer[string]
 }
 
-// read returns the token, first reloading it from its file, if any. If the file is invalid, for
-// example because it is partially written, read returns the previous token.
+// read returns the token. If the token comes from a file, read reloads the file first. If the file
+// is invalid, for example because it is partially written, read returns the previous token.
 func (t *token) read() string {
 	if t.file != "" {
 		_ = t.load() //nolint:errcheck // on error, the previous token is kept

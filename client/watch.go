@@ -23,12 +23,13 @@ type WatchFilter struct {
 
 // WatchOptions configures a watch.
 type WatchOptions struct {
-	// From is the exclusive start revision. If it is unset, the watch starts after the current
-	// revision. Unless Snapshot is set, Watch then blocks until a node has reported that revision.
+	// From is the exclusive start revision. If From is unset, the watch starts after the current
+	// revision. In that case, Watch blocks until a node has reported the current revision, unless
+	// Snapshot is set.
 	From catalog.Opt[catalog.Revision]
 	// Incarnation, if not zero, is the incarnation that From refers to.
 	Incarnation catalog.Incarnation
-	// Until is the inclusive end revision. After it, Next returns io.EOF.
+	// Until is the inclusive end revision. Once the watch has reached it, Next returns io.EOF.
 	Until  catalog.Opt[catalog.Revision]
 	Filter WatchFilter
 	// Snapshot starts the watch with a consistent snapshot of the state. If From is set, a snapshot
@@ -46,8 +47,8 @@ type Batch struct {
 	Incarnation catalog.Incarnation
 	// Revision is the revision to resume from once the batch is processed.
 	Revision catalog.Revision
-	// Event is nil for bookmarks and snapshots. Unless WatchOptions.Before is set, updates and
-	// creations look the same here; use Wire to distinguish them.
+	// Event is nil for bookmarks and snapshots. Unless WatchOptions.Before is set, Event does not
+	// distinguish updates from creations. Use Wire to distinguish them.
 	Event *catalog.Event
 	// Snapshot reports whether Rows contains the full state at Revision. A snapshot replaces
 	// everything that was delivered before it.
@@ -59,8 +60,8 @@ type Batch struct {
 	Objects []*pb.Object
 }
 
-// Bookmark reports whether the batch is a bookmark, which guarantees that all changes up to its
-// revision have been delivered.
+// Bookmark reports whether the batch is a bookmark. A bookmark guarantees that all changes up to
+// its revision have been delivered.
 func (b *Batch) Bookmark() bool { return b.Event == nil && !b.Snapshot }
 
 // watchBuffer is how many batches are read ahead of the caller.
@@ -148,12 +149,13 @@ type watchCursor struct {
 	c    *Client
 	o    WatchOptions
 	call *call // retries the stream on other nodes
-	// If the resume field is set, the watch resumes in incarnation inc, after the revision in the
-	// last field. That revision and earlier ones are not delivered again in the same incarnation.
+	// If resume is true, the watch resumes from the position in the inc (incarnation) and last
+	// (revision) fields. Within that incarnation, events up to and including that revision are not
+	// delivered again.
 	inc    catalog.Incarnation
 	last   catalog.Revision
 	resume bool
-	begun  chan struct{} // closed once the start revision is known, for a watch that starts at the current revision
+	begun  chan struct{} // closed once a watch without a start revision learns the current revision
 	// compacted is the set of nodes that cannot resume the watch because they have compacted
 	// revision last+1.
 	compacted map[string]bool
@@ -219,7 +221,7 @@ func (f *watchCursor) afterCompacted(l *link) step {
 func (f *watchCursor) afterRestored(err error) step {
 	var r *api.RestoredError
 	if errors.As(err, &r) && !f.inc.IsZero() && r.Incarnation.Compare(f.inc) < 0 {
-		return stepElsewhere // this node has not learned of the restore yet
+		return stepElsewhere // the responding node has not learned of the restore yet
 	}
 	if !f.o.Snapshot {
 		return stepDone

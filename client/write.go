@@ -39,7 +39,8 @@ type TableSpec struct {
 	// BucketKeys lists the columns that determine a row's bucket. The default is the primary key
 	// without the partition keys.
 	BucketKeys []string
-	// Buckets is the bucket count of the table, or of each new partition. The default is 1.
+	// Buckets is the bucket count of an unpartitioned table, or of each new partition of a
+	// partitioned table. The default is 1.
 	Buckets int32
 	// ReplicationFactor is the number of replicas of each bucket. The default is 1.
 	ReplicationFactor int32
@@ -68,16 +69,17 @@ func (c *Client) CreateTable(ctx context.Context, table string, spec TableSpec) 
 	return err
 }
 
-// DropTable drops a table with all its partitions, if it exists.
+// DropTable drops a table and all its partitions. It does nothing if the table does not exist.
 func (c *Client) DropTable(ctx context.Context, table string) error {
 	_, err := c.Do(ctx, catalog.DropTable{Table: table, IfExists: true})
 	return err
 }
 
-// CreatePartition creates a partition with the table's current bucket count, unless it exists. name
-// consists of the partition values in partition key order, joined by "$".
+// CreatePartition creates a partition with the table's current bucket count. It does nothing if the
+// partition already exists. The partition name consists of the partition values in partition key
+// order, joined by "$".
 //
-// It can return catalog.ErrTableNotExist, catalog.ErrTableNotPartitioned or
+// CreatePartition can return catalog.ErrTableNotExist, catalog.ErrTableNotPartitioned or
 // catalog.ErrPartitionSpecInvalid. If there are too few tablet servers, it returns
 // catalog.ErrInvalidReplicationFactor.
 func (c *Client) CreatePartition(ctx context.Context, table, name string) error {
@@ -108,7 +110,8 @@ func (c *Client) partitionSpecs(
 	if err != nil {
 		return 0, nil, err
 	}
-	// Table.Spec ignores extra values, which would select another partition.
+	// Reject extra values here. Table.Spec would ignore them, and the command would affect another
+	// partition.
 	if n := strings.Count(name, "$") + 1; t.Partitioned() && n != len(t.PartitionKeys) {
 		return 0, nil, &catalog.Error{
 			Code: catalog.ErrPartitionSpecInvalid,
@@ -119,9 +122,9 @@ func (c *Client) partitionSpecs(
 	return t.ID, []catalog.PartitionSpec{t.Spec(&catalog.Partition{Name: name})}, nil
 }
 
-// Get returns the value of a key, and its version for use with CompareAndSet. If the key does not
-// exist, it returns version 0 and catalog.ErrKeyNotExist. Use KeyValue to get the key's other
-// metadata.
+// Get returns a key's value and version. The version can be passed to CompareAndSet. If the key
+// does not exist, Get returns version 0 and catalog.ErrKeyNotExist. Use KeyValue to get the key's
+// other metadata.
 func (c *Client) Get(ctx context.Context, key string, opts ...ReadOption) (value []byte, version uint64, err error) {
 	kv, _, err := c.KeyValue(ctx, key, opts...)
 	if err != nil {

@@ -39,9 +39,9 @@ type Assigners struct {
 // assigner is the state of one partition.
 type assigner struct {
 	of        *LayoutPartition
-	available []int32 // buckets with a leader; may be empty
+	available []int32 // the buckets that have a leader, if any
 	next      uint32  // round-robin counter
-	current   int32   // sticky bucket; -1 before the first row
+	current   int32   // the sticky bucket, or -1 before the first row
 }
 
 // NewAssigners returns an Assigners whose random choices are determined by seed.
@@ -97,7 +97,8 @@ func (a *Assigners) Forget(id catalog.PartitionID) {
 	delete(a.mu.byID, id)
 }
 
-// of returns the assigner for p. It creates a new one if the partition's metadata was refreshed.
+// The of method returns the assigner for p. It creates a new assigner if the partition's metadata
+// was refreshed.
 func (a *Assigners) of(p *LayoutPartition) *assigner {
 	if s := a.mu.byID[p.ID]; s != nil && s.of == p {
 		return s

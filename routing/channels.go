@@ -28,8 +28,8 @@ type CountSource interface {
 	// Lookup returns the partition with the given name. For an unpartitioned table, the empty name
 	// refers to the whole table.
 	Lookup(ctx context.Context, partition string) (PartitionCount, error)
-	// Create creates a partition if it does not exist, and returns it with its actual count. Channels calls it only in
-	// strict mode.
+	// Create creates a partition if it does not exist, and returns the partition with its actual
+	// bucket count. Channels calls Create only in strict mode.
 	Create(ctx context.Context, partition string) (PartitionBuckets, error)
 }
 

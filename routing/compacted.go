@@ -68,8 +68,9 @@ func appendCompactedValidated(dst []byte, c *keyColumn, v *Value) []byte {
 	}
 }
 
-// compactedMaxLen returns the maximum key length excluding the contents of string and binary
-// columns, and the row indexes of those columns. It returns 0 if the length exceeds shortKey.
+// compactedMaxLen returns the maximum key length, not counting the contents of string and binary
+// columns. It also returns the row indexes of those columns. The returned length is 0 if it would
+// exceed shortKey.
 func compactedMaxLen(cols []keyColumn) (n int, text []int) {
 	for i := range cols {
 		switch c := &cols[i]; c.kind {

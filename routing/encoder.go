@@ -14,7 +14,7 @@ type KeyEncoder struct {
 	cols   []keyColumn
 	width  rowWidth
 	fixed  int   // Paimon only: size of the null bits and the fixed-length slots
-	maxLen int   // Fluss only: maximum key length excluding string and binary data; 0 if it exceeds shortKey
+	maxLen int   // Fluss only: maximum key length without string and binary data, or 0 if above shortKey
 	text   []int // row indexes of the string and binary columns
 }
 

@@ -6,7 +6,7 @@ import (
 )
 
 // Enumerate returns all partitions of the table with their bucket counts, ordered by ID, in the
-// form that Buckets expects. It never returns a partial list: it returns ErrPartialLayout if the
+// form that Buckets expects. It never returns a partial list. It returns ErrPartialLayout if the
 // layout is incomplete, and catalog.ErrStaleMetadata if the bucket count of any partition is
 // unknown.
 func (l *Layout) Enumerate() ([]PartitionBuckets, error) {
@@ -66,8 +66,8 @@ func (l *Layout) CheckLakeBucket(partition string, bucket int32) error {
 }
 
 // ErrLakeCount is returned when a partition has different bucket counts in the lake and in the
-// catalog. This means that the lake's bucket spec was changed outside of Stave, and that the same
-// bucket ID refers to different rows in each.
+// catalog. This means that the lake's bucket spec was changed outside of Stave. The same bucket ID
+// then refers to different rows in the lake and in the catalog.
 var ErrLakeCount = errors.New("routing: lake bucket count mismatch")
 
 // CheckLakeCount verifies the bucket count that a lake records for a partition. If partition is

@@ -9,8 +9,8 @@ import (
 
 // Errors returned when creating a KeyEncoder, PartitionNamer or TableKeys.
 var (
-	// ErrUnsupportedType is returned when a column's type cannot be part of a key in the chosen format, or of a
-	// partition name.
+	// ErrUnsupportedType is returned when a column's type is not supported in keys of the chosen
+	// format, or is not supported in partition names.
 	ErrUnsupportedType = errors.New("routing: unsupported key type")
 	// ErrKeyColumns is returned when the number or names of the key columns are invalid for the
 	// format or the table.
@@ -58,7 +58,8 @@ var (
 	ErrRestoreState = errors.New("routing: invalid restored state")
 	// ErrConflictingOffsets is returned when two fragments claim different offsets for one bucket.
 	ErrConflictingOffsets = errors.New("routing: conflicting checkpoint offsets")
-	// ErrDataInconsistency is returned when a bucket's log ends before the offset its checkpoint recorded.
+	// ErrDataInconsistency is returned when a bucket's log ends before the offset that was recorded
+	// in the checkpoint.
 	ErrDataInconsistency = errors.New("routing: data inconsistency")
 	// ErrMissingOffset is returned when the current log end offset of an owned bucket is unknown.
 	ErrMissingOffset = errors.New("routing: missing current offset")
@@ -71,7 +72,7 @@ type ColumnError struct {
 	Column   string // name of the column
 	Position int    // zero-based position in the key
 	Type     catalog.DataType
-	Reason   string // the violated constraint; may be empty
+	Reason   string // the violated constraint, if any
 	Err      error  // the sentinel error
 }
 

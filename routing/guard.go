@@ -16,7 +16,7 @@ type Activation struct {
 	// may be empty.
 	Table, Partition string
 	Count            int32
-	Leading          bool // this server leads the bucket
+	Leading          bool // set if this server leads the bucket
 	LeaderEpoch      catalog.LeaderEpoch
 	BucketEpoch      catalog.BucketEpoch
 	// ISR is retained by the guard and must not be modified.
@@ -29,7 +29,7 @@ type GuardUpdate struct {
 	// guard does not check the order of updates.
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
-	Reset       bool // the update is a snapshot that replaces all replicas
+	Reset       bool // set if the update is a snapshot that replaces all replicas
 	Epochs      map[catalog.TableID]catalog.Epoch
 	// Keyless contains the tables in Epochs that have no bucket key. Their rows may go to any
 	// bucket, so the guard does not check bucket counts for them.
@@ -40,8 +40,8 @@ type GuardUpdate struct {
 	// reused.
 	DroppedTables     []catalog.TableID
 	DroppedPartitions map[catalog.TableID][]catalog.PartitionID
-	// Past lists the dropped partitions whose lookups are served by a historical partition with
-	// replicas on this server.
+	// Past lists dropped partitions. It only covers tables whose historical partition has replicas
+	// on this server, because that partition serves the lookups for them.
 	Past []catalog.PastPartition
 }
 
@@ -49,9 +49,9 @@ type GuardUpdate struct {
 // incarnation without setting Reset.
 var ErrGuardOrder = errors.New("routing: update out of order")
 
-// CountError reports an activation whose bucket count is less than 1 or differs from the
-// partition's known count, which is immutable. It indicates a bug in the feed between the catalog
-// and this server. It wraps ErrBucketCount.
+// CountError reports an activation with an invalid bucket count. A count is invalid if it is less
+// than 1, or if it differs from the partition's known count, which never changes. The error
+// indicates a bug in the feed between the catalog and this server. It wraps ErrBucketCount.
 type CountError struct {
 	Bucket TableBucket
 	// Given is the count in the activation. Known is the partition's known count, or 0 if there is
@@ -68,8 +68,8 @@ func (e *CountError) Error() string {
 // Unwrap returns ErrBucketCount.
 func (e *CountError) Unwrap() error { return ErrBucketCount }
 
-// Guard rejects misrouted requests. A tablet server consults it before executing each request, and
-// keeps it up to date with activations and table epochs from the replica feed.
+// Guard rejects misrouted requests. A tablet server consults the guard before executing each
+// request, and keeps the guard up to date with activations and table epochs from the replica feed.
 //
 // Guard is safe for concurrent use. Checks run in parallel. Apply waits for running checks, and its
 // changes are visible to all later checks.
@@ -154,8 +154,8 @@ func (s *guardState) reset() {
 	s.tables, s.partitions, s.past = map[catalog.TableID]guardTable{}, map[guardKey]*guardPartition{}, map[pastKey]int32{}
 }
 
-// Count returns the bucket count of a partition for which this server has, or previously had, a
-// replica.
+// Count returns a partition's bucket count. The count is only known if this server has, or
+// previously had, a replica in that partition.
 func (g *Guard) Count(table catalog.TableID, partition catalog.PartitionID) (int32, bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()

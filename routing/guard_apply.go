@@ -42,7 +42,7 @@ func (g *Guard) Apply(u GuardUpdate) error {
 	if !u.Incarnation.IsZero() {
 		g.incarnation = u.Incarnation
 	}
-	before := g.guardState // even a snapshot must not change a count or decrease an epoch
+	before := g.guardState // even a snapshot must not change a bucket count or decrease an epoch
 	if u.Reset {
 		g.reset()
 	}
@@ -99,7 +99,7 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	c := cmp.Or(cmp.Compare(a.LeaderEpoch, b.leaderEpoch), cmp.Compare(a.BucketEpoch, b.bucketEpoch))
 	late := b.activated && c < 0
 	if b.activated && !b.here && c == 0 {
-		late = rev <= b.removed // with unchanged epochs, only an activation after the removal is valid
+		late = rev <= b.removed // if the epochs are unchanged, the activation is only valid if it is newer than the removal
 	}
 	if late {
 		return nil

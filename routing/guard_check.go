@@ -78,10 +78,11 @@ func (s *guardState) absent(k guardKey) catalog.Code {
 	}
 }
 
-// Rejections contains the per-bucket results of a request in which at least one bucket was
-// rejected. All results are based on the same guard state.
+// Rejections contains the per-bucket results of a request. It is only created if at least one
+// bucket was rejected. All results are based on the same guard state.
 type Rejections struct {
-	// Codes has one code per bucket of the request, in the same order. Buckets with Done may be executed.
+	// Codes has one code per bucket, in request order. The request may be executed for the buckets
+	// whose code is Done.
 	Codes []catalog.Code
 	errs  []error
 }
@@ -110,9 +111,9 @@ func (g *Guard) CheckEach(list []Request) *Rejections {
 	return nil
 }
 
-// CheckWhole checks a request that succeeds or fails as a whole, such as one with a single bucket
-// or a single count for all buckets. It returns the first rejection as a *StaleError or a
-// *catalog.Error.
+// CheckWhole checks a request that succeeds or fails as a whole. Examples are a request for a
+// single bucket, and a request with one bucket count for all its buckets. It returns the first
+// rejection as a *StaleError or a *catalog.Error.
 func (g *Guard) CheckWhole(list []Request) error {
 	g.mu.RLock()
 	defer g.mu.RUnlock()

@@ -7,9 +7,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ErrPastCount is returned for a lookup in a dropped partition whose bucket count was not recorded.
-// This happens if the table has been rescaled and had no historical partition when the partition
-// was dropped. There is no safe fallback count.
+// ErrPastCount is returned for a lookup in a dropped partition if the partition's bucket count was
+// not recorded. This happens if the table has been rescaled and had no historical partition when
+// the partition was dropped. There is no safe fallback count.
 var ErrPastCount = errors.New("routing: bucket count of the dropped partition is unknown")
 
 // PastBucket identifies a bucket of a dropped partition.
@@ -43,10 +43,10 @@ func PastCount(t *catalog.Table, partition string, kept int32) (int32, error) {
 	return 0, fmt.Errorf("%w: partition '%s' of table %s, layout epoch %d", ErrPastCount, partition, t.Path, t.Epoch)
 }
 
-// Historical returns the route for looking up a row in a dropped partition that had count buckets.
-// The row's original bucket ID, modulo the historical partition's bucket count, selects the bucket
-// that serves the lookup, so one server handles all rows of an original bucket. The route must only
-// be used for lookups.
+// Historical returns the route for looking up a row in a dropped partition. The count parameter is
+// the dropped partition's bucket count. The lookup is served by the bucket whose ID is the row's
+// original bucket ID modulo the historical partition's bucket count. One server therefore handles
+// all rows of an original bucket. The route must only be used for lookups.
 //
 // Historical returns an *UnknownPartitionError if the table has no historical partition. Otherwise
 // it returns the same errors as Route.

@@ -48,8 +48,8 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 	return binary.BigEndian.AppendUint32(dst, h), nil
 }
 
-// nullObject reports whether Fluss accepts a null in this column, and computes a bucket for it,
-// even if the column is NOT NULL.
+// nullObject reports whether Fluss accepts a null in this column even if the column is NOT NULL.
+// Fluss computes a bucket for such a null.
 func (c *keyColumn) nullObject() bool {
 	return c.kind == catalog.DecimalType || c.kind == catalog.TimestampType || c.kind == catalog.TimestampLTZType
 }
@@ -85,8 +85,8 @@ func appendJavaText(dst []byte, c *keyColumn, v *Value) []byte {
 }
 
 // appendISODateTime appends an ISO 8601 timestamp as java.time formats it, for example
-// "2023-10-25T12:01:13.182". Years above 9999 have a sign. Zero seconds are omitted unless seconds
-// is true. The fraction has 3, 6 or 9 digits.
+// "2023-10-25T12:01:13.182". Years above 9999 have a sign. If the seconds are zero, they are
+// omitted unless the seconds parameter is true. The fraction has 3, 6 or 9 digits.
 func appendISODateTime(dst []byte, at time.Time, seconds bool) []byte {
 	if at.Year() > 9999 {
 		dst = append(dst, '+')

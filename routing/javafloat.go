@@ -35,8 +35,8 @@ func appendJavaDouble(dst []byte, v float64) []byte {
 	return appendJavaBinary(dst, b>>63 != 0, int(b>>52&0x7ff), b&(1<<52-1), 52, 1023)
 }
 
-// appendJavaBinary appends a number that is given by the fields of its IEEE encoding, with mantissaBits explicit
-// mantissa bits.
+// appendJavaBinary appends a floating-point number, given the fields of its IEEE encoding.
+// mantissaBits is the number of explicit mantissa bits.
 func appendJavaBinary(dst []byte, negative bool, exponent int, mantissa uint64, mantissaBits, bias int) []byte {
 	if exponent == 2*bias+1 && mantissa != 0 {
 		return append(dst, "NaN"...)
@@ -59,8 +59,8 @@ func appendJavaBinary(dst []byte, negative bool, exponent int, mantissa uint64, 
 	return appendJavaDigits(dst, digits, point)
 }
 
-// javaDigits returns the decimal digits of mantissa * 2^exp, mantissa > 0, and the position of the decimal point: the
-// value is 0.d1d2d3... * 10^point.
+// javaDigits returns the decimal digits of mantissa * 2^exp and the position of the decimal point.
+// The value is 0.d1d2d3... * 10^point. The mantissa must be positive.
 func javaDigits(mantissa uint64, exp int) (digits []byte, point int) {
 	precision := bits.Len64(mantissa)
 	top := exp + precision - 1 // value is in 2^top .. 2^(top+1)
@@ -100,16 +100,16 @@ func javaWholeDigits(mantissa uint64, exp, spare int) (digits []byte, point int)
 }
 
 // fraction represents a number as rest/scale * 10^point. The half field is the rounding margin: any
-// decimal within that distance of the number identifies it uniquely. The magnitudes of the fields
-// must match those in the JVM, in order to reproduce its integer overflows.
+// decimal within that distance of the number identifies the number uniquely. The fields must have
+// the same magnitudes as the JVM's variables, in order to reproduce the JVM's integer overflows.
 type fraction struct {
 	rest, scale, half *big.Int
 	point             int
-	width             int // bits of the JVM's arithmetic: 32, 64 or 0 for unbounded
+	width             int // width of the JVM's arithmetic in bits (32 or 64), or 0 if unbounded
 }
 
-// newFraction converts mantissa * 2^exp to a fraction. Its point is an estimate that may be one too
-// high.
+// newFraction converts mantissa * 2^exp to a fraction. The point field of the result is an estimate
+// that may be too high by one.
 func newFraction(mantissa uint64, exp int) fraction {
 	precision := bits.Len64(mantissa)
 	zeros := bits.TrailingZeros64(mantissa)

@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ErrPartialLayout is returned by operations that need all partitions of a table if the layout is
+// ErrPartialLayout is returned when an operation needs all partitions of a table, but the layout is
 // incomplete.
 var ErrPartialLayout = errors.New("routing: layout does not contain all partitions of the table")
 
@@ -27,8 +27,8 @@ type Layout struct {
 	// complete is set if the layout contains every partition that existed at the layout's revision.
 	complete bool
 	// floor is the revision of the latest complete layout that was merged into this one. If a
-	// partition was read before that revision and is not in this layout, it has been dropped.
-	// Invariant: floor <= revision.
+	// partition was read before that revision and is not in this layout, the partition has been
+	// dropped. Invariant: floor <= revision.
 	floor catalog.Revision
 }
 
@@ -49,7 +49,8 @@ type LayoutPartition struct {
 	// Err wraps catalog.ErrStaleMetadata if the partition's bucket count is unknown. Routing never
 	// guesses a count.
 	Err error
-	// leaders is empty, or has one element per bucket, with NoServer for a bucket without a leader.
+	// leaders either is empty or has one element per bucket. The element is NoServer if the bucket
+	// has no leader.
 	leaders []Leader
 }
 
@@ -62,7 +63,8 @@ type Leader struct {
 	LeaderEpoch catalog.LeaderEpoch
 }
 
-// Addr returns the host:port of the leader's first listener, without a "NAME://" prefix, or "" if it has none.
+// Addr returns the host:port of the leader's first listener, with any "NAME://" prefix removed. It
+// returns "" if the leader has no listeners.
 func (l Leader) Addr() string {
 	if len(l.Listeners) == 0 {
 		return ""

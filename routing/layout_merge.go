@@ -16,17 +16,18 @@ type partitionSet struct {
 	names  shardMap[string, *LayoutPartition]
 	ids    shardMap[catalog.PartitionID, *LayoutPartition]
 	floors shardMap[string, partitionFloor]
-	// floor replaces the per-name floors when there are too many. A new partition is only added if
-	// it was read at or after this revision.
+	// floor replaces the per-name floors when there are too many of them. A new partition is only
+	// added if it was read at or after this revision.
 	floor catalog.Revision
-	// first is a direct-mapped cache that lets most routes avoid a map lookup. Each slot keeps the
-	// first partition that was stored in it. Invariant: every cached partition is in the names map.
+	// The first field is a direct-mapped cache that lets most routes avoid a map lookup. Each slot
+	// keeps the first partition that was stored in it. Invariant: every cached partition is in the
+	// names map.
 	first [recentSlots]atomic.Pointer[LayoutPartition]
 }
 
 const recentSlots = 256
 
-// recent is like byName, but uses the cache.
+// recent is like byName, but checks the direct-mapped cache first.
 func (s *partitionSet) recent(name string) *LayoutPartition {
 	n := len(name)
 	h := uint32(n)
@@ -179,9 +180,9 @@ func (l *Layout) With(o *Layout) *Layout {
 	return &out
 }
 
-// Without returns a copy of the layout without the given partition, whose metadata may be stale.
-// Merging a response that was read before the layout's revision does not re-add the partition. The
-// new layout is incomplete.
+// Without returns a copy of the layout that omits the given partition. Use it when the partition's
+// metadata may be stale. Merging a response that was read before the layout's revision does not
+// re-add the partition. The new layout is incomplete.
 func (l *Layout) Without(id catalog.PartitionID) *Layout {
 	gone := l.parts.byID(id)
 	if gone == nil {
@@ -191,8 +192,8 @@ func (l *Layout) Without(id catalog.PartitionID) *Layout {
 }
 
 // WithoutAll returns a copy of the layout with no partitions. Merging a response that was read
-// before the layout's revision does not add any, so evicted and dropped partitions do not reappear.
-// For an unpartitioned table, it returns l.
+// before the layout's revision does not add any partitions, so evicted and dropped partitions do
+// not reappear. For an unpartitioned table, WithoutAll returns l.
 func (l *Layout) WithoutAll() *Layout {
 	if l.whole != nil {
 		return l
@@ -203,9 +204,9 @@ func (l *Layout) WithoutAll() *Layout {
 	return &out
 }
 
-// WithoutDropped is like Without for a partition that was dropped, whether or not the layout
-// contains it. The partition's ID is never added again, but a new partition with the same name can
-// be.
+// WithoutDropped is like Without, but for a partition that was dropped. The layout does not have to
+// contain the partition. A partition with the same ID is never added again, but a new partition
+// with the same name can be added.
 func (l *Layout) WithoutDropped(name string, id catalog.PartitionID) *Layout {
 	if l.whole != nil {
 		return l

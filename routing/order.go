@@ -29,12 +29,13 @@ type KeyOrder struct {
 	queues map[string][]*Turn // active turns by key, oldest first
 }
 
-// Turn is the position of a row or a batch of rows in the queues of its keys. It is not safe for
+// Turn is the position of a row, or of a batch of rows, in the per-key queues. It is not safe for
 // concurrent use.
 type Turn struct {
 	order *KeyOrder
 	keys  []string
-	// behind is the number of keys that have an older active turn. Guarded by order.mu.
+	// The behind field is the number of this turn's keys that have an older active turn. Guarded by
+	// order.mu.
 	behind int
 	first  chan struct{} // closed when the behind counter reaches 0
 }
@@ -94,7 +95,7 @@ func (t *Turn) Leave() {
 		}
 		o.queues[k] = q
 		if i > 0 {
-			continue // the turn was abandoned while it waited: later turns still wait for the older ones
+			continue // this turn was abandoned while waiting, so later turns must still wait for the older turns
 		}
 		if q[0].behind--; q[0].behind == 0 {
 			close(q[0].first)

@@ -51,8 +51,8 @@ func setPaimonNull(dst []byte, start, column int) {
 	dst[start+bit/8] |= 1 << (bit % 8)
 }
 
-// appendPaimonReserved appends zero bytes to reserve space for a null value, and points the value's
-// slot at them.
+// appendPaimonReserved appends zero bytes to reserve space for a null value, and makes the value's
+// slot refer to those bytes.
 func appendPaimonReserved(dst []byte, start, slot int, c *keyColumn) []byte {
 	putPaimonSlot(dst[slot:], len(dst)-start, 0)
 	if c.kind == catalog.DecimalType {

@@ -154,8 +154,8 @@ func appendPartitionValue(dst []byte, k catalog.TypeRoot, v *Value) []byte {
 	}
 }
 
-// appendPartitionDate appends the date of at with the given year. A minus sign counts as one of the four digits of the
-// year.
+// appendPartitionDate appends the date of the given time, but uses the year parameter as the year.
+// A minus sign counts as one of the four digits of the year.
 func appendPartitionDate(dst []byte, year int, at time.Time) []byte {
 	if year == at.Year() && year >= 0 {
 		return at.AppendFormat(dst, "2006-01-02")

@@ -103,8 +103,8 @@ func AfterRefresh(pinned Route, fresh *Layout, attempt, limit int) error {
 	return nil
 }
 
-// CheckReroute returns ErrSameRoute if next has the same partition and bucket count as the stale
-// route. Such a route yields the same bucket and would be rejected again.
+// CheckReroute returns ErrSameRoute if the next route has the same partition and bucket count as
+// the stale route. Such a route yields the same bucket and would be rejected again.
 func CheckReroute(stale, next Route) error {
 	if stale.Incarnation == next.Incarnation && stale.Table == next.Table && stale.Partition == next.Partition &&
 		stale.Count == next.Count {

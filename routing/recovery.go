@@ -139,8 +139,8 @@ func checkFragments(tableID catalog.TableID, fragments []*Fragment) error {
 	return nil
 }
 
-// UndoRange is the offset range [From, To) of the rows that were written to a bucket after the
-// checkpoint and must be undone.
+// UndoRange is the offset range [From, To) of the rows to undo in one bucket. These rows were
+// written after the checkpoint.
 type UndoRange struct {
 	Bucket   TableBucket
 	From, To int64
@@ -154,9 +154,9 @@ type RecoveryPlan struct {
 	Baselines []BucketOffset
 }
 
-// OwnedBuckets returns the buckets that subtask must recover, ordered by partition and then by
-// bucket ID. These are exactly the buckets whose rows s sends to the subtask. It returns the same
-// errors as Shuffle.Owns.
+// OwnedBuckets returns the buckets that the given subtask must recover, ordered by partition and
+// then by bucket ID. These are exactly the buckets that Shuffle s assigns to the subtask. It
+// returns the same errors as Shuffle.Owns.
 func OwnedBuckets(s Shuffle, subtask int32, tableID catalog.TableID, live []PartitionBuckets) ([]TableBucket, error) {
 	var owned []TableBucket
 	for _, p := range live {

@@ -8,18 +8,18 @@ import (
 )
 
 // ErrOldLayout is returned when a round is planned with an older layout than the previous round.
-// Such a layout may lack partitions that were already read, which would later be reread from the
-// beginning.
+// Such a layout may lack partitions that were already read, and a later round would read those
+// partitions again from the beginning.
 var ErrOldLayout = errors.New("routing: the layout is older than the last round")
 
 // Round is the position of an incremental reader, such as a tiering service, a micro-batch job or a
 // source that discovers partitions. The zero value is the position before the first read.
 type Round struct {
-	// Incarnation and Revision are those of the layout that the round was planned with.
+	// Incarnation and Revision identify the layout that was used to plan the round.
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
-	// Offsets contains the next offset to read in each bucket. Missing buckets are at offset 0,
-	// their oldest row.
+	// Offsets contains the next offset to read in each bucket. A bucket that is not listed starts
+	// at offset 0, which is its oldest row.
 	Offsets []BucketOffset
 }
 

@@ -8,9 +8,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Route is the destination of a row. Count is the bucket count from which Bucket was computed. It
-// is sent with the row and never refreshed, so that the tablet server can detect and reject a stale
-// route.
+// Route is the destination of a row. Count is the bucket count from which Bucket was computed.
+// Count is sent with the row and never refreshed, so that the tablet server can detect and reject a
+// stale route.
 type Route struct {
 	Incarnation catalog.Incarnation
 	Table       catalog.TableID
@@ -18,8 +18,8 @@ type Route struct {
 	Bucket      int32
 	Count       int32
 	Epoch       catalog.Epoch // the table's layout epoch when the route was computed
-	// In is the partition's entry in the layout that computed the route. It provides the name and
-	// the leaders.
+	// The In field is the partition's entry in the layout that computed the route. It provides the
+	// partition's name and bucket leaders.
 	In *LayoutPartition
 }
 
@@ -110,10 +110,10 @@ func (l *Layout) Route(row []Value, s *Scratch) (Route, error) {
 	return l.route(p, b), nil
 }
 
-// RouteShort is an allocation-free fast path for Route. It applies when the bucket key has the
-// Fluss format and is at most a few dozen bytes long, and the table is either unpartitioned or
-// partitioned by one string column whose value is a known partition. If RouteShort returns false,
-// out is unchanged and the caller must fall back to RouteAny.
+// RouteShort is an allocation-free fast path for Route. It requires a bucket key that has the Fluss
+// format and is at most a few dozen bytes long. The table must be either unpartitioned or
+// partitioned by one string column, and the row's partition must be in the layout. If RouteShort
+// returns false, it leaves the out parameter unchanged, and the caller must fall back to RouteAny.
 func (l *Layout) RouteShort(out *Route, row []Value) bool {
 	e := l.keys.bucket
 	if e == nil || e.maxLen == 0 || !e.width.fits(row) {
@@ -153,7 +153,7 @@ func (l *Layout) RouteShort(out *Route, row []Value) bool {
 	return true
 }
 
-// bucketIn computes the bucket in a partition whose count is known.
+// bucketIn computes a row's bucket within a partition. The partition's bucket count must be known.
 func (l *Layout) bucketIn(p *LayoutPartition, row []Value, s *Scratch) (int32, error) {
 	e := l.keys.bucket
 	if e == nil {
@@ -211,7 +211,8 @@ type Explanation struct {
 	Format        string // bucket key format
 	KeyColumns    []string
 	Key           string // the encoded bucket key, in hex
-	// Function is the hash function, and Hash its result for the key. The bucket is |Hash| mod Route.Count.
+	// Function is the name of the hash function. Hash is the function's result for the key. The
+	// bucket is |Hash| mod Route.Count.
 	Function string
 	Hash     int32
 	Legacy   bool
@@ -219,7 +220,8 @@ type Explanation struct {
 	Why string
 }
 
-// Explain routes a row and returns how the route was computed. Errors are those of Route.
+// Explain routes a row and describes how the route was computed. It returns the same errors as
+// Route.
 func (l *Layout) Explain(row []Value) (Explanation, error) {
 	var s Scratch
 	r, err := l.Route(row, &s)
@@ -250,7 +252,8 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 	return out, nil
 }
 
-// function returns the name of the hash function and the hash of a key that Bucket accepts.
+// The function method returns the name of the hash function and the hash of the key. The key must
+// be valid for Bucket.
 func (f Format) function(key []byte) (string, int32) {
 	switch f {
 	case FormatPaimon:

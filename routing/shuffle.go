@@ -33,8 +33,8 @@ func NewShuffle(channels int32) (Shuffle, error) {
 func (s Shuffle) Channels() int32 { return s.channels }
 
 // Combines reports whether the choice of channel depends on the partition's name as well as on the
-// bucket ID. That is the case if count, the partition's own bucket count, is not a multiple of the
-// number of channels.
+// bucket ID. That is the case if count is not a multiple of the number of channels. count is the
+// partition's own bucket count.
 func (s Shuffle) Combines(p PartitionRef, count int32) bool {
 	return p.named && s.channels > 0 && count%s.channels != 0
 }
@@ -64,9 +64,9 @@ func (s Shuffle) Channel(p PartitionRef, bucket, count int32) (int32, error) {
 	return int32((int64(first) + int64(bucket)) % int64(s.channels)), nil
 }
 
-// Owns reports whether subtask is the channel that writes the given bucket and recovers it after a
-// failure. It returns ErrParallelism if subtask is not in the range [0, s.Channels()), and
-// otherwise the errors of Channel.
+// Owns reports whether the given subtask is the channel for the given bucket. That subtask writes
+// the bucket and recovers it after a failure. Owns returns ErrParallelism if subtask is not in the
+// range [0, s.Channels()). It can also return the errors of Channel.
 func (s Shuffle) Owns(subtask int32, p PartitionRef, bucket, count int32) (bool, error) {
 	if subtask < 0 || subtask >= s.channels {
 		return false, fmt.Errorf("%w: subtask %d is not in 0..%d", ErrParallelism, subtask, s.channels-1)

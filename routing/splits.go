@@ -13,8 +13,8 @@ import (
 // 2^63). In systems that represent IDs as int64, NoPartition is -1.
 const NoPartition catalog.PartitionID = math.MaxUint64
 
-// TableBucket identifies a bucket. It uses IDs instead of names, so it never refers to a table or
-// partition that was recreated under the same name.
+// TableBucket identifies a bucket. It uses IDs instead of names, so it cannot be confused with a
+// bucket in a table or partition that was recreated under the same name.
 type TableBucket struct {
 	Table     catalog.TableID
 	Partition catalog.PartitionID // NoPartition for an unpartitioned table
@@ -36,7 +36,8 @@ func (b TableBucket) Compare(o TableBucket) int {
 		cmp.Compare(b.Table, o.Table), cmp.Compare(int64(b.Partition), int64(o.Partition)), cmp.Compare(b.Bucket, o.Bucket))
 }
 
-// PartitionBuckets is a partition with its own bucket count, fixed at its creation.
+// PartitionBuckets is a partition together with its own bucket count. The count is fixed when the
+// partition is created.
 type PartitionBuckets struct {
 	ID    catalog.PartitionID // NoPartition for an unpartitioned table
 	Name  string

@@ -9,8 +9,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// TableKeys contains the key encoders of a table. They read full rows in column order. Rows may
-// have any schema version, including a later one, because schema changes only append columns.
+// TableKeys contains the key encoders of a table. The encoders read full rows in column order. Rows
+// may have any schema version, including a later one, because schema changes only append columns.
 //
 // TableKeys is immutable and safe for concurrent use. It depends only on properties that are fixed
 // when the table is created, so it can be cached by table ID indefinitely.

@@ -16,7 +16,7 @@ import (
 // values. The zero value is null. A Value created from a byte slice aliases that slice, which must
 // not be modified while the Value is in use.
 type Value struct {
-	kind catalog.TypeRoot // the value's type; see Value.Kind
+	kind catalog.TypeRoot // the value's type, as returned by Value.Kind
 	i    int64            // an integer, date, time or milliseconds; the IEEE bits of a float; or the low half of a decimal
 	x    int64            // nanoseconds within the millisecond, or the high half of a decimal
 	s    string
@@ -113,8 +113,8 @@ func BigDecimal(unscaled *big.Int) (Value, error) {
 	return Value{kind: catalog.DecimalType, i: int64(d.lo), x: d.hi}, nil
 }
 
-// Kind returns catalog.StringType for CHAR and STRING, catalog.BytesType for BINARY and BYTES, catalog.InvalidType for
-// null, and the root of the column's type otherwise.
+// Kind returns the root of the value's type. It returns catalog.StringType for both CHAR and
+// STRING, catalog.BytesType for both BINARY and BYTES, and catalog.InvalidType for null.
 func (v Value) Kind() catalog.TypeRoot { return v.kind }
 
 // IsNull reports whether v is null.
@@ -169,9 +169,9 @@ func valueKind(root catalog.TypeRoot) catalog.TypeRoot {
 	}
 }
 
-// violation returns the reason why v is not valid for column c, or "" if it is valid. The caller
-// must already have checked the kind. Every encoder and namer calls it, so that values that Go and
-// Java would interpret differently are never routed.
+// violation returns the reason why v is not valid for column c, or "" if v is valid. The caller
+// must already have checked the kind. Every encoder and namer calls violation, so that a value is
+// never routed if Go and Java would interpret it differently.
 func (v *Value) violation(c *keyColumn) string {
 	switch c.kind {
 	case catalog.CharType, catalog.StringType:

@@ -28,8 +28,9 @@ import (
 // timeout limits every wait for a node or a leader.
 const timeout = time.Minute
 
-// Cluster is a cluster with the node IDs "n1", "n2" and so on. Its methods fail the test on errors, so call
-// them from the test's goroutine, unless they state otherwise. Everything is closed when the test finishes.
+// Cluster is a cluster with the node IDs "n1", "n2" and so on. Its methods fail the test on errors.
+// Call them from the test's goroutine, unless a method is documented as safe for concurrent use.
+// Everything is closed when the test finishes.
 type Cluster struct {
 	t       testing.TB
 	net     *memnet.Network
@@ -39,7 +40,7 @@ type Cluster struct {
 
 	mu      sync.Mutex // guards the fields below
 	clients map[*client.Client]string
-	// The hosts field lists all nodes and clients. The isolated field lists those that are
+	// The hosts field lists all nodes and clients. The isolated field lists the hosts that are
 	// disconnected from the network.
 	hosts, isolated []string
 }
@@ -125,7 +126,8 @@ func (c *Cluster) Server(id string) *stave.Server {
 	return c.servers[id]
 }
 
-// Client returns a new client for all nodes, on its own simulated host. It is safe for concurrent use.
+// Client returns a new client that connects to all nodes from its own simulated host. This method
+// is safe for concurrent use.
 func (c *Cluster) Client(opts ...client.Option) *client.Client {
 	c.t.Helper()
 	c.mu.Lock()
@@ -143,7 +145,7 @@ func (c *Cluster) Client(opts ...client.Option) *client.Client {
 	return cl
 }
 
-// Endpoints returns the API addresses of all nodes, for Dial.
+// Endpoints returns the API addresses of all nodes. They can be passed to Dial.
 func (c *Cluster) Endpoints() (out []string) {
 	for _, id := range c.ids {
 		out = append(out, c.configs[id].APIAddr)
@@ -151,8 +153,8 @@ func (c *Cluster) Endpoints() (out []string) {
 	return out
 }
 
-// Dial connects to an endpoint, for example for your own gRPC client. Isolate does not affect these
-// connections. It is safe for concurrent use.
+// Dial connects to an endpoint, for example on behalf of your own gRPC client. Isolate does not
+// affect these connections. Dial is safe for concurrent use.
 func (c *Cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c.net.Host("dialer").Dial(ctx, addr)
 }
@@ -178,7 +180,7 @@ func (c *Cluster) WaitReady() {
 	}
 }
 
-// Leader waits for a leader that a majority confirms, and returns its ID.
+// Leader waits until a quorum confirms a leader, and returns the leader's ID.
 func (c *Cluster) Leader() string {
 	c.t.Helper()
 	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
@@ -206,14 +208,16 @@ func (c *Cluster) Followers() []string {
 	return slices.DeleteFunc(c.reachable(), func(id string) bool { return id == leader })
 }
 
-// Isolate drops all packets between a node and every other node and client, until Heal.
+// Isolate drops all packets between the given node and all other nodes and clients, until Heal is
+// called.
 func (c *Cluster) Isolate(id string) {
 	c.t.Helper()
 	c.check(id)
 	c.isolate(id)
 }
 
-// IsolateClient drops all packets to and from a client returned by Client, until Heal.
+// IsolateClient drops all packets to and from the given client, until Heal is called. The client
+// must have been returned by Cluster.Client.
 func (c *Cluster) IsolateClient(cl *client.Client) {
 	c.t.Helper()
 	c.mu.Lock()
@@ -266,8 +270,8 @@ func (c *Cluster) Crash(id string) {
 	}
 }
 
-// Restart stops a node if it is running, and starts it with its data. It does not wait for the node to
-// catch up; see WaitReady.
+// Restart stops a node if it is running, and starts it again with its existing data. Restart does
+// not wait for the node to catch up; see WaitReady.
 func (c *Cluster) Restart(id string) {
 	c.t.Helper()
 	c.Stop(id)

@@ -11,7 +11,7 @@ import (
 // role is the store's role for a bucket, such as leader or follower.
 type role struct {
 	kind  roleKind
-	epoch catalog.LeaderEpoch // zero unless following or leading
+	epoch catalog.LeaderEpoch // zero unless the store is a follower or the leader
 }
 
 type roleKind uint8
@@ -20,12 +20,13 @@ const (
 	stopped roleKind = iota
 	following
 	leading
-	// unknown is the role during a Store call and after a failed one. It is never the desired role.
+	// unknown is the role while a Store call is running, and after a Store call has failed. It is
+	// never the desired role.
 	unknown
 )
 
-// bucket tracks one replica, from its assignment until the store has stopped it. Server.mu guards
-// all fields.
+// bucket tracks one replica from the time it is assigned until the store has stopped it. Server.mu
+// guards all fields.
 type bucket struct {
 	id routing.TableBucket
 	// latest is the last state received from the feed. It is only up to date while the assigned
@@ -34,7 +35,7 @@ type bucket struct {
 	assigned bool
 	// The want field is the store's desired role, and the have field is its current role.
 	want, have role
-	// needsFollow is set from a successful Lead until the next successful Follow.
+	// needsFollow is set when Store.Lead succeeds, and cleared when Store.Follow next succeeds.
 	needsFollow bool
 	// idle is non-nil while a goroutine has exclusive access to the store for this bucket. That
 	// goroutine closes the channel once the bucket has its desired role, or the server has stopped.
@@ -111,8 +112,8 @@ func (s *Server) reconcileAll() {
 	}
 }
 
-// reconcile computes the role that a bucket should have, and starts the Store calls that lead to
-// it. A role change makes Check fail immediately. The caller must hold s.mu.
+// reconcile computes the role that a bucket should have, and starts the Store calls that are needed
+// to reach that role. A role change makes Check fail immediately. The caller must hold s.mu.
 func (s *Server) reconcile(b *bucket) {
 	var want role
 	switch state := &b.latest.State; {
@@ -136,7 +137,7 @@ func (s *Server) reconcile(b *bucket) {
 	}
 }
 
-// converge calls the store until the bucket has the desired role. The caller has set b.idle.
+// converge calls the store until the bucket has the desired role. The caller must have set b.idle.
 func (s *Server) converge(b *bucket) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

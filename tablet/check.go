@@ -7,8 +7,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// ErrLeaseExpired is returned while the server has no valid lease, so that other servers may lead
-// its buckets. It wraps catalog.ErrNotLeaderOrFollower, which makes a router look for the new leader.
+// ErrLeaseExpired is returned while the server has no valid lease. Other servers may lead its
+// buckets during that time. The error wraps catalog.ErrNotLeaderOrFollower, which makes a router
+// look for the new leader.
 var ErrLeaseExpired error = &catalog.Error{
 	Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server has no valid lease",
 }
@@ -52,15 +53,16 @@ func (s *Server) Check(req routing.Request) error {
 }
 
 // CheckEpoch is like Check, and also returns the leader epoch for which the check passed. Send the
-// epoch with the write, so that the storage can reject writes of a replaced leader.
+// epoch with the write, so that the storage can reject writes from a deposed leader.
 func (s *Server) CheckEpoch(req routing.Request) (catalog.LeaderEpoch, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.check(req)
 }
 
-// CheckHistorical is like Check, for a lookup in a dropped partition that was routed to the table's
-// historical partition. It also returns the errors of routing.Guard.CheckHistorical.
+// CheckHistorical is like Check, but validates a lookup in a dropped partition. Such a lookup is
+// routed to the table's historical partition. CheckHistorical can also return the errors of
+// routing.Guard.CheckHistorical.
 func (s *Server) CheckHistorical(req routing.Request, past routing.PastBucket) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

@@ -27,14 +27,15 @@ type Config struct {
 	// Store holds the data of the server's buckets.
 	Store Store
 
-	// DirectoryID identifies the server's data. The default is derived from ID alone, which tells
-	// the cluster that the data survives every restart, as it does on shared storage.
+	// DirectoryID identifies the server's data. The default is derived from the ID field alone.
+	// With the default, the cluster assumes that the data survives every restart, as it does on
+	// shared storage.
 	//
-	// A store on a local disk should generate a random value, keep it with its data, and pass it
-	// here. If a disk that held the only in-sync replica of a bucket is replaced, Start then fails
-	// instead of serving an empty bucket.
+	// A store on a local disk should generate a random value, save the value on that disk, and pass
+	// it here. Start then fails, instead of serving an empty bucket, if the disk with the bucket's
+	// only in-sync replica has been replaced.
 	DirectoryID string
-	// Rack is the server's failure domain. If every server has one, the replicas of a bucket are
+	// Rack is the server's failure domain. If every server has a rack, the replicas of a bucket are
 	// spread across racks.
 	Rack string
 	// TTL is how long the lease is valid without a renewal, from 1 s to 10 min. The default is
@@ -43,7 +44,8 @@ type Config struct {
 	TTL time.Duration
 	// DrainTimeout limits how long Close tries to transfer leadership. The default is 5 s.
 	DrainTimeout time.Duration
-	// Logger logs lost leases and errors that are retried. The default is slog.Default().
+	// Logger receives messages about lost leases and about errors that cause a retry. The default
+	// is slog.Default().
 	Logger *slog.Logger
 }
 

@@ -11,13 +11,13 @@ import (
 // maxAcks is the maximum number of deletions that one command acknowledges.
 const maxAcks = 1024
 
-// deletion is a Store.Delete call that is pending or running. While it exists, the buckets that it
-// covers stay stopped. Server.mu guards all fields.
+// deletion is a Store.Delete call that is pending or running. The affected buckets stay stopped for
+// as long as the deletion exists. Server.mu guards all fields.
 type deletion struct {
-	// wanted is cleared if the data is needed again: the bucket was moved back, or a restore may
-	// have undone the drop.
+	// The wanted field is cleared if the data is needed again. This happens if the bucket was moved
+	// back, or if a restore may have undone the drop.
 	wanted bool
-	// blocking is set if a bucket that the deletion covers was assigned to this server again and is
+	// The blocking field is set if an affected bucket was assigned to this server again and is
 	// waiting for Store.Delete to return.
 	blocking bool
 	// cancel, if not nil, interrupts the current call or backoff.
@@ -31,7 +31,8 @@ func (d *deletion) withdraw() {
 	}
 }
 
-// withdrawDeletions cancels all deletions except those in keep. The caller must hold s.mu.
+// withdrawDeletions cancels all deletions except those listed in the keep parameter. The caller
+// must hold s.mu.
 func (s *Server) withdrawDeletions(keep []feed.Deletion) {
 	kept := make(map[Deletion]bool, len(keep))
 	for _, d := range keep {
@@ -55,7 +56,7 @@ func (s *Server) deleting(id routing.TableBucket) bool {
 }
 
 // startDeletions stops the buckets that the deletions cover, and schedules the Store.Delete calls.
-// It requires s.mu.
+// The caller must hold s.mu.
 func (s *Server) startDeletions(list []feed.Deletion) {
 	if len(list) == 0 {
 		return
@@ -86,9 +87,9 @@ func (s *Server) startDeletions(list []feed.Deletion) {
 	}
 }
 
-// runDeletion waits for the covered buckets to stop, and then calls Store.Delete until it succeeds.
-// It does not report failures to the cluster, because the cluster gives up on a deletion after five
-// failures, which would leak the data.
+// runDeletion waits for the covered buckets to stop, and then calls Store.Delete until the call
+// succeeds. It does not report failures to the cluster. The cluster gives up on a deletion after
+// five failures, and the data would then never be deleted.
 func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 	for _, c := range idle {
 		<-c
@@ -109,7 +110,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 
 		s.mu.Lock()
 		if err == nil && d.wanted {
-			reg := s.mu.reg // not nil, because losing the registration withdraws all deletions
+			reg := s.mu.reg // reg is not nil, because losing the registration withdraws all deletions
 			reg.deleted = append(reg.deleted, catalog.DeletionAck{Table: id.Table, Partition: id.Partition, Bucket: id.Bucket})
 			wake(reg.wakeAck)
 			break

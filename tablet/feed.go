@@ -18,10 +18,12 @@ import (
 
 var errFeedStalled = errors.New("the feed has stalled")
 
-// followFeed applies the feed, and reopens it after errors, until the registration is lost.
+// followFeed applies the replica feed until the registration is lost. It reopens the feed after
+// errors.
 func (s *Server) followFeed(ctx context.Context, reg *registration) error {
 	for failures := 0; ; failures++ {
-		// The timeout backs off, because a busy node may take a long time to build a snapshot.
+		// The timeout grows after each failure, because a busy node may take a long time to build a
+		// snapshot.
 		applied, err := s.streamFeed(ctx, reg, s.cfg.TTL/4<<min(failures, 4))
 		if leaseLost(err) {
 			return fmt.Errorf("follow the feed: %w", err)
@@ -37,8 +39,8 @@ func (s *Server) followFeed(ctx context.Context, reg *registration) error {
 	}
 }
 
-// streamFeed applies one stream, which starts with a snapshot, until it fails or stalls for longer
-// than timeout. It reports whether it applied any step.
+// streamFeed applies the steps of one feed stream, starting with a snapshot. It returns when the
+// stream fails or stalls for longer than the timeout, and reports whether it applied any step.
 func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time.Duration) (applied bool, err error) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -72,7 +74,8 @@ func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time
 	return applied, err
 }
 
-// apply makes a step visible to Check atomically, and schedules the Store calls that it requires.
+// apply atomically makes a step visible to Check, and schedules the Store calls that the step
+// requires.
 func (s *Server) apply(reg *registration, step *feed.Step) error {
 	update := step.GuardUpdate(s.cfg.ID)
 	s.mu.Lock()
@@ -91,8 +94,8 @@ func (s *Server) apply(reg *registration, step *feed.Step) error {
 	return nil
 }
 
-// receiveStep assembles the next step from the messages of a stream. It calls the received callback
-// after each message.
+// receiveStep assembles the next step from the messages of a stream. After each message, it calls
+// the function in the received parameter.
 func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received func()) (feed.Step, error) {
 	var step feed.Step
 	for {

@@ -20,15 +20,17 @@ const (
 	minISRPoll = 20 * time.Millisecond
 )
 
-// ShrinkISR removes a follower from the ISR of a bucket that this server leads in the given epoch.
-// Call it when the follower lags; the cluster itself removes only servers that fail or shut down.
+// ShrinkISR removes a follower from a bucket's ISR. This server must lead the bucket in the given
+// epoch. Call ShrinkISR when the follower lags, because the cluster itself only removes servers
+// that fail or shut down.
 //
-// Once ShrinkISR returns nil, the follower cannot be elected, and writes may be acknowledged without
-// it, until Store.CaughtUp next returns true for it. That also holds if the follower was not in the
-// ISR yet. After an error, the follower may still be in the ISR.
+// Once ShrinkISR returns nil, the follower cannot be elected, and writes may be acknowledged
+// without waiting for it. This remains true until Store.CaughtUp next returns true for the
+// follower, and applies even if the follower was not in the ISR yet. After an error, the follower
+// may still be in the ISR.
 //
-// It returns catalog.ErrFencedLeaderEpoch if this server does not lead the bucket in that epoch, and
-// the errors of client.Client.Do. Do not call it from Store.CaughtUp.
+// ShrinkISR returns catalog.ErrFencedLeaderEpoch if this server does not lead the bucket in that
+// epoch. It can also return the errors of client.Client.Do. Do not call it from Store.CaughtUp.
 func (s *Server) ShrinkISR(
 	ctx context.Context, id routing.TableBucket, epoch catalog.LeaderEpoch, follower catalog.ServerID,
 ) error {
@@ -47,8 +49,8 @@ func (s *Server) ShrinkISR(
 	}
 }
 
-// shrinkISR sends a change even if the ISR stays the same: the new bucket epoch fences an expansion
-// that is in flight.
+// shrinkISR sends a change even if the ISR stays the same, because the resulting new bucket epoch
+// fences any ISR expansion that is in flight.
 func (s *Server) shrinkISR(
 	ctx context.Context, id routing.TableBucket, epoch catalog.LeaderEpoch, follower catalog.ServerID,
 ) error {
@@ -81,8 +83,9 @@ func isrChange(a feed.Activation) catalog.ISRChange {
 	}
 }
 
-// maintainISR adds followers that have caught up, until ctx is done. Without it, every restart would
-// shrink the ISRs permanently, until no replica could be elected.
+// maintainISR adds followers to the ISR once they have caught up. It runs until ctx is done.
+// Without it, every restart would shrink the ISRs permanently, and eventually no replica could be
+// elected.
 func (s *Server) maintainISR(ctx context.Context, reg *registration) {
 	for sleep(ctx, minISRPoll) {
 		if _, err := s.expandISRs(ctx, reg); err != nil && ctx.Err() == nil {
@@ -96,9 +99,9 @@ func (s *Server) maintainISR(ctx context.Context, reg *registration) {
 	}
 }
 
-// awaitSuccessors waits for a follower to join the ISR of each bucket that has a live follower but
-// only this server in its ISR. It waits for at most half of the drain timeout. This matters in a
-// rolling restart, where the follower has just restarted.
+// awaitSuccessors gives live followers time to join the ISRs in which this server is the only
+// member. It waits until each such ISR has a follower, but for at most half of the drain timeout.
+// This matters in a rolling restart, where the follower has just restarted.
 func (s *Server) awaitSuccessors(ctx context.Context) {
 	s.mu.RLock()
 	reg := s.mu.reg
@@ -106,7 +109,7 @@ func (s *Server) awaitSuccessors(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.DrainTimeout/2)
 	defer cancel()
 	done := make(chan struct{})
-	s.wg.Go(func() { // a blocked Store.CaughtUp must not keep the server serving
+	s.wg.Go(func() { // a blocked Store.CaughtUp call must not prevent the server from stopping
 		defer close(done)
 		for {
 			alone, err := s.expandISRs(ctx, reg)
@@ -121,8 +124,8 @@ func (s *Server) awaitSuccessors(ctx context.Context) {
 	}
 }
 
-// expandISRs makes one attempt to add every live follower that has caught up. It reports whether it
-// found a bucket with a live follower and only this server in the ISR.
+// expandISRs makes one attempt to add every live, caught-up follower to its bucket's ISR. It
+// reports whether any bucket has a live follower while this server is the only member of its ISR.
 func (s *Server) expandISRs(ctx context.Context, reg *registration) (alone bool, err error) {
 	short := s.underReplicated(reg)
 	if len(short) == 0 {
@@ -156,8 +159,8 @@ func (s *Server) expandISRs(ctx context.Context, reg *registration) (alone bool,
 		if len(adjust.Changes) == 0 {
 			continue
 		}
-		// The cluster rejects a change if the bucket has changed in the meantime. The next attempt
-		// uses the new state.
+		// The cluster rejects an ISR change if the bucket has changed in the meantime. The next
+		// attempt uses the bucket's new state.
 		if _, err := s.client.Do(ctx, adjust); err != nil {
 			return alone, err
 		}

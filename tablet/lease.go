@@ -16,10 +16,11 @@ import (
 )
 
 const (
-	// The server stops serving TTL/driftShare early, in case its clock is slower than the
-	// cluster's.
+	// The server stops serving TTL/driftShare before its lease expires, in case its clock runs
+	// slower than the cluster's clocks.
 	driftShare = 100
-	// predecessorPoll is the interval at which the lease of an earlier process is read.
+	// predecessorPoll is the interval at which the server polls the lease of an earlier process
+	// with the same ID.
 	predecessorPoll = 250 * time.Millisecond
 )
 
@@ -28,17 +29,18 @@ const (
 type registration struct {
 	lease catalog.Lease
 	guard *routing.Guard
-	// deadline is when the lease may expire; zero before the first feed step.
+	// deadline is the earliest time at which the lease may expire. It is zero before the first feed
+	// step.
 	deadline time.Time
 	// revision is the position of the feed.
 	revision catalog.Revision
 	// unconfirmed lists the renewals whose revision the feed has not reached yet, oldest first.
-	// They do not extend the deadline, because a change that the feed has not delivered may have
-	// moved leadership.
+	// These renewals do not extend the deadline yet, because leadership may have moved in a change
+	// that the feed has not delivered.
 	unconfirmed []renewal
 	// lastFeed is the last time that the feed delivered a message or was known to be up to date.
 	lastFeed time.Time
-	// deleted are the completed deletions that have not been acknowledged.
+	// The deleted field lists the completed deletions that have not been acknowledged.
 	deleted []catalog.DeletionAck
 
 	// These channels have a capacity of one. Each wakes the goroutine that it is named after.
@@ -47,7 +49,8 @@ type registration struct {
 
 // renewal is a successful registration or keepalive.
 type renewal struct {
-	// sent is when the request was sent. The cluster starts counting the TTL later than that.
+	// The sent field is the time at which the request was sent. The cluster starts counting the TTL
+	// after that time.
 	sent     time.Time
 	revision catalog.Revision
 }
@@ -59,8 +62,8 @@ func wake(c chan struct{}) {
 	}
 }
 
-// run keeps the server registered until the server stops, and returns the error that stopped it.
-// Errors that cause a retry are stored in lastErr.
+// run keeps the server registered until the server stops, and returns the error that stopped the
+// server. Errors that cause a retry are stored in lastErr.
 func (s *Server) run(lastErr *error) error {
 	for failures := 0; ; failures++ {
 		lease, first, err := s.register(s.ctx, lastErr)
@@ -83,7 +86,7 @@ func (s *Server) run(lastErr *error) error {
 	}
 }
 
-// permanent reports whether a failed registration stops the server. Once Start has returned, the
+// permanent reports whether a registration error must stop the server. Once Start has returned, the
 // server also retries errors that an operator can fix, such as a revoked permission.
 func (s *Server) permanent(err error) bool {
 	if errors.Is(err, catalog.ErrServerIDInUse) || clientClosed(err) {
@@ -97,8 +100,8 @@ func (s *Server) permanent(err error) bool {
 	}
 }
 
-// clientClosed reports whether err means that the client is unusable. ErrRestored has this meaning
-// except for streams and for reads of a specific incarnation.
+// clientClosed reports whether err means that the client is unusable. ErrRestored normally means
+// that, but not if it comes from a stream or from a read of a specific incarnation.
 func clientClosed(err error) bool {
 	return errors.Is(err, client.ErrClosed) || errors.Is(err, catalog.ErrRestored)
 }
@@ -129,7 +132,8 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()),
 	})
 	if call := (*client.CallError)(nil); errors.As(err, &call) && call.Code == catalog.ErrOutcomeUnknown {
-		// A registration with an unknown outcome could take effect after the next one, and replace it.
+		// A registration with an unknown outcome could take effect after the next registration and
+		// replace it.
 		if result, state := s.client.Outcome(ctx, call.Client, call.Sequence); state == client.OutcomeKnown {
 			r, err = result, result.Err()
 		}
@@ -148,8 +152,8 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 
 // awaitPredecessor waits until no other process can be serving under this server ID. Without the
 // wait, the cluster would immediately replace the other process's registration and move its
-// buckets, although that process may only be partitioned or paused. There is no need to wait for a
-// drained server, because Close stops serving before it drains.
+// buckets. That would be unsafe, because the process may only be partitioned or paused. There is no
+// need to wait for a drained server, because Close stops serving before it drains.
 func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 	var first *catalog.Server
 	for {
@@ -171,7 +175,8 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 			first = old
 			*lastErr = errors.New("the lease of the previous registration has not expired")
 			s.cfg.Logger.Info("waiting for the previous lease to expire", "ttl", time.Duration(old.TTL)*time.Millisecond)
-		case old.RenewTime-first.RenewTime > old.TTL: // renewed for longer than one final in-flight renewal can explain
+		case old.RenewTime-first.RenewTime > old.TTL:
+			// The lease was extended further than one last in-flight renewal could explain.
 			*lastErr = nil
 			return &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
 				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID",
@@ -183,7 +188,8 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 	}
 }
 
-// serve runs one registration until it is lost or the server stops, and returns the reason.
+// serve runs one registration until the registration is lost or the server stops. It returns the
+// reason.
 func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	reg := &registration{
 		lease: lease, guard: routing.NewGuard(), unconfirmed: []renewal{first}, lastFeed: time.Now(),
@@ -254,7 +260,7 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 		sent := time.Now()
 		next = sent.Add(interval)
 		if s.feedStall(reg) > s.cfg.TTL {
-			continue // the server cannot serve, so let the lease expire and others take over
+			continue // the server cannot serve, so let the lease expire so that other servers take over
 		}
 		// The timeout is at least minTTL, to allow for the time that a node spends batching
 		// keepalives.
@@ -273,7 +279,7 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 	return ctx.Err()
 }
 
-// renew sends one keepalive and returns a revision at or after the renewal.
+// renew sends one keepalive. It returns a revision that is at least as recent as the renewal.
 func (s *Server) renew(ctx context.Context, lease catalog.Lease, timeout time.Duration) (catalog.Revision, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -303,8 +309,8 @@ func (s *Server) renewed(reg *registration, r renewal) {
 	s.confirm(reg)
 }
 
-// confirm extends the lease deadline using the renewals whose revision the feed has reached. It
-// requires s.mu.
+// confirm extends the lease deadline. It only counts renewals whose revision the feed has reached.
+// The caller must hold s.mu.
 func (s *Server) confirm(reg *registration) {
 	for len(reg.unconfirmed) > 0 && reg.unconfirmed[0].revision <= reg.revision {
 		reg.deadline = reg.unconfirmed[0].sent.Add(s.cfg.TTL - s.cfg.TTL/driftShare)

@@ -30,44 +30,48 @@ type Server struct {
 	cfg    Config
 	client cluster
 
-	// ctx is the parent of all work. It is canceled after the drain.
+	// ctx is the parent context of all background work. It is canceled after the drain.
 	ctx    context.Context //nolint:containedctx // the lifetime of the server
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
 	ready     chan struct{} // closed when the first lease becomes valid
 	readyOnce sync.Once
-	stop      chan struct{} // closed after cause is set
+	stop      chan struct{} // closed after the cause field is set
 	stopOnce  sync.Once
 	cause     error
 	done      chan struct{} // closed after drainErr is set and wg has finished
 	drainErr  error
 
-	// mu is never held during a Store call or I/O, so neither can delay Check.
+	// mu is never held during a Store call or during I/O, so those operations cannot delay Check.
 	mu struct {
 		sync.RWMutex
 		// reg is nil between registrations.
 		reg *registration
-		// active is set while the store may lead and follow. A timer clears it shortly after the
-		// lease deadline, so Check must also compare the deadline itself.
+		// The active field is set while the store is allowed to lead and follow buckets. A timer
+		// clears the field shortly after the lease deadline. Because of that delay, Check must also
+		// compare the current time with the deadline.
 		active bool
-		// closing is set once the drain has stopped the server from serving. It prevents the active
-		// field from being set again.
+		// The closing field is set once the drain has stopped the server from serving. It prevents
+		// the active field from being set again.
 		closing   bool
 		buckets   map[routing.TableBucket]*bucket
 		deletions map[Deletion]*deletion
 	}
 }
 
-// Start registers a tablet server and returns once it holds a lease and knows its buckets. Check
-// passes for a bucket as soon as Store.Lead has returned for it, which may be later.
+// Start registers a tablet server and returns once the server holds a lease and knows its buckets.
+// Check passes for a bucket as soon as Store.Lead has returned for that bucket, which may happen
+// after Start returns.
 //
-// ctx limits only the startup. Start retries while the cluster is unavailable. It waits for the
-// grace period after a restore, and for the lease of an earlier process with the same ID that was
-// not closed: up to 1.5 times that process's TTL after a crash.
+// ctx limits only the startup. Start retries while the cluster is unavailable. After a restore, it
+// waits for the grace period to end. If an earlier process with the same ID was not closed, Start
+// also waits for that process's lease to expire. After a crash, this takes up to 1.5 times the
+// earlier process's TTL.
 //
-// Start returns catalog.ErrServerIDInUse if a running server has the ID, or if the only in-sync
-// replica of a bucket belongs to this ID with another DirectoryID.
+// Start returns catalog.ErrServerIDInUse if a running server has the same ID. It returns the same
+// error if a bucket's only in-sync replica belongs to this server ID but has a different
+// DirectoryID.
 //
 // The caller must call Close, and must keep c open until then.
 func Start(ctx context.Context, c *client.Client, cfg Config) (*Server, error) {
@@ -102,13 +106,14 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 }
 
 // Close performs a controlled shutdown. For buckets with no other in-sync replica, it first lets
-// live followers join the ISR. It then stops serving, calls Store.Follow for every bucket, and has
-// the cluster elect other leaders. Buckets that still have no other in-sync replica are unavailable
-// until the server restarts.
+// live followers join the ISR. It then stops serving, calls Store.Follow for every bucket, and
+// requests that the cluster elect other leaders. Buckets that still have no other in-sync replica
+// are unavailable until the server restarts.
 //
 // If the shutdown does not finish within Config.DrainTimeout, Close returns an error and leadership
-// moves when the lease expires. In either case, Close cancels the remaining Store calls and waits
-// for them. No Store call is made after Close returns. Later calls to Close return the same result.
+// moves when the lease expires. Whether or not the shutdown finishes in time, Close cancels the
+// remaining Store calls and waits for them. No Store call is made after Close returns. Later calls
+// to Close return the same result.
 func (s *Server) Close() error {
 	s.stopWith(ErrClosed)
 	<-s.done
@@ -119,9 +124,12 @@ func (s *Server) Close() error {
 // failure. An expired lease or an unavailable cluster does not stop the server.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// Err returns nil until Done is closed, and then the reason: ErrClosed, catalog.ErrServerIDInUse if
-// another process took over the ID, client.ErrClosed, or catalog.ErrRestored if a different cluster
-// replaced the client's own.
+// Err returns nil until Done is closed. After that, it returns the reason why the server stopped:
+//
+//   - ErrClosed after Close.
+//   - catalog.ErrServerIDInUse if another process took over the server ID.
+//   - client.ErrClosed if the client was closed.
+//   - catalog.ErrRestored if the client's cluster was replaced by a different cluster.
 func (s *Server) Err() error {
 	select {
 	case <-s.done:
@@ -131,8 +139,8 @@ func (s *Server) Err() error {
 	}
 }
 
-// Lease returns the current registration, for commands that are sent on the server's behalf, such as
-// catalog.CommitSnapshots. It returns false while the server is not registered.
+// Lease returns the current registration. Use it in commands that are sent on the server's behalf,
+// such as catalog.CommitSnapshots. It returns false while the server is not registered.
 func (s *Server) Lease() (catalog.Lease, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -172,8 +180,9 @@ func (s *Server) shutDown() {
 	close(s.done)
 }
 
-// drain stops serving and then transfers leadership. In the opposite order, two servers would pass
-// Check until the feed reported the election. The lease is renewed throughout.
+// drain stops serving and then transfers leadership. If the steps ran in the opposite order, two
+// servers would pass Check until the feed reported the election. The lease is renewed throughout
+// the drain.
 func (s *Server) drain() error {
 	ctx, cancel := context.WithTimeout(s.ctx, s.cfg.DrainTimeout)
 	defer cancel()

@@ -20,26 +20,27 @@ import (
 //
 // A Store method must not call Server.Close.
 type Store interface {
-	// Lead prepares the bucket to serve requests in r.LeaderEpoch. It may be called again with the
-	// same epoch, after Follow, if the lease was renewed late.
+	// Lead prepares the bucket to serve requests in r.LeaderEpoch. If the lease was renewed late,
+	// the server may call Follow and then call Lead again with the same epoch.
 	Lead(ctx context.Context, r Replica) error
 
 	// Follow stops serving the bucket and starts replicating it from r.Leader. Requests that passed
-	// Check earlier may still be running; Follow should wait for them or make them fail.
+	// Check earlier may still be running. Follow should wait for them or make them fail.
 	//
-	// If r.Leader is catalog.NoServer, the store stops all work on the bucket and keeps its data:
-	// the bucket has no leader, was moved or dropped, the lease has expired, or the server is
-	// closing. Follow is called for every leader change, with or without an earlier Lead.
+	// If r.Leader is catalog.NoServer, the store stops all work on the bucket and keeps its data.
+	// This happens if the bucket has no leader, the bucket was moved or dropped, the lease has
+	// expired, or the server is closing. Follow is called for every leader change, whether or not
+	// Lead was called before.
 	Follow(ctx context.Context, r Replica) error
 
-	// Delete removes this server's data for d, after all buckets that d covers have been stopped.
-	// The cluster is notified when it returns nil. It must be idempotent, and must succeed if
-	// there is no such data.
+	// Delete removes this server's data for d. It is called after all buckets that d covers have
+	// been stopped. The cluster is notified when Delete returns nil. Delete must be idempotent, and
+	// must succeed if there is no such data.
 	Delete(ctx context.Context, d Deletion) error
 
-	// CaughtUp reports whether the given follower has every acknowledged write of a bucket that
-	// this server leads. It is polled ten times per TTL for each live replica outside the ISR, and
-	// should return promptly.
+	// CaughtUp reports whether the given follower has every acknowledged write for the bucket. It
+	// is only called for buckets that this server leads. It is polled ten times per TTL for each
+	// live replica outside the ISR, and should return promptly.
 	//
 	// After CaughtUp returns true, the follower may join the ISR and be elected at any moment. From
 	// then on, acknowledge a write only after the follower has received it, unless Server.ShrinkISR
@@ -47,12 +48,13 @@ type Store interface {
 	CaughtUp(ctx context.Context, r Replica, follower catalog.ServerID) bool
 }
 
-// SharedStore is a Store for servers that do not replicate, because all of them can reach the same
-// data: a shared file system, an object store or a database. Every follower is always caught up, and
-// the other methods do nothing. Use it as is, or embed it and override the methods that you need.
+// SharedStore is a Store for servers that do not replicate because they all access the same data,
+// for example in a shared file system, an object store or a database. Every follower is always
+// caught up, and the other methods do nothing. Use it as is, or embed it and override the methods
+// that you need.
 //
-// With data on local disks, it is correct only for tables with a replication factor of 1 whose
-// buckets are never reassigned.
+// If the data is on local disks, SharedStore is only correct if every table has a replication
+// factor of 1 and no bucket is ever reassigned.
 type SharedStore struct{}
 
 // Lead does nothing.
@@ -67,7 +69,7 @@ func (SharedStore) Delete(context.Context, Deletion) error { return nil }
 // CaughtUp returns true.
 func (SharedStore) CaughtUp(context.Context, Replica, catalog.ServerID) bool { return true }
 
-// Replica is the state of a bucket that is assigned to this server, at one moment. Its slices are
+// Replica is a point-in-time view of one bucket that is assigned to this server. Its slices are
 // shared and must not be modified.
 type Replica struct {
 	Bucket routing.TableBucket
@@ -80,8 +82,9 @@ type Replica struct {
 	Leader catalog.ServerID
 	// LeaderEpoch increases with every leader change. It is the bucket's fencing token.
 	LeaderEpoch catalog.LeaderEpoch
-	// Replicas are the servers that hold the bucket, and ISR lists those that are in sync. Changes
-	// within a leader epoch cause no Lead or Follow call; Server.Replica returns the latest values.
+	// Replicas lists the servers that store the bucket. ISR lists the replicas that are in sync.
+	// Changes to these lists within a leader epoch do not cause a Lead or Follow call. Use
+	// Server.Replica to get the latest values.
 	Replicas, ISR []catalog.ServerID
 }
 
@@ -89,7 +92,7 @@ type Replica struct {
 // one bucket that was moved to other servers.
 type Deletion struct {
 	Table catalog.TableID
-	// Partition is not set for a dropped table, or for a bucket of a table without partitions.
+	// Partition is not set if the whole table was dropped, or if the table is unpartitioned.
 	Partition catalog.Opt[catalog.PartitionID]
 	// Bucket is set only for a bucket that was moved.
 	Bucket catalog.Opt[catalog.BucketID]

@@ -16,13 +16,13 @@ type Config struct {
 	// enforced on every publish. The newest event is always retained, regardless of its size. The
 	// default is 64 MiB.
 	MaxBytes int64
-	// MaxPending is how far a subscription may lag, in bytes of events, before Subscription.Err
-	// returns a *SlowError. Until a subscription first catches up, its initial lag is added to the
-	// limit. The default is 8 MiB.
+	// MaxPending is the maximum lag of a subscription, measured as the total size in bytes of its
+	// undelivered events. Beyond this limit, Subscription.Err returns a *SlowError. Until a
+	// subscription first catches up, its initial lag is added to the limit. The default is 8 MiB.
 	MaxPending int64
-	// TablePath returns the path of a table in the state that the publisher has just made visible.
-	// It must also resolve dropped tables that are still being purged. The publisher calls it for
-	// partition changes, which identify their table only by ID.
+	// TablePath returns the path of a table. It looks the table up in the state that the publisher
+	// has just made visible, and must also resolve dropped tables that are still being purged. The
+	// publisher calls it for partition changes, which identify their table only by ID.
 	//
 	// If TablePath is nil, only tables written in the same batch can be resolved, and partitions of
 	// other tables do not match database or path filters.

@@ -16,15 +16,15 @@ type History struct {
 	cfg    Config
 	view   atomic.Pointer[view]
 	closed atomic.Bool
-	// interrupted is the error passed to Interrupt, or nil.
+	// The interrupted field contains the error passed to Interrupt, or nil.
 	interrupted   atomic.Pointer[error]
 	subscriptions atomic.Int64
-	// encoded is the total size in bytes of the encodings and filtered copies that are cached for
-	// retained events.
+	// The encoded field is the total size in bytes of the encodings and filtered copies that are
+	// cached for retained events.
 	encoded atomic.Int64
 
-	// signal wakes one waiting subscriber, which then calls wakeAll. It has a capacity of one, so a
-	// signal that is sent while no subscriber is waiting is not lost.
+	// The signal channel wakes one waiting subscriber, which then calls wakeAll. The channel has a
+	// capacity of one, so a signal is not lost if no subscriber is waiting.
 	signal    chan struct{}
 	broadcast atomic.Pointer[broadcast]
 	// wakeAt is the lowest revision at which a waiting subscription is due for a bookmark.
@@ -46,8 +46,8 @@ type Stats struct {
 }
 
 // New returns an empty history at revision 0 with no incarnation. The history adopts the first
-// incarnation that it sees in Reset or in a published ActivateIncarnation event, without
-// terminating existing subscriptions.
+// incarnation that it sees in Reset or in a published ActivateIncarnation event. Adopting that
+// incarnation does not terminate existing subscriptions.
 func New(cfg Config) *History {
 	h := &History{cfg: cfg.withDefaults(), signal: make(chan struct{}, 1)}
 	h.view.Store(&view{})
@@ -162,10 +162,11 @@ func (h *History) wakeAll() {
 	close(h.broadcast.Swap(&broadcast{make(chan struct{})}).ch)
 }
 
-// Tail returns the most recent events, oldest first, for inclusion in a snapshot. They are
+// Tail returns the most recent events, oldest first, for inclusion in a snapshot. The events are
 // contiguous up to the current revision, and limited to maxEvents events and approximately maxBytes
-// bytes. The newest retained event is always included, regardless of its age or size, so that
-// readers that received it can resume. The caller owns the slice but must not modify the events.
+// bytes. The newest retained event is always included, regardless of its age or size, so that a
+// reader that has received that event can resume. The caller owns the slice but must not modify the
+// events.
 func (h *History) Tail(maxEvents, maxBytes int) []*catalog.Event {
 	var out []*catalog.Event
 	for _, r := range slices.Backward(h.view.Load().records) {
@@ -201,7 +202,7 @@ func (h *History) Interrupt(cause error) {
 	}
 }
 
-// stopReason returns the reason why no events are delivered now, or nil if they are.
+// stopReason returns the reason why event delivery has stopped, or nil if it has not stopped.
 func (h *History) stopReason() error {
 	if h.closed.Load() {
 		return ErrClosed
@@ -224,11 +225,11 @@ func (h *History) Close() {
 type pathFinder struct {
 	state  func(catalog.TableID) (string, bool)
 	events []*catalog.Event
-	// written maps the tables that the events modify to their paths. It is built lazily.
+	// The written field maps each table that the events modify to its path. It is built lazily.
 	written map[catalog.TableID]string
 }
 
-// of returns the paths for the partitions of an event.
+// The of method returns the table paths of the partitions in an event.
 func (f *pathFinder) of(ev *catalog.Event) map[catalog.TableID]string {
 	var out map[catalog.TableID]string
 	for _, c := range ev.Changes {
@@ -246,7 +247,7 @@ func (f *pathFinder) of(ev *catalog.Event) map[catalog.TableID]string {
 	return out
 }
 
-// rowOf returns the row after a change, or the row before it if the change deleted the row.
+// rowOf returns the new row of a change. If the change deleted the row, it returns the old row.
 func rowOf(c catalog.Change) catalog.Object {
 	if c.After != nil {
 		return c.After

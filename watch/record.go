@@ -38,14 +38,14 @@ type record struct {
 	start int64 // total size of all earlier events
 	h     *History
 	full  Entry
-	// plain is a copy of the full entry without the previous values of updated rows. It is created
-	// on first use.
+	// The plain field is a copy of the full entry that omits the previous values of updated rows.
+	// It is created on first use.
 	plain     *Entry
 	plainOnce sync.Once
 	// paths contains the table paths of the partitions in the event.
 	paths map[catalog.TableID]string
-	// encoded is the number of bytes cached for subscribers. It is negative once the record has
-	// been trimmed.
+	// The encoded field is the number of bytes cached for subscribers. It is negative once the
+	// record has been trimmed.
 	encoded atomic.Int64
 }
 
@@ -72,8 +72,8 @@ func (r *record) grow(n int64) {
 	}
 }
 
-// release subtracts the record's cached bytes from the history's total and returns their number.
-// Later calls to grow have no effect.
+// release subtracts the record's cached bytes from the history's total and returns the number of
+// bytes subtracted. Later calls to grow have no effect.
 func (r *record) release() int64 {
 	n := r.encoded.Swap(-1)
 	r.h.encoded.Add(-n)
@@ -101,8 +101,8 @@ func (r *record) entry(before bool) *Entry {
 	return r.plain
 }
 
-// hasBefore reports whether a change has a previous value that is only delivered if Options.Before
-// is set.
+// hasBefore reports whether a change has an optional previous value, that is, a value that is only
+// delivered if Options.Before is set.
 func hasBefore(c catalog.Change) bool { return c.Before != nil && c.After != nil }
 
 func plainChange(c catalog.Change) catalog.Change {

@@ -56,19 +56,19 @@ type Subscription struct {
 	h        *History
 	hello    Hello
 	filter   filter
-	want     catalog.Incarnation // requested incarnation, or zero; checked once the history has one
+	want     catalog.Incarnation // the requested incarnation or zero, checked once the history knows its own
 	replaced uint64              // the value of view.replaced when the subscription started
 	before   bool
 	synced   bool // set once the subscription has caught up for the first time
 	every    catalog.Revision
-	// marked is the last revision that was reported to the reader in an event or a bookmark. It is
-	// initially Options.From.
+	// The marked field is the last revision that was reported to the reader in an event or a
+	// bookmark. It is initially Options.From.
 	marked catalog.Revision
 	// The last field is the revision up to which everything was delivered. The allow field is the
 	// permitted lag in bytes. Only the reader writes these fields.
 	last    atomic.Uint64
 	allow   atomic.Int64
-	failure error // terminal error; only accessed by the reader
+	failure error // the terminal error, which only the reader accesses
 	done    chan struct{}
 	close   sync.Once
 }
@@ -186,8 +186,9 @@ func (s *Subscription) checkPosition(v *view) error {
 	}
 }
 
-// checkOpen returns an error if the subscription or the history was closed or interrupted, or if
-// the incarnation differs from the one that the subscription follows or requested.
+// checkOpen returns an error if the subscription or the history was closed or interrupted. It also
+// returns an error if the history's incarnation differs from the one that the subscription follows
+// or requested.
 func (s *Subscription) checkOpen(v *view) error {
 	select {
 	case <-s.done:

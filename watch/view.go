@@ -14,11 +14,11 @@ import (
 // current].
 type view struct {
 	incarnation catalog.Incarnation // zero until the first incarnation is known
-	// replaced is the number of times the incarnation has changed.
+	// The replaced field is the number of times the incarnation has changed.
 	replaced       uint64
 	floor, current catalog.Revision
-	// installed is the floor that was set by the last snapshot install that left a gap in the
-	// history.
+	// The installed field is the floor that was set the last time a snapshot install left a gap in
+	// the history.
 	installed catalog.Revision
 	records   []*record
 	total     int64 // bytes of all events ever published
@@ -48,12 +48,12 @@ func (v *view) clear(floor catalog.Revision) {
 	v.records, v.trimmed, v.floor, v.current = nil, 0, floor, floor
 }
 
-// after returns the records above a revision.
+// The after method returns the records that are newer than the given revision.
 func (v *view) after(rev catalog.Revision) []*record {
 	return v.records[sort.Search(len(v.records), func(i int) bool { return v.records[i].rev > rev }):]
 }
 
-// lag returns the total size of the events published since records[0], inclusive.
+// lag returns the total size of records[0] and all events published after it.
 func (v *view) lag(records []*record) int64 {
 	if len(records) == 0 {
 		return 0

@@ -48,7 +48,7 @@ func main() {
 // load counts the acknowledged rows and records their buckets.
 type load struct {
 	mu       sync.Mutex
-	home     map[string]int32 // bucket by table ID, partition ID and key
+	home     map[string]int32 // maps table ID, partition ID and key to the bucket
 	counts   map[string]int32 // bucket counts by partition
 	failures []string
 	before   func(row int) // if set, called before each row
@@ -102,7 +102,7 @@ func (l *load) run(endpoints, path string, partitions, rows, rate, writers int) 
 	return nil
 }
 
-// check checks the files of all buckets.
+// check verifies the invariants of all bucket files.
 func check(dir string) error {
 	found, err := kv.CheckDir(dir)
 	fmt.Printf("on disk: %d rows in %d buckets of %d partitions, %d records by servers %v\n", found.Rows, found.Buckets,
@@ -111,7 +111,8 @@ func check(dir string) error {
 }
 
 // row puts an older and a newer value of a row concurrently, and reads the row back. If the newer
-// put was acknowledged, the row must have its value, unless the partition has been dropped since.
+// put was acknowledged, the row must have the newer value, unless the partition was dropped
+// afterward.
 func (l *load) row(ctx context.Context, t *kv.Table, i int, partition string) {
 	row := []routing.Value{routing.Int(int32(i)), routing.String(partition)}
 	value := fmt.Sprint("value of ", i)

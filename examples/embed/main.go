@@ -62,7 +62,7 @@ func run(ctx context.Context, dir string, printf printer) (err error) {
 func openNodes(ctx context.Context, dir string) ([]*raftnode.Node, error) {
 	peers, listeners := map[string]string{}, map[string]net.Listener{}
 	for _, id := range []string{"n1", "n2", "n3"} {
-		l, err := net.Listen("tcp", "127.0.0.1:0") // a free port; real nodes have fixed ports
+		l, err := net.Listen("tcp", "127.0.0.1:0") // pick a free port; a real deployment would use fixed ports
 		if err != nil {
 			return nil, err
 		}
@@ -146,7 +146,8 @@ func use(ctx context.Context, nodes []*raftnode.Node, printf printer) error {
 	return follow(ctx, reader, st.Revision(), writer, printf)
 }
 
-// follow watches for changes after a revision, across a leader change.
+// follow watches for changes after a revision, and shows that the watch continues across a leader
+// change.
 func follow(ctx context.Context, n *raftnode.Node, from catalog.Revision, writer *raftnode.Node, printf printer) error {
 	sub, err := n.Watch(watch.Options{From: from})
 	if err != nil {

@@ -60,7 +60,7 @@ func run(args []string, step func(name string)) error {
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case err != nil && (*every == 0 || errors.Is(err, catalog.ErrRestored)): // RESTORED is permanent
+		case err != nil && (*every == 0 || errors.Is(err, catalog.ErrRestored)): // a RESTORED error is permanent
 			return err
 		case err != nil:
 			fmt.Fprintln(os.Stderr, "will retry in the next round:", err)

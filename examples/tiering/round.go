@@ -13,10 +13,10 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// service copies a table to a lake. The lake is the source of truth for progress: a snapshot is
-// first committed there with the offsets that it reached, and then announced in Stave, where
-// readers look it up. If the process is killed between the two steps, the next process announces
-// the snapshot.
+// service copies a table to a lake. The lake is the source of truth for progress. Each snapshot is
+// first committed in the lake, together with the log offsets that it covers. It is then announced
+// in Stave, where readers look it up. If the process is killed between the two steps, the next
+// process announces the snapshot.
 type service struct {
 	client *client.Client
 	path   string
@@ -67,8 +67,8 @@ func (s *service) round(ctx context.Context) (int, error) {
 	return done.rows, errors.Join(done.unread, err)
 }
 
-// copied is the result of a round's reads, including the errors of buckets that could not be read
-// to the end.
+// copied is the result of a round's reads. It includes an error for each bucket that could not be
+// read to the end.
 type copied struct {
 	rows, buckets int
 	unread        error
@@ -119,9 +119,9 @@ func partitionDir(p *routing.LayoutPartition) string {
 	return p.Name
 }
 
-// announce records a lake snapshot in Stave as the newest one, with the offsets of the partitions
-// that still exist. If a partition was dropped after the layout was read, the next round announces
-// the snapshot instead.
+// announce records a lake snapshot in Stave as the table's newest snapshot. It only includes the
+// offsets of partitions that still exist. If a partition was dropped after the layout was read, the
+// next round announces the snapshot instead.
 func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot) error {
 	if len(snap.Round.Offsets) == 0 {
 		return nil

@@ -7,7 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// maxSteps limits the number of drops in a plan, and separately the number of creations.
+// maxSteps is the maximum number of drops in a plan, and also the maximum number of creations.
 const maxSteps = 1024
 
 // Steps are the changes that are due for one table. Apply the drops first, because they may free up
@@ -65,7 +65,7 @@ func (s *Strategy) planDrops(st *catalog.State, t *catalog.Table, earliest strin
 	}
 }
 
-// valueOf returns the value of the auto key from a partition's name.
+// valueOf extracts the value of the auto partition key from a partition's name.
 func (s *Strategy) valueOf(p *catalog.Partition) string {
 	rest := p.Name
 	for range s.KeyIndex {
@@ -95,7 +95,7 @@ func (s *Strategy) planCreates(
 			return // beyond year 9999
 		}
 		if value == previous || value < earliest {
-			continue // an hour repeated by daylight saving time, or an expired value
+			continue // skip an hour repeated by daylight saving time, or an expired value
 		}
 		previous = value
 		if _, exists := st.Partition(t.ID, value); exists {

@@ -27,11 +27,11 @@ type Strategy struct {
 }
 
 // NewStrategy builds a Strategy from a table's properties. It returns an error if the table is not
-// partitioned or has an invalid time format, which the catalog does not allow.
+// partitioned or has an invalid time format. The catalog does not allow invalid time formats.
 //
-// The time zone is UTC if the table specifies none or an unknown one. CheckZone rejects unknown
-// zones for new tables, but an imported table may have one, and its source cluster then named the
-// partitions in UTC.
+// The time zone is UTC if the table specifies no zone or an unknown zone. CheckZone rejects unknown
+// zones for new tables, but an imported table may have one. In that case, the source cluster also
+// named the partitions in UTC.
 func NewStrategy(t *catalog.Table) (Strategy, error) {
 	if !t.Partitioned() {
 		return Strategy{}, &catalog.Error{
@@ -77,8 +77,9 @@ var maxOffset = map[catalog.TimeUnit]int{
 	catalog.UnitHour: 178_000_000,
 }
 
-// Value returns the partition value for the period that contains the time wall, shifted by the
-// given number of periods. It returns false if the year is not in 1..9999.
+// Value returns the partition value of a period. The period is the given number of periods after
+// the one that contains the given wall-clock time. Value returns false if the year is not in
+// 1..9999.
 func (s *Strategy) Value(wall catalog.Millis, offset int) (string, bool) {
 	unit := s.Pattern.Unit()
 	bound := maxOffset[unit]
@@ -126,7 +127,8 @@ func (s *Strategy) Earliest(wall catalog.Millis) (string, bool) {
 		return "", false
 	}
 	earliest, ok := s.Value(wall, -s.Retention)
-	// If clocks were set back by two hours in between, the next hour has a lower value.
+	// If clocks were set back by two hours between the earliest hour and the next one, the next hour
+	// has a lower value.
 	if next, known := s.Value(wall, 1-s.Retention); known && ok {
 		earliest = min(earliest, next)
 	}

@@ -21,8 +21,8 @@ var shortZones = map[string]string{
 	"PST": "America/Los_Angeles", "SST": "Pacific/Guadalcanal", "VST": "Asia/Ho_Chi_Minh",
 }
 
-// fixedZones maps three-letter zone IDs without daylight saving time to their offsets in seconds
-// east of UTC.
+// fixedZones maps three-letter zone IDs to their offsets in seconds east of UTC. It only contains
+// zones that have no daylight saving time.
 var fixedZones = map[string]int{"EST": -5 * 3600, "MST": -7 * 3600, "HST": -10 * 3600}
 
 // CheckZone returns an error if name is not a known time zone. It accepts region IDs such as
@@ -104,8 +104,8 @@ func offsetZone(name string) (*time.Location, bool) {
 	return time.FixedZone(name, sign*(h*3600+m*60)), true
 }
 
-// number parses a decimal number. The least and most parameters limit the number of ASCII digits,
-// and top is the maximum value.
+// number parses a decimal number. The least and most parameters are the minimum and maximum number
+// of ASCII digits. The top parameter is the maximum value.
 func number(s string, least, most, top int) (int, bool) {
 	if len(s) < least || len(s) > most {
 		return 0, false

@@ -28,7 +28,7 @@ import (
 type Activation struct {
 	Bucket    catalog.BucketRef
 	Table     string // the table's path
-	Partition string // the partition's name; empty for a table that is not partitioned
+	Partition string // the partition's name, or "" for an unpartitioned table
 	// Count is the effective bucket count. It lets a leader validate requests as soon as it is
 	// activated.
 	Count    int32
@@ -45,9 +45,10 @@ type TableEpoch struct {
 	Keyless bool
 }
 
-// Deletion identifies replicas that the server must delete and acknowledge. It covers a whole
-// table, one partition if Partition is set, or a single reassigned replica if Bucket is set. A
-// later activation of the bucket cancels the deletion.
+// Deletion identifies replicas that the server must delete. The server must also acknowledge the
+// deletion. By default, a deletion covers a whole table. It covers one partition if Partition is
+// set, or a single reassigned replica if Bucket is set. A later activation of the bucket cancels
+// the deletion.
 type Deletion struct {
 	Table     catalog.TableID
 	Partition catalog.Opt[catalog.PartitionID]
@@ -65,8 +66,9 @@ type Step struct {
 	// Removed lists buckets that no longer have a replica on the server, although their table or
 	// partition still exists.
 	Removed []catalog.BucketRef
-	// Past lists the dropped partitions of tables whose historical partition has replicas on the
-	// server. The server needs their bucket counts to serve lookups in them.
+	// Past lists dropped partitions. It only covers tables whose historical partition has replicas
+	// on the server. The server needs the bucket counts of the dropped partitions to serve lookups
+	// for them.
 	Past []catalog.PastPartition
 }
 
@@ -148,7 +150,7 @@ func (f *Feed) Event(e *catalog.Event, st *catalog.State) (Step, bool) {
 			if !ok {
 				t, ok = st.TableByID(after.Table)
 			}
-			if ok { // otherwise the table has since been dropped, and a drop record follows
+			if ok { // if the table is missing, it was dropped after the event, and a drop record follows
 				before, _ := c.Before.(*catalog.Partition)
 				f.partitionChange(&step, st, t, before, after)
 			}
@@ -174,9 +176,8 @@ func (f *Feed) tableChange(step *Step, before, after *catalog.Table) {
 	f.addObject(step, after, nil, old, after.Placement)
 }
 
-// partitionChange adds the change of a partition. When the server gets its first
-// replica of the historical partition, it also adds all dropped partitions of the
-// table.
+// partitionChange adds a partition change to the step. When the server gets its first replica of
+// the historical partition, partitionChange also adds all dropped partitions of the table.
 func (f *Feed) partitionChange(step *Step, st *catalog.State, t *catalog.Table, before, after *catalog.Partition) {
 	var old *catalog.Placement
 	if before != nil {
@@ -223,8 +224,8 @@ func (f *Feed) hostsHistorical(st *catalog.State, id catalog.TableID) bool {
 	return ok && f.hosts(p.Placement)
 }
 
-// addObject compares two placements of a table or partition, and adds each of the server's buckets
-// whose state differs between them.
+// addObject compares two placements of a table or partition. It adds each of the server's buckets
+// whose state differs between the two placements.
 func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, before, after *catalog.Placement) {
 	count, name, ref := t.Buckets, "", catalog.BucketRef{Table: t.ID}
 	if p != nil {

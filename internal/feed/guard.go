@@ -49,7 +49,7 @@ func (s *Step) GuardUpdate(server catalog.ServerID) routing.GuardUpdate {
 	return u
 }
 
-// TableBucket converts a bucket reference to the type of package routing.
+// TableBucket converts a bucket reference to a routing.TableBucket.
 func TableBucket(r catalog.BucketRef) routing.TableBucket {
 	return routing.TableBucket{Table: r.Table, Partition: r.Partition.Or(routing.NoPartition), Bucket: int32(r.Bucket)}
 }

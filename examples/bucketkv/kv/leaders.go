@@ -106,7 +106,8 @@ func (t *Table) Sample(ctx context.Context, limit int) ([]*pb.Row, error) {
 	return out[:min(len(out), limit)], err
 }
 
-// queryLeaders calls f once for each leader, with a connection to it and the buckets that it leads.
+// queryLeaders calls f once for each leader. It passes a connection to the leader and the list of
+// that leader's buckets.
 func (t *Table) queryLeaders(
 	ctx context.Context, f func(context.Context, *grpc.ClientConn, []routing.Request) []error,
 ) error {
@@ -127,10 +128,10 @@ func bucketFor(r routing.Request) *pb.Bucket {
 	})
 }
 
-// Lookup returns up to 1,000 rows whose keys start with the bucket key of row, in key order. It
-// uses only the partition key and bucket key columns of row, which determine the one bucket that
-// contains all such rows. The bucket key must be a prefix of the primary key. The table must not
-// have a lake format, because that changes the encoding of bucket keys.
+// Lookup returns up to 1,000 rows whose keys start with the given row's bucket key, in key order.
+// It uses only the row's partition key and bucket key columns. These columns determine the one
+// bucket that contains all matching rows. The bucket key must be a prefix of the primary key. The
+// table must not have a lake format, because a lake format changes the encoding of bucket keys.
 func (t *Table) Lookup(ctx context.Context, row []routing.Value) ([]*pb.Row, routing.Route, error) {
 	l, err := t.router.Layout(ctx)
 	if err != nil {

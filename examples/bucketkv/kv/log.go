@@ -32,8 +32,8 @@ func (v logService) ReadLog(_ context.Context, r *pb.ReadLogRequest) (*pb.ReadLo
 	return &pb.ReadLogResponse{Rows: rows, End: end}, nil
 }
 
-// log returns the rows starting at an offset, and the log end offset. All returned rows are on
-// disk.
+// log returns the rows that start at the given offset. It also returns the log end offset. All
+// returned rows are on disk.
 func (b *bucketFile) log(from int64) ([]*pb.Row, int64, error) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()

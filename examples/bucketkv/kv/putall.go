@@ -18,8 +18,8 @@ type batch struct {
 }
 
 // PutAll stores many rows with one request per server. It returns nil if all rows are stored.
-// Otherwise, it returns one entry per row, which is non-nil if the row may not have been stored.
-// PutAll waits for earlier puts of the same keys.
+// Otherwise, it returns one error per row. A non-nil error means that the row may not have been
+// stored. PutAll waits for earlier puts of the same keys.
 func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]byte) []error {
 	names := make([]string, 0, len(rows))
 	for _, row := range rows {
@@ -37,7 +37,7 @@ func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]b
 		errs = make([]error, len(rows))
 	}
 	batches := map[routing.BatchKey]*batch{}
-	servers := map[string][]*batch{} // keyed by leader address, which is empty for batches without a leader
+	servers := map[string][]*batch{} // keyed by leader address, or by "" for batches that have no leader
 	for i := range rows {
 		if errs[i] != nil {
 			continue

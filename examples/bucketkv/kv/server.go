@@ -120,7 +120,8 @@ type files struct {
 	open map[routing.TableBucket]*bucketFile
 }
 
-// Lead opens the file of a bucket. It fails, and is retried, while the previous leader holds the lock.
+// Lead opens the file of a bucket. It fails while the previous leader holds the lock, and the
+// tablet server then calls it again.
 func (fs *files) Lead(_ context.Context, r tablet.Replica) error {
 	f, err := openBucket(bucketPath(fs.dir, r.Bucket))
 	if err != nil {
@@ -147,7 +148,8 @@ func (fs *files) Follow(_ context.Context, r tablet.Replica) error {
 }
 
 // Delete removes the files of a dropped table or partition. It keeps the file of a moved bucket,
-// because the new leader uses the same file. A server with its own directory would delete it.
+// because the new leader uses the same file. If each server had its own directory, Delete would
+// remove that file too.
 func (fs *files) Delete(_ context.Context, d tablet.Deletion) error {
 	switch {
 	case d.Moved():
@@ -158,8 +160,8 @@ func (fs *files) Delete(_ context.Context, d tablet.Deletion) error {
 	return errors.Join(os.RemoveAll(tablePath(fs.dir, d.Table)), removeSnapshots(fs.dir, d))
 }
 
-// get returns the file of a bucket if it is still open in the given leader epoch. It reopens a file
-// after a failed write, because the content on disk is then unknown.
+// get returns a bucket's file if the file is still open in the given leader epoch. After a failed
+// write, get reopens the file, because the content on disk is then unknown.
 func (fs *files) get(b routing.TableBucket, epoch catalog.LeaderEpoch) (*bucketFile, error) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()

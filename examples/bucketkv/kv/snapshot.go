@@ -18,8 +18,8 @@ import (
 )
 
 // snapshotsDir is the directory for bucket snapshots. A snapshot's file name starts with its table
-// and partition IDs, so that it can be found when they are dropped. The name ends with the leader
-// epoch, so that a deposed leader cannot overwrite a file of its successor.
+// and partition IDs, so that the file can be found when the table or partition is dropped. The name
+// ends with the leader epoch, so that a deposed leader cannot overwrite its successor's file.
 const snapshotsDir = "snapshots"
 
 // snapshots periodically takes a snapshot of each bucket that this server leads and that has new
@@ -80,8 +80,8 @@ func (s *Server) snapshot(ctx context.Context) error {
 	return err
 }
 
-// prune deletes a table's snapshot files that are older than their bucket's newest snapshot and
-// that the cluster no longer retains.
+// prune deletes a table's obsolete snapshot files. A file is obsolete if it is older than its
+// bucket's newest snapshot and the cluster no longer retains it.
 func (s *Server) prune(ctx context.Context, table string) error {
 	list, _, err := s.cfg.Client.Snapshots(ctx, table, "")
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// ErrLocked is returned when another server has a bucket's file open, because the previous leader
-// has not closed it yet.
+// ErrLocked is returned when another server has a bucket's file open. This happens if the previous
+// leader has not closed the file yet.
 var ErrLocked = errors.New("bucket file is locked by another server")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -29,7 +29,7 @@ const (
 	maxRow       = 16 << 20
 )
 
-// row is a value with the server and leader epoch that wrote it.
+// row is a stored value, together with the ID and leader epoch of the server that wrote it.
 type row struct {
 	value  []byte
 	server catalog.ServerID
@@ -49,9 +49,9 @@ type bucketFile struct {
 	mu   sync.RWMutex
 	f    *os.File
 	size int64 // size of the complete records
-	// starts maps each log offset to the file position of its record.
+	// The starts field maps each log offset to the file position of its record.
 	starts []int64
-	// copied is the log offset of the last known snapshot of the bucket.
+	// The copied field is the log offset of the bucket's last known snapshot.
 	copied catalog.LogOffset
 	rows   btree.Map[string, row]
 	err    error // if set, the file serves no more requests

@@ -133,8 +133,8 @@ func (t *Table) Get(ctx context.Context, row []routing.Value) (*pb.Row, routing.
 
 func (t *Table) key(row []routing.Value) ([]byte, error) { return t.keys.PrimaryKey().Append(nil, row) }
 
-// call calls the leader of a row's bucket, and returns the route of the last attempt. Puts and gets
-// are idempotent, so the router also retries after a lost response.
+// call sends a request to the leader of a row's bucket, and returns the route of the last attempt.
+// Puts and gets are idempotent, so the router also retries after a lost response.
 func (t *Table) call(
 	ctx context.Context, row []routing.Value, f func(context.Context, pb.BucketKVClient, *pb.Bucket) error,
 	opts ...client.RouteOption,
@@ -160,8 +160,8 @@ func bucketOf(r *routing.Route) *pb.Bucket {
 	return b
 }
 
-// errorOf converts the gRPC error of a call to a server. It returns catalog.ErrNetwork if the
-// server did not respond.
+// errorOf converts a gRPC error from a tablet server to a Stave error. It returns
+// catalog.ErrNetwork if the server did not respond.
 func errorOf(err error) error { return api.ErrorFromStatus(status.Convert(err)) }
 
 // conn returns the connection to the leader of a bucket. addr is empty if there is no leader.
